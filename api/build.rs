@@ -5,18 +5,18 @@ use std::{env, error::Error, fs, io::Write, path::Path};
 use flate2::{Compression, write::GzEncoder};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let made = env::var("OUT_DIR")?;
+    let out_dir = env::var("OUT_DIR")?;
     let pages = Path::new("web/dist");
     println!("cargo::rerun-if-changed={}", pages.display());
     for page in fs::read_dir(pages)? {
         let page = page?;
-        let folder = Path::new(&made).join(page.file_name());
-        fs::create_dir_all(&folder)?;
+        let dir = Path::new(&out_dir).join(page.file_name());
+        fs::create_dir_all(&dir)?;
         for file in fs::read_dir(page.path())? {
             let file = file?;
-            let mut packed = GzEncoder::new(Vec::new(), Compression::best());
-            packed.write_all(&fs::read(file.path())?)?;
-            fs::write(folder.join(file.file_name()), packed.finish()?)?;
+            let mut compressed = GzEncoder::new(Vec::new(), Compression::best());
+            compressed.write_all(&fs::read(file.path())?)?;
+            fs::write(dir.join(file.file_name()), compressed.finish()?)?;
         }
     }
     Ok(())

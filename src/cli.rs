@@ -141,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_is_sound() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn the_images_command_line_works() {
+    fn parses_docker_image_arguments() {
         let cli = parse(&["--config=/root/wukongim/wk.yaml", "--ignoreMissingConfig=true"]);
         let sources = cli.sources();
         assert_eq!(sources.file, Some(PathBuf::from("/root/wukongim/wk.yaml")));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_work_in_all_their_forms_and_after_the_command() {
+    fn parses_all_flag_forms() {
         assert!(parse(&["-i"]).ignore_missing_config);
         assert!(parse(&["--ignoreMissingConfig", "--config", "a.yaml"]).ignore_missing_config);
         assert!(!parse(&["--ignoreMissingConfig=F"]).ignore_missing_config);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn detaching_is_spelled_as_in_v2() {
+    fn daemon_flags_match_v2() {
         for args in [&["-d"][..], &["--daemon"], &["--daemon=true"], &["-id"], &["-d=T"]] {
             assert!(parse(args).daemon, "{args:?}");
         }
@@ -179,26 +179,26 @@ mod tests {
     }
 
     #[test]
-    fn cluster_commands_are_read() {
+    fn parses_cluster_commands() {
         use crate::admin::ClusterCommand as Wanted;
 
-        let wanted = |args: &[&str]| match parse(args).command {
+        let cluster_args = |args: &[&str]| match parse(args).command {
             Some(Command::Cluster(args)) => args,
             other => panic!("{other:?}"),
         };
-        let args = wanted(&["cluster", "status", "--server", "http://h:1", "--token=t"]);
+        let args = cluster_args(&["cluster", "status", "--server", "http://h:1", "--token=t"]);
         assert_eq!(args.command, Wanted::Status);
         assert_eq!(
             (args.server.as_deref(), args.token.as_deref()),
             (Some("http://h:1"), Some("t"))
         );
-        let args = wanted(&["cluster", "--server=h:1", "move", "5", "1001", "1002"]);
+        let args = cluster_args(&["cluster", "--server=h:1", "move", "5", "1001", "1002"]);
         assert_eq!(args.command, Wanted::Move { slot: 5, from: 1001, to: 1002 });
-        let args = wanted(&["cluster", "remove", "1002", "--no-wait"]);
+        let args = cluster_args(&["cluster", "remove", "1002", "--no-wait"]);
         assert_eq!(args.command, Wanted::Remove { node: 1002, no_wait: true });
-        let args = wanted(&["cluster", "keep", "1002", "--config", "wk.yaml"]);
+        let args = cluster_args(&["cluster", "keep", "1002", "--config", "wk.yaml"]);
         assert_eq!(args.command, Wanted::Keep { node: 1002 });
-        let args = wanted(&["cluster", "replace", "1003", "10.0.0.7:11110"]);
+        let args = cluster_args(&["cluster", "replace", "1003", "10.0.0.7:11110"]);
         let addr = "10.0.0.7:11110".to_owned();
         assert_eq!(args.command, Wanted::Replace { node: 1003, addr });
         for bad in [
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn bench_gets_its_arguments_untouched() {
+    fn bench_arguments_pass_through() {
         let cli = parse(&["bench", "send", "--help", "-n", "3", "--config=x"]);
         let Some(Command::Bench { args }) = cli.command else { panic!("{cli:?}") };
         assert_eq!(args, ["send", "--help", "-n", "3", "--config=x"]);

@@ -22,16 +22,16 @@ const PID_FILE: &str = "wukongim.pid";
 /// Size in bytes of the nonce that the child echoes.
 const NONCE_SIZE: usize = 32;
 /// How long `-d` waits for the node, which may be waiting for its peers.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for sending or reading the nonce.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const PINGBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An event that the parent waits for.
-enum Heard {
+enum ChildEvent {
     /// The node is ready.
-    Serves,
+    Ready,
     /// The process exited.
-    Ended(io::Result<ExitStatus>),
+    Exited(io::Result<ExitStatus>),
 }
 
 /// Spawns this binary in the background and waits up to a minute for it to become ready, forwarding
@@ -40,7 +40,8 @@ enum Heard {
 /// # Errors
 /// The child failed to start or exited.
 pub fn detach(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).context("failed to bind the pingback listener")?;
+    let listener =
+        TcpListener::bind(("127.0.0.1", 0)).context("failed to bind the pingback listener")?;
     let nonce = nonce()?;
     let mut child = Command::new(std::env::current_exe()?)
         .args(args)
@@ -57,40 +58,44 @@ pub fn detach(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
         // An early exit of the child is detected below.
         let _ = stdin.write_all(&nonce);
     }
-    let (heard, hears) = mpsc::channel();
-    let ended = heard.clone();
+    let (events, receiver) = mpsc::channel();
+    let ended = events.clone();
     thread::Builder::new().name("child".into()).spawn(move || watch(child, &ended))?;
     thread::Builder::new().name("pingback".into()).spawn(move || {
         if wait_for(&listener, &nonce) {
             // The receiver is gone if the parent timed out.
-            let _ = heard.send(Heard::Serves);
+            let _ = events.send(ChildEvent::Ready);
         }
     })?;
-    match hears.recv_timeout(START_MAX) {
-        Ok(Heard::Serves) => println!("node is ready, process {pid}; run `jindou stop` in this directory to stop it"),
-        Ok(Heard::Ended(Ok(status))) => bail!("node exited during startup: {status}"),
-        Ok(Heard::Ended(Err(error))) => return Err(error).context("failed to wait for the node process"),
-        Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => println!(
-            "node is running, process {pid}, but not ready yet; see its log and /readyz"
-        ),
+    match receiver.recv_timeout(START_TIMEOUT) {
+        Ok(ChildEvent::Ready) => {
+            println!("node is ready, process {pid}; run `jindou stop` in this directory to stop it")
+        }
+        Ok(ChildEvent::Exited(Ok(status))) => bail!("node exited during startup: {status}"),
+        Ok(ChildEvent::Exited(Err(error))) => {
+            return Err(error).context("failed to wait for the node process");
+        }
+        Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
+            println!("node is running, process {pid}, but not ready yet; see its log and /readyz")
+        }
     }
     Ok(())
 }
 
 /// Forwards the child's stderr, then waits for it to exit.
-fn watch(mut child: Child, heard: &mpsc::Sender<Heard>) {
+fn watch(mut child: Child, events: &mpsc::Sender<ChildEvent>) {
     if let Some(mut stderr) = child.stderr.take() {
         // Returns when the child closes its stderr.
         let _ = io::copy(&mut stderr, &mut io::stderr());
     }
-    let _ = heard.send(Heard::Ended(child.wait()));
+    let _ = events.send(ChildEvent::Exited(child.wait()));
 }
 
 /// Waits for a connection that sends the nonce, ignoring all others.
 fn wait_for(listener: &TcpListener, nonce: &[u8]) -> bool {
     listener.incoming().flatten().any(|mut stream| {
         let mut given = [0; NONCE_SIZE];
-        stream.set_read_timeout(Some(ANSWER_MAX)).is_ok()
+        stream.set_read_timeout(Some(PINGBACK_TIMEOUT)).is_ok()
             && stream.read_exact(&mut given).is_ok()
             && given == nonce
     })
@@ -115,32 +120,32 @@ impl Detached {
     ///
     /// # Errors
     /// `pingback` is invalid, or a node is already running from this directory.
-    pub fn begin(pingback: &str) -> anyhow::Result<Self> {
+    pub fn start(pingback: &str) -> anyhow::Result<Self> {
         let parent = pingback.parse().context("--pingback: invalid address")?;
         // Fails only if the process already leads its group or session.
         let _ = nix::unistd::setsid();
-        Ok(Self { parent, _file: PidFile::take(Path::new(PID_FILE))? })
+        Ok(Self { parent, _file: PidFile::acquire(Path::new(PID_FILE))? })
     }
 
     /// Returns a callback that releases stderr and signals readiness by echoing the nonce from
     /// stdin.
-    pub fn serving(&self) -> impl FnOnce() + Send + 'static {
+    pub fn ready_callback(&self) -> impl FnOnce() + Send + 'static {
         let parent = self.parent;
         move || {
-            if let Err(error) = answer(&parent) {
+            if let Err(error) = send_pingback(&parent) {
                 tracing::warn!(%parent, %error, "failed to notify parent process of readiness");
             }
         }
     }
 }
 
-fn answer(parent: &SocketAddr) -> io::Result<()> {
+fn send_pingback(parent: &SocketAddr) -> io::Result<()> {
     let mut nonce = Vec::new();
     // Limit the read; only the nonce is expected.
     io::stdin().take(4096).read_to_end(&mut nonce)?;
     nix::unistd::dup2_stderr(File::options().write(true).open("/dev/null")?)?;
-    let mut stream = TcpStream::connect_timeout(parent, ANSWER_MAX)?;
-    stream.set_write_timeout(Some(ANSWER_MAX))?;
+    let mut stream = TcpStream::connect_timeout(parent, PINGBACK_TIMEOUT)?;
+    stream.set_write_timeout(Some(PINGBACK_TIMEOUT))?;
     stream.write_all(&nonce)
 }
 
@@ -152,7 +157,7 @@ struct PidFile {
 }
 
 impl PidFile {
-    fn take(path: &Path) -> anyhow::Result<Self> {
+    fn acquire(path: &Path) -> anyhow::Result<Self> {
         let name = path.display();
         let mut file = OpenOptions::new()
             .read(true)
@@ -165,7 +170,9 @@ impl PidFile {
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                bail!("{name} is locked: a node started with -d is already running from this directory")
+                bail!(
+                    "{name} is locked: a node started with -d is already running from this directory"
+                )
             }
             Err(TryLockError::Error(error)) => {
                 return Err(error).with_context(|| format!("cannot lock {name}"));
@@ -227,29 +234,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nonce_is_taken_from_the_child_only() {
+    fn pingback_requires_nonce() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let address = listener.local_addr().unwrap();
         let nonce = nonce().unwrap();
-        let teller = thread::spawn(move || {
+        let sender = thread::spawn(move || {
             TcpStream::connect(address).unwrap().write_all(b"short").unwrap();
             TcpStream::connect(address).unwrap().write_all(&[1; NONCE_SIZE]).unwrap();
             TcpStream::connect(address).unwrap().write_all(&nonce).unwrap();
         });
         assert!(wait_for(&listener, &nonce));
-        teller.join().unwrap();
+        sender.join().unwrap();
     }
 
     #[test]
-    fn a_pid_file_is_one_nodes_and_a_left_over_one_stops_nobody() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x.pid");
+    fn pid_file_is_exclusive_and_detects_staleness() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.pid");
         assert!(stop_at(&path).unwrap_err().to_string().contains("no node was started with -d"));
         fs::write(&path, "1").unwrap();
         assert!(stop_at(&path).unwrap_err().to_string().contains("is stale"));
-        let held = PidFile::take(&path).unwrap();
+        let held = PidFile::acquire(&path).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), std::process::id().to_string());
-        assert!(PidFile::take(&path).unwrap_err().to_string().contains("is locked"));
+        assert!(PidFile::acquire(&path).unwrap_err().to_string().contains("is locked"));
         held.file.set_len(0).unwrap();
         assert!(stop_at(&path).unwrap_err().to_string().contains("no valid PID"));
     }

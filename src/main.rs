@@ -21,12 +21,12 @@ fn main() -> ExitCode {
     // Kernels that do not support this call are left as they are.
     let _ = nix::sys::prctl::set_thp_disable(true);
     let cli = Cli::parse();
-    let ended = run(&cli);
+    let exit = run(&cli);
     log::flush();
-    match ended {
+    match exit {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log::last_words(&error);
+            log::print_fatal(&error);
             ExitCode::FAILURE
         }
     }
@@ -50,40 +50,40 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
                 let kind = if warning.is_expected() { "note" } else { "warning" };
                 eprintln!("{kind}: {warning}");
             }
-            print!("{}", config.show());
+            print!("{}", config.to_yaml());
             Ok(())
         }
         Some(Command::Stop) => daemon::stop(),
         None => match &cli.pingback {
             None if cli.daemon => daemon::detach(std::env::args_os().skip(1)),
-            None => end(serve(cli, || ())?),
+            None => exit_or_restart(serve(cli, || ())?),
             Some(parent) => {
-                let detached = daemon::Detached::begin(parent)?;
-                let ended = serve(cli, detached.serving());
+                let detached = daemon::Detached::start(parent)?;
+                let exit = serve(cli, detached.ready_callback());
                 // Flush first: `stop` returns, and scripts read the log, as soon as the PID file is
                 // gone.
                 log::flush();
                 drop(detached);
-                end(ended?)
+                exit_or_restart(exit?)
             }
         },
     }
 }
 
 /// Returns, or re-executes this binary with the same arguments if the node requested a restart.
-fn end(ended: node::Ended) -> anyhow::Result<()> {
-    match ended {
-        node::Ended::Stopped => Ok(()),
-        node::Ended::ToBeginAgain { ignores_hangup } => {
+fn exit_or_restart(exit: node::Exit) -> anyhow::Result<()> {
+    match exit {
+        node::Exit::Stopped => Ok(()),
+        node::Exit::Restart { ignores_hangup } => {
             log::flush();
-            let program = std::env::current_exe()?;
+            let executable = std::env::current_exe()?;
             let mut command = if ignores_hangup {
                 // This process installed a SIGHUP handler, which exec resets to the default action.
                 let mut nohup = process::Command::new("nohup");
-                nohup.arg(program);
+                nohup.arg(executable);
                 nohup
             } else {
-                process::Command::new(program)
+                process::Command::new(executable)
             };
             Err(command.args(std::env::args_os().skip(1)).exec())
                 .context("failed to restart the node")
@@ -92,18 +92,18 @@ fn end(ended: node::Ended) -> anyhow::Result<()> {
 }
 
 /// Runs the node and calls `serving` once it is ready.
-fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<node::Ended> {
+fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<node::Exit> {
     let signals = node::Signals::catch()?;
     let config = config::load(&cli.sources())?;
     // Reject a foreign data directory before writing anything, including log files.
-    DataDir::look(&config.data_dir)?;
+    DataDir::read_layout(&config.data_dir)?;
     let is_first = !config.data_dir.join("FORMAT").exists();
     anyhow::ensure!(
-        !(is_first && cli.no_stdout && config.admission.draws_manager_token),
+        !(is_first && cli.no_stdout && config.admission.generates_manager_token),
         "profile: closed generates a manager token on first start and prints it once to stdout: set managerToken, or start once without -d and --noStdout"
     );
-    let is_watched = !cli.no_stdout && std::io::stdout().is_terminal();
-    let welcome = (is_first && is_watched).then(|| welcome::addresses(&config));
+    let is_terminal = !cli.no_stdout && std::io::stdout().is_terminal();
+    let welcome = (is_first && is_terminal).then(|| welcome::addresses(&config));
     log::start(&config.logging, !cli.no_stdout)?;
     for warning in &config.warnings {
         match warning.is_expected() {
@@ -111,13 +111,13 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
             false => tracing::warn!(detail = %warning, "configuration warning"),
         }
     }
-    if let Some(fault) = zone::fault() {
+    if let Some(fault) = zone::load_error() {
         tracing::warn!(error = %fault, "failed to load time zone; using UTC");
     }
     let (per_shard_mib, shards) = (config.limits.budget.0 >> 20, config.runtime.shards);
     tracing::info!(total_mib = per_shard_mib * shards, per_shard_mib, "queue memory budget");
-    tracing::info!(networks = %config.believed(), "accepting client addresses from trusted proxies");
-    for door in config.open_doors() {
+    tracing::info!(networks = %config.describe_trusted_proxies(), "accepting client addresses from trusted proxies");
+    for door in config.security_warnings() {
         tracing::warn!(detail = %door, "insecure setting");
     }
     let serving = move || {
@@ -128,9 +128,9 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
             let _ = std::io::stdout().write_all(welcome.as_bytes());
         }
     };
-    let ended = node::run(&config, &signals, Box::new(serving));
-    if let Err(error) = &ended {
-        tracing::error!(error = %log::told(error), "node failed");
+    let exit = node::run(&config, &signals, Box::new(serving));
+    if let Err(error) = &exit {
+        tracing::error!(error = %log::format_error(error), "node failed");
     }
-    ended
+    exit
 }

@@ -24,14 +24,14 @@ const STACK_SIZE_MAX: usize = 256 << 10;
 
 thread_local! {
     /// Has no destructor, so it stays usable for as long as the thread allocates.
-    static STACKS: [Stack; Class::COUNT] = const { [const { Stack::new() }; Class::COUNT] };
+    static STACKS: [Stack; SizeClass::COUNT] = const { [const { Stack::new() }; SizeClass::COUNT] };
 }
 
 /// A size class: 16 bytes, 32 bytes and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Class(usize);
+struct SizeClass(usize);
 
-impl Class {
+impl SizeClass {
     const COUNT: usize = SIZE_MAX / ALIGN;
 
     /// The smallest class that fits the layout, if any.
@@ -50,16 +50,16 @@ impl Class {
 struct Stack {
     top: Cell<Option<NonNull<u8>>>,
     /// Remaining capacity in blocks.
-    room: Cell<usize>,
+    remaining: Cell<usize>,
 }
 
 impl Stack {
     const fn new() -> Self {
-        Self { top: Cell::new(None), room: Cell::new(0) }
+        Self { top: Cell::new(None), remaining: Cell::new(0) }
     }
 
     #[inline]
-    fn of<T>(class: Class, work: impl FnOnce(&Self) -> Option<T>) -> Option<T> {
+    fn of<T>(class: SizeClass, work: impl FnOnce(&Self) -> Option<T>) -> Option<T> {
         STACKS.with(|stacks| work(stacks.get(class.0)?))
     }
 
@@ -68,7 +68,7 @@ impl Stack {
         let top = self.top.get()?;
         // SAFETY: `push` wrote the pointer, and the stack has owned the block since.
         self.top.set(unsafe { top.cast().read() });
-        self.room.set(self.room.get() + 1);
+        self.remaining.set(self.remaining.get() + 1);
         Some(top)
     }
 
@@ -78,7 +78,7 @@ impl Stack {
     /// The block must belong to this stack's class, and the caller gives up ownership.
     #[inline]
     unsafe fn push(&self, block: NonNull<u8>) -> Option<()> {
-        self.room.set(self.room.get().checked_sub(1)?);
+        self.remaining.set(self.remaining.get().checked_sub(1)?);
         // SAFETY: every class is large enough and aligned for a pointer.
         unsafe { block.cast().write(self.top.replace(Some(block))) };
         Some(())
@@ -94,7 +94,7 @@ pub struct Allocator;
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let Some(class) = Class::of(layout) else {
+        let Some(class) = SizeClass::of(layout) else {
             // SAFETY: the caller upholds the same contract.
             return unsafe { MiMalloc.alloc(layout) };
         };
@@ -118,14 +118,14 @@ unsafe impl GlobalAlloc for Allocator {
                 std::process::abort();
             }
             let push = |stack: &Stack| stack.push(NonNull::new(block)?);
-            if Class::of(layout).and_then(|class| Stack::of(class, push)).is_none() {
+            if SizeClass::of(layout).and_then(|class| Stack::of(class, push)).is_none() {
                 MiMalloc.dealloc(block, layout);
             }
         }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        match Class::of(layout) {
+        match SizeClass::of(layout) {
             // SAFETY: as in `alloc`.
             Some(class) => unsafe { libmimalloc_sys::mi_zalloc(class.size()).cast() },
             // SAFETY: the caller upholds the same contract.
@@ -137,12 +137,12 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the caller guarantees that the new size forms a valid layout and that the block
         // has `layout.size()` bytes.
         unsafe {
-            let wanted = Layout::from_size_align_unchecked(size, layout.align());
-            match Class::of(wanted) {
+            let new_layout = Layout::from_size_align_unchecked(size, layout.align());
+            match SizeClass::of(new_layout) {
                 None => MiMalloc.realloc(block, layout, size),
-                class if class == Class::of(layout) => block,
+                class if class == SizeClass::of(layout) => block,
                 Some(_) => {
-                    let new = self.alloc(wanted);
+                    let new = self.alloc(new_layout);
                     if !new.is_null() {
                         ptr::copy_nonoverlapping(block, new, size.min(layout.size()));
                         self.dealloc(block, layout);
@@ -157,25 +157,26 @@ unsafe impl GlobalAlloc for Allocator {
 /// Keeps the current thread's cache enabled until dropped.
 #[derive(Debug)]
 #[must_use]
-pub struct Keeping(PhantomData<*const ()>);
+pub struct ThreadCacheGuard(PhantomData<*const ()>);
 
 /// Enables the cache for an allocation-heavy thread, which should call [`release_unused`]
 /// periodically. At most one guard may exist per thread.
-pub fn keep_freed() -> Keeping {
+pub fn enable_thread_cache() -> ThreadCacheGuard {
     empty_stacks();
-    for_each_stack(|class, stack| stack.room.set(STACK_SIZE_MAX / class.size()));
-    Keeping(PhantomData)
+    for_each_stack(|class, stack| stack.remaining.set(STACK_SIZE_MAX / class.size()));
+    ThreadCacheGuard(PhantomData)
 }
 
-impl Drop for Keeping {
+impl Drop for ThreadCacheGuard {
     fn drop(&mut self) {
         empty_stacks();
-        for_each_stack(|_, stack| stack.room.set(0));
+        for_each_stack(|_, stack| stack.remaining.set(0));
     }
 }
 
-fn for_each_stack(work: impl Fn(Class, &Stack)) {
-    STACKS.with(|stacks| (0..).zip(stacks).for_each(|(class, stack)| work(Class(class), stack)));
+fn for_each_stack(work: impl Fn(SizeClass, &Stack)) {
+    STACKS
+        .with(|stacks| (0..).zip(stacks).for_each(|(class, stack)| work(SizeClass(class), stack)));
 }
 
 fn empty_stacks() {
@@ -189,7 +190,7 @@ fn empty_stacks() {
 
 /// Returns this thread's free memory to the OS, including blocks freed by other threads. mimalloc
 /// otherwise reclaims those only on allocation, which an idle thread never performs.
-pub fn give_back() {
+pub fn release_unused() {
     empty_stacks();
     // SAFETY: takes no pointers, and may be called by any thread at any time.
     unsafe { libmimalloc_sys::mi_collect(true) };

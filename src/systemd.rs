@@ -13,8 +13,8 @@ use tracing::Level;
 /// `JOURNAL_STREAM`.
 pub(crate) fn is_journal(stream: u8) -> bool {
     let Ok(journal) = env::var("JOURNAL_STREAM") else { return false };
-    let there = fs::metadata(format!("/proc/self/fd/{stream}"));
-    there.is_ok_and(|there| journal == format!("{}:{}", there.st_dev(), there.st_ino()))
+    let metadata = fs::metadata(format!("/proc/self/fd/{stream}"));
+    metadata.is_ok_and(|metadata| journal == format!("{}:{}", metadata.st_dev(), metadata.st_ino()))
 }
 
 /// The syslog priority prefix for a line, which the journal strips.
@@ -28,7 +28,7 @@ pub(crate) fn priority(level: Level) -> &'static str {
 }
 
 /// Sends the status shown by `systemctl status`, preceded by `state` unless that is empty.
-pub(crate) fn tell(state: &str, status: &str) {
+pub(crate) fn notify(state: &str, status: &str) {
     let Some(socket) = env::var_os("NOTIFY_SOCKET") else { return };
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name),

@@ -16,7 +16,7 @@ use ureq::{
 /// # Errors
 /// `caFile` is unreadable or contains no certificate.
 pub(crate) fn tls(ca_file: Option<&Path>) -> anyhow::Result<TlsConfig> {
-    let mut all = of_system();
+    let mut all = system_roots();
     if let Some(path) = ca_file {
         let named = || format!("caFile {}", path.display());
         let text = fs::read(path).with_context(|| format!("cannot read {}", named()))?;
@@ -28,47 +28,47 @@ pub(crate) fn tls(ca_file: Option<&Path>) -> anyhow::Result<TlsConfig> {
         }
         anyhow::ensure!(all.len() > before, "{} contains no certificate in PEM format", named());
     }
-    Ok(believing(&all))
+    Ok(with_roots(&all))
 }
 
 /// A TLS configuration that trusts only the system's CAs.
 pub(crate) fn system() -> TlsConfig {
-    believing(&of_system())
+    with_roots(&system_roots())
 }
 
 /// An HTTP client with a total timeout per request.
-pub(crate) fn agent(tls: TlsConfig, call_max: Duration) -> Agent {
-    Agent::new_with_config(agent_config(tls, call_max).build())
+pub(crate) fn agent(tls: TlsConfig, timeout: Duration) -> Agent {
+    Agent::new_with_config(agent_config(tls, timeout).build())
 }
 
 /// Like [`agent`], but does not follow redirects.
-pub(crate) fn agent_without_redirects(tls: TlsConfig, call_max: Duration) -> Agent {
-    Agent::new_with_config(agent_config(tls, call_max).max_redirects(0).build())
+pub(crate) fn agent_without_redirects(tls: TlsConfig, timeout: Duration) -> Agent {
+    Agent::new_with_config(agent_config(tls, timeout).max_redirects(0).build())
 }
 
-fn agent_config(tls: TlsConfig, call_max: Duration) -> ConfigBuilder<AgentScope> {
+fn agent_config(tls: TlsConfig, timeout: Duration) -> ConfigBuilder<AgentScope> {
     Agent::config_builder()
         .http_status_as_error(false)
-        .timeout_global(Some(call_max))
+        .timeout_global(Some(timeout))
         .user_agent("jindou")
         .proxy(None)
         .tls_config(tls)
 }
 
 /// Formats a request error without the URL, which may contain a password or token.
-pub(crate) fn told(error: &ureq::Error) -> String {
+pub(crate) fn redact_error(error: &ureq::Error) -> String {
     if matches!(error, ureq::Error::BadUri(_)) {
         return "the URL has no valid host".to_owned();
     }
     error.to_string()
 }
 
-fn of_system() -> Vec<Certificate<'static>> {
+fn system_roots() -> Vec<Certificate<'static>> {
     let system = rustls_native_certs::load_native_certs().certs;
     system.iter().map(|certificate| Certificate::from_der(certificate).to_owned()).collect()
 }
 
-fn believing(all: &[Certificate<'static>]) -> TlsConfig {
+fn with_roots(all: &[Certificate<'static>]) -> TlsConfig {
     // Fall back to the bundled roots in an image without ca-certificates.
     let roots = if all.is_empty() { RootCerts::WebPki } else { RootCerts::new_with_certs(all) };
     TlsConfig::builder().root_certs(roots).build()
@@ -92,7 +92,7 @@ mod tests {
     };
 
     #[test]
-    fn a_back_end_that_the_company_has_signed_is_believed_once_its_authority_is_named() {
+    fn ca_file_trusts_private_ca() {
         let authority_key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -124,12 +124,12 @@ mod tests {
             }
         });
         let call = |ca_file| {
-            let api = Api::trusting(tls(ca_file).unwrap(), &url, None);
-            api.ask("GET", "/", "").map(|(status, _)| status)
+            let api = Api::with_tls(tls(ca_file).unwrap(), &url, None);
+            api.request("GET", "/", "").map(|(status, _)| status)
         };
         assert!(call(None).is_err());
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("ca.pem");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ca.pem");
         fs::write(&path, authority.pem()).unwrap();
         assert_eq!(call(Some(&path)).unwrap(), 200);
         fs::write(&path, "nothing").unwrap();

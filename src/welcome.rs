@@ -12,7 +12,7 @@ pub fn addresses(config: &Config) -> String {
     let mut lines = "\nThe node is ready. Open\n".to_owned();
     let mut line = |name: &str, listener: Option<&ListenAddr>, path: &str| {
         if let Some(listener) = listener {
-            let _ = writeln!(lines, "  {name:8} http://{}{path}", reached(listener, host));
+            let _ = writeln!(lines, "  {name:8} http://{}{path}", reachable_addr(listener, host));
         }
     };
     line("chat", listen.demo.as_ref(), "/chatdemo/");
@@ -23,7 +23,7 @@ pub fn addresses(config: &Config) -> String {
 }
 
 /// The host and port for reaching a listener.
-fn reached(listener: &ListenAddr, host: &str) -> String {
+fn reachable_addr(listener: &ListenAddr, host: &str) -> String {
     let is_everywhere = matches!(listener.host.as_str(), "" | "0.0.0.0" | "::");
     let host = if host.is_empty() { "127.0.0.1" } else { host };
     if is_everywhere { format!("{host}:{}", listener.port) } else { listener.to_string() }
@@ -45,12 +45,12 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn what_is_on_is_named_with_the_host_that_others_know() {
+    fn lists_enabled_listeners_with_advertised_host() {
         let text =
             addresses(&config("external: {ip: 10.0.0.7}\nmanager: {addr: 'localhost:1'}", &[]));
-        let wanted = "  chat     http://10.0.0.7:5172/chatdemo/\n  manager  http://localhost:1/web/\n  \
+        let expected = "  chat     http://10.0.0.7:5172/chatdemo/\n  manager  http://localhost:1/web/\n  \
                       API      http://10.0.0.7:5001/docs\n";
-        assert!(text.ends_with(wanted), "{text}");
+        assert!(text.ends_with(expected), "{text}");
         let text = addresses(&config("demo: {on: false}", &[]));
         assert!(!text.contains("chat"), "{text}");
         assert_eq!(host_of("http://[::1]:80/x"), "[::1]");

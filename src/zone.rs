@@ -27,7 +27,7 @@ fn in_zone(since_epoch: Duration, zone: TimeZone) -> ZonedDateTime {
 }
 
 /// Describes the error if `TZ` is set to an invalid zone.
-pub fn fault() -> Option<String> {
+pub fn load_error() -> Option<String> {
     let error = TimeZone::try_system().err()?;
     let name = env::var("TZ").ok().filter(|name| !name.is_empty())?;
     Some(format!("TZ = {name:?} is not a valid time zone: {error}"))

@@ -16,8 +16,8 @@ use futures::channel::oneshot;
 use jindou_core::{id::ChannelId, map::Map};
 
 use crate::{
-    api::{Api, Call},
-    response::{Refusal, Rejection},
+    api::{Api, ApiRequest},
+    response::{ApiError, Rejection},
 };
 
 /// Window sizes in units. A small send takes one unit, a large one several.
@@ -79,15 +79,15 @@ impl Api {
     /// Waits until this request's message or stream event is admitted.
     pub(crate) async fn admit(
         &self,
-        call: &Call,
+        req: &ApiRequest,
         channel: &ChannelId,
         size: usize,
-    ) -> Result<Permit<'_>, Refusal> {
+    ) -> Result<Permit<'_>, ApiError> {
         let admitted =
-            self.admission.admit(|| self.node.now().mono_ms, call.client, channel, size).await;
+            self.admission.admit(|| self.node.now().mono_ms, req.client, channel, size).await;
         admitted.map_err(|rejection| {
             self.settings.admission_timeouts.fetch_add(1, Ordering::Relaxed);
-            Refusal::Rejected(rejection)
+            ApiError::Rejected(rejection)
         })
     }
 }

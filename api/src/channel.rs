@@ -10,10 +10,10 @@ use jindou_core::{
 };
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     ids::{check_chars, is_blank, without_blanks},
     json::body,
-    response::{ApiResult, Refusal, done},
+    response::{ApiError, ApiResult, write_result},
 };
 
 body! {
@@ -50,17 +50,17 @@ body! {
 }
 
 /// POST /channel: creates or updates a channel, with members.
-pub(crate) async fn create(api: &Api, call: &Call) -> ApiResult {
-    let body: ChannelBody = call.read().map_err(Refusal::Format)?;
+pub(crate) async fn create(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: ChannelBody = req.parse_body().map_err(ApiError::Format)?;
     if is_blank(&body.channel_id) {
-        return Err(Refusal::Rule("频道ID不能为空！"));
+        return Err(ApiError::Static("频道ID不能为空！"));
     }
     if body.channel_type == 0 {
-        return Err(Refusal::Rule("频道类型错误！"));
+        return Err(ApiError::Static("频道类型错误！"));
     }
     check_chars("channel_id", &body.channel_id, "频道ID不能包含特殊字符！")?;
     if body.channel_type == kind::PERSON && !body.subscribers.is_empty() {
-        return Err(Refusal::Rule("不支持个人频道添加订阅者！"));
+        return Err(ApiError::Static("不支持个人频道添加订阅者！"));
     }
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     api.settings.check_uids("subscriber", &body.subscribers)?;
@@ -74,12 +74,12 @@ pub(crate) async fn create(api: &Api, call: &Call) -> ApiResult {
     };
     let members = (body.reset == 1, without_blanks(&body.subscribers));
     let reply = pieces::write_channel(api, &channel, Some(info), members).await;
-    done(&reply, "创建或更新频道失败")
+    write_result(&reply, "创建或更新频道失败")
 }
 
 /// POST /channel/info: creates or updates only the flags. Accepts any ID, even an empty one.
-pub(crate) async fn info(api: &Api, call: &Call) -> ApiResult {
-    let body: InfoBody = call.read().map_err(Refusal::bad_body)?;
+pub(crate) async fn info(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: InfoBody = req.parse_body().map_err(ApiError::bad_body)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = ChannelId::new(body.channel_id, body.channel_type);
     let request = Request::WriteChannel {
@@ -94,21 +94,21 @@ pub(crate) async fn info(api: &Api, call: &Call) -> ApiResult {
         reset: false,
         members: Vec::new(),
     };
-    let reply = api.node.ask(Target::Id(channel.id), request).await;
-    done(&reply, "添加或更新频道信息失败！")
+    let reply = api.node.request(Target::Id(channel.id), request).await;
+    write_result(&reply, "添加或更新频道信息失败！")
 }
 
 /// POST /channel/delete: sets the disband flag of an existing channel; everything else stays.
-pub(crate) async fn delete(api: &Api, call: &Call) -> ApiResult {
-    let body: DeleteBody = call.read().map_err(Refusal::Format)?;
+pub(crate) async fn delete(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: DeleteBody = req.parse_body().map_err(ApiError::Format)?;
     if body.channel_type == kind::PERSON {
-        return Err(Refusal::Rule("个人频道不支持添加订阅者！"));
+        return Err(ApiError::Static("个人频道不支持添加订阅者！"));
     }
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = ChannelId::new(body.channel_id, body.channel_type);
     let request = Request::Disband { channel: channel.clone() };
-    let reply = api.node.ask(Target::Id(channel.id), request).await;
-    done(&reply, "更新频道信息失败！")
+    let reply = api.node.request(Target::Id(channel.id), request).await;
+    write_result(&reply, "更新频道信息失败！")
 }
 
 #[cfg(test)]

@@ -4,40 +4,40 @@
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
-    response::{ApiResult, Refusal, value},
+    api::{Api, ApiRequest},
+    response::{ApiError, ApiResult, json_response},
 };
 
 #[derive(Serialize)]
-struct Addresses<'a> {
+struct AddressesJson<'a> {
     tcp_addr: &'a str,
     ws_addr: &'a str,
     wss_addr: &'a str,
 }
 
 #[derive(Serialize)]
-struct Batch<'a> {
+struct BatchJson<'a> {
     #[serde(flatten)]
-    addresses: Addresses<'a>,
+    addresses: AddressesJson<'a>,
     uids: Option<Vec<String>>,
 }
 
-fn addresses<'a>(api: &'a Api, call: &Call) -> Addresses<'a> {
+fn addresses<'a>(api: &'a Api, req: &ApiRequest) -> AddressesJson<'a> {
     let own = &api.settings.addresses;
-    if call.query.signed("intranet") == 1 {
-        return Addresses { tcp_addr: &own.intranet_tcp, ws_addr: "", wss_addr: "" };
+    if req.query.signed("intranet") == 1 {
+        return AddressesJson { tcp_addr: &own.intranet_tcp, ws_addr: "", wss_addr: "" };
     }
-    Addresses { tcp_addr: &own.tcp, ws_addr: &own.ws, wss_addr: &own.wss }
+    AddressesJson { tcp_addr: &own.tcp, ws_addr: &own.ws, wss_addr: &own.wss }
 }
 
 /// GET /route.
-pub(crate) fn route(api: &Api, call: &Call) -> ApiResult {
-    Ok(value(&addresses(api, call)))
+pub(crate) fn route(api: &Api, req: &ApiRequest) -> ApiResult {
+    Ok(json_response(&addresses(api, req)))
 }
 
 /// POST /route/batch: one element, with the uids of the body.
-pub(crate) fn batch(api: &Api, call: &Call) -> ApiResult {
-    let uids: Option<Vec<String>> = call.read().map_err(Refusal::bad_body)?;
+pub(crate) fn batch(api: &Api, req: &ApiRequest) -> ApiResult {
+    let uids: Option<Vec<String>> = req.parse_body().map_err(ApiError::bad_body)?;
     api.settings.check_count("uids", uids.as_ref().map_or(0, Vec::len))?;
-    Ok(value(&[Batch { addresses: addresses(api, call), uids }]))
+    Ok(json_response(&[BatchJson { addresses: addresses(api, req), uids }]))
 }

@@ -9,10 +9,10 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     json::body,
-    plan::plan,
-    response::{ApiResult, Refusal, done, ok, value},
+    plan::dry_run_steps,
+    response::{ApiError, ApiResult, json_response, ok, write_result},
     time::{duration, rfc3339},
 };
 
@@ -92,11 +92,12 @@ fn device(flag: u8, level: u8) -> String {
 }
 
 /// All connections of a node, across its shards. All nodes have the same shard count.
-pub(crate) async fn all(api: &Api, node_id: u64) -> Result<Vec<ConnectionInfo>, Refusal> {
-    let asked = (0..api.node.shards())
-        .map(|shard| api.node.ask(shard_at(api, node_id, ShardId(shard)), Request::Connections));
+pub(crate) async fn all(api: &Api, node_id: u64) -> Result<Vec<ConnectionInfo>, ApiError> {
+    let requested = (0..api.node.shards()).map(|shard| {
+        api.node.request(shard_at(api, node_id, ShardId(shard)), Request::Connections)
+    });
     let mut connections = Vec::new();
-    for reply in join_all(asked).await {
+    for reply in join_all(requested).await {
         let Reply::Connections(of_shard) = reply else {
             return Err(unknown_node(&reply, "节点不存在！"));
         };
@@ -106,10 +107,10 @@ pub(crate) async fn all(api: &Api, node_id: u64) -> Result<Vec<ConnectionInfo>, 
 }
 
 /// Applies the default and maximum to a requested page size.
-pub(crate) fn limit(asked: i64) -> usize {
-    match usize::try_from(asked) {
+pub(crate) fn limit(requested: i64) -> usize {
+    match usize::try_from(requested) {
         Ok(0) | Err(_) => LIMIT_DEFAULT,
-        Ok(asked) => asked.min(LIMIT_MAX),
+        Ok(requested) => requested.min(LIMIT_MAX),
     }
 }
 
@@ -123,8 +124,8 @@ struct ConnzJson {
 }
 
 /// GET /connz. `total` counts every socket, but only those past CONNECT are listed.
-pub(crate) async fn connz(api: &Api, call: &Call) -> ApiResult {
-    let query = &call.query;
+pub(crate) async fn connz(api: &Api, req: &ApiRequest) -> ApiResult {
+    let query = &req.query;
     let offset = usize::try_from(query.signed("offset")).unwrap_or(0);
     let limit = limit(query.signed("limit"));
     let mut connections = all(api, query.unsigned("node_id")).await?;
@@ -138,7 +139,7 @@ pub(crate) async fn connz(api: &Api, call: &Call) -> ApiResult {
         .take(limit)
         .map(|info| ConnectionJson::new(api, info, now_ms))
         .collect();
-    Ok(value(&ConnzJson {
+    Ok(json_response(&ConnzJson {
         connections: shown,
         now: rfc3339(now_ms, api.settings.zone),
         total,
@@ -183,7 +184,7 @@ fn sort(connections: &mut [ConnectionInfo], by: &str, now_ms: i64) {
 }
 
 /// Whether a node ID in a request refers to this node, as 0 always does.
-pub(crate) fn is_here(api: &Api, node_id: u64) -> bool {
+pub(crate) fn is_local_node(api: &Api, node_id: u64) -> bool {
     node_id == 0 || node_id == api.settings.node.0
 }
 
@@ -194,52 +195,56 @@ body! {
 
 /// POST /conn/kick (which sends DISCONNECT first) and /conn/remove. An unknown connection is not an
 /// error.
-pub(crate) async fn end(api: &Api, call: &Call, kick: bool) -> ApiResult {
-    let body: EndBody = call.read()?;
-    if !is_here(api, body.op_node_id) {
+pub(crate) async fn close(api: &Api, req: &ApiRequest, kick: bool) -> ApiResult {
+    let body: EndBody = req.parse_body()?;
+    if !is_local_node(api, body.op_node_id) {
         let view = api.node.cluster().await;
         if !view.is_ok_and(|view| view.member(NodeId(body.op_node_id)).is_some()) {
-            return Err(Refusal::Rule("node not found"));
+            return Err(ApiError::Static("node not found"));
         }
     }
     if body.conn_id == 0 {
-        return Err(Refusal::Rule("conn_id is 0"));
+        return Err(ApiError::Static("conn_id is 0"));
     }
     let nodes = [body.node_id, body.op_node_id, api.settings.node.0];
     let node = nodes.into_iter().find(|id| *id != 0).map(|id| id.to_string());
     let step = json!({
         "what": "connection_ends", "uid": body.uid, "conn_id": body.conn_id, "node": node,
     });
-    if let Some(answer) = plan(call, &[step]) {
-        return answer;
+    if let Some(response) = dry_run_steps(req, &[step]) {
+        return response;
     }
     let Ok(conn) = u64::try_from(body.conn_id).map(ConnId) else {
         return Ok(ok());
     };
     let node_id = if body.node_id == 0 { body.op_node_id } else { body.node_id };
-    if is_here(api, node_id) && conn.shard().0 >= api.node.shards() {
+    if is_local_node(api, node_id) && conn.shard().0 >= api.node.shards() {
         return Ok(ok());
     }
-    let request = Request::EndConnection { uid: body.uid.into(), conn, kick };
-    let reply = api.node.ask(shard_at(api, node_id, conn.shard()), request).await;
+    let request = Request::CloseConnection { uid: body.uid.into(), conn, kick };
+    let reply = api.node.request(shard_at(api, node_id, conn.shard()), request).await;
     // An unknown or unreachable node has no connections.
-    if matches!(reply, Reply::Failed(Failure::NoLeader)) && !is_here(api, node_id) {
+    if matches!(reply, Reply::Failed(Failure::NoLeader)) && !is_local_node(api, node_id) {
         return Ok(ok());
     }
-    done(&reply, "")
+    write_result(&reply, "")
 }
 
 /// Addresses a shard on the requested node.
 fn shard_at(api: &Api, node_id: u64, shard: ShardId) -> Target {
-    if is_here(api, node_id) { Target::Shard(shard) } else { Target::Node(NodeId(node_id), shard) }
+    if is_local_node(api, node_id) {
+        Target::Shard(shard)
+    } else {
+        Target::Node(NodeId(node_id), shard)
+    }
 }
 
 /// The error for a node that is unknown or unreachable.
-fn unknown_node(reply: &Reply, text: &'static str) -> Refusal {
+fn unknown_node(reply: &Reply, text: &'static str) -> ApiError {
     if matches!(reply, Reply::Failed(Failure::NoLeader)) {
-        Refusal::Rule(text)
+        ApiError::Static(text)
     } else {
-        Refusal::by(reply, "")
+        ApiError::from_reply(reply, "")
     }
 }
 

@@ -25,13 +25,13 @@ use serde::Serialize;
 
 use self::{summaries::summaries, unread::last_and_read};
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     http::HttpResponse,
-    ids::{is_blank, read_channel, shown_to},
-    json::{body, to_json_of_size},
+    ids::{display_id, is_blank, read_channel},
+    json::{body, to_json_with_capacity},
     query::unsigned,
-    response::{ApiResult, RESPONSE_SIZE_MAX, Refusal, value},
-    stream::{Detail, Shown, Streams},
+    response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
+    stream::{Detail, MessageRenderer, RenderedMessages},
 };
 
 /// The default number of recent messages per item in syncByChannels.
@@ -42,7 +42,7 @@ pub(crate) const CHANNEL_COUNT_MAX: usize = 10_000;
 const PAGE_SIZE_DEFAULT: i64 = 100;
 const PAGE_SIZE_MAX: i64 = 500;
 
-pub(crate) const NO_ROWS: &str = "获取conversation失败！";
+pub(crate) const CONVERSATIONS_ERROR: &str = "获取conversation失败！";
 
 body! {
     /// POST /conversation/sync.
@@ -70,7 +70,7 @@ struct ItemJson<'a> {
     offset_msg_seq: i64,
     readed_to_msg_seq: u64,
     version: i64,
-    recents: Shown<'a>,
+    recents: RenderedMessages<'a>,
 }
 
 /// The approximate JSON size of an item, excluding its recent messages.
@@ -80,16 +80,16 @@ const ITEM_SIZE: usize = 320;
 fn list(mut items: Vec<ItemJson<'_>>) -> HttpResponse {
     let mut size = items.iter().map(|item| item.recents.size()).sum();
     if size > RESPONSE_SIZE_MAX {
-        size = shorten(&mut items, RESPONSE_SIZE_MAX);
+        size = truncate_recents(&mut items, RESPONSE_SIZE_MAX);
     }
     let size = ITEM_SIZE * items.len() + size;
-    HttpResponse::json(StatusCode::OK, to_json_of_size(&items, size))
+    HttpResponse::json(StatusCode::OK, to_json_with_capacity(&items, size))
 }
 
 /// Drops recent messages until the rest fit, and returns their size. Every item gets its newest
 /// message before any gets more.
-fn shorten(items: &mut [ItemJson<'_>], size_max: usize) -> usize {
-    let whole: Vec<Shown<'_>> = items
+fn truncate_recents(items: &mut [ItemJson<'_>], size_max: usize) -> usize {
+    let whole: Vec<RenderedMessages<'_>> = items
         .iter_mut()
         .map(|item| {
             let none = item.recents.first(0);
@@ -113,20 +113,20 @@ fn shorten(items: &mut [ItemJson<'_>], size_max: usize) -> usize {
 /// Combines a channel's summary with the user's conversation row.
 fn item<'a>(
     uid: &str,
-    View { channel, row, .. }: &'a View,
-    (summary, place): &'a (Summary, Option<Place>),
-    streams: &'a Streams,
+    ConversationView { channel, row, .. }: &'a ConversationView,
+    (summary, key): &'a (Summary, Option<SortKey>),
+    streams: &'a MessageRenderer,
 ) -> ItemJson<'a> {
     let newest = summary.recents.first();
     let (last, read) = last_and_read(uid, *row, summary);
-    let timestamp = place.map_or(0, |(timestamp, _)| timestamp);
+    let timestamp = key.map_or(0, |(timestamp, _)| timestamp);
     // Without a message, use the row's update time, also in nanoseconds.
-    let version = match place {
+    let version = match key {
         Some(_) => timestamp.saturating_mul(1_000_000_000),
         None => row.updated_ms.saturating_mul(1_000_000),
     };
     ItemJson {
-        channel_id: shown_to(uid, channel),
+        channel_id: display_id(uid, channel),
         channel_type: channel.kind,
         unread: last.saturating_sub(read),
         timestamp,
@@ -135,22 +135,22 @@ fn item<'a>(
         offset_msg_seq: 0,
         readed_to_msg_seq: read,
         version,
-        recents: streams.show_all(&summary.recents, Detail::Full),
+        recents: streams.render_all(&summary.recents, Detail::Full),
     }
 }
 
 /// POST /conversation/sync.
-pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
-    let body: SyncBody = call.read()?;
-    let uid = known_uid(api, body.uid)?;
+pub(crate) async fn sync(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: SyncBody = req.parse_body()?;
+    let uid = validate_uid(api, body.uid)?;
     let recent_count = usize::try_from(body.msg_count).unwrap_or(0);
     if recent_count == 0 {
-        return Ok(value::<[ItemJson<'_>; 0]>(&[]));
+        return Ok(json_response::<[ItemJson<'_>; 0]>(&[]));
     }
     let client_seqs = last_seqs(&uid, &body.last_msg_seqs);
     let is_unread_only = body.version > 0 || body.only_unread == 1;
-    let until_ms = api.until_ms();
-    let mut views: Vec<View> = rows(api, &uid).await?;
+    let deadline_ms = api.deadline_ms();
+    let mut views: Vec<ConversationView> = rows(api, &uid).await?;
     views.retain(|view| {
         let id = &view.channel;
         is_listed(api, &uid, id)
@@ -165,36 +165,37 @@ pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
         view.after = from.max(view.row.deleted_to);
     }
     if body.page >= 1 || views.len() > api.settings.conversation_count_max {
-        let places = places(api, &uid, &views, until_ms).await?;
-        let placed = views.into_iter().zip(places);
-        let placed = placed.filter_map(|(view, place)| Some((place?, view)));
-        views = newest(placed.collect(), api.settings.conversation_count_max);
+        let keys = fetch_sort_keys(api, &uid, &views, deadline_ms).await?;
+        let keyed = views.into_iter().zip(keys);
+        let keyed = keyed.filter_map(|(view, key)| Some((key?, view)));
+        views = newest(keyed.collect(), api.settings.conversation_count_max);
         page(&mut views, body.page, body.page_size);
     }
-    let found = look(api, &uid, &views, recent_count, until_ms).await?;
+    let found = fetch_with_sort_keys(api, &uid, &views, recent_count, deadline_ms).await?;
     let mut shown: Vec<_> =
-        views.iter().zip(&found).filter(|(_, (_, place))| place.is_some()).collect();
-    shown.sort_by_key(|(_, (_, place))| Reverse(*place));
-    let streams = Streams::of(api, found.iter().flat_map(|(summary, _)| &summary.recents)).await?;
+        views.iter().zip(&found).filter(|(_, (_, key))| key.is_some()).collect();
+    shown.sort_by_key(|(_, (_, key))| Reverse(*key));
+    let streams =
+        MessageRenderer::load(api, found.iter().flat_map(|(summary, _)| &summary.recents)).await?;
     let items = shown.into_iter().map(|(view, found)| item(&uid, view, found, &streams));
     Ok(list(items.collect()))
 }
 
 /// Whether a channel appears in the user's list. For the system account, this depends on a setting.
 fn is_listed(api: &Api, uid: &str, channel: &ChannelId) -> bool {
-    let is_system = channel.kind == kind::PERSON && shown_to(uid, channel) == SYSTEM_UID;
+    let is_system = channel.kind == kind::PERSON && display_id(uid, channel) == SYSTEM_UID;
     !is_system || api.settings.system_conversations_on
 }
 
 /// A user's conversation and the range to fetch from it.
-struct View {
+struct ConversationView {
     channel: ChannelId,
     row: Conversation,
     /// Only messages above this seq are shown.
     after: u64,
 }
 
-impl View {
+impl ConversationView {
     fn query(&self, count_max: usize) -> SummaryQuery {
         let (channel, read_to) = (self.channel.clone(), self.row.read_position());
         SummaryQuery { channel, after: self.after, count_max, read_to }
@@ -203,78 +204,81 @@ impl View {
 
 /// Orders conversations, highest first: the newest message's timestamp, then its ID, which starts
 /// with the time in milliseconds.
-type Place = (i64, i64);
+type SortKey = (i64, i64);
 
-fn place(summary: &Summary) -> Option<Place> {
+fn sort_key(summary: &Summary) -> Option<SortKey> {
     summary.recents.first().map(|newest| (newest.timestamp, newest.id))
 }
 
 /// Fetches summaries and sort keys. If a newest message did not fit in the reply, the keys are
 /// fetched separately.
-async fn look(
+async fn fetch_with_sort_keys(
     api: &Api,
     uid: &Name,
-    views: &[View],
+    views: &[ConversationView],
     count_max: usize,
-    until_ms: u64,
-) -> Result<Vec<(Summary, Option<Place>)>, Refusal> {
+    deadline_ms: u64,
+) -> Result<Vec<(Summary, Option<SortKey>)>, ApiError> {
     let queries = views.iter().map(|view| view.query(count_max)).collect();
-    let found = summaries(api, uid, queries, until_ms).await?;
-    let is_cut = |(view, summary): (&View, &Summary)| {
+    let found = summaries(api, uid, queries, deadline_ms).await?;
+    let is_truncated = |(view, summary): (&ConversationView, &Summary)| {
         summary.recents.is_empty() && summary.last_seq > view.after
     };
-    let places = if views.iter().zip(&found).any(is_cut) {
-        places(api, uid, views, until_ms).await?
+    let keys = if views.iter().zip(&found).any(is_truncated) {
+        fetch_sort_keys(api, uid, views, deadline_ms).await?
     } else {
-        found.iter().map(place).collect()
+        found.iter().map(sort_key).collect()
     };
-    Ok(found.into_iter().zip(places).collect())
+    Ok(found.into_iter().zip(keys).collect())
 }
 
 /// Fetches sort keys; `None` for a conversation without visible messages.
-async fn places(
+async fn fetch_sort_keys(
     api: &Api,
     uid: &Name,
-    views: &[View],
-    until_ms: u64,
-) -> Result<Vec<Option<Place>>, Refusal> {
-    let query = |view: &View| SummaryQuery { read_to: SummaryQuery::PLACE_ONLY, ..view.query(1) };
-    let summaries = summaries(api, uid, views.iter().map(query).collect(), until_ms).await?;
-    Ok(summaries.iter().map(place).collect())
+    views: &[ConversationView],
+    deadline_ms: u64,
+) -> Result<Vec<Option<SortKey>>, ApiError> {
+    let query = |view: &ConversationView| SummaryQuery {
+        read_to: SummaryQuery::METADATA_ONLY,
+        ..view.query(1)
+    };
+    let summaries = summaries(api, uid, views.iter().map(query).collect(), deadline_ms).await?;
+    Ok(summaries.iter().map(sort_key).collect())
 }
 
 /// The newest `count_max` conversations, newest first.
-fn newest(mut placed: Vec<(Place, View)>, count_max: usize) -> Vec<View> {
-    let key = |(place, _): &(Place, View)| Reverse(*place);
+fn newest(mut keyed: Vec<(SortKey, ConversationView)>, count_max: usize) -> Vec<ConversationView> {
+    let key = |(place, _): &(SortKey, ConversationView)| Reverse(*place);
     // Avoid sorting the discarded ones.
-    if placed.len() > count_max {
-        placed.select_nth_unstable_by_key(count_max, key);
-        placed.truncate(count_max);
+    if keyed.len() > count_max {
+        keyed.select_nth_unstable_by_key(count_max, key);
+        keyed.truncate(count_max);
     }
-    placed.sort_by_key(key);
-    placed.into_iter().map(|(_, view)| view).collect()
+    keyed.sort_by_key(key);
+    keyed.into_iter().map(|(_, view)| view).collect()
 }
 
 /// Rejects a blank or oversized uid.
-fn known_uid(api: &Api, uid: String) -> Result<Name, Refusal> {
+fn validate_uid(api: &Api, uid: String) -> Result<Name, ApiError> {
     if is_blank(&uid) {
-        return Err(Refusal::Rule("uid cannot be empty"));
+        return Err(ApiError::Static("uid cannot be empty"));
     }
     api.settings.check_uid("uid", &uid)?;
     Ok(uid.into())
 }
 
 /// The user's visible conversations, excluding command channels.
-async fn rows(api: &Api, uid: &Name) -> Result<Vec<View>, Refusal> {
+async fn rows(api: &Api, uid: &Name) -> Result<Vec<ConversationView>, ApiError> {
     let request = Request::Conversations { uid: uid.clone() };
-    let reply = api.node.ask(Target::Id(uid.clone()), request).await;
+    let reply = api.node.request(Target::Id(uid.clone()), request).await;
     let Reply::Conversations(rows) = reply else {
-        return Err(Refusal::by(&reply, NO_ROWS));
+        return Err(ApiError::from_reply(&reply, CONVERSATIONS_ERROR));
     };
     let seen = rows
         .into_iter()
         .filter(|(channel, row)| channel.command_base().is_none() && !row.is_hidden());
-    Ok(seen.map(|(channel, row)| View { channel, row, after: 0 }).collect())
+    Ok(seen.map(|(channel, row)| ConversationView { channel, row, after: 0 }).collect())
 }
 
 /// Keeps only the requested page, if any.
@@ -319,29 +323,29 @@ struct ChannelJson<'a> {
 
 /// POST /conversation/channels: the stored channel IDs of the user's conversations, including
 /// deleted ones.
-pub(crate) async fn channels(api: &Api, call: &Call) -> ApiResult {
-    let body: UidBody = call.read()?;
-    let uid = known_uid(api, body.uid)?;
+pub(crate) async fn channels(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: UidBody = req.parse_body()?;
+    let uid = validate_uid(api, body.uid)?;
     let mut views = rows(api, &uid).await?;
     let count_max = api.settings.conversation_count_max;
     if views.len() > count_max {
-        let places = places(api, &uid, &views, api.until_ms()).await?;
+        let keys = fetch_sort_keys(api, &uid, &views, api.deadline_ms()).await?;
         // Without a message, use the row's creation time.
-        let place = |(view, place): (View, Option<Place>)| {
-            (place.unwrap_or((view.row.created_ms.div_euclid(1000), 0)), view)
+        let key = |(view, key): (ConversationView, Option<SortKey>)| {
+            (key.unwrap_or((view.row.created_ms.div_euclid(1000), 0)), view)
         };
-        views = newest(views.into_iter().zip(places).map(place).collect(), count_max);
+        views = newest(views.into_iter().zip(keys).map(key).collect(), count_max);
     } else {
-        views.sort_by(|a, b| Conversation::by_touch((&a.channel, &a.row), (&b.channel, &b.row)));
+        views.sort_by(|a, b| Conversation::by_recency((&a.channel, &a.row), (&b.channel, &b.row)));
     }
     let list: Vec<ChannelJson<'_>> = views
         .iter()
-        .map(|View { channel, .. }| ChannelJson {
+        .map(|ConversationView { channel, .. }| ChannelJson {
             channel_id: &channel.id,
             channel_type: channel.kind,
         })
         .collect();
-    Ok(value(&list))
+    Ok(json_response(&list))
 }
 
 body! {
@@ -356,14 +360,14 @@ body! {
 
 /// POST /conversation/syncByChannels: one item per requested channel, in request order, even
 /// without a conversation. Includes deleted messages.
-pub(crate) async fn sync_by_channels(api: &Api, call: &Call) -> ApiResult {
-    let body: ByChannelsBody = call.read()?;
-    let uid = known_uid(api, body.uid)?;
+pub(crate) async fn sync_by_channels(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: ByChannelsBody = req.parse_body()?;
+    let uid = validate_uid(api, body.uid)?;
     if body.channels.is_empty() {
-        return Err(Refusal::Rule("channels cannot be empty"));
+        return Err(ApiError::Static("channels cannot be empty"));
     }
     if body.channels.len() > CHANNEL_COUNT_MAX {
-        return Err(Refusal::Rule("too many channels"));
+        return Err(ApiError::Static("too many channels"));
     }
     for channel in &body.channels {
         api.settings.check_channel(&channel.channel_id, channel.channel_type)?;
@@ -372,11 +376,11 @@ pub(crate) async fn sync_by_channels(api: &Api, call: &Call) -> ApiResult {
         Ok(0) | Err(_) => RECENT_COUNT_DEFAULT,
         Ok(count) => count,
     };
-    let until_ms = api.until_ms();
+    let deadline_ms = api.deadline_ms();
     let request = Request::Conversations { uid: uid.clone() };
-    let reply = api.node.ask(Target::Id(uid.clone()), request).await;
+    let reply = api.node.request(Target::Id(uid.clone()), request).await;
     let Reply::Conversations(rows) = reply else {
-        return Err(Refusal::by(&reply, "获取会话失败！"));
+        return Err(ApiError::from_reply(&reply, "获取会话失败！"));
     };
     let rows: BTreeMap<ChannelId, Conversation> = rows.into_iter().collect();
     let wanted: Vec<ChannelId> = body
@@ -385,14 +389,15 @@ pub(crate) async fn sync_by_channels(api: &Api, call: &Call) -> ApiResult {
         .map(|channel| read_channel(&uid, &channel.channel_id, channel.channel_type))
         .collect();
     // Fetch duplicate channels only once.
-    let once: BTreeSet<&ChannelId> = wanted.iter().collect();
+    let unique: BTreeSet<&ChannelId> = wanted.iter().collect();
     let view = |channel: &ChannelId| {
         let row = rows.get(channel).copied().unwrap_or_default();
-        View { channel: channel.clone(), row, after: 0 }
+        ConversationView { channel: channel.clone(), row, after: 0 }
     };
-    let views: Vec<View> = once.into_iter().map(view).collect();
-    let found = look(api, &uid, &views, recent_count, until_ms).await?;
-    let streams = Streams::of(api, found.iter().flat_map(|(summary, _)| &summary.recents)).await?;
+    let views: Vec<ConversationView> = unique.into_iter().map(view).collect();
+    let found = fetch_with_sort_keys(api, &uid, &views, recent_count, deadline_ms).await?;
+    let streams =
+        MessageRenderer::load(api, found.iter().flat_map(|(summary, _)| &summary.recents)).await?;
     let by_channel: BTreeMap<&ChannelId, _> =
         views.iter().zip(&found).map(|(view, found)| (&view.channel, (view, found))).collect();
     let items = wanted.iter().filter_map(|channel| {

@@ -13,7 +13,7 @@ use crate::{
     static_file::{StaticFile, static_file},
 };
 
-const PLACE: &str = "/chatdemo/";
+const DEMO_PATH: &str = "/chatdemo/";
 
 /// Built by `npm run build` in `api/web` and committed, so that building the server does not
 /// require Node.js.
@@ -27,7 +27,7 @@ const FILES: [StaticFile; 5] = [
 ];
 
 /// Handles a request on the demo port. `addresses` are this node's advertised addresses.
-pub(crate) fn answer(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
+pub(crate) fn handle(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
     let mut response = match request.method {
         Method::OPTIONS => HttpResponse::empty(StatusCode::NO_CONTENT),
         Method::GET | Method::HEAD => page(request, addresses),
@@ -42,16 +42,16 @@ fn page(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
         return HttpResponse::not_found();
     };
     match path.as_ref() {
-        "/" => with_api("/chatdemo", request, addresses),
-        "/login" => with_api(PLACE, request, addresses),
+        "/" => redirect_with_api_url("/chatdemo", request, addresses),
+        "/login" => redirect_with_api_url(DEMO_PATH, request, addresses),
         "/chatdemo" => {
             // Relative, because a reverse proxy has a different host name.
             let query = &request.query;
             let mark = if query.is_empty() { "" } else { "?" };
-            let place = format!("{PLACE}{mark}{query}");
-            HttpResponse::redirect(StatusCode::MOVED_PERMANENTLY, &place)
+            let location = format!("{DEMO_PATH}{mark}{query}");
+            HttpResponse::redirect(StatusCode::MOVED_PERMANENTLY, &location)
         }
-        path => match path.strip_prefix(PLACE) {
+        path => match path.strip_prefix(DEMO_PATH) {
             Some(name) => file(name, request, addresses),
             None => HttpResponse::not_found(),
         },
@@ -59,15 +59,19 @@ fn page(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
 }
 
 /// A redirect that adds the API URL to the query.
-fn with_api(place: &str, request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
+fn redirect_with_api_url(
+    location: &str,
+    request: &HttpRequest,
+    addresses: &Addresses,
+) -> HttpResponse {
     let api = with_host(&addresses.api_url, &request.headers);
-    HttpResponse::redirect(StatusCode::FOUND, &format!("{place}?apiurl={api}"))
+    HttpResponse::redirect(StatusCode::FOUND, &format!("{location}?apiurl={api}"))
 }
 
 /// Serves a static file, falling back to the index page.
 fn file(name: &str, request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
     let file = FILES.iter().find(|file| file.name == name).unwrap_or(&PAGE);
-    let mut response = file.answer(request);
+    let mut response = file.serve(request);
     let policy = policy(&Query::parse(&request.query), &request.headers, addresses);
     let headers: [(HeaderName, HeaderValue); 2] = [
         (CONTENT_SECURITY_POLICY, policy),
@@ -83,21 +87,21 @@ fn policy(query: &Query, headers: &HeaderMap, addresses: &Addresses) -> HeaderVa
     let given = query.text("apiurl");
     let api = if given.is_empty() { &addresses.api_url } else { given };
     let api = with_host(api, headers);
-    let mut reached = vec!["'self'".to_owned()];
+    let mut sources = vec!["'self'".to_owned()];
     if let Some((scheme, host, port)) = origin(&api).filter(|(scheme, ..)| is_http(scheme)) {
-        reached.push(format!("{scheme}://{host}{port}"));
-        reached.push(format!("ws://{host}:*"));
-        reached.push(format!("wss://{host}:*"));
+        sources.push(format!("{scheme}://{host}{port}"));
+        sources.push(format!("ws://{host}:*"));
+        sources.push(format!("wss://{host}:*"));
     }
     for address in [&addresses.ws, &addresses.wss] {
         if let Some((scheme, host, port)) = origin(address) {
-            reached.push(format!("{scheme}://{host}{port}"));
+            sources.push(format!("{scheme}://{host}{port}"));
         }
     }
     let text = format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src {}; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-        reached.join(" ")
+        sources.join(" ")
     );
     HeaderValue::try_from(text)
         .unwrap_or_else(|_| HeaderValue::from_static("default-src 'self'; base-uri 'none'"))

@@ -1,19 +1,19 @@
 //! Link and Raft group statistics for /metrics and /readyz, collected without querying peers.
 
-use jindou_core::id::{NodeId, SlotId};
+use jindou_core::id::{NodeId, RaftGroupId};
 
 /// A node's cluster statistics, aggregated across its shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClusterFigures {
+pub struct ClusterStats {
     /// The peers that this node should have links to, by ascending ID.
-    pub peers: Vec<PeerFigures>,
-    pub groups: GroupFigures,
+    pub peers: Vec<PeerStats>,
+    pub groups: GroupStats,
 }
 
 /// Statistics for all shards' links to one peer. Traffic covers inbound and outbound links since it
 /// became a peer. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerFigures {
+pub struct PeerStats {
     pub node: NodeId,
     /// The dial address, as `host:port`.
     pub address: String,
@@ -24,9 +24,9 @@ pub struct PeerFigures {
     /// The longest current downtime of its links.
     pub down_ms: Option<u64>,
     /// The reason that links are down.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
     /// The peer's reason for rejecting this node, if any.
-    pub refusal: Option<String>,
+    pub rejection: Option<String>,
     /// The latest round-trip time of the slowest shard; `None` while no link is up.
     pub rtt_us: Option<u64>,
     /// Bytes received.
@@ -50,7 +50,7 @@ pub struct PeerFigures {
 
 /// Statistics of a node's Raft groups, including the metadata group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupFigures {
+pub struct GroupStats {
     /// Local replicas.
     pub held: u64,
     /// Groups that this node leads and serves.
@@ -62,7 +62,7 @@ pub struct GroupFigures {
     /// Local replicas that have stopped after an error.
     pub failed: u64,
     /// The target number of voters per group.
-    pub voters_wanted: u64,
+    pub target_voters: u64,
     /// This node's peer address; may be empty.
     pub address: String,
     /// Slots with a local replica.
@@ -72,11 +72,11 @@ pub struct GroupFigures {
     /// Locally led slots with a membership change in progress.
     pub moving: u64,
     /// Nodes without which a locally led group loses quorum, ascending.
-    pub needed: Vec<NodeId>,
+    pub quorum_critical: Vec<NodeId>,
     /// Nodes that are the only voter of a locally led group, ascending.
-    pub alone: Vec<NodeId>,
+    pub sole_voters: Vec<NodeId>,
     /// Locally led groups with fewer live voters than the target, ascending.
-    pub short: Vec<SlotId>,
+    pub under_replicated: Vec<RaftGroupId>,
     /// The largest follower lag in entries, across locally led groups.
     pub lag_max: u64,
     /// The largest number of committed but unapplied entries in any local replica.

@@ -9,12 +9,12 @@ use jindou_core::{
 };
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     channel::DeleteBody,
     ids::is_blank,
     json::body,
-    plan::plan_act,
-    response::{ApiResult, Refusal, done},
+    plan::dry_run_action,
+    response::{ApiError, ApiResult, write_result},
 };
 
 body! {
@@ -23,52 +23,57 @@ body! {
 }
 
 /// A flag and its new value.
-pub(crate) type Change = (Flag, bool);
+pub(crate) type FlagChange = (Flag, bool);
 
 /// Reads a channel's flags. A user's flags are stored on their personal channel.
-pub(crate) async fn read(api: &Api, channel: ChannelId) -> Result<ChannelInfo, Refusal> {
+pub(crate) async fn read_flags(api: &Api, channel: ChannelId) -> Result<ChannelInfo, ApiError> {
     let target = Target::Id(channel.id.clone());
-    let reply = api.node.ask(target, Request::ReadInfo { channel }).await;
-    let Reply::Info(info) = reply else { return Err(Refusal::by(&reply, "")) };
+    let reply = api.node.request(target, Request::ReadInfo { channel }).await;
+    let Reply::Info(info) = reply else { return Err(ApiError::from_reply(&reply, "")) };
     Ok(info.unwrap_or_default())
 }
 
-pub(crate) async fn of_channel(api: &Api, call: &Call, change: Change) -> ApiResult {
-    let DeleteBody { channel_id, channel_type } = call.read()?;
+pub(crate) async fn set_channel_flag(api: &Api, req: &ApiRequest, change: FlagChange) -> ApiResult {
+    let DeleteBody { channel_id, channel_type } = req.parse_body()?;
     if is_blank(&channel_id) || channel_type == 0 {
-        return Err(Refusal::Rule("channel_id and channel_type are required"));
+        return Err(ApiError::Static("channel_id and channel_type are required"));
     }
     if channel_type == kind::PERSON || !kind::has_flags(channel_type) {
-        return Err(Refusal::Rule("channels of this type can't be banned or disbanded"));
+        return Err(ApiError::Static("channels of this type can't be banned or disbanded"));
     }
     api.settings.check_channel(&channel_id, channel_type)?;
-    write(api, call, ChannelId::new(channel_id, channel_type), change).await
+    write(api, req, ChannelId::new(channel_id, channel_type), change).await
 }
 
-pub(crate) async fn of_user(api: &Api, call: &Call, change: Change) -> ApiResult {
-    let UserBody { uid } = call.read()?;
+pub(crate) async fn set_user_flag(api: &Api, req: &ApiRequest, change: FlagChange) -> ApiResult {
+    let UserBody { uid } = req.parse_body()?;
     if is_blank(&uid) {
-        return Err(Refusal::Rule("uid is required"));
+        return Err(ApiError::Static("uid is required"));
     }
     api.settings.check_uid("uid", &uid)?;
-    write(api, call, ChannelId::new(uid, kind::PERSON), change).await
+    write(api, req, ChannelId::new(uid, kind::PERSON), change).await
 }
 
-async fn write(api: &Api, call: &Call, channel: ChannelId, (flag, value): Change) -> ApiResult {
-    if let Some(answer) = plan_act(call) {
-        return answer;
+async fn write(
+    api: &Api,
+    req: &ApiRequest,
+    channel: ChannelId,
+    (flag, value): FlagChange,
+) -> ApiResult {
+    if let Some(response) = dry_run_action(req) {
+        return response;
     }
     let target = Target::Id(channel.id.clone());
     let request = Request::SetFlag { channel: channel.clone(), flag, value };
-    let reply = api.node.ask(target.clone(), request).await;
+    let reply = api.node.request(target.clone(), request).await;
     if reply != Reply::Failed(Failure::Unsupported) {
-        return done(&reply, "");
+        return write_result(&reply, "");
     }
     // During a rolling upgrade, all flags can only be written together.
-    let info = read(api, channel.clone()).await?.with(flag, value);
+    let info = read_flags(api, channel.clone()).await?.with(flag, value);
     let (reset, members) = (false, Vec::new());
     let request = Request::WriteChannel { channel, info: Some(info), reset, members };
-    done(&api.node.ask(target, request).await, "")
+    write_result(&api.node.request(target, request).await, "")
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use jindou_core::{
     },
 };
 
-use crate::{response::Refusal, settings::ApiSettings};
+use crate::{response::ApiError, settings::ApiSettings};
 
 /// Whether the ID is empty or only whitespace.
 pub(crate) fn is_blank(id: &str) -> bool {
@@ -25,47 +25,55 @@ pub(crate) fn without_blanks(uids: &[String]) -> Vec<Name> {
 const TEXT_SIZE_MAX: usize = 32_767;
 
 /// Rejects a string that does not fit in a frame.
-pub(crate) fn check_text(what: &'static str, text: &str) -> Result<(), Refusal> {
+pub(crate) fn check_text(what: &'static str, text: &str) -> Result<(), ApiError> {
     check_size(what, text, TEXT_SIZE_MAX)
 }
 
 /// Rejects an ID that contains a reserved separator, with v2's error `text`. The cause names the
 /// character.
-pub(crate) fn check_chars(what: &'static str, id: &str, text: &'static str) -> Result<(), Refusal> {
-    let joining = id.chars().find(|character| has_special_char(character.encode_utf8(&mut [0; 4])));
-    let Some(character) = joining else { return Ok(()) };
-    Err(Refusal::Vague { text, cause: format!("{what} contains reserved character {character:?}") })
+pub(crate) fn check_chars(
+    what: &'static str,
+    id: &str,
+    text: &'static str,
+) -> Result<(), ApiError> {
+    let separator =
+        id.chars().find(|character| has_special_char(character.encode_utf8(&mut [0; 4])));
+    let Some(character) = separator else { return Ok(()) };
+    Err(ApiError::WithCause {
+        text,
+        cause: format!("{what} contains reserved character {character:?}"),
+    })
 }
 
 /// Rejects a string longer than `max` bytes.
-pub(crate) fn check_size(what: &'static str, text: &str, max: usize) -> Result<(), Refusal> {
+pub(crate) fn check_size(what: &'static str, text: &str, max: usize) -> Result<(), ApiError> {
     if text.len() > max {
-        return Err(Refusal::TooLong { what, max });
+        return Err(ApiError::TooLong { what, max });
     }
     Ok(())
 }
 
 impl ApiSettings {
     /// Rejects an oversized uid.
-    pub(crate) fn check_uid(&self, what: &'static str, uid: &str) -> Result<(), Refusal> {
+    pub(crate) fn check_uid(&self, what: &'static str, uid: &str) -> Result<(), ApiError> {
         check_size(what, uid, self.uid_size_max)
     }
 
     /// Rejects a list that exceeds the per-request uid limit.
-    pub(crate) fn check_count(&self, what: &'static str, count: usize) -> Result<(), Refusal> {
+    pub(crate) fn check_count(&self, what: &'static str, count: usize) -> Result<(), ApiError> {
         let max = self.uids_per_request_max;
-        if count > max { Err(Refusal::TooMany { what, max }) } else { Ok(()) }
+        if count > max { Err(ApiError::TooMany { what, max }) } else { Ok(()) }
     }
 
     /// Rejects a list that is too long or contains an oversized uid.
-    pub(crate) fn check_uids(&self, what: &'static str, uids: &[String]) -> Result<(), Refusal> {
+    pub(crate) fn check_uids(&self, what: &'static str, uids: &[String]) -> Result<(), ApiError> {
         self.check_count(what, uids.len())?;
         uids.iter().try_for_each(|uid| self.check_uid(what, uid))
     }
 
     /// Rejects an oversized channel ID. Requests name person channels by uid, so the uid limit
     /// applies to those.
-    pub(crate) fn check_channel(&self, id: &str, channel_kind: u8) -> Result<(), Refusal> {
+    pub(crate) fn check_channel(&self, id: &str, channel_kind: u8) -> Result<(), ApiError> {
         let max = if channel_kind == kind::PERSON { self.uid_size_max } else { self.id_size_max };
         check_size("channel_id", id, max)
     }
@@ -101,7 +109,7 @@ pub(crate) fn list_channel(uids: &[String]) -> ChannelId {
 }
 
 /// The channel ID that `uid` sees: the peer's uid for a person channel, otherwise the stored ID.
-pub(crate) fn shown_to<'a>(uid: &str, channel: &'a ChannelId) -> &'a str {
+pub(crate) fn display_id<'a>(uid: &str, channel: &'a ChannelId) -> &'a str {
     let id = &channel.id;
     if channel.kind != kind::PERSON {
         return id;
@@ -134,20 +142,20 @@ mod tests {
     }
 
     #[test]
-    fn a_user_sees_the_peer() {
-        let shown = |uid, id: &str| shown_to(uid, &ChannelId::new(id, 1)).to_owned();
+    fn person_channel_displays_peer() {
+        let shown = |uid, id: &str| display_id(uid, &ChannelId::new(id, 1)).to_owned();
         assert_eq!(shown("u1", "u2@u1"), "u2");
         assert_eq!(shown("u2", "u2@u1"), "u1");
         assert_eq!(shown("u", "u@u"), "u");
         assert_eq!(shown("a@b", "a@b@c"), "c");
         assert_eq!(shown("x", "u2@u1"), "u2@u1");
-        assert_eq!(shown_to("u1", &ChannelId::new("u2@u1", 11)), "u2@u1");
+        assert_eq!(display_id("u1", &ChannelId::new("u2@u1", 11)), "u2@u1");
     }
 
     #[test]
-    fn a_refused_id_is_told_with_its_character() {
-        let refusal = check_chars("uid", "a#b@c", "…").map_err(|refusal| refusal.cause());
-        assert_eq!(refusal, Err("uid contains reserved character '#'".to_owned()));
+    fn error_names_reserved_character() {
+        let error = check_chars("uid", "a#b@c", "…").map_err(|error| error.cause());
+        assert_eq!(error, Err("uid contains reserved character '#'".to_owned()));
         assert!(check_chars("uid", "群 a-b/c%", "…").is_ok());
     }
 

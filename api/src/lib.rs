@@ -58,32 +58,33 @@ mod why;
 mod testing;
 
 pub use self::{
-    api::{Api, Judged, Port},
+    api::{Api, AuthorizedRequest, Port},
     cluster::{
         ClusterChange, ClusterView, LogEntryView, LogPage, LogQuery, NodeStatus, NodeView,
-        Recovery, ReplicaRole, ReplicaView, SlotView, Verification, next_leader,
+        RaftGroupView, Recovery, ReplicaRole, ReplicaView, Verification, next_leader,
     },
-    figures::{ClusterFigures, GroupFigures, PeerFigures},
+    figures::{ClusterStats, GroupStats, PeerStats},
     http::{HttpRequest, HttpResponse},
     json::fuzz_body,
-    manager::{Attempts, LoginSettings, ManagerUser, Right},
+    manager::{AuthAttempts, LoginSettings, ManagerUser, Permission},
     node::{
-        Check, Fault, Health, Histogram, Io, Node, PluginFigures, Process, Warning, WebhookFigures,
+        Check, Health, HealthError, Histogram, IoStats, Node, PluginStats, ProcessStats, Warning,
+        WebhookStats,
     },
     plugin::{
         host::{
-            PluginAnswer, PluginAsk, PluginCall, PluginFault, PluginField, PluginInfo, PluginLine,
-            PluginReply,
+            PluginField, PluginHttpError, PluginHttpRequest, PluginHttpResult, PluginInfo,
+            PluginLine, PluginReply, PluginRequest,
         },
         install::{
-            InstallStep, PLUGIN_PIECE_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, Upload,
+            InstallStep, PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, Upload,
             is_plugin_name,
         },
     },
     query::percent_encoded,
-    samples::{PastQuery, Samples, Series},
+    samples::{PrometheusQuery, Samples, Series},
     secret::Secret,
     settings::{Addresses, ApiSettings, MetricsAccess, PluginUploads, Version},
     time::Zone,
-    webhook::{Offline, notify_body, status_body},
+    webhook::{OfflineEvent, notify_body, status_body},
 };

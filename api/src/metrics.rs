@@ -13,7 +13,7 @@ mod refusals;
 mod turns;
 
 use http::{HeaderValue, StatusCode};
-use jindou_core::request::Vars;
+use jindou_core::request::ShardMetrics;
 use prometheus::{
     Encoder as _, Opts, Registry, TextEncoder,
     core::{AtomicU64, GenericCounter, GenericGauge},
@@ -21,9 +21,9 @@ use prometheus::{
 
 use crate::{
     api::Api,
-    figures::ClusterFigures,
+    figures::ClusterStats,
     http::HttpResponse,
-    node::{Fault, Io, Process},
+    node::{HealthError, IoStats, ProcessStats},
     settings::ApiSettings,
     varz,
 };
@@ -44,9 +44,9 @@ enum Kind {
 use Kind::{Counter, Gauge};
 
 /// v2's application, system, cluster and database metrics, summed over shards.
-type OfShards = fn(&Vars) -> u64;
+type ShardGetter = fn(&ShardMetrics) -> u64;
 
-const V2: &[(&str, Kind, OfShards, &str)] = &[
+const V2: &[(&str, Kind, ShardGetter, &str)] = &[
     ("app_conn_count_total", Gauge, |v| v.connections, "Open client connections."),
     ("app_online_user_count_total", Gauge, |v| v.online_users, "Users online."),
     ("app_online_device_count_total", Gauge, |v| v.sessions, "Devices online."),
@@ -57,7 +57,7 @@ const V2: &[(&str, Kind, OfShards, &str)] = &[
     (
         "app_connack_packet_count_total",
         Counter,
-        |v| v.connects.saturating_add(v.connects_refused),
+        |v| v.connects.saturating_add(v.connects_rejected),
         "CONNACKs.",
     ),
     ("app_conn_packet_count_total", Counter, |v| v.connect_frames, "CONNECTs."),
@@ -102,7 +102,7 @@ const V2: &[(&str, Kind, OfShards, &str)] = &[
 ];
 
 /// Jindou's own metrics, one series per shard.
-const OURS: &[(&str, Kind, OfShards, &str)] = &[
+const SHARD_METRICS: &[(&str, Kind, ShardGetter, &str)] = &[
     ("jindou_connections", Gauge, |v| v.connections, "Open client connections."),
     ("jindou_sessions", Gauge, |v| v.sessions, "Client connections that are logged in."),
     ("jindou_online_users", Gauge, |v| v.online_users, "Online users of the slots led here."),
@@ -124,7 +124,7 @@ const OURS: &[(&str, Kind, OfShards, &str)] = &[
     (
         "jindou_sessions_out_of_step_total",
         Counter,
-        |v| v.sessions_out_of_step,
+        |v| v.sessions_out_of_sync,
         "Sessions closed to force a sync after a reordered or possibly lost message.",
     ),
     ("jindou_messages_stored_total", Counter, |v| v.stored, "Messages stored, on every replica."),
@@ -137,22 +137,37 @@ const OURS: &[(&str, Kind, OfShards, &str)] = &[
     (
         "jindou_dedupe_cut_total",
         Counter,
-        |v| v.dedupe_cut,
+        |v| v.dedupe_evicted,
         "Deduplication records evicted early; a retry of such a send is stored again.",
     ),
     ("jindou_proposals_total", Counter, |v| v.proposals, "Raft entries proposed."),
-    ("jindou_notices", Gauge, |v| v.notices, "Pending webhook events."),
-    ("jindou_notice_bytes", Gauge, |v| v.notices_size, "Bytes of pending webhook events, excluding messages."),
+    ("jindou_notices", Gauge, |v| v.webhooks_queued, "Pending webhook events."),
+    (
+        "jindou_notice_bytes",
+        Gauge,
+        |v| v.webhook_queue_size,
+        "Bytes of pending webhook events, excluding messages.",
+    ),
     (
         "jindou_notices_dropped_total",
         Counter,
-        |v| v.notices_dropped,
+        |v| v.webhooks_dropped,
         "Webhook events dropped because of age, queue limits or overload.",
     ),
-    ("jindou_shed_total", Counter, |v| v.shed, "Work deferred or rejected because a queue was full."),
-    ("jindou_slots_leading", Gauge, |v| v.slots_leading, "Raft groups led here, including the metadata group."),
+    (
+        "jindou_shed_total",
+        Counter,
+        |v| v.shed,
+        "Work deferred or rejected because a queue was full.",
+    ),
+    (
+        "jindou_slots_leading",
+        Gauge,
+        |v| v.raft_groups_leading,
+        "Raft groups led here, including the metadata group.",
+    ),
     ("jindou_connects_total", Counter, |v| v.connects, "Logins accepted."),
-    ("jindou_connects_refused_total", Counter, |v| v.connects_refused, "Logins rejected."),
+    ("jindou_connects_refused_total", Counter, |v| v.connects_rejected, "Logins rejected."),
     (
         "jindou_protocol_errors_total",
         Counter,
@@ -171,25 +186,25 @@ const OURS: &[(&str, Kind, OfShards, &str)] = &[
     ("jindou_events_pushed_total", Counter, |v| v.events_pushed, "EVENT frames to clients."),
 ];
 
-type OfIo = fn(&Io) -> u64;
+type IoGetter = fn(&IoStats) -> u64;
 
 /// Network I/O metrics, one series per shard.
-const IO: &[(&str, Kind, OfIo, &str)] = &[
+const IO: &[(&str, Kind, IoGetter, &str)] = &[
     ("jindou_accepted_total", Counter, |io| io.accepted, "Client connections accepted."),
-    ("jindou_refused_total", Counter, |io| io.refused, "Connections rejected at the connection limit."),
+    (
+        "jindou_refused_total",
+        Counter,
+        |io| io.rejected,
+        "Connections rejected at the connection limit.",
+    ),
     ("jindou_accept_errors_total", Counter, |io| io.accept_errors, "Accepts that failed."),
     (
         "jindou_tls_handshakes_cut_total",
         Counter,
-        |io| io.handshakes_cut,
+        |io| io.handshakes_aborted,
         "Client TLS handshakes aborted by the timeout or concurrency limit.",
     ),
-    (
-        "jindou_closed_slow_total",
-        Counter,
-        |io| io.closed_slow,
-        "Slow consumers disconnected.",
-    ),
+    ("jindou_closed_slow_total", Counter, |io| io.closed_slow, "Slow consumers disconnected."),
     (
         "jindou_closed_late_total",
         Counter,
@@ -202,7 +217,12 @@ const IO: &[(&str, Kind, OfIo, &str)] = &[
     ("jindou_output_bytes", Gauge, |io| io.output_size, "Bytes queued for clients."),
     ("jindou_turns_total", Counter, |io| io.turns, "Event loop iterations."),
     ("jindou_wakeups_total", Counter, |io| io.wakeups, "Times the idle event loop was woken."),
-    ("jindou_read_pauses_total", Counter, |io| io.pauses, "Read pauses used to batch client input."),
+    (
+        "jindou_read_pauses_total",
+        Counter,
+        |io| io.pauses,
+        "Read pauses used to batch client input.",
+    ),
     ("jindou_envelopes_total", Counter, |io| io.envelopes, "Internal messages to other shards."),
     ("jindou_ring_full_total", Counter, |io| io.ring_full, "Turns with a full queue to a shard."),
     ("jindou_http_accepted_total", Counter, |io| io.http_accepted, "HTTP connections accepted."),
@@ -215,13 +235,13 @@ const IO: &[(&str, Kind, OfIo, &str)] = &[
     (
         "jindou_link_refusals_total",
         Counter,
-        |io| io.link_refusals,
+        |io| io.link_rejections,
         "Connections rejected on the peer port.",
     ),
 ];
 
 /// v2's peer traffic metrics, summed over shards. As in v2, channel traffic means Raft traffic.
-const V2_LINKS: &[(&str, OfIo, &str)] = &[
+const V2_LINKS: &[(&str, IoGetter, &str)] = &[
     ("system_intranet_incoming_bytes_total", |io| io.link_bytes_in, "Bytes from other nodes."),
     ("system_intranet_outgoing_bytes_total", |io| io.link_bytes_out, "Bytes to other nodes."),
     ("cluster_msg_incoming_bytes_total", |io| io.link_bytes_in, "Bytes from other nodes."),
@@ -254,7 +274,7 @@ const ALWAYS_ZERO: &[&str] = &[
 
 /// GET /metrics.
 pub(crate) async fn metrics(api: &Api) -> HttpResponse {
-    let shards = match varz::of_shards(api).await {
+    let shards = match varz::shard_stats(api).await {
         Ok(shards) => shards,
         // Fail the scrape rather than report partial data, so that the gap is visible.
         Err(refusal) => {
@@ -262,12 +282,12 @@ pub(crate) async fn metrics(api: &Api) -> HttpResponse {
             return HttpResponse::text(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
         }
     };
-    let figures = match api.node.figures().await {
-        Ok(figures) => figures,
+    let stats = match api.node.cluster_stats().await {
+        Ok(stats) => stats,
         Err(text) => return HttpResponse::text(StatusCode::SERVICE_UNAVAILABLE, TEXT, text),
     };
     let (io, process) = (api.node.io(), api.node.process());
-    match render(&shards, &figures, &io, &process, api.node.health().fault, &api.settings) {
+    match render(&shards, &stats, &io, &process, api.node.health().error, &api.settings) {
         Ok(text) => HttpResponse::text(StatusCode::OK, TEXT, text),
         Err(error) => {
             HttpResponse::text(StatusCode::INTERNAL_SERVER_ERROR, TEXT, error.to_string())
@@ -276,15 +296,15 @@ pub(crate) async fn metrics(api: &Api) -> HttpResponse {
 }
 
 fn render(
-    shards: &[Vars],
-    figures: &ClusterFigures,
-    io: &[Io],
-    process: &Process,
-    fault: Option<Fault>,
+    shards: &[ShardMetrics],
+    stats: &ClusterStats,
+    io: &[IoStats],
+    process: &ProcessStats,
+    error: Option<HealthError>,
     settings: &ApiSettings,
 ) -> prometheus::Result<Vec<u8>> {
     let (attempts, version) = (&settings.login.attempts, &settings.version.version);
-    let page = Page { registry: Registry::new() };
+    let page = Scrape { registry: Registry::new() };
     for (name, kind, value, help) in V2 {
         page.put(v2(name, help), *kind, shards.iter().map(value).sum())?;
     }
@@ -300,20 +320,28 @@ fn render(
         Gauge,
         process.cpu_percent,
     )?;
-    for (name, kind, value, help) in OURS {
+    for (name, kind, value, help) in SHARD_METRICS {
         page.put_by_shard(name, *kind, help, shards.iter().map(value))?;
     }
     for (name, kind, value, help) in IO {
         page.put_by_shard(name, *kind, help, io.iter().map(value))?;
     }
-    cluster::put(&page, figures)?;
+    cluster::put(&page, stats)?;
     for (name, value, help) in [
-        ("jindou_healthy", fault.is_none().into(), "1: this node can serve."),
-        ("jindou_disk_stalled", (fault == Some(Fault::DiskStalled)).into(), "1: writes hang."),
+        ("jindou_healthy", error.is_none().into(), "1: this node can serve."),
+        (
+            "jindou_disk_stalled",
+            (error == Some(HealthError::DiskStalled)).into(),
+            "1: writes hang.",
+        ),
         ("jindou_scrub_corrupt_files", process.corrupt_files, "Files that failed verification."),
         ("jindou_scrub_last_pass_timestamp_seconds", process.scrubbed_at, "End of the last pass."),
         ("jindou_disk_free_bytes", process.volume_free, "Free space for the data directory."),
-        ("jindou_disk_size_bytes", process.volume_size, "Size of the data directory's file system."),
+        (
+            "jindou_disk_size_bytes",
+            process.volume_size,
+            "Size of the data directory's file system.",
+        ),
     ] {
         page.put(Opts::new(name, help), Gauge, value)?;
     }
@@ -338,7 +366,7 @@ fn render(
     }
     let driver = if process.io_uring { "io_uring" } else { "epoll" };
     page.put(Opts::new("jindou_driver", "The I/O driver.").const_label("kind", driver), Gauge, 1)?;
-    of_process(&page, process)?;
+    put_process_metrics(&page, process)?;
     let (webhooks, plugins) = (&process.webhooks, &process.plugins);
     page.put(
         Opts::new("jindou_plugin_waiting_bytes", "Bytes of messages queued for plugins."),
@@ -346,19 +374,23 @@ fn render(
         plugins.waiting_size,
     )?;
     for (name, value, help) in [
-        ("jindou_plugin_messages_total", plugins.told, "Messages delivered to plugins."),
+        ("jindou_plugin_messages_total", plugins.delivered, "Messages delivered to plugins."),
         ("jindou_plugin_missed_total", plugins.missed, "Messages dropped before reaching plugins."),
         ("jindou_plugin_calls_total", plugins.calls, "Requests from plugins."),
         (
             "jindou_plugin_calls_refused_total",
-            plugins.calls_refused,
+            plugins.calls_rejected,
             "Plugin requests rejected because too many were in flight.",
         ),
-        ("jindou_webhook_events_total", webhooks.taken, "Webhook events delivered."),
-        ("jindou_webhook_failures_total", webhooks.failures, "Webhook requests that failed or were rejected."),
+        ("jindou_webhook_events_total", webhooks.delivered, "Webhook events delivered."),
+        (
+            "jindou_webhook_failures_total",
+            webhooks.failures,
+            "Webhook requests that failed or were rejected.",
+        ),
         (
             "jindou_webhook_given_up_total",
-            webhooks.given_up,
+            webhooks.dropped,
             "Webhook events dropped after expiring or being rejected.",
         ),
         (
@@ -393,7 +425,7 @@ fn render(
 }
 
 /// Standard process metrics, and the Go runtime metrics that v2's dashboards use.
-fn of_process(page: &Page, process: &Process) -> prometheus::Result<()> {
+fn put_process_metrics(page: &Scrape, process: &ProcessStats) -> prometheus::Result<()> {
     let own = |name: &str, help: &str| Opts::new(name, help);
     let started = process.started_ms.max(0) / 1000;
     let gauges = [
@@ -403,7 +435,11 @@ fn of_process(page: &Page, process: &Process) -> prometheus::Result<()> {
         ("process_resident_memory_bytes", process.resident_size, "Resident memory size in bytes."),
         ("process_virtual_memory_bytes", process.virtual_size, "Virtual memory size in bytes."),
         ("process_open_fds", process.open_fds, "Number of open file descriptors."),
-        ("node_filefd_allocated", process.open_fds, "Open file descriptors (v2 uses node_exporter)."),
+        (
+            "node_filefd_allocated",
+            process.open_fds,
+            "Open file descriptors (v2 uses node_exporter).",
+        ),
         ("process_max_fds", process.fds_max, "Maximum number of open file descriptors."),
         (
             "process_start_time_seconds",
@@ -429,11 +465,11 @@ fn v2(name: &str, help: &str) -> Opts {
 }
 
 /// The series of one scrape.
-struct Page {
+struct Scrape {
     registry: Registry,
 }
 
-impl Page {
+impl Scrape {
     /// A series for each shard, in their order.
     fn put_by_shard(
         &self,

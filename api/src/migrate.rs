@@ -15,15 +15,15 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     ids::{check_text, is_blank, without_blanks},
     json::body,
     message::send::HeaderBody,
-    response::{ApiResult, Refusal, ok, value},
+    response::{ApiError, ApiResult, json_response, ok},
 };
 
 /// The number of a request's items in flight at once.
-const PIECES_AT_ONCE: usize = 64;
+const CONCURRENCY: usize = 64;
 
 /// The highest seq that a conversation may name.
 const SEQ_MAX: u64 = u64::MAX >> 1;
@@ -98,69 +98,74 @@ body! {
 /// GET /migrate/result: importing from v1 is not supported. v2 also reports `running` when it
 /// imports nothing.
 pub(crate) fn result() -> ApiResult {
-    Ok(value(&ResultJson { status: "running", step: "message", last_err: None, try_count: 0 }))
+    Ok(json_response(&ResultJson {
+        status: "running",
+        step: "message",
+        last_err: None,
+        try_count: 0,
+    }))
 }
 
-fn uid_of(api: &Api, uid: &str) -> Result<Name, Refusal> {
+fn uid_of(api: &Api, uid: &str) -> Result<Name, ApiError> {
     if is_blank(uid) {
-        return Err(Refusal::Rule("uid不能为空！"));
+        return Err(ApiError::Static("uid不能为空！"));
     }
     api.settings.check_uid("uid", uid)?;
     Ok(uid.into())
 }
 
-fn channel_of(api: &Api, id: &str, kind: u8) -> Result<ChannelId, Refusal> {
+fn channel_of(api: &Api, id: &str, kind: u8) -> Result<ChannelId, ApiError> {
     if is_blank(id) {
-        return Err(Refusal::Rule("channel_id不能为空！"));
+        return Err(ApiError::Static("channel_id不能为空！"));
     }
     // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, if id.contains('@') { 0 } else { kind })?;
     Ok(ChannelId::new(id, kind))
 }
 
-async fn write(api: &Api, piece: Import) -> Result<Reply, Refusal> {
-    let target = Target::Id(piece.id().clone());
-    let reply = api.node.ask(target, Request::Import(Box::new(piece))).await;
+async fn write(api: &Api, item: Import) -> Result<Reply, ApiError> {
+    let target = Target::Id(item.id().clone());
+    let reply = api.node.request(target, Request::Import(Box::new(item))).await;
     if matches!(reply, Reply::Done | Reply::LastSeq(_)) {
         Ok(reply)
     } else {
-        Err(Refusal::by(&reply, ""))
+        Err(ApiError::from_reply(&reply, ""))
     }
 }
 
 /// Writes items concurrently and returns the first error. Writes are idempotent.
-async fn write_all(api: &Api, pieces: Vec<Import>) -> ApiResult {
-    let mut pieces = pieces.into_iter();
+async fn write_all(api: &Api, items: Vec<Import>) -> ApiResult {
+    let mut items = items.into_iter();
     loop {
-        let wave: Vec<Import> = pieces.by_ref().take(PIECES_AT_ONCE).collect();
-        if wave.is_empty() {
+        let batch: Vec<Import> = items.by_ref().take(CONCURRENCY).collect();
+        if batch.is_empty() {
             return Ok(ok());
         }
-        for written in join_all(wave.into_iter().map(|piece| write(api, piece))).await {
+        for written in join_all(batch.into_iter().map(|item| write(api, item))).await {
             written?;
         }
     }
 }
 
 /// POST /migrate/messages: returns the channel's resulting last seq.
-pub(crate) async fn messages(api: &Api, call: &Call) -> ApiResult {
+pub(crate) async fn messages(api: &Api, req: &ApiRequest) -> ApiResult {
     #[derive(Serialize)]
     struct LastJson {
         last_message_seq: u64,
     }
 
-    let body: ImportMessagesBody = call.read()?;
+    let body: ImportMessagesBody = req.parse_body()?;
     let channel = channel_of(api, &body.channel_id, body.channel_type)?;
-    let messages = body.messages.into_iter().map(|message| placed(api, message));
+    let messages = body.messages.into_iter().map(|message| validate_message(api, message));
     let messages = messages.collect::<Result<Vec<_>, _>>()?;
     let reply = write(api, Import::Messages { channel, messages }).await?;
-    let Reply::LastSeq(last_message_seq) = reply else { return Err(Refusal::Confused) };
-    Ok(value(&LastJson { last_message_seq }))
+    let Reply::LastSeq(last_message_seq) = reply else { return Err(ApiError::Internal) };
+    Ok(json_response(&LastJson { last_message_seq }))
 }
 
-fn placed(api: &Api, body: PlacedBody) -> Result<ImportedMessage, Refusal> {
+fn validate_message(api: &Api, body: PlacedBody) -> Result<ImportedMessage, ApiError> {
     if body.message_seq == 0 || body.message_id <= 0 {
-        return Err(Refusal::Rule("message_id and message_seq is required"));
+        return Err(ApiError::Static("message_id and message_seq is required"));
     }
     check_time(body.timestamp)?;
     api.settings.check_uid("from_uid", &body.from_uid)?;
@@ -184,14 +189,14 @@ fn placed(api: &Api, body: PlacedBody) -> Result<ImportedMessage, Refusal> {
 }
 
 /// Timestamps must fit in 32 bits, as in v2.
-fn check_time(seconds: i64) -> Result<(), Refusal> {
+fn check_time(seconds: i64) -> Result<(), ApiError> {
     let fits = u32::try_from(seconds).is_ok();
-    if fits { Ok(()) } else { Err(Refusal::Rule("timestamps must be 32-bit Unix seconds")) }
+    if fits { Ok(()) } else { Err(ApiError::Static("timestamps must be 32-bit Unix seconds")) }
 }
 
 /// POST /migrate/conversations.
-pub(crate) async fn conversations(api: &Api, call: &Call) -> ApiResult {
-    let body: ImportConversationsBody = call.read()?;
+pub(crate) async fn conversations(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: ImportConversationsBody = req.parse_body()?;
     api.settings.check_count("conversations", body.conversations.len())?;
     let mut by_user: BTreeMap<Name, Vec<ImportedConversation>> = BTreeMap::new();
     for row in body.conversations {
@@ -199,7 +204,7 @@ pub(crate) async fn conversations(api: &Api, call: &Call) -> ApiResult {
         check_time(row.created_at)?;
         check_time(row.updated_at)?;
         if row.readed_to_msg_seq.max(row.deleted_to_msg_seq) > SEQ_MAX {
-            return Err(Refusal::Rule("a seq is too large"));
+            return Err(ApiError::Static("a seq is too large"));
         }
         by_user.entry(uid).or_default().push(ImportedConversation {
             channel: channel_of(api, &row.channel_id, row.channel_type)?,
@@ -209,12 +214,12 @@ pub(crate) async fn conversations(api: &Api, call: &Call) -> ApiResult {
             updated_ms: row.updated_at.saturating_mul(1000),
         });
     }
-    let pieces = by_user.into_iter().map(|(uid, rows)| Import::Conversations { uid, rows });
-    write_all(api, pieces.collect()).await
+    let items = by_user.into_iter().map(|(uid, rows)| Import::Conversations { uid, rows });
+    write_all(api, items.collect()).await
 }
 
 /// POST /migrate/conversations/read: the rows of users as they are stored, by user and channel.
-pub(crate) async fn read_conversations(api: &Api, call: &Call) -> ApiResult {
+pub(crate) async fn read_conversations(api: &Api, req: &ApiRequest) -> ApiResult {
     #[derive(Serialize)]
     struct RowJson {
         uid: Name,
@@ -226,17 +231,17 @@ pub(crate) async fn read_conversations(api: &Api, call: &Call) -> ApiResult {
         updated_at: i64,
     }
 
-    let body: ReadConversationsBody = call.read()?;
+    let body: ReadConversationsBody = req.parse_body()?;
     api.settings.check_count("uids", body.uids.len())?;
     let uids = body.uids.iter().map(|uid| uid_of(api, uid)).collect::<Result<Vec<_>, _>>()?;
     let mut rows = Vec::new();
-    for wave in uids.chunks(PIECES_AT_ONCE) {
-        let asked = wave.iter().map(|uid| {
-            api.node.ask(Target::Id(uid.clone()), Request::Conversations { uid: uid.clone() })
+    for batch in uids.chunks(CONCURRENCY) {
+        let requests = batch.iter().map(|uid| {
+            api.node.request(Target::Id(uid.clone()), Request::Conversations { uid: uid.clone() })
         });
-        for (uid, reply) in wave.iter().zip(join_all(asked).await) {
+        for (uid, reply) in batch.iter().zip(join_all(requests).await) {
             let Reply::Conversations(mut found) = reply else {
-                return Err(Refusal::by(&reply, ""));
+                return Err(ApiError::from_reply(&reply, ""));
             };
             found.sort_by(|(a, _), (b, _)| a.cmp(b));
             rows.extend(found.into_iter().map(|(channel, row)| RowJson {
@@ -250,14 +255,14 @@ pub(crate) async fn read_conversations(api: &Api, call: &Call) -> ApiResult {
             }));
         }
     }
-    Ok(value(&rows))
+    Ok(json_response(&rows))
 }
 
 /// POST /migrate/devices.
-pub(crate) async fn devices(api: &Api, call: &Call) -> ApiResult {
-    let body: ImportDevicesBody = call.read()?;
+pub(crate) async fn devices(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: ImportDevicesBody = req.parse_body()?;
     api.settings.check_count("devices", body.devices.len())?;
-    let piece = |device: DeviceBody| {
+    let item = |device: DeviceBody| {
         check_text("token", &device.token)?;
         Ok(Import::Device {
             uid: uid_of(api, &device.uid)?,
@@ -266,19 +271,19 @@ pub(crate) async fn devices(api: &Api, call: &Call) -> ApiResult {
             token: device.token,
         })
     };
-    let pieces = body.devices.into_iter().map(piece).collect::<Result<Vec<_>, Refusal>>()?;
-    write_all(api, pieces).await
+    let items = body.devices.into_iter().map(item).collect::<Result<Vec<_>, ApiError>>()?;
+    write_all(api, items).await
 }
 
 /// POST /migrate/list.
-pub(crate) async fn list(api: &Api, call: &Call) -> ApiResult {
-    let body: ImportListBody = call.read()?;
+pub(crate) async fn list(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: ImportListBody = req.parse_body()?;
     let channel = channel_of(api, &body.channel_id, body.channel_type)?;
     let list = match body.list.as_str() {
         "subscribers" => List::Members,
         "denylist" => List::Deny,
         "allowlist" => List::Allow,
-        _ => return Err(Refusal::Rule("list must be subscribers, denylist or allowlist")),
+        _ => return Err(ApiError::Static("list must be subscribers, denylist or allowlist")),
     };
     api.settings.check_uids("uid", &body.uids)?;
     let uids = without_blanks(&body.uids);

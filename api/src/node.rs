@@ -5,21 +5,21 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use jindou_core::{
-    durations::Durations,
+    durations::LatencyHistogram,
     effect::Now,
-    id::{NodeId, SlotId, Slots},
+    id::{NodeId, RaftGroupId, SlotLayout},
     request::{Reply, Request, Target},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
     cluster::{ClusterChange, ClusterView, LogPage, LogQuery, Recovery, ReplicaView, Verification},
-    figures::ClusterFigures,
+    figures::ClusterStats,
     plugin::{
-        host::{PluginAnswer, PluginAsk, PluginCall, PluginFault, PluginReply},
+        host::{PluginHttpError, PluginHttpRequest, PluginHttpResult, PluginReply, PluginRequest},
         install::InstallStep,
     },
-    samples::{PastQuery, Series},
+    samples::{PrometheusQuery, Series},
     secret::Secret,
 };
 
@@ -29,20 +29,25 @@ use crate::{
 pub trait Node {
     /// Sends a request through the shard to its target. Always resolves, with [`Reply::Failed`] on
     /// timeout.
-    fn ask(&self, to: Target, request: Request) -> LocalBoxFuture<'_, Reply>;
+    fn request(&self, to: Target, request: Request) -> LocalBoxFuture<'_, Reply>;
     /// Like [`Self::request`], with a deadline in [`Now::mono_ms`], so that sequential requests can
     /// share one.
-    fn ask_by(&self, until_ms: u64, to: Target, request: Request) -> LocalBoxFuture<'_, Reply>;
+    fn request_until(
+        &self,
+        deadline_ms: u64,
+        to: Target,
+        request: Request,
+    ) -> LocalBoxFuture<'_, Reply>;
     /// Yields to the shard. Long-running handlers call this about every millisecond, so that other
     /// work proceeds.
-    fn pause(&self) -> LocalBoxFuture<'_, ()> {
+    fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
     /// The mapping of slots to Raft groups.
-    fn slots(&self) -> Slots;
+    fn layout(&self) -> SlotLayout;
     /// The Raft group of a uid or stored channel ID.
-    fn slot_of(&self, id: &str) -> SlotId {
-        self.slots().of(id)
+    fn raft_group_of(&self, id: &str) -> RaftGroupId {
+        self.layout().group_of(id)
     }
     /// How many shards this node has.
     fn shards(&self) -> u16;
@@ -52,17 +57,20 @@ pub trait Node {
     /// Whether this node serves (docs/health.md).
     fn health(&self) -> Health;
     /// Process statistics for /varz and /metrics.
-    fn process(&self) -> Process;
+    fn process(&self) -> ProcessStats;
     /// Socket and ring statistics per shard, for /metrics.
-    fn io(&self) -> Vec<Io>;
+    fn io(&self) -> Vec<IoStats>;
     /// Local link and Raft group statistics for /metrics and /readyz. Queries no peer. Fails if a
     /// shard does not respond.
-    fn figures(&self) -> LocalBoxFuture<'_, Result<ClusterFigures, String>>;
+    fn cluster_stats(&self) -> LocalBoxFuture<'_, Result<ClusterStats, String>>;
     /// The current cluster view. Nodes that time out are marked offline, and their groups are
     /// described by the other nodes. Fails if this node has no cluster information.
     fn cluster(&self) -> LocalBoxFuture<'_, Result<ClusterView, String>>;
     /// The replicas of a Raft group that responded in time, in any order.
-    fn replicas(&self, slot: SlotId) -> LocalBoxFuture<'_, Result<Vec<ReplicaView>, String>>;
+    fn replicas(
+        &self,
+        raft_group: RaftGroupId,
+    ) -> LocalBoxFuture<'_, Result<Vec<ReplicaView>, String>>;
     /// Returns `Ok` once the change is committed. Repeating a change in progress is not an error.
     /// An error means that it was rejected or that its outcome is unknown.
     fn change_cluster(&self, change: ClusterChange) -> LocalBoxFuture<'_, Result<(), String>>;
@@ -71,7 +79,10 @@ pub trait Node {
     fn recover(&self) -> LocalBoxFuture<'_, Result<Recovery, String>>;
     /// Compares a Raft group's replicas at one log index. `None` means still in progress; call
     /// again.
-    fn verify(&self, _slot: SlotId) -> LocalBoxFuture<'_, Result<Option<Verification>, String>> {
+    fn verify(
+        &self,
+        _raft_group: RaftGroupId,
+    ) -> LocalBoxFuture<'_, Result<Option<Verification>, String>> {
         async { Err("verification is not available for this request".to_owned()) }.boxed_local()
     }
     /// The members on the other side of a history fork.
@@ -94,15 +105,18 @@ pub trait Node {
     /// Whether a node on the previous release may still be a member.
     fn has_older_nodes(&self) -> bool;
     /// Calls [`crate::Api::handle_peer_query`] on all peers or on `only`, with one result per peer.
-    fn reports(
+    fn query_peers(
         &self,
         only: Option<NodeId>,
-        asked: String,
+        request: String,
     ) -> LocalBoxFuture<'_, Vec<(NodeId, Result<String, String>)>>;
     /// Queries the Prometheus server at `trace.prometheusApiUrl`. Called only if that is set.
-    fn past(&self, query: PastQuery) -> LocalBoxFuture<'_, Result<Vec<Series>, String>>;
+    fn query_prometheus(
+        &self,
+        query: PrometheusQuery,
+    ) -> LocalBoxFuture<'_, Result<Vec<Series>, String>>;
     /// Sends an HTTP request to an allowed load tester: a POST if there is a body.
-    fn ask_tester(
+    fn request_tester(
         &self,
         _url: String,
         _body: Option<String>,
@@ -110,20 +124,23 @@ pub trait Node {
         async { Err("load testers are not available on this node".to_owned()) }.boxed_local()
     }
     /// Recent distinct warnings and errors from this node's log, newest first.
-    fn failures(&self) -> Vec<Warning>;
+    fn recent_warnings(&self) -> Vec<Warning>;
     /// Logs a warning.
     fn warn(&self, _text: &str) {}
     /// Logs an admin action.
-    fn note(&self, _text: &str) {}
+    fn log_action(&self, _text: &str) {}
     /// Handles a request for this node's plugins. The default has no plugins.
-    fn plugins(&self, ask: PluginAsk) -> LocalBoxFuture<'_, Result<PluginReply, String>> {
-        let reply = match ask {
-            PluginAsk::List => PluginReply::List(Vec::new()),
-            PluginAsk::Lines { .. }
-            | PluginAsk::Configure { .. }
-            | PluginAsk::Uninstall { .. }
-            | PluginAsk::Restart { .. }
-            | PluginAsk::Call { .. } => PluginReply::Unknown,
+    fn plugins(
+        &self,
+        plugin_request: PluginRequest,
+    ) -> LocalBoxFuture<'_, Result<PluginReply, String>> {
+        let reply = match plugin_request {
+            PluginRequest::List => PluginReply::List(Vec::new()),
+            PluginRequest::Lines { .. }
+            | PluginRequest::Configure { .. }
+            | PluginRequest::Uninstall { .. }
+            | PluginRequest::Restart { .. }
+            | PluginRequest::Call { .. } => PluginReply::Unknown,
         };
         async { Ok(reply) }.boxed_local()
     }
@@ -132,15 +149,23 @@ pub trait Node {
         async { Err("this node can't install plugins".to_owned()) }.boxed_local()
     }
     /// Reads a chunk of an [`crate::Upload`], encoded for peers.
-    fn uploaded(&self, _id: u64, _offset: u64) -> LocalBoxFuture<'_, Result<String, String>> {
+    fn read_upload_chunk(
+        &self,
+        _id: u64,
+        _offset: u64,
+    ) -> LocalBoxFuture<'_, Result<String, String>> {
         async { Err("upload not found".to_owned()) }.boxed_local()
     }
     /// Forwards an HTTP request to a local plugin.
-    fn call_plugin(&self, _no: String, _call: PluginCall) -> LocalBoxFuture<'_, PluginAnswer> {
-        async { Err(PluginFault::Unknown) }.boxed_local()
+    fn call_plugin(
+        &self,
+        _no: String,
+        _req: PluginHttpRequest,
+    ) -> LocalBoxFuture<'_, PluginHttpResult> {
+        async { Err(PluginHttpError::Unknown) }.boxed_local()
     }
     /// Whether a loopback peer is an operator's process rather than, for example, a reverse proxy.
-    fn is_operators(&self, _peer: SocketAddr) -> LocalBoxFuture<'_, bool> {
+    fn is_operator_process(&self, _peer: SocketAddr) -> LocalBoxFuture<'_, bool> {
         async { false }.boxed_local()
     }
 }
@@ -160,7 +185,7 @@ pub struct Warning {
 
 /// The reason that /health fails. The first four messages are v2's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum HealthError {
     /// This node knows of no slot yet.
     #[error("no slots")]
     NoSlots,
@@ -199,7 +224,7 @@ pub struct Check {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
     /// `None` if this node serves or routes every slot.
-    pub fault: Option<Fault>,
+    pub error: Option<HealthError>,
     /// The condition that a starting node waits for. /health appends it to the error.
     pub waiting: Option<String>,
     /// Details for /readyz. They do not affect its status.
@@ -208,7 +233,7 @@ pub struct Health {
 
 /// Process statistics. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Process {
+pub struct ProcessStats {
     /// Unix ms when the process started.
     pub started_ms: i64,
     /// Resident memory.
@@ -241,13 +266,13 @@ pub struct Process {
     /// When the scrub last completed a pass, in Unix seconds; 0: never.
     pub scrubbed_at: u64,
     /// Raft log commit latencies, including fsync.
-    pub fsyncs: Durations,
+    pub fsyncs: LatencyHistogram,
     /// Whether sockets are served by io_uring (else epoll).
     pub io_uring: bool,
     /// Log lines that were dropped, because a disk or a pipe was too slow or failed.
     pub log_dropped: u64,
-    pub webhooks: WebhookFigures,
-    pub plugins: PluginFigures,
+    pub webhooks: WebhookStats,
+    pub plugins: PluginStats,
     /// Failed datasource requests; each is retried.
     pub datasource_failures: u64,
     /// Hook requests that returned no verdict.
@@ -256,20 +281,20 @@ pub struct Process {
 
 /// Webhook counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WebhookFigures {
+pub struct WebhookStats {
     /// Events delivered. Each is a message, a recipient list or a status change.
-    pub taken: u64,
+    pub delivered: u64,
     /// Failed requests; each is retried.
     pub failures: u64,
     /// Events dropped after their retry period.
-    pub given_up: u64,
+    pub dropped: u64,
 }
 
 /// Plugin counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PluginFigures {
+pub struct PluginStats {
     /// Messages delivered to plugins.
-    pub told: u64,
+    pub delivered: u64,
     /// Messages dropped before delivery.
     pub missed: u64,
     /// Gauge: bytes queued for plugins.
@@ -277,15 +302,15 @@ pub struct PluginFigures {
     /// Requests from plugins.
     pub calls: u64,
     /// Requests rejected because too many were in flight.
-    pub calls_refused: u64,
+    pub calls_rejected: u64,
 }
 
 /// A shard's socket and ring statistics. Counters are cumulative since startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Io {
+pub struct IoStats {
     pub accepted: u64,
     /// Connections rejected at accept because of a limit.
-    pub refused: u64,
+    pub rejected: u64,
     /// Accepts that failed: no descriptors, no memory.
     pub accept_errors: u64,
     /// Connections closed because their unsent output exceeded its limit.
@@ -293,7 +318,7 @@ pub struct Io {
     /// Connections aborted after the close timeout.
     pub closed_late: u64,
     /// Client TLS handshakes aborted by the timeout or concurrency limit.
-    pub handshakes_cut: u64,
+    pub handshakes_aborted: u64,
     /// Reads from clients.
     pub reads: u64,
     /// Send system calls (or ring entries) to clients.
@@ -336,7 +361,7 @@ pub struct Io {
     /// Raft frame body bytes sent.
     pub raft_bytes_out: u64,
     /// Inbound peer links rejected.
-    pub link_refusals: u64,
+    pub link_rejections: u64,
 }
 
 /// A histogram of durations.

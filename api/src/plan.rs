@@ -4,18 +4,18 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    api::Call,
-    audit::Act,
+    api::ApiRequest,
+    audit::AdminAction,
     http::HttpResponse,
-    response::{ApiResult, Refusal, value},
+    response::{ApiError, ApiResult, json_response},
 };
 
 /// An action that is only to be described.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Planned {
+pub(crate) struct DryRun {
     /// The permission that the action requires.
-    pub(crate) right: &'static str,
-    pub(crate) act: Act,
+    pub(crate) permission: &'static str,
+    pub(crate) action: AdminAction,
 }
 
 #[derive(Serialize)]
@@ -26,25 +26,30 @@ struct PlanJson<'a> {
     right: &'a str,
 }
 
-impl Planned {
-    fn answer(self, plan: &[Value], why_not: Option<String>) -> HttpResponse {
-        value(&PlanJson { plan, possible: why_not.is_none(), why_not, right: self.right })
+impl DryRun {
+    fn response(self, plan: &[Value], why_not: Option<String>) -> HttpResponse {
+        json_response(&PlanJson {
+            plan,
+            possible: why_not.is_none(),
+            why_not,
+            right: self.permission,
+        })
     }
 
     /// The response for an action that would be rejected.
-    pub(crate) fn refused(self, refusal: &Refusal) -> HttpResponse {
-        self.answer(&[], Some(refusal.to_string()))
+    pub(crate) fn rejected(self, error: &ApiError) -> HttpResponse {
+        self.response(&[], Some(error.to_string()))
     }
 }
 
 /// The response listing `steps` if the request is a dry run, otherwise `None`.
-pub(crate) fn plan(call: &Call, steps: &[Value]) -> Option<ApiResult> {
-    Some(Ok(call.plan_of?.answer(steps, None)))
+pub(crate) fn dry_run_steps(req: &ApiRequest, steps: &[Value]) -> Option<ApiResult> {
+    Some(Ok(req.dry_run?.response(steps, None)))
 }
 
 /// Like [`dry_run_steps`], for a single step described as in the audit log.
-pub(crate) fn plan_act(call: &Call) -> Option<ApiResult> {
-    let Act { name, tell } = call.plan_of?.act;
-    let (target, detail) = tell(call);
-    plan(call, &[json!({"what": name, "target": target, "detail": detail})])
+pub(crate) fn dry_run_action(req: &ApiRequest) -> Option<ApiResult> {
+    let AdminAction { name, describe } = req.dry_run?.action;
+    let (target, detail) = describe(req);
+    dry_run_steps(req, &[json!({"what": name, "target": target, "detail": detail})])
 }

@@ -8,15 +8,15 @@ pub(crate) mod install;
 use jindou_core::{
     id::NodeId,
     request::{Reply, Request, Target},
-    shard::CLUSTER_SLOT,
+    shard::METADATA_GROUP,
 };
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call, cluster_keys::Keys},
+    api::{Api, ApiRequest, cluster_keys::Keys},
     json::{Raw, body, to_json},
-    plan::plan_act,
-    response::{ApiResult, Refusal, ok, value},
+    plan::dry_run_action,
+    response::{ApiError, ApiResult, json_response, ok},
 };
 
 /// The key prefix of bindings, followed by the uid and plugin as a JSON array.
@@ -69,12 +69,12 @@ fn binding(key: &str, value: &[u8]) -> Option<BindingJson> {
 }
 
 /// The bindings of a user, or all.
-async fn read_bindings(api: &Api, uid: &str) -> Result<Vec<BindingJson>, Refusal> {
-    let prefix = prefix_of(uid).ok_or(Refusal::Confused)?;
+async fn read_bindings(api: &Api, uid: &str) -> Result<Vec<BindingJson>, ApiError> {
+    let prefix = prefix_of(uid).ok_or(ApiError::Internal)?;
     let request = Request::ReadClusterKeys { prefix };
-    let reply = api.node.ask(Target::Slot(CLUSTER_SLOT), request).await;
+    let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
     let Reply::ClusterKeys(keys) = reply else {
-        return Err(Refusal::by(&reply, ""));
+        return Err(ApiError::from_reply(&reply, ""));
     };
     Ok(keys.iter().filter_map(|(key, value)| binding(key, value)).collect())
 }
@@ -85,33 +85,33 @@ impl Api {
     /// # Errors
     /// The metadata group is unavailable.
     pub async fn plugin_users(&self) -> Result<Vec<(String, String)>, String> {
-        let all = read_bindings(self, "").await.map_err(|refusal| refusal.to_string())?;
+        let all = read_bindings(self, "").await.map_err(|error| error.to_string())?;
         Ok(all.into_iter().map(|binding| (binding.uid, binding.plugin_no)).collect())
     }
 }
 
 /// Reads a body that names a binding, and returns its key.
-fn read_binding(call: &Call) -> Result<String, Refusal> {
-    let body: BindingBody = call.read()?;
+fn read_binding(req: &ApiRequest) -> Result<String, ApiError> {
+    let body: BindingBody = req.parse_body()?;
     if body.plugin_no.is_empty() || body.uid.is_empty() {
-        return Err(Refusal::Rule("plugin_no and uid is required"));
+        return Err(ApiError::Static("plugin_no and uid is required"));
     }
-    let key = key_of(&body.uid, &body.plugin_no).ok_or(Refusal::Confused)?;
+    let key = key_of(&body.uid, &body.plugin_no).ok_or(ApiError::Internal)?;
     if key.len() > KEY_SIZE_MAX {
-        return Err(Refusal::TooLong { what: "plugin_no and uid", max: KEY_SIZE_MAX });
+        return Err(ApiError::TooLong { what: "plugin_no and uid", max: KEY_SIZE_MAX });
     }
     Ok(key)
 }
 
 /// POST /plugin/bind and /user/update_plugin_no.
-pub(crate) async fn bind(api: &Api, call: &Call) -> ApiResult {
-    let key = read_binding(call)?;
-    let plan = plan_act(call);
+pub(crate) async fn bind(api: &Api, req: &ApiRequest) -> ApiResult {
+    let key = read_binding(req)?;
+    let plan = dry_run_action(req);
     let now_ns = api.node.now().unix_ms.saturating_mul(1_000_000);
     let modify = |known: &Keys| {
         let before = known.get(&key).and_then(|value| binding(&key, value));
         if before.is_none() && known.len() >= BINDINGS_MAX {
-            return Err(Refusal::Rule("too many plugin bindings"));
+            return Err(ApiError::Static("too many plugin bindings"));
         }
         let times = (before.map_or(now_ns, |before| before.created_at), now_ns);
         Ok(Vec::from_iter(plan.is_none().then(|| (key.clone(), to_json(&times).to_vec()))))
@@ -121,31 +121,31 @@ pub(crate) async fn bind(api: &Api, call: &Call) -> ApiResult {
 }
 
 /// POST /plugin/unbind. A missing binding is not an error.
-pub(crate) async fn unbind(api: &Api, call: &Call) -> ApiResult {
-    let key = read_binding(call)?;
-    if let Some(answer) = plan_act(call) {
-        return answer;
+pub(crate) async fn unbind(api: &Api, req: &ApiRequest) -> ApiResult {
+    let key = read_binding(req)?;
+    if let Some(response) = dry_run_action(req) {
+        return response;
     }
     api.delete_cluster_key(&key).await?;
     Ok(ok())
 }
 
 /// GET /plugin/bind: of a user, of a plugin, or all; the newest first.
-pub(crate) async fn bindings(api: &Api, call: &Call) -> ApiResult {
-    let plugin_no = call.query.text("plugin_no");
-    let mut found = read_bindings(api, call.query.text("uid")).await?;
+pub(crate) async fn bindings(api: &Api, req: &ApiRequest) -> ApiResult {
+    let plugin_no = req.query.text("plugin_no");
+    let mut found = read_bindings(api, req.query.text("uid")).await?;
     found.retain(|binding| plugin_no.is_empty() || binding.plugin_no == plugin_no);
     found.sort_by_key(|binding| std::cmp::Reverse(binding.created_at));
-    Ok(value(&found))
+    Ok(json_response(&found))
 }
 
 /// Rejects a node that is not a member. 0 means this node.
-pub(crate) async fn check_node(api: &Api, node: u64) -> Result<(), Refusal> {
+pub(crate) async fn check_node(api: &Api, node: u64) -> Result<(), ApiError> {
     if node == 0 || node == api.settings.node.0 {
         return Ok(());
     }
-    let view = api.node.cluster().await.map_err(Refusal::Told)?;
-    view.member(NodeId(node)).map(drop).ok_or(Refusal::Rule("node not found"))
+    let view = api.node.cluster().await.map_err(ApiError::Other)?;
+    view.member(NodeId(node)).map(drop).ok_or(ApiError::Static("node not found"))
 }
 
 #[cfg(test)]

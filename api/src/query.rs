@@ -95,11 +95,11 @@ pub(crate) fn decode_for_routes(path: &str) -> Result<Cow<'_, str>, BadEscape> {
 }
 
 /// Finishes decoding one segment of a routed path.
-pub(crate) fn decode_part(part: &str) -> String {
+pub(crate) fn decode_segment(part: &str) -> String {
     part.replace("%2F", "/").replace("%25", "%")
 }
 
-fn decode(text: &str, plus_is_blank: bool) -> Result<String, BadEscape> {
+fn decode(text: &str, plus_is_space: bool) -> Result<String, BadEscape> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
@@ -111,7 +111,7 @@ fn decode(text: &str, plus_is_blank: bool) -> Result<String, BadEscape> {
                 };
                 bytes.push(high << 4 | low);
             }
-            b'+' if plus_is_blank => bytes.push(b' '),
+            b'+' if plus_is_space => bytes.push(b' '),
             other => bytes.push(other),
         }
     }
@@ -122,12 +122,12 @@ fn decode(text: &str, plus_is_blank: bool) -> Result<String, BadEscape> {
 }
 
 /// Percent-encodes everything except ASCII letters, digits and `unreserved`.
-pub fn percent_encoded(text: &str, kept: &str) -> String {
+pub fn percent_encoded(text: &str, unreserved: &str) -> String {
     use std::fmt::Write as _;
 
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || kept.as_bytes().contains(&byte) {
+        if byte.is_ascii_alphanumeric() || unreserved.as_bytes().contains(&byte) {
             encoded.push(char::from(byte));
         } else {
             // Writing to a String cannot fail.
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_value_of_a_key_counts() {
+    fn first_value_wins() {
         let query = Query::parse("a=1&b=%E7%BE%A4+x&a=2&c&=d&e=%zz&f=1;g=2&h=a=b");
         assert_eq!(query.text("a"), "1");
         assert_eq!(query.text("b"), "群 x");
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_escape_in_a_path_is_told() {
+    fn invalid_path_escape_is_an_error() {
         assert_eq!(decode_path("/a%2Fb+c"), Ok("/a/b+c".to_owned()));
         for bad in ["/%", "/%4", "/%4g", "/%%30"] {
             assert_eq!(decode_path(bad), Err(BadEscape), "{bad}");
@@ -187,10 +187,10 @@ mod tests {
     }
 
     #[test]
-    fn a_slash_within_a_part_does_not_cut_it() {
+    fn encoded_slash_does_not_split_segment() {
         let path = decode_for_routes("/a%2fb%20%25%E7%BE%A4/c%252F");
         assert_eq!(path.as_deref(), Ok("/a%2Fb %25群/c%252F"));
-        let parts: Vec<String> = path.unwrap_or_default().split('/').map(decode_part).collect();
+        let parts: Vec<String> = path.unwrap_or_default().split('/').map(decode_segment).collect();
         assert_eq!(parts, ["", "a/b %群", "c%2F"]);
         assert_eq!(decode_for_routes("/%4"), Err(BadEscape));
     }

@@ -8,25 +8,25 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     api::Api,
     plugin::{
-        host::{self, PluginAsk},
+        host::{self, PluginRequest},
         install::{self, InstallStep},
     },
-    samples::Wanted,
+    samples::SampleQuery,
     varz,
 };
 
 /// A query to a peer. Variants may be added: an older release returns an error for them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Report {
+pub(crate) enum PeerQuery {
     /// Chart samples.
-    Samples(Wanted),
+    Samples(SampleQuery),
     /// The status report.
     Status,
     /// /varz, with up to `conn_limit` connections.
     Varz { conn_limit: usize },
     /// A plugin host request.
-    Plugins(PluginAsk),
+    Plugins(PluginRequest),
     /// A plugin install step. The reply distinguishes a rejection from a missing response.
     Install(InstallStep),
 }
@@ -49,50 +49,59 @@ impl Api {
     ///
     /// # Errors
     /// A message for the querying node's operator.
-    pub async fn report(&self, asked: &str) -> Result<String, String> {
-        let report: Report = serde_json::from_str(asked).map_err(|error| error.to_string())?;
-        let answer = match report {
-            Report::Plugins(ask) => serde_json::to_string(&host::answer(self, ask).await?),
-            Report::Install(step) => serde_json::to_string(&install::answer(self, step).await),
-            Report::Samples(wanted) => serde_json::to_string(&self.own_samples(&wanted)),
-            Report::Status => serde_json::to_string(&self.own_status().await?),
-            Report::Varz { conn_limit } => {
-                let text = varz::own(self, conn_limit).await.map_err(|error| error.to_string())?;
+    pub async fn handle_peer_query(&self, request: &str) -> Result<String, String> {
+        let report: PeerQuery = serde_json::from_str(request).map_err(|error| error.to_string())?;
+        let response = match report {
+            PeerQuery::Plugins(plugin_request) => {
+                serde_json::to_string(&host::handle_peer_request(self, plugin_request).await?)
+            }
+            PeerQuery::Install(step) => {
+                serde_json::to_string(&install::handle_peer_request(self, step).await)
+            }
+            PeerQuery::Samples(selected) => serde_json::to_string(&self.local_samples(&selected)),
+            PeerQuery::Status => serde_json::to_string(&self.local_status().await?),
+            PeerQuery::Varz { conn_limit } => {
+                let text =
+                    varz::local_varz(self, conn_limit).await.map_err(|error| error.to_string())?;
                 return String::from_utf8(text.into()).map_err(|error| error.to_string());
             }
         };
-        answer.map_err(|error| error.to_string())
+        response.map_err(|error| error.to_string())
     }
 
     /// Queries all nodes, or `only`, and sorts the results by node. `own` computes the local
     /// result.
-    pub(crate) async fn reports<T: DeserializeOwned>(
+    pub(crate) async fn query_nodes<T: DeserializeOwned>(
         &self,
-        report: Report,
+        report: PeerQuery,
         own: impl Future<Output = Result<T, String>>,
         only: Option<NodeId>,
     ) -> (Vec<(NodeId, T)>, Vec<NodeError>) {
-        let here = self.settings.node;
+        let local_id = self.settings.node;
         // Serializing a query cannot fail.
-        let asked = serde_json::to_string(&report).unwrap_or_default();
+        let request = serde_json::to_string(&report).unwrap_or_default();
         let own = async {
-            if only.is_none_or(|only| only == here) { Some((here, own.await)) } else { None }
+            if only.is_none_or(|only| only == local_id) {
+                Some((local_id, own.await))
+            } else {
+                None
+            }
         };
-        let (own, others) = join(own, self.node.reports(only, asked)).await;
-        let read = |(node, answer): (NodeId, Result<String, String>)| {
-            let answer = answer.and_then(|text| {
+        let (own, others) = join(own, self.node.query_peers(only, request)).await;
+        let read = |(node, response): (NodeId, Result<String, String>)| {
+            let response = response.and_then(|text| {
                 serde_json::from_str(&text).map_err(|error| format!("invalid response: {error}"))
             });
-            (node, answer)
+            (node, response)
         };
-        let (mut answers, mut errors) = (Vec::new(), Vec::new());
-        for (node, answer) in own.into_iter().chain(others.into_iter().map(read)) {
-            match answer {
-                Ok(answer) => answers.push((node, answer)),
+        let (mut responses, mut errors) = (Vec::new(), Vec::new());
+        for (node, response) in own.into_iter().chain(others.into_iter().map(read)) {
+            match response {
+                Ok(response) => responses.push((node, response)),
                 Err(msg) => errors.push(NodeError::new(node, msg)),
             }
         }
-        answers.sort_by_key(|(node, _)| *node);
-        (answers, errors)
+        responses.sort_by_key(|(node, _)| *node);
+        (responses, errors)
     }
 }

@@ -6,14 +6,14 @@ use serde::Serialize;
 
 use crate::{
     http::HttpResponse,
-    json::{ReadError, to_json},
+    json::{ParseError, to_json},
 };
 
 /// The approximate response size limit. Larger results are rejected or return fewer messages.
 pub(crate) const RESPONSE_SIZE_MAX: usize = 64 << 20;
 
 /// The result of a handler.
-pub(crate) type ApiResult = Result<HttpResponse, Refusal>;
+pub(crate) type ApiResult = Result<HttpResponse, ApiError>;
 
 /// Carries the specific cause when v2's message is generic.
 const CAUSE: HeaderName = HeaderName::from_static("x-cause");
@@ -47,29 +47,26 @@ impl Rejection {
 impl HttpResponse {
     /// HTTP 503 with `Retry-After`, for a request that was not processed because a queue is full.
     pub fn overloaded() -> Self {
-        Refusal::Rejected(Rejection::Overload).into_response()
+        ApiError::Rejected(Rejection::Overload).into_response()
     }
 }
 
 /// A failed request: HTTP 400 with the message, unless noted. Nothing was changed, except after a
 /// timeout, when the change may still take effect.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum ApiError {
     /// A fixed, route-specific error message.
     #[error("{0}")]
-    Rule(&'static str),
+    Static(&'static str),
     /// A generic v2 message with a separate cause.
     #[error("{text}")]
-    Vague {
-        text: &'static str,
-        cause: String,
-    },
+    WithCause { text: &'static str, cause: String },
     /// The body is malformed.
     #[error("{0}")]
-    Body(#[from] ReadError),
+    Body(#[from] ParseError),
     /// The body is malformed, on routes where v2 prefixes the cause.
     #[error("数据格式有误！: {0}")]
-    Format(ReadError),
+    Format(ParseError),
     /// An ID or string exceeds its size limit.
     #[error("{what} is longer than {max} bytes")]
     TooLong { what: &'static str, max: usize },
@@ -84,22 +81,22 @@ pub(crate) enum Refusal {
     Rejected(Rejection),
     /// An error message built at run time, usually by the node.
     #[error("{0}")]
-    Told(String),
+    Other(String),
     /// Permission denied: HTTP 403, where v2 returns 400.
     #[error("没有权限")]
-    NoRight,
+    Forbidden,
     /// The shard's reply does not match the request.
     #[error("internal error")]
-    Confused,
+    Internal,
 }
 
-impl Refusal {
+impl ApiError {
     /// Maps a failure. `storage_error`, unless empty, is the route's message for storage failures.
-    pub(crate) fn of(failure: Failure, storage: &'static str) -> Self {
+    pub(crate) fn from_failure(failure: Failure, storage_error: &'static str) -> Self {
         match failure {
-            Failure::NoLeader => Self::Rule(NO_LEADER),
+            Failure::NoLeader => Self::Static(NO_LEADER),
             Failure::DiskFull => Self::Rejected(Rejection::DiskFull),
-            Failure::Storage if !storage.is_empty() => Self::Rule(storage),
+            Failure::Storage if !storage_error.is_empty() => Self::Static(storage_error),
             Failure::Timeout
             | Failure::Busy
             | Failure::Storage
@@ -110,21 +107,21 @@ impl Refusal {
     }
 
     /// Maps a failed or unexpected reply.
-    pub(crate) fn by(reply: &Reply, storage: &'static str) -> Self {
+    pub(crate) fn from_reply(reply: &Reply, storage_error: &'static str) -> Self {
         if let Reply::Failed(failure) = reply {
-            Self::of(*failure, storage)
+            Self::from_failure(*failure, storage_error)
         } else {
-            Self::Confused
+            Self::Internal
         }
     }
 
     /// Like [`Self::from_reply`], for a message or stream event, which a full queue rejects
     /// entirely.
-    pub(crate) fn of_send(reply: &Reply) -> Self {
+    pub(crate) fn from_send_reply(reply: &Reply) -> Self {
         if matches!(reply, Reply::Failed(Failure::Busy)) {
             Self::Rejected(Rejection::Overload)
         } else {
-            Self::by(reply, "")
+            Self::from_reply(reply, "")
         }
     }
 
@@ -137,19 +134,19 @@ impl Refusal {
         }
 
         let status = match self {
-            Self::NoRight => StatusCode::FORBIDDEN,
+            Self::Forbidden => StatusCode::FORBIDDEN,
             Self::Rejected(Rejection::Channel | Rejection::Caller) => StatusCode::TOO_MANY_REQUESTS,
             Self::Rejected(Rejection::Overload) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Rejected(Rejection::DiskFull) => StatusCode::INSUFFICIENT_STORAGE,
-            Self::Rule(_)
-            | Self::Vague { .. }
+            Self::Static(_)
+            | Self::WithCause { .. }
             | Self::Body(_)
             | Self::Format(_)
             | Self::TooLong { .. }
             | Self::TooMany { .. }
             | Self::Failed(_)
-            | Self::Told(_)
-            | Self::Confused => StatusCode::BAD_REQUEST,
+            | Self::Other(_)
+            | Self::Internal => StatusCode::BAD_REQUEST,
         };
         let body = Body { msg: self.to_string(), status: status.as_u16() };
         let mut response = HttpResponse::json(status, to_json(&body));
@@ -157,7 +154,7 @@ impl Refusal {
             response.headers.insert(RETRY_AFTER, RETRY_SECONDS);
         }
         // Backends compare the message, so the cause goes in a header.
-        if matches!(self, Self::Vague { .. } | Self::Rejected(_))
+        if matches!(self, Self::WithCause { .. } | Self::Rejected(_))
             && let Ok(cause) = HeaderValue::try_from(self.cause())
         {
             response.headers.insert(CAUSE, cause);
@@ -167,7 +164,7 @@ impl Refusal {
 
     /// The specific cause, for logging.
     pub(crate) fn cause(&self) -> String {
-        if let Self::Vague { cause, .. } = self {
+        if let Self::WithCause { cause, .. } = self {
             cause.clone()
         } else if let Self::Rejected(rejection) = self {
             rejection.to_string()
@@ -177,14 +174,14 @@ impl Refusal {
     }
 
     /// A parse error, on routes where v2 gives no details.
-    pub(crate) fn bad_body(error: ReadError) -> Self {
-        Self::Vague { text: "数据格式有误！", cause: error.to_string() }
+    pub(crate) fn bad_body(error: ParseError) -> Self {
+        Self::WithCause { text: "数据格式有误！", cause: error.to_string() }
     }
 }
 
 /// HTTP 200 with `value` as the body.
-pub(crate) fn value<T: Serialize + ?Sized>(value: &T) -> HttpResponse {
-    HttpResponse::json(StatusCode::OK, to_json(value))
+pub(crate) fn json_response<T: Serialize + ?Sized>(json_response: &T) -> HttpResponse {
+    HttpResponse::json(StatusCode::OK, to_json(json_response))
 }
 
 /// HTTP 200 with the body `{"status":n}`.
@@ -194,7 +191,7 @@ pub(crate) fn status(status: u16) -> HttpResponse {
         status: u16,
     }
 
-    value(&Body { status })
+    json_response(&Body { status })
 }
 
 /// `{"status":200}`.
@@ -210,30 +207,30 @@ pub(crate) fn ok_data<T: Serialize>(data: T) -> HttpResponse {
         status: u16,
     }
 
-    value(&Body { data, status: 200 })
+    json_response(&Body { data, status: 200 })
 }
 
 /// Maps the reply to a write.
-pub(crate) fn done(reply: &Reply, storage: &'static str) -> ApiResult {
+pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiResult {
     match reply {
         Reply::Done => Ok(ok()),
-        Reply::Refused(code) => Ok(status(u16::from(*code as u8))),
+        Reply::Rejected(code) => Ok(status(u16::from(*code as u8))),
         Reply::Sent { .. }
         | Reply::LastSeq(_)
         | Reply::Messages(_)
         | Reply::Summaries(_)
-        | Reply::KnownSummaries(_)
-        | Reply::Homes(_)
+        | Reply::CachedSummaries(_)
+        | Reply::Leaders(_)
         | Reply::List(_)
         | Reply::Info(_)
         | Reply::Online(_)
         | Reply::Conversations(_)
         | Reply::Connections(_)
-        | Reply::Vars(_)
+        | Reply::Metrics(_)
         | Reply::ClusterKeys(_)
         | Reply::Found(_)
         | Reply::Event(_)
-        | Reply::StreamRefused(_)
+        | Reply::StreamRejected(_)
         | Reply::StreamClaim(_)
         | Reply::Streams(_)
         | Reply::Scanned(_)
@@ -241,7 +238,7 @@ pub(crate) fn done(reply: &Reply, storage: &'static str) -> ApiResult {
         | Reply::Busiest(_)
         | Reply::Throttled(_)
         | Reply::Unread(_)
-        | Reply::Untold { .. }
-        | Reply::Failed(_) => Err(Refusal::by(reply, storage)),
+        | Reply::PendingWebhooks { .. }
+        | Reply::Failed(_) => Err(ApiError::from_reply(reply, storage_error)),
     }
 }

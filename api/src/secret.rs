@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-pub(crate) use jindou_core::secret::is_same as same;
+pub(crate) use jindou_core::secret::constant_time_eq as same;
 
 /// A token, key or password. `Debug` shows `***`.
 #[derive(Clone, Default)]
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_never_shown() {
+    fn debug_output_is_redacted() {
         let secret = Secret::new("abc");
         assert_eq!(format!("{secret:?}"), "***");
         assert_eq!(secret.reveal(), b"abc");

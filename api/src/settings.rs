@@ -42,9 +42,9 @@ pub enum PluginUploads {
     #[default]
     Off,
     /// Only managers connected to this node. Peers are unauthenticated and therefore not trusted.
-    OfManagers,
+    FromManagers,
     /// Managers, and peers that forward their uploads.
-    OfNodesToo,
+    FromManagersAndPeers,
 }
 
 /// Build information.
@@ -78,7 +78,7 @@ pub struct ApiSettings {
     /// `managerToken`. Unless blank, every request must send it in the `token` header.
     pub manager_token: String,
     /// The cluster generates the token: see [`crate::Node::manager_token`].
-    pub draws_manager_token: bool,
+    pub generates_manager_token: bool,
     /// `corsOrigins`: the allowed CORS origins, or `*` for all.
     pub origins: Vec<String>,
     pub metrics: MetricsAccess,
@@ -109,7 +109,7 @@ pub struct ApiSettings {
     /// `trace.prometheusApiUrl` is set.
     pub prometheus_on: bool,
     /// A webhook is sent for every stored message.
-    pub tells_messages: bool,
+    pub message_webhook_on: bool,
     /// `stress`.
     pub stress_on: bool,
     /// `stressTesters`, without a slash at the end.
@@ -141,7 +141,7 @@ impl Default for ApiSettings {
         Self {
             node: NodeId(1001),
             manager_token: String::new(),
-            draws_manager_token: false,
+            generates_manager_token: false,
             origins: vec!["*".to_owned()],
             metrics: MetricsAccess { token: None, is_open: true },
             manager_uid: "____manager".to_owned(),
@@ -158,7 +158,7 @@ impl Default for ApiSettings {
             uids_per_request_max: 100_000,
             zone: |_| 0,
             prometheus_on: false,
-            tells_messages: false,
+            message_webhook_on: false,
             stress_on: false,
             testers: Vec::new(),
             trace_on: false,

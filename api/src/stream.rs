@@ -10,36 +10,37 @@ use futures::future::join_all;
 use jindou_core::{
     channel_info::kind,
     entry::StreamClaim,
-    id::{ChannelId, Name, SYSTEM_UID, SlotId, person_channel},
+    id::{ChannelId, Name, RaftGroupId, SYSTEM_UID, person_channel},
     message::{Message, SharedMessage},
     request::{Reply, Request, Target},
     stream::{
-        CLIENT_NO_SIZE_MAX, EventAction, FINISH_LANE, Head, LaneStatus, LaneView, MAIN_LANE,
-        STREAMS_PER_READ_MAX, StreamEvent, StreamKey, StreamRefusal, StreamView,
+        CLIENT_NO_SIZE_MAX, EventAction, FINISH_SUBSTREAM, MAIN_SUBSTREAM, STREAMS_PER_READ_MAX,
+        StreamError, StreamEvent, StreamHead, StreamKey, StreamView, SubstreamStatus,
+        SubstreamView,
     },
 };
 use serde::{Serialize, Serializer, ser::SerializeSeq as _};
 
 pub(crate) use self::json::Detail;
-use self::json::{StoredLaneJson, show};
+use self::json::{StoredSubstreamJson, render_with_stream};
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     ids::{check_size, is_blank, send_channel},
     json::{Raw, Value, Verbatim, body},
     message::{
         lookup::NO_CHANNEL,
         object::{self, MessageJson},
-        texts::MessageTexts,
+        texts::MessageJsonCache,
     },
     query::unsigned,
-    response::{ApiResult, Refusal, ok_data},
+    response::{ApiError, ApiResult, ok_data},
 };
 
-const NO_CLIENT_NO: Refusal = Refusal::Rule("client_msg_no不能为空！");
+const NO_CLIENT_NO: ApiError = ApiError::Static("client_msg_no不能为空！");
 
 /// Size limits in bytes: for the event ID and key, and for the type and visibility.
 const NAME_SIZE_MAX: usize = 1 << 10;
-const WORD_SIZE_MAX: usize = 256;
+const LABEL_SIZE_MAX: usize = 256;
 /// The largest payload, in bytes: with its escapes it must fit a frame.
 const PAYLOAD_SIZE_MAX: usize = 256 << 10;
 /// The default and maximum number of substreams per eventsync.
@@ -67,7 +68,7 @@ body! {
 }
 
 #[derive(Serialize)]
-struct PlaceJson<'a> {
+struct AppendedJson<'a> {
     client_msg_no: &'a str,
     event_key: &'a str,
     event_id: &'a str,
@@ -79,8 +80,8 @@ struct PlaceJson<'a> {
 }
 
 /// POST /message/event. Responds once the event is committed and applied.
-pub(crate) async fn event(api: &Api, call: &Call) -> ApiResult {
-    let body: EventBody = call.read()?;
+pub(crate) async fn event(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: EventBody = req.parse_body()?;
     check_event(api, &body)?;
     let from = sender(api, &body).await?;
     let channel = send_channel(
@@ -89,30 +90,30 @@ pub(crate) async fn event(api: &Api, call: &Call) -> ApiResult {
         body.channel_type,
         false,
     );
-    let _permit = api.admit(call, &channel, call.body.len()).await?;
+    let _permit = api.admit(req, &channel, req.body.len()).await?;
     let event = event_of(&body, channel, from.unwrap_or_else(|| "".into()));
-    let lane = event.lane.clone();
+    let substream = event.substream.clone();
     let reply = append(api, event).await?;
-    if let Reply::StreamRefused(refusal) = reply {
-        return Err(Refusal::Told(refusal.to_string()));
+    if let Reply::StreamRejected(error) = reply {
+        return Err(ApiError::Other(error.to_string()));
     }
-    let Reply::Event(place) = reply else {
-        return Err(Refusal::of_send(&reply));
+    let Reply::Event(position) = reply else {
+        return Err(ApiError::from_send_reply(&reply));
     };
-    Ok(ok_data(PlaceJson {
+    Ok(ok_data(AppendedJson {
         client_msg_no: &body.client_msg_no,
-        event_key: &lane,
+        event_key: &substream,
         event_id: body.event_id.trim(),
-        msg_event_seq: place.seq,
-        stream_status: &place.status,
+        msg_event_seq: position.seq,
+        stream_status: &position.status,
         channel_id: &body.channel_id,
         channel_type: body.channel_type,
-        from_uid: &place.from,
+        from_uid: &position.from,
     }))
 }
 
 /// Runs v2's validation in its documented order, then checks size limits.
-fn check_event(api: &Api, body: &EventBody) -> Result<(), Refusal> {
+fn check_event(api: &Api, body: &EventBody) -> Result<(), ApiError> {
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
     }
@@ -120,27 +121,27 @@ fn check_event(api: &Api, body: &EventBody) -> Result<(), Refusal> {
         return Err(NO_CLIENT_NO);
     }
     if is_blank(&body.event_id) {
-        return Err(Refusal::Rule("event_id不能为空！"));
+        return Err(ApiError::Static("event_id不能为空！"));
     }
     if is_blank(&body.event_type) {
-        return Err(Refusal::Rule("event_type不能为空！"));
+        return Err(ApiError::Static("event_type不能为空！"));
     }
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     api.settings.check_uid("from_uid", &body.from_uid)?;
     check_size("client_msg_no", &body.client_msg_no, CLIENT_NO_SIZE_MAX)?;
     check_size("event_id", &body.event_id, NAME_SIZE_MAX)?;
     check_size("event_key", &body.event_key, NAME_SIZE_MAX)?;
-    check_size("event_type", &body.event_type, WORD_SIZE_MAX)?;
-    check_size("visibility", &body.visibility, WORD_SIZE_MAX)?;
+    check_size("event_type", &body.event_type, LABEL_SIZE_MAX)?;
+    check_size("visibility", &body.visibility, LABEL_SIZE_MAX)?;
     if body.payload.0.len() > PAYLOAD_SIZE_MAX {
-        return Err(Refusal::TooLong { what: "payload", max: PAYLOAD_SIZE_MAX });
+        return Err(ApiError::TooLong { what: "payload", max: PAYLOAD_SIZE_MAX });
     }
     Ok(())
 }
 
 /// The event's sender; `None` if the body omits it and the channel ID does not depend on it. For
 /// two-party channels, it comes from the claim on the client message number.
-async fn sender(api: &Api, body: &EventBody) -> Result<Option<Name>, Refusal> {
+async fn sender(api: &Api, body: &EventBody) -> Result<Option<Name>, ApiError> {
     if !is_blank(&body.from_uid) {
         return Ok(Some(body.from_uid.as_str().into()));
     }
@@ -149,9 +150,9 @@ async fn sender(api: &Api, body: &EventBody) -> Result<Option<Name>, Refusal> {
     }
     let client_msg_no: Name = body.client_msg_no.as_str().into();
     let request = Request::ReadClaim { client_msg_no: client_msg_no.clone() };
-    let reply = api.node.ask(Target::Id(client_msg_no), request).await;
+    let reply = api.node.request(Target::Id(client_msg_no), request).await;
     let Reply::StreamClaim(head) = reply else {
-        return Err(Refusal::of_send(&reply));
+        return Err(ApiError::from_send_reply(&reply));
     };
     Ok(Some(if head.from.is_empty() { SYSTEM_UID.into() } else { head.from }))
 }
@@ -160,9 +161,9 @@ async fn sender(api: &Api, body: &EventBody) -> Result<Option<Name>, Refusal> {
 fn event_of(body: &EventBody, channel: ChannelId, from: Name) -> StreamEvent {
     let kind = body.event_type.trim().to_lowercase();
     let payload = &body.payload.0;
-    let lane = match body.event_key.trim() {
-        _ if kind == "stream.finish" => FINISH_LANE,
-        "" => MAIN_LANE,
+    let substream = match body.event_key.trim() {
+        _ if kind == "stream.finish" => FINISH_SUBSTREAM,
+        "" => MAIN_SUBSTREAM,
         key => key,
     };
     let action = match kind.as_str() {
@@ -174,11 +175,11 @@ fn event_of(body: &EventBody, channel: ChannelId, from: Name) -> StreamEvent {
             _ => EventAction::Replace,
         },
         "stream.snapshot" if !payload.is_empty() => EventAction::Snapshot,
-        "stream.close" => end(LaneStatus::Closed, payload),
-        "stream.error" => end(LaneStatus::Error, payload),
-        "stream.cancel" => end(LaneStatus::Cancelled, payload),
+        "stream.close" => end(SubstreamStatus::Closed, payload),
+        "stream.error" => end(SubstreamStatus::Error, payload),
+        "stream.cancel" => end(SubstreamStatus::Cancelled, payload),
         "stream.finish" => EventAction::End {
-            status: LaneStatus::Closed,
+            status: SubstreamStatus::Closed,
             snapshot: None,
             end_reason: 0,
             error: "".into(),
@@ -187,12 +188,12 @@ fn event_of(body: &EventBody, channel: ChannelId, from: Name) -> StreamEvent {
     };
     StreamEvent {
         stream: StreamKey::new(channel, body.client_msg_no.as_str()),
-        shown: body.channel_id.as_str().into(),
+        display_channel_id: body.channel_id.as_str().into(),
         from,
         message_id: body.message_id,
         event_id: body.event_id.trim().into(),
         kind: body.event_type.as_str().into(),
-        lane: lane.into(),
+        substream: substream.into(),
         visibility: body.visibility.trim().into(),
         occurred_ms: body.occurred_at,
         payload: payload.clone(),
@@ -201,12 +202,12 @@ fn event_of(body: &EventBody, channel: ChannelId, from: Name) -> StreamEvent {
     }
 }
 
-fn end(status: LaneStatus, payload: &[u8]) -> EventAction {
+fn end(status: SubstreamStatus, payload: &[u8]) -> EventAction {
     let Payload { snapshot, end_reason, error, .. } = Payload::read(payload);
     let (end_reason, error) = match status {
-        LaneStatus::Closed => (end_reason, String::new()),
-        LaneStatus::Error => (0, error),
-        LaneStatus::Open | LaneStatus::Cancelled => (0, String::new()),
+        SubstreamStatus::Closed => (end_reason, String::new()),
+        SubstreamStatus::Error => (0, error),
+        SubstreamStatus::Open | SubstreamStatus::Cancelled => (0, String::new()),
     };
     EventAction::End { status, snapshot, end_reason, error: error.into() }
 }
@@ -232,8 +233,8 @@ impl Payload {
                 ("kind", Value::Text(text)) => payload.kind = text.decode(),
                 ("delta", Value::Text(text)) => payload.delta = text.decode(),
                 ("error", Value::Text(text)) => payload.error = text.decode(),
-                ("end_reason", Value::Text(text)) => payload.end_reason = small(&text.decode()),
-                ("end_reason", Value::Number(digits)) => payload.end_reason = small(digits),
+                ("end_reason", Value::Text(text)) => payload.end_reason = parse_u8(&text.decode()),
+                ("end_reason", Value::Number(digits)) => payload.end_reason = parse_u8(digits),
                 ("snapshot", Value::Null) => {}
                 ("snapshot", value) => {
                     let mut json = Vec::new();
@@ -248,27 +249,27 @@ impl Payload {
 }
 
 /// Parses a `u8`, or returns 0 if invalid.
-fn small(digits: &str) -> u8 {
+fn parse_u8(digits: &str) -> u8 {
     u8::try_from(unsigned(digits.trim())).unwrap_or(0)
 }
 
 /// Appends through the channel's Raft group. A stream's first event also claims its client message
 /// number.
-async fn append(api: &Api, event: StreamEvent) -> Result<Reply, Refusal> {
-    let ask = |event: StreamEvent| {
+async fn append(api: &Api, event: StreamEvent) -> Result<Reply, ApiError> {
+    let send = |event: StreamEvent| {
         let target = Target::Id(event.stream.channel.id.clone());
-        api.node.ask(target, Request::StreamEvent(Box::new(event)))
+        api.node.request(target, Request::StreamEvent(Box::new(event)))
     };
-    let reply = ask(event.clone()).await;
-    if reply != Reply::StreamRefused(StreamRefusal::Unclaimed) {
+    let reply = send(event.clone()).await;
+    if reply != Reply::StreamRejected(StreamError::Unclaimed) {
         return Ok(reply);
     }
     let StreamKey { channel, client_msg_no } = &event.stream;
     let head = claim(api, client_msg_no, channel, &event.from, false).await?;
     if head.owner != *channel {
-        return Ok(Reply::StreamRefused(StreamRefusal::Mismatch));
+        return Ok(Reply::StreamRejected(StreamError::Mismatch));
     }
-    Ok(ask(StreamEvent { claimed: true, ..event }).await)
+    Ok(send(StreamEvent { claimed: true, ..event }).await)
 }
 
 /// Claims a client message number for a channel and returns the resulting claim.
@@ -278,15 +279,19 @@ pub(crate) async fn claim(
     channel: &ChannelId,
     from: &Name,
     replaces: bool,
-) -> Result<Head, Refusal> {
+) -> Result<StreamHead, ApiError> {
     let request = Request::ClaimStream(Box::new(StreamClaim {
         client_msg_no: client_msg_no.clone(),
         channel: channel.clone(),
         from: from.clone(),
         replaces,
     }));
-    let reply = api.node.ask(Target::Id(client_msg_no.clone()), request).await;
-    if let Reply::StreamClaim(head) = reply { Ok(*head) } else { Err(Refusal::of_send(&reply)) }
+    let reply = api.node.request(Target::Id(client_msg_no.clone()), request).await;
+    if let Reply::StreamClaim(head) = reply {
+        Ok(*head)
+    } else {
+        Err(ApiError::from_send_reply(&reply))
+    }
 }
 
 body! {
@@ -304,9 +309,9 @@ body! {
 }
 
 #[derive(Serialize)]
-struct LanesJson<'a> {
+struct SubstreamsJson<'a> {
     client_msg_no: &'a str,
-    events: Vec<StoredLaneJson<'a>>,
+    events: Vec<StoredSubstreamJson<'a>>,
     filtered_by_event_key: &'a str,
     from_msg_event_seq: u64,
     more: u8,
@@ -315,8 +320,8 @@ struct LanesJson<'a> {
 
 /// POST /message/eventsync: the last stored event of each substream, by seq. Unlike in v2, hidden
 /// ones do not count against the limit.
-pub(crate) async fn event_sync(api: &Api, call: &Call) -> ApiResult {
-    let body: EventSyncBody = call.read()?;
+pub(crate) async fn event_sync(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: EventSyncBody = req.parse_body()?;
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
     }
@@ -326,7 +331,7 @@ pub(crate) async fn event_sync(api: &Api, call: &Call) -> ApiResult {
     let limit = match usize::try_from(body.limit) {
         Ok(0) => LIMIT_DEFAULT,
         Ok(limit) => limit.min(LIMIT_MAX),
-        Err(_) => return Err(Refusal::Rule("limit不能为负数！")),
+        Err(_) => return Err(ApiError::Static("limit不能为负数！")),
     };
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     api.settings.check_uid("from_uid", &body.from_uid)?;
@@ -339,26 +344,26 @@ pub(crate) async fn event_sync(api: &Api, call: &Call) -> ApiResult {
     let key =
         StreamKey::new(ChannelId::new(id.clone(), body.channel_type), body.client_msg_no.as_str());
     let request = Request::Streams { streams: vec![key] };
-    let reply = api.node.ask(Target::Slot(api.node.slot_of(&id)), request).await;
+    let reply = api.node.request(Target::RaftGroup(api.node.raft_group_of(&id)), request).await;
     let Reply::Streams(views) = reply else {
-        return Err(Refusal::by(&reply, ""));
+        return Err(ApiError::from_reply(&reply, ""));
     };
     let wanted = body.event_key.trim();
-    let is_shown = |lane: &&LaneView| {
-        lane.lane.seq > body.from_msg_event_seq
-            && (wanted.is_empty() || lane.key == wanted)
+    let is_shown = |substream: &&SubstreamView| {
+        substream.state.seq > body.from_msg_event_seq
+            && (wanted.is_empty() || substream.key == wanted)
             && (body.include_private == 1
-                || !matches!(&*lane.lane.visibility, "private" | "restricted"))
+                || !matches!(&*substream.state.visibility, "private" | "restricted"))
     };
-    let mut lanes: Vec<&LaneView> =
-        views.iter().flat_map(|view| &view.lanes).filter(is_shown).collect();
-    lanes.sort_by_key(|lane| lane.lane.seq);
-    let more = u8::from(lanes.len() > limit);
-    lanes.truncate(limit);
-    let last = lanes.last().map_or(body.from_msg_event_seq, |lane| lane.lane.seq);
-    Ok(ok_data(LanesJson {
+    let mut substreams: Vec<&SubstreamView> =
+        views.iter().flat_map(|view| &view.substreams).filter(is_shown).collect();
+    substreams.sort_by_key(|substream| substream.state.seq);
+    let more = u8::from(substreams.len() > limit);
+    substreams.truncate(limit);
+    let last = substreams.last().map_or(body.from_msg_event_seq, |substream| substream.state.seq);
+    Ok(ok_data(SubstreamsJson {
         client_msg_no: &body.client_msg_no,
-        events: lanes.into_iter().map(StoredLaneJson::new).collect(),
+        events: substreams.into_iter().map(StoredSubstreamJson::new).collect(),
         filtered_by_event_key: &body.event_key,
         from_msg_event_seq: body.from_msg_event_seq,
         more,
@@ -368,34 +373,34 @@ pub(crate) async fn event_sync(api: &Api, call: &Call) -> ApiResult {
 
 /// Renders a response's messages, with stream state or from the JSON cache.
 #[derive(Debug)]
-pub(crate) struct Streams {
+pub(crate) struct MessageRenderer {
     views: BTreeMap<StreamKey, StreamView>,
-    texts: Rc<MessageTexts>,
+    cache: Rc<MessageJsonCache>,
 }
 
-impl Streams {
+impl MessageRenderer {
     /// Reads the streams of those messages that may have one.
-    pub(crate) async fn of<'a>(
+    pub(crate) async fn load<'a>(
         api: &Api,
         messages: impl IntoIterator<Item = &'a SharedMessage>,
-    ) -> Result<Self, Refusal> {
-        let mut by_slot: BTreeMap<SlotId, Vec<StreamKey>> = BTreeMap::new();
+    ) -> Result<Self, ApiError> {
+        let mut by_raft_group: BTreeMap<RaftGroupId, Vec<StreamKey>> = BTreeMap::new();
         for message in messages.into_iter().filter(|message| message.is_stream()) {
             let key = key_of(message);
-            let slot = api.node.slot_of(&key.channel.id);
-            by_slot.entry(slot).or_default().push(key);
+            let raft_group = api.node.raft_group_of(&key.channel.id);
+            by_raft_group.entry(raft_group).or_default().push(key);
         }
-        let mut streams = Self { views: BTreeMap::new(), texts: api.texts.clone() };
+        let mut streams = Self { views: BTreeMap::new(), cache: api.message_cache.clone() };
         let mut left = STREAMS_SIZE_MAX;
-        let asked = by_slot.into_iter().map(|(slot, keys)| async move {
+        let requests = by_raft_group.into_iter().map(|(raft_group, keys)| async move {
             // Each Raft group is read sequentially, in replies that fit on a link.
-            read_all(api, slot, keys).await
+            read_all(api, raft_group, keys).await
         });
-        for found in join_all(asked).await {
+        for found in join_all(requests).await {
             for (key, mut view) in found? {
                 match left.checked_sub(view.size()) {
                     Some(rest) => left = rest,
-                    None => view.lanes.iter_mut().for_each(forget_contents),
+                    None => view.substreams.iter_mut().for_each(clear_contents),
                 }
                 streams.views.insert(key, view);
             }
@@ -404,9 +409,9 @@ impl Streams {
     }
 
     /// Renders a message with its stream state.
-    pub(crate) fn show<'a>(&'a self, message: &'a Message, detail: Detail) -> MessageJson<'a> {
+    pub(crate) fn render<'a>(&'a self, message: &'a Message, detail: Detail) -> MessageJson<'a> {
         match self.view_of(message) {
-            Some(view) => show(message, view, detail),
+            Some(view) => render_with_stream(message, view, detail),
             None => MessageJson::new(message),
         }
     }
@@ -416,32 +421,32 @@ impl Streams {
     }
 
     /// Renders one message on serialization, using the cache.
-    pub(crate) fn show_one<'a>(
+    pub(crate) fn render_one<'a>(
         &'a self,
         message: &'a SharedMessage,
         detail: Detail,
-    ) -> ShownOne<'a> {
-        ShownOne { message, streams: self, detail }
+    ) -> RenderedMessage<'a> {
+        RenderedMessage { message, streams: self, detail }
     }
 
     /// Renders a list of messages on serialization.
-    pub(crate) fn show_all<'a>(
+    pub(crate) fn render_all<'a>(
         &'a self,
         messages: &'a [SharedMessage],
         detail: Detail,
-    ) -> Shown<'a> {
-        Shown { messages, streams: self, detail }
+    ) -> RenderedMessages<'a> {
+        RenderedMessages { messages, streams: self, detail }
     }
 }
 
 /// Messages that are rendered during serialization.
-pub(crate) struct Shown<'a> {
+pub(crate) struct RenderedMessages<'a> {
     messages: &'a [SharedMessage],
-    streams: &'a Streams,
+    streams: &'a MessageRenderer,
     detail: Detail,
 }
 
-impl Shown<'_> {
+impl RenderedMessages<'_> {
     /// The first `count` messages.
     pub(crate) fn first(&self, count: usize) -> Self {
         let messages = self.messages.get(..count).unwrap_or(self.messages);
@@ -456,29 +461,29 @@ impl Shown<'_> {
     }
 }
 
-impl Serialize for Shown<'_> {
+impl Serialize for RenderedMessages<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut list = serializer.serialize_seq(Some(self.messages.len()))?;
         for message in self.messages {
-            list.serialize_element(&self.streams.show_one(message, self.detail))?;
+            list.serialize_element(&self.streams.render_one(message, self.detail))?;
         }
         list.end()
     }
 }
 
 /// A message that is rendered during serialization.
-pub(crate) struct ShownOne<'a> {
+pub(crate) struct RenderedMessage<'a> {
     message: &'a SharedMessage,
-    streams: &'a Streams,
+    streams: &'a MessageRenderer,
     detail: Detail,
 }
 
-impl Serialize for ShownOne<'_> {
+impl Serialize for RenderedMessage<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { message, streams, detail } = *self;
-        match (!message.is_stream()).then(|| streams.texts.of(message)).flatten() {
+        match (!message.is_stream()).then(|| streams.cache.get_or_insert(message)).flatten() {
             Some(text) => Verbatim(&text).serialize(serializer),
-            None => streams.show(message, detail).serialize(serializer),
+            None => streams.render(message, detail).serialize(serializer),
         }
     }
 }
@@ -487,35 +492,38 @@ fn key_of(message: &Message) -> StreamKey {
     StreamKey::new(message.channel.clone(), message.client_msg_no.clone())
 }
 
-fn forget_contents(lane: &mut LaneView) {
-    lane.lane.snapshot = jindou_core::stream::Source::None;
-    lane.text.clear();
-    (lane.live, lane.stored) = (Bytes::new(), Bytes::new());
+fn clear_contents(substream: &mut SubstreamView) {
+    substream.state.snapshot = jindou_core::stream::SnapshotSource::None;
+    substream.text.clear();
+    (substream.live, substream.stored) = (Bytes::new(), Bytes::new());
 }
 
 /// Reads streams from one Raft group, dropping contents beyond the size limit.
 async fn read_all(
     api: &Api,
-    slot: SlotId,
+    raft_group: RaftGroupId,
     mut keys: Vec<StreamKey>,
-) -> Result<Vec<(StreamKey, StreamView)>, Refusal> {
+) -> Result<Vec<(StreamKey, StreamView)>, ApiError> {
     keys.sort_unstable();
     keys.dedup();
     let (mut found, mut size) = (Vec::new(), 0_usize);
     while !keys.is_empty() {
         let count = keys.len().min(STREAMS_PER_READ_MAX);
         let part: Vec<StreamKey> = keys.iter().take(count).cloned().collect();
-        let reply = api.node.ask(Target::Slot(slot), Request::Streams { streams: part }).await;
+        let reply = api
+            .node
+            .request(Target::RaftGroup(raft_group), Request::Streams { streams: part })
+            .await;
         let Reply::Streams(views) = reply else {
-            return Err(Refusal::by(&reply, ""));
+            return Err(ApiError::from_reply(&reply, ""));
         };
         if views.is_empty() || views.len() > count {
-            return Err(Refusal::Confused);
+            return Err(ApiError::Internal);
         }
         for (key, mut view) in keys.drain(..views.len()).zip(views) {
             size = size.saturating_add(view.size());
             if size > STREAMS_SIZE_MAX {
-                view.lanes.iter_mut().for_each(forget_contents);
+                view.substreams.iter_mut().for_each(clear_contents);
             }
             found.push((key, view));
         }

@@ -5,16 +5,16 @@
 use futures::future::join_all;
 use jindou_core::{
     request::{Reply, Request, Target},
-    shard::CLUSTER_SLOT,
+    shard::METADATA_GROUP,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    api::{Api, Call, cluster_keys::Keys},
+    api::{Api, ApiRequest, cluster_keys::Keys},
     json::{Raw, Verbatim, body, to_json},
-    plan::plan_act,
-    response::{ApiResult, Refusal, ok, value},
+    plan::dry_run_action,
+    response::{ApiError, ApiResult, json_response, ok},
 };
 
 /// The key prefix of testers, followed by the self-reported ID.
@@ -23,9 +23,9 @@ const TESTERS_MAX: usize = 32;
 /// The longest name of a tester, in bytes.
 const NAME_SIZE_MAX: usize = 512;
 /// v2's status code for an unreachable tester.
-const BROKEN: u8 = 3;
+const UNREACHABLE: u8 = 3;
 
-const UNKNOWN: Refusal = Refusal::Rule("压测机器不存在！");
+const UNKNOWN: ApiError = ApiError::Static("压测机器不存在！");
 
 body! {
     /// POST /stress/add.
@@ -70,42 +70,42 @@ struct TaskJson<'a> {
 }
 
 /// The error for a failed request to a tester.
-fn failed(cause: String) -> Refusal {
-    Refusal::Vague { text: "请求压测机失败！", cause }
+fn failed(cause: String) -> ApiError {
+    ApiError::WithCause { text: "请求压测机失败！", cause }
 }
 
 /// Returns the matching `stressTesters` entry. No other address is ever contacted.
-fn allowed<'a>(api: &'a Api, addr: &str) -> Result<&'a str, Refusal> {
+fn allowed<'a>(api: &'a Api, addr: &str) -> Result<&'a str, ApiError> {
     let wanted = addr.trim().trim_end_matches('/');
     let found = api.settings.testers.iter().find(|known| known.eq_ignore_ascii_case(wanted));
-    found.map(String::as_str).ok_or_else(|| {
-        failed(format!("{wanted:?} is not listed in stressTesters"))
-    })
+    found
+        .map(String::as_str)
+        .ok_or_else(|| failed(format!("{wanted:?} is not listed in stressTesters")))
 }
 
 /// Requests a JSON object from a tester, with POST if there is a body.
-async fn ask(
+async fn request_tester(
     api: &Api,
     addr: &str,
     path: &str,
     body: Option<&[u8]>,
-) -> Result<Map<String, Value>, Refusal> {
+) -> Result<Map<String, Value>, ApiError> {
     let url = format!("{}{path}", allowed(api, addr)?);
     let body = body.map(|body| String::from_utf8_lossy(body).into_owned());
-    let answer = api.node.ask_tester(url, body).await.map_err(failed)?;
+    let response = api.node.request_tester(url, body).await.map_err(failed)?;
     // v2's testers may return an empty body on start and stop.
-    if answer.trim().is_empty() {
+    if response.trim().is_empty() {
         return Ok(Map::new());
     }
-    serde_json::from_str(&answer)
+    serde_json::from_str(&response)
         .map_err(|error| failed(format!("invalid response from tester: {error}")))
 }
 
-async fn testers(api: &Api) -> Result<Vec<Tester>, Refusal> {
+async fn testers(api: &Api) -> Result<Vec<Tester>, ApiError> {
     let request = Request::ReadClusterKeys { prefix: KEY_PREFIX.to_owned() };
-    let reply = api.node.ask(Target::Slot(CLUSTER_SLOT), request).await;
+    let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
     let Reply::ClusterKeys(keys) = reply else {
-        return Err(Refusal::by(&reply, ""));
+        return Err(ApiError::from_reply(&reply, ""));
     };
     let read = |(key, value): &(String, bytes::Bytes)| {
         let tester: Tester = serde_json::from_slice(value).ok()?;
@@ -114,21 +114,21 @@ async fn testers(api: &Api) -> Result<Vec<Tester>, Refusal> {
     Ok(keys.iter().filter_map(read).collect())
 }
 
-async fn tester(api: &Api, no: &str) -> Result<Tester, Refusal> {
+async fn tester(api: &Api, no: &str) -> Result<Tester, ApiError> {
     let mut known = testers(api).await?.into_iter();
     known.find(|tester| tester.no == no && !no.is_empty()).ok_or(UNKNOWN)
 }
 
 /// POST /stress/add.
-pub(crate) async fn add(api: &Api, call: &Call) -> ApiResult {
-    let body: AddBody = call.read()?;
+pub(crate) async fn add(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: AddBody = req.parse_body()?;
     let addr = allowed(api, &body.addr)?;
-    if let Some(answer) = plan_act(call) {
-        return answer;
+    if let Some(response) = dry_run_action(req) {
+        return response;
     }
     let server = to_json(&json!({ "server": api.settings.addresses.api_url }));
-    let met = ask(api, addr, "/v1/exchange", Some(&server)).await?;
-    let no = met.get("id").and_then(Value::as_str).unwrap_or_default();
+    let handshake = request_tester(api, addr, "/v1/exchange", Some(&server)).await?;
+    let no = handshake.get("id").and_then(Value::as_str).unwrap_or_default();
     if no.is_empty() || no.len() > NAME_SIZE_MAX {
         return Err(failed("tester returned no valid ID".to_owned()));
     }
@@ -137,7 +137,7 @@ pub(crate) async fn add(api: &Api, call: &Call) -> ApiResult {
     let modify = |known: &Keys| {
         let before = known.get(&key).and_then(|value| serde_json::from_slice::<Tester>(value).ok());
         if before.is_none() && known.len() >= TESTERS_MAX {
-            return Err(Refusal::TooMany { what: "testers", max: TESTERS_MAX });
+            return Err(ApiError::TooMany { what: "testers", max: TESTERS_MAX });
         }
         let created_at = before.map_or(updated_at, |before| before.created_at);
         let tester = Tester { addr: addr.to_owned(), created_at, updated_at, ..Tester::default() };
@@ -148,10 +148,10 @@ pub(crate) async fn add(api: &Api, call: &Call) -> ApiResult {
 }
 
 /// POST /stress/remove. An unknown tester is not an error.
-pub(crate) async fn remove(api: &Api, call: &Call) -> ApiResult {
-    let body: TesterBody = call.read()?;
-    if let Some(answer) = plan_act(call) {
-        return answer;
+pub(crate) async fn remove(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: TesterBody = req.parse_body()?;
+    if let Some(response) = dry_run_action(req) {
+        return response;
     }
     if body.no.len() <= NAME_SIZE_MAX {
         api.delete_cluster_key(&format!("{KEY_PREFIX}{}", body.no)).await?;
@@ -160,11 +160,11 @@ pub(crate) async fn remove(api: &Api, call: &Call) -> ApiResult {
 }
 
 /// POST /stress/start.
-pub(crate) async fn start(api: &Api, call: &Call) -> ApiResult {
-    let body: StartBody = call.read()?;
+pub(crate) async fn start(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: StartBody = req.parse_body()?;
     let tester = tester(api, &body.no).await?;
-    if let Some(answer) = plan_act(call) {
-        return answer;
+    if let Some(response) = dry_run_action(req) {
+        return response;
     }
     let raw = |Raw(json): &Raw| match String::from_utf8_lossy(json) {
         json if json.is_empty() => "null".to_owned(),
@@ -177,44 +177,44 @@ pub(crate) async fn start(api: &Api, call: &Call) -> ApiResult {
         user_prefix: &body.user_prefix,
         channel_prefix: &body.channel_prefix,
     });
-    ask(api, &tester.addr, "/v1/stress/start", Some(&task)).await?;
+    request_tester(api, &tester.addr, "/v1/stress/start", Some(&task)).await?;
     Ok(ok())
 }
 
 /// POST /stress/stop.
-pub(crate) async fn stop(api: &Api, call: &Call) -> ApiResult {
-    let body: TesterBody = call.read()?;
+pub(crate) async fn stop(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: TesterBody = req.parse_body()?;
     let tester = tester(api, &body.no).await?;
-    if let Some(answer) = plan_act(call) {
-        return answer;
+    if let Some(response) = dry_run_action(req) {
+        return response;
     }
-    ask(api, &tester.addr, "/v1/stress/stop", Some(b"")).await?;
+    request_tester(api, &tester.addr, "/v1/stress/stop", Some(b"")).await?;
     Ok(ok())
 }
 
 /// POST /stress/report: passes through the tester's results.
-pub(crate) async fn report(api: &Api, call: &Call) -> ApiResult {
-    let body: TesterBody = call.read()?;
+pub(crate) async fn report(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: TesterBody = req.parse_body()?;
     let tester = tester(api, &body.no).await?;
-    Ok(value(&ask(api, &tester.addr, "/v1/stress/report", None).await?))
+    Ok(json_response(&request_tester(api, &tester.addr, "/v1/stress/report", None).await?))
 }
 
 /// GET /stress/infoList: the status of each tester.
 pub(crate) async fn list(api: &Api) -> ApiResult {
     let testers = testers(api).await?;
     let infos = join_all(testers.iter().map(async |tester| {
-        let told = ask(api, &tester.addr, "/v1/systemInfo", None).await;
-        let mut info = told.unwrap_or_else(|refusal| silent(&refusal.cause()));
+        let result = request_tester(api, &tester.addr, "/v1/systemInfo", None).await;
+        let mut info = result.unwrap_or_else(|error| unreachable_info(&error.cause()));
         // Use the stored values, by which the other routes identify the tester.
         info.insert("no".to_owned(), tester.no.as_str().into());
         info.insert("addr".to_owned(), tester.addr.as_str().into());
         info
     }));
-    Ok(value(&infos.await))
+    Ok(json_response(&infos.await))
 }
 
 /// v2's status object for an unreachable tester, with the reason.
-fn silent(why: &str) -> Map<String, Value> {
+fn unreachable_info(reason: &str) -> Map<String, Value> {
     let numbers =
         ["cpu_percent", "cpu_core", "memory_total", "memory_free", "memory_used", "memory_percent"];
     let texts = [
@@ -229,8 +229,8 @@ fn silent(why: &str) -> Map<String, Value> {
     let texts = texts.iter().map(|name| (format!("{name}_desc"), json!("")));
     let task = json!({ "online": 0, "channels": null, "p2p": null, "user_prefix": "", "channel_prefix": "" });
     let others = [
-        ("desc", json!(why)),
-        ("status", json!(BROKEN)),
+        ("desc", json!(reason)),
+        ("status", json!(UNREACHABLE)),
         ("task", task),
         ("task_duration", json!(0)),
     ];
@@ -254,7 +254,7 @@ pub(crate) fn templates() -> ApiResult {
         })
     };
     let office = json!([groups(100, 20, 12, 20), groups(1, 1_500, 1_000, 6)]);
-    Ok(value(&json!([
+    Ok(json_response(&json!([
         { "name": "办公 · Office", "task": task(1_000, office, 500, 12) },
         { "name": "直播 · Live stream", "task": task(3_000, json!([groups(1, 3_000, 3_000, 120)]), 0, 0) },
         { "name": "客服 · Support", "task": task(2_000, json!([]), 1_000, 60) },

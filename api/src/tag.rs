@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jindou_core::{
     channel_info::kind,
-    id::{ChannelId, Name, NodeId, SlotId},
+    id::{ChannelId, Name, NodeId, RaftGroupId},
     request::{Reply, Request, Target},
 };
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     json::body,
     plugin::check_node,
-    response::{ApiResult, Refusal, ok, value},
+    response::{ApiError, ApiResult, json_response, ok},
     time::rfc3339,
 };
 
@@ -42,7 +42,7 @@ struct NodeJson {
     slot_ids: BTreeSet<u16>,
 }
 
-const NOT_FOUND: Refusal = Refusal::Rule("tag not found");
+const NOT_FOUND: ApiError = ApiError::Static("tag not found");
 
 /// A channel's tag key: its type and ID.
 fn key_of(channel: &ChannelId) -> String {
@@ -56,40 +56,43 @@ fn channel_of(key: &str) -> Option<ChannelId> {
 
 /// GET /tag: a channel's recipients, selected by key or channel and grouped by the leader of their
 /// slot.
-pub(crate) async fn tag(api: &Api, call: &Call) -> ApiResult {
-    let key = call.query.text("tag_key");
+pub(crate) async fn tag(api: &Api, req: &ApiRequest) -> ApiResult {
+    let key = req.query.text("tag_key");
     let channel = if key.is_empty() {
-        ChannelId::new(call.query.text("channel_id"), call.query.kind("channel_type"))
+        ChannelId::new(req.query.text("channel_id"), req.query.kind("channel_type"))
     } else {
         channel_of(key).ok_or(NOT_FOUND)?
     };
     api.settings.check_channel(&channel.id, kind::GROUP)?;
     let base = channel.command_base().unwrap_or_else(|| channel.clone());
     let target = Target::Id(base.id.clone());
-    let reply = api.node.ask(target, Request::ReadRecipients { channel: base }).await;
+    let reply = api.node.request(target, Request::ReadRecipients { channel: base }).await;
     let Reply::List(recipients) = reply else {
-        return Err(Refusal::by(&reply, ""));
+        return Err(ApiError::from_reply(&reply, ""));
     };
     if channel.id.is_empty() || recipients.is_empty() {
         return Err(NOT_FOUND);
     }
-    let view = api.node.cluster().await.map_err(Refusal::Told)?;
-    let leaders: BTreeMap<SlotId, NodeId> =
-        view.slots.iter().filter_map(|slot| Some((slot.slot, slot.leader?))).collect();
+    let view = api.node.cluster().await.map_err(ApiError::Other)?;
+    let leaders: BTreeMap<RaftGroupId, NodeId> = view
+        .raft_groups
+        .iter()
+        .filter_map(|raft_group| Some((raft_group.id, raft_group.leader?)))
+        .collect();
     let mut nodes: BTreeMap<u64, NodeJson> = BTreeMap::new();
     for (uid, _) in recipients {
-        let slot = api.node.slot_of(&uid);
-        let leader_id = leaders.get(&slot).map_or(0, |leader| leader.0);
+        let raft_group = api.node.raft_group_of(&uid);
+        let leader_id = leaders.get(&raft_group).map_or(0, |leader| leader.0);
         let node = nodes.entry(leader_id).or_insert_with(|| NodeJson {
             leader_id,
             uids: Vec::new(),
             slot_ids: BTreeSet::new(),
         });
-        node.slot_ids.insert(api.node.slots().number_of(&uid));
+        node.slot_ids.insert(api.node.layout().slot_of(&uid));
         node.uids.push(uid);
     }
     let now = rfc3339(api.node.now().unix_ms, api.settings.zone);
-    Ok(value(&TagJson {
+    Ok(json_response(&TagJson {
         key: key_of(&channel),
         channel_id: &channel.id,
         channel_type: channel.kind,
@@ -103,12 +106,12 @@ pub(crate) async fn tag(api: &Api, call: &Call) -> ApiResult {
 
 /// GET /tags.
 pub(crate) fn tags() -> ApiResult {
-    Ok(value::<[(); 0]>(&[]))
+    Ok(json_response::<[(); 0]>(&[]))
 }
 
 /// POST /tag/remove: a no-op that fails only for an unknown node.
-pub(crate) async fn remove(api: &Api, call: &Call) -> ApiResult {
-    let body: RemoveBody = call.read()?;
+pub(crate) async fn remove(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: RemoveBody = req.parse_body()?;
     check_node(api, body.node_id).await?;
     Ok(ok())
 }

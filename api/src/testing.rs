@@ -20,28 +20,28 @@ use futures::{FutureExt as _, executor::block_on, future::LocalBoxFuture};
 use http::{HeaderMap, Method, header::AUTHORIZATION};
 use jindou_core::{
     effect::Now,
-    id::{ChannelId, NodeId, ShardAddr, SlotId, Slots},
+    id::{ChannelId, NodeId, RaftGroupId, ShardAddr, SlotLayout},
     message::{Message, SharedMessage},
     request::{Reply, Request, Target},
     scan::{ScanPage, ScanRows},
 };
 
 use crate::{
-    Api, ApiSettings, ClusterChange, ClusterFigures, ClusterView, Health, HttpRequest,
-    HttpResponse, Io, LogPage, LogQuery, Node, PastQuery, Port, Process, Recovery, ReplicaView,
+    Api, ApiSettings, ClusterChange, ClusterStats, ClusterView, Health, HttpRequest, HttpResponse,
+    IoStats, LogPage, LogQuery, Node, Port, ProcessStats, PrometheusQuery, Recovery, ReplicaView,
     Secret, Series, Verification, Warning,
     manager::testing::{admin, admin_token},
 };
 
 /// Replies from a function or a queue, and records requests.
-pub(crate) struct FakeNode {
+pub(crate) struct MockNode {
     pub(crate) shards: u16,
     /// Leaders by Raft group; groups past the end are unknown.
-    pub(crate) homes: Vec<Option<ShardAddr>>,
+    pub(crate) leaders: Vec<Option<ShardAddr>>,
     pub(crate) health: Health,
-    pub(crate) process: Process,
+    pub(crate) process: ProcessStats,
     pub(crate) now_ms: i64,
-    pub(crate) figures: Result<ClusterFigures, String>,
+    pub(crate) cluster_stats: Result<ClusterStats, String>,
     pub(crate) cluster: Result<ClusterView, String>,
     /// The replicas returned for every Raft group.
     pub(crate) replicas: Result<Vec<ReplicaView>, String>,
@@ -58,35 +58,35 @@ pub(crate) struct FakeNode {
     pub(crate) logouts: Rc<RefCell<BTreeMap<String, Bytes>>>,
     pub(crate) has_older_nodes: bool,
     /// The peers' responses to every query.
-    pub(crate) reports: Vec<(NodeId, Result<String, String>)>,
+    pub(crate) peer_responses: Vec<(NodeId, Result<String, String>)>,
     pub(crate) mono_ms: u64,
     /// The JSON response from Prometheus.
-    pub(crate) past: Result<String, String>,
+    pub(crate) prometheus_response: Result<String, String>,
     /// Tester responses by path suffix.
     pub(crate) testers: Vec<(&'static str, Result<String, String>)>,
-    pub(crate) testers_asked: RefCell<Vec<(String, Option<String>)>>,
-    pub(crate) past_asked: RefCell<Vec<PastQuery>>,
+    pub(crate) tester_requests: RefCell<Vec<(String, Option<String>)>>,
+    pub(crate) prometheus_queries: RefCell<Vec<PrometheusQuery>>,
     pub(crate) failures: Vec<Warning>,
     random: Cell<u128>,
     /// Logged warnings.
     pub(crate) warnings: RefCell<Vec<String>>,
     /// Logged admin actions.
-    pub(crate) notes: RefCell<Vec<String>>,
+    pub(crate) logged_actions: RefCell<Vec<String>>,
     /// Local requests come from another user's process.
-    pub(crate) is_gateway_here: Cell<bool>,
+    pub(crate) has_local_proxy: Cell<bool>,
     /// The number of times handlers yielded.
-    pub(crate) pauses: Cell<usize>,
-    acts: Acts,
+    pub(crate) yields: Cell<usize>,
+    audit_log: MockAuditLog,
     script: Script,
-    asked: RefCell<Vec<(Target, String)>>,
+    requests: RefCell<Vec<(Target, String)>>,
 }
 
 /// A built-in audit log, so that tests need not script it.
 #[derive(Default)]
-struct Acts(RefCell<Vec<(String, Bytes)>>);
+struct MockAuditLog(RefCell<Vec<(String, Bytes)>>);
 
-impl Acts {
-    fn answer(&self, request: &Request) -> Option<Reply> {
+impl MockAuditLog {
+    fn reply(&self, request: &Request) -> Option<Reply> {
         if let Request::AppendClusterKey { list, value, .. } = request {
             let number = u64::try_from(self.0.borrow().len()).unwrap() + 1;
             let value = [number.to_le_bytes().as_slice(), value].concat().into();
@@ -100,32 +100,32 @@ impl Acts {
 
 enum Script {
     Queue(RefCell<VecDeque<Reply>>),
-    Answers(Box<dyn Fn(&Target, &Request) -> Reply>),
+    Function(Box<dyn Fn(&Target, &Request) -> Reply>),
 }
 
-impl Node for Rc<FakeNode> {
-    fn ask(&self, to: Target, request: Request) -> LocalBoxFuture<'_, Reply> {
-        if request == Request::Homes {
-            return async { Reply::Homes(self.homes.clone()) }.boxed_local();
+impl Node for Rc<MockNode> {
+    fn request(&self, to: Target, request: Request) -> LocalBoxFuture<'_, Reply> {
+        if request == Request::Leaders {
+            return async { Reply::Leaders(self.leaders.clone()) }.boxed_local();
         }
-        if let Some(reply) = self.acts.answer(&request) {
+        if let Some(reply) = self.audit_log.reply(&request) {
             return async { reply }.boxed_local();
         }
         let reply = match &self.script {
             Script::Queue(queue) => queue.borrow_mut().pop_front(),
-            Script::Answers(answer) => Some(answer(&to, &request)),
+            Script::Function(response) => Some(response(&to, &request)),
         };
         let Some(reply) = reply else { panic!("unexpected request to {to:?}: {request:?}") };
-        self.asked.borrow_mut().push((to, format!("{request:?}")));
+        self.requests.borrow_mut().push((to, format!("{request:?}")));
         async move { reply }.boxed_local()
     }
 
-    fn ask_by(&self, _: u64, to: Target, request: Request) -> LocalBoxFuture<'_, Reply> {
-        self.ask(to, request)
+    fn request_until(&self, _: u64, to: Target, request: Request) -> LocalBoxFuture<'_, Reply> {
+        self.request(to, request)
     }
 
-    fn pause(&self) -> LocalBoxFuture<'_, ()> {
-        self.pauses.set(self.pauses.get() + 1);
+    fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
+        self.yields.set(self.yields.get() + 1);
         async {}.boxed_local()
     }
 
@@ -133,16 +133,16 @@ impl Node for Rc<FakeNode> {
         self.warnings.borrow_mut().push(text.to_owned());
     }
 
-    fn note(&self, text: &str) {
-        self.notes.borrow_mut().push(text.to_owned());
+    fn log_action(&self, text: &str) {
+        self.logged_actions.borrow_mut().push(text.to_owned());
     }
 
-    fn is_operators(&self, _: SocketAddr) -> LocalBoxFuture<'_, bool> {
-        async { !self.is_gateway_here.get() }.boxed_local()
+    fn is_operator_process(&self, _: SocketAddr) -> LocalBoxFuture<'_, bool> {
+        async { !self.has_local_proxy.get() }.boxed_local()
     }
 
-    fn slots(&self) -> Slots {
-        Slots::single(64)
+    fn layout(&self) -> SlotLayout {
+        SlotLayout::one_to_one(64)
     }
 
     fn shards(&self) -> u16 {
@@ -161,24 +161,24 @@ impl Node for Rc<FakeNode> {
         self.health.clone()
     }
 
-    fn process(&self) -> Process {
+    fn process(&self) -> ProcessStats {
         self.process
     }
 
-    fn io(&self) -> Vec<Io> {
-        let io = |n| Io { sends: 10 + n, link_bytes_in: 100 + n, ..Io::default() };
+    fn io(&self) -> Vec<IoStats> {
+        let io = |n| IoStats { sends: 10 + n, link_bytes_in: 100 + n, ..IoStats::default() };
         (0..u64::from(self.shards)).map(io).collect()
     }
 
-    fn figures(&self) -> LocalBoxFuture<'_, Result<ClusterFigures, String>> {
-        async { self.figures.clone() }.boxed_local()
+    fn cluster_stats(&self) -> LocalBoxFuture<'_, Result<ClusterStats, String>> {
+        async { self.cluster_stats.clone() }.boxed_local()
     }
 
     fn cluster(&self) -> LocalBoxFuture<'_, Result<ClusterView, String>> {
         async { self.cluster.clone() }.boxed_local()
     }
 
-    fn replicas(&self, _: SlotId) -> LocalBoxFuture<'_, Result<Vec<ReplicaView>, String>> {
+    fn replicas(&self, _: RaftGroupId) -> LocalBoxFuture<'_, Result<Vec<ReplicaView>, String>> {
         async { self.replicas.clone() }.boxed_local()
     }
 
@@ -188,11 +188,12 @@ impl Node for Rc<FakeNode> {
     }
 
     fn recover(&self) -> LocalBoxFuture<'_, Result<Recovery, String>> {
-        let lost = vec![SlotId(9)];
-        async { Ok(Recovery { kept: vec![SlotId(1)], doubtful: Vec::new(), lost }) }.boxed_local()
+        let lost = vec![RaftGroupId(9)];
+        async { Ok(Recovery { retained: vec![RaftGroupId(1)], incomplete: Vec::new(), lost }) }
+            .boxed_local()
     }
 
-    fn verify(&self, _: SlotId) -> LocalBoxFuture<'_, Result<Option<Verification>, String>> {
+    fn verify(&self, _: RaftGroupId) -> LocalBoxFuture<'_, Result<Option<Verification>, String>> {
         async { Ok(Some(Verification::default())) }.boxed_local()
     }
 
@@ -217,34 +218,39 @@ impl Node for Rc<FakeNode> {
         self.has_older_nodes
     }
 
-    fn past(&self, query: PastQuery) -> LocalBoxFuture<'_, Result<Vec<Series>, String>> {
-        let answer = self.past.clone().and_then(|json| query.read(json.as_bytes()));
-        self.past_asked.borrow_mut().push(query);
-        async { answer }.boxed_local()
+    fn query_prometheus(
+        &self,
+        query: PrometheusQuery,
+    ) -> LocalBoxFuture<'_, Result<Vec<Series>, String>> {
+        let response =
+            self.prometheus_response.clone().and_then(|json| query.read(json.as_bytes()));
+        self.prometheus_queries.borrow_mut().push(query);
+        async { response }.boxed_local()
     }
 
-    fn ask_tester(
+    fn request_tester(
         &self,
         url: String,
         body: Option<String>,
     ) -> LocalBoxFuture<'_, Result<String, String>> {
-        let answer = self.testers.iter().find(|(path, _)| url.ends_with(path));
-        let answer = answer.map_or_else(|| Err("no such path".to_owned()), |(_, it)| it.clone());
-        self.testers_asked.borrow_mut().push((url, body));
-        async { answer }.boxed_local()
+        let response = self.testers.iter().find(|(path, _)| url.ends_with(path));
+        let response =
+            response.map_or_else(|| Err("no such path".to_owned()), |(_, it)| it.clone());
+        self.tester_requests.borrow_mut().push((url, body));
+        async { response }.boxed_local()
     }
 
-    fn failures(&self) -> Vec<Warning> {
+    fn recent_warnings(&self) -> Vec<Warning> {
         self.failures.clone()
     }
 
-    fn reports(
+    fn query_peers(
         &self,
         only: Option<NodeId>,
         _: String,
     ) -> LocalBoxFuture<'_, Vec<(NodeId, Result<String, String>)>> {
         let wanted = move |(node, _): &&(NodeId, _)| only.is_none_or(|only| only == *node);
-        async move { self.reports.iter().filter(wanted).cloned().collect() }.boxed_local()
+        async move { self.peer_responses.iter().filter(wanted).cloned().collect() }.boxed_local()
     }
 }
 
@@ -256,7 +262,7 @@ pub(crate) fn succeed(_: &Target, request: &Request) -> Reply {
 
 /// An API backed by a mock node.
 pub(crate) struct Fixture {
-    pub(crate) node: Rc<FakeNode>,
+    pub(crate) node: Rc<MockNode>,
     pub(crate) api: Api,
 }
 
@@ -268,36 +274,36 @@ impl Fixture {
     }
 
     /// Every change succeeds.
-    pub(crate) fn agreeable() -> Self {
-        Self::answers(succeed)
+    pub(crate) fn succeeding() -> Self {
+        Self::with_responder(succeed)
     }
 
     /// Any shard request panics.
-    pub(crate) fn silent() -> Self {
+    pub(crate) fn no_requests() -> Self {
         Self::replies([])
     }
 
     /// Replies are computed.
-    pub(crate) fn answers(answer: impl Fn(&Target, &Request) -> Reply + 'static) -> Self {
-        Self::with(Script::Answers(Box::new(answer)), |_, _| ())
+    pub(crate) fn with_responder(response: impl Fn(&Target, &Request) -> Reply + 'static) -> Self {
+        Self::with(Script::Function(Box::new(response)), |_, _| ())
     }
 
     /// Like [`Self::with_responder`], with a customized node or settings.
     pub(crate) fn configured(
-        answer: impl Fn(&Target, &Request) -> Reply + 'static,
-        configure: impl FnOnce(&mut FakeNode, &mut ApiSettings),
+        response: impl Fn(&Target, &Request) -> Reply + 'static,
+        configure: impl FnOnce(&mut MockNode, &mut ApiSettings),
     ) -> Self {
-        Self::with(Script::Answers(Box::new(answer)), configure)
+        Self::with(Script::Function(Box::new(response)), configure)
     }
 
-    fn with(script: Script, configure: impl FnOnce(&mut FakeNode, &mut ApiSettings)) -> Self {
-        let mut node = FakeNode {
+    fn with(script: Script, configure: impl FnOnce(&mut MockNode, &mut ApiSettings)) -> Self {
+        let mut node = MockNode {
             shards: 2,
-            homes: Vec::new(),
+            leaders: Vec::new(),
             health: Health::default(),
-            process: Process::default(),
+            process: ProcessStats::default(),
             now_ms: 1_735_689_600_000,
-            figures: Ok(ClusterFigures::default()),
+            cluster_stats: Ok(ClusterStats::default()),
             cluster: Err("no cluster".to_owned()),
             replicas: Ok(Vec::new()),
             change: Ok(()),
@@ -307,21 +313,21 @@ impl Fixture {
             manager_token: None,
             logouts: Rc::default(),
             has_older_nodes: false,
-            reports: Vec::new(),
+            peer_responses: Vec::new(),
             mono_ms: 0,
-            past: Err("unexpected Prometheus query".to_owned()),
+            prometheus_response: Err("unexpected Prometheus query".to_owned()),
             testers: Vec::new(),
-            testers_asked: RefCell::default(),
-            past_asked: RefCell::default(),
+            tester_requests: RefCell::default(),
+            prometheus_queries: RefCell::default(),
             failures: Vec::new(),
             random: Cell::new(0xabc),
             warnings: RefCell::default(),
-            notes: RefCell::default(),
-            is_gateway_here: Cell::default(),
-            pauses: Cell::default(),
-            acts: Acts::default(),
+            logged_actions: RefCell::default(),
+            has_local_proxy: Cell::default(),
+            yields: Cell::default(),
+            audit_log: MockAuditLog::default(),
             script,
-            asked: RefCell::default(),
+            requests: RefCell::default(),
         };
         let mut settings = ApiSettings::default();
         settings.login.users.push(admin());
@@ -347,7 +353,7 @@ impl Fixture {
     }
 
     /// As [`Self::call`], from another machine.
-    pub(crate) fn call_from_afar(&self, method: &str, target: &str, body: &str) -> HttpResponse {
+    pub(crate) fn call_from_remote(&self, method: &str, target: &str, body: &str) -> HttpResponse {
         let mut request = request(method, target, body, HeaderMap::new());
         request.peer = ([10, 0, 0, 9], 4711).into();
         block_on(self.api.handle(request))
@@ -382,29 +388,29 @@ impl Fixture {
 
     /// The status and body of a GET.
     pub(crate) fn get(&self, target: &str) -> (u16, String) {
-        seen(&self.call("GET", target, ""))
+        status_and_body(&self.call("GET", target, ""))
     }
 
     /// The status and body of an administrator's GET on the manager port.
     pub(crate) fn get_manager(&self, target: &str) -> (u16, String) {
         let mut headers = HeaderMap::new();
         headers.insert(AUTHORIZATION, admin_token().parse().unwrap());
-        seen(&self.call_manager_with("GET", target, "", headers))
+        status_and_body(&self.call_manager_with("GET", target, "", headers))
     }
 
     /// The status and body of a POST.
     pub(crate) fn post(&self, target: &str, body: &str) -> (u16, String) {
-        seen(&self.call("POST", target, body))
+        status_and_body(&self.call("POST", target, body))
     }
 
     /// The last shard request, in debug format.
-    pub(crate) fn last_asked(&self) -> (Target, String) {
-        self.node.asked.borrow().last().unwrap().clone()
+    pub(crate) fn last_request(&self) -> (Target, String) {
+        self.node.requests.borrow().last().unwrap().clone()
     }
 
     /// All shard requests so far, in debug format.
-    pub(crate) fn asked(&self) -> Vec<(Target, String)> {
-        self.node.asked.borrow().clone()
+    pub(crate) fn requests(&self) -> Vec<(Target, String)> {
+        self.node.requests.borrow().clone()
     }
 }
 
@@ -420,7 +426,7 @@ fn request(method: &str, target: &str, body: &str, headers: HeaderMap) -> HttpRe
     }
 }
 
-pub(crate) fn seen(response: &HttpResponse) -> (u16, String) {
+pub(crate) fn status_and_body(response: &HttpResponse) -> (u16, String) {
     let body = String::from_utf8(response.body.to_vec()).unwrap();
     (response.status.as_u16(), body)
 }
@@ -431,7 +437,7 @@ pub(crate) fn err(text: &str) -> (u16, String) {
 }
 
 /// The expected success response.
-pub(crate) fn fine() -> (u16, String) {
+pub(crate) fn success() -> (u16, String) {
     (200, r#"{"status":200}"#.to_owned())
 }
 
@@ -449,7 +455,7 @@ pub(crate) fn message(seq: u64, channel: &str, kind: u8) -> Message {
         timestamp: 1_735_689_600,
         topic: "".into(),
         stream_no: "".into(),
-        shown: None,
+        display_channel_id: None,
         payload: format!("m{seq}").into(),
     }
 }

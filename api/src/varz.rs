@@ -7,17 +7,17 @@ use futures::future::join_all;
 use http::StatusCode;
 use jindou_core::{
     id::{NodeId, ShardId},
-    request::{Reply, Request, Target, Vars},
+    request::{Reply, Request, ShardMetrics, Target},
 };
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     connection::{self, ConnectionJson},
     http::HttpResponse,
     json::to_json,
-    reports::Report,
-    response::{ApiResult, Refusal, value},
+    reports::PeerQuery,
+    response::{ApiError, ApiResult, json_response},
     time::duration,
 };
 
@@ -56,41 +56,41 @@ struct VarzJson<'a> {
 }
 
 /// The counters of every shard, in order.
-pub(crate) async fn of_shards(api: &Api) -> Result<Vec<Vars>, Refusal> {
-    let asked = (0..api.node.shards())
-        .map(|shard| api.node.ask(Target::Shard(ShardId(shard)), Request::Vars));
+pub(crate) async fn shard_stats(api: &Api) -> Result<Vec<ShardMetrics>, ApiError> {
+    let requests = (0..api.node.shards())
+        .map(|shard| api.node.request(Target::Shard(ShardId(shard)), Request::Metrics));
     let mut shards = Vec::new();
-    for reply in join_all(asked).await {
-        let Reply::Vars(vars) = reply else {
-            return Err(Refusal::by(&reply, ""));
+    for reply in join_all(requests).await {
+        let Reply::Metrics(stats) = reply else {
+            return Err(ApiError::from_reply(&reply, ""));
         };
-        shards.push(*vars);
+        shards.push(*stats);
     }
     Ok(shards)
 }
 
 /// GET /varz for any node. `show=conn` adds connections past CONNECT, those that sent the most
 /// messages first.
-pub(crate) async fn varz(api: &Api, call: &Call) -> ApiResult {
-    let node_id = call.query.unsigned("node_id");
-    let limit = connection::limit(call.query.signed("conn_limit"));
-    let conn_limit = if call.query.text("show") == "conn" { limit } else { 0 };
-    if connection::is_here(api, node_id) {
-        return Ok(HttpResponse::json(StatusCode::OK, own(api, conn_limit).await?));
+pub(crate) async fn varz(api: &Api, req: &ApiRequest) -> ApiResult {
+    let node_id = req.query.unsigned("node_id");
+    let limit = connection::limit(req.query.signed("conn_limit"));
+    let conn_limit = if req.query.text("show") == "conn" { limit } else { 0 };
+    if connection::is_local_node(api, node_id) {
+        return Ok(HttpResponse::json(StatusCode::OK, local_varz(api, conn_limit).await?));
     }
     // Serializing a query cannot fail.
-    let asked = serde_json::to_string(&Report::Varz { conn_limit }).unwrap_or_default();
-    match api.node.reports(Some(NodeId(node_id)), asked).await.pop() {
-        None => Err(Refusal::Rule("node not found")),
+    let requests = serde_json::to_string(&PeerQuery::Varz { conn_limit }).unwrap_or_default();
+    match api.node.query_peers(Some(NodeId(node_id)), requests).await.pop() {
+        None => Err(ApiError::Static("node not found")),
         Some((_, Ok(text))) => Ok(HttpResponse::json(StatusCode::OK, text.into())),
-        Some((_, Err(text))) => Err(Refusal::Told(text)),
+        Some((_, Err(text))) => Err(ApiError::Other(text)),
     }
 }
 
 /// This node's /varz body, with up to `conn_limit` connections.
-pub(crate) async fn own(api: &Api, conn_limit: usize) -> Result<Bytes, Refusal> {
-    let shards = of_shards(api).await?;
-    let sum = |value: fn(&Vars) -> u64| shards.iter().map(value).sum::<u64>();
+pub(crate) async fn local_varz(api: &Api, conn_limit: usize) -> Result<Bytes, ApiError> {
+    let shards = shard_stats(api).await?;
+    let sum = |value: fn(&ShardMetrics) -> u64| shards.iter().map(value).sum::<u64>();
     let now_ms = api.node.now().unix_ms;
     let conns = if conn_limit > 0 {
         let mut live = connection::all(api, 0).await?;
@@ -107,20 +107,20 @@ pub(crate) async fn own(api: &Api, conn_limit: usize) -> Result<Bytes, Refusal> 
         // v2's server name, which backends and the manager UI may check.
         server_name: "WuKongIM",
         version: &settings.version.version,
-        connections: sum(|vars| vars.connections),
-        user_handler_count: sum(|vars| vars.online_users),
-        user_handler_conn_count: sum(|vars| vars.sessions),
+        connections: sum(|stats| stats.connections),
+        user_handler_count: sum(|stats| stats.online_users),
+        user_handler_conn_count: sum(|stats| stats.sessions),
         uptime: duration(now_ms.saturating_sub(process.started_ms)),
         // Threads are the closest equivalent of goroutines.
         goroutine: process.threads,
         mem: process.resident_size,
         cpu: process.cpu_percent,
-        in_msgs: sum(|vars| vars.traffic.messages_in),
-        out_msgs: sum(|vars| vars.traffic.messages_out),
-        in_bytes: sum(|vars| vars.traffic.bytes_in),
-        out_bytes: sum(|vars| vars.traffic.bytes_out),
+        in_msgs: sum(|stats| stats.traffic.messages_in),
+        out_msgs: sum(|stats| stats.traffic.messages_out),
+        in_bytes: sum(|stats| stats.traffic.bytes_in),
+        out_bytes: sum(|stats| stats.traffic.bytes_out),
         slow_clients: 0,
-        retry_queue: sum(|vars| vars.unacked),
+        retry_queue: sum(|stats| stats.unacked),
         tcp_addr: &settings.addresses.tcp,
         ws_addr: &settings.addresses.ws,
         wss_addr: &settings.addresses.wss,
@@ -131,7 +131,7 @@ pub(crate) async fn own(api: &Api, conn_limit: usize) -> Result<Bytes, Refusal> 
         tree_state: &settings.version.tree_state,
         api_url: &settings.addresses.api_url,
         manager_uid: &settings.manager_uid,
-        manager_token_on: api.wants_manager_token().into(),
+        manager_token_on: api.requires_manager_token().into(),
         conns,
         conversation_cache_count: 0,
     }))
@@ -153,7 +153,7 @@ struct LoggerJson {
 /// GET /varz/setting: which pages of the manager have data.
 pub(crate) fn setting(api: &Api) -> ApiResult {
     let settings = &api.settings;
-    Ok(value(&SettingJson {
+    Ok(json_response(&SettingJson {
         logger: LoggerJson { trace_on: settings.trace_on.into(), loki_on: settings.loki_on.into() },
         prometheus_on: settings.prometheus_on.into(),
         stress_on: settings.stress_on.into(),

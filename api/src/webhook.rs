@@ -49,7 +49,7 @@ fn is_zero(n: &u64) -> bool {
 
 /// msg.offline.
 #[derive(Clone, Copy, Debug)]
-pub struct Offline<'a> {
+pub struct OfflineEvent<'a> {
     /// The message, which is shown as it was sent.
     pub message: &'a Message,
     /// The recipients without a master session.
@@ -60,7 +60,7 @@ pub struct Offline<'a> {
     pub source: NodeId,
 }
 
-impl Offline<'_> {
+impl OfflineEvent<'_> {
     /// The request body. More than `compress_above` uids are sent as one gzip member.
     pub fn body(self, compress_above: Option<usize>) -> Bytes {
         let Self { message, unread, source, .. } = self;
@@ -104,7 +104,7 @@ mod tests {
     fn offline(message: &Message, uids: &[&str], source: u64) -> Bytes {
         let uids: Vec<Name> = uids.iter().map(|uid| (*uid).into()).collect();
         let unread = [Some(7), None];
-        Offline { message, uids: &uids, unread: &unread, source: NodeId(source) }.body(Some(1))
+        OfflineEvent { message, uids: &uids, unread: &unread, source: NodeId(source) }.body(Some(1))
     }
 
     fn parsed(body: &Bytes) -> Value {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn offline_says_whom_and_shows_what_was_sent() {
+    fn offline_event_has_recipients_and_original_message() {
         let mut sent = message(5, "b@a____cmd", 1);
         (sent.from, sent.flags) = ("a".into(), flag::SYNC_ONCE);
         let body = parsed(&offline(&sent, &["b"], 1001));
@@ -122,21 +122,21 @@ mod tests {
         assert_eq!(body["unread"], serde_json::json!({"b": 7}));
         assert_eq!(body.get("compress"), None);
         sent.from = "____system".into();
-        sent.shown = Some("b".into());
+        sent.display_channel_id = Some("b".into());
         let body = parsed(&offline(&sent, &["b"], 0));
         assert_eq!((&body["from_uid"], &body["channel_id"]), (&"____system".into(), &"b".into()));
         assert_eq!(body.get("source_id"), None);
     }
 
     #[test]
-    fn many_uids_come_as_a_whole_gzip_member() {
+    fn long_uid_list_is_gzipped() {
         let body = offline(&message(5, "g", 2), &["x", "y"], 1);
         let body = parsed(&body);
         assert_eq!((&body["to_uids"], &body["compress"]), (&serde_json::json!([]), &"gzip".into()));
         assert_eq!(body["unread"], serde_json::json!({"x": 7}), "the count for y is unknown");
-        let packed = STANDARD.decode(body["compress_to_uids"].as_str().unwrap()).unwrap();
+        let compressed = STANDARD.decode(body["compress_to_uids"].as_str().unwrap()).unwrap();
         let mut text = String::new();
-        GzDecoder::new(packed.as_slice()).read_to_string(&mut text).unwrap();
+        GzDecoder::new(compressed.as_slice()).read_to_string(&mut text).unwrap();
         assert_eq!(text, r#"["x","y"]"#);
     }
 

@@ -13,10 +13,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     flag,
     ids::{is_blank, send_channel},
-    response::{ApiResult, Refusal, value},
+    response::{ApiError, ApiResult, json_response},
     routes::{CHANNELS, USERS},
 };
 
@@ -40,7 +40,7 @@ struct Fix {
 }
 
 #[derive(Serialize)]
-struct WhyJson {
+struct DiagnosisJson {
     allowed: bool,
     checks: Vec<CheckJson>,
 }
@@ -55,30 +55,30 @@ const RULES: &[(&str, Code)] = &[
 ];
 
 /// The sender, and the channel as the client names it.
-struct Wish<'a> {
+struct SendAttempt<'a> {
     uid: &'a str,
     channel_id: &'a str,
     channel_type: u8,
 }
 
-fn fix(path: &'static str, right: &'static str, body: Value) -> Option<Fix> {
-    Some(Fix { method: "POST", path, body, right })
+fn fix(path: &'static str, permission: &'static str, body: Value) -> Option<Fix> {
+    Some(Fix { method: "POST", path, body, right: permission })
 }
 
 /// Builds a check result, with the code and fix if it failed.
-fn check(rule: &'static str, refuses: bool, code: Code, fix: Option<Fix>) -> CheckJson {
-    let (reason, fix) = if refuses { (Some(code.into()), fix) } else { (None, None) };
-    CheckJson { rule, ok: Some(!refuses), reason, fix }
+fn check(rule: &'static str, rejects: bool, code: Code, fix: Option<Fix>) -> CheckJson {
+    let (reason, fix) = if rejects { (Some(code.into()), fix) } else { (None, None) };
+    CheckJson { rule, ok: Some(!rejects), reason, fix }
 }
 
-impl Wish<'_> {
+impl SendAttempt<'_> {
     /// Evaluates the channel's rules.
-    async fn judged(&self, api: &Api) -> Result<Code, Refusal> {
+    async fn authorize(&self, api: &Api) -> Result<Code, ApiError> {
         let channel = send_channel(self.uid, self.channel_id, self.channel_type, false);
         let (target, from) = (Target::Id(channel.id.clone()), Name::from(self.uid));
-        let reply = api.node.ask(target, Request::TrySend { channel, from }).await;
-        let Reply::Sent { code, .. } = reply else { return Err(Refusal::by(&reply, "")) };
-        if code == Code::SystemError { Err(Refusal::Failed(Failure::Busy)) } else { Ok(code) }
+        let reply = api.node.request(target, Request::TrySend { channel, from }).await;
+        let Reply::Sent { code, .. } = reply else { return Err(ApiError::from_reply(&reply, "")) };
+        if code == Code::SystemError { Err(ApiError::Failed(Failure::Busy)) } else { Ok(code) }
     }
 
     /// The fix for a rejection code.
@@ -107,13 +107,13 @@ impl Wish<'_> {
     }
 
     /// Rules before the failing one passed; later ones were not evaluated.
-    fn of_channel(&self, code: Code) -> Vec<CheckJson> {
-        let refuses = |(_, refusal): &(&str, Code)| *refusal == code;
-        let at = RULES.iter().position(refuses);
+    fn channel_checks(&self, code: Code) -> Vec<CheckJson> {
+        let rejects = |(_, rejection): &(&str, Code)| *rejection == code;
+        let at = RULES.iter().position(rejects);
         let is_other = at.is_none() && code != Code::Success;
-        let rules = RULES.iter().enumerate().map(|(place, &(rule, code))| match at {
-            Some(at) if place == at => check(rule, true, code, self.fix(code)),
-            Some(at) if place > at => CheckJson { rule, ok: None, reason: None, fix: None },
+        let rules = RULES.iter().enumerate().map(|(index, &(rule, code))| match at {
+            Some(at) if index == at => check(rule, true, code, self.fix(code)),
+            Some(at) if index > at => CheckJson { rule, ok: None, reason: None, fix: None },
             _ if is_other => CheckJson { rule, ok: None, reason: None, fix: None },
             Some(_) | None => check(rule, false, code, None),
         });
@@ -122,23 +122,23 @@ impl Wish<'_> {
 }
 
 /// GET /manager/why.
-pub(crate) async fn why(api: &Api, call: &Call) -> ApiResult {
-    let (uid, channel_id) = (call.query.text("uid"), call.query.text("channel_id"));
+pub(crate) async fn diagnose(api: &Api, req: &ApiRequest) -> ApiResult {
+    let (uid, channel_id) = (req.query.text("uid"), req.query.text("channel_id"));
     if is_blank(uid) || is_blank(channel_id) {
-        return Err(Refusal::Rule("uid and channel_id are required"));
+        return Err(ApiError::Static("uid and channel_id are required"));
     }
-    let channel_type = call.query.kind("channel_type");
+    let channel_type = req.query.kind("channel_type");
     api.settings.check_uid("uid", uid)?;
     api.settings.check_channel(channel_id, channel_type)?;
-    let wish = Wish { uid, channel_id, channel_type };
+    let attempt = SendAttempt { uid, channel_id, channel_type };
     let online = Request::Online { uids: vec![uid.into()] };
-    let (online, own, judged) = join3(
-        api.node.ask(Target::Id(uid.into()), online),
-        flag::read(api, ChannelId::new(uid, kind::PERSON)),
-        wish.judged(api),
+    let (online, own, code) = join3(
+        api.node.request(Target::Id(uid.into()), online),
+        flag::read_flags(api, ChannelId::new(uid, kind::PERSON)),
+        attempt.authorize(api),
     )
     .await;
-    let (own, judged) = (own?, judged?);
+    let (own, code) = (own?, code?);
     let is_online = matches!(&online, Reply::Online(items) if !items.is_empty());
     // Being offline is not a failure. The other checks show whether a login would be rejected.
     let connected =
@@ -150,9 +150,9 @@ pub(crate) async fn why(api: &Api, call: &Call) -> ApiResult {
         check("login_ban", own.ban, Code::Ban, may_login),
         check("send_ban", own.send_ban, Code::SendBan, may_send),
     ];
-    checks.extend(wish.of_channel(judged));
+    checks.extend(attempt.channel_checks(code));
     let allowed = checks.iter().all(|check| check.ok != Some(false));
-    Ok(value(&WhyJson { allowed, checks }))
+    Ok(json_response(&DiagnosisJson { allowed, checks }))
 }
 
 #[cfg(test)]
@@ -170,8 +170,8 @@ mod tests {
     use crate::testing::Fixture;
 
     /// The diagnosis for `uid=a`, given the channel's reason code and the user's flags.
-    fn asked(code: Code, own: ChannelInfo, target: &str) -> Value {
-        let fixture = Fixture::answers(move |_, request| match request {
+    fn diagnosis(code: Code, own: ChannelInfo, target: &str) -> Value {
+        let fixture = Fixture::with_responder(move |_, request| match request {
             Request::Online { .. } => Reply::Online(Vec::new()),
             Request::ReadInfo { channel } => {
                 assert_eq!((&*channel.id, channel.kind), ("a", kind::PERSON));
@@ -188,47 +188,48 @@ mod tests {
         serde_json::from_str(&body).unwrap()
     }
 
-    fn refusals(answer: &Value) -> Vec<&Value> {
-        let checks = answer["checks"].as_array().unwrap().iter();
+    fn failed_checks(response: &Value) -> Vec<&Value> {
+        let checks = response["checks"].as_array().unwrap().iter();
         checks.filter(|check| check["ok"] == false).collect()
     }
 
     #[test]
-    fn the_rule_that_refuses_is_named_with_what_mends_it() {
+    fn failing_rule_is_reported_with_fix() {
         let group = "channel_id=g&channel_type=2";
-        let answer = asked(Code::InBlacklist, ChannelInfo::default(), group);
-        assert_eq!(answer["allowed"], false);
+        let response = diagnosis(Code::InBlacklist, ChannelInfo::default(), group);
+        assert_eq!(response["allowed"], false);
         assert_eq!(
-            refusals(&answer),
+            failed_checks(&response),
             [&json!({"rule": "denylist", "ok": false, "reason": 4, "fix": {
                 "method": "POST", "path": "/manager/channel/blacklist_remove", "right": CHANNELS,
                 "body": {"channel_id": "g", "channel_type": 2, "uids": ["a"]},
             }})]
         );
         assert_eq!(
-            answer["checks"][0],
+            response["checks"][0],
             json!({"rule": "connected", "ok": null, "reason": null, "fix": null})
         );
-        assert_eq!(answer["checks"][4]["ok"], true, "the rule before it was met");
-        assert_eq!(answer["checks"][6]["ok"], Value::Null, "the later rule was not evaluated");
-        let banned = asked(Code::Ban, ChannelInfo::default(), group);
-        assert_eq!(refusals(&banned)[0]["fix"]["path"], "/manager/channel/unban");
-        let person = asked(Code::Ban, ChannelInfo::default(), "channel_id=b&channel_type=1");
-        assert_eq!(refusals(&person)[0]["fix"], Value::Null);
-        let other = asked(Code::RateLimit, ChannelInfo::default(), group);
-        assert_eq!(refusals(&other)[0]["rule"], "other");
+        assert_eq!(response["checks"][4]["ok"], true, "the rule before it was met");
+        assert_eq!(response["checks"][6]["ok"], Value::Null, "the later rule was not evaluated");
+        let banned = diagnosis(Code::Ban, ChannelInfo::default(), group);
+        assert_eq!(failed_checks(&banned)[0]["fix"]["path"], "/manager/channel/unban");
+        let person = diagnosis(Code::Ban, ChannelInfo::default(), "channel_id=b&channel_type=1");
+        assert_eq!(failed_checks(&person)[0]["fix"], Value::Null);
+        let other = diagnosis(Code::RateLimit, ChannelInfo::default(), group);
+        assert_eq!(failed_checks(&other)[0]["rule"], "other");
     }
 
     #[test]
-    fn a_users_own_bans_are_named_first() {
+    fn user_bans_are_reported_first() {
         let group = "channel_id=g&channel_type=2";
-        assert_eq!(asked(Code::Success, ChannelInfo::default(), group)["allowed"], true);
+        assert_eq!(diagnosis(Code::Success, ChannelInfo::default(), group)["allowed"], true);
         let own = ChannelInfo { send_ban: true, ..ChannelInfo::default() };
-        let answer = asked(Code::SubscriberNotExist, own, group);
-        let rules: Vec<_> = refusals(&answer).into_iter().map(|check| &check["rule"]).collect();
+        let response = diagnosis(Code::SubscriberNotExist, own, group);
+        let rules: Vec<_> =
+            failed_checks(&response).into_iter().map(|check| &check["rule"]).collect();
         assert_eq!(rules, ["send_ban", "member"]);
         assert_eq!(
-            refusals(&answer)[0]["fix"],
+            failed_checks(&response)[0]["fix"],
             json!({"method": "POST", "path": "/manager/user/unmute", "right": USERS, "body": {"uid": "a"}})
         );
     }

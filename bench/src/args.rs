@@ -23,12 +23,12 @@ use clap::error::ErrorKind;
 use clap::{Parser, Subcommand};
 
 pub(crate) use agent::AgentArgs;
-pub(crate) use common::Common;
+pub(crate) use common::CommonArgs;
 pub(crate) use compare::CompareArgs;
 pub(crate) use day::DayArgs;
 pub(crate) use fanout::FanoutArgs;
 pub(crate) use idle::IdleArgs;
-pub(crate) use load::{Arrivals, Load, Pairs, Promises, Until};
+pub(crate) use load::{Arrivals, Guarantees, Load, Pairs, Until};
 pub(crate) use manager::ManagerArgs;
 pub(crate) use neighbours::{Disturbance, NeighboursArgs};
 pub(crate) use requests::{RequestsArgs, Route};
@@ -93,7 +93,7 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    pub(crate) fn common(&self) -> &Common {
+    pub(crate) fn common(&self) -> &CommonArgs {
         match self {
             Workload::Send(args) => &args.common,
             Workload::Fanout(args) => &args.common,
@@ -109,7 +109,7 @@ impl Workload {
         }
     }
 
-    pub(crate) fn common_mut(&mut self) -> &mut Common {
+    pub(crate) fn common_mut(&mut self) -> &mut CommonArgs {
         match self {
             Workload::Send(args) => &mut args.common,
             Workload::Fanout(args) => &mut args.common,
@@ -145,8 +145,8 @@ impl Workload {
 
 /// Parses the arguments after `jindou bench`. Exits on `--help`, `--version` or a usage error.
 pub(crate) fn parse(args: impl Iterator<Item = OsString>) -> Command {
-    let words: Vec<OsString> = args.collect();
-    read(&words).unwrap_or_else(|error| match mistake(&error) {
+    let argv: Vec<OsString> = args.collect();
+    read(&argv).unwrap_or_else(|error| match usage_error(&error) {
         None => error.exit(),
         Some(mistake) => {
             eprintln!("jindou bench: {mistake}");
@@ -156,30 +156,30 @@ pub(crate) fn parse(args: impl Iterator<Item = OsString>) -> Command {
 }
 
 /// Like [`parse`], but returns usage errors instead of exiting.
-pub(crate) fn understand(args: impl Iterator<Item = OsString>) -> Result<Command, String> {
-    let words: Vec<OsString> = args.collect();
-    read(&words).map_err(|error| mistake(&error).unwrap_or_else(|| "no workload".to_owned()))
+pub(crate) fn try_parse(args: impl Iterator<Item = OsString>) -> Result<Command, String> {
+    let argv: Vec<OsString> = args.collect();
+    read(&argv).map_err(|error| usage_error(&error).unwrap_or_else(|| "no workload".to_owned()))
 }
 
-fn read(words: &[OsString]) -> Result<Command, clap::Error> {
-    let all = std::iter::once(OsString::from("jindou bench")).chain(words.iter().cloned());
+fn read(argv: &[OsString]) -> Result<Command, clap::Error> {
+    let all = std::iter::once(OsString::from("jindou bench")).chain(argv.iter().cloned());
     let mut command = Bench::try_parse_from(all)?.command;
     if let Command::Run(workload) = &mut command {
-        let words = words.iter().map(|word| word.to_string_lossy().into_owned());
-        workload.common_mut().words = words.collect();
+        let argv = argv.iter().map(|word| word.to_string_lossy().into_owned());
+        workload.common_mut().argv = argv.collect();
     }
     Ok(command)
 }
 
 /// Formats a usage error on one line. Returns `None` for help and version output.
-fn mistake(error: &clap::Error) -> Option<String> {
+fn usage_error(error: &clap::Error) -> Option<String> {
     if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return None;
     }
     let text = error.to_string();
-    let told = text.strip_prefix("error: ").unwrap_or(&text);
+    let message = text.strip_prefix("error: ").unwrap_or(&text);
     let is_about = |part: &&str| !part.starts_with("Usage:") && !part.starts_with("For more");
-    let parts = told.split("\n\n").map(str::trim).filter(is_about);
+    let parts = message.split("\n\n").map(str::trim).filter(is_about);
     let parts: Vec<_> = parts
         .map(|part| part.lines().map(str::trim).collect::<Vec<_>>().join(" "))
         .filter(|part| !part.is_empty())
@@ -198,11 +198,11 @@ mod tests {
     use super::common::HTTP;
     use super::values::{Cpus, Target};
     use super::*;
-    use crate::speaker::Speech;
+    use crate::speaker::ServerKind;
 
     fn parse(line: &str) -> Result<Workload, clap::Error> {
-        let words = std::iter::once("bench").chain(line.split_whitespace());
-        match Bench::try_parse_from(words)?.command {
+        let argv = std::iter::once("bench").chain(line.split_whitespace());
+        match Bench::try_parse_from(argv)?.command {
             Command::Run(workload) => Ok(workload),
             Command::Compare(_) | Command::Agent(_) | Command::Tester(_) | Command::GroupWorker => {
                 panic!("{line}")
@@ -211,19 +211,19 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_is_sound() {
+    fn clap_definition_is_valid() {
         Bench::command().debug_assert();
     }
 
     #[test]
-    fn a_full_line_is_understood() {
+    fn parses_full_command_line() {
         let line = "send --target ws://h:5200/x -n 1_000 -k 1 --size 256 --rate 5000 --arrivals poisson \
                     --warmup 500ms --duration 2m --pid 7 --pid 8 --pin 0,2-3 --seed 9 --json out.json";
         let Workload::Send(args) = parse(line).unwrap() else { panic!() };
         assert_eq!(
             args.common.target,
             Target {
-                speech: Speech::Im,
+                server_kind: ServerKind::Im,
                 ws: true,
                 tls: false,
                 authorities: vec!["h:5200".to_owned()],
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_and_mistakes() {
+    fn defaults_and_invalid_arguments() {
         let Workload::Fanout(args) = parse("fanout").unwrap() else { panic!() };
         assert_eq!((args.members, args.senders, args.in_flight), (1000, 1, 1));
         assert_eq!(args.common.target.to_string(), "tcp://127.0.0.1:5100");
@@ -275,8 +275,8 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_takes_one_line() {
-        for (line, told) in [
+    fn usage_errors_fit_one_line() {
+        for (line, message) in [
             ("send -n 0", "invalid value '0' for '--connections <N>': expected a positive integer"),
             (
                 "send --rat 5",
@@ -288,15 +288,15 @@ mod tests {
                 "invalid value 'all' for '<ROUTE>' [possible values: sync, history, send, first, commands]",
             ),
         ] {
-            assert_eq!(mistake(&parse(line).unwrap_err()).as_deref(), Some(told), "{line}");
+            assert_eq!(usage_error(&parse(line).unwrap_err()).as_deref(), Some(message), "{line}");
         }
         for line in ["", "--help", "send --help", "--version"] {
-            assert_eq!(mistake(&parse(line).unwrap_err()), None, "{line}");
+            assert_eq!(usage_error(&parse(line).unwrap_err()), None, "{line}");
         }
     }
 
     #[test]
-    fn the_api_is_known_where_it_was_named_or_nothing_was() {
+    fn api_is_known_if_explicit_or_target_is_default() {
         for (line, http, is_known) in [
             ("idle", HTTP, true),
             ("idle --target tcp://10.0.0.1:5100", HTTP, false),

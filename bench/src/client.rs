@@ -14,9 +14,9 @@ use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::speaker::Speech;
-use crate::talk::Talk;
-use crate::wire::Post;
+use crate::speaker::ServerKind;
+use crate::talk::ClientState;
+use crate::wire::OutgoingMessage;
 
 /// Reason code of success.
 pub(crate) const SUCCESS: u8 = 1;
@@ -25,7 +25,7 @@ pub(crate) const OUTCOME_UNKNOWN: u8 = 15;
 
 /// Configuration shared by all clients of a run.
 pub(crate) struct Profile {
-    pub(crate) speech: Speech,
+    pub(crate) server_kind: ServerKind,
     /// The channel that NATS and Centrifugo clients subscribe to.
     pub(crate) channel: String,
     pub(crate) ws: bool,
@@ -44,7 +44,7 @@ pub(crate) struct Profile {
     /// Verify every Nth RECV; 0 disables verification.
     pub(crate) verify: u64,
     /// Whether clients send or verify messages, and so need a key agreement.
-    pub(crate) agrees: bool,
+    pub(crate) needs_cipher: bool,
     /// SENDs are command messages.
     pub(crate) sync_once: bool,
     /// Clients with a number below this never send RECVACK.
@@ -55,7 +55,7 @@ pub(crate) struct Profile {
 
 impl Profile {
     /// Whether `payload` is one of the run's payloads.
-    pub(crate) fn says(&self, payload: &[u8]) -> bool {
+    pub(crate) fn has_payload(&self, payload: &[u8]) -> bool {
         self.payloads.iter().any(|known| known == payload)
     }
 }
@@ -63,22 +63,22 @@ impl Profile {
 /// Receives client events. `conn_id` is the client's index.
 pub(crate) trait Sink {
     /// Sets the arrival time of subsequent events, in ns.
-    fn now(&mut self, _now: u64) {}
+    fn set_now(&mut self, _now: u64) {}
     /// A successful CONNACK.
-    fn live(&mut self, at: usize);
+    fn on_connected(&mut self, conn_id: usize);
     /// SENDACK.
-    fn answer(&mut self, at: usize, answer: Answer);
+    fn on_sendack(&mut self, conn_id: usize, on_sendack: SendResult);
     /// RECV. `message_seq` is `None` if the server assigns no seqs.
-    fn recv(&mut self, at: usize, client_msg_no: &str, message_seq: Option<u32>);
+    fn on_recv(&mut self, conn_id: usize, client_msg_no: &str, message_seq: Option<u32>);
     /// The server has read everything written before this time, in ns.
-    fn taken_until(&mut self, _at: usize, _moment: u64) {}
+    fn on_confirmed(&mut self, _conn_id: usize, _time: u64) {}
     /// EVENT of a stream.
-    fn event(&mut self, _at: usize, _id: &str) {}
+    fn on_event(&mut self, _conn_id: usize, _id: &str) {}
 }
 
 /// The contents of a SENDACK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct SendResult {
     pub(crate) client_seq: u32,
     pub(crate) reason: u8,
     /// The message's position in its channel.
@@ -87,30 +87,30 @@ pub(crate) struct Answer {
 
 /// The reason a connection closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Closed {
+pub(crate) enum CloseReason {
     /// The server closed the connection.
     #[error("the server closed the connection")]
-    End,
+    Eof,
     /// A socket error.
     #[error("{0}")]
     Io(String),
     /// A CONNACK with an error code.
-    #[error("CONNECT was rejected: {}", reason_words(*.0))]
-    Refused(u8),
+    #[error("CONNECT was rejected: {}", describe_reason(*.0))]
+    Rejected(u8),
     /// DISCONNECT.
-    #[error("disconnected by the server: {}", reason_words(*.0))]
+    #[error("disconnected by the server: {}", describe_reason(*.0))]
     Kicked(u8),
     /// The server violated the protocol.
     #[error("protocol error: {0}")]
     Protocol(String),
     /// The connection attempt timed out.
     #[error("timed out waiting for CONNACK")]
-    Slow,
+    Timeout,
 }
 
 /// Per-client counters.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Tally {
+pub(crate) struct ClientStats {
     /// RECVs whose key and content were checked.
     pub(crate) verified: u64,
     /// RECVs that failed verification.
@@ -124,12 +124,12 @@ pub(crate) struct Client {
     inbound: Inbound,
     /// The user, until CONNECT is written.
     uid: Option<Box<str>>,
-    pub(crate) voice: Voice,
+    pub(crate) session: Session,
 }
 
 /// Client state other than the decoder, so that both can be borrowed together.
-pub(crate) struct Voice {
-    pub(crate) talk: Talk,
+pub(crate) struct Session {
+    pub(crate) state: ClientState,
     cipher: Option<Cipher>,
     /// The run's payloads in this connection's wire form.
     sealed: Vec<Vec<u8>>,
@@ -141,25 +141,25 @@ pub(crate) struct Voice {
 
 impl Client {
     /// Creates a client for a new socket and queues its first bytes.
-    pub(crate) fn new(at: usize, uid: &str, profile: &Profile) -> Client {
+    pub(crate) fn new(conn_id: usize, uid: &str, profile: &Profile) -> Client {
         let transport = if profile.ws { Transport::Ws } else { Transport::Tcp };
         // Sixteen bytes in base64; the server only hashes them.
-        let key = format!("{at:022}==");
+        let key = format!("{conn_id:022}==");
         let mut inbound = Inbound::client(transport, profile.rpc, &key);
         inbound.set_version(profile.protocol);
         let mut client = Client {
             inbound,
             uid: Some(uid.into()),
-            voice: Voice {
-                talk: Talk::new(at),
+            session: Session {
+                state: ClientState::new(conn_id),
                 cipher: None,
                 sealed: Vec::new(),
-                mask: 0x9e37_79b9 ^ u32::try_from(at & 0xffff_ffff).unwrap_or(0),
+                mask: 0x9e37_79b9 ^ u32::try_from(conn_id & 0xffff_ffff).unwrap_or(0),
                 pinged: None,
             },
         };
         if profile.ws {
-            client_request(&mut client.voice.talk.out, &profile.host, &profile.path, &key);
+            client_request(&mut client.session.state.out, &profile.host, &profile.path, &key);
         }
         client.connect(profile);
         client
@@ -171,16 +171,17 @@ impl Client {
         if self.inbound.is_open()
             && let Some(uid) = self.uid.take()
         {
-            self.voice.connect(&uid, profile);
+            self.session.connect(&uid, profile);
         }
     }
 
     /// Writes a SEND with one of the run's payloads.
-    pub(crate) fn send(&mut self, profile: &Profile, post: &Post<'_>) {
-        let Post { channel_id, channel_type, client_seq, client_msg_no, payload } = *post;
-        let voice = &mut self.voice;
-        let sealed = std::mem::take(&mut voice.sealed);
-        let payloads = if voice.cipher.is_some() { &sealed } else { &profile.payloads };
+    pub(crate) fn send(&mut self, profile: &Profile, post: &OutgoingMessage<'_>) {
+        let OutgoingMessage { channel_id, channel_type, client_seq, client_msg_no, payload } =
+            *post;
+        let session = &mut self.session;
+        let sealed = std::mem::take(&mut session.sealed);
+        let payloads = if session.cipher.is_some() { &sealed } else { &profile.payloads };
         let mut send = Send {
             flags: Flags { red_dot: true, sync_once: profile.sync_once, ..Flags::default() },
             client_seq,
@@ -190,19 +191,19 @@ impl Client {
             payload: payloads.get(payload).map_or(&[], Vec::as_slice),
             ..Send::default()
         };
-        let key = voice.cipher.map(|cipher| cipher.send_key(&send));
+        let key = session.cipher.map(|cipher| cipher.send_key(&send));
         send.msg_key = key.as_ref().and_then(|key| str::from_utf8(key).ok()).unwrap_or("");
-        voice.packet(profile, |out| match profile.rpc {
+        session.packet(profile, |out| match profile.rpc {
             true => jsonrpc::encode_send(out, decimal(client_seq, &mut [0; 10]), &send),
             false => put(out, &Frame::Send(send), profile),
         });
-        voice.sealed = sealed;
+        session.sealed = sealed;
     }
 
     /// Writes a PING. `now` is in ns.
     pub(crate) fn ping(&mut self, profile: &Profile, now: u64) {
-        self.voice.pinged.get_or_insert(now);
-        self.voice.packet(profile, |out| match profile.rpc {
+        self.session.pinged.get_or_insert(now);
+        self.session.packet(profile, |out| match profile.rpc {
             true => jsonrpc::encode_ping(out, "p"),
             false => put(out, &Frame::Ping, profile),
         });
@@ -214,19 +215,19 @@ impl Client {
         input: &mut [u8],
         profile: &Profile,
         sink: &mut impl Sink,
-    ) -> Result<(), Closed> {
+    ) -> Result<(), CloseReason> {
         let mut feed = self.inbound.feed(input);
         loop {
-            let next = feed.next(&mut self.voice.talk.out);
-            match next.map_err(|error| Closed::Protocol(error.to_string()))? {
+            let next = feed.next(&mut self.session.state.out);
+            match next.map_err(|error| CloseReason::Protocol(error.to_string()))? {
                 None => break,
-                Some(Incoming::Frame(frame)) => self.voice.frame(&frame, profile, sink)?,
-                Some(Incoming::Reply(reply)) => self.voice.reply(&reply, profile, sink)?,
-                Some(Incoming::Close) => return Err(Closed::End),
+                Some(Incoming::Frame(frame)) => self.session.frame(&frame, profile, sink)?,
+                Some(Incoming::Reply(reply)) => self.session.reply(&reply, profile, sink)?,
+                Some(Incoming::Close) => return Err(CloseReason::Eof),
                 Some(Incoming::Rpc(Err(error))) => {
-                    return Err(Closed::Protocol(error.to_string()));
+                    return Err(CloseReason::Protocol(error.to_string()));
                 }
-                Some(Incoming::Rpc(Ok(_)) | Incoming::Peer(_)) => {}
+                Some(Incoming::Rpc(Ok(_)) | Incoming::Forwarded(_)) => {}
             }
         }
         drop(feed);
@@ -235,10 +236,10 @@ impl Client {
     }
 }
 
-impl Voice {
+impl Session {
     fn connect(&mut self, uid: &str, profile: &Profile) {
-        let key = profile.keys.get(self.talk.at % profile.keys.len().max(1));
-        let device = format!("d{}", self.talk.at);
+        let key = profile.keys.get(self.state.conn_id % profile.keys.len().max(1));
+        let device = format!("d{}", self.state.conn_id);
         let connect = Connect {
             version: profile.protocol,
             device_flag: 0,
@@ -257,13 +258,13 @@ impl Voice {
     /// Writes one packet, framed as one message on WebSocket.
     fn packet(&mut self, profile: &Profile, write: impl FnOnce(&mut Vec<u8>)) {
         if !profile.ws {
-            return write(&mut self.talk.out);
+            return write(&mut self.state.out);
         }
-        let start = message_start(&mut self.talk.out);
-        write(&mut self.talk.out);
+        let start = message_start(&mut self.state.out);
+        write(&mut self.state.out);
         self.mask = self.mask.wrapping_mul(747_796_405).wrapping_add(2_891_336_453);
         let opcode = if profile.rpc { Opcode::Text } else { Opcode::Binary };
-        message_end_masked(&mut self.talk.out, start, opcode, self.mask.to_ne_bytes());
+        message_end_masked(&mut self.state.out, start, opcode, self.mask.to_ne_bytes());
     }
 
     fn frame(
@@ -271,15 +272,15 @@ impl Voice {
         frame: &Frame<'_>,
         profile: &Profile,
         sink: &mut impl Sink,
-    ) -> Result<(), Closed> {
+    ) -> Result<(), CloseReason> {
         match frame {
             Frame::Sendack(ack) => {
-                let answer = Answer {
+                let response = SendResult {
                     client_seq: ack.client_seq,
                     reason: ack.reason,
                     message_seq: ack.message_seq,
                 };
-                sink.answer(self.talk.at, answer);
+                sink.on_sendack(self.state.conn_id, response);
             }
             Frame::Recv(recv) => {
                 let ack = Recvack {
@@ -287,44 +288,52 @@ impl Voice {
                     message_id: recv.message_id,
                     message_seq: recv.message_seq,
                 };
-                if self.talk.at >= profile.no_ack_count {
+                if self.state.conn_id >= profile.no_ack_count {
                     self.packet(profile, |out| put(out, &Frame::Recvack(ack), profile));
                 }
                 let cipher = self.cipher;
-                self.talk.receive(profile, || is_right(recv, cipher, profile));
+                self.state.receive(profile, || is_valid(recv, cipher, profile));
                 let text = profile.identifies_by_payload.then(|| payload_text(recv, cipher));
                 let id = text.as_deref().unwrap_or(recv.client_msg_no);
-                sink.recv(self.talk.at, id, Some(recv.message_seq));
+                sink.on_recv(self.state.conn_id, id, Some(recv.message_seq));
             }
             Frame::Connack(connack) => {
                 if connack.reason != SUCCESS {
-                    return Err(Closed::Refused(connack.reason));
+                    return Err(CloseReason::Rejected(connack.reason));
                 }
-                if !connack.server_key.is_empty() && profile.agrees {
+                if !connack.server_key.is_empty() && profile.needs_cipher {
                     self.agree(connack.server_key, connack.salt, profile)?;
                 }
-                self.talk.begin(sink);
+                self.state.set_connected(sink);
             }
             Frame::Pong => self.pong(sink),
-            Frame::Disconnect(disconnect) => return Err(Closed::Kicked(disconnect.reason)),
-            Frame::Event(event) => sink.event(self.talk.at, event.id),
+            Frame::Disconnect(disconnect) => return Err(CloseReason::Kicked(disconnect.reason)),
+            Frame::Event(event) => sink.on_event(self.state.conn_id, event.id),
             Frame::Suback(_) => {}
             Frame::Connect(_)
             | Frame::Send(_)
             | Frame::Recvack(_)
             | Frame::Ping
             | Frame::Sub(_) => {
-                return Err(Closed::Protocol("the server sent a client-only frame".to_owned()));
+                return Err(CloseReason::Protocol(
+                    "the server sent a client-only frame".to_owned(),
+                ));
             }
         }
         Ok(())
     }
 
-    fn agree(&mut self, server_key: &str, salt: &str, profile: &Profile) -> Result<(), Closed> {
-        let key = profile.keys.get(self.talk.at % profile.keys.len().max(1));
+    fn agree(
+        &mut self,
+        server_key: &str,
+        salt: &str,
+        profile: &Profile,
+    ) -> Result<(), CloseReason> {
+        let key = profile.keys.get(self.state.conn_id % profile.keys.len().max(1));
         let Some(key) = key else { return Ok(()) };
-        let cipher =
-            key.agree(server_key, salt).map_err(|error| Closed::Protocol(error.to_string()))?;
+        let cipher = key
+            .agree(server_key, salt)
+            .map_err(|error| CloseReason::Protocol(error.to_string()))?;
         let seal = |payload: &Vec<u8>| {
             let mut sealed = Vec::new();
             cipher.seal(payload, &mut sealed);
@@ -336,9 +345,9 @@ impl Voice {
     }
 
     fn pong(&mut self, sink: &mut impl Sink) {
-        self.talk.tally.pongs += 1;
+        self.state.stats.pongs += 1;
         if let Some(pinged) = self.pinged.take() {
-            sink.taken_until(self.talk.at, pinged);
+            sink.on_confirmed(self.state.conn_id, pinged);
         }
     }
 
@@ -347,7 +356,7 @@ impl Voice {
         reply: &RpcReply<'_>,
         profile: &Profile,
         sink: &mut impl Sink,
-    ) -> Result<(), Closed> {
+    ) -> Result<(), CloseReason> {
         match (reply.method.as_deref(), reply.id.as_deref().unwrap_or("")) {
             (Some("recv"), _) => {
                 let recv: RpcRecv = read(reply.params)?;
@@ -356,17 +365,17 @@ impl Voice {
             (Some("event"), _) => {
                 let event: serde_json::Value = read(reply.params)?;
                 let id = event.get("id").and_then(serde_json::Value::as_str);
-                sink.event(self.talk.at, id.unwrap_or(""));
+                sink.on_event(self.state.conn_id, id.unwrap_or(""));
             }
-            (Some("disconnect"), _) => return Err(Closed::Kicked(reason(reply.params))),
+            (Some("disconnect"), _) => return Err(CloseReason::Kicked(reason(reply.params))),
             (Some(_), _) => {}
-            (None, _) if reply.error.is_some() && !self.talk.is_live => {
-                return Err(Closed::Refused(reason(reply.error)));
+            (None, _) if reply.error.is_some() && !self.state.is_connected => {
+                return Err(CloseReason::Rejected(reason(reply.error)));
             }
             (None, "p") => self.pong(sink),
             (None, "c") => match reason(reply.result) {
-                SUCCESS => self.talk.begin(sink),
-                other => return Err(Closed::Refused(other)),
+                SUCCESS => self.state.set_connected(sink),
+                other => return Err(CloseReason::Rejected(other)),
             },
             (None, id) => {
                 if let Ok(client_seq) = id.parse() {
@@ -374,7 +383,10 @@ impl Voice {
                     let seq = result.get("messageSeq").and_then(serde_json::Value::as_u64);
                     let message_seq = seq.and_then(|seq| u32::try_from(seq).ok()).unwrap_or(0);
                     let reason = reason_of(&result);
-                    sink.answer(self.talk.at, Answer { client_seq, reason, message_seq });
+                    sink.on_sendack(
+                        self.state.conn_id,
+                        SendResult { client_seq, reason, message_seq },
+                    );
                 }
             }
         }
@@ -392,26 +404,26 @@ impl Voice {
             message_id: recv.message_id.parse().unwrap_or(0),
             message_seq: recv.message_seq,
         };
-        if self.talk.at >= profile.no_ack_count {
+        if self.state.conn_id >= profile.no_ack_count {
             self.packet(profile, |out| jsonrpc::encode_recvack(out, &ack));
         }
-        self.talk.receive(profile, || {
+        self.state.receive(profile, || {
             let payload = STANDARD.decode_to_vec(recv.payload.as_deref().unwrap_or(""));
-            payload.is_ok_and(|payload| profile.says(&payload))
+            payload.is_ok_and(|payload| profile.has_payload(&payload))
         });
-        sink.recv(self.talk.at, &recv.client_msg_no, Some(recv.message_seq));
+        sink.on_recv(self.state.conn_id, &recv.client_msg_no, Some(recv.message_seq));
     }
 }
 
 /// Whether the key and payload of a RECV are correct.
-fn is_right(recv: &Recv<'_>, cipher: Option<Cipher>, profile: &Profile) -> bool {
+fn is_valid(recv: &Recv<'_>, cipher: Option<Cipher>, profile: &Profile) -> bool {
     let Some(cipher) = cipher else {
-        return profile.says(recv.payload);
+        return profile.has_payload(recv.payload);
     };
     let mut plain = Vec::with_capacity(recv.payload.len());
     cipher.verify_recv(recv)
         && cipher.open(recv.payload, &mut plain).is_ok()
-        && profile.says(&plain)
+        && profile.has_payload(&plain)
 }
 
 /// The decrypted payload of a RECV; empty if it is invalid or not text.
@@ -430,9 +442,9 @@ fn put(out: &mut Vec<u8>, frame: &Frame<'_>, profile: &Profile) {
     let _ = frame::encode(frame, profile.protocol, out);
 }
 
-fn read<'a, T: Deserialize<'a>>(raw: Option<&'a RawValue>) -> Result<T, Closed> {
+fn read<'a, T: Deserialize<'a>>(raw: Option<&'a RawValue>) -> Result<T, CloseReason> {
     serde_json::from_str(raw.map_or("null", RawValue::get))
-        .map_err(|error| Closed::Protocol(error.to_string()))
+        .map_err(|error| CloseReason::Protocol(error.to_string()))
 }
 
 /// `reasonCode` of a result, `code` of an error; 0 when there is none.
@@ -446,7 +458,7 @@ fn reason_of(value: &serde_json::Value) -> u8 {
 }
 
 /// Describes a reason code.
-pub(crate) fn reason_words(reason: u8) -> String {
+pub(crate) fn describe_reason(reason: u8) -> String {
     let words = match reason {
         2 => "invalid token or reserved uid",
         3 => "not a member of the channel",

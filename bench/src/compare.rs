@@ -4,8 +4,8 @@ use anyhow::Context;
 use serde_json::Value;
 
 use crate::args::CompareArgs;
-use crate::figures::{Change, Figure};
-use crate::page::{Shown, page, plain};
+use crate::figures::{Change, Metric};
+use crate::page::{NamedReport, plain, render_page};
 
 /// One metric across several reports.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,13 +30,17 @@ pub(crate) fn compare(args: &CompareArgs) -> anyhow::Result<()> {
     let reports: Vec<&Value> = reports.iter().collect();
     let names = args.reports.iter().map(|path| path.display().to_string());
     let names: Vec<String> = names.collect();
-    let rows = compared(&reports);
+    let rows = compare_metrics(&reports);
     anyhow::ensure!(!rows.is_empty(), "the reports have no metric in common");
     print!("{}", text(&names, &rows, &differences(&reports)));
     if let Some(path) = &args.html {
-        let shown: Vec<_> =
-            names.into_iter().zip(&reports).map(|(name, report)| Shown { name, report }).collect();
-        std::fs::write(path, page(&shown)).with_context(|| format!("write {}", path.display()))?;
+        let shown: Vec<_> = names
+            .into_iter()
+            .zip(&reports)
+            .map(|(name, report)| NamedReport { name, report })
+            .collect();
+        std::fs::write(path, render_page(&shown))
+            .with_context(|| format!("write {}", path.display()))?;
     }
     let worse = rows.iter().filter(|row| row.changes.iter().any(|change| change.1 == "worse"));
     let worse: Vec<&str> = worse.map(|row| row.label.as_str()).collect();
@@ -50,39 +54,39 @@ pub(crate) fn compare(args: &CompareArgs) -> anyhow::Result<()> {
 }
 
 /// Compares the metrics present in all reports.
-pub(crate) fn compared(reports: &[&Value]) -> Vec<Row> {
-    let mut figures = reports.iter().map(|report| Figure::read(report));
-    let first = figures.next().unwrap_or_default();
-    let others: Vec<Vec<Figure>> = figures.collect();
-    let row = |figure: Figure| {
-        let same = |others: &Vec<Figure>| others.iter().find(|o| o.name == figure.name).cloned();
-        let later: Option<Vec<Figure>> = others.iter().map(same).collect();
+pub(crate) fn compare_metrics(reports: &[&Value]) -> Vec<Row> {
+    let mut metrics = reports.iter().map(|report| Metric::read(report));
+    let first = metrics.next().unwrap_or_default();
+    let others: Vec<Vec<Metric>> = metrics.collect();
+    let row = |metric: Metric| {
+        let same = |others: &Vec<Metric>| others.iter().find(|o| o.name == metric.name).cloned();
+        let later: Option<Vec<Metric>> = others.iter().map(same).collect();
         let later = later?;
-        let changes = later.iter().map(|later| change(&figure, later)).collect();
-        let cells = std::iter::once(&figure).chain(&later).map(Figure::told).collect();
-        Some(Row { label: figure.label, cells, changes })
+        let changes = later.iter().map(|later| change(&metric, later)).collect();
+        let cells = std::iter::once(&metric).chain(&later).map(Metric::format_median).collect();
+        Some(Row { label: metric.label, cells, changes })
     };
     first.into_iter().filter_map(row).collect()
 }
 
-fn change(old: &Figure, new: &Figure) -> (String, &'static str) {
-    let word = match old.change(new) {
+fn change(old: &Metric, new: &Metric) -> (String, &'static str) {
+    let class = match old.change(new) {
         Change::Better => "better",
         Change::Worse => "worse",
         Change::Noise => "noise",
         Change::Unknown => "unknown",
     };
-    let told = match word {
+    let description = match class {
         "unknown" => "noise unknown: fewer than 3 rounds",
         "noise" => "within the noise",
-        word => word,
+        class => class,
     };
     let (before, after) = (old.spread().median, new.spread().median);
     let percent = (after - before) / before.abs() * 100.0;
     if percent.is_finite() {
-        (format!("{percent:+.1} % {told}"), word)
+        (format!("{percent:+.1} % {description}"), class)
     } else {
-        (told.to_owned(), word)
+        (description.to_owned(), class)
     }
 }
 
@@ -112,11 +116,11 @@ fn text(names: &[String], rows: &[Row], differing: &[(String, Vec<String>)]) -> 
         text.push_str(&format!("{name}: {}\n", values.join(", ")));
     }
     let width = rows.iter().map(|row| row.label.chars().count()).max().unwrap_or(0);
-    for (place, name) in names.iter().enumerate() {
-        text.push_str(&format!("{}{name}\n", if place == 0 { "from " } else { "to   " }));
+    for (index, name) in names.iter().enumerate() {
+        text.push_str(&format!("{}{name}\n", if index == 0 { "from " } else { "to   " }));
         for row in rows {
-            let cell = row.cells.get(place).map_or("", String::as_str);
-            let change = place.checked_sub(1).and_then(|place| row.changes.get(place));
+            let cell = row.cells.get(index).map_or("", String::as_str);
+            let change = index.checked_sub(1).and_then(|index| row.changes.get(index));
             let change = change.map_or("", |change| change.0.as_str());
             let line = format!("  {:<width$}  {cell:<26} {change}", row.label);
             text.push_str(line.trim_end());
@@ -138,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_told_with_the_noise_in_mind() {
+    fn changes_account_for_noise() {
         let (old, new) = (report([100.0, 101.0, 102.0], 1), report([120.0, 121.0, 122.0], 2));
-        let rows = compared(&[&old, &new, &old]);
+        let rows = compare_metrics(&[&old, &new, &old]);
         let rates = Row {
             label: "acked".to_owned(),
             cells: ["101/s ±1.0 %", "121/s ±0.8 %", "101/s ±1.0 %"].map(str::to_owned).to_vec(),
@@ -153,26 +157,26 @@ mod tests {
         let differing = differences(&[&old, &new]);
         assert_eq!(differing, [("size".to_owned(), vec!["1".to_owned(), "2".to_owned()])]);
         let names = ["a.json".to_owned(), "b.json".to_owned()];
-        let told = text(&names, &compared(&[&old, &new]), &differing);
+        let description = text(&names, &compare_metrics(&[&old, &new]), &differing);
         assert!(
-            told.starts_with("size: 1, 2\nfrom a.json\n  acked        101/s ±1.0 %\n"),
-            "{told}"
+            description.starts_with("size: 1, 2\nfrom a.json\n  acked        101/s ±1.0 %\n"),
+            "{description}"
         );
         assert!(
-            told.contains(
+            description.contains(
                 "to   b.json\n  acked        121/s ±0.8 %               +19.8 % better\n"
             ),
-            "{told}"
+            "{description}"
         );
     }
 
     #[test]
-    fn reports_of_one_round_have_no_noise_to_go_by() {
+    fn single_round_has_unknown_noise() {
         let old = json!({ "per_s": 1.0 });
-        let rows = compared(&[&old, &json!({ "per_s": 3.0, "x": 1 })]);
+        let rows = compare_metrics(&[&old, &json!({ "per_s": 3.0, "x": 1 })]);
         let change =
             rows.first().and_then(|row| row.changes.first()).map(|change| change.0.as_str());
         assert_eq!(change, Some("+200.0 % noise unknown: fewer than 3 rounds"));
-        assert_eq!(compared(&[&old, &json!({})]), []);
+        assert_eq!(compare_metrics(&[&old, &json!({})]), []);
     }
 }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::Samples;
 use crate::latency::Latency;
-use crate::ledger::Rest;
-use crate::live::Told;
+use crate::ledger::Unresolved;
+use crate::live::Progress;
 use crate::schedule::Window;
 use crate::series::Series;
 
@@ -68,17 +68,17 @@ pub(crate) struct Counts {
     #[serde(skip)]
     pub(crate) samples: Samples,
     /// Messages unresolved at the end of the run.
-    pub(crate) rest: Rest,
+    pub(crate) rest: Unresolved,
 }
 
 impl Counts {
     /// Empty counts to merge others into.
     pub(crate) fn new() -> anyhow::Result<Counts> {
-        Counts::of(Window { start: 0, begin: 0, end: 0 })
+        Counts::for_window(Window { start: 0, begin: 0, end: 0 })
     }
 
     /// Empty counts for a measurement window.
-    pub(crate) fn of(window: Window) -> anyhow::Result<Counts> {
+    pub(crate) fn for_window(window: Window) -> anyhow::Result<Counts> {
         Ok(Counts {
             sent: 0,
             acked: 0,
@@ -105,14 +105,14 @@ impl Counts {
             held_back: false,
             series: Series::new(window.begin, window.end),
             samples: Samples::default(),
-            rest: Rest::default(),
+            rest: Unresolved::default(),
         })
     }
 
     /// A snapshot for the progress line.
-    pub(crate) fn told(&self, now: u64) -> Told {
+    pub(crate) fn progress(&self, now: u64) -> Progress {
         let refused: u64 = self.refused.values().sum();
-        Told {
+        Progress {
             done: self.acked,
             errors: refused + self.unknown + self.lost,
             p99: self.series.last_p99(now),

@@ -7,16 +7,16 @@ use anyhow::ensure;
 use serde_json::json;
 
 use crate::args::{Arrivals, DayArgs, Until};
-use crate::calls::{Call, Calls};
+use crate::calls::{ApiRequest, HttpLoad};
 use crate::layout::{Layout, Members};
 use crate::mix::{Mix, Rates};
-use crate::report::{self, Called, Report, Unit};
-use crate::run::{Cues, chat};
+use crate::report::{self, Report, RequestStats, Unit};
+use crate::run::{RunHooks, run_layouts};
 use crate::schedule::{Schedule, Window};
-use crate::setup::{api, make_group, prepare, run_number, settings, speech};
+use crate::setup::{api, create_group, describe_target, new_run_id, prepare, settings};
 
 /// HTTP connections per kind of read.
-const CALLERS: usize = 8;
+const HTTP_CONNECTIONS: usize = 8;
 
 /// Runs the workload.
 pub(crate) fn day(args: &DayArgs) -> anyhow::Result<Report> {
@@ -27,29 +27,29 @@ pub(crate) fn day(args: &DayArgs) -> anyhow::Result<Report> {
     let load = args.load(mix.sizes()?, rates.messages);
     prepare(common)?;
     // Use a unique prefix: groups left by another mix may have different members.
-    let prefix = format!("{}-{:x}", common.prefix, run_number(common.seed));
+    let prefix = format!("{}-{:x}", common.prefix, new_run_id(common.seed));
     let layout = mix.layout(&prefix, common.seed)?;
     for group in &layout.channels {
         if let Members::Some(members) = &group.members {
             let uids = members.iter().filter_map(|member| layout.uids.get(*member).cloned());
-            make_group(&api(common), &group.id, &uids.collect::<Vec<_>>())?;
+            create_group(&api(common), &group.id, &uids.collect::<Vec<_>>())?;
         }
     }
-    let (tell, begun) = channel();
+    let (start_tx, start_rx) = channel();
     let (measured, reads) = std::thread::scope(|scope| {
-        let people = &layout;
-        let reads = scope.spawn(move || match begun.recv() {
-            Ok((clock, window)) => read(args, rates, people, clock, window),
+        let users = &layout;
+        let reads = scope.spawn(move || match start_rx.recv() {
+            Ok((clock, window)) => read(args, rates, users, clock, window),
             Err(_) => Ok(Vec::new()), // connecting failed; reported below
         });
-        let tell = move |clock, window| {
+        let start_tx = move |clock, window| {
             // Fails only if the read thread failed, which is reported below.
-            let _ = tell.send((clock, window));
+            let _ = start_tx.send((clock, window));
         };
-        let cues = Cues { begun: &tell, ..Cues::NONE };
+        let hooks = RunHooks { on_start: &start_tx, ..RunHooks::NONE };
         let layouts = vec![layout.clone()];
-        let measured = chat(common, &load, layouts, vec![Vec::new()], Until::Ack, &cues);
-        drop(tell);
+        let measured = run_layouts(common, &load, layouts, vec![Vec::new()], Until::Ack, &hooks);
+        drop(start_tx);
         (measured, reads.join())
     });
     let measured = measured?;
@@ -60,12 +60,12 @@ pub(crate) fn day(args: &DayArgs) -> anyhow::Result<Report> {
         rates.messages,
         rates.history + rates.conversations,
         load.size,
-        speech(common),
+        describe_target(common),
     );
     let own = json!({ "workload": "day", "mix": name, "speed": speed, "users": mix.users });
     let settings = settings(common, &load, own);
     let unit = Unit { name: "send", count: measured.counts.window_acked };
-    let report = report::chat(title, settings, common, &load, &unit, &measured);
+    let report = report::messaging(title, settings, common, &load, &unit, &measured);
     Ok(report::day(report, &measured.counts, &reads))
 }
 
@@ -76,7 +76,7 @@ fn read(
     layout: &Layout,
     clock: Instant,
     window: Window,
-) -> anyhow::Result<Vec<(&'static str, Called)>> {
+) -> anyhow::Result<Vec<(&'static str, RequestStats)>> {
     let common = &args.common;
     let history = |number| {
         // A user opens a channel that they also send to.
@@ -90,20 +90,26 @@ fn read(
             "channel_type": kind,
             "limit": 50,
         });
-        Call { path: "/channel/messagesync", body: body.to_string().into() }
+        ApiRequest { path: "/channel/messagesync", body: body.to_string().into() }
     };
     let conversations = |number| {
         let reader = layout.sender(usize::try_from(number).unwrap_or(0));
         let body = json!({
             "uid": layout.uids.get(reader), "version": 0, "last_msg_seqs": "", "msg_count": 1,
         });
-        Call { path: "/conversation/sync", body: body.to_string().into() }
+        ApiRequest { path: "/conversation/sync", body: body.to_string().into() }
     };
-    let make = |rate: f64, write: &(dyn Fn(u64) -> Call<'static> + Sync)| {
+    let make = |rate: f64, write: &(dyn Fn(u64) -> ApiRequest<'static> + Sync)| {
         let schedule =
             Schedule::new(window.begin, window.end, rate, Arrivals::Poisson, common.seed);
-        let calls = Calls { clock, schedule, end: window.end, callers: CALLERS, item: "" };
-        if rate > 0.0 { calls.make(common, write).map(Some) } else { Ok(None) }
+        let calls = HttpLoad {
+            clock,
+            schedule,
+            end: window.end,
+            connection_count: HTTP_CONNECTIONS,
+            item: "",
+        };
+        if rate > 0.0 { calls.run(common, write).map(Some) } else { Ok(None) }
     };
     let (first, second) = std::thread::scope(|scope| {
         let first = scope.spawn(|| make(rates.history, &history));
@@ -111,5 +117,5 @@ fn read(
     });
     let second = second.map_err(|_| anyhow::anyhow!("a thread panicked"))??;
     let all = [("history", second), ("conversations", first?)];
-    Ok(all.into_iter().filter_map(|(name, called)| Some((name, called?))).collect())
+    Ok(all.into_iter().filter_map(|(name, stats)| Some((name, stats?))).collect())
 }

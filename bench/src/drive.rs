@@ -2,91 +2,91 @@
 
 use std::time::Duration;
 
-use crate::chat::Chat;
-use crate::client::{Answer, Sink};
+use crate::chat::Traffic;
+use crate::client::{SendResult, Sink};
 use crate::counts::Counts;
-use crate::live::Teller;
+use crate::live::ProgressHandle;
 use crate::process::Usage;
 use crate::schedule::Window;
-use crate::wire::Wire;
+use crate::wire::Connections;
 
 /// Observers of a running workload.
-pub(crate) struct Watch<'a> {
+pub(crate) struct Observers<'a> {
     /// Samples server and generator resource usage. `None` if another thread does.
     pub(crate) usage: Option<&'a dyn Fn() -> Usage>,
-    pub(crate) live: Teller<'a>,
-    pub(crate) heed: Heed<'a>,
+    pub(crate) progress: ProgressHandle<'a>,
+    pub(crate) monitor: Monitor<'a>,
 }
 
 /// Called several times per second with the counts and the time in ns. Returns whether to continue.
-pub(crate) type Heed<'a> = Option<&'a (dyn Fn(&Counts, u64) -> bool + Sync)>;
+pub(crate) type Monitor<'a> = Option<&'a (dyn Fn(&Counts, u64) -> bool + Sync)>;
 
 /// In ns.
-const HEED_EVERY: u64 = 200_000_000;
+const MONITOR_INTERVAL: u64 = 200_000_000;
 
 /// Drives the workload until its window has ended and either nothing is outstanding or nothing has
 /// arrived for `drain` ns. Returns the window's length and the resource usage at its start and end.
 pub(crate) fn drive(
-    wire: &mut impl Wire,
-    chat: &mut Chat,
+    connections: &mut impl Connections,
+    traffic: &mut Traffic,
     window: Window,
     drain: u64,
-    watch: &Watch<'_>,
+    watch: &Observers<'_>,
 ) -> anyhow::Result<Option<(Duration, Usage, Usage)>> {
     let mut before = None;
     let mut after = None;
-    let mut looked = 0;
-    let mut heeded = 0;
+    let mut last_checked = 0;
+    let mut last_monitored = 0;
     loop {
-        let now = wire.now();
-        chat.turn(now);
-        if let Some(heed) = watch.heed.filter(|_| now >= heeded + HEED_EVERY) {
-            heeded = now;
-            if !heed(&chat.counts, now) {
-                chat.end(now);
+        let now = connections.now();
+        traffic.turn(now);
+        if let Some(monitor) = watch.monitor.filter(|_| now >= last_monitored + MONITOR_INTERVAL) {
+            last_monitored = now;
+            if !monitor(&traffic.counts, now) {
+                traffic.stop(now);
             }
         }
-        let end = window.end.min(chat.ended.unwrap_or(u64::MAX));
+        let end = window.end.min(traffic.ended.unwrap_or(u64::MAX));
         if now >= window.begin && before.is_none() {
             before = Some((now, watch.usage.map(|read| read())));
-            chat.measuring = true;
+            traffic.measuring = true;
         }
         if let Some((since, _)) = before.as_ref().filter(|_| now >= end && after.is_none()) {
             after = Some((Duration::from_nanos(now - since), watch.usage.map(|read| read())));
-            chat.measuring = false;
+            traffic.measuring = false;
         }
-        if let Some((live, thread)) = watch.live {
-            live.tell(thread, now, || chat.counts.told(now));
+        if let Some((live, thread)) = watch.progress {
+            live.update(thread, now, || traffic.counts.progress(now));
         }
-        if now >= end && now >= looked + 5_000_000 {
-            looked = now;
+        if now >= end && now >= last_checked + 5_000_000 {
+            last_checked = now;
             // A lagging open loop must still send the messages that were due before the end.
-            let owed = chat.next_due().is_some();
-            if !owed && chat.pending() == 0 {
+            let owed = traffic.next_due().is_some();
+            if !owed && traffic.pending() == 0 {
                 break;
             }
-            if now >= end.max(chat.progress) + drain || now >= end + 6 * drain {
+            if now >= end.max(traffic.progress) + drain || now >= end + 6 * drain {
                 break;
             }
         }
-        let owes = now < end || chat.next_due().is_some();
+        let owes = now < end || traffic.next_due().is_some();
         if owes {
-            chat.pump(wire, now);
+            traffic.pump(connections, now);
         }
-        wire.flush();
-        let next = match chat.next_due() {
+        connections.flush();
+        let next = match traffic.next_due() {
             Some(due) => due.saturating_sub(now),
             None if now < window.begin => window.begin - now,
             None if now < end => end - now,
             None => 5_000_000,
         };
-        wire.turn(Duration::from_nanos(next.min(100_000_000)), chat)?;
-        let gone = wire.lose();
-        if !gone.is_empty() {
-            chat.lose(&gone);
+        connections.turn(Duration::from_nanos(next.min(100_000_000)), traffic)?;
+        let closed = connections.take_closed();
+        if !closed.is_empty() {
+            traffic.on_closed(&closed);
         }
     }
-    wire.flush();
+    connections.flush();
     Ok(match (before, after) {
         (Some((_, Some(before))), Some((elapsed, Some(after)))) => Some((elapsed, before, after)),
         _ => None,
@@ -94,19 +94,19 @@ pub(crate) fn drive(
 }
 
 /// Runs one turn for idle clients.
-pub(crate) fn step(wire: &mut impl Wire, left: Duration) -> anyhow::Result<()> {
-    wire.turn(left.min(Duration::from_millis(100)), &mut Quiet)?;
-    wire.flush();
-    wire.lose();
+pub(crate) fn step(connections: &mut impl Connections, left: Duration) -> anyhow::Result<()> {
+    connections.turn(left.min(Duration::from_millis(100)), &mut NullSink)?;
+    connections.flush();
+    connections.take_closed();
     Ok(())
 }
 
-struct Quiet;
+struct NullSink;
 
-impl Sink for Quiet {
-    fn live(&mut self, _: usize) {}
+impl Sink for NullSink {
+    fn on_connected(&mut self, _: usize) {}
 
-    fn answer(&mut self, _: usize, _: Answer) {}
+    fn on_sendack(&mut self, _: usize, _: SendResult) {}
 
-    fn recv(&mut self, _: usize, _: &str, _: Option<u32>) {}
+    fn on_recv(&mut self, _: usize, _: &str, _: Option<u32>) {}
 }

@@ -14,24 +14,24 @@ use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFl
 use serde::{Deserialize, Serialize};
 use std::os::fd::{AsFd, AsRawFd};
 
-use crate::client::{Answer, Closed, Profile, Sink, Tally};
+use crate::client::{ClientStats, CloseReason, Profile, SendResult, Sink};
 use crate::latency::Latency;
-use crate::live::{Teller, Told};
-use crate::socket::{Peer, Socket};
-use crate::speaker::Speaker;
-use crate::wire::{Post, Wire};
+use crate::live::{Progress, ProgressHandle};
+use crate::socket::{Endpoint, Socket};
+use crate::speaker::AnyClient;
+use crate::wire::{Connections, OutgoingMessage};
 
 const TIMER: Token = Token(usize::MAX);
 /// Reads of one socket in a turn, so that a busy one does not starve the others.
-const READS: usize = 4;
+const READS_PER_TURN_MAX: usize = 4;
 /// A connection attempt is retried after this timeout.
-const DIAL_TIME_MAX: Duration = Duration::from_secs(10);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The clients of one thread.
 pub(crate) struct Engine<'a> {
     profile: &'a Profile,
     /// Assigned to connections round-robin. Never empty.
-    peers: Vec<Peer>,
+    peers: Vec<Endpoint>,
     sources: Vec<IpAddr>,
     poll: Poll,
     events: Option<Events>,
@@ -40,16 +40,16 @@ pub(crate) struct Engine<'a> {
     clock: Instant,
     scratch: Vec<u8>,
     dirty: Vec<usize>,
-    again: Vec<usize>,
-    gone: Vec<(usize, Closed)>,
+    still_readable: Vec<usize>,
+    closed: Vec<(usize, CloseReason)>,
     /// Accumulated counters of closed clients.
-    tally: Tally,
+    closed_stats: ClientStats,
     ping: Pinger,
 }
 
 struct Conn {
     socket: Socket,
-    client: Speaker,
+    client: AnyClient,
     /// Bytes of the client's output already written.
     written: usize,
     connected: bool,
@@ -57,20 +57,20 @@ struct Conn {
 }
 
 impl Conn {
-    fn owes(&self) -> bool {
-        self.client.talk().out.len() > self.written || self.socket.owes()
+    fn has_pending_writes(&self) -> bool {
+        self.client.state().out.len() > self.written || self.socket.has_pending_writes()
     }
 }
 
 struct Pinger {
-    every: Duration,
+    interval: Duration,
     next: usize,
     last: Instant,
 }
 
 /// Statistics of the connection phase.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Dialled {
+pub(crate) struct DialStats {
     /// From the first dial to the last CONNACK.
     pub(crate) took: Duration,
     /// From a dial to its CONNACK.
@@ -82,7 +82,7 @@ pub(crate) struct Dialled {
 impl<'a> Engine<'a> {
     pub(crate) fn new(
         profile: &'a Profile,
-        peers: Vec<Peer>,
+        peers: Vec<Endpoint>,
         sources: Vec<IpAddr>,
         clock: Instant,
         ping: Duration,
@@ -104,40 +104,43 @@ impl<'a> Engine<'a> {
             clock,
             scratch: vec![0; 256 * 1024],
             dirty: Vec::new(),
-            again: Vec::new(),
-            gone: Vec::new(),
-            tally: Tally::default(),
-            ping: Pinger { every: ping, next: 0, last: Instant::now() },
+            still_readable: Vec::new(),
+            closed: Vec::new(),
+            closed_stats: ClientStats::default(),
+            ping: Pinger { interval: ping, next: 0, last: Instant::now() },
         })
     }
 
     /// The client with this index, if its socket is open.
-    fn client(&mut self, at: usize) -> Option<&mut Speaker> {
-        self.conns.get_mut(at)?.as_mut().map(|conn| &mut conn.client)
+    fn client(&mut self, conn_id: usize) -> Option<&mut AnyClient> {
+        self.conns.get_mut(conn_id)?.as_mut().map(|conn| &mut conn.client)
     }
 
-    fn has(&self, at: usize) -> bool {
-        matches!(self.conns.get(at), Some(Some(_)))
+    fn has(&self, conn_id: usize) -> bool {
+        matches!(self.conns.get(conn_id), Some(Some(_)))
     }
 
     /// Schedules the client's output to be written at the end of the turn.
-    fn touch(&mut self, at: usize) {
-        if let Some(Some(conn)) = self.conns.get_mut(at)
+    fn mark_dirty(&mut self, conn_id: usize) {
+        if let Some(Some(conn)) = self.conns.get_mut(conn_id)
             && !conn.dirty
         {
             conn.dirty = true;
-            self.dirty.push(at);
+            self.dirty.push(conn_id);
         }
     }
 
     /// The sum of all clients' counters.
-    pub(crate) fn tally(&self) -> Tally {
-        self.conns.iter().flatten().fold(self.tally, |sum, conn| add(sum, conn.client.talk().tally))
+    pub(crate) fn client_stats(&self) -> ClientStats {
+        self.conns
+            .iter()
+            .flatten()
+            .fold(self.closed_stats, |sum, conn| add(sum, conn.client.state().stats))
     }
 
     /// Number of logged-in clients.
-    pub(crate) fn live(&self) -> usize {
-        self.conns.iter().flatten().filter(|conn| conn.client.talk().is_live).count()
+    pub(crate) fn connected_count(&self) -> usize {
+        self.conns.iter().flatten().filter(|conn| conn.client.state().is_connected).count()
     }
 
     /// Connects every uid, `concurrency` at a time. `on_progress` is called with the index of each
@@ -145,66 +148,72 @@ impl<'a> Engine<'a> {
     pub(crate) fn dial(
         &mut self,
         uids: &[String],
-        at_a_time: usize,
+        concurrency: usize,
         tries_max: u32,
-        live: Teller<'_>,
-        came: &mut dyn FnMut(Option<usize>) -> bool,
-    ) -> anyhow::Result<Dialled> {
+        live: ProgressHandle<'_>,
+        on_progress: &mut dyn FnMut(Option<usize>) -> bool,
+    ) -> anyhow::Result<DialStats> {
         let began = Instant::now();
-        let mut dialled = Dialled { took: Duration::ZERO, latency: Latency::new()?, again: 0 };
+        let mut dialled = DialStats { took: Duration::ZERO, latency: Latency::new()?, again: 0 };
         // (index, start time, attempt)
-        let mut under_way: Vec<(usize, Instant, u32)> = Vec::with_capacity(at_a_time);
+        let mut in_flight: Vec<(usize, Instant, u32)> = Vec::with_capacity(concurrency);
         let mut again: Vec<(usize, u32)> = Vec::new();
         let mut waiting = 0..uids.len();
-        let mut up = Up(Vec::new());
+        let mut up = ConnectSink(Vec::new());
         let mut done = 0;
         let mut swept = began;
         while done < uids.len() {
-            anyhow::ensure!(came(None), "the run was stopped while connecting");
-            while under_way.len() < at_a_time {
+            anyhow::ensure!(on_progress(None), "the run was stopped while connecting");
+            while in_flight.len() < concurrency {
                 let retry = again.pop();
-                let Some((at, tries)) = retry.or_else(|| waiting.next().map(|at| (at, 1))) else {
+                let Some((conn_id, tries)) =
+                    retry.or_else(|| waiting.next().map(|conn_id| (conn_id, 1)))
+                else {
                     break;
                 };
-                let uid = uids.get(at).map_or("", String::as_str);
-                self.open(at, uid, at)?;
-                under_way.push((at, Instant::now(), tries));
+                let uid = uids.get(conn_id).map_or("", String::as_str);
+                self.open(conn_id, uid, conn_id)?;
+                in_flight.push((conn_id, Instant::now(), tries));
             }
             self.turn(Duration::from_millis(100), &mut up)?;
             self.flush();
-            for at in up.0.drain(..) {
-                if let Some(place) = under_way.iter().position(|dial| dial.0 == at) {
-                    let (_, start, _) = under_way.swap_remove(place);
+            for conn_id in up.0.drain(..) {
+                if let Some(place) = in_flight.iter().position(|dial| dial.0 == conn_id) {
+                    let (_, start, _) = in_flight.swap_remove(place);
                     dialled.latency.record(nanos(start.elapsed()));
                     done += 1;
-                    came(Some(at));
+                    on_progress(Some(conn_id));
                 }
             }
             if let Some((live, thread)) = live {
                 let (done, errors) = (u64::try_from(done).unwrap_or(0), dialled.again);
-                live.tell(thread, self.now(), || Told { done, errors, p99: 0 });
+                live.update(thread, self.now(), || Progress { done, errors, p99: 0 });
             }
             if swept.elapsed() > Duration::from_millis(200) {
                 swept = Instant::now();
-                for dial in under_way.iter().filter(|dial| dial.1.elapsed() > DIAL_TIME_MAX) {
-                    self.gone.push((dial.0, Closed::Slow));
+                for dial in in_flight.iter().filter(|dial| dial.1.elapsed() > DIAL_TIMEOUT) {
+                    self.closed.push((dial.0, CloseReason::Timeout));
                 }
             }
-            for (at, why) in std::mem::take(&mut self.gone) {
-                if !self.has(at) {
+            for (conn_id, reason) in std::mem::take(&mut self.closed) {
+                if !self.has(conn_id) {
                     continue; // a refused connection reports both a write and a read error
                 }
-                let Some(place) = under_way.iter().position(|dial| dial.0 == at) else {
-                    anyhow::bail!("connection {at} was lost during the connection phase: {why}");
+                let Some(place) = in_flight.iter().position(|dial| dial.0 == conn_id) else {
+                    anyhow::bail!(
+                        "connection {conn_id} was lost during the connection phase: {reason}"
+                    );
                 };
-                let (_, _, tries) = under_way.swap_remove(place);
-                self.close(at);
-                if tries >= tries_max || matches!(why, Closed::Refused(_) | Closed::Protocol(_)) {
-                    let peer = self.peer(at)?.address;
-                    anyhow::bail!("cannot connect to {peer} (attempt {tries}): {why}");
+                let (_, _, tries) = in_flight.swap_remove(place);
+                self.close(conn_id);
+                if tries >= tries_max
+                    || matches!(reason, CloseReason::Rejected(_) | CloseReason::Protocol(_))
+                {
+                    let peer = self.peer(conn_id)?.address;
+                    anyhow::bail!("cannot connect to {peer} (attempt {tries}): {reason}");
                 }
                 dialled.again += 1;
-                again.push((at, tries + 1));
+                again.push((conn_id, tries + 1));
             }
         }
         dialled.took = began.elapsed();
@@ -212,27 +221,27 @@ impl<'a> Engine<'a> {
     }
 
     /// The endpoint of the connection with this index.
-    fn peer(&self, at: usize) -> anyhow::Result<&Peer> {
-        self.peers.get(at % self.peers.len().max(1)).context("no server")
+    fn peer(&self, conn_id: usize) -> anyhow::Result<&Endpoint> {
+        self.peers.get(conn_id % self.peers.len().max(1)).context("no server")
     }
 
     /// Starts connecting to `node`, modulo the node count.
-    pub(crate) fn open(&mut self, at: usize, uid: &str, node: usize) -> anyhow::Result<()> {
-        let source = self.sources.get(at % self.sources.len().max(1));
+    pub(crate) fn open(&mut self, conn_id: usize, uid: &str, node: usize) -> anyhow::Result<()> {
+        let source = self.sources.get(conn_id % self.sources.len().max(1));
         let mut socket =
             Socket::connect(self.peer(node)?, source.copied(), self.profile.tls.as_ref())?;
         self.poll.registry().register(
             &mut socket.tcp,
-            Token(at),
+            Token(conn_id),
             Interest::READABLE | Interest::WRITABLE,
         )?;
-        if self.conns.len() <= at {
-            self.conns.resize_with(at + 1, || None);
+        if self.conns.len() <= conn_id {
+            self.conns.resize_with(conn_id + 1, || None);
         }
-        if let Some(place) = self.conns.get_mut(at) {
+        if let Some(place) = self.conns.get_mut(conn_id) {
             *place = Some(Conn {
                 socket,
-                client: Speaker::new(at, uid, self.profile),
+                client: AnyClient::new(conn_id, uid, self.profile),
                 written: 0,
                 connected: false,
                 dirty: false,
@@ -241,9 +250,9 @@ impl<'a> Engine<'a> {
         Ok(())
     }
 
-    fn close(&mut self, at: usize) {
-        if let Some(mut conn) = self.conns.get_mut(at).and_then(Option::take) {
-            self.tally = add(self.tally, conn.client.talk().tally);
+    fn close(&mut self, conn_id: usize) {
+        if let Some(mut conn) = self.conns.get_mut(conn_id).and_then(Option::take) {
+            self.closed_stats = add(self.closed_stats, conn.client.state().stats);
             // The socket leaves epoll when it is closed; an error here changes nothing.
             let _ = self.poll.registry().deregister(&mut conn.socket.tcp);
         }
@@ -263,8 +272,8 @@ impl<'a> Engine<'a> {
         Ok(None)
     }
 
-    fn writable(&mut self, at: usize) {
-        let Some(Some(conn)) = self.conns.get_mut(at) else {
+    fn writable(&mut self, conn_id: usize) {
+        let Some(Some(conn)) = self.conns.get_mut(conn_id) else {
             return;
         };
         if !conn.connected {
@@ -272,51 +281,51 @@ impl<'a> Engine<'a> {
                 Ok(None) if conn.socket.tcp.peer_addr().is_ok() => conn.connected = true,
                 Ok(None) => return,
                 Ok(Some(error)) | Err(error) => {
-                    return self.gone.push((at, Closed::Io(error.to_string())));
+                    return self.closed.push((conn_id, CloseReason::Io(error.to_string())));
                 }
             }
         }
-        if conn.owes() {
-            self.touch(at);
+        if conn.has_pending_writes() {
+            self.mark_dirty(conn_id);
         }
     }
 
-    fn read(&mut self, at: usize, sink: &mut impl Sink) {
+    fn read(&mut self, conn_id: usize, sink: &mut impl Sink) {
         let clock = self.clock;
-        let Some(Some(conn)) = self.conns.get_mut(at) else {
+        let Some(Some(conn)) = self.conns.get_mut(conn_id) else {
             return;
         };
         for turn in 0.. {
-            if turn == READS {
-                self.again.push(at);
+            if turn == READS_PER_TURN_MAX {
+                self.still_readable.push(conn_id);
                 break;
             }
             let size = match conn.socket.read(&mut self.scratch) {
                 Ok(0) => {
-                    self.gone.push((at, Closed::End));
+                    self.closed.push((conn_id, CloseReason::Eof));
                     return;
                 }
                 Ok(size) => size,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => {
-                    self.gone.push((at, Closed::Io(error.to_string())));
+                    self.closed.push((conn_id, CloseReason::Io(error.to_string())));
                     return;
                 }
             };
-            sink.now(nanos(clock.elapsed()));
+            sink.set_now(nanos(clock.elapsed()));
             let input = self.scratch.get_mut(..size).unwrap_or_default();
-            if let Err(why) = conn.client.feed(input, self.profile, sink) {
-                self.gone.push((at, why));
+            if let Err(reason) = conn.client.feed(input, self.profile, sink) {
+                self.closed.push((conn_id, reason));
                 return;
             }
             if conn.socket.is_drained_by(size, self.scratch.len()) {
                 break; // drained: epoll reports further input
             }
         }
-        if conn.owes() && !conn.dirty {
+        if conn.has_pending_writes() && !conn.dirty {
             conn.dirty = true;
-            self.dirty.push(at);
+            self.dirty.push(conn_id);
         }
     }
 
@@ -327,7 +336,7 @@ impl<'a> Engine<'a> {
             return;
         }
         self.ping.last = Instant::now();
-        let share = since.as_secs_f64() / self.ping.every.as_secs_f64().max(0.001);
+        let share = since.as_secs_f64() / self.ping.interval.as_secs_f64().max(0.001);
         let share =
             Duration::try_from_secs_f64(share * self.conns.len() as f64).unwrap_or_default();
         let count = usize::try_from(share.as_secs()).unwrap_or(0) + 1;
@@ -337,48 +346,48 @@ impl<'a> Engine<'a> {
         }
     }
 
-    fn ping_one(&mut self, at: usize) {
+    fn ping_one(&mut self, conn_id: usize) {
         let (profile, now) = (self.profile, self.now());
-        if let Some(client) = self.client(at).filter(|client| client.talk().is_live) {
+        if let Some(client) = self.client(conn_id).filter(|client| client.state().is_connected) {
             client.ping(profile, now);
-            self.touch(at);
+            self.mark_dirty(conn_id);
         }
     }
 
     /// PINGs every client.
     pub(crate) fn ping_all(&mut self) {
-        for at in 0..self.conns.len() {
-            self.ping_one(at);
+        for conn_id in 0..self.conns.len() {
+            self.ping_one(conn_id);
         }
     }
 }
 
-impl Wire for Engine<'_> {
+impl Connections for Engine<'_> {
     fn now(&self) -> u64 {
         nanos(self.clock.elapsed())
     }
 
-    fn post(&mut self, at: usize, post: &Post<'_>) -> bool {
+    fn queue_send(&mut self, conn_id: usize, post: &OutgoingMessage<'_>) -> bool {
         let profile = self.profile;
-        let Some(client) = self.client(at) else {
+        let Some(client) = self.client(conn_id) else {
             return false;
         };
         client.send(profile, post);
-        self.touch(at);
+        self.mark_dirty(conn_id);
         true
     }
 
-    fn backlog(&self, at: usize) -> usize {
-        match self.conns.get(at) {
-            Some(Some(conn)) => conn.client.talk().out.len() - conn.written,
+    fn backlog(&self, conn_id: usize) -> usize {
+        match self.conns.get(conn_id) {
+            Some(Some(conn)) => conn.client.state().out.len() - conn.written,
             Some(None) | None => 0,
         }
     }
 
     /// One write per client.
     fn flush(&mut self) {
-        for at in std::mem::take(&mut self.dirty) {
-            let Some(Some(conn)) = self.conns.get_mut(at) else {
+        for conn_id in std::mem::take(&mut self.dirty) {
+            let Some(Some(conn)) = self.conns.get_mut(conn_id) else {
                 continue;
             };
             conn.dirty = false;
@@ -386,14 +395,14 @@ impl Wire for Engine<'_> {
                 continue; // epoll reports when it connects
             }
             loop {
-                let out = &mut conn.client.talk_mut().out;
+                let out = &mut conn.client.state_mut().out;
                 let rest = out.get(conn.written..).unwrap_or_default();
                 if rest.is_empty() {
                     out.clear();
                     conn.written = 0;
-                    match conn.socket.push() {
+                    match conn.socket.flush_tls() {
                         Err(error) if error.kind() != ErrorKind::WouldBlock => {
-                            self.gone.push((at, Closed::Io(error.to_string())));
+                            self.closed.push((conn_id, CloseReason::Io(error.to_string())));
                         }
                         Ok(()) | Err(_) => {}
                     }
@@ -410,7 +419,7 @@ impl Wire for Engine<'_> {
                     }
                     Err(error) if error.kind() == ErrorKind::Interrupted => {}
                     Err(error) => {
-                        self.gone.push((at, Closed::Io(error.to_string())));
+                        self.closed.push((conn_id, CloseReason::Io(error.to_string())));
                         break;
                     }
                 }
@@ -420,7 +429,8 @@ impl Wire for Engine<'_> {
 
     /// Does not write: the caller queues its own output and then calls [`Connections::flush`].
     fn turn(&mut self, wait: Duration, sink: &mut impl Sink) -> anyhow::Result<()> {
-        let wait = if self.again.is_empty() { self.arm(wait)? } else { Some(Duration::ZERO) };
+        let wait =
+            if self.still_readable.is_empty() { self.arm(wait)? } else { Some(Duration::ZERO) };
         let Some(mut events) = self.events.take() else {
             return Ok(());
         };
@@ -429,8 +439,8 @@ impl Wire for Engine<'_> {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) => return Err(error.into()),
         }
-        for at in std::mem::take(&mut self.again) {
-            self.read(at, sink);
+        for conn_id in std::mem::take(&mut self.still_readable) {
+            self.read(conn_id, sink);
         }
         for event in &events {
             if event.token() == TIMER {
@@ -438,16 +448,16 @@ impl Wire for Engine<'_> {
                 let _ = self.timer.wait();
                 continue;
             }
-            let at = event.token().0;
+            let conn_id = event.token().0;
             if event.is_writable() {
-                self.writable(at);
+                self.writable(conn_id);
             }
             if event.is_readable() || event.is_read_closed() || event.is_error() {
-                self.read(at, sink);
+                self.read(conn_id, sink);
             }
             if event.is_read_closed() {
                 // A short read stops before the end of the stream, and epoll does not report it again.
-                self.again.push(at);
+                self.still_readable.push(conn_id);
             }
         }
         self.events = Some(events);
@@ -455,13 +465,13 @@ impl Wire for Engine<'_> {
         Ok(())
     }
 
-    fn lose(&mut self) -> Vec<(usize, Closed)> {
+    fn take_closed(&mut self) -> Vec<(usize, CloseReason)> {
         let mut lost = Vec::new();
-        for (at, why) in std::mem::take(&mut self.gone) {
+        for (conn_id, reason) in std::mem::take(&mut self.closed) {
             // A connection is listed twice if both its write and its read failed.
-            if self.has(at) {
-                self.close(at);
-                lost.push((at, why));
+            if self.has(conn_id) {
+                self.close(conn_id);
+                lost.push((conn_id, reason));
             }
         }
         lost
@@ -469,20 +479,24 @@ impl Wire for Engine<'_> {
 }
 
 /// Collects newly connected clients.
-struct Up(Vec<usize>);
+struct ConnectSink(Vec<usize>);
 
-impl Sink for Up {
-    fn live(&mut self, at: usize) {
-        self.0.push(at);
+impl Sink for ConnectSink {
+    fn on_connected(&mut self, conn_id: usize) {
+        self.0.push(conn_id);
     }
 
-    fn answer(&mut self, _: usize, _: Answer) {}
+    fn on_sendack(&mut self, _: usize, _: SendResult) {}
 
-    fn recv(&mut self, _: usize, _: &str, _: Option<u32>) {}
+    fn on_recv(&mut self, _: usize, _: &str, _: Option<u32>) {}
 }
 
-pub(crate) fn add(a: Tally, b: Tally) -> Tally {
-    Tally { verified: a.verified + b.verified, wrong: a.wrong + b.wrong, pongs: a.pongs + b.pongs }
+pub(crate) fn add(a: ClientStats, b: ClientStats) -> ClientStats {
+    ClientStats {
+        verified: a.verified + b.verified,
+        wrong: a.wrong + b.wrong,
+        pongs: a.pongs + b.pongs,
+    }
 }
 
 pub(crate) fn nanos(duration: Duration) -> u64 {

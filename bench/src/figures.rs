@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::report::number;
+use crate::report::format_number;
 
 /// Minimum rounds for a meaningful range. With two rounds each, one in five identical
 /// configurations appears to differ.
@@ -20,7 +20,7 @@ pub(crate) struct Kind {
 
 /// One metric over one or more identical runs.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Figure {
+pub(crate) struct Metric {
     /// JSON path, such as `sendack.p99_us`.
     pub(crate) name: String,
     /// Human-readable name.
@@ -63,7 +63,7 @@ const KINDS: [(&str, Kind); 10] = [
     ("bytes_per_connection", Kind { unit: "B", scale: 1.0, more_is_better: false }),
 ];
 /// Report sections that contain no server metrics.
-const OTHERS: [&str; 9] = [
+const IGNORED_SECTIONS: [&str; 9] = [
     "settings",
     "check",
     "series",
@@ -78,9 +78,9 @@ const OTHERS: [&str; 9] = [
 /// Display order of metrics, by unit.
 const UNITS: [&str; 7] = ["/s", "ms", "µs", "cores", "MB", "B", "fsyncs"];
 
-impl Figure {
+impl Metric {
     /// Extracts the metrics of identical runs, omitting those missing from any run.
-    pub(crate) fn of(reports: &[&Value]) -> Vec<Figure> {
+    pub(crate) fn from_runs(reports: &[&Value]) -> Vec<Metric> {
         let mut runs = reports.iter().map(|report| {
             let mut found = Vec::new();
             collect(report, "", &mut found);
@@ -89,9 +89,9 @@ impl Figure {
         let unit =
             reports.first().and_then(|report| report.get("unit")?.as_str()).unwrap_or("call");
         let first = runs.next().unwrap_or_default();
-        let mut figures: Vec<Figure> = first
+        let mut metrics: Vec<Metric> = first
             .into_iter()
-            .map(|Found { name, kind, value }| Figure {
+            .map(|MetricValue { name, kind, value }| Metric {
                 label: label(&name, kind, unit),
                 name,
                 kind,
@@ -99,47 +99,49 @@ impl Figure {
             })
             .collect();
         for run in runs {
-            figures.retain_mut(|figure| {
-                let same = run.iter().find(|found| found.name == figure.name);
-                figure.values.extend(same.map(|found| found.value));
+            metrics.retain_mut(|metric| {
+                let same = run.iter().find(|found| found.name == metric.name);
+                metric.values.extend(same.map(|found| found.value));
                 same.is_some()
             });
         }
-        figures.sort_by_cached_key(|figure| {
-            let place = UNITS.iter().position(|unit| *unit == figure.kind.unit);
+        metrics.sort_by_cached_key(|metric| {
+            let index = UNITS.iter().position(|unit| *unit == metric.kind.unit);
             // p50, p90, p99, p999, max
-            (place, figure.name.replace("max_us", "pmax").replace("_us", ""))
+            (index, metric.name.replace("max_us", "pmax").replace("_us", ""))
         });
-        figures
+        metrics
     }
 
     /// Extracts the metrics of all rounds of a JSON report.
-    pub(crate) fn read(report: &Value) -> Vec<Figure> {
+    pub(crate) fn read(report: &Value) -> Vec<Metric> {
         match report.get("rounds").and_then(Value::as_array) {
-            Some(rounds) if !rounds.is_empty() => Figure::of(&rounds.iter().collect::<Vec<_>>()),
-            _ => Figure::of(&[report]),
+            Some(rounds) if !rounds.is_empty() => {
+                Metric::from_runs(&rounds.iter().collect::<Vec<_>>())
+            }
+            _ => Metric::from_runs(&[report]),
         }
     }
 
     /// Formats a value with its unit.
-    pub(crate) fn amount(&self, value: f64) -> String {
+    pub(crate) fn format_value(&self, value: f64) -> String {
         let gap = if self.kind.unit == "/s" { "" } else { " " };
-        format!("{}{gap}{}", number(value), self.kind.unit)
+        format!("{}{gap}{}", format_number(value), self.kind.unit)
     }
 
     /// Formats the median, with the noise if there are several runs.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn format_median(&self) -> String {
         let spread = self.spread();
         match self.values.len() {
-            1 => self.amount(spread.median),
-            _ => format!("{} ±{:.1} %", self.amount(spread.median), spread.noise()),
+            1 => self.format_value(spread.median),
+            _ => format!("{} ±{:.1} %", self.format_value(spread.median), spread.noise()),
         }
     }
 
     pub(crate) fn spread(&self) -> Spread {
         let mut sorted = self.values.clone();
         sorted.sort_by(f64::total_cmp);
-        let at = |place: usize| sorted.get(place).copied().unwrap_or(f64::NAN);
+        let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
         let half = sorted.len() / 2;
         let median = match sorted.len() % 2 {
             1 => at(half),
@@ -151,7 +153,7 @@ impl Figure {
     /// Classifies the change to `later`. It is significant if the ranges are disjoint and the
     /// medians differ by more than the wider range. The false-positive rate is 1 in 22 with three
     /// rounds each, and 1 in 100 with four.
-    pub(crate) fn change(&self, later: &Figure) -> Change {
+    pub(crate) fn change(&self, later: &Metric) -> Change {
         let (old, new) = (self.spread(), later.spread());
         if self.values.len().min(later.values.len()) < ROUNDS_MIN {
             return Change::Unknown;
@@ -183,59 +185,63 @@ impl Spread {
 }
 
 /// All metrics with their spread, for the JSON report.
-pub(crate) fn json(figures: &[Figure]) -> Value {
-    let one = |figure: &Figure| {
-        let mut spread = figure.spread().json();
+pub(crate) fn json(metrics: &[Metric]) -> Value {
+    let one = |metric: &Metric| {
+        let mut spread = metric.spread().json();
         if let Some(members) = spread.as_object_mut() {
-            members.insert("unit".to_owned(), figure.kind.unit.into());
+            members.insert("unit".to_owned(), metric.kind.unit.into());
         }
-        (figure.name.clone(), spread)
+        (metric.name.clone(), spread)
     };
-    figures.iter().map(one).collect::<Map<_, _>>().into()
+    metrics.iter().map(one).collect::<Map<_, _>>().into()
 }
 
 /// A metric value from one report.
-struct Found {
+struct MetricValue {
     name: String,
     kind: Kind,
     value: f64,
 }
 
 /// CSV with one row per run and one column per metric.
-pub(crate) fn csv(figures: &[Figure]) -> String {
+pub(crate) fn csv(metrics: &[Metric]) -> String {
     let cell = |text: String| match text.contains([',', '"', '\n']) {
         true => format!("\"{}\"", text.replace('"', "\"\"")),
         false => text,
     };
     let heads =
-        figures.iter().map(|figure| cell(format!("{} ({})", figure.label, figure.kind.unit)));
+        metrics.iter().map(|metric| cell(format!("{} ({})", metric.label, metric.kind.unit)));
     let mut lines = vec![std::iter::once("round".to_owned()).chain(heads).collect::<Vec<_>>()];
-    let rounds = figures.first().map_or(0, |figure| figure.values.len());
+    let rounds = metrics.first().map_or(0, |metric| metric.values.len());
     for round in 0..rounds {
-        let values = figures.iter().filter_map(|figure| figure.values.get(round));
+        let values = metrics.iter().filter_map(|metric| metric.values.get(round));
         let values = values.map(f64::to_string);
         lines.push(std::iter::once((round + 1).to_string()).chain(values).collect());
     }
     lines.into_iter().map(|cells| cells.join(",") + "\n").collect()
 }
 
-fn collect(value: &Value, name: &str, into: &mut Vec<Found>) {
+fn collect(value: &Value, name: &str, into: &mut Vec<MetricValue>) {
     let mut enter = |own: &str, value: &Value| match name {
-        "" if OTHERS.contains(&own) => {}
+        "" if IGNORED_SECTIONS.contains(&own) => {}
         "" => collect(value, own, into),
         _ => collect(value, &format!("{name}.{own}"), into),
     };
     match value {
         Value::Object(members) => members.iter().for_each(|(own, value)| enter(own, value)),
         Value::Array(items) => {
-            items.iter().enumerate().for_each(|(place, value)| enter(&place.to_string(), value));
+            items.iter().enumerate().for_each(|(index, value)| enter(&index.to_string(), value));
         }
         Value::Number(number) => {
             // Array elements take their kind from the array's key.
             let word = name.rsplit('.').find(|part| part.parse::<usize>().is_err());
             let kind = KINDS.iter().find(|(end, _)| word.is_some_and(|word| word.ends_with(end)));
             if let (Some((_, kind)), Some(value)) = (kind, number.as_f64()) {
-                into.push(Found { name: name.to_owned(), kind: *kind, value: value / kind.scale });
+                into.push(MetricValue {
+                    name: name.to_owned(),
+                    kind: *kind,
+                    value: value / kind.scale,
+                });
             }
         }
         Value::Null | Value::Bool(_) | Value::String(_) => {}
@@ -284,37 +290,37 @@ mod tests {
         })
     }
 
-    fn rate(values: &[f64]) -> Figure {
+    fn rate(values: &[f64]) -> Metric {
         let (_, kind) = KINDS.into_iter().next().unwrap();
         let name = "acked_per_s".to_owned();
-        Figure { label: name.clone(), name, kind, values: values.to_vec() }
+        Metric { label: name.clone(), name, kind, values: values.to_vec() }
     }
 
     #[test]
-    fn figures_are_found_by_their_names_and_have_a_range() {
+    fn metrics_are_extracted_by_suffix() {
         let reports = [report(100.0, 2_000.0), report(300.0, 4_000.0), report(140.0, 3_000.0)];
-        let figures = Figure::of(&reports.iter().collect::<Vec<_>>());
-        let told: Vec<_> = figures
+        let metrics = Metric::from_runs(&reports.iter().collect::<Vec<_>>());
+        let text: Vec<_> = metrics
             .iter()
-            .map(|figure| (figure.label.as_str(), figure.kind.unit, figure.spread().median))
+            .map(|metric| (metric.label.as_str(), metric.kind.unit, metric.spread().median))
             .collect();
-        let wanted = [
+        let expected = [
             ("acked", "/s", 140.0),
             ("sendack p99", "ms", 3.0),
             ("sendack p99.9", "ms", 0.001),
             ("sendack max", "ms", 2.0),
             ("server CPU per send", "µs", 2.5),
         ];
-        assert_eq!(told, wanted);
-        let spread = figures.first().unwrap().spread();
+        assert_eq!(text, expected);
+        let spread = metrics.first().unwrap().spread();
         assert_eq!((spread.low, spread.high), (100.0, 300.0));
         assert!((spread.noise() - 100.0 / 1.4).abs() < 1e-9);
-        assert_eq!(Figure::of(&[]), []);
+        assert_eq!(Metric::from_runs(&[]), []);
         assert!((rate(&[1.0, 4.0]).spread().median - 2.5).abs() < 1e-9);
     }
 
     #[test]
-    fn spreadsheets_get_a_line_for_each_round() {
+    fn csv_has_one_row_per_round() {
         let mut odd = rate(&[0.25, 2.0]);
         odd.label = "a, \"b\"".to_owned();
         let table = csv(&[rate(&[1.5, 3.0]), odd]);
@@ -323,16 +329,16 @@ mod tests {
     }
 
     #[test]
-    fn figures_of_every_workload_have_names_for_people() {
+    fn metrics_have_readable_labels() {
         let report = json!({
             "per_s": 1,
             "connect": { "per_s": 2 },
             "idle": { "cores": [0.5], "visits": { "/metrics": { "cpu_ms": [4, 5] } } },
             "processes": [{ "resident": 1, "bytes_per_connection": 2 }, { "cpu_us_per_connect": 3 }],
         });
-        let figures = Figure::of(&[&report]);
-        let labels: Vec<_> = figures.iter().map(|figure| figure.label.as_str()).collect();
-        let wanted = [
+        let metrics = Metric::from_runs(&[&report]);
+        let labels: Vec<_> = metrics.iter().map(|metric| metric.label.as_str()).collect();
+        let expected = [
             "connect",
             "answered",
             "idle visits /metrics cpu ms 0",
@@ -342,11 +348,11 @@ mod tests {
             "server memory",
             "server bytes per connection",
         ];
-        assert_eq!(labels, wanted);
+        assert_eq!(labels, expected);
     }
 
     #[test]
-    fn only_what_is_more_than_noise_is_a_change() {
+    fn change_must_exceed_noise() {
         let old = rate(&[100.0, 102.0, 104.0]);
         for (new, change) in [
             (&[110.0, 111.0, 112.0][..], Change::Better),

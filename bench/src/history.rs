@@ -5,9 +5,9 @@ use base64_simd::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::setup::api;
-use crate::speaker::Speech;
+use crate::speaker::ServerKind;
 
 /// Sample size per thread.
 const SAMPLES_MAX: usize = 256;
@@ -28,13 +28,13 @@ pub(crate) struct Sample {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Samples {
     seen: u64,
-    dice: u64,
-    kept: Vec<Sample>,
+    rng: u64,
+    reservoir: Vec<Sample>,
 }
 
 /// The result of the history check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Proof {
+pub(crate) enum HistoryCheck {
     /// Disabled or unsupported, with the reason.
     Skipped(String),
     /// The history request failed.
@@ -48,56 +48,59 @@ pub(crate) enum Proof {
 
 impl Samples {
     /// Counts an acknowledged message and returns its reservoir index, if it is sampled.
-    pub(crate) fn draw(&mut self) -> Option<usize> {
+    pub(crate) fn select(&mut self) -> Option<usize> {
         self.seen += 1;
-        if self.kept.len() < SAMPLES_MAX {
-            return Some(self.kept.len());
+        if self.reservoir.len() < SAMPLES_MAX {
+            return Some(self.reservoir.len());
         }
-        self.dice = self
-            .dice
+        self.rng = self
+            .rng
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        let place = usize::try_from((self.dice >> 16) % self.seen).unwrap_or(usize::MAX);
-        (place < SAMPLES_MAX).then_some(place)
+        let index = usize::try_from((self.rng >> 16) % self.seen).unwrap_or(usize::MAX);
+        (index < SAMPLES_MAX).then_some(index)
     }
 
-    pub(crate) fn put(&mut self, place: usize, sample: Sample) {
-        match self.kept.get_mut(place) {
-            Some(kept) => *kept = sample,
-            None => self.kept.push(sample),
+    pub(crate) fn put(&mut self, index: usize, sample: Sample) {
+        match self.reservoir.get_mut(index) {
+            Some(existing) => *existing = sample,
+            None => self.reservoir.push(sample),
         }
     }
 
     /// Merges the samples of another thread.
     pub(crate) fn merge(&mut self, other: &Samples) {
         self.seen += other.seen;
-        self.kept.extend_from_slice(&other.kept);
+        self.reservoir.extend_from_slice(&other.reservoir);
     }
 
     /// Up to `limit` samples, spread evenly over the threads.
-    fn pick(&self, most: usize) -> impl Iterator<Item = &Sample> {
-        self.kept.iter().step_by(self.kept.len().div_ceil(most.max(1)).max(1))
+    fn pick(&self, limit: usize) -> impl Iterator<Item = &Sample> {
+        self.reservoir.iter().step_by(self.reservoir.len().div_ceil(limit.max(1)).max(1))
     }
 }
 
-impl Proof {
+impl HistoryCheck {
     /// Merges the result of another generator.
-    pub(crate) fn merge(&mut self, other: Proof) {
+    pub(crate) fn merge(&mut self, other: HistoryCheck) {
         match (&mut *self, other) {
-            (Proof::Done { checked, missing }, Proof::Done { checked: more, missing: also }) => {
+            (
+                HistoryCheck::Done { checked, missing },
+                HistoryCheck::Done { checked: more, missing: also },
+            ) => {
                 *checked += more;
                 missing.extend(also);
             }
-            (Proof::Done { .. }, other) => *self = other,
-            (Proof::Skipped(_) | Proof::Failed(_), _) => {}
+            (HistoryCheck::Done { .. }, other) => *self = other,
+            (HistoryCheck::Skipped(_) | HistoryCheck::Failed(_), _) => {}
         }
     }
 
     pub(crate) fn line(&self) -> String {
         match self {
-            Proof::Skipped(why) => format!("history    not checked: {why}"),
-            Proof::Failed(why) => format!("history    check failed: {why}"),
-            Proof::Done { checked, missing } => format!(
+            HistoryCheck::Skipped(reason) => format!("history    not checked: {reason}"),
+            HistoryCheck::Failed(reason) => format!("history    check failed: {reason}"),
+            HistoryCheck::Done { checked, missing } => format!(
                 "history    {checked} acknowledged messages checked, {} missing or altered",
                 missing.len()
             ),
@@ -106,43 +109,51 @@ impl Proof {
 
     pub(crate) fn json(&self) -> Value {
         match self {
-            Proof::Skipped(why) => json!({ "checked": 0, "why": why }),
-            Proof::Failed(why) => json!({ "checked": 0, "why": why }),
-            Proof::Done { checked, missing } => json!({ "checked": checked, "missing": missing }),
+            HistoryCheck::Skipped(reason) => json!({ "checked": 0, "why": reason }),
+            HistoryCheck::Failed(reason) => json!({ "checked": 0, "why": reason }),
+            HistoryCheck::Done { checked, missing } => {
+                json!({ "checked": checked, "missing": missing })
+            }
         }
     }
 
     /// The failure to report, if any. Unreadable history fails the run only if the check was
     /// explicitly requested.
-    pub(crate) fn failure(&self, was_asked_for: bool) -> Option<String> {
+    pub(crate) fn failure(&self, was_requested: bool) -> Option<String> {
         match self {
-            Proof::Failed(why) if was_asked_for => Some(format!("failed to read history: {why}")),
-            Proof::Done { checked, missing } => missing.first().map(|first| {
+            HistoryCheck::Failed(reason) if was_requested => Some(format!("failed to read history: {reason}")),
+            HistoryCheck::Done { checked, missing } => missing.first().map(|first| {
                 let count = missing.len();
                 format!("{count} of {checked} acknowledged messages are not in the history (the first: {first})")
             }),
-            Proof::Skipped(_) | Proof::Failed(_) => None,
+            HistoryCheck::Skipped(_) | HistoryCheck::Failed(_) => None,
         }
     }
 }
 
 /// Looks up the samples and compares them with `payloads`.
-pub(crate) fn prove(common: &Common, samples: &Samples, payloads: &[Vec<u8>]) -> Proof {
+pub(crate) fn check_history(
+    common: &CommonArgs,
+    samples: &Samples,
+    payloads: &[Vec<u8>],
+) -> HistoryCheck {
     if common.prove == Some(0) {
-        return Proof::Skipped("--prove 0".to_owned());
+        return HistoryCheck::Skipped("--prove 0".to_owned());
     }
-    if common.target.speech != Speech::Im {
-        return Proof::Skipped("supported only for Jindou and WuKongIM".to_owned());
+    if common.target.server_kind != ServerKind::Im {
+        return HistoryCheck::Skipped("supported only for Jindou and WuKongIM".to_owned());
     }
     if !common.knows_http() {
-        return Proof::Skipped("requires --http, the API of the server under load".to_owned());
+        return HistoryCheck::Skipped(
+            "requires --http, the API of the server under load".to_owned(),
+        );
     }
     let api = api(common);
     let payloads: Vec<_> =
         payloads.iter().map(|payload| STANDARD.encode_to_string(payload)).collect();
     let (mut checked, mut missing) = (0, Vec::new());
     for sample in samples.pick(common.prove.unwrap_or(64)) {
-        let question = json!({
+        let request = json!({
             "login_uid": sample.from_uid,
             "channel_id": sample.channel_id,
             "channel_type": sample.channel_type,
@@ -151,35 +162,36 @@ pub(crate) fn prove(common: &Common, samples: &Samples, payloads: &[Vec<u8>]) ->
             "limit": 1,
             "pull_mode": 1,
         });
-        let answer = match api.ask("POST", "/channel/messagesync", &question.to_string()) {
-            Ok((200, answer)) => answer,
-            Ok((status, answer)) => {
-                return Proof::Failed(format!(
+        let response = match api.request("POST", "/channel/messagesync", &request.to_string()) {
+            Ok((200, response)) => response,
+            Ok((status, response)) => {
+                return HistoryCheck::Failed(format!(
                     "/channel/messagesync returned {status}: {}",
-                    answer.trim()
+                    response.trim()
                 ));
             }
-            Err(error) => return Proof::Failed(format!("{error:#}")),
+            Err(error) => return HistoryCheck::Failed(format!("{error:#}")),
         };
-        let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
+        let response: Value = serde_json::from_str(&response).unwrap_or_default();
         checked += 1;
         let payload = payloads.get(sample.payload).map_or("", String::as_str);
-        if let Some(found) = differs(sample, payload, &answer) {
+        if let Some(found) = mismatch(sample, payload, &response) {
             missing.push(format!(
                 "{} of {} in {}: {found}",
                 sample.message_seq, sample.from_uid, sample.channel_id
             ));
         }
     }
-    Proof::Done { checked, missing }
+    HistoryCheck::Done { checked, missing }
 }
 
 /// Describes what the response contains instead of the expected message, if it differs.
-fn differs(sample: &Sample, payload: &str, answer: &Value) -> Option<&'static str> {
-    let Some(message) = answer.pointer("/messages/0") else {
+fn mismatch(sample: &Sample, payload: &str, response: &Value) -> Option<&'static str> {
+    let Some(message) = response.pointer("/messages/0") else {
         return Some("nothing");
     };
-    let is = |name: &str, wanted: &str| message.get(name).and_then(Value::as_str) == Some(wanted);
+    let is =
+        |name: &str, expected: &str| message.get(name).and_then(Value::as_str) == Some(expected);
     if message.get("message_seq") != Some(&sample.message_seq.into()) {
         return Some("only later ones");
     }
@@ -205,32 +217,32 @@ mod tests {
     }
 
     #[test]
-    fn samples_come_from_all_of_a_run() {
+    fn sample_is_uniform() {
         let mut samples = Samples::default();
         for seq in 0..100_000 {
-            if let Some(place) = samples.draw() {
-                samples.put(place, sample(seq));
+            if let Some(index) = samples.select() {
+                samples.put(index, sample(seq));
             }
         }
-        assert_eq!(samples.kept.len(), SAMPLES_MAX);
-        let late = samples.kept.iter().filter(|sample| sample.message_seq >= 50_000).count();
+        assert_eq!(samples.reservoir.len(), SAMPLES_MAX);
+        let late = samples.reservoir.iter().filter(|sample| sample.message_seq >= 50_000).count();
         assert!(late.abs_diff(SAMPLES_MAX / 2) < 50, "{late}");
         let other = samples.clone();
         samples.merge(&other);
-        for (most, picked) in [(64, 64), (1, 1), (1_000, 512), (300, 256)] {
-            assert_eq!(samples.pick(most).count(), picked);
+        for (limit, picked) in [(64, 64), (1, 1), (1_000, 512), (300, 256)] {
+            assert_eq!(samples.pick(limit).count(), picked);
         }
         assert_eq!(Samples::default().pick(9).count(), 0);
     }
 
     #[test]
-    fn a_message_stands_in_the_history_as_it_was_sent_or_not_at_all() {
+    fn detects_missing_or_altered_message() {
         let message = |seq, no, payload| {
             json!({ "messages": [
                 { "message_seq": seq, "client_msg_no": no, "from_uid": "a", "payload": payload },
             ] })
         };
-        for (answer, found) in [
+        for (response, found) in [
             (message(7, "m7", "eA=="), None),
             (message(8, "m8", "eA=="), Some("only later ones")),
             (message(7, "m6", "eA=="), Some("another message")),
@@ -238,7 +250,7 @@ mod tests {
             (json!({ "messages": [] }), Some("nothing")),
             (Value::Null, Some("nothing")),
         ] {
-            assert_eq!(differs(&sample(7), "eA==", &answer), found, "{answer}");
+            assert_eq!(mismatch(&sample(7), "eA==", &response), found, "{response}");
         }
     }
 }

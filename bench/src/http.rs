@@ -10,8 +10,8 @@ use ureq::{Agent, http::Request, tls::TlsConfig};
 
 /// Maximum response size in bytes.
 const RESPONSE_SIZE_MAX: u64 = 64 << 20;
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The HTTP API of a server.
 pub struct Api {
@@ -25,19 +25,19 @@ impl Api {
     /// Creates a client for `base` (`http://HOST:PORT` or `https://…`; the path, `http://` and
     /// `:80` are optional). `token` is sent in the `token` header.
     pub fn new(base: &str, token: Option<&str>) -> Api {
-        Api::trusting(TlsConfig::default(), base, token)
+        Api::with_tls(TlsConfig::default(), base, token)
     }
 
     /// Like [`Api::new`], with a custom TLS configuration.
-    pub fn trusting(tls: TlsConfig, base: &str, token: Option<&str>) -> Api {
+    pub fn with_tls(tls: TlsConfig, base: &str, token: Option<&str>) -> Api {
         let scheme = if base.contains("://") { "" } else { "http://" };
         let config = Agent::config_builder()
             .http_status_as_error(false)
             // A redirect must not leak the token to another server.
             .max_redirects(0)
             .max_idle_connections(0)
-            .timeout_connect(Some(CONNECT_TIME_MAX))
-            .timeout_per_read(Some(SILENCE_MAX))
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_per_read(Some(READ_TIMEOUT))
             .user_agent("jindou")
             .proxy(None)
             .tls_config(tls);
@@ -57,8 +57,8 @@ impl Api {
 
     /// POSTs JSON; any status but 200 is an error.
     pub(crate) fn post(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        let asked = self.ask("POST", path, &body.to_string());
-        let (status, text) = asked.with_context(|| format!("POST {}{path}", self.base))?;
+        let request = self.request("POST", path, &body.to_string());
+        let (status, text) = request.with_context(|| format!("POST {}{path}", self.base))?;
         if status != 200 {
             bail!("POST {path} returned {status}: {}", text.trim());
         }
@@ -66,13 +66,13 @@ impl Api {
     }
 
     /// Waits until GET /health returns 200.
-    pub(crate) fn wait(&self, most: Duration) -> anyhow::Result<()> {
+    pub(crate) fn wait(&self, limit: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
-            let answer = self.ask("GET", "/health", "");
-            match answer {
+            let response = self.request("GET", "/health", "");
+            match response {
                 Ok((200, _)) => return Ok(()),
-                _ if began.elapsed() < most => std::thread::sleep(Duration::from_millis(50)),
+                _ if began.elapsed() < limit => std::thread::sleep(Duration::from_millis(50)),
                 Ok((status, text)) => bail!("/health still returns {status}: {}", text.trim()),
                 Err(error) => return Err(error.context("/health is unreachable")),
             }
@@ -84,7 +84,7 @@ impl Api {
     /// # Errors
     /// The request is invalid, the server is unreachable, a read times out after a minute, or the
     /// response is not HTTP.
-    pub fn ask(&self, method: &str, path: &str, body: &str) -> anyhow::Result<(u16, String)> {
+    pub fn request(&self, method: &str, path: &str, body: &str) -> anyhow::Result<(u16, String)> {
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.base))
@@ -95,13 +95,13 @@ impl Api {
         if let Some(login) = &self.login {
             request = request.header("Authorization", format!("Bearer {login}"));
         }
-        let mut answer = match body {
+        let mut response = match body {
             "" => self.agent.run(request.body(())?)?,
             body => self.agent.run(request.body(body)?)?,
         };
-        let status = answer.status().as_u16();
+        let status = response.status().as_u16();
         let mut text = Vec::new();
-        let body = answer.body_mut().with_config().limit(RESPONSE_SIZE_MAX);
+        let body = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX);
         match body.reader().read_to_end(&mut text) {
             // Return a truncated body as received; the caller will fail to parse it.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error.into()),
@@ -138,7 +138,7 @@ pub(crate) fn connect(authority: &str) -> anyhow::Result<TcpStream> {
     let host = if has_port { authority.to_owned() } else { format!("{authority}:80") };
     let mut last = None;
     for peer in host.to_socket_addrs().with_context(|| format!("resolve {host}"))? {
-        match TcpStream::connect_timeout(&peer, CONNECT_TIME_MAX) {
+        match TcpStream::connect_timeout(&peer, CONNECT_TIMEOUT) {
             Ok(socket) => return Ok(socket),
             Err(error) => last = Some(error),
         }
@@ -159,55 +159,55 @@ mod tests {
     use super::*;
 
     /// Serves one canned response. Returns the raw request and the client's result.
-    fn exchange(api: impl FnOnce(&str) -> Api, answer: &'static str) -> (String, (u16, String)) {
+    fn exchange(api: impl FnOnce(&str) -> Api, response: &'static str) -> (String, (u16, String)) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let server = std::thread::spawn(move || {
             let (mut socket, _) = listener.accept().unwrap();
             let mut request = vec![0; 4096];
             let size = socket.read(&mut request).unwrap();
-            socket.write_all(answer.as_bytes()).unwrap();
+            socket.write_all(response.as_bytes()).unwrap();
             request.truncate(size);
             String::from_utf8(request).unwrap()
         });
-        let told = api(&address).ask("GET", "/health", "").unwrap();
+        let told = api(&address).request("GET", "/health", "").unwrap();
         (server.join().unwrap(), told)
     }
 
     #[test]
-    fn an_address_may_lack_its_scheme_and_a_redirect_gets_no_token() {
+    fn scheme_is_optional_and_redirects_are_not_followed() {
         let moved =
             "HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 2\r\n\r\nno";
-        let (asked, told) = exchange(|address| Api::new(address, Some("secret")), moved);
+        let (request, response) = exchange(|address| Api::new(address, Some("secret")), moved);
         assert!(
-            asked.starts_with("GET /health HTTP/1.1\r\n")
-                && asked.contains("\r\ntoken: secret\r\n"),
-            "{asked}"
+            request.starts_with("GET /health HTTP/1.1\r\n")
+                && request.contains("\r\ntoken: secret\r\n"),
+            "{request}"
         );
-        assert_eq!(told, (302, "no".to_owned()));
+        assert_eq!(response, (302, "no".to_owned()));
     }
 
     #[test]
-    fn an_answer_that_is_cut_off_is_no_silence() {
+    fn truncated_response_is_returned() {
         let cut = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{\"a\"";
         assert_eq!(exchange(|address| Api::new(address, None), cut).1, (200, "{\"a\"".to_owned()));
     }
 
     #[test]
-    fn a_path_stands_before_the_route() {
+    fn base_path_prefixes_route() {
         let of = |address: &str| {
             Api::new(&format!("http://{address}/im/"), None).with_login("jwt".to_owned())
         };
-        let (asked, told) = exchange(of, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
+        let (request, response) = exchange(of, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
         assert!(
-            asked.starts_with("GET /im/health ") && asked.contains(": Bearer jwt\r\n"),
-            "{asked}"
+            request.starts_with("GET /im/health ") && request.contains(": Bearer jwt\r\n"),
+            "{request}"
         );
-        assert_eq!(told, (200, String::new()));
+        assert_eq!(response, (200, String::new()));
     }
 
     #[test]
-    fn a_signal_is_no_silence() {
+    fn interrupted_read_is_retried() {
         struct Interrupted(Vec<io::ErrorKind>);
         impl io::Read for Interrupted {
             fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
@@ -221,9 +221,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_http_is_refused_before_a_connection() {
+    fn invalid_request_fails_before_connecting() {
         for (base, token) in [("localhost:1\r\nX: y", None), ("localhost:1", Some("a\nb"))] {
-            let error = Api::new(base, token).ask("GET", "/", "").unwrap_err().to_string();
+            let error = Api::new(base, token).request("GET", "/", "").unwrap_err().to_string();
             assert!(error.contains("invalid") || error.contains("header"), "{error}");
         }
         assert!(authority_of("https://localhost:1").is_err() && authority_of("h/x").is_err());

@@ -7,13 +7,13 @@ use serde_json::json;
 
 use crate::args::{IdleArgs, Sizes};
 use crate::drive::step;
-use crate::engine::Dialled;
-use crate::live::Live;
+use crate::engine::DialStats;
+use crate::live::ProgressLine;
 use crate::process::Usage;
-use crate::report::{self, Idled, Report};
+use crate::report::{self, IdleMeasurement, Report};
 use crate::run::dial;
-use crate::setup::{Shares, prepare, profile, register, speech, spread};
-use crate::wire::Wire as _;
+use crate::setup::{Shares, describe_target, prepare, profile, register, run_parallel};
+use crate::wire::Connections as _;
 
 /// Runs the workload.
 pub(crate) fn idle(args: &IdleArgs) -> anyhow::Result<Report> {
@@ -28,36 +28,36 @@ pub(crate) fn idle(args: &IdleArgs) -> anyhow::Result<Report> {
     let profile = profile(common, &Sizes::one(0), false)?;
     let clock = Instant::now();
     let before = Usage::read(common);
-    let meet = Barrier::new(uids.len());
+    let barrier = Barrier::new(uids.len());
     let up = OnceLock::new();
-    let live = Live::of(uids.len(), *connections, "answered");
-    let parts = spread(&uids, |thread, uids| -> anyhow::Result<(Dialled, usize, u64)> {
+    let live = ProgressLine::if_terminal(uids.len(), *connections, "answered");
+    let parts = run_parallel(&uids, |thread, uids| -> anyhow::Result<(DialStats, usize, u64)> {
         let live = live.as_ref().map(|live| (live, thread));
         let dialled = dial(common, &profile, clock, uids, live);
-        meet.wait();
+        barrier.wait();
         let (mut engine, dialled) = dialled?;
         up.get_or_init(|| Usage::read(common));
         let end = Instant::now() + *hold;
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             step(&mut engine, left)?;
         }
-        let pongs = engine.tally().pongs;
-        let want = u64::try_from(engine.live()).unwrap_or(u64::MAX);
+        let pongs = engine.client_stats().pongs;
+        let want = u64::try_from(engine.connected_count()).unwrap_or(u64::MAX);
         engine.ping_all();
         engine.flush();
         let end = Instant::now() + Duration::from_secs(5);
-        while engine.tally().pongs < pongs + want {
+        while engine.client_stats().pongs < pongs + want {
             let Some(left) = end.checked_duration_since(Instant::now()) else {
                 break;
             };
             step(&mut engine, left)?;
         }
-        Ok((dialled, engine.live(), (engine.tally().pongs - pongs).min(want)))
+        Ok((dialled, engine.connected_count(), (engine.client_stats().pongs - pongs).min(want)))
     })?;
     drop(live);
-    let dialled: Vec<Dialled> = parts.iter().map(|part| part.0.clone()).collect();
-    let idled = Idled {
-        dialled: report::join_dialled(&dialled)?,
+    let dialled: Vec<DialStats> = parts.iter().map(|part| part.0.clone()).collect();
+    let idled = IdleMeasurement {
+        dialled: report::merge_dial_stats(&dialled)?,
         connections: *connections,
         alive: parts.iter().map(|part| part.1).sum(),
         ponged: parts.iter().map(|part| part.2).sum(),
@@ -67,7 +67,7 @@ pub(crate) fn idle(args: &IdleArgs) -> anyhow::Result<Report> {
     let title = format!(
         "idle       {connections} connections, {} dials at a time, {}",
         common.dials,
-        speech(common)
+        describe_target(common)
     );
     let settings = json!({
         "workload": "idle",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::{Value, json};
 
-use crate::report::{Report, number};
+use crate::report::{Report, format_number};
 use crate::rounds::rounds;
 
 /// Default initial rate, in messages per second.
@@ -26,14 +26,14 @@ pub(crate) struct Step {
     /// rejections or any loss.
     pub(crate) missed: Option<String>,
     /// The generator was saturated.
-    pub(crate) is_generators: bool,
+    pub(crate) is_generator_limited: bool,
 }
 
 /// The result of the search.
 #[derive(Debug)]
 pub(crate) struct Knee {
     /// The highest sustained rate.
-    pub(crate) held: f64,
+    pub(crate) sustained: f64,
     /// The lowest failed rate.
     pub(crate) missed: Step,
     pub(crate) steps: Vec<Step>,
@@ -51,13 +51,13 @@ pub(crate) fn measure(
         let step = Step::read(rate, bound, &run(Some(rate))?);
         eprintln!(
             "{}/s: p99 {} ms, {}",
-            number(rate),
-            number(step.p99_us / 1000.0),
+            format_number(rate),
+            format_number(step.p99_us / 1000.0),
             step.missed.as_deref().unwrap_or("sustained"),
         );
         Ok(step)
     })?;
-    let mut rate = knee.held;
+    let mut rate = knee.sustained;
     for _ in 0..CORRECTIONS_MAX {
         let mut report = rounds(count, || run(Some(rate)))?;
         let median = |name: &str| {
@@ -68,17 +68,20 @@ pub(crate) fn measure(
             rate = round(rate / PRECISION);
             continue;
         }
-        let limit = if knee.missed.is_generators { "the generator" } else { "the server" };
+        let limit = if knee.missed.is_generator_limited { "the generator" } else { "the server" };
         report.lines.push(format!(
             "knee       {}/s keeps p99 at or below {} ms, {}/s does not; the limit is {limit}",
-            number(rate),
-            number(bound.as_secs_f64() * 1000.0),
-            number(knee.missed.rate),
+            format_number(rate),
+            format_number(bound.as_secs_f64() * 1000.0),
+            format_number(knee.missed.rate),
         ));
         report.add("knee", knee.json(bound, rate));
         return Ok(report);
     }
-    bail!("latency is too unstable: no rate near {}/s is sustained across rounds", number(knee.held))
+    bail!(
+        "latency is too unstable: no rate near {}/s is sustained across rounds",
+        format_number(knee.sustained)
+    )
 }
 
 /// Doubles or halves the rate until the knee is bracketed, then bisects. A rate must fail twice, to
@@ -102,8 +105,8 @@ pub(crate) fn search(
             Some(_) => missed = Some(step),
         }
         rate = match (held, &missed) {
-            (Some(held), Some(missed)) if missed.rate / held <= PRECISION => {
-                return Ok(Knee { held, missed: missed.clone(), steps });
+            (Some(sustained), Some(missed)) if missed.rate / sustained <= PRECISION => {
+                return Ok(Knee { sustained, missed: missed.clone(), steps });
             }
             (Some(held), Some(missed)) => round((held * missed.rate).sqrt()),
             (Some(held), None) => held * 2.0,
@@ -125,7 +128,7 @@ fn round(rate: f64) -> f64 {
 
 impl Step {
     /// Evaluates the report of a run at `rate`.
-    fn read(rate: f64, bound: Duration, report: &Report) -> Step {
+    fn read(rate: f64, limit: Duration, report: &Report) -> Step {
         let number = |pointer: &str| report.json.pointer(pointer).and_then(Value::as_f64);
         let p99 = |name: &str| number(&format!("/{name}/p99_us")).unwrap_or(0.0);
         let p99_us = p99("sendack").max(p99("recv"));
@@ -134,36 +137,37 @@ impl Step {
         let sent = number("/check/sent").unwrap_or(0.0);
         let unknown = number("/check/unknown").unwrap_or(0.0);
         let not_offered = number("/check/not_offered").unwrap_or(0.0);
-        let is_generators = report.json.pointer("/generator/is_limit") == Some(&Value::Bool(true));
+        let is_generator_limited =
+            report.json.pointer("/generator/is_limit") == Some(&Value::Bool(true));
         let missed = match report.failures.first() {
             Some(failure) => Some(failure.clone()),
             None if refused * 100.0 > sent => Some(format!("{refused} of {sent} were rejected")),
             None if (refused + unknown + not_offered) * 100.0 > sent => Some(format!(
                 "{refused} rejected, {unknown} with unknown outcome, {not_offered} not offered"
             )),
-            None if p99_us <= bound.as_secs_f64() * 1e6 => None,
-            None if is_generators => Some("too slow; generator saturated".to_owned()),
+            None if p99_us <= limit.as_secs_f64() * 1e6 => None,
+            None if is_generator_limited => Some("too slow; generator saturated".to_owned()),
             None => Some("too slow".to_owned()),
         };
-        Step { rate, p99_us, missed, is_generators }
+        Step { rate, p99_us, missed, is_generator_limited }
     }
 }
 
 impl Knee {
-    fn json(&self, bound: Duration, rate: f64) -> Value {
+    fn json(&self, limit: Duration, rate: f64) -> Value {
         let step = |step: &Step| {
             json!({
                 "rate": step.rate,
                 "p99_us": step.p99_us,
                 "missed": step.missed,
-                "generator_was_limit": step.is_generators,
+                "generator_was_limit": step.is_generator_limited,
             })
         };
         json!({
-            "bound_us": bound.as_secs_f64() * 1e6,
+            "bound_us": limit.as_secs_f64() * 1e6,
             "rate": rate,
             "missed_rate": self.missed.rate,
-            "limit": if self.missed.is_generators { "generator" } else { "server" },
+            "limit": if self.missed.is_generator_limited { "generator" } else { "server" },
             "steps": self.steps.iter().map(step).collect::<Vec<_>>(),
         })
     }
@@ -175,36 +179,36 @@ mod tests {
 
     use super::*;
 
-    fn step(rate: f64, is_held: bool, is_generators: bool) -> Step {
+    fn step(rate: f64, is_held: bool, is_generator_limited: bool) -> Step {
         let missed = (!is_held).then(|| "too slow".to_owned());
-        Step { rate, p99_us: rate, missed, is_generators }
+        Step { rate, p99_us: rate, missed, is_generator_limited }
     }
 
     #[test]
-    fn the_knee_is_found_from_both_sides() {
+    fn search_converges_from_both_sides() {
         for (start, knee) in [(1_000.0, 12_345.0), (1_000.0, 17.0), (500.0, 500.0), (1e6, 2.0)] {
             let found = search(start, |rate| Ok(step(rate, rate <= knee, false))).unwrap();
-            assert!(found.held <= knee && knee < found.missed.rate, "{found:?}");
-            assert!(found.missed.rate / found.held <= PRECISION);
+            assert!(found.sustained <= knee && knee < found.missed.rate, "{found:?}");
+            assert!(found.missed.rate / found.sustained <= PRECISION);
         }
         assert!(search(4.0, |rate| Ok(step(rate, false, false))).is_err());
         assert!(search(4.0, |rate| Ok(step(rate, true, false))).is_err());
     }
 
     #[test]
-    fn one_busy_moment_of_the_machine_is_no_miss() {
+    fn transient_failure_is_retried() {
         let mut calls = 0;
         let found = search(1_000.0, |rate| {
             calls += 1;
             Ok(step(rate, rate <= 7_000.0 && calls != 2, rate > 7_000.0))
         });
         let found = found.unwrap();
-        assert!((6_600.0..=7_000.0).contains(&found.held), "{found:?}");
-        assert!(found.missed.is_generators);
+        assert!((6_600.0..=7_000.0).contains(&found.sustained), "{found:?}");
+        assert!(found.missed.is_generator_limited);
     }
 
     #[test]
-    fn a_rate_is_held_when_all_was_acknowledged_in_time() {
+    fn sustained_rate_requires_timely_acks() {
         let report = |p99: f64, refused: u64, failures: &[&str]| Report {
             lines: Vec::new(),
             json: json!({
@@ -214,19 +218,19 @@ mod tests {
             }),
             failures: failures.iter().map(|failure| (*failure).to_owned()).collect(),
         };
-        let bound = Duration::from_millis(20);
+        let limit = Duration::from_millis(20);
         for (report, missed) in [
             (report(20_000.0, 1, &[]), None),
             (report(20_001.0, 0, &[]), Some("too slow")),
             (report(5.0, 2, &[]), Some("2 of 100 were rejected")),
             (report(5.0, 0, &["lost"]), Some("lost")),
         ] {
-            assert_eq!(Step::read(1.0, bound, &report).missed.as_deref(), missed);
+            assert_eq!(Step::read(1.0, limit, &report).missed.as_deref(), missed);
         }
     }
 
     #[test]
-    fn the_rounds_have_to_hold_the_rate_too() {
+    fn final_rounds_must_sustain_rate() {
         // The first measurement at the knee is unlucky.
         let mut runs = 0;
         let mut run = |rate: Option<f64>| {

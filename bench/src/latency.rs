@@ -5,7 +5,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::{Value, json};
 
 /// In ns. Larger latencies are clamped.
-const LONGEST: u64 = 3_600_000_000_000;
+const LATENCY_MAX: u64 = 3_600_000_000_000;
 
 /// Latencies in ns.
 #[derive(Clone, Debug)]
@@ -41,11 +41,11 @@ impl<'de> Deserialize<'de> for Latency {
 
 impl Latency {
     pub(crate) fn new() -> anyhow::Result<Latency> {
-        Ok(Latency(Histogram::new_with_bounds(1, LONGEST, 3)?))
+        Ok(Latency(Histogram::new_with_bounds(1, LATENCY_MAX, 3)?))
     }
 
     pub(crate) fn record(&mut self, ns: u64) {
-        self.0.saturating_record(ns.clamp(1, LONGEST));
+        self.0.saturating_record(ns.clamp(1, LATENCY_MAX));
     }
 
     /// Merges the histogram of another thread.
@@ -54,7 +54,7 @@ impl Latency {
     }
 
     /// In ns.
-    pub(crate) fn shortest_and_mean(&self) -> (u64, f64) {
+    pub(crate) fn min_and_mean(&self) -> (u64, f64) {
         if self.0.is_empty() { (0, 0.0) } else { (self.0.min(), self.0.mean()) }
     }
 
@@ -84,8 +84,9 @@ impl Latency {
     /// The distribution as (percentile, µs) pairs, omitting percentiles with too few samples.
     pub(crate) fn curve(&self) -> Value {
         let count = self.0.len() as f64;
-        let told = |percent: &&f64| **percent >= 100.0 || (1.0 - **percent / 100.0) * count >= 1.0;
-        let points = CURVE.iter().filter(told).filter(|_| count > 0.0);
+        let is_resolved =
+            |percent: &&f64| **percent >= 100.0 || (1.0 - **percent / 100.0) * count >= 1.0;
+        let points = CURVE.iter().filter(is_resolved).filter(|_| count > 0.0);
         points
             .map(|percent| {
                 let ns = self.0.value_at_quantile(percent / 100.0);
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_curve_ends_where_the_count_does() {
+    fn curve_omits_undersampled_percentiles() {
         let mut latency = Latency::new().unwrap();
         assert_eq!(latency.curve(), json!([]));
         (1..=100).for_each(|ms| latency.record(ms * 1_000_000));
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn histograms_travel_without_loss() {
+    fn serialization_is_lossless() {
         let mut parts = [Latency::new().unwrap(), Latency::new().unwrap()];
         let mut all = Latency::new().unwrap();
         for n in 0..20_000u64 {
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_and_too_much_are_no_trouble() {
+    fn handles_empty_and_out_of_range() {
         let mut latency = Latency::new().unwrap();
         assert_eq!(latency.summary(), Summary::default());
         latency.record(0);
@@ -178,6 +179,6 @@ mod tests {
         other.record(5);
         other.merge(&latency).unwrap();
         assert_eq!(other.summary().count, 3);
-        assert!(other.summary().max.abs_diff(LONGEST) <= LONGEST / 1000);
+        assert!(other.summary().max.abs_diff(LATENCY_MAX) <= LATENCY_MAX / 1000);
     }
 }

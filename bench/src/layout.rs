@@ -45,7 +45,7 @@ pub(crate) enum Routes {
     /// The first channel.
     First,
     /// Repeating sequences: `order` lists the senders, and `routes` lists each sender's channels.
-    Deck { order: Vec<usize>, routes: Vec<Vec<usize>> },
+    Cycle { order: Vec<usize>, routes: Vec<Vec<usize>> },
 }
 
 impl Channel {
@@ -64,9 +64,9 @@ impl Layout {
     /// The sender of the open loop's message with this number.
     pub(crate) fn sender(&self, number: usize) -> usize {
         match &self.routes {
-            Routes::Deck { order, .. } => {
-                let place = number.checked_rem(order.len()).unwrap_or(0);
-                order.get(place).copied().unwrap_or(0)
+            Routes::Cycle { order, .. } => {
+                let index = number.checked_rem(order.len()).unwrap_or(0);
+                order.get(index).copied().unwrap_or(0)
             }
             Routes::Own | Routes::First => number % self.senders.max(1),
         }
@@ -74,26 +74,29 @@ impl Layout {
 
     /// The index and channel of a message.
     pub(crate) fn channel(&self, sender: usize, seq: u32) -> Option<(usize, &Channel)> {
-        let place = match &self.routes {
+        let index = match &self.routes {
             Routes::Own => sender,
             Routes::First => 0,
-            Routes::Deck { routes, .. } => {
+            Routes::Cycle { routes, .. } => {
                 let own = routes.get(sender)?;
-                let place = usize::try_from(seq).ok()?.checked_sub(1)?;
-                *own.get(place.checked_rem(own.len())?)?
+                let index = usize::try_from(seq).ok()?.checked_sub(1)?;
+                *own.get(index.checked_rem(own.len())?)?
             }
         };
-        Some((place, self.channels.get(place)?))
+        Some((index, self.channels.get(index)?))
     }
 
     /// Removes closed connections from the receiver counts. Each must be passed only once.
-    pub(crate) fn lose(&mut self, gone: &BTreeSet<usize>) {
-        let uids: BTreeSet<&String> = gone.iter().filter_map(|at| self.uids.get(*at)).collect();
+    pub(crate) fn remove_receivers(&mut self, closed: &BTreeSet<usize>) {
+        let uids: BTreeSet<&String> =
+            closed.iter().filter_map(|conn_id| self.uids.get(*conn_id)).collect();
         for channel in &mut self.channels {
             let lost = match &channel.members {
                 Members::Person => usize::from(uids.contains(&channel.id)),
-                Members::All => gone.len(),
-                Members::Some(members) => members.iter().filter(|at| gone.contains(at)).count(),
+                Members::All => closed.len(),
+                Members::Some(members) => {
+                    members.iter().filter(|conn_id| closed.contains(conn_id)).count()
+                }
             };
             let lost = u32::try_from(lost).unwrap_or(u32::MAX);
             channel.receivers = channel.receivers.saturating_sub(lost);
@@ -102,34 +105,34 @@ impl Layout {
 
     /// The index of a message's payload.
     pub(crate) fn payload(&self, sender: usize, seq: u32) -> usize {
-        self.sizes.pick(draw(sender, seq))
+        self.sizes.pick(hash(sender, seq))
     }
 
     /// The connection's receiver index for a message, or `None` if it is not a recipient.
-    pub(crate) fn receiver(&self, at: usize, sender: usize, seq: u32) -> Option<u32> {
-        if !self.is_receiver(at, sender, seq) {
+    pub(crate) fn receiver(&self, conn_id: usize, sender: usize, seq: u32) -> Option<u32> {
+        if !self.is_receiver(conn_id, sender, seq) {
             return None;
         }
         // A direct message has one receiver; a larger index would only enlarge the bit set.
         let is_person = self.channel(sender, seq).is_some_and(|found| found.1.kind() == 1);
-        if is_person { Some(0) } else { u32::try_from(at).ok() }
+        if is_person { Some(0) } else { u32::try_from(conn_id).ok() }
     }
 
     /// Whether the connection is a recipient of the message.
-    pub(crate) fn is_receiver(&self, at: usize, sender: usize, seq: u32) -> bool {
+    pub(crate) fn is_receiver(&self, conn_id: usize, sender: usize, seq: u32) -> bool {
         let Some((_, channel)) = self.channel(sender, seq) else {
             return false;
         };
         match &channel.members {
-            Members::Person => self.uids.get(at) == Some(&channel.id),
-            Members::All => at != sender,
-            Members::Some(members) => at != sender && members.binary_search(&at).is_ok(),
+            Members::Person => self.uids.get(conn_id) == Some(&channel.id),
+            Members::All => conn_id != sender,
+            Members::Some(members) => conn_id != sender && members.binary_search(&conn_id).is_ok(),
         }
     }
 }
 
 /// A deterministic pseudo-random number for a message (splitmix64).
-fn draw(sender: usize, seq: u32) -> u64 {
+fn hash(sender: usize, seq: u32) -> u64 {
     let sender = u64::try_from(sender).unwrap_or(0);
     let mut n = ((sender << 32) | u64::from(seq)).wrapping_add(0x9e37_79b9_7f4a_7c15);
     n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -144,11 +147,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deck_is_played_over_and_over() {
+    fn cycle_routes_repeat() {
         let group =
             Channel { id: "g".to_owned(), members: Members::Some(vec![0, 2]), receivers: 1 };
         let routes =
-            Routes::Deck { order: vec![0, 0, 2], routes: vec![vec![0, 1], Vec::new(), vec![1]] };
+            Routes::Cycle { order: vec![0, 0, 2], routes: vec![vec![0, 1], Vec::new(), vec![1]] };
         let layout = Layout {
             uids: ["a", "b", "c"].map(str::to_owned).to_vec(),
             senders: 3,
@@ -157,20 +160,20 @@ mod tests {
             sizes: "100:1,200:9".parse().unwrap(),
         };
         let mut sent = [0; 3];
-        let mut told = Vec::new();
+        let mut actual = Vec::new();
         for number in 0..6 {
             let sender = layout.sender(number);
             let seq = sent.get_mut(sender).unwrap();
             *seq += 1;
             let receivers: Vec<usize> =
-                (0..3).filter(|at| layout.is_receiver(*at, sender, *seq)).collect();
-            told.push((sender, layout.channel(sender, *seq).unwrap().1.kind(), receivers));
+                (0..3).filter(|conn_id| layout.is_receiver(*conn_id, sender, *seq)).collect();
+            actual.push((sender, layout.channel(sender, *seq).unwrap().1.kind(), receivers));
         }
         let deck = [(0, 1, vec![1]), (0, 2, vec![2]), (2, 2, vec![0])];
-        assert_eq!(told, [deck.clone(), deck].concat());
+        assert_eq!(actual, [deck.clone(), deck].concat());
         assert!(layout.channel(1, 1).is_none() && !layout.is_receiver(0, 7, 1));
         let mut layout = layout;
-        layout.lose(&BTreeSet::from([1, 2]));
+        layout.remove_receivers(&BTreeSet::from([1, 2]));
         let receivers: Vec<u32> = layout.channels.iter().map(|channel| channel.receivers).collect();
         assert_eq!(receivers, [0, 0]);
         let small = (0..10_000).filter(|seq| layout.payload(0, *seq) == 0).count();

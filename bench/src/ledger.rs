@@ -25,7 +25,7 @@ struct Entry {
     receivers: u32,
     /// Receivers still awaiting delivery.
     missing: u32,
-    got: Bits,
+    received: BitSet,
 }
 
 /// The server's response to a send.
@@ -34,18 +34,18 @@ pub(crate) enum Ack {
     None,
     Stored,
     /// Definitely not stored.
-    Refused,
+    Rejected,
     /// Possibly stored.
     Unknown,
 }
 
 impl Ack {
     /// Classifies the reason code of a SENDACK.
-    pub(crate) fn of(reason: u8) -> Ack {
+    pub(crate) fn from_reason(reason: u8) -> Ack {
         match reason {
             SUCCESS => Ack::Stored,
             OUTCOME_UNKNOWN => Ack::Unknown,
-            _ => Ack::Refused,
+            _ => Ack::Rejected,
         }
     }
 }
@@ -63,14 +63,14 @@ pub(crate) enum Outcome {
         is_last: bool,
     },
     /// The event was already recorded.
-    Again,
+    Duplicate,
     /// No such message.
     Unknown,
 }
 
 /// Messages unresolved at the end of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Rest {
+pub(crate) struct Unresolved {
     /// Acknowledged but not delivered to every receiver: a violation.
     pub(crate) undelivered: u64,
     /// No SENDACK arrived, so the outcome is unknown.
@@ -97,18 +97,18 @@ impl Ledger {
             ack: Ack::None,
             receivers,
             missing: receivers,
-            got: Bits::default(),
+            received: BitSet::default(),
         });
         seq
     }
 
     /// Records a SENDACK.
-    pub(crate) fn answer(&mut self, seq: u32, ack: Ack) -> Outcome {
+    pub(crate) fn record_ack(&mut self, seq: u32, ack: Ack) -> Outcome {
         let Some(entry) = self.entry(seq) else {
             return self.settled(seq);
         };
         if entry.ack != Ack::None {
-            return Outcome::Again;
+            return Outcome::Duplicate;
         }
         entry.ack = ack;
         let complete = ack != Ack::Stored || entry.missing == 0;
@@ -122,8 +122,8 @@ impl Ledger {
         let Some(entry) = self.entry(seq) else {
             return self.settled(seq);
         };
-        if !entry.got.set(receiver) {
-            return Outcome::Again;
+        if !entry.received.set(receiver) {
+            return Outcome::Duplicate;
         }
         entry.missing = entry.missing.saturating_sub(1);
         let is_last = entry.missing == 0;
@@ -136,10 +136,10 @@ impl Ledger {
     /// Stops expecting deliveries to a disconnected receiver. `number` maps a seq to that
     /// receiver's index, if it is a recipient. Returns the number of messages it missed and how
     /// many of those are now complete.
-    pub(crate) fn excuse(&mut self, number: impl Fn(u32) -> Option<u32>) -> (u64, u64) {
+    pub(crate) fn remove_receiver(&mut self, number: impl Fn(u32) -> Option<u32>) -> (u64, u64) {
         let (mut missed, mut complete) = (0, 0);
         for (seq, entry) in (self.first..).zip(&mut self.entries) {
-            if number(seq).is_some_and(|receiver| entry.got.set(receiver)) {
+            if number(seq).is_some_and(|receiver| entry.received.set(receiver)) {
                 entry.receivers -= 1;
                 entry.missing -= 1;
                 // Rejected messages have no expected deliveries.
@@ -161,7 +161,7 @@ impl Ledger {
         let settled = |entry: &&Entry| match entry.ack {
             Ack::None => true,
             Ack::Stored => entry.missing > 0,
-            Ack::Refused | Ack::Unknown => false,
+            Ack::Rejected | Ack::Unknown => false,
         };
         self.entries.iter().filter(settled).count()
     }
@@ -173,14 +173,14 @@ impl Ledger {
 
     /// Counts unresolved messages. Excludes phantoms that were already settled and reported through
     /// [`Outcome`].
-    pub(crate) fn rest(&self) -> Rest {
-        let mut rest = Rest::default();
+    pub(crate) fn unresolved(&self) -> Unresolved {
+        let mut rest = Unresolved::default();
         for entry in &self.entries {
             match entry.ack {
                 Ack::None => rest.unanswered += 1,
                 Ack::Stored if entry.missing > 0 => rest.undelivered += 1,
-                Ack::Refused if entry.missing < entry.receivers => rest.phantoms += 1,
-                Ack::Stored | Ack::Refused | Ack::Unknown => {}
+                Ack::Rejected if entry.missing < entry.receivers => rest.phantoms += 1,
+                Ack::Stored | Ack::Rejected | Ack::Unknown => {}
             }
         }
         rest
@@ -188,13 +188,13 @@ impl Ledger {
 
     fn entry(&mut self, seq: u32) -> Option<&mut Entry> {
         match seq.checked_sub(self.first) {
-            Some(place) => self.entries.get_mut(usize::try_from(place).ok()?),
+            Some(index) => self.entries.get_mut(usize::try_from(index).ok()?),
             None => self.uncertain.get_mut(&seq),
         }
     }
 
     fn settled(&self, seq: u32) -> Outcome {
-        if seq >= 1 && seq < self.first { Outcome::Again } else { Outcome::Unknown }
+        if seq >= 1 && seq < self.first { Outcome::Duplicate } else { Outcome::Unknown }
     }
 
     /// Removes settled entries from the front. A rejected entry is removed once all earlier ones
@@ -205,7 +205,7 @@ impl Ledger {
                 Ack::None => false,
                 Ack::Stored => entry.missing == 0,
                 // Keep a rejected message that was delivered, to report it as a phantom.
-                Ack::Refused => entry.missing == entry.receivers,
+                Ack::Rejected => entry.missing == entry.receivers,
                 Ack::Unknown => true,
             };
             if !done {
@@ -224,16 +224,16 @@ impl Ledger {
 
 /// A bit set that stores the first 64 bits inline.
 #[derive(Debug, Default)]
-pub(crate) struct Bits {
+pub(crate) struct BitSet {
     low: u64,
     high: Vec<u64>,
 }
 
-impl Bits {
+impl BitSet {
     pub(crate) fn has(&self, n: u32) -> bool {
         let word = match (n as usize / 64).checked_sub(1) {
             None => self.low,
-            Some(place) => self.high.get(place).copied().unwrap_or(0),
+            Some(index) => self.high.get(index).copied().unwrap_or(0),
         };
         word & (1 << (n % 64)) != 0
     }
@@ -242,11 +242,11 @@ impl Bits {
     pub(crate) fn set(&mut self, n: u32) -> bool {
         let word = match usize::try_from(n / 64).unwrap_or(usize::MAX) {
             0 => &mut self.low,
-            place => {
-                if self.high.len() < place {
-                    self.high.resize(place, 0);
+            index => {
+                if self.high.len() < index {
+                    self.high.resize(index, 0);
                 }
-                match self.high.get_mut(place - 1) {
+                match self.high.get_mut(index - 1) {
                     Some(word) => word,
                     None => return false,
                 }
@@ -268,40 +268,46 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_complete_when_answered_and_with_everybody() {
+    fn complete_when_acked_and_fully_delivered() {
         let mut ledger = Ledger::new();
         assert_eq!((ledger.open(10, 2), ledger.open(20, 2)), (1, 2));
         assert_eq!(ledger.deliver(1, 0), first(10, false, false));
-        assert_eq!(ledger.deliver(1, 0), Outcome::Again);
-        assert_eq!(ledger.answer(1, Ack::Stored), first(10, false, false));
-        assert_eq!(ledger.answer(1, Ack::Stored), Outcome::Again);
+        assert_eq!(ledger.deliver(1, 0), Outcome::Duplicate);
+        assert_eq!(ledger.record_ack(1, Ack::Stored), first(10, false, false));
+        assert_eq!(ledger.record_ack(1, Ack::Stored), Outcome::Duplicate);
         assert_eq!(ledger.pending(), 2);
         assert_eq!(ledger.deliver(1, 1), first(10, true, true));
-        assert_eq!(ledger.deliver(1, 1), Outcome::Again);
+        assert_eq!(ledger.deliver(1, 1), Outcome::Duplicate);
         assert_eq!(ledger.deliver(3, 0), Outcome::Unknown);
         assert_eq!(ledger.deliver(0, 0), Outcome::Unknown);
-        assert_eq!(ledger.rest(), Rest { unanswered: 1, ..Rest::default() });
+        assert_eq!(ledger.unresolved(), Unresolved { unanswered: 1, ..Unresolved::default() });
         assert_eq!(ledger.open(30, 2), 3);
     }
 
     #[test]
-    fn the_last_receiver_may_have_it_before_the_answer_comes() {
+    fn delivery_may_precede_ack() {
         let mut ledger = Ledger::new();
         ledger.open(7, 1);
         assert_eq!(ledger.deliver(1, 0), first(7, false, true));
-        assert_eq!(ledger.answer(1, Ack::Stored), first(7, true, false));
+        assert_eq!(ledger.record_ack(1, Ack::Stored), first(7, true, false));
     }
 
     #[test]
-    fn broken_promises_are_left_over() {
+    fn violations_remain_unresolved() {
         let mut ledger = Ledger::new();
         for at in 0..3 {
             ledger.open(at, 1);
         }
-        assert!(matches!(ledger.answer(1, Ack::Stored), Outcome::First { complete: false, .. }));
-        assert!(matches!(ledger.answer(2, Ack::Refused), Outcome::First { complete: true, .. }));
+        assert!(matches!(
+            ledger.record_ack(1, Ack::Stored),
+            Outcome::First { complete: false, .. }
+        ));
+        assert!(matches!(
+            ledger.record_ack(2, Ack::Rejected),
+            Outcome::First { complete: true, .. }
+        ));
         ledger.deliver(2, 0);
-        assert_eq!(ledger.rest(), Rest { undelivered: 1, unanswered: 1, phantoms: 1 });
+        assert_eq!(ledger.unresolved(), Unresolved { undelivered: 1, unanswered: 1, phantoms: 1 });
         assert_eq!(ledger.pending(), 2);
     }
 
@@ -310,45 +316,45 @@ mod tests {
         let mut ledger = Ledger::new();
         (0..3).for_each(|at| _ = ledger.open(at, 1));
         ledger.deliver(1, 0);
-        (1..=3).for_each(|seq| _ = ledger.answer(seq, Ack::of(15)));
+        (1..=3).for_each(|seq| _ = ledger.record_ack(seq, Ack::from_reason(15)));
         assert!(ledger.is_settled());
         assert_eq!(ledger.deliver(2, 0), first(1, false, true));
-        assert_eq!([1, 2].map(|seq| ledger.deliver(seq, 0)), [Outcome::Again; 2]);
-        assert_eq!(ledger.rest(), Rest::default());
+        assert_eq!([1, 2].map(|seq| ledger.deliver(seq, 0)), [Outcome::Duplicate; 2]);
+        assert_eq!(ledger.unresolved(), Unresolved::default());
     }
 
     #[test]
-    fn nobody_waits_for_a_receiver_who_is_gone() {
+    fn disconnected_receiver_is_not_awaited() {
         let mut ledger = Ledger::new();
         (0..4).for_each(|at| _ = ledger.open(at, 2));
-        ledger.answer(1, Ack::Stored);
-        ledger.answer(2, Ack::Refused);
+        ledger.record_ack(1, Ack::Stored);
+        ledger.record_ack(2, Ack::Rejected);
         ledger.deliver(1, 0);
         ledger.deliver(3, 1);
         // It has received one message, one was rejected, and the last is not addressed to it.
-        assert_eq!(ledger.excuse(|seq| (seq < 4).then_some(1)), (1, 1));
+        assert_eq!(ledger.remove_receiver(|seq| (seq < 4).then_some(1)), (1, 1));
         assert_eq!((ledger.first, ledger.entries.len()), (3, 2));
-        assert_eq!(ledger.rest(), Rest { unanswered: 2, ..Rest::default() });
+        assert_eq!(ledger.unresolved(), Unresolved { unanswered: 2, ..Unresolved::default() });
     }
 
     #[test]
-    fn without_receivers_the_answer_is_all() {
+    fn ack_completes_message_without_receivers() {
         let mut ledger = Ledger::new();
         let seq = ledger.open(5, 0);
-        assert_eq!(ledger.answer(seq, Ack::Stored), first(5, true, false));
+        assert_eq!(ledger.record_ack(seq, Ack::Stored), first(5, true, false));
         assert_eq!((ledger.pending(), ledger.entries.len()), (0, 0));
     }
 
     #[test]
-    fn many_receivers_are_told_apart() {
+    fn tracks_many_receivers() {
         let mut ledger = Ledger::new();
         let seq = ledger.open(1, 200);
-        ledger.answer(seq, Ack::Stored);
+        ledger.record_ack(seq, Ack::Stored);
         for n in 0..199 {
             assert_eq!(ledger.deliver(seq, n), first(1, false, false));
-            assert_eq!(ledger.deliver(seq, n), Outcome::Again);
+            assert_eq!(ledger.deliver(seq, n), Outcome::Duplicate);
         }
         assert_eq!(ledger.deliver(seq, 199), first(1, true, true));
-        assert_eq!(ledger.rest(), Rest::default());
+        assert_eq!(ledger.unresolved(), Unresolved::default());
     }
 }

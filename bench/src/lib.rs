@@ -79,12 +79,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Context;
 use serde_json::Value;
 
-use args::{Command, Common, FanoutArgs, Load, SendArgs, Workload};
-use figures::Figure;
-use page::{Shown, page};
+use args::{Command, CommonArgs, FanoutArgs, Load, SendArgs, Workload};
+use figures::Metric;
+use page::{NamedReport, render_page};
 use report::Report;
-use run::Cues;
-use speaker::Speech;
+use run::RunHooks;
+use speaker::ServerKind;
 
 /// Runs the generator with the arguments after `jindou bench` and prints the report.
 ///
@@ -102,7 +102,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     let common = workload.common();
     let is_planned = matches!(workload, Workload::Send(_) | Workload::Fanout(_));
     anyhow::ensure!(common.agents.is_empty() || is_planned, "agents support only send and fanout");
-    let is_ours = common.target.speech == Speech::Im;
+    let is_ours = common.target.server_kind == ServerKind::Im;
     anyhow::ensure!(
         is_ours || matches!(workload, Workload::Fanout(_)) && common.agents.is_empty(),
         "NATS and Centrifugo targets support only fanout, without agents"
@@ -127,7 +127,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
 }
 
 /// Writes the requested report files.
-fn write(common: &Common, report: &Value) -> anyhow::Result<()> {
+fn write(common: &CommonArgs, report: &Value) -> anyhow::Result<()> {
     let put = |path: &Option<PathBuf>, text: &dyn Fn() -> anyhow::Result<String>| match path {
         Some(path) => {
             std::fs::write(path, text()?).with_context(|| format!("write {}", path.display()))
@@ -135,8 +135,8 @@ fn write(common: &Common, report: &Value) -> anyhow::Result<()> {
         None => Ok(()),
     };
     put(&common.json, &|| Ok(serde_json::to_string_pretty(report)? + "\n"))?;
-    put(&common.csv, &|| Ok(figures::csv(&Figure::read(report))))?;
-    put(&common.html, &|| Ok(page(&[Shown { name: "all".to_owned(), report }])))
+    put(&common.csv, &|| Ok(figures::csv(&Metric::read(report))))?;
+    put(&common.html, &|| Ok(render_page(&[NamedReport { name: "all".to_owned(), report }])))
 }
 
 /// Runs the workload once. `rate` overrides the configured rate.
@@ -145,11 +145,11 @@ fn measure(workload: &Workload, rate: Option<f64>) -> anyhow::Result<Report> {
     match workload {
         Workload::Send(args) => {
             let args = SendArgs { load: load(&args.load), ..args.clone() };
-            run::messages(&Workload::Send(args), &Cues::NONE)
+            run::run_messages(&Workload::Send(args), &RunHooks::NONE)
         }
         Workload::Fanout(args) => {
             let args = FanoutArgs { load: load(&args.load), ..args.clone() };
-            run::messages(&Workload::Fanout(args), &Cues::NONE)
+            run::run_messages(&Workload::Fanout(args), &RunHooks::NONE)
         }
         Workload::Idle(args) => idle::idle(args),
         Workload::Day(args) => day::day(args),
@@ -164,7 +164,7 @@ fn measure(workload: &Workload, rate: Option<f64>) -> anyhow::Result<Report> {
 }
 
 /// Prints a status line, ignoring a closed stdout.
-fn tell(line: &str) {
+fn print_status(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 

@@ -9,25 +9,25 @@ use crate::report::{thousands, thousands_f};
 use crate::schedule::Window;
 
 /// In ns.
-const EVERY: u64 = 500_000_000;
+const REFRESH_INTERVAL: u64 = 500_000_000;
 
 /// Aggregates and displays the progress of all threads.
-pub(crate) struct Live {
+pub(crate) struct ProgressLine {
     /// Name of the counted unit.
     unit: &'static str,
-    threads: Vec<Slot>,
+    threads: Vec<ThreadProgress>,
     phase: Mutex<Phase>,
-    last: Mutex<(u64, Told)>,
+    last: Mutex<(u64, Progress)>,
 }
 
 /// The progress line and the index of the reporting thread.
-pub(crate) type Teller<'a> = Option<(&'a Live, usize)>;
+pub(crate) type ProgressHandle<'a> = Option<(&'a ProgressLine, usize)>;
 
 #[derive(Default)]
-struct Slot {
+struct ThreadProgress {
     /// Time of the thread's next update, in ns.
     next: AtomicU64,
-    told: Mutex<Told>,
+    progress: Mutex<Progress>,
 }
 
 enum Phase {
@@ -37,7 +37,7 @@ enum Phase {
 
 /// The progress of one thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct Progress {
     /// Completed connections or units of work.
     pub(crate) done: u64,
     pub(crate) errors: u64,
@@ -45,16 +45,20 @@ pub(crate) struct Told {
     pub(crate) p99: u64,
 }
 
-impl Live {
+impl ProgressLine {
     /// Returns `None` unless stderr is a terminal.
-    pub(crate) fn of(threads: usize, connections: usize, unit: &'static str) -> Option<Live> {
-        std::io::stderr().is_terminal().then(|| Live::new(threads, connections, unit))
+    pub(crate) fn if_terminal(
+        threads: usize,
+        connections: usize,
+        unit: &'static str,
+    ) -> Option<ProgressLine> {
+        std::io::stderr().is_terminal().then(|| ProgressLine::new(threads, connections, unit))
     }
 
-    fn new(threads: usize, connections: usize, unit: &'static str) -> Live {
-        Live {
+    fn new(threads: usize, connections: usize, unit: &'static str) -> ProgressLine {
+        ProgressLine {
             unit,
-            threads: (0..threads).map(|_| Slot::default()).collect(),
+            threads: (0..threads).map(|_| ThreadProgress::default()).collect(),
             phase: Mutex::new(Phase::Dialling { connections }),
             last: Mutex::default(),
         }
@@ -66,30 +70,30 @@ impl Live {
     }
 
     /// Records a thread's progress at most twice per second. Thread 0 prints the line.
-    pub(crate) fn tell(&self, thread: usize, now: u64, told: impl FnOnce() -> Told) {
-        if self.take(thread, now, told) && thread == 0 {
+    pub(crate) fn update(&self, thread: usize, now: u64, progress: impl FnOnce() -> Progress) {
+        if self.record(thread, now, progress) && thread == 0 {
             // The terminal may be gone.
             let _ = write!(std::io::stderr(), "\r\x1b[K{}", self.line(now));
         }
     }
 
-    fn take(&self, thread: usize, now: u64, told: impl FnOnce() -> Told) -> bool {
-        let slot = self.threads.get(thread).filter(|slot| now >= slot.next.load(Relaxed));
-        if let Some(slot) = slot {
-            slot.next.store(now + EVERY, Relaxed);
-            *lock(&slot.told) = told();
+    fn record(&self, thread: usize, now: u64, progress: impl FnOnce() -> Progress) -> bool {
+        let state = self.threads.get(thread).filter(|state| now >= state.next.load(Relaxed));
+        if let Some(state) = state {
+            state.next.store(now + REFRESH_INTERVAL, Relaxed);
+            *lock(&state.progress) = progress();
         }
-        slot.is_some()
+        state.is_some()
     }
 
     /// Formats the current line.
     fn line(&self, now: u64) -> String {
-        let mut all = Told::default();
-        for slot in &self.threads {
-            let told = lock(&slot.told);
-            all.done += told.done;
-            all.errors += told.errors;
-            all.p99 = all.p99.max(told.p99);
+        let mut all = Progress::default();
+        for state in &self.threads {
+            let progress = lock(&state.progress);
+            all.done += progress.done;
+            all.errors += progress.errors;
+            all.p99 = all.p99.max(progress.p99);
         }
         let (since, before) = std::mem::replace(&mut *lock(&self.last), (now, all));
         let seconds = Duration::from_nanos(now.saturating_sub(since)).as_secs_f64().max(1e-9);
@@ -112,9 +116,9 @@ impl Live {
 }
 
 /// Clears the line for subsequent output.
-impl Drop for Live {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
-        if self.threads.iter().any(|slot| slot.next.load(Relaxed) > 0) {
+        if self.threads.iter().any(|state| state.next.load(Relaxed) > 0) {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }
     }
@@ -131,19 +135,19 @@ mod tests {
     const S: u64 = 1_000_000_000;
 
     #[test]
-    fn the_line_says_how_fast_how_slow_and_how_long() {
-        let live = Live::new(2, 2_000, "acked");
-        let told = |done, errors, p99| move || Told { done, errors, p99 };
-        assert!(live.take(1, S / 2, told(1_500, 0, 0)));
+    fn line_shows_rate_latency_and_remaining_time() {
+        let live = ProgressLine::new(2, 2_000, "acked");
+        let progress = |done, errors, p99| move || Progress { done, errors, p99 };
+        assert!(live.record(1, S / 2, progress(1_500, 0, 0)));
         assert_eq!(live.line(S / 2), "connected 1,500 of 2,000, 3,000/s");
         live.begin(Window { start: S, begin: 2 * S, end: 5 * S });
-        assert!(live.take(1, S, told(0, 0, 0)) && live.take(0, S, told(500, 0, 0)));
+        assert!(live.record(1, S, progress(0, 0, 0)) && live.record(0, S, progress(500, 0, 0)));
         assert_eq!(live.line(S), "0 acked/s, 0 errors, warm-up, 4 s left");
-        assert!(!live.take(1, S + 1, told(9, 9, 9)), "updates are rate limited");
-        assert!(live.take(1, 3 * S, told(6_000, 2, 12_000)));
+        assert!(!live.record(1, S + 1, progress(9, 9, 9)), "updates are rate limited");
+        assert!(live.record(1, 3 * S, progress(6_000, 2, 12_000)));
         assert_eq!(live.line(3 * S), "3,000 acked/s, 2 errors, p99 12.0 ms, 2 s left");
         assert!(live.line(5 * S).ends_with("draining"));
-        assert!(!live.take(2, 6 * S, told(0, 0, 0)));
-        live.threads.iter().for_each(|slot| slot.next.store(0, Relaxed));
+        assert!(!live.record(2, 6 * S, progress(0, 0, 0)));
+        live.threads.iter().for_each(|state| state.next.store(0, Relaxed));
     }
 }

@@ -12,24 +12,24 @@ use crate::args::{Arrivals, ManagerArgs, Pairs};
 use crate::engine::{Engine, nanos};
 use crate::http::{Api, authority_of};
 use crate::latency::Latency;
-use crate::persons::Persons;
-use crate::report::{self, CallTimes, Loaded, Report, Visit};
+use crate::persons::UserPairs;
+use crate::report::{self, LoadLevel, Report, RequestTimes, Visit};
 use crate::requests::Connection;
 use crate::schedule::{Schedule, Window};
-use crate::setup::speech;
-use crate::wire::Wire as _;
+use crate::setup::describe_target;
+use crate::wire::Connections as _;
 
 /// Names and paths of requests that are sent in sequence.
-type Calls = &'static [(&'static str, &'static str)];
+type Requests = &'static [(&'static str, &'static str)];
 
 /// The requests of one page load (`api/web/src/manager/pages/overview.tsx`).
-const PAGE: Calls = &[
+const PAGE: Requests = &[
     ("overview", "/manager/overview"),
     ("nodes", "/cluster/simpleNodes"),
     ("slots", "/cluster/allslot"),
     ("samples", "/manager/samples?range=300&names=users,connections,send_packets,ack_p99_us"),
 ];
-const METRICS: Calls = &[("/metrics", "/metrics")];
+const METRICS: Requests = &[("/metrics", "/metrics")];
 
 /// A logged-in manager user.
 struct Visitor<'a> {
@@ -43,81 +43,82 @@ struct Visitor<'a> {
 /// Runs the workload.
 pub(crate) fn manager(args: &ManagerArgs) -> anyhow::Result<Report> {
     let ManagerArgs { common, rate, .. } = args;
-    let persons = Persons::new(common, &args.pairs)?;
-    let visitor = Visitor::log_in(args, persons.clock)?;
-    let (mut engine, dialled) = persons.dial()?;
+    let users = UserPairs::new(common, &args.pairs)?;
+    let visitor = Visitor::log_in(args, users.clock)?;
+    let (mut engine, dialled) = users.dial()?;
     let mut phase =
-        |number, rate, calls| visit(&persons, &visitor, &mut engine, number, rate, calls);
-    let idle = Loaded {
+        |number, rate, requests| visit(&users, &visitor, &mut engine, number, rate, requests);
+    let idle = LoadLevel {
         name: "idle",
-        alone: phase(0, 0.0, &[])?.sends,
+        baseline: phase(0, 0.0, &[])?.sends,
         visits: vec![("page", phase(1, 0.0, PAGE)?), ("/metrics", phase(2, 0.0, METRICS)?)],
     };
-    let busy = Loaded {
+    let busy = LoadLevel {
         name: "busy",
-        alone: phase(3, *rate, &[])?.sends,
+        baseline: phase(3, *rate, &[])?.sends,
         visits: vec![("page", phase(4, *rate, PAGE)?)],
     };
-    let tally = engine.tally();
+    let tally = engine.client_stats();
     report::manager(titles(args), settings(args), args, &dialled, &tally, &[idle, busy])
 }
 
 /// Runs one phase with concurrent sends and manager requests.
 fn visit(
-    persons: &Persons<'_>,
+    users: &UserPairs<'_>,
     visitor: &Visitor<'_>,
     engine: &mut Engine<'_>,
     number: u64,
     rate: f64,
-    calls: Calls,
+    requests: Requests,
 ) -> anyhow::Result<Visit> {
     let Pairs { warmup, duration, .. } = visitor.args.pairs;
     let window = Window::new(engine.now(), warmup, duration);
-    let (sends, asked) = std::thread::scope(|scope| {
-        let asked = scope.spawn(|| visitor.ask(calls, window));
-        (persons.phase(engine, number, rate, window), asked.join())
+    let (sends, times) = std::thread::scope(|scope| {
+        let times = scope.spawn(|| visitor.run_requests(requests, window));
+        (users.phase(engine, number, rate, window), times.join())
     });
-    let asked = asked.map_err(|_| anyhow::anyhow!("a thread panicked"))??;
-    Ok(Visit { sends: sends?, asked })
+    let times = times.map_err(|_| anyhow::anyhow!("a thread panicked"))??;
+    Ok(Visit { sends: sends?, times })
 }
 
 impl<'a> Visitor<'a> {
     fn log_in(args: &'a ManagerArgs, clock: Instant) -> anyhow::Result<Visitor<'a>> {
         let body = json!({ "username": args.user, "password": args.password }).to_string();
-        let (status, text) = Api::new(&args.manager, None).ask("POST", "/manager/login", &body)?;
+        let (status, text) =
+            Api::new(&args.manager, None).request("POST", "/manager/login", &body)?;
         ensure!(status == 200, "login as {} returned {status}: {}", args.user, text.trim());
-        let answer: Value = serde_json::from_str(&text).context("invalid login response")?;
+        let response: Value = serde_json::from_str(&text).context("invalid login response")?;
         let login =
-            answer.get("token").and_then(Value::as_str).context("login response has no token")?;
+            response.get("token").and_then(Value::as_str).context("login response has no token")?;
         let authority = authority_of(&args.manager)?;
         Ok(Visitor { args, authority, login: login.to_owned(), clock })
     }
 
     /// Sends the requests on schedule over one connection. Late requests queue.
-    fn ask(&self, calls: Calls, window: Window) -> anyhow::Result<CallTimes> {
-        let mut each = Vec::with_capacity(calls.len());
-        for (name, _) in calls {
+    fn run_requests(&self, requests: Requests, window: Window) -> anyhow::Result<RequestTimes> {
+        let mut each = Vec::with_capacity(requests.len());
+        for (name, _) in requests {
             each.push((*name, Latency::new()?));
         }
-        let mut asked = CallTimes { all: Latency::new()?, each };
-        if calls.is_empty() {
-            return Ok(asked);
+        let mut times = RequestTimes { all: Latency::new()?, each };
+        if requests.is_empty() {
+            return Ok(times);
         }
         let ManagerArgs { common, pages, .. } = self.args;
-        let mut connection = Connection::of_manager(&self.authority, &self.login)?;
+        let mut connection = Connection::open_manager(&self.authority, &self.login)?;
         let now = || nanos(self.clock.elapsed());
         let Window { begin, end, .. } = window;
         let mut schedule = Schedule::new(begin, end, *pages, Arrivals::Uniform, common.seed);
         while let Some(due) = schedule.take(u64::MAX).filter(|_| now() < end) {
             std::thread::sleep(Duration::from_nanos(due.saturating_sub(now())));
-            for ((_, path), (_, latency)) in calls.iter().zip(&mut asked.each) {
+            for ((_, path), (_, latency)) in requests.iter().zip(&mut times.each) {
                 let start = now();
-                connection.ask(path, "")?;
+                connection.request(path, "")?;
                 latency.record(now() - start);
             }
-            asked.all.record(now().saturating_sub(due));
+            times.all.record(now().saturating_sub(due));
         }
-        Ok(asked)
+        Ok(times)
     }
 }
 
@@ -129,7 +130,7 @@ fn titles(args: &ManagerArgs) -> [String; 2] {
         format!("manager    overview page of {manager}, {pages} loads/s as {user}"),
         format!(
             "busy       {connections} users, {rate} messages/s (open loop), {size} B, {}",
-            speech(common)
+            describe_target(common)
         ),
     ]
 }

@@ -10,13 +10,13 @@ use serde::Deserialize;
 use crate::args::{Sizes, duration};
 use crate::layout::{Channel, Layout, Members, Routes};
 
-const INCLUDED: [(&str, &str); 3] = [
+const BUILT_IN: [(&str, &str); 3] = [
     ("support", include_str!("../mixes/support.toml")),
     ("office", include_str!("../mixes/office.toml")),
     ("live", include_str!("../mixes/live.toml")),
 ];
 /// Minimum number of messages before the sequence of senders and channels repeats.
-const DECK_SIZE: usize = 20_000;
+const CYCLE_MIN: usize = 20_000;
 
 /// A parsed mix file.
 #[derive(Clone, Debug, Deserialize)]
@@ -30,7 +30,7 @@ pub(crate) struct Mix {
     #[serde(default = "usual_size")]
     size: String,
     /// Direct messages.
-    persons: Option<Persons>,
+    persons: Option<DirectMessages>,
     /// Messages to groups.
     #[serde(default)]
     groups: Vec<Groups>,
@@ -42,7 +42,7 @@ pub(crate) struct Mix {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Persons {
+struct DirectMessages {
     share: u32,
     /// Recipients per user.
     contacts: usize,
@@ -79,7 +79,7 @@ fn usual_size() -> String {
 impl Mix {
     /// Loads a built-in mix by name, or a file by path.
     pub(crate) fn read(name: &str) -> anyhow::Result<Mix> {
-        let included = INCLUDED.iter().find(|(known, _)| *known == name);
+        let included = BUILT_IN.iter().find(|(known, _)| *known == name);
         let text = match included {
             Some((_, text)) => (*text).to_owned(),
             None => std::fs::read_to_string(name)
@@ -103,9 +103,15 @@ impl Mix {
             let fits = (2..=self.users).contains(&group.members) && group.count > 0;
             ensure!(fits, "members must be between 2 and users, and count at least 1");
             let writers = group.writers.unwrap_or(group.members);
-            ensure!((1..=group.members).contains(&writers), "writers must be between 1 and members");
+            ensure!(
+                (1..=group.members).contains(&writers),
+                "writers must be between 1 and members"
+            );
         }
-        ensure!(self.message_share() > 0, "the mix sends no messages: persons or groups must have a share");
+        ensure!(
+            self.message_share() > 0,
+            "the mix sends no messages: persons or groups must have a share"
+        );
         Ok(())
     }
 
@@ -138,10 +144,10 @@ impl Mix {
 
     /// Generates users, channels and weighted routes. `name` is the prefix of uids and channel IDs.
     pub(crate) fn layout(&self, name: &str, seed: u64) -> anyhow::Result<Layout> {
-        let mut dice = ChaCha8Rng::seed_from_u64(seed);
-        let mut draw = |count: usize| {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut random_below = |count: usize| {
             let count = u64::try_from(count.max(1)).unwrap_or(1);
-            usize::try_from(dice.next_u64() % count).unwrap_or(0)
+            usize::try_from(rng.next_u64() % count).unwrap_or(0)
         };
         let uids: Vec<String> = (0..self.users).map(|i| format!("{name}-d{i}")).collect();
         let mut channels: Vec<Channel> =
@@ -150,53 +156,57 @@ impl Mix {
         let mut kinds = Vec::new();
         for (kind, group) in self.groups.iter().enumerate() {
             kinds.push((group, channels.len()));
-            for place in 0..group.count {
+            for index in 0..group.count {
                 // Members are consecutive users, starting at a different offset in each group.
-                let first = place * self.users / group.count;
+                let first = index * self.users / group.count;
                 let mut members: Vec<usize> =
                     (first..first + group.members).map(|member| member % self.users).collect();
                 members.sort_unstable();
                 let receivers = u32::try_from(group.members - 1)?;
-                let id = format!("{name}-d-{kind}-{place}");
+                let id = format!("{name}-d-{kind}-{index}");
                 channels.push(Channel { id, members: Members::Some(members), receivers });
             }
         }
         let mut order = Vec::new();
         let mut routes = vec![Vec::new(); self.users];
         let total = usize::try_from(self.message_share())?;
-        for _ in 0..DECK_SIZE.max(8 * self.users) {
-            let mut left = u64::try_from(draw(total))?;
+        for _ in 0..CYCLE_MIN.max(8 * self.users) {
+            let mut left = u64::try_from(random_below(total))?;
             let of_persons = self.persons.as_ref().map_or(0, |persons| u64::from(persons.share));
-            let (sender, channel) =
-                if let Some(persons) = self.persons.as_ref().filter(|_| left < of_persons) {
-                    let sender = draw(self.users);
-                    (sender, contact(sender, draw(persons.contacts), persons.contacts, self.users))
-                } else {
-                    left -= of_persons;
-                    let mut found = None;
-                    for (group, first) in &kinds {
-                        match left.checked_sub(u64::from(group.share)) {
-                            Some(rest) => left = rest,
-                            None => {
-                                found = Some((group, *first));
-                                break;
-                            }
+            let (sender, channel) = if let Some(persons) =
+                self.persons.as_ref().filter(|_| left < of_persons)
+            {
+                let sender = random_below(self.users);
+                (
+                    sender,
+                    contact(sender, random_below(persons.contacts), persons.contacts, self.users),
+                )
+            } else {
+                left -= of_persons;
+                let mut found = None;
+                for (group, first) in &kinds {
+                    match left.checked_sub(u64::from(group.share)) {
+                        Some(rest) => left = rest,
+                        None => {
+                            found = Some((group, *first));
+                            break;
                         }
                     }
-                    let (group, first) = found.context("shares do not add up")?;
-                    let channel = first + draw(group.count);
-                    let writer = draw(group.writers.unwrap_or(group.members));
-                    let members = channels.get(channel).map(|channel| &channel.members);
-                    let Some(Members::Some(members)) = members else { continue };
-                    (members.get(writer).copied().unwrap_or(0), channel)
-                };
+                }
+                let (group, first) = found.context("shares do not add up")?;
+                let channel = first + random_below(group.count);
+                let writer = random_below(group.writers.unwrap_or(group.members));
+                let members = channels.get(channel).map(|channel| &channel.members);
+                let Some(Members::Some(members)) = members else { continue };
+                (members.get(writer).copied().unwrap_or(0), channel)
+            };
             order.push(sender);
             if let Some(route) = routes.get_mut(sender) {
                 route.push(channel);
             }
         }
         let (senders, sizes) = (self.users, self.sizes()?);
-        Ok(Layout { uids, senders, channels, routes: Routes::Deck { order, routes }, sizes })
+        Ok(Layout { uids, senders, channels, routes: Routes::Cycle { order, routes }, sizes })
     }
 }
 
@@ -220,14 +230,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn included_mixes_are_sound_and_keep_their_shares() {
-        for (name, _) in INCLUDED {
+    fn built_in_mixes_match_their_weights() {
+        for (name, _) in BUILT_IN {
             let mix = Mix::read(name).unwrap();
             let layout = mix.layout("t", 1).unwrap();
-            let Routes::Deck { order, .. } = &layout.routes else { panic!("{name}") };
+            let Routes::Cycle { order, .. } = &layout.routes else { panic!("{name}") };
             let mut sent = vec![0u32; mix.users];
             let mut kinds = BTreeMap::new();
-            for (place, sender) in order.iter().enumerate() {
+            for (index, sender) in order.iter().enumerate() {
                 let seq = sent.get_mut(*sender).unwrap();
                 *seq += 1;
                 let (_, channel) = layout.channel(*sender, *seq).unwrap();
@@ -236,21 +246,21 @@ mod tests {
                     !layout.is_receiver(*sender, *sender, *seq),
                     "{name}: a sender is its own recipient"
                 );
-                if place < 100 {
+                if index < 100 {
                     let receivers =
                         (0..mix.users).filter(|at| layout.is_receiver(*at, *sender, *seq));
                     assert_eq!(receivers.count(), channel.receivers as usize, "{name}");
                 }
             }
             let persons = mix.persons.as_ref().map_or(0.0, |persons| f64::from(persons.share));
-            let wanted = persons / mix.message_share() as f64;
+            let expected = persons / mix.message_share() as f64;
             let found = kinds.get(&1).copied().unwrap_or(0.0) / order.len() as f64;
-            assert!((found - wanted).abs() < 0.02, "{name}: {found} for {wanted}");
+            assert!((found - expected).abs() < 0.02, "{name}: {found} for {expected}");
         }
     }
 
     #[test]
-    fn a_mix_says_how_much_is_done() {
+    fn rates_follow_weights_and_speed() {
         let mix: Mix = toml::from_str(
             "users = 100\nthink = '10s'\n[persons]\nshare = 6\ncontacts = 2\n[history]\nshare = 3\n\
              [conversations]\nshare = 1",
@@ -262,10 +272,10 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("mix.toml");
-        for (text, told) in [
+    fn invalid_mix_reports_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("mix.toml");
+        for (text, expected) in [
             ("users = 5", "missing field `think`"),
             ("users = 5\nthink = '1s'\nusres = 4", "unknown field `usres`"),
             ("users = 5\nthink = 'soon'", "think: expected a duration"),
@@ -278,7 +288,7 @@ mod tests {
         ] {
             std::fs::write(&path, text).unwrap();
             let error = format!("{:#}", Mix::read(path.to_str().unwrap()).unwrap_err());
-            assert!(error.contains(told) && !error.contains('\n'), "{error}");
+            assert!(error.contains(expected) && !error.contains('\n'), "{error}");
         }
         assert!(Mix::read("party").unwrap_err().to_string().contains("support, office, live"));
     }

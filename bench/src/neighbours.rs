@@ -11,31 +11,31 @@ use std::time::Duration;
 use anyhow::Context;
 use serde_json::json;
 
-use calls::Question;
+use calls::RequestTemplate;
 
 use crate::args::{Disturbance, NeighboursArgs, Pairs};
 use crate::engine::nanos;
-use crate::persons::Persons;
-use crate::report::{self, Calm, Neighbour, Report};
+use crate::persons::UserPairs;
+use crate::report::{self, ClientMeasurement, Neighbour, Report};
 use crate::schedule::Window;
-use crate::setup::speech;
-use crate::wire::Wire as _;
+use crate::setup::describe_target;
+use crate::wire::Connections as _;
 
 /// Delay between the phases, so that the disturbance thread is notified in time.
-const NOTICE: Duration = Duration::from_millis(50);
+const LEAD_TIME: Duration = Duration::from_millis(50);
 /// Niceness of the disturbance thread. On a shared CPU, the measured latency must reflect the
 /// server, not the generator.
 const NICENESS: i32 = 19;
 
 /// State shared by both threads.
-struct Scene<'a> {
+struct RunContext<'a> {
     args: &'a NeighboursArgs,
     /// The measured clients.
-    persons: Persons<'a>,
+    persons: UserPairs<'a>,
 }
 
 /// Synchronizes the disturbance thread. `windows` disconnects when the measured clients finish.
-struct Cue {
+struct Signals {
     /// Signalled once setup is complete.
     ready: Sender<()>,
     /// Start and end of the disturbance, in ns.
@@ -44,14 +44,14 @@ struct Cue {
 
 /// Runs the workload.
 pub(crate) fn neighbours(args: &NeighboursArgs) -> anyhow::Result<Report> {
-    let persons = Persons::new(&args.common, &args.pairs)?;
-    let scene = Scene { args, persons };
+    let persons = UserPairs::new(&args.common, &args.pairs)?;
+    let context = RunContext { args, persons };
     let (ready, is_ready) = channel();
-    let (tell, windows) = channel();
-    let cue = Cue { ready, windows };
+    let (window_tx, windows) = channel();
+    let signals = Signals { ready, windows };
     let (calm, neighbour) = std::thread::scope(|scope| {
-        let neighbour = scope.spawn(|| disturb(&scene, cue));
-        let calm = calm(&scene, &is_ready, tell);
+        let neighbour = scope.spawn(|| disturb(&context, signals));
+        let calm = run_clients(&context, &is_ready, window_tx);
         (calm, neighbour.join())
     });
     // Each thread stops when the other fails. The neighbour then returns no error, so check it
@@ -63,34 +63,38 @@ pub(crate) fn neighbours(args: &NeighboursArgs) -> anyhow::Result<Report> {
 }
 
 /// Runs the disturbance. Returns `None` if the measured clients stopped before it started.
-fn disturb(scene: &Scene<'_>, cue: Cue) -> anyhow::Result<Option<Neighbour>> {
+fn disturb(context: &RunContext<'_>, signals: Signals) -> anyhow::Result<Option<Neighbour>> {
     // On Linux this affects only the calling thread and the threads it spawns.
     rustix::process::nice(NICENESS).context("lower the disturbance thread's priority")?;
-    match scene.args.disturbance {
-        Disturbance::Group => group::disturb(scene, &cue),
-        Disturbance::Members => calls::disturb(scene, &cue, &Question::members(scene)?),
-        Disturbance::Status => calls::disturb(scene, &cue, &Question::status(scene)),
-        Disturbance::History => calls::disturb(scene, &cue, &Question::history(scene)?),
+    match context.args.disturbance {
+        Disturbance::Group => group::disturb(context, &signals),
+        Disturbance::Members => {
+            calls::disturb(context, &signals, &RequestTemplate::members(context)?)
+        }
+        Disturbance::Status => calls::disturb(context, &signals, &RequestTemplate::status(context)),
+        Disturbance::History => {
+            calls::disturb(context, &signals, &RequestTemplate::history(context)?)
+        }
     }
 }
 
 /// Runs both phases of the measured clients. Drops `window_tx` on return.
-fn calm(
-    scene: &Scene<'_>,
+fn run_clients(
+    context: &RunContext<'_>,
     is_ready: &Receiver<()>,
-    tell: Sender<(u64, u64)>,
-) -> anyhow::Result<Calm> {
-    let Scene { args, persons } = scene;
+    window_tx: Sender<(u64, u64)>,
+) -> anyhow::Result<ClientMeasurement> {
+    let RunContext { args, persons } = context;
     is_ready.recv().context("the disturbance could not be set up")?;
     let (mut engine, dialled) = persons.dial()?;
     let rate = args.calm_rate * persons.uids.len() as f64;
     let window = Window::new(engine.now(), args.pairs.warmup, args.pairs.duration);
     let quiet = persons.phase(&mut engine, 0, rate, window)?;
-    let window = Window::new(engine.now() + nanos(NOTICE), Duration::ZERO, args.pairs.duration);
+    let window = Window::new(engine.now() + nanos(LEAD_TIME), Duration::ZERO, args.pairs.duration);
     // Fails only if the other thread failed, which is reported when it is joined.
-    let _ = tell.send((window.begin, window.end));
+    let _ = window_tx.send((window.begin, window.end));
     let disturbed = persons.phase(&mut engine, 1, rate, window)?;
-    Ok(Calm { dialled, tally: engine.tally(), quiet, disturbed })
+    Ok(ClientMeasurement { dialled, tally: engine.client_stats(), quiet, disturbed })
 }
 
 /// The report's title lines.
@@ -108,13 +112,9 @@ fn titles(args: &NeighboursArgs) -> [String; 2] {
     [
         format!(
             "neighbours {connections} measured clients, {calm_rate} messages/s each (open loop), {size} B, {}",
-            speech(&args.common)
+            describe_target(&args.common)
         ),
-        format!(
-            "noise      {}, {}/s: {what}",
-            args.disturbance.name(),
-            args.disturbance_rate()
-        ),
+        format!("noise      {}, {}/s: {what}", args.disturbance.name(), args.disturbance_rate()),
     ]
 }
 

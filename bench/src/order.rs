@@ -3,13 +3,13 @@
 //! sooner, or after the PONG to a PING that was sent after the RECVACK.
 
 /// Minimum retransmission delay, in ns.
-const REPEAT_MIN: u64 = 1_000_000_000;
+const RETRANSMIT_DELAY_MIN: u64 = 1_000_000_000;
 /// Time resolution of [`SeqTracker`], in ns.
-const SPAN: u64 = REPEAT_MIN / 2;
+const RESOLUTION: u64 = RETRANSMIT_DELAY_MIN / 2;
 
 /// The seqs that one connection has received from one channel. Times are in ns.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct SeqTracker {
     /// Highest seq.
     top: u32,
     /// Highest seq before `since`.
@@ -19,7 +19,7 @@ pub(crate) struct Seen {
 
 /// Read and acknowledgement progress of a connection.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct ConnectionTiming {
     /// Earliest time at which unread input may have arrived.
     pub(crate) unread_since: u64,
     /// The server has read all RECVACKs sent before this time.
@@ -28,19 +28,19 @@ pub(crate) struct Heard {
 
 /// The classification of a duplicate delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Again {
+pub(crate) enum DuplicateKind {
     /// The message was stored again with a new seq.
     Stored,
     /// The protocol does not allow this duplicate.
-    Doubled,
+    Spurious,
     /// The server may have missed the RECVACK.
-    Repeated,
+    Retransmitted,
 }
 
-impl Seen {
+impl SeqTracker {
     /// Records a first delivery. Returns false if it is out of order.
-    pub(crate) fn is_next(&mut self, seq: u32, now: u64) -> bool {
-        if now >= self.since + SPAN {
+    pub(crate) fn record_first(&mut self, seq: u32, now: u64) -> bool {
+        if now >= self.since + RESOLUTION {
             (self.before, self.since) = (self.top, now);
         }
         let is_next = seq > self.top;
@@ -49,16 +49,21 @@ impl Seen {
     }
 
     /// Records and classifies a duplicate delivery.
-    pub(crate) fn again(&mut self, seq: u32, now: u64, heard: Heard) -> Again {
+    pub(crate) fn record_duplicate(
+        &mut self,
+        seq: u32,
+        now: u64,
+        timing: ConnectionTiming,
+    ) -> DuplicateKind {
         if seq > self.top {
             self.top = seq;
-            return Again::Stored;
+            return DuplicateKind::Stored;
         }
         // A stalled generator reads the original and the retransmission together.
-        let was_away = now.saturating_sub(heard.unread_since) >= SPAN;
-        let is_soon = seq > self.before && now < self.since + REPEAT_MIN && !was_away;
-        let was_acked = seq <= self.before && self.since <= heard.acked_until;
-        if is_soon || was_acked { Again::Doubled } else { Again::Repeated }
+        let was_stalled = now.saturating_sub(timing.unread_since) >= RESOLUTION;
+        let is_soon = seq > self.before && now < self.since + RETRANSMIT_DELAY_MIN && !was_stalled;
+        let was_acked = seq <= self.before && self.since <= timing.acked_until;
+        if is_soon || was_acked { DuplicateKind::Spurious } else { DuplicateKind::Retransmitted }
     }
 }
 
@@ -69,41 +74,53 @@ mod tests {
     const S: u64 = 1_000_000_000;
 
     /// Messages 1 to 10, ten a second.
-    fn seen() -> Seen {
-        let mut seen = Seen::default();
+    fn seen() -> SeqTracker {
+        let mut seen = SeqTracker::default();
         for seq in 1..=10 {
-            assert!(seen.is_next(seq, u64::from(seq) * S / 10));
+            assert!(seen.record_first(seq, u64::from(seq) * S / 10));
         }
         seen
     }
 
-    fn heard(unread_since: u64, acked_until: u64) -> Heard {
-        Heard { unread_since, acked_until }
+    fn timing(unread_since: u64, acked_until: u64) -> ConnectionTiming {
+        ConnectionTiming { unread_since, acked_until }
     }
 
     #[test]
-    fn what_comes_again_at_once_was_doubled_unless_the_generator_was_away() {
-        assert_eq!(seen().again(10, S + S / 10, heard(S, 0)), Again::Doubled);
-        assert_eq!(seen().again(10, S + S / 10, heard(S / 2, 0)), Again::Repeated);
-        assert_eq!(seen().again(11, S + S / 10, heard(S, 0)), Again::Stored);
+    fn early_duplicate_is_spurious_unless_generator_stalled() {
+        assert_eq!(seen().record_duplicate(10, S + S / 10, timing(S, 0)), DuplicateKind::Spurious);
+        assert_eq!(
+            seen().record_duplicate(10, S + S / 10, timing(S / 2, 0)),
+            DuplicateKind::Retransmitted
+        );
+        assert_eq!(seen().record_duplicate(11, S + S / 10, timing(S, 0)), DuplicateKind::Stored);
     }
 
     #[test]
-    fn what_comes_again_much_later_was_doubled_if_the_server_had_its_acknowledgement() {
+    fn late_duplicate_is_spurious_after_confirmed_ack() {
         let mut seen = seen();
-        assert!(seen.is_next(11, 50 * S));
-        for (acked_until, meant) in
-            [(0, Again::Repeated), (49 * S, Again::Repeated), (60 * S, Again::Doubled)]
-        {
-            assert_eq!(seen.again(3, 61 * S, heard(61 * S, acked_until)), meant);
+        assert!(seen.record_first(11, 50 * S));
+        for (acked_until, expected) in [
+            (0, DuplicateKind::Retransmitted),
+            (49 * S, DuplicateKind::Retransmitted),
+            (60 * S, DuplicateKind::Spurious),
+        ] {
+            assert_eq!(seen.record_duplicate(3, 61 * S, timing(61 * S, acked_until)), expected);
         }
         // The last one may have been acknowledged just before the PING, or just after.
-        assert_eq!(seen.again(11, 111 * S, heard(111 * S, 60 * S)), Again::Repeated);
+        assert_eq!(
+            seen.record_duplicate(11, 111 * S, timing(111 * S, 60 * S)),
+            DuplicateKind::Retransmitted
+        );
     }
 
     #[test]
-    fn order_is_that_of_seqs() {
+    fn detects_out_of_order_seq() {
         let mut seen = seen();
-        assert!(seen.is_next(12, 2 * S) && !seen.is_next(11, 2 * S) && seen.is_next(13, 2 * S));
+        assert!(
+            seen.record_first(12, 2 * S)
+                && !seen.record_first(11, 2 * S)
+                && seen.record_first(13, 2 * S)
+        );
     }
 }

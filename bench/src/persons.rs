@@ -4,22 +4,22 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 
-use crate::args::{Arrivals, Common, Pairs, Sizes};
-use crate::chat::{Chat, Pace};
+use crate::args::{Arrivals, CommonArgs, Pairs, Sizes};
+use crate::chat::{Pace, Traffic};
 use crate::client::Profile;
-use crate::drive::{Watch, drive};
-use crate::engine::{Dialled, Engine, nanos};
+use crate::drive::{Observers, drive};
+use crate::engine::{DialStats, Engine, nanos};
 use crate::layout::{Channel, Layout, Routes};
-use crate::live::{Live, Teller};
+use crate::live::{ProgressHandle, ProgressLine};
 use crate::process::Usage;
 use crate::report::Phase;
 use crate::run::dial;
 use crate::schedule::{Schedule, Window};
-use crate::setup::{prepare, profile, register, run_number};
+use crate::setup::{new_run_id, prepare, profile, register};
 
 /// State shared by all phases of a run.
-pub(crate) struct Persons<'a> {
-    common: &'a Common,
+pub(crate) struct UserPairs<'a> {
+    common: &'a CommonArgs,
     pub(crate) profile: Profile,
     /// Origin of all timestamps, which are in ns.
     pub(crate) clock: Instant,
@@ -28,34 +28,34 @@ pub(crate) struct Persons<'a> {
     pub(crate) uids: Vec<String>,
     /// Timeout for outstanding messages after a phase's last send, in ns.
     drain: u64,
-    live: Option<Live>,
+    progress: Option<ProgressLine>,
 }
 
-impl<'a> Persons<'a> {
-    pub(crate) fn new(common: &'a Common, pairs: &Pairs) -> anyhow::Result<Persons<'a>> {
+impl<'a> UserPairs<'a> {
+    pub(crate) fn new(common: &'a CommonArgs, pairs: &Pairs) -> anyhow::Result<UserPairs<'a>> {
         let count = pairs.connections;
         ensure!(common.threads == 1, "this workload does not support --threads");
         ensure!(count.is_multiple_of(2), "--connections must be even (pairs)");
         prepare(common)?;
         let uids: Vec<String> = (0..count).map(|i| format!("{}-c{i}", common.prefix)).collect();
         register(common, uids.iter())?;
-        Ok(Persons {
+        Ok(UserPairs {
             common,
             profile: profile(common, &Sizes::one(pairs.size), true)?,
             clock: Instant::now(),
-            run: run_number(common.seed),
+            run: new_run_id(common.seed),
             uids,
             drain: nanos(pairs.drain),
-            live: Live::of(1, count, "acked"),
+            progress: ProgressLine::if_terminal(1, count, "acked"),
         })
     }
 
-    pub(crate) fn dial(&self) -> anyhow::Result<(Engine<'_>, Dialled)> {
-        dial(self.common, &self.profile, self.clock, &self.uids, self.teller())
+    pub(crate) fn dial(&self) -> anyhow::Result<(Engine<'_>, DialStats)> {
+        dial(self.common, &self.profile, self.clock, &self.uids, self.progress_handle())
     }
 
-    fn teller(&self) -> Teller<'_> {
-        self.live.as_ref().map(|live| (live, 0))
+    fn progress_handle(&self) -> ProgressHandle<'_> {
+        self.progress.as_ref().map(|live| (live, 0))
     }
 
     /// Sends a total of `rate` messages per second. `number` identifies the phase.
@@ -79,12 +79,13 @@ impl<'a> Persons<'a> {
         };
         let run = self.run.wrapping_add(number);
         let most = if rate > 0.0 { u64::MAX } else { 0 };
-        let mut chat = Chat::new(layout, Pace::Open(schedule), run, window, most)?;
-        if let Some(live) = &self.live {
+        let mut chat = Traffic::new(layout, Pace::Open(schedule), run, window, most)?;
+        if let Some(live) = &self.progress {
             live.begin(window);
         }
         let read = || Usage::read(self.common);
-        let watch = Watch { usage: Some(&read), live: self.teller(), heed: None };
+        let watch =
+            Observers { usage: Some(&read), progress: self.progress_handle(), monitor: None };
         let usage = drive(engine, &mut chat, window, self.drain, &watch)?;
         let (elapsed, before, after) = usage.context("nothing was measured")?;
         Ok(Phase { counts: chat.finish(), elapsed, before, after })

@@ -7,8 +7,8 @@ use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
-use crate::args::Common;
-use crate::disk::Asked;
+use crate::args::CommonArgs;
+use crate::disk::DiskScrape;
 
 /// Total CPU time of a process, including exited threads. `None` if it does not exist.
 pub(crate) fn cpu(pid: u32) -> Option<Duration> {
@@ -47,19 +47,19 @@ pub(crate) struct Usage {
     pub(crate) written: Vec<Option<u64>>,
     /// Disk counters from the server's metrics.
     #[serde(skip)]
-    pub(crate) asked: Asked,
+    pub(crate) scrape: DiskScrape,
     /// The generator's CPU time.
     pub(crate) own: Duration,
 }
 
 impl Usage {
-    pub(crate) fn read(common: &Common) -> Usage {
+    pub(crate) fn read(common: &CommonArgs) -> Usage {
         let pids = &common.pid;
         Usage {
             cpu: pids.iter().map(|pid| cpu(*pid)).collect(),
             resident: pids.iter().map(|pid| resident(*pid)).collect(),
             written: pids.iter().map(|pid| written(*pid)).collect(),
-            asked: Asked::new(common),
+            scrape: DiskScrape::new(common),
             own: cpu(std::process::id()).unwrap_or_default(),
         }
     }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn our_own_process_has_used_cpu_and_memory() {
+    fn reads_own_cpu_and_memory() {
         let own = std::process::id();
         let before = cpu(own).unwrap();
         let mut sum = 0u64;

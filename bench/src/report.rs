@@ -13,18 +13,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::agents::Generator;
-use crate::args::{Common, Load, Promises};
-use crate::client::Tally;
+use crate::args::{CommonArgs, Guarantees, Load};
+use crate::client::ClientStats;
 use crate::counts::Counts;
-use crate::engine::{Dialled, add};
-use crate::history::Proof;
+use crate::engine::{DialStats, add};
+use crate::history::HistoryCheck;
 use crate::latency::{Latency, Summary};
 use crate::process::Usage;
 
 use costs::{Costs, costs, micros_per, share};
 pub(crate) use day::day;
-pub(crate) use manager::{CallTimes, Loaded, Visit, manager};
-pub(crate) use neighbours::{Called, Calm, Neighbour, Phase, neighbours};
+pub(crate) use manager::{LoadLevel, RequestTimes, Visit, manager};
+pub(crate) use neighbours::{ClientMeasurement, Neighbour, Phase, RequestStats, neighbours};
 pub(crate) use timed::{Timed, timed};
 
 /// The result of a run.
@@ -59,28 +59,28 @@ impl Display for Report {
 
 /// The measurements of a messaging workload.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Measured {
+pub(crate) struct Measurement {
     pub(crate) counts: Counts,
-    pub(crate) tally: Tally,
-    pub(crate) dialled: Dialled,
+    pub(crate) tally: ClientStats,
+    pub(crate) dialled: DialStats,
     /// Time between `before` and `after`.
     pub(crate) elapsed: Duration,
     pub(crate) before: Usage,
     pub(crate) after: Usage,
-    pub(crate) proof: Proof,
+    pub(crate) proof: HistoryCheck,
     /// One entry per agent in a distributed run.
     pub(crate) generators: Vec<Generator>,
 }
 
-impl Measured {
+impl Measurement {
     /// CPU cores used by the generators.
-    pub(crate) fn own_cores(&self) -> f64 {
+    pub(crate) fn generator_cores(&self) -> f64 {
         let own = self.after.own.saturating_sub(self.before.own);
         own.as_secs_f64() / self.elapsed.as_secs_f64().max(1e-9)
     }
 
     /// Merges the concurrent measurement of another generator.
-    pub(crate) fn merge(&mut self, other: Measured) -> anyhow::Result<()> {
+    pub(crate) fn merge(&mut self, other: Measurement) -> anyhow::Result<()> {
         self.counts.merge(&other.counts)?;
         self.tally = add(self.tally, other.tally);
         self.elapsed = self.elapsed.max(other.elapsed);
@@ -99,15 +99,16 @@ pub(crate) struct Unit {
     pub(crate) count: u64,
 }
 
-pub(crate) fn chat(
+pub(crate) fn messaging(
     title: String,
     settings: Value,
-    common: &Common,
+    common: &CommonArgs,
     load: &Load,
     unit: &Unit,
-    measured: &Measured,
+    measured: &Measurement,
 ) -> Report {
-    let Measured { counts, tally, dialled, elapsed, before, after, proof, generators } = measured;
+    let Measurement { counts, tally, dialled, elapsed, before, after, proof, generators } =
+        measured;
     let mut lines = vec![title, connected(dialled)];
     let per_second = |n: u64| n as f64 / elapsed.as_secs_f64().max(1e-9);
     lines.push(format!(
@@ -117,7 +118,7 @@ pub(crate) fn chat(
         thousands_f(per_second(counts.window_acked))
     ));
     let rate = load.rate.filter(|_| load.messages.is_none());
-    lines.extend(behind(rate, *elapsed, counts.window_acked));
+    lines.extend(shortfall_warning(rate, *elapsed, counts.window_acked));
     lines.push(format!(
         "delivered  {} = {}/s",
         thousands(counts.window_delivered),
@@ -129,14 +130,13 @@ pub(crate) fn chat(
         costs(common, unit, *elapsed, before, after);
     lines.extend(server);
     lines.push(generator);
-    let mut limit = limit(measured.own_cores(), common.threads, counts);
+    let mut limit = generator_bottleneck(measured.generator_cores(), common.threads, counts);
     if !generators.is_empty() {
         // Each agent has determined whether it was saturated.
         let limits = generators.iter().filter(|own| own.limit.is_some());
         let names: Vec<_> = limits.map(|own| own.name.as_str()).collect();
-        limit = (!names.is_empty()).then(|| {
-            format!("saturated generators may limit this result: {}", names.join(", "))
-        });
+        limit = (!names.is_empty())
+            .then(|| format!("saturated generators may limit this result: {}", names.join(", ")));
     }
     lines.extend(
         generators.iter().map(|own| format!("           {:.2} cores on {}", own.cores, own.name)),
@@ -172,36 +172,40 @@ pub(crate) fn chat(
             "recv": counts.recv_latency.curve(),
         },
     });
-    let mut failures = verdict(counts, tally, load.promises);
+    let mut failures = verdict(counts, tally, load.guarantees);
     failures.extend(proof.failure(common.prove.is_some()));
     Report { lines, json, failures }
 }
 
 /// Warns if an open loop's acknowledged rate fell short of its target.
-fn behind(rate: Option<f64>, elapsed: Duration, acked: u64) -> Option<String> {
+fn shortfall_warning(rate: Option<f64>, elapsed: Duration, acked: u64) -> Option<String> {
     let rate = rate?;
     let due = rate * elapsed.as_secs_f64();
     // With Poisson arrivals, the count's standard deviation is its square root.
     let is_behind = due - acked as f64 > (0.02 * due).max(4.0 * due.sqrt());
     is_behind.then(|| {
         let rate = thousands_f(rate);
-        format!("           below the target of {rate}/s: the remainder is queued, rejected or unsent")
+        format!(
+            "           below the target of {rate}/s: the remainder is queued, rejected or unsent"
+        )
     })
 }
 
 /// The reason the generator, rather than the server, may be the bottleneck.
-pub(crate) fn limit(cores: f64, threads: usize, counts: &Counts) -> Option<String> {
+pub(crate) fn generator_bottleneck(cores: f64, threads: usize, counts: &Counts) -> Option<String> {
     if cores > 0.9 * threads as f64 {
         return Some("the generator was CPU-bound and may limit this result".to_owned());
     }
     let (late, taken) = (counts.lateness.summary().p99, counts.ack_latency.summary().p99);
     let is_late = !counts.held_back && late > 1_000_000 && late > taken / 2;
     let late = late as f64 / 1e6;
-    is_late.then(|| format!("sends were {late:.1} ms late (p99): the generator causes most of the latency"))
+    is_late.then(|| {
+        format!("sends were {late:.1} ms late (p99): the generator causes most of the latency")
+    })
 }
 
 /// Summarizes message outcomes.
-fn check(label: &str, counts: &Counts, tally: &Tally) -> [String; 2] {
+fn check(label: &str, counts: &Counts, tally: &ClientStats) -> [String; 2] {
     let rest = &counts.rest;
     let refused: u64 = counts.refused.values().sum();
     let first = format!(
@@ -227,7 +231,7 @@ fn check(label: &str, counts: &Counts, tally: &Tally) -> [String; 2] {
     [first, second]
 }
 
-fn check_json(counts: &Counts, tally: &Tally) -> Value {
+fn check_json(counts: &Counts, tally: &ClientStats) -> Value {
     let rest = &counts.rest;
     json!({
         "sent": counts.sent,
@@ -252,8 +256,8 @@ fn check_json(counts: &Counts, tally: &Tally) -> Value {
 }
 
 /// Lists the guarantees that a messaging run violated.
-fn verdict(counts: &Counts, tally: &Tally, promises: Promises) -> Vec<String> {
-    let Promises { strict, unordered } = promises;
+fn verdict(counts: &Counts, tally: &ClientStats, promises: Guarantees) -> Vec<String> {
+    let Guarantees { strict, unordered } = promises;
     let rest = &counts.rest;
     let lost = format!(
         "connections were lost; first error: {}",
@@ -268,7 +272,11 @@ fn verdict(counts: &Counts, tally: &Tally, promises: Promises) -> Vec<String> {
         (u64::from(counts.acked == 0), "run without any acknowledgement", true),
         (counts.stored_again, "messages were stored more than once", true),
         (counts.doubled, "RECVs or SENDACKs were duplicated", true),
-        (counts.duplicates - counts.doubled - counts.stored_again, "RECVs were retransmitted", strict),
+        (
+            counts.duplicates - counts.doubled - counts.stored_again,
+            "RECVs were retransmitted",
+            strict,
+        ),
         (counts.disordered, "RECVs were out of order", !unordered),
         (rest.unanswered, "SENDs received no SENDACK", strict),
     ];
@@ -280,8 +288,8 @@ fn verdict(counts: &Counts, tally: &Tally, promises: Promises) -> Vec<String> {
 }
 
 /// The measurements of the `idle` workload.
-pub(crate) struct Idled {
-    pub(crate) dialled: Dialled,
+pub(crate) struct IdleMeasurement {
+    pub(crate) dialled: DialStats,
     pub(crate) connections: usize,
     pub(crate) alive: usize,
     pub(crate) ponged: u64,
@@ -290,16 +298,21 @@ pub(crate) struct Idled {
     pub(crate) usage: [Usage; 3],
 }
 
-pub(crate) fn idle(title: String, settings: Value, common: &Common, idled: &Idled) -> Report {
-    let Idled { dialled, connections, alive, ponged, held, usage } = idled;
+pub(crate) fn idle(
+    title: String,
+    settings: Value,
+    common: &CommonArgs,
+    idled: &IdleMeasurement,
+) -> Report {
+    let IdleMeasurement { dialled, connections, alive, ponged, held: partial, usage } = idled;
     let [before, up, end] = usage;
     let n = *connections as f64;
     let mut lines = vec![title, connected(dialled)];
     lines.extend(table(&[("CONNACK", dialled.latency.summary())]));
     let mut processes = Vec::new();
-    for (place, pid) in common.pid.iter().enumerate() {
-        let resident = |usage: &Usage| usage.resident.get(place).copied().flatten().unwrap_or(0);
-        let cpu = |usage: &Usage| usage.cpu.get(place).copied().flatten().unwrap_or_default();
+    for (index, pid) in common.pid.iter().enumerate() {
+        let resident = |usage: &Usage| usage.resident.get(index).copied().flatten().unwrap_or(0);
+        let cpu = |usage: &Usage| usage.cpu.get(index).copied().flatten().unwrap_or_default();
         let grown = |to: &Usage| (resident(to) as f64 - resident(before) as f64) / n;
         let dial_cpu = cpu(up).saturating_sub(cpu(before));
         let hold_cpu = cpu(end).saturating_sub(cpu(up));
@@ -314,7 +327,7 @@ pub(crate) fn idle(title: String, settings: Value, common: &Common, idled: &Idle
         lines.push(format!(
             "cpu        pid {pid}: {:.1} µs per connect; {:.3} cores while idle",
             micros_per(dial_cpu, u64::try_from(*connections).unwrap_or(u64::MAX)),
-            hold_cpu.as_secs_f64() / held.as_secs_f64().max(1e-9),
+            hold_cpu.as_secs_f64() / partial.as_secs_f64().max(1e-9),
         ));
         processes.push(json!({
             "pid": pid,
@@ -324,21 +337,21 @@ pub(crate) fn idle(title: String, settings: Value, common: &Common, idled: &Idle
             "bytes_per_connection": grown(up),
             "bytes_per_connection_end": grown(end),
             "cpu_us_per_connect": micros_per(dial_cpu, u64::try_from(*connections).unwrap_or(u64::MAX)),
-            "idle_cores": hold_cpu.as_secs_f64() / held.as_secs_f64().max(1e-9),
+            "idle_cores": hold_cpu.as_secs_f64() / partial.as_secs_f64().max(1e-9),
         }));
     }
     let own = up.own.saturating_sub(before.own);
     let own_cores = own.as_secs_f64() / dialled.took.as_secs_f64().max(1e-9);
     let own_per = micros_per(own, u64::try_from(*connections).unwrap_or(u64::MAX));
     let of_server = share(own, before, up);
-    let beside = of_server.map(|share| format!(", {:.0} % of the server's", 100.0 * share));
+    let comparison = of_server.map(|share| format!(", {:.0} % of the server's", 100.0 * share));
     lines.push(format!(
         "generator  {own_per:.2} µs per connect, {own_cores:.2} cores while dialling{}",
-        beside.unwrap_or_default()
+        comparison.unwrap_or_default()
     ));
     lines.push(format!(
         "check      {alive} of {connections} alive after {:.1} s, {ponged} answered the last PING",
-        held.as_secs_f64()
+        partial.as_secs_f64()
     ));
     let mut failures = Vec::new();
     if alive < connections {
@@ -352,7 +365,7 @@ pub(crate) fn idle(title: String, settings: Value, common: &Common, idled: &Idle
         "settings": settings,
         "connect": connect_json(dialled),
         "connack": dialled.latency.summary().json(),
-        "held_s": held.as_secs_f64(),
+        "held_s": partial.as_secs_f64(),
         "alive": alive,
         "ponged": ponged,
         "processes": processes,
@@ -366,7 +379,7 @@ pub(crate) fn idle(title: String, settings: Value, common: &Common, idled: &Idle
 }
 
 /// The measurements of the `requests` workload.
-pub(crate) struct Requested {
+pub(crate) struct RequestsMeasurement {
     pub(crate) latency: Summary,
     /// Total size of the response bodies.
     pub(crate) bytes: u64,
@@ -379,17 +392,17 @@ pub(crate) struct Requested {
 pub(crate) fn requests(
     title: String,
     settings: Value,
-    common: &Common,
-    requested: &Requested,
+    common: &CommonArgs,
+    requested: &RequestsMeasurement,
 ) -> Report {
-    let Requested { latency, bytes, elapsed, before, after } = requested;
+    let RequestsMeasurement { latency, bytes, elapsed, before, after } = requested;
     let seconds = elapsed.as_secs_f64().max(1e-9);
     let rate = latency.count as f64 / seconds;
-    let answer = *bytes as f64 / latency.count.max(1) as f64;
+    let response = *bytes as f64 / latency.count.max(1) as f64;
     let mut lines = vec![
         title,
         format!(
-            "responses  {} in {seconds:.2} s = {}/s, {answer:.0} B each",
+            "responses  {} in {seconds:.2} s = {}/s, {response:.0} B each",
             thousands(latency.count),
             thousands_f(rate)
         ),
@@ -404,7 +417,7 @@ pub(crate) fn requests(
         "settings": settings,
         "answered": latency.count,
         "per_s": rate,
-        "bytes_per_answer": answer,
+        "bytes_per_answer": response,
         "latency": latency.json(),
         "unit": unit.name,
         "processes": processes,
@@ -418,7 +431,7 @@ pub(crate) fn requests(
     Report { lines, json, failures }
 }
 
-fn connected(dialled: &Dialled) -> String {
+fn connected(dialled: &DialStats) -> String {
     let summary = dialled.latency.summary();
     format!(
         "connected  {} in {:.2} s = {}/s, {} retries",
@@ -429,7 +442,7 @@ fn connected(dialled: &Dialled) -> String {
     )
 }
 
-fn connect_json(dialled: &Dialled) -> Value {
+fn connect_json(dialled: &DialStats) -> Value {
     let summary = dialled.latency.summary();
     json!({
         "connections": summary.count,
@@ -440,8 +453,8 @@ fn connect_json(dialled: &Dialled) -> Value {
 }
 
 /// Merges the connection statistics of concurrent threads.
-pub(crate) fn join_dialled(parts: &[Dialled]) -> anyhow::Result<Dialled> {
-    let mut all = Dialled { took: Duration::ZERO, latency: Latency::new()?, again: 0 };
+pub(crate) fn merge_dial_stats(parts: &[DialStats]) -> anyhow::Result<DialStats> {
+    let mut all = DialStats { took: Duration::ZERO, latency: Latency::new()?, again: 0 };
     for part in parts {
         all.took = all.took.max(part.took);
         all.latency.merge(&part.latency)?;
@@ -488,8 +501,8 @@ fn reasons(counts: &Counts) -> String {
 pub(crate) fn thousands(n: u64) -> String {
     let digits = n.to_string();
     let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -498,9 +511,9 @@ pub(crate) fn thousands(n: u64) -> String {
 }
 
 /// Formats a number with a precision suited to its magnitude.
-pub(crate) fn number(n: f64) -> String {
+pub(crate) fn format_number(n: f64) -> String {
     match n {
-        n if n < 0.0 => format!("-{}", number(-n)),
+        n if n < 0.0 => format!("-{}", format_number(-n)),
         n if n >= 1_000.0 => thousands_f(n),
         n if n >= 100.0 => format!("{n:.0}"),
         n if n >= 10.0 => format!("{n:.1}"),
@@ -517,11 +530,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_open_loop_that_is_behind_says_so() {
-        let told = |rate, acked| behind(rate, Duration::from_secs(5), acked);
-        assert_eq!((told(Some(1_000.0), 4_800), told(None, 0)), (None, None));
-        let told = told(Some(1_000.0), 4_600).unwrap_or_default();
-        assert!(told.contains("below the target of 1,000/s"), "{told}");
+    fn rate_shortfall_is_reported() {
+        let text = |rate, acked| shortfall_warning(rate, Duration::from_secs(5), acked);
+        assert_eq!((text(Some(1_000.0), 4_800), text(None, 0)), (None, None));
+        let text = text(Some(1_000.0), 4_600).unwrap_or_default();
+        assert!(text.contains("below the target of 1,000/s"), "{text}");
     }
 
     #[test]

@@ -9,15 +9,15 @@ use anyhow::{Context, ensure};
 use memchr::memmem;
 use serde_json::{Value, json};
 
-use crate::args::{Common, RequestsArgs, Route};
+use crate::args::{CommonArgs, RequestsArgs, Route};
 use crate::engine::nanos;
-use crate::http::{Api, SILENCE_MAX, authority_of};
+use crate::http::{Api, READ_TIMEOUT, authority_of};
 use crate::latency::{Latency, Summary};
-use crate::live::{Live, Told};
+use crate::live::{Progress, ProgressLine};
 use crate::process::Usage;
-use crate::report::{self, Report, Requested};
+use crate::report::{self, Report, RequestsMeasurement};
 use crate::schedule::Window;
-use crate::setup::{api, make_group, prepare, run_number, spread};
+use crate::setup::{api, create_group, new_run_id, prepare, run_parallel};
 
 /// Maximum response size in bytes.
 const RESPONSE_SIZE_MAX: usize = 64 << 20;
@@ -46,24 +46,24 @@ pub(crate) struct StatusError {
 }
 
 /// The request that one connection repeats.
-struct Question {
+struct RequestTemplate {
     path: &'static str,
     /// Body fragments, joined by a unique ID for each request.
     body: Vec<String>,
     /// A substring of every valid response.
-    wanted: &'static str,
+    expected: &'static str,
 }
 
 /// Runs the workload.
 pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
     let RequestsArgs { common, route, connections, channels, size, warmup, duration } = args;
     prepare(common)?;
-    let run = run_number(common.seed);
-    let questions = match route {
+    let run = new_run_id(common.seed);
+    let templates = match route {
         Route::Sync => conversations(common, *connections, *channels, *size, run)?,
         Route::History => histories(common, *connections, *size, run)?,
         Route::Send => sends(common, *connections, *size, run),
-        Route::First => firsts(common, *connections, *size),
+        Route::First => first_messages(common, *connections, *size),
         Route::Commands => commands(common, *connections, *size, run)?,
     };
     let authorities: Vec<String> = common.all_http().map(authority_of).collect::<Result<_, _>>()?;
@@ -71,15 +71,15 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
     let start = OnceLock::new();
     let before = OnceLock::new();
     let after = OnceLock::new();
-    let meet = Barrier::new(questions.len());
-    let work: Vec<(usize, Question)> = questions.into_iter().enumerate().collect();
-    let live = Live::of(work.len(), work.len(), "answered");
-    let parts = spread(&work, |_, (place, question)| -> anyhow::Result<(Latency, u64)> {
+    let barrier = Barrier::new(templates.len());
+    let work: Vec<(usize, RequestTemplate)> = templates.into_iter().enumerate().collect();
+    let live = ProgressLine::if_terminal(work.len(), work.len(), "answered");
+    let parts = run_parallel(&work, |_, (index, template)| -> anyhow::Result<(Latency, u64)> {
         let connected = Connection::open(
-            authorities.get(place % authorities.len()).map_or("", String::as_str),
+            authorities.get(index % authorities.len()).map_or("", String::as_str),
             token,
         );
-        meet.wait();
+        barrier.wait();
         let mut connection = connected?;
         let start: Instant = *start.get_or_init(Instant::now);
         let (begin, end) = (start + *warmup, start + *warmup + *duration);
@@ -88,31 +88,31 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
             live.begin(Window::new(0, *warmup, *duration));
         }
         for number in 0u64.. {
-            let asked = Instant::now();
-            if asked >= end {
+            let sent_at = Instant::now();
+            if sent_at >= end {
                 break;
             }
-            if asked >= begin {
-                before.get_or_init(|| (asked, Usage::read(common)));
+            if sent_at >= begin {
+                before.get_or_init(|| (sent_at, Usage::read(common)));
             }
-            let body = question.body.join(&format!("{run:x}-{place}-{number}"));
-            let answer = connection.ask(question.path, &body)?;
+            let body = template.body.join(&format!("{run:x}-{index}-{number}"));
+            let response = connection.request(template.path, &body)?;
             ensure!(
-                memmem::find(answer, question.wanted.as_bytes()).is_some(),
+                memmem::find(response, template.expected.as_bytes()).is_some(),
                 "unexpected response from {}: {}",
-                question.path,
-                String::from_utf8_lossy(answer.get(..200).unwrap_or(answer)),
+                template.path,
+                String::from_utf8_lossy(response.get(..200).unwrap_or(response)),
             );
             if let Some(live) = &live {
-                let told = || {
+                let progress = || {
                     let Summary { count, p99, .. } = latency.summary();
-                    Told { done: count, errors: 0, p99: p99 / 1000 }
+                    Progress { done: count, errors: 0, p99: p99 / 1000 }
                 };
-                live.tell(*place, nanos(start.elapsed()), told);
+                live.update(*index, nanos(start.elapsed()), progress);
             }
-            if asked >= begin {
-                latency.record(u64::try_from(asked.elapsed().as_nanos()).unwrap_or(u64::MAX));
-                bytes += u64::try_from(answer.len()).unwrap_or(0);
+            if sent_at >= begin {
+                latency.record(u64::try_from(sent_at.elapsed().as_nanos()).unwrap_or(u64::MAX));
+                bytes += u64::try_from(response.len()).unwrap_or(0);
             }
         }
         after.get_or_init(|| (Instant::now(), Usage::read(common)));
@@ -129,12 +129,12 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
     }
     let title = format!(
         "requests   {} on {}, {connections} connections, one request in flight each",
-        route.words(),
+        route.path(),
         common.http()
     );
     let settings = json!({
         "workload": "requests",
-        "route": route.words(),
+        "route": route.path(),
         "target": common.http(),
         "connections": connections,
         "channels": channels,
@@ -143,44 +143,45 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
         "duration_s": duration.as_secs_f64(),
     });
     let elapsed = ended.saturating_duration_since(began);
-    let requested = Requested { latency: latency.summary(), bytes, elapsed, before, after };
+    let requested =
+        RequestsMeasurement { latency: latency.summary(), bytes, elapsed, before, after };
     Ok(report::requests(title, settings, common, &requested))
 }
 
 /// Creates users with `channels` conversations of one message each.
 fn conversations(
-    common: &Common,
+    common: &CommonArgs,
     connections: usize,
     channels: usize,
     size: usize,
     run: u64,
-) -> anyhow::Result<Vec<Question>> {
+) -> anyhow::Result<Vec<RequestTemplate>> {
     let api = api(common);
     let uids: Vec<String> =
         (0..connections).map(|i| format!("{}-s{run:x}-{i}", common.prefix)).collect();
-    for place in 0..channels {
-        let group = format!("{}-s{run:x}-g{place}", common.prefix);
-        make_group(&api, &group, &uids)?;
+    for index in 0..channels {
+        let group = format!("{}-s{run:x}-g{index}", common.prefix);
+        create_group(&api, &group, &uids)?;
         send(&api, (&group, 2), size)?;
     }
-    let question = |uid: String| Question {
+    let template = |uid: String| RequestTemplate {
         path: "/conversation/sync",
         body: vec![
             format!(r#"{{"uid":"{uid}","version":0,"last_msg_seqs":"","msg_count":1,"x":""#),
             r#""}"#.to_owned(),
         ],
-        wanted: "\"recents\":[{",
+        expected: "\"recents\":[{",
     };
-    Ok(uids.into_iter().map(question).collect())
+    Ok(uids.into_iter().map(template).collect())
 }
 
 /// Populates channels whose history is then read.
 fn histories(
-    common: &Common,
+    common: &CommonArgs,
     connections: usize,
     size: usize,
     run: u64,
-) -> anyhow::Result<Vec<Question>> {
+) -> anyhow::Result<Vec<RequestTemplate>> {
     let api = api(common);
     let groups: Vec<String> =
         (0..connections).map(|i| format!("{}-h{run:x}-{i}", common.prefix)).collect();
@@ -189,7 +190,7 @@ fn histories(
             send(&api, (group, 2), size)?;
         }
     }
-    let question = |group: String| Question {
+    let template = |group: String| RequestTemplate {
         path: "/channel/messagesync",
         body: vec![
             format!(
@@ -197,17 +198,17 @@ fn histories(
             ),
             r#""}"#.to_owned(),
         ],
-        wanted: "\"message_seq\":60,",
+        expected: "\"message_seq\":60,",
     };
-    Ok(groups.into_iter().map(question).collect())
+    Ok(groups.into_iter().map(template).collect())
 }
 
 /// Direct messages within fixed pairs.
-fn sends(common: &Common, connections: usize, size: usize, run: u64) -> Vec<Question> {
+fn sends(common: &CommonArgs, connections: usize, size: usize, run: u64) -> Vec<RequestTemplate> {
     let payload = payload(size);
-    let question = |i: usize| {
+    let template = |i: usize| {
         let uid = format!("{}-p{run:x}-{i}", common.prefix);
-        Question {
+        RequestTemplate {
             path: "/message/send",
             body: vec![
                 format!(
@@ -215,34 +216,34 @@ fn sends(common: &Common, connections: usize, size: usize, run: u64) -> Vec<Ques
                 ),
                 r#""}"#.to_owned(),
             ],
-            wanted: "\"message_id\":",
+            expected: "\"message_id\":",
         }
     };
-    (0..connections).map(question).collect()
+    (0..connections).map(template).collect()
 }
 
 /// Direct messages that each have a new sender and a new recipient.
-fn firsts(common: &Common, connections: usize, size: usize) -> Vec<Question> {
+fn first_messages(common: &CommonArgs, connections: usize, size: usize) -> Vec<RequestTemplate> {
     let (prefix, payload) = (&common.prefix, payload(size));
-    let question = |_| Question {
+    let template = |_| RequestTemplate {
         path: "/message/send",
         body: vec![
             format!(r#"{{"header":{{"red_dot":1}},"from_uid":"{prefix}-f"#),
             format!(r#"","channel_id":"{prefix}-t"#),
             format!(r#"","channel_type":1,"payload":"{payload}"}}"#),
         ],
-        wanted: "\"message_id\":",
+        expected: "\"message_id\":",
     };
-    (0..connections).map(question).collect()
+    (0..connections).map(template).collect()
 }
 
 /// Creates users with missed command messages, which are fetched but never acknowledged.
 fn commands(
-    common: &Common,
+    common: &CommonArgs,
     connections: usize,
     size: usize,
     run: u64,
-) -> anyhow::Result<Vec<Question>> {
+) -> anyhow::Result<Vec<RequestTemplate>> {
     let api = api(common);
     let uids: Vec<String> =
         (0..connections).map(|i| format!("{}-m{run:x}-{i}", common.prefix)).collect();
@@ -251,12 +252,12 @@ fn commands(
             send_with(&api, &json!({ "sync_once": 1 }), (uid, 1), size)?;
         }
     }
-    let question = |uid: String| Question {
+    let template = |uid: String| RequestTemplate {
         path: "/message/sync",
         body: vec![format!(r#"{{"uid":"{uid}","limit":{PAGE_COUNT},"x":""#), r#""}"#.to_owned()],
-        wanted: "\"message_seq\":50,",
+        expected: "\"message_seq\":50,",
     };
-    Ok(uids.into_iter().map(question).collect())
+    Ok(uids.into_iter().map(template).collect())
 }
 
 /// Stores a message in the channel with this ID and type.
@@ -287,26 +288,27 @@ pub(crate) fn payload(size: usize) -> String {
 
 impl Connection {
     pub(crate) fn open(authority: &str, token: Option<&str>) -> anyhow::Result<Self> {
-        let proof = token.map(|token| format!("token: {token}\r\n")).unwrap_or_default();
-        Self::with_proof(authority, &proof)
+        let auth_header = token.map(|token| format!("token: {token}\r\n")).unwrap_or_default();
+        Self::with_auth(authority, &auth_header)
     }
 
     /// Opens a connection that uses a manager's bearer token.
-    pub(crate) fn of_manager(authority: &str, login: &str) -> anyhow::Result<Self> {
-        Self::with_proof(authority, &format!("Authorization: Bearer {login}\r\n"))
+    pub(crate) fn open_manager(authority: &str, login: &str) -> anyhow::Result<Self> {
+        Self::with_auth(authority, &format!("Authorization: Bearer {login}\r\n"))
     }
 
     /// `auth_header` is a complete header line, or empty.
-    fn with_proof(authority: &str, proof: &str) -> anyhow::Result<Self> {
+    fn with_auth(authority: &str, auth_header: &str) -> anyhow::Result<Self> {
         let socket = crate::http::connect(authority)?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(SILENCE_MAX))?;
-        let headers = format!("Host: {authority}\r\nContent-Type: application/json\r\n{proof}");
+        socket.set_read_timeout(Some(READ_TIMEOUT))?;
+        let headers =
+            format!("Host: {authority}\r\nContent-Type: application/json\r\n{auth_header}");
         Ok(Self { socket, headers, request: Vec::new(), received: vec![0; READ_SIZE] })
     }
 
     /// Sends a GET, or a POST if `body` is not empty. Returns the body of a 200 response.
-    pub(crate) fn ask(&mut self, path: &str, body: &str) -> anyhow::Result<&[u8]> {
+    pub(crate) fn request(&mut self, path: &str, body: &str) -> anyhow::Result<&[u8]> {
         let Self { socket, headers, request, received } = self;
         request.clear();
         let (method, size) = (if body.is_empty() { "GET" } else { "POST" }, body.len());
@@ -319,7 +321,7 @@ impl Connection {
         loop {
             if whole.is_none()
                 && let Some((status, start, size)) =
-                    head_of(received.get(..filled).unwrap_or_default())?
+                    parse_head(received.get(..filled).unwrap_or_default())?
             {
                 ensure!(status == 200, StatusError { path: path.to_owned(), status });
                 whole = Some((start, size.map(|size| start + size)));
@@ -334,7 +336,10 @@ impl Connection {
                     return Ok(received.get(start..filled).unwrap_or_default());
                 }
                 Some((_, None)) if filled == received.len() => {
-                    ensure!(filled <= RESPONSE_SIZE_MAX, "response too large: more than {filled} bytes");
+                    ensure!(
+                        filled <= RESPONSE_SIZE_MAX,
+                        "response too large: more than {filled} bytes"
+                    );
                     received.resize(2 * filled, 0);
                 }
                 _ => {}
@@ -353,22 +358,25 @@ const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
 
 /// Returns the status, body offset and body size once the head is complete. The size is `None` for
 /// a chunked body.
-fn head_of(received: &[u8]) -> anyhow::Result<Option<(u16, usize, Option<usize>)>> {
-    let Some(place) = memmem::find(received, b"\r\n\r\n") else {
+fn parse_head(received: &[u8]) -> anyhow::Result<Option<(u16, usize, Option<usize>)>> {
+    let Some(index) = memmem::find(received, b"\r\n\r\n") else {
         return Ok(None);
     };
-    let head = String::from_utf8_lossy(received.get(..place).unwrap_or_default());
+    let head = String::from_utf8_lossy(received.get(..index).unwrap_or_default());
     let status = head.split_whitespace().nth(1).and_then(|status| status.parse().ok());
-    let field = |wanted: &str| {
+    let field = |expected: &str| {
         let fields = head.lines().filter_map(|line| line.split_once(':'));
-        let mut found = fields.filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
+        let mut found = fields.filter(|(name, _)| name.eq_ignore_ascii_case(expected));
         found.next().map(|(_, value)| value.trim())
     };
     let size: Option<usize> = field("content-length").and_then(|size| size.parse().ok());
     let is_chunked = field("transfer-encoding").is_some_and(|how| how == "chunked");
     ensure!(size.is_some() || is_chunked, "response has no Content-Length");
-    ensure!(size.is_none_or(|size| size <= RESPONSE_SIZE_MAX), "response too large: {size:?} bytes");
-    Ok(Some((status.context("no HTTP status")?, place + 4, size)))
+    ensure!(
+        size.is_none_or(|size| size <= RESPONSE_SIZE_MAX),
+        "response too large: {size:?} bytes"
+    );
+    Ok(Some((status.context("no HTTP status")?, index + 4, size)))
 }
 
 #[cfg(test)]
@@ -377,19 +385,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_known_by_its_head() {
-        assert_eq!(head_of(b"HTTP/1.1 200 OK\r\nContent-Le").unwrap(), None);
+    fn parses_response_head() {
+        assert_eq!(parse_head(b"HTTP/1.1 200 OK\r\nContent-Le").unwrap(), None);
         let whole = b"HTTP/1.1 200 OK\r\nx: y\r\ncontent-length: 2\r\n\r\n{}";
-        assert_eq!(head_of(whole).unwrap(), Some((200, 46 - 2, Some(2))));
-        assert!(head_of(b"HTTP/1.1 200 OK\r\n\r\n").is_err());
+        assert_eq!(parse_head(whole).unwrap(), Some((200, 46 - 2, Some(2))));
+        assert!(parse_head(b"HTTP/1.1 200 OK\r\n\r\n").is_err());
         let chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n";
-        assert_eq!(head_of(chunked).unwrap(), Some((200, 47, None)));
+        assert_eq!(parse_head(chunked).unwrap(), Some((200, 47, None)));
         let large = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n";
-        assert!(head_of(large).is_err());
+        assert!(parse_head(large).is_err());
     }
 
     #[test]
-    fn payloads_are_base64_of_about_the_wanted_size() {
+    fn payload_has_requested_size() {
         assert_eq!(payload(0), "eHh4");
         assert_eq!(payload(128).len(), 43 * 4);
     }

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::figures::{self, Figure};
-use crate::report::{Report, number};
+use crate::figures::{self, Metric};
+use crate::report::{Report, format_number};
 
 /// Runs `count` rounds and merges their reports. The detailed report is that of the median round.
 pub(crate) fn rounds(
@@ -23,7 +23,7 @@ pub(crate) fn rounds(
 
 fn join(reports: Vec<Report>) -> anyhow::Result<Report> {
     let jsons: Vec<Value> = reports.iter().map(|report| report.json.clone()).collect();
-    let figures = Figure::of(&jsons.iter().collect::<Vec<_>>());
+    let metrics = Metric::from_runs(&jsons.iter().collect::<Vec<_>>());
     let count = reports.len();
     let failures = reports.iter().enumerate().flat_map(|(round, report)| {
         report.failures.iter().map(move |failure| match count {
@@ -32,18 +32,18 @@ fn join(reports: Vec<Report>) -> anyhow::Result<Report> {
         })
     });
     let failures = failures.collect();
-    let middle = middle(&figures);
+    let middle = median_round(&metrics);
     let mut report =
         reports.into_iter().nth(middle).ok_or_else(|| anyhow::anyhow!("nothing was run"))?;
     report.failures = failures;
-    report.add("figures", figures::json(&figures));
+    report.add("figures", figures::json(&metrics));
     if count > 1 {
         report.lines.push(String::new());
         report.lines.push(format!(
             "Round {} of {count} is shown above. All rounds: median, noise (half the range), range",
             middle + 1
         ));
-        report.lines.extend(figures.iter().map(line));
+        report.lines.extend(metrics.iter().map(line));
         report.add("rounds", json!(jsons));
     }
     Ok(report)
@@ -51,32 +51,32 @@ fn join(reports: Vec<Report>) -> anyhow::Result<Report> {
 
 /// The round with the lower median of a headline metric. Prefers a metric that varies, because a
 /// fixed rate is the same in every round.
-fn middle(figures: &[Figure]) -> usize {
-    let headlines = || figures.iter().filter(|figure| is_headline(figure));
-    let figure = headlines().find(|figure| figure.spread().noise() >= 1.0);
-    let Some(figure) = figure.or_else(|| headlines().next()) else { return 0 };
-    let mut places: Vec<(usize, f64)> = figure.values.iter().copied().enumerate().collect();
-    places.sort_by(|a, b| a.1.total_cmp(&b.1));
-    places.get((places.len().max(1) - 1) / 2).map_or(0, |place| place.0)
+fn median_round(metrics: &[Metric]) -> usize {
+    let headlines = || metrics.iter().filter(|metric| is_headline(metric));
+    let metric = headlines().find(|metric| metric.spread().noise() >= 1.0);
+    let Some(metric) = metric.or_else(|| headlines().next()) else { return 0 };
+    let mut ranked: Vec<(usize, f64)> = metric.values.iter().copied().enumerate().collect();
+    ranked.sort_by(|a, b| a.1.total_cmp(&b.1));
+    ranked.get((ranked.len().max(1) - 1) / 2).map_or(0, |index| index.0)
 }
 
 /// Whether a metric is a primary result: a rate or a p99.
-fn is_headline(figure: &Figure) -> bool {
-    figure.name.ends_with("p99_us") || figure.kind.unit == "/s"
+fn is_headline(metric: &Metric) -> bool {
+    metric.name.ends_with("p99_us") || metric.kind.unit == "/s"
 }
 
-fn line(figure: &Figure) -> String {
-    let spread = figure.spread();
-    let range = format!("{} to {}", number(spread.low), number(spread.high));
-    format!("  {:<32} {:<26} {range}", figure.label, figure.told())
+fn line(metric: &Metric) -> String {
+    let spread = metric.spread();
+    let range = format!("{} to {}", format_number(spread.low), format_number(spread.high));
+    format!("  {:<32} {:<26} {range}", metric.label, metric.format_median())
 }
 
 /// A one-line summary printed after each round.
 fn brief(json: &Value) -> String {
-    let figures = Figure::of(&[json]);
-    let told = figures.iter().filter(|figure| is_headline(figure)).take(5);
-    let told = told.map(|figure| format!("{} {}", figure.label, figure.told()));
-    told.collect::<Vec<_>>().join(", ")
+    let metrics = Metric::from_runs(&[json]);
+    let shown = metrics.iter().filter(|metric| is_headline(metric)).take(5);
+    let shown = shown.map(|metric| format!("{} {}", metric.label, metric.format_median()));
+    shown.collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_runs_become_one_report_with_their_noise() {
+    fn rounds_merge_with_noise() {
         let mut rates = [1_000.0, 3_000.0, 1_200.0].into_iter();
         let report = rounds(3, || {
             let rate = rates.next().unwrap();
@@ -111,14 +111,14 @@ mod tests {
     }
 
     #[test]
-    fn where_the_rate_was_given_latency_tells_the_rounds_apart() {
+    fn latency_selects_median_round_at_fixed_rate() {
         let jsons = [(1_000, 9), (1_001, 2), (999, 5)]
             .map(|(rate, p99)| json!({ "acked_per_s": rate, "sendack": { "p99_us": p99 } }));
-        assert_eq!(middle(&Figure::of(&jsons.iter().collect::<Vec<_>>())), 2);
+        assert_eq!(median_round(&Metric::from_runs(&jsons.iter().collect::<Vec<_>>())), 2);
     }
 
     #[test]
-    fn one_run_stays_as_it_is() {
+    fn single_round_is_unchanged() {
         let json = json!({ "per_s": 5 });
         let report = rounds(1, || {
             Ok(Report { lines: Vec::new(), json: json.clone(), failures: Vec::new() })

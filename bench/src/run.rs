@@ -7,24 +7,24 @@ use anyhow::Context;
 use serde_json::{Value, json};
 
 use crate::agents::coordinate;
-use crate::args::{Common, FanoutArgs, Load, SendArgs, Until, Workload};
-use crate::chat::{Chat, Pace};
-use crate::client::{Profile, Tally};
+use crate::args::{CommonArgs, FanoutArgs, Load, SendArgs, Until, Workload};
+use crate::chat::{Pace, Traffic};
+use crate::client::{ClientStats, Profile};
 use crate::counts::Counts;
-use crate::drive::{Heed, Watch, drive};
-use crate::engine::{Dialled, Engine, nanos};
-use crate::history::prove;
+use crate::drive::{Monitor, Observers, drive};
+use crate::engine::{DialStats, Engine, nanos};
+use crate::history::check_history;
 use crate::layout::{Channel, Layout, Members, Routes};
-use crate::live::{Live, Teller};
+use crate::live::{ProgressHandle, ProgressLine};
 use crate::process::Usage;
-use crate::report::{self, Measured, Report, Unit};
+use crate::report::{self, Measurement, Report, Unit};
 use crate::schedule::{Schedule, Window};
 use crate::setup::{
-    Shares, api, make_group, pace_words, prepare, profile, register, resolve, run_number, settings,
-    speech, spread,
+    Shares, api, create_group, describe_pace, describe_target, new_run_id, prepare, profile,
+    register, resolve, run_parallel, settings,
 };
-use crate::speaker::Speech;
-use crate::wire::Wire as _;
+use crate::speaker::ServerKind;
+use crate::wire::Connections as _;
 
 /// A messaging workload that is ready to run.
 pub(crate) struct Plan {
@@ -40,13 +40,13 @@ pub(crate) struct Plan {
 }
 
 /// Runs `send` or `fanout`, locally or on agents.
-pub(crate) fn messages(workload: &Workload, cues: &Cues<'_>) -> anyhow::Result<Report> {
-    let plan = Plan::of(workload)?;
+pub(crate) fn run_messages(workload: &Workload, hooks: &RunHooks<'_>) -> anyhow::Result<Report> {
+    let plan = Plan::for_workload(workload)?;
     let common = workload.common();
     let load = workload.load().context("no load")?;
     let Plan { title, settings, counts_deliveries, layouts, in_flight, until } = plan;
     let measured = if common.agents.is_empty() {
-        chat(common, load, layouts, in_flight, until, cues)?
+        run_layouts(common, load, layouts, in_flight, until, hooks)?
     } else {
         coordinate(workload, load)?
     };
@@ -54,11 +54,11 @@ pub(crate) fn messages(workload: &Workload, cues: &Cues<'_>) -> anyhow::Result<R
         true => Unit { name: "delivery", count: measured.counts.window_delivered },
         false => Unit { name: "send", count: measured.counts.window_acked },
     };
-    Ok(report::chat(title, settings, common, load, &unit, &measured))
+    Ok(report::messaging(title, settings, common, load, &unit, &measured))
 }
 
 impl Plan {
-    pub(crate) fn of(workload: &Workload) -> anyhow::Result<Plan> {
+    pub(crate) fn for_workload(workload: &Workload) -> anyhow::Result<Plan> {
         match workload {
             Workload::Send(args) => Plan::send(args),
             Workload::Fanout(args) => Plan::fanout(args),
@@ -107,9 +107,9 @@ impl Plan {
             "send       {} connections{}, {}, {} B, {}",
             n,
             if *offline { " to offline users" } else { "" },
-            pace_words(load, *in_flight, "each"),
+            describe_pace(load, *in_flight, "each"),
             load.size,
-            speech(common),
+            describe_target(common),
         );
         let own = json!({
             "workload": "send", "connections": n, "in_flight": in_flight, "offline": offline,
@@ -141,9 +141,9 @@ impl Plan {
         };
         let title = format!(
             "fanout     {members} members online, {senders} senders, {}, {} B, {}",
-            pace_words(load, *in_flight, "in total"),
+            describe_pace(load, *in_flight, "in total"),
             load.size,
-            speech(common),
+            describe_target(common),
         );
         let own = json!({
             "workload": "fanout", "members": members, "senders": senders, "in_flight": in_flight,
@@ -162,92 +162,99 @@ impl Plan {
 
 /// Connects the clients of one thread.
 pub(crate) fn dial<'a>(
-    common: &Common,
+    common: &CommonArgs,
     profile: &'a Profile,
     clock: Instant,
     uids: &[String],
-    live: Teller<'_>,
-) -> anyhow::Result<(Engine<'a>, Dialled)> {
-    dial_while(common, profile, clock, uids, (live, &|| true))
+    progress: ProgressHandle<'_>,
+) -> anyhow::Result<(Engine<'a>, DialStats)> {
+    dial_while(common, profile, clock, uids, (progress, &|| true))
 }
 
 /// Like [`dial`], but aborts when `should_continue` returns false.
 fn dial_while<'a>(
-    common: &Common,
+    common: &CommonArgs,
     profile: &'a Profile,
     clock: Instant,
     uids: &[String],
-    (live, goes_on): (Teller<'_>, &dyn Fn() -> bool),
-) -> anyhow::Result<(Engine<'a>, Dialled)> {
+    (progress, should_continue): (ProgressHandle<'_>, &dyn Fn() -> bool),
+) -> anyhow::Result<(Engine<'a>, DialStats)> {
     let peers = resolve(common)?;
     let mut engine = Engine::new(profile, peers, common.sources(), clock, common.ping)?;
-    let at_a_time = common.dials.div_ceil(common.threads);
-    let dialled = engine.dial(uids, at_a_time, common.tries, live, &mut |_| goes_on())?;
+    let concurrency = common.dials.div_ceil(common.threads);
+    let dialled =
+        engine.dial(uids, concurrency, common.tries, progress, &mut |_| should_continue())?;
     Ok((engine, dialled))
 }
 
 /// Callbacks that observe and control a run.
-pub(crate) struct Cues<'a> {
+pub(crate) struct RunHooks<'a> {
     /// Polled while connecting. Returning false aborts the run.
-    pub(crate) goes_on: &'a (dyn Fn() -> bool + Sync),
+    pub(crate) should_continue: &'a (dyn Fn() -> bool + Sync),
     /// Called once all clients are connected. The load starts when it returns.
-    pub(crate) connected: &'a (dyn Fn() -> anyhow::Result<()> + Sync),
+    pub(crate) on_connected: &'a (dyn Fn() -> anyhow::Result<()> + Sync),
     /// Called when the load starts, with the clock origin and the window.
-    pub(crate) begun: &'a (dyn Fn(Instant, Window) + Sync),
+    pub(crate) on_start: &'a (dyn Fn(Instant, Window) + Sync),
     /// Observes each thread and can stop it.
-    pub(crate) heed: Heed<'a>,
+    pub(crate) monitor: Monitor<'a>,
 }
 
-impl Cues<'_> {
+impl RunHooks<'_> {
     /// No callbacks.
-    pub(crate) const NONE: Cues<'static> =
-        Cues { goes_on: &|| true, connected: &|| Ok(()), begun: &|_, _| (), heed: None };
+    pub(crate) const NONE: RunHooks<'static> = RunHooks {
+        should_continue: &|| true,
+        on_connected: &|| Ok(()),
+        on_start: &|_, _| (),
+        monitor: None,
+    };
 }
 
 /// Runs one layout per thread and merges the measurements.
-pub(crate) fn chat(
-    common: &Common,
+pub(crate) fn run_layouts(
+    common: &CommonArgs,
     load: &Load,
     layouts: Vec<Layout>,
     in_flight: Vec<Vec<usize>>,
     until: Until,
-    cues: &Cues<'_>,
-) -> anyhow::Result<Measured> {
+    hooks: &RunHooks<'_>,
+) -> anyhow::Result<Measurement> {
     prepare(common)?;
     let mut profile = profile(common, &load.size, true)?;
     for layout in &layouts {
         for group in layout.channels.iter().filter(|one| matches!(one.members, Members::All)) {
-            match common.target.speech {
-                Speech::Im => make_group(&api(common), &group.id, &layout.uids)?,
+            match common.target.server_kind {
+                ServerKind::Im => create_group(&api(common), &group.id, &layout.uids)?,
                 // Subscribing is enough to join.
-                Speech::Nats | Speech::Centrifugo => group.id.clone_into(&mut profile.channel),
+                ServerKind::Nats | ServerKind::Centrifugo => {
+                    group.id.clone_into(&mut profile.channel)
+                }
             }
         }
     }
     register(common, layouts.iter().flat_map(|layout| &layout.uids))?;
     let clock = Instant::now();
     let threads = layouts.len();
-    let meet = Barrier::new(threads);
+    let barrier = Barrier::new(threads);
     let start = OnceLock::new();
-    let run = run_number(common.seed);
+    let run = new_run_id(common.seed);
     let connections = layouts.iter().map(|layout| layout.uids.len()).sum();
-    let live = Live::of(threads, connections, "acked");
+    let progress = ProgressLine::if_terminal(threads, connections, "acked");
     let work: Vec<(Layout, Vec<usize>)> = layouts.into_iter().zip(in_flight).collect();
-    let parts = spread(&work, |thread, (layout, in_flight)| {
-        let live = live.as_ref().map(|live| (live, thread));
-        let watch = (live, cues.goes_on as &dyn Fn() -> bool);
-        let dialled = dial_while(common, &profile, clock, &layout.uids, watch);
-        meet.wait();
+    let parts = run_parallel(&work, |thread, (layout, in_flight)| {
+        let progress = progress.as_ref().map(|progress| (progress, thread));
+        let observers = (progress, hooks.should_continue as &dyn Fn() -> bool);
+        let dialled = dial_while(common, &profile, clock, &layout.uids, observers);
+        barrier.wait();
         let (mut engine, dialled) = dialled?;
         let window: &Result<Window, String> = start.get_or_init(|| {
-            (cues.connected)().map_err(|error| format!("{error:#}"))?;
+            (hooks.on_connected)().map_err(|error| format!("{error:#}"))?;
             let window = Window::new(engine.now() + 1_000_000, load.warmup, load.duration);
-            (cues.begun)(clock, window);
+            (hooks.on_start)(clock, window);
             Ok(window)
         });
         let window = window.clone().map_err(anyhow::Error::msg)?;
-        if let Some((live, _)) = live {
-            live.begin(window);
+        if let Some((progress, _)) = progress {
+            progress.begin(window);
         }
         let pace = match load.rate {
             None => Pace::Closed { in_flight: in_flight.clone(), until },
@@ -258,18 +265,18 @@ pub(crate) fn chat(
             }
         };
         let run = run.wrapping_add(u64::try_from(thread).unwrap_or(0));
-        let most =
+        let limit =
             load.messages.map_or(u64::MAX, |n| u64::try_from(n.div_ceil(threads)).unwrap_or(0));
-        let mut chat = Chat::new(layout.clone(), pace, run, window, most)?;
+        let mut traffic = Traffic::new(layout.clone(), pace, run, window, limit)?;
         let is_first = thread == 0;
         let read = || Usage::read(common);
         let usage: Option<&dyn Fn() -> Usage> = if is_first { Some(&read) } else { None };
-        let watch = Watch { usage, live, heed: cues.heed };
-        let usage = drive(&mut engine, &mut chat, window, nanos(load.drain), &watch)?;
-        Ok((dialled, engine.tally(), chat.finish(), usage))
+        let observers = Observers { usage, progress, monitor: hooks.monitor };
+        let usage = drive(&mut engine, &mut traffic, window, nanos(load.drain), &observers)?;
+        Ok((dialled, engine.client_stats(), traffic.finish(), usage))
     })?;
     let mut counts = Counts::new()?;
-    let mut tally = Tally::default();
+    let mut tally = ClientStats::default();
     let mut dialled = Vec::new();
     let mut usage = None;
     for part in parts {
@@ -280,10 +287,10 @@ pub(crate) fn chat(
         dialled.push(part.0);
         usage = usage.or(part.3);
     }
-    drop(live);
+    drop(progress);
     let (elapsed, before, after) = usage.context("nothing was measured")?;
-    let proof = prove(common, &counts.samples, &profile.payloads);
-    let dialled = report::join_dialled(&dialled)?;
+    let proof = check_history(common, &counts.samples, &profile.payloads);
+    let dialled = report::merge_dial_stats(&dialled)?;
     let generators = Vec::new();
-    Ok(Measured { counts, tally, dialled, elapsed, before, after, proof, generators })
+    Ok(Measurement { counts, tally, dialled, elapsed, before, after, proof, generators })
 }

@@ -27,7 +27,7 @@ impl Window {
     }
 
     /// Whether a time is within the measurement window.
-    pub(crate) fn has(&self, at: u64) -> bool {
+    pub(crate) fn contains(&self, at: u64) -> bool {
         (self.begin..self.end).contains(&at)
     }
 }
@@ -44,19 +44,19 @@ pub(crate) struct Schedule {
     offset: f64,
     /// Index of the next send. Uniform offsets are multiples of it, so rounding errors do not
     /// accumulate.
-    place: u64,
-    dice: Option<Box<ChaCha8Rng>>,
+    index: u64,
+    rng: Option<Box<ChaCha8Rng>>,
 }
 
 impl Schedule {
     /// `rate` per second from `start` up to `end`.
     pub(crate) fn new(start: u64, end: u64, rate: f64, arrivals: Arrivals, seed: u64) -> Schedule {
-        let dice =
+        let rng =
             (arrivals == Arrivals::Poisson).then(|| Box::new(ChaCha8Rng::seed_from_u64(seed)));
         let step = if arrivals == Arrivals::Batched { BATCH_INTERVAL } else { 1 };
         let mut schedule =
-            Schedule { start, end, step, gap: 1e9 / rate, offset: 0.0, place: 0, dice };
-        if schedule.dice.is_some() {
+            Schedule { start, end, step, gap: 1e9 / rate, offset: 0.0, index: 0, rng };
+        if schedule.rng.is_some() {
             schedule.advance();
         }
         schedule
@@ -76,14 +76,14 @@ impl Schedule {
     }
 
     fn advance(&mut self) {
-        match &mut self.dice {
+        match &mut self.rng {
             None => {
-                self.place += 1;
-                self.offset = self.place as f64 * self.gap;
+                self.index += 1;
+                self.offset = self.index as f64 * self.gap;
             }
-            Some(dice) => {
+            Some(rng) => {
                 // Uniform in (0, 1], so that the logarithm is finite.
-                let uniform = ((dice.next_u64() >> 11) + 1) as f64 / (1u64 << 53) as f64;
+                let uniform = ((rng.next_u64() >> 11) + 1) as f64 / (1u64 << 53) as f64;
                 self.offset -= uniform.ln() * self.gap;
             }
         }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uniform_moments_do_not_drift_and_wait_for_nobody() {
+    fn uniform_schedule_does_not_drift_or_skip() {
         let mut schedule = Schedule::new(1_000, 1_000 + 2_000_000_000, 3.0, Arrivals::Uniform, 1);
         assert_eq!(schedule.take(999), None);
         assert_eq!(schedule.take(1_000), Some(1_000));
@@ -118,15 +118,15 @@ mod tests {
     }
 
     #[test]
-    fn poisson_moments_keep_the_rate_and_the_seed() {
+    fn poisson_schedule_keeps_rate_and_is_deterministic() {
         let count = |seed| {
             let mut schedule = Schedule::new(0, 10_000_000_000, 1000.0, Arrivals::Poisson, seed);
             std::iter::from_fn(|| schedule.take(u64::MAX)).collect::<Vec<_>>()
         };
-        let moments = count(7);
-        assert!(moments.len().abs_diff(10_000) < 400, "{}", moments.len());
-        assert!(moments.is_sorted());
-        assert_eq!(moments, count(7));
-        assert_ne!(moments, count(8));
+        let times = count(7);
+        assert!(times.len().abs_diff(10_000) < 400, "{}", times.len());
+        assert!(times.is_sorted());
+        assert_eq!(times, count(7));
+        assert_ne!(times, count(8));
     }
 }

@@ -12,7 +12,7 @@ const INTERVALS_MAX: u64 = 120;
 const WIDTHS: [u64; 12] =
     [100, 200, 500, 1_000, 2_000, 5_000, 10_000, 30_000, 60_000, 300_000, 900_000, 3_600_000];
 /// Larger latencies are clamped.
-const LONGEST_US: u64 = 3_600_000_000;
+const LATENCY_US_MAX: u64 = 3_600_000_000;
 
 /// The measurement window, divided into intervals.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,13 +54,13 @@ impl Series {
     }
 
     /// Ends the series when sending stopped.
-    pub(crate) fn cut(&mut self, end: u64) {
+    pub(crate) fn truncate(&mut self, end: u64) {
         self.end = self.end.min(end);
     }
 
     fn at(&mut self, now: u64) -> Option<&mut Interval> {
-        let place = now.checked_sub(self.begin)? / self.width;
-        self.intervals.get_mut(usize::try_from(place).ok()?)
+        let index = now.checked_sub(self.begin)? / self.width;
+        self.intervals.get_mut(usize::try_from(index).ok()?)
     }
 
     /// Records a successful SENDACK at `now` for a message scheduled at `intended`.
@@ -68,17 +68,17 @@ impl Series {
         if let Some(interval) = self.at(now) {
             interval.acked += 1;
         }
-        self.took(intended, now.saturating_sub(intended));
+        self.record_latency(intended, now.saturating_sub(intended));
     }
 
     /// Records a latency in ns in the interval where the message was scheduled.
-    pub(crate) fn took(&mut self, intended: u64, latency: u64) {
+    pub(crate) fn record_latency(&mut self, intended: u64, latency: u64) {
         let Some(interval) = self.at(intended) else { return };
         if interval.latency.is_none() {
-            interval.latency = Histogram::new_with_bounds(1, LONGEST_US, 2).ok();
+            interval.latency = Histogram::new_with_bounds(1, LATENCY_US_MAX, 2).ok();
         }
         if let Some(histogram) = &mut interval.latency {
-            histogram.saturating_record((latency / 1000).clamp(1, LONGEST_US));
+            histogram.saturating_record((latency / 1000).clamp(1, LATENCY_US_MAX));
         }
     }
 
@@ -126,10 +126,11 @@ impl Series {
     pub(crate) fn json(&self) -> Value {
         let each = |value: &dyn Fn(&Interval, f64) -> Value| -> Value {
             // The last one may be shorter than the others.
-            let starts = (0..).map(|place: u64| self.begin + place * self.width);
+            let starts = (0..).map(|index: u64| self.begin + index * self.width);
             let intervals = self.intervals.iter().zip(starts);
-            let told = intervals.take_while(|(_, start)| *start < self.end);
-            told.map(|(interval, start)| value(interval, seconds(self.width.min(self.end - start))))
+            let shown = intervals.take_while(|(_, start)| *start < self.end);
+            shown
+                .map(|(interval, start)| value(interval, seconds(self.width.min(self.end - start))))
                 .collect()
         };
         let quantile = |quantile: f64| {
@@ -154,7 +155,7 @@ mod buckets {
     use hdrhistogram::Histogram;
     use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
-    use super::LONGEST_US;
+    use super::LATENCY_US_MAX;
 
     pub(super) fn serialize<S: Serializer>(
         latency: &Option<Histogram<u32>>,
@@ -173,7 +174,8 @@ mod buckets {
         let Some(buckets) = Option::<Vec<(u64, u32)>>::deserialize(from)? else {
             return Ok(None);
         };
-        let mut latency = Histogram::new_with_bounds(1, LONGEST_US, 2).map_err(D::Error::custom)?;
+        let mut latency =
+            Histogram::new_with_bounds(1, LATENCY_US_MAX, 2).map_err(D::Error::custom)?;
         for (value, count) in buckets {
             latency.record_n(value, count).map_err(D::Error::custom)?;
         }
@@ -194,7 +196,7 @@ mod tests {
     const S: u64 = 1_000_000_000;
 
     #[test]
-    fn a_message_counts_when_it_is_answered_and_its_latency_when_it_was_due() {
+    fn rate_uses_ack_time_and_latency_uses_scheduled_time() {
         let mut series = Series::new(10 * S, 11 * S);
         assert_eq!(series.intervals.len(), 10);
         series.acked(10 * S + S / 2, 10 * S);
@@ -209,30 +211,30 @@ mod tests {
         assert_eq!(json.pointer("/acked_per_s/5").unwrap(), 20.0);
         assert_eq!(json.pointer("/delivered_per_s/0").unwrap(), 10.0);
         assert_eq!(json.pointer("/errors/9").unwrap(), 1);
-        let p99 = |place| json.pointer(&format!("/sendack_p99_us/{place}")).unwrap();
+        let p99 = |index| json.pointer(&format!("/sendack_p99_us/{index}")).unwrap();
         assert!(p99(0).as_u64().unwrap().abs_diff(500_000) <= 5_000);
         assert!(p99(9).as_u64().unwrap().abs_diff(1_000_000) <= 10_000);
         assert_eq!((p99(5), p99(1)), (&json!(1), &Value::Null));
     }
 
     #[test]
-    fn a_run_that_ends_early_has_fewer_intervals_and_a_short_last_one() {
+    fn early_stop_truncates_series() {
         let mut series = Series::new(0, 10 * S);
         series.acked(S + S / 20, S);
-        series.cut(S + S / 10);
+        series.truncate(S + S / 10);
         let mut other = Series::new(0, 10 * S);
-        other.cut(S);
+        other.truncate(S);
         series.merge(&other).unwrap();
         let json = series.json();
         let rates = json.pointer("/acked_per_s").unwrap().as_array().unwrap();
         assert_eq!((rates.len(), rates.last().unwrap()), (11, &json!(10.0)));
-        series.cut(S + S / 20 + 1);
+        series.truncate(S + S / 20 + 1);
         let shorter = series.json();
         assert!(shorter.pointer("/acked_per_s/10").unwrap().as_f64().unwrap() > 19.9);
     }
 
     #[test]
-    fn intervals_of_other_clocks_fit_together() {
+    fn rebased_series_merge() {
         let mut parts = [Series::new(5 * S, 6 * S), Series::new(70 * S, 71 * S)];
         for (series, begin) in parts.iter_mut().zip([5, 70]) {
             series.acked(begin * S + S / 100, begin * S);

@@ -12,19 +12,19 @@ use rand_core::{RngCore, SeedableRng};
 use serde_json::{Value, json};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-use crate::args::{Common, Load, Sizes};
+use crate::args::{CommonArgs, Load, Sizes};
 use crate::client::Profile;
 use crate::http::Api;
-use crate::socket::{Peer, believed, tls};
-use crate::speaker::Speech;
+use crate::socket::{Endpoint, tls, trust_roots};
+use crate::speaker::ServerKind;
 
 /// Key pairs per run.
 const KEYS: usize = 16;
 /// Uids per request when creating a group.
-const MEMBERS_AT_A_TIME: usize = 5_000;
+const MEMBER_BATCH_SIZE: usize = 5_000;
 
 /// Pins the process, raises its file limit, waits for the server.
-pub(crate) fn prepare(common: &Common) -> anyhow::Result<()> {
+pub(crate) fn prepare(common: &CommonArgs) -> anyhow::Result<()> {
     if let Some(cpus) = &common.pin {
         let mut set = CpuSet::new();
         for cpu in &cpus.0 {
@@ -32,8 +32,8 @@ pub(crate) fn prepare(common: &Common) -> anyhow::Result<()> {
         }
         sched_setaffinity(Pid::from_raw(0), &set).context("--pin")?;
     }
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).context("file limit")?;
-    setrlimit(Resource::RLIMIT_NOFILE, most, most).context("file limit")?;
+    let (_, limit) = getrlimit(Resource::RLIMIT_NOFILE).context("file limit")?;
+    setrlimit(Resource::RLIMIT_NOFILE, limit, limit).context("file limit")?;
     if let Some(wait) = common.wait {
         api(common).wait(wait)?;
     }
@@ -41,31 +41,31 @@ pub(crate) fn prepare(common: &Common) -> anyhow::Result<()> {
 }
 
 /// The HTTP API of the server.
-pub(crate) fn api(common: &Common) -> Api {
+pub(crate) fn api(common: &CommonArgs) -> Api {
     let token = common.manager_token.as_deref();
     if common.ca.is_none() {
         return Api::new(common.http(), token);
     }
-    let believed = believed(common.ca.as_ref());
-    let all: Vec<_> = believed.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
+    let roots = trust_roots(common.ca.as_ref());
+    let all: Vec<_> = roots.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
     let tls = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&all)).build();
-    Api::trusting(tls, common.http(), token)
+    Api::with_tls(tls, common.http(), token)
 }
 
 /// Creates a group channel with these members.
-pub(crate) fn make_group(api: &Api, channel: &str, uids: &[String]) -> anyhow::Result<()> {
-    make_channel(api, channel, 2, uids)
+pub(crate) fn create_group(api: &Api, channel: &str, uids: &[String]) -> anyhow::Result<()> {
+    create_channel(api, channel, 2, uids)
 }
 
 /// Creates a channel of that type with these members.
-pub(crate) fn make_channel(
+pub(crate) fn create_channel(
     api: &Api,
     channel: &str,
     kind: u8,
     uids: &[String],
 ) -> anyhow::Result<()> {
-    for (place, part) in uids.chunks(MEMBERS_AT_A_TIME).enumerate() {
-        let path = if place == 0 { "/channel" } else { "/channel/subscriber_add" };
+    for (index, part) in uids.chunks(MEMBER_BATCH_SIZE).enumerate() {
+        let path = if index == 0 { "/channel" } else { "/channel/subscriber_add" };
         let body = json!({ "channel_id": channel, "channel_type": kind, "subscribers": part });
         api.post(path, &body).context("create the group")?;
     }
@@ -74,7 +74,7 @@ pub(crate) fn make_channel(
 
 /// Registers the token for every user if `--register` is set.
 pub(crate) fn register<'a>(
-    common: &Common,
+    common: &CommonArgs,
     uids: impl Iterator<Item = &'a String>,
 ) -> anyhow::Result<()> {
     if !common.register {
@@ -91,16 +91,20 @@ pub(crate) fn register<'a>(
 }
 
 /// Builds the shared client configuration. Clients that send or verify messages need a cipher.
-pub(crate) fn profile(common: &Common, sizes: &Sizes, agrees: bool) -> anyhow::Result<Profile> {
-    let mut dice = ChaCha8Rng::seed_from_u64(common.seed);
+pub(crate) fn profile(
+    common: &CommonArgs,
+    sizes: &Sizes,
+    needs_cipher: bool,
+) -> anyhow::Result<Profile> {
+    let mut rng = ChaCha8Rng::seed_from_u64(common.seed);
     let mut keys = Vec::with_capacity(KEYS);
     for _ in 0..KEYS {
         let mut seed = [0; 32];
-        dice.fill_bytes(&mut seed);
+        rng.fill_bytes(&mut seed);
         keys.push(ClientKey::from_seed(seed));
     }
     Ok(Profile {
-        speech: common.target.speech,
+        server_kind: common.target.server_kind,
         channel: String::new(),
         ws: common.target.ws,
         rpc: common.rpc,
@@ -109,10 +113,10 @@ pub(crate) fn profile(common: &Common, sizes: &Sizes, agrees: bool) -> anyhow::R
         path: common.target.path.clone(),
         token: common.token.clone(),
         keys,
-        payloads: sizes.all().map(|size| payload(size, &mut dice)).collect(),
+        payloads: sizes.all().map(|size| payload(size, &mut rng)).collect(),
         tls: common.target.tls.then(|| tls(common.ca.as_ref())).transpose()?,
         verify: common.verify,
-        agrees,
+        needs_cipher,
         sync_once: false,
         no_ack_count: 0,
         identifies_by_payload: false,
@@ -120,7 +124,7 @@ pub(crate) fn profile(common: &Common, sizes: &Sizes, agrees: bool) -> anyhow::R
 }
 
 /// An SDK-style text message of `size` bytes, or random letters if its JSON envelope does not fit.
-fn payload(size: usize, dice: &mut ChaCha8Rng) -> Vec<u8> {
+fn payload(size: usize, rng: &mut ChaCha8Rng) -> Vec<u8> {
     const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz      ";
     const FRONT: &[u8] = b"{\"type\":1,\"content\":\"";
     const BACK: &[u8] = b"\"}";
@@ -128,8 +132,8 @@ fn payload(size: usize, dice: &mut ChaCha8Rng) -> Vec<u8> {
     let letters = if framed { size - FRONT.len() - BACK.len() } else { size };
     let mut payload = if framed { FRONT.to_vec() } else { Vec::new() };
     for _ in 0..letters {
-        let place = usize::try_from(dice.next_u32() % 32).unwrap_or(0);
-        payload.push(LETTERS.get(place).copied().unwrap_or(b' '));
+        let index = usize::try_from(rng.next_u32() % 32).unwrap_or(0);
+        payload.push(LETTERS.get(index).copied().unwrap_or(b' '));
     }
     if framed {
         payload.extend_from_slice(BACK);
@@ -138,18 +142,18 @@ fn payload(size: usize, dice: &mut ChaCha8Rng) -> Vec<u8> {
 }
 
 /// Resolves one address per node.
-pub(crate) fn resolve(common: &Common) -> anyhow::Result<Vec<Peer>> {
-    let one = |authority: &String| -> anyhow::Result<Peer> {
+pub(crate) fn resolve(common: &CommonArgs) -> anyhow::Result<Vec<Endpoint>> {
+    let one = |authority: &String| -> anyhow::Result<Endpoint> {
         let list = authority.to_socket_addrs().with_context(|| format!("resolve {authority}"));
         let address = list?.next().with_context(|| format!("{authority} has no address"))?;
         let host = authority.rsplit_once(':').map_or(authority.as_str(), |(host, _)| host);
-        Ok(Peer { address, host: host.trim_matches(['[', ']']).to_owned() })
+        Ok(Endpoint { address, host: host.trim_matches(['[', ']']).to_owned() })
     };
     common.target.authorities.iter().map(one).collect()
 }
 
 /// A unique run ID, so that the server does not deduplicate messages against an earlier run.
-pub(crate) fn run_number(seed: u64) -> u64 {
+pub(crate) fn new_run_id(seed: u64) -> u64 {
     let clock = u64::try_from(crate::unix_ms()).unwrap_or(0);
     let process = u64::from(std::process::id());
     ChaCha8Rng::seed_from_u64(seed ^ (clock << 20) ^ process).next_u64()
@@ -179,7 +183,7 @@ impl Shares {
 }
 
 /// Runs `work` on one thread per item. A single item runs on the calling thread.
-pub(crate) fn spread<T: Sync, R: Send>(
+pub(crate) fn run_parallel<T: Sync, R: Send>(
     items: &[T],
     work: impl Fn(usize, &T) -> anyhow::Result<R> + Sync,
 ) -> anyhow::Result<Vec<R>> {
@@ -191,7 +195,7 @@ pub(crate) fn spread<T: Sync, R: Send>(
         let threads: Vec<_> = items
             .iter()
             .enumerate()
-            .map(|(place, item)| scope.spawn(move || work(place, item)))
+            .map(|(index, item)| scope.spawn(move || work(index, item)))
             .collect();
         threads
             .into_iter()
@@ -200,8 +204,8 @@ pub(crate) fn spread<T: Sync, R: Send>(
     })
 }
 
-pub(crate) fn speech(common: &Common) -> String {
-    if common.target.speech != Speech::Im {
+pub(crate) fn describe_target(common: &CommonArgs) -> String {
+    if common.target.server_kind != ServerKind::Im {
         return common.target.to_string();
     }
     let wire =
@@ -209,7 +213,7 @@ pub(crate) fn speech(common: &Common) -> String {
     format!("{wire} on {}", common.target)
 }
 
-pub(crate) fn pace_words(load: &Load, in_flight: usize, whose: &str) -> String {
+pub(crate) fn describe_pace(load: &Load, in_flight: usize, whose: &str) -> String {
     match load.rate {
         None => format!("{in_flight} in flight {whose}"),
         Some(rate) => format!("{rate}/s (open loop)"),
@@ -217,7 +221,7 @@ pub(crate) fn pace_words(load: &Load, in_flight: usize, whose: &str) -> String {
 }
 
 /// The settings of a run, for the JSON report.
-pub(crate) fn settings(common: &Common, load: &Load, own: Value) -> Value {
+pub(crate) fn settings(common: &CommonArgs, load: &Load, own: Value) -> Value {
     let mut all = json!({
         "target": common.target.to_string(),
         "rpc": common.rpc,
@@ -243,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_stay_together_and_nobody_is_left_out() {
+    fn shares_keep_pairs_together() {
         let parts = |n, unit, threads| -> Vec<(usize, usize)> {
             Shares::new(n, unit, threads).unwrap().parts().collect()
         };
@@ -262,13 +266,13 @@ mod tests {
     }
 
     #[test]
-    fn work_is_spread_and_errors_come_back() {
+    fn parallel_work_returns_results_and_errors() {
         let double = |_: usize, n: &u32| Ok(n * 2);
-        assert_eq!(spread(&[1, 2, 3], double).unwrap(), [2, 4, 6]);
+        assert_eq!(run_parallel(&[1, 2, 3], double).unwrap(), [2, 4, 6]);
         let refuse = |_: usize, n: &u32| -> anyhow::Result<u32> {
             anyhow::ensure!(*n == 1, "not one");
             Ok(*n)
         };
-        assert!(spread(&[1, 2], refuse).is_err());
+        assert!(run_parallel(&[1, 2], refuse).is_err());
     }
 }

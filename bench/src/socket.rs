@@ -14,26 +14,26 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use socket2::{Domain, Protocol, SockRef, Socket as Raw, Type};
 
-use crate::trust::Trust;
+use crate::trust::CachingVerifier;
 
 /// Unsent bytes that the kernel accepts. Without a limit, a RECVACK can wait behind megabytes of SENDs.
 const UNSENT_MAX: u32 = 32 << 10;
 
 /// A server address and the host name that its certificate must match.
 #[derive(Clone, Debug)]
-pub(crate) struct Peer {
+pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
     pub(crate) host: String,
 }
 
 /// CA certificates to trust in addition to the system roots.
 #[derive(Clone, Debug)]
-pub(crate) struct Authority(pub(crate) Vec<CertificateDer<'static>>);
+pub(crate) struct CaBundle(pub(crate) Vec<CertificateDer<'static>>);
 
-impl std::str::FromStr for Authority {
+impl std::str::FromStr for CaBundle {
     type Err = String;
 
-    fn from_str(path: &str) -> Result<Authority, String> {
+    fn from_str(path: &str) -> Result<CaBundle, String> {
         let certificates =
             CertificateDer::pem_file_iter(path).map_err(|error| error.to_string())?;
         let certificates: Result<Vec<_>, _> = certificates.collect();
@@ -41,12 +41,12 @@ impl std::str::FromStr for Authority {
         if certificates.is_empty() {
             return Err("the file contains no PEM certificate".to_owned());
         }
-        Ok(Authority(certificates))
+        Ok(CaBundle(certificates))
     }
 }
 
 /// The system roots plus an optional CA bundle.
-pub(crate) fn believed(authority: Option<&Authority>) -> Vec<CertificateDer<'static>> {
+pub(crate) fn trust_roots(authority: Option<&CaBundle>) -> Vec<CertificateDer<'static>> {
     let mut all = rustls_native_certs::load_native_certs().certs;
     all.extend(authority.into_iter().flat_map(|authority| authority.0.iter().cloned()));
     all
@@ -54,9 +54,9 @@ pub(crate) fn believed(authority: Option<&Authority>) -> Vec<CertificateDer<'sta
 
 /// Client TLS configuration. Session resumption is disabled, so each login costs the server a full
 /// handshake.
-pub(crate) fn tls(authority: Option<&Authority>) -> anyhow::Result<Arc<ClientConfig>> {
+pub(crate) fn tls(authority: Option<&CaBundle>) -> anyhow::Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(believed(authority));
+    roots.add_parsable_certificates(trust_roots(authority));
     let provider = Arc::new(ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
@@ -65,8 +65,9 @@ pub(crate) fn tls(authority: Option<&Authority>) -> anyhow::Result<Arc<ClientCon
     let config = if roots.is_empty() {
         config.with_root_certificates(roots)
     } else {
-        let judge = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-        let trust = Trust::new(judge.context("TLS")?);
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        let trust = CachingVerifier::new(verifier.context("TLS")?);
         config.dangerous().with_custom_certificate_verifier(Arc::new(trust))
     };
     let mut config = config.with_no_client_auth();
@@ -82,7 +83,7 @@ pub(crate) struct Socket {
 impl Socket {
     /// Starts connecting, optionally from a given source address.
     pub(crate) fn connect(
-        peer: &Peer,
+        peer: &Endpoint,
         source: Option<IpAddr>,
         tls: Option<&Arc<ClientConfig>>,
     ) -> anyhow::Result<Socket> {
@@ -110,7 +111,7 @@ impl Socket {
     }
 
     /// Whether TLS has buffered output.
-    pub(crate) fn owes(&self) -> bool {
+    pub(crate) fn has_pending_writes(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.wants_write())
     }
 
@@ -135,7 +136,7 @@ impl Socket {
             return self.tcp.write(bytes);
         };
         let size = tls.writer().write(bytes)?;
-        match self.push() {
+        match self.flush_tls() {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
             _ if size == 0 => Err(ErrorKind::WouldBlock.into()),
             _ => Ok(size),
@@ -143,7 +144,7 @@ impl Socket {
     }
 
     /// Writes buffered TLS output.
-    pub(crate) fn push(&mut self) -> io::Result<()> {
+    pub(crate) fn flush_tls(&mut self) -> io::Result<()> {
         while let Some(tls) = self.tls.as_mut().filter(|tls| tls.wants_write()) {
             tls.write_tls(&mut self.tcp)?;
         }

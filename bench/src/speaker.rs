@@ -1,13 +1,13 @@
 //! Dispatches to the client for the kind of server under load.
 
-use crate::client::{Client, Closed, Profile, Sink};
+use crate::client::{Client, CloseReason, Profile, Sink};
 use crate::others::{Centrifugo, Nats};
-use crate::talk::Talk;
-use crate::wire::Post;
+use crate::talk::ClientState;
+use crate::wire::OutgoingMessage;
 
 /// The kind of server under load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Speech {
+pub(crate) enum ServerKind {
     /// Jindou or WuKongIM.
     #[default]
     Im,
@@ -15,7 +15,7 @@ pub(crate) enum Speech {
     Centrifugo,
 }
 
-pub(crate) enum Speaker {
+pub(crate) enum AnyClient {
     Im(Client),
     Nats(Nats),
     Centrifugo(Centrifugo),
@@ -25,50 +25,50 @@ pub(crate) enum Speaker {
 macro_rules! each {
     ($speaker:expr, $client:ident => $call:expr) => {
         match $speaker {
-            Speaker::Im($client) => $call,
-            Speaker::Nats($client) => $call,
-            Speaker::Centrifugo($client) => $call,
+            AnyClient::Im($client) => $call,
+            AnyClient::Nats($client) => $call,
+            AnyClient::Centrifugo($client) => $call,
         }
     };
 }
 
-impl Speaker {
+impl AnyClient {
     /// See [`Client::new`].
-    pub(crate) fn new(at: usize, uid: &str, profile: &Profile) -> Speaker {
-        match profile.speech {
-            Speech::Im => Speaker::Im(Client::new(at, uid, profile)),
-            Speech::Nats => Speaker::Nats(Nats::new(at)),
-            Speech::Centrifugo => Speaker::Centrifugo(Centrifugo::new(at, profile)),
+    pub(crate) fn new(conn_id: usize, uid: &str, profile: &Profile) -> AnyClient {
+        match profile.server_kind {
+            ServerKind::Im => AnyClient::Im(Client::new(conn_id, uid, profile)),
+            ServerKind::Nats => AnyClient::Nats(Nats::new(conn_id)),
+            ServerKind::Centrifugo => AnyClient::Centrifugo(Centrifugo::new(conn_id, profile)),
         }
     }
 
-    pub(crate) fn talk(&self) -> &Talk {
+    pub(crate) fn state(&self) -> &ClientState {
         match self {
-            Speaker::Im(client) => &client.voice.talk,
-            Speaker::Nats(client) => &client.talk,
-            Speaker::Centrifugo(client) => &client.talk,
+            AnyClient::Im(client) => &client.session.state,
+            AnyClient::Nats(client) => &client.state,
+            AnyClient::Centrifugo(client) => &client.state,
         }
     }
 
-    pub(crate) fn talk_mut(&mut self) -> &mut Talk {
+    pub(crate) fn state_mut(&mut self) -> &mut ClientState {
         match self {
-            Speaker::Im(client) => &mut client.voice.talk,
-            Speaker::Nats(client) => &mut client.talk,
-            Speaker::Centrifugo(client) => &mut client.talk,
+            AnyClient::Im(client) => &mut client.session.state,
+            AnyClient::Nats(client) => &mut client.state,
+            AnyClient::Centrifugo(client) => &mut client.state,
         }
     }
 
-    pub(crate) fn send(&mut self, profile: &Profile, post: &Post<'_>) {
+    pub(crate) fn send(&mut self, profile: &Profile, post: &OutgoingMessage<'_>) {
         each!(self, client => client.send(profile, post));
     }
 
     /// Writes a PING. `now` is in ns.
     pub(crate) fn ping(&mut self, profile: &Profile, now: u64) {
         match self {
-            Speaker::Im(client) => client.ping(profile, now),
-            Speaker::Nats(client) => client.ping(),
+            AnyClient::Im(client) => client.ping(profile, now),
+            AnyClient::Nats(client) => client.ping(),
             // Centrifugo pings are initiated by the server.
-            Speaker::Centrifugo(_) => {}
+            AnyClient::Centrifugo(_) => {}
         }
     }
 
@@ -78,7 +78,7 @@ impl Speaker {
         input: &mut [u8],
         profile: &Profile,
         sink: &mut impl Sink,
-    ) -> Result<(), Closed> {
+    ) -> Result<(), CloseReason> {
         each!(self, client => client.feed(input, profile, sink))
     }
 }

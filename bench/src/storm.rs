@@ -9,27 +9,29 @@ use anyhow::{Context, ensure};
 use serde_json::json;
 
 use crate::args::{Sizes, StormArgs};
-use crate::calls::{Call, Caller};
+use crate::calls::{ApiClient, ApiRequest};
 use crate::drive::step;
 use crate::engine::{Engine, nanos};
 use crate::latency::Latency;
-use crate::live::Live;
+use crate::live::ProgressLine;
 use crate::process::Usage;
-use crate::report::{self, Report, Timed, Unit, number, thousands};
+use crate::report::{self, Report, Timed, Unit, format_number, thousands};
 use crate::requests::payload;
 use crate::run::dial;
-use crate::setup::{prepare, profile, register, resolve, run_number, speech, spread};
+use crate::setup::{
+    describe_target, new_run_id, prepare, profile, register, resolve, run_parallel,
+};
 
 /// Delay before retrying an incomplete sync.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The sync results of reconnected users.
-struct Synced {
+struct SyncStats {
     /// From the beginning of the storm.
     latency: Latency,
     /// Users whose sync failed or lacked messages.
-    short: u64,
-    why: Option<String>,
+    incomplete: u64,
+    first_error: Option<String>,
 }
 
 /// Runs the workload.
@@ -37,30 +39,30 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
     let StormArgs { common, connections, missed, size, callers, .. } = args;
     ensure!(common.threads == 1, "storm runs on one thread");
     prepare(common)?;
-    let run = run_number(common.seed);
+    let run = new_run_id(common.seed);
     let uids: Vec<String> =
         (0..*connections).map(|i| format!("{}-r{run:x}-{i}", common.prefix)).collect();
     register(common, uids.iter())?;
     let profile = profile(common, &Sizes::one(0), false)?;
     let clock = Instant::now();
-    let live = Live::of(1, *connections, "connected");
-    let teller = live.as_ref().map(|live| (live, 0));
-    let (engine, calm) = dial(common, &profile, clock, &uids, teller)?;
+    let live = ProgressLine::if_terminal(1, *connections, "connected");
+    let progress = live.as_ref().map(|live| (live, 0));
+    let (engine, calm) = dial(common, &profile, clock, &uids, progress)?;
     drop(engine); // closes all connections
-    write(args, &uids)?;
+    send_missed(args, &uids)?;
 
     let mut engine = Engine::new(&profile, resolve(common)?, common.sources(), clock, common.ping)?;
     let before = Usage::read(common);
     let began = Instant::now();
-    let (back, came) = channel();
-    let came = Mutex::new(came);
+    let (back, reconnected) = channel();
+    let reconnected = Mutex::new(reconnected);
     let (dialled, synced) = std::thread::scope(|scope| {
-        let synced = scope.spawn(|| sync(args, &uids, began, &came));
-        let mut tell = |came: Option<usize>| {
+        let synced = scope.spawn(|| sync(args, &uids, began, &reconnected));
+        let mut notify = |reconnected: Option<usize>| {
             // Fails only if the sync thread failed, which is reported below.
-            came.is_none_or(|at| back.send(at).is_ok())
+            reconnected.is_none_or(|at| back.send(at).is_ok())
         };
-        let dialled = engine.dial(&uids, common.dials, common.tries, teller, &mut tell);
+        let dialled = engine.dial(&uids, common.dials, common.tries, progress, &mut notify);
         drop(back);
         while dialled.is_ok() && !synced.is_finished() {
             step(&mut engine, Duration::from_millis(10))?;
@@ -71,13 +73,15 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
     let elapsed = began.elapsed();
     let after = Usage::read(common);
     drop(live);
-    let lost = connections - engine.live();
+    let lost = connections - engine.connected_count();
     let rate = *connections as f64 / dialled.took.as_secs_f64().max(1e-9);
     let mut failures = Vec::new();
-    if synced.short > 0 {
-        let why = synced.why.as_deref().unwrap_or("?");
-        failures
-            .push(format!("{} users did not receive all missed messages: {why}", synced.short));
+    if synced.incomplete > 0 {
+        let reason = synced.first_error.as_deref().unwrap_or("?");
+        failures.push(format!(
+            "{} users did not receive all missed messages: {reason}",
+            synced.incomplete
+        ));
     }
     if lost > 0 {
         failures.push(format!("{lost} connections were lost"));
@@ -86,12 +90,12 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
         format!(
             "storm      {} users reconnecting, {missed} missed messages each, {}",
             thousands(u64::try_from(*connections)?),
-            speech(common)
+            describe_target(common)
         ),
         format!(
             "recovery   all connected after {:.2} s ({}/s, {} retries), synced after {:.2} s",
             dialled.took.as_secs_f64(),
-            number(rate),
+            format_number(rate),
             dialled.again,
             elapsed.as_secs_f64(),
         ),
@@ -109,7 +113,7 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
         "connect": { "per_s": rate, "seconds": dialled.took.as_secs_f64(), "dialled_again": dialled.again },
         "calm_connack": calm.latency.summary().json(),
         "all_back_ms": elapsed.as_secs_f64() * 1e3,
-        "check": { "people": connections, "short": synced.short, "connections_lost": lost },
+        "check": { "people": connections, "short": synced.incomplete, "connections_lost": lost },
     });
     let timed = Timed {
         lines,
@@ -128,12 +132,12 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
 }
 
 /// Sends the messages that the offline users miss.
-fn write(args: &StormArgs, uids: &[String]) -> anyhow::Result<()> {
+fn send_missed(args: &StormArgs, uids: &[String]) -> anyhow::Result<()> {
     let StormArgs { common, missed, size, callers, .. } = args;
     let payload = payload(*size);
-    let places: Vec<usize> = (0..*callers).collect();
-    spread(&places, |_, first| {
-        let mut caller = Caller::new(common)?;
+    let indexes: Vec<usize> = (0..*callers).collect();
+    run_parallel(&indexes, |_, first| {
+        let mut caller = ApiClient::new(common)?;
         for uid in uids.iter().skip(*first).step_by(*callers) {
             let body = json!({
                 "header": { "red_dot": 1 },
@@ -144,8 +148,8 @@ fn write(args: &StormArgs, uids: &[String]) -> anyhow::Result<()> {
             });
             let body = body.to_string();
             for _ in 0..*missed {
-                let call = Call { path: "/message/send", body: body.as_str().into() };
-                caller.ask(&call, "").context("send to offline users")?;
+                let call = ApiRequest { path: "/message/send", body: body.as_str().into() };
+                caller.request(&call, "").context("send to offline users")?;
             }
         }
         Ok(())
@@ -158,45 +162,46 @@ fn sync(
     args: &StormArgs,
     uids: &[String],
     began: Instant,
-    came: &Mutex<Receiver<usize>>,
-) -> anyhow::Result<Synced> {
+    reconnected: &Mutex<Receiver<usize>>,
+) -> anyhow::Result<SyncStats> {
     let StormArgs { common, missed, callers, patience, .. } = args;
-    let parts = spread(&vec![(); *callers], |_, ()| {
-        let mut caller = Caller::new(common)?;
-        let mut synced = Synced { latency: Latency::new()?, short: 0, why: None };
+    let parts = run_parallel(&vec![(); *callers], |_, ()| {
+        let mut caller = ApiClient::new(common)?;
+        let mut synced = SyncStats { latency: Latency::new()?, incomplete: 0, first_error: None };
         loop {
-            let next = came.lock().unwrap_or_else(PoisonError::into_inner).recv();
+            let next = reconnected.lock().unwrap_or_else(PoisonError::into_inner).recv();
             let Some(uid) = next.ok().and_then(|at| uids.get(at)) else {
                 return Ok(synced);
             };
             let body =
                 json!({ "uid": uid, "version": 0, "last_msg_seqs": "", "msg_count": missed });
-            let call = Call { path: "/conversation/sync", body: body.to_string().into() };
+            let call = ApiRequest { path: "/conversation/sync", body: body.to_string().into() };
             // Recent messages may not be listed yet, so retry as an app would.
-            let why = loop {
-                let why = match caller.ask(&call, "\"message_seq\":") {
-                    Ok(answer) if answer.items == *missed => {
-                        let came = nanos(answer.came.saturating_duration_since(began));
-                        synced.latency.record(came);
+            let reason = loop {
+                let reason = match caller.request(&call, "\"message_seq\":") {
+                    Ok(response) if response.items == *missed => {
+                        let reconnected =
+                            nanos(response.received_at.saturating_duration_since(began));
+                        synced.latency.record(reconnected);
                         break None;
                     }
-                    Ok(answer) => format!("received {} of {missed} messages", answer.items),
+                    Ok(response) => format!("received {} of {missed} messages", response.items),
                     Err(error) => format!("{error:#}"),
                 };
                 if began.elapsed() > *patience {
-                    break Some(why);
+                    break Some(reason);
                 }
-                std::thread::sleep(AGAIN);
+                std::thread::sleep(RETRY_DELAY);
             };
-            synced.short += u64::from(why.is_some());
-            synced.why = synced.why.take().or(why);
+            synced.incomplete += u64::from(reason.is_some());
+            synced.first_error = synced.first_error.take().or(reason);
         }
     })?;
-    let mut all = Synced { latency: Latency::new()?, short: 0, why: None };
+    let mut all = SyncStats { latency: Latency::new()?, incomplete: 0, first_error: None };
     for part in parts {
         all.latency.merge(&part.latency)?;
-        all.short += part.short;
-        all.why = all.why.or(part.why);
+        all.incomplete += part.incomplete;
+        all.first_error = all.first_error.or(part.first_error);
     }
     Ok(all)
 }

@@ -9,26 +9,26 @@ use base64_simd::STANDARD;
 use serde_json::{Value, json};
 
 use crate::args::{Sizes, StreamsArgs};
-use crate::calls::{Call, Caller};
-use crate::client::{Answer, Sink};
+use crate::calls::{ApiClient, ApiRequest};
+use crate::client::{SendResult, Sink};
 use crate::engine::nanos;
 use crate::latency::Latency;
-use crate::live::{Live, Told};
+use crate::live::{Progress, ProgressLine};
 use crate::process::Usage;
-use crate::report::{self, Report, Timed, Unit, number, thousands};
+use crate::report::{self, Report, Timed, Unit, format_number, thousands};
 use crate::run::dial;
 use crate::schedule::Window;
-use crate::setup::{api, prepare, profile, register, run_number, speech, spread};
-use crate::wire::Wire as _;
+use crate::setup::{api, describe_target, new_run_id, prepare, profile, register, run_parallel};
+use crate::wire::Connections as _;
 
 /// The results of one writer.
-struct Written {
+struct WriterStats {
     /// From an event's scheduled time to its HTTP response.
     latency: Latency,
     /// Acknowledged events, all of which the reader must receive.
     events: u64,
     failed: u64,
-    why: Option<String>,
+    first_error: Option<String>,
     /// Index of the last finished stream.
     last: Option<u64>,
 }
@@ -44,8 +44,8 @@ struct Readers<'a> {
     last: Vec<u64>,
     /// Events that a later one has overtaken, by reader.
     overtaken: HashSet<(usize, u64)>,
-    disordered: u64,
-    again: u64,
+    out_of_order: u64,
+    duplicates: u64,
 }
 
 /// Runs the workload.
@@ -55,14 +55,14 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
     ensure!(common.protocol == 5 || common.rpc, "streams require protocol 5 or --rpc");
     ensure!(*every >= Duration::from_millis(1), "--every must be at least 1ms");
     prepare(common)?;
-    let run = run_number(common.seed);
+    let run = new_run_id(common.seed);
     let uids: Vec<String> = (0..*authors).map(|i| reader(args, run, i)).collect();
     register(common, uids.iter())?;
     let profile = profile(common, &Sizes::one(0), true)?;
     let clock = Instant::now();
-    let live = Live::of(1, *authors, "events");
-    let teller = live.as_ref().map(|live| (live, 0));
-    let (mut engine, dialled) = dial(common, &profile, clock, &uids, teller)?;
+    let live = ProgressLine::if_terminal(1, *authors, "events");
+    let progress = live.as_ref().map(|live| (live, 0));
+    let (mut engine, dialled) = dial(common, &profile, clock, &uids, progress)?;
     let window = Window::new(engine.now() + nanos(*every), Duration::ZERO, *duration);
     if let Some(live) = &live {
         live.begin(window);
@@ -75,22 +75,23 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
         seen: 0,
         last: vec![0; *authors],
         overtaken: HashSet::new(),
-        disordered: 0,
-        again: 0,
+        out_of_order: 0,
+        duplicates: 0,
     };
     let before = Usage::read(common);
-    let places: Vec<usize> = (0..*authors).collect();
+    let indexes: Vec<usize> = (0..*authors).collect();
     let (written, elapsed, after) = std::thread::scope(|scope| {
-        let authors = scope.spawn(|| spread(&places, |_, i| write(args, run, *i, clock, window)));
+        let authors =
+            scope.spawn(|| run_parallel(&indexes, |_, i| write(args, run, *i, clock, window)));
         let mut until = None;
         let mut ended = None;
-        let mut wanted = u64::MAX;
+        let mut expected = u64::MAX;
         let mut written = None;
         let mut authors = Some(authors);
         loop {
             let now = engine.now();
-            if let Some((live, _)) = teller {
-                live.tell(0, now, || Told {
+            if let Some((live, _)) = progress {
+                live.update(0, now, || Progress {
                     done: readers.seen,
                     errors: 0,
                     p99: readers.latency.summary().p99 / 1000,
@@ -98,21 +99,21 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
             }
             if let Some(done) = authors.take_if(|authors| authors.is_finished()) {
                 let all = done.join().map_err(|_| anyhow::anyhow!("a thread panicked"))??;
-                wanted = all.iter().map(|written| written.events).sum();
+                expected = all.iter().map(|written| written.events).sum();
                 written = Some(all);
                 ended = Some((Duration::from_nanos(now - window.begin), Usage::read(common)));
                 until = Some(now + nanos(*drain));
             }
-            if readers.seen >= wanted || until.is_some_and(|until| now >= until) {
+            if readers.seen >= expected || until.is_some_and(|until| now >= until) {
                 break;
             }
             engine.turn(Duration::from_millis(10), &mut readers)?;
             engine.flush();
-            let gone = engine.lose();
+            let gone = engine.take_closed();
             ensure!(
                 gone.is_empty(),
                 "a reader disconnected: {}",
-                gone.first().map_or(String::new(), |(_, why)| why.to_string())
+                gone.first().map_or(String::new(), |(_, reason)| reason.to_string())
             );
         }
         let (elapsed, after) = ended.unwrap_or_default();
@@ -120,15 +121,15 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
     })?;
     drop(live);
     let mut latency = Latency::new()?;
-    let (mut events, mut failed, mut why, mut answers, mut wrong) = (0, 0, None, 0, 0);
-    for (place, own) in written.iter().enumerate() {
+    let (mut events, mut failed, mut reason, mut checked, mut wrong) = (0, 0, None, 0, 0);
+    for (index, own) in written.iter().enumerate() {
         latency.merge(&own.latency)?;
         events += own.events;
         failed += own.failed;
-        why = why.or(own.why.as_ref());
+        reason = reason.or(own.first_error.as_ref());
         if let Some(last) = own.last {
-            answers += 1;
-            wrong += u64::from(!stands(args, run, place, last)?);
+            checked += 1;
+            wrong += u64::from(!is_stored(args, run, index, last)?);
         }
     }
     let missing = events.saturating_sub(readers.seen);
@@ -136,30 +137,28 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
     let failures = [
         (
             failed,
-            format!(
-                "event requests failed; first error: {}",
-                why.map_or("?", String::as_str)
-            ),
+            format!("event requests failed; first error: {}", reason.map_or("?", String::as_str)),
         ),
         (missing, "events were acknowledged and never delivered".to_owned()),
-        (readers.disordered, "events were out of order".to_owned()),
-        (readers.again, "events were duplicated".to_owned()),
+        (readers.out_of_order, "events were out of order".to_owned()),
+        (readers.duplicates, "events were duplicated".to_owned()),
         (wrong, "streams are missing or altered in the history".to_owned()),
         (u64::from(events == 0), "run without any event".to_owned()),
     ];
     let failures = failures.into_iter().filter(|(n, _)| *n > 0);
-    let failures = failures.map(|(n, words)| format!("{} {words}", thousands(n))).collect();
+    let failures =
+        failures.map(|(n, description)| format!("{} {description}", thousands(n))).collect();
     let lines = vec![
         format!(
             "streams    {authors} concurrent streams, {deltas} deltas each, one every {} ms, {}",
             every.as_millis(),
-            speech(common)
+            describe_target(common)
         ),
         format!("connected  {} readers", dialled.latency.summary().count),
-        format!("events     {} = {}/s", thousands(events), number(rate)),
+        format!("events     {} = {}/s", thousands(events), format_number(rate)),
         format!(
-            "check      {missing} missing, {} out of order, {} duplicates; {answers} streams checked, {wrong} missing or altered",
-            readers.disordered, readers.again
+            "check      {missing} missing, {} out of order, {} duplicates; {checked} streams checked, {wrong} missing or altered",
+            readers.out_of_order, readers.duplicates
         ),
     ];
     let json = json!({
@@ -177,9 +176,9 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
         "check": {
             "failed": failed,
             "missing": missing,
-            "out_of_order": readers.disordered,
-            "again": readers.again,
-            "looked_up": answers,
+            "out_of_order": readers.out_of_order,
+            "again": readers.duplicates,
+            "looked_up": checked,
             "wrong": wrong,
         },
     });
@@ -191,12 +190,12 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
     ))
 }
 
-fn reader(args: &StreamsArgs, run: u64, place: usize) -> String {
-    format!("{}-t{run:x}-{place}", args.common.prefix)
+fn reader(args: &StreamsArgs, run: u64, index: usize) -> String {
+    format!("{}-t{run:x}-{index}", args.common.prefix)
 }
 
 /// The text of a delta. Consecutive deltas differ.
-fn piece(args: &StreamsArgs, number: u64) -> String {
+fn delta_text(args: &StreamsArgs, number: u64) -> String {
     let letters = "abcdefghijklmnopqrstuvwxy".chars().cycle();
     letters.skip(usize::try_from(number % 25).unwrap_or(0)).take(args.size).collect()
 }
@@ -206,18 +205,23 @@ fn piece(args: &StreamsArgs, number: u64) -> String {
 fn write(
     args: &StreamsArgs,
     run: u64,
-    place: usize,
+    index: usize,
     clock: Instant,
     window: Window,
-) -> anyhow::Result<Written> {
-    let mut caller = Caller::new(&args.common)?;
-    let mut written =
-        Written { latency: Latency::new()?, events: 0, failed: 0, why: None, last: None };
-    let reader = reader(args, run, place);
+) -> anyhow::Result<WriterStats> {
+    let mut caller = ApiClient::new(&args.common)?;
+    let mut written = WriterStats {
+        latency: Latency::new()?,
+        events: 0,
+        failed: 0,
+        first_error: None,
+        last: None,
+    };
+    let reader = reader(args, run, index);
     let steps = args.steps();
     for number in 0.. {
-        let (answer, step) = (number / steps, number % steps);
-        let due = moment(args, window, place, number);
+        let (stream, step) = (number / steps, number % steps);
+        let due = due_time(args, window, index, number);
         // Do not start a stream that cannot finish within the window.
         if step == 0 && due + nanos(args.every) * steps > window.end {
             break;
@@ -227,7 +231,7 @@ fn write(
             "channel_id": reader,
             "channel_type": 1,
             "from_uid": format!("{reader}-author"),
-            "client_msg_no": message_no(run, place, answer),
+            "client_msg_no": message_no(run, index, stream),
         });
         let mut add = |name: &str, value: Value| {
             if let Some(members) = body.as_object_mut() {
@@ -243,78 +247,80 @@ fn write(
             let (kind, payload) = match steps - step {
                 1 => ("stream.finish", json!({})),
                 2 => ("stream.close", json!({ "end_reason": 0 })),
-                _ => ("stream.delta", json!({ "kind": "text", "delta": piece(args, step) })),
+                _ => ("stream.delta", json!({ "kind": "text", "delta": delta_text(args, step) })),
             };
             add("event_id", number.to_string().into());
             add("event_type", kind.into());
             add("payload", payload);
             "/message/event"
         };
-        match caller.ask(&Call { path, body: body.to_string().into() }, "") {
+        match caller.request(&ApiRequest { path, body: body.to_string().into() }, "") {
             Ok(_) if step == 0 => {}
-            Ok(came) => {
+            Ok(response) => {
                 written.events += 1;
-                written
-                    .latency
-                    .record(nanos(came.came.saturating_duration_since(clock)).saturating_sub(due));
+                written.latency.record(
+                    nanos(response.received_at.saturating_duration_since(clock))
+                        .saturating_sub(due),
+                );
                 if step + 1 == steps {
-                    written.last = Some(answer);
+                    written.last = Some(stream);
                 }
             }
             Err(error) => {
                 written.failed += 1;
-                written.why.get_or_insert_with(|| format!("{error:#}"));
+                written.first_error.get_or_insert_with(|| format!("{error:#}"));
             }
         }
     }
     Ok(written)
 }
 
-fn message_no(run: u64, place: usize, answer: u64) -> String {
-    format!("{run:016x}-{place}-{answer}")
+fn message_no(run: u64, index: usize, stream: u64) -> String {
+    format!("{run:016x}-{index}-{stream}")
 }
 
 /// The scheduled time of a writer's event, in ns. Writers are staggered.
-fn moment(args: &StreamsArgs, window: Window, place: usize, number: u64) -> u64 {
+fn due_time(args: &StreamsArgs, window: Window, index: usize, number: u64) -> u64 {
     let every = nanos(args.every);
     let offset =
-        every * u64::try_from(place).unwrap_or(0) / u64::try_from(args.authors).unwrap_or(1).max(1);
+        every * u64::try_from(index).unwrap_or(0) / u64::try_from(args.authors).unwrap_or(1).max(1);
     window.begin + offset + number * every
 }
 
 /// Whether the history contains the stream's complete text.
-fn stands(args: &StreamsArgs, run: u64, place: usize, answer: u64) -> anyhow::Result<bool> {
-    let reader = reader(args, run, place);
-    let question = json!({
+fn is_stored(args: &StreamsArgs, run: u64, index: usize, stream: u64) -> anyhow::Result<bool> {
+    let reader = reader(args, run, index);
+    let request = json!({
         "login_uid": reader,
         "channel_id": format!("{reader}-author"),
         "channel_type": 1,
         "limit": 1,
-        "start_message_seq": answer + 1,
+        "start_message_seq": stream + 1,
         "pull_mode": 1,
     });
-    let (_, text) = api(&args.common).ask("POST", "/channel/messagesync", &question.to_string())?;
+    let (_, text) =
+        api(&args.common).request("POST", "/channel/messagesync", &request.to_string())?;
     let history: Value = serde_json::from_str(&text).unwrap_or_default();
-    let wanted: String = (1..=args.deltas).map(|step| piece(args, step)).collect();
-    let is = |name: &str, wanted: &str| {
-        history.pointer(&format!("/messages/0/{name}")).and_then(Value::as_str) == Some(wanted)
+    let expected: String = (1..=args.deltas).map(|step| delta_text(args, step)).collect();
+    let is = |name: &str, expected: &str| {
+        history.pointer(&format!("/messages/0/{name}")).and_then(Value::as_str) == Some(expected)
     };
-    Ok(is("client_msg_no", &message_no(run, place, answer))
-        && is("stream_data", &STANDARD.encode_to_string(wanted)))
+    Ok(is("client_msg_no", &message_no(run, index, stream))
+        && is("stream_data", &STANDARD.encode_to_string(expected)))
 }
 
 impl Sink for Readers<'_> {
-    fn now(&mut self, now: u64) {
+    fn set_now(&mut self, now: u64) {
         self.now = now;
     }
 
-    fn live(&mut self, _: usize) {}
+    fn on_connected(&mut self, _: usize) {}
 
-    fn answer(&mut self, _: usize, _: Answer) {}
+    fn on_sendack(&mut self, _: usize, _: SendResult) {}
 
-    fn recv(&mut self, _: usize, _: &str, _: Option<u32>) {}
+    fn on_recv(&mut self, _: usize, _: &str, _: Option<u32>) {}
 
-    fn event(&mut self, at: usize, id: &str) {
+    fn on_event(&mut self, at: usize, id: &str) {
         let (Ok(number), Some(last)) = (id.parse::<u64>(), self.last.get_mut(at)) else {
             return;
         };
@@ -322,13 +328,13 @@ impl Sink for Readers<'_> {
             self.overtaken.extend((*last + 1..number).map(|number| (at, number)));
             *last = number;
         } else if self.overtaken.remove(&(at, number)) {
-            self.disordered += 1;
+            self.out_of_order += 1;
         } else {
-            self.again += 1;
+            self.duplicates += 1;
             return;
         }
         self.seen += 1;
-        self.latency.record(self.now.saturating_sub(moment(self.args, self.window, at, number)));
+        self.latency.record(self.now.saturating_sub(due_time(self.args, self.window, at, number)));
     }
 }
 
@@ -342,9 +348,9 @@ mod tests {
     use crate::args::{Bench, Command, Workload};
 
     #[test]
-    fn events_that_come_late_or_again_are_told_apart() {
-        let words = ["bench", "streams", "-n", "2", "--every", "10ms"];
-        let Command::Run(Workload::Streams(args)) = Bench::parse_from(words).command else {
+    fn distinguishes_late_and_duplicate_events() {
+        let description = ["bench", "streams", "-n", "2", "--every", "10ms"];
+        let Command::Run(Workload::Streams(args)) = Bench::parse_from(description).command else {
             panic!()
         };
         let window = Window::new(1_000, Duration::ZERO, Duration::from_secs(1));
@@ -356,15 +362,15 @@ mod tests {
             seen: 0,
             last: vec![0; 2],
             overtaken: HashSet::new(),
-            disordered: 0,
-            again: 0,
+            out_of_order: 0,
+            duplicates: 0,
         };
         // The second writer's first event is due after 10 ms plus its 5 ms offset.
-        Sink::now(&mut readers, 1_000 + 18_000_000);
+        Sink::set_now(&mut readers, 1_000 + 18_000_000);
         for id in ["1", "3", "2", "2", "x"] {
-            readers.event(1, id);
+            readers.on_event(1, id);
         }
-        assert_eq!((readers.seen, readers.disordered, readers.again), (3, 1, 1));
+        assert_eq!((readers.seen, readers.out_of_order, readers.duplicates), (3, 1, 1));
         assert!(readers.latency.summary().max.abs_diff(3_000_000) <= 3_000);
     }
 }

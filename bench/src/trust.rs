@@ -9,63 +9,63 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 #[derive(Debug)]
-pub(crate) struct Trust {
-    judge: Arc<WebPkiServerVerifier>,
+pub(crate) struct CachingVerifier {
+    inner: Arc<WebPkiServerVerifier>,
     /// Chains that passed validation, with their server names.
-    known: Mutex<Vec<Shown>>,
+    known: Mutex<Vec<VerifiedChain>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Shown {
+struct VerifiedChain {
     name: ServerName<'static>,
     certificates: Vec<CertificateDer<'static>>,
 }
 
-impl Trust {
-    pub(crate) fn new(judge: Arc<WebPkiServerVerifier>) -> Trust {
-        Trust { judge, known: Mutex::default() }
+impl CachingVerifier {
+    pub(crate) fn new(inner: Arc<WebPkiServerVerifier>) -> CachingVerifier {
+        CachingVerifier { inner, known: Mutex::default() }
     }
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for CachingVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let all = || std::iter::once(own).chain(others);
+        let all = || std::iter::once(end_entity).chain(intermediates);
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.iter().any(|shown| shown.name == *name && shown.certificates.iter().eq(all())) {
+        if known.iter().any(|chain| chain.name == *name && chain.certificates.iter().eq(all())) {
             return Ok(ServerCertVerified::assertion());
         }
-        let verified = self.judge.verify_server_cert(own, others, name, ocsp, now)?;
+        let verified = self.inner.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
         let certificates = all().map(|one| one.clone().into_owned()).collect();
-        known.push(Shown { name: name.to_owned(), certificates });
+        known.push(VerifiedChain { name: name.to_owned(), certificates });
         Ok(verified)
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.judge.verify_tls12_signature(message, own, signed)
+        self.inner.verify_tls12_signature(message, end_entity, signed)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.judge.verify_tls13_signature(message, own, signed)
+        self.inner.verify_tls13_signature(message, end_entity, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.judge.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use crate::client::{Closed, Sink};
+use crate::client::{CloseReason, Sink};
 
 /// A message to be sent.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Post<'a> {
+pub(crate) struct OutgoingMessage<'a> {
     pub(crate) channel_id: &'a str,
     pub(crate) channel_type: u8,
     pub(crate) client_seq: u32,
@@ -17,16 +17,16 @@ pub(crate) struct Post<'a> {
 }
 
 /// A set of connections, identified by index.
-pub(crate) trait Wire {
+pub(crate) trait Connections {
     /// Time since the start of the run, in ns.
     fn now(&self) -> u64;
 
     /// Queues a SEND for the next [`Connections::flush`]. Returns false if the connection is
     /// closed.
-    fn post(&mut self, at: usize, post: &Post<'_>) -> bool;
+    fn queue_send(&mut self, conn_id: usize, queue_send: &OutgoingMessage<'_>) -> bool;
 
     /// Bytes of a connection that are not yet written to its socket.
-    fn backlog(&self, at: usize) -> usize;
+    fn backlog(&self, conn_id: usize) -> usize;
 
     /// Writes queued output.
     fn flush(&mut self);
@@ -35,5 +35,5 @@ pub(crate) trait Wire {
     fn turn(&mut self, wait: Duration, sink: &mut impl Sink) -> anyhow::Result<()>;
 
     /// Removes and returns the connections that closed since the last call, with their reasons.
-    fn lose(&mut self) -> Vec<(usize, Closed)>;
+    fn take_closed(&mut self) -> Vec<(usize, CloseReason)>;
 }

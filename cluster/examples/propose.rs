@@ -33,12 +33,12 @@ use bytes::Bytes;
 use futures::channel::mpsc;
 use hdrhistogram::Histogram;
 use jindou_cluster::{
-    AsyncRuntime, CLUSTER_SLOT, Groups, NoPeers, Node, Options, Router, Runtime, Setup,
-    control::Positions,
+    AsyncRuntime, Groups, METADATA_GROUP, NoPeers, Node, Options, Router, Runtime, Setup,
+    control::DiskPositions,
 };
 use jindou_core::{
     effect::{Committed, Event},
-    id::{NodeId, ShardId, SlotId, Slots},
+    id::{NodeId, RaftGroupId, ShardId, SlotLayout},
     row::{Persist, Row},
 };
 use jindou_storage::{
@@ -46,7 +46,7 @@ use jindou_storage::{
     completions,
 };
 
-const SLOT_COUNT: u16 = 64;
+const RAFT_GROUP_COUNT: u16 = 64;
 const MESSAGE_SIZE: usize = 200;
 
 fn main() {
@@ -73,13 +73,13 @@ fn main() {
         let path = dir.join(format!("propose-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&path);
         let storage = (!in_memory).then(|| open(path.join("data")));
-        let lanes: Lanes = match &storage {
+        let stores: Stores = match &storage {
             Some(storage) => (storage.log(), storage.state()),
             None => (Arc::new(MemoryLog::new()), Arc::new(MemoryState::new())),
         };
         let run = move || {
             let seconds = Duration::from_secs(seconds);
-            Runtime::new(1).block_on(Bench::run(lanes, in_flight, per_entry, seconds));
+            Runtime::new(1).block_on(Bench::run(stores, in_flight, per_entry, seconds));
         };
         std::thread::spawn(run).join().unwrap();
         if let Some(storage) = storage {
@@ -87,13 +87,13 @@ fn main() {
             drop(storage);
             let start = Instant::now();
             let storage = open(path.join("data"));
-            let lanes = (storage.log(), storage.state());
+            let stores = (storage.log(), storage.state());
             print!(
                 "{:>20} restart: {:.0} ms to open storage",
                 "",
                 start.elapsed().as_secs_f64() * 1e3
             );
-            let run = move || Runtime::new(1).block_on(Bench::run(lanes, 0, 0, Duration::ZERO));
+            let run = move || Runtime::new(1).block_on(Bench::run(stores, 0, 0, Duration::ZERO));
             std::thread::spawn(run).join().unwrap();
             storage.close();
         }
@@ -101,13 +101,13 @@ fn main() {
     }
 }
 
-type Lanes = (Arc<dyn LogStorage>, Arc<dyn StateStorage>);
+type Stores = (Arc<dyn LogStorage>, Arc<dyn StateStorage>);
 
 fn open(path: PathBuf) -> Storage {
     Storage::open(&StorageOptions {
         path,
         node: NodeId(1),
-        slots: Slots::single(SLOT_COUNT),
+        layout: SlotLayout::one_to_one(RAFT_GROUP_COUNT),
         state_cache_size: 32 << 20,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 1,
@@ -128,36 +128,40 @@ fn resident() -> f64 {
 
 /// Entries in flight and messages per entry: from the arguments (`64x16`), or a default series.
 fn cases(args: &[String]) -> Vec<(usize, usize)> {
-    let asked: Vec<_> = args
+    let requested: Vec<_> = args
         .iter()
         .filter_map(|arg| arg.split_once('x'))
         .filter_map(|(entries, messages)| Some((entries.parse().ok()?, messages.parse().ok()?)))
         .collect();
-    if asked.is_empty() { vec![(1, 1), (1, 16), (4, 16), (64, 16), (1024, 16)] } else { asked }
+    if requested.is_empty() {
+        vec![(1, 1), (1, 16), (4, 16), (64, 16), (1024, 16)]
+    } else {
+        requested
+    }
 }
 
 struct Bench {
     groups: Groups,
     entry: Bytes,
     next: Cell<u64>,
-    started: RefCell<BTreeMap<SlotId, VecDeque<Instant>>>,
+    started: RefCell<BTreeMap<RaftGroupId, VecDeque<Instant>>>,
     latency: RefCell<Histogram<u64>>,
     /// The measurement window. Checked on each commit, because no timer fires while in-memory
     /// storage keeps the run queue full.
     from: Cell<Instant>,
     to: Cell<Instant>,
-    before: Cell<Option<Used>>,
-    after: Cell<Option<Used>>,
+    before: Cell<Option<CpuSample>>,
+    after: Cell<Option<CpuSample>>,
 }
 
 #[derive(Clone, Copy)]
-struct Used {
+struct CpuSample {
     at: Instant,
     process: f64,
     shard: f64,
 }
 
-impl Used {
+impl CpuSample {
     fn now() -> Self {
         Self {
             at: Instant::now(),
@@ -168,8 +172,8 @@ impl Used {
 }
 
 impl Bench {
-    async fn run(lanes: Lanes, in_flight: usize, per_entry: usize, length: Duration) {
-        let (log, state) = lanes;
+    async fn run(stores: Stores, in_flight: usize, per_entry: usize, length: Duration) {
+        let (log, state) = stores;
         let (wake, woken) = eventfd();
         let (sender, receiver) = completions(ShardId(0), wake);
         let (inbox, mut events) = mpsc::unbounded::<Event>();
@@ -181,8 +185,8 @@ impl Bench {
             completions: sender.clone(),
             sink: Rc::new(move |event| drop(inbox.unbounded_send(event))),
             transport: Rc::new(NoPeers),
-            router: Router::new(NodeId(1), 1, SLOT_COUNT),
-            positions: Arc::new(Positions::new(log.clone())),
+            router: Router::new(NodeId(1), 1, RAFT_GROUP_COUNT),
+            positions: Arc::new(DiskPositions::new(log.clone())),
             options: Options::default(),
         })
         .unwrap();
@@ -217,17 +221,17 @@ impl Bench {
             use futures::StreamExt;
             while let Some(event) = events.next().await {
                 match event {
-                    Event::Committed { slot, log_id, body } => {
+                    Event::Committed { raft_group, log_id, body } => {
                         let rows = match body {
                             Committed::Membership(bytes) => vec![Row::Membership(bytes)],
                             Committed::Blank => Vec::new(),
                             Committed::Entry(_) => {
-                                shard.committed(slot);
+                                shard.committed(raft_group);
                                 Vec::new()
                             }
                         };
-                        state.persist(Persist { slot, applied: log_id, rows }, &sender);
-                        shard.groups.applied(slot, log_id);
+                        state.persist(Persist { raft_group, applied: log_id, rows }, &sender);
+                        shard.groups.applied(raft_group, log_id);
                     }
                     Event::Leading { leading: true, .. } => led.set(led.get() + 1),
                     Event::ProposeFailed { .. } => panic!("a proposal failed"),
@@ -235,13 +239,14 @@ impl Bench {
                 }
             }
         }));
-        let slots: Vec<_> = (0..SLOT_COUNT).map(SlotId).chain([CLUSTER_SLOT]).collect();
+        let raft_groups: Vec<_> =
+            (0..RAFT_GROUP_COUNT).map(RaftGroupId).chain([METADATA_GROUP]).collect();
         let before = resident();
         let start = Instant::now();
-        groups.open(&slots).await.unwrap();
+        groups.open(&raft_groups).await.unwrap();
         let members = BTreeMap::from([(NodeId(1), Node::default())]);
         groups.bootstrap(&members).await.unwrap();
-        while leading.get() < slots.len() {
+        while leading.get() < raft_groups.len() {
             Runtime::sleep(Duration::from_millis(1)).await;
         }
         let opening = start.elapsed();
@@ -258,7 +263,7 @@ impl Bench {
         bench.from.set(from);
         bench.to.set(from + length);
         for n in 0..in_flight {
-            bench.propose(SlotId(n as u16 % SLOT_COUNT));
+            bench.propose(RaftGroupId(n as u16 % RAFT_GROUP_COUNT));
         }
         let in_flight_now = || bench.started.borrow().values().map(VecDeque::len).sum::<usize>();
         while bench.after.get().is_none() || in_flight_now() > 0 {
@@ -291,22 +296,23 @@ impl Bench {
         );
     }
 
-    fn propose(&self, slot: SlotId) {
+    fn propose(&self, raft_group: RaftGroupId) {
         let proposal = self.next.replace(self.next.get() + 1);
         let mut started = self.started.borrow_mut();
-        started.entry(slot).or_default().push_back(Instant::now());
-        self.groups.propose(slot, proposal, self.entry.clone());
+        started.entry(raft_group).or_default().push_back(Instant::now());
+        self.groups.propose(raft_group, proposal, self.entry.clone());
     }
 
-    fn committed(&self, slot: SlotId) {
-        let start = self.started.borrow_mut().get_mut(&slot).and_then(VecDeque::pop_front).unwrap();
+    fn committed(&self, raft_group: RaftGroupId) {
+        let start =
+            self.started.borrow_mut().get_mut(&raft_group).and_then(VecDeque::pop_front).unwrap();
         let now = Instant::now();
         if self.before.get().is_none() && now >= self.from.get() {
-            self.before.set(Some(Used::now()));
+            self.before.set(Some(CpuSample::now()));
         }
         if now >= self.to.get() {
             if self.after.get().is_none() {
-                self.after.set(Some(Used::now()));
+                self.after.set(Some(CpuSample::now()));
             }
             return;
         }
@@ -314,7 +320,7 @@ impl Bench {
             let nanos = (now - start).as_nanos() as u64;
             self.latency.borrow_mut().record(nanos).unwrap();
         }
-        self.propose(slot);
+        self.propose(raft_group);
     }
 }
 

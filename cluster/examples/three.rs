@@ -24,25 +24,25 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, channel::mpsc, channel::oneshot, future::LocalBoxFuture};
 use jindou_cluster::{
-    AsyncRuntime, CLUSTER_SLOT, GroupId, Groups, Node, Options, Router, Runtime, Setup, Transport,
-    TransportError, control::Positions,
+    AsyncRuntime, GroupId, Groups, METADATA_GROUP, Node, Options, Router, Runtime, Setup,
+    Transport, TransportError, control::DiskPositions,
 };
 use jindou_core::{
     effect::{Committed, Event},
-    id::{NodeId, ShardId, SlotId},
+    id::{NodeId, RaftGroupId, ShardId},
     row::{Persist, Row},
 };
 use jindou_storage::{
     Completion, LogStorage, MemoryLog, MemoryState, Outcome, StateStorage, completions, wait,
 };
 
-const SLOT_COUNT: u16 = 64;
+const RAFT_GROUP_COUNT: u16 = 64;
 const ENTRY_SIZE: usize = 200;
 
 #[derive(Clone, Default)]
-struct Wire(Rc<RefCell<BTreeMap<NodeId, Groups>>>);
+struct LocalTransport(Rc<RefCell<BTreeMap<NodeId, Groups>>>);
 
-impl Transport for Wire {
+impl Transport for LocalTransport {
     fn call(
         &self,
         to: NodeId,
@@ -53,7 +53,7 @@ impl Transport for Wire {
         let target = self.0.borrow().get(&to).cloned();
         let (sender, receiver) = oneshot::channel();
         if let Some(target) = target {
-            target.receive(group, frame, |answer| drop(sender.send(answer)));
+            target.receive(group, frame, |response| drop(sender.send(response)));
         }
         async move { receiver.await.map_err(|_| TransportError::Unreachable(to)) }.boxed_local()
     }
@@ -64,7 +64,7 @@ struct Shared {
     next: Cell<u64>,
     committed: Cell<u64>,
     start: Instant,
-    led: RefCell<BTreeMap<SlotId, (NodeId, Instant)>>,
+    led: RefCell<BTreeMap<RaftGroupId, (NodeId, Instant)>>,
 }
 
 impl Shared {
@@ -72,9 +72,9 @@ impl Shared {
         self.start.elapsed().as_millis() as u64
     }
 
-    fn propose(&self, groups: &Groups, slot: SlotId) {
+    fn propose(&self, groups: &Groups, raft_group: RaftGroupId) {
         let proposal = self.next.replace(self.next.get() + 1);
-        groups.propose(slot, proposal, self.entry.clone());
+        groups.propose(raft_group, proposal, self.entry.clone());
     }
 }
 
@@ -87,7 +87,7 @@ fn main() {
 }
 
 async fn run(seconds: u64, rate: usize) {
-    let wire = Wire::default();
+    let transport = LocalTransport::default();
     let shared = Rc::new(Shared {
         entry: vec![7; ENTRY_SIZE].into(),
         next: Cell::new(0),
@@ -95,30 +95,31 @@ async fn run(seconds: u64, rate: usize) {
         start: Instant::now(),
         led: RefCell::default(),
     });
-    let slots: Vec<_> = (0..SLOT_COUNT).map(SlotId).chain([CLUSTER_SLOT]).collect();
+    let raft_groups: Vec<_> =
+        (0..RAFT_GROUP_COUNT).map(RaftGroupId).chain([METADATA_GROUP]).collect();
     let ids = [1, 2, 3].map(NodeId);
     let members: BTreeMap<_, _> = ids.iter().map(|id| (*id, Node::default())).collect();
     let before = resident();
-    let states: Vec<_> = ids.iter().map(|id| start(*id, &wire, &shared)).collect();
-    for groups in nodes(&wire) {
-        groups.bootstrap_placed(&slots, &members, 3).await.unwrap();
+    let states: Vec<_> = ids.iter().map(|id| start(*id, &transport, &shared)).collect();
+    for groups in nodes(&transport) {
+        groups.bootstrap_placed(&raft_groups, &members, 3).await.unwrap();
     }
-    while shared.led.borrow().len() < slots.len() {
+    while shared.led.borrow().len() < raft_groups.len() {
         Runtime::sleep(Duration::from_millis(1)).await;
     }
     println!("65 groups: {:.1} MB per node before the load", (resident() - before) / 3.0);
-    let (load, world, all) = (shared.clone(), wire.clone(), slots.clone());
+    let (load, world, all) = (shared.clone(), transport.clone(), raft_groups.clone());
     drop(Runtime::spawn(async move {
-        let mut turn = all.iter().cycle();
+        let mut cycle = all.iter().cycle();
         loop {
             // Paced by a timer. With in-memory storage a closed loop would keep the run queue full
             // and starve all timers.
             Runtime::sleep(Duration::from_millis(1)).await;
-            for slot in turn.by_ref().take(rate) {
-                let leader = load.led.borrow().get(slot).map(|(leader, _)| *leader);
+            for raft_group in cycle.by_ref().take(rate) {
+                let leader = load.led.borrow().get(raft_group).map(|(leader, _)| *leader);
                 let groups = leader.and_then(|leader| world.0.borrow().get(&leader).cloned());
                 if let Some(groups) = groups {
-                    load.propose(&groups, *slot);
+                    load.propose(&groups, *raft_group);
                 }
             }
         }
@@ -126,7 +127,7 @@ async fn run(seconds: u64, rate: usize) {
     let from = Instant::now();
     for second in 1..=seconds {
         Runtime::sleep(Duration::from_secs(1)).await;
-        for (groups, state) in nodes(&wire).iter().zip(&states) {
+        for (groups, state) in nodes(&transport).iter().zip(&states) {
             if let Ok(Outcome::Synced(moved)) = wait(|done| state.sync(done)) {
                 groups.synced(&moved);
             }
@@ -138,15 +139,19 @@ async fn run(seconds: u64, rate: usize) {
         );
     }
     let died = Instant::now();
-    let dead = wire.0.borrow_mut().remove(&ids[1]).unwrap();
-    let lost: Vec<SlotId> = {
+    let dead = transport.0.borrow_mut().remove(&ids[1]).unwrap();
+    let lost: Vec<RaftGroupId> = {
         let led = shared.led.borrow();
-        led.iter().filter(|(_, (leader, _))| *leader == ids[1]).map(|(slot, _)| *slot).collect()
+        led.iter()
+            .filter(|(_, (leader, _))| *leader == ids[1])
+            .map(|(raft_group, _)| *raft_group)
+            .collect()
     };
     drop(dead);
     Runtime::sleep(Duration::from_secs(3)).await;
     let led = shared.led.borrow();
-    let gap = |slot| led[slot].1.checked_duration_since(died).map(|gap| gap.as_millis());
+    let gap =
+        |raft_group| led[raft_group].1.checked_duration_since(died).map(|gap| gap.as_millis());
     let mut gaps: Vec<_> = lost.iter().map(gap).collect();
     gaps.sort_unstable();
     println!(
@@ -158,11 +163,11 @@ async fn run(seconds: u64, rate: usize) {
     );
 }
 
-fn nodes(wire: &Wire) -> Vec<Groups> {
-    wire.0.borrow().values().cloned().collect()
+fn nodes(transport: &LocalTransport) -> Vec<Groups> {
+    transport.0.borrow().values().cloned().collect()
 }
 
-fn start(id: NodeId, wire: &Wire, shared: &Rc<Shared>) -> Arc<dyn StateStorage> {
+fn start(id: NodeId, transport: &LocalTransport, shared: &Rc<Shared>) -> Arc<dyn StateStorage> {
     let state: Arc<dyn StateStorage> = Arc::new(MemoryState::new());
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
     let (inbox, events) = mpsc::unbounded();
@@ -174,13 +179,13 @@ fn start(id: NodeId, wire: &Wire, shared: &Rc<Shared>) -> Arc<dyn StateStorage> 
         wal: None,
         completions: sender.clone(),
         sink: Rc::new(move |event| drop(inbox.unbounded_send(event))),
-        transport: Rc::new(wire.clone()),
-        router: Router::new(id, 1, SLOT_COUNT),
-        positions: Arc::new(Positions::new(log.clone())),
+        transport: Rc::new(transport.clone()),
+        router: Router::new(id, 1, RAFT_GROUP_COUNT),
+        positions: Arc::new(DiskPositions::new(log.clone())),
         options: Options { keep_count: 200, ..Options::default() },
     })
     .unwrap();
-    wire.0.borrow_mut().insert(id, groups.clone());
+    transport.0.borrow_mut().insert(id, groups.clone());
     let pumped = groups.clone();
     drop(Runtime::spawn(async move {
         while let Ok(completion) = receiver.recv_async().await {
@@ -190,11 +195,11 @@ fn start(id: NodeId, wire: &Wire, shared: &Rc<Shared>) -> Arc<dyn StateStorage> 
         }
     }));
     let (handle, persisted) = (groups.clone(), state.clone());
-    let (shard, world) = (shared.clone(), wire.clone());
+    let (shard, world) = (shared.clone(), transport.clone());
     drop(Runtime::spawn(async move {
         serve(id, events, handle, persisted, sender, shard, world).await;
     }));
-    let (shard, world) = (shared.clone(), wire.clone());
+    let (shard, world) = (shared.clone(), transport.clone());
     drop(Runtime::spawn(async move {
         while world.0.borrow().contains_key(&id) {
             let now_ms = shard.now_ms();
@@ -203,8 +208,8 @@ fn start(id: NodeId, wire: &Wire, shared: &Rc<Shared>) -> Arc<dyn StateStorage> 
                 let others: Vec<_> =
                     world.0.borrow().iter().map(|(id, groups)| (*id, groups.clone())).collect();
                 for (other, theirs) in others.into_iter().filter(|(other, _)| *other != id) {
-                    theirs.heard(id, now_ms);
-                    groups.peer_answered(other, now_ms);
+                    theirs.on_ping(id, now_ms);
+                    groups.on_ping_ack(other, now_ms);
                 }
             }
             let pause = due_ms.saturating_sub(now_ms).clamp(1, 25);
@@ -221,27 +226,27 @@ async fn serve(
     state: Arc<dyn StateStorage>,
     sender: jindou_storage::CompletionSender,
     shared: Rc<Shared>,
-    wire: Wire,
+    transport: LocalTransport,
 ) {
     while let Some(event) = events.next().await {
-        if !wire.0.borrow().contains_key(&id) {
+        if !transport.0.borrow().contains_key(&id) {
             return;
         }
         match event {
-            Event::Committed { slot, log_id, body } => {
+            Event::Committed { raft_group, log_id, body } => {
                 let rows = match body {
                     Committed::Membership(bytes) => vec![Row::Membership(bytes)],
                     Committed::Blank | Committed::Entry(_) => Vec::new(),
                 };
-                let counts = rows.is_empty() && groups.is_leading(slot);
-                state.persist(Persist { slot, applied: log_id, rows }, &sender);
-                groups.applied(slot, log_id);
+                let counts = rows.is_empty() && groups.is_leading(raft_group);
+                state.persist(Persist { raft_group, applied: log_id, rows }, &sender);
+                groups.applied(raft_group, log_id);
                 if counts {
                     shared.committed.set(shared.committed.get() + 1);
                 }
             }
-            Event::Leading { slot, leading: true } => {
-                shared.led.borrow_mut().insert(slot, (id, Instant::now()));
+            Event::Leading { raft_group, leading: true } => {
+                shared.led.borrow_mut().insert(raft_group, (id, Instant::now()));
             }
             _ => {}
         }

@@ -12,7 +12,7 @@ use futures::channel::oneshot;
 use crate::types::Vote;
 
 /// A candidate's vote, and whether this is a pre-vote.
-pub(crate) type Question = (Vote, bool);
+pub(crate) type VoteRound = (Vote, bool);
 
 /// The state of this replica's most recent campaign.
 #[derive(Default)]
@@ -24,11 +24,11 @@ pub(crate) struct Ballot {
 
 #[derive(Default)]
 struct Tally {
-    question: Option<Question>,
+    round: Option<VoteRound>,
     /// Voters with intact state that granted their vote, including the candidate.
-    given: BTreeSet<u64>,
+    granted: BTreeSet<u64>,
     /// Voters without vote state whose logs are not ahead of the candidate's.
-    behind: BTreeSet<u64>,
+    abstained: BTreeSet<u64>,
     /// Notified once enough votes are granted.
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -39,38 +39,38 @@ impl Ballot {
     }
 
     /// Whether the group has at most one voter.
-    pub(crate) fn has_lone_voter(&self) -> bool {
+    pub(crate) fn has_single_voter(&self) -> bool {
         self.voters.borrow().iter().all(|voters| voters.len() < 2)
     }
 
     /// Called for each outgoing vote request. A new round discards the previous tally.
-    pub(crate) fn ask(&self, question: Question, candidate: u64) {
+    pub(crate) fn start_round(&self, round: VoteRound, candidate: u64) {
         let mut tally = self.tally.borrow_mut();
-        if tally.question != Some(question) {
-            let given = BTreeSet::from([candidate]);
-            *tally = Tally { question: Some(question), given, ..Tally::default() };
+        if tally.round != Some(round) {
+            let granted = BTreeSet::from([candidate]);
+            *tally = Tally { round: Some(round), granted, ..Tally::default() };
         }
     }
 
     /// Records a vote granted by a voter with intact state.
-    pub(crate) fn give(&self, question: Question, voter: u64) {
-        self.count(question, |tally| &mut tally.given, voter);
+    pub(crate) fn record_grant(&self, round: VoteRound, voter: u64) {
+        self.count(round, |tally| &mut tally.granted, voter);
     }
 
     /// Records a voter that has no vote state and is not ahead of the candidate. One that is being
     /// added to a two-voter group cannot have voted yet.
-    pub(crate) fn excuse(&self, question: Question, voter: u64) {
-        self.count(question, |tally| &mut tally.behind, voter);
+    pub(crate) fn record_abstention(&self, round: VoteRound, voter: u64) {
+        self.count(round, |tally| &mut tally.abstained, voter);
     }
 
     fn count(
         &self,
-        question: Question,
+        round: VoteRound,
         among: impl FnOnce(&mut Tally) -> &mut BTreeSet<u64>,
         voter: u64,
     ) {
         let mut tally = self.tally.borrow_mut();
-        if tally.question == Some(question) {
+        if tally.round == Some(round) {
             among(&mut tally).insert(voter);
             if self.has_half(&tally) {
                 for waiting in tally.waiting.drain(..) {
@@ -82,10 +82,10 @@ impl Ballot {
 
     /// Waits until enough votes are granted that the others' lost vote state is irrelevant. Returns
     /// `false` if the round is superseded.
-    pub(crate) async fn is_enough(&self, question: Question) -> bool {
+    pub(crate) async fn wait_for_half(&self, round: VoteRound) -> bool {
         let waits = {
             let mut tally = self.tally.borrow_mut();
-            if tally.question != Some(question) {
+            if tally.round != Some(round) {
                 return false;
             }
             if self.has_half(&tally) {
@@ -108,7 +108,7 @@ impl Ballot {
                 if before.len() == 2 && after.difference(before).eq([voter]))
         };
         let agrees = |voter: &&u64| {
-            tally.given.contains(voter) || tally.behind.contains(voter) && is_new(voter)
+            tally.granted.contains(voter) || tally.abstained.contains(voter) && is_new(voter)
         };
         let has_half = |set: &BTreeSet<u64>| 2 * set.iter().filter(agrees).count() >= set.len();
         !sets.is_empty() && sets.iter().all(has_half)
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
     use crate::{Runtime, types::LeaderId};
 
-    const WOULD: Question =
+    const PRE_VOTE: VoteRound =
         (Vote { leader_id: LeaderId { term: 7, node_id: 1 }, committed: false }, true);
 
     fn ballot(sets: &[&[u64]]) -> Ballot {
@@ -131,23 +131,23 @@ mod tests {
         let sets: Vec<BTreeSet<u64>> =
             sets.iter().map(|set| set.iter().copied().collect()).collect();
         ballot.set_voters(&sets);
-        ballot.ask(WOULD, 1);
+        ballot.start_round(PRE_VOTE, 1);
         ballot
     }
 
     fn is_enough(ballot: &Ballot) -> Option<bool> {
-        ballot.is_enough(WOULD).now_or_never()
+        ballot.wait_for_half(PRE_VOTE).now_or_never()
     }
 
     /// Runs an action during a pending wait and returns the wait's result.
-    fn ends(ballot: &Ballot, happens: impl FnOnce(&Ballot)) -> bool {
+    fn result_after(ballot: &Ballot, happens: impl FnOnce(&Ballot)) -> bool {
         assert_eq!(is_enough(ballot), None);
         let then = async { happens(ballot) };
-        Runtime::new(1).block_on(join(ballot.is_enough(WOULD), then)).0
+        Runtime::new(1).block_on(join(ballot.wait_for_half(PRE_VOTE), then)).0
     }
 
     #[test]
-    fn one_of_two_is_enough_and_one_of_three_is_not() {
+    fn half_of_the_voters_is_required() {
         assert_eq!(is_enough(&ballot(&[&[1, 2]])), Some(true));
         assert_eq!(is_enough(&ballot(&[&[1, 2, 3]])), None);
         assert_eq!(is_enough(&ballot(&[&[1, 2, 3, 4]])), None);
@@ -157,33 +157,35 @@ mod tests {
 
     /// The leader loses its disk while the group grows from two voters to three.
     #[test]
-    fn while_voters_change_each_set_counts() {
+    fn joint_consensus_needs_half_of_each_set() {
         let two_and_three: &[&[u64]] = &[&[1, 2], &[1, 2, 3]];
-        assert!(ends(&ballot(two_and_three), |ballot| ballot.give(WOULD, 3)));
+        assert!(result_after(&ballot(two_and_three), |ballot| ballot.record_grant(PRE_VOTE, 3)));
         // Node 3 does not know yet that it is a voter.
-        assert!(ends(&ballot(two_and_three), |ballot| ballot.excuse(WOULD, 3)));
+        assert!(
+            result_after(&ballot(two_and_three), |ballot| ballot.record_abstention(PRE_VOTE, 3))
+        );
         // A voter of the old set may have voted for another candidate.
         let ballot = ballot(&[&[1, 2, 3], &[1, 2, 3, 4]]);
-        ballot.excuse(WOULD, 2);
+        ballot.record_abstention(PRE_VOTE, 2);
         assert_eq!(is_enough(&ballot), None);
     }
 
     #[test]
-    fn one_that_takes_the_place_of_another_is_not_excused() {
+    fn abstention_of_replacement_voter_does_not_count() {
         let ballot = ballot(&[&[1, 2, 3], &[1, 2, 4]]);
-        ballot.give(WOULD, 3);
-        ballot.excuse(WOULD, 4);
+        ballot.record_grant(PRE_VOTE, 3);
+        ballot.record_abstention(PRE_VOTE, 4);
         assert_eq!(is_enough(&ballot), None);
     }
 
     #[test]
-    fn an_answer_to_another_question_counts_for_nothing() {
+    fn grant_for_stale_round_is_ignored() {
         let ballot = ballot(&[&[1, 2, 3]]);
-        let stands = (WOULD.0, false);
-        assert!(!ends(&ballot, |ballot| {
-            ballot.ask(stands, 1);
-            ballot.give(WOULD, 3);
+        let stands = (PRE_VOTE.0, false);
+        assert!(!result_after(&ballot, |ballot| {
+            ballot.start_round(stands, 1);
+            ballot.record_grant(PRE_VOTE, 3);
         }));
-        assert_eq!(ballot.is_enough(stands).now_or_never(), None);
+        assert_eq!(ballot.wait_for_half(stands).now_or_never(), None);
     }
 }

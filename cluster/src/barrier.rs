@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use jindou_core::id::SlotId;
+use jindou_core::id::RaftGroupId;
 use jindou_storage::Outcome;
 use openraft::{AsyncRuntime as _, Instant as _};
 
-use crate::{Runtime, groups::Groups, lanes::unexpected, runtime::Instant, shared::Shared};
+use crate::{Runtime, groups::Groups, lanes::unexpected, runtime::Instant, shared::GroupShared};
 
 /// How long a paused replica waits for the index.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,7 +25,7 @@ pub(crate) struct Barrier {
     expires: Instant,
 }
 
-impl Shared {
+impl GroupShared {
     /// Waits until the entry at `index` may be applied.
     pub(crate) async fn pass_barrier(&self, index: u64) {
         while let Some(barrier) = self.barrier.get().filter(|barrier| index > barrier.index) {
@@ -39,16 +39,20 @@ impl Shared {
 
 impl Groups {
     /// Pauses applying. Returns the lowest index at which the replica can still be hashed.
-    pub(crate) fn pause_apply(&self, slot: SlotId) -> Result<u64, String> {
-        let shared = &self.group(slot).ok_or(NO_REPLICA)?.shared;
-        let index = shared.last_given();
+    pub(crate) fn pause_apply(&self, raft_group: RaftGroupId) -> Result<u64, String> {
+        let shared = &self.group(raft_group).ok_or(NO_REPLICA)?.shared;
+        let index = shared.last_dispatched();
         shared.barrier.set(Some(Barrier { index, expires: Instant::now() + PAUSE_TIMEOUT }));
         Ok(index)
     }
 
     /// Applies up to `index`, hashes that state and resumes applying.
-    pub(crate) async fn hash_at(&self, slot: SlotId, index: u64) -> Result<u128, String> {
-        let shared = self.group(slot).ok_or(NO_REPLICA)?.shared.clone();
+    pub(crate) async fn hash_at(
+        &self,
+        raft_group: RaftGroupId,
+        index: u64,
+    ) -> Result<u128, String> {
+        let shared = self.group(raft_group).ok_or(NO_REPLICA)?.shared.clone();
         let expires = Instant::now() + CATCH_UP_TIMEOUT;
         shared.barrier.set(Some(Barrier { index, expires }));
         let applied = || shared.applied().map(|applied| applied.index);
@@ -61,15 +65,18 @@ impl Groups {
         if is_replaced || shared.is_closed() {
             return Err("the replica is being replaced".to_owned());
         }
-        if applied() != Some(index) || shared.last_given() != index {
-            return Err(format!("the replica is at index {}, not {index}", shared.last_given()));
+        if applied() != Some(index) || shared.last_dispatched() != index {
+            return Err(format!(
+                "the replica is at index {}, not {index}",
+                shared.last_dispatched()
+            ));
         }
-        self.hash_now(slot).await
+        self.hash_now(raft_group).await
     }
 
     /// Hashes the currently applied state.
-    pub(crate) async fn hash_now(&self, slot: SlotId) -> Result<u128, String> {
-        match self.0.lanes.ask(|lanes, done| lanes.state.hash(slot, done)).await {
+    pub(crate) async fn hash_now(&self, raft_group: RaftGroupId) -> Result<u128, String> {
+        match self.0.storage.request(|storage, done| storage.state.hash(raft_group, done)).await {
             Ok(Outcome::Hash(hash)) => Ok(hash),
             Ok(other) => Err(unexpected(&other).to_string()),
             Err(error) => Err(error.to_string()),

@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use jindou_core::id::{NodeId, SlotId};
+use jindou_core::id::{NodeId, RaftGroupId};
 use openraft::{
     AsyncRuntime, ChangeMembers, Instant as _, ServerState,
     async_runtime::watch::WatchReceiver,
@@ -22,33 +22,33 @@ use crate::{
     group::Group,
     groups::Groups,
     runtime::{Instant, spawn},
-    solo::Engaged,
-    types::{CLUSTER_SLOT, LeaderId, Node, TypeConfig, Vote, no_vote},
+    solo::OpenraftGuard,
+    types::{LeaderId, METADATA_GROUP, Node, TypeConfig, Vote, no_vote},
 };
 
 /// A learner is promoted once it is at most this many entries behind.
 const LAG_MAX: u64 = 256;
 /// Catch-up fails if a learner makes no progress for this long.
-const CATCH_UP_PAUSE_MAX: Duration = Duration::from_secs(30);
+const CATCH_UP_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for a live node, which may be receiving a snapshot and so shows no progress.
-const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(600);
+const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often progress is checked.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout for the target of a leadership transfer to become leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Timeout for the target to confirm that it accepts leadership.
-const WILLING_TIMEOUT: Duration = Duration::from_millis(300);
+const TRANSFER_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a graceful shutdown searches for a successor: all nodes may be stopping.
-const HEIR_TIMEOUT: Duration = Duration::from_millis(500);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 /// Overall timeout for the leadership transfers of a graceful shutdown.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+const TRANSFER_ALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A failed membership change or leadership transfer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MembershipError {
     /// The group is not open on this node.
     #[error("{0} has no replica here")]
-    NoReplica(SlotId),
+    NoReplica(RaftGroupId),
     /// This node is not the leader; retry on the leader.
     #[error("not the leader of the Raft group (leader: {leader:?})")]
     NotLeader {
@@ -66,13 +66,13 @@ pub enum MembershipError {
     Behind(NodeId),
     /// Leadership had to be transferred first; retry on the new leader.
     #[error("leadership was transferred to {0:?} first")]
-    Moved(NodeId),
+    LeaderMoved(NodeId),
     /// The target rejected the transfer; this node remains leader.
     #[error("cannot transfer leadership to {0:?}: {1}")]
-    Unwilling(NodeId, String),
+    TransferRejected(NodeId, String),
     /// The target did not become leader in time.
     #[error("leadership transfer to {0:?} timed out")]
-    NotTaken(NodeId),
+    TransferTimedOut(NodeId),
     /// The node is not a voter of the group.
     #[error("{0:?} is not a voter of the Raft group")]
     NotAVoter(NodeId),
@@ -149,7 +149,7 @@ impl Group {
             leader: metrics.current_leader.map(NodeId),
             term: metrics.current_term,
             last_log: self.log.borrow().last().map(|log_id| log_id.index),
-            committed: if self.solo.is_openraft_behind() {
+            committed: if self.single_node.is_openraft_behind() {
                 applied
             } else {
                 metrics.cluster_committed.map(|log_id| log_id.index)
@@ -160,7 +160,7 @@ impl Group {
             may_vote: self.log.borrow().voting().may_vote(),
             lease_ms: self.lease_ms.get(),
             retiring: self.is_paused()
-                || self.liveness.retiring.get()
+                || self.liveness.is_shutting_down.get()
                 || self.liveness.now_ms() < self.liveness.avoided_until_ms.get(),
             stalled: self.progress.borrow().is_stalled(),
             lagging: self.progress.borrow().lagging(),
@@ -170,20 +170,20 @@ impl Group {
     fn ensure_leader(&self) -> Result<(), MembershipError> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
-        if metrics.state == ServerState::Leader && self.runs() {
+        if metrics.state == ServerState::Leader && self.is_running() {
             return Ok(());
         }
         Err(MembershipError::NotLeader { leader: metrics.current_leader.map(NodeId) })
     }
 
-    async fn change(
+    async fn change_membership(
         self: &Rc<Self>,
         changes: ChangeMembers<u64, Node>,
     ) -> Result<(), MembershipError> {
-        let (raft, engaged) = (self.raft(), Engaged::new(self));
+        let (raft, guard) = (self.raft(), OpenraftGuard::new(self));
         // openraft continues the change even if the caller is cancelled.
         let change = Runtime::spawn(async move {
-            let _engaged = engaged;
+            let _guard = guard;
             raft.change_membership(changes, false).await
         });
         let Ok(changed) = change.await;
@@ -201,11 +201,14 @@ impl Group {
         if !self.status().joint {
             return Ok(());
         }
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await
+        self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new())).await
     }
 
     /// Adds missing nodes as learners and updates the addresses of existing members.
-    async fn enroll(self: &Rc<Self>, desired: &[(NodeId, Node)]) -> Result<(), MembershipError> {
+    async fn upsert_members(
+        self: &Rc<Self>,
+        desired: &[(NodeId, Node)],
+    ) -> Result<(), MembershipError> {
         let members = self.status().members;
         let known = |(id, _): &&(NodeId, Node)| members.contains_key(id);
         let moved: BTreeMap<u64, Node> = desired
@@ -215,7 +218,7 @@ impl Group {
             .map(|(id, node)| (id.0, node.clone()))
             .collect();
         if !moved.is_empty() {
-            self.change(ChangeMembers::SetNodes(moved)).await?;
+            self.change_membership(ChangeMembers::SetNodes(moved)).await?;
         }
         let new: BTreeMap<u64, Node> = desired
             .iter()
@@ -225,12 +228,12 @@ impl Group {
         if new.is_empty() {
             return Ok(());
         }
-        self.change(ChangeMembers::AddNodes(new)).await
+        self.change_membership(ChangeMembers::AddNodes(new)).await
     }
 
     /// Waits until a node has nearly all of the leader's log, including the current membership
     /// entry.
-    async fn caught_up(&self, node: NodeId) -> Result<(), MembershipError> {
+    async fn wait_for_catch_up(&self, node: NodeId) -> Result<(), MembershipError> {
         let set_at = {
             let metrics = self.raft().server_metrics();
             let metrics = metrics.borrow_watched();
@@ -241,19 +244,20 @@ impl Group {
             self.ensure_leader()?;
             let status = self.status();
             let matched = status.matched.get(&node).copied().flatten();
-            let wanted = status.last_log.unwrap_or(0).saturating_sub(LAG_MAX).max(set_at);
-            if matched >= Some(wanted) {
+            let target = status.last_log.unwrap_or(0).saturating_sub(LAG_MAX).max(set_at);
+            if matched >= Some(target) {
                 return Ok(());
             }
             if matched != seen {
                 (seen, moved_at) = (matched, Instant::now());
             }
             let is_live = self.liveness.is_live(node.0);
-            let pause_max = if is_live { SNAPSHOT_PAUSE_MAX } else { CATCH_UP_PAUSE_MAX };
-            if moved_at.elapsed() > pause_max || !self.has_member(node.0) {
+            let stall_timeout =
+                if is_live { SNAPSHOT_STALL_TIMEOUT } else { CATCH_UP_STALL_TIMEOUT };
+            if moved_at.elapsed() > stall_timeout || !self.has_member(node.0) {
                 return Err(MembershipError::Behind(node));
             }
-            Runtime::sleep(LOOK).await;
+            Runtime::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -272,8 +276,8 @@ impl Group {
             status.last_log.unwrap_or(0).saturating_sub(matched.unwrap_or(0)) / LAG_MAX
         };
         let drained = self.liveness.drained.borrow();
-        let burden = |id: &NodeId| (lag(id), drained.contains(id), load(*id), *id);
-        status.voters.iter().copied().filter(live).min_by_key(burden)
+        let cost = |id: &NodeId| (lag(id), drained.contains(id), load(*id), *id);
+        status.voters.iter().copied().filter(live).min_by_key(cost)
     }
 
     /// Transfers leadership to a voter that has accepted the probe. This replica stops serving
@@ -286,10 +290,10 @@ impl Group {
         if !self.status().voters.contains(&to) {
             return Err(MembershipError::NotAVoter(to));
         }
-        if self.leaving.replace(true) {
+        if self.is_transferring.replace(true) {
             return Err(MembershipError::Busy);
         }
-        self.review();
+        self.update_leadership();
         let failed = |error: &dyn std::fmt::Display| MembershipError::Failed(error.to_string());
         self.raft().trigger().transfer_leader(to.0).await.map_err(|e| failed(&e))?;
         let deadline = Instant::now() + TRANSFER_TIMEOUT;
@@ -313,13 +317,13 @@ impl Group {
                 return Err(failed(&error));
             }
         }
-        self.resign(to).await;
-        Err(MembershipError::NotTaken(to))
+        self.step_down(to).await;
+        Err(MembershipError::TransferTimedOut(to))
     }
 
     /// Steps down after a failed transfer, since a leader that has started one never accepts
     /// proposals again. Voting for the intended successor lets this replica campaign again.
-    async fn resign(&self, successor: NodeId) {
+    async fn step_down(&self, successor: NodeId) {
         if !self.is_leader() {
             return;
         }
@@ -340,40 +344,43 @@ impl Group {
 }
 
 /// Marks a membership change as in progress until dropped, including on cancellation.
-struct Changing(Rc<Group>);
+struct MembershipChangeGuard(Rc<Group>);
 
-impl Changing {
+impl MembershipChangeGuard {
     fn start(group: &Rc<Group>) -> Result<Self, MembershipError> {
-        if group.changing.replace(true) {
+        if group.is_changing_membership.replace(true) {
             return Err(MembershipError::Busy);
         }
         Ok(Self(group.clone()))
     }
 }
 
-impl Drop for Changing {
+impl Drop for MembershipChangeGuard {
     fn drop(&mut self) {
-        self.0.changing.set(false);
+        self.0.is_changing_membership.set(false);
     }
 }
 
 impl Groups {
     /// Returns a group that this node leads. openraft writes its log until the guard is dropped.
-    async fn led(&self, slot: SlotId) -> Result<(Rc<Group>, Engaged), MembershipError> {
-        let group = self.group(slot).ok_or(MembershipError::NoReplica(slot))?;
-        let engaged = self.engage(&group).await;
+    async fn led_group(
+        &self,
+        raft_group: RaftGroupId,
+    ) -> Result<(Rc<Group>, OpenraftGuard), MembershipError> {
+        let group = self.group(raft_group).ok_or(MembershipError::NoReplica(raft_group))?;
+        let guard = self.acquire_openraft(&group).await;
         group.ensure_leader()?;
-        Ok((group, engaged))
+        Ok((group, guard))
     }
 
     /// This node's view of a group; `None` if it has no replica.
-    pub fn status(&self, slot: SlotId) -> Option<GroupStatus> {
-        Some(self.group(slot)?.status())
+    pub fn status(&self, raft_group: RaftGroupId) -> Option<GroupStatus> {
+        Some(self.group(raft_group)?.status())
     }
 
     /// The IDs of the open groups.
-    pub fn slots(&self) -> Vec<SlotId> {
-        self.0.groups.borrow().keys().map(|id| id.slot()).collect()
+    pub fn raft_groups(&self) -> Vec<RaftGroupId> {
+        self.0.groups.borrow().keys().map(|id| id.raft_group()).collect()
     }
 
     /// Sets the voters of a group that this node leads, and their addresses. New nodes catch up as
@@ -385,51 +392,51 @@ impl Groups {
     /// [`MembershipError::LeaderMoved`].
     pub async fn change_voters(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         desired: &[(NodeId, Node)],
     ) -> Result<(), MembershipError> {
         if desired.is_empty() {
             return Err(MembershipError::NoVoters);
         }
-        let (group, _engaged) = self.led(slot).await?;
-        let _changing = Changing::start(&group)?;
+        let (group, _guard) = self.led_group(raft_group).await?;
+        let _changing = MembershipChangeGuard::start(&group)?;
         group.finish_joint().await?;
-        group.enroll(desired).await?;
+        group.upsert_members(desired).await?;
         let before = group.status();
         for (id, _) in desired.iter().filter(|(id, _)| !before.voters.contains(id)) {
-            group.caught_up(*id).await?;
+            group.wait_for_catch_up(*id).await?;
         }
-        let mut wanted: BTreeSet<u64> = desired.iter().map(|(id, _)| id.0).collect();
+        let mut target: BTreeSet<u64> = desired.iter().map(|(id, _)| id.0).collect();
         let own = self.0.setup.node;
-        let leaves = !wanted.contains(&own.0);
+        let leaves = !target.contains(&own.0);
         if leaves {
             // This node must remain a voter until the successor leads, so this takes two steps.
-            let stays = before.voters.iter().any(|id| wanted.contains(&id.0));
+            let stays = before.voters.iter().any(|id| target.contains(&id.0));
             if !stays {
-                wanted.insert(own.0);
-                group.change(ChangeMembers::ReplaceAllVoters(wanted.clone())).await?;
-                wanted.remove(&own.0);
+                target.insert(own.0);
+                group.change_membership(ChangeMembers::ReplaceAllVoters(target.clone())).await?;
+                target.remove(&own.0);
             }
-            let wanted = |id: NodeId| wanted.contains(&id.0);
-            let successor = group
-                .successor(wanted, |_| 0)
-                .ok_or_else(|| MembershipError::Failed("none of the desired voters is reachable".into()))?;
+            let target = |id: NodeId| target.contains(&id.0);
+            let successor = group.successor(target, |_| 0).ok_or_else(|| {
+                MembershipError::Failed("none of the desired voters is reachable".into())
+            })?;
             self.transfer_group(&group, successor).await?;
-            return Err(MembershipError::Moved(successor));
+            return Err(MembershipError::LeaderMoved(successor));
         }
-        let same = before.voters.iter().map(|id| id.0).eq(wanted.iter().copied());
+        let same = before.voters.iter().map(|id| id.0).eq(target.iter().copied());
         if !same {
-            group.change(ChangeMembers::ReplaceAllVoters(wanted.clone())).await?;
+            group.change_membership(ChangeMembers::ReplaceAllVoters(target.clone())).await?;
         }
         // The metadata group has permanent learners.
-        let mut gone: Vec<NodeId> = before.members.keys().copied().collect();
-        gone.retain(|id| !wanted.contains(&id.0));
-        if slot == CLUSTER_SLOT {
-            gone.retain(|id| !before.learners.contains(id));
+        let mut removed: Vec<NodeId> = before.members.keys().copied().collect();
+        removed.retain(|id| !target.contains(&id.0));
+        if raft_group == METADATA_GROUP {
+            removed.retain(|id| !before.learners.contains(id));
         } else {
-            self.drop_learners(&group, &wanted).await?;
+            self.drop_learners(&group, &target).await?;
         }
-        self.tell_removed(&group, &gone, &before);
+        self.notify_removed(&group, &removed, &before);
         Ok(())
     }
 
@@ -437,20 +444,20 @@ impl Groups {
     /// node reads. Does not wait for them to catch up.
     pub async fn set_learners(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         learners: &[(NodeId, Node)],
     ) -> Result<(), MembershipError> {
-        let (group, _engaged) = self.led(slot).await?;
-        let _changing = Changing::start(&group)?;
+        let (group, _guard) = self.led_group(raft_group).await?;
+        let _changing = MembershipChangeGuard::start(&group)?;
         group.finish_joint().await?;
-        group.enroll(learners).await?;
+        group.upsert_members(learners).await?;
         let before = group.status();
         let mut stay: BTreeSet<u64> = before.voters.iter().map(|id| id.0).collect();
         stay.extend(learners.iter().map(|(id, _)| id.0));
         self.drop_learners(&group, &stay).await?;
-        let mut gone = before.learners.clone();
-        gone.retain(|id| !stay.contains(&id.0));
-        self.tell_removed(&group, &gone, &before);
+        let mut removed = before.learners.clone();
+        removed.retain(|id| !stay.contains(&id.0));
+        self.notify_removed(&group, &removed, &before);
         Ok(())
     }
 
@@ -460,18 +467,18 @@ impl Groups {
         stay: &BTreeSet<u64>,
     ) -> Result<(), MembershipError> {
         let learners = group.status().learners;
-        let gone: BTreeSet<u64> =
+        let removed: BTreeSet<u64> =
             learners.iter().map(|id| id.0).filter(|id| !stay.contains(id)).collect();
-        if gone.is_empty() {
+        if removed.is_empty() {
             return Ok(());
         }
-        group.change(ChangeMembers::RemoveNodes(gone)).await
+        group.change_membership(ChangeMembers::RemoveNodes(removed)).await
     }
 
     /// Notifies removed nodes once, because replication to a node stops before it receives the
     /// entry that removes it. If the notification is lost, the replica idles until its owner closes
     /// it.
-    fn tell_removed(&self, group: &Rc<Group>, gone: &[NodeId], before: &GroupStatus) {
+    fn notify_removed(&self, group: &Rc<Group>, removed: &[NodeId], before: &GroupStatus) {
         let (vote, set_at) = {
             let metrics = group.raft().server_metrics();
             let metrics = metrics.borrow_watched();
@@ -484,10 +491,11 @@ impl Groups {
         let Ok(frame) = request.encode() else {
             return;
         };
-        for (id, node) in before.members.iter().filter(|(id, _)| gone.contains(id)) {
-            let told = self.0.setup.transport.call(*id, node, group.shared.group, frame.clone());
+        for (id, node) in before.members.iter().filter(|(id, _)| removed.contains(id)) {
+            let response =
+                self.0.setup.transport.call(*id, node, group.shared.group, frame.clone());
             spawn(async move {
-                let _ = told.await;
+                let _ = response.await;
             });
         }
     }
@@ -495,14 +503,18 @@ impl Groups {
     /// Transfers leadership to another voter, if it accepts. The shard is first notified that it no
     /// longer leads, and proposals fail from then on. If the target does not take over within a
     /// second, a normal election follows.
-    pub async fn transfer(&self, slot: SlotId, to: NodeId) -> Result<(), MembershipError> {
-        let (group, _engaged) = self.led(slot).await?;
+    pub async fn transfer(
+        &self,
+        raft_group: RaftGroupId,
+        to: NodeId,
+    ) -> Result<(), MembershipError> {
+        let (group, _guard) = self.led_group(raft_group).await?;
         self.transfer_group(&group, to).await
     }
 
     async fn transfer_group(&self, group: &Rc<Group>, to: NodeId) -> Result<(), MembershipError> {
         if to != self.0.setup.node {
-            self.ask_willing(group, to).await?;
+            self.probe_transfer_target(group, to).await?;
         }
         group.transfer(to).await
     }
@@ -512,30 +524,36 @@ impl Groups {
     ///
     /// A voter that needs purged entries is ineligible. Its snapshot may include messages that this
     /// leader stores in the meantime, and it would not know that they are undelivered (G8).
-    async fn ask_willing(&self, group: &Rc<Group>, to: NodeId) -> Result<(), MembershipError> {
+    async fn probe_transfer_target(
+        &self,
+        group: &Rc<Group>,
+        to: NodeId,
+    ) -> Result<(), MembershipError> {
         let status = group.status();
         let node = status.members.get(&to).filter(|_| status.voters.contains(&to));
         let node = node.ok_or(MembershipError::NotAVoter(to))?;
-        let unwilling = |reason: String| MembershipError::Unwilling(to, reason);
+        let declined = |reason: String| MembershipError::TransferRejected(to, reason);
         let purged = group.raft().metrics().borrow_watched().purged.map(|log_id| log_id.index);
         if status.matched.get(&to).copied().flatten() < purged {
-            return Err(unwilling("it needs a snapshot first".into()));
+            return Err(declined("it needs a snapshot first".into()));
         }
         // The target would not catch up in time. A node that is shutting down tries anyway.
-        if !self.is_retiring() && self.0.setup.transport.is_backlogged(to, group.shared.group) {
-            return Err(unwilling("its link has a backlog".into()));
+        if !self.is_shutting_down() && self.0.setup.transport.is_backlogged(to, group.shared.group)
+        {
+            return Err(declined("its link has a backlog".into()));
         }
-        let frame = RaftRequest::Willing.encode().map_err(|error| unwilling(error.to_string()))?;
-        let asked = self.0.setup.transport.call(to, node, group.shared.group, frame);
-        let response = Runtime::timeout(WILLING_TIMEOUT, asked)
+        let frame =
+            RaftRequest::ProbeTransfer.encode().map_err(|error| declined(error.to_string()))?;
+        let pending = self.0.setup.transport.call(to, node, group.shared.group, frame);
+        let response = Runtime::timeout(TRANSFER_PROBE_TIMEOUT, pending)
             .await
-            .map_err(|_| unwilling("request timed out".into()))?
-            .map_err(|error| unwilling(error.to_string()))?;
+            .map_err(|_| declined("request timed out".into()))?
+            .map_err(|error| declined(error.to_string()))?;
         match RaftResponse::decode(&response) {
-            Ok(RaftResponse::Taken) => Ok(()),
-            Ok(RaftResponse::Failed(reason)) => Err(unwilling(reason)),
-            Ok(other) => Err(unwilling(format!("unexpected response: {other:?}"))),
-            Err(error) => Err(unwilling(error.to_string())),
+            Ok(RaftResponse::Accepted) => Ok(()),
+            Ok(RaftResponse::Failed(reason)) => Err(declined(reason)),
+            Ok(other) => Err(declined(format!("unexpected response: {other:?}"))),
+            Err(error) => Err(declined(error.to_string())),
         }
     }
 
@@ -545,49 +563,53 @@ impl Groups {
     }
 
     /// Whether this node is shutting down, and so gives up leadership and accepts none.
-    pub(crate) fn is_retiring(&self) -> bool {
-        self.0.liveness.retiring.get()
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.0.liveness.is_shutting_down.get()
     }
 
     /// For a graceful shutdown: concurrently transfers leadership of all groups, spreading it
     /// evenly over live, caught-up voters that accept it. Groups without such a voter keep their
     /// leader. This node rejects transfers from then on. Returns the number of groups transferred,
     /// within three seconds.
-    pub async fn hand_over(&self) -> usize {
-        self.0.liveness.retiring.set(true);
+    pub async fn transfer_all_leadership(&self) -> usize {
+        self.0.liveness.is_shutting_down.set(true);
         let groups: Vec<_> = self.0.groups.borrow().values().cloned().collect();
-        let led = groups.into_iter().filter(|group| group.is_leader() && !group.is_alone());
-        self.hand_over_groups(&led.collect::<Vec<_>>()).await
+        let led = groups.into_iter().filter(|group| group.is_leader() && !group.is_sole_voter());
+        self.transfer_leadership_of(&led.collect::<Vec<_>>()).await
     }
 
     /// Transfers leadership of the given groups. Returns how many were transferred.
-    pub(crate) async fn hand_over_groups(&self, led: &[Rc<Group>]) -> usize {
+    pub(crate) async fn transfer_leadership_of(&self, led: &[Rc<Group>]) -> usize {
         let load = RefCell::new(BTreeMap::new());
-        let gone = Cell::new(0);
+        let removed = Cell::new(0);
         let all = join_all(led.iter().map(|group| {
-            let (load, gone) = (&load, &gone);
+            let (load, removed) = (&load, &removed);
             async move {
-                self.hand_over_group(group, load).await;
-                gone.set(gone.get() + usize::from(!group.is_leader()));
+                self.transfer_to_any_voter(group, load).await;
+                removed.set(removed.get() + usize::from(!group.is_leader()));
             }
         }));
-        let _ = Runtime::timeout(HAND_OVER_TIMEOUT, all).await;
-        gone.get()
+        let _ = Runtime::timeout(TRANSFER_ALL_TIMEOUT, all).await;
+        removed.get()
     }
 
     /// Tries each eligible voter until one becomes leader.
-    async fn hand_over_group(&self, group: &Rc<Group>, load: &RefCell<BTreeMap<NodeId, usize>>) {
-        let (mut unwilling, begin) = (BTreeSet::new(), Instant::now());
-        while group.is_leader() && group.runs() {
-            let burden = |id| load.borrow().get(&id).copied().unwrap_or(0);
-            let successor = group.successor(|id| !unwilling.contains(&id), burden);
+    async fn transfer_to_any_voter(
+        &self,
+        group: &Rc<Group>,
+        load: &RefCell<BTreeMap<NodeId, usize>>,
+    ) {
+        let (mut declined, begin) = (BTreeSet::new(), Instant::now());
+        while group.is_leader() && group.is_running() {
+            let cost = |id| load.borrow().get(&id).copied().unwrap_or(0);
+            let successor = group.successor(|id| !declined.contains(&id), cost);
             // Wait for a transfer that is already in progress.
-            let Some(successor) = successor.filter(|_| !group.leaving.get()) else {
-                if !group.leaving.get() && begin.elapsed() > HEIR_TIMEOUT {
+            let Some(successor) = successor.filter(|_| !group.is_transferring.get()) else {
+                if !group.is_transferring.get() && begin.elapsed() > SUCCESSOR_TIMEOUT {
                     return;
                 }
-                unwilling.clear();
-                Runtime::sleep(LOOK).await;
+                declined.clear();
+                Runtime::sleep(POLL_INTERVAL).await;
                 continue;
             };
             *load.borrow_mut().entry(successor).or_default() += 1;
@@ -598,8 +620,8 @@ impl Groups {
             if let Some(count) = load.borrow_mut().get_mut(&successor) {
                 *count = count.saturating_sub(1);
             }
-            unwilling.insert(successor);
-            Runtime::sleep(LOOK).await;
+            declined.insert(successor);
+            Runtime::sleep(POLL_INTERVAL).await;
         }
     }
 }

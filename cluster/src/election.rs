@@ -17,10 +17,10 @@ use openraft::{
 
 use crate::{
     group::Group,
-    liveness::Dice,
+    liveness::SplitMix64,
     placement,
     runtime::{Instant, spawn},
-    types::{NOBODY, TypeConfig, Vote, no_vote},
+    types::{NO_NODE, TypeConfig, Vote, no_vote},
 };
 
 /// The delay between the campaigns of successive voters.
@@ -29,31 +29,31 @@ const STAGGER: Duration = Duration::from_millis(70);
 const JITTER: Duration = Duration::from_millis(25);
 /// A candidate has won its pre-vote, and is elected once the votes are durable. It gets this long
 /// before any replica tries again. The timeout then doubles, to allow for slow disks.
-const CANDIDATE: Duration = Duration::from_millis(400);
+const CANDIDATE_TIMEOUT: Duration = Duration::from_millis(400);
 /// The initial backoff after a failed pre-vote; it doubles with each attempt.
-const RETRY: Duration = Duration::from_millis(120);
+const PRE_VOTE_BACKOFF: Duration = Duration::from_millis(120);
 /// The maximum number of doublings.
-const SHIFT_MAX: u32 = 4;
+const BACKOFF_SHIFT_MAX: u32 = 4;
 /// A leader announces its commit index once it has been unchanged for this long.
-const COMMIT_QUIET: Duration = Duration::from_millis(200);
+const COMMIT_ANNOUNCE_DELAY: Duration = Duration::from_millis(200);
 /// Caps an infinite lease when it is converted to a deadline.
 const LEASE_MS_MAX: u64 = 3_600_000;
 /// A pre-vote response waits for the promise to the leader to expire, if that takes at most this
 /// long.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
+pub(crate) const PRE_VOTE_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// A group's election state.
 pub(crate) struct Election {
-    pub(crate) dice: Dice,
+    pub(crate) rng: SplitMix64,
     /// Until then, a promise made before the restart may still be in force.
-    pub(crate) free_at: Option<Instant>,
+    pub(crate) startup_hold_until: Option<Instant>,
     /// When this replica next campaigns.
-    stands_at: Cell<Option<Instant>>,
+    campaign_at: Cell<Option<Instant>>,
     attempts: Cell<u32>,
     /// Candidates since the last leader.
     rounds: Cell<u32>,
     /// The vote for which `campaign_at` was computed.
-    seen: Cell<Vote>,
+    last_vote: Cell<Vote>,
     /// The leader's commit index, and when it last changed.
     committed: Cell<(Option<u64>, Instant)>,
     /// The commit index last announced to followers.
@@ -61,21 +61,21 @@ pub(crate) struct Election {
 }
 
 impl Election {
-    pub(crate) fn new(seed: u64, free_at: Option<Instant>, vote: Option<Vote>) -> Self {
+    pub(crate) fn new(seed: u64, startup_hold_until: Option<Instant>, vote: Option<Vote>) -> Self {
         Self {
-            dice: Dice::new(seed),
-            free_at,
-            stands_at: Cell::new(None),
+            rng: SplitMix64::new(seed),
+            startup_hold_until,
+            campaign_at: Cell::new(None),
             attempts: Cell::new(0),
             rounds: Cell::new(0),
-            seen: Cell::new(vote.unwrap_or_else(no_vote)),
+            last_vote: Cell::new(vote.unwrap_or_else(no_vote)),
             committed: Cell::new((None, Instant::now())),
             announced: Cell::new(None),
         }
     }
 
-    fn forget(&self) {
-        self.stands_at.set(None);
+    fn reset(&self) {
+        self.campaign_at.set(None);
         self.attempts.set(0);
         self.rounds.set(0);
     }
@@ -83,8 +83,8 @@ impl Election {
 
 impl Group {
     /// Runs the group's timers. Returns the next deadline, if any.
-    pub(crate) fn pulse(self: &Rc<Self>) -> Option<Instant> {
-        if !self.runs() || self.is_alone() {
+    pub(crate) fn tick(self: &Rc<Self>) -> Option<Instant> {
+        if !self.is_running() || self.is_sole_voter() {
             return None;
         }
         let (state, leader, vote) = {
@@ -93,8 +93,8 @@ impl Group {
             (metrics.state, metrics.current_leader, metrics.vote)
         };
         if state == ServerState::Leader {
-            self.election.forget();
-            self.pulse_commit();
+            self.election.reset();
+            self.tick_commit();
             return None;
         }
         self.election.announced.set(None);
@@ -103,51 +103,54 @@ impl Group {
         if self.log.borrow().last().is_none() || !self.may_vote() {
             return None;
         }
-        self.pulse_election(leader, vote)
+        self.tick_election(leader, vote)
     }
 
-    fn pulse_election(self: &Rc<Self>, leader: Option<u64>, vote: Vote) -> Option<Instant> {
+    fn tick_election(self: &Rc<Self>, leader: Option<u64>, vote: Vote) -> Option<Instant> {
         let now = Instant::now();
         let election = &self.election;
-        let heard_of = leader.filter(|_| self.gone.get() != Some(vote.leader_id));
+        let known_leader = leader.filter(|_| self.restarted_leader.get() != Some(vote.leader_id));
         // A leader known only from disk may no longer lead, even if its node is alive.
-        let named = self.named.get().is_some_and(|named| named.leader_id >= vote.leader_id);
-        let followed = heard_of.filter(|_| named);
+        let notified =
+            self.leader_vote.get().is_some_and(|notified| notified.leader_id >= vote.leader_id);
+        let followed = known_leader.filter(|_| notified);
         if let Some(until) = followed.and_then(|leader| self.liveness.promised_until(leader))
             && now < until
         {
-            election.forget();
+            election.reset();
             return Some(until);
         }
         let rank = self.rank(leader)?;
-        let delay = STAGGER * rank + election.dice.below(JITTER);
-        let base = election.free_at.map_or(now, |free_at| free_at.max(now));
+        let delay = STAGGER * rank + election.rng.below(JITTER);
+        let base = election
+            .startup_hold_until
+            .map_or(now, |startup_hold_until| startup_hold_until.max(now));
         // The leader's first ping or frame may still be in flight.
-        let unheard =
-            heard_of.is_some_and(|leader| !named || self.liveness.promised_until(leader).is_none());
-        let grace = if unheard { self.liveness.promise } else { Duration::ZERO };
-        let stood = election.seen.replace(vote) != vote && leader.is_none();
-        let at = if stood && vote.leader_id.node_id != NOBODY {
+        let is_unconfirmed = known_leader
+            .is_some_and(|leader| !notified || self.liveness.promised_until(leader).is_none());
+        let grace = if is_unconfirmed { self.liveness.promise } else { Duration::ZERO };
+        let has_new_candidate = election.last_vote.replace(vote) != vote && leader.is_none();
+        let at = if has_new_candidate && vote.leader_id.node_id != NO_NODE {
             let rounds = election.rounds.replace(election.rounds.get().saturating_add(1));
-            base + CANDIDATE * (1 << rounds.min(SHIFT_MAX)) + delay
+            base + CANDIDATE_TIMEOUT * (1 << rounds.min(BACKOFF_SHIFT_MAX)) + delay
         } else {
-            election.stands_at.get().unwrap_or(base + grace + delay)
+            election.campaign_at.get().unwrap_or(base + grace + delay)
         };
         if now < at {
-            election.stands_at.set(Some(at));
+            election.campaign_at.set(Some(at));
             return Some(at);
         }
         let attempts = election.attempts.replace(election.attempts.get().saturating_add(1));
-        let pause = RETRY * (1 << attempts.min(SHIFT_MAX));
-        let next = now + pause + election.dice.below(pause / 2) + STAGGER * rank;
-        election.stands_at.set(Some(next));
-        self.stand();
+        let backoff = PRE_VOTE_BACKOFF * (1 << attempts.min(BACKOFF_SHIFT_MAX));
+        let next = now + backoff + election.rng.below(backoff / 2) + STAGGER * rank;
+        election.campaign_at.set(Some(next));
+        self.campaign();
         Some(next)
     }
 
     /// This replica's rank in placement order among the live voters, excluding the failed leader.
     /// `None` if it is not a voter.
-    fn rank(&self, silent: Option<u64>) -> Option<u32> {
+    fn rank(&self, failed_leader: Option<u64>) -> Option<u32> {
         let node = self.shared.node;
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow_watched();
@@ -158,14 +161,15 @@ impl Group {
         let mut voters: Vec<_> = metrics.membership_config.voter_ids().map(NodeId).collect();
         voters.sort_unstable();
         voters.dedup();
-        let order = placement::replicas(self.shared.slot, &voters, voters.len());
+        let order = placement::replicas(self.shared.raft_group, &voters, voters.len());
         let before = order.iter().map(|voter| voter.0).take_while(|voter| *voter != node);
-        let before = before.filter(|voter| Some(*voter) != silent && self.liveness.is_live(*voter));
+        let before =
+            before.filter(|voter| Some(*voter) != failed_leader && self.liveness.is_live(*voter));
         u32::try_from(before.count()).ok()
     }
 
     /// Starts a pre-vote, followed by an election if it succeeds.
-    fn stand(self: &Rc<Self>) {
+    fn campaign(self: &Rc<Self>) {
         let elections = &self.liveness.elections;
         elections.set(elections.get().wrapping_add(1));
         let group = self.clone();
@@ -176,25 +180,25 @@ impl Group {
                 return;
             };
             if vote.committed {
-                let nobody = TransferLeaderRequest::<TypeConfig>::new(vote, u64::MAX, None);
-                let _ = group.raft().handle_transfer_leader(nobody).await;
+                let release_lease = TransferLeaderRequest::<TypeConfig>::new(vote, u64::MAX, None);
+                let _ = group.raft().handle_transfer_leader(release_lease).await;
             }
             let _ = group.raft().trigger().elect(true).await;
         });
     }
 
     /// Brings the campaign forward, because this replica has a longer log than a candidate.
-    pub(crate) fn stand_soon(&self) {
-        if self.election.stands_at.get().is_some() {
-            self.election.stands_at.set(Some(Instant::now()));
+    pub(crate) fn expedite_campaign(&self) {
+        if self.election.campaign_at.get().is_some() {
+            self.election.campaign_at.set(Some(Instant::now()));
         }
     }
 
     /// Postpones the campaign, because a candidate will request this replica's vote once its own is
     /// durable.
-    pub(crate) fn stand_later(&self) {
-        if let Some(at) = self.election.stands_at.get() {
-            self.election.stands_at.set(Some(at.max(Instant::now() + CANDIDATE)));
+    pub(crate) fn postpone_campaign(&self) {
+        if let Some(at) = self.election.campaign_at.get() {
+            self.election.campaign_at.set(Some(at.max(Instant::now() + CANDIDATE_TIMEOUT)));
         }
     }
 
@@ -206,7 +210,7 @@ impl Group {
     /// is not binding: earlier promises expire at `startup_hold_until`, and a current leader
     /// contacts this node before counting it. The promise does not block the leader's own
     /// re-election.
-    pub(crate) fn bound_until(&self, candidate: u64) -> Option<Instant> {
+    pub(crate) fn vote_blocked_until(&self, candidate: u64) -> Option<Instant> {
         let now = Instant::now();
         let liveness = &self.liveness;
         let leased = liveness.now_ms() < self.lease_ms.get();
@@ -214,39 +218,38 @@ impl Group {
             let left = self.lease_ms.get().saturating_sub(liveness.now_ms());
             now + Duration::from_millis(left.min(LEASE_MS_MAX))
         });
-        let promised = self.named.get().and_then(|named| {
+        let promised = self.leader_vote.get().and_then(|notified| {
             // A promise to a superseded leader is void.
             let vote = self.raft().server_metrics().borrow_watched().vote;
-            let stands = named.leader_id >= vote.leader_id
-                && named.leader_id.node_id != candidate
-                && self.gone.get() != Some(named.leader_id);
-            liveness.promised_until(named.leader_id.node_id).filter(|_| stands)
+            let is_binding = notified.leader_id >= vote.leader_id
+                && notified.leader_id.node_id != candidate
+                && self.restarted_leader.get() != Some(notified.leader_id);
+            liveness.promised_until(notified.leader_id.node_id).filter(|_| is_binding)
         });
-        self.election.free_at.max(promised).max(lease).filter(|until| now < *until)
+        self.election.startup_hold_until.max(promised).max(lease).filter(|until| now < *until)
     }
 
     /// Records an established leader's vote as it is submitted to openraft.
-    pub(crate) fn name(&self, vote: Vote) {
-        if self.named.get().is_none_or(|named| named.leader_id < vote.leader_id) {
-            self.named.set(Some(vote));
+    pub(crate) fn observe_leader(&self, vote: Vote) {
+        if self.leader_vote.get().is_none_or(|notified| notified.leader_id < vote.leader_id) {
+            self.leader_vote.set(Some(vote));
         }
     }
 
     /// Records that a node has restarted, and so lost any leadership.
-    pub(crate) fn restarted(&self, node: u64) {
+    pub(crate) fn on_peer_restart(&self, node: u64) {
         let vote = self.raft().server_metrics().borrow_watched().vote;
-        let latest = self
-            .named
-            .get()
-            .map_or(vote, |named| if named.leader_id > vote.leader_id { named } else { vote });
+        let latest = self.leader_vote.get().map_or(vote, |notified| {
+            if notified.leader_id > vote.leader_id { notified } else { vote }
+        });
         if latest.leader_id.node_id == node {
-            self.gone.set(Some(latest.leader_id));
+            self.restarted_leader.set(Some(latest.leader_id));
         }
     }
 
     /// Announces the commit index once it has been stable for a while. The exact timing does not
     /// matter.
-    fn pulse_commit(self: &Rc<Self>) {
+    fn tick_commit(self: &Rc<Self>) {
         let now = Instant::now();
         let election = &self.election;
         let index = {
@@ -257,7 +260,7 @@ impl Group {
         let (before, since) = election.committed.get();
         if index != before {
             election.committed.set((index, now));
-        } else if index != election.announced.get() && now >= since + COMMIT_QUIET {
+        } else if index != election.announced.get() && now >= since + COMMIT_ANNOUNCE_DELAY {
             election.announced.set(index);
             self.heartbeat();
         }

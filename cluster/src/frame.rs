@@ -17,7 +17,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::{
     record::{decode_entry, encode_entry},
-    shared::Transfer,
+    shared::SnapshotId,
     types::{Membership, RaftEntry, RaftLogId, TypeConfig, Vote},
     wire::{WireError, WireLogId, WireStoredMembership, WireVote, decode, encode},
 };
@@ -33,20 +33,20 @@ pub(crate) struct WireEntry {
 
 /// Identifies a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(crate) struct WireTransfer {
+pub(crate) struct WireSnapshotId {
     node: u64,
     term: u64,
     count: u64,
 }
 
-impl From<Transfer> for WireTransfer {
-    fn from(transfer: Transfer) -> Self {
+impl From<SnapshotId> for WireSnapshotId {
+    fn from(transfer: SnapshotId) -> Self {
         Self { node: transfer.node, term: transfer.term, count: transfer.count }
     }
 }
 
-impl From<WireTransfer> for Transfer {
-    fn from(transfer: WireTransfer) -> Self {
+impl From<WireSnapshotId> for SnapshotId {
+    fn from(transfer: WireSnapshotId) -> Self {
         Self { node: transfer.node, term: transfer.term, count: transfer.count }
     }
 }
@@ -69,19 +69,19 @@ pub(crate) enum RaftRequest {
     /// Starts a snapshot transfer.
     SnapshotBegin {
         vote: WireVote,
-        transfer: WireTransfer,
+        transfer: WireSnapshotId,
         last: Option<WireLogId>,
         membership: WireStoredMembership,
         log_end: u64,
     },
     /// The next snapshot chunk.
-    SnapshotChunk { transfer: WireTransfer, number: u64, chunk: Vec<u8> },
+    SnapshotChunk { transfer: WireSnapshotId, number: u64, chunk: Vec<u8> },
     /// All chunks are sent: install it.
-    SnapshotEnd { transfer: WireTransfer, count: u64 },
+    SnapshotEnd { transfer: WireSnapshotId, count: u64 },
     /// The committed membership at `set_at` no longer includes the receiver.
     Removed { vote: WireVote, set_at: WireLogId },
     /// Checks whether the receiver would accept a leadership transfer.
-    Willing,
+    ProbeTransfer,
 }
 
 /// A response to a [`RaftRequest`].
@@ -98,7 +98,7 @@ pub(crate) enum RaftResponse {
     /// The response to a vote or pre-vote.
     Voted { vote: WireVote, granted: bool, last: Option<WireLogId> },
     /// Acknowledges a snapshot part, a leadership transfer or a transfer probe.
-    Taken,
+    Accepted,
     /// The snapshot was installed or, if the vote is higher, rejected.
     Installed(WireVote),
     /// A retryable failure.
@@ -156,7 +156,7 @@ pub(crate) fn append_from_wire(
     entries: Vec<WireEntry>,
     commit: Option<WireLogId>,
 ) -> Result<AppendEntriesRequest<TypeConfig>, WireError> {
-    let wrong = |reason: &str| WireError::new("a raft frame", reason);
+    let invalid = |reason: &str| WireError::new("a raft frame", reason);
     let vote = leader_vote(vote)?;
     let entries = entries
         .into_iter()
@@ -166,17 +166,17 @@ pub(crate) fn append_from_wire(
     let commit: Option<RaftLogId> = commit.map(Into::into);
     let first = prev.map_or(0, |prev| prev.index.saturating_add(1));
     if entries.iter().zip(first..).any(|(entry, index)| entry.log_id.index != index) {
-        return Err(wrong("entry indexes are not consecutive"));
+        return Err(invalid("entry indexes are not consecutive"));
     }
     let mut before = prev;
     for log_id in entries.iter().map(|entry| entry.log_id) {
         if before.is_some_and(|before| before.leader_id > log_id.leader_id) {
-            return Err(wrong("entry terms decrease"));
+            return Err(invalid("entry terms decrease"));
         }
         before = Some(log_id);
     }
-    if [before, commit].into_iter().flatten().any(|log_id| !fits(&log_id, &vote)) {
-        return Err(wrong("entry from a future term"));
+    if [before, commit].into_iter().flatten().any(|log_id| !is_plausible(&log_id, &vote)) {
+        return Err(invalid("entry from a future term"));
     }
     for entry in &entries {
         if let EntryPayload::Membership(membership) = &entry.payload {
@@ -190,7 +190,7 @@ pub(crate) fn append_from_wire(
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
 /// Whether this log ID can occur in the log of the vote's leader.
-pub(crate) fn fits(log_id: &RaftLogId, vote: &Vote) -> bool {
+pub(crate) fn is_plausible(log_id: &RaftLogId, vote: &Vote) -> bool {
     log_id.leader_id <= vote.leader_id && log_id.index < NUMBER_MAX
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn candidate_vote(
     last: Option<WireLogId>,
 ) -> Result<(Vote, Option<RaftLogId>), WireError> {
     let last: Option<RaftLogId> = last.map(Into::into);
-    let fitting = last.is_none_or(|last| fits(&last, &vote.into()));
+    let fitting = last.is_none_or(|last| is_plausible(&last, &vote.into()));
     if vote.committed || vote.term >= NUMBER_MAX || !fitting {
         return Err(WireError::new("a raft frame", "not the vote of a candidate"));
     }
@@ -300,13 +300,13 @@ mod tests {
     }
 
     #[test]
-    fn entries_come_over_the_wire_as_they_were() {
+    fn entries_round_trip() {
         let back = over_the_wire(request(5)).unwrap();
         assert_eq!(format!("{back:?}"), format!("{:?}", request(5)));
     }
 
     #[test]
-    fn entries_with_a_hole_and_torn_frames_are_refused() {
+    fn gaps_and_truncated_frames_are_rejected() {
         assert!(over_the_wire(request(6)).is_err());
         let frame = append_to_wire(request(5), 9).unwrap().encode().unwrap();
         for cut in 0..frame.len() {
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_leader_can_have_sent_is_refused() {
+    fn impossible_requests_are_rejected() {
         let with = |change: fn(&mut AppendEntriesRequest<TypeConfig>)| {
             let mut request = request(5);
             change(&mut request);

@@ -17,21 +17,21 @@ use crate::{
 };
 
 /// Prepends the version and checksum used by frames and memberships.
-fn sealed(body: &[u8]) -> Vec<u8> {
+fn with_header(body: &[u8]) -> Vec<u8> {
     [&[1], &crc32fast::hash(body).to_be_bytes()[..], body].concat()
 }
 
 /// Decodes a body as every type that a peer may send. Each must fail or round-trip.
 pub fn frame(body: &[u8]) {
     crate::control::history::fuzz(body);
-    let frame = sealed(body);
+    let frame = with_header(body);
     if let Ok(response) = RaftResponse::decode(&frame) {
         assert_eq!(RaftResponse::decode(&response.encode()).expect("round trip"), response);
     }
     if let Ok(request) = RaftRequest::decode(&frame) {
         let again = request.encode().expect("a decoded value encodes");
         assert_eq!(RaftRequest::decode(&again).expect("round trip"), request);
-        heed(request);
+        validate(request);
     }
     if let Ok(membership) = decode_membership(&frame) {
         let again = encode_membership(&membership).expect("a decoded value encodes");
@@ -44,7 +44,7 @@ pub fn frame(body: &[u8]) {
 }
 
 /// Runs the validation that precedes openraft.
-fn heed(request: RaftRequest) {
+fn validate(request: RaftRequest) {
     match request {
         RaftRequest::Append { vote, prev, entries, commit, log_end } => {
             let Ok(request) = append_from_wire(vote, prev, entries, commit) else {
@@ -66,7 +66,7 @@ fn heed(request: RaftRequest) {
         | RaftRequest::SnapshotChunk { .. }
         | RaftRequest::SnapshotEnd { .. }
         | RaftRequest::Removed { .. }
-        | RaftRequest::Willing => {}
+        | RaftRequest::ProbeTransfer => {}
     }
 }
 
@@ -97,7 +97,7 @@ mod tests {
     };
 
     #[test]
-    fn a_frame_with_a_changed_byte_is_refused_or_another_frame() {
+    fn mutated_frame_is_rejected_or_round_trips() {
         let log_id = |index| RaftLogId { leader_id: LeaderId { term: 2, node_id: 1 }, index };
         let request = openraft::raft::AppendEntriesRequest::<crate::types::TypeConfig> {
             vote: Vote::new_committed(2, 1),
@@ -110,9 +110,11 @@ mod tests {
             2,
             Some(log_id(5)),
         );
-        for request in
-            [append_to_wire(request, 9).unwrap(), transfer_to_wire(&transfer), RaftRequest::Willing]
-        {
+        for request in [
+            append_to_wire(request, 9).unwrap(),
+            transfer_to_wire(&transfer),
+            RaftRequest::ProbeTransfer,
+        ] {
             let whole = request.encode().unwrap().slice(5..);
             for place in 0..whole.len() {
                 for change in [1, 2, 4, 8, 16, 32, 64, 128, 255] {

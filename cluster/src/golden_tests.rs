@@ -9,7 +9,7 @@
 
 use std::fmt::Debug;
 
-use jindou_core::{entry::Command, envelope::Envelope, notice::Notice};
+use jindou_core::{entry::Command, envelope::Envelope, notice::WebhookRecord};
 use rkyv::{
     Deserialize, Serialize,
     api::high::{HighDeserializer, HighSerializer, HighValidator},
@@ -44,7 +44,7 @@ fn released_rkyv_layouts_are_unchanged() {
         let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
         let result = match kind {
             "commands" => round_trip::<Vec<Command>>(&bytes),
-            "webhook-event" => round_trip::<Notice>(&bytes),
+            "webhook-event" => round_trip::<WebhookRecord>(&bytes),
             "envelope" => round_trip::<Envelope>(&bytes),
             "raft-request" => round_trip::<RaftRequest>(&bytes),
             "raft-response" => round_trip::<RaftResponse>(&bytes),

@@ -20,35 +20,35 @@ use openraft::{AsyncRuntime, Instant as _, ServerState, async_runtime::watch::Wa
 use crate::{
     Runtime,
     ballot::Ballot,
-    control::Positions,
+    control::DiskPositions,
     election::Election,
-    lanes::Lanes,
+    lanes::StorageClient,
     lease::Acks,
     liveness::Liveness,
     log_store::{LogCore, LogStore},
     progress::Progress,
     proposal::responder,
-    recovery::is_refusal,
+    recovery::is_fencing_vote,
     router::Router,
     runtime::{Instant, spawn},
-    shared::Shared,
-    solo::Solo,
+    shared::GroupShared,
+    solo::SingleNodeWriter,
     types::{EntryBytes, LeaderId, Raft, RaftLogId, TypeConfig, Vote, to_raft},
 };
 
 /// How long proposals wait for an idle group to reach a quorum.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the responses to one heartbeat.
-const WAKE_PAUSE: Duration = Duration::from_millis(2);
+const WAKE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The local replica of a Raft group.
 pub(crate) struct Group {
-    pub(crate) shared: Rc<Shared>,
-    pub(crate) lanes: Rc<Lanes>,
+    pub(crate) shared: Rc<GroupShared>,
+    pub(crate) storage: Rc<StorageClient>,
     raft: RefCell<Raft>,
     /// Incremented each time openraft is restarted.
-    seat: Cell<u64>,
-    pub(crate) solo: Solo,
+    raft_instance: Cell<u64>,
+    pub(crate) single_node: SingleNodeWriter,
     pub(crate) store: LogStore,
     /// The log store's in-memory state.
     pub(crate) log: Rc<RefCell<LogCore>>,
@@ -56,33 +56,33 @@ pub(crate) struct Group {
     pub(crate) acks: Rc<Acks>,
     pub(crate) router: Router,
     pub(crate) liveness: Rc<Liveness>,
-    pub(crate) positions: Arc<Positions>,
+    pub(crate) positions: Arc<DiskPositions>,
     pub(crate) election: Election,
     pub(crate) progress: RefCell<Progress>,
     /// The highest vote of an established leader submitted to openraft.
-    pub(crate) named: Cell<Option<Vote>>,
+    pub(crate) leader_vote: Cell<Option<Vote>>,
     /// A leader whose node has since restarted, and so no longer leads.
-    pub(crate) gone: Cell<Option<LeaderId>>,
+    pub(crate) restarted_leader: Cell<Option<LeaderId>>,
     /// The lease last reported to the shard.
     pub(crate) lease_ms: Cell<u64>,
     /// A leadership transfer is in progress, so this replica is not serving.
-    pub(crate) leaving: Cell<bool>,
+    pub(crate) is_transferring: Cell<bool>,
     /// The membership entry that removed this replica, according to a leader.
     pub(crate) removed: Cell<Option<RaftLogId>>,
     /// A membership change is in progress.
-    pub(crate) changing: Cell<bool>,
+    pub(crate) is_changing_membership: Cell<bool>,
     /// The term for which leadership was reported to the shard.
     leading: Cell<Option<u64>>,
     /// The leader and term last reported to the shard.
-    told: Cell<(Option<u64>, u64)>,
+    reported_leader: Cell<(Option<u64>, u64)>,
     /// The term of this node's last applied blank entry, as of the last leadership update.
-    reviewed: Cell<Option<u64>>,
+    checked_term: Cell<Option<u64>>,
     /// A task is already waking the group.
     waking: Cell<bool>,
     /// The group has stopped permanently after a fatal error.
     failed: Cell<bool>,
     /// This node is the only voter, and may vote.
-    alone: Cell<bool>,
+    sole_voter: Cell<bool>,
     /// The log is being purged.
     compacting: Cell<bool>,
     /// The end of the log when the group was opened.
@@ -90,24 +90,24 @@ pub(crate) struct Group {
 }
 
 /// The arguments of [`Group::start`].
-pub(crate) struct Parts {
-    pub(crate) shared: Rc<Shared>,
-    pub(crate) lanes: Rc<Lanes>,
+pub(crate) struct GroupParts {
+    pub(crate) shared: Rc<GroupShared>,
+    pub(crate) storage: Rc<StorageClient>,
     pub(crate) raft: Raft,
     pub(crate) store: LogStore,
     pub(crate) ballot: Rc<Ballot>,
     pub(crate) acks: Rc<Acks>,
     pub(crate) router: Router,
     pub(crate) liveness: Rc<Liveness>,
-    pub(crate) positions: Arc<Positions>,
+    pub(crate) positions: Arc<DiskPositions>,
     pub(crate) election: Election,
 }
 
 impl Group {
-    pub(crate) fn start(parts: Parts) -> Rc<Self> {
-        let Parts {
+    pub(crate) fn start(parts: GroupParts) -> Rc<Self> {
+        let GroupParts {
             shared,
-            lanes,
+            storage,
             raft,
             store,
             ballot,
@@ -120,10 +120,10 @@ impl Group {
         let last_at_open = store.core().borrow().last();
         let group = Rc::new(Self {
             shared,
-            lanes,
+            storage,
             raft: RefCell::new(raft),
-            seat: Cell::new(0),
-            solo: Solo::default(),
+            raft_instance: Cell::new(0),
+            single_node: SingleNodeWriter::default(),
             log: store.core(),
             store,
             ballot,
@@ -133,23 +133,23 @@ impl Group {
             positions,
             election,
             progress: RefCell::default(),
-            named: Cell::new(None),
-            gone: Cell::new(None),
+            leader_vote: Cell::new(None),
+            restarted_leader: Cell::new(None),
             lease_ms: Cell::new(0),
-            leaving: Cell::new(false),
+            is_transferring: Cell::new(false),
             removed: Cell::new(None),
-            changing: Cell::new(false),
+            is_changing_membership: Cell::new(false),
             leading: Cell::new(None),
-            told: Cell::new((None, 0)),
-            reviewed: Cell::new(None),
+            reported_leader: Cell::new((None, 0)),
+            checked_term: Cell::new(None),
             waking: Cell::new(false),
             failed: Cell::new(false),
-            alone: Cell::new(false),
+            sole_voter: Cell::new(false),
             compacting: Cell::new(false),
             last_at_open,
         });
         let weak = Rc::downgrade(&group);
-        group.shared.on_asleep(Box::new(move || {
+        group.shared.set_wake_callback(Box::new(move || {
             if let Some(group) = weak.upgrade() {
                 spawn(async move { group.wake().await });
             }
@@ -165,12 +165,12 @@ impl Group {
     }
 
     /// Detaches the openraft instance, so that shutting it down does not fail the group.
-    pub(crate) fn unseat(&self) {
-        self.seat.set(self.seat.get() + 1);
+    pub(crate) fn detach_raft(&self) {
+        self.raft_instance.set(self.raft_instance.get() + 1);
     }
 
     /// Attaches a new openraft instance.
-    pub(crate) fn seat(self: &Rc<Self>, raft: Raft) {
+    pub(crate) fn attach_raft(self: &Rc<Self>, raft: Raft) {
         self.raft.replace(raft);
         let watched = self.clone();
         spawn(async move { watched.watch().await });
@@ -180,7 +180,7 @@ impl Group {
     pub(crate) fn propose(self: &Rc<Self>, proposal: u64, entry: Bytes) {
         if self.failed.get() {
             self.shared.propose_failed(proposal);
-        } else if let Some(entry) = self.propose_solo(proposal, entry) {
+        } else if let Some(entry) = self.propose_single_node(proposal, entry) {
             self.propose_raft(proposal, entry);
         }
     }
@@ -189,18 +189,19 @@ impl Group {
     pub(crate) fn propose_raft(self: &Rc<Self>, proposal: u64, entry: Bytes) {
         if self.failed.get() {
             self.shared.propose_failed(proposal);
-        } else if !self.shared.queue_behind_asleep(proposal, &entry) {
+        } else if !self.shared.queue_behind_deferred(proposal, &entry) {
             self.submit(proposal, entry);
         }
     }
 
     fn submit(self: &Rc<Self>, proposal: u64, entry: Bytes) {
         self.shared.begin_proposal();
-        let companion = responder::<TypeConfig>(self.shared.clone(), proposal, entry.clone());
+        let write_responder = responder::<TypeConfig>(self.shared.clone(), proposal, entry.clone());
         let group = self.clone();
         // openraft's queue has capacity, so this completes on the first poll.
         run_now(async move {
-            let written = group.raft().client_write_ff(EntryBytes(entry), Some(companion)).await;
+            let written =
+                group.raft().client_write_ff(EntryBytes(entry), Some(write_responder)).await;
             if let Err(error) = written {
                 tracing::debug!(group = %group.shared.group, %error, "proposal failed: Raft group has stopped");
             }
@@ -210,16 +211,16 @@ impl Group {
     /// The shard has applied an entry.
     pub(crate) fn applied(self: &Rc<Self>, log_id: LogId) {
         self.shared.set_applied(log_id);
-        if self.alone.get() {
+        if self.sole_voter.get() {
             // No follower will need the entry.
-            self.log.borrow_mut().forget_to(log_id.index);
+            self.log.borrow_mut().evict_to(log_id.index);
         } else if Some(to_raft(log_id)) > self.last_at_open {
             self.positions.note_commit();
         }
-        if self.reviewed.get() != self.shared.led_term() {
-            self.review();
+        if self.checked_term.get() != self.shared.led_term() {
+            self.update_leadership();
         }
-        self.go_on_solo();
+        self.drive_single_node();
     }
 
     pub(crate) fn is_leading(&self) -> bool {
@@ -229,17 +230,17 @@ impl Group {
     /// Whether this replica may vote and campaign: its vote state is intact and no rollback is
     /// pending.
     pub(crate) fn may_vote(&self) -> bool {
-        self.log.borrow().voting().may_vote() && self.positions.ahead() == 0
+        self.log.borrow().voting().may_vote() && self.positions.lost_position() == 0
     }
 
-    pub(crate) fn is_alone(&self) -> bool {
-        self.alone.get()
+    pub(crate) fn is_sole_voter(&self) -> bool {
+        self.sole_voter.get()
     }
 
     /// Whether this node is the leader and the only member.
     pub(crate) fn is_only_member(&self) -> bool {
         // The cached flag may lag behind openraft.
-        self.alone.get() && {
+        self.sole_voter.get() && {
             let metrics = self.raft().server_metrics();
             let metrics = metrics.borrow_watched();
             let mut members = metrics.membership_config.nodes().map(|(id, _)| *id);
@@ -258,7 +259,7 @@ impl Group {
         self.failed.get()
     }
 
-    pub(crate) fn runs(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         !self.failed.get() && !self.shared.is_closed()
     }
 
@@ -282,16 +283,16 @@ impl Group {
     /// Whether this node is the serving leader or knows a remote leader.
     pub(crate) fn is_ready(&self) -> bool {
         let leader = self.raft().server_metrics().borrow_watched().current_leader;
-        self.runs()
+        self.is_running()
             && (self.is_leading() || leader.is_some_and(|leader| leader != self.shared.node))
     }
 
     /// Reports leadership changes to the shard. A replica serves once openraft is leader and the
     /// shard has applied the term's first entry; before that, reads could miss entries committed by
     /// an earlier leader. It stops serving when a transfer starts.
-    pub(crate) fn review(&self) {
+    pub(crate) fn update_leadership(&self) {
         // Leadership is retained while openraft restarts.
-        if self.solo.is_returning() && self.runs() {
+        if self.single_node.is_openraft_restarting() && self.is_running() {
             return;
         }
         let (leader, term, leads) = {
@@ -300,36 +301,37 @@ impl Group {
             let leads = metrics.state == ServerState::Leader;
             (metrics.current_leader, metrics.current_term, leads)
         };
-        let runs = self.runs();
-        let slot = self.shared.slot;
+        let runs = self.is_running();
+        let raft_group = self.shared.raft_group;
         if !leads {
-            self.leaving.set(false);
+            self.is_transferring.set(false);
         }
-        self.reviewed.set(self.shared.led_term());
-        let serves = runs && leads && !self.leaving.get() && self.reviewed.get() == Some(term);
+        self.checked_term.set(self.shared.led_term());
+        let serves =
+            runs && leads && !self.is_transferring.get() && self.checked_term.get() == Some(term);
         let led = serves.then_some(term);
         let was = self.leading.replace(led);
         if was != led {
             self.lease_ms.set(0);
             if was.is_some() {
-                self.shared.emit(Event::Leading { slot, leading: false });
+                self.shared.emit(Event::Leading { raft_group, leading: false });
             }
             if led.is_some() {
-                self.shared.emit(Event::Leading { slot, leading: true });
+                self.shared.emit(Event::Leading { raft_group, leading: true });
             }
         }
-        self.review_lone_lease();
+        self.update_sole_voter_lease();
         let leader = leader.filter(|_| runs);
-        let term = self.term_to_tell(leader, term);
-        if self.told.replace((leader, term)) != (leader, term) {
+        let term = self.term_to_report(leader, term);
+        if self.reported_leader.replace((leader, term)) != (leader, term) {
             let leader = leader.map(NodeId);
-            self.shared.emit(Event::Leader { slot, leader, term });
+            self.shared.emit(Event::Leader { raft_group, leader, term });
         }
         self.router.set(self.shared.group, leader, self.is_ready());
     }
 
     /// Carries leadership into openraft's new term; there was no other leader in between.
-    pub(crate) fn lead_on(&self) {
+    pub(crate) fn continue_leadership(&self) {
         let term = self.shared.led_term();
         if self.leading.get().is_some() && term.is_some() {
             self.leading.set(term);
@@ -338,23 +340,24 @@ impl Group {
 
     /// Hides the term of a fencing vote from the shard. That term has no leader, and groups that
     /// have moved off this node continue in lower terms, so their leaders would appear stale.
-    fn term_to_tell(&self, leader: Option<u64>, term: u64) -> u64 {
-        let (told, told_term) = self.told.get();
-        let is_refusal = self.log.borrow().vote().is_some_and(|vote| is_refusal(&vote));
-        let led_here = told == Some(self.shared.node);
+    fn term_to_report(&self, leader: Option<u64>, term: u64) -> u64 {
+        let (reported, reported_term) = self.reported_leader.get();
+        let is_fenced = self.log.borrow().vote().is_some_and(|vote| is_fencing_vote(&vote));
+        let led_here = reported == Some(self.shared.node);
         // Losing local leadership is reported in the next term.
-        if leader.is_none() && is_refusal { told_term + u64::from(led_here) } else { term }
+        if leader.is_none() && is_fenced { reported_term + u64::from(led_here) } else { term }
     }
 
     /// A sole voter has an infinite lease.
-    fn review_lone_lease(&self) {
-        if self.alone.get() && self.is_leading() && self.lease_ms.replace(u64::MAX) != u64::MAX {
-            self.shared.emit(Event::Leases(vec![(self.shared.slot, u64::MAX)]));
+    fn update_sole_voter_lease(&self) {
+        if self.sole_voter.get() && self.is_leading() && self.lease_ms.replace(u64::MAX) != u64::MAX
+        {
+            self.shared.emit(Event::Leases(vec![(self.shared.raft_group, u64::MAX)]));
         }
     }
 
-    fn review_members(&self) {
-        let alone = {
+    fn update_membership(&self) {
+        let single_voter = {
             let metrics = self.raft().server_metrics();
             let metrics = metrics.borrow_watched();
             let members = metrics.membership_config.membership();
@@ -366,33 +369,33 @@ impl Group {
             }
         };
         // A replica that is catching up may replay a membership in which it was the only voter.
-        let alone = alone && self.log.borrow().voting().may_vote();
-        self.alone.set(alone);
+        let single_voter = single_voter && self.log.borrow().voting().may_vote();
+        self.sole_voter.set(single_voter);
         // Revoke the infinite lease.
-        if !alone && self.lease_ms.get() == u64::MAX {
+        if !single_voter && self.lease_ms.get() == u64::MAX {
             self.lease_ms.set(0);
-            self.shared.emit(Event::Leases(vec![(self.shared.slot, 0)]));
+            self.shared.emit(Event::Leases(vec![(self.shared.raft_group, 0)]));
         }
     }
 
     /// Follows openraft's state until the group stops.
     async fn watch(self: Rc<Self>) {
-        let seat = self.seat.get();
+        let instance = self.raft_instance.get();
         let mut changes = self.raft().server_metrics();
-        while self.seat.get() == seat {
-            self.review_members();
-            self.review();
-            self.go_on_solo();
+        while self.raft_instance.get() == instance {
+            self.update_membership();
+            self.update_leadership();
+            self.drive_single_node();
             // Fenced by a learner. A sole voter has no election timer, and no other replica will
             // campaign.
-            if self.alone.get() && self.is_refused() {
-                self.elect_if_alone().await;
+            if self.sole_voter.get() && self.is_fenced() {
+                self.elect_if_sole_voter().await;
             }
             if changes.changed().await.is_err() {
                 break;
             }
         }
-        if !self.shared.is_closed() && self.seat.get() == seat {
+        if !self.shared.is_closed() && self.raft_instance.get() == instance {
             let state = self.raft().metrics().borrow_watched().running_state.clone();
             tracing::error!(group = %self.shared.group, ?state, "Raft group stopped");
             self.shared.close();
@@ -402,25 +405,25 @@ impl Group {
 
     pub(crate) fn fail(&self) {
         self.failed.set(true);
-        self.review();
-        self.shared.fail_asleep();
-        self.forget_solo();
+        self.update_leadership();
+        self.shared.fail_deferred();
+        self.fail_single_node_proposals();
     }
 
     /// Starts an election immediately if this node is the only voter.
-    pub(crate) async fn elect_if_alone(&self) {
+    pub(crate) async fn elect_if_sole_voter(&self) {
         if !self.log.borrow().voting().may_vote() {
             return;
         }
         let node = self.shared.node;
-        let alone = self
+        let single_voter = self
             .raft()
             .with_raft_state(move |state| {
                 let mut voters = state.membership_state.effective().voter_ids();
                 voters.next() == Some(node) && voters.next().is_none()
             })
             .await;
-        if let Ok(true) = alone {
+        if let Ok(true) = single_voter {
             let _ = self.raft().trigger().elect(false).await;
         }
     }
@@ -431,23 +434,23 @@ impl Group {
         if self.waking.replace(true) {
             return;
         }
-        self.bring_quorum().await;
+        self.retry_deferred().await;
         self.waking.set(false);
     }
 
-    async fn bring_quorum(self: &Rc<Self>) {
+    async fn retry_deferred(self: &Rc<Self>) {
         let deadline = Instant::now() + WAKE_TIMEOUT;
-        while self.shared.is_asleep() {
+        while self.shared.has_deferred() {
             if Instant::now() >= deadline || self.raft().trigger().heartbeat().await.is_err() {
-                self.shared.fail_asleep();
+                self.shared.fail_deferred();
                 return;
             }
-            Runtime::sleep(WAKE_PAUSE).await;
-            for (proposal, entry) in self.shared.take_asleep() {
+            Runtime::sleep(WAKE_INTERVAL).await;
+            for (proposal, entry) in self.shared.take_deferred() {
                 self.submit(proposal, entry);
             }
             // Proposals that are rejected again are requeued during this sleep.
-            Runtime::sleep(WAKE_PAUSE).await;
+            Runtime::sleep(WAKE_INTERVAL).await;
         }
     }
 
@@ -461,8 +464,8 @@ impl Group {
         if upto < next.saturating_add(batch) {
             return;
         }
-        if self.solo.is_openraft_behind() {
-            self.purge_solo(upto);
+        if self.single_node.is_openraft_behind() {
+            self.purge_single_node(upto);
             return;
         }
         if self.compacting.replace(true) {
@@ -493,10 +496,10 @@ impl Group {
     /// Stops the group. Uncommitted proposals fail, but may remain in the log.
     pub(crate) async fn shutdown(&self) {
         self.shared.close();
-        self.forget_solo();
-        self.end_solo().await;
+        self.fail_single_node_proposals();
+        self.shutdown_single_node().await;
         let _ = self.raft().shutdown().await;
-        self.review();
+        self.update_leadership();
     }
 }
 

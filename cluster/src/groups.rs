@@ -13,25 +13,25 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     effect::Event,
-    id::{LogId, NodeId, SlotId},
+    id::{LogId, NodeId, RaftGroupId},
 };
 use jindou_storage::{CompletionSender, LogStorage, Outcome, StateStorage, StorageError, Wal};
 use openraft::{Config, SnapshotPolicy};
 
 use crate::{
-    control::Positions,
+    control::DiskPositions,
     group::Group,
-    lanes::{Lanes, TOKEN_BIT},
+    lanes::{StorageClient, TOKEN_BIT},
     liveness::Liveness,
     network::Transport,
     router::Router,
-    shared::{Shared, Sink},
+    shared::{GroupShared, Sink},
     types::GroupId,
     wal::WalWriter,
 };
 
 /// A year.
-const ENDLESS_MS: u64 = 365 * 24 * 3_600 * 1_000;
+const INFINITE_MS: u64 = 365 * 24 * 3_600 * 1_000;
 /// A leader's backoff for an unreachable replica; reset when its links come up.
 const BACKOFF: &str = "50ms 100ms ...1s";
 
@@ -54,7 +54,7 @@ pub struct Options {
     pub keep_count: u64,
     /// Entries retained by a single-voter group, unless the log has grown by `BUSY_SIZE` since the
     /// last purge.
-    pub keep_count_alone: u64,
+    pub keep_count_single_node: u64,
     /// The minimum number of entries per purge, with the same exception.
     pub purge_count_min: u64,
     /// Seeds the election jitter.
@@ -76,7 +76,7 @@ impl Default for Options {
             tail_size_max: 128 << 10,
             read_size_max: 1 << 20,
             keep_count: 10_000,
-            keep_count_alone: 64,
+            keep_count_single_node: 64,
             purge_count_min: 64,
             seed: 0,
         }
@@ -102,7 +102,7 @@ pub struct Setup {
     /// The node-wide leader table.
     pub router: Router,
     /// The node-wide disk positions.
-    pub positions: Arc<Positions>,
+    pub positions: Arc<DiskPositions>,
     /// Tuning options.
     pub options: Options,
 }
@@ -135,25 +135,25 @@ pub enum GroupsError {
 pub(crate) struct Inner {
     pub(crate) setup: Setup,
     pub(crate) config: Arc<Config>,
-    pub(crate) lanes: Rc<Lanes>,
+    pub(crate) storage: Rc<StorageClient>,
     pub(crate) liveness: Rc<Liveness>,
     pub(crate) groups: RefCell<BTreeMap<GroupId, Rc<Group>>>,
     /// The disk was rolled back, so this node must no longer bootstrap groups.
-    pub(crate) is_distrusted: Cell<bool>,
+    pub(crate) is_rolled_back: Cell<bool>,
     /// Groups being opened or closed. The shard still applies their entries: those that openraft
     /// replays on startup, and those dispatched before closing.
-    pub(crate) opening: RefCell<BTreeMap<GroupId, Rc<Shared>>>,
+    pub(crate) opening: RefCell<BTreeMap<GroupId, Rc<GroupShared>>>,
     /// Groups being opened, starting from the first disk read.
     pub(crate) busy: RefCell<BTreeSet<GroupId>>,
     /// Frames queued while the group that they address is being opened.
-    pub(crate) waiting: RefCell<BTreeMap<GroupId, Vec<Waiting>>>,
+    pub(crate) queued_frames: RefCell<BTreeMap<GroupId, Vec<QueuedFrame>>>,
     pub(crate) transfers: Rc<Cell<u64>>,
     /// Set at shutdown; no more groups are opened.
     pub(crate) closed: Cell<bool>,
 }
 
 /// A frame and its response callback.
-pub(crate) type Waiting = (Bytes, Box<dyn FnOnce(Bytes)>);
+pub(crate) type QueuedFrame = (Bytes, Box<dyn FnOnce(Bytes)>);
 
 /// The Raft groups of one shard. Confined to the shard's thread; clones share state.
 ///
@@ -178,7 +178,7 @@ impl Groups {
             // Heartbeats announce commits, so a recent response must not suppress them.
             heartbeat_min_interval: Some(0),
             election_timeout_min: options.response_ms.saturating_add(1),
-            election_timeout_max: ENDLESS_MS.max(options.response_ms.saturating_add(2)),
+            election_timeout_max: INFINITE_MS.max(options.response_ms.saturating_add(2)),
             // A restarted node must win a new term. Its first entry then proves that all earlier
             // ones are committed.
             enable_leader_restore: Some(false),
@@ -200,19 +200,19 @@ impl Groups {
         .validate()?;
         let (log, state) = (setup.log.clone(), setup.state.clone());
         let wal = setup.wal.take().map(WalWriter::new).transpose().map_err(GroupsError::Wal)?;
-        let lanes = Lanes::new(setup.node.0, log, state, setup.completions.clone(), wal);
+        let storage = StorageClient::new(setup.node.0, log, state, setup.completions.clone(), wal);
         let promise = Duration::from_millis(setup.options.promise_ms);
         let lease = Duration::from_millis(setup.options.lease_ms);
         Ok(Self(Rc::new(Inner {
             setup,
             config: Arc::new(config),
-            lanes,
+            storage,
             liveness: Rc::new(Liveness::new(promise, lease)),
             groups: RefCell::default(),
-            is_distrusted: Cell::default(),
+            is_rolled_back: Cell::default(),
             opening: RefCell::default(),
             busy: RefCell::default(),
-            waiting: RefCell::default(),
+            queued_frames: RefCell::default(),
             transfers: Rc::default(),
             closed: Cell::new(false),
         })))
@@ -220,18 +220,18 @@ impl Groups {
 
     /// Handles [`Effect::Propose`](jindou_core::effect::Effect::Propose). A failure emits
     /// [`Event::ProposeFailed`] exactly once.
-    pub fn propose(&self, slot: SlotId, proposal: u64, entry: Bytes) {
-        match self.group(slot) {
+    pub fn propose(&self, raft_group: RaftGroupId, proposal: u64, entry: Bytes) {
+        match self.group(raft_group) {
             Some(group) => group.propose(proposal, entry),
-            None => (self.0.setup.sink)(Event::ProposeFailed { slot, proposal }),
+            None => (self.0.setup.sink)(Event::ProposeFailed { raft_group, proposal }),
         }
     }
 
     /// [`Effect::Applied`](jindou_core::effect::Effect::Applied).
-    pub fn applied(&self, slot: SlotId, log_id: LogId) {
-        if let Some(group) = self.group(slot) {
+    pub fn applied(&self, raft_group: RaftGroupId, log_id: LogId) {
+        if let Some(group) = self.group(raft_group) {
             group.applied(log_id);
-        } else if let Some(opening) = self.0.opening.borrow().get(&GroupId::of(slot)) {
+        } else if let Some(opening) = self.0.opening.borrow().get(&GroupId::of(raft_group)) {
             opening.set_applied(log_id);
         }
     }
@@ -245,19 +245,19 @@ impl Groups {
     /// Handles a storage completion. This only runs callbacks and wakes tasks: call it for all
     /// pending completions, then yield.
     pub fn on_completion(&self, token: u64, result: Result<Outcome, StorageError>) {
-        self.0.lanes.on_completion(token, result);
+        self.0.storage.on_completion(token, result);
     }
 
     /// Compacts the logs of groups whose state is durable up to the given entries
     /// ([`jindou_storage::OnSynced`]). Groups of other shards are ignored.
-    pub fn synced(&self, moved: &[(SlotId, LogId)]) {
+    pub fn synced(&self, moved: &[(RaftGroupId, LogId)]) {
         let options = &self.0.setup.options;
-        for (slot, durable) in moved {
-            if let Some(group) = self.group(*slot) {
-                let (keep, batch) = if !group.is_alone() {
+        for (raft_group, durable) in moved {
+            if let Some(group) = self.group(*raft_group) {
+                let (keep, batch) = if !group.is_sole_voter() {
                     (options.keep_count, options.purge_count_min)
                 } else if group.log.borrow().grown_size() < BUSY_SIZE {
-                    (options.keep_count_alone, options.purge_count_min)
+                    (options.keep_count_single_node, options.purge_count_min)
                 } else {
                     (KEEP_COUNT_BUSY, 0)
                 };
@@ -290,19 +290,19 @@ impl Groups {
     }
 
     /// Whether the shard has been notified that it leads a group.
-    pub fn is_leading(&self, slot: SlotId) -> bool {
-        self.group(slot).is_some_and(|group| group.is_leading())
+    pub fn is_leading(&self, raft_group: RaftGroupId) -> bool {
+        self.group(raft_group).is_some_and(|group| group.is_leading())
     }
 
     /// Stops all groups. In-flight proposals fail; the log is preserved.
     pub async fn shutdown(&self) {
         self.0.closed.set(true);
-        self.0.waiting.take();
+        self.0.queued_frames.take();
         let groups = self.0.groups.take();
         futures::future::join_all(groups.values().map(|group| group.shutdown())).await;
     }
 
-    pub(crate) fn group(&self, slot: SlotId) -> Option<Rc<Group>> {
-        self.0.groups.borrow().get(&GroupId::of(slot)).cloned()
+    pub(crate) fn group(&self, raft_group: RaftGroupId) -> Option<Rc<Group>> {
+        self.0.groups.borrow().get(&GroupId::of(raft_group)).cloned()
     }
 }

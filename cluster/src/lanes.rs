@@ -22,14 +22,14 @@ use openraft::{AsyncRuntime, storage::IOFlushed};
 
 use crate::{
     Runtime,
-    shared::Shared,
-    turns::Turns,
+    shared::GroupShared,
+    turns::SnapshotGate,
     types::{GroupId, TypeConfig},
     wal::WalWriter,
 };
 
 /// Backoff for reads that fail from resource exhaustion.
-const READ_PAUSES_MS: [u64; 5] = [10, 50, 250, 1_000, 3_000];
+const READ_BACKOFF_MS: [u64; 5] = [10, 50, 250, 1_000, 3_000];
 
 /// Applying pauses while the state store's queue exceeds this size: replay is faster than any disk.
 const STATE_QUEUE_SIZE_MAX: usize = 64 << 20;
@@ -43,30 +43,30 @@ pub(crate) trait OnDurable {
     fn on_durable(self: Rc<Self>, index: u64, result: Result<(), StorageError>);
 }
 
-pub(crate) enum Waiting {
+pub(crate) enum Waiter {
     /// openraft's append callback, which cannot leave this thread.
     Flushed(IOFlushed<TypeConfig>),
     /// A single-node group, and the last index that it appended.
-    Solo(Rc<dyn OnDurable>, u64),
+    SingleNode(Rc<dyn OnDurable>, u64),
     /// A task.
     Task(oneshot::Sender<Result<Outcome, StorageError>>),
     /// The group's next append waits for this request.
     Append(GroupId),
     /// No waiter: only a failure matters, and the next append reports it.
-    Nobody,
+    Detached,
 }
 
-impl Waiting {
-    pub(crate) fn answer(self, result: Result<Outcome, StorageError>) {
+impl Waiter {
+    pub(crate) fn complete(self, result: Result<Outcome, StorageError>) {
         match self {
             Self::Flushed(callback) => {
                 callback.io_completed(result.map(|_| ()).map_err(io::Error::other));
             }
-            Self::Solo(group, index) => group.on_durable(index, result.map(|_| ())),
+            Self::SingleNode(group, index) => group.on_durable(index, result.map(|_| ())),
             Self::Task(sender) => {
                 let _ = sender.send(result);
             }
-            Self::Append(_) | Self::Nobody => {
+            Self::Append(_) | Self::Detached => {
                 if let Err(error) = result {
                     tracing::warn!(%error, "storage request failed");
                 }
@@ -77,43 +77,43 @@ impl Waiting {
 
 /// Waiters by token. A snapshot installation can stay pending while thousands of later requests
 /// complete.
-struct Table {
+struct WaiterTable {
     next: u64,
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, Waiter>,
 }
 
-impl Table {
-    fn add(&mut self, waiting: Waiting) -> u64 {
+impl WaiterTable {
+    fn add(&mut self, waiter: Waiter) -> u64 {
         let token = self.next | TOKEN_BIT;
         self.next += 1;
-        self.waiting.insert(token, waiting);
+        self.waiting.insert(token, waiter);
         token
     }
 
     /// Returns `None` if the request has already completed.
-    fn take(&mut self, token: u64) -> Option<Waiting> {
+    fn take(&mut self, token: u64) -> Option<Waiter> {
         self.waiting.remove(&token)
     }
 }
 
 /// A shard's client for the storage threads.
-pub(crate) struct Lanes {
+pub(crate) struct StorageClient {
     pub(crate) node: u64,
     pub(crate) log: Arc<dyn LogStorage>,
     pub(crate) state: Arc<dyn StateStorage>,
     completions: CompletionSender,
-    table: RefCell<Table>,
+    table: RefCell<WaiterTable>,
     /// The shard's write-ahead log, if it has one: appends go there.
     wal: Option<Rc<WalWriter>>,
     /// Per group, the number of requests that must complete before the next append.
-    first: RefCell<BTreeMap<GroupId, usize>>,
+    append_barriers: RefCell<BTreeMap<GroupId, usize>>,
     /// Tasks waiting for the next completion.
-    room: RefCell<Vec<oneshot::Sender<()>>>,
+    completion_waiters: RefCell<Vec<oneshot::Sender<()>>>,
     /// Serializes incoming snapshots.
-    pub(crate) turns: Turns,
+    pub(crate) snapshot_gate: SnapshotGate,
 }
 
-impl Lanes {
+impl StorageClient {
     pub(crate) fn new(
         node: u64,
         log: Arc<dyn LogStorage>,
@@ -126,22 +126,22 @@ impl Lanes {
             log,
             state,
             completions,
-            table: RefCell::new(Table { next: 0, waiting: BTreeMap::new() }),
+            table: RefCell::new(WaiterTable { next: 0, waiting: BTreeMap::new() }),
             wal,
-            first: RefCell::default(),
-            room: RefCell::default(),
-            turns: Turns::default(),
+            append_barriers: RefCell::default(),
+            completion_waiters: RefCell::default(),
+            snapshot_gate: SnapshotGate::default(),
         })
     }
 
-    fn add(&self, waiting: Waiting) -> u64 {
-        self.table.borrow_mut().add(waiting)
+    fn add(&self, waiter: Waiter) -> u64 {
+        self.table.borrow_mut().add(waiter)
     }
 
     /// Submits a request immediately, not on the first poll, and returns a future for its result.
-    pub(crate) fn ask(&self, request: impl FnOnce(&Self, Done)) -> PendingOutcome {
+    pub(crate) fn request(&self, request: impl FnOnce(&Self, Done)) -> PendingOutcome {
         let (sender, receiver) = oneshot::channel();
-        let token = self.add(Waiting::Task(sender));
+        let token = self.add(Waiter::Task(sender));
         request(self, self.completions.done(token));
         PendingOutcome(receiver)
     }
@@ -152,38 +152,38 @@ impl Lanes {
         &self,
         request: impl Fn(&Self, Done),
     ) -> Result<Outcome, StorageError> {
-        for pause_ms in READ_PAUSES_MS {
-            match self.ask(&request).await {
+        for backoff_ms in READ_BACKOFF_MS {
+            match self.request(&request).await {
                 Err(error @ StorageError::Read(_)) => {
-                    tracing::warn!(%error, backoff_ms = pause_ms, "storage read failed; retrying");
-                    Runtime::sleep(Duration::from_millis(pause_ms)).await;
+                    tracing::warn!(%error, backoff_ms = backoff_ms, "storage read failed; retrying");
+                    Runtime::sleep(Duration::from_millis(backoff_ms)).await;
                 }
-                answered => return answered,
+                result => return result,
             }
         }
-        self.ask(&request).await
+        self.request(&request).await
     }
 
     /// Submits a request without waiting for its result.
-    pub(crate) fn tell(&self, request: impl FnOnce(&Self, Done)) {
-        let token = self.add(Waiting::Nobody);
+    pub(crate) fn submit(&self, request: impl FnOnce(&Self, Done)) {
+        let token = self.add(Waiter::Detached);
         request(self, self.completions.done(token));
     }
 
     /// Submits a log request that must be durable before any later append to the group.
-    pub(crate) fn tell_first(&self, group: GroupId, request: impl FnOnce(&Self, Done)) {
-        *self.first.borrow_mut().entry(group).or_default() += 1;
-        let token = self.add(Waiting::Append(group));
+    pub(crate) fn submit_before_appends(&self, group: GroupId, request: impl FnOnce(&Self, Done)) {
+        *self.append_barriers.borrow_mut().entry(group).or_default() += 1;
+        let token = self.add(Waiter::Append(group));
         request(self, self.completions.done(token));
     }
 
     /// Waits until all earlier appends are durable. openraft tracks votes and appends with one
     /// watermark, so a durable vote makes it count every earlier append, and the log thread may be
     /// faster than the write-ahead log.
-    pub(crate) async fn settle(&self) {
+    pub(crate) async fn flush_wal(&self) {
         if let Some(wal) = &self.wal {
             let (sender, written) = oneshot::channel();
-            wal.on_written(Waiting::Task(sender));
+            wal.on_written(Waiter::Task(sender));
             let _ = written.await;
         }
     }
@@ -197,44 +197,44 @@ impl Lanes {
         group: GroupId,
         entries: Vec<(u64, Bytes)>,
         vote: Option<Bytes>,
-        waiting: Waiting,
+        waiter: Waiter,
     ) {
         match &self.wal {
             Some(wal) if vote.is_none() && entries_size(&entries) <= WAL_APPEND_SIZE_MAX => {
-                while self.first.borrow().contains_key(&group) {
-                    let _ = self.next_answer().await;
+                while self.append_barriers.borrow().contains_key(&group) {
+                    let _ = self.next_completion().await;
                 }
-                wal.append(group, entries, waiting).await;
+                wal.append(group, entries, waiter).await;
             }
             Some(_) => {
                 // Do not wait with a vote, which could become stale.
                 if vote.is_none() {
-                    self.settle().await;
+                    self.flush_wal().await;
                 }
                 let (sender, appended) = oneshot::channel();
-                self.append_by_lane(group, entries, vote, Waiting::Task(sender)).await;
+                self.append_via_log_thread(group, entries, vote, Waiter::Task(sender)).await;
                 // Later appends must not overtake this one either.
-                waiting.answer(appended.await.unwrap_or(Err(StorageError::Closed)));
+                waiter.complete(appended.await.unwrap_or(Err(StorageError::Closed)));
             }
-            None => self.append_by_lane(group, entries, vote, waiting).await,
+            None => self.append_via_log_thread(group, entries, vote, waiter).await,
         }
     }
 
     /// Resolves at the next storage completion.
-    fn next_answer(&self) -> oneshot::Receiver<()> {
+    fn next_completion(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        self.room.borrow_mut().push(sender);
+        self.completion_waiters.borrow_mut().push(sender);
         receiver
     }
 
-    async fn append_by_lane(
+    async fn append_via_log_thread(
         &self,
         group: GroupId,
         mut entries: Vec<(u64, Bytes)>,
         vote: Option<Bytes>,
-        waiting: Waiting,
+        waiter: Waiter,
     ) {
-        let token = self.add(waiting);
+        let token = self.add(waiter);
         loop {
             let done = self.completions.done(token);
             match self.log.append_with(group.0, entries, vote.clone(), done) {
@@ -243,12 +243,13 @@ impl Lanes {
             }
             // A completion may mean free queue space. Other shards' completions are not visible
             // here, so poll as well.
-            Runtime::select2(self.next_answer(), Runtime::sleep(Duration::from_millis(1))).await;
+            Runtime::select2(self.next_completion(), Runtime::sleep(Duration::from_millis(1)))
+                .await;
         }
     }
 
     /// Backpressure for apply: waits until the state store's queue has capacity.
-    pub(crate) async fn wait_for_state(&self, group: &Shared) {
+    pub(crate) async fn wait_for_state(&self, group: &GroupShared) {
         while self.state.queue_size() > STATE_QUEUE_SIZE_MAX && !group.is_closed() {
             Runtime::sleep(Duration::from_millis(1)).await;
         }
@@ -256,16 +257,16 @@ impl Lanes {
 
     /// Dispatches a completion to its waiter.
     pub(crate) fn on_completion(&self, token: u64, result: Result<Outcome, StorageError>) {
-        let waiting = self.table.borrow_mut().take(token);
-        if let Some(Waiting::Append(group)) = &waiting {
-            let first = &mut *self.first.borrow_mut();
+        let waiter = self.table.borrow_mut().take(token);
+        if let Some(Waiter::Append(group)) = &waiter {
+            let first = &mut *self.append_barriers.borrow_mut();
             if let Some(count) = first.get_mut(group) {
                 *count -= 1;
             }
             first.retain(|_, count| *count > 0);
         }
-        waiting.unwrap_or(Waiting::Nobody).answer(result);
-        for sender in self.room.take() {
+        waiter.unwrap_or(Waiter::Detached).complete(result);
+        for sender in self.completion_waiters.take() {
             let _ = sender.send(());
         }
     }
@@ -293,11 +294,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_waits_for_long_keeps_nothing_of_those_that_came_after_it() {
-        let mut table = Table { next: 0, waiting: BTreeMap::new() };
-        let first = table.add(Waiting::Nobody);
+    fn slow_request_does_not_retain_completed_ones() {
+        let mut table = WaiterTable { next: 0, waiting: BTreeMap::new() };
+        let first = table.add(Waiter::Detached);
         for _ in 0..1_000 {
-            let token = table.add(Waiting::Nobody);
+            let token = table.add(Waiter::Detached);
             assert!(table.take(token).is_some() && table.take(token).is_none());
         }
         assert_eq!(table.waiting.len(), 1);

@@ -23,7 +23,7 @@ pub(crate) struct Acks(RefCell<BTreeMap<u64, (LeaderId, Instant)>>);
 
 impl Acks {
     /// Records that a replica acknowledged an append sent at `sent`.
-    pub(crate) fn note(&self, replica: u64, leader: &Vote, sent: Instant) {
+    pub(crate) fn record(&self, replica: u64, leader: &Vote, sent: Instant) {
         let mut acks = self.0.borrow_mut();
         let ack = acks.entry(replica).or_insert((leader.leader_id, sent));
         *ack = (*ack).max((leader.leader_id, sent));
@@ -50,16 +50,16 @@ impl Group {
         let node = self.shared.node;
         let server = self.raft().server_metrics();
         let server = server.borrow_watched();
-        let answered = |voter: u64| {
-            let (since, answered_ms) = liveness.run_of(voter)?;
-            (self.acks.last(voter, &server.vote)? >= since).then_some(answered_ms)
+        let acked = |voter: u64| {
+            let (since, acked_ms) = liveness.ack_streak(voter)?;
+            (self.acks.last(voter, &server.vote)? >= since).then_some(acked_ms)
         };
         let until = server
             .membership_config
             .membership()
             .get_joint_config()
             .iter()
-            .map(|voters| quorum_answered(node, voters, answered))
+            .map(|voters| quorum_ack_time(node, voters, acked))
             .min()
             .unwrap_or(0);
         if until == 0 || until == u64::MAX {
@@ -70,17 +70,13 @@ impl Group {
 }
 
 /// The latest send time acknowledged by a majority, counting this node.
-fn quorum_answered(
-    node: u64,
-    voters: &BTreeSet<u64>,
-    answered: impl Fn(u64) -> Option<u64>,
-) -> u64 {
+fn quorum_ack_time(node: u64, voters: &BTreeSet<u64>, acked: impl Fn(u64) -> Option<u64>) -> u64 {
     let needed = voters.len() / 2 + 1 - usize::from(voters.contains(&node));
     if needed == 0 {
         return u64::MAX;
     }
     let others = voters.iter().filter(|voter| **voter != node);
-    let mut sent: Vec<u64> = others.filter_map(|voter| answered(*voter)).collect();
+    let mut sent: Vec<u64> = others.filter_map(|voter| acked(*voter)).collect();
     sent.sort_unstable_by(|a, b| b.cmp(a));
     sent.get(needed - 1).copied().unwrap_or(0)
 }
@@ -91,29 +87,29 @@ mod tests {
 
     use super::*;
 
-    fn lease(voters: &[u64], answers: &[(u64, u64)]) -> u64 {
+    fn lease(voters: &[u64], acks: &[(u64, u64)]) -> u64 {
         let voters = voters.iter().copied().collect();
-        quorum_answered(1, &voters, |voter| {
-            answers.iter().find(|(node, _)| *node == voter).map(|(_, sent)| *sent)
+        quorum_ack_time(1, &voters, |voter| {
+            acks.iter().find(|(node, _)| *node == voter).map(|(_, sent)| *sent)
         })
     }
 
     #[test]
-    fn only_what_was_acknowledged_to_this_leader_counts() {
+    fn only_acks_to_this_leader_count() {
         let (own, next) = (Vote::new_committed(4, 1), Vote::new_committed(5, 1));
         let early = Instant::now();
         let late = early + std::time::Duration::from_millis(1);
         let acks = Acks::default();
         assert_eq!(acks.last(2, &own), None);
-        acks.note(2, &own, late);
-        acks.note(2, &own, early);
+        acks.record(2, &own, late);
+        acks.record(2, &own, early);
         assert_eq!((acks.last(2, &own), acks.last(2, &next)), (Some(late), None));
-        acks.note(2, &next, early);
+        acks.record(2, &next, early);
         assert_eq!((acks.last(2, &own), acks.last(2, &next)), (None, Some(early)));
     }
 
     #[test]
-    fn the_slowest_of_a_majority_bounds_the_lease() {
+    fn slowest_member_of_the_majority_limits_the_lease() {
         assert_eq!(lease(&[1], &[]), u64::MAX);
         assert_eq!(lease(&[1, 2], &[(2, 70)]), 70);
         assert_eq!(lease(&[1, 2], &[]), 0);

@@ -74,4 +74,4 @@ pub use openraft::AsyncRuntime;
 pub use router::{Route, Router};
 pub use runtime::{Runtime, Simulation, simulate};
 pub use shared::Sink;
-pub use types::{CLUSTER_SLOT, GroupId, Node};
+pub use types::{GroupId, METADATA_GROUP, Node};

@@ -22,13 +22,13 @@ use openraft::Instant as _;
 use crate::runtime::Instant;
 
 #[derive(Default)]
-struct Peer {
+struct PeerLiveness {
     /// When the node's last ping arrived.
-    heard: Option<Instant>,
+    last_ping: Option<Instant>,
     /// The links to the node are up.
     up: bool,
     /// When the last acknowledged ping was sent (milliseconds of [`Liveness::now_ms`]).
-    answered_ms: Option<u64>,
+    acked_ms: Option<u64>,
     /// The start of the current streak of acknowledgements, during which the node's promise cannot
     /// have lapsed.
     since: Option<Instant>,
@@ -43,11 +43,11 @@ pub(crate) struct Liveness {
     pub(crate) is_replication_paused: Cell<bool>,
     /// Simultaneous readings of the owner's clock and the runtime's.
     clock: Cell<(u64, Instant)>,
-    peers: RefCell<BTreeMap<u64, Peer>>,
+    peers: RefCell<BTreeMap<u64, PeerLiveness>>,
     /// Campaigns started by this shard's replicas.
     pub(crate) elections: Cell<u64>,
     /// This node is shutting down and rejects leadership transfers.
-    pub(crate) retiring: Cell<bool>,
+    pub(crate) is_shutting_down: Cell<bool>,
     /// See [`crate::Groups::avoid_leading`].
     pub(crate) avoided_until_ms: Cell<u64>,
     /// Nodes excluded from leadership.
@@ -65,14 +65,14 @@ impl Liveness {
             clock: Cell::new((0, started)),
             peers: RefCell::default(),
             elections: Cell::new(0),
-            retiring: Cell::new(false),
+            is_shutting_down: Cell::new(false),
             avoided_until_ms: Cell::new(0),
             drained: RefCell::default(),
         }
     }
 
     /// Records a reading of the owner's clock.
-    pub(crate) fn observe(&self, now_ms: u64) {
+    pub(crate) fn sync_clock(&self, now_ms: u64) {
         self.clock.set((now_ms, Instant::now()));
     }
 
@@ -89,18 +89,18 @@ impl Liveness {
     }
 
     /// Records a ping from a node.
-    pub(crate) fn heard(&self, node: u64) {
-        self.peers.borrow_mut().entry(node).or_default().heard = Some(Instant::now());
+    pub(crate) fn on_ping(&self, node: u64) {
+        self.peers.borrow_mut().entry(node).or_default().last_ping = Some(Instant::now());
     }
 
     /// When the promise to a node expires; `None` if it has never pinged.
     pub(crate) fn promised_until(&self, node: u64) -> Option<Instant> {
-        self.peers.borrow().get(&node)?.heard.map(|heard| heard + self.promise)
+        self.peers.borrow().get(&node)?.last_ping.map(|last_ping| last_ping + self.promise)
     }
 
     /// Records the acknowledgement of a ping sent at `sent_ms`. Returns whether this starts a new
     /// streak, which invalidates the groups' knowledge of the node's votes.
-    pub(crate) fn answered(&self, node: u64, sent_ms: u64) -> bool {
+    pub(crate) fn on_ping_ack(&self, node: u64, sent_ms: u64) -> bool {
         let now_ms = self.now_ms();
         let mut peers = self.peers.borrow_mut();
         let peer = peers.entry(node).or_default();
@@ -108,23 +108,24 @@ impl Liveness {
         // lapsed if this acknowledgement arrives earlier. Half the difference between promise and
         // lease is a margin for clock drift and late calls.
         let margin = self.promise.saturating_sub(self.lease) / 2;
-        let lapses_ms = peer.answered_ms.map(|ms| ms + millis(self.promise.saturating_sub(margin)));
-        let goes_on = peer.since.is_some() && lapses_ms.is_some_and(|lapses| now_ms <= lapses);
-        if !goes_on {
+        let lapses_ms = peer.acked_ms.map(|ms| ms + millis(self.promise.saturating_sub(margin)));
+        let is_continuous =
+            peer.since.is_some() && lapses_ms.is_some_and(|lapses| now_ms <= lapses);
+        if !is_continuous {
             peer.since = Some(Instant::now());
-            peer.answered_ms = Some(sent_ms);
-        } else if peer.answered_ms < Some(sent_ms) {
-            peer.answered_ms = Some(sent_ms);
+            peer.acked_ms = Some(sent_ms);
+        } else if peer.acked_ms < Some(sent_ms) {
+            peer.acked_ms = Some(sent_ms);
         }
-        !goes_on
+        !is_continuous
     }
 
     /// The start of the node's acknowledgement streak, and the send time of its last acknowledged
     /// ping.
-    pub(crate) fn run_of(&self, node: u64) -> Option<(Instant, u64)> {
+    pub(crate) fn ack_streak(&self, node: u64) -> Option<(Instant, u64)> {
         let peers = self.peers.borrow();
         let peer = peers.get(&node)?;
-        Some((peer.since?, peer.answered_ms?))
+        Some((peer.since?, peer.acked_ms?))
     }
 
     /// The links to a node came up or went down.
@@ -137,8 +138,8 @@ impl Liveness {
 
     /// Whether the node is reachable: its links are up, or it pinged recently.
     pub(crate) fn is_live(&self, node: u64) -> bool {
-        let heard = self.promised_until(node).is_some_and(|until| Instant::now() < until);
-        heard || self.peers.borrow().get(&node).is_some_and(|peer| peer.up)
+        let last_ping = self.promised_until(node).is_some_and(|until| Instant::now() < until);
+        last_ping || self.peers.borrow().get(&node).is_some_and(|peer| peer.up)
     }
 }
 
@@ -147,14 +148,14 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 }
 
 /// A deterministic, non-cryptographic RNG that desynchronizes elections.
-pub(crate) struct Dice(Cell<u64>);
+pub(crate) struct SplitMix64(Cell<u64>);
 
-impl Dice {
+impl SplitMix64 {
     pub(crate) fn new(seed: u64) -> Self {
         Self(Cell::new(seed))
     }
 
-    pub(crate) fn roll(&self) -> u64 {
+    pub(crate) fn next_u64(&self) -> u64 {
         let state = self.0.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
         self.0.set(state);
         let mut z = state;
@@ -166,7 +167,7 @@ impl Dice {
     /// A duration below `max`.
     pub(crate) fn below(&self, max: Duration) -> Duration {
         let micros = u64::try_from(max.as_micros()).unwrap_or(u64::MAX).max(1);
-        Duration::from_micros(self.roll() % micros)
+        Duration::from_micros(self.next_u64() % micros)
     }
 }
 
@@ -178,32 +179,32 @@ mod tests {
     use crate::Runtime;
 
     #[test]
-    fn a_run_of_answers_ends_with_a_gap_and_with_the_links() {
+    fn ack_streak_ends_on_gap_or_link_change() {
         Runtime::new(1).block_on(async {
             // A thousand times the production values, because real time passes during the test.
             let liveness = Liveness::new(Duration::from_secs(600), Duration::from_secs(450));
-            liveness.observe(1_000_000);
-            assert!(liveness.answered(2, 990_000));
-            liveness.observe(1_500_000);
-            assert!(!liveness.answered(2, 1_490_000), "the promise of 990 s still held");
-            assert_eq!(liveness.run_of(2).map(|(_, sent)| sent), Some(1_490_000));
-            liveness.observe(2_020_000);
-            assert!(liveness.answered(2, 2_010_000), "after 525 s it may have lapsed");
-            liveness.observe(2_100_000);
+            liveness.sync_clock(1_000_000);
+            assert!(liveness.on_ping_ack(2, 990_000));
+            liveness.sync_clock(1_500_000);
+            assert!(!liveness.on_ping_ack(2, 1_490_000), "the promise of 990 s still held");
+            assert_eq!(liveness.ack_streak(2).map(|(_, sent)| sent), Some(1_490_000));
+            liveness.sync_clock(2_020_000);
+            assert!(liveness.on_ping_ack(2, 2_010_000), "after 525 s it may have lapsed");
+            liveness.sync_clock(2_100_000);
             liveness.set_up(2, false);
-            assert!(liveness.run_of(2).is_none());
+            assert!(liveness.ack_streak(2).is_none());
             liveness.set_up(2, true);
-            assert!(liveness.answered(2, 2_090_000));
+            assert!(liveness.on_ping_ack(2, 2_090_000));
         });
     }
 
     #[test]
-    fn dice_stay_below_and_differ() {
-        let (one, two) = (Dice::new(1), Dice::new(2));
+    fn jitter_is_bounded_and_depends_on_seed() {
+        let (one, two) = (SplitMix64::new(1), SplitMix64::new(2));
         let max = Duration::from_millis(40);
-        let rolls: Vec<_> = (0..100).map(|_| one.below(max)).collect();
-        assert!(rolls.iter().all(|roll| *roll < max));
-        assert_ne!(rolls, (0..100).map(|_| two.below(max)).collect::<Vec<_>>());
+        let samples: Vec<_> = (0..100).map(|_| one.below(max)).collect();
+        assert!(samples.iter().all(|sample| *sample < max));
+        assert_ne!(samples, (0..100).map(|_| two.below(max)).collect::<Vec<_>>());
         assert_eq!(one.below(Duration::ZERO), Duration::ZERO);
     }
 }

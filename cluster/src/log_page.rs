@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use jindou_core::id::SlotId;
+use jindou_core::id::RaftGroupId;
 use openraft::{EntryPayload, storage::RaftLogReader as _};
 
 use crate::groups::Groups;
@@ -26,7 +26,7 @@ pub enum LogContent {
     /// An encoded entry of the shard.
     Entry(Bytes),
     /// A membership change.
-    Members,
+    Membership,
 }
 
 impl Groups {
@@ -35,8 +35,12 @@ impl Groups {
     ///
     /// # Errors
     /// An operator-facing message if there is no local replica or the log is unreadable.
-    pub async fn log_page(&self, slot: SlotId, range: Range<u64>) -> Result<Vec<LogItem>, String> {
-        let group = self.group(slot).ok_or("this node has no replica of the Raft group")?;
+    pub async fn log_page(
+        &self,
+        raft_group: RaftGroupId,
+        range: Range<u64>,
+    ) -> Result<Vec<LogItem>, String> {
+        let group = self.group(raft_group).ok_or("this node has no replica of the Raft group")?;
         let mut log = group.store.clone();
         let entries = log.limited_get_log_entries(range.start, range.end).await;
         let items = entries.map_err(|error| error.to_string())?.into_iter().map(|entry| LogItem {
@@ -45,7 +49,7 @@ impl Groups {
             content: match entry.payload {
                 EntryPayload::Blank => LogContent::Blank,
                 EntryPayload::Normal(bytes) => LogContent::Entry(bytes.0),
-                EntryPayload::Membership(_) => LogContent::Members,
+                EntryPayload::Membership(_) => LogContent::Membership,
             },
         });
         Ok(items.collect())

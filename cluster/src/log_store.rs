@@ -24,7 +24,7 @@ use openraft::{
 };
 
 use crate::{
-    lanes::{Lanes, Waiting, unexpected},
+    lanes::{StorageClient, Waiter, unexpected},
     record::{
         decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote,
         entry_size,
@@ -57,7 +57,7 @@ impl LogCore {
         let vote = stored.vote.as_deref().map(decode_vote).transpose().map_err(invalid)?;
         let mut core = Self {
             vote: vote.map(|(vote, _)| vote),
-            voting: vote.map_or(VotingState::Full, |(_, voting)| voting),
+            voting: vote.map_or(VotingState::Eligible, |(_, voting)| voting),
             committed: stored
                 .committed
                 .as_deref()
@@ -76,7 +76,7 @@ impl LogCore {
         for (index, record) in &stored.tail {
             let entry = decode_entry(*index, record).map_err(invalid)?;
             if core.tail.back().is_some_and(|last| last.log_id.index + 1 != *index) {
-                return Err(hole(*index));
+                return Err(gap_error(*index));
             }
             core.push(entry);
         }
@@ -116,11 +116,11 @@ impl LogCore {
         if std::mem::replace(&mut self.voting, voting) == voting {
             return None;
         }
-        self.saved_vote()
+        self.encoded_vote()
     }
 
     /// Encodes the vote and the voting state.
-    fn saved_vote(&self) -> Option<Bytes> {
+    fn encoded_vote(&self) -> Option<Bytes> {
         self.vote.map(|vote| encode_vote(&vote, self.voting))
     }
 
@@ -143,23 +143,23 @@ impl LogCore {
         self.tail.push_back(entry);
     }
 
-    fn forget_first(&mut self) {
+    fn evict_first(&mut self) {
         if let Some(entry) = self.tail.pop_front() {
             self.tail_size -= entry_size(&entry);
         }
     }
 
     /// Evicts the oldest cached entries until the tail fits the limit.
-    pub(crate) fn bound(&mut self, tail_size_max: usize) {
+    pub(crate) fn trim_tail(&mut self, tail_size_max: usize) {
         while self.tail_size > tail_size_max {
-            self.forget_first();
+            self.evict_first();
         }
     }
 
     /// Evicts cached entries up to `index`.
-    pub(crate) fn forget_to(&mut self, index: u64) {
+    pub(crate) fn evict_to(&mut self, index: u64) {
         while self.tail.front().is_some_and(|first| first.log_id.index <= index) {
-            self.forget_first();
+            self.evict_first();
         }
     }
 
@@ -176,7 +176,7 @@ impl LogCore {
     }
 
     fn purge(&mut self, log_id: RaftLogId) {
-        self.forget_to(log_id.index);
+        self.evict_to(log_id.index);
         self.grown_size = 0;
         if self.purged.is_none_or(|purged| purged.index < log_id.index) {
             self.purged = Some(log_id);
@@ -189,8 +189,8 @@ impl LogCore {
 
     /// The part of `range` that the log holds. Entries may be missing behind the last one and up to the
     /// purged one; any other gap is an error.
-    fn part(&self, range: &impl RangeBounds<u64>) -> io::Result<Part> {
-        let asked = match range.start_bound() {
+    fn available_range(&self, range: &impl RangeBounds<u64>) -> io::Result<AvailableRange> {
+        let requested = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(start) => start.saturating_add(1),
             Bound::Unbounded => 0,
@@ -202,12 +202,16 @@ impl LogCore {
         };
         // An unpurged log starts at index 0 or 1.
         let begin = self.purged.map_or(self.first.min(1), |purged| purged.index + 1);
-        let start = asked.max(begin);
+        let start = requested.max(begin);
         let end = end.min(self.last.map_or(0, |last| last.index + 1));
         if start < end && start < self.first {
-            return Err(hole(self.first));
+            return Err(gap_error(self.first));
         }
-        Ok(Part { start, end, is_cut: asked < start && self.purged.is_some() })
+        Ok(AvailableRange {
+            start,
+            end,
+            includes_purged: requested < start && self.purged.is_some(),
+        })
     }
 
     /// The index of the first cached entry.
@@ -234,16 +238,16 @@ impl LogCore {
 
 /// The part of a requested range that the log holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Part {
+struct AvailableRange {
     start: u64,
     end: u64,
     /// Whether the request included purged entries.
-    is_cut: bool,
+    includes_purged: bool,
 }
 
-impl Part {
-    fn uncut(self) -> io::Result<Self> {
-        if self.is_cut { Err(hole(self.start)) } else { Ok(self) }
+impl AvailableRange {
+    fn ensure_unpurged(self) -> io::Result<Self> {
+        if self.includes_purged { Err(gap_error(self.start)) } else { Ok(self) }
     }
 }
 
@@ -251,13 +255,13 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-fn hole(index: u64) -> io::Error {
+fn gap_error(index: u64) -> io::Error {
     invalid(format!("the log has a gap before index {index}"))
 }
 
 /// Size limits for the cached tail and for each read, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
+pub(crate) struct LogLimits {
     pub(crate) tail_size_max: usize,
     pub(crate) read_size_max: usize,
 }
@@ -266,19 +270,19 @@ pub(crate) struct Bounds {
 #[derive(Clone)]
 pub(crate) struct LogStore {
     group: GroupId,
-    lanes: Rc<Lanes>,
+    storage: Rc<StorageClient>,
     core: Rc<RefCell<LogCore>>,
-    bounds: Bounds,
+    limits: LogLimits,
 }
 
 impl LogStore {
     pub(crate) fn new(
         group: GroupId,
-        lanes: Rc<Lanes>,
+        storage: Rc<StorageClient>,
         core: Rc<RefCell<LogCore>>,
-        bounds: Bounds,
+        limits: LogLimits,
     ) -> Self {
-        Self { group, lanes, core, bounds }
+        Self { group, storage, core, limits }
     }
 
     pub(crate) fn group(&self) -> GroupId {
@@ -293,7 +297,7 @@ impl LogStore {
     pub(crate) async fn write(
         &self,
         entries: impl IntoIterator<Item = RaftEntry>,
-        waiting: Waiting,
+        waiter: Waiter,
     ) -> io::Result<()> {
         let mut records = Vec::new();
         let mut voting = None;
@@ -302,21 +306,21 @@ impl LogStore {
             for mut entry in entries {
                 if let EntryPayload::Membership(membership) = &entry.payload {
                     let index = entry.log_id.index;
-                    let now = core.voting.saw(self.lanes.node, index, membership);
+                    let now = core.voting.on_membership(self.storage.node, index, membership);
                     voting = core.set_voting(now).or(voting);
                 }
                 records.push((entry.log_id.index, encode_entry(&mut entry).map_err(invalid)?));
                 core.push(entry);
             }
-            core.bound(self.bounds.tail_size_max);
+            core.trim_tail(self.limits.tail_size_max);
         }
         if voting.is_some() {
-            self.lanes.settle().await;
+            self.storage.flush_wal().await;
             // It may have changed meanwhile.
-            voting = self.core.borrow().saved_vote();
+            voting = self.core.borrow().encoded_vote();
         }
         // Written atomically with the entries, which are not inspected again after a crash.
-        self.lanes.append(self.group, records, voting, waiting).await;
+        self.storage.append(self.group, records, voting, waiter).await;
         Ok(())
     }
 
@@ -331,8 +335,8 @@ impl LogStore {
         };
         let range = start..end.min(tail_first);
         let outcome = self
-            .lanes
-            .read(|lanes, done| lanes.log.read(self.group.0, range.clone(), size_max, done))
+            .storage
+            .read(|storage, done| storage.log.read(self.group.0, range.clone(), size_max, done))
             .await
             .map_err(io::Error::other)?;
         let Outcome::Entries(records) = outcome else {
@@ -341,12 +345,12 @@ impl LogStore {
         let mut entries = Vec::with_capacity(records.len());
         for ((index, record), expected) in records.iter().zip(start..) {
             if *index != expected {
-                return Err(hole(*index));
+                return Err(gap_error(*index));
             }
             entries.push(decode_entry(*index, record).map_err(invalid)?);
         }
         if entries.is_empty() {
-            return Err(hole(start));
+            return Err(gap_error(start));
         }
         Ok(entries)
     }
@@ -357,10 +361,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<RaftEntry>> {
-        let Part { mut start, end, .. } = self.core.borrow().part(&range)?;
+        let AvailableRange { mut start, end, .. } = self.core.borrow().available_range(&range)?;
         let mut entries = Vec::new();
         while start < end {
-            let more = self.read_some(start, end, self.bounds.read_size_max).await?;
+            let more = self.read_some(start, end, self.limits.read_size_max).await?;
             start += more.len() as u64;
             if entries.is_empty() {
                 entries = more;
@@ -377,13 +381,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> impl Stream<Item = io::Result<RaftEntry>> {
-        let part = self.core.borrow().part(&range).and_then(Part::uncut);
-        let Part { start, end, .. } = match part {
+        let part =
+            self.core.borrow().available_range(&range).and_then(AvailableRange::ensure_unpurged);
+        let AvailableRange { start, end, .. } = match part {
             Ok(part) => part,
             Err(gap) => return stream::iter([Err(gap)]).left_stream(),
         };
         let reader = &*self;
-        let size_max = self.bounds.read_size_max;
+        let size_max = self.limits.read_size_max;
         stream::unfold((start, Vec::new().into_iter()), move |(start, mut read)| async move {
             if let Some(entry) = read.next() {
                 return Some((Ok(entry), (start, read)));
@@ -408,14 +413,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
-        let Part { start, end, is_cut } = self.core.borrow().part(&(start..end))?;
+        let AvailableRange { start, end, includes_purged } =
+            self.core.borrow().available_range(&(start..end))?;
         // A follower that needs purged entries gets a snapshot, and must not receive the later
         // entries. An error would stop the group, although only a deposed leader can make such a
         // late request.
-        if start >= end || is_cut {
+        if start >= end || includes_purged {
             return Ok(Vec::new());
         }
-        self.read_some(start, end, self.bounds.read_size_max).await
+        self.read_some(start, end, self.limits.read_size_max).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -438,10 +444,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         // Update first, so that a concurrent save of the voting state cannot restore an older vote.
         self.core.borrow_mut().vote = Some(*vote);
-        self.lanes.settle().await;
+        self.storage.flush_wal().await;
         let bytes = encode_vote(vote, self.core.borrow().voting);
-        self.lanes
-            .ask(|lanes, done| lanes.log.save_vote(self.group.0, bytes, done))
+        self.storage
+            .request(|storage, done| storage.log.save_vote(self.group.0, bytes, done))
             .await
             .map_err(io::Error::other)?;
         Ok(())
@@ -449,7 +455,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> io::Result<()> {
         if let Some(log_id) = committed {
-            self.lanes.log.save_committed(self.group.0, encode_log_id(&log_id));
+            self.storage.log.save_committed(self.group.0, encode_log_id(&log_id));
         }
         self.core.borrow_mut().committed = committed;
         Ok(())
@@ -463,22 +469,22 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     where
         I: IntoIterator<Item = RaftEntry>,
     {
-        self.write(entries, Waiting::Flushed(callback)).await
+        self.write(entries, Waiter::Flushed(callback)).await
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<RaftLogId>) -> io::Result<()> {
         let voting = {
             let mut core = self.core.borrow_mut();
             core.truncate_after(last_log_id);
-            let now = core.voting.cut();
+            let now = core.voting.on_truncate();
             core.set_voting(now)
         };
         if let Some(bytes) = voting {
-            self.lanes.tell(|lanes, done| lanes.log.save_vote(self.group.0, bytes, done));
+            self.storage.submit(|storage, done| storage.log.save_vote(self.group.0, bytes, done));
         }
         let index = last_log_id.map(|last| last.index);
-        self.lanes
-            .ask(|lanes, done| lanes.log.truncate_after(self.group.0, index, done))
+        self.storage
+            .request(|storage, done| storage.log.truncate_after(self.group.0, index, done))
             .await
             .map_err(io::Error::other)?;
         Ok(())
@@ -488,15 +494,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let last = self.core.borrow().last.map(|last| last.index);
         let is_ahead = last < Some(log_id.index);
         self.core.borrow_mut().purge(log_id);
-        let purge = |lanes: &Lanes, done| {
-            lanes.log.purge_to(self.group.0, log_id.index, encode_log_id(&log_id), done);
+        let purge = |storage: &StorageClient, done| {
+            storage.log.purge_to(self.group.0, log_id.index, encode_log_id(&log_id), done);
         };
         if is_ahead {
             // Otherwise the next append would follow a gap.
-            self.lanes.tell_first(self.group, purge);
+            self.storage.submit_before_appends(self.group, purge);
         } else {
             // Entries that come back after a crash are purged again.
-            self.lanes.tell(purge);
+            self.storage.submit(purge);
         }
         Ok(())
     }
@@ -511,7 +517,7 @@ mod tests {
     use jindou_core::id::LogId;
 
     #[test]
-    fn what_is_committed_and_not_there_comes_again() {
+    fn commit_marker_is_clamped_to_the_log() {
         let mark = |index| encode_log_id(&to_raft(LogId { term: 3, node: 1, index }));
         let stored = Stored {
             vote: None,
@@ -528,7 +534,7 @@ mod tests {
 
     /// A follower that received the entries after a gap would consider its log complete.
     #[test]
-    fn a_gap_before_the_first_entry_is_an_error() {
+    fn gap_before_first_entry_is_an_error() {
         let at = |index| to_raft(LogId { term: 3, node: 1, index });
         let core = |purged, first| LogCore {
             purged: Some(at(purged)),
@@ -536,18 +542,24 @@ mod tests {
             last: Some(at(20)),
             ..LogCore::default()
         };
-        let part = |start, end, is_cut| Part { start, end, is_cut };
+        let part = |start, end, includes_purged| AvailableRange { start, end, includes_purged };
         let whole = core(10, 11);
-        assert_eq!(whole.part(&(11..)).unwrap(), part(11, 21, false));
-        assert_eq!(whole.part(&(5..15)).unwrap(), part(11, 15, true));
-        assert_eq!(whole.part(&(25..30)).unwrap(), part(25, 21, false));
+        assert_eq!(whole.available_range(&(11..)).unwrap(), part(11, 21, false));
+        assert_eq!(whole.available_range(&(5..15)).unwrap(), part(11, 15, true));
+        assert_eq!(whole.available_range(&(25..30)).unwrap(), part(25, 21, false));
         let new = LogCore { purged: None, ..core(0, 1) };
-        assert_eq!(new.part(&(..5)).unwrap(), part(1, 5, false));
-        let holed = LogCore { purged: None, ..core(0, 4) };
-        assert!(holed.part(&(..5)).is_err());
-        let holed = core(10, 14);
-        assert!(holed.part(&(11..15)).unwrap_err().to_string().contains("gap before index 14"));
-        assert!(holed.part(&(5..)).is_err());
-        assert_eq!(holed.part(&(14..15)).unwrap(), part(14, 15, false));
+        assert_eq!(new.available_range(&(..5)).unwrap(), part(1, 5, false));
+        let with_gap = LogCore { purged: None, ..core(0, 4) };
+        assert!(with_gap.available_range(&(..5)).is_err());
+        let with_gap = core(10, 14);
+        assert!(
+            with_gap
+                .available_range(&(11..15))
+                .unwrap_err()
+                .to_string()
+                .contains("gap before index 14")
+        );
+        assert!(with_gap.available_range(&(5..)).is_err());
+        assert_eq!(with_gap.available_range(&(14..15)).unwrap(), part(14, 15, false));
     }
 }

@@ -40,13 +40,13 @@ use crate::{
     frame::{
         NUMBER_MAX, RaftRequest, RaftResponse, append_to_wire, transfer_to_wire, vote_to_wire,
     },
-    lanes::Lanes,
+    lanes::StorageClient,
     lease::Acks,
     log_store::LogCore,
     runtime::Instant,
-    shared::Transfer,
+    shared::SnapshotId,
     state_machine::SnapshotData,
-    types::{GroupId, NOBODY, Node, RaftEntry, RaftLogId, Snapshot, TypeConfig, Vote},
+    types::{GroupId, NO_NODE, Node, RaftEntry, RaftLogId, Snapshot, TypeConfig, Vote},
     wire::{WireError, WireVote},
 };
 
@@ -113,11 +113,11 @@ impl Transport for NoPeers {
 }
 
 /// Creates the replica clients of one group.
-pub(crate) struct Peers {
+pub(crate) struct NetworkFactory {
     pub(crate) node: u64,
     pub(crate) group: GroupId,
     pub(crate) transport: Rc<dyn Transport>,
-    pub(crate) lanes: Rc<Lanes>,
+    pub(crate) storage: Rc<StorageClient>,
     pub(crate) transfers: Rc<Cell<u64>>,
     pub(crate) log: Rc<RefCell<LogCore>>,
     pub(crate) ballot: Rc<Ballot>,
@@ -125,30 +125,30 @@ pub(crate) struct Peers {
 }
 
 /// A client for one remote replica.
-pub(crate) struct Peer {
+pub(crate) struct ReplicaClient {
     node: u64,
     group: GroupId,
     target: u64,
     target_node: Node,
     transport: Rc<dyn Transport>,
-    lanes: Rc<Lanes>,
+    storage: Rc<StorageClient>,
     transfers: Rc<Cell<u64>>,
     log: Rc<RefCell<LogCore>>,
     ballot: Rc<Ballot>,
     acks: Rc<Acks>,
 }
 
-impl RaftNetworkFactory<TypeConfig> for Peers {
-    type Network = Peer;
+impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
+    type Network = ReplicaClient;
 
-    async fn new_client(&mut self, target: u64, node: &Node) -> Peer {
-        Peer {
+    async fn new_client(&mut self, target: u64, node: &Node) -> ReplicaClient {
+        ReplicaClient {
             node: self.node,
             group: self.group,
             target,
             target_node: node.clone(),
             transport: self.transport.clone(),
-            lanes: self.lanes.clone(),
+            storage: self.storage.clone(),
             transfers: self.transfers.clone(),
             log: self.log.clone(),
             ballot: self.ballot.clone(),
@@ -159,7 +159,7 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
 
 type RpcError = RPCError<TypeConfig>;
 
-fn broken(error: impl ToString) -> RpcError {
+fn network_error(error: impl ToString) -> RpcError {
     RPCError::Network(NetworkError::from_string(error))
 }
 
@@ -214,7 +214,7 @@ fn payload_size(entry: &RaftEntry) -> usize {
     if let EntryPayload::Normal(bytes) = &entry.payload { bytes.0.len() } else { 0 }
 }
 
-impl Peer {
+impl ReplicaClient {
     /// Sends a request immediately and returns a future for the response.
     fn send(
         &self,
@@ -230,15 +230,15 @@ impl Peer {
         let (transport, group) = (self.transport.clone(), self.group);
         let is_backlogged = move || transport.is_backlogged(NodeId(target), group);
         async move {
-            match await_response(call.map_err(broken)?, timeout, is_backlogged).await {
-                Some(Ok(frame)) => match RaftResponse::decode(&frame).map_err(broken)? {
-                    RaftResponse::Failed(reason) => Err(broken(reason)),
+            match await_response(call.map_err(network_error)?, timeout, is_backlogged).await {
+                Some(Ok(frame)) => match RaftResponse::decode(&frame).map_err(network_error)? {
+                    RaftResponse::Failed(reason) => Err(network_error(reason)),
                     response => Ok(response),
                 },
                 Some(Err(error @ TransportError::Unreachable(_))) => {
                     Err(RPCError::Unreachable(Unreachable::new(&error)))
                 }
-                Some(Err(error)) => Err(broken(error)),
+                Some(Err(error)) => Err(network_error(error)),
                 None => Err(RPCError::Timeout(Timeout { action, id, target, timeout })),
             }
         }
@@ -263,12 +263,12 @@ impl Peer {
         async move {
             match response.await? {
                 RaftResponse::Appended => {
-                    acks.note(target, &own, sent);
+                    acks.record(target, &own, sent);
                     Ok(AppendEntriesResponse::Success)
                 }
                 // The match must lie between the previous entry and the last one sent.
                 RaftResponse::AppendedTo(to) if (prev..=last).contains(&to.map(Into::into)) => {
-                    acks.note(target, &own, sent);
+                    acks.record(target, &own, sent);
                     Ok(AppendEntriesResponse::PartialSuccess(to.map(Into::into)))
                 }
                 // Nothing can conflict with the beginning of the log.
@@ -276,7 +276,7 @@ impl Peer {
                 RaftResponse::HigherVote(vote) if is_higher(&vote, &own) => {
                     Ok(AppendEntriesResponse::HigherVote(vote.into()))
                 }
-                other => Err(broken(format!("unexpected response: {other:?}"))),
+                other => Err(network_error(format!("unexpected response: {other:?}"))),
             }
         }
     }
@@ -299,26 +299,26 @@ impl Peer {
         timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let (own, log_end) = (request.vote, request.last_log_id);
-        let (question, request) = ((own, pre), Ok(vote_to_wire(&request, pre)));
-        self.ballot.ask(question, self.node);
+        let (round, request) = ((own, pre), Ok(vote_to_wire(&request, pre)));
+        self.ballot.start_round(round, self.node);
         match self.send(RPCTypes::Vote, request, timeout).await? {
             RaftResponse::Voted { vote, granted, last } if vote.term < NUMBER_MAX => {
                 if granted {
-                    self.ballot.give(question, self.target);
+                    self.ballot.record_grant(round, self.target);
                 }
                 let last_log_id = last.map(Into::into);
-                if !granted && vote.node == NOBODY && Vote::from(vote) < own {
+                if !granted && vote.node == NO_NODE && Vote::from(vote) < own {
                     if last_log_id <= log_end {
-                        self.ballot.excuse(question, self.target);
+                        self.ballot.record_abstention(round, self.target);
                     }
-                    if self.ballot.is_enough(question).await {
+                    if self.ballot.wait_for_half(round).await {
                         let (vote, vote_granted) = (own, true);
                         return Ok(VoteResponse { vote, vote_granted, last_log_id: None });
                     }
                 }
                 Ok(VoteResponse { vote: vote.into(), vote_granted: granted, last_log_id })
             }
-            other => Err(broken(format!("unexpected response: {other:?}"))),
+            other => Err(network_error(format!("unexpected response: {other:?}"))),
         }
     }
 
@@ -328,11 +328,11 @@ impl Peer {
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, RpcError> {
         let SnapshotData::Reader(mut reader) = snapshot.snapshot else {
-            return Err(broken("snapshot has no rows"));
+            return Err(network_error("snapshot has no rows"));
         };
         self.transfers.set(self.transfers.get() + 1);
         let transfer =
-            Transfer { node: self.node, term: vote.leader_id.term, count: self.transfers.get() };
+            SnapshotId { node: self.node, term: vote.leader_id.term, count: self.transfers.get() };
         let part = |request, timeout| async move {
             let request = Ok(request);
             self.send(RPCTypes::InstallSnapshot, request, timeout).await
@@ -345,16 +345,16 @@ impl Peer {
             log_end: self.log_end(),
         };
         match part(begin, CHUNK_TIMEOUT).await? {
-            RaftResponse::Taken => {}
+            RaftResponse::Accepted => {}
             RaftResponse::Installed(seen) if seen == vote.into() || is_higher(&seen, &vote) => {
                 return Ok(SnapshotResponse::new(seen.into()));
             }
-            other => return Err(broken(format!("unexpected response: {other:?}"))),
+            other => return Err(network_error(format!("unexpected response: {other:?}"))),
         }
         let mut number = 0;
         loop {
-            let outcome = self.lanes.ask(|_, done| reader.next(done)).await;
-            match outcome.map_err(broken)? {
+            let outcome = self.storage.request(|_, done| reader.next(done)).await;
+            match outcome.map_err(network_error)? {
                 Outcome::Chunk(Some(chunk)) => {
                     let chunk = RaftRequest::SnapshotChunk {
                         transfer: transfer.into(),
@@ -363,12 +363,16 @@ impl Peer {
                     };
                     number += 1;
                     match part(chunk, CHUNK_TIMEOUT).await? {
-                        RaftResponse::Taken => {}
-                        other => return Err(broken(format!("unexpected response: {other:?}"))),
+                        RaftResponse::Accepted => {}
+                        other => {
+                            return Err(network_error(format!("unexpected response: {other:?}")));
+                        }
                     }
                 }
                 Outcome::Chunk(None) => break,
-                other => return Err(broken(format!("unexpected storage response: {other:?}"))),
+                other => {
+                    return Err(network_error(format!("unexpected storage response: {other:?}")));
+                }
             }
         }
         let end = RaftRequest::SnapshotEnd { transfer: transfer.into(), count: number };
@@ -376,12 +380,12 @@ impl Peer {
             RaftResponse::Installed(seen) if seen == vote.into() || is_higher(&seen, &vote) => {
                 Ok(SnapshotResponse::new(seen.into()))
             }
-            other => Err(broken(format!("unexpected response: {other:?}"))),
+            other => Err(network_error(format!("unexpected response: {other:?}"))),
         }
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Peer {
+impl RaftNetworkV2<TypeConfig> for ReplicaClient {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
@@ -405,7 +409,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let timeout = option.hard_ttl();
-        let (is_cluster, ballot) = (self.group == GroupId::CLUSTER, self.ballot.clone());
+        let (is_metadata, ballot) = (self.group == GroupId::METADATA, self.ballot.clone());
         // A stream's first request always needs a response. For a heartbeat it is the only request.
         let mut is_first = true;
         let calls = input
@@ -414,7 +418,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 // heartbeat will (`election`). They are still sent for the metadata group, whose
                 // commits nodes act on, and by a sole voter, which sends no heartbeats.
                 let is_needed =
-                    !request.entries.is_empty() || is_cluster || ballot.has_lone_voter();
+                    !request.entries.is_empty() || is_metadata || ballot.has_single_voter();
                 ready(mem::take(&mut is_first) || is_needed)
             })
             .enumerate()
@@ -428,7 +432,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 let appended = self.append(request, timeout);
                 (size, async move {
                     let response = appended.await?;
-                    let whole = is_whole(&response, last);
+                    let whole = is_full_success(&response, last);
                     Ok((response.into_stream_result(prev, last), whole))
                 })
             });
@@ -482,8 +486,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         let request = Ok(transfer_to_wire(&request));
         match self.send(RPCTypes::TransferLeader, request, option.hard_ttl()).await? {
-            RaftResponse::Taken => Ok(Ok(())),
-            other => Err(broken(format!("unexpected response: {other:?}"))),
+            RaftResponse::Accepted => Ok(Ok(())),
+            other => Err(network_error(format!("unexpected response: {other:?}"))),
         }
     }
 }
@@ -493,7 +497,7 @@ fn is_higher(vote: &WireVote, own: &Vote) -> bool {
     vote.term < NUMBER_MAX && vote.node != own.leader_id.node_id && Vote::from(*vote) > *own
 }
 
-fn is_whole(response: &AppendEntriesResponse<TypeConfig>, last: Option<RaftLogId>) -> bool {
+fn is_full_success(response: &AppendEntriesResponse<TypeConfig>, last: Option<RaftLogId>) -> bool {
     match response {
         AppendEntriesResponse::Success => true,
         AppendEntriesResponse::PartialSuccess(to) => *to == last,

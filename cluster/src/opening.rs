@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::{LocalBoxFuture, TryFutureExt as _, try_join_all};
 use jindou_core::{
     effect::Event,
-    id::{NodeId, SlotId},
+    id::{NodeId, RaftGroupId},
 };
 use jindou_storage::Outcome;
 use openraft::{
@@ -24,25 +24,25 @@ use crate::{
     Runtime,
     ballot::Ballot,
     election::Election,
-    group::{Group, Parts, run_now},
+    group::{Group, GroupParts, run_now},
     groups::{Groups, GroupsError},
     inbound,
     lanes::unexpected,
     lease::Acks,
-    log_store::{Bounds, LogCore, LogStore},
-    network::Peers,
+    log_store::{LogCore, LogLimits, LogStore},
+    network::NetworkFactory,
     placement,
     runtime::spawn,
-    shared::Shared,
+    shared::GroupShared,
     state_machine::{StateMachine, membership_of},
-    types::{CLUSTER_SLOT, GroupId, Node, Raft},
+    types::{GroupId, METADATA_GROUP, Node, Raft},
     voting::VotingState,
 };
 
 /// Each replica waits this long for its predecessor in placement order to initialize a new group.
-const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(1_500);
+const BOOTSTRAP_STAGGER: Duration = Duration::from_millis(1_500);
 /// The maximum number of frames queued while a group opens. Senders retry the rest.
-const WAITING_COUNT_MAX: usize = 64;
+const QUEUED_FRAMES_MAX: usize = 64;
 
 /// The trigger for opening a group.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,16 +54,16 @@ enum Opener {
 }
 
 /// Marks a group as being opened or closed until dropped.
-struct Busy<'a>(&'a RefCell<BTreeSet<GroupId>>, GroupId);
+struct BusyGuard<'a>(&'a RefCell<BTreeSet<GroupId>>, GroupId);
 
-impl<'a> Busy<'a> {
+impl<'a> BusyGuard<'a> {
     fn start(busy: &'a RefCell<BTreeSet<GroupId>>, id: GroupId) -> Self {
         busy.borrow_mut().insert(id);
         Self(busy, id)
     }
 }
 
-impl Drop for Busy<'_> {
+impl Drop for BusyGuard<'_> {
     fn drop(&mut self) {
         self.0.borrow_mut().remove(&self.1);
     }
@@ -72,29 +72,33 @@ impl Drop for Busy<'_> {
 struct Loaded {
     core: Rc<RefCell<LogCore>>,
     state_machine: StateMachine,
-    shared: Rc<Shared>,
+    shared: Rc<GroupShared>,
     /// There was nothing on disk.
     fresh: bool,
 }
 
 impl Groups {
-    /// Opens groups concurrently: loads their stored state, emits [`Event::SlotOpened`] and replays
+    /// Opens groups concurrently: loads their stored state, emits [`Event::RaftGroupOpened`] and replays
     /// committed entries that are not applied. A sole voter then elects itself, and
     /// [`Event::Leading`] follows.
-    pub async fn open(&self, slots: &[SlotId]) -> Result<(), GroupsError> {
-        let open = |slot: &SlotId| self.open_one(GroupId::of(*slot), Opener::Owner);
-        try_join_all(slots.iter().map(open)).await?;
+    pub async fn open(&self, raft_groups: &[RaftGroupId]) -> Result<(), GroupsError> {
+        let open =
+            |raft_group: &RaftGroupId| self.open_one(GroupId::of(*raft_group), Opener::Owner);
+        try_join_all(raft_groups.iter().map(open)).await?;
         Ok(())
     }
 
     /// Opens and returns those of the given groups that exist on disk: none on a new node or disk.
-    pub async fn open_stored(&self, slots: &[SlotId]) -> Result<Vec<SlotId>, GroupsError> {
-        let stored = slots.iter().map(|slot| async {
-            let id = GroupId::of(*slot);
-            let log = self.0.lanes.ask(|lanes, done| lanes.log.load(id.0, 0, done)).await;
+    pub async fn open_stored(
+        &self,
+        raft_groups: &[RaftGroupId],
+    ) -> Result<Vec<RaftGroupId>, GroupsError> {
+        let stored = raft_groups.iter().map(|raft_group| async {
+            let id = GroupId::of(*raft_group);
+            let log = self.0.storage.request(|storage, done| storage.log.load(id.0, 0, done)).await;
             match log {
                 Ok(Outcome::Log(log)) => {
-                    Ok((log.vote.is_some() || log.last.is_some()).then_some(*slot))
+                    Ok((log.vote.is_some() || log.last.is_some()).then_some(*raft_group))
                 }
                 Ok(other) => Err(GroupsError::Storage { group: id, error: unexpected(&other) }),
                 Err(error) => {
@@ -115,7 +119,7 @@ impl Groups {
         if self.0.groups.borrow().contains_key(&id) {
             return Ok(());
         }
-        let _busy = Busy::start(&self.0.busy, id);
+        let _busy = BusyGuard::start(&self.0.busy, id);
         self.open_now(id, opener).await
     }
 
@@ -126,9 +130,11 @@ impl Groups {
         let options = &inner.setup.options;
         let Loaded { core, state_machine, shared, fresh } =
             self.load(id, opener).await.map_err(storage)?;
-        let bounds =
-            Bounds { tail_size_max: options.tail_size_max, read_size_max: options.read_size_max };
-        let store = LogStore::new(id, inner.lanes.clone(), core.clone(), bounds);
+        let limits = LogLimits {
+            tail_size_max: options.tail_size_max,
+            read_size_max: options.read_size_max,
+        };
+        let store = LogStore::new(id, inner.storage.clone(), core.clone(), limits);
         let (ballot, acks) = (Rc::<Ballot>::default(), Rc::<Acks>::default());
         inner.opening.borrow_mut().insert(id, shared.clone());
         let started =
@@ -136,12 +142,12 @@ impl Groups {
         inner.opening.borrow_mut().remove(&id);
         let raft = started?;
         // Any promise made before the restart has expired by then.
-        let free_at = (!fresh).then(|| inner.liveness.started + inner.liveness.promise);
+        let startup_hold_until = (!fresh).then(|| inner.liveness.started + inner.liveness.promise);
         let vote = core.borrow().vote();
         let seed = options.seed ^ (node << 20) ^ u64::from(id.0);
-        let group = Group::start(Parts {
+        let group = Group::start(GroupParts {
             shared,
-            lanes: inner.lanes.clone(),
+            storage: inner.storage.clone(),
             raft,
             store,
             ballot,
@@ -149,14 +155,14 @@ impl Groups {
             router: inner.setup.router.clone(),
             liveness: inner.liveness.clone(),
             positions: inner.setup.positions.clone(),
-            election: Election::new(seed, free_at, vote),
+            election: Election::new(seed, startup_hold_until, vote),
         });
         if inner.closed.get() {
             group.shutdown().await;
             return Ok(());
         }
         inner.groups.borrow_mut().insert(id, group.clone());
-        group.elect_if_alone().await;
+        group.elect_if_sole_voter().await;
         Ok(())
     }
 
@@ -170,11 +176,11 @@ impl Groups {
     ) -> LocalBoxFuture<'static, Result<Raft, GroupsError>> {
         let (inner, group) = (&self.0, store.group());
         let node = inner.setup.node.0;
-        let peers = Peers {
+        let peers = NetworkFactory {
             node,
             group,
             transport: inner.setup.transport.clone(),
-            lanes: inner.lanes.clone(),
+            storage: inner.storage.clone(),
             transfers: inner.transfers.clone(),
             log: store.core(),
             ballot,
@@ -187,12 +193,13 @@ impl Groups {
     /// Loads the log and state, and opens the group in the shard.
     async fn load(&self, id: GroupId, opener: Opener) -> io::Result<Loaded> {
         let inner = &self.0;
-        let (slot, tail_size) = (id.slot(), inner.setup.options.tail_size_max / 16);
-        let log = inner.lanes.ask(|lanes, done| lanes.log.load(id.0, tail_size, done));
-        let opened = inner.lanes.ask(|lanes, done| lanes.state.open_slot(slot, done));
+        let (raft_group, tail_size) = (id.raft_group(), inner.setup.options.tail_size_max / 16);
+        let log = inner.storage.request(|storage, done| storage.log.load(id.0, tail_size, done));
+        let opened =
+            inner.storage.request(|storage, done| storage.state.open_raft_group(raft_group, done));
         let (log, opened) =
             (log.await.map_err(io::Error::other)?, opened.await.map_err(io::Error::other)?);
-        let (Outcome::Log(stored), Outcome::Slot(opened)) = (&log, &opened) else {
+        let (Outcome::Log(stored), Outcome::RaftGroup(opened)) = (&log, &opened) else {
             return Err(unexpected(&log));
         };
         let mut core = LogCore::restore(stored)?;
@@ -223,9 +230,9 @@ impl Groups {
         }
         let rows = opened.rows.clone();
         let sink = inner.setup.sink.clone();
-        let shared = Rc::new(Shared::new(id, inner.setup.node.0, sink, rows.applied));
-        shared.emit(Event::SlotOpened { slot, rows: Box::new(rows) });
-        let state_machine = StateMachine::new(shared.clone(), inner.lanes.clone(), membership);
+        let shared = Rc::new(GroupShared::new(id, inner.setup.node.0, sink, rows.applied));
+        shared.emit(Event::RaftGroupOpened { raft_group, rows: Box::new(rows) });
+        let state_machine = StateMachine::new(shared.clone(), inner.storage.clone(), membership);
         Ok(Loaded { core, state_machine, shared, fresh })
     }
 
@@ -249,31 +256,31 @@ impl Groups {
     /// [`Groups::tick`] must be running.
     pub async fn bootstrap_placed(
         &self,
-        slots: &[SlotId],
+        raft_groups: &[RaftGroupId],
         nodes: &BTreeMap<NodeId, Node>,
         replica_count: usize,
     ) -> Result<(), GroupsError> {
-        if self.0.is_distrusted.get() {
+        if self.0.is_rolled_back.get() {
             return Ok(());
         }
         let ids: Vec<NodeId> = nodes.keys().copied().collect();
-        let place = |slot: &SlotId| {
-            let voters = if *slot == CLUSTER_SLOT {
-                ids.iter().take(placement::CLUSTER_VOTER_COUNT_MAX).copied().collect()
+        let place = |raft_group: &RaftGroupId| {
+            let voters = if *raft_group == METADATA_GROUP {
+                ids.iter().take(placement::METADATA_VOTER_COUNT_MAX).copied().collect()
             } else {
-                placement::replicas(*slot, &ids, replica_count)
+                placement::replicas(*raft_group, &ids, replica_count)
             };
             let rank = voters.iter().position(|voter| *voter == self.0.setup.node)?;
-            Some((GroupId::of(*slot), voters, rank))
+            Some((GroupId::of(*raft_group), voters, rank))
         };
-        let placed: Vec<_> = slots.iter().filter_map(place).collect();
+        let placed: Vec<_> = raft_groups.iter().filter_map(place).collect();
         try_join_all(placed.iter().map(|(id, ..)| self.open_one(*id, Opener::Owner))).await?;
-        let made = placed.into_iter().map(|(id, voters, rank)| async move {
+        let created = placed.into_iter().map(|(id, voters, rank)| async move {
             let Some(group) = self.0.groups.borrow().get(&id).cloned() else {
                 return Ok(());
             };
             let may_vote = group.log.borrow().voting().may_vote();
-            if self.0.is_distrusted.get() {
+            if self.0.is_rolled_back.get() {
                 // The disk is a copy made during bootstrap, and the replica has voted since.
                 if may_vote {
                     group.set_voting(VotingState::BLANK);
@@ -281,7 +288,7 @@ impl Groups {
                 return Ok(());
             }
             if !may_vote {
-                group.set_voting(VotingState::Full);
+                group.set_voting(VotingState::Eligible);
             }
             let members: BTreeMap<u64, Node> = nodes
                 .iter()
@@ -292,7 +299,7 @@ impl Groups {
                 Ok(0) | Err(_) => initialize(&group, &members).await,
                 Ok(rank) => {
                     spawn(async move {
-                        Runtime::sleep(BOOTSTRAP_PAUSE * rank).await;
+                        Runtime::sleep(BOOTSTRAP_STAGGER * rank).await;
                         if let Err(error) = initialize(&group, &members).await {
                             tracing::warn!(%error, "failed to initialize Raft group");
                         }
@@ -301,7 +308,7 @@ impl Groups {
                 }
             }
         });
-        try_join_all(made).await?;
+        try_join_all(created).await?;
         Ok(())
     }
 
@@ -312,11 +319,11 @@ impl Groups {
     /// campaign until its log shows that it was subsequently made a voter.
     pub fn receive(&self, group: GroupId, frame: Bytes, respond: impl FnOnce(Bytes) + 'static) {
         let inner = &self.0;
-        let waits = inner.waiting.borrow().contains_key(&group);
+        let waits = inner.queued_frames.borrow().contains_key(&group);
         let open = inner.groups.borrow().get(&group).filter(|_| !waits).cloned();
         if let Some(group) = open {
             let groups = self.clone();
-            run_now(async move { respond(groups.answer(group, frame).await) });
+            run_now(async move { respond(groups.handle_frame(group, frame).await) });
             return;
         }
         let known = usize::from(group.0) < inner.setup.router.count();
@@ -325,10 +332,10 @@ impl Groups {
             return;
         }
         let first = {
-            let mut waiting = inner.waiting.borrow_mut();
+            let mut waiting = inner.queued_frames.borrow_mut();
             let first = !waiting.contains_key(&group);
             let frames = waiting.entry(group).or_default();
-            if frames.len() >= WAITING_COUNT_MAX {
+            if frames.len() >= QUEUED_FRAMES_MAX {
                 drop(waiting);
                 respond(inbound::no_such_group(group));
                 return;
@@ -346,13 +353,13 @@ impl Groups {
         if let Err(error) = self.open_one(id, Opener::Peer).await {
             tracing::error!(%error, "failed to open replica for a peer");
         }
-        let waiting = self.0.waiting.borrow_mut().remove(&id).unwrap_or_default();
+        let waiting = self.0.queued_frames.borrow_mut().remove(&id).unwrap_or_default();
         let open = self.0.groups.borrow().get(&id).cloned();
         for (frame, respond) in waiting {
             match open.clone() {
                 Some(group) => {
                     let groups = self.clone();
-                    run_now(async move { respond(groups.answer(group, frame).await) });
+                    run_now(async move { respond(groups.handle_frame(group, frame).await) });
                 }
                 None => respond(inbound::no_such_group(id)),
             }
@@ -361,16 +368,16 @@ impl Groups {
 
     /// Closes a group from which this node was removed. Its data stays on disk and remains valid if
     /// the node is re-added.
-    pub async fn close(&self, slot: SlotId) {
-        let id = GroupId::of(slot);
+    pub async fn close(&self, raft_group: RaftGroupId) {
+        let id = GroupId::of(raft_group);
         let group = self.0.groups.borrow_mut().remove(&id);
         if let Some(group) = group {
             // Prevent reopening while the old replica may still write.
-            let _busy = Busy::start(&self.0.busy, id);
+            let _busy = BusyGuard::start(&self.0.busy, id);
             self.0.opening.borrow_mut().insert(id, group.shared.clone());
             group.shutdown().await;
             // Reopening reads the rows, so they must include every dispatched entry.
-            group.shared.settled().await;
+            group.shared.wait_all_applied().await;
             self.0.opening.borrow_mut().remove(&id);
         }
     }

@@ -6,7 +6,7 @@ use std::{rc::Rc, time::Duration};
 use openraft::{AsyncRuntime as _, raft::AppendEntriesRequest};
 
 use crate::{
-    CLUSTER_SLOT, Runtime, frame::RaftResponse, group::Group, groups::Groups, types::TypeConfig,
+    METADATA_GROUP, Runtime, frame::RaftResponse, group::Group, groups::Groups, types::TypeConfig,
 };
 
 /// Leaders resend what was rejected, so the rejection is delayed. Less than their response timeout.
@@ -19,16 +19,16 @@ impl Groups {
     }
 
     /// Transfers the leadership of paused groups. Call it periodically: a paused replica can still win an election.
-    pub async fn hand_over_paused(&self) {
+    pub async fn transfer_paused_leadership(&self) {
         let mut led: Vec<Rc<Group>> = self.0.groups.borrow().values().cloned().collect();
-        led.retain(|group| group.is_paused() && group.is_leader() && !group.is_alone());
-        self.hand_over_groups(&led).await;
+        led.retain(|group| group.is_paused() && group.is_leader() && !group.is_sole_voter());
+        self.transfer_leadership_of(&led).await;
     }
 }
 
 impl Group {
     pub(crate) fn is_paused(&self) -> bool {
-        self.liveness.is_replication_paused.get() && self.shared.slot != CLUSTER_SLOT
+        self.liveness.is_replication_paused.get() && self.shared.raft_group != METADATA_GROUP
     }
 
     /// Treats an append as a heartbeat, and never acknowledges its entries.

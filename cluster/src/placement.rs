@@ -3,13 +3,13 @@
 mod observed;
 mod plan;
 
-use jindou_core::id::{NodeId, SlotId};
+use jindou_core::id::{NodeId, RaftGroupId};
 
-pub use observed::Observed;
-pub use plan::{NodeStatus, Placed, Step, next_steps};
+pub use observed::ObservedPlacement;
+pub use plan::{GroupPlacement, NodeStatus, Step, next_steps};
 
 /// The maximum number of voters in the metadata group. All other nodes are learners.
-pub(crate) const CLUSTER_VOTER_COUNT_MAX: usize = 5;
+pub(crate) const METADATA_VOTER_COUNT_MAX: usize = 5;
 
 /// The default replica count for a cluster size: the best fault tolerance without a redundant
 /// replica, up to five.
@@ -24,13 +24,14 @@ pub fn replica_count(node_count: usize) -> usize {
 /// The nodes that hold a group, preferred leader first. Deterministic, so every node computes the
 /// same result. Leaders and replicas are spread evenly over nodes and their shards. `nodes` must be
 /// ascending.
-pub fn replicas(slot: SlotId, nodes: &[NodeId], replica_count: usize) -> Vec<NodeId> {
-    let (slot, count) = (usize::from(slot.0), nodes.len().max(1));
-    let holders = nodes.iter().cycle().skip(slot % count).take(replica_count.min(nodes.len()));
+pub fn replicas(raft_group: RaftGroupId, nodes: &[NodeId], replica_count: usize) -> Vec<NodeId> {
+    let (raft_group, count) = (usize::from(raft_group.0), nodes.len().max(1));
+    let holders =
+        nodes.iter().cycle().skip(raft_group % count).take(replica_count.min(nodes.len()));
     let mut replicas: Vec<NodeId> = holders.copied().collect();
     // A group's shard is its ID modulo the shard count. Without rotation, and with as many shards
     // as nodes, one shard would lead all of a node's groups.
-    let turns = slot / count % replicas.len().max(1);
+    let turns = raft_group / count % replicas.len().max(1);
     replicas.rotate_left(turns);
     replicas
 }
@@ -45,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_replica_count_follows_the_node_count() {
+    fn replica_count_follows_node_count() {
         let counts: Vec<_> = (1..=7).map(replica_count).collect();
         assert_eq!(counts, [1, 2, 3, 3, 5, 5, 5]);
     }
@@ -53,7 +54,8 @@ mod tests {
     #[test]
     fn replicas_and_leaders_are_spread_evenly() {
         let nodes: Vec<_> = (1..=4).map(NodeId).collect();
-        let held: Vec<_> = (0..64).map(|slot| replicas(SlotId(slot), &nodes, 3)).collect();
+        let held: Vec<_> =
+            (0..64).map(|raft_group| replicas(RaftGroupId(raft_group), &nodes, 3)).collect();
         assert!(held.iter().all(|replicas| replicas.len() == 3));
         for node in &nodes {
             let holds = held.iter().filter(|replicas| replicas.contains(node));
@@ -61,15 +63,17 @@ mod tests {
             assert_eq!((holds.count(), leads.count()), (48, 16));
         }
         for shard_count in 2..=5 {
-            let led = (0..16).filter(|slot| replicas(SlotId(*slot), &nodes[..3], 3)[0] == nodes[0]);
+            let led = (0..16).filter(|raft_group| {
+                replicas(RaftGroupId(*raft_group), &nodes[..3], 3)[0] == nodes[0]
+            });
             let shards: BTreeSet<_> =
-                led.map(|slot| ShardId::of(SlotId(slot), shard_count)).collect();
+                led.map(|raft_group| ShardId::of(RaftGroupId(raft_group), shard_count)).collect();
             assert!(
                 shards.len() >= usize::from(shard_count).min(3),
                 "{shard_count} shards: {shards:?}"
             );
         }
-        assert!(replicas(SlotId(3), &[], 3).is_empty());
-        assert_eq!(replicas(SlotId(3), &[NodeId(1)], 3), [NodeId(1)]);
+        assert!(replicas(RaftGroupId(3), &[], 3).is_empty());
+        assert_eq!(replicas(RaftGroupId(3), &[NodeId(1)], 3), [NodeId(1)]);
     }
 }

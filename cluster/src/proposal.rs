@@ -22,30 +22,30 @@ pub(crate) enum Verdict {
 }
 
 /// Receives proposal outcomes.
-pub(crate) trait Proposals {
+pub(crate) trait ProposalListener {
     /// Called for every outcome.
-    fn answered(&self);
+    fn on_completed(&self);
     /// `verdict` is never `Committed`.
-    fn refused(&self, proposal: u64, entry: Bytes, verdict: Verdict);
+    fn on_rejected(&self, proposal: u64, entry: Bytes, verdict: Verdict);
 }
 
-struct Waiting<T> {
-    group: Rc<dyn Proposals>,
+struct PendingProposal<T> {
+    group: Rc<dyn ProposalListener>,
     proposal: u64,
     entry: Bytes,
-    judge: fn(T) -> Verdict,
+    classify: fn(T) -> Verdict,
 }
 
 /// Accompanies a proposal through openraft, and reports failure if dropped without a result (the
 /// group stopped). Boxed, because openraft keeps a ring of 8,192 per group and eventually touches
 /// all of it.
-pub(crate) struct WriteResponder<T>(Option<Box<Waiting<T>>>);
+pub(crate) struct WriteResponder<T>(Option<Box<PendingProposal<T>>>);
 
-impl<T> Waiting<T> {
-    fn answer(self, verdict: Verdict) {
-        self.group.answered();
+impl<T> PendingProposal<T> {
+    fn complete(self, verdict: Verdict) {
+        self.group.on_completed();
         if verdict != Verdict::Committed {
-            self.group.refused(self.proposal, self.entry, verdict);
+            self.group.on_rejected(self.proposal, self.entry, verdict);
         }
     }
 }
@@ -53,7 +53,7 @@ impl<T> Waiting<T> {
 impl<T> Drop for WriteResponder<T> {
     fn drop(&mut self) {
         if let Some(waiting) = self.0.take() {
-            waiting.answer(Verdict::Failed);
+            waiting.complete(Verdict::Failed);
         }
     }
 }
@@ -61,23 +61,23 @@ impl<T> Drop for WriteResponder<T> {
 impl<C: RaftTypeConfig, T: 'static> Responder<C, T> for WriteResponder<T> {
     fn on_complete(mut self, result: T) {
         if let Some(waiting) = self.0.take() {
-            let verdict = (waiting.judge)(result);
-            waiting.answer(verdict);
+            let verdict = (waiting.classify)(result);
+            waiting.complete(verdict);
         }
     }
 }
 
 /// Creates the responder for a proposal.
 pub(crate) fn responder<C: RaftTypeConfig>(
-    group: Rc<dyn Proposals>,
+    group: Rc<dyn ProposalListener>,
     proposal: u64,
     entry: Bytes,
 ) -> WriteResponder<ClientWriteResult<C>> {
-    WriteResponder(Some(Box::new(Waiting {
+    WriteResponder(Some(Box::new(PendingProposal {
         group,
         proposal,
         entry,
-        judge: |result| match result {
+        classify: |result| match result {
             Ok(_) => Verdict::Committed,
             Err(ClientWriteError::ForwardToLeader(forward))
                 if forward.reason == ForwardReason::LeaseExpired =>

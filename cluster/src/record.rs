@@ -17,14 +17,14 @@ use openraft::EntryPayload;
 
 use crate::{
     types::{EntryBytes, LeaderId, RaftEntry, RaftLogId, Vote},
-    voting::{History, VotingState},
+    voting::{VotingState, Watermark},
     wire::{WireError, decode_membership, encode_membership},
 };
 
 const VERSION: u8 = 1;
 /// The vote format of replicas that may not vote.
-const VERSION_APART: u8 = 2;
-const HEAD_SIZE: usize = 18;
+const VERSION_NON_VOTING: u8 = 2;
+const HEADER_SIZE: usize = 18;
 
 const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
@@ -34,7 +34,7 @@ const MEMBERSHIP: u8 = 2;
 /// holds only one copy.
 pub(crate) fn encode_entry(entry: &mut RaftEntry) -> Result<Bytes, WireError> {
     let head = |kind: u8, size: usize| {
-        let mut record = BytesMut::with_capacity(HEAD_SIZE + size);
+        let mut record = BytesMut::with_capacity(HEADER_SIZE + size);
         record.put_u8(VERSION);
         record.put_u8(kind);
         record.put_u64(entry.log_id.leader_id.term);
@@ -47,7 +47,7 @@ pub(crate) fn encode_entry(entry: &mut RaftEntry) -> Result<Bytes, WireError> {
             let mut record = head(NORMAL, bytes.0.len());
             record.put_slice(&bytes.0);
             let record = record.freeze();
-            entry.payload = EntryPayload::Normal(EntryBytes(record.slice(HEAD_SIZE..)));
+            entry.payload = EntryPayload::Normal(EntryBytes(record.slice(HEADER_SIZE..)));
             Ok(record)
         }
         EntryPayload::Membership(membership) => {
@@ -61,19 +61,19 @@ pub(crate) fn encode_entry(entry: &mut RaftEntry) -> Result<Bytes, WireError> {
 
 /// Reads a record. A normal payload shares the record's memory.
 pub(crate) fn decode_entry(index: u64, record: &Bytes) -> Result<RaftEntry, WireError> {
-    let wrong = |reason: &str| WireError::new("a log record", format!("{index}: {reason}"));
-    let (version, rest) = record.split_first().ok_or_else(|| wrong("no bytes"))?;
+    let invalid = |reason: &str| WireError::new("a log record", format!("{index}: {reason}"));
+    let (version, rest) = record.split_first().ok_or_else(|| invalid("no bytes"))?;
     if *version != VERSION {
-        return Err(wrong("unknown version"));
+        return Err(invalid("unknown version"));
     }
-    let (kind, rest) = rest.split_first().ok_or_else(|| wrong("too short"))?;
-    let (term, rest) = take_u64(rest).ok_or_else(|| wrong("too short"))?;
-    let (node_id, rest) = take_u64(rest).ok_or_else(|| wrong("too short"))?;
+    let (kind, rest) = rest.split_first().ok_or_else(|| invalid("too short"))?;
+    let (term, rest) = take_u64(rest).ok_or_else(|| invalid("too short"))?;
+    let (node_id, rest) = take_u64(rest).ok_or_else(|| invalid("too short"))?;
     let payload = match *kind {
         BLANK if rest.is_empty() => EntryPayload::Blank,
-        NORMAL => EntryPayload::Normal(EntryBytes(record.slice(HEAD_SIZE..))),
+        NORMAL => EntryPayload::Normal(EntryBytes(record.slice(HEADER_SIZE..))),
         MEMBERSHIP => EntryPayload::Membership(decode_membership(rest)?),
-        _ => return Err(wrong("unknown kind")),
+        _ => return Err(invalid("unknown kind")),
     };
     Ok(RaftEntry { log_id: RaftLogId { leader_id: LeaderId { term, node_id }, index }, payload })
 }
@@ -86,22 +86,22 @@ pub(crate) fn entry_size(entry: &RaftEntry) -> usize {
         // Rare, and small enough.
         EntryPayload::Membership(_) => 512,
     };
-    payload + HEAD_SIZE + size_of::<RaftEntry>()
+    payload + HEADER_SIZE + size_of::<RaftEntry>()
 }
 
 /// Encodes a vote and the voting state.
 pub(crate) fn encode_vote(vote: &Vote, voting: VotingState) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(HEAD_SIZE + 25);
-    let apart = match voting {
-        VotingState::Full => None,
-        VotingState::Lost(history) => Some((1, history)),
-        VotingState::Apart(history) => Some((2, history)),
+    let mut bytes = BytesMut::with_capacity(HEADER_SIZE + 25);
+    let non_voting = match voting {
+        VotingState::Eligible => None,
+        VotingState::AwaitingRemoval(history) => Some((1, history)),
+        VotingState::AwaitingPromotion(history) => Some((2, history)),
     };
-    bytes.put_u8(if apart.is_some() { VERSION_APART } else { VERSION });
+    bytes.put_u8(if non_voting.is_some() { VERSION_NON_VOTING } else { VERSION });
     bytes.put_u8(u8::from(vote.committed));
     bytes.put_u64(vote.leader_id.term);
     bytes.put_u64(vote.leader_id.node_id);
-    if let Some((kind, history)) = apart {
+    if let Some((kind, history)) = non_voting {
         bytes.put_u8(kind);
         bytes.put_u64(history.upto);
         bytes.put_u64(history.leader.0);
@@ -120,8 +120,8 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> Result<(Vote, VotingState), WireError
         let (node_id, rest) = take_u64(rest)?;
         let vote = Vote { leader_id: LeaderId { term, node_id }, committed: committed == 1 };
         let voting = match version {
-            VERSION if rest.is_empty() => VotingState::Full,
-            VERSION_APART => decode_voting(rest)?,
+            VERSION if rest.is_empty() => VotingState::Eligible,
+            VERSION_NON_VOTING => decode_voting(rest)?,
             _ => return None,
         };
         Some((vote, voting))
@@ -134,10 +134,10 @@ fn decode_voting(bytes: &[u8]) -> Option<VotingState> {
     let (upto, rest) = take_u64(rest)?;
     let (term, rest) = take_u64(rest)?;
     let (node, rest) = take_u64(rest)?;
-    let history = History { upto, leader: (term, node) };
+    let history = Watermark { upto, leader: (term, node) };
     match kind {
-        1 if rest.is_empty() => Some(VotingState::Lost(history)),
-        2 if rest.is_empty() => Some(VotingState::Apart(history)),
+        1 if rest.is_empty() => Some(VotingState::AwaitingRemoval(history)),
+        2 if rest.is_empty() => Some(VotingState::AwaitingPromotion(history)),
         _ => None,
     }
 }
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_entry_comes_back_from_its_record() {
+    fn entries_round_trip() {
         let membership = Membership::new_with_defaults(vec![BTreeSet::from([1, 2])], []);
         for payload in [
             EntryPayload::Blank,
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_records_are_refused() {
+    fn corrupt_records_are_rejected() {
         for bytes in [&b""[..], b"\x02", b"\x01\x01\0\0\0", b"\x01\x09"] {
             assert!(decode_entry(1, &Bytes::copy_from_slice(bytes)).is_err());
         }
@@ -214,15 +214,17 @@ mod tests {
     }
 
     #[test]
-    fn votes_and_positions_come_back() {
+    fn votes_and_log_ids_round_trip() {
         for committed in [false, true] {
             let vote = Vote { leader_id: LeaderId { term: 1, node_id: 2 }, committed };
-            let bytes = encode_vote(&vote, VotingState::Full);
-            assert_eq!(bytes.len(), HEAD_SIZE, "the version 1 format is unchanged");
-            assert_eq!(decode_vote(&bytes).unwrap(), (vote, VotingState::Full));
+            let bytes = encode_vote(&vote, VotingState::Eligible);
+            assert_eq!(bytes.len(), HEADER_SIZE, "the version 1 format is unchanged");
+            assert_eq!(decode_vote(&bytes).unwrap(), (vote, VotingState::Eligible));
             assert!(decode_vote(&bytes.slice(..17)).is_err());
-            let history = History { upto: 7, leader: (3, 2) };
-            for voting in [VotingState::Lost(history), VotingState::Apart(history)] {
+            let history = Watermark { upto: 7, leader: (3, 2) };
+            for voting in
+                [VotingState::AwaitingRemoval(history), VotingState::AwaitingPromotion(history)]
+            {
                 let bytes = encode_vote(&vote, voting);
                 assert_eq!(decode_vote(&bytes).unwrap(), (vote, voting));
                 for cut in 0..bytes.len() {

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     entry::{Command, Entry},
-    id::{LogId, NodeId, SlotId},
+    id::{LogId, NodeId, RaftGroupId},
 };
 use openraft::EntryPayload;
 
@@ -73,13 +73,13 @@ impl Salvaged {
     }
 
     /// The outbox rows that the entries consume, by source group and index.
-    pub fn received(&self) -> Vec<(SlotId, u64)> {
+    pub fn received(&self) -> Vec<(RaftGroupId, u64)> {
         let mut received = Vec::new();
         for entry in self.decoded() {
             let EntryPayload::Normal(bytes) = entry.payload else { continue };
             for command in Entry::decode(&bytes.0).into_iter().flat_map(|entry| entry.commands) {
                 if let Command::FromOutbox { source, index, .. } = command {
-                    received.push((SlotId(source), index));
+                    received.push((RaftGroupId(source), index));
                 }
             }
         }
@@ -99,8 +99,8 @@ impl Salvaged {
         let origin = RaftLogId { leader_id: LeaderId { term: 0, node_id: node.0 }, index: 0 };
         let stored =
             self.stored().filter(|stored| stored.log_id().is_some()).unwrap_or_else(|| {
-                let alone = Membership::new_with_defaults(vec![BTreeSet::from([node.0])], []);
-                StoredMembership::new(Some(origin), alone)
+                let single_node = Membership::new_with_defaults(vec![BTreeSet::from([node.0])], []);
+                StoredMembership::new(Some(origin), single_node)
             });
         let known = self.applied.map(to_raft).max(*stored.log_id()).unwrap_or(origin);
         let found = self.decoded().filter(|entry| entry.log_id.index > known.index);
@@ -124,7 +124,7 @@ impl Salvaged {
             applied: to_core(&applied),
             purge_mark: encode_log_id(&applied),
             membership: encode_stored_membership(&stored).map_err(io::Error::other)?,
-            vote: encode_vote(&Vote::new(term.saturating_add(1), node.0), VotingState::Full),
+            vote: encode_vote(&Vote::new(term.saturating_add(1), node.0), VotingState::Eligible),
             committed: encode_log_id(&last),
             entries,
             lost_count,

@@ -6,9 +6,9 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use jindou_core::id::{NodeId, ShardId, SlotId};
+use jindou_core::id::{NodeId, RaftGroupId, ShardId};
 
-use crate::types::{CLUSTER_SLOT, GroupId};
+use crate::types::{GroupId, METADATA_GROUP};
 
 /// Leaders by group. Entries may be stale; a node that no longer leads rejects the request.
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ pub struct Router {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// To this shard of this node.
-    Here(ShardId),
+    Local(ShardId),
     /// To another node.
     Node(NodeId),
     /// No leader is known: retry.
@@ -36,29 +36,33 @@ pub enum Route {
 
 impl Router {
     /// Creates an empty table for the data groups and the metadata group.
-    pub fn new(node: NodeId, shard_count: u16, slot_count: u16) -> Self {
-        let table = || (0..=slot_count).map(|_| AtomicU64::new(0)).collect();
+    pub fn new(node: NodeId, shard_count: u16, raft_group_count: u16) -> Self {
+        let table = || (0..=raft_group_count).map(|_| AtomicU64::new(0)).collect();
         Self { node, shard_count, leaders: table(), learned: table(), ready: table() }
     }
 
     /// The leader's node, if one is known.
-    pub fn leader(&self, slot: SlotId) -> Option<NodeId> {
-        let place = usize::from(GroupId::of(slot).0);
-        let told = |table: &[AtomicU64]| {
+    pub fn leader(&self, raft_group: RaftGroupId) -> Option<NodeId> {
+        let index = usize::from(GroupId::of(raft_group).0);
+        let lookup = |table: &[AtomicU64]| {
             table
-                .get(place)
+                .get(index)
                 .map(|leader| leader.load(Ordering::Relaxed))
                 .filter(|leader| *leader != 0)
         };
-        told(&self.leaders).or_else(|| told(&self.learned)).map(NodeId)
+        lookup(&self.leaders).or_else(|| lookup(&self.learned)).map(NodeId)
     }
 
     /// Routes a group's commands.
-    pub fn route(&self, slot: SlotId) -> Route {
-        match self.leader(slot) {
+    pub fn route(&self, raft_group: RaftGroupId) -> Route {
+        match self.leader(raft_group) {
             // The metadata group runs on the first shard.
-            Some(leader) if leader == self.node && slot == CLUSTER_SLOT => Route::Here(ShardId(0)),
-            Some(leader) if leader == self.node => Route::Here(ShardId::of(slot, self.shard_count)),
+            Some(leader) if leader == self.node && raft_group == METADATA_GROUP => {
+                Route::Local(ShardId(0))
+            }
+            Some(leader) if leader == self.node => {
+                Route::Local(ShardId::of(raft_group, self.shard_count))
+            }
             Some(leader) => Route::Node(leader),
             None => Route::Unknown,
         }
@@ -70,10 +74,10 @@ impl Router {
 
     /// Records a leader learned from peers. It is used when there is no local replica, or the
     /// replica knows no leader because it missed its removal.
-    pub fn learn(&self, slot: SlotId, leader: Option<NodeId>) {
-        if let Some(place) = self.learned.get(usize::from(GroupId::of(slot).0)) {
+    pub fn learn(&self, raft_group: RaftGroupId, leader: Option<NodeId>) {
+        if let Some(index) = self.learned.get(usize::from(GroupId::of(raft_group).0)) {
             let leader = leader.filter(|leader| *leader != self.node);
-            place.store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
+            index.store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
         }
     }
 
@@ -90,9 +94,9 @@ impl Router {
     }
 
     pub(crate) fn set(&self, group: GroupId, leader: Option<u64>, ready: bool) {
-        let place = usize::from(group.0);
-        if let (Some(place), Some(flag)) = (self.leaders.get(place), self.ready.get(place)) {
-            place.store(leader.unwrap_or(0), Ordering::Relaxed);
+        let index = usize::from(group.0);
+        if let (Some(index), Some(flag)) = (self.leaders.get(index), self.ready.get(index)) {
+            index.store(leader.unwrap_or(0), Ordering::Relaxed);
             flag.store(u64::from(ready), Ordering::Relaxed);
         }
     }
@@ -103,21 +107,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_go_where_the_leader_is() {
+    fn routes_to_the_leader() {
         let router = Router::new(NodeId(7), 2, 4);
         assert_eq!(router.count(), 5);
-        assert_eq!(router.route(SlotId(3)), Route::Unknown);
-        router.set(GroupId::of(SlotId(3)), Some(7), true);
-        router.set(GroupId::CLUSTER, Some(8), true);
-        assert_eq!(router.route(SlotId(3)), Route::Here(ShardId(1)));
-        assert_eq!(router.route(CLUSTER_SLOT), Route::Node(NodeId(8)));
-        router.set(GroupId::CLUSTER, Some(7), true);
-        assert_eq!(router.route(CLUSTER_SLOT), Route::Here(ShardId(0)));
+        assert_eq!(router.route(RaftGroupId(3)), Route::Unknown);
+        router.set(GroupId::of(RaftGroupId(3)), Some(7), true);
+        router.set(GroupId::METADATA, Some(8), true);
+        assert_eq!(router.route(RaftGroupId(3)), Route::Local(ShardId(1)));
+        assert_eq!(router.route(METADATA_GROUP), Route::Node(NodeId(8)));
+        router.set(GroupId::METADATA, Some(7), true);
+        assert_eq!(router.route(METADATA_GROUP), Route::Local(ShardId(0)));
         assert_eq!(router.ready(), 2);
         // A removed replica knows no leader, but peers do.
-        router.set(GroupId::of(SlotId(1)), None, false);
-        router.learn(SlotId(1), Some(NodeId(9)));
-        assert_eq!((router.leader(SlotId(1)), router.ready()), (Some(NodeId(9)), 3));
-        assert_eq!(router.leader(SlotId(200)), None);
+        router.set(GroupId::of(RaftGroupId(1)), None, false);
+        router.learn(RaftGroupId(1), Some(NodeId(9)));
+        assert_eq!((router.leader(RaftGroupId(1)), router.ready()), (Some(NodeId(9)), 3));
+        assert_eq!(router.leader(RaftGroupId(200)), None);
     }
 }

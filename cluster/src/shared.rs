@@ -13,12 +13,12 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     effect::Event,
-    id::{LogId, SlotId},
+    id::{LogId, RaftGroupId},
 };
 
 use crate::{
     barrier::Barrier,
-    proposal::{Proposals, Verdict},
+    proposal::{ProposalListener, Verdict},
     types::{GroupId, SnapshotMeta, Vote},
 };
 
@@ -28,15 +28,15 @@ pub type Sink = Rc<dyn Fn(Event)>;
 
 /// Identifies a snapshot transfer by sender, term and counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Transfer {
+pub(crate) struct SnapshotId {
     pub(crate) node: u64,
     pub(crate) term: u64,
     pub(crate) count: u64,
 }
 
 /// A snapshot being received or installed.
-pub(crate) struct Incoming {
-    pub(crate) transfer: Transfer,
+pub(crate) struct IncomingSnapshot {
+    pub(crate) transfer: SnapshotId,
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
     /// The number of the next chunk.
@@ -45,15 +45,15 @@ pub(crate) struct Incoming {
     pub(crate) installing: bool,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct GroupShared {
     pub(crate) group: GroupId,
-    pub(crate) slot: SlotId,
+    pub(crate) raft_group: RaftGroupId,
     pub(crate) node: u64,
     sink: Sink,
     /// The last entry that the shard has applied.
     applied: Cell<Option<LogId>>,
     /// The index of the last entry dispatched to the shard.
-    given: Cell<Option<u64>>,
+    dispatched: Cell<Option<u64>>,
     /// The index that the state machine waits for, and its waker.
     awaited: RefCell<Option<(u64, Waker)>>,
     /// The group is being shut down.
@@ -63,31 +63,31 @@ pub(crate) struct Shared {
     /// The last blank entry that this node proposed, i.e. the first of its term.
     blank: Cell<Option<LogId>>,
     /// Proposals that openraft has not completed.
-    under_way: Cell<usize>,
+    in_flight: Cell<usize>,
     /// Proposals rejected by an idle group, awaiting a retry in order.
-    asleep: RefCell<VecDeque<(u64, Bytes)>>,
+    deferred: RefCell<VecDeque<(u64, Bytes)>>,
     /// Starts waking the group.
-    on_asleep: RefCell<Option<Box<dyn Fn()>>>,
-    pub(crate) incoming: RefCell<Option<Incoming>>,
+    wake_callback: RefCell<Option<Box<dyn Fn()>>>,
+    pub(crate) incoming: RefCell<Option<IncomingSnapshot>>,
     pub(crate) barrier: Cell<Option<Barrier>>,
 }
 
-impl Shared {
+impl GroupShared {
     pub(crate) fn new(group: GroupId, node: u64, sink: Sink, applied: Option<LogId>) -> Self {
         Self {
             group,
-            slot: group.slot(),
+            raft_group: group.raft_group(),
             node,
             sink,
             applied: Cell::new(applied),
-            given: Cell::new(None),
+            dispatched: Cell::new(None),
             awaited: RefCell::default(),
             closed: Cell::new(false),
             durable: Cell::new(None),
             blank: Cell::new(None),
-            under_way: Cell::new(0),
-            asleep: RefCell::default(),
-            on_asleep: RefCell::default(),
+            in_flight: Cell::new(0),
+            deferred: RefCell::default(),
+            wake_callback: RefCell::default(),
             incoming: RefCell::default(),
             barrier: Cell::new(None),
         }
@@ -95,13 +95,13 @@ impl Shared {
 
     pub(crate) fn emit(&self, event: Event) {
         if let Event::Committed { log_id, .. } = &event {
-            self.given.set(Some(log_id.index));
+            self.dispatched.set(Some(log_id.index));
         }
         (self.sink)(event);
     }
 
     pub(crate) fn propose_failed(&self, proposal: u64) {
-        self.emit(Event::ProposeFailed { slot: self.slot, proposal });
+        self.emit(Event::ProposeFailed { raft_group: self.raft_group, proposal });
     }
 
     pub(crate) fn applied(&self) -> Option<LogId> {
@@ -109,8 +109,8 @@ impl Shared {
     }
 
     /// The index of the last entry that the shard has applied or is about to apply.
-    pub(crate) fn last_given(&self) -> u64 {
-        self.given.get().max(self.applied().map(|applied| applied.index)).unwrap_or(0)
+    pub(crate) fn last_dispatched(&self) -> u64 {
+        self.dispatched.get().max(self.applied().map(|applied| applied.index)).unwrap_or(0)
     }
 
     /// The shard has applied an entry.
@@ -128,14 +128,16 @@ impl Shared {
     /// Resets the applied position after a snapshot installation.
     pub(crate) fn reset_applied(&self, log_id: Option<LogId>) {
         self.applied.set(log_id);
-        self.given.set(None);
+        self.dispatched.set(None);
     }
 
     /// Waits until the shard has applied all dispatched entries, even after shutdown.
-    pub(crate) async fn settled(&self) {
-        poll_fn(|cx| match self.given.get() {
-            Some(given) if self.applied.get().is_none_or(|applied| applied.index < given) => {
-                *self.awaited.borrow_mut() = Some((given, cx.waker().clone()));
+    pub(crate) async fn wait_all_applied(&self) {
+        poll_fn(|cx| match self.dispatched.get() {
+            Some(dispatched)
+                if self.applied.get().is_none_or(|applied| applied.index < dispatched) =>
+            {
+                *self.awaited.borrow_mut() = Some((dispatched, cx.waker().clone()));
                 Poll::Pending
             }
             _ => Poll::Ready(()),
@@ -164,8 +166,8 @@ impl Shared {
         if let Some((_, waker)) = self.awaited.take() {
             waker.wake();
         }
-        *self.on_asleep.borrow_mut() = None;
-        self.fail_asleep();
+        *self.wake_callback.borrow_mut() = None;
+        self.fail_deferred();
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -185,68 +187,68 @@ impl Shared {
     }
 
     /// This node's latest blank entry, once the shard has applied it.
-    pub(crate) fn led_from(&self) -> Option<LogId> {
+    pub(crate) fn term_start(&self) -> Option<LogId> {
         let applied = self.applied.get()?.index;
         self.blank.get().filter(|blank| blank.index <= applied)
     }
 
     /// The term of that entry.
     pub(crate) fn led_term(&self) -> Option<u64> {
-        self.led_from().map(|blank| blank.term)
+        self.term_start().map(|blank| blank.term)
     }
 
     /// Counts a proposal submitted to openraft.
     pub(crate) fn begin_proposal(&self) {
-        self.under_way.set(self.under_way.get() + 1);
+        self.in_flight.set(self.in_flight.get() + 1);
     }
 
     /// The number of in-flight proposals, excluding membership changes.
     pub(crate) fn proposal_count(&self) -> usize {
-        self.under_way.get()
+        self.in_flight.get()
     }
 
-    pub(crate) fn on_asleep(&self, wake: Box<dyn Fn()>) {
-        *self.on_asleep.borrow_mut() = Some(wake);
+    pub(crate) fn set_wake_callback(&self, wake: Box<dyn Fn()>) {
+        *self.wake_callback.borrow_mut() = Some(wake);
     }
 
     /// Queues a proposal if others are already deferred. Returns whether it did.
-    pub(crate) fn queue_behind_asleep(&self, proposal: u64, entry: &Bytes) -> bool {
-        let mut asleep = self.asleep.borrow_mut();
-        if asleep.is_empty() {
+    pub(crate) fn queue_behind_deferred(&self, proposal: u64, entry: &Bytes) -> bool {
+        let mut deferred = self.deferred.borrow_mut();
+        if deferred.is_empty() {
             return false;
         }
-        asleep.push_back((proposal, entry.clone()));
+        deferred.push_back((proposal, entry.clone()));
         true
     }
 
-    pub(crate) fn is_asleep(&self) -> bool {
-        !self.asleep.borrow().is_empty()
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.deferred.borrow().is_empty()
     }
 
-    pub(crate) fn take_asleep(&self) -> VecDeque<(u64, Bytes)> {
-        self.asleep.take()
+    pub(crate) fn take_deferred(&self) -> VecDeque<(u64, Bytes)> {
+        self.deferred.take()
     }
 
-    pub(crate) fn fail_asleep(&self) {
-        for (proposal, _) in self.take_asleep() {
+    pub(crate) fn fail_deferred(&self) {
+        for (proposal, _) in self.take_deferred() {
             self.propose_failed(proposal);
         }
     }
 }
 
-impl Proposals for Shared {
-    fn answered(&self) {
-        self.under_way.set(self.under_way.get() - 1);
+impl ProposalListener for GroupShared {
+    fn on_completed(&self) {
+        self.in_flight.set(self.in_flight.get() - 1);
     }
 
-    fn refused(&self, proposal: u64, entry: Bytes, verdict: Verdict) {
-        if verdict != Verdict::LeaseExpired || self.on_asleep.borrow().is_none() {
+    fn on_rejected(&self, proposal: u64, entry: Bytes, verdict: Verdict) {
+        if verdict != Verdict::LeaseExpired || self.wake_callback.borrow().is_none() {
             self.propose_failed(proposal);
             return;
         }
-        let first = !self.is_asleep();
-        self.asleep.borrow_mut().push_back((proposal, entry));
-        if first && let Some(wake) = self.on_asleep.borrow().as_ref() {
+        let first = !self.has_deferred();
+        self.deferred.borrow_mut().push_back((proposal, entry));
+        if first && let Some(wake) = self.wake_callback.borrow().as_ref() {
             wake();
         }
     }

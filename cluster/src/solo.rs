@@ -27,7 +27,7 @@ use openraft::{
 use crate::{
     group::{Group, run_now},
     groups::{Groups, GroupsError},
-    lanes::{OnDurable, Waiting},
+    lanes::{OnDurable, Waiter},
     runtime::spawn,
     state_machine::StateMachine,
     types::{EntryBytes, LeaderId, Raft, RaftEntry, RaftLogId, StoredMembership, to_core},
@@ -38,14 +38,14 @@ const BATCH_COUNT_MAX: usize = 64;
 
 /// The component that writes a group's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Writer {
+enum WriteMode {
     #[default]
     Openraft,
     /// Writes wait until openraft has finished its pending work, then become direct.
-    GroupNext,
-    Group,
+    SwitchingToDirect,
+    Direct,
     /// Writes wait until openraft has restarted and is leader.
-    OpenraftNext,
+    SwitchingToOpenraft,
 }
 
 /// An entry that was appended and is not applied yet.
@@ -57,12 +57,12 @@ struct Appended {
 
 /// The state of the single-node write path.
 #[derive(Default)]
-pub(crate) struct Solo {
-    writer: Cell<Writer>,
+pub(crate) struct SingleNodeWriter {
+    mode: Cell<WriteMode>,
     /// The number of live [`OpenraftGuard`]s.
-    engaged: Cell<usize>,
+    guard_count: Cell<usize>,
     /// The openraft instance that is starting.
-    next: RefCell<Option<Raft>>,
+    starting_raft: RefCell<Option<Raft>>,
     /// Tasks waiting for openraft to start or for appends to finish.
     waiting: RefCell<Vec<oneshot::Sender<()>>>,
     /// Proposals that are not appended yet.
@@ -71,27 +71,27 @@ pub(crate) struct Solo {
     appended: RefCell<VecDeque<Appended>>,
     /// The last durable index.
     durable: Cell<Option<u64>>,
-    is_giving: Cell<bool>,
+    is_dispatching: Cell<bool>,
 }
 
-impl Solo {
+impl SingleNodeWriter {
     /// Whether openraft lacks the end of the log.
     pub(crate) fn is_openraft_behind(&self) -> bool {
-        matches!(self.writer.get(), Writer::Group | Writer::OpenraftNext)
+        matches!(self.mode.get(), WriteMode::Direct | WriteMode::SwitchingToOpenraft)
     }
 
     /// Whether openraft is restarting.
-    pub(crate) fn is_returning(&self) -> bool {
-        self.writer.get() == Writer::OpenraftNext
+    pub(crate) fn is_openraft_restarting(&self) -> bool {
+        self.mode.get() == WriteMode::SwitchingToOpenraft
     }
 
-    async fn next_step(&self) {
+    async fn wait_for_progress(&self) {
         let (sender, step) = oneshot::channel();
         self.waiting.borrow_mut().push(sender);
         let _ = step.await;
     }
 
-    fn tell_step(&self) {
+    fn notify_progress(&self) {
         for waiting in self.waiting.take() {
             let _ = waiting.send(());
         }
@@ -99,7 +99,7 @@ impl Solo {
 
     /// Whether the group has something to append.
     fn has_next(&self) -> bool {
-        self.writer.get() == Writer::Group && !self.proposed.borrow().is_empty()
+        self.mode.get() == WriteMode::Direct && !self.proposed.borrow().is_empty()
     }
 
     fn has_durable(&self) -> bool {
@@ -109,68 +109,72 @@ impl Solo {
 }
 
 /// Keeps openraft in charge of a group's log, once returned by [`Groups::acquire_openraft`].
-pub(crate) struct Engaged(Rc<Group>);
+pub(crate) struct OpenraftGuard(Rc<Group>);
 
-impl Engaged {
+impl OpenraftGuard {
     pub(crate) fn new(group: &Rc<Group>) -> Self {
-        let engaged = &group.solo.engaged;
-        engaged.set(engaged.get() + 1);
+        let guard = &group.single_node.guard_count;
+        guard.set(guard.get() + 1);
         Self(group.clone())
     }
 }
 
-impl Drop for Engaged {
+impl Drop for OpenraftGuard {
     fn drop(&mut self) {
-        let engaged = &self.0.solo.engaged;
-        engaged.set(engaged.get() - 1);
+        let guard = &self.0.single_node.guard_count;
+        guard.set(guard.get() - 1);
     }
 }
 
 impl Group {
     /// Queues a proposal for a direct write, or returns it if it must go through openraft.
-    pub(crate) fn propose_solo(self: &Rc<Self>, proposal: u64, entry: Bytes) -> Option<Bytes> {
-        let solo = &self.solo;
-        if solo.writer.get() == Writer::Openraft {
-            if !self.may_write() {
+    pub(crate) fn propose_single_node(
+        self: &Rc<Self>,
+        proposal: u64,
+        entry: Bytes,
+    ) -> Option<Bytes> {
+        let single_node = &self.single_node;
+        if single_node.mode.get() == WriteMode::Openraft {
+            if !self.can_write_directly() {
                 return Some(entry);
             }
-            solo.writer.set(Writer::GroupNext);
+            single_node.mode.set(WriteMode::SwitchingToDirect);
         }
-        solo.proposed.borrow_mut().push_back((proposal, entry));
-        self.go_on_solo();
+        single_node.proposed.borrow_mut().push_back((proposal, entry));
+        self.drive_single_node();
         None
     }
 
     /// Whether the group can bypass openraft.
-    fn may_write(&self) -> bool {
+    fn can_write_directly(&self) -> bool {
         self.is_only_member()
             && self.is_leading()
-            && self.solo.engaged.get() == 0
+            && self.single_node.guard_count.get() == 0
             && !self.is_compacting()
-            && !self.shared.is_asleep()
+            && !self.shared.has_deferred()
     }
 
     /// Advances the mode switch and, in direct mode, appends queued proposals.
-    pub(crate) fn go_on_solo(self: &Rc<Self>) {
-        let solo = &self.solo;
-        if solo.writer.get() == Writer::GroupNext {
+    pub(crate) fn drive_single_node(self: &Rc<Self>) {
+        let single_node = &self.single_node;
+        if single_node.mode.get() == WriteMode::SwitchingToDirect {
             let last = self.log.borrow().last();
-            if !self.may_write() {
+            if !self.can_write_directly() {
                 self.return_proposals();
             } else if self.shared.proposal_count() == 0
                 && last.as_ref().map(to_core) == self.shared.applied()
             {
-                solo.writer.set(Writer::Group);
+                single_node.mode.set(WriteMode::Direct);
             }
         }
-        if solo.has_next() && !solo.is_appending.replace(true) {
+        if single_node.has_next() && !single_node.is_appending.replace(true) {
             let group = self.clone();
             run_now(async move {
                 let appended = group.append_proposed().await;
-                group.solo.is_appending.set(false);
-                group.solo.tell_step();
+                group.single_node.is_appending.set(false);
+                group.single_node.notify_progress();
                 if let Err(error) = appended {
-                    group.fail_solo(&error);
+                    group.fail_single_node(&error);
                 }
             });
         }
@@ -178,17 +182,17 @@ impl Group {
 
     /// Switches to openraft and submits the queued proposals.
     fn return_proposals(self: &Rc<Self>) {
-        self.solo.writer.set(Writer::Openraft);
-        for (proposal, entry) in self.solo.proposed.take() {
+        self.single_node.mode.set(WriteMode::Openraft);
+        for (proposal, entry) in self.single_node.proposed.take() {
             self.propose_raft(proposal, entry);
         }
     }
 
     async fn append_proposed(self: &Rc<Self>) -> io::Result<()> {
-        while self.solo.has_next() {
-            let (leader_id, mut index) = self.next_place()?;
+        while self.single_node.has_next() {
+            let (leader_id, mut index) = self.leader_and_last_index()?;
             let proposed: Vec<_> = {
-                let mut proposed = self.solo.proposed.borrow_mut();
+                let mut proposed = self.single_node.proposed.borrow_mut();
                 let count = proposed.len().min(BATCH_COUNT_MAX);
                 proposed.drain(..count).collect()
             };
@@ -199,49 +203,47 @@ impl Group {
                     let log_id = RaftLogId { leader_id, index };
                     let payload = EntryPayload::Normal(EntryBytes(entry.clone()));
                     let appended = Appended { proposal, log_id: to_core(&log_id), entry };
-                    self.solo.appended.borrow_mut().push_back(appended);
+                    self.single_node.appended.borrow_mut().push_back(appended);
                     RaftEntry { log_id, payload }
                 })
                 .collect();
-            self.store.write(entries, Waiting::Solo(self.clone(), index)).await?;
+            self.store.write(entries, Waiter::SingleNode(self.clone(), index)).await?;
         }
         Ok(())
     }
 
     /// The leader, and the last index.
-    fn next_place(&self) -> io::Result<(LeaderId, u64)> {
+    fn leader_and_last_index(&self) -> io::Result<(LeaderId, u64)> {
         let log = self.log.borrow();
         let leader = log.vote().filter(|vote| vote.committed).map(|vote| vote.leader_id);
         leader
             .filter(|leader| leader.node_id == self.shared.node)
             .zip(log.last().map(|last| last.index))
-            .ok_or_else(|| {
-                io::Error::other("single-node group unexpectedly lost leadership")
-            })
+            .ok_or_else(|| io::Error::other("single-node group unexpectedly lost leadership"))
     }
 
     /// Dispatches durable entries to the shard.
-    fn give_durable(self: &Rc<Self>) {
-        if self.solo.is_giving.replace(true) {
+    fn dispatch_durable(self: &Rc<Self>) {
+        if self.single_node.is_dispatching.replace(true) {
             return;
         }
         let group = self.clone();
         run_now(async move {
-            while group.solo.has_durable() {
-                group.lanes.wait_for_state(&group.shared).await;
+            while group.single_node.has_durable() {
+                group.storage.wait_for_state(&group.shared).await;
                 // Nothing is left if the group was closed meanwhile.
-                let next = group.solo.appended.borrow_mut().pop_front();
+                let next = group.single_node.appended.borrow_mut().pop_front();
                 if let Some(Appended { log_id, entry, .. }) = next {
-                    let (slot, body) = (group.shared.slot, Committed::Entry(entry));
-                    group.shared.emit(Event::Committed { slot, log_id, body });
+                    let (raft_group, body) = (group.shared.raft_group, Committed::Entry(entry));
+                    group.shared.emit(Event::Committed { raft_group, log_id, body });
                 }
             }
-            group.solo.is_giving.set(false);
+            group.single_node.is_dispatching.set(false);
         });
     }
 
     /// Stops the group after a failed log write or openraft restart.
-    fn fail_solo(self: &Rc<Self>, error: &dyn std::fmt::Display) {
+    fn fail_single_node(self: &Rc<Self>, error: &dyn std::fmt::Display) {
         tracing::error!(group = %self.shared.group, %error, "Raft group stopped");
         self.shared.close();
         self.fail();
@@ -253,18 +255,19 @@ impl Group {
     }
 
     /// Fails all pending proposals, which may or may not be in the log.
-    pub(crate) fn forget_solo(&self) {
-        let appended = self.solo.appended.take().into_iter().map(|appended| appended.proposal);
-        let proposed = self.solo.proposed.take().into_iter().map(|(proposal, _)| proposal);
+    pub(crate) fn fail_single_node_proposals(&self) {
+        let appended =
+            self.single_node.appended.take().into_iter().map(|appended| appended.proposal);
+        let proposed = self.single_node.proposed.take().into_iter().map(|(proposal, _)| proposal);
         for proposal in appended.chain(proposed) {
             self.shared.propose_failed(proposal);
         }
     }
 
     /// Purges the log up to an entry of this term. Skipped while openraft restarts.
-    pub(crate) fn purge_solo(&self, index: u64) {
-        let from = self.shared.led_from().filter(|blank| blank.index <= index);
-        let Some(blank) = from.filter(|_| self.solo.writer.get() == Writer::Group) else {
+    pub(crate) fn purge_single_node(&self, index: u64) {
+        let from = self.shared.term_start().filter(|blank| blank.index <= index);
+        let Some(blank) = from.filter(|_| self.single_node.mode.get() == WriteMode::Direct) else {
             return;
         };
         let leader_id = LeaderId { term: blank.term, node_id: blank.node };
@@ -276,21 +279,21 @@ impl Group {
     }
 
     /// Waits for a pending openraft restart.
-    async fn openraft_has_started(&self) {
-        while self.solo.writer.get() == Writer::OpenraftNext {
-            self.solo.next_step().await;
+    async fn wait_for_openraft(&self) {
+        while self.single_node.mode.get() == WriteMode::SwitchingToOpenraft {
+            self.single_node.wait_for_progress().await;
         }
     }
 
     /// Waits until a closed group has stopped writing to its log.
-    pub(crate) async fn end_solo(&self) {
-        let next = self.solo.next.borrow().clone();
+    pub(crate) async fn shutdown_single_node(&self) {
+        let next = self.single_node.starting_raft.borrow().clone();
         if let Some(raft) = next {
             let _ = raft.shutdown().await;
         }
-        self.openraft_has_started().await;
-        while self.solo.is_appending.get() {
-            self.solo.next_step().await;
+        self.wait_for_openraft().await;
+        while self.single_node.is_appending.get() {
+            self.single_node.wait_for_progress().await;
         }
     }
 }
@@ -299,10 +302,10 @@ impl OnDurable for Group {
     fn on_durable(self: Rc<Self>, index: u64, result: Result<(), StorageError>) {
         match result {
             Ok(()) => {
-                self.solo.durable.set(self.solo.durable.get().max(Some(index)));
-                self.give_durable();
+                self.single_node.durable.set(self.single_node.durable.get().max(Some(index)));
+                self.dispatch_durable();
             }
-            Err(error) => self.fail_solo(&error),
+            Err(error) => self.fail_single_node(&error),
         }
     }
 }
@@ -310,55 +313,55 @@ impl OnDurable for Group {
 impl Groups {
     /// Puts openraft in charge of a group's log until the guard is dropped. Returns immediately if
     /// it already is.
-    pub(crate) async fn engage(&self, group: &Rc<Group>) -> Engaged {
-        let engaged = Engaged::new(group);
-        match group.solo.writer.get() {
-            Writer::Openraft | Writer::OpenraftNext => {}
+    pub(crate) async fn acquire_openraft(&self, group: &Rc<Group>) -> OpenraftGuard {
+        let guard = OpenraftGuard::new(group);
+        match group.single_node.mode.get() {
+            WriteMode::Openraft | WriteMode::SwitchingToOpenraft => {}
             // The group has stopped, and so has openraft.
-            Writer::Group if !group.runs() => {}
-            Writer::GroupNext => group.return_proposals(),
-            Writer::Group => {
-                group.solo.writer.set(Writer::OpenraftNext);
+            WriteMode::Direct if !group.is_running() => {}
+            WriteMode::SwitchingToDirect => group.return_proposals(),
+            WriteMode::Direct => {
+                group.single_node.mode.set(WriteMode::SwitchingToOpenraft);
                 let (groups, group) = (self.clone(), group.clone());
                 // Spawned, because the caller may be cancelled.
                 spawn(async move { groups.return_to_openraft(&group).await });
             }
         }
-        group.openraft_has_started().await;
-        engaged
+        group.wait_for_openraft().await;
+        guard
     }
 
     async fn return_to_openraft(&self, group: &Rc<Group>) {
-        let started = self.start_anew(group).await;
+        let started = self.restart_openraft(group).await;
         if let Err(error) = started
             && !group.shared.is_closed()
         {
-            group.fail_solo(&error);
+            group.fail_single_node(&error);
         }
         group.return_proposals();
-        group.review();
-        group.solo.tell_step();
+        group.update_leadership();
+        group.single_node.notify_progress();
     }
 
     /// Starts openraft on the log that the group has written, and waits until it leads.
-    async fn start_anew(&self, group: &Rc<Group>) -> Result<(), GroupsError> {
+    async fn restart_openraft(&self, group: &Rc<Group>) -> Result<(), GroupsError> {
         let failed = |reason: String| GroupsError::Raft { group: group.shared.group, reason };
         let last = group.log.borrow().last().map_or(0, |last| last.index);
         group.shared.wait_applied(last).await.map_err(|error| failed(error.to_string()))?;
         let before = group.raft();
         let membership =
             StoredMembership::clone(&before.server_metrics().borrow_watched().membership_config);
-        let state = StateMachine::new(group.shared.clone(), group.lanes.clone(), membership);
-        group.unseat();
+        let state = StateMachine::new(group.shared.clone(), group.storage.clone(), membership);
+        group.detach_raft();
         let _ = before.shutdown().await;
         let store = group.store.clone();
         let raft = self.start_raft(store, group.ballot.clone(), group.acks.clone(), state).await?;
-        if !group.runs() {
+        if !group.is_running() {
             // Closing the group only shut down the previous instance.
             let _ = raft.shutdown().await;
             return Ok(());
         }
-        group.solo.next.replace(Some(raft.clone()));
+        group.single_node.starting_raft.replace(Some(raft.clone()));
         let mut metrics = raft.metrics();
         let _ = raft.trigger().elect(false).await;
         // Its blank entry follows all others. There is no timeout, because the disk may be slow.
@@ -368,9 +371,9 @@ impl Groups {
                 || metrics.state == ServerState::Leader && applied > Some(last)
         });
         let leads = leads.await.map(drop).map_err(|error| failed(error.to_string()));
-        group.solo.next.take();
-        group.lead_on();
-        group.seat(raft);
+        group.single_node.starting_raft.take();
+        group.continue_leadership();
+        group.attach_raft(raft);
         leads
     }
 }

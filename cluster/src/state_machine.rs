@@ -15,9 +15,9 @@ use openraft::{
 };
 
 use crate::{
-    lanes::{Lanes, unexpected},
+    lanes::{StorageClient, unexpected},
     record::entry_size,
-    shared::{Shared, Transfer},
+    shared::{GroupShared, SnapshotId},
     types::{
         RaftEntry, RaftLogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, to_core,
         to_raft,
@@ -43,18 +43,22 @@ pub(crate) enum SnapshotData {
 
 /// Identifies a fully received snapshot.
 #[derive(Debug)]
-pub(crate) struct StagedSnapshot(pub(crate) Transfer);
+pub(crate) struct StagedSnapshot(pub(crate) SnapshotId);
 
 /// The state machine adapter of one group.
 pub(crate) struct StateMachine {
-    shared: Rc<Shared>,
-    lanes: Rc<Lanes>,
+    shared: Rc<GroupShared>,
+    storage: Rc<StorageClient>,
     membership: StoredMembership,
 }
 
 impl StateMachine {
-    pub(crate) fn new(shared: Rc<Shared>, lanes: Rc<Lanes>, membership: StoredMembership) -> Self {
-        Self { shared, lanes, membership }
+    pub(crate) fn new(
+        shared: Rc<GroupShared>,
+        storage: Rc<StorageClient>,
+        membership: StoredMembership,
+    ) -> Self {
+        Self { shared, storage, membership }
     }
 
     /// Converts an entry to an event. Caches memberships, which openraft reads after the batch.
@@ -73,14 +77,14 @@ impl StateMachine {
                 Committed::Membership(bytes)
             }
         };
-        Ok(Event::Committed { slot: self.shared.slot, log_id, body })
+        Ok(Event::Committed { raft_group: self.shared.raft_group, log_id, body })
     }
 
     async fn open_snapshot(&self) -> io::Result<Option<Snapshot>> {
-        let slot = self.shared.slot;
+        let raft_group = self.shared.raft_group;
         let outcome = self
-            .lanes
-            .read(|lanes, done| lanes.state.snapshot(slot, done))
+            .storage
+            .read(|storage_client, done| storage_client.state.snapshot(raft_group, done))
             .await
             .map_err(io::Error::other)?;
         let Outcome::Snapshot(reader) = outcome else {
@@ -98,22 +102,27 @@ impl StateMachine {
 
     /// Stages all of a reader's rows in the state store.
     async fn stage(&self, mut reader: SnapshotReader) -> io::Result<()> {
-        let slot = self.shared.slot;
-        self.lanes
-            .ask(|lanes, done| lanes.state.install_begin(slot, done))
+        let raft_group = self.shared.raft_group;
+        self.storage
+            .request(|storage_client, done| storage_client.state.install_begin(raft_group, done))
             .await
             .map_err(io::Error::other)?;
         loop {
-            let outcome =
-                self.lanes.ask(|_, done| reader.next(done)).await.map_err(io::Error::other)?;
+            let outcome = self
+                .storage
+                .request(|_, done| reader.next(done))
+                .await
+                .map_err(io::Error::other)?;
             let Outcome::Chunk(chunk) = outcome else {
                 return Err(unexpected(&outcome));
             };
             let Some(chunk) = chunk else {
                 return Ok(());
             };
-            self.lanes
-                .ask(|lanes, done| lanes.state.install_chunk(slot, chunk, done))
+            self.storage
+                .request(|storage_client, done| {
+                    storage_client.state.install_chunk(raft_group, chunk, done)
+                })
                 .await
                 .map_err(io::Error::other)?;
         }
@@ -141,7 +150,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
     {
-        self.lanes.wait_for_state(&self.shared).await;
+        self.storage.wait_for_state(&self.shared).await;
         let (mut last, mut count, mut size) = (None, 0, 0);
         while let Some((entry, responder)) = entries.try_next().await? {
             self.shared.pass_barrier(entry.log_id.index).await;
@@ -158,7 +167,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if let Some(index) = last.filter(|_| count >= BATCH_COUNT_MAX || size >= BATCH_SIZE_MAX)
             {
                 self.shared.wait_applied(index).await?;
-                self.lanes.wait_for_state(&self.shared).await;
+                self.storage.wait_for_state(&self.shared).await;
                 (last, count, size) = (None, 0, 0);
             }
         }
@@ -187,7 +196,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder::Rows(Self {
             shared: self.shared.clone(),
-            lanes: self.lanes.clone(),
+            storage: self.storage.clone(),
             membership: self.membership.clone(),
         })
     }
@@ -211,27 +220,29 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 return Err(io::Error::other("cannot install a snapshot without rows"));
             }
         }
-        let slot = self.shared.slot;
+        let raft_group = self.shared.raft_group;
         let outcome = self
-            .lanes
-            .ask(|lanes, done| lanes.state.install_end(slot, done))
+            .storage
+            .request(|storage_client, done| storage_client.state.install_end(raft_group, done))
             .await
             .map_err(io::Error::other)?;
-        let Outcome::Slot(opened) = outcome else {
+        let Outcome::RaftGroup(opened) = outcome else {
             return Err(unexpected(&outcome));
         };
         let applied = opened.rows.applied;
         if applied.map(to_raft) != meta.last_log_id {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("snapshot of {slot} has rows up to {applied:?}, but its metadata is {meta}"),
+                format!(
+                    "snapshot of {raft_group} has rows up to {applied:?}, but its metadata is {meta}"
+                ),
             ));
         }
         self.shared.ensure_open()?;
         self.membership = membership_of(opened.membership.as_deref())?;
         self.shared.reset_applied(applied);
         self.shared.durable.set(applied);
-        self.shared.emit(Event::SlotOpened { slot, rows: Box::new(opened.rows) });
+        self.shared.emit(Event::RaftGroupOpened { raft_group, rows: Box::new(opened.rows) });
         Ok(())
     }
 
@@ -271,7 +282,7 @@ mod tests {
     use std::{cell::Cell, sync::Arc};
 
     use futures::stream;
-    use jindou_core::id::{LogId, ShardId, SlotId};
+    use jindou_core::id::{LogId, RaftGroupId, ShardId};
     use jindou_storage::{MemoryLog, MemoryState, completions};
     use openraft::AsyncRuntime as _;
 
@@ -279,21 +290,22 @@ mod tests {
     use crate::{Runtime, types::GroupId};
 
     #[test]
-    fn a_group_that_is_shut_down_gives_its_shard_nothing_more() {
+    fn closed_group_dispatches_no_entries() {
         let (sender, _receiver) = completions(ShardId(0), Arc::new(|| {}));
         let (log, state) = (Arc::new(MemoryLog::new()), Arc::new(MemoryState::new()));
-        let lanes = Lanes::new(1, log, state, sender, None);
-        let given = Rc::new(Cell::new(0));
-        let counted = given.clone();
+        let storage_client = StorageClient::new(1, log, state, sender, None);
+        let dispatched = Rc::new(Cell::new(0));
+        let counted = dispatched.clone();
         let sink = Rc::new(move |_| counted.set(counted.get() + 1));
-        let shared = Rc::new(Shared::new(GroupId::of(SlotId(3)), 1, sink, None));
-        let mut machine = StateMachine::new(shared.clone(), lanes, StoredMembership::default());
+        let shared = Rc::new(GroupShared::new(GroupId::of(RaftGroupId(3)), 1, sink, None));
+        let mut machine =
+            StateMachine::new(shared.clone(), storage_client, StoredMembership::default());
         shared.close();
         let log_id = to_raft(LogId { term: 1, node: 1, index: 0 });
         let entry = RaftEntry { log_id, payload: EntryPayload::Blank };
         let applied = Runtime::new(1)
             .block_on(async move { machine.apply(stream::iter([Ok((entry, None))])).await });
         assert!(applied.unwrap_err().to_string().contains("shut down"));
-        assert_eq!(given.get(), 0);
+        assert_eq!(dispatched.get(), 0);
     }
 }

@@ -12,55 +12,54 @@ use openraft::{AsyncRuntime, Instant as _};
 use crate::{Runtime, runtime::Instant, types::GroupId};
 
 /// A sender that is idle for this long loses its permit.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a sender waits for the permit; less than its response timeout. It then retries with a
 /// newer snapshot.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A group's permission to receive a snapshot.
-struct Turn {
+struct Permit {
     group: GroupId,
     /// When it expires unless more data arrives; `None` during installation.
     until: Option<Instant>,
 }
 
 /// Grants the permit to one of a shard's groups at a time.
-pub(crate) struct Turns {
-    current: RefCell<Option<Turn>>,
+pub(crate) struct SnapshotGate {
+    current: RefCell<Option<Permit>>,
     /// Tasks waiting for the permit.
     waiting: RefCell<Vec<oneshot::Sender<()>>>,
 }
 
-impl Default for Turns {
+impl Default for SnapshotGate {
     fn default() -> Self {
         Self { current: RefCell::new(None), waiting: RefCell::default() }
     }
 }
 
-impl Turns {
+impl SnapshotGate {
     /// Waits for the permit and assigns it to a group.
-    pub(crate) async fn take(&self, group: GroupId) -> Result<(), String> {
-        let give_up_at = Instant::now() + WAIT_MAX;
+    pub(crate) async fn acquire(&self, group: GroupId) -> Result<(), String> {
+        let deadline = Instant::now() + ACQUIRE_TIMEOUT;
         loop {
             let now = Instant::now();
             let busy_until = match &*self.current.borrow() {
-                Some(Turn { until: None, .. }) => Some(give_up_at),
-                Some(turn) if turn.group != group => turn.until.filter(|until| *until > now),
+                Some(Permit { until: None, .. }) => Some(deadline),
+                Some(permit) if permit.group != group => permit.until.filter(|until| *until > now),
                 Some(_) | None => None,
             };
             let Some(busy_until) = busy_until else {
-                self.current.replace(Some(Turn { group, until: Some(now + SILENCE_MAX) }));
+                self.current.replace(Some(Permit { group, until: Some(now + IDLE_TIMEOUT) }));
                 return Ok(());
             };
-            if now >= give_up_at {
+            if now >= deadline {
                 return Err("this shard is busy with another snapshot".into());
             }
-            Runtime::select2(self.end_of_turn(), Runtime::sleep_until(busy_until.min(give_up_at)))
-                .await;
+            Runtime::select2(self.released(), Runtime::sleep_until(busy_until.min(deadline))).await;
         }
     }
 
-    fn end_of_turn(&self) -> oneshot::Receiver<()> {
+    fn released(&self) -> oneshot::Receiver<()> {
         let (sender, ended) = oneshot::channel();
         let mut waiting = self.waiting.borrow_mut();
         waiting.retain(|sender| !sender.is_canceled());
@@ -69,8 +68,8 @@ impl Turns {
     }
 
     /// Extends the permit when a chunk arrives.
-    pub(crate) fn go_on(&self, group: GroupId) -> Result<(), String> {
-        self.set(group, Some(Instant::now() + SILENCE_MAX))
+    pub(crate) fn renew(&self, group: GroupId) -> Result<(), String> {
+        self.set(group, Some(Instant::now() + IDLE_TIMEOUT))
     }
 
     /// Holds the permit for the duration of the installation.
@@ -80,17 +79,19 @@ impl Turns {
 
     fn set(&self, group: GroupId, until: Option<Instant>) -> Result<(), String> {
         match &mut *self.current.borrow_mut() {
-            Some(turn) if turn.group == group => {
-                turn.until = until;
+            Some(permit) if permit.group == group => {
+                permit.until = until;
                 Ok(())
             }
-            Some(_) | None => Err("snapshot transfer timed out and another Raft group took its place".into()),
+            Some(_) | None => {
+                Err("snapshot transfer timed out and another Raft group took its place".into())
+            }
         }
     }
 
     /// Releases the permit if this group holds it.
-    pub(crate) fn leave(&self, group: GroupId) {
-        let left = self.current.borrow_mut().take_if(|turn| turn.group == group);
+    pub(crate) fn release(&self, group: GroupId) {
+        let left = self.current.borrow_mut().take_if(|permit| permit.group == group);
         if left.is_some() {
             for sender in self.waiting.take() {
                 let _ = sender.send(());
@@ -106,45 +107,45 @@ mod tests {
     use std::future::Future;
 
     use futures::{FutureExt as _, future::join};
-    use jindou_core::id::SlotId;
+    use jindou_core::id::RaftGroupId;
 
     use super::*;
 
-    fn run(test: impl AsyncFnOnce(&Turns, GroupId, GroupId)) {
-        let turns = Turns::default();
-        let [a, b] = [1, 2].map(|slot| GroupId::of(SlotId(slot)));
-        Runtime::new(1).block_on(test(&turns, a, b));
+    fn run(test: impl AsyncFnOnce(&SnapshotGate, GroupId, GroupId)) {
+        let gate = SnapshotGate::default();
+        let [a, b] = [1, 2].map(|raft_group| GroupId::of(RaftGroupId(raft_group)));
+        Runtime::new(1).block_on(test(&gate, a, b));
     }
 
-    fn waits(taking: &mut (impl Future + Unpin)) -> bool {
+    fn is_pending(taking: &mut (impl Future + Unpin)) -> bool {
         taking.now_or_never().is_none()
     }
 
     #[test]
-    fn the_next_group_gets_its_turn_as_soon_as_the_one_before_has_its_rows() {
-        run(async |turns, a, b| {
-            turns.take(a).await.unwrap();
+    fn permit_passes_to_next_group_after_install() {
+        run(async |gate, a, b| {
+            gate.acquire(a).await.unwrap();
             // The sender restarts the transfer.
-            turns.take(a).await.unwrap();
-            let mut next = Box::pin(turns.take(b));
-            assert!(waits(&mut next));
-            turns.go_on(a).unwrap();
-            turns.install(a).unwrap();
-            turns.leave(b);
-            assert!(waits(&mut next));
-            let (taken, ()) = join(next, async { turns.leave(a) }).await;
+            gate.acquire(a).await.unwrap();
+            let mut next = Box::pin(gate.acquire(b));
+            assert!(is_pending(&mut next));
+            gate.renew(a).unwrap();
+            gate.install(a).unwrap();
+            gate.release(b);
+            assert!(is_pending(&mut next));
+            let (taken, ()) = join(next, async { gate.release(a) }).await;
             taken.unwrap();
-            assert!(turns.go_on(a).is_err() && turns.go_on(b).is_ok());
+            assert!(gate.renew(a).is_err() && gate.renew(b).is_ok());
         });
     }
 
     #[test]
-    fn a_sender_that_is_silent_loses_its_turn() {
-        run(async |turns, a, b| {
-            turns.take(a).await.unwrap();
-            turns.set(a, Some(<Runtime as AsyncRuntime>::Instant::now())).unwrap();
-            turns.take(b).await.unwrap();
-            assert!(turns.install(a).is_err() && turns.install(b).is_ok());
+    fn idle_sender_loses_its_permit() {
+        run(async |gate, a, b| {
+            gate.acquire(a).await.unwrap();
+            gate.set(a, Some(<Runtime as AsyncRuntime>::Instant::now())).unwrap();
+            gate.acquire(b).await.unwrap();
+            assert!(gate.install(a).is_err() && gate.install(b).is_ok());
         });
     }
 }

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use bytes::Bytes;
-use jindou_core::id::{LogId, SlotId};
-pub use jindou_core::shard::CLUSTER_SLOT;
+use jindou_core::id::{LogId, RaftGroupId};
+pub use jindou_core::shard::METADATA_GROUP;
 use openraft::{EntryPayload, RaftTypeConfig, impls::leader_id_adv};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -17,23 +17,27 @@ pub struct GroupId(pub u16);
 
 impl GroupId {
     /// The metadata group.
-    pub const CLUSTER: Self = Self(0);
+    pub const METADATA: Self = Self(0);
 
     /// Converts from the core's ID.
-    pub fn of(slot: SlotId) -> Self {
-        // `u16::MAX`, the metadata group, wraps to 0.
-        Self(slot.0.wrapping_add(1))
+    pub fn of(raft_group: RaftGroupId) -> Self {
+        // `u16::BACKOFF_MAX`, the metadata group, wraps to 0.
+        Self(raft_group.0.wrapping_add(1))
     }
 
     /// Converts to the core's ID.
-    pub fn slot(self) -> SlotId {
-        SlotId(self.0.wrapping_sub(1))
+    pub fn raft_group(self) -> RaftGroupId {
+        RaftGroupId(self.0.wrapping_sub(1))
     }
 }
 
 impl fmt::Display for GroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == Self::CLUSTER { f.write_str("the metadata group") } else { self.slot().fmt(f) }
+        if *self == Self::METADATA {
+            f.write_str("the metadata group")
+        } else {
+            self.raft_group().fmt(f)
+        }
     }
 }
 
@@ -114,11 +118,11 @@ impl RaftTypeConfig for TypeConfig {
 }
 
 /// An ID that no node has.
-pub(crate) const NOBODY: u64 = 0;
+pub(crate) const NO_NODE: u64 = 0;
 
 /// The initial vote, lower than all others.
 pub(crate) fn no_vote() -> Vote {
-    Vote::new(0, NOBODY)
+    Vote::new(0, NO_NODE)
 }
 
 /// Converts a log ID to the core's type.
@@ -139,10 +143,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn group_zero_is_the_clusters_own_slot() {
-        assert_eq!(GroupId::of(CLUSTER_SLOT), GroupId::CLUSTER);
-        assert_eq!(GroupId::CLUSTER.slot(), CLUSTER_SLOT);
-        assert_eq!(GroupId::of(SlotId(0)), GroupId(1));
-        assert_eq!(GroupId(64).slot(), SlotId(63));
+    fn metadata_group_is_number_zero() {
+        assert_eq!(GroupId::of(METADATA_GROUP), GroupId::METADATA);
+        assert_eq!(GroupId::METADATA.raft_group(), METADATA_GROUP);
+        assert_eq!(GroupId::of(RaftGroupId(0)), GroupId(1));
+        assert_eq!(GroupId(64).raft_group(), RaftGroupId(63));
     }
 }

@@ -11,16 +11,16 @@ use crate::types::{Membership, Vote};
 pub(crate) enum VotingState {
     /// May vote, campaign and lead.
     #[default]
-    Full,
+    Eligible,
     /// The last membership seen, if any, lists it as a voter.
-    Lost(History),
+    AwaitingRemoval(Watermark),
     /// The last membership seen does not list it as a voter.
-    Apart(History),
+    AwaitingPromotion(Watermark),
 }
 
 /// The end of the log prefix in which a promotion does not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct History {
+pub(crate) struct Watermark {
     /// The highest last index of any leader at its first contact.
     pub(crate) upto: u64,
     /// The last of those leaders: term and node.
@@ -29,44 +29,50 @@ pub(crate) struct History {
 
 impl VotingState {
     /// The state of an empty replica.
-    pub(crate) const BLANK: Self = Self::Lost(History { upto: 0, leader: (0, 0) });
+    pub(crate) const BLANK: Self = Self::AwaitingRemoval(Watermark { upto: 0, leader: (0, 0) });
 
     pub(crate) fn may_vote(self) -> bool {
-        self == Self::Full
+        self == Self::Eligible
     }
 
     /// Records contact from a leader whose log ends at `last`.
-    pub(crate) fn met(self, leader: &Vote, last: u64) -> Self {
+    pub(crate) fn on_leader_contact(self, leader: &Vote, last: u64) -> Self {
         let id = (leader.leader_id.term, leader.leader_id.node_id);
-        let meet = |history: History| {
-            let first = history.leader < id;
-            let upto = if first { history.upto.max(last) } else { history.upto };
-            History { upto, leader: history.leader.max(id) }
+        let advance = |watermark: Watermark| {
+            let first = watermark.leader < id;
+            let upto = if first { watermark.upto.max(last) } else { watermark.upto };
+            Watermark { upto, leader: watermark.leader.max(id) }
         };
         match self {
-            Self::Full => Self::Full,
-            Self::Lost(history) => Self::Lost(meet(history)),
-            Self::Apart(history) => Self::Apart(meet(history)),
+            Self::Eligible => Self::Eligible,
+            Self::AwaitingRemoval(watermark) => Self::AwaitingRemoval(advance(watermark)),
+            Self::AwaitingPromotion(watermark) => Self::AwaitingPromotion(advance(watermark)),
         }
     }
 
     /// Records a log truncation. It may have discarded the removal, which must therefore be seen
     /// again.
-    pub(crate) fn cut(self) -> Self {
+    pub(crate) fn on_truncate(self) -> Self {
         match self {
-            Self::Full => Self::Full,
-            Self::Lost(history) | Self::Apart(history) => Self::Lost(history),
+            Self::Eligible => Self::Eligible,
+            Self::AwaitingRemoval(watermark) | Self::AwaitingPromotion(watermark) => {
+                Self::AwaitingRemoval(watermark)
+            }
         }
     }
 
     /// Records a membership entry at `index`.
-    pub(crate) fn saw(self, node: u64, index: u64, membership: &Membership) -> Self {
+    pub(crate) fn on_membership(self, node: u64, index: u64, membership: &Membership) -> Self {
         let votes = membership.voter_ids().any(|voter| voter == node);
         match self {
-            Self::Full => Self::Full,
-            Self::Apart(history) if votes && index > history.upto => Self::Full,
-            Self::Lost(history) | Self::Apart(history) if votes => Self::Lost(history),
-            Self::Lost(history) | Self::Apart(history) => Self::Apart(history),
+            Self::Eligible => Self::Eligible,
+            Self::AwaitingPromotion(watermark) if votes && index > watermark.upto => Self::Eligible,
+            Self::AwaitingRemoval(watermark) | Self::AwaitingPromotion(watermark) if votes => {
+                Self::AwaitingRemoval(watermark)
+            }
+            Self::AwaitingRemoval(watermark) | Self::AwaitingPromotion(watermark) => {
+                Self::AwaitingPromotion(watermark)
+            }
         }
     }
 }
@@ -83,41 +89,54 @@ mod tests {
     }
 
     #[test]
-    fn a_wiped_voter_must_leave_and_come_back() {
-        let voting = VotingState::BLANK.met(&Vote::new_committed(4, 1), 100);
-        let voting = voting.saw(3, 0, &voters(&[1, 2, 3]));
+    fn wiped_voter_must_be_removed_and_readded() {
+        let voting = VotingState::BLANK.on_leader_contact(&Vote::new_committed(4, 1), 100);
+        let voting = voting.on_membership(3, 0, &voters(&[1, 2, 3]));
         assert!(!voting.may_vote());
-        let voting = voting.saw(3, 110, &voters(&[1, 2]));
+        let voting = voting.on_membership(3, 110, &voters(&[1, 2]));
         assert!(!voting.may_vote());
-        assert!(voting.saw(3, 120, &voters(&[1, 2, 3])).may_vote());
+        assert!(voting.on_membership(3, 120, &voters(&[1, 2, 3])).may_vote());
     }
 
     #[test]
-    fn a_membership_that_did_not_stand_shows_nothing() {
-        let voting = VotingState::BLANK.met(&Vote::new_committed(4, 1), 100);
-        let voting = voting.saw(3, 110, &voters(&[1, 2])).cut();
-        assert!(!voting.saw(3, 111, &voters(&[1, 2, 3])).may_vote());
+    fn truncated_removal_does_not_count() {
+        let voting = VotingState::BLANK.on_leader_contact(&Vote::new_committed(4, 1), 100);
+        let voting = voting.on_membership(3, 110, &voters(&[1, 2])).on_truncate();
+        assert!(!voting.on_membership(3, 111, &voters(&[1, 2, 3])).may_vote());
     }
 
     #[test]
-    fn what_the_leader_knew_at_the_first_contact_shows_nothing() {
-        let voting = VotingState::BLANK.met(&Vote::new_committed(4, 1), 100);
-        let voting = voting.saw(3, 0, &voters(&[1, 2])).saw(3, 50, &voters(&[1, 2, 3]));
-        assert!(matches!(voting, VotingState::Lost(_)));
+    fn promotion_before_first_contact_does_not_count() {
+        let voting = VotingState::BLANK.on_leader_contact(&Vote::new_committed(4, 1), 100);
+        let voting =
+            voting.on_membership(3, 0, &voters(&[1, 2])).on_membership(3, 50, &voters(&[1, 2, 3]));
+        assert!(matches!(voting, VotingState::AwaitingRemoval(_)));
         // A second leader may have more old entries.
-        let voting = voting.met(&Vote::new_committed(5, 2), 200);
-        let voting = voting.saw(3, 140, &voters(&[1, 2])).saw(3, 150, &voters(&[1, 2, 3]));
-        assert!(matches!(voting, VotingState::Lost(_)));
+        let voting = voting.on_leader_contact(&Vote::new_committed(5, 2), 200);
+        let voting = voting.on_membership(3, 140, &voters(&[1, 2])).on_membership(
+            3,
+            150,
+            &voters(&[1, 2, 3]),
+        );
+        assert!(matches!(voting, VotingState::AwaitingRemoval(_)));
         // Further contact from the same leader does not move the watermark.
-        let voting = voting.met(&Vote::new_committed(5, 2), 300);
-        let voting = voting.saw(3, 210, &voters(&[1, 2])).saw(3, 220, &voters(&[1, 2, 3]));
+        let voting = voting.on_leader_contact(&Vote::new_committed(5, 2), 300);
+        let voting = voting.on_membership(3, 210, &voters(&[1, 2])).on_membership(
+            3,
+            220,
+            &voters(&[1, 2, 3]),
+        );
         assert!(voting.may_vote());
     }
 
     #[test]
-    fn a_new_node_becomes_a_voter_as_it_is_made_one() {
-        let voting = VotingState::BLANK.met(&Vote::new_committed(4, 1), 100);
-        let voting = voting.saw(4, 0, &voters(&[1, 2, 3])).saw(4, 100, &voters(&[1, 2, 3]));
-        assert!(voting.saw(4, 101, &voters(&[1, 2, 4])).may_vote());
+    fn new_node_may_vote_once_promoted() {
+        let voting = VotingState::BLANK.on_leader_contact(&Vote::new_committed(4, 1), 100);
+        let voting = voting.on_membership(4, 0, &voters(&[1, 2, 3])).on_membership(
+            4,
+            100,
+            &voters(&[1, 2, 3]),
+        );
+        assert!(voting.on_membership(4, 101, &voters(&[1, 2, 4])).may_vote());
     }
 }

@@ -13,17 +13,17 @@ use jindou_storage::{Outcome, StorageError, Wal, WalWrite, stall::InFlight};
 use monoio::{buf::IoBufMut as _, fs::File};
 use openraft::AsyncRuntime as _;
 
-use crate::{Runtime, lanes::Waiting, runtime::spawn, types::GroupId};
+use crate::{Runtime, lanes::Waiter, runtime::spawn, types::GroupId};
 
 /// Polling interval while the log is full; the log thread does not signal free space.
-const ROOM_PAUSE: Duration = Duration::from_millis(1);
+const FULL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The writer of a shard's write-ahead log.
 pub(crate) struct WalWriter {
     wal: RefCell<Wal>,
     file: File,
     /// Waiters by append number.
-    waiting: RefCell<VecDeque<(u64, Waiting)>>,
+    waiting: RefCell<VecDeque<(u64, Waiter)>>,
     last: Cell<u64>,
     is_writing: Cell<bool>,
 }
@@ -46,13 +46,13 @@ impl WalWriter {
         self: &Rc<Self>,
         group: GroupId,
         entries: Vec<(u64, Bytes)>,
-        waiting: Waiting,
+        waiter: Waiter,
     ) {
         while self.wal.borrow().is_full() {
-            Runtime::sleep(ROOM_PAUSE).await;
+            Runtime::sleep(FULL_POLL_INTERVAL).await;
         }
         self.last.set(self.wal.borrow_mut().append(group.0, entries));
-        self.waiting.borrow_mut().push_back((self.last.get(), waiting));
+        self.waiting.borrow_mut().push_back((self.last.get(), waiter));
         if !self.is_writing.replace(true) {
             // Deferred, so that all appends of this turn share one write.
             spawn(self.clone().write_all());
@@ -60,11 +60,11 @@ impl WalWriter {
     }
 
     /// Completes the waiter once all earlier appends are durable.
-    pub(crate) fn on_written(&self, waiting: Waiting) {
+    pub(crate) fn on_written(&self, waiter: Waiter) {
         if self.is_writing.get() {
-            self.waiting.borrow_mut().push_back((self.last.get(), waiting));
+            self.waiting.borrow_mut().push_back((self.last.get(), waiter));
         } else {
-            waiting.answer(Ok(Outcome::Done));
+            waiter.complete(Ok(Outcome::Done));
         }
     }
 
@@ -76,10 +76,10 @@ impl WalWriter {
                 Ok(Some(write)) => {
                     let _in_flight = InFlight::begin();
                     let written = self.write(write).await;
-                    self.answer(&written);
+                    self.complete_waiters(&written);
                 }
-                Ok(None) => Runtime::sleep(ROOM_PAUSE).await,
-                Err(failure) => self.answer(&Err(failure)),
+                Ok(None) => Runtime::sleep(FULL_POLL_INTERVAL).await,
+                Err(failure) => self.complete_waiters(&Err(failure)),
             }
         }
         self.is_writing.set(false);
@@ -88,20 +88,20 @@ impl WalWriter {
     async fn write(&self, mut write: WalWrite) -> Result<u64, StorageError> {
         loop {
             let part = mem::take(&mut write.buffer).slice_mut(write.range.clone());
-            let (result, part) = self.file.write_at(part, write.place).await;
+            let (result, part) = self.file.write_at(part, write.offset).await;
             write.buffer = part.into_inner();
             if !write.should_retry(&result) {
-                return self.wal.borrow_mut().written(write, result);
+                return self.wal.borrow_mut().complete_write(write, result);
             }
         }
     }
 
     /// Completes the waiters whose appends are durable, or all of them after a failure.
-    fn answer(&self, written: &Result<u64, StorageError>) {
+    fn complete_waiters(&self, written: &Result<u64, StorageError>) {
         let durable = written.as_ref().copied().unwrap_or(u64::MAX);
         let next = || self.waiting.borrow_mut().pop_front_if(|(number, _)| *number <= durable);
-        while let Some((_, waiting)) = next() {
-            waiting.answer(written.clone().map(|_| Outcome::Done));
+        while let Some((_, waiter)) = next() {
+            waiter.complete(written.clone().map(|_| Outcome::Done));
         }
     }
 }
@@ -113,40 +113,40 @@ mod tests {
     use std::{fs::OpenOptions, sync::Arc};
 
     use futures::{FutureExt as _, channel::oneshot};
-    use jindou_core::id::SlotId;
-    use jindou_storage::{LogLane, LogOptions, LogStorage as _, OnFatal};
+    use jindou_core::id::RaftGroupId;
+    use jindou_storage::{DiskLog, LogOptions, LogStorage as _, OnFatal};
 
     use super::*;
 
-    type Answer = oneshot::Receiver<Result<Outcome, StorageError>>;
+    type PendingAppend = oneshot::Receiver<Result<Outcome, StorageError>>;
 
-    async fn append(writer: &Rc<WalWriter>, index: u64) -> Answer {
-        let (sender, answer) = oneshot::channel();
+    async fn append(writer: &Rc<WalWriter>, index: u64) -> PendingAppend {
+        let (sender, response) = oneshot::channel();
         let entries = vec![(index, Bytes::from_static(b"entry"))];
-        writer.append(GroupId::of(SlotId(1)), entries, Waiting::Task(sender)).await;
-        answer
+        writer.append(GroupId::of(RaftGroupId(1)), entries, Waiter::Task(sender)).await;
+        response
     }
 
-    fn open(dir: &tempfile::TempDir, on_fatal: OnFatal) -> LogLane {
+    fn open(dir: &tempfile::TempDir, on_fatal: OnFatal) -> DiskLog {
         let options = LogOptions { wal_count: 1, ..LogOptions::new(dir.path().join("log")) };
-        LogLane::open(&options, on_fatal).unwrap()
+        DiskLog::open(&options, on_fatal).unwrap()
     }
 
     #[test]
-    fn who_asks_for_what_was_appended_before_is_answered_after_it() {
+    fn flush_completes_after_earlier_appends() {
         let dir = tempfile::tempdir().unwrap();
         let log = open(&dir, Arc::new(|error| panic!("{error}")));
         Runtime::new(1).block_on(async {
             let writer = WalWriter::new(log.take_wal().unwrap()).unwrap();
-            let mut answers = Vec::new();
+            let mut responses = Vec::new();
             for index in 1..=20 {
-                answers.push(append(&writer, index).await);
+                responses.push(append(&writer, index).await);
                 let (sender, settled) = oneshot::channel();
-                writer.on_written(Waiting::Task(sender));
+                writer.on_written(Waiter::Task(sender));
                 if index % 3 == 0 {
                     settled.await.unwrap().unwrap();
-                    for answer in answers.drain(..) {
-                        assert!(matches!(answer.now_or_never(), Some(Ok(Ok(Outcome::Done)))));
+                    for response in responses.drain(..) {
+                        assert!(matches!(response.now_or_never(), Some(Ok(Ok(Outcome::Done)))));
                     }
                 }
             }
@@ -154,33 +154,34 @@ mod tests {
     }
 
     #[test]
-    fn the_appends_of_one_turn_share_a_write() {
+    fn appends_of_one_turn_share_a_write() {
         let dir = tempfile::tempdir().unwrap();
         let log = open(&dir, Arc::new(|error| panic!("{error}")));
         Runtime::new(1).block_on(async {
             let writer = WalWriter::new(log.take_wal().unwrap()).unwrap();
-            let before = log.written();
-            let answers =
+            let before = log.write_count();
+            let responses =
                 [append(&writer, 1).await, append(&writer, 2).await, append(&writer, 3).await];
-            for answer in answers {
-                assert!(matches!(answer.await.unwrap(), Ok(Outcome::Done)));
+            for response in responses {
+                assert!(matches!(response.await.unwrap(), Ok(Outcome::Done)));
             }
-            assert_eq!(log.written() - before, 1);
+            assert_eq!(log.write_count() - before, 1);
         });
     }
 
     #[test]
-    fn after_a_failed_write_nothing_is_durable_any_more() {
+    fn failed_write_poisons_the_log() {
         let dir = tempfile::tempdir().unwrap();
-        let (told, failures) = std::sync::mpsc::channel();
-        let log = open(&dir, Arc::new(move |error| told.send(error.to_string()).unwrap()));
+        let (failure_sender, failures) = std::sync::mpsc::channel();
+        let log =
+            open(&dir, Arc::new(move |error| failure_sender.send(error.to_string()).unwrap()));
         Runtime::new(1).block_on(async {
             let (wal, _) = log.take_wal().unwrap();
             let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
             let writer = WalWriter::new((wal, full)).unwrap();
-            let answers = [append(&writer, 1).await, append(&writer, 2).await];
-            for answer in answers.into_iter().chain([append(&writer, 3).await]) {
-                assert!(matches!(answer.await.unwrap(), Err(StorageError::Poisoned { .. })));
+            let responses = [append(&writer, 1).await, append(&writer, 2).await];
+            for response in responses.into_iter().chain([append(&writer, 3).await]) {
+                assert!(matches!(response.await.unwrap(), Err(StorageError::Poisoned { .. })));
             }
         });
         let failures: Vec<_> = failures.try_iter().collect();

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_membership_comes_back_from_its_bytes() {
+    fn membership_round_trips() {
         let stored = StoredMembership::new(
             Some(RaftLogId { leader_id: LeaderId { term: 3, node_id: 2 }, index: 9 }),
             membership(),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_bytes_are_refused() {
+    fn corrupt_bytes_are_rejected() {
         let bytes = encode_membership(&membership()).unwrap();
         assert!(decode_membership(&[]).is_err());
         assert!(decode_membership(&[9, 0, 0]).is_err());

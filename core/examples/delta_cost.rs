@@ -18,9 +18,9 @@ use std::{sync::Arc, time::Instant};
 use jindou_core::{
     channel_info::ChannelInfo,
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, Port},
-    id::{ChannelId, ConnId, LogId, ShardId, SlotId},
+    id::{ChannelId, ConnId, LogId, RaftGroupId, ShardId},
     request::{Reply, Request, RequestToken, Target},
-    row::{ChannelRows, Read, Rows, SlotRows, UserRows},
+    row::{ChannelRows, RaftGroupRows, Read, Rows, UserRows},
     settings::Settings,
     shard::Shard,
     stream::{EventAction, StreamEvent, StreamKey},
@@ -62,14 +62,14 @@ impl Bench {
 
     fn perform(&mut self, effect: Effect) {
         match effect {
-            Effect::Propose { slot, entry, .. } => {
+            Effect::Propose { raft_group, entry, .. } => {
                 self.entries += 1;
                 self.entry_bytes += entry.len();
-                let index = &mut self.index[usize::from(slot.0)];
+                let index = &mut self.index[usize::from(raft_group.0)];
                 *index += 1;
                 let log_id = LogId { term: 1, node: 1, index: *index };
                 let body = Committed::Entry(entry);
-                self.inbox.events.push(Event::Committed { slot, log_id, body });
+                self.inbox.events.push(Event::Committed { raft_group, log_id, body });
             }
             Effect::Read { id, read, .. } => {
                 let rows = match read {
@@ -91,7 +91,7 @@ impl Bench {
         }
     }
 
-    fn ask(&mut self, id: &str, request: Request) {
+    fn request(&mut self, id: &str, request: Request) {
         self.token += 1;
         let (token, to) = (RequestToken(self.token), Target::Id(id.into()));
         self.inbox.events.push(Event::Request { token, to, request });
@@ -104,7 +104,7 @@ impl Bench {
                     let id = format!("g{stream}");
                     let request =
                         delta(&id, &format!("{name}-{}", round / 1_000), round * each + n);
-                    bench.ask(&id, request);
+                    bench.request(&id, request);
                 }
             }
             bench.run();
@@ -128,12 +128,12 @@ impl Bench {
 fn delta(group: &str, number: &str, n: u64) -> Request {
     Request::StreamEvent(Box::new(StreamEvent {
         stream: StreamKey::new(ChannelId::new(group, 2), number),
-        shown: group.into(),
+        display_channel_id: group.into(),
         from: "bot".into(),
         message_id: 1_895_423_981_234_176_000,
         event_id: format!("event-{n}").into(),
         kind: "stream.delta".into(),
-        lane: "main".into(),
+        substream: "main".into(),
         visibility: "".into(),
         occurred_ms: 0,
         payload: br#"{"kind":"text","delta":" word"}"#.as_slice().into(),
@@ -148,7 +148,7 @@ fn main() {
         shard: Shard::new(ShardId(0), settings.clone(), [1; 32]),
         inbox: Inbox::default(),
         outbox: Outbox::default(),
-        index: vec![0; usize::from(settings.slot_count)],
+        index: vec![0; usize::from(settings.raft_group_count)],
         token: 0,
         stepped_ns: 0,
         entries: 0,
@@ -156,25 +156,25 @@ fn main() {
         row_bytes: 0,
         events: 0,
     };
-    bench.inbox.events.push(Event::IdTimes { after_ms: 0, until_ms: i64::MAX });
-    for slot in (0..settings.slot_count).map(SlotId) {
-        let rows = Box::new(SlotRows::default());
-        bench.inbox.events.push(Event::SlotOpened { slot, rows });
+    bench.inbox.events.push(Event::IdRangeReserved { after_ms: 0, until_ms: i64::MAX });
+    for raft_group in (0..settings.raft_group_count).map(RaftGroupId) {
+        let rows = Box::new(RaftGroupRows::default());
+        bench.inbox.events.push(Event::RaftGroupOpened { raft_group, rows });
         let leader = Some(settings.node);
-        bench.inbox.events.push(Event::Leader { slot, leader, term: 1 });
-        bench.inbox.events.push(Event::Leading { slot, leading: true });
-        bench.inbox.events.push(Event::Leases(vec![(slot, u64::MAX)]));
+        bench.inbox.events.push(Event::Leader { raft_group, leader, term: 1 });
+        bench.inbox.events.push(Event::Leading { raft_group, leading: true });
+        bench.inbox.events.push(Event::Leases(vec![(raft_group, u64::MAX)]));
     }
-    for place in 0..2 * STREAMS {
-        let conn = ConnId::new(ShardId(0), place as u32, 0);
+    for index in 0..2 * STREAMS {
+        let conn = ConnId::new(ShardId(0), index as u32, 0);
         let peer = "127.0.0.1:1".parse().unwrap();
         bench.inbox.events.push(Event::Opened { conn, port: Port::Tcp, peer });
-        let key = ClientKey::from_seed([place as u8 + 1; 32]);
+        let key = ClientKey::from_seed([index as u8 + 1; 32]);
         let connect = Frame::Connect(Connect {
             version: 5,
             device_flag: 0,
             device_id: "d",
-            uid: &format!("user-{place}"),
+            uid: &format!("user-{index}"),
             token: "",
             client_timestamp: 0,
             client_key: key.public_base64(),
@@ -189,7 +189,7 @@ fn main() {
         let (channel, info) = (ChannelId::new(format!("g{stream}"), 2), ChannelInfo::default());
         let members = members.to_vec();
         let request = Request::WriteChannel { channel, info: Some(info), reset: false, members };
-        bench.ask(&format!("g{stream}"), request);
+        bench.request(&format!("g{stream}"), request);
         bench.run();
     }
     bench.deltas(1, "one by one");

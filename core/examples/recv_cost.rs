@@ -8,9 +8,9 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use jindou_core::wire::crypto::{Batch, Checks, Cipher, ClientKey, ServerKey};
+use jindou_core::wire::crypto::{Cipher, ClientKey, SealBatch, ServerKey, VerifyBatch};
 use jindou_core::wire::frame::{
-    Flags, Frame, RecvHead, Send, decode, encode, encode_blank_recv, encode_recv,
+    Flags, Frame, RecvHead, Send, decode, encode, encode_recv, encode_unsealed_recv,
 };
 use jindou_core::wire::inbound::{Inbound, Transport};
 use jindou_core::wire::jsonrpc;
@@ -62,14 +62,15 @@ fn main() {
                 .unwrap();
             black_box(&out);
         });
-        let mut batch = Batch::default();
+        let mut batch = SealBatch::default();
         for count in [1, 16] {
             measure(&format!("{count} RECVs in a batch, encrypted, {size} B"), ROUNDS / 16, || {
                 out.clear();
                 for _ in 0..count {
                     let payload = black_box(&payload);
-                    let blank = encode_blank_recv(&mut out, 5, &head, &cipher, payload).unwrap();
-                    batch.push(blank, &head);
+                    let unsealed =
+                        encode_unsealed_recv(&mut out, 5, &head, &cipher, payload).unwrap();
+                    batch.push(unsealed, &head);
                 }
                 batch.seal(&mut out);
                 black_box(&out);
@@ -108,13 +109,13 @@ fn main() {
             cipher.open(send.payload, &mut out).unwrap();
             black_box(&out);
         });
-        let mut checks = Checks::default();
+        let mut checks = VerifyBatch::default();
         for count in [1, 16] {
             measure(&format!("{count} SENDs in a batch, verified, {size} B"), ROUNDS / 16, || {
                 for _ in 0..count {
                     checks.push(&cipher, black_box(&send));
                 }
-                assert!(checks.verdicts().into_iter().all(|is_right| is_right));
+                assert!(checks.verify().into_iter().all(|is_valid| is_valid));
             });
         }
         measure(&format!("SEND, verified only, {size} B"), ROUNDS, || {
@@ -128,8 +129,8 @@ fn main() {
         let mut inbound = Inbound::new(Transport::Tcp, true);
         measure(&format!("SEND, read only, through Inbound, {size} B"), ROUNDS, || {
             let mut feed = inbound.feed(black_box(&mut packet));
-            let mut answers = Vec::new();
-            while let Ok(Some(incoming)) = feed.next(&mut answers) {
+            let mut responses = Vec::new();
+            while let Ok(Some(incoming)) = feed.next(&mut responses) {
                 black_box(incoming);
             }
         });

@@ -15,8 +15,8 @@ use std::{sync::Arc, time::Instant};
 
 use jindou_core::{
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, Port},
-    id::{ConnId, LogId, ShardId, SlotId},
-    row::{ChannelRows, Read, Rows, SlotRows, Summary, UserRows},
+    id::{ConnId, LogId, RaftGroupId, ShardId},
+    row::{ChannelRows, RaftGroupRows, Read, Rows, Summary, UserRows},
     settings::Settings,
     shard::Shard,
     wire::{
@@ -51,28 +51,28 @@ impl Bench {
             for effect in outbox.effects {
                 match effect {
                     Effect::Write { conn, range } => {
-                        self.outputs[conn.place()].extend_from_slice(&outbox.bytes[range]);
+                        self.outputs[conn.index()].extend_from_slice(&outbox.bytes[range]);
                     }
-                    Effect::Propose { slot, entry, .. } => {
-                        let index = &mut self.index[usize::from(slot.0)];
+                    Effect::Propose { raft_group, entry, .. } => {
+                        let index = &mut self.index[usize::from(raft_group.0)];
                         *index += 1;
                         let log_id = LogId { term: 1, node: 1, index: *index };
                         let body = Committed::Entry(entry);
-                        self.inbox.events.push(Event::Committed { slot, log_id, body });
+                        self.inbox.events.push(Event::Committed { raft_group, log_id, body });
                     }
                     Effect::Read { id, read, .. } => {
                         let rows = match read {
                             Read::Channel(_) => Rows::Channel(ChannelRows::default()),
                             Read::User(_) => Rows::User(UserRows::default()),
                             Read::Users(uids) => Rows::Users(vec![UserRows::default(); uids.len()]),
-                            Read::Find { sought, .. } => {
-                                Rows::Found(sought.iter().map(|_| None).collect())
+                            Read::Find { selectors, .. } => {
+                                Rows::Found(selectors.iter().map(|_| None).collect())
                             }
                             Read::Stream(_) => Rows::Stream(Vec::new()),
                             Read::Streams(_) => Rows::Streams(Vec::new()),
                             Read::Messages { .. } => Rows::Messages(Vec::new()),
                             Read::Scan(_) => Rows::Failed("no searches".into()),
-                            Read::Notices { .. } => Rows::Notices(Vec::new()),
+                            Read::Webhooks { .. } => Rows::Webhooks(Vec::new()),
                             Read::Summaries { items, .. } => {
                                 Rows::Summaries(items.iter().map(|_| Summary::default()).collect())
                             }
@@ -85,7 +85,7 @@ impl Bench {
                     }
                     Effect::Close { .. }
                     | Effect::Reading { .. }
-                    | Effect::Named { .. }
+                    | Effect::ClientAddress { .. }
                     | Effect::Send { .. }
                     | Effect::Applied { .. }
                     | Effect::Reply { .. }
@@ -94,9 +94,9 @@ impl Bench {
                     | Effect::ClusterKey { .. }
                     | Effect::Warn(_)
                     | Effect::Dispatch(_)
-                    | Effect::FetchSystems
+                    | Effect::FetchSystemAccounts
                     | Effect::CheckToken(_)
-                    | Effect::Judge(_)
+                    | Effect::Moderate(_)
                     | Effect::Trace(_) => {}
                 }
             }
@@ -110,27 +110,27 @@ fn main() {
         shard: Shard::new(ShardId(0), settings.clone(), [1; 32]),
         inbox: Inbox::default(),
         outbox: Outbox::default(),
-        index: vec![0; usize::from(settings.slot_count)],
+        index: vec![0; usize::from(settings.raft_group_count)],
         outputs: vec![Vec::new(); 2 * PAIRS],
         stepped_ns: 0,
         effects: 0,
     };
-    bench.inbox.events.push(Event::IdTimes { after_ms: 0, until_ms: i64::MAX });
-    for slot in (0..settings.slot_count).map(SlotId) {
-        let rows = Box::new(SlotRows::default());
-        bench.inbox.events.push(Event::SlotOpened { slot, rows });
+    bench.inbox.events.push(Event::IdRangeReserved { after_ms: 0, until_ms: i64::MAX });
+    for raft_group in (0..settings.raft_group_count).map(RaftGroupId) {
+        let rows = Box::new(RaftGroupRows::default());
+        bench.inbox.events.push(Event::RaftGroupOpened { raft_group, rows });
         let leader = Some(settings.node);
-        bench.inbox.events.push(Event::Leader { slot, leader, term: 1 });
-        bench.inbox.events.push(Event::Leading { slot, leading: true });
-        bench.inbox.events.push(Event::Leases(vec![(slot, u64::MAX)]));
+        bench.inbox.events.push(Event::Leader { raft_group, leader, term: 1 });
+        bench.inbox.events.push(Event::Leading { raft_group, leading: true });
+        bench.inbox.events.push(Event::Leases(vec![(raft_group, u64::MAX)]));
     }
-    let conn = |place: usize| ConnId::new(ShardId(0), place as u32, 0);
+    let conn = |index: usize| ConnId::new(ShardId(0), index as u32, 0);
     let mut ciphers: Vec<Cipher> = Vec::new();
-    for place in 0..2 * PAIRS {
+    for index in 0..2 * PAIRS {
         let peer = "127.0.0.1:1".parse().unwrap();
-        bench.inbox.events.push(Event::Opened { conn: conn(place), port: Port::Tcp, peer });
-        let key = ClientKey::from_seed([place as u8 + 1; 32]);
-        let uid = format!("user-{place}");
+        bench.inbox.events.push(Event::Opened { conn: conn(index), port: Port::Tcp, peer });
+        let key = ClientKey::from_seed([index as u8 + 1; 32]);
+        let uid = format!("user-{index}");
         let mut bytes = Vec::new();
         let connect = Frame::Connect(Connect {
             version: 5,
@@ -142,9 +142,9 @@ fn main() {
             client_key: key.public_base64(),
         });
         encode(&connect, 5, &mut bytes).unwrap();
-        bench.inbox.push_bytes(conn(place), &bytes);
+        bench.inbox.push_bytes(conn(index), &bytes);
         bench.run();
-        let output = std::mem::take(&mut bench.outputs[place]);
+        let output = std::mem::take(&mut bench.outputs[index]);
         let Some((Frame::Connack(ack), _)) = frame::decode(&output, 5).unwrap() else {
             panic!("no CONNACK")
         };
@@ -156,10 +156,10 @@ fn main() {
         if round == ROUNDS / 10 {
             (sends, warm, bench.effects) = (0, bench.stepped_ns, 0);
         }
-        for (place, cipher) in ciphers.iter().enumerate() {
+        for (index, cipher) in ciphers.iter().enumerate() {
             let mut sealed = Vec::new();
             cipher.seal(&payload, &mut sealed);
-            let (peer, number) = (format!("user-{}", place ^ 1), format!("{place}-{round}-no"));
+            let (peer, number) = (format!("user-{}", index ^ 1), format!("{index}-{round}-no"));
             let mut send = Send {
                 flags: Flags { red_dot: true, ..Flags::default() },
                 setting: 0,
@@ -177,12 +177,12 @@ fn main() {
             send.msg_key = std::str::from_utf8(&key).unwrap();
             let mut bytes = Vec::new();
             encode(&Frame::Send(send), 5, &mut bytes).unwrap();
-            bench.inbox.push_bytes(conn(place), &bytes);
+            bench.inbox.push_bytes(conn(index), &bytes);
             sends += 1;
         }
         bench.run();
-        for place in 0..2 * PAIRS {
-            let output = std::mem::take(&mut bench.outputs[place]);
+        for index in 0..2 * PAIRS {
+            let output = std::mem::take(&mut bench.outputs[index]);
             let (mut at, mut acks) = (0, Vec::new());
             while let Some((frame, size)) = frame::decode(&output[at..], 5).unwrap() {
                 at += size;
@@ -193,7 +193,7 @@ fn main() {
                     encode(&Frame::Recvack(ack), 5, &mut acks).unwrap();
                 }
             }
-            bench.inbox.push_bytes(conn(place), &acks);
+            bench.inbox.push_bytes(conn(index), &acks);
         }
         bench.run();
     }

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shares_add_up_to_the_budget() {
+    fn shares_add_up_to_budget() {
         let budget = Budget::default();
         assert_eq!(Queue::ALL.map(|queue| budget.limit(queue)).iter().sum::<usize>(), budget.0);
     }

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_converts_back() {
+    fn codes_round_trip() {
         for value in (0..=25_u8).chain([31]) {
             let code = Code::try_from(value);
             assert_eq!(code.map(u8::from), Ok(value));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_those_of_the_protocol_table() {
+    fn names_match_protocol_table() {
         assert_eq!(Code::AuthFail.name(), "AuthFail");
         assert_eq!(Code::ClientKeyIsEmpty.to_string(), "ClientKeyIsEmpty (21)");
     }

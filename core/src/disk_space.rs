@@ -39,8 +39,8 @@ pub(crate) fn adds_data(request: &Request) -> bool {
         | Request::LastSeq { .. }
         | Request::Messages { .. }
         | Request::Summaries { .. }
-        | Request::KnownSummaries { .. }
-        | Request::Homes
+        | Request::CachedSummaries { .. }
+        | Request::Leaders
         | Request::SetToken { .. }
         | Request::QuitDevices { .. }
         | Request::Online { .. }
@@ -48,11 +48,11 @@ pub(crate) fn adds_data(request: &Request) -> bool {
         | Request::DeleteConversation { .. }
         | Request::Conversations { .. }
         | Request::Connections
-        | Request::EndConnection { .. }
-        | Request::Vars
+        | Request::CloseConnection { .. }
+        | Request::Metrics
         | Request::WriteClusterKeys { .. }
         | Request::ReadClusterKeys { .. }
-        | Request::ChangeSystems { .. }
+        | Request::ChangeSystemAccounts { .. }
         | Request::Find { .. }
         | Request::ReadClaim { .. }
         | Request::Streams { .. }
@@ -62,15 +62,15 @@ pub(crate) fn adds_data(request: &Request) -> bool {
         | Request::AckCommand { .. }
         | Request::ReadRecipients { .. }
         | Request::Scan(_)
-        | Request::CacheSystems { .. }
+        | Request::CacheSystemAccounts { .. }
         | Request::CommandPositions { .. }
         | Request::ChangeDevice(_)
         | Request::Busiest
         | Request::TrySend { .. }
         | Request::AppendClusterKey { .. }
         | Request::Unread { .. }
-        | Request::KeepUnread { .. }
-        | Request::Untold { .. }
+        | Request::CacheUnread { .. }
+        | Request::PendingWebhooks { .. }
         | Request::Throttled
         | Request::SetFlag { .. }
         | Request::SwapClusterKeys(_) => false,

@@ -15,13 +15,13 @@ use bytes::Bytes;
 use crate::{
     disk_space::DiskStatus,
     envelope::Envelope,
-    hook::{Candidate, Verdict},
-    id::{ConnId, LogId, Name, NodeId, ShardId, SlotId},
+    hook::{ModerationRequest, Verdict},
+    id::{ConnId, LogId, Name, NodeId, RaftGroupId, ShardId},
     notice::Dispatch,
     request::{Reply, Request, RequestToken, Target},
-    row::{Persist, Read, Rows, SlotRows},
-    token::{TokenCheck, TokenFault, TokenGrant},
-    trace::Step,
+    row::{Persist, RaftGroupRows, Read, Rows},
+    token::{TokenCheck, TokenError, TokenGrant},
+    trace::TraceRecord,
 };
 
 /// More terms than elections can have used since a disk was copied or a leader replaced. A node
@@ -90,9 +90,9 @@ pub enum PeerState {
 
 /// The destination shard on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Place {
+pub enum RemoteTarget {
     /// The shard that hosts this Raft group on that node.
-    Slot(SlotId),
+    RaftGroup(RaftGroupId),
     /// A specific shard.
     Shard(ShardId),
 }
@@ -128,28 +128,28 @@ pub enum Event {
     },
     /// A Raft group is ready to apply entries, at startup or after a snapshot was installed. All
     /// earlier in-memory state of the group is invalid.
-    SlotOpened {
-        slot: SlotId,
+    RaftGroupOpened {
+        raft_group: RaftGroupId,
         /// The rows that must stay in memory.
-        rows: Box<SlotRows>,
+        rows: Box<RaftGroupRows>,
     },
     /// This shard gained or lost leadership of the Raft group.
     Leading {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         /// Whether it is the leader and has committed its first entry.
         leading: bool,
     },
     /// The leader of one of this shard's Raft groups changed, according to the local replica or a
     /// peer. Higher terms win.
     Leader {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         /// `None` if unknown. If it is this node, [`Event::Leading`] reports when it can serve.
         leader: Option<NodeId>,
         term: u64,
     },
     /// Leader leases: these Raft groups cannot elect another leader before the given
     /// `Now::mono_ms`, so in-memory state is current until then (G7).
-    Leases(Vec<(SlotId, u64)>),
+    Leases(Vec<(RaftGroupId, u64)>),
     /// The links between this shard and the shards of another node came up or went down.
     Peer {
         node: NodeId,
@@ -157,29 +157,19 @@ pub enum Event {
         state: PeerState,
     },
     /// From a shard of another node, in send order.
-    Remote {
-        from: NodeId,
-        envelope: Envelope,
-    },
+    Remote { from: NodeId, envelope: Envelope },
     /// An entry was committed. Entries arrive in index order, possibly before the previous one's
     /// [`Effect::Applied`].
-    Committed {
-        slot: SlotId,
-        log_id: LogId,
-        body: Committed,
-    },
+    Committed { raft_group: RaftGroupId, log_id: LogId, body: Committed },
     /// A proposal failed, or its outcome is unknown because leadership was lost. Callers get a
     /// retryable error.
     ProposeFailed {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         /// The number given in [`Effect::Propose`].
         proposal: u64,
     },
     /// The result of [`Effect::Read`].
-    Read {
-        id: ReadId,
-        rows: Rows,
-    },
+    Read { id: ReadId, rows: Rows },
     /// The storage thread has accepted this many bytes of [`Effect::Persist`] (see
     /// [`Outbox::persist_size`]).
     Persisted { size: usize },
@@ -194,7 +184,7 @@ pub enum Event {
     /// Message IDs may use timestamps up to `until_ms`; a previous incarnation may have used those
     /// up to `after_ms`. Neither decreases. This event precedes clients and Raft groups, and API
     /// sends wait for it.
-    IdTimes {
+    IdRangeReserved {
         /// In Unix ms.
         after_ms: i64,
         /// In Unix ms.
@@ -202,7 +192,7 @@ pub enum Event {
     },
     /// The webhook endpoint accepted a [`Dispatch`], or no endpoint subscribes to it.
     Dispatched {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         /// [`Dispatch::incarnation`].
         incarnation: u64,
         /// [`Dispatch::number`].
@@ -210,7 +200,7 @@ pub enum Event {
     },
     /// The datasource was queried for system accounts, at startup or after
     /// [`Effect::FetchSystemAccounts`].
-    SystemsSourced {
+    SystemAccountsFetched {
         /// These supplement the accounts in the metadata group. `None` if the query failed.
         uids: Option<Arc<[Name]>>,
     },
@@ -218,15 +208,15 @@ pub enum Event {
     TokenChecked {
         /// The connection that presented the token.
         conn: ConnId,
-        outcome: Result<TokenGrant, TokenFault>,
+        outcome: Result<TokenGrant, TokenError>,
     },
     /// Moderation of client sends was enabled or disabled.
-    Hooks { are_on: bool },
+    Hooks { enabled: bool },
     /// Message events wanted by consumers other than the webhook endpoint: bits of
     /// [`crate::notice::webhook_flag`].
-    Tells { tells: u8 },
+    Subscriptions { webhook_flags: u8 },
     /// The result of [`Effect::Moderate`].
-    Judged {
+    Moderated {
         /// [`ModerationRequest::number`].
         number: u64,
         verdict: Verdict,
@@ -249,7 +239,7 @@ pub enum Effect {
     /// Attributes a connection from a trusted proxy to a client address. Emitted once, and only if
     /// per-address limits are enabled. A connection over the limit is closed, and [`Event::Closed`]
     /// follows.
-    Named {
+    ClientAddress {
         conn: ConnId,
         /// The client behind the proxy, or else the socket's remote address.
         client: IpAddr,
@@ -258,18 +248,14 @@ pub enum Effect {
     Send { to: ShardId, envelope: Envelope },
     /// To a shard of another node, ordered per target. The envelope is lost if there is no link or
     /// the link goes down, which [`Event::Peer`] reports.
-    Forward {
-        to: NodeId,
-        place: Place,
-        envelope: Envelope,
-    },
+    Forward { to: NodeId, target: RemoteTarget, envelope: Envelope },
     /// Reports a Raft group's leader, for the node's routing and health checks.
-    LeaderKnown { slot: SlotId, leader: Option<NodeId> },
+    LeaderKnown { raft_group: RaftGroupId, leader: Option<NodeId> },
     /// A metadata key changed on the local replica of the metadata group.
     ClusterKey { key: String, value: Bytes },
     /// Proposes an entry to a Raft group that this shard leads.
     Propose {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         /// Echoed in [`Event::ProposeFailed`].
         proposal: u64,
         /// An archived [`crate::entry::Entry`].
@@ -279,15 +265,12 @@ pub enum Effect {
     /// durability.
     Persist(Persist),
     /// The committed entry has been applied and its [`Effect::Persist`] emitted.
-    Applied {
-        slot: SlotId,
-        log_id: LogId,
-    },
+    Applied { raft_group: RaftGroupId, log_id: LogId },
     /// Reads from the state store.
     Read {
         /// Echoed in [`Event::Read`].
         id: ReadId,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         read: Read,
     },
     /// The response to [`Event::Request`].
@@ -304,14 +287,14 @@ pub enum Effect {
     Dispatch(Dispatch),
     /// Queries the datasource now, because a send depends on it. Completed by
     /// [`Event::SystemAccountsFetched`].
-    FetchSystems,
+    FetchSystemAccounts,
     /// Verifies a client's JWT. The login waits for [`Event::TokenChecked`].
     CheckToken(Box<TokenCheck>),
     /// Submits a client's SEND to the hook. Limited in number and subject to a timeout. Completed
     /// by [`Event::Moderated`].
-    Judge(Box<Candidate>),
+    Moderate(Box<ModerationRequest>),
     /// A message trace record, if tracing is enabled.
-    Trace(Box<Step>),
+    Trace(Box<TraceRecord>),
 }
 
 /// Events of one step.
@@ -369,7 +352,7 @@ impl Outbox {
 
 /// Tells the driver when to call `step` again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stepped {
+pub struct StepOutcome {
     /// Work remains that needs no event, such as a sliced fan-out. Step again after yielding to
     /// other tasks.
     pub more: bool,

@@ -22,7 +22,7 @@ mod text;
 
 pub use conversation::{ConversationAction, ConversationChange, DeviceAction, DeviceChange};
 pub use swap::{KeyChange, KeySwap};
-pub use text::{AsCount, AsText, AsTexts, NamedTimes, Shared};
+pub use text::{AsCount, AsStr, AsStrList, NamedTimes, Shared};
 
 /// The newest entry format that this release advertises and writes. Each format adds commands
 /// ([`Command::format`]), which leaders write once all nodes support it (decision 0014).
@@ -43,7 +43,7 @@ pub(crate) const COMMAND_SIZE_MAX: usize = 8 << 20;
 /// commands, so that a leader can recognize its own entry without decoding it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    pub head: EntryHead,
+    pub head: EntryHeader,
     /// In apply order.
     pub commands: Vec<Command>,
 }
@@ -59,7 +59,7 @@ pub struct DedupeWindow {
 
 /// The first 40 bytes of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EntryHead {
+pub struct EntryHeader {
     /// Generated when the shard starts, so that a leader matches waiting callers only to its own
     /// entries.
     pub proposer: u64,
@@ -77,10 +77,10 @@ pub struct NewMessage {
     /// 63-bit snowflake.
     pub id: i64,
     pub channel: ChannelId,
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub from: Name,
     /// The sender's idempotency key; empty: not deduplicated.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub client_msg_no: Name,
     /// Bits of [`crate::message::flag`].
     pub flags: u8,
@@ -89,14 +89,14 @@ pub struct NewMessage {
     /// Seconds; stored only.
     pub expire: u32,
     /// Present if the topic setting bit is set.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub topic: OptionalName,
     /// The stream number sent by older clients.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub stream_no: OptionalName,
     /// The channel ID that recipients see, if it cannot be derived.
-    #[rkyv(with = rkyv::with::Map<AsText>)]
-    pub shown: Option<Name>,
+    #[rkyv(with = rkyv::with::Map<AsStr>)]
+    pub display_channel_id: Option<Name>,
     /// Whether the first message of a person channel creates both users' conversations
     /// (docs/messages.md#new-conversations). Recorded in the entry because it depends on a setting.
     pub opens_conversations: bool,
@@ -133,12 +133,12 @@ pub enum Command {
         list: List,
         change: ListChange,
         /// Never blank.
-        #[rkyv(with = AsTexts)]
+        #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
     },
     /// Registers the token of a user's device.
     SetToken {
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         uid: Name,
         device_flag: u8,
         /// 0 slave, 1 master.
@@ -182,7 +182,7 @@ pub enum Command {
         /// otherwise that release's entries would become unreadable.
         message: Box<NewMessage>,
         /// Not stored in the state. A later leader uses them for redelivery.
-        #[rkyv(with = AsTexts)]
+        #[rkyv(with = AsStrList)]
         recipients: Vec<Name>,
     },
     /// Messages up to this index have reached their online recipients. Changes no state, but lets
@@ -191,11 +191,11 @@ pub enum Command {
         index: u64,
     },
     /// Adds or removes system accounts (metadata group only).
-    ChangeSystems {
+    ChangeSystemAccounts {
         /// True to add, false to remove.
         add: bool,
         /// Never blank.
-        #[rkyv(with = AsTexts)]
+        #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
     },
     /// Appends an event to a stream.
@@ -203,32 +203,32 @@ pub enum Command {
     /// Claims a `client_msg_no` for a channel's stream.
     ClaimStream(Box<StreamClaim>),
     /// Creates the recipients' cursors for a channel's command messages.
-    OpenCommands {
+    CreateCursors {
         base: ChannelId,
         /// Recipients without a cursor, as far as the leader knows.
-        #[rkyv(with = AsTexts)]
+        #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
     },
     /// Records how far a user has fetched command messages, replacing the previous fetch.
     MarkFetched {
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         uid: Name,
         /// By command channel.
         positions: Vec<(ChannelId, u64)>,
     },
     /// Acknowledges the user's last fetch.
     AckFetched {
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         uid: Name,
     },
     /// Queues a webhook event for a session that opened or closed.
-    TellStatus {
+    NotifyStatus {
         /// [`crate::notice::WebhookRecord::Status`].
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         item: Name,
     },
     /// Deletes webhook events that were delivered or dropped.
-    NoticesDone {
+    WebhooksDone {
         /// The number of the last event to delete.
         up_to: u64,
         /// That event's [`crate::notice::WebhookRow::total`].
@@ -246,19 +246,19 @@ pub enum Command {
     },
     /// Updates a channel's members or deny list and, through the outbox, the conversations of the
     /// users actually added or removed.
-    ReviseList {
+    ChangeListV3 {
         channel: ChannelId,
         list: List,
         change: ListChange,
         /// Never blank.
-        #[rkyv(with = AsTexts)]
+        #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
     },
     /// Creates cursors for a channel's command messages, for those users who are still recipients.
-    OpenCommandsAfter {
+    CreateCursorsAfter {
         base: ChannelId,
         /// Recipients without a cursor, as far as the leader knows.
-        #[rkyv(with = AsTexts)]
+        #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
         /// Command messages up to this seq were sent before they joined.
         read_to: u64,
@@ -266,11 +266,11 @@ pub enum Command {
     /// Appends an event to a stream, with format 3 semantics.
     AppendEvent(Box<StreamAppend>),
     /// Like [`Command::NotifyStatus`], and also records which devices were reported online.
-    TellPresence {
+    NotifyPresence {
         /// [`crate::notice::WebhookRecord::Status`]; empty if already reported.
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         item: Name,
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         uid: Name,
         device_flag: u8,
         /// One of the device's current connections, or 0.
@@ -289,7 +289,7 @@ pub enum Command {
         count_max: u32,
     },
     /// A hook rewrote the next message. A retry of the original is deduplicated against it.
-    Changed {
+    Rewritten {
         /// The original message's deduplication digest.
         original: [u8; 16],
     },
@@ -321,30 +321,30 @@ impl Command {
             | Self::WriteClusterKey { .. }
             | Self::MessageTo { .. }
             | Self::Delivered { .. }
-            | Self::ChangeSystems { .. }
+            | Self::ChangeSystemAccounts { .. }
             | Self::StreamEvent(_)
             | Self::ClaimStream(_)
-            | Self::OpenCommands { .. }
+            | Self::CreateCursors { .. }
             | Self::MarkFetched { .. }
             | Self::AckFetched { .. }
-            | Self::TellStatus { .. }
-            | Self::NoticesDone { .. } => 1,
+            | Self::NotifyStatus { .. }
+            | Self::WebhooksDone { .. } => 1,
             Self::Once { .. } => 2,
-            Self::OpenCommandsAfter { .. }
+            Self::CreateCursorsAfter { .. }
             | Self::AppendEvent(_)
-            | Self::TellPresence { .. }
+            | Self::NotifyPresence { .. }
             | Self::AppendClusterKey { .. } => 3,
-            Self::Changed { .. } => 4,
+            Self::Rewritten { .. } => 4,
             Self::SetFlag { flag: Flag::Ban | Flag::Disband | Flag::SendBan, .. }
             | Self::SwapClusterKeys { .. } => 5,
             Self::ChangeList { list, change, .. } => list_format(*list, *change),
-            Self::ReviseList { list, change, .. } => list_format(*list, *change).max(3),
+            Self::ChangeListV3 { list, change, .. } => list_format(*list, *change).max(3),
             Self::Conversation(change) => change.action.format(),
             Self::FromOutbox { changes, .. } => {
                 changes.iter().map(|change| change.action.format()).max().unwrap_or(1)
             }
             Self::Device(change) => match change.action {
-                DeviceAction::Ask
+                DeviceAction::Register
                 | DeviceAction::MarkFetched { .. }
                 | DeviceAction::AckFetched
                 | DeviceAction::Acknowledge { .. } => 3,
@@ -371,11 +371,11 @@ fn list_format(list: List, change: ListChange) -> u8 {
 /// A channel's claim on a `client_msg_no`.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct StreamClaim {
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub client_msg_no: Name,
     pub channel: ChannelId,
     /// The stream's sender; empty if unknown.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub from: Name,
     /// Overrides an existing claim, because a message is being sent with this `client_msg_no`.
     pub replaces: bool,
@@ -398,7 +398,7 @@ pub fn decode_changes(bytes: &[u8]) -> Result<Vec<ConversationChange>, EntryErro
         .map_err(|e| EntryError(e.to_string()))
 }
 
-impl EntryHead {
+impl EntryHeader {
     const SIZE: usize = 40;
 
     /// Decodes the header, or returns `None` if it is truncated.
@@ -421,12 +421,12 @@ impl EntryHead {
 }
 
 /// Encodes an entry from borrowed commands.
-pub fn encode_entry(head: EntryHead, commands: &Vec<Command>) -> Result<Bytes, EntryError> {
+pub fn encode_entry(head: EntryHeader, commands: &Vec<Command>) -> Result<Bytes, EntryError> {
     let payloads = commands.iter().map(|command| {
         if let Command::Message(message) = command { message.payload.len() } else { 0 }
     });
     let mut bytes =
-        Vec::with_capacity(EntryHead::SIZE + 256 * commands.len() + payloads.sum::<usize>());
+        Vec::with_capacity(EntryHeader::SIZE + 256 * commands.len() + payloads.sum::<usize>());
     bytes.extend_from_slice(&head.proposer.to_le_bytes());
     bytes.extend_from_slice(&head.proposal.to_le_bytes());
     bytes.extend_from_slice(&head.time_ms.to_le_bytes());
@@ -446,8 +446,8 @@ impl Entry {
     /// Validates and decodes an entry from disk or a peer.
     pub fn decode(bytes: &[u8]) -> Result<Self, EntryError> {
         let head =
-            EntryHead::decode(bytes).ok_or_else(|| EntryError("truncated header".into()))?;
-        let body = bytes.get(EntryHead::SIZE..).unwrap_or_default();
+            EntryHeader::decode(bytes).ok_or_else(|| EntryError("truncated header".into()))?;
+        let body = bytes.get(EntryHeader::SIZE..).unwrap_or_default();
         let commands = rkyv::from_bytes::<Vec<Command>, rancor::Error>(body)
             .map_err(|e| EntryError(e.to_string()))?;
         Ok(Self { head, commands })
@@ -460,9 +460,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_comes_back_from_its_bytes_at_any_alignment() {
+    fn entry_round_trips_at_any_alignment() {
         let entry = Entry {
-            head: EntryHead {
+            head: EntryHeader {
                 proposer: 2,
                 proposal: 3,
                 time_ms: -1,
@@ -479,7 +479,7 @@ mod tests {
 
     /// The fixture was written by the first release and contains each of its commands.
     #[test]
-    fn entries_of_the_first_release_are_read_and_written_alike() {
+    fn first_release_entry_round_trips() {
         let hex = include_str!("../tests/fixtures/entry_1.hex").trim();
         let bytes: Vec<u8> = (0..hex.len())
             .step_by(2)

@@ -20,29 +20,29 @@ use std::{net::IpAddr, sync::Arc};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::{
-    entry::{AsText, ConversationChange, Shared},
-    id::{ConnId, Name, NodeId, SessionAddr, ShardAddr, SlotId},
+    entry::{AsStr, ConversationChange, Shared},
+    id::{ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr},
     message::SharedMessage,
 };
 
-pub(crate) use self::recipients::Plan;
+pub(crate) use self::recipients::DeliveryPlan;
 pub use self::{
-    parcel::{Conns, Content, Except, Receipt},
+    parcel::{BatchContent, Conns, Except, Receipt},
     recipients::{MemberDelta, Part, Parts, SetVersion, Uids},
-    request::{JwtLogin, Login, Question, ShardRequest, ShardResponse},
-    send::{Changed, Epoch, Origin, SendOutcome, SendTask},
+    request::{JwtLogin, Login, RemoteLookup, ShardRequest, ShardResponse},
+    send::{Epoch, Origin, Rewrite, SendOutcome, SendTask},
 };
 
 /// A session, as announced by its shard to the user's presence owner.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Announced {
-    #[rkyv(with = AsText)]
+pub struct AnnouncedSession {
+    #[rkyv(with = AsStr)]
     pub uid: Name,
     pub conn: ConnId,
     pub device_flag: u8,
     /// The device level.
     pub level: u8,
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub device_id: Name,
     /// Time since it connected. Of two conflicting sessions, the newer one survives.
     pub age_ms: i64,
@@ -50,8 +50,8 @@ pub struct Announced {
 
 /// SENDs that a shard has charged to the rate limits ([`Envelope::RateUsage`]).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Spent {
-    #[rkyv(with = AsText)]
+pub struct RateUsage {
+    #[rkyv(with = AsStr)]
     pub uid: Name,
     pub address: IpAddr,
     pub count: u32,
@@ -70,7 +70,7 @@ pub enum Envelope {
     },
     /// The result of a send, to the originating shard.
     Sent {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         /// [`SendTask::number`].
         number: u64,
         /// The epoch in which it was sent.
@@ -92,16 +92,16 @@ pub enum Envelope {
         response: Box<ShardResponse>,
     },
     /// To the presence owner: the session has closed.
-    Left {
+    SessionClosed {
         session: SessionAddr,
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         uid: Name,
     },
     /// Must be processed in order.
-    Parcel {
+    DeliveryBatch {
         /// `None` if no acknowledgement is needed.
         receipt: Option<Receipt>,
-        content: Content,
+        content: BatchContent,
     },
     /// To the sender of delivery batches: these have reached their sessions. The acknowledgement is
     /// selective, because a pending batch may depend on the acknowledgement of a later push.
@@ -115,7 +115,7 @@ pub enum Envelope {
     },
     /// To the sender of a delivery batch: the receiver is not the presence owner for these Raft
     /// groups. Later batches of the same epoch are rejected too.
-    NotHome {
+    NotOwner {
         /// The rejecting shard.
         by: ShardAddr,
         /// The epoch in which the batch was sent.
@@ -123,45 +123,39 @@ pub enum Envelope {
         /// The batch number.
         number: u64,
         /// May include the Raft group of a base channel.
-        slots: Vec<SlotId>,
+        raft_groups: Vec<RaftGroupId>,
     },
     /// To the target Raft group: apply an outbox row.
     Outbox {
-        source: SlotId,
-        target: SlotId,
+        source: RaftGroupId,
+        target: RaftGroupId,
         /// The row's index.
         index: u64,
         changes: Vec<ConversationChange>,
     },
     /// To the source Raft group: the target has committed all rows up to `index`.
-    OutboxTaken {
-        source: SlotId,
-        target: SlotId,
-        index: u64,
-    },
+    OutboxAck { source: RaftGroupId, target: RaftGroupId, index: u64 },
     /// The sender's view of a Raft group's leader. Higher terms win.
     Leader {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         /// `None` if unknown.
         leader: Option<NodeId>,
         term: u64,
     },
     /// Earlier envelopes from this shard may have been lost, so retry pending requests and sends.
-    Resumed {
-        from: ShardAddr,
-    },
+    Resumed { from: ShardAddr },
     /// To a Raft group's leader: a shard's sessions in that group, in one or more chunks. Together
     /// they replace the presence owner's records for that shard.
     Announce {
         /// The shard that has the sessions.
         from: ShardAddr,
         /// The Raft group of their uids.
-        slot: SlotId,
+        raft_group: RaftGroupId,
         /// The term of the addressed leader.
         term: u64,
         first: bool,
         last: bool,
-        sessions: Vec<Announced>,
+        sessions: Vec<AnnouncedSession>,
     },
     /// From a presence owner to all reachable nodes: unreachable sessions missed pushes. Any node
     /// that reaches their node notifies it (G8), even after the owner fails. Not sent to
@@ -173,12 +167,12 @@ pub enum Envelope {
         incarnation: u64,
         conns: Vec<ConnId>,
         /// Also covers the sessions of all users in these Raft groups.
-        slots: Vec<SlotId>,
+        raft_groups: Vec<RaftGroupId>,
     },
     /// To a restarted node that may become the leader: an earlier message that was not reported
     /// delivered (G8). Sent only to nodes that support it.
     Undelivered {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         /// The index of its entry.
         index: u64,
         /// How long ago it was stored.
@@ -189,18 +183,18 @@ pub enum Envelope {
         recipients: Option<Vec<Part>>,
     },
     /// To the other shards of this node, if per-user or per-address rate limits are enabled.
-    Spent(Vec<Spent>),
+    RateUsage(Vec<RateUsage>),
     /// Like [`Self::Send`], for a message rewritten by a hook. Sent only to nodes that support it.
-    SendChanged {
+    SendRewritten {
         #[rkyv(with = Shared)]
         task: Arc<SendTask>,
-        changed: Box<Changed>,
+        rewrite: Box<Rewrite>,
     },
     /// To the sender of delivery batches: those up to `number` have been received and no longer
     /// occupy its window.
     Credit { by: ShardAddr, number: u64 },
     /// In place of [`Self::Undelivered`] for the entries `first..=last`, whose messages were too large to send.
-    UndeliveredOmitted { slot: SlotId, first: u64, last: u64 },
+    UndeliveredOmitted { raft_group: RaftGroupId, first: u64, last: u64 },
     /// To the sender of a delivery batch: it is waiting for an unreachable node and should not hold
     /// its channel's window.
     Stalled { by: ShardAddr, number: u64 },

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::networks::Networks;
+use crate::networks::CidrSet;
 
 /// The number of proxy hops examined. Earlier hops are ignored.
 const HOP_COUNT_MAX: usize = 32;
@@ -30,7 +30,7 @@ impl From<SocketAddr> for Forwarded {
 impl Forwarded {
     /// Parses HTTP headers. `chain`: all lines of `X-Forwarded-For`; `real`: `X-Real-IP`; `port`:
     /// `X-Real-Port`.
-    pub fn by_headers<'a>(
+    pub fn from_headers<'a>(
         chain: impl DoubleEndedIterator<Item = &'a [u8]>,
         real: Option<&[u8]>,
         port: Option<&[u8]>,
@@ -38,8 +38,8 @@ impl Forwarded {
         let hops = chain.rev().flat_map(|line| line.rsplit(|byte| *byte == b','));
         let port = port.and_then(|text| str::from_utf8(text).ok()?.trim().parse().ok());
         Self {
-            hops: hops.take(HOP_COUNT_MAX).map(ip_of).collect(),
-            real: real.and_then(ip_of),
+            hops: hops.take(HOP_COUNT_MAX).map(parse_ip).collect(),
+            real: real.and_then(parse_ip),
             port: port.unwrap_or(0),
         }
     }
@@ -55,10 +55,10 @@ impl Forwarded {
     /// A proxy that sets one header may pass the other through from the client, so if they name
     /// different clients, neither is trusted.
     #[must_use]
-    pub fn client(&self, trusted: &Networks) -> Option<SocketAddr> {
-        let chained = self.chained(trusted);
+    pub fn client(&self, trusted: &CidrSet) -> Option<SocketAddr> {
+        let chained = self.client_from_chain(trusted);
         let ip = match (chained, self.real) {
-            (Some(chained), Some(real)) if chained != real && !self.has_last(real) => {
+            (Some(chained), Some(real)) if chained != real && !self.is_last_hop(real) => {
                 match (trusted.contains(chained), trusted.contains(real)) {
                     // One of them is another proxy.
                     (true, false) => real,
@@ -72,7 +72,7 @@ impl Forwarded {
     }
 
     /// The nearest hop that is not a trusted proxy, or else the farthest hop.
-    fn chained(&self, trusted: &Networks) -> Option<IpAddr> {
+    fn client_from_chain(&self, trusted: &CidrSet) -> Option<IpAddr> {
         let mut farthest = None;
         for hop in self.hops.iter().map_while(|hop| *hop) {
             farthest = Some(hop);
@@ -84,13 +84,13 @@ impl Forwarded {
     }
 
     /// Whether both headers agree on the proxy's immediate peer.
-    fn has_last(&self, real: IpAddr) -> bool {
+    fn is_last_hop(&self, real: IpAddr) -> bool {
         self.hops.first() == Some(&Some(real))
     }
 }
 
 /// Some proxies include the port.
-fn ip_of(text: &[u8]) -> Option<IpAddr> {
+fn parse_ip(text: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(text).ok()?.trim();
     let ip: Option<IpAddr> = text.parse().ok();
     ip.or_else(|| text.parse().ok().map(|addr: SocketAddr| addr.ip())).map(|ip| ip.to_canonical())
@@ -101,18 +101,19 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::networks::Block;
+    use crate::networks::Cidr;
 
     fn client(chain: &[&str], real: &str, trusted: &str) -> String {
         let real = Some(real.as_bytes()).filter(|real| !real.is_empty());
-        let told = Forwarded::by_headers(chain.iter().map(|line| line.as_bytes()), real, None);
-        let trusted = trusted.split_whitespace().map(|text| text.parse::<Block>().unwrap());
-        let client = told.client(&trusted.collect());
+        let forwarded =
+            Forwarded::from_headers(chain.iter().map(|line| line.as_bytes()), real, None);
+        let trusted = trusted.split_whitespace().map(|text| text.parse::<Cidr>().unwrap());
+        let client = forwarded.client(&trusted.collect());
         client.map_or_else(String::new, |client| client.ip().to_string())
     }
 
     #[test]
-    fn the_client_is_the_first_before_the_gateways() {
+    fn client_is_nearest_untrusted_hop() {
         assert_eq!(client(&["192.0.2.1, 203.0.113.7, 10.0.0.1"], "", ""), "203.0.113.7");
         assert_eq!(client(&["10.0.0.9, 10.0.0.1"], "", ""), "10.0.0.9");
         assert_eq!(client(&["203.0.113.7:4711"], "", ""), "203.0.113.7");
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_client_wrote_itself_is_not_believed() {
+    fn spoofed_headers_are_ignored() {
         // HAProxy adds a separate header line.
         assert_eq!(client(&["8.8.8.8", "203.0.113.7"], "", ""), "203.0.113.7");
         assert_eq!(client(&["8.8.8.8, 203.0.113.7:99"], "", ""), "203.0.113.7");

@@ -9,7 +9,7 @@ use crate::{
 
 /// A client's SEND awaiting a verdict ([`crate::effect::Effect::Moderate`]).
 #[derive(Clone, Debug)]
-pub struct Candidate {
+pub struct ModerationRequest {
     /// Identifies the request within its shard.
     pub number: u64,
     /// As the client sent it: no seq, no timestamp.
@@ -33,18 +33,18 @@ pub enum Verdict {
     /// Accept it unchanged.
     Pass,
     /// Accept it with this payload.
-    Change(Bytes),
+    Rewrite(Bytes),
     /// Reject it with this reason code.
-    Refuse(u8),
+    Reject(u8),
     /// The hook failed; [`crate::settings::Settings::hook_fail_open`] decides.
     Unknown,
 }
 
 /// A set of channel types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Kinds([u64; 4]);
+pub struct ChannelTypeSet([u64; 4]);
 
-impl Kinds {
+impl ChannelTypeSet {
     /// All channel types.
     pub const ALL: Self = Self([u64::MAX; 4]);
 
@@ -53,7 +53,7 @@ impl Kinds {
     }
 }
 
-impl FromIterator<u8> for Kinds {
+impl FromIterator<u8> for ChannelTypeSet {
     fn from_iter<T: IntoIterator<Item = u8>>(kinds: T) -> Self {
         let mut all = Self::default();
         for kind in kinds {
@@ -70,10 +70,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_has_what_was_put_in() {
-        let some: Kinds = [1, 2, 63, 64, 255].into_iter().collect();
+    fn set_contains_inserted_types() {
+        let some: ChannelTypeSet = [1, 2, 63, 64, 255].into_iter().collect();
         let has: Vec<u8> = (0..=255).filter(|kind| some.contains(*kind)).collect();
         assert_eq!(has, [1, 2, 63, 64, 255]);
-        assert!((0..=255).all(|kind| Kinds::ALL.contains(kind)));
+        assert!((0..=255).all(|kind| ChannelTypeSet::ALL.contains(kind)));
     }
 }

@@ -5,7 +5,7 @@ use std::{fmt, ops::Deref, sync::Arc};
 use indexmap::Equivalent;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::entry::AsText;
+use crate::entry::AsStr;
 
 /// The origin of message ID timestamps, in Unix ms.
 pub const MESSAGE_EPOCH_MS: i64 = 1_288_834_974_657;
@@ -70,73 +70,74 @@ pub fn fnv1a_64(bytes: &[u8]) -> u64 {
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
-pub struct SlotId(pub u16);
+pub struct RaftGroupId(pub u16);
 
-impl SlotId {
+impl RaftGroupId {
     /// The Raft group of a channel ID or uid: CRC-32 (IEEE) of its UTF-8 bytes modulo the group
     /// count.
-    pub fn of(id: &str, slot_count: u16) -> Self {
-        let slot = crc32fast::hash(id.as_bytes()) % u32::from(slot_count.max(1));
-        Self(u16::try_from(slot).unwrap_or(0))
+    pub fn of(id: &str, raft_group_count: u16) -> Self {
+        let raft_group = crc32fast::hash(id.as_bytes()) % u32::from(raft_group_count.max(1));
+        Self(u16::try_from(raft_group).unwrap_or(0))
     }
 }
 
 /// Maps slots, the hash buckets that the API shows, to Raft groups. Several slots may share a
 /// group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Slots {
-    pub count: u16,
+pub struct SlotLayout {
+    pub group_count: u16,
     /// A multiple of `group_count`.
-    pub number_count: u16,
+    pub slot_count: u16,
 }
 
-impl Slots {
+impl SlotLayout {
     /// One Raft group per slot.
-    pub fn single(count: u16) -> Self {
-        Self { count, number_count: count }
+    pub fn one_to_one(group_count: u16) -> Self {
+        Self { group_count, slot_count: group_count }
     }
 
     /// Divides the slots evenly among at least `groups_min` Raft groups, or one group per slot if
     /// there are too few slots.
-    pub fn shared(number_count: u16, wanted: u16) -> Self {
-        let divides = |count: &u16| number_count.is_multiple_of(*count);
-        let count = (wanted.max(1)..number_count).find(divides).unwrap_or(number_count);
-        Self { count, number_count }
+    pub fn shared(slot_count: u16, groups_min: u16) -> Self {
+        let divides = |count: &u16| slot_count.is_multiple_of(*count);
+        let group_count = (groups_min.max(1)..slot_count).find(divides).unwrap_or(slot_count);
+        Self { group_count, slot_count }
     }
 
     /// The Raft group of a channel ID or uid.
-    pub fn of(self, id: &str) -> SlotId {
-        SlotId::of(id, self.count)
+    pub fn group_of(self, id: &str) -> RaftGroupId {
+        RaftGroupId::of(id, self.group_count)
     }
 
     /// The slot of a channel ID or uid.
-    pub fn number_of(self, id: &str) -> u16 {
-        SlotId::of(id, self.number_count).0
+    pub fn slot_of(self, id: &str) -> u16 {
+        RaftGroupId::of(id, self.slot_count).0
     }
 
     /// The Raft group of a slot, or `None` if the slot is out of range.
-    pub fn numbered(self, number: u16) -> Option<SlotId> {
-        (number < self.number_count).then(|| SlotId(number % self.count.max(1)))
+    pub fn group_of_slot(self, number: u16) -> Option<RaftGroupId> {
+        (number < self.slot_count).then(|| RaftGroupId(number % self.group_count.max(1)))
     }
 
     /// The slots of a Raft group.
-    pub fn numbers(self, slot: SlotId) -> impl Iterator<Item = u16> {
-        (slot.0..self.number_count).step_by(self.count.max(1).into())
+    pub fn slots_in(self, raft_group: RaftGroupId) -> impl Iterator<Item = u16> {
+        (raft_group.0..self.slot_count).step_by(self.group_count.max(1).into())
     }
 
     /// Describes a Raft group to operators by listing its slots.
-    pub fn name(self, slot: SlotId) -> String {
-        let numbers: Vec<String> = self.numbers(slot).map(|number| number.to_string()).collect();
-        let word = if numbers.len() == 1 { "slot" } else { "slots" };
-        format!("{word} {}", numbers.join(", "))
+    pub fn describe(self, raft_group: RaftGroupId) -> String {
+        let numbers: Vec<String> =
+            self.slots_in(raft_group).map(|number| number.to_string()).collect();
+        let noun = if numbers.len() == 1 { "slot" } else { "slots" };
+        format!("{noun} {}", numbers.join(", "))
     }
 
-    pub fn share(self) -> u16 {
-        self.number_count / self.count.max(1)
+    pub fn slots_per_group(self) -> u16 {
+        self.slot_count / self.group_count.max(1)
     }
 }
 
-impl fmt::Display for SlotId {
+impl fmt::Display for RaftGroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Raft group {}", self.0)
     }
@@ -151,11 +152,11 @@ pub struct ShardId(pub u16);
 impl ShardId {
     /// The shard that hosts a Raft group on a node with `shard_count` shards. Shard 0 hosts the
     /// metadata group.
-    pub fn of(slot: SlotId, shard_count: u16) -> Self {
-        if slot == crate::shard::CLUSTER_SLOT {
+    pub fn of(raft_group: RaftGroupId, shard_count: u16) -> Self {
+        if raft_group == crate::shard::METADATA_GROUP {
             return Self(0);
         }
-        Self(slot.0 % shard_count.max(1))
+        Self(raft_group.0 % shard_count.max(1))
     }
 }
 
@@ -200,17 +201,17 @@ impl SessionAddr {
 pub struct ConnId(pub u64);
 
 impl ConnId {
-    const PLACE_BITS: u32 = 22;
+    const INDEX_BITS: u32 = 22;
     const SHARD_BITS: u32 = 10;
     const GENERATION_MASK: u64 = (1 << 20) - 1;
 
     /// Packs the fields. `generation` is truncated to 20 bits.
-    pub fn new(shard: ShardId, place: u32, generation: u32) -> Self {
-        let place = u64::from(place) & ((1 << Self::PLACE_BITS) - 1);
+    pub fn new(shard: ShardId, index: u32, generation: u32) -> Self {
+        let index = u64::from(index) & ((1 << Self::INDEX_BITS) - 1);
         let shard = u64::from(shard.0) & ((1 << Self::SHARD_BITS) - 1);
         let generation = u64::from(generation) & Self::GENERATION_MASK;
         Self(
-            generation << (Self::PLACE_BITS + Self::SHARD_BITS) | place << Self::SHARD_BITS | shard,
+            generation << (Self::INDEX_BITS + Self::SHARD_BITS) | index << Self::SHARD_BITS | shard,
         )
     }
 
@@ -220,8 +221,8 @@ impl ConnId {
     }
 
     /// The index in that shard's connection table.
-    pub fn place(self) -> usize {
-        ((self.0 >> Self::SHARD_BITS) & ((1 << Self::PLACE_BITS) - 1)) as usize
+    pub fn index(self) -> usize {
+        ((self.0 >> Self::SHARD_BITS) & ((1 << Self::INDEX_BITS) - 1)) as usize
     }
 }
 
@@ -246,7 +247,7 @@ pub struct LogId {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct ChannelId {
     /// The stored ID; for a person channel, both uids joined by `@`.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub id: Name,
     /// The channel type, 0..=255 (docs/protocol.md#channel-types).
     pub kind: u8,
@@ -259,8 +260,8 @@ impl ChannelId {
     }
 
     /// The Raft group that owns the channel.
-    pub fn slot(&self, slot_count: u16) -> SlotId {
-        SlotId::of(&self.id, slot_count)
+    pub fn raft_group(&self, raft_group_count: u16) -> RaftGroupId {
+        RaftGroupId::of(&self.id, raft_group_count)
     }
 
     /// The base channel of a command channel, `None` for any other.
@@ -329,22 +330,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_id_gives_its_parts_back() {
+    fn conn_id_fields_round_trip() {
         let id = ConnId::new(ShardId(3), 4_000_000, 77);
-        assert_eq!((id.shard(), id.place()), (ShardId(3), 4_000_000));
+        assert_eq!((id.shard(), id.index()), (ShardId(3), 4_000_000));
         assert!(id.0 < 1 << 53);
     }
 
     #[test]
-    fn a_channel_is_found_by_its_parts() {
+    fn channel_ref_finds_channel_id() {
         let ids = (0..100).map(|n| ChannelId::new(format!("u{n}"), 1));
         let channels: crate::map::Set<ChannelId> = ids.collect();
-        let place_of = |id, kind| channels.get_index_of(&ChannelRef { id, kind });
-        assert_eq!([place_of("u7", 1), place_of("u7", 2), place_of("u", 1)], [Some(7), None, None]);
+        let index_of = |id, kind| channels.get_index_of(&ChannelRef { id, kind });
+        assert_eq!([index_of("u7", 1), index_of("u7", 2), index_of("u", 1)], [Some(7), None, None]);
     }
 
     #[test]
-    fn person_ids_follow_the_hashes() {
+    fn person_channel_is_ordered_by_hash() {
         assert_eq!(person_channel("u1", "u2"), "u2@u1");
         assert_eq!(person_channel("u2", "u1"), "u2@u1");
         assert_eq!(person_channel("alice", "bob"), "bob@alice");
@@ -352,12 +353,12 @@ mod tests {
     }
 
     #[test]
-    fn one_pair_has_one_channel_even_when_the_hashes_collide() {
+    fn person_channel_is_unique_on_hash_collision() {
         assert_eq!(person_channel("plumless", "buckeroo"), person_channel("buckeroo", "plumless"));
     }
 
     #[test]
-    fn the_peer_is_found_from_either_side() {
+    fn person_peer_is_symmetric() {
         assert_eq!(person_peer("u2@u1", "u1"), "u2");
         assert_eq!(person_peer("u2@u1", "u2"), "u1");
         assert_eq!(person_peer("u1@u1", "u1"), "u1");

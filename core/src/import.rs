@@ -6,7 +6,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::{
     channel_info::List,
-    entry::{AsText, AsTexts},
+    entry::{AsStr, AsStrList},
     id::{ChannelId, Name},
 };
 
@@ -18,7 +18,7 @@ pub enum Import {
     Messages { channel: ChannelId, messages: Vec<ImportedMessage> },
     /// Overwrites conversations of a user.
     Conversations {
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         uid: Name,
         rows: Vec<ImportedConversation>,
     },
@@ -27,12 +27,12 @@ pub enum Import {
         channel: ChannelId,
         list: List,
         /// Never blank.
-        #[rkyv(with = AsTexts)]
+        #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
     },
     /// Overwrites a user's device.
     Device {
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         uid: Name,
         device_flag: u8,
         /// 0 slave, 1 master.
@@ -51,10 +51,10 @@ pub struct ImportedMessage {
     pub id: i64,
     /// Unix seconds.
     pub timestamp: i64,
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub from: Name,
     /// The sender's idempotency key; may be empty.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub client_msg_no: Name,
     /// Bits of [`crate::message::flag`].
     pub flags: u8,
@@ -63,7 +63,7 @@ pub struct ImportedMessage {
     /// Seconds; stored only.
     pub expire: u32,
     /// The topic; may be empty.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub topic: Name,
     /// Plaintext content.
     pub payload: Bytes,

@@ -19,10 +19,10 @@ use rkyv::{
 
 use crate::{
     entry::ConversationAction,
-    envelope::{Content, Envelope, Question, SendOutcome, ShardRequest, ShardResponse},
+    envelope::{BatchContent, Envelope, RemoteLookup, SendOutcome, ShardRequest, ShardResponse},
     request::{Failure, Reply, Request},
-    scan::ScanOf,
-    stream::StreamRefusal,
+    scan::ScanQuery,
+    stream::StreamError,
 };
 
 /// The only supported record version.
@@ -31,13 +31,13 @@ pub const VERSION: u8 = 1;
 /// This release's capability level; the first release has 0. 1: [`Envelope::Missed`]; 2:
 /// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendRewritten`]; 4: flow
 /// control; 5: atomic updates.
-pub const READS: u64 = 5;
+pub const CAPABILITY_LEVEL: u64 = 5;
 /// The level of [`Request::SetFlag`] and [`Request::SwapClusterKeys`].
 const ATOMIC_UPDATES: u64 = 5;
 /// The level of [`Envelope::Credit`], cached member sets and bulk pushes.
 pub(crate) const FLOW_CONTROL: u64 = 4;
 /// The level of [`Envelope::SendRewritten`].
-pub(crate) const CHANGED: u64 = 3;
+pub(crate) const HOOK_REWRITES: u64 = 3;
 /// The level of envelopes that never leave their node.
 const NODE_LOCAL: u64 = u64::MAX;
 /// The response ID of a greeting, which matches no pending request.
@@ -47,7 +47,7 @@ const GREETING: u64 = u64::MAX;
 /// the frame size limits messages.
 pub const RECORD_SIZE_MAX: usize = 15 << 20;
 
-const HEAD_SIZE: usize = 5;
+const HEADER_SIZE: usize = 5;
 
 /// An envelope encoding or decoding error.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum LinkError {
     Version(u8),
     /// A record's declared size exceeds the remaining input.
     #[error("truncated record")]
-    Cut,
+    Truncated,
     #[error("malformed envelope: {0}")]
     Malformed(rancor::Error),
 }
@@ -67,71 +67,75 @@ pub enum LinkError {
 pub fn greeting() -> Envelope {
     Envelope::Response {
         id: GREETING,
-        response: Box::new(ShardResponse::Reply(Reply::LastSeq(READS))),
+        response: Box::new(ShardResponse::Reply(Reply::LastSeq(CAPABILITY_LEVEL))),
     }
 }
 
 /// The capability level in a greeting, or `None` for any other envelope.
-pub fn reads(envelope: &Envelope) -> Option<u64> {
+pub fn advertised_level(envelope: &Envelope) -> Option<u64> {
     if let Envelope::Response { id: GREETING, response } = envelope
-        && let ShardResponse::Reply(Reply::LastSeq(reads)) = **response
+        && let ShardResponse::Reply(Reply::LastSeq(level)) = **response
     {
-        return Some(reads);
+        return Some(level);
     }
     None
 }
 
 /// The level ([`CAPABILITY_LEVEL`]) that a node needs to decode this envelope. This match and those
 /// below are exhaustive so that a new variant cannot default to 0.
-pub fn needs(envelope: &Envelope) -> u64 {
+pub fn required_level(envelope: &Envelope) -> u64 {
     match envelope {
         Envelope::Send { .. }
-        | Envelope::Left { .. }
+        | Envelope::SessionClosed { .. }
         | Envelope::Delivered { .. }
-        | Envelope::NotHome { .. }
-        | Envelope::OutboxTaken { .. }
+        | Envelope::NotOwner { .. }
+        | Envelope::OutboxAck { .. }
         | Envelope::Leader { .. }
         | Envelope::Resumed { .. }
         | Envelope::Announce { .. } => 0,
         Envelope::Missed { .. } => 1,
         Envelope::Undelivered { .. } => 2,
-        Envelope::SendChanged { .. } => CHANGED,
+        Envelope::SendRewritten { .. } => HOOK_REWRITES,
         Envelope::Credit { .. }
         | Envelope::Stalled { .. }
         | Envelope::UndeliveredOmitted { .. } => FLOW_CONTROL,
-        Envelope::Spent(_) => NODE_LOCAL,
+        Envelope::RateUsage(_) => NODE_LOCAL,
         Envelope::Sent { outcome, .. } => match outcome {
-            SendOutcome::Done { .. } | SendOutcome::Again => 0,
+            SendOutcome::Done { .. } | SendOutcome::Retry => 0,
         },
-        Envelope::Request { request, .. } => needed_by(request),
-        Envelope::Response { response, .. } => needed_by_response(response),
-        Envelope::Parcel { content, .. } => needed_by_content(content),
+        Envelope::Request { request, .. } => request_level(request),
+        Envelope::Response { response, .. } => response_level(response),
+        Envelope::DeliveryBatch { content, .. } => content_level(content),
         Envelope::Outbox { changes, .. } => {
-            changes.iter().map(|change| needed_by_action(change.action)).max().unwrap_or(0)
+            changes.iter().map(|change| action_level(change.action)).max().unwrap_or(0)
         }
     }
 }
 
 /// The level that all nodes support once the cluster writes this entry format, even before their
 /// greetings arrive.
-pub(crate) fn implied_by(format: u8) -> u64 {
+pub(crate) fn level_implied_by(format: u8) -> u64 {
     if format >= 3 { 2 } else { 0 }
 }
 
 /// The level that a node needs to decode this request.
-pub(crate) fn needed_by(request: &ShardRequest) -> u64 {
+pub(crate) fn request_level(request: &ShardRequest) -> u64 {
     match request {
-        ShardRequest::Login(_) | ShardRequest::Absent { .. } | ShardRequest::Recipients { .. } => 0,
+        ShardRequest::Login(_) | ShardRequest::Offline { .. } | ShardRequest::Recipients { .. } => {
+            0
+        }
         ShardRequest::JwtLogin(_) => 3,
         ShardRequest::Online { .. } => FLOW_CONTROL,
-        ShardRequest::Question(question) => match question {
-            Question::Person { .. } | Question::Member { .. } | Question::Commands { .. } => 0,
+        ShardRequest::Lookup(lookup) => match lookup {
+            RemoteLookup::Person { .. }
+            | RemoteLookup::Member { .. }
+            | RemoteLookup::Commands { .. } => 0,
         },
-        ShardRequest::Api(request) => needed_by_api(request),
+        ShardRequest::Api(request) => api_request_level(request),
     }
 }
 
-fn needed_by_api(request: &Request) -> u64 {
+fn api_request_level(request: &Request) -> u64 {
     match request {
         Request::WriteChannel { .. }
         | Request::Disband { .. }
@@ -142,8 +146,8 @@ fn needed_by_api(request: &Request) -> u64 {
         | Request::LastSeq { .. }
         | Request::Messages { .. }
         | Request::Summaries { .. }
-        | Request::KnownSummaries { .. }
-        | Request::Homes
+        | Request::CachedSummaries { .. }
+        | Request::Leaders
         | Request::SetToken { .. }
         | Request::QuitDevices { .. }
         | Request::Online { .. }
@@ -151,11 +155,11 @@ fn needed_by_api(request: &Request) -> u64 {
         | Request::DeleteConversation { .. }
         | Request::Conversations { .. }
         | Request::Connections
-        | Request::EndConnection { .. }
-        | Request::Vars
+        | Request::CloseConnection { .. }
+        | Request::Metrics
         | Request::WriteClusterKeys { .. }
         | Request::ReadClusterKeys { .. }
-        | Request::ChangeSystems { .. }
+        | Request::ChangeSystemAccounts { .. }
         | Request::Find { .. }
         | Request::StreamEvent(_)
         | Request::ClaimStream(_)
@@ -167,59 +171,59 @@ fn needed_by_api(request: &Request) -> u64 {
         | Request::AckCommand { .. }
         | Request::ReadRecipients { .. }
         | Request::Import(_) => 0,
-        Request::CacheSystems { .. }
+        Request::CacheSystemAccounts { .. }
         | Request::CommandPositions { .. }
         | Request::ChangeDevice(_)
         | Request::Busiest
         | Request::TrySend { .. }
         | Request::AppendClusterKey { .. }
         | Request::Unread { .. }
-        | Request::KeepUnread { .. }
-        | Request::Untold { .. } => 2,
+        | Request::CacheUnread { .. }
+        | Request::PendingWebhooks { .. } => 2,
         Request::SetFlag { .. } | Request::SwapClusterKeys(_) => ATOMIC_UPDATES,
         Request::Throttled => NODE_LOCAL,
-        Request::Scan(scan) => match scan.what {
-            ScanOf::List { .. }
-            | ScanOf::Channels { .. }
-            | ScanOf::ChannelsOf { .. }
-            | ScanOf::Users { .. }
-            | ScanOf::User { .. }
-            | ScanOf::Devices { .. }
-            | ScanOf::DevicesOf { .. }
-            | ScanOf::Conversations { .. }
-            | ScanOf::ChannelMessages { .. }
-            | ScanOf::Messages { .. } => 0,
+        Request::Scan(scan) => match scan.query {
+            ScanQuery::List { .. }
+            | ScanQuery::Channels { .. }
+            | ScanQuery::ChannelsOf { .. }
+            | ScanQuery::Users { .. }
+            | ScanQuery::User { .. }
+            | ScanQuery::Devices { .. }
+            | ScanQuery::DevicesOf { .. }
+            | ScanQuery::Conversations { .. }
+            | ScanQuery::ChannelMessages { .. }
+            | ScanQuery::Messages { .. } => 0,
         },
     }
 }
 
-fn needed_by_response(response: &ShardResponse) -> u64 {
+fn response_level(response: &ShardResponse) -> u64 {
     match response {
-        ShardResponse::Welcome { .. }
+        ShardResponse::LoginAccepted { .. }
         | ShardResponse::Code(_)
         | ShardResponse::NotLeader
-        | ShardResponse::OpensSender
+        | ShardResponse::CreateSenderCursor
         | ShardResponse::Uids(_) => 0,
-        ShardResponse::Reply(reply) => needed_by_reply(reply),
+        ShardResponse::Reply(reply) => reply_level(reply),
     }
 }
 
-fn needed_by_reply(reply: &Reply) -> u64 {
+fn reply_level(reply: &Reply) -> u64 {
     match reply {
         Reply::Done
-        | Reply::Refused(_)
+        | Reply::Rejected(_)
         | Reply::Sent { .. }
         | Reply::LastSeq(_)
         | Reply::Messages(_)
         | Reply::Summaries(_)
-        | Reply::KnownSummaries(_)
-        | Reply::Homes(_)
+        | Reply::CachedSummaries(_)
+        | Reply::Leaders(_)
         | Reply::List(_)
         | Reply::Info(_)
         | Reply::Online(_)
         | Reply::Conversations(_)
         | Reply::Connections(_)
-        | Reply::Vars(_)
+        | Reply::Metrics(_)
         | Reply::ClusterKeys(_)
         | Reply::Found(_)
         | Reply::Event(_)
@@ -229,7 +233,7 @@ fn needed_by_reply(reply: &Reply) -> u64 {
         Reply::CommandPositions(_)
         | Reply::Busiest(_)
         | Reply::Unread(_)
-        | Reply::Untold { .. } => 2,
+        | Reply::PendingWebhooks { .. } => 2,
         Reply::Throttled(_) => NODE_LOCAL,
         Reply::Failed(failure) => match failure {
             Failure::Timeout
@@ -240,36 +244,36 @@ fn needed_by_reply(reply: &Reply) -> u64 {
             Failure::Conflict => ATOMIC_UPDATES,
             Failure::Unsupported | Failure::DiskFull => NODE_LOCAL,
         },
-        Reply::StreamRefused(refusal) => match refusal {
-            StreamRefusal::Closed
-            | StreamRefusal::Mismatch
-            | StreamRefusal::TooLarge
-            | StreamRefusal::TooManyLanes
-            | StreamRefusal::Unclaimed => 0,
+        Reply::StreamRejected(rejection) => match rejection {
+            StreamError::Closed
+            | StreamError::Mismatch
+            | StreamError::TooLarge
+            | StreamError::TooManySubstreams
+            | StreamError::Unclaimed => 0,
         },
     }
 }
 
-fn needed_by_content(content: &Content) -> u64 {
+fn content_level(content: &BatchContent) -> u64 {
     match content {
-        Content::Deliver { .. }
-        | Content::FanOut { .. }
-        | Content::Push { .. }
-        | Content::Kick { .. }
-        | Content::EndSessions { .. }
-        | Content::SendBan { .. }
-        | Content::Systems { .. } => 0,
-        Content::DeviceNamed { .. } => 2,
-        Content::BulkPush { .. }
-        | Content::Members(_)
-        | Content::ForgetMembers { .. }
-        | Content::DeliverCached { .. }
-        | Content::FindOnline { .. }
-        | Content::FindOnlineCached { .. } => FLOW_CONTROL,
+        BatchContent::Deliver { .. }
+        | BatchContent::FanOut { .. }
+        | BatchContent::Push { .. }
+        | BatchContent::Kick { .. }
+        | BatchContent::CloseSessions { .. }
+        | BatchContent::SendBan { .. }
+        | BatchContent::SystemAccounts { .. } => 0,
+        BatchContent::DeviceRegistered { .. } => 2,
+        BatchContent::BulkPush { .. }
+        | BatchContent::Members(_)
+        | BatchContent::EvictMembers { .. }
+        | BatchContent::DeliverCached { .. }
+        | BatchContent::FindOnline { .. }
+        | BatchContent::FindOnlineCached { .. } => FLOW_CONTROL,
     }
 }
 
-fn needed_by_action(action: ConversationAction) -> u64 {
+fn action_level(action: ConversationAction) -> u64 {
     match action {
         ConversationAction::OpenIfAbsent { .. }
         | ConversationAction::Reopen { .. }
@@ -281,23 +285,23 @@ fn needed_by_action(action: ConversationAction) -> u64 {
         | ConversationAction::Leave
         | ConversationAction::Hide
         | ConversationAction::Show
-        | ConversationAction::Begin { .. } => 2,
+        | ConversationAction::CreateCursor { .. } => 2,
     }
 }
 
 /// Appends an archive to a buffer, with positions relative to `start`.
-struct Tail<'a> {
+struct AppendWriter<'a> {
     bytes: &'a mut Vec<u8>,
     start: usize,
 }
 
-impl Positional for Tail<'_> {
+impl Positional for AppendWriter<'_> {
     fn pos(&self) -> usize {
         self.bytes.len() - self.start
     }
 }
 
-impl Writer<rancor::Error> for Tail<'_> {
+impl Writer<rancor::Error> for AppendWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), rancor::Error> {
         self.bytes.extend_from_slice(bytes);
         Ok(())
@@ -312,7 +316,7 @@ pub fn push(out: &mut Vec<u8>, envelope: &Envelope) -> Result<(), LinkError> {
     let before = out.len();
     out.extend_from_slice(&[VERSION, 0, 0, 0, 0]);
     let start = out.len();
-    let written = rkyv::api::high::to_bytes_in(envelope, Tail { bytes: out, start });
+    let written = rkyv::api::high::to_bytes_in(envelope, AppendWriter { bytes: out, start });
     if let Err(error) = written {
         out.truncate(before);
         return Err(LinkError::Malformed(error));
@@ -351,12 +355,13 @@ pub fn decode(bytes: &Bytes) -> Result<Vec<Envelope>, LinkError> {
         if *version != VERSION {
             return Err(LinkError::Version(*version));
         }
-        let (size, after) = after.split_first_chunk::<{ HEAD_SIZE - 1 }>().ok_or(LinkError::Cut)?;
+        let (size, after) =
+            after.split_first_chunk::<{ HEADER_SIZE - 1 }>().ok_or(LinkError::Truncated)?;
         let size = usize::try_from(u32::from_le_bytes(*size)).unwrap_or(usize::MAX);
         if size > RECORD_SIZE_MAX {
             return Err(LinkError::TooLarge(size));
         }
-        let archive = after.get(..size).ok_or(LinkError::Cut)?;
+        let archive = after.get(..size).ok_or(LinkError::Truncated)?;
         let envelope = rkyv::from_bytes::<Envelope, rancor::Error>(archive);
         envelopes.push(envelope.map_err(LinkError::Malformed)?);
         rest = after.get(size..).unwrap_or_default();
@@ -371,7 +376,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        envelope::{Announced, Except, SendTask},
+        envelope::{AnnouncedSession, Except, SendTask},
         id::{ConnId, NodeId, SessionAddr},
         message::Message,
     };
@@ -379,28 +384,28 @@ mod tests {
     /// An archived enum is as large as its largest variant. Mixed-version clusters work only while
     /// these sizes match the first release.
     #[test]
-    fn what_was_added_makes_nothing_larger_that_the_first_release_reads() {
+    fn archived_sizes_match_first_release() {
         assert_eq!(size_of::<Archived<Envelope>>(), 167);
         assert_eq!(size_of::<Archived<ShardRequest>>(), 42);
         assert_eq!(size_of::<Archived<ShardResponse>>(), 27);
         assert_eq!(size_of::<Archived<Request>>(), 35);
         assert_eq!(size_of::<Archived<Reply>>(), 18);
-        assert_eq!(size_of::<Archived<Content>>(), 115);
+        assert_eq!(size_of::<Archived<BatchContent>>(), 115);
         assert_eq!(size_of::<Archived<SendTask>>(), 146);
         assert_eq!(size_of::<Archived<Message>>(), 88);
-        assert_eq!(size_of::<Archived<Question>>(), 19);
-        assert_eq!(size_of::<Archived<Announced>>(), 34);
+        assert_eq!(size_of::<Archived<RemoteLookup>>(), 19);
+        assert_eq!(size_of::<Archived<AnnouncedSession>>(), 34);
     }
 
     #[test]
-    fn an_envelope_needs_the_level_of_what_it_contains() {
-        let content = Content::DeviceNamed { conn: ConnId(7) };
-        assert_eq!(needs(&Envelope::Parcel { receipt: None, content }), 2);
+    fn required_level_includes_nested_types() {
+        let content = BatchContent::DeviceRegistered { conn: ConnId(7) };
+        assert_eq!(required_level(&Envelope::DeliveryBatch { receipt: None, content }), 2);
         let response = Box::new(ShardResponse::Reply(Reply::Unread(None)));
-        assert_eq!(needs(&Envelope::Response { id: 1, response }), 2);
+        assert_eq!(required_level(&Envelope::Response { id: 1, response }), 2);
         let request = ShardRequest::Api(Request::Unread { uid: "ann".into(), new: None });
-        assert_eq!(needed_by(&request), implied_by(3));
-        assert_eq!(needs(&greeting()), 0);
+        assert_eq!(request_level(&request), level_implied_by(3));
+        assert_eq!(required_level(&greeting()), 0);
     }
 
     /// The first release's definition.
@@ -412,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_release_reads_who_gets_no_recv() {
+    fn except_encoding_matches_first_release() {
         let session = SessionAddr { node: NodeId(1001), conn: ConnId(7) };
         let since = Except::Since { ms: -5, sender: Some(session) };
         for (now, first) in [

@@ -65,8 +65,8 @@ fn merged<'a>(
     added: &'a [Member],
     removed: &[Member],
 ) -> Vec<Member> {
-    let kept = old.filter(|member| removed.binary_search(member).is_err());
-    let mut members: Vec<Member> = kept.chain(added).cloned().collect();
+    let retained = old.filter(|member| removed.binary_search(member).is_err());
+    let mut members: Vec<Member> = retained.chain(added).cloned().collect();
     members.sort();
     members.dedup();
     members
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_copies_one_bucket() {
+    fn change_copies_one_bucket() {
         let old = MemberSet::new(names(0..10_000));
         let new = old.changed(Difference { added: names([10_000]), removed: Vec::new() });
         let pairs = old.0.buckets.iter().zip(&new.0.buckets);

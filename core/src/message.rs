@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::{
     channel_info::kind,
-    entry::AsText,
+    entry::AsStr,
     id::{ChannelId, Name, OptionalName, SYSTEM_UID, person_peer},
     wire::frame::RecvHead,
 };
@@ -41,10 +41,10 @@ pub struct Message {
     pub seq: u64,
     pub channel: ChannelId,
     /// The sender; `____system` for system messages.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub from: Name,
     /// The sender's idempotency key. An empty key disables deduplication.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub client_msg_no: Name,
     /// Bits of [`flag`].
     pub flags: u8,
@@ -55,15 +55,15 @@ pub struct Message {
     /// Unix time in seconds: the time of the entry that stored it.
     pub timestamp: i64,
     /// Present if the topic setting bit is set.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub topic: OptionalName,
     /// The stream number of SENDs of protocol 2..=4 with the stream bit.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub stream_no: OptionalName,
     /// The channel ID that recipients see, if it cannot be derived from the stored ID (API command
     /// messages show the base channel, docs/http-api.md#send). Not stored.
-    #[rkyv(with = rkyv::with::Map<AsText>)]
-    pub shown: Option<Name>,
+    #[rkyv(with = rkyv::with::Map<AsStr>)]
+    pub display_channel_id: Option<Name>,
     /// Plaintext content.
     pub payload: Bytes,
 }
@@ -76,15 +76,24 @@ impl Message {
 
     /// The approximate size in memory in bytes, including IDs and names.
     pub(crate) fn size(&self) -> usize {
-        let Self { channel, from, client_msg_no, topic, stream_no, shown, payload, .. } = self;
+        let Self {
+            channel,
+            from,
+            client_msg_no,
+            topic,
+            stream_no,
+            display_channel_id,
+            payload,
+            ..
+        } = self;
         let names: [&str; _] = [&channel.id, from, client_msg_no, topic, stream_no];
-        let names = names.into_iter().chain(shown.as_deref());
+        let names = names.into_iter().chain(display_channel_id.as_deref());
         160 + payload.len() + names.map(str::len).sum::<usize>()
     }
 
     /// Whether it fits in every recipient's RECV. No recipient sees a channel ID longer than the
     /// stored one.
-    pub(crate) fn fits(&self, is_encrypted: bool) -> bool {
+    pub(crate) fn fits_in_frame(&self, is_encrypted: bool) -> bool {
         let head = RecvHead {
             setting: self.setting,
             from_uid: &self.from,
@@ -102,9 +111,9 @@ impl Message {
     }
 
     /// The channel ID as the sender specified it.
-    pub fn addressed(&self) -> &str {
+    pub fn sender_channel_id(&self) -> &str {
         let stored = &*self.channel.id;
-        match (&self.shown, self.channel.kind) {
+        match (&self.display_channel_id, self.channel.kind) {
             (Some(shown), _) => shown,
             (None, kind::PERSON) => person_peer(stored, &self.from),
             (None, kind::AGENT) => stored.split_once('@').map_or(stored, |(_, agent)| agent),
@@ -114,8 +123,8 @@ impl Message {
 
     /// The channel ID that `receiver` sees in a RECV
     /// (docs/messages.md#channel-as-receivers-see-it).
-    pub(crate) fn channel_shown_to(&self, receiver: &str) -> &str {
-        let addressed = self.addressed();
+    pub(crate) fn channel_id_for(&self, receiver: &str) -> &str {
+        let addressed = self.sender_channel_id();
         if self.channel.kind == kind::PERSON && addressed == receiver {
             if &*self.from == SYSTEM_UID { "" } else { &self.from }
         } else {
@@ -145,7 +154,7 @@ impl Message {
             timestamp: 0,
             topic: "".into(),
             stream_no: "".into(),
-            shown: None,
+            display_channel_id: None,
             payload: Bytes::new(),
         }
     }

@@ -8,7 +8,7 @@ use std::{
 /// The key for per-address limits: an IPv4 address or an IPv6 /64 prefix, as assigned to one ISP
 /// customer. IPv4-mapped addresses (`::ffff:…`) count as IPv4.
 #[must_use]
-pub fn customer(ip: IpAddr) -> IpAddr {
+pub fn client_prefix(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V4(ip) => IpAddr::V4(ip),
         IpAddr::V6(ip) => IpAddr::V6(Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64))),
@@ -17,11 +17,11 @@ pub fn customer(ip: IpAddr) -> IpAddr {
 
 /// A set of CIDR blocks. The empty set matches non-public addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Networks(Vec<Block>);
+pub struct CidrSet(Vec<Cidr>);
 
 /// A CIDR block, such as `10.0.0.0/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Block {
+pub struct Cidr {
     net: IpAddr,
     bits: u8,
 }
@@ -29,9 +29,9 @@ pub struct Block {
 /// An invalid CIDR string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected an IP address or ADDRESS/BITS")]
-pub struct BlockError;
+pub struct ParseCidrError;
 
-impl Networks {
+impl CidrSet {
     /// Whether `ip` is in one of the blocks. The empty set matches loopback, private, link-local
     /// and unique-local addresses. IPv4-mapped addresses (`::ffff:…`) count as IPv4.
     #[must_use]
@@ -49,13 +49,13 @@ impl Networks {
     }
 }
 
-impl FromIterator<Block> for Networks {
-    fn from_iter<T: IntoIterator<Item = Block>>(blocks: T) -> Self {
+impl FromIterator<Cidr> for CidrSet {
+    fn from_iter<T: IntoIterator<Item = Cidr>>(blocks: T) -> Self {
         Self(blocks.into_iter().collect())
     }
 }
 
-impl Block {
+impl Cidr {
     fn contains(self, ip: IpAddr) -> bool {
         match (self.net, ip) {
             (IpAddr::V4(net), IpAddr::V4(ip)) => {
@@ -71,20 +71,20 @@ impl Block {
     }
 }
 
-impl FromStr for Block {
-    type Err = BlockError;
+impl FromStr for Cidr {
+    type Err = ParseCidrError;
 
     /// Parses an address with an optional prefix length.
-    fn from_str(text: &str) -> Result<Self, BlockError> {
+    fn from_str(text: &str) -> Result<Self, ParseCidrError> {
         let (ip, bits) = match text.split_once('/') {
-            Some((ip, bits)) => (ip, Some(bits.parse::<u8>().map_err(|_| BlockError)?)),
+            Some((ip, bits)) => (ip, Some(bits.parse::<u8>().map_err(|_| ParseCidrError)?)),
             None => (text, None),
         };
-        let net: IpAddr = ip.parse().map_err(|_| BlockError)?;
-        let most = if net.is_ipv4() { 32 } else { 128 };
-        let bits = bits.unwrap_or(most);
-        if bits > most {
-            return Err(BlockError);
+        let net: IpAddr = ip.parse().map_err(|_| ParseCidrError)?;
+        let bits_max = if net.is_ipv4() { 32 } else { 128 };
+        let bits = bits.unwrap_or(bits_max);
+        if bits > bits_max {
+            return Err(ParseCidrError);
         }
         // `::ffff:10.0.0.0/104` is `10.0.0.0/8`.
         match (net.to_canonical(), bits.checked_sub(96)) {
@@ -104,12 +104,12 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn nets(blocks: &[&str]) -> Networks {
-        blocks.iter().map(|text| text.parse::<Block>().unwrap()).collect()
+    fn nets(blocks: &[&str]) -> CidrSet {
+        blocks.iter().map(|text| text.parse::<Cidr>().unwrap()).collect()
     }
 
     #[test]
-    fn blocks_hold_what_is_in_them() {
+    fn blocks_match_by_prefix() {
         let some = nets(&["10.2.0.0/15", "fd00::/8", "1.2.3.4", "::ffff:9.0.0.0/104"]);
         for inside in
             ["10.2.0.1", "10.3.255.255", "fdab::1", "1.2.3.4", "::ffff:1.2.3.4", "9.255.0.1"]
@@ -125,15 +125,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_block_is_refused() {
+    fn invalid_cidr_is_rejected() {
         for text in ["", "10.0.0.0/33", "x", "1.2.3.4/", "::1/129", "1.2.3.4/-1", "1.2.3/8"] {
-            assert_eq!(text.parse::<Block>(), Err(BlockError), "{text}");
+            assert_eq!(text.parse::<Cidr>(), Err(ParseCidrError), "{text}");
         }
     }
 
     #[test]
-    fn without_blocks_private_addresses_are_meant() {
-        let none = Networks::default();
+    fn empty_set_matches_private_addresses() {
+        let none = CidrSet::default();
         for inside in ["127.0.0.1", "192.168.1.1", "10.0.0.1", "172.17.0.1", "::1", "fd00::1"] {
             assert!(none.contains(ip(inside)), "{inside}");
         }

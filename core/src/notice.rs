@@ -8,8 +8,8 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::{
-    entry::{AsText, AsTexts},
-    id::{ChannelId, Name, SlotId},
+    entry::{AsStr, AsStrList},
+    id::{ChannelId, Name, RaftGroupId},
     message::SharedMessage,
     row::Row,
 };
@@ -17,7 +17,7 @@ use crate::{
 /// Bits that select a message's webhook events. In entries they share a byte with
 /// [`crate::message::flag`]. The leader sets them from its configuration when proposing, so that
 /// all replicas agree. They are not stored with the message.
-pub mod tell {
+pub mod webhook_flag {
     /// msg.notify.
     pub const STORED: u8 = 0x40;
     /// msg.offline, for recipients without a master session.
@@ -28,21 +28,21 @@ pub mod tell {
 
 /// The persistent form of a webhook event.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Notice {
+pub enum WebhookRecord {
     /// A message was stored. Its payload is read from the history.
     Stored {
         channel: ChannelId,
         seq: u64,
         /// Bits of [`webhook_flag`].
-        tells: u8,
+        webhook_flags: u8,
         /// Explicit recipients; empty means the channel's.
-        #[rkyv(with = AsTexts)]
+        #[rkyv(with = AsStrList)]
         recipients: Vec<Name>,
     },
     /// A session opened or closed: an item of user.onlinestatus.
     Status {
         /// The item (docs/http-api.md#useronlinestatus).
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         item: Name,
     },
 }
@@ -50,16 +50,16 @@ pub enum Notice {
 /// A malformed webhook record.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to decode webhook event: {0}")]
-pub struct NoticeError(String);
+pub struct WebhookRecordError(String);
 
-impl Notice {
+impl WebhookRecord {
     /// Encodes the record for its row.
     ///
     /// # Errors
     /// Allocation failed.
-    pub fn encode(&self) -> Result<Bytes, NoticeError> {
+    pub fn encode(&self) -> Result<Bytes, WebhookRecordError> {
         let bytes =
-            rkyv::to_bytes::<rancor::Error>(self).map_err(|e| NoticeError(e.to_string()))?;
+            rkyv::to_bytes::<rancor::Error>(self).map_err(|e| WebhookRecordError(e.to_string()))?;
         Ok(Bytes::copy_from_slice(&bytes))
     }
 
@@ -67,31 +67,32 @@ impl Notice {
     ///
     /// # Errors
     /// The record is malformed.
-    pub fn decode(bytes: &[u8]) -> Result<Self, NoticeError> {
-        rkyv::from_bytes::<Self, rancor::Error>(bytes).map_err(|e| NoticeError(e.to_string()))
+    pub fn decode(bytes: &[u8]) -> Result<Self, WebhookRecordError> {
+        rkyv::from_bytes::<Self, rancor::Error>(bytes)
+            .map_err(|e| WebhookRecordError(e.to_string()))
     }
 }
 
 /// A row of the webhook queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NoticeRow {
+pub struct WebhookRow {
     /// The cumulative size of the group's events up to and including this one, so that the size of
     /// a range is a subtraction.
     pub total: u64,
     /// Unix ms of its entry.
     pub time_ms: i64,
     /// [`WebhookRecord::encode`].
-    pub notice: Bytes,
+    pub record: Bytes,
 }
 
-impl NoticeRow {
+impl WebhookRow {
     /// The accounted bytes per row, in addition to the record.
     pub const OVERHEAD: u64 = 40;
 }
 
 /// The bounds of a Raft group's webhook queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoticeHead {
+pub struct WebhookQueueHead {
     /// The oldest event's number; equals [`WebhookQueueHead::next`] if the queue is empty.
     pub first: u64,
     /// The next number to assign.
@@ -99,16 +100,16 @@ pub struct NoticeHead {
     /// [`WebhookRow::total`] of the last event added.
     pub total: u64,
     /// [`WebhookRow::total`] of the last event removed.
-    pub gone: u64,
+    pub removed: u64,
 }
 
-impl Default for NoticeHead {
+impl Default for WebhookQueueHead {
     fn default() -> Self {
-        Self { first: 1, next: 1, total: 0, gone: 0 }
+        Self { first: 1, next: 1, total: 0, removed: 0 }
     }
 }
 
-impl NoticeHead {
+impl WebhookQueueHead {
     /// The number of queued events.
     pub fn count(&self) -> u64 {
         self.next.saturating_sub(self.first)
@@ -116,7 +117,7 @@ impl NoticeHead {
 
     /// The size of the queue in bytes.
     pub fn size(&self) -> u64 {
-        self.total.saturating_sub(self.gone)
+        self.total.saturating_sub(self.removed)
     }
 
     /// Numbers an entry's events and appends their rows. Returns the events for the leader to
@@ -124,25 +125,25 @@ impl NoticeHead {
     pub(crate) fn add(
         &mut self,
         time_ms: i64,
-        new: Vec<NewNotice>,
+        new: Vec<NewWebhook>,
         rows: &mut Vec<Row>,
-    ) -> Vec<StoredNotice> {
+    ) -> Vec<QueuedWebhook> {
         if new.is_empty() {
             return Vec::new();
         }
         let mut added = Vec::with_capacity(new.len());
-        for (notice, message) in new {
+        for (record, message) in new {
             // Only allocation can fail here, in which case the process is about to abort.
-            let Ok(bytes) = notice.encode() else { continue };
+            let Ok(bytes) = record.encode() else { continue };
             let size = u64::try_from(bytes.len()).unwrap_or(0);
-            self.total += size + NoticeRow::OVERHEAD;
+            self.total += size + WebhookRow::OVERHEAD;
             let (number, total) = (self.next, self.total);
             self.next += 1;
-            let row = NoticeRow { total, time_ms, notice: bytes };
-            rows.push(Row::Notice { number, row: Some(row) });
-            added.push(StoredNotice { number, total, time_ms, notice: Some(notice), message });
+            let row = WebhookRow { total, time_ms, record: bytes };
+            rows.push(Row::Webhook { number, row: Some(row) });
+            added.push(QueuedWebhook { number, total, time_ms, record: Some(record), message });
         }
-        rows.push(Row::NoticeHead(*self));
+        rows.push(Row::WebhookQueueHead(*self));
         added
     }
 
@@ -152,49 +153,49 @@ impl NoticeHead {
         if end <= self.first {
             return;
         }
-        rows.extend((self.first..end).map(|number| Row::Notice { number, row: None }));
+        rows.extend((self.first..end).map(|number| Row::Webhook { number, row: None }));
         self.first = end;
-        self.gone = total.clamp(self.gone, self.total);
-        rows.push(Row::NoticeHead(*self));
+        self.removed = total.clamp(self.removed, self.total);
+        rows.push(Row::WebhookQueueHead(*self));
     }
 }
 
 /// An event produced during apply, with its message.
-pub(crate) type NewNotice = (Notice, Option<SharedMessage>);
+pub(crate) type NewWebhook = (WebhookRecord, Option<SharedMessage>);
 
 /// An event read from the queue.
 #[derive(Clone, Debug)]
-pub struct StoredNotice {
+pub struct QueuedWebhook {
     pub number: u64,
     /// [`WebhookRow::total`].
     pub total: u64,
     /// Unix ms of its entry.
     pub time_ms: i64,
     /// `None` if it failed to decode.
-    pub notice: Option<Notice>,
+    pub record: Option<WebhookRecord>,
     /// The message of a [`WebhookRecord::Stored`], if requested and found.
     pub message: Option<SharedMessage>,
 }
 
 /// Events numbered from here on are not persisted, so their delivery is best effort.
-pub(crate) const WITHOUT_ROW: u64 = 1 << 63;
+pub(crate) const TRANSIENT_BASE: u64 = 1 << 63;
 
 /// A webhook event to send, with the identifiers needed to acknowledge it.
 #[derive(Clone, Debug)]
 pub struct Dispatch {
-    pub slot: SlotId,
+    pub raft_group: RaftGroupId,
     /// Identifies this shard's period of leadership. Echoed in
     /// [`crate::effect::Event::Dispatched`].
     pub incarnation: u64,
     /// Also echoed.
     pub number: u64,
-    pub what: WebhookEvent,
+    pub event: WebhookEvent,
 }
 
 impl Dispatch {
     /// Whether the event is persisted until the endpoint accepts it.
-    pub fn has_row(&self) -> bool {
-        self.number < WITHOUT_ROW
+    pub fn is_durable(&self) -> bool {
+        self.number < TRANSIENT_BASE
     }
 }
 
@@ -219,13 +220,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_notice_comes_back_from_its_bytes() {
+    fn record_round_trips() {
         let channel = ChannelId::new("g", 2);
         let recipients = vec!["a".into(), "b".into()];
-        let stored = Notice::Stored { channel, seq: 7, tells: tell::ALL, recipients };
-        for notice in [stored, Notice::Status { item: "u-0-1-2-1-1".into() }] {
-            assert_eq!(Notice::decode(&notice.encode().unwrap()).unwrap(), notice);
+        let stored =
+            WebhookRecord::Stored { channel, seq: 7, webhook_flags: webhook_flag::ALL, recipients };
+        for record in [stored, WebhookRecord::Status { item: "u-0-1-2-1-1".into() }] {
+            assert_eq!(WebhookRecord::decode(&record.encode().unwrap()).unwrap(), record);
         }
-        assert!(Notice::decode(b"none").is_err());
+        assert!(WebhookRecord::decode(b"none").is_err());
     }
 }

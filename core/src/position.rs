@@ -77,13 +77,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_pushed_in_order_is_read() {
+    fn in_order_acks_advance_position() {
         assert_eq!(after(&[4, 5, 6]), (6, 0, 0));
         assert_eq!(after(&[1, 3, 4, 4]), (4, 0, 0));
     }
 
     #[test]
-    fn what_was_missed_before_a_push_is_still_to_come() {
+    fn gap_before_push_stays_unread() {
         let position =
             [9, 10, 11].into_iter().fold(CommandPosition::at(3), |p, n| p.acknowledge(n));
         let missing: Vec<u64> = (1..=13).filter(|seq| !position.has(*seq)).collect();
@@ -93,14 +93,14 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgements_may_come_in_any_order() {
+    fn acks_may_arrive_out_of_order() {
         assert_eq!(after(&[6, 5, 4]), (6, 0, 0));
         assert_eq!(after(&[5, 7, 6]), (3, 5, 7), "the older range is dropped");
         assert_eq!(after(&[9, 6]), (3, 8, 9));
     }
 
     #[test]
-    fn what_was_fetched_is_acknowledged_once() {
+    fn fetch_is_acknowledged_once() {
         let fetched = CommandPosition { fetched_to: 8, ..CommandPosition::at(3) };
         assert_eq!(fetched.ack_fetched(), CommandPosition::at(8));
         assert_eq!(CommandPosition::at(9).ack_fetched(), CommandPosition::at(9));

@@ -30,7 +30,7 @@ fn memory(begin: *const u8, size: usize) {
     let end = begin.addr().saturating_add(size.min(SIZE_MAX));
     let mut line = begin.addr() & !(LINE_SIZE - 1);
     while line < end {
-        ask_for(line);
+        prefetch_line(line);
         line += LINE_SIZE;
     }
 }
@@ -38,7 +38,7 @@ fn memory(begin: *const u8, size: usize) {
 #[cfg(target_arch = "x86_64")]
 #[inline]
 #[expect(unsafe_code, reason = "the instruction has no stable intrinsic")]
-fn ask_for(address: usize) {
+fn prefetch_line(address: usize) {
     // SAFETY: a hint. It changes no memory, register or flag, and never faults.
     unsafe {
         std::arch::asm!("prefetchw [{}]", in(reg) address, options(nomem, nostack, preserves_flags))
@@ -46,4 +46,4 @@ fn ask_for(address: usize) {
 }
 
 #[cfg(not(target_arch = "x86_64"))]
-const fn ask_for(_: usize) {}
+const fn prefetch_line(_: usize) {}

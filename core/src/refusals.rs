@@ -8,7 +8,7 @@ use foldhash::fast::FixedState;
 use crate::{code::Code, map::Map};
 
 /// How long a repeat is suppressed.
-const PAUSE_MS: u64 = 60_000;
+const SUPPRESS_MS: u64 = 60_000;
 /// The number of rejections tracked. While none has expired, new ones are not logged.
 const COUNT_MAX: usize = 1_024;
 /// Names are truncated to this many characters.
@@ -16,36 +16,44 @@ const NAME_SIZE_MAX: usize = 64;
 
 /// The time at which each rejection was last logged, keyed by its hash.
 #[derive(Debug, Default)]
-pub struct Refusals(Map<u64, u64>);
+pub struct RejectionLog(Map<u64, u64>);
 
-impl Refusals {
+impl RejectionLog {
     /// Returns the log line for a rejection, unless it is suppressed. `client` may be untrusted
     /// input.
-    pub fn tell(&mut self, what: &str, who: &str, why: &str, now_ms: u64) -> Option<String> {
-        if !self.is_news((what, who, why), now_ms) {
+    pub fn line(
+        &mut self,
+        operation: &str,
+        client: &str,
+        reason: &str,
+        now_ms: u64,
+    ) -> Option<String> {
+        if !self.should_log((operation, client, reason), now_ms) {
             return None;
         }
-        let who: String = who.chars().take(NAME_SIZE_MAX).collect();
-        Some(format!("request rejected operation={what:?} client={who:?} reason={why:?}"))
+        let client: String = client.chars().take(NAME_SIZE_MAX).collect();
+        Some(format!(
+            "request rejected operation={operation:?} client={client:?} reason={reason:?}"
+        ))
     }
 
     /// Whether a warning about this topic is due.
-    pub fn reminds(&mut self, about: impl Hash, now_ms: u64) -> bool {
-        self.is_news(("hint", about), now_ms)
+    pub fn should_warn(&mut self, topic: impl Hash, now_ms: u64) -> bool {
+        self.should_log(("hint", topic), now_ms)
     }
 
-    fn is_news(&mut self, refusal: impl Hash, now_ms: u64) -> bool {
-        let refusal = FixedState::default().hash_one(refusal);
-        let is_old = |told_ms: &u64| told_ms + PAUSE_MS <= now_ms;
-        if self.0.get(&refusal).is_some_and(|told_ms| !is_old(told_ms)) {
+    fn should_log(&mut self, key: impl Hash, now_ms: u64) -> bool {
+        let key = FixedState::default().hash_one(key);
+        let is_expired = |logged_ms: &u64| logged_ms + SUPPRESS_MS <= now_ms;
+        if self.0.get(&key).is_some_and(|logged_ms| !is_expired(logged_ms)) {
             return false;
         }
         if self.0.len() >= COUNT_MAX {
-            self.0.retain(|_, told_ms| !is_old(told_ms));
+            self.0.retain(|_, logged_ms| !is_expired(logged_ms));
         }
         let has_room = self.0.len() < COUNT_MAX;
         if has_room {
-            self.0.insert(refusal, now_ms);
+            self.0.insert(key, now_ms);
         }
         has_room
     }
@@ -92,13 +100,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_told_once_in_a_while_and_a_flood_is_bounded() {
-        let mut refusals = Refusals::default();
-        assert!(refusals.is_news(1, 0) && refusals.is_news(2, 0));
-        assert!(!refusals.is_news(1, PAUSE_MS - 1));
-        assert!(refusals.is_news(1, PAUSE_MS));
-        let told = (10..100_000).filter(|n| refusals.is_news(*n, PAUSE_MS)).count();
-        assert_eq!(told, COUNT_MAX - 1);
-        assert!(refusals.is_news(5, 2 * PAUSE_MS));
+    fn repeats_and_floods_are_suppressed() {
+        let mut log = RejectionLog::default();
+        assert!(log.should_log(1, 0) && log.should_log(2, 0));
+        assert!(!log.should_log(1, SUPPRESS_MS - 1));
+        assert!(log.should_log(1, SUPPRESS_MS));
+        let logged = (10..100_000).filter(|n| log.should_log(*n, SUPPRESS_MS)).count();
+        assert_eq!(logged, COUNT_MAX - 1);
+        assert!(log.should_log(5, 2 * SUPPRESS_MS));
     }
 }

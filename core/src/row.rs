@@ -8,19 +8,21 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-pub use self::read::{ChannelRows, Read, Rows, SlotRows, Sought, Summary, SummaryQuery, UserRows};
+pub use self::read::{
+    ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery, UserRows,
+};
 use crate::{
     channel_info::{ChannelInfo, List},
-    id::{ChannelId, LogId, Name, SlotId},
+    id::{ChannelId, LogId, Name, RaftGroupId},
     message::SharedMessage,
-    notice::{NoticeHead, NoticeRow},
+    notice::{WebhookQueueHead, WebhookRow},
     position::CommandPosition,
     stream::{StreamKey, StreamPart},
 };
 
 /// A row's creation and update times. Rows written by the first release have neither.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Times {
+pub struct Timestamps {
     /// Unix nanoseconds; 0 if unknown. The sub-millisecond digits are a hash of the row's key, so
     /// that rows of one entry get distinct values for pagination (docs/http-api.md#data-pages).
     pub created_ns: i64,
@@ -28,9 +30,9 @@ pub struct Times {
     pub updated_ms: i64,
 }
 
-impl Times {
+impl Timestamps {
     /// Returns the timestamps after a write at `time_ms`.
-    pub fn write(self, key: &[&[u8]], time_ms: i64) -> Self {
+    pub fn touch(self, key: &[&[u8]], time_ms: i64) -> Self {
         let created_ns = match self.created_ns {
             0 => {
                 let mut hash = crc32fast::Hasher::new();
@@ -53,7 +55,7 @@ pub struct Device {
     /// An empty token disables login.
     pub token: String,
     /// When it was registered.
-    pub times: Times,
+    pub times: Timestamps,
 }
 
 impl Device {
@@ -64,7 +66,7 @@ impl Device {
 
 /// A row that is indexed by creation time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Dated {
+pub enum TimeIndexed {
     /// A channel with flags.
     Channel(ChannelId),
     /// A user with a device.
@@ -97,7 +99,7 @@ impl Conversation {
     pub const LEFT: u64 = u64::MAX - 1;
 
     /// Orders a user's rows by update time and then creation time, newest first.
-    pub fn by_touch((a_id, a): (&ChannelId, &Self), (b_id, b): (&ChannelId, &Self)) -> Ordering {
+    pub fn by_recency((a_id, a): (&ChannelId, &Self), (b_id, b): (&ChannelId, &Self)) -> Ordering {
         (b.updated_ms, b.created_ms, b_id).cmp(&(a.updated_ms, a.created_ms, a_id))
     }
 
@@ -119,7 +121,7 @@ impl Conversation {
 
 /// The positions that determine a conversation's unread count.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct ConversationEnd {
+pub struct UnreadRange {
     pub channel: ChannelId,
     /// The channel's last seq.
     pub last_seq: u64,
@@ -158,7 +160,7 @@ pub enum Row {
         channel: ChannelId,
         info: ChannelInfo,
         /// When they were set.
-        times: Times,
+        times: Timestamps,
     },
     /// An element of a list of a channel.
     ListItem {
@@ -187,7 +189,7 @@ pub enum Row {
         uid: Name,
         device_id: Name,
         /// Unix ms of its last request for command messages; `None` deletes the row.
-        asked_ms: Option<i64>,
+        requested_ms: Option<i64>,
     },
     /// A registered device's cursor in a command channel, if it differs from the user's.
     CommandPosition {
@@ -206,7 +208,7 @@ pub enum Row {
     },
     /// Changes for another Raft group, retained until it commits them. `None` deletes the row.
     Outbox {
-        target: SlotId,
+        target: RaftGroupId,
         /// The index of the entry that created it.
         index: u64,
         /// An archived `Vec<ConversationChange>`.
@@ -214,34 +216,34 @@ pub enum Row {
     },
     /// The progress in applying `source`'s outbox.
     Received {
-        source: SlotId,
+        source: RaftGroupId,
         /// The index of the last applied row.
         index: u64,
     },
     /// A key of the metadata group.
     ClusterKey { key: String, value: Bytes },
     /// Deletes a metadata key.
-    NoClusterKey { key: String },
+    DeleteClusterKey { key: String },
     /// The last Raft membership, opaque to the core.
     Membership(Bytes),
     /// Part of a stream. Never deleted.
     Stream { stream: StreamKey, part: StreamPart },
     /// An entry in the creation time index. Written once, with the row that it refers to.
-    Dated {
-        what: Dated,
+    TimeIndex {
+        target: TimeIndexed,
         /// The target's [`Timestamps::created_ns`].
         created_ns: i64,
     },
     /// A queued webhook event; `None` deletes it.
-    Notice { number: u64, row: Option<NoticeRow> },
+    Webhook { number: u64, row: Option<WebhookRow> },
     /// The bounds of the webhook queue.
-    NoticeHead(NoticeHead),
+    WebhookQueueHead(WebhookQueueHead),
 }
 
 /// Rows and an applied position that are written atomically.
 #[derive(Clone, Debug)]
 pub struct Persist {
-    pub slot: SlotId,
+    pub raft_group: RaftGroupId,
     /// The entry that produced the rows.
     pub applied: LogId,
     /// The changes, in order.
@@ -268,19 +270,19 @@ impl Row {
             Self::Outbox { changes, .. } => 32 + changes.as_ref().map_or(0, Bytes::len),
             Self::Received { .. } => 32,
             Self::ClusterKey { key, value } => 32 + key.len() + value.len(),
-            Self::NoClusterKey { key } => 32 + key.len(),
+            Self::DeleteClusterKey { key } => 32 + key.len(),
             Self::Membership(bytes) => 32 + bytes.len(),
             Self::Stream { stream, part } => {
                 32 + stream.channel.id.len() + stream.client_msg_no.len() + part.size()
             }
-            Self::Dated { what, .. } => {
-                32 + match what {
-                    Dated::Channel(channel) => channel.id.len(),
-                    Dated::User(uid) | Dated::Device(uid, _) => uid.len(),
+            Self::TimeIndex { target, .. } => {
+                32 + match target {
+                    TimeIndexed::Channel(channel) => channel.id.len(),
+                    TimeIndexed::User(uid) | TimeIndexed::Device(uid, _) => uid.len(),
                 }
             }
-            Self::Notice { row, .. } => 48 + row.as_ref().map_or(0, |row| row.notice.len()),
-            Self::NoticeHead(_) => 48,
+            Self::Webhook { row, .. } => 48 + row.as_ref().map_or(0, |row| row.record.len()),
+            Self::WebhookQueueHead(_) => 48,
         }
     }
 }

@@ -7,17 +7,17 @@ use rkyv::{Archive, Deserialize, Serialize, with};
 
 use crate::{
     channel_info::{ChannelInfo, List},
-    entry::{AsCount, AsText, NamedTimes, Shared},
-    id::{ChannelId, Name, SlotId},
+    entry::{AsCount, AsStr, NamedTimes, Shared},
+    id::{ChannelId, Name, RaftGroupId},
     message::{Message, SharedMessage},
-    row::{Conversation, Times},
+    row::{Conversation, Timestamps},
 };
 
 /// One page of a search.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Scan {
-    pub slot: SlotId,
-    pub what: ScanOf,
+    pub raft_group: RaftGroupId,
+    pub query: ScanQuery,
     /// The previous page's cursor ([`ScanPage::next`]), or `None` for the first page.
     pub after: Option<Bytes>,
     /// The row limit. A short or empty page is not necessarily the last.
@@ -27,38 +27,35 @@ pub struct Scan {
 
 /// The rows to scan, and their order.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum ScanOf {
+pub enum ScanQuery {
     /// The entries of a channel list, by uid → [`ScanRows::List`].
     List { channel: ChannelId, list: List },
     /// Channels that have flags, by [`Timestamps::created_ns`] → [`ScanRows::Channels`].
-    Channels {
-        made: Made,
-        filter: ChannelFilter,
-    },
+    Channels { created: TimeRange, filter: ChannelFilter },
     /// Channels with this ID that have flags, by type → [`ScanRows::Channels`].
     ChannelsOf {
         /// The stored ID.
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         id: Name,
         filter: ChannelFilter,
     },
     /// Users with a device, by first registration → [`ScanRows::Users`].
-    Users { made: Made },
+    Users { created: TimeRange },
     /// One user → [`ScanRows::Users`].
     User {
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         uid: Name,
     },
     /// Devices, by [`Timestamps::created_ns`] → [`ScanRows::Devices`].
     Devices {
         /// When they were registered.
-        made: Made,
+        created: TimeRange,
         /// An optional filter.
         device_flag: Option<u8>,
     },
     /// The devices of one user, by flag → [`ScanRows::Devices`].
     DevicesOf {
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         uid: Name,
         /// An optional filter.
         device_flag: Option<u8>,
@@ -96,7 +93,7 @@ pub enum ScanOf {
 
 /// A range of [`Timestamps::created_ns`] and a sort order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Made {
+pub struct TimeRange {
     /// The exclusive lower bound.
     pub after_ns: i64,
     /// The exclusive upper bound.
@@ -118,7 +115,7 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    pub fn holds(&self, number: u64) -> bool {
+    pub fn contains(&self, number: u64) -> bool {
         (self.min..=self.max).contains(&number)
     }
 }
@@ -140,9 +137,9 @@ pub struct ChannelFilter {
 /// The default matches all messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct MessageFilter {
-    #[rkyv(with = with::Map<AsText>)]
+    #[rkyv(with = with::Map<AsStr>)]
     pub from: Option<Name>,
-    #[rkyv(with = with::Map<AsText>)]
+    #[rkyv(with = with::Map<AsStr>)]
     pub client_msg_no: Option<Name>,
     pub id: Option<i64>,
     /// A substring of the payload.
@@ -150,8 +147,9 @@ pub struct MessageFilter {
 }
 
 impl MessageFilter {
-    pub fn takes(&self, message: &Message) -> bool {
-        let is_equal = |wanted: &Option<Name>, is: &Name| wanted.as_ref().is_none_or(|w| w == is);
+    pub fn matches(&self, message: &Message) -> bool {
+        let is_equal =
+            |expected: &Option<Name>, actual: &Name| expected.as_ref().is_none_or(|w| w == actual);
         is_equal(&self.from, &message.from)
             && is_equal(&self.client_msg_no, &message.client_msg_no)
             && self.id.is_none_or(|id| id == message.id)
@@ -159,7 +157,7 @@ impl MessageFilter {
     }
 
     /// Whether it matches every message.
-    pub fn is_open(&self) -> bool {
+    pub fn matches_all(&self) -> bool {
         *self == Self::default()
     }
 }
@@ -175,7 +173,7 @@ pub struct ChannelSummary {
     pub channel: ChannelId,
     pub info: ChannelInfo,
     /// When they were set.
-    pub times: Times,
+    pub times: Timestamps,
     pub members: u64,
     /// The length of the deny list.
     pub deny: u64,
@@ -190,17 +188,17 @@ pub struct ChannelSummary {
 /// A user in a scan result.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct UserSummary {
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub uid: Name,
     /// When the first device was registered, and when one changed last.
-    pub times: Times,
+    pub times: Timestamps,
     pub device_count: u64,
 }
 
 /// A device in a scan result. Never includes the token.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DeviceSummary {
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub uid: Name,
     pub device_flag: u8,
     /// 0 slave, 1 master.
@@ -208,13 +206,13 @@ pub struct DeviceSummary {
     /// Whether it has a token to log in with.
     pub has_token: bool,
     /// When it was registered.
-    pub times: Times,
+    pub times: Timestamps,
 }
 
 /// A conversation in a scan result.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConversationSummary {
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub uid: Name,
     /// The stored channel.
     pub channel: ChannelId,
@@ -251,16 +249,18 @@ impl Scan {
     pub fn size(&self) -> usize {
         let after = self.after.as_ref().map_or(0, Bytes::len);
         after
-            + match &self.what {
-                ScanOf::List { channel, .. } => channel.id.len(),
-                ScanOf::ChannelsOf { id, .. } => id.len(),
-                ScanOf::User { uid } | ScanOf::DevicesOf { uid, .. } => uid.len(),
-                ScanOf::ChannelMessages { channel, filter, .. } => channel.id.len() + filter.size(),
-                ScanOf::Messages { filter, .. } => filter.size(),
-                ScanOf::Channels { .. }
-                | ScanOf::Users { .. }
-                | ScanOf::Devices { .. }
-                | ScanOf::Conversations { .. } => 0,
+            + match &self.query {
+                ScanQuery::List { channel, .. } => channel.id.len(),
+                ScanQuery::ChannelsOf { id, .. } => id.len(),
+                ScanQuery::User { uid } | ScanQuery::DevicesOf { uid, .. } => uid.len(),
+                ScanQuery::ChannelMessages { channel, filter, .. } => {
+                    channel.id.len() + filter.size()
+                }
+                ScanQuery::Messages { filter, .. } => filter.size(),
+                ScanQuery::Channels { .. }
+                | ScanQuery::Users { .. }
+                | ScanQuery::Devices { .. }
+                | ScanQuery::Conversations { .. } => 0,
             }
     }
 }
@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_is_found_wherever_it_stands() {
+    fn substring_matches_at_any_offset() {
         assert!(contains(b"abc", b""));
         assert!(contains(b"abc", b"abc"));
         assert!(contains(b"abc", b"bc"));
@@ -287,9 +287,9 @@ mod tests {
     }
 
     #[test]
-    fn bounds_include_their_ends() {
+    fn bounds_are_inclusive() {
         let bounds = Bounds { min: 2, max: 3 };
-        assert_eq!([1, 2, 3, 4].map(|n| bounds.holds(n)), [false, true, true, false]);
-        assert!(Bounds::default().holds(u64::MAX));
+        assert_eq!([1, 2, 3, 4].map(|n| bounds.contains(n)), [false, true, true, false]);
+        assert!(Bounds::default().contains(u64::MAX));
     }
 }

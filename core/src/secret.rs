@@ -4,8 +4,8 @@ use subtle::ConstantTimeEq as _;
 
 /// Compares in constant time. Timing reveals only the length.
 #[must_use]
-pub fn is_same(given: &[u8], wanted: &[u8]) -> bool {
-    given.ct_eq(wanted).into()
+pub fn constant_time_eq(given: &[u8], expected: &[u8]) -> bool {
+    given.ct_eq(expected).into()
 }
 
 #[cfg(test)]
@@ -13,8 +13,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_whole_secret_is_the_same() {
-        assert!(is_same(b"abc", b"abc") && is_same(b"", b""));
-        assert!(!is_same(b"abd", b"abc") && !is_same(b"ab", b"abc") && !is_same(b"", b"abc"));
+    fn only_identical_secrets_are_equal() {
+        assert!(constant_time_eq(b"abc", b"abc") && constant_time_eq(b"", b""));
+        assert!(
+            !constant_time_eq(b"abd", b"abc")
+                && !constant_time_eq(b"ab", b"abc")
+                && !constant_time_eq(b"", b"abc")
+        );
     }
 }

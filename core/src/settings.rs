@@ -4,10 +4,10 @@ use crate::{
     budget::Budget,
     channel_info::kind,
     entry::DedupeWindow,
-    hook::Kinds,
+    hook::ChannelTypeSet,
     id::{Name, NodeId},
-    networks::Networks,
-    notice::tell,
+    networks::CidrSet,
+    notice::webhook_flag,
     token,
 };
 
@@ -19,7 +19,7 @@ pub struct Settings {
     /// Shards of this node.
     pub shard_count: u16,
     /// Raft groups in the cluster.
-    pub slot_count: u16,
+    pub raft_group_count: u16,
     /// CONNECT must carry the registered token (docs/protocol.md#log-in).
     pub token_auth: bool,
     /// Also accepts JWTs, which are verified outside the core.
@@ -39,7 +39,7 @@ pub struct Settings {
     /// No allow-list check for person channels.
     pub person_allow_off: bool,
     /// Proxies trusted to report client addresses (PROXY header, X-Forwarded-For, X-Real-IP).
-    pub trusted_proxies: Networks,
+    pub trusted_proxies: CidrSet,
     /// Counts connections per address, using the forwarded address for trusted proxies.
     pub counts_addresses: bool,
     /// The idle timeout of authenticated connections.
@@ -98,13 +98,13 @@ pub struct Settings {
     /// The maximum length of a channel ID as sent by a client.
     pub channel_id_size_max: usize,
     /// The enabled message webhooks: bits of [`crate::notice::webhook_flag`].
-    pub tells: u8,
+    pub webhook_flags: u8,
     /// Enables the online status webhook.
-    pub tells_status: bool,
+    pub status_webhook_on: bool,
     /// The size limit of each Raft group's webhook queue. The oldest events are dropped first.
-    pub notices_size_max: u64,
+    pub webhook_queue_size_max: u64,
     /// How long undelivered webhook events are retained.
-    pub notice_ms_max: i64,
+    pub webhook_retention_ms: i64,
     /// A datasource supplies system accounts (docs/http-api.md#datasource).
     pub has_datasource: bool,
     /// Moderation is enabled at startup ([`crate::effect::Event::Hooks`]).
@@ -112,7 +112,7 @@ pub struct Settings {
     /// The timeout for a hook's verdict.
     pub hook_ms: u64,
     /// Channel types that accept a send without a verdict. The others reject it (code 15).
-    pub hook_open: Kinds,
+    pub hook_fail_open: ChannelTypeSet,
     /// Enables message tracing ([`crate::effect::Effect::Trace`]).
     pub traces: bool,
 }
@@ -124,7 +124,7 @@ impl Settings {
     }
 
     /// Whether this token should also be verified as a JWT.
-    pub(crate) fn takes_jwt(&self, uid: &str, token: &str) -> bool {
+    pub(crate) fn should_verify_jwt(&self, uid: &str, token: &str) -> bool {
         self.jwt_on
             && self.token_auth
             && token::is_jwt(token)
@@ -133,8 +133,12 @@ impl Settings {
     }
 
     /// The webhook events for a message stored in this channel type (docs/http-api.md#webhooks).
-    pub(crate) fn tells_of(&self, channel_kind: u8) -> u8 {
-        if channel_kind == kind::AGENT { self.tells & !tell::OFFLINE } else { self.tells }
+    pub(crate) fn webhook_flags_for(&self, channel_kind: u8) -> u8 {
+        if channel_kind == kind::AGENT {
+            self.webhook_flags & !webhook_flag::OFFLINE
+        } else {
+            self.webhook_flags
+        }
     }
 }
 
@@ -144,7 +148,7 @@ impl Default for Settings {
         Self {
             node: NodeId(1001),
             shard_count: 1,
-            slot_count: 64,
+            raft_group_count: 64,
             token_auth: false,
             jwt_on: false,
             manager_uid: "____manager".into(),
@@ -154,7 +158,7 @@ impl Default for Settings {
             json_off: false,
             id_strings_on: false,
             person_allow_off: true,
-            trusted_proxies: Networks::default(),
+            trusted_proxies: CidrSet::default(),
             counts_addresses: false,
             idle_ms: 180_000,
             connect_ms: 2_000,
@@ -183,14 +187,14 @@ impl Default for Settings {
             sessions_per_user_max: 1_024,
             uid_size_max: 4_096,
             channel_id_size_max: 8_192,
-            tells: 0,
-            tells_status: false,
-            notices_size_max: 16 << 20,
-            notice_ms_max: 24 * 3_600_000,
+            webhook_flags: 0,
+            status_webhook_on: false,
+            webhook_queue_size_max: 16 << 20,
+            webhook_retention_ms: 24 * 3_600_000,
             has_datasource: false,
             has_hook: false,
             hook_ms: 1_250,
-            hook_open: Kinds::default(),
+            hook_fail_open: ChannelTypeSet::default(),
             traces: false,
         }
     }

@@ -16,30 +16,30 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
 pub use self::{
-    event::{EventAction, EventPlace, StreamAppend, StreamEvent, StreamRefusal},
-    view::{LaneView, Snapshot, StreamView},
+    event::{EventAck, EventAction, StreamAppend, StreamError, StreamEvent},
+    view::{Snapshot, StreamView, SubstreamView},
 };
 use crate::{
-    entry::AsText,
-    id::{ChannelId, Name, SlotId},
+    entry::AsStr,
+    id::{ChannelId, Name, RaftGroupId},
 };
 
 /// The default substream.
-pub const MAIN_LANE: &str = "main";
+pub const MAIN_SUBSTREAM: &str = "main";
 /// The substream that marks a message as complete.
-pub const FINISH_LANE: &str = "__finish__";
+pub const FINISH_SUBSTREAM: &str = "__finish__";
 /// The text limit per substream, in bytes. A delta that would exceed it is rejected.
 pub const TEXT_SIZE_MAX: u64 = 1 << 20;
 /// The limit on a stream's text and contents across all substreams, in bytes.
 pub(crate) const STREAM_SIZE_MAX: u64 = 4 << 20;
 /// The maximum number of substreams per stream.
-pub(crate) const LANE_COUNT_MAX: usize = 256;
+pub(crate) const SUBSTREAM_COUNT_MAX: usize = 256;
 /// The maximum length in bytes of a stream's `client_msg_no`, which is part of storage keys.
 pub const CLIENT_NO_SIZE_MAX: usize = 4 << 10;
 /// The age after which another channel may take over a claim.
-pub(crate) const CLAIM_MS: i64 = 24 * 60 * 60 * 1_000;
+pub(crate) const CLAIM_TTL_MS: i64 = 24 * 60 * 60 * 1_000;
 /// Event IDs are deduplicated within this many of the most recent text parts.
-pub const PARTS_REMEMBERED: usize = 4;
+pub const DEDUPE_PARTS: usize = 4;
 /// The maximum number of streams in one [`crate::request::Request::Streams`].
 pub const STREAMS_PER_READ_MAX: usize = 1_000;
 
@@ -48,7 +48,7 @@ pub const STREAMS_PER_READ_MAX: usize = 1_000;
 pub struct StreamKey {
     /// The message's stored channel; empty for a claim.
     pub channel: ChannelId,
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub client_msg_no: Name,
 }
 
@@ -64,15 +64,15 @@ impl StreamKey {
     }
 
     /// The Raft group that owns the stream.
-    pub fn slot(&self, slot_count: u16) -> SlotId {
+    pub fn raft_group(&self, raft_group_count: u16) -> RaftGroupId {
         let id = if self.channel.id.is_empty() { &self.client_msg_no } else { &self.channel.id };
-        SlotId::of(id, slot_count)
+        RaftGroupId::of(id, raft_group_count)
     }
 }
 
 /// The lifecycle state of a substream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum LaneStatus {
+pub enum SubstreamStatus {
     /// Accepts further events.
     #[default]
     Open,
@@ -83,7 +83,7 @@ pub enum LaneStatus {
     Cancelled,
 }
 
-impl LaneStatus {
+impl SubstreamStatus {
     /// Its name in the API.
     pub fn name(self) -> &'static str {
         match self {
@@ -95,16 +95,16 @@ impl LaneStatus {
     }
 
     /// Whether the substream can no longer change.
-    pub fn is_end(self) -> bool {
+    pub fn is_terminal(self) -> bool {
         self != Self::Open
     }
 }
 
 /// Stream-level metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Head {
+pub struct StreamHead {
     /// The message's sender; empty if unknown.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub from: Name,
     /// 0 if unknown.
     pub message_id: i64,
@@ -120,7 +120,7 @@ pub struct Head {
     pub owner: ChannelId,
 }
 
-impl Default for Head {
+impl Default for StreamHead {
     fn default() -> Self {
         Self {
             from: "".into(),
@@ -136,7 +136,7 @@ impl Default for Head {
 
 /// The location of a substream's stored snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Source {
+pub enum SnapshotSource {
     #[default]
     None,
     /// The substream's text.
@@ -149,21 +149,21 @@ pub enum Source {
 
 /// A substream's metadata. Apart from the text size, it describes the last stored event.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Lane {
-    pub status: LaneStatus,
+pub struct Substream {
+    pub status: SubstreamStatus,
     /// The seq of the last stored event; 0 if there is none.
     pub seq: u64,
     /// That event's ID.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub event_id: Name,
     /// Its type, in lower case.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub event_type: Name,
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub visibility: Name,
     /// Unix ms.
     pub occurred_ms: i64,
-    pub snapshot: Source,
+    pub snapshot: SnapshotSource,
     /// Bytes of text.
     pub text_size: u64,
     /// The number of text parts started.
@@ -175,21 +175,21 @@ pub struct Lane {
     /// The end reason supplied by the caller.
     pub end_reason: u8,
     /// The error message supplied by the caller.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub error: Name,
 }
 
-impl Default for Lane {
+impl Default for Substream {
     fn default() -> Self {
         let empty: Name = "".into();
         Self {
-            status: LaneStatus::Open,
+            status: SubstreamStatus::Open,
             seq: 0,
             event_id: empty.clone(),
             event_type: empty.clone(),
             visibility: empty.clone(),
             occurred_ms: 0,
-            snapshot: Source::None,
+            snapshot: SnapshotSource::None,
             text_size: 0,
             part_count: 0,
             live_size: 0,
@@ -214,12 +214,12 @@ impl EventDigest {
     const START: u64 = 1;
 
     /// A marker for the request that carried the preceding event ([`StreamAppend::request`]).
-    pub(crate) fn of_request(request: u64) -> Self {
+    pub(crate) fn request_marker(request: u64) -> Self {
         Self { id: request, content: Self::REQUEST }
     }
 
     /// A marker for the part in which the substream's text starts. It comes first.
-    pub(crate) fn of_start(number: u32) -> Self {
+    pub(crate) fn start_marker(number: u32) -> Self {
         Self { id: number.into(), content: Self::START }
     }
 
@@ -238,12 +238,9 @@ impl EventDigest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamPart {
     /// Stream metadata.
-    Head(Head),
+    Head(StreamHead),
     /// Substream metadata.
-    Lane {
-        key: Name,
-        lane: Lane,
-    },
+    Substream { key: Name, substream: Substream },
     /// Part of a substream's text.
     Text {
         key: Name,
@@ -267,12 +264,12 @@ impl StreamPart {
     pub fn size(&self) -> usize {
         match self {
             Self::Head(head) => 64 + head.from.len() + head.owner.id.len(),
-            Self::Lane { key, lane } => {
+            Self::Substream { key, substream } => {
                 96 + key.len()
-                    + lane.event_id.len()
-                    + lane.event_type.len()
-                    + lane.visibility.len()
-                    + lane.error.len()
+                    + substream.event_id.len()
+                    + substream.event_type.len()
+                    + substream.visibility.len()
+                    + substream.error.len()
             }
             Self::Text { key, events, text, .. } => 16 + key.len() + 16 * events.len() + text.len(),
             Self::Content { key, json, .. } => 16 + key.len() + json.len(),

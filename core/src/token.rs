@@ -33,7 +33,7 @@ pub struct TokenGrant {
 
 /// The reason that a JWT was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TokenFault {
+pub enum TokenError {
     /// Not a JWT, or it has an unsupported critical header.
     Form,
     /// No key matches its `kid` and algorithm.
@@ -52,7 +52,7 @@ pub enum TokenFault {
     Unchecked,
 }
 
-impl TokenFault {
+impl TokenError {
     /// All errors in declaration order.
     pub const ALL: [Self; 8] = [
         Self::Form,
@@ -81,38 +81,34 @@ impl TokenFault {
     }
 
     /// A description for the log.
-    pub(crate) const fn why(self) -> &'static str {
+    pub(crate) const fn description(self) -> &'static str {
         match self {
             Self::Form => "malformed JWT",
             Self::Key => "no key matches the JWT's kid and algorithm",
             Self::Signature => "invalid JWT signature",
             Self::Time => "JWT has expired or is not yet valid",
-            Self::Issuer => {
-                "JWT does not match clientJwt.issuer or clientJwt.audience"
-            }
+            Self::Issuer => "JWT does not match clientJwt.issuer or clientJwt.audience",
             Self::Claims => "JWT claim is missing or has the wrong type (see clientJwt)",
             Self::User => "JWT was issued for another user or device flag",
-            Self::Unchecked => {
-                "JWT verification unavailable: keys not loaded or queue full"
-            }
+            Self::Unchecked => "JWT verification unavailable: keys not loaded or queue full",
         }
     }
 }
 
 /// Rejection counts by error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ByFault([u64; TokenFault::ALL.len()]);
+pub struct TokenErrorCounts([u64; TokenError::ALL.len()]);
 
-impl ByFault {
-    pub(crate) fn count(&mut self, fault: TokenFault) {
-        if let Some(count) = self.0.get_mut(fault as usize) {
+impl TokenErrorCounts {
+    pub(crate) fn increment(&mut self, error: TokenError) {
+        if let Some(count) = self.0.get_mut(error as usize) {
             *count += 1;
         }
     }
 
     #[must_use]
-    pub fn of(&self, fault: TokenFault) -> u64 {
-        self.0.get(fault as usize).copied().unwrap_or(0)
+    pub fn get(&self, error: TokenError) -> u64 {
+        self.0.get(error as usize).copied().unwrap_or(0)
     }
 }
 
@@ -121,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_three_parts_that_begin_with_an_object_are_a_jwt() {
+    fn jwt_is_detected_by_shape() {
         assert!(is_jwt("eyJhbGciOiJIUzI1NiJ9.e30.c2ln"));
         for other in ["", "secret-ann", "a.b.c", "eyJ", "eyJ.e30", "eyJ.e30.c.d"] {
             assert!(!is_jwt(other), "{other}");
@@ -130,10 +126,10 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_counted_apart() {
-        let mut counts = ByFault::default();
-        TokenFault::ALL.iter().for_each(|fault| counts.count(*fault));
-        counts.count(TokenFault::Key);
-        assert_eq!(TokenFault::ALL.map(|fault| counts.of(fault)), [1, 2, 1, 1, 1, 1, 1, 1]);
+    fn errors_are_counted_separately() {
+        let mut counts = TokenErrorCounts::default();
+        TokenError::ALL.iter().for_each(|error| counts.increment(*error));
+        counts.increment(TokenError::Key);
+        assert_eq!(TokenError::ALL.map(|error| counts.get(error)), [1, 2, 1, 1, 1, 1, 1, 1]);
     }
 }

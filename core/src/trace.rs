@@ -32,9 +32,9 @@ impl Action {
 
 /// A trace record. Contains identifiers, never the payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct TraceRecord {
     pub action: Action,
-    pub no: Name,
+    pub client_msg_no: Name,
     pub message_id: i64,
     /// 0 if not yet assigned or not stored.
     pub message_seq: u64,
@@ -45,11 +45,11 @@ pub struct Step {
     pub conn: Option<ConnId>,
 }
 
-impl Step {
+impl TraceRecord {
     pub fn new(action: Action, message: &Message, uid: &Name, conn: Option<ConnId>) -> Self {
         Self {
             action,
-            no: message.client_msg_no.clone(),
+            client_msg_no: message.client_msg_no.clone(),
             message_id: message.id,
             message_seq: message.seq,
             channel: message.channel.clone(),

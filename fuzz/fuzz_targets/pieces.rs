@@ -27,7 +27,7 @@ fn transcript(mut inbound: Inbound, bytes: &[u8], piece: usize) -> (Vec<String>,
 }
 
 /// Like [`transcript`], but drops the feed after each packet, leaving the remaining bytes buffered.
-fn held(mut inbound: Inbound, bytes: &[u8]) -> (Vec<String>, Vec<u8>) {
+fn buffered_transcript(mut inbound: Inbound, bytes: &[u8]) -> (Vec<String>, Vec<u8>) {
     let (mut seen, mut out) = (Vec::new(), Vec::new());
     let mut bytes = bytes.to_vec();
     let mut first = true;
@@ -51,5 +51,5 @@ pub fn check(inbound: Inbound, bytes: &[u8], piece: usize) {
     let whole = transcript(inbound.clone(), bytes, bytes.len());
     assert_eq!(transcript(inbound.clone(), bytes, 1), whole);
     assert_eq!(transcript(inbound.clone(), bytes, piece), whole);
-    assert_eq!(held(inbound, bytes), whole);
+    assert_eq!(buffered_transcript(inbound, bytes), whole);
 }

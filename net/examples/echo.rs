@@ -33,7 +33,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_core::effect::{Effect, Event, Executor, Inbox, Now, Outbox, Port, Stepped};
+use jindou_core::effect::{Effect, Event, Executor, Inbox, Now, Outbox, Port, StepOutcome};
 use jindou_net::{
     Admission, Driver, HttpRequest, HttpResponse, HttpService, HttpSettings, LocalBoxFuture,
     NetSettings, ShardContext, ShardsSettings, allowed_cpus, bind, probe, raise_open_files, start,
@@ -42,10 +42,10 @@ use jindou_net::{
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 fn main() -> Outcome {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
     raise_open_files()?;
-    match words.as_slice() {
+    match args.as_slice() {
         ["serve", address, driver, shards, cpu] => {
             serve(address.parse()?, driver, shards.parse()?, cpu.parse()?)
         }
@@ -57,12 +57,12 @@ fn main() -> Outcome {
     }
 }
 
-fn numbers(words: &[&str]) -> Outcome<Vec<usize>> {
-    Ok(words.iter().map(|word| word.parse()).collect::<Result<_, _>>()?)
+fn numbers(args: &[&str]) -> Outcome<Vec<usize>> {
+    Ok(args.iter().map(|arg| arg.parse()).collect::<Result<_, _>>()?)
 }
 
 /// Echoes input.
-fn echo(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
+fn echo(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
     for event in inbox.events.drain(..) {
         if let Event::Bytes { conn, range } = event {
             let start = outbox.bytes.len();
@@ -71,13 +71,13 @@ fn echo(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
             outbox.effects.push(Effect::Write { conn, range });
         }
     }
-    Stepped { more: false, wake_at_ms: None }
+    StepOutcome { more: false, wake_at_ms: None }
 }
 
-type Step = dyn FnMut(Now, &mut Inbox, &mut Outbox) -> Stepped;
+type Step = dyn FnMut(Now, &mut Inbox, &mut Outbox) -> StepOutcome;
 
 /// Sends all input to every connection.
-fn everyone() -> impl FnMut(Now, &mut Inbox, &mut Outbox) -> Stepped {
+fn broadcast() -> impl FnMut(Now, &mut Inbox, &mut Outbox) -> StepOutcome {
     let mut conns = std::collections::BTreeSet::new();
     move |_, inbox, outbox| {
         for event in inbox.events.drain(..) {
@@ -100,13 +100,13 @@ fn everyone() -> impl FnMut(Now, &mut Inbox, &mut Outbox) -> Stepped {
                 _ => {}
             }
         }
-        Stepped { more: false, wake_at_ms: None }
+        StepOutcome { more: false, wake_at_ms: None }
     }
 }
 
-struct Nobody;
+struct NoopExecutor;
 
-impl Executor for Nobody {
+impl Executor for NoopExecutor {
     fn perform(&mut self, effect: Effect) {
         if let Effect::Warn(text) = effect {
             eprintln!("{text}");
@@ -147,10 +147,10 @@ fn serve(address: SocketAddr, driver: &str, shard_count: u16, cpu: usize) -> Out
         let shard = usize::from(context.shard.0);
         let mut own = sockets.iter().filter_map(|of_port| of_port.get(shard)?.try_clone().ok());
         let machine: Box<Step> = match std::env::var_os("FANOUT") {
-            Some(_) => Box::new(everyone()),
+            Some(_) => Box::new(broadcast()),
             None => Box::new(echo),
         };
-        let driver = Driver::new(context, machine, Nobody);
+        let driver = Driver::new(context, machine, NoopExecutor);
         if let (Some(tcp), Some(http), Ok(driver)) = (own.next(), own.next(), driver) {
             let listening = handle.listen(tcp, Port::Tcp, clients.clone());
             let serving =
@@ -175,8 +175,8 @@ fn cpu_time(pid: &str) -> Outcome<f64> {
 fn resident(pid: &str) -> Outcome<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
     let line = text.lines().find(|line| line.starts_with("Rss:"));
-    let word = line.and_then(|line| line.split_whitespace().nth(1));
-    Ok(word.unwrap_or_default().parse::<u64>()? * 1024)
+    let arg = line.and_then(|line| line.split_whitespace().nth(1));
+    Ok(arg.unwrap_or_default().parse::<u64>()? * 1024)
 }
 
 /// Keeps `depth` messages in flight on each of `count` connections, with epoll.
@@ -197,10 +197,10 @@ fn http(address: SocketAddr, pid: &str, numbers: &[usize]) -> Outcome {
     probe.write_all(request.as_bytes())?;
     std::thread::sleep(Duration::from_millis(100));
     let mut buffer = [0; 4096];
-    let answer_size = probe.read(&mut buffer)?;
-    println!("{}", String::from_utf8_lossy(&buffer[..answer_size]));
+    let response_size = probe.read(&mut buffer)?;
+    println!("{}", String::from_utf8_lossy(&buffer[..response_size]));
     let message = request.repeat(depth).into_bytes();
-    measure(address, pid, count, seconds, cpu, &message, answer_size, depth)
+    measure(address, pid, count, seconds, cpu, &message, response_size, depth)
 }
 
 #[expect(clippy::too_many_arguments, reason = "an example")]
@@ -211,17 +211,17 @@ fn measure(
     seconds: usize,
     cpu: usize,
     message: &[u8],
-    answer_size: usize,
+    response_size: usize,
     depth: usize,
 ) -> Outcome {
     pin(cpu)?;
     let mut poller = Poller::new(count)?;
     let mut streams = Vec::new();
-    for place in 0..count {
+    for index in 0..count {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
-        poller.add(&stream, place)?;
+        poller.add(&stream, index)?;
         streams.push((stream, 0_usize));
     }
     for (stream, _) in &mut streams {
@@ -241,16 +241,16 @@ fn measure(
         if now >= end {
             break;
         }
-        for place in poller.wait()? {
-            let (stream, got) = &mut streams[place];
+        for index in poller.wait()? {
+            let (stream, got) = &mut streams[index];
             match stream.read(&mut buffer) {
                 Ok(0) => return Err("closed".into()),
                 Ok(size) => *got += size,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error.into()),
             }
-            if *got >= answer_size * depth {
-                *got -= answer_size * depth;
+            if *got >= response_size * depth {
+                *got -= response_size * depth;
                 operations += depth as u64;
                 stream.write_all(message)?;
             }
@@ -278,11 +278,11 @@ fn fanout(address: SocketAddr, pid: &str, numbers: &[usize]) -> Outcome {
     pin(cpu)?;
     let mut poller = Poller::new(count)?;
     let mut streams = Vec::new();
-    for place in 0..count {
+    for index in 0..count {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
-        poller.add(&stream, place)?;
+        poller.add(&stream, index)?;
         streams.push(stream);
     }
     std::thread::sleep(Duration::from_millis(200));
@@ -303,13 +303,13 @@ fn fanout(address: SocketAddr, pid: &str, numbers: &[usize]) -> Outcome {
         if now >= end {
             break;
         }
-        for place in poller.wait()? {
-            match streams[place].read(&mut buffer) {
+        for index in poller.wait()? {
+            match streams[index].read(&mut buffer) {
                 Ok(0) => return Err("closed".into()),
                 Ok(got) => {
                     bytes += got as u64;
                     reads += 1;
-                    if place == 0 {
+                    if index == 0 {
                         own += got;
                     }
                 }
@@ -393,9 +393,9 @@ impl Poller {
         Ok(Self { fd, events: vec![event; count.max(1)] })
     }
 
-    fn add(&self, stream: &TcpStream, place: usize) -> io::Result<()> {
+    fn add(&self, stream: &TcpStream, index: usize) -> io::Result<()> {
         use std::os::fd::AsRawFd;
-        let mut event = libc::epoll_event { events: libc::EPOLLIN as u32, u64: place as u64 };
+        let mut event = libc::epoll_event { events: libc::EPOLLIN as u32, u64: index as u64 };
         // SAFETY: the event is a local that outlives the call.
         let result = unsafe {
             libc::epoll_ctl(self.fd, libc::EPOLL_CTL_ADD, stream.as_raw_fd(), &raw mut event)

@@ -11,10 +11,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_core::networks::{Networks, customer};
+use jindou_core::networks::{CidrSet, client_prefix};
 
 /// Minimum interval between warnings about the same limit.
-const TELL_PAUSE: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Enforces a node's connection limits. Shared by all shards, because SO_REUSEPORT spreads one
 /// address's connections across them. Accessed only on accept and close. Cheap to clone.
@@ -24,22 +24,22 @@ pub struct Admission(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     total_max: usize,
-    per_address: PerAddress,
-    descriptors: Descriptors,
+    per_address: PerAddressLimit,
+    descriptors: FdLimit,
     total: AtomicUsize,
     by_address: Mutex<HashMap<IpAddr, usize>>,
     /// When each kind of rejection was last logged.
-    told: Mutex<HashMap<Refused, Instant>>,
+    last_logged: Mutex<HashMap<AdmissionError, Instant>>,
 }
 
 /// The per-address connection limit. IPv6 addresses are grouped by /64, the usual allocation for
 /// one customer.
 #[derive(Clone, Debug, Default)]
-pub struct PerAddress {
+pub struct PerAddressLimit {
     /// 0 means unlimited.
     pub max: usize,
     /// Connections from these proxies count against the client address, once it is known.
-    pub gateways: Option<Networks>,
+    pub trusted_proxies: Option<CidrSet>,
 }
 
 /// Reserves file descriptors for uses other than connections.
@@ -47,25 +47,25 @@ pub struct PerAddress {
 /// The kernel allocates the lowest free descriptor. Keeping connections below a threshold therefore
 /// reserves all descriptors above it, whatever else is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Descriptors {
+pub struct FdLimit {
     /// The open file limit ([`crate::raise_open_files`]).
     pub limit: u64,
     /// Descriptors unavailable to connections.
-    pub kept: u64,
+    pub reserved: u64,
 }
 
-impl Descriptors {
+impl FdLimit {
     /// No descriptors are reserved.
-    pub const ALL: Self = Self { limit: u64::MAX, kept: 0 };
+    pub const ALL: Self = Self { limit: u64::MAX, reserved: 0 };
 
     fn allow(self, fd: RawFd) -> bool {
-        u64::try_from(fd).is_ok_and(|fd| fd < self.limit.saturating_sub(self.kept))
+        u64::try_from(fd).is_ok_and(|fd| fd < self.limit.saturating_sub(self.reserved))
     }
 }
 
 /// The limit that rejected a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum AdmissionError {
     /// The node's connection limit.
     #[error("limits.connectionMax reached ({0} connections)")]
     Total(usize),
@@ -75,9 +75,9 @@ pub(crate) enum Refused {
     /// Only reserved descriptors remain.
     #[error(
         "open file limit of {} reached ({} reserved for storage, peers and logging); raise the limit (ulimit -n, systemd LimitNOFILE= or container ulimits) and restart",
-        .0.limit, .0.kept
+        .0.limit, .0.reserved
     )]
-    Descriptors(Descriptors),
+    Descriptors(FdLimit),
 }
 
 /// Counts one connection against the limits until dropped.
@@ -91,19 +91,23 @@ pub(crate) struct Permit {
 impl Admission {
     /// A limit of 0 means unlimited.
     pub fn new(total_max: usize, per_address_max: usize) -> Self {
-        let per_address = PerAddress { max: per_address_max, gateways: None };
-        Self::within(Descriptors::ALL, total_max, per_address)
+        let per_address = PerAddressLimit { max: per_address_max, trusted_proxies: None };
+        Self::with_fd_limit(FdLimit::ALL, total_max, per_address)
     }
 
     /// Like [`Self::new`], with a file descriptor reserve.
-    pub fn within(descriptors: Descriptors, total_max: usize, per_address: PerAddress) -> Self {
+    pub fn with_fd_limit(
+        descriptors: FdLimit,
+        total_max: usize,
+        per_address: PerAddressLimit,
+    ) -> Self {
         Self(Arc::new(Inner {
             total_max,
             per_address,
             descriptors,
             total: AtomicUsize::new(0),
             by_address: Mutex::default(),
-            told: Mutex::default(),
+            last_logged: Mutex::default(),
         }))
     }
 
@@ -114,22 +118,22 @@ impl Admission {
 
     /// Acquires a permit. At a limit, logs a rate-limited warning and returns `None`.
     pub(crate) fn admit(&self, socket: &impl AsRawFd, address: IpAddr) -> Option<Permit> {
-        let taken = self.take(socket.as_raw_fd(), address);
-        taken.map_err(|refused| self.0.tell(refused, address)).ok()
+        let taken = self.try_acquire(socket.as_raw_fd(), address);
+        taken.map_err(|rejection| self.0.log_rejection(rejection, address)).ok()
     }
 
-    fn take(&self, fd: RawFd, address: IpAddr) -> Result<Permit, Refused> {
+    fn try_acquire(&self, fd: RawFd, address: IpAddr) -> Result<Permit, AdmissionError> {
         let inner = &self.0;
         if !inner.descriptors.allow(fd) {
-            return Err(Refused::Descriptors(inner.descriptors));
+            return Err(AdmissionError::Descriptors(inner.descriptors));
         }
         let before = inner.total.fetch_add(1, Ordering::Relaxed);
         let mut permit = Permit { inner: Arc::clone(inner), address: None };
         if inner.total_max > 0 && before >= inner.total_max {
-            return Err(Refused::Total(inner.total_max));
+            return Err(AdmissionError::Total(inner.total_max));
         }
-        let gateways = inner.per_address.gateways.as_ref();
-        if !gateways.is_some_and(|gateways| gateways.contains(address)) {
+        let proxies = inner.per_address.trusted_proxies.as_ref();
+        if !proxies.is_some_and(|proxies| proxies.contains(address)) {
             permit.count(address)?;
         }
         Ok(permit)
@@ -146,19 +150,19 @@ impl Permit {
     /// `false` if that address is at its limit.
     pub(crate) fn count_for(&mut self, client: IpAddr) -> bool {
         let counted = self.count(client);
-        counted.map_err(|refused| self.inner.tell(refused, client)).is_ok()
+        counted.map_err(|rejection| self.inner.log_rejection(rejection, client)).is_ok()
     }
 
-    fn count(&mut self, address: IpAddr) -> Result<(), Refused> {
+    fn count(&mut self, address: IpAddr) -> Result<(), AdmissionError> {
         let max = self.inner.per_address.max;
         if max == 0 || self.address.is_some() {
             return Ok(());
         }
-        let address = customer(address);
+        let address = client_prefix(address);
         let mut by_address = lock(&self.inner.by_address);
         let count = by_address.entry(address).or_default();
         if *count >= max {
-            return Err(Refused::Address(max));
+            return Err(AdmissionError::Address(max));
         }
         *count += 1;
         self.address = Some(Box::new(address));
@@ -167,15 +171,15 @@ impl Permit {
 }
 
 impl Inner {
-    fn tell(&self, refused: Refused, address: IpAddr) {
+    fn log_rejection(&self, rejection: AdmissionError, address: IpAddr) {
         let now = Instant::now();
-        let mut told = lock(&self.told);
-        if told.get(&refused).is_some_and(|at| now.duration_since(*at) < TELL_PAUSE) {
+        let mut last_logged = lock(&self.last_logged);
+        if last_logged.get(&rejection).is_some_and(|at| now.duration_since(*at) < LOG_INTERVAL) {
             return;
         }
-        told.insert(refused, now);
-        drop(told);
-        tracing::warn!(%address, reason = %refused, "rejecting connections");
+        last_logged.insert(rejection, now);
+        drop(last_logged);
+        tracing::warn!(%address, reason = %rejection, "rejecting connections");
     }
 }
 
@@ -210,57 +214,58 @@ mod tests {
     }
 
     #[test]
-    fn a_place_comes_back_when_its_holder_goes() {
+    fn dropping_permit_frees_capacity() {
         let admission = Admission::new(2, 0);
-        let one = admission.take(3, ip("10.0.0.1")).unwrap();
-        let _two = admission.take(3, ip("10.0.0.1")).unwrap();
-        assert!(admission.take(3, ip("10.0.0.2")).is_err());
+        let one = admission.try_acquire(3, ip("10.0.0.1")).unwrap();
+        let _two = admission.try_acquire(3, ip("10.0.0.1")).unwrap();
+        assert!(admission.try_acquire(3, ip("10.0.0.2")).is_err());
         assert_eq!(admission.count(), 2);
         drop(one);
-        assert!(admission.take(3, ip("10.0.0.2")).is_ok());
+        assert!(admission.try_acquire(3, ip("10.0.0.2")).is_ok());
     }
 
     #[test]
-    fn one_address_cannot_take_all_places() {
+    fn per_address_limit_is_enforced() {
         let admission = Admission::new(0, 2);
-        let held: Vec<_> = (0..2).map(|_| admission.take(3, ip("10.0.0.1"))).collect();
-        assert!(admission.take(3, ip("10.0.0.1")).is_err());
-        assert!(admission.take(3, ip("::ffff:10.0.0.1")).is_err());
-        assert!(admission.take(3, ip("10.0.0.2")).is_ok());
+        let held: Vec<_> = (0..2).map(|_| admission.try_acquire(3, ip("10.0.0.1"))).collect();
+        assert!(admission.try_acquire(3, ip("10.0.0.1")).is_err());
+        assert!(admission.try_acquire(3, ip("::ffff:10.0.0.1")).is_err());
+        assert!(admission.try_acquire(3, ip("10.0.0.2")).is_ok());
         drop(held);
-        assert!(admission.take(3, ip("10.0.0.1")).is_ok());
+        assert!(admission.try_acquire(3, ip("10.0.0.1")).is_ok());
         assert_eq!(admission.count(), 0);
     }
 
     #[test]
-    fn an_ipv6_customer_is_a_64() {
+    fn ipv6_addresses_are_grouped_by_prefix() {
         let admission = Admission::new(0, 1);
-        let _held = admission.take(3, ip("2001:db8::1")).unwrap();
-        assert!(admission.take(3, ip("2001:db8::ffff:2")).is_err());
-        assert!(admission.take(3, ip("2001:db8:0:1::1")).is_ok());
+        let _held = admission.try_acquire(3, ip("2001:db8::1")).unwrap();
+        assert!(admission.try_acquire(3, ip("2001:db8::ffff:2")).is_err());
+        assert!(admission.try_acquire(3, ip("2001:db8:0:1::1")).is_ok());
     }
 
     #[test]
-    fn a_gateway_s_connections_count_for_its_clients() {
-        let per_address = PerAddress { max: 1, gateways: Some(Networks::default()) };
-        let admission = Admission::within(Descriptors::ALL, 0, per_address);
-        let mut held: Vec<_> = (0..3).map(|_| admission.take(3, ip("10.0.0.1")).unwrap()).collect();
+    fn proxied_connections_count_against_client_address() {
+        let per_address = PerAddressLimit { max: 1, trusted_proxies: Some(CidrSet::default()) };
+        let admission = Admission::with_fd_limit(FdLimit::ALL, 0, per_address);
+        let mut held: Vec<_> =
+            (0..3).map(|_| admission.try_acquire(3, ip("10.0.0.1")).unwrap()).collect();
         let clients = ["203.0.113.7", "203.0.113.7", "203.0.113.8"];
         let are_allowed = held.iter_mut().zip(clients).map(|(held, ip_)| held.count_for(ip(ip_)));
         assert_eq!(are_allowed.collect::<Vec<_>>(), [true, false, true]);
-        assert!(admission.take(3, ip("203.0.113.7")).is_err());
+        assert!(admission.try_acquire(3, ip("203.0.113.7")).is_err());
         drop(held);
-        assert!(admission.take(3, ip("203.0.113.7")).is_ok());
+        assert!(admission.try_acquire(3, ip("203.0.113.7")).is_ok());
     }
 
     #[test]
-    fn the_last_descriptors_are_left_to_others() {
-        let descriptors = Descriptors { limit: 300, kept: 100 };
-        let admission = Admission::within(descriptors, 0, PerAddress::default());
-        assert!(admission.take(199, ip("10.0.0.1")).is_ok());
-        let refused = admission.take(200, ip("10.0.0.1")).unwrap_err();
-        assert_eq!(refused, Refused::Descriptors(descriptors));
-        assert!(refused.to_string().starts_with("open file limit of 300 reached (100 reserved"));
+    fn reserved_descriptors_are_not_used() {
+        let descriptors = FdLimit { limit: 300, reserved: 100 };
+        let admission = Admission::with_fd_limit(descriptors, 0, PerAddressLimit::default());
+        assert!(admission.try_acquire(199, ip("10.0.0.1")).is_ok());
+        let rejection = admission.try_acquire(200, ip("10.0.0.1")).unwrap_err();
+        assert_eq!(rejection, AdmissionError::Descriptors(descriptors));
+        assert!(rejection.to_string().starts_with("open file limit of 300 reached (100 reserved"));
         assert_eq!(admission.count(), 0);
     }
 }

@@ -17,7 +17,9 @@ use rustls::{
 };
 
 use crate::{
-    link::tls::{PemFile, Session, TlsError, TlsFault, broken_pem, certificates, pair_error},
+    link::tls::{
+        PemFile, TlsError, TlsSession, TlsSessionError, certificates, pair_error, pem_error,
+    },
     server_key::certified,
 };
 
@@ -52,32 +54,32 @@ impl ClientTls {
     }
 
     /// Creates the server side of a new session.
-    pub(crate) fn session(&self) -> Result<Session, TlsFault> {
+    pub(crate) fn session(&self) -> Result<TlsSession, TlsSessionError> {
         let config = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
-        Session::server(config)
+        TlsSession::server(config)
     }
 }
 
 /// Explains how to generate a widely supported key pair.
-const MAKE: &str = "generate a supported pair with: openssl req -x509 -newkey rsa:2048 -nodes \
+const GENERATE_HELP: &str = "generate a supported pair with: openssl req -x509 -newkey rsa:2048 -nodes \
                     -days 365 -subj /CN=im.example.com -addext subjectAltName=DNS:im.example.com \
                     -keyout node.key -out node.crt";
 const ENCRYPTED: &[u8] = b"ENCRYPTED";
-const UNLOCK: &str = "remove the passphrase with: openssl pkey -in node.key -out open.key";
+const DECRYPT_HELP: &str = "remove the passphrase with: openssl pkey -in node.key -out open.key";
 
 fn config(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Arc<ServerConfig>, TlsError> {
     let certificates = certificates(chain)?;
     let private_key = PrivateKeyDer::from_pem_slice(key.bytes).map_err(|error| {
         let is_encrypted = key.bytes.windows(ENCRYPTED.len()).any(|part| part == ENCRYPTED);
         if is_encrypted {
-            let reason = format!("the key is encrypted; {UNLOCK}");
+            let reason = format!("the key is encrypted; {DECRYPT_HELP}");
             return TlsError::Unusable { files: key.name.to_owned(), reason };
         }
-        broken_pem(key, "private key", &error)
+        pem_error(key, "private key", &error)
     })?;
     let unusable = |error: Error| match pair_error(chain, key, &error) {
         TlsError::Unusable { files, reason } => {
-            TlsError::Unusable { files, reason: format!("{reason}; {MAKE}") }
+            TlsError::Unusable { files, reason: format!("{reason}; {GENERATE_HELP}") }
         }
         missing @ TlsError::Missing { .. } => missing,
     };
@@ -129,22 +131,22 @@ mod tests {
 
     /// Completes a handshake and sends `message` in chunks of the given sizes, optionally
     /// corrupting one byte. Returns the server's plaintext and error.
-    fn opened(
+    fn transfer(
         version: &'static SupportedProtocolVersion,
         message: &[u8],
         pieces: &[usize],
         changed: Option<(Index, u8)>,
-    ) -> (Vec<u8>, Option<TlsFault>) {
+    ) -> (Vec<u8>, Option<TlsSessionError>) {
         let (mut client, mut session) = (client(version), SERVER.0.session().unwrap());
         let (mut plain, mut pieces) = (Vec::new(), pieces.iter().cycle());
-        let mut is_said = false;
+        let mut is_sent = false;
         loop {
             let mut bytes = Vec::new();
             while client.wants_write() {
                 client.write_tls(&mut bytes).unwrap();
             }
-            if is_said && let Some((place, change)) = changed {
-                let byte = place.index(bytes.len());
+            if is_sent && let Some((slot, change)) = changed {
+                let byte = slot.index(bytes.len());
                 if let Some(byte) = bytes.get_mut(byte) {
                     *byte ^= change;
                 }
@@ -153,24 +155,24 @@ mod tests {
             while !rest.is_empty() {
                 let size = (*pieces.next().unwrap()).min(rest.len());
                 let (piece, later) = rest.split_at(size);
-                if let Err(fault) = session.open(piece, |bytes| plain.extend_from_slice(bytes)) {
-                    return (plain, Some(fault));
+                if let Err(error) = session.decrypt(piece, |bytes| plain.extend_from_slice(bytes)) {
+                    return (plain, Some(error));
                 }
                 rest = later;
             }
-            if is_said {
+            if is_sent {
                 return (plain, None);
             }
-            let mut answer = Vec::new();
-            session.pull(&mut answer).unwrap();
-            let mut answer = &answer[..];
-            while !answer.is_empty() {
-                client.read_tls(&mut answer).unwrap();
+            let mut response = Vec::new();
+            session.take_output(&mut response).unwrap();
+            let mut response = &response[..];
+            while !response.is_empty() {
+                client.read_tls(&mut response).unwrap();
                 client.process_new_packets().unwrap();
             }
             if !client.is_handshaking() && !session.is_handshaking() {
                 client.writer().write_all(message).unwrap();
-                is_said = true;
+                is_sent = true;
             }
         }
     }
@@ -183,30 +185,30 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn a_stream_is_opened_whole_in_whatever_pieces_it_comes(
+        fn stream_decrypts_in_any_chunking(
             version in version(),
             message in vec(any::<u8>(), 1..40_000),
             pieces in vec(1_usize..5_000, 1..20),
         ) {
-            let (plain, fault) = opened(version, &message, &pieces, None);
-            prop_assert!(fault.is_none(), "{fault:?}");
+            let (plain, error) = transfer(version, &message, &pieces, None);
+            prop_assert!(error.is_none(), "{error:?}");
             prop_assert!(plain == message);
         }
 
         #[test]
-        fn of_a_stream_that_was_changed_only_what_came_before_is_opened(
+        fn corrupted_stream_yields_only_a_prefix(
             version in version(),
             message in vec(any::<u8>(), 1..40_000),
             pieces in vec(1_usize..5_000, 1..20),
-            place in any::<Index>(),
+            slot in any::<Index>(),
             change in 1_u8..,
         ) {
-            let (plain, _) = opened(version, &message, &pieces, Some((place, change)));
+            let (plain, _) = transfer(version, &message, &pieces, Some((slot, change)));
             prop_assert!(plain.len() < message.len() && message.starts_with(&plain));
         }
 
         #[test]
-        fn whatever_comes_first_ends_in_a_fault_or_waits(
+        fn arbitrary_input_never_completes_handshake(
             begin in prop_oneof![Just(&b""[..]), Just(&b"\x16\x03\x01"[..]), Just(&b"\x16\x03\x01\x00\x40\x01\x00\x00\x3c\x03\x03"[..])],
             bytes in vec(any::<u8>(), 0..2_000),
             pieces in vec(1_usize..300, 1..10),
@@ -216,7 +218,7 @@ mod tests {
             let (mut rest, mut pieces) = (&bytes[..], pieces.iter().cycle());
             while !rest.is_empty() {
                 let (piece, later) = rest.split_at((*pieces.next().unwrap()).min(rest.len()));
-                if session.open(piece, |_| panic!("plaintext before the handshake completed")).is_err() {
+                if session.decrypt(piece, |_| panic!("plaintext before the handshake completed")).is_err() {
                     break;
                 }
                 rest = later;
@@ -224,7 +226,7 @@ mod tests {
             prop_assert!(session.is_handshaking());
             // At most an alert, so there is no amplification.
             let mut out = Vec::new();
-            session.pull(&mut out).unwrap();
+            session.take_output(&mut out).unwrap();
             prop_assert!(out.len() < 100, "{} bytes", out.len());
         }
     }

@@ -15,11 +15,11 @@ use std::{
 use jindou_core::{effect::Event, id::ConnId};
 
 use crate::{
-    conns::{Phase, Send, Sent, Taken},
+    conns::{PendingSend, Phase, ReceiveOutcome, SendOutcome},
     handle::Handle,
     read_quota::Ticket,
     readiness::Ready,
-    rt::{self, ReadHalf, WriteHalf, is_passing},
+    rt::{self, ReadHalf, WriteHalf, is_transient},
     sys,
 };
 
@@ -33,30 +33,30 @@ const HANDSHAKE_COUNT_MAX: u32 = 8;
 
 /// Up to this many reads or sends per turn use direct system calls. The ring is cheaper for larger
 /// batches but costs an extra runtime iteration.
-const FEW: usize = 4;
+const DIRECT_IO_COUNT_MAX: usize = 4;
 
 /// Estimates read load from the last turn that had reads. All reads of a turn take the same path:
 /// otherwise the faster ones would cause an extra turn, which costs more than they save.
 #[derive(Debug, Default)]
-pub(crate) struct Calm {
+pub(crate) struct ReadLoad {
     turn: Cell<u64>,
     count: Cell<usize>,
-    is_calm: Cell<bool>,
+    is_low: Cell<bool>,
 }
 
-impl Calm {
+impl ReadLoad {
     /// Records a read in this turn and returns whether load is low.
     fn read(&self, turn: u64) -> bool {
         if self.turn.replace(turn) != turn {
-            self.is_calm.set(self.count.replace(0) <= FEW);
+            self.is_low.set(self.count.replace(0) <= DIRECT_IO_COUNT_MAX);
         }
         self.count.set(self.count.get().saturating_add(1));
-        self.is_calm.get()
+        self.is_low.get()
     }
 }
 
 /// The reason a reader stopped.
-enum End {
+enum ReadEnd {
     /// The peer's FIN.
     Clean,
     /// An error or a local abort.
@@ -84,7 +84,7 @@ impl Reader {
         };
         if readiness.add(conn, half, handle.now().mono_ms).is_err() {
             handle.0.counters.accept_errors.add(1);
-            handle.read_ended(conn, &End::Broken);
+            handle.read_ended(conn, &ReadEnd::Broken);
         }
     }
 
@@ -97,13 +97,13 @@ impl Reader {
                     return reader.end(&end);
                 }
                 let Some(readiness) = &reader.handle.0.readiness else { return };
-                let Some(more) = readiness.rest(conn, reader.half) else { return };
+                let Some(more) = readiness.park(conn, reader.half) else { return };
                 (reader.half, ready) = more;
             }
         });
     }
 
-    fn end(self, end: &End) {
+    fn end(self, end: &ReadEnd) {
         drop(self.half);
         self.handle.read_ended(self.conn, end);
     }
@@ -113,11 +113,11 @@ impl Reader {
     /// Under load the read goes through the ring. That costs the same as a pending read with a
     /// dedicated buffer, and 12 % less than one `recv` per connection (128 B echo: 6.2 against 7.1
     /// µs).
-    async fn read_pooled(&mut self, ready: Ready) -> Option<End> {
+    async fn read_pooled(&mut self, ready: Ready) -> Option<ReadEnd> {
         let shared = &*self.handle.0;
-        let mut buffer = self.lend().await;
-        let is_calm = shared.calm.read(shared.gate.turn());
-        let (result, buffer) = if is_calm || ready != Ready::Surely {
+        let mut buffer = self.acquire_buffer().await;
+        let is_low_load = shared.read_load.read(shared.gate.turn());
+        let (result, buffer) = if is_low_load || ready != Ready::Certain {
             (sys::receive(&self.half, &mut buffer), buffer)
         } else {
             // Data is available, so this completes with the next submission.
@@ -125,25 +125,25 @@ impl Reader {
         };
         self.was_full = buffer.len() == buffer.capacity();
         let is_drained = match &result {
-            Ok(size) => *size < buffer.capacity() && ready != Ready::InPieces,
+            Ok(size) => *size < buffer.capacity() && ready != Ready::UrgentData,
             Err(error) => error.kind() == ErrorKind::WouldBlock,
         };
-        let end = self.take_read(&result, &buffer);
-        shared.pool.borrow_mut().give_back(buffer);
+        let end = self.on_read(&result, &buffer);
+        shared.pool.borrow_mut().release(buffer);
         if end.is_none() && !is_drained {
-            shared.readiness.as_ref()?.keep(self.conn);
+            shared.readiness.as_ref()?.mark_ready(self.conn);
             // Yield, so that a continuous sender cannot starve other connections.
-            self.handle.pause().await;
+            self.handle.yield_turn().await;
         }
         end
     }
 
     /// On epoll: a pending read uses the shared buffer only once data arrives.
-    async fn read_shared(&mut self) -> End {
+    async fn read_shared(&mut self) -> ReadEnd {
         let (mut turn, mut count) = (0, 0);
         loop {
-            self.wait_for_handshake_slot().await;
-            let Some(buffer) = &self.handle.0.shared_buffer else { return End::Broken };
+            self.wait_for_handshake_quota().await;
+            let Some(buffer) = &self.handle.0.shared_buffer else { return ReadEnd::Broken };
             let result = {
                 let (mut read, mut ticket) =
                     (pin!(self.half.read_shared(buffer)), Ticket::default());
@@ -156,7 +156,7 @@ impl Reader {
             };
             self.handle.0.read_quota.charge(1);
             let size = *result.as_ref().unwrap_or(&0);
-            let end = buffer.with(size, |bytes| self.take_read(&result, bytes));
+            let end = buffer.with(size, |bytes| self.on_read(&result, bytes));
             if let Some(end) = end {
                 return end;
             }
@@ -165,21 +165,21 @@ impl Reader {
             count = if turn == turn_now { count + 1 } else { 1 };
             turn = turn_now;
             if count >= READ_COUNT_MAX || !self.handle.has_room() {
-                self.handle.pause().await;
+                self.handle.yield_turn().await;
             }
         }
     }
 
     /// Waits for a free read buffer and for room in the next step.
-    async fn lend(&self) -> Vec<u8> {
-        self.wait_for_handshake_slot().await;
+    async fn acquire_buffer(&self) -> Vec<u8> {
+        self.wait_for_handshake_quota().await;
         let mut ticket = Ticket::default();
         poll_fn(|context| self.handle.poll_may_read(self.conn, &mut ticket, context)).await;
         self.handle.0.read_quota.charge(if self.was_full { FULL_READ_COST } else { 1 });
         let mut has_waited = false;
         loop {
             let pool = &self.handle.0.pool;
-            if let Some(buffer) = pool.borrow_mut().try_lend() {
+            if let Some(buffer) = pool.borrow_mut().try_acquire() {
                 return buffer;
             }
             // Nothing else wakes a read task, so it is enqueued only once.
@@ -197,10 +197,11 @@ impl Reader {
     }
 
     /// Delays a TLS handshake step while this turn has had enough of them: each may cost a signature.
-    async fn wait_for_handshake_slot(&self) {
+    async fn wait_for_handshake_quota(&self) {
         let shared = &self.handle.0;
         if shared.has_tls.get() {
-            while shared.conns.borrow().is_handshaking(self.conn) && !self.handle.may_shake_hands()
+            while shared.conns.borrow().is_handshaking(self.conn)
+                && !self.handle.try_handshake_step()
             {
                 self.handle.next_turn().await;
             }
@@ -208,19 +209,19 @@ impl Reader {
     }
 
     /// Handles the result of a read that received `bytes`.
-    fn take_read(&self, result: &std::io::Result<usize>, bytes: &[u8]) -> Option<End> {
+    fn on_read(&self, result: &std::io::Result<usize>, bytes: &[u8]) -> Option<ReadEnd> {
         match result {
-            Ok(0) => Some(End::Clean),
-            Ok(_) => self.handle.take_bytes(self.conn, bytes),
-            Err(error) if is_passing(error) => None,
-            Err(_) => Some(End::Broken),
+            Ok(0) => Some(ReadEnd::Clean),
+            Ok(_) => self.handle.on_bytes(self.conn, bytes),
+            Err(error) if is_transient(error) => None,
+            Err(_) => Some(ReadEnd::Broken),
         }
     }
 }
 
 impl Handle {
     fn has_room(&self) -> bool {
-        !self.0.gate.is_shut()
+        !self.0.gate.is_closed()
             && self.0.inbox.borrow().bytes.len() <= self.0.settings.inbox_size_max
     }
 
@@ -235,11 +236,11 @@ impl Handle {
     }
 
     /// Handles the end of a connection's input.
-    fn read_ended(&self, conn: ConnId, end: &End) {
+    fn read_ended(&self, conn: ConnId, end: &ReadEnd) {
         let now_ms = self.now().mono_ms;
-        let is_clean = matches!(end, End::Clean);
-        let must_tell = self.0.conns.borrow_mut().read_ended(conn, is_clean, now_ms);
-        if must_tell {
+        let is_clean = matches!(end, ReadEnd::Clean);
+        let must_notify = self.0.conns.borrow_mut().read_ended(conn, is_clean, now_ms);
+        if must_notify {
             self.push(Event::Closed { conn });
         } else {
             // The driver finishes closing the connection.
@@ -248,7 +249,7 @@ impl Handle {
     }
 
     /// Charges one handshake step to this turn's quota, if any is left.
-    fn may_shake_hands(&self) -> bool {
+    fn try_handshake_step(&self) -> bool {
         let turn = self.0.gate.turn();
         let (of, count) = self.0.handshakes.get();
         let count = if of == turn { count } else { 0 };
@@ -258,7 +259,7 @@ impl Handle {
     }
 
     /// Passes bytes to the state machine, or discards them if the connection is closing.
-    fn take_bytes(&self, conn: ConnId, bytes: &[u8]) -> Option<End> {
+    fn on_bytes(&self, conn: ConnId, bytes: &[u8]) -> Option<ReadEnd> {
         self.0.counters.reads.add(1);
         self.0.counters.bytes_in.add(bytes.len() as u64);
         let mut conns = self.0.conns.borrow_mut();
@@ -266,13 +267,13 @@ impl Handle {
             return None;
         }
         let now_ms = self.now().mono_ms;
-        let taken = conns.take(conn, bytes, &mut self.0.inbox.borrow_mut(), now_ms);
+        let taken = conns.receive(conn, bytes, &mut self.0.inbox.borrow_mut(), now_ms);
         self.0.notify.notify();
         match taken {
-            Taken::Well => {}
-            Taken::Ended => return Some(End::Clean),
-            Taken::Wrong { must_tell: true } => self.push(Event::Closed { conn }),
-            Taken::Wrong { must_tell: false } => {}
+            ReceiveOutcome::Accepted => {}
+            ReceiveOutcome::Ended => return Some(ReadEnd::Clean),
+            ReceiveOutcome::Invalid { must_notify: true } => self.push(Event::Closed { conn }),
+            ReceiveOutcome::Invalid { must_notify: false } => {}
         }
         None
     }
@@ -286,7 +287,7 @@ impl Handle {
         }
         let mut sends = self.0.sends.take();
         self.0.conns.borrow_mut().flush(|send| sends.push(send));
-        let are_few = sends.len() <= FEW && !is_behind_others;
+        let are_few = sends.len() <= DIRECT_IO_COUNT_MAX && !is_behind_others;
         let mut count = 0;
         for send in sends.drain(..) {
             let rest = if are_few { self.send_now(send) } else { Some(send) };
@@ -300,7 +301,7 @@ impl Handle {
     }
 
     /// Sends without blocking and returns any remainder.
-    fn send_now(&self, mut send: Send) -> Option<Send> {
+    fn send_now(&self, mut send: PendingSend) -> Option<PendingSend> {
         // An error recurs when the remainder is sent, and is handled there.
         let size = sys::send(&send.write, &send.buffer).unwrap_or(0);
         self.count_send(size);
@@ -308,7 +309,7 @@ impl Handle {
             send.buffer.drain(..size);
             return Some(send);
         }
-        self.sent(send.conn, send.write, send.buffer, true)
+        self.on_sent(send.conn, send.write, send.buffer, true)
     }
 
     fn count_send(&self, size: usize) {
@@ -317,24 +318,30 @@ impl Handle {
     }
 
     /// Completes a successful or failed send. Returns output queued in the meantime.
-    fn sent(&self, conn: ConnId, write: WriteHalf, buffer: Vec<u8>, ok: bool) -> Option<Send> {
-        let sent = self.0.conns.borrow_mut().sent(conn, write, buffer, ok);
+    fn on_sent(
+        &self,
+        conn: ConnId,
+        write: WriteHalf,
+        buffer: Vec<u8>,
+        ok: bool,
+    ) -> Option<PendingSend> {
+        let sent = self.0.conns.borrow_mut().on_sent(conn, write, buffer, ok);
         match sent {
-            Sent::Again(write, buffer) => return Some(Send { conn, write, buffer }),
-            Sent::Done => {}
-            Sent::Closing => self.0.notify.notify(),
-            Sent::Broken => self.push(Event::Closed { conn }),
+            SendOutcome::Again(write, buffer) => return Some(PendingSend { conn, write, buffer }),
+            SendOutcome::Done => {}
+            SendOutcome::Closing => self.0.notify.notify(),
+            SendOutcome::Broken => self.push(Event::Closed { conn }),
         }
         None
     }
 }
 
 /// Sends a buffer, then any further output, until the queue is empty.
-async fn write(handle: Handle, mut send: Send) {
+async fn write(handle: Handle, mut send: PendingSend) {
     loop {
         let count = |size| handle.count_send(size);
         let (outcome, buffer) = send.write.write_all(send.buffer, count).await;
-        match handle.sent(send.conn, send.write, buffer, outcome.is_ok()) {
+        match handle.on_sent(send.conn, send.write, buffer, outcome.is_ok()) {
             Some(more) => send = more,
             None => return,
         }
@@ -346,12 +353,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_reads_of_a_turn_go_the_same_way() {
-        let calm = Calm::default();
+    fn reads_of_one_turn_use_same_path() {
+        let calm = ReadLoad::default();
         let read = |turn, count| -> Vec<bool> { (0..count).map(|_| calm.read(turn)).collect() };
-        assert_eq!(read(1, FEW), [true; FEW]);
+        assert_eq!(read(1, DIRECT_IO_COUNT_MAX), [true; DIRECT_IO_COUNT_MAX]);
         // A burst changes the path only from the next turn on.
-        assert_eq!(read(4, FEW + 1), [true; FEW + 1]);
+        assert_eq!(read(4, DIRECT_IO_COUNT_MAX + 1), [true; DIRECT_IO_COUNT_MAX + 1]);
         assert_eq!(read(5, 1), [false]);
         assert_eq!(read(9, 1), [true]);
     }

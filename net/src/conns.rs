@@ -24,17 +24,17 @@ use jindou_core::{
 };
 
 use self::pressure::Watchlist;
-pub(crate) use self::tls::{Taken, Tls};
+pub(crate) use self::tls::{ConnTls, ReceiveOutcome};
 use crate::{
     admission::Permit,
     counters::Counters,
-    rt::{Socket, WriteHalf},
+    rt::{SocketGuard, WriteHalf},
     settings::NetSettings,
     sys::{self, Direction},
 };
 
 /// Slab slots addressable by a [`ConnId`].
-const PLACE_COUNT_MAX: usize = 1 << 22;
+const SLAB_CAPACITY: usize = 1 << 22;
 /// Generations representable in a [`ConnId`].
 const GENERATION_COUNT: u32 = 1 << 20;
 /// Overdue connections shut down per turn.
@@ -58,7 +58,7 @@ struct Conn {
     /// `None` while a send is in flight, and after FIN.
     write: Option<WriteHalf>,
     /// Allows an abort after both halves have been dropped.
-    socket: Socket,
+    socket: SocketGuard,
     phase: Phase,
     /// Whether the state machine may write: until it closes the connection, or for one more step
     /// after the peer does, to respond to earlier input.
@@ -72,25 +72,25 @@ struct Conn {
     /// Bytes in flight, or 0.
     sending_size: usize,
     /// `None` for plaintext.
-    tls: Option<Box<Tls>>,
+    tls: Option<Box<ConnTls>>,
     /// Counts against the connection limits.
     permit: Permit,
 }
 
 impl Conn {
     /// Whether the state machine has received `Event::Opened`.
-    fn is_known(&self) -> bool {
+    fn is_announced(&self) -> bool {
         !self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
 }
 
-struct Place {
+struct SlabEntry {
     generation: u32,
     conn: Option<Box<Conn>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Written {
+pub(crate) enum WriteOutcome {
     /// Sent by the next flush.
     Queued,
     /// The connection is closed.
@@ -100,14 +100,14 @@ pub(crate) enum Written {
 }
 
 /// A send to start.
-pub(crate) struct Send {
+pub(crate) struct PendingSend {
     pub(crate) conn: ConnId,
     pub(crate) write: WriteHalf,
     pub(crate) buffer: Vec<u8>,
 }
 
 /// The next action after a send completes.
-pub(crate) enum Sent {
+pub(crate) enum SendOutcome {
     /// More output was queued.
     Again(WriteHalf, Vec<u8>),
     /// No output remains.
@@ -118,9 +118,9 @@ pub(crate) enum Sent {
     Broken,
 }
 
-pub(crate) struct Conns {
+pub(crate) struct ConnTable {
     shard: ShardId,
-    places: Vec<Place>,
+    slab: Vec<SlabEntry>,
     free: Vec<u32>,
     dirty: Vec<ConnId>,
     /// Deadlines of closing connections, ascending because all use the same timeout.
@@ -139,11 +139,11 @@ pub(crate) struct Conns {
     counters: Arc<Counters>,
 }
 
-impl Conns {
+impl ConnTable {
     pub(crate) fn new(shard: ShardId, settings: NetSettings, counters: Arc<Counters>) -> Self {
         Self {
             shard,
-            places: Vec::new(),
+            slab: Vec::new(),
             free: Vec::new(),
             dirty: Vec::new(),
             closing: VecDeque::new(),
@@ -174,22 +174,22 @@ impl Conns {
         &mut self,
         write: WriteHalf,
         permit: Permit,
-        tls: Option<Tls>,
+        tls: Option<ConnTls>,
         now_ms: u64,
     ) -> Option<ConnId> {
         let number = match self.free.pop() {
             Some(number) => number,
-            None if self.places.len() < PLACE_COUNT_MAX => {
-                self.places.push(Place { generation: 0, conn: None });
-                u32::try_from(self.places.len() - 1).ok()?
+            None if self.slab.len() < SLAB_CAPACITY => {
+                self.slab.push(SlabEntry { generation: 0, conn: None });
+                u32::try_from(self.slab.len() - 1).ok()?
             }
             None => return None,
         };
-        let place = self.places.get_mut(usize::try_from(number).ok()?)?;
+        let slot = self.slab.get_mut(usize::try_from(number).ok()?)?;
         // Skip generation 0, so that no ID is 0.
-        place.generation = (place.generation + 1) % GENERATION_COUNT;
-        place.generation = place.generation.max(1);
-        place.conn = Some(Box::new(Conn {
+        slot.generation = (slot.generation + 1) % GENERATION_COUNT;
+        slot.generation = slot.generation.max(1);
+        slot.conn = Some(Box::new(Conn {
             socket: write.socket(),
             write: Some(write),
             phase: Phase::Open,
@@ -201,7 +201,7 @@ impl Conns {
             tls: tls.map(Box::new),
             permit,
         }));
-        let id = ConnId::new(self.shard, number, place.generation);
+        let id = ConnId::new(self.shard, number, slot.generation);
         self.count_open(self.open_count + 1);
         if self.is_handshaking(id) {
             self.begin_handshake(id, now_ms);
@@ -220,7 +220,7 @@ impl Conns {
     }
 
     fn get(&mut self, id: ConnId) -> Option<&mut Conn> {
-        find(&mut self.places, self.shard, id)
+        find(&mut self.slab, self.shard, id)
     }
 
     /// The phase; `Dead` when there is no such connection.
@@ -228,7 +228,7 @@ impl Conns {
         self.get(id).map_or(Phase::Dead, |conn| conn.phase)
     }
 
-    fn mark(&mut self, id: ConnId) {
+    fn mark_dirty(&mut self, id: ConnId) {
         if let Some(conn) = self.get(id)
             && !conn.dirty
         {
@@ -238,12 +238,12 @@ impl Conns {
     }
 
     /// Adds to the output of a connection.
-    pub(crate) fn write(&mut self, id: ConnId, bytes: &[u8]) -> Written {
-        let written = match find(&mut self.places, self.shard, id) {
-            None => Written::Gone,
-            Some(conn) if !conn.is_writable => Written::Gone,
+    pub(crate) fn write(&mut self, id: ConnId, bytes: &[u8]) -> WriteOutcome {
+        let written = match find(&mut self.slab, self.shard, id) {
+            None => WriteOutcome::Gone,
+            Some(conn) if !conn.is_writable => WriteOutcome::Gone,
             Some(conn) if !conn.accepts(bytes.len(), self.output_size, &self.settings) => {
-                Written::TooSlow
+                WriteOutcome::TooSlow
             }
             Some(conn) => {
                 if conn.output.capacity() == 0
@@ -258,10 +258,10 @@ impl Conns {
                     conn.dirty = true;
                     self.dirty.push(id);
                 }
-                Written::Queued
+                WriteOutcome::Queued
             }
         };
-        if written == Written::TooSlow {
+        if written == WriteOutcome::TooSlow {
             self.kill(id);
         }
         written
@@ -283,8 +283,8 @@ impl Conns {
             conn.phase = Phase::Closing;
             self.closing.push_back((deadline_ms, id));
             self.resume(id);
-            self.mark(id);
-            self.uncount(id);
+            self.mark_dirty(id);
+            self.release_handshake(id);
         }
     }
 
@@ -300,8 +300,8 @@ impl Conns {
         self.count_output(self.output_size - output.len());
         self.recycle(output);
         self.resume(id);
-        self.mark(id);
-        self.uncount(id);
+        self.mark_dirty(id);
+        self.release_handshake(id);
     }
 
     /// Handles the peer's FIN (`clean`) or a read error. Returns whether to notify the state
@@ -311,10 +311,10 @@ impl Conns {
             return false;
         };
         conn.reading = false;
-        let was_open = conn.phase == Phase::Open && conn.is_known();
+        let was_open = conn.phase == Phase::Open && conn.is_announced();
         if clean {
             self.begin_close(id, now_ms);
-            self.mark(id);
+            self.mark_dirty(id);
         } else {
             self.kill(id);
         }
@@ -322,51 +322,51 @@ impl Conns {
     }
 
     /// Handles a completed send.
-    pub(crate) fn sent(
+    pub(crate) fn on_sent(
         &mut self,
         id: ConnId,
         write: WriteHalf,
         mut buffer: Vec<u8>,
         ok: bool,
-    ) -> Sent {
+    ) -> SendOutcome {
         buffer.clear();
         if ok {
-            self.seal(id);
+            self.encrypt_output(id);
         }
         let Some(conn) = self.get(id) else {
             self.recycle(buffer);
-            return Sent::Done;
+            return SendOutcome::Done;
         };
         let done = std::mem::take(&mut conn.sending_size);
         if ok && conn.phase != Phase::Dead && !conn.output.is_empty() {
             std::mem::swap(&mut conn.output, &mut buffer);
             conn.sending_size = buffer.len();
             self.count_output(self.output_size - done);
-            return Sent::Again(write, buffer);
+            return SendOutcome::Again(write, buffer);
         }
         conn.write = Some(write);
-        let is_known = conn.is_known();
+        let is_known = conn.is_announced();
         let was_open = conn.phase == Phase::Open;
         self.count_output(self.output_size - done);
         self.recycle(buffer);
         if ok {
             // Do not finish closing here: the state machine may still respond to earlier input.
             if was_open {
-                return Sent::Done;
+                return SendOutcome::Done;
             }
-            self.mark(id);
-            return Sent::Closing;
+            self.mark_dirty(id);
+            return SendOutcome::Closing;
         }
         self.kill(id);
-        if was_open && is_known { Sent::Broken } else { Sent::Closing }
+        if was_open && is_known { SendOutcome::Broken } else { SendOutcome::Closing }
     }
 
     /// Passes every ready send to `start` and advances closing connections.
-    pub(crate) fn flush(&mut self, mut start: impl FnMut(Send)) {
+    pub(crate) fn flush(&mut self, mut start: impl FnMut(PendingSend)) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for id in dirty.drain(..) {
             if self.get(id).is_some_and(|conn| conn.tls.is_some() && conn.write.is_some()) {
-                self.seal(id);
+                self.encrypt_output(id);
             }
             let Some(conn) = self.get(id) else {
                 continue;
@@ -377,9 +377,9 @@ impl Conns {
             {
                 let buffer = std::mem::take(&mut conn.output);
                 conn.sending_size = buffer.len();
-                start(Send { conn: id, write, buffer });
+                start(PendingSend { conn: id, write, buffer });
             } else {
-                self.settle(id);
+                self.advance_close(id);
             }
         }
         // Reuse the allocation. Nothing was added during the loop.
@@ -388,7 +388,7 @@ impl Conns {
 
     /// Sends FIN once a closing connection's output is flushed, and removes the connection once
     /// both directions have finished.
-    fn settle(&mut self, id: ConnId) {
+    fn advance_close(&mut self, id: ConnId) {
         let Some(conn) = self.get(id) else {
             return;
         };
@@ -398,10 +398,10 @@ impl Conns {
         let is_over = !conn.reading;
         conn.is_writable = false;
         drop(conn.write.take());
-        if is_over && let Some(place) = self.places.get_mut(id.place()) {
-            place.conn = None;
+        if is_over && let Some(slot) = self.slab.get_mut(id.index()) {
+            slot.conn = None;
             self.count_open(self.open_count - 1);
-            if let Ok(number) = u32::try_from(id.place()) {
+            if let Ok(number) = u32::try_from(id.index()) {
                 self.free.push(number);
             }
         }
@@ -424,7 +424,7 @@ impl Conns {
         let mut count = 0;
         while let Some(&(_, id)) = self.handshakes.front().filter(|(at, _)| *at <= now_ms) {
             self.handshakes.pop_front();
-            self.end_handshake(id);
+            self.abort_handshake(id);
         }
         while let Some(&(deadline, id)) = self.closing.front() {
             if deadline > now_ms || count == SWEEP_COUNT_MAX {
@@ -441,11 +441,11 @@ impl Conns {
 
     /// The IDs of all connections.
     pub(crate) fn ids(&self) -> Vec<ConnId> {
-        self.places
+        self.slab
             .iter()
             .zip(0_u32..)
-            .filter(|(place, _)| place.conn.is_some())
-            .map(|(place, number)| ConnId::new(self.shard, number, place.generation))
+            .filter(|(slot, _)| slot.conn.is_some())
+            .map(|(slot, number)| ConnId::new(self.shard, number, slot.generation))
             .collect()
     }
 
@@ -458,14 +458,14 @@ impl Conns {
     }
 }
 
-fn find(places: &mut [Place], shard: ShardId, id: ConnId) -> Option<&mut Conn> {
-    let number = id.place();
-    let place = places.get_mut(number)?;
+fn find(slots: &mut [SlabEntry], shard: ShardId, id: ConnId) -> Option<&mut Conn> {
+    let number = id.index();
+    let slot = slots.get_mut(number)?;
     let number = u32::try_from(number).ok()?;
-    if ConnId::new(shard, number, place.generation) != id {
+    if ConnId::new(shard, number, slot.generation) != id {
         return None;
     }
-    place.conn.as_deref_mut()
+    slot.conn.as_deref_mut()
 }
 
 #[cfg(test)]
@@ -479,18 +479,18 @@ mod tests {
     };
 
     use super::*;
-    use crate::{admission::Admission, probe::DriverKind, ring::Ring, rt};
+    use crate::{admission::Admission, probe::DriverKind, ring::UringSize, rt};
 
     /// The kernel may reuse a closed descriptor immediately, on any thread.
     #[test]
-    fn a_reset_after_our_fin_cuts_nobody_else_off() {
+    fn reset_after_fin_spares_reused_descriptor() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let _peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, peer) = listener.accept().unwrap();
         let number = stream.as_raw_fd();
         let permit = Admission::new(0, 0).admit(&stream, peer.ip()).unwrap();
-        rt::build(DriverKind::Epoll, Ring::default()).unwrap().block_on(async {
-            let mut conns = Conns::new(ShardId(0), NetSettings::default(), Arc::default());
+        rt::build(DriverKind::Epoll, UringSize::default()).unwrap().block_on(async {
+            let mut conns = ConnTable::new(ShardId(0), NetSettings::default(), Arc::default());
             let (read, write) = rt::split(monoio::net::TcpStream::from_std(stream).unwrap());
             let id = conns.insert(write, permit, None, 0).unwrap();
             conns.close(id, 0);

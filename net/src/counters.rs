@@ -78,7 +78,7 @@ impl TurnDurations {
 pub struct Counters {
     pub accepted: Counter,
     /// Connections rejected by a connection limit.
-    pub refused: Counter,
+    pub rejected: Counter,
     /// Accepts that failed (out of descriptors or memory).
     pub accept_errors: Counter,
     /// Gauge: client connections open.
@@ -88,7 +88,7 @@ pub struct Counters {
     /// Connections whose graceful close timed out.
     pub closed_late: Counter,
     /// TLS handshakes aborted by the timeout or the concurrency limit.
-    pub handshakes_cut: Counter,
+    pub handshakes_aborted: Counter,
     /// Bytes read from clients.
     pub bytes_in: Counter,
     /// Bytes sent to clients.
@@ -126,7 +126,7 @@ pub struct Counters {
     /// Gauge: open incoming links.
     pub links_accepted: Counter,
     /// Links rejected by this shard.
-    pub link_refusals: Counter,
+    pub link_rejections: Counter,
     /// Bytes read from links.
     pub link_bytes_in: Counter,
     /// Bytes sent on links.

@@ -23,12 +23,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_core::effect::{Effect, Event, Executor, Inbox, Now, Outbox, Stepped};
+use jindou_core::effect::{Effect, Event, Executor, Inbox, Now, Outbox, StepOutcome};
 use monoio::time::Sleep;
 
 use crate::{
     conn::Reader,
-    conns::Written,
+    conns::WriteOutcome,
     handle::Handle,
     mesh::Mesh,
     notify::Notify,
@@ -50,7 +50,7 @@ const TIMER_LAG_MAX: Duration = Duration::from_millis(20);
 const RETRY_MS: u64 = 1;
 const DRAIN_CHECK_MS: u64 = 10;
 /// How often a busy shard polls its sources without a wake-up.
-const LOOK_MS: u64 = 10;
+const SOURCE_POLL_MS: u64 = 10;
 /// Byte capacity retained by an empty inbox or outbox.
 const KEEP_SIZE_MAX: usize = 8 << 20;
 /// Event and effect capacity retained after a burst.
@@ -59,10 +59,10 @@ const KEEP_COUNT: usize = 1024;
 /// The state machine run by a driver; in production, the core's shard.
 ///
 /// `step` consumes every inbox event (the driver then clears the inbox) and does bounded work. It
-/// reports remaining work through [`Stepped::more`].
+/// reports remaining work through [`StepOutcome::more`].
 pub trait Machine {
     /// Runs one step without I/O.
-    fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped;
+    fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome;
 
     /// Whether no work is pending. A drain waits for this.
     fn is_idle(&self) -> bool {
@@ -75,8 +75,8 @@ pub trait Machine {
     }
 }
 
-impl<F: FnMut(Now, &mut Inbox, &mut Outbox) -> Stepped> Machine for F {
-    fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
+impl<F: FnMut(Now, &mut Inbox, &mut Outbox) -> StepOutcome> Machine for F {
+    fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
         self(now, inbox, outbox)
     }
 }
@@ -91,12 +91,12 @@ pub struct Driver<M, E> {
     /// The inbox of the current step. New events go to the shared inbox.
     inbox: Inbox,
     outbox: Outbox,
-    stepped: Stepped,
+    stepped: StepOutcome,
     timer: Timer,
     yielder: Yielder,
     drain: Option<Drain>,
     /// When the sources are next polled unconditionally.
-    look_at_ms: u64,
+    poll_at_ms: u64,
 }
 
 /// Drain progress.
@@ -118,11 +118,11 @@ impl<M: Machine, E: Executor> Driver<M, E> {
             stop,
             inbox: Inbox::default(),
             outbox: Outbox::default(),
-            stepped: Stepped { more: false, wake_at_ms: None },
+            stepped: StepOutcome { more: false, wake_at_ms: None },
             timer: Timer::default(),
             yielder: Yielder::new(&handle)?,
             drain: None,
-            look_at_ms: 0,
+            poll_at_ms: 0,
             handle,
         })
     }
@@ -131,52 +131,52 @@ impl<M: Machine, E: Executor> Driver<M, E> {
     /// and executor. All client connections are closed by then.
     pub async fn run(mut self) -> (M, E) {
         loop {
-            self.gather().await;
+            self.wait_for_work().await;
             let now = self.handle.now();
             self.turn(now);
             if self.is_drained(now) {
                 break;
             }
         }
-        self.end().await;
+        self.close_connections().await;
         (self.machine, self.executor)
     }
 
     /// Waits until there is something to do, and lets every other task run at least once.
-    async fn gather(&mut self) {
+    async fn wait_for_work(&mut self) {
         let waker = self.handle.waker();
         let parking = &waker.0.parking;
         let is_due = self.yielder.is_due();
-        parking.announce();
-        let is_more = self.take_in()
+        parking.prepare_park();
+        let is_more = self.poll_sources()
             || is_due
-            || (self.handle.0.read_quota.has_waiters() && !self.handle.0.gate.is_shut())
+            || (self.handle.0.read_quota.has_waiters() && !self.handle.0.gate.is_closed())
             || self.stepped.more
             || !self.handle.0.inbox.borrow().is_empty()
             || self.stop.is_draining() != self.drain.is_some();
         let deadline_ms = self.deadline();
         let is_late = deadline_ms.is_some_and(|at| at <= self.handle.now().mono_ms);
         if is_more || is_late {
-            parking.awake();
-            let has_rested = self.yielder.let_others_run().await;
-            if has_rested && self.stepped.more {
+            parking.unpark();
+            let has_idled = self.yielder.yield_now().await;
+            if has_idled && self.stepped.more {
                 // Let other work progress between slices of a large task: pending reads complete
                 // and written log entries commit.
-                self.take_in();
-                self.yielder.run_empty().await;
+                self.poll_sources();
+                self.yielder.drain_run_queue().await;
             }
         } else {
             self.timer.arm(deadline_ms, &self.handle);
             if self.timer.wait(&self.handle.0.notify).await {
                 self.yielder.busy_since = Instant::now();
             }
-            parking.awake();
+            parking.unpark();
         }
-        self.take_in();
+        self.poll_sources();
     }
 
     /// Takes a bounded batch from the rings and sources. Returns whether more remains.
-    fn take_in(&mut self) -> bool {
+    fn poll_sources(&mut self) -> bool {
         let mut inbox = self.handle.0.inbox.borrow_mut();
         let taken = self.mesh.take(|envelope| inbox.events.push(Event::Envelope(envelope)));
         drop(inbox);
@@ -188,7 +188,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
     fn deadline(&self) -> Option<u64> {
         let now_ms = || self.handle.now().mono_ms;
         let closing = self.handle.0.conns.borrow().deadline();
-        let ring = (self.mesh.kept_count() > 0).then(|| now_ms() + RETRY_MS);
+        let ring = (self.mesh.backlog_count() > 0).then(|| now_ms() + RETRY_MS);
         let drain = self.drain.as_ref().map(|_| now_ms() + DRAIN_CHECK_MS);
         [self.stepped.wake_at_ms, closing, ring, drain].into_iter().flatten().min()
     }
@@ -196,14 +196,14 @@ impl<M: Machine, E: Executor> Driver<M, E> {
     fn turn(&mut self, now: Now) {
         let shared = Rc::clone(&self.handle.0);
         shared.counters.turns.add(1);
-        let is_shut = self.mesh.is_over_bound();
-        if !is_shut {
+        let is_closed = self.mesh.is_backlogged();
+        if !is_closed {
             shared.read_quota.refill();
         }
-        shared.gate.next(is_shut);
-        if now.mono_ms >= self.look_at_ms {
-            self.look_at_ms = now.mono_ms + LOOK_MS;
-            shared.waker.0.parking.add_news();
+        shared.gate.next(is_closed);
+        if now.mono_ms >= self.poll_at_ms {
+            self.poll_at_ms = now.mono_ms + SOURCE_POLL_MS;
+            shared.waker.0.parking.signal_work();
         }
         if self.stop.is_draining() && self.drain.is_none() {
             self.begin_drain(now);
@@ -219,7 +219,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         if must_step {
             std::mem::swap(&mut self.inbox, &mut *shared.inbox.borrow_mut());
             shared.counters.steps.add(1);
-            fit(&mut self.inbox.events);
+            shrink_after_burst(&mut self.inbox.events);
             self.inbox.is_output_congested = shared.conns.borrow().is_congested();
             self.stepped = self.machine.step(now, &mut self.inbox, &mut self.outbox);
             self.inbox.clear();
@@ -235,14 +235,14 @@ impl<M: Machine, E: Executor> Driver<M, E> {
 
     fn perform(&mut self, now: Now) {
         let mut effects = std::mem::take(&mut self.outbox.effects);
-        fit(&mut effects);
+        shrink_after_burst(&mut effects);
         for effect in effects.drain(..) {
             match effect {
                 Effect::Write { conn, range } => {
                     let bytes = self.outbox.bytes.get(range).unwrap_or_default();
                     self.handle.0.counters.writes.add(1);
                     let written = self.handle.0.conns.borrow_mut().write(conn, bytes);
-                    if written == Written::TooSlow {
+                    if written == WriteOutcome::TooSlow {
                         self.handle.0.counters.closed_slow.add(1);
                         self.handle.push(Event::Closed { conn });
                     }
@@ -256,17 +256,17 @@ impl<M: Machine, E: Executor> Driver<M, E> {
                 Effect::Reading { conn, is_paused: false } => {
                     self.handle.0.conns.borrow_mut().resume(conn);
                 }
-                Effect::Named { conn, client } => {
-                    if !self.handle.0.conns.borrow_mut().name(conn, client) {
+                Effect::ClientAddress { conn, client } => {
+                    if !self.handle.0.conns.borrow_mut().set_client_address(conn, client) {
                         self.handle.push(Event::Closed { conn });
                     }
                 }
                 Effect::Send { to, envelope } => {
                     if let Some(envelope) = self.mesh.send(to, envelope) {
-                        self.come_back(to, envelope);
+                        self.loop_back(to, envelope);
                     }
                 }
-                Effect::Reply { token, reply } => self.handle.answer(token, reply),
+                Effect::Reply { token, reply } => self.handle.complete_request(token, reply),
                 Effect::Forward { .. }
                 | Effect::LeaderKnown { .. }
                 | Effect::ClusterKey { .. }
@@ -276,9 +276,9 @@ impl<M: Machine, E: Executor> Driver<M, E> {
                 | Effect::Read { .. }
                 | Effect::Warn(_)
                 | Effect::Dispatch(_)
-                | Effect::FetchSystems
+                | Effect::FetchSystemAccounts
                 | Effect::CheckToken(_)
-                | Effect::Judge(_)
+                | Effect::Moderate(_)
                 | Effect::Trace(_) => self.executor.perform(effect),
             }
         }
@@ -289,7 +289,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
 
     /// Handles an envelope without a ring: it is addressed to this shard or, through a bug, to an
     /// unknown one.
-    fn come_back(
+    fn loop_back(
         &mut self,
         to: jindou_core::id::ShardId,
         envelope: jindou_core::envelope::Envelope,
@@ -332,7 +332,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
             && shared.inbox.borrow().is_empty()
             && self.handle.is_idle()
             && self.machine.is_idle()
-            && self.mesh.kept_count() == 0
+            && self.mesh.backlog_count() == 0
             && !self.stepped.more;
         let was_quiet = drain.quiet_ms.is_some();
         if is_quiet {
@@ -341,7 +341,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
             drain.quiet_ms = None;
         }
         self.stop.set_quiet(was_quiet, is_quiet);
-        let has_rested =
+        let has_idled =
             drain.quiet_ms.is_some_and(|since| now.mono_ms >= since + shared.settings.quiet_ms);
         let is_late = now.mono_ms >= drain.deadline_ms;
         if is_late && !is_quiet && !self.stop.is_over() {
@@ -349,15 +349,15 @@ impl<M: Machine, E: Executor> Driver<M, E> {
             let (callers, machine) = (self.handle.waiting(), self.machine.unfinished());
             tracing::warn!(shard, %callers, %machine, "drain timed out");
         }
-        if has_rested || is_late {
-            self.stop.end(is_late);
+        if has_idled || is_late {
+            self.stop.try_finish(is_late);
         }
         self.stop.is_over()
     }
 
     /// Closes the remaining connections: flushes output, sends FIN and waits briefly for the peers
     /// to close.
-    async fn end(&mut self) {
+    async fn close_connections(&mut self) {
         let shared = &self.handle.0;
         let begin_ms = self.handle.now().mono_ms;
         // No turn follows, and readers still have to find the end of their streams.
@@ -369,7 +369,8 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         loop {
             self.handle.flush();
             let now_ms = self.handle.now().mono_ms;
-            let is_over = shared.conns.borrow().count() == 0 || now_ms >= begin_ms + END_MS;
+            let is_over =
+                shared.conns.borrow().count() == 0 || now_ms >= begin_ms + CLOSE_TIMEOUT_MS;
             if is_over {
                 break;
             }
@@ -381,7 +382,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
             shared.conns.borrow_mut().kill(id);
         }
         // Let the tasks of aborted connections finish.
-        self.yielder.run_empty().await;
+        self.yielder.drain_run_queue().await;
         self.handle.flush();
         shared.inbox.borrow_mut().clear();
         // Drop the queue endpoints, so that other threads see the disconnect.
@@ -391,7 +392,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
 }
 
 /// How long a stopping driver waits for output to flush and peers to close.
-const END_MS: u64 = 500;
+const CLOSE_TIMEOUT_MS: u64 = 500;
 
 /// Releases memory after a burst.
 fn shrink(bytes: &mut Vec<u8>) {
@@ -401,7 +402,7 @@ fn shrink(bytes: &mut Vec<u8>) {
 }
 
 /// Releases the capacity left by a burst, on the next small turn.
-fn fit<T>(items: &mut Vec<T>) {
+fn shrink_after_burst<T>(items: &mut Vec<T>) {
     if items.len() <= KEEP_COUNT && items.capacity() > 4 * KEEP_COUNT {
         items.shrink_to(KEEP_COUNT);
     }
@@ -455,7 +456,7 @@ impl Timer {
 struct Yielder {
     handle: Handle,
     /// Notified by the task that reads the eventfd.
-    rung: Rc<Notify>,
+    signalled: Rc<Notify>,
     /// Triggers the relay task, which notifies the driver.
     relay: Rc<Notify>,
     /// Turns since the run queue was last empty.
@@ -467,13 +468,13 @@ struct Yielder {
 
 impl Yielder {
     fn new(handle: &Handle) -> io::Result<Self> {
-        let rung = Rc::new(Notify::default());
+        let signalled = Rc::new(Notify::default());
         let relay = Rc::new(Notify::default());
         let event = EventStream::new(handle.waker().0.event.duplicate()?)?;
-        rt::spawn(listen_for_bell(handle.clone(), event, Rc::clone(&rung)));
-        rt::spawn(send_back(handle.clone(), Rc::clone(&relay)));
+        rt::spawn(forward_wakeups(handle.clone(), event, Rc::clone(&signalled)));
+        rt::spawn(relay_to_driver(handle.clone(), Rc::clone(&relay)));
         let busy_since = Instant::now();
-        Ok(Self { handle: handle.clone(), rung, relay, count: 0, send_count: 0, busy_since })
+        Ok(Self { handle: handle.clone(), signalled, relay, count: 0, send_count: 0, busy_since })
     }
 
     /// Counts a turn and returns whether the run queue should be emptied.
@@ -486,24 +487,24 @@ impl Yielder {
     }
 
     /// Returns whether the run queue was emptied.
-    async fn let_others_run(&mut self) -> bool {
-        let must_rest = self.count >= TURN_COUNT_MAX || self.send_count >= SEND_COUNT_MAX;
-        if must_rest {
-            self.run_empty().await;
+    async fn yield_now(&mut self) -> bool {
+        let must_yield = self.count >= TURN_COUNT_MAX || self.send_count >= SEND_COUNT_MAX;
+        if must_yield {
+            self.drain_run_queue().await;
         } else {
             self.relay.notify();
             self.handle.0.notify.clear();
             self.handle.0.notify.wait().await;
         }
-        must_rest
+        must_yield
     }
 
     /// Waits until the run queue has been empty.
-    async fn run_empty(&mut self) {
+    async fn drain_run_queue(&mut self) {
         (self.count, self.send_count) = (0, 0);
-        self.rung.clear();
+        self.signalled.clear();
         self.handle.waker().0.event.write();
-        self.rung.wait().await;
+        self.signalled.wait().await;
         // monoio also polls I/O while tasks are runnable, so the eventfd does not prove that timers
         // were served. A deadline in the past does: it is ready immediately unless the timer wheel
         // lags behind it.
@@ -516,10 +517,10 @@ impl Yielder {
 }
 
 /// Forwards cross-thread wake-ups to the driver.
-async fn listen_for_bell(handle: Handle, event: EventStream, rung: Rc<Notify>) {
+async fn forward_wakeups(handle: Handle, event: EventStream, signalled: Rc<Notify>) {
     while event.readable().await.is_ok() {
         handle.0.waker.0.event.clear();
-        rung.notify();
+        signalled.notify();
         handle.0.notify.notify();
     }
     // The eventfd cannot fail. If it did, the driver would sleep forever.
@@ -527,7 +528,7 @@ async fn listen_for_bell(handle: Handle, event: EventStream, rung: Rc<Notify>) {
 }
 
 /// Reschedules the driver behind all runnable tasks.
-async fn send_back(handle: Handle, relay: Rc<Notify>) {
+async fn relay_to_driver(handle: Handle, relay: Rc<Notify>) {
     loop {
         relay.wait().await;
         handle.0.notify.notify();

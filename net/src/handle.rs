@@ -21,11 +21,11 @@ use jindou_core::{
 };
 
 use crate::{
-    conn::Calm,
-    conns::{Conns, Send},
+    conn::ReadLoad,
+    conns::{ConnTable, PendingSend},
     counters::Counters,
-    listener::Listening,
-    notify::{Gate, Notify},
+    listener::Listener,
+    notify::{Notify, TurnGate},
     pool::BufferPool,
     probe::DriverKind,
     read_quota::ReadQuota,
@@ -52,13 +52,13 @@ pub(crate) struct Shared {
     pub(crate) counters: Arc<Counters>,
     pub(crate) waker: ShardWaker,
     pub(crate) inbox: RefCell<Inbox>,
-    pub(crate) conns: RefCell<Conns>,
+    pub(crate) conns: RefCell<ConnTable>,
     pub(crate) notify: Notify,
-    pub(crate) gate: Gate,
+    pub(crate) gate: TurnGate,
     pub(crate) read_quota: ReadQuota,
     pub(crate) sources: RefCell<Vec<Source>>,
     pub(crate) flushers: RefCell<Vec<Flusher>>,
-    pub(crate) listening: RefCell<Vec<Rc<Listening>>>,
+    pub(crate) listening: RefCell<Vec<Rc<Listener>>>,
     pub(crate) driver: DriverKind,
     /// For reads on epoll.
     pub(crate) shared_buffer: Option<SharedBuffer>,
@@ -69,12 +69,12 @@ pub(crate) struct Shared {
     pub(crate) has_tls: Cell<bool>,
     /// A turn and its number of TLS handshake steps so far.
     pub(crate) handshakes: Cell<(u64, u32)>,
-    pub(crate) calm: Calm,
+    pub(crate) read_load: ReadLoad,
     /// Scratch space for sends being started.
-    pub(crate) sends: RefCell<Vec<Send>>,
+    pub(crate) sends: RefCell<Vec<PendingSend>>,
     draining: Draining,
     holds: Cell<usize>,
-    callers: RefCell<Callers>,
+    callers: RefCell<PendingRequests>,
     clock: Clock,
 }
 
@@ -105,14 +105,14 @@ struct Draining {
 }
 
 #[derive(Default)]
-struct Callers {
+struct PendingRequests {
     token_next: u64,
-    waiting: Map<u64, Caller>,
+    waiting: Map<u64, RequestState>,
 }
 
-enum Caller {
+enum RequestState {
     Waiting(Option<Waker>),
-    Answered(Box<Reply>),
+    Completed(Box<Reply>),
 }
 
 /// A shard, as seen by the tasks on its thread: the API, the wiring, timers, the state machine
@@ -141,9 +141,9 @@ impl Handle {
             counters: Arc::clone(&counters),
             waker,
             inbox: RefCell::default(),
-            conns: RefCell::new(Conns::new(shard, settings, counters)),
+            conns: RefCell::new(ConnTable::new(shard, settings, counters)),
             notify: Notify::default(),
-            gate: Gate::default(),
+            gate: TurnGate::default(),
             read_quota: ReadQuota::default(),
             sources: RefCell::default(),
             flushers: RefCell::default(),
@@ -154,7 +154,7 @@ impl Handle {
             pool: RefCell::new(BufferPool::new(READ_SIZE, READ_BUFFER_COUNT_MAX)),
             has_tls: Cell::new(false),
             handshakes: Cell::default(),
-            calm: Calm::default(),
+            read_load: ReadLoad::default(),
             sends: RefCell::default(),
             draining: Draining::default(),
             holds: Cell::new(0),
@@ -206,7 +206,7 @@ impl Handle {
             let mut callers = self.0.callers.borrow_mut();
             callers.token_next += 1;
             let token = callers.token_next;
-            callers.waiting.insert(token, Caller::Waiting(None));
+            callers.waiting.insert(token, RequestState::Waiting(None));
             token
         };
         self.push(Event::Request { token: RequestToken(token), to, request });
@@ -214,23 +214,23 @@ impl Handle {
     }
 
     /// Delivers the reply to a [`Handle::request`], unless its future was dropped.
-    pub(crate) fn answer(&self, token: RequestToken, reply: Reply) {
+    pub(crate) fn complete_request(&self, token: RequestToken, reply: Reply) {
         let mut callers = self.0.callers.borrow_mut();
         let Some(caller) = callers.waiting.get_mut(&token.0) else {
             return;
         };
-        let before = std::mem::replace(caller, Caller::Answered(Box::new(reply)));
+        let before = std::mem::replace(caller, RequestState::Completed(Box::new(reply)));
         drop(callers);
-        if let Caller::Waiting(Some(waker)) = before {
+        if let RequestState::Waiting(Some(waker)) = before {
             waker.wake();
         }
     }
 
     /// Yields until the shard has run a turn.
-    pub async fn pause(&self) {
+    pub async fn yield_turn(&self) {
         let turn = self.0.gate.turn();
         self.0.notify.notify();
-        self.0.gate.begin(turn).await;
+        self.0.gate.wait_next_turn(turn).await;
     }
 
     /// Registers a queue filled by other threads. `drain` is called after every wake-up, takes a
@@ -238,15 +238,15 @@ impl Handle {
     /// batch. Items queued without a wake-up are found within 10 ms of work.
     pub fn add_source(&self, drain: impl FnMut(&Handle) -> bool + 'static) {
         self.0.sources.borrow_mut().push(Box::new(drain));
-        self.0.waker.0.parking.add_news();
+        self.0.waker.0.parking.signal_work();
         self.0.notify.notify();
     }
 
     /// Prevents a drain from completing until the guard is dropped. Use it for in-flight work that
     /// finishes by itself.
-    pub fn hold(&self) -> Hold {
+    pub fn hold(&self) -> DrainGuard {
         self.0.holds.set(self.0.holds.get() + 1);
-        Hold(self.clone())
+        DrainGuard(self.clone())
     }
 
     /// Marks the shard as draining and wakes the waiters.
@@ -282,7 +282,7 @@ impl Handle {
 
     /// Drains each source once if work was signalled. Returns whether items remain.
     pub(crate) fn drain_sources(&self) -> bool {
-        if !self.0.waker.0.parking.take_news() {
+        if !self.0.waker.0.parking.take_work() {
             return false;
         }
         // Moved out of the cell, so that a source can register another.
@@ -295,7 +295,7 @@ impl Handle {
         sources.append(&mut added);
         *added = sources;
         if is_more {
-            self.0.waker.0.parking.add_news();
+            self.0.waker.0.parking.signal_work();
         }
         is_more
     }
@@ -303,9 +303,9 @@ impl Handle {
 
 /// See [`Handle::hold`].
 #[derive(Debug)]
-pub struct Hold(Handle);
+pub struct DrainGuard(Handle);
 
-impl Drop for Hold {
+impl Drop for DrainGuard {
     fn drop(&mut self) {
         let holds = &self.0.0.holds;
         holds.set(holds.get().saturating_sub(1));
@@ -354,10 +354,10 @@ impl Future for PendingReply {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Reply> {
         let mut callers = self.handle.0.callers.borrow_mut();
         match callers.waiting.swap_remove(&self.token) {
-            Some(Caller::Answered(reply)) => Poll::Ready(*reply),
+            Some(RequestState::Completed(reply)) => Poll::Ready(*reply),
             _ => {
                 let waker = Some(context.waker().clone());
-                callers.waiting.insert(self.token, Caller::Waiting(waker));
+                callers.waiting.insert(self.token, RequestState::Waiting(waker));
                 Poll::Pending
             }
         }

@@ -30,7 +30,7 @@ pub use self::body::HttpBody;
 use self::socket::Socket;
 use crate::{
     admission::{Admission, Permit},
-    handle::{Handle, Hold},
+    handle::{DrainGuard, Handle},
     listener::{self, Accept},
     rt, sys,
 };
@@ -130,15 +130,15 @@ impl<S: HttpService> Accept for Server<S> {
     fn accepted(&self, handle: &Handle, stream: TcpStream, peer: SocketAddr) {
         let counters = &handle.0.counters;
         let Some(permit) = self.admission.admit(&stream, peer.ip()) else {
-            counters.refused.add(1);
+            counters.rejected.add(1);
             return;
         };
         // Best effort.
         let _ = stream.set_nodelay(true);
-        sys::end_stalled(&stream, self.settings.stall_ms);
+        sys::set_user_timeout(&stream, self.settings.stall_ms);
         counters.http_accepted.add(1);
         counters.http_open.add(1);
-        let exchange = Exchange {
+        let exchange = ConnectionService {
             handle: handle.clone(),
             service: Rc::clone(&self.service),
             settings: self.settings,
@@ -147,7 +147,7 @@ impl<S: HttpService> Accept for Server<S> {
         };
         let mut connection =
             self.builder.serve_connection(Socket::new(stream, handle.clone()), exchange);
-        let open = Open { handle: handle.clone(), _permit: permit };
+        let open = ConnectionGuard { handle: handle.clone(), _permit: permit };
         let drain_begun = handle.drain_begun();
         rt::spawn(async move {
             let mut drain_begun = pin!(drain_begun);
@@ -167,7 +167,7 @@ impl<S: HttpService> Accept for Server<S> {
                 tracing::debug!(%error, %peer, "http connection closed");
             }
             if !ended.is_err_and(|error| error.is_timeout()) {
-                farewell::hear_out(connection.into_parts().io).await;
+                farewell::linger(connection.into_parts().io).await;
             }
             drop(open);
         });
@@ -175,19 +175,19 @@ impl<S: HttpService> Accept for Server<S> {
 }
 
 /// An open connection; counted until it is dropped.
-struct Open {
+struct ConnectionGuard {
     handle: Handle,
     _permit: Permit,
 }
 
-impl Drop for Open {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.handle.0.counters.http_open.sub(1);
     }
 }
 
 /// The hyper service for one connection.
-struct Exchange<S> {
+struct ConnectionService<S> {
     handle: Handle,
     service: Rc<S>,
     settings: HttpSettings,
@@ -195,29 +195,34 @@ struct Exchange<S> {
     peer: SocketAddr,
 }
 
-impl<S: HttpService> Service<Request<Incoming>> for Exchange<S> {
-    type Response = Response<Whole>;
+impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
+    type Response = Response<FullBody>;
     type Error = Infallible;
-    type Future = LocalBoxFuture<Result<Response<Whole>, Infallible>>;
+    type Future = LocalBoxFuture<Result<Response<FullBody>, Infallible>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let hold = self.handle.hold();
         let handle = self.handle.clone();
         let (parts, body) = request.into_parts();
-        let is_taken = Rc::new(Cell::new(false));
+        let is_consumed = Rc::new(Cell::new(false));
         let answer = self.service.call(HttpRequest {
             method: parts.method,
             path: parts.uri.path().to_owned(),
             query: parts.uri.query().unwrap_or_default().to_owned(),
             headers: parts.headers,
-            body: HttpBody::new(body, self.settings, Rc::clone(&self.body_size), is_taken.clone()),
+            body: HttpBody::new(
+                body,
+                self.settings,
+                Rc::clone(&self.body_size),
+                is_consumed.clone(),
+            ),
             peer: self.peer,
         });
         Box::pin(async move {
             let answer = answer.await;
-            let must_close = !is_taken.get();
+            let must_close = !is_consumed.get();
             handle.0.counters.http_requests.add(1);
-            let mut response = Response::new(Whole { bytes: answer.body, _hold: hold });
+            let mut response = Response::new(FullBody { bytes: answer.body, _hold: hold });
             *response.status_mut() = answer.status;
             *response.headers_mut() = answer.headers;
             if must_close || handle.is_draining() {
@@ -230,12 +235,12 @@ impl<S: HttpService> Service<Request<Incoming>> for Exchange<S> {
 }
 
 /// A single-chunk body. Blocks the drain until the socket takes its own guard.
-struct Whole {
+struct FullBody {
     bytes: Bytes,
-    _hold: Hold,
+    _hold: DrainGuard,
 }
 
-impl Body for Whole {
+impl Body for FullBody {
     type Data = Bytes;
     type Error = Infallible;
 

@@ -16,17 +16,17 @@ use crate::{
     admission::{Admission, Permit},
     client_tls::ClientTls,
     conn::Reader,
-    conns::Tls,
+    conns::ConnTls,
     handle::Handle,
-    homes::Homes,
+    homes::ShardAffinity,
     probe::DriverKind,
     rt,
     sys::{self, Direction},
 };
 
 /// Timeout and retry interval of [`bind`] for an address in use.
-const BIND_PATIENCE: Duration = Duration::from_secs(2);
-const BIND_PAUSE: Duration = Duration::from_millis(20);
+const BIND_TIMEOUT: Duration = Duration::from_secs(2);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Connections that may wait to be accepted, per socket.
 const BACKLOG: i32 = 4096;
 /// Unsent bytes that the kernel holds for a client. The rest waits in the shard, where it counts against the budget.
@@ -34,7 +34,7 @@ const UNSENT_SIZE_MAX: usize = 128 << 10;
 /// Accepts after which the driver gets a turn.
 const BATCH_COUNT: u32 = 64;
 /// Backoff after accept runs out of descriptors or memory.
-const REST: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Binds one SO_REUSEPORT socket per shard, all or none. Port 0 picks one port for all. Call before
 /// starting the shards, so that an address in use fails startup. An address held by another Jindou
@@ -44,11 +44,11 @@ const REST: Duration = Duration::from_millis(100);
 /// is retried for two seconds.
 pub fn bind(address: SocketAddr, shard_count: u16) -> io::Result<Vec<TcpListener>> {
     let begin = Instant::now();
-    while let Err(error) = try_alone(address) {
-        if error.kind() != io::ErrorKind::AddrInUse || begin.elapsed() > BIND_PATIENCE {
+    while let Err(error) = try_bind_exclusive(address) {
+        if error.kind() != io::ErrorKind::AddrInUse || begin.elapsed() > BIND_TIMEOUT {
             return Err(error);
         }
-        std::thread::sleep(BIND_PAUSE);
+        std::thread::sleep(BIND_RETRY_INTERVAL);
     }
     let mut address = address;
     let mut listeners = Vec::new();
@@ -65,7 +65,7 @@ pub fn bind(address: SocketAddr, shard_count: u16) -> io::Result<Vec<TcpListener
 }
 
 /// Fails if another socket listens on the address.
-fn try_alone(address: SocketAddr) -> io::Result<()> {
+fn try_bind_exclusive(address: SocketAddr) -> io::Result<()> {
     let socket = socket(address)?;
     socket.bind(&address.into())?;
     socket.listen(1)
@@ -81,20 +81,20 @@ fn socket(address: SocketAddr) -> io::Result<Socket> {
 }
 
 /// Accepts connections until [`Listener::stop`].
-pub(crate) struct Listening {
+pub(crate) struct Listener {
     listener: monoio::net::TcpListener,
     stopped: Cell<bool>,
-    is_resting: Cell<bool>,
+    is_backing_off: Cell<bool>,
 }
 
-impl Listening {
+impl Listener {
     fn new(listener: TcpListener, driver: DriverKind) -> io::Result<Self> {
         // io_uring waits for readiness only on blocking sockets.
         listener.set_nonblocking(driver == DriverKind::Epoll)?;
         Ok(Self {
             listener: monoio::net::TcpListener::from_std(listener)?,
             stopped: Cell::new(false),
-            is_resting: Cell::new(false),
+            is_backing_off: Cell::new(false),
         })
     }
 
@@ -106,8 +106,8 @@ impl Listening {
         }
     }
 
-    fn rests(&self, error: &io::Error) {
-        if !self.is_resting.replace(true) {
+    fn log_accept_error(&self, error: &io::Error) {
+        if !self.is_backing_off.replace(true) {
             tracing::warn!(%error, "accept failed; retrying");
         }
     }
@@ -143,8 +143,8 @@ pub(crate) fn listen_until_stopped(
     handle: &Handle,
     listener: TcpListener,
     accept: impl Accept,
-) -> io::Result<Rc<Listening>> {
-    let listening = Rc::new(Listening::new(listener, handle.0.driver)?);
+) -> io::Result<Rc<Listener>> {
+    let listening = Rc::new(Listener::new(listener, handle.0.driver)?);
     let accept = Rc::new(accept);
     // epoll keeps one waker per socket, so there can be one task only.
     let count = match handle.0.driver {
@@ -157,12 +157,12 @@ pub(crate) fn listen_until_stopped(
     Ok(listening)
 }
 
-async fn accept_all<A: Accept>(handle: Handle, listening: Rc<Listening>, accept: Rc<A>) {
+async fn accept_all<A: Accept>(handle: Handle, listening: Rc<Listener>, accept: Rc<A>) {
     let mut count = 0;
     loop {
         match listening.listener.accept().await {
             Ok((stream, peer)) => {
-                listening.is_resting.set(false);
+                listening.is_backing_off.set(false);
                 // On io_uring monoio accepts without the flag.
                 sys::close_on_exec(&stream);
                 // A dual-stack socket reports IPv4-mapped addresses.
@@ -176,8 +176,8 @@ async fn accept_all<A: Accept>(handle: Handle, listening: Rc<Listening>, accept:
                     // These errors affect only one connection.
                     Some(libc::ECONNABORTED | libc::EINTR | libc::EPROTO | libc::EPERM) => {}
                     _ => {
-                        listening.rests(&error);
-                        monoio::time::sleep(REST).await;
+                        listening.log_accept_error(&error);
+                        monoio::time::sleep(ACCEPT_BACKOFF).await;
                     }
                 }
             }
@@ -195,7 +195,7 @@ impl Handle {
     pub(crate) async fn next_turn(&self) {
         let turn = self.0.gate.turn();
         self.0.notify.notify();
-        self.0.gate.pass(turn).await;
+        self.0.gate.wait_open(turn).await;
     }
 
     /// Serves client connections on `listener` ([`bind`]) until the drain. Connections rejected by
@@ -206,19 +206,19 @@ impl Handle {
         port: Port,
         admission: Admission,
     ) -> io::Result<()> {
-        listen_for_clients(self, listener, Clients { port, admission, tls: None })
+        listen_for_clients(self, listener, ClientAcceptor { port, admission, tls: None })
     }
 
     /// Like [`Self::listen`] for plain TCP, but moves each connection to the shard selected by
     /// `affinity`. Every shard must call it.
-    pub fn listen_for_homes(
+    pub fn listen_with_affinity(
         &self,
         listener: TcpListener,
         admission: Admission,
-        homes: Homes,
+        affinity: ShardAffinity,
     ) -> io::Result<()> {
-        homes.open(self, Self::serve_at_home);
-        listen_for_clients(self, listener, HomeClients { admission, homes })
+        affinity.register(self, Self::serve_on_home_shard);
+        listen_for_clients(self, listener, AffinityAcceptor { admission, affinity })
     }
 
     /// Like [`Self::listen`], with TLS. The state machine sees a connection after its handshake.
@@ -230,22 +230,22 @@ impl Handle {
         tls: ClientTls,
     ) -> io::Result<()> {
         self.0.has_tls.set(true);
-        listen_for_clients(self, listener, Clients { port, admission, tls: Some(tls) })
+        listen_for_clients(self, listener, ClientAcceptor { port, admission, tls: Some(tls) })
     }
 }
 
-struct Clients {
+struct ClientAcceptor {
     port: Port,
     admission: Admission,
     tls: Option<ClientTls>,
 }
 
-impl Accept for Clients {
+impl Accept for ClientAcceptor {
     fn accepted(&self, handle: &Handle, stream: TcpStream, peer: SocketAddr) {
         let Some(admitted) = handle.admit(&self.admission, stream, peer) else { return };
         match self.tls.as_ref().map(ClientTls::session).transpose() {
             Ok(session) => {
-                let tls = session.map(|session| Tls::new(session, self.port, peer));
+                let tls = session.map(|session| ConnTls::new(session, self.port, peer));
                 handle.serve(admitted, self.port, tls);
             }
             Err(_) => handle.0.counters.accept_errors.add(1),
@@ -253,18 +253,18 @@ impl Accept for Clients {
     }
 }
 
-struct HomeClients {
+struct AffinityAcceptor {
     admission: Admission,
-    homes: Homes,
+    affinity: ShardAffinity,
 }
 
-impl Accept for HomeClients {
+impl Accept for AffinityAcceptor {
     fn accepted(&self, handle: &Handle, stream: TcpStream, peer: SocketAddr) {
         let Some(admitted) = handle.admit(&self.admission, stream, peer) else { return };
-        let (handle, homes) = (handle.clone(), self.homes.clone());
+        let (handle, affinity) = (handle.clone(), self.affinity.clone());
         rt::spawn(async move {
-            if let Some(admitted) = homes.send_home(&handle, admitted).await {
-                handle.serve_at_home(admitted);
+            if let Some(admitted) = affinity.hand_off(&handle, admitted).await {
+                handle.serve_on_home_shard(admitted);
             }
         });
     }
@@ -285,27 +285,27 @@ impl Handle {
         peer: SocketAddr,
     ) -> Option<Admitted> {
         let permit = admission.admit(&stream, peer.ip());
-        self.0.counters.refused.add(u64::from(permit.is_none()));
+        self.0.counters.rejected.add(u64::from(permit.is_none()));
         Some(Admitted { stream, peer, permit: permit? })
     }
 
     /// During a drain the connection is closed, like those still in the accept backlog.
-    fn serve_at_home(&self, admitted: Admitted) {
+    fn serve_on_home_shard(&self, admitted: Admitted) {
         if !self.is_draining() {
             self.serve(admitted, Port::Tcp, None);
         }
     }
 
-    fn serve(&self, Admitted { stream, peer, permit }: Admitted, port: Port, tls: Option<Tls>) {
+    fn serve(&self, Admitted { stream, peer, permit }: Admitted, port: Port, tls: Option<ConnTls>) {
         let (counters, is_plain) = (&self.0.counters, tls.is_none());
         // Best effort.
         let _ = stream.set_nodelay(true);
-        sys::end_stalled(&stream, self.0.settings.stall_ms);
+        sys::set_user_timeout(&stream, self.0.settings.stall_ms);
         let (read, write) = rt::split(stream);
         let now_ms = self.now().mono_ms;
         let conn = self.0.conns.borrow_mut().insert(write, permit, tls, now_ms);
         let Some(conn) = conn else {
-            counters.refused.add(1);
+            counters.rejected.add(1);
             return;
         };
         counters.accepted.add(1);
@@ -329,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_shard_gets_a_socket_of_the_same_port_and_nobody_else_does() {
+    fn port_is_shared_by_shards_only() {
         let listeners = bind(SocketAddr::from(([127, 0, 0, 1], 0)), 3).unwrap();
         let address = listeners[0].local_addr().unwrap();
         assert!(listeners.iter().all(|socket| socket.local_addr().unwrap() == address));
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_becomes_free_is_waited_for() {
+    fn bind_retries_until_address_is_free() {
         let listeners = bind(SocketAddr::from(([127, 0, 0, 1], 0)), 1).unwrap();
         let address = listeners[0].local_addr().unwrap();
         let thread = std::thread::spawn(move || {

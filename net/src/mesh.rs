@@ -53,7 +53,7 @@ impl MeshSettings {
 /// The sending end of one ring.
 struct Outgoing {
     ring: Producer<Envelope>,
-    kept: VecDeque<Envelope>,
+    backlog: VecDeque<Envelope>,
     waker: ShardWaker,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Mesh {
     /// Targets with a non-empty backlog.
     dirty: Vec<u16>,
     settings: MeshSettings,
-    kept_count: usize,
+    backlog_count: usize,
 }
 
 /// The result of [`Mesh::publish`].
@@ -81,7 +81,7 @@ pub(crate) struct Published {
 
 /// Creates the rings between `wakers.len()` shards. The result is indexed by shard.
 pub(crate) fn mesh(wakers: &[ShardWaker], settings: MeshSettings) -> Vec<Mesh> {
-    let ids = || (0..wakers.len()).map(|place| u16::try_from(place).unwrap_or(u16::MAX));
+    let ids = || (0..wakers.len()).map(|entry| u16::try_from(entry).unwrap_or(u16::MAX));
     let mut meshes: Vec<Mesh> = ids()
         .map(|id| Mesh {
             shard: ShardId(id),
@@ -89,7 +89,7 @@ pub(crate) fn mesh(wakers: &[ShardWaker], settings: MeshSettings) -> Vec<Mesh> {
             incoming: Vec::new(),
             dirty: Vec::new(),
             settings,
-            kept_count: 0,
+            backlog_count: 0,
         })
         .collect();
     let cell_count = settings.cell_count(wakers.len());
@@ -103,7 +103,7 @@ pub(crate) fn mesh(wakers: &[ShardWaker], settings: MeshSettings) -> Vec<Mesh> {
             let (producer, consumer) = RingBuffer::new(cell_count);
             source.outgoing.push(Some(Outgoing {
                 ring: producer,
-                kept: VecDeque::new(),
+                backlog: VecDeque::new(),
                 waker: waker.clone(),
             }));
             consumers.push(consumer);
@@ -122,11 +122,11 @@ impl Mesh {
         let Some(Some(outgoing)) = self.outgoing.get_mut(usize::from(to.0)) else {
             return Some(envelope);
         };
-        if outgoing.kept.is_empty() {
+        if outgoing.backlog.is_empty() {
             self.dirty.push(to.0);
         }
-        outgoing.kept.push_back(envelope);
-        self.kept_count += 1;
+        outgoing.backlog.push_back(envelope);
+        self.backlog_count += 1;
         None
     }
 
@@ -140,22 +140,22 @@ impl Mesh {
             };
             if outgoing.ring.is_abandoned() {
                 // The target has stopped: the node is going down.
-                self.kept_count -= outgoing.kept.len();
-                outgoing.kept.clear();
+                self.backlog_count -= outgoing.backlog.len();
+                outgoing.backlog.clear();
                 return false;
             }
-            let count = outgoing.kept.len().min(outgoing.ring.slots());
+            let count = outgoing.backlog.len().min(outgoing.ring.slots());
             if count > 0
                 && let Ok(chunk) = outgoing.ring.write_chunk_uninit(count)
             {
-                let sent = chunk.fill_from_iter(outgoing.kept.drain(..count));
-                self.kept_count -= sent;
+                let sent = chunk.fill_from_iter(outgoing.backlog.drain(..count));
+                self.backlog_count -= sent;
                 published.sent += sent as u64;
                 outgoing.waker.wake();
             }
-            if outgoing.kept.is_empty() {
-                if outgoing.kept.capacity() > 1024 {
-                    outgoing.kept.shrink_to(1024);
+            if outgoing.backlog.is_empty() {
+                if outgoing.backlog.capacity() > 1024 {
+                    outgoing.backlog.shrink_to(1024);
                 }
                 return false;
             }
@@ -185,13 +185,13 @@ impl Mesh {
     }
 
     /// Envelopes waiting for ring space.
-    pub(crate) fn kept_count(&self) -> usize {
-        self.kept_count
+    pub(crate) fn backlog_count(&self) -> usize {
+        self.backlog_count
     }
 
     /// Whether the backlog is too large to accept new work.
-    pub(crate) fn is_over_bound(&self) -> bool {
-        self.kept_count > self.settings.backlog_count_max
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.backlog_count > self.settings.backlog_count_max
     }
 }
 
@@ -199,7 +199,7 @@ impl std::fmt::Debug for Mesh {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Mesh")
             .field("shard", &self.shard)
-            .field("backlog_count", &self.kept_count)
+            .field("backlog_count", &self.backlog_count)
             .finish_non_exhaustive()
     }
 }
@@ -216,14 +216,18 @@ mod tests {
     use crate::counters::Counters;
 
     fn envelope(number: u64) -> Envelope {
-        Envelope::Left {
+        Envelope::SessionClosed {
             session: SessionAddr { node: NodeId(1), conn: ConnId(number) },
             uid: "".into(),
         }
     }
 
     fn number(envelope: &Envelope) -> u64 {
-        if let Envelope::Left { session, .. } = envelope { session.conn.0 } else { u64::MAX }
+        if let Envelope::SessionClosed { session, .. } = envelope {
+            session.conn.0
+        } else {
+            u64::MAX
+        }
     }
 
     fn meshes(count: usize, cell_count: usize) -> Vec<Mesh> {
@@ -240,13 +244,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_ring_keeps_order_and_loses_nothing() {
+    fn full_ring_preserves_order_without_loss() {
         let mut meshes = meshes(2, 4);
         let mut got = Vec::new();
         for n in 0..20 {
             assert!(meshes[0].send(ShardId(1), envelope(n)).is_none());
         }
-        assert!(meshes[0].is_over_bound());
+        assert!(meshes[0].is_backlogged());
         assert_eq!(meshes[0].publish(), Published { sent: 4, full: 1 });
         assert!(meshes[0].send(ShardId(1), envelope(20)).is_none());
         while got.len() < 21 {
@@ -256,12 +260,12 @@ mod tests {
             meshes[0].publish();
         }
         assert_eq!(got, (0..21).collect::<Vec<_>>());
-        assert_eq!(meshes[0].kept_count(), 0);
+        assert_eq!(meshes[0].backlog_count(), 0);
         assert_eq!(meshes[0].publish(), Published::default());
     }
 
     #[test]
-    fn the_rings_of_many_shards_take_no_more_memory() {
+    fn ring_memory_is_bounded() {
         let settings = MeshSettings::default();
         let size = |shards: usize| {
             shards * (shards - 1) * settings.cell_count(shards) * size_of::<Envelope>()
@@ -272,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envelope_for_nobody_comes_back() {
+    fn unroutable_envelope_is_returned() {
         let mut meshes = meshes(2, 4);
         assert_eq!(number(&meshes[0].send(ShardId(0), envelope(1)).unwrap()), 1);
         assert_eq!(number(&meshes[0].send(ShardId(7), envelope(2)).unwrap()), 2);
@@ -296,11 +300,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_for_a_stopped_shard_is_dropped() {
+    fn envelopes_for_stopped_shard_are_dropped() {
         let mut meshes = meshes(2, 1);
         meshes.pop();
         assert!(meshes[0].send(ShardId(1), envelope(1)).is_none());
         assert_eq!(meshes[0].publish(), Published::default());
-        assert_eq!(meshes[0].kept_count(), 0);
+        assert_eq!(meshes[0].backlog_count(), 0);
     }
 }

@@ -50,25 +50,25 @@ impl Notify {
 
 /// Holds tasks back until the driver has had a turn, or while the shard must not take new work.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct TurnGate {
     turn: Cell<u64>,
-    shut: Cell<bool>,
+    closed: Cell<bool>,
     waiting: RefCell<Vec<Waker>>,
     /// Tasks that resume even while the gate is closed.
     yielding: RefCell<Vec<Waker>>,
 }
 
-impl Gate {
+impl TurnGate {
     /// The turn that is currently collecting events.
     pub(crate) fn turn(&self) -> u64 {
         self.turn.get()
     }
 
     /// Starts the next turn. Unless `closed`, wakes waiting tasks ahead of those that yielded.
-    pub(crate) fn next(&self, shut: bool) {
+    pub(crate) fn next(&self, closed: bool) {
         self.turn.set(self.turn.get() + 1);
-        self.shut.set(shut);
-        if !shut {
+        self.closed.set(closed);
+        if !closed {
             let waiting = std::mem::take(&mut *self.waiting.borrow_mut());
             for waker in waiting {
                 waker.wake();
@@ -80,14 +80,14 @@ impl Gate {
     }
 
     /// Whether new work is blocked.
-    pub(crate) fn is_shut(&self) -> bool {
-        self.shut.get()
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.get()
     }
 
     /// Waits until the turn after `turn` has begun and the gate is open.
-    pub(crate) async fn pass(&self, turn: u64) {
+    pub(crate) async fn wait_open(&self, turn: u64) {
         poll_fn(|context| {
-            if self.turn.get() != turn && !self.shut.get() {
+            if self.turn.get() != turn && !self.closed.get() {
                 return Poll::Ready(());
             }
             self.waiting.borrow_mut().push(context.waker().clone());
@@ -97,7 +97,7 @@ impl Gate {
     }
 
     /// Waits until the turn after `turn` has begun, whether the gate is open or not.
-    pub(crate) async fn begin(&self, turn: u64) {
+    pub(crate) async fn wait_next_turn(&self, turn: u64) {
         poll_fn(|context| {
             if self.turn.get() != turn {
                 return Poll::Ready(());

@@ -5,7 +5,7 @@
 
 /// Returns a delay that converges on multiples of `period_ms`. It is between 90 % and 100 % of the
 /// period, so that a late shard still gives peers time to respond before the next timeout check.
-pub fn pause_in_step_ms(period_ms: u64, unix_ms: i64) -> u64 {
+pub fn aligned_delay_ms(period_ms: u64, unix_ms: i64) -> u64 {
     let passed_ms = unix_ms.unsigned_abs().checked_rem(period_ms).unwrap_or(0);
     period_ms - passed_ms.min(period_ms / 10)
 }
@@ -15,17 +15,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timers_that_fire_a_little_late_come_into_step_from_any_start() {
+    fn late_timers_converge_from_any_start() {
         for start_ms in 1_800_000_000_000..1_800_000_000_150 {
-            let fire = |at_ms, _| at_ms + pause_in_step_ms(150, at_ms).cast_signed() + 2;
+            let fire = |at_ms, _| at_ms + aligned_delay_ms(150, at_ms).cast_signed() + 2;
             assert_eq!((0..12).fold(start_ms, fire) % 150, 2, "{start_ms}");
         }
     }
 
     #[test]
-    fn whatever_the_clock_says_a_pause_is_nine_tenths_of_its_period_or_more_and_no_longer() {
+    fn delay_stays_within_a_tenth_of_period() {
         for unix_ms in (-300..300).chain([i64::MIN, i64::MAX]) {
-            let pauses_ms = [0, 5, 150].map(|period_ms| pause_in_step_ms(period_ms, unix_ms));
+            let pauses_ms = [0, 5, 150].map(|period_ms| aligned_delay_ms(period_ms, unix_ms));
             assert!(matches!(pauses_ms, [0, 5, 135..=150]), "{unix_ms}: {pauses_ms:?}");
         }
     }

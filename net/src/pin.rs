@@ -19,13 +19,13 @@ pub fn shard_count_default(cpu_count: usize) -> u16 {
 /// Whether the shard count suggests a dedicated machine: it equals the CPU count or the default.
 /// With fewer shards the CPUs are probably shared, and a pinned shard could wait while other CPUs
 /// are idle.
-pub fn fills(shard_count: u16, cpu_count: usize) -> bool {
+pub fn uses_all_cpus(shard_count: u16, cpu_count: usize) -> bool {
     usize::from(shard_count) == cpu_count || shard_count == shard_count_default(cpu_count)
 }
 
 /// Assigns CPUs to shards round-robin. Returns an empty list, meaning no pinning, if `cpus` is
 /// empty.
-pub(crate) fn plan(cpus: &[usize], shard_count: u16) -> Vec<usize> {
+pub(crate) fn assign_cpus(cpus: &[usize], shard_count: u16) -> Vec<usize> {
     cpus.iter()
         .copied()
         .cycle()
@@ -39,13 +39,13 @@ pub(crate) fn pin(cpu: usize) -> io::Result<()> {
 }
 
 /// The shortest scheduler time slice that Linux accepts.
-const TURN_NS: u64 = 100_000;
+const TIME_SLICE_NS: u64 = 100_000;
 
 /// Requests short time slices for this thread and those it spawns, because a send passes through
 /// several threads that may share a CPU. Ignored before Linux 6.12.
-pub fn take_short_turns() {
+pub fn use_short_time_slices() {
     // Best effort; this affects only latency.
-    let _ = sys::set_turn(TURN_NS);
+    let _ = sys::set_time_slice(TIME_SLICE_NS);
 }
 
 /// The nice increment for background threads.
@@ -53,7 +53,7 @@ const NICENESS: i32 = 5;
 
 /// Unpins a thread spawned by a shard, so that it can run on any of `cpus`, and lowers its
 /// priority.
-pub fn work_beside(cpus: &[usize]) {
+pub fn make_background_thread(cpus: &[usize]) {
     // Best effort.
     let _ = sys::set_affinity(cpus);
     sys::lower_priority(NICENESS);
@@ -67,20 +67,31 @@ mod tests {
 
     #[test]
     fn shards_share_when_there_are_too_few_cpus() {
-        assert_eq!(plan(&[2, 5], 4), [2, 5, 2, 5]);
-        assert_eq!(plan(&[7], 2), [7, 7]);
-        assert!(plan(&[], 2).is_empty());
+        assert_eq!(assign_cpus(&[2, 5], 4), [2, 5, 2, 5]);
+        assert_eq!(assign_cpus(&[7], 2), [7, 7]);
+        assert!(assign_cpus(&[], 2).is_empty());
     }
 
     #[test]
-    fn one_cpu_is_left_to_the_lanes_from_four_on() {
+    fn default_reserves_storage_cpu_from_four_cpus() {
         assert_eq!([0, 1, 2, 3, 4, 16].map(shard_count_default), [1, 1, 2, 3, 3, 15]);
     }
 
     #[test]
-    fn a_container_with_a_share_of_the_machine_does_not_fill_it() {
-        assert!(fills(1, 1) && fills(2, 2) && fills(3, 4) && fills(4, 4) && fills(15, 16));
-        assert!(!fills(1, 2) && !fills(2, 4) && !fills(2, 16) && !fills(8, 4));
+    fn partial_cpu_share_is_detected() {
+        assert!(
+            uses_all_cpus(1, 1)
+                && uses_all_cpus(2, 2)
+                && uses_all_cpus(3, 4)
+                && uses_all_cpus(4, 4)
+                && uses_all_cpus(15, 16)
+        );
+        assert!(
+            !uses_all_cpus(1, 2)
+                && !uses_all_cpus(2, 4)
+                && !uses_all_cpus(2, 16)
+                && !uses_all_cpus(8, 4)
+        );
     }
 
     #[test]
@@ -101,12 +112,12 @@ mod tests {
     }
 
     #[test]
-    fn short_turns_leave_the_priority_as_it_is() {
+    fn time_slice_change_preserves_priority() {
         std::thread::spawn(|| {
             // The test process may already be niced.
             let before = niceness();
             sys::lower_priority(NICENESS);
-            sys::set_turn(TURN_NS).unwrap();
+            sys::set_time_slice(TIME_SLICE_NS).unwrap();
             assert_eq!(niceness(), (before + NICENESS).min(19));
         })
         .join()
@@ -114,12 +125,12 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_beside_a_shard_is_not_bound_to_its_cpu() {
+    fn background_thread_is_unpinned() {
         let all = allowed_cpus().unwrap();
         std::thread::spawn(move || {
             pin(*all.first().unwrap()).unwrap();
             let beside = std::thread::spawn(move || {
-                work_beside(&all);
+                make_background_thread(&all);
                 assert_eq!(allowed_cpus().unwrap(), all);
             });
             beside.join().unwrap();

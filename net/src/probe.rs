@@ -6,7 +6,7 @@
 
 use std::{fmt, io, str::FromStr};
 
-use crate::ring::Ring;
+use crate::ring::UringSize;
 
 /// The setting `driver`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub struct Probe {
     /// The driver to use.
     pub kind: DriverKind,
     /// The io_uring size available to each shard.
-    pub ring: Ring,
+    pub ring: UringSize,
     /// Why io_uring is not used, when `auto` chose epoll.
     pub reason: Option<String>,
 }
@@ -75,7 +75,7 @@ pub enum ProbeError {
 pub fn probe(choice: DriverChoice, shard_count: u16) -> Result<Probe, ProbeError> {
     let found = match choice {
         DriverChoice::Epoll => {
-            return Ok(Probe { kind: DriverKind::Epoll, ring: Ring::default(), reason: None });
+            return Ok(Probe { kind: DriverKind::Epoll, ring: UringSize::default(), reason: None });
         }
         DriverChoice::Auto | DriverChoice::IoUring => try_io_uring(choice, shard_count),
     };
@@ -83,13 +83,13 @@ pub fn probe(choice: DriverChoice, shard_count: u16) -> Result<Probe, ProbeError
         (Ok(ring), _) => Ok(Probe { kind: DriverKind::IoUring, ring, reason: None }),
         (Err(reason), DriverChoice::IoUring) => Err(ProbeError::Unavailable(reason)),
         (Err(reason), DriverChoice::Auto | DriverChoice::Epoll) => {
-            Ok(Probe { kind: DriverKind::Epoll, ring: Ring::default(), reason: Some(reason) })
+            Ok(Probe { kind: DriverKind::Epoll, ring: UringSize::default(), reason: Some(reason) })
         }
     }
 }
 
-fn try_io_uring(choice: DriverChoice, shard_count: u16) -> Result<Ring, String> {
-    let ring = Ring::find(shard_count).map_err(|error| explain(&error))?;
+fn try_io_uring(choice: DriverChoice, shard_count: u16) -> Result<UringSize, String> {
+    let ring = UringSize::find(shard_count).map_err(|error| explain(&error))?;
     // monoio's own check: the operations that it uses, and its variable for forcing epoll.
     if choice == DriverChoice::Auto && !monoio::utils::detect_uring() {
         return Err("the kernel lacks required io_uring operations".to_owned());

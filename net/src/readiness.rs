@@ -17,7 +17,7 @@ use std::{
 use jindou_core::id::ConnId;
 use mio::{Events, Interest, Token, unix::SourceFd};
 
-use self::pace::{Beat, Pace};
+use self::pace::{Activity, ReadCoalescer};
 use crate::{
     handle::Handle,
     pool,
@@ -27,7 +27,7 @@ use crate::{
 
 /// Events per epoll call. Each needs a buffer, and the pool retains this many, so buffers stay in
 /// the CPU cache and bursts need no extra memory.
-const EVENT_COUNT: usize = pool::KEPT_COUNT_MAX;
+const EVENT_COUNT: usize = pool::IDLE_COUNT_MAX;
 /// The runtime rounds this up to almost 2 ms, so the mean added latency is about 1 ms.
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -35,29 +35,29 @@ const PAUSE: Duration = Duration::from_millis(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ready {
     /// Data or EOF is available, so the read does not block.
-    Surely,
+    Certain,
     /// An earlier read may already have consumed the data.
-    Perhaps,
+    Possible,
     /// Like `Possible`, but a short read may leave data, because reads stop at this peer's urgent
     /// bytes.
-    InPieces,
+    UrgentData,
 }
 
 /// A connection's readiness, cached because epoll is edge-triggered.
-struct Place {
+struct Registration {
     conn: ConnId,
     /// `None` while a task reads.
     half: Option<ReadHalf>,
-    beat: Beat,
+    activity: Activity,
     is_ready: bool,
     /// EOF follows the buffered data, and no further event will arrive.
     has_ended: bool,
     has_urgent: bool,
 }
 
-impl Place {
+impl Registration {
     fn ready(&self, usually: Ready) -> Ready {
-        if self.has_urgent { Ready::InPieces } else { usually }
+        if self.has_urgent { Ready::UrgentData } else { usually }
     }
 }
 
@@ -66,18 +66,18 @@ pub(crate) type StartReader = fn(Handle, ConnId, ReadHalf, Ready);
 
 pub(crate) struct Readiness {
     epoll: RefCell<mio::Poll>,
-    /// By [`ConnId::place`].
-    places: RefCell<Vec<Option<Place>>>,
+    /// By [`ConnId::index`].
+    registrations: RefCell<Vec<Option<Registration>>>,
     /// The last registration failed and was logged.
-    is_refusing: Cell<bool>,
+    is_failing: Cell<bool>,
 }
 
 impl Readiness {
     pub(crate) fn new() -> io::Result<Self> {
         Ok(Self {
             epoll: RefCell::new(mio::Poll::new()?),
-            places: RefCell::default(),
-            is_refusing: Cell::new(false),
+            registrations: RefCell::default(),
+            is_failing: Cell::new(false),
         })
     }
 
@@ -87,21 +87,21 @@ impl Readiness {
         let token = Token(usize::try_from(conn.0).map_err(io::Error::other)?);
         let interest = Interest::READABLE | Interest::PRIORITY;
         let added = self.epoll.borrow().registry().register(&mut SourceFd(&fd), token, interest);
-        if !self.is_refusing.replace(added.is_err())
+        if !self.is_failing.replace(added.is_err())
             && let Err(error) = &added
         {
             tracing::warn!(%error, "epoll registration failed; check fs.epoll.max_user_watches");
         }
         added?;
-        let mut places = self.places.borrow_mut();
-        let count = places.len().max(conn.place() + 1);
-        places.resize_with(count, || None);
-        if let Some(place) = places.get_mut(conn.place()) {
-            let beat = Beat::new(now_ms);
-            *place = Some(Place {
+        let mut entries = self.registrations.borrow_mut();
+        let count = entries.len().max(conn.index() + 1);
+        entries.resize_with(count, || None);
+        if let Some(entry) = entries.get_mut(conn.index()) {
+            let activity = Activity::new(now_ms);
+            *entry = Some(Registration {
                 conn,
                 half: Some(half),
-                beat,
+                activity,
                 is_ready: false,
                 has_ended: false,
                 has_urgent: false,
@@ -111,70 +111,75 @@ impl Readiness {
     }
 
     /// Parks a connection until it is readable. Returns it if it already is.
-    pub(crate) fn rest(&self, conn: ConnId, half: ReadHalf) -> Option<(ReadHalf, Ready)> {
-        let mut places = self.places.borrow_mut();
-        let Some(place) = find(&mut places, conn) else { return Some((half, Ready::Perhaps)) };
-        if mem::take(&mut place.is_ready) || place.has_ended {
-            return Some((half, place.ready(Ready::Perhaps)));
+    pub(crate) fn park(&self, conn: ConnId, half: ReadHalf) -> Option<(ReadHalf, Ready)> {
+        let mut entries = self.registrations.borrow_mut();
+        let Some(entry) = find(&mut entries, conn) else { return Some((half, Ready::Possible)) };
+        if mem::take(&mut entry.is_ready) || entry.has_ended {
+            return Some((half, entry.ready(Ready::Possible)));
         }
-        place.half = Some(half);
+        entry.half = Some(half);
         None
     }
 
     /// Records that a read may have left data, for which no new event arrives.
-    pub(crate) fn keep(&self, conn: ConnId) {
-        if let Some(place) = find(&mut self.places.borrow_mut(), conn) {
-            place.is_ready = true;
+    pub(crate) fn mark_ready(&self, conn: ConnId) {
+        if let Some(entry) = find(&mut self.registrations.borrow_mut(), conn) {
+            entry.is_ready = true;
         }
     }
 
     /// Starts readers for readable connections. Returns the number of events.
-    fn look(
+    fn poll_events(
         &self,
         events: &mut Events,
-        pace: &mut Pace,
+        coalescer: &mut ReadCoalescer,
         handle: &Handle,
         start: StartReader,
     ) -> usize {
         let now_ms = handle.now().mono_ms;
         // The call does not block, so signals cannot interrupt it.
         let _ = self.epoll.borrow_mut().poll(events, Some(Duration::ZERO));
-        let mut places = self.places.borrow_mut();
+        let mut entries = self.registrations.borrow_mut();
         for event in &*events {
             // A socket can briefly outlive its registration.
-            let Some(place) = find(&mut places, ConnId(event.token().0 as u64)) else { continue };
-            pace.came(&mut place.beat, now_ms);
-            place.has_ended |= event.is_read_closed();
-            place.has_urgent |= event.is_priority();
-            match place.half.take() {
+            let Some(entry) = find(&mut entries, ConnId(event.token().0 as u64)) else { continue };
+            coalescer.record_arrival(&mut entry.activity, now_ms);
+            entry.has_ended |= event.is_read_closed();
+            entry.has_urgent |= event.is_priority();
+            match entry.half.take() {
                 // No read is in flight, so the reported data is still there.
-                Some(half) => start(handle.clone(), place.conn, half, place.ready(Ready::Surely)),
-                None => place.is_ready = true,
+                Some(half) => start(handle.clone(), entry.conn, half, entry.ready(Ready::Certain)),
+                None => entry.is_ready = true,
             }
         }
         events.iter().count()
     }
 }
 
-fn find(places: &mut [Option<Place>], conn: ConnId) -> Option<&mut Place> {
-    places.get_mut(conn.place())?.as_mut().filter(|place| place.conn == conn)
+fn find(entries: &mut [Option<Registration>], conn: ConnId) -> Option<&mut Registration> {
+    entries.get_mut(conn.index())?.as_mut().filter(|entry| entry.conn == conn)
 }
 
 /// Starts the task that starts a shard's readers, if it is on `io_uring`.
 pub(crate) fn watch(handle: &Handle, start: StartReader) -> io::Result<()> {
     let Some(readiness) = &handle.0.readiness else { return Ok(()) };
     let epoll = EventStream::new(sys::duplicate(&readiness.epoll.borrow().as_raw_fd())?)?;
-    rt::spawn(look_again_and_again(handle.clone(), epoll, start));
+    rt::spawn(poll_loop(handle.clone(), epoll, start));
     Ok(())
 }
 
-async fn look_again_and_again(handle: Handle, epoll: EventStream, start: StartReader) {
+async fn poll_loop(handle: Handle, epoll: EventStream, start: StartReader) {
     let Some(readiness) = &handle.0.readiness else { return };
-    let (mut events, mut pace) = (Events::with_capacity(EVENT_COUNT), Pace::default());
+    let (mut events, mut coalescer) =
+        (Events::with_capacity(EVENT_COUNT), ReadCoalescer::default());
     while epoll.readable().await.is_ok() {
         // A full batch means more events are pending, so pausing would not help.
-        while (1..EVENT_COUNT).contains(&readiness.look(&mut events, &mut pace, &handle, start))
-            && pace.may_pause()
+        while (1..EVENT_COUNT).contains(&readiness.poll_events(
+            &mut events,
+            &mut coalescer,
+            &handle,
+            start,
+        )) && coalescer.may_pause()
         {
             handle.0.counters.pauses.add(1);
             monoio::time::sleep(PAUSE).await;

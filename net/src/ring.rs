@@ -10,7 +10,7 @@ use io_uring::{Builder, IoUring};
 
 /// The size of a ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ring {
+pub struct UringSize {
     /// Submission queue entries.
     pub(crate) entry_count: u32,
     /// Completion queue entries before the kernel uses its overflow list. All connections may
@@ -19,34 +19,34 @@ pub struct Ring {
 }
 
 /// From the preferred size down to monoio's minimum.
-const SIZES: [Ring; 3] = [
-    Ring { entry_count: 4096, completion_count: 32_768 },
-    Ring { entry_count: 1024, completion_count: 4096 },
-    Ring { entry_count: 256, completion_count: 512 },
+const SIZES: [UringSize; 3] = [
+    UringSize { entry_count: 4096, completion_count: 32_768 },
+    UringSize { entry_count: 1024, completion_count: 4096 },
+    UringSize { entry_count: 256, completion_count: 512 },
 ];
 
-impl Default for Ring {
+impl Default for UringSize {
     fn default() -> Self {
-        let [wanted, ..] = SIZES;
-        wanted
+        let [expected, ..] = SIZES;
+        expected
     }
 }
 
-impl Ring {
+impl UringSize {
     /// The largest size at which `count` rings can be allocated.
     pub(crate) fn find(count: u16) -> io::Result<Self> {
-        let mut refused = io::Error::from_raw_os_error(libc::ENOMEM);
+        let mut rejected = io::Error::from_raw_os_error(libc::ENOMEM);
         for ring in SIZES {
             match (0..count)
                 .map(|_| ring.build(Builder::build))
                 .collect::<io::Result<Vec<IoUring>>>()
             {
                 Ok(_) => return Ok(ring),
-                Err(error) if error.raw_os_error() == Some(libc::ENOMEM) => refused = error,
+                Err(error) if error.raw_os_error() == Some(libc::ENOMEM) => rejected = error,
                 Err(error) => return Err(error),
             }
         }
-        Err(refused)
+        Err(rejected)
     }
 
     /// Whether this is below the preferred size.

@@ -27,7 +27,7 @@ use monoio::{
     time::TimeDriver,
 };
 
-use crate::{probe::DriverKind, ring::Ring};
+use crate::{probe::DriverKind, ring::UringSize};
 
 /// Maximum events per epoll call.
 const EVENT_COUNT: u32 = 4096;
@@ -36,7 +36,7 @@ const EVENT_COUNT: u32 = 4096;
 pub(crate) type Runtime = FusionRuntime<TimeDriver<IoUringDriver>, TimeDriver<LegacyDriver>>;
 
 /// Builds the runtime of the calling thread.
-pub(crate) fn build(kind: DriverKind, ring: Ring) -> io::Result<Runtime> {
+pub(crate) fn build(kind: DriverKind, ring: UringSize) -> io::Result<Runtime> {
     match kind {
         DriverKind::IoUring => ring.build(|flags, entry_count| {
             Ok(RuntimeBuilder::<IoUringDriver>::new()
@@ -61,17 +61,17 @@ pub(crate) fn spawn(future: impl Future<Output = ()> + 'static) {
 
 /// Polls a future once and spawns it if it is pending. Returns whether it was spawned. The future
 /// must not start with a timer: monoio's timers keep their first waker, which is a no-op here.
-pub(crate) fn begin(future: impl Future<Output = ()> + 'static) -> bool {
+pub(crate) fn poll_or_spawn(future: impl Future<Output = ()> + 'static) -> bool {
     let mut future = Box::pin(future);
-    let is_left = future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending();
-    if is_left {
+    let is_pending = future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending();
+    if is_pending {
         spawn(future);
     }
-    is_left
+    is_pending
 }
 
 /// Whether the operation can be retried.
-pub(crate) fn is_passing(error: &io::Error) -> bool {
+pub(crate) fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct ReadHalf(OwnedReadHalf<TcpStream>);
 pub(crate) struct WriteHalf(OwnedWriteHalf<TcpStream>);
 
 /// Keeps a descriptor open after both halves are dropped, so that its number cannot be reused.
-pub(crate) struct Socket(Rc<UnsafeCell<TcpStream>>);
+pub(crate) struct SocketGuard(Rc<UnsafeCell<TcpStream>>);
 
 /// Splits a connection into halves that can be used concurrently.
 pub(crate) fn split(stream: TcpStream) -> (ReadHalf, WriteHalf) {
@@ -134,11 +134,11 @@ impl SharedBuffer {
 
     /// Passes the first `size` bytes to `inspect`.
     #[expect(unsafe_code, reason = "the cell is shared with reads that wait")]
-    pub(crate) fn with<T>(&self, size: usize, look: impl FnOnce(&[u8]) -> T) -> T {
+    pub(crate) fn with<T>(&self, size: usize, inspect: impl FnOnce(&[u8]) -> T) -> T {
         // SAFETY: the cell is !Sync, so only this thread accesses it. It is written only by `recv`
         // while a read task is polled, and `inspect` polls nothing.
         let bytes: &[u8] = unsafe { &*self.0.get() };
-        look(bytes.get(..size).unwrap_or_default())
+        inspect(bytes.get(..size).unwrap_or_default())
     }
 }
 
@@ -176,7 +176,7 @@ impl AsRawFd for WriteHalf {
     }
 }
 
-impl AsRawFd for Socket {
+impl AsRawFd for SocketGuard {
     #[expect(unsafe_code, reason = "the cell is shared with the halves")]
     fn as_raw_fd(&self) -> RawFd {
         // SAFETY: as in `ReadHalf::readable`.
@@ -185,8 +185,8 @@ impl AsRawFd for Socket {
 }
 
 impl WriteHalf {
-    pub(crate) fn socket(&self) -> Socket {
-        Socket(Rc::clone(&self.0.0))
+    pub(crate) fn socket(&self) -> SocketGuard {
+        SocketGuard(Rc::clone(&self.0.0))
     }
 
     /// Sends the entire buffer and returns it. `on_sent` receives the size of each send.
@@ -203,7 +203,7 @@ impl WriteHalf {
             match outcome {
                 Ok(0) => return (Err(ErrorKind::WriteZero.into()), buffer),
                 Ok(size) => begin += size,
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_transient(&error) => {}
                 Err(error) => return (Err(error), buffer),
             }
         }

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_signed_on_p521_verifies() {
+    fn p521_signature_verifies() {
         let pem = include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/p521.key"));
         let key = P521::read(&PrivateKeyDer::from_pem_slice(pem).unwrap()).unwrap();
         let signature = Signature::from_der(&key.sign(b"message").unwrap()).unwrap();

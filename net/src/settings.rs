@@ -2,7 +2,7 @@
 
 use jindou_core::budget::Budget;
 
-use crate::{mesh::MeshSettings, ring::Ring};
+use crate::{mesh::MeshSettings, ring::UringSize};
 
 /// Sizes in bytes, times in milliseconds. The defaults are safe for 2 cores and 4 GB.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ pub struct NetSettings {
     /// Idle time after which a drain is complete.
     pub quiet_ms: u64,
     /// The shard's ring on io_uring, from [`crate::probe`].
-    pub ring: Ring,
+    pub ring: UringSize,
     /// The rings between shards.
     pub mesh: MeshSettings,
 }
@@ -54,7 +54,7 @@ impl Default for NetSettings {
             handshake_count_max: 1024,
             drain_ms: 6_000,
             quiet_ms: 100,
-            ring: Ring::default(),
+            ring: UringSize::default(),
             mesh: MeshSettings::default(),
         }
     }

@@ -71,7 +71,7 @@ pub enum ShardError {
 #[derive(Debug)]
 pub struct Shards {
     threads: Vec<thread::JoinHandle<()>>,
-    ends: mpsc::Receiver<(u16, Result<(), ShardError>)>,
+    exits: mpsc::Receiver<(u16, Result<(), ShardError>)>,
     stop: Stop,
     wakers: Arc<[ShardWaker]>,
     counters: Vec<Arc<Counters>>,
@@ -110,12 +110,12 @@ where
         .map_err(|source| ShardError::Start { shard: 0, source })?;
     let stop = Stop::new(Arc::clone(&wakers));
     let meshes = mesh::mesh(&wakers, settings.net.mesh);
-    let cpus = pin::plan(&settings.cpus, shard_count);
+    let cpus = pin::assign_cpus(&settings.cpus, shard_count);
     let origin = Instant::now();
-    let (sender, ends) = mpsc::channel();
+    let (sender, exits) = mpsc::channel();
     let mut threads = Vec::new();
     for ((shard, mesh), counters) in (0..shard_count).zip(meshes).zip(&counters) {
-        let seed = Seed {
+        let seed = ThreadInit {
             shard: ShardId(shard),
             shard_count,
             cpu: cpus.get(usize::from(shard)).copied(),
@@ -135,7 +135,7 @@ where
                 let end = match std::panic::catch_unwind(run) {
                     Ok(result) => result.map_err(|source| ShardError::Start { shard, source }),
                     Err(panic) => {
-                        Err(ShardError::Panicked { shard, text: text_of(panic.as_ref()) })
+                        Err(ShardError::Panicked { shard, text: panic_message(panic.as_ref()) })
                     }
                 };
                 // The receiver is gone if the process is already exiting.
@@ -144,11 +144,11 @@ where
             .map_err(|source| ShardError::Start { shard, source })?;
         threads.push(thread);
     }
-    Ok(Shards { threads, ends, stop, wakers, counters })
+    Ok(Shards { threads, exits, stop, wakers, counters })
 }
 
 /// The inputs from which a thread builds its context.
-struct Seed {
+struct ThreadInit {
     shard: ShardId,
     shard_count: u16,
     cpu: Option<usize>,
@@ -160,7 +160,7 @@ struct Seed {
     origin: Instant,
 }
 
-impl Seed {
+impl ThreadInit {
     fn run<F, Fut>(self, mesh: Mesh, make: F) -> io::Result<()>
     where
         F: FnOnce(ShardContext) -> Fut,
@@ -194,7 +194,7 @@ impl Seed {
     }
 }
 
-fn text_of(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     panic
         .downcast_ref::<&str>()
         .map(|text| (*text).to_owned())
@@ -222,7 +222,7 @@ impl Shards {
     /// state, and the process must exit.
     pub fn wait(self) -> Result<(), ShardError> {
         for _ in 0..self.threads.len() {
-            match self.ends.recv() {
+            match self.exits.recv() {
                 Ok((_, end)) => end?,
                 Err(mpsc::RecvError) => break,
             }

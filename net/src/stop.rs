@@ -61,9 +61,9 @@ impl Stop {
     }
 
     /// Completes the drain for all shards if all are idle or `force` is set.
-    pub(crate) fn end(&self, at_once: bool) {
+    pub(crate) fn try_finish(&self, force: bool) {
         let is_quiet = self.0.quiet_count.load(Ordering::Acquire) >= self.0.wakers.len();
-        if (is_quiet || at_once) && !self.0.is_over.swap(true, Ordering::AcqRel) {
+        if (is_quiet || force) && !self.0.is_over.swap(true, Ordering::AcqRel) {
             for waker in self.0.wakers.iter() {
                 waker.wake();
             }

@@ -60,7 +60,7 @@ fn set_option(
 }
 
 /// Makes the kernel close a connection whose peer accepts no data for `ms` milliseconds.
-pub(crate) fn end_stalled(socket: &impl AsRawFd, ms: u32) {
+pub(crate) fn set_user_timeout(socket: &impl AsRawFd, ms: u32) {
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, ms);
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn acked_size(socket: &impl AsRawFd) -> u64 {
 }
 
 /// Makes a socket readable only with at least `size` bytes or at EOF.
-pub(crate) fn wake_at(socket: &impl AsRawFd, size: usize) {
+pub(crate) fn set_receive_low_water(socket: &impl AsRawFd, size: usize) {
     set_option(socket, libc::SOL_SOCKET, libc::SO_RCVLOWAT, size);
 }
 
@@ -126,7 +126,7 @@ pub(crate) fn send(socket: &impl AsRawFd, bytes: &[u8]) -> io::Result<usize> {
 }
 
 /// The vectored form of [`send`].
-pub(crate) fn send_parts(socket: &impl AsRawFd, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+pub(crate) fn send_vectored(socket: &impl AsRawFd, parts: &[IoSlice<'_>]) -> io::Result<usize> {
     // SAFETY: the descriptor is open as long as the borrow lives.
     let socket = unsafe { BorrowedFd::borrow_raw(socket.as_raw_fd()) };
     SockRef::from(&socket).send_vectored_with_flags(parts, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
@@ -167,7 +167,7 @@ pub(crate) fn lower_priority(steps: i32) {
 }
 
 /// Sets the scheduler time slice of this thread and those it spawns.
-pub(crate) fn set_turn(ns: u64) -> io::Result<()> {
+pub(crate) fn set_time_slice(ns: u64) -> io::Result<()> {
     const SIZE: u32 = 48;
     // SAFETY: both calls read or write one local structure of this size.
     unsafe {

@@ -58,35 +58,35 @@ impl Flag for AtomicBool {
 #[derive(Debug, Default)]
 pub(crate) struct Parking<F> {
     is_parked: F,
-    has_news: F,
+    has_work: F,
 }
 
 impl<F: Flag> Parking<F> {
     /// Consumer: makes producers write the eventfd. Check for work once more before waiting.
-    pub(crate) fn announce(&self) {
+    pub(crate) fn prepare_park(&self) {
         self.is_parked.store(true);
         F::fence();
     }
 
     /// Consumer: producers no longer need to write the eventfd.
-    pub(crate) fn awake(&self) {
+    pub(crate) fn unpark(&self) {
         self.is_parked.store(false);
     }
 
     /// Signals that a queue has new or remaining items.
-    pub(crate) fn add_news(&self) {
-        self.has_news.swap(true);
+    pub(crate) fn signal_work(&self) {
+        self.has_work.swap(true);
     }
 
     /// Consumer: clears the signal and returns whether to poll the queues.
-    pub(crate) fn take_news(&self) -> bool {
-        self.has_news.load() && self.has_news.swap(false)
+    pub(crate) fn take_work(&self) -> bool {
+        self.has_work.load() && self.has_work.swap(false)
     }
 
     /// Producer, after publishing: whether to write the eventfd. True for only one of several
     /// producers.
     pub(crate) fn must_wake(&self) -> bool {
-        self.add_news();
+        self.signal_work();
         F::fence();
         self.is_parked.load() && self.is_parked.swap(false)
     }
@@ -186,12 +186,12 @@ mod tests {
         event: AtomicBool,
     }
 
-    fn a_consumer_that_parks_is_woken(producers: usize) {
+    fn check_no_lost_wakeup(producers: usize) {
         loom::model(move || {
             let world = Arc::new(World {
                 parking: Parking {
                     is_parked: AtomicBool::new(false),
-                    has_news: AtomicBool::new(false),
+                    has_work: AtomicBool::new(false),
                 },
                 published: AtomicUsize::new(0),
                 event: AtomicBool::new(false),
@@ -207,10 +207,10 @@ mod tests {
                     })
                 })
                 .collect();
-            world.parking.announce();
-            let has_news = world.parking.take_news();
-            let seen = if has_news { world.published.load(Ordering::Relaxed) } else { 0 };
-            assert!(!has_news || seen > 0);
+            world.parking.prepare_park();
+            let has_work = world.parking.take_work();
+            let seen = if has_work { world.published.load(Ordering::Relaxed) } else { 0 };
+            assert!(!has_work || seen > 0);
             for thread in threads {
                 assert!(thread.join().is_ok());
             }
@@ -221,11 +221,11 @@ mod tests {
 
     #[test]
     fn one_producer_never_loses_a_wake_up() {
-        a_consumer_that_parks_is_woken(1);
+        check_no_lost_wakeup(1);
     }
 
     #[test]
     fn two_producers_never_lose_a_wake_up() {
-        a_consumer_that_parks_is_woken(2);
+        check_no_lost_wakeup(2);
     }
 }

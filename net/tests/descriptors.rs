@@ -10,7 +10,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use common::{Plan, check_echo, connect, drivers, echo};
+use common::{NodeBuilder, check_echo, connect, drivers, echo};
 
 const COUNT: usize = 300;
 const ADDRESS: &str = "JINDOU_TEST_ADDRESS";
@@ -46,12 +46,12 @@ fn limit_open_files(count: u64) {
 }
 
 #[test]
-fn out_of_descriptors_is_survived() {
+fn survives_descriptor_exhaustion() {
     if std::env::var(ADDRESS).is_ok() {
         return;
     }
     for driver in drivers() {
-        let node = Plan::new(driver, 1).start(|_| echo);
+        let node = NodeBuilder::new(driver, 1).start(|_| echo);
         let mut stream = node.connect();
         check_echo(&mut stream, b"first");
         let open = std::fs::read_dir("/proc/self/fd").unwrap().count() as u64;

@@ -14,13 +14,13 @@ use std::{
 };
 
 use common::{
-    Node, PATIENCE, Plan, check_echo, connect, drivers, echo, is_closed, read, wait_until,
+    Node, NodeBuilder, TIMEOUT, check_echo, connect, drivers, echo, is_closed, read, wait_until,
 };
 use jindou_core::{
     effect::{Event, Inbox, Outbox},
     id::ShardId,
 };
-use jindou_net::{Admission, DriverKind, Homes};
+use jindou_net::{Admission, DriverKind, ShardAffinity};
 
 const SHARD_COUNT: u16 = 3;
 
@@ -28,19 +28,26 @@ const SHARD_COUNT: u16 = 3;
 type Seen = Arc<Mutex<Vec<u8>>>;
 
 /// The digit after the first `>` selects the shard.
-fn plan(driver: DriverKind, admission: Admission, patience: Duration) -> (Plan, Seen) {
+fn plan(driver: DriverKind, admission: Admission, peek_timeout: Duration) -> (NodeBuilder, Seen) {
     let seen = Seen::default();
     let last = seen.clone();
-    let homes = Homes::new(SHARD_COUNT, patience, move |bytes| {
+    let affinity = ShardAffinity::new(SHARD_COUNT, peek_timeout, move |bytes| {
         *last.lock().unwrap() = bytes.to_vec();
         let pair = bytes.windows(2).find(|pair| pair[0] == b'>');
         pair.map_or(Poll::Pending, |pair| Poll::Ready(Some(ShardId((pair[1] - b'0').into()))))
     });
-    (Plan { admission, homes: Some(homes), ..Plan::new(driver, SHARD_COUNT) }, seen)
+    (
+        NodeBuilder {
+            admission,
+            affinity: Some(affinity),
+            ..NodeBuilder::new(driver, SHARD_COUNT)
+        },
+        seen,
+    )
 }
 
-fn start(driver: DriverKind, admission: Admission, patience: Duration) -> (Node, Seen) {
-    let (plan, seen) = plan(driver, admission, patience);
+fn start(driver: DriverKind, admission: Admission, peek_timeout: Duration) -> (Node, Seen) {
+    let (plan, seen) = plan(driver, admission, peek_timeout);
     (plan.start(|_| echo), seen)
 }
 
@@ -49,9 +56,9 @@ fn open_counts(node: &Node) -> Vec<u64> {
 }
 
 #[test]
-fn a_connection_is_served_by_the_shard_that_it_names() {
+fn connection_moves_to_selected_shard() {
     for driver in drivers() {
-        let (node, _) = start(driver, Admission::new(0, 0), PATIENCE);
+        let (node, _) = start(driver, Admission::new(0, 0), TIMEOUT);
         let mut streams = Vec::new();
         for first in [[b">0 first"; 5].as_slice(), &[b">2 first"; 25]].concat() {
             let mut stream = node.connect();
@@ -65,9 +72,9 @@ fn a_connection_is_served_by_the_shard_that_it_names() {
 }
 
 #[test]
-fn first_bytes_may_come_in_pieces() {
+fn first_bytes_may_be_fragmented() {
     for driver in drivers() {
-        let (node, seen) = start(driver, Admission::new(0, 0), PATIENCE);
+        let (node, seen) = start(driver, Admission::new(0, 0), TIMEOUT);
         let mut streams = Vec::new();
         for number in 0..10 {
             let (mut stream, header) = (node.connect(), format!("header {number} "));
@@ -84,7 +91,7 @@ fn first_bytes_may_come_in_pieces() {
 }
 
 #[test]
-fn one_that_names_no_shard_in_time_is_served_where_it_is() {
+fn undecided_connection_stays_on_accepting_shard() {
     for driver in drivers() {
         let (node, _) = start(driver, Admission::new(0, 0), Duration::from_millis(20));
         let mut silent = node.connect();
@@ -99,10 +106,10 @@ fn one_that_names_no_shard_in_time_is_served_where_it_is() {
 }
 
 #[test]
-fn one_that_ends_meanwhile_is_answered_and_gives_its_place_back() {
+fn early_close_is_served_and_releases_permit() {
     for driver in drivers() {
         let admission = Admission::new(1, 0);
-        let (node, _) = start(driver, admission.clone(), 2 * PATIENCE);
+        let (node, _) = start(driver, admission.clone(), 2 * TIMEOUT);
         for first in [&b""[..], b"half", b">0", b">1", b">2"] {
             let mut stream = node.connect();
             stream.write_all(first).unwrap();
@@ -111,15 +118,18 @@ fn one_that_ends_meanwhile_is_answered_and_gives_its_place_back() {
             stream.shutdown(Shutdown::Write).unwrap();
             assert_eq!(read(&mut stream, first.len()), first, "{driver:?}");
             assert!(is_closed(&mut stream), "{driver:?}");
-            wait_until(|| admission.count() == 0, || format!("{driver:?}: the permit was not released"));
+            wait_until(
+                || admission.count() == 0,
+                || format!("{driver:?}: the permit was not released"),
+            );
         }
     }
 }
 
 #[test]
-fn one_that_tells_its_shard_in_a_drain_is_closed_unread() {
+fn handoff_during_drain_closes_connection() {
     for driver in drivers() {
-        let (plan, seen) = plan(driver, Admission::new(0, 0), 2 * PATIENCE);
+        let (plan, seen) = plan(driver, Admission::new(0, 0), 2 * TIMEOUT);
         let (drains, drained) = mpsc::channel();
         let mut node = plan.start(|_| {
             move |now, inbox: &mut Inbox, outbox: &mut Outbox| {
@@ -143,7 +153,7 @@ fn one_that_tells_its_shard_in_a_drain_is_closed_unread() {
         });
         let shards = node.shards.take().unwrap();
         shards.stop().drain();
-        (0..SHARD_COUNT).for_each(|_| drained.recv_timeout(PATIENCE).unwrap());
+        (0..SHARD_COUNT).for_each(|_| drained.recv_timeout(TIMEOUT).unwrap());
         for (shard, stream) in streams.iter_mut().enumerate() {
             write!(stream, ">{shard}").unwrap();
             assert!(is_closed(stream), "{driver:?}, shard {shard}");

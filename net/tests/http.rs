@@ -10,14 +10,14 @@ use std::{
     time::Duration,
 };
 
-use common::{Node, Plan, connect, drivers, echo, is_closed};
+use common::{Node, NodeBuilder, connect, drivers, echo, is_closed};
 
 fn nodes() -> Vec<Node> {
-    drivers().into_iter().map(|driver| Plan::new(driver, 1).start(|_| echo)).collect()
+    drivers().into_iter().map(|driver| NodeBuilder::new(driver, 1).start(|_| echo)).collect()
 }
 
 /// Reads one response with a Content-Length. Returns the status line and body.
-fn answer(stream: &mut TcpStream) -> (String, String) {
+fn read_response(stream: &mut TcpStream) -> (String, String) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.extend(common::read(stream, 1));
@@ -31,9 +31,9 @@ fn answer(stream: &mut TcpStream) -> (String, String) {
     (head.lines().next().unwrap().to_owned(), String::from_utf8(body).unwrap())
 }
 
-fn ask(stream: &mut TcpStream, request: &str) -> (String, String) {
+fn round_trip(stream: &mut TcpStream, request: &str) -> (String, String) {
     stream.write_all(request.as_bytes()).unwrap();
-    answer(stream)
+    read_response(stream)
 }
 
 /// Sends the headers of a request with a one-byte body, and waits until the service starts reading
@@ -42,21 +42,24 @@ fn begin(node: &Node) -> TcpStream {
     let mut stream = connect(node.http);
     let head =
         "POST /slow HTTP/1.1\r\nhost: t\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
-    assert_eq!(ask(&mut stream, head).0, "http/1.1 100 continue");
+    assert_eq!(round_trip(&mut stream, head).0, "http/1.1 100 continue");
     stream
 }
 
 #[test]
-fn requests_of_one_connection_are_answered_in_order() {
+fn pipelined_requests_are_served_in_order() {
     for node in nodes() {
         let mut stream = connect(node.http);
         for _ in 0..3 {
-            let (status, body) = ask(&mut stream, "GET /a/b%20c?x=1&y HTTP/1.1\r\nhost: t\r\n\r\n");
+            let (status, body) =
+                round_trip(&mut stream, "GET /a/b%20c?x=1&y HTTP/1.1\r\nhost: t\r\n\r\n");
             assert_eq!(status, "http/1.1 200 ok");
             assert_eq!(body, "GET /a/b%20c x=1&y 0");
         }
-        let (_, body) =
-            ask(&mut stream, "POST /p HTTP/1.1\r\nhost: t\r\ncontent-length: 5\r\n\r\nhello");
+        let (_, body) = round_trip(
+            &mut stream,
+            "POST /p HTTP/1.1\r\nhost: t\r\ncontent-length: 5\r\n\r\nhello",
+        );
         assert_eq!(body, "POST /p  5");
         // Three pipelined requests.
         stream
@@ -67,7 +70,7 @@ fn requests_of_one_connection_are_answered_in_order() {
             )
             .unwrap();
         for path in ["/slow", "/ask", "/3"] {
-            assert_eq!(answer(&mut stream).1, format!("GET {path}  0"));
+            assert_eq!(read_response(&mut stream).1, format!("GET {path}  0"));
         }
         assert!(is_closed(&mut stream));
         node.wait_for(7, |counters| counters.http_requests.get());
@@ -76,7 +79,7 @@ fn requests_of_one_connection_are_answered_in_order() {
 }
 
 #[test]
-fn a_body_may_come_in_pieces() {
+fn chunked_and_large_bodies_are_read() {
     for node in nodes() {
         let mut stream = connect(node.http);
         stream
@@ -87,17 +90,17 @@ fn a_body_may_come_in_pieces() {
             std::thread::sleep(Duration::from_millis(2));
         }
         stream.write_all(b"0\r\n\r\n").unwrap();
-        assert_eq!(answer(&mut stream).1, "POST /c  30");
+        assert_eq!(read_response(&mut stream).1, "POST /c  30");
         let body = "x".repeat(1 << 20);
         let request =
             format!("POST /l HTTP/1.1\r\nhost: t\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-        assert_eq!(ask(&mut stream, &request).1, format!("POST /l  {}", 1 << 20));
+        assert_eq!(round_trip(&mut stream, &request).1, format!("POST /l  {}", 1 << 20));
     }
 }
 
 /// Sizes around the read and copy thresholds, and above the kernel's socket buffers.
 #[test]
-fn bodies_and_answers_of_all_sizes_arrive_as_they_were_sent() {
+fn bodies_of_all_sizes_round_trip() {
     for node in nodes() {
         let mut stream = connect(node.http);
         for size in [1, 4_000, 4_096, 16_300, 16_384, 16_385, 300_000, 24 << 20, 1] {
@@ -105,27 +108,27 @@ fn bodies_and_answers_of_all_sizes_arrive_as_they_were_sent() {
             body.truncate(size);
             let head =
                 format!("POST /mirror HTTP/1.1\r\nhost: t\r\ncontent-length: {size}\r\n\r\n");
-            assert!(ask(&mut stream, &(head + &body)).1 == body, "{size} bytes");
+            assert!(round_trip(&mut stream, &(head + &body)).1 == body, "{size} bytes");
         }
     }
 }
 
 #[test]
-fn too_large_a_body_is_refused_before_it_is_read() {
+fn oversized_body_is_rejected_early() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.http.body_size_max = 1000;
         let node = plan.start(|_| echo);
         // With Content-Length: rejected before any of the body is sent.
         let mut stream = connect(node.http);
         let request = "POST / HTTP/1.1\r\nhost: t\r\ncontent-length: 68719476736\r\n\r\n";
-        assert_eq!(ask(&mut stream, request).0, "http/1.1 413 payload too large");
+        assert_eq!(round_trip(&mut stream, request).0, "http/1.1 413 payload too large");
         assert!(is_closed(&mut stream));
         // Chunked: rejected once the limit is exceeded.
         let mut stream = connect(node.http);
         let head = "POST / HTTP/1.1\r\nhost: t\r\ntransfer-encoding: chunked\r\n\r\n";
         let chunk = format!("258\r\n{}\r\n", "y".repeat(600));
-        let status = ask(&mut stream, &format!("{head}{chunk}{chunk}")).0;
+        let status = round_trip(&mut stream, &format!("{head}{chunk}{chunk}")).0;
         assert_eq!(status, "http/1.1 413 payload too large");
         // A body exactly at the limit is accepted.
         let mut stream = connect(node.http);
@@ -133,14 +136,14 @@ fn too_large_a_body_is_refused_before_it_is_read() {
             "POST / HTTP/1.1\r\nhost: t\r\ncontent-length: 1000\r\n\r\n{}",
             "z".repeat(1000)
         );
-        assert_eq!(ask(&mut stream, &request).1, "POST /  1000");
+        assert_eq!(round_trip(&mut stream, &request).1, "POST /  1000");
     }
 }
 
 #[test]
-fn bodies_share_a_bound() {
+fn bodies_share_memory_limit() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.http.body_total_size_max = 1500;
         let node = plan.start(|_| echo);
         let half = format!(
@@ -151,15 +154,15 @@ fn bodies_share_a_bound() {
         first.write_all(half.as_bytes()).unwrap();
         std::thread::sleep(Duration::from_millis(50));
         let mut second = connect(node.http);
-        assert_eq!(ask(&mut second, &half).0, "http/1.1 503 service unavailable");
-        assert_eq!(ask(&mut first, "h").1, "POST /  1001");
+        assert_eq!(round_trip(&mut second, &half).0, "http/1.1 503 service unavailable");
+        assert_eq!(round_trip(&mut first, "h").1, "POST /  1001");
         let mut third = connect(node.http);
-        assert_eq!(ask(&mut third, &format!("{half}h")).1, "POST /  1001");
+        assert_eq!(round_trip(&mut third, &format!("{half}h")).1, "POST /  1001");
     }
 }
 
 #[test]
-fn what_is_not_http_is_refused_and_the_next_one_served() {
+fn invalid_http_does_not_affect_next_client() {
     for node in nodes() {
         let samples: [&[u8]; 5] = [
             b"\x10\x00\x00\x00garbage\r\n\r\n",
@@ -175,7 +178,7 @@ fn what_is_not_http_is_refused_and_the_next_one_served() {
             let _ = stream.read_to_end(&mut got);
             assert!(got.is_empty() || got.starts_with(b"HTTP/1.1 400"), "{got:?}");
             let mut stream = connect(node.http);
-            assert_eq!(ask(&mut stream, "GET / HTTP/1.1\r\nhost: t\r\n\r\n").1, "GET /  0");
+            assert_eq!(round_trip(&mut stream, "GET / HTTP/1.1\r\nhost: t\r\n\r\n").1, "GET /  0");
         }
         let mut stream = connect(node.http);
         let header = format!("GET / HTTP/1.1\r\nhost: t\r\nx: {}\r\n\r\n", "a".repeat(1 << 20));
@@ -188,37 +191,37 @@ fn what_is_not_http_is_refused_and_the_next_one_served() {
 
 /// Old clients send CRLF after a body; others send the start of their next request.
 #[test]
-fn bytes_behind_a_request_keep_no_answer_back() {
+fn trailing_bytes_do_not_delay_response() {
     for node in nodes() {
         let mut stream = connect(node.http);
         let request = "POST /p HTTP/1.1\r\nhost: t\r\ncontent-length: 2\r\n\r\nhi\r\n";
         for _ in 0..2 {
-            assert_eq!(ask(&mut stream, request).1, "POST /p  2");
+            assert_eq!(round_trip(&mut stream, request).1, "POST /p  2");
         }
-        let (_, body) = ask(&mut stream, "GET /1 HTTP/1.1\r\nhost: t\r\n\r\nGET /2 HTT");
+        let (_, body) = round_trip(&mut stream, "GET /1 HTTP/1.1\r\nhost: t\r\n\r\nGET /2 HTT");
         assert_eq!(body, "GET /1  0");
-        assert_eq!(ask(&mut stream, "P/1.1\r\nhost: t\r\n\r\n").1, "GET /2  0");
+        assert_eq!(round_trip(&mut stream, "P/1.1\r\nhost: t\r\n\r\n").1, "GET /2  0");
     }
 }
 
 #[test]
-fn who_has_stopped_sending_is_answered() {
+fn half_closed_client_receives_response() {
     for node in nodes() {
         let mut stream = connect(node.http);
         stream.write_all(b"GET /slow HTTP/1.1\r\nhost: t\r\n\r\n").unwrap();
         stream.shutdown(Shutdown::Write).unwrap();
-        assert_eq!(answer(&mut stream).1, "GET /slow  0");
+        assert_eq!(read_response(&mut stream).1, "GET /slow  0");
         assert!(is_closed(&mut stream));
     }
 }
 
 #[test]
-fn a_head_that_cannot_be_read_is_told_why() {
+fn malformed_headers_get_error_status() {
     for node in nodes() {
         let check = |head: String, wanted: &str| {
             let mut stream = connect(node.http);
             stream.write_all(head.as_bytes()).unwrap();
-            let status = answer(&mut stream).0;
+            let status = read_response(&mut stream).0;
             assert!(status.starts_with(&format!("http/1.1 {wanted} ")), "{status}");
             assert!(is_closed(&mut stream));
         };
@@ -232,9 +235,9 @@ fn a_head_that_cannot_be_read_is_told_why() {
 /// A request rejected by its headers buffers no body, and a client that keeps sending still
 /// receives the error.
 #[test]
-fn an_upload_that_is_refused_by_its_head_holds_no_memory_and_hears_the_answer() {
+fn rejected_upload_is_not_buffered_and_gets_response() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.http.body_total_size_max = 1000;
         let node = plan.start(|_| echo);
         let head = "POST /refused HTTP/1.1\r\nhost: t\r\ncontent-length: 4000000\r\n\r\n";
@@ -245,10 +248,10 @@ fn an_upload_that_is_refused_by_its_head_holds_no_memory_and_hears_the_answer() 
         let mut other = connect(node.http);
         let request =
             format!("POST / HTTP/1.1\r\nhost: t\r\ncontent-length: 900\r\n\r\n{}", "x".repeat(900));
-        assert_eq!(ask(&mut other, &request).1, "POST /  900");
+        assert_eq!(round_trip(&mut other, &request).1, "POST /  900");
         for upload in &mut uploads {
             upload.write_all(&vec![7; 4_000_000]).unwrap();
-            assert_eq!(answer(upload).0, "http/1.1 413 payload too large");
+            assert_eq!(read_response(upload).0, "http/1.1 413 payload too large");
         }
     }
 }
@@ -266,9 +269,9 @@ fn head_has_the_headers_of_get_and_no_body() {
 }
 
 #[test]
-fn who_takes_nothing_of_an_answer_is_cut_off() {
+fn stalled_response_times_out() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.http.stall_ms = 300;
         let node = plan.start(|_| echo);
         let mut stream = connect(node.http);
@@ -281,9 +284,9 @@ fn who_takes_nothing_of_an_answer_is_cut_off() {
 }
 
 #[test]
-fn slow_headers_and_slow_bodies_run_out_of_time() {
+fn slow_headers_and_bodies_time_out() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.http.idle_ms = 150;
         let node = plan.start(|_| echo);
         let mut silent = connect(node.http);
@@ -294,21 +297,21 @@ fn slow_headers_and_slow_bodies_run_out_of_time() {
             let _ = stream.read_to_end(&mut got);
         }
         node.wait_for(0, |counters| counters.http_open.get());
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.http.body_ms = 150;
         let node = plan.start(|_| echo);
         let mut body = connect(node.http);
         let request = "POST / HTTP/1.1\r\nhost: t\r\ncontent-length: 10\r\n\r\nonly";
-        assert_eq!(ask(&mut body, request).0, "http/1.1 408 request timeout");
+        assert_eq!(round_trip(&mut body, request).0, "http/1.1 408 request timeout");
         assert!(is_closed(&mut body));
         node.wait_for(0, |counters| counters.http_open.get());
     }
 }
 
 #[test]
-fn a_connection_that_stays_silent_is_closed_though_a_read_waits() {
+fn idle_connection_closes_despite_pending_read() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.http.idle_ms = 100;
         let node = plan.start(|_| echo);
         let mut stream = connect(node.http);
@@ -328,20 +331,20 @@ fn a_connection_that_stays_silent_is_closed_though_a_read_waits() {
 }
 
 #[test]
-fn a_request_under_way_is_answered_in_a_drain() {
+fn drain_completes_in_flight_request() {
     for driver in drivers() {
-        let mut node = Plan::new(driver, 2).start(|_| echo);
+        let mut node = NodeBuilder::new(driver, 2).start(|_| echo);
         let mut stream = begin(&node);
         let shards = node.shards.take().unwrap();
         shards.stop().drain();
-        assert_eq!(ask(&mut stream, "x").1, "POST /slow  1");
+        assert_eq!(round_trip(&mut stream, "x").1, "POST /slow  1");
         assert!(is_closed(&mut stream));
         shards.wait().unwrap();
     }
 }
 
 #[test]
-fn a_drain_waits_for_an_answer_that_is_on_its_way() {
+fn drain_waits_for_response_to_flush() {
     for mut node in nodes() {
         let (mut stream, mut other) = (connect(node.http), connect(node.http));
         // Larger than the kernel's socket buffers.
@@ -353,18 +356,18 @@ fn a_drain_waits_for_an_answer_that_is_on_its_way() {
         assert!(is_closed(&mut other), "the drain has begun");
         // A slow reader. An idle drain would complete in a fifth of this time.
         std::thread::sleep(Duration::from_millis(500));
-        assert_eq!(answer(&mut stream).1.len(), 64 << 20);
+        assert_eq!(read_response(&mut stream).1.len(), 64 << 20);
         shards.wait().unwrap();
     }
 }
 
 /// Keep-alive clients can then switch to another node immediately.
 #[test]
-fn connections_without_a_request_are_closed_in_a_drain() {
+fn drain_closes_idle_connections() {
     for driver in drivers() {
-        let mut node = Plan::new(driver, 2).start(|_| echo);
+        let mut node = NodeBuilder::new(driver, 2).start(|_| echo);
         let (mut idle, mut silent) = (connect(node.http), connect(node.http));
-        assert_eq!(ask(&mut idle, "GET / HTTP/1.1\r\nhost: t\r\n\r\n").1, "GET /  0");
+        assert_eq!(round_trip(&mut idle, "GET / HTTP/1.1\r\nhost: t\r\n\r\n").1, "GET /  0");
         let mut busy = begin(&node);
         node.wait_for(3, |counters| counters.http_accepted.get());
         let shards = node.shards.take().unwrap();
@@ -375,14 +378,14 @@ fn connections_without_a_request_are_closed_in_a_drain() {
         busy.set_nonblocking(true).unwrap();
         assert_eq!(busy.peek(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
         busy.set_nonblocking(false).unwrap();
-        assert_eq!(ask(&mut busy, "x").1, "POST /slow  1");
+        assert_eq!(round_trip(&mut busy, "x").1, "POST /slow  1");
         assert!(is_closed(&mut busy));
         shards.wait().unwrap();
     }
 }
 
 #[test]
-fn a_client_that_goes_away_leaves_nothing() {
+fn disconnected_client_leaks_nothing() {
     for node in nodes() {
         for _ in 0..50 {
             let mut stream = connect(node.http);

@@ -7,7 +7,7 @@ mod common;
 
 use std::process::Command;
 
-use common::{Plan, check_echo, echo};
+use common::{NodeBuilder, check_echo, echo};
 use jindou_net::{DriverChoice, DriverKind, probe};
 
 const ERROR: &str = "JINDOU_TEST_ERROR";
@@ -47,13 +47,15 @@ fn under_a_filter() {
     let found = probe(DriverChoice::Auto, 2).unwrap();
     assert_eq!(found.kind, DriverKind::Epoll);
     println!("because: {}", found.reason.unwrap());
-    let node = Plan::new(found.kind, 2).start(|_| echo);
+    let node = NodeBuilder::new(found.kind, 2).start(|_| echo);
     check_echo(&mut node.connect(), b"on epoll");
 }
 
 #[test]
-fn a_node_falls_back_to_epoll_and_says_why() {
-    for (error, reason) in [(libc::EPERM, "forbidden"), (libc::ENOSYS, "not supported by this kernel")] {
+fn falls_back_to_epoll_with_reason() {
+    for (error, reason) in
+        [(libc::EPERM, "forbidden"), (libc::ENOSYS, "not supported by this kernel")]
+    {
         let output = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "under_a_filter", "--nocapture"])
             .env(ERROR, error.to_string())

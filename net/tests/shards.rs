@@ -18,9 +18,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{IDLE, Nobody, Plan, check_echo, drivers, echo, is_closed, read, wait_until, write};
+use common::{
+    IDLE, NodeBuilder, NoopExecutor, check_echo, drivers, echo, is_closed, read, wait_until, write,
+};
 use jindou_core::{
-    effect::{Effect, Event, Inbox, Now, Outbox, Stepped},
+    effect::{Effect, Event, Inbox, Now, Outbox, StepOutcome},
     envelope::Envelope,
     id::{ConnId, NodeId, SessionAddr, ShardId},
     request::{Reply, Request, Target},
@@ -31,7 +33,7 @@ use jindou_net::{Driver, Handle, Machine, NetSettings, ShardContext, ShardsSetti
 const DRAIN_MS: u64 = 60_000;
 
 fn envelope(number: u64) -> Envelope {
-    Envelope::Left {
+    Envelope::SessionClosed {
         session: SessionAddr { node: NodeId(1), conn: ConnId(number) },
         uid: "".into(),
     }
@@ -39,7 +41,7 @@ fn envelope(number: u64) -> Envelope {
 
 fn number(event: &Event) -> Option<u64> {
     match event {
-        Event::Envelope(Envelope::Left { session, .. }) => Some(session.conn.0),
+        Event::Envelope(Envelope::SessionClosed { session, .. }) => Some(session.conn.0),
         _ => None,
     }
 }
@@ -57,7 +59,7 @@ struct Flood {
 const COUNT: u64 = 20_000;
 
 impl Flood {
-    fn step(&mut self, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
+    fn step(&mut self, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
         for event in inbox.events.drain(..) {
             if let Some(number) = number(&event) {
                 let source = usize::try_from(number / COUNT).unwrap();
@@ -79,7 +81,7 @@ impl Flood {
             }
             self.sent += 1;
         }
-        Stepped { more: self.sent < COUNT, wake_at_ms: None }
+        StepOutcome { more: self.sent < COUNT, wake_at_ms: None }
     }
 }
 
@@ -87,7 +89,7 @@ impl Flood {
 fn full_rings_between_three_shards_lose_nothing() {
     for driver in drivers() {
         let done = Arc::new(AtomicUsize::new(0));
-        let mut plan = Plan::new(driver, 3);
+        let mut plan = NodeBuilder::new(driver, 3);
         plan.net.mesh.cell_count = 8;
         plan.net.mesh.backlog_count_max = 100;
         plan.net.mesh.take_count_max = 5;
@@ -119,7 +121,7 @@ fn a_token_between_parked_shards_is_never_lost() {
     for driver in drivers() {
         let rounds = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&rounds);
-        let node = Plan::new(driver, 2).start(move |handle: &Handle| {
+        let node = NodeBuilder::new(driver, 2).start(move |handle: &Handle| {
             let other = common::next(handle.shard(), 2);
             if handle.shard().0 == 0 {
                 handle.push(Event::Envelope(envelope(0)));
@@ -153,7 +155,7 @@ fn a_wake_up_is_never_lost() {
         let (wakers, woken) = flume::unbounded();
         let seen = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&seen);
-        let node = Plan::new(driver, 1).start(move |handle: &Handle| {
+        let node = NodeBuilder::new(driver, 1).start(move |handle: &Handle| {
             wakers.send(handle.waker()).unwrap();
             handle.add_source(move |_| {
                 let taken = receiver.try_iter().take(50).count() as u64;
@@ -194,14 +196,14 @@ fn a_wake_up_is_never_lost() {
 
 /// A state machine that always has more work must not starve sockets, timers or other threads.
 #[test]
-fn endless_work_starves_nobody() {
+fn busy_machine_causes_no_starvation() {
     for driver in drivers() {
         let (sender, receiver) = flume::unbounded::<u8>();
         let (wakers, woken) = flume::unbounded();
         let seen = Arc::new(AtomicU64::new(0));
         let ticks = Arc::new(AtomicU64::new(0));
         let (count, tick_count) = (Arc::clone(&seen), Arc::clone(&ticks));
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         // This machine is never idle, so the drain always times out.
         plan.net.drain_ms = 100;
         let node = plan.start(move |handle: &Handle| {
@@ -218,7 +220,7 @@ fn endless_work_starves_nobody() {
             });
             |now: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
                 echo(now, inbox, outbox);
-                Stepped { more: true, wake_at_ms: None }
+                StepOutcome { more: true, wake_at_ms: None }
             }
         });
         let waker = woken.recv().unwrap();
@@ -245,11 +247,11 @@ fn endless_work_starves_nobody() {
 }
 
 #[test]
-fn a_step_comes_when_the_machine_wants_one() {
+fn step_runs_at_requested_time() {
     // The first delay is never awaited. If the timer stays armed for it, the others time out.
     const DELAYS_MS: [u64; 4] = [60_000, 200, 40, 120];
     for driver in drivers() {
-        let node = Plan::new(driver, 1).start(|_| {
+        let node = NodeBuilder::new(driver, 1).start(|_| {
             let mut waiting = Vec::new();
             move |now: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
                 for event in inbox.events.drain(..) {
@@ -265,7 +267,7 @@ fn a_step_comes_when_the_machine_wants_one() {
                     at > now.mono_ms
                 });
                 let wake_at_ms = waiting.iter().map(|&(at, _)| at).min();
-                Stepped { more: false, wake_at_ms }
+                StepOutcome { more: false, wake_at_ms }
             }
         });
         let mut streams = DELAYS_MS.map(|_| node.connect());
@@ -283,16 +285,16 @@ fn a_step_comes_when_the_machine_wants_one() {
 }
 
 #[test]
-fn whoever_pauses_goes_on_after_a_turn() {
+fn yield_resumes_after_a_turn() {
     for driver in drivers() {
         let right = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&right);
-        let _node = Plan::new(driver, 1).start(move |handle: &Handle| {
+        let _node = NodeBuilder::new(driver, 1).start(move |handle: &Handle| {
             let handle = handle.clone();
             monoio::spawn(async move {
                 for _ in 0..100 {
                     let before = handle.counters().turns.get();
-                    handle.pause().await;
+                    handle.yield_turn().await;
                     if handle.counters().turns.get() > before {
                         count.fetch_add(1, Ordering::SeqCst);
                     }
@@ -309,15 +311,15 @@ fn a_request_gets_its_own_reply() {
     for driver in drivers() {
         let right = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&right);
-        let _node = Plan::new(driver, 1).start(move |handle: &Handle| {
+        let _node = NodeBuilder::new(driver, 1).start(move |handle: &Handle| {
             for n in 0..100_u64 {
                 let (handle, count) = (handle.clone(), Arc::clone(&count));
                 monoio::spawn(async move {
                     let to = Target::Shard(ShardId(u16::try_from(n).unwrap()));
-                    let asked = handle.request(to, Request::Vars);
+                    let request = handle.request(to, Request::Metrics);
                     // Dropping a request must be harmless.
-                    drop(handle.request(Target::Shard(ShardId(7)), Request::Vars));
-                    if matches!(asked.await, Reply::LastSeq(seq) if seq == n) {
+                    drop(handle.request(Target::Shard(ShardId(7)), Request::Metrics));
+                    if matches!(request.await, Reply::LastSeq(seq) if seq == n) {
                         count.fetch_add(1, Ordering::SeqCst);
                     }
                 });
@@ -337,11 +339,11 @@ fn a_request_gets_its_own_reply() {
 }
 
 #[test]
-fn an_envelope_to_the_own_shard_arrives() {
+fn envelope_to_self_is_delivered() {
     for driver in drivers() {
         let seen = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&seen);
-        let _node = Plan::new(driver, 1).start(move |handle: &Handle| {
+        let _node = NodeBuilder::new(driver, 1).start(move |handle: &Handle| {
             handle.push(Event::Envelope(envelope(0)));
             move |_: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
                 for event in inbox.events.drain(..) {
@@ -354,16 +356,19 @@ fn an_envelope_to_the_own_shard_arrives() {
                 IDLE
             }
         });
-        wait_until(|| seen.load(Ordering::SeqCst) == 999, || "envelopes were not delivered".to_owned());
+        wait_until(
+            || seen.load(Ordering::SeqCst) == 999,
+            || "envelopes were not delivered".to_owned(),
+        );
     }
 }
 
 #[test]
-fn a_drain_flushes_closes_and_ends() {
+fn drain_flushes_and_closes_connections() {
     for driver in drivers() {
-        let told = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&told);
-        let mut plan = Plan::new(driver, 2);
+        let notified = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&notified);
+        let mut plan = NodeBuilder::new(driver, 2);
         plan.net.drain_ms = DRAIN_MS;
         let mut node = plan.start(move |_: &Handle| {
             let mut conns = Vec::new();
@@ -400,21 +405,21 @@ fn a_drain_flushes_closes_and_ends() {
             assert!(is_closed(stream));
         }
         shards.wait().unwrap();
-        assert_eq!(told.load(Ordering::SeqCst), 2);
+        assert_eq!(notified.load(Ordering::SeqCst), 2);
         assert!(begin.elapsed() < Duration::from_millis(DRAIN_MS));
         assert!(std::net::TcpStream::connect(node.address).is_err(), "still accepting");
     }
 }
 
 #[test]
-fn a_drain_waits_for_callers_of_the_api_and_no_longer_than_its_time() {
+fn drain_waits_for_requests_until_timeout() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.net.drain_ms = 400;
         let mut node = plan.start(|handle: &Handle| {
             // This request never gets a reply.
-            let asked = handle.request(Target::Shard(ShardId(0)), Request::Vars);
-            monoio::spawn(asked);
+            let request = handle.request(Target::Shard(ShardId(0)), Request::Metrics);
+            monoio::spawn(request);
             |_: Now, inbox: &mut Inbox, _: &mut Outbox| {
                 inbox.events.clear();
                 IDLE
@@ -430,14 +435,14 @@ fn a_drain_waits_for_callers_of_the_api_and_no_longer_than_its_time() {
 }
 
 /// A state machine that is either always idle or never idle long enough to complete a drain.
-struct Restless {
+struct IntermittentMachine {
     begin: Instant,
     /// `None` means always idle.
     last: std::cell::Cell<Option<u128>>,
 }
 
-impl Machine for Restless {
-    fn step(&mut self, _: Now, inbox: &mut Inbox, _: &mut Outbox) -> Stepped {
+impl Machine for IntermittentMachine {
+    fn step(&mut self, _: Now, inbox: &mut Inbox, _: &mut Outbox) -> StepOutcome {
         inbox.events.clear();
         IDLE
     }
@@ -453,13 +458,13 @@ impl Machine for Restless {
 
 /// A shard that outlived the others would wait forever for their responses.
 #[test]
-fn shards_end_a_drain_together() {
+fn shards_finish_drain_together() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 2);
+        let mut plan = NodeBuilder::new(driver, 2);
         plan.net.drain_ms = DRAIN_MS;
         let mut node = plan.start(|handle: &Handle| {
             let last = (handle.shard() == ShardId(1)).then_some(0);
-            Restless { begin: Instant::now(), last: std::cell::Cell::new(last) }
+            IntermittentMachine { begin: Instant::now(), last: std::cell::Cell::new(last) }
         });
         let shards = node.shards.take().unwrap();
         let begin = Instant::now();
@@ -481,12 +486,12 @@ fn a_panic_in_a_shard_is_reported() {
         let shards = start(&settings, async |context: ShardContext| {
             let shard = context.shard.0;
             let handle = context.handle.clone();
-            let machine = move |_: Now, _: &mut Inbox, _: &mut Outbox| -> Stepped {
+            let machine = move |_: Now, _: &mut Inbox, _: &mut Outbox| -> StepOutcome {
                 assert_eq!(shard, 0, "an invariant is broken");
                 IDLE
             };
             handle.push(Event::Drain);
-            let _ = Driver::new(context, machine, Nobody).unwrap().run().await;
+            let _ = Driver::new(context, machine, NoopExecutor).unwrap().run().await;
         })
         .unwrap();
         let stop = shards.stop();
@@ -498,13 +503,13 @@ fn a_panic_in_a_shard_is_reported() {
 
 /// Sends wait in the ring until the run queue is empty: those of one step must not wait for more steps.
 #[test]
-fn what_a_step_writes_to_many_has_left_before_the_next() {
+fn fan_out_is_flushed_before_next_step() {
     const CONNS: usize = 32;
     const STEPS: usize = 50;
     for driver in drivers() {
         let most = Arc::new(AtomicU64::new(0));
         let waited = Arc::clone(&most);
-        let node = Plan::new(driver, 1).start(move |handle: &Handle| {
+        let node = NodeBuilder::new(driver, 1).start(move |handle: &Handle| {
             let counters = Arc::clone(handle.counters());
             let (mut conns, mut steps) = (Vec::new(), 0);
             move |_: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
@@ -519,7 +524,7 @@ fn what_a_step_writes_to_many_has_left_before_the_next() {
                 waited.fetch_max(counters.output_size.get(), Ordering::SeqCst);
                 conns.iter().for_each(|&conn| write(outbox, conn, b"x"));
                 steps += 1;
-                Stepped { more: steps < STEPS, wake_at_ms: None }
+                StepOutcome { more: steps < STEPS, wake_at_ms: None }
             }
         });
         let mut streams: Vec<_> = (0..CONNS).map(|_| node.connect()).collect();

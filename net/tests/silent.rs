@@ -10,7 +10,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use common::{Plan, check_echo, connect, drivers, echo};
+use common::{NodeBuilder, check_echo, connect, drivers, echo};
 
 const COUNT: u64 = 10_000;
 const ADDRESS: &str = "JINDOU_TEST_ADDRESS";
@@ -32,9 +32,9 @@ fn clients() {
 }
 
 #[test]
-fn ten_thousand_silent_connects_disturb_nobody() {
+fn idle_connections_do_not_affect_service() {
     for driver in drivers() {
-        let node = Plan::new(driver, 2).start(|_| echo);
+        let node = NodeBuilder::new(driver, 2).start(|_| echo);
         let mut stream = node.connect();
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "clients", "--nocapture"])

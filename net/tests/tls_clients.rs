@@ -19,8 +19,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{IDLE, Node, PATIENCE, Plan, drivers, echo, is_closed, wait_until, write};
-use jindou_core::effect::{Event, Inbox, Now, Outbox, Stepped};
+use common::{IDLE, Node, NodeBuilder, TIMEOUT, drivers, echo, is_closed, wait_until, write};
+use jindou_core::effect::{Event, Inbox, Now, Outbox, StepOutcome};
 use jindou_net::{ClientTls, DriverKind, PemFile, TlsError};
 use rcgen::{CertificateParams, CertifiedKey, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::{
@@ -50,8 +50,8 @@ fn tls(pair: &CertifiedKey<KeyPair>) -> ClientTls {
     ClientTls::new(pem("a.crt", &chain), pem("a.key", &key)).unwrap()
 }
 
-fn plan(driver: DriverKind, pair: &CertifiedKey<KeyPair>) -> Plan {
-    Plan { tls: Some(tls(pair)), ..Plan::new(driver, 1) }
+fn plan(driver: DriverKind, pair: &CertifiedKey<KeyPair>) -> NodeBuilder {
+    NodeBuilder { tls: Some(tls(pair)), ..NodeBuilder::new(driver, 1) }
 }
 
 fn nodes(pair: &CertifiedKey<KeyPair>) -> Vec<Node> {
@@ -86,7 +86,7 @@ fn check_echo(client: &mut Client, bytes: &[u8]) {
 }
 
 #[test]
-fn clients_of_both_versions_get_their_bytes_back() {
+fn tls12_and_tls13_clients_echo() {
     let pair = pair("localhost");
     for node in nodes(&pair) {
         for version in [&TLS12, &TLS13] {
@@ -108,7 +108,7 @@ fn clients_of_both_versions_get_their_bytes_back() {
 }
 
 #[test]
-fn large_messages_come_back_whole_and_leave_in_few_records() {
+fn large_messages_have_low_record_overhead() {
     let pair = pair("localhost");
     for node in nodes(&pair) {
         let mut client = client(&node, pair.cert.der(), &TLS13);
@@ -126,7 +126,7 @@ fn large_messages_come_back_whole_and_leave_in_few_records() {
 }
 
 #[test]
-fn a_handshake_may_come_byte_by_byte() {
+fn handshake_may_arrive_byte_by_byte() {
     let pair = pair("localhost");
     for node in nodes(&pair) {
         let mut client = client(&node, pair.cert.der(), &TLS13);
@@ -153,7 +153,7 @@ fn a_handshake_may_come_byte_by_byte() {
 fn counting(
     opened: &Arc<AtomicUsize>,
     closed: &Arc<AtomicUsize>,
-) -> impl FnMut(Now, &mut Inbox, &mut Outbox) -> Stepped + use<> {
+) -> impl FnMut(Now, &mut Inbox, &mut Outbox) -> StepOutcome + use<> {
     let (opened, closed) = (opened.clone(), closed.clone());
     move |_, inbox, outbox| {
         for event in inbox.events.drain(..) {
@@ -173,7 +173,7 @@ fn counting(
 }
 
 #[test]
-fn what_is_no_tls_ends_and_the_machine_never_hears_of_it() {
+fn failed_handshake_emits_no_events() {
     let pair = pair("localhost");
     for driver in drivers() {
         let (opened, closed) = <(Arc<AtomicUsize>, Arc<AtomicUsize>)>::default();
@@ -199,8 +199,8 @@ fn what_is_no_tls_ends_and_the_machine_never_hears_of_it() {
         let mut stream = node.connect();
         stream.write_all(b"\x16\x03\x01\x02").unwrap();
         drop(stream);
-        let stranger = self::pair("localhost");
-        let mut client = client(&node, stranger.cert.der(), &TLS13);
+        let untrusted = self::pair("localhost");
+        let mut client = client(&node, untrusted.cert.der(), &TLS13);
         client.write_all(b"x").unwrap_err();
         drop(client);
         node.wait_for(0, |counters| counters.open.get());
@@ -221,7 +221,7 @@ fn what_is_no_tls_ends_and_the_machine_never_hears_of_it() {
 }
 
 #[test]
-fn a_silent_handshake_has_a_time_and_many_of_them_keep_no_place_from_a_quick_one() {
+fn stalled_handshakes_are_evicted_and_time_out() {
     let pair = pair("localhost");
     for driver in drivers() {
         let mut plan = plan(driver, &pair);
@@ -232,7 +232,7 @@ fn a_silent_handshake_has_a_time_and_many_of_them_keep_no_place_from_a_quick_one
             // The oldest have already been aborted.
             let _ = stream.write_all(b"\x16\x03\x01");
         }
-        node.wait_for(80, |counters| counters.handshakes_cut.get());
+        node.wait_for(80, |counters| counters.handshakes_aborted.get());
         assert!(is_closed(&mut silent[0]));
         let mut client = client(&node, pair.cert.der(), &TLS13);
         check_echo(&mut client, b"hello");
@@ -249,13 +249,13 @@ fn a_silent_handshake_has_a_time_and_many_of_them_keep_no_place_from_a_quick_one
         let (begin, mut slow) = (Instant::now(), node.connect());
         assert!(is_closed(&mut slow));
         assert!(begin.elapsed() >= Duration::from_millis(1_990));
-        assert_eq!(node.sum(|counters| counters.handshakes_cut.get()), 1);
+        assert_eq!(node.sum(|counters| counters.handshakes_aborted.get()), 1);
         check_echo(&mut client, b"its time was for the handshake only");
     }
 }
 
 #[test]
-fn both_ends_say_that_nothing_follows() {
+fn close_notify_works_in_both_directions() {
     let pair = pair("localhost");
     for node in nodes(&pair) {
         let mut client = client(&node, pair.cert.der(), &TLS13);
@@ -283,7 +283,7 @@ fn both_ends_say_that_nothing_follows() {
 }
 
 #[test]
-fn a_slow_reader_costs_only_itself() {
+fn slow_consumer_is_isolated() {
     let pair = pair("localhost");
     for driver in drivers() {
         let mut plan = plan(driver, &pair);
@@ -295,7 +295,7 @@ fn a_slow_reader_costs_only_itself() {
         slow.sock.set_write_timeout(Some(Duration::from_millis(200))).unwrap();
         let begin = Instant::now();
         while slow.write_all(&[7; 64 << 10]).is_ok() {
-            assert!(begin.elapsed() < PATIENCE, "the slow reader was not disconnected");
+            assert!(begin.elapsed() < TIMEOUT, "the slow reader was not disconnected");
             check_echo(&mut other, b"quick");
         }
         node.wait_for(1, |counters| counters.closed_slow.get());
@@ -304,7 +304,7 @@ fn a_slow_reader_costs_only_itself() {
 }
 
 #[test]
-fn a_certificate_is_replaced_while_connections_are_open() {
+fn certificate_reload_keeps_open_connections() {
     let (old, new) = (pair("localhost"), pair("localhost"));
     for driver in drivers() {
         let plan = plan(driver, &old);
@@ -313,8 +313,8 @@ fn a_certificate_is_replaced_while_connections_are_open() {
         let mut before = client(&node, old.cert.der(), &TLS13);
         check_echo(&mut before, b"hello");
         let (chain, key) = (new.cert.pem(), new.signing_key.serialize_pem());
-        let refused = tls.replace(pem("new.crt", "nothing"), pem("new.key", &key));
-        assert!(matches!(refused, Err(TlsError::Missing { .. })), "{refused:?}");
+        let rejected = tls.replace(pem("new.crt", "nothing"), pem("new.key", &key));
+        assert!(matches!(rejected, Err(TlsError::Missing { .. })), "{rejected:?}");
         check_echo(&mut client(&node, old.cert.der(), &TLS13), b"the old one still");
         tls.replace(pem("new.crt", &chain), pem("new.key", &key)).unwrap();
         check_echo(&mut client(&node, new.cert.der(), &TLS13), b"the new one");
@@ -324,7 +324,7 @@ fn a_certificate_is_replaced_while_connections_are_open() {
 }
 
 #[test]
-fn files_that_are_of_no_use_are_named() {
+fn errors_name_invalid_files() {
     let (one, other) = (pair("localhost"), pair("localhost"));
     let (chain, key) = (one.cert.pem(), one.signing_key.serialize_pem());
     let error = |chain: &str, key: &str| {
@@ -341,9 +341,9 @@ fn files_that_are_of_no_use_are_named() {
 /// Accepts every certificate. The test checks only that the node can present it and sign with its
 /// key.
 #[derive(Debug)]
-struct Trusting;
+struct AcceptAllVerifier;
 
-impl ServerCertVerifier for Trusting {
+impl ServerCertVerifier for AcceptAllVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -385,14 +385,14 @@ fn certificates_of_version_1_and_keys_on_p521_are_served() {
         (include_str!("fixtures/p521.crt"), include_str!("fixtures/p521.key")),
     ] {
         let tls = ClientTls::new(pem("a.crt", chain), pem("a.key", key)).unwrap();
-        let plan = Plan { tls: Some(tls), ..Plan::new(drivers()[0], 1) };
+        let plan = NodeBuilder { tls: Some(tls), ..NodeBuilder::new(drivers()[0], 1) };
         let node = plan.start(|_| echo);
         for version in [&TLS12, &TLS13] {
             let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
                 .with_protocol_versions(&[version])
                 .unwrap()
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(Trusting))
+                .with_custom_certificate_verifier(Arc::new(AcceptAllVerifier))
                 .with_no_client_auth();
             let name = ServerName::try_from("localhost").unwrap();
             let connection = ClientConnection::new(Arc::new(config), name).unwrap();

@@ -9,37 +9,37 @@ use std::{
 };
 
 use futures::channel::oneshot;
-use jindou_cluster::{CLUSTER_SLOT, control::metadata::Metadata, placement};
+use jindou_cluster::{METADATA_GROUP, control::metadata::Metadata, placement};
 use jindou_core::{
     effect::Event,
     entry::FORMAT,
-    id::{NodeId, ShardAddr, SlotId},
-    notice::tell,
-    request::{Reply, Request, Target, Vars},
+    id::{NodeId, RaftGroupId, ShardAddr},
+    notice::webhook_flag,
+    request::{Reply, Request, ShardMetrics, Target},
     settings::Settings,
 };
 use serde_json::Value;
 
 use crate::{
-    case::{Beginning, Case},
+    case::{Case, Startup},
     disk::Disk,
     limits::Limits,
     link::Network,
-    node::{Process, Start},
-    planted::Planted,
-    runtime::{Clock, Dice, Executor, Notify, WORLD, sleep, spawn},
+    node::{Process, ProcessConfig},
+    planted::InjectedBug,
+    runtime::{Clock, Executor, Notify, SimRng, WORLD, sleep, spawn},
     shard::ShardThread,
-    story::Story,
-    webhook::Receiver,
-    wires::Wires,
-    workload::Habit,
+    story::Trace,
+    webhook::WebhookReceiver,
+    wires::Fabric,
+    workload::WorkloadFeature,
 };
 
 /// The service manager's delay before restarting a failed node.
-const AGAIN_MS: u64 = 1_000;
+const RESTART_DELAY_MS: u64 = 1_000;
 
 /// A node's machine, whose disk and configuration outlive the process.
-struct Seat {
+struct Machine {
     disk: Rc<Disk>,
     clock: Clock,
     shard_count: u16,
@@ -49,7 +49,7 @@ struct Seat {
     /// The advertised address.
     address: String,
     /// Its `cluster.initNodes`.
-    list: Vec<(NodeId, String)>,
+    init_nodes: Vec<(NodeId, String)>,
     /// Its `cluster.seed`.
     join: Option<(NodeId, String)>,
     /// The metadata known before a disk wipe, until the next start.
@@ -57,24 +57,24 @@ struct Seat {
     /// The metadata known to the last process.
     known: Option<Metadata>,
     /// False if the node was stopped deliberately.
-    is_wanted: bool,
+    should_run: bool,
 }
 
 pub struct Cluster {
     /// The network between the nodes.
-    pub wires: Rc<Wires>,
-    pub story: Rc<Story>,
+    pub fabric: Rc<Fabric>,
+    pub trace: Rc<Trace>,
     /// Every node has run the newest release from the beginning.
     pub is_newest: bool,
     /// Client behaviour in addition to sending and reading.
-    pub habits: Vec<Habit>,
+    pub features: Vec<WorkloadFeature>,
     /// The webhook receiver.
-    pub receiver: Rc<Receiver>,
+    pub receiver: Rc<WebhookReceiver>,
     network: Network,
-    slot_count: u16,
-    seats: RefCell<BTreeMap<NodeId, Seat>>,
-    dice: RefCell<Dice>,
-    planted: Option<Planted>,
+    raft_group_count: u16,
+    machines: RefCell<BTreeMap<NodeId, Machine>>,
+    rng: RefCell<SimRng>,
+    injected_bug: Option<InjectedBug>,
     pub(crate) limits: RefCell<Limits>,
     starts: Cell<u64>,
 }
@@ -84,53 +84,57 @@ const FIRST: u64 = 1;
 
 impl Cluster {
     /// Bootstraps the cluster of a case. Returns when all started nodes are serving.
-    pub async fn found(case: &Case, story: Rc<Story>) -> Rc<Self> {
-        let Case { seed, node_count, slot_count, planted, .. } = *case;
-        let wires = Rc::new(Wires::new(Dice::of(seed, "wires")));
-        let network =
-            Network::new(wires.clone(), case.link_capacity(), Dice::of(seed, "network"), planted);
+    pub async fn bootstrap(case: &Case, trace: Rc<Trace>) -> Rc<Self> {
+        let Case { seed, node_count, raft_group_count, injected_bug, .. } = *case;
+        let fabric = Rc::new(Fabric::new(SimRng::new(seed, "wires")));
+        let network = Network::new(
+            fabric.clone(),
+            case.link_capacity(),
+            SimRng::new(seed, "network"),
+            injected_bug,
+        );
         let cluster = Rc::new(Self {
-            wires,
-            story,
+            fabric,
+            trace,
             is_newest: case.first_format() == FORMAT,
-            habits: case.habits.clone(),
+            features: case.features.clone(),
             receiver: Rc::default(),
             network,
-            slot_count,
-            seats: RefCell::default(),
-            dice: RefCell::new(Dice::of(seed, "nodes")),
-            planted,
+            raft_group_count,
+            machines: RefCell::default(),
+            rng: RefCell::new(SimRng::new(seed, "nodes")),
+            injected_bug,
             limits: RefCell::new(Limits {
                 are_tiny: case.has_tiny_limits,
                 has_bounded_links: case.link_capacity().is_some(),
-                rng: Dice::of(seed, "limits"),
+                rng: SimRng::new(seed, "limits"),
             }),
             starts: Cell::new(0),
         });
         let nodes: Vec<NodeId> = (FIRST..).take(node_count).map(NodeId).collect();
         for node in &nodes {
-            cluster.add_seat(*node, case.first_format());
+            cluster.add_machine(*node, case.first_format());
         }
-        if case.beginning == Beginning::Alone {
+        if case.startup == Startup::SingleNode {
             cluster.launch(nodes[0]);
             cluster.await_serving(nodes[0]).await;
             return cluster;
         }
         cluster.configure();
-        let mut dice = Dice::of(seed, "beginning");
+        let mut rng = SimRng::new(seed, "beginning");
         for node in &nodes {
             cluster.launch(*node);
-            if case.beginning == Beginning::Apart {
-                sleep(Duration::from_millis(dice.between(0, 90_000))).await;
+            if case.startup == Startup::Staggered {
+                sleep(Duration::from_millis(rng.between(0, 90_000))).await;
             }
         }
-        if case.beginning == Beginning::Dying {
-            for _ in 0..dice.between(1, 4) {
-                sleep(Duration::from_millis(dice.between(0, 3_000))).await;
-                let node = *dice.pick(&nodes);
-                cluster.story.tell(|| format!("node {} crashes", node.0));
-                cluster.kill(node, dice.chance(50));
-                sleep(Duration::from_millis(dice.between(0, 1_500))).await;
+        if case.startup == Startup::WithCrashes {
+            for _ in 0..rng.between(1, 4) {
+                sleep(Duration::from_millis(rng.between(0, 3_000))).await;
+                let node = *rng.pick(&nodes);
+                cluster.trace.record(|| format!("node {} crashes", node.0));
+                cluster.kill(node, rng.chance(50));
+                sleep(Duration::from_millis(rng.between(0, 1_500))).await;
                 cluster.launch(node);
             }
         }
@@ -144,18 +148,25 @@ impl Cluster {
     pub fn configure(&self) {
         self.update_seeds();
         let list = self.addresses();
-        self.seats.borrow_mut().values_mut().for_each(|seat| seat.list.clone_from(&list));
+        self.machines
+            .borrow_mut()
+            .values_mut()
+            .for_each(|machine| machine.init_nodes.clone_from(&list));
     }
 
     fn addresses(&self) -> Vec<(NodeId, String)> {
-        self.seats.borrow().iter().map(|(node, seat)| (*node, seat.address.clone())).collect()
+        self.machines
+            .borrow()
+            .iter()
+            .map(|(node, machine)| (*node, machine.address.clone()))
+            .collect()
     }
 
     /// Points every `cluster.seed` at the current address of its node.
     pub fn update_seeds(&self) {
         let list = self.addresses();
-        let mut seats = self.seats.borrow_mut();
-        for (node, address) in seats.values_mut().filter_map(|seat| seat.join.as_mut()) {
+        let mut machines = self.machines.borrow_mut();
+        for (node, address) in machines.values_mut().filter_map(|machine| machine.join.as_mut()) {
             let listed = list.iter().find(|(listed, _)| listed == node);
             listed.into_iter().for_each(|(_, now)| address.clone_from(now));
         }
@@ -163,90 +174,90 @@ impl Cluster {
 
     /// Whether a node's configuration contains another node's current address.
     pub fn knows_others(&self, node: NodeId) -> bool {
-        let seats = self.seats.borrow();
-        let Seat { list, join, .. } = &seats[&node];
+        let machines = self.machines.borrow();
+        let Machine { init_nodes, join, .. } = &machines[&node];
         let is_there = |other: &NodeId, address: &String| {
-            *other != node && seats.get(other).is_some_and(|seat| seat.address == *address)
+            *other != node && machines.get(other).is_some_and(|machine| machine.address == *address)
         };
-        list.iter().chain(join).any(|(other, address)| is_there(other, address))
+        init_nodes.iter().chain(join).any(|(other, address)| is_there(other, address))
     }
 
     /// Adds a node with `through` as its seed. Returns its ID.
     pub fn add_node(&self, through: NodeId) -> NodeId {
-        let node = NodeId(self.seats.borrow().keys().map(|node| node.0).max().unwrap_or(0) + 1);
-        self.add_seat(node, FORMAT);
-        let mut seats = self.seats.borrow_mut();
-        let address = seats[&through].address.clone();
-        seats.get_mut(&node).expect("node exists").join = Some((through, address));
+        let node = NodeId(self.machines.borrow().keys().map(|node| node.0).max().unwrap_or(0) + 1);
+        self.add_machine(node, FORMAT);
+        let mut machines = self.machines.borrow_mut();
+        let address = machines[&through].address.clone();
+        machines.get_mut(&node).expect("node exists").join = Some((through, address));
         node
     }
 
     /// Changes the address of a stopped node.
-    pub fn move_away(&self, node: NodeId) {
-        let mut seats = self.seats.borrow_mut();
-        let seat = seats.get_mut(&node).expect("node exists");
-        assert!(seat.process.is_none(), "node must be stopped");
-        seat.address.push('\'');
+    pub fn change_address(&self, node: NodeId) {
+        let mut machines = self.machines.borrow_mut();
+        let machine = machines.get_mut(&node).expect("node exists");
+        assert!(machine.process.is_none(), "node must be stopped");
+        machine.address.push('\'');
     }
 
     /// Replaces a stopped node's disk and returns the old one.
     pub fn change_disk(&self, node: NodeId, disk: Rc<Disk>) -> Rc<Disk> {
-        let mut seats = self.seats.borrow_mut();
-        let seat = seats.get_mut(&node).expect("node exists");
-        assert!(seat.process.is_none(), "node must be stopped");
-        std::mem::replace(&mut seat.disk, disk)
+        let mut machines = self.machines.borrow_mut();
+        let machine = machines.get_mut(&node).expect("node exists");
+        assert!(machine.process.is_none(), "node must be stopped");
+        std::mem::replace(&mut machine.disk, disk)
     }
 
-    fn add_seat(&self, node: NodeId, format: u8) {
-        let mut dice = self.dice.borrow_mut();
-        let disk = Disk::new(Dice::of(dice.next(), "disk"), self.planted);
-        let drift_ppm = i32::try_from(dice.below(2_001)).expect("small") - 1_000;
-        let clock = Clock { offset_ns: dice.between(1, 1_000_000_000_000), drift_ppm };
-        let shard_count = u16::try_from(1 + dice.below(2)).expect("few");
-        let seat = Seat {
+    fn add_machine(&self, node: NodeId, format: u8) {
+        let mut rng = self.rng.borrow_mut();
+        let disk = Disk::new(SimRng::new(rng.next(), "disk"), self.injected_bug);
+        let drift_ppm = i32::try_from(rng.below(2_001)).expect("small") - 1_000;
+        let clock = Clock { offset_ns: rng.between(1, 1_000_000_000_000), drift_ppm };
+        let shard_count = u16::try_from(1 + rng.below(2)).expect("few");
+        let machine = Machine {
             disk: Rc::new(disk),
             clock,
             shard_count,
             format,
             process: None,
             address: format!("node{}", node.0),
-            list: Vec::new(),
+            init_nodes: Vec::new(),
             join: None,
             lost: None,
             known: None,
-            is_wanted: false,
+            should_run: false,
         };
-        self.seats.borrow_mut().insert(node, seat);
+        self.machines.borrow_mut().insert(node, machine);
     }
 
     // ---- accessors ----
 
     /// All nodes, running or not.
     pub fn nodes(&self) -> Vec<NodeId> {
-        self.seats.borrow().keys().copied().collect()
+        self.machines.borrow().keys().copied().collect()
     }
 
     /// The process of a node, if there is one.
     pub fn process(&self, node: NodeId) -> Option<Rc<Process>> {
-        self.seats.borrow().get(&node)?.process.clone()
+        self.machines.borrow().get(&node)?.process.clone()
     }
 
     /// The disk of a node.
     pub fn disk(&self, node: NodeId) -> Rc<Disk> {
-        self.seats.borrow()[&node].disk.clone()
+        self.machines.borrow()[&node].disk.clone()
     }
 
     /// The request body after applying any injected bug.
-    pub fn body(&self, asked: &Value) -> Value {
-        let mut body = asked.clone();
-        if let Some(planted) = self.planted {
-            planted.spoil_body(&mut body);
+    pub fn body(&self, request: &Value) -> Value {
+        let mut body = request.clone();
+        if let Some(bug) = self.injected_bug {
+            bug.mutate_body(&mut body);
         }
         body
     }
 
-    pub fn slot_count(&self) -> u16 {
-        self.slot_count
+    pub fn raft_group_count(&self) -> u16 {
+        self.raft_group_count
     }
 
     /// How often links were reset so far.
@@ -255,28 +266,31 @@ impl Cluster {
     }
 
     fn processes(&self) -> Vec<Rc<Process>> {
-        self.seats.borrow().values().filter_map(|seat| seat.process.clone()).collect()
+        self.machines.borrow().values().filter_map(|machine| machine.process.clone()).collect()
     }
 
     /// The highest term of each Raft group.
     pub fn terms(&self) -> Vec<u64> {
         let processes = self.processes();
-        let term = |slot| {
+        let term = |raft_group| {
             let threads = processes.iter().flat_map(|process| &process.threads);
-            threads.filter_map(|thread| Some(thread.groups.status(slot)?.term)).max().unwrap_or(0)
+            threads
+                .filter_map(|thread| Some(thread.groups.status(raft_group)?.term))
+                .max()
+                .unwrap_or(0)
         };
-        (0..self.slot_count).map(SlotId).chain([CLUSTER_SLOT]).map(term).collect()
+        (0..self.raft_group_count).map(RaftGroupId).chain([METADATA_GROUP]).map(term).collect()
     }
 
     /// The metrics of every running shard.
-    pub async fn metrics(&self) -> Vec<(ShardAddr, Box<Vars>)> {
+    pub async fn metrics(&self) -> Vec<(ShardAddr, Box<ShardMetrics>)> {
         let mut all = Vec::new();
         for process in self.processes() {
-            for desk in process.desks.clone() {
-                let shard = desk.id;
+            for mailbox in process.mailboxes.clone() {
+                let shard = mailbox.id;
                 let request =
-                    async move { desk.request(Target::Shard(shard), Request::Vars).await };
-                if let Some(Reply::Vars(vars)) = self.run_at(&process, request).await {
+                    async move { mailbox.request(Target::Shard(shard), Request::Metrics).await };
+                if let Some(Reply::Metrics(vars)) = self.run_at(&process, request).await {
                     all.push((ShardAddr { node: process.node, shard }, vars));
                 }
             }
@@ -289,16 +303,16 @@ impl Cluster {
     /// Starts a node on its disk.
     pub fn launch(self: &Rc<Self>, node: NodeId) {
         let (process, fatal) = self.start(node);
-        let mut seats = self.seats.borrow_mut();
-        let seat = seats.get_mut(&node).expect("node exists");
-        (seat.is_wanted, seat.process) = (true, Some(process.clone()));
-        drop(seats);
-        self.story.tell(|| format!("node {} starts", node.0));
+        let mut machines = self.machines.borrow_mut();
+        let machine = machines.get_mut(&node).expect("node exists");
+        (machine.should_run, machine.process) = (true, Some(process.clone()));
+        drop(machines);
+        self.trace.record(|| format!("node {} starts", node.0));
         let cluster = self.clone();
         Executor::current().enter(WORLD, || {
             spawn(async move {
                 fatal.wait().await;
-                cluster.give_up(&process).await;
+                cluster.restart_after_failure(&process).await;
             });
         });
     }
@@ -306,39 +320,42 @@ impl Cluster {
     /// Starts a process on a node's disk. Also returns its fatal error notification.
     fn start(&self, node: NodeId) -> (Rc<Process>, Arc<Notify>) {
         self.starts.set(self.starts.get() + 1);
-        let dice = Dice::of(self.dice.borrow_mut().next(), "process");
-        let mut seats = self.seats.borrow_mut();
-        let running: Vec<NodeId> = seats
+        let rng = SimRng::new(self.rng.borrow_mut().next(), "process");
+        let mut machines = self.machines.borrow_mut();
+        let running: Vec<NodeId> = machines
             .iter()
-            .filter(|(_, seat)| seat.process.is_some())
+            .filter(|(_, machine)| machine.process.is_some())
             .map(|(node, _)| *node)
             .collect();
-        let seat = seats.get_mut(&node).expect("node exists");
-        assert!(seat.process.is_none(), "node must be stopped");
-        let mut members = seat.list.clone();
-        if self.planted == Some(Planted::FoundsUnheard) {
+        let machine = machines.get_mut(&node).expect("node exists");
+        assert!(machine.process.is_none(), "node must be stopped");
+        let mut members = machine.init_nodes.clone();
+        if self.injected_bug == Some(InjectedBug::FoundsUnheard) {
             // Treat unreachable nodes as empty and leave them out.
             members.retain(|(other, _)| *other == node || running.contains(other));
         }
-        let forgets = seat.lost.take().filter(|_| self.planted == Some(Planted::BlankVotes));
-        let (disk, fatal) = (seat.disk.clone(), Arc::new(Notify::default()));
-        let (bell, bell_of_groups) = (fatal.clone(), fatal.clone());
-        let start = Start {
-            settings: self.settings(node, seat),
+        let stale_metadata =
+            machine.lost.take().filter(|_| self.injected_bug == Some(InjectedBug::BlankVotes));
+        let (disk, fatal) = (machine.disk.clone(), Arc::new(Notify::default()));
+        let (on_fatal, groups_fatal) = (fatal.clone(), fatal.clone());
+        let start = ProcessConfig {
+            settings: self.settings(node, machine),
             has_congestion: self.limits.borrow().are_tiny,
-            clock: seat.clock,
-            lanes: Box::new(move |process| disk.open(process, Arc::new(move || bell.notify()))),
-            address: seat.address.clone(),
+            clock: machine.clock,
+            open_stores: Box::new(move |process| {
+                disk.open(process, Arc::new(move || on_fatal.notify()))
+            }),
+            address: machine.address.clone(),
             members,
-            seed: seat.join.clone(),
-            forgets,
-            dice,
-            format: seat.format,
+            seed: machine.join.clone(),
+            stale_metadata,
+            rng,
+            format: machine.format,
             receiver: self.receiver.clone(),
-            planted: self.planted,
-            fatal: bell_of_groups,
+            injected_bug: self.injected_bug,
+            fatal: groups_fatal,
         };
-        (Process::start(&self.network, &self.story, start), fatal)
+        (Process::start(&self.network, &self.trace, start), fatal)
     }
 
     /// Starts a node that clients and health checks do not see.
@@ -347,37 +364,37 @@ impl Cluster {
     }
 
     /// Kills a process from [`Self::launch_hidden`].
-    pub fn end_hidden(&self, process: &Process) {
+    pub fn kill_hidden(&self, process: &Process) {
         self.network.close(process.node, true);
         Executor::current().kill(process.process);
-        process.threads.iter().for_each(ShardThread::let_go);
+        process.threads.iter().for_each(ShardThread::release);
         self.disk(process.node).crash();
     }
 
     /// Creates a disk on which this node ID bootstrapped a separate cluster.
-    pub async fn foreign_disk(&self, node: NodeId, dice: Dice) -> Rc<Disk> {
-        let foreign = Rc::new(Disk::new(dice, self.planted));
+    pub async fn foreign_disk(&self, node: NodeId, rng: SimRng) -> Rc<Disk> {
+        let foreign = Rc::new(Disk::new(rng, self.injected_bug));
         let own = self.change_disk(node, foreign.clone());
-        let seat = |change: &dyn Fn(&mut Seat)| {
-            change(self.seats.borrow_mut().get_mut(&node).expect("node exists"));
+        let machine = |change: &dyn Fn(&mut Machine)| {
+            change(self.machines.borrow_mut().get_mut(&node).expect("node exists"));
         };
         let (list, join, address) = {
-            let seats = self.seats.borrow();
-            let Seat { list, join, address, .. } = &seats[&node];
-            (list.clone(), join.clone(), address.clone())
+            let machines = self.machines.borrow();
+            let Machine { init_nodes, join, address, .. } = &machines[&node];
+            (init_nodes.clone(), join.clone(), address.clone())
         };
-        seat(&|seat| {
-            (seat.list, seat.join) = (Vec::new(), None);
-            seat.address.push('?');
+        machine(&|machine| {
+            (machine.init_nodes, machine.join) = (Vec::new(), None);
+            machine.address.push('?');
         });
         let process = self.launch_hidden(node);
         while !process.is_ready() {
             sleep(Duration::from_millis(20)).await;
         }
-        self.end_hidden(&process);
-        seat(&|seat| {
-            (seat.list, seat.join) = (list.clone(), join.clone());
-            seat.address.clone_from(&address);
+        self.kill_hidden(&process);
+        machine(&|machine| {
+            (machine.init_nodes, machine.join) = (list.clone(), join.clone());
+            machine.address.clone_from(&address);
         });
         self.change_disk(node, own);
         foreign
@@ -385,44 +402,46 @@ impl Cluster {
 
     /// Some starts use tiny limits to make rare paths common: several entries of a Raft group in
     /// flight, and entries waiting for evicted rows.
-    fn settings(&self, node: NodeId, seat: &Seat) -> Settings {
-        let (mut usual, mut dice) = (Settings::default(), self.dice.borrow_mut());
+    fn settings(&self, node: NodeId, machine: &Machine) -> Settings {
+        let (mut usual, mut rng) = (Settings::default(), self.rng.borrow_mut());
         // The first release has no flow control. Tiny limits would make its mock emit envelopes
         // that are dropped.
-        if seat.format == FORMAT {
+        if machine.format == FORMAT {
             self.limits.borrow_mut().apply(&mut usual);
         }
-        let has_webhooks = self.habits.contains(&Habit::Webhooks);
+        let has_webhooks = self.features.contains(&WorkloadFeature::Webhooks);
         Settings {
             node,
-            shard_count: seat.shard_count,
-            slot_count: self.slot_count,
+            shard_count: machine.shard_count,
+            raft_group_count: self.raft_group_count,
             idle_ms: 15_000,
             retry_ms: 5_000,
             retry_scan_ms: 2_500,
-            entry_size_target: *dice.pick(&[usual.entry_size_target, 1]),
+            entry_size_target: *rng.pick(&[usual.entry_size_target, 1]),
             token_auth: has_webhooks,
-            tells: if has_webhooks { tell::OFFLINE } else { 0 },
-            tells_status: has_webhooks,
-            has_hook: self.habits.contains(&Habit::Hook),
-            cache_size_max: *dice.pick(&[usual.cache_size_max, usual.cache_size_max, 2_000]),
+            webhook_flags: if has_webhooks { webhook_flag::OFFLINE } else { 0 },
+            status_webhook_on: has_webhooks,
+            has_hook: self.features.contains(&WorkloadFeature::Hook),
+            cache_size_max: *rng.pick(&[usual.cache_size_max, usual.cache_size_max, 2_000]),
             ..usual
         }
     }
 
     /// Exits a node after a fatal error, then restarts it.
-    async fn give_up(self: &Rc<Self>, process: &Rc<Process>) {
+    async fn restart_after_failure(self: &Rc<Self>, process: &Rc<Process>) {
         sleep(Duration::from_millis(1)).await;
         let is_same = |other: Rc<Process>| other.process == process.process;
         if !self.process(process.node).is_some_and(is_same) {
             return;
         }
-        self.story.tell(|| format!("node {} exits after a fatal error", process.node.0));
-        self.end(process.node, true);
-        sleep(Duration::from_millis(AGAIN_MS)).await;
+        self.trace.record(|| format!("node {} exits after a fatal error", process.node.0));
+        self.terminate(process.node, true);
+        sleep(Duration::from_millis(RESTART_DELAY_MS)).await;
         let is_free = {
-            let seats = self.seats.borrow();
-            seats.get(&process.node).is_some_and(|seat| seat.is_wanted && seat.process.is_none())
+            let machines = self.machines.borrow();
+            machines
+                .get(&process.node)
+                .is_some_and(|machine| machine.should_run && machine.process.is_none())
         };
         if is_free {
             self.launch(process.node);
@@ -431,45 +450,46 @@ impl Cluster {
 
     /// Kills a node. With `sends_reset` its connections are reset; otherwise the host disappears
     /// too.
-    pub fn kill(&self, node: NodeId, told: bool) {
-        let mut seats = self.seats.borrow_mut();
-        seats.get_mut(&node).expect("node exists").is_wanted = false;
-        drop(seats);
-        self.end(node, told);
+    pub fn kill(&self, node: NodeId, sends_reset: bool) {
+        let mut machines = self.machines.borrow_mut();
+        machines.get_mut(&node).expect("node exists").should_run = false;
+        drop(machines);
+        self.terminate(node, sends_reset);
     }
 
-    fn end(&self, node: NodeId, told: bool) {
-        let process = self.seats.borrow_mut().get_mut(&node).and_then(|seat| seat.process.take());
+    fn terminate(&self, node: NodeId, sends_reset: bool) {
+        let process =
+            self.machines.borrow_mut().get_mut(&node).and_then(|machine| machine.process.take());
         let Some(process) = process else { return };
         let known = process.common.gate.common.metadata.read(Clone::clone);
-        self.seats.borrow_mut().get_mut(&node).expect("node exists").known = Some(known);
-        self.network.close(node, told);
-        if told {
-            process.desks.iter().for_each(|desk| desk.reset_all());
+        self.machines.borrow_mut().get_mut(&node).expect("node exists").known = Some(known);
+        self.network.close(node, sends_reset);
+        if sends_reset {
+            process.mailboxes.iter().for_each(|mailbox| mailbox.reset_all());
         }
         Executor::current().kill(process.process);
-        process.threads.iter().for_each(ShardThread::let_go);
+        process.threads.iter().for_each(ShardThread::release);
         self.disk(node).crash();
     }
 
     /// Erases a stopped node's disk.
     pub fn wipe(&self, node: NodeId) {
-        let disk = Disk::new(Dice::of(self.dice.borrow_mut().next(), "disk"), self.planted);
-        let mut seats = self.seats.borrow_mut();
-        let seat = seats.get_mut(&node).expect("node exists");
-        assert!(seat.process.is_none(), "node must be stopped");
-        seat.disk = Rc::new(disk);
-        seat.lost.clone_from(&seat.known);
+        let disk = Disk::new(SimRng::new(self.rng.borrow_mut().next(), "disk"), self.injected_bug);
+        let mut machines = self.machines.borrow_mut();
+        let machine = machines.get_mut(&node).expect("node exists");
+        assert!(machine.process.is_none(), "node must be stopped");
+        machine.disk = Rc::new(disk);
+        machine.lost.clone_from(&machine.known);
     }
 
     /// Changes a node's shard count from its next start.
     pub fn reshard(&self, node: NodeId, shard_count: u16) {
-        self.seats.borrow_mut().get_mut(&node).expect("node exists").shard_count = shard_count;
+        self.machines.borrow_mut().get_mut(&node).expect("node exists").shard_count = shard_count;
     }
 
     /// Upgrades a node to the newest release from its next start.
     pub fn upgrade(&self, node: NodeId) {
-        self.seats.borrow_mut().get_mut(&node).expect("node exists").format = FORMAT;
+        self.machines.borrow_mut().get_mut(&node).expect("node exists").format = FORMAT;
     }
 
     /// Stops a node gracefully: transfers leadership, drains clients and exits.
@@ -477,10 +497,10 @@ impl Cluster {
         let Some(process) = self.process(node) else { return };
         let handed = process.threads.iter().map(|thread| thread.groups.clone());
         for groups in handed.collect::<Vec<_>>() {
-            self.run_at(&process, async move { groups.hand_over().await }).await;
+            self.run_at(&process, async move { groups.transfer_all_leadership().await }).await;
         }
-        for desk in process.desks.clone() {
-            self.run_at(&process, async move { desk.push(Event::Drain) }).await;
+        for mailbox in process.mailboxes.clone() {
+            self.run_at(&process, async move { mailbox.push(Event::Drain) }).await;
         }
         sleep(Duration::from_millis(700)).await;
         self.kill(node, true);
@@ -505,66 +525,68 @@ impl Cluster {
 
     /// Waits until a node can serve every Raft group.
     pub async fn await_serving(&self, node: NodeId) {
-        for look in 1.. {
+        for attempt in 1.. {
             if self.process(node).is_some_and(|process| process.is_ready()) {
                 return;
             }
-            if look % 1_000 == 0 {
-                self.story
-                    .tell(|| format!("node {} is not ready: {}", node.0, self.copies()));
+            if attempt % 1_000 == 0 {
+                self.trace.record(|| {
+                    format!("node {} is not ready: {}", node.0, self.describe_replicas())
+                });
             }
             sleep(Duration::from_millis(20)).await;
         }
     }
 
     /// Waits until every Raft group has all its voters and each of them may vote.
-    pub async fn await_whole(&self) {
-        for look in 1.. {
-            if self.is_whole() {
+    pub async fn await_fully_replicated(&self) {
+        for attempt in 1.. {
+            if self.is_fully_replicated() {
                 return;
             }
-            if look % 400 == 0 {
-                self.story.tell(|| format!("not fully replicated: {}", self.copies()));
+            if attempt % 400 == 0 {
+                self.trace.record(|| format!("not fully replicated: {}", self.describe_replicas()));
             }
             sleep(Duration::from_millis(50)).await;
         }
     }
 
     /// Formats every replica's status for the trace.
-    fn copies(&self) -> String {
-        let mut copies = Vec::new();
+    fn describe_replicas(&self) -> String {
+        let mut lines = Vec::new();
         for process in self.nodes().into_iter().filter_map(|node| self.process(node)) {
-            let slots = (0..self.slot_count).map(SlotId).chain([CLUSTER_SLOT]);
-            let leaders = slots.map(|slot| process.router.leader(slot).map_or(0, |node| node.0));
-            copies.push(format!(
+            let raft_groups = (0..self.raft_group_count).map(RaftGroupId).chain([METADATA_GROUP]);
+            let leaders = raft_groups
+                .map(|raft_group| process.router.leader(raft_group).map_or(0, |node| node.0));
+            lines.push(format!(
                 "node {} ready {}, leaders {:?}",
                 process.node.0,
                 process.is_ready(),
                 leaders.collect::<Vec<_>>()
             ));
             for groups in process.threads.iter().map(|thread| &thread.groups) {
-                let status = |slot| Some((slot, groups.status(slot)?));
-                for (slot, status) in groups.slots().into_iter().filter_map(status) {
+                let status = |raft_group| Some((raft_group, groups.status(raft_group)?));
+                for (raft_group, status) in groups.raft_groups().into_iter().filter_map(status) {
                     let voters: Vec<u64> = status.voters.iter().map(|voter| voter.0).collect();
                     let (leads, votes, term) = (status.leading, status.may_vote, status.term);
-                    copies.push(format!(
-                        "{slot} {voters:?} in {term:#x} leads {leads} votes {votes}"
+                    lines.push(format!(
+                        "{raft_group} {voters:?} in {term:#x} leads {leads} votes {votes}"
                     ));
                 }
             }
         }
-        copies.join(", ")
+        lines.join(", ")
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_fully_replicated(&self) -> bool {
         let nodes = self.nodes();
         let processes: Vec<_> = nodes.iter().filter_map(|node| self.process(*node)).collect();
         let wanted = placement::replica_count(nodes.len());
-        let slots = (0..self.slot_count).map(SlotId).chain([CLUSTER_SLOT]);
-        let is_whole = |slot: SlotId| {
+        let raft_groups = (0..self.raft_group_count).map(RaftGroupId).chain([METADATA_GROUP]);
+        let is_whole = |raft_group: RaftGroupId| {
             let statuses = processes.iter().filter_map(|process| {
                 let status =
-                    process.threads.iter().find_map(|thread| thread.groups.status(slot))?;
+                    process.threads.iter().find_map(|thread| thread.groups.status(raft_group))?;
                 Some((process.node, status))
             });
             let statuses: BTreeMap<_, _> = statuses.collect();
@@ -577,7 +599,7 @@ impl Cluster {
             })
         };
         processes.len() == nodes.len() && processes.iter().all(|process| process.is_ready()) && {
-            slots
+            raft_groups
         }
         .all(is_whole)
     }

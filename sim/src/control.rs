@@ -11,31 +11,31 @@ use futures::future::{FutureExt as _, LocalBoxFuture, ready};
 use jindou_cluster::{
     Groups, Router,
     control::{
-        Control, Host, Positions,
+        Control, DiskPositions, Host,
         message::{ControlRequest, ControlResponse, read_request},
     },
 };
 use jindou_core::{
-    effect::{Event, Now, Place},
+    effect::{Event, Now, RemoteTarget},
     id::{NodeId, ShardId},
     request::{Reply, Request, Target},
 };
 
 use crate::{
     link::{Links, Network},
-    planted::Planted,
-    runtime::Dice,
-    shard::{Common, Desk},
+    planted::InjectedBug,
+    runtime::SimRng,
+    shard::{Mailbox, NodeShared},
 };
 
 /// A node's cluster listener, which opens after the disk is loaded.
-pub struct Door {
+pub struct Listener {
     network: Network,
     address: String,
     is_open: Cell<bool>,
 }
 
-impl Door {
+impl Listener {
     /// Creates a closed listener.
     pub fn new(network: &Network, address: String) -> Self {
         Self { network: network.clone(), address, is_open: Cell::new(false) }
@@ -44,18 +44,18 @@ impl Door {
 
 pub struct SimHost {
     /// Node-wide state.
-    pub common: Rc<Common>,
-    pub desk: Rc<Desk>,
+    pub common: Rc<NodeShared>,
+    pub mailbox: Rc<Mailbox>,
     /// Its replicas.
     pub groups: Groups,
     pub links: Links,
-    pub door: Rc<Door>,
+    pub listener: Rc<Listener>,
     /// The control plane of every shard, by shard ID.
     pub shards: Rc<RefCell<Vec<Weak<Control>>>>,
     /// The links of all shards.
     pub all_links: Rc<RefCell<Vec<Links>>>,
     /// Replaces the system RNG.
-    pub dice: RefCell<Dice>,
+    pub rng: RefCell<SimRng>,
 }
 
 impl Host for SimHost {
@@ -67,32 +67,32 @@ impl Host for SimHost {
         &self.common.router
     }
 
-    fn positions(&self) -> &Arc<Positions> {
+    fn positions(&self) -> &Arc<DiskPositions> {
         &self.common.gate.positions
     }
 
     fn shard(&self) -> ShardId {
-        self.desk.id
+        self.mailbox.id
     }
 
     fn now(&self) -> Now {
-        self.desk.now()
+        self.mailbox.now()
     }
 
-    fn draw(&self) -> Result<[u8; 32], String> {
-        Ok(self.dice.borrow_mut().seed())
+    fn random_bytes(&self) -> Result<[u8; 32], String> {
+        Ok(self.rng.borrow_mut().seed())
     }
 
     fn listen(&self) -> Result<(), String> {
-        if !self.door.is_open.replace(true) {
+        if !self.listener.is_open.replace(true) {
             let host = (self.common.settings.node, self.common.incarnation);
-            self.door.network.open(&self.door.address, host, &self.all_links.borrow());
+            self.listener.network.open(&self.listener.address, host, &self.all_links.borrow());
         }
         Ok(())
     }
 
     fn set_peer(&self, node: NodeId, mut addresses: Vec<String>) {
-        if self.common.planted == Some(Planted::AddressUntold) {
+        if self.common.injected_bug == Some(InjectedBug::AddressUntold) {
             addresses.truncate(1);
         }
         self.links.set_peer(node, addresses);
@@ -102,35 +102,35 @@ impl Host for SimHost {
         self.links.peers()
     }
 
-    fn identify(&self, cluster_id: u64, secret: Option<&Bytes>) {
+    fn set_identity(&self, cluster_id: u64, secret: Option<&Bytes>) {
         self.common.gate.identify(cluster_id, secret.cloned());
     }
 
     fn set_format(&self, format: u8) {
-        self.desk.push(Event::Format(format));
+        self.mailbox.push(Event::Format(format));
     }
 
     fn set_id_times(&self, after_ms: i64, until_ms: i64) {
-        self.desk.set_id_times(after_ms, until_ms);
+        self.mailbox.set_id_times(after_ms, until_ms);
     }
 
-    fn ask_member(
+    fn request_member(
         &self,
         to: NodeId,
-        place: Place,
+        place: RemoteTarget,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, String>> {
         let is_address = matches!(
             read_request(&request),
             Ok(ControlRequest::Here { .. } | ControlRequest::Addresses { .. })
         );
-        if is_address && self.common.planted == Some(Planted::AddressUntold) {
+        if is_address && self.common.injected_bug == Some(InjectedBug::AddressUntold) {
             return async { Err("injected failure".to_owned()) }.boxed_local();
         }
         self.links.control(to, place, request)
     }
 
-    fn ask_address(
+    fn request_address(
         &self,
         addr: String,
         request: Bytes,
@@ -138,7 +138,7 @@ impl Host for SimHost {
         self.links.control_at(addr, request)
     }
 
-    fn ask_shard(
+    fn request_shard(
         &self,
         shard: ShardId,
         request: ControlRequest,
@@ -146,8 +146,8 @@ impl Host for SimHost {
         let other = self.shards.borrow().get(usize::from(shard.0)).and_then(Weak::upgrade);
         async move {
             match other {
-                Some(other) => other.answer(request).await,
-                None => ControlResponse::later("there is no such shard"),
+                Some(other) => other.handle(request).await,
+                None => ControlResponse::retryable("there is no such shard"),
             }
         }
         .boxed_local()
@@ -158,24 +158,24 @@ impl Host for SimHost {
     }
 
     fn request(&self, to: Target, request: Request) -> LocalBoxFuture<'static, Reply> {
-        let desk = self.desk.clone();
-        async move { desk.request(to, request).await }.boxed_local()
+        let mailbox = self.mailbox.clone();
+        async move { mailbox.request(to, request).await }.boxed_local()
     }
 
     fn set_waiting(&self, text: Option<String>) {
-        self.tell(text);
+        self.trace(text);
     }
 
-    fn set_missing(&self, text: Option<String>) {
-        self.tell(text);
+    fn set_quorum_loss(&self, text: Option<String>) {
+        self.trace(text);
     }
 }
 
 impl SimHost {
-    fn tell(&self, text: Option<String>) {
+    fn trace(&self, text: Option<String>) {
         if let Some(text) = text {
             let node = self.common.settings.node.0;
-            self.common.story.tell(|| format!("node {node}: {text}"));
+            self.common.trace.record(|| format!("node {node}: {text}"));
         }
     }
 }

@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{LogId, ShardId, SlotId},
+    id::{LogId, RaftGroupId, ShardId},
     row::{Persist, Read, Row},
 };
 use jindou_storage::{
@@ -23,23 +23,23 @@ use jindou_storage::{
 };
 
 use crate::{
-    planted::Planted,
-    runtime::{Dice, Executor, ProcessId},
+    planted::InjectedBug,
+    runtime::{Executor, ProcessId, SimRng},
 };
 
 const MICROSECOND: u64 = 1_000;
 
 /// A disk's current latency and error rate.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub struct DiskProfile {
     pub fsync_min_us: u64,
     pub fsync_max_us: u64,
     /// Per cent of the reads that fail.
     pub read_error_percent: u64,
 }
 
-impl Pace {
-    pub const GOOD: Self = Self { fsync_min_us: 80, fsync_max_us: 900, read_error_percent: 0 };
+impl DiskProfile {
+    pub const HEALTHY: Self = Self { fsync_min_us: 80, fsync_max_us: 900, read_error_percent: 0 };
 }
 
 /// A node's persistent state.
@@ -50,13 +50,13 @@ pub struct Disk {
 }
 
 struct Knobs {
-    pace: Mutex<Pace>,
-    dice: Mutex<Dice>,
-    planted: Option<Planted>,
+    profile: Mutex<DiskProfile>,
+    rng: Mutex<SimRng>,
+    injected_bug: Option<InjectedBug>,
     /// The next fsync returns an error.
     is_failing: AtomicBool,
     /// Past applied positions per Raft group, for [`InjectedBug::AppliedTwice`].
-    positions: Mutex<BTreeMap<(SlotId, u64), LogId>>,
+    positions: Mutex<BTreeMap<(RaftGroupId, u64), LogId>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -65,36 +65,36 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Knobs {
     fn fsync_ns(&self) -> u64 {
-        let pace = *lock(&self.pace);
-        lock(&self.dice).between(pace.fsync_min_us, pace.fsync_max_us) * MICROSECOND
+        let profile = *lock(&self.profile);
+        lock(&self.rng).between(profile.fsync_min_us, profile.fsync_max_us) * MICROSECOND
     }
 
     fn read_ns(&self) -> u64 {
-        lock(&self.dice).between(2, 120) * MICROSECOND
+        lock(&self.rng).between(2, 120) * MICROSECOND
     }
 
     fn read_fails(&self) -> bool {
-        let percent = lock(&self.pace).read_error_percent;
-        percent > 0 && lock(&self.dice).chance(percent)
+        let percent = lock(&self.profile).read_error_percent;
+        percent > 0 && lock(&self.rng).chance(percent)
     }
 }
 
 impl Disk {
     /// Creates an empty disk.
-    pub fn new(dice: Dice, planted: Option<Planted>) -> Self {
+    pub fn new(rng: SimRng, injected_bug: Option<InjectedBug>) -> Self {
         let knobs = Knobs {
-            pace: Mutex::new(Pace::GOOD),
-            dice: Mutex::new(dice),
-            planted,
+            profile: Mutex::new(DiskProfile::HEALTHY),
+            rng: Mutex::new(rng),
+            injected_bug,
             is_failing: AtomicBool::new(false),
             positions: Mutex::default(),
         };
-        let (log, state) = (Arc::new(MemoryLog::held()), Arc::default());
+        let (log, state) = (Arc::new(MemoryLog::with_manual_fsync()), Arc::default());
         Self { log, state, knobs: Arc::new(knobs) }
     }
 
-    pub fn set_pace(&self, pace: Pace) {
-        *lock(&self.knobs.pace) = pace;
+    pub fn set_profile(&self, profile: DiskProfile) {
+        *lock(&self.knobs.profile) = profile;
     }
 
     /// The next fsync fails.
@@ -103,12 +103,12 @@ impl Disk {
     }
 
     /// Cancels a pending fsync failure.
-    pub fn spare(&self) {
+    pub fn clear_failure(&self) {
         self.knobs.is_failing.store(false, Ordering::Relaxed);
     }
 
     /// Opens the stores for a new process.
-    pub fn open(&self, process: ProcessId, on_fatal: Arc<dyn Fn() + Send + Sync>) -> Lanes {
+    pub fn open(&self, process: ProcessId, on_fatal: Arc<dyn Fn() + Send + Sync>) -> Stores {
         let log = SimLog {
             memory: self.log.clone(),
             knobs: self.knobs.clone(),
@@ -122,36 +122,36 @@ impl Disk {
             process,
             free_ns: Mutex::new(0),
         };
-        Lanes { log: Arc::new(log), state: Arc::new(state) }
+        Stores { log: Arc::new(log), state: Arc::new(state) }
     }
 
     /// Simulates a crash or power loss, keeping a random prefix of the unsynced writes.
     pub fn crash(&self) {
-        let mut dice = lock(&self.knobs.dice);
-        let mut some = |count: usize| dice.below(count + 1);
+        let mut rng = lock(&self.knobs.rng);
+        let mut some = |count: usize| rng.below(count + 1);
         let (log, state) = (some(self.log.unsynced_count()), some(self.state.unsynced_count()));
         self.log.crash_after(log);
         self.state.crash_after(state);
-        if self.knobs.planted == Some(Planted::AppliedTwice) {
-            self.move_back();
+        if self.knobs.injected_bug == Some(InjectedBug::AppliedTwice) {
+            self.rewind_applied();
         }
         self.knobs.is_failing.store(false, Ordering::Relaxed);
-        *lock(&self.knobs.pace) = Pace::GOOD;
+        *lock(&self.knobs.profile) = DiskProfile::HEALTHY;
     }
 
     /// Rewinds the applied position by one entry but keeps the rows.
-    fn move_back(&self) {
-        for (slot, applied) in applied(&self.state) {
-            let before = (slot, applied.index.saturating_sub(1));
+    fn rewind_applied(&self) {
+        for (raft_group, applied) in applied(&self.state) {
+            let before = (raft_group, applied.index.saturating_sub(1));
             if let Some(before) = lock(&self.knobs.positions).get(&before) {
-                put_at(&self.state, slot, *before, applied.index);
+                put_at(&self.state, raft_group, *before, applied.index);
             }
         }
     }
 
     /// Snapshots the fsynced contents of a running node's disk.
-    pub fn copy(&self, dice: Dice) -> Self {
-        let copy = Self::new(dice, self.knobs.planted);
+    pub fn copy(&self, rng: SimRng) -> Self {
+        let copy = Self::new(rng, self.knobs.injected_bug);
         copy.log.restore(&self.log);
         copy.state.restore(&self.state);
         copy
@@ -159,21 +159,21 @@ impl Disk {
 
     /// How much was fsynced to it.
     pub fn written(&self) -> u64 {
-        self.log.written()
+        self.log.write_count()
     }
 
     /// The hash of a Raft group's rows ([`StateStorage::hash`]).
-    pub fn hash(&self, slot: SlotId) -> u128 {
-        match wait(|done| self.state.hash(slot, done)) {
+    pub fn hash(&self, raft_group: RaftGroupId) -> u128 {
+        match wait(|done| self.state.hash(raft_group, done)) {
             Ok(Outcome::Hash(hash)) => hash,
-            other => panic!("no hash of {slot}: {other:?}"),
+            other => panic!("no hash of {raft_group}: {other:?}"),
         }
     }
 }
 
 /// A process's handles to its disk.
 #[derive(Clone)]
-pub struct Lanes {
+pub struct Stores {
     /// The Raft log and votes.
     pub log: Arc<dyn LogStorage>,
     /// The applied state.
@@ -190,11 +190,11 @@ struct SimLog {
 
 impl SimLog {
     /// Returns the completion for a write, which an injected bug may complete early.
-    fn told(&self, done: Done) -> Done {
-        if self.knobs.planted != Some(Planted::AckBeforeFsync) {
+    fn completion(&self, done: Done) -> Done {
+        if self.knobs.injected_bug != Some(InjectedBug::AckBeforeFsync) {
             return done;
         }
-        done.answer(Ok(Outcome::Done));
+        done.respond(Ok(Outcome::Done));
         completions(ShardId(0), Arc::new(|| {})).0.done(0)
     }
 
@@ -219,7 +219,7 @@ fn fsync(
     Executor::current().after(process, time_ns, move || {
         if !knobs.is_failing.load(Ordering::Relaxed) {
             memory.fsync_first(count);
-        } else if knobs.planted == Some(Planted::FsyncIgnored) {
+        } else if knobs.injected_bug == Some(InjectedBug::FsyncIgnored) {
             memory.lose_first(count);
         } else {
             memory.fail("input/output error");
@@ -242,14 +242,14 @@ impl LogStorage for SimLog {
         vote: Option<Bytes>,
         done: Done,
     ) -> Result<(), LogFull> {
-        self.memory.append_with(group, entries, vote, self.told(done))?;
+        self.memory.append_with(group, entries, vote, self.completion(done))?;
         self.drain();
         Ok(())
     }
 
     fn save_vote(&self, group: u16, vote: Bytes, done: Done) {
-        if self.knobs.planted == Some(Planted::VoteNotSaved) {
-            return done.answer(Ok(Outcome::Done));
+        if self.knobs.injected_bug == Some(InjectedBug::VoteNotSaved) {
+            return done.respond(Ok(Outcome::Done));
         }
         self.memory.save_vote(group, vote, done);
         self.drain();
@@ -283,8 +283,8 @@ impl LogStorage for SimLog {
         });
     }
 
-    fn written(&self) -> u64 {
-        self.memory.written()
+    fn write_count(&self) -> u64 {
+        self.memory.write_count()
     }
 
     fn queue_size(&self) -> usize {
@@ -301,93 +301,94 @@ struct SimState {
 }
 
 /// The applied position of each Raft group, durable or not.
-fn applied(state: &MemoryState) -> Vec<(SlotId, LogId)> {
-    let slots = (0..u16::from(u8::MAX)).map(SlotId);
-    let of = |slot| match wait(|done| state.open_slot(slot, done)) {
-        Ok(Outcome::Slot(opened)) => opened.rows.applied.map(|applied| (slot, applied)),
+fn applied(state: &MemoryState) -> Vec<(RaftGroupId, LogId)> {
+    let raft_groups = (0..u16::from(u8::MAX)).map(RaftGroupId);
+    let of = |raft_group| match wait(|done| state.open_raft_group(raft_group, done)) {
+        Ok(Outcome::RaftGroup(opened)) => opened.rows.applied.map(|applied| (raft_group, applied)),
         _ => None,
     };
-    slots.filter_map(of).collect()
+    raft_groups.filter_map(of).collect()
 }
 
 /// Sets a group's applied position and deletes one entry's deduplication records.
-fn put_at(state: &MemoryState, slot: SlotId, applied: LogId, index: u64) {
-    let (nobody, _) = completions(ShardId(0), Arc::new(|| {}));
+fn put_at(state: &MemoryState, raft_group: RaftGroupId, applied: LogId, index: u64) {
+    let (sender, _) = completions(ShardId(0), Arc::new(|| {}));
     let rows = vec![Row::Dedupe { index, records: None }];
-    state.persist(Persist { slot, applied, rows }, &nobody);
+    state.persist(Persist { raft_group, applied, rows }, &sender);
 }
 
 impl SimState {
     /// Completes requests in order. Each sees the state at the time it was submitted.
-    fn later(&self, result: Result<Outcome, StorageError>, done: Done) {
+    fn complete_later(&self, result: Result<Outcome, StorageError>, done: Done) {
         let executor = Executor::current();
         let mut free_ns = lock(&self.free_ns);
         *free_ns = executor.now_ns().max(*free_ns) + self.knobs.read_ns();
         let delay_ns = *free_ns - executor.now_ns();
-        executor.after(self.process, delay_ns, move || done.answer(result));
+        executor.after(self.process, delay_ns, move || done.respond(result));
     }
 }
 
 impl StateStorage for SimState {
     fn persist(&self, persist: Persist, from: &CompletionSender) {
-        if self.knobs.planted == Some(Planted::AppliedTwice) {
-            let place = (persist.slot, persist.applied.index);
+        if self.knobs.injected_bug == Some(InjectedBug::AppliedTwice) {
+            let place = (persist.raft_group, persist.applied.index);
             lock(&self.knobs.positions).insert(place, persist.applied);
         }
         self.memory.persist(persist, from);
     }
 
-    fn read(&self, slot: SlotId, read: Read, done: Done) {
+    fn read(&self, raft_group: RaftGroupId, read: Read, done: Done) {
         let result = if self.knobs.read_fails() {
             Err(StorageError::Read("input/output error".into()))
         } else {
-            wait(|done| self.memory.read(slot, read, done))
+            wait(|done| self.memory.read(raft_group, read, done))
         };
-        self.later(result, done);
+        self.complete_later(result, done);
     }
 
-    fn open_slot(&self, slot: SlotId, done: Done) {
-        let mut result = wait(|done| self.memory.open_slot(slot, done));
-        if let (Some(planted), Ok(Outcome::Slot(opened))) = (self.knobs.planted, &mut result) {
-            planted.spoil_opened(opened);
+    fn open_raft_group(&self, raft_group: RaftGroupId, done: Done) {
+        let mut result = wait(|done| self.memory.open_raft_group(raft_group, done));
+        if let (Some(bug), Ok(Outcome::RaftGroup(opened))) = (self.knobs.injected_bug, &mut result)
+        {
+            bug.mutate_opened(opened);
         }
-        self.later(result, done);
+        self.complete_later(result, done);
     }
 
-    fn snapshot(&self, slot: SlotId, done: Done) {
-        self.later(wait(|done| self.memory.snapshot(slot, done)), done);
+    fn snapshot(&self, raft_group: RaftGroupId, done: Done) {
+        self.complete_later(wait(|done| self.memory.snapshot(raft_group, done)), done);
     }
 
-    fn install_begin(&self, slot: SlotId, done: Done) {
-        self.later(wait(|done| self.memory.install_begin(slot, done)), done);
+    fn install_begin(&self, raft_group: RaftGroupId, done: Done) {
+        self.complete_later(wait(|done| self.memory.install_begin(raft_group, done)), done);
     }
 
-    fn install_chunk(&self, slot: SlotId, chunk: Bytes, done: Done) {
-        self.later(wait(|done| self.memory.install_chunk(slot, chunk, done)), done);
+    fn install_chunk(&self, raft_group: RaftGroupId, chunk: Bytes, done: Done) {
+        self.complete_later(wait(|done| self.memory.install_chunk(raft_group, chunk, done)), done);
     }
 
-    fn install_end(&self, slot: SlotId, done: Done) {
-        let installed = wait(|done| self.memory.install_end(slot, done));
-        if self.knobs.planted == Some(Planted::SnapshotLosesRow)
-            && let Ok(Outcome::Slot(opened)) = &installed
+    fn install_end(&self, raft_group: RaftGroupId, done: Done) {
+        let installed = wait(|done| self.memory.install_end(raft_group, done));
+        if self.knobs.injected_bug == Some(InjectedBug::SnapshotLosesRow)
+            && let Ok(Outcome::RaftGroup(opened)) = &installed
             && let (Some(applied), Some((index, _))) =
                 (opened.rows.applied, opened.rows.dedupe.last())
         {
-            put_at(&self.memory, slot, applied, *index);
+            put_at(&self.memory, raft_group, applied, *index);
         }
-        self.later(installed, done);
+        self.complete_later(installed, done);
     }
 
-    fn hash(&self, slot: SlotId, done: Done) {
-        self.later(wait(|done| self.memory.hash(slot, done)), done);
+    fn hash(&self, raft_group: RaftGroupId, done: Done) {
+        self.complete_later(wait(|done| self.memory.hash(raft_group, done)), done);
     }
 
     fn sync(&self, done: Done) {
-        let synced = match self.knobs.planted {
-            Some(Planted::PurgeTooEarly) => Ok(Outcome::Synced(applied(&self.memory))),
+        let synced = match self.knobs.injected_bug {
+            Some(InjectedBug::PurgeTooEarly) => Ok(Outcome::Synced(applied(&self.memory))),
             _ => wait(|done| self.memory.sync(done)),
         };
-        self.later(synced, done);
+        self.complete_later(synced, done);
     }
 
     fn queue_size(&self) -> usize {

@@ -5,10 +5,10 @@ use std::{rc::Rc, time::Duration};
 use jindou_core::id::NodeId;
 
 use crate::{
-    disk::Pace,
+    disk::DiskProfile,
     history::Kind,
-    runtime::{Dice, Executor, sleep},
-    wires::Wire,
+    runtime::{Executor, SimRng, sleep},
+    wires::NetworkPath,
     workload::World,
 };
 
@@ -17,7 +17,7 @@ const NODE_COUNT_MAX: usize = 6;
 
 /// A kind of fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trouble {
+pub enum FaultScenario {
     /// A process crashes and its host resets the connections.
     Kill,
     /// All processes crash.
@@ -27,11 +27,11 @@ pub enum Trouble {
     /// A process is suspended.
     Pause,
     /// A node is partitioned in both directions.
-    Cut,
+    Partition,
     /// A node can receive but not send, or the reverse.
-    CutOneWay,
+    PartitionOneWay,
     /// Every node is isolated.
-    CutAll,
+    PartitionAll,
     /// A node is partitioned repeatedly.
     Flap,
     /// Packets are late or lost.
@@ -52,12 +52,12 @@ pub enum Trouble {
     /// because it is added to other faults.
     Upgrade,
     /// A node is partitioned and crashes soon after reconnecting.
-    Relapse,
+    PartitionThenKill,
     /// Some nodes lag, another loses its disk and the rest are down. The running nodes form a
     /// majority that lacks committed entries.
-    LostBehind,
+    WipeWithLaggards,
     /// Like `WipeWithLaggards`, but the disk is restored from an old snapshot.
-    OldCopy,
+    DiskRollback,
     /// One or all nodes restart at new addresses.
     Move,
     /// The remaining nodes join, or one new node.
@@ -66,16 +66,16 @@ pub enum Trouble {
     Foreign,
 }
 
-impl Trouble {
+impl FaultScenario {
     /// The scenarios chosen at random.
     pub const ALL: [Self; 21] = [
         Self::Kill,
         Self::KillAll,
         Self::Vanish,
         Self::Pause,
-        Self::Cut,
-        Self::CutOneWay,
-        Self::CutAll,
+        Self::Partition,
+        Self::PartitionOneWay,
+        Self::PartitionAll,
         Self::Flap,
         Self::Slow,
         Self::SlowDisk,
@@ -84,9 +84,9 @@ impl Trouble {
         Self::Wipe,
         Self::Rolling,
         Self::ClockJump,
-        Self::Relapse,
-        Self::LostBehind,
-        Self::OldCopy,
+        Self::PartitionThenKill,
+        Self::WipeWithLaggards,
+        Self::DiskRollback,
         Self::Move,
         Self::Grow,
         Self::Foreign,
@@ -94,14 +94,14 @@ impl Trouble {
 }
 
 /// Runs fault scenarios against a cluster.
-pub struct Faults {
+pub struct FaultInjector {
     world: Rc<World>,
-    dice: Dice,
+    rng: SimRng,
 }
 
-impl Faults {
-    pub fn new(world: &Rc<World>, dice: Dice) -> Self {
-        Self { world: world.clone(), dice }
+impl FaultInjector {
+    pub fn new(world: &Rc<World>, rng: SimRng) -> Self {
+        Self { world: world.clone(), rng }
     }
 
     /// Picks among leaders half of the time, since their failure is more disruptive.
@@ -110,29 +110,29 @@ impl Faults {
         let leads = |node: &NodeId| cluster.process(*node).is_some_and(|process| process.leads());
         let nodes = cluster.nodes();
         let leaders: Vec<NodeId> = nodes.iter().copied().filter(leads).collect();
-        let is_leader = self.dice.chance(50) && !leaders.is_empty();
-        *self.dice.pick(if is_leader { &leaders } else { &nodes })
+        let is_leader = self.rng.chance(50) && !leaders.is_empty();
+        *self.rng.pick(if is_leader { &leaders } else { &nodes })
     }
 
     async fn wait(&mut self, min_ms: u64, max_ms: u64) {
-        sleep(Duration::from_millis(self.dice.between(min_ms, max_ms))).await;
+        sleep(Duration::from_millis(self.rng.between(min_ms, max_ms))).await;
     }
 
     /// Whether the cluster keeps a quorum without one node.
-    fn spares_one(&self) -> bool {
+    fn tolerates_one_failure(&self) -> bool {
         self.world.cluster.nodes().len() > 2
     }
 
     /// Injects one fault and heals it.
-    pub async fn round(&mut self, trouble: Trouble) {
+    pub async fn inject(&mut self, scenario: FaultScenario) {
         let cluster = self.world.cluster.clone();
-        let (victim, quorum) = (self.victim(), self.spares_one());
-        match trouble {
-            Trouble::Kill => self.down(Kind::Kill, &[victim], true).await,
-            Trouble::Vanish => self.down(Kind::Vanish, &[victim], false).await,
-            Trouble::KillAll => self.down(Kind::Kill, &cluster.nodes(), true).await,
-            Trouble::Wipe => self.wipe(victim).await,
-            Trouble::Pause => {
+        let (victim, quorum) = (self.victim(), self.tolerates_one_failure());
+        match scenario {
+            FaultScenario::Kill => self.down(Kind::Kill, &[victim], true).await,
+            FaultScenario::Vanish => self.down(Kind::Vanish, &[victim], false).await,
+            FaultScenario::KillAll => self.down(Kind::Kill, &cluster.nodes(), true).await,
+            FaultScenario::Wipe => self.wipe(victim).await,
+            FaultScenario::Pause => {
                 let Some(process) = cluster.process(victim) else { return };
                 let fault = self.world.fault(Kind::Pause, &[victim], quorum);
                 Executor::current().pause(process.process);
@@ -140,71 +140,76 @@ impl Faults {
                 Executor::current().resume(process.process);
                 self.world.healed(fault);
             }
-            Trouble::Cut | Trouble::CutOneWay => {
-                let ways = if trouble == Trouble::Cut { 3 } else { 1 + self.dice.next() % 2 };
-                self.isolate(victim, ways, (300, 9_000)).await;
+            FaultScenario::Partition | FaultScenario::PartitionOneWay => {
+                let directions =
+                    if scenario == FaultScenario::Partition { 3 } else { 1 + self.rng.next() % 2 };
+                self.isolate(victim, directions, (300, 9_000)).await;
             }
-            Trouble::Relapse => {
+            FaultScenario::PartitionThenKill => {
                 self.isolate(victim, 3, (600, 2_500)).await;
                 self.wait(10, 800).await;
                 self.down(Kind::Kill, &[victim], true).await;
             }
-            Trouble::LostBehind => self.lose_behind(false).await,
-            Trouble::OldCopy => self.lose_behind(true).await,
-            Trouble::Move => self.relocate(victim).await,
-            Trouble::Grow => self.grow().await,
-            Trouble::Foreign => self.foreign(victim).await,
-            Trouble::CutAll => {
+            FaultScenario::WipeWithLaggards => self.lose_disk_with_laggards(false).await,
+            FaultScenario::DiskRollback => self.lose_disk_with_laggards(true).await,
+            FaultScenario::Move => self.relocate(victim).await,
+            FaultScenario::Grow => self.grow().await,
+            FaultScenario::Foreign => self.foreign(victim).await,
+            FaultScenario::PartitionAll => {
                 let fault = self.world.fault(Kind::Cut, &cluster.nodes(), false);
-                cluster.nodes().into_iter().for_each(|node| self.cut(node, 3));
+                cluster.nodes().into_iter().for_each(|node| self.partition(node, 3));
                 self.wait(1_000, 8_000).await;
-                cluster.wires.heal();
+                cluster.fabric.heal();
                 self.world.healed(fault);
             }
-            Trouble::Flap => {
+            FaultScenario::Flap => {
                 let fault = self.world.fault(Kind::Flap, &[victim], quorum);
-                for _ in 0..self.dice.between(3, 8) {
-                    self.cut(victim, 3);
+                for _ in 0..self.rng.between(3, 8) {
+                    self.partition(victim, 3);
                     self.wait(200, 1_800).await;
-                    cluster.wires.heal();
+                    cluster.fabric.heal();
                     self.wait(100, 1_200).await;
                 }
                 self.world.healed(fault);
             }
-            Trouble::Slow => self.slow().await,
-            Trouble::SlowDisk => {
+            FaultScenario::Slow => self.slow().await,
+            FaultScenario::SlowDisk => {
                 let fault = self.world.fault(Kind::Slow, &[victim], true);
                 let disk = cluster.disk(victim);
-                disk.set_pace(Pace { fsync_min_us: 5_000, fsync_max_us: 400_000, ..Pace::GOOD });
+                disk.set_profile(DiskProfile {
+                    fsync_min_us: 5_000,
+                    fsync_max_us: 400_000,
+                    ..DiskProfile::HEALTHY
+                });
                 self.wait(2_000, 8_000).await;
-                disk.set_pace(Pace::GOOD);
+                disk.set_profile(DiskProfile::HEALTHY);
                 self.world.healed(fault);
             }
-            Trouble::ReadError => {
+            FaultScenario::ReadError => {
                 let fault = self.world.fault(Kind::Slow, &[victim], true);
                 let disk = cluster.disk(victim);
-                disk.set_pace(Pace { read_error_percent: 20, ..Pace::GOOD });
+                disk.set_profile(DiskProfile { read_error_percent: 20, ..DiskProfile::HEALTHY });
                 self.wait(500, 4_000).await;
-                disk.set_pace(Pace::GOOD);
+                disk.set_profile(DiskProfile::HEALTHY);
                 self.world.healed(fault);
             }
-            Trouble::FsyncError => {
+            FaultScenario::FsyncError => {
                 let fault = self.world.fault(Kind::Kill, &[victim], quorum);
                 cluster.disk(victim).fail();
                 self.wait(2_000, 5_000).await;
                 // An idle node may not have hit the error.
-                cluster.disk(victim).spare();
+                cluster.disk(victim).clear_failure();
                 cluster.await_serving(victim).await;
                 self.world.healed(fault);
             }
-            Trouble::Rolling | Trouble::Upgrade => {
+            FaultScenario::Rolling | FaultScenario::Upgrade => {
                 for node in cluster.nodes() {
                     let fault = self.world.fault(Kind::Stop, &[node], quorum);
                     cluster.stop(node).await;
-                    if trouble == Trouble::Upgrade {
+                    if scenario == FaultScenario::Upgrade {
                         cluster.upgrade(node);
                     } else {
-                        let shards = u16::try_from(self.dice.between(1, 3)).expect("few");
+                        let shards = u16::try_from(self.rng.between(1, 3)).expect("few");
                         cluster.reshard(node, shards);
                     }
                     self.wait(100, 1_000).await;
@@ -214,9 +219,9 @@ impl Faults {
                     self.wait(500, 2_000).await;
                 }
             }
-            Trouble::ClockJump => {
+            FaultScenario::ClockJump => {
                 let Some(process) = cluster.process(victim) else { return };
-                let jump_ms = i64::try_from(self.dice.between(0, 7_200_000)).expect("hours");
+                let jump_ms = i64::try_from(self.rng.between(0, 7_200_000)).expect("hours");
                 // Some jumps go to 1970, as after an RTC power loss.
                 let jump_ms = match jump_ms % 8 {
                     0 => -process.wall_ms.get(),
@@ -224,18 +229,18 @@ impl Faults {
                 };
                 process.wall_ms.set(process.wall_ms.get() + jump_ms);
                 cluster
-                    .story
-                    .tell(|| format!("the clock of node {} jumps by {jump_ms} ms", victim.0));
+                    .trace
+                    .record(|| format!("the clock of node {} jumps by {jump_ms} ms", victim.0));
                 self.wait(500, 3_000).await;
             }
         }
     }
 
-    async fn down(&mut self, kind: Kind, nodes: &[NodeId], told: bool) {
+    async fn down(&mut self, kind: Kind, nodes: &[NodeId], sends_reset: bool) {
         let cluster = self.world.cluster.clone();
         let quorum = 2 * nodes.len() < cluster.nodes().len();
         let fault = self.world.fault(kind, nodes, quorum);
-        nodes.iter().for_each(|node| cluster.kill(*node, told));
+        nodes.iter().for_each(|node| cluster.kill(*node, sends_reset));
         self.wait(50, 6_000).await;
         for node in nodes {
             cluster.launch(*node);
@@ -249,7 +254,7 @@ impl Faults {
 
     async fn wipe(&mut self, node: NodeId) {
         let cluster = self.world.cluster.clone();
-        if !self.spares_one() {
+        if !self.tolerates_one_failure() {
             return;
         }
         let fault = self.world.fault(Kind::Wipe, &[node], true);
@@ -264,27 +269,27 @@ impl Faults {
             let process = cluster.launch_hidden(node);
             self.wait(2_000, 5_000).await;
             assert!(!process.is_ready(), "node {} bootstrapped a second cluster", node.0);
-            cluster.end_hidden(&process);
+            cluster.kill_hidden(&process);
             cluster.configure();
             cluster.launch(node);
         }
-        cluster.await_whole().await;
+        cluster.await_fully_replicated().await;
         self.world.healed(fault);
     }
 
-    async fn lose_behind(&mut self, has_copy: bool) {
+    async fn lose_disk_with_laggards(&mut self, has_copy: bool) {
         let cluster = self.world.cluster.clone();
         let mut nodes = cluster.nodes();
-        if !self.spares_one() {
+        if !self.tolerates_one_failure() {
             return;
         }
-        let first = self.dice.below(nodes.len());
+        let first = self.rng.below(nodes.len());
         nodes.rotate_left(first);
         let (late, others) = nodes.split_at((nodes.len() - 1) / 2);
         let (lost, away) = others.split_first().expect("a majority");
         let fault = self.world.fault(Kind::Wipe, &nodes, false);
-        let copy =
-            has_copy.then(|| Rc::new(cluster.disk(*lost).copy(Dice::of(self.dice.next(), "copy"))));
+        let copy = has_copy
+            .then(|| Rc::new(cluster.disk(*lost).copy(SimRng::new(self.rng.next(), "copy"))));
         if let Some(copy) = &copy {
             // A rollback is detectable only if peers have seen a later disk position.
             while cluster.disk(*lost).written() <= copy.written() {
@@ -310,18 +315,19 @@ impl Faults {
         for node in &nodes {
             cluster.await_serving(*node).await;
         }
-        cluster.await_whole().await;
+        cluster.await_fully_replicated().await;
         self.world.healed(fault);
     }
 
     /// Restarts one node at a new address, or all nodes with an updated member list.
     async fn relocate(&mut self, victim: NodeId) {
         let cluster = self.world.cluster.clone();
-        let moves_all = self.dice.chance(50);
+        let moves_all = self.rng.chance(50);
         let nodes = if moves_all { cluster.nodes() } else { vec![victim] };
-        let fault = self.world.fault(Kind::Kill, &nodes, !moves_all && self.spares_one());
+        let fault =
+            self.world.fault(Kind::Kill, &nodes, !moves_all && self.tolerates_one_failure());
         nodes.iter().for_each(|node| cluster.kill(*node, true));
-        nodes.iter().for_each(|node| cluster.move_away(*node));
+        nodes.iter().for_each(|node| cluster.change_address(*node));
         if moves_all {
             cluster.configure();
         }
@@ -340,27 +346,27 @@ impl Faults {
     async fn grow(&mut self) {
         let cluster = self.world.cluster.clone();
         let nodes = cluster.nodes();
-        let is_alone =
+        let is_single_node =
             nodes.len() > 1 && nodes[1..].iter().all(|node| cluster.process(*node).is_none());
-        if is_alone {
+        if is_single_node {
             let fault = self.world.fault(Kind::Kill, &nodes, false);
             self.wait(500, 4_000).await;
             cluster.kill(nodes[0], true);
             cluster.configure();
             let mut order = nodes.clone();
-            order.rotate_left(self.dice.below(nodes.len()));
+            order.rotate_left(self.rng.below(nodes.len()));
             for node in order {
                 cluster.launch(node);
                 self.wait(0, 5_000).await;
             }
-            cluster.await_whole().await;
+            cluster.await_fully_replicated().await;
             self.world.healed(fault);
         } else if nodes.len() < NODE_COUNT_MAX {
-            let through = *self.dice.pick(&nodes);
+            let through = *self.rng.pick(&nodes);
             let node = cluster.add_node(through);
             let fault = self.world.fault(Kind::Join, &[node], true);
             cluster.launch(node);
-            cluster.await_whole().await;
+            cluster.await_fully_replicated().await;
             self.world.healed(fault);
         }
     }
@@ -368,16 +374,16 @@ impl Faults {
     /// Starts a node on the disk of a different cluster.
     async fn foreign(&mut self, node: NodeId) {
         let cluster = self.world.cluster.clone();
-        if !self.spares_one() {
+        if !self.tolerates_one_failure() {
             return;
         }
         let fault = self.world.fault(Kind::Wipe, &[node], true);
         cluster.kill(node, true);
-        let foreign = cluster.foreign_disk(node, Dice::of(self.dice.next(), "foreign")).await;
+        let foreign = cluster.foreign_disk(node, SimRng::new(self.rng.next(), "foreign")).await;
         let own = cluster.change_disk(node, foreign);
-        let stranger = cluster.launch_hidden(node);
+        let foreign_process = cluster.launch_hidden(node);
         self.wait(2_000, 8_000).await;
-        cluster.end_hidden(&stranger);
+        cluster.kill_hidden(&foreign_process);
         cluster.change_disk(node, own);
         cluster.launch(node);
         cluster.await_serving(node).await;
@@ -385,24 +391,24 @@ impl Faults {
     }
 
     /// Partitions a node for a random time in the given range.
-    async fn isolate(&mut self, victim: NodeId, ways: u64, (min_ms, max_ms): (u64, u64)) {
-        let fault = self.world.fault(Kind::Cut, &[victim], self.spares_one());
-        self.cut(victim, ways);
+    async fn isolate(&mut self, victim: NodeId, directions: u64, (min_ms, max_ms): (u64, u64)) {
+        let fault = self.world.fault(Kind::Cut, &[victim], self.tolerates_one_failure());
+        self.partition(victim, directions);
         self.wait(min_ms, max_ms).await;
-        self.world.cluster.wires.heal();
+        self.world.cluster.fabric.heal();
         self.world.healed(fault);
     }
 
     /// `directions`: 1 for inbound, 2 for outbound, 3 for both.
-    fn cut(&self, victim: NodeId, ways: u64) {
+    fn partition(&self, victim: NodeId, directions: u64) {
         let cluster = &self.world.cluster;
-        let wire = Wire { is_cut: true, ..Wire::default() };
+        let wire = NetworkPath { is_partitioned: true, ..NetworkPath::default() };
         for other in cluster.nodes().into_iter().filter(|node| *node != victim) {
-            if ways & 1 != 0 {
-                cluster.wires.set(other, victim, wire);
+            if directions & 1 != 0 {
+                cluster.fabric.set(other, victim, wire);
             }
-            if ways & 2 != 0 {
-                cluster.wires.set(victim, other, wire);
+            if directions & 2 != 0 {
+                cluster.fabric.set(victim, other, wire);
             }
         }
     }
@@ -412,14 +418,18 @@ impl Faults {
         let fault = self.world.fault(Kind::Slow, &nodes, true);
         for from in &nodes {
             for to in nodes.iter().filter(|to| *to != from) {
-                let min_us = self.dice.between(1_000, 40_000);
-                let max_us = min_us + self.dice.between(0, 40_000);
-                let loss_percent = self.dice.between(0, 20);
-                cluster.wires.set(*from, *to, Wire { is_cut: false, min_us, max_us, loss_percent });
+                let min_us = self.rng.between(1_000, 40_000);
+                let max_us = min_us + self.rng.between(0, 40_000);
+                let loss_percent = self.rng.between(0, 20);
+                cluster.fabric.set(
+                    *from,
+                    *to,
+                    NetworkPath { is_partitioned: false, min_us, max_us, loss_percent },
+                );
             }
         }
         self.wait(2_000, 8_000).await;
-        cluster.wires.heal();
+        cluster.fabric.heal();
         self.world.healed(fault);
     }
 }

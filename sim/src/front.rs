@@ -5,67 +5,72 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 use bytes::Bytes;
 use futures::future::{FutureExt as _, LocalBoxFuture, ready};
 use jindou_api::{
-    ClusterChange, ClusterFigures, ClusterView, Health, Io, LogPage, LogQuery, Node, PastQuery,
-    Process, Recovery, ReplicaView, Secret, Series, Warning,
+    ClusterChange, ClusterStats, ClusterView, Health, IoStats, LogPage, LogQuery, Node,
+    ProcessStats, PrometheusQuery, Recovery, ReplicaView, Secret, Series, Warning,
 };
 use jindou_core::{
     effect::Now,
-    id::{Name, NodeId, SlotId, Slots},
+    id::{Name, NodeId, RaftGroupId, SlotLayout},
     request::{Failure, Reply, Request, Target},
 };
 
 use crate::{
-    planted::Planted,
-    runtime::{Dice, timeout},
-    shard::Desk,
+    planted::InjectedBug,
+    runtime::{SimRng, timeout},
+    shard::Mailbox,
 };
 
 /// The API's interface to a simulated shard.
-pub struct Front {
-    pub desk: Rc<Desk>,
-    pub slot_count: u16,
+pub struct ApiNode {
+    pub mailbox: Rc<Mailbox>,
+    pub raft_group_count: u16,
     /// Shards of the node.
     pub shard_count: u16,
     /// Generates missing `client_msg_no` values.
-    pub dice: RefCell<Dice>,
-    pub planted: Option<Planted>,
+    pub rng: RefCell<SimRng>,
+    pub injected_bug: Option<InjectedBug>,
     /// State for injected bugs: stream events seen, by `client_msg_no` and event ID.
     pub known: RefCell<BTreeSet<(Name, Name)>>,
 }
 
-impl Front {
+impl ApiNode {
     /// Sends a request to the shard, applying any injected bug.
-    async fn spoilt(&self, to: Target, mut request: Request) -> Reply {
-        let Some(planted) = self.planted else { return self.desk.request(to, request).await };
-        planted.spoil_request(&mut request, &mut self.known.borrow_mut());
-        let mut reply = self.desk.request(to, request.clone()).await;
-        planted.spoil_reply(&request, &mut reply);
+    async fn request_with_bug(&self, to: Target, mut request: Request) -> Reply {
+        let Some(bug) = self.injected_bug else { return self.mailbox.request(to, request).await };
+        bug.mutate_request(&mut request, &mut self.known.borrow_mut());
+        let mut reply = self.mailbox.request(to, request.clone()).await;
+        bug.mutate_reply(&request, &mut reply);
         reply
     }
 }
 
 /// The result of operations that simulations never use.
-fn nothing<T: 'static>() -> LocalBoxFuture<'static, Result<T, String>> {
+fn not_simulated<T: 'static>() -> LocalBoxFuture<'static, Result<T, String>> {
     ready(Err("not simulated".to_owned())).boxed_local()
 }
 
-impl Node for Front {
-    fn ask(&self, to: Target, request: Request) -> LocalBoxFuture<'_, Reply> {
-        self.spoilt(to, request).boxed_local()
+impl Node for ApiNode {
+    fn request(&self, to: Target, request: Request) -> LocalBoxFuture<'_, Reply> {
+        self.request_with_bug(to, request).boxed_local()
     }
 
-    fn ask_by(&self, until_ms: u64, to: Target, request: Request) -> LocalBoxFuture<'_, Reply> {
-        let rest_ms = until_ms.saturating_sub(self.desk.now().mono_ms);
-        let asked = self.spoilt(to, request);
+    fn request_until(
+        &self,
+        until_ms: u64,
+        to: Target,
+        request: Request,
+    ) -> LocalBoxFuture<'_, Reply> {
+        let remaining_ms = until_ms.saturating_sub(self.mailbox.now().mono_ms);
+        let asked = self.request_with_bug(to, request);
         async move {
-            let answer = timeout(Duration::from_millis(rest_ms), asked).await;
-            answer.unwrap_or(Reply::Failed(Failure::Timeout))
+            let response = timeout(Duration::from_millis(remaining_ms), asked).await;
+            response.unwrap_or(Reply::Failed(Failure::Timeout))
         }
         .boxed_local()
     }
 
-    fn slots(&self) -> Slots {
-        Slots::single(self.slot_count)
+    fn layout(&self) -> SlotLayout {
+        SlotLayout::one_to_one(self.raft_group_count)
     }
 
     fn shards(&self) -> u16 {
@@ -73,52 +78,52 @@ impl Node for Front {
     }
 
     fn now(&self) -> Now {
-        self.desk.now()
+        self.mailbox.now()
     }
 
     fn random(&self) -> u128 {
-        let mut dice = self.dice.borrow_mut();
-        u128::from(dice.next()) << 64 | u128::from(dice.next())
+        let mut rng = self.rng.borrow_mut();
+        u128::from(rng.next()) << 64 | u128::from(rng.next())
     }
 
     fn health(&self) -> Health {
         Health::default()
     }
 
-    fn process(&self) -> Process {
-        Process::default()
+    fn process(&self) -> ProcessStats {
+        ProcessStats::default()
     }
 
-    fn io(&self) -> Vec<Io> {
+    fn io(&self) -> Vec<IoStats> {
         Vec::new()
     }
 
-    fn figures(&self) -> LocalBoxFuture<'_, Result<ClusterFigures, String>> {
-        nothing()
+    fn cluster_stats(&self) -> LocalBoxFuture<'_, Result<ClusterStats, String>> {
+        not_simulated()
     }
 
     fn cluster(&self) -> LocalBoxFuture<'_, Result<ClusterView, String>> {
-        nothing()
+        not_simulated()
     }
 
-    fn replicas(&self, _: SlotId) -> LocalBoxFuture<'_, Result<Vec<ReplicaView>, String>> {
-        nothing()
+    fn replicas(&self, _: RaftGroupId) -> LocalBoxFuture<'_, Result<Vec<ReplicaView>, String>> {
+        not_simulated()
     }
 
     fn change_cluster(&self, _: ClusterChange) -> LocalBoxFuture<'_, Result<(), String>> {
-        nothing()
+        not_simulated()
     }
 
     fn recover(&self) -> LocalBoxFuture<'_, Result<Recovery, String>> {
-        nothing()
+        not_simulated()
     }
 
     fn logs(&self, _: LogQuery) -> LocalBoxFuture<'_, Result<LogPage, String>> {
-        nothing()
+        not_simulated()
     }
 
     fn login_key(&self) -> LocalBoxFuture<'_, Result<Secret, String>> {
-        nothing()
+        not_simulated()
     }
 
     fn logouts(&self, _: &str) -> Vec<Bytes> {
@@ -129,15 +134,18 @@ impl Node for Front {
         false
     }
 
-    fn past(&self, _: PastQuery) -> LocalBoxFuture<'_, Result<Vec<Series>, String>> {
-        nothing()
+    fn query_prometheus(
+        &self,
+        _: PrometheusQuery,
+    ) -> LocalBoxFuture<'_, Result<Vec<Series>, String>> {
+        not_simulated()
     }
 
-    fn failures(&self) -> Vec<Warning> {
+    fn recent_warnings(&self) -> Vec<Warning> {
         Vec::new()
     }
 
-    fn reports(
+    fn query_peers(
         &self,
         _: Option<NodeId>,
         _: String,

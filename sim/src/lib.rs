@@ -47,7 +47,7 @@ pub mod workload;
 
 pub use case::Case;
 pub use jindou_history as history;
-pub use run::{Outcome, play};
+pub use run::{Outcome, run_case};
 pub use shrink::shrink;
-pub use story::Detail;
+pub use story::TraceLevel;
 pub use sweep::{first_to_find, sweep};

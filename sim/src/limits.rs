@@ -2,7 +2,7 @@
 
 use jindou_core::settings::Settings;
 
-use crate::runtime::Dice;
+use crate::runtime::SimRng;
 
 /// The credit window that fits a scaled-down link buffer.
 const LINK_WINDOW: usize = 16 << 10;
@@ -14,7 +14,7 @@ pub struct Limits {
     /// See [`Case::has_tiny_limits`](crate::Case::has_tiny_limits).
     pub are_tiny: bool,
     pub has_bounded_links: bool,
-    pub rng: Dice,
+    pub rng: SimRng,
 }
 
 impl Limits {

@@ -12,7 +12,8 @@ use std::{
 };
 
 use jindou_sim::{
-    Case, Detail, Outcome, first_to_find, planted::Planted, play, shrink, story::tell_logs, sweep,
+    Case, Outcome, TraceLevel, first_to_find, planted::InjectedBug, run_case, shrink,
+    story::capture_logs, sweep,
 };
 
 #[global_allocator]
@@ -32,10 +33,10 @@ struct Options {
     seed: Option<u64>,
     count: u64,
     from: u64,
-    detail: Detail,
+    detail: TraceLevel,
     shrinks: bool,
-    planted: u64,
-    with: Option<Planted>,
+    bug_search_count: u64,
+    with: Option<InjectedBug>,
 }
 
 fn options() -> Option<Options> {
@@ -43,27 +44,27 @@ fn options() -> Option<Options> {
         seed: None,
         count: 0,
         from: 0,
-        detail: Detail::None,
+        detail: TraceLevel::None,
         shrinks: false,
-        planted: 0,
+        bug_search_count: 0,
         with: None,
     };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        let mut number = || words.next()?.replace('_', "").parse().ok();
-        match word.as_str() {
+    let mut args = std::env::args().skip(1);
+    while let Some(arg) = args.next() {
+        let mut number = || args.next()?.replace('_', "").parse().ok();
+        match arg.as_str() {
             "--seed" => options.seed = Some(number()?),
             "--seeds" => options.count = number()?,
-            "--planted" => options.planted = number()?,
+            "--planted" => options.bug_search_count = number()?,
             "--from" => options.from = number()?,
-            "--trace" => options.detail = Detail::Story,
-            "--effects" => options.detail = Detail::Effects,
+            "--trace" => options.detail = TraceLevel::Events,
+            "--effects" => options.detail = TraceLevel::Effects,
             "--shrink" => options.shrinks = true,
-            "--with" => options.with = Some(Planted::named(&words.next()?)?),
+            "--with" => options.with = Some(InjectedBug::named(&args.next()?)?),
             _ => return None,
         }
     }
-    (options.seed.is_some() || options.count + options.planted > 0).then_some(options)
+    (options.seed.is_some() || options.count + options.bug_search_count > 0).then_some(options)
 }
 
 fn main() -> ExitCode {
@@ -71,39 +72,40 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    let is_whole = match options.seed {
-        Some(seed) => play_one(seed, &options),
-        None if options.planted > 0 => find_planted(&options),
-        None => play_many(options.from, options.count),
+    let is_success = match options.seed {
+        Some(seed) => run_one(seed, &options),
+        None if options.bug_search_count > 0 => find_injected_bugs(&options),
+        None => run_many(options.from, options.count),
     };
-    if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Prints the first seed and rule that detect each injected bug, or only the selected one.
-fn find_planted(options: &Options) -> bool {
-    let mut is_whole = true;
-    let wanted = |planted: &&Planted| options.with.is_none_or(|with| with == **planted);
-    for planted in Planted::ALL.iter().filter(wanted) {
-        match first_to_find(*planted, options.from..options.from + options.planted) {
-            Some((seed, found)) => println!("{planted:?}: seed {seed}, {found}"),
+fn find_injected_bugs(options: &Options) -> bool {
+    let mut is_success = true;
+    let wanted = |bug: &&InjectedBug| options.with.is_none_or(|with| with == **bug);
+    for bug in InjectedBug::ALL.iter().filter(wanted) {
+        match first_to_find(*bug, options.from..options.from + options.bug_search_count) {
+            Some((seed, found)) => println!("{bug:?}: seed {seed}, {found}"),
             None => {
-                is_whole = false;
-                println!("{planted:?}: not found by {} seeds", options.planted);
+                is_success = false;
+                println!("{bug:?}: not found by {} seeds", options.bug_search_count);
             }
         }
     }
-    is_whole
+    is_success
 }
 
-fn play_one(seed: u64, options: &Options) -> bool {
-    let mut case = options.with.map_or_else(|| Case::of(seed), |fault| Case::planted(seed, fault));
+fn run_one(seed: u64, options: &Options) -> bool {
+    let mut case =
+        options.with.map_or_else(|| Case::from_seed(seed), |fault| Case::with_bug(seed, fault));
     if options.shrinks {
         case = shrink(&case);
     }
-    if options.detail == Detail::Effects {
-        tell_logs();
+    if options.detail == TraceLevel::Effects {
+        capture_logs();
     }
-    let outcome = play(&case, options.detail);
+    let outcome = run_case(&case, options.detail);
     outcome.lines.iter().for_each(|line| println!("{line}"));
     println!("{case:?}");
     println!(
@@ -122,12 +124,12 @@ fn seconds(time_ns: u64) -> f64 {
 }
 
 /// Runs seeds on all cores and shows progress.
-fn play_many(from: u64, count: u64) -> bool {
+fn run_many(from: u64, count: u64) -> bool {
     let (done, time_ns, start) = (AtomicU64::new(0), AtomicU64::new(0), Instant::now());
     let broken: Mutex<BTreeMap<u64, Outcome>> = Mutex::default();
     let lock = || broken.lock().unwrap_or_else(PoisonError::into_inner);
     sweep(from..from + count, |seed| {
-        let outcome = play(&Case::of(seed), Detail::None);
+        let outcome = run_case(&Case::from_seed(seed), TraceLevel::None);
         time_ns.fetch_add(outcome.time_ns, Ordering::Relaxed);
         if let Some(first) = outcome.violations.first() {
             println!("seed {seed}: {first}");

@@ -8,7 +8,7 @@ use jindou_cluster::Options;
 use jindou_core::{
     effect::{Effect, Event},
     entry::DedupeWindow,
-    envelope::{Content, Envelope},
+    envelope::{BatchContent, Envelope},
     id::Name,
     message::setting,
     notice::Dispatch,
@@ -17,14 +17,14 @@ use jindou_core::{
     settings::Settings,
     stream::EventAction,
 };
-use jindou_storage::OpenedSlot;
+use jindou_storage::OpenedRaftGroup;
 use serde_json::Value;
 
-use crate::workload::Habit;
+use crate::workload::WorkloadFeature;
 
 /// An injectable bug. The variant names are the values of `--with`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Planted {
+pub enum InjectedBug {
     /// The log acknowledges writes before fsync.
     AckBeforeFsync,
     /// Votes are not persisted.
@@ -95,7 +95,7 @@ pub enum Planted {
     RetransmissionLoop,
 }
 
-impl Planted {
+impl InjectedBug {
     pub const ALL: [Self; 34] = [
         Self::AckBeforeFsync,
         Self::VoteNotSaved,
@@ -135,29 +135,29 @@ impl Planted {
 
     /// Parses a variant name.
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|planted| format!("{planted:?}") == name)
+        Self::ALL.into_iter().find(|bug| format!("{bug:?}") == name)
     }
 
     /// The workload feature needed to trigger this bug.
-    pub fn habit(self) -> Option<Habit> {
+    pub fn required_feature(self) -> Option<WorkloadFeature> {
         match self {
-            Self::SeenOverlooked | Self::DeletionForgotten => Some(Habit::Marks),
-            Self::NumberAlone => Some(Habit::SameNumber),
-            Self::TooLargeTaken => Some(Habit::Large),
+            Self::SeenOverlooked | Self::DeletionForgotten => Some(WorkloadFeature::ReadMarks),
+            Self::NumberAlone => Some(WorkloadFeature::ReusedMsgNo),
+            Self::TooLargeTaken => Some(WorkloadFeature::Large),
             Self::EventIdsCount | Self::CloseIgnored | Self::SnapshotIgnored => {
-                Some(Habit::Streams)
+                Some(WorkloadFeature::Streams)
             }
             Self::StatusForgotten | Self::DevicesLeft | Self::UnackedUntold => {
-                Some(Habit::Webhooks)
+                Some(WorkloadFeature::Webhooks)
             }
-            Self::OriginalForgotten => Some(Habit::Hook),
-            Self::RetransmissionLoop => Some(Habit::Bursts),
+            Self::OriginalForgotten => Some(WorkloadFeature::Hook),
+            Self::RetransmissionLoop => Some(WorkloadFeature::Bursts),
             _ => None,
         }
     }
 
     /// Alters the rows loaded when a Raft group opens.
-    pub(crate) fn spoil_opened(self, opened: &mut OpenedSlot) {
+    pub(crate) fn mutate_opened(self, opened: &mut OpenedRaftGroup) {
         match self {
             Self::DedupeForgotten => opened.rows.dedupe.clear(),
             Self::OutboxForgotten => opened.rows.outbox.clear(),
@@ -168,7 +168,7 @@ impl Planted {
         }
     }
 
-    pub(crate) fn spoil_settings(self, settings: &mut Settings) {
+    pub(crate) fn mutate_settings(self, settings: &mut Settings) {
         if self == Self::NoDedupe {
             settings.dedupe_window = DedupeWindow { count_max: 0, ms: 0 };
         }
@@ -177,13 +177,13 @@ impl Planted {
         }
     }
 
-    pub(crate) fn spoil_api(self, settings: &mut ApiSettings) {
+    pub(crate) fn mutate_api_settings(self, settings: &mut ApiSettings) {
         // The API then checks plaintext sizes, although the shards still encrypt.
         settings.encryption_off |= self == Self::TooLargeTaken;
     }
 
     /// Alters an HTTP request body.
-    pub(crate) fn spoil_body(self, body: &mut Value) {
+    pub(crate) fn mutate_body(self, body: &mut Value) {
         if self == Self::SeenOverlooked
             && let Some(fields) = body.as_object_mut()
         {
@@ -193,7 +193,7 @@ impl Planted {
 
     /// Alters a request from the API to its shard. `known` holds the stream events seen, by
     /// `client_msg_no` and event ID.
-    pub(crate) fn spoil_request(self, request: &mut Request, known: &mut BTreeSet<(Name, Name)>) {
+    pub(crate) fn mutate_request(self, request: &mut Request, known: &mut BTreeSet<(Name, Name)>) {
         match request {
             Request::QuitDevices { device_flags, .. } if self == Self::DevicesLeft => {
                 device_flags.truncate(3);
@@ -216,17 +216,17 @@ impl Planted {
     }
 
     /// Alters a shard's reply to the API.
-    pub(crate) fn spoil_reply(self, request: &Request, reply: &mut Reply) {
+    pub(crate) fn mutate_reply(self, request: &Request, reply: &mut Reply) {
         match (self, request, reply) {
             (Self::ListsByTouch, Request::Summaries { items, .. }, Reply::Summaries(summaries)) => {
-                let is_place = |item: &SummaryQuery| item.read_to == SummaryQuery::PLACE_ONLY;
+                let is_place = |item: &SummaryQuery| item.read_to == SummaryQuery::METADATA_ONLY;
                 let places = items.iter().zip(summaries).filter(|(item, _)| is_place(item));
                 for message in places.flat_map(|(_, summary)| &mut summary.recents) {
                     let message = Arc::make_mut(message);
                     (message.timestamp, message.id) = (0, 0);
                 }
             }
-            (Self::ListsByTouch, _, Reply::KnownSummaries(known)) => known.fill(None),
+            (Self::ListsByTouch, _, Reply::CachedSummaries(known)) => known.fill(None),
             (Self::DeletionForgotten, _, Reply::Conversations(rows)) => {
                 rows.iter_mut().for_each(|(_, row)| row.deleted_to = 0);
             }
@@ -235,7 +235,7 @@ impl Planted {
     }
 
     /// Alters the Raft options.
-    pub(crate) fn spoil_options(self, options: &mut Options) {
+    pub(crate) fn mutate_options(self, options: &mut Options) {
         if self == Self::PromiseBroken {
             options.promise_ms = 1;
             options.lease_ms = 5_000;
@@ -243,7 +243,7 @@ impl Planted {
     }
 
     /// Alters the events of one step.
-    pub(crate) fn spoil_events(self, events: &mut [Event]) {
+    pub(crate) fn mutate_events(self, events: &mut [Event]) {
         for place in 0..events.len() {
             if self == Self::StaleReads
                 && let Event::Leases(leases) = &mut events[place]
@@ -265,7 +265,7 @@ impl Planted {
     }
 
     /// Alters an effect. Returns `false` to drop it.
-    pub(crate) fn spoil_effect(self, effect: &mut Effect) -> bool {
+    pub(crate) fn mutate_effect(self, effect: &mut Effect) -> bool {
         if let Effect::Dispatch(Dispatch { incarnation: 0, .. }) = effect {
             return self != Self::UnackedUntold;
         }
@@ -279,8 +279,8 @@ impl Planted {
             Arc::make_mut(task).message.setting |= setting::STREAM;
         }
         if self == Self::OriginalForgotten {
-            if let Envelope::SendChanged { task, changed } = envelope {
-                let (epoch, after) = (changed.epoch, changed.after);
+            if let Envelope::SendRewritten { task, rewrite } = envelope {
+                let (epoch, after) = (rewrite.epoch, rewrite.after);
                 *envelope = Envelope::Send { task: task.clone(), epoch, after };
             }
             if let Envelope::Send { task, .. } = envelope {
@@ -290,9 +290,13 @@ impl Planted {
         if self != Self::PresenceNotAnnounced {
             return true;
         }
-        if let Envelope::Parcel { content: Content::EndSessions { conns, slots }, .. } = envelope {
+        if let Envelope::DeliveryBatch {
+            content: BatchContent::CloseSessions { conns, raft_groups },
+            ..
+        } = envelope
+        {
             conns.clear();
-            slots.clear();
+            raft_groups.clear();
         }
         !matches!(envelope, Envelope::Announce { .. })
     }

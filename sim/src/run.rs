@@ -9,17 +9,17 @@ use std::{
     time::Duration,
 };
 
-use jindou_cluster::CLUSTER_SLOT;
-use jindou_core::id::SlotId;
+use jindou_cluster::METADATA_GROUP;
+use jindou_core::id::RaftGroupId;
 
 use crate::{
     case::Case,
     cluster::Cluster,
-    faults::Faults,
+    faults::FaultInjector,
     history::{self, Violation},
-    runtime::{Dice, Executor, sleep, timeout},
-    story::{Detail, Story},
-    workload::{Habit, Plan, World},
+    runtime::{Executor, SimRng, sleep, timeout},
+    story::{Trace, TraceLevel},
+    workload::{WorkloadFeature, WorkloadPlan, World},
 };
 
 /// The virtual time limit of a run.
@@ -27,7 +27,7 @@ const TIME_MAX: Duration = Duration::from_secs(900);
 /// The time allowed for replicas to converge.
 const EQUAL_MAX_MS: u64 = 20_000;
 /// Messages per writer in the burst into a healthy cluster.
-const BURST_ALONE: usize = 40;
+const BURST_WHEN_HEALTHY: usize = 40;
 /// Messages per writer in the burst just before each fault.
 const BURST_BEFORE_FAULT: usize = 15;
 
@@ -66,40 +66,42 @@ fn catch_panics() {
 }
 
 /// Runs a case, tracing at the given level.
-pub fn play(case: &Case, detail: Detail) -> Outcome {
+pub fn run_case(case: &Case, detail: TraceLevel) -> Outcome {
     catch_panics();
     PANIC.with(|panic| panic.borrow_mut().take());
-    let executor = Executor::new(Dice::of(case.seed, "executor"));
-    executor.set_spread(case.spread);
-    let story = Story::begin(detail);
-    let told = story.clone();
-    let played = catch_unwind(AssertUnwindSafe(|| {
-        executor.block_on(async { timeout(TIME_MAX, whole(case, story)).await })
+    let executor = Executor::new(SimRng::new(case.seed, "executor"));
+    executor.set_scheduler_window(case.scheduler_window);
+    let trace = Trace::begin(detail);
+    let recorded = trace.clone();
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        executor.block_on(async { timeout(TIME_MAX, run_cluster(case, trace)).await })
     }));
-    let mut outcome = match played {
+    let mut outcome = match result {
         Ok(Ok(outcome)) => outcome,
-        Ok(Err(_)) => broken("liveness", format!("the cluster did not settle within {TIME_MAX:?}")),
+        Ok(Err(_)) => {
+            failure("liveness", format!("the cluster did not settle within {TIME_MAX:?}"))
+        }
         Err(_) => {
             let text = PANIC.with(|panic| panic.borrow_mut().take()).unwrap_or_default();
-            broken("panic", text)
+            failure("panic", text)
         }
     };
     outcome.time_ns = executor.now_ns();
-    outcome.lines = told.lines();
+    outcome.lines = recorded.lines();
     outcome
 }
 
-fn broken(rule: &'static str, text: String) -> Outcome {
+fn failure(rule: &'static str, text: String) -> Outcome {
     Outcome { violations: vec![Violation { rule, text }], ..Outcome::default() }
 }
 
-async fn whole(case: &Case, story: Rc<Story>) -> Outcome {
-    let cluster = Cluster::found(case, story.clone()).await;
-    story.tell(|| "all nodes are ready".to_owned());
+async fn run_cluster(case: &Case, trace: Rc<Trace>) -> Outcome {
+    let cluster = Cluster::bootstrap(case, trace.clone()).await;
+    trace.record(|| "all nodes are ready".to_owned());
     let outcome = exercise(case, &cluster).await;
-    let outcome = outcome.unwrap_or_else(|Violation { rule, text }| broken(rule, text));
+    let outcome = outcome.unwrap_or_else(|Violation { rule, text }| failure(rule, text));
     for violation in &outcome.violations {
-        story.tell(|| format!("violation: {violation}"));
+        trace.record(|| format!("violation: {violation}"));
     }
     for node in cluster.nodes() {
         cluster.kill(node, false);
@@ -109,37 +111,37 @@ async fn whole(case: &Case, story: Rc<Story>) -> Outcome {
 
 /// Runs clients and faults, then checks the history. An error is a violation that ends the run early.
 async fn exercise(case: &Case, cluster: &Rc<Cluster>) -> Result<Outcome, Violation> {
-    let (seed, has_bursts) = (case.seed, case.habits.contains(&Habit::Bursts));
-    let mut plan = Plan::new(&mut Dice::of(seed, "plan"), case.client_count_max);
+    let (seed, has_bursts) = (case.seed, case.features.contains(&WorkloadFeature::Bursts));
+    let mut plan = WorkloadPlan::new(&mut SimRng::new(seed, "plan"), case.client_count_max);
     if case.has_tiny_limits {
         plan.add_offline_members();
     }
     if has_bursts {
-        plan.add_crowd();
+        plan.add_burst_group();
     }
-    let world = World::new(cluster.clone(), plan, Dice::of(seed, "clients")).await;
+    let world = World::new(cluster.clone(), plan, SimRng::new(seed, "clients")).await;
     let clients = world.run();
     if has_bursts {
-        world.check_burst(BURST_ALONE).await?;
+        world.check_burst(BURST_WHEN_HEALTHY).await?;
     }
-    let mut dice = Dice::of(seed, "pauses");
-    let mut faults = Faults::new(&world, Dice::of(seed, "faults"));
-    for trouble in &case.troubles {
-        sleep(Duration::from_millis(dice.between(200, 4_000))).await;
+    let mut rng = SimRng::new(seed, "pauses");
+    let mut faults = FaultInjector::new(&world, SimRng::new(seed, "faults"));
+    for scenario in &case.faults {
+        sleep(Duration::from_millis(rng.between(200, 4_000))).await;
         if has_bursts {
             world.burst(BURST_BEFORE_FAULT).await;
-            sleep(Duration::from_millis(dice.between(0, 80))).await;
+            sleep(Duration::from_millis(rng.between(0, 80))).await;
         }
-        faults.round(*trouble).await;
+        faults.inject(*scenario).await;
     }
     if has_bursts {
         world.check_recovery().await?;
     } else {
-        sleep(Duration::from_millis(dice.between(1_000, 5_000))).await;
+        sleep(Duration::from_millis(rng.between(1_000, 5_000))).await;
     }
-    cluster.story.tell(|| "faults and new sends have stopped".to_owned());
+    cluster.trace.record(|| "faults and new sends have stopped".to_owned());
     let (history, undrained) = world.settle(clients).await;
-    let limits = history::Limits { is_crowded: true, ..history::Limits::default() };
+    let limits = history::Limits { has_back_to_back_faults: true, ..history::Limits::default() };
     let mut violations = history::check_within(&history, &limits);
     violations.extend(compare(cluster).await);
     violations.extend(false_fork_alarms(cluster));
@@ -161,20 +163,21 @@ fn false_fork_alarms(cluster: &Cluster) -> impl Iterator<Item = Violation> {
 
 /// G16: replicas that have applied the same entries hold the same rows.
 async fn compare(cluster: &Rc<Cluster>) -> Vec<Violation> {
-    let slots = (0..cluster.slot_count()).map(SlotId).chain([CLUSTER_SLOT]);
+    let raft_groups = (0..cluster.raft_group_count()).map(RaftGroupId).chain([METADATA_GROUP]);
     let mut violations = Vec::new();
-    for slot in slots {
+    for raft_group in raft_groups {
         let mut left_ms = EQUAL_MAX_MS;
         loop {
             let (mut seen, mut members) = (BTreeMap::new(), BTreeMap::new());
             for node in cluster.nodes() {
                 let Some(process) = cluster.process(node) else { continue };
-                let status = process.threads.iter().find_map(|thread| thread.groups.status(slot));
+                let status =
+                    process.threads.iter().find_map(|thread| thread.groups.status(raft_group));
                 if let Some(status) = status {
                     if status.leading {
                         members.clone_from(&status.members);
                     }
-                    seen.insert(node, (status.applied, cluster.disk(node).hash(slot)));
+                    seen.insert(node, (status.applied, cluster.disk(node).hash(raft_group)));
                 }
             }
             // A removed replica may not know that it was removed.
@@ -185,8 +188,10 @@ async fn compare(cluster: &Rc<Cluster>) -> Vec<Violation> {
                 break;
             }
             if left_ms == 0 {
-                violations
-                    .push(Violation { rule: "G16", text: format!("{slot} differs: {seen:?}") });
+                violations.push(Violation {
+                    rule: "G16",
+                    text: format!("{raft_group} differs: {seen:?}"),
+                });
                 break;
             }
             left_ms -= 100;

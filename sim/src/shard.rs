@@ -12,13 +12,13 @@ use std::{
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use jindou_cluster::{CLUSTER_SLOT, GroupId, Groups, Options, Router, Setup, control::Control};
+use jindou_cluster::{GroupId, Groups, METADATA_GROUP, Options, Router, Setup, control::Control};
 use jindou_core::{
-    effect::{Committed, Effect, Event, Inbox, Now, Outbox, PeerState, Port, ReadId, Stepped},
+    effect::{Committed, Effect, Event, Inbox, Now, Outbox, PeerState, Port, ReadId, StepOutcome},
     entry::{Entry, FORMAT},
     envelope::Envelope,
-    hook::{Candidate, Verdict},
-    id::{ConnId, LogId, NodeId, ShardId, SlotId},
+    hook::{ModerationRequest, Verdict},
+    id::{ConnId, LogId, NodeId, RaftGroupId, ShardId},
     link,
     notice::Dispatch,
     request::{Failure, Reply, Request, RequestToken, Target},
@@ -30,44 +30,44 @@ use jindou_storage::{Completion, Outcome, StorageError, completions};
 
 use crate::{
     control::SimHost,
-    disk::Lanes,
+    disk::Stores,
     history::CHANGED,
     limits::is_output_congested,
     link::{Gate, Handling, Inbound, Links, Network, Responder},
-    planted::Planted,
-    runtime::{Dice, Notify, now_ns, sleep, spawn, timeout, yield_now},
+    planted::InjectedBug,
+    runtime::{Notify, SimRng, now_ns, sleep, spawn, timeout, yield_now},
     socket::Socket,
-    story::Story,
-    webhook::Receiver,
+    story::Trace,
+    webhook::WebhookReceiver,
 };
 
 /// State shared by all shards of a process.
-pub struct Common {
+pub struct NodeShared {
     /// Core settings.
     pub settings: Arc<Settings>,
     /// Its client output is congested part of the time.
     pub has_congestion: bool,
     /// Generated randomly at startup.
     pub incarnation: u64,
-    pub lanes: Lanes,
+    pub stores: Stores,
     /// This node's view of Raft group leaders.
     pub router: Router,
     /// Handshake identity and admission.
     pub gate: Rc<Gate>,
-    pub story: Rc<Story>,
+    pub trace: Rc<Trace>,
     /// By shard.
-    pub desks: Vec<Rc<Desk>>,
+    pub mailboxes: Vec<Rc<Mailbox>>,
     /// The newest entry format that the release supports.
     pub format: u8,
     /// The webhook receiver.
-    pub receiver: Rc<Receiver>,
-    pub planted: Option<Planted>,
+    pub receiver: Rc<WebhookReceiver>,
+    pub injected_bug: Option<InjectedBug>,
     /// Notified on a fatal error.
     pub fatal: Arc<Notify>,
 }
 
 /// A shard's inbox, client sockets and pending requests.
-pub struct Desk {
+pub struct Mailbox {
     pub(crate) id: ShardId,
     inbox: RefCell<Inbox>,
     notify: Arc<Notify>,
@@ -76,12 +76,12 @@ pub struct Desk {
     callers: RefCell<BTreeMap<u64, oneshot::Sender<Reply>>>,
     token_next: Cell<u64>,
     /// Positions synced by the state store.
-    synced: Mutex<Vec<(SlotId, LogId)>>,
+    synced: Mutex<Vec<(RaftGroupId, LogId)>>,
     wall_ms: Rc<Cell<i64>>,
     accepts_clients: Cell<bool>,
 }
 
-impl Desk {
+impl Mailbox {
     /// `wall_ms` is the wall clock's offset from the monotonic clock.
     pub fn new(id: ShardId, wall_ms: Rc<Cell<i64>>) -> Rc<Self> {
         Rc::new(Self {
@@ -119,7 +119,7 @@ impl Desk {
     /// Enables message ID generation and client connections. A real node leaves clients in the
     /// accept backlog until then.
     pub fn set_id_times(&self, after_ms: i64, until_ms: i64) {
-        self.push(Event::IdTimes { after_ms, until_ms });
+        self.push(Event::IdRangeReserved { after_ms, until_ms });
         self.accepts_clients.set(true);
     }
 
@@ -170,7 +170,7 @@ impl Desk {
     }
 
     /// The state store is durable up to here.
-    pub fn synced(&self, moved: &[(SlotId, LogId)]) {
+    pub fn synced(&self, moved: &[(RaftGroupId, LogId)]) {
         self.synced.lock().unwrap_or_else(PoisonError::into_inner).extend(moved);
         self.notify.notify();
     }
@@ -183,30 +183,32 @@ pub struct ShardThread {
     pub links: Links,
     /// Its part of the control plane.
     pub control: Rc<Control>,
-    mail: Rc<Mail>,
+    inbound: Rc<InboundHandler>,
 }
 
 impl ShardThread {
     /// Breaks the reference cycle between groups and links after the process exits.
-    pub fn let_go(&self) {
-        self.mail.groups.take();
-        self.mail.control.take();
+    pub fn release(&self) {
+        self.inbound.groups.take();
+        self.inbound.control.take();
     }
 }
 
 /// Handles link events (`src/node/cluster/inbound.rs`).
-struct Mail {
-    desk: Rc<Desk>,
+struct InboundHandler {
+    mailbox: Rc<Mailbox>,
     incarnations: RefCell<BTreeMap<NodeId, u64>>,
     groups: RefCell<Option<Groups>>,
     control: RefCell<Option<Rc<Control>>>,
 }
 
-impl Inbound for Mail {
+impl Inbound for InboundHandler {
     fn control(&self, from: NodeId, is_proven: bool, body: Bytes, respond: Responder) {
         let control = self.control.borrow().clone();
         if let Some(control) = control {
-            spawn(async move { respond(control.answer_node(from, is_proven, &body).await) });
+            spawn(
+                async move { respond(control.handle_peer_request(from, is_proven, &body).await) },
+            );
         }
     }
 
@@ -219,7 +221,7 @@ impl Inbound for Mail {
 
     fn envelope(&self, from: NodeId, body: Bytes) {
         for envelope in link::decode(&body).expect("our own bytes") {
-            self.desk.push(Event::Remote { from, envelope });
+            self.mailbox.push(Event::Remote { from, envelope });
         }
     }
 
@@ -229,29 +231,30 @@ impl Inbound for Mail {
             if let PeerState::Up { incarnation, .. } = state {
                 let before = self.incarnations.borrow_mut().insert(node, incarnation);
                 if before.is_some_and(|old| old != incarnation) {
-                    groups.restarted(node);
+                    groups.on_peer_restart(node);
                 }
             }
-            groups.peer(node, matches!(state, PeerState::Up { .. }));
+            groups.set_peer_up(node, matches!(state, PeerState::Up { .. }));
         }
         let control = self.control.borrow().clone();
-        if let (PeerState::Up { .. }, Some(control), ShardId(0)) = (state, control, self.desk.id) {
-            control.greet(node);
+        if let (PeerState::Up { .. }, Some(control), ShardId(0)) = (state, control, self.mailbox.id)
+        {
+            control.announce_address(node);
         }
-        self.desk.push(Event::Peer { node, state });
+        self.mailbox.push(Event::Peer { node, state });
     }
 
-    fn heard(&self, from: NodeId, mono_ms: u64) {
+    fn on_heartbeat(&self, from: NodeId, mono_ms: u64) {
         let groups = self.groups.borrow().clone();
         if let Some(groups) = groups {
-            groups.heard(from, mono_ms);
+            groups.on_ping(from, mono_ms);
         }
     }
 
-    fn answered(&self, node: NodeId, sent_mono_ms: u64) {
+    fn on_heartbeat_ack(&self, node: NodeId, sent_mono_ms: u64) {
         let groups = self.groups.borrow().clone();
         if let Some(groups) = groups {
-            groups.peer_answered(node, sent_mono_ms);
+            groups.on_ping_ack(node, sent_mono_ms);
         }
     }
 }
@@ -259,25 +262,25 @@ impl Inbound for Mail {
 impl ShardThread {
     /// Starts a shard in the current process. `host` builds its control plane host.
     pub fn start(
-        common: &Rc<Common>,
+        common: &Rc<NodeShared>,
         id: ShardId,
         network: &Network,
         seed: [u8; 32],
-        host: impl FnOnce(Rc<Desk>, Groups, Links) -> SimHost,
+        host: impl FnOnce(Rc<Mailbox>, Groups, Links) -> SimHost,
     ) -> Self {
-        let desk = common.desks[usize::from(id.0)].clone();
+        let mailbox = common.mailboxes[usize::from(id.0)].clone();
         let settings = &common.settings;
-        let mail = Rc::new(Mail {
-            desk: desk.clone(),
+        let inbound = Rc::new(InboundHandler {
+            mailbox: mailbox.clone(),
             incarnations: RefCell::default(),
             groups: RefCell::default(),
             control: RefCell::default(),
         });
         let (at, gate) = ((settings.node, id), Some(common.gate.clone()));
-        let links = Links::new(network, at, common.incarnation, gate, mail.clone());
-        let bell = desk.notify.clone();
-        let (sender, completed) = completions(id, Arc::new(move || bell.notify()));
-        let (sink, format, cluster) = (desk.clone(), common.format, common.gate.common.clone());
+        let links = Links::new(network, at, common.incarnation, gate, inbound.clone());
+        let signal = mailbox.notify.clone();
+        let (sender, completed) = completions(id, Arc::new(move || signal.notify()));
+        let (sink, format, cluster) = (mailbox.clone(), common.format, common.gate.common.clone());
         let mut options = Options {
             keep_count: 40,
             purge_count_min: 8,
@@ -288,18 +291,18 @@ impl ShardThread {
             // Replicate one entry at a time, to allow more interleavings.
             options.read_size_max = 1;
         }
-        if let Some(planted) = common.planted {
-            planted.spoil_options(&mut options);
+        if let Some(bug) = common.injected_bug {
+            bug.mutate_options(&mut options);
         }
         let groups = Groups::new(Setup {
             node: settings.node,
-            log: common.lanes.log.clone(),
-            state: common.lanes.state.clone(),
+            log: common.stores.log.clone(),
+            state: common.stores.state.clone(),
             wal: None,
             completions: sender.clone(),
             sink: Rc::new(move |event| {
-                read(&event, format);
-                if let Event::SlotOpened { slot: CLUSTER_SLOT, rows } = &event {
+                assert_readable(&event, format);
+                if let Event::RaftGroupOpened { raft_group: METADATA_GROUP, rows } = &event {
                     rows.cluster.iter().for_each(|(key, value)| cluster.metadata.apply(key, value));
                 }
                 sink.push(event);
@@ -310,43 +313,43 @@ impl ShardThread {
             options,
         })
         .expect("options are valid");
-        mail.groups.replace(Some(groups.clone()));
-        let host = host(desk.clone(), groups.clone(), links.clone());
+        inbound.groups.replace(Some(groups.clone()));
+        let host = host(mailbox.clone(), groups.clone(), links.clone());
         let control = Rc::new(Control::new(Rc::new(host), common.gate.common.clone()));
-        mail.control.replace(Some(control.clone()));
-        spawn(keep_time(groups.clone(), desk.clone(), common.fatal.clone()));
-        let thread = Thread {
+        inbound.control.replace(Some(control.clone()));
+        spawn(tick_groups(groups.clone(), mailbox.clone(), common.fatal.clone()));
+        let thread = ShardLoop {
             common: common.clone(),
-            desk,
+            mailbox,
             shard: Shard::new(id, settings.clone(), seed),
             groups: groups.clone(),
             links: links.clone(),
             control: control.clone(),
             followed: None,
-            hook: Dice::of(common.incarnation, "hook"),
+            hook: SimRng::new(common.incarnation, "hook"),
             sender,
             completed,
         };
         spawn(thread.run());
-        Self { groups, links, control, mail }
+        Self { groups, links, control, inbound }
     }
 }
 
 /// Drives the Raft group timers (`src/node/shard.rs`).
-async fn keep_time(groups: Groups, desk: Rc<Desk>, fatal: Arc<Notify>) {
+async fn tick_groups(groups: Groups, mailbox: Rc<Mailbox>, fatal: Arc<Notify>) {
     loop {
         if groups.failed() > 0 {
             return fatal.notify();
         }
-        let now_ms = desk.now().mono_ms;
+        let now_ms = mailbox.now().mono_ms;
         let next_ms = groups.tick(now_ms);
         sleep(Duration::from_millis(next_ms.saturating_sub(now_ms).clamp(5, 500))).await;
     }
 }
 
-struct Thread {
-    common: Rc<Common>,
-    desk: Rc<Desk>,
+struct ShardLoop {
+    common: Rc<NodeShared>,
+    mailbox: Rc<Mailbox>,
     shard: Shard,
     groups: Groups,
     links: Links,
@@ -354,32 +357,32 @@ struct Thread {
     /// The last metadata version applied.
     followed: Option<u64>,
     /// Generates the mock hook's verdicts.
-    hook: Dice,
+    hook: SimRng,
     sender: jindou_storage::CompletionSender,
     completed: flume::Receiver<Completion>,
 }
 
-impl Thread {
+impl ShardLoop {
     async fn run(mut self) {
         let (mut inbox, mut outbox) = (Inbox::default(), Outbox::default());
-        let mut stepped = Stepped { more: false, wake_at_ms: None };
+        let mut stepped = StepOutcome { more: false, wake_at_ms: None };
         loop {
-            self.take_in();
-            let now = self.desk.now();
+            self.poll_sources();
+            let now = self.mailbox.now();
             let is_due = stepped.wake_at_ms.is_some_and(|at| at <= now.mono_ms);
-            if !stepped.more && !is_due && self.desk.inbox.borrow().is_empty() {
+            if !stepped.more && !is_due && self.mailbox.inbox.borrow().is_empty() {
                 let rest = stepped.wake_at_ms.map_or(3_600_000, |at| at - now.mono_ms);
-                let _ = timeout(Duration::from_millis(rest), self.desk.notify.wait()).await;
+                let _ = timeout(Duration::from_millis(rest), self.mailbox.notify.wait()).await;
                 continue;
             }
-            std::mem::swap(&mut inbox, &mut *self.desk.inbox.borrow_mut());
-            if let Some(planted) = self.common.planted {
-                planted.spoil_events(&mut inbox.events);
+            std::mem::swap(&mut inbox, &mut *self.mailbox.inbox.borrow_mut());
+            if let Some(bug) = self.common.injected_bug {
+                bug.mutate_events(&mut inbox.events);
             }
             for event in &inbox.events {
                 self.detail("<-", event);
                 if let Event::Remote { envelope, .. } = event
-                    && link::needs(envelope) > 0
+                    && link::required_level(envelope) > 0
                 {
                     assert_eq!(self.common.format, FORMAT, "the first release got {event:?}");
                 }
@@ -395,10 +398,10 @@ impl Thread {
     }
 
     /// Handles storage completions (`src/node/executor.rs`) and metadata changes.
-    fn take_in(&mut self) {
+    fn poll_sources(&mut self) {
         let version = self.control.metadata().version();
         if self.followed.replace(version) != Some(version) {
-            self.control.follow_metadata();
+            self.control.on_metadata_changed();
         }
         for completion in self.completed.try_iter() {
             match completion {
@@ -406,13 +409,13 @@ impl Thread {
                     self.groups.on_completion(token, result);
                 }
                 Completion::Response { token, result } => {
-                    self.desk.push(Event::Read { id: ReadId(token), rows: rows_of(result) });
+                    self.mailbox.push(Event::Read { id: ReadId(token), rows: rows_of(result) });
                 }
-                Completion::Persisted { size } => self.desk.push(Event::Persisted { size }),
+                Completion::Persisted { size } => self.mailbox.push(Event::Persisted { size }),
             }
         }
         let synced = {
-            let mut synced = self.desk.synced.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut synced = self.mailbox.synced.lock().unwrap_or_else(PoisonError::into_inner);
             std::mem::take(&mut *synced)
         };
         if !synced.is_empty() {
@@ -421,113 +424,113 @@ impl Thread {
     }
 
     fn detail(&self, way: &str, what: &impl fmt::Debug) {
-        let (node, shard) = (self.common.settings.node.0, self.desk.id.0);
-        self.common.story.detail(|| format!("    {node}.{shard} {way} {what:?}"));
+        let (node, shard) = (self.common.settings.node.0, self.mailbox.id.0);
+        self.common.trace.detail(|| format!("    {node}.{shard} {way} {what:?}"));
     }
 
     /// Delivers a webhook event immediately and acknowledges it after a delay.
-    fn tell(&self, dispatch: &Dispatch) {
-        self.common.receiver.take(dispatch);
-        let Dispatch { slot, incarnation, number, .. } = *dispatch;
-        let desk = self.desk.clone();
+    fn dispatch_webhook(&self, dispatch: &Dispatch) {
+        self.common.receiver.receive(dispatch);
+        let Dispatch { raft_group, incarnation, number, .. } = *dispatch;
+        let mailbox = self.mailbox.clone();
         spawn(async move {
-            sleep(RECEIVER).await;
-            desk.push(Event::Dispatched { slot, incarnation, number });
+            sleep(WEBHOOK_LATENCY).await;
+            mailbox.push(Event::Dispatched { raft_group, incarnation, number });
         });
     }
 
     /// The mock hook passes a message or appends a random suffix, and occasionally times out.
-    fn judge(&mut self, Candidate { number, message, .. }: Candidate) {
-        let dice = &mut self.hook;
+    fn moderate(&mut self, ModerationRequest { number, message, .. }: ModerationRequest) {
+        let rng = &mut self.hook;
         let mut verdict = Verdict::Pass;
-        if dice.chance(50) && message.payload.len() < 1_000 {
-            let added = dice.next().to_string();
+        if rng.chance(50) && message.payload.len() < 1_000 {
+            let added = rng.next().to_string();
             verdict =
-                Verdict::Change([&*message.payload, CHANGED, added.as_bytes()].concat().into());
+                Verdict::Rewrite([&*message.payload, CHANGED, added.as_bytes()].concat().into());
         }
-        let pause_ms = if dice.chance(2) { 2_000 } else { dice.between(0, 30) };
-        let desk = self.desk.clone();
+        let delay_ms = if rng.chance(2) { 2_000 } else { rng.between(0, 30) };
+        let mailbox = self.mailbox.clone();
         spawn(async move {
-            sleep(Duration::from_millis(pause_ms)).await;
-            desk.push(Event::Judged { number, verdict });
+            sleep(Duration::from_millis(delay_ms)).await;
+            mailbox.push(Event::Moderated { number, verdict });
         });
     }
 
     fn perform(&mut self, outbox: &mut Outbox) {
         for mut effect in outbox.effects.drain(..) {
             self.detail("->", &effect);
-            if self.common.planted.is_some_and(|planted| !planted.spoil_effect(&mut effect)) {
+            if self.common.injected_bug.is_some_and(|bug| !bug.mutate_effect(&mut effect)) {
                 continue;
             }
             match effect {
                 Effect::Write { conn, range } => {
-                    if let Some(socket) = self.desk.sockets.borrow().get(&conn) {
+                    if let Some(socket) = self.mailbox.sockets.borrow().get(&conn) {
                         socket.write_from_node(&outbox.bytes[range]);
                     }
                 }
                 Effect::Close { conn } => {
-                    let socket = self.desk.sockets.borrow_mut().remove(&conn);
+                    let socket = self.mailbox.sockets.borrow_mut().remove(&conn);
                     socket.into_iter().for_each(|socket| socket.close_from_node());
                 }
                 Effect::Reading { conn, is_paused } => {
-                    let socket = self.desk.sockets.borrow().get(&conn).cloned();
+                    let socket = self.mailbox.sockets.borrow().get(&conn).cloned();
                     socket.into_iter().for_each(|socket| socket.set_paused(is_paused));
                 }
                 Effect::Send { to, envelope } => {
-                    self.common.desks[usize::from(to.0)].push(Event::Envelope(envelope));
+                    self.common.mailboxes[usize::from(to.0)].push(Event::Envelope(envelope));
                 }
                 Effect::Forward { envelope, .. }
                     if self.common.format < FORMAT && is_new(&envelope) => {}
-                Effect::Forward { to, place, envelope } => {
-                    self.links.send(to, place, Handling::of(&envelope), |out| {
+                Effect::Forward { to, target, envelope } => {
+                    self.links.send(to, target, Handling::of(&envelope), |out| {
                         link::push(out, &envelope).expect("an envelope can be written");
                     });
                 }
-                Effect::LeaderKnown { slot, leader } => {
-                    self.common.router.learn(slot, leader);
+                Effect::LeaderKnown { raft_group, leader } => {
+                    self.common.router.learn(raft_group, leader);
                 }
-                Effect::Propose { slot, proposal, entry } => {
-                    self.groups.propose(slot, proposal, entry);
+                Effect::Propose { raft_group, proposal, entry } => {
+                    self.groups.propose(raft_group, proposal, entry);
                 }
-                Effect::Persist(persist) => self.common.lanes.state.persist(persist, &self.sender),
-                Effect::Applied { slot, log_id } => self.groups.applied(slot, log_id),
-                Effect::Read { id, slot, read } => {
-                    self.common.lanes.state.read(slot, read, self.sender.done(id.0));
+                Effect::Persist(persist) => self.common.stores.state.persist(persist, &self.sender),
+                Effect::Applied { raft_group, log_id } => self.groups.applied(raft_group, log_id),
+                Effect::Read { id, raft_group, read } => {
+                    self.common.stores.state.read(raft_group, read, self.sender.done(id.0));
                 }
                 Effect::Reply { token, reply } => {
-                    let caller = self.desk.callers.borrow_mut().remove(&token.0);
+                    let caller = self.mailbox.callers.borrow_mut().remove(&token.0);
                     // The caller may have gone.
                     let _ = caller.map(|caller| caller.send(reply));
                 }
                 Effect::Warn(text) => {
                     let node = self.common.settings.node.0;
-                    self.common.story.tell(|| format!("node {node} warns: {text}"));
+                    self.common.trace.record(|| format!("node {node} warns: {text}"));
                 }
                 Effect::ClusterKey { key, value } => {
                     self.common.gate.common.metadata.apply(&key, &value);
-                    self.common.desks.iter().for_each(|desk| desk.wake());
+                    self.common.mailboxes.iter().for_each(|mailbox| mailbox.wake());
                 }
-                Effect::Dispatch(dispatch) => self.tell(&dispatch),
-                Effect::Judge(candidate) => self.judge(*candidate),
-                Effect::FetchSystems
+                Effect::Dispatch(dispatch) => self.dispatch_webhook(&dispatch),
+                Effect::Moderate(candidate) => self.moderate(*candidate),
+                Effect::FetchSystemAccounts
                 | Effect::CheckToken(_)
                 | Effect::Trace(_)
-                | Effect::Named { .. } => {}
+                | Effect::ClientAddress { .. } => {}
             }
         }
         outbox.clear();
     }
 }
 
-const RECEIVER: Duration = Duration::from_millis(20);
+const WEBHOOK_LATENCY: Duration = Duration::from_millis(20);
 
 /// The first release does not know these envelopes.
 fn is_new(envelope: &Envelope) -> bool {
-    link::needs(envelope) > 0 || link::reads(envelope).is_some()
+    link::required_level(envelope) > 0 || link::advertised_level(envelope).is_some()
 }
 
 /// Asserts that a release with this format supports every command in a committed entry.
-fn read(event: &Event, format: u8) {
+fn assert_readable(event: &Event, format: u8) {
     if format < FORMAT
         && let Event::Committed { body: Committed::Entry(bytes), .. } = event
     {

@@ -9,64 +9,64 @@ use std::{
 use jindou_core::id::ConnId;
 
 use crate::{
-    runtime::{Dice, Executor, Notify, ProcessId, WORLD},
-    shard::Desk,
+    runtime::{Executor, Notify, ProcessId, SimRng, WORLD},
+    shard::Mailbox,
 };
 
 const MICROSECOND: u64 = 1_000;
 
 /// Input received by one end of a socket.
 #[derive(Debug)]
-pub enum Heard {
+pub enum SocketEvent {
     /// Bytes, as the other end wrote them.
     Bytes(Vec<u8>),
     /// The other end has closed, or its host resets the connection.
-    End,
+    Closed,
 }
 
 /// A client connection. The client's end runs outside all nodes.
 pub struct Socket {
     process: ProcessId,
-    desk: RefCell<Option<(Rc<Desk>, ConnId)>>,
+    mailbox: RefCell<Option<(Rc<Mailbox>, ConnId)>>,
     /// The client's unread input, with arrival times.
-    heard: RefCell<VecDeque<(Heard, u64)>>,
+    received: RefCell<VecDeque<(SocketEvent, u64)>>,
     notify: Notify,
-    dice: RefCell<Dice>,
+    rng: RefCell<SimRng>,
     /// When the last bytes each way arrive.
-    there_ns: Cell<u64>,
-    back_ns: Cell<u64>,
+    to_node_ns: Cell<u64>,
+    to_client_ns: Cell<u64>,
     /// Input buffered while the node has paused reading.
-    unread: RefCell<Option<Vec<Heard>>>,
+    unread: RefCell<Option<Vec<SocketEvent>>>,
     /// When the node last resumed reading.
     resumed_ns: Cell<u64>,
 }
 
 impl Socket {
     /// Connects to a shard of a process.
-    pub fn connect(process: ProcessId, desk: &Rc<Desk>, dice: Dice) -> Rc<Self> {
+    pub fn connect(process: ProcessId, mailbox: &Rc<Mailbox>, rng: SimRng) -> Rc<Self> {
         let socket = Rc::new(Self {
             process,
-            desk: RefCell::new(None),
-            heard: RefCell::default(),
+            mailbox: RefCell::new(None),
+            received: RefCell::default(),
             notify: Notify::default(),
-            dice: RefCell::new(dice),
-            there_ns: Cell::new(0),
-            back_ns: Cell::new(0),
+            rng: RefCell::new(rng),
+            to_node_ns: Cell::new(0),
+            to_client_ns: Cell::new(0),
             unread: RefCell::default(),
             resumed_ns: Cell::new(0),
         });
-        let (accepted, desk) = (socket.clone(), desk.clone());
+        let (accepted, mailbox) = (socket.clone(), mailbox.clone());
         socket.send(move || {
-            let conn = desk.accept(&accepted);
-            *accepted.desk.borrow_mut() = Some((desk, conn));
+            let conn = mailbox.accept(&accepted);
+            *accepted.mailbox.borrow_mut() = Some((mailbox, conn));
         });
         socket
     }
 
     fn delay(&self, last_ns: &Cell<u64>) -> u64 {
         let now_ns = Executor::current().now_ns();
-        let way_ns = self.dice.borrow_mut().between(20, 600) * MICROSECOND;
-        let due_ns = (now_ns + way_ns).max(last_ns.get());
+        let latency_ns = self.rng.borrow_mut().between(20, 600) * MICROSECOND;
+        let due_ns = (now_ns + latency_ns).max(last_ns.get());
         last_ns.set(due_ns);
         due_ns - now_ns
     }
@@ -74,35 +74,35 @@ impl Socket {
     fn send(&self, work: impl FnOnce() + 'static) {
         // There is no executor after the run has finished.
         if let Some(executor) = Executor::try_current() {
-            executor.after(self.process, self.delay(&self.there_ns), work);
+            executor.after(self.process, self.delay(&self.to_node_ns), work);
         }
     }
 
     /// The client writes.
     pub fn write(self: &Rc<Self>, bytes: Vec<u8>) {
         let socket = self.clone();
-        self.send(move || socket.reach_node(Heard::Bytes(bytes)));
+        self.send(move || socket.reach_node(SocketEvent::Bytes(bytes)));
     }
 
     /// The client closes.
     pub fn close(self: &Rc<Self>) {
         let socket = self.clone();
-        self.send(move || socket.reach_node(Heard::End));
+        self.send(move || socket.reach_node(SocketEvent::Closed));
     }
 
-    fn reach_node(&self, input: Heard) {
+    fn reach_node(&self, input: SocketEvent) {
         if let Some(unread) = &mut *self.unread.borrow_mut() {
             return unread.push(input);
         }
         match input {
-            Heard::Bytes(bytes) => {
-                if let Some((desk, conn)) = &*self.desk.borrow() {
-                    desk.bytes(*conn, &bytes);
+            SocketEvent::Bytes(bytes) => {
+                if let Some((mailbox, conn)) = &*self.mailbox.borrow() {
+                    mailbox.bytes(*conn, &bytes);
                 }
             }
-            Heard::End => {
-                if let Some((desk, conn)) = self.desk.take() {
-                    desk.closed(conn);
+            SocketEvent::Closed => {
+                if let Some((mailbox, conn)) = self.mailbox.take() {
+                    mailbox.closed(conn);
                 }
             }
         }
@@ -124,32 +124,32 @@ impl Socket {
     }
 
     /// Waits for the client's next input and its arrival time.
-    pub async fn next(&self) -> (Heard, u64) {
+    pub async fn next(&self) -> (SocketEvent, u64) {
         loop {
             match self.take() {
-                Some(heard) => return heard,
+                Some(event) => return event,
                 None => self.notify.wait().await,
             }
         }
     }
 
     /// Returns input that has already arrived.
-    pub fn take(&self) -> Option<(Heard, u64)> {
-        self.heard.borrow_mut().pop_front()
+    pub fn take(&self) -> Option<(SocketEvent, u64)> {
+        self.received.borrow_mut().pop_front()
     }
 
     pub(crate) fn write_from_node(self: &Rc<Self>, bytes: &[u8]) {
-        self.arrive(Heard::Bytes(bytes.to_vec()));
+        self.arrive(SocketEvent::Bytes(bytes.to_vec()));
     }
 
     pub(crate) fn close_from_node(self: &Rc<Self>) {
-        self.arrive(Heard::End);
+        self.arrive(SocketEvent::Closed);
     }
 
-    fn arrive(self: &Rc<Self>, heard: Heard) {
-        let (socket, delay_ns) = (self.clone(), self.delay(&self.back_ns));
+    fn arrive(self: &Rc<Self>, event: SocketEvent) {
+        let (socket, delay_ns) = (self.clone(), self.delay(&self.to_client_ns));
         Executor::current().after(WORLD, delay_ns, move || {
-            socket.heard.borrow_mut().push_back((heard, Executor::current().now_ns()));
+            socket.received.borrow_mut().push_back((event, Executor::current().now_ns()));
             socket.notify.notify();
         });
     }

@@ -13,45 +13,45 @@ use crate::runtime::Executor;
 
 /// Trace verbosity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Detail {
+pub enum TraceLevel {
     /// No trace.
     #[default]
     None,
     /// Events visible to clients and operators.
-    Story,
+    Events,
     /// Also the core's events and effects, and node logs.
     Effects,
 }
 
 thread_local! {
     /// The trace of this thread's run.
-    static CURRENT: RefCell<Option<Rc<Story>>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Rc<Trace>>> = const { RefCell::new(None) };
 }
 
 #[derive(Debug, Default)]
-pub struct Story {
-    detail: Detail,
+pub struct Trace {
+    detail: TraceLevel,
     lines: RefCell<Vec<String>>,
 }
 
-impl Story {
+impl Trace {
     /// Starts the trace of a new run on this thread.
-    pub fn begin(detail: Detail) -> Rc<Self> {
-        let story = Rc::new(Self { detail, lines: RefCell::default() });
-        CURRENT.with(|current| current.replace(Some(story.clone())));
-        story
+    pub fn begin(detail: TraceLevel) -> Rc<Self> {
+        let trace = Rc::new(Self { detail, lines: RefCell::default() });
+        CURRENT.with(|current| current.replace(Some(trace.clone())));
+        trace
     }
 
     /// Records a line at the `Effects` level.
     pub fn detail(&self, line: impl FnOnce() -> String) {
-        if self.detail == Detail::Effects {
-            self.tell(line);
+        if self.detail == TraceLevel::Effects {
+            self.record(line);
         }
     }
 
     /// Records a line if tracing is enabled.
-    pub fn tell(&self, line: impl FnOnce() -> String) {
-        if self.detail > Detail::None {
+    pub fn record(&self, line: impl FnOnce() -> String) {
+        if self.detail > TraceLevel::None {
             let now_us = Executor::try_current().map_or(0, |executor| executor.now_ns() / 1_000);
             let (seconds, rest) = (now_us / 1_000_000, now_us % 1_000_000);
             self.lines.borrow_mut().push(format!("{seconds:>4}.{rest:06}  {}", line()));
@@ -65,7 +65,7 @@ impl Story {
 }
 
 /// Routes node logs into the current run's trace. Call once per process.
-pub fn tell_logs() {
+pub fn capture_logs() {
     let logs = tracing_subscriber::fmt()
         .with_max_level(Level::DEBUG)
         .with_ansi(false)
@@ -87,11 +87,11 @@ impl MakeWriter<'_> for Logs {
 
 impl Write for Logs {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let story = CURRENT.with(|current| current.borrow().clone());
-        if let Some(story) = story {
+        let trace = CURRENT.with(|current| current.borrow().clone());
+        if let Some(trace) = trace {
             let process = Executor::try_current().map(|executor| executor.process());
             let text = String::from_utf8_lossy(line);
-            story.detail(|| format!("    {process:?} {}", text.trim_end()));
+            trace.detail(|| format!("    {process:?} {}", text.trim_end()));
         }
         Ok(line.len())
     }

@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use crate::{Case, Detail, history::Violation, planted::Planted, run::play};
+use crate::{Case, TraceLevel, history::Violation, planted::InjectedBug, run::run_case};
 
 /// Calls `visit` with each of these seeds, in about their order.
 pub fn sweep(seeds: Range<u64>, visit: impl Fn(u64) + Sync) {
@@ -30,7 +30,7 @@ pub fn sweep(seeds: Range<u64>, visit: impl Fn(u64) + Sync) {
 }
 
 /// The first seed that detects an injected bug, and its violation.
-pub fn first_to_find(planted: Planted, seeds: Range<u64>) -> Option<(u64, Violation)> {
+pub fn first_to_find(bug: InjectedBug, seeds: Range<u64>) -> Option<(u64, Violation)> {
     let first = AtomicU64::new(u64::MAX);
     let found: Mutex<Option<(u64, Violation)>> = Mutex::default();
     let lock = || found.lock().unwrap_or_else(PoisonError::into_inner);
@@ -38,7 +38,7 @@ pub fn first_to_find(planted: Planted, seeds: Range<u64>) -> Option<(u64, Violat
         if seed > first.load(Ordering::Relaxed) {
             return;
         }
-        let violations = play(&Case::planted(seed, planted), Detail::None).violations;
+        let violations = run_case(&Case::with_bug(seed, bug), TraceLevel::None).violations;
         if let Some(violation) = violations.into_iter().next()
             && first.fetch_min(seed, Ordering::Relaxed) > seed
         {

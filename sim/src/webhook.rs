@@ -6,36 +6,36 @@ use std::{
 };
 
 use jindou_core::{
-    id::SlotId,
+    id::RaftGroupId,
     notice::{Dispatch, WebhookEvent},
 };
 
 use crate::{
-    history::{History, Offline, Status, told_online},
+    history::{History, Offline, Status, reported_online},
     runtime::Executor,
 };
 
 #[derive(Default)]
-pub struct Receiver {
+pub struct WebhookReceiver {
     statuses: RefCell<Vec<Status>>,
     /// The last status event number per Raft group, because a new leader may redeliver earlier
     /// ones.
-    last: RefCell<BTreeMap<SlotId, u64>>,
+    last: RefCell<BTreeMap<RaftGroupId, u64>>,
     offline: RefCell<Vec<Offline>>,
 }
 
-impl Receiver {
-    pub fn take(&self, dispatch: &Dispatch) {
-        match &dispatch.what {
+impl WebhookReceiver {
+    pub fn receive(&self, dispatch: &Dispatch) {
+        match &dispatch.event {
             WebhookEvent::Stored(_) => {}
             WebhookEvent::Offline { message, uids } => {
                 let (id, at) = (message.id, Executor::current().now_ns());
-                let told = uids.iter().map(|uid| Offline { uid: uid.to_string(), id, at });
-                self.offline.borrow_mut().extend(told);
+                let events = uids.iter().map(|uid| Offline { uid: uid.to_string(), id, at });
+                self.offline.borrow_mut().extend(events);
             }
             WebhookEvent::Status(item) => {
                 let mut last = self.last.borrow_mut();
-                let last = last.entry(dispatch.slot).or_default();
+                let last = last.entry(dispatch.raft_group).or_default();
                 if *last < dispatch.number {
                     *last = dispatch.number;
                     self.statuses.borrow_mut().push(status_of(item));
@@ -47,7 +47,7 @@ impl Receiver {
     /// The users last reported online.
     pub fn online(&self) -> BTreeSet<String> {
         let statuses = self.statuses.borrow();
-        let online = told_online(&statuses).into_iter().filter(|(_, is_online)| *is_online);
+        let online = reported_online(&statuses).into_iter().filter(|(_, is_online)| *is_online);
         online.map(|(uid, _)| uid.to_owned()).collect()
     }
 
@@ -57,7 +57,7 @@ impl Receiver {
     }
 
     /// Moves the recorded events into the history.
-    pub fn tell(&self, history: &mut History) {
+    pub fn drain_into(&self, history: &mut History) {
         history.statuses = self.statuses.take();
         history.offline = self.offline.take();
     }

@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeMap};
 
 use jindou_core::id::NodeId;
 
-use crate::runtime::Dice;
+use crate::runtime::SimRng;
 
 const MILLISECOND: u64 = 1_000_000;
 /// The range of simulated TCP retransmission delays.
@@ -13,9 +13,9 @@ const RESEND_MAX_NS: u64 = 1_600 * MILLISECOND;
 
 /// One direction between two hosts.
 #[derive(Clone, Copy, Debug)]
-pub struct Wire {
+pub struct NetworkPath {
     /// All packets are dropped.
-    pub is_cut: bool,
+    pub is_partitioned: bool,
     /// Minimum latency.
     pub min_us: u64,
     /// Maximum latency.
@@ -24,28 +24,28 @@ pub struct Wire {
     pub loss_percent: u64,
 }
 
-impl Default for Wire {
+impl Default for NetworkPath {
     fn default() -> Self {
-        Self { is_cut: false, min_us: 30, max_us: 400, loss_percent: 0 }
+        Self { is_partitioned: false, min_us: 30, max_us: 400, loss_percent: 0 }
     }
 }
 
 /// All paths between nodes. Clients are unaffected and can reach every running host.
-pub struct Wires {
-    all: RefCell<BTreeMap<(NodeId, NodeId), Wire>>,
+pub struct Fabric {
+    all: RefCell<BTreeMap<(NodeId, NodeId), NetworkPath>>,
     /// Until when each direction is transmitting, if bandwidth is bounded.
     busy_ns: RefCell<BTreeMap<(NodeId, NodeId), u64>>,
-    dice: RefCell<Dice>,
+    rng: RefCell<SimRng>,
 }
 
-impl Wires {
+impl Fabric {
     /// Creates a healthy network.
-    pub fn new(dice: Dice) -> Self {
-        Self { all: RefCell::default(), busy_ns: RefCell::default(), dice: RefCell::new(dice) }
+    pub fn new(rng: SimRng) -> Self {
+        Self { all: RefCell::default(), busy_ns: RefCell::default(), rng: RefCell::new(rng) }
     }
 
     /// Changes one direction.
-    pub fn set(&self, from: NodeId, to: NodeId, wire: Wire) {
+    pub fn set(&self, from: NodeId, to: NodeId, wire: NetworkPath) {
         self.all.borrow_mut().insert((from, to), wire);
     }
 
@@ -54,17 +54,17 @@ impl Wires {
         self.all.borrow_mut().clear();
     }
 
-    fn wire(&self, from: NodeId, to: NodeId) -> Wire {
+    fn path(&self, from: NodeId, to: NodeId) -> NetworkPath {
         self.all.borrow().get(&(from, to)).copied().unwrap_or_default()
     }
 
     /// How long the next packet takes.
     pub fn delay_ns(&self, from: NodeId, to: NodeId) -> u64 {
-        let wire = self.wire(from, to);
-        let mut dice = self.dice.borrow_mut();
-        let way_ns = dice.between(wire.min_us, wire.max_us) * 1_000;
-        let is_lost = wire.loss_percent > 0 && dice.chance(wire.loss_percent);
-        way_ns + if is_lost { RESEND_MIN_NS } else { 0 }
+        let wire = self.path(from, to);
+        let mut rng = self.rng.borrow_mut();
+        let latency_ns = rng.between(wire.min_us, wire.max_us) * 1_000;
+        let is_lost = wire.loss_percent > 0 && rng.chance(wire.loss_percent);
+        latency_ns + if is_lost { RESEND_MIN_NS } else { 0 }
     }
 
     /// Reserves one direction for a transmission, after those reserved before. Returns when it ends.
@@ -77,7 +77,7 @@ impl Wires {
 
     /// Returns the retransmission delay if the path is partitioned.
     pub fn stall_ns(&self, from: NodeId, to: NodeId) -> Option<u64> {
-        let is_cut = self.wire(from, to).is_cut;
-        is_cut.then(|| self.dice.borrow_mut().between(RESEND_MIN_NS, RESEND_MAX_NS))
+        let is_cut = self.path(from, to).is_partitioned;
+        is_cut.then(|| self.rng.borrow_mut().between(RESEND_MIN_NS, RESEND_MAX_NS))
     }
 }

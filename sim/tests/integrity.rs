@@ -5,36 +5,36 @@
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 use jindou_cluster::control::{Control, message::ControlResponse};
-use jindou_core::id::{NodeId, SlotId};
+use jindou_core::id::{NodeId, RaftGroupId};
 use jindou_sim::{
-    Case, Detail,
-    case::Beginning,
+    Case, TraceLevel,
+    case::Startup,
     cluster::Cluster,
-    planted::Planted,
-    runtime::{Dice, Executor, sleep, timeout},
-    story::Story,
-    workload::{Plan, World},
+    planted::InjectedBug,
+    runtime::{Executor, SimRng, sleep, timeout},
+    story::Trace,
+    workload::{WorkloadPlan, World},
 };
 
-const SLOT: SlotId = SlotId(0);
+const RAFT_GROUP: RaftGroupId = RaftGroupId(0);
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 fn case(seed: u64) -> Case {
     Case {
         node_count: 3,
-        slot_count: 1,
-        beginning: Beginning::Together,
-        troubles: Vec::new(),
-        habits: Vec::new(),
+        raft_group_count: 1,
+        startup: Startup::Together,
+        faults: Vec::new(),
+        features: Vec::new(),
         ..Case::unconstrained(seed)
     }
 }
 
 fn simulate<T>(case: &Case, scenario: impl AsyncFnOnce(&Rc<Cluster>) -> T) -> T {
     println!("seed {}", case.seed);
-    let executor = Executor::new(Dice::of(case.seed, "executor"));
+    let executor = Executor::new(SimRng::new(case.seed, "executor"));
     let run = Box::pin(async {
-        let cluster = Cluster::found(case, Story::begin(Detail::None)).await;
+        let cluster = Cluster::bootstrap(case, Trace::begin(TraceLevel::None)).await;
         let outcome = scenario(&cluster).await;
         cluster.nodes().into_iter().for_each(|node| cluster.kill(node, false));
         outcome
@@ -43,8 +43,8 @@ fn simulate<T>(case: &Case, scenario: impl AsyncFnOnce(&Rc<Cluster>) -> T) -> T 
 }
 
 async fn world(cluster: &Rc<Cluster>, seed: u64) -> Rc<World> {
-    let plan = Plan::new(&mut Dice::of(seed, "plan"), 3);
-    World::new(cluster.clone(), plan, Dice::of(seed, "clients")).await
+    let plan = WorkloadPlan::new(&mut SimRng::new(seed, "plan"), 3);
+    World::new(cluster.clone(), plan, SimRng::new(seed, "clients")).await
 }
 
 fn control(cluster: &Cluster, node: NodeId) -> Rc<Control> {
@@ -63,7 +63,7 @@ async fn fork(cluster: &Rc<Cluster>, seed: u64) {
     sleep(Duration::from_secs(3)).await;
     cluster.kill(two, true);
     sleep(Duration::from_secs(3)).await;
-    let snapshot = Rc::new(cluster.disk(one).copy(Dice::of(seed, "copy")));
+    let snapshot = Rc::new(cluster.disk(one).copy(SimRng::new(seed, "copy")));
     for _ in 0..seed % 3 {
         restart(cluster, one).await;
     }
@@ -88,11 +88,11 @@ fn witnesses_detect_a_fork_while_the_restored_node_is_down() {
             restart(cluster, two).await;
             restart(cluster, three).await;
             assert_eq!(control(cluster, two).diverged_members(), [three]);
-            let preserved = cluster.disk(three).hash(SLOT);
+            let preserved = cluster.disk(three).hash(RAFT_GROUP);
             restart(cluster, one).await;
             world(cluster, seed + 1).await;
             assert_eq!(control(cluster, three).diverged_members(), [one, two]);
-            assert_eq!(cluster.disk(three).hash(SLOT), preserved);
+            assert_eq!(cluster.disk(three).hash(RAFT_GROUP), preserved);
         });
     }
 }
@@ -100,13 +100,16 @@ fn witnesses_detect_a_fork_while_the_restored_node_is_down() {
 #[test]
 fn replica_rejects_a_forked_leader_that_passed_the_handshake() {
     for seed in [3, 15, 27] {
-        simulate(&Case { planted: Some(Planted::OldDiskVotes), ..case(seed) }, async |cluster| {
-            fork(cluster, seed).await;
-            restart(cluster, NodeId(3)).await;
-            assert!(
-                NODES.iter().any(|node| !control(cluster, *node).diverged_members().is_empty())
-            );
-        });
+        simulate(
+            &Case { injected_bug: Some(InjectedBug::OldDiskVotes), ..case(seed) },
+            async |cluster| {
+                fork(cluster, seed).await;
+                restart(cluster, NodeId(3)).await;
+                assert!(
+                    NODES.iter().any(|node| !control(cluster, *node).diverged_members().is_empty())
+                );
+            },
+        );
     }
 }
 
@@ -119,7 +122,7 @@ fn finds_mismatch(case: &Case) -> bool {
             let (process, control) =
                 (cluster.process(NodeId(1)).unwrap(), control(cluster, NodeId(1)));
             let response =
-                cluster.run_at(&process, async move { control.verify(SLOT).await }).await;
+                cluster.run_at(&process, async move { control.verify(RAFT_GROUP).await }).await;
             let Some(ControlResponse::Verified { index, hashes }) = response else {
                 panic!("{response:?}")
             };
@@ -138,8 +141,8 @@ fn finds_mismatch(case: &Case) -> bool {
 #[test]
 fn g16_verification_under_load_reports_only_real_mismatches() {
     assert!(!(0..4).any(|seed| finds_mismatch(&case(seed))));
-    let planted = Some(Planted::EntriesSwapped);
-    assert!((0..30).any(|seed| finds_mismatch(&Case { planted, ..case(seed) })));
+    let injected_bug = Some(InjectedBug::EntriesSwapped);
+    assert!((0..30).any(|seed| finds_mismatch(&Case { injected_bug, ..case(seed) })));
 }
 
 #[test]
@@ -148,13 +151,13 @@ fn seed_joined_nodes_find_each_other_after_all_have_moved() {
         simulate(&Case { node_count: 1, ..case(seed) }, async |cluster| {
             for _ in 0..2 + seed % 3 {
                 cluster.launch(cluster.add_node(NodeId(1)));
-                cluster.await_whole().await;
+                cluster.await_fully_replicated().await;
             }
             let nodes = cluster.nodes();
             for _ in 0..3 {
                 sleep(Duration::from_secs(3)).await;
                 nodes.iter().for_each(|node| cluster.kill(*node, true));
-                nodes.iter().for_each(|node| cluster.move_away(*node));
+                nodes.iter().for_each(|node| cluster.change_address(*node));
                 cluster.update_seeds();
                 nodes.iter().for_each(|node| cluster.launch(*node));
                 sleep(Duration::from_secs(8)).await;

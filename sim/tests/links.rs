@@ -10,13 +10,13 @@ use std::{cell::RefCell, collections::VecDeque, ops::Range, rc::Rc, time::Durati
 use bytes::Bytes;
 use jindou_cluster::{GroupId, Node, Transport};
 use jindou_core::{
-    effect::{PeerState, Place},
-    id::{NodeId, ShardId, SlotId},
+    effect::{PeerState, RemoteTarget},
+    id::{NodeId, RaftGroupId, ShardId},
 };
 use jindou_sim::{
     link::{Capacity, Handling, Inbound, Links, Network, Responder},
-    runtime::{Clock, Dice, Executor, ProcessId, WORLD, sleep, spawn},
-    wires::{Wire, Wires},
+    runtime::{Clock, Executor, ProcessId, SimRng, WORLD, sleep, spawn},
+    wires::{Fabric, NetworkPath},
 };
 
 use self::contract::Pair as _;
@@ -26,16 +26,16 @@ const NARROW: Capacity = Capacity { bandwidth: 24_000, buffer_size: 48_000 };
 
 /// Records a shard's link events.
 #[derive(Default)]
-struct Ears {
+struct Recorder {
     shard: u16,
     states: RefCell<VecDeque<PeerState>>,
     numbers: Rc<RefCell<VecDeque<(u16, u64)>>>,
 }
 
-impl Inbound for Ears {
+impl Inbound for Recorder {
     fn raft(&self, _: NodeId, group: GroupId, frame: Bytes, respond: Responder) {
         if frame != "nothing" {
-            let head = format!("{} {} ", self.shard, group.slot().0);
+            let head = format!("{} {} ", self.shard, group.raft_group().0);
             respond([head.as_bytes(), &frame].concat().into());
         }
     }
@@ -51,25 +51,25 @@ impl Inbound for Ears {
         self.states.borrow_mut().push_back(state);
     }
 
-    fn heard(&self, _: NodeId, _: u64) {}
+    fn on_heartbeat(&self, _: NodeId, _: u64) {}
 
-    fn answered(&self, _: NodeId, _: u64) {}
+    fn on_heartbeat_ack(&self, _: NodeId, _: u64) {}
 }
 
 struct Pair {
     executor: Executor,
-    wires: Rc<Wires>,
+    fabric: Rc<Fabric>,
     process: ProcessId,
     links: Links,
-    ears: Rc<Ears>,
+    recorder: Rc<Recorder>,
     numbers: Rc<RefCell<VecDeque<(u16, u64)>>>,
 }
 
 impl Pair {
     fn start(seed: u64, capacity: Option<Capacity>) -> Self {
-        let executor = Executor::new(Dice::of(seed, "executor"));
-        let wires = Rc::new(Wires::new(Dice::of(seed, "wires")));
-        let network = Network::new(wires.clone(), capacity, Dice::of(seed, "network"), None);
+        let executor = Executor::new(SimRng::new(seed, "executor"));
+        let fabric = Rc::new(Fabric::new(SimRng::new(seed, "wires")));
+        let network = Network::new(fabric.clone(), capacity, SimRng::new(seed, "network"), None);
         let numbers = Rc::default();
         let mut begun = Vec::new();
         for (node, shard_count) in [(1, 1), (2, 2)] {
@@ -78,9 +78,9 @@ impl Pair {
                 executor.enter(process, || {
                     let start = |shard| {
                         let (states, numbers) = (RefCell::default(), Rc::clone(&numbers));
-                        let ears = Rc::new(Ears { shard, states, numbers });
+                        let recorder = Rc::new(Recorder { shard, states, numbers });
                         let at = (NodeId(node), ShardId(shard));
-                        (Links::new(&network, at, node * 100, None, ears.clone()), ears)
+                        (Links::new(&network, at, node * 100, None, recorder.clone()), recorder)
                     };
                     let all: Vec<_> = (0..shard_count).map(start).collect();
                     let links: Vec<_> = all.iter().map(|(links, _)| links.clone()).collect();
@@ -93,8 +93,8 @@ impl Pair {
             begun.push((process, executor.block_on(begin)));
         }
         let (process, all) = begun.remove(0);
-        let (links, ears) = all[0].clone();
-        Self { executor, wires, process, links, ears, numbers }
+        let (links, recorder) = all[0].clone();
+        Self { executor, fabric, process, links, recorder, numbers }
     }
 
     /// Advances time until the closure returns a value.
@@ -116,7 +116,7 @@ impl Pair {
 
 impl contract::Pair for Pair {
     fn wait_for(&self, is_up: bool) {
-        self.until(|| match self.ears.states.borrow_mut().pop_front()? {
+        self.until(|| match self.recorder.states.borrow_mut().pop_front()? {
             PeerState::Up { .. } => is_up.then_some(()),
             PeerState::Down => (!is_up).then_some(()),
             PeerState::Dead | PeerState::Removed => None,
@@ -127,7 +127,12 @@ impl contract::Pair for Pair {
         self.at_first(|| {
             for number in numbers {
                 let encode = |out: &mut Vec<u8>| out.extend_from_slice(&number.to_le_bytes());
-                self.links.send(NodeId(2), Place::Shard(ShardId(shard)), Handling::Normal, encode);
+                self.links.send(
+                    NodeId(2),
+                    RemoteTarget::Shard(ShardId(shard)),
+                    Handling::Normal,
+                    encode,
+                );
             }
         });
     }
@@ -136,28 +141,32 @@ impl contract::Pair for Pair {
         self.until(|| self.numbers.borrow_mut().pop_front())
     }
 
-    fn ask(&self, slot: u16, text: &str) -> contract::PendingResponse {
-        let (group, text) = (GroupId::of(SlotId(slot)), Bytes::from(text.to_owned()));
+    fn request(&self, raft_group: u16, text: &str) -> contract::PendingResponse {
+        let (group, text) = (GroupId::of(RaftGroupId(raft_group)), Bytes::from(text.to_owned()));
         let node = Node::default();
-        let answer = self.at_first(|| self.links.call(NodeId(2), &node, group, text));
+        let response = self.at_first(|| self.links.call(NodeId(2), &node, group, text));
         let executor = self.executor.clone();
         Box::new(move || {
-            let answer = executor.block_on(answer).ok()?;
-            Some(String::from_utf8(answer.to_vec()).unwrap())
+            let response = executor.block_on(response).ok()?;
+            Some(String::from_utf8(response.to_vec()).unwrap())
         })
     }
 
     /// Partitions the nodes for longer than the ping timeout.
     fn cut(&self) {
-        let wires = self.wires.clone();
+        let fabric = self.fabric.clone();
         for (from, to) in [(1, 2), (2, 1)] {
-            wires.set(NodeId(from), NodeId(to), Wire { is_cut: true, ..Wire::default() });
+            fabric.set(
+                NodeId(from),
+                NodeId(to),
+                NetworkPath { is_partitioned: true, ..NetworkPath::default() },
+            );
         }
         self.executor.block_on(async {
             self.executor.enter(WORLD, || {
                 spawn(async move {
                     sleep(Duration::from_secs(2)).await;
-                    wires.heal();
+                    fabric.heal();
                 });
             });
         });
@@ -169,10 +178,10 @@ fn pings_and_raft_overtake_buffered_envelopes() {
     let pair = Pair::start(0, Some(NARROW));
     pair.wait_for(true);
     pair.send(0, 0..2_000);
-    assert!(pair.ask(0, "urgent")().is_some());
+    assert!(pair.request(0, "urgent")().is_some());
     assert!(pair.numbers.borrow().len() < 10);
     pair.until(|| {
-        assert!(pair.ears.states.borrow().is_empty(), "the links were reset");
+        assert!(pair.recorder.states.borrow().is_empty(), "the links were reset");
         (pair.numbers.borrow().len() == 2_000).then_some(())
     });
     assert!(pair.executor.now_ns() >= 2_000_000_000);
@@ -183,7 +192,7 @@ fn overflow_resets_the_link_and_drops_its_buffer() {
     let pair = Pair::start(0, Some(NARROW));
     pair.wait_for(true);
     pair.send(0, 0..2_100);
-    assert_eq!(pair.ask(0, "lost")(), None);
+    assert_eq!(pair.request(0, "lost")(), None);
     pair.wait_for(true);
     assert!(pair.numbers.take().len() <= 1);
     pair.send(0, 5_000..5_001);
@@ -191,11 +200,11 @@ fn overflow_resets_the_link_and_drops_its_buffer() {
 }
 
 #[test]
-fn they_keep_what_links_promise() {
+fn simulated_links_satisfy_contract() {
     for seed in 0..20 {
         let capacity = (seed % 2 == 1).then_some(NARROW);
-        contract::keep_order(&Pair::start(seed, capacity));
-        contract::lose_only_the_end(&Pair::start(seed, capacity));
-        contract::answer_or_say_that_they_failed(&Pair::start(seed, capacity));
+        contract::check_ordering(&Pair::start(seed, capacity));
+        contract::check_no_gaps(&Pair::start(seed, capacity));
+        contract::check_requests(&Pair::start(seed, capacity));
     }
 }

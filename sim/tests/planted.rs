@@ -2,47 +2,48 @@
 //! `cargo xtask sim --planted 2000` covers all. Code changes can shift which seed detects a bug, so
 //! each search continues from the listed seed.
 
-use jindou_sim::{Case, Detail, first_to_find, planted::Planted, play};
+use jindou_sim::{Case, TraceLevel, first_to_find, planted::InjectedBug, run_case};
 
 /// Seeds to try per bug.
 const COUNT: u64 = 300;
 
 /// The first seed known to detect each bug.
-const FOUND: &[(Planted, u64)] = &[
-    (Planted::EntriesSwapped, 0),
-    (Planted::NoDedupe, 1),
-    (Planted::SnapshotLosesRow, 1),
-    (Planted::StaleReads, 1),
-    (Planted::AppliedTwice, 5),
-    (Planted::OutboxForgotten, 10),
-    (Planted::NumberAlone, 0),
-    (Planted::EventIdsCount, 0),
-    (Planted::CloseIgnored, 0),
-    (Planted::SnapshotIgnored, 0),
-    (Planted::ListsByTouch, 0),
-    (Planted::SeenOverlooked, 2),
-    (Planted::DeletionForgotten, 2),
-    (Planted::OriginalForgotten, 18),
-    (Planted::StatusForgotten, 0),
-    (Planted::TooLargeTaken, 5),
-    (Planted::UnackedUntold, 6),
+const FOUND: &[(InjectedBug, u64)] = &[
+    (InjectedBug::EntriesSwapped, 0),
+    (InjectedBug::NoDedupe, 1),
+    (InjectedBug::SnapshotLosesRow, 1),
+    (InjectedBug::StaleReads, 1),
+    (InjectedBug::AppliedTwice, 5),
+    (InjectedBug::OutboxForgotten, 10),
+    (InjectedBug::NumberAlone, 0),
+    (InjectedBug::EventIdsCount, 0),
+    (InjectedBug::CloseIgnored, 0),
+    (InjectedBug::SnapshotIgnored, 0),
+    (InjectedBug::ListsByTouch, 0),
+    (InjectedBug::SeenOverlooked, 2),
+    (InjectedBug::DeletionForgotten, 2),
+    (InjectedBug::OriginalForgotten, 18),
+    (InjectedBug::StatusForgotten, 0),
+    (InjectedBug::TooLargeTaken, 5),
+    (InjectedBug::UnackedUntold, 6),
 ];
 
 #[test]
 fn retransmission_loop_prevents_recovery() {
-    let mut cases = (0..30).map(|seed| Case::planted(seed, Planted::RetransmissionLoop));
+    let mut cases = (0..30).map(|seed| Case::with_bug(seed, InjectedBug::RetransmissionLoop));
     let found = cases.find(|case| {
-        let violations = play(case, Detail::None).violations;
+        let violations = run_case(case, TraceLevel::None).violations;
         violations.iter().any(|violation| violation.rule == "recovery")
     });
-    let control = found.map(|case| play(&Case { planted: None, ..case }, Detail::None).violations);
+    let control = found
+        .map(|case| run_case(&Case { injected_bug: None, ..case }, TraceLevel::None).violations);
     assert_eq!(control, Some(Vec::new()), "a case must fail with the fault and pass without it");
 }
 
 #[test]
-fn every_fault_that_is_put_in_is_found() {
-    for (planted, seed) in FOUND {
-        let found = first_to_find(*planted, *seed..seed + COUNT);
-        assert!(found.is_some(), "{planted:?} is not found by {COUNT} seeds from {seed} on");
+fn injected_bugs_are_detected() {
+    for (bug, seed) in FOUND {
+        let found = first_to_find(*bug, *seed..seed + COUNT);
+        assert!(found.is_some(), "{bug:?} is not found by {COUNT} seeds from {seed} on");
     }
 }

@@ -37,10 +37,14 @@ impl Recovery {
             self.kept.iter().filter(|slot| **slot != u16::MAX).count()
         )?;
         if !self.doubtful.is_empty() {
-            writeln!(out, "INCOMPLETE replicas, which may lack much data: {}", named(&self.doubtful))?;
+            writeln!(
+                out,
+                "INCOMPLETE replicas, which may lack much data: {}",
+                format_slots(&self.doubtful)
+            )?;
         }
         if !self.lost.is_empty() {
-            writeln!(out, "LOST, no local replica, now empty: {}", named(&self.lost))?;
+            writeln!(out, "LOST, no local replica, now empty: {}", format_slots(&self.lost))?;
         }
         writeln!(
             out,
@@ -50,7 +54,7 @@ impl Recovery {
 }
 
 /// Formats slot numbers; `u16::MAX` is the metadata group.
-fn named(slots: &[u16]) -> String {
+fn format_slots(slots: &[u16]) -> String {
     let name = |slot: &u16| match *slot {
         u16::MAX => "the metadata group".to_owned(),
         slot => format!("slot {slot}"),
@@ -108,16 +112,16 @@ impl Node {
 
 /// The replica and leader counts of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Share {
+pub(super) struct NodeLoad {
     /// Slots with a replica on the node, including learners.
-    pub(super) copies: usize,
+    pub(super) replicas: usize,
     /// Slots that it leads.
     pub(super) leads: usize,
 }
 
-impl fmt::Display for Share {
+impl fmt::Display for NodeLoad {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "holds {} slots, leads {}", self.copies, self.leads)
+        write!(f, "holds {} slots, leads {}", self.replicas, self.leads)
     }
 }
 
@@ -150,10 +154,10 @@ impl ClusterInfo {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    pub(super) fn share(&self, node: u64) -> Share {
+    pub(super) fn load_of(&self, node: u64) -> NodeLoad {
         let holds = |slot: &&Slot| slot.replicas.contains(&node) || slot.learners.contains(&node);
-        Share {
-            copies: self.slots.iter().filter(holds).count(),
+        NodeLoad {
+            replicas: self.slots.iter().filter(holds).count(),
             leads: self.slots.iter().filter(|slot| slot.leader == node).count(),
         }
     }
@@ -165,13 +169,13 @@ impl ClusterInfo {
 
     /// The replication factor, capped by the number of voting nodes (online or not) that are not
     /// leaving.
-    fn copies_wanted(&self) -> usize {
+    fn target_replicas(&self) -> usize {
         let may_hold = |node: &&Node| node.allow_vote && !node.is_leaving();
         self.slot_replica_count.min(self.nodes.iter().filter(may_hold).count())
     }
 
     /// The online nodes with an up-to-date replica of a slot.
-    fn live_copies(&self, slot: &Slot) -> impl Iterator<Item = u64> {
+    fn live_replicas(&self, slot: &Slot) -> impl Iterator<Item = u64> {
         let is_online = move |id: &u64| self.node(*id).is_some_and(|node| node.online);
         slot.replicas.iter().copied().filter(move |id| {
             is_online(id) && !slot.empty.contains(id) && !slot.lagging.contains(id)
@@ -180,12 +184,12 @@ impl ClusterInfo {
 
     /// The number of slots with too few live replicas.
     fn under_replicated(&self) -> usize {
-        let wanted = self.copies_wanted();
-        self.slots.iter().filter(|slot| self.live_copies(slot).count() < wanted).count()
+        let expected = self.target_replicas();
+        self.slots.iter().filter(|slot| self.live_replicas(slot).count() < expected).count()
     }
 
     /// The number of slots that lose quorum if the node stops.
-    pub(super) fn halted_without(&self, node: u64) -> usize {
+    pub(super) fn unavailable_without(&self, node: u64) -> usize {
         self.slots.iter().filter(|slot| self.needs(slot, node)).count()
     }
 
@@ -197,7 +201,7 @@ impl ClusterInfo {
     fn needs(&self, slot: &Slot, node: u64) -> bool {
         // Writes are rejected while the quorum needs a node that is at its disk reserve.
         let has_space = |id: u64| self.node(id).is_some_and(|other| !other.disk_low);
-        self.live_copies(slot).filter(|id| *id != node && has_space(*id)).count()
+        self.live_replicas(slot).filter(|id| *id != node && has_space(*id)).count()
             <= slot.replicas.len() / 2
     }
 
@@ -235,7 +239,7 @@ impl ClusterInfo {
             .or_else(|| self.unavailable())
             .or_else(|| {
                 self.describe("under-replicated", |slot| {
-                    self.live_copies(slot).count() < self.copies_wanted()
+                    self.live_replicas(slot).count() < self.target_replicas()
                 })
             })
             // The metadata group has permanent learners.
@@ -250,13 +254,13 @@ impl ClusterInfo {
     pub(super) fn tolerates_a_failure(&self) -> bool {
         self.nodes
             .iter()
-            .all(|node| self.halted_without(node.id) == 0 && !self.metadata_needs(node.id))
+            .all(|node| self.unavailable_without(node.id) == 0 && !self.metadata_needs(node.id))
     }
 
     /// Describes what a drain is waiting for; `None` once other nodes lead all slots. A leaderless
     /// slot may still elect the drained node.
     pub(super) fn left_to_drain(&self, node: u64) -> Option<String> {
-        let (leads, without) = (self.share(node).leads, self.without_leader().len());
+        let (leads, without) = (self.load_of(node).leads, self.without_leader().len());
         if (leads, without) == (0, 0) {
             let group = self.metadata.as_ref().filter(|group| [0, node].contains(&group.leader));
             return group.map(|_| "waiting for another node to lead the metadata group".to_owned());
@@ -278,7 +282,7 @@ impl ClusterInfo {
             ["NODE", "ADDRESS", "ONLINE", "STATUS", "SLOTS", "LEADS", "VERSION"].map(str::to_owned),
         ];
         for node in &self.nodes {
-            let share = self.share(node.id);
+            let share = self.load_of(node.id);
             let addr = if node.cluster_addr.is_empty() { "-" } else { &node.cluster_addr };
             rows.push([
                 node.id.to_string(),
@@ -286,7 +290,7 @@ impl ClusterInfo {
                 addr.escape_debug().to_string(),
                 if node.online { "yes" } else { "no" }.to_owned(),
                 node.status().to_owned(),
-                share.copies.to_string(),
+                share.replicas.to_string(),
                 share.leads.to_string(),
                 node.app_version.escape_debug().to_string(),
             ]);
@@ -305,12 +309,12 @@ impl ClusterInfo {
             "\n{} slots: {led} have a leader, {} under-replicated (fewer than {} live replicas), {} moving",
             self.slots.len(),
             self.under_replicated(),
-            self.copies_wanted(),
+            self.target_replicas(),
             self.moving().len(),
         )?;
         match self.moving() {
             moving if moving.is_empty() => Ok(()),
-            moving => writeln!(out, "moving: {}", named(&moving)),
+            moving => writeln!(out, "moving: {}", format_slots(&moving)),
         }
     }
 }

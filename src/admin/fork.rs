@@ -5,7 +5,7 @@ use std::{io::Write, time::Duration};
 use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 
-use super::{ClusterCommand, Server};
+use super::{AdminClient, ClusterCommand};
 
 /// The response of GET /cluster/node.
 #[derive(Deserialize)]
@@ -13,9 +13,9 @@ struct OwnNode {
     id: u16,
 }
 
-impl Server {
+impl AdminClient {
     pub(super) fn confirm(&self, node: u16, out: &mut dyn Write) -> anyhow::Result<()> {
-        self.ask("POST", &format!("/cluster/nodes/{node}/confirm"), "{}")?;
+        self.request("POST", &format!("/cluster/nodes/{node}/confirm"), "{}")?;
         Ok(writeln!(out, "node {node} treats its data directory as current and joins its peers")?)
     }
 
@@ -26,7 +26,7 @@ impl Server {
         out: &mut dyn Write,
         interval: Duration,
     ) -> anyhow::Result<()> {
-        let OwnNode { id } = serde_json::from_str(&self.ask("GET", "/cluster/node", "")?)
+        let OwnNode { id } = serde_json::from_str(&self.request("GET", "/cluster/node", "")?)
             .context("GET /cluster/node: invalid response")?;
         ensure!(id == keep, "this is node {id}: run the command on node {keep}, or use --server");
         let info = self.cluster_info()?;
@@ -43,10 +43,10 @@ impl Server {
                 "this side has no quorum, and node {keep} does not hold every slot. `jindou cluster recover {keep}` \
                  keeps its slots and loses the others"
             );
-            return self.carry_out(&ClusterCommand::Recover { node: keep }, out, interval);
+            return self.execute(&ClusterCommand::Recover { node: keep }, out, interval);
         }
         for node in &info.diverged {
-            self.carry_out(&ClusterCommand::Remove { node: *node, no_wait: false }, out, interval)?;
+            self.execute(&ClusterCommand::Remove { node: *node, no_wait: false }, out, interval)?;
         }
         Ok(writeln!(
             out,

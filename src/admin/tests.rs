@@ -8,20 +8,20 @@ use super::*;
 use crate::config::tests::config;
 
 /// Serves the given responses, one per connection. The thread returns the raw requests.
-fn scripted(answers: Vec<(u16, String)>) -> (Server, JoinHandle<Vec<String>>) {
+fn mock_server(responses: Vec<(u16, String)>) -> (AdminClient, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let served = std::thread::spawn(move || {
-        let answer = |(status, body): (u16, String)| {
+        let response = |(status, body): (u16, String)| {
             let (mut socket, _) = listener.accept().unwrap();
             let request = read(&mut socket);
             let head = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n", body.len());
             socket.write_all((head + &body).as_bytes()).unwrap();
             request
         };
-        answers.into_iter().map(answer).collect()
+        responses.into_iter().map(response).collect()
     });
-    (Server { url, token: Some("sec-ret".to_owned()) }, served)
+    (AdminClient { url, token: Some("sec-ret".to_owned()) }, served)
 }
 
 fn read(socket: &mut TcpStream) -> String {
@@ -41,13 +41,13 @@ fn read(socket: &mut TcpStream) -> String {
 }
 
 /// Returns a command's output, its result and the requests it sent.
-fn play(
+fn run_command(
     command: &ClusterCommand,
-    answers: impl IntoIterator<Item = (u16, String)>,
+    responses: impl IntoIterator<Item = (u16, String)>,
 ) -> (String, Result<(), String>, Vec<String>) {
-    let (server, served) = scripted(answers.into_iter().collect());
+    let (server, served) = mock_server(responses.into_iter().collect());
     let mut out = Vec::new();
-    let outcome = server.carry_out(command, &mut out, Duration::from_millis(1));
+    let outcome = server.execute(command, &mut out, Duration::from_millis(1));
     let outcome = outcome.map_err(|error| format!("{error:#}"));
     (String::from_utf8(out).unwrap(), outcome, served.join().unwrap())
 }
@@ -56,7 +56,7 @@ fn ok() -> (u16, String) {
     (200, r#"{"status":200}"#.to_owned())
 }
 
-fn refused(text: &str) -> (u16, String) {
+fn rejected(text: &str) -> (u16, String) {
     (400, format!(r#"{{"msg":"{text}","status":400}}"#))
 }
 
@@ -83,8 +83,8 @@ const LED: &str = r#"{"leader":1001,"term":1,"replicas":[1001,1002,1003]},
     {"id":1,"leader":1002,"replicas":[1002,1001,1003]},{"id":2,"leader":1003,"replicas":[1003,1001,1002]}"#;
 
 #[test]
-fn status_is_a_table_and_a_summary() {
-    let (out, outcome, asked) = play(&ClusterCommand::Status, [info(Some(3), LED)]);
+fn status_prints_table_and_summary() {
+    let (out, outcome, requests) = run_command(&ClusterCommand::Status, [info(Some(3), LED)]);
     assert_eq!(outcome, Ok(()));
     assert_eq!(
         out,
@@ -97,37 +97,40 @@ NODE  ADDRESS         ONLINE  STATUS   SLOTS  LEADS  VERSION
 3 slots: 3 have a leader, 0 under-replicated (fewer than 3 live replicas), 0 moving
 "
     );
-    let (head, body) = asked[0].split_once("\r\n\r\n").unwrap();
+    let (head, body) = requests[0].split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("GET /cluster/info HTTP/1.1\r\n"), "{head}");
     assert!(head.contains("\r\ntoken: sec-ret"), "{head}");
     assert_eq!(body, "");
 }
 
 #[test]
-fn status_names_whom_a_new_node_waits_for() {
+fn status_lists_peers_awaited_by_new_node() {
     let health = (500, r#"{"message":"no slots: waiting for node 2","status":"error"}"#.to_owned());
-    let answers = [refused("this node belongs to no cluster yet"), health];
-    let (_, outcome, asked) = play(&ClusterCommand::Status, answers);
+    let responses = [rejected("this node belongs to no cluster yet"), health];
+    let (_, outcome, requests) = run_command(&ClusterCommand::Status, responses);
     assert!(outcome.unwrap_err().ends_with("no cluster yet: no slots: waiting for node 2"));
-    assert!(asked[1].starts_with("GET /health ") && !asked[1].contains("sec-ret"), "{asked:?}");
+    assert!(
+        requests[1].starts_with("GET /health ") && !requests[1].contains("sec-ret"),
+        "{requests:?}"
+    );
 }
 
 #[test]
-fn a_copy_that_is_lost_does_not_count() {
+fn empty_replica_counts_as_under_replicated() {
     let slots = r#"{"leader":1001,"replicas":[1001,1002,1003],"empty":[1002]}"#;
-    let (out, _, _) = play(&ClusterCommand::Status, [info(Some(3), slots)]);
+    let (out, _, _) = run_command(&ClusterCommand::Status, [info(Some(3), slots)]);
     assert!(out.contains("1 slots: 1 have a leader, 1 under-replicated"), "{out}");
 }
 
 #[test]
-fn a_slot_without_a_leader_makes_status_fail() {
+fn status_fails_on_leaderless_slot() {
     let body = r#"{"slotReplicaCount":3,
         "nodes":[{"id":1001,"clusterAddr":"a\u001b[2J:1","online":true,"allowVote":true,"status":3},
             {"id":1002,"allowVote":true,"status":4,"online":true},{"id":1003,"allowVote":true,"status":2},
             {"id":1004,"online":true,"status":3},{"id":1005,"status":9,"new":[]}],
         "slots":[{"replicas":[1001,1003]},{"id":1,"leader":1001,"replicas":[1001,1002],"learners":[1003]},
             {"id":2,"leader":1002,"replicas":[1002],"changing":true}],"unknown":1}"#;
-    let (out, outcome, _) = play(&ClusterCommand::Status, [(200, body.to_owned())]);
+    let (out, outcome, _) = run_command(&ClusterCommand::Status, [(200, body.to_owned())]);
     assert_eq!(outcome, Err("slots without a leader (1): 0".to_owned()));
     assert_eq!(
         out,
@@ -144,7 +147,7 @@ moving: slot 1, slot 2
 "
     );
     let slots: Vec<_> = (0..30).map(|id| format!(r#"{{"id":{id}}}"#)).collect();
-    let (_, outcome, _) = play(&ClusterCommand::Status, [info(Some(3), &slots.join(","))]);
+    let (_, outcome, _) = run_command(&ClusterCommand::Status, [info(Some(3), &slots.join(","))]);
     let text = outcome.unwrap_err();
     assert!(
         text.starts_with("slots without a leader (30): 0, 1,") && text.ends_with("19, …"),
@@ -173,14 +176,14 @@ fn changes_are_posted() {
             r#"{"addr":"\"h:1"}"#,
         ),
     ] {
-        let (out, outcome, asked) = play(&command, [ok()]);
+        let (out, outcome, requests) = run_command(&command, [ok()]);
         assert_eq!(outcome, Ok(()), "{command:?}");
         assert_eq!(out.lines().count(), 1, "{out}");
-        let (head, sent) = asked[0].split_once("\r\n\r\n").unwrap();
+        let (head, sent) = requests[0].split_once("\r\n\r\n").unwrap();
         assert_eq!((head.lines().next(), sent), (Some(line), body));
         assert!(head.contains("\r\ntoken: sec-ret"), "{head}");
 
-        let (out, outcome, _) = play(&command, [refused("slot \\u001b not found")]);
+        let (out, outcome, _) = run_command(&command, [rejected("slot \\u001b not found")]);
         assert_eq!(
             (out.as_str(), outcome),
             ("", Err("request rejected: slot \\u{1b} not found".to_owned()))
@@ -189,10 +192,10 @@ fn changes_are_posted() {
 }
 
 #[test]
-fn a_drained_node_is_watched_until_others_lead() {
+fn drain_waits_for_leadership_transfer() {
     let command = ClusterCommand::Drain { node: 1002 };
     let by = |leader: &str| LED.replace(r#""leader":1002"#, &format!(r#""leader":{leader}"#));
-    let answers = [
+    let responses = [
         ok(),
         // The contacted node may learn of the drain late.
         info(Some(3), LED),
@@ -202,9 +205,9 @@ fn a_drained_node_is_watched_until_others_lead() {
         info(Some(5), &by("0")),
         info(Some(5), &by("1003")),
     ];
-    let (out, outcome, asked) = play(&command, answers);
-    assert_eq!((outcome, asked.len()), (Ok(()), 6));
-    assert!(asked[0].starts_with("POST /cluster/nodes/1002/drain HTTP/1.1"), "{asked:?}");
+    let (out, outcome, requests) = run_command(&command, responses);
+    assert_eq!((outcome, requests.len()), (Ok(()), 6));
+    assert!(requests[0].starts_with("POST /cluster/nodes/1002/drain HTTP/1.1"), "{requests:?}");
     assert_eq!(
         out,
         "\
@@ -213,23 +216,24 @@ node 1002 still leads 0 slots, 1 have no leader
 node 1002 is drained and may be stopped; undo with `jindou cluster resume 1002`
 "
     );
-    let (_, outcome, _) = play(&command, [ok(), info(Some(5), LED), info(Some(3), LED)]);
+    let (_, outcome, _) = run_command(&command, [ok(), info(Some(5), LED), info(Some(3), LED)]);
     assert!(outcome.unwrap_err().starts_with("node 1002 is no longer drained"));
 }
 
 #[test]
-fn a_drained_node_that_others_need_must_not_be_stopped() {
+fn drain_fails_if_stopping_loses_quorum() {
     let slots = r#"{"leader":1001,"replicas":[1001,1002]},{"id":1,"leader":1001,"replicas":[1001,1002,1003]},
         {"id":2,"leader":1003,"replicas":[1001,1002,1003],"empty":[1001]}"#;
     let command = ClusterCommand::Drain { node: 1002 };
-    let (out, outcome, _) = play(&command, [ok(), info(Some(5), slots)]);
-    let wanted = "node 1002 is drained; do not stop it: 2 slots would lose quorum and reject writes";
-    assert_eq!((out.as_str(), outcome), ("", Err(wanted.to_owned())));
+    let (out, outcome, _) = run_command(&command, [ok(), info(Some(5), slots)]);
+    let expected =
+        "node 1002 is drained; do not stop it: 2 slots would lose quorum and reject writes";
+    assert_eq!((out.as_str(), outcome), ("", Err(expected.to_owned())));
     // Another node is already offline.
     let (status, body) = info(Some(5), r#"{"leader":1001,"replicas":[1001,1002,1003]}"#);
-    let away = body.replacen(r#""online":true"#, r#""online":false"#, 1);
-    assert_ne!(away, body);
-    let (_, outcome, _) = play(&command, [ok(), (status, away)]);
+    let offline = body.replacen(r#""online":true"#, r#""online":false"#, 1);
+    assert_ne!(offline, body);
+    let (_, outcome, _) = run_command(&command, [ok(), (status, offline)]);
     assert!(outcome.unwrap_err().contains("do not stop it: 1 slots"));
 }
 
@@ -242,16 +246,16 @@ fn with_metadata(fields: &str) -> (u16, String) {
 
 #[test]
 fn drain_and_status_consider_the_metadata_group() {
-    let answers = [
+    let responses = [
         ok(),
         with_metadata(r#""leader":1002"#),
         with_metadata(r#""leader":1001,"lagging":[1003]"#),
     ];
-    let (out, outcome, _) = play(&ClusterCommand::Drain { node: 1002 }, answers);
+    let (out, outcome, _) = run_command(&ClusterCommand::Drain { node: 1002 }, responses);
     assert_eq!(out, "waiting for another node to lead the metadata group\n");
     assert!(outcome.unwrap_err().ends_with("the metadata group would lose its quorum"));
     let (_, outcome, _) =
-        play(&ClusterCommand::Status, [with_metadata(r#""leader":1001,"stalled":true"#)]);
+        run_command(&ClusterCommand::Status, [with_metadata(r#""leader":1001,"stalled":true"#)]);
     assert_eq!(outcome.unwrap_err(), "the metadata group is unavailable");
 }
 
@@ -259,15 +263,15 @@ fn drain_and_status_consider_the_metadata_group() {
 fn wait_returns_only_with_full_redundancy() {
     let wait = |timeout| ClusterCommand::Wait { stable: 0, timeout };
     let lagging = || with_metadata(r#""leader":1001,"lagging":[1003]"#);
-    let answers = [
-        refused("starting"),
-        refused("starting"),
+    let responses = [
+        rejected("starting"),
+        rejected("starting"),
         lagging(),
         with_metadata(r#""leader":1001,"learners":[1004]"#),
     ];
-    let (out, outcome, _) = play(&wait(60), answers);
+    let (out, outcome, _) = run_command(&wait(60), responses);
     assert_eq!((out.lines().count(), outcome), (3, Ok(())), "{out}");
-    let error = |timeout, answers: Vec<_>| play(&wait(timeout), answers).1.unwrap_err();
+    let error = |timeout, responses: Vec<_>| run_command(&wait(timeout), responses).1.unwrap_err();
     assert_eq!(error(0, vec![lagging()]), "timed out: the metadata group is under-replicated");
     assert!(error(60, vec![(401, String::new()); 2]).contains("token"));
     let two = info(None, r#"{"leader":1001,"replicas":[1001,1003]}"#);
@@ -278,20 +282,20 @@ fn wait_returns_only_with_full_redundancy() {
 fn no_other_node_may_stop_while_one_is_at_its_disk_reserve() {
     let (status, body) = with_metadata(r#""leader":1001"#);
     let low = || (status, body.replacen(r#""online""#, r#""diskLow":true,"online""#, 1));
-    let (_, outcome, _) = play(&ClusterCommand::Wait { stable: 0, timeout: 0 }, [low()]);
+    let (_, outcome, _) = run_command(&ClusterCommand::Wait { stable: 0, timeout: 0 }, [low()]);
     assert_eq!(outcome.unwrap_err(), "timed out: node 1001 has reached its disk reserve");
-    assert!(play(&ClusterCommand::Status, [low()]).1.unwrap_err().contains("disk reserve"));
-    let (_, outcome, _) = play(&ClusterCommand::Drain { node: 1002 }, [ok(), low()]);
+    assert!(run_command(&ClusterCommand::Status, [low()]).1.unwrap_err().contains("disk reserve"));
+    let (_, outcome, _) = run_command(&ClusterCommand::Drain { node: 1002 }, [ok(), low()]);
     assert!(outcome.unwrap_err().contains("do not stop it"));
 }
 
 #[test]
-fn a_removal_is_watched_until_the_node_is_gone() {
+fn remove_waits_for_completion() {
     let command = ClusterCommand::Remove { node: 1002, no_wait: false };
     let fewer = r#"{"leader":1001,"replicas":[1001,1003]},{"id":1,"leader":1001,"replicas":[1001,1003]},
         {"id":2,"leader":1003,"replicas":[1003,1001,1002]}"#;
     let down = || (502, "gone".to_owned());
-    let answers = [
+    let responses = [
         ok(),
         // The contacted node may learn of the removal late.
         info(Some(3), LED),
@@ -301,7 +305,7 @@ fn a_removal_is_watched_until_the_node_is_gone() {
         info(Some(4), fewer),
         info(None, fewer),
     ];
-    let (out, outcome, asked) = play(&command, answers);
+    let (out, outcome, requests) = run_command(&command, responses);
     assert_eq!(outcome, Ok(()));
     let lines: Vec<_> = out.lines().skip(1).collect();
     assert_eq!(
@@ -312,48 +316,52 @@ fn a_removal_is_watched_until_the_node_is_gone() {
             "node 1002 was removed and can be stopped",
         ]
     );
-    assert_eq!(asked.len(), 7);
+    assert_eq!(requests.len(), 7);
 
-    let (out, outcome, _) = play(&command, [ok(), info(Some(4), LED), info(Some(3), LED)]);
+    let (out, outcome, _) = run_command(&command, [ok(), info(Some(4), LED), info(Some(3), LED)]);
     assert_eq!(outcome, Err("the removal of node 1002 was cancelled".to_owned()));
     assert!(out.contains("keep 1002"), "{out}");
 
-    let answers = std::iter::once(ok()).chain((0..=FAILURES_MAX).map(|_| down()));
-    let (_, outcome, _) = play(&command, answers);
+    let responses = std::iter::once(ok()).chain((0..=FAILURES_MAX).map(|_| down()));
+    let (_, outcome, _) = run_command(&command, responses);
     let text = outcome.unwrap_err();
     assert!(text.starts_with("the removal continues") && text.ends_with("returned 502"), "{text}");
 
-    let (out, outcome, _) = play(&command, [refused("node not found")]);
+    let (out, outcome, _) = run_command(&command, [rejected("node not found")]);
     assert_eq!((out.as_str(), outcome), ("", Err("request rejected: node not found".to_owned())));
 }
 
 #[test]
-fn other_answers_are_explained() {
-    for (status, body, wanted) in [
+fn error_responses_are_explained() {
+    for (status, body, expected) in [
         (401, "", "the server requires its manager token"),
         (403, r#"{"msg":"没有权限","status":403}"#, "its own machine"),
         (404, "404 page not found", "has no /cluster/info"),
-        (501, r#"{"msg":"not implemented yet","status":501}"#, "request rejected: not implemented yet"),
+        (
+            501,
+            r#"{"msg":"not implemented yet","status":501}"#,
+            "request rejected: not implemented yet",
+        ),
         (500, "", "GET /cluster/info returned 500"),
         (200, "<html>", "invalid response"),
         (200, "[1,[{}]]", "no nodes or no slots"),
         (200, "{}", "no nodes or no slots"),
         (200, r#"{"nodes":[{"id":1}]}"#, "no nodes or no slots"),
     ] {
-        let (out, outcome, _) = play(&ClusterCommand::Status, [(status, body.to_owned())]);
+        let (out, outcome, _) = run_command(&ClusterCommand::Status, [(status, body.to_owned())]);
         let text = outcome.unwrap_err();
-        assert!(text.contains(wanted), "{status}: {text}");
+        assert!(text.contains(expected), "{status}: {text}");
         assert_eq!(out, "");
     }
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let server = Server { url: format!("127.0.0.1:{port}"), token: None };
-    let outcome = server.carry_out(&ClusterCommand::Status, &mut Vec::new(), Duration::ZERO);
+    let server = AdminClient { url: format!("127.0.0.1:{port}"), token: None };
+    let outcome = server.execute(&ClusterCommand::Status, &mut Vec::new(), Duration::ZERO);
     let text = format!("{:#}", outcome.unwrap_err());
     assert!(text.contains("--server") && text.contains("refused"), "{text}");
 }
 
 #[test]
-fn the_server_is_the_one_of_the_settings() {
+fn server_defaults_to_local_config() {
     let args = |server: Option<&str>, token: Option<&str>| ClusterArgs {
         server: server.map(str::to_owned),
         token: token.map(str::to_owned),
@@ -361,7 +369,8 @@ fn the_server_is_the_one_of_the_settings() {
     };
     let with = |file: &'static str, token: Option<&str>, variable: Option<&str>| {
         let variable = variable.map(str::to_owned);
-        let server = Server::find(&args(None, token), variable, || Ok(config(file, &[]))).unwrap();
+        let server =
+            AdminClient::resolve(&args(None, token), variable, || Ok(config(file, &[]))).unwrap();
         (server.url, server.token)
     };
     let found = |url: &str, token: Option<&str>| (url.to_owned(), token.map(str::to_owned));
@@ -374,18 +383,19 @@ fn the_server_is_the_one_of_the_settings() {
     assert_eq!(with("httpAddr: 10.0.0.1:80", None, None), found("http://10.0.0.1:80", None));
     assert_eq!(with("httpAddr: '[::]:81'", None, None), found("http://[::1]:81", None));
 
-    let unread = || bail!("the configuration must not be read with --server");
-    let server = Server::find(&args(Some("http://far:1"), None), None, unread).unwrap();
-    assert_eq!(server, Server { url: "http://far:1".to_owned(), token: None });
-    let error = Server::find(&args(None, None), None, || bail!("broken")).unwrap_err();
+    let must_not_load = || bail!("the configuration must not be read with --server");
+    let server =
+        AdminClient::resolve(&args(Some("http://far:1"), None), None, must_not_load).unwrap();
+    assert_eq!(server, AdminClient { url: "http://far:1".to_owned(), token: None });
+    let error = AdminClient::resolve(&args(None, None), None, || bail!("broken")).unwrap_err();
     assert!(format!("{error:#}").contains("--server") && format!("{error:#}").contains("broken"));
 }
 
 #[test]
-fn help_says_what_to_type() {
+fn help_lists_commands_and_arguments() {
     use clap::Parser as _;
 
-    for (line, wanted) in [
+    for (line, expected) in [
         (
             &["cluster", "--help"][..],
             &["status", "replace", "--server", "--token", "Examples:"][..],
@@ -396,7 +406,7 @@ fn help_says_what_to_type() {
     ] {
         let args = std::iter::once("jindou").chain(line.iter().copied());
         let text = crate::cli::Cli::try_parse_from(args).unwrap_err().to_string();
-        for word in wanted {
+        for word in expected {
             assert!(text.contains(word), "{word} in {text}");
         }
     }

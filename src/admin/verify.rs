@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io::Write, time::Duration};
 use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 
-use super::Server;
+use super::AdminClient;
 
 /// The slot number of the metadata group.
 const METADATA: u16 = u16::MAX;
@@ -80,7 +80,7 @@ fn name(slots: &[u16]) -> String {
     }
 }
 
-impl Server {
+impl AdminClient {
     pub(super) fn verify(
         &self,
         only: Option<u16>,
@@ -105,7 +105,7 @@ impl Server {
     fn verify_slot(&self, slot: u16, backoff: Duration) -> anyhow::Result<Report> {
         let (path, mut attempts) = (format!("/cluster/slots/{slot}/verify"), 1);
         loop {
-            match self.ask("POST", &path, "{}") {
+            match self.request("POST", &path, "{}") {
                 Ok(text) => {
                     let report: Report = serde_json::from_str(&text).context("invalid response")?;
                     // The server has waited before it reports that the comparison is still running.

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 
-use super::Server;
+use super::AdminClient;
 
-impl Server {
+impl AdminClient {
     /// Polls until the cluster has had its full redundancy for `stable`. The server itself may still be starting.
     pub(super) fn wait_until_stable(
         &self,
@@ -50,7 +50,7 @@ impl Server {
 
     fn denies_access(&self) -> bool {
         matches!(
-            self.api(self.token.as_deref()).ask("GET", "/cluster/info", ""),
+            self.api(self.token.as_deref()).request("GET", "/cluster/info", ""),
             Ok((401 | 403 | 404, _))
         )
     }

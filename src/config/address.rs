@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 
 /// The address format that a setting expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum AddressFormat {
     /// A host without a port.
     Host,
     /// `host:port`.
@@ -17,16 +17,16 @@ pub(super) enum Form {
 /// A normalized address and the corrections applied. Corrections never quote the address: URLs may
 /// contain tokens.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Mended {
+pub(super) struct Normalized {
     pub(super) text: String,
-    pub(super) done: Vec<&'static str>,
+    pub(super) corrections: Vec<&'static str>,
 }
 
 /// The host of an unusable address, and the reason.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unreachable {
+pub(super) struct InvalidAddress {
     pub(super) host: String,
-    pub(super) why: &'static str,
+    pub(super) reason: &'static str,
 }
 
 const QUOTES: &[char] =
@@ -34,16 +34,16 @@ const QUOTES: &[char] =
 const PLACEHOLDER: &str = "unfilled placeholder";
 
 /// Validates and normalizes an address.
-pub(super) fn read(written: &str, form: Form) -> Result<Mended, Unreachable> {
-    let mut done = Vec::new();
-    let trimmed = written.trim();
+pub(super) fn normalize(input: &str, form: AddressFormat) -> Result<Normalized, InvalidAddress> {
+    let mut corrections = Vec::new();
+    let trimmed = input.trim();
     let mut text = trimmed.trim_matches(QUOTES).trim().to_owned();
     if text != trimmed {
-        done.push("removed the surrounding quotes");
+        corrections.push("removed the surrounding quotes");
     }
     if text.contains(['：', '／']) {
         text = text.replace('：', ":").replace('／', "/");
-        done.push("replaced full-width punctuation with ASCII");
+        corrections.push("replaced full-width punctuation with ASCII");
     }
     let (scheme, rest) = match text.split_once("://") {
         Some((scheme, rest)) => (Some(scheme.to_ascii_lowercase()), rest),
@@ -52,32 +52,32 @@ pub(super) fn read(written: &str, form: Form) -> Result<Mended, Unreachable> {
     let cut = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let (authority, path) = rest.split_at(cut);
     let (host, port) = split(authority.rsplit_once('@').map_or(authority, |(_, at)| at));
-    if let Some(why) = why_unreachable(host, port) {
-        return Err(Unreachable { host: host.to_owned(), why });
+    if let Some(reason) = invalid_reason(host, port) {
+        return Err(InvalidAddress { host: host.to_owned(), reason });
     }
-    if has_stand_in(host) {
-        done.push("the host looks like a placeholder; using it unchanged");
+    if contains_placeholder(host) {
+        corrections.push("the host looks like a placeholder; using it unchanged");
     }
     let text = match form {
-        Form::Host => host.to_owned(),
-        Form::HostPort if port.is_none() => {
-            return Err(Unreachable { host: host.to_owned(), why: "the port is missing" });
+        AddressFormat::Host => host.to_owned(),
+        AddressFormat::HostPort if port.is_none() => {
+            return Err(InvalidAddress { host: host.to_owned(), reason: "the port is missing" });
         }
-        Form::HostPort => authority.to_owned(),
-        Form::Url(usual) => {
-            let scheme = match (scheme.as_deref(), usual) {
+        AddressFormat::HostPort => authority.to_owned(),
+        AddressFormat::Url(default_scheme) => {
+            let scheme = match (scheme.as_deref(), default_scheme) {
                 (Some("http"), "ws") => "ws",
                 (Some("https"), "ws" | "wss") => "wss",
                 (Some(scheme), _) => scheme,
                 (None, _) => {
-                    done.push("added the missing scheme");
-                    usual
+                    corrections.push("added the missing scheme");
+                    default_scheme
                 }
             };
             format!("{scheme}://{authority}{path}")
         }
     };
-    Ok(Mended { text, done })
+    Ok(Normalized { text, corrections })
 }
 
 /// Splits `host:port` or `[v6]:port`; the port is optional.
@@ -92,11 +92,11 @@ fn split(authority: &str) -> (&str, Option<&str>) {
     }
 }
 
-fn why_unreachable(host: &str, port: Option<&str>) -> Option<&'static str> {
+fn invalid_reason(host: &str, port: Option<&str>) -> Option<&'static str> {
     if host.is_empty() {
         return Some("the host is missing");
     }
-    if host.contains(['<', '>', '{', '}', '$', '%']) || is_stand_in(host) {
+    if host.contains(['<', '>', '{', '}', '$', '%']) || is_placeholder(host) {
         return Some(PLACEHOLDER);
     }
     if host.parse::<Ipv6Addr>().is_ok_and(|ip| ip.is_unspecified()) || host == "0.0.0.0" {
@@ -114,19 +114,19 @@ fn why_unreachable(host: &str, port: Option<&str>) -> Option<&'static str> {
 
 /// Whether a host is a placeholder from an example: `your-server-ip`, `xxx.xxx.xxx.xxx`,
 /// `SERVER_IP` or Chinese text. A dotted name may be a real domain, whatever words it contains.
-fn is_stand_in(host: &str) -> bool {
+fn is_placeholder(host: &str) -> bool {
     if host.contains('.') {
         return is_masked(host);
     }
     let is_variable = host.contains('_') && !host.contains(|c: char| c.is_ascii_lowercase());
     !host.is_ascii()
         || (is_variable && host.contains(|c: char| c.is_ascii_uppercase()))
-        || has_stand_in(host)
+        || contains_placeholder(host)
         || host.eq_ignore_ascii_case("ip")
 }
 
 /// Whether the host contains a typical placeholder word.
-fn has_stand_in(host: &str) -> bool {
+fn contains_placeholder(host: &str) -> bool {
     let mut words = host.split(['.', '-', '_', ' ']);
     words.any(|word| word.eq_ignore_ascii_case("your") || (word.len() > 1 && is_x(word)))
 }
@@ -151,35 +151,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_certain_is_mended() {
-        for (written, form, wanted) in [
-            ("1.2.3.4:5100", Form::HostPort, "1.2.3.4:5100"),
-            ("\"1.2.3.4:5100\"", Form::HostPort, "1.2.3.4:5100"),
-            ("tcp://im.example.com:5100/", Form::HostPort, "im.example.com:5100"),
-            ("“im.example.com：5100”", Form::HostPort, "im.example.com:5100"),
-            ("[2001:db8::1]:5100", Form::HostPort, "[2001:db8::1]:5100"),
-            ("im.example.com:5200", Form::Url("ws"), "ws://im.example.com:5200"),
-            ("'ws://im.example.com:5200'", Form::Url("ws"), "ws://im.example.com:5200"),
-            ("https://im.example.com/ws", Form::Url("ws"), "wss://im.example.com/ws"),
+    fn corrects_unambiguous_mistakes() {
+        for (input, form, expected) in [
+            ("1.2.3.4:5100", AddressFormat::HostPort, "1.2.3.4:5100"),
+            ("\"1.2.3.4:5100\"", AddressFormat::HostPort, "1.2.3.4:5100"),
+            ("tcp://im.example.com:5100/", AddressFormat::HostPort, "im.example.com:5100"),
+            ("“im.example.com：5100”", AddressFormat::HostPort, "im.example.com:5100"),
+            ("[2001:db8::1]:5100", AddressFormat::HostPort, "[2001:db8::1]:5100"),
+            ("im.example.com:5200", AddressFormat::Url("ws"), "ws://im.example.com:5200"),
+            ("'ws://im.example.com:5200'", AddressFormat::Url("ws"), "ws://im.example.com:5200"),
+            ("https://im.example.com/ws", AddressFormat::Url("ws"), "wss://im.example.com/ws"),
             (
                 "back-end:8090/v1/webhook?a=b",
-                Form::Url("http"),
+                AddressFormat::Url("http"),
                 "http://back-end:8090/v1/webhook?a=b",
             ),
-            ("https://u:p@h/x", Form::Url("http"), "https://u:p@h/x"),
-            ("http://1.2.3.4", Form::Host, "1.2.3.4"),
-            ("2001:db8::1", Form::Host, "2001:db8::1"),
-            ("消息.中国", Form::Host, "消息.中国"),
+            ("https://u:p@h/x", AddressFormat::Url("http"), "https://u:p@h/x"),
+            ("http://1.2.3.4", AddressFormat::Host, "1.2.3.4"),
+            ("2001:db8::1", AddressFormat::Host, "2001:db8::1"),
+            ("消息.中国", AddressFormat::Host, "消息.中国"),
         ] {
-            assert_eq!(read(written, form).unwrap().text, wanted, "{written}");
+            assert_eq!(normalize(input, form).unwrap().text, expected, "{input}");
         }
-        let done = |written| read(written, Form::Url("http")).unwrap().done.len();
-        assert_eq!((done("http://a:1"), done("a:1"), done("\"a:1\"")), (0, 1, 2));
+        let corrections =
+            |input| normalize(input, AddressFormat::Url("http")).unwrap().corrections.len();
+        assert_eq!(
+            (corrections("http://a:1"), corrections("a:1"), corrections("\"a:1\"")),
+            (0, 1, 2)
+        );
     }
 
     #[test]
-    fn what_nobody_can_be_reached_at_is_told() {
-        for written in [
+    fn rejects_unusable_addresses() {
+        for input in [
             "<your-ip>:5100",
             "${EXTERNAL_IP}:5100",
             "$IP:5100",
@@ -198,15 +202,18 @@ mod tests {
             "1.2.3.4:port",
             "1.2.3.4 :5100",
         ] {
-            assert!(read(written, Form::HostPort).is_err(), "{written}");
+            assert!(normalize(input, AddressFormat::HostPort).is_err(), "{input}");
         }
         for real in ["xxl-job:80", "my_host:80", "yourself.io:80", "X-1:80", "h:80"] {
-            assert!(read(real, Form::HostPort).is_ok(), "{real}");
+            assert!(normalize(real, AddressFormat::HostPort).is_ok(), "{real}");
         }
         for real in ["static.1.2.3.4.clients.your-server.de", "chat.example.xxx", "im.your.org"] {
-            let read = read(&format!("wss://{real}:5210"), Form::Url("wss")).unwrap();
-            assert_eq!((read.text, read.done.len()), (format!("wss://{real}:5210"), 1));
+            let read = normalize(&format!("wss://{real}:5210"), AddressFormat::Url("wss")).unwrap();
+            assert_eq!((read.text, read.corrections.len()), (format!("wss://{real}:5210"), 1));
         }
-        assert_eq!(read("ws://<ip>:1", Form::Url("ws")).unwrap_err().why, PLACEHOLDER);
+        assert_eq!(
+            normalize("ws://<ip>:1", AddressFormat::Url("ws")).unwrap_err().reason,
+            PLACEHOLDER
+        );
     }
 }

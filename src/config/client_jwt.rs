@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::ConfigError;
 use super::keys;
 use super::reader::Reader;
-use super::secret::without_secrets;
+use super::secret::redact_url;
 
 /// Validation rules for client JWTs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct ClientJwt {
     pub issuer: Option<String>,
     /// Required audience; `None` accepts only tokens without one.
     pub audience: Option<String>,
-    pub claims: Claims,
+    pub claims: ClaimNames,
 }
 
 /// The location of the verification keys.
@@ -30,14 +30,14 @@ pub enum KeySource {
 
 /// The names of the claims that describe a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claims {
+pub struct ClaimNames {
     pub uid: String,
     pub device_flag: String,
     pub device_level: String,
     pub expiry: String,
 }
 
-impl Default for Claims {
+impl Default for ClaimNames {
     fn default() -> Self {
         let [uid, device_flag, device_level, expiry] =
             [&keys::JWT_UID, &keys::JWT_FLAG, &keys::JWT_LEVEL, &keys::JWT_EXPIRY]
@@ -49,28 +49,32 @@ impl Default for Claims {
 impl ClientJwt {
     /// Returns `None` if only stored tokens are accepted.
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let claims = Claims {
-            uid: reader.text(&keys::JWT_UID),
-            device_flag: reader.text(&keys::JWT_FLAG),
-            device_level: reader.text(&keys::JWT_LEVEL),
-            expiry: reader.text(&keys::JWT_EXPIRY),
+        let claims = ClaimNames {
+            uid: reader.string(&keys::JWT_UID),
+            device_flag: reader.string(&keys::JWT_FLAG),
+            device_level: reader.string(&keys::JWT_LEVEL),
+            expiry: reader.string(&keys::JWT_EXPIRY),
         };
-        let issuer = reader.text_if_any(&keys::CLIENT_JWT_ISSUER);
-        let audience = reader.text_if_any(&keys::CLIENT_JWT_AUDIENCE);
+        let issuer = reader.optional_string(&keys::CLIENT_JWT_ISSUER);
+        let audience = reader.optional_string(&keys::CLIENT_JWT_AUDIENCE);
         Some(Self { keys: source(reader)?, issuer, audience, claims })
     }
 }
 
 fn source(reader: &mut Reader<'_>) -> Option<KeySource> {
     let key = &keys::CLIENT_JWT_KEYS;
-    let text = reader.text_if_any(key)?;
+    let text = reader.optional_string(key)?;
     if !text.contains("://") {
         return reader.path(key).map(KeySource::File);
     }
     if !is_safe(&text) {
-        let written = without_secrets(&text);
-        let why = "keys must be fetched by https, or by http from localhost".to_owned();
-        reader.fatal.get_or_insert(ConfigError::Guard { key: key.name, written, why });
+        let input = redact_url(&text);
+        let reason = "keys must be fetched by https, or by http from localhost".to_owned();
+        reader.fatal.get_or_insert(ConfigError::InvalidSecuritySetting {
+            key: key.name,
+            input,
+            reason,
+        });
     }
     Some(KeySource::Address(text))
 }
@@ -92,11 +96,11 @@ fn is_safe(url: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{config, refused};
+    use super::super::tests::{config, config_error};
     use super::*;
 
     #[test]
-    fn keys_come_from_a_file_or_from_where_nobody_can_change_them() {
+    fn keys_require_file_https_or_loopback() {
         let keys = |written: &str| {
             config(&format!("clientJwt: {{keys: '{written}'}}"), &[]).admission.client_jwt
         };
@@ -112,19 +116,19 @@ mod tests {
             assert_eq!(source(url), Some(KeySource::Address(url.to_owned())));
         }
         for url in ["http://id.example.com/jwks", "http://127.0.0.1@id.example.com/", "ftp://a/b"] {
-            let error = refused(&format!("clientJwt: {{keys: '{url}'}}"), &[]);
+            let error = config_error(&format!("clientJwt: {{keys: '{url}'}}"), &[]);
             assert!(error.contains("clientJwt.keys") && error.contains("by https"), "{error}");
         }
     }
 
     /// Configuring keys implies that tokens should be checked.
     #[test]
-    fn keys_turn_on_token_checks_unless_somebody_says_no() {
+    fn keys_enable_token_auth_by_default() {
         let token_auth = |file: &str| config(file, &[]).admission.token_auth;
         assert!(token_auth("clientJwt: {keys: /a}"));
         assert!(!token_auth("clientJwt: {keys: /a}\ntokenAuthOn: false"));
         assert!(!token_auth("clientJwt: {issuer: a}"));
-        let shown = config("clientJwt: {keys: /a}", &[]).show();
+        let shown = config("clientJwt: {keys: /a}", &[]).to_yaml();
         assert!(shown.contains("\ntokenAuthOn: true  # "), "{shown}");
     }
 }

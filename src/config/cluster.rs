@@ -5,21 +5,21 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::ConfigError;
-use super::address::Form;
+use super::address::AddressFormat;
 use super::keys::{self, Key};
-use super::reader::{Reader, Shown};
+use super::reader::{DisplayValue, Reader};
 use super::secret::Secret;
-use super::tree::Raw;
-use super::value::duration_text;
+use super::tree::RawValue;
+use super::value::format_duration;
 use super::warning::{ConfigWarning, Origin};
-use super::written::{Entry, shown};
+use super::written::{Entry, display_redacted};
 
 /// Default port of a listed member. It does not follow `cluster.addr`, because all nodes read the
 /// same list.
 const MEMBER_PORT: u16 = 11110;
 
 /// Clients and backends get a response within this time, even if the outcome is unknown.
-const REQUEST_MAX: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// The static cluster configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,8 +85,8 @@ impl Cluster {
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Cluster, ConfigError> {
         let node_id = node_id(reader)?;
         let init_nodes = init_nodes(reader)?;
-        let server_addr = reader.called(&keys::SERVER_ADDR, Form::HostPort);
-        let server_addr = server_addr.map(|text| bare(&text).to_owned());
+        let server_addr = reader.outbound_addr(&keys::SERVER_ADDR, AddressFormat::HostPort);
+        let server_addr = server_addr.map(|text| strip_scheme(&text).to_owned());
         let seed = seed(reader)?;
         let slots = reader.number(&keys::SLOT_REPLICAS);
         let channels = reader.number(&keys::CHANNEL_REPLICAS);
@@ -95,11 +95,11 @@ impl Cluster {
             node_id,
             server_addr,
             api_url: reader
-                .called(&keys::API_URL, Form::Url("http"))
+                .outbound_addr(&keys::API_URL, AddressFormat::Url("http"))
                 .map(|url| url.trim().trim_end_matches('/').to_owned()),
             init_nodes,
             seed,
-            secret: reader.text_if_any(&keys::CLUSTER_SECRET).map(Secret::new),
+            secret: reader.optional_string(&keys::CLUSTER_SECRET).map(Secret::new),
             tls: tls(reader)?,
             role: role(reader)?,
             slot_count: u16::try_from(reader.number(&keys::SLOT_COUNT)).unwrap_or(u16::MAX),
@@ -107,13 +107,13 @@ impl Cluster {
             replica_count,
             request_timeout: request_timeout(reader),
         };
-        cluster.contradictions(&mut reader.warnings);
+        cluster.warn_about_conflicts(&mut reader.warnings);
         Ok(cluster)
     }
 
     /// Only warns: these settings are ignored once the membership is stored, so they must not
     /// prevent a restart.
-    fn contradictions(&self, warnings: &mut Vec<ConfigWarning>) {
+    fn warn_about_conflicts(&self, warnings: &mut Vec<ConfigWarning>) {
         if self.init_nodes.is_empty() {
             return;
         }
@@ -145,20 +145,20 @@ impl Cluster {
 /// Caps the timeout at [`REQUEST_TIMEOUT_MAX`]; v2.2.5's default is longer.
 fn request_timeout(reader: &mut Reader<'_>) -> Duration {
     let key = &keys::REQ_TIMEOUT;
-    let written = reader.time(key);
-    if written <= REQUEST_MAX {
-        return written;
+    let configured = reader.duration(key);
+    if configured <= REQUEST_TIMEOUT_MAX {
+        return configured;
     }
-    let used = duration_text(REQUEST_MAX);
+    let used = format_duration(REQUEST_TIMEOUT_MAX);
     if reader.differs(key) {
         reader.warnings.push(ConfigWarning::Conflict(format!(
             "{} = {} exceeds the maximum; using {used}",
             key.name,
-            duration_text(written)
+            format_duration(configured)
         )));
     }
     reader.derive(key, used);
-    REQUEST_MAX
+    REQUEST_TIMEOUT_MAX
 }
 
 /// An invalid ID, including 0, is fatal: two nodes falling back to the same default would generate
@@ -168,10 +168,11 @@ fn node_id(reader: &mut Reader<'_>) -> Result<u16, ConfigError> {
     let id = reader.number(&keys::NODE_ID);
     if reader.warnings.len() > warnings {
         reader.warnings.truncate(warnings);
-        let written = reader.raw(&keys::NODE_ID).map(|e| shown(&keys::NODE_ID, &e.raw));
-        return Err(ConfigError::NodeId { written: written.unwrap_or_default() });
+        let configured =
+            reader.raw(&keys::NODE_ID).map(|e| display_redacted(&keys::NODE_ID, &e.raw));
+        return Err(ConfigError::NodeId { input: configured.unwrap_or_default() });
     }
-    u16::try_from(id).map_err(|_| ConfigError::NodeId { written: id.to_string() })
+    u16::try_from(id).map_err(|_| ConfigError::NodeId { input: id.to_string() })
 }
 
 /// Requires all files or none: a partial setup would leave links unencrypted or the node isolated.
@@ -183,7 +184,9 @@ fn tls(reader: &mut Reader<'_>) -> Result<Option<TlsFiles>, ConfigError> {
         [Some(cert), Some(key), Some(ca)] => Ok(Some(TlsFiles { cert, key, ca, node_id_on })),
         files => {
             let missing = keys.iter().zip(&files).find(|(_, file)| file.is_none());
-            Err(ConfigError::HalfClusterTls { missing: missing.map_or("", |(key, _)| key.name) })
+            Err(ConfigError::IncompleteClusterTls {
+                missing: missing.map_or("", |(key, _)| key.name),
+            })
         }
     }
 }
@@ -193,8 +196,8 @@ fn role(reader: &mut Reader<'_>) -> Result<Role, ConfigError> {
     let warnings = reader.warnings.len();
     let role = reader.choice(&keys::ROLE);
     if reader.warnings.len() > warnings {
-        let written = reader.raw(&keys::ROLE).map(|e| shown(&keys::ROLE, &e.raw));
-        return Err(ConfigError::Role { written: written.unwrap_or_default() });
+        let configured = reader.raw(&keys::ROLE).map(|e| display_redacted(&keys::ROLE, &e.raw));
+        return Err(ConfigError::Role { input: configured.unwrap_or_default() });
     }
     Ok(if role == "proxy" { Role::Proxy } else { Role::Replica })
 }
@@ -207,15 +210,15 @@ fn init_nodes(reader: &mut Reader<'_>) -> Result<Vec<Member>, ConfigError> {
     let items = reader.list(&keys::INIT_NODES);
     for item in &items {
         let fatal =
-            |why| ConfigError::Nodes { key: keys::INIT_NODES.name, item: item.clone(), why };
+            |reason| ConfigError::Nodes { key: keys::INIT_NODES.name, item: item.clone(), reason };
         if item.contains(',') {
             return Err(fatal("separate items with spaces, not commas"));
         }
-        let mut skip = |why: &str| {
+        let mut skip = |reason: &str| {
             reader.warnings.push(ConfigWarning::Skipped {
                 key: keys::INIT_NODES.name,
                 item: item.clone(),
-                why: why.to_owned(),
+                reason: reason.to_owned(),
             });
         };
         let mut parts = item.split('@');
@@ -229,15 +232,15 @@ fn init_nodes(reader: &mut Reader<'_>) -> Result<Vec<Member>, ConfigError> {
             continue;
         };
         let id = member_id(id).ok_or_else(|| fatal("the ID must be from 1 to 1023"))?;
-        let addr = with_port(bare(addr));
+        let addr = with_port(strip_scheme(addr));
         if members.insert(id, Member { id, addr }).is_some() {
             skip("duplicate ID; the last item is used");
         }
     }
     match items.into_iter().next() {
         Some(item) if members.is_empty() => {
-            let why = "no valid item: expected ID@HOST or ID@HOST:PORT";
-            Err(ConfigError::Nodes { key: keys::INIT_NODES.name, item, why })
+            let reason = "no valid item: expected ID@HOST or ID@HOST:PORT";
+            Err(ConfigError::Nodes { key: keys::INIT_NODES.name, item, reason })
         }
         _ => Ok(members.into_values().collect()),
     }
@@ -252,37 +255,43 @@ fn member_id(id: u64) -> Option<u16> {
 fn seed(reader: &mut Reader<'_>) -> Result<Option<Member>, ConfigError> {
     let key: &'static Key = &keys::SEED;
     let Some(Entry { raw, origin }) = reader.raw(key) else {
-        reader.text(key);
+        reader.string(key);
         return Ok(None);
     };
     let text = match raw {
-        Raw::Scalar { text, .. } => text.trim().to_owned(),
-        Raw::List(items) => items.first().map(|item| item.trim().to_owned()).unwrap_or_default(),
-        Raw::Nested => {
-            let why = "expected a single ID@HOST:PORT";
-            return Err(ConfigError::Nodes { key: key.name, item: shown(key, raw), why });
+        RawValue::Scalar { text, .. } => text.trim().to_owned(),
+        RawValue::List(items) => {
+            items.first().map(|item| item.trim().to_owned()).unwrap_or_default()
+        }
+        RawValue::Nested => {
+            let reason = "expected a single ID@HOST:PORT";
+            return Err(ConfigError::Nodes {
+                key: key.name,
+                item: display_redacted(key, raw),
+                reason,
+            });
         }
     };
     if text.is_empty() {
-        reader.keep(key, text, Origin::Default);
+        reader.record(key, text, Origin::Default);
         return Ok(None);
     }
-    let fatal = |why| ConfigError::Nodes { key: key.name, item: text.clone(), why };
+    let fatal = |reason| ConfigError::Nodes { key: key.name, item: text.clone(), reason };
     let (id, addr) = text.split_once('@').ok_or_else(|| fatal("expected ID@HOST:PORT"))?;
     let id = id.trim().parse().ok().and_then(member_id);
     let id = id.ok_or_else(|| fatal("the ID must be from 1 to 1023"))?;
-    let addr = bare(addr.trim());
+    let addr = strip_scheme(addr.trim());
     let (host, port) = addr.rsplit_once(':').ok_or_else(|| fatal("the port is missing"))?;
     if host.is_empty() || host.contains(char::is_whitespace) || port.parse::<u16>().is_err() {
         return Err(fatal("expected ID@HOST:PORT"));
     }
     let addr = addr.to_owned();
-    reader.keep(key, text.clone(), origin.clone());
+    reader.record(key, text.clone(), origin.clone());
     Ok(Some(Member { id, addr }))
 }
 
 /// The address without `tcp://`.
-fn bare(addr: &str) -> &str {
+fn strip_scheme(addr: &str) -> &str {
     let addr = addr.trim();
     addr.split_once("://").map_or(addr, |(_, rest)| rest)
 }
@@ -296,9 +305,9 @@ fn with_port(addr: &str) -> String {
 }
 
 /// Records the normalized member list for `jindou config`.
-pub(super) fn show_members(reader: &mut Reader<'_>, members: &[Member]) {
-    if let Some(in_force) = reader.in_force.get_mut(keys::INIT_NODES.name) {
-        in_force.value =
-            Shown::Many(members.iter().map(|m| format!("{}@{}", m.id, m.addr)).collect());
+pub(super) fn record_members(reader: &mut Reader<'_>, members: &[Member]) {
+    if let Some(effective) = reader.effective.get_mut(keys::INIT_NODES.name) {
+        effective.value =
+            DisplayValue::Many(members.iter().map(|m| format!("{}@{}", m.id, m.addr)).collect());
     }
 }

@@ -18,9 +18,12 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Vec<String> {
     let names = items.iter().flat_map(|item| item.split(',')).filter(|name| !name.is_empty());
     let (known, unknown): (Vec<String>, Vec<String>) =
         names.map(str::to_owned).partition(|name| all.contains(&name.as_str()));
-    let why = format!("expected any of {}", all.join(" "));
-    let skipped =
-        |item| ConfigWarning::Skipped { key: keys::WEBHOOK_FOCUS.name, item, why: why.clone() };
+    let reason = format!("expected any of {}", all.join(" "));
+    let skipped = |item| ConfigWarning::Skipped {
+        key: keys::WEBHOOK_FOCUS.name,
+        item,
+        reason: reason.clone(),
+    };
     reader.warnings.extend(unknown.into_iter().map(skipped));
     known
 }

@@ -2,9 +2,9 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use jindou_core::hook::Kinds;
+use jindou_core::hook::ChannelTypeSet;
 
-use super::{ConfigError, address::Form, keys, reader::Reader, secret::Secret};
+use super::{ConfigError, address::AddressFormat, keys, reader::Reader, secret::Secret};
 
 /// Hook settings. Hooks are disabled unless a URL or a word list is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,42 +16,46 @@ pub struct Hooks {
     /// How long a message waits for a verdict.
     pub timeout: Duration,
     /// Channel types that accept a message when no verdict is available.
-    pub open: Kinds,
+    pub fail_open: ChannelTypeSet,
     /// Path of the blocked-word list.
     pub words: Option<PathBuf>,
     /// Whether to reject messages with blocked words instead of masking the words.
-    pub refuses_words: bool,
+    pub rejects_words: bool,
 }
 
 impl Hooks {
     pub(super) fn read(reader: &mut Reader<'_>) -> Hooks {
         Hooks {
-            before_send: reader.called(&keys::HOOK_BEFORE_SEND, Form::Url("http")),
-            secret: reader.text_if_any(&keys::HOOK_SECRET).map(Secret::new),
-            timeout: reader.time(&keys::HOOK_TIMEOUT),
-            open: kinds(reader),
+            before_send: reader.outbound_addr(&keys::HOOK_BEFORE_SEND, AddressFormat::Url("http")),
+            secret: reader.optional_string(&keys::HOOK_SECRET).map(Secret::new),
+            timeout: reader.duration(&keys::HOOK_TIMEOUT),
+            fail_open: fail_open_types(reader),
             words: reader.path(&keys::HOOK_WORDS),
-            refuses_words: reader.choice(&keys::HOOK_WORDS_ACTION) == "refuse",
+            rejects_words: reader.choice(&keys::HOOK_WORDS_ACTION) == "refuse",
         }
     }
 
     /// Whether any hook is configured.
-    pub fn are_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.before_send.is_some() || self.words.is_some()
     }
 }
 
-fn kinds(reader: &mut Reader<'_>) -> Kinds {
+fn fail_open_types(reader: &mut Reader<'_>) -> ChannelTypeSet {
     let key = &keys::HOOK_OPEN;
     let items = reader.list(key);
     if items.iter().any(|item| item == "*") {
-        return Kinds::ALL;
+        return ChannelTypeSet::ALL;
     }
     let kind = |item: String| {
         let kind = item.parse::<u8>().ok();
         if kind.is_none() {
-            let why = "expected channel types from 0 to 255, or *".to_owned();
-            reader.fatal.get_or_insert(ConfigError::Guard { key: key.name, written: item, why });
+            let reason = "expected channel types from 0 to 255, or *".to_owned();
+            reader.fatal.get_or_insert(ConfigError::InvalidSecuritySetting {
+                key: key.name,
+                input: item,
+                reason,
+            });
         }
         kind
     };
@@ -60,15 +64,15 @@ fn kinds(reader: &mut Reader<'_>) -> Kinds {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::tests::{config, refused};
+    use crate::config::tests::{config, config_error};
 
     #[test]
-    fn types_that_are_none_stop_the_start() {
+    fn invalid_channel_type_is_fatal() {
         let open = |text: &str| {
-            let open = config(&format!("hooks: {{openFor: {text}}}"), &[]).hooks.open;
+            let open = config(&format!("hooks: {{openFor: {text}}}"), &[]).hooks.fail_open;
             (0..=255).filter(|kind| open.contains(*kind)).count()
         };
         assert_eq!([open("''"), open("'1 2'"), open("[1, 9, 2]"), open("'*'")], [0, 2, 3, 256]);
-        assert!(refused("hooks: {openFor: group}", &[]).contains("hooks.openFor"));
+        assert!(config_error("hooks: {openFor: group}", &[]).contains("hooks.openFor"));
     }
 }

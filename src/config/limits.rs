@@ -75,19 +75,19 @@ impl Limits {
             connection_max: reader.count(&keys::CONNECTION_MAX),
             connection_per_ip_max: Some(reader.count(&keys::CONNECTION_IP_MAX)).filter(|n| *n > 0),
             connection_per_user_max: reader.count(&keys::CONNECTION_USER_MAX),
-            connect_deadline: reader.time(&keys::CONNECT_DEADLINE),
-            auth_deadline: reader.time(&keys::AUTH_DEADLINE),
-            send_rate_max: Some(reader.small(&keys::SEND_RATE_MAX)).filter(|n| *n > 0),
-            send_rate_per_user_max: reader.small(&keys::SEND_USER_MAX),
-            send_rate_per_ip_max: reader.small(&keys::SEND_IP_MAX),
-            send_rate_per_channel_max: reader.small(&keys::SEND_CHANNEL_MAX),
+            connect_deadline: reader.duration(&keys::CONNECT_DEADLINE),
+            auth_deadline: reader.duration(&keys::AUTH_DEADLINE),
+            send_rate_max: Some(reader.number_u32(&keys::SEND_RATE_MAX)).filter(|n| *n > 0),
+            send_rate_per_user_max: reader.number_u32(&keys::SEND_USER_MAX),
+            send_rate_per_ip_max: reader.number_u32(&keys::SEND_IP_MAX),
+            send_rate_per_channel_max: reader.number_u32(&keys::SEND_CHANNEL_MAX),
             accumulator_max: reader.count(&keys::ACCUMULATOR_MAX),
             state_queue_max: size_or(reader, &keys::STATE_QUEUE_MAX, budget.limit(Queue::Storage)),
             cache_max: reader.count(&keys::CACHE_MAX),
             uid_max: reader.count(&keys::UID_MAX),
             channel_id_max: reader.count(&keys::CHANNEL_ID_MAX),
             members_per_request_max: reader.count(&keys::MEMBERS_MAX),
-            drain_time_max: reader.time(&keys::DRAIN_MAX),
+            drain_time_max: reader.duration(&keys::DRAIN_MAX),
         }
     }
 }
@@ -131,7 +131,7 @@ impl Dedupe {
     pub(super) fn read(reader: &mut Reader<'_>) -> Dedupe {
         Dedupe {
             count_max: reader.count(&keys::DEDUPE_COUNT),
-            time_max: reader.time(&keys::DEDUPE_TIME),
+            time_max: reader.duration(&keys::DEDUPE_TIME),
         }
     }
 }
@@ -218,7 +218,7 @@ impl Storage {
     pub(super) fn read(reader: &mut Reader<'_>) -> Storage {
         Storage {
             cache_max: reader.number(&keys::STORE_CACHE),
-            persist_interval: reader.time(&keys::STORE_PERSIST),
+            persist_interval: reader.duration(&keys::STORE_PERSIST),
             disk_reserve: Some(reader.number(&keys::DISK_RESERVE)).filter(|size| *size > 0),
         }
     }

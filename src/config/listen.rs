@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use super::ConfigError;
-use super::address::Form;
+use super::address::AddressFormat;
 use super::keys::{self, Key};
 use super::machine::Machine;
 use super::reader::Reader;
@@ -38,15 +38,15 @@ impl ListenAddr {
         all.sort();
         all.dedup();
         if all.is_empty() {
-            let why = format!("{} has no address", self.host);
-            return Err(io::Error::new(io::ErrorKind::NotFound, why));
+            let reason = format!("{} has no address", self.host);
+            return Err(io::Error::new(io::ErrorKind::NotFound, reason));
         }
         Ok(all)
     }
 
     /// Whether it binds every local address.
     #[must_use]
-    pub fn is_everywhere(&self) -> bool {
+    pub fn is_wildcard(&self) -> bool {
         self.host.is_empty()
     }
 }
@@ -138,12 +138,12 @@ impl Listen {
             "gateway" => Tls::Gateway,
             _ => Tls::None,
         };
-        let is_wanted = wss.is_some() || tls == Tls::Own;
+        let is_required = wss.is_some() || tls == Tls::Own;
         let certificate = match (reader.path(&keys::WSS_CERT), reader.path(&keys::WSS_KEY)) {
-            (Some(cert), Some(key)) if is_wanted => Some(Certificate { cert, key }),
+            (Some(cert), Some(key)) if is_required => Some(Certificate { cert, key }),
             // Reported later, together with the other requirements of `profile: closed`.
             (None, None) if wss.is_none() && reader.is_closed => None,
-            _ if is_wanted => return Err(ConfigError::HalfKeyPair),
+            _ if is_required => return Err(ConfigError::IncompleteKeyPair),
             (None, None) => None,
             _ => {
                 reader.warnings.push(ConfigWarning::Conflict(
@@ -174,18 +174,18 @@ fn optional_addr(
     reader: &mut Reader<'_>,
     key: &'static Key,
 ) -> Result<Option<ListenAddr>, ConfigError> {
-    reader.text_if_any(key).map(|_| listen_addr(reader, key)).transpose()
+    reader.optional_string(key).map(|_| listen_addr(reader, key)).transpose()
 }
 
 /// An invalid address is fatal: listening on a fallback address would be worse.
 fn listen_addr(reader: &mut Reader<'_>, key: &'static Key) -> Result<ListenAddr, ConfigError> {
-    let text = reader.text(key);
-    text.parse().map_err(|why| ConfigError::Address { key: key.name, value: text, why })
+    let text = reader.string(key);
+    text.parse().map_err(|reason| ConfigError::Address { key: key.name, value: text, reason })
 }
 
 /// The addresses advertised by `/route` and `/varz` (docs/settings.md#addresses). Any may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Route {
+pub struct AdvertisedAddrs {
     /// `tcp_addr`: host and port without scheme.
     pub tcp: String,
     /// `ws_addr`, with `ws://`.
@@ -200,41 +200,45 @@ pub struct Route {
     pub intranet_tcp: String,
 }
 
-impl Route {
-    pub(super) fn read(reader: &mut Reader<'_>, listen: &Listen, machine: &Machine) -> Route {
-        let written = written_ip(reader, machine);
-        let is_written = written.is_some();
-        let ip = written.unwrap_or_else(|| own_ip(reader, machine));
-        let mut or = |key: &'static Key, form: Form, listener: Option<&ListenAddr>| {
-            if let Some(text) = reader.given(key, form) {
+impl AdvertisedAddrs {
+    pub(super) fn read(
+        reader: &mut Reader<'_>,
+        listen: &Listen,
+        machine: &Machine,
+    ) -> AdvertisedAddrs {
+        let configured = configured_ip(reader, machine);
+        let is_configured = configured.is_some();
+        let ip = configured.unwrap_or_else(|| local_ip(reader, machine));
+        let mut or = |key: &'static Key, form: AddressFormat, listener: Option<&ListenAddr>| {
+            if let Some(text) = reader.advertised_addr(key, form) {
                 return text;
             }
             let Some(ListenAddr { host, port }) = listener else {
                 return String::new();
             };
             // A listener bound to one address is reachable only there.
-            let is_bound = !is_written && !is_any(host);
+            let is_bound = !is_configured && !is_any(host);
             let host = if is_bound { host } else { &ip };
             let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
             let text = match form {
-                Form::Url(scheme) => format!("{scheme}://{host}:{port}"),
-                Form::Host | Form::HostPort => format!("{host}:{port}"),
+                AddressFormat::Url(scheme) => format!("{scheme}://{host}:{port}"),
+                AddressFormat::Host | AddressFormat::HostPort => format!("{host}:{port}"),
             };
             reader.derive(key, text.clone());
             text
         };
         let is_tls = listen.tls == Tls::Own;
         let wss = listen.wss.as_ref().or(Some(&listen.ws).filter(|_| is_tls));
-        let ws_form = Form::Url(if is_tls { "wss" } else { "ws" });
+        let ws_form = AddressFormat::Url(if is_tls { "wss" } else { "ws" });
         let manager = listen.manager.as_ref();
-        let route = Route {
+        let route = AdvertisedAddrs {
             // The Helm chart writes a scheme here.
-            tcp: or(&keys::EXTERNAL_TCP, Form::HostPort, Some(&listen.tcp)),
+            tcp: or(&keys::EXTERNAL_TCP, AddressFormat::HostPort, Some(&listen.tcp)),
             ws: or(&keys::EXTERNAL_WS, ws_form, Some(&listen.ws)),
-            wss: or(&keys::EXTERNAL_WSS, Form::Url("wss"), wss),
-            manager: or(&keys::EXTERNAL_MANAGER, Form::HostPort, manager),
-            api: or(&keys::EXTERNAL_API, Form::Url("http"), Some(&listen.http)),
-            intranet_tcp: or(&keys::INTRANET_TCP, Form::HostPort, None),
+            wss: or(&keys::EXTERNAL_WSS, AddressFormat::Url("wss"), wss),
+            manager: or(&keys::EXTERNAL_MANAGER, AddressFormat::HostPort, manager),
+            api: or(&keys::EXTERNAL_API, AddressFormat::Url("http"), Some(&listen.http)),
+            intranet_tcp: or(&keys::INTRANET_TCP, AddressFormat::HostPort, None),
         };
         if ip.is_empty() && (route.tcp.starts_with(':') || route.ws.contains("://:")) {
             reader.warnings.push(ConfigWarning::Conflict(
@@ -252,11 +256,11 @@ fn is_any(host: &str) -> bool {
 }
 
 /// `external.ip`, or the address in `external_ip.txt`.
-fn written_ip(reader: &mut Reader<'_>, machine: &Machine) -> Option<String> {
-    let written = reader.given(&keys::EXTERNAL_IP, Form::Host);
+fn configured_ip(reader: &mut Reader<'_>, machine: &Machine) -> Option<String> {
+    let configured = reader.advertised_addr(&keys::EXTERNAL_IP, AddressFormat::Host);
     let auto = reader.flag(&keys::EXTERNAL_AUTO);
-    if written.is_some() || !auto {
-        return written;
+    if configured.is_some() || !auto {
+        return configured;
     }
     if let Some(ip) = &machine.external_ip {
         reader.derive(&keys::EXTERNAL_IP, ip.clone());
@@ -269,8 +273,8 @@ fn written_ip(reader: &mut Reader<'_>, machine: &Machine) -> Option<String> {
     machine.external_ip.clone()
 }
 
-fn own_ip(reader: &mut Reader<'_>, machine: &Machine) -> String {
-    let ip = machine.own_ipv4().map(|ip| ip.to_string()).unwrap_or_default();
+fn local_ip(reader: &mut Reader<'_>, machine: &Machine) -> String {
+    let ip = machine.local_ipv4().map(|ip| ip.to_string()).unwrap_or_default();
     if !ip.is_empty() {
         reader.derive(&keys::EXTERNAL_IP, ip.clone());
     }
@@ -284,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_in_all_usual_forms() {
+    fn parses_common_address_forms() {
         for (text, host, port, shown) in [
             ("tcp://0.0.0.0:5100", "0.0.0.0", 5100, "0.0.0.0:5100"),
             ("ws://127.0.0.1:0/", "127.0.0.1", 0, "127.0.0.1:0"),

@@ -38,7 +38,7 @@ impl Machine {
 
     /// The first private address, excluding container interfaces (docs/settings.md#addresses).
     /// Falls back to the first public one, as on many hosted servers.
-    pub(super) fn own_ipv4(&self) -> Option<Ipv4Addr> {
+    pub(super) fn local_ipv4(&self) -> Option<Ipv4Addr> {
         let is_own = |name: &str| !name.starts_with("docker") && !name.starts_with("w-");
         let own = || self.addresses.iter().filter(|(name, _)| is_own(name)).map(|(_, ip)| *ip);
         own().find(Ipv4Addr::is_private).or_else(|| own().next())
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn private_addresses_win_and_containers_do_not_count() {
+    fn prefers_private_non_container_address() {
         let mut machine = Machine {
             addresses: vec![
                 ("docker0".to_owned(), Ipv4Addr::new(172, 17, 0, 1)),
@@ -77,15 +77,15 @@ mod tests {
             ],
             ..Machine::default()
         };
-        assert_eq!(machine.own_ipv4(), Some(Ipv4Addr::new(172, 31, 0, 9)));
+        assert_eq!(machine.local_ipv4(), Some(Ipv4Addr::new(172, 31, 0, 9)));
         machine.addresses.truncate(3);
-        assert_eq!(machine.own_ipv4(), Some(Ipv4Addr::new(8, 8, 8, 8)));
+        assert_eq!(machine.local_ipv4(), Some(Ipv4Addr::new(8, 8, 8, 8)));
         machine.addresses.truncate(2);
-        assert_eq!(machine.own_ipv4(), None);
+        assert_eq!(machine.local_ipv4(), None);
     }
 
     #[test]
-    fn this_machine_has_a_core() {
+    fn detects_at_least_one_core() {
         assert!(Machine::read().cores >= 1);
     }
 }

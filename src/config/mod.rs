@@ -42,23 +42,25 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-pub use client_jwt::{Claims, ClientJwt, KeySource};
+pub use client_jwt::{ClaimNames, ClientJwt, KeySource};
 pub use cluster::{Cluster, Member, Role, TlsFiles};
 pub use hooks::Hooks;
 pub use limits::{Batching, Dedupe, Driver, Limits, Pinning, Runtime, Storage};
-pub use listen::{Certificate, Listen, ListenAddr, Route, Tls};
+pub use listen::{AdvertisedAddrs, Certificate, Listen, ListenAddr, Tls};
 pub use machine::Machine;
-pub use parts::{Admission, Jwt, Level, LogFormat, Logging, Messaging, Metrics, Mode, Outside};
+pub use parts::{
+    Admission, Integrations, Level, LogFormat, Logging, ManagerJwt, Messaging, Metrics, Mode,
+};
 pub use plugins::Plugins;
-pub use secret::{Secret, without_secrets};
+pub use secret::{Secret, redact_url};
 pub use show::example;
 pub use users::ManagerUser;
 pub use warning::{ConfigWarning, Origin};
-pub use written::Written;
+pub use written::RawConfig;
 
 use jindou_core::id::fnv1a_64;
 
-use reader::{InForce, Reader};
+use reader::{EffectiveValue, Reader};
 
 /// A configuration error that prevents startup.
 #[derive(Debug, thiserror::Error)]
@@ -95,24 +97,20 @@ pub enum ConfigError {
         reason: String,
     },
     /// There is no home directory for the default `rootDir`.
-    #[error(
-        "HOME is not set: set rootDir (WK_ROOTDIR) to the directory for this node's data"
-    )]
-    Home,
+    #[error("HOME is not set: set rootDir (WK_ROOTDIR) to the directory for this node's data")]
+    NoHomeDir,
     /// An invalid listener address.
-    #[error("{key} = {value:?}: {why}")]
+    #[error("{key} = {value:?}: {reason}")]
     Address {
         key: &'static str,
         /// The configured value.
         value: String,
         /// Why it is invalid.
-        why: &'static str,
+        reason: &'static str,
     },
     /// `wssAddr` or `clientTls: own` without both files.
-    #[error(
-        "wssAddr and clientTls: own require both wssConfig.certFile and wssConfig.keyFile"
-    )]
-    HalfKeyPair,
+    #[error("wssAddr and clientTls: own require both wssConfig.certFile and wssConfig.keyFile")]
+    IncompleteKeyPair,
     /// Requirements of `profile: closed` are not met.
     #[error("profile: closed requires {}", .missing.join("; it also requires "))]
     Closed {
@@ -121,58 +119,56 @@ pub enum ConfigError {
     },
     /// Only some of the `cluster.tls` files are set.
     #[error("cluster.tls: certFile, keyFile and caFile must all be set, or none; {missing} is not")]
-    HalfClusterTls {
+    IncompleteClusterTls {
         /// A key without a value.
         missing: &'static str,
     },
     /// A security setting has an invalid value.
-    #[error("invalid security setting {key} = {written:?} ({why})")]
-    Guard {
+    #[error("invalid security setting {key} = {input:?} ({reason})")]
+    InvalidSecuritySetting {
         key: &'static str,
         /// The configured value, redacted if secret.
-        written: String,
+        input: String,
         /// Why it is invalid.
-        why: String,
+        reason: String,
     },
     /// An unknown name resembles a security setting.
     #[error(
-        "{written} is not a setting, did you mean {meant}? A misspelt security setting prevents startup"
+        "{input} is not a setting, did you mean {suggestion}? A misspelt security setting prevents startup"
     )]
     Misspelt {
         /// The unknown name and its source.
-        written: String,
+        input: String,
         /// The correct spelling for that source.
-        meant: String,
+        suggestion: String,
     },
     /// An invalid node ID.
-    #[error(
-        "cluster.nodeId = {written:?}: must be a number from 1 to 1023, unique in the cluster"
-    )]
+    #[error("cluster.nodeId = {input:?}: must be a number from 1 to 1023, unique in the cluster")]
     NodeId {
         /// The configured value.
-        written: String,
+        input: String,
     },
     /// An invalid role.
-    #[error("cluster.role = {written:?}: must be replica or proxy")]
+    #[error("cluster.role = {input:?}: must be replica or proxy")]
     Role {
         /// The configured value.
-        written: String,
+        input: String,
     },
     /// An invalid item in `cluster.initNodes` or `cluster.seed`.
-    #[error("{key}: {item:?}: {why}")]
+    #[error("{key}: {item:?}: {reason}")]
     Nodes {
         key: &'static str,
         item: String,
         /// Why it is invalid.
-        why: &'static str,
+        reason: &'static str,
     },
     /// An invalid manager user. The item is omitted because it contains a password.
-    #[error("auth.users: item {place}: {why}")]
+    #[error("auth.users: item {position}: {reason}")]
     Users {
         /// The item's position, starting at 1.
-        place: usize,
+        position: usize,
         /// Why it is invalid.
-        why: String,
+        reason: String,
     },
 }
 
@@ -199,13 +195,13 @@ pub struct Config {
     pub data_dir: PathBuf,
     pub listen: Listen,
     /// Addresses advertised to clients.
-    pub route: Route,
+    pub route: AdvertisedAddrs,
     /// Authentication and client protocol settings.
     pub admission: Admission,
     /// Manager users. The default is a read-only `guest`, except with `profile: closed`.
     pub manager_users: Vec<ManagerUser>,
     /// Manager login tokens.
-    pub jwt: Jwt,
+    pub jwt: ManagerJwt,
     /// Access control for `/metrics`.
     pub metrics: Metrics,
     /// Node identity and cluster membership.
@@ -223,7 +219,7 @@ pub struct Config {
     /// Channels, conversations, redelivery.
     pub messaging: Messaging,
     /// Webhooks, the datasource and other external services.
-    pub outside: Outside,
+    pub integrations: Integrations,
     /// Message moderation hooks.
     pub hooks: Hooks,
     /// Plugin host settings.
@@ -232,7 +228,7 @@ pub struct Config {
     pub logging: Logging,
     /// Warnings to log at startup.
     pub warnings: Vec<ConfigWarning>,
-    in_force: BTreeMap<&'static str, InForce>,
+    effective: BTreeMap<&'static str, EffectiveValue>,
 }
 
 impl ConfigError {
@@ -253,10 +249,10 @@ impl ConfigError {
 /// # Errors
 /// [`ConfigError`]: the node must not start.
 pub fn load(sources: &Sources) -> Result<Config, ConfigError> {
-    let mut unread = None;
+    let mut missing_warning = None;
     let machine = Machine::read();
     let path = sources.file.as_ref().map(|path| match path.to_str() {
-        Some(text) => reader::in_home(text, machine.home.as_deref()),
+        Some(text) => reader::expand_home(text, machine.home.as_deref()),
         None => path.clone(),
     });
     let file = match path.as_deref() {
@@ -265,14 +261,14 @@ pub fn load(sources: &Sources) -> Result<Config, ConfigError> {
             Ok(pairs) => Some((path, pairs)),
             Err(error) => {
                 let missing = error.missing_file().filter(|_| sources.ignore_missing);
-                unread = Some(missing.ok_or(error)?);
+                missing_warning = Some(missing.ok_or(error)?);
                 None
             }
         },
     };
-    let written = Written::join(file, std::env::vars_os(), sources.mode.as_deref());
-    let mut config = Config::new(&written, &machine)?;
-    config.warnings.splice(0..0, unread);
+    let raw_config = RawConfig::merge(file, std::env::vars_os(), sources.mode.as_deref());
+    let mut config = Config::new(&raw_config, &machine)?;
+    config.warnings.splice(0..0, missing_warning);
     Ok(config)
 }
 
@@ -281,17 +277,17 @@ impl Config {
     ///
     /// # Errors
     /// [`ConfigError`]: the node must not start.
-    pub fn new(written: &Written, machine: &Machine) -> Result<Config, ConfigError> {
-        written.ensure_guards()?;
+    pub fn new(raw_config: &RawConfig, machine: &Machine) -> Result<Config, ConfigError> {
+        raw_config.check_misspelt_security_keys()?;
         let home = machine.home.as_deref();
-        let mut reader = Reader::new(written, home);
+        let mut reader = Reader::new(raw_config, home);
         let r = &mut reader;
         r.is_closed = r.choice(&keys::PROFILE) == "closed";
         let mode = Mode::read(r);
         let root_dir = match r.path(&keys::ROOT_DIR) {
             Some(dir) => dir,
             None => {
-                let dir = home.ok_or(ConfigError::Home)?.join("wukongim");
+                let dir = home.ok_or(ConfigError::NoHomeDir)?.join("wukongim");
                 r.derive(&keys::ROOT_DIR, dir.display().to_string());
                 dir
             }
@@ -305,11 +301,11 @@ impl Config {
             }
         };
         let listen = Listen::read(r)?;
-        let route = Route::read(r, &listen, machine);
+        let route = AdvertisedAddrs::read(r, &listen, machine);
         let admission = Admission::read(r);
         let manager_users = users::read(r, &admission.manager_uid)?;
         let cluster = Cluster::read(r)?;
-        cluster::show_members(r, &cluster.init_nodes);
+        cluster::record_members(r, &cluster.init_nodes);
         let logging = Logging::read(r, mode, &root_dir);
         let runtime = Runtime::read(r, machine);
         let config = Config {
@@ -319,7 +315,7 @@ impl Config {
             route,
             admission,
             manager_users,
-            jwt: Jwt::read(r),
+            jwt: ManagerJwt::read(r),
             metrics: Metrics::read(r),
             cluster,
             limits: Limits::read(r, machine, runtime.shards),
@@ -328,24 +324,24 @@ impl Config {
             batching: Batching::read(r),
             storage: Storage::read(r),
             messaging: Messaging::read(r),
-            outside: Outside::read(r),
+            integrations: Integrations::read(r),
             hooks: Hooks::read(r),
             plugins: Plugins::read(r, home),
             logging,
             root_dir,
             data_dir,
             warnings: Vec::new(),
-            in_force: BTreeMap::new(),
+            effective: BTreeMap::new(),
         };
-        r.tell_relative(&keys::ROOT_DIR, &config.root_dir, machine);
-        r.tell_relative(&keys::DATA_DIR, &config.data_dir, machine);
-        r.read_rest();
-        r.tell_not_served();
+        r.warn_relative_path(&keys::ROOT_DIR, &config.root_dir, machine);
+        r.warn_relative_path(&keys::DATA_DIR, &config.data_dir, machine);
+        r.read_remaining();
+        r.warn_unimplemented();
         if let Some(error) = r.fatal.take() {
             return Err(error);
         }
-        config.ensure_closed()?;
-        Ok(Config { warnings: reader.warnings, in_force: reader.in_force, ..config })
+        config.validate_closed_profile()?;
+        Ok(Config { warnings: reader.warnings, effective: reader.effective, ..config })
     }
 
     /// A hash of the settings that must match on all nodes, compared when a node joins.
@@ -359,8 +355,8 @@ impl Config {
 
     /// Renders the effective settings as YAML, with the source of each non-default value. Secrets
     /// are redacted.
-    pub fn show(&self) -> String {
-        show::in_force(&self.in_force)
+    pub fn to_yaml(&self) -> String {
+        show::effective(&self.effective)
     }
 }
 

@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use jindou_core::networks::{Block, BlockError, Networks};
+use jindou_core::networks::{Cidr, CidrSet, ParseCidrError};
 
 use super::ConfigError;
-use super::address::Form;
+use super::address::AddressFormat;
 use super::client_jwt::ClientJwt;
 use super::events;
 use super::keys;
@@ -82,7 +82,7 @@ pub enum LogFormat {
 impl Logging {
     pub(super) fn read(reader: &mut Reader<'_>, mode: Mode, root: &Path) -> Logging {
         let words = [("debug", 1), ("info", 2), ("warn", 3), ("warning", 3), ("error", 4)];
-        let level = match (reader.number_or_word(&keys::LOGGER_LEVEL, &words), mode) {
+        let level = match (reader.number_or_name(&keys::LOGGER_LEVEL, &words), mode) {
             (1, _) | (0, Mode::Debug) => Level::Debug,
             (3, _) => Level::Warn,
             (4, _) => Level::Error,
@@ -117,7 +117,7 @@ pub struct Admission {
     /// unauthenticated, or a token is generated.
     pub manager_token: Option<Secret>,
     /// Whether the cluster generates and stores the manager token.
-    pub draws_manager_token: bool,
+    pub generates_manager_token: bool,
     /// Allowed CORS origins; `*`: all.
     pub origins: Vec<String>,
     /// Uids with this suffix need no token; `None`: no exemption.
@@ -133,7 +133,7 @@ pub struct Admission {
     /// Session idle timeout.
     pub idle_time: Duration,
     /// Networks trusted to send a PROXY header, X-Forwarded-For or X-Real-IP.
-    pub trusted_proxies: Networks,
+    pub trusted_proxies: CidrSet,
     /// `/stress/*` is served.
     pub stress: bool,
     /// Load tester URLs that those routes may call, without a trailing slash.
@@ -145,13 +145,13 @@ pub struct Admission {
 impl Admission {
     pub(super) fn read(reader: &mut Reader<'_>) -> Admission {
         let stress = reader.flag(&keys::STRESS);
-        let manager_token = reader.text_if_any(&keys::MANAGER_TOKEN).map(Secret::new);
+        let manager_token = reader.optional_string(&keys::MANAGER_TOKEN).map(Secret::new);
         let client_jwt = ClientJwt::read(reader);
         Admission {
             token_auth: token_auth(reader, client_jwt.is_some()),
             client_jwt,
-            manager_uid: reader.text(&keys::MANAGER_UID),
-            draws_manager_token: reader.is_closed && manager_token.is_none(),
+            manager_uid: reader.string(&keys::MANAGER_UID),
+            generates_manager_token: reader.is_closed && manager_token.is_none(),
             manager_token,
             origins: origins(reader),
             visitors_suffix: visitors_suffix(reader),
@@ -159,7 +159,7 @@ impl Admission {
             json_rpc: !reader.flag(&keys::DISABLE_JSON_RPC),
             person_allow_list: !reader.flag(&keys::ALLOW_LIST_OFF),
             cmd_message_sync: !reader.flag(&keys::DISABLE_CMD_SYNC),
-            idle_time: reader.time(&keys::CONN_IDLE_TIME),
+            idle_time: reader.duration(&keys::CONN_IDLE_TIME),
             trusted_proxies: trusted_proxies(reader),
             testers: testers(reader),
             stress,
@@ -181,16 +181,20 @@ fn token_auth(reader: &mut Reader<'_>, has_keys: bool) -> bool {
 /// Normalizes origins as browsers send them: lower case, without a path.
 fn origins(reader: &mut Reader<'_>) -> Vec<String> {
     let key = &keys::CORS_ORIGINS;
-    let written = reader.list(key);
-    let mut origins = Vec::with_capacity(written.len());
-    for item in written {
+    let configured = reader.list(key);
+    let mut origins = Vec::with_capacity(configured.len());
+    for item in configured {
         let origin = item.trim_end_matches('/').to_ascii_lowercase();
         let place = origin.split_once("://").filter(|(scheme, _)| !scheme.is_empty());
         if origin == "*" || place.is_some_and(|(_, host)| !host.is_empty() && !host.contains('/')) {
             origins.push(origin);
         } else {
-            let why = "expected an origin such as https://app.example.com, or *".to_owned();
-            reader.fatal.get_or_insert(ConfigError::Guard { key: key.name, written: item, why });
+            let reason = "expected an origin such as https://app.example.com, or *".to_owned();
+            reader.fatal.get_or_insert(ConfigError::InvalidSecuritySetting {
+                key: key.name,
+                input: item,
+                reason,
+            });
         }
     }
     origins
@@ -199,16 +203,20 @@ fn origins(reader: &mut Reader<'_>) -> Vec<String> {
 /// Allows only scheme, host and port: anything else would become part of each request.
 fn testers(reader: &mut Reader<'_>) -> Vec<String> {
     let key = &keys::STRESS_TESTERS;
-    let written = reader.list(key);
-    let mut testers = Vec::with_capacity(written.len());
-    for item in written {
+    let configured = reader.list(key);
+    let mut testers = Vec::with_capacity(configured.len());
+    for item in configured {
         let tester = item.trim_end_matches('/').to_ascii_lowercase();
         let place = tester.strip_prefix("http://").or_else(|| tester.strip_prefix("https://"));
         if place.is_some_and(|host| !host.is_empty() && !host.contains(['/', '@', '?', '#'])) {
             testers.push(tester);
         } else {
-            let why = "expected an address such as http://10.0.0.9:9466".to_owned();
-            reader.fatal.get_or_insert(ConfigError::Guard { key: key.name, written: item, why });
+            let reason = "expected an address such as http://10.0.0.9:9466".to_owned();
+            reader.fatal.get_or_insert(ConfigError::InvalidSecuritySetting {
+                key: key.name,
+                input: item,
+                reason,
+            });
         }
     }
     testers
@@ -216,17 +224,21 @@ fn testers(reader: &mut Reader<'_>) -> Vec<String> {
 
 /// Returns `None` if visitors are disabled.
 fn visitors_suffix(reader: &mut Reader<'_>) -> Option<String> {
-    let suffix = reader.text_or_off(&keys::VISITORS_SUFFIX);
+    let suffix = reader.string_or_disabled(&keys::VISITORS_SUFFIX);
     suffix.filter(|_| reader.flag(&keys::VISITORS_ON))
 }
 
-fn trusted_proxies(reader: &mut Reader<'_>) -> Networks {
+fn trusted_proxies(reader: &mut Reader<'_>) -> CidrSet {
     let items = reader.list(&keys::TRUSTED_PROXIES);
-    let block = |item: String| match item.parse::<Block>() {
+    let block = |item: String| match item.parse::<Cidr>() {
         Ok(block) => Some(block),
-        Err(error @ BlockError) => {
-            let (key, why) = (keys::TRUSTED_PROXIES.name, error.to_string());
-            reader.fatal.get_or_insert(ConfigError::Guard { key, written: item, why });
+        Err(error @ ParseCidrError) => {
+            let (key, reason) = (keys::TRUSTED_PROXIES.name, error.to_string());
+            reader.fatal.get_or_insert(ConfigError::InvalidSecuritySetting {
+                key,
+                input: item,
+                reason,
+            });
             None
         }
     };
@@ -244,7 +256,7 @@ pub struct Metrics {
 
 impl Metrics {
     pub(super) fn read(reader: &mut Reader<'_>) -> Metrics {
-        let token = reader.text_if_any(&keys::METRICS_TOKEN).map(Secret::new);
+        let token = reader.optional_string(&keys::METRICS_TOKEN).map(Secret::new);
         Metrics { token, is_closed: reader.is_closed }
     }
 
@@ -256,7 +268,7 @@ impl Metrics {
 
 /// Settings for manager login tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Jwt {
+pub struct ManagerJwt {
     /// Signing key. `None`: the cluster generates and stores one (G19).
     pub secret: Option<Secret>,
     /// Token lifetime.
@@ -265,12 +277,12 @@ pub struct Jwt {
     pub issuer: String,
 }
 
-impl Jwt {
-    pub(super) fn read(reader: &mut Reader<'_>) -> Jwt {
-        Jwt {
-            secret: reader.text_if_any(&keys::JWT_SECRET).map(Secret::new),
-            expire: reader.time(&keys::JWT_EXPIRE),
-            issuer: reader.text(&keys::JWT_ISSUER),
+impl ManagerJwt {
+    pub(super) fn read(reader: &mut Reader<'_>) -> ManagerJwt {
+        ManagerJwt {
+            secret: reader.optional_string(&keys::JWT_SECRET).map(Secret::new),
+            expire: reader.duration(&keys::JWT_EXPIRE),
+            issuer: reader.string(&keys::JWT_ISSUER),
         }
     }
 }
@@ -298,16 +310,16 @@ impl Messaging {
             conversation_max: reader.count(&keys::CONVERSATION_MAX),
             id_strings: reader.flag(&keys::ID_STRINGS_ON),
             system_conversations: reader.flag(&keys::CONVERSATION_SYSTEM),
-            retry_interval: reader.time(&keys::RETRY_INTERVAL),
-            retry_scan_interval: reader.time(&keys::RETRY_SCAN),
-            retry_max: reader.small(&keys::RETRY_MAX),
+            retry_interval: reader.duration(&keys::RETRY_INTERVAL),
+            retry_scan_interval: reader.duration(&keys::RETRY_SCAN),
+            retry_max: reader.number_u32(&keys::RETRY_MAX),
         }
     }
 }
 
 /// Settings for external services. Each is disabled unless its address is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outside {
+pub struct Integrations {
     /// URL that events are posted to.
     pub webhook_http: Option<String>,
     /// `ip:port` of a gRPC webhook receiver; overrides the URL.
@@ -344,28 +356,28 @@ pub struct Outside {
     pub loki: Option<String>,
 }
 
-impl Outside {
-    pub(super) fn read(reader: &mut Reader<'_>) -> Outside {
-        Outside {
-            webhook_http: reader.called(&keys::WEBHOOK_HTTP, Form::Url("http")),
-            webhook_grpc: reader.called(&keys::WEBHOOK_GRPC, Form::HostPort),
-            webhook_interval: reader.time(&keys::WEBHOOK_INTERVAL),
+impl Integrations {
+    pub(super) fn read(reader: &mut Reader<'_>) -> Integrations {
+        Integrations {
+            webhook_http: reader.outbound_addr(&keys::WEBHOOK_HTTP, AddressFormat::Url("http")),
+            webhook_grpc: reader.outbound_addr(&keys::WEBHOOK_GRPC, AddressFormat::HostPort),
+            webhook_interval: reader.duration(&keys::WEBHOOK_INTERVAL),
             webhook_batch_max: reader.count(&keys::WEBHOOK_BATCH),
-            webhook_retry_max: reader.small(&keys::WEBHOOK_RETRY),
-            webhook_secret: reader.text_if_any(&keys::WEBHOOK_SECRET).map(Secret::new),
+            webhook_retry_max: reader.number_u32(&keys::WEBHOOK_RETRY),
+            webhook_secret: reader.optional_string(&keys::WEBHOOK_SECRET).map(Secret::new),
             webhook_outbox_max: reader.number(&keys::WEBHOOK_OUTBOX),
-            webhook_time_max: reader.time(&keys::WEBHOOK_OUTBOX_TIME),
+            webhook_time_max: reader.duration(&keys::WEBHOOK_OUTBOX_TIME),
             webhook_focus: events::read(reader),
             webhook_unread: reader.flag(&keys::WEBHOOK_UNREAD),
             webhook_compress_above: Some(reader.count(&keys::CHANNEL_COMPRESS)).filter(|n| *n > 0),
             ca_file: reader.path(&keys::CA_FILE),
-            datasource: reader.called(&keys::DATASOURCE_ADDR, Form::Url("http")),
-            agent_webhook: reader.called(&keys::AGENT_HTTP, Form::Url("http")),
+            datasource: reader.outbound_addr(&keys::DATASOURCE_ADDR, AddressFormat::Url("http")),
+            agent_webhook: reader.outbound_addr(&keys::AGENT_HTTP, AddressFormat::Url("http")),
             agent_batch_max: reader.count(&keys::AGENT_BATCH),
             prometheus: reader
-                .called(&keys::PROMETHEUS_URL, Form::Url("http"))
+                .outbound_addr(&keys::PROMETHEUS_URL, AddressFormat::Url("http"))
                 .map(|url| url.trim().trim_end_matches('/').to_owned()),
-            loki: reader.text_if_any(&keys::LOKI_URL),
+            loki: reader.optional_string(&keys::LOKI_URL),
         }
     }
 }

@@ -25,7 +25,7 @@ pub struct Plugins {
 impl Plugins {
     pub(super) fn read(reader: &mut Reader<'_>, home: Option<&Path>) -> Plugins {
         Plugins {
-            timeout: reader.time(&keys::PLUGIN_TIMEOUT),
+            timeout: reader.duration(&keys::PLUGIN_TIMEOUT),
             socket: reader.path(&keys::PLUGIN_SOCKET),
             default_socket: home.map(|home| home.join(".wukong/run/wukongim.sock")),
             install: reader.list(&keys::PLUGIN_INSTALL),

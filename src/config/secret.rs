@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use jindou_core::secret::is_same;
+use jindou_core::secret::constant_time_eq;
 
 /// A token, key or password. `Debug` and `Display` print `***`, and comparison takes constant time.
 #[derive(Clone)]
@@ -20,14 +20,14 @@ impl Secret {
     }
 
     /// Compares `given` with this secret in constant time.
-    pub fn is(&self, given: &str) -> bool {
-        is_same(given.as_bytes(), self.0.as_bytes())
+    pub fn matches(&self, given: &str) -> bool {
+        constant_time_eq(given.as_bytes(), self.0.as_bytes())
     }
 }
 
 impl PartialEq for Secret {
     fn eq(&self, other: &Secret) -> bool {
-        self.is(&other.0)
+        self.matches(&other.0)
     }
 }
 
@@ -47,7 +47,7 @@ impl fmt::Display for Secret {
 
 /// Redacts the credentials, query values and fragment of a URL. Other strings are returned
 /// unchanged.
-pub fn without_secrets(text: &str) -> String {
+pub fn redact_url(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
     let (rest, fragment) = match rest.split_once('#') {
         Some((rest, _)) => (rest, "#***"),
@@ -77,15 +77,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_compared_and_never_shown() {
+    fn secret_is_comparable_and_redacted() {
         let secret = Secret::new("abc".to_owned());
-        assert!(secret.is("abc") && !secret.is("abd") && !secret.is("ab") && !secret.is(""));
+        assert!(
+            secret.matches("abc")
+                && !secret.matches("abd")
+                && !secret.matches("ab")
+                && !secret.matches("")
+        );
         assert_eq!(format!("{secret} {secret:?}"), "*** ***");
         assert_eq!(secret.reveal(), "abc");
     }
 
     #[test]
-    fn a_url_is_shown_without_what_opens_it() {
+    fn url_credentials_are_redacted() {
         for (url, shown) in [
             ("http://a:1/hook", "http://a:1/hook"),
             ("https://me:hush@a/b?key=hush&x=&y#hush", "https://***@a/b?key=***&x=&y#***"),
@@ -93,7 +98,7 @@ mod tests {
             ("http://:p@ss@a", "http://***@a"),
             ("no?url=1", "no?url=1"),
         ] {
-            assert_eq!(without_secrets(url), shown);
+            assert_eq!(redact_url(url), shown);
         }
     }
 }

@@ -3,26 +3,29 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::keys::{self, Effect, Key};
-use super::reader::{InForce, Shown};
-use super::secret::without_secrets;
+use super::keys::{self, Key, Support};
+use super::reader::{DisplayValue, EffectiveValue};
+use super::secret::redact_url;
 use super::warning::Origin;
 
 /// Renders every parsed key with its effective value.
-pub(super) fn in_force(values: &BTreeMap<&'static str, InForce>) -> String {
-    let mut out = String::from("# Effective settings. Comments show the source of each non-default value.\n");
-    let mut groups = Groups::default();
-    for key in read() {
-        let Some(in_force) = values.get(key.name) else {
+pub(super) fn effective(values: &BTreeMap<&'static str, EffectiveValue>) -> String {
+    let mut out =
+        String::from("# Effective settings. Comments show the source of each non-default value.\n");
+    let mut groups = Sections::default();
+    for key in parsed_keys() {
+        let Some(effective) = values.get(key.name) else {
             continue;
         };
         let indent = groups.enter(&mut out, key);
-        let value = match &in_force.value {
-            Shown::One(text) => Shown::One(without_secrets(text)),
-            Shown::Many(items) => Shown::Many(items.iter().map(|i| without_secrets(i)).collect()),
+        let value = match &effective.value {
+            DisplayValue::One(text) => DisplayValue::One(redact_url(text)),
+            DisplayValue::Many(items) => {
+                DisplayValue::Many(items.iter().map(|i| redact_url(i)).collect())
+            }
         };
-        let value = shown(&value);
-        let remark = match &in_force.origin {
+        let value = format_value(&value);
+        let comment = match &effective.origin {
             Origin::Default => String::new(),
             origin @ (Origin::Profile
             | Origin::Derived
@@ -32,7 +35,7 @@ pub(super) fn in_force(values: &BTreeMap<&'static str, InForce>) -> String {
                 format!("  # {origin}")
             }
         };
-        push(&mut out, format_args!("{indent}{}: {value}{remark}\n", leaf(key)));
+        push(&mut out, format_args!("{indent}{}: {value}{comment}\n", leaf(key)));
     }
     out
 }
@@ -42,21 +45,21 @@ pub fn example() -> String {
     let mut out = String::from(
         "# Jindou settings and their defaults. Uncomment a line to change it.\n#\n# Environment variables override this file. Use WK_ and the upper-case key with _ for each dot:\n# cluster.nodeId = WK_CLUSTER_NODEID. Keys are case-insensitive. For strings, numbers and durations,\n# an empty value or 0 means unset. Durations: 500ms, 60s, 2h, 30d. Sizes: bytes, or 64KiB, 4MiB, 1GiB.\n# Lists: YAML lists or space-separated strings. `jindou config` prints the effective settings and\n# their sources.\n",
     );
-    let mut groups = Groups::default();
-    for key in read() {
+    let mut groups = Sections::default();
+    for key in parsed_keys() {
         let indent = groups.enter(&mut out, key);
         let gap = if out.ends_with(":\n") { "" } else { "\n" };
-        push(&mut out, format_args!("{gap}{indent}# {}\n", key.about));
-        if key.effect == Effect::Later {
+        push(&mut out, format_args!("{gap}{indent}# {}\n", key.description));
+        if key.support == Support::Unimplemented {
             push(&mut out, format_args!("{indent}# (not implemented in this version)\n"));
         }
         if let Some(bounds) = key.bounds() {
             push(&mut out, format_args!("{indent}# ({bounds})\n"));
         }
         let value = match key.kind {
-            keys::Kind::List => {
-                shown(&Shown::Many(key.default.split_whitespace().map(str::to_owned).collect()))
-            }
+            keys::Kind::List => format_value(&DisplayValue::Many(
+                key.default.split_whitespace().map(str::to_owned).collect(),
+            )),
             keys::Kind::Text
             | keys::Kind::Choice(_)
             | keys::Kind::Bool
@@ -66,15 +69,13 @@ pub fn example() -> String {
         };
         push(&mut out, format_args!("{indent}#{}: {value}\n", leaf(key)));
     }
-    out.push_str(
-        "\n# Accepted for compatibility with v2.2.5, but ignored:\n#",
-    );
+    out.push_str("\n# Accepted for compatibility with v2.2.5, but ignored:\n#");
     let mut width = 1;
     for name in keys::ALL
         .iter()
-        .filter(|key| matches!(key.effect, Effect::Dead | Effect::Engine))
+        .filter(|key| matches!(key.support, Support::Ignored | Support::NotApplicable))
         .map(|key| key.name.to_owned())
-        .chain(keys::DEAD_PREFIXES.iter().map(|prefix| format!("{prefix}*")))
+        .chain(keys::IGNORED_PREFIXES.iter().map(|prefix| format!("{prefix}*")))
     {
         if width + name.len() > 98 {
             out.push_str("\n#");
@@ -87,8 +88,8 @@ pub fn example() -> String {
     out
 }
 
-fn read() -> impl Iterator<Item = &'static Key> {
-    keys::ALL.iter().copied().filter(|key| key.is_read())
+fn parsed_keys() -> impl Iterator<Item = &'static Key> {
+    keys::ALL.iter().copied().filter(|key| key.is_parsed())
 }
 
 fn leaf(key: &Key) -> &str {
@@ -97,11 +98,11 @@ fn leaf(key: &Key) -> &str {
 
 /// Writes the headings of nested sections while iterating over keys.
 #[derive(Default)]
-struct Groups {
+struct Sections {
     open: Vec<String>,
 }
 
-impl Groups {
+impl Sections {
     /// Opens any new sections of `key` and returns its indentation.
     fn enter(&mut self, out: &mut String, key: &Key) -> String {
         let mut path: Vec<&str> = key.name.split('.').collect();
@@ -118,10 +119,10 @@ impl Groups {
     }
 }
 
-fn shown(value: &Shown) -> String {
+fn format_value(value: &DisplayValue) -> String {
     match value {
-        Shown::One(text) => scalar(text),
-        Shown::Many(items) => {
+        DisplayValue::One(text) => scalar(text),
+        DisplayValue::Many(items) => {
             let items: Vec<String> = items.iter().map(|item| quoted(item)).collect();
             format!("[{}]", items.join(", "))
         }

@@ -4,9 +4,9 @@ use super::keys::{self, Key};
 
 /// Returns the closest key within the edit distance limit, or else the only key with the same last
 /// component (a key placed in the wrong section).
-pub(super) fn meant(name: &str) -> Option<&'static Key> {
+pub(super) fn suggest(name: &str) -> Option<&'static Key> {
     let name = name.to_lowercase();
-    let read = || keys::ALL.iter().copied().filter(|key| key.is_read());
+    let read = || keys::ALL.iter().copied().filter(|key| key.is_parsed());
     let nearest = read()
         .map(|key| (distance(&name, &key.name.to_lowercase()), key))
         .filter(|(d, key)| *d <= 3 && d * 4 <= key.name.len())
@@ -43,9 +43,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typo_and_another_group_are_understood_and_a_stranger_is_not() {
+    fn suggests_only_for_typos_and_wrong_sections() {
         assert_eq!(distance("kitten", "sitting"), 3);
-        for (written, wanted) in [
+        for (written, expected) in [
             ("tokenAuthOm", Some("tokenAuthOn")),
             ("token_auth_on", Some("tokenAuthOn")),
             ("MANAGER.TOKEN", Some("managerToken")),
@@ -59,7 +59,7 @@ mod tests {
             ("service.host", None),
             ("manager.port", None),
         ] {
-            assert_eq!(meant(written).map(|key| key.name), wanted, "{written}");
+            assert_eq!(suggest(written).map(|key| key.name), expected, "{written}");
         }
     }
 }

@@ -8,7 +8,7 @@ use super::ConfigError;
 
 /// The uninterpreted value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Raw {
+pub(super) enum RawValue {
     /// A single value. An unquoted (`bare`) `2` is a number rather than a string.
     Scalar {
         /// The text, escapes resolved.
@@ -23,7 +23,7 @@ pub(super) enum Raw {
 }
 
 /// Reads `path`, in the format its extension names (yaml, yml, json, toml).
-pub(super) fn read(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
+pub(super) fn read(path: &Path) -> Result<Vec<(String, RawValue)>, ConfigError> {
     if path.is_dir() {
         return Err(ConfigError::Directory { path: path.to_owned() });
     }
@@ -33,7 +33,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
     let syntax = |reason: String| ConfigError::Syntax { path: path.to_owned(), reason };
     let text = decode(&bytes).map_err(syntax)?;
     match extension.as_str() {
-        "yaml" | "yml" => yaml(&text).map_err(|reason| syntax(slip(&text, reason))),
+        "yaml" | "yml" => yaml(&text).map_err(|reason| syntax(add_syntax_hint(&text, reason))),
         "json" => json(&text).map_err(syntax),
         "toml" => toml(&text).map_err(syntax),
         _ => Err(ConfigError::Format { path: path.to_owned() }),
@@ -54,18 +54,18 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
         _ => {}
     }
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let place = match std::str::from_utf8(text) {
+    let position = match std::str::from_utf8(text) {
         Ok(text) if !text.contains('\0') => return Ok(text.to_owned()),
         Ok(text) => text.find('\0').unwrap_or(0),
         Err(error) => error.valid_up_to(),
     };
-    let before = text.get(..place).unwrap_or_default();
+    let before = text.get(..position).unwrap_or_default();
     let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
     Err(format!("line {line} is not UTF-8: save the file as UTF-8"))
 }
 
 /// Flattens a YAML document into dotted keys, in order, omitting nulls.
-pub(super) fn yaml(text: &str) -> Result<Vec<(String, Raw)>, String> {
+pub(super) fn yaml(text: &str) -> Result<Vec<(String, RawValue)>, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // This loader reports duplicate keys, the one below keeps scalars as they were written.
     Yaml::load_from_str(text).map_err(|e| e.to_string())?;
@@ -90,25 +90,25 @@ pub(super) fn yaml(text: &str) -> Result<Vec<(String, Raw)>, String> {
 }
 
 /// Appends the likely cause to a YAML parser error.
-fn slip(text: &str, reason: String) -> String {
-    let found = text.lines().enumerate().find_map(|(place, line)| {
+fn add_syntax_hint(text: &str, reason: String) -> String {
+    let found = text.lines().enumerate().find_map(|(position, line)| {
         let written = line.split(" #").next().unwrap_or_default().trim_end();
         let key = written.trim_start();
         let indent = written.strip_suffix(key).unwrap_or_default();
         let name = key.split(|c: char| !c.is_ascii_alphanumeric() && c != '.' && c != '_').next();
-        let behind = name.and_then(|name| key.strip_prefix(name)).unwrap_or_default();
-        let why = match behind.chars().next() {
+        let rest = name.and_then(|name| key.strip_prefix(name)).unwrap_or_default();
+        let why = match rest.chars().next() {
             _ if key.starts_with('#') => return None,
             _ if indent.contains('\t') => "indent with spaces, not tabs",
-            _ if behind.len() == key.len() => return None,
+            _ if rest.len() == key.len() => return None,
             Some('：') => "replace the full-width colon with an ASCII colon",
             Some('=') => "write `key: value`",
-            Some(':') if behind.len() > 1 && !behind.starts_with(": ") => {
+            Some(':') if rest.len() > 1 && !rest.starts_with(": ") => {
                 "missing space after the colon"
             }
             _ => return None,
         };
-        Some(format!("{reason}; line {}: {why}", place + 1))
+        Some(format!("{reason}; line {}: {why}", position + 1))
     });
     let is_uneven = ["did not find expected key", "mapping values are not allowed"];
     match found {
@@ -125,26 +125,28 @@ fn is_null(node: &Yaml) -> bool {
         if matches!(text.as_ref(), "" | "~" | "null" | "Null" | "NULL"))
 }
 
-fn yaml_node(at: &str, node: &Yaml, flat: &mut Vec<(String, Raw)>) -> Result<(), String> {
+fn yaml_node(prefix: &str, node: &Yaml, flat: &mut Vec<(String, RawValue)>) -> Result<(), String> {
     match node {
         node if is_null(node) => {}
         Yaml::Representation(text, style, _) => {
             let bare = *style == ScalarStyle::Plain;
-            flat.push((at.to_owned(), Raw::Scalar { text: text.to_string(), bare }));
+            flat.push((prefix.to_owned(), RawValue::Scalar { text: text.to_string(), bare }));
         }
         Yaml::Sequence(items) => {
             let list: Option<Vec<String>> = items.iter().map(yaml_text).collect();
-            flat.push((at.to_owned(), list.map_or(Raw::Nested, Raw::List)));
+            flat.push((prefix.to_owned(), list.map_or(RawValue::Nested, RawValue::List)));
         }
         Yaml::Mapping(pairs) => {
             for (key, value) in pairs {
                 let key = yaml_text(key)
-                    .ok_or_else(|| format!("a key below `{at}` is not plain text"))?;
-                yaml_node(&join(at, &key), value, flat)?;
+                    .ok_or_else(|| format!("a key below `{prefix}` is not plain text"))?;
+                yaml_node(&join(prefix, &key), value, flat)?;
             }
         }
-        Yaml::Tagged(_, inner) => yaml_node(at, inner, flat)?,
-        Yaml::Value(_) | Yaml::Alias(_) | Yaml::BadValue => flat.push((at.to_owned(), Raw::Nested)),
+        Yaml::Tagged(_, inner) => yaml_node(prefix, inner, flat)?,
+        Yaml::Value(_) | Yaml::Alias(_) | Yaml::BadValue => {
+            flat.push((prefix.to_owned(), RawValue::Nested))
+        }
     }
     Ok(())
 }
@@ -162,7 +164,7 @@ fn yaml_text(node: &Yaml) -> Option<String> {
     }
 }
 
-fn json(text: &str) -> Result<Vec<(String, Raw)>, String> {
+fn json(text: &str) -> Result<Vec<(String, RawValue)>, String> {
     let value: serde_json::Value = serde_json::from_str(text).map_err(|e| e.to_string())?;
     let mut flat = Vec::new();
     if !value.is_object() {
@@ -172,15 +174,18 @@ fn json(text: &str) -> Result<Vec<(String, Raw)>, String> {
     Ok(flat)
 }
 
-fn json_node(at: &str, value: &serde_json::Value, flat: &mut Vec<(String, Raw)>) {
+fn json_node(prefix: &str, value: &serde_json::Value, flat: &mut Vec<(String, RawValue)>) {
     use serde_json::Value;
     match value {
         Value::Null => {}
         Value::Bool(_) | Value::Number(_) => {
-            flat.push((at.to_owned(), Raw::Scalar { text: value.to_string(), bare: true }));
+            flat.push((
+                prefix.to_owned(),
+                RawValue::Scalar { text: value.to_string(), bare: true },
+            ));
         }
         Value::String(text) => {
-            flat.push((at.to_owned(), Raw::Scalar { text: text.clone(), bare: false }));
+            flat.push((prefix.to_owned(), RawValue::Scalar { text: text.clone(), bare: false }));
         }
         Value::Array(items) => {
             let list: Option<Vec<String>> = items
@@ -192,17 +197,17 @@ fn json_node(at: &str, value: &serde_json::Value, flat: &mut Vec<(String, Raw)>)
                     Value::Array(_) | Value::Object(_) => None,
                 })
                 .collect();
-            flat.push((at.to_owned(), list.map_or(Raw::Nested, Raw::List)));
+            flat.push((prefix.to_owned(), list.map_or(RawValue::Nested, RawValue::List)));
         }
         Value::Object(members) => {
             for (key, value) in members {
-                json_node(&join(at, key), value, flat);
+                json_node(&join(prefix, key), value, flat);
             }
         }
     }
 }
 
-fn toml(text: &str) -> Result<Vec<(String, Raw)>, String> {
+fn toml(text: &str) -> Result<Vec<(String, RawValue)>, String> {
     // No key takes a date, so converting through JSON loses nothing.
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| e.to_string())?;
     let value = serde_json::to_value(table).map_err(|e| e.to_string())?;
@@ -211,8 +216,8 @@ fn toml(text: &str) -> Result<Vec<(String, Raw)>, String> {
     Ok(flat)
 }
 
-fn join(at: &str, key: &str) -> String {
-    if at.is_empty() { key.to_owned() } else { format!("{at}.{key}") }
+fn join(prefix: &str, key: &str) -> String {
+    if prefix.is_empty() { key.to_owned() } else { format!("{prefix}.{key}") }
 }
 
 #[cfg(test)]
@@ -221,20 +226,23 @@ mod tests {
 
     use super::*;
 
-    fn bare(text: &str) -> Raw {
-        Raw::Scalar { text: text.to_owned(), bare: true }
+    fn bare(text: &str) -> RawValue {
+        RawValue::Scalar { text: text.to_owned(), bare: true }
     }
 
-    fn quoted(text: &str) -> Raw {
-        Raw::Scalar { text: text.to_owned(), bare: false }
+    fn quoted(text: &str) -> RawValue {
+        RawValue::Scalar { text: text.to_owned(), bare: false }
     }
 
     #[test]
-    fn the_three_formats_say_the_same() {
+    fn all_formats_are_equivalent() {
         let want = vec![
             ("mode".to_owned(), quoted("release")),
             ("cluster.nodeId".to_owned(), bare("7")),
-            ("cluster.initNodes".to_owned(), Raw::List(vec!["1@a".to_owned(), "2@b".to_owned()])),
+            (
+                "cluster.initNodes".to_owned(),
+                RawValue::List(vec!["1@a".to_owned(), "2@b".to_owned()]),
+            ),
             ("logger.loki.url".to_owned(), quoted("x")),
         ];
         let got = yaml(
@@ -260,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn dotted_keys_and_anchors_work_and_empty_files_are_empty() {
+    fn parses_dotted_keys_anchors_and_empty_files() {
         assert_eq!(
             yaml("manager.addr: :5300"),
             Ok(vec![("manager.addr".to_owned(), bare(":5300"))])
@@ -272,11 +280,11 @@ mod tests {
         assert_eq!(yaml(""), Ok(Vec::new()));
         assert_eq!(yaml("# nothing\n"), Ok(Vec::new()));
         assert_eq!(yaml("\u{feff}a: ~"), Ok(Vec::new()));
-        assert_eq!(yaml("a: [{b: 1}]"), Ok(vec![("a".to_owned(), Raw::Nested)]));
+        assert_eq!(yaml("a: [{b: 1}]"), Ok(vec![("a".to_owned(), RawValue::Nested)]));
     }
 
     #[test]
-    fn utf_16_is_read_and_other_encodings_are_named_with_their_line() {
+    fn accepts_utf16_and_rejects_other_encodings() {
         let text = "mode: release # 模式\n";
         for big in [false, true] {
             let mut bytes = if big { vec![0xfe, 0xff] } else { vec![0xff, 0xfe] };
@@ -287,19 +295,16 @@ mod tests {
         }
         assert_eq!(decode(b"\xef\xbb\xbfa: 1").as_deref(), Ok("a: 1"));
         // GBK, and UTF-16 without a byte order mark.
-        let wanted = Err("line 2 is not UTF-8: save the file as UTF-8".to_owned());
-        assert_eq!(decode(b"a: 1\nb: \xc4\xe3\n"), wanted);
+        let expected = Err("line 2 is not UTF-8: save the file as UTF-8".to_owned());
+        assert_eq!(decode(b"a: 1\nb: \xc4\xe3\n"), expected);
         assert!(decode(b"a\0:\0").is_err());
     }
 
     #[test]
-    fn slips_are_named_with_their_line() {
-        for (text, wanted) in [
+    fn syntax_errors_include_hints() {
+        for (text, expected) in [
             ("# a:b\nmode:release\n", "; line 2: missing space after the colon"),
-            (
-                "mode: release\nexternal.ip:\u{a0}1\n",
-                "; line 2: missing space after the colon",
-            ),
+            ("mode: release\nexternal.ip:\u{a0}1\n", "; line 2: missing space after the colon"),
             ("cluster:\n\tnodeId: 7\n", "; line 2: indent with spaces, not tabs"),
             ("mode： release\n", "; line 1: replace the full-width colon with an ASCII colon"),
             ("WK_MODE=release\n", "; line 1: write `key: value`"),
@@ -309,12 +314,16 @@ mod tests {
             ("addr: tcp://a:1\nmanager:\n  on: true # a:b\nlist: ['x:y'\n", ""),
         ] {
             let reason = yaml(text).unwrap_err();
-            assert_eq!(slip(text, reason.clone()), format!("{reason}{wanted}"), "{text}");
+            assert_eq!(
+                add_syntax_hint(text, reason.clone()),
+                format!("{reason}{expected}"),
+                "{text}"
+            );
         }
     }
 
     #[test]
-    fn a_second_document_is_not_passed_over() {
+    fn rejects_second_document() {
         assert!(yaml("addr: a\n---\ntokenAuthOn: true").unwrap_err().contains("second document"));
         for one in ["---\naddr: a", "---\naddr: a\n---\n", "addr: a\n...\n", "addr: a\n---\n# end"]
         {
@@ -323,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_files_are_errors() {
+    fn rejects_malformed_files() {
         for text in ["a: [1", "a: 1\na: 2", "- 1", "just text", "a: {\n", "\t- x: y: z"] {
             assert!(yaml(text).is_err(), "{text:?} was accepted");
         }

@@ -1,11 +1,11 @@
 //! Manager users and their permissions (docs/settings.md#manager-users).
 
-use jindou_api::Right;
+use jindou_api::Permission;
 use jindou_core::id::SYSTEM_UID;
 
 use super::ConfigError;
 use super::keys;
-use super::reader::{Reader, Shown};
+use super::reader::{DisplayValue, Reader};
 use super::secret::Secret;
 use super::warning::ConfigWarning;
 
@@ -16,7 +16,7 @@ pub struct ManagerUser {
     pub name: String,
     pub password: Secret,
     /// Granted permissions.
-    pub rights: Vec<Right>,
+    pub permissions: Vec<Permission>,
 }
 
 pub(super) fn read(
@@ -25,31 +25,34 @@ pub(super) fn read(
 ) -> Result<Vec<ManagerUser>, ConfigError> {
     let items = reader.list(&keys::AUTH_USERS);
     let mut users = Vec::with_capacity(items.len());
-    for (place, item) in items.iter().enumerate() {
+    for (position, item) in items.iter().enumerate() {
         let user = parse(item, &mut reader.warnings)
-            .map_err(|why| ConfigError::Users { place: place + 1, why })?;
+            .map_err(|reason| ConfigError::Users { position: position + 1, reason })?;
         if user.name == manager_uid || user.name == SYSTEM_UID {
-            let why = "the name is reserved for managerUID or the system account".to_owned();
-            return Err(ConfigError::Users { place: place + 1, why });
+            let reason = "the name is reserved for managerUID or the system account".to_owned();
+            return Err(ConfigError::Users { position: position + 1, reason });
         }
         users.push(user);
     }
-    if let Some(in_force) = reader.in_force.get_mut(keys::AUTH_USERS.name) {
-        in_force.value = Shown::Many(users.iter().map(masked).collect());
+    if let Some(effective) = reader.effective.get_mut(keys::AUTH_USERS.name) {
+        effective.value = DisplayValue::Many(users.iter().map(masked).collect());
     }
     Ok(users)
 }
 
 fn masked(user: &ManagerUser) -> String {
-    let rights: Vec<String> =
-        user.rights.iter().map(|right| format!("{}:{}", right.resource, right.actions)).collect();
-    format!("{}:***:[{}]", user.name, rights.join(","))
+    let permissions: Vec<String> = user
+        .permissions
+        .iter()
+        .map(|permission| format!("{}:{}", permission.resource, permission.actions))
+        .collect();
+    format!("{}:***:[{}]", user.name, permissions.join(","))
 }
 
 /// `USER:PASSWORD:*` or `USER:PASSWORD:[RES:ACT,…]`. Errors never repeat the item: it holds a password.
 fn parse(item: &str, warnings: &mut Vec<ConfigWarning>) -> Result<ManagerUser, String> {
     const FORMS: &str = "expected USER:PASSWORD:* or USER:PASSWORD:[RESOURCE:ACTIONS,…]";
-    let (head, rights) = match item.split_once('[') {
+    let (head, permissions) = match item.split_once('[') {
         None => (item, None),
         Some((head, tail)) => {
             let (inside, _) = tail.split_once(']').ok_or("the bracket is not closed")?;
@@ -63,37 +66,43 @@ fn parse(item: &str, warnings: &mut Vec<ConfigWarning>) -> Result<ManagerUser, S
     if name.is_empty() || password.is_empty() || fields.next().is_some() {
         return Err(FORMS.to_owned());
     }
-    let rights = match rights {
-        None if third == "*" => vec![Right { resource: "*".to_owned(), actions: "*".to_owned() }],
+    let permissions = match permissions {
+        None if third == "*" => {
+            vec![Permission { resource: "*".to_owned(), actions: "*".to_owned() }]
+        }
         None => return Err(FORMS.to_owned()),
         Some(_) if !third.trim().is_empty() => return Err(FORMS.to_owned()),
         Some(inside) => inside
             .split(',')
             .map(str::trim)
-            .filter(|right| !right.is_empty())
-            .filter_map(|right| {
-                let parsed = right_of(right);
+            .filter(|permission| !permission.is_empty())
+            .filter_map(|permission| {
+                let parsed = parse_permission(permission);
                 if parsed.is_none() {
                     warnings.push(ConfigWarning::Skipped {
                         key: keys::AUTH_USERS.name,
-                        item: format!("{name}: {right}"),
-                        why: "expected RESOURCE:ACTIONS with the actions r, w, *".to_owned(),
+                        item: format!("{name}: {permission}"),
+                        reason: "expected RESOURCE:ACTIONS with the actions r, w, *".to_owned(),
                     });
                 }
                 parsed
             })
             .collect(),
     };
-    Ok(ManagerUser { name: name.to_owned(), password: Secret::new(password.to_owned()), rights })
+    Ok(ManagerUser {
+        name: name.to_owned(),
+        password: Secret::new(password.to_owned()),
+        permissions,
+    })
 }
 
-fn right_of(text: &str) -> Option<Right> {
+fn parse_permission(text: &str) -> Option<Permission> {
     let (resource, actions) = text.split_once(':')?;
     let (resource, actions) = (resource.trim(), actions.trim());
     let fits = !resource.is_empty()
         && !actions.is_empty()
         && actions.chars().all(|a| matches!(a, 'r' | 'w' | '*'));
-    fits.then(|| Right { resource: resource.to_owned(), actions: actions.to_owned() })
+    fits.then(|| Permission { resource: resource.to_owned(), actions: actions.to_owned() })
 }
 
 #[cfg(test)]
@@ -103,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_two_forms() {
+    fn parses_both_forms() {
         let mut warnings = Vec::new();
         let admin = parse("admin:pw:*", &mut warnings).unwrap();
         assert_eq!(masked(&admin), "admin:***:[*:*]");
@@ -114,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_is_refused() {
+    fn rejects_malformed_users() {
         for item in [
             "",
             "a",

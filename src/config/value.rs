@@ -55,7 +55,7 @@ pub(super) fn size(text: &str) -> Option<i64> {
 }
 
 /// `n` bytes in the largest unit that divides it: `8 KiB` is `8KiB`.
-pub(super) fn size_text(n: u64) -> String {
+pub(super) fn format_size(n: u64) -> String {
     for (shift, unit) in [(30, "GiB"), (20, "MiB"), (10, "KiB")] {
         if n != 0 && n.is_multiple_of(1 << shift) {
             return format!("{}{unit}", n >> shift);
@@ -121,7 +121,7 @@ fn part(number: &str, unit: u128) -> Option<u128> {
 }
 
 /// Formats a duration for [`duration`], omitting Go's trailing zero parts: `3m`, `1h30m`.
-pub(super) fn duration_text(d: Duration) -> String {
+pub(super) fn format_duration(d: Duration) -> String {
     let nanos = d.as_nanos();
     if nanos == 0 {
         return "0s".to_owned();
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn booleans_are_those_of_go_and_yaml_and_nothing_else() {
+    fn parses_go_and_yaml_booleans() {
         for text in ["1", "t", "T", "true", "TRUE", "True", "yes", "On", "Y"] {
             assert_eq!(boolean(text), Some(true), "{text}");
         }
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_follow_go_and_know_days() {
+    fn parses_go_durations_and_days() {
         let cases = [
             ("500ms", 500_000_000),
             ("60s", 60_000_000_000),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn duration_text_reads_back() {
+    fn duration_round_trips() {
         for (nanos, text) in [
             (180_000_000_000, "3m"),
             (5_400_000_000_000, "1h30m"),
@@ -195,7 +195,7 @@ mod tests {
             (0, "0s"),
         ] {
             let d = Duration::from_nanos(nanos);
-            assert_eq!(duration_text(d), text);
+            assert_eq!(format_duration(d), text);
             assert_eq!(duration(text), Some(d));
         }
     }
@@ -216,7 +216,7 @@ mod tests {
             assert_eq!(size(text), Some(n), "{text}");
         }
         assert_eq!(size("3 parsecs"), None);
-        assert_eq!(size_text(8192), "8KiB");
-        assert_eq!(size_text(1000), "1000");
+        assert_eq!(format_size(8192), "8KiB");
+        assert_eq!(format_size(1000), "1000");
     }
 }

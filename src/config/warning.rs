@@ -55,26 +55,26 @@ pub enum ConfigWarning {
         hint: String,
     },
     /// An invalid value that was replaced by a fallback.
-    #[error("{key} = {written:?} from {origin} is invalid ({why}); using {used:?}")]
-    Unusable {
+    #[error("{key} = {input:?} from {origin} is invalid ({reason}); using {fallback:?}")]
+    InvalidValue {
         key: &'static str,
         /// The configured value, redacted if secret.
-        written: String,
+        input: String,
         /// Its source.
         origin: Origin,
         /// Why it is invalid.
-        why: String,
+        reason: String,
         /// The value used instead.
-        used: String,
+        fallback: String,
     },
     /// An invalid list item; the remaining items are used.
-    #[error("{key}: item {item:?} is skipped ({why})")]
+    #[error("{key}: item {item:?} is skipped ({reason})")]
     Skipped {
         key: &'static str,
         /// The item, masked for secrets.
         item: String,
         /// Why it is invalid.
-        why: String,
+        reason: String,
     },
     /// A variable named after a section hides that section of the file, as in v2.2.5.
     #[error(
@@ -86,17 +86,17 @@ pub enum ConfigWarning {
         group: String,
     },
     /// A known key that has no effect.
-    #[error("{key} from {origin} has no effect ({why})")]
+    #[error("{key} from {origin} has no effect ({reason})")]
     NoEffect {
         /// The documented key name.
         key: String,
         /// Its source.
         origin: Origin,
-        why: &'static str,
+        reason: &'static str,
     },
     /// A key for a v2.2.5 feature that is not implemented.
     #[error("{key} from {origin} is not implemented in this version and has no effect")]
-    NotServed {
+    Unimplemented {
         key: &'static str,
         /// Its source.
         origin: Origin,

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::keys::{self, Effect, Key, Kind};
-use super::reader::says_default;
-use super::secret::without_secrets;
-use super::tree::Raw;
+use super::keys::{self, Key, Kind, Support};
+use super::reader::equals_default;
+use super::secret::redact_url;
+use super::tree::RawValue;
 use super::warning::{ConfigWarning, Origin};
 use super::{ConfigError, spelling};
 
 /// The uninterpreted value of each key after merging the sources, and warnings about unused input.
 #[derive(Debug, Default)]
-pub struct Written {
+pub struct RawConfig {
     entries: BTreeMap<&'static str, Entry>,
     warnings: Vec<ConfigWarning>,
     /// Unknown names that resemble security settings.
@@ -25,34 +25,34 @@ pub struct Written {
 #[derive(Clone, Debug)]
 struct Misspelt {
     /// The unknown name and its source.
-    written: String,
+    input: String,
     /// The intended key; `suggestion` is its spelling for that source.
     key: &'static Key,
-    meant: String,
-    raw: Raw,
+    suggestion: String,
+    raw: RawValue,
 }
 
 /// A raw value and its source.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    pub(super) raw: Raw,
+    pub(super) raw: RawValue,
     pub(super) origin: Origin,
 }
 
-impl Written {
+impl RawConfig {
     /// Merges the sources. `file` is a parsed file and its path; only non-empty `WK_*` entries of
     /// `variables` are used; `mode` is the `--mode` flag, which overrides only the default.
-    pub(super) fn join(
-        file: Option<(&Path, Vec<(String, Raw)>)>,
+    pub(super) fn merge(
+        file: Option<(&Path, Vec<(String, RawValue)>)>,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
         mode: Option<&str>,
-    ) -> Written {
-        let mut written = Written::default();
+    ) -> RawConfig {
+        let mut written = RawConfig::default();
         if let Some(mode) = mode {
-            let raw = Raw::Scalar { text: mode.to_owned(), bare: false };
+            let raw = RawValue::Scalar { text: mode.to_owned(), bare: false };
             written.entries.insert(keys::MODE.name, Entry { raw, origin: Origin::Flag("--mode") });
         }
-        let variables = written.wanted(variables);
+        let variables = written.select_variables(variables);
         let hidden = written.hidden_groups(&variables);
         if let Some((path, pairs)) = file {
             let origin = Origin::File(path.to_owned());
@@ -70,11 +70,11 @@ impl Written {
     }
 
     /// Selects the `WK_*` variables; empty ones count as unset.
-    fn wanted(
+    fn select_variables(
         &mut self,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> BTreeMap<String, String> {
-        let mut wanted = BTreeMap::new();
+        let mut selected = BTreeMap::new();
         for (name, text) in variables {
             let is_ours =
                 |name: &&str| name.get(..3).is_some_and(|n| n.eq_ignore_ascii_case("WK_"));
@@ -84,21 +84,21 @@ impl Written {
             match text.into_string() {
                 Ok(text) if text.is_empty() => {}
                 Ok(text) => {
-                    wanted.insert(name.to_owned(), text);
+                    selected.insert(name.to_owned(), text);
                 }
                 Err(_) => self.warnings.push(ConfigWarning::Conflict(format!(
                     "environment variable {name} is ignored: it is not UTF-8"
                 ))),
             }
         }
-        wanted
+        selected
     }
 
     /// The sections (lower case, with a trailing dot) hidden by a variable of the same name.
     fn hidden_groups(&mut self, variables: &BTreeMap<String, String>) -> Vec<String> {
         let mut hidden = Vec::new();
-        for group in groups() {
-            let variable = keys::variable(&group);
+        for group in sections() {
+            let variable = keys::env_var(&group);
             if variables.contains_key(&variable) {
                 hidden.push(format!("{}.", group.to_lowercase()));
                 self.warnings.push(ConfigWarning::Hidden { variable, group });
@@ -107,39 +107,40 @@ impl Written {
         hidden
     }
 
-    fn file_key(&mut self, name: String, raw: Raw, origin: &Origin) {
+    fn file_key(&mut self, name: String, raw: RawValue, origin: &Origin) {
         if let Some(key) = keys::find(&name) {
-            return self.enter(key, raw, origin.clone());
+            return self.insert(key, raw, origin.clone());
         }
-        if below(&name, keys::DEAD_PREFIXES) {
+        if has_prefix(&name, keys::IGNORED_PREFIXES) {
             return;
         }
-        if below(&name, keys::ELSEWHERE_PREFIXES) {
-            return self.warnings.push(no_effect(name, origin.clone(), Effect::Elsewhere));
+        if has_prefix(&name, keys::DOCS_ONLY_PREFIXES) {
+            return self.warnings.push(no_effect(name, origin.clone(), Support::DocsOnly));
         }
         let written = format!("`{name}` in {origin}");
-        let hint = self.hint(spelling::meant(&name), written, raw, |key| key.name.to_owned());
+        let hint = self.hint(spelling::suggest(&name), written, raw, |key| key.name.to_owned());
         self.warnings.push(ConfigWarning::UnknownKey { name, origin: origin.clone(), hint });
     }
 
     fn variable(&mut self, name: String, text: String) {
-        if let Some(key) = keys::ALL.iter().find(|key| key.variable() == name) {
+        if let Some(key) = keys::ALL.iter().find(|key| key.env_var() == name) {
             let text = self.unquoted(key, &name, text);
-            let raw = Raw::Scalar { text, bare: false };
-            return self.enter(key, raw, Origin::Variable(name));
+            let raw = RawValue::Scalar { text, bare: false };
+            return self.insert(key, raw, Origin::Variable(name));
         }
         let dotted = name.get(3..).unwrap_or_default().replace('_', ".");
-        if below(&dotted, keys::DEAD_PREFIXES)
-            || groups().iter().any(|group| keys::variable(group) == name)
+        if has_prefix(&dotted, keys::IGNORED_PREFIXES)
+            || sections().iter().any(|group| keys::env_var(group) == name)
         {
             return;
         }
-        if below(&dotted, keys::ELSEWHERE_PREFIXES) {
+        if has_prefix(&dotted, keys::DOCS_ONLY_PREFIXES) {
             let origin = Origin::Variable(name.clone());
-            return self.warnings.push(no_effect(name, origin, Effect::Elsewhere));
+            return self.warnings.push(no_effect(name, origin, Support::DocsOnly));
         }
-        let (written, raw) = (format!("the variable {name}"), Raw::Scalar { text, bare: false });
-        let hint = self.hint(spelling::meant(&dotted), written, raw, Key::variable);
+        let (written, raw) =
+            (format!("the variable {name}"), RawValue::Scalar { text, bare: false });
+        let hint = self.hint(spelling::suggest(&dotted), written, raw, Key::env_var);
         self.warnings.push(ConfigWarning::UnknownVariable { name, hint });
     }
 
@@ -148,27 +149,27 @@ impl Written {
     fn hint(
         &mut self,
         key: Option<&'static Key>,
-        written: String,
-        raw: Raw,
+        input: String,
+        raw: RawValue,
         spell: impl Fn(&Key) -> String,
     ) -> String {
         let Some(key) = key else { return String::new() };
-        let meant = spell(key);
-        let hint = format!(", did you mean {meant}?");
-        if key.guards && key.effect == Effect::Live {
-            self.misspelt.push(Misspelt { written, key, meant, raw });
+        let suggestion = spell(key);
+        let hint = format!(", did you mean {suggestion}?");
+        if key.is_security && key.support == Support::Implemented {
+            self.misspelt.push(Misspelt { input, key, suggestion, raw });
         }
         hint
     }
 
     /// Fails on a misspelt security setting, unless the correct key is also set or the value equals
     /// the default.
-    pub(super) fn ensure_guards(&self) -> Result<(), ConfigError> {
-        let opens = |m: &&Misspelt| self.entry(m.key).is_none() && !says_default(m.key, &m.raw);
+    pub(super) fn check_misspelt_security_keys(&self) -> Result<(), ConfigError> {
+        let opens = |m: &&Misspelt| self.entry(m.key).is_none() && !equals_default(m.key, &m.raw);
         match self.misspelt.iter().find(opens) {
             None => Ok(()),
-            Some(Misspelt { written, meant, .. }) => {
-                Err(ConfigError::Misspelt { written: written.clone(), meant: meant.clone() })
+            Some(Misspelt { input, suggestion, .. }) => {
+                Err(ConfigError::Misspelt { input: input.clone(), suggestion: suggestion.clone() })
             }
         }
     }
@@ -189,16 +190,16 @@ impl Written {
         if key.secret { text } else { inner }
     }
 
-    fn enter(&mut self, key: &'static Key, raw: Raw, origin: Origin) {
-        match key.effect {
-            Effect::Live | Effect::Later => {
+    fn insert(&mut self, key: &'static Key, raw: RawValue, origin: Origin) {
+        match key.support {
+            Support::Implemented | Support::Unimplemented => {
                 self.entries.insert(key.name, Entry { raw, origin });
             }
-            Effect::Dead => {}
-            Effect::Engine | Effect::Elsewhere => {
-                let default = matches!(&raw, Raw::Scalar { text, .. } if text == key.default);
+            Support::Ignored => {}
+            Support::NotApplicable | Support::DocsOnly => {
+                let default = matches!(&raw, RawValue::Scalar { text, .. } if text == key.default);
                 if !default {
-                    self.warnings.push(no_effect(key.name.to_owned(), origin, key.effect));
+                    self.warnings.push(no_effect(key.name.to_owned(), origin, key.support));
                 }
             }
         }
@@ -215,24 +216,24 @@ impl Written {
     }
 }
 
-fn no_effect(key: String, origin: Origin, effect: Effect) -> ConfigWarning {
-    let why = match effect {
-        Effect::Engine => "it tunes a v2.2.5 component that Jindou does not have",
-        Effect::Live | Effect::Later | Effect::Dead | Effect::Elsewhere => {
+fn no_effect(key: String, origin: Origin, support: Support) -> ConfigWarning {
+    let reason = match support {
+        Support::NotApplicable => "it tunes a v2.2.5 component that Jindou does not have",
+        Support::Implemented | Support::Unimplemented | Support::Ignored | Support::DocsOnly => {
             "v2.2.5 does not support it either"
         }
     };
-    ConfigWarning::NoEffect { key, origin, why }
+    ConfigWarning::NoEffect { key, origin, reason }
 }
 
 /// Whether `name` starts with one of the prefixes (each ending in a dot), ignoring case.
-fn below(name: &str, prefixes: &[&str]) -> bool {
+fn has_prefix(name: &str, prefixes: &[&str]) -> bool {
     let name = name.to_lowercase();
     prefixes.iter().any(|prefix| name.starts_with(&prefix.to_lowercase()))
 }
 
 /// All sections: `manager`, `logger`, `logger.loki`, …
-fn groups() -> Vec<String> {
+fn sections() -> Vec<String> {
     let mut groups: Vec<String> = keys::ALL
         .iter()
         .flat_map(|key| key.name.match_indices('.').map(|(at, _)| key.name.split_at(at).0))
@@ -244,32 +245,32 @@ fn groups() -> Vec<String> {
 }
 
 /// Formats a raw value, joining lists with spaces and redacting secrets.
-pub(super) fn shown(key: &Key, raw: &Raw) -> String {
+pub(super) fn display_redacted(key: &Key, raw: &RawValue) -> String {
     if key.secret {
         return "***".to_owned();
     }
     match raw {
-        Raw::Scalar { text, .. } => without_secrets(text),
-        Raw::List(items) => {
-            items.iter().map(|item| without_secrets(item)).collect::<Vec<_>>().join(" ")
+        RawValue::Scalar { text, .. } => redact_url(text),
+        RawValue::List(items) => {
+            items.iter().map(|item| redact_url(item)).collect::<Vec<_>>().join(" ")
         }
-        Raw::Nested => "a nested structure".to_owned(),
+        RawValue::Nested => "a nested structure".to_owned(),
     }
 }
 
 /// The items of a list value; a string is split on whitespace.
-pub(super) fn items(raw: &Raw) -> Option<Vec<String>> {
+pub(super) fn items(raw: &RawValue) -> Option<Vec<String>> {
     match raw {
-        Raw::Scalar { text, .. } => Some(text.split_whitespace().map(str::to_owned).collect()),
-        Raw::List(items) => {
+        RawValue::Scalar { text, .. } => Some(text.split_whitespace().map(str::to_owned).collect()),
+        RawValue::List(items) => {
             Some(items.iter().map(|i| i.trim().to_owned()).filter(|i| !i.is_empty()).collect())
         }
-        Raw::Nested => None,
+        RawValue::Nested => None,
     }
 }
 
 /// Whether the type requires a single value.
-pub(super) fn wants_scalar(kind: Kind) -> bool {
+pub(super) fn is_scalar(kind: Kind) -> bool {
     !matches!(kind, Kind::List)
 }
 
@@ -280,22 +281,22 @@ mod tests {
     use super::*;
     use crate::config::tree;
 
-    fn join(file: &str, env: &[(&str, &str)], mode: Option<&str>) -> Written {
+    fn join(file: &str, env: &[(&str, &str)], mode: Option<&str>) -> RawConfig {
         let pairs = tree::yaml(file).unwrap();
         let env = env.iter().map(|(n, t)| (OsString::from(n), OsString::from(t)));
-        Written::join(Some((Path::new("wk.yaml"), pairs)), env, mode)
+        RawConfig::merge(Some((Path::new("wk.yaml"), pairs)), env, mode)
     }
 
-    fn text(written: &Written, key: &Key) -> Option<String> {
-        written.entry(key).map(|entry| shown(key, &entry.raw))
+    fn text(written: &RawConfig, key: &Key) -> Option<String> {
+        written.entry(key).map(|entry| display_redacted(key, &entry.raw))
     }
 
-    fn said(written: &Written) -> Vec<String> {
+    fn warnings_of(written: &RawConfig) -> Vec<String> {
         written.warnings().iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn the_environment_wins_over_the_file_and_the_flag_is_only_a_default() {
+    fn env_overrides_file_overrides_flag() {
         let w = join("mode: test\naddr: tcp://1.1.1.1:1", &[("WK_ADDR", ":2")], Some("bench"));
         assert_eq!(text(&w, &keys::ADDR).as_deref(), Some(":2"));
         assert_eq!(text(&w, &keys::MODE).as_deref(), Some("test"));
@@ -306,33 +307,37 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_read_in_any_case_and_an_empty_variable_is_unset() {
+    fn keys_ignore_case_and_empty_env_is_unset() {
         let w = join("CLUSTER:\n  NODEID: 5\nWSADDR: x", &[("WK_CLUSTER_NODEID", "")], None);
         assert_eq!(text(&w, &keys::NODE_ID).as_deref(), Some("5"));
         assert_eq!(text(&w, &keys::WS_ADDR).as_deref(), Some("x"));
-        assert_eq!(said(&w), Vec::<String>::new());
+        assert_eq!(warnings_of(&w), Vec::<String>::new());
     }
 
     #[test]
-    fn a_variable_with_a_groups_name_hides_the_files_group() {
+    fn section_variable_hides_file_section() {
         let file = "manager:\n  on: false\n  addr: :1\ndemo:\n  on: false";
         let w = join(file, &[("WK_MANAGER", "x"), ("WK_MANAGER_ADDR", ":2")], None);
         assert_eq!(text(&w, &keys::MANAGER_ON), None);
         assert_eq!(text(&w, &keys::MANAGER_ADDR).as_deref(), Some(":2"));
         assert_eq!(text(&w, &keys::DEMO_ON).as_deref(), Some("false"));
-        assert!(said(&w).iter().any(|s| s.starts_with("WK_MANAGER hides")), "{:?}", said(&w));
-        assert_eq!(said(&w).len(), 1);
+        assert!(
+            warnings_of(&w).iter().any(|s| s.starts_with("WK_MANAGER hides")),
+            "{:?}",
+            warnings_of(&w)
+        );
+        assert_eq!(warnings_of(&w).len(), 1);
     }
 
     #[test]
-    fn unknown_names_are_told_with_a_hint() {
+    fn unknown_names_warn_with_suggestion() {
         let w = join(
             "tokenAuthOm: true\nmanager:\n  colour: 1",
             &[("WK_TRACE_PROMETHEUS_API_URL", "u"), ("wk_tokenauthon", "true")],
             None,
         );
         assert_eq!(
-            said(&w),
+            warnings_of(&w),
             [
                 "wk.yaml: unknown key `tokenAuthOm` is ignored, did you mean tokenAuthOn?",
                 "wk.yaml: unknown key `manager.colour` is ignored",
@@ -343,16 +348,16 @@ mod tests {
     }
 
     #[test]
-    fn dead_keys_are_silent_and_those_that_only_documents_know_are_told() {
+    fn ignored_keys_are_silent_and_docs_only_keys_warn() {
         let w = join(
             "goPool:\n  userProcess: 1\nreactor:\n  channel:\n    x: 1\nconversation:\n  cacheExpire: 1d\ncluster:\n  on: true\nmonitor:\n  on: true\ndb:\n  shardNum: 8\nginMode: debug",
             &[("WK_DELIVER_MAXRETRY", "3"), ("WK_TRACE_ENDPOINT", "x"), ("WK_VIOLENT", "1")],
             None,
         );
-        let told: Vec<String> = said(&w)
+        let warned: Vec<String> = warnings_of(&w)
             .iter()
             .map(|line| line.split_whitespace().next().unwrap_or("").to_owned())
             .collect();
-        assert_eq!(told, ["cluster.on", "monitor.on", "ginMode", "trace.endpoint"]);
+        assert_eq!(warned, ["cluster.on", "monitor.on", "ginMode", "trace.endpoint"]);
     }
 }

@@ -2,26 +2,31 @@
 
 use std::io::{self, Write};
 
-use jindou_cluster::{CLUSTER_SLOT, GroupId};
-use jindou_core::id::SlotId;
+use jindou_cluster::{GroupId, METADATA_GROUP};
+use jindou_core::id::RaftGroupId;
 use jindou_storage::salvage::Salvage;
 
-use super::plan::{LostEntries, replica, slots};
+use super::plan::{LostEntries, raft_groups, replica};
 
-fn group_name(slot: SlotId) -> String {
-    if slot == CLUSTER_SLOT { "the metadata group".to_owned() } else { slot.to_string() }
+fn group_name(raft_group: RaftGroupId) -> String {
+    if raft_group == METADATA_GROUP {
+        "the metadata group".to_owned()
+    } else {
+        raft_group.to_string()
+    }
 }
 
 /// Corrupt files, and groups whose state and log do not fit together.
 pub(super) fn problems(salvage: &Salvage) -> Vec<String> {
     let findings = salvage.log_findings.iter().chain(salvage.state_findings());
     let files = findings.map(|found| format!("{}: {}", found.path.display(), found.reason));
-    let groups = slots(salvage).filter_map(|slot| {
-        let (purged, _) = salvage.logs.get(&GroupId::of(slot).0)?.purged.as_ref()?;
-        let applied = salvage.inventory.slots.get(&slot).and_then(|state| state.applied);
+    let groups = raft_groups(salvage).filter_map(|raft_group| {
+        let (purged, _) = salvage.logs.get(&GroupId::of(raft_group).0)?.purged.as_ref()?;
+        let applied =
+            salvage.inventory.raft_groups.get(&raft_group).and_then(|state| state.applied);
         let is_behind = applied.is_none_or(|applied| applied.index < *purged);
-        (is_behind && !salvage.has_pending_snapshot(slot)).then(|| {
-            format!("{}: the state lacks entries that the log has purged", group_name(slot))
+        (is_behind && !salvage.has_pending_snapshot(raft_group)).then(|| {
+            format!("{}: the state lacks entries that the log has purged", group_name(raft_group))
         })
     });
     files.chain(groups).collect()
@@ -36,10 +41,10 @@ pub(super) fn member(salvage: &Salvage, out: &mut dyn Write) -> io::Result<()> {
          The disk needs space for a second copy, in addition to its reserve.",
         salvage.node.0
     )?;
-    for slot in
-        slots(salvage).filter(|slot| replica(salvage, *slot).members() == [salvage.node].into())
+    for raft_group in raft_groups(salvage)
+        .filter(|raft_group| replica(salvage, *raft_group).members() == [salvage.node].into())
     {
-        writeln!(out, "lost: all of {}, which has no other replica", group_name(slot))?;
+        writeln!(out, "lost: all of {}, which has no other replica", group_name(raft_group))?;
     }
     Ok(())
 }
@@ -63,8 +68,12 @@ pub(super) fn single_node(
         let (first, last, id, kind) = (seqs.start(), seqs.end(), &*channel.id, channel.kind);
         writeln!(out, "lost: messages {first} to {last} of channel {id:?} (type {kind})")?;
     }
-    for (slot, count) in lost_entries {
-        writeln!(out, "lost: the writes of up to {count} log entries of {}", group_name(*slot))?;
+    for (raft_group, count) in lost_entries {
+        writeln!(
+            out,
+            "lost: the writes of up to {count} log entries of {}",
+            group_name(*raft_group)
+        )?;
     }
     if !salvage.log_findings.is_empty() {
         writeln!(out, "possibly lost: writes acknowledged in the last seconds before a crash")?;

@@ -20,12 +20,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 pub use args::ImportArgs;
-use peer::{Fault, Peer};
+use peer::{ImportError, RetryingClient};
 use progress::Progress;
-use side::Side;
+use side::ServerReader;
 
 /// Maximum number of problems to print.
-const NAMED_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 /// Abort after this many failed channels, which indicates a general failure.
 const PROBLEMS_MAX: usize = 1000;
 
@@ -45,19 +45,19 @@ const UNREADABLE: &[&str] = &[
 ];
 
 /// The state of a running import.
-struct Run {
-    source: Side,
-    target: Side,
+struct Importer {
+    source: ServerReader,
+    target: ServerReader,
     progress: Progress,
     /// Non-fatal errors.
     problems: Vec<String>,
 }
 
-impl Run {
+impl Importer {
     /// Records a per-channel error and continues; other errors abort the import.
-    fn note(&mut self, done: Result<(), Fault>) -> Result<(), Fault> {
+    fn record_error(&mut self, done: Result<(), ImportError>) -> Result<(), ImportError> {
         match done {
-            Err(Fault::Bad(what)) if self.problems.len() < PROBLEMS_MAX => {
+            Err(ImportError::Request(what)) if self.problems.len() < PROBLEMS_MAX => {
                 self.problems.push(what);
                 Ok(())
             }
@@ -72,27 +72,27 @@ impl Run {
 /// A server stays unreachable or denies access, some data could not be copied, or source and target
 /// differ.
 pub fn run(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let patience = Duration::from_secs(args.patience);
+    let retry_timeout = Duration::from_secs(args.patience);
     let variable = |name: &str| std::env::var(name).ok();
     let from_token = args.from_token.clone().or_else(|| variable("JINDOU_IMPORT_FROM_TOKEN"));
     let token = args.token.clone().or_else(|| variable("WK_MANAGERTOKEN"));
-    let pages = match (&args.manager, &args.user) {
+    let manager = match (&args.manager, &args.user) {
         (Some(url), Some(user)) => {
             let password = args.password.clone().or_else(|| variable("JINDOU_IMPORT_PASSWORD"));
             let password = password.context("--manager requires --password")?;
-            let peer = Peer::new("the source's manager", url, None, patience);
+            let peer = RetryingClient::new("the source's manager", url, None, retry_timeout);
             Some(peer.log_in(user, &password)?)
         }
         _ => None,
     };
-    let api = Peer::new("the source", &args.from, from_token.as_deref(), patience);
-    let source = Side { api, pages };
-    let api = Peer::new("the target", &args.to, token.as_deref(), patience);
-    let target = Side { api, pages: None };
-    let mut run = Run { source, target, progress: Progress::new(), problems: Vec::new() };
+    let api = RetryingClient::new("the source", &args.from, from_token.as_deref(), retry_timeout);
+    let source = ServerReader { api, manager };
+    let api = RetryingClient::new("the target", &args.to, token.as_deref(), retry_timeout);
+    let target = ServerReader { api, manager: None };
+    let mut run = Importer { source, target, progress: Progress::new(), problems: Vec::new() };
     let unreachable = run.copy()?;
     let table = run.verify()?;
-    run.progress.end();
+    run.progress.finish();
 
     write!(out, "{table}")?;
     writeln!(out, "\nnot copied, because v2.2.5 does not expose it:")?;
@@ -107,7 +107,7 @@ pub fn run(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     }
     if !run.problems.is_empty() {
         writeln!(out, "\n{} problems:", run.problems.len())?;
-        for problem in run.problems.iter().take(NAMED_MAX) {
+        for problem in run.problems.iter().take(LISTED_MAX) {
             writeln!(out, "- {problem}")?;
         }
     }

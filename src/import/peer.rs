@@ -6,52 +6,52 @@ use jindou_api::percent_encoded;
 use jindou_bench::http::Api;
 use serde::de::DeserializeOwned;
 
-use crate::{config::without_secrets, trust};
+use crate::{config::redact_url, trust};
 
 /// Initial and maximum retry backoff.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Retries after an error status; a slot may be temporarily leaderless.
-const REFUSALS_MAX: u32 = 6;
+const REJECTIONS_MAX: u32 = 6;
 /// Retries after an invalid response, which may have been truncated.
-const DAMAGES_MAX: u32 = 2;
+const INVALID_RESPONSES_MAX: u32 = 2;
 /// Characters of a response to include in an error.
-const SHOWN_SIZE: usize = 200;
+const EXCERPT_LEN: usize = 200;
 
 /// A failed import request.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum ImportError {
     /// The server stayed unreachable or denied access; the import aborts.
     #[error("{0}")]
-    Away(String),
+    Unavailable(String),
     /// One request was rejected or got an invalid response; the import can continue.
     #[error("{0}")]
-    Bad(String),
+    Request(String),
 }
 
 /// A client for one server's HTTP API.
-pub(super) struct Peer {
+pub(super) struct RetryingClient {
     name: &'static str,
     url: String,
     api: Api,
-    patience: Duration,
+    retry_timeout: Duration,
 }
 
-impl Peer {
+impl RetryingClient {
     /// Creates a client. `name`, such as `the source`, appears in errors.
     pub(super) fn new(
         name: &'static str,
         url: &str,
         token: Option<&str>,
-        patience: Duration,
+        retry_timeout: Duration,
     ) -> Self {
         let token = token.filter(|token| !token.trim().is_empty());
-        let api = Api::trusting(trust::system(), url, token);
-        Self { name, url: without_secrets(url), api, patience }
+        let api = Api::with_tls(trust::system(), url, token);
+        Self { name, url: redact_url(url), api, retry_timeout }
     }
 
     /// Logs in at a manager port.
-    pub(super) fn log_in(self, user: &str, password: &str) -> Result<Self, Fault> {
+    pub(super) fn log_in(self, user: &str, password: &str) -> Result<Self, ImportError> {
         #[derive(serde::Deserialize)]
         struct Login {
             token: String,
@@ -62,62 +62,83 @@ impl Peer {
         Ok(Self { api: self.api.with_login(login.token), ..self })
     }
 
-    pub(super) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Fault> {
-        self.ask("GET", path, "")
+    pub(super) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ImportError> {
+        self.request("GET", path, "")
     }
 
     pub(super) fn post<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &serde_json::Value,
-    ) -> Result<T, Fault> {
-        self.ask("POST", path, &body.to_string())
+    ) -> Result<T, ImportError> {
+        self.request("POST", path, &body.to_string())
     }
 
     /// Sends a request, retrying with exponential backoff.
-    fn ask<T: DeserializeOwned>(&self, method: &str, path: &str, body: &str) -> Result<T, Fault> {
-        let began = Instant::now();
-        let (mut pause, mut refusals, mut damages) = (PAUSE_MIN, 0, 0);
+    fn request<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> Result<T, ImportError> {
+        let started = Instant::now();
+        let (mut backoff, mut rejections, mut invalid_responses) = (BACKOFF_MIN, 0, 0);
         loop {
-            let answer = self.api.ask(method, path, body);
-            let fault = match answer {
+            let response = self.api.request(method, path, body);
+            let fault = match response {
                 Ok((200, text)) => match serde_json::from_str(&text) {
-                    Ok(answer) => return Ok(answer),
+                    Ok(response) => return Ok(response),
                     Err(error) => {
-                        damages += 1;
-                        Fault::Bad(self.told(method, path, &format!("{error}: {}", shown(&text))))
+                        invalid_responses += 1;
+                        ImportError::Request(self.error_message(
+                            method,
+                            path,
+                            &format!("{error}: {}", excerpt(&text)),
+                        ))
                     }
                 },
                 Ok((status @ (401 | 403), _)) => {
-                    let why = format!("{status}, missing or insufficient credentials");
-                    return Err(Fault::Away(self.told(method, path, &why)));
+                    let reason = format!("{status}, missing or insufficient credentials");
+                    return Err(ImportError::Unavailable(
+                        self.error_message(method, path, &reason),
+                    ));
                 }
                 Ok((status, text)) => {
                     // A 404 is not retried.
-                    refusals = if status == 404 { REFUSALS_MAX + 1 } else { refusals + 1 };
-                    Fault::Bad(self.told(method, path, &format!("{status}: {}", shown(&text))))
+                    rejections = if status == 404 { REJECTIONS_MAX + 1 } else { rejections + 1 };
+                    ImportError::Request(self.error_message(
+                        method,
+                        path,
+                        &format!("{status}: {}", excerpt(&text)),
+                    ))
                 }
-                Err(error) => Fault::Away(self.told(method, path, &format!("{error:#}"))),
+                Err(error) => ImportError::Unavailable(self.error_message(
+                    method,
+                    path,
+                    &format!("{error:#}"),
+                )),
             };
             match fault {
-                Fault::Away(_) if began.elapsed() < self.patience => {}
-                Fault::Bad(_) if refusals <= REFUSALS_MAX && damages <= DAMAGES_MAX => {}
-                Fault::Away(_) | Fault::Bad(_) => return Err(fault),
+                ImportError::Unavailable(_) if started.elapsed() < self.retry_timeout => {}
+                ImportError::Request(_)
+                    if rejections <= REJECTIONS_MAX
+                        && invalid_responses <= INVALID_RESPONSES_MAX => {}
+                ImportError::Unavailable(_) | ImportError::Request(_) => return Err(fault),
             }
             // The remote server gives no recovery signal, so poll.
-            std::thread::sleep(pause);
-            pause = (pause * 2).min(PAUSE_MAX);
+            std::thread::sleep(backoff);
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
-    fn told(&self, method: &str, path: &str, what: &str) -> String {
+    fn error_message(&self, method: &str, path: &str, what: &str) -> String {
         format!("{} ({}): {method} {path}: {what}", self.name, self.url)
     }
 }
 
 /// The start of a response, escaped for a terminal.
-fn shown(text: &str) -> String {
-    let mut shown: String = text.trim().chars().take(SHOWN_SIZE).collect();
+fn excerpt(text: &str) -> String {
+    let mut shown: String = text.trim().chars().take(EXCERPT_LEN).collect();
     if shown.len() < text.trim().len() {
         shown.push('…');
     }
@@ -134,10 +155,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_fit_paths_and_terminals() {
+    fn escapes_for_urls_and_terminals() {
         assert_eq!(encoded("a@b/c d?"), "a@b%2Fc%20d%3F");
         assert_eq!(encoded("群"), "%E7%BE%A4");
-        assert_eq!(shown(" a\x1b[2J \n"), "a\\u{1b}[2J");
-        assert!(shown(&"x".repeat(1000)).chars().count() <= SHOWN_SIZE + 1);
+        assert_eq!(excerpt(" a\x1b[2J \n"), "a\\u{1b}[2J");
+        assert!(excerpt(&"x".repeat(1000)).chars().count() <= EXCERPT_LEN + 1);
     }
 }

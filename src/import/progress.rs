@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 /// Minimum interval between redraws.
-const DRAW_EVERY: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 const BAR_WIDTH: u64 = 30;
 
 /// Reports the progress of consecutive stages on stderr.
@@ -13,52 +13,57 @@ pub(super) struct Progress {
     stage: &'static str,
     done: u64,
     total: Option<u64>,
-    drawn: Instant,
-    began: Instant,
+    last_render: Instant,
+    started: Instant,
 }
 
 impl Progress {
     pub(super) fn new() -> Self {
         let now = Instant::now();
         let is_terminal = std::io::stderr().is_terminal();
-        Self { is_terminal, stage: "", done: 0, total: None, drawn: now, began: now }
+        Self { is_terminal, stage: "", done: 0, total: None, last_render: now, started: now }
     }
 
     /// Finishes the current stage and starts a new one.
     pub(super) fn stage(&mut self, stage: &'static str, total: Option<u64>) {
-        self.end();
+        self.finish();
         (self.stage, self.done, self.total) = (stage, 0, total);
-        self.began = Instant::now();
-        self.draw();
+        self.started = Instant::now();
+        self.render();
     }
 
     /// Advances by `count` items.
     pub(super) fn add(&mut self, count: u64) {
         self.done += count;
-        if self.is_terminal && self.drawn.elapsed() >= DRAW_EVERY {
-            self.draw();
+        if self.is_terminal && self.last_render.elapsed() >= REDRAW_INTERVAL {
+            self.render();
         }
     }
 
     /// Finishes the current stage.
-    pub(super) fn end(&mut self) {
+    pub(super) fn finish(&mut self) {
         if self.stage.is_empty() {
             return;
         }
-        self.draw();
+        self.render();
         let line = if self.is_terminal {
             String::new()
         } else {
-            format!("{}: {} in {:.1} s", self.stage, self.done, self.began.elapsed().as_secs_f64())
+            format!(
+                "{}: {} in {:.1} s",
+                self.stage,
+                self.done,
+                self.started.elapsed().as_secs_f64()
+            )
         };
         // stderr may be closed.
         let _ = writeln!(std::io::stderr(), "{line}");
         self.stage = "";
     }
 
-    fn draw(&mut self) {
+    fn render(&mut self) {
         if self.is_terminal {
-            self.drawn = Instant::now();
+            self.last_render = Instant::now();
             let _ = write!(std::io::stderr(), "\r\x1b[K{}", self.line());
             let _ = std::io::stderr().flush();
         }

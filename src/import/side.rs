@@ -6,7 +6,7 @@ use jindou_core::id::person_channel;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 
-use super::peer::{Fault, Peer, encoded};
+use super::peer::{ImportError, RetryingClient, encoded};
 
 /// Rows per page of a manager listing.
 const ROWS_PER_PAGE: usize = 200;
@@ -17,15 +17,15 @@ const MESSAGES_PER_PAGE: usize = 200;
 const READER: &str = "____import";
 
 /// The source or target server.
-pub(super) struct Side {
+pub(super) struct ServerReader {
     /// The public API.
-    pub(super) api: Peer,
+    pub(super) api: RetryingClient,
     /// The manager API for listings; `None`: use the public API.
-    pub(super) pages: Option<Peer>,
+    pub(super) manager: Option<RetryingClient>,
 }
 
 /// A row paginated by creation time.
-pub(super) trait Dated {
+pub(super) trait CreatedAt {
     /// Unix ns.
     fn created_at(&self) -> i64;
 }
@@ -108,19 +108,19 @@ pub(super) struct MessageRow {
     pub(super) payload: Option<String>,
 }
 
-impl Dated for UserRow {
+impl CreatedAt for UserRow {
     fn created_at(&self) -> i64 {
         self.created_at
     }
 }
 
-impl Dated for DeviceRow {
+impl CreatedAt for DeviceRow {
     fn created_at(&self) -> i64 {
         self.created_at
     }
 }
 
-impl Dated for ChannelRow {
+impl CreatedAt for ChannelRow {
     fn created_at(&self) -> i64 {
         self.created_at
     }
@@ -150,29 +150,29 @@ pub(super) fn reader_of(id: &str, channel_type: u8) -> Option<(&str, &str)> {
     (person_channel(reader, peer) == id).then_some((reader, peer))
 }
 
-impl Side {
-    fn pages(&self) -> &Peer {
-        self.pages.as_ref().unwrap_or(&self.api)
+impl ServerReader {
+    fn manager(&self) -> &RetryingClient {
+        self.manager.as_ref().unwrap_or(&self.api)
     }
 
     /// Calls `f` for every row of a listing, newest first.
-    fn each<T: Dated + DeserializeOwned>(
+    fn each<T: CreatedAt + DeserializeOwned>(
         &self,
         path: &str,
-        mut f: impl FnMut(T) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
+        mut f: impl FnMut(T) -> Result<(), ImportError>,
+    ) -> Result<(), ImportError> {
         let mut offset = 0;
         loop {
             let mut target = format!("{path}?limit={ROWS_PER_PAGE}");
             if offset != 0 {
                 target = format!("{target}&offset_created_at={offset}");
             }
-            let page: Page<T> = self.pages().get(&target)?;
+            let page: Page<T> = self.manager().get(&target)?;
             if let Some(error) = page.errors.first() {
-                return Err(Fault::Bad(format!("GET {target}: {error}")));
+                return Err(ImportError::Request(format!("GET {target}: {error}")));
             }
             let rows = page.data.unwrap_or_default();
-            let last = rows.last().map(Dated::created_at);
+            let last = rows.last().map(CreatedAt::created_at);
             for row in rows {
                 f(row)?;
             }
@@ -181,43 +181,46 @@ impl Side {
                 None => return Ok(()),
                 Some(last) if last > 0 && (offset == 0 || last < offset) => offset = last,
                 Some(last) => {
-                    let told = format!("GET {target}: pagination does not advance after {last}");
-                    return Err(Fault::Bad(told));
+                    let message = format!("GET {target}: pagination does not advance after {last}");
+                    return Err(ImportError::Request(message));
                 }
             }
         }
     }
 
-    pub(super) fn users(&self, f: impl FnMut(UserRow) -> Result<(), Fault>) -> Result<(), Fault> {
+    pub(super) fn users(
+        &self,
+        f: impl FnMut(UserRow) -> Result<(), ImportError>,
+    ) -> Result<(), ImportError> {
         self.each("/cluster/users", f)
     }
 
     pub(super) fn devices(
         &self,
-        f: impl FnMut(DeviceRow) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
+        f: impl FnMut(DeviceRow) -> Result<(), ImportError>,
+    ) -> Result<(), ImportError> {
         self.each("/cluster/devices", f)
     }
 
     /// Channels with flags.
     pub(super) fn channels(
         &self,
-        f: impl FnMut(ChannelRow) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
+        f: impl FnMut(ChannelRow) -> Result<(), ImportError>,
+    ) -> Result<(), ImportError> {
         self.each("/cluster/channels", f)
     }
 
     /// Channels that messages were ever sent to or read from, node by node.
     pub(super) fn used_channels(
         &self,
-        mut f: impl FnMut(ChannelRow) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
+        mut f: impl FnMut(ChannelRow) -> Result<(), ImportError>,
+    ) -> Result<(), ImportError> {
         #[derive(Deserialize)]
         struct Node {
             id: u64,
         }
 
-        let nodes: Page<Node> = self.pages().get("/cluster/nodes")?;
+        let nodes: Page<Node> = self.manager().get("/cluster/nodes")?;
         for node in nodes.data.unwrap_or_default() {
             self.each(&format!("/cluster/nodes/{}/channels", node.id), &mut f)?;
         }
@@ -227,13 +230,13 @@ impl Side {
     /// Every conversation.
     pub(super) fn conversations(
         &self,
-        mut f: impl FnMut(Vec<ConversationRow>) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
+        mut f: impl FnMut(Vec<ConversationRow>) -> Result<(), ImportError>,
+    ) -> Result<(), ImportError> {
         for page in 1_u64.. {
             let target = format!(
                 "/cluster/conversations?limit={CONVERSATIONS_PER_PAGE}&current_page={page}"
             );
-            let page: Page<ConversationRow> = self.pages().get(&target)?;
+            let page: Page<ConversationRow> = self.manager().get(&target)?;
             let mut rows = page.data.unwrap_or_default();
             if rows.is_empty() {
                 break;
@@ -253,7 +256,10 @@ impl Side {
     }
 
     /// The conversations of the given users (Jindou only).
-    pub(super) fn conversations_of(&self, uids: &[String]) -> Result<Vec<ConversationRow>, Fault> {
+    pub(super) fn conversations_of(
+        &self,
+        uids: &[String],
+    ) -> Result<Vec<ConversationRow>, ImportError> {
         self.api.post("/migrate/conversations/read", &json!({ "uids": uids }))
     }
 
@@ -262,21 +268,21 @@ impl Side {
         id: &str,
         channel_type: u8,
         list: &str,
-    ) -> Result<Vec<String>, Fault> {
+    ) -> Result<Vec<String>, ImportError> {
         let path = format!("/cluster/channels/{}/{channel_type}/{list}", encoded(id));
-        let uids: Option<Vec<String>> = self.pages().get(&path)?;
+        let uids: Option<Vec<String>> = self.manager().get(&path)?;
         let mut uids = uids.unwrap_or_default();
         uids.retain(|uid| !uid.trim().is_empty());
         Ok(uids)
     }
 
-    pub(super) fn systems(&self) -> Result<Vec<String>, Fault> {
+    pub(super) fn system_accounts(&self) -> Result<Vec<String>, ImportError> {
         let uids: Option<Vec<String>> = self.api.get("/user/systemuids")?;
         Ok(uids.unwrap_or_default())
     }
 
     /// The last seq of a channel (Jindou only).
-    pub(super) fn last_seq(&self, id: &str, channel_type: u8) -> Result<u64, Fault> {
+    pub(super) fn last_seq(&self, id: &str, channel_type: u8) -> Result<u64, ImportError> {
         #[derive(Deserialize)]
         struct Last {
             message_seq: u64,
@@ -294,8 +300,8 @@ impl Side {
         &self,
         (id, channel_type): (&str, u8),
         mut next: u64,
-        mut f: impl FnMut(Vec<MessageRow>) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
+        mut f: impl FnMut(Vec<MessageRow>) -> Result<(), ImportError>,
+    ) -> Result<(), ImportError> {
         #[derive(Deserialize)]
         struct History {
             messages: Option<Vec<MessageRow>>,
@@ -313,12 +319,12 @@ impl Side {
             });
             let page: History = match self.api.post("/channel/messagesync", &body) {
                 Ok(page) => page,
-                Err(Fault::Bad(_)) if limit > 1 => {
+                Err(ImportError::Request(_)) if limit > 1 => {
                     limit /= 8;
                     limit = limit.max(1);
                     continue;
                 }
-                Err(fault) => return Err(fault),
+                Err(error) => return Err(error),
             };
             let mut messages = page.messages.unwrap_or_default();
             if messages.is_empty() {
@@ -326,7 +332,7 @@ impl Side {
             }
             for message in &mut messages {
                 if message.message_seq != next {
-                    return Err(Fault::Bad(format!(
+                    return Err(ImportError::Request(format!(
                         "channel {id:?} of type {channel_type}: message {next} is missing, the next seq is {}",
                         message.message_seq
                     )));
@@ -347,14 +353,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn person_channels_are_read_by_one_of_the_two() {
+    fn person_channel_is_read_as_participant() {
         let stored = person_channel("ann", "bob");
         let (reader, peer) = reader_of(&stored, 1).unwrap_or_default();
         assert_eq!(person_channel(reader, peer), stored);
         assert_eq!(reader_of("g", 2), Some((READER, "g")));
         assert_eq!(reader_of("ann", 1), None, "a personal channel has no messages");
-        let mut turned: Vec<&str> = stored.split('@').collect();
-        turned.reverse();
-        assert_eq!(reader_of(&turned.join("@"), 1), None);
+        let mut reversed: Vec<&str> = stored.split('@').collect();
+        reversed.reverse();
+        assert_eq!(reader_of(&reversed.join("@"), 1), None);
     }
 }

@@ -9,7 +9,7 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 /// The kinds of data, in table order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    Systems,
+    SystemAccounts,
     Users,
     Devices,
     Channels,
@@ -21,7 +21,7 @@ pub(super) enum Kind {
 }
 
 const KINDS: [(Kind, &str); 9] = [
-    (Kind::Systems, "system accounts"),
+    (Kind::SystemAccounts, "system accounts"),
     (Kind::Users, "users"),
     (Kind::Devices, "devices"),
     (Kind::Channels, "channels"),
@@ -41,7 +41,7 @@ struct Sum {
 
 /// The counts and checksums of one server.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tally([Sum; KINDS.len()]);
+pub(super) struct Checksums([Sum; KINDS.len()]);
 
 /// Hashes the JSON encoding of an item.
 pub(super) fn hash_of(item: &impl Serialize) -> u128 {
@@ -51,7 +51,7 @@ pub(super) fn hash_of(item: &impl Serialize) -> u128 {
     hasher.finish128().as_u128()
 }
 
-impl Tally {
+impl Checksums {
     /// Counts an item of a kind.
     pub(super) fn add(&mut self, kind: Kind, item: &impl Serialize) {
         if let Some(sum) = self.0.get_mut(kind as usize) {
@@ -62,12 +62,12 @@ impl Tally {
 }
 
 /// The comparison of source and target.
-pub(super) struct Table {
-    pub(super) source: Tally,
-    pub(super) target: Tally,
+pub(super) struct Comparison {
+    pub(super) source: Checksums,
+    pub(super) target: Checksums,
 }
 
-impl Table {
+impl Comparison {
     /// The names of the kinds that differ.
     pub(super) fn differing(&self) -> Vec<&'static str> {
         self.rows().filter(|(_, a, b)| a != b).map(|(name, _, _)| name).collect()
@@ -79,7 +79,7 @@ impl Table {
     }
 }
 
-impl fmt::Display for Table {
+impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -106,15 +106,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_does_not_matter_and_content_does() {
+    fn checksum_is_order_independent() {
         let of = |items: &[&str]| {
-            let mut tally = Tally::default();
+            let mut tally = Checksums::default();
             items.iter().for_each(|item| tally.add(Kind::Users, item));
             tally
         };
-        let table = |source, target| Table { source, target };
-        let (some, turned) = (of(&["a", "b"]), of(&["b", "a"]));
-        assert!(table(some, turned).differing().is_empty());
+        let table = |source, target| Comparison { source, target };
+        let (some, reversed) = (of(&["a", "b"]), of(&["b", "a"]));
+        assert!(table(some, reversed).differing().is_empty());
         for other in [of(&["a", "c"]), of(&["a"]), of(&["a", "b", "b"])] {
             assert_eq!(table(some, other).differing(), ["users"]);
             assert!(table(some, other).to_string().contains("DIFFERS"));

@@ -4,19 +4,20 @@ use std::collections::HashSet;
 
 use serde_json::json;
 
-use super::peer::Fault;
-use super::side::{DeviceRow, Side, reader_of};
-use super::tally::{Kind, Table, Tally, hash_of};
-use super::{Run, Seen};
+use super::peer::ImportError;
+use super::side::{DeviceRow, ServerReader, reader_of};
+use super::tally::{Checksums, Comparison, Kind, hash_of};
+use super::{Importer, Seen};
 
 const UIDS_PER_REQUEST: usize = 500;
 
-impl Run {
+impl Importer {
     /// Computes the checksums of both servers. Lists and messages are compared for the source's
     /// channels.
-    pub(super) fn verify(&mut self) -> Result<Table, Fault> {
+    pub(super) fn verify(&mut self) -> Result<Comparison, ImportError> {
         self.progress.stage("comparing rows", None);
-        let mut table = Table { source: rows_of(&self.source)?, target: rows_of(&self.target)? };
+        let mut table =
+            Comparison { source: rows_of(&self.source)?, target: rows_of(&self.target)? };
         self.progress.stage("comparing lists", None);
         self.each_list(|run, id, channel_type, list| {
             let kind = match list {
@@ -38,7 +39,7 @@ impl Run {
         Ok(table)
     }
 
-    fn verify_histories(&mut self, table: &mut Table) -> Result<(), Fault> {
+    fn verify_histories(&mut self, table: &mut Comparison) -> Result<(), ImportError> {
         let (mut seen, mut channels, mut total) = (Seen::default(), Vec::new(), 0_u64);
         self.source.used_channels(|channel| {
             let (id, channel_type) = (channel.channel_id, channel.channel_type);
@@ -51,7 +52,7 @@ impl Run {
         self.progress.stage("comparing histories", Some(total));
         for (id, channel_type) in channels {
             let Self { source, target, progress, .. } = self;
-            let done = [(source, &mut table.source), (target, &mut table.target)]
+            let result = [(source, &mut table.source), (target, &mut table.target)]
                 .into_iter()
                 .try_for_each(|(side, tally)| {
                     side.messages((&id, channel_type), 1, |page| {
@@ -62,13 +63,13 @@ impl Run {
                         Ok(())
                     })
                 });
-            self.note(done)?;
+            self.record_error(result)?;
         }
         Ok(())
     }
 
     /// Compares the conversations of every user that has any on the source.
-    fn verify_conversations(&mut self, table: &mut Table) -> Result<(), Fault> {
+    fn verify_conversations(&mut self, table: &mut Comparison) -> Result<(), ImportError> {
         self.progress.stage("comparing conversations", None);
         let Self { source, target, progress, .. } = self;
         let mut users: HashSet<u128> = HashSet::new();
@@ -81,8 +82,8 @@ impl Run {
                     uids.push(row.uid);
                 }
             }
-            for some in uids.chunks(UIDS_PER_REQUEST) {
-                for row in target.conversations_of(some)? {
+            for chunk in uids.chunks(UIDS_PER_REQUEST) {
+                for row in target.conversations_of(chunk)? {
                     table.target.add(Kind::Conversations, &row);
                 }
             }
@@ -92,10 +93,10 @@ impl Run {
 }
 
 /// Checksums the kinds that have their own listing route.
-fn rows_of(side: &Side) -> Result<Tally, Fault> {
-    let mut tally = Tally::default();
-    for uid in side.systems()? {
-        tally.add(Kind::Systems, &uid);
+fn rows_of(side: &ServerReader) -> Result<Checksums, ImportError> {
+    let mut tally = Checksums::default();
+    for uid in side.system_accounts()? {
+        tally.add(Kind::SystemAccounts, &uid);
     }
     side.users(|user| {
         tally.add(Kind::Users, &user.uid);

@@ -54,11 +54,11 @@ where
 }
 
 /// Formats a panic as a newline-terminated log line.
-pub(super) fn panic_line(message: &str, place: &str, stack: &str) -> Vec<u8> {
+pub(super) fn panic_line(message: &str, location: &str, stack: &str) -> Vec<u8> {
     let mut line = format!(
         "{{\"level\":\"panic\",\"time\":\"{}\",\"linenum\":{},\"msg\":{},\"stacktrace\":{}}}",
         rfc3339(&zone::local(now())),
-        Value::from(place),
+        Value::from(location),
         Value::from(format!("【panic】{message}")),
         Value::from(stack),
     );
@@ -156,7 +156,7 @@ mod tests {
         }
     }
 
-    fn logged(line_numbers: bool, level: Level, act: impl FnOnce()) -> Vec<Value> {
+    fn logged(line_numbers: bool, level: Level, action: impl FnOnce()) -> Vec<Value> {
         let sink = Sink::default();
         let writer = sink.clone();
         let subscriber = tracing_subscriber::fmt()
@@ -164,7 +164,7 @@ mod tests {
             .event_format(Json { line_numbers })
             .with_writer(move || writer.clone())
             .finish();
-        tracing::subscriber::with_default(subscriber, act);
+        tracing::subscriber::with_default(subscriber, action);
         let bytes = sink.0.lock().unwrap().clone();
         String::from_utf8(bytes)
             .unwrap()
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_a_json_object_in_v2s_shape() {
+    fn line_format_matches_v2() {
         let lines = logged(true, Level::Info, || {
             tracing::warn!(uid = "u\"1", count = 3, level = true, "bad \u{4f60} {}", 7);
             tracing::debug!("filtered out");
@@ -191,20 +191,20 @@ mod tests {
     }
 
     #[test]
-    fn libraries_are_quieter_than_we_are() {
+    fn dependencies_log_at_higher_threshold() {
         let lines = logged(false, Level::Debug, || {
             tracing::debug!(target: "jindou_net::driver", "ours");
             tracing::debug!(target: "openraft::core", "theirs");
             tracing::warn!(target: "openraft::core", "theirs");
             tracing::error!(target: "openraft::core", "theirs");
         });
-        let said: Vec<&str> = lines.iter().map(|l| l["msg"].as_str().unwrap()).collect();
-        assert_eq!(said, ["【net::driver】ours", "【openraft::core】theirs"]);
+        let messages: Vec<&str> = lines.iter().map(|l| l["msg"].as_str().unwrap()).collect();
+        assert_eq!(messages, ["【net::driver】ours", "【openraft::core】theirs"]);
         assert!(lines[0].get("linenum").is_none());
     }
 
     #[test]
-    fn moments_are_written_with_their_offset() {
+    fn timestamps_include_offset() {
         let time = zone::utc(Duration::from_micros(1_776_841_501_000_123));
         assert_eq!(rfc3339(&time), "2026-04-22T07:05:01.000123+00:00");
         let time = time.in_tz("Asia/Shanghai").unwrap();

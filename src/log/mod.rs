@@ -33,7 +33,7 @@ use tracing_subscriber::{EnvFilter, Layer, Registry};
 
 use crate::config::{Level, LogFormat, Logging};
 use crate::{systemd, zone};
-use files::{Files, Place};
+use files::{Destination, Files};
 use json::Json;
 use queue::{Queue, Sink};
 pub use recent::recent;
@@ -44,7 +44,7 @@ pub const FOCUS: &str = "jindou::focus";
 pub const TRACE: &str = "jindou::trace";
 
 /// How long process exit waits for queued lines.
-pub const FLUSH_MAX: Duration = Duration::from_millis(500);
+pub const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The queues of this process.
 static QUEUES: OnceLock<Vec<Queue>> = OnceLock::new();
@@ -93,7 +93,7 @@ pub fn start(logging: &Logging, stdout: bool) -> anyhow::Result<()> {
 }
 
 /// Formats an error chain, skipping causes that a message already includes.
-pub fn told(error: &anyhow::Error) -> String {
+pub fn format_error(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
         if !text.ends_with(&cause) {
@@ -104,15 +104,15 @@ pub fn told(error: &anyhow::Error) -> String {
 }
 
 /// Prints a fatal error to stderr.
-pub fn last_words(error: &anyhow::Error) {
-    let front = if systemd::is_journal(2) { systemd::priority(tracing::Level::ERROR) } else { "" };
+pub fn print_fatal(error: &anyhow::Error) {
+    let prefix = if systemd::is_journal(2) { systemd::priority(tracing::Level::ERROR) } else { "" };
     // stderr may be closed.
-    let _ = writeln!(io::stderr(), "{front}jindou: {}", told(error));
+    let _ = writeln!(io::stderr(), "{prefix}jindou: {}", format_error(error));
 }
 
 /// Waits up to [`FLUSH_TIMEOUT`] for queued lines to be written.
 pub fn flush() {
-    let end = Instant::now() + FLUSH_MAX;
+    let end = Instant::now() + FLUSH_TIMEOUT;
     for queue in QUEUES.get().into_iter().flatten() {
         queue.flush(end);
     }
@@ -141,7 +141,7 @@ fn stdout_layer(
     };
     let line_numbers = logging.line_numbers;
     let layer = tracing_subscriber::fmt::layer()
-        .with_writer(ToStdout { queue, is_journal: systemd::is_journal(1) })
+        .with_writer(StdoutWriter { queue, is_journal: systemd::is_journal(1) })
         .with_ansi(terminal)
         .with_timer(LocalTime);
     let filter = filter(logging.level)?;
@@ -168,7 +168,7 @@ fn files_layer(
 ) -> anyhow::Result<Box<dyn Layer<Registry> + Send + Sync>> {
     let level = if logging.level == Level::Error { Level::Warn } else { logging.level };
     let layer = tracing_subscriber::fmt::layer()
-        .with_writer(ToFiles(queue))
+        .with_writer(FileWriter(queue))
         .with_ansi(false)
         .event_format(Json { line_numbers: logging.line_numbers })
         .with_filter(filter(level)?);
@@ -180,11 +180,11 @@ fn filter(level: Level) -> anyhow::Result<impl Filter<Registry>> {
         Ok(directives) if !directives.is_empty() => directives,
         _ => directives(level),
     };
-    let is_heard = dynamic_filter_fn::<Registry, _>(|metadata, _| {
+    let not_muted = dynamic_filter_fn::<Registry, _>(|metadata, _| {
         !(metadata.target().starts_with("openraft") && IS_OPENRAFT_MUTE.load(Ordering::Relaxed))
     });
-    let wanted = EnvFilter::try_new(directives).context("RUST_LOG")?;
-    Ok(wanted.and(is_heard.with_max_level_hint(LevelFilter::TRACE)))
+    let env_filter = EnvFilter::try_new(directives).context("RUST_LOG")?;
+    Ok(env_filter.and(not_muted.with_max_level_hint(LevelFilter::TRACE)))
 }
 
 /// Enables Jindou's crates at `level` and dependencies at `warn`, since they log debug lines per
@@ -207,7 +207,7 @@ fn log_panics(queue: Queue) {
         before(info);
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let stack = Backtrace::force_capture().to_string();
-        queue.push(&[Place::Panic], json::panic_line(message(info), &place, &stack));
+        queue.push(&[Destination::Panic], json::panic_line(message(info), &place, &stack));
     }));
 }
 
@@ -218,25 +218,25 @@ fn message<'a>(info: &'a PanicHookInfo<'_>) -> &'a str {
 }
 
 /// Enqueues each line for stdout.
-struct ToStdout {
+struct StdoutWriter {
     queue: Queue,
     /// Whether to prefix lines with their journald priority.
     is_journal: bool,
 }
 
 /// Enqueues each line for the log files.
-struct ToFiles(Queue);
+struct FileWriter(Queue);
 
 /// The writer for a single line.
-struct Entry {
+struct LineWriter {
     queue: Queue,
-    places: &'static [Place],
-    front: &'static str,
+    destinations: &'static [Destination],
+    prefix: &'static str,
 }
 
-impl Write for Entry {
+impl Write for LineWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.queue.push(self.places, [self.front.as_bytes(), line].concat());
+        self.queue.push(self.destinations, [self.prefix.as_bytes(), line].concat());
         Ok(line.len())
     }
 
@@ -245,42 +245,42 @@ impl Write for Entry {
     }
 }
 
-impl<'a> MakeWriter<'a> for ToStdout {
-    type Writer = Entry;
+impl<'a> MakeWriter<'a> for StdoutWriter {
+    type Writer = LineWriter;
 
-    fn make_writer(&'a self) -> Entry {
-        Entry { queue: self.queue.clone(), places: &[Place::Info], front: "" }
+    fn make_writer(&'a self) -> LineWriter {
+        LineWriter { queue: self.queue.clone(), destinations: &[Destination::Info], prefix: "" }
     }
 
-    fn make_writer_for(&'a self, event: &Metadata<'_>) -> Entry {
-        let front = if self.is_journal { systemd::priority(*event.level()) } else { "" };
-        Entry { front, ..self.make_writer() }
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> LineWriter {
+        let prefix = if self.is_journal { systemd::priority(*event.level()) } else { "" };
+        LineWriter { prefix, ..self.make_writer() }
     }
 }
 
-impl<'a> MakeWriter<'a> for ToFiles {
-    type Writer = Entry;
+impl<'a> MakeWriter<'a> for FileWriter {
+    type Writer = LineWriter;
 
-    fn make_writer(&'a self) -> Entry {
-        Entry { queue: self.0.clone(), places: &[Place::Info], front: "" }
+    fn make_writer(&'a self) -> LineWriter {
+        LineWriter { queue: self.0.clone(), destinations: &[Destination::Info], prefix: "" }
     }
 
-    fn make_writer_for(&'a self, event: &Metadata<'_>) -> Entry {
-        let places: &[Place] = match *event.level() {
-            tracing::Level::ERROR => &[Place::Error],
-            tracing::Level::WARN => &[Place::Warn],
-            _ if event.target() == FOCUS => &[Place::Info, Place::Focus],
-            _ if event.target() == TRACE => &[Place::Trace],
-            _ => &[Place::Info],
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> LineWriter {
+        let destinations: &[Destination] = match *event.level() {
+            tracing::Level::ERROR => &[Destination::Error],
+            tracing::Level::WARN => &[Destination::Warn],
+            _ if event.target() == FOCUS => &[Destination::Info, Destination::Focus],
+            _ if event.target() == TRACE => &[Destination::Trace],
+            _ => &[Destination::Info],
         };
-        Entry { queue: self.0.clone(), places, front: "" }
+        LineWriter { queue: self.0.clone(), destinations, prefix: "" }
     }
 }
 
 struct Stdout;
 
 impl Sink for Stdout {
-    fn write(&mut self, _: Place, lines: &[u8]) -> io::Result<()> {
+    fn write(&mut self, _: Destination, lines: &[u8]) -> io::Result<()> {
         let mut stdout = io::stdout().lock();
         stdout.write_all(lines)?;
         stdout.flush()
@@ -294,24 +294,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn openraft_is_not_heard_once_its_groups_stop() {
-        let (lines, said) = flume::unbounded();
+    fn openraft_is_muted_during_shutdown() {
+        let (lines, logged) = flume::unbounded();
         let writer = move || Lines(lines.clone());
         let layer = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(writer);
         let layer = layer.with_filter(filter(Level::Info).unwrap());
         tracing::subscriber::with_default(Registry::default().with(layer), || {
-            let tell = |text: &str| {
+            let emit = |text: &str| {
                 tracing::error!(target: "openraft::core", "theirs {text}");
                 tracing::error!("ours {text}");
             };
-            tell("before");
+            emit("before");
             mute_openraft();
-            tell("after");
+            emit("after");
         });
-        let said: Vec<String> = said.drain().collect();
-        let heard = |text: &str| said.iter().any(|line| line.contains(text));
-        assert!(heard("theirs before") && heard("ours before") && heard("ours after"), "{said:?}");
-        assert!(!heard("theirs after"), "{said:?}");
+        let logged: Vec<String> = logged.drain().collect();
+        let contains = |text: &str| logged.iter().any(|line| line.contains(text));
+        assert!(
+            contains("theirs before") && contains("ours before") && contains("ours after"),
+            "{logged:?}"
+        );
+        assert!(!contains("theirs after"), "{logged:?}");
     }
 
     struct Lines(flume::Sender<String>);
@@ -328,14 +331,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_told_once() {
+    fn error_cause_is_not_repeated() {
         #[derive(Debug, thiserror::Error)]
         #[error("FORMAT: {source}")]
-        struct Refused {
+        struct TestError {
             source: io::Error,
         }
-        let refused = Refused { source: io::Error::other("not yours") };
+        let refused = TestError { source: io::Error::other("not yours") };
         let error = anyhow::Error::new(refused).context("no start");
-        assert_eq!(told(&error), "no start: FORMAT: not yours");
+        assert_eq!(format_error(&error), "no start: FORMAT: not yours");
     }
 }

@@ -33,24 +33,24 @@ impl<S: Subscriber> Layer<S> for Recent {
         event.record(&mut fields);
         let text = fields.message.chars().take(TEXT_MAX).collect();
         let time_ms = i64::try_from(json::now().as_millis()).unwrap_or(i64::MAX);
-        let mut kinds = KINDS.lock().unwrap_or_else(PoisonError::into_inner);
-        note(&mut kinds, Warning { time_ms, level: level.to_owned(), text, count: 1 });
+        let mut warnings = KINDS.lock().unwrap_or_else(PoisonError::into_inner);
+        record(&mut warnings, Warning { time_ms, level: level.to_owned(), text, count: 1 });
     }
 }
 
-fn note(kinds: &mut VecDeque<Warning>, mut failure: Warning) {
+fn record(warnings: &mut VecDeque<Warning>, mut warning: Warning) {
     fn kind(text: &str) -> impl Iterator<Item = char> {
         text.chars().filter(|c| !c.is_ascii_digit())
     }
 
-    let same = kinds.iter().position(|known| kind(&known.text).eq(kind(&failure.text)));
-    if let Some(known) = same.and_then(|place| kinds.remove(place)) {
-        failure.count += known.count;
+    let same = warnings.iter().position(|known| kind(&known.text).eq(kind(&warning.text)));
+    if let Some(known) = same.and_then(|index| warnings.remove(index)) {
+        warning.count += known.count;
     }
-    if kinds.len() == KINDS_MAX {
-        kinds.pop_front();
+    if warnings.len() == KINDS_MAX {
+        warnings.pop_front();
     }
-    kinds.push_back(failure);
+    warnings.push_back(warning);
 }
 
 /// Returns the recent warnings, newest first.
@@ -63,20 +63,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_that_differ_in_numbers_are_of_one_kind() {
-        let mut kinds = VecDeque::new();
-        let mut told = |time_ms, text: String| {
-            note(&mut kinds, Warning { time_ms, level: "warn".to_owned(), text, count: 1 });
+    fn merges_messages_differing_in_digits() {
+        let mut warnings = VecDeque::new();
+        let mut add = |time_ms, text: String| {
+            record(&mut warnings, Warning { time_ms, level: "warn".to_owned(), text, count: 1 });
         };
-        told(1, "node 7 is down".to_owned());
-        told(2, "the disk is full".to_owned());
-        told(3, "node 12 is down".to_owned());
-        let seen: Vec<_> = kinds.iter().map(|f| (f.time_ms, &*f.text, f.count)).collect();
+        add(1, "node 7 is down".to_owned());
+        add(2, "the disk is full".to_owned());
+        add(3, "node 12 is down".to_owned());
+        let seen: Vec<_> = warnings.iter().map(|f| (f.time_ms, &*f.text, f.count)).collect();
         assert_eq!(seen, [(2, "the disk is full", 1), (3, "node 12 is down", 2)]);
         for n in 0..u32::try_from(KINDS_MAX).unwrap_or(0) {
             let text = "x".repeat(usize::try_from(n).unwrap_or(0));
-            note(&mut kinds, Warning { time_ms: 4, level: "error".to_owned(), text, count: 1 });
+            record(
+                &mut warnings,
+                Warning { time_ms: 4, level: "error".to_owned(), text, count: 1 },
+            );
         }
-        assert_eq!((kinds.len(), kinds.front().map(|f| f.time_ms)), (KINDS_MAX, Some(4)));
+        assert_eq!((warnings.len(), warnings.front().map(|f| f.time_ms)), (KINDS_MAX, Some(4)));
     }
 }

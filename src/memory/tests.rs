@@ -8,7 +8,7 @@ use super::*;
 
 /// An allocation filled with a known byte.
 struct Block {
-    at: *mut u8,
+    ptr: *mut u8,
     layout: Layout,
     byte: u8,
 }
@@ -19,10 +19,10 @@ unsafe impl Send for Block {}
 impl Block {
     fn new(layout: Layout, is_zeroed: bool, byte: u8) -> Self {
         // SAFETY: no layout here is empty.
-        let at = unsafe {
+        let ptr = unsafe {
             if is_zeroed { Allocator.alloc_zeroed(layout) } else { Allocator.alloc(layout) }
         };
-        let mut block = Self { at, layout, byte: 0 };
+        let mut block = Self { ptr, layout, byte: 0 };
         block.check(if is_zeroed { layout.size() } else { 0 });
         block.fill(byte);
         block
@@ -33,29 +33,29 @@ impl Block {
     }
 
     fn resize(&mut self, size: usize) {
-        let kept = size.min(self.layout.size());
+        let retained = size.min(self.layout.size());
         // SAFETY: the block was allocated with this layout.
-        self.at = unsafe { Allocator.realloc(self.at, self.layout, size) };
+        self.ptr = unsafe { Allocator.realloc(self.ptr, self.layout, size) };
         self.layout = Layout::from_size_align(size, self.layout.align()).unwrap();
-        self.check(kept);
+        self.check(retained);
         self.fill(self.byte);
     }
 
     fn fill(&mut self, byte: u8) {
         self.byte = byte;
         // SAFETY: `check` verified the usable size.
-        unsafe { self.at.write_bytes(byte, self.layout.size()) };
+        unsafe { self.ptr.write_bytes(byte, self.layout.size()) };
     }
 
     /// Checks the alignment, the usable size and the first `size` bytes, which must be initialized.
     fn check(&self, size: usize) {
-        assert_eq!(self.at.addr() % self.layout.align(), 0);
+        assert_eq!(self.ptr.addr() % self.layout.align(), 0);
         // SAFETY: the block is mimalloc's, and those bytes were written.
-        let (room, bytes) = unsafe {
-            let room = libmimalloc_sys::mi_usable_size(self.at.cast());
-            (room, std::slice::from_raw_parts(self.at, size))
+        let (usable, bytes) = unsafe {
+            let usable = libmimalloc_sys::mi_usable_size(self.ptr.cast());
+            (usable, std::slice::from_raw_parts(self.ptr, size))
         };
-        assert!(room >= Class::of(self.layout).map_or(self.layout.size(), Class::size));
+        assert!(usable >= SizeClass::of(self.layout).map_or(self.layout.size(), SizeClass::size));
         assert!(bytes == vec![self.byte; size], "block was overwritten");
     }
 }
@@ -66,44 +66,44 @@ impl Drop for Block {
             self.check(self.layout.size());
         }
         // SAFETY: the block was allocated with this layout.
-        unsafe { Allocator.dealloc(self.at, self.layout) };
+        unsafe { Allocator.dealloc(self.ptr, self.layout) };
     }
 }
 
 /// Frees this thread's cached blocks of a size and returns their count.
-fn take_kept(size: usize) -> usize {
-    let class = Class::of(Layout::from_size_align(size, 1).unwrap()).unwrap();
-    let kept = std::iter::from_fn(|| Stack::of(class, Stack::pop));
+fn drain_cached(size: usize) -> usize {
+    let class = SizeClass::of(Layout::from_size_align(size, 1).unwrap()).unwrap();
+    let retained = std::iter::from_fn(|| Stack::of(class, Stack::pop));
     // SAFETY: the stack owned these blocks exclusively.
-    kept.map(|block| unsafe { libmimalloc_sys::mi_free(block.as_ptr().cast()) }).count()
+    retained.map(|block| unsafe { libmimalloc_sys::mi_free(block.as_ptr().cast()) }).count()
 }
 
 #[test]
-fn the_block_that_was_freed_last_comes_first_whoever_had_allocated_it() {
-    let _keeping = keep_freed();
+fn cache_is_lifo_and_accepts_foreign_blocks() {
+    let _cache = enable_thread_cache();
     let (own, foreign) =
         (Block::of_size(150), thread::spawn(|| Block::of_size(160)).join().unwrap());
-    let places = [foreign.at, own.at];
+    let addresses = [foreign.ptr, own.ptr];
     drop((own, foreign));
-    let again = [Block::of_size(145), Block::of_size(160)];
-    assert_eq!(again.each_ref().map(|block| block.at), places);
+    let reused = [Block::of_size(145), Block::of_size(160)];
+    assert_eq!(reused.each_ref().map(|block| block.ptr), addresses);
 }
 
 #[test]
-fn a_thread_keeps_a_bounded_amount_and_only_while_it_wants_to() {
+fn cache_is_bounded_and_opt_in() {
     let free = |count| drop((0..count).map(|_| Block::of_size(256)).collect::<Vec<_>>());
     free(3);
-    assert_eq!(take_kept(256), 0);
-    let keeping = keep_freed();
+    assert_eq!(drain_cached(256), 0);
+    let cache = enable_thread_cache();
     free(3);
-    give_back();
-    assert_eq!(take_kept(256), 0);
+    release_unused();
+    assert_eq!(drain_cached(256), 0);
     free(2_000);
-    assert_eq!(take_kept(256), STACK_SIZE_MAX / 256);
+    assert_eq!(drain_cached(256), STACK_SIZE_MAX / 256);
     free(3);
-    drop(keeping);
+    drop(cache);
     free(3);
-    assert_eq!(take_kept(256), 0);
+    assert_eq!(drain_cached(256), 0);
 }
 
 #[derive(Clone, Debug)]
@@ -111,7 +111,7 @@ enum Step {
     Allocate { size: usize, align: usize, is_zeroed: bool },
     Resize(Index, usize),
     Free(Index),
-    GiveBack,
+    ReleaseUnused,
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
@@ -123,14 +123,14 @@ fn any_step() -> impl Strategy<Value = Step> {
         20 => allocate,
         10 => (any::<Index>(), size()).prop_map(|(which, size)| Step::Resize(which, size)),
         15 => any::<Index>().prop_map(Step::Free),
-        1 => Just(Step::GiveBack),
+        1 => Just(Step::ReleaseUnused),
     ]
 }
 
 proptest! {
     #[test]
     fn blocks_fit_their_layouts_and_keep_their_bytes(steps in vec(any_step(), 1..250)) {
-        let _keeping = keep_freed();
+        let _cache = enable_thread_cache();
         let mut blocks = vec![Block::of_size(1)];
         for (byte, step) in (2..).zip(steps) {
             match step {
@@ -141,7 +141,7 @@ proptest! {
                 Step::Resize(which, size) => which.get_mut(&mut blocks).resize(size),
                 Step::Free(which) if blocks.len() > 1 => drop(blocks.swap_remove(which.index(blocks.len()))),
                 Step::Free(_) => {}
-                Step::GiveBack => give_back(),
+                Step::ReleaseUnused => release_unused(),
             }
         }
     }

@@ -16,15 +16,15 @@ use jindou_net::{ClientTls, PemFile};
 use crate::config::Certificate;
 
 /// Interval between checks for changed files.
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The display names and contents of the PEM files.
-struct Texts {
+struct PemPair {
     chain: (String, Vec<u8>),
     key: (String, Vec<u8>),
 }
 
-impl Texts {
+impl PemPair {
     fn read(files: &Certificate) -> anyhow::Result<Self> {
         let read = |key: &'static str, path: &Path| {
             let name = format!("wssConfig.{key} {}", path.display());
@@ -48,25 +48,25 @@ impl Texts {
 /// # Errors
 /// A file is unreadable or invalid; the error names it.
 pub(super) fn read(files: &Certificate) -> anyhow::Result<ClientTls> {
-    let texts = Texts::read(files)?;
-    Ok(ClientTls::new(texts.chain(), texts.key())?)
+    let pems = PemPair::read(files)?;
+    Ok(ClientTls::new(pems.chain(), pems.key())?)
 }
 
 /// Reloads the certificate when its files change or the returned channel is signalled. A failed
 /// reload is logged and keeps the previous certificate.
 pub(super) fn watch(files: Certificate, tls: ClientTls) -> io::Result<flume::Sender<()>> {
-    let (sender, told) = flume::unbounded();
+    let (sender, reloads) = flume::unbounded();
     thread::Builder::new().name("certificate".into()).spawn(move || {
         let mut seen = stamps(&files);
         loop {
-            let is_told = match told.recv_timeout(LOOK_INTERVAL) {
+            let is_requested = match reloads.recv_timeout(POLL_INTERVAL) {
                 Ok(()) => true,
                 Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             let now = stamps(&files);
             // A half-replaced pair is retried when the second file changes.
-            if is_told || now != seen {
+            if is_requested || now != seen {
                 seen = now;
                 match replace(&files, &tls) {
                     Ok(()) => tracing::info!("certificate reloaded"),
@@ -81,19 +81,19 @@ pub(super) fn watch(files: Certificate, tls: ClientTls) -> io::Result<flume::Sen
 }
 
 fn replace(files: &Certificate, tls: &ClientTls) -> anyhow::Result<()> {
-    let texts = Texts::read(files)?;
-    Ok(tls.replace(texts.chain(), texts.key())?)
+    let pems = PemPair::read(files)?;
+    Ok(tls.replace(pems.chain(), pems.key())?)
 }
 
 /// Inode, size and modification time, for detecting changes; `None`: the file is missing.
-pub(super) type Stamp = Option<(u64, u64, Option<SystemTime>)>;
+pub(super) type FileStamp = Option<(u64, u64, Option<SystemTime>)>;
 
-pub(super) fn stamp(path: &Path) -> Stamp {
+pub(super) fn stamp(path: &Path) -> FileStamp {
     let meta = fs::metadata(path).ok()?;
     Some((meta.ino(), meta.len(), meta.modified().ok()))
 }
 
-fn stamps(files: &Certificate) -> [Stamp; 2] {
+fn stamps(files: &Certificate) -> [FileStamp; 2] {
     [&files.cert, &files.key].map(|path| stamp(path))
 }
 
@@ -104,9 +104,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_of_no_use_is_named_and_a_change_is_seen() {
-        let folder = tempfile::tempdir().unwrap();
-        let [cert, key] = ["a.crt", "a.key"].map(|name| folder.path().join(name));
+    fn reports_invalid_files_and_detects_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let [cert, key] = ["a.crt", "a.key"].map(|name| dir.path().join(name));
         let files = Certificate { cert: cert.clone(), key: key.clone() };
         let error = |files| format!("{:#}", read(files).err().unwrap());
         assert!(error(&files).starts_with("cannot read wssConfig.certFile "), "{}", error(&files));
@@ -115,8 +115,8 @@ mod tests {
         fs::write(&key, "hello").unwrap();
         assert_ne!(before, stamps(&files));
         assert_eq!(stamps(&files), stamps(&files));
-        let wanted =
+        let expected =
             format!("wssConfig.certFile {} contains no certificate in PEM format", cert.display());
-        assert_eq!(error(&files), wanted);
+        assert_eq!(error(&files), expected);
     }
 }

@@ -14,12 +14,12 @@ use jindou_core::{effect::Event, id::Name};
 use jindou_net::Handle;
 use ureq::{Agent, tls::TlsConfig};
 
-use super::{Running, health::NodeHealth, webhook::Backoff};
-use crate::{config::Outside, trust};
+use super::{RunningShards, health::NodeHealth, webhook::Backoff};
+use crate::{config::Integrations, trust};
 
 /// The request body, as sent by v2.
-const QUESTION: &str = r#"{"cmd":"getSystemUIDs","data":{}}"#;
-const CALL_MAX: Duration = Duration::from_secs(10);
+const REQUEST_BODY: &str = r#"{"cmd":"getSystemUIDs","data":{}}"#;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_SIZE_MAX: u64 = 4 << 20;
 /// The cluster-wide limit on system accounts.
 const COUNT_MAX: usize = 10_000;
@@ -28,17 +28,17 @@ const COUNT_MAX: usize = 10_000;
 #[derive(Clone)]
 pub(super) struct Datasource {
     /// By shard.
-    answers: Arc<[flume::Receiver<Systems>]>,
-    questions: flume::Sender<()>,
+    responses: Arc<[flume::Receiver<SystemAccounts>]>,
+    requests: flume::Sender<()>,
 }
 
-/// [`Event::SystemsSourced`].
-type Systems = Option<Arc<[Name]>>;
+/// [`Event::SystemAccountsFetched`].
+type SystemAccounts = Option<Arc<[Name]>>;
 
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
-    #[error("{}", trust::told(.0))]
-    Call(#[from] ureq::Error),
+    #[error("{}", trust::redact_error(.0))]
+    Request(#[from] ureq::Error),
     #[error("status {0}")]
     Status(u16),
     #[error("the response is not a list of uids: {0}")]
@@ -53,22 +53,22 @@ impl Datasource {
     /// # Errors
     /// The thread cannot be spawned.
     pub(super) fn start(
-        outside: &Outside,
+        integrations: &Integrations,
         tls: TlsConfig,
         shard_count: u16,
-        running: &Arc<OnceLock<Running>>,
+        running: &Arc<OnceLock<RunningShards>>,
         health: &Arc<NodeHealth>,
     ) -> anyhow::Result<Self> {
-        let (shards, answers): (Vec<_>, Vec<_>) =
+        let (shards, responses): (Vec<_>, Vec<_>) =
             (0..shard_count).map(|_| flume::unbounded()).unzip();
         // Concurrent requests are coalesced.
-        let (questions, asked) = flume::bounded(1);
-        if let Some(url) = outside.datasource.clone() {
+        let (requests, request_rx) = flume::bounded(1);
+        if let Some(url) = integrations.datasource.clone() {
             let (running, health) = (running.clone(), health.clone());
-            let tell = move |systems: Systems| {
+            let publish = move |accounts: SystemAccounts| {
                 for shard in &shards {
                     // The shard may have exited.
-                    let _ = shard.send(systems.clone());
+                    let _ = shard.send(accounts.clone());
                 }
                 if let Some(running) = running.get() {
                     running.wake();
@@ -76,46 +76,46 @@ impl Datasource {
             };
             thread::Builder::new()
                 .name("datasource".into())
-                .spawn(move || ask_until_answered((&url, tls), &asked, &health, tell))
+                .spawn(move || fetch_with_retry((&url, tls), &request_rx, &health, publish))
                 .context("failed to spawn datasource thread")?;
         }
-        Ok(Self { answers: answers.into(), questions })
+        Ok(Self { responses: responses.into(), requests })
     }
 
-    /// [`jindou_core::effect::Effect::FetchSystems`].
-    pub(super) fn ask(&self) {
+    /// [`jindou_core::effect::Effect::FetchSystemAccounts`].
+    pub(super) fn request_fetch(&self) {
         // Full: a fetch is already pending. Disconnected: the fetch has succeeded.
-        let _ = self.questions.try_send(());
+        let _ = self.requests.try_send(());
     }
 
     /// Forwards results to a shard's inbox.
-    pub(super) fn listen(&self, handle: &Handle, shard: usize) {
-        let Some(answers) = self.answers.get(shard).cloned() else {
+    pub(super) fn attach(&self, handle: &Handle, shard: usize) {
+        let Some(responses) = self.responses.get(shard).cloned() else {
             return;
         };
         handle.add_source(move |handle| {
-            for uids in answers.try_iter() {
-                handle.push(Event::SystemsSourced { uids });
+            for uids in responses.try_iter() {
+                handle.push(Event::SystemAccountsFetched { uids });
             }
             false
         });
     }
 }
 
-fn ask_until_answered(
+fn fetch_with_retry(
     (url, tls): (&str, TlsConfig),
-    asked: &flume::Receiver<()>,
+    request_rx: &flume::Receiver<()>,
     health: &NodeHealth,
-    tell: impl Fn(Systems),
+    publish: impl Fn(SystemAccounts),
 ) {
-    let agent = trust::agent(tls, CALL_MAX);
+    let agent = trust::agent(tls, REQUEST_TIMEOUT);
     let mut backoff = Backoff::default();
     let mut last = String::new();
     loop {
-        match ask(&agent, url) {
+        match fetch(&agent, url) {
             Ok(uids) => {
                 tracing::info!(count = uids.len(), "fetched system accounts from datasource");
-                return tell(Some(uids));
+                return publish(Some(uids));
             }
             Err(error) => {
                 health.datasource_failures.fetch_add(1, Ordering::Relaxed);
@@ -125,18 +125,18 @@ fn ask_until_answered(
                     tracing::warn!(%error, "datasource request failed; retrying");
                     last = error;
                 }
-                tell(None);
+                publish(None);
             }
         }
-        if asked.recv_timeout(backoff.next()) == Err(flume::RecvTimeoutError::Disconnected) {
+        if request_rx.recv_timeout(backoff.next()) == Err(flume::RecvTimeoutError::Disconnected) {
             return;
         }
     }
 }
 
-fn ask(agent: &Agent, url: &str) -> Result<Arc<[Name]>, FetchError> {
+fn fetch(agent: &Agent, url: &str) -> Result<Arc<[Name]>, FetchError> {
     let request = agent.post(url).header("Content-Type", "application/json");
-    let mut response = request.send(QUESTION)?;
+    let mut response = request.send(REQUEST_BODY)?;
     let status = response.status().as_u16();
     if status != 200 {
         return Err(FetchError::Status(status));
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_list_of_uids_is_an_answer() {
+    fn accepts_only_uid_lists() {
         assert_eq!(&*parse(br#"["a"," ","b"]"#).unwrap(), ["a".into(), "b".into()]);
         assert!(parse(b"null").unwrap().is_empty());
         for bad in [&b""[..], b"{}", b"[1]", b"\"a\"", br#"{"status":400}"#] {

@@ -3,15 +3,15 @@
 
 use std::sync::{Arc, OnceLock};
 
-use jindou_cluster::{Groups, Router, control::Common};
+use jindou_cluster::{Groups, Router, control::ControlShared};
 use jindou_core::{
-    effect::{Effect, Event, Executor, Place, ReadId},
+    effect::{Effect, Event, Executor, ReadId, RemoteTarget},
     envelope::{Envelope, ShardResponse},
-    id::{NodeId, ShardId, SlotId},
+    id::{NodeId, RaftGroupId, ShardId},
     link,
     request::{Failure, Reply},
     row::Rows,
-    trace::Step,
+    trace::TraceRecord,
 };
 use jindou_net::{
     Handle,
@@ -20,8 +20,8 @@ use jindou_net::{
 use jindou_storage::{Completion, CompletionSender, Outcome, StateStorage, StorageError};
 
 use super::{
-    Running, cluster::Mailboxes, datasource::Datasource, health::NodeHealth, hooks::Hooks,
-    jwt::Jwts, webhook::Webhooks,
+    RunningShards, cluster::Mailboxes, datasource::Datasource, health::NodeHealth, hooks::Hooks,
+    jwt::JwtService, webhook::Webhooks,
 };
 use crate::log::TRACE;
 
@@ -37,27 +37,29 @@ pub(super) struct NodeExecutor {
     pub(super) links: Links,
     pub(super) router: Router,
     pub(super) health: Arc<NodeHealth>,
-    pub(super) running: Arc<OnceLock<Running>>,
-    pub(super) cluster: Arc<Common>,
+    pub(super) running: Arc<OnceLock<RunningShards>>,
+    pub(super) cluster: Arc<ControlShared>,
     pub(super) mailboxes: Mailboxes,
     pub(super) webhooks: Webhooks,
     pub(super) hooks: Hooks,
     pub(super) shard: ShardId,
     pub(super) datasource: Datasource,
-    pub(super) jwts: Option<Jwts>,
+    pub(super) jwt_verifier: Option<JwtService>,
 }
 
 impl Executor for NodeExecutor {
     fn perform(&mut self, effect: Effect) {
         match effect {
-            Effect::Propose { slot, proposal, entry } => self.groups.propose(slot, proposal, entry),
-            Effect::Applied { slot, log_id } => self.groups.applied(slot, log_id),
-            Effect::Persist(persist) => self.state.persist(persist, &self.completions),
-            Effect::Read { id, slot, read } => {
-                self.state.read(slot, read, self.completions.done(id.0));
+            Effect::Propose { raft_group, proposal, entry } => {
+                self.groups.propose(raft_group, proposal, entry)
             }
-            Effect::Forward { to, place, envelope } => self.forward(to, place, &envelope),
-            Effect::LeaderKnown { slot, leader } => self.note_leader(slot, leader),
+            Effect::Applied { raft_group, log_id } => self.groups.applied(raft_group, log_id),
+            Effect::Persist(persist) => self.state.persist(persist, &self.completions),
+            Effect::Read { id, raft_group, read } => {
+                self.state.read(raft_group, read, self.completions.done(id.0));
+            }
+            Effect::Forward { to, target, envelope } => self.forward(to, target, &envelope),
+            Effect::LeaderKnown { raft_group, leader } => self.on_leader_known(raft_group, leader),
             Effect::ClusterKey { key, value } => {
                 self.cluster.metadata.apply(&key, &value);
                 self.health.disk_space.on_cluster_key(&key, &value);
@@ -65,20 +67,20 @@ impl Executor for NodeExecutor {
             }
             Effect::Warn(text) => tracing::warn!(detail = %text, "shard warning"),
             Effect::Dispatch(dispatch) => self.webhooks.dispatch(dispatch),
-            Effect::FetchSystems => self.datasource.ask(),
+            Effect::FetchSystemAccounts => self.datasource.request_fetch(),
             Effect::CheckToken(check) => {
                 // Shards emit this effect only if keys are configured.
-                if let Some(jwts) = &self.jwts {
+                if let Some(jwts) = &self.jwt_verifier {
                     jwts.check(*check);
                 }
             }
-            Effect::Judge(candidate) => self.hooks.judge(self.shard, *candidate),
+            Effect::Moderate(candidate) => self.hooks.moderate(self.shard, *candidate),
             Effect::Trace(step) => trace(&step),
             // Handled by the driver.
             Effect::Write { .. }
             | Effect::Close { .. }
             | Effect::Reading { .. }
-            | Effect::Named { .. }
+            | Effect::ClientAddress { .. }
             | Effect::Send { .. }
             | Effect::Reply { .. } => {}
         }
@@ -86,7 +88,7 @@ impl Executor for NodeExecutor {
 }
 
 impl NodeExecutor {
-    fn forward(&mut self, to: NodeId, place: Place, envelope: &Envelope) {
+    fn forward(&mut self, to: NodeId, place: RemoteTarget, envelope: &Envelope) {
         let mut encoded = Ok(());
         let sheddable = reply_id(envelope).filter(|_| self.links.is_congested(to, place));
         let sent = self.links.send(to, place, |out| encoded = encode(out, envelope, sheddable));
@@ -104,14 +106,14 @@ impl NodeExecutor {
 
     /// Records a leader. Once all Raft groups are available, wakes the shards to open their client
     /// listeners.
-    fn note_leader(&mut self, slot: SlotId, leader: Option<NodeId>) {
-        self.router.learn(slot, leader);
+    fn on_leader_known(&mut self, raft_group: RaftGroupId, leader: Option<NodeId>) {
+        self.router.learn(raft_group, leader);
         if let Some(leader) = leader {
-            self.health.note_leader(slot, leader);
+            self.health.count_leader_change(raft_group, leader);
         }
         let elsewhere = leader.filter(|leader| *leader != self.router.node());
-        let serves = leader.is_some() && self.groups.is_leading(slot);
-        self.health.set_leader(slot, elsewhere, serves);
+        let serves = leader.is_some() && self.groups.is_leading(raft_group);
+        self.health.set_leader(raft_group, elsewhere, serves);
         if let Some(running) = self.running.get().filter(|_| self.health.is_ready()) {
             running.wake();
         }
@@ -141,13 +143,13 @@ fn encode(
     Ok(())
 }
 
-fn trace(step: &Step) {
-    let Step { action, no, message_id, message_seq, channel, uid, conn } = step;
+fn trace(step: &TraceRecord) {
+    let TraceRecord { action, client_msg_no, message_id, message_seq, channel, uid, conn } = step;
     tracing::info!(
         target: TRACE,
         trace = 1,
         action = action.name(),
-        no = &**no,
+        no = &**client_msg_no,
         messageId = message_id,
         messageSeq = message_seq,
         channelId = &*channel.id,
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_went_wrong_never_looks_empty() {
+    fn failed_read_is_not_empty() {
         assert!(matches!(rows_of(Ok(Outcome::Done)), Rows::Failed(_)));
         let closed = rows_of(Err(StorageError::Closed));
         assert!(matches!(closed, Rows::Failed(text) if text == StorageError::Closed.to_string()));

@@ -1,8 +1,8 @@
 //! Divides the open file limit, so that client connections cannot exhaust the descriptors needed
 //! for storage, peers and logs.
 
-use jindou_net::Descriptors;
-use jindou_storage::{OPEN_COUNT_MAX, WORK_COUNT_MAX};
+use jindou_net::FdLimit;
+use jindou_storage::{EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX};
 
 /// With a lower limit there is little left for connections.
 const LIMIT_MIN: u64 = 1024;
@@ -17,25 +17,25 @@ const ACCEPT_COUNT_MAX: u64 = 16;
 
 /// The file descriptor budget of the process.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Files {
+pub(super) struct FdBudget {
     limit: u64,
     /// Tables that the storage keeps open.
     pub(super) open_count: usize,
     /// In-flight accepts per listening socket.
     pub(super) accept_count: usize,
     /// Reserved for internal use.
-    own: u64,
+    internal: u64,
     /// Reserved for peer links.
     links: u64,
 }
 
-impl Files {
+impl FdBudget {
     /// Divides `limit` descriptors, given `socket_count` listening sockets.
-    pub(super) fn share(limit: u64, shard_count: u16, socket_count: usize, peers: usize) -> Self {
+    pub(super) fn new(limit: u64, shard_count: u16, socket_count: usize, peers: usize) -> Self {
         let sockets = u64::try_from(socket_count).unwrap_or(u64::MAX).max(1);
         let accepts = (limit / 16 / sockets).clamp(1, ACCEPT_COUNT_MAX);
         let tables = usize::try_from(limit / 8).unwrap_or(usize::MAX).clamp(16, OPEN_COUNT_MAX);
-        let storage = u64::try_from(tables + WORK_COUNT_MAX).unwrap_or(u64::MAX);
+        let storage = u64::try_from(tables + EXTRA_FD_COUNT_MAX).unwrap_or(u64::MAX);
         // Each pair of local and remote shards has one link per direction.
         let links_per_peer = 2 * u64::from(shard_count).pow(2);
         let peers = u64::try_from(peers).unwrap_or(u64::MAX).max(PEER_COUNT_MIN);
@@ -43,7 +43,7 @@ impl Files {
             limit,
             open_count: tables,
             accept_count: usize::try_from(accepts).unwrap_or(1),
-            own: storage
+            internal: storage
                 + u64::from(shard_count) * PER_SHARD_COUNT
                 + OTHER_COUNT
                 + accepts.saturating_mul(sockets),
@@ -52,28 +52,37 @@ impl Files {
     }
 
     /// The budget for client and backend connections.
-    pub(super) fn clients(&self) -> Descriptors {
-        self.keep(self.own.saturating_add(self.links))
+    pub(super) fn clients(&self) -> FdLimit {
+        self.reserve(self.internal.saturating_add(self.links))
     }
 
     /// The budget for peer connections.
-    pub(super) fn nodes(&self) -> Descriptors {
-        self.keep(self.own)
+    pub(super) fn nodes(&self) -> FdLimit {
+        self.reserve(self.internal)
     }
 
     /// Reserves at most half, so that a low limit still allows connections.
-    fn keep(&self, count: u64) -> Descriptors {
-        Descriptors { limit: self.limit, kept: count.min(self.limit / 2) }
+    fn reserve(&self, count: u64) -> FdLimit {
+        FdLimit { limit: self.limit, reserved: count.min(self.limit / 2) }
     }
 
     /// Logs the connection capacity if it is below the configured limit.
-    pub(super) fn tell(&self, connection_max: usize) {
-        let Descriptors { limit, kept } = self.clients();
-        let left = limit - kept;
+    pub(super) fn log_capacity(&self, connection_max: usize) {
+        let FdLimit { limit, reserved } = self.clients();
+        let left = limit - reserved;
         if limit < LIMIT_MIN {
-            tracing::warn!(limit, connections_max = left, recommended_min = LIMIT_MIN, "open file limit is very low; raise it (ulimit -n, LimitNOFILE=, container ulimits)");
+            tracing::warn!(
+                limit,
+                connections_max = left,
+                recommended_min = LIMIT_MIN,
+                "open file limit is very low; raise it (ulimit -n, LimitNOFILE=, container ulimits)"
+            );
         } else if usize::try_from(left).is_ok_and(|left| left < connection_max) {
-            tracing::info!(limit, connections_max = left, "open file limit restricts client connections");
+            tracing::info!(
+                limit,
+                connections_max = left,
+                "open file limit restricts client connections"
+            );
         }
     }
 }
@@ -83,15 +92,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_limits_leave_nearly_all_to_clients_and_small_ones_half() {
-        let large = Files::share(1 << 20, 15, 15 * 7, 2);
+    fn clients_get_at_least_half() {
+        let large = FdBudget::new(1 << 20, 15, 15 * 7, 2);
         assert_eq!((large.open_count, large.accept_count), (OPEN_COUNT_MAX, 16));
-        assert!(large.clients().kept < 5_000 && large.nodes().kept < 3_000);
-        let small = Files::share(300, 2, 12, 0);
+        assert!(large.clients().reserved < 5_000 && large.nodes().reserved < 3_000);
+        let small = FdBudget::new(300, 2, 12, 0);
         assert_eq!((small.open_count, small.accept_count), (37, 1));
-        assert_eq!(small.clients(), Descriptors { limit: 300, kept: 150 });
-        assert!(small.nodes().kept > 37 + 48);
-        let unlimited = Files::share(u64::MAX, 1024, 7168, 1000);
-        assert!(unlimited.clients().kept < 1 << 32);
+        assert_eq!(small.clients(), FdLimit { limit: 300, reserved: 150 });
+        assert!(small.nodes().reserved > 37 + 48);
+        let unlimited = FdBudget::new(u64::MAX, 1024, 7168, 1000);
+        assert!(unlimited.clients().reserved < 1 << 32);
     }
 }

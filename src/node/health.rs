@@ -10,10 +10,10 @@ use std::{
     time::Instant,
 };
 
-use jindou_api::{Check, Fault, Health};
+use jindou_api::{Check, Health, HealthError};
 use jindou_core::{
-    id::{NodeId, SlotId},
-    shard::CLUSTER_SLOT,
+    id::{NodeId, RaftGroupId},
+    shard::METADATA_GROUP,
 };
 
 use super::{disk_space::DiskSpace, webhook};
@@ -34,17 +34,17 @@ const NOW: u64 = u64::MAX;
 pub(super) struct NodeHealth {
     /// Per Raft group, the metadata group last: [`NOW`], [`NEVER`], or when its leader was lost, in
     /// ms since `origin`.
-    slots: Box<[AtomicU64]>,
+    raft_groups: Box<[AtomicU64]>,
     /// The leaders that are on other nodes.
-    leaders: Mutex<BTreeMap<SlotId, NodeId>>,
+    leaders: Mutex<BTreeMap<RaftGroupId, NodeId>>,
     /// The last known leader of each Raft group.
-    last_leaders: Mutex<BTreeMap<SlotId, NodeId>>,
+    last_leaders: Mutex<BTreeMap<RaftGroupId, NodeId>>,
     /// The number of observed leader changes.
     leader_changes: AtomicU64,
     /// Other nodes whose links are up.
-    reached: Mutex<BTreeSet<NodeId>>,
+    reachable: Mutex<BTreeSet<NodeId>>,
     /// Groups that the last poll found unavailable, and since when; [`NEVER`] until a poll has found them available.
-    unavailable: Mutex<BTreeMap<SlotId, u64>>,
+    unavailable: Mutex<BTreeMap<RaftGroupId, u64>>,
     polled_ms: AtomicU64,
     disk_stalled: AtomicBool,
     origin: Instant,
@@ -54,9 +54,9 @@ pub(super) struct NodeHealth {
     /// The nodes needed before writes can resume, and since when, in ms since `origin`.
     missing: RwLock<Option<(String, u64)>>,
     /// Rejections from peers that belong to another cluster, which may explain a missing node.
-    strangers: Mutex<BTreeMap<NodeId, String>>,
+    foreign_peers: Mutex<BTreeMap<NodeId, String>>,
     /// The first fatal storage or shard error; never cleared.
-    fault: OnceLock<String>,
+    fatal_error: OnceLock<String>,
     /// Bytes of the data directory, as last counted.
     pub(super) disk_size: AtomicU64,
     /// Total and free bytes of its file system.
@@ -65,8 +65,8 @@ pub(super) struct NodeHealth {
     pub(super) disk_space: DiskSpace,
     /// The last count of open files, for kernels that do not report it.
     pub(super) open_files: AtomicU64,
-    pub(super) webhooks: webhook::Figures,
-    pub(super) plugins: Arc<plugins::Figures>,
+    pub(super) webhooks: webhook::WebhookCounters,
+    pub(super) plugins: Arc<plugins::PluginCounters>,
     /// Hook requests that returned no verdict.
     pub(super) hook_failures: Arc<AtomicU64>,
     /// Failed datasource requests.
@@ -76,18 +76,18 @@ pub(super) struct NodeHealth {
 }
 
 impl NodeHealth {
-    pub(super) fn new(slot_count: u16, io_uring: bool, started_ms: i64) -> Self {
+    pub(super) fn new(raft_group_count: u16, io_uring: bool, started_ms: i64) -> Self {
         Self {
-            slots: (0..=slot_count).map(|_| AtomicU64::new(NEVER)).collect(),
+            raft_groups: (0..=raft_group_count).map(|_| AtomicU64::new(NEVER)).collect(),
             leaders: Mutex::default(),
             last_leaders: Mutex::default(),
             leader_changes: AtomicU64::new(0),
-            reached: Mutex::default(),
+            reachable: Mutex::default(),
             unavailable: Mutex::new(
-                (0..slot_count)
-                    .map(SlotId)
-                    .chain([CLUSTER_SLOT])
-                    .map(|slot| (slot, NEVER))
+                (0..raft_group_count)
+                    .map(RaftGroupId)
+                    .chain([METADATA_GROUP])
+                    .map(|raft_group| (raft_group, NEVER))
                     .collect(),
             ),
             polled_ms: AtomicU64::new(0),
@@ -96,14 +96,14 @@ impl NodeHealth {
             draining: AtomicBool::new(false),
             waiting: RwLock::default(),
             missing: RwLock::default(),
-            strangers: Mutex::default(),
-            fault: OnceLock::new(),
+            foreign_peers: Mutex::default(),
+            fatal_error: OnceLock::new(),
             disk_size: AtomicU64::new(0),
             volume_size: AtomicU64::new(0),
             volume_free: AtomicU64::new(0),
             disk_space: DiskSpace::new(),
             open_files: AtomicU64::new(0),
-            webhooks: webhook::Figures::default(),
+            webhooks: webhook::WebhookCounters::default(),
             plugins: Arc::default(),
             hook_failures: Arc::default(),
             datasource_failures: AtomicU64::new(0),
@@ -118,23 +118,28 @@ impl NodeHealth {
 
     /// Records a Raft group's leader: the remote node `elsewhere`, or else whether this node
     /// `serves` the group.
-    pub(super) fn set_leader(&self, slot: SlotId, elsewhere: Option<NodeId>, serves: bool) {
+    pub(super) fn set_leader(
+        &self,
+        raft_group: RaftGroupId,
+        elsewhere: Option<NodeId>,
+        serves: bool,
+    ) {
         let mut leaders = lock(&self.leaders);
         match elsewhere {
             Some(node) => {
-                leaders.insert(slot, node);
-                self.set_served(slot, lock(&self.reached).contains(&node));
+                leaders.insert(raft_group, node);
+                self.set_served(raft_group, lock(&self.reachable).contains(&node));
             }
             None => {
-                leaders.remove(&slot);
-                self.set_served(slot, serves);
+                leaders.remove(&raft_group);
+                self.set_served(raft_group, serves);
             }
         }
     }
 
     /// Records a leader and counts a change if it differs from the previous one.
-    pub(super) fn note_leader(&self, slot: SlotId, leader: NodeId) {
-        let before = lock(&self.last_leaders).insert(slot, leader);
+    pub(super) fn count_leader_change(&self, raft_group: RaftGroupId, leader: NodeId) {
+        let before = lock(&self.last_leaders).insert(raft_group, leader);
         if before.is_some_and(|before| before != leader) {
             self.leader_changes.fetch_add(1, Ordering::Relaxed);
         }
@@ -146,54 +151,56 @@ impl NodeHealth {
     }
 
     /// Records that a peer belongs to another cluster.
-    pub(super) fn note_stranger(&self, node: NodeId, text: String) {
-        lock(&self.strangers).insert(node, text);
+    pub(super) fn record_foreign_peer(&self, node: NodeId, text: String) {
+        lock(&self.foreign_peers).insert(node, text);
     }
 
     /// Updates a peer's reachability.
-    pub(super) fn set_reached(&self, node: NodeId, reached: bool) {
-        if reached {
-            lock(&self.strangers).remove(&node);
+    pub(super) fn set_reachable(&self, node: NodeId, reachable: bool) {
+        if reachable {
+            lock(&self.foreign_peers).remove(&node);
         }
         let leaders = lock(&self.leaders);
-        let mut nodes = lock(&self.reached);
-        let is_news = if reached { nodes.insert(node) } else { nodes.remove(&node) };
-        if is_news {
-            for (slot, _) in leaders.iter().filter(|(_, leader)| **leader == node) {
-                self.set_served(*slot, reached);
+        let mut nodes = lock(&self.reachable);
+        let changed = if reachable { nodes.insert(node) } else { nodes.remove(&node) };
+        if changed {
+            for (raft_group, _) in leaders.iter().filter(|(_, leader)| **leader == node) {
+                self.set_served(*raft_group, reachable);
             }
         }
     }
 
-    fn set_served(&self, slot: SlotId, served: bool) {
-        let place = match slot {
-            CLUSTER_SLOT => self.slots.last(),
-            SlotId(slot) => self.slots.get(usize::from(slot)),
+    fn set_served(&self, raft_group: RaftGroupId, served: bool) {
+        let state = match raft_group {
+            METADATA_GROUP => self.raft_groups.last(),
+            RaftGroupId(raft_group) => self.raft_groups.get(usize::from(raft_group)),
         };
-        let Some(place) = place else { return };
+        let Some(state) = state else { return };
         if served {
-            place.store(NOW, Ordering::Release);
+            state.store(NOW, Ordering::Release);
         } else {
             // Keep the time of the first loss; a group that was never available stays `NEVER`.
             let lost_at = self.now_ms();
-            let _ = place.compare_exchange(NOW, lost_at, Ordering::AcqRel, Ordering::Relaxed);
+            let _ = state.compare_exchange(NOW, lost_at, Ordering::AcqRel, Ordering::Relaxed);
         }
     }
 
     /// Records a poll of all leaders: these groups have none with a quorum, or make no progress.
-    pub(super) fn set_unavailable(&self, slots: &[SlotId]) {
+    pub(super) fn set_unavailable(&self, raft_groups: &[RaftGroupId]) {
         let now_ms = self.now_ms();
         let mut known = lock(&self.unavailable);
         let previous_ms = self.polled_ms.swap(now_ms, Ordering::Relaxed);
-        *known =
-            slots.iter().map(|slot| (*slot, known.get(slot).copied().unwrap_or(now_ms))).collect();
+        *known = raft_groups
+            .iter()
+            .map(|raft_group| (*raft_group, known.get(raft_group).copied().unwrap_or(now_ms)))
+            .collect();
         let is_due = |since_ms: u64| {
             since_ms != NEVER && (previous_ms..now_ms).contains(&(since_ms + GRACE_MS))
         };
         let groups: Vec<u16> = known
             .iter()
             .filter(|(_, since_ms)| is_due(**since_ms))
-            .map(|(slot, _)| slot.0)
+            .map(|(raft_group, _)| raft_group.0)
             .collect();
         if !groups.is_empty() {
             tracing::error!(
@@ -204,27 +211,34 @@ impl NodeHealth {
     }
 
     /// Groups that polls have found unavailable for longer than an election takes.
-    fn unavailable(&self) -> BTreeSet<SlotId> {
+    fn unavailable(&self) -> BTreeSet<RaftGroupId> {
         let known = lock(&self.unavailable);
         let polled_ms = self.polled_ms.load(Ordering::Relaxed);
         let overdue = known
             .iter()
             .filter(|(_, since_ms)| **since_ms == NEVER || polled_ms > **since_ms + GRACE_MS);
-        overdue.map(|(slot, _)| *slot).collect()
+        overdue.map(|(raft_group, _)| *raft_group).collect()
     }
 
     /// Each group with [`NOW`], [`NEVER`], or the time when its leader was lost. An unavailable one counts as [`NEVER`].
-    fn groups(&self) -> impl Iterator<Item = (SlotId, u64)> {
+    fn groups(&self) -> impl Iterator<Item = (RaftGroupId, u64)> {
         let unavailable = self.unavailable();
-        let ids = (0..).map(SlotId).take(self.slots.len() - 1).chain([CLUSTER_SLOT]);
-        ids.zip(&self.slots).map(move |(slot, state)| {
-            (slot, if unavailable.contains(&slot) { NEVER } else { state.load(Ordering::Acquire) })
+        let ids = (0..).map(RaftGroupId).take(self.raft_groups.len() - 1).chain([METADATA_GROUP]);
+        ids.zip(&self.raft_groups).map(move |(raft_group, state)| {
+            (
+                raft_group,
+                if unavailable.contains(&raft_group) {
+                    NEVER
+                } else {
+                    state.load(Ordering::Acquire)
+                },
+            )
         })
     }
 
     /// The groups that this node cannot use now.
-    pub(super) fn unserved(&self) -> BTreeSet<SlotId> {
-        self.groups().filter(|(_, state)| *state != NOW).map(|(slot, _)| slot).collect()
+    pub(super) fn unserved(&self) -> BTreeSet<RaftGroupId> {
+        self.groups().filter(|(_, state)| *state != NOW).map(|(raft_group, _)| raft_group).collect()
     }
 
     /// Returns the previous value.
@@ -251,7 +265,7 @@ impl NodeHealth {
         let mut waiting = self.waiting.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(text) = text.as_ref().filter(|text| waiting.as_ref() != Some(text)) {
             tracing::warn!(reason = %text, "node not ready");
-            systemd::tell("", text);
+            systemd::notify("", text);
         }
         *waiting = text;
     }
@@ -275,21 +289,21 @@ impl NodeHealth {
     }
 
     /// Records a fatal error.
-    pub(super) fn set_fault(&self, text: String) {
+    pub(super) fn set_fatal_error(&self, text: String) {
         // Keep the first error; later ones are consequences.
-        let _ = self.fault.set(text);
+        let _ = self.fatal_error.set(text);
     }
 
     /// The fatal error, if any.
-    pub(super) fn fault(&self) -> Option<&str> {
-        self.fault.get().map(String::as_str)
+    pub(super) fn fatal_error(&self) -> Option<&str> {
+        self.fatal_error.get().map(String::as_str)
     }
 
     /// Whether every Raft group is available and the node is neither draining nor failed.
     pub(super) fn is_ready(&self) -> bool {
-        self.slots.iter().all(|slot| slot.load(Ordering::Acquire) == NOW)
+        self.raft_groups.iter().all(|raft_group| raft_group.load(Ordering::Acquire) == NOW)
             && !self.is_draining()
-            && self.fault().is_none()
+            && self.fatal_error().is_none()
     }
 
     pub(super) fn report(&self) -> Health {
@@ -305,25 +319,26 @@ impl NodeHealth {
         let missing = self.missing.read().unwrap_or_else(PoisonError::into_inner).clone();
         let missing = missing.filter(|(_, since_ms)| now_ms.saturating_sub(*since_ms) > GRACE_MS);
         let missing = missing.map(|(text, _)| {
-            let strangers = lock(&self.strangers);
-            let said =
-                strangers.iter().map(|(node, said)| format!(". Node {} says: {said}", node.0));
-            text + &said.collect::<String>()
+            let foreign_peers = lock(&self.foreign_peers);
+            let reason = foreign_peers
+                .iter()
+                .map(|(node, reason)| format!(". Node {} says: {reason}", node.0));
+            text + &reason.collect::<String>()
         });
         let is_stuck = now_ms > self.polled_ms.load(Ordering::Relaxed) + POLL_AGE_MAX_MS;
         let missing = missing
             .or_else(|| is_stuck.then(|| "a shard of this node is not responding".to_owned()));
-        let groups = self.slots.len();
-        let fault = match self.fault() {
-            Some(_) => Some(Fault::Storage),
-            None if self.is_disk_stalled() => Some(Fault::DiskStalled),
-            None if self.is_draining() => Some(Fault::Draining),
-            None if lost == groups => Some(Fault::NoSlots),
-            None if lost > 0 || missing.is_some() => Some(Fault::NotReady),
+        let groups = self.raft_groups.len();
+        let error = match self.fatal_error() {
+            Some(_) => Some(HealthError::Storage),
+            None if self.is_disk_stalled() => Some(HealthError::DiskStalled),
+            None if self.is_draining() => Some(HealthError::Draining),
+            None if lost == groups => Some(HealthError::NoSlots),
+            None if lost > 0 || missing.is_some() => Some(HealthError::NotReady),
             None => None,
         };
         let storage =
-            self.fault().or(self.is_disk_stalled().then_some("writes are not completing"));
+            self.fatal_error().or(self.is_disk_stalled().then_some("writes are not completing"));
         let mut checks = vec![
             Check {
                 name: "slots",
@@ -342,7 +357,7 @@ impl NodeHealth {
         if let Some(text) = &waiting {
             checks.push(Check { name: "cluster", ok: false, detail: text.clone() });
         }
-        Health { fault, waiting, checks }
+        Health { error, waiting, checks }
     }
 }
 
@@ -355,131 +370,131 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    fn polled(slot_count: u16) -> NodeHealth {
-        let health = NodeHealth::new(slot_count, true, 0);
+    fn polled(raft_group_count: u16) -> NodeHealth {
+        let health = NodeHealth::new(raft_group_count, true, 0);
         health.set_unavailable(&[]);
         health
     }
 
     #[test]
-    fn a_leader_remembered_from_disk_counts_only_once_confirmed() {
+    fn stored_leader_needs_confirmation() {
         let health = NodeHealth::new(0, true, 0);
-        health.set_leader(CLUSTER_SLOT, Some(NodeId(2)), false);
+        health.set_leader(METADATA_GROUP, Some(NodeId(2)), false);
         assert!(!health.is_ready());
-        health.set_reached(NodeId(2), true);
-        health.set_unavailable(&[CLUSTER_SLOT]);
-        assert_eq!(health.report().fault, Some(Fault::NoSlots));
+        health.set_reachable(NodeId(2), true);
+        health.set_unavailable(&[METADATA_GROUP]);
+        assert_eq!(health.report().error, Some(HealthError::NoSlots));
         health.set_unavailable(&[]);
-        assert_eq!(health.report().fault, None);
+        assert_eq!(health.report().error, None);
     }
 
     #[test]
-    fn a_stuck_group_or_shard_is_unhealthy_although_leaders_are_known() {
+    fn stuck_group_or_shard_is_unhealthy() {
         let mut health = polled(1);
-        health.set_leader(SlotId(0), None, true);
-        health.set_leader(CLUSTER_SLOT, None, true);
-        health.set_unavailable(&[SlotId(0)]);
-        assert_eq!(health.report().fault, None);
+        health.set_leader(RaftGroupId(0), None, true);
+        health.set_leader(METADATA_GROUP, None, true);
+        health.set_unavailable(&[RaftGroupId(0)]);
+        assert_eq!(health.report().error, None);
         health.origin -= std::time::Duration::from_millis(GRACE_MS + 10);
-        health.set_unavailable(&[SlotId(0)]);
+        health.set_unavailable(&[RaftGroupId(0)]);
         assert_eq!(
-            (health.report().fault, health.unserved()),
-            (Some(Fault::NotReady), [SlotId(0)].into())
+            (health.report().error, health.unserved()),
+            (Some(HealthError::NotReady), [RaftGroupId(0)].into())
         );
         health.set_unavailable(&[]);
-        assert_eq!(health.report().fault, None);
+        assert_eq!(health.report().error, None);
         health.origin -= std::time::Duration::from_millis(POLL_AGE_MAX_MS + 10);
-        assert_eq!(health.report().fault, Some(Fault::NotReady));
+        assert_eq!(health.report().error, Some(HealthError::NotReady));
     }
 
     #[test]
-    fn health_is_red_until_every_group_is_served_and_after_a_fault() {
+    fn unhealthy_until_ready_and_after_fatal_error() {
         let health = polled(2);
-        assert_eq!(health.report().fault, Some(Fault::NoSlots));
-        health.set_served(SlotId(0), true);
-        assert_eq!(health.report().fault, Some(Fault::NotReady));
+        assert_eq!(health.report().error, Some(HealthError::NoSlots));
+        health.set_served(RaftGroupId(0), true);
+        assert_eq!(health.report().error, Some(HealthError::NotReady));
         assert!(!health.is_ready());
-        health.set_served(SlotId(1), true);
-        health.set_served(CLUSTER_SLOT, true);
-        assert_eq!(health.report().fault, None);
+        health.set_served(RaftGroupId(1), true);
+        health.set_served(METADATA_GROUP, true);
+        assert_eq!(health.report().error, None);
         assert!(health.is_ready());
         health.set_draining();
         assert!(!health.is_ready());
-        assert_eq!(health.report().fault, Some(Fault::Draining));
-        health.set_fault("disk".into());
-        health.set_fault("secondary error".into());
-        assert_eq!(health.report().fault, Some(Fault::Storage));
-        assert_eq!(health.fault(), Some("disk"));
+        assert_eq!(health.report().error, Some(HealthError::Draining));
+        health.set_fatal_error("disk".into());
+        health.set_fatal_error("secondary error".into());
+        assert_eq!(health.report().error, Some(HealthError::Storage));
+        assert_eq!(health.fatal_error(), Some("disk"));
     }
 
     #[test]
-    fn an_election_is_not_held_against_the_node_a_longer_silence_is() {
+    fn leader_loss_has_grace_period() {
         let mut health = polled(1);
-        health.set_served(SlotId(0), true);
-        health.set_served(CLUSTER_SLOT, true);
-        health.set_served(SlotId(0), false);
-        assert_eq!(health.report().fault, None);
+        health.set_served(RaftGroupId(0), true);
+        health.set_served(METADATA_GROUP, true);
+        health.set_served(RaftGroupId(0), false);
+        assert_eq!(health.report().error, None);
         assert!(!health.is_ready());
         let ago = std::time::Duration::from_millis(GRACE_MS + 10);
         health.origin -= ago;
-        health.set_served(SlotId(0), false);
-        assert_eq!(health.report().fault, Some(Fault::NotReady));
-        health.set_served(SlotId(0), true);
-        assert_eq!(health.report().fault, None);
+        health.set_served(RaftGroupId(0), false);
+        assert_eq!(health.report().error, Some(HealthError::NotReady));
+        health.set_served(RaftGroupId(0), true);
+        assert_eq!(health.report().error, None);
     }
 
     #[test]
-    fn a_leader_counts_while_its_node_is_reached() {
+    fn remote_leader_must_be_reachable() {
         let health = polled(1);
-        health.set_leader(CLUSTER_SLOT, None, true);
-        health.set_reached(NodeId(2), false);
-        health.set_leader(SlotId(0), Some(NodeId(2)), false);
+        health.set_leader(METADATA_GROUP, None, true);
+        health.set_reachable(NodeId(2), false);
+        health.set_leader(RaftGroupId(0), Some(NodeId(2)), false);
         assert!(!health.is_ready());
-        health.set_reached(NodeId(2), true);
+        health.set_reachable(NodeId(2), true);
         assert!(health.is_ready());
-        health.set_reached(NodeId(2), false);
+        health.set_reachable(NodeId(2), false);
         assert!(!health.is_ready());
-        health.set_reached(NodeId(3), true);
-        health.set_leader(SlotId(0), Some(NodeId(3)), false);
+        health.set_reachable(NodeId(3), true);
+        health.set_leader(RaftGroupId(0), Some(NodeId(3)), false);
         assert!(health.is_ready());
     }
 
     #[test]
-    fn a_change_of_leaders_counts_and_the_first_leader_does_not() {
+    fn first_leader_is_not_a_change() {
         let health = polled(2);
-        for (slot, leader) in [(0, 1), (1, 2), (0, 1), (0, 3), (1, 2), (0, 1)] {
-            health.note_leader(SlotId(slot), NodeId(leader));
+        for (raft_group, leader) in [(0, 1), (1, 2), (0, 1), (0, 3), (1, 2), (0, 1)] {
+            health.count_leader_change(RaftGroupId(raft_group), NodeId(leader));
         }
         assert_eq!(health.leader_changes(), 2);
     }
 
     #[test]
-    fn without_a_majority_it_is_red_and_says_who_is_missing() {
+    fn quorum_loss_reports_missing_nodes() {
         let mut health = polled(1);
-        health.set_leader(SlotId(0), None, true);
-        health.set_leader(CLUSTER_SLOT, None, true);
+        health.set_leader(RaftGroupId(0), None, true);
+        health.set_leader(METADATA_GROUP, None, true);
         health.set_missing(Some("until node 2 is back".into()));
-        health.note_stranger(NodeId(2), "another cluster".into());
-        assert_eq!(health.report().fault, None, "still within the grace period");
+        health.record_foreign_peer(NodeId(2), "another cluster".into());
+        assert_eq!(health.report().error, None, "still within the grace period");
         health.origin -= std::time::Duration::from_millis(GRACE_MS + 10);
         let report = health.report();
-        assert_eq!(report.fault, Some(Fault::NotReady));
+        assert_eq!(report.error, Some(HealthError::NotReady));
         assert_eq!(
             report.waiting.as_deref(),
             Some("until node 2 is back. Node 2 says: another cluster")
         );
         health.set_missing(None);
-        assert_eq!(health.report().fault, None);
+        assert_eq!(health.report().error, None);
     }
 
     #[test]
-    fn what_it_waits_for_stands_in_the_details() {
+    fn report_includes_waiting_reason() {
         let health = polled(1);
         health.set_waiting(Some("waiting for node 2".into()));
-        let told =
+        let is_reported =
             |health: &NodeHealth| health.report().waiting.as_deref() == Some("waiting for node 2");
-        assert!(told(&health));
+        assert!(is_reported(&health));
         health.set_waiting(None);
-        assert!(!told(&health));
+        assert!(!is_reported(&health));
     }
 }

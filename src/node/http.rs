@@ -11,57 +11,57 @@ use std::{
 use bytes::Bytes;
 use http::StatusCode;
 use jindou_api::{
-    Api, ClusterChange, ClusterFigures, ClusterView, Health, Histogram, InstallStep, Io, LogPage,
-    LogQuery, Node, PastQuery, PluginAnswer, PluginAsk, PluginCall, PluginReply, Process, Recovery,
-    ReplicaView, Secret, Series, Verification, Warning,
+    Api, ClusterChange, ClusterStats, ClusterView, Health, Histogram, InstallStep, IoStats,
+    LogPage, LogQuery, Node, PluginHttpRequest, PluginHttpResult, PluginReply, PluginRequest,
+    ProcessStats, PrometheusQuery, Recovery, ReplicaView, Secret, Series, Verification, Warning,
 };
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::{
     effect::Now,
-    id::{NodeId, SlotId, Slots},
+    id::{NodeId, RaftGroupId, SlotLayout},
     request::{Failure, Reply, Request, Target},
 };
 use jindou_net::{Counters, Handle, HttpRequest, HttpResponse, HttpService, LocalBoxFuture};
 use jindou_storage::Storage;
 
 use super::{
-    Running,
-    cluster::Operator,
+    RunningShards,
+    cluster::ClusterAdmin,
     health::NodeHealth,
-    large::{LARGE_SIZE, LargeCalls},
+    large::{LARGE_SIZE, LargeRequests},
     plugins, process,
-    programs::Programs,
+    programs::LocalAuth,
     prometheus::Prometheus,
-    testers::Testers,
+    testers::LoadTesters,
 };
 
 /// The API's interface to the shard that accepted the connection.
 pub(super) struct ShardNode {
     pub(super) handle: Handle,
-    pub(super) operator: Operator,
-    pub(super) facts: Facts,
+    pub(super) admin: ClusterAdmin,
+    pub(super) shared: NodeShared,
     /// Generates a `client_msg_no` when the backend omits it; seeded by the OS.
     pub(super) random: RefCell<process::Random>,
 }
 
 /// Node state that any thread may read.
 #[derive(Clone)]
-pub(super) struct Facts {
-    pub(super) slots: Slots,
+pub(super) struct NodeShared {
+    pub(super) layout: SlotLayout,
     pub(super) shard_count: u16,
     pub(super) health: Arc<NodeHealth>,
-    pub(super) running: Arc<OnceLock<Running>>,
+    pub(super) running: Arc<OnceLock<RunningShards>>,
     pub(super) storage: Arc<Storage>,
     pub(super) prometheus: Prometheus,
-    pub(super) testers: Testers,
-    pub(super) programs: Programs,
-    pub(super) plugins: plugins::Host,
+    pub(super) testers: LoadTesters,
+    pub(super) local_auth: LocalAuth,
+    pub(super) plugins: plugins::PluginService,
 }
 
-impl Facts {
-    pub(super) fn process(&self) -> Process {
+impl NodeShared {
+    pub(super) fn process(&self) -> ProcessStats {
         let scrub = self.storage.scrub_stats();
-        Process {
+        ProcessStats {
             fsyncs: self.storage.log().fsyncs(),
             scrubbed_size: scrub.bytes,
             corrupt_files: scrub.corrupt_files,
@@ -70,41 +70,41 @@ impl Facts {
         }
     }
 
-    pub(super) fn io(&self) -> Vec<Io> {
+    pub(super) fn io(&self) -> Vec<IoStats> {
         let counters = self.running.get().map_or(&[][..], |running| &running.counters);
         counters.iter().map(|counters| io(counters)).collect()
     }
 }
 
 impl Node for ShardNode {
-    fn ask(&self, to: Target, request: Request) -> futures::future::LocalBoxFuture<'_, Reply> {
+    fn request(&self, to: Target, request: Request) -> futures::future::LocalBoxFuture<'_, Reply> {
         Box::pin(self.handle.request(to, request))
     }
 
-    fn ask_by(
+    fn request_until(
         &self,
         until_ms: u64,
         to: Target,
         request: Request,
     ) -> futures::future::LocalBoxFuture<'_, Reply> {
-        let rest_ms = until_ms.saturating_sub(self.handle.now().mono_ms);
-        let asked = self.handle.request(to, request);
+        let remaining_ms = until_ms.saturating_sub(self.handle.now().mono_ms);
+        let query = self.handle.request(to, request);
         Box::pin(async move {
-            let answer = Runtime::timeout(Duration::from_millis(rest_ms), asked).await;
-            answer.unwrap_or(Reply::Failed(Failure::Timeout))
+            let reply = Runtime::timeout(Duration::from_millis(remaining_ms), query).await;
+            reply.unwrap_or(Reply::Failed(Failure::Timeout))
         })
     }
 
-    fn pause(&self) -> futures::future::LocalBoxFuture<'_, ()> {
-        Box::pin(self.handle.pause())
+    fn yield_now(&self) -> futures::future::LocalBoxFuture<'_, ()> {
+        Box::pin(self.handle.yield_turn())
     }
 
-    fn slots(&self) -> Slots {
-        self.facts.slots
+    fn layout(&self) -> SlotLayout {
+        self.shared.layout
     }
 
     fn shards(&self) -> u16 {
-        self.facts.shard_count
+        self.shared.shard_count
     }
 
     fn now(&self) -> Now {
@@ -116,140 +116,149 @@ impl Node for ShardNode {
     }
 
     fn health(&self) -> Health {
-        self.facts.health.report()
+        self.shared.health.report()
     }
 
-    fn process(&self) -> Process {
-        self.facts.process()
+    fn process(&self) -> ProcessStats {
+        self.shared.process()
     }
 
-    fn io(&self) -> Vec<Io> {
-        self.facts.io()
+    fn io(&self) -> Vec<IoStats> {
+        self.shared.io()
     }
 
-    fn figures(&self) -> LocalBoxFuture<Result<ClusterFigures, String>> {
-        let (operator, health) = (self.operator.clone(), self.facts.health.clone());
+    fn cluster_stats(&self) -> LocalBoxFuture<Result<ClusterStats, String>> {
+        let (admin, health) = (self.admin.clone(), self.shared.health.clone());
         Box::pin(async move {
-            let mut figures = operator.figures().await?;
-            figures.groups.leader_changes = health.leader_changes();
-            Ok(figures)
+            let mut metrics = admin.metrics().await?;
+            metrics.groups.leader_changes = health.leader_changes();
+            Ok(metrics)
         })
     }
 
     fn cluster(&self) -> LocalBoxFuture<Result<ClusterView, String>> {
-        let operator = self.operator.clone();
-        Box::pin(async move { operator.view().await })
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.view().await })
     }
 
-    fn replicas(&self, slot: SlotId) -> LocalBoxFuture<Result<Vec<ReplicaView>, String>> {
-        let operator = self.operator.clone();
-        Box::pin(async move { operator.replicas(slot).await })
+    fn replicas(
+        &self,
+        raft_group: RaftGroupId,
+    ) -> LocalBoxFuture<Result<Vec<ReplicaView>, String>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.replicas(raft_group).await })
     }
 
     fn change_cluster(&self, change: ClusterChange) -> LocalBoxFuture<Result<(), String>> {
-        let operator = self.operator.clone();
-        Box::pin(async move { operator.change(change).await })
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.change(change).await })
     }
 
     fn recover(&self) -> LocalBoxFuture<Result<Recovery, String>> {
-        let operator = self.operator.clone();
-        Box::pin(async move { operator.recover().await })
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.recover().await })
     }
 
-    fn verify(&self, slot: SlotId) -> LocalBoxFuture<Result<Option<Verification>, String>> {
-        let operator = self.operator.clone();
-        Box::pin(async move { operator.verify(slot).await })
+    fn verify(
+        &self,
+        raft_group: RaftGroupId,
+    ) -> LocalBoxFuture<Result<Option<Verification>, String>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.verify(raft_group).await })
     }
 
     fn diverged_members(&self) -> Vec<NodeId> {
-        self.operator.diverged_members()
+        self.admin.diverged_members()
     }
 
     fn logs(&self, query: LogQuery) -> LocalBoxFuture<Result<LogPage, String>> {
-        let operator = self.operator.clone();
-        Box::pin(async move { operator.logs(query).await })
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.logs(query).await })
     }
 
     fn login_key(&self) -> LocalBoxFuture<Result<Secret, String>> {
-        let operator = self.operator.clone();
-        Box::pin(async move { operator.login_key().await })
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.login_key().await })
     }
 
     fn manager_token(&self) -> Option<Secret> {
-        self.operator.manager_token()
+        self.admin.manager_token()
     }
 
     fn logouts(&self, prefix: &str) -> Vec<Bytes> {
-        self.operator.logouts(prefix)
+        self.admin.logouts(prefix)
     }
 
     fn has_older_nodes(&self) -> bool {
-        self.operator.has_older_nodes()
+        self.admin.has_older_nodes()
     }
 
-    fn past(&self, query: PastQuery) -> LocalBoxFuture<Result<Vec<Series>, String>> {
-        Box::pin(self.facts.prometheus.clone().ask(query))
+    fn query_prometheus(
+        &self,
+        query: PrometheusQuery,
+    ) -> LocalBoxFuture<Result<Vec<Series>, String>> {
+        Box::pin(self.shared.prometheus.clone().query(query))
     }
 
-    fn ask_tester(
+    fn request_tester(
         &self,
         url: String,
         body: Option<String>,
     ) -> LocalBoxFuture<Result<String, String>> {
-        Box::pin(self.facts.testers.clone().ask(url, body))
+        Box::pin(self.shared.testers.clone().request(url, body))
     }
 
-    fn failures(&self) -> Vec<Warning> {
+    fn recent_warnings(&self) -> Vec<Warning> {
         crate::log::recent()
     }
 
-    fn reports(
+    fn query_peers(
         &self,
         only: Option<NodeId>,
-        asked: String,
+        query: String,
     ) -> LocalBoxFuture<Vec<(NodeId, Result<String, String>)>> {
-        let operator = self.operator.clone();
-        Box::pin(async move { operator.reports(only, asked).await })
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.reports(only, query).await })
     }
 
     fn warn(&self, text: &str) {
         tracing::warn!(detail = text, "api warning");
     }
 
-    fn note(&self, text: &str) {
+    fn log_action(&self, text: &str) {
         tracing::info!(detail = text, "api event");
     }
 
-    fn plugins(&self, ask: PluginAsk) -> LocalBoxFuture<Result<PluginReply, String>> {
-        Box::pin(self.facts.plugins.clone().answer(ask))
+    fn plugins(&self, request: PluginRequest) -> LocalBoxFuture<Result<PluginReply, String>> {
+        Box::pin(self.shared.plugins.clone().manage(request))
     }
 
     fn install(&self, step: InstallStep) -> LocalBoxFuture<Result<(), String>> {
-        Box::pin(self.facts.plugins.clone().install(step))
+        Box::pin(self.shared.plugins.clone().install(step))
     }
 
-    fn uploaded(&self, id: u64, offset: u64) -> LocalBoxFuture<Result<String, String>> {
-        Box::pin(self.facts.plugins.clone().uploaded(id, offset))
+    fn read_upload_chunk(&self, id: u64, offset: u64) -> LocalBoxFuture<Result<String, String>> {
+        Box::pin(self.shared.plugins.clone().read_upload_chunk(id, offset))
     }
 
-    fn call_plugin(&self, no: String, call: PluginCall) -> LocalBoxFuture<PluginAnswer> {
-        Box::pin(self.facts.plugins.clone().call(no, call))
+    fn call_plugin(&self, no: String, call: PluginHttpRequest) -> LocalBoxFuture<PluginHttpResult> {
+        Box::pin(self.shared.plugins.clone().call(no, call))
     }
 
-    fn is_operators(&self, peer: SocketAddr) -> LocalBoxFuture<bool> {
-        let programs = self.facts.programs.clone();
-        Box::pin(async move { programs.is_operators(peer).await })
+    fn is_operator_process(&self, peer: SocketAddr) -> LocalBoxFuture<bool> {
+        let local_auth = self.shared.local_auth.clone();
+        Box::pin(async move { local_auth.is_operator(peer).await })
     }
 }
 
-fn io(counters: &Counters) -> Io {
-    Io {
+fn io(counters: &Counters) -> IoStats {
+    IoStats {
         accepted: counters.accepted.get(),
-        refused: counters.refused.get(),
+        rejected: counters.rejected.get(),
         accept_errors: counters.accept_errors.get(),
         closed_slow: counters.closed_slow.get(),
         closed_late: counters.closed_late.get(),
-        handshakes_cut: counters.handshakes_cut.get(),
+        handshakes_aborted: counters.handshakes_aborted.get(),
         reads: counters.reads.get(),
         sends: counters.sends.get(),
         writes: counters.writes.get(),
@@ -276,13 +285,13 @@ fn io(counters: &Counters) -> Io {
         raft_frames_out: counters.link_raft_frames_out.get(),
         raft_bytes_in: counters.link_raft_bytes_in.get(),
         raft_bytes_out: counters.link_raft_bytes_out.get(),
-        link_refusals: counters.link_refusals.get(),
+        link_rejections: counters.link_rejections.get(),
     }
 }
 
 /// The listener that received a request.
 #[derive(Clone, Copy)]
-pub(super) enum Door {
+pub(super) enum HttpListener {
     /// The backend API.
     Api,
     /// The manager port, with `/metrics`.
@@ -296,37 +305,37 @@ pub(super) enum Door {
 /// Serves the API on one listener.
 pub(super) struct Service {
     pub(super) api: Rc<Api>,
-    pub(super) large: LargeCalls,
-    pub(super) door: Door,
+    pub(super) large: LargeRequests,
+    pub(super) listener: HttpListener,
 }
 
 impl HttpService for Service {
     fn call(&self, request: HttpRequest) -> LocalBoxFuture<HttpResponse> {
-        let (api, large, door) = (self.api.clone(), self.large.clone(), self.door);
+        let (api, large, listener) = (self.api.clone(), self.large.clone(), self.listener);
         Box::pin(async move {
             let HttpRequest { method, path, query, headers, mut body, peer } = request;
             let head =
                 jindou_api::HttpRequest { method, path, query, headers, body: Bytes::new(), peer };
-            let judged = match door {
-                Door::Api => api.judge(jindou_api::Port::Api, &head).await,
-                Door::Manager => api.judge(jindou_api::Port::Manager, &head).await,
-                Door::Metrics => api.judge(jindou_api::Port::Metrics, &head).await,
-                Door::Demo => Err(api.handle_demo(&head)),
+            let authorized = match listener {
+                HttpListener::Api => api.authorize(jindou_api::Port::Api, &head).await,
+                HttpListener::Manager => api.authorize(jindou_api::Port::Manager, &head).await,
+                HttpListener::Metrics => api.authorize(jindou_api::Port::Metrics, &head).await,
+                HttpListener::Demo => Err(api.handle_demo(&head)),
             };
-            let response = match judged {
+            let response = match authorized {
                 // Box the rare paths, because this future is moved for every request.
-                Ok(judged) if judged.file().is_some() => {
-                    Box::pin(large.answer_file(judged, &mut body)).await
+                Ok(authorized) if authorized.upload_file_name().is_some() => {
+                    Box::pin(large.respond_to_upload(authorized, &mut body)).await
                 }
-                Ok(judged) => match body.read(judged.body_size_max()).await {
+                Ok(authorized) => match body.read(authorized.body_size_max()).await {
                     Ok(bytes) if bytes.len() > LARGE_SIZE => {
-                        Box::pin(large.answer(judged, bytes)).await
+                        Box::pin(large.respond(authorized, bytes)).await
                     }
-                    Ok(bytes) => api.answer(judged, bytes).await,
-                    Err(refused) if refused.status == StatusCode::SERVICE_UNAVAILABLE => {
+                    Ok(bytes) => api.respond(authorized, bytes).await,
+                    Err(rejected) if rejected.status == StatusCode::SERVICE_UNAVAILABLE => {
                         jindou_api::HttpResponse::overloaded()
                     }
-                    Err(refused) => return refused,
+                    Err(rejected) => return rejected,
                 },
                 Err(response) => response,
             };

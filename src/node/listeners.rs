@@ -53,8 +53,8 @@ impl Listeners {
     /// The total number of sockets.
     pub(super) fn count(&self) -> usize {
         let Self { tcp, ws, wss, http, manager, metrics, demo, cluster } = self;
-        let doors = [tcp, ws, wss, http, manager, metrics, demo, cluster];
-        doors.into_iter().flatten().map(Vec::len).sum()
+        let listeners = [tcp, ws, wss, http, manager, metrics, demo, cluster];
+        listeners.into_iter().flatten().map(Vec::len).sum()
     }
 
     /// The ports of the backend API and the manager.
@@ -86,7 +86,7 @@ fn bind_all(key: &str, address: &ListenAddr, shard_count: u16) -> anyhow::Result
                 port = sockets.first().map_or(Ok(at), TcpListener::local_addr)?.port();
                 tracing::info!(setting = key, address = %SocketAddr::new(at.ip(), port), "listening");
                 bound.push(sockets);
-                if address.is_everywhere() {
+                if address.is_wildcard() {
                     break;
                 }
             }
@@ -136,18 +136,18 @@ mod tests {
     }
 
     #[test]
-    fn each_shard_has_a_socket_of_each_port_that_is_on() {
+    fn binds_one_socket_per_shard() {
         let listeners = Listeners::bind(&listen(Some(addr("127.0.0.1", 0))), 3).unwrap();
         let Listeners { tcp, ws, http, demo, cluster, .. } = &listeners;
-        for door in [tcp, ws, http, demo, cluster] {
-            assert_eq!(door.iter().map(Vec::len).collect::<Vec<_>>(), [3]);
+        for listener in [tcp, ws, http, demo, cluster] {
+            assert_eq!(listener.iter().map(Vec::len).collect::<Vec<_>>(), [3]);
         }
         assert!(listeners.manager.is_empty());
         assert_eq!(listeners.count(), 15);
     }
 
     #[test]
-    fn every_address_of_a_name_and_both_families_of_a_bare_port_are_served() {
+    fn binds_all_resolved_addresses() {
         for host in ["localhost", ""] {
             let bound = bind_all("httpAddr", &addr(host, 0), 1).unwrap();
             let port = bound.first().unwrap().first().unwrap().local_addr().unwrap().port();
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_is_taken_is_named() {
+    fn port_conflict_names_setting() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = addr("127.0.0.1", taken.local_addr().unwrap().port());
         let expect = |key: &str, error: anyhow::Error| {

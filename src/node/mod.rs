@@ -33,32 +33,32 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use jindou_cluster::Router;
-use jindou_core::id::{LogId, NodeId, ShardId, SlotId, Slots};
+use jindou_core::id::{LogId, NodeId, RaftGroupId, ShardId, SlotLayout};
 use jindou_net::{
-    Admission, ClientTls, Counters, DriverKind, NetSettings, PerAddress, Probe, ShardWaker,
+    Admission, ClientTls, Counters, DriverKind, NetSettings, PerAddressLimit, Probe, ShardWaker,
     ShardsSettings, Stop, allowed_cpus, probe,
 };
 use jindou_storage::{OnIdle, Storage, StorageError, StorageOptions, dir::DataDir};
 
+pub use self::{again::Exit, signals::Signals};
 use self::{
-    again::Again,
+    again::RestartHandle,
     cluster::{ClusterParts, ClusterSettings, Mailboxes},
     datasource::Datasource,
-    files::Files,
-    guard::{Cause, Guard, StopTimes},
+    files::FdBudget,
+    guard::{ShutdownCause, ShutdownTimeouts, ShutdownWatchdog},
     health::NodeHealth,
     hooks::Hooks,
-    jwt::Jwts,
+    jwt::JwtService,
     listeners::Listeners,
-    plugins::Errands,
-    programs::Programs,
+    plugins::Scheduler,
+    programs::LocalAuth,
     prometheus::Prometheus,
-    shard::{Parts, Synced},
-    signals::Heed,
-    testers::Testers,
+    shard::{ShardDeps, Synced},
+    signals::SignalHandlers,
+    testers::LoadTesters,
     webhook::Webhooks,
 };
-pub use self::{again::Ended, signals::Signals};
 use crate::config::{Config, Role, Tls};
 use crate::log::FOCUS;
 use crate::{memory, systemd, trust};
@@ -72,7 +72,7 @@ pub fn run(
     config: &Config,
     signals: &Signals,
     serving: Box<dyn FnOnce() + Send>,
-) -> anyhow::Result<Ended> {
+) -> anyhow::Result<Exit> {
     anyhow::ensure!(
         config.cluster.role == Role::Replica,
         "cluster.role must be replica: proxy nodes are not supported yet"
@@ -82,84 +82,92 @@ pub fn run(
         .map_or(0, |time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
     let shard_count = settings::shard_count(config);
     let driver = choose_driver(config, shard_count)?;
-    jindou_net::take_short_turns();
-    let file_max =
-        jindou_net::raise_open_files().context("failed to raise the open file limit")?;
+    jindou_net::use_short_time_slices();
+    let file_max = jindou_net::raise_open_files().context("failed to raise the open file limit")?;
     let tls = config.listen.certificate.as_ref().map(certificate::read).transpose()?;
-    let trusted = trust::tls(config.outside.ca_file.as_deref())?;
+    let trust_roots = trust::tls(config.integrations.ca_file.as_deref())?;
     // Bind first, so that a port conflict fails before storage is opened.
     let listeners = Arc::new(Listeners::bind(&config.listen, shard_count)?);
-    let called = listeners.api_ports();
+    let api_ports = listeners.api_ports();
     let peers = config.cluster.init_nodes.len();
-    let files = Files::share(file_max, shard_count, listeners.count(), peers);
-    files.tell(config.limits.connection_max);
-    let guard = Guard::start(config.limits.drain_time_max)?;
+    let fd_budget = FdBudget::new(file_max, shard_count, listeners.count(), peers);
+    fd_budget.log_capacity(config.limits.connection_max);
+    let watchdog = ShutdownWatchdog::start(config.limits.drain_time_max)?;
 
-    let slots = settings::slots(config, DataDir::look(&config.data_dir)?);
-    let core = Arc::new(settings::core(config, slots));
-    let cluster = ClusterSettings::of(config, shard_count, slots)?;
+    let layout = settings::slot_layout(config, DataDir::read_layout(&config.data_dir)?);
+    let core = Arc::new(settings::core(config, layout));
+    let cluster = ClusterSettings::from_config(config, shard_count, layout)?;
     let io_uring = driver.kind == DriverKind::IoUring;
-    let health = Arc::new(NodeHealth::new(core.slot_count, io_uring, started_ms));
+    let health = Arc::new(NodeHealth::new(core.raft_group_count, io_uring, started_ms));
     let (senders, receivers): (Vec<_>, Vec<_>) =
         (0..shard_count).map(|_| flume::unbounded::<Synced>()).unzip();
     let running = Arc::new(OnceLock::new());
     let wal_count = if io_uring { shard_count } else { 0 };
     let space_monitor = disk_space::Monitor::new(config, health.clone());
-    let storage =
-        open_storage(config, slots, (files, wal_count), &health, &guard, senders, &running)?;
+    let storage = open_storage(
+        config,
+        layout,
+        (fd_budget, wal_count),
+        &health,
+        &watchdog,
+        senders,
+        &running,
+    )?;
     let storage = Arc::new(storage);
-    let cluster = ClusterParts::new(cluster, &storage, &health, files.nodes())?;
+    let cluster = ClusterParts::new(cluster, &storage, &health, fd_budget.nodes())?;
     disk_watchdog::start(&config.data_dir, health.clone())?;
-    process::count_disk(config.data_dir.clone(), health.clone())?;
+    process::start_disk_usage_monitor(config.data_dir.clone(), health.clone())?;
     space_monitor.start()?;
-    let webhooks = Webhooks::start(config, &trusted, shard_count, &running, &health)?;
+    let webhooks = Webhooks::start(config, &trust_roots, shard_count, &running, &health)?;
     let failures = &health.hook_failures;
-    let hooks = Hooks::start(config, &trusted, shard_count, &running, failures)?;
-    let errands = Errands::new(shard_count, &running);
-    let plugins = plugins::Host::start(config, (&hooks, &webhooks), (errands, &health.plugins));
-    let again = Again::new(running.clone(), guard.clone());
-    let prometheus = Prometheus::start(&config.outside, trusted.clone())?;
-    let testers = Testers::start(&config.admission, &trusted)?;
+    let hooks = Hooks::start(config, &trust_roots, shard_count, &running, failures)?;
+    let tasks = Scheduler::new(shard_count, &running);
+    let plugins =
+        plugins::PluginService::start(config, (&hooks, &webhooks), (tasks, &health.plugins));
+    let restart = RestartHandle::new(running.clone(), watchdog.clone());
+    let prometheus = Prometheus::start(&config.integrations, trust_roots.clone())?;
+    let testers = LoadTesters::start(&config.admission, &trust_roots)?;
     let client_jwt = config.admission.client_jwt.as_ref();
-    let jwts = Jwts::start(client_jwt, trusted.clone(), shard_count, &running)?;
-    let datasource = Datasource::start(&config.outside, trusted, shard_count, &running, &health)?;
+    let jwt_verifier = JwtService::start(client_jwt, trust_roots.clone(), shard_count, &running)?;
+    let datasource =
+        Datasource::start(&config.integrations, trust_roots, shard_count, &running, &health)?;
     let cpus = allowed_cpus().unwrap_or_default();
-    let parts = Parts {
+    let parts = ShardDeps {
         cpus: cpus.clone().into(),
         settings: core,
         api: settings::api(config),
         http: settings::http(config),
         storage: storage.clone(),
-        router: Router::new(NodeId(config.cluster.node_id.into()), shard_count, slots.count),
+        router: Router::new(NodeId(config.cluster.node_id.into()), shard_count, layout.group_count),
         health: health.clone(),
-        admission: Admission::within(
-            files.clients(),
+        admission: Admission::with_fd_limit(
+            fd_budget.clients(),
             config.limits.connection_max,
             settings::per_address(config),
         ),
-        http_admission: Admission::within(
-            files.clients(),
+        http_admission: Admission::with_fd_limit(
+            fd_budget.clients(),
             config.limits.connection_max,
-            PerAddress::default(),
+            PerAddressLimit::default(),
         ),
-        homes: settings::homes(slots.count, shard_count),
+        affinity: settings::shard_affinity(layout.group_count, shard_count),
         synced: receivers.into(),
         listeners,
         running: running.clone(),
-        guard: guard.clone(),
-        again: again.clone(),
+        watchdog: watchdog.clone(),
+        restart: restart.clone(),
         cluster: cluster.clone(),
-        serving: tell_serving(shard_count, serving)?,
+        serving: notify_when_ready(shard_count, serving)?,
         tls: tls.clone(),
         is_tls_everywhere: config.listen.tls == Tls::Own,
         webhooks: webhooks.clone(),
         hooks,
         plugins: plugins.clone(),
         datasource,
-        jwts,
+        jwt_verifier,
         prometheus,
         testers,
-        programs: Programs::start(called)?,
+        local_auth: LocalAuth::start(api_ports)?,
     };
     let shards = jindou_net::start(
         &ShardsSettings {
@@ -167,7 +175,7 @@ pub fn run(
             cpus: settings::pinned_cpus(config, cpus),
             driver: driver.kind,
             net: NetSettings {
-                accept_count: files.accept_count,
+                accept_count: fd_budget.accept_count,
                 ring: driver.ring,
                 ..settings::net(config)
             },
@@ -179,33 +187,33 @@ pub fn run(
     let stop = shards.stop();
     let counters = shards.counters().to_vec();
     // A Raft group may have become ready before the wakers existed.
-    running.get_or_init(|| Running { wakers, stop: stop.clone(), counters }).wake();
-    if health.fault().is_some() {
+    running.get_or_init(|| RunningShards { wakers, stop: stop.clone(), counters }).wake();
+    if health.fatal_error().is_some() {
         // Storage failed before it could stop the shards.
         stop.drain();
     }
     tracing::info!(target: FOCUS, node = config.cluster.node_id, shards = shard_count, data_dir = %config.data_dir.display(), "node started");
-    systemd::tell("READY=1", "node started");
-    let heeded = (health.clone(), guard.clone(), again.clone(), cluster.mailboxes, stop);
-    heed(signals, config, tls, heeded)?;
-    let ended = shards.wait();
-    if ended.is_err() {
-        guard.end(Cause::Fault);
+    systemd::notify("READY=1", "node started");
+    let drain_parts = (health.clone(), watchdog.clone(), restart.clone(), cluster.mailboxes, stop);
+    install_signal_handlers(signals, config, tls, drain_parts)?;
+    let result = shards.wait();
+    if result.is_err() {
+        watchdog.arm(ShutdownCause::FatalError);
     }
     plugins.close();
     storage.close();
     webhooks.finish();
-    if let Some(fault) = health.fault() {
-        bail!("{fault}");
+    if let Some(error) = health.fatal_error() {
+        bail!("{error}");
     }
-    ended?;
+    result?;
     tracing::info!(target: FOCUS, "stopped");
-    match again.slot_count() {
-        Some(slot_count) => {
-            storage.dir().begin_again(slot_count)?;
-            Ok(Ended::ToBeginAgain { ignores_hangup: signals.ignores_hangup() })
+    match restart.raft_group_count() {
+        Some(raft_group_count) => {
+            storage.dir().reset_group_count(raft_group_count)?;
+            Ok(Exit::Restart { ignores_hangup: signals.ignores_hangup() })
         }
-        None => Ok(Ended::Stopped),
+        None => Ok(Exit::Stopped),
     }
 }
 
@@ -216,37 +224,46 @@ fn choose_driver(config: &Config, shard_count: u16) -> anyhow::Result<Probe> {
         Some(reason) => {
             tracing::warn!(driver = %driver.kind, %reason, "io_uring unavailable; using fallback I/O driver")
         }
-        None if driver.ring.is_small() => tracing::warn!(driver = %driver.kind, "using small io_uring rings; before Linux 5.12, raise the locked memory limit (ulimit -l, LimitMEMLOCK=)"),
+        None if driver.ring.is_small() => {
+            tracing::warn!(driver = %driver.kind, "using small io_uring rings; before Linux 5.12, raise the locked memory limit (ulimit -l, LimitMEMLOCK=)")
+        }
         None => tracing::info!(driver = %driver.kind, "selected I/O driver"),
     }
     Ok(driver)
 }
 
 /// Installs the signal handlers for draining and certificate reload.
-fn heed(
+fn install_signal_handlers(
     signals: &Signals,
     config: &Config,
     tls: Option<ClientTls>,
-    (health, guard, again, mailboxes, stop): (Arc<NodeHealth>, Guard, Again, Mailboxes, Stop),
+    (health, watchdog, restart, mailboxes, stop): (
+        Arc<NodeHealth>,
+        ShutdownWatchdog,
+        RestartHandle,
+        Mailboxes,
+        Stop,
+    ),
 ) -> anyhow::Result<()> {
     let watched = config.listen.certificate.clone().zip(tls);
-    let certificate = watched.map(|(files, tls)| certificate::watch(files, tls)).transpose()?;
-    let hand_over_max = StopTimes::within(config.limits.drain_time_max).hand_over;
+    let certificate =
+        watched.map(|(fd_budget, tls)| certificate::watch(fd_budget, tls)).transpose()?;
+    let transfer_timeout = ShutdownTimeouts::within(config.limits.drain_time_max).transfer;
     let drain = move || {
-        again.tell_stop();
-        guard.end(Cause::Told);
-        systemd::tell("STOPPING=1", "draining");
+        restart.request_stop();
+        watchdog.arm(ShutdownCause::Requested);
+        systemd::notify("STOPPING=1", "draining");
         health.set_draining();
-        mailboxes.hand_over(hand_over_max);
+        mailboxes.transfer_leadership(transfer_timeout);
         stop.drain();
     };
-    signals.heed(Heed { drain: Box::new(drain), reload: certificate });
+    signals.set_handlers(SignalHandlers { drain: Box::new(drain), reload: certificate });
     Ok(())
 }
 
 /// Spawns a thread that calls `serving` once every shard accepts clients and the health monitor has
 /// confirmed all Raft groups.
-fn tell_serving(
+fn notify_when_ready(
     shard_count: u16,
     serving: Box<dyn FnOnce() + Send>,
 ) -> anyhow::Result<flume::Sender<()>> {
@@ -254,7 +271,7 @@ fn tell_serving(
     thread::Builder::new().name("serving".into()).spawn(move || {
         if (0..=shard_count).all(|_| opened.recv().is_ok()) {
             tracing::info!(target: FOCUS, "accepting clients");
-            systemd::tell("", "accepting clients");
+            systemd::notify("", "accepting clients");
             serving();
         }
     })?;
@@ -262,14 +279,14 @@ fn tell_serving(
 }
 
 /// Handles to the running shards, for components that start before them.
-pub(crate) struct Running {
+pub(crate) struct RunningShards {
     pub(crate) wakers: Vec<ShardWaker>,
     stop: Stop,
     /// By shard.
     counters: Vec<Arc<Counters>>,
 }
 
-impl Running {
+impl RunningShards {
     pub(crate) fn wake(&self) {
         for waker in &self.wakers {
             waker.wake();
@@ -281,19 +298,19 @@ impl Running {
 /// the node, and no further write is acknowledged.
 fn open_storage(
     config: &Config,
-    slots: Slots,
-    (files, wal_count): (Files, u16),
+    layout: SlotLayout,
+    (fd_budget, wal_count): (FdBudget, u16),
     health: &Arc<NodeHealth>,
-    guard: &Guard,
+    watchdog: &ShutdownWatchdog,
     senders: Vec<flume::Sender<Synced>>,
-    running: &Arc<OnceLock<Running>>,
+    running: &Arc<OnceLock<RunningShards>>,
 ) -> anyhow::Result<Storage> {
     let on_fatal = {
-        let (health, guard, running) = (health.clone(), guard.clone(), running.clone());
+        let (health, watchdog, running) = (health.clone(), watchdog.clone(), running.clone());
         move |error: &StorageError| {
             tracing::error!(%error, "storage failed; stopping node");
-            health.set_fault(format!("the storage failed: {error}"));
-            guard.end(Cause::Storage);
+            health.set_fatal_error(format!("the storage failed: {error}"));
+            watchdog.arm(ShutdownCause::StorageFailure);
             if let Some(running) = running.get() {
                 running.stop.drain();
             }
@@ -301,7 +318,7 @@ fn open_storage(
     };
     let on_synced = {
         let running = running.clone();
-        move |moved: &[(SlotId, LogId)]| {
+        move |moved: &[(RaftGroupId, LogId)]| {
             for sender in &senders {
                 // The shard may have exited.
                 let _ = sender.send(moved.to_vec());
@@ -314,14 +331,14 @@ fn open_storage(
     let storage = Storage::open(&StorageOptions {
         path: config.data_dir.clone(),
         node: NodeId(config.cluster.node_id.into()),
-        slots,
+        layout,
         state_cache_size: config.storage.cache_max,
-        open_count_max: files.open_count,
+        open_count_max: fd_budget.open_count,
         wal_count,
         state_sync_interval: config.storage.persist_interval,
         on_fatal: Arc::new(on_fatal),
         on_synced: Arc::new(on_synced),
-        on_idle: OnIdle::new(memory::give_back),
+        on_idle: OnIdle::new(memory::release_unused),
     })?;
     Ok(storage)
 }

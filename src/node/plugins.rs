@@ -17,21 +17,21 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header::HOST};
 use jindou_api::{
-    Api, PluginAnswer, PluginAsk, PluginCall, PluginFault, PluginField, PluginInfo, PluginLine,
-    PluginReply,
+    Api, PluginField, PluginHttpError, PluginHttpRequest, PluginHttpResult, PluginInfo, PluginLine,
+    PluginReply, PluginRequest,
 };
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::{effect::Event, id::ShardId};
 use jindou_net::Handle;
 use prost::Message as _;
 
-use self::{calls::Streams, sight::Sight};
-pub(super) use self::{errands::Errands, feed::Feed};
+use self::{calls::Streams, sight::Topology};
+pub(super) use self::{errands::Scheduler, feed::Feed};
 use super::{hooks::Hooks, webhook::Webhooks};
 use crate::{
     config::Config,
     plugins::{
-        AskError, Call, Figures, Plugins, Server, Settings,
+        Handler, HostRequest, PluginCounters, Plugins, RpcError, Settings,
         messages::{HttpRequest, HttpResponse},
         upload::Uploads,
     },
@@ -39,33 +39,33 @@ use crate::{
 
 /// The node's plugin service, which may have failed to start. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Host {
+pub(super) struct PluginService {
     plugins: Result<Plugins, String>,
-    errands: Errands,
+    scheduler: Scheduler,
     uploads: Arc<Uploads>,
 }
 
 /// Handles plugin requests and lifecycle changes.
 #[derive(Clone)]
-struct Desk {
+struct PluginHandler {
     streams: Streams,
-    sight: Sight,
-    errands: Errands,
+    topology: Topology,
+    scheduler: Scheduler,
     hooks: Hooks,
     webhooks: Webhooks,
     /// Held while notifying shards, so that they receive concurrent updates in order.
-    telling: Arc<Mutex<()>>,
+    update_lock: Arc<Mutex<()>>,
 }
 
-impl Server for Desk {
-    fn serve(&self, call: Call) {
-        let (streams, sight) = (self.streams.clone(), self.sight.clone());
-        self.errands.serve(move |api| {
+impl Handler for PluginHandler {
+    fn serve(&self, call: HostRequest) {
+        let (streams, topology) = (self.streams.clone(), self.topology.clone());
+        self.scheduler.spawn_throttled(move |api| {
             Box::pin(async move {
                 let waits_for_plugins = call.path == calls::FORWARD;
                 let serving = async move {
-                    let said = calls::serve(&api, (&streams, &sight), &call).await;
-                    (call.answer)(said);
+                    let result = calls::serve(&api, (&streams, &topology), &call).await;
+                    (call.callback)(result);
                 };
                 if waits_for_plugins {
                     // Free the scheduler: the target plugin may make its own requests meanwhile.
@@ -78,44 +78,44 @@ impl Server for Desk {
     }
 
     fn changed(&self) {
-        self.streams.end_left(&self.errands);
+        self.streams.abort_orphaned(&self.scheduler);
         if let Some(feed) = self.webhooks.feed() {
-            let _telling = self.telling.lock().unwrap_or_else(PoisonError::into_inner);
-            let tells = feed.follow();
-            self.hooks.tell_shards(|| Event::Tells { tells });
+            let _telling = self.update_lock.lock().unwrap_or_else(PoisonError::into_inner);
+            let webhook_flags = feed.refresh();
+            self.hooks.broadcast(|| Event::Subscriptions { webhook_flags });
         }
         self.hooks.plugins_changed();
     }
 }
 
-impl Host {
+impl PluginService {
     /// Starts the plugin host. If its directory is unusable, the node runs without plugins.
     pub(super) fn start(
         config: &Config,
         (hooks, webhooks): (&Hooks, &Webhooks),
-        (errands, figures): (Errands, &Arc<Figures>),
+        (scheduler, metrics): (Scheduler, &Arc<PluginCounters>),
     ) -> Self {
         let settings = Settings {
             node: config.cluster.node_id.into(),
-            folder: config.root_dir.join("plugins"),
+            dir: config.root_dir.join("plugins"),
             socket: config.plugins.socket.clone(),
             default_socket: config.plugins.default_socket.clone(),
             install: config.plugins.install.clone(),
-            figures: figures.clone(),
+            metrics: metrics.clone(),
         };
-        let desk = Desk {
+        let server = PluginHandler {
             streams: Streams::default(),
-            sight: Sight::default(),
-            errands: errands.clone(),
+            topology: Topology::default(),
+            scheduler: scheduler.clone(),
             hooks: hooks.clone(),
             webhooks: webhooks.clone(),
-            telling: Arc::default(),
+            update_lock: Arc::default(),
         };
         let start = || -> anyhow::Result<Plugins> {
-            let plugins = Plugins::start(settings, Box::new(desk.clone()))?;
+            let plugins = Plugins::start(settings, Box::new(server.clone()))?;
             hooks.set_plugins(&plugins);
-            webhooks.set_feed(Feed::start(&plugins, webhooks, errands.clone())?);
-            desk.changed();
+            webhooks.set_feed(Feed::start(&plugins, webhooks, scheduler.clone())?);
+            server.changed();
             Ok(plugins)
         };
         let plugins = start().map_err(|error| {
@@ -124,12 +124,12 @@ impl Host {
             text
         });
         let uploads = Arc::new(Uploads::new(config.root_dir.join("plugins")));
-        Self { plugins, errands, uploads }
+        Self { plugins, scheduler, uploads }
     }
 
     /// Makes a shard execute plugin requests.
-    pub(super) fn listen(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
-        self.errands.listen(handle, shard, api);
+    pub(super) fn attach(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
+        self.scheduler.attach(handle, shard, api);
     }
 
     /// Stops all plugins.
@@ -140,23 +140,26 @@ impl Host {
     }
 
     /// Handles a plugin management request on a separate thread, since it may write files.
-    pub(super) async fn answer(self, ask: PluginAsk) -> Result<PluginReply, String> {
+    pub(super) async fn manage(self, request: PluginRequest) -> Result<PluginReply, String> {
         let plugins = self.plugins?;
-        let (answer, answered) = flume::bounded(1);
-        let answering = thread::Builder::new().name("plugin-ask".into()).spawn(move || {
+        let (answer, response_rx) = flume::bounded(1);
+        let worker = thread::Builder::new().name("plugin-ask".into()).spawn(move || {
             // The request may have been cancelled.
-            let _ = answer.send(reply(&plugins, ask));
+            let _ = answer.send(reply(&plugins, request));
         });
-        answering.map_err(|error| error.to_string())?;
-        answered.into_recv_async().await.unwrap_or_else(|_| Err("the plugin worker exited unexpectedly".to_owned()))
+        worker.map_err(|error| error.to_string())?;
+        response_rx
+            .into_recv_async()
+            .await
+            .unwrap_or_else(|_| Err("the plugin worker exited unexpectedly".to_owned()))
     }
 
     /// Forwards an HTTP request to a plugin.
-    pub(super) async fn call(self, no: String, call: PluginCall) -> PluginAnswer {
-        let plugins = self.plugins.map_err(|_| PluginFault::Unknown)?;
-        match plugins.is_there(&no) {
-            None => return Err(PluginFault::Unknown),
-            Some(false) => return Err(PluginFault::Away),
+    pub(super) async fn call(self, no: String, call: PluginHttpRequest) -> PluginHttpResult {
+        let plugins = self.plugins.map_err(|_| PluginHttpError::Unknown)?;
+        match plugins.is_connected(&no) {
+            None => return Err(PluginHttpError::Unknown),
+            Some(false) => return Err(PluginHttpError::Offline),
             Some(true) => {}
         }
         let request = HttpRequest {
@@ -166,27 +169,27 @@ impl Host {
             query: call.query.into_iter().collect(),
             body: call.body,
         };
-        let (answer, answered) = flume::bounded(1);
-        let answer = Box::new(move |said| {
+        let (reply, response_rx) = flume::bounded(1);
+        let reply = Box::new(move |result| {
             // The request may have been cancelled.
-            let _ = answer.send(said);
+            let _ = reply.send(result);
         });
         let body = request.encode_to_vec().into();
-        plugins.call(&no, body, call.patience, answer);
-        let said = answered.into_recv_async().await.unwrap_or(Err(AskError::Gone));
-        read_response(said)
+        plugins.forward_http(&no, body, call.timeout, reply);
+        let result = response_rx.into_recv_async().await.unwrap_or(Err(RpcError::Disconnected));
+        read_response(result)
     }
 }
 
-fn read_response(said: Result<Bytes, AskError>) -> PluginAnswer {
-    let body = said.map_err(|error| {
-        if matches!(error, AskError::Gone) {
-            PluginFault::Away
+fn read_response(result: Result<Bytes, RpcError>) -> PluginHttpResult {
+    let body = result.map_err(|error| {
+        if matches!(error, RpcError::Disconnected) {
+            PluginHttpError::Offline
         } else {
-            PluginFault::Failed(error.to_string())
+            PluginHttpError::Failed(error.to_string())
         }
     })?;
-    let malformed = || PluginFault::Failed("invalid response from plugin".to_owned());
+    let malformed = || PluginHttpError::Failed("invalid response from plugin".to_owned());
     let HttpResponse { status, headers, body } =
         HttpResponse::decode(body).map_err(|_| malformed())?;
     let status = match status {
@@ -216,42 +219,42 @@ fn go_headers(headers: &HeaderMap) -> HashMap<String, String> {
         .collect()
 }
 
-fn reply(plugins: &Plugins, ask: PluginAsk) -> Result<PluginReply, String> {
+fn reply(plugins: &Plugins, request: PluginRequest) -> Result<PluginReply, String> {
     let known = |is_known: bool| if is_known { PluginReply::Done } else { PluginReply::Unknown };
-    Ok(match ask {
-        PluginAsk::List => PluginReply::List(plugins.list().into_iter().map(info).collect()),
-        PluginAsk::Lines { no, count } => match plugins.lines(&no, count) {
+    Ok(match request {
+        PluginRequest::List => PluginReply::List(plugins.list().into_iter().map(info).collect()),
+        PluginRequest::Lines { no, count } => match plugins.lines(&no, count) {
             None => PluginReply::Unknown,
             Some(lines) => PluginReply::Lines(lines.into_iter().map(line).collect()),
         },
-        PluginAsk::Configure { no, config } => {
+        PluginRequest::Configure { no, config } => {
             known(plugins.configure(&no, config).map_err(|error| error.to_string())?)
         }
         // Handled by `PluginService::call`.
-        PluginAsk::Call { .. } => PluginReply::Unknown,
-        PluginAsk::Uninstall { no } => {
+        PluginRequest::Call { .. } => PluginReply::Unknown,
+        PluginRequest::Uninstall { no } => {
             known(plugins.uninstall(&no).map_err(|error| error.to_string())?)
         }
-        PluginAsk::Restart { no } => known(plugins.restart(&no)),
+        PluginRequest::Restart { no } => known(plugins.restart(&no)),
     })
 }
 
-fn info(view: crate::plugins::View) -> PluginInfo {
-    let config = view.known.shown_config();
-    let fields = view.known.fields.into_iter();
+fn info(view: crate::plugins::PluginStatus) -> PluginInfo {
+    let config = view.record.redacted_config();
+    let fields = view.record.fields.into_iter();
     PluginInfo {
         no: view.no,
-        name: view.known.name,
-        version: view.known.version,
-        priority: view.known.priority,
-        methods: view.known.methods,
+        name: view.record.name,
+        version: view.record.version,
+        priority: view.record.priority,
+        methods: view.record.methods,
         fields: fields
             .map(|field| PluginField { name: field.name, kind: field.kind, label: field.label })
             .collect(),
         config,
-        created_ms: view.known.created_ms,
-        updated_ms: view.known.updated_ms,
-        is_there: view.is_there,
+        created_ms: view.record.created_ms,
+        updated_ms: view.record.updated_ms,
+        is_there: view.is_connected,
         restarts: view.restarts,
         last_error: view.last_error,
         started_ms: view.started_ms,
@@ -268,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_have_gos_names_and_no_host() {
+    fn headers_are_canonicalized_without_host() {
         let mut headers = HeaderMap::new();
         for (name, value) in
             [("x-im-key", "1"), ("host", "a"), ("content-type", "t"), ("x-im-key", "2")]
@@ -277,7 +280,7 @@ mod tests {
         }
         let mut named: Vec<_> = go_headers(&headers).into_iter().collect();
         named.sort();
-        let wanted = [("Content-Type", "t"), ("X-Im-Key", "1")];
-        assert_eq!(named, wanted.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let expected = [("Content-Type", "t"), ("X-Im-Key", "1")];
+        assert_eq!(named, expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
 }

@@ -12,8 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_api::{PluginFigures, Process};
-use jindou_core::durations::Durations;
+use jindou_api::{PluginStats, ProcessStats};
+use jindou_core::durations::LatencyHistogram;
 use jindou_storage::Volume;
 
 use super::{disk_space::BALLAST_FILE, health::NodeHealth};
@@ -60,18 +60,18 @@ pub(super) fn seed() -> io::Result<[u8; 32]> {
 static LAST: Mutex<Option<(Instant, f64, f64)>> = Mutex::new(None);
 
 /// Collects the process metrics for /varz and /metrics. Unreadable values are 0.
-pub(super) fn read(health: &NodeHealth) -> Process {
+pub(super) fn read(health: &NodeHealth) -> ProcessStats {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let resident_size = status_number(&status, "VmRSS:").saturating_mul(1024);
     let cpu_seconds = cpu_seconds(&fs::read_to_string("/proc/self/stat").unwrap_or_default());
-    Process {
+    ProcessStats {
         started_ms: health.started_ms,
         resident_size,
         virtual_size: status_number(&status, "VmSize:").saturating_mul(1024),
         allocated_size: resident_size,
         cpu_seconds,
         cpu_percent: cpu_percent(cpu_seconds),
-        open_fds: open_files(told_files(), health),
+        open_fds: open_files(reported_open_files(), health),
         fds_max: fds_max(),
         threads: status_number(&status, "Threads:"),
         disk_size: health.disk_size.load(Ordering::Relaxed),
@@ -84,9 +84,9 @@ pub(super) fn read(health: &NodeHealth) -> Process {
         scrubbed_size: 0,
         corrupt_files: 0,
         scrubbed_at: 0,
-        fsyncs: Durations::default(),
+        fsyncs: LatencyHistogram::default(),
         webhooks: health.webhooks.read(),
-        plugins: plugin_figures(&health.plugins),
+        plugins: plugin_metrics(&health.plugins),
         hook_failures: health.hook_failures.load(Ordering::Relaxed),
         datasource_failures: health.datasource_failures.load(Ordering::Relaxed),
         io_uring: health.io_uring,
@@ -94,13 +94,13 @@ pub(super) fn read(health: &NodeHealth) -> Process {
     }
 }
 
-fn plugin_figures(figures: &plugins::Figures) -> PluginFigures {
-    PluginFigures {
-        told: figures.told.load(Ordering::Relaxed),
-        missed: figures.missed.load(Ordering::Relaxed),
-        waiting_size: figures.waiting.load(Ordering::Relaxed),
-        calls: figures.calls.load(Ordering::Relaxed),
-        calls_refused: figures.calls_refused.load(Ordering::Relaxed),
+fn plugin_metrics(metrics: &plugins::PluginCounters) -> PluginStats {
+    PluginStats {
+        delivered: metrics.delivered.load(Ordering::Relaxed),
+        missed: metrics.dropped.load(Ordering::Relaxed),
+        waiting_size: metrics.backlog_size.load(Ordering::Relaxed),
+        calls: metrics.requests.load(Ordering::Relaxed),
+        calls_rejected: metrics.requests_rejected.load(Ordering::Relaxed),
     }
 }
 
@@ -108,13 +108,13 @@ fn plugin_figures(figures: &plugins::Figures) -> PluginFigures {
 const OPEN_FILES: &str = "/proc/self/fd";
 
 /// The open file count, which the kernel reports as the directory size; 0 before Linux 6.2.
-fn told_files() -> u64 {
+fn reported_open_files() -> u64 {
     fs::metadata(OPEN_FILES).map_or(0, |list| list.len())
 }
 
 /// The kernel's count if available, otherwise the last scan.
-fn open_files(told: u64, health: &NodeHealth) -> u64 {
-    if told > 0 { told } else { health.open_files.load(Ordering::Relaxed) }
+fn open_files(reported: u64, health: &NodeHealth) -> u64 {
+    if reported > 0 { reported } else { health.open_files.load(Ordering::Relaxed) }
 }
 
 /// Counts open files by scanning the directory.
@@ -138,15 +138,15 @@ fn cpu_seconds(stat: &str) -> f64 {
 
 /// Periodically measures the data directory, free space and, on older kernels, open files. Uses a
 /// thread so that a hung disk cannot block a shard.
-pub(super) fn count_disk(path: PathBuf, health: Arc<NodeHealth>) -> io::Result<()> {
+pub(super) fn start_disk_usage_monitor(path: PathBuf, health: Arc<NodeHealth>) -> io::Result<()> {
     thread::Builder::new().name("disk-size".into()).spawn(move || {
-        let mut is_told = false;
+        let mut has_warned = false;
         loop {
-            if told_files() == 0 {
+            if reported_open_files() == 0 {
                 health.open_files.store(count_files(), Ordering::Relaxed);
             }
             if let Ok(volume) = Volume::of(&path) {
-                is_told = tell_if_full(volume, &path, is_told);
+                has_warned = warn_if_nearly_full(volume, &path, has_warned);
             }
             health.disk_size.store(disk_size(&path), Ordering::Relaxed);
             thread::sleep(DISK_INTERVAL);
@@ -156,10 +156,10 @@ pub(super) fn count_disk(path: PathBuf, health: Arc<NodeHealth>) -> io::Result<(
 }
 
 /// Warns once each time the disk becomes nearly full. Returns whether it is.
-fn tell_if_full(volume: Volume, path: &Path, is_told: bool) -> bool {
+fn warn_if_nearly_full(volume: Volume, path: &Path, has_warned: bool) -> bool {
     let free_percent = volume.free.saturating_mul(100) / volume.size.max(1);
     let used_percent = 100 - free_percent.min(100);
-    if used_percent >= FULL_PERCENT && !is_told {
+    if used_percent >= FULL_PERCENT && !has_warned {
         let (path, free_mib) = (path.display(), volume.free >> 20);
         tracing::warn!(%path, used_percent, free_mib, "disk is nearly full");
     }
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_found_in_what_the_kernel_writes() {
+    fn parses_proc_files() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 1 0 0 0 250 50 0 0 20 0 9 0 1";
         assert!((cpu_seconds(stat) - 3.0).abs() < 1e-9);
         assert!(cpu_seconds("").abs() < 1e-9);
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_a_directory_is_that_of_all_files_below() {
+    fn disk_size_is_recursive() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(disk_size(dir.path()), 0);
         fs::create_dir(dir.path().join("sub")).unwrap();
@@ -229,8 +229,9 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_nearly_full_from_nine_tenths_on() {
-        let is_full = |free| tell_if_full(Volume { size: 1_000, free }, Path::new("data"), true);
+    fn nearly_full_threshold_is_90_percent() {
+        let is_full =
+            |free| warn_if_nearly_full(Volume { size: 1_000, free }, Path::new("data"), true);
         assert_eq!([110, 99].map(is_full), [false, true]);
     }
 
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn open_files_are_those_that_the_kernel_tells_or_that_were_counted() {
+    fn open_files_falls_back_to_scan() {
         let health = NodeHealth::new(1, false, 0);
         health.open_files.store(7, Ordering::Relaxed);
         assert_eq!((open_files(9, &health), open_files(0, &health)), (9, 7));
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_do_not_come_twice() {
+    fn random_values_differ() {
         let mut random = Random::new();
         assert_ne!(random.next(), random.next());
     }

@@ -14,42 +14,42 @@ use nix::unistd::geteuid;
 /// Sockets of this network namespace, by family.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 /// Maximum queued lookups; further callers are treated as unauthenticated.
-const WAITING_MAX: usize = 1_024;
+const QUEUE_LEN_MAX: usize = 1_024;
 
 /// The handle to the lookup thread; the socket tables are long on a busy node. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Programs(flume::Sender<Question>);
+pub(super) struct LocalAuth(flume::Sender<Lookup>);
 
-struct Question {
+struct Lookup {
     peer: SocketAddr,
-    answer: flume::Sender<bool>,
+    reply: flume::Sender<bool>,
 }
 
-impl Programs {
+impl LocalAuth {
     /// Spawns the lookup thread. `ports` are the node's API ports.
     ///
     /// # Errors
     /// The thread cannot be spawned.
     pub(super) fn start(ports: Vec<u16>) -> anyhow::Result<Self> {
-        let (questions, asked) = flume::bounded::<Question>(WAITING_MAX);
-        let look = move || {
-            for Question { peer, answer } in asked {
+        let (requests, request_rx) = flume::bounded::<Lookup>(QUEUE_LEN_MAX);
+        let worker = move || {
+            for Lookup { peer, reply } in request_rx {
                 // The request may have been cancelled.
-                let _ = answer.send(belongs_to_operator(peer, &ports));
+                let _ = reply.send(belongs_to_operator(peer, &ports));
             }
         };
         thread::Builder::new()
             .name("programs".into())
-            .spawn(look)
+            .spawn(worker)
             .context("failed to spawn local authentication thread")?;
-        Ok(Self(questions))
+        Ok(Self(requests))
     }
 
     /// Whether the peer socket belongs to root or to the node's user.
-    pub(super) async fn is_operators(&self, peer: SocketAddr) -> bool {
-        let (answer, answered) = flume::bounded(1);
-        self.0.try_send(Question { peer, answer }).is_ok()
-            && answered.into_recv_async().await.unwrap_or(false)
+    pub(super) async fn is_operator(&self, peer: SocketAddr) -> bool {
+        let (reply, response_rx) = flume::bounded(1);
+        self.0.try_send(Lookup { peer, reply }).is_ok()
+            && response_rx.into_recv_async().await.unwrap_or(false)
     }
 }
 
@@ -78,21 +78,22 @@ fn find_users(
     (peer, ports): (SocketAddr, &[u16]),
     users: &mut Vec<u32>,
 ) -> io::Result<()> {
-    let wanted = spellings(peer);
+    let encodings = table_encodings(peer);
     for line in lines {
         let line = line?;
-        let mut words = line.split_ascii_whitespace().skip(1);
-        if !words.next().is_some_and(|local| wanted.iter().any(|wanted| wanted == local)) {
+        let mut columns = line.split_ascii_whitespace().skip(1);
+        if !columns.next().is_some_and(|local| encodings.iter().any(|encodings| encodings == local))
+        {
             continue;
         }
-        let port = words.next().and_then(|remote| remote.rsplit(':').next());
+        let port = columns.next().and_then(|remote| remote.rsplit(':').next());
         let port = port.and_then(|port| u16::from_str_radix(port, 16).ok());
         // Skip TIME_WAIT: the connection being checked is still open at the node's end.
-        if !port.is_some_and(|port| ports.contains(&port)) || words.next() == Some(TIME_WAIT) {
+        if !port.is_some_and(|port| ports.contains(&port)) || columns.next() == Some(TIME_WAIT) {
             continue;
         }
-        let mut words = words.skip(3);
-        let (user, inode) = (words.next(), words.nth(1));
+        let mut columns = columns.skip(3);
+        let (user, inode) = (columns.next(), columns.nth(1));
         // A socket closed by its process has no inode and is listed as root's, so it must not be
         // trusted.
         let is_closed = inode.is_none_or(|inode| inode == "0");
@@ -103,11 +104,11 @@ fn find_users(
 }
 
 /// The table encodings of an address, including the IPv4-mapped form used by IPv6 sockets.
-fn spellings(peer: SocketAddr) -> Vec<String> {
+fn table_encodings(peer: SocketAddr) -> Vec<String> {
     let (ip, port) = (peer.ip().to_canonical(), peer.port());
     let hex = |bytes: &[u8]| -> String {
-        let words = bytes.as_chunks::<4>().0.iter();
-        words.map(|word| format!("{:08X}", u32::from_ne_bytes(*word))).collect()
+        let columns = bytes.as_chunks::<4>().0.iter();
+        columns.map(|word| format!("{:08X}", u32::from_ne_bytes(*word))).collect()
     };
     let of = |ip: Ipv6Addr| format!("{}:{port:04X}", hex(&ip.octets()));
     match ip {
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_user_of_a_socket_stands_in_the_table() {
+    fn finds_socket_owner() {
         let rows = [
             "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode",
             "   0: 0100007F:1F90 0100007F:1389 01 00000000:00000000 00:00000000 00000000    33        0 4711 1 0",
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_of_the_node_s_user_is_an_operator_s_until_it_has_gone() {
+    fn own_user_is_trusted_until_socket_closes() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let at = listener.local_addr().unwrap();
         let caller = TcpStream::connect(at).unwrap();

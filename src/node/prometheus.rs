@@ -4,67 +4,70 @@
 use std::{thread, time::Duration};
 
 use anyhow::Context as _;
-use jindou_api::{PastQuery, Series};
+use jindou_api::{PrometheusQuery, Series};
 use ureq::{Agent, tls::TlsConfig};
 
-use crate::{config::Outside, trust};
+use crate::{config::Integrations, trust};
 
 /// The manager waits 15 s, which covers a query and those queued before it.
-const CALL_MAX: Duration = Duration::from_secs(4);
-const WAITING_MAX: usize = 2;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+const QUEUE_LEN_MAX: usize = 2;
 const RESPONSE_SIZE_MAX: u64 = 32 << 20;
 
 /// The shards' handle to the query thread, if Prometheus is configured. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Prometheus(Option<flume::Sender<Question>>);
+pub(super) struct Prometheus(Option<flume::Sender<PendingQuery>>);
 
-struct Question {
-    query: PastQuery,
-    answer: flume::Sender<PastResult>,
+struct PendingQuery {
+    query: PrometheusQuery,
+    reply: flume::Sender<QueryResult>,
 }
 
 /// Errors are messages for the operator.
-type PastResult = Result<Vec<Series>, String>;
+type QueryResult = Result<Vec<Series>, String>;
 
 impl Prometheus {
     /// Spawns the query thread.
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub(super) fn start(outside: &Outside, tls: TlsConfig) -> anyhow::Result<Self> {
-        let Some(url) = &outside.prometheus else { return Ok(Self(None)) };
+    pub(super) fn start(integrations: &Integrations, tls: TlsConfig) -> anyhow::Result<Self> {
+        let Some(url) = &integrations.prometheus else { return Ok(Self(None)) };
         let url = format!("{url}/api/v1/query_range");
-        let agent = trust::agent(tls, CALL_MAX);
-        let (questions, asked) = flume::bounded::<Question>(WAITING_MAX);
+        let agent = trust::agent(tls, REQUEST_TIMEOUT);
+        let (requests, request_rx) = flume::bounded::<PendingQuery>(QUEUE_LEN_MAX);
         thread::Builder::new()
             .name("prometheus".into())
             .spawn(move || {
                 // Skip cancelled queries.
-                for Question { query, answer } in
-                    asked.iter().filter(|q| !q.answer.is_disconnected())
+                for PendingQuery { query, reply } in
+                    request_rx.iter().filter(|q| !q.reply.is_disconnected())
                 {
-                    let _ = answer.send(ask(&agent, &url, &query));
+                    let _ = reply.send(query_range(&agent, &url, &query));
                 }
             })
             .context("failed to spawn Prometheus query thread")?;
-        Ok(Self(Some(questions)))
+        Ok(Self(Some(requests)))
     }
 
-    pub(super) async fn ask(self, query: PastQuery) -> PastResult {
-        let Some(questions) = self.0 else { return Err("not configured".to_owned()) };
-        let (answer, answered) = flume::bounded(1);
-        if questions.try_send(Question { query, answer }).is_err() {
+    pub(super) async fn query(self, query: PrometheusQuery) -> QueryResult {
+        let Some(requests) = self.0 else { return Err("not configured".to_owned()) };
+        let (reply, response_rx) = flume::bounded(1);
+        if requests.try_send(PendingQuery { query, reply }).is_err() {
             return Err("too many concurrent queries, try again".to_owned());
         }
-        answered.into_recv_async().await.unwrap_or_else(|_| Err("the query thread has stopped".to_owned()))
+        response_rx
+            .into_recv_async()
+            .await
+            .unwrap_or_else(|_| Err("the query thread has stopped".to_owned()))
     }
 }
 
-fn ask(agent: &Agent, url: &str, query: &PastQuery) -> PastResult {
+fn query_range(agent: &Agent, url: &str, query: &PrometheusQuery) -> QueryResult {
     let mut response = agent
         .post(url)
         .send_form(query.form())
-        .map_err(|error| format!("request failed: {}", trust::told(&error)))?;
+        .map_err(|error| format!("request failed: {}", trust::redact_error(&error)))?;
     let status = response.status();
     let body = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec();
     let body = body.map_err(|error| format!("failed to read response: {error}"))?;

@@ -9,14 +9,16 @@ use jindou_api::{
 use jindou_core::{
     budget::{Queue, Usage},
     entry::DedupeWindow,
-    home::Spread,
-    id::{NodeId, Slots},
-    notice::tell,
+    home::HomeShards,
+    id::{NodeId, SlotLayout},
+    notice::webhook_flag,
     settings::Settings,
 };
-use jindou_net::{DriverChoice, Homes, HttpSettings, NetSettings, PerAddress, fills};
+use jindou_net::{
+    DriverChoice, HttpSettings, NetSettings, PerAddressLimit, ShardAffinity, uses_all_cpus,
+};
 
-use super::{guard::StopTimes, webhook::Wanted};
+use super::{guard::ShutdownTimeouts, webhook::Subscriptions};
 use crate::config::{self, Config, Driver, Mode, Pinning};
 
 /// Extra time that a shard waits for a verdict beyond the hook timeouts.
@@ -24,7 +26,7 @@ const HOOK_GRACE_MS: u64 = 250;
 
 /// How long to wait for a CONNECT before leaving the connection on the accepting shard. The login
 /// timeout starts afterwards.
-const HOME_PATIENCE: Duration = Duration::from_millis(100);
+const AFFINITY_TIMEOUT: Duration = Duration::from_millis(100);
 
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
@@ -36,36 +38,36 @@ pub(super) fn shard_count(config: &Config) -> u16 {
 }
 
 /// Minimum default number of Raft groups, which leaves room to add nodes.
-const SLOT_COUNT_MIN: u16 = 16;
+const RAFT_GROUP_COUNT_MIN: u16 = 16;
 /// The assumed size of a new cluster.
 const NODE_COUNT: u16 = 3;
 
 /// The stored slot layout or, for a new cluster of machines like this one, just enough Raft groups
 /// for each shard to lead one ([decision 0002](../../docs/decisions/0002-slots-and-groups.md)).
-pub(super) fn slots(config: &Config, stored: Option<Slots>) -> Slots {
-    let number_count = config.cluster.slot_count;
+pub(super) fn slot_layout(config: &Config, stored: Option<SlotLayout>) -> SlotLayout {
+    let slot_count = config.cluster.slot_count;
     match (stored, config.cluster.group_count) {
-        (Some(stored), _) => Slots { number_count, ..stored },
-        (None, Some(wanted)) => Slots::shared(number_count, wanted),
+        (Some(stored), _) => SlotLayout { slot_count, ..stored },
+        (None, Some(target)) => SlotLayout::shared(slot_count, target),
         (None, None) => {
-            let wanted = shard_count(config).saturating_mul(NODE_COUNT);
-            Slots::shared(number_count, wanted.max(SLOT_COUNT_MIN))
+            let target = shard_count(config).saturating_mul(NODE_COUNT);
+            SlotLayout::shared(slot_count, target.max(RAFT_GROUP_COUNT_MIN))
         }
     }
 }
 
-pub(super) fn core(config: &Config, slots: Slots) -> Settings {
+pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
     // Limits are configured per slot, so scale them by the slots per Raft group.
-    let share = slots.share();
-    let usual = Settings::default();
+    let share = layout.slots_per_group();
+    let defaults = Settings::default();
     let (limits, admission) = (&config.limits, &config.admission);
     let token = admission.manager_token.as_ref().map_or("", |secret| secret.reveal());
     let retry = &config.messaging;
-    let Wanted { tells, status } = Wanted::new(&config.outside);
+    let Subscriptions { kinds: subscriptions, status } = Subscriptions::new(&config.integrations);
     Settings {
         node: NodeId(config.cluster.node_id.into()),
         shard_count: shard_count(config),
-        slot_count: slots.count,
+        raft_group_count: layout.group_count,
         token_auth: admission.token_auth,
         jwt_on: admission.client_jwt.is_some(),
         manager_uid: admission.manager_uid.as_str().into(),
@@ -102,32 +104,34 @@ pub(super) fn core(config: &Config, slots: Slots) -> Settings {
         sessions_per_user_max: limits.connection_per_user_max,
         uid_size_max: limits.uid_max,
         channel_id_size_max: limits.channel_id_max,
-        tells,
-        tells_status: status,
-        notices_size_max: config.outside.webhook_outbox_max / u64::from(slots.count),
-        has_datasource: config.outside.datasource.is_some(),
-        has_hook: config.hooks.are_on(),
+        webhook_flags: subscriptions,
+        status_webhook_on: status,
+        webhook_queue_size_max: config.integrations.webhook_outbox_max
+            / u64::from(layout.group_count),
+        has_datasource: config.integrations.datasource.is_some(),
+        has_hook: config.hooks.is_enabled(),
         // Leave time for a verdict reached just before the timeout to arrive.
         hook_ms: HOOK_GRACE_MS
             + ms(config.plugins.timeout)
             + config.hooks.before_send.as_ref().map_or(0, |_| ms(config.hooks.timeout)),
-        hook_open: config.hooks.open,
+        hook_fail_open: config.hooks.fail_open,
         traces: config.logging.trace,
-        notice_ms_max: i64::try_from(ms(config.outside.webhook_time_max)).unwrap_or(i64::MAX),
-        ..usual
+        webhook_retention_ms: i64::try_from(ms(config.integrations.webhook_time_max))
+            .unwrap_or(i64::MAX),
+        ..defaults
     }
 }
 
 /// `None`: connections stay on the accepting shard.
-pub(super) fn homes(slot_count: u16, shard_count: u16) -> Option<Homes> {
-    let spread = Spread::new(slot_count, shard_count)?;
-    Some(Homes::new(shard_count, HOME_PATIENCE, move |bytes| spread.home_of(bytes)))
+pub(super) fn shard_affinity(raft_group_count: u16, shard_count: u16) -> Option<ShardAffinity> {
+    let spread = HomeShards::new(raft_group_count, shard_count)?;
+    Some(ShardAffinity::new(shard_count, AFFINITY_TIMEOUT, move |bytes| spread.home_shard(bytes)))
 }
 
-pub(super) fn per_address(config: &Config) -> PerAddress {
-    PerAddress {
+pub(super) fn per_address(config: &Config) -> PerAddressLimit {
+    PerAddressLimit {
         max: config.limits.connection_per_ip_max.unwrap_or(0),
-        gateways: Some(config.admission.trusted_proxies.clone()),
+        trusted_proxies: Some(config.admission.trusted_proxies.clone()),
     }
 }
 
@@ -137,7 +141,7 @@ pub(super) fn net(config: &Config) -> NetSettings {
         budget: limits.budget,
         output_size_max: limits.connection_output_max,
         output_total_size_max: limits.output_total_max / usize::from(shard_count(config)),
-        drain_ms: ms(StopTimes::within(limits.drain_time_max).drain),
+        drain_ms: ms(ShutdownTimeouts::within(limits.drain_time_max).drain),
         ..NetSettings::default()
     }
 }
@@ -160,7 +164,7 @@ pub(super) fn driver(config: &Config) -> DriverChoice {
 /// The CPUs that shards are bound to, of those that the process may use.
 pub(super) fn pinned_cpus(config: &Config, allowed: Vec<usize>) -> Vec<usize> {
     let is_pinned = match config.runtime.pinning {
-        Pinning::Auto => fills(shard_count(config), allowed.len()),
+        Pinning::Auto => uses_all_cpus(shard_count(config), allowed.len()),
         Pinning::Always => true,
         Pinning::Never => false,
     };
@@ -175,7 +179,7 @@ pub(super) fn api(config: &Config) -> ApiSettings {
             .manager_token
             .as_ref()
             .map_or_else(String::new, |secret| secret.reveal().to_owned()),
-        draws_manager_token: admission.draws_manager_token,
+        generates_manager_token: admission.generates_manager_token,
         origins: admission.origins.clone(),
         metrics: MetricsAccess {
             token: config.metrics.token.as_ref().map(secret),
@@ -200,9 +204,10 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         encryption_off: !admission.encryption,
         id_strings_on: config.messaging.id_strings,
         uids_per_request_max: config.limits.members_per_request_max,
-        prometheus_on: config.outside.prometheus.is_some(),
-        tells_messages: Wanted::new(&config.outside).tells & tell::STORED != 0,
-        loki_on: config.outside.loki.is_some(),
+        prometheus_on: config.integrations.prometheus.is_some(),
+        message_webhook_on: Subscriptions::new(&config.integrations).kinds & webhook_flag::STORED
+            != 0,
+        loki_on: config.integrations.loki.is_some(),
         stress_on: admission.stress,
         testers: admission.testers.clone(),
         trace_on: config.logging.trace,
@@ -234,8 +239,8 @@ fn plugin_uploads(config: &Config) -> PluginUploads {
     let cluster = &config.cluster;
     match (config.plugins.upload_on, cluster.secret.is_some() || cluster.tls.is_some()) {
         (false, _) => PluginUploads::Off,
-        (true, false) => PluginUploads::OfManagers,
-        (true, true) => PluginUploads::OfNodesToo,
+        (true, false) => PluginUploads::FromManagers,
+        (true, true) => PluginUploads::FromManagersAndPeers,
     }
 }
 
@@ -247,7 +252,7 @@ fn login(config: &Config) -> LoginSettings {
     let users = config.manager_users.iter().map(|user| ManagerUser {
         name: user.name.clone(),
         password: secret(&user.password),
-        rights: user.rights.clone(),
+        permissions: user.permissions.clone(),
     });
     LoginSettings {
         users: users.collect(),
@@ -317,9 +322,9 @@ batch: {sizeMax: 32KiB}
 ";
 
     #[test]
-    fn the_rules_get_what_was_written() {
-        let core = core(&config(FILE, &[]), Slots::single(32));
-        assert_eq!((core.node, core.shard_count, core.slot_count), (NodeId(7), 4, 32));
+    fn core_settings_follow_config() {
+        let core = core(&config(FILE, &[]), SlotLayout::one_to_one(32));
+        assert_eq!((core.node, core.shard_count, core.raft_group_count), (NodeId(7), 4, 32));
         assert!(core.token_auth && core.encryption_off && core.json_off && !core.person_allow_off);
         assert!(core.id_strings_on && core.jwt_on);
         let names = [&core.manager_uid, &core.manager_token, &core.visitor_suffix];
@@ -342,15 +347,18 @@ batch: {sizeMax: 32KiB}
 
     /// Tests, examples and the simulator use the crates' defaults.
     #[test]
-    fn the_defaults_of_the_crates_are_those_of_the_settings() {
+    fn crate_defaults_match_config_defaults() {
         let config = config("shards: 2", &[]);
         let settings = Settings { shard_count: 2, ..Settings::default() };
-        assert_eq!(format!("{:?}", core(&config, Slots::single(64))), format!("{settings:?}"));
+        assert_eq!(
+            format!("{:?}", core(&config, SlotLayout::one_to_one(64))),
+            format!("{settings:?}")
+        );
         assert_eq!(format!("{:?}", net(&config)), format!("{:?}", NetSettings::default()));
     }
 
     #[test]
-    fn shards_are_bound_when_they_fill_the_machine_or_as_written() {
+    fn pinning_follows_setting_and_cpu_count() {
         let cpus = |pinning: &str, shards: u16| {
             let config = config(&format!("shards: {shards}\npinning: {pinning}"), &[]);
             pinned_cpus(&config, vec![0, 1, 2, 3]).len()
@@ -360,7 +368,7 @@ batch: {sizeMax: 32KiB}
     }
 
     #[test]
-    fn sockets_and_routes_get_what_was_written() {
+    fn net_and_api_settings_follow_config() {
         let config = config(FILE, &[]);
         let (net, http, api) = (net(&config), http(&config), api(&config));
         assert_eq!((net.output_size_max, net.output_total_size_max), (1 << 20, 16 << 20));
@@ -384,24 +392,24 @@ batch: {sizeMax: 32KiB}
 
     /// `msg.offline` reports offline recipients, not every message.
     #[test]
-    fn messages_are_told_to_who_hears_of_each() {
-        let tells = |events: &str| {
+    fn only_msg_notify_reports_all_messages() {
+        let subscriptions = |events: &str| {
             let file = format!("webhook: {{httpAddr: 'http://a', focusEvents: [{events}]}}");
-            api(&config(&file, &[])).tells_messages
+            api(&config(&file, &[])).message_webhook_on
         };
-        assert_eq!(["", "msg.notify", "msg.offline"].map(tells), [true, true, false]);
-        assert!(!api(&config("", &[])).tells_messages);
+        assert_eq!(["", "msg.notify", "msg.offline"].map(subscriptions), [true, true, false]);
+        assert!(!api(&config("", &[])).message_webhook_on);
     }
 
     #[test]
-    fn a_new_cluster_has_as_many_groups_as_its_shards_can_use_and_an_old_one_those_that_it_has() {
-        let of = |text: &str, stored| slots(&config(text, &[]), stored).count;
+    fn raft_group_count_is_derived_unless_stored() {
+        let of = |text: &str, stored| slot_layout(&config(text, &[]), stored).group_count;
         assert_eq!(of("shards: 2", None), 16);
         assert_eq!(of("shards: 8", None), 32, "24 does not divide 64");
         assert_eq!(of("shards: 64", None), 64);
         assert_eq!(of("{shards: 2, cluster: {slotCount: 100}}", None), 20);
         assert_eq!(of("{shards: 2, cluster: {slotCount: 4}}", None), 4);
         assert_eq!(of("cluster: {groupCount: 40}", None), 64);
-        assert_eq!(of("cluster: {groupCount: 4}", Some(Slots::single(64))), 64);
+        assert_eq!(of("cluster: {groupCount: 4}", Some(SlotLayout::one_to_one(64))), 64);
     }
 }

@@ -12,35 +12,35 @@ use futures::future::{Either, select};
 use jindou_api::{Api, ApiSettings};
 use jindou_cluster::{AsyncRuntime as _, Groups, Router, Runtime, Setup, Sink, control::Control};
 use jindou_core::{
-    effect::{Event, Inbox, Now, Outbox, Port, Stepped},
-    id::{LogId, ShardId, SlotId},
+    effect::{Event, Inbox, Now, Outbox, Port, StepOutcome},
+    id::{LogId, RaftGroupId, ShardId},
     settings::Settings,
-    shard::{CLUSTER_SLOT, Shard},
+    shard::{METADATA_GROUP, Shard},
 };
 use jindou_net::{
-    Admission, ClientTls, Driver, Handle, Homes, HttpSettings, Machine, ShardContext,
-    pause_in_step_ms,
+    Admission, ClientTls, Driver, Handle, HttpSettings, Machine, ShardAffinity, ShardContext,
+    aligned_delay_ms,
 };
 use jindou_storage::{Storage, completions};
 
 use super::{
-    Running,
-    again::Again,
-    cluster::{ClusterParts, Inbound, LinkTransport, NodeHost, Operator},
+    RunningShards,
+    again::RestartHandle,
+    cluster::{ClusterAdmin, ClusterParts, Inbound, LinkTransport, NodeHost},
     datasource::Datasource,
     disk_space,
     executor::{NodeExecutor, drain_completions},
-    guard::{Cause, Guard},
+    guard::{ShutdownCause, ShutdownWatchdog},
     health::NodeHealth,
     hooks::Hooks,
-    http::{Door, Facts, Service, ShardNode},
-    jwt::Jwts,
-    large::LargeCalls,
+    http::{HttpListener, NodeShared, Service, ShardNode},
+    jwt::JwtService,
+    large::LargeRequests,
     listeners::Listeners,
     plugins, process,
-    programs::Programs,
+    programs::LocalAuth,
     prometheus::Prometheus,
-    testers::Testers,
+    testers::LoadTesters,
     webhook::Webhooks,
 };
 use crate::{log, memory};
@@ -51,21 +51,21 @@ const TICK_MAX_MS: u64 = 500;
 
 /// Shutdown timeout for the Raft groups, and the interval for polling their storage completions
 /// meanwhile.
-const CLOSE_MAX: Duration = Duration::from_millis(1_000);
-const ANSWER_PAUSE: Duration = Duration::from_millis(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_000);
+const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Interval between metric samples.
 const SAMPLE_MS: i64 = 5_000;
 
 /// Interval at which a shard releases unused memory.
-const GIVE_BACK_MS: u64 = 10_000;
+const MEMORY_RELEASE_MS: u64 = 10_000;
 
 /// Positions that have become durable in the state store.
-pub(super) type Synced = Vec<(SlotId, LogId)>;
+pub(super) type Synced = Vec<(RaftGroupId, LogId)>;
 
 /// The dependencies of a shard, cloned for each thread.
 #[derive(Clone)]
-pub(super) struct Parts {
+pub(super) struct ShardDeps {
     pub(super) settings: Arc<Settings>,
     pub(super) api: ApiSettings,
     pub(super) http: HttpSettings,
@@ -75,14 +75,14 @@ pub(super) struct Parts {
     pub(super) admission: Admission,
     pub(super) http_admission: Admission,
     /// `None`: connections stay on the accepting shard.
-    pub(super) homes: Option<Homes>,
+    pub(super) affinity: Option<ShardAffinity>,
     /// Sync notifications from the state store, per shard.
     pub(super) synced: Arc<[flume::Receiver<Synced>]>,
     /// By listener, by shard.
     pub(super) listeners: Arc<Listeners>,
-    pub(super) running: Arc<OnceLock<Running>>,
-    pub(super) guard: Guard,
-    pub(super) again: Again,
+    pub(super) running: Arc<OnceLock<RunningShards>>,
+    pub(super) watchdog: ShutdownWatchdog,
+    pub(super) restart: RestartHandle,
     pub(super) cluster: ClusterParts,
     /// The server certificate for client TLS.
     pub(super) tls: Option<ClientTls>,
@@ -92,21 +92,21 @@ pub(super) struct Parts {
     pub(super) serving: flume::Sender<()>,
     pub(super) webhooks: Webhooks,
     pub(super) hooks: Hooks,
-    pub(super) plugins: plugins::Host,
+    pub(super) plugins: plugins::PluginService,
     pub(super) datasource: Datasource,
-    pub(super) jwts: Option<Jwts>,
+    pub(super) jwt_verifier: Option<JwtService>,
     pub(super) prometheus: Prometheus,
-    pub(super) testers: Testers,
-    pub(super) programs: Programs,
+    pub(super) testers: LoadTesters,
+    pub(super) local_auth: LocalAuth,
     /// The CPUs that the process may use.
     pub(super) cpus: Arc<[usize]>,
 }
 
 /// Adapts the core state machine to the network driver.
-struct Rules(Shard);
+struct CoreMachine(Shard);
 
-impl Machine for Rules {
-    fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
+impl Machine for CoreMachine {
+    fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
         self.0.step(now, inbox, outbox)
     }
 
@@ -115,33 +115,34 @@ impl Machine for Rules {
     }
 
     fn unfinished(&self) -> String {
-        self.0.unfinished()
+        self.0.describe_pending()
     }
 }
 
 /// Runs a shard until shutdown. An error stops the node.
-pub(super) async fn run(context: ShardContext, parts: Parts) {
-    let (stop, health, guard) = (context.stop.clone(), parts.health.clone(), parts.guard.clone());
+pub(super) async fn run(context: ShardContext, parts: ShardDeps) {
+    let (stop, health, watchdog) =
+        (context.stop.clone(), parts.health.clone(), parts.watchdog.clone());
     let shard = context.shard.0;
     let fail = move |error: &anyhow::Error| {
         tracing::error!(shard, error = %format_args!("{error:#}"), "shard failed; stopping node");
-        health.set_fault(format!("shard {shard} failed: {error:#}"));
-        guard.end(Cause::Fault);
+        health.set_fatal_error(format!("shard {shard} failed: {error:#}"));
+        watchdog.arm(ShutdownCause::FatalError);
         stop.drain();
     };
-    if let Err(error) = run_to_end(context, parts, &fail).await {
+    if let Err(error) = try_run(context, parts, &fail).await {
         fail(&error);
     }
 }
 
-async fn run_to_end(
+async fn try_run(
     context: ShardContext,
-    parts: Parts,
+    parts: ShardDeps,
     fail: &(impl Fn(&anyhow::Error) + Clone + 'static),
 ) -> anyhow::Result<()> {
     let (handle, id) = (context.handle.clone(), context.shard);
     let seed = process::seed().context("failed to read random bytes")?;
-    let rules = Rules(Shard::new(id, parts.settings.clone(), seed));
+    let core = CoreMachine(Shard::new(id, parts.settings.clone(), seed));
     let waker = handle.waker();
     let (completions, completed) = completions(id, Arc::new(move || waker.wake()));
     let inbound = Rc::new(Inbound::new(&handle, &parts.health));
@@ -189,19 +190,19 @@ async fn run_to_end(
         hooks: parts.hooks.clone(),
         shard: id,
         datasource: parts.datasource.clone(),
-        jwts: parts.jwts.clone(),
+        jwt_verifier: parts.jwt_verifier.clone(),
     };
     disk_space::attach(&handle, &parts, &control, host.clone());
-    parts.webhooks.listen(&handle, id);
-    parts.hooks.listen(&handle, id);
-    parts.datasource.listen(&handle, id.0.into());
-    parts.jwts.iter().for_each(|jwts| jwts.listen(&handle, id.0.into()));
-    let driver = Driver::new(context, rules, executor)?;
-    let _keeping = memory::keep_freed();
-    keep_time(&handle, &groups, host.clone(), fail.clone());
+    parts.webhooks.attach(&handle, id);
+    parts.hooks.attach(&handle, id);
+    parts.datasource.attach(&handle, id.0.into());
+    parts.jwt_verifier.iter().for_each(|jwts| jwts.attach(&handle, id.0.into()));
+    let driver = Driver::new(context, core, executor)?;
+    let _keeping = memory::enable_thread_cache();
+    spawn_ticker(&handle, &groups, host.clone(), fail.clone());
     let opening = async {
         serve(&handle, id, &parts, (&control, &host), fail)?;
-        control.bootstrap(&parts.slots_of(id)).await.map_err(anyhow::Error::msg)?;
+        control.bootstrap(&parts.raft_groups_of(id)).await.map_err(anyhow::Error::msg)?;
         if id == ShardId(0) {
             let (control, fail) = (control.clone(), fail.clone());
             drop(Runtime::spawn(async move {
@@ -226,17 +227,17 @@ async fn run_to_end(
 
 /// Stops the Raft groups. The driver has exited, so this polls the storage completions that a
 /// pending vote or append still needs.
-async fn close(groups: &Groups, answers: impl Fn() -> bool) {
+async fn close(groups: &Groups, poll_completions: impl Fn() -> bool) {
     log::mute_openraft();
-    let answering = async {
+    let polling = async {
         loop {
-            while answers() {}
-            Runtime::sleep(ANSWER_PAUSE).await;
+            while poll_completions() {}
+            Runtime::sleep(COMPLETION_POLL_INTERVAL).await;
         }
     };
-    let closing = Runtime::timeout(CLOSE_MAX, groups.shutdown());
-    if let Either::Left((Err(_), _)) = select(Box::pin(closing), Box::pin(answering)).await {
-        tracing::warn!(timeout = ?CLOSE_MAX, "timed out stopping Raft groups");
+    let closing = Runtime::timeout(CLOSE_TIMEOUT, groups.shutdown());
+    if let Either::Left((Err(_), _)) = select(Box::pin(closing), Box::pin(polling)).await {
+        tracing::warn!(timeout = ?CLOSE_TIMEOUT, "timed out stopping Raft groups");
     }
 }
 
@@ -246,7 +247,7 @@ fn sink(handle: &Handle, cluster: &ClusterParts, health: Arc<NodeHealth>) -> Sin
     let (handle, mailboxes) = (handle.clone(), cluster.mailboxes.clone());
     let cluster = cluster.common.clone();
     Rc::new(move |event| {
-        if let Event::SlotOpened { slot: CLUSTER_SLOT, rows } = &event {
+        if let Event::RaftGroupOpened { raft_group: METADATA_GROUP, rows } = &event {
             for (key, value) in &rows.cluster {
                 cluster.metadata.apply(key, value);
                 health.disk_space.on_cluster_key(key, value);
@@ -259,59 +260,59 @@ fn sink(handle: &Handle, cluster: &ClusterParts, health: Arc<NodeHealth>) -> Sin
 
 /// Ticks the Raft groups. A failed group stops the node: otherwise peers would see it as alive and
 /// wait for that group forever.
-fn keep_time(
+fn spawn_ticker(
     handle: &Handle,
     groups: &Groups,
     host: Rc<NodeHost>,
     fail: impl Fn(&anyhow::Error) + 'static,
 ) {
     let (handle, groups) = (handle.clone(), groups.clone());
-    let mut gave_ms = 0;
+    let mut released_ms = 0;
     drop(Runtime::spawn(async move {
         loop {
             let now_ms = handle.now().mono_ms;
-            if now_ms >= gave_ms + GIVE_BACK_MS {
-                gave_ms = now_ms;
-                memory::give_back();
+            if now_ms >= released_ms + MEMORY_RELEASE_MS {
+                released_ms = now_ms;
+                memory::release_unused();
             }
             if groups.failed() > 0 {
                 return fail(&anyhow::anyhow!("a Raft group stopped unexpectedly"));
             }
             host.withdraw_if_stalled();
             let next_ms = groups.tick(now_ms);
-            let pause_ms = next_ms.saturating_sub(now_ms).clamp(TICK_MIN_MS, TICK_MAX_MS);
+            let delay_ms = next_ms.saturating_sub(now_ms).clamp(TICK_MIN_MS, TICK_MAX_MS);
             // Align regular ticks. For a deadline, this costs only one extra early check.
-            let pause_ms = pause_in_step_ms(pause_ms, handle.now().unix_ms);
-            Runtime::sleep(Duration::from_millis(pause_ms)).await;
+            let delay_ms = aligned_delay_ms(delay_ms, handle.now().unix_ms);
+            Runtime::sleep(Duration::from_millis(delay_ms)).await;
         }
     }));
 }
 
 /// Samples metrics at wall-clock multiples of the interval, so that samples align across nodes.
-fn keep_samples(handle: &Handle, api: &Rc<Api>) {
+fn spawn_sampler(handle: &Handle, api: &Rc<Api>) {
     let (handle, api) = (handle.clone(), api.clone());
     drop(Runtime::spawn(async move {
         loop {
             let passed_ms = handle.now().unix_ms.rem_euclid(SAMPLE_MS);
-            let pause_ms = u64::try_from(SAMPLE_MS - passed_ms).unwrap_or(1);
-            Runtime::sleep(Duration::from_millis(pause_ms)).await;
+            let delay_ms = u64::try_from(SAMPLE_MS - passed_ms).unwrap_or(1);
+            Runtime::sleep(Duration::from_millis(delay_ms)).await;
             api.take_sample().await;
         }
     }));
 }
 
-impl Parts {
+impl ShardDeps {
     /// The groups of a shard.
-    fn slots_of(&self, id: ShardId) -> Vec<SlotId> {
+    fn raft_groups_of(&self, id: ShardId) -> Vec<RaftGroupId> {
         let settings = &self.settings;
-        let mut slots: Vec<SlotId> = (0..settings.slot_count)
-            .map(SlotId)
-            .filter(|slot| ShardId::of(*slot, settings.shard_count) == id)
+        let mut raft_groups: Vec<RaftGroupId> = (0..settings.raft_group_count)
+            .map(RaftGroupId)
+            .filter(|raft_group| ShardId::of(*raft_group, settings.shard_count) == id)
             .collect();
         if id == ShardId(0) {
-            slots.push(CLUSTER_SLOT);
+            raft_groups.push(METADATA_GROUP);
         }
-        slots
+        raft_groups
     }
 }
 
@@ -321,52 +322,53 @@ impl Parts {
 fn serve(
     handle: &Handle,
     id: ShardId,
-    parts: &Parts,
+    parts: &ShardDeps,
     (control, host): (&Control, &Rc<NodeHost>),
     fail: &(impl Fn(&anyhow::Error) + Clone + 'static),
 ) -> anyhow::Result<()> {
-    let own = |door| Listeners::of_shard(door, id).context("failed to clone listening socket");
-    let facts = Facts {
-        slots: parts.cluster.slots(),
+    let own =
+        |listener| Listeners::of_shard(listener, id).context("failed to clone listening socket");
+    let shared = NodeShared {
+        layout: parts.cluster.layout(),
         shard_count: parts.settings.shard_count,
         health: parts.health.clone(),
         running: parts.running.clone(),
         storage: parts.storage.clone(),
         prometheus: parts.prometheus.clone(),
         testers: parts.testers.clone(),
-        programs: parts.programs.clone(),
+        local_auth: parts.local_auth.clone(),
         plugins: parts.plugins.clone(),
     };
-    let operator = Operator::new(control.clone(), host.clone());
+    let admin = ClusterAdmin::new(control.clone(), host.clone());
     let node = ShardNode {
         handle: handle.clone(),
-        operator: operator.clone(),
-        facts: facts.clone(),
+        admin: admin.clone(),
+        shared: shared.clone(),
         random: RefCell::new(process::Random::new()),
     };
     let api = Rc::new(Api::new(node, parts.api.clone()));
-    let large = LargeCalls::new(handle, &api, facts, parts);
+    let large = LargeRequests::new(handle, &api, shared, parts);
     // Once per shard.
     let _ = host.api.set(Rc::downgrade(&api));
     if id == ShardId(0) {
-        keep_samples(handle, &api);
-        drop(Runtime::spawn(operator.clone().monitor_groups(parts.serving.clone())));
-        if parts.api.draws_manager_token {
-            drop(Runtime::spawn(operator.draw_manager_token()));
+        spawn_sampler(handle, &api);
+        drop(Runtime::spawn(admin.clone().monitor_groups(parts.serving.clone())));
+        if parts.api.generates_manager_token {
+            drop(Runtime::spawn(admin.ensure_manager_token()));
         }
     }
-    parts.webhooks.count_unread(handle, id, &api);
-    parts.plugins.listen(handle, id, &api);
+    parts.webhooks.attach_unread_counter(handle, id, &api);
+    parts.plugins.attach(handle, id, &api);
     let listeners = &parts.listeners;
-    let doors = [
-        (&listeners.http, Door::Api),
-        (&listeners.manager, Door::Manager),
-        (&listeners.metrics, Door::Metrics),
-        (&listeners.demo, Door::Demo),
+    let http_listeners = [
+        (&listeners.http, HttpListener::Api),
+        (&listeners.manager, HttpListener::Manager),
+        (&listeners.metrics, HttpListener::Metrics),
+        (&listeners.demo, HttpListener::Demo),
     ];
-    for (sockets, door) in doors {
+    for (sockets, listener) in http_listeners {
         for socket in own(sockets)? {
-            let service = Rc::new(Service { api: api.clone(), large: large.clone(), door });
+            let service = Rc::new(Service { api: api.clone(), large: large.clone(), listener });
             handle.serve_http(socket, parts.http_admission.clone(), parts.http, service)?;
         }
     }
@@ -382,13 +384,13 @@ fn serve(
     }
     let (admission, health) = (parts.admission.clone(), parts.health.clone());
     let (serving, fail) = (parts.serving.clone(), fail.clone());
-    let (has_id_times, homes) = (host.has_id_times.clone(), parts.homes.clone());
+    let (has_id_times, affinity) = (host.has_id_times.clone(), parts.affinity.clone());
     handle.add_source(move |handle| {
         if !waiting.is_empty() && has_id_times.get() && health.is_ready() {
-            let open = |(socket, port, tls)| match (tls, port, &homes) {
+            let open = |(socket, port, tls)| match (tls, port, &affinity) {
                 (Some(tls), ..) => handle.listen_tls(socket, port, admission.clone(), tls),
-                (None, Port::Tcp, Some(homes)) => {
-                    handle.listen_for_homes(socket, admission.clone(), homes.clone())
+                (None, Port::Tcp, Some(affinity)) => {
+                    handle.listen_with_affinity(socket, admission.clone(), affinity.clone())
                 }
                 (None, ..) => handle.listen(socket, port, admission.clone()),
             };

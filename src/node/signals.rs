@@ -19,7 +19,7 @@ use signal_hook::{
 use crate::log::{self, FOCUS};
 
 /// The signal handlers of a running node.
-pub(super) struct Heed {
+pub(super) struct SignalHandlers {
     /// Runs on SIGTERM and SIGINT, and on a terminal's SIGHUP if there is nothing to reload. Only
     /// the first call has an effect.
     pub(super) drain: Box<dyn Fn() + Send + Sync>,
@@ -30,9 +30,9 @@ pub(super) struct Heed {
 /// The signals of this process.
 pub struct Signals {
     /// Set once the node has started.
-    heed: Arc<OnceLock<Heed>>,
+    handlers: Arc<OnceLock<SignalHandlers>>,
     /// A SIGHUP arrived during startup, before the configuration determined its meaning.
-    hung_up: Arc<AtomicBool>,
+    pending_hangup: Arc<AtomicBool>,
     ignores_hangup: bool,
 }
 
@@ -50,14 +50,14 @@ impl Signals {
         let has_terminal = has_terminal(&read("/proc/self/stat"));
         let mut signals = iterator::Signals::new([SIGTERM, SIGINT, SIGHUP])
             .context("failed to install signal handlers")?;
-        let heed = Arc::new(OnceLock::<Heed>::new());
-        let hung_up = Arc::new(AtomicBool::new(false));
-        let (heeded, early) = (heed.clone(), hung_up.clone());
+        let handlers = Arc::new(OnceLock::<SignalHandlers>::new());
+        let pending_hangup = Arc::new(AtomicBool::new(false));
+        let (installed, early) = (handlers.clone(), pending_hangup.clone());
         thread::Builder::new().name("signals".into()).spawn(move || {
             for signal in signals.forever() {
-                let heed = heeded.get();
+                let handlers = installed.get();
                 if signal == SIGHUP {
-                    if let Some(reload) = heed.and_then(|heed| heed.reload.as_ref()) {
+                    if let Some(reload) = handlers.and_then(|handlers| handlers.reload.as_ref()) {
                         // The reload thread lives as long as this one.
                         let _ = reload.send(());
                         continue;
@@ -65,7 +65,7 @@ impl Signals {
                     if ignores_hangup {
                         continue;
                     }
-                    if heed.is_none() {
+                    if handlers.is_none() {
                         early.store(true, Ordering::Release);
                         continue;
                     }
@@ -74,16 +74,16 @@ impl Signals {
                         continue;
                     }
                 }
-                let Some(heed) = heed else {
+                let Some(handlers) = handlers else {
                     tracing::info!(target: FOCUS, signal, "received signal during startup; exiting");
                     log::flush();
                     process::exit(0);
                 };
                 tracing::info!(target: FOCUS, signal, "received signal; draining");
-                (heed.drain)();
+                (handlers.drain)();
             }
         })?;
-        Ok(Self { heed, hung_up, ignores_hangup })
+        Ok(Self { handlers, pending_hangup, ignores_hangup })
     }
 
     /// Whether SIGHUP was ignored at process start, as under `nohup`.
@@ -92,10 +92,10 @@ impl Signals {
     }
 
     /// Sets the handlers once the node has started, and replays an early SIGHUP.
-    pub(super) fn heed(&self, heed: Heed) {
+    pub(super) fn set_handlers(&self, set_handlers: SignalHandlers) {
         // Once per process.
-        let _ = self.heed.set(heed);
-        if self.hung_up.swap(false, Ordering::AcqRel) {
+        let _ = self.handlers.set(set_handlers);
+        if self.pending_hangup.swap(false, Ordering::AcqRel) {
             // Cannot fail: the signal is valid and handled.
             let _ = low_level::raise(SIGHUP);
         }
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ignored_signals_are_read_from_their_mask() {
+    fn parses_ignored_signal_mask() {
         let status = "Name:\tjindou\nSigIgn:\t0000000000001001\nSigCgt:\t0000000000004002\n";
         let ignored = [1, 2, 13, 15].map(|signal| is_ignored(signal, status));
         assert_eq!(ignored, [true, false, true, false]);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_is_read_from_its_number() {
+    fn detects_controlling_terminal() {
         assert!(has_terminal("7 (a) b)) S 1 7 7 34816 7 4194304"));
         assert!(!has_terminal("7 (jindou) S 1 7 7 0 -1 4194304") && !has_terminal(""));
     }

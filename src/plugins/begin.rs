@@ -12,15 +12,15 @@ use std::{
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
 /// A plugin is ready once all its threads have been idle for this long.
-const REST: Duration = Duration::from_millis(500);
+const IDLE_TIME: Duration = Duration::from_millis(500);
 /// A plugin that never goes idle is considered ready after this time.
-const BEGIN_MAX: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A callback to run on readiness.
-type Waiting = Box<dyn FnOnce() + Send>;
+type ReadyCallback = Box<dyn FnOnce() + Send>;
 
 /// The readiness of one connection.
-pub(super) struct Beginning {
+pub(super) struct Readiness {
     /// The peer process.
     pub(super) pid: i32,
     /// `None` once ready or closed.
@@ -31,11 +31,11 @@ pub(super) struct Beginning {
 struct State {
     /// The registration time.
     since: Option<Instant>,
-    rests_since: Option<Instant>,
-    waiting: Vec<Waiting>,
+    idle_since: Option<Instant>,
+    waiting: Vec<ReadyCallback>,
 }
 
-impl Beginning {
+impl Readiness {
     pub(super) fn of(socket: &UnixStream) -> Self {
         let pid = getsockopt(&socket.as_fd(), PeerCredentials).map_or(0, |peer| peer.pid());
         Self { pid, state: Mutex::new(Some(State::default())) }
@@ -49,16 +49,16 @@ impl Beginning {
     pub(super) fn start(&self) {
         if let Some(state) = self.state().as_mut() {
             state.since = Some(Instant::now());
-            state.rests_since = None;
+            state.idle_since = None;
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_ready(&self) -> bool {
         self.state().is_none()
     }
 
     /// Runs the callback once the plugin is ready.
-    pub(super) fn then(&self, next: Waiting) {
+    pub(super) fn on_ready(&self, next: ReadyCallback) {
         let mut state = self.state();
         if let Some(state) = state.as_mut() {
             return state.waiting.push(next);
@@ -68,25 +68,25 @@ impl Beginning {
     }
 
     /// Samples the process state. Must be called frequently.
-    pub(super) fn look(&self) {
+    pub(super) fn poll(&self) {
         let is_over = {
             let mut state = self.state();
-            let Some(State { since: Some(since), rests_since, .. }) = state.as_mut() else {
+            let Some(State { since: Some(since), idle_since, .. }) = state.as_mut() else {
                 return;
             };
             if is_running(self.pid) {
-                *rests_since = None;
+                *idle_since = None;
             }
-            let rested = rests_since.get_or_insert_with(Instant::now).elapsed();
-            rested >= REST || since.elapsed() >= BEGIN_MAX
+            let idle_for = idle_since.get_or_insert_with(Instant::now).elapsed();
+            idle_for >= IDLE_TIME || since.elapsed() >= STARTUP_TIMEOUT
         };
         if is_over {
-            self.end();
+            self.finish();
         }
     }
 
     /// Runs the callbacks, because the plugin is ready or has disconnected.
-    pub(super) fn end(&self) {
+    pub(super) fn finish(&self) {
         let state = self.state().take();
         state.into_iter().flat_map(|state| state.waiting).for_each(|next| next());
     }
@@ -112,31 +112,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_works_has_not_begun_and_who_rests_has() {
+    fn plugin_is_ready_once_idle() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         let mut busy = Command::new("sh").args(["-c", "while :; do :; done"]).spawn().unwrap();
         let pid = i32::try_from(busy.id()).unwrap();
-        let beginning = Beginning { pid, ..Beginning::of(&ours) };
-        let (told, heard) = flume::unbounded();
-        let tell = |words: &'static str| {
-            let told = told.clone();
-            beginning.then(Box::new(move || told.send(words).unwrap()));
+        let readiness = Readiness { pid, ..Readiness::of(&ours) };
+        let (sender, receiver) = flume::unbounded();
+        let register = |label: &'static str| {
+            let sender = sender.clone();
+            readiness.on_ready(Box::new(move || sender.send(label).unwrap()));
         };
-        tell("first");
-        beginning.start();
-        let end = Instant::now() + 2 * REST;
+        register("first");
+        readiness.start();
+        let end = Instant::now() + 2 * IDLE_TIME;
         while Instant::now() < end {
-            beginning.look();
+            readiness.poll();
             thread::sleep(Duration::from_millis(20));
         }
-        assert!(heard.is_empty() && !beginning.is_over());
+        assert!(receiver.is_empty() && !readiness.is_ready());
         busy.kill().unwrap();
         busy.wait().unwrap();
-        while !beginning.is_over() {
-            beginning.look();
+        while !readiness.is_ready() {
+            readiness.poll();
             thread::sleep(Duration::from_millis(20));
         }
-        tell("second");
-        assert_eq!(heard.try_iter().collect::<Vec<_>>(), ["first", "second"]);
+        register("second");
+        assert_eq!(receiver.try_iter().collect::<Vec<_>>(), ["first", "second"]);
     }
 }

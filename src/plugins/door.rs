@@ -25,30 +25,30 @@ use nix::{
 use prost::Message as _;
 
 use super::{
-    Call, Caller, Plugins,
+    Caller, HostRequest, Plugins,
     frame::{Frame, FrameError, Status},
-    link::{Frames, Link, said},
+    link::{Connection, FrameReader, response_result},
     messages::PluginInfo,
 };
 
 /// Maximum concurrent connections.
 const COUNT_MAX: usize = 256;
 /// A connection must register within this time. If the SDK fails to, it reconnects.
-const REGISTER_MAX: Duration = Duration::from_secs(5);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Binds the socket, replacing a stale one.
 pub(super) fn open(path: &Path) -> io::Result<UnixListener> {
-    if let Some(folder) = path.parent()
-        && !folder.exists()
+    if let Some(dir) = path.parent()
+        && !dir.exists()
     {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }
     // Lock the directory, so that servers starting together do not remove each other's socket.
-    let turn = fs::File::open(path.with_file_name(".")).and_then(|folder| {
-        folder.lock()?;
-        Ok(folder)
+    let dir_lock = fs::File::open(path.with_file_name(".")).and_then(|dir| {
+        dir.lock()?;
+        Ok(dir)
     });
-    if let Err(error) = &turn {
+    if let Err(error) = &dir_lock {
         tracing::debug!(path = %path.display(), %error, "failed to lock plugin socket directory");
     }
     if UnixStream::connect(path).is_ok() {
@@ -97,7 +97,7 @@ pub(super) fn accept(listener: &UnixListener, plugins: &Plugins) {
 
 /// Serves one connection until it closes.
 fn serve(socket: UnixStream, plugins: &Plugins) -> Result<(), FrameError> {
-    let (link, queue) = Link::new(socket)?;
+    let (link, queue) = Connection::new(socket)?;
     let link = Arc::new(link);
     let writer = link.clone();
     thread::Builder::new()
@@ -105,36 +105,39 @@ fn serve(socket: UnixStream, plugins: &Plugins) -> Result<(), FrameError> {
         .stack_size(128 << 10)
         .spawn(move || writer.write(&queue))?;
     let mut no = None;
-    let served = converse(&link, plugins, &mut no);
+    let served = read_loop(&link, plugins, &mut no);
     link.close();
     if let Some(no) = no {
-        plugins.leave(&no, &link);
+        plugins.on_disconnect(&no, &link);
     }
     match served {
-        Err(FrameError::Io(error)) if is_end(&error) => Ok(()),
+        Err(FrameError::Io(error)) if is_disconnect(&error) => Ok(()),
         served => served,
     }
 }
 
 /// Whether the error is an ordinary disconnect.
-fn is_end(error: &io::Error) -> bool {
+fn is_disconnect(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
 /// Handles a plugin's frames. Sets `no` to its ID once it registers.
-fn converse(
-    link: &Arc<Link>,
+fn read_loop(
+    link: &Arc<Connection>,
     plugins: &Plugins,
     no: &mut Option<String>,
 ) -> Result<(), FrameError> {
-    let end = Instant::now() + REGISTER_MAX;
-    let mut frames = Frames::of(link.clone());
+    let end = Instant::now() + REGISTER_TIMEOUT;
+    let mut frames = FrameReader::new(link.clone());
     loop {
-        let patience = no.is_none().then(|| end.saturating_duration_since(Instant::now()));
-        let Some(frame) = frames.next(patience)? else {
+        let timeout = no.is_none().then(|| end.saturating_duration_since(Instant::now()));
+        let Some(frame) = frames.next(timeout)? else {
             // The plugin may reconnect and register then.
-            tracing::warn!(pid = link.beginning.pid, "plugin did not send /plugin/start in time; closing connection");
+            tracing::warn!(
+                pid = link.readiness.pid,
+                "plugin did not send /plugin/start in time; closing connection"
+            );
             return Ok(());
         };
         match frame {
@@ -145,14 +148,16 @@ fn converse(
                 // With a full queue, other frames show liveness.
                 link.send(&Frame::Heartbeat);
             }
-            Frame::Response { id, status, body } => link.on_response(id, said(status, body)),
+            Frame::Response { id, status, body } => {
+                link.on_response(id, response_result(status, body))
+            }
             Frame::Request { id, path, body } if path == "/plugin/start" => {
                 let info = PluginInfo::decode(body).map_err(|_| FrameError::Malformed)?;
                 // A connection cannot change its plugin ID.
                 if no.as_ref().is_some_and(|no| *no != info.no) {
                     return Err(FrameError::Malformed);
                 }
-                let (number, started) = (info.no.clone(), plugins.greet(link, info));
+                let (number, started) = (info.no.clone(), plugins.handle_start(link, info));
                 if started.success {
                     *no = Some(number);
                 }
@@ -161,20 +166,21 @@ fn converse(
             }
             Frame::Request { id, path, body } => {
                 let Some(no) = no.clone() else {
-                    link.refuse(id, "send /plugin/start first");
+                    link.reject(id, "send /plugin/start first");
                     continue;
                 };
-                let figures = plugins.figures();
-                figures.calls.fetch_add(1, Ordering::Relaxed);
+                let metrics = plugins.metrics();
+                metrics.requests.fetch_add(1, Ordering::Relaxed);
                 let size = body.len();
-                if link.begin_call(size) {
-                    let asked = link.clone();
-                    let answer = Box::new(move |said| asked.end_call(id, size, said));
+                if link.admit_request(size) {
+                    let connection = link.clone();
+                    let callback =
+                        Box::new(move |result| connection.complete_request(id, size, result));
                     let caller = Caller { no, link: link.clone() };
-                    plugins.0.server.serve(Call { caller, path, body, answer });
+                    plugins.0.handler.serve(HostRequest { caller, path, body, callback });
                 } else {
-                    figures.calls_refused.fetch_add(1, Ordering::Relaxed);
-                    link.refuse(id, "too many requests in flight");
+                    metrics.requests_rejected.fetch_add(1, Ordering::Relaxed);
+                    link.reject(id, "too many requests in flight");
                 }
             }
             // One-way frames from a plugin are ignored.
@@ -191,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_servers_that_start_together_one_gets_the_socket() {
+    fn only_one_concurrent_server_binds_socket() {
         let dir = tempfile::tempdir().unwrap();
         for round in 0..300 {
             let (path, start) = (dir.path().join(format!("{round}.sock")), Barrier::new(4));
@@ -202,9 +208,9 @@ mod tests {
                 };
                 [(); 4].map(|()| scope.spawn(server)).map(|server| server.join().unwrap())
             });
-            let refusals = opened.iter().filter_map(|opened| opened.as_ref().err());
-            let refusals: Vec<String> = refusals.map(ToString::to_string).collect();
-            assert_eq!(refusals, ["in use by another server"; 3], "round {round}");
+            let rejections = opened.iter().filter_map(|opened| opened.as_ref().err());
+            let rejections: Vec<String> = rejections.map(ToString::to_string).collect();
+            assert_eq!(rejections, ["in use by another server"; 3], "round {round}");
         }
     }
 }

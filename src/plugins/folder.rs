@@ -19,72 +19,72 @@ use nix::unistd::{Pid, getpgid};
 
 use super::{
     Plugins, Settings, door,
-    program::{Place, Program, Shared},
+    program::{LaunchSpec, ProcessState, Supervisor},
 };
 use crate::trust;
 
-const LOOK: Duration = Duration::from_millis(500);
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before retrying to open the socket.
-const OPEN_AGAIN: Duration = Duration::from_secs(30);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Size limit and timeout for a plugin download.
 const FETCH_SIZE_MAX: u64 = 1 << 30;
-const FETCH_MAX: Duration = Duration::from_secs(600);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 /// Download attempts and the delay between them.
-const FETCH_TRIES: u32 = 5;
-const FETCH_PAUSE: Duration = Duration::from_secs(10);
+const FETCH_ATTEMPTS: u32 = 5;
+const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Inode, size and modification time, for detecting changes.
-type Stamp = (u64, u64, Option<SystemTime>);
+type FileStamp = (u64, u64, Option<SystemTime>);
 
 /// The supervisors, by file name.
 #[derive(Default)]
-pub(super) struct Folder {
-    programs: Mutex<BTreeMap<String, (Stamp, Program)>>,
+pub(super) struct PluginDirectory {
+    supervisors: Mutex<BTreeMap<String, (FileStamp, Supervisor)>>,
     is_closed: AtomicBool,
 }
 
-impl Folder {
-    fn programs(&self) -> MutexGuard<'_, BTreeMap<String, (Stamp, Program)>> {
-        self.programs.lock().unwrap_or_else(PoisonError::into_inner)
+impl PluginDirectory {
+    fn supervisors(&self) -> MutexGuard<'_, BTreeMap<String, (FileStamp, Supervisor)>> {
+        self.supervisors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The process state of a file.
-    pub(super) fn shared_of(&self, file: &str) -> Option<Arc<Shared>> {
-        self.programs().get(file).map(|(_, program)| program.shared().clone())
+    pub(super) fn state_of(&self, file: &str) -> Option<Arc<ProcessState>> {
+        self.supervisors().get(file).map(|(_, process)| process.shared().clone())
     }
 
     /// The process states of all files.
-    pub(super) fn all(&self) -> Vec<(String, Arc<Shared>)> {
-        let programs = self.programs();
-        programs.iter().map(|(file, (_, it))| (file.clone(), it.shared().clone())).collect()
+    pub(super) fn all(&self) -> Vec<(String, Arc<ProcessState>)> {
+        let processes = self.supervisors();
+        processes.iter().map(|(file, (_, it))| (file.clone(), it.shared().clone())).collect()
     }
 
     /// The file and state of the plugin whose process group contains `pid`.
-    pub(super) fn program_of(&self, pid: i32) -> Option<(String, Arc<Shared>)> {
+    pub(super) fn find_by_pid(&self, pid: i32) -> Option<(String, Arc<ProcessState>)> {
         let leader = getpgid(Some(Pid::from_raw(pid))).ok()?.as_raw();
-        self.all().into_iter().find(|(_, program)| program.leader() == leader)
+        self.all().into_iter().find(|(_, process)| process.leader() == leader)
     }
 
     /// Whether a file was rejected because another one holds this plugin ID.
-    pub(super) fn is_wanted(&self, no: &str) -> bool {
-        let mut refusals = self.all().into_iter().filter_map(|(_, program)| program.refusal());
-        refusals.any(|refusal| refusal.rival.is_some_and(|(wanted, _)| wanted == no))
+    pub(super) fn has_contender(&self, no: &str) -> bool {
+        let mut rejections = self.all().into_iter().filter_map(|(_, process)| process.rejection());
+        rejections.any(|rejection| rejection.conflict.is_some_and(|(id, _)| id == no))
     }
 
     /// Stops a plugin process. It is started again if its file still exists.
     pub(super) fn stop(&self, file: &str) -> bool {
-        self.programs().get(file).inspect(|(_, program)| program.stop()).is_some()
+        self.supervisors().get(file).inspect(|(_, process)| process.stop()).is_some()
     }
 
     /// Stops a plugin and removes its file. A missing file is not an error.
-    pub(super) fn remove(&self, folder: &Path, file: &str) -> io::Result<()> {
+    pub(super) fn remove(&self, dir: &Path, file: &str) -> io::Result<()> {
         // The name may come from the plugin, so prevent path traversal.
         if !is_plugin(file) {
             return Ok(());
         }
-        let removed = fs::remove_file(folder.join(file));
-        if let Some((_, program)) = self.programs().get(file) {
-            program.stop();
+        let removed = fs::remove_file(dir.join(file));
+        if let Some((_, process)) = self.supervisors().get(file) {
+            process.stop();
         }
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -95,9 +95,9 @@ impl Folder {
     /// Stops all plugins concurrently.
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
-        let programs = std::mem::take(&mut *self.programs());
-        programs.values().for_each(|(_, program)| program.stop());
-        programs.into_values().for_each(|(_, program)| program.wait());
+        let processes = std::mem::take(&mut *self.supervisors());
+        processes.values().for_each(|(_, process)| process.stop());
+        processes.into_values().for_each(|(_, process)| process.wait());
     }
 }
 
@@ -107,10 +107,10 @@ pub(super) fn is_plugin(file: &str) -> bool {
 }
 
 /// Lists the plugin files.
-fn look(folder: &Path) -> io::Result<BTreeMap<String, Stamp>> {
+fn scan(dir: &Path) -> io::Result<BTreeMap<String, FileStamp>> {
     use std::os::unix::fs::MetadataExt as _;
     let mut files = BTreeMap::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let Some(name) =
             entry.file_name().to_str().filter(|name| is_plugin(name)).map(str::to_owned)
@@ -129,85 +129,87 @@ fn look(folder: &Path) -> io::Result<BTreeMap<String, Stamp>> {
 
 /// Keeps the processes in sync with the files until shutdown.
 pub(super) fn watch(plugins: &Plugins) {
-    let (settings, own) = (&plugins.0.settings, &plugins.0.folder);
+    let (settings, own) = (&plugins.0.settings, &plugins.0.directory);
     let mut socket = settings.socket.as_ref().and_then(|path| open(plugins, path));
     let mut next_try = Instant::now();
-    let (mut before, mut told) = (BTreeMap::new(), String::new());
+    let (mut before, mut last_error) = (BTreeMap::new(), String::new());
     while !own.is_closed.load(Ordering::Relaxed) {
-        match look(&settings.folder) {
+        match scan(&settings.dir) {
             Ok(files) => {
                 if !files.is_empty() && socket.is_none() && next_try <= Instant::now() {
-                    next_try = Instant::now() + OPEN_AGAIN;
+                    next_try = Instant::now() + BIND_RETRY_INTERVAL;
                     socket = open_any(plugins);
                 }
                 if let Some(socket) = &socket {
-                    adjust(plugins, socket, &files, &before);
+                    reconcile(plugins, socket, &files, &before);
                 }
                 before = files;
             }
-            Err(error) if error.to_string() != told => {
-                told = error.to_string();
+            Err(error) if error.to_string() != last_error => {
+                last_error = error.to_string();
                 tracing::error!(%error, "failed to read plugin directory");
             }
             Err(_) => {}
         }
-        thread::sleep(LOOK);
+        thread::sleep(SCAN_INTERVAL);
     }
 }
 
 /// Stops plugins whose files were removed or changed, and starts those whose files are stable.
-fn adjust(
+fn reconcile(
     plugins: &Plugins,
     socket: &Path,
-    files: &BTreeMap<String, Stamp>,
-    before: &BTreeMap<String, Stamp>,
+    files: &BTreeMap<String, FileStamp>,
+    before: &BTreeMap<String, FileStamp>,
 ) {
-    let mut programs = plugins.0.folder.programs();
-    for (file, (stamp, program)) in programs.iter() {
+    let mut processes = plugins.0.directory.supervisors();
+    for (file, (stamp, process)) in processes.iter() {
         if files.get(file) != Some(stamp) {
-            program.stop();
+            process.stop();
         }
     }
-    let before_count = programs.len();
-    programs.retain(|_, (_, program)| !program.is_over());
-    let has_gone = programs.len() < before_count;
+    let before_count = processes.len();
+    processes.retain(|_, (_, process)| !process.is_finished());
+    let has_gone = processes.len() < before_count;
     for (file, stamp) in files {
         // `close` sets the flag before taking this lock, so no process can be missed.
         let may_start =
-            !programs.contains_key(file) && !plugins.0.folder.is_closed.load(Ordering::Relaxed);
+            !processes.contains_key(file) && !plugins.0.directory.is_closed.load(Ordering::Relaxed);
         if !may_start || before.get(file) != Some(stamp) {
             continue;
         }
-        let place = Place {
-            folder: plugins.0.settings.folder.clone(),
+        let spec = LaunchSpec {
+            dir: plugins.0.settings.dir.clone(),
             file: file.clone(),
             socket: socket.to_owned(),
-            sandbox: plugins.0.settings.folder.join("plugindata"),
+            sandbox: plugins.0.settings.dir.join("plugindata"),
         };
         let (stopped, named) = ((plugins.clone(), file.clone()), (plugins.clone(), file.clone()));
-        let ask_to_stop = move || stopped.0.stop_file(&stopped.1);
+        let request_stop = move || stopped.0.stop_file(&stopped.1);
         let name = move || named.0.name_of(&named.1);
-        match Program::start(place, ask_to_stop, name) {
-            Ok(program) => {
+        match Supervisor::start(spec, request_stop, name) {
+            Ok(process) => {
                 tracing::info!(plugin = file, "plugin started");
-                programs.insert(file.clone(), (*stamp, program));
+                processes.insert(file.clone(), (*stamp, process));
             }
-            Err(error) => tracing::error!(plugin = file, %error, "failed to spawn plugin supervisor thread"),
+            Err(error) => {
+                tracing::error!(plugin = file, %error, "failed to spawn plugin supervisor thread")
+            }
         }
     }
-    drop(programs);
+    drop(processes);
     if has_gone {
-        plugins.0.server.changed();
+        plugins.0.handler.changed();
     }
 }
 
 /// Opens the default socket or, if another server has it, one in the plugin directory.
 fn open_any(plugins: &Plugins) -> Option<PathBuf> {
     let settings = &plugins.0.settings;
-    let usual = settings.default_socket.as_ref();
-    usual
+    let default = settings.default_socket.as_ref();
+    default
         .and_then(|path| open(plugins, path))
-        .or_else(|| open(plugins, &settings.folder.join("server.sock")))
+        .or_else(|| open(plugins, &settings.dir.join("server.sock")))
 }
 
 fn open(plugins: &Plugins, path: &Path) -> Option<PathBuf> {
@@ -233,35 +235,35 @@ fn open(plugins: &Plugins, path: &Path) -> Option<PathBuf> {
 /// Downloads the configured plugins that are missing.
 pub(super) fn install(settings: &Settings) {
     for url in &settings.install {
-        let (os, arch) = (std::env::consts::OS, go_name(std::env::consts::ARCH));
+        let (os, arch) = (std::env::consts::OS, go_arch(std::env::consts::ARCH));
         let url = url.replace("${os}", os).replace("${arch}", arch);
         let path = url.split(['?', '#']).next().unwrap_or_default();
         let Some(file) = path.rsplit('/').next().filter(|file| is_plugin(file)) else {
             tracing::warn!("skipping plugin.install URL whose file name does not end in .wkp");
             continue;
         };
-        if settings.folder.join(file).exists() {
+        if settings.dir.join(file).exists() {
             continue;
         }
-        for n in 1..=FETCH_TRIES {
-            match fetch(&url, &settings.folder, file) {
+        for n in 1..=FETCH_ATTEMPTS {
+            match fetch(&url, &settings.dir, file) {
                 Ok(()) => {
                     tracing::info!(plugin = file, "plugin installed");
                     break;
                 }
                 Err(error) => {
                     // The temporary file may not exist.
-                    let _ = fs::remove_file(draft_of(&settings.folder, file));
+                    let _ = fs::remove_file(temp_path_of(&settings.dir, file));
                     tracing::warn!(plugin = file, attempt = n, error = %format_args!("{error:#}"), "plugin download failed");
                 }
             }
-            thread::sleep(FETCH_PAUSE);
+            thread::sleep(FETCH_RETRY_INTERVAL);
         }
     }
 }
 
 /// Go's name for a CPU architecture.
-fn go_name(arch: &str) -> &str {
+fn go_arch(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -270,20 +272,21 @@ fn go_name(arch: &str) -> &str {
 }
 
 /// The temporary path of a download.
-fn draft_of(folder: &Path, file: &str) -> PathBuf {
-    folder.join(format!(".{file}"))
+fn temp_path_of(dir: &Path, file: &str) -> PathBuf {
+    dir.join(format!(".{file}"))
 }
 
 /// Downloads a file and renames it into place when complete.
-fn fetch(url: &str, folder: &Path, file: &str) -> anyhow::Result<()> {
-    let agent = trust::agent(trust::system(), FETCH_MAX);
-    let mut answer = agent.get(url).call().map_err(|error| anyhow::anyhow!(trust::told(&error)))?;
-    anyhow::ensure!(answer.status() == 200, "status {}", answer.status().as_u16());
-    let draft = draft_of(folder, file);
-    let mut out = fs::File::create(&draft)?;
-    let mut from = answer.body_mut().as_reader().take(FETCH_SIZE_MAX + 1);
+fn fetch(url: &str, dir: &Path, file: &str) -> anyhow::Result<()> {
+    let agent = trust::agent(trust::system(), FETCH_TIMEOUT);
+    let mut response =
+        agent.get(url).call().map_err(|error| anyhow::anyhow!(trust::redact_error(&error)))?;
+    anyhow::ensure!(response.status() == 200, "status {}", response.status().as_u16());
+    let temp_path = temp_path_of(dir, file);
+    let mut out = fs::File::create(&temp_path)?;
+    let mut from = response.body_mut().as_reader().take(FETCH_SIZE_MAX + 1);
     let size = io::copy(&mut from, &mut out)?;
     anyhow::ensure!(size <= FETCH_SIZE_MAX, "the file exceeds {FETCH_SIZE_MAX} bytes");
     drop(out);
-    Ok(fs::rename(&draft, folder.join(file))?)
+    Ok(fs::rename(&temp_path, dir.join(file))?)
 }

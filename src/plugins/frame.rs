@@ -21,7 +21,7 @@ pub enum Status {
     /// The body contains the error message.
     Failed,
     /// The path has no handler.
-    Unknown,
+    NotFound,
 }
 
 impl From<Status> for u8 {
@@ -29,7 +29,7 @@ impl From<Status> for u8 {
         match status {
             Status::Done => 0,
             Status::Failed => 1,
-            Status::Unknown => 2,
+            Status::NotFound => 2,
         }
     }
 }
@@ -38,7 +38,7 @@ impl From<u8> for Status {
     fn from(status: u8) -> Self {
         match status {
             0 => Self::Done,
-            2 => Self::Unknown,
+            2 => Self::NotFound,
             _ => Self::Failed,
         }
     }
@@ -132,9 +132,9 @@ impl Frame {
     fn parse(kind: u8, mut body: Body) -> Option<Self> {
         Some(match kind {
             Self::CONNECT => {
-                let (id, no) = (body.u64()?, body.text()?);
+                let (id, no) = (body.u64()?, body.string()?);
                 // Skip the token and body, which no plugin uses.
-                body.text()?;
+                body.string()?;
                 body.content()?;
                 Self::Connect { id, no }
             }
@@ -145,7 +145,7 @@ impl Frame {
                 Self::Connack { id }
             }
             Self::REQUEST => {
-                Self::Request { id: body.u64()?, path: body.text()?, body: body.content()? }
+                Self::Request { id: body.u64()?, path: body.string()?, body: body.content()? }
             }
             Self::RESPONSE => {
                 let (id, status) = (body.u64()?, body.u8()?.into());
@@ -178,8 +178,8 @@ impl Frame {
         match self {
             Self::Connect { id, no } => put(Self::CONNECT, &|out| {
                 out.put_u64_le(*id);
-                put_text(out, no);
-                put_text(out, "");
+                put_string(out, no);
+                put_string(out, "");
                 put_content(out, &[]);
             }),
             Self::Connack { id } => put(Self::CONNACK, &|out| {
@@ -189,7 +189,7 @@ impl Frame {
             }),
             Self::Request { id, path, body } => put(Self::REQUEST, &|out| {
                 out.put_u64_le(*id);
-                put_text(out, path);
+                put_string(out, path);
                 put_content(out, body);
             }),
             Self::Response { id, status, body } => put(Self::RESPONSE, &|out| {
@@ -230,7 +230,7 @@ impl Body {
         (size <= self.0.len()).then(|| self.0.split_to(size))
     }
 
-    fn text(&mut self) -> Option<String> {
+    fn string(&mut self) -> Option<String> {
         let size = self.0.try_get_u16_le().ok()?;
         String::from_utf8(self.take(size.into())?.into()).ok()
     }
@@ -242,7 +242,7 @@ impl Body {
 }
 
 /// Truncates to the length limit, which paths and plugin IDs never reach.
-fn put_text(out: &mut Vec<u8>, text: &str) {
+fn put_string(out: &mut Vec<u8>, text: &str) {
     let text = text.get(..text.floor_char_boundary(u16::MAX.into())).unwrap_or_default();
     out.put_u16_le(u16::try_from(text.len()).unwrap_or(0));
     out.extend_from_slice(text.as_bytes());
@@ -271,7 +271,7 @@ mod tests {
 
     /// The bytes that v2.2.5's plugins read and write.
     #[test]
-    fn frames_are_those_of_v2s_plugins() {
+    fn encoding_matches_v2() {
         let no = || "wk.plugin.x".to_owned();
         let info = hex(
             "0a0b776b2e706c7567696e2e781205782e776b701a0453656e641a05526f7574652205302e302e312801",
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_ends_the_connection() {
+    fn rejects_invalid_frames() {
         assert!(matches!(read(b"GET / HTTP/1.1\r\n"), Err(FrameError::Magic)));
         assert!(matches!(read(b"WUKONG\x07\0\0\0\0"), Err(FrameError::Type(7))));
         assert!(matches!(read(b"WUKONG\x03\xff\0\0\0"), Err(FrameError::TooLarge(_))));

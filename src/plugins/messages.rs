@@ -47,7 +47,7 @@ pub struct Field {
 
 /// The response to a registration.
 #[derive(Clone, PartialEq, Message)]
-pub struct Started {
+pub struct StartResponse {
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
     #[prost(bool, tag = "2")]
@@ -159,7 +159,7 @@ pub struct SendResp {
 
 /// A stored message.
 #[derive(Clone, PartialEq, Message)]
-pub struct Stored {
+pub struct StoredMessage {
     #[prost(int64, tag = "1")]
     pub message_id: i64,
     #[prost(uint64, tag = "2")]
@@ -186,7 +186,7 @@ pub struct Stored {
 #[derive(Clone, PartialEq, Message)]
 pub struct MessageBatch {
     #[prost(message, repeated, tag = "1")]
-    pub messages: Vec<Stored>,
+    pub messages: Vec<StoredMessage>,
 }
 
 /// A message for a user bound to the plugin.
@@ -217,7 +217,7 @@ pub struct ChannelMessages {
     #[prost(uint32, tag = "4")]
     pub limit: u32,
     #[prost(message, repeated, tag = "5")]
-    pub messages: Vec<Stored>,
+    pub messages: Vec<StoredMessage>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -361,7 +361,7 @@ mod tests {
 
     /// The expected bytes use the field numbers of v2.2.5's SDK.
     #[test]
-    fn messages_have_the_numbers_of_v2s_plugins() {
+    fn field_numbers_match_v2() {
         let info = PluginInfo {
             no: "wk.plugin.x".to_owned(),
             name: "x.wkp".to_owned(),
@@ -375,7 +375,8 @@ mod tests {
         assert_eq!(info.encode_to_vec(), bytes);
         assert_eq!(PluginInfo::decode(bytes.as_slice()).unwrap(), info);
         let sandbox = "/d/plugins/plugindata/wk.plugin.x".to_owned();
-        let started = Started { node_id: 1, success: true, sandbox, ..Started::default() };
+        let started =
+            StartResponse { node_id: 1, success: true, sandbox, ..StartResponse::default() };
         let bytes = b"\x08\x01\x10\x01\x22\x21/d/plugins/plugindata/wk.plugin.x";
         assert_eq!(started.encode_to_vec(), bytes);
     }

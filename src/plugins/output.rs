@@ -71,14 +71,14 @@ impl Output {
     }
 
     /// Reads a stream until EOF. `plugin` supplies the name for the log.
-    pub(super) fn follow(
+    pub(super) fn capture(
         &self,
         stream: &'static str,
         from: impl Read,
         plugin: impl Fn() -> String,
     ) {
         let mut from = BufReader::new(from);
-        let (mut second, mut told) = (Instant::now(), 0_u32);
+        let (mut second, mut line_count) = (Instant::now(), 0_u32);
         loop {
             let mut line = Vec::new();
             match from.by_ref().take(LINE_SIZE_MAX).read_until(b'\n', &mut line) {
@@ -87,14 +87,18 @@ impl Output {
             }
             let text = String::from_utf8_lossy(&line).trim_end().to_owned();
             if second.elapsed().as_secs() > 0 {
-                if told > RATE_MAX {
-                    let more = told - RATE_MAX;
-                    tracing::warn!(plugin = plugin(), count = more, "plugin output rate limited; lines not logged");
+                if line_count > RATE_MAX {
+                    let more = line_count - RATE_MAX;
+                    tracing::warn!(
+                        plugin = plugin(),
+                        count = more,
+                        "plugin output rate limited; lines not logged"
+                    );
                 }
-                (second, told) = (Instant::now(), 0);
+                (second, line_count) = (Instant::now(), 0);
             }
-            told = told.saturating_add(1);
-            if told <= RATE_MAX {
+            line_count = line_count.saturating_add(1);
+            if line_count <= RATE_MAX {
                 tracing::info!(plugin = plugin(), line = %text, "plugin output");
             }
             self.push(stream, text);
@@ -107,12 +111,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_lines_are_kept_whatever_a_plugin_writes() {
+    fn retains_recent_lines_of_arbitrary_output() {
         let output = Output::default();
         let mut text = "a\n".repeat(LINES_MAX).into_bytes();
         text.extend_from_slice(b"\xff\r\n");
         text.extend(vec![b'x'; 5_000]);
-        output.follow("stdout", text.as_slice(), String::new);
+        output.capture("stdout", text.as_slice(), String::new);
         let lines = output.last(3);
         let texts: Vec<usize> = lines.iter().map(|line| line.text.len()).collect();
         assert_eq!(texts, ["\u{fffd}".len(), 4_096, 904]);

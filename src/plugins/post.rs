@@ -14,46 +14,46 @@ use std::{
 };
 
 use super::{
-    AskError, Plugins,
+    Plugins, RpcError,
     frame::Frame,
-    mailbox::{Letter, Letters, Mailbox},
+    mailbox::{DiskQueue, Record, RecordBatch},
     now_ms,
 };
 
 /// Maximum bytes per queue; beyond it the oldest records are evicted.
-const WAITING_SIZE_MAX: u64 = 1 << 30;
+const QUEUE_SIZE_MAX: u64 = 1 << 30;
 /// Maximum messages and bytes per batch.
 const BATCH_COUNT_MAX: usize = 100;
 const BATCH_SIZE_MAX: u64 = 1 << 20;
 /// Timeout for a plugin to acknowledge a batch.
-const TAKE_MAX: Duration = Duration::from_secs(60);
+const ACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// A plugin may acknowledge messages before processing them. If it exits within this time, they are
 /// redelivered.
 const LINGER: Duration = Duration::from_secs(10);
 /// Older messages for bound users are dropped, since the sender no longer expects a reply.
-const ANSWER_AGE_MAX_MS: i64 = 60_000;
+const RECEIVED_AGE_MAX_MS: i64 = 60_000;
 /// A message is skipped after crashing its plugin this many times.
-const DEATHS_MAX: u32 = 5;
+const CRASHES_MAX: u32 = 5;
 /// Delay before retrying a busy plugin or a failed disk write.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Write attempts, unless the disk is full. The queue is then marked broken so that it does not
 /// block others.
-const TRIES_MAX: u32 = 5;
+const ATTEMPTS_MAX: u32 = 5;
 /// Interval between log lines about a broken queue.
-const TELL_AGAIN: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The frame message type for a bound user's message.
 const RECEIVE: u32 = 3;
 
 /// The kinds of queued messages. Bodies are encoded in the plugin protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum QueueKind {
     /// Stored messages, each a batch of one; concatenated batches form a valid batch.
     Stored,
     /// Messages for offline users bound to the plugin.
     Received,
 }
 
-impl Kind {
+impl QueueKind {
     const ALL: [Self; 2] = [Self::Stored, Self::Received];
 
     /// The plugin method that subscribes to this kind.
@@ -64,7 +64,7 @@ impl Kind {
         }
     }
 
-    fn folder(self) -> &'static str {
+    fn dir_name(self) -> &'static str {
         match self {
             Self::Stored => "stored",
             Self::Received => "received",
@@ -74,116 +74,123 @@ impl Kind {
 
 /// Plugin delivery and request counters since startup.
 #[derive(Debug, Default)]
-pub struct Figures {
+pub struct PluginCounters {
     /// Messages delivered to plugins.
-    pub told: AtomicU64,
+    pub delivered: AtomicU64,
     /// Messages dropped because of overflow, age or repeated plugin crashes.
-    pub missed: AtomicU64,
+    pub dropped: AtomicU64,
     /// Bytes currently queued.
-    pub waiting: Arc<AtomicU64>,
+    pub backlog_size: Arc<AtomicU64>,
     /// Requests from plugins, and those rejected by the in-flight limit.
-    pub calls: AtomicU64,
-    pub calls_refused: AtomicU64,
+    pub requests: AtomicU64,
+    pub requests_rejected: AtomicU64,
 }
 
 /// All plugin queues of a node. Cheap to clone.
 #[derive(Clone)]
-pub struct Post {
+pub struct PluginDelivery {
     plugins: Plugins,
-    mailboxes: Arc<Mutex<Mailboxes>>,
+    queues: Arc<Mutex<Queues>>,
     /// The queues that fail to append, and when each was last logged.
-    broken: Arc<Mutex<BTreeMap<(Kind, String), Instant>>>,
+    broken: Arc<Mutex<BTreeMap<(QueueKind, String), Instant>>>,
 }
 
 /// By kind and plugin.
-type Mailboxes = BTreeMap<(Kind, String), Arc<Mailbox>>;
+type Queues = BTreeMap<(QueueKind, String), Arc<DiskQueue>>;
 
-impl Post {
+impl PluginDelivery {
     /// Deletes the queues of unknown plugins. The others are opened lazily.
     pub fn new(plugins: &Plugins) -> Self {
-        if let Err(error) = sweep(plugins) {
+        if let Err(error) = remove_orphaned_queues(plugins) {
             tracing::warn!(%error, "failed to remove queues of uninstalled plugins");
         }
-        Self { plugins: plugins.clone(), mailboxes: Arc::default(), broken: Arc::default() }
+        Self { plugins: plugins.clone(), queues: Arc::default(), broken: Arc::default() }
     }
 
-    fn mailboxes(&self) -> MutexGuard<'_, Mailboxes> {
-        self.mailboxes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn queues(&self) -> MutexGuard<'_, Queues> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens, wakes or deletes queues after a plugin change.
-    pub fn follow(&self) {
-        for kind in Kind::ALL {
+    pub fn refresh(&self) {
+        for kind in QueueKind::ALL {
             for no in self.plugins.expected(kind.method()) {
-                if let Err(error) = self.mailbox(kind, &no) {
+                if let Err(error) = self.open_queue(kind, &no) {
                     tracing::error!(plugin = no, %error, "failed to open plugin queue");
                 }
             }
         }
-        self.mailboxes().retain(|(_, no), mailbox| {
-            let is_known = self.plugins.is_there(no).is_some();
+        self.queues().retain(|(_, no), queue| {
+            let is_known = self.plugins.is_connected(no).is_some();
             if is_known {
-                mailbox.knock();
+                queue.notify();
             } else {
-                mailbox.end();
+                queue.destroy();
             }
             is_known
         });
     }
 
-    fn mailbox(&self, kind: Kind, no: &str) -> io::Result<Arc<Mailbox>> {
-        let mut mailboxes = self.mailboxes();
-        if let Some(mailbox) = mailboxes.get(&(kind, no.to_owned())) {
-            return Ok(mailbox.clone());
+    fn open_queue(&self, kind: QueueKind, no: &str) -> io::Result<Arc<DiskQueue>> {
+        let mut queues = self.queues();
+        if let Some(queue) = queues.get(&(kind, no.to_owned())) {
+            return Ok(queue.clone());
         }
-        let folder = folder_of(&self.plugins, kind).join(no);
-        let waiting = self.plugins.figures().waiting.clone();
-        let mailbox = Arc::new(Mailbox::open(folder, WAITING_SIZE_MAX, waiting)?);
-        let mut courier = Courier {
+        let dir = queue_dir(&self.plugins, kind).join(no);
+        let waiting = self.plugins.metrics().backlog_size.clone();
+        let queue = Arc::new(DiskQueue::open(dir, QUEUE_SIZE_MAX, waiting)?);
+        let mut worker = DeliveryWorker {
             plugins: self.plugins.clone(),
             no: no.to_owned(),
             kind,
-            mailbox: mailbox.clone(),
-            visit: None,
-            deaths: 0,
-            suspect: 0,
+            queue: queue.clone(),
+            connected_since: None,
+            crashes: 0,
+            suspect_end: 0,
         };
         thread::Builder::new()
             .name("plugin-post".into())
             .stack_size(256 << 10)
-            .spawn(move || courier.run())?;
-        mailboxes.insert((kind, no.to_owned()), mailbox.clone());
-        Ok(mailbox)
+            .spawn(move || worker.run())?;
+        queues.insert((kind, no.to_owned()), queue.clone());
+        Ok(queue)
     }
 
     /// Enqueues messages for a plugin. Returns once they are durable or the queue is marked broken.
-    pub fn keep(&self, kind: Kind, no: &str, bodies: &[Vec<u8>]) {
+    pub fn enqueue(&self, kind: QueueKind, no: &str, bodies: &[Vec<u8>]) {
         let name = (kind, no.to_owned());
-        let missed = &self.plugins.figures().missed;
-        let mut tries = 0;
+        let missed = &self.plugins.metrics().dropped;
+        let mut attempts = 0;
         loop {
-            let kept = self.mailbox(kind, no).and_then(|mailbox| mailbox.add(now_ms(), bodies));
-            tries += 1;
-            match kept {
-                Ok(gone) => {
+            let appended =
+                self.open_queue(kind, no).and_then(|queue| queue.append(now_ms(), bodies));
+            attempts += 1;
+            match appended {
+                Ok(evicted) => {
                     if self.broken().remove(&name).is_some() {
                         tracing::info!(plugin = no, "plugin queue recovered");
                     }
-                    if gone > 0 {
-                        missed.fetch_add(gone, Ordering::Relaxed);
-                        tracing::error!(plugin = no, count = gone, "plugin queue full; dropped oldest messages");
+                    if evicted > 0 {
+                        missed.fetch_add(evicted, Ordering::Relaxed);
+                        tracing::error!(
+                            plugin = no,
+                            count = evicted,
+                            "plugin queue full; dropped oldest messages"
+                        );
                     }
                     return;
                 }
-                Err(error) if may_pass(error.kind(), tries, self.broken().contains_key(&name)) => {
+                Err(error)
+                    if should_retry(error.kind(), attempts, self.broken().contains_key(&name)) =>
+                {
                     tracing::error!(plugin = no, %error, "failed to enqueue plugin messages; retrying");
-                    thread::sleep(AGAIN);
+                    thread::sleep(RETRY_INTERVAL);
                 }
                 Err(error) => {
                     missed
                         .fetch_add(bodies.len().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
                     let (mut broken, now) = (self.broken(), Instant::now());
-                    if broken.get(&name).is_none_or(|told| now - *told >= TELL_AGAIN) {
+                    if broken.get(&name).is_none_or(|reported| now - *reported >= LOG_INTERVAL) {
                         broken.insert(name, now);
                         tracing::error!(plugin = no, %error, "plugin queue is broken; dropping messages");
                     }
@@ -193,28 +200,28 @@ impl Post {
         }
     }
 
-    fn broken(&self) -> MutexGuard<'_, BTreeMap<(Kind, String), Instant>> {
+    fn broken(&self) -> MutexGuard<'_, BTreeMap<(QueueKind, String), Instant>> {
         self.broken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Whether to retry a failed append. A full disk is retried until space is freed; a broken queue
 /// must not block others.
-fn may_pass(error: io::ErrorKind, tries: u32, is_broken: bool) -> bool {
+fn should_retry(error: io::ErrorKind, attempts: u32, is_broken: bool) -> bool {
     let is_full = matches!(error, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-    is_full || (tries < TRIES_MAX && !is_broken)
+    is_full || (attempts < ATTEMPTS_MAX && !is_broken)
 }
 
-fn folder_of(plugins: &Plugins, kind: Kind) -> PathBuf {
-    plugins.0.settings.folder.join("waiting").join(kind.folder())
+fn queue_dir(plugins: &Plugins, kind: QueueKind) -> PathBuf {
+    plugins.0.settings.dir.join("waiting").join(kind.dir_name())
 }
 
-fn sweep(plugins: &Plugins) -> io::Result<()> {
-    for folder in Kind::ALL.map(|kind| folder_of(plugins, kind)).iter().filter(|it| it.exists()) {
-        for entry in fs::read_dir(folder)? {
+fn remove_orphaned_queues(plugins: &Plugins) -> io::Result<()> {
+    for dir in QueueKind::ALL.map(|kind| queue_dir(plugins, kind)).iter().filter(|it| it.exists()) {
+        for entry in fs::read_dir(dir)? {
             let entry = entry?;
             let is_known =
-                entry.file_name().to_str().is_some_and(|no| plugins.is_there(no).is_some());
+                entry.file_name().to_str().is_some_and(|no| plugins.is_connected(no).is_some());
             if !is_known {
                 fs::remove_dir_all(entry.path())?;
             }
@@ -224,24 +231,24 @@ fn sweep(plugins: &Plugins) -> io::Result<()> {
 }
 
 /// Delivers one queue to its plugin.
-struct Courier {
+struct DeliveryWorker {
     plugins: Plugins,
     no: String,
-    kind: Kind,
-    mailbox: Arc<Mailbox>,
+    kind: QueueKind,
+    queue: Arc<DiskQueue>,
     /// The start time of the current connection, to detect a reconnect.
-    visit: Option<Instant>,
+    connected_since: Option<Instant>,
     /// The number of crashes during delivery, and the end offset of the records involved.
-    deaths: u32,
-    suspect: u64,
+    crashes: u32,
+    suspect_end: u64,
 }
 
-impl Courier {
+impl DeliveryWorker {
     fn run(&mut self) {
         loop {
-            let seen = self.mailbox.news();
-            if let Some(until) = self.go_on()
-                && !self.mailbox.wait(seen, until)
+            let seen = self.queue.version();
+            if let Some(deadline) = self.deliver_next()
+                && !self.queue.wait(seen, deadline)
             {
                 return;
             }
@@ -249,71 +256,78 @@ impl Courier {
     }
 
     /// Delivers the next batch. `Some` means wait for a queue change or the optional deadline.
-    fn go_on(&mut self) -> Option<Option<Instant>> {
-        let Some(since) = self.plugins.there_since(&self.no) else {
+    fn deliver_next(&mut self) -> Option<Option<Instant>> {
+        let Some(since) = self.plugins.connected_since(&self.no) else {
             return Some(None);
         };
-        if self.visit != Some(since) {
-            self.visit = Some(since);
-            let missed = self.mailbox.rewind();
+        if self.connected_since != Some(since) {
+            self.connected_since = Some(since);
+            let missed = self.queue.rewind();
             if missed > 0 {
-                self.plugins.figures().missed.fetch_add(missed, Ordering::Relaxed);
-                tracing::error!(plugin = self.no, count = missed, "plugin crashed repeatedly after acknowledging messages; skipping them");
+                self.plugins.metrics().dropped.fetch_add(missed, Ordering::Relaxed);
+                tracing::error!(
+                    plugin = self.no,
+                    count = missed,
+                    "plugin crashed repeatedly after acknowledging messages; skipping them"
+                );
             }
         }
         // After a crash, deliver singly to isolate the message that caused it.
-        let is_single = self.deaths > 0 || self.kind == Kind::Received;
+        let is_single = self.crashes > 0 || self.kind == QueueKind::Received;
         let count_max = if is_single { 1 } else { BATCH_COUNT_MAX };
-        let Letters { letters, end } = self.mailbox.read(count_max, BATCH_SIZE_MAX);
-        if letters.is_empty() {
+        let RecordBatch { records, end } = self.queue.read(count_max, BATCH_SIZE_MAX);
+        if records.is_empty() {
             // Skip any unreadable data.
-            self.mailbox.pass(end);
-            return Some(self.mailbox.settle());
+            self.queue.skip_to(end);
+            return Some(self.queue.commit_expired());
         }
-        let count = u64::try_from(letters.len()).unwrap_or(0);
-        let (told, linger) = match self.kind {
-            Kind::Stored => (self.tell_stored(letters), LINGER),
-            Kind::Received => (self.tell_received(letters), Duration::ZERO),
+        let count = u64::try_from(records.len()).unwrap_or(0);
+        let (reported, linger) = match self.kind {
+            QueueKind::Stored => (self.deliver_stored(records), LINGER),
+            QueueKind::Received => (self.deliver_received(records), Duration::ZERO),
         };
-        let figures = self.plugins.figures();
-        match told {
-            Ok(is_told) => {
-                let figure = if is_told { &figures.told } else { &figures.missed };
-                figure.fetch_add(count, Ordering::Relaxed);
-                if end >= self.suspect {
-                    self.deaths = 0;
+        let metrics = self.plugins.metrics();
+        match reported {
+            Ok(is_delivered) => {
+                let counter = if is_delivered { &metrics.delivered } else { &metrics.dropped };
+                counter.fetch_add(count, Ordering::Relaxed);
+                if end >= self.suspect_end {
+                    self.crashes = 0;
                 }
-                self.mailbox.take(end, linger);
+                self.queue.acknowledge(end, linger);
                 None
             }
-            Err(AskError::Gone) if self.kind == Kind::Stored => {
-                self.suspect = self.suspect.max(end);
-                self.deaths += 1;
-                if is_single && self.deaths > DEATHS_MAX {
-                    tracing::error!(plugin = self.no, "plugin crashed repeatedly; skipping message");
-                    figures.missed.fetch_add(count, Ordering::Relaxed);
-                    self.deaths = 0;
-                    self.mailbox.take(end, Duration::ZERO);
+            Err(RpcError::Disconnected) if self.kind == QueueKind::Stored => {
+                self.suspect_end = self.suspect_end.max(end);
+                self.crashes += 1;
+                if is_single && self.crashes > CRASHES_MAX {
+                    tracing::error!(
+                        plugin = self.no,
+                        "plugin crashed repeatedly; skipping message"
+                    );
+                    metrics.dropped.fetch_add(count, Ordering::Relaxed);
+                    self.crashes = 0;
+                    self.queue.acknowledge(end, Duration::ZERO);
                 }
-                Some(Some(Instant::now() + AGAIN))
+                Some(Some(Instant::now() + RETRY_INTERVAL))
             }
-            Err(_) => Some(Some(Instant::now() + AGAIN)),
+            Err(_) => Some(Some(Instant::now() + RETRY_INTERVAL)),
         }
     }
 
-    fn tell_stored(&self, letters: Vec<Letter>) -> Result<bool, AskError> {
-        let body: Vec<u8> = letters.iter().flat_map(|letter| letter.body.iter().copied()).collect();
-        let (answer, answered) = flume::bounded(1);
-        let answer = Box::new(move |said| {
+    fn deliver_stored(&self, records: Vec<Record>) -> Result<bool, RpcError> {
+        let body: Vec<u8> = records.iter().flat_map(|record| record.body.iter().copied()).collect();
+        let (callback, response_rx) = flume::bounded(1);
+        let callback = Box::new(move |result| {
             // The receiver is waiting below.
-            let _ = answer.send(said);
+            let _ = callback.send(result);
         });
-        self.plugins.ask(&self.no, "/plugin/persist_after", body.into(), TAKE_MAX, answer);
-        match answered.recv().unwrap_or(Err(AskError::Gone)) {
-            Err(error @ (AskError::Gone | AskError::Busy)) => return Err(error),
+        self.plugins.request(&self.no, "/plugin/persist_after", body.into(), ACK_TIMEOUT, callback);
+        match response_rx.recv().unwrap_or(Err(RpcError::Disconnected)) {
+            Err(error @ (RpcError::Disconnected | RpcError::Busy)) => return Err(error),
             Err(error) => {
                 // The plugin received the batch, so it is not retried.
-                let count = letters.len();
+                let count = records.len();
                 tracing::warn!(plugin = self.no, count, %error, "plugin failed to process stored messages");
             }
             Ok(_) => {}
@@ -322,14 +336,20 @@ impl Courier {
     }
 
     /// Sends a one-way message, since v2 plugins do not respond. Returns `false` if it has expired.
-    fn tell_received(&self, letters: Vec<Letter>) -> Result<bool, AskError> {
-        let oldest = now_ms() - ANSWER_AGE_MAX_MS;
-        let Some(letter) = letters.into_iter().find(|letter| letter.unix_ms >= oldest) else {
+    fn deliver_received(&self, records: Vec<Record>) -> Result<bool, RpcError> {
+        let oldest = now_ms() - RECEIVED_AGE_MAX_MS;
+        let Some(record) = records.into_iter().find(|record| record.unix_ms >= oldest) else {
             return Ok(false);
         };
-        let link = self.plugins.state().links.get(&self.no).cloned().ok_or(AskError::Gone)?;
-        let is_sent = link.send(&Frame::Message { kind: RECEIVE, content: letter.body });
-        if is_sent { Ok(true) } else { Err(AskError::Busy) }
+        let link = self
+            .plugins
+            .state()
+            .connections
+            .get(&self.no)
+            .cloned()
+            .ok_or(RpcError::Disconnected)?;
+        let is_sent = link.send(&Frame::Message { kind: RECEIVE, content: record.body });
+        if is_sent { Ok(true) } else { Err(RpcError::Busy) }
     }
 }
 
@@ -337,49 +357,50 @@ impl Courier {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::plugins::{Call, Server, Settings};
+    use crate::plugins::{Handler, HostRequest, Settings};
 
-    struct Nobody;
+    struct NoopHandler;
 
-    impl Server for Nobody {
-        fn serve(&self, _: Call) {}
+    impl Handler for NoopHandler {
+        fn serve(&self, _: HostRequest) {}
         fn changed(&self) {}
     }
 
     #[test]
-    fn only_a_full_disk_is_waited_for_again_and_again() {
+    fn only_full_disk_is_retried_indefinitely() {
         use io::ErrorKind::{NotADirectory, QuotaExceeded, StorageFull};
         for full in [StorageFull, QuotaExceeded] {
-            assert!(may_pass(full, 1_000, true));
+            assert!(should_retry(full, 1_000, true));
         }
-        let tried: Vec<bool> = (1..=5).map(|tries| may_pass(NotADirectory, tries, false)).collect();
+        let tried: Vec<bool> =
+            (1..=5).map(|attempts| should_retry(NotADirectory, attempts, false)).collect();
         assert_eq!(tried, [true, true, true, true, false]);
-        assert!(!may_pass(NotADirectory, 1, true));
+        assert!(!should_retry(NotADirectory, 1, true));
     }
 
     #[test]
-    fn a_broken_mailbox_is_counted_and_serves_again() {
-        let folder = tempfile::tempdir().unwrap();
+    fn broken_queue_counts_drops_and_recovers() {
+        let dir = tempfile::tempdir().unwrap();
         let settings = Settings {
             node: 1,
-            folder: folder.path().to_owned(),
+            dir: dir.path().to_owned(),
             socket: None,
             default_socket: None,
             install: Vec::new(),
-            figures: Arc::default(),
+            metrics: Arc::default(),
         };
-        let plugins = Plugins::start(settings, Box::new(Nobody)).unwrap();
-        let post = Post::new(&plugins);
-        let place = folder_of(&plugins, Kind::Stored);
-        fs::create_dir_all(&place).unwrap();
-        fs::write(place.join("a"), "not a directory").unwrap();
-        let keep = || {
-            post.keep(Kind::Stored, "a", &[vec![1], vec![2]]);
-            plugins.figures().missed.load(Ordering::Relaxed)
+        let plugins = Plugins::start(settings, Box::new(NoopHandler)).unwrap();
+        let delivery = PluginDelivery::new(&plugins);
+        let path = queue_dir(&plugins, QueueKind::Stored);
+        fs::create_dir_all(&path).unwrap();
+        fs::write(path.join("a"), "not a directory").unwrap();
+        let enqueue = || {
+            delivery.enqueue(QueueKind::Stored, "a", &[vec![1], vec![2]]);
+            plugins.metrics().dropped.load(Ordering::Relaxed)
         };
-        assert_eq!([keep(), keep()], [2, 4]);
-        fs::remove_file(place.join("a")).unwrap();
-        assert_eq!(keep(), 4);
+        assert_eq!([enqueue(), enqueue()], [2, 4]);
+        fs::remove_file(path.join("a")).unwrap();
+        assert_eq!(enqueue(), 4);
         plugins.close();
     }
 }

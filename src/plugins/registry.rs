@@ -14,16 +14,16 @@ use serde_json::{Map, Value};
 use super::messages::{ConfigTemplate, PluginInfo};
 
 /// The placeholder for a secret. Submitting it leaves the secret unchanged.
-pub(super) const HIDDEN: &str = "******";
+pub(super) const REDACTED: &str = "******";
 /// Maximum registered plugins per node.
 const COUNT_MAX: usize = 256;
 /// Maximum length of a plugin ID, which is used as a directory name.
-const NO_SIZE_MAX: usize = 128;
+const ID_SIZE_MAX: usize = 128;
 
 /// A registered plugin.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Known {
+pub struct PluginRecord {
     /// The file that it was started from.
     pub name: String,
     pub version: String,
@@ -51,12 +51,12 @@ pub struct Setting {
 /// All registered plugins, by ID.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
-    pub known: BTreeMap<String, Known>,
+    pub records: BTreeMap<String, PluginRecord>,
 }
 
 /// The registry's file.
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(super) struct RegistryStore {
     path: PathBuf,
     writing: Mutex<()>,
 }
@@ -64,45 +64,48 @@ pub(super) struct Keeper {
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     #[error(
-        "a plugin ID must have 1 to {NO_SIZE_MAX} letters, digits, dots, - or _, and must not start with a dot"
+        "a plugin ID must have 1 to {ID_SIZE_MAX} letters, digits, dots, - or _, and must not start with a dot"
     )]
-    No,
+    InvalidId,
     #[error("this node has reached its limit of {COUNT_MAX} plugins: uninstall one")]
     TooMany,
     #[error("{0} has the same plugin ID: remove one of the two files")]
-    Taken(String),
+    DuplicateId(String),
     #[error("the plugin ID is now available; restarting the plugin")]
-    Late,
+    RestartRequired,
     #[error("{0} must be a {1}")]
-    Kind(String, String),
+    WrongType(String, String),
     #[error("unknown setting {0}")]
-    Unknown(String),
+    UnknownSetting(String),
     #[error("failed to save the plugin registry: {0}")]
     Io(#[from] io::Error),
 }
 
-impl Keeper {
+impl RegistryStore {
     /// Loads the registry; a missing file means an empty one.
-    pub(super) fn open(folder: &Path) -> io::Result<(Self, Registry)> {
-        let path = folder.join("plugins.json");
-        let known = match fs::read(&path) {
+    pub(super) fn open(dir: &Path) -> io::Result<(Self, Registry)> {
+        let path = dir.join("plugins.json");
+        let records = match fs::read(&path) {
             Ok(text) => serde_json::from_slice(&text)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(error),
         };
-        Ok((Self { path, writing: Mutex::new(()) }, Registry { known }))
+        Ok((Self { path, writing: Mutex::new(()) }, Registry { records }))
     }
 
     /// Atomically writes the records returned by `all`. The file contains secrets, so only its
     /// owner can read it.
-    pub(super) fn keep(&self, all: impl FnOnce() -> BTreeMap<String, Known>) -> io::Result<()> {
+    pub(super) fn save(
+        &self,
+        all: impl FnOnce() -> BTreeMap<String, PluginRecord>,
+    ) -> io::Result<()> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let draft = self.path.with_extension("new");
+        let temp_path = self.path.with_extension("new");
         let mut options = fs::OpenOptions::new();
-        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
+        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
         serde_json::to_writer_pretty(&file, &all())?;
         file.sync_all()?;
-        fs::rename(&draft, &self.path)
+        fs::rename(&temp_path, &self.path)
     }
 }
 
@@ -112,27 +115,27 @@ impl Registry {
         &mut self,
         info: &PluginInfo,
         now_ms: i64,
-    ) -> Result<&Known, RegistryError> {
+    ) -> Result<&PluginRecord, RegistryError> {
         let is_plain = |c: u8| c.is_ascii_alphanumeric() || b".-_".contains(&c);
         let no = &info.no;
         if no.is_empty()
-            || no.len() > NO_SIZE_MAX
+            || no.len() > ID_SIZE_MAX
             || no.starts_with('.')
             || !no.bytes().all(is_plain)
         {
-            return Err(RegistryError::No);
+            return Err(RegistryError::InvalidId);
         }
-        if self.known.len() >= COUNT_MAX && !self.known.contains_key(no) {
+        if self.records.len() >= COUNT_MAX && !self.records.contains_key(no) {
             return Err(RegistryError::TooMany);
         }
         // If the file belonged to another plugin ID, that plugin has been replaced.
-        for (_, other) in self.known.iter_mut().filter(|(other, _)| *other != no) {
+        for (_, other) in self.records.iter_mut().filter(|(other, _)| *other != no) {
             if other.name == info.name {
                 other.name.clear();
             }
         }
-        let known = self.known.entry(no.clone()).or_default();
-        let said = Known {
+        let known = self.records.entry(no.clone()).or_default();
+        let updated = PluginRecord {
             name: info.name.clone(),
             version: info.version.clone(),
             priority: info.priority,
@@ -140,14 +143,14 @@ impl Registry {
             fields: info.config_template.as_ref().map(fields_of).unwrap_or_default(),
             ..known.clone()
         };
-        if said != *known {
-            *known = said;
+        if updated != *known {
+            *known = updated;
             known.updated_ms = now_ms;
             if known.created_ms == 0 {
                 known.created_ms = now_ms;
             }
         }
-        self.known.get(no).ok_or(RegistryError::No)
+        self.records.get(no).ok_or(RegistryError::InvalidId)
     }
 
     /// Merges settings: omitted ones are kept and `null` removes one. Returns the resulting
@@ -158,20 +161,20 @@ impl Registry {
         config: Map<String, Value>,
         now_ms: i64,
     ) -> Result<Option<Map<String, Value>>, RegistryError> {
-        let Some(known) = self.known.get_mut(no) else {
+        let Some(known) = self.records.get_mut(no) else {
             return Ok(None);
         };
         let mut new = known.config.clone();
         for (name, value) in config {
             let setting = known.fields.iter().find(|setting| setting.name == name);
             let Some(setting) = setting else {
-                return Err(RegistryError::Unknown(name));
+                return Err(RegistryError::UnknownSetting(name));
             };
             if value.is_null() {
                 new.remove(&name);
-            } else if !setting.takes(&value) {
-                return Err(RegistryError::Kind(name, setting.kind.clone()));
-            } else if setting.kind != "secret" || value != HIDDEN {
+            } else if !setting.accepts(&value) {
+                return Err(RegistryError::WrongType(name, setting.kind.clone()));
+            } else if setting.kind != "secret" || value != REDACTED {
                 new.insert(name, value);
             }
         }
@@ -181,22 +184,22 @@ impl Registry {
     }
 }
 
-impl Known {
+impl PluginRecord {
     /// The settings with secrets redacted.
-    pub fn shown_config(&self) -> Map<String, Value> {
-        let mut shown = self.config.clone();
+    pub fn redacted_config(&self) -> Map<String, Value> {
+        let mut redacted = self.config.clone();
         for setting in self.fields.iter().filter(|setting| setting.kind == "secret") {
-            if let Some(value) = shown.get_mut(&setting.name) {
-                *value = HIDDEN.into();
+            if let Some(value) = redacted.get_mut(&setting.name) {
+                *value = REDACTED.into();
             }
         }
-        shown
+        redacted
     }
 }
 
 impl Setting {
     /// Whether a value has the declared type; v2.2.5's SDK stops parsing at a mismatch.
-    fn takes(&self, value: &Value) -> bool {
+    fn accepts(&self, value: &Value) -> bool {
         match self.kind.as_str() {
             "number" => value.is_number(),
             "bool" => value.is_boolean(),
@@ -242,31 +245,34 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_stays_over_restarts_and_new_versions() {
-        let folder = tempfile::tempdir().unwrap();
-        let (keeper, mut registry) = Keeper::open(folder.path()).unwrap();
+    fn settings_survive_restart_and_upgrade() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, mut registry) = RegistryStore::open(dir.path()).unwrap();
         registry.register(&info("wk.a"), 5).unwrap();
         let mut set = |value| registry.configure("wk.a", object(value), 6);
         set(json!({"url": "u", "count": 3, "key": "hush"})).unwrap();
         for bad in [json!({"count": "3"}), json!({"url": true}), json!({"other": 1})] {
             set(bad).unwrap_err();
         }
-        let left = set(json!({"url": null, "key": HIDDEN})).unwrap();
+        let left = set(json!({"url": null, "key": REDACTED})).unwrap();
         assert_eq!(left, Some(object(json!({"count": 3, "key": "hush"}))));
-        keeper.keep(|| registry.known.clone()).unwrap();
-        let (_, mut registry) = Keeper::open(folder.path()).unwrap();
+        store.save(|| registry.records.clone()).unwrap();
+        let (_, mut registry) = RegistryStore::open(dir.path()).unwrap();
         let newer = PluginInfo { version: "2".to_owned(), ..info("wk.a") };
         let known = registry.register(&newer, 7).unwrap();
         assert_eq!((known.created_ms, known.updated_ms, &*known.version), (5, 7, "2"));
-        assert_eq!(known.shown_config(), object(json!({"count": 3, "key": HIDDEN})));
+        assert_eq!(known.redacted_config(), object(json!({"count": 3, "key": REDACTED})));
         assert_eq!(registry.configure("wk.b", Map::new(), 7).unwrap(), None);
     }
 
     #[test]
-    fn a_number_names_a_folder_and_no_other() {
+    fn rejects_unsafe_plugin_ids() {
         let mut registry = Registry::default();
         for bad in ["", "..", ".a", "a/b", "a b", "é", &"a".repeat(129)] {
-            assert!(matches!(registry.register(&info(bad), 1), Err(RegistryError::No)), "{bad:?}");
+            assert!(
+                matches!(registry.register(&info(bad), 1), Err(RegistryError::InvalidId)),
+                "{bad:?}"
+            );
         }
     }
 }

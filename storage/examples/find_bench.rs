@@ -17,13 +17,13 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     effect::Outbox,
-    id::{ChannelId, LogId, ShardId, SlotId},
+    id::{ChannelId, LogId, RaftGroupId, ShardId},
     message::Message,
-    row::{Persist, Read, Row, Rows, Sought},
+    row::{MessageSelector, Persist, Read, Row, Rows},
 };
-use jindou_storage::{Completion, Outcome, StateLane, StateOptions, StateStorage, completions};
+use jindou_storage::{Completion, DiskState, Outcome, StateOptions, StateStorage, completions};
 
-const SLOT_COUNT: u64 = 64;
+const RAFT_GROUP_COUNT: u64 = 64;
 const PER_ENTRY: u64 = 5;
 const QUEUE_SIZE_MAX: usize = 8 << 20;
 const FIND_COUNT: usize = 2_000;
@@ -34,14 +34,14 @@ fn main() {
     let dir = args.get(2).map_or_else(std::env::temp_dir, PathBuf::from);
     let path = dir.join(format!("find_bench-{}", std::process::id()));
     let options = StateOptions::new(path.join("state"), path.join("install"));
-    let lane = StateLane::open(&options, Arc::new(|e| panic!("{e}")), Arc::new(|_| {})).unwrap();
+    let disk = DiskState::open(&options, Arc::new(|e| panic!("{e}")), Arc::new(|_| {})).unwrap();
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
 
     let (start, cpu_start, mut queued) = (Instant::now(), cpu_time(), 0);
     for entry in 0..count / PER_ENTRY {
         let persist = persist(entry);
         queued += Outbox::persist_size(&persist);
-        lane.persist(persist, &sender);
+        disk.persist(persist, &sender);
         while queued > QUEUE_SIZE_MAX {
             let Completion::Persisted { size } = receiver.recv().unwrap() else { panic!() };
             queued -= size;
@@ -57,19 +57,19 @@ fn main() {
         (cpu_time() - cpu_start).as_secs_f64() * 1e6 / count as f64
     );
 
-    for (what, sought) in [
-        ("id", (|number| Sought::Id(id_of(number))) as fn(u64) -> Sought),
-        ("client number", |number| Sought::Newest(client_number(number).into())),
-        ("client number that is not there", |n| Sought::Newest(client_number(!n).into())),
+    for (what, selectors) in [
+        ("id", (|number| MessageSelector::Id(id_of(number))) as fn(u64) -> MessageSelector),
+        ("client number", |number| MessageSelector::Newest(client_number(number).into())),
+        ("client number that is not there", |n| MessageSelector::Newest(client_number(!n).into())),
     ] {
         let mut times = Vec::new();
         let mut number = 1;
         for _ in 0..FIND_COUNT {
             number = client_digest(number) % (count / PER_ENTRY * PER_ENTRY);
-            let (slot, channel) = place(number / PER_ENTRY);
-            let read = Read::Find { channel, sought: vec![sought(number)] };
+            let (raft_group, channel) = locate(number / PER_ENTRY);
+            let read = Read::Find { channel, selectors: vec![selectors(number)] };
             let start = Instant::now();
-            lane.read(slot, read, sender.done(0));
+            disk.read(raft_group, read, sender.done(0));
             let Completion::Response { result: Ok(Outcome::Rows(Rows::Found(found))), .. } =
                 receiver.recv().unwrap()
             else {
@@ -83,13 +83,16 @@ fn main() {
         let at = |share: usize| times[FIND_COUNT * share / 1000].as_micros();
         println!("by {what}: p50 {} µs, p99 {} µs, max {} µs", at(500), at(990), at(999));
     }
-    drop(lane);
+    drop(disk);
     std::fs::remove_dir_all(&path).unwrap();
 }
 
-fn place(entry: u64) -> (SlotId, ChannelId) {
-    let slot = entry % SLOT_COUNT;
-    (SlotId(u16::try_from(slot).unwrap()), ChannelId::new(format!("channel-{slot}"), 2))
+fn locate(entry: u64) -> (RaftGroupId, ChannelId) {
+    let raft_group = entry % RAFT_GROUP_COUNT;
+    (
+        RaftGroupId(u16::try_from(raft_group).unwrap()),
+        ChannelId::new(format!("channel-{raft_group}"), 2),
+    )
 }
 
 /// Increasing, like real message IDs.
@@ -107,8 +110,8 @@ fn client_number(number: u64) -> String {
 }
 
 fn persist(entry: u64) -> Persist {
-    let (slot, channel) = place(entry);
-    let index = entry / SLOT_COUNT;
+    let (raft_group, channel) = locate(entry);
+    let index = entry / RAFT_GROUP_COUNT;
     let rows = (0..PER_ENTRY).map(|n| {
         let number = entry * PER_ENTRY + n;
         Row::Message(Arc::new(Message {
@@ -123,11 +126,11 @@ fn persist(entry: u64) -> Persist {
             timestamp: 1_700_000_000,
             topic: "".into(),
             stream_no: "".into(),
-            shown: None,
+            display_channel_id: None,
             payload: Bytes::from_static(&[7; 64]),
         }))
     });
-    Persist { slot, applied: LogId { term: 1, node: 1, index }, rows: rows.collect() }
+    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, rows: rows.collect() }
 }
 
 /// Process CPU time, with 10 ms resolution.

@@ -26,13 +26,13 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{ChannelId, LogId, NodeId, ShardId, SlotId, Slots},
+    id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
     message::Message,
     row::{DedupeRecord, Persist, Row},
 };
 use jindou_storage::{Completion, Outcome, Storage, StorageOptions, completions};
 
-const SLOT_COUNT: u16 = 64;
+const RAFT_GROUP_COUNT: u16 = 64;
 const IN_FLIGHT: u64 = 256;
 const QUEUE_SIZE_MAX: usize = 8 << 20;
 
@@ -75,20 +75,21 @@ fn run(count: u64, dir: PathBuf) {
     }
 }
 
-fn storage(path: &Path, synced: Arc<Mutex<BTreeMap<SlotId, u64>>>) -> Storage {
+fn storage(path: &Path, synced: Arc<Mutex<BTreeMap<RaftGroupId, u64>>>) -> Storage {
     Storage::open(&StorageOptions {
         path: path.to_owned(),
         node: NodeId(1),
-        slots: Slots::single(SLOT_COUNT),
+        layout: SlotLayout::one_to_one(RAFT_GROUP_COUNT),
         state_cache_size: 32 << 20,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 0,
         state_sync_interval: Duration::from_secs(5),
         on_fatal: Arc::new(|e| panic!("{e}")),
         on_idle: jindou_storage::OnIdle::default(),
-        on_synced: Arc::new(move |moved| {
-            let moved = moved.iter().map(|(slot, applied)| (*slot, applied.index));
-            synced.lock().unwrap().extend(moved);
+        on_synced: Arc::new(move |advanced| {
+            let advanced =
+                advanced.iter().map(|(raft_group, applied)| (*raft_group, applied.index));
+            synced.lock().unwrap().extend(advanced);
         }),
     })
     .unwrap()
@@ -100,17 +101,17 @@ fn open(path: &Path) {
     let opened = start.elapsed();
     let (log, state) = (storage.log(), storage.state());
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
-    for slot in 0..SLOT_COUNT {
-        log.load(slot, 1 << 20, sender.done(0));
-        state.open_slot(SlotId(slot), sender.done(0));
+    for raft_group in 0..RAFT_GROUP_COUNT {
+        log.load(raft_group, 1 << 20, sender.done(0));
+        state.open_raft_group(RaftGroupId(raft_group), sender.done(0));
     }
     let (mut entries, mut applied) = (0, 0);
-    for _ in 0..2 * SLOT_COUNT {
+    for _ in 0..2 * RAFT_GROUP_COUNT {
         match receiver.recv().unwrap() {
             Completion::Response { result: Ok(Outcome::Log(found)), .. } => {
                 entries += found.tail.len();
             }
-            Completion::Response { result: Ok(Outcome::Slot(found)), .. } => {
+            Completion::Response { result: Ok(Outcome::RaftGroup(found)), .. } => {
                 applied += found.rows.applied.map_or(0, |applied| applied.index);
             }
             other => panic!("{other:?}"),
@@ -129,28 +130,31 @@ fn open(path: &Path) {
 }
 
 fn fill(path: &Path, count: u64, per_entry: u64) {
-    let synced: Arc<Mutex<BTreeMap<SlotId, u64>>> = Arc::default();
+    let synced: Arc<Mutex<BTreeMap<RaftGroupId, u64>>> = Arc::default();
     let storage = storage(path, synced.clone());
     let (log, state) = (storage.log(), storage.state());
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
     let entry_count = count / per_entry;
-    let mut handed = 0;
+    let mut submitted = 0;
     let mut queued = 0;
     let (mut done_count, mut purges) = (0, 0);
     let start = Instant::now();
     while done_count < entry_count || queued > 0 {
-        while handed < entry_count && handed < done_count + IN_FLIGHT && queued < QUEUE_SIZE_MAX {
-            let (slot, index) = place(handed);
+        while submitted < entry_count
+            && submitted < done_count + IN_FLIGHT
+            && queued < QUEUE_SIZE_MAX
+        {
+            let (raft_group, index) = locate(submitted);
             let bytes = Bytes::from(vec![7; usize::try_from(per_entry * 280).unwrap()]);
-            log.append(slot.0, vec![(index, bytes)], sender.done(handed)).unwrap();
-            handed += 1;
+            log.append(raft_group.0, vec![(index, bytes)], sender.done(submitted)).unwrap();
+            submitted += 1;
         }
         match receiver.recv().unwrap() {
             Completion::Response { token, result } => {
                 result.unwrap();
                 if token < u64::MAX {
-                    let (slot, index) = place(token);
-                    let persist = persist(slot, index, per_entry);
+                    let (raft_group, index) = locate(token);
+                    let persist = persist(raft_group, index, per_entry);
                     queued += jindou_core::effect::Outbox::persist_size(&persist);
                     state.persist(persist, &sender);
                     done_count += 1;
@@ -158,9 +162,9 @@ fn fill(path: &Path, count: u64, per_entry: u64) {
             }
             Completion::Persisted { size } => queued -= size,
         }
-        for (slot, index) in std::mem::take(&mut *synced.lock().unwrap()) {
+        for (raft_group, index) in std::mem::take(&mut *synced.lock().unwrap()) {
             purges += 1;
-            log.purge_to(slot.0, index, Bytes::new(), sender.done(u64::MAX));
+            log.purge_to(raft_group.0, index, Bytes::new(), sender.done(u64::MAX));
         }
     }
     println!(
@@ -171,18 +175,18 @@ fn fill(path: &Path, count: u64, per_entry: u64) {
     let _ = Command::new("kill").args(["-9", &std::process::id().to_string()]).status();
 }
 
-fn place(number: u64) -> (SlotId, u64) {
-    let slot = number % u64::from(SLOT_COUNT);
-    (SlotId(u16::try_from(slot).unwrap()), number / u64::from(SLOT_COUNT) + 1)
+fn locate(number: u64) -> (RaftGroupId, u64) {
+    let raft_group = number % u64::from(RAFT_GROUP_COUNT);
+    (RaftGroupId(u16::try_from(raft_group).unwrap()), number / u64::from(RAFT_GROUP_COUNT) + 1)
 }
 
 /// An entry's rows: messages to ten channels, and the deduplication window.
-fn persist(slot: SlotId, index: u64, per_entry: u64) -> Persist {
+fn persist(raft_group: RaftGroupId, index: u64, per_entry: u64) -> Persist {
     let mut rows = Vec::new();
     let mut records = Vec::new();
     for n in 0..per_entry {
         let number = (index - 1) * per_entry + n;
-        let channel = ChannelId::new(format!("channel-{}-{}", slot.0, number % 10), 2);
+        let channel = ChannelId::new(format!("channel-{}-{}", raft_group.0, number % 10), 2);
         let seq = number / 10 + 1;
         let id = i64::try_from(number).unwrap();
         rows.push(Row::Message(Arc::new(Message {
@@ -197,7 +201,7 @@ fn persist(slot: SlotId, index: u64, per_entry: u64) -> Persist {
             timestamp: 1_700_000_000,
             topic: "".into(),
             stream_no: "".into(),
-            shown: None,
+            display_channel_id: None,
             payload: Bytes::from(vec![u8::try_from(number % 251).unwrap(); 200]),
         })));
         rows.push(Row::Sent { channel, uid: "sender-of-it".into(), seq });
@@ -213,7 +217,7 @@ fn persist(slot: SlotId, index: u64, per_entry: u64) -> Persist {
     if index > window {
         rows.push(Row::Dedupe { index: index - window, records: None });
     }
-    Persist { slot, applied: LogId { term: 1, node: 1, index }, rows }
+    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, rows }
 }
 
 fn resident_mb() -> u64 {

@@ -17,7 +17,7 @@ static ALL: Mutex<Vec<Weak<Inner>>> = Mutex::new(Vec::new());
 
 /// Shared by all threads that read or write one database.
 #[derive(Clone)]
-pub(crate) struct Alarm(Arc<Inner>);
+pub(crate) struct FatalAlarm(Arc<Inner>);
 
 struct Inner {
     database: &'static str,
@@ -26,7 +26,7 @@ struct Inner {
     raised: OnceLock<StorageError>,
 }
 
-impl Alarm {
+impl FatalAlarm {
     /// `database` is the name used in error messages.
     pub(crate) fn new(database: &'static str, path: &Path, on_fatal: OnFatal) -> Self {
         let (path, raised) = (path.to_owned(), OnceLock::new());
@@ -65,7 +65,8 @@ impl Alarm {
                 Some(cause) if reason.contains("Poisoned") => format!("{reason}: {cause}"),
                 Some(_) | None => reason.to_owned(),
             };
-            let reason = format!("{}: {reason}{}", path.display(), want(path, &reason)).into();
+            let reason =
+                format!("{}: {reason}{}", path.display(), fd_limit_advice(path, &reason)).into();
             StorageError::Poisoned { database, reason }
         });
         if is_first {
@@ -77,10 +78,10 @@ impl Alarm {
 
     /// Passes a read result through, raising the alarm if stored data is unreadable. A node with
     /// corrupt data must neither serve nor vote.
-    pub(crate) fn heed<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
+    pub(crate) fn check_read<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
         result.map_err(|e| {
-            let is_final = matches!(e, StorageError::Damaged(_));
-            if is_final { self.raise(&e.to_string()) } else { e }
+            let is_fatal = matches!(e, StorageError::Unreadable(_));
+            if is_fatal { self.raise(&e.to_string()) } else { e }
         })
     }
 
@@ -92,14 +93,14 @@ impl Alarm {
 
 /// Returns advice if file descriptors are exhausted. Both probes and inspects `reason`: the engine
 /// does not always report why a worker failed, and descriptors may have been freed since.
-fn want(path: &Path, reason: &str) -> &'static str {
+fn fd_limit_advice(path: &Path, reason: &str) -> &'static str {
     // Open several, because the failed operation has released its descriptors.
     let files: std::io::Result<Vec<File>> = (0..16).map(|_| File::open(path)).collect();
     let code = files.err().and_then(|e| e.raw_os_error());
-    let is_short_of = |wanted| code == Some(wanted) || names(reason, wanted);
-    if is_short_of(EMFILE) {
+    let has_errno = |errno| code == Some(errno) || mentions_errno(reason, errno);
+    if has_errno(EMFILE) {
         "; too many open files in this process: raise the limit (ulimit -n, systemd LimitNOFILE=, or container ulimits)"
-    } else if is_short_of(ENFILE) {
+    } else if has_errno(ENFILE) {
         "; too many open files on this system: raise fs.file-max"
     } else {
         ""
@@ -107,7 +108,7 @@ fn want(path: &Path, reason: &str) -> &'static str {
 }
 
 /// Whether `reason` contains this OS error in its `Debug` or `Display` form.
-fn names(reason: &str, code: i32) -> bool {
+fn mentions_errno(reason: &str, code: i32) -> bool {
     reason.contains(&format!("code: {code},")) || reason.contains(&format!("(os error {code})"))
 }
 
@@ -120,13 +121,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_is_named_though_a_descriptor_is_free_again() {
+    fn fd_limit_is_reported_after_descriptors_are_freed() {
         let dir = tempfile::tempdir().unwrap();
-        for (code, word) in [(EMFILE, "ulimit -n"), (ENFILE, "fs.file-max")] {
+        for (code, expected) in [(EMFILE, "ulimit -n"), (ENFILE, "fs.file-max")] {
             let e = io::Error::from_raw_os_error(code);
-            assert!(want(dir.path(), &e.to_string()).contains(word));
-            assert!(want(dir.path(), &fjall::Error::Io(e).to_string()).contains(word));
+            assert!(fd_limit_advice(dir.path(), &e.to_string()).contains(expected));
+            assert!(
+                fd_limit_advice(dir.path(), &fjall::Error::Io(e).to_string()).contains(expected)
+            );
         }
-        assert_eq!(want(dir.path(), &io::Error::from_raw_os_error(28).to_string()), "");
+        assert_eq!(fd_limit_advice(dir.path(), &io::Error::from_raw_os_error(28).to_string()), "");
     }
 }

@@ -1,7 +1,7 @@
 //! Key and value encoding. Integers are big-endian, so byte order matches numeric order. Lengths
 //! inside values are LEB128, at most five bytes.
 
-use jindou_core::id::{ChannelId, Name, SlotId};
+use jindou_core::id::{ChannelId, Name, RaftGroupId};
 
 use crate::error::StorageError;
 
@@ -17,7 +17,7 @@ impl Writer {
     }
 
     /// Appends to an existing buffer.
-    pub(crate) fn over(bytes: Vec<u8>) -> Self {
+    pub(crate) fn from_vec(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
 
@@ -50,8 +50,8 @@ impl Writer {
         self.bytes(&value.to_be_bytes())
     }
 
-    pub(crate) fn slot(self, slot: SlotId) -> Self {
-        self.u16(slot.0)
+    pub(crate) fn raft_group(self, raft_group: RaftGroupId) -> Self {
+        self.u16(raft_group.0)
     }
 
     pub(crate) fn bytes(mut self, bytes: &[u8]) -> Self {
@@ -71,8 +71,8 @@ impl Writer {
     }
 
     /// Writes a length-prefixed string in a value.
-    pub(crate) fn text(mut self, text: &str) -> Self {
-        let mut rest = text.len();
+    pub(crate) fn string(mut self, string: &str) -> Self {
+        let mut rest = string.len();
         loop {
             // Seven payload bits and a continuation bit.
             let low = u8::try_from(rest & 0x7f).unwrap_or(0);
@@ -82,10 +82,10 @@ impl Writer {
                 break;
             }
         }
-        self.bytes(text.as_bytes())
+        self.bytes(string.as_bytes())
     }
 
-    pub(crate) fn done(self) -> Vec<u8> {
+    pub(crate) fn finish(self) -> Vec<u8> {
         self.0
     }
 }
@@ -108,26 +108,26 @@ pub(crate) fn name_bytes<'a>(
 /// A user's key prefix: `raft group | length u16 | name`.
 pub(crate) fn name_prefix(
     keyspace: &'static str,
-    slot: SlotId,
+    raft_group: RaftGroupId,
     name: &str,
 ) -> Result<Writer, StorageError> {
     let bytes = name_bytes(keyspace, name)?;
     let size = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
-    Ok(Writer::with_capacity(bytes.len() + 32).slot(slot).u16(size).bytes(bytes))
+    Ok(Writer::with_capacity(bytes.len() + 32).raft_group(raft_group).u16(size).bytes(bytes))
 }
 
 /// A channel's key prefix: `raft group | kind u8 | length u16 | id`.
 pub(crate) fn channel_prefix(
     keyspace: &'static str,
-    slot: SlotId,
+    raft_group: RaftGroupId,
     channel: &ChannelId,
 ) -> Result<Writer, StorageError> {
-    Writer::with_capacity(channel.id.len() + 32).slot(slot).channel(keyspace, channel)
+    Writer::with_capacity(channel.id.len() + 32).raft_group(raft_group).channel(keyspace, channel)
 }
 
 /// Parses a complete key or value. Short input, trailing bytes and unknown versions count as
 /// corruption.
-pub(crate) fn whole<'a, T>(
+pub(crate) fn parse_exact<'a, T>(
     keyspace: &'static str,
     part: &'static str,
     bytes: &'a [u8],
@@ -180,8 +180,8 @@ impl<'a> Cursor<'a> {
         self.array().map(u128::from_be_bytes)
     }
 
-    pub(crate) fn slot(&mut self) -> Option<SlotId> {
-        self.u16().map(SlotId)
+    pub(crate) fn raft_group(&mut self) -> Option<RaftGroupId> {
+        self.u16().map(RaftGroupId)
     }
 
     /// Returns the remaining bytes without consuming them.
@@ -195,7 +195,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a length-prefixed string in a value.
-    pub(crate) fn text(&mut self) -> Option<&'a str> {
+    pub(crate) fn string(&mut self) -> Option<&'a str> {
         let mut size = 0usize;
         for shift in [0, 7, 14, 21, 28] {
             let byte = self.u8()?;
@@ -215,7 +215,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a name that extends to the end of the key.
-    pub(crate) fn last_name(&mut self) -> Option<Name> {
+    pub(crate) fn trailing_name(&mut self) -> Option<Name> {
         std::str::from_utf8(self.rest()).ok().map(Name::from)
     }
 

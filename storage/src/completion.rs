@@ -8,14 +8,14 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{LogId, ShardId, SlotId},
+    id::{LogId, RaftGroupId, ShardId},
     row::Rows,
 };
 
 use crate::{
     error::StorageError,
     log::LogState,
-    state::{OpenedSlot, SnapshotReader},
+    state::{OpenedRaftGroup, SnapshotReader},
 };
 
 /// Wakes a shard. Runs on a storage thread, so it must neither block nor panic.
@@ -33,7 +33,7 @@ pub enum Outcome {
     /// From [`crate::StateStorage::read`].
     Rows(Rows),
     /// From [`crate::StateStorage::open_raft_group`] and [`crate::StateStorage::install_end`].
-    Slot(Box<OpenedSlot>),
+    RaftGroup(Box<OpenedRaftGroup>),
     /// From [`crate::StateStorage::snapshot`].
     Snapshot(SnapshotReader),
     /// From [`SnapshotReader::next`]; `None` after the last chunk.
@@ -41,7 +41,7 @@ pub enum Outcome {
     /// From [`crate::StateStorage::hash`].
     Hash(u128),
     /// From [`crate::StateStorage::sync`]; see [`crate::state::OnSynced`].
-    Synced(Vec<(SlotId, LogId)>),
+    Synced(Vec<(RaftGroupId, LogId)>),
 }
 
 /// An entry of a shard's completion queue.
@@ -59,7 +59,7 @@ pub enum Completion {
     Persisted { size: usize },
 }
 
-struct Shard {
+struct ShardQueue {
     id: ShardId,
     queue: flume::Sender<Completion>,
     wake: Wake,
@@ -68,12 +68,12 @@ struct Shard {
 /// The sending end of a shard's completion queue. It needs no limit of its own, because the request
 /// queues bound the requests in flight.
 #[derive(Clone)]
-pub struct CompletionSender(Arc<Shard>);
+pub struct CompletionSender(Arc<ShardQueue>);
 
 /// Creates a shard's completion queue. `wake` is called after each batch of responses.
 pub fn completions(shard: ShardId, wake: Wake) -> (CompletionSender, flume::Receiver<Completion>) {
     let (queue, receiver) = flume::unbounded();
-    let shard = Shard { id: shard, queue, wake };
+    let shard = ShardQueue { id: shard, queue, wake };
     (CompletionSender(Arc::new(shard)), receiver)
 }
 
@@ -113,7 +113,7 @@ pub struct Done {
 
 impl Done {
     /// Sends the response and wakes the shard immediately.
-    pub fn answer(self, result: Result<Outcome, StorageError>) {
+    pub fn respond(self, result: Result<Outcome, StorageError>) {
         let mut responses = Responses::default();
         responses.push(self, result);
         responses.publish();
@@ -126,7 +126,7 @@ const REPORT_SIZE_MIN: usize = 64 << 10;
 /// A storage thread's batch of responses. Publishing it wakes each shard once.
 #[derive(Default)]
 pub struct Responses {
-    touched: Vec<CompletionSender>,
+    to_wake: Vec<CompletionSender>,
 }
 
 impl Responses {
@@ -134,7 +134,7 @@ impl Responses {
     pub fn push(&mut self, done: Done, result: Result<Outcome, StorageError>) {
         let Done { sender, token } = done;
         sender.push(Completion::Response { token, result });
-        self.touch(sender);
+        self.schedule_wake(sender);
     }
 
     /// Reports written rows. Only a shard under backpressure waits for this, so small reports are
@@ -142,19 +142,19 @@ impl Responses {
     pub fn persisted(&mut self, sender: &CompletionSender, size: usize) {
         sender.push(Completion::Persisted { size });
         if size >= REPORT_SIZE_MIN {
-            self.touch(sender.clone());
+            self.schedule_wake(sender.clone());
         }
     }
 
-    fn touch(&mut self, sender: CompletionSender) {
-        if !self.touched.iter().any(|known| known.is_same(&sender)) {
-            self.touched.push(sender);
+    fn schedule_wake(&mut self, sender: CompletionSender) {
+        if !self.to_wake.iter().any(|known| known.is_same(&sender)) {
+            self.to_wake.push(sender);
         }
     }
 
     /// Wakes every shard with new responses.
     pub fn publish(&mut self) {
-        for sender in self.touched.drain(..) {
+        for sender in self.to_wake.drain(..) {
             (sender.0.wake)();
         }
     }

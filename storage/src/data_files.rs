@@ -71,8 +71,8 @@ pub(crate) fn list(keyspace: &Path) -> io::Result<Option<Vec<DataFile>>> {
 
 /// The files that a manifest names.
 pub(crate) fn parse(keyspace: &Path, manifest: &[u8]) -> Option<Vec<DataFile>> {
-    let file = |from: &mut Cursor<'_>, folder: &str| {
-        let path = keyspace.join(folder).join(from.u64()?.swap_bytes().to_string());
+    let file = |from: &mut Cursor<'_>, directory: &str| {
+        let path = keyspace.join(directory).join(from.u64()?.swap_bytes().to_string());
         let checksum = from.version(0)?.u128()?.swap_bytes();
         Some(DataFile { path, checksum, base_seqno: None })
     };

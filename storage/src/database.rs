@@ -10,7 +10,7 @@ use crate::{
     journal::{self, Unsynced, replay},
     keyspace::commit,
     manifest,
-    synced::{self, Commits},
+    synced::{self, CommitTracker},
 };
 
 /// fjall worker threads. A single worker deadlocks, because it both fills and drains a bounded
@@ -20,7 +20,7 @@ use crate::{
 pub(crate) const LOG_WORKER_COUNT: usize = 3;
 pub(crate) const STATE_WORKER_COUNT: usize = 8;
 /// Polling interval while waiting for flushes.
-const FLUSH_LOOK: Duration = Duration::from_millis(1);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Opens the database and replays its journals. A corrupt database is left unchanged
 /// ([`OpenError::Corrupt`]).
@@ -28,25 +28,25 @@ pub(crate) fn open(
     path: &Path,
     unsynced: Unsynced,
     open: impl FnOnce() -> fjall::Result<Database>,
-) -> Result<(Database, Commits), OpenError> {
-    let failed = |e| OpenError::of(path, e);
-    let aside = |source| OpenError::Io { path: path.to_owned(), source };
-    engine_log::install().map_err(aside)?;
+) -> Result<(Database, CommitTracker), OpenError> {
+    let failed = |e| OpenError::from_engine(path, e);
+    let io_error = |source| OpenError::Io { path: path.to_owned(), source };
+    engine_log::install().map_err(io_error)?;
     let synced = synced::read(path)?;
     manifest::check(path, synced)?;
     if path.exists() {
-        replay::begin(path).map_err(aside)?;
-        journal::check(path, synced, unsynced)?.mend()?;
-        replay::set_aside(path).map_err(aside)?;
+        replay::clean_up(path).map_err(io_error)?;
+        journal::check(path, synced, unsynced)?.repair_tails()?;
+        replay::stage(path).map_err(io_error)?;
     }
     let database = open().map_err(failed)?;
-    replay::bring_in(path, &database).map_err(failed)?;
-    let commits = Commits::open(path, last_commit(&database).map_err(failed)?)?;
+    replay::apply(path, &database).map_err(failed)?;
+    let commits = CommitTracker::open(path, last_commit(&database).map_err(failed)?)?;
     Ok((database, commits))
 }
 
 /// Flushes memtables unless they are tiny, so that the next startup has little to replay.
-pub(crate) fn settle(database: &Database) -> fjall::Result<()> {
+pub(crate) fn flush_for_shutdown(database: &Database) -> fjall::Result<()> {
     let keyspaces = keyspaces(database)?;
     let sizes = keyspaces.iter().map(|keyspace| keyspace.tree.active_memtable().size());
     if sizes.sum::<u64>() >= replay::TABLE_SIZE_MIN {
@@ -54,16 +54,16 @@ pub(crate) fn settle(database: &Database) -> fjall::Result<()> {
             keyspace.rotate_memtable()?;
         }
     }
-    wait_for_tables(database)
+    wait_for_flushes(database)
 }
 
 /// Waits until all sealed memtables are flushed.
-pub(crate) fn wait_for_tables(database: &Database) -> fjall::Result<()> {
+pub(crate) fn wait_for_flushes(database: &Database) -> fjall::Result<()> {
     let keyspaces = keyspaces(database)?;
     while keyspaces.iter().any(|keyspace| keyspace.tree.sealed_memtable_count() > 0) {
         // Fails when a table could not be written.
         database.persist(PersistMode::Buffer)?;
-        thread::sleep(FLUSH_LOOK);
+        thread::sleep(FLUSH_POLL_INTERVAL);
     }
     Ok(())
 }

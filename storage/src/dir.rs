@@ -24,7 +24,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use jindou_core::id::{NodeId, Slots};
+use jindou_core::id::{NodeId, SlotLayout};
 
 use crate::salvage::swap;
 
@@ -42,14 +42,14 @@ use crate::salvage::swap;
 /// - 8: runs may be compressed.
 pub const FORMAT_VERSION: u32 = 8;
 
-const PROGRAM: &str = "jindou";
+const FORMAT_MAGIC: &str = "jindou";
 const FORMAT_FILE: &str = "FORMAT";
 /// Written beside [`FORMAT_FILE`] and renamed. A crash before the rename leaves it behind.
-const FORMAT_DRAFT: &str = "FORMAT.new";
+const FORMAT_TEMP_FILE: &str = "FORMAT.new";
 const LOCK_FILE: &str = "LOCK";
 const FORMAT_SIZE_MAX: u64 = 4096;
 /// Appended to the listing of a directory that looks like WuKongIM's.
-const OF_V2: &str = "; possibly WuKongIM v2";
+const V2_SUFFIX: &str = "; possibly WuKongIM v2";
 
 /// Why a data directory cannot be used. The directory is left unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +57,7 @@ pub enum DirError {
     /// The directory contains unrecognized files.
     #[error(
         "{path} contains another application's data ({found}) and was left untouched; use an empty directory as the data directory, or move the contents elsewhere{}",
-        take_over(.found)
+        import_advice(.found)
     )]
     Foreign {
         /// The directory.
@@ -69,7 +69,7 @@ pub enum DirError {
     #[error(
         "{path} is in format {found} and this build reads up to {FORMAT_VERSION}; it was left untouched; run the newer build"
     )]
-    Newer {
+    NewerFormat {
         /// The directory.
         path: PathBuf,
         /// Its version.
@@ -79,7 +79,7 @@ pub enum DirError {
     #[error(
         "{path}/FORMAT is corrupt ({reason}) and the directory was left untouched; restore the file or the whole directory from a backup"
     )]
-    Damaged {
+    Corrupt {
         /// The directory.
         path: PathBuf,
         /// The parse error.
@@ -89,7 +89,7 @@ pub enum DirError {
     #[error(
         "{path} belongs to node {found}, but node {configured} is configured; it was left untouched. Node IDs cannot change: set WK_CLUSTER_NODEID={found} here and list {found}@HOST in WK_CLUSTER_INITNODES on every node, or use another data directory"
     )]
-    OtherNode {
+    NodeIdMismatch {
         /// The directory.
         path: PathBuf,
         /// The stored node ID.
@@ -101,7 +101,7 @@ pub enum DirError {
     #[error(
         "{path} was created with {found} slots, but {configured} are configured; it was left untouched; the slot count cannot change, so set cluster.slotCount to {found}"
     )]
-    OtherSlotCount {
+    SlotCountMismatch {
         /// The directory.
         path: PathBuf,
         /// The stored slot count.
@@ -130,21 +130,21 @@ pub struct DataDir {
 
 impl DataDir {
     /// Opens the directory, initializing it if it is missing or empty.
-    pub fn open(root: &Path, node: NodeId, slots: Slots) -> Result<Self, DirError> {
-        let format = match Format::find(root)? {
+    pub fn open(root: &Path, node: NodeId, layout: SlotLayout) -> Result<Self, DirError> {
+        let format = match Format::read(root)? {
             Some(format) => format,
             None => {
-                fs::create_dir_all(root).map_err(at(root))?;
-                Format { version: FORMAT_VERSION, node: node.0, slots, created_ms: unix_ms() }
+                fs::create_dir_all(root).map_err(io_error_at(root))?;
+                Format { version: FORMAT_VERSION, node: node.0, layout, created_ms: unix_ms() }
             }
         };
-        format.check(root, node, slots)?;
+        format.check(root, node, layout)?;
         let lock = lock(root)?;
-        shut(root);
+        restrict_permissions(root);
         // Another process may have initialized it before the lock was taken.
-        match Format::find(root)? {
+        match Format::read(root)? {
             Some(found) => {
-                found.check(root, node, slots)?;
+                found.check(root, node, layout)?;
                 if found.version < FORMAT_VERSION {
                     let path = root.display();
                     tracing::info!(%path, from = found.version, to = FORMAT_VERSION, "upgrading data directory format");
@@ -153,47 +153,48 @@ impl DataDir {
             }
             None => format.write(root)?,
         }
-        swap::recover(root).map_err(at(root))?;
+        swap::recover(root).map_err(io_error_at(root))?;
         Ok(Self { root: root.to_owned(), created_ms: format.created_ms, _lock: lock })
     }
 
     /// Locks an existing directory without upgrading it. Returns its node ID and slot layout.
-    pub(crate) fn open_existing(root: &Path) -> Result<(Self, NodeId, Slots), DirError> {
-        let missing = || at(root)(io::Error::new(io::ErrorKind::NotFound, "not a data directory"));
-        let format = Format::find(root)?.ok_or_else(missing)?;
-        let (node, slots) = (NodeId(format.node), format.slots);
-        format.check(root, node, slots)?;
+    pub(crate) fn open_existing(root: &Path) -> Result<(Self, NodeId, SlotLayout), DirError> {
+        let missing =
+            || io_error_at(root)(io::Error::new(io::ErrorKind::NotFound, "not a data directory"));
+        let format = Format::read(root)?.ok_or_else(missing)?;
+        let (node, layout) = (NodeId(format.node), format.layout);
+        format.check(root, node, layout)?;
         let lock = lock(root)?;
-        swap::recover(root).map_err(at(root))?;
+        swap::recover(root).map_err(io_error_at(root))?;
         Ok((
             Self { root: root.to_owned(), created_ms: format.created_ms, _lock: lock },
             node,
-            slots,
+            layout,
         ))
     }
 
     /// Marks the directory as being in this build's format.
     pub(crate) fn upgrade_format(&self) -> Result<(), DirError> {
-        let older = Format::find(&self.root)?.filter(|format| format.version < FORMAT_VERSION);
+        let older = Format::read(&self.root)?.filter(|format| format.version < FORMAT_VERSION);
         older.map_or(Ok(()), |older| Format { version: FORMAT_VERSION, ..older }.write(&self.root))
     }
 
     /// Reads the stored slot layout without writing anything; `None` if the directory is empty.
     /// Fails on another application's data or an unreadable FORMAT file.
-    pub fn look(root: &Path) -> Result<Option<Slots>, DirError> {
-        match Format::find(root)? {
+    pub fn read_layout(root: &Path) -> Result<Option<SlotLayout>, DirError> {
+        match Format::read(root)? {
             Some(Format { version, .. }) if version > FORMAT_VERSION => {
-                Err(DirError::Newer { path: root.to_owned(), found: version })
+                Err(DirError::NewerFormat { path: root.to_owned(), found: version })
             }
-            format => Ok(format.map(|format| format.slots)),
+            format => Ok(format.map(|format| format.layout)),
         }
     }
 
     /// Sets the Raft group count for the next open. No data group may have stored anything yet.
-    pub fn begin_again(&self, slot_count: u16) -> Result<(), DirError> {
-        let Some(format) = Format::find(&self.root)? else { return Ok(()) };
-        let slots = Slots { count: slot_count, ..format.slots };
-        Format { slots, ..format }.write(&self.root)
+    pub fn reset_group_count(&self, group_count: u16) -> Result<(), DirError> {
+        let Some(format) = Format::read(&self.root)? else { return Ok(()) };
+        let layout = SlotLayout { group_count, ..format.layout };
+        Format { layout, ..format }.write(&self.root)
     }
 
     /// The directory.
@@ -227,37 +228,37 @@ impl DataDir {
 struct Format {
     version: u32,
     node: u64,
-    slots: Slots,
+    layout: SlotLayout,
     created_ms: u64,
 }
 
 impl Format {
     /// Returns `None` if the directory is missing, empty, or holds only leftovers of an interrupted
     /// first startup.
-    fn find(root: &Path) -> Result<Option<Self>, DirError> {
+    fn read(root: &Path) -> Result<Option<Self>, DirError> {
         let path = root.join(FORMAT_FILE);
         let mut text = String::new();
         match File::open(&path) {
             Ok(file) => {
-                file.take(FORMAT_SIZE_MAX).read_to_string(&mut text).map_err(at(&path))?;
+                file.take(FORMAT_SIZE_MAX).read_to_string(&mut text).map_err(io_error_at(&path))?;
             }
             Err(e) if matches!(e.kind(), io::ErrorKind::NotFound) => {
-                return match foreign(root)? {
+                return match list_foreign_files(root)? {
                     Some(found) => Err(DirError::Foreign { path: root.to_owned(), found }),
                     None => Ok(None),
                 };
             }
-            Err(e) => return Err(at(&path)(e)),
+            Err(e) => return Err(io_error_at(&path)(e)),
         }
         Self::parse(&text)
             .map(Some)
-            .map_err(|reason| DirError::Damaged { path: root.to_owned(), reason })
+            .map_err(|reason| DirError::Corrupt { path: root.to_owned(), reason })
     }
 
     fn parse(text: &str) -> Result<Self, String> {
         let mut lines = text.lines();
-        if lines.next() != Some(PROGRAM) {
-            return Err(format!("first line is not `{PROGRAM}`"));
+        if lines.next() != Some(FORMAT_MAGIC) {
+            return Err(format!("first line is not `{FORMAT_MAGIC}`"));
         }
         let fields: Vec<(&str, &str)> = lines.filter_map(|line| line.split_once(": ")).collect();
         let field = |name: &str| {
@@ -270,65 +271,67 @@ impl Format {
         let version = u32::try_from(field("format")?).map_err(|e| e.to_string())?;
         if version > FORMAT_VERSION {
             // A newer format may define the other fields differently.
-            return Ok(Self { version, node: 0, slots: Slots::single(0), created_ms: 0 });
+            return Ok(Self { version, node: 0, layout: SlotLayout::one_to_one(0), created_ms: 0 });
         }
-        let count = u16::try_from(field("slots")?).map_err(|e| e.to_string())?;
+        let group_count = u16::try_from(field("slots")?).map_err(|e| e.to_string())?;
         // Without `slot_numbers`, there is one Raft group per slot.
-        let number_count = match field("slot_numbers") {
-            Ok(number_count) => u16::try_from(number_count).map_err(|e| e.to_string())?,
-            Err(_) => count,
+        let slot_count = match field("slot_numbers") {
+            Ok(slot_count) => u16::try_from(slot_count).map_err(|e| e.to_string())?,
+            Err(_) => group_count,
         };
-        if count == 0 || !number_count.is_multiple_of(count) {
-            return Err(format!("cannot divide {number_count} slots among {count} Raft groups"));
+        if group_count == 0 || !slot_count.is_multiple_of(group_count) {
+            return Err(format!(
+                "cannot divide {slot_count} slots among {group_count} Raft groups"
+            ));
         }
         Ok(Self {
             version,
             node: field("node")?,
-            slots: Slots { count, number_count },
+            layout: SlotLayout { group_count, slot_count },
             created_ms: field("created_unix_ms")?,
         })
     }
 
-    fn text(&self) -> String {
-        let mut text = format!("{PROGRAM}\n");
+    fn encode(&self) -> String {
+        let mut text = format!("{FORMAT_MAGIC}\n");
         // Writing to a string can't fail.
         let _ = writeln!(text, "format: {}", self.version);
         let _ = writeln!(text, "node: {}", self.node);
-        let _ = writeln!(text, "slots: {}", self.slots.count);
-        if self.slots != Slots::single(self.slots.count) {
-            let _ = writeln!(text, "slot_numbers: {}", self.slots.number_count);
+        let _ = writeln!(text, "slots: {}", self.layout.group_count);
+        if self.layout != SlotLayout::one_to_one(self.layout.group_count) {
+            let _ = writeln!(text, "slot_numbers: {}", self.layout.slot_count);
         }
         let _ = writeln!(text, "created_unix_ms: {}", self.created_ms);
         text
     }
 
-    fn check(&self, root: &Path, node: NodeId, slots: Slots) -> Result<(), DirError> {
+    fn check(&self, root: &Path, node: NodeId, layout: SlotLayout) -> Result<(), DirError> {
         let path = root.to_owned();
         if self.version > FORMAT_VERSION {
             let found = self.version;
-            return Err(DirError::Newer { path, found });
+            return Err(DirError::NewerFormat { path, found });
         }
         if self.node != node.0 {
             let (found, configured) = (self.node, node.0);
-            return Err(DirError::OtherNode { path, found, configured });
+            return Err(DirError::NodeIdMismatch { path, found, configured });
         }
-        if self.slots != slots {
-            let (found, configured) = (self.slots.number_count, slots.number_count);
-            return Err(DirError::OtherSlotCount { path, found, configured });
+        if self.layout != layout {
+            let (found, configured) = (self.layout.slot_count, layout.slot_count);
+            return Err(DirError::SlotCountMismatch { path, found, configured });
         }
         Ok(())
     }
 
     fn write(&self, root: &Path) -> Result<(), DirError> {
-        let draft = root.join(FORMAT_DRAFT);
-        let mut file = File::create(&draft).map_err(at(&draft))?;
-        file.write_all(self.text().as_bytes()).map_err(at(&draft))?;
-        file.sync_all().map_err(at(&draft))?;
+        let temp_path = root.join(FORMAT_TEMP_FILE);
+        let mut file = File::create(&temp_path).map_err(io_error_at(&temp_path))?;
+        file.write_all(self.encode().as_bytes()).map_err(io_error_at(&temp_path))?;
+        file.sync_all().map_err(io_error_at(&temp_path))?;
         let path = root.join(FORMAT_FILE);
-        fs::rename(&draft, &path).map_err(at(&path))?;
-        sync_dir(root).map_err(at(root))?;
+        fs::rename(&temp_path, &path).map_err(io_error_at(&path))?;
+        sync_dir(root).map_err(io_error_at(root))?;
         if let Some(parent) = root.parent().filter(|p| !p.as_os_str().is_empty()) {
-            sync_dir(parent).map_err(at(parent))?;
+            sync_dir(parent).map_err(io_error_at(parent))?;
         }
         Ok(())
     }
@@ -336,15 +339,17 @@ impl Format {
 
 /// Revokes world access, because tokens and messages are stored unencrypted. A directory shared
 /// only with its group is left alone.
-fn shut(root: &Path) {
+fn restrict_permissions(root: &Path) {
     const OTHERS: u32 = 0o007;
-    let shut = fs::metadata(root).and_then(|meta| match meta.mode() & OTHERS {
+    let changed = fs::metadata(root).and_then(|meta| match meta.mode() & OTHERS {
         0 => Ok(false),
         _ => fs::set_permissions(root, Permissions::from_mode(0o700)).map(|()| true),
     });
-    match shut {
+    match changed {
         Ok(false) => {}
-        Ok(true) => tracing::info!(path = %root.display(), "restricted data directory access to its owner"),
+        Ok(true) => {
+            tracing::info!(path = %root.display(), "restricted data directory access to its owner")
+        }
         // A mounted volume may belong to another user.
         Err(error) => {
             tracing::warn!(path = %root.display(), %error, "failed to restrict data directory permissions; all local users may read tokens and messages");
@@ -358,8 +363,8 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Migration advice if the directory looks like WuKongIM v2's.
-fn take_over(found: &str) -> &'static str {
-    if found.ends_with(OF_V2) {
+fn import_advice(found: &str) -> &'static str {
+    if found.ends_with(V2_SUFFIX) {
         "; to migrate its users and messages, run v2 alongside this node and use `jindou import` (docs/import.md)"
     } else {
         ""
@@ -367,20 +372,20 @@ fn take_over(found: &str) -> &'static str {
 }
 
 /// Lists the unrecognized entries of a directory without a FORMAT file, if any.
-fn foreign(root: &Path) -> Result<Option<String>, DirError> {
+fn list_foreign_files(root: &Path) -> Result<Option<String>, DirError> {
     let entries = match fs::read_dir(root) {
         Ok(entries) => entries,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(e) => return Err(at(root)(e)),
+        Err(e) => return Err(io_error_at(root)(e)),
     };
     let mut names = Vec::new();
     for entry in entries {
-        let name = entry.map_err(at(root))?.file_name();
+        let name = entry.map_err(io_error_at(root))?.file_name();
         let name = name.to_string_lossy();
         // Ignore leftovers of an interrupted first startup, mkfs's directory, and logs, which
         // deployments put next to the data.
-        let is_ours = [LOCK_FILE, FORMAT_DRAFT, "lost+found", "logs"].contains(&&*name);
-        if !is_ours && !is_harmless(&name) {
+        let is_ours = [LOCK_FILE, FORMAT_TEMP_FILE, "lost+found", "logs"].contains(&&*name);
+        if !is_ours && !is_ignorable(&name) {
             names.push(name.into_owned());
         }
     }
@@ -390,7 +395,7 @@ fn foreign(root: &Path) -> Result<Option<String>, DirError> {
     }
     let known = |name: &str| names.iter().any(|found| found == name);
     // v2's data directory holds `db` and `cluster`; its root directory `data` and `logs`.
-    let guess = if (known("db") && known("cluster")) || known("data") { OF_V2 } else { "" };
+    let guess = if (known("db") && known("cluster")) || known("data") { V2_SUFFIX } else { "" };
     let more = names.len().saturating_sub(5);
     names.truncate(5);
     let mut found = names.join(", ");
@@ -401,7 +406,7 @@ fn foreign(root: &Path) -> Result<Option<String>, DirError> {
 }
 
 /// Whether the name is that of a dotfile, log, PID file or configuration file.
-fn is_harmless(name: &str) -> bool {
+fn is_ignorable(name: &str) -> bool {
     let ends = [".log", ".pid", ".yaml", ".yml"];
     name.starts_with('.') || ends.iter().any(|end| name.ends_with(end))
 }
@@ -421,18 +426,19 @@ fn lock(root: &Path) -> Result<File, DirError> {
                 Err(e)
             }
         })
-        .map_err(at(&path))?;
+        .map_err(io_error_at(&path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(DirError::InUse { path: root.to_owned() }),
-        Err(TryLockError::Error(e)) => Err(at(&path)(e)),
+        Err(TryLockError::Error(e)) => Err(io_error_at(&path)(e)),
     }
 }
 
-fn at(path: &Path) -> impl FnOnce(io::Error) -> DirError {
+fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> DirError {
     let path = path.to_owned();
     |source| {
-        let users = (source.kind() == io::ErrorKind::PermissionDenied).then(|| users(&path));
+        let users =
+            (source.kind() == io::ErrorKind::PermissionDenied).then(|| describe_ownership(&path));
         let source = match users.flatten() {
             Some(users) => io::Error::new(source.kind(), format!("{source}: {users}")),
             None => source,
@@ -443,11 +449,15 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> DirError {
 
 /// Describes the process's user and the path's owner. Container volumes often belong to another
 /// user.
-fn users(path: &Path) -> Option<String> {
-    let (folder, owner) =
-        path.ancestors().find_map(|folder| Some((folder, fs::metadata(folder).ok()?.uid())))?;
-    let own = fs::metadata("/proc/self").ok()?.uid();
-    Some(format!("this process runs as user {own}, but {} belongs to user {owner}", folder.display()))
+fn describe_ownership(path: &Path) -> Option<String> {
+    let (directory, owner) = path
+        .ancestors()
+        .find_map(|directory| Some((directory, fs::metadata(directory).ok()?.uid())))?;
+    let process_uid = fs::metadata("/proc/self").ok()?.uid();
+    Some(format!(
+        "this process runs as user {process_uid}, but {} belongs to user {owner}",
+        directory.display()
+    ))
 }
 
 fn unix_ms() -> u64 {

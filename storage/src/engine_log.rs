@@ -22,7 +22,7 @@ use std::{
 use fjall::{Database, PersistMode};
 use log::{Level, LevelFilter, Log, Metadata, Record};
 
-use crate::alarm::Alarm;
+use crate::alarm::FatalAlarm;
 
 const ENGINE_CRATES: [&str; 3] = ["fjall", "lsm_tree", "sfa"];
 /// Modules that log failures to write, sync or rotate a journal, with its path.
@@ -89,7 +89,7 @@ impl Log for EngineLog {
         // Other threads sync only in a commit, which poisons under the mutex and leaves nothing to flush.
         let must_unwind = (is_worker || IS_SYNCING.get()) && !thread::panicking();
         if must_unwind && JOURNAL_TARGETS.contains(&source) {
-            Alarm::raise_for_path_in(&detail);
+            FatalAlarm::raise_for_path_in(&detail);
             resume_unwind(Box::new(JournalFailure(detail)));
         }
     }

@@ -30,7 +30,7 @@ pub enum StorageError {
     /// A read hit an I/O error or a checksum mismatch. The node must exit
     /// ([`OnFatal`](crate::OnFatal)).
     #[error("stored data is corrupt or unreadable: {0}")]
-    Damaged(Arc<str>),
+    Unreadable(Arc<str>),
     /// A read failed for lack of resources. Nothing was changed, and it can be retried.
     #[error("read failed: {0}")]
     Read(Arc<str>),
@@ -55,16 +55,16 @@ pub(crate) const ENFILE: i32 = 23;
 /// Too many files are open in the process.
 pub(crate) const EMFILE: i32 = 24;
 /// EINTR, EAGAIN, ENOMEM, ENFILE and EMFILE.
-const PASSING: [i32; 5] = [4, 11, 12, ENFILE, EMFILE];
+const TRANSIENT_ERRNOS: [i32; 5] = [4, 11, 12, ENFILE, EMFILE];
 
 /// Classifies a read error as transient or as corruption.
 pub(crate) fn read_error(e: fjall::Error) -> StorageError {
     let reason = e.to_string().into();
     let code = io_error(&e).and_then(io::Error::raw_os_error);
-    if code.is_some_and(|code| PASSING.contains(&code)) {
+    if code.is_some_and(|code| TRANSIENT_ERRNOS.contains(&code)) {
         StorageError::Read(reason)
     } else {
-        StorageError::Damaged(reason)
+        StorageError::Unreadable(reason)
     }
 }
 
@@ -79,19 +79,19 @@ fn io_error(e: &fjall::Error) -> Option<&io::Error> {
 
 impl OpenError {
     /// Classifies fjall's failure to open a database as an environment problem or as corruption.
-    pub(crate) fn of(path: &Path, e: fjall::Error) -> Self {
+    pub(crate) fn from_engine(path: &Path, e: fjall::Error) -> Self {
         let (path, reason) = (path.to_owned(), e.to_string());
-        let is_whole = match io_error(&e).map(io::Error::kind) {
+        let is_intact = match io_error(&e).map(io::Error::kind) {
             Some(kind) => !matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof),
             None => matches!(e, fjall::Error::Locked),
         };
-        if is_whole { Self::Database { path, reason } } else { Self::Damaged { path, reason } }
+        if is_intact { Self::Database { path, reason } } else { Self::Corrupt { path, reason } }
     }
 
     /// Converts an error from the initial reads of an open database.
-    pub(crate) fn found(path: &Path, e: StorageError) -> Self {
-        if matches!(e, StorageError::Damaged(_)) {
-            Self::Damaged { path: path.to_owned(), reason: e.to_string() }
+    pub(crate) fn from_read(path: &Path, e: StorageError) -> Self {
+        if matches!(e, StorageError::Unreadable(_)) {
+            Self::Corrupt { path: path.to_owned(), reason: e.to_string() }
         } else {
             Self::Storage(e)
         }
@@ -109,7 +109,7 @@ pub enum OpenError {
     #[error(
         "{path} is corrupt: {reason}; startup aborted because acknowledged data may be lost. Run `jindou data repair` to see what can be recovered, or restore a backup (docs/disks.md)"
     )]
-    Damaged {
+    Corrupt {
         /// The corrupt file, or the database that lacks a file.
         path: PathBuf,
         /// The check that failed.

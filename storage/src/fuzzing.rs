@@ -4,7 +4,7 @@
 #![expect(clippy::expect_used, reason = "fuzz targets report failures by panicking")]
 
 use bytes::Bytes;
-use jindou_core::id::SlotId;
+use jindou_core::id::RaftGroupId;
 
 use crate::{
     data_files,
@@ -27,22 +27,28 @@ use crate::{
 /// Decodes a key and value in every row format, and checks that decoded rows round-trip.
 pub fn row(key: &[u8], value: &[u8]) {
     for table in Table::ALL {
-        let Ok((slot, stored)) = keyspace::decode(table, key, value) else {
+        let Ok((raft_group, stored)) = keyspace::decode(table, key, value) else {
             continue;
         };
         let raw = match &stored {
-            Stored::Row(row) => keyspace::encode(slot, row).expect("a decoded row must encode"),
-            Stored::Applied(applied) => keyspace::encode_applied(slot, *applied),
+            Stored::Row(row) => {
+                keyspace::encode(raft_group, row).expect("a decoded row must encode")
+            }
+            Stored::Applied(applied) => keyspace::encode_applied(raft_group, *applied),
         };
         let value = raw.value.expect("a decoded row has a value");
-        let (slot_again, again) = keyspace::decode(raw.table, &raw.key, &value).expect("an encoded row must decode");
-        assert_eq!(slot_again, slot);
+        let (raft_group_again, again) =
+            keyspace::decode(raw.table, &raw.key, &value).expect("an encoded row must decode");
+        assert_eq!(raft_group_again, raft_group);
         assert_eq!(format!("{again:?}"), format!("{stored:?}"));
     }
     let _ = (install::parse_key(key), install::decode(value), keyspace::run::decode(key, value));
     let _ = (lookup::parse_number(key), lookup::decode(value).map(Iterator::count));
-    let _ = lookup::Era::decode(value);
-    let _ = (owner::Word::decode(key, value), Table::ALL.map(|table| owner::prefix_of(table, key)));
+    let _ = lookup::IndexPartition::decode(value);
+    let _ = (
+        owner::FilterWord::decode(key, value),
+        Table::ALL.map(|table| owner::prefix_of(table, key)),
+    );
     let _ = (log_entry::parse_key(key), log_carried::parse_key(key), log_carried::decode(value));
     let _ = (log_meta::parse_key(key), log_meta::decode(value), log_meta::decode_purged(value));
     let _ = (log_generation::decode(value), commit::decode(value), log_meta::decode_wal(value));
@@ -51,7 +57,7 @@ pub fn row(key: &[u8], value: &[u8]) {
 /// Decodes the bytes in every file format: snapshot chunk, journal, manifest, sync marker, WAL and
 /// blob.
 pub fn file(bytes: &[u8]) {
-    let _ = chunk::parse(bytes, SlotId(0), 0);
+    let _ = chunk::parse(bytes, RaftGroupId(0), 0);
     let _ = (manifest::parse(bytes), synced::decode(bytes));
     let salt = bytes.first_chunk().map_or(0, |salt| u64::from_be_bytes(*salt));
     let _ = records(&Bytes::copy_from_slice(bytes), salt);
@@ -74,10 +80,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_with_a_changed_byte_is_refused_or_another_row(
-            slot: u16, any in any_row(), place: prop::sample::Index, change: u8,
+        fn mutated_row_is_rejected_or_round_trips(
+            raft_group: u16, any in any_row(), place: prop::sample::Index, change: u8,
         ) {
-            let raw = keyspace::encode(SlotId(slot), &any).expect("it fits");
+            let raw = keyspace::encode(RaftGroupId(raft_group), &any).expect("it fits");
             let mut value = raw.value.unwrap_or_default();
             let mut key = raw.key;
             let at = place.index(key.len() + value.len());
@@ -88,7 +94,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_refused_or_a_file(bytes: Vec<u8>) {
+        fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
             file(&bytes);
             row(&bytes, &bytes);
         }

@@ -85,13 +85,13 @@ pub use completion::{
 pub use error::{OpenError, StorageError};
 pub use idle::OnIdle;
 pub use log::{
-    LogFull, LogLane, LogOptions, LogState, LogStorage, OnFatal, WAL_APPEND_SIZE_MAX, Wal,
+    DiskLog, LogFull, LogOptions, LogState, LogStorage, OnFatal, WAL_APPEND_SIZE_MAX, Wal,
     WalWrite, entries_size,
 };
 pub use memory::{MemoryLog, MemoryState};
 pub use scrub::ScrubStats;
-pub use state::{OnSynced, OpenedSlot, SnapshotReader, StateLane, StateOptions, StateStorage};
-pub use storage::{OPEN_COUNT_MAX, Storage, StorageOptions, WORK_COUNT_MAX};
+pub use state::{DiskState, OnSynced, OpenedRaftGroup, SnapshotReader, StateOptions, StateStorage};
+pub use storage::{EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, Storage, StorageOptions};
 pub use volume::Volume;
 
 /// Size limit of a [`Read::Messages`](jindou_core::row::Read::Messages) response: payload bytes
@@ -105,4 +105,4 @@ pub const SUMMARIES_SIZE_MAX: usize = 8 << 20;
 pub const STREAMS_SIZE_MAX: usize = 8 << 20;
 
 /// Size limit of the webhook events and their messages in one response.
-pub const NOTICES_SIZE_MAX: usize = 1 << 20;
+pub const WEBHOOK_EVENTS_SIZE_MAX: usize = 1 << 20;

@@ -14,10 +14,10 @@ pub(crate) mod wal;
 use std::{fmt, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use jindou_core::durations::Durations;
+use jindou_core::durations::LatencyHistogram;
 
 pub use self::{
-    lane::{LogLane, LogOptions},
+    lane::{DiskLog, LogOptions},
     request::entries_size,
     wal::{WAL_APPEND_SIZE_MAX, Wal, WalWrite},
 };
@@ -111,10 +111,10 @@ pub trait LogStorage: Send + Sync {
 
     /// The number of durable writes since the directory was created. It increases across restarts,
     /// and decreases only if the disk is rolled back.
-    fn written(&self) -> u64;
+    fn write_count(&self) -> u64;
 
     /// Commit latencies since startup, including the fsync.
-    fn fsyncs(&self) -> Durations {
-        Durations::default()
+    fn fsyncs(&self) -> LatencyHistogram {
+        LatencyHistogram::default()
     }
 }

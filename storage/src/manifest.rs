@@ -22,78 +22,81 @@ use fjall::{AbstractTree as _, SeqNo};
 use lsm_tree::{Guard as _, SequenceNumberCounter};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{error::OpenError, synced::Synced};
+use crate::{error::OpenError, synced::SyncMarker};
 
 /// The keyspace that holds the names.
-const NAMES: u64 = 0;
+const CATALOG: u64 = 0;
 
 /// Verifies all keyspaces. Read-only, except that a partly created database is removed so that it
 /// can be recreated.
-pub(crate) fn check(database: &Path, synced: Synced) -> Result<(), OpenError> {
+pub(crate) fn check(database: &Path, synced: SyncMarker) -> Result<(), OpenError> {
     let failed = |source| OpenError::Io { path: database.to_owned(), source };
-    let numbers = names(&database.join("keyspaces")).map_err(failed)?;
+    let numbers = list_dir(&database.join("keyspaces")).map_err(failed)?;
     let version = database.join("version");
-    if found(fs::read(&version)).map_err(failed)?.is_none_or(|version| version.is_empty()) {
+    if ignore_not_found(fs::read(&version))
+        .map_err(failed)?
+        .is_none_or(|version| version.is_empty())
+    {
         if !numbers.is_empty() || synced.last > 0 {
-            return Err(damaged(&version, "file is missing or empty"));
+            return Err(corruption(&version, "file is missing or empty"));
         }
         // The first startup crashed early, and fjall would fail on the leftovers.
-        return found(fs::remove_dir_all(database)).map(|_| ()).map_err(failed);
+        return ignore_not_found(fs::remove_dir_all(database)).map(|_| ()).map_err(failed);
     }
     let mut numbers: Vec<u64> = numbers.iter().filter_map(|number| number.parse().ok()).collect();
     numbers.sort_unstable();
     let mut named = None;
     for number in &numbers {
         let path = database.join("keyspaces").join(number.to_string());
-        let Err(damage) = keyspace(&path, *number == NAMES && numbers.len() > 1) else {
+        let Err(error) = check_keyspace(&path, *number == CATALOG && numbers.len() > 1) else {
             continue;
         };
-        if *number == NAMES {
-            return Err(damage);
+        if *number == CATALOG {
+            return Err(error);
         }
         let named = match &named {
             Some(named) => named,
-            None => {
-                named.insert(named_keyspaces(database).map_err(|e| OpenError::of(database, e))?)
-            }
+            None => named.insert(
+                named_keyspaces(database).map_err(|e| OpenError::from_engine(database, e))?,
+            ),
         };
         if named.contains(number) {
-            return Err(damage);
+            return Err(error);
         }
     }
     Ok(())
 }
 
-fn damaged(path: &Path, reason: &str) -> OpenError {
-    OpenError::Damaged { path: path.to_owned(), reason: reason.to_owned() }
+fn corruption(path: &Path, reason: &str) -> OpenError {
+    OpenError::Corrupt { path: path.to_owned(), reason: reason.to_owned() }
 }
 
 /// Checks that a keyspace is intact, or unfinished and without tables.
-fn keyspace(path: &Path, is_needed: bool) -> Result<(), OpenError> {
+fn check_keyspace(path: &Path, is_needed: bool) -> Result<(), OpenError> {
     let failed = |source| OpenError::Io { path: path.to_owned(), source };
     let current = path.join("current");
-    let Some(content) = found(fs::read(&current)).map_err(failed)? else {
-        if is_needed || !names(&path.join("tables")).map_err(failed)?.is_empty() {
-            return Err(damaged(&current, "file is missing"));
+    let Some(content) = ignore_not_found(fs::read(&current)).map_err(failed)? else {
+        if is_needed || !list_dir(&path.join("tables")).map_err(failed)?.is_empty() {
+            return Err(corruption(&current, "file is missing"));
         }
         return Ok(());
     };
     let Some((id, sum)) = parse(&content) else {
-        return Err(damaged(&current, "invalid file size"));
+        return Err(corruption(&current, "invalid file size"));
     };
     let manifest = path.join(format!("v{id}"));
-    let Some(content) = found(fs::read(&manifest)).map_err(failed)? else {
-        return Err(damaged(&manifest, "file is missing"));
+    let Some(content) = ignore_not_found(fs::read(&manifest)).map_err(failed)? else {
+        return Err(corruption(&manifest, "file is missing"));
     };
     if xxh3_128(&content) != sum {
-        return Err(damaged(&manifest, "checksum mismatch"));
+        return Err(corruption(&manifest, "checksum mismatch"));
     }
     Ok(())
 }
 
 /// The keyspace IDs in the catalog. fjall deletes all others on open.
 fn named_keyspaces(database: &Path) -> fjall::Result<Vec<u64>> {
-    let path = database.join("keyspaces").join(NAMES.to_string());
+    let path = database.join("keyspaces").join(CATALOG.to_string());
     let counter = SequenceNumberCounter::default;
     let names = lsm_tree::Config::new(path, counter(), counter()).open()?;
     let mut numbers = Vec::new();
@@ -112,14 +115,14 @@ pub(crate) fn parse(current: &[u8]) -> Option<(u64, u128)> {
 }
 
 /// A directory's entry names; empty if it is missing.
-fn names(directory: &Path) -> io::Result<Vec<String>> {
-    let Some(entries) = found(fs::read_dir(directory))? else {
+fn list_dir(directory: &Path) -> io::Result<Vec<String>> {
+    let Some(entries) = ignore_not_found(fs::read_dir(directory))? else {
         return Ok(Vec::new());
     };
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
@@ -136,9 +139,9 @@ mod tests {
 
     use super::*;
 
-    const SYNCED: Synced = Synced { first: 1, last: 1 };
+    const SYNCED: SyncMarker = SyncMarker { first: 1, last: 1 };
 
-    fn made(path: &Path) -> PathBuf {
+    fn create_database(path: &Path) -> PathBuf {
         let database = Database::builder(path).worker_threads(2).open().unwrap();
         let rows = database.keyspace("rows", KeyspaceCreateOptions::default).unwrap();
         rows.insert("a", "b").unwrap();
@@ -146,80 +149,83 @@ mod tests {
         path.join("keyspaces/1")
     }
 
-    fn refused(path: &Path, words: [&str; 2]) {
+    fn assert_rejected(path: &Path, expected: [&str; 2]) {
         let text = check(path, SYNCED).unwrap_err().to_string();
-        assert!(words.into_iter().all(|word| text.contains(word)), "{text}");
+        assert!(expected.into_iter().all(|fragment| text.contains(fragment)), "{text}");
     }
 
     #[test]
-    fn what_fjall_writes_is_in_order() {
+    fn intact_database_passes() {
         let dir = tempfile::tempdir().unwrap();
-        made(dir.path());
+        create_database(dir.path());
         check(dir.path(), SYNCED).unwrap();
     }
 
     #[test]
-    fn a_keyspace_that_fjall_would_delete_is_found_first() {
+    fn missing_current_is_detected() {
         for keyspace in ["0", "1"] {
             let dir = tempfile::tempdir().unwrap();
-            made(dir.path());
+            create_database(dir.path());
             let current = dir.path().join("keyspaces").join(keyspace).join("current");
             fs::remove_file(&current).unwrap();
-            refused(dir.path(), [current.to_str().unwrap(), "missing"]);
+            assert_rejected(dir.path(), [current.to_str().unwrap(), "missing"]);
         }
     }
 
     /// Deletion removes the name, then `current`, then the other files in any order.
     #[test]
-    fn a_keyspace_that_was_being_deleted_is_no_damage() {
+    fn partly_deleted_keyspace_is_not_corruption() {
         let dir = tempfile::tempdir().unwrap();
-        let path = made(dir.path());
-        let whole = tempfile::tempdir().unwrap();
-        fs::copy(path.join("current"), whole.path().join("current")).unwrap();
-        let kept = {
+        let path = create_database(dir.path());
+        let original = tempfile::tempdir().unwrap();
+        fs::copy(path.join("current"), original.path().join("current")).unwrap();
+        let retained = {
             let database = Database::builder(dir.path()).worker_threads(2).open().unwrap();
             let rows = database.keyspace("rows", KeyspaceCreateOptions::default).unwrap();
-            let kept = database.keyspace("kept", KeyspaceCreateOptions::default).unwrap();
-            kept.insert("a", "b").unwrap();
-            kept.rotate_memtable_and_wait().unwrap();
+            let retained = database.keyspace("kept", KeyspaceCreateOptions::default).unwrap();
+            retained.insert("a", "b").unwrap();
+            retained.rotate_memtable_and_wait().unwrap();
             database.delete_keyspace(rows).unwrap();
-            kept.path().to_owned()
+            retained.path().to_owned()
         };
         assert!(!path.exists());
         fs::create_dir_all(path.join("tables")).unwrap();
         fs::write(path.join("tables/0"), "a table").unwrap();
         check(dir.path(), SYNCED).unwrap();
-        fs::copy(whole.path().join("current"), path.join("current")).unwrap();
+        fs::copy(original.path().join("current"), path.join("current")).unwrap();
         check(dir.path(), SYNCED).unwrap();
-        fs::remove_file(kept.join("current")).unwrap();
-        refused(dir.path(), [kept.to_str().unwrap(), "missing"]);
+        fs::remove_file(retained.join("current")).unwrap();
+        assert_rejected(dir.path(), [retained.to_str().unwrap(), "missing"]);
     }
 
     #[test]
-    fn a_changed_manifest_is_named() {
+    fn corrupt_manifest_is_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let keyspace = made(dir.path());
+        let keyspace = create_database(dir.path());
         let (id, _) = parse(&fs::read(keyspace.join("current")).unwrap()).unwrap();
         let path = keyspace.join(format!("v{id}"));
-        let whole = fs::read(&path).unwrap();
-        for place in 0..whole.len() {
-            let mut bytes = whole.clone();
-            *bytes.get_mut(place).unwrap() ^= 4;
+        let original = fs::read(&path).unwrap();
+        for offset in 0..original.len() {
+            let mut bytes = original.clone();
+            *bytes.get_mut(offset).unwrap() ^= 4;
             fs::write(&path, bytes).unwrap();
-            refused(dir.path(), [path.to_str().unwrap(), "checksum"]);
+            assert_rejected(dir.path(), [path.to_str().unwrap(), "checksum"]);
         }
     }
 
     #[test]
-    fn a_first_start_that_was_killed_early_is_begun_again() {
+    fn interrupted_creation_is_restarted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         fs::create_dir_all(path.join("keyspaces")).unwrap();
         fs::write(path.join("0.jnl"), [0; 100]).unwrap();
         fs::write(path.join("version"), []).unwrap();
-        assert!(Database::builder(&path).worker_threads(2).open().is_err(), "fjall now handles this; remove the workaround");
-        refused(&path, ["version", "missing or empty"]);
-        check(&path, Synced::default()).unwrap();
+        assert!(
+            Database::builder(&path).worker_threads(2).open().is_err(),
+            "fjall now handles this; remove the workaround"
+        );
+        assert_rejected(&path, ["version", "missing or empty"]);
+        check(&path, SyncMarker::default()).unwrap();
         Database::builder(&path).worker_threads(2).open().unwrap();
     }
 }

@@ -18,7 +18,7 @@ use std::{
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 use lsm_tree::compaction::PullDown;
 
-use crate::alarm::Alarm;
+use crate::alarm::FatalAlarm;
 
 /// Must be below fjall's L0 trigger, so that fjall leaves the tables alone unless they are
 /// disjoint. `PullDown` does not check for concurrent compactions.
@@ -27,20 +27,20 @@ const TABLE_COUNT: usize = 3;
 const SIZE_MAX: u64 = 16 << 20;
 
 /// Compacts one keyspace at a time on a temporary thread, which is joined on drop.
-pub(crate) struct Merger {
+pub(crate) struct L0Compactor {
     database: Database,
     /// A failed merge is fatal, like a failed fjall compaction.
-    alarm: Alarm,
+    alarm: FatalAlarm,
     running: Option<JoinHandle<()>>,
 }
 
-impl Merger {
-    pub(crate) const fn new(database: Database, alarm: Alarm) -> Self {
+impl L0Compactor {
+    pub(crate) const fn new(database: Database, alarm: FatalAlarm) -> Self {
         Self { database, alarm, running: None }
     }
 
     /// Starts compacting the first eligible keyspace, unless a merge is running.
-    pub(crate) fn look<'a>(&mut self, mut keyspaces: impl Iterator<Item = &'a Keyspace>) {
+    pub(crate) fn poll<'a>(&mut self, mut keyspaces: impl Iterator<Item = &'a Keyspace>) {
         let is_free = self.running.as_ref().is_none_or(JoinHandle::is_finished);
         if is_free
             && self.alarm.raised().is_none()
@@ -75,7 +75,7 @@ impl Merger {
     }
 }
 
-impl Drop for Merger {
+impl Drop for L0Compactor {
     fn drop(&mut self) {
         self.wait();
     }
@@ -104,7 +104,7 @@ fn is_due(keyspace: &Keyspace) -> bool {
     let runs = next.into_iter().flat_map(|level| level.iter());
     let overlapped = runs.flat_map(|run| run.get_overlapping(&range));
     let sizes = new.iter().flat_map(|run| run.iter()).map(|table| table.metadata.file_size);
-    pays(
+    is_worthwhile(
         new.size(),
         sizes.max().unwrap_or(0),
         overlapped.map(|table| table.metadata.file_size).sum(),
@@ -113,7 +113,7 @@ fn is_due(keyspace: &Keyspace) -> bool {
 
 /// Repeated merges that each add `added` bytes have written `size² / (2 × added)` so far. Continue
 /// until that reaches half the cost of merging into the next level.
-fn pays(size: u64, largest_size: u64, next_size: u64) -> bool {
+fn is_worthwhile(size: u64, largest_size: u64, next_size: u64) -> bool {
     let added = size - largest_size;
     size <= SIZE_MAX && size * size <= added.saturating_mul(next_size)
 }
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
     use crate::{
         error::StorageError,
-        janitor::{Janitor, Watched},
+        janitor::{FlushScheduler, WatchedKeyspace},
     };
 
     const KEY_COUNT: u32 = 20_000;
@@ -136,7 +136,7 @@ mod tests {
     /// Modelled write amplification for the given flush and next-level sizes.
     fn amplification(flush_size: u64, next_size: u64) -> u64 {
         let (mut merged, mut written) = (flush_size, 0);
-        while pays(merged + 2 * flush_size, merged, next_size) {
+        while is_worthwhile(merged + 2 * flush_size, merged, next_size) {
             merged += 2 * flush_size;
             written += merged;
         }
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn by_calculation_small_flushes_cost_less_and_large_ones_no_more() {
+    fn write_amplification_never_increases() {
         // Without merges: 257, 17, 9 and 2.
         let cases = [(1, 1024), (1, 64), (32, 1024), (1, 4)];
         let found = cases.map(|(flush, next)| amplification(flush << 18, next << 18));
@@ -153,13 +153,13 @@ mod tests {
     }
 
     /// A keyspace with many old rows, some in blob files, and its expected contents.
-    struct Grown {
+    struct Fixture {
         database: Database,
         keyspace: Keyspace,
         rows: BTreeMap<u32, Vec<u8>>,
     }
 
-    impl Grown {
+    impl Fixture {
         fn open(path: &Path) -> (Database, Keyspace) {
             let database = Database::builder(path).worker_threads(3).open().unwrap();
             let separation = KvSeparationOptions::default().separation_threshold(100);
@@ -186,9 +186,9 @@ mod tests {
         fn change(&mut self, round: u8) {
             self.insert(0, vec![round; 10]);
             self.insert(KEY_COUNT - 1, vec![round; 500]);
-            let gone = u32::from(round) * 50;
-            self.keyspace.remove(gone.to_be_bytes()).unwrap();
-            self.rows.remove(&gone);
+            let removed = u32::from(round) * 50;
+            self.keyspace.remove(removed.to_be_bytes()).unwrap();
+            self.rows.remove(&removed);
         }
 
         fn flush(&mut self, round: u8) {
@@ -197,11 +197,11 @@ mod tests {
         }
 
         /// A compactor and the fatal errors it reports.
-        fn merger(&self) -> (Merger, flume::Receiver<String>) {
-            let (told, failures) = flume::unbounded();
-            let on_fatal = Arc::new(move |e: &StorageError| told.send(format!("{e}")).unwrap());
-            let alarm = Alarm::new("state", self.keyspace.path(), on_fatal);
-            (Merger::new(self.database.clone(), alarm), failures)
+        fn compactor(&self) -> (L0Compactor, flume::Receiver<String>) {
+            let (sender, failures) = flume::unbounded();
+            let on_fatal = Arc::new(move |e: &StorageError| sender.send(format!("{e}")).unwrap());
+            let alarm = FatalAlarm::new("state", self.keyspace.path(), on_fatal);
+            (L0Compactor::new(self.database.clone(), alarm), failures)
         }
 
         fn check(&self) {
@@ -213,83 +213,85 @@ mod tests {
     }
 
     #[test]
-    fn three_tables_become_one_with_the_same_rows_also_for_a_snapshot_and_after_a_start() {
+    fn merge_preserves_rows_snapshots_and_restart() {
         let dir = tempfile::tempdir().unwrap();
-        let mut grown = Grown::new(dir.path());
-        let mut merger = Merger::new(grown.database.clone(), Alarm::panicking());
-        grown.flush(1);
-        let snapshot = grown.database.snapshot();
+        let mut fixture = Fixture::new(dir.path());
+        let mut compactor = L0Compactor::new(fixture.database.clone(), FatalAlarm::panicking());
+        fixture.flush(1);
+        let snapshot = fixture.database.snapshot();
         for (round, table_count) in (2..).zip([2, 1, 2, 1, 2, 1]) {
-            grown.flush(round);
-            merger.look([&grown.keyspace].into_iter());
-            merger.wait();
-            assert_eq!(grown.keyspace.tree.level_table_count(0), Some(table_count), "{round}");
-            grown.check();
+            fixture.flush(round);
+            compactor.poll([&fixture.keyspace].into_iter());
+            compactor.wait();
+            assert_eq!(fixture.keyspace.tree.level_table_count(0), Some(table_count), "{round}");
+            fixture.check();
         }
-        assert_eq!(snapshot.get(&grown.keyspace, [0; 4]).unwrap().unwrap(), [1; 10]);
-        assert_eq!(grown.keyspace.len().unwrap(), grown.rows.len());
+        assert_eq!(snapshot.get(&fixture.keyspace, [0; 4]).unwrap().unwrap(), [1; 10]);
+        assert_eq!(fixture.keyspace.len().unwrap(), fixture.rows.len());
 
-        let Grown { database, keyspace, rows } = grown;
-        drop((merger, snapshot, keyspace, database));
-        let (database, keyspace) = Grown::open(dir.path());
-        Grown { database, keyspace, rows }.check();
+        let Fixture { database, keyspace, rows } = fixture;
+        drop((compactor, snapshot, keyspace, database));
+        let (database, keyspace) = Fixture::open(dir.path());
+        Fixture { database, keyspace, rows }.check();
     }
 
     #[test]
-    fn a_flush_beside_a_merge_stays_the_newest() {
+    fn concurrent_flush_stays_newest() {
         let dir = tempfile::tempdir().unwrap();
-        let mut grown = Grown::new(dir.path());
-        let mut merger = Merger::new(grown.database.clone(), Alarm::panicking());
+        let mut fixture = Fixture::new(dir.path());
+        let mut compactor = L0Compactor::new(fixture.database.clone(), FatalAlarm::panicking());
         for round in 1..=3 {
             // Enough rows that the merge outlasts the next flush.
-            (0..KEY_COUNT).step_by(8).for_each(|key| grown.insert(key, vec![round]));
-            grown.flush(round);
+            (0..KEY_COUNT).step_by(8).for_each(|key| fixture.insert(key, vec![round]));
+            fixture.flush(round);
         }
-        let tables = grown.keyspace.path().join("tables");
+        let tables = fixture.keyspace.path().join("tables");
         let last_id = || {
             let names = fs::read_dir(&tables).unwrap().map(|file| file.unwrap().file_name());
             names.map(|name| name.to_str().unwrap().parse::<u64>().unwrap()).max()
         };
         let before = last_id();
-        grown.change(4);
-        merger.look([&grown.keyspace].into_iter());
-        while last_id() == before && !merger.running.as_ref().unwrap().is_finished() {
+        fixture.change(4);
+        compactor.poll([&fixture.keyspace].into_iter());
+        while last_id() == before && !compactor.running.as_ref().unwrap().is_finished() {
             thread::yield_now();
         }
-        grown.keyspace.rotate_memtable_and_wait().unwrap();
-        merger.wait();
-        assert_eq!(grown.keyspace.tree.level_table_count(0), Some(2));
-        grown.check();
+        fixture.keyspace.rotate_memtable_and_wait().unwrap();
+        compactor.wait();
+        assert_eq!(fixture.keyspace.tree.level_table_count(0), Some(2));
+        fixture.check();
     }
 
     #[test]
-    fn the_janitor_has_it_merge_and_a_failure_is_told() {
+    fn scheduled_merge_failure_is_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let mut grown = Grown::new(dir.path());
-        (1..=3).for_each(|round| grown.flush(round));
-        fs::remove_dir_all(grown.keyspace.path().join("tables")).unwrap();
-        let (merger, failures) = grown.merger();
-        let watched = vec![Watched { keyspace: grown.keyspace, memtable_size_max: u64::MAX }];
-        let janitor = Janitor::start("test", dir.path(), watched, merger, Duration::ZERO).unwrap();
-        janitor.wrote(1 << 20);
+        let mut fixture = Fixture::new(dir.path());
+        (1..=3).for_each(|round| fixture.flush(round));
+        fs::remove_dir_all(fixture.keyspace.path().join("tables")).unwrap();
+        let (compactor, failures) = fixture.compactor();
+        let watched =
+            vec![WatchedKeyspace { keyspace: fixture.keyspace, memtable_size_max: u64::MAX }];
+        let scheduler =
+            FlushScheduler::start("test", dir.path(), watched, compactor, Duration::ZERO).unwrap();
+        scheduler.record_write(1 << 20);
         let failure = failures.recv_timeout(Duration::from_secs(20)).unwrap();
         assert!(failure.contains("L0 compaction of rows"), "{failure}");
     }
 
     #[test]
-    fn a_merge_that_panics_is_told() {
+    fn merge_panic_is_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let mut grown = Grown::new(dir.path());
-        (1..=3).for_each(|round| grown.flush(round));
-        let (mut merger, failures) = grown.merger();
+        let mut fixture = Fixture::new(dir.path());
+        (1..=3).for_each(|round| fixture.flush(round));
+        let (mut compactor, failures) = fixture.compactor();
         // lsm-tree panics at a poisoned lock.
         catch_unwind(AssertUnwindSafe(|| {
-            let _lock = grown.keyspace.tree.get_flush_lock();
+            let _lock = fixture.keyspace.tree.get_flush_lock();
             panic!("with the lock held");
         }))
         .unwrap_err();
-        merger.look([&grown.keyspace].into_iter());
-        merger.wait();
+        compactor.poll([&fixture.keyspace].into_iter());
+        compactor.wait();
         let failure = failures.try_recv().unwrap();
         assert!(failure.contains("L0 compaction of rows failed: panicked"), "{failure}");
     }

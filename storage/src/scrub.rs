@@ -96,7 +96,7 @@ impl Progress {
         }
     }
 
-    fn text(&self) -> String {
+    fn encode(&self) -> String {
         let cursor = self.cursor.clone().unwrap_or_default();
         let paths = [&cursor].into_iter().chain(&self.corrupt);
         let lines: Vec<_> = paths.map(|path| path.to_string_lossy()).collect();
@@ -232,7 +232,7 @@ impl Scrub {
     }
 
     fn save(&self) {
-        if let Err(error) = fs::write(self.root.join(PROGRESS_FILE), self.progress.text()) {
+        if let Err(error) = fs::write(self.root.join(PROGRESS_FILE), self.progress.encode()) {
             tracing::debug!(%error, "failed to save scrub progress");
         }
         self.publish();
@@ -296,7 +296,7 @@ mod tests {
         let dir = directory();
         let cursor = Some("state/keyspaces/2/blobs/0".into());
         let progress = Progress { last_pass_unix_s: unix_s(), cursor, corrupt: BTreeSet::new() };
-        fs::write(dir.path().join(PROGRESS_FILE), progress.text()).unwrap();
+        fs::write(dir.path().join(PROGRESS_FILE), progress.encode()).unwrap();
         let rest = fs::metadata(dir.path().join("state/keyspaces/2/tables/0")).unwrap().len();
         let stats = scrub_until(dir.path(), |stats| stats.passes == 1);
         assert_eq!((stats.bytes, stats.corrupt_files), (rest, 0));

@@ -22,23 +22,23 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{LogId, SlotId},
-    row::{Persist, Read, SlotRows},
+    id::{LogId, RaftGroupId},
+    row::{Persist, RaftGroupRows, Read},
 };
 
-pub use self::lane::{StateLane, StateOptions};
+pub use self::lane::{DiskState, StateOptions};
 pub(crate) use self::store::table_options;
 use crate::completion::{CompletionSender, Done};
 
 /// Called on the state thread after an fsync, with the durable applied position of each Raft group
 /// that advanced. Its log may be purged up to there.
-pub type OnSynced = Arc<dyn Fn(&[(SlotId, LogId)]) + Send + Sync>;
+pub type OnSynced = Arc<dyn Fn(&[(RaftGroupId, LogId)]) + Send + Sync>;
 
 /// A Raft group's state when it is opened.
 #[derive(Clone, Debug, Default)]
-pub struct OpenedSlot {
+pub struct OpenedRaftGroup {
     /// The rows that a shard needs to start the group, including the applied position.
-    pub rows: SlotRows,
+    pub rows: RaftGroupRows,
     /// The last Raft membership that was applied, as the caller wrote it.
     pub membership: Option<Bytes>,
 }
@@ -46,7 +46,7 @@ pub struct OpenedSlot {
 /// A point-in-time view of a Raft group's rows, read in chunks of about 1 MiB. Pins that view until
 /// dropped.
 pub struct SnapshotReader {
-    pub slot: SlotId,
+    pub raft_group: RaftGroupId,
     /// The last applied entry in it.
     pub applied: Option<LogId>,
     /// The last membership in it.
@@ -56,12 +56,12 @@ pub struct SnapshotReader {
 
 impl SnapshotReader {
     pub(crate) fn new(
-        slot: SlotId,
+        raft_group: RaftGroupId,
         applied: Option<LogId>,
         membership: Option<Bytes>,
         next: Box<dyn FnMut(Done) + Send>,
     ) -> Self {
-        Self { slot, applied, membership, next }
+        Self { raft_group, applied, membership, next }
     }
 
     /// Requests the next chunk. Responds with [`Outcome::Chunk`](crate::Outcome::Chunk), which is
@@ -74,7 +74,7 @@ impl SnapshotReader {
 impl fmt::Debug for SnapshotReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SnapshotReader")
-            .field("slot", &self.slot)
+            .field("slot", &self.raft_group)
             .field("applied", &self.applied)
             .finish_non_exhaustive()
     }
@@ -94,31 +94,31 @@ pub trait StateStorage: Send + Sync {
 
     /// Reads rows. Responds with [`Outcome::Rows`](crate::Outcome::Rows); errors arrive as
     /// [`Rows::Failed`](jindou_core::row::Rows::Failed), which can be passed straight to the shard.
-    fn read(&self, slot: SlotId, read: Read, done: Done);
+    fn read(&self, raft_group: RaftGroupId, read: Read, done: Done);
 
     /// Loads the state needed to start a Raft group. Responds with
     /// [`Outcome::RaftGroup`](crate::Outcome::RaftGroup).
-    fn open_slot(&self, slot: SlotId, done: Done);
+    fn open_raft_group(&self, raft_group: RaftGroupId, done: Done);
 
     /// Takes a snapshot, which may include unsynced rows. Responds with
     /// [`Outcome::Snapshot`](crate::Outcome::Snapshot).
-    fn snapshot(&self, slot: SlotId, done: Done);
+    fn snapshot(&self, raft_group: RaftGroupId, done: Done);
 
     /// Starts receiving a snapshot, aborting any earlier install for the group. Its rows are
     /// unchanged until `install_end`.
-    fn install_begin(&self, slot: SlotId, done: Done);
+    fn install_begin(&self, raft_group: RaftGroupId, done: Done);
 
     /// Adds the next chunk, in export order. Responds with `Done` once it is accepted.
-    fn install_chunk(&self, slot: SlotId, chunk: Bytes, done: Done);
+    fn install_chunk(&self, raft_group: RaftGroupId, chunk: Bytes, done: Done);
 
     /// Atomically and durably replaces the group's rows with the received chunks. Responds with the
     /// new state as [`Outcome::RaftGroup`](crate::Outcome::RaftGroup). An error leaves the old
     /// rows.
-    fn install_end(&self, slot: SlotId, done: Done);
+    fn install_end(&self, raft_group: RaftGroupId, done: Done);
 
     /// Hashes the group's rows and applied position. Replicas that applied the same entries agree.
     /// Responds with [`Outcome::Hash`](crate::Outcome::Hash).
-    fn hash(&self, slot: SlotId, done: Done);
+    fn hash(&self, raft_group: RaftGroupId, done: Done);
 
     /// Fsyncs all earlier writes. Responds with [`Outcome::Synced`](crate::Outcome::Synced). Syncs
     /// also happen automatically, by time and by size.

@@ -2,22 +2,22 @@
 
 use std::{fs::File, path::PathBuf, sync::Arc, thread, time::Duration};
 
-use jindou_core::id::{NodeId, Slots};
+use jindou_core::id::{NodeId, SlotLayout};
 
 use crate::{
     dir::{DataDir, sync_dir},
     error::OpenError,
     idle::OnIdle,
-    log::{LogLane, LogOptions, LogStorage, OnFatal, Wal},
+    log::{DiskLog, LogOptions, LogStorage, OnFatal, Wal},
     scrub::{ScrubStats, Scrubber},
-    state::{OnSynced, StateLane, StateOptions, StateStorage},
+    state::{DiskState, OnSynced, StateOptions, StateStorage},
     synced,
 };
 
 /// The default limit on cached table descriptors.
 pub const OPEN_COUNT_MAX: usize = 512 + 64;
 /// Additional descriptors for journals, locks, compactions and installs.
-pub const WORK_COUNT_MAX: usize = 48;
+pub const EXTRA_FD_COUNT_MAX: usize = 48;
 
 /// Options for [`Storage::open`].
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub struct StorageOptions {
     /// The node that owns the data.
     pub node: NodeId,
     /// The cluster's slot layout, which never changes.
-    pub slots: Slots,
+    pub layout: SlotLayout,
     /// The state database's block cache size ([`StateOptions::cache_size`]).
     pub state_cache_size: u64,
     /// Maximum open tables across both databases. At least 9; usually [`OPEN_COUNT_MAX`].
@@ -47,8 +47,8 @@ pub struct StorageOptions {
 /// The open storage of a node. Holds the directory's lock.
 pub struct Storage {
     scrubber: Scrubber,
-    log: Arc<LogLane>,
-    state: Arc<StateLane>,
+    log: Arc<DiskLog>,
+    state: Arc<DiskState>,
     dir: DataDir,
     written_ms: Option<i64>,
 }
@@ -57,7 +57,7 @@ impl Storage {
     /// Opens or creates the data directory and starts the storage threads. Both databases recover
     /// in parallel.
     pub fn open(options: &StorageOptions) -> Result<Self, OpenError> {
-        let dir = DataDir::open(&options.path, options.node, options.slots)?;
+        let dir = DataDir::open(&options.path, options.node, options.layout)?;
         let written_ms = synced::written_ms(&dir.log());
         // The log has few tables.
         let open_in_log = options.open_count_max / 9;
@@ -75,9 +75,9 @@ impl Storage {
             ..StateOptions::new(dir.state(), dir.install())
         };
         let (log, state) = thread::scope(|scope| {
-            let log = scope.spawn(|| LogLane::prepare(&log_options, options.on_fatal.clone()));
+            let log = scope.spawn(|| DiskLog::prepare(&log_options, options.on_fatal.clone()));
             let state = scope.spawn(|| {
-                StateLane::open(&state_options, options.on_fatal.clone(), options.on_synced.clone())
+                DiskState::open(&state_options, options.on_fatal.clone(), options.on_synced.clone())
             });
             (log.join(), state.join())
         });

@@ -21,29 +21,29 @@ use std::{
 use fjall::{Keyspace, OwnedWriteBatch};
 
 use crate::{
-    codec::{Writer, whole},
+    codec::{Writer, parse_exact},
     dir::sync_dir,
     error::OpenError,
     keyspace::commit,
 };
 
 const MAGIC: u32 = u32::from_be_bytes(*b"JSYN");
-const SLOT_SIZE: usize = 24;
+const RECORD_SIZE: usize = 24;
 /// Separate sectors, so that one write cannot tear both.
-const SLOT_PLACES: [u64; 2] = [0, 512];
+const RECORD_OFFSETS: [u64; 2] = [0, 512];
 
 /// The contents of a marker file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Synced {
+pub(crate) struct SyncMarker {
     /// Commits from this number on must be consecutive.
     pub(crate) first: u64,
     /// All commits up to this number were fsynced.
     pub(crate) last: u64,
 }
 
-impl Synced {
+impl SyncMarker {
     /// The marker file does not exist.
-    pub(crate) const NOTHING: Self = Self { first: u64::MAX, last: 0 };
+    pub(crate) const MISSING: Self = Self { first: u64::MAX, last: 0 };
 }
 
 /// The path of a database's marker file.
@@ -52,9 +52,9 @@ pub(crate) fn path_of(database: &Path) -> PathBuf {
 }
 
 /// Reads a database's marker.
-pub(crate) fn read(database: &Path) -> Result<Synced, OpenError> {
+pub(crate) fn read(database: &Path) -> Result<SyncMarker, OpenError> {
     let path = path_of(database);
-    read_slots(&path).map_err(|source| OpenError::Io { path, source })
+    read_records(&path).map_err(|source| OpenError::Io { path, source })
 }
 
 /// The wall-clock time of the last fsync, in Unix ms, if known.
@@ -63,56 +63,56 @@ pub(crate) fn written_ms(database: &Path) -> Option<i64> {
     i64::try_from(at.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
-fn read_slots(path: &Path) -> io::Result<Synced> {
+fn read_records(path: &Path) -> io::Result<SyncMarker> {
     let file = match File::open(path) {
         Ok(file) => file,
-        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Synced::NOTHING),
+        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(SyncMarker::MISSING),
         Err(e) => return Err(e),
     };
-    let mut best = Synced::default();
-    for place in SLOT_PLACES {
-        let mut slot = [0; SLOT_SIZE];
-        match file.read_exact_at(&mut slot, place) {
+    let mut best = SyncMarker::default();
+    for offset in RECORD_OFFSETS {
+        let mut record = [0; RECORD_SIZE];
+        match file.read_exact_at(&mut record, offset) {
             Ok(()) => {}
             Err(e) if e.kind() == ErrorKind::UnexpectedEof => continue,
             Err(e) => return Err(e),
         }
-        if let Some(synced) = decode(&slot).filter(|synced| synced.last >= best.last) {
+        if let Some(synced) = decode(&record).filter(|synced| synced.last >= best.last) {
             best = synced;
         }
     }
     Ok(best)
 }
 
-fn encode(synced: Synced) -> Vec<u8> {
-    let body = Writer::with_capacity(SLOT_SIZE).u32(MAGIC).u64(synced.first).u64(synced.last);
-    let body = body.done();
+fn encode(synced: SyncMarker) -> Vec<u8> {
+    let body = Writer::with_capacity(RECORD_SIZE).u32(MAGIC).u64(synced.first).u64(synced.last);
+    let body = body.finish();
     let sum = crc32fast::hash(&body);
-    Writer::over(body).u32(sum).done()
+    Writer::from_vec(body).u32(sum).finish()
 }
 
-pub(crate) fn decode(slot: &[u8]) -> Option<Synced> {
-    let (body, _) = slot.split_last_chunk::<4>()?;
-    let parsed = whole(commit::NAME, "synced", slot, |slot| {
-        let magic = slot.u32().filter(|magic| *magic == MAGIC);
-        let synced = magic.and(Some(Synced { first: slot.u64()?, last: slot.u64()? }));
-        synced.filter(|_| slot.u32() == Some(crc32fast::hash(body)))
+pub(crate) fn decode(record: &[u8]) -> Option<SyncMarker> {
+    let (body, _) = record.split_last_chunk::<4>()?;
+    let parsed = parse_exact(commit::NAME, "synced", record, |record| {
+        let magic = record.u32().filter(|magic| *magic == MAGIC);
+        let synced = magic.and(Some(SyncMarker { first: record.u64()?, last: record.u64()? }));
+        synced.filter(|_| record.u32() == Some(crc32fast::hash(body)))
     });
     parsed.ok()
 }
 
 /// Numbers an open database's commits and maintains its marker.
-pub(crate) struct Commits {
+pub(crate) struct CommitTracker {
     file: File,
     path: PathBuf,
     first: u64,
     last: u64,
     /// The offsets of the next two writes.
-    places: [u64; 2],
+    offsets: [u64; 2],
     failed: bool,
 }
 
-impl Commits {
+impl CommitTracker {
     /// `stored` is the last commit number found in the opened database.
     pub(crate) fn open(database: &Path, stored: Option<u64>) -> Result<Self, OpenError> {
         let path = path_of(database);
@@ -120,17 +120,17 @@ impl Commits {
         let last = stored.unwrap_or(synced.last);
         if last < synced.last {
             let reason = format!("last commit is {last}, but commit {} was synced", synced.last);
-            return Err(OpenError::Damaged { path: database.to_owned(), reason });
+            return Err(OpenError::Corrupt { path: database.to_owned(), reason });
         }
-        let is_new = synced == Synced::NOTHING;
+        let is_new = synced == SyncMarker::MISSING;
         let first = if is_new { last + 1 } else { synced.first };
         let failed = |source| OpenError::Io { path: path.clone(), source };
         let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let file = file.map_err(failed)?;
         let mut commits =
-            Self { file, path: path.clone(), first, last, places: SLOT_PLACES, failed: false };
+            Self { file, path: path.clone(), first, last, offsets: RECORD_OFFSETS, failed: false };
         if is_new {
-            for _ in SLOT_PLACES {
+            for _ in RECORD_OFFSETS {
                 commits.write().map_err(failed)?;
             }
             commits.file.sync_all().map_err(failed)?;
@@ -145,7 +145,7 @@ impl Commits {
     }
 
     /// Adds the next commit number as the batch's last row.
-    pub(crate) fn number(&self, batch: &mut OwnedWriteBatch, keyspace: &Keyspace) {
+    pub(crate) fn stamp(&self, batch: &mut OwnedWriteBatch, keyspace: &Keyspace) {
         batch.insert(keyspace, commit::KEY, commit::encode(self.last + 1));
     }
 
@@ -166,10 +166,10 @@ impl Commits {
     }
 
     fn write(&mut self) -> io::Result<()> {
-        let slot = encode(Synced { first: self.first, last: self.last });
-        let [place, next] = self.places;
-        self.places = [next, place];
-        self.file.write_all_at(&slot, place)
+        let record = encode(SyncMarker { first: self.first, last: self.last });
+        let [offset, next] = self.offsets;
+        self.offsets = [next, offset];
+        self.file.write_all_at(&record, offset)
     }
 }
 
@@ -181,23 +181,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_number_comes_back_whichever_slot_is_torn() {
+    fn marker_survives_either_torn_record() {
         let dir = tempfile::tempdir().unwrap();
         let database = dir.path().join("log");
-        let mut commits = Commits::open(&database, Some(6)).unwrap();
+        let mut commits = CommitTracker::open(&database, Some(6)).unwrap();
         for _ in 0..5 {
             commits.committed();
             commits.synced();
         }
-        assert_eq!(read(&database).unwrap(), Synced { first: 7, last: 11 });
+        assert_eq!(read(&database).unwrap(), SyncMarker { first: 7, last: 11 });
         let path = path_of(&database);
         assert!(path.ends_with("log.synced"));
         let whole = fs::read(&path).unwrap();
         let mut seen = Vec::new();
-        for place in SLOT_PLACES {
+        for offset in RECORD_OFFSETS {
             let mut torn = whole.clone();
-            let start = usize::try_from(place).unwrap();
-            torn.splice(start + 12..start + SLOT_SIZE, [0; 12]);
+            let start = usize::try_from(offset).unwrap();
+            torn.splice(start + 12..start + RECORD_SIZE, [0; 12]);
             fs::write(&path, torn).unwrap();
             seen.push(read(&database).unwrap().last);
         }
@@ -210,28 +210,28 @@ mod tests {
     }
 
     #[test]
-    fn a_database_that_ends_too_early_is_refused_until_the_file_is_removed() {
+    fn database_behind_marker_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let database = dir.path().join("log");
-        let mut commits = Commits::open(&database, None).unwrap();
+        let mut commits = CommitTracker::open(&database, None).unwrap();
         commits.committed();
         commits.committed();
         commits.synced();
-        assert_eq!(read(&database).unwrap(), Synced { first: 1, last: 2 });
-        let refused = Commits::open(&database, Some(1)).map(|_| ()).unwrap_err().to_string();
-        assert!(refused.contains("last commit is 1, but commit 2 was synced"), "{refused}");
+        assert_eq!(read(&database).unwrap(), SyncMarker { first: 1, last: 2 });
+        let rejected = CommitTracker::open(&database, Some(1)).map(|_| ()).unwrap_err().to_string();
+        assert!(rejected.contains("last commit is 1, but commit 2 was synced"), "{rejected}");
         fs::remove_file(path_of(&database)).unwrap();
-        assert_eq!(Commits::open(&database, Some(1)).unwrap().last, 1);
-        assert_eq!(read(&database).unwrap(), Synced { first: 2, last: 1 });
+        assert_eq!(CommitTracker::open(&database, Some(1)).unwrap().last, 1);
+        assert_eq!(read(&database).unwrap(), SyncMarker { first: 2, last: 1 });
     }
 
     #[test]
-    fn a_build_that_numbers_nothing_may_have_been_here_meanwhile() {
+    fn database_without_commit_numbers_is_accepted() {
         let dir = tempfile::tempdir().unwrap();
         let database = dir.path().join("log");
-        let mut commits = Commits::open(&database, None).unwrap();
+        let mut commits = CommitTracker::open(&database, None).unwrap();
         commits.committed();
         commits.synced();
-        assert_eq!(Commits::open(&database, None).unwrap().last, 1);
+        assert_eq!(CommitTracker::open(&database, None).unwrap().last, 1);
     }
 }

@@ -3,12 +3,17 @@
 use bytes::Bytes;
 use jindou_core::{
     channel_info::{ChannelInfo, List},
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, Name, RaftGroupId},
     message::{Message, flag},
-    notice::{NoticeHead, NoticeRow},
+    notice::{WebhookQueueHead, WebhookRow},
     position::CommandPosition,
-    row::{Conversation, Dated, DedupeRecord, Device, Read, Row, Sought, SummaryQuery, Times},
-    stream::{EventDigest, Head, Lane, LaneStatus, Source, StreamKey, StreamPart},
+    row::{
+        Conversation, DedupeRecord, Device, MessageSelector, Read, Row, SummaryQuery, TimeIndexed,
+        Timestamps,
+    },
+    stream::{
+        EventDigest, SnapshotSource, StreamHead, StreamKey, StreamPart, Substream, SubstreamStatus,
+    },
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
@@ -26,7 +31,7 @@ pub(crate) fn any_channel() -> impl Strategy<Value = ChannelId> {
 }
 
 /// Client message numbers, some of which collide.
-pub(crate) fn any_number() -> impl Strategy<Value = Name> {
+pub(crate) fn any_client_msg_no() -> impl Strategy<Value = Name> {
     prop_oneof![
         select(vec!["", "n1", "n2", "n3"]).prop_map(Name::from),
         "\\PC{0,40}".prop_map(Name::from),
@@ -52,7 +57,7 @@ pub(crate) fn any_message() -> impl Strategy<Value = Message> {
     (
         (any_channel(), 1u64..20, any::<i64>(), any::<i64>()),
         (any::<u8>(), any::<u8>(), any::<u32>(), payload),
-        (any_name(), any_number(), "\\PC{0,8}", "\\PC{0,8}"),
+        (any_name(), any_client_msg_no(), "\\PC{0,8}", "\\PC{0,8}"),
     )
         .prop_map(|(a, b, c)| {
             let (channel, seq, id, timestamp) = a;
@@ -70,7 +75,7 @@ pub(crate) fn any_message() -> impl Strategy<Value = Message> {
                 timestamp,
                 topic: topic.as_str().into(),
                 stream_no: stream_no.as_str().into(),
-                shown: None,
+                display_channel_id: None,
                 payload: Bytes::from(payload),
             }
         })
@@ -97,15 +102,15 @@ fn any_position() -> impl Strategy<Value = CommandPosition> {
     })
 }
 
-pub(crate) fn any_times() -> impl Strategy<Value = Times> {
-    any::<(i64, i64)>().prop_map(|(created_ns, updated_ms)| Times { created_ns, updated_ms })
+pub(crate) fn any_times() -> impl Strategy<Value = Timestamps> {
+    any::<(i64, i64)>().prop_map(|(created_ns, updated_ms)| Timestamps { created_ns, updated_ms })
 }
 
-pub(crate) fn any_dated() -> impl Strategy<Value = Dated> {
+pub(crate) fn any_entity() -> impl Strategy<Value = TimeIndexed> {
     prop_oneof![
-        any_channel().prop_map(Dated::Channel),
-        any_name().prop_map(Dated::User),
-        (any_name(), 0u8..3).prop_map(|(uid, flag)| Dated::Device(uid, flag)),
+        any_channel().prop_map(TimeIndexed::Channel),
+        any_name().prop_map(TimeIndexed::User),
+        (any_name(), 0u8..3).prop_map(|(uid, flag)| TimeIndexed::Device(uid, flag)),
     ]
 }
 
@@ -115,9 +120,9 @@ pub(crate) fn any_dedupe() -> impl Strategy<Value = Vec<DedupeRecord>> {
     vec(record, 0..5)
 }
 
-pub(crate) fn any_notice() -> impl Strategy<Value = NoticeRow> {
+pub(crate) fn any_webhook_event() -> impl Strategy<Value = WebhookRow> {
     (any::<(u64, i64)>(), vec(any::<u8>(), 0..50))
-        .prop_map(|((total, time_ms), notice)| NoticeRow { total, time_ms, notice: notice.into() })
+        .prop_map(|((total, time_ms), event)| WebhookRow { total, time_ms, record: event.into() })
 }
 
 pub(crate) fn any_row() -> impl Strategy<Value = Row> {
@@ -142,7 +147,7 @@ pub(crate) fn any_row() -> impl Strategy<Value = Row> {
             |(uid, channel, conversation)| Row::Conversation { uid, channel, conversation }
         ),
         1 => (any_name(), any_name(), option::of(any::<i64>())).prop_map(
-            |(uid, device_id, asked_ms)| Row::CommandDevice { uid, device_id, asked_ms }
+            |(uid, device_id, requested_ms)| Row::CommandDevice { uid, device_id, requested_ms }
         ),
         2 => (any_name(), any_name(), any_channel(), option::of(any_position())).prop_map(
             |(uid, device_id, channel, position)| {
@@ -152,31 +157,31 @@ pub(crate) fn any_row() -> impl Strategy<Value = Row> {
         2 => (0u64..20, option::of(any_dedupe()))
             .prop_map(|(index, records)| Row::Dedupe { index, records }),
         2 => (0u16..4, 0u64..20, option::of(bytes())).prop_map(|(target, index, changes)| {
-            Row::Outbox { target: SlotId(target), index, changes }
+            Row::Outbox { target: RaftGroupId(target), index, changes }
         }),
         1 => (0u16..4, any::<u64>())
-            .prop_map(|(source, index)| Row::Received { source: SlotId(source), index }),
+            .prop_map(|(source, index)| Row::Received { source: RaftGroupId(source), index }),
         1 => ("[a-c]{1,2}", bytes()).prop_map(|(key, value)| Row::ClusterKey { key, value }),
         1 => bytes().prop_map(Row::Membership),
         3 => (any_stream(), any_stream_part())
             .prop_map(|(stream, part)| Row::Stream { stream, part }),
-        2 => (any_dated(), 0i64..30)
-            .prop_map(|(what, created_ns)| Row::Dated { what, created_ns }),
-        2 => (1u64..20, option::of(any_notice()))
-            .prop_map(|(number, row)| Row::Notice { number, row }),
-        1 => any::<[u64; 4]>().prop_map(|[first, next, total, gone]| {
-            Row::NoticeHead(NoticeHead { first, next, total, gone })
+        2 => (any_entity(), 0i64..30)
+            .prop_map(|(entity, created_ns)| Row::TimeIndex { target: entity, created_ns }),
+        2 => (1u64..20, option::of(any_webhook_event()))
+            .prop_map(|(number, row)| Row::Webhook { number, row }),
+        1 => any::<[u64; 4]>().prop_map(|[first, next, total, removed]| {
+            Row::WebhookQueueHead(WebhookQueueHead { first, next, total, removed })
         }),
     ]
 }
 
-fn any_sought() -> impl Strategy<Value = Sought> {
-    let number = || any_number().prop_filter("empty", |number| !number.is_empty());
+fn any_selector() -> impl Strategy<Value = MessageSelector> {
+    let number = || any_client_msg_no().prop_filter("empty", |number| !number.is_empty());
     prop_oneof![
-        (0u64..25).prop_map(Sought::Seq),
-        any::<i64>().prop_map(Sought::Id),
-        number().prop_map(Sought::Newest),
-        number().prop_map(Sought::Oldest),
+        (0u64..25).prop_map(MessageSelector::Seq),
+        any::<i64>().prop_map(MessageSelector::Id),
+        number().prop_map(MessageSelector::Newest),
+        number().prop_map(MessageSelector::Oldest),
     ]
 }
 
@@ -199,8 +204,8 @@ pub(crate) fn any_read() -> impl Strategy<Value = Read> {
             }
         ),
         (any_name(), vec(query, 0..4)).prop_map(|(uid, items)| Read::Summaries { uid, items }),
-        (any_channel(), vec(any_sought(), 0..4))
-            .prop_map(|(channel, sought)| Read::Find { channel, sought }),
+        (any_channel(), vec(any_selector(), 0..4))
+            .prop_map(|(channel, selectors)| Read::Find { channel, selectors }),
         any_stream().prop_map(Read::Stream),
         vec(any_stream(), 0..3).prop_map(Read::Streams),
     ]
@@ -212,15 +217,24 @@ pub(crate) fn any_stream() -> impl Strategy<Value = StreamKey> {
 }
 
 pub(crate) fn any_stream_part() -> impl Strategy<Value = StreamPart> {
-    let statuses =
-        vec![LaneStatus::Open, LaneStatus::Closed, LaneStatus::Error, LaneStatus::Cancelled];
-    let sources = vec![Source::None, Source::Text, Source::Live, Source::Stored];
+    let statuses = vec![
+        SubstreamStatus::Open,
+        SubstreamStatus::Closed,
+        SubstreamStatus::Error,
+        SubstreamStatus::Cancelled,
+    ];
+    let sources = vec![
+        SnapshotSource::None,
+        SnapshotSource::Text,
+        SnapshotSource::Live,
+        SnapshotSource::Stored,
+    ];
     let head = (any_name(), any::<(i64, u64, u64, u64, i64)>(), any_channel()).prop_map(
         |(from, (message_id, seq, version, size, claimed_ms), owner)| {
-            StreamPart::Head(Head { from, message_id, seq, version, size, claimed_ms, owner })
+            StreamPart::Head(StreamHead { from, message_id, seq, version, size, claimed_ms, owner })
         },
     );
-    let lane = (
+    let substream = (
         (any_name(), select(statuses), select(sources), any_name(), any_name()),
         (any::<(u64, i64, u64, u32, u64, u64, u8)>(), any_name(), any_name()),
     )
@@ -228,7 +242,7 @@ pub(crate) fn any_stream_part() -> impl Strategy<Value = StreamPart> {
             |((key, status, snapshot, event_id, event_type), (numbers, visibility, error))| {
                 let (seq, occurred_ms, text_size, part_count, live_size, stored_size, end_reason) =
                     numbers;
-                let lane = Lane {
+                let substream = Substream {
                     status,
                     seq,
                     event_id,
@@ -243,7 +257,7 @@ pub(crate) fn any_stream_part() -> impl Strategy<Value = StreamPart> {
                     end_reason,
                     error,
                 };
-                StreamPart::Lane { key, lane }
+                StreamPart::Substream { key, substream }
             },
         );
     let event = any::<[u64; 2]>().prop_map(|[id, content]| EventDigest { id, content });
@@ -253,5 +267,5 @@ pub(crate) fn any_stream_part() -> impl Strategy<Value = StreamPart> {
         (any_name(), any::<bool>(), vec(any::<u8>(), 0..50)).prop_map(|(key, is_live, json)| {
             StreamPart::Content { key, is_live, json: Bytes::from(json) }
         });
-    prop_oneof![head, lane, text, content]
+    prop_oneof![head, substream, text, content]
 }

@@ -15,16 +15,16 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{ChannelId, LogId, ShardId, SlotId},
+    id::{ChannelId, LogId, RaftGroupId, ShardId},
     message::Message,
     row::{Persist, Read, Row, Rows},
 };
 use jindou_storage::{
-    LogLane, LogOptions, LogStorage, OnFatal, OpenError, Outcome, StateLane, StateOptions,
+    DiskLog, DiskState, LogOptions, LogStorage, OnFatal, OpenError, Outcome, StateOptions,
     StateStorage, completions, wait,
 };
 
-const SLOT: SlotId = SlotId(3);
+const RAFT_GROUP: RaftGroupId = RaftGroupId(3);
 const COUNT: u64 = 120;
 
 fn counter() -> (OnFatal, Arc<AtomicUsize>) {
@@ -55,16 +55,16 @@ fn files(root: &Path, part: &str) -> Vec<PathBuf> {
 }
 
 /// Flips one bit at each of several offsets in turn, then restores the file.
-fn flip(path: &Path, mut look: impl FnMut(usize)) {
-    let whole = fs::read(path).unwrap();
+fn flip(path: &Path, mut check: impl FnMut(usize)) {
+    let intact = fs::read(path).unwrap();
     for part in [1, 50, 100] {
-        let place = (whole.len() - 1) * part / 100;
-        let mut bytes = whole.clone();
-        bytes[place] ^= 1 << (part % 8);
+        let offset = (intact.len() - 1) * part / 100;
+        let mut bytes = intact.clone();
+        bytes[offset] ^= 1 << (part % 8);
         fs::write(path, bytes).unwrap();
-        look(place);
+        check(offset);
     }
-    fs::write(path, whole).unwrap();
+    fs::write(path, intact).unwrap();
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -99,18 +99,18 @@ fn message(seq: u64) -> Arc<Message> {
         timestamp: 1,
         topic: "".into(),
         stream_no: "".into(),
-        shown: None,
+        display_channel_id: None,
         payload: Bytes::from(vec![u8::try_from(seq).unwrap(); size]),
     })
 }
 
-fn open_state(dir: &Path, on_fatal: OnFatal) -> Result<StateLane, OpenError> {
+fn open_state(dir: &Path, on_fatal: OnFatal) -> Result<DiskState, OpenError> {
     let options = StateOptions {
         memtable_size_max: 20_000,
-        rest: Duration::from_millis(100),
+        idle_timeout: Duration::from_millis(100),
         ..StateOptions::new(dir.join("state"), dir.join("install"))
     };
-    StateLane::open(&options, on_fatal, Arc::new(|_| {}))
+    DiskState::open(&options, on_fatal, Arc::new(|_| {}))
 }
 
 fn make_state(dir: &Path) {
@@ -123,7 +123,7 @@ fn make_state(dir: &Path) {
             Row::ClusterKey { key, value: vec![u8::try_from(index).unwrap(); 10_000].into() },
         ];
         let applied = LogId { term: 1, node: 1, index };
-        state.persist(Persist { slot: SLOT, applied, rows }, &sender);
+        state.persist(Persist { raft_group: RAFT_GROUP, applied, rows }, &sender);
         // Many commits, so that memtables are sealed in between.
         wait(|done| state.sync(done)).unwrap();
     }
@@ -133,7 +133,7 @@ fn make_state(dir: &Path) {
 }
 
 /// Reads everything and returns whether any read failed.
-fn read_state(state: &StateLane) -> bool {
+fn read_state(state: &DiskState) -> bool {
     let read = Read::Messages {
         channel: channel(),
         first: 1,
@@ -141,7 +141,7 @@ fn read_state(state: &StateLane) -> bool {
         count_max: usize::MAX,
         from_start: true,
     };
-    let messages = match wait(|done| state.read(SLOT, read, done)) {
+    let messages = match wait(|done| state.read(RAFT_GROUP, read, done)) {
         Ok(Outcome::Rows(Rows::Messages(messages))) => {
             assert!(messages.iter().map(|m| m.seq).eq(1..=COUNT), "{} messages", messages.len());
             assert!(messages.iter().all(|found| **found == *message(found.seq)), "changed");
@@ -150,57 +150,57 @@ fn read_state(state: &StateLane) -> bool {
         Ok(Outcome::Rows(Rows::Failed(_))) | Err(_) => false,
         other => panic!("{other:?}"),
     };
-    let slot = match wait(|done| state.open_slot(SLOT, done)) {
-        Ok(Outcome::Slot(opened)) => {
+    let raft_group = match wait(|done| state.open_raft_group(RAFT_GROUP, done)) {
+        Ok(Outcome::RaftGroup(opened)) => {
             assert_eq!(opened.rows.applied.unwrap().index, COUNT);
             assert_eq!(opened.rows.cluster.len(), usize::try_from(COUNT).unwrap());
-            let whole = |(key, value): &(_, Bytes)| {
+            let intact = |(key, value): &(_, Bytes)| {
                 *key == format!("key-{}", value[0]) && value.iter().all(|byte| *byte == value[0])
             };
-            assert!(opened.rows.cluster.iter().all(whole));
+            assert!(opened.rows.cluster.iter().all(intact));
             true
         }
         Err(_) => false,
         other => panic!("{other:?}"),
     };
-    !messages || !slot
+    !messages || !raft_group
 }
 
 #[test]
-fn damaged_tables_of_the_state_are_told_and_never_read() {
+fn corrupt_state_tables_are_reported_and_never_served() {
     let original = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     make_state(original.path());
-    let (mut refused, mut told, mut harmless) = (0, 0, 0);
+    let (mut rejected, mut reported, mut harmless) = (0, 0, 0);
     // The largest hold rows that are read; the smallest are manifests.
     let mut names = files(&original.path().join("state/keyspaces"), "");
     names.sort_by_key(|path| (fs::metadata(path).unwrap().len(), path.clone()));
     let names: Vec<_> =
         names.iter().map(|path| path.strip_prefix(original.path()).unwrap()).collect();
     for name in names.iter().take(6).chain(names.iter().rev().take(6)) {
-        flip(&original.path().join(name), |place| {
+        flip(&original.path().join(name), |offset| {
             let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
             copy(original.path(), dir.path());
             let (on_fatal, count) = counter();
-            let what = format!("{} at {place}", name.display());
+            let what = format!("{} at {offset}", name.display());
             match open_state(dir.path(), on_fatal) {
                 Err(e) => {
-                    refused += 1;
+                    rejected += 1;
                     let text = e.to_string();
                     assert!(text.contains(dir.path().to_str().unwrap()), "{what}: {text}");
                 }
                 Ok(state) => {
                     let failed = read_state(&state);
                     assert_eq!(failed, count.load(Ordering::SeqCst) == 1, "{what}");
-                    *(if failed { &mut told } else { &mut harmless }) += 1;
+                    *(if failed { &mut reported } else { &mut harmless }) += 1;
                 }
             }
         });
     }
-    println!("{refused} rejected, {told} reported, {harmless} not read");
-    assert!(refused > 0 && told > 0);
+    println!("{rejected} rejected, {reported} reported, {harmless} not read");
+    assert!(rejected > 0 && reported > 0);
 }
 
-fn open_log(dir: &Path, on_fatal: OnFatal) -> Result<LogLane, OpenError> {
+fn open_log(dir: &Path, on_fatal: OnFatal) -> Result<DiskLog, OpenError> {
     open_log_of(GENERATION_SIZE, dir, on_fatal)
 }
 
@@ -208,13 +208,13 @@ fn open_log_of(
     generation_size_max: u64,
     dir: &Path,
     on_fatal: OnFatal,
-) -> Result<LogLane, OpenError> {
+) -> Result<DiskLog, OpenError> {
     let options = LogOptions {
         generation_size_max,
         memory_size_max: 2 * generation_size_max,
         ..LogOptions::new(dir.join("log"))
     };
-    LogLane::open(&options, on_fatal)
+    DiskLog::open(&options, on_fatal)
 }
 
 fn entry(index: u64) -> (u64, Bytes) {
@@ -241,7 +241,7 @@ fn make_log(dir: &Path, generation_size_max: u64) {
 }
 
 /// Whether the log is complete; `None` if the read fails.
-fn read_log(log: &LogLane) -> Option<bool> {
+fn read_log(log: &DiskLog) -> Option<bool> {
     match wait(|done| log.load(1, usize::MAX, done)) {
         Ok(Outcome::Log(state)) => {
             let votes = state.vote.as_deref() == Some(&COUNT.to_be_bytes());
@@ -253,23 +253,23 @@ fn read_log(log: &LogLane) -> Option<bool> {
 }
 
 #[test]
-fn a_damaged_log_is_refused_or_told() {
+fn corrupt_log_is_rejected_or_reported() {
     let original = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     make_log(original.path(), GENERATION_SIZE);
-    let (mut refused, mut told, mut harmless) = (0, 0, 0);
+    let (mut rejected, mut reported, mut harmless) = (0, 0, 0);
     for name in files(&original.path().join("log"), "") {
         let name = name.strip_prefix(original.path()).unwrap().to_owned();
         if name.ends_with("lock") {
             continue;
         }
-        flip(&original.path().join(&name), |place| {
+        flip(&original.path().join(&name), |offset| {
             let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
             copy(original.path(), dir.path());
             let (on_fatal, count) = counter();
-            let what = format!("{} at {place}", name.display());
+            let what = format!("{} at {offset}", name.display());
             match open_log(dir.path(), on_fatal) {
                 Err(e) => {
-                    refused += 1;
+                    rejected += 1;
                     let text = e.to_string();
                     assert!(text.contains(dir.path().to_str().unwrap()), "{what}: {text}");
                 }
@@ -277,13 +277,13 @@ fn a_damaged_log_is_refused_or_told() {
                     let found = read_log(&log);
                     assert_ne!(found, Some(false), "{what}: entries or votes are gone");
                     assert_eq!(found.is_none(), count.load(Ordering::SeqCst) == 1, "{what}");
-                    *(if found.is_none() { &mut told } else { &mut harmless }) += 1;
+                    *(if found.is_none() { &mut reported } else { &mut harmless }) += 1;
                 }
             }
         });
     }
-    println!("{refused} rejected, {told} reported, {harmless} harmless");
-    assert!(refused > 0);
+    println!("{rejected} rejected, {reported} reported, {harmless} harmless");
+    assert!(rejected > 0);
 }
 
 /// The active journal.
@@ -292,37 +292,38 @@ fn journal(dir: &Path) -> PathBuf {
 }
 
 #[test]
-fn every_synced_commit_is_missed_and_what_is_torn_behind_them_is_not() {
+fn lost_commits_are_detected_and_torn_tails_tolerated() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     make_log(dir.path(), 1 << 30);
     let path = journal(dir.path());
-    let whole = fs::read(&path).unwrap();
-    let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    let intact = fs::read(&path).unwrap();
+    let end = intact.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     // Corrupt acknowledged data, up to its last byte.
-    for (change, word) in [(end - 1, "invalid batch"), (end - 40, "invalid batch"), (end / 2, "invalid batch")]
+    for (change, label) in
+        [(end - 1, "invalid batch"), (end - 40, "invalid batch"), (end / 2, "invalid batch")]
     {
-        let mut bytes = whole.clone();
+        let mut bytes = intact.clone();
         bytes[change] ^= 1;
         fs::write(&path, &bytes).unwrap();
         for _ in 0..2 {
             let text = open_log(dir.path(), counter().0).map(|_| ()).unwrap_err().to_string();
-            assert!(text.contains(path.to_str().unwrap()) && text.contains(word), "{text}");
+            assert!(text.contains(path.to_str().unwrap()) && text.contains(label), "{text}");
             assert!(fs::read(&path).unwrap() == bytes, "the journal was changed");
         }
     }
-    fs::write(&path, &whole[..end - 1]).unwrap();
+    fs::write(&path, &intact[..end - 1]).unwrap();
     assert!(open_log(dir.path(), counter().0).is_err(), "too short");
     // Torn commits: only a prefix, or with a gap in the middle.
-    let last = whole[..end].windows(4).rposition(|window| window == b"FJL\x03").unwrap();
-    let before = whole[..last].windows(4).rposition(|window| window == b"FJL\x03").unwrap() + 4;
-    let batch = &whole[before..end];
-    fs::write(&path, &whole).unwrap();
+    let last = intact[..end].windows(4).rposition(|window| window == b"FJL\x03").unwrap();
+    let before = intact[..last].windows(4).rposition(|window| window == b"FJL\x03").unwrap() + 4;
+    let batch = &intact[before..end];
+    fs::write(&path, &intact).unwrap();
     let half = batch[..batch.len() / 2].to_vec();
     let holed = [&batch[..20], &[0; 20], &batch[40..]].concat();
     for tail in [half.clone(), [&half[..], &[0; 100_000]].concat(), holed] {
         let copied = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         copy(dir.path(), copied.path());
-        fs::write(journal(copied.path()), [&whole[..end], &tail].concat()).unwrap();
+        fs::write(journal(copied.path()), [&intact[..end], &tail].concat()).unwrap();
         let log = open_log(copied.path(), Arc::new(|e| panic!("{e}"))).unwrap();
         assert_eq!(read_log(&log), Some(true));
     }

@@ -8,18 +8,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use jindou_core::id::{NodeId, Slots};
+use jindou_core::id::{NodeId, SlotLayout};
 use jindou_storage::dir::{DataDir, DirError, FORMAT_VERSION};
 use nix::unistd::{Uid, setfsuid};
 
 const NODE: NodeId = NodeId(3);
 
 fn open(path: &Path) -> Result<DataDir, DirError> {
-    DataDir::open(path, NODE, Slots::single(64))
+    DataDir::open(path, NODE, SlotLayout::one_to_one(64))
 }
 
 /// Names, contents and times of everything under a directory.
-fn picture(path: &Path) -> Vec<(PathBuf, Option<Vec<u8>>, std::time::SystemTime)> {
+fn snapshot_tree(path: &Path) -> Vec<(PathBuf, Option<Vec<u8>>, std::time::SystemTime)> {
     let mut all = Vec::new();
     let mut open = vec![path.to_owned()];
     while let Some(path) = open.pop() {
@@ -37,17 +37,17 @@ fn picture(path: &Path) -> Vec<(PathBuf, Option<Vec<u8>>, std::time::SystemTime)
 }
 
 /// Asserts that opening fails with all the expected fragments and changes nothing.
-fn refused(path: &Path, words: &[&str]) {
-    let before = picture(path);
+fn assert_rejected(path: &Path, expected: &[&str]) {
+    let before = snapshot_tree(path);
     let text = open(path).unwrap_err().to_string();
-    assert_eq!(picture(path), before, "something was touched");
-    for word in words.iter().chain(&[path.to_str().unwrap()]) {
-        assert!(text.contains(word), "`{word}` is not in: {text}");
+    assert_eq!(snapshot_tree(path), before, "something was touched");
+    for label in expected.iter().chain(&[path.to_str().unwrap()]) {
+        assert!(text.contains(label), "`{label}` is not in: {text}");
     }
 }
 
 #[test]
-fn a_missing_and_an_empty_directory_become_ours() {
+fn missing_or_empty_directory_is_initialized() {
     let dir = tempfile::tempdir().unwrap();
     let missing = dir.path().join("a/b");
     let opened = open(&missing).unwrap();
@@ -60,7 +60,7 @@ fn a_missing_and_an_empty_directory_become_ours() {
 }
 
 #[test]
-fn a_first_start_that_died_early_is_gone_over() {
+fn interrupted_initialization_is_retried() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("LOCK"), "").unwrap();
     fs::write(dir.path().join("FORMAT.new"), "jind").unwrap();
@@ -69,39 +69,39 @@ fn a_first_start_that_died_early_is_gone_over() {
 }
 
 #[test]
-fn another_programs_data_stays_untouched() {
+fn wukongim_data_is_left_untouched() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["db/wukongimdb/shard000/MANIFEST-000001", "cluster/config/remote.json"] {
         let file = dir.path().join(name);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, "x").unwrap();
     }
-    refused(
+    assert_rejected(
         dir.path(),
         &["cluster, db", "WuKongIM v2", "untouched", "empty directory", "jindou import"],
     );
 }
 
 #[test]
-fn any_other_file_is_foreign_too() {
+fn unknown_files_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["a", "b", "c", "d", "e", "f", "g"] {
         fs::write(dir.path().join(name), "x").unwrap();
     }
-    refused(dir.path(), &["a, b, c, d, e and 2 more"]);
+    assert_rejected(dir.path(), &["a, b, c, d, e and 2 more"]);
 }
 
 #[test]
-fn a_newer_format_is_left_to_the_newer_build() {
+fn newer_format_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let newer = format!("format: {}", FORMAT_VERSION + 1);
     fs::write(dir.path().join("FORMAT"), format!("jindou\n{newer}\nsomething: new\n")).unwrap();
     let (found, known) = (newer.replace(':', ""), format!("reads up to {FORMAT_VERSION}"));
-    refused(dir.path(), &[&found, &known, "newer build"]);
+    assert_rejected(dir.path(), &[&found, &known, "newer build"]);
 }
 
 #[test]
-fn an_older_format_is_upgraded_so_that_older_builds_refuse_it() {
+fn older_format_is_upgraded() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("FORMAT");
     let text = |version| {
@@ -113,7 +113,7 @@ fn an_older_format_is_upgraded_so_that_older_builds_refuse_it() {
 }
 
 #[test]
-fn a_damaged_format_file_is_told() {
+fn corrupt_format_file_is_rejected() {
     for text in [
         "",
         "other\nformat: 1\n",
@@ -123,43 +123,43 @@ fn a_damaged_format_file_is_told() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("FORMAT"), text).unwrap();
-        refused(dir.path(), &["FORMAT", "corrupt"]);
+        assert_rejected(dir.path(), &["FORMAT", "corrupt"]);
     }
 }
 
 #[test]
-fn another_node_and_another_slot_count_are_told() {
+fn node_id_or_layout_mismatch_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    drop(DataDir::open(dir.path(), NodeId(9), Slots::single(64)).unwrap());
-    refused(dir.path(), &["node 9", "node 3"]);
+    drop(DataDir::open(dir.path(), NodeId(9), SlotLayout::one_to_one(64)).unwrap());
+    assert_rejected(dir.path(), &["node 9", "node 3"]);
     let dir = tempfile::tempdir().unwrap();
-    drop(DataDir::open(dir.path(), NODE, Slots::single(128)).unwrap());
-    refused(dir.path(), &["128 slots", "64 are configured"]);
+    drop(DataDir::open(dir.path(), NODE, SlotLayout::one_to_one(128)).unwrap());
+    assert_rejected(dir.path(), &["128 slots", "64 are configured"]);
 }
 
 #[test]
-fn a_directory_keeps_how_its_slots_are_numbered_until_it_begins_again() {
-    let folder = tempfile::tempdir().unwrap();
-    assert_eq!(DataDir::look(folder.path()).unwrap(), None);
-    let shared = Slots::shared(64, 16);
-    let dir = DataDir::open(folder.path(), NODE, shared).unwrap();
-    assert_eq!(DataDir::look(folder.path()).unwrap(), Some(shared));
-    dir.begin_again(64).unwrap();
-    assert_eq!(DataDir::look(folder.path()).unwrap(), Some(Slots::single(64)));
+fn layout_persists_until_reset() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    assert_eq!(DataDir::read_layout(temp_dir.path()).unwrap(), None);
+    let shared = SlotLayout::shared(64, 16);
+    let dir = DataDir::open(temp_dir.path(), NODE, shared).unwrap();
+    assert_eq!(DataDir::read_layout(temp_dir.path()).unwrap(), Some(shared));
+    dir.reset_group_count(64).unwrap();
+    assert_eq!(DataDir::read_layout(temp_dir.path()).unwrap(), Some(SlotLayout::one_to_one(64)));
 }
 
 #[test]
 fn a_directory_serves_one_process_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
     let first = open(dir.path()).unwrap();
-    refused(dir.path(), &["in use by another process"]);
+    assert_rejected(dir.path(), &["in use by another process"]);
     drop(first);
     open(dir.path()).unwrap();
 }
 
 /// Containers often mount a volume owned by another user.
 #[test]
-fn a_directory_that_we_may_not_read_is_told_with_its_owner() {
+fn permission_error_names_the_owner() {
     let dir = tempfile::tempdir().unwrap();
     let volume = dir.path().join("volume");
     fs::create_dir(&volume).unwrap();
@@ -174,7 +174,7 @@ fn a_directory_that_we_may_not_read_is_told_with_its_owner() {
 
 /// The directory contains tokens.
 #[test]
-fn other_users_may_not_look_into_the_directory() {
+fn world_access_is_revoked() {
     let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
     let dir = tempfile::tempdir().unwrap();
     let new = dir.path().join("new");
@@ -189,7 +189,7 @@ fn other_users_may_not_look_into_the_directory() {
 }
 
 #[test]
-fn a_file_is_no_directory() {
+fn regular_file_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "x").unwrap();
@@ -197,12 +197,12 @@ fn a_file_is_no_directory() {
 }
 
 #[test]
-fn what_tools_leave_in_a_folder_is_nobodys_data() {
-    let folder = tempfile::tempdir().unwrap();
+fn dotfiles_and_configuration_are_ignored() {
+    let temp_dir = tempfile::tempdir().unwrap();
     for name in [".gitkeep", ".DS_Store", "wukongim.pid", "wk.yaml"] {
-        fs::write(folder.path().join(name), "").unwrap();
+        fs::write(temp_dir.path().join(name), "").unwrap();
     }
-    DataDir::look(folder.path()).unwrap();
-    fs::write(folder.path().join("ibdata1"), "").unwrap();
-    assert!(DataDir::look(folder.path()).is_err());
+    DataDir::read_layout(temp_dir.path()).unwrap();
+    fs::write(temp_dir.path().join("ibdata1"), "").unwrap();
+    assert!(DataDir::read_layout(temp_dir.path()).is_err());
 }

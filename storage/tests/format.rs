@@ -10,20 +10,22 @@ use std::{fs, os::unix::fs::FileExt as _, path::Path, sync::Arc, time::Duration}
 use bytes::Bytes;
 use jindou_core::{
     channel_info::{ChannelInfo, List},
-    id::{ChannelId, LogId, NodeId, ShardId, SlotId, Slots},
+    id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
     message::Message,
-    row::{Conversation, DedupeRecord, Device, Persist, Read, Row, Rows, Sought, Times},
+    row::{
+        Conversation, DedupeRecord, Device, MessageSelector, Persist, Read, Row, Rows, Timestamps,
+    },
 };
 use jindou_storage::{
-    LogLane, LogOptions, LogState, LogStorage, Outcome, StateLane, StateOptions, StateStorage,
+    DiskLog, DiskState, LogOptions, LogState, LogStorage, Outcome, StateOptions, StateStorage,
     Storage, StorageOptions, completions,
     dir::{DataDir, FORMAT_VERSION},
-    salvage::{Plan, Salvage},
+    salvage::{RebuildPlan, Salvage},
     wait,
 };
 
 const NODE: NodeId = NodeId(1);
-const SLOT: SlotId = SlotId(21);
+const RAFT_GROUP: RaftGroupId = RaftGroupId(21);
 /// The expected state hash of each format's fixture.
 const HASHES: [u128; FORMAT_VERSION as usize] = [
     248_821_568_922_727_854_783_515_849_219_345_442_417,
@@ -59,7 +61,7 @@ fn rows(index: u64) -> Vec<Row> {
             timestamp: 1_700_000_000,
             topic: "topic".into(),
             stream_no: "stream".into(),
-            shown: None,
+            display_channel_id: None,
             payload: Bytes::from(vec![u8::try_from(seq).unwrap(); size]),
         }))
     };
@@ -71,7 +73,7 @@ fn rows(index: u64) -> Vec<Row> {
         Row::Info {
             channel: group(),
             info: ChannelInfo { large: true, send_ban: true, ..ChannelInfo::default() },
-            times: Times::default(),
+            times: Timestamps::default(),
         },
         Row::ListItem {
             channel: group(),
@@ -88,7 +90,7 @@ fn rows(index: u64) -> Vec<Row> {
         Row::Device {
             uid: uid.as_str().into(),
             device_flag: 1,
-            device: Device { level: 1, token: "token".into(), times: Times::default() },
+            device: Device { level: 1, token: "token".into(), times: Timestamps::default() },
         },
         Row::Conversation {
             uid: uid.as_str().into(),
@@ -105,8 +107,12 @@ fn rows(index: u64) -> Vec<Row> {
             index,
             records: Some(vec![DedupeRecord { digest: 1 << 100, id: 7, seq: index, time_ms: 9 }]),
         },
-        Row::Outbox { target: SlotId(3), index, changes: Some(Bytes::from_static(b"changes")) },
-        Row::Received { source: SlotId(4), index },
+        Row::Outbox {
+            target: RaftGroupId(3),
+            index,
+            changes: Some(Bytes::from_static(b"changes")),
+        },
+        Row::Received { source: RaftGroupId(4), index },
         Row::ClusterKey { key: "jwt_secret".into(), value: Bytes::from_static(b"secret") },
         Row::Membership(Bytes::from_static(b"members")),
     ]
@@ -114,45 +120,45 @@ fn rows(index: u64) -> Vec<Row> {
 
 const LAST: u64 = 30;
 /// Entries that only the write-ahead log has.
-const AHEAD: u64 = 5;
+const WAL_ONLY_COUNT: u64 = 5;
 
 fn entry(index: u64) -> (u64, Bytes) {
     (index, Bytes::from(vec![u8::try_from(index).unwrap(); 100]))
 }
 
 /// Writes the fixture: rows in tables and in the journal, a log of several generations, and its end in a write-ahead log.
-fn make(path: &Path) {
-    let dir = DataDir::open(path, NODE, Slots::single(64)).unwrap();
+fn write_fixture(path: &Path) {
+    let dir = DataDir::open(path, NODE, SlotLayout::one_to_one(64)).unwrap();
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
     for part in [1..=LAST / 2, LAST / 2 + 1..=LAST] {
         let options = StateOptions {
             memtable_size_max: 8_000,
-            new_hints_max: 1,
+            index_buffer_max: 1,
             ..StateOptions::new(dir.state(), dir.install())
         };
         let state =
-            StateLane::open(&options, Arc::new(|e| panic!("{e}")), Arc::new(|_| {})).unwrap();
+            DiskState::open(&options, Arc::new(|e| panic!("{e}")), Arc::new(|_| {})).unwrap();
         let options = LogOptions {
             generation_size_max: 2_000,
             memory_size_max: 4_000,
             ..LogOptions::new(dir.log())
         };
-        let log = LogLane::open(&options, Arc::new(|e| panic!("{e}"))).unwrap();
+        let log = DiskLog::open(&options, Arc::new(|e| panic!("{e}"))).unwrap();
         for index in part {
             let persist = Persist {
-                slot: SLOT,
+                raft_group: RAFT_GROUP,
                 applied: LogId { term: 2, node: 1, index },
                 rows: rows(index),
             };
             state.persist(persist, &sender);
-            if index <= LAST - AHEAD {
-                wait(|done| log.append(SLOT.0, vec![entry(index)], done).unwrap()).unwrap();
+            if index <= LAST - WAL_ONLY_COUNT {
+                wait(|done| log.append(RAFT_GROUP.0, vec![entry(index)], done).unwrap()).unwrap();
             }
-            log.save_committed(SLOT.0, Bytes::from_static(b"committed"));
-            wait(|done| log.save_vote(SLOT.0, Bytes::from_static(b"vote"), done)).unwrap();
+            log.save_committed(RAFT_GROUP.0, Bytes::from_static(b"committed"));
+            wait(|done| log.save_vote(RAFT_GROUP.0, Bytes::from_static(b"vote"), done)).unwrap();
             if index > 20 {
                 let mark = Bytes::from_static(b"mark");
-                wait(|done| log.purge_to(SLOT.0, index - 20, mark, done)).unwrap();
+                wait(|done| log.purge_to(RAFT_GROUP.0, index - 20, mark, done)).unwrap();
             }
         }
         std::thread::sleep(Duration::from_millis(300));
@@ -162,22 +168,22 @@ fn make(path: &Path) {
     // Reopen to trim the journals.
     open(path).close();
     let options =
-        LogOptions { wal_count: 1, gather_time: Duration::from_hours(1), ..LogOptions::new(log) };
-    let log = LogLane::open(&options, Arc::new(|e| panic!("{e}"))).unwrap();
+        LogOptions { wal_count: 1, batch_delay: Duration::from_hours(1), ..LogOptions::new(log) };
+    let log = DiskLog::open(&options, Arc::new(|e| panic!("{e}"))).unwrap();
     let (mut wal, file) = log.take_wal().unwrap();
-    for index in LAST - AHEAD + 1..=LAST {
-        wal.append(SLOT.0, vec![entry(index)]);
+    for index in LAST - WAL_ONLY_COUNT + 1..=LAST {
+        wal.append(RAFT_GROUP.0, vec![entry(index)]);
         let write = wal.next_write().unwrap().unwrap();
-        let written = file.write_at(write.buffer.get(write.range.clone()).unwrap(), write.place);
-        wal.written(write, written).unwrap();
+        let written = file.write_at(write.buffer.get(write.range.clone()).unwrap(), write.offset);
+        wal.complete_write(write, written).unwrap();
     }
     // As if the process were killed.
     std::mem::forget(log);
-    cut_zeros(path);
+    strip_padding(path);
 }
 
 /// Strips preallocated space from journals and WALs.
-fn cut_zeros(path: &Path) {
+fn strip_padding(path: &Path) {
     let log = fs::read_dir(path.join("log")).unwrap();
     for file in fs::read_dir(path).unwrap().chain(log).map(|entry| entry.unwrap().path()) {
         if file.extension().is_some_and(|kind| kind == "jnl" || kind == "wal") {
@@ -195,7 +201,7 @@ fn options(path: &Path) -> StorageOptions {
     StorageOptions {
         path: path.to_owned(),
         node: NODE,
-        slots: Slots::single(64),
+        layout: SlotLayout::one_to_one(64),
         state_cache_size: 32 << 20,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 0,
@@ -235,7 +241,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// Older builds ignore staged journals, and would mistake the directory for a new one.
 #[test]
-fn a_first_start_that_fails_keeps_older_builds_out() {
+fn failed_upgrade_locks_out_older_builds() {
     let dir = tempfile::tempdir().unwrap();
     copy(&fixture(2), dir.path());
     // Make opening the database fail.
@@ -252,9 +258,9 @@ fn a_first_start_that_fails_keeps_older_builds_out() {
 }
 
 #[test]
-fn every_format_opens_with_everything_in_it() {
+fn every_format_opens_without_loss() {
     if std::env::var("JINDOU_MAKE_FIXTURE").is_ok() {
-        make(&fixture(FORMAT_VERSION));
+        write_fixture(&fixture(FORMAT_VERSION));
     }
     for version in 1..=FORMAT_VERSION {
         let dir = tempfile::tempdir().unwrap();
@@ -274,11 +280,11 @@ fn every_format_verifies_and_a_rebuild_keeps_everything() {
         if ![1, FORMAT_VERSION].contains(&version) {
             continue;
         }
-        let state = salvage.inventory.slots.get(&SLOT).unwrap().clone();
-        let mut log = salvage.logs.get(&SLOT.0).unwrap().clone();
+        let state = salvage.inventory.raft_groups.get(&RAFT_GROUP).unwrap().clone();
+        let mut log = salvage.logs.get(&RAFT_GROUP.0).unwrap().clone();
         log.entries = log.entries.split_off(&(log.purged.as_ref().unwrap().0 + 1));
-        let positions = [(SLOT, (state.applied.unwrap(), state.membership.unwrap()))].into();
-        let plan = Plan { positions, logs: [(SLOT.0, log)].into() };
+        let positions = [(RAFT_GROUP, (state.applied.unwrap(), state.membership.unwrap()))].into();
+        let plan = RebuildPlan { positions, logs: [(RAFT_GROUP.0, log)].into() };
         salvage.replace(Some(&plan)).unwrap();
         check(dir.path(), version);
     }
@@ -288,7 +294,7 @@ fn every_format_verifies_and_a_rebuild_keeps_everything() {
 fn check(path: &Path, version: u32) {
     let storage = open(path);
     let (log, state) = (storage.log(), storage.state());
-    let Outcome::Log(found) = wait(|done| log.load(SLOT.0, usize::MAX, done)).unwrap() else {
+    let Outcome::Log(found) = wait(|done| log.load(RAFT_GROUP.0, usize::MAX, done)).unwrap() else {
         panic!("no log");
     };
     let expected = LogState {
@@ -300,38 +306,41 @@ fn check(path: &Path, version: u32) {
         tail: (11..=LAST).map(entry).collect(),
     };
     assert_eq!(*found, expected);
-    let Outcome::Slot(slot) = wait(|done| state.open_slot(SLOT, done)).unwrap() else {
+    let Outcome::RaftGroup(raft_group) =
+        wait(|done| state.open_raft_group(RAFT_GROUP, done)).unwrap()
+    else {
         panic!("expected an opened Raft group");
     };
-    assert_eq!(slot.rows.applied.unwrap().index, LAST);
-    assert_eq!(slot.membership, Some(Bytes::from_static(b"members")));
-    assert_eq!(slot.rows.dedupe.len(), 30);
-    assert_eq!(slot.rows.outbox.len(), 30);
-    assert_eq!(slot.rows.received, [(SlotId(4), LAST)]);
-    assert_eq!(slot.rows.cluster, [("jwt_secret".into(), Bytes::from_static(b"secret"))]);
+    assert_eq!(raft_group.rows.applied.unwrap().index, LAST);
+    assert_eq!(raft_group.membership, Some(Bytes::from_static(b"members")));
+    assert_eq!(raft_group.rows.dedupe.len(), 30);
+    assert_eq!(raft_group.rows.outbox.len(), 30);
+    assert_eq!(raft_group.rows.received, [(RaftGroupId(4), LAST)]);
+    assert_eq!(raft_group.rows.cluster, [("jwt_secret".into(), Bytes::from_static(b"secret"))]);
     let Outcome::Rows(Rows::Channel(channel)) =
-        wait(|done| state.read(SLOT, Read::Channel(group()), done)).unwrap()
+        wait(|done| state.read(RAFT_GROUP, Read::Channel(group()), done)).unwrap()
     else {
         panic!("no channel");
     };
     assert_eq!(channel.last_seq, 2 * LAST);
     assert_eq!((channel.members.len(), channel.deny.len()), (30, 0));
     let Outcome::Rows(Rows::User(user)) =
-        wait(|done| state.read(SLOT, Read::User("user-7".into()), done)).unwrap()
+        wait(|done| state.read(RAFT_GROUP, Read::User("user-7".into()), done)).unwrap()
     else {
         panic!("no user");
     };
     assert_eq!((user.devices.len(), user.conversations.len()), (1, 1));
     // Format 1 was written before messages could be looked up.
-    let sought = vec![Sought::Id(1_000_007), Sought::Newest("no-60".into())];
+    let selectors = vec![MessageSelector::Id(1_000_007), MessageSelector::Newest("no-60".into())];
     let Outcome::Rows(Rows::Found(found)) =
-        wait(|done| state.read(SLOT, Read::Find { channel: group(), sought }, done)).unwrap()
+        wait(|done| state.read(RAFT_GROUP, Read::Find { channel: group(), selectors }, done))
+            .unwrap()
     else {
         panic!("nothing found");
     };
     let seqs: Vec<u64> = found.iter().flatten().map(|message| message.seq).collect();
     assert_eq!(seqs, [7, 60]);
-    let Outcome::Hash(hash) = wait(|done| state.hash(SLOT, done)).unwrap() else {
+    let Outcome::Hash(hash) = wait(|done| state.hash(RAFT_GROUP, done)).unwrap() else {
         panic!("no hash");
     };
     assert_eq!(Some(&hash), HASHES.get(version as usize - 1), "format {version}");

@@ -23,12 +23,12 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{ChannelId, LogId, ShardId, SlotId},
+    id::{ChannelId, LogId, RaftGroupId, ShardId},
     message::Message,
     row::{Persist, Read, Row, Rows},
 };
 use jindou_storage::{
-    Completion, CompletionSender, LogLane, LogOptions, LogState, LogStorage, Outcome, StateLane,
+    Completion, CompletionSender, DiskLog, DiskState, LogOptions, LogState, LogStorage, Outcome,
     StateOptions, StateStorage, completions, wait,
 };
 
@@ -51,9 +51,9 @@ fn killed_child(test: &str, dir: &Path, after: Duration) -> Vec<String> {
         .spawn()
         .unwrap();
     let output = BufReader::new(child.stdout.take().unwrap());
-    let (begun, first_word) = std::sync::mpsc::channel();
+    let (started, first_report) = std::sync::mpsc::channel();
     let killer = std::thread::spawn(move || {
-        first_word.recv().unwrap();
+        first_report.recv().unwrap();
         std::thread::sleep(after);
         child.kill().unwrap();
         child.wait().unwrap();
@@ -61,7 +61,7 @@ fn killed_child(test: &str, dir: &Path, after: Duration) -> Vec<String> {
     let lines = output.lines().map_while(Result::ok);
     let lines = lines.inspect(|line| {
         if highest(std::slice::from_ref(line)).len() == 1 {
-            let _ = begun.send(());
+            let _ = started.send(());
         }
     });
     let lines = lines.collect();
@@ -69,7 +69,7 @@ fn killed_child(test: &str, dir: &Path, after: Duration) -> Vec<String> {
     lines
 }
 
-fn tell(line: &str) {
+fn report(line: &str) {
     let mut out = std::io::stdout().lock();
     out.write_all(line.as_bytes()).unwrap();
     out.write_all(b"\n").unwrap();
@@ -78,33 +78,33 @@ fn tell(line: &str) {
 
 /// Parses `<label> <group> <number>` lines into the highest number per label and group.
 fn highest(lines: &[String]) -> BTreeMap<(String, u16), u64> {
-    let mut told: BTreeMap<_, u64> = BTreeMap::new();
+    let mut reported: BTreeMap<_, u64> = BTreeMap::new();
     for line in lines {
         let parts: Vec<&str> = line.split(' ').collect();
-        if let [word, group, number] = parts[..]
+        if let [label, group, number] = parts[..]
             && let (Ok(group), Ok(number)) = (group.parse(), number.parse())
         {
-            let known = told.entry((word.to_owned(), group)).or_insert(number);
+            let known = reported.entry((label.to_owned(), group)).or_insert(number);
             *known = number.max(*known);
         }
     }
-    told
+    reported
 }
 
 fn fatal() -> Arc<dyn Fn(&jindou_storage::StorageError) + Send + Sync> {
     Arc::new(|e| panic!("{e}"))
 }
 
-fn open_log(dir: &Path) -> LogLane {
+fn open_log(dir: &Path) -> DiskLog {
     let options = LogOptions {
         wal_count: 1,
-        gather_time: Duration::from_millis(5),
+        batch_delay: Duration::from_millis(5),
         // Small enough that kills hit new, cleared and flushed generations.
         generation_size_max: 200_000,
         memory_size_max: 600_000,
         ..LogOptions::new(dir.join("log"))
     };
-    LogLane::open(&options, fatal()).unwrap()
+    DiskLog::open(&options, fatal()).unwrap()
 }
 
 fn load(log: &dyn LogStorage, group: u16) -> LogState {
@@ -134,7 +134,7 @@ fn child_writes_the_log() {
         return;
     };
     let log = open_log(Path::new(&dir));
-    let ahead = ahead::start(&log).unwrap();
+    let wal_writer = ahead::start(&log).unwrap();
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
     let mut next: Vec<u64> =
         (0..GROUP_COUNT).map(|group| load(&log, group).last.map_or(1, |last| last + 1)).collect();
@@ -144,7 +144,7 @@ fn child_writes_the_log() {
         let done = sender.done(token(1, group, index));
         let entries = vec![(index, entry(group, index))];
         if group % 2 == 1 {
-            ahead.send((group, entries, done)).unwrap();
+            wal_writer.send((group, entries, done)).unwrap();
         } else {
             log.append(group, entries, done).unwrap();
         }
@@ -174,10 +174,10 @@ fn child_writes_the_log() {
         assert!(matches!(result.unwrap(), Outcome::Done));
         let group = u16::try_from(token >> 44 & 0xffff).unwrap();
         let number = token & ((1 << 44) - 1);
-        let word = ["", "entry", "vote", "purge"][usize::try_from(token >> 60).unwrap()];
-        tell(&format!("{word} {group} {number}"));
+        let label = ["", "entry", "vote", "purge"][usize::try_from(token >> 60).unwrap()];
+        report(&format!("{label} {group} {number}"));
         // Group 7 goes idle, so its entries must outlive all others.
-        if word == "entry" && !(group == 7 && number > 20) {
+        if label == "entry" && !(group == 7 && number > 20) {
             // Group 4 is slow, and has a few entries in every generation.
             if group != 4 || appended.is_multiple_of(30) {
                 append(&mut next, group);
@@ -197,27 +197,27 @@ fn child_writes_the_log() {
 fn acknowledged_entries_survive_the_kill() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut acked = 0;
-    let mut told = BTreeMap::new();
+    let mut reported = BTreeMap::new();
     for round in 0..rounds() {
         let after = Duration::from_millis(round * 137 % 700);
         let lines = killed_child("child_writes_the_log", dir.path(), after);
         acked += lines.len();
         for (key, number) in highest(&lines) {
-            let known = told.entry(key).or_insert(number);
+            let known = reported.entry(key).or_insert(number);
             *known = number.max(*known);
         }
         let log = open_log(dir.path());
         for group in 0..GROUP_COUNT {
             let state = load(&log, group);
-            let told = |word: &str| told.get(&(word.to_owned(), group)).copied();
-            assert!(state.last >= told("entry"), "{state:?} is behind {:?}", told("entry"));
+            let reported = |label: &str| reported.get(&(label.to_owned(), group)).copied();
+            assert!(state.last >= reported("entry"), "{state:?} is behind {:?}", reported("entry"));
             let purged = state.purged.as_ref().map(|(index, _)| *index);
-            assert!(purged >= told("purge"));
+            assert!(purged >= reported("purge"));
             if let Some((index, mark)) = &state.purged {
                 assert_eq!(**mark, index.to_be_bytes());
             }
             let vote = state.vote.map(|vote| u64::from_be_bytes((*vote).try_into().unwrap()));
-            assert!(vote >= told("vote"));
+            assert!(vote >= reported("vote"));
             let first = purged.map_or(1, |purged| purged + 1);
             assert_eq!(state.first.unwrap_or(first), first);
             let expected: Vec<_> = (first..=state.last.unwrap_or(0))
@@ -230,18 +230,18 @@ fn acknowledged_entries_survive_the_kill() {
     println!("{acked} acknowledgements, none lost");
 }
 
-fn open_state(dir: &Path, tells: bool) -> StateLane {
+fn open_state(dir: &Path, reports: bool) -> DiskState {
     let options = StateOptions {
         memtable_size_max: 200_000,
         sync_interval: Duration::from_millis(20),
         ..StateOptions::new(dir.join("state"), dir.join("install"))
     };
-    let on_synced: jindou_storage::OnSynced = Arc::new(move |moved| {
-        for (slot, applied) in moved.iter().filter(|_| tells) {
-            tell(&format!("synced {} {}", slot.0, applied.index));
+    let on_synced: jindou_storage::OnSynced = Arc::new(move |advanced| {
+        for (raft_group, applied) in advanced.iter().filter(|_| reports) {
+            report(&format!("synced {} {}", raft_group.0, applied.index));
         }
     });
-    StateLane::open(&options, fatal(), on_synced).unwrap()
+    DiskState::open(&options, fatal(), on_synced).unwrap()
 }
 
 fn channel() -> ChannelId {
@@ -249,7 +249,7 @@ fn channel() -> ChannelId {
 }
 
 /// The rows of entry `index`: messages, and matching rows in other keyspaces.
-fn persist(slot: SlotId, index: u64) -> Persist {
+fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
     let mut rows: Vec<Row> = (1..=BATCH)
         .map(|n| {
             let seq = (index - 1) * BATCH + n;
@@ -265,20 +265,20 @@ fn persist(slot: SlotId, index: u64) -> Persist {
                 timestamp: 1,
                 topic: "".into(),
                 stream_no: "".into(),
-                shown: None,
+                display_channel_id: None,
                 payload: Bytes::from(vec![7; usize::try_from(seq % 900).unwrap()]),
             }))
         })
         .collect();
     rows.push(Row::Sent { channel: channel(), uid: "ann".into(), seq: index * BATCH });
-    rows.push(Row::Received { source: SlotId(1), index });
-    Persist { slot, applied: LogId { term: 1, node: 1, index }, rows }
+    rows.push(Row::Received { source: RaftGroupId(1), index });
+    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, rows }
 }
 
 /// The applied index, last seq, sender's last seq and received index.
-fn seen(state: &dyn StateStorage, slot: SlotId) -> [u64; 4] {
-    let opened = match wait(|done| state.open_slot(slot, done)).unwrap() {
-        Outcome::Slot(opened) => *opened,
+fn positions(state: &dyn StateStorage, raft_group: RaftGroupId) -> [u64; 4] {
+    let opened = match wait(|done| state.open_raft_group(raft_group, done)).unwrap() {
+        Outcome::RaftGroup(opened) => *opened,
         other => panic!("{other:?}"),
     };
     let read = Read::Summaries {
@@ -290,7 +290,7 @@ fn seen(state: &dyn StateStorage, slot: SlotId) -> [u64; 4] {
             read_to: 0,
         }],
     };
-    let summary = match wait(|done| state.read(slot, read, done)).unwrap() {
+    let summary = match wait(|done| state.read(raft_group, read, done)).unwrap() {
         Outcome::Rows(Rows::Summaries(mut summaries)) => summaries.pop().unwrap(),
         other => panic!("{other:?}"),
     };
@@ -311,24 +311,25 @@ fn child_writes_the_state() {
     };
     let state = open_state(Path::new(&dir), true);
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
-    let mut next: Vec<u64> =
-        (0..GROUP_COUNT).map(|slot| seen(&state, SlotId(slot))[0] + 1).collect();
-    let mut under_way = 0;
-    let mut hand_over = |slot: u16, sender: &CompletionSender| {
-        let next = &mut next[usize::from(slot)];
-        let persist = persist(SlotId(slot), *next);
+    let mut next: Vec<u64> = (0..GROUP_COUNT)
+        .map(|raft_group| positions(&state, RaftGroupId(raft_group))[0] + 1)
+        .collect();
+    let mut in_flight = 0;
+    let mut submit = |raft_group: u16, sender: &CompletionSender| {
+        let next = &mut next[usize::from(raft_group)];
+        let persist = persist(RaftGroupId(raft_group), *next);
         *next += 1;
         let size = jindou_core::effect::Outbox::persist_size(&persist);
         state.persist(persist, sender);
         size
     };
     loop {
-        for slot in 0..GROUP_COUNT {
-            under_way += hand_over(slot, &sender);
+        for raft_group in 0..GROUP_COUNT {
+            in_flight += submit(raft_group, &sender);
         }
-        while under_way > 100_000 {
+        while in_flight > 100_000 {
             if let Ok(Completion::Persisted { size }) = receiver.recv() {
-                under_way -= size;
+                in_flight -= size;
             }
         }
     }
@@ -337,21 +338,21 @@ fn child_writes_the_state() {
 #[test]
 fn rows_and_position_survive_the_kill_together() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut told = BTreeMap::new();
+    let mut reported = BTreeMap::new();
     for round in 0..rounds() {
         let after = Duration::from_millis(round * 211 % 700);
         let lines = killed_child("child_writes_the_state", dir.path(), after);
-        told.extend(highest(&lines));
+        reported.extend(highest(&lines));
         let state = open_state(dir.path(), false);
-        for slot in 0..GROUP_COUNT {
-            let [applied, last_seq, own_seq, received] = seen(&state, SlotId(slot));
-            let synced = told.get(&("synced".to_owned(), slot)).copied().unwrap_or(0);
+        for raft_group in 0..GROUP_COUNT {
+            let [applied, last_seq, own_seq, received] = positions(&state, RaftGroupId(raft_group));
+            let synced = reported.get(&("synced".to_owned(), raft_group)).copied().unwrap_or(0);
             assert!(applied >= synced, "{applied} applied, {synced} reported durable");
             let expected = [applied * BATCH, applied * BATCH, applied];
-            assert_eq!([last_seq, own_seq, received], expected, "Raft group {slot}");
+            assert_eq!([last_seq, own_seq, received], expected, "Raft group {raft_group}");
         }
     }
-    assert!(!told.is_empty(), "the child never synced");
+    assert!(!reported.is_empty(), "the child never synced");
 }
 
 /// Writes a short and a long snapshot of a Raft group to files.
@@ -362,9 +363,10 @@ fn make_snapshots(dir: &Path) {
     for (name, count) in [("0", 300), ("1", 1_000)] {
         while index < count {
             index += 1;
-            source.persist(persist(SlotId(0), index), &sender);
+            source.persist(persist(RaftGroupId(0), index), &sender);
         }
-        let Outcome::Snapshot(mut reader) = wait(|done| source.snapshot(SlotId(0), done)).unwrap()
+        let Outcome::Snapshot(mut reader) =
+            wait(|done| source.snapshot(RaftGroupId(0), done)).unwrap()
         else {
             panic!("no snapshot");
         };
@@ -398,17 +400,17 @@ fn child_installs() {
     let state = open_state(dir, false);
     let chunk_lists = ["0", "1"].map(|name| snapshot_chunks(dir, name));
     for count in 1u64.. {
-        wait(|done| state.install_begin(SlotId(0), done)).unwrap();
+        wait(|done| state.install_begin(RaftGroupId(0), done)).unwrap();
         for chunk in &chunk_lists[usize::try_from(count % 2).unwrap()] {
-            wait(|done| state.install_chunk(SlotId(0), chunk.clone(), done)).unwrap();
+            wait(|done| state.install_chunk(RaftGroupId(0), chunk.clone(), done)).unwrap();
         }
-        wait(|done| state.install_end(SlotId(0), done)).unwrap();
-        tell(&format!("installed 0 {count}"));
+        wait(|done| state.install_end(RaftGroupId(0), done)).unwrap();
+        report(&format!("installed 0 {count}"));
     }
 }
 
 #[test]
-fn an_install_is_done_wholly_or_not_at_all() {
+fn install_is_atomic() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     make_snapshots(dir.path());
     let mut installs = 0;
@@ -418,7 +420,7 @@ fn an_install_is_done_wholly_or_not_at_all() {
         let lines = killed_child("child_installs", dir.path(), after);
         installs += lines.iter().filter(|l| l.starts_with("installed")).count();
         let state = open_state(dir.path(), false);
-        let [applied, last_seq, own_seq, received] = seen(&state, SlotId(0));
+        let [applied, last_seq, own_seq, received] = positions(&state, RaftGroupId(0));
         assert!([0, 300, 1_000].contains(&applied), "{applied}");
         assert!(installs == 0 || applied > 0);
         seen_applied.insert(applied);
@@ -431,7 +433,7 @@ fn an_install_is_done_wholly_or_not_at_all() {
             count_max: usize::MAX,
             from_start: true,
         };
-        match wait(|done| state.read(SlotId(0), read, done)).unwrap() {
+        match wait(|done| state.read(RaftGroupId(0), read, done)).unwrap() {
             Outcome::Rows(Rows::Messages(messages)) => {
                 let seqs = messages.iter().map(|message| message.seq);
                 assert!(seqs.eq(1..=applied * BATCH), "messages are missing");

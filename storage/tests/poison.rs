@@ -14,11 +14,11 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{LogId, ShardId, SlotId},
+    id::{LogId, RaftGroupId, ShardId},
     row::{Persist, Row},
 };
 use jindou_storage::{
-    LogLane, LogOptions, LogStorage, OnFatal, Outcome, StateLane, StateOptions, StateStorage,
+    DiskLog, DiskState, LogOptions, LogStorage, OnFatal, Outcome, StateOptions, StateStorage,
     StorageError, completions, wait,
 };
 
@@ -26,7 +26,7 @@ const CHILD: &str = "JINDOU_POISON_CHILD";
 const ENTRY_SIZE: usize = 1 << 20;
 
 /// Limits files to about 70 MB.
-const SIZE: &str = "-f 140000";
+const FILE_SIZE_LIMIT: &str = "-f 140000";
 
 /// Runs a test in a child process with the given `ulimit` arguments.
 fn run_limited(limit: &str, test: &str, dir: &Path) -> String {
@@ -44,8 +44,8 @@ fn run_limited(limit: &str, test: &str, dir: &Path) -> String {
     text
 }
 
-fn number_after(text: &str, word: &str) -> u64 {
-    let (_, rest) = text.split_once(word).unwrap();
+fn number_after(text: &str, label: &str) -> u64 {
+    let (_, rest) = text.split_once(label).unwrap();
     rest.split_whitespace().next().unwrap().parse().unwrap()
 }
 
@@ -77,7 +77,7 @@ fn child_log() {
         return;
     };
     let (on_fatal, count) = counter();
-    let log = LogLane::open(&log_options(Path::new(&dir)), on_fatal).unwrap();
+    let log = DiskLog::open(&log_options(Path::new(&dir)), on_fatal).unwrap();
     let mut acked = 0;
     for index in 1..1000 {
         let entries = vec![(index, entry(index))];
@@ -103,11 +103,11 @@ fn child_log() {
 }
 
 #[test]
-fn a_failed_write_ends_the_log_and_loses_nothing_acknowledged() {
+fn failed_write_poisons_log_without_loss() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let acked = number_after(&run_limited(SIZE, "child_log", dir.path()), "acked ");
+    let acked = number_after(&run_limited(FILE_SIZE_LIMIT, "child_log", dir.path()), "acked ");
     assert!(acked > 60, "{acked}");
-    let log = LogLane::open(&log_options(dir.path()), Arc::new(|e| panic!("{e}"))).unwrap();
+    let log = DiskLog::open(&log_options(dir.path()), Arc::new(|e| panic!("{e}"))).unwrap();
     match wait(|done| log.load(1, usize::MAX, done)).unwrap() {
         Outcome::Log(state) => {
             assert!(state.last >= Some(acked));
@@ -123,15 +123,15 @@ fn child_without_descriptors() {
         return;
     };
     let options = LogOptions { generation_size_max: 1, ..LogOptions::new(dir.into()) };
-    let log = LogLane::open(&options, Arc::new(|e| println!("end: {e}"))).unwrap();
+    let log = DiskLog::open(&options, Arc::new(|e| println!("end: {e}"))).unwrap();
     let files: Vec<_> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
-    let is_taken =
+    let is_accepted =
         |index| wait(|done| log.append(1, vec![(index, entry(index))], done).unwrap()).is_ok();
-    assert!(!(1..1000).all(is_taken), "the log needs no more than {} files", files.len());
+    assert!(!(1..1000).all(is_accepted), "the log needs no more than {} files", files.len());
 }
 
 #[test]
-fn the_end_for_want_of_descriptors_names_the_limit() {
+fn descriptor_exhaustion_names_the_limit() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let text = run_limited("-n 100", "child_without_descriptors", dir.path());
     let (_, end) = text.split_once("end: ").unwrap();
@@ -152,12 +152,12 @@ fn child_state() {
     };
     let (on_fatal, count) = counter();
     let options = state_options(Path::new(&dir));
-    let state = StateLane::open(&options, on_fatal, Arc::new(|_| {})).unwrap();
+    let state = DiskState::open(&options, on_fatal, Arc::new(|_| {})).unwrap();
     let (sender, _receiver) = completions(ShardId(0), Arc::new(|| {}));
     let mut synced = 0;
     for index in 1..1000 {
         let persist = Persist {
-            slot: SlotId(0),
+            raft_group: RaftGroupId(0),
             applied: LogId { term: 1, node: 1, index },
             rows: vec![Row::ClusterKey { key: index.to_string(), value: entry(index) }],
         };
@@ -172,19 +172,19 @@ fn child_state() {
         assert!(index < 999, "the limit was never met");
     }
     assert_eq!(count.load(Ordering::SeqCst), 1);
-    let open = wait(|done| state.open_slot(SlotId(0), done));
+    let open = wait(|done| state.open_raft_group(RaftGroupId(0), done));
     assert!(matches!(open, Err(StorageError::Poisoned { .. })));
     println!("synced {synced}");
 }
 
 #[test]
-fn a_failed_write_ends_the_state_and_loses_nothing_synced() {
+fn failed_write_poisons_state_without_loss() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let synced = number_after(&run_limited(SIZE, "child_state", dir.path()), "synced ");
+    let synced = number_after(&run_limited(FILE_SIZE_LIMIT, "child_state", dir.path()), "synced ");
     let options = state_options(dir.path());
-    let state = StateLane::open(&options, Arc::new(|e| panic!("{e}")), Arc::new(|_| {})).unwrap();
-    match wait(|done| state.open_slot(SlotId(0), done)).unwrap() {
-        Outcome::Slot(opened) => {
+    let state = DiskState::open(&options, Arc::new(|e| panic!("{e}")), Arc::new(|_| {})).unwrap();
+    match wait(|done| state.open_raft_group(RaftGroupId(0), done)).unwrap() {
+        Outcome::RaftGroup(opened) => {
             let applied = opened.rows.applied.unwrap().index;
             assert!(applied >= synced);
             assert_eq!(opened.rows.cluster.len(), usize::try_from(applied).unwrap());

@@ -19,21 +19,21 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     channel_info::{ChannelInfo, List},
-    id::{ChannelId, LogId, NodeId, ShardId, SlotId, Slots},
+    id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
     message::Message,
-    row::{Persist, Row, Times},
+    row::{Persist, Row, Timestamps},
 };
 use jindou_storage::{Completion, Outcome, Storage, StorageOptions, completions};
 
 const DIR: &str = "JINDOU_START_DIR";
-const SLOT_COUNT: u16 = 64;
+const RAFT_GROUP_COUNT: u16 = 64;
 /// Total payload bytes for any channel count. Written to both databases, it exceeds the journal
 /// limit.
 const STORED_SIZE: u64 = 400 << 20;
 /// The limit on both databases' journals combined.
 const JOURNALS_SIZE_MAX: u64 = 448 << 20;
 /// The limit on other bytes read at startup.
-const REST_SIZE_MAX: u64 = 32 << 20;
+const OTHER_READS_SIZE_MAX: u64 = 32 << 20;
 const IN_FLIGHT: u64 = 256;
 
 fn channel_count() -> u64 {
@@ -41,18 +41,18 @@ fn channel_count() -> u64 {
 }
 
 /// Opens a directory as a node does. `synced` collects purgeable positions.
-fn open(path: &Path, synced: Arc<Mutex<Vec<(SlotId, LogId)>>>) -> Storage {
+fn open(path: &Path, synced: Arc<Mutex<Vec<(RaftGroupId, LogId)>>>) -> Storage {
     Storage::open(&StorageOptions {
         path: path.to_owned(),
         node: NodeId(1),
-        slots: Slots::single(SLOT_COUNT),
+        layout: SlotLayout::one_to_one(RAFT_GROUP_COUNT),
         state_cache_size: 32 << 20,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 0,
         state_sync_interval: Duration::from_secs(5),
         on_fatal: Arc::new(|e| panic!("{e}")),
         on_idle: jindou_storage::OnIdle::default(),
-        on_synced: Arc::new(move |moved| synced.lock().unwrap().extend_from_slice(moved)),
+        on_synced: Arc::new(move |advanced| synced.lock().unwrap().extend_from_slice(advanced)),
     })
     .unwrap()
 }
@@ -78,22 +78,22 @@ fn persist(number: u64, payload: &Bytes) -> Persist {
         timestamp: 1_700_000_000,
         topic: "".into(),
         stream_no: "".into(),
-        shown: None,
+        display_channel_id: None,
         payload: payload.clone(),
     };
-    let (slot, index) = place(number);
+    let (raft_group, index) = locate(number);
     let info = Row::Info {
         channel: channel.clone(),
         info: ChannelInfo::default(),
-        times: Times::default(),
+        times: Timestamps::default(),
     };
     let rows = vec![info, member("ann"), member("bob"), Row::Message(Arc::new(message))];
-    Persist { slot, applied: LogId { term: 1, node: 1, index }, rows }
+    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, rows }
 }
 
-fn place(number: u64) -> (SlotId, u64) {
-    let slots = u64::from(SLOT_COUNT);
-    (SlotId(u16::try_from(number % slots).unwrap()), number / slots + 1)
+fn locate(number: u64) -> (RaftGroupId, u64) {
+    let raft_groups = u64::from(RAFT_GROUP_COUNT);
+    (RaftGroupId(u16::try_from(number % raft_groups).unwrap()), number / raft_groups + 1)
 }
 
 /// Child process: appends one entry per channel, and applies it once durable.
@@ -109,16 +109,16 @@ fn child() {
     let count = channel_count();
     let payload = Bytes::from(vec![7; usize::try_from(STORED_SIZE / count).unwrap()]);
     let append = |number: u64| {
-        let (slot, index) = place(number);
-        log.append(slot.0, vec![(index, payload.clone())], sender.done(number)).unwrap();
+        let (raft_group, index) = locate(number);
+        log.append(raft_group.0, vec![(index, payload.clone())], sender.done(number)).unwrap();
     };
     (0..IN_FLIGHT).for_each(&append);
     let mut done_count = 0;
     while done_count < count {
         let Completion::Response { token, result } = receiver.recv().unwrap() else { continue };
         result.unwrap();
-        for (slot, applied) in synced.lock().unwrap().drain(..) {
-            log.purge_to(slot.0, applied.index, Bytes::new(), sender.done(u64::MAX));
+        for (raft_group, applied) in synced.lock().unwrap().drain(..) {
+            log.purge_to(raft_group.0, applied.index, Bytes::new(), sender.done(u64::MAX));
         }
         if token == u64::MAX {
             continue;
@@ -156,7 +156,7 @@ fn read_size() -> u64 {
 }
 
 #[test]
-fn a_start_after_a_kill_reads_the_journals_and_little_else() {
+fn recovery_reads_little_besides_journals() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "child", "--nocapture"])
@@ -171,29 +171,32 @@ fn a_start_after_a_kill_reads_the_journals_and_little_else() {
     assert!(is_stored, "the process ended early");
     let journals = journals_size(dir.path());
     assert!(journals <= JOURNALS_SIZE_MAX, "{journals} bytes of journals");
-    let (before, begun) = (read_size(), Instant::now());
+    let (before, started) = (read_size(), Instant::now());
     let storage = open(dir.path(), Arc::default());
     let (log, state) = (storage.log(), storage.state());
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
-    for slot in 0..SLOT_COUNT {
-        log.load(slot, 0, sender.done(0));
-        state.open_slot(SlotId(slot), sender.done(0));
+    for raft_group in 0..RAFT_GROUP_COUNT {
+        log.load(raft_group, 0, sender.done(0));
+        state.open_raft_group(RaftGroupId(raft_group), sender.done(0));
     }
     let mut applied = 0;
-    for _ in 0..2 * SLOT_COUNT {
+    for _ in 0..2 * RAFT_GROUP_COUNT {
         match receiver.recv().unwrap() {
-            Completion::Response { result: Ok(Outcome::Slot(slot)), .. } => {
-                applied += slot.rows.applied.map_or(0, |applied| applied.index);
+            Completion::Response { result: Ok(Outcome::RaftGroup(raft_group)), .. } => {
+                applied += raft_group.rows.applied.map_or(0, |applied| applied.index);
             }
             Completion::Response { result: Ok(Outcome::Log(_)), .. } => {}
             other => panic!("{other:?}"),
         }
     }
-    let (time, read) = (begun.elapsed(), read_size() - before);
+    let (time, read) = (started.elapsed(), read_size() - before);
     println!(
         "{applied} channels: all Raft groups open after {time:.2?}, {} MB read, {} MB of journals",
         read >> 20,
         journals >> 20
     );
-    assert!(read <= 2 * journals + REST_SIZE_MAX, "{read} bytes read, {journals} of journals");
+    assert!(
+        read <= 2 * journals + OTHER_READS_SIZE_MAX,
+        "{read} bytes read, {journals} of journals"
+    );
 }

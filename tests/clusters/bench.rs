@@ -4,9 +4,9 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::machines::Machines;
+use crate::machines::TestCluster;
 use crate::support::node::Node;
-use crate::support::program;
+use crate::support::server_binary;
 
 const SHORT: &str = "--before 0s --after 0s --normal 60s --unrelated-pairs 2 --duration 1s";
 
@@ -14,7 +14,7 @@ fn bench(nodes: &[Node], arguments: &str) -> Value {
     let list =
         |address: fn(&Node) -> String| nodes.iter().map(address).collect::<Vec<_>>().join(",");
     let report = tempfile::NamedTempFile::new().unwrap();
-    let mut command = Command::new(program());
+    let mut command = Command::new(server_binary());
     command.arg("bench").args(arguments.split(' ')).args(SHORT.split(' '));
     command.args(["--target", &list(Node::tcp), "--http", &list(Node::api_address)]);
     command.args(["--metrics", &list(|node| format!("http://{}/metrics", node.manager()))]);
@@ -25,16 +25,16 @@ fn bench(nodes: &[Node], arguments: &str) -> Value {
 
 #[test]
 fn scale_workloads_verify_every_delivery() {
-    let machines = Machines::start(3);
+    let cluster = TestCluster::start(3);
     let groups = "group --groups 2 --members 130 --online 5 --per-worker 6 --senders 2 --burst 4";
     for via in ["message --churn 8 --no-ack 1", "command", "stream", "sendbatch --members 8"] {
-        let report = bench(&machines.0, &format!("{groups} --via {via}"));
+        let report = bench(&cluster.0, &format!("{groups} --via {via}"));
         assert_eq!(report["sends"]["accepted"], 4, "{report:#}");
         assert_eq!(report["delivered"], 20, "{report:#}");
         assert_eq!(report["churn"]["failed"], 0, "{report:#}");
         assert!(report["nodes"]["link_bytes"].as_f64() > Some(0.0), "{report:#}");
     }
-    let report = bench(&machines.0, "overload -n 2 -k 1 --warmup 0s --prove 4");
+    let report = bench(&cluster.0, "overload -n 2 -k 1 --warmup 0s --prove 4");
     assert!(report["settings"]["rate"].as_f64() > report["peak_per_s"].as_f64(), "{report:#}");
     assert!(report["unrelated"]["during"]["sends"]["accepted"].as_u64() > Some(0), "{report:#}");
 }

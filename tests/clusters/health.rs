@@ -1,6 +1,6 @@
 //! The endpoints, the CLI, the metrics and the manager's API agree about a cluster's health.
 
-use crate::machines::Machines;
+use crate::machines::TestCluster;
 use crate::support::node::Node;
 use crate::support::{eventually, http};
 
@@ -17,43 +17,40 @@ fn metric(node: &Node, name: &str) -> u64 {
 
 fn await_slots(node: &Node, health: &str) {
     eventually(&format!("all slots are {health}"), || {
-        let slots = node.api().look("/cluster/allslot").ok()?;
+        let slots = node.api().try_get_json("/cluster/allslot").ok()?;
         slots["data"].as_array()?.iter().all(|slot| slot["health"] == health).then_some(())
     });
 }
 
 #[test]
 fn health_follows_the_loss_of_one_node_and_of_the_quorum() {
-    let mut machines = Machines::new(3);
-    machines.list(&[0, 1, 2]);
-    machines.0.iter_mut().for_each(|node| node.set("WK_CLUSTER_SECRET", "the-right-secret-0123"));
-    machines.launch_all();
-    assert!(machines.operate(0, &["cluster", "wait", "--stable", "1"]).status.success());
+    let mut cluster = TestCluster::new(3);
+    cluster.set_init_nodes(&[0, 1, 2]);
+    cluster.0.iter_mut().for_each(|node| node.set("WK_CLUSTER_SECRET", "the-right-secret-0123"));
+    cluster.launch_all();
+    assert!(cluster.run_cli(0, &["cluster", "wait", "--stable", "1"]).status.success());
 
     // It remembers the leaders, but cannot reach them.
-    machines.0[2].terminate();
-    machines.0[2].set("WK_CLUSTER_SECRET", "a-mistyped-secret-012");
-    machines.0[2].launch();
+    cluster.0[2].terminate();
+    cluster.0[2].set("WK_CLUSTER_SECRET", "a-mistyped-secret-012");
+    cluster.0[2].launch();
     eventually("the node gives up on its peers", || {
-        assert!(!statuses(&machines.0[2]).contains(&200));
-        let reply = http::request(&machines.0[2].api_address(), "GET", "/health", b"").ok()?;
+        assert!(!statuses(&cluster.0[2]).contains(&200));
+        let reply = http::request(&cluster.0[2].api_address(), "GET", "/health", b"").ok()?;
         reply.text().contains("nothing can be written").then_some(())
     });
-    await_slots(&machines.0[0], "degraded");
-    assert_eq!(
-        (statuses(&machines.0[0]), metric(&machines.0[0], "jindou_healthy")),
-        ([200, 200], 1)
-    );
-    assert!(machines.operate(0, &["cluster", "status"]).status.success());
-    let wait = machines.operate(0, &["cluster", "wait", "--timeout", "0"]);
+    await_slots(&cluster.0[0], "degraded");
+    assert_eq!((statuses(&cluster.0[0]), metric(&cluster.0[0], "jindou_healthy")), ([200, 200], 1));
+    assert!(cluster.run_cli(0, &["cluster", "status"]).status.success());
+    let wait = cluster.run_cli(0, &["cluster", "wait", "--timeout", "0"]);
     assert!(
         !wait.status.success()
             && String::from_utf8_lossy(&wait.stderr).contains("node 3 is offline"),
         "{wait:?}"
     );
 
-    machines.0[1].kill();
-    let node = &machines.0[0];
+    cluster.0[1].kill();
+    let node = &cluster.0[0];
     await_slots(node, "unavailable");
     eventually("all groups count as leaderless", || {
         (metric(node, "jindou_groups_leaderless") == metric(node, "jindou_groups_held"))
@@ -61,5 +58,5 @@ fn health_follows_the_loss_of_one_node_and_of_the_quorum() {
     });
     eventually("the node is unhealthy", || (statuses(node) == [500, 503]).then_some(()));
     assert_eq!(metric(node, "jindou_healthy"), 0);
-    assert!(!machines.operate(0, &["cluster", "status"]).status.success());
+    assert!(!cluster.run_cli(0, &["cluster", "status"]).status.success());
 }

@@ -7,8 +7,8 @@ use serde_json::json;
 
 use crate::support::api::Api;
 use crate::support::client::{Channel, Client, Event, Login, RATE_LIMITED, SUCCESS, Transport};
-use crate::support::node::{Door, Node};
-use crate::support::{PATIENCE, eventually};
+use crate::support::node::{Endpoint, Node};
+use crate::support::{TEST_TIMEOUT, eventually};
 
 const MEMBERS: usize = 400;
 const ONLINE: usize = 45;
@@ -49,7 +49,7 @@ impl LargeGroup {
     }
 
     /// Spreads the users evenly over these nodes, and runs until each churning member has left and rejoined.
-    pub fn cycle(&mut self, nodes: &[Door]) {
+    pub fn cycle(&mut self, nodes: &[Endpoint]) {
         for (user, node) in self.users.iter_mut().zip(nodes.iter().cycle()) {
             user.session.take_if(|(_, current)| *current != node.node);
         }
@@ -57,7 +57,7 @@ impl LargeGroup {
     }
 
     /// One join or leave, then messages from a client and from the API. `nodes` keep running; others may stop.
-    pub fn round(&mut self, nodes: &[Door]) {
+    pub fn round(&mut self, nodes: &[Endpoint]) {
         for (user, node) in self.users.iter_mut().zip(nodes.iter().cycle()) {
             user.session.get_or_insert_with(|| (login(&user.uid, node), node.node));
         }
@@ -91,7 +91,7 @@ impl LargeGroup {
         api.post_with_retries(&format!("/channel/subscriber_{action}"), &body);
     }
 
-    fn send_as_client(&self, node: &Door, seq: u32) {
+    fn send_as_client(&self, node: &Endpoint, seq: u32) {
         let text = content(seq);
         let ack = eventually(&format!("SENDACK of {text}"), || {
             let mut client = login(SENDER, node);
@@ -120,7 +120,7 @@ impl User {
         let (uid, (client, node)) = (&self.uid, self.session.as_mut().unwrap());
         let mut next = *seqs.start();
         while seqs.contains(&next) {
-            match client.next(PATIENCE) {
+            match client.next(TEST_TIMEOUT) {
                 Some((_, Event::Recv(message))) => {
                     let seq = message.seq;
                     assert!(!self.forbidden.contains(&seq), "{uid} received {seq} after leaving");
@@ -140,7 +140,7 @@ fn content(seq: u32) -> String {
     format!("large-{seq}")
 }
 
-fn login(uid: &str, node: &Door) -> Client {
+fn login(uid: &str, node: &Endpoint) -> Client {
     let login = Login::new(uid, Transport::Tcp);
     eventually(&format!("login of {uid}"), || Client::login_at(&node.tcp, &node.ws, &login).ok())
 }

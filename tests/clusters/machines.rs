@@ -8,41 +8,41 @@ use crate::support::api::Api;
 use crate::support::client::Channel;
 use crate::support::http;
 use crate::support::node::Node;
-use crate::support::{SPREAD_MAX, eventually, eventually_within};
+use crate::support::{REBALANCE_TIMEOUT, eventually, eventually_within};
 
 /// The number of group channels written to; enough to cover many slots.
 const GROUPS: usize = 24;
 
 /// Nodes by zero-based index; index 0 has node ID 1.
-pub struct Machines(pub Vec<Node>);
+pub struct TestCluster(pub Vec<Node>);
 
-impl Machines {
+impl TestCluster {
     /// Prepares `count` nodes without starting them.
     pub fn new(count: usize) -> Self {
-        let mut machines = Self((0..count).map(|_| Node::prepare(&[])).collect());
-        for place in 0..count {
-            machines.0[place].set("WK_CLUSTER_NODEID", &(place + 1).to_string());
-            machines.0[place].set_reachable();
+        let mut cluster = Self((0..count).map(|_| Node::prepare(&[])).collect());
+        for index in 0..count {
+            cluster.0[index].set("WK_CLUSTER_NODEID", &(index + 1).to_string());
+            cluster.0[index].set_reachable();
         }
-        machines
+        cluster
     }
 
     /// Starts a cluster of `count` nodes and waits until it serves.
     pub fn start(count: usize) -> Self {
-        let mut machines = Self::new(count);
-        machines.list(&(0..count).collect::<Vec<_>>());
-        machines.launch_all();
-        machines
+        let mut cluster = Self::new(count);
+        cluster.set_init_nodes(&(0..count).collect::<Vec<_>>());
+        cluster.launch_all();
+        cluster
     }
 
     /// `ID@HOST:PORT`.
-    pub fn member(&self, place: usize) -> String {
-        format!("{}@{}", place + 1, self.0[place].cluster())
+    pub fn member(&self, index: usize) -> String {
+        format!("{}@{}", index + 1, self.0[index].cluster())
     }
 
     /// Sets the same `cluster.initNodes` on all nodes.
-    pub fn list(&mut self, places: &[usize]) {
-        let list: Vec<String> = places.iter().map(|place| self.member(*place)).collect();
+    pub fn set_init_nodes(&mut self, indexes: &[usize]) {
+        let list: Vec<String> = indexes.iter().map(|index| self.member(*index)).collect();
         for node in &mut self.0 {
             let api = format!("http://{}", node.api_address());
             node.set("WK_CLUSTER_APIURL", &api);
@@ -73,59 +73,59 @@ impl Machines {
     }
 
     /// Waits until a node's `/readyz` contains a string, and returns the body.
-    pub fn await_word(&self, place: usize, word: &str) -> String {
-        eventually(&format!("{word:?} in /readyz of node {}", place + 1), || {
-            let reply = http::request(&self.0[place].api_address(), "GET", "/readyz", b"").ok()?;
-            Some(reply.text()).filter(|text| text.contains(word))
+    pub fn await_readyz(&self, index: usize, expected: &str) -> String {
+        eventually(&format!("{expected:?} in /readyz of node {}", index + 1), || {
+            let reply = http::request(&self.0[index].api_address(), "GET", "/readyz", b"").ok()?;
+            Some(reply.text()).filter(|text| text.contains(expected))
         })
     }
 
     /// Waits until each node knows a leader for `count` Raft groups, including the metadata group.
     pub fn await_groups(&self, count: usize) {
-        let word = format!("{count} of {count} groups have a leader");
-        for place in 0..self.0.len() {
-            self.await_word(place, &word);
+        let expected = format!("{count} of {count} groups have a leader");
+        for index in 0..self.0.len() {
+            self.await_readyz(index, &expected);
         }
     }
 
     /// A node's `/cluster/info`.
-    pub fn info(&self, place: usize) -> Value {
-        self.0[place].api().get("/cluster/info")
+    pub fn info(&self, index: usize) -> Value {
+        self.0[index].api().get("/cluster/info")
     }
 
     /// Waits until each slot has `count` replicas, a leader and no learners.
-    pub fn await_copies(&self, place: usize, count: usize) {
-        eventually_within(SPREAD_MAX, &format!("{count} replicas of each slot"), || {
-            let info = self.0[place].api().look("/cluster/info").ok()?;
+    pub fn await_replicas(&self, index: usize, count: usize) {
+        eventually_within(REBALANCE_TIMEOUT, &format!("{count} replicas of each slot"), || {
+            let info = self.0[index].api().try_get_json("/cluster/info").ok()?;
             let slots = info["slots"].as_array()?;
-            let is_whole = |slot: &Value| {
+            let is_complete = |slot: &Value| {
                 slot["replicas"].as_array().is_some_and(|replicas| replicas.len() == count)
                     && slot["learners"].is_null()
                     && !slot["leader"].is_null()
             };
-            (!slots.is_empty() && slots.iter().all(is_whole)).then_some(())
+            (!slots.is_empty() && slots.iter().all(is_complete)).then_some(())
         });
     }
 
     /// Runs the `jindou` CLI against a node.
-    pub fn operate(&self, place: usize, args: &[&str]) -> Output {
-        let url = format!("http://{}", self.0[place].api_address());
-        let mut command = Command::new(crate::support::program());
+    pub fn run_cli(&self, index: usize, args: &[&str]) -> Output {
+        let url = format!("http://{}", self.0[index].api_address());
+        let mut command = Command::new(crate::support::server_binary());
         command.args(args).args(["--server", &url]).output().unwrap()
     }
 }
 
 /// Messages that were acknowledged.
 #[derive(Default)]
-pub struct Written {
+pub struct AckedMessages {
     /// The prefix of its channel IDs.
     name: &'static str,
     messages: Vec<(usize, Vec<u8>)>,
 }
 
-impl Written {
+impl AckedMessages {
     /// Creates an empty set that uses its own channels.
-    pub fn of(name: &'static str) -> Self {
+    pub fn with_prefix(name: &'static str) -> Self {
         Self { name, messages: Vec::new() }
     }
 
@@ -142,12 +142,12 @@ impl Written {
     pub fn write(&mut self, node: &Node, count: usize) {
         let api = node.api();
         self.write_by(count, |path, body| {
-            eventually(&format!("{path} {body}"), || api.ask(path, body).ok());
+            eventually(&format!("{path} {body}"), || api.try_post_json(path, body).ok());
         });
     }
 
     /// Writes messages through a node, which must accept each on the first attempt.
-    pub fn write_at_once(&mut self, node: &Node, count: usize) {
+    pub fn write_without_retries(&mut self, node: &Node, count: usize) {
         let api = node.api();
         self.write_by(count, |path, body| {
             api.post(path, body);

@@ -2,23 +2,23 @@
 
 use std::fs;
 
-use crate::machines::{Machines, Written};
-use crate::support::{client::Channel, copy, eventually, node::Node};
+use crate::machines::{AckedMessages, TestCluster};
+use crate::support::{client::Channel, copy_dir, eventually, node::Node};
 
 fn back_up(node: &Node) {
-    copy(&node.data(), &node.folder().join("backup"));
+    copy_dir(&node.data(), &node.dir().join("backup"));
 }
 
 fn restore_files(node: &Node) {
-    copy(&node.folder().join("backup"), &node.data());
+    copy_dir(&node.dir().join("backup"), &node.data());
 }
 
 /// Like a block-level snapshot, this keeps the birth time of the log directory.
 fn restore_snapshot(node: &Node) {
-    let (log, original) = (node.data().join("data/log"), node.folder().join("original"));
+    let (log, original) = (node.data().join("data/log"), node.dir().join("original"));
     fs::rename(&log, &original).unwrap();
     restore_files(node);
-    let discarded = tempfile::tempdir_in(node.folder()).unwrap();
+    let discarded = tempfile::tempdir_in(node.dir()).unwrap();
     for (from, to) in [(&original, discarded.path()), (&log, original.as_path())] {
         for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
             fs::rename(entry.path(), to.join(entry.file_name())).unwrap();
@@ -28,86 +28,86 @@ fn restore_snapshot(node: &Node) {
 }
 
 /// Node 1 loses messages that node 2 never saw. Both are started; node 3, which has the messages, is stopped.
-fn roll_back_node_1(restore: fn(&Node)) -> (Machines, Written) {
-    let (mut machines, mut written) = (Machines::start(3), Written::default());
-    written.write(&machines.0[0], 24);
-    machines.0[1].terminate();
-    machines.0[0].terminate();
-    back_up(&machines.0[0]);
-    machines.0[0].restart();
-    written.write(&machines.0[0], 48);
-    machines.0[0].terminate();
-    machines.0[2].terminate();
-    restore(&machines.0[0]);
-    machines.0[..2].iter_mut().for_each(Node::launch);
-    (machines, written)
+fn roll_back_node_1(restore: fn(&Node)) -> (TestCluster, AckedMessages) {
+    let (mut cluster, mut written) = (TestCluster::start(3), AckedMessages::default());
+    written.write(&cluster.0[0], 24);
+    cluster.0[1].terminate();
+    cluster.0[0].terminate();
+    back_up(&cluster.0[0]);
+    cluster.0[0].restart();
+    written.write(&cluster.0[0], 48);
+    cluster.0[0].terminate();
+    cluster.0[2].terminate();
+    restore(&cluster.0[0]);
+    cluster.0[..2].iter_mut().for_each(Node::launch);
+    (cluster, written)
 }
 
-fn await_fork(machines: &Machines, place: usize, diverged: &str) {
+fn await_fork(cluster: &TestCluster, index: usize, diverged: &str) {
     let text = format!("history fork: nodes {diverged} have diverged");
     eventually(&text, || {
-        let status = machines.operate(place, &["cluster", "status"]);
-        let is_logged = machines.0[place].log().contains("history fork detected");
+        let status = cluster.run_cli(index, &["cluster", "status"]);
+        let is_logged = cluster.0[index].log().contains("history fork detected");
         (is_logged && String::from_utf8_lossy(&status.stderr).contains(&text)).then_some(())
     });
 }
 
 #[track_caller]
-fn run(machines: &Machines, place: usize, args: &[&str]) {
-    let output = machines.operate(place, &[&["cluster"], args].concat());
+fn run(cluster: &TestCluster, index: usize, args: &[&str]) {
+    let output = cluster.run_cli(index, &[&["cluster"], args].concat());
     assert!(output.status.success(), "{output:?}");
 }
 
 #[test]
-fn outdated_copy_waits_for_the_node_that_knows_better() {
-    let (mut machines, written) = roll_back_node_1(restore_files);
-    machines.await_word(0, "waiting for node 3 to confirm");
-    machines.0[2].launch();
-    machines.wait_all();
-    machines.0.iter().for_each(|node| written.check(node));
-    let output = machines.operate(0, &["cluster", "resolve-fork", "--keep", "1"]);
+fn outdated_copy_waits_for_confirmation() {
+    let (mut cluster, written) = roll_back_node_1(restore_files);
+    cluster.await_readyz(0, "waiting for node 3 to confirm");
+    cluster.0[2].launch();
+    cluster.wait_all();
+    cluster.0.iter().for_each(|node| written.check(node));
+    let output = cluster.run_cli(0, &["cluster", "resolve-fork", "--keep", "1"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("no history fork"), "{output:?}");
 }
 
 #[test]
-fn fork_after_a_snapshot_restore_preserves_both_sides_and_the_minority_can_be_kept() {
-    let (mut machines, original) = roll_back_node_1(restore_snapshot);
+fn snapshot_restore_fork_can_be_resolved_for_the_minority() {
+    let (mut cluster, original) = roll_back_node_1(restore_snapshot);
     // Node 1 overtakes the position that node 3 remembers.
-    let mut forked = Written::of("forked");
-    forked.write(&machines.0[0], 120);
-    machines.0[2].launch();
-    await_fork(&machines, 1, "[3]");
-    await_fork(&machines, 2, "[1, 2]");
-    forked.write(&machines.0[1], 24);
-    forked.check(&machines.0[0]);
-    machines.0[..2].iter_mut().for_each(Node::kill);
-    run(&machines, 2, &["resolve-fork", "--keep", "3"]);
-    for node in &mut machines.0[..2] {
+    let mut forked = AckedMessages::with_prefix("forked");
+    forked.write(&cluster.0[0], 120);
+    cluster.0[2].launch();
+    await_fork(&cluster, 1, "[3]");
+    await_fork(&cluster, 2, "[1, 2]");
+    forked.write(&cluster.0[1], 24);
+    forked.check(&cluster.0[0]);
+    cluster.0[..2].iter_mut().for_each(Node::kill);
+    run(&cluster, 2, &["resolve-fork", "--keep", "3"]);
+    for node in &mut cluster.0[..2] {
         node.wipe();
         node.launch();
     }
-    machines.wait_all();
-    original.check(&machines.0[0]);
-    assert!(machines.0.iter().all(|node| !node.log().contains("panicked")));
+    cluster.wait_all();
+    original.check(&cluster.0[0]);
+    assert!(cluster.0.iter().all(|node| !node.log().contains("panicked")));
 }
 
 #[test]
 fn fork_after_a_wrong_confirmation_is_resolved_for_the_majority() {
-    let (mut machines, _) = roll_back_node_1(restore_files);
-    machines.await_word(0, "waiting for node 3 to confirm");
-    assert!(!machines.operate(0, &["cluster", "confirm", "2"]).status.success());
-    run(&machines, 0, &["confirm", "1"]);
-    let mut forked = Written::of("forked");
-    forked.write(&machines.0[0], 120);
-    machines.0[2].launch();
-    await_fork(&machines, 0, "[3]");
-    machines.0[2].kill();
-    assert!(!machines.operate(0, &["cluster", "resolve-fork", "--keep", "3"]).status.success());
-    run(&machines, 0, &["resolve-fork", "--keep", "1"]);
-    machines.0[2].wipe();
-    machines.0[2].restart();
-    forked.check(&machines.0[2]);
-    assert!(machines.info(0)["diverged"].is_null());
+    let (mut cluster, _) = roll_back_node_1(restore_files);
+    cluster.await_readyz(0, "waiting for node 3 to confirm");
+    assert!(!cluster.run_cli(0, &["cluster", "confirm", "2"]).status.success());
+    run(&cluster, 0, &["confirm", "1"]);
+    let mut forked = AckedMessages::with_prefix("forked");
+    forked.write(&cluster.0[0], 120);
+    cluster.0[2].launch();
+    await_fork(&cluster, 0, "[3]");
+    cluster.0[2].kill();
+    assert!(!cluster.run_cli(0, &["cluster", "resolve-fork", "--keep", "3"]).status.success());
+    run(&cluster, 0, &["resolve-fork", "--keep", "1"]);
+    cluster.0[2].wipe();
+    cluster.0[2].restart();
+    forked.check(&cluster.0[2]);
+    assert!(cluster.info(0)["diverged"].is_null());
 }
 
 #[test]

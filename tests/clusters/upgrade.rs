@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::large_group::LargeGroup;
-use crate::machines::{Machines, Written};
-use crate::support::program;
+use crate::machines::{AckedMessages, TestCluster};
+use crate::support::server_binary;
 
 /// The channel prefix of each writer. Each uses a different node.
 const WRITERS: [&str; 2] = ["a", "b"];
@@ -19,74 +19,74 @@ const WRITERS: [&str; 2] = ["a", "b"];
 /// Builds the server at a commit, under cargo's target directory.
 fn build(commit: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("source-{commit}"));
-    std::fs::create_dir_all(&folder).unwrap();
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("source-{commit}"));
+    std::fs::create_dir_all(&dir).unwrap();
     let mut git = Command::new("git");
     git.args(["archive", commit]).current_dir(root).stdout(Stdio::piped());
     let mut archive = git.spawn().unwrap();
     let mut tar = Command::new("tar");
-    tar.arg("-x").current_dir(&folder).stdin(archive.stdout.take().unwrap());
+    tar.arg("-x").current_dir(&dir).stdin(archive.stdout.take().unwrap());
     assert!(tar.status().unwrap().success() && archive.wait().unwrap().success());
-    let target = folder.join("target");
+    let target = dir.join("target");
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--release", "--bin", "jindou", "--target-dir"]).arg(&target);
-    assert!(cargo.current_dir(&folder).status().unwrap().success());
+    assert!(cargo.current_dir(&dir).status().unwrap().success());
     target.join("release/jindou")
 }
 
 #[test]
-fn nodes_are_upgraded_one_by_one_and_nothing_is_lost() {
+fn rolling_upgrade_loses_nothing() {
     let earlier = match std::env::var("JINDOU_FROM") {
         Ok(path) if path.starts_with('/') => PathBuf::from(path),
         Ok(commit) => build(&commit),
-        Err(_) => program(),
+        Err(_) => server_binary(),
     };
-    let mut machines = Machines::new(3);
-    machines.list(&[0, 1, 2]);
-    machines.0.iter_mut().for_each(|node| node.set_program(&earlier));
-    machines.launch_all();
-    let mut written = WRITERS.map(Written::of);
+    let mut cluster = TestCluster::new(3);
+    cluster.set_init_nodes(&[0, 1, 2]);
+    cluster.0.iter_mut().for_each(|node| node.set_binary(&earlier));
+    cluster.launch_all();
+    let mut written = WRITERS.map(AckedMessages::with_prefix);
     for writer in &mut written {
-        writer.write_at_once(&machines.0[0], 24);
+        writer.write_without_retries(&cluster.0[0], 24);
     }
-    let addresses: Vec<_> = machines.0.iter().zip(1..).map(|(node, id)| node.door(id)).collect();
-    let mut large = LargeGroup::create(&machines.0[0]);
-    for place in 0..3 {
-        machines.await_copies(place, 3);
+    let addresses: Vec<_> = cluster.0.iter().zip(1..).map(|(node, id)| node.endpoint(id)).collect();
+    let mut large = LargeGroup::create(&cluster.0[0]);
+    for index in 0..3 {
+        cluster.await_replicas(index, 3);
         large.cycle(&addresses);
         let mut running = addresses.clone();
-        running.remove(place);
-        let is_over = AtomicBool::new(false);
-        let (before, rest) = machines.0.split_at_mut(place);
+        running.remove(index);
+        let is_done = AtomicBool::new(false);
+        let (before, rest) = cluster.0.split_at_mut(index);
         let (upgraded, after) = rest.split_first_mut().unwrap();
         let others = before.iter().chain(after.iter());
         thread::scope(|scope| {
             for (writer, node) in written.iter_mut().zip(others) {
-                let is_over = &is_over;
+                let is_done = &is_done;
                 scope.spawn(move || {
-                    while !is_over.load(Ordering::Relaxed) {
+                    while !is_done.load(Ordering::Relaxed) {
                         writer.write_with_retries(node, 1);
                     }
                 });
             }
             scope.spawn(|| {
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
                     large.round(&running);
                 }
             });
             let (status, _) = upgraded.terminate();
             assert!(status.success(), "{status}");
-            upgraded.set_program(&program());
+            upgraded.set_binary(&server_binary());
             upgraded.restart();
-            is_over.store(true, Ordering::Relaxed);
+            is_done.store(true, Ordering::Relaxed);
         });
     }
-    machines.await_copies(0, 3);
+    cluster.await_replicas(0, 3);
     large.cycle(&addresses);
     println!("large group: {} messages, {} disconnects", large.count(), large.disconnects);
-    let count: usize = written.iter().map(Written::count).sum();
+    let count: usize = written.iter().map(AckedMessages::count).sum();
     println!("{count} messages were acknowledged");
-    for node in &machines.0 {
+    for node in &cluster.0 {
         written.iter().for_each(|writer| writer.check(node));
         large.check(node);
     }

@@ -9,39 +9,39 @@
 use std::panic;
 use std::time::{Duration, Instant};
 
-use crate::play::play;
+use crate::play::run_scenario;
 use crate::scenarios::{ALL, named};
-use crate::support::{Dice, variable};
+use crate::support::{SeededRng, env_number};
 
 /// How long each scenario runs in a campaign.
-const TURN: Duration = Duration::from_secs(60);
+const RUN_DURATION: Duration = Duration::from_secs(60);
 
 #[test]
-fn plays_on() {
-    let time = variable("JINDOU_FAULTS_SECONDS").map(Duration::from_secs);
+fn run_scenarios() {
+    let time = env_number("JINDOU_FAULTS_SECONDS").map(Duration::from_secs);
     let all: Vec<_> = match std::env::var("JINDOU_SCENARIO") {
         Ok(name) => vec![named(&name)],
         Err(_) if time.is_some() => ALL.iter().collect(),
         Err(_) => return,
     };
-    let mut dice = Dice::of_clock();
-    let (start, mut failed, mut turns) = (Instant::now(), Vec::new(), 0);
+    let mut rng = SeededRng::from_clock();
+    let (start, mut failed, mut runs) = (Instant::now(), Vec::new(), 0);
     for scenario in all.iter().cycle() {
-        let first = variable("JINDOU_SEED").filter(|_| turns == 0);
-        let seed = first.unwrap_or_else(|| dice.between(0, 1_000_000_000));
-        let turn = if time.is_some() { TURN } else { Duration::ZERO };
+        let first = env_number("JINDOU_SEED").filter(|_| runs == 0);
+        let seed = first.unwrap_or_else(|| rng.between(0, 1_000_000_000));
+        let duration = if time.is_some() { RUN_DURATION } else { Duration::ZERO };
         // A run that panics prints its own reason; the campaign continues.
-        let played = panic::catch_unwind(|| play(scenario, seed, turn));
-        let played = played.unwrap_or_else(|_| Err(format!("{}: panicked", scenario.name)));
-        if let Err(text) = played {
+        let result = panic::catch_unwind(|| run_scenario(scenario, seed, duration));
+        let result = result.unwrap_or_else(|_| Err(format!("{}: panicked", scenario.name)));
+        if let Err(text) = result {
             println!("FAILED {text}");
             failed.push(text);
         }
-        turns += 1;
+        runs += 1;
         if start.elapsed() >= time.unwrap_or_default() {
             break;
         }
     }
-    println!("{turns} runs in {:.0?}, {} failed", start.elapsed(), failed.len());
-    assert!(failed.is_empty(), "{} of {turns} runs failed:\n{}", failed.len(), failed.join("\n"));
+    println!("{runs} runs in {:.0?}, {} failed", start.elapsed(), failed.len());
+    assert!(failed.is_empty(), "{} of {runs} runs failed:\n{}", failed.len(), failed.join("\n"));
 }

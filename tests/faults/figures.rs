@@ -14,9 +14,9 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::net::{Network, with_network};
-use crate::play::{Keep, WARM};
+use crate::play::{RunArtifacts, WARMUP_ACKS};
 use crate::support::client::{Channel, Client, Login, SUCCESS, Transport};
-use crate::support::{Dice, alone, eventually, program, variable};
+use crate::support::{SeededRng, env_number, eventually, exclusive, server_binary};
 use crate::workload::{Plan, Size, World};
 use jindou_history::{Gaps, History, Kind, Outcome, check, gaps, summary};
 
@@ -50,14 +50,14 @@ impl Table {
 }
 
 #[test]
-fn of_a_cluster() {
-    let Some(rounds) = variable("JINDOU_FIGURES") else {
+fn measure_cluster() {
+    let Some(rounds) = env_number("JINDOU_FIGURES") else {
         return;
     };
-    let nodes = variable("JINDOU_FIGURES_NODES").unwrap_or(3) as usize;
+    let nodes = env_number("JINDOU_FIGURES_NODES").unwrap_or(3) as usize;
     let only = std::env::var("JINDOU_FIGURES_ROWS").unwrap_or_default();
     let wanted = |row: &str| only.is_empty() || only.split(',').any(|one| one == row);
-    let (_alone, mut table) = (alone(), Table::default());
+    let (_alone, mut table) = (exclusive(), Table::default());
     for round in 1..=rounds {
         println!("round {round} of {rounds}");
         if wanted("load") {
@@ -69,7 +69,7 @@ fn of_a_cluster() {
             }
         }
         if wanted("cut") && nodes > 1 {
-            with_network(|network| match network.wire() {
+            with_network(|network| match network.switch() {
                 Some(_) => failover(&mut table, network, nodes, Kind::Cut, round),
                 None => println!("cut: skipped, requires network namespaces (run as root)"),
             });
@@ -82,14 +82,14 @@ fn of_a_cluster() {
 }
 
 /// Runs the load generator against a cluster and returns its report.
-fn bench(cluster: &Cluster<'_>, words: &str) -> Value {
+fn bench(cluster: &Cluster<'_>, args: &str) -> Value {
     let report = tempfile::NamedTempFile::new().unwrap();
-    let doors = cluster.doors().read().unwrap().clone();
-    let targets: Vec<_> = doors.iter().map(|door| door.tcp.as_str()).collect();
-    let mut command = Command::new(program());
-    command.arg("bench").args(words.split(' '));
+    let endpoints = cluster.endpoints().read().unwrap().clone();
+    let targets: Vec<_> = endpoints.iter().map(|endpoint| endpoint.tcp.as_str()).collect();
+    let mut command = Command::new(server_binary());
+    command.arg("bench").args(args.split(' '));
     command.args(["--target", &format!("tcp://{}", targets.join(","))]);
-    command.args(["--http", &format!("http://{}", doors[0].http)]);
+    command.args(["--http", &format!("http://{}", endpoints[0].http)]);
     for pid in cluster.pids() {
         command.args(["--pid", &pid.to_string()]);
     }
@@ -116,9 +116,9 @@ fn load(table: &mut Table, nodes: usize) {
             "send -n 200 --rate 5000 --arrivals poisson --prefix open --warmup 3s --duration 8s",
         ),
     ];
-    for (name, words) in rows {
+    for (name, args) in rows {
         let cluster = Cluster::start(&Network::Loopback, nodes, &[]);
-        let report = bench(&cluster, words);
+        let report = bench(&cluster, args);
         let number = |value: &Value| value.as_f64().unwrap_or(f64::NAN);
         let processes = report["processes"].as_array().into_iter().flatten();
         let cpu: f64 = processes.map(|process| number(&process["cpu_s"])).sum();
@@ -139,19 +139,19 @@ fn load(table: &mut Table, nodes: usize) {
 /// it. For faults that leave connections open, clients use the other nodes, because detecting an
 /// unresponsive node is up to the app.
 fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, round: u64) {
-    let seed = variable("JINDOU_SEED").unwrap_or_default() + round;
-    let mut dice = Dice::seeded(seed);
+    let seed = env_number("JINDOU_SEED").unwrap_or_default() + round;
+    let mut rng = SeededRng::seeded(seed);
     let mut cluster = Cluster::start(network, nodes, &[]);
-    let size = Size { rate: 100.0, ..Size::usual() };
-    let victim = dice.between(0, nodes as u64) as usize;
-    let doors = cluster.doors();
+    let size = Size { rate: 100.0, ..Size::standard() };
+    let victim = rng.between(0, nodes as u64) as usize;
+    let endpoints = cluster.endpoints();
     if matches!(kind, Kind::Pause | Kind::Cut) {
-        doors.write().unwrap().remove(victim);
+        endpoints.write().unwrap().remove(victim);
     }
-    let world = World::new(doors, Plan::new(size, &mut dice));
-    let keep = Keep::new(&world, &format!("benchmark-{kind:?}"), seed);
-    let clients = world.run(&mut dice);
-    eventually("the first acknowledgements", || (world.acked() >= 5 * WARM).then_some(()));
+    let world = World::new(endpoints, Plan::new(size, &mut rng));
+    let keep = RunArtifacts::new(&world, &format!("benchmark-{kind:?}"), seed);
+    let clients = world.run(&mut rng);
+    eventually("the first acknowledgements", || (world.acked() >= 5 * WARMUP_ACKS).then_some(()));
     let fault = world.fault(kind, vec![cluster.id(victim)], true);
     match kind {
         Kind::Stop => {
@@ -185,10 +185,10 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
     let (once, twice) = failed(&history);
     table.add(&format!("{kind:?}: sends that failed once, %"), once);
     table.add(&format!("{kind:?}: sends that failed again, %"), twice);
-    let found = check(&history);
-    table.add(&format!("{kind:?}: guarantee violations"), found.len() as f64);
-    if !found.is_empty() {
-        println!("{}", summary(&found));
+    let violations = check(&history);
+    table.add(&format!("{kind:?}: guarantee violations"), violations.len() as f64);
+    if !violations.is_empty() {
+        println!("{}", summary(&violations));
         println!("history: {}", keep.save());
     }
 }
@@ -215,14 +215,14 @@ fn failed(history: &History) -> (f64, f64) {
 /// Measures a cluster with many stored channels and no clients.
 fn idle(table: &mut Table, nodes: usize) {
     let cluster = Cluster::start(&Network::Loopback, nodes, &[]);
-    let doors = cluster.doors().read().unwrap().clone();
+    let endpoints = cluster.endpoints().read().unwrap().clone();
     let writers: Vec<_> = (0..nodes)
-        .map(|place| {
-            let door = doors[place].clone();
+        .map(|index| {
+            let endpoint = endpoints[index].clone();
             thread::spawn(move || {
-                let login = Login::new(&format!("filler-{place}"), Transport::Tcp);
-                let mut client = Client::login_at(&door.tcp, &door.ws, &login).unwrap();
-                let all: Vec<usize> = (place..STORED).step_by(nodes).collect();
+                let login = Login::new(&format!("filler-{index}"), Transport::Tcp);
+                let mut client = Client::login_at(&endpoint.tcp, &endpoint.ws, &login).unwrap();
+                let all: Vec<usize> = (index..STORED).step_by(nodes).collect();
                 for some in all.chunks(200) {
                     let (seqs, frames): (Vec<_>, Vec<_>) = some
                         .iter()

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::cluster::{Cluster, FAULT};
 use crate::net::with_network;
 use crate::scenarios::Scenario;
-use crate::support::{Dice, eventually, shim};
+use crate::support::{SeededRng, eventually, shim};
 use crate::workload::{Plan, Size, World, limits};
 use jindou_history::{Kind, check_within, gaps, save, summary};
 
@@ -18,64 +18,64 @@ use jindou_history::{Kind, check_within, gaps, save, summary};
 pub const ENVIRONMENT: &[(&str, &str)] = &[("WK_CONNIDLETIME", "15s")];
 
 /// Acknowledged messages before the first fault.
-pub const WARM: usize = 100;
+pub const WARMUP_ACKS: usize = 100;
 
 /// A running scenario.
 pub struct Run<'a, 'n> {
     pub cluster: &'a mut Cluster<'n>,
     pub world: Arc<World>,
-    pub dice: &'a mut Dice,
+    pub rng: &'a mut SeededRng,
 }
 
 impl Run<'_, '_> {
     /// Records the start of a fault and returns its index.
-    pub fn fault(&mut self, kind: Kind, places: &[usize], quorum: bool) -> usize {
-        let nodes = places.iter().map(|place| self.cluster.id(*place)).collect();
+    pub fn fault(&mut self, kind: Kind, indexes: &[usize], quorum: bool) -> usize {
+        let nodes = indexes.iter().map(|index| self.cluster.id(*index)).collect();
         self.world.fault(kind, nodes, quorum)
     }
 
     /// Sleeps for a random time between `low` and `high` milliseconds.
     pub fn wait(&mut self, low: u64, high: u64) {
-        thread::sleep(Duration::from_millis(self.dice.between(low, high)));
+        thread::sleep(Duration::from_millis(self.rng.between(low, high)));
     }
 
     /// Lets the cluster run undisturbed between faults.
-    pub fn calm(&mut self) {
+    pub fn wait_between_faults(&mut self) {
         self.wait(2500, 5000);
     }
 
     /// Waits for longer than the failover limit, so that a missing failover is detected.
-    pub fn do_without(&mut self) {
+    pub fn wait_past_failover(&mut self) {
         let failover = limits().failover.as_millis() as u64;
         self.wait(failover, failover + 4000);
     }
 
-    pub fn some_node(&mut self) -> usize {
-        self.dice.between(0, self.cluster.count() as u64) as usize
+    pub fn random_node(&mut self) -> usize {
+        self.rng.between(0, self.cluster.count() as u64) as usize
     }
 
-    pub fn nodes_in_some_order(&mut self) -> Vec<usize> {
+    pub fn shuffled_nodes(&mut self) -> Vec<usize> {
         let mut all: Vec<_> = (0..self.cluster.count()).collect();
-        for place in (1..all.len()).rev() {
-            all.swap(place, self.dice.between(0, place as u64 + 1) as usize);
+        for index in (1..all.len()).rev() {
+            all.swap(index, self.rng.between(0, index as u64 + 1) as usize);
         }
         all
     }
 }
 
 /// Saves the history of a failed run. Dropping it stops the clients.
-pub struct Keep<'a> {
+pub struct RunArtifacts<'a> {
     world: &'a World,
     file: PathBuf,
     name: String,
     seed: u64,
 }
 
-impl<'a> Keep<'a> {
+impl<'a> RunArtifacts<'a> {
     pub fn new(world: &'a World, name: &str, seed: u64) -> Self {
-        let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("histories");
-        fs::create_dir_all(&folder).unwrap();
-        let file = folder.join(format!("{name}-{seed}.jsonl"));
+        let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("histories");
+        fs::create_dir_all(&dir).unwrap();
+        let file = dir.join(format!("{name}-{seed}.jsonl"));
         Self { world, file, name: name.to_owned(), seed }
     }
 
@@ -94,9 +94,9 @@ impl<'a> Keep<'a> {
     }
 }
 
-impl Drop for Keep<'_> {
+impl Drop for RunArtifacts<'_> {
     fn drop(&mut self) {
-        self.world.abandon();
+        self.world.abort();
         if thread::panicking() {
             eprintln!("history: {}", self.save());
         }
@@ -105,43 +105,43 @@ impl Drop for Keep<'_> {
 
 /// Limits concurrent scenarios. Debug builds have lenient limits and run two; release builds need
 /// the whole machine.
-struct Seat;
+struct RunPermit;
 
-impl Seat {
+impl RunPermit {
     const COUNT: usize = if cfg!(debug_assertions) { 2 } else { 1 };
 
     /// Waits for a free permit.
-    fn take() -> Self {
-        let taken = TAKEN.lock().unwrap();
-        *LEFT.wait_while(taken, |taken| *taken == Self::COUNT).unwrap() += 1;
+    fn acquire() -> Self {
+        let taken = RUNNING.lock().unwrap();
+        *RELEASED.wait_while(taken, |taken| *taken == Self::COUNT).unwrap() += 1;
         Self
     }
 }
 
-impl Drop for Seat {
+impl Drop for RunPermit {
     fn drop(&mut self) {
-        *TAKEN.lock().unwrap() -= 1;
-        LEFT.notify_one();
+        *RUNNING.lock().unwrap() -= 1;
+        RELEASED.notify_one();
     }
 }
 
-static TAKEN: Mutex<usize> = Mutex::new(0);
+static RUNNING: Mutex<usize> = Mutex::new(0);
 /// Notified when a permit is released.
-static LEFT: Condvar = Condvar::new();
+static RELEASED: Condvar = Condvar::new();
 
 /// Repeats a scenario for `time`, at least once. An error lists the violations and how to reproduce
 /// them.
-pub fn play(scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String> {
-    let _seat = Seat::take();
+pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String> {
+    let _seat = RunPermit::acquire();
     with_network(|network| {
-        if scenario.wire && network.wire().is_none() {
+        if scenario.network_faults && network.switch().is_none() {
             println!("{}: skipped, requires network namespaces (run as root)", scenario.name);
             return Ok(());
         }
         println!("{}, seed {seed}", scenario.name);
-        let mut dice = Dice::seeded(seed);
+        let mut rng = SeededRng::seeded(seed);
         let mut environment = ENVIRONMENT.to_vec();
-        let library = scenario.disk.then(|| shim::library("faulty"));
+        let library = scenario.disk_faults.then(|| shim::library("faulty"));
         if let Some(library) = &library {
             environment.push(("LD_PRELOAD", library.to_str().unwrap()));
             // The path is relative to each node's working directory.
@@ -152,15 +152,15 @@ pub fn play(scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String
         else {
             return Ok(());
         };
-        let world = World::new(cluster.doors(), Plan::new(Size::usual(), &mut dice));
-        let keep = Keep::new(&world, scenario.name, seed);
-        let clients = world.run(&mut dice);
-        eventually("the first acknowledgements", || (world.acked() >= WARM).then_some(()));
+        let world = World::new(cluster.endpoints(), Plan::new(Size::standard(), &mut rng));
+        let artifacts = RunArtifacts::new(&world, scenario.name, seed);
+        let clients = world.run(&mut rng);
+        eventually("the first acknowledgements", || (world.acked() >= WARMUP_ACKS).then_some(()));
         let start = Instant::now();
         loop {
-            let mut run = Run { cluster: &mut cluster, world: Arc::clone(&world), dice: &mut dice };
+            let mut run = Run { cluster: &mut cluster, world: Arc::clone(&world), rng: &mut rng };
             (scenario.round)(&mut run);
-            run.calm();
+            run.wait_between_faults();
             if !scenario.repeats || start.elapsed() >= time {
                 break;
             }
@@ -176,15 +176,19 @@ pub fn play(scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String
             "  {attempts} attempts, {} acknowledged, {pushes} pushes, {reads} reads",
             world.acked()
         );
-        let found = check_within(&history, &limits());
-        if found.is_empty() {
+        let violations = check_within(&history, &limits());
+        if violations.is_empty() {
             if std::env::var_os("JINDOU_KEEP").is_some() {
-                let (history, logs) = (keep.save(), cluster.keep().join(" "));
+                let (history, logs) = (artifacts.save(), cluster.keep().join(" "));
                 println!("  nodes: {logs}\n  history: {history}");
             }
             return Ok(());
         }
-        let (summary, logs) = (summary(&found), cluster.keep().join(" "));
-        Err(format!("{}: {summary}\n  nodes: {logs}\n  history: {}", scenario.name, keep.save()))
+        let (summary, logs) = (summary(&violations), cluster.keep().join(" "));
+        Err(format!(
+            "{}: {summary}\n  nodes: {logs}\n  history: {}",
+            scenario.name,
+            artifacts.save()
+        ))
     })
 }

@@ -7,7 +7,7 @@ use jindou_history::{check_within, gaps, load, summary};
 
 /// Checks the history in `JINDOU_HISTORY=FILE`.
 #[test]
-fn a_kept_history() {
+fn saved_history() {
     let Some(file) = std::env::var_os("JINDOU_HISTORY") else {
         return;
     };
@@ -15,6 +15,6 @@ fn a_kept_history() {
     for (fault, gaps) in history.faults.iter().zip(gaps(&history)) {
         println!("{fault:?}: {gaps}");
     }
-    let found = check_within(&history, &limits());
-    assert!(found.is_empty(), "{}", summary(&found));
+    let violations = check_within(&history, &limits());
+    assert!(violations.is_empty(), "{}", summary(&violations));
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::net::Wire;
+use crate::net::Impairment;
 use crate::play::Run;
 use crate::volumes;
-use crate::workload::DEAD;
+use crate::workload::KEEPALIVE_TIMEOUT;
 use jindou_history::Kind;
 
 /// A fault scenario.
@@ -14,9 +14,9 @@ pub struct Scenario {
     /// The initial node count.
     pub nodes: usize,
     /// Whether it injects network faults, which requires namespaces.
-    pub wire: bool,
+    pub network_faults: bool,
     /// Whether it injects disk errors, which requires a preloaded shim.
-    pub disk: bool,
+    pub disk_faults: bool,
     /// Each node gets a file system of this size, which requires root.
     pub volume_size: Option<u64>,
     /// Whether one run can hold several rounds.
@@ -26,15 +26,23 @@ pub struct Scenario {
 
 impl Scenario {
     const fn new(name: &'static str, nodes: usize, round: fn(&mut Run<'_, '_>)) -> Self {
-        Self { name, nodes, wire: false, disk: false, volume_size: None, repeats: true, round }
+        Self {
+            name,
+            nodes,
+            network_faults: false,
+            disk_faults: false,
+            volume_size: None,
+            repeats: true,
+            round,
+        }
     }
 
-    const fn wired(self) -> Self {
-        Self { wire: true, ..self }
+    const fn with_network_faults(self) -> Self {
+        Self { network_faults: true, ..self }
     }
 
-    const fn on_sick_disks(self) -> Self {
-        Self { disk: true, ..self }
+    const fn with_disk_faults(self) -> Self {
+        Self { disk_faults: true, ..self }
     }
 
     const fn on_volumes(self) -> Self {
@@ -53,20 +61,20 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("kill_one", 3, kill_one),
     Scenario::new("kill_each", 3, kill_each),
     Scenario::new("kill_all", 3, kill_all),
-    Scenario::new("vanish", 3, vanish).wired(),
+    Scenario::new("vanish", 3, vanish).with_network_faults(),
     Scenario::new("pause", 3, pause),
-    Scenario::new("cut_minority", 3, cut_minority).wired(),
-    Scenario::new("cut_majority", 3, cut_majority).wired(),
-    Scenario::new("cut_one_way", 3, cut_one_way).wired(),
-    Scenario::new("flapping", 3, flapping).wired(),
-    Scenario::new("slow", 3, slow).wired(),
+    Scenario::new("cut_minority", 3, cut_minority).with_network_faults(),
+    Scenario::new("cut_majority", 3, cut_majority).with_network_faults(),
+    Scenario::new("cut_one_way", 3, cut_one_way).with_network_faults(),
+    Scenario::new("flapping", 3, flapping).with_network_faults(),
+    Scenario::new("slow", 3, slow).with_network_faults(),
     Scenario::new("wipe", 3, wipe),
-    Scenario::new("failed_fsync", 3, failed_fsync).on_sick_disks(),
-    Scenario::new("full_disk", 3, full_disk).on_sick_disks(),
-    Scenario::new("damaged_log", 3, damaged_log),
+    Scenario::new("failed_fsync", 3, failed_fsync).with_disk_faults(),
+    Scenario::new("full_disk", 3, full_disk).with_disk_faults(),
+    Scenario::new("damaged_log", 3, corrupt_log),
     Scenario::new("truncated_log", 3, truncated_log),
-    Scenario::new("late_fsync", 3, late_fsync).on_sick_disks(),
-    Scenario::new("late_fsync_alone", 1, late_fsync).on_sick_disks(),
+    Scenario::new("late_fsync", 3, late_fsync).with_disk_faults(),
+    Scenario::new("late_fsync_alone", 1, late_fsync).with_disk_faults(),
     Scenario::new("rolling_restart", 3, rolling_restart),
     Scenario::new("hung_disk", 3, volumes::hung_disk).on_volumes(),
     Scenario::new("slow_disk", 3, volumes::slow_disk).on_volumes(),
@@ -86,29 +94,29 @@ pub fn named(name: &str) -> &'static Scenario {
 
 /// The baseline, without faults.
 fn quiet(run: &mut Run<'_, '_>) {
-    run.calm();
+    run.wait_between_faults();
 }
 
 fn kill_one(run: &mut Run<'_, '_>) {
-    let victim = run.some_node();
+    let victim = run.random_node();
     kill(run, &[victim], true);
 }
 
 fn kill_each(run: &mut Run<'_, '_>) {
-    for victim in run.nodes_in_some_order() {
+    for victim in run.shuffled_nodes() {
         kill(run, &[victim], true);
-        run.calm();
+        run.wait_between_faults();
     }
 }
 
 /// The cluster recovers automatically, in any restart order.
 fn kill_all(run: &mut Run<'_, '_>) {
-    let all = run.nodes_in_some_order();
+    let all = run.shuffled_nodes();
     kill(run, &all, false);
 }
 
 fn kill_two_of_five(run: &mut Run<'_, '_>) {
-    let victims = run.nodes_in_some_order();
+    let victims = run.shuffled_nodes();
     kill(run, &victims[..2], true);
 }
 
@@ -117,7 +125,7 @@ fn kill(run: &mut Run<'_, '_>, victims: &[usize], quorum: bool) {
     for victim in victims {
         run.cluster.kill(*victim);
     }
-    run.do_without();
+    run.wait_past_failover();
     for victim in victims {
         run.cluster.launch(*victim);
     }
@@ -129,12 +137,12 @@ fn kill(run: &mut Run<'_, '_>, victims: &[usize], quorum: bool) {
 
 /// A host disappears without closing its connections.
 fn vanish(run: &mut Run<'_, '_>) {
-    let victim = run.some_node();
+    let victim = run.random_node();
     let fault = run.fault(Kind::Vanish, &[victim], true);
     run.cluster.set_unplugged(victim, true);
     run.cluster.kill(victim);
     // Wait until its clients time out.
-    let dead = DEAD.as_millis() as u64;
+    let dead = KEEPALIVE_TIMEOUT.as_millis() as u64;
     run.wait(dead + 1000, dead + 6000);
     run.cluster.set_unplugged(victim, false);
     run.cluster.launch(victim);
@@ -144,18 +152,18 @@ fn vanish(run: &mut Run<'_, '_>) {
 
 /// A node freezes with its connections open, then resumes.
 fn pause(run: &mut Run<'_, '_>) {
-    let victim = run.some_node();
+    let victim = run.random_node();
     let fault = run.fault(Kind::Pause, &[victim], true);
     run.cluster.pause(victim);
     // Usually long enough for its clients to fail over.
-    let dead = DEAD.as_millis() as u64;
+    let dead = KEEPALIVE_TIMEOUT.as_millis() as u64;
     run.wait(dead - 1000, dead + 6000);
     run.cluster.resume(victim);
     run.world.healed(fault);
 }
 
 fn cut_minority(run: &mut Run<'_, '_>) {
-    let victim = run.some_node();
+    let victim = run.random_node();
     let fault = run.fault(Kind::Cut, &[victim], true);
     run.cluster.set_isolated(victim, true);
     run.wait(4000, 12_000);
@@ -165,10 +173,10 @@ fn cut_minority(run: &mut Run<'_, '_>) {
 
 /// Partitions every node from all others, so no write may be acknowledged.
 fn cut_majority(run: &mut Run<'_, '_>) {
-    let all = run.nodes_in_some_order();
+    let all = run.shuffled_nodes();
     let fault = run.fault(Kind::Cut, &all, false);
-    for place in all {
-        run.cluster.set_isolated(place, true);
+    for index in all {
+        run.cluster.set_isolated(index, true);
     }
     run.wait(4000, 10_000);
     run.cluster.heal();
@@ -177,13 +185,13 @@ fn cut_majority(run: &mut Run<'_, '_>) {
 
 /// An asymmetric partition: a node can receive but not send, or the reverse.
 fn cut_one_way(run: &mut Run<'_, '_>) {
-    let victim = run.some_node();
-    let deaf = run.dice.between(0, 2) == 0;
+    let victim = run.random_node();
+    let is_inbound_cut = run.rng.between(0, 2) == 0;
     let fault = run.fault(Kind::Cut, &[victim], true);
-    let wire = Wire { cut: true, ..Wire::default() };
+    let impairment = Impairment { cut: true, ..Impairment::default() };
     for other in (0..run.cluster.count()).filter(|other| *other != victim) {
-        let (from, to) = if deaf { (other, victim) } else { (victim, other) };
-        run.cluster.set_wire(from, to, wire);
+        let (from, to) = if is_inbound_cut { (other, victim) } else { (victim, other) };
+        run.cluster.set_impairment(from, to, impairment);
     }
     run.wait(4000, 10_000);
     run.cluster.heal();
@@ -191,9 +199,9 @@ fn cut_one_way(run: &mut Run<'_, '_>) {
 }
 
 fn flapping(run: &mut Run<'_, '_>) {
-    let victim = run.some_node();
+    let victim = run.random_node();
     let fault = run.fault(Kind::Flap, &[victim], true);
-    for _ in 0..run.dice.between(4, 9) {
+    for _ in 0..run.rng.between(4, 9) {
         run.cluster.set_isolated(victim, true);
         run.wait(200, 1800);
         run.cluster.set_isolated(victim, false);
@@ -208,13 +216,13 @@ fn slow(run: &mut Run<'_, '_>) {
     let fault = run.fault(Kind::Slow, &all, true);
     for from in &all {
         for to in all.iter().filter(|to| *to != from) {
-            let wire = Wire {
+            let impairment = Impairment {
                 cut: false,
-                delay: Duration::from_millis(run.dice.between(5, 60)),
-                jitter: Duration::from_millis(run.dice.between(0, 40)),
-                loss: u32::try_from(run.dice.between(0, 30)).unwrap(),
+                delay: Duration::from_millis(run.rng.between(5, 60)),
+                jitter: Duration::from_millis(run.rng.between(0, 40)),
+                loss: u32::try_from(run.rng.between(0, 30)).unwrap(),
             };
-            run.cluster.set_wire(*from, *to, wire);
+            run.cluster.set_impairment(*from, *to, impairment);
         }
     }
     run.wait(6000, 12_000);
@@ -225,7 +233,7 @@ fn slow(run: &mut Run<'_, '_>) {
 /// A node loses its disk and rejoins empty. Then another is killed, so that the quorum depends on
 /// it.
 fn wipe(run: &mut Run<'_, '_>) {
-    let order = run.nodes_in_some_order();
+    let order = run.shuffled_nodes();
     let victim = order[0];
     let fault = run.fault(Kind::Wipe, &[victim], true);
     run.cluster.kill(victim);
@@ -233,29 +241,29 @@ fn wipe(run: &mut Run<'_, '_>) {
     run.cluster.wipe(victim);
     run.cluster.launch(victim);
     run.cluster.await_serving(victim);
-    let spread = run.cluster.await_spread();
+    let spread = run.cluster.await_balance();
     run.world.healed(fault);
-    run.world.spread(spread);
-    run.calm();
+    run.world.record_distribution(spread);
+    run.wait_between_faults();
     kill(run, &order[1..2], true);
 }
 
 fn failed_fsync(run: &mut Run<'_, '_>) {
-    sicken(run, "fsync 5 /data/log/");
+    inject_disk_error(run, "fsync 5 /data/log/");
 }
 
 fn full_disk(run: &mut Run<'_, '_>) {
-    sicken(run, "write 28 /data/");
+    inject_disk_error(run, "write 28 /data/");
 }
 
 /// Injects a disk error. The node exits, then restarts on a healthy disk.
-fn sicken(run: &mut Run<'_, '_>, error: &str) {
-    let victim = run.some_node();
+fn inject_disk_error(run: &mut Run<'_, '_>, error: &str) {
+    let victim = run.random_node();
     let fault = run.fault(Kind::Kill, &[victim], run.cluster.count() > 1);
-    run.cluster.set_disk(victim, Some(error));
-    run.cluster.await_fault(victim, "the storage failed");
-    run.do_without();
-    run.cluster.set_disk(victim, None);
+    run.cluster.set_disk_fault(victim, Some(error));
+    run.cluster.await_fatal_exit(victim, "the storage failed");
+    run.wait_past_failover();
+    run.cluster.set_disk_fault(victim, None);
     run.cluster.launch(victim);
     run.cluster.await_serving(victim);
     run.world.healed(fault);
@@ -263,71 +271,71 @@ fn sicken(run: &mut Run<'_, '_>, error: &str) {
 
 /// A node detects log corruption and fails to start. The others keep serving, and readmit it once
 /// it is wiped.
-fn damaged_log(run: &mut Run<'_, '_>) {
-    let victim = run.some_node();
+fn corrupt_log(run: &mut Run<'_, '_>) {
+    let victim = run.random_node();
     let fault = run.fault(Kind::Wipe, &[victim], true);
     run.cluster.kill(victim);
-    run.cluster.damage_log(victim);
+    run.cluster.corrupt_log(victim);
     run.cluster.launch(victim);
-    run.cluster.await_fault(victim, "is damaged");
+    run.cluster.await_fatal_exit(victim, "is damaged");
     run.wait(500, 3000);
     run.cluster.wipe(victim);
     run.cluster.launch(victim);
     run.cluster.await_serving(victim);
-    let spread = run.cluster.await_spread();
+    let spread = run.cluster.await_balance();
     run.world.healed(fault);
-    run.world.spread(spread);
+    run.world.record_distribution(spread);
 }
 
 /// A node's log loses its tail, by truncation or zeroing. It fails to start and is repaired. Then
 /// another node is killed, so that the quorum depends on it.
 fn truncated_log(run: &mut Run<'_, '_>) {
-    let order = run.nodes_in_some_order();
+    let order = run.shuffled_nodes();
     let victim = order[0];
     let fault = run.fault(Kind::Wipe, &[victim], true);
     run.cluster.kill(victim);
-    run.cluster.truncate_log(victim, run.dice.between(0, 2) == 0);
+    run.cluster.truncate_log(victim, run.rng.between(0, 2) == 0);
     run.cluster.launch(victim);
-    run.cluster.await_fault(victim, "is damaged");
+    run.cluster.await_fatal_exit(victim, "is damaged");
     run.cluster.repair(victim);
     run.cluster.launch(victim);
     run.cluster.await_serving(victim);
-    let spread = run.cluster.await_spread();
+    let spread = run.cluster.await_balance();
     run.world.healed(fault);
-    run.world.spread(spread);
-    run.calm();
+    run.world.record_distribution(spread);
+    run.wait_between_faults();
     kill(run, &order[1..2], true);
 }
 
 /// A journal fsync hangs, fails once and loses its data.
 fn late_fsync(run: &mut Run<'_, '_>) {
-    let database = if run.dice.between(0, 2) == 0 { "log" } else { "state" };
-    sicken(run, &format!("late 5 /data/{database}/ *"));
+    let database = if run.rng.between(0, 2) == 0 { "log" } else { "state" };
+    inject_disk_error(run, &format!("late 5 /data/{database}/ *"));
 }
 
 fn rolling_restart(run: &mut Run<'_, '_>) {
-    for place in run.nodes_in_some_order() {
-        let fault = run.fault(Kind::Stop, &[place], true);
-        let took = run.cluster.stop(place);
+    for index in run.shuffled_nodes() {
+        let fault = run.fault(Kind::Stop, &[index], true);
+        let took = run.cluster.stop(index);
         println!("         it stopped within {took:.1?}");
-        run.cluster.launch(place);
-        run.cluster.await_serving(place);
+        run.cluster.launch(index);
+        run.cluster.await_serving(index);
         run.world.healed(fault);
-        run.calm();
+        run.wait_between_faults();
     }
 }
 
 fn stop_all(run: &mut Run<'_, '_>) {
-    let all = run.nodes_in_some_order();
+    let all = run.shuffled_nodes();
     let fault = run.fault(Kind::Stop, &all, false);
-    for place in &all {
-        run.cluster.stop(*place);
+    for index in &all {
+        run.cluster.stop(*index);
     }
-    for place in &all {
-        run.cluster.launch(*place);
+    for index in &all {
+        run.cluster.launch(*index);
     }
-    for place in all {
-        run.cluster.await_serving(place);
+    for index in all {
+        run.cluster.await_serving(index);
     }
     run.world.healed(fault);
 }
@@ -339,17 +347,17 @@ fn join(run: &mut Run<'_, '_>) {
 /// One node grows to three, and the cluster then survives losing the first.
 fn grow(run: &mut Run<'_, '_>) {
     grow_by_one(run);
-    run.calm();
+    run.wait_between_faults();
     grow_by_one(run);
-    run.calm();
+    run.wait_between_faults();
     kill(run, &[0], true);
 }
 
 fn grow_by_one(run: &mut Run<'_, '_>) {
-    let place = run.cluster.count();
-    let fault = run.fault(Kind::Join, &[place], true);
+    let index = run.cluster.count();
+    let fault = run.fault(Kind::Join, &[index], true);
     run.cluster.join(crate::play::ENVIRONMENT);
-    let spread = run.cluster.await_spread();
+    let spread = run.cluster.await_balance();
     run.world.healed(fault);
-    run.world.spread(spread);
+    run.world.record_distribution(spread);
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::play::play;
+use crate::play::run_scenario;
 use crate::scenarios::named;
 use crate::support::seed;
 
 /// Runs one round.
 fn short(name: &'static str) {
-    if let Err(text) = play(named(name), seed(), Duration::ZERO) {
+    if let Err(text) = run_scenario(named(name), seed(), Duration::ZERO) {
         panic!("{text}");
     }
 }
@@ -69,7 +69,7 @@ fn failed_fsync() {
 }
 
 #[test]
-fn damaged_log() {
+fn corrupt_log() {
     short("damaged_log");
 }
 

@@ -18,8 +18,8 @@ const STALLED: &str = "disk stalled";
 struct Frozen(PathBuf);
 
 impl Frozen {
-    fn new(run: &Run<'_, '_>, place: usize) -> Self {
-        let path = run.cluster.volumes[place].path();
+    fn new(run: &Run<'_, '_>, index: usize) -> Self {
+        let path = run.cluster.volumes[index].path();
         fsfreeze("--freeze", path);
         Self(path.to_owned())
     }
@@ -36,8 +36,8 @@ fn fsfreeze(action: &str, path: &Path) {
 }
 
 /// Waits until sends through a node get this HTTP status, in enough new chats to cover the slots.
-fn await_sends(run: &Run<'_, '_>, place: usize, status: u16) {
-    let (api, round) = (&run.cluster.node(place).api(), run.world.now());
+fn await_sends(run: &Run<'_, '_>, index: usize, status: u16) {
+    let (api, round) = (&run.cluster.node(index).api(), run.world.now());
     thread::scope(|scope| {
         for number in 0..48 {
             let message =
@@ -52,7 +52,7 @@ fn await_sends(run: &Run<'_, '_>, place: usize, status: u16) {
 
 /// The node reports the stall, the others serve everything, and it rejoins automatically.
 pub fn hung_disk(run: &mut Run<'_, '_>) {
-    let order = run.nodes_in_some_order();
+    let order = run.shuffled_nodes();
     let fault = run.fault(Kind::Cut, &order[..1], true);
     let (frozen, start) = (Frozen::new(run, order[0]), Instant::now());
     let victim = run.cluster.node(order[0]);
@@ -64,8 +64,8 @@ pub fn hung_disk(run: &mut Run<'_, '_>) {
     let reported = start.elapsed();
     await_sends(run, order[1], 200);
     println!("         reported after {reported:.1?}, all served after {:.1?}", start.elapsed());
-    order[1..].iter().for_each(|place| run.cluster.await_serving(*place));
-    run.calm();
+    order[1..].iter().for_each(|index| run.cluster.await_serving(*index));
+    run.wait_between_faults();
     drop(frozen);
     run.cluster.await_serving(order[0]);
     run.world.healed(fault);
@@ -73,7 +73,7 @@ pub fn hung_disk(run: &mut Run<'_, '_>) {
 
 /// Writes take up to two seconds, for longer than the stall timeout. The node stays in service.
 pub fn slow_disk(run: &mut Run<'_, '_>) {
-    let victim = run.some_node();
+    let victim = run.random_node();
     let fault = run.fault(Kind::Slow, &[victim], true);
     for _ in 0..4 {
         let frozen = Frozen::new(run, victim);
@@ -91,10 +91,10 @@ const LITTLE_SPACE: u64 = 200 << 20;
 
 /// One disk fills up, which stops nothing.
 pub fn one_disk_fills(run: &mut Run<'_, '_>) {
-    let victim = run.some_node();
+    let victim = run.random_node();
     let fault = run.fault(Kind::DiskFull, &[victim], true);
     run.cluster.volumes[victim].fill(LITTLE_SPACE);
-    run.do_without();
+    run.wait_past_failover();
     await_sends(run, victim, 200);
     run.cluster.volumes[victim].free();
     run.world.healed(fault);
@@ -102,7 +102,7 @@ pub fn one_disk_fills(run: &mut Run<'_, '_>) {
 
 /// All disks fill up: sends are rejected, a node restarts, and sends resume when space returns.
 pub fn all_disks_fill(run: &mut Run<'_, '_>) {
-    let all = run.nodes_in_some_order();
+    let all = run.shuffled_nodes();
     let fault = run.fault(Kind::DiskFull, &all, false);
     run.cluster.volumes.iter().for_each(|volume| volume.fill(LITTLE_SPACE));
     await_sends(run, all[0], 507);
@@ -111,8 +111,8 @@ pub fn all_disks_fill(run: &mut Run<'_, '_>) {
     run.cluster.launch(all[0]);
     run.cluster.await_serving(all[0]);
     run.world.healed(restart);
-    run.calm();
+    run.wait_between_faults();
     run.cluster.volumes.iter().for_each(|volume| volume.free());
-    all.iter().for_each(|place| await_sends(run, *place, 200));
+    all.iter().for_each(|index| await_sends(run, *index, 200));
     run.world.healed(fault);
 }

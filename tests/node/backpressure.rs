@@ -8,12 +8,12 @@ use std::{fs, sync::mpsc, thread};
 use serde_json::json;
 
 use crate::shim;
-use crate::support::{PATIENCE, api::Api, http, node::Node};
+use crate::support::{TEST_TIMEOUT, api::Api, http, node::Node};
 
 #[test]
-fn a_throttled_channel_returns_429_and_shows_in_metrics_and_the_manager() {
+fn throttled_channel_returns_429_and_is_reported() {
     let mut node = Node::prepare(&[("WK_DRIVER", "epoll"), ("WK_SHARDS", "1")]);
-    let hold = node.folder().join("hold");
+    let hold = node.dir().join("hold");
     node.set("LD_PRELOAD", shim::library("hold").to_str().unwrap());
     node.set("JINDOU_SHIM_HOLD", hold.to_str().unwrap());
     node.set("WK_LIMITS_QUEUEMEMORYMAX", "1GiB");
@@ -32,7 +32,7 @@ fn a_throttled_channel_returns_429_and_shows_in_metrics_and_the_manager() {
         let (api, sender) = (node.api(), sender.clone());
         thread::spawn(move || sender.send(api.try_post("/message/send", &message).unwrap()));
     }
-    let rejected = replies.recv_timeout(PATIENCE).unwrap();
+    let rejected = replies.recv_timeout(TEST_TIMEOUT).unwrap();
     fs::remove_file(&hold).unwrap();
     assert_eq!((rejected.status, rejected.retry_after.as_deref()), (429, Some("1")));
 
@@ -48,6 +48,6 @@ fn a_throttled_channel_returns_429_and_shows_in_metrics_and_the_manager() {
     ] {
         assert!(metrics.contains(series), "{series}\n{metrics}");
     }
-    assert_eq!(replies.recv_timeout(PATIENCE).unwrap().status, 200);
+    assert_eq!(replies.recv_timeout(TEST_TIMEOUT).unwrap().status, 200);
     assert_eq!(node.api().history("u0", &room).len(), 1);
 }

@@ -6,14 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::installing;
-use crate::programs::{converse, done, npm, repository};
+use crate::programs::{npm, repository, run_checked, run_client};
 use crate::support::apt::apt_install;
 use crate::support::node::Node;
 use crate::support::nodes::Nodes;
-use crate::support::{alone, copy};
+use crate::support::{copy_dir, exclusive};
 
 /// Timeout of a browser script. The page reconnects after three seconds.
-const CHAT_MAX: Duration = Duration::from_secs(240);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Steps that `main.js` must report.
 const STEPS: usize = 11;
 
@@ -22,7 +22,7 @@ const MANAGER_STEPS: usize = 13;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
 /// The scripts and their package files.
-const PROGRAMS: [&str; 7] = [
+const SCRIPT_FILES: [&str; 7] = [
     "package.json",
     "package-lock.json",
     ".npmrc",
@@ -44,11 +44,11 @@ impl Drop for Replay {
 }
 
 #[test]
-fn two_people_chat_through_the_demo_page() {
+fn demo_page_chat() {
     let _replay = Replay("demo_page_chat");
     let chromium = chromium();
-    let program = npm("browser", &repository("tests/browser"), &PROGRAMS);
-    let _alone = alone();
+    let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
+    let _exclusive = exclusive();
     let mut node = Node::start();
     let mut command = Command::new("node");
     command
@@ -57,19 +57,19 @@ fn two_people_chat_through_the_demo_page() {
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_DEMO", format!("http://{}", node.demo()))
         .env("JINDOU_CHROMIUM", chromium)
-        .env("JINDOU_FOLDER", node.folder());
-    converse(&mut node, &mut command, STEPS, CHAT_MAX);
+        .env("JINDOU_FOLDER", node.dir());
+    run_client(&mut node, &mut command, STEPS, SCRIPT_TIMEOUT);
 }
 
 /// One of three nodes is killed while the manager is open.
 #[test]
-fn operators_manage_a_cluster() {
+fn manager_administers_cluster() {
     let _replay = Replay("manager_administers_cluster");
     let chromium = chromium();
-    let program = npm("browser", &repository("tests/browser"), &PROGRAMS);
-    let _alone = alone();
-    let rights = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w";
-    let users = format!("guest:guest:[*:r] op:op:[{rights}]");
+    let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
+    let _exclusive = exclusive();
+    let permissions = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w";
+    let users = format!("guest:guest:[*:r] op:op:[{permissions}]");
     let nodes = Nodes::start(3, &[("WK_AUTH_USERS", &users)]);
     let mut command = Command::new("node");
     command
@@ -77,18 +77,18 @@ fn operators_manage_a_cluster() {
         .current_dir(program)
         .env("JINDOU_API", format!("http://{}", nodes.node(1).api_address()))
         .env("JINDOU_MANAGER", format!("http://{}", nodes.node(1).manager()))
-        .env("JINDOU_DYING", nodes.doors()[0].node.to_string())
+        .env("JINDOU_DYING", nodes.endpoints()[0].node.to_string())
         .env("JINDOU_CHROMIUM", chromium)
-        .env("JINDOU_FOLDER", nodes.node(1).folder());
-    converse(&mut nodes.node_to_change(0), &mut command, MANAGER_STEPS, CHAT_MAX);
+        .env("JINDOU_FOLDER", nodes.node(1).dir());
+    run_client(&mut nodes.node_mut(0), &mut command, MANAGER_STEPS, SCRIPT_TIMEOUT);
 }
 
 #[test]
-fn operators_look_after_plugins() {
+fn manager_administers_plugins() {
     let _replay = Replay("manager_administers_plugins");
     let chromium = chromium();
-    let program = npm("browser", &repository("tests/browser"), &PROGRAMS);
-    let _alone = alone();
+    let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
+    let _exclusive = exclusive();
     let environment = [
         ("WK_AUTH_USERS", "guest:guest:[*:r] admin:admin:*"),
         ("WK_PLUGIN_UPLOADON", "true"),
@@ -96,8 +96,8 @@ fn operators_look_after_plugins() {
         ("WK_CLUSTER_SECRET", "hush"),
     ];
     let nodes = Nodes::start(2, &environment);
-    let plugin = nodes.node(0).folder().join("test.wkp");
-    fs::write(&plugin, installing::program(1 << 20)).unwrap();
+    let plugin = nodes.node(0).dir().join("test.wkp");
+    fs::write(&plugin, installing::plugin_script(1 << 20)).unwrap();
     let mut command = Command::new("node");
     command
         .arg("plugins.js")
@@ -105,22 +105,22 @@ fn operators_look_after_plugins() {
         .env("JINDOU_MANAGER", format!("http://{}", nodes.node(0).manager()))
         .env("JINDOU_PLUGIN", plugin)
         .env("JINDOU_CHROMIUM", chromium)
-        .env("JINDOU_FOLDER", nodes.node(0).folder());
-    converse(&mut nodes.node_to_change(0), &mut command, PLUGIN_STEPS, CHAT_MAX);
+        .env("JINDOU_FOLDER", nodes.node(0).dir());
+    run_client(&mut nodes.node_mut(0), &mut command, PLUGIN_STEPS, SCRIPT_TIMEOUT);
 }
 
 /// The built assets are committed, so that building the server does not require Node.js.
 #[test]
-fn the_committed_pages_are_what_their_sources_give() {
-    let folder = repository("api/web");
-    let target = npm("pages", &folder, &["package.json", "package-lock.json", ".npmrc"]);
+fn committed_assets_match_sources() {
+    let dir = repository("api/web");
+    let target = npm("pages", &dir, &["package.json", "package-lock.json", ".npmrc"]);
     for name in ["build.js", "tsconfig.json"] {
-        fs::copy(folder.join(name), target.join(name)).unwrap();
+        fs::copy(dir.join(name), target.join(name)).unwrap();
     }
     for name in ["src", "dist"] {
-        copy(&folder.join(name), &target.join(name));
+        copy_dir(&dir.join(name), &target.join(name));
     }
-    done(Command::new("npm").args(["run", "--silent", "check"]).current_dir(target));
+    run_checked(Command::new("npm").args(["run", "--silent", "check"]).current_dir(target));
 }
 
 /// The path of the Chromium binary, installing it if possible.

@@ -6,7 +6,7 @@ use crate::support::client::{Channel, Client, SUCCESS, Transport};
 use crate::support::node::Node;
 
 #[test]
-fn megabytes_that_come_at_once_are_acknowledged_and_so_is_what_follows() {
+fn large_burst_and_later_sends_are_acked() {
     let node = Node::start_with(&[("WK_SHARDS", "1")]);
     let connect = |number| Client::connect(&node, &format!("ann{number}"), Transport::Tcp);
     let mut clients: Vec<_> = (0..200).map(connect).collect();
@@ -24,7 +24,7 @@ fn megabytes_that_come_at_once_are_acknowledged_and_so_is_what_follows() {
 }
 
 #[test]
-fn sends_in_one_piece_go_each_to_its_own_channel() {
+fn pipelined_sends_reach_their_own_channels() {
     let node = Node::start();
     let group = node.api().group("bob", &["ann"]);
     let (bob, kim) = (Channel::person("bob"), Channel::person("kim"));

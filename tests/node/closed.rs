@@ -6,8 +6,8 @@ use std::thread;
 use nix::unistd::{Uid, setfsuid};
 use serde_json::json;
 
-use crate::support::PATIENCE;
-use crate::support::client::{Client, Login, Refusal, Transport};
+use crate::support::TEST_TIMEOUT;
+use crate::support::client::{Client, Login, LoginError, Transport};
 use crate::support::eventually;
 use crate::support::http::{self, Reply};
 use crate::support::node::Node;
@@ -15,44 +15,44 @@ use crate::support::node::Node;
 const AUTH_FAIL: u8 = 2;
 
 /// Sends a request with one additional header.
-pub(crate) fn call(address: &str, request: &str, header: &str, body: &str) -> Reply {
+pub(crate) fn request_with_header(address: &str, request: &str, header: &str, body: &str) -> Reply {
     let text = format!(
         "{request} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{header}\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    http::exchange(PATIENCE, address, text.as_bytes()).unwrap()
+    http::exchange(TEST_TIMEOUT, address, text.as_bytes()).unwrap()
 }
 
 /// The generated manager token from the node's output.
-fn shown(node: &Node) -> Option<String> {
+fn generated_token(node: &Node) -> Option<String> {
     let log = node.log();
     let mut words = log.split_once("drawn its manager token")?.1.split_whitespace();
     words.find(|word| word.len() == 48).map(str::to_owned)
 }
 
 #[test]
-fn one_word_closes_every_door() {
+fn closed_profile_secures_every_listener() {
     let mut node = Node::start_with(&[("WK_PROFILE", "closed"), ("WK_CLIENTTLS", "gateway")]);
-    let token = eventually("the manager token", || shown(&node));
+    let token = eventually("the manager token", || generated_token(&node));
     let header = format!("token: {token}");
     let api = node.api_address();
     let user = json!({"uid": "ann", "token": "t", "device_flag": 0, "device_level": 1}).to_string();
     for (wrong, status) in [("x: y", 401), ("token: guess", 401), (header.as_str(), 200)] {
-        let reply = call(&api, "POST /user/token", wrong, &user);
+        let reply = request_with_header(&api, "POST /user/token", wrong, &user);
         assert_eq!(reply.status, status, "{wrong}: {}", reply.text());
     }
     let login = |uid: &str, token: &str| {
         Client::login(&node, &Login::new(uid, Transport::Tcp).token(token)).err()
     };
     assert_eq!(login("ann", "t"), None);
-    assert_eq!(login("ann", "guess"), Some(Refusal::Reason(AUTH_FAIL)));
-    assert_eq!(login("ann___vstr", ""), Some(Refusal::Reason(AUTH_FAIL)));
+    assert_eq!(login("ann", "guess"), Some(LoginError::Reason(AUTH_FAIL)));
+    assert_eq!(login("ann___vstr", ""), Some(LoginError::Reason(AUTH_FAIL)));
     let manager = node.manager();
     let guest = r#"{"username":"guest","password":"guest"}"#;
-    assert_eq!(call(&manager, "POST /manager/login", "x: y", guest).status, 400);
-    assert_eq!(call(&manager, "GET /metrics", "x: y", "").status, 401);
+    assert_eq!(request_with_header(&manager, "POST /manager/login", "x: y", guest).status, 400);
+    assert_eq!(request_with_header(&manager, "GET /metrics", "x: y", "").status, 401);
     let bearer = format!("Authorization: Bearer {token}");
-    assert_eq!(call(&manager, "GET /metrics", &bearer, "").status, 200);
+    assert_eq!(request_with_header(&manager, "GET /metrics", &bearer, "").status, 200);
     assert!(TcpStream::connect(node.demo()).is_err());
     assert_eq!(http::request(&api, "GET", "/health", b"").unwrap().status, 200);
     let logs = std::fs::read_dir(node.data().join("logs")).unwrap();
@@ -63,14 +63,14 @@ fn one_word_closes_every_door() {
     assert!(node.terminate().0.success());
     node.restart();
     eventually("the persisted token", || {
-        (call(&api, "GET /user/systemuids", &header, "").status == 200).then_some(())
+        (request_with_header(&api, "GET /user/systemuids", &header, "").status == 200).then_some(())
     });
     assert_eq!(node.log().matches(&token).count(), 1);
 }
 
 /// A local proxy such as nginx may omit forwarding headers, so the node checks the socket's owner.
 #[test]
-fn another_user_of_the_machine_is_no_operator() {
+fn other_local_user_is_not_an_operator() {
     let node = Node::start();
     let (api, path) = (node.api_address(), "/cluster/nodes/1001/resume");
     assert_ne!(http::request(&api, "POST", path, b"{}").unwrap().status, 403);

@@ -14,8 +14,8 @@ use serde_json::Value;
 
 use crate::support::client::{Channel, Client, Transport};
 use crate::support::node::Node;
-use crate::support::socket::through_signals;
-use crate::support::{PATIENCE, eventually, http, program};
+use crate::support::socket::retry_interrupted;
+use crate::support::{TEST_TIMEOUT, eventually, http, server_binary};
 
 /// A node started with `-d`. It is not a child of the test process.
 struct Detached(Node);
@@ -28,7 +28,7 @@ impl Detached {
     }
 
     fn pid_file(&self) -> PathBuf {
-        self.0.folder().join("wukongim.pid")
+        self.0.dir().join("wukongim.pid")
     }
 }
 
@@ -57,7 +57,7 @@ fn wait_accepting(node: &Node, count: usize) {
 }
 
 #[test]
-fn a_detached_node_serves_when_the_parent_comes_back_and_ends_by_stop() {
+fn daemon_is_ready_on_return_and_stops() {
     let node = Detached(Node::prepare(&[]));
     let none = node.run(&["stop"]);
     assert!(!none.status.success() && text(&none.stderr).contains("no node was started with -d"));
@@ -78,14 +78,14 @@ fn a_detached_node_serves_when_the_parent_comes_back_and_ends_by_stop() {
 
         let stopped = node.run(&["stop"]);
         assert!(stopped.status.success(), "{stopped:?}");
-        assert!(!node.0.serves() && !node.pid_file().exists());
+        assert!(!node.0.is_healthy() && !node.pid_file().exists());
         assert!(log(&node.0, "focus.log").lines().last().unwrap().contains("stopped"));
     }
     assert_eq!(node.0.log(), "", "a daemon must not write to stdout");
 }
 
 #[test]
-fn a_detached_node_that_cannot_start_says_why() {
+fn daemon_reports_startup_error() {
     let node = Detached(Node::prepare(&[("WK_CLUSTER_NODEID", "1024")]));
     let started = node.run(&["-d"]);
     assert!(!started.status.success());
@@ -94,7 +94,7 @@ fn a_detached_node_that_cannot_start_says_why() {
 }
 
 #[test]
-fn a_pid_file_of_a_killed_node_hits_nobody() {
+fn stale_pid_file_signals_no_process() {
     let node = Detached(Node::prepare(&[]));
     fs::write(node.pid_file(), std::process::id().to_string()).unwrap();
     let stopped = node.run(&["stop"]);
@@ -106,18 +106,18 @@ fn a_pid_file_of_a_killed_node_hits_nobody() {
 /// Starts the node through `env` with this option.
 fn launch_by_env(node: &mut Node, option: &str) {
     let mut env = Command::new("env");
-    env.arg(option).arg(program());
-    node.launch_by(env);
+    env.arg(option).arg(server_binary());
+    node.launch_via(env);
     node.wait_ready();
 }
 
 /// PID 1 of a container ignores signals for which it has no handler.
 #[test]
-fn signals_are_caught_before_anything_is_read() {
+fn signal_handlers_precede_config_loading() {
     let mut node = Node::prepare(&[]);
-    let config = node.folder().join("wk.yaml");
+    let config = node.dir().join("wk.yaml");
     nix::unistd::mkfifo(&config, nix::sys::stat::Mode::S_IRWXU).unwrap();
-    node.launch_as(|command| {
+    node.launch_with(|command| {
         command.arg("--config").arg(&config);
     });
     let status = format!("/proc/{}/status", node.pid());
@@ -133,11 +133,11 @@ fn signals_are_caught_before_anything_is_read() {
 
 /// `systemctl reload` and logrotate send SIGHUP.
 #[test]
-fn a_hangup_without_a_terminal_ends_nothing() {
+fn sighup_without_terminal_keeps_running() {
     let mut node = Node::prepare(&[]);
     let mut setsid = Command::new("setsid");
-    setsid.args(["env", "--default-signal=HUP"]).arg(program());
-    node.launch_by(setsid);
+    setsid.args(["env", "--default-signal=HUP"]).arg(server_binary());
+    node.launch_via(setsid);
     node.wait_ready();
     node.signal(Signal::SIGHUP);
     // Signals are handled in order.
@@ -147,25 +147,25 @@ fn a_hangup_without_a_terminal_ends_nothing() {
 }
 
 #[test]
-fn a_terminal_that_hangs_up_drains_the_node() {
+fn terminal_hangup_drains_node() {
     let terminal = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();
     let mut node = Node::prepare(&[]);
     let mut shell = Command::new("sh");
     let script = r#"exec setsid --ctty env --default-signal=HUP "$0" <"$1""#;
-    shell.args(["-c", script]).arg(program()).arg(ptsname_r(&terminal).unwrap());
-    node.launch_by(shell);
+    shell.args(["-c", script]).arg(server_binary()).arg(ptsname_r(&terminal).unwrap());
+    node.launch_via(shell);
     node.wait_ready();
     drop(terminal);
-    let status = node.ended();
+    let status = node.wait_exit();
     assert!(status.success(), "{status}");
     assert!(log(&node, "focus.log").lines().last().unwrap().contains("stopped"));
 }
 
 /// `nohup jindou`.
 #[test]
-fn an_ignored_hangup_stays_ignored() {
+fn ignored_sighup_stays_ignored() {
     let mut node = Node::prepare(&[]);
     launch_by_env(&mut node, "--ignore-signal=HUP");
     node.signal(Signal::SIGHUP);
@@ -176,30 +176,30 @@ fn an_ignored_hangup_stays_ignored() {
 
 /// `Type=notify` and the status line of `systemctl status`.
 #[test]
-fn systemd_is_told_how_the_node_stands() {
+fn notifies_systemd() {
     let mut node = Node::prepare(&[]);
-    let path = node.folder().join("notify");
+    let path = node.dir().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     node.set("NOTIFY_SOCKET", path.to_str().unwrap());
     node.launch();
-    let hear = || {
-        let mut told = [0; 1024];
-        let size = through_signals(|| socket.recv(&mut told)).unwrap();
-        text(&told[..size]).to_owned()
+    let recv = || {
+        let mut values = [0; 1024];
+        let size = retry_interrupted(|| socket.recv(&mut values)).unwrap();
+        text(&values[..size]).to_owned()
     };
-    let mut first = [hear(), hear()];
+    let mut first = [recv(), recv()];
     first.sort();
     assert_eq!(first, ["READY=1\nSTATUS=the node runs", "STATUS=clients are accepted"]);
     node.terminate();
-    assert_eq!(hear(), "STOPPING=1\nSTATUS=draining");
+    assert_eq!(recv(), "STOPPING=1\nSTATUS=draining");
 }
 
 /// `journalctl -p warning`.
 #[test]
-fn the_journal_gets_lines_with_their_priority() {
+fn journal_lines_have_priority() {
     let mut node = Node::prepare(&[]);
-    let out = File::create(node.folder().join("out.log")).unwrap().metadata().unwrap();
+    let out = File::create(node.dir().join("out.log")).unwrap().metadata().unwrap();
     node.set("JOURNAL_STREAM", &format!("{}:{}", out.dev(), out.ino()));
     node.launch();
     node.wait_ready();
@@ -212,14 +212,14 @@ fn the_journal_gets_lines_with_their_priority() {
     }
     node.set("WK_CLUSTER_NODEID", "7");
     node.launch();
-    assert!(!node.ended().success());
+    assert!(!node.wait_exit().success());
     assert!(node.log().lines().last().unwrap().starts_with("<3>jindou: "), "{}", node.log());
 }
 
 #[test]
-fn each_severity_has_its_file_of_json_lines() {
+fn each_severity_has_json_log_file() {
     let mut node = Node::prepare(&[("WK_MODEE", "bench"), ("WK_LOGGER_LEVEL", "4")]);
-    node.launch_as(|command| {
+    node.launch_with(|command| {
         command.args(["--noStdout=true", "--config", "none.yaml", "-i"]);
     });
     node.wait_ready();
@@ -236,10 +236,14 @@ fn each_severity_has_its_file_of_json_lines() {
     assert_eq!(log(&node, "error.log"), "", "a clean stop must not log errors");
     let warnings = log(&node, "warn.log");
     assert!(!warnings.contains("none.yaml"), "it may be missing: {warnings}");
-    for wanted in ["WK_MODEE is ignored, did you mean WK_MODE?", "tokenAuthOn is false"] {
-        assert!(warnings.contains(wanted), "{wanted}: {warnings}");
+    for expected in ["WK_MODEE is ignored, did you mean WK_MODE?", "tokenAuthOn is false"] {
+        assert!(warnings.contains(expected), "{expected}: {warnings}");
     }
-    assert_eq!(log(&node, "info.log"), log(&node, "focus.log"), "the log level must filter all other lines");
+    assert_eq!(
+        log(&node, "info.log"),
+        log(&node, "focus.log"),
+        "the log level must filter all other lines"
+    );
     assert_eq!(node.log(), "", "--noStdout");
 
     node.set("WK_LOGGER_LEVEL", "2");
@@ -255,17 +259,17 @@ fn each_severity_has_its_file_of_json_lines() {
 /// If a stopped terminal or hung log driver blocks stdout, lines are dropped and counted while the
 /// node keeps serving.
 #[test]
-fn a_log_that_nobody_reads_holds_nobody_up() {
+fn blocked_stdout_does_not_stall_node() {
     const LINES: usize = 12_000;
     let mut node = Node::prepare(&[("WK_LOGGER_LEVEL", "1")]);
     let (unread, stdout) = UnixStream::pair().unwrap();
-    node.launch_as(|command| {
+    node.launch_with(|command| {
         command.stdout(std::os::fd::OwnedFd::from(stdout));
     });
     node.wait_ready();
     // Each bad request is a line at level debug.
     for _ in 0..LINES {
-        let refused = http::exchange(PATIENCE, &node.api_address(), b"\x01\r\n\r\n").unwrap();
+        let refused = http::exchange(TEST_TIMEOUT, &node.api_address(), b"\x01\r\n\r\n").unwrap();
         assert_eq!(refused.status, 400);
     }
     let metrics = http::request(&node.manager(), "GET", "/metrics", b"").unwrap();
@@ -281,7 +285,7 @@ fn a_log_that_nobody_reads_holds_nobody_up() {
 }
 
 #[test]
-fn the_steps_of_a_message_stand_in_trace_log_without_its_content() {
+fn trace_log_records_steps_without_payload() {
     let mut node = Node::start_with(&[("WK_LOGGER_TRACEON", "true")]);
     let mut ann = Client::connect(&node, "ann", Transport::Tcp);
     let mut bob = Client::connect(&node, "bob", Transport::Tcp);
@@ -292,9 +296,9 @@ fn the_steps_of_a_message_stand_in_trace_log_without_its_content() {
     node.terminate();
     let trace = log(&node, "trace.log");
     let steps: Vec<Value> = trace.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
-    let told = |field: &str| steps.iter().map(|step| step[field].clone()).collect::<Vec<_>>();
-    assert_eq!(told("action"), ["onSend", "persist", "pushOnline", "recvack"]);
-    assert_eq!(told("uid"), ["ann", "ann", "bob", "bob"]);
+    let values = |field: &str| steps.iter().map(|step| step[field].clone()).collect::<Vec<_>>();
+    assert_eq!(values("action"), ["onSend", "persist", "pushOnline", "recvack"]);
+    assert_eq!(values("uid"), ["ann", "ann", "bob", "bob"]);
     for step in &steps {
         assert_eq!((&step["trace"], &step["no"]), (&Value::from(1), &Value::from("no-1")));
         assert_eq!(step["messageId"], ack.id);

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::support::client::{Client, Login, Transport};
 use crate::support::nodes::Nodes;
-use crate::support::{alone, eventually};
+use crate::support::{eventually, exclusive};
 
 /// The payloads that bob's `device` has not received. `None` uses the user-level cursor.
 fn fetch(nodes: &Nodes, node: usize, device: Option<&str>) -> Vec<String> {
@@ -16,7 +16,7 @@ fn fetch(nodes: &Nodes, node: usize, device: Option<&str>) -> Vec<String> {
     commands.as_array().unwrap().iter().map(payload).collect()
 }
 
-fn take(nodes: &Nodes, node: usize, device: Option<&str>) {
+fn acknowledge(nodes: &Nodes, node: usize, device: Option<&str>) {
     let device_id = device.unwrap_or_default();
     let body = json!({"uid": "bob", "device_id": device_id, "last_message_seq": 1});
     nodes.node(node).api().post("/message/syncack", &body);
@@ -29,8 +29,8 @@ fn command(nodes: &Nodes, node: usize, payload: &str) {
 }
 
 #[test]
-fn each_device_gets_every_command_once_from_any_of_three_nodes() {
-    let _alone = alone();
+fn each_device_gets_each_command_once() {
+    let _exclusive = exclusive();
     let nodes = Nodes::start(3, &[]);
     let (phone, desktop) = (Some("phone"), Some("desktop"));
     nodes.node(0).api().group("club", &["ann", "bob"]);
@@ -40,22 +40,28 @@ fn each_device_gets_every_command_once_from_any_of_three_nodes() {
     let [one, two, three] = ["b25l", "dHdv", "dGhyZWU="];
     command(&nodes, 2, one);
     assert_eq!(fetch(&nodes, 1, phone), [one]);
-    take(&nodes, 2, phone);
+    acknowledge(&nodes, 2, phone);
 
     let login = Login::new("bob", Transport::Tcp).device("phone", 0);
     let mut client = Client::login(&nodes.node(1), &login).unwrap();
     command(&nodes, 0, two);
     assert_eq!(client.receive().payload, b"two");
     // The RECVACK may still be in flight.
-    eventually("the phone's cursor to advance", || fetch(&nodes, 2, phone).is_empty().then_some(()));
+    eventually("the phone's cursor to advance", || {
+        fetch(&nodes, 2, phone).is_empty().then_some(())
+    });
 
     nodes.restart(0, Duration::ZERO);
     command(&nodes, 1, three);
     assert_eq!(fetch(&nodes, 0, desktop), [one, two, three]);
-    take(&nodes, 1, desktop);
+    acknowledge(&nodes, 1, desktop);
     for node in 0..3 {
         assert_eq!(fetch(&nodes, node, desktop), [""; 0]);
         assert_eq!(fetch(&nodes, node, None), [""; 0], "any device's ack advances the user cursor");
-        assert_eq!(fetch(&nodes, node, Some("new")), [""; 0], "a new device skips acknowledged commands");
+        assert_eq!(
+            fetch(&nodes, node, Some("new")),
+            [""; 0],
+            "a new device skips acknowledged commands"
+        );
     }
 }

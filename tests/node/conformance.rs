@@ -3,15 +3,15 @@
 use std::process::Command;
 
 use crate::programs::{python, repository};
-use crate::support::{alone, program};
+use crate::support::{exclusive, server_binary};
 
-fn play(more: &[&str]) {
+fn run_scenarios(more: &[&str]) {
     let python = python("venv-conformance", "tests/conformance/requirements.txt");
-    let _alone = alone();
+    let _exclusive = exclusive();
     let output = Command::new(python)
         .arg(repository("tests/conformance/run.py"))
         .arg("--bin")
-        .arg(program())
+        .arg(server_binary())
         .args(["--jobs", "4"])
         .args(more)
         .arg("--list")
@@ -25,20 +25,20 @@ fn play(more: &[&str]) {
 }
 
 #[test]
-fn every_scenario_of_the_list_holds() {
-    play(&[]);
+fn scenarios_pass_on_one_node() {
+    run_scenarios(&[]);
 }
 
 /// Clients and requests are spread over the nodes according to `JINDOU_SEED`.
 #[test]
-fn every_scenario_of_the_list_holds_on_three_nodes() {
+fn scenarios_pass_on_three_nodes() {
     let seed = std::env::var("JINDOU_SEED").unwrap_or_else(|_| "1".to_owned());
     println!("JINDOU_SEED={seed}");
-    play(&["--nodes", "3", "--seed", &seed]);
+    run_scenarios(&["--nodes", "3", "--seed", &seed]);
 }
 
 #[test]
-fn the_lists_of_scenarios_are_what_the_scenarios_say() {
+fn scenario_lists_are_current() {
     let mut choose = Command::new("python3");
     let output = choose.arg(repository("tests/conformance/choose.py")).arg("--check").output();
     let output = output.unwrap();

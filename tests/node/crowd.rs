@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::closed::call;
-use crate::jwt::{Signer, claims, set_of};
-use crate::pairs::{End, PACE, Pair, chat};
-use crate::support::client::{Client, Login, Refusal, Transport};
+use crate::closed::request_with_header;
+use crate::jwt::{Signer, claims, jwks};
+use crate::pairs::{PACE, Pair, StopGuard, chat};
+use crate::support::client::{Client, Login, LoginError, Transport};
 use crate::support::node::Node;
-use crate::support::socket::through_signals;
-use crate::support::{PATIENCE, alone, http, open_files, variable};
+use crate::support::socket::retry_interrupted;
+use crate::support::{TEST_TIMEOUT, env_number, exclusive, http, raise_file_limit};
 
 /// Numbers of silent connections and of slow readers.
 const SILENT: usize = 1000;
@@ -42,22 +42,22 @@ struct Counts {
 /// Returns the raw socket of a logged-in client.
 fn slow(node: &Node, uid: &str, token: &str) -> TcpStream {
     let mut socket = TcpStream::connect(node.tcp()).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     let params = json!({"uid": uid, "deviceId": "d", "token": token});
     let connect = json!({"method": "connect", "id": "c", "params": params}).to_string();
     socket.write_all(connect.as_bytes()).unwrap();
-    let mut answer = [0; 512];
-    let size = through_signals(|| socket.read(&mut answer)).unwrap();
-    assert!(String::from_utf8_lossy(&answer[..size]).contains("\"reasonCode\":1"));
+    let mut response = [0; 512];
+    let size = retry_interrupted(|| socket.read(&mut response)).unwrap();
+    assert!(String::from_utf8_lossy(&response[..size]).contains("\"reasonCode\":1"));
     socket.set_nonblocking(true).unwrap();
     socket
 }
 
 /// Tries invalid credentials on every listener and asserts that each rejects them.
-fn guess(node: &Node, stranger: &str) {
-    for (transport, token) in [(Transport::Tcp, "guess"), (Transport::Ws, stranger)] {
-        let refusal = Client::login(node, &Login::new("ann0", transport).token(token)).err();
-        assert_eq!(refusal, Some(Refusal::Reason(2)));
+fn guess(node: &Node, untrusted: &str) {
+    for (transport, token) in [(Transport::Tcp, "guess"), (Transport::Ws, untrusted)] {
+        let rejection = Client::login(node, &Login::new("ann0", transport).token(token)).err();
+        assert_eq!(rejection, Some(LoginError::Reason(2)));
     }
     let password = r#"{"username":"op","password":"guess"}"#;
     for (address, request, header, body) in [
@@ -65,11 +65,11 @@ fn guess(node: &Node, stranger: &str) {
         (node.manager(), "POST /manager/login", "x: y", password),
         (node.manager(), "GET /metrics", "Authorization: Bearer guess", ""),
     ] {
-        let status = call(&address, request, header, body).status;
+        let status = request_with_header(&address, request, header, body).status;
         assert!((400..500).contains(&status), "{request}: {status}");
     }
     let mut link = TcpStream::connect(node.cluster()).unwrap();
-    link.set_read_timeout(Some(PATIENCE)).unwrap();
+    link.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     // The node may already have closed the connection.
     let _ = link.write_all(&[7; 100]);
     let _ = link.shutdown(Shutdown::Write);
@@ -77,16 +77,21 @@ fn guess(node: &Node, stranger: &str) {
 }
 
 /// Sends oversized input to the API and the client port. The node need not read all of it.
-fn push_bodies(node: &Node, token: &str) {
+fn send_oversized(node: &Node, token: &str) {
     let head = format!(
         "POST /message/send HTTP/1.1\r\nHost: x\r\ntoken: boss\r\nContent-Length: {BODY_SIZE}\r\n\r\n"
     );
-    let reply = http::exchange(PATIENCE, &node.api_address(), head.as_bytes()).unwrap();
+    let reply = http::exchange(TEST_TIMEOUT, &node.api_address(), head.as_bytes()).unwrap();
     assert_eq!(reply.status, 413, "{}", reply.text());
     let message =
         json!({"channel_id": "ann0", "channel_type": 1, "payload": "A".repeat(CONTENT_SIZE)});
-    let status =
-        call(&node.api_address(), "POST /message/send", "token: boss", &message.to_string()).status;
+    let status = request_with_header(
+        &node.api_address(),
+        "POST /message/send",
+        "token: boss",
+        &message.to_string(),
+    )
+    .status;
     assert_eq!(status, 400);
     let mut eve = slow(node, "eve", token);
     eve.set_nonblocking(false).unwrap();
@@ -97,14 +102,14 @@ fn push_bodies(node: &Node, token: &str) {
 }
 
 #[test]
-fn people_who_chat_are_served_beside_everything_at_once() {
-    let _alone = alone();
-    open_files(16_384);
-    let time = Duration::from_secs(variable("JINDOU_SECONDS").unwrap_or(2));
-    let (signer, stranger) = (Signer::secret("1"), Signer::secret("1"));
-    let folder = tempfile::tempdir().unwrap();
-    let keys = folder.path().join("jwks.json");
-    fs::write(&keys, set_of(&[&signer])).unwrap();
+fn normal_users_are_served_under_abuse() {
+    let _exclusive = exclusive();
+    raise_file_limit(16_384);
+    let time = Duration::from_secs(env_number("JINDOU_SECONDS").unwrap_or(2));
+    let (signer, untrusted) = (Signer::secret("1"), Signer::secret("1"));
+    let dir = tempfile::tempdir().unwrap();
+    let keys = dir.path().join("jwks.json");
+    fs::write(&keys, jwks(&[&signer])).unwrap();
     let mut node = Node::prepare(&[
         ("WK_CLIENTJWT_KEYS", keys.to_str().unwrap()),
         ("WK_MANAGERTOKEN", "boss"),
@@ -134,27 +139,30 @@ fn people_who_chat_are_served_beside_everything_at_once() {
     let before = chat(&mut pairs, time);
 
     let silent: Vec<_> = (0..SILENT)
-        .map(|place| TcpStream::connect([node.tcp(), node.ws()][place % 2].as_str()).unwrap())
+        .map(|index| TcpStream::connect([node.tcp(), node.ws()][index % 2].as_str()).unwrap())
         .collect();
     let uids: Vec<_> = (0..SLOW).map(|number| format!("slow{number}")).collect();
     let town = json!({"channel_id": "town", "channel_type": 2, "subscribers": uids}).to_string();
-    assert_eq!(call(&node.api_address(), "POST /channel", "token: boss", &town).status, 200);
+    assert_eq!(
+        request_with_header(&node.api_address(), "POST /channel", "token: boss", &town).status,
+        200
+    );
     let mut slow: Vec<_> = uids.iter().map(|uid| slow(&node, uid, &token(uid))).collect();
     let (counts, is_over) = (Counts::default(), AtomicBool::new(false));
-    let until_over = &|mut act: Box<dyn FnMut() + Send + '_>, pause: Duration| {
+    let until_over = &|mut action: Box<dyn FnMut() + Send + '_>, delay: Duration| {
         rustix::process::nice(NICENESS).unwrap();
         while !is_over.load(Ordering::Relaxed) {
-            act();
-            thread::sleep(pause);
+            action();
+            thread::sleep(delay);
         }
     };
     let during = thread::scope(|scope| {
         let guesses = || {
-            guess(&node, &stranger.sign(&claims("ann0", 3600)));
+            guess(&node, &untrusted.sign(&claims("ann0", 3600)));
             counts.guesses.fetch_add(6, Ordering::Relaxed);
         };
         let bodies = || {
-            push_bodies(&node, &token("eve"));
+            send_oversized(&node, &token("eve"));
             counts.bodies.fetch_add(3, Ordering::Relaxed);
         };
         let reads = || {
@@ -166,7 +174,7 @@ fn people_who_chat_are_served_beside_everything_at_once() {
         };
         let news = || {
             let message = json!({"channel_id": "town", "channel_type": 2, "payload": "bmV3cw=="});
-            let reply = call(
+            let reply = request_with_header(
                 &node.api_address(),
                 "POST /message/send",
                 "token: boss",
@@ -174,21 +182,19 @@ fn people_who_chat_are_served_beside_everything_at_once() {
             );
             assert_eq!(reply.status, 200, "{}", reply.text());
         };
-        let acts: [(Box<dyn FnMut() + Send>, u64); 4] = [
+        let actions: [(Box<dyn FnMut() + Send>, u64); 4] = [
             (Box::new(guesses), 10),
             (Box::new(bodies), 200),
             (Box::new(reads), 200),
             (Box::new(news), 500),
         ];
-        for (act, pause) in acts {
-            scope.spawn(move || until_over(act, Duration::from_millis(pause)));
+        for (action, delay) in actions {
+            scope.spawn(move || until_over(action, Duration::from_millis(delay)));
         }
-        let _end = End(&is_over);
+        let _end = StopGuard(&is_over);
         chat(&mut pairs, time)
     });
-    println!(
-        "p50 and p99 of {PAIRS} pairs: baseline {before:?}, under abuse {during:?}"
-    );
+    println!("p50 and p99 of {PAIRS} pairs: baseline {before:?}, under abuse {during:?}");
     println!("{SILENT} silent, {SLOW} slow, {counts:?}");
     let Counts { guesses, bodies, slow_reads } = counts;
     assert!([guesses, bodies, slow_reads].iter().all(|count| count.load(Ordering::Relaxed) > 0));

@@ -11,7 +11,7 @@ use crate::shim;
 use crate::support::api::Api;
 use crate::support::client::Channel;
 use crate::support::node::Node;
-use crate::support::{Dice, copy};
+use crate::support::{SeededRng, copy_dir};
 
 /// Sends sequentially and records the acknowledged payloads.
 #[derive(Default)]
@@ -32,13 +32,13 @@ impl Sender {
         let payload = format!("payload number {} of the test of disks", self.sent).into_bytes();
         let payload = [payload, self.padding.clone()].concat();
         let message = Api::message("writer", &Self::to(), &format!("no-{}", self.sent), &payload);
-        let api = node.api().within(Duration::from_secs(10));
+        let api = node.api().with_timeout(Duration::from_secs(10));
         let reply = api.try_post("/message/send", &message);
-        let taken = reply.is_ok_and(|reply| reply.status == 200);
-        if taken {
+        let is_acked = reply.is_ok_and(|reply| reply.status == 200);
+        if is_acked {
             self.acked.push(payload);
         }
-        taken
+        is_acked
     }
 
     fn send_some(&mut self, node: &Node) {
@@ -50,8 +50,8 @@ impl Sender {
     /// Asserts that all acknowledged messages are stored in order.
     fn check(&self, node: &Node) {
         let history = node.api().history("reader", &Channel::person("writer"));
-        let kept: Vec<_> = history.into_iter().map(|message| message.payload).collect();
-        let mut rest = kept.iter();
+        let stored: Vec<_> = history.into_iter().map(|message| message.payload).collect();
+        let mut rest = stored.iter();
         for payload in &self.acked {
             assert!(
                 rest.any(|found| found == payload),
@@ -65,25 +65,25 @@ impl Sender {
 /// Starts a node with disk fault injection. With epoll, it covers all writes.
 fn start(driver: &str) -> Node {
     let mut node = Node::prepare(&[("WK_DRIVER", driver)]);
-    let order = node.folder().join("fault");
+    let fault_file = node.dir().join("fault");
     node.set("LD_PRELOAD", shim::library("faulty").to_str().unwrap());
-    node.set("JINDOU_SHIM_FAULT", order.to_str().unwrap());
+    node.set("JINDOU_SHIM_FAULT", fault_file.to_str().unwrap());
     node.launch();
     node.wait_ready();
     node
 }
 
 fn set_fault(node: &Node, fault: Option<&str>) {
-    shim::set_fault(&node.folder().join("fault"), fault);
+    shim::set_fault(&node.dir().join("fault"), fault);
 }
 
 /// Asserts that the node exits with a failure and logs every fragment after offset `log`.
-pub(super) fn ends(node: &mut Node, log: usize, words: &[&str]) {
-    let status = node.ended();
+pub(super) fn assert_exits(node: &mut Node, log: usize, fragments: &[&str]) {
+    let status = node.wait_exit();
     assert!(!status.success(), "{status}");
-    let said = node.log().split_off(log);
-    for word in words {
-        assert!(said.contains(word), "`{word}` is not in:\n{said}");
+    let output = node.log().split_off(log);
+    for expected in fragments {
+        assert!(output.contains(expected), "`{expected}` is not in:\n{output}");
     }
 }
 
@@ -93,8 +93,8 @@ pub(super) fn storage(node: &Node) -> PathBuf {
 }
 
 #[test]
-fn a_node_ends_when_the_disk_reports_an_error_and_has_all_it_acknowledged() {
-    for (driver, fault, word) in [
+fn io_error_stops_node_without_data_loss() {
+    for (driver, fault, expected) in [
         ("epoll", "fsync 5 /data/log/", "Input/output error"),
         ("epoll", "write 28 /data/", "No space left on device"),
         ("io_uring", "write 28 /data/", "No space left on device"),
@@ -105,10 +105,10 @@ fn a_node_ends_when_the_disk_reports_an_error_and_has_all_it_acknowledged() {
         let log = node.log().len();
         set_fault(&node, Some(fault));
         // The write-ahead log is preallocated.
-        let taken = sender.send(&node);
-        assert!(!taken || driver == "io_uring", "{fault}: acknowledged");
+        let is_acked = sender.send(&node);
+        assert!(!is_acked || driver == "io_uring", "{fault}: acknowledged");
         let path = storage(&node);
-        ends(&mut node, log, &["the storage failed", path.to_str().unwrap(), word]);
+        assert_exits(&mut node, log, &["the storage failed", path.to_str().unwrap(), expected]);
         set_fault(&node, None);
         node.restart();
         sender.check(&node);
@@ -118,7 +118,7 @@ fn a_node_ends_when_the_disk_reports_an_error_and_has_all_it_acknowledged() {
 }
 
 #[test]
-fn a_node_does_not_start_on_a_full_disk_and_does_when_there_is_room() {
+fn full_disk_prevents_start_until_freed() {
     let mut node = start("io_uring");
     let mut sender = Sender::default();
     sender.send_some(&node);
@@ -126,14 +126,14 @@ fn a_node_does_not_start_on_a_full_disk_and_does_when_there_is_room() {
     let log = node.log().len();
     set_fault(&node, Some("write 28 /data/"));
     node.launch();
-    ends(&mut node, log, &["No space left on device"]);
+    assert_exits(&mut node, log, &["No space left on device"]);
     set_fault(&node, None);
     node.restart();
     sender.check(&node);
 }
 
 #[test]
-fn a_node_does_not_start_when_its_files_cannot_be_read() {
+fn read_error_prevents_start() {
     let mut node = start("io_uring");
     let mut sender = Sender::default();
     sender.send_some(&node);
@@ -143,7 +143,7 @@ fn a_node_does_not_start_when_its_files_cannot_be_read() {
         let path = storage(&node).join(part);
         set_fault(&node, Some(&format!("read 5 {}/", path.display())));
         node.launch();
-        ends(&mut node, log, &[path.to_str().unwrap(), "Input/output error"]);
+        assert_exits(&mut node, log, &[path.to_str().unwrap(), "Input/output error"]);
         set_fault(&node, None);
     }
     node.restart();
@@ -152,19 +152,19 @@ fn a_node_does_not_start_when_its_files_cannot_be_read() {
 
 /// Finds the log file that contains `payload`, and its offset.
 fn find(node: &Node, payload: &[u8]) -> (PathBuf, usize) {
-    let folders = [storage(node), storage(node).join("log")];
-    let files = folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap());
+    let dirs = [storage(node), storage(node).join("log")];
+    let files = dirs.iter().flat_map(|dir| fs::read_dir(dir).unwrap());
     let mut files = files.map(|file| file.unwrap().path()).filter(|path| path.is_file());
     let look = |path: PathBuf| {
         let bytes = fs::read(&path).unwrap();
-        let place = bytes.windows(payload.len()).rposition(|found| found == payload)?;
-        Some((path, place))
+        let offset = bytes.windows(payload.len()).rposition(|found| found == payload)?;
+        Some((path, offset))
     };
     files.find_map(look).unwrap()
 }
 
 #[test]
-fn a_node_does_not_start_with_a_damaged_log_and_names_the_file() {
+fn corrupt_log_prevents_start_and_is_named() {
     for driver in ["io_uring", "epoll"] {
         let mut node = Node::prepare(&[("WK_DRIVER", driver)]);
         node.launch();
@@ -172,27 +172,27 @@ fn a_node_does_not_start_with_a_damaged_log_and_names_the_file() {
         let mut sender = Sender::default();
         sender.send_some(&node);
         node.kill();
-        let (path, place) = find(&node, &sender.acked[sender.acked.len() / 2]);
+        let (path, offset) = find(&node, &sender.acked[sender.acked.len() / 2]);
         assert_eq!(path.extension().unwrap() == "wal", driver == "io_uring", "{}", path.display());
-        let whole = fs::read(&path).unwrap();
-        let mut damaged = whole.clone();
-        damaged[place] ^= 1;
-        fs::write(&path, &damaged).unwrap();
+        let intact = fs::read(&path).unwrap();
+        let mut corrupted = intact.clone();
+        corrupted[offset] ^= 1;
+        fs::write(&path, &corrupted).unwrap();
         for _ in 0..2 {
             let log = node.log().len();
             node.launch();
-            ends(&mut node, log, &[path.to_str().unwrap(), "is damaged", "docs/disks.md"]);
-            assert!(fs::read(&path).unwrap() == damaged, "{} was changed", path.display());
+            assert_exits(&mut node, log, &[path.to_str().unwrap(), "is damaged", "docs/disks.md"]);
+            assert!(fs::read(&path).unwrap() == corrupted, "{} was changed", path.display());
         }
-        let corrupt = node.folder().join("corrupt");
-        copy(&node.data(), &corrupt);
-        fs::write(&path, &whole).unwrap();
+        let corrupt = node.dir().join("corrupt");
+        copy_dir(&node.data(), &corrupt);
+        fs::write(&path, &intact).unwrap();
         node.restart();
         sender.check(&node);
 
         // Without a backup, a repair loses at most the corrupt record.
         node.kill();
-        copy(&corrupt, &node.data());
+        copy_dir(&corrupt, &node.data());
         repair(&node);
         node.restart();
         sender.acked.remove(sender.acked.len() / 2);
@@ -207,27 +207,27 @@ fn a_node_does_not_start_with_a_damaged_log_and_names_the_file() {
 /// After a failed fsync, the kernel marks the cached pages clean and never writes them. They must
 /// not leave a gap before data that is acknowledged later.
 #[test]
-fn what_a_failed_fsync_left_in_memory_is_written_again() {
+fn data_is_rewritten_after_failed_fsync() {
     let mut node = Node::prepare(&[("WK_DRIVER", "epoll")]);
-    let (shadow, order) = (node.folder().join("shadow"), node.folder().join("fail"));
+    let (shadow, fault_file) = (node.dir().join("shadow"), node.dir().join("fail"));
     fs::create_dir(node.data()).unwrap();
     fs::create_dir(&shadow).unwrap();
     node.set("LD_PRELOAD", shim::library("lossy").to_str().unwrap());
     node.set("JINDOU_SHIM_ROOT", node.data().to_str().unwrap());
     node.set("JINDOU_SHIM_SHADOW", shadow.to_str().unwrap());
-    node.set("JINDOU_SHIM_FAIL", order.to_str().unwrap());
+    node.set("JINDOU_SHIM_FAIL", fault_file.to_str().unwrap());
     node.launch();
     node.wait_ready();
     let mut sender = Sender::default();
     sender.send_some(&node);
-    fs::write(&order, "").unwrap();
+    fs::write(&fault_file, "").unwrap();
     assert!(!sender.send(&node), "acknowledged");
-    node.ended();
+    node.wait_exit();
     node.restart();
     sender.send_some(&node);
     node.kill();
     // Simulate a power failure.
-    copy(&shadow, &node.data());
+    copy_dir(&shadow, &node.data());
     node.restart();
     sender.check(&node);
 }
@@ -238,14 +238,19 @@ fn no_fsync_follows_a_failed_one_on_any_thread() {
     for fault in ["/data/state/ fjall:worker", "/data/log/ fjall:worker", "/data/state/ state-lane"]
     {
         let mut node = start("epoll");
-        let mut sender = Sender { padding: Dice::seeded(1).bytes(400_000), ..Sender::default() };
+        let mut sender =
+            Sender { padding: SeededRng::seeded(1).bytes(400_000), ..Sender::default() };
         assert!(sender.send(&node));
         set_fault(&node, Some(&format!("late 5 {fault}")));
         // Workers sync the journal when a memtable is full.
         while sender.send(&node) {
             assert!(sender.sent < 500, "{fault}: the node keeps acknowledging");
         }
-        ends(&mut node, 0, &["the storage failed", "storage engine error", "Input/output error"]);
+        assert_exits(
+            &mut node,
+            0,
+            &["the storage failed", "storage engine error", "Input/output error"],
+        );
         assert!(!node.log().contains("fsync after a failed one"), "{fault}");
         set_fault(&node, None);
         node.restart();
@@ -259,10 +264,10 @@ fn no_fsync_follows_a_failed_one_on_any_thread() {
 /// A stop flushes several keyspaces concurrently, so other workers are queued behind the one whose
 /// fsync fails.
 #[test]
-fn no_table_is_written_after_a_failed_fsync_of_the_journal() {
+fn no_table_is_written_after_failed_journal_fsync() {
     let mut node = start("io_uring");
     set_fault(&node, Some("late 5 /data/state/ fjall:worker"));
-    let mut sender = Sender { padding: Dice::seeded(1).bytes(100_000), ..Sender::default() };
+    let mut sender = Sender { padding: SeededRng::seeded(1).bytes(100_000), ..Sender::default() };
     sender.send_some(&node);
     assert!(!node.terminate().0.success());
     assert!(!node.log().contains("fsync after a failed one"));
@@ -276,9 +281,9 @@ fn no_table_is_written_after_a_failed_fsync_of_the_journal() {
 }
 
 #[test]
-fn a_failed_flush_stops_the_node_and_names_its_cause() {
+fn failed_flush_stops_node_with_cause() {
     let mut node = start("io_uring");
-    let mut sender = Sender { padding: Dice::seeded(1).bytes(100_000), ..Sender::default() };
+    let mut sender = Sender { padding: SeededRng::seeded(1).bytes(100_000), ..Sender::default() };
     sender.send_some(&node);
     set_fault(&node, Some("write 28 /data/state/keyspaces/"));
     // A stop flushes the memtables.
@@ -292,16 +297,16 @@ fn a_failed_flush_stops_the_node_and_names_its_cause() {
 }
 
 #[test]
-fn a_bad_block_of_a_write_ahead_log_matters_only_where_records_are() {
+fn bad_wal_block_matters_only_within_records() {
     let mut node = start("io_uring");
     let mut sender = Sender::default();
     sender.send_some(&node);
     node.kill();
-    let (path, place) = find(&node, sender.acked.last().unwrap());
+    let (path, offset) = find(&node, sender.acked.last().unwrap());
     let name = path.file_name().unwrap().to_str().unwrap();
-    set_fault(&node, Some(&format!("block 5 {name} {place}")));
+    set_fault(&node, Some(&format!("block 5 {name} {offset}")));
     node.launch();
-    ends(&mut node, 0, &[path.to_str().unwrap(), "is damaged"]);
+    assert_exits(&mut node, 0, &[path.to_str().unwrap(), "is damaged"]);
     set_fault(&node, Some(&format!("block 5 {name} {}", 10 << 20)));
     node.restart();
     sender.check(&node);

@@ -11,10 +11,10 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::json;
 
 use crate::support::api::Api;
-use crate::support::client::{Channel, Client, Login, Refusal, SUCCESS, Transport};
+use crate::support::client::{Channel, Client, Login, LoginError, SUCCESS, Transport};
 use crate::support::http;
 use crate::support::node::Node;
-use crate::support::{PATIENCE, alone, eventually, open_files, program};
+use crate::support::{TEST_TIMEOUT, eventually, exclusive, raise_file_limit, server_binary};
 
 const AUTH_FAIL: u8 = 2;
 const PAYLOAD_DECODE_ERROR: u8 = 9;
@@ -26,13 +26,13 @@ const APP: u8 = 0;
 const WEB: u8 = 1;
 const MASTER: u8 = 1;
 
-fn refusal(node: &Node, login: &Login) -> Refusal {
+fn expect_rejection(node: &Node, login: &Login) -> LoginError {
     Client::login(node, login).err().expect("a rejection")
 }
 
 /// v2.2.5 sends nothing for six seconds.
 #[test]
-fn a_refused_connect_is_told_why_and_then_closed() {
+fn rejected_connect_gets_reason_and_close() {
     let node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
     let api = node.api();
     for uid in ["ann", "banned"] {
@@ -44,8 +44,8 @@ fn a_refused_connect_is_told_why_and_then_closed() {
         let login = |uid, token| Login::new(uid, transport).token(token);
         let cases = [("ann", "wrong", AUTH_FAIL), ("ann", "", AUTH_FAIL), ("banned", "right", BAN)];
         for (uid, token, reason) in cases {
-            let refused = refusal(&node, &login(uid, token));
-            assert_eq!(refused, Refusal::Reason(reason), "{uid} {token:?} over {transport:?}");
+            let rejected = expect_rejection(&node, &login(uid, token));
+            assert_eq!(rejected, LoginError::Reason(reason), "{uid} {token:?} over {transport:?}");
         }
         Client::login(&node, &login("ann", "right")).unwrap();
     }
@@ -53,17 +53,21 @@ fn a_refused_connect_is_told_why_and_then_closed() {
 
 /// Clients must not be able to impersonate the sender of system messages.
 #[test]
-fn nobody_connects_as_the_system() {
+fn system_uid_cannot_connect() {
     for token_auth in ["true", "false"] {
         let node = Node::start_with(&[("WK_TOKENAUTHON", token_auth), ("WK_STRESS", "true")]);
         let token =
             json!({"uid": "____system", "token": "t", "device_flag": APP, "device_level": 1});
-        let refused = node.api().try_post("/user/token", &token).unwrap();
-        assert_eq!(refused.status, 400, "{}", refused.text());
+        let rejected = node.api().try_post("/user/token", &token).unwrap();
+        assert_eq!(rejected.status, 400, "{}", rejected.text());
         for transport in Transport::ALL {
             for token in ["", "t"] {
                 let login = Login::new("____system", transport).token(token);
-                assert_eq!(refusal(&node, &login), Refusal::Reason(AUTH_FAIL), "{transport:?}");
+                assert_eq!(
+                    expect_rejection(&node, &login),
+                    LoginError::Reason(AUTH_FAIL),
+                    "{transport:?}"
+                );
             }
         }
         // `stress` does not disable authentication.
@@ -74,7 +78,7 @@ fn nobody_connects_as_the_system() {
 
 /// v2.2.5 forgets the connection and leaves its socket open.
 #[test]
-fn a_kicked_or_removed_connection_is_closed() {
+fn kicked_or_removed_connection_is_closed() {
     let node = Node::start();
     let api = node.api();
     for transport in Transport::ALL {
@@ -87,12 +91,12 @@ fn a_kicked_or_removed_connection_is_closed() {
         assert_eq!(kicked.disconnected(), (CONNECT_KICK, "server kick".to_owned()));
         kicked.closed();
         removed.closed();
-        assert_eq!(removed.rest(), []);
+        assert_eq!(removed.drain_events(), []);
     }
 }
 
 #[test]
-fn a_login_that_was_replaced_or_quit_is_told_and_closed() {
+fn replaced_or_quit_session_is_notified_and_closed() {
     let node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
     let api = node.api();
     let text = |text: &str| (CONNECT_KICK, text.to_owned());
@@ -111,7 +115,7 @@ fn a_login_that_was_replaced_or_quit_is_told_and_closed() {
         api.post("/user/device_quit", &json!({"uid": uid, "device_flag": WEB}));
         assert_eq!(third.disconnected(), text(""));
         third.closed();
-        assert_eq!(refusal(&node, &login("fourth")), Refusal::Reason(AUTH_FAIL));
+        assert_eq!(expect_rejection(&node, &login("fourth")), LoginError::Reason(AUTH_FAIL));
     }
 }
 
@@ -126,44 +130,44 @@ fn nothing_is_pushed_after_a_kick() {
     bob.disconnected();
     ann.deliver(&Channel::person("bob"), "late", b"too late for this connection");
     bob.closed();
-    assert_eq!(bob.rest(), []);
+    assert_eq!(bob.drain_events(), []);
 }
 
 /// Idle connections on any port cannot consume the descriptors reserved for storage, and the limit
 /// is logged.
 #[test]
-fn clients_that_use_up_the_descriptors_cost_nobody_a_message() {
+fn descriptor_exhaustion_loses_no_messages() {
     const IDLE_COUNT: usize = 400;
     /// Enough for the log to create new tables.
     const SEND_COUNT: usize = 250;
-    let _alone = alone();
-    open_files(4096);
+    let _exclusive = exclusive();
+    raise_file_limit(4096);
     let mut node = Node::prepare(&[]);
     let mut shell = Command::new("sh");
-    shell.args(["-c", "ulimit -n 300; exec \"$0\""]).arg(program());
-    node.launch_by(shell);
+    shell.args(["-c", "ulimit -n 300; exec \"$0\""]).arg(server_binary());
+    node.launch_via(shell);
     node.wait_ready();
-    let mut back_end = TcpStream::connect(node.api_address()).unwrap();
-    back_end.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut backend = TcpStream::connect(node.api_address()).unwrap();
+    backend.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     let message = Api::message("ann", &Channel::person("bob"), "", &[b'x'; 100_000]).to_string();
     let request = format!(
         "POST /message/send HTTP/1.1\r\nHost: node\r\nContent-Type: application/json\r\n\
          Content-Length: {}\r\n\r\n{message}",
         message.len()
     );
-    let mut answers = BufReader::new(back_end.try_clone().unwrap()).lines();
+    let mut responses = BufReader::new(backend.try_clone().unwrap()).lines();
     let mut send = |n: usize| {
-        back_end.write_all(request.as_bytes()).unwrap();
+        backend.write_all(request.as_bytes()).unwrap();
         let status =
-            answers.find(|line| line.as_ref().is_ok_and(|line| line.contains("HTTP/1.1 ")));
+            responses.find(|line| line.as_ref().is_ok_and(|line| line.contains("HTTP/1.1 ")));
         let status = status.unwrap_or_else(|| panic!("no response after {n} messages")).unwrap();
         assert!(status.contains(" 200 "), "{status} after {n} messages");
     };
     // Ensure that the backend connection is accepted before the descriptors run out.
     send(0);
-    let doors =
+    let endpoints =
         [node.tcp(), node.ws(), node.api_address(), node.manager(), node.demo(), node.cluster()];
-    let dial = |n: usize| TcpStream::connect(&doors[n % doors.len()]).unwrap();
+    let dial = |n: usize| TcpStream::connect(&endpoints[n % endpoints.len()]).unwrap();
     let idle: Vec<_> = (0..IDLE_COUNT).map(dial).collect();
     eventually("the rejection in the log", || {
         node.log().contains("this process may open 300 files and keeps").then_some(())
@@ -174,11 +178,11 @@ fn clients_that_use_up_the_descriptors_cost_nobody_a_message() {
 
 /// v2.2.5 ignores 1–3% of CONNECTs.
 #[test]
-fn each_of_10_000_good_connects_is_answered() {
+fn all_10_000_valid_connects_succeed() {
     const COUNT: u32 = 10_000;
     const DIALS: usize = 64;
-    let _alone = alone();
-    open_files(4096);
+    let _exclusive = exclusive();
+    raise_file_limit(4096);
     let node = Node::start();
     let (next, lost) = (AtomicU32::new(0), AtomicU32::new(0));
     thread::scope(|scope| {
@@ -191,8 +195,8 @@ fn each_of_10_000_good_connects_is_answered() {
                     }
                     let transport = Transport::ALL[n as usize % 4];
                     let login = Login::new(&format!("u{n}"), transport);
-                    if let Err(refusal) = Client::login(&node, &login) {
-                        println!("{n} over {transport:?}: {refusal:?}");
+                    if let Err(rejection) = Client::login(&node, &login) {
+                        println!("{n} over {transport:?}: {rejection:?}");
                         lost.fetch_add(1, Ordering::Relaxed);
                     }
                 }
@@ -204,7 +208,7 @@ fn each_of_10_000_good_connects_is_answered() {
 
 /// v2.2.5 reports healthy before its slots accept writes.
 #[test]
-fn health_says_ok_only_once_every_slot_takes_writes() {
+fn healthy_only_when_all_raft_groups_accept_writes() {
     let mut node = Node::start();
     for round in 0..3 {
         // Write to many slots immediately, without retries.
@@ -253,13 +257,13 @@ fn blank_uids_in_a_list_are_dropped() {
 
 /// This crashes v2.2.5.
 #[test]
-fn a_manager_with_a_wrong_token_is_refused_and_nobody_else_notices() {
+fn wrong_manager_token_is_rejected_safely() {
     let node = Node::start_with(&[("WK_MANAGERTOKEN", "secret")]);
     let mut bob = Client::connect(&node, "bob", Transport::Tcp);
     for transport in Transport::ALL {
         let login = |token| Login::new("____manager", transport).token(token);
         for token in ["wrong", "", "secre", "secrets"] {
-            assert_eq!(refusal(&node, &login(token)), Refusal::Reason(AUTH_FAIL));
+            assert_eq!(expect_rejection(&node, &login(token)), LoginError::Reason(AUTH_FAIL));
         }
         Client::login(&node, &login("secret")).unwrap();
     }
@@ -267,7 +271,7 @@ fn a_manager_with_a_wrong_token_is_refused_and_nobody_else_notices() {
 }
 
 #[test]
-fn a_client_key_that_everybody_knows_is_refused() {
+fn weak_or_invalid_client_key_is_rejected() {
     let node = Node::start();
     let zeros = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
     let one = "AQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
@@ -275,15 +279,15 @@ fn a_client_key_that_everybody_knows_is_refused() {
         for key in [zeros, one, "", "AAAA", "no base64"] {
             let mut login = Login::new("ann", transport);
             login.client_key = Some(key.to_owned());
-            let refused = refusal(&node, &login);
-            assert_eq!(refused, Refusal::Reason(CLIENT_KEY_IS_EMPTY), "{key:?}");
+            let rejected = expect_rejection(&node, &login);
+            assert_eq!(rejected, LoginError::Reason(CLIENT_KEY_IS_EMPTY), "{key:?}");
         }
     }
 }
 
 /// v2.2.5 drops the rest of the batch, including PINGs.
 #[test]
-fn a_frame_that_does_not_decrypt_harms_no_other_frame_of_its_batch() {
+fn undecryptable_frame_does_not_affect_its_batch() {
     let node = Node::start();
     for transport in [Transport::Tcp, Transport::Ws] {
         let mut ann = Client::connect(&node, &format!("ann-{transport:?}"), transport);
@@ -297,7 +301,7 @@ fn a_frame_that_does_not_decrypt_harms_no_other_frame_of_its_batch() {
         // Each has a valid message key: invalid base64, empty, a partial block, and unpadded.
         let bad: [&[u8]; 4] = [b"***", b"", b"AAAA", unpadded.as_bytes()];
         for (n, wire) in (1000..).zip(bad) {
-            batch.push(ann.frame_of_wire(n, &to, "bad", wire));
+            batch.push(ann.frame_with_raw_payload(n, &to, "bad", wire));
         }
         batch.push(vec![0x70]);
         let (last, good) = ann.frame(&to, "last", b"after");
@@ -320,7 +324,7 @@ fn a_frame_that_does_not_decrypt_harms_no_other_frame_of_its_batch() {
 
 /// G5, G10: messages to an offline user are listed, counted as unread, and can be marked read.
 #[test]
-fn an_offline_user_finds_what_was_sent_with_its_true_unread_count() {
+fn offline_user_has_correct_unread_count() {
     let node = Node::start();
     let api = node.api();
     let group = api.group("g", &["ann", "bob"]);

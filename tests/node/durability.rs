@@ -10,27 +10,26 @@ use std::time::Duration;
 use crate::shim;
 use crate::support::client::Transport;
 use crate::support::node::Node;
-use crate::support::{Dice, alone, copy, variable};
-use crate::workload::{Door, World, survive};
+use crate::support::{SeededRng, copy_dir, env_number, exclusive};
+use crate::workload::{Ingress, Workload, run_with_kills};
 use jindou_history::assert_holds;
 
 #[test]
-fn g1_to_g7_hold_over_kills_at_random_moments() {
-    let _alone = alone();
-    let dice = Dice::new("durability::crash_recovery::g1_to_g7_survive_random_kills");
-    let rounds = variable("JINDOU_ROUNDS").unwrap_or(5);
-    survive(dice, Node::start(), rounds, |_| {});
+fn g1_to_g7_survive_random_kills() {
+    let _exclusive = exclusive();
+    let rng = SeededRng::new("durability::crash_recovery::g1_to_g7_survive_random_kills");
+    let rounds = env_number("JINDOU_ROUNDS").unwrap_or(5);
+    run_with_kills(rng, Node::start(), rounds, |_| {});
 }
 
 /// The page cache survives SIGKILL, so `shim/lossy.c` discards writes that were not fsynced.
 #[test]
-fn g1_to_g7_hold_over_kills_on_a_disk_that_loses_what_was_not_fsynced() {
-    let _alone = alone();
-    let dice =
-        Dice::new("durability::crash_recovery::g1_to_g7_survive_power_failures");
-    let rounds = variable("JINDOU_ROUNDS").unwrap_or(5);
+fn g1_to_g7_survive_power_failures() {
+    let _exclusive = exclusive();
+    let rng = SeededRng::new("durability::crash_recovery::g1_to_g7_survive_power_failures");
+    let rounds = env_number("JINDOU_ROUNDS").unwrap_or(5);
     let mut node = Node::prepare(&[]);
-    let (data, shadow) = (node.data(), node.folder().join("shadow"));
+    let (data, shadow) = (node.data(), node.dir().join("shadow"));
     fs::create_dir(&data).unwrap();
     fs::create_dir(&shadow).unwrap();
     node.set("LD_PRELOAD", shim::library("lossy").to_str().unwrap());
@@ -41,28 +40,28 @@ fn g1_to_g7_hold_over_kills_on_a_disk_that_loses_what_was_not_fsynced() {
     node.set("JINDOU_SHIM_EAGER", ".synced");
     node.launch();
     node.wait_ready();
-    survive(dice, node, rounds, |node| {
+    run_with_kills(rng, node, rounds, |node| {
         // Keep only the data that survives a power failure.
-        copy(&node.folder().join("shadow"), &node.data());
+        copy_dir(&node.dir().join("shadow"), &node.data());
     });
 }
 
 #[test]
-fn g1_a_graceful_stop_under_load_loses_nothing_and_ends_within_10_s() {
-    let _alone = alone();
-    let mut dice =
-        Dice::new("durability::crash_recovery::g1_graceful_stop_is_lossless_and_timely");
+fn g1_graceful_stop_is_lossless_and_timely() {
+    let _exclusive = exclusive();
+    let mut rng =
+        SeededRng::new("durability::crash_recovery::g1_graceful_stop_is_lossless_and_timely");
     let node = Arc::new(RwLock::new(Node::start()));
-    let doors = [Transport::Tcp, Transport::Ws, Transport::Json].map(Door::Client);
-    let world = World::new(Arc::clone(&node), &[&doors[..], &[Door::Http]].concat());
-    let threads = world.run(|| dice.fork());
+    let endpoints = [Transport::Tcp, Transport::Ws, Transport::Json].map(Ingress::Client);
+    let world = Workload::new(Arc::clone(&node), &[&endpoints[..], &[Ingress::Http]].concat());
+    let threads = world.run(|| rng.fork());
     for _ in 0..2 {
         world.wait_for_acks(500);
         let mut node = node.write().unwrap();
         let (status, took) = node.terminate();
         assert!(status.success(), "SIGTERM: {status}");
-        let most = Duration::from_secs(if cfg!(debug_assertions) { 30 } else { 10 });
-        assert!(took < most, "SIGTERM took {took:?}");
+        let limit = Duration::from_secs(if cfg!(debug_assertions) { 30 } else { 10 });
+        assert!(took < limit, "SIGTERM took {took:?}");
         node.restart();
     }
     world.settle(threads);

@@ -13,15 +13,15 @@ use crate::shim;
 use crate::support::api::Api;
 use crate::support::client::{Channel, Client, Event, SUCCESS, Transport};
 use crate::support::node::Node;
-use crate::support::{PATIENCE, eventually};
+use crate::support::{TEST_TIMEOUT, eventually};
 
 /// How long fsync is blocked: well above a normal fsync and below the 5 s request timeout.
-const HELD: Duration = Duration::from_secs(1);
+const BLOCK_TIME: Duration = Duration::from_secs(1);
 
 #[test]
-fn g1_nothing_is_acknowledged_while_fsync_is_held_back() {
+fn g1_no_ack_before_fsync() {
     let mut node = Node::prepare(&[("WK_DRIVER", "epoll")]);
-    let (hold, count) = (node.folder().join("hold"), node.folder().join("count"));
+    let (hold, count) = (node.dir().join("hold"), node.dir().join("count"));
     node.set("LD_PRELOAD", shim::library("hold").to_str().unwrap());
     node.set("JINDOU_SHIM_HOLD", hold.to_str().unwrap());
     node.set("JINDOU_SHIM_COUNT", count.to_str().unwrap());
@@ -43,7 +43,7 @@ fn g1_nothing_is_acknowledged_while_fsync_is_held_back() {
     let before = calls();
     let sent: Vec<_> =
         (clients.iter()).map(|client| client.send(&to, "held", b"wait for me").unwrap()).collect();
-    let (sender, answers) = mpsc::channel();
+    let (sender, responses) = mpsc::channel();
     let message = Api::message("back-end", &to, "held", b"wait for me");
     let changes = [
         ("/message/send", message),
@@ -53,31 +53,31 @@ fn g1_nothing_is_acknowledged_while_fsync_is_held_back() {
     for (path, body) in &changes {
         let (api, path, body, sender) = (node.api(), *path, body.clone(), sender.clone());
         thread::spawn(move || {
-            let answer = api.try_post(path, &body).map(|reply| reply.status);
-            let _ = sender.send((path, answer));
+            let response = api.try_post(path, &body).map(|reply| reply.status);
+            let _ = sender.send((path, response));
         });
     }
     eventually("an fsync", || (calls() > before).then_some(()));
-    thread::sleep(HELD);
+    thread::sleep(BLOCK_TIME);
 
     for client in clients.iter_mut().chain([&mut reader]) {
         // PING still works, because no shard thread blocks on the disk.
         client.ping();
-        assert_eq!(client.rest(), [], "{} received an event before fsync", client.uid());
+        assert_eq!(client.drain_events(), [], "{} received an event before fsync", client.uid());
     }
-    assert!(answers.try_recv().is_err(), "an HTTP request completed before fsync");
+    assert!(responses.try_recv().is_err(), "an HTTP request completed before fsync");
 
     fs::remove_file(&hold).unwrap();
     for (client, client_seq) in clients.iter_mut().zip(sent) {
         assert_eq!(client.ack(client_seq).reason, SUCCESS);
     }
     for _ in &changes {
-        let (path, status) = answers.recv_timeout(PATIENCE).unwrap();
+        let (path, status) = responses.recv_timeout(TEST_TIMEOUT).unwrap();
         assert_eq!(status.unwrap(), 200, "{path}");
     }
     let mut received = 0;
     while received < clients.len() + 1 {
-        match reader.next(PATIENCE) {
+        match reader.next(TEST_TIMEOUT) {
             Some((_, Event::Recv(_))) => received += 1,
             other => panic!("{other:?} instead of RECV"),
         }

@@ -13,21 +13,21 @@ use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use tungstenite::Message;
 
-use crate::programs::{converse, npm, repository};
+use crate::programs::{npm, repository, run_client};
 use crate::sdk;
 use crate::support::apt::apt_install;
 use crate::support::client::{Channel, Client, Login, Transport};
 use crate::support::node::Node;
 use crate::support::ports::Ports;
-use crate::support::{PATIENCE, eventually, http};
+use crate::support::{TEST_TIMEOUT, eventually, http};
 
 /// nginx with the configuration of `deploy/cluster`, changing only addresses.
-struct Gateway {
+struct ReverseProxy {
     nginx: Child,
     ports: Ports,
 }
 
-impl Gateway {
+impl ReverseProxy {
     /// Returns `None` if nginx is unavailable.
     fn start(node: &Node) -> Option<Self> {
         Self::start_for([node; 3])
@@ -54,31 +54,31 @@ impl Gateway {
             (5200, nodes.map(Node::ws)),
             (5100, nodes.map(Node::tcp)),
         ];
-        for ((usual, addresses), place) in inner.into_iter().zip(0..) {
+        for ((usual, addresses), index) in inner.into_iter().zip(0..) {
             for (number, address) in (1..).zip(addresses) {
                 text = text.replace(&format!("node{number}:{usual}"), &address);
             }
-            let (usual, own) = (usual + 10_000, ports.address(place));
+            let (usual, own) = (usual + 10_000, ports.address(index));
             text = text.replace(&format!("listen {usual};"), &format!("listen {own};"));
             text = text.replace(&format!("${{GATEWAY}}:{usual}"), &own);
         }
         // nginx's default directories belong to root.
-        let folder = nodes[0].folder().join("nginx");
-        fs::create_dir(&folder).unwrap();
+        let dir = nodes[0].dir().join("nginx");
+        fs::create_dir(&dir).unwrap();
         let kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
         let own: String = kinds.map(|kind| format!("{kind}_temp_path {kind}; ")).concat();
         let text = text.replace("\nhttp {\n", &format!("\nhttp {{\n  access_log off; {own}\n"));
-        fs::write(folder.join("nginx.conf"), text).unwrap();
+        fs::write(dir.join("nginx.conf"), text).unwrap();
         let is_dynamic = String::from_utf8_lossy(&version.stderr).contains("--with-stream=dynamic");
         let module = "load_module /usr/lib/nginx/modules/ngx_stream_module.so;";
         let more = format!("{} daemon off; pid nginx.pid;", if is_dynamic { module } else { "" });
         let mut command = Command::new("nginx");
-        command.arg("-p").arg(&folder).args(["-c", "nginx.conf", "-g", &more]);
-        command.stderr(fs::File::create(folder.join("error.log")).unwrap());
+        command.arg("-p").arg(&dir).args(["-c", "nginx.conf", "-g", &more]);
+        command.stderr(fs::File::create(dir.join("error.log")).unwrap());
         let nginx = command.spawn().unwrap();
-        let gateway = Self { nginx, ports };
-        eventually("nginx", || TcpStream::connect(gateway.api()).ok());
-        Some(gateway)
+        let proxy = Self { nginx, ports };
+        eventually("nginx", || TcpStream::connect(proxy.api()).ok());
+        Some(proxy)
     }
 
     fn api(&self) -> String {
@@ -102,7 +102,7 @@ impl Gateway {
     }
 }
 
-impl Drop for Gateway {
+impl Drop for ReverseProxy {
     fn drop(&mut self) {
         let pid = nix::unistd::Pid::from_raw(self.nginx.id().cast_signed());
         let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
@@ -117,38 +117,38 @@ fn dial(from: &str, to: &str) -> TcpStream {
         [format!("{from}:0"), to.to_owned()].map(|at| at.parse::<SocketAddr>().unwrap());
     socket.bind(&from.into()).unwrap();
     socket.connect(&to.into()).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     socket.into()
 }
 
 #[test]
-fn npm_wukongimjssdk_makes_its_round_trip_through_the_gateway() {
+fn npm_wukongimjssdk_round_trip_through_proxy() {
     let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
-    let Some(gateway) = Gateway::start(&node) else {
+    let Some(proxy) = ReverseProxy::start(&node) else {
         return;
     };
     let names = ["package.json", "package-lock.json", ".npmrc", "story.js", "main.js"];
-    let folder = npm("sdk-js", &repository("tests/sdk/js"), &names);
+    let dir = npm("sdk-js", &repository("tests/sdk/js"), &names);
     let mut program = Command::new("node");
     program
         .arg("main.js")
-        .current_dir(folder)
-        .env("JINDOU_API", format!("http://{}", gateway.api()))
-        .env("JINDOU_WS", format!("ws://{}", gateway.ws()))
+        .current_dir(dir)
+        .env("JINDOU_API", format!("http://{}", proxy.api()))
+        .env("JINDOU_WS", format!("ws://{}", proxy.ws()))
         .env("JINDOU_RUN", "gateway");
-    converse(&mut node, &mut program, sdk::STEPS, Duration::from_secs(240));
+    run_client(&mut node, &mut program, sdk::STEPS, Duration::from_secs(240));
 }
 
 #[test]
-fn the_gateway_serves_each_port_and_names_its_clients() {
+fn proxy_serves_all_ports_and_forwards_client_address() {
     // Trust only the proxy, as docs/security.md advises: the clients also use loopback addresses.
     let node = Node::start_with(&[("WK_TRUSTEDPROXIES", "127.0.0.1")]);
-    let Some(gateway) = Gateway::start(&node) else {
+    let Some(proxy) = ReverseProxy::start(&node) else {
         return;
     };
     let [mut ann, mut bob] =
         [("ann", Transport::Tcp), ("bob", Transport::Ws)].map(|(uid, transport)| {
-            Client::login_at(&gateway.tcp(), &gateway.ws(), &Login::new(uid, transport)).unwrap()
+            Client::login_at(&proxy.tcp(), &proxy.ws(), &Login::new(uid, transport)).unwrap()
         });
     ann.deliver(&Channel::person("bob"), "1", b"hello");
     assert_eq!(bob.receive().payload, b"hello");
@@ -157,14 +157,14 @@ fn the_gateway_serves_each_port_and_names_its_clients() {
     let connect = |uid: &str| {
         json!({"method": "connect", "id": "c", "params": {"uid": uid, "deviceId": "d"}}).to_string()
     };
-    let mut over_tcp = dial("127.0.0.7", &gateway.tcp());
+    let mut over_tcp = dial("127.0.0.7", &proxy.tcp());
     over_tcp.write_all(connect("tom").as_bytes()).unwrap();
     over_tcp.read_exact(&mut [0]).unwrap();
-    let request = tungstenite::http::Request::get(format!("ws://{}/", gateway.ws()));
+    let request = tungstenite::http::Request::get(format!("ws://{}/", proxy.ws()));
     let mut request = request.body(()).unwrap();
     let key = tungstenite::handshake::client::generate_key();
     for (name, value) in [
-        ("host", gateway.ws().as_str()),
+        ("host", proxy.ws().as_str()),
         ("connection", "upgrade"),
         ("upgrade", "websocket"),
         ("sec-websocket-version", "13"),
@@ -174,7 +174,7 @@ fn the_gateway_serves_each_port_and_names_its_clients() {
     ] {
         request.headers_mut().insert(name, value.parse().unwrap());
     }
-    let (mut over_ws, _) = tungstenite::client(request, dial("127.0.0.8", &gateway.ws())).unwrap();
+    let (mut over_ws, _) = tungstenite::client(request, dial("127.0.0.8", &proxy.ws())).unwrap();
     over_ws.send(Message::text(connect("wim"))).unwrap();
     over_ws.read().unwrap();
     let address_of = |uid: &str| {
@@ -186,21 +186,21 @@ fn the_gateway_serves_each_port_and_names_its_clients() {
     // A body above nginx's default limit of 1 MiB.
     let payload = "A".repeat(2 << 20);
     let group = json!({"channel_id": "g", "channel_type": 2, "subscribers": [payload]}).to_string();
-    let reply = http::request(&gateway.api(), "POST", "/channel", group.as_bytes()).unwrap();
+    let reply = http::request(&proxy.api(), "POST", "/channel", group.as_bytes()).unwrap();
     assert_eq!(reply.status, 400, "{}", reply.text());
     assert!(reply.json()["msg"].is_string(), "the response must come from the node");
     // Browsers are redirected to the demo page.
-    let login = http::request(&gateway.demo(), "GET", "/login", b"").unwrap();
+    let login = http::request(&proxy.demo(), "GET", "/login", b"").unwrap();
     assert_eq!(login.status, 301, "{}", login.text());
-    for (address, path, wanted) in [
-        (gateway.api(), "/health", "ok"),
-        (gateway.demo(), "/chatdemo/", "<html"),
-        (gateway.manager(), "/web/", "<html"),
-        (gateway.manager(), "/metrics", "jindou_connections"),
+    for (address, path, expected) in [
+        (proxy.api(), "/health", "ok"),
+        (proxy.demo(), "/chatdemo/", "<html"),
+        (proxy.manager(), "/web/", "<html"),
+        (proxy.manager(), "/metrics", "jindou_connections"),
     ] {
         let reply = http::request(&address, "GET", path, b"").unwrap();
         let text = reply.text();
-        assert!(reply.status == 200 && text.contains(wanted), "{path}: {} {text}", reply.status);
+        assert!(reply.status == 200 && text.contains(expected), "{path}: {} {text}", reply.status);
     }
-    let _: Value = http::request(&gateway.api(), "GET", "/route?uid=ann", b"").unwrap().json();
+    let _: Value = http::request(&proxy.api(), "GET", "/route?uid=ann", b"").unwrap().json();
 }

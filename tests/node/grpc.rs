@@ -19,7 +19,7 @@ use monoio::net::TcpListener;
 use monoio::{LegacyDriver, RuntimeBuilder};
 use monoio_compat::hyper::{MonoioExecutor, MonoioIo};
 
-use crate::receiver::{Call, Calls};
+use crate::receiver::{RecordedRequest, RequestLog};
 
 /// The response to one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub enum Outcome {
 struct Shared {
     /// Outcomes of the next requests. Later ones succeed.
     outcomes: Mutex<VecDeque<Outcome>>,
-    calls: Calls,
+    requests: RequestLog,
 }
 
 /// The receiver. Its thread lives as long as the process.
@@ -71,8 +71,8 @@ impl GrpcReceiver {
     }
 
     /// The accepted requests.
-    pub fn calls(&self) -> &Calls {
-        &self.shared.calls
+    pub fn requests(&self) -> &RequestLog {
+        &self.shared.requests
     }
 }
 
@@ -82,7 +82,7 @@ async fn serve(listener: std::net::TcpListener, shared: Arc<Shared>) {
     loop {
         let (stream, _) = listener.accept().await.unwrap();
         let shared = shared.clone();
-        let service = service_fn(move |request| answer(request, shared.clone()));
+        let service = service_fn(move |request| handle(request, shared.clone()));
         let stream = MonoioIo::new(stream.try_into_poll_io().unwrap());
         monoio::spawn(async move {
             let _ = http2::Builder::new(MonoioExecutor).serve_connection(stream, service).await;
@@ -90,11 +90,11 @@ async fn serve(listener: std::net::TcpListener, shared: Arc<Shared>) {
     }
 }
 
-async fn answer(request: Request<Incoming>, shared: Arc<Shared>) -> io::Result<Response<Parts>> {
+async fn handle(request: Request<Incoming>, shared: Arc<Shared>) -> io::Result<Response<Parts>> {
     assert_eq!(request.uri().path(), "/wkhook.WebhookService/SendWebhook");
     assert_eq!(request.headers()["content-type"], "application/grpc");
     assert_eq!(request.headers()["te"], "trailers");
-    let (event, data) = event_of(&whole(request.into_body()).await);
+    let (event, data) = event_of(&read_body(request.into_body()).await);
     let outcome = shared.outcomes.lock().unwrap().pop_front().unwrap_or(Outcome::Success);
     let (frames, code): (&'static [u8], _) = match outcome {
         Outcome::Success => (b"\0\0\0\0\x02\x08\x01", "0"),
@@ -106,7 +106,13 @@ async fn answer(request: Request<Incoming>, shared: Arc<Shared>) -> io::Result<R
     if outcome == Outcome::Success {
         let text = String::from_utf8(data).unwrap();
         let body = serde_json::from_str(&text).unwrap();
-        shared.calls.push(Call { event, text, body, headers: HashMap::new(), status: 200 });
+        shared.requests.push(RecordedRequest {
+            event,
+            text,
+            body,
+            headers: HashMap::new(),
+            status: 200,
+        });
     }
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static(code));
@@ -117,7 +123,7 @@ async fn answer(request: Request<Incoming>, shared: Arc<Shared>) -> io::Result<R
         .unwrap())
 }
 
-async fn whole(mut body: Incoming) -> Vec<u8> {
+async fn read_body(mut body: Incoming) -> Vec<u8> {
     let mut bytes = Vec::new();
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         bytes.extend_from_slice(&frame.unwrap().into_data().unwrap());

@@ -12,7 +12,7 @@ use crate::support::node::Node;
 use crate::webhooks::metrics;
 
 #[test]
-fn a_client_of_plain_tcp_is_served_by_the_shard_of_its_user() {
+fn plain_tcp_client_moves_to_home_shard() {
     let node = Node::start_with(&[("WK_SHARDS", "2")]);
     let uids = (0..).map(|number| format!("ann{number}"));
     let of_second = uids.filter(|uid| crc32fast::hash(uid.as_bytes()) % 2 == 1);

@@ -10,35 +10,35 @@ use serde_json::{Value, json};
 use crate::receiver::Receiver;
 use crate::support::client::{Channel, Client, SUCCESS, Transport};
 use crate::support::node::Node;
-use crate::support::{PATIENCE, eventually};
+use crate::support::{TEST_TIMEOUT, eventually};
 use crate::webhooks::{metrics, signature};
 
 /// The SENDACK reason for a temporary failure.
 const BUSY: u8 = 15;
 
-fn words(message: &Value) -> String {
+fn payload_text(message: &Value) -> String {
     let payload = BASE64_STANDARD.decode(message["payload"].as_str().unwrap()).unwrap();
     String::from_utf8(payload).unwrap()
 }
 
 /// Builds a hook response with a verdict for each message's payload.
-fn judge(body: &Value, verdict: impl Fn(&str) -> Value) -> String {
+fn moderate(body: &Value, verdict: impl Fn(&str) -> Value) -> String {
     let messages = body.as_array().unwrap().iter();
-    Value::from(messages.map(|message| verdict(&words(message))).collect::<Vec<Value>>())
+    Value::from(messages.map(|message| verdict(&payload_text(message))).collect::<Vec<Value>>())
         .to_string()
 }
 
 /// Sends a message and returns the SENDACK reason.
-fn send(client: &mut Client, to: &Channel, words: &str) -> u8 {
-    let client_seq = client.send(to, words, words.as_bytes()).unwrap();
+fn send(client: &mut Client, to: &Channel, text: &str) -> u8 {
+    let client_seq = client.send(to, text, text.as_bytes()).unwrap();
     client.ack(client_seq).reason
 }
 
 #[test]
-fn a_back_end_lets_pass_changes_and_refuses_what_clients_send() {
+fn hook_allows_modifies_or_rejects() {
     let receiver = Receiver::start();
-    receiver.say(|body| {
-        judge(body, |words| match words {
+    receiver.set_responder(|body| {
+        moderate(body, |text| match text {
             "spam" => json!({"reason": 77}),
             "darn" => json!({"payload": BASE64_STANDARD.encode("****")}),
             _ => Value::Null,
@@ -54,15 +54,15 @@ fn a_back_end_lets_pass_changes_and_refuses_what_clients_send() {
     let mut eve = Client::connect(&node, "eve", Transport::Tcp);
     for (uid, transport) in [("ann", Transport::Tcp), ("bob", Transport::Json)] {
         let mut client = Client::connect(&node, uid, transport);
-        let reasons = ["hello", "spam", "darn"].map(|words| send(&mut client, &group, words));
+        let reasons = ["hello", "spam", "darn"].map(|text| send(&mut client, &group, text));
         assert_eq!(reasons, [SUCCESS, 77, SUCCESS]);
         assert_eq!(eve.receive().payload, b"hello");
         assert_eq!(eve.receive().payload, b"****");
     }
     node.api().send("ann", &group, "by a backend", b"spam");
     assert_eq!(eve.receive().payload, b"spam");
-    let call = receiver.calls().follow(PATIENCE, |call| Some(call.clone())).unwrap();
-    assert_eq!((&*call.event, &*words(&call.body[0])), ("msg.beforeSend", "hello"));
+    let call = receiver.requests().follow(TEST_TIMEOUT, |call| Some(call.clone())).unwrap();
+    assert_eq!((&*call.event, &*payload_text(&call.body[0])), ("msg.beforeSend", "hello"));
     assert_eq!(
         (&call.body[0]["from_uid"], &call.body[0]["channel_id"]),
         (&json!("ann"), &json!("g"))
@@ -71,13 +71,13 @@ fn a_back_end_lets_pass_changes_and_refuses_what_clients_send() {
 }
 
 #[test]
-fn a_verdict_that_takes_long_holds_up_no_other_channel() {
+fn slow_verdict_blocks_no_other_channel() {
     let receiver = Receiver::start();
     let is_over = Arc::new((Mutex::new(false), Condvar::new()));
     let gate = is_over.clone();
-    receiver.say(move |body| {
-        judge(body, |words| {
-            if words == "slow" {
+    receiver.set_responder(move |body| {
+        moderate(body, |text| {
+            if text == "slow" {
                 drop(gate.1.wait_while(gate.0.lock().unwrap(), |is_over| !*is_over).unwrap());
             }
             Value::Null
@@ -96,7 +96,7 @@ fn a_verdict_that_takes_long_holds_up_no_other_channel() {
 }
 
 #[test]
-fn while_a_back_end_is_away_the_settings_decide_by_channel_type() {
+fn unreachable_hook_fails_open_by_channel_type() {
     let mut receiver = Receiver::start();
     let environment = [("WK_HOOKS_BEFORESEND", &*receiver.url()), ("WK_HOOKS_OPENFOR", "1")];
     let node = Node::start_with(&environment);
@@ -122,9 +122,9 @@ fn while_a_back_end_is_away_the_settings_decide_by_channel_type() {
 }
 
 #[test]
-fn words_of_a_list_are_masked_or_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let list = folder.path().join("words.txt");
+fn word_list_masks_or_rejects() {
+    let dir = tempfile::tempdir().unwrap();
+    let list = dir.path().join("words.txt");
     fs::write(&list, "darn\n笨蛋\n").unwrap();
     let mut environment = vec![("WK_HOOKS_WORDS", list.to_str().unwrap())];
     let node = Node::start_with(&environment);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::support::client::{Channel, Client, Event, Login, Transport};
 use crate::support::http;
 use crate::support::node::Node;
-use crate::support::{Dice, PATIENCE, alone, eventually, open_files};
+use crate::support::{SeededRng, TEST_TIMEOUT, eventually, exclusive, raise_file_limit};
 
 /// Largest remaining length of a frame.
 const FRAME_MAX: u32 = 1_048_576;
@@ -48,11 +48,11 @@ impl Pair {
 
     /// Exchanges messages until the server closes `other`.
     fn chat_until_closed(&mut self, other: &mut Client) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TEST_TIMEOUT;
         loop {
             match other.next(Duration::from_millis(100)) {
                 Some((_, Event::Closed)) => return,
-                Some((_, Event::Garbage(text))) => panic!("{}: {text}", other.uid()),
+                Some((_, Event::ProtocolError(text))) => panic!("{}: {text}", other.uid()),
                 _ => assert!(Instant::now() < end, "{} is not closed", other.uid()),
             }
             self.chat();
@@ -60,7 +60,7 @@ impl Pair {
     }
 
     /// Asserts that messaging still works and the node is alive.
-    fn end(mut self, node: &mut Node) {
+    fn assert_healthy(mut self, node: &mut Node) {
         for _ in 0..10 {
             self.chat();
         }
@@ -71,20 +71,20 @@ impl Pair {
 
 /// Reads until the server closes the connection and returns the received bytes.
 fn until_closed(socket: &mut TcpStream) -> Vec<u8> {
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let mut said = Vec::new();
-    match socket.read_to_end(&mut said) {
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    let mut response = Vec::new();
+    match socket.read_to_end(&mut response) {
         Ok(_) => {}
         Err(e) if e.kind() == ErrorKind::ConnectionReset => {}
-        Err(e) => panic!("not closed in {PATIENCE:?}: {e}"),
+        Err(e) => panic!("not closed in {TEST_TIMEOUT:?}: {e}"),
     }
-    said
+    response
 }
 
 /// The addresses of the optional listeners that are open.
-fn optional_doors(node: &Node) -> Vec<String> {
-    let doors = [node.demo(), node.cluster()];
-    doors.into_iter().filter(|address| TcpStream::connect(address).is_ok()).collect()
+fn optional_listeners(node: &Node) -> Vec<String> {
+    let endpoints = [node.demo(), node.cluster()];
+    endpoints.into_iter().filter(|address| TcpStream::connect(address).is_ok()).collect()
 }
 
 /// A frame header with this type and remaining length.
@@ -101,12 +101,12 @@ fn head(kind: u8, mut size: u32) -> Vec<u8> {
 }
 
 #[test]
-fn g17_garbage_on_every_port_harms_only_its_sender() {
-    let mut dice = Dice::new("security::hostile_input::g17_garbage_affects_only_its_sender");
+fn g17_garbage_affects_only_its_sender() {
+    let mut rng = SeededRng::new("security::hostile_input::g17_garbage_affects_only_its_sender");
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
     let mut addresses = vec![node.tcp(), node.ws(), node.api_address(), node.manager()];
-    addresses.extend(optional_doors(&node));
+    addresses.extend(optional_listeners(&node));
     let openings: [&[u8]; 8] = [
         b"",
         b"{",
@@ -121,22 +121,22 @@ fn g17_garbage_on_every_port_harms_only_its_sender() {
     for round in 0..40 {
         for address in &addresses {
             let mut socket = TcpStream::connect(address).unwrap();
-            let size = dice.between(1, 3000) as usize;
-            let garbage = [openings[round % openings.len()], &dice.bytes(size)].concat();
+            let size = rng.between(1, 3000) as usize;
+            let garbage = [openings[round % openings.len()], &rng.bytes(size)].concat();
             // The server may close the connection during the write.
             let _ = socket.write_all(&garbage);
-            if dice.between(0, 2) == 0 {
+            if rng.between(0, 2) == 0 {
                 let _ = socket.shutdown(std::net::Shutdown::Write);
                 until_closed(&mut socket);
             }
         }
         pair.chat();
     }
-    pair.end(&mut node);
+    pair.assert_healthy(&mut node);
 }
 
 #[test]
-fn g17_a_frame_that_was_cut_anywhere_only_ends_its_own_connection() {
+fn g17_truncated_frame_closes_only_its_connection() {
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
     let (connect, _) = Login::new("cut", Transport::Tcp).frame();
@@ -153,40 +153,40 @@ fn g17_a_frame_that_was_cut_anywhere_only_ends_its_own_connection() {
     for mut socket in waiting {
         assert_eq!(until_closed(&mut socket), b"");
     }
-    pair.end(&mut node);
+    pair.assert_healthy(&mut node);
 }
 
 #[test]
-fn g17_an_oversized_frame_is_refused_as_soon_as_its_length_is_known() {
+fn g17_oversized_frame_is_rejected_early() {
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
     let sizes = [FRAME_MAX + 1, 2 * FRAME_MAX, (1 << 28) - 1];
     for size in sizes {
-        let mut stranger = TcpStream::connect(node.tcp()).unwrap();
-        stranger.write_all(&head(1, size)).unwrap();
-        assert_eq!(until_closed(&mut stranger), b"");
+        let mut unknown = TcpStream::connect(node.tcp()).unwrap();
+        unknown.write_all(&head(1, size)).unwrap();
+        assert_eq!(until_closed(&mut unknown), b"");
         for transport in [Transport::Tcp, Transport::Ws] {
             let mut known = Client::connect(&node, "known", transport);
             // A SEND gets a SENDACK if its client seq has arrived.
             known.write(&[[head(3, size), vec![0, 0, 0, 0, 7]].concat()]).unwrap();
-            let Some((_, Event::Ack(ack))) = known.next(PATIENCE) else { panic!("no SENDACK") };
+            let Some((_, Event::Ack(ack))) = known.next(TEST_TIMEOUT) else { panic!("no SENDACK") };
             assert_eq!((ack.client_seq, ack.reason), (7, 11));
             known.closed();
         }
         pair.chat();
     }
     // An unterminated varint length, and a WebSocket frame of 2^63 bytes.
-    let mut stranger = TcpStream::connect(node.tcp()).unwrap();
-    stranger.write_all(&[0x10, 0xff, 0xff, 0xff, 0xff, 0xff]).unwrap();
-    until_closed(&mut stranger);
+    let mut unknown = TcpStream::connect(node.tcp()).unwrap();
+    unknown.write_all(&[0x10, 0xff, 0xff, 0xff, 0xff, 0xff]).unwrap();
+    until_closed(&mut unknown);
     let mut known = Client::connect(&node, "known", Transport::Ws);
     known.raw(&[&[0x82, 0xff, 0x7f][..], &[0xff; 7], &[0; 4]].concat()).unwrap();
     known.closed();
-    pair.end(&mut node);
+    pair.assert_healthy(&mut node);
 }
 
 #[test]
-fn g17_a_session_written_byte_by_byte_is_a_session() {
+fn g17_bytewise_writes_are_accepted() {
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
     for transport in Transport::ALL {
@@ -211,11 +211,11 @@ fn g17_a_session_written_byte_by_byte_is_a_session() {
         assert_eq!(peer.receive().payload, b"one by one");
         pair.chat();
     }
-    pair.end(&mut node);
+    pair.assert_healthy(&mut node);
 }
 
 #[test]
-fn g17_whole_frames_before_a_bad_one_are_handled() {
+fn g17_frames_before_invalid_frame_are_handled() {
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
     let mut peer = Client::connect(&node, "peer", Transport::Tcp);
@@ -230,11 +230,11 @@ fn g17_whole_frames_before_a_bad_one_are_handled() {
         assert_eq!(peer.receive().client_msg_no, no);
         pair.chat();
     }
-    pair.end(&mut node);
+    pair.assert_healthy(&mut node);
 }
 
 #[test]
-fn g11_a_half_open_connection_is_closed_and_its_user_offline() {
+fn g11_half_open_connection_goes_offline() {
     let mut node = Node::start_with(&[("WK_CONNIDLETIME", "10s")]);
     let mut pair = Pair::new(&node);
     let mut silent = Transport::ALL
@@ -242,7 +242,7 @@ fn g11_a_half_open_connection_is_closed_and_its_user_offline() {
     for (transport, silent) in Transport::ALL.into_iter().zip(&mut silent) {
         let uid = format!("half-{transport:?}");
         let mut half = Client::connect(&node, &uid, transport);
-        half.close_half();
+        half.shutdown_write();
         pair.chat_until_closed(&mut half);
         // A silent connection is closed after the idle timeout.
         pair.chat_until_closed(silent);
@@ -251,14 +251,14 @@ fn g11_a_half_open_connection_is_closed_and_its_user_offline() {
             node.api().connections(&uid).is_empty().then_some(())
         });
     }
-    pair.end(&mut node);
+    pair.assert_healthy(&mut node);
 }
 
 #[test]
-fn g17_10_000_connections_that_say_nothing_are_closed_and_nobody_waits_for_them() {
+fn g17_10_000_silent_connections_are_closed() {
     const COUNT: usize = 10_000;
-    let _alone = alone();
-    open_files(COUNT as u64 + 1000);
+    let _exclusive = exclusive();
+    raise_file_limit(COUNT as u64 + 1000);
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
     let mut silent = Vec::new();
@@ -280,13 +280,13 @@ fn g17_10_000_connections_that_say_nothing_are_closed_and_nobody_waits_for_them(
             pair.chat();
         }
     }
-    pair.end(&mut node);
+    pair.assert_healthy(&mut node);
 }
 
 #[test]
-fn g18_a_slow_reader_costs_only_its_own_connection() {
+fn g18_slow_reader_loses_only_its_connection() {
     const BYTES_MAX: usize = 200 << 20;
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
     // This client logs in and never reads, not even its CONNACK.
@@ -313,11 +313,11 @@ fn g18_a_slow_reader_costs_only_its_own_connection() {
         assert!(sent < BYTES_MAX, "the slow reader is still connected after {sent} bytes");
     }
     println!("closed after {} MiB", sent >> 20);
-    pair.end(&mut node);
+    pair.assert_healthy(&mut node);
 }
 
 #[test]
-fn g17_strange_http_is_refused_and_harms_nobody() {
+fn g17_malformed_http_is_rejected() {
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
     let post = |body: &str| {
@@ -345,22 +345,23 @@ fn g17_strange_http_is_refused_and_harms_nobody() {
         "POST /channel HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n",
     ];
     let mut addresses = vec![node.api_address(), node.manager()];
-    addresses.extend(optional_doors(&node).into_iter().filter(|address| *address == node.demo()));
+    addresses
+        .extend(optional_listeners(&node).into_iter().filter(|address| *address == node.demo()));
     for address in addresses {
         for case in cases {
             let mut socket = TcpStream::connect(&address).unwrap();
             let _ = socket.write_all(case.as_bytes());
             let _ = socket.shutdown(std::net::Shutdown::Write);
-            let said = until_closed(&mut socket);
+            let response = until_closed(&mut socket);
             let start = case.get(..40).unwrap_or(case);
-            let refused = said.is_empty()
-                || said.starts_with(b"HTTP/1.1 4")
-                || said.starts_with(b"HTTP/1.1 5");
-            assert!(refused, "{start:?}: {}", String::from_utf8_lossy(&said));
+            let rejected = response.is_empty()
+                || response.starts_with(b"HTTP/1.1 4")
+                || response.starts_with(b"HTTP/1.1 5");
+            assert!(rejected, "{start:?}: {}", String::from_utf8_lossy(&response));
             pair.chat();
         }
     }
     let health = http::request(&node.api_address(), "GET", "/health", b"").unwrap();
     assert_eq!(health.status, 200);
-    pair.end(&mut node);
+    pair.assert_healthy(&mut node);
 }

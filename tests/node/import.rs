@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::support::client::{Channel, Client, Login, Transport};
 use crate::support::node::Node;
 use crate::support::nodes::Nodes;
-use crate::support::{PATIENCE, alone};
+use crate::support::{TEST_TIMEOUT, exclusive};
 
 /// Messages per group, and the number of groups.
 const MESSAGES: u64 = 430;
@@ -27,10 +27,10 @@ const USERS: u64 = 450;
 
 /// The fault injected into a response.
 #[derive(Clone, Copy, PartialEq)]
-enum Fate {
-    Whole,
+enum ResponseFault {
+    Intact,
     /// The second half is missing.
-    Cut,
+    Truncated,
     /// The connection closes without a response.
     Dropped,
     /// The request hangs until the importer is killed.
@@ -38,48 +38,49 @@ enum Fate {
 }
 
 /// Selects the fault from the history request's number, starting at 1, and its channel.
-type Fates = dyn Fn(u64, &str) -> Fate + Send + Sync;
+type FaultPlan = dyn Fn(u64, &str) -> ResponseFault + Send + Sync;
 
-struct StandIn {
+struct MockSource {
     address: String,
     withheld: mpsc::Receiver<()>,
 }
 
-impl StandIn {
-    fn start(fates: Arc<Fates>) -> Self {
+impl MockSource {
+    fn start(faults: Arc<FaultPlan>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
-        let (told, withheld) = mpsc::channel();
+        let (output, withheld) = mpsc::channel();
         thread::spawn(move || {
-            let asked = Arc::new(AtomicU64::new(0));
+            let request_count = Arc::new(AtomicU64::new(0));
             for socket in listener.incoming().map_while(Result::ok) {
-                let (fates, asked, told) = (fates.clone(), asked.clone(), told.clone());
-                thread::spawn(move || serve(socket, &*fates, &asked, &told));
+                let (faults, request_count, output) =
+                    (faults.clone(), request_count.clone(), output.clone());
+                thread::spawn(move || serve(socket, &*faults, &request_count, &output));
             }
         });
         Self { address, withheld }
     }
 
-    fn import(&self, node: &Node, patience: u64) -> Command {
-        import(&self.address, node, patience)
+    fn import(&self, node: &Node, timeout: u64) -> Command {
+        import(&self.address, node, timeout)
     }
 }
 
-fn import(from: &str, to: &Node, patience: u64) -> Command {
+fn import(from: &str, to: &Node, timeout: u64) -> Command {
     let mut command = to.command();
     command.env_remove("WK_MANAGERTOKEN");
     let to = format!("http://{}", to.api_address());
     command.args(["import", "--from", from, "--to", &to]);
-    command.args(["--patience", &patience.to_string()]);
+    command.args(["--patience", &timeout.to_string()]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
 /// Parses the import's final table, asserts that source and target match, and returns the counts.
-fn same(done: &Output) -> BTreeMap<String, u64> {
-    let told = String::from_utf8_lossy(&done.stdout);
+fn matching_counts(done: &Output) -> BTreeMap<String, u64> {
+    let output = String::from_utf8_lossy(&done.stdout);
     let errors = String::from_utf8_lossy(&done.stderr);
-    let rows = told.lines().filter(|line| line.ends_with(" same"));
+    let rows = output.lines().filter(|line| line.ends_with(" same"));
     let rows: BTreeMap<_, _> = rows
         .map(|line| {
             let count = |word: &&str| word.parse::<u64>().is_ok();
@@ -87,11 +88,16 @@ fn same(done: &Output) -> BTreeMap<String, u64> {
             (line.split("  ").next().unwrap().to_owned(), count)
         })
         .collect();
-    assert_eq!(rows.len(), 9, "{told}{errors}");
+    assert_eq!(rows.len(), 9, "{output}{errors}");
     rows
 }
 
-fn serve(socket: TcpStream, fates: &Fates, asked: &AtomicU64, told: &mpsc::Sender<()>) {
+fn serve(
+    socket: TcpStream,
+    faults: &FaultPlan,
+    request_count: &AtomicU64,
+    output: &mpsc::Sender<()>,
+) {
     let mut reader = BufReader::new(&socket);
     let (mut first, mut line, mut size) = (String::new(), String::new(), 0);
     reader.read_line(&mut first).unwrap();
@@ -107,18 +113,18 @@ fn serve(socket: TcpStream, fates: &Fates, asked: &AtomicU64, told: &mpsc::Sende
     reader.read_exact(&mut body).unwrap();
     let target = first.split_whitespace().nth(1).unwrap().to_owned();
     let body: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
-    let answer = answer(&target, &body).to_string();
-    let mut fate = Fate::Whole;
+    let response = respond(&target, &body).to_string();
+    let mut fault = ResponseFault::Intact;
     if target == "/channel/messagesync" {
-        let number = asked.fetch_add(1, Ordering::Relaxed) + 1;
-        fate = fates(number, body["channel_id"].as_str().unwrap());
+        let number = request_count.fetch_add(1, Ordering::Relaxed) + 1;
+        fault = faults(number, body["channel_id"].as_str().unwrap());
     }
-    let sent = match fate {
-        Fate::Whole => &*answer,
-        Fate::Cut => answer.split_at(answer.len() / 2).0,
-        Fate::Dropped => return,
-        Fate::Withheld => {
-            let _ = told.send(());
+    let sent = match fault {
+        ResponseFault::Intact => &*response,
+        ResponseFault::Truncated => response.split_at(response.len() / 2).0,
+        ResponseFault::Dropped => return,
+        ResponseFault::Withheld => {
+            let _ = output.send(());
             let _ = (&socket).read_to_end(&mut Vec::new());
             return;
         }
@@ -141,7 +147,7 @@ fn page(target: &str, count: u64, row: impl Fn(u64) -> Value) -> Value {
     json!({"total": 0, "more": u8::from(last > 1), "data": rows})
 }
 
-fn answer(target: &str, body: &Value) -> Value {
+fn respond(target: &str, body: &Value) -> Value {
     match target.split('?').next().unwrap() {
         "/user/systemuids" => json!(["robot"]),
         "/cluster/nodes" => json!({"total": 1, "data": [{"id": 7, "online": 1}]}),
@@ -196,18 +202,18 @@ fn history(body: &Value) -> Value {
 }
 
 #[test]
-fn an_import_that_was_killed_goes_on_and_ends_with_the_same_on_both_sides() {
+fn killed_import_resumes_and_completes() {
     let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
     // Some responses are truncated or dropped; the sixth hangs until the import is killed.
-    let source = StandIn::start(Arc::new(|number, _| match number {
-        2 => Fate::Cut,
-        4 => Fate::Dropped,
-        6 => Fate::Withheld,
-        9 => Fate::Dropped,
-        _ => Fate::Whole,
+    let source = MockSource::start(Arc::new(|number, _| match number {
+        2 => ResponseFault::Truncated,
+        4 => ResponseFault::Dropped,
+        6 => ResponseFault::Withheld,
+        9 => ResponseFault::Dropped,
+        _ => ResponseFault::Intact,
     }));
     let mut killed = source.import(&node, 30).spawn().unwrap();
-    source.withheld.recv_timeout(PATIENCE).unwrap();
+    source.withheld.recv_timeout(TEST_TIMEOUT).unwrap();
     killed.kill().unwrap();
     killed.wait().unwrap();
     node.kill();
@@ -215,23 +221,23 @@ fn an_import_that_was_killed_goes_on_and_ends_with_the_same_on_both_sides() {
 
     for round in ["resume", "repeat"] {
         let done = source.import(&node, 30).output().unwrap();
-        let told = String::from_utf8(done.stdout).unwrap();
+        let output = String::from_utf8(done.stdout).unwrap();
         let errors = String::from_utf8(done.stderr).unwrap();
-        assert!(done.status.success(), "{round}: {told}{errors}");
-        assert_eq!(told.matches(" same\n").count(), 9, "{told}");
-        let messages = told.lines().find(|line| line.starts_with("messages")).unwrap();
+        assert!(done.status.success(), "{round}: {output}{errors}");
+        assert_eq!(output.matches(" same\n").count(), 9, "{output}");
+        let messages = output.lines().find(|line| line.starts_with("messages")).unwrap();
         let counts: Vec<&str> = messages.split_whitespace().skip(1).take(2).collect();
         let count = (MESSAGES * GROUPS).to_string();
         assert_eq!(counts, [&count, &count]);
-        assert!(told.contains("no way to read"), "{told}");
+        assert!(output.contains("no way to read"), "{output}");
     }
 
     let api = node.api();
     let group = Channel::group("g 1");
     let history = api.history("u2", &group);
     assert_eq!(history.len() as u64, MESSAGES);
-    let place = "/channel/last_message?channel_id=g%201&channel_type=2&login_uid=u2";
-    let last = api.get(place);
+    let path = "/channel/last_message?channel_id=g%201&channel_type=2&login_uid=u2";
+    let last = api.get(path);
     assert_eq!(last["message_id"], 1_000_000 + MESSAGES);
     assert_eq!(last["timestamp"], 1_600_000_000 + MESSAGES);
     assert_eq!((&last["expire"], &last["header"]["red_dot"]), (&json!(60), &json!(1)));
@@ -243,7 +249,11 @@ fn an_import_that_was_killed_goes_on_and_ends_with_the_same_on_both_sides() {
     let info = api.get("/cluster/channels?channel_id=g%202&channel_type=2");
     assert_eq!(info["data"][0]["ban"], 1);
     let rows = api.post("/migrate/conversations/read", &json!({"uids": ["u2", "u3", "u4"]}));
-    assert_eq!(rows.as_array().unwrap().len(), 2, "importing members must not create conversations");
+    assert_eq!(
+        rows.as_array().unwrap().len(),
+        2,
+        "importing members must not create conversations"
+    );
 
     // Imported tokens authenticate, and seqs continue after the imported messages.
     let login = Login::new("u2", Transport::Tcp).token("t2").device("d", 0);
@@ -255,48 +265,46 @@ fn an_import_that_was_killed_goes_on_and_ends_with_the_same_on_both_sides() {
 }
 
 #[test]
-fn three_nodes_are_imported_to_and_from_by_any_of_them_while_another_dies() {
-    let _alone = alone();
-    let several = Nodes::start(3, &[]);
-    let source = StandIn::start(Arc::new(|_, _| Fate::Whole));
+fn cluster_import_and_export_survive_node_failure() {
+    let _single = exclusive();
+    let cluster = Nodes::start(3, &[]);
+    let source = MockSource::start(Arc::new(|_, _| ResponseFault::Intact));
     let first = thread::scope(|scope| {
-        scope.spawn(|| several.restart(1, Duration::from_secs(1)));
-        source.import(&several.node(0), 60).output().unwrap()
+        scope.spawn(|| cluster.restart(1, Duration::from_secs(1)));
+        source.import(&cluster.node(0), 60).output().unwrap()
     });
     assert!(first.status.success(), "{first:?}");
-    let copied = same(&first);
+    let copied = matching_counts(&first);
     assert_eq!(copied["messages"], MESSAGES * GROUPS);
-    for node in several.iter() {
+    for node in cluster.iter() {
         for group in (1..=GROUPS).map(|n| Channel::group(&format!("g {n}"))) {
             assert_eq!(node.api().history("u2", &group).len() as u64, MESSAGES);
         }
     }
 
     // Any node can serve as a source for everything except tokens.
-    let alone = Node::start();
-    let doors = several.doors();
+    let single = Node::start();
+    let endpoints = cluster.endpoints();
     let second = thread::scope(|scope| {
-        scope.spawn(|| several.restart(0, Duration::from_secs(1)));
-        import(&format!("http://{}", doors[2].http), &alone, 60).output().unwrap()
+        scope.spawn(|| cluster.restart(0, Duration::from_secs(1)));
+        import(&format!("http://{}", endpoints[2].http), &single, 60).output().unwrap()
     });
-    let told = String::from_utf8_lossy(&second.stdout);
-    assert!(told.contains("hides the tokens"), "{told}");
-    let history = alone.api().history("u2", &Channel::group("g 1"));
-    assert_eq!(history, several.node(1).api().history("u2", &Channel::group("g 1")));
+    let output = String::from_utf8_lossy(&second.stdout);
+    assert!(output.contains("hides the tokens"), "{output}");
+    let history = single.api().history("u2", &Channel::group("g 1"));
+    assert_eq!(history, cluster.node(1).api().history("u2", &Channel::group("g 1")));
 }
 
 #[test]
-fn a_channel_with_damaged_answers_is_named_and_the_rest_is_copied() {
+fn corrupt_channel_is_reported_and_skipped() {
     let node = Node::start();
-    let source = StandIn::start(Arc::new(
-        |_, channel| {
-            if channel == "g 2" { Fate::Cut } else { Fate::Whole }
-        },
-    ));
+    let source = MockSource::start(Arc::new(|_, channel| {
+        if channel == "g 2" { ResponseFault::Truncated } else { ResponseFault::Intact }
+    }));
     let done = source.import(&node, 30).output().unwrap();
-    let told = String::from_utf8(done.stdout).unwrap();
-    assert!(!done.status.success(), "{told}");
-    assert!(told.contains("/channel/messagesync") && told.contains("g 2"), "{told}");
+    let output = String::from_utf8(done.stdout).unwrap();
+    assert!(!done.status.success(), "{output}");
+    assert!(output.contains("/channel/messagesync") && output.contains("g 2"), "{output}");
     let api = node.api();
     for (group, count) in [("g 1", MESSAGES), ("g 2", 0), ("g 3", MESSAGES)] {
         assert_eq!(api.history("u2", &Channel::group(group)).len() as u64, count, "{group}");
@@ -304,27 +312,27 @@ fn a_channel_with_damaged_answers_is_named_and_the_rest_is_copied() {
 }
 
 #[test]
-fn a_side_that_is_not_there_is_named_when_patience_ends() {
+fn unreachable_source_is_reported_after_timeout() {
     let node = Node::start();
     let free = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", free.local_addr().unwrap());
     drop(free);
-    let nobody = StandIn { address: address.clone(), withheld: mpsc::channel().1 };
-    let done = nobody.import(&node, 1).output().unwrap();
-    let told = String::from_utf8(done.stderr).unwrap();
-    assert!(!done.status.success() && told.contains(&address), "{told}");
+    let unreachable = MockSource { address: address.clone(), withheld: mpsc::channel().1 };
+    let done = unreachable.import(&node, 1).output().unwrap();
+    let output = String::from_utf8(done.stderr).unwrap();
+    assert!(!done.status.success() && output.contains(&address), "{output}");
 }
 
 #[test]
-fn writing_an_import_takes_the_right_of_a_manager() {
+fn import_requires_manager_token() {
     let node = Node::start_with(&[("WK_MANAGERTOKEN", "secret")]);
     let body = json!({"channel_id": "g", "channel_type": 2, "messages": []});
     let reply = node.api().try_post("/migrate/messages", &body).unwrap();
     assert_eq!(reply.status, 401);
-    let source = StandIn::start(Arc::new(|_, _| Fate::Whole));
-    let refused = source.import(&node, 30).output().unwrap();
-    let told = String::from_utf8(refused.stderr).unwrap();
-    assert!(!refused.status.success() && told.contains("401"), "{told}");
+    let source = MockSource::start(Arc::new(|_, _| ResponseFault::Intact));
+    let rejected = source.import(&node, 30).output().unwrap();
+    let output = String::from_utf8(rejected.stderr).unwrap();
+    assert!(!rejected.status.success() && output.contains("401"), "{output}");
     let taken = source.import(&node, 30).args(["--token", "secret"]).output().unwrap();
     assert!(taken.status.success(), "{taken:?}");
 }

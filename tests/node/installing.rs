@@ -9,14 +9,14 @@ use crate::support::api::Api;
 use crate::support::http::{self, Reply};
 use crate::support::node::Node;
 use crate::support::nodes::Nodes;
-use crate::support::{PATIENCE, eventually};
+use crate::support::{TEST_TIMEOUT, eventually};
 
 /// The size of the largest published plugin.
 const SIZE: usize = 63 << 20;
 const USERS: &str = "admin:admin:* op:op:[*:r,pluginUninstall:w]";
 
 /// A script, padded to `size`, that starts the test plugin and prints a line every second.
-pub(super) fn program(size: usize) -> Vec<u8> {
+pub(super) fn plugin_script(size: usize) -> Vec<u8> {
     let program = std::env::current_exe().unwrap();
     let script = format!(
         "#!/bin/sh\n(while :; do echo tick; sleep 1; done) &\nJINDOU_TEST_PLUGIN=$2 exec {} \
@@ -40,14 +40,14 @@ fn send(node: &Node, target: &str, token: &str, size: usize, file: &[u8]) -> Rep
     let head = format!(
         "POST {target} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nAuthorization: {token}\r\nContent-Length: {size}\r\n\r\n"
     );
-    http::exchange(4 * PATIENCE, &address, &[head.as_bytes(), file].concat()).unwrap()
+    http::exchange(4 * TEST_TIMEOUT, &address, &[head.as_bytes(), file].concat()).unwrap()
 }
 
 /// Waits for a `/plugins` entry that matches the predicate.
-fn wait_for(node: &Node, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+fn wait_for(node: &Node, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
     eventually(what, || {
         let all = node.api().get("/plugins");
-        all.as_array()?.iter().find(|plugin| wanted(plugin)).cloned()
+        all.as_array()?.iter().find(|plugin| predicate(plugin)).cloned()
     })
 }
 
@@ -59,7 +59,7 @@ fn peak_memory(node: &Node) -> usize {
 }
 
 #[test]
-fn a_plugin_goes_to_all_nodes_at_once() {
+fn upload_installs_on_all_nodes() {
     let environment = [
         ("WK_AUTH_USERS", USERS),
         ("WK_PLUGIN_UPLOADON", "true"),
@@ -69,14 +69,14 @@ fn a_plugin_goes_to_all_nodes_at_once() {
     let nodes = Nodes::start(2, &environment);
     let first = nodes.node(0);
     let admin = log_in(&first, "admin");
-    let file = program(SIZE);
+    let file = plugin_script(SIZE);
     let before = nodes.iter().map(|node| peak_memory(&node)).collect::<Vec<_>>();
     let reply = send(&first, "/plugin/install?file=test.wkp", &admin, SIZE, &file);
-    let told = reply.json();
+    let body = reply.json();
     assert_eq!(
-        (reply.status, &told["nodes"], &told["errors"]),
+        (reply.status, &body["nodes"], &body["errors"]),
         (200, &json!([1001, 1002]), &json!([])),
-        "{told}"
+        "{body}"
     );
     for (node, before) in nodes.iter().zip(before) {
         let grown = peak_memory(&node) - before;
@@ -85,37 +85,38 @@ fn a_plugin_goes_to_all_nodes_at_once() {
         assert_eq!(fs::read(node.data().join("plugins/test.wkp")).unwrap(), file);
     }
     let audit = Api::new(first.manager()).get(&format!("/cluster/audit?Authorization={admin}"));
-    let act = &audit["data"][0];
+    let action = &audit["data"][0];
     assert_eq!(
-        (&act["act"], &act["target"]),
+        (&action["act"], &action["target"]),
         (&json!("plugin_install"), &json!("plugin test.wkp"))
     );
-    let digest = told["sha256"].as_str().unwrap();
-    assert!(act["detail"].as_str().unwrap().ends_with(digest), "{act}");
+    let digest = body["sha256"].as_str().unwrap();
+    assert!(action["detail"].as_str().unwrap().ends_with(digest), "{action}");
 }
 
 #[test]
-fn a_file_that_is_no_plugin_gets_one_line_and_none_of_it_is_taken() {
+fn invalid_upload_is_rejected_and_discarded() {
     let node = Node::start_with(&[("WK_AUTH_USERS", USERS), ("WK_PLUGIN_UPLOADON", "true")]);
     let (admin, op) = (log_in(&node, "admin"), log_in(&node, "op"));
     let script = b"#!/bin/sh\n";
-    let refused = |target: &str, token: &str, size: usize, file: &[u8]| {
+    let rejected = |target: &str, token: &str, size: usize, file: &[u8]| {
         let reply = send(&node, target, token, size, file);
         (reply.status, reply.json()["msg"].as_str().unwrap().to_owned())
     };
     let good = "/plugin/install?file=a.wkp";
     for token in ["", &op] {
-        assert_eq!(refused(good, token, 10, script).0, 403);
+        assert_eq!(rejected(good, token, 10, script).0, 403);
     }
     for name in ["a.exe", "../a.wkp", "a%2Fb.wkp", ""] {
-        let (status, why) = refused(&format!("/plugin/install?file={name}"), &admin, 10, script);
-        assert!(status == 400 && why.contains("ends in .wkp"), "{name}: {why}");
+        let (status, reason) =
+            rejected(&format!("/plugin/install?file={name}"), &admin, 10, script);
+        assert!(status == 400 && reason.contains("ends in .wkp"), "{name}: {reason}");
     }
     // Rejected from the headers alone, without waiting for the body.
-    assert_eq!(refused(good, &admin, 300 << 20, b"").1, "a plugin may have 256 MiB at most");
-    assert_eq!(refused(good, &admin, 3, b"MZ\0").1, "this is no program for this machine");
-    let folder = fs::read_dir(node.data().join("plugins")).unwrap();
-    let files: Vec<_> = folder.map(|file| file.unwrap().file_name()).collect();
+    assert_eq!(rejected(good, &admin, 300 << 20, b"").1, "a plugin may have 256 MiB at most");
+    assert_eq!(rejected(good, &admin, 3, b"MZ\0").1, "this is no program for this machine");
+    let dir = fs::read_dir(node.data().join("plugins")).unwrap();
+    let files: Vec<_> = dir.map(|file| file.unwrap().file_name()).collect();
     assert!(files.iter().all(|name| name == "plugindata"), "{files:?}");
     let closed = Node::start_with(&[("WK_AUTH_USERS", USERS)]);
     let reply = send(&closed, good, &log_in(&closed, "admin"), 10, script);
@@ -127,13 +128,13 @@ fn a_file_that_is_no_plugin_gets_one_line_and_none_of_it_is_taken() {
 }
 
 #[test]
-fn a_plugin_that_fails_tells_why_and_since_when_it_runs() {
+fn status_shows_last_error_and_start_time() {
     let mut node = Node::prepare(&[("WK_PLUGIN_SOCKETPATH", "p.sock")]);
     node.launch();
     node.wait_ready();
-    let folder = node.data().join("plugins");
-    fs::write(folder.join("bad.wkp"), "#!/bin/sh\necho 'no key' >&2\nexit 3\n").unwrap();
-    fs::write(folder.join("none.wkp"), "#!/no/such/program\n").unwrap();
+    let dir = node.data().join("plugins");
+    fs::write(dir.join("bad.wkp"), "#!/bin/sh\necho 'no key' >&2\nexit 3\n").unwrap();
+    fs::write(dir.join("none.wkp"), "#!/no/such/program\n").unwrap();
     let bad =
         wait_for(&node, "the exit", |plugin| plugin["no"] == "bad.wkp" && plugin["restarts"] != 0);
     assert_eq!(
@@ -143,8 +144,8 @@ fn a_plugin_that_fails_tells_why_and_since_when_it_runs() {
     let none = wait_for(&node, "the start failure", |plugin| plugin["no"] == "none.wkp");
     assert!(none["last_error"].as_str().unwrap().starts_with("it cannot be started: "), "{none}");
     node.api().post("/plugin/uninstall", &json!({"plugin_no": "none.wkp"}));
-    assert!(!folder.join("none.wkp").exists());
-    fs::write(folder.join("test.wkp"), program(1_000)).unwrap();
+    assert!(!dir.join("none.wkp").exists());
+    fs::write(dir.join("test.wkp"), plugin_script(1_000)).unwrap();
     let runs = |plugin: &Value| plugin["no"] == "wk.test" && plugin["status"] == 1;
     let first = wait_for(&node, "the plugin", runs)["started_at"].clone();
     assert!(first.is_string());

@@ -19,12 +19,12 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
 
-use crate::support::client::{Channel, Client, Login, Refusal, Transport};
+use crate::support::client::{Channel, Client, Login, LoginError, Transport};
 use crate::support::http;
 use crate::support::node::Node;
-use crate::wss::Files;
+use crate::wss::TlsFiles;
 
-const REFUSED: Refusal = Refusal::Reason(2);
+const REJECTED: LoginError = LoginError::Reason(2);
 /// Seconds for which an expired token is still accepted.
 const LEEWAY: i64 = 60;
 
@@ -40,7 +40,7 @@ enum Key {
     Secret(Vec<u8>),
 }
 
-fn code(bytes: impl AsRef<[u8]>) -> String {
+fn base64url(bytes: impl AsRef<[u8]>) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
@@ -52,9 +52,9 @@ pub(crate) fn claims(uid: &str, seconds: i64) -> Value {
 
 impl Signer {
     fn p256(kid: &'static str) -> Self {
-        let (algorithm, dice) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
-        let key = EcdsaKeyPair::generate_pkcs8(algorithm, &dice).unwrap();
-        let key = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &dice).unwrap();
+        let (algorithm, rng) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let key = EcdsaKeyPair::generate_pkcs8(algorithm, &rng).unwrap();
+        let key = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &rng).unwrap();
         Self { kid, key: Key::P256(key) }
     }
 
@@ -73,13 +73,13 @@ impl Signer {
         match &self.key {
             Key::P256(key) => {
                 let (x, y) = key.public_key().as_ref()[1..].split_at(32);
-                json!({"kty": "EC", "crv": "P-256", "kid": self.kid, "x": code(x), "y": code(y)})
+                json!({"kty": "EC", "crv": "P-256", "kid": self.kid, "x": base64url(x), "y": base64url(y)})
             }
             Key::Ed25519(key) => {
-                let x = code(key.public_key());
+                let x = base64url(key.public_key());
                 json!({"kty": "OKP", "crv": "Ed25519", "kid": self.kid, "x": x, "use": "sig"})
             }
-            Key::Secret(secret) => json!({"kty": "oct", "kid": self.kid, "k": code(secret)}),
+            Key::Secret(secret) => json!({"kty": "oct", "kid": self.kid, "k": base64url(secret)}),
         }
     }
 
@@ -95,33 +95,33 @@ impl Signer {
     /// Signs with the real key but puts `algorithm` in the header.
     fn sign_as(&self, algorithm: &str, claims: &Value) -> String {
         let header = json!({"alg": algorithm, "kid": self.kid, "typ": "JWT"});
-        let signed = format!("{}.{}", code(header.to_string()), code(claims.to_string()));
+        let signed = format!("{}.{}", base64url(header.to_string()), base64url(claims.to_string()));
         let bytes = signed.as_bytes();
         let signature = match &self.key {
-            Key::P256(key) => code(key.sign(&SystemRandom::new(), bytes).unwrap()),
-            Key::Ed25519(key) => code(key.sign(bytes)),
+            Key::P256(key) => base64url(key.sign(&SystemRandom::new(), bytes).unwrap()),
+            Key::Ed25519(key) => base64url(key.sign(bytes)),
             Key::Secret(secret) => {
-                code(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), bytes))
+                base64url(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), bytes))
             }
         };
         format!("{signed}.{signature}")
     }
 }
 
-pub(crate) fn set_of(keys: &[&Signer]) -> String {
+pub(crate) fn jwks(keys: &[&Signer]) -> String {
     json!({"keys": keys.iter().map(|key| key.jwk()).collect::<Vec<_>>()}).to_string()
 }
 
 /// A mock JWKS endpoint over HTTPS.
-struct Server {
+struct JwksServer {
     address: String,
     /// `None` simulates an outage.
     keys: Arc<Mutex<Option<String>>>,
-    asked: Arc<AtomicUsize>,
+    fetch_count: Arc<AtomicUsize>,
 }
 
-impl Server {
-    fn start(files: &Files, keys: &[&Signer]) -> Self {
+impl JwksServer {
+    fn start(files: &TlsFiles, keys: &[&Signer]) -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let certificate = CertificateDer::from_pem_file(files.path("node.crt")).unwrap();
         let key = PrivateKeyDer::from_pem_file(files.path("node.key")).unwrap();
@@ -135,13 +135,13 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = Self {
             address: format!("https://{}/keys", listener.local_addr().unwrap()),
-            keys: Arc::new(Mutex::new(Some(set_of(keys)))),
-            asked: Arc::default(),
+            keys: Arc::new(Mutex::new(Some(jwks(keys)))),
+            fetch_count: Arc::default(),
         };
-        let (keys, asked) = (server.keys.clone(), server.asked.clone());
+        let (keys, fetch_count) = (server.keys.clone(), server.fetch_count.clone());
         thread::spawn(move || {
             for socket in listener.incoming() {
-                asked.fetch_add(1, Ordering::Relaxed);
+                fetch_count.fetch_add(1, Ordering::Relaxed);
                 let Some(keys) = keys.lock().unwrap().clone() else {
                     continue;
                 };
@@ -159,23 +159,23 @@ impl Server {
     }
 
     fn set(&self, keys: Option<&[&Signer]>) {
-        *self.keys.lock().unwrap() = keys.map(set_of);
+        *self.keys.lock().unwrap() = keys.map(jwks);
     }
 }
 
-fn log_in(node: &Node, transport: Transport, uid: &str, token: &str) -> Result<Client, Refusal> {
+fn log_in(node: &Node, transport: Transport, uid: &str, token: &str) -> Result<Client, LoginError> {
     Client::login(node, &Login::new(uid, transport).token(token))
 }
 
-fn refused(node: &Node, uid: &str, token: &str) -> Refusal {
+fn expect_rejection(node: &Node, uid: &str, token: &str) -> LoginError {
     log_in(node, Transport::Tcp, uid, token).err().expect("a rejection")
 }
 
 #[test]
-fn clients_log_in_by_the_keys_of_a_server_that_changes_them_and_goes_away() {
-    let files = Files::new();
-    let (first, second, stranger) = (Signer::p256("1"), Signer::ed25519("2"), Signer::p256("1"));
-    let server = Server::start(&files, &[&first]);
+fn jwks_login_survives_rotation_and_outage() {
+    let files = TlsFiles::new();
+    let (first, second, untrusted) = (Signer::p256("1"), Signer::ed25519("2"), Signer::p256("1"));
+    let server = JwksServer::start(&files, &[&first]);
     let node = Node::start_with(&[
         ("WK_CLIENTJWT_KEYS", &server.address),
         ("WK_CLIENTJWT_ISSUER", "https://id.example.com"),
@@ -197,8 +197,8 @@ fn clients_log_in_by_the_keys_of_a_server_that_changes_them_and_goes_away() {
     other_issuer["iss"] = json!("https://evil.example.com");
     let unsigned = format!(
         "{}.{}.",
-        code(json!({"alg": "none", "kid": "1"}).to_string()),
-        code(claims("ann", 600).to_string())
+        base64url(json!({"alg": "none", "kid": "1"}).to_string()),
+        base64url(claims("ann", 600).to_string())
     );
     let public = first.jwk()["x"].as_str().unwrap().to_owned();
     let by_public_key = Signer { kid: "1", key: Key::Secret(public.into_bytes()) };
@@ -208,19 +208,19 @@ fn clients_log_in_by_the_keys_of_a_server_that_changes_them_and_goes_away() {
         ("expired", "ann", first.sign(&claims("ann", -LEEWAY - 1))),
         ("without expiry", "ann", first.sign(&json!({"sub": "ann"}))),
         ("of another issuer", "ann", first.sign(&other_issuer)),
-        ("of another key", "ann", stranger.sign(&claims("ann", 600))),
+        ("of another key", "ann", untrusted.sign(&claims("ann", 600))),
         ("unsigned", "ann", unsigned),
         ("with the public key as a secret", "ann", by_public_key.sign(&claims("ann", 600))),
         ("of another algorithm", "ann", first.sign_as("RS256", &claims("ann", 600))),
         ("truncated", "ann", good[..good.len() - 2].to_owned()),
         ("none", "ann", String::new()),
     ] {
-        assert_eq!(refused(&node, uid, &token), REFUSED, "{what}");
+        assert_eq!(expect_rejection(&node, uid, &token), REJECTED, "{what}");
     }
     let metrics = http::request(&node.manager(), "GET", "/metrics", b"").unwrap().text();
     for line in [r#"reason="user"} 1"#, r#"reason="time"} 1"#, r#"reason="signature"} 4"#] {
         let line = format!(r#"jindou_refusals_total{{door="jwt",{line}"#);
-        assert!(metrics.lines().any(|told| told == line), "{line}\n{metrics}");
+        assert!(metrics.lines().any(|metric| metric == line), "{line}\n{metrics}");
     }
     let log = node.log();
     assert!(log.contains("its JWT has expired") && !log.contains(&good), "{log}");
@@ -228,23 +228,23 @@ fn clients_log_in_by_the_keys_of_a_server_that_changes_them_and_goes_away() {
     // After a rotation, the first token with the new key ID triggers a fetch. Further fetches for
     // unknown IDs are rate limited.
     server.set(Some(&[&second]));
-    let asked = server.asked.load(Ordering::Relaxed);
+    let fetch_count = server.fetch_count.load(Ordering::Relaxed);
     let next = second.sign(&claims("ann", 600));
     log_in(&node, Transport::Tcp, "ann", &next).expect("a token of the new key");
     for _ in 0..5 {
-        assert_eq!(refused(&node, "ann", &good), REFUSED, "the old key is gone");
+        assert_eq!(expect_rejection(&node, "ann", &good), REJECTED, "the old key is gone");
     }
-    assert_eq!(server.asked.load(Ordering::Relaxed), asked + 1);
+    assert_eq!(server.fetch_count.load(Ordering::Relaxed), fetch_count + 1);
     server.set(None);
     log_in(&node, Transport::Json, "ann", &next).expect("cached keys remain valid");
 }
 
 #[test]
-fn a_session_ends_with_its_token_unless_a_new_one_was_shown() {
+fn session_expires_unless_token_is_renewed() {
     let signer = Signer::secret("1");
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("jwks.json");
-    fs::write(&file, set_of(&[&signer])).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("jwks.json");
+    fs::write(&file, jwks(&[&signer])).unwrap();
     let keys = file.to_str().unwrap();
     let mut node = Node::start_with(&[("WK_CLIENTJWT_KEYS", keys)]);
     let short = signer.sign(&claims("ann", 5 - LEEWAY));
@@ -256,17 +256,17 @@ fn a_session_ends_with_its_token_unless_a_new_one_was_shown() {
     ann.closed();
     let eve = eve.as_mut().unwrap();
     eve.closed();
-    assert_eq!(eve.rest(), [], "a DISCONNECT would prevent automatic reconnection");
+    assert_eq!(eve.drain_events(), [], "a DISCONNECT would prevent automatic reconnection");
     again.ping();
 
     // Rotate the key in the file, then corrupt the file.
     let next = Signer::secret("2");
-    fs::write(&file, set_of(&[&next])).unwrap();
+    fs::write(&file, jwks(&[&next])).unwrap();
     let token = next.sign(&claims("ann", 600));
     log_in(&node, Transport::Tcp, "ann", &token).expect("a token of the new key");
     node.terminate();
     fs::write(&file, "{}").unwrap();
     node.launch();
-    assert!(!node.ended().success());
+    assert!(!node.wait_exit().success());
     assert!(node.log().contains("clientJwt.keys is of no use"), "{}", node.log());
 }

@@ -15,7 +15,7 @@ use nix::libc::{self, sock_filter};
 
 use crate::support::client::{Channel, Client, Transport};
 use crate::support::node::Node;
-use crate::support::program;
+use crate::support::server_binary;
 
 const ENTRIES: &str = "JINDOU_TEST_RING_ENTRIES";
 
@@ -29,7 +29,7 @@ fn statement(code: u32, k: u32, jt: u8, jf: u8) -> sock_filter {
     sock_filter { code: code as u16, jt, jf, k }
 }
 
-fn refuse(error: i32) -> sock_filter {
+fn deny(error: i32) -> sock_filter {
     statement(RETURN, libc::SECCOMP_RET_ERRNO | error.cast_unsigned(), 0, 0)
 }
 
@@ -39,12 +39,12 @@ fn allow() -> sock_filter {
 
 /// Makes larger rings fail with `ENOMEM` in this thread, including after `exec`.
 fn forbid_rings_above(entry_count: u32) {
-    filter_calls(&mut [
+    install_seccomp_filter(&mut [
         statement(LOAD, 0, 0, 0),
         statement(IS, libc::SYS_io_uring_setup as u32, 0, 3),
         statement(LOAD, 16, 0, 0),
         statement(libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K, entry_count, 0, 1),
-        refuse(libc::ENOMEM),
+        deny(libc::ENOMEM),
         allow(),
     ]);
 }
@@ -60,12 +60,12 @@ fn allow_sockets(families: &[i32]) {
     for family in families {
         filter.extend([statement(IS, family.cast_unsigned(), 0, 1), allow()]);
     }
-    filter.push(refuse(libc::EAFNOSUPPORT));
-    filter_calls(&mut filter);
+    filter.push(deny(libc::EAFNOSUPPORT));
+    install_seccomp_filter(&mut filter);
 }
 
 #[expect(unsafe_code, reason = "installs a seccomp filter")]
-fn filter_calls(filter: &mut [sock_filter]) {
+fn install_seccomp_filter(filter: &mut [sock_filter]) {
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: the program and its filter outlive the calls.
     unsafe {
@@ -77,38 +77,42 @@ fn filter_calls(filter: &mut [sock_filter]) {
 
 /// The child process of [`falls_back_when_ring_memory_is_low`].
 #[test]
-fn becomes_a_node_with_little_memory() {
+fn exec_node_with_ring_limit() {
     if let Ok(entry_count) = std::env::var(ENTRIES) {
         forbid_rings_above(entry_count.parse().unwrap());
-        panic!("{}", Command::new(program()).exec());
+        panic!("{}", Command::new(server_binary()).exec());
     }
 }
 
 /// As on Linux 5.7 to 5.11 without CAP_IPC_LOCK.
 #[test]
-fn little_memory_for_rings() {
+fn falls_back_when_ring_memory_is_low() {
     if probe(DriverChoice::Auto, 1).unwrap().kind == DriverKind::Epoll {
         return println!("skipped: io_uring is unavailable");
     }
-    for (entry_count, says) in [
+    for (entry_count, expected) in [
         ("1000", "sockets by io_uring, with small rings"),
         ("100", "sockets by epoll: io_uring is not used: no memory for its rings"),
     ] {
         let mut node = Node::prepare(&[("WK_DRIVER", "auto")]);
         let mut test = Command::new(std::env::current_exe().unwrap());
-        test.args(["--exact", "operations::os_restrictions::exec_node_with_ring_limit", "--nocapture"]);
+        test.args([
+            "--exact",
+            "operations::os_restrictions::exec_node_with_ring_limit",
+            "--nocapture",
+        ]);
         test.env(ENTRIES, entry_count);
-        node.launch_by(test);
+        node.launch_via(test);
         node.wait_ready();
         let mut ann = Client::connect(&node, "ann", Transport::Tcp);
         ann.deliver(&Channel::person("bob"), "one", b"hello");
-        assert!(node.log().contains(says), "{}", node.log());
+        assert!(node.log().contains(expected), "{}", node.log());
     }
 }
 
 /// The systemd unit must let the node enumerate local addresses for `/route`.
 #[test]
-fn the_unit_allows_the_sockets_that_a_node_needs() {
+fn systemd_unit_allows_required_sockets() {
     let unit = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/jindou.service"));
     let unit = unit.unwrap();
     let families = unit.lines().find_map(|line| line.strip_prefix("RestrictAddressFamilies="));
@@ -131,7 +135,7 @@ fn the_unit_allows_the_sockets_that_a_node_needs() {
 
 /// Several small nodes on one machine must not all be pinned to its first CPU.
 #[test]
-fn a_node_with_a_part_of_the_machine_binds_no_shard_unless_told() {
+fn small_node_is_unpinned_by_default() {
     if allowed_cpus().unwrap().len() < 2 {
         return println!("skipped: only one CPU");
     }
@@ -157,9 +161,10 @@ fn a_node_with_a_part_of_the_machine_binds_no_shard_unless_told() {
 
 /// A plugin could otherwise read inherited sockets and keep them open.
 #[test]
-fn no_socket_is_left_to_programs_that_the_node_starts() {
+fn sockets_are_close_on_exec() {
     let node = Node::start_with(&[("WK_SHARDS", "1")]);
-    let clients = Transport::ALL.map(|way| Client::connect(&node, &format!("{way:?}"), way));
+    let clients = Transport::ALL
+        .map(|transport| Client::connect(&node, &format!("{transport:?}"), transport));
     let process = PathBuf::from(format!("/proc/{}", node.pid()));
     let flags_of_socket = |fd: fs::DirEntry| {
         let to = fs::read_link(fd.path()).ok()?;

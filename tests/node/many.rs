@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::support::api::Api;
 use crate::support::client::Channel;
 use crate::support::node::Node;
-use crate::support::{alone, variable};
+use crate::support::{env_number, exclusive};
 
 /// The user that has all the conversations.
 const UID: &str = "ann";
@@ -23,24 +23,24 @@ const CHANNELS: u64 = 1_000;
 /// Peak memory limit in MiB. An idle node uses about 60.
 const MEMORY_MAX: u64 = 300;
 /// Every Nth peer replies twice.
-const ANSWERS: usize = 10;
+const REPLY_EVERY: usize = 10;
 
 fn peer(n: usize) -> String {
     format!("p{n}")
 }
 
 fn sync(api: &Api, body: Value) -> Vec<Value> {
-    let begun = Instant::now();
-    let mut asked = json!({"uid": UID, "msg_count": 1});
-    asked.as_object_mut().unwrap().extend(body.as_object().unwrap().clone());
-    let all = api.post("/conversation/sync", &asked);
+    let started = Instant::now();
+    let mut request = json!({"uid": UID, "msg_count": 1});
+    request.as_object_mut().unwrap().extend(body.as_object().unwrap().clone());
+    let all = api.post("/conversation/sync", &request);
     let all = all.as_array().unwrap().clone();
-    println!("{} conversations in {:?}", all.len(), begun.elapsed());
+    println!("{} conversations in {:?}", all.len(), started.elapsed());
     all
 }
 
 /// Peer, last seq, unread count and the seqs of recent messages.
-fn seen(all: &[Value]) -> BTreeMap<String, (u64, u64, Vec<u64>)> {
+fn summarize(all: &[Value]) -> BTreeMap<String, (u64, u64, Vec<u64>)> {
     let number = |value: &Value| value.as_u64().unwrap();
     let seen = all.iter().map(|one| {
         let recents = one["recents"].as_array().unwrap().iter();
@@ -52,12 +52,12 @@ fn seen(all: &[Value]) -> BTreeMap<String, (u64, u64, Vec<u64>)> {
 }
 
 #[test]
-fn many_conversations_of_a_user() {
-    let _alone = alone();
-    let count = variable("JINDOU_CHANNELS").unwrap_or(CHANNELS) as usize;
+fn syncs_many_conversations() {
+    let _exclusive = exclusive();
+    let count = env_number("JINDOU_CHANNELS").unwrap_or(CHANNELS) as usize;
     let node = Node::start_with(&[("WK_CONVERSATION_USERMAXCOUNT", &count.to_string())]);
     let api = node.api();
-    let begun = Instant::now();
+    let started = Instant::now();
     let peers: Vec<String> = (0..count).map(peer).collect();
     thread::scope(|scope| {
         for writer in 0..WRITERS {
@@ -70,25 +70,28 @@ fn many_conversations_of_a_user() {
             });
         }
     });
-    println!("written in {:?}", begun.elapsed());
-    let answers = |n: usize| n.is_multiple_of(ANSWERS);
-    for n in (0..count).filter(|n| answers(*n)) {
+    println!("written in {:?}", started.elapsed());
+    let replies = |n: usize| n.is_multiple_of(REPLY_EVERY);
+    for n in (0..count).filter(|n| replies(*n)) {
         for number in ["first", "second"] {
             api.send(&peer(n), &Channel::person(UID), number, b"hello");
         }
     }
-    println!("replies written after {:?}", begun.elapsed());
+    println!("replies written after {:?}", started.elapsed());
     let whole: BTreeMap<_, _> = (0..count)
-        .map(|n| (peer(n), if answers(n) { (3, 2, vec![3, 2, 1]) } else { (1, 0, vec![1]) }))
+        .map(|n| (peer(n), if replies(n) { (3, 2, vec![3, 2, 1]) } else { (1, 0, vec![1]) }))
         .collect();
     let unread: BTreeMap<_, _> =
-        (0..count).filter(|n| answers(*n)).map(|n| (peer(n), (3, 2, vec![3, 2]))).collect();
+        (0..count).filter(|n| replies(*n)).map(|n| (peer(n), (3, 2, vec![3, 2]))).collect();
     let all = sync(&api, json!({"msg_count": 20}));
     assert_eq!(all.len(), count);
-    assert!(seen(&all) == whole, "a conversation differs from the messages sent");
+    assert!(summarize(&all) == whole, "a conversation differs from the messages sent");
     for mode in [json!({"only_unread": 1, "msg_count": 20}), json!({"version": 1, "msg_count": 20})]
     {
-        assert!(seen(&sync(&api, mode)) == unread, "expected exactly the unread conversations");
+        assert!(
+            summarize(&sync(&api, mode)) == unread,
+            "expected exactly the unread conversations"
+        );
     }
     // A caught-up client gets only new messages.
     let known = all
@@ -97,11 +100,11 @@ fn many_conversations_of_a_user() {
     let known = known.collect::<Vec<_>>().join("|");
     assert!(sync(&api, json!({"last_msg_seqs": known})).is_empty());
     api.send(&peer(7), &Channel::person(UID), "new", b"hello");
-    let news = seen(&sync(&api, json!({"last_msg_seqs": known, "version": 1})));
+    let news = summarize(&sync(&api, json!({"last_msg_seqs": known, "version": 1})));
     assert_eq!(news, BTreeMap::from([(peer(7), (2, 1, vec![2]))]));
     // A new message moves its conversation to the front.
     let first = sync(&api, json!({"page": 1, "page_size": 1}));
-    assert_eq!(seen(&first).into_keys().collect::<Vec<_>>(), [peer(7)]);
+    assert_eq!(summarize(&first).into_keys().collect::<Vec<_>>(), [peer(7)]);
     // Pagination returns each conversation exactly once.
     let mut paged = BTreeSet::new();
     for page in 1.. {
@@ -109,7 +112,7 @@ fn many_conversations_of_a_user() {
         if all.is_empty() {
             break;
         }
-        for (peer, _) in seen(&all) {
+        for (peer, _) in summarize(&all) {
             assert!(paged.insert(peer.clone()), "{peer} is on two pages");
         }
     }
@@ -124,8 +127,8 @@ const LIMIT: usize = 1000;
 const WRITERS: usize = 8;
 
 /// A message ID. Consecutive IDs belong to different channels.
-fn id(channels: usize, channel: usize, place: usize) -> usize {
-    1 + place * channels + channel
+fn id(channels: usize, channel: usize, index: usize) -> usize {
+    1 + index * channels + channel
 }
 
 /// Populates histories through the import API.
@@ -134,11 +137,11 @@ fn fill(api: &Api, channels: usize) {
         for writer in 0..WRITERS {
             scope.spawn(move || {
                 for channel in (writer..channels).step_by(WRITERS) {
-                    let messages = (0..MESSAGES).map(|place| {
-                        let id = id(channels, channel, place);
+                    let messages = (0..MESSAGES).map(|index| {
+                        let id = id(channels, channel, index);
                         json!({
                             "message_id": id, "client_msg_no": format!("no-{id}"),
-                            "message_seq": place + 1, "from_uid": format!("u{place}"),
+                            "message_seq": index + 1, "from_uid": format!("u{index}"),
                             "timestamp": 1_700_000_000 + id, "payload": BASE64_STANDARD.encode(format!("says {id}.")),
                         })
                     });
@@ -155,10 +158,10 @@ fn fill(api: &Api, channels: usize) {
 
 /// Fetches a page of rows and asserts that it reports no errors.
 fn page(api: &Api, path: &str) -> Vec<Value> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let page = api.get(path);
     assert!(page["errors"].is_null(), "{path}: {}", page["errors"]);
-    println!("{path}: {:?}", begun.elapsed());
+    println!("{path}: {:?}", started.elapsed());
     page["data"].as_array().unwrap().clone()
 }
 
@@ -167,14 +170,14 @@ fn ids(rows: &[Value]) -> Vec<usize> {
 }
 
 #[test]
-fn data_pages_of_a_large_store() {
-    let _alone = alone();
-    let channels = variable("JINDOU_CHANNELS").unwrap_or(CHANNELS) as usize;
+fn manager_pages_through_large_store() {
+    let _exclusive = exclusive();
+    let channels = env_number("JINDOU_CHANNELS").unwrap_or(CHANNELS) as usize;
     let node = Node::start();
     let api = node.api();
-    let begun = Instant::now();
+    let started = Instant::now();
     fill(&api, channels);
-    println!("written in {:?}", begun.elapsed());
+    println!("written in {:?}", started.elapsed());
 
     let (mut found, mut offset) = (BTreeSet::new(), String::new());
     loop {

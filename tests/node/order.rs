@@ -4,12 +4,12 @@ use std::thread;
 
 use crate::support::client::{Client, Event, SUCCESS, Transport};
 use crate::support::node::Node;
-use crate::support::{PATIENCE, alone};
+use crate::support::{TEST_TIMEOUT, exclusive};
 
 const IN_FLIGHT: u32 = 500;
 
 #[test]
-fn g6_sends_of_one_connection_keep_their_written_order() {
+fn g6_sends_keep_connection_order() {
     let node = Node::start();
     for transport in Transport::ALL {
         let uid = format!("ann-{transport:?}");
@@ -20,7 +20,7 @@ fn g6_sends_of_one_connection_keep_their_written_order() {
             .collect();
         ann.write(&frames).unwrap();
         for n in 1..=IN_FLIGHT {
-            let (_, event) = ann.next(PATIENCE).unwrap();
+            let (_, event) = ann.next(TEST_TIMEOUT).unwrap();
             let Event::Ack(ack) = event else {
                 panic!("{event:?} instead of SENDACK {n}");
             };
@@ -34,8 +34,8 @@ fn g6_sends_of_one_connection_keep_their_written_order() {
 }
 
 #[test]
-fn g6_every_connection_gets_the_recvs_of_a_channel_in_seq_order() {
-    let _alone = alone();
+fn g6_recvs_arrive_in_seq_order() {
+    let _exclusive = exclusive();
     let node = Node::start();
     let (senders, receivers) = (["s0", "s1", "s2"], ["r0", "r1", "r2", "r3"]);
     let to = node.api().group("busy", &[&senders[..], &receivers[..]].concat());
@@ -49,7 +49,7 @@ fn g6_every_connection_gets_the_recvs_of_a_channel_in_seq_order() {
                     assert_eq!(received.seq, n, "RECV of {} over {transport:?}", client.uid());
                 }
                 client.ping();
-                assert_eq!(client.rest(), []);
+                assert_eq!(client.drain_events(), []);
             })
         })
         .collect();

@@ -3,29 +3,31 @@
 use std::fs::File;
 use std::process::Command;
 
-use crate::programs::{done, repository};
+use crate::programs::{repository, run_checked};
 use crate::support::apt::apt_install;
 use crate::support::ports::Ports;
-use crate::support::program;
+use crate::support::server_binary;
 
 /// The exit code of `install.py` when it cannot bootstrap Debian.
 const NO_DEBIAN: i32 = 77;
 
 #[test]
-fn the_debian_package_is_installed_upgraded_and_removed() {
+fn installs_upgrades_and_removes() {
     let has_tool = Command::new("mmdebstrap").arg("--version").output().is_ok();
     if !has_tool && !apt_install(&["mmdebstrap", "gpg"]) {
         println!("skipped: mmdebstrap is required");
         return;
     }
 
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (licences, packages) = (folder.path().join("licences.txt"), folder.path().join("packages"));
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (licences, packages) = (dir.path().join("licences.txt"), dir.path().join("packages"));
     std::fs::create_dir(&packages).unwrap();
     let to = File::create(&licences).unwrap();
-    done(Command::new(repository("deploy/package/licences.sh")).stdout(to));
+    run_checked(Command::new(repository("deploy/package/licences.sh")).stdout(to));
     let mut pack = Command::new(repository("deploy/package/deb.sh"));
-    done(pack.arg(program()).arg(env!("CARGO_PKG_VERSION")).arg(&licences).arg(&packages));
+    run_checked(
+        pack.arg(server_binary()).arg(env!("CARGO_PKG_VERSION")).arg(&licences).arg(&packages),
+    );
 
     let ports = Ports::reserve();
     let mut install = Command::new("/usr/bin/python3");

@@ -26,7 +26,7 @@ const NO: &str = "wk.test";
 
 /// The test plugin's entry point. Does nothing in a normal test run.
 #[test]
-fn the_plugin_of_these_tests() {
+fn test_plugin_main() {
     if let Ok(socket) = std::env::var("JINDOU_TEST_PLUGIN") {
         let methods = std::env::var("JINDOU_TEST_METHODS");
         program::run(&socket, methods.as_deref().unwrap_or(ALL));
@@ -54,14 +54,14 @@ fn install_with(node: &Node, methods: &str) -> PathBuf {
 }
 
 /// Waits until the plugin's `/plugins` entry matches the predicate.
-fn wait_for(node: &Node, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+fn wait_for(node: &Node, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
     eventually(what, || {
         let all = node.api().get("/plugins");
-        all.as_array()?.iter().find(|plugin| plugin["no"] == NO && wanted(plugin)).cloned()
+        all.as_array()?.iter().find(|plugin| plugin["no"] == NO && predicate(plugin)).cloned()
     })
 }
 
-fn is_there(plugin: &Value) -> bool {
+fn is_running(plugin: &Value) -> bool {
     plugin["status"] == 1
 }
 
@@ -74,7 +74,7 @@ fn start() -> Node {
 fn start_with_plugin(methods: &str) -> Node {
     let node = start();
     install_with(&node, methods);
-    wait_for(&node, "the plugin", is_there);
+    wait_for(&node, "the plugin", is_running);
     node
 }
 
@@ -88,7 +88,7 @@ fn start_with(settings: &[(&str, &str)]) -> Node {
 }
 
 /// Sends an HTTP request to the plugin.
-fn ask_plugin(node: &Node, path: &str) -> http::Reply {
+fn request_plugin(node: &Node, path: &str) -> http::Reply {
     http::request(&node.api_address(), "GET", &format!("/plugins/{NO}{path}"), b"").unwrap()
 }
 
@@ -107,10 +107,10 @@ fn sandbox(node: &Node) -> PathBuf {
 }
 
 /// The messages that the plugin has recorded, without duplicates.
-fn heard(node: &Node) -> Vec<String> {
-    let heard = fs::read_to_string(sandbox(node).join("heard")).unwrap_or_default();
+fn recorded_messages(node: &Node) -> Vec<String> {
+    let received = fs::read_to_string(sandbox(node).join("heard")).unwrap_or_default();
     let mut seen = BTreeSet::new();
-    heard.lines().filter(|line| seen.insert(*line)).map(str::to_owned).collect()
+    received.lines().filter(|line| seen.insert(*line)).map(str::to_owned).collect()
 }
 
 fn pid_of_plugin(node: &Node) -> i32 {

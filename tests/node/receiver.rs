@@ -15,7 +15,7 @@ use crate::support::ports::Ports;
 
 /// A request to which the receiver has responded.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub struct RecordedRequest {
     pub event: String,
     /// The raw body.
     pub text: String,
@@ -28,14 +28,14 @@ pub struct Call {
 
 /// The received requests in order, with support for waiting.
 #[derive(Default)]
-pub struct Calls {
-    list: Mutex<Vec<Call>>,
+pub struct RequestLog {
+    list: Mutex<Vec<RecordedRequest>>,
     more: Condvar,
 }
 
-impl Calls {
-    pub fn push(&self, call: Call) {
-        self.list.lock().unwrap().push(call);
+impl RequestLog {
+    pub fn push(&self, request: RecordedRequest) {
+        self.list.lock().unwrap().push(request);
         self.more.notify_all();
     }
 
@@ -43,15 +43,15 @@ impl Calls {
     /// on timeout.
     pub fn follow<T>(
         &self,
-        patience: Duration,
-        mut look: impl FnMut(&Call) -> Option<T>,
+        timeout: Duration,
+        mut inspect: impl FnMut(&RecordedRequest) -> Option<T>,
     ) -> Option<T> {
-        let end = Instant::now() + patience;
+        let end = Instant::now() + timeout;
         let (mut list, mut seen) = (self.list.lock().unwrap(), 0);
         loop {
-            while let Some(call) = list.get(seen) {
+            while let Some(request) = list.get(seen) {
                 seen += 1;
-                if let Some(found) = look(call) {
+                if let Some(found) = inspect(request) {
                     return Some(found);
                 }
             }
@@ -62,12 +62,12 @@ impl Calls {
 }
 
 /// Builds a response body from a request body.
-type Says = Box<dyn Fn(&Value) -> String + Send + Sync>;
+type Responder = Box<dyn Fn(&Value) -> String + Send + Sync>;
 
 #[derive(Default)]
 struct Shared {
-    calls: Calls,
-    says: RwLock<Option<Says>>,
+    requests: RequestLog,
+    responder: RwLock<Option<Responder>>,
     /// The default response status.
     status: AtomicU16,
     /// Status overrides by event.
@@ -79,10 +79,10 @@ pub struct Receiver {
     /// It listens on the first port, across restarts.
     ports: Ports,
     shared: Arc<Shared>,
-    life: Option<Life>,
+    instance: Option<Instance>,
 }
 
-struct Life {
+struct Instance {
     is_over: Arc<AtomicBool>,
     sockets: Arc<Mutex<Vec<TcpStream>>>,
     accepting: JoinHandle<()>,
@@ -95,8 +95,8 @@ impl Receiver {
         let listener = TcpListener::bind(ports.address(0)).unwrap();
         let shared = Arc::new(Shared::default());
         shared.status.store(200, Ordering::SeqCst);
-        let life = Some(Life::begin(listener, &shared));
-        Self { ports, shared, life }
+        let instance = Some(Instance::start(listener, &shared));
+        Self { ports, shared, instance }
     }
 
     /// The webhook URL.
@@ -106,40 +106,40 @@ impl Receiver {
 
     /// Closes all sockets.
     pub fn kill(&mut self) {
-        let Some(life) = self.life.take() else { return };
-        life.is_over.store(true, Ordering::SeqCst);
+        let Some(instance) = self.instance.take() else { return };
+        instance.is_over.store(true, Ordering::SeqCst);
         // Wakes the thread that accepts.
         drop(TcpStream::connect(self.ports.address(0)));
-        for socket in life.sockets.lock().unwrap().drain(..) {
+        for socket in instance.sockets.lock().unwrap().drain(..) {
             let _ = socket.shutdown(Shutdown::Both);
         }
-        life.accepting.join().unwrap();
+        instance.accepting.join().unwrap();
     }
 
     /// Listens again on the same port.
     pub fn restart(&mut self) {
         let listener = TcpListener::bind(self.ports.address(0)).unwrap();
-        self.life = Some(Life::begin(listener, &self.shared));
+        self.instance = Some(Instance::start(listener, &self.shared));
     }
 
     /// Sets the default response status.
-    pub fn answer(&self, status: u16) {
+    pub fn set_status(&self, status: u16) {
         self.shared.status.store(status, Ordering::SeqCst);
     }
 
     /// Sets the response status for one event.
-    pub fn answer_to(&self, event: &str, status: u16) {
+    pub fn set_event_status(&self, event: &str, status: u16) {
         self.shared.by_event.lock().unwrap().insert(event.to_owned(), status);
     }
 
     /// Sets the function that builds response bodies.
-    pub fn say(&self, says: impl Fn(&Value) -> String + Send + Sync + 'static) {
-        *self.shared.says.write().unwrap() = Some(Box::new(says));
+    pub fn set_responder(&self, responder: impl Fn(&Value) -> String + Send + Sync + 'static) {
+        *self.shared.responder.write().unwrap() = Some(Box::new(responder));
     }
 
     /// The received requests.
-    pub fn calls(&self) -> &Calls {
-        &self.shared.calls
+    pub fn requests(&self) -> &RequestLog {
+        &self.shared.requests
     }
 }
 
@@ -149,8 +149,8 @@ impl Drop for Receiver {
     }
 }
 
-impl Life {
-    fn begin(listener: TcpListener, shared: &Arc<Shared>) -> Self {
+impl Instance {
+    fn start(listener: TcpListener, shared: &Arc<Shared>) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
         let sockets = Arc::new(Mutex::new(Vec::new()));
         let accepting = {
@@ -195,10 +195,15 @@ fn serve(socket: &TcpStream, is_over: &AtomicBool, shared: &Shared) -> Option<()
     }
     let text = String::from_utf8(body).unwrap();
     let body = serde_json::from_str(&text).unwrap();
-    let said = shared.says.read().unwrap().as_ref().map_or_else(String::new, |says| says(&body));
-    let size = said.len();
-    let answer = format!("HTTP/1.1 {status} x\r\nContent-Length: {size}\r\n\r\n{said}");
+    let response = shared
+        .responder
+        .read()
+        .unwrap()
+        .as_ref()
+        .map_or_else(String::new, |responder| responder(&body));
+    let size = response.len();
+    let answer = format!("HTTP/1.1 {status} x\r\nContent-Length: {size}\r\n\r\n{response}");
     (&mut &*socket).write_all(answer.as_bytes()).ok()?;
-    shared.calls.push(Call { event, text, body, headers, status });
+    shared.requests.push(RecordedRequest { event, text, body, headers, status });
     Some(())
 }

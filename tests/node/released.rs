@@ -15,11 +15,11 @@ use crate::shim;
 use crate::support::api::Api;
 use crate::support::client::Channel;
 use crate::support::node::Node;
-use crate::support::{PATIENCE, copy};
+use crate::support::{TEST_TIMEOUT, copy_dir};
 
 const MESSAGE_COUNT: u32 = 40;
 const STREAM: &str = "answer";
-const WORDS: [&str; 3] = ["a ", "streamed ", "answer"];
+const DELTAS: [&str; 3] = ["a ", "streamed ", "answer"];
 
 fn released() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/node/released")
@@ -60,7 +60,7 @@ fn event(api: &Api, id: &str, kind: &str, payload: &Value) {
 }
 
 /// Populates a node whose webhook receiver is down and saves its data directory.
-fn make() {
+fn create_fixture() {
     let mut receiver = Receiver::start();
     receiver.kill();
     let mut node = prepare(&receiver.url());
@@ -86,22 +86,22 @@ fn make() {
     let stream = json!({"header": {}, "from_uid": "bot", "channel_id": "ann", "channel_type": 1,
         "client_msg_no": STREAM, "is_stream": 1, "payload": "e30="});
     api.post("/message/send", &stream);
-    for (n, word) in WORDS.iter().enumerate() {
+    for (n, word) in DELTAS.iter().enumerate() {
         event(&api, &n.to_string(), "stream.delta", &json!({"kind": "text", "delta": word}));
     }
     node.kill();
     fs::remove_dir_all(released()).ok();
-    copy(&node.data(), &released());
+    copy_dir(&node.data(), &released());
     fs::remove_dir_all(released().join("logs")).unwrap();
-    cut_journals(&released());
+    trim_journals(&released());
 }
 
 /// Removes the zeros that fjall preallocates in journals.
-fn cut_journals(path: &Path) {
+fn trim_journals(path: &Path) {
     for entry in fs::read_dir(path).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            cut_journals(&path);
+            trim_journals(&path);
         } else if path.extension().is_some_and(|end| end == "jnl") {
             let bytes = fs::read(&path).unwrap();
             let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
@@ -111,14 +111,14 @@ fn cut_journals(path: &Path) {
 }
 
 #[test]
-fn what_a_released_build_stored_opens_whole() {
+fn released_data_is_fully_readable() {
     if std::env::var_os("JINDOU_MAKE_RELEASED").is_some() {
-        make();
+        create_fixture();
         return;
     }
     let receiver = Receiver::start();
     let mut node = prepare(&receiver.url());
-    copy(&released(), &node.data());
+    copy_dir(&released(), &node.data());
     add_tables(&node.data());
     node.launch();
     node.wait_ready();
@@ -139,9 +139,10 @@ fn what_a_released_build_stored_opens_whole() {
     let read = json!({"login_uid": "ann", "channel_id": "bot", "channel_type": 1, "limit": 10});
     let page = api.post("/channel/messagesync", &read);
     let text = page["messages"][0]["stream_data"].as_str().unwrap_or_default();
-    assert_eq!(BASE64_STANDARD.decode(text).unwrap(), WORDS.concat().into_bytes(), "{page}");
-    let told = receiver.calls().follow(PATIENCE, |call| call.text.contains("no-1\"").then_some(()));
-    assert!(told.is_some(), "the pending webhook event was lost");
+    assert_eq!(BASE64_STANDARD.decode(text).unwrap(), DELTAS.concat().into_bytes(), "{page}");
+    let delivered =
+        receiver.requests().follow(TEST_TIMEOUT, |call| call.text.contains("no-1\"").then_some(()));
+    assert!(delivered.is_some(), "the pending webhook event was lost");
     // New writes still work.
     api.send("ann", &Channel::group("club"), "after", b"after");
     assert_eq!(payloads(&Channel::group("club"), "bob").last().unwrap(), b"after");
@@ -150,11 +151,11 @@ fn what_a_released_build_stored_opens_whole() {
 /// Boards without a clock battery boot in 1970. The released build clamped such message IDs to one
 /// timestamp and persisted no high-water mark.
 #[test]
-fn message_ids_rise_after_the_upgrade_of_a_node_without_a_clock() {
+fn message_ids_increase_after_upgrade_without_clock() {
     const MESSAGE_EPOCH: Duration = Duration::from_millis(1_288_834_974_657);
     for clock_of_then in [Duration::from_hours(1), UNIX_EPOCH.elapsed().unwrap()] {
         let mut node = Node::prepare(&[("LD_PRELOAD", shim::library("clock").to_str().unwrap())]);
-        copy(&released(), &node.data());
+        copy_dir(&released(), &node.data());
         add_tables(&node.data());
         let file =
             fs::File::options().write(true).open(node.data().join("data/log.synced")).unwrap();

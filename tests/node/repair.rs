@@ -7,12 +7,12 @@ use std::process::Stdio;
 
 use serde_json::json;
 
-use crate::disk::{ends, storage};
+use crate::disk::{assert_exits, storage};
 use crate::shim;
 use crate::support::client::Channel;
 use crate::support::node::Node;
 use crate::support::nodes::Nodes;
-use crate::support::{Dice, copy, eventually};
+use crate::support::{SeededRng, copy_dir, eventually};
 
 const SMALL: &[(&str, &str)] =
     &[("WK_SHARDS", "1"), ("WK_CLUSTER_SLOTCOUNT", "2"), ("WK_DRIVER", "io_uring")];
@@ -67,7 +67,7 @@ pub(super) fn repair(node: &Node) -> String {
 }
 
 fn payload(number: u32) -> Vec<u8> {
-    Dice::seeded(number.into()).bytes(if number.is_multiple_of(2) { 40_000 } else { 40 })
+    SeededRng::seeded(number.into()).bytes(if number.is_multiple_of(2) { 40_000 } else { 40 })
 }
 
 fn send(node: &Node, number: u32) {
@@ -95,15 +95,15 @@ fn with_cold_data() -> Node {
     node
 }
 
-fn largest(folder: &Path) -> PathBuf {
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn largest(dir: &Path) -> PathBuf {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     paths.filter(|path| path.is_file()).max_by_key(|path| path.metadata().unwrap().len()).unwrap()
 }
 
-fn flip(path: &Path, place: impl FnOnce(&[u8]) -> usize) {
+fn flip(path: &Path, offset: impl FnOnce(&[u8]) -> usize) {
     let mut bytes = fs::read(path).unwrap();
-    let place = place(&bytes);
-    bytes[place] ^= 1;
+    let offset = offset(&bytes);
+    bytes[offset] ^= 1;
     fs::write(path, bytes).unwrap();
 }
 
@@ -119,7 +119,7 @@ fn announced_seqs(report: &str, count: u32) -> BTreeSet<u32> {
 }
 
 #[test]
-fn the_scrub_reports_cold_corruption_and_a_repair_loses_only_what_it_announced() {
+fn scrub_finds_corruption_and_repair_loses_only_announced_data() {
     let mut node = with_cold_data();
     let blobs = largest(&storage(&node).join("state/keyspaces/1/blobs"));
     flip(&blobs, |bytes| bytes.len() / 2 + 10_000);
@@ -129,11 +129,11 @@ fn the_scrub_reports_cold_corruption_and_a_repair_loses_only_what_it_announced()
         line.contains("scrub found corruption") && line.contains(blobs.to_str().unwrap())
     };
     eventually("the scrub's report", || node.log().lines().any(names_it).then_some(()));
-    assert!(node.serves());
+    assert!(node.is_healthy());
     assert!(data(&node, &["repair", "--yes"]).1.contains("in use by another process"));
 
     assert!(node.api().try_history("ann", &Channel::person("bob"), 1).is_err());
-    ends(&mut node, 0, &["can't be read back"]);
+    assert_exits(&mut node, 0, &["can't be read back"]);
     let left = announced_seqs(&repair(&node), COUNT);
     assert_eq!(left.len() as u32, COUNT - 1);
     node.restart();
@@ -144,17 +144,17 @@ fn the_scrub_reports_cold_corruption_and_a_repair_loses_only_what_it_announced()
 }
 
 #[test]
-fn a_repaired_node_starts_whichever_file_was_corrupt_or_missing() {
+fn repair_handles_any_corrupt_or_missing_file() {
     let mut node = with_cold_data();
-    let (root, intact) = (storage(&node), node.folder().join("intact"));
+    let (root, intact) = (storage(&node), node.dir().join("intact"));
     assert_eq!(data(&node, &["repair", "--yes"]).0, 0);
-    copy(&root, &intact);
+    copy_dir(&root, &intact);
     let remove: fn(&Path) =
         |path| fs::remove_file(path).or_else(|_| fs::remove_dir_all(path)).unwrap();
-    let first_block: fn(&Path) = |folder| flip(&largest(folder), |_| 50);
-    let footer: fn(&Path) = |folder| flip(&largest(folder), |bytes| bytes.len() - 12);
+    let first_block: fn(&Path) = |dir| flip(&largest(dir), |_| 50);
+    let footer: fn(&Path) = |dir| flip(&largest(dir), |bytes| bytes.len() - 12);
     // Keyspace 0 holds the names of the others, 1 messages, 10 cluster metadata, and 11 applied positions.
-    for (name, corrupt, kept) in [
+    for (name, corrupt, retained) in [
         ("log", remove, COUNT),
         ("log.0.wal", remove, COUNT),
         ("state.synced", remove, COUNT),
@@ -165,22 +165,22 @@ fn a_repaired_node_starts_whichever_file_was_corrupt_or_missing() {
         ("state/keyspaces/10/tables", first_block, COUNT),
         ("state/keyspaces/11/tables", first_block, COUNT),
     ] {
-        copy(&intact, &root);
+        copy_dir(&intact, &root);
         corrupt(&root.join(name));
         let report = repair(&node);
         println!("{name}: {report}");
-        assert_eq!(announced_seqs(&report, COUNT), (1..=kept).collect());
+        assert_eq!(announced_seqs(&report, COUNT), (1..=retained).collect());
         node.restart();
-        send(&node, kept + 1);
+        send(&node, retained + 1);
         node.kill();
         node.restart();
-        assert_eq!(seqs(&node), (1..=kept + 1).collect());
+        assert_eq!(seqs(&node), (1..=retained + 1).collect());
         node.kill();
     }
 }
 
 #[test]
-fn a_corrupt_state_journal_is_replayed_from_the_log_or_loses_one_commit() {
+fn corrupt_state_journal_is_replayed_or_loses_one_commit() {
     let mut node = Node::start_with(SMALL);
     for number in 1..=6 {
         send(&node, number);
@@ -188,14 +188,14 @@ fn a_corrupt_state_journal_is_replayed_from_the_log_or_loses_one_commit() {
         node.api().get("/cluster/messages?limit=1");
     }
     assert!(node.terminate().0.success());
-    let (root, corrupt) = (storage(&node), node.folder().join("corrupt"));
+    let (root, corrupt) = (storage(&node), node.dir().join("corrupt"));
     let needle = payload(4).split_off(39_900);
     flip(&largest(&root.join("state")), |bytes| {
         bytes.windows(100).position(|at| at == needle).unwrap()
     });
-    copy(&root, &corrupt);
+    copy_dir(&root, &corrupt);
     node.launch();
-    ends(&mut node, 0, &["is damaged", "jindou data repair"]);
+    assert_exits(&mut node, 0, &["is damaged", "jindou data repair"]);
     let wal = |root: &Path| files(&root.join("log.0.wal"));
     assert_eq!(wal(&root), wal(&corrupt), "the failed start has reset the write-ahead log");
     assert!(repair(&node).contains("Nothing is lost"));
@@ -203,7 +203,7 @@ fn a_corrupt_state_journal_is_replayed_from_the_log_or_loses_one_commit() {
     assert_eq!(seqs(&node), (1..=6).collect());
     node.kill();
 
-    copy(&corrupt, &root);
+    copy_dir(&corrupt, &root);
     fs::remove_file(root.join("log.0.wal")).unwrap();
     let left = announced_seqs(&repair(&node), 6);
     assert_eq!(left, (1..=6).filter(|seq| *seq != 4).collect());
@@ -219,16 +219,16 @@ fn a_corrupt_state_journal_is_replayed_from_the_log_or_loses_one_commit() {
 }
 
 #[test]
-fn a_repair_can_be_interrupted_at_every_step() {
+fn repair_can_be_interrupted_at_every_step() {
     let mut node = with_cold_data();
-    let (root, corrupt) = (storage(&node), node.folder().join("corrupt"));
+    let (root, corrupt) = (storage(&node), node.dir().join("corrupt"));
     fs::remove_file(root.join("log.0.wal")).unwrap();
-    copy(&root, &corrupt);
-    let order = node.folder().join("fault");
+    copy_dir(&root, &corrupt);
+    let fault_file = node.dir().join("fault");
     node.set("LD_PRELOAD", shim::library("faulty").to_str().unwrap());
-    node.set("JINDOU_SHIM_FAULT", order.to_str().unwrap());
+    node.set("JINDOU_SHIM_FAULT", fault_file.to_str().unwrap());
     let interrupted = |fault: &str| {
-        shim::set_fault(&order, Some(fault));
+        shim::set_fault(&fault_file, Some(fault));
         data(&node, &["repair", "--yes"]).0
     };
     for (fault, code) in [("write 28 /blobs/", 1), ("kill 9 repair.swap 1", 9)] {
@@ -239,16 +239,16 @@ fn a_repair_can_be_interrupted_at_every_step() {
     while !root.join("repair.swap/ready").exists() || databases(&root).is_empty() {
         assert_eq!(interrupted("kill 9 repair.swap 2"), 9);
     }
-    shim::set_fault(&order, None);
+    shim::set_fault(&fault_file, None);
     node.restart();
     assert_eq!(seqs(&node), (1..=COUNT).collect());
     assert_eq!(databases(&root.join("before-repair-1")), databases(&corrupt));
 }
 
 #[test]
-fn a_repaired_cluster_member_starts_empty_and_copies_its_replicas() {
+fn repaired_member_starts_empty_and_resyncs() {
     let nodes = Nodes::start(3, SMALL);
-    let mut node = nodes.node_to_change(0);
+    let mut node = nodes.node_mut(0);
     (1..=5).for_each(|number| send(&node, number));
     node.kill();
     let (code, text) = data(&node, &["verify"]);

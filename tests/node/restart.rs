@@ -10,15 +10,15 @@ use std::time::Instant;
 use crate::support::api::Stored;
 use crate::support::client::{Channel, Client, SUCCESS, Transport};
 use crate::support::node::Node;
-use crate::support::{alone, variable};
+use crate::support::{env_number, exclusive};
 
 const WRITERS: u64 = 8;
 const IN_FLIGHT: u64 = 250;
 
 #[test]
-fn a_killed_node_serves_again_with_all_its_messages() {
-    let _alone = alone();
-    let each = variable("JINDOU_MESSAGES").unwrap_or(20_000) / WRITERS;
+fn killed_node_recovers_all_messages() {
+    let _exclusive = exclusive();
+    let each = env_number("JINDOU_MESSAGES").unwrap_or(20_000) / WRITERS;
     let mut node = Node::start();
     let start = Instant::now();
     let threads: Vec<_> = (0..WRITERS)
@@ -62,13 +62,13 @@ fn a_killed_node_serves_again_with_all_its_messages() {
 }
 
 #[test]
-fn a_data_directory_of_another_program_is_refused_and_untouched() {
+fn foreign_data_directory_is_rejected_untouched() {
     let mut node = Node::prepare(&[]);
     let shard = node.data().join("data/db/wukongimdb/shard000");
     std::fs::create_dir_all(&shard).unwrap();
     std::fs::write(shard.join("CURRENT"), "MANIFEST-000001\n").unwrap();
     node.launch();
-    let status = node.ended();
+    let status = node.wait_exit();
     assert!(!status.success(), "{status}");
     let left: Vec<_> = std::fs::read_dir(node.data()).unwrap().collect();
     assert_eq!(left.len(), 1, "{left:?}");

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::support::client::{Channel, Client, Transport};
 use crate::support::http::{self, Reply};
 use crate::support::node::Node;
-use crate::support::{PATIENCE, eventually};
+use crate::support::{TEST_TIMEOUT, eventually};
 
 /// Routes on the API port only.
 const API: &[(&str, &str)] = &[
@@ -171,13 +171,13 @@ fn node() -> Node {
 }
 
 /// Sends a request with a bearer token. Fails if no complete response arrives.
-fn call(at: &str, token: &str, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
+fn send_request(at: &str, token: &str, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
     let head = format!(
         "{method} {path} HTTP/1.1\r\nHost: {at}\r\nConnection: close\r\n\
          Authorization: Bearer {token}\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
-    http::exchange(PATIENCE, at, &[head.as_bytes(), body].concat())
+    http::exchange(TEST_TIMEOUT, at, &[head.as_bytes(), body].concat())
 }
 
 fn login(at: &str, name: &str, password: &str) -> String {
@@ -188,7 +188,7 @@ fn login(at: &str, name: &str, password: &str) -> String {
 }
 
 /// Substitutes the path parameters of a route pattern.
-fn filled(pattern: &str, node: &str, slot: &str, channel: &str, kind: &str) -> String {
+fn fill_path(pattern: &str, node: &str, slot: &str, channel: &str, kind: &str) -> String {
     pattern
         .replace("{node}", node)
         .replace("{slot}", slot)
@@ -196,38 +196,39 @@ fn filled(pattern: &str, node: &str, slot: &str, channel: &str, kind: &str) -> S
         .replace("{kind}", kind)
 }
 
-fn is_of_router(reply: &Reply) -> bool {
+fn is_unrouted(reply: &Reply) -> bool {
     reply.status == 404 && reply.text() == "404 page not found"
 }
 
 #[test]
-fn every_route_of_v2_is_on_its_ports() {
+fn every_v2_route_is_on_its_ports() {
     let node = node();
     let (api, manager) = (node.api_address(), node.manager());
     let token = login(&manager, "admin", "admin-pw");
-    let asked = |at: &str, (method, path): (&str, &str)| {
-        let path = filled(path, "1001", "1", "g", "2");
-        call(at, &token, method, &path, b"{}").unwrap_or_else(|e| panic!("{method} {path}: {e}"))
+    let request = |at: &str, (method, path): (&str, &str)| {
+        let path = fill_path(path, "1001", "1", "g", "2");
+        send_request(at, &token, method, &path, b"{}")
+            .unwrap_or_else(|e| panic!("{method} {path}: {e}"))
     };
     for route in API.iter().chain(BOTH) {
-        let reply = asked(&api, *route);
-        assert!(!is_of_router(&reply), "{route:?} is not on the API port");
+        let reply = request(&api, *route);
+        assert!(!is_unrouted(&reply), "{route:?} is not on the API port");
     }
     for route in MANAGER.iter().chain(BOTH) {
-        let reply = asked(&manager, *route);
-        assert!(!is_of_router(&reply), "{route:?} is not on the manager port");
+        let reply = request(&manager, *route);
+        assert!(!is_unrouted(&reply), "{route:?} is not on the manager port");
     }
     for route in MANAGER.iter().chain(NOWHERE) {
-        assert!(is_of_router(&asked(&api, *route)), "{route:?} is on the API port");
+        assert!(is_unrouted(&request(&api, *route)), "{route:?} is on the API port");
     }
     for route in API.iter().chain(NOWHERE) {
-        assert!(is_of_router(&asked(&manager, *route)), "{route:?} is on the manager port");
+        assert!(is_unrouted(&request(&manager, *route)), "{route:?} is on the manager port");
     }
 }
 
 /// Large requests are parsed on a separate thread, which queries the shard.
 #[test]
-fn a_large_call_is_answered_as_a_small_one_is() {
+fn large_request_behaves_like_small_one() {
     let node = Node::start();
     let api = node.api();
     let uids: Vec<String> = (0..6_000).map(|n| format!("member-number-{n}")).collect();
@@ -236,14 +237,18 @@ fn a_large_call_is_answered_as_a_small_one_is() {
     let mut clients = online.map(|uid| Client::connect(&node, uid, Transport::Tcp));
     let found = api.post("/user/onlinestatus", &json!(uids));
     let found = found.as_array().unwrap().iter().map(|one| one["uid"].as_str().unwrap());
-    assert_eq!(found.collect::<Vec<_>>(), [online[1], online[0]], "results must follow the request order");
+    assert_eq!(
+        found.collect::<Vec<_>>(),
+        [online[1], online[0]],
+        "results must follow the request order"
+    );
     api.send("member-number-0", &group, "first", b"hello");
     for client in &mut clients {
         assert_eq!(client.receive().payload, b"hello");
     }
-    let refused = json!({"channel_id": "", "channel_type": 2, "subscribers": uids});
-    let refused = api.try_post("/channel/subscriber_add", &refused).unwrap();
-    assert_eq!(refused.status, 400);
+    let rejected = json!({"channel_id": "", "channel_type": 2, "subscribers": uids});
+    let rejected = api.try_post("/channel/subscriber_add", &rejected).unwrap();
+    assert_eq!(rejected.status, 400);
 }
 
 /// Names of all fields of all bodies, and of all parameters.
@@ -343,8 +348,8 @@ fn bodies() -> Vec<Vec<u8>> {
     for value in values() {
         bodies.push(value.clone().into_bytes());
         let mut body = String::from("{");
-        for (place, field) in FIELDS.split_whitespace().enumerate() {
-            let comma = if place == 0 { "" } else { "," };
+        for (index, field) in FIELDS.split_whitespace().enumerate() {
+            let comma = if index == 0 { "" } else { "," };
             write!(body, "{comma}\"{field}\":{value}").unwrap();
         }
         body.push('}');
@@ -352,8 +357,8 @@ fn bodies() -> Vec<Vec<u8>> {
     }
     // Use valid IDs to reach the code after ID validation.
     for value in values() {
-        let sound = r#""uid":"hu","login_uid":"hu","from_uid":"hu","channel_id":"hg""#;
-        let mut body = format!("{{{sound},\"channel_type\":2,\"client_msg_no\":\"h\"");
+        let valid = r#""uid":"hu","login_uid":"hu","from_uid":"hu","channel_id":"hg""#;
+        let mut body = format!("{{{valid},\"channel_type\":2,\"client_msg_no\":\"h\"");
         let known = ["uid", "login_uid", "from_uid", "channel_id", "channel_type", "client_msg_no"];
         for field in FIELDS.split_whitespace().filter(|field| !known.contains(field)) {
             write!(body, ",\"{field}\":{value}").unwrap();
@@ -365,7 +370,7 @@ fn bodies() -> Vec<Vec<u8>> {
 }
 
 /// URL-encoded values for path and query parameters.
-const PIECES: [&str; 14] = [
+const URL_VALUES: [&str; 14] = [
     "",
     "0",
     "1",
@@ -385,13 +390,13 @@ const PIECES: [&str; 14] = [
 /// Expands a route with every value in each path and query parameter.
 fn paths(pattern: &str) -> Vec<String> {
     let mut paths = Vec::new();
-    for piece in PIECES.into_iter().chain([&*"9".repeat(6_000)]) {
+    for piece in URL_VALUES.into_iter().chain([&*"9".repeat(6_000)]) {
         if pattern.contains('{') {
-            paths.push(filled(pattern, piece, piece, piece, piece));
-            paths.push(filled(pattern, "1001", "1", piece, "2"));
-            paths.push(filled(pattern, "1001", "1", "hg", piece));
+            paths.push(fill_path(pattern, piece, piece, piece, piece));
+            paths.push(fill_path(pattern, "1001", "1", piece, "2"));
+            paths.push(fill_path(pattern, "1001", "1", "hg", piece));
         }
-        let path = filled(pattern, "1001", "1", "hg", "2");
+        let path = fill_path(pattern, "1001", "1", "hg", "2");
         let short = piece.len() < 100;
         let names = FIELDS.split_whitespace().filter(|_| short);
         let more = "ids sort offset offset_created_at offset_message_id offset_message_seq pre next slot log_type \
@@ -408,40 +413,45 @@ fn paths(pattern: &str) -> Vec<String> {
 }
 
 /// Unexpected responses by route and response, with their count and the first request.
-type Faults = BTreeMap<String, (usize, String)>;
+type Failures = BTreeMap<String, (usize, String)>;
 
 /// Records an unexpected or missing response.
-fn judge(route: &str, asked: &str, answer: io::Result<Reply>, faults: &mut Faults) {
+fn check_response(
+    route: &str,
+    request: &str,
+    response: io::Result<Reply>,
+    failures: &mut Failures,
+) {
     let may_be_501 = NOT_SERVED.iter().any(|prefix| route.contains(prefix));
-    let answer = match answer {
+    let response = match response {
         Ok(reply) if reply.status < 500 || reply.status == 501 && may_be_501 => return,
         Ok(reply) => format!("{} {}", reply.status, reply.text()),
         Err(error) => error.to_string(),
     };
-    let first = || (0, asked.chars().take(300).collect());
-    faults.entry(format!("{route}: {answer}")).or_insert_with(first).0 += 1;
+    let first = || (0, request.chars().take(300).collect());
+    failures.entry(format!("{route}: {response}")).or_insert_with(first).0 += 1;
 }
 
 /// Sends every query to every route of a port, and every body to each non-GET route.
-fn harass(at: &str, token: &str, routes: &[(&str, &str)]) -> Faults {
-    let mut faults = Faults::new();
+fn fuzz_routes(at: &str, token: &str, routes: &[(&str, &str)]) -> Failures {
+    let mut failures = Failures::new();
     let bodies = bodies();
     for (method, pattern) in routes {
         let route = format!("{method} {pattern}");
         for path in paths(pattern) {
-            let answer = call(at, token, method, &path, b"{}");
-            judge(&route, &path, answer, &mut faults);
+            let response = send_request(at, token, method, &path, b"{}");
+            check_response(&route, &path, response, &mut failures);
         }
         if *method == "GET" {
             continue;
         }
-        let path = filled(pattern, "1001", "1", "hg", "2");
+        let path = fill_path(pattern, "1001", "1", "hg", "2");
         for body in &bodies {
-            let answer = call(at, token, method, &path, body);
-            judge(&route, &String::from_utf8_lossy(body), answer, &mut faults);
+            let response = send_request(at, token, method, &path, body);
+            check_response(&route, &String::from_utf8_lossy(body), response, &mut failures);
         }
     }
-    faults
+    failures
 }
 
 /// G17: invalid bodies and parameters are rejected, and the node keeps serving.
@@ -455,19 +465,20 @@ fn g17_hostile_bodies_and_queries_on_every_route() {
     let pid = node.pid();
     let own = API.iter().chain(BOTH).copied().collect::<Vec<_>>();
     let managers = MANAGER.iter().chain(BOTH).copied().collect::<Vec<_>>();
-    let faults: Vec<Faults> = thread::scope(|scope| {
+    let failures: Vec<Failures> = thread::scope(|scope| {
         let halves = [(&api, &own), (&manager, &managers)].into_iter().flat_map(|(at, routes)| {
             routes.chunks(routes.len().div_ceil(2)).map(move |routes| (at, routes))
         });
         let token = &token;
-        let runs: Vec<_> =
-            halves.map(|(at, routes)| scope.spawn(move || harass(at, token, routes))).collect();
+        let runs: Vec<_> = halves
+            .map(|(at, routes)| scope.spawn(move || fuzz_routes(at, token, routes)))
+            .collect();
         runs.into_iter().map(|run| run.join().unwrap()).collect()
     });
-    assert!(faults.iter().all(BTreeMap::is_empty), "{faults:#?}");
+    assert!(failures.iter().all(BTreeMap::is_empty), "{failures:#?}");
     assert_eq!(node.pid(), pid);
     assert!(!node.log().contains("panicked"), "a thread panicked");
-    eventually("the node to serve", || node.serves().then_some(()));
+    eventually("the node to serve", || node.is_healthy().then_some(()));
     ann.deliver(&Channel::person("bob"), "after", b"after");
     let seqs: Vec<u32> =
         node.api().history("ann", &Channel::person("bob")).iter().map(|m| m.seq).collect();
@@ -476,16 +487,16 @@ fn g17_hostile_bodies_and_queries_on_every_route() {
 
 /// G19: the log warns about insecure settings and contains no password, token or key.
 #[test]
-fn g19_the_log_names_open_doors_and_no_secret() {
+fn g19_log_warns_of_open_settings_without_secrets() {
     let secrets = ["hush-password", "hush-manager-token", "hush-jwt-secret"];
     let node = Node::start();
     let log = node.log();
-    for door in [
+    for warning in [
         "managerToken is not set",
         "tokenAuthOn is false",
         "auth.users has guest with the password guest",
     ] {
-        assert!(log.contains(door), "{door}: {log}");
+        assert!(log.contains(warning), "{warning}: {log}");
     }
     drop(node);
     let node = Node::start_with(&[
@@ -497,11 +508,11 @@ fn g19_the_log_names_open_doors_and_no_secret() {
     let manager = node.manager();
     let token = login(&manager, "admin", secrets[0]);
     let wrong = json!({"username": "admin", "password": "hush-wrong"}).to_string();
-    let refused = http::request(&manager, "POST", "/manager/login", wrong.as_bytes()).unwrap();
-    assert_eq!(refused.status, 400);
+    let rejected = http::request(&manager, "POST", "/manager/login", wrong.as_bytes()).unwrap();
+    assert_eq!(rejected.status, 400);
     for path in ["/varz", "/varz/setting", "/connz", "/cluster/info", "/cluster/nodes", "/metrics"]
     {
-        let shown = call(&manager, &token, "GET", path, b"").unwrap();
+        let shown = send_request(&manager, &token, "GET", path, b"").unwrap();
         assert_eq!(shown.status, 200, "{path}");
         assert!(!shown.text().contains("hush"), "{path}: {}", shown.text());
         let path = format!("{path}?Authorization={token}");
@@ -514,11 +525,11 @@ fn g19_the_log_names_open_doors_and_no_secret() {
 
 /// A login token remains valid after a restart, but is invalid in another cluster.
 #[test]
-fn a_login_outlives_the_process_that_gave_it() {
+fn login_survives_restart() {
     let mut node = Node::start();
     let token = login(&node.manager(), "guest", "guest");
     let get = |node: &Node, token: &str| {
-        call(&node.manager(), token, "GET", "/cluster/nodes", b"").unwrap().status
+        send_request(&node.manager(), token, "GET", "/cluster/nodes", b"").unwrap().status
     };
     assert_eq!(get(&node, &token), 200);
     node.kill();
@@ -527,13 +538,13 @@ fn a_login_outlives_the_process_that_gave_it() {
     assert_eq!(get(&node, &token), 200);
     let other = Node::start();
     assert_eq!(get(&other, &token), 401, "another cluster must have a different key");
-    let reply: Value = call(&other.manager(), &token, "GET", "/varz", b"").unwrap().json();
+    let reply: Value = send_request(&other.manager(), &token, "GET", "/varz", b"").unwrap().json();
     assert_eq!(reply["error"], "Invalid token: the token's signature is invalid");
 }
 
 /// The Raft log view shows entry kinds but not their contents.
 #[test]
-fn a_log_is_shown_without_its_contents() {
+fn raft_log_view_hides_contents() {
     let node = Node::start();
     let api = node.api();
     for n in 0..30 {
@@ -555,6 +566,6 @@ fn a_log_is_shown_without_its_contents() {
         assert!(!page.to_string().contains("hush"), "{page}");
     }
     assert!(entries > 10, "{entries} entries");
-    let group_0 = api.get("/cluster/logs?node_id=1001&log_type=1");
-    assert!(group_0["last"].as_u64().unwrap() > 0, "{group_0}");
+    let metadata_log = api.get("/cluster/logs?node_id=1001&log_type=1");
+    assert!(metadata_log["last"].as_u64().unwrap() > 0, "{metadata_log}");
 }

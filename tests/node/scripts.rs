@@ -2,17 +2,17 @@
 
 use std::process::Command;
 
-use crate::programs::{done, python, repository};
+use crate::programs::{python, repository, run_checked};
 
 #[test]
-fn scripts_pass_the_lints_and_have_the_types_that_they_state() {
+fn scripts_pass_ruff_and_mypy() {
     let python = python("venv-lints", "tests/support/lints.txt");
     let ruff = ["ruff", "check", "--no-cache"];
     let mypy = ["mypy", "--strict", "--ignore-missing-imports", "--cache-dir=/dev/null"];
-    for folder in ["bench", "tests/guide"] {
+    for dir in ["bench", "tests/guide"] {
         for lint in [&ruff[..], &mypy] {
             let mut lint_all = Command::new(&python);
-            done(lint_all.arg("-m").args(lint).arg(".").current_dir(repository(folder)));
+            run_checked(lint_all.arg("-m").args(lint).arg(".").current_dir(repository(dir)));
         }
     }
 }

@@ -3,46 +3,46 @@
 use std::process::Command;
 use std::time::Duration;
 
-use crate::programs::{converse, done, npm, python, repository};
+use crate::programs::{npm, python, repository, run_checked, run_client};
 use crate::support::node::Node;
 
 /// Includes two reconnects.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(240);
+const ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(240);
 /// Steps that each client must report, listed in `tests/sdk/README.md`.
 pub const STEPS: usize = 11;
 
 #[test]
-fn npm_wukongimjssdk_makes_its_round_trip() {
+fn npm_wukongimjssdk_round_trip() {
     npm_round_trip("js", "main.js");
 }
 
 #[test]
-fn npm_easyjssdk_makes_its_round_trip() {
+fn npm_easyjssdk_round_trip() {
     npm_round_trip("easy", "easy.js");
 }
 
 fn npm_round_trip(run: &str, program: &str) {
-    let folder = repository("tests/sdk/js");
+    let dir = repository("tests/sdk/js");
     let files = ["package.json", "package-lock.json", ".npmrc", "story.js", program];
-    let installed = npm(&format!("sdk-{run}"), &folder, &files);
+    let installed = npm(&format!("sdk-{run}"), &dir, &files);
     round_trip(run, Command::new("node").arg(program).current_dir(installed));
 }
 
 #[test]
-fn pypi_wukong_easy_sdk_makes_its_round_trip() {
+fn pypi_wukong_easy_sdk_round_trip() {
     let python = python("venv-sdk", "tests/sdk/python/requirements.txt");
     let main = repository("tests/sdk/python/main.py");
     round_trip("py", Command::new(python).arg("-B").arg(main));
 }
 
 #[test]
-fn crate_wukong_easy_sdk_makes_its_round_trip() {
-    let folder = repository("tests/sdk/rust");
+fn crate_wukong_easy_sdk_round_trip() {
+    let dir = repository("tests/sdk/rust");
     let target = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("sdk-rust");
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let mut build = Command::new(cargo);
     build.args(["build", "--quiet", "--locked", "--target-dir"]).arg(&target);
-    done(build.current_dir(folder));
+    run_checked(build.current_dir(dir));
     round_trip("rs", &mut Command::new(target.join("debug/jindou-sdk-round-trip")));
 }
 
@@ -53,5 +53,5 @@ fn round_trip(run: &str, program: &mut Command) {
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_WS", format!("ws://{}", node.ws()))
         .env("JINDOU_RUN", run);
-    converse(&mut node, program, STEPS, ROUND_TRIP_MAX);
+    run_client(&mut node, program, STEPS, ROUND_TRIP_TIMEOUT);
 }

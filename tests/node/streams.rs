@@ -9,20 +9,20 @@ use serde_json::{Value, json};
 use crate::support::api::Api;
 use crate::support::client::{Channel, Client, Event, Transport};
 use crate::support::node::Node;
-use crate::support::{alone, eventually};
+use crate::support::{eventually, exclusive};
 
 /// Deltas per restart, and how many may be unacknowledged at the kill.
-const WORDS: usize = 100;
+const DELTAS: usize = 100;
 const IN_FLIGHT: usize = 10;
 const TRANSPORTS: [Transport; 3] = [Transport::Tcp, Transport::Json, Transport::Ws];
 const NUMBER: &str = "answer";
 
-fn word(n: usize) -> String {
+fn delta_text(n: usize) -> String {
     format!("{n} ")
 }
 
-fn text(words: impl Iterator<Item = usize>) -> String {
-    words.map(word).collect()
+fn text(deltas: impl Iterator<Item = usize>) -> String {
+    deltas.map(delta_text).collect()
 }
 
 /// Appends to the stream from `bot` to `ann`, retrying until it succeeds. Omits `from_uid`, like
@@ -63,8 +63,8 @@ fn delta(client: &mut Client) -> String {
 }
 
 #[test]
-fn a_stream_goes_on_where_a_killed_node_has_left_it() {
-    let _alone = alone();
+fn stream_resumes_after_kill() {
+    let _exclusive = exclusive();
     let mut node = Node::start();
     let api = node.api();
     let send = json!({
@@ -72,39 +72,39 @@ fn a_stream_goes_on_where_a_killed_node_has_left_it() {
         "channel_id": "ann", "channel_type": 1, "payload": "e30=",
     });
     api.post("/message/send", &send);
-    let ((allow, allowed), (tell, answered)) = (mpsc::channel(), mpsc::channel());
-    let back_end = thread::spawn({
+    let ((allow, allowed), (ack_tx, ack_rx)) = (mpsc::channel(), mpsc::channel());
+    let backend = thread::spawn({
         let api = api.clone();
         move || {
             for n in allowed {
-                let payload = json!({"kind": "text", "delta": word(n)});
-                let answer = append(&api, &format!("e{n}"), "stream.delta", &payload);
-                assert_eq!(answer["data"]["from_uid"], "bot", "{answer}");
-                tell.send(n).unwrap();
+                let payload = json!({"kind": "text", "delta": delta_text(n)});
+                let response = append(&api, &format!("e{n}"), "stream.delta", &payload);
+                assert_eq!(response["data"]["from_uid"], "bot", "{response}");
+                ack_tx.send(n).unwrap();
             }
         }
     });
     for (round, transport) in (0..).zip(TRANSPORTS) {
-        let words = round * WORDS..(round + 1) * WORDS;
+        let deltas = round * DELTAS..(round + 1) * DELTAS;
         let so_far = stream_text(&read(&api));
-        assert_eq!(so_far, text(0..words.start), "a late reader must get the text so far");
+        assert_eq!(so_far, text(0..deltas.start), "a late reader must get the text so far");
         let mut ann = Client::connect(&node, "ann", transport);
-        for n in words.clone() {
+        for n in deltas.clone() {
             allow.send(n).unwrap();
         }
-        for n in words.clone().take(WORDS - IN_FLIGHT) {
-            assert_eq!(answered.recv().unwrap(), n);
-            assert_eq!(delta(&mut ann), word(n), "{transport:?}");
+        for n in deltas.clone().take(DELTAS - IN_FLIGHT) {
+            assert_eq!(ack_rx.recv().unwrap(), n);
+            assert_eq!(delta(&mut ann), delta_text(n), "{transport:?}");
         }
         node.kill();
         node.restart();
-        for n in words.clone().skip(WORDS - IN_FLIGHT) {
-            assert_eq!(answered.recv().unwrap(), n);
+        for n in deltas.clone().skip(DELTAS - IN_FLIGHT) {
+            assert_eq!(ack_rx.recv().unwrap(), n);
         }
     }
     drop(allow);
-    back_end.join().unwrap();
-    let all = text(0..TRANSPORTS.len() * WORDS);
+    backend.join().unwrap();
+    let all = text(0..TRANSPORTS.len() * DELTAS);
     let open = read(&api);
     assert_eq!(stream_text(&open), all);
     assert!(open["end"].is_null() && open["event_meta"]["completed"] == false, "{open}");
@@ -127,11 +127,11 @@ fn a_stream_goes_on_where_a_killed_node_has_left_it() {
 }
 
 #[test]
-fn a_new_node_tells_other_words_apart_from_its_first_moment() {
+fn new_node_deduplicates_by_payload_immediately() {
     let node = Node::start();
     let api = node.api();
     let bob = Channel::person("bob");
     let [paid, sent, again] =
-        [b"paid", b"sent", b"paid"].map(|words| api.send("shop", &bob, "order-1", words));
+        [b"paid", b"sent", b"paid"].map(|deltas| api.send("shop", &bob, "order-1", deltas));
     assert!(paid != sent && paid == again, "{paid} {sent} {again}");
 }

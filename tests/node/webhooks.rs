@@ -14,12 +14,12 @@ use serde_json::{Value, json};
 use sha2::Sha256;
 
 use crate::grpc::{GrpcReceiver, Outcome};
-use crate::receiver::{Call, Receiver};
+use crate::receiver::{Receiver, RecordedRequest};
 use crate::support::api::Api;
 use crate::support::client::{Channel, Client, Login, Transport};
 use crate::support::node::Node;
 use crate::support::nodes::Nodes;
-use crate::support::{Dice, PATIENCE, alone, eventually, variable};
+use crate::support::{SeededRng, TEST_TIMEOUT, env_number, eventually, exclusive};
 
 /// Each writer has its own group.
 const WRITERS: u64 = 4;
@@ -27,19 +27,19 @@ const WRITERS: u64 = 4;
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// Timeout before a writer tries another node.
-const GIVE_UP: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Nodes {
-    fn api(&self, place: usize) -> Api {
-        let doors = self.doors();
-        Api::new(doors[place % doors.len()].http.clone())
+    fn api(&self, index: usize) -> Api {
+        let endpoints = self.endpoints();
+        Api::new(endpoints[index % endpoints.len()].http.clone())
     }
 
     /// Returns whether the send was acknowledged within the timeout.
-    fn send(&self, place: usize, group: &str, number: &str) -> bool {
+    fn send(&self, index: usize, group: &str, number: &str) -> bool {
         let body = json!({"header": {"red_dot": 1}, "from_uid": "ann", "channel_id": group,
             "channel_type": 2, "client_msg_no": number, "payload": "aGk="});
-        self.api(place).within(GIVE_UP).ask("/message/send", &body).is_ok()
+        self.api(index).with_timeout(REQUEST_TIMEOUT).try_post_json("/message/send", &body).is_ok()
     }
 
     /// Sums a metric over all shards of all nodes.
@@ -48,25 +48,24 @@ impl Nodes {
     }
 }
 
-fn number(message: &Value) -> &str {
+fn client_msg_no(message: &Value) -> &str {
     message["client_msg_no"].as_str().unwrap()
 }
 
 #[test]
-fn every_acknowledged_message_is_told_over_kills_of_node_and_receiver() {
-    let dice =
-        Dice::new("integrations::webhooks::events_survive_node_and_receiver_kills");
-    survive(dice, 1);
+fn events_survive_node_and_receiver_kills() {
+    let rng = SeededRng::new("integrations::webhooks::events_survive_node_and_receiver_kills");
+    run_with_kills(rng, 1);
 }
 
 #[test]
-fn every_acknowledged_message_is_told_over_kills_in_a_cluster() {
-    let dice = Dice::new("integrations::webhooks::events_survive_kills_in_cluster");
-    survive(dice, 3);
+fn events_survive_kills_in_cluster() {
+    let rng = SeededRng::new("integrations::webhooks::events_survive_kills_in_cluster");
+    run_with_kills(rng, 3);
 }
 
-fn survive(mut dice: Dice, node_count: usize) {
-    let _alone = alone();
+fn run_with_kills(mut rng: SeededRng, node_count: usize) {
+    let _exclusive = exclusive();
     let mut receiver = Receiver::start();
     let nodes = Nodes::start(
         node_count,
@@ -84,33 +83,33 @@ fn survive(mut dice: Dice, node_count: usize) {
         for writer in 0..WRITERS {
             let (nodes, acked, is_over) = (&nodes, &acked, &is_over);
             scope.spawn(move || {
-                let mut place = 0;
+                let mut index = 0;
                 for n in 0.. {
                     if is_over.load(Ordering::SeqCst) {
                         return;
                     }
                     let number = format!("{writer}-{n}");
-                    if nodes.send(place, &format!("g-{writer}"), &number) {
+                    if nodes.send(index, &format!("g-{writer}"), &number) {
                         acked.lock().unwrap().insert(number);
                     } else {
-                        place += 1;
+                        index += 1;
                         thread::sleep(Duration::from_millis(20));
                     }
                 }
             });
         }
-        for round in 0..variable("JINDOU_ROUNDS").unwrap_or(4) {
-            thread::sleep(Duration::from_millis(dice.between(200, 800)));
+        for round in 0..env_number("JINDOU_ROUNDS").unwrap_or(4) {
+            thread::sleep(Duration::from_millis(rng.between(200, 800)));
             if round % 2 == 1 {
                 receiver.kill();
-                thread::sleep(Duration::from_millis(dice.between(0, 700)));
+                thread::sleep(Duration::from_millis(rng.between(0, 700)));
             }
-            let victim = dice.between(0, node_count as u64) as usize;
+            let victim = rng.between(0, node_count as u64) as usize;
             // Allow time for failover.
-            let away = if node_count > 1 { dice.between(500, 2_000) } else { 0 };
-            nodes.restart(victim, Duration::from_millis(away));
+            let downtime = if node_count > 1 { rng.between(500, 2_000) } else { 0 };
+            nodes.restart(victim, Duration::from_millis(downtime));
             if round % 2 == 1 {
-                thread::sleep(Duration::from_millis(dice.between(0, 700)));
+                thread::sleep(Duration::from_millis(rng.between(0, 700)));
                 receiver.restart();
             }
         }
@@ -119,26 +118,26 @@ fn survive(mut dice: Dice, node_count: usize) {
         is_over.store(true, Ordering::SeqCst);
     });
     let acked = acked.into_inner().unwrap();
-    let (mut untold, mut unpushed, mut told) = (acked.clone(), acked.clone(), 0);
-    let all = receiver.calls().follow(4 * BACKOFF_MAX, |call| {
-        match &*call.event {
-            _ if call.status != 200 => {}
+    let (mut undelivered, mut unpushed, mut delivered) = (acked.clone(), acked.clone(), 0);
+    let all = receiver.requests().follow(4 * BACKOFF_MAX, |request| {
+        match &*request.event {
+            _ if request.status != 200 => {}
             "msg.notify" => {
-                for message in call.body.as_array().unwrap() {
-                    told += 1;
-                    untold.remove(number(message));
+                for message in request.body.as_array().unwrap() {
+                    delivered += 1;
+                    undelivered.remove(client_msg_no(message));
                 }
             }
-            "msg.offline" if call.body["to_uids"] == json!(["bob"]) => {
-                unpushed.remove(number(&call.body));
+            "msg.offline" if request.body["to_uids"] == json!(["bob"]) => {
+                unpushed.remove(client_msg_no(&request.body));
             }
             _ => {}
         }
-        (untold.is_empty() && unpushed.is_empty()).then_some(())
+        (undelivered.is_empty() && unpushed.is_empty()).then_some(())
     });
-    let (count, left) = (acked.len(), (untold.len(), unpushed.len()));
+    let (count, left) = (acked.len(), (undelivered.len(), unpushed.len()));
     assert!(all.is_some(), "undelivered: (notify, offline) = {left:?} of {count}");
-    println!("{count} acknowledged, {told} delivered");
+    println!("{count} acknowledged, {delivered} delivered");
     // Delivered events leave the outbox.
     eventually("an empty outbox", || (nodes.sum("jindou_notices{") == 0).then_some(()));
 }
@@ -155,7 +154,7 @@ fn sum(metrics: &str, name: &str) -> u64 {
 }
 
 #[test]
-fn a_receiver_that_is_away_slows_nobody_and_gets_everything_when_it_is_back() {
+fn receiver_outage_blocks_no_sends_and_loses_no_events() {
     let mut receiver = Receiver::start();
     let url = receiver.url();
     let environment = [
@@ -172,15 +171,16 @@ fn a_receiver_that_is_away_slows_nobody_and_gets_everything_when_it_is_back() {
         nodes.api(0).send("ann", &group, &format!("n-{n}"), b"hi");
     }
     assert!(nodes.sum("jindou_notices{") >= 700);
-    receiver.answer(503);
+    receiver.set_status(503);
     receiver.restart();
-    let refused = receiver.calls().follow(PATIENCE, |call| (call.status == 503).then_some(()));
-    assert!(refused.is_some(), "no request was retried");
-    receiver.answer(200);
+    let rejected =
+        receiver.requests().follow(TEST_TIMEOUT, |request| (request.status == 503).then_some(()));
+    assert!(rejected.is_some(), "no request was retried");
+    receiver.set_status(200);
     let mut seqs: Vec<u64> = Vec::new();
-    let last = receiver.calls().follow(PATIENCE, |call| {
-        if call.status == 200 {
-            for message in call.body.as_array().unwrap() {
+    let last = receiver.requests().follow(TEST_TIMEOUT, |request| {
+        if request.status == 200 {
+            for message in request.body.as_array().unwrap() {
                 let seq = message["message_seq"].as_u64().unwrap();
                 // A request that timed out is retried, so skip duplicates.
                 if seqs.last().is_none_or(|last| seq > *last) {
@@ -188,26 +188,26 @@ fn a_receiver_that_is_away_slows_nobody_and_gets_everything_when_it_is_back() {
                 }
             }
         }
-        (seqs.len() >= 700).then(|| call.clone())
+        (seqs.len() >= 700).then(|| request.clone())
     });
     assert_eq!(seqs, (1..=700).collect::<Vec<u64>>());
-    let call = last.unwrap();
-    assert_eq!(call.headers["content-type"], "application/json");
-    assert_eq!(call.headers["x-jindou-signature"], signature("hush", &call));
+    let request = last.unwrap();
+    assert_eq!(request.headers["content-type"], "application/json");
+    assert_eq!(request.headers["x-jindou-signature"], signature("hush", &request));
     assert!(!nodes.node(0).log().contains("hush"));
 }
 
 /// More messages than one Raft group keeps in flight.
 const MANY: usize = 700;
 /// Concurrent `msg.offline` requests.
-const CALLS: usize = 16;
+const CONCURRENCY: usize = 16;
 
 /// Sends many messages and waits until a receiver with these response statuses has all `expected`
 /// events.
-fn take_all_of(wanted: &str, answers: &[(&str, u16)]) -> Receiver {
+fn deliver_all(expected: &str, statuses: &[(&str, u16)]) -> Receiver {
     let receiver = Receiver::start();
-    for (event, status) in answers {
-        receiver.answer_to(event, *status);
+    for (event, status) in statuses {
+        receiver.set_event_status(event, *status);
     }
     let environment = [
         ("WK_WEBHOOK_HTTPADDR", &*receiver.url()),
@@ -220,55 +220,56 @@ fn take_all_of(wanted: &str, answers: &[(&str, u16)]) -> Receiver {
         nodes.api(0).send("ann", &group, &format!("n-{n}"), b"hi");
     }
     let mut numbers = BTreeSet::new();
-    let all = receiver.calls().follow(PATIENCE, |call| {
-        if call.event == wanted {
-            let messages = call.body.as_array().map_or(std::slice::from_ref(&call.body), |all| all);
-            numbers.extend(messages.iter().map(|message| number(message).to_owned()));
+    let all = receiver.requests().follow(TEST_TIMEOUT, |request| {
+        if request.event == expected {
+            let messages =
+                request.body.as_array().map_or(std::slice::from_ref(&request.body), |all| all);
+            numbers.extend(messages.iter().map(|message| client_msg_no(message).to_owned()));
         }
         (numbers.len() == MANY).then_some(())
     });
-    assert!(all.is_some(), "{} of {MANY} {wanted}", numbers.len());
+    assert!(all.is_some(), "{} of {MANY} {expected}", numbers.len());
     eventually("an empty outbox", || (nodes.sum("jindou_notices{") == 0).then_some(()));
     receiver
 }
 
 #[test]
-fn a_receiver_that_knows_only_stored_messages_hears_of_all() {
-    let receiver = take_all_of("msg.notify", &[("msg.offline", 400), ("user.onlinestatus", 404)]);
+fn notify_only_receiver_gets_all_messages() {
+    let receiver = deliver_all("msg.notify", &[("msg.offline", 400), ("user.onlinestatus", 404)]);
     // The receiver may have sent a push despite its error status, so retries must be limited.
-    let mut rings = HashMap::<String, usize>::new();
-    receiver.calls().follow(Duration::ZERO, |call| {
-        if call.event == "msg.offline" {
-            *rings.entry(number(&call.body).to_owned()).or_default() += 1;
+    let mut attempts = HashMap::<String, usize>::new();
+    receiver.requests().follow(Duration::ZERO, |request| {
+        if request.event == "msg.offline" {
+            *attempts.entry(client_msg_no(&request.body).to_owned()).or_default() += 1;
         }
         None::<()>
     });
-    assert!(rings.values().all(|count| *count <= 2), "{rings:?}");
+    assert!(attempts.values().all(|count| *count <= 2), "{attempts:?}");
 }
 
 #[test]
-fn a_receiver_that_knows_only_pushes_hears_of_all() {
-    take_all_of("msg.offline", &[("msg.notify", 400)]);
+fn offline_only_receiver_gets_all_messages() {
+    deliver_all("msg.offline", &[("msg.notify", 400)]);
 }
 
 #[test]
-fn any_status_of_success_is_an_answer() {
-    let receiver = take_all_of("msg.notify", &[("msg.notify", 204), ("msg.offline", 201)]);
-    let (mut seen, mut again) = (BTreeSet::new(), Vec::new());
-    receiver.calls().follow(Duration::ZERO, |call| {
-        if call.event == "msg.offline" && !seen.insert(number(&call.body).to_owned()) {
-            again.push(number(&call.body).to_owned());
+fn any_2xx_status_counts_as_delivered() {
+    let receiver = deliver_all("msg.notify", &[("msg.notify", 204), ("msg.offline", 201)]);
+    let (mut seen, mut duplicates) = (BTreeSet::new(), Vec::new());
+    receiver.requests().follow(Duration::ZERO, |request| {
+        if request.event == "msg.offline" && !seen.insert(client_msg_no(&request.body).to_owned()) {
+            duplicates.push(client_msg_no(&request.body).to_owned());
         }
         None::<()>
     });
     // A stalled machine can time out the requests in flight.
-    assert!(again.len() <= CALLS, "delivered twice: {again:?}");
+    assert!(duplicates.len() <= CONCURRENCY, "delivered twice: {duplicates:?}");
 }
 
 #[test]
-fn a_receiver_of_grpc_is_told_instead_and_again_what_it_has_not_taken() {
-    let troubles = [Outcome::Error, Outcome::Code("14"), Outcome::Reset, Outcome::Code("13")];
-    let (grpc, http) = (GrpcReceiver::start(&troubles), Receiver::start());
+fn grpc_takes_precedence_and_retries_failures() {
+    let failures = [Outcome::Error, Outcome::Code("14"), Outcome::Reset, Outcome::Code("13")];
+    let (grpc, http) = (GrpcReceiver::start(&failures), Receiver::start());
     let environment = [
         ("WK_WEBHOOK_GRPCADDR", grpc.address()),
         ("WK_WEBHOOK_HTTPADDR", &http.url()),
@@ -285,16 +286,16 @@ fn a_receiver_of_grpc_is_told_instead_and_again_what_it_has_not_taken() {
         nodes.api(0).send("ann", &group, &format!("n-{n}"), b"hi");
     }
     let (mut seqs, mut pushed, mut large) = (BTreeSet::new(), BTreeSet::new(), None);
-    let all = grpc.calls().follow(PATIENCE, |call| {
-        if call.event == "msg.notify" {
-            for message in call.body.as_array().unwrap() {
+    let all = grpc.requests().follow(TEST_TIMEOUT, |request| {
+        if request.event == "msg.notify" {
+            for message in request.body.as_array().unwrap() {
                 seqs.insert(message["message_seq"].as_u64().unwrap());
-                if number(message) == "large" {
+                if client_msg_no(message) == "large" {
                     large = Some(message["payload"].clone());
                 }
             }
-        } else if call.event == "msg.offline" && call.body["to_uids"] == json!(["bob"]) {
-            pushed.insert(number(&call.body).to_owned());
+        } else if request.event == "msg.offline" && request.body["to_uids"] == json!(["bob"]) {
+            pushed.insert(client_msg_no(&request.body).to_owned());
         }
         (seqs.len() == 51 && pushed.len() == 51).then_some(())
     });
@@ -303,12 +304,12 @@ fn a_receiver_of_grpc_is_told_instead_and_again_what_it_has_not_taken() {
     assert_eq!(grpc.outcomes_left(), 0);
     assert!(nodes.sum("jindou_webhook_failures_total") >= 4);
     eventually("an empty outbox", || (nodes.sum("jindou_notices{") == 0).then_some(()));
-    let called = http.calls().follow(Duration::ZERO, |call| Some(call.clone()));
+    let called = http.requests().follow(Duration::ZERO, |request| Some(request.clone()));
     assert!(called.is_none(), "HTTP was called, too: {called:?}");
 }
 
 #[test]
-fn offline_says_what_its_recipients_have_not_read() {
+fn offline_event_includes_unread_counts() {
     let receiver = Receiver::start();
     let environment = [("WK_WEBHOOK_HTTPADDR", &*receiver.url()), ("WK_WEBHOOK_UNREADON", "true")];
     let nodes = Nodes::start(3, &environment);
@@ -321,11 +322,11 @@ fn offline_says_what_its_recipients_have_not_read() {
             nodes.api(1).post("/conversations/clearUnread", &read);
         }
         nodes.api(0).send("ann", &Channel::group(group), number, b"hi");
-        let call = receiver.calls().follow(PATIENCE, |call| {
-            (call.event == "msg.offline" && call.body["client_msg_no"] == number)
-                .then(|| call.clone())
+        let request = receiver.requests().follow(TEST_TIMEOUT, |request| {
+            (request.event == "msg.offline" && request.body["client_msg_no"] == number)
+                .then(|| request.clone())
         });
-        totals.push(call.unwrap().body["unread"].clone());
+        totals.push(request.unwrap().body["unread"].clone());
     }
     let expected = [
         json!({"bob": 1, "cid": 1}),
@@ -337,7 +338,7 @@ fn offline_says_what_its_recipients_have_not_read() {
 }
 
 #[test]
-fn a_node_that_stops_tells_what_a_phone_in_a_tunnel_has_not_acknowledged() {
+fn shutdown_reports_unacked_messages_as_offline() {
     let receiver = Receiver::start();
     let environment = [("WK_WEBHOOK_HTTPADDR", &*receiver.url()), ("WK_TOKENAUTHON", "true")];
     let mut node = Node::start_with(&environment);
@@ -349,16 +350,16 @@ fn a_node_that_stops_tells_what_a_phone_in_a_tunnel_has_not_acknowledged() {
     api.send("ann", &Channel::person("bob"), "1", b"hi");
     phone.receive();
     assert!(node.terminate().0.success());
-    let told = receiver.calls().follow(PATIENCE, |call| {
-        (call.event == "msg.offline")
-            .then(|| (number(&call.body).to_owned(), call.body["to_uids"].clone()))
+    let delivered = receiver.requests().follow(TEST_TIMEOUT, |request| {
+        (request.event == "msg.offline")
+            .then(|| (client_msg_no(&request.body).to_owned(), request.body["to_uids"].clone()))
     });
-    assert_eq!(told, Some(("1".to_owned(), json!(["bob"]))));
+    assert_eq!(delivered, Some(("1".to_owned(), json!(["bob"]))));
 }
 
 /// Computes the signature as a receiver would.
-pub fn signature(secret: &str, call: &Call) -> String {
+pub fn signature(secret: &str, request: &RecordedRequest) -> String {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap();
-    mac.update(format!("{}.{}", call.headers["x-jindou-timestamp"], call.text).as_bytes());
+    mac.update(format!("{}.{}", request.headers["x-jindou-timestamp"], request.text).as_bytes());
     mac.finalize().into_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
 }

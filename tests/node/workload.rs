@@ -15,18 +15,18 @@ use serde_json::Value;
 use crate::support::api::{Api, Stored};
 use crate::support::client::{Channel, Client, Event, Login, PERSON, Received, SUCCESS, Transport};
 use crate::support::node::Node;
-use crate::support::{Dice, PATIENCE, eventually};
+use crate::support::{SeededRng, TEST_TIMEOUT, eventually};
 use jindou_history::{Attempt, History, Outcome, Push, Read, assert_holds};
 
 /// SENDs in flight per connection.
 const WINDOW: usize = 16;
 
 /// Writers `w0`, `w1`, … send to one group and to the user `peer`.
-pub struct World {
+pub struct Workload {
     api: Api,
     group: Channel,
     peer: String,
-    writers: Vec<(String, Door)>,
+    writers: Vec<(String, Ingress)>,
     start: Instant,
     connections: AtomicU64,
     /// SENDs acknowledged so far.
@@ -41,25 +41,25 @@ pub struct World {
 
 /// The interface through which a writer sends.
 #[derive(Clone, Copy, Debug)]
-pub enum Door {
+pub enum Ingress {
     Client(Transport),
     Http,
 }
 
 /// A message awaiting acknowledgement.
 #[derive(Clone)]
-struct Wish {
+struct PendingMessage {
     channel: Channel,
     client_msg_no: String,
     payload: Vec<u8>,
 }
 
-impl World {
+impl Workload {
     /// Creates the group on a running node.
-    pub fn new(node: Arc<RwLock<Node>>, doors: &[Door]) -> Arc<Self> {
+    pub fn new(node: Arc<RwLock<Node>>, ingresses: &[Ingress]) -> Arc<Self> {
         let api = node.read().unwrap().api();
-        let name = |(i, door): (usize, &Door)| (format!("w{i}"), *door);
-        let writers: Vec<_> = doors.iter().enumerate().map(name).collect();
+        let name = |(i, ingress): (usize, &Ingress)| (format!("w{i}"), *ingress);
+        let writers: Vec<_> = ingresses.iter().enumerate().map(name).collect();
         let mut members: Vec<_> = writers.iter().map(|(uid, _)| uid.as_str()).collect();
         members.push("reader");
         let group = api.group("durable", &members);
@@ -105,15 +105,15 @@ impl World {
     }
 
     /// Starts all writers and the readers.
-    pub fn run(self: &Arc<Self>, mut dice: impl FnMut() -> ChaCha8Rng) -> Vec<JoinHandle<()>> {
+    pub fn run(self: &Arc<Self>, mut rng: impl FnMut() -> ChaCha8Rng) -> Vec<JoinHandle<()>> {
         let mut threads = Vec::new();
-        for (uid, door) in &self.writers {
-            let (world, uid, door, dice) = (Arc::clone(self), uid.clone(), *door, dice());
-            threads.push(thread::spawn(move || Write::new(&world, &uid, dice).run(door)));
+        for (uid, ingress) in &self.writers {
+            let (workload, uid, ingress, rng) = (Arc::clone(self), uid.clone(), *ingress, rng());
+            threads.push(thread::spawn(move || Writer::new(&workload, &uid, rng).run(ingress)));
         }
         for (uid, transport) in [("reader", Transport::Ws), ("peer", Transport::Tcp)] {
-            let world = Arc::clone(self);
-            threads.push(thread::spawn(move || world.listen(uid, transport)));
+            let workload = Arc::clone(self);
+            threads.push(thread::spawn(move || workload.listen(uid, transport)));
         }
         threads
     }
@@ -214,58 +214,58 @@ impl World {
 
 /// Checks G1 to G7 across `rounds` kills at random times. `after_kill` can simulate data loss on
 /// the stopped node.
-pub fn survive(mut dice: Dice, node: Node, rounds: u64, lose: impl Fn(&Node)) {
+pub fn run_with_kills(mut rng: SeededRng, node: Node, rounds: u64, after_kill: impl Fn(&Node)) {
     // Two writers per binary transport, so that connections race.
-    let doors = [
-        Door::Client(Transport::Tcp),
-        Door::Client(Transport::Tcp),
-        Door::Client(Transport::Ws),
-        Door::Client(Transport::Ws),
-        Door::Client(Transport::Json),
-        Door::Http,
+    let ingresses = [
+        Ingress::Client(Transport::Tcp),
+        Ingress::Client(Transport::Tcp),
+        Ingress::Client(Transport::Ws),
+        Ingress::Client(Transport::Ws),
+        Ingress::Client(Transport::Json),
+        Ingress::Http,
     ];
     let node = Arc::new(RwLock::new(node));
-    let world = World::new(Arc::clone(&node), &doors);
-    let threads = world.run(|| dice.fork());
+    let workload = Workload::new(Arc::clone(&node), &ingresses);
+    let threads = workload.run(|| rng.fork());
     for round in 1..=rounds {
         // Wait for a random number of acknowledgements and then a random delay.
-        world.wait_for_acks(dice.between(100, 2000));
-        thread::sleep(Duration::from_micros(dice.between(0, 20_000)));
+        workload.wait_for_acks(rng.between(100, 2000));
+        thread::sleep(Duration::from_micros(rng.between(0, 20_000)));
         {
             let mut node = node.write().unwrap();
             node.kill();
-            lose(&node);
+            after_kill(&node);
             node.restart();
         }
-        world.read();
-        println!("round {round}: {} acknowledged", world.acked.load(Ordering::Relaxed));
+        workload.read();
+        println!("round {round}: {} acknowledged", workload.acked.load(Ordering::Relaxed));
     }
-    world.settle(threads);
-    world.read();
-    let history = world.history();
+    workload.settle(threads);
+    workload.read();
+    let history = workload.history();
     let (attempts, pushes) = (history.attempts.len(), history.pushes.len());
     println!("{attempts} attempts, {pushes} pushes over {rounds} kills");
     assert_holds(&history);
 }
 
-struct Write<'a> {
-    world: &'a World,
+struct Writer<'a> {
+    world: &'a Workload,
     uid: &'a str,
-    dice: ChaCha8Rng,
+    rng: ChaCha8Rng,
     count: u64,
     /// Sends with an unknown outcome, retried in order before any new message (G4).
-    unknown: VecDeque<Wish>,
+    unknown: VecDeque<PendingMessage>,
 }
 
-impl<'a> Write<'a> {
-    fn new(world: &'a World, uid: &'a str, dice: ChaCha8Rng) -> Self {
-        Self { world, uid, dice, count: 0, unknown: VecDeque::new() }
+impl<'a> Writer<'a> {
+    fn new(workload: &'a Workload, uid: &'a str, rng: ChaCha8Rng) -> Self {
+        Self { world: workload, uid, rng, count: 0, unknown: VecDeque::new() }
     }
 
-    fn run(&mut self, door: Door) {
-        match door {
-            Door::Http => self.run_http(),
-            Door::Client(transport) => {
+    fn run(&mut self, ingress: Ingress) {
+        match ingress {
+            Ingress::Http => self.run_http(),
+            Ingress::Client(transport) => {
                 while let Some(client) = self.world.session(self.uid, transport) {
                     self.run_session(client);
                     if self.world.stopping() && self.unknown.is_empty() {
@@ -276,26 +276,26 @@ impl<'a> Write<'a> {
         }
     }
 
-    fn wish(&mut self) -> Wish {
+    fn next_message(&mut self) -> PendingMessage {
         if self.world.reading.load(Ordering::Relaxed) {
             thread::sleep(Duration::from_millis(5));
         }
         self.count += 1;
-        let channel = match self.dice.next_u32() % 3 {
+        let channel = match self.rng.next_u32() % 3 {
             0 => Channel::person(&self.world.peer),
             _ => self.world.group.clone(),
         };
-        let mut payload = vec![0; (self.dice.next_u32() % 400 + 1) as usize];
-        self.dice.fill_bytes(&mut payload);
-        Wish { channel, client_msg_no: format!("{}-{}", self.uid, self.count), payload }
+        let mut payload = vec![0; (self.rng.next_u32() % 400 + 1) as usize];
+        self.rng.fill_bytes(&mut payload);
+        PendingMessage { channel, client_msg_no: format!("{}-{}", self.uid, self.count), payload }
     }
 
-    fn attempt(&self, wish: &Wish, connection: u64, place: u64, sent: u64) -> Attempt {
+    fn attempt(&self, message: &PendingMessage, connection: u64, place: u64, sent: u64) -> Attempt {
         Attempt {
-            channel: self.world.name(self.uid, &wish.channel),
+            channel: self.world.name(self.uid, &message.channel),
             sender: self.uid.to_owned(),
-            client_msg_no: wish.client_msg_no.clone(),
-            payload: wish.payload.clone(),
+            client_msg_no: message.client_msg_no.clone(),
+            payload: message.payload.clone(),
             connection,
             place,
             wanted: sent,
@@ -314,32 +314,33 @@ impl<'a> Write<'a> {
     /// Keeps a window of sends in flight until the connection is lost or the run ends.
     fn run_session(&mut self, mut client: Client) {
         let (connection, mut place) = (self.world.connection(), 0);
-        let mut flying: VecDeque<(u32, Wish, Attempt)> = VecDeque::new();
-        let mut again = std::mem::take(&mut self.unknown);
+        let mut in_flight: VecDeque<(u32, PendingMessage, Attempt)> = VecDeque::new();
+        let mut retries = std::mem::take(&mut self.unknown);
         loop {
-            let open = !self.world.stopping() || !again.is_empty();
-            if open && flying.len() < WINDOW {
-                let wish = again.pop_front().unwrap_or_else(|| self.wish());
+            let open = !self.world.stopping() || !retries.is_empty();
+            if open && in_flight.len() < WINDOW {
+                let message = retries.pop_front().unwrap_or_else(|| self.next_message());
                 let sent = self.world.now();
                 place += 1;
-                let attempt = self.attempt(&wish, connection, place, sent);
-                let written = client.send(&wish.channel, &wish.client_msg_no, &wish.payload);
+                let attempt = self.attempt(&message, connection, place, sent);
+                let written =
+                    client.send(&message.channel, &message.client_msg_no, &message.payload);
                 let client_seq = *written.as_ref().unwrap_or(&0);
-                flying.push_back((client_seq, wish, attempt));
+                in_flight.push_back((client_seq, message, attempt));
                 if written.is_err() {
                     break;
                 }
                 continue;
             }
-            if flying.is_empty() {
+            if in_flight.is_empty() {
                 break;
             }
-            match client.next(PATIENCE) {
+            match client.next(TEST_TIMEOUT) {
                 Some((at, Event::Ack(ack))) => {
-                    let found = flying.iter().position(|(seq, _, _)| *seq == ack.client_seq);
+                    let found = in_flight.iter().position(|(seq, _, _)| *seq == ack.client_seq);
                     let found = found
                         .unwrap_or_else(|| panic!("{}: unexpected SENDACK: {ack:?}", self.uid));
-                    let Some((_, _, mut attempt)) = flying.remove(found) else {
+                    let Some((_, _, mut attempt)) = in_flight.remove(found) else {
                         return;
                     };
                     attempt.outcome = match ack.reason {
@@ -357,25 +358,29 @@ impl<'a> Write<'a> {
                 }
                 Some((_, Event::Closed)) => break,
                 Some((_, other)) => panic!("{}: {other:?}", self.uid),
-                None => panic!("{}: no SENDACK within {PATIENCE:?}", self.uid),
+                None => panic!("{}: no SENDACK within {TEST_TIMEOUT:?}", self.uid),
             }
         }
-        for (_, wish, attempt) in flying {
+        for (_, message, attempt) in in_flight {
             self.record(attempt);
-            self.unknown.push_back(wish);
+            self.unknown.push_back(message);
         }
-        self.unknown.append(&mut again);
+        self.unknown.append(&mut retries);
     }
 
     /// Sends sequentially over HTTP, retrying each message until it succeeds.
     fn run_http(&mut self) {
         while !self.world.stopping() {
-            let wish = self.wish();
+            let message = self.next_message();
             loop {
-                let body =
-                    Api::message(self.uid, &wish.channel, &wish.client_msg_no, &wish.payload);
+                let body = Api::message(
+                    self.uid,
+                    &message.channel,
+                    &message.client_msg_no,
+                    &message.payload,
+                );
                 let sent = self.world.now();
-                let mut attempt = self.attempt(&wish, self.world.connection(), 0, sent);
+                let mut attempt = self.attempt(&message, self.world.connection(), 0, sent);
                 let reply = self.world.api.try_post("/message/send", &body);
                 let outcome = reply.and_then(|reply| match reply.status {
                     200 => Ok(reply.json()["data"]["message_id"].clone()),

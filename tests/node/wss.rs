@@ -14,35 +14,35 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::programs::{converse, npm, repository};
+use crate::programs::{npm, repository, run_client};
 use crate::sdk;
 use crate::support::client::{Channel, Client, Transport};
 use crate::support::http;
 use crate::support::node::Node;
-use crate::support::socket::through_signals;
-use crate::support::{Dice, PATIENCE, alone, eventually, open_files};
+use crate::support::socket::retry_interrupted;
+use crate::support::{SeededRng, TEST_TIMEOUT, eventually, exclusive, raise_file_limit};
 
 /// A test CA and the certificate files of a loopback server.
-pub(crate) struct Files {
+pub(crate) struct TlsFiles {
     authority: CertifiedIssuer<'static, KeyPair>,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
-impl Files {
+impl TlsFiles {
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         // OpenSSL treats a certificate as self-signed if its subject equals its issuer.
         params.distinguished_name.push(DnType::CommonName, "authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let files = Self { authority, folder: tempfile::tempdir().unwrap() };
+        let files = Self { authority, dir: tempfile::tempdir().unwrap() };
         fs::write(files.ca(), files.authority.pem()).unwrap();
-        files.write();
+        files.issue();
         files
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     pub(crate) fn ca(&self) -> PathBuf {
@@ -50,7 +50,7 @@ impl Files {
     }
 
     /// Issues, writes and returns a new certificate.
-    fn write(&self) -> CertificateDer<'static> {
+    fn issue(&self) -> CertificateDer<'static> {
         let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.authority).unwrap();
@@ -70,15 +70,15 @@ impl Files {
     }
 
     /// Connects to the WSS port and returns the stream and the node's certificate.
-    fn shown(
+    fn handshake(
         &self,
         node: &Node,
     ) -> (StreamOwned<ClientConnection, TcpStream>, CertificateDer<'static>) {
-        self.shown_at(&node.wss())
+        self.handshake_at(&node.wss())
     }
 
     /// Like [`Self::handshake`], for any address.
-    fn shown_at(
+    fn handshake_at(
         &self,
         address: &str,
     ) -> (StreamOwned<ClientConnection, TcpStream>, CertificateDer<'static>) {
@@ -93,11 +93,11 @@ impl Files {
         let name = ServerName::try_from("127.0.0.1").unwrap();
         let connection = ClientConnection::new(Arc::new(config), name).unwrap();
         let socket = TcpStream::connect(address).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         let mut stream = StreamOwned::new(connection, socket);
         stream.conn.complete_io(&mut stream.sock).unwrap();
-        let shown = stream.conn.peer_certificates().unwrap()[0].clone().into_owned();
-        (stream, shown)
+        let certificate = stream.conn.peer_certificates().unwrap()[0].clone().into_owned();
+        (stream, certificate)
     }
 }
 
@@ -107,40 +107,42 @@ fn text(path: &Path) -> &str {
 
 /// Covers every client port and certificate reload.
 #[test]
-fn clients_over_tcp_speak_tls_with_the_node_itself() {
-    let files = Files::new();
+fn node_terminates_tls_on_client_ports() {
+    let files = TlsFiles::new();
     let mut node = files.node(&[("WK_CLIENTTLS", "own")]);
     node.launch();
     node.wait_ready();
     let route = http::request(&node.api_address(), "GET", "/route?uid=ann", b"").unwrap().json();
     assert_eq!(route["ws_addr"], format!("wss://{}", node.ws()));
-    let (mut stream, before) = files.shown_at(&node.tcp());
+    let (mut stream, before) = files.handshake_at(&node.tcp());
     stream
         .write_all(br#"{"method":"connect","id":"c","params":{"uid":"ann","deviceId":"d"}}"#)
         .unwrap();
-    let mut answer = [0; 512];
-    let size = through_signals(|| stream.read(&mut answer)).unwrap();
-    let answer: serde_json::Value = serde_json::from_slice(&answer[..size]).unwrap();
-    assert_eq!(answer["result"]["reasonCode"], 1, "{answer}");
-    assert_eq!(files.shown_at(&node.ws()).1, before);
+    let mut response = [0; 512];
+    let size = retry_interrupted(|| stream.read(&mut response)).unwrap();
+    let response: serde_json::Value = serde_json::from_slice(&response[..size]).unwrap();
+    assert_eq!(response["result"]["reasonCode"], 1, "{response}");
+    assert_eq!(files.handshake_at(&node.ws()).1, before);
     // Plaintext clients are rejected.
     let mut plain = TcpStream::connect(node.tcp()).unwrap();
-    plain.set_read_timeout(Some(PATIENCE)).unwrap();
+    plain.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     plain.write_all(br#"{"method":"connect","id":"c","params":{"uid":"bob"}}"#).unwrap();
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     // A reset also counts as a close.
-    let _ = plain.read_to_end(&mut heard);
-    assert!(!heard.starts_with(b"{"), "{heard:?}");
-    let after = files.write();
+    let _ = plain.read_to_end(&mut received);
+    assert!(!received.starts_with(b"{"), "{received:?}");
+    let after = files.issue();
     node.signal(Signal::SIGHUP);
-    eventually("the new certificate", || (files.shown_at(&node.tcp()).1 == after).then_some(()));
+    eventually("the new certificate", || {
+        (files.handshake_at(&node.tcp()).1 == after).then_some(())
+    });
 }
 
 #[test]
-fn npm_wukongimjssdk_makes_its_round_trip_over_tls() {
-    let files = Files::new();
+fn npm_wukongimjssdk_round_trip_over_tls() {
+    let files = TlsFiles::new();
     let names = ["package.json", "package-lock.json", ".npmrc", "story.js", "main.js"];
-    let folder = npm("sdk-js", &repository("tests/sdk/js"), &names);
+    let dir = npm("sdk-js", &repository("tests/sdk/js"), &names);
     let mut node = files.node(&[("WK_TOKENAUTHON", "true")]);
     node.launch();
     node.wait_ready();
@@ -149,57 +151,59 @@ fn npm_wukongimjssdk_makes_its_round_trip_over_tls() {
     let mut program = Command::new("node");
     program
         .arg("main.js")
-        .current_dir(folder)
+        .current_dir(dir)
         .env("NODE_EXTRA_CA_CERTS", files.ca())
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_WS", route["wss_addr"].as_str().unwrap())
         .env("JINDOU_RUN", "wss");
-    converse(&mut node, &mut program, sdk::STEPS, Duration::from_secs(240));
+    run_client(&mut node, &mut program, sdk::STEPS, Duration::from_secs(240));
 }
 
 #[test]
-fn a_certificate_is_read_again_and_a_bad_one_is_refused() {
-    let files = Files::new();
+fn certificate_reloads_and_invalid_key_is_rejected() {
+    let files = TlsFiles::new();
     let mut node = files.node(&[("WK_LIMITS_CONNECTDEADLINE", "1m")]);
     node.launch();
     node.wait_ready();
-    let (mut open, first) = files.shown(&node);
-    let second = files.write();
+    let (mut open, first) = files.handshake(&node);
+    let second = files.issue();
     assert_ne!(first, second);
     node.signal(Signal::SIGHUP);
-    eventually("the new certificate", || (files.shown(&node).1 == second).then_some(()));
+    eventually("the new certificate", || (files.handshake(&node).1 == second).then_some(()));
     // The existing connection keeps working with the old certificate.
     open.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
-    let mut answer = [0; 12];
-    open.read_exact(&mut answer).unwrap();
-    assert!(answer.starts_with(b"HTTP/1.1 "), "{answer:?}");
+    let mut response = [0; 12];
+    open.read_exact(&mut response).unwrap();
+    assert!(response.starts_with(b"HTTP/1.1 "), "{response:?}");
 
     fs::write(files.path("node.key"), "no key").unwrap();
     node.signal(Signal::SIGHUP);
-    eventually("the reload error", || node.log().contains("the certificate in use stays").then_some(()));
-    assert_eq!(files.shown(&node).1, second);
+    eventually("the reload error", || {
+        node.log().contains("the certificate in use stays").then_some(())
+    });
+    assert_eq!(files.handshake(&node).1, second);
     let (status, _) = node.terminate();
     assert!(status.success());
 
     node.launch();
-    assert!(!node.ended().success());
+    assert!(!node.wait_exit().success());
     let log = node.log();
-    let wanted =
+    let expected =
         format!("wssConfig.keyFile {} holds no private key", text(&files.path("node.key")));
-    assert!(log.contains(&wanted), "{log}");
+    assert!(log.contains(&expected), "{log}");
 }
 
 /// Silent, incomplete and garbage handshakes do not affect other clients.
 #[test]
-fn who_is_hostile_before_a_handshake_is_over_harms_nobody() {
+fn hostile_handshakes_are_isolated() {
     const SILENT: usize = 2500;
-    let _alone = alone();
-    open_files(8192);
-    let files = Files::new();
+    let _exclusive = exclusive();
+    raise_file_limit(8192);
+    let files = TlsFiles::new();
     let mut node = files.node(&[]);
     node.launch();
     node.wait_ready();
-    let mut dice = Dice::new("security::tls::hostile_handshakes_are_isolated");
+    let mut rng = SeededRng::new("security::tls::hostile_handshakes_are_isolated");
     let mut ann = Client::connect(&node, "ann", Transport::Tcp);
     let mut bob = Client::connect(&node, "bob", Transport::Ws);
     let mut count = 0;
@@ -211,21 +215,21 @@ fn who_is_hostile_before_a_handshake_is_over_harms_nobody() {
     };
     let before = memory(&node);
     let mut silent = Vec::new();
-    for place in 0..SILENT {
+    for index in 0..SILENT {
         let mut socket = TcpStream::connect(node.wss()).unwrap();
-        let size = dice.between(0, 600) as usize;
-        let mut bytes = dice.bytes(size);
+        let size = rng.between(0, 600) as usize;
+        let mut bytes = rng.bytes(size);
         // Half start like a handshake but declare more bytes than they send.
-        if place % 2 == 0 {
+        if index % 2 == 0 {
             bytes.splice(0..0, [0x16, 3, 1, 0x3f, 0xff, 1, 0, 0x3f, 0xfb]);
         }
         let _ = socket.write_all(&bytes);
         silent.push(socket);
-        if place % 100 == 0 {
+        if index % 100 == 0 {
             chat();
         }
     }
-    let (stream, _) = files.shown(&node);
+    let (stream, _) = files.handshake(&node);
     chat();
     let grown = memory(&node).saturating_sub(before);
     assert!(grown < 200 << 20, "{SILENT} silent handshakes took {grown} bytes");

@@ -11,7 +11,7 @@ pub use jindou_history::Stored;
 
 use super::client::{Channel, GROUP};
 use super::http::{self, Reply};
-use super::{PATIENCE, eventually};
+use super::{TEST_TIMEOUT, eventually};
 
 /// The page size for history requests.
 const PAGE: usize = 5000;
@@ -20,33 +20,33 @@ const PAGE: usize = 5000;
 #[derive(Clone)]
 pub struct Api {
     address: String,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Api {
     pub fn new(address: String) -> Self {
-        Self { address, patience: PATIENCE }
+        Self { address, timeout: TEST_TIMEOUT }
     }
 
     /// Sets the request timeout.
-    pub fn within(self, patience: Duration) -> Self {
-        Self { patience, ..self }
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     /// A POST whose outcome may stay unknown.
     pub fn try_post(&self, path: &str, body: &Value) -> io::Result<Reply> {
         let body = body.to_string();
-        http::request_within(self.patience, &self.address, "POST", path, body.as_bytes())
+        http::request_within(self.timeout, &self.address, "POST", path, body.as_bytes())
     }
 
     /// A POST whose outcome may stay unknown; anything but 200 is an error.
-    pub fn ask(&self, path: &str, body: &Value) -> io::Result<Value> {
-        answered(self.try_post(path, body)?)
+    pub fn try_post_json(&self, path: &str, body: &Value) -> io::Result<Value> {
+        json_if_ok(self.try_post(path, body)?)
     }
 
     /// A GET; anything but 200 is an error.
-    pub fn look(&self, path: &str) -> io::Result<Value> {
-        answered(http::request_within(self.patience, &self.address, "GET", path, b"")?)
+    pub fn try_get_json(&self, path: &str) -> io::Result<Value> {
+        json_if_ok(http::request_within(self.timeout, &self.address, "GET", path, b"")?)
     }
 
     /// A POST that must return 200.
@@ -108,9 +108,10 @@ impl Api {
                 "login_uid": reader, "channel_id": of.id, "channel_type": of.kind,
                 "start_message_seq": start, "end_message_seq": 0, "limit": PAGE, "pull_mode": 1,
             });
-            let page = self.ask("/channel/messagesync", &body)?;
+            let page = self.try_post_json("/channel/messagesync", &body)?;
             let messages = page["messages"].as_array();
-            let messages = messages.ok_or_else(|| io::Error::other(format!("malformed page: {page}")))?;
+            let messages =
+                messages.ok_or_else(|| io::Error::other(format!("malformed page: {page}")))?;
             out.extend(messages.iter().map(Stored::read));
             match messages.last() {
                 Some(last) if messages.len() == PAGE => start = Stored::read(last).seq + 1,
@@ -145,7 +146,7 @@ impl Api {
     }
 }
 
-fn answered(reply: Reply) -> io::Result<Value> {
+fn json_if_ok(reply: Reply) -> io::Result<Value> {
     match reply.status {
         200 => Ok(reply.json()),
         status => Err(io::Error::other(format!("status {status}: {}", reply.text()))),

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// How long a fresh machine's automatic updates may hold apt's locks.
-const APT_MAX: Duration = Duration::from_secs(600);
+const APT_LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Installs Debian packages, where that is possible. One installation at a time.
 pub(crate) fn apt_install(packages: &[&str]) -> bool {
@@ -17,10 +17,10 @@ pub(crate) fn apt_install(packages: &[&str]) -> bool {
         let mut command = Command::new("apt-get");
         command.args(args).env("DEBIAN_FRONTEND", "noninteractive");
         let Ok(output) = command.output() else { return false };
-        let said = String::from_utf8_lossy(&output.stderr);
-        let is_locked = said.contains("Could not get lock") && begin.elapsed() < APT_MAX;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let is_locked = stderr.contains("Could not get lock") && begin.elapsed() < APT_LOCK_TIMEOUT;
         if output.status.success() || !is_locked {
-            eprint!("{said}");
+            eprint!("{stderr}");
             return output.status.success();
         }
         thread::sleep(Duration::from_secs(1));

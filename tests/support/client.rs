@@ -15,7 +15,7 @@ use jindou_core::wire::crypto::{Cipher, ClientKey};
 use jindou_core::wire::frame::{self, Connect, Flags, Frame, Send};
 use serde_json::{Value, json};
 
-use super::PATIENCE;
+use super::TEST_TIMEOUT;
 use super::listener::Listener;
 use super::node::Node;
 use super::socket::{self, Reader, Writer};
@@ -88,7 +88,7 @@ pub struct Login {
     /// Whether to send a RECVACK for every RECV.
     pub recvack: bool,
     /// Timeout for connecting and for the CONNACK.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Login {
@@ -102,7 +102,7 @@ impl Login {
             transport,
             client_key: None,
             recvack: true,
-            patience: PATIENCE,
+            timeout: TEST_TIMEOUT,
         }
     }
 
@@ -140,13 +140,13 @@ impl Login {
 
 /// A failed login.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum LoginError {
     /// A CONNACK (or a JSON-RPC error) with this reason, and then the close.
     Reason(u8),
     /// The connection failed or closed without a response.
     Closed,
     /// No response arrived within the login timeout.
-    Silence,
+    Timeout,
 }
 
 /// SENDACK.
@@ -190,7 +190,7 @@ pub enum Event {
         text: String,
     },
     /// A protocol violation, or data that this client cannot decode.
-    Garbage(String),
+    ProtocolError(String),
     Closed,
 }
 
@@ -199,7 +199,7 @@ pub struct Client {
     writer: Arc<Writer>,
     events: Receiver<(Instant, Event)>,
     /// Events skipped by [`Self::find`] and not yet consumed.
-    passed: VecDeque<(Instant, Event)>,
+    skipped: VecDeque<(Instant, Event)>,
     cipher: Option<Cipher>,
     login: Login,
     client_seq: AtomicU32,
@@ -209,21 +209,21 @@ impl Client {
     /// Logs in, and panics on failure.
     pub fn connect(node: &Node, uid: &str, transport: Transport) -> Self {
         Self::login(node, &Login::new(uid, transport))
-            .unwrap_or_else(|refusal| panic!("CONNECT of {uid}: {refusal:?}"))
+            .unwrap_or_else(|error| panic!("CONNECT of {uid}: {error:?}"))
     }
 
     /// Logs in to a node.
-    pub fn login(node: &Node, login: &Login) -> Result<Self, Refusal> {
+    pub fn login(node: &Node, login: &Login) -> Result<Self, LoginError> {
         Self::login_at(&node.tcp(), &node.ws(), login)
     }
 
     /// Logs in at the TCP or WebSocket address, depending on the transport.
-    pub fn login_at(tcp: &str, ws: &str, login: &Login) -> Result<Self, Refusal> {
+    pub fn login_at(tcp: &str, ws: &str, login: &Login) -> Result<Self, LoginError> {
         let opened = match login.transport {
-            Transport::Tcp | Transport::JsonTcp => socket::tcp(tcp, login.patience),
-            Transport::Ws | Transport::Json => socket::websocket(ws, login.patience),
+            Transport::Tcp | Transport::JsonTcp => socket::tcp(tcp, login.timeout),
+            Transport::Ws | Transport::Json => socket::websocket(ws, login.timeout),
         };
-        let (writer, reader) = opened.map_err(|_| Refusal::Closed)?;
+        let (writer, reader) = opened.map_err(|_| LoginError::Closed)?;
         let (binary, key) = login.frame();
         let connect = match login.transport.is_json() {
             false => binary,
@@ -237,17 +237,17 @@ impl Client {
             ),
         };
         let written = writer.messages(&[connect], login.transport.is_json());
-        written.map_err(|_| Refusal::Closed)?;
-        Self::greeted(writer, reader, login, key)
+        written.map_err(|_| LoginError::Closed)?;
+        Self::finish_login(writer, reader, login, key)
     }
 
     /// Completes a login whose CONNECT has been written.
-    pub fn greeted(
+    pub fn finish_login(
         writer: Writer,
         reader: Reader,
         login: &Login,
         key: ClientKey,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, LoginError> {
         let (writer, (sender, events)) = (Arc::new(writer), mpsc::channel());
         let mut listener = Listener {
             writer: login.recvack.then(|| Arc::clone(&writer)),
@@ -262,23 +262,23 @@ impl Client {
         let mut client = Self {
             writer,
             events,
-            passed: VecDeque::new(),
+            skipped: VecDeque::new(),
             cipher: None,
             login: login.clone(),
             client_seq: AtomicU32::new(0),
         };
-        match client.next(login.patience) {
+        match client.next(login.timeout) {
             Some((_, Event::Connack { reason: SUCCESS, cipher })) => {
                 client.cipher = cipher;
                 Ok(client)
             }
             Some((_, Event::Connack { reason, .. })) => {
                 client.closed();
-                Err(Refusal::Reason(reason))
+                Err(LoginError::Reason(reason))
             }
-            Some((_, Event::Closed)) => Err(Refusal::Closed),
+            Some((_, Event::Closed)) => Err(LoginError::Closed),
             Some((_, other)) => panic!("{other:?} instead of CONNACK"),
-            None => Err(Refusal::Silence),
+            None => Err(LoginError::Timeout),
         }
     }
 
@@ -289,11 +289,11 @@ impl Client {
 
     /// Encodes a SEND. Also returns the client_seq that its SENDACK will carry.
     pub fn frame(&self, to: &Channel, client_msg_no: &str, payload: &[u8]) -> (u32, Vec<u8>) {
-        self.flagged(RED_DOT, to, client_msg_no, payload)
+        self.frame_with_flags(RED_DOT, to, client_msg_no, payload)
     }
 
     /// Like [`Self::frame`], with custom flags.
-    pub fn flagged(
+    pub fn frame_with_flags(
         &self,
         flags: Flags,
         to: &Channel,
@@ -326,7 +326,7 @@ impl Client {
     }
 
     /// Encodes a binary SEND with an arbitrary wire payload and a valid message key.
-    pub fn frame_of_wire(
+    pub fn frame_with_raw_payload(
         &self,
         client_seq: u32,
         to: &Channel,
@@ -386,7 +386,7 @@ impl Client {
     }
 
     /// Sends a PING.
-    pub fn ask_pong(&self) -> io::Result<()> {
+    pub fn send_ping(&self) -> io::Result<()> {
         let ping = match self.login.transport.is_json() {
             false => vec![0x70],
             true => request("ping", "ping", &json!({})),
@@ -396,16 +396,16 @@ impl Client {
 
     /// Sends a PING and waits for the PONG.
     pub fn ping(&mut self) {
-        self.ask_pong().unwrap();
+        self.send_ping().unwrap();
         self.find("PONG", |event| matches!(event, Event::Pong).then_some(()));
     }
 
     /// The next event and its arrival time.
-    pub fn next(&mut self, patience: Duration) -> Option<(Instant, Event)> {
-        if let Some(passed) = self.passed.pop_front() {
-            return Some(passed);
+    pub fn next(&mut self, timeout: Duration) -> Option<(Instant, Event)> {
+        if let Some(skipped) = self.skipped.pop_front() {
+            return Some(skipped);
         }
-        match self.events.recv_timeout(patience) {
+        match self.events.recv_timeout(timeout) {
             Ok(event) => Some(event),
             Err(RecvTimeoutError::Timeout) => None,
             Err(RecvTimeoutError::Disconnected) => Some((Instant::now(), Event::Closed)),
@@ -415,24 +415,24 @@ impl Client {
     /// Waits for an event that `wanted` matches. Other events stay queued.
     pub fn find<T>(&mut self, what: &str, wanted: impl Fn(&Event) -> Option<T>) -> T {
         let uid = self.login.uid.clone();
-        if let Some((place, found)) =
-            (self.passed.iter().enumerate()).find_map(|(i, (_, e))| Some((i, wanted(e)?)))
+        if let Some((index, found)) =
+            (self.skipped.iter().enumerate()).find_map(|(i, (_, e))| Some((i, wanted(e)?)))
         {
-            self.passed.remove(place);
+            self.skipped.remove(index);
             return found;
         }
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TEST_TIMEOUT;
         loop {
             let left = end.saturating_duration_since(Instant::now());
             let Ok((at, event)) = self.events.recv_timeout(left) else {
-                panic!("{uid}: timed out waiting for {what}; received {:?}", self.passed);
+                panic!("{uid}: timed out waiting for {what}; received {:?}", self.skipped);
             };
             if let Some(found) = wanted(&event) {
                 return found;
             }
-            let over = matches!(event, Event::Closed | Event::Garbage(_));
+            let over = matches!(event, Event::Closed | Event::ProtocolError(_));
             assert!(!over, "{uid}: {event:?} instead of {what}");
-            self.passed.push_back((at, event));
+            self.skipped.push_back((at, event));
         }
     }
 
@@ -466,15 +466,15 @@ impl Client {
     }
 
     /// Takes all queued events.
-    pub fn rest(&mut self) -> Vec<Event> {
-        let mut all: Vec<_> = self.passed.drain(..).map(|(_, event)| event).collect();
+    pub fn drain_events(&mut self) -> Vec<Event> {
+        let mut all: Vec<_> = self.skipped.drain(..).map(|(_, event)| event).collect();
         all.extend(self.events.try_iter().map(|(_, event)| event));
         all
     }
 
     /// Shuts down the write half, as a proxy does when its client disconnects.
-    pub fn close_half(&self) {
-        self.writer.close_half();
+    pub fn shutdown_write(&self) {
+        self.writer.shutdown_write();
     }
 }
 

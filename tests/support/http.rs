@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::PATIENCE;
+use super::TEST_TIMEOUT;
 use super::socket::dial;
 
 /// An HTTP response.
@@ -32,12 +32,12 @@ impl Reply {
 
 /// One request. An error means that the outcome is unknown.
 pub fn request(address: &str, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
-    request_within(PATIENCE, address, method, path, body)
+    request_within(TEST_TIMEOUT, address, method, path, body)
 }
 
 /// Sends one request. The timeout applies to connecting and to each read.
 pub fn request_within(
-    patience: Duration,
+    timeout: Duration,
     address: &str,
     method: &str,
     path: &str,
@@ -48,13 +48,13 @@ pub fn request_within(
          Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
-    exchange(patience, address, &[head.as_bytes(), body].concat())
+    exchange(timeout, address, &[head.as_bytes(), body].concat())
 }
 
 /// Writes raw bytes and reads one response until the connection closes.
-pub fn exchange(patience: Duration, address: &str, bytes: &[u8]) -> io::Result<Reply> {
-    let mut socket = dial(address, patience)?;
-    socket.set_read_timeout(Some(patience))?;
+pub fn exchange(timeout: Duration, address: &str, bytes: &[u8]) -> io::Result<Reply> {
+    let mut socket = dial(address, timeout)?;
+    socket.set_read_timeout(Some(timeout))?;
     socket.write_all(bytes)?;
     let mut raw = Vec::new();
     socket.read_to_end(&mut raw)?;
@@ -97,7 +97,7 @@ fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn an_answer_that_was_cut_is_no_answer() {
+fn truncated_response_is_rejected() {
     let whole = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
     assert_eq!(parse(whole).unwrap().body, b"ok");
     assert!(parse(&whole[..whole.len() - 1]).is_none());

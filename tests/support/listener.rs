@@ -11,7 +11,7 @@ use jindou_core::wire::frame::{self, Flags, Frame, Recvack};
 use serde_json::{Value, json};
 
 use super::client::{Ack, Channel, Event, Received, SUCCESS};
-use super::socket::{Piece, Reader, Writer};
+use super::socket::{Chunk, Reader, Writer};
 
 /// The reading thread of a session.
 pub struct Listener {
@@ -28,12 +28,12 @@ impl Listener {
     pub fn listen(&mut self, mut reader: Reader, json: bool) {
         loop {
             let taken = match reader.next() {
-                Ok(Some(Piece::Bytes(bytes))) => {
+                Ok(Some(Chunk::Bytes(bytes))) => {
                     self.buffer.extend_from_slice(&bytes);
                     if json { self.objects() } else { self.frames() }
                 }
                 // One packet per WebSocket message, whole: old SDKs lose what follows the first.
-                Ok(Some(Piece::Binary(bytes))) if !json => {
+                Ok(Some(Chunk::Binary(bytes))) if !json => {
                     self.buffer = bytes;
                     match self.frames() {
                         Ok(1) if self.buffer.is_empty() => Ok(1),
@@ -41,7 +41,7 @@ impl Listener {
                         Err(e) => Err(e),
                     }
                 }
-                Ok(Some(Piece::Text(bytes))) if json => {
+                Ok(Some(Chunk::Text(bytes))) if json => {
                     self.buffer = bytes;
                     match self.objects() {
                         Ok(1) if self.buffer.is_empty() => Ok(1),
@@ -49,19 +49,19 @@ impl Listener {
                         Err(e) => Err(e),
                     }
                 }
-                Ok(Some(piece)) => Err(format!("{piece:?}")),
+                Ok(Some(chunk)) => Err(format!("{chunk:?}")),
                 Ok(None) => break,
                 Err(e) => Err(e.to_string()),
             };
             if let Err(text) = taken {
-                self.tell(Event::Garbage(text));
+                self.emit(Event::ProtocolError(text));
                 break;
             }
         }
-        self.tell(Event::Closed);
+        self.emit(Event::Closed);
     }
 
-    fn tell(&self, event: Event) {
+    fn emit(&self, event: Event) {
         let _ = self.sender.send((Instant::now(), event));
     }
 
@@ -77,7 +77,7 @@ impl Listener {
             if let (Event::Recv(received), Some(writer)) = (&event, &self.writer) {
                 let _ = writer.messages(&[recvack(received)], false);
             }
-            self.tell(event);
+            self.emit(event);
         }
         self.buffer = buffer[start..].to_vec();
         Ok(count)
@@ -150,10 +150,12 @@ impl Listener {
     }
 
     fn object(&mut self, value: &Value) -> Result<(), String> {
-        let strange = || format!("malformed object: {value}");
-        let number = |v: &Value| v.as_u64().and_then(|n| u32::try_from(n).ok()).ok_or_else(strange);
-        let id = |v: &Value| v.as_str().and_then(|id| id.parse().ok()).ok_or_else(strange);
-        let reason = |v: &Value| v.as_u64().and_then(|n| u8::try_from(n).ok()).ok_or_else(strange);
+        let malformed = || format!("malformed object: {value}");
+        let number =
+            |v: &Value| v.as_u64().and_then(|n| u32::try_from(n).ok()).ok_or_else(malformed);
+        let id = |v: &Value| v.as_str().and_then(|id| id.parse().ok()).ok_or_else(malformed);
+        let reason =
+            |v: &Value| v.as_u64().and_then(|n| u8::try_from(n).ok()).ok_or_else(malformed);
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
         let (result, error, params) = (&value["result"], &value["error"], &value["params"]);
         let event = match (value["id"].as_str(), value["method"].as_str()) {
@@ -165,7 +167,7 @@ impl Listener {
             }
             (Some("ping"), _) if result.is_object() => Event::Pong,
             (Some(client_seq), _) if result.is_object() => Event::Ack(Ack {
-                client_seq: client_seq.parse().map_err(|_| strange())?,
+                client_seq: client_seq.parse().map_err(|_| malformed())?,
                 id: id(&result["messageId"])?,
                 seq: number(&result["messageSeq"])?,
                 reason: reason(&result["reasonCode"])?,
@@ -179,7 +181,9 @@ impl Listener {
                     kind: reason(&params["channelType"])?,
                 },
                 client_msg_no: text(&params["clientMsgNo"]),
-                payload: BASE64_STANDARD.decode(text(&params["payload"])).map_err(|_| strange())?,
+                payload: BASE64_STANDARD
+                    .decode(text(&params["payload"]))
+                    .map_err(|_| malformed())?,
             }),
             (None, Some("event")) => Event::Stream {
                 id: text(&params["id"]),
@@ -190,14 +194,14 @@ impl Listener {
                 reason: reason(&params["reasonCode"])?,
                 text: text(&params["reason"]),
             },
-            _ => return Err(strange()),
+            _ => return Err(malformed()),
         };
         if let (Event::Recv(received), Some(writer)) = (&event, &self.writer) {
             let ack = json!({"jsonrpc": "2.0", "method": "recvack", "params": {
                 "messageId": received.id.to_string(), "messageSeq": received.seq}});
             let _ = writer.messages(&[ack.to_string().into_bytes()], true);
         }
-        self.tell(event);
+        self.emit(event);
         Ok(())
     }
 }

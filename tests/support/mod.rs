@@ -23,19 +23,19 @@ use rand_core::{RngCore, SeedableRng};
 
 /// How long a test waits for an expected event. Long enough for a node on a loaded two-core
 /// machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a cluster to balance its replicas and leaders.
-pub const SPREAD_MAX: Duration = Duration::from_secs(90);
+pub const REBALANCE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A seeded RNG that prints a replay command if the test fails.
-pub struct Dice {
+pub struct SeededRng {
     seed: u64,
     /// The test's path, for the replay command.
     test: Option<&'static str>,
     rng: ChaCha8Rng,
 }
 
-impl Dice {
+impl SeededRng {
     /// Creates an RNG for the test with this path, seeded by [`seed`].
     pub fn new(test: &'static str) -> Self {
         let (seed, test) = (seed(), Some(test));
@@ -43,7 +43,7 @@ impl Dice {
     }
 
     /// Creates an RNG seeded from the clock.
-    pub fn of_clock() -> Self {
+    pub fn from_clock() -> Self {
         Self::seeded(clock())
     }
 
@@ -77,14 +77,14 @@ impl Dice {
 
 /// The test seed: `JINDOU_SEED`, or a fixed default.
 pub fn seed() -> u64 {
-    variable("JINDOU_SEED").unwrap_or(1)
+    env_number("JINDOU_SEED").unwrap_or(1)
 }
 
 fn clock() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros() as u64 % 1_000_000_007
 }
 
-impl Drop for Dice {
+impl Drop for SeededRng {
     fn drop(&mut self) {
         if let Some(test) = self.test.filter(|_| std::thread::panicking()) {
             let seed = self.seed;
@@ -95,52 +95,52 @@ impl Drop for Dice {
 }
 
 /// A number from the environment.
-pub fn variable(name: &str) -> Option<u64> {
+pub fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 /// The server under test: the one that cargo built, or `JINDOU_TEST_BINARY`.
-pub fn program() -> PathBuf {
+pub fn server_binary() -> PathBuf {
     std::env::var_os("JINDOU_TEST_BINARY")
         .map_or_else(|| env!("CARGO_BIN_EXE_jindou").into(), PathBuf::from)
 }
 
 /// Copies a directory recursively, replacing the destination.
-pub fn copy(from: &Path, to: &Path) {
+pub fn copy_dir(from: &Path, to: &Path) {
     let _ = std::fs::remove_dir_all(to);
     let mut copy = Command::new("cp");
     assert!(copy.arg("-a").arg(from).arg(to).status().unwrap().success());
 }
 
 /// Serializes resource-heavy tests, such as those with many connections or much disk I/O.
-pub fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+pub fn exclusive() -> MutexGuard<'static, ()> {
+    static EXCLUSIVE: Mutex<()> = Mutex::new(());
+    EXCLUSIVE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Polls until `probe` returns a value, for at most [`TEST_TIMEOUT`].
 pub fn eventually<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
-    eventually_within(PATIENCE, what, probe)
+    eventually_within(TEST_TIMEOUT, what, probe)
 }
 
 /// Like [`eventually`], with a custom timeout.
 pub fn eventually_within<T>(
-    patience: Duration,
+    timeout: Duration,
     what: &str,
     mut probe: impl FnMut() -> Option<T>,
 ) -> T {
-    let end = Instant::now() + patience;
+    let end = Instant::now() + timeout;
     loop {
         if let Some(found) = probe() {
             return found;
         }
-        assert!(Instant::now() < end, "timed out after {patience:?} waiting for: {what}");
+        assert!(Instant::now() < end, "timed out after {timeout:?} waiting for: {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 /// Raises the open file limit to `count` for this process and the nodes that it starts.
-pub fn open_files(count: u64) {
+pub fn raise_file_limit(count: u64) {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     if soft < count {

@@ -19,13 +19,13 @@ use super::http;
 use super::ports::Ports;
 
 /// Timeout for a node to start serving.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a process on a host.
 pub type Spawn = Arc<dyn Fn(Command) -> io::Result<Child> + Send + Sync>;
 
 /// A node's network location.
-pub enum Place {
+pub enum Location {
     /// On loopback, on a block of ports.
     Loopback(Ports),
     /// On a dedicated host, with its own way of spawning processes.
@@ -33,9 +33,9 @@ pub enum Place {
 }
 
 /// The default ports of the seven listeners.
-const USUAL: [u16; 7] = [5100, 5200, 5001, 5300, 5172, 11110, 5210];
+const DEFAULT_PORTS: [u16; 7] = [5100, 5200, 5001, 5300, 5172, 11110, 5210];
 
-impl Place {
+impl Location {
     fn host(&self) -> &str {
         match self {
             Self::Loopback(_) => "127.0.0.1",
@@ -46,7 +46,9 @@ impl Place {
     fn address(&self, listener: u16) -> String {
         match self {
             Self::Loopback(ports) => ports.address(listener),
-            Self::Host { address, .. } => format!("{address}:{}", USUAL[usize::from(listener)]),
+            Self::Host { address, .. } => {
+                format!("{address}:{}", DEFAULT_PORTS[usize::from(listener)])
+            }
         }
     }
 
@@ -58,7 +60,7 @@ impl Place {
     }
 }
 
-impl fmt::Debug for Place {
+impl fmt::Debug for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.host())
     }
@@ -66,7 +68,7 @@ impl fmt::Debug for Place {
 
 /// A node's ID and client addresses.
 #[derive(Clone, Debug)]
-pub struct Door {
+pub struct Endpoint {
     pub node: u16,
     pub tcp: String,
     pub ws: String,
@@ -75,12 +77,12 @@ pub struct Door {
 
 /// A node. Dropping it kills the process and removes its data, unless a test is failing.
 pub struct Node {
-    place: Place,
-    folder: Option<TempDir>,
-    program: PathBuf,
+    location: Location,
+    dir: Option<TempDir>,
+    binary: PathBuf,
     environment: BTreeMap<String, String>,
     child: Option<Child>,
-    kept: bool,
+    keep_data: bool,
 }
 
 impl Node {
@@ -99,22 +101,22 @@ impl Node {
 
     /// A node that has not been started.
     pub fn prepare(environment: &[(&str, &str)]) -> Self {
-        Self::prepare_at(Place::Loopback(Ports::reserve()), "node", environment)
+        Self::prepare_at(Location::Loopback(Ports::reserve()), "node", environment)
     }
 
     /// Prepares a node at a location without starting it. `name` is the prefix of its directory.
-    pub fn prepare_at(place: Place, name: &str, environment: &[(&str, &str)]) -> Self {
-        let folder = tempfile::Builder::new()
+    pub fn prepare_at(location: Location, name: &str, environment: &[(&str, &str)]) -> Self {
+        let dir = tempfile::Builder::new()
             .prefix(&format!("{name}-"))
             .tempdir_in(env!("CARGO_TARGET_TMPDIR"))
             .unwrap();
         let mut node = Self {
-            place,
-            folder: Some(folder),
-            program: super::program(),
+            location,
+            dir: Some(dir),
+            binary: super::server_binary(),
             environment: BTreeMap::new(),
             child: None,
-            kept: false,
+            keep_data: false,
         };
         let data = node.data().to_str().unwrap().to_owned();
         node.set("WK_MODE", "release");
@@ -132,7 +134,7 @@ impl Node {
 
     fn set_addresses(&mut self) {
         let addresses = [
-            ("WK_EXTERNAL_IP", self.place.host().to_owned()),
+            ("WK_EXTERNAL_IP", self.location.host().to_owned()),
             ("WK_ADDR", format!("tcp://{}", self.tcp())),
             ("WK_WSADDR", format!("ws://{}", self.ws())),
             ("WK_HTTPADDR", self.api_address()),
@@ -146,9 +148,9 @@ impl Node {
     }
 
     /// Assigns new addresses to a stopped node, as if its data had moved to another machine.
-    pub fn move_away(&mut self) {
+    pub fn change_addresses(&mut self) {
         assert!(self.child.is_none(), "the node is running");
-        self.place = Place::Loopback(Ports::reserve());
+        self.location = Location::Loopback(Ports::reserve());
         self.set_addresses();
         self.set_reachable();
     }
@@ -159,8 +161,8 @@ impl Node {
     }
 
     /// Sets the server binary for the next start.
-    pub fn set_program(&mut self, program: &Path) {
-        program.clone_into(&mut self.program);
+    pub fn set_binary(&mut self, binary: &Path) {
+        binary.clone_into(&mut self.binary);
     }
 
     /// Changes a variable, for the next start.
@@ -170,42 +172,42 @@ impl Node {
 
     /// The TCP client address.
     pub fn tcp(&self) -> String {
-        self.place.address(0)
+        self.location.address(0)
     }
 
     /// The WebSocket client address.
     pub fn ws(&self) -> String {
-        self.place.address(1)
+        self.location.address(1)
     }
 
     /// The HTTP API address.
     pub fn api_address(&self) -> String {
-        self.place.address(2)
+        self.location.address(2)
     }
 
     /// The manager and metrics address.
     pub fn manager(&self) -> String {
-        self.place.address(3)
+        self.location.address(3)
     }
 
     /// The demo address.
     pub fn demo(&self) -> String {
-        self.place.address(4)
+        self.location.address(4)
     }
 
     /// The address for peer links.
     pub fn cluster(&self) -> String {
-        self.place.address(5)
+        self.location.address(5)
     }
 
     /// The TLS WebSocket address, if enabled.
     pub fn wss(&self) -> String {
-        self.place.address(6)
+        self.location.address(6)
     }
 
     /// The client addresses, labelled with the node ID.
-    pub fn door(&self, id: u16) -> Door {
-        Door { node: id, tcp: self.tcp(), ws: self.ws(), http: self.api_address() }
+    pub fn endpoint(&self, id: u16) -> Endpoint {
+        Endpoint { node: id, tcp: self.tcp(), ws: self.ws(), http: self.api_address() }
     }
 
     /// The HTTP API.
@@ -215,7 +217,7 @@ impl Node {
 
     /// `WK_ROOTDIR`.
     pub fn data(&self) -> PathBuf {
-        self.folder().join("data")
+        self.dir().join("data")
     }
 
     /// The log's active journal file.
@@ -228,8 +230,8 @@ impl Node {
     }
 
     /// The node's temporary directory, which also holds test files.
-    pub fn folder(&self) -> &Path {
-        self.folder.as_ref().unwrap().path()
+    pub fn dir(&self) -> &Path {
+        self.dir.as_ref().unwrap().path()
     }
 
     /// The process ID.
@@ -239,38 +241,38 @@ impl Node {
 
     /// The node's stdout and stderr, across all restarts.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder().join("out.log")).unwrap_or_default()
+        fs::read_to_string(self.dir().join("out.log")).unwrap_or_default()
     }
 
     /// Starts the process.
     pub fn launch(&mut self) {
-        self.launch_as(|_| ());
+        self.launch_with(|_| ());
     }
 
     /// Starts the process with a modified command.
-    pub fn launch_as(&mut self, change: impl FnOnce(&mut Command)) {
+    pub fn launch_with(&mut self, change: impl FnOnce(&mut Command)) {
         assert!(self.child.is_none(), "the node is already running");
         let mut command = self.command();
         change(&mut command);
-        self.child = Some(self.place.spawn(command).unwrap());
+        self.child = Some(self.location.spawn(command).unwrap());
     }
 
     /// Starts the process through a wrapper that execs it.
-    pub fn launch_by(&mut self, mut command: Command) {
-        self.equip(&mut command);
-        self.launch_as(|own| *own = command);
+    pub fn launch_via(&mut self, mut command: Command) {
+        self.configure(&mut command);
+        self.launch_with(|own| *own = command);
     }
 
     /// The command that starts the process.
     pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
-        self.equip(&mut command);
+        let mut command = Command::new(&self.binary);
+        self.configure(&mut command);
         command
     }
 
-    fn equip(&self, command: &mut Command) {
+    fn configure(&self, command: &mut Command) {
         let out =
-            File::options().create(true).append(true).open(self.folder().join("out.log")).unwrap();
+            File::options().create(true).append(true).open(self.dir().join("out.log")).unwrap();
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("WK_")) {
                 command.env_remove(name);
@@ -278,23 +280,23 @@ impl Node {
         }
         command
             .envs(&self.environment)
-            .current_dir(self.folder())
+            .current_dir(self.dir())
             .stdin(Stdio::null())
             .stdout(out.try_clone().unwrap())
             .stderr(out);
     }
 
     /// Whether `/health` returns 200 within a short timeout.
-    pub fn serves(&self) -> bool {
-        let patience = Duration::from_millis(500);
-        http::request_within(patience, &self.api_address(), "GET", "/health", b"")
+    pub fn is_healthy(&self) -> bool {
+        let timeout = Duration::from_millis(500);
+        http::request_within(timeout, &self.api_address(), "GET", "/health", b"")
             .is_ok_and(|reply| reply.status == 200)
     }
 
     /// Keeps the data and log after the test, and returns their directory.
     pub fn keep(&mut self) -> &Path {
-        self.kept = true;
-        self.folder()
+        self.keep_data = true;
+        self.dir()
     }
 
     /// Sends a signal to the process.
@@ -319,7 +321,7 @@ impl Node {
             if let Some(status) = self.child.as_mut().unwrap().try_wait().unwrap() {
                 panic!("the node exited with {status} during startup");
             }
-            assert!(start.elapsed() < START_MAX, "not serving after {START_MAX:?}");
+            assert!(start.elapsed() < START_TIMEOUT, "not serving after {START_TIMEOUT:?}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -337,7 +339,7 @@ impl Node {
     }
 
     /// Waits for the process to exit.
-    pub fn ended(&mut self) -> ExitStatus {
+    pub fn wait_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().unwrap();
         eventually("process exit", || child.try_wait().unwrap())
     }
@@ -352,10 +354,10 @@ impl Node {
             if let Some(status) = child.try_wait().unwrap() {
                 return (status, start.elapsed());
             }
-            if start.elapsed() > START_MAX {
+            if start.elapsed() > START_TIMEOUT {
                 child.kill().unwrap();
                 child.wait().unwrap();
-                panic!("the node was still running {START_MAX:?} after SIGTERM");
+                panic!("the node was still running {START_TIMEOUT:?} after SIGTERM");
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -379,11 +381,15 @@ impl Drop for Node {
             // openraft's output would drown out the node's own.
             let lines: Vec<_> = log.lines().filter(|line| !line.contains("【openraft")).collect();
             let last = lines.get(lines.len().saturating_sub(20)..).unwrap_or_default();
-            eprintln!("last log lines of the node at {:?}:\n  {}", self.place, last.join("\n  "));
-            self.kept = true;
+            eprintln!(
+                "last log lines of the node at {:?}:\n  {}",
+                self.location,
+                last.join("\n  ")
+            );
+            self.keep_data = true;
         }
-        if let Some(folder) = self.folder.take().filter(|_| self.kept) {
-            eprintln!("kept {}", folder.keep().display());
+        if let Some(dir) = self.dir.take().filter(|_| self.keep_data) {
+            eprintln!("kept {}", dir.keep().display());
         }
     }
 }

@@ -3,12 +3,12 @@
 use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
-use super::node::{Door, Node};
+use super::node::{Endpoint, Node};
 
 /// Nodes by zero-based index.
 pub struct Nodes {
     nodes: Vec<RwLock<Node>>,
-    doors: Vec<Door>,
+    endpoints: Vec<Endpoint>,
 }
 
 impl Nodes {
@@ -20,12 +20,12 @@ impl Nodes {
     /// Starts these nodes as one cluster, and waits until they serve.
     pub fn start_prepared(mut nodes: Vec<Node>) -> Self {
         let count = nodes.len();
-        let id = |place: usize| 1001 + place;
+        let id = |index: usize| 1001 + index;
         let members = nodes.iter().enumerate();
         let members: Vec<String> =
-            members.map(|(place, node)| format!("{}@{}", id(place), node.cluster())).collect();
-        for (place, node) in nodes.iter_mut().enumerate() {
-            node.set("WK_CLUSTER_NODEID", &id(place).to_string());
+            members.map(|(index, node)| format!("{}@{}", id(index), node.cluster())).collect();
+        for (index, node) in nodes.iter_mut().enumerate() {
+            node.set("WK_CLUSTER_NODEID", &id(index).to_string());
             node.set_reachable();
             node.set("WK_CLUSTER_APIURL", &format!("http://{}", node.api_address()));
             if count > 1 {
@@ -36,24 +36,24 @@ impl Nodes {
         for node in &mut nodes {
             node.wait_ready();
         }
-        let doors = nodes.iter().enumerate();
-        let doors = doors.map(|(place, node)| node.door(id(place) as u16)).collect();
-        Self { nodes: nodes.into_iter().map(RwLock::new).collect(), doors }
+        let endpoints = nodes.iter().enumerate();
+        let endpoints = endpoints.map(|(index, node)| node.endpoint(id(index) as u16)).collect();
+        Self { nodes: nodes.into_iter().map(RwLock::new).collect(), endpoints }
     }
 
     /// The client endpoints of all nodes, running or not.
-    pub fn doors(&self) -> &[Door] {
-        &self.doors
+    pub fn endpoints(&self) -> &[Endpoint] {
+        &self.endpoints
     }
 
     /// A node, which cannot be killed while the guard is held.
-    pub fn node(&self, place: usize) -> RwLockReadGuard<'_, Node> {
-        self.nodes[place].read().unwrap()
+    pub fn node(&self, index: usize) -> RwLockReadGuard<'_, Node> {
+        self.nodes[index].read().unwrap()
     }
 
     /// Exclusive access to a node, for killing or starting it.
-    pub fn node_to_change(&self, place: usize) -> RwLockWriteGuard<'_, Node> {
-        self.nodes[place].write().unwrap()
+    pub fn node_mut(&self, index: usize) -> RwLockWriteGuard<'_, Node> {
+        self.nodes[index].write().unwrap()
     }
 
     /// Iterates over all nodes.
@@ -62,10 +62,10 @@ impl Nodes {
     }
 
     /// Kills a node and restarts it after `downtime`.
-    pub fn restart(&self, place: usize, away: Duration) {
-        let mut node = self.nodes[place].write().unwrap();
+    pub fn restart(&self, index: usize, downtime: Duration) {
+        let mut node = self.nodes[index].write().unwrap();
         node.kill();
-        std::thread::sleep(away);
+        std::thread::sleep(downtime);
         node.restart();
     }
 }

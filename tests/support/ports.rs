@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 
-use super::Dice;
+use super::SeededRng;
 
 /// How many ports a node takes.
 const COUNT: u16 = 7;
@@ -24,12 +24,12 @@ impl Ports {
     /// Takes a free block.
     pub fn reserve() -> Self {
         let user = fs::metadata("/proc/self").unwrap().uid();
-        let folder = std::env::temp_dir().join(format!("jindou-test-ports-{user}"));
-        fs::create_dir_all(&folder).unwrap();
-        let mut dice = Dice::of_clock();
+        let dir = std::env::temp_dir().join(format!("jindou-test-ports-{user}"));
+        fs::create_dir_all(&dir).unwrap();
+        let mut rng = SeededRng::from_clock();
         for _ in 0..BLOCKS {
-            let block = u16::try_from(dice.between(0, BLOCKS.into())).unwrap();
-            let lock = File::create(folder.join(format!("{block}.lock"))).unwrap();
+            let block = u16::try_from(rng.between(0, BLOCKS.into())).unwrap();
+            let lock = File::create(dir.join(format!("{block}.lock"))).unwrap();
             let first = FIRST + 8 * block;
             let free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
             if lock.try_lock().is_ok() && (first..first + COUNT).all(free) {
@@ -45,8 +45,8 @@ impl Ports {
     }
 
     /// The address of the listener at `index`.
-    pub fn address(&self, place: u16) -> String {
-        assert!(place < COUNT);
-        format!("127.0.0.1:{}", self.first + place)
+    pub fn address(&self, index: u16) -> String {
+        assert!(index < COUNT);
+        format!("127.0.0.1:{}", self.first + index)
     }
 }

@@ -9,9 +9,9 @@ use std::sync::{Mutex, PoisonError};
 
 /// The library built from `tests/node/shim/{name}.c`.
 pub fn library(name: &'static str) -> PathBuf {
-    static MADE: Mutex<BTreeMap<&str, PathBuf>> = Mutex::new(BTreeMap::new());
-    let mut made = MADE.lock().unwrap_or_else(PoisonError::into_inner);
-    made.entry(name).or_insert_with(|| compile(name)).clone()
+    static COMPILED: Mutex<BTreeMap<&str, PathBuf>> = Mutex::new(BTreeMap::new());
+    let mut compiled = COMPILED.lock().unwrap_or_else(PoisonError::into_inner);
+    compiled.entry(name).or_insert_with(|| compile(name)).clone()
 }
 
 fn compile(name: &str) -> PathBuf {
@@ -29,13 +29,13 @@ fn compile(name: &str) -> PathBuf {
 
 /// Sets the calls that the `faulty` shim fails, through the file named by JINDOU_SHIM_FAULT. `None`
 /// clears the fault.
-pub fn set_fault(order: &Path, fault: Option<&str>) {
+pub fn set_fault(control_file: &Path, fault: Option<&str>) {
     match fault {
         Some(fault) => {
-            let draft = order.with_extension("new");
+            let draft = control_file.with_extension("new");
             fs::write(&draft, fault).unwrap();
-            fs::rename(draft, order).unwrap();
+            fs::rename(draft, control_file).unwrap();
         }
-        None => fs::remove_file(order).unwrap(),
+        None => fs::remove_file(control_file).unwrap(),
     }
 }

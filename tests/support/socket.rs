@@ -19,12 +19,12 @@ pub struct Reader {
     socket: TcpStream,
     websocket: bool,
     /// Bytes received but not yet returned.
-    rest: Vec<u8>,
+    buffered: Vec<u8>,
 }
 
 /// A unit of received data.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Piece {
+pub enum Chunk {
     /// Some bytes of a TCP stream.
     Bytes(Vec<u8>),
     /// A whole binary WebSocket message.
@@ -34,7 +34,7 @@ pub enum Piece {
 }
 
 /// Retries `wait` on EINTR. The kernel only restarts calls that have no timeout.
-pub fn through_signals<T>(mut wait: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub fn retry_interrupted<T>(mut wait: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match wait() {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -44,23 +44,23 @@ pub fn through_signals<T>(mut wait: impl FnMut() -> io::Result<T>) -> io::Result
 }
 
 /// Connects to a numeric `HOST:PORT`. The timeout applies to connecting and to every later write.
-pub fn dial(address: &str, patience: Duration) -> io::Result<TcpStream> {
+pub fn dial(address: &str, timeout: Duration) -> io::Result<TcpStream> {
     let address = address.parse().map_err(io::Error::other)?;
-    let socket = TcpStream::connect_timeout(&address, patience)?;
+    let socket = TcpStream::connect_timeout(&address, timeout)?;
     socket.set_nodelay(true)?;
-    socket.set_write_timeout(Some(patience))?;
+    socket.set_write_timeout(Some(timeout))?;
     Ok(socket)
 }
 
 /// Connects over TCP.
-pub fn tcp(address: &str, patience: Duration) -> io::Result<(Writer, Reader)> {
-    halves(dial(address, patience)?, false)
+pub fn tcp(address: &str, timeout: Duration) -> io::Result<(Writer, Reader)> {
+    halves(dial(address, timeout)?, false)
 }
 
 /// Connects and upgrades to WebSocket.
-pub fn websocket(address: &str, patience: Duration) -> io::Result<(Writer, Reader)> {
-    let mut socket = dial(address, patience)?;
-    socket.set_read_timeout(Some(patience))?;
+pub fn websocket(address: &str, timeout: Duration) -> io::Result<(Writer, Reader)> {
+    let mut socket = dial(address, timeout)?;
+    socket.set_read_timeout(Some(timeout))?;
     let request = format!(
         "GET / HTTP/1.1\r\nHost: {address}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
@@ -85,7 +85,7 @@ pub fn websocket(address: &str, patience: Duration) -> io::Result<(Writer, Reade
 }
 
 fn halves(socket: TcpStream, websocket: bool) -> io::Result<(Writer, Reader)> {
-    let reader = Reader { socket: socket.try_clone()?, websocket, rest: Vec::new() };
+    let reader = Reader { socket: socket.try_clone()?, websocket, buffered: Vec::new() };
     let socket = Mutex::new(socket);
     Ok((Writer { socket, websocket }, reader))
 }
@@ -115,7 +115,7 @@ impl Writer {
     }
 
     /// Closes the writing direction only.
-    pub fn close_half(&self) {
+    pub fn shutdown_write(&self) {
         let _ = self.socket.lock().unwrap().shutdown(Shutdown::Write);
     }
 }
@@ -137,7 +137,7 @@ pub fn frame(opcode: OpCode, payload: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Whether the error is a lost connection rather than a protocol error.
-fn is_loss(error: &io::Error) -> bool {
+fn is_disconnect(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     matches!(
         error.kind(),
@@ -151,44 +151,44 @@ fn is_loss(error: &io::Error) -> bool {
 
 impl Reader {
     /// The next chunk; `None` if the server closed the connection.
-    pub fn next(&mut self) -> io::Result<Option<Piece>> {
+    pub fn next(&mut self) -> io::Result<Option<Chunk>> {
         loop {
-            if let Some(piece) = self.cut()? {
-                return Ok(Some(piece));
+            if let Some(chunk) = self.take_chunk()? {
+                return Ok(Some(chunk));
             }
             let mut buffer = [0; 65_536];
             match self.socket.read(&mut buffer) {
                 Ok(0) => return Ok(None),
-                Ok(size) => self.rest.extend_from_slice(&buffer[..size]),
-                Err(e) if is_loss(&e) => return Ok(None),
+                Ok(size) => self.buffered.extend_from_slice(&buffer[..size]),
+                Err(e) if is_disconnect(&e) => return Ok(None),
                 Err(e) => return Err(e),
             }
         }
     }
 
-    fn cut(&mut self) -> io::Result<Option<Piece>> {
+    fn take_chunk(&mut self) -> io::Result<Option<Chunk>> {
         if !self.websocket {
-            let bytes = std::mem::take(&mut self.rest);
-            return Ok((!bytes.is_empty()).then_some(Piece::Bytes(bytes)));
+            let bytes = std::mem::take(&mut self.buffered);
+            return Ok((!bytes.is_empty()).then_some(Chunk::Bytes(bytes)));
         }
         loop {
-            let mut cursor = Cursor::new(&self.rest);
+            let mut cursor = Cursor::new(&self.buffered);
             let header = FrameHeader::parse(&mut cursor).map_err(io::Error::other)?;
             let Some((header, size)) = header else {
                 return Ok(None);
             };
             let (start, size) = (cursor.position() as usize, size as usize);
-            let Some(payload) = self.rest.get(start..start + size) else {
+            let Some(payload) = self.buffered.get(start..start + size) else {
                 return Ok(None);
             };
             let payload = payload.to_vec();
-            self.rest.drain(..start + size);
+            self.buffered.drain(..start + size);
             if !header.is_final || header.mask.is_some() {
                 return Err(io::Error::other("the server sent a fragmented or masked frame"));
             }
             match header.opcode {
-                OpCode::Data(Data::Binary) => return Ok(Some(Piece::Binary(payload))),
-                OpCode::Data(Data::Text) => return Ok(Some(Piece::Text(payload))),
+                OpCode::Data(Data::Binary) => return Ok(Some(Chunk::Binary(payload))),
+                OpCode::Data(Data::Text) => return Ok(Some(Chunk::Text(payload))),
                 OpCode::Control(Control::Close | Control::Ping | Control::Pong) => {}
                 other => return Err(io::Error::other(format!("unexpected {other}"))),
             }

@@ -9,10 +9,10 @@ use std::{
 use anyhow::{Context, Result};
 
 /// Extensions of the files to check.
-const ENDINGS: &[&str] = &["md", "py", "rs", "sh", "toml", "ts", "yaml", "yml"];
+const EXTENSIONS: &[&str] = &["md", "py", "rs", "sh", "toml", "ts", "yaml", "yml"];
 
 /// Directories of generated or downloaded files.
-const FOREIGN: &[&str] = &["dist", "node_modules", "target"];
+const IGNORED_DIRS: &[&str] = &["dist", "node_modules", "target"];
 
 /// Page → anchors of its headings.
 type Pages = BTreeMap<String, BTreeSet<String>>;
@@ -20,11 +20,11 @@ type Pages = BTreeMap<String, BTreeSet<String>>;
 /// Returns all broken citations and links.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     let mut texts = BTreeMap::new();
-    gather(root, "", &mut texts)?;
+    read_files(root, "", &mut texts)?;
     let is_page = |file: &str| file.ends_with(".md");
     let pages = texts.iter().filter(|(file, _)| is_page(file));
     let pages: Pages = pages.map(|(file, text)| (file.clone(), anchors(text))).collect();
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for (file, text) in &texts {
         for (number, line) in (1..).zip(text.lines()) {
             let mut targets: BTreeSet<String> = citations(line).map(str::to_owned).collect();
@@ -32,25 +32,28 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
                 targets.extend(links(line).map(|link| from_root(file, link)));
             }
             let missing = targets.iter().filter_map(|target| missing(target, &pages));
-            faults.extend(missing.map(|what| format!("{file}:{number}: {what}")));
+            violations.extend(missing.map(|what| format!("{file}:{number}: {what}")));
         }
     }
-    Ok(faults)
+    Ok(violations)
 }
 
 /// Reads files recursively, keyed by root-relative path. `prefix` is the path of `dir`.
-fn gather(dir: &Path, place: &str, texts: &mut BTreeMap<String, String>) -> Result<()> {
+fn read_files(dir: &Path, prefix: &str, texts: &mut BTreeMap<String, String>) -> Result<()> {
     for entry in fs::read_dir(dir).with_context(|| dir.display().to_string())? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with('.') || FOREIGN.contains(&&*name) {
+        if name.starts_with('.') || IGNORED_DIRS.contains(&&*name) {
             continue;
         }
         if path.is_dir() {
-            gather(&path, &format!("{place}{name}/"), texts)?;
-        } else if ENDINGS.iter().any(|ending| path.extension().is_some_and(|e| e == *ending)) {
+            read_files(&path, &format!("{prefix}{name}/"), texts)?;
+        } else if EXTENSIONS
+            .iter()
+            .any(|extension| path.extension().is_some_and(|e| e == *extension))
+        {
             let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-            texts.insert(format!("{place}{name}"), text);
+            texts.insert(format!("{prefix}{name}"), text);
         }
     }
     Ok(())
@@ -58,9 +61,9 @@ fn gather(dir: &Path, place: &str, texts: &mut BTreeMap<String, String>) -> Resu
 
 /// Root-relative page citations in a line, including any anchor.
 fn citations(line: &str) -> impl Iterator<Item = &str> {
-    let words = line.split(|c: char| !c.is_alphanumeric() && !"./#_-".contains(c));
-    words.map(|word| word.trim_end_matches('.')).filter(|word| {
-        let page = word.split('#').next().unwrap_or_default();
+    let tokens = line.split(|c: char| !c.is_alphanumeric() && !"./#_-".contains(c));
+    tokens.map(|token| token.trim_end_matches('.')).filter(|token| {
+        let page = token.split('#').next().unwrap_or_default();
         page == "ARCHITECTURE.md" || page.starts_with("docs/") && page.ends_with(".md")
     })
 }
@@ -123,8 +126,8 @@ fn anchors(text: &str) -> BTreeSet<String> {
 
 /// The anchor of a heading by GitHub's rule: lower case, hyphens for blanks, no punctuation.
 fn anchor(heading: &str) -> String {
-    let kept = heading.trim().chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-    kept.collect::<String>().to_lowercase().replace(' ', "-")
+    let retained = heading.trim().chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    retained.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
 #[cfg(test)]
@@ -140,14 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn links_to_other_places_are_left_out() {
+    fn external_links_are_ignored() {
         let line =
             "[a](b.md#c), [d](#e) [f](https://g.org/h.md) [i](../j.yaml) (k.md) [l](../m.md)";
         assert_eq!(links(line).collect::<Vec<_>>(), ["b.md#c", "#e", "../m.md"]);
     }
 
     #[test]
-    fn a_link_begins_at_its_page() {
+    fn links_resolve_relative_to_their_page() {
         assert_eq!(from_root("a/b/c.md", "../d.md#e"), "a/d.md#e");
         assert_eq!(from_root("a/b/c.md", "d/e.md"), "a/b/d/e.md");
         assert_eq!(from_root("a/b/c.md", "#d"), "a/b/c.md#d");
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn broken_links_are_reported() {
         let pages = Pages::from([("a.md".to_owned(), BTreeSet::from(["b".to_owned()]))]);
         assert_eq!(missing("a.md", &pages), None);
         assert_eq!(missing("a.md#b", &pages), None);

@@ -21,14 +21,16 @@ struct Package<'a> {
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     let read = |name: &str| fs::read_to_string(root.join(name)).with_context(|| name.to_owned());
     let rules: Value = toml::from_str(&read(RULES)?).context(RULES)?;
-    let mut faults = sources(&read(LOCK)?);
-    for target in texts(rules.pointer("/graph/targets")) {
+    let mut violations = sources(&read(LOCK)?);
+    for target in strings(rules.pointer("/graph/targets")) {
         let tree = tree(root, target)?;
-        faults.extend(tree.lines().filter_map(read_line).flat_map(|found| judge(&rules, &found)));
+        violations.extend(
+            tree.lines().filter_map(read_line).flat_map(|found| check_package(&rules, &found)),
+        );
     }
-    faults.sort();
-    faults.dedup();
-    Ok(faults)
+    violations.sort();
+    violations.dedup();
+    Ok(violations)
 }
 
 /// One line per package, with its enabled features.
@@ -50,7 +52,7 @@ fn read_line(line: &str) -> Option<Package<'_>> {
     Some(Package { name, licence: parts.next()?, features: parts.next()? })
 }
 
-fn texts(list: Option<&Value>) -> impl Iterator<Item = &str> {
+fn strings(list: Option<&Value>) -> impl Iterator<Item = &str> {
     list.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
 }
 
@@ -60,55 +62,55 @@ fn rule<'a>(rules: &'a Value, list: &str, name: &str) -> Option<&'a Value> {
     rules.find(|rule| rule.get("crate").and_then(Value::as_str) == Some(name))
 }
 
-fn judge(rules: &Value, package: &Package<'_>) -> Vec<String> {
+fn check_package(rules: &Value, package: &Package<'_>) -> Vec<String> {
     let Package { name, licence, features } = package;
     let exception = rule(rules, "/licenses/exceptions", name).and_then(|rule| rule.get("allow"));
-    let allowed = texts(rules.pointer("/licenses/allow")).chain(texts(exception)).collect();
-    let mut faults = Vec::new();
+    let allowed = strings(rules.pointer("/licenses/allow")).chain(strings(exception)).collect();
+    let mut violations = Vec::new();
     if !is_allowed(licence, &allowed) {
-        faults.push(format!("{name}: {RULES} does not allow its licence, {licence:?}"));
+        violations.push(format!("{name}: {RULES} does not allow its licence, {licence:?}"));
     }
     if rule(rules, "/bans/deny", name).is_some() {
-        faults.push(format!("{name}: {RULES} bans it"));
+        violations.push(format!("{name}: {RULES} bans it"));
     }
     let banned = rule(rules, "/bans/features", name).and_then(|rule| rule.get("deny"));
-    for feature in texts(banned).filter(|banned| features.split(',').any(|on| on == *banned)) {
-        faults.push(format!("{name}: {RULES} bans its feature {feature}"));
+    for feature in strings(banned).filter(|banned| features.split(',').any(|on| on == *banned)) {
+        violations.push(format!("{name}: {RULES} bans its feature {feature}"));
     }
-    faults
+    violations
 }
 
 /// Whether these licences satisfy an SPDX expression. A slash is legacy syntax for OR.
 fn is_allowed(expression: &str, allowed: &BTreeSet<&str>) -> bool {
     let spaced = expression.replace('(', " ( ").replace(')', " ) ").replace('/', " OR ");
-    let words: Vec<&str> = spaced.split_whitespace().collect();
-    let mut rest = words.as_slice();
-    any(&mut rest, allowed) && rest.is_empty()
+    let tokens: Vec<&str> = spaced.split_whitespace().collect();
+    let mut rest = tokens.as_slice();
+    eval_or(&mut rest, allowed) && rest.is_empty()
 }
 
-fn any(rest: &mut &[&str], allowed: &BTreeSet<&str>) -> bool {
-    let mut is_met = all(rest, allowed);
+fn eval_or(rest: &mut &[&str], allowed: &BTreeSet<&str>) -> bool {
+    let mut is_met = eval_and(rest, allowed);
     while let ["OR", after @ ..] = *rest {
         *rest = after;
-        is_met |= all(rest, allowed);
+        is_met |= eval_and(rest, allowed);
     }
     is_met
 }
 
-fn all(rest: &mut &[&str], allowed: &BTreeSet<&str>) -> bool {
-    let mut is_met = one(rest, allowed);
+fn eval_and(rest: &mut &[&str], allowed: &BTreeSet<&str>) -> bool {
+    let mut is_met = eval_term(rest, allowed);
     while let ["AND", after @ ..] = *rest {
         *rest = after;
-        is_met &= one(rest, allowed);
+        is_met &= eval_term(rest, allowed);
     }
     is_met
 }
 
-fn one(rest: &mut &[&str], allowed: &BTreeSet<&str>) -> bool {
+fn eval_term(rest: &mut &[&str], allowed: &BTreeSet<&str>) -> bool {
     match *rest {
         ["(", after @ ..] => {
             *rest = after;
-            let is_met = any(rest, allowed);
+            let is_met = eval_or(rest, allowed);
             let [")", after @ ..] = *rest else {
                 return false;
             };
@@ -143,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_are_met_as_spdx_says() {
+    fn spdx_expressions_are_evaluated() {
         let allowed = ["MIT", "ISC", "Apache-2.0 WITH LLVM-exception"].into();
         for expression in [
             "MIT",
@@ -162,20 +164,20 @@ mod tests {
     }
 
     #[test]
-    fn what_a_rule_forbids_is_named() {
+    fn policy_violations_are_reported() {
         let rules = json!({
             "licenses": {"allow": ["MIT"], "exceptions": [{"crate": "roots", "allow": ["CDLA"]}]},
             "bans": {"deny": [{"crate": "smol"}], "features": [{"crate": "tokio", "deny": ["full"]}]},
         });
-        let faults = |line| {
-            let package = read_line(line).map(|package| judge(&rules, &package));
-            package.map_or(0, |faults| faults.len())
+        let violations = |line| {
+            let package = read_line(line).map(|package| check_package(&rules, &package));
+            package.map_or(0, |violations| violations.len())
         };
         let lines = ["a v1|MIT|", "roots v1|CDLA|", "tokio v1|MIT|sync,time (*)", "b v1 (/b)|MIT|"];
-        assert_eq!(lines.map(faults), [0; 4]);
+        assert_eq!(lines.map(violations), [0; 4]);
         let lines =
             ["a v1|GPL|x", "a v1|CDLA|", "smol v2 (proc-macro)|MIT|", "tokio v1|MIT|full,rt"];
-        assert_eq!(lines.map(faults), [1; 4]);
+        assert_eq!(lines.map(violations), [1; 4]);
     }
 
     #[test]

@@ -19,20 +19,20 @@ use std::{
 };
 
 fn main() -> ExitCode {
-    let mut words = env::args().skip(1);
-    let outcome = match words.next().as_deref() {
+    let mut args = env::args().skip(1);
+    let outcome = match args.next().as_deref() {
         Some("tidy") => tidy::check(),
-        Some("sim") => return simulate(words),
+        Some("sim") => return simulate(args),
         Some(_) | None => {
             eprintln!("usage: cargo xtask tidy | sim [--seed N | --seeds COUNT | …]");
             return ExitCode::from(2);
         }
     };
     match outcome {
-        Ok(faults) if faults.is_empty() => ExitCode::SUCCESS,
-        Ok(faults) => {
-            for fault in faults {
-                eprintln!("{fault}");
+        Ok(violations) if violations.is_empty() => ExitCode::SUCCESS,
+        Ok(violations) => {
+            for violation in violations {
+                eprintln!("{violation}");
             }
             ExitCode::FAILURE
         }
@@ -44,11 +44,11 @@ fn main() -> ExitCode {
 }
 
 /// Runs the simulator with its own profile, which is optimized but rebuilds quickly.
-fn simulate(words: impl Iterator<Item = String>) -> ExitCode {
+fn simulate(args: impl Iterator<Item = String>) -> ExitCode {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.args(["run", "--quiet", "--profile", "sim", "--package", "jindou-sim", "--"]);
-    match command.args(words).status() {
+    match command.args(args).status() {
         Ok(status) if status.success() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {

@@ -11,9 +11,9 @@ const SOURCES: [&str; 2] = ["api/src/metrics.rs", "api/src/metrics"];
 /// Returns undocumented metrics, and documented ones that are not exported.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     let page = fs::read_to_string(root.join(PAGE)).context(PAGE)?;
-    let [file, folder] = SOURCES.map(|place| root.join(place));
+    let [file, directory] = SOURCES.map(|prefix| root.join(prefix));
     let mut source = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-    for entry in fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
+    for entry in fs::read_dir(&directory).with_context(|| directory.display().to_string())? {
         let path = entry?.path();
         if !path.ends_with("tests.rs") {
             source += &fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -24,18 +24,19 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
 
 fn compare(source: &str, page: &str) -> Vec<String> {
     let served = names(source.split('"'));
-    let told = names(page.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
-    let missing = served.difference(&told).map(|name| format!("{PAGE}: {name} is missing"));
-    let unknown = told.difference(&served).map(|name| format!("{PAGE}: unknown metric {name}"));
+    let documented = names(page.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+    let missing = served.difference(&documented).map(|name| format!("{PAGE}: {name} is missing"));
+    let unknown =
+        documented.difference(&served).map(|name| format!("{PAGE}: unknown metric {name}"));
     missing.chain(unknown).collect()
 }
 
 /// The tokens that are complete `jindou_*` metric names.
-fn names<'a>(words: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
+fn names<'a>(tokens: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
     let is_rest = |rest: &str| {
         !rest.is_empty() && rest.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
     };
-    words.filter(|word| word.strip_prefix("jindou_").is_some_and(is_rest)).collect()
+    tokens.filter(|token| token.strip_prefix("jindou_").is_some_and(is_rest)).collect()
 }
 
 #[cfg(test)]
@@ -43,14 +44,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_stand_on_one_side_only_are_found() {
+    fn mismatches_are_reported_in_both_directions() {
         let source =
             r#"use jindou_core::a; ("jindou_b", "B."), ("jindou_c_total", "jindou_ and d")"#;
         assert!(compare(source, "`jindou_b`: `rate(jindou_c_total[5m])` of `jindou_*`").is_empty());
-        let faults = compare(source, "| `jindou_b`, `jindou_c` |");
+        let violations = compare(source, "| `jindou_b`, `jindou_c` |");
         assert_eq!(
-            faults,
-            ["docs/metrics.md: jindou_c_total is missing", "docs/metrics.md: unknown metric jindou_c"]
+            violations,
+            [
+                "docs/metrics.md: jindou_c_total is missing",
+                "docs/metrics.md: unknown metric jindou_c"
+            ]
         );
     }
 }

@@ -8,18 +8,18 @@ use anyhow::{Context, Result};
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     let page = "ARCHITECTURE.md";
     let text = fs::read_to_string(root.join(page)).context(page)?;
-    let mut faults: Vec<String> = files(&text)
+    let mut violations: Vec<String> = files(&text)
         .filter(|file| !root.join(file).exists())
         .map(|file| format!("{page}: {file} does not exist"))
         .collect();
-    for (file, functions) in named(&text) {
+    for (file, functions) in function_references(&text) {
         let Ok(source) = fs::read_to_string(root.join(file)) else { continue };
         let is_missing =
             |name: &&str| !["(", "<"].iter().any(|end| source.contains(&format!("fn {name}{end}")));
         let missing = functions.into_iter().filter(is_missing);
-        faults.extend(missing.map(|name| format!("{page}: {file} has no function {name}")));
+        violations.extend(missing.map(|name| format!("{page}: {file} has no function {name}")));
     }
-    Ok(faults)
+    Ok(violations)
 }
 
 /// Root-relative source paths in a page. Paths without `src/` depend on context and are skipped.
@@ -29,7 +29,7 @@ fn files(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Files with the functions that follow them.
-fn named(text: &str) -> Vec<(&str, Vec<&str>)> {
+fn function_references(text: &str) -> Vec<(&str, Vec<&str>)> {
     let mut found = Vec::new();
     let mut parts = text.split('`').skip(1);
     // Parts alternate between code and prose. The separator determines whether two code spans
@@ -66,6 +66,9 @@ mod tests {
     #[test]
     fn functions_belong_to_the_file_before_them() {
         let text = "a `b` c (`x/y.rs`: `one`,\n `two`; `z.rs`: `three`) `w.rs`.";
-        assert_eq!(named(text), [("x/y.rs", vec!["one", "two"]), ("z.rs", vec!["three"])]);
+        assert_eq!(
+            function_references(text),
+            [("x/y.rs", vec!["one", "two"]), ("z.rs", vec!["three"])]
+        );
     }
 }

@@ -10,7 +10,7 @@ const COMMON: &[&str] =
 
 /// Each component and the others it may use. `task` carries work between all of them and is
 /// unrestricted.
-const PARTS: &[(&str, &[&str])] = &[
+const COMPONENTS: &[(&str, &[&str])] = &[
     ("context", &[]),
     ("busiest", &[]),
     ("flow", &[]),
@@ -29,25 +29,25 @@ const PARTS: &[(&str, &[&str])] = &[
 
 /// Returns dependencies between components that the table does not allow.
 pub(crate) fn check(shard: &Path) -> Result<Vec<String>> {
-    let mut faults = Vec::new();
-    for (part, allowed) in PARTS {
+    let mut violations = Vec::new();
+    for (part, allowed) in COMPONENTS {
         let (file, dir) = (shard.join(format!("{part}.rs")), shard.join(part));
         let module = ["shard", part].map(str::to_owned).to_vec();
         let mut used = BTreeSet::new();
         if dir.is_dir() {
             visit(&dir, &module, &mut used)?;
         } else {
-            used.extend(parts_in(&read(&file)?, &module));
+            used.extend(imported_components(&read(&file)?, &module));
         }
         for other in used {
-            let is_known = PARTS.iter().any(|(known, _)| *known == other);
+            let is_known = COMPONENTS.iter().any(|(known, _)| *known == other);
             let is_free = other == *part || COMMON.contains(&&*other);
             if is_known && !is_free && !allowed.contains(&&*other) {
-                faults.push(format!("core/src/shard: {part} must not use {other}"));
+                violations.push(format!("core/src/shard: {part} must not use {other}"));
             }
         }
     }
-    Ok(faults)
+    Ok(violations)
 }
 
 fn read(path: &Path) -> Result<String> {
@@ -65,34 +65,34 @@ fn visit(dir: &Path, module: &[String], used: &mut BTreeSet<String>) -> Result<(
         if path.is_dir() {
             visit(&path, &inner, used)?;
         } else {
-            used.extend(parts_in(&read(&path)?, &inner));
+            used.extend(imported_components(&read(&path)?, &inner));
         }
     }
     Ok(())
 }
 
 /// The components that a module imports.
-fn parts_in(text: &str, module: &[String]) -> BTreeSet<String> {
+fn imported_components(text: &str, module: &[String]) -> BTreeSet<String> {
     let mut used = BTreeSet::new();
     let mut rest = text;
     while let Some((_, after)) = rest.split_once("use ") {
         let (declaration, after) = after.split_once(';').unwrap_or((after, ""));
         for path in paths(declaration) {
             let mut at = module.to_vec();
-            let mut words = path.iter().map(String::as_str).peekable();
-            match words.peek() {
+            let mut tokens = path.iter().map(String::as_str).peekable();
+            match tokens.peek() {
                 Some(&"crate") => {
                     at.clear();
-                    words.next();
+                    tokens.next();
                 }
                 Some(&("super" | "self")) => {}
                 Some(_) | None => continue,
             }
-            for word in words {
-                match word {
+            for token in tokens {
+                match token {
                     "super" => drop(at.pop()),
                     "self" => {}
-                    word => at.push(word.to_owned()),
+                    token => at.push(token.to_owned()),
                 }
             }
             if let [shard, part, ..] = &*at
@@ -109,14 +109,14 @@ fn parts_in(text: &str, module: &[String]) -> BTreeSet<String> {
 /// Expands a `use` tree into its paths.
 fn paths(declaration: &str) -> Vec<Vec<String>> {
     let (mut found, mut before, mut path) = (Vec::new(), Vec::new(), Vec::new());
-    let mut word = String::new();
+    let mut token = String::new();
     for c in declaration.chars() {
         if c.is_alphanumeric() || c == '_' {
-            word.push(c);
+            token.push(c);
             continue;
         }
-        if !word.is_empty() {
-            path.push(std::mem::take(&mut word));
+        if !token.is_empty() {
+            path.push(std::mem::take(&mut token));
         }
         match c {
             '{' => before.push(path.clone()),
@@ -130,7 +130,7 @@ fn paths(declaration: &str) -> Vec<Vec<String>> {
             _ => {}
         }
     }
-    path.extend(Some(word).filter(|word| !word.is_empty()));
+    path.extend(Some(token).filter(|token| !token.is_empty()));
     found.push(path);
     found
 }
@@ -140,11 +140,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_declaration_is_followed_into_its_braces_and_up() {
+    fn nested_and_relative_imports_are_resolved() {
         let text =
             "use super::{a::{B, c::D}, super::session::Sessions};\nuse crate::shard::{x, y::Z};";
         let module = ["shard", "slot", "apply"].map(str::to_owned);
-        let used: Vec<String> = parts_in(text, &module).into_iter().collect();
+        let used: Vec<String> = imported_components(text, &module).into_iter().collect();
         assert_eq!(used, ["session", "slot", "x", "y"]);
     }
 }

@@ -14,7 +14,7 @@ use crate::{citations, dependencies, metrics, pages, parts};
 
 /// The workspace crates that each crate may depend on, including in tests. A new edge needs a
 /// decision record.
-const ARROWS: &[(&str, &[&str])] = &[
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-core", &[]),
     ("jindou-net", &["jindou-core"]),
     ("jindou-storage", &["jindou-core"]),
@@ -71,15 +71,15 @@ fn root() -> PathBuf {
 /// Runs all checks and returns the violations.
 pub(crate) fn check() -> Result<Vec<String>> {
     let metadata = metadata()?;
-    let mut faults = arrows(&metadata);
-    faults.extend(manifests(&metadata));
-    faults.extend(dependencies::check(&root())?);
-    faults.extend(purity(&root().join("core/src"))?);
-    faults.extend(pages::check(&root())?);
-    faults.extend(citations::check(&root())?);
-    faults.extend(metrics::check(&root())?);
-    faults.extend(parts::check(&root().join("core/src/shard"))?);
-    Ok(faults)
+    let mut violations = layering(&metadata);
+    violations.extend(manifests(&metadata));
+    violations.extend(dependencies::check(&root())?);
+    violations.extend(purity(&root().join("core/src"))?);
+    violations.extend(pages::check(&root())?);
+    violations.extend(citations::check(&root())?);
+    violations.extend(metrics::check(&root())?);
+    violations.extend(parts::check(&root().join("core/src/shard"))?);
+    Ok(violations)
 }
 
 fn metadata() -> Result<Value> {
@@ -103,59 +103,62 @@ fn dependencies(package: &Value) -> BTreeSet<&str> {
     list.filter_map(|dependency| dependency.get("name")?.as_str()).collect()
 }
 
-fn arrows(metadata: &Value) -> Vec<String> {
-    let allowed: BTreeMap<&str, &[&str]> = ARROWS.iter().copied().collect();
-    let mut faults = Vec::new();
+fn layering(metadata: &Value) -> Vec<String> {
+    let allowed: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
+    let mut violations = Vec::new();
     for (name, package) in packages(metadata) {
         let Some(allowed) = allowed.get(name) else {
-            faults.push(format!("{name}: missing from ALLOWED_DEPENDENCIES (xtask/src/tidy.rs)"));
+            violations
+                .push(format!("{name}: missing from ALLOWED_DEPENDENCIES (xtask/src/tidy.rs)"));
             continue;
         };
         for to in dependencies(package) {
-            let ours = ARROWS.iter().any(|(package, _)| *package == to);
-            if ours && !allowed.contains(&to) {
-                faults.push(format!("{name} must not depend on {to}"));
+            let is_member = ALLOWED_DEPENDENCIES.iter().any(|(package, _)| *package == to);
+            if is_member && !allowed.contains(&to) {
+                violations.push(format!("{name} must not depend on {to}"));
             }
             if name == "jindou-core" && BANNED_IN_CORE.contains(&to) {
-                faults.push(format!("{name} must not depend on {to}: it is pure"));
+                violations.push(format!("{name} must not depend on {to}: it is pure"));
             }
             if to == "openraft" && name != "jindou-cluster" {
-                faults.push(format!("{name} must not depend on openraft: only jindou-cluster may"));
+                violations
+                    .push(format!("{name} must not depend on openraft: only jindou-cluster may"));
             }
         }
     }
-    faults
+    violations
 }
 
 fn manifests(metadata: &Value) -> Vec<String> {
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for (name, package) in packages(metadata) {
         if package.get("license").and_then(Value::as_str) != Some("Apache-2.0") {
-            faults.push(format!("{name}: the manifest lacks license = Apache-2.0"));
+            violations.push(format!("{name}: the manifest lacks license = Apache-2.0"));
         }
     }
-    faults
+    violations
 }
 
 fn purity(dir: &Path) -> Result<Vec<String>> {
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| dir.display().to_string())? {
         let path = entry?.path();
         if path.is_dir() {
-            faults.extend(purity(&path)?);
+            violations.extend(purity(&path)?);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(&path)?;
             for (number, line) in (1..).zip(text.lines()) {
                 if line.trim_start().starts_with("//") {
                     continue;
                 }
-                for word in IMPURE.iter().filter(|word| line.contains(**word)) {
-                    faults.push(format!("{}:{number}: core must not use {word}", path.display()));
+                for token in IMPURE.iter().filter(|token| line.contains(**token)) {
+                    violations
+                        .push(format!("{}:{number}: core must not use {token}", path.display()));
                 }
             }
         }
     }
-    Ok(faults)
+    Ok(violations)
 }
 
 #[cfg(test)]
@@ -168,11 +171,11 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_arrow_and_an_impure_dependency_are_found() {
+    fn forbidden_dependencies_are_reported() {
         let metadata = serde_json::json!({"packages": [
             {"name": "jindou-core", "dependencies": [{"name": "jindou-net"}, {"name": "monoio"}]},
             {"name": "unknown", "dependencies": []},
         ]});
-        assert_eq!(arrows(&metadata).len(), 3);
+        assert_eq!(layering(&metadata).len(), 3);
     }
 }

@@ -38,7 +38,7 @@ fn admitted<'a>(sends: &mut Vec<Pending<'a>>) -> Vec<Permit<'a>> {
 }
 
 #[test]
-fn a_stalled_channel_blocks_no_other_sends_and_its_backlog_expires() {
+fn stalled_channel_is_isolated_and_backlog_expires() {
     let fixture = Fixture::new();
     let mut stalled = (0..2 * TOTAL_UNITS).map(|_| fixture.send(1, 0, 100)).collect();
     let mut permits = admitted(&mut stalled);
@@ -50,7 +50,7 @@ fn a_stalled_channel_blocks_no_other_sends_and_its_backlog_expires() {
 }
 
 #[test]
-fn a_new_caller_overtakes_the_backlog_of_busy_ones() {
+fn new_caller_overtakes_busy_callers() {
     let fixture = Fixture::new();
     let flood =
         |caller| (0..TOTAL_UNITS).map(|channel| fixture.send(caller, channel, 100)).collect();
@@ -75,7 +75,7 @@ fn batches_are_limited_in_bytes_and_leave_room_for_single_sends() {
 }
 
 #[test]
-fn cancelled_sends_release_their_room() {
+fn cancelled_sends_release_capacity() {
     let fixture = Fixture::new();
     let mut sends = (0..4).map(|_| fixture.send(1, 0, SENDS_LIMIT)).collect();
     let permits = admitted(&mut sends);

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use jindou_core::{
     entry::{KeyChange, KeySwap},
     request::{ClusterWrite, Failure, Reply, Request, Target},
-    shard::CLUSTER_SLOT,
+    shard::METADATA_GROUP,
 };
 
 use super::Api;
-use crate::response::Refusal;
+use crate::response::ApiError;
 
 pub(crate) type Keys = BTreeMap<String, Bytes>;
 /// New values by key; an empty one deletes the key.
@@ -23,13 +23,17 @@ impl Api {
         &self,
         prefix: &str,
         count_max: usize,
-        modify: impl Fn(&Keys) -> Result<Writes, Refusal>,
-    ) -> Result<bool, Refusal> {
-        let deadline_ms = self.until_ms();
-        let request = |request| self.node.ask_by(deadline_ms, Target::Slot(CLUSTER_SLOT), request);
+        modify: impl Fn(&Keys) -> Result<Writes, ApiError>,
+    ) -> Result<bool, ApiError> {
+        let deadline_ms = self.deadline_ms();
+        let request = |request| {
+            self.node.request_until(deadline_ms, Target::RaftGroup(METADATA_GROUP), request)
+        };
         while self.node.now().mono_ms < deadline_ms {
             let reply = request(Request::ReadClusterKeys { prefix: prefix.to_owned() }).await;
-            let Reply::ClusterKeys(keys) = reply else { return Err(Refusal::by(&reply, "")) };
+            let Reply::ClusterKeys(keys) = reply else {
+                return Err(ApiError::from_reply(&reply, ""));
+            };
             let keys = Keys::from_iter(keys);
             let change = |(key, value)| {
                 let expected = keys.get(&key).map(|value| value.to_vec()).unwrap_or_default();
@@ -48,14 +52,14 @@ impl Api {
                 return Ok(true);
             }
             if reply != Reply::Failed(Failure::Conflict) {
-                return Err(Refusal::by(&reply, ""));
+                return Err(ApiError::from_reply(&reply, ""));
             }
         }
-        Err(Refusal::Failed(Failure::Busy))
+        Err(ApiError::Failed(Failure::Busy))
     }
 
     /// Deletes a key if it exists. Deleting an absent one would leave an empty row behind.
-    pub(crate) async fn delete_cluster_key(&self, key: &str) -> Result<(), Refusal> {
+    pub(crate) async fn delete_cluster_key(&self, key: &str) -> Result<(), ApiError> {
         let delete =
             |keys: &Keys| Ok(Vec::from_iter(keys.get(key).map(|_| (key.to_owned(), Vec::new()))));
         self.update_cluster_keys(key, 0, delete).await.map(drop)

@@ -5,19 +5,21 @@ use std::net::Ipv4Addr;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 
-use super::{Api, Call, Found};
-use crate::{http::HttpResponse, manager::Caller, query::Query, response::Refusal, routes::Behind};
+use super::{Api, ApiRequest, RouteMatch};
+use crate::{
+    http::HttpResponse, manager::Caller, query::Query, response::ApiError, routes::Endpoint,
+};
 
 impl Api {
     /// Handles a POST from a plugin, which has a backend's permissions.
-    pub async fn answer_inside(&self, path: &str, body: Bytes) -> HttpResponse {
-        let Found::Row(row, params) = self.routes.find(&Method::POST, path) else {
+    pub async fn handle_internal(&self, path: &str, body: Bytes) -> HttpResponse {
+        let RouteMatch::Route(row, params) = self.routes.find(&Method::POST, path) else {
             return HttpResponse::not_found();
         };
-        let Behind::Handler(handler) = row.behind else {
+        let Endpoint::Handler(handler) = row.endpoint else {
             return HttpResponse::not_found();
         };
-        let call = Call {
+        let req = ApiRequest {
             method: Method::POST,
             headers: HeaderMap::new(),
             params,
@@ -26,9 +28,9 @@ impl Api {
             upload: None,
             client: Ipv4Addr::LOCALHOST.into(),
             caller: Caller::Plugin,
-            plan_of: None,
+            dry_run: None,
             count_max: self.settings.uids_per_request_max,
         };
-        handler.answer(self, &call).await.unwrap_or_else(Refusal::into_response)
+        handler.dispatch(self, &req).await.unwrap_or_else(ApiError::into_response)
     }
 }

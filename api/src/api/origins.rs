@@ -12,7 +12,7 @@ use http::{
 use super::Api;
 
 /// Response headers for allowed origins.
-const TO_PAGES: [(HeaderName, HeaderValue); 4] = [
+const CORS_HEADERS: [(HeaderName, HeaderValue); 4] = [
     (ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true")),
     (
         ACCESS_CONTROL_ALLOW_HEADERS,
@@ -36,23 +36,23 @@ impl Api {
     }
 
     /// The request's origin, if it is allowed.
-    pub(super) fn origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+    pub(super) fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         if self.allows_any_origin() {
             return Some(HeaderValue::from_static(ANY_ORIGIN));
         }
-        let given = headers.get(ORIGIN)?;
-        let is_it = |allowed: &String| given.as_bytes().eq_ignore_ascii_case(allowed.as_bytes());
-        self.settings.origins.iter().any(is_it).then(|| given.clone())
+        let provided = headers.get(ORIGIN)?;
+        let is_it = |allowed: &String| provided.as_bytes().eq_ignore_ascii_case(allowed.as_bytes());
+        self.settings.origins.iter().any(is_it).then(|| provided.clone())
     }
 
     /// Adds the CORS response headers for `origin`.
-    pub(super) fn allow_origin(&self, headers: &mut HeaderMap, origin: Option<HeaderValue>) {
+    pub(super) fn add_cors_headers(&self, headers: &mut HeaderMap, origin: Option<HeaderValue>) {
         if !self.allows_any_origin() {
             headers.append(VARY, HeaderValue::from_static("Origin"));
         }
         if let Some(origin) = origin {
             headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            headers.extend(TO_PAGES);
+            headers.extend(CORS_HEADERS);
         }
     }
 }

@@ -5,8 +5,8 @@ use http::header::LOCATION;
 use super::*;
 use crate::{
     MetricsAccess, Secret,
-    node::{Check, Fault, Health},
-    testing::{Fixture, seen},
+    node::{Check, Health, HealthError},
+    testing::{Fixture, status_and_body},
 };
 
 fn guarded() -> Fixture {
@@ -24,7 +24,7 @@ fn with_token(name: &'static str, value: &'static str) -> HeaderMap {
 
 #[test]
 fn unknown_paths_and_methods_are_404() {
-    let fixture = Fixture::silent();
+    let fixture = Fixture::no_requests();
     let nothing = (404, "404 page not found".to_owned());
     for (method, path) in [
         ("GET", "/nope"),
@@ -40,7 +40,7 @@ fn unknown_paths_and_methods_are_404() {
         ("GET", "/%ff%fe"),
     ] {
         let response = fixture.call(method, path, "{}");
-        assert_eq!(seen(&response), nothing, "{method} {path}");
+        assert_eq!(status_and_body(&response), nothing, "{method} {path}");
         assert_eq!(response.headers.get("content-type").unwrap(), "text/plain");
         assert_eq!(response.headers.get("access-control-allow-origin").unwrap(), "*");
     }
@@ -50,8 +50,8 @@ fn unknown_paths_and_methods_are_404() {
 }
 
 #[test]
-fn a_slash_too_many_redirects() {
-    let fixture = Fixture::silent();
+fn trailing_slash_redirects() {
+    let fixture = Fixture::no_requests();
     let response = fixture.call("GET", "/health/?a=1", "");
     assert_eq!(response.status, StatusCode::MOVED_PERMANENTLY);
     assert_eq!(response.headers.get(LOCATION).unwrap(), "/health?a=1");
@@ -63,10 +63,10 @@ fn a_slash_too_many_redirects() {
 }
 
 #[test]
-fn browsers_may_ask_first() {
+fn cors_preflight_succeeds() {
     for path in ["/user/token", "/nope"] {
-        let response = Fixture::silent().call("OPTIONS", path, "");
-        assert_eq!(seen(&response), (204, String::new()));
+        let response = Fixture::no_requests().call("OPTIONS", path, "");
+        assert_eq!(status_and_body(&response), (204, String::new()));
         let header = |name: &str| response.headers.get(name).unwrap().to_str().unwrap().to_owned();
         assert_eq!(header("access-control-allow-origin"), "*");
         assert_eq!(header("access-control-allow-credentials"), "true");
@@ -80,7 +80,7 @@ fn browsers_may_ask_first() {
 }
 
 #[test]
-fn paths_of_later_work_say_so() {
+fn unimplemented_routes_return_501() {
     let later = (501, r#"{"msg":"not implemented yet","status":501}"#.to_owned());
     let fixture = Fixture::configured(
         |_, request| unreachable!("{request:?}"),
@@ -93,15 +93,15 @@ fn paths_of_later_work_say_so() {
 }
 
 #[test]
-fn series_are_empty_without_a_prometheus() {
-    let fixture = Fixture::silent();
+fn series_are_empty_without_prometheus() {
+    let fixture = Fixture::no_requests();
     for path in ["/metrics/app", "/metrics/cluster", "/metrics/system"] {
-        assert_eq!(seen(&fixture.call_manager("GET", path)), (200, "[]".to_owned()));
+        assert_eq!(status_and_body(&fixture.call_manager("GET", path)), (200, "[]".to_owned()));
     }
 }
 
 #[test]
-fn the_manager_token_guards_everything_but_health() {
+fn manager_token_is_required_except_for_health() {
     let fixture = guarded();
     let none = HeaderMap::new();
     for (method, path, headers, status) in [
@@ -137,7 +137,7 @@ fn the_manager_token_guards_everything_but_health() {
 }
 
 #[test]
-fn the_documentation_is_shut_in_release() {
+fn docs_are_disabled_in_release_mode() {
     let release = Fixture::configured(
         |_, request| unreachable!("{request:?}"),
         |_, settings| settings.release = true,
@@ -149,7 +149,7 @@ fn the_documentation_is_shut_in_release() {
     }
     let (status, body) = release.get("/docs/health");
     assert!(status == 200 && body.ends_with(r#""service":"docs","status":"disabled"}"#), "{body}");
-    let open = Fixture::silent();
+    let open = Fixture::no_requests();
     assert!(open.get("/docs").1.contains("<code>POST /message/send</code>"));
     assert_eq!(open.call("GET", "/docs/", "").headers.get(LOCATION).unwrap(), "/docs");
     let json: serde_json::Value = serde_json::from_str(&open.get("/docs/openapi.json").1).unwrap();
@@ -160,14 +160,14 @@ fn the_documentation_is_shut_in_release() {
 }
 
 #[test]
-fn nothing_is_imported() {
-    let (status, body) = Fixture::silent().get("/migrate/result");
+fn migrate_result_matches_v2() {
+    let (status, body) = Fixture::no_requests().get("/migrate/result");
     let expected = r#"{"status":"running","step":"message","last_err":null,"try_count":0}"#;
     assert_eq!((status, body.as_str()), (200, expected));
 }
 
 #[test]
-fn health_tells_what_this_node_cannot_do() {
+fn health_reports_local_errors() {
     let with_health = |health: Health| {
         Fixture::configured(
             |_, request| unreachable!("{request:?}"),
@@ -175,39 +175,39 @@ fn health_tells_what_this_node_cannot_do() {
         )
     };
     let ok = (200, r#"{"status":"ok"}"#.to_owned());
-    let well = Fixture::silent();
-    assert_eq!(well.get("/health"), ok);
-    assert_eq!(well.get("/healthz"), ok);
+    let healthy = Fixture::no_requests();
+    assert_eq!(healthy.get("/health"), ok);
+    assert_eq!(healthy.get("/healthz"), ok);
     // The cluster checks, here of a single node, come last: see `health`.
-    let alone = r#"{"name":"peers","ok":true,"detail":"there are no other nodes"},{"name":"replicas","ok":true,"detail":"each of 0 groups led here has the 0 live voters wanted"}]}"#;
-    let checks = format!(r#"{{"status":"ok","checks":[{alone}"#);
-    assert_eq!(well.get("/readyz"), (200, checks));
+    let single_node = r#"{"name":"peers","ok":true,"detail":"there are no other nodes"},{"name":"replicas","ok":true,"detail":"each of 0 groups led here has the 0 live voters wanted"}]}"#;
+    let checks = format!(r#"{{"status":"ok","checks":[{single_node}"#);
+    assert_eq!(healthy.get("/readyz"), (200, checks));
     for (fault, text) in [
-        (Fault::NoSlots, "no slots"),
-        (Fault::SlotCount, "slot count not match"),
-        (Fault::NoLeader, "slot leader not found"),
-        (Fault::NotReady, "slot not ready"),
-        (Fault::Draining, "draining"),
-        (Fault::Storage, "storage error"),
-        (Fault::DiskStalled, "disk stalled"),
+        (HealthError::NoSlots, "no slots"),
+        (HealthError::SlotCount, "slot count not match"),
+        (HealthError::NoLeader, "slot leader not found"),
+        (HealthError::NotReady, "slot not ready"),
+        (HealthError::Draining, "draining"),
+        (HealthError::Storage, "storage error"),
+        (HealthError::DiskStalled, "disk stalled"),
     ] {
-        let fixture = with_health(Health { fault: Some(fault), ..Health::default() });
+        let fixture = with_health(Health { error: Some(fault), ..Health::default() });
         let body = format!(r#"{{"message":"{text}","status":"error"}}"#);
         assert_eq!(fixture.get("/health"), (500, body));
         assert_eq!(fixture.get("/healthz"), ok);
-        let body = format!(r#"{{"status":"error","message":"{text}","checks":[{alone}"#);
+        let body = format!(r#"{{"status":"error","message":"{text}","checks":[{single_node}"#);
         assert_eq!(fixture.get("/readyz"), (503, body));
     }
     let check = Check { name: "slots", ok: false, detail: "63 of 64".to_owned() };
     let fixture = with_health(Health { checks: vec![check], ..Health::default() });
     assert_eq!(fixture.get("/health"), ok);
     let slots = r#"{"name":"slots","ok":false,"detail":"63 of 64"}"#;
-    let body = format!(r#"{{"status":"ok","checks":[{slots},{alone}"#);
+    let body = format!(r#"{{"status":"ok","checks":[{slots},{single_node}"#);
     assert_eq!(fixture.get("/readyz"), (200, body));
 }
 
 #[test]
-fn addresses_are_told_to_clients() {
+fn route_returns_client_addresses() {
     let fixture = Fixture::configured(
         |_, request| unreachable!("{request:?}"),
         |_, settings| {
@@ -239,8 +239,8 @@ fn addresses_are_told_to_clients() {
 }
 
 #[test]
-fn answers_are_json_of_v2s_type() {
-    let fixture = Fixture::silent();
+fn content_type_matches_v2() {
+    let fixture = Fixture::no_requests();
     for (method, path) in [("GET", "/health"), ("POST", "/message/send"), ("POST", "/message/sync")]
     {
         let response = fixture.call(method, path, "{");
@@ -250,7 +250,7 @@ fn answers_are_json_of_v2s_type() {
 }
 
 #[test]
-fn pages_of_listed_origins_alone_may_call() {
+fn cors_allows_only_listed_origins() {
     let fixture = Fixture::configured(
         |_, request| unreachable!("{request:?}"),
         |_, settings| settings.origins = vec!["https://app.example.com".to_owned()],
@@ -273,10 +273,10 @@ fn pages_of_listed_origins_alone_may_call() {
 }
 
 #[test]
-fn metrics_are_for_who_may_read_them() {
+fn metrics_require_authorization() {
     let fixture = |token: Option<&'static str>, is_open| {
         Fixture::configured(
-            |_, _| jindou_core::request::Reply::Vars(Box::default()),
+            |_, _| jindou_core::request::Reply::Metrics(Box::default()),
             move |_, settings| {
                 let token = token.map(Secret::new);
                 settings.metrics = MetricsAccess { token, is_open };
@@ -288,19 +288,19 @@ fn metrics_are_for_who_may_read_them() {
         fixture.call_at(port, "GET", path, headers).status.as_u16()
     };
     let bearer = |value: &'static str| with_token("authorization", value);
-    let shut = fixture(None, false);
+    let closed = fixture(None, false);
     for path in ["/metrics", "/metrics/app"] {
-        assert_eq!(status(&shut, Port::Manager, path, HeaderMap::new()), 401, "{path}");
-        assert_eq!(status(&shut, Port::Manager, path, bearer("Bearer guess")), 401, "{path}");
+        assert_eq!(status(&closed, Port::Manager, path, HeaderMap::new()), 401, "{path}");
+        assert_eq!(status(&closed, Port::Manager, path, bearer("Bearer guess")), 401, "{path}");
     }
-    assert_eq!(status(&shut, Port::Manager, "/metrics", bearer("Bearer manager")), 200);
-    assert_eq!(status(&shut, Port::Manager, "/metrics", with_token("token", "manager")), 200);
-    assert_eq!(status(&shut, Port::Manager, "/web/", HeaderMap::new()), 200);
+    assert_eq!(status(&closed, Port::Manager, "/metrics", bearer("Bearer manager")), 200);
+    assert_eq!(status(&closed, Port::Manager, "/metrics", with_token("token", "manager")), 200);
+    assert_eq!(status(&closed, Port::Manager, "/web/", HeaderMap::new()), 200);
     // The dedicated metrics port is open and serves nothing else.
-    assert_eq!(status(&shut, Port::Metrics, "/metrics", HeaderMap::new()), 200);
+    assert_eq!(status(&closed, Port::Metrics, "/metrics", HeaderMap::new()), 200);
     for path in ["/varz", "/web/", "/manager/login", "/metrics/app", "/cluster/info"] {
         assert_eq!(
-            status(&shut, Port::Metrics, path, with_token("token", "manager")),
+            status(&closed, Port::Metrics, path, with_token("token", "manager")),
             404,
             "{path}"
         );
@@ -314,20 +314,20 @@ fn metrics_are_for_who_may_read_them() {
 }
 
 #[test]
-fn a_token_that_the_cluster_has_drawn_opens_the_api_once_it_is_known() {
-    let drawn = |token: Option<&'static str>| {
+fn generated_manager_token_works_once_known() {
+    let generated = |token: Option<&'static str>| {
         Fixture::configured(
             |_, _| jindou_core::request::Reply::Done,
             move |node, settings| {
                 node.manager_token = token.map(Secret::new);
-                settings.draws_manager_token = true;
+                settings.generates_manager_token = true;
             },
         )
     };
     let status = |fixture: &Fixture, token| {
         fixture.call_with("GET", "/route", "", with_token("token", token)).status.as_u16()
     };
-    assert_eq!([status(&drawn(None), ""), status(&drawn(None), "a")], [401, 401]);
-    let known = drawn(Some("abc"));
+    assert_eq!([status(&generated(None), ""), status(&generated(None), "a")], [401, 401]);
+    let known = generated(Some("abc"));
     assert_eq!([status(&known, "abc"), status(&known, "ab"), status(&known, "")], [200, 401, 401]);
 }

@@ -7,13 +7,13 @@ use jindou_core::{
     id::{ChannelId, Name},
     map::Set,
     request::{Failure, Reply, Request, Target},
-    scan::{Scan, ScanOf, ScanPage, ScanRows},
+    scan::{Scan, ScanPage, ScanQuery, ScanRows},
 };
 
 use crate::api::Api;
 
 /// Uids that one entry adds or removes.
-const PIECE_MAX: usize = 1_000;
+const CHUNK_MAX: usize = 1_000;
 
 /// Writes the flags, if any, and adds members. With `reset`, all other members are removed
 /// afterwards.
@@ -33,7 +33,7 @@ pub(super) async fn write_channel(
     let result = if reset {
         update.replace(members, request).await
     } else {
-        update.write_pieces(&members, |piece| request(false, piece)).await
+        update.write_chunks(&members, |chunk| request(false, chunk)).await
     };
     result.map_or_else(Reply::Failed, |()| Reply::Done)
 }
@@ -52,7 +52,7 @@ pub(super) async fn change_list(
         |is_whole, uids| request(if is_whole { change } else { ListChange::Add }, uids);
     let result = match change {
         ListChange::Add | ListChange::Remove => {
-            update.write_pieces(&uids, |piece| request(change, piece)).await
+            update.write_chunks(&uids, |chunk| request(change, chunk)).await
         }
         // An empty allow list admits every member; a partial one would reject users who are allowed before and after.
         ListChange::Set | ListChange::Clear if list == List::Allow => {
@@ -75,7 +75,7 @@ struct Update<'a> {
 
 impl<'a> Update<'a> {
     fn new(api: &'a Api, channel: &'a ChannelId, list: List) -> Self {
-        Self { api, channel, list, deadline_ms: api.until_ms(), has_written: false }
+        Self { api, channel, list, deadline_ms: api.deadline_ms(), has_written: false }
     }
 
     /// Makes `uids` the whole list. `request(true, _)` replaces the list in one entry, `request(false, _)` adds to
@@ -85,8 +85,8 @@ impl<'a> Update<'a> {
         uids: Vec<Name>,
         mut request: impl FnMut(bool, Vec<Name>) -> Request,
     ) -> Result<(), Failure> {
-        if uids.len() > PIECE_MAX || self.page(None).await?.1.is_some() {
-            self.write_pieces(&uids, |piece| request(false, piece)).await?;
+        if uids.len() > CHUNK_MAX || self.page(None).await?.1.is_some() {
+            self.write_chunks(&uids, |chunk| request(false, chunk)).await?;
             self.remove_all_except(&uids).await?;
         }
         // After the steps this entry normally changes nothing, but it makes the last of concurrent calls win.
@@ -96,13 +96,13 @@ impl<'a> Update<'a> {
         }
     }
 
-    async fn remove_all_except(&mut self, kept: &[Name]) -> Result<(), Failure> {
-        let kept: Set<&Name> = kept.iter().collect();
+    async fn remove_all_except(&mut self, retained: &[Name]) -> Result<(), Failure> {
+        let retained: Set<&Name> = retained.iter().collect();
         let mut after = None;
         loop {
             let (mut uids, next) = self.page(after).await?;
-            self.deadline_ms = self.api.until_ms();
-            uids.retain(|uid| !kept.contains(uid));
+            self.deadline_ms = self.api.deadline_ms();
+            uids.retain(|uid| !retained.contains(uid));
             if !uids.is_empty() {
                 let (channel, list) = (self.channel.clone(), self.list);
                 self.write(Request::ChangeList { channel, list, change: ListChange::Remove, uids })
@@ -117,9 +117,9 @@ impl<'a> Update<'a> {
 
     /// One page of the stored list, and the cursor of the next.
     async fn page(&self, after: Option<Bytes>) -> Result<(Vec<Name>, Option<Bytes>), Failure> {
-        let slot = self.api.node.slot_of(&self.channel.id);
-        let what = ScanOf::List { channel: self.channel.clone(), list: self.list };
-        let scan = Scan { slot, what, after, count_max: PIECE_MAX };
+        let raft_group = self.api.node.raft_group_of(&self.channel.id);
+        let query = ScanQuery::List { channel: self.channel.clone(), list: self.list };
+        let scan = Scan { raft_group, query, after, count_max: CHUNK_MAX };
         if let Reply::Scanned(page) = self.request(Request::Scan(Box::new(scan))).await?
             && let ScanPage { rows: ScanRows::List(rows), next } = *page
         {
@@ -129,26 +129,26 @@ impl<'a> Update<'a> {
     }
 
     /// Writes at least one request: it may carry the channel's flags.
-    async fn write_pieces(
+    async fn write_chunks(
         &mut self,
         uids: &[Name],
         mut request: impl FnMut(Vec<Name>) -> Request,
     ) -> Result<(), Failure> {
-        for piece in uids.chunks(PIECE_MAX).chain(uids.is_empty().then_some(uids)) {
-            self.write(request(piece.to_vec())).await?;
+        for chunk in uids.chunks(CHUNK_MAX).chain(uids.is_empty().then_some(uids)) {
+            self.write(request(chunk.to_vec())).await?;
         }
         Ok(())
     }
 
     async fn write(&mut self, request: Request) -> Result<(), Failure> {
         self.request(request).await?;
-        (self.deadline_ms, self.has_written) = (self.api.until_ms(), true);
+        (self.deadline_ms, self.has_written) = (self.api.deadline_ms(), true);
         Ok(())
     }
 
     async fn request(&self, request: Request) -> Result<Reply, Failure> {
         let target = Target::Id(self.channel.id.clone());
-        let reply = self.api.node.ask_by(self.deadline_ms, target, request).await;
+        let reply = self.api.node.request_until(self.deadline_ms, target, request).await;
         let Reply::Failed(failure) = reply else { return Ok(reply) };
         let claims_no_change =
             matches!(failure, Failure::Busy | Failure::NoLeader | Failure::DiskFull);

@@ -1,11 +1,11 @@
 use jindou_core::request::{Failure, Reply};
 
 use super::*;
-use crate::testing::{Fixture, err, fine};
+use crate::testing::{Fixture, err, success};
 
 #[test]
-fn channels_are_refused_with_the_recorded_texts() {
-    let fixture = Fixture::silent();
+fn channel_errors_match_v2() {
+    let fixture = Fixture::no_requests();
     let special = "频道ID不能包含特殊字符！";
     for (body, text) in [
         ("", "数据格式有误！: EOF"),
@@ -50,46 +50,46 @@ fn channels_are_refused_with_the_recorded_texts() {
 }
 
 #[test]
-fn a_channel_is_written_with_flags_and_members_in_one_request() {
-    let fixture = Fixture::agreeable();
+fn flags_and_members_are_written_in_one_request() {
+    let fixture = Fixture::succeeding();
     let body = r#"{"channel_id":"群 组","channel_type":200,"large":1,"ban":2,"send_ban":1,
         "reset":1,"subscribers":["a",""," ","b"]}"#;
-    assert_eq!(fixture.post("/channel", body), fine());
+    assert_eq!(fixture.post("/channel", body), success());
     assert_eq!(
-        fixture.last_asked(),
+        fixture.last_request(),
         (
             Target::Id("群 组".into()),
             r#"WriteChannel { channel: ChannelId { id: "群 组", kind: 200 }, info: Some(ChannelInfo { large: true, ban: false, disband: false, send_ban: true, allow_stranger: false }), reset: true, members: ["a", "b"] }"#.to_owned()
         )
     );
     let personal = r#"{"channel_id":"u","channel_type":1,"subscribers":null}"#;
-    assert_eq!(fixture.post("/channel", personal), fine());
+    assert_eq!(fixture.post("/channel", personal), success());
 }
 
 #[test]
-fn flags_are_written_for_any_id_and_leave_members_alone() {
-    let fixture = Fixture::agreeable();
+fn info_accepts_any_id_and_preserves_members() {
+    let fixture = Fixture::succeeding();
     let body =
         r#"{"channel_id":"","ban":1,"disband":1,"allow_stranger":1,"reset":1,"subscribers":7}"#;
-    assert_eq!(fixture.post("/channel/info", body), fine());
+    assert_eq!(fixture.post("/channel/info", body), success());
     assert_eq!(
-        fixture.last_asked().1,
+        fixture.last_request().1,
         r#"WriteChannel { channel: ChannelId { id: "", kind: 0 }, info: Some(ChannelInfo { large: false, ban: true, disband: true, send_ban: false, allow_stranger: true }), reset: false, members: [] }"#
     );
 }
 
 #[test]
 fn deleting_disbands() {
-    let fixture = Fixture::agreeable();
+    let fixture = Fixture::succeeding();
     for body in [r#"{"channel_id":"g@1","channel_type":2}"#, "{}"] {
-        assert_eq!(fixture.post("/channel/delete", body), fine());
+        assert_eq!(fixture.post("/channel/delete", body), success());
     }
-    let asked = r#"Disband { channel: ChannelId { id: "", kind: 0 } }"#;
-    assert_eq!(fixture.last_asked(), (Target::Id("".into()), asked.to_owned()));
+    let requests = r#"Disband { channel: ChannelId { id: "", kind: 0 } }"#;
+    assert_eq!(fixture.last_request(), (Target::Id("".into()), requests.to_owned()));
 }
 
 #[test]
-fn a_failed_store_has_a_text_per_route() {
+fn storage_errors_are_route_specific() {
     for (route, text) in [
         ("/channel", "创建或更新频道失败"),
         ("/channel/info", "添加或更新频道信息失败！"),

@@ -5,20 +5,21 @@
 use std::net::Ipv6Addr;
 
 use jindou_core::{
-    id::{NodeId, SlotId},
-    shard::CLUSTER_SLOT,
+    id::{NodeId, RaftGroupId},
+    shard::METADATA_GROUP,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{
-    ClusterChange, ClusterView, NodeStatus, NodeView, Recovery, SlotView, node_of, slot_of, view,
+    ClusterChange, ClusterView, NodeStatus, NodeView, RaftGroupView, Recovery, find_node,
+    find_slot, view,
 };
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     json::body,
-    plan::plan,
-    response::{ApiResult, Refusal, ok, value},
+    plan::dry_run_steps,
+    response::{ApiError, ApiResult, json_response, ok},
 };
 
 body! {
@@ -49,15 +50,15 @@ struct RecoveryJson {
 const ADDR_SIZE_MAX: usize = 300;
 
 /// A validated change and its dry-run steps.
-type Judged = Result<(ClusterChange, Vec<Value>), Refusal>;
+type ValidatedChange = Result<(ClusterChange, Vec<Value>), ApiError>;
 
 /// Executes a change, or only describes it in a dry run.
-async fn carry_out(api: &Api, call: &Call, judged: Judged) -> ApiResult {
-    let (change, steps) = judged?;
-    if let Some(answer) = plan(call, &steps) {
-        return answer;
+async fn execute(api: &Api, req: &ApiRequest, validated: ValidatedChange) -> ApiResult {
+    let (change, steps) = validated?;
+    if let Some(response) = dry_run_steps(req, &steps) {
+        return response;
     }
-    api.node.change_cluster(change).await.map_err(Refusal::Told)?;
+    api.node.change_cluster(change).await.map_err(ApiError::Other)?;
     Ok(ok())
 }
 
@@ -68,8 +69,8 @@ pub fn next_leader(voters: &[NodeId], leader: NodeId) -> Option<NodeId> {
 }
 
 /// Repeats a dry-run step for each slot of a Raft group.
-fn steps(view: &ClusterView, slot: &SlotView, step: &Value) -> Vec<Value> {
-    let numbers = view.numbering().numbers(slot.slot);
+fn steps(view: &ClusterView, raft_group: &RaftGroupView, step: &Value) -> Vec<Value> {
+    let numbers = view.layout().slots_in(raft_group.id);
     let of_number = |number| {
         let mut step = step.clone();
         if let Some(fields) = step.as_object_mut() {
@@ -86,71 +87,74 @@ fn id(node: NodeId) -> String {
 }
 
 /// POST /cluster/slots/:id/migrate: moves a replica or transfers leadership.
-pub(crate) async fn migrate(api: &Api, call: &Call) -> ApiResult {
-    carry_out(api, call, judge_migrate(api, call).await).await
+pub(crate) async fn migrate(api: &Api, req: &ApiRequest) -> ApiResult {
+    execute(api, req, validate_migrate(api, req).await).await
 }
 
-async fn judge_migrate(api: &Api, call: &Call) -> Judged {
-    let body: MigrateBody = call.read()?;
+async fn validate_migrate(api: &Api, req: &ApiRequest) -> ValidatedChange {
+    let body: MigrateBody = req.parse_body()?;
     if body.migrate_from == 0 || body.migrate_to == 0 {
-        return Err(Refusal::Rule("migrateFrom or migrateTo is 0"));
+        return Err(ApiError::Static("migrateFrom or migrateTo is 0"));
     }
     if body.migrate_from == body.migrate_to {
-        return Err(Refusal::Rule("migrateFrom is equal to migrateTo"));
+        return Err(ApiError::Static("migrateFrom is equal to migrateTo"));
     }
     let (from, to) = (NodeId(body.migrate_from), NodeId(body.migrate_to));
     let view = view(api).await?;
-    let (_, slot) = slot_of(&view, call.params.text("id"))?;
-    let leader = slot.leader.ok_or(Refusal::Rule("leader not found"))?;
-    if !slot.voters.contains(&from) {
-        return Err(Refusal::Rule("MigrateFrom not in replicas"));
+    let (_, raft_group) = find_slot(&view, req.params.text("id"))?;
+    let leader = raft_group.leader.ok_or(ApiError::Static("leader not found"))?;
+    if !raft_group.voters.contains(&from) {
+        return Err(ApiError::Static("MigrateFrom not in replicas"));
     }
-    if slot.voters.contains(&to) && from != leader {
-        return Err(Refusal::Rule("transition between followers is not supported"));
+    if raft_group.voters.contains(&to) && from != leader {
+        return Err(ApiError::Static("transition between followers is not supported"));
     }
-    let target = view.member(to).ok_or(Refusal::Rule("node not found"))?;
+    let target = view.member(to).ok_or(ApiError::Static("node not found"))?;
     if !target.online {
-        return Err(Refusal::Rule("node offline"));
+        return Err(ApiError::Static("node offline"));
     }
-    if !target.votes {
-        return Err(Refusal::Rule("migrateTo is a node that cannot hold replicas"));
+    if !target.can_vote {
+        return Err(ApiError::Static("migrateTo is a node that cannot hold replicas"));
     }
     if target.status == NodeStatus::Leaving {
-        return Err(Refusal::Rule("migrateTo is a node that is being removed"));
+        return Err(ApiError::Static("migrateTo is a node that is being removed"));
     }
     if target.status == NodeStatus::Drained {
-        return Err(Refusal::Rule("migrateTo is a node that is drained"));
+        return Err(ApiError::Static("migrateTo is a node that is drained"));
     }
-    let what = if slot.voters.contains(&to) { "leader_moves" } else { "replica_moves" };
+    let what = if raft_group.voters.contains(&to) { "leader_moves" } else { "replica_moves" };
     let step = json!({"what": what, "from": id(from), "to": id(to)});
-    Ok((ClusterChange::Migrate { slot: slot.slot, from, to }, steps(&view, slot, &step)))
+    Ok((
+        ClusterChange::Migrate { raft_group: raft_group.id, from, to },
+        steps(&view, raft_group, &step),
+    ))
 }
 
 /// POST /cluster/slots/:id/election. Rejected if it cannot succeed; v2 leaves the slot permanently
 /// leaderless in that case.
-pub(crate) async fn elect(api: &Api, call: &Call) -> ApiResult {
-    carry_out(api, call, judge_elect(api, call).await).await
+pub(crate) async fn elect(api: &Api, req: &ApiRequest) -> ApiResult {
+    execute(api, req, validate_elect(api, req).await).await
 }
 
-async fn judge_elect(api: &Api, call: &Call) -> Judged {
+async fn validate_elect(api: &Api, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
-    let (_, slot) = slot_of(&view, call.params.text("id"))?;
-    if slot.voters.len() < 2 {
-        return Err(Refusal::Rule("cannot elect another leader: the slot has only one replica"));
+    let (_, raft_group) = find_slot(&view, req.params.text("id"))?;
+    if raft_group.voters.len() < 2 {
+        return Err(ApiError::Static("cannot elect another leader: the slot has only one replica"));
     }
-    let online = slot.voters.iter().filter(|voter| view.is_online(**voter)).count();
-    if online <= slot.voters.len() / 2 {
-        return Err(Refusal::Rule("cannot elect a leader: the slot has no quorum"));
+    let online = raft_group.voters.iter().filter(|voter| view.is_online(**voter)).count();
+    if online <= raft_group.voters.len() / 2 {
+        return Err(ApiError::Static("cannot elect a leader: the slot has no quorum"));
     }
-    let voters = slot.voters.iter().copied();
+    let voters = raft_group.voters.iter().copied();
     let voters: Vec<NodeId> = voters.filter(|voter| !is_drained(&view, *voter)).collect();
-    let to = slot.leader.and_then(|leader| next_leader(&voters, leader));
-    if slot.leader.is_some() && to.is_none() {
-        return Err(Refusal::Rule("all other replicas of the slot are on drained nodes"));
+    let to = raft_group.leader.and_then(|leader| next_leader(&voters, leader));
+    if raft_group.leader.is_some() && to.is_none() {
+        return Err(ApiError::Static("all other replicas of the slot are on drained nodes"));
     }
-    let (from, to) = (slot.leader.map(id), to.map(id));
+    let (from, to) = (raft_group.leader.map(id), to.map(id));
     let step = json!({"what": "leader_moves", "from": from, "to": to});
-    Ok((ClusterChange::Elect { slot: slot.slot }, steps(&view, slot, &step)))
+    Ok((ClusterChange::Elect { raft_group: raft_group.id }, steps(&view, raft_group, &step)))
 }
 
 fn is_drained(view: &ClusterView, node: NodeId) -> bool {
@@ -158,86 +162,86 @@ fn is_drained(view: &ClusterView, node: NodeId) -> bool {
 }
 
 /// POST /cluster/nodes/:id/remove.
-pub(crate) async fn remove(api: &Api, call: &Call) -> ApiResult {
-    carry_out(api, call, judge_remove(api, call).await).await
+pub(crate) async fn remove(api: &Api, req: &ApiRequest) -> ApiResult {
+    execute(api, req, validate_remove(api, req).await).await
 }
 
-async fn judge_remove(api: &Api, call: &Call) -> Judged {
+async fn validate_remove(api: &Api, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
-    let node = node_of(&view, call.params.text("id"))?.id;
+    let node = find_node(&view, req.params.text("id"))?.id;
     let stays = |id, status| id != node && status == NodeStatus::Joined;
-    if !view.nodes.iter().any(|other| other.votes && stays(other.id, other.status)) {
-        return Err(Refusal::Rule("no other node would be left to take its slots"));
+    if !view.nodes.iter().any(|other| other.can_vote && stays(other.id, other.status)) {
+        return Err(ApiError::Static("no other node would be left to take its slots"));
     }
-    let held = view.slots.iter().filter(|slot| slot.voters.contains(&node));
+    let held = view.raft_groups.iter().filter(|raft_group| raft_group.voters.contains(&node));
     // Targets are chosen when the replicas move.
-    let moves = held.flat_map(|slot| {
-        let what = if slot.leader == Some(node) { "leader_moves" } else { "replica_moves" };
-        steps(&view, slot, &json!({"what": what, "from": id(node), "to": null}))
+    let moves = held.flat_map(|raft_group| {
+        let what = if raft_group.leader == Some(node) { "leader_moves" } else { "replica_moves" };
+        steps(&view, raft_group, &json!({"what": what, "from": id(node), "to": null}))
     });
     let leaves = json!({"what": "node_leaves", "node": id(node)});
     Ok((ClusterChange::Remove { node }, moves.chain([leaves]).collect()))
 }
 
 /// POST /cluster/nodes/:id/keep: cancels a removal. Has no effect on a node that is not leaving.
-pub(crate) async fn keep(api: &Api, call: &Call) -> ApiResult {
-    carry_out(api, call, judge_keep(api, call).await).await
+pub(crate) async fn keep(api: &Api, req: &ApiRequest) -> ApiResult {
+    execute(api, req, validate_keep(api, req).await).await
 }
 
-async fn judge_keep(api: &Api, call: &Call) -> Judged {
+async fn validate_keep(api: &Api, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
-    let node = node_of(&view, call.params.text("id"))?.id;
+    let node = find_node(&view, req.params.text("id"))?.id;
     Ok((ClusterChange::Keep { node }, vec![json!({"what": "node_stays", "node": id(node)})]))
 }
 
 /// POST /cluster/nodes/:id/drain: transfers all leadership away, so that the node can be stopped at
 /// any time.
-pub(crate) async fn drain(api: &Api, call: &Call) -> ApiResult {
-    carry_out(api, call, judge_drain(api, call).await).await
+pub(crate) async fn drain(api: &Api, req: &ApiRequest) -> ApiResult {
+    execute(api, req, validate_drain(api, req).await).await
 }
 
-async fn judge_drain(api: &Api, call: &Call) -> Judged {
+async fn validate_drain(api: &Api, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
-    let NodeView { id: node, status, .. } = *node_of(&view, call.params.text("id"))?;
+    let NodeView { id: node, status, .. } = *find_node(&view, req.params.text("id"))?;
     if status == NodeStatus::Leaving {
-        return Err(Refusal::Rule("the node is being removed"));
+        return Err(ApiError::Static("the node is being removed"));
     }
     // A node on an older release would transfer leadership back.
     if api.node.has_older_nodes() {
-        return Err(Refusal::Rule("all nodes must be upgraded to this release first"));
+        return Err(ApiError::Static("all nodes must be upgraded to this release first"));
     }
-    let led = || view.slots.iter().filter(|slot| slot.leader == Some(node));
-    let takes =
+    let led = || view.raft_groups.iter().filter(|raft_group| raft_group.leader == Some(node));
+    let can_lead =
         |other: &NodeId| *other != node && view.is_online(*other) && !is_drained(&view, *other);
-    if !led().all(|slot| slot.voters.iter().any(takes)) {
-        return Err(Refusal::Rule("no other node can lead all of its slots"));
+    if !led().all(|raft_group| raft_group.voters.iter().any(can_lead)) {
+        return Err(ApiError::Static("no other node can lead all of its slots"));
     }
     let step = json!({"what": "leader_moves", "from": id(node), "to": null});
-    let moves = led().flat_map(|slot| steps(&view, slot, &step));
-    let rests = json!({
-        "what": "node_leads_nothing", "node": id(node), "may_stop": can_do_without(&view, node),
+    let moves = led().flat_map(|raft_group| steps(&view, raft_group, &step));
+    let drained_step = json!({
+        "what": "node_leads_nothing", "node": id(node), "may_stop": has_quorum_without(&view, node),
     });
-    Ok((ClusterChange::Drain { node }, moves.chain([rests]).collect()))
+    Ok((ClusterChange::Drain { node }, moves.chain([drained_step]).collect()))
 }
 
 /// Whether every Raft group keeps its quorum if `node` stops.
-fn can_do_without(view: &ClusterView, node: NodeId) -> bool {
-    view.slots.iter().all(|slot| {
-        let lives = |voter: &&NodeId| {
-            **voter != node && view.is_online(**voter) && !slot.empty.contains(*voter)
+fn has_quorum_without(view: &ClusterView, node: NodeId) -> bool {
+    view.raft_groups.iter().all(|raft_group| {
+        let is_live = |voter: &&NodeId| {
+            **voter != node && view.is_online(**voter) && !raft_group.empty.contains(*voter)
         };
-        slot.voters.iter().filter(lives).count() > slot.voters.len() / 2
+        raft_group.voters.iter().filter(is_live).count() > raft_group.voters.len() / 2
     })
 }
 
 /// POST /cluster/nodes/:id/resume: lets a drained node lead again.
-pub(crate) async fn resume(api: &Api, call: &Call) -> ApiResult {
-    carry_out(api, call, judge_resume(api, call).await).await
+pub(crate) async fn resume(api: &Api, req: &ApiRequest) -> ApiResult {
+    execute(api, req, validate_resume(api, req).await).await
 }
 
-async fn judge_resume(api: &Api, call: &Call) -> Judged {
+async fn validate_resume(api: &Api, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
-    let node = node_of(&view, call.params.text("id"))?.id;
+    let node = find_node(&view, req.params.text("id"))?.id;
     Ok((
         ClusterChange::Resume { node },
         vec![json!({"what": "node_leads_again", "node": id(node)})],
@@ -245,21 +249,21 @@ async fn judge_resume(api: &Api, call: &Call) -> Judged {
 }
 
 /// POST /cluster/nodes/:id/replace.
-pub(crate) async fn replace(api: &Api, call: &Call) -> ApiResult {
-    carry_out(api, call, judge_replace(api, call).await).await
+pub(crate) async fn replace(api: &Api, req: &ApiRequest) -> ApiResult {
+    execute(api, req, validate_replace(api, req).await).await
 }
 
-async fn judge_replace(api: &Api, call: &Call) -> Judged {
-    let ReplaceBody { addr } = call.read()?;
+async fn validate_replace(api: &Api, req: &ApiRequest) -> ValidatedChange {
+    let ReplaceBody { addr } = req.parse_body()?;
     let addr = addr.trim();
     if !is_address(addr) {
-        return Err(Refusal::Rule("addr: expected HOST:PORT"));
+        return Err(ApiError::Static("addr: expected HOST:PORT"));
     }
     let view = view(api).await?;
-    let known = node_of(&view, call.params.text("id"))?;
+    let known = find_node(&view, req.params.text("id"))?;
     let node = known.id;
     if let Some(other) = view.nodes.iter().find(|other| other.addr == addr && other.id != node) {
-        return Err(Refusal::Told(format!("addr is in use by node {}", other.id.0)));
+        return Err(ApiError::Other(format!("addr is in use by node {}", other.id.0)));
     }
     let step = json!({"what": "node_moves", "node": id(node), "from": known.addr, "to": addr});
     Ok((ClusterChange::Replace { node, addr: addr.to_owned() }, vec![step]))
@@ -267,30 +271,31 @@ async fn judge_replace(api: &Api, call: &Call) -> Judged {
 
 /// POST /cluster/recover: after permanent quorum loss, continues as a single-node cluster with the
 /// local data. The body names the node, which guards against addressing the wrong one.
-pub(crate) async fn recover(api: &Api, call: &Call) -> ApiResult {
-    let RecoverBody { node } = call.read()?;
+pub(crate) async fn recover(api: &Api, req: &ApiRequest) -> ApiResult {
+    let RecoverBody { node } = req.parse_body()?;
     let own = api.settings.node.0;
     if node != own {
-        return Err(Refusal::Told(format!(
+        return Err(ApiError::Other(format!(
             "this is node {own}: send the request to the node to recover from"
         )));
     }
     let step = json!({"what": "goes_on_alone", "node": own.to_string()});
-    if let Some(answer) = plan(call, &[step]) {
-        return answer;
+    if let Some(response) = dry_run_steps(req, &[step]) {
+        return response;
     }
-    let Recovery { kept, doubtful, lost } = api.node.recover().await.map_err(Refusal::Told)?;
-    let numbers = |slot| match slot {
-        CLUSTER_SLOT => vec![CLUSTER_SLOT.0],
-        slot => api.node.slots().numbers(slot).collect(),
+    let Recovery { retained, incomplete, lost } =
+        api.node.recover().await.map_err(ApiError::Other)?;
+    let numbers = |raft_group| match raft_group {
+        METADATA_GROUP => vec![METADATA_GROUP.0],
+        raft_group => api.node.layout().slots_in(raft_group).collect(),
     };
-    let ids = |slots: Vec<SlotId>| {
-        let mut ids: Vec<u16> = slots.into_iter().flat_map(numbers).collect();
+    let ids = |raft_groups: Vec<RaftGroupId>| {
+        let mut ids: Vec<u16> = raft_groups.into_iter().flat_map(numbers).collect();
         ids.sort_unstable();
         ids
     };
-    let (kept, doubtful, lost) = (ids(kept), ids(doubtful), ids(lost));
-    Ok(value(&RecoveryJson { status: 200, kept, doubtful, lost }))
+    let (kept, doubtful, lost) = (ids(retained), ids(incomplete), ids(lost));
+    Ok(json_response(&RecoveryJson { status: 200, kept, doubtful, lost }))
 }
 
 /// Whether a string is `host:port`, with a host name, IPv4 address or bracketed IPv6 address, and a

@@ -3,32 +3,32 @@
 
 use super::MigrateBody;
 use crate::{
-    api::Call,
-    response::{ApiResult, Refusal, ok},
+    api::ApiRequest,
+    response::{ApiError, ApiResult, ok},
 };
 
 /// Rejects a path with an invalid channel type.
-fn check_channel(call: &Call) -> Result<(), Refusal> {
-    let kind = call.params.text("type").parse::<u8>();
-    kind.map(drop).map_err(|_| Refusal::Rule("channel_type: expected a number from 0 to 255"))
+fn check_channel(req: &ApiRequest) -> Result<(), ApiError> {
+    let kind = req.params.text("type").parse::<u8>();
+    kind.map(drop).map_err(|_| ApiError::Static("channel_type: expected a number from 0 to 255"))
 }
 
 /// POST /cluster/channels/:id/:type/start and /stop. v2's stop unloads a channel until its next
 /// use, which cache eviction does automatically here.
-pub(crate) fn start_or_stop(call: &Call) -> ApiResult {
-    check_channel(call)?;
+pub(crate) fn start_or_stop(req: &ApiRequest) -> ApiResult {
+    check_channel(req)?;
     Ok(ok())
 }
 
 /// POST /cluster/channels/:id/:type/migrate.
-pub(crate) fn migrate(call: &Call) -> ApiResult {
-    check_channel(call)?;
-    let body: MigrateBody = call.read()?;
+pub(crate) fn migrate(req: &ApiRequest) -> ApiResult {
+    check_channel(req)?;
+    let body: MigrateBody = req.parse_body()?;
     if body.migrate_from == 0 || body.migrate_to == 0 {
-        return Err(Refusal::Rule("migrateFrom or migrateTo is 0"));
+        return Err(ApiError::Static("migrateFrom or migrateTo is 0"));
     }
     if body.migrate_from == body.migrate_to {
-        return Err(Refusal::Rule("migrateFrom is equal to migrateTo"));
+        return Err(ApiError::Static("migrateFrom is equal to migrateTo"));
     }
-    Err(Refusal::Rule("a channel moves with its slot: POST /cluster/slots/:id/migrate"))
+    Err(ApiError::Static("a channel moves with its slot: POST /cluster/slots/:id/migrate"))
 }

@@ -1,12 +1,12 @@
 //! Replica verification, and confirmation of a copied data directory.
 
-use jindou_core::{id::NodeId, shard::CLUSTER_SLOT};
+use jindou_core::{id::NodeId, shard::METADATA_GROUP};
 use serde_json::{Value, json};
 
 use super::ClusterChange;
 use crate::{
-    api::{Api, Call},
-    response::{ApiResult, Refusal, ok, value},
+    api::{Api, ApiRequest},
+    response::{ApiError, ApiResult, json_response, ok},
 };
 
 /// The state of a Raft group's replicas at one log index.
@@ -18,35 +18,37 @@ pub struct Verification {
 }
 
 /// POST /cluster/slots/:id/verify.
-pub(crate) async fn verify(api: &Api, call: &Call) -> ApiResult {
-    const NOT_FOUND: Refusal = Refusal::Rule("slot not found");
-    let number: u16 = call.params.text("id").parse().map_err(|_| NOT_FOUND)?;
-    let (slot, slots) = if number == CLUSTER_SLOT.0 {
-        (CLUSTER_SLOT, vec![number])
+pub(crate) async fn verify(api: &Api, req: &ApiRequest) -> ApiResult {
+    const NOT_FOUND: ApiError = ApiError::Static("slot not found");
+    let number: u16 = req.params.text("id").parse().map_err(|_| NOT_FOUND)?;
+    let (raft_group, raft_groups) = if number == METADATA_GROUP.0 {
+        (METADATA_GROUP, vec![number])
     } else {
-        let slot = api.node.slots().numbered(number).ok_or(NOT_FOUND)?;
-        (slot, api.node.slots().numbers(slot).collect())
+        let raft_group = api.node.layout().group_of_slot(number).ok_or(NOT_FOUND)?;
+        (raft_group, api.node.layout().slots_in(raft_group).collect())
     };
-    let verification = api.node.verify(slot).await.map_err(Refusal::Told)?;
+    let verification = api.node.verify(raft_group).await.map_err(ApiError::Other)?;
     let Some(Verification { index, hashes }) = verification else {
-        return Ok(value(&json!({"slots": slots, "done": false})));
+        return Ok(json_response(&json!({"slots": raft_groups, "done": false})));
     };
     let replica = |(node, hash): (NodeId, Result<String, String>)| match hash {
         Ok(hash) => json!({"node": node.0, "hash": hash}),
         Err(error) => json!({"node": node.0, "error": error}),
     };
     let replicas: Vec<Value> = hashes.into_iter().map(replica).collect();
-    Ok(value(&json!({"slots": slots, "done": true, "index": index, "replicas": replicas})))
+    Ok(json_response(
+        &json!({"slots": raft_groups, "done": true, "index": index, "replicas": replicas}),
+    ))
 }
 
 /// POST /cluster/nodes/:id/confirm. The node has no links yet, so the request cannot be forwarded to it.
-pub(crate) async fn confirm(api: &Api, call: &Call) -> ApiResult {
+pub(crate) async fn confirm(api: &Api, req: &ApiRequest) -> ApiResult {
     let own = api.settings.node.0;
-    if call.params.text("id").parse() != Ok(own) {
-        return Err(Refusal::Told(format!(
+    if req.params.text("id").parse() != Ok(own) {
+        return Err(ApiError::Other(format!(
             "this is node {own}: send the request to the node with the copied data directory"
         )));
     }
-    api.node.change_cluster(ClusterChange::ConfirmDirectory).await.map_err(Refusal::Told)?;
+    api.node.change_cluster(ClusterChange::ConfirmDirectory).await.map_err(ApiError::Other)?;
     Ok(ok())
 }

@@ -1,13 +1,13 @@
 //! GET /cluster/logs: one replica's Raft log, newest first (docs/http-api.md#cluster). Entry
 //! contents are omitted because they include messages and tokens.
 
-use jindou_core::id::{NodeId, SlotId};
+use jindou_core::id::{NodeId, RaftGroupId};
 use serde::Serialize;
 
-use super::{node_of, slot_of, view};
+use super::{find_node, find_slot, view};
 use crate::{
-    api::{Api, Call},
-    response::{ApiResult, Refusal, value},
+    api::{Api, ApiRequest},
+    response::{ApiError, ApiResult, json_response},
     time::seconds,
 };
 
@@ -15,15 +15,15 @@ use crate::{
 const LIMIT_DEFAULT: u64 = 20;
 const LIMIT_MAX: u64 = 200;
 /// The `log_type` values for the metadata group and for slots.
-const OF_CLUSTER: u64 = 1;
-const OF_SLOT: u64 = 2;
+const LOG_TYPE_METADATA: u64 = 1;
+const LOG_TYPE_SLOT: u64 = 2;
 
 /// Selects entries from one replica's Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogQuery {
     pub node: NodeId,
     /// `None` selects the metadata group.
-    pub slot: Option<SlotId>,
+    pub raft_group: Option<RaftGroupId>,
     /// Selects the entries immediately after this index.
     pub after: Option<u64>,
     /// Selects the entries immediately before this index.
@@ -79,25 +79,26 @@ struct LogJson {
 }
 
 /// GET /cluster/logs. `next` selects entries older than an index, `pre` newer ones.
-pub(crate) async fn logs(api: &Api, call: &Call) -> ApiResult {
-    let query = &call.query;
+pub(crate) async fn logs(api: &Api, req: &ApiRequest) -> ApiResult {
+    let query = &req.query;
     let view = view(api).await?;
-    let node = node_of(&view, query.text("node_id"))?;
+    let node = find_node(&view, query.text("node_id"))?;
     if !node.online {
-        return Err(Refusal::Rule("node offline"));
+        return Err(ApiError::Static("node offline"));
     }
-    let slot = match query.unsigned("log_type") {
-        0 | OF_CLUSTER => None,
-        OF_SLOT => Some(slot_of(&view, query.text("slot"))?.1.slot),
-        _ => return Err(Refusal::Rule("log_type: expected 1 or 2")),
+    let raft_group = match query.unsigned("log_type") {
+        0 | LOG_TYPE_METADATA => None,
+        LOG_TYPE_SLOT => Some(find_slot(&view, query.text("slot"))?.1.id),
+        _ => return Err(ApiError::Static("log_type: expected 1 or 2")),
     };
     let index = |name| Some(query.unsigned(name)).filter(|index| *index > 0);
     let limit = match query.unsigned("limit") {
         0 => LIMIT_DEFAULT,
         limit => limit.min(LIMIT_MAX),
     };
-    let asked = LogQuery { node: node.id, slot, after: index("pre"), before: index("next"), limit };
-    let mut page = api.node.logs(asked).await.map_err(Refusal::Told)?;
+    let log_query =
+        LogQuery { node: node.id, raft_group, after: index("pre"), before: index("next"), limit };
+    let mut page = api.node.logs(log_query).await.map_err(ApiError::Other)?;
     page.entries.sort_by_key(|entry| std::cmp::Reverse(entry.index));
     // Blank and membership entries have no timestamp, so they use that of the following entry. If
     // no entry has one, use the node's start time.
@@ -110,13 +111,13 @@ pub(crate) async fn logs(api: &Api, call: &Call) -> ApiResult {
         entry.time_ms = near_ms;
     }
     let (newest, oldest) = (page.entries.first(), page.entries.last());
-    Ok(value(&LogsJson {
+    Ok(json_response(&LogsJson {
         next: oldest.map_or(0, |entry| entry.index),
         pre: newest.map_or(0, |entry| entry.index),
         applied: page.applied,
         last: page.last,
         // Whether more entries lie in the requested direction. Purged entries cannot be read.
-        more: u8::from(match asked.after {
+        more: u8::from(match log_query.after {
             Some(_) => newest.is_some_and(|entry| entry.index < page.last),
             None => oldest.is_some_and(|entry| entry.index > 1),
         }),

@@ -23,39 +23,40 @@ pub(crate) use self::change::{MigrateBody, RecoverBody, ReplaceBody};
 pub use self::integrity::Verification;
 pub use self::logs::{LogEntryView, LogPage, LogQuery};
 pub use self::view::{
-    ClusterChange, ClusterView, NodeStatus, NodeView, Recovery, ReplicaRole, ReplicaView, SlotView,
+    ClusterChange, ClusterView, NodeStatus, NodeView, RaftGroupView, Recovery, ReplicaRole,
+    ReplicaView,
 };
 
-use crate::{api::Api, response::Refusal};
+use crate::{api::Api, response::ApiError};
 
 /// This node's view of the cluster, with nodes and Raft groups sorted.
-pub(crate) async fn view(api: &Api) -> Result<ClusterView, Refusal> {
-    let mut view = api.node.cluster().await.map_err(Refusal::Told)?;
+pub(crate) async fn view(api: &Api) -> Result<ClusterView, ApiError> {
+    let mut view = api.node.cluster().await.map_err(ApiError::Other)?;
     view.nodes.sort_by_key(|node| node.id);
-    view.slots.sort_by_key(|slot| slot.slot);
+    view.raft_groups.sort_by_key(|raft_group| raft_group.id);
     Ok(view)
 }
 
 /// Parses a slot number and finds its Raft group.
-fn slot_of<'a>(view: &'a ClusterView, text: &str) -> Result<(u16, &'a SlotView), Refusal> {
+fn find_slot<'a>(view: &'a ClusterView, text: &str) -> Result<(u16, &'a RaftGroupView), ApiError> {
     let number = text.parse().ok();
-    let found = number.and_then(|number| Some((number, view.numbering().numbered(number)?)));
-    let found = found.and_then(|(number, slot)| Some((number, view.slot(slot)?)));
-    found.ok_or(Refusal::Rule("slot not found"))
+    let found = number.and_then(|number| Some((number, view.layout().group_of_slot(number)?)));
+    let found = found.and_then(|(number, raft_group)| Some((number, view.raft_group(raft_group)?)));
+    found.ok_or(ApiError::Static("slot not found"))
 }
 
 /// Parses a node ID and finds the member.
-fn node_of<'a>(view: &'a ClusterView, text: &str) -> Result<&'a NodeView, Refusal> {
+fn find_node<'a>(view: &'a ClusterView, text: &str) -> Result<&'a NodeView, ApiError> {
     let id = text.parse().ok().map(NodeId);
-    id.and_then(|id| view.member(id)).ok_or(Refusal::Rule("node not found"))
+    id.and_then(|id| view.member(id)).ok_or(ApiError::Static("node not found"))
 }
 
 /// A node ID in v2's format: 0 for none.
-fn number(node: Option<NodeId>) -> u64 {
+fn raw_node_id(node: Option<NodeId>) -> u64 {
     node.map_or(0, |node| node.0)
 }
 
-fn numbers(nodes: &[NodeId]) -> Vec<u64> {
+fn raw_node_ids(nodes: &[NodeId]) -> Vec<u64> {
     nodes.iter().map(|node| node.0).collect()
 }
 

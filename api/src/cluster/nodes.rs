@@ -3,10 +3,13 @@
 
 use serde::Serialize;
 
-use super::{ClusterView, NodeStatus, NodeView, SlotView, is_zero, number, numbers, slots, view};
+use super::{
+    ClusterView, NodeStatus, NodeView, RaftGroupView, is_zero, raw_node_id, raw_node_ids, slots,
+    view,
+};
 use crate::{
     api::Api,
-    response::{ApiResult, Refusal, value},
+    response::{ApiError, ApiResult, json_response},
     time::duration,
 };
 
@@ -62,7 +65,7 @@ impl<'a> NodeJson<'a> {
             cluster_addr: &node.addr,
             api_server_addr: &node.api_url,
             online: node.online.into(),
-            allow_vote: node.votes.into(),
+            allow_vote: node.can_vote.into(),
             slot_count: node.slot_count,
             term: 0,
             slot_leader_count: node.leader_count,
@@ -78,13 +81,13 @@ impl<'a> NodeJson<'a> {
 
     /// Adds the fields that the node itself reports.
     fn full(view: &ClusterView, node: &'a NodeView) -> Self {
-        let is_taking = |(_, slot): &(u16, &SlotView)| slot.learners.contains(&node.id);
+        let is_learner = |(_, slot): &(u16, &RaftGroupView)| slot.learners.contains(&node.id);
         let imports: Vec<_> = view
-            .numbered()
-            .filter(is_taking)
+            .by_slot()
+            .filter(is_learner)
             .map(|(slot_id, slot)| ImportJson {
                 slot_id,
-                from: number(slot.leader),
+                from: raw_node_id(slot.leader),
                 to: node.id.0,
                 status: 0,
             })
@@ -112,7 +115,7 @@ fn version<'a>(view: &ClusterView, node: &'a NodeView) -> &'a str {
 
 /// 0: holds slots, 1: connections only.
 fn role(node: &NodeView) -> u8 {
-    u8::from(!node.votes)
+    u8::from(!node.can_vote)
 }
 
 /// v2's status code and label. `Leaving` and `Drained` are extensions.
@@ -135,21 +138,21 @@ struct Total<T> {
 pub(crate) async fn nodes(api: &Api) -> ApiResult {
     let view = view(api).await?;
     let data: Vec<_> = view.nodes.iter().map(|node| NodeJson::full(&view, node)).collect();
-    Ok(value(&Total { total: data.len(), data }))
+    Ok(json_response(&Total { total: data.len(), data }))
 }
 
 /// GET /cluster/simpleNodes: all members, without their self-reported fields.
 pub(crate) async fn simple_nodes(api: &Api) -> ApiResult {
     let view = view(api).await?;
     let data: Vec<_> = view.nodes.iter().map(|node| NodeJson::simple(&view, node)).collect();
-    Ok(value(&Total { total: data.len(), data }))
+    Ok(json_response(&Total { total: data.len(), data }))
 }
 
 /// GET /cluster/node: this node.
 pub(crate) async fn node(api: &Api) -> ApiResult {
     let view = view(api).await?;
-    let node = view.member(view.node).ok_or(Refusal::Rule("node not found"))?;
-    Ok(value(&NodeJson::full(&view, node)))
+    let node = view.member(view.node).ok_or(ApiError::Static("node not found"))?;
+    Ok(json_response(&NodeJson::full(&view, node)))
 }
 
 /// The cluster topology in protobuf's JSON style: zero values are omitted.
@@ -247,7 +250,7 @@ pub(crate) async fn info(api: &Api) -> ApiResult {
             cluster_addr: &node.addr,
             api_server_addr: &node.api_url,
             online: node.online,
-            allow_vote: node.votes,
+            allow_vote: node.can_vote,
             role: role(node),
             status: status(node.status).0,
             created_at: node.created_at,
@@ -255,19 +258,19 @@ pub(crate) async fn info(api: &Api) -> ApiResult {
             app_version: version(&view, node),
         })
         .collect();
-    let slot_json = |(id, slot): (u16, &SlotView)| InfoSlotJson {
+    let slot_json = |(id, slot): (u16, &RaftGroupView)| InfoSlotJson {
         id,
-        leader: number(slot.leader),
+        leader: raw_node_id(slot.leader),
         term: slot.term,
-        replicas: numbers(&slot.voters),
-        learners: numbers(&slot.learners),
-        empty: numbers(&slot.empty),
+        replicas: raw_node_ids(&slot.voters),
+        learners: raw_node_ids(&slot.learners),
+        empty: raw_node_ids(&slot.empty),
         status: slots::status(slot).0,
         changing: slot.changing,
-        lagging: numbers(&slot.lagging),
+        lagging: raw_node_ids(&slot.lagging),
         stalled: slot.is_stalled,
     };
-    Ok(value(&InfoJson {
+    Ok(json_response(&InfoJson {
         version: view.version,
         slot_count: view.slot_count,
         slot_replica_count: view.replica_count,
@@ -275,9 +278,9 @@ pub(crate) async fn info(api: &Api) -> ApiResult {
         channel_replica_count: view.replica_count,
         term: view.term,
         nodes,
-        slots: view.numbered().map(slot_json).collect(),
-        metadata: (view.nodes.len() > 1).then(|| slot_json((view.metadata.slot.0, &view.metadata))),
+        slots: view.by_slot().map(slot_json).collect(),
+        metadata: (view.nodes.len() > 1).then(|| slot_json((view.metadata.id.0, &view.metadata))),
         missing: view.missing.as_deref(),
-        diverged: numbers(&api.node.diverged_members()),
+        diverged: raw_node_ids(&api.node.diverged_members()),
     }))
 }

@@ -2,10 +2,13 @@
 
 use serde::Serialize;
 
-use super::{ClusterView, ReplicaRole, ReplicaView, SlotView, number, numbers, slot_of, view};
+use super::{
+    ClusterView, RaftGroupView, ReplicaRole, ReplicaView, find_slot, raw_node_id, raw_node_ids,
+    view,
+};
 use crate::{
-    api::{Api, Call},
-    response::{ApiResult, Refusal, value},
+    api::{Api, ApiRequest},
+    response::{ApiError, ApiResult, json_response},
 };
 
 #[derive(Serialize)]
@@ -26,23 +29,24 @@ struct SlotJson {
 }
 
 impl SlotJson {
-    fn new(view: &ClusterView, (id, slot): (u16, &SlotView)) -> Self {
-        let (status, status_format) = status(slot);
-        let out_of_sync = slot.voters.iter().filter(|voter| !view.is_in_sync(slot, **voter));
+    fn new(view: &ClusterView, (id, raft_group): (u16, &RaftGroupView)) -> Self {
+        let (status, status_format) = status(raft_group);
+        let out_of_sync =
+            raft_group.voters.iter().filter(|voter| !view.is_in_sync(raft_group, **voter));
         Self {
             id,
-            leader_id: number(slot.leader),
-            term: slot.term,
-            replicas: numbers(&slot.voters),
+            leader_id: raw_node_id(raft_group.leader),
+            term: raft_group.term,
+            replicas: raw_node_ids(&raft_group.voters),
             // v2 never counts them.
             channel_count: 0,
-            log_index: slot.last,
+            log_index: raft_group.last,
             status,
             status_format,
-            health: if slot.leader.is_none() || slot.is_stalled {
+            health: if raft_group.leader.is_none() || raft_group.is_stalled {
                 Some("unavailable")
             } else {
-                view.is_degraded(slot).then_some("degraded")
+                view.is_degraded(raft_group).then_some("degraded")
             },
             out_of_sync: out_of_sync.map(|voter| voter.0).collect(),
         }
@@ -50,10 +54,10 @@ impl SlotJson {
 }
 
 /// v2's status code and label for a slot. v2 has no status for a learner that is catching up.
-pub(super) fn status(slot: &SlotView) -> (u8, &'static str) {
-    if slot.leader.is_none() {
+pub(super) fn status(raft_group: &RaftGroupView) -> (u8, &'static str) {
+    if raft_group.leader.is_none() {
         (1, "候选中")
-    } else if slot.changing && slot.learners.is_empty() {
+    } else if raft_group.changing && raft_group.learners.is_empty() {
         (2, "领导者转移中")
     } else {
         (0, "正常")
@@ -61,21 +65,21 @@ pub(super) fn status(slot: &SlotView) -> (u8, &'static str) {
 }
 
 /// GET /cluster/slots: the slots listed in `ids=1,2`, in that order. Empty without `ids`.
-pub(crate) async fn slots(api: &Api, call: &Call) -> ApiResult {
-    let ids = call.query.text("ids");
+pub(crate) async fn slots(api: &Api, req: &ApiRequest) -> ApiResult {
+    let ids = req.query.text("ids");
     if ids.is_empty() {
-        return Ok(value::<[SlotJson]>(&[]));
+        return Ok(json_response::<[SlotJson]>(&[]));
     }
     let view = view(api).await?;
     let max = usize::from(view.slot_count);
     let mut found = Vec::new();
     for id in ids.split(',') {
         if found.len() == max {
-            return Err(Refusal::TooMany { what: "ids", max });
+            return Err(ApiError::TooMany { what: "ids", max });
         }
-        found.push(SlotJson::new(&view, slot_of(&view, id)?));
+        found.push(SlotJson::new(&view, find_slot(&view, id)?));
     }
-    Ok(value(&found))
+    Ok(json_response(&found))
 }
 
 #[derive(Serialize)]
@@ -87,8 +91,8 @@ struct AllSlotsJson {
 /// GET /cluster/allslot.
 pub(crate) async fn all_slots(api: &Api) -> ApiResult {
     let view = view(api).await?;
-    let data: Vec<_> = view.numbered().map(|slot| SlotJson::new(&view, slot)).collect();
-    Ok(value(&AllSlotsJson { total: data.len(), data }))
+    let data: Vec<_> = view.by_slot().map(|raft_group| SlotJson::new(&view, raft_group)).collect();
+    Ok(json_response(&AllSlotsJson { total: data.len(), data }))
 }
 
 #[derive(Serialize)]
@@ -105,28 +109,28 @@ struct ConfigJson {
 /// Loads the slot in the path, the cluster view, and the slot's replicas sorted by node.
 async fn slot_and_replicas(
     api: &Api,
-    call: &Call,
-) -> Result<((u16, SlotView), ClusterView, Vec<ReplicaView>), Refusal> {
+    req: &ApiRequest,
+) -> Result<((u16, RaftGroupView), ClusterView, Vec<ReplicaView>), ApiError> {
     let view = view(api).await?;
-    let (id, slot) = slot_of(&view, call.params.text("id"))?;
-    let slot = slot.clone();
-    let mut replicas = api.node.replicas(slot.slot).await.map_err(Refusal::Told)?;
+    let (id, raft_group) = find_slot(&view, req.params.text("id"))?;
+    let raft_group = raft_group.clone();
+    let mut replicas = api.node.replicas(raft_group.id).await.map_err(ApiError::Other)?;
     replicas.sort_by_key(|replica| replica.node);
-    Ok(((id, slot), view, replicas))
+    Ok(((id, raft_group), view, replicas))
 }
 
 /// GET /cluster/slots/:id/config. Local indexes are 0 on a node without a replica.
-pub(crate) async fn config(api: &Api, call: &Call) -> ApiResult {
-    let ((id, slot), view, replicas) = slot_and_replicas(api, call).await?;
+pub(crate) async fn config(api: &Api, req: &ApiRequest) -> ApiResult {
+    let ((id, raft_group), view, replicas) = slot_and_replicas(api, req).await?;
     let of = |node| replicas.iter().find(|replica| Some(replica.node) == node);
     let own = of(Some(view.node));
-    Ok(value(&ConfigJson {
+    Ok(json_response(&ConfigJson {
         id,
-        leader_id: number(slot.leader),
-        term: slot.term,
-        replicas: numbers(&slot.voters),
+        leader_id: raw_node_id(raft_group.leader),
+        term: raft_group.term,
+        replicas: raw_node_ids(&raft_group.voters),
         log_max_index: own.map_or(0, |own| own.last),
-        leader_log_max_index: of(slot.leader).map_or(slot.last, |leader| leader.last),
+        leader_log_max_index: of(raft_group.leader).map_or(raft_group.last, |leader| leader.last),
         applied_index: own.map_or(0, |own| own.applied),
     }))
 }
@@ -159,7 +163,7 @@ impl LocalReplicaJson {
     fn new(view: &ClusterView, replica: &ReplicaView) -> Self {
         Self {
             replica_id: replica.node.0,
-            leader_id: number(replica.leader),
+            leader_id: raw_node_id(replica.leader),
             running: replica.running.into(),
             last_log_seq: replica.last,
             last_log_time: 0,
@@ -172,8 +176,8 @@ impl LocalReplicaJson {
 }
 
 /// GET /cluster/slots/:id/replicas: the replicas that responded.
-pub(crate) async fn replicas(api: &Api, call: &Call) -> ApiResult {
-    let (_, view, replicas) = slot_and_replicas(api, call).await?;
+pub(crate) async fn replicas(api: &Api, req: &ApiRequest) -> ApiResult {
+    let (_, view, replicas) = slot_and_replicas(api, req).await?;
     let list: Vec<_> = replicas
         .iter()
         .map(|replica| {
@@ -187,13 +191,13 @@ pub(crate) async fn replicas(api: &Api, call: &Call) -> ApiResult {
             ReplicaJson { local, role, role_format, last_log_time_format: "" }
         })
         .collect();
-    Ok(value(&list))
+    Ok(json_response(&list))
 }
 
 /// GET /cluster/slots/:id/localReplica: this node's replica.
-pub(crate) async fn local_replica(api: &Api, call: &Call) -> ApiResult {
-    let (_, view, replicas) = slot_and_replicas(api, call).await?;
+pub(crate) async fn local_replica(api: &Api, req: &ApiRequest) -> ApiResult {
+    let (_, view, replicas) = slot_and_replicas(api, req).await?;
     let own = replicas.iter().find(|replica| replica.node == view.node);
-    let own = own.ok_or(Refusal::Rule("this node has no replica of the slot"))?;
-    Ok(value(&LocalReplicaJson::new(&view, own)))
+    let own = own.ok_or(ApiError::Static("this node has no replica of the slot"))?;
+    Ok(json_response(&LocalReplicaJson::new(&view, own)))
 }

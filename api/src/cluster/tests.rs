@@ -1,10 +1,10 @@
 #![expect(clippy::indexing_slicing, clippy::unwrap_used, reason = "tests")]
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use jindou_core::id::SlotId;
+use jindou_core::id::RaftGroupId;
 
 use super::*;
-use crate::testing::{Fixture, err, fine, seen};
+use crate::testing::{Fixture, err, status_and_body, success};
 
 fn node_view(id: u64) -> NodeView {
     NodeView {
@@ -18,19 +18,19 @@ fn node_view(id: u64) -> NodeView {
         leader_count: 1,
         uptime_s: Some(3_661),
         app_version: Some("0.1.0".to_owned()),
-        votes: true,
+        can_vote: true,
     }
 }
 
-pub(crate) fn slot_view(slot: u16, leader: u64, voters: &[u64]) -> SlotView {
-    SlotView {
-        slot: SlotId(slot),
+pub(crate) fn raft_group_view(raft_group: u16, leader: u64, voters: &[u64]) -> RaftGroupView {
+    RaftGroupView {
+        id: RaftGroupId(raft_group),
         leader: (leader != 0).then_some(NodeId(leader)),
         term: 7,
         voters: voters.iter().copied().map(NodeId).collect(),
         learners: Vec::new(),
         empty: Vec::new(),
-        last: 40 + u64::from(slot),
+        last: 40 + u64::from(raft_group),
         changing: false,
         lagging: Vec::new(),
         is_stalled: false,
@@ -38,7 +38,7 @@ pub(crate) fn slot_view(slot: u16, leader: u64, voters: &[u64]) -> SlotView {
 }
 
 /// Three nodes and three slots, unsorted.
-pub(crate) fn three() -> ClusterView {
+pub(crate) fn three_nodes() -> ClusterView {
     ClusterView {
         node: NodeId(1001),
         version: 12,
@@ -47,26 +47,32 @@ pub(crate) fn three() -> ClusterView {
         leader: Some(NodeId(1002)),
         term: 5,
         nodes: vec![node_view(1003), node_view(1001), node_view(1002)],
-        slots: vec![
-            slot_view(2, 1003, &[1003, 1001, 1002]),
-            slot_view(0, 1001, &[1001, 1002, 1003]),
-            slot_view(1, 1002, &[1002, 1003, 1001]),
+        raft_groups: vec![
+            raft_group_view(2, 1003, &[1003, 1001, 1002]),
+            raft_group_view(0, 1001, &[1001, 1002, 1003]),
+            raft_group_view(1, 1002, &[1002, 1003, 1001]),
         ],
-        metadata: slot_view(u16::MAX, 1002, &[1001, 1002, 1003]),
+        metadata: raft_group_view(u16::MAX, 1002, &[1001, 1002, 1003]),
         disk_low: Vec::new(),
         missing: None,
     }
 }
 
 /// A single node with one slot.
-fn alone() -> ClusterView {
+fn single_node() -> ClusterView {
     let node = NodeView { slot_count: 1, ..node_view(1001) };
-    let slots = vec![slot_view(0, 1001, &[1001])];
-    let base = three();
-    ClusterView { leader: Some(NodeId(1001)), nodes: vec![node], slots, slot_count: 1, ..base }
+    let raft_groups = vec![raft_group_view(0, 1001, &[1001])];
+    let base = three_nodes();
+    ClusterView {
+        leader: Some(NodeId(1001)),
+        nodes: vec![node],
+        raft_groups,
+        slot_count: 1,
+        ..base
+    }
 }
 
-fn seeing(view: ClusterView) -> Fixture {
+fn with_view(view: ClusterView) -> Fixture {
     Fixture::configured(|_, request| unreachable!("{request:?}"), |node, _| node.cluster = Ok(view))
 }
 
@@ -75,8 +81,8 @@ fn changes(fixture: &Fixture) -> Vec<ClusterChange> {
 }
 
 #[test]
-fn a_node_alone_is_written_as_v2_writes_it() {
-    let fixture = seeing(alone());
+fn single_node_json_matches_v2() {
+    let fixture = with_view(single_node());
     let simple = r#""id":1001,"is_leader":1,"role":0,"cluster_addr":"10.0.0.1:11110","api_server_addr":"http://10.0.0.1:5001","online":1,"allow_vote":1,"slot_count":1"#;
     let tail = r#""status":3,"status_format":"已加入""#;
     let full = format!(
@@ -99,14 +105,14 @@ fn a_node_alone_is_written_as_v2_writes_it() {
 }
 
 #[test]
-fn nodes_stand_in_order_with_their_state() {
-    let mut view = three();
+fn nodes_are_sorted_and_report_status() {
+    let mut view = three_nodes();
     view.nodes[0].status = NodeStatus::Joining;
     view.nodes[0].app_version = Some("0.2.0".to_owned());
     view.nodes[1].status = NodeStatus::Leaving;
     view.nodes[2] = NodeView {
         online: false,
-        votes: false,
+        can_vote: false,
         api_url: String::new(),
         slot_count: 0,
         leader_count: 0,
@@ -114,8 +120,8 @@ fn nodes_stand_in_order_with_their_state() {
         app_version: None,
         ..node_view(1002)
     };
-    view.slots[0].learners.push(NodeId(1003));
-    let (status, text) = seeing(view).get("/cluster/nodes");
+    view.raft_groups[0].learners.push(NodeId(1003));
+    let (status, text) = with_view(view).get("/cluster/nodes");
     let json: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert_eq!((status, &json["total"]), (200, &3.into()));
     let ids: Vec<_> = json["data"].as_array().unwrap().iter().map(|node| &node["id"]).collect();
@@ -136,13 +142,13 @@ fn nodes_stand_in_order_with_their_state() {
 }
 
 #[test]
-fn slots_are_shown_as_asked() {
-    let mut view = three();
-    view.slots[0].leader = None;
-    view.slots[1].changing = true;
-    view.slots[2].changing = true;
-    view.slots[2].learners.push(NodeId(1004));
-    let fixture = seeing(view);
+fn slots_are_returned_in_request_order() {
+    let mut view = three_nodes();
+    view.raft_groups[0].leader = None;
+    view.raft_groups[1].changing = true;
+    view.raft_groups[2].changing = true;
+    view.raft_groups[2].learners.push(NodeId(1004));
+    let fixture = with_view(view);
     let zero = r#"{"id":0,"leader_id":1001,"term":7,"replicas":[1001,1002,1003],"channel_count":0,"log_index":40,"status":2,"status_format":"领导者转移中"}"#;
     let one = r#"{"id":1,"leader_id":1002,"term":7,"replicas":[1002,1003,1001],"channel_count":0,"log_index":41,"status":0,"status_format":"正常"}"#;
     let two = r#"{"id":2,"leader_id":0,"term":7,"replicas":[1003,1001,1002],"channel_count":0,"log_index":42,"status":1,"status_format":"候选中","health":"unavailable"}"#;
@@ -156,7 +162,10 @@ fn slots_are_shown_as_asked() {
     for ids in ["3", "x", "1,", "-1", "65536", "1 ", "0x1"] {
         assert_eq!(fixture.get(&format!("/cluster/slots?ids={ids}")), err("slot not found"));
     }
-    assert_eq!(fixture.get("/cluster/slots?ids=0,0,0,0"), err("too many ids entries in one request (limit 3)"));
+    assert_eq!(
+        fixture.get("/cluster/slots?ids=0,0,0,0"),
+        err("too many ids entries in one request (limit 3)")
+    );
     let (_, info) = fixture.get("/cluster/info");
     assert!(
         info.contains(r#"{"id":1,"leader":1002,"term":7,"replicas":[1002,1003,1001],"learners":[1004],"changing":true}"#),
@@ -179,11 +188,11 @@ pub(crate) fn replica(node: u64, role: ReplicaRole) -> ReplicaView {
 }
 
 #[test]
-fn replicas_tell_how_far_they_are() {
+fn replicas_report_progress() {
     let with = |replicas: Result<Vec<ReplicaView>, String>| {
         Fixture::configured(
             |_, request| unreachable!("{request:?}"),
-            |node, _| (node.cluster, node.replicas) = (Ok(three()), replicas),
+            |node, _| (node.cluster, node.replicas) = (Ok(three_nodes()), replicas),
         )
     };
     let fixture = with(Ok(vec![
@@ -235,8 +244,8 @@ fn replicas_tell_how_far_they_are() {
 }
 
 #[test]
-fn a_node_that_knows_nothing_says_so() {
-    let fixture = Fixture::silent();
+fn missing_cluster_view_is_an_error() {
+    let fixture = Fixture::no_requests();
     for page in ["nodes", "node", "simpleNodes", "info", "allslot", "slots?ids=1", "slots/1/config"]
     {
         assert_eq!(fixture.get(&format!("/cluster/{page}")), err("no cluster"), "{page}");
@@ -244,25 +253,25 @@ fn a_node_that_knows_nothing_says_so() {
     for page in ["slots/1/election", "nodes/1001/remove", "nodes/1001/keep"] {
         assert_eq!(fixture.post(&format!("/cluster/{page}"), ""), err("no cluster"), "{page}");
     }
-    let mut view = alone();
+    let mut view = single_node();
     view.nodes.clear();
-    assert_eq!(seeing(view).get("/cluster/node"), err("node not found"));
+    assert_eq!(with_view(view).get("/cluster/node"), err("node not found"));
 }
 
 #[test]
-fn slots_move_to_nodes_that_can_take_them() {
-    let mut view = three();
+fn migration_validates_source_and_target() {
+    let mut view = three_nodes();
     view.nodes.extend([1004, 1005, 1006, 1007].map(node_view));
     for node in &mut view.nodes {
         match node.id.0 {
             1005 => node.online = false,
-            1006 => node.votes = false,
+            1006 => node.can_vote = false,
             1007 => node.status = NodeStatus::Leaving,
             _ => (),
         }
     }
-    view.slots[0].leader = None;
-    let fixture = seeing(view);
+    view.raft_groups[0].leader = None;
+    let fixture = with_view(view);
     let migrate = |slot: &str, from: u64, to: u64| {
         let body = format!(r#"{{"migrate_from":{from},"migrate_to":{to}}}"#);
         fixture.post(&format!("/cluster/slots/{slot}/migrate"), &body)
@@ -290,47 +299,53 @@ fn slots_move_to_nodes_that_can_take_them() {
     assert_eq!(post(r#"{"migrate_from":-1,"migrate_to":2}"#).0, 400);
     assert_eq!(changes(&fixture), []);
 
-    assert_eq!(migrate("1", 1003, 1004), fine());
-    assert_eq!(migrate("1", 1002, 1001), fine());
-    let change =
-        |from, to| ClusterChange::Migrate { slot: SlotId(1), from: NodeId(from), to: NodeId(to) };
+    assert_eq!(migrate("1", 1003, 1004), success());
+    assert_eq!(migrate("1", 1002, 1001), success());
+    let change = |from, to| ClusterChange::Migrate {
+        raft_group: RaftGroupId(1),
+        from: NodeId(from),
+        to: NodeId(to),
+    };
     assert_eq!(changes(&fixture), [change(1003, 1004), change(1002, 1001)]);
 }
 
 #[test]
-fn an_election_needs_most_replicas() {
-    let fixture = seeing(three());
-    assert_eq!(fixture.post("/cluster/slots/1/election", ""), fine());
-    assert_eq!(fixture.post("/cluster/slots/2/election", "{}"), fine());
+fn election_requires_quorum() {
+    let fixture = with_view(three_nodes());
+    assert_eq!(fixture.post("/cluster/slots/1/election", ""), success());
+    assert_eq!(fixture.post("/cluster/slots/2/election", "{}"), success());
     assert_eq!(fixture.post("/cluster/slots/3/election", ""), err("slot not found"));
     assert_eq!(fixture.post("/cluster/slots/one/election", ""), err("slot not found"));
-    let elect = |slot| ClusterChange::Elect { slot: SlotId(slot) };
+    let elect = |raft_group| ClusterChange::Elect { raft_group: RaftGroupId(raft_group) };
     assert_eq!(changes(&fixture), [elect(1), elect(2)]);
 
-    let lonely = seeing(alone());
-    let refused = err("cannot elect another leader: the slot has only one replica");
-    assert_eq!(lonely.post("/cluster/slots/0/election", ""), refused);
-    let mut view = three();
+    let single = with_view(single_node());
+    let rejected = err("cannot elect another leader: the slot has only one replica");
+    assert_eq!(single.post("/cluster/slots/0/election", ""), rejected);
+    let mut view = three_nodes();
     view.nodes[0].online = false;
-    assert_eq!(seeing(view.clone()).post("/cluster/slots/1/election", ""), fine());
+    assert_eq!(with_view(view.clone()).post("/cluster/slots/1/election", ""), success());
     view.nodes[1].online = false;
-    let refused = err("cannot elect a leader: the slot has no quorum");
-    let fixture = seeing(view);
-    assert_eq!(fixture.post("/cluster/slots/1/election", ""), refused);
+    let rejected = err("cannot elect a leader: the slot has no quorum");
+    let fixture = with_view(view);
+    assert_eq!(fixture.post("/cluster/slots/1/election", ""), rejected);
     assert_eq!(changes(&fixture), []);
 }
 
 #[test]
-fn nodes_are_removed_kept_and_replaced() {
-    let fixture = seeing(three());
-    assert_eq!(fixture.post("/cluster/nodes/1002/remove", ""), fine());
-    assert_eq!(fixture.post("/cluster/nodes/1002/keep", "ignored"), fine());
+fn node_removal_cancellation_and_replacement() {
+    let fixture = with_view(three_nodes());
+    assert_eq!(fixture.post("/cluster/nodes/1002/remove", ""), success());
+    assert_eq!(fixture.post("/cluster/nodes/1002/keep", "ignored"), success());
     assert_eq!(
         fixture.post("/cluster/nodes/1003/replace", r#"{"addr":" 10.0.0.7:11110 "}"#),
-        fine()
+        success()
     );
     // Repeating the current address is not an error.
-    assert_eq!(fixture.post("/cluster/nodes/1003/replace", r#"{"addr":"10.0.0.3:11110"}"#), fine());
+    assert_eq!(
+        fixture.post("/cluster/nodes/1003/replace", r#"{"addr":"10.0.0.3:11110"}"#),
+        success()
+    );
     let replace = |addr: &str| ClusterChange::Replace { node: NodeId(1003), addr: addr.to_owned() };
     assert_eq!(
         changes(&fixture),
@@ -357,16 +372,16 @@ fn nodes_are_removed_kept_and_replaced() {
     assert_eq!(changes(&fixture).len(), 4);
 }
 
-fn plan_of(fixture: &Fixture, target: &str) -> serde_json::Value {
+fn dry_run(fixture: &Fixture, target: &str) -> serde_json::Value {
     let (status, text) = fixture.post(&format!("/manager/plan/cluster/{target}"), "");
     assert_eq!(status, 200, "{text}");
     serde_json::from_str(&text).unwrap()
 }
 
 #[test]
-fn a_drained_node_leads_nothing_until_it_is_told_to() {
-    let fixture = seeing(three());
-    let plan = plan_of(&fixture, "nodes/1002/drain");
+fn drained_node_cannot_lead_until_resumed() {
+    let fixture = with_view(three_nodes());
+    let plan = dry_run(&fixture, "nodes/1002/drain");
     assert_eq!(
         plan["plan"],
         serde_json::json!([
@@ -374,61 +389,61 @@ fn a_drained_node_leads_nothing_until_it_is_told_to() {
             {"what": "node_leads_nothing", "node": "1002", "may_stop": true},
         ])
     );
-    assert_eq!(fixture.post("/cluster/nodes/1002/drain", ""), fine());
-    assert_eq!(fixture.post("/cluster/nodes/1002/resume", ""), fine());
+    assert_eq!(fixture.post("/cluster/nodes/1002/drain", ""), success());
+    assert_eq!(fixture.post("/cluster/nodes/1002/resume", ""), success());
     let node = NodeId(1002);
     assert_eq!(changes(&fixture), [ClusterChange::Drain { node }, ClusterChange::Resume { node }]);
 
-    let mut view = three();
+    let mut view = three_nodes();
     view.nodes[0].status = NodeStatus::Drained;
-    let drained = seeing(view.clone());
+    let drained = with_view(view.clone());
     let (_, nodes) = drained.get("/cluster/nodes");
     assert!(nodes.contains(r#""status":5,"status_format":"已排空""#), "{nodes}");
     let to_it = r#"{"migrate_from":1002,"migrate_to":1003}"#;
-    let refused = err("migrateTo is a node that is drained");
-    assert_eq!(drained.post("/cluster/slots/1/migrate", to_it), refused);
-    assert_eq!(plan_of(&drained, "slots/1/election")["plan"][0]["to"], "1001");
+    let rejected = err("migrateTo is a node that is drained");
+    assert_eq!(drained.post("/cluster/slots/1/migrate", to_it), rejected);
+    assert_eq!(dry_run(&drained, "slots/1/election")["plan"][0]["to"], "1001");
     // With the third node offline, no other node can lead.
     view.nodes[1].online = false;
-    let fixture = seeing(view);
-    let refused = err("no other node can lead all of its slots");
-    assert_eq!(fixture.post("/cluster/nodes/1002/drain", ""), refused);
+    let fixture = with_view(view);
+    let rejected = err("no other node can lead all of its slots");
+    assert_eq!(fixture.post("/cluster/nodes/1002/drain", ""), rejected);
     assert_eq!(changes(&fixture), []);
 }
 
 #[test]
-fn a_node_that_others_need_is_drained_and_not_to_be_stopped() {
-    let mut view = three();
+fn drain_reports_when_stopping_loses_quorum() {
+    let mut view = three_nodes();
     view.nodes[0].online = false;
-    view.slots[0].leader = Some(NodeId(1001));
-    let plan = plan_of(&seeing(view), "nodes/1002/drain");
+    view.raft_groups[0].leader = Some(NodeId(1001));
+    let plan = dry_run(&with_view(view), "nodes/1002/drain");
     assert_eq!(plan["plan"].as_array().unwrap().last().unwrap()["may_stop"], false);
     let older = Fixture::configured(
         |_, request| unreachable!("{request:?}"),
-        |node, _| (node.cluster, node.has_older_nodes) = (Ok(three()), true),
+        |node, _| (node.cluster, node.has_older_nodes) = (Ok(three_nodes()), true),
     );
-    let refused = err("all nodes must be upgraded to this release first");
-    assert_eq!(older.post("/cluster/nodes/1002/drain", ""), refused);
+    let rejected = err("all nodes must be upgraded to this release first");
+    assert_eq!(older.post("/cluster/nodes/1002/drain", ""), rejected);
 }
 
 #[test]
-fn the_last_node_stays() {
-    let refused = err("no other node would be left to take its slots");
-    assert_eq!(seeing(alone()).post("/cluster/nodes/1001/remove", ""), refused);
-    let mut view = three();
+fn last_node_cannot_be_removed() {
+    let rejected = err("no other node would be left to take its slots");
+    assert_eq!(with_view(single_node()).post("/cluster/nodes/1001/remove", ""), rejected);
+    let mut view = three_nodes();
     view.nodes[0].status = NodeStatus::Leaving;
-    view.nodes[2].votes = false;
-    let fixture = seeing(view);
-    assert_eq!(fixture.post("/cluster/nodes/1001/remove", ""), refused);
-    assert_eq!(fixture.post("/cluster/nodes/1003/remove", ""), fine(), "it is leaving already");
+    view.nodes[2].can_vote = false;
+    let fixture = with_view(view);
+    assert_eq!(fixture.post("/cluster/nodes/1001/remove", ""), rejected);
+    assert_eq!(fixture.post("/cluster/nodes/1003/remove", ""), success(), "it is leaving already");
 }
 
 #[test]
-fn why_a_change_is_not_carried_out_is_told() {
+fn change_errors_reach_caller() {
     let fixture = Fixture::configured(
         |_, request| unreachable!("{request:?}"),
         |node, _| {
-            node.cluster = Ok(three());
+            node.cluster = Ok(three_nodes());
             node.change = Err("slot 1 is being changed".to_owned());
         },
     );
@@ -445,7 +460,7 @@ fn why_a_change_is_not_carried_out_is_told() {
 }
 
 #[test]
-fn changes_need_the_token_or_the_machine_itself() {
+fn changes_require_token_or_local_caller() {
     const CHANGES: [(&str, &str); 5] = [
         ("/cluster/slots/1/migrate", r#"{"migrate_from":1002,"migrate_to":1001}"#),
         ("/cluster/slots/1/election", ""),
@@ -453,13 +468,17 @@ fn changes_need_the_token_or_the_machine_itself() {
         ("/cluster/nodes/1001/keep", ""),
         ("/cluster/nodes/1001/replace", r#"{"addr":"a:1"}"#),
     ];
-    let no_right = (403, r#"{"msg":"没有权限","status":403}"#.to_owned());
+    let forbidden = (403, r#"{"msg":"没有权限","status":403}"#.to_owned());
     let header = |name, value| {
         HeaderMap::from_iter([(HeaderName::from_static(name), HeaderValue::from_static(value))])
     };
-    let fixture = seeing(three());
+    let fixture = with_view(three_nodes());
     for (target, body) in CHANGES {
-        assert_eq!(seen(&fixture.call_from_afar("POST", target, body)), no_right, "{target}");
+        assert_eq!(
+            status_and_body(&fixture.call_from_remote("POST", target, body)),
+            forbidden,
+            "{target}"
+        );
         for (name, value) in [
             ("origin", "https://evil.example"),
             ("x-forwarded-for", "10.0.0.9"),
@@ -467,35 +486,35 @@ fn changes_need_the_token_or_the_machine_itself() {
             ("forwarded", "for=10.0.0.9"),
         ] {
             let response = fixture.call_with("POST", target, body, header(name, value));
-            assert_eq!(seen(&response), no_right, "{target} {name}");
+            assert_eq!(status_and_body(&response), forbidden, "{target} {name}");
         }
     }
     assert_eq!(changes(&fixture), []);
-    assert_eq!(fixture.call_from_afar("GET", "/cluster/nodes", "").status, 200, "reads are open");
+    assert_eq!(fixture.call_from_remote("GET", "/cluster/nodes", "").status, 200, "reads are open");
 
     let guarded = Fixture::configured(
         |_, request| unreachable!("{request:?}"),
         |node, settings| {
-            node.cluster = Ok(three());
+            node.cluster = Ok(three_nodes());
             settings.manager_token = "sec-ret".to_owned();
         },
     );
     for (target, body) in CHANGES {
         assert_eq!(guarded.call("POST", target, body).status, 401, "{target}");
         let response = guarded.call_with("POST", target, body, header("token", "sec-ret"));
-        assert_eq!(seen(&response), fine(), "{target}");
+        assert_eq!(status_and_body(&response), success(), "{target}");
     }
 }
 
 #[test]
-fn logs_are_paged_from_the_newest_and_tell_no_content() {
+fn logs_are_paged_newest_first_without_contents() {
     let fixture = Fixture::configured(
         |_, request| unreachable!("{request:?}"),
         |node, _| {
-            node.cluster = Ok(three());
+            node.cluster = Ok(three_nodes());
             node.logs = |query| {
                 assert_eq!(query.node, NodeId(1002));
-                let last = if query.slot == Some(SlotId(2)) { 42 } else { 3 };
+                let last = if query.raft_group == Some(RaftGroupId(2)) { 42 } else { 3 };
                 let range = match query.after {
                     Some(after) => after + 1..(after + 1 + query.limit).min(last + 1),
                     None => {

@@ -1,6 +1,6 @@
 //! Types shared by the API and the node wiring: a node's view of the cluster, and cluster changes.
 
-use jindou_core::id::{NodeId, SlotId, Slots};
+use jindou_core::id::{NodeId, RaftGroupId, SlotLayout};
 
 /// One node's current view of the cluster. Nodes that time out are marked offline, and the Raft
 /// groups they lead are described by the other nodes.
@@ -22,9 +22,9 @@ pub struct ClusterView {
     /// The members, in any order, excluding removed nodes.
     pub nodes: Vec<NodeView>,
     /// The Raft groups, in any order.
-    pub slots: Vec<SlotView>,
+    pub raft_groups: Vec<RaftGroupView>,
     /// The metadata group.
-    pub metadata: SlotView,
+    pub metadata: RaftGroupView,
     /// Nodes that have reached their disk reserve.
     pub disk_low: Vec<NodeId>,
     /// If writes are blocked, describes what must recover before they resume.
@@ -35,11 +35,11 @@ pub struct ClusterView {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// Raft groups with a local replica.
-    pub kept: Vec<SlotId>,
+    pub retained: Vec<RaftGroupId>,
     /// Retained groups whose replica had previously lost its log and may lack much data.
-    pub doubtful: Vec<SlotId>,
+    pub incomplete: Vec<RaftGroupId>,
     /// Raft groups that restart empty.
-    pub lost: Vec<SlotId>,
+    pub lost: Vec<RaftGroupId>,
 }
 
 /// A node's membership state.
@@ -77,12 +77,12 @@ pub struct NodeView {
     /// The software version, if reported.
     pub app_version: Option<String>,
     /// Whether it may hold replicas and vote. Otherwise it only serves connections.
-    pub votes: bool,
+    pub can_vote: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotView {
-    pub slot: SlotId,
+pub struct RaftGroupView {
+    pub id: RaftGroupId,
     /// The leader, if known.
     pub leader: Option<NodeId>,
     pub term: u64,
@@ -138,7 +138,7 @@ pub enum ClusterChange {
     /// Moves a replica between nodes. If both are voters and `from` leads, only transfers
     /// leadership.
     Migrate {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         /// The source node.
         from: NodeId,
         /// The target node.
@@ -147,7 +147,7 @@ pub enum ClusterChange {
     /// This node stops waiting for its peers to confirm its copied data directory.
     ConfirmDirectory,
     /// Elects a new leader for a Raft group.
-    Elect { slot: SlotId },
+    Elect { raft_group: RaftGroupId },
     /// Moves a node's replicas away, then removes it from the cluster.
     Remove { node: NodeId },
     /// Cancels a node's removal.
@@ -169,33 +169,35 @@ impl ClusterView {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    pub fn slot(&self, id: SlotId) -> Option<&SlotView> {
-        self.slots.iter().find(|slot| slot.slot == id)
+    pub fn raft_group(&self, id: RaftGroupId) -> Option<&RaftGroupView> {
+        self.raft_groups.iter().find(|raft_group| raft_group.id == id)
     }
 
     /// The mapping of slots to Raft groups.
-    pub fn numbering(&self) -> Slots {
-        let count = u16::try_from(self.slots.len()).unwrap_or(u16::MAX);
-        Slots { count, number_count: self.slot_count }
+    pub fn layout(&self) -> SlotLayout {
+        let group_count = u16::try_from(self.raft_groups.len()).unwrap_or(u16::MAX);
+        SlotLayout { group_count, slot_count: self.slot_count }
     }
 
     /// Each slot number with its Raft group.
-    pub fn numbered(&self) -> impl Iterator<Item = (u16, &SlotView)> {
-        let numbering = self.numbering();
-        let known = move |number| Some((number, self.slot(numbering.numbered(number)?)?));
+    pub fn by_slot(&self) -> impl Iterator<Item = (u16, &RaftGroupView)> {
+        let layout = self.layout();
+        let known = move |number| Some((number, self.raft_group(layout.group_of_slot(number)?)?));
         (0..self.slot_count).filter_map(known)
     }
 
     /// Whether a voter counts as a replica: it is online, has its data and keeps up.
-    pub fn is_in_sync(&self, slot: &SlotView, voter: NodeId) -> bool {
-        self.is_online(voter) && !slot.empty.contains(&voter) && !slot.lagging.contains(&voter)
+    pub fn is_in_sync(&self, raft_group: &RaftGroupView, voter: NodeId) -> bool {
+        self.is_online(voter)
+            && !raft_group.empty.contains(&voter)
+            && !raft_group.lagging.contains(&voter)
     }
 
     /// Whether a Raft group has fewer in-sync replicas than the cluster's size calls for.
-    pub fn is_degraded(&self, slot: &SlotView) -> bool {
+    pub fn is_degraded(&self, raft_group: &RaftGroupView) -> bool {
         let holders =
-            self.nodes.iter().filter(|node| node.votes && node.status != NodeStatus::Leaving);
-        let in_sync = slot.voters.iter().filter(|voter| self.is_in_sync(slot, **voter));
+            self.nodes.iter().filter(|node| node.can_vote && node.status != NodeStatus::Leaving);
+        let in_sync = raft_group.voters.iter().filter(|voter| self.is_in_sync(raft_group, **voter));
         in_sync.count() < holders.count().min(self.replica_count.into())
     }
 

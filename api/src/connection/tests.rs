@@ -3,12 +3,12 @@
 use jindou_core::request::{Failure, Traffic};
 
 use super::*;
-use crate::testing::{Fixture, err, fine};
+use crate::testing::{Fixture, err, success};
 
 /// A connection on a shard, accepted `age` ms ago.
-fn connection(shard: u16, place: u32, uid: &str, age: i64) -> ConnectionInfo {
+fn connection(shard: u16, index: u32, uid: &str, age: i64) -> ConnectionInfo {
     ConnectionInfo {
-        conn: ConnId::new(ShardId(shard), place, 1),
+        conn: ConnId::new(ShardId(shard), index, 1),
         uid: uid.into(),
         device_id: format!("d-{uid}").into(),
         device_flag: 0,
@@ -18,14 +18,14 @@ fn connection(shard: u16, place: u32, uid: &str, age: i64) -> ConnectionInfo {
         peer: ([10, 0, 0, 5], 51_234).into(),
         last_activity_ms: 1_735_689_600_000 - age / 2,
         opened_ms: 1_735_689_600_000 - age,
-        traffic: Traffic { messages_in: u64::from(place), bytes_out: 7, ..Traffic::default() },
+        traffic: Traffic { messages_in: u64::from(index), bytes_out: 7, ..Traffic::default() },
     }
 }
 
 /// Two shards. `b` connected first, on shard 1, followed by two devices of `a`. One socket has not
 /// sent CONNECT.
 fn node() -> Fixture {
-    Fixture::answers(|target, request| match request {
+    Fixture::with_responder(|target, request| match request {
         _ if matches!(target, Target::Node(NodeId(77), _)) => Reply::Failed(Failure::NoLeader),
         Request::Connections if *target == Target::Shard(ShardId(0)) => {
             let mut second = connection(0, 2, "a", 10_000);
@@ -35,12 +35,12 @@ fn node() -> Fixture {
             Reply::Connections(vec![second, connection(0, 1, "a", 62_000), silent])
         }
         Request::Connections => Reply::Connections(vec![connection(1, 9, "b", 90_000)]),
-        Request::EndConnection { .. } => Reply::Done,
+        Request::CloseConnection { .. } => Reply::Done,
         other => unreachable!("{other:?}"),
     })
 }
 
-fn places(target: &str) -> Vec<u64> {
+fn listed_indexes(target: &str) -> Vec<u64> {
     let (status, text) = node().get(target);
     assert_eq!(status, 200, "{text}");
     let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
@@ -49,7 +49,7 @@ fn places(target: &str) -> Vec<u64> {
 }
 
 #[test]
-fn a_connection_has_every_field_in_order() {
+fn connection_json_matches_v2() {
     let id = ConnId::new(ShardId(0), 2, 1).0;
     assert_eq!(
         node().get("/connz?uid=a&sort=idDesc&limit=1"),
@@ -63,27 +63,27 @@ fn a_connection_has_every_field_in_order() {
 }
 
 #[test]
-fn connections_are_sorted_filtered_and_cut() {
-    assert_eq!(places("/connz"), [9, 1, 2], "accept order");
-    assert_eq!(places("/connz?sort=idDesc"), [2, 1, 9]);
-    assert_eq!(places("/connz?sort=nonsense"), [9, 1, 2]);
-    assert_eq!(places("/connz?sort=inMsg"), [1, 2, 9]);
-    assert_eq!(places("/connz?sort=inMsgDesc&limit=1"), [9]);
-    assert_eq!(places("/connz?sort=uptime"), [2, 1, 9]);
-    assert_eq!(places("/connz?sort=uid"), [1, 2, 9]);
-    assert_eq!(places("/connz?sort=uidDesc&limit=1"), [9]);
-    assert_eq!(places("/connz?sort=idleDesc"), [9, 1, 2]);
-    assert_eq!(places("/connz?sort=pendingBytes"), [9, 1, 2]);
-    assert_eq!(places("/connz?uid=a"), [1, 2]);
-    assert_eq!(places("/connz?uid=a&offset=1"), [2]);
-    assert!(places("/connz?uid=nobody").is_empty());
-    assert!(places("/connz?offset=500").is_empty());
-    assert_eq!(places("/connz?offset=-3&limit=x&node_id=x"), [9, 1, 2]);
+fn connections_are_sorted_filtered_and_paged() {
+    assert_eq!(listed_indexes("/connz"), [9, 1, 2], "accept order");
+    assert_eq!(listed_indexes("/connz?sort=idDesc"), [2, 1, 9]);
+    assert_eq!(listed_indexes("/connz?sort=nonsense"), [9, 1, 2]);
+    assert_eq!(listed_indexes("/connz?sort=inMsg"), [1, 2, 9]);
+    assert_eq!(listed_indexes("/connz?sort=inMsgDesc&limit=1"), [9]);
+    assert_eq!(listed_indexes("/connz?sort=uptime"), [2, 1, 9]);
+    assert_eq!(listed_indexes("/connz?sort=uid"), [1, 2, 9]);
+    assert_eq!(listed_indexes("/connz?sort=uidDesc&limit=1"), [9]);
+    assert_eq!(listed_indexes("/connz?sort=idleDesc"), [9, 1, 2]);
+    assert_eq!(listed_indexes("/connz?sort=pendingBytes"), [9, 1, 2]);
+    assert_eq!(listed_indexes("/connz?uid=a"), [1, 2]);
+    assert_eq!(listed_indexes("/connz?uid=a&offset=1"), [2]);
+    assert!(listed_indexes("/connz?uid=nobody").is_empty());
+    assert!(listed_indexes("/connz?offset=500").is_empty());
+    assert_eq!(listed_indexes("/connz?offset=-3&limit=x&node_id=x"), [9, 1, 2]);
     assert!(node().get("/connz?limit=0").1.contains(r#""offset":0,"limit":20}"#));
     assert!(node().get("/connz?limit=99999999").1.contains(r#""limit":10000}"#));
     assert_eq!(node().get("/connz?node_id=77"), err("节点不存在！"));
     assert_eq!(node().get("/connz?node_id=1001").0, 200);
-    let busy = Fixture::answers(|_, _| Reply::Failed(Failure::Busy));
+    let busy = Fixture::with_responder(|_, _| Reply::Failed(Failure::Busy));
     assert_eq!(busy.get("/connz"), err("server is busy"));
 }
 
@@ -96,33 +96,33 @@ fn devices_have_names() {
 }
 
 #[test]
-fn connections_are_ended_where_they_are() {
+fn close_is_routed_to_owning_shard() {
     let fixture = node();
     let conn = ConnId::new(ShardId(1), 9, 1);
     for (route, kick) in [("/conn/kick", true), ("/conn/remove", false)] {
         let body =
             format!(r#"{{"uid":"b","conn_id":{},"node_id":1001,"op_node_id":1001}}"#, conn.0);
-        assert_eq!(fixture.post(route, &body), fine());
-        let asked = format!(r#"EndConnection {{ uid: "b", conn: {conn:?}, kick: {kick} }}"#);
-        assert_eq!(fixture.last_asked(), (Target::Shard(ShardId(1)), asked.clone()));
+        assert_eq!(fixture.post(route, &body), success());
+        let requests = format!(r#"EndConnection {{ uid: "b", conn: {conn:?}, kick: {kick} }}"#);
+        assert_eq!(fixture.last_request(), (Target::Shard(ShardId(1)), requests.clone()));
         let body = format!(r#"{{"uid":"b","conn_id":{},"node_id":1002}}"#, conn.0);
-        assert_eq!(fixture.post(route, &body), fine());
-        assert_eq!(fixture.last_asked(), (Target::Node(NodeId(1002), ShardId(1)), asked));
+        assert_eq!(fixture.post(route, &body), success());
+        assert_eq!(fixture.last_request(), (Target::Node(NodeId(1002), ShardId(1)), requests));
     }
 }
 
 #[test]
-fn unknown_connections_are_no_error() {
-    let silent = Fixture::answers(|target, request| match target {
+fn closing_unknown_connection_succeeds() {
+    let silent = Fixture::with_responder(|target, request| match target {
         Target::Node(NodeId(77), _) => Reply::Failed(Failure::NoLeader),
         other => unreachable!("{other:?} {request:?}"),
     });
     let elsewhere = ConnId::new(ShardId(7), 1, 1).0;
     for route in ["/conn/kick", "/conn/remove"] {
         let post = |body: &str| silent.post(route, body);
-        assert_eq!(post(&format!(r#"{{"uid":"a","conn_id":{elsewhere}}}"#)), fine());
-        assert_eq!(post(r#"{"uid":"a","conn_id":5,"node_id":77}"#), fine());
-        assert_eq!(post(r#"{"uid":"a","conn_id":-5}"#), fine());
+        assert_eq!(post(&format!(r#"{{"uid":"a","conn_id":{elsewhere}}}"#)), success());
+        assert_eq!(post(r#"{"uid":"a","conn_id":5,"node_id":77}"#), success());
+        assert_eq!(post(r#"{"uid":"a","conn_id":-5}"#), success());
         assert_eq!(post("{}"), err("conn_id is 0"));
         assert_eq!(post(r#"{"uid":"a","conn_id":5,"op_node_id":77}"#), err("node not found"));
         assert_eq!(post("{"), err("unexpected EOF"));

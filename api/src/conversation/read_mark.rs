@@ -6,11 +6,11 @@ use jindou_core::{
 };
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     ids::read_channel,
     json::body,
     message::history::last_seq,
-    response::{ApiResult, Refusal, done, ok},
+    response::{ApiError, ApiResult, ok, write_result},
 };
 
 body! {
@@ -25,7 +25,7 @@ body! {
 }
 
 /// The validated body of the three routes.
-struct Named {
+struct PositionRequest {
     uid: Name,
     channel: ChannelId,
     /// The last seq that the user has seen, or 0 if not given.
@@ -33,14 +33,14 @@ struct Named {
     unread: i64,
 }
 
-impl Named {
-    fn read(api: &Api, call: &Call, no_uid: &'static str) -> Result<Self, Refusal> {
-        let body: ReadBody = call.read()?;
+impl PositionRequest {
+    fn read(api: &Api, req: &ApiRequest, no_uid: &'static str) -> Result<Self, ApiError> {
+        let body: ReadBody = req.parse_body()?;
         if body.uid.is_empty() {
-            return Err(Refusal::Rule(no_uid));
+            return Err(ApiError::Static(no_uid));
         }
         if body.channel_id.is_empty() || body.channel_type == 0 {
-            return Err(Refusal::Rule("channel_id or channel_type cannot be empty"));
+            return Err(ApiError::Static("channel_id or channel_type cannot be empty"));
         }
         api.settings.check_uid("uid", &body.uid)?;
         api.settings.check_channel(&body.channel_id, body.channel_type)?;
@@ -51,28 +51,28 @@ impl Named {
 
     /// The last seq that the request covers. A delayed request must not affect newer messages that
     /// the user has not seen.
-    fn reach(&self, last: u64) -> u64 {
+    fn effective_seq(&self, last: u64) -> u64 {
         if self.seen == 0 { last } else { last.min(self.seen) }
     }
 }
 
 /// POST /conversations/clearUnread: marks all messages as read, or those up to `message_seq`.
-pub(crate) async fn clear_unread(api: &Api, call: &Call) -> ApiResult {
-    let named = Named::read(api, call, "uid cannot be empty")?;
-    let until_ms = api.until_ms();
-    let last = last_seq(api, named.channel.clone(), until_ms).await?;
-    let seq = named.reach(last);
-    read_to(api, named, seq, until_ms).await
+pub(crate) async fn clear_unread(api: &Api, req: &ApiRequest) -> ApiResult {
+    let conversation = PositionRequest::read(api, req, "uid cannot be empty")?;
+    let deadline_ms = api.deadline_ms();
+    let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
+    let seq = conversation.effective_seq(last);
+    read_to(api, conversation, seq, deadline_ms).await
 }
 
 /// POST /conversations/setUnread: of the messages up to `message_seq`, marks all but the last
 /// `unread` as read.
-pub(crate) async fn set_unread(api: &Api, call: &Call) -> ApiResult {
-    let named = Named::read(api, call, "UID cannot be empty")?;
-    let until_ms = api.until_ms();
-    let last = last_seq(api, named.channel.clone(), until_ms).await?;
-    let seq = read_position(named.reach(last), named.unread);
-    read_to(api, named, seq, until_ms).await
+pub(crate) async fn set_unread(api: &Api, req: &ApiRequest) -> ApiResult {
+    let conversation = PositionRequest::read(api, req, "UID cannot be empty")?;
+    let deadline_ms = api.deadline_ms();
+    let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
+    let seq = read_position(conversation.effective_seq(last), conversation.unread);
+    read_to(api, conversation, seq, deadline_ms).await
 }
 
 /// The read position that leaves `unread` messages unread. A negative or excessive count leaves
@@ -85,27 +85,32 @@ fn read_position(last: u64, unread: i64) -> u64 {
 }
 
 /// Advances the read position. Seq 0 is a no-op and creates no row.
-async fn read_to(api: &Api, named: Named, seq: u64, until_ms: u64) -> ApiResult {
+async fn read_to(
+    api: &Api,
+    conversation: PositionRequest,
+    seq: u64,
+    deadline_ms: u64,
+) -> ApiResult {
     if seq == 0 {
         return Ok(ok());
     }
-    let Named { uid, channel, .. } = named;
+    let PositionRequest { uid, channel, .. } = conversation;
     let request = Request::ReadTo { uid: uid.clone(), channel, seq };
-    done(&api.node.ask_by(until_ms, Target::Id(uid), request).await, "")
+    write_result(&api.node.request_until(deadline_ms, Target::Id(uid), request).await, "")
 }
 
 /// POST /conversations/delete: hides all current messages, or those up to `message_seq`.
-pub(crate) async fn delete(api: &Api, call: &Call) -> ApiResult {
-    let named = Named::read(api, call, "Uid cannot be empty")?;
-    let until_ms = api.until_ms();
-    let last = last_seq(api, named.channel.clone(), until_ms).await?;
-    let seq = named.reach(last);
+pub(crate) async fn delete(api: &Api, req: &ApiRequest) -> ApiResult {
+    let conversation = PositionRequest::read(api, req, "Uid cannot be empty")?;
+    let deadline_ms = api.deadline_ms();
+    let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
+    let seq = conversation.effective_seq(last);
     if seq == 0 {
         return Ok(ok());
     }
-    let Named { uid, channel, .. } = named;
+    let PositionRequest { uid, channel, .. } = conversation;
     let request = Request::DeleteConversation { uid: uid.clone(), channel, seq };
-    done(&api.node.ask_by(until_ms, Target::Id(uid), request).await, "")
+    write_result(&api.node.request_until(deadline_ms, Target::Id(uid), request).await, "")
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use jindou_core::{
-    id::{Name, ShardAddr, ShardId, SlotId},
+    id::{Name, RaftGroupId, ShardAddr, ShardId},
     message::SharedMessage,
     request::{Reply, Request, Target},
     row::{Summary, SummaryQuery},
@@ -13,7 +13,7 @@ use jindou_core::{
 
 use crate::{
     api::Api,
-    response::{RESPONSE_SIZE_MAX, Refusal},
+    response::{ApiError, RESPONSE_SIZE_MAX},
 };
 
 /// The maximum number of recent messages per channel.
@@ -21,9 +21,9 @@ const RECENT_COUNT_MAX: usize = 10_000;
 /// The maximum number of recent messages per response.
 pub(crate) const RECENT_TOTAL_MAX: usize = 100_000;
 /// The timeout for cached summaries, after which the Raft groups are queried.
-const KNOWN_MS_MAX: u64 = 500;
+const CACHE_TIMEOUT_MS: u64 = 500;
 
-pub(crate) const NO_RECENTS: &str = "获取最近消息失败！";
+pub(crate) const RECENTS_ERROR: &str = "获取最近消息失败！";
 
 /// Fetches a summary for each query, in order.
 ///
@@ -35,44 +35,49 @@ pub(crate) async fn summaries(
     api: &Api,
     uid: &Name,
     mut queries: Vec<SummaryQuery>,
-    until_ms: u64,
-) -> Result<Vec<Summary>, Refusal> {
+    deadline_ms: u64,
+) -> Result<Vec<Summary>, ApiError> {
     let fair_share = (RECENT_TOTAL_MAX / queries.len().max(1)).clamp(1, RECENT_COUNT_MAX);
     for query in &mut queries {
         query.count_max = query.count_max.min(fair_share);
     }
-    let known = known_summaries(api, uid, &queries).await;
-    let mut wanted: Vec<usize> =
-        known.iter().enumerate().filter(|(_, known)| known.is_none()).map(|(n, _)| n).collect();
-    let mut summaries: Vec<Summary> = known.into_iter().map(Option::unwrap_or_default).collect();
+    let cached = fetch_cached(api, uid, &queries).await;
+    let mut pending: Vec<usize> =
+        cached.iter().enumerate().filter(|(_, cached)| cached.is_none()).map(|(n, _)| n).collect();
+    let mut summaries: Vec<Summary> = cached.into_iter().map(Option::unwrap_or_default).collect();
     let counts: Vec<usize> = queries.iter().map(|query| query.count_max).collect();
-    let are_places = queries.iter().all(SummaryQuery::wants_place_only);
+    let sort_keys_only = queries.iter().all(SummaryQuery::is_metadata_only);
     let mut is_last_try = queries.iter().all(|query| query.count_max <= 1);
-    while !wanted.is_empty() {
-        let asked = wanted.len();
-        ask_summaries(api, (uid, until_ms), &queries, wanted, &mut summaries).await?;
-        let is_cut = |(query, summary): (&SummaryQuery, &Summary)| {
+    while !pending.is_empty() {
+        let requested = pending.len();
+        fetch_from_groups(api, (uid, deadline_ms), &queries, pending, &mut summaries).await?;
+        let is_truncated = |(query, summary): (&SummaryQuery, &Summary)| {
             summary.recents.is_empty() && summary.last_seq > query.after
         };
-        let found = queries.iter().zip(&summaries).map(is_cut).enumerate();
-        wanted = found.filter(|(_, is_cut)| *is_cut).map(|(place, _)| place).collect();
-        if is_last_try && wanted.len() >= asked {
-            return Err(Refusal::Rule(NO_RECENTS));
+        let found = queries.iter().zip(&summaries).map(is_truncated).enumerate();
+        pending = found.filter(|(_, is_truncated)| *is_truncated).map(|(index, _)| index).collect();
+        if is_last_try && pending.len() >= requested {
+            return Err(ApiError::Static(RECENTS_ERROR));
         }
-        if !wanted.is_empty() && !are_places && !make_room(&mut summaries, RESPONSE_SIZE_MAX) {
+        if !pending.is_empty() && !sort_keys_only && !make_room(&mut summaries, RESPONSE_SIZE_MAX) {
             break;
         }
         is_last_try = true;
         queries.iter_mut().for_each(|query| query.count_max = 1);
     }
     queries.iter_mut().zip(counts).for_each(|(query, count)| query.count_max = count);
-    add_older(api, &queries, &mut summaries, until_ms).await;
+    add_older(api, &queries, &mut summaries, deadline_ms).await;
     Ok(summaries)
 }
 
 /// Adds older messages that were truncated from replies, while they fit in the response. Stops at
 /// the first failed request.
-async fn add_older(api: &Api, queries: &[SummaryQuery], summaries: &mut [Summary], until_ms: u64) {
+async fn add_older(
+    api: &Api,
+    queries: &[SummaryQuery],
+    summaries: &mut [Summary],
+    deadline_ms: u64,
+) {
     let mut size = content_size(summaries.iter().flat_map(|summary| &summary.recents));
     for (query, summary) in queries.iter().zip(summaries) {
         while let Some(oldest) = summary.recents.last().map(|message| message.seq)
@@ -84,7 +89,8 @@ async fn add_older(api: &Api, queries: &[SummaryQuery], summaries: &mut [Summary
             let (target, first) = (Target::Id(channel.id.clone()), query.after + 1);
             let last = oldest - 1;
             let request = Request::Messages { channel, first, last, count_max, from_start: false };
-            let Reply::Messages(older) = api.node.ask_by(until_ms, target, request).await else {
+            let Reply::Messages(older) = api.node.request_until(deadline_ms, target, request).await
+            else {
                 return;
             };
             if older.is_empty() {
@@ -112,75 +118,84 @@ fn make_room(summaries: &mut [Summary], size_max: usize) -> bool {
 }
 
 /// Fetches cached summaries with one request per leader shard.
-async fn known_summaries(api: &Api, uid: &Name, queries: &[SummaryQuery]) -> Vec<Option<Summary>> {
-    let mut known: Vec<Option<Summary>> = queries.iter().map(|_| None).collect();
+async fn fetch_cached(api: &Api, uid: &Name, queries: &[SummaryQuery]) -> Vec<Option<Summary>> {
+    let mut cached: Vec<Option<Summary>> = queries.iter().map(|_| None).collect();
     // A single request to the Raft group uses the cache too.
     if queries.len() < 2 {
-        return known;
+        return cached;
     }
-    let Reply::Homes(homes) = api.node.ask(Target::Shard(ShardId(0)), Request::Homes).await else {
-        return known;
+    let Reply::Leaders(leaders) =
+        api.node.request(Target::Shard(ShardId(0)), Request::Leaders).await
+    else {
+        return cached;
     };
-    let mut by_home: BTreeMap<ShardAddr, (Vec<usize>, Vec<SummaryQuery>)> = BTreeMap::new();
-    for (place, query) in queries.iter().enumerate() {
-        let slot = api.node.slot_of(&query.channel.id);
-        if let Some(Some(home)) = homes.get(usize::from(slot.0)) {
-            let (places, items) = by_home.entry(*home).or_default();
-            places.push(place);
+    let mut by_leader: BTreeMap<ShardAddr, (Vec<usize>, Vec<SummaryQuery>)> = BTreeMap::new();
+    for (index, query) in queries.iter().enumerate() {
+        let raft_group = api.node.raft_group_of(&query.channel.id);
+        if let Some(Some(leader)) = leaders.get(usize::from(raft_group.0)) {
+            let (indexes, items) = by_leader.entry(*leader).or_default();
+            indexes.push(index);
             items.push(query.clone());
         }
     }
-    let until_ms = api.node.now().mono_ms + KNOWN_MS_MAX;
-    let asked = by_home.into_iter().map(|(home, (places, items))| async move {
-        let request = Request::KnownSummaries { uid: uid.clone(), items };
-        (places, api.node.ask_by(until_ms, Target::Node(home.node, home.shard), request).await)
+    let deadline_ms = api.node.now().mono_ms + CACHE_TIMEOUT_MS;
+    let requested = by_leader.into_iter().map(|(leader, (indexes, items))| async move {
+        let request = Request::CachedSummaries { uid: uid.clone(), items };
+        (
+            indexes,
+            api.node
+                .request_until(deadline_ms, Target::Node(leader.node, leader.shard), request)
+                .await,
+        )
     });
-    for (places, reply) in join_all(asked).await {
+    for (indexes, reply) in join_all(requested).await {
         // Misses are fetched from the Raft groups later.
-        let Reply::KnownSummaries(of_home) = reply else { continue };
-        for (place, summary) in places.into_iter().zip(of_home) {
-            if let Some(known) = known.get_mut(place) {
-                *known = summary;
+        let Reply::CachedSummaries(cached_summaries) = reply else { continue };
+        for (index, summary) in indexes.into_iter().zip(cached_summaries) {
+            if let Some(cached) = cached.get_mut(index) {
+                *cached = summary;
             }
         }
     }
-    known
+    cached
 }
 
 /// Runs the queries at the given indexes, with one request per Raft group.
-async fn ask_summaries(
+async fn fetch_from_groups(
     api: &Api,
-    (uid, until_ms): (&Name, u64),
+    (uid, deadline_ms): (&Name, u64),
     queries: &[SummaryQuery],
-    wanted: Vec<usize>,
+    pending: Vec<usize>,
     summaries: &mut [Summary],
-) -> Result<(), Refusal> {
-    let mut by_slot: BTreeMap<SlotId, (Vec<usize>, Vec<SummaryQuery>)> = BTreeMap::new();
-    for place in wanted {
-        let Some(query) = queries.get(place) else { continue };
-        let (places, items) = by_slot.entry(api.node.slot_of(&query.channel.id)).or_default();
-        places.push(place);
+) -> Result<(), ApiError> {
+    let mut by_raft_group: BTreeMap<RaftGroupId, (Vec<usize>, Vec<SummaryQuery>)> = BTreeMap::new();
+    for index in pending {
+        let Some(query) = queries.get(index) else { continue };
+        let (indexes, items) =
+            by_raft_group.entry(api.node.raft_group_of(&query.channel.id)).or_default();
+        indexes.push(index);
         items.push(query.clone());
     }
-    let asked = by_slot.into_iter().map(|(slot, (places, items))| async move {
+    let requested = by_raft_group.into_iter().map(|(raft_group, (indexes, items))| async move {
         let count = items.len();
         let request = Request::Summaries { uid: uid.clone(), items };
-        let reply = api.node.ask_by(until_ms, Target::Slot(slot), request).await;
-        (places, count, reply)
+        let reply =
+            api.node.request_until(deadline_ms, Target::RaftGroup(raft_group), request).await;
+        (indexes, count, reply)
     });
-    for (places, count, reply) in join_all(asked).await {
-        let Reply::Summaries(of_slot) = reply else {
-            return Err(Refusal::by(&reply, NO_RECENTS));
+    for (indexes, count, reply) in join_all(requested).await {
+        let Reply::Summaries(of_raft_group) = reply else {
+            return Err(ApiError::from_reply(&reply, RECENTS_ERROR));
         };
-        if of_slot.len() != count {
-            return Err(Refusal::Confused);
+        if of_raft_group.len() != count {
+            return Err(ApiError::Internal);
         }
-        for (place, mut summary) in places.into_iter().zip(of_slot) {
-            if queries.get(place).is_some_and(SummaryQuery::wants_place_only) {
-                summary.leave_out_contents();
+        for (index, mut summary) in indexes.into_iter().zip(of_raft_group) {
+            if queries.get(index).is_some_and(SummaryQuery::is_metadata_only) {
+                summary.strip_payloads();
             }
-            if let Some(kept) = summaries.get_mut(place) {
-                *kept = summary;
+            if let Some(existing) = summaries.get_mut(index) {
+                *existing = summary;
             }
         }
     }
@@ -193,7 +208,7 @@ mod tests {
     use crate::testing::message;
 
     #[test]
-    fn room_is_made_by_leaving_out_older_messages() {
+    fn make_room_drops_older_messages() {
         let recents = || [2, 1].map(|seq| message(seq, "g", 2).into()).to_vec();
         let summary = || Summary { last_seq: 2, own_seq: 0, recents: recents() };
         let (mut few, mut many) = (vec![summary(), summary()], vec![summary(); 5]);

@@ -18,26 +18,26 @@ use crate::{
     message::object,
     testing::{Fixture, err, message, read_log},
 };
-use summaries::NO_RECENTS;
+use summaries::RECENTS_ERROR;
 
 /// Mock channels, each with its last seq and the last seq that the reader sent.
 type Logs = Vec<(ChannelId, u64, u64)>;
 
 /// One user's rows and channel logs. `a` sent every message except the reader's own last one.
-pub(super) fn world(rows: Vec<(ChannelId, Conversation)>, logs: Logs) -> Fixture {
-    Fixture::answers(answers(rows, logs))
+pub(super) fn with_conversations(rows: Vec<(ChannelId, Conversation)>, logs: Logs) -> Fixture {
+    Fixture::with_responder(responder(rows, logs))
 }
 
-fn answers(
+fn responder(
     rows: Vec<(ChannelId, Conversation)>,
     logs: Logs,
 ) -> impl Fn(&Target, &Request) -> Reply + 'static {
     move |target, request| match request {
         Request::Conversations { .. } => Reply::Conversations(rows.clone()),
         Request::Unread { .. } => Reply::Unread(None),
-        Request::KeepUnread { .. } => Reply::Done,
+        Request::CacheUnread { .. } => Reply::Done,
         Request::Summaries { uid, items } => {
-            assert!(matches!(target, Target::Slot(_)));
+            assert!(matches!(target, Target::RaftGroup(_)));
             Reply::Summaries(items.iter().map(|query| summary(&logs, uid, query)).collect())
         }
         other => unreachable!("{other:?}"),
@@ -71,7 +71,7 @@ pub(super) fn person(a: &str, b: &str) -> ChannelId {
 }
 
 /// Syncs and returns each item's ID, unread count, last seq, read seq and recent seqs.
-fn shown(fixture: &Fixture, body: &str) -> Vec<(String, u64, u64, u64, Vec<u64>)> {
+fn synced(fixture: &Fixture, body: &str) -> Vec<(String, u64, u64, u64, Vec<u64>)> {
     let (status, text) = fixture.post("/conversation/sync", body);
     assert_eq!(status, 200, "{text}");
     let json: Vec<serde_json::Value> = serde_json::from_str(&text).unwrap();
@@ -101,8 +101,8 @@ fn item_of(
 }
 
 #[test]
-fn bodies_are_refused_with_the_recorded_texts() {
-    let fixture = Fixture::silent();
+fn validation_errors_match_v2() {
+    let fixture = Fixture::no_requests();
     for route in ["/conversation/sync", "/conversation/channels", "/conversation/syncByChannels"] {
         assert_eq!(fixture.post(route, r#"{"uid":" "}"#), err("uid cannot be empty"));
         assert_eq!(fixture.post(route, ""), err("EOF"));
@@ -114,8 +114,9 @@ fn bodies_are_refused_with_the_recorded_texts() {
 }
 
 #[test]
-fn an_item_has_every_field_in_order() {
-    let fixture = world(vec![(person("u1", "a"), row(0, 0))], vec![(person("u1", "a"), 1, 0)]);
+fn item_json_matches_v2() {
+    let fixture =
+        with_conversations(vec![(person("u1", "a"), row(0, 0))], vec![(person("u1", "a"), 1, 0)]);
     let (_, text) = fixture.post("/conversation/sync", r#"{"uid":"u1","msg_count":3}"#);
     assert_eq!(
         text,
@@ -124,12 +125,12 @@ fn an_item_has_every_field_in_order() {
 }
 
 #[test]
-fn the_bound_follows_client_seqs_unread_mode_and_deletion() {
+fn sync_honours_client_seqs_unread_mode_and_deletion() {
     let rows =
         vec![(group("g"), row(1, 0)), (person("b", "a"), row(3, 0)), (group("d"), row(1, 3))];
     let logs = vec![(group("g"), 3, 0), (person("b", "a"), 3, 0), (group("d"), 4, 0)];
-    let fixture = world(rows, logs);
-    let sync = |rest: &str| shown(&fixture, &format!(r#"{{"uid":"b","msg_count":20{rest}}}"#));
+    let fixture = with_conversations(rows, logs);
+    let sync = |rest: &str| synced(&fixture, &format!(r#"{{"uid":"b","msg_count":20{rest}}}"#));
     let (g, a, d) = (
         item_of("g", 2, 3, 1, &[3, 2, 1]),
         item_of("a", 0, 3, 3, &[3, 2, 1]),
@@ -162,24 +163,25 @@ fn the_bound_follows_client_seqs_unread_mode_and_deletion() {
     assert_eq!(sync(r#","exclude_channel_types":null"#), [d, g, a]);
     for count in ["0", "-1"] {
         let body = format!(r#"{{"uid":"b","msg_count":{count}}}"#);
-        assert_eq!(shown(&fixture, &body), []);
+        assert_eq!(synced(&fixture, &body), []);
     }
     let huge = r#"{"uid":"b","msg_count":1000000000000}"#;
-    assert_eq!(shown(&fixture, huge).len(), 3);
+    assert_eq!(synced(&fixture, huge).len(), 3);
 }
 
 #[test]
-fn a_bound_of_one_below_the_deletion_hides_it_all_the_same() {
-    let fixture = world(vec![(group("g"), row(0, 3))], vec![(group("g"), 3, 0)]);
+fn low_client_seq_does_not_reveal_deleted_messages() {
+    let fixture = with_conversations(vec![(group("g"), row(0, 3))], vec![(group("g"), 3, 0)]);
     let body = r#"{"uid":"b","msg_count":20,"last_msg_seqs":"g:2:2"}"#;
-    assert_eq!(shown(&fixture, body), []);
+    assert_eq!(synced(&fixture, body), []);
 }
 
 #[test]
-fn what_the_user_wrote_it_has_read() {
+fn own_messages_count_as_read() {
     let own = |read, last, own| {
-        let fixture = world(vec![(group("g"), row(read, 0))], vec![(group("g"), last, own)]);
-        shown(&fixture, r#"{"uid":"b","msg_count":1}"#)
+        let fixture =
+            with_conversations(vec![(group("g"), row(read, 0))], vec![(group("g"), last, own)]);
+        synced(&fixture, r#"{"uid":"b","msg_count":1}"#)
     };
     assert_eq!(own(0, 3, 2), [item_of("g", 1, 3, 2, &[3])]);
     assert_eq!(own(0, 3, 3), [item_of("g", 0, 3, 3, &[3])]);
@@ -188,18 +190,18 @@ fn what_the_user_wrote_it_has_read() {
 }
 
 #[test]
-fn commands_and_the_system_are_not_listed() {
+fn command_and_system_channels_are_not_listed() {
     let rows = vec![
         (person("b", SYSTEM_UID), row(0, 0)),
         (group("g____cmd"), row(0, 0)),
         (group("g"), row(0, 0)),
     ];
     let logs = rows.iter().map(|(channel, _)| (channel.clone(), 1, 0)).collect();
-    let mut fixture = world(rows, logs);
-    assert_eq!(shown(&fixture, r#"{"uid":"b","msg_count":1}"#), [item_of("g", 1, 1, 0, &[1])]);
+    let mut fixture = with_conversations(rows, logs);
+    assert_eq!(synced(&fixture, r#"{"uid":"b","msg_count":1}"#), [item_of("g", 1, 1, 0, &[1])]);
     let system = person("b", SYSTEM_UID).id;
     fixture.api.settings.system_conversations_on = true;
-    assert_eq!(shown(&fixture, r#"{"uid":"b","msg_count":1}"#).len(), 2);
+    assert_eq!(synced(&fixture, r#"{"uid":"b","msg_count":1}"#).len(), 2);
     assert_eq!(
         fixture.post("/conversation/channels", r#"{"uid":"b"}"#).1,
         format!(
@@ -209,7 +211,7 @@ fn commands_and_the_system_are_not_listed() {
 }
 
 #[test]
-fn pages_cut_the_list() {
+fn list_is_paged() {
     let cut = |page_number, size| {
         let mut rows: Vec<u32> = (0..600).collect();
         page(&mut rows, page_number, size);
@@ -226,7 +228,7 @@ fn pages_cut_the_list() {
 }
 
 #[test]
-fn a_list_that_is_cut_has_the_newest_messages_whatever_was_touched_last() {
+fn truncated_list_is_ordered_by_newest_message() {
     // The channel with the most messages has the newest one.
     let counts = [3, 9, 1, 0, 7, 8, 5];
     let groups: Vec<_> = (0..counts.len()).map(|n| group(&format!("g{n}"))).collect();
@@ -235,10 +237,10 @@ fn a_list_that_is_cut_has_the_newest_messages_whatever_was_touched_last() {
     let rows: Vec<_> = [vec![deleted], rows].concat();
     let logs: Logs = groups.into_iter().zip(counts).map(|(id, last)| (id, last, 0)).collect();
     let logs = [vec![(group("deleted"), 50, 0)], logs].concat();
-    let fixture = Fixture::configured(answers(rows, logs), |_, s| s.conversation_count_max = 4);
+    let fixture = Fixture::configured(responder(rows, logs), |_, s| s.conversation_count_max = 4);
     let ids = |page: &str| -> Vec<String> {
         let body = format!(r#"{{"uid":"b","msg_count":1{page}}}"#);
-        shown(&fixture, &body).into_iter().map(|item| item.0).collect()
+        synced(&fixture, &body).into_iter().map(|item| item.0).collect()
     };
     assert_eq!(ids(""), ["g1", "g5", "g4", "g6"]);
     assert_eq!(ids(r#","page":1,"page_size":3"#), ["g1", "g5", "g4"]);
@@ -251,21 +253,21 @@ fn a_list_that_is_cut_has_the_newest_messages_whatever_was_touched_last() {
 }
 
 #[test]
-fn a_hidden_conversation_is_on_no_list() {
+fn hidden_conversation_is_not_listed() {
     let hidden = Conversation { fetched_to: Conversation::HIDDEN, ..row(1, 0) };
     let rows = vec![(group("g"), hidden), (group("h"), row(0, 0))];
-    let fixture = world(rows, vec![(group("g"), 3, 0), (group("h"), 1, 0)]);
-    assert_eq!(shown(&fixture, r#"{"uid":"b","msg_count":1}"#), [item_of("h", 1, 1, 0, &[1])]);
+    let fixture = with_conversations(rows, vec![(group("g"), 3, 0), (group("h"), 1, 0)]);
+    assert_eq!(synced(&fixture, r#"{"uid":"b","msg_count":1}"#), [item_of("h", 1, 1, 0, &[1])]);
     let (_, text) = fixture.post("/conversation/channels", r#"{"uid":"b"}"#);
     assert_eq!(text, r#"[{"channel_id":"h","channel_type":2}]"#);
 }
 
 #[test]
-fn named_channels_have_an_item_each() {
+fn sync_by_channels_returns_item_per_channel() {
     let rows =
         vec![(person("b", "a"), row(3, 0)), (group("g"), row(0, 20)), (group("new"), row(0, 0))];
     let logs = vec![(person("b", "a"), 3, 0), (group("g"), 20, 0)];
-    let fixture = world(rows, logs);
+    let fixture = with_conversations(rows, logs);
     let new = r#"{"uid":"b","channels":[{"channel_id":"new","channel_type":2}]}"#;
     let (_, text) = fixture.post("/conversation/syncByChannels", new);
     assert!(text.contains(r#""version":1000000,"#), "the time of the row: {text}");
@@ -282,9 +284,9 @@ fn named_channels_have_an_item_each() {
 }
 
 #[test]
-fn failures_have_their_texts() {
+fn failures_map_to_v2_errors() {
     let failing = |kind: fn(&Request) -> bool, failure| {
-        Fixture::answers(move |_, request| match request {
+        Fixture::with_responder(move |_, request| match request {
             request if kind(request) => Reply::Failed(failure),
             Request::Conversations { .. } => Reply::Conversations(vec![(group("g"), row(0, 0))]),
             _ => Reply::Done,
@@ -294,9 +296,9 @@ fn failures_have_their_texts() {
     let is_rows: fn(&Request) -> bool = |request| matches!(request, Request::Conversations { .. });
     let is_summaries: fn(&Request) -> bool = |request| matches!(request, Request::Summaries { .. });
     for (kind, failure, text) in [
-        (is_rows, Failure::Storage, NO_ROWS),
+        (is_rows, Failure::Storage, CONVERSATIONS_ERROR),
         (is_rows, Failure::NoLeader, "获取频道所在节点失败！"),
-        (is_summaries, Failure::Storage, NO_RECENTS),
+        (is_summaries, Failure::Storage, RECENTS_ERROR),
         (is_summaries, Failure::Timeout, "context deadline exceeded"),
     ] {
         assert_eq!(failing(kind, failure).post("/conversation/sync", body), err(text));
@@ -304,13 +306,13 @@ fn failures_have_their_texts() {
 }
 
 #[test]
-fn conversations_beyond_the_bound_in_bytes_are_asked_again() {
+fn truncated_summaries_are_refetched() {
     let rows: Vec<_> = (0..5).map(|n| (group(&format!("g{n}")), row(0, 0))).collect();
     let logs: Logs = rows.iter().map(|(channel, _)| (channel.clone(), 6, 0)).collect();
     // The shard returns at most two messages per reply.
     let bounded = move |bound: usize| {
         let (rows, logs) = (rows.clone(), logs.clone());
-        Fixture::answers(move |_, request| match request {
+        Fixture::with_responder(move |_, request| match request {
             Request::Conversations { .. } => Reply::Conversations(rows.clone()),
             Request::Summaries { uid, items } => {
                 let mut left = bound;
@@ -330,47 +332,51 @@ fn conversations_beyond_the_bound_in_bytes_are_asked_again() {
         })
     };
     let body = r#"{"uid":"b","msg_count":5}"#;
-    let found = shown(&bounded(2), body);
+    let found = synced(&bounded(2), body);
     let ids: Vec<&str> = found.iter().map(|item| item.0.as_str()).collect();
     assert_eq!(ids, ["g0", "g1", "g2", "g3", "g4"]);
     assert!(found.iter().all(|item| item.1 == 6 && item.2 == 6 && item.4 == [6, 5, 4, 3, 2]));
-    assert_eq!(bounded(0).post("/conversation/sync", body), err(NO_RECENTS));
+    assert_eq!(bounded(0).post("/conversation/sync", body), err(RECENTS_ERROR));
 }
 
 #[test]
-fn leaders_are_asked_for_what_they_know_and_slots_for_the_rest() {
+fn cache_misses_fall_back_to_raft_groups() {
     let rows: Vec<_> = (0..40).map(|n| (group(&format!("g{n}")), row(0, 0))).collect();
     let logs: Logs = rows.iter().map(|(channel, _)| (channel.clone(), 3, 0)).collect();
     let expected: Vec<_> =
         rows.iter().map(|(channel, _)| item_of(&channel.id, 3, 3, 0, &[3])).collect();
     let odd = |channel: &ChannelId| channel.id.ends_with(['1', '3', '5', '7', '9']);
-    let answer = move |target: &Target, request: &Request| match (target, request) {
+    let respond = move |target: &Target, request: &Request| match (target, request) {
         (_, Request::Conversations { .. }) => Reply::Conversations(rows.clone()),
-        (Target::Node(NodeId(7), _), Request::KnownSummaries { .. }) => {
+        (Target::Node(NodeId(7), _), Request::CachedSummaries { .. }) => {
             Reply::Failed(Failure::NoLeader)
         }
-        (Target::Node(..), Request::KnownSummaries { uid, items }) => {
+        (Target::Node(..), Request::CachedSummaries { uid, items }) => {
             let known = |item: &SummaryQuery| odd(&item.channel).then(|| summary(&logs, uid, item));
-            Reply::KnownSummaries(items.iter().map(known).collect())
+            Reply::CachedSummaries(items.iter().map(known).collect())
         }
-        (Target::Slot(_), Request::Summaries { uid, items }) => {
+        (Target::RaftGroup(_), Request::Summaries { uid, items }) => {
             Reply::Summaries(items.iter().map(|item| summary(&logs, uid, item)).collect())
         }
         other => unreachable!("{other:?}"),
     };
     // One of three shards is on an offline node, and some Raft groups have no leader.
-    let home = |slot: u16| ShardAddr { node: NodeId(5 + u64::from(slot % 3)), shard: ShardId(0) };
-    let fixture = Fixture::configured(answer, |node, _| {
-        node.homes = (0..64).map(|slot| (slot % 8 != 0).then(|| home(slot))).collect();
+    let leader = |raft_group: u16| ShardAddr {
+        node: NodeId(5 + u64::from(raft_group % 3)),
+        shard: ShardId(0),
+    };
+    let fixture = Fixture::configured(respond, |node, _| {
+        node.leaders =
+            (0..64).map(|raft_group| (raft_group % 8 != 0).then(|| leader(raft_group))).collect();
     });
-    assert_eq!(shown(&fixture, r#"{"uid":"b","msg_count":1}"#), expected);
-    let asked = fixture.asked();
-    let to_nodes = asked.iter().filter(|(target, _)| matches!(target, Target::Node(..)));
+    assert_eq!(synced(&fixture, r#"{"uid":"b","msg_count":1}"#), expected);
+    let requests = fixture.requests();
+    let to_nodes = requests.iter().filter(|(target, _)| matches!(target, Target::Node(..)));
     assert_eq!(to_nodes.count(), 3);
 }
 
 #[test]
-fn a_shard_that_answers_too_little_is_noticed() {
+fn short_reply_is_an_error() {
     let fixture = Fixture::replies([
         Reply::Conversations(vec![(group("g"), row(0, 0))]),
         Reply::Summaries(Vec::new()),
@@ -395,8 +401,8 @@ proptest! {
             .enumerate()
             .map(|(n, (_, _, last, own))| (group(&format!("g{n}")), *last, (*own).min(*last)))
             .collect();
-        let fixture = world(rows, logs.clone());
-        let found = shown(&fixture, &format!(r#"{{"uid":"{uid}","msg_count":100}}"#));
+        let fixture = with_conversations(rows, logs.clone());
+        let found = synced(&fixture, &format!(r#"{{"uid":"{uid}","msg_count":100}}"#));
         let mut expected: Vec<_> = states
             .iter()
             .zip(&logs)
@@ -410,8 +416,8 @@ proptest! {
         // Mock message IDs increase with their seqs.
         expected.sort_by_key(|item| Reverse(item.2));
         prop_assert_eq!(found, expected);
-        let questions = fixture.asked().len();
-        prop_assert!(questions <= 65, "one request for the rows, one per Raft group: {}", questions);
+        let request_count = fixture.requests().len();
+        prop_assert!(request_count <= 65, "one request for the rows, one per Raft group: {}", request_count);
     }
 
     #[test]
@@ -421,7 +427,7 @@ proptest! {
 }
 
 #[test]
-fn the_fake_reads_as_the_store_does() {
+fn mock_matches_store_semantics() {
     let found = summary(
         &vec![(group("g"), 5, 4)],
         &"b".into(),
@@ -434,10 +440,10 @@ fn the_fake_reads_as_the_store_does() {
 }
 
 #[test]
-fn an_answer_that_is_too_long_shows_the_newest_message_of_each_first() {
-    let fixture = world(Vec::new(), Vec::new());
-    let streams = block_on(Streams::of(&fixture.api, [])).unwrap();
-    let view = View { channel: group("g"), row: row(0, 0), after: 0 };
+fn oversized_response_prefers_newest_messages() {
+    let fixture = with_conversations(Vec::new(), Vec::new());
+    let streams = block_on(MessageRenderer::load(&fixture.api, [])).unwrap();
+    let view = ConversationView { channel: group("g"), row: row(0, 0), after: 0 };
     let recents: Vec<SharedMessage> = [3, 2, 1].map(|seq| message(seq, "g", 2).into()).to_vec();
     let one = object::size(&recents[0]);
     let found = (Summary { last_seq: 3, own_seq: 0, recents }, None);
@@ -445,7 +451,7 @@ fn an_answer_that_is_too_long_shows_the_newest_message_of_each_first() {
     let counts = |size_max| {
         let item = || item("u", &view, &found, &streams);
         let mut items = vec![item(), item(), item()];
-        let size = shorten(&mut items, size_max);
+        let size = truncate_recents(&mut items, size_max);
         assert!(size <= size_max);
         items.iter().map(|item| item.recents.size() / one).collect::<Vec<usize>>()
     };
@@ -455,13 +461,13 @@ fn an_answer_that_is_too_long_shows_the_newest_message_of_each_first() {
 }
 
 #[test]
-fn a_conversation_whose_newest_message_has_no_room_is_listed_and_counted() {
+fn conversation_with_truncated_messages_is_listed_and_counted() {
     let rows = vec![(group("large"), row(0, 0)), (group("small"), row(0, 0))];
-    let answer = answers(rows, vec![(group("large"), 4, 0), (group("small"), 3, 1)]);
-    let fixture = Fixture::answers(move |target, request| {
-        let mut reply = answer(target, request);
+    let respond = responder(rows, vec![(group("large"), 4, 0), (group("small"), 3, 1)]);
+    let fixture = Fixture::with_responder(move |target, request| {
+        let mut reply = respond(target, request);
         if let (Request::Summaries { items, .. }, Reply::Summaries(found)) = (request, &mut reply) {
-            let whole = items.iter().zip(found).filter(|(query, _)| !query.wants_place_only());
+            let whole = items.iter().zip(found).filter(|(query, _)| !query.is_metadata_only());
             for (query, summary) in whole {
                 if query.channel == group("small") {
                     summary.recents.clear();
@@ -474,7 +480,7 @@ fn a_conversation_whose_newest_message_has_no_room_is_listed_and_counted() {
         reply
     });
     let listed = [item_of("large", 4, 4, 0, &[]), item_of("small", 2, 3, 1, &[])];
-    assert_eq!(shown(&fixture, r#"{"uid":"b","msg_count":1}"#), listed);
+    assert_eq!(synced(&fixture, r#"{"uid":"b","msg_count":1}"#), listed);
     let (uid, new) = ("b".into(), message(0, "small", 2));
     assert_eq!(block_on(fixture.api.unread_total(&uid, &new)), Some(6));
 }

@@ -4,10 +4,10 @@ use jindou_core::{
     id::{ChannelId, Name, SYSTEM_UID},
     message::Message,
     request::{Reply, Request, Target},
-    row::{Conversation, ConversationEnd, Summary},
+    row::{Conversation, Summary, UnreadRange},
 };
 
-use super::{View, is_listed, summaries::summaries};
+use super::{ConversationView, is_listed, summaries::summaries};
 use crate::api::Api;
 
 /// A conversation's last seq and effective read position. The last message itself may have been
@@ -29,7 +29,7 @@ impl Api {
         let new = Some(&new.channel).filter(|id| new.seq > 0 && is_counted(id)).zip(Some(new.seq));
         let new = new.map(|(channel, seq)| (channel.clone(), seq));
         let request = Request::Unread { uid: uid.clone(), new: new.clone() };
-        let reply = self.node.ask(Target::Id(uid.clone()), request).await;
+        let reply = self.node.request(Target::Id(uid.clone()), request).await;
         if let Reply::Unread(Some(total)) = reply {
             return Some(total);
         }
@@ -38,37 +38,38 @@ impl Api {
 
     /// Counts across all conversations and caches the result.
     async fn count_unread(&self, uid: &Name, new: Option<(ChannelId, u64)>) -> Option<u64> {
-        let until_ms = self.until_ms();
+        let deadline_ms = self.deadline_ms();
         let request = Request::Conversations { uid: uid.clone() };
-        let Reply::Conversations(rows) = self.node.ask(Target::Id(uid.clone()), request).await
+        let Reply::Conversations(rows) = self.node.request(Target::Id(uid.clone()), request).await
         else {
             return None;
         };
         let is_counted = |id: &ChannelId| id.command_base().is_none() && is_listed(self, uid, id);
-        let begins = new.filter(|(new, _)| !rows.iter().any(|(channel, _)| channel == new));
-        let views: Vec<View> = rows
+        let new_conversation =
+            new.filter(|(new, _)| !rows.iter().any(|(channel, _)| channel == new));
+        let views: Vec<ConversationView> = rows
             .into_iter()
             .filter(|(channel, row)| is_counted(channel) && !row.is_hidden())
-            .map(|(channel, row)| View { channel, row, after: row.deleted_to })
+            .map(|(channel, row)| ConversationView { channel, row, after: row.deleted_to })
             .collect();
         let queries = views.iter().map(|view| view.query(1)).collect();
-        let summaries = summaries(self, uid, queries, until_ms).await.ok()?;
-        let end = |(view, summary): (View, &Summary)| {
+        let summaries = summaries(self, uid, queries, deadline_ms).await.ok()?;
+        let end = |(view, summary): (ConversationView, &Summary)| {
             let (last_seq, read_to) = last_and_read(uid, view.row, summary);
-            ConversationEnd { channel: view.channel, last_seq, read_to }
+            UnreadRange { channel: view.channel, last_seq, read_to }
         };
-        let mut ends: Vec<ConversationEnd> = views.into_iter().zip(&summaries).map(end).collect();
+        let mut ends: Vec<UnreadRange> = views.into_iter().zip(&summaries).map(end).collect();
         let unread = ends.iter().map(|end| end.last_seq.saturating_sub(end.read_to)).sum::<u64>()
-            + u64::from(begins.is_some());
+            + u64::from(new_conversation.is_some());
         // The new conversation counts as soon as its row exists.
-        ends.extend(begins.map(|(channel, last_seq)| ConversationEnd {
+        ends.extend(new_conversation.map(|(channel, last_seq)| UnreadRange {
             channel,
             last_seq,
             read_to: 0,
         }));
         // If caching fails, the next request counts again.
-        let request = Request::KeepUnread { uid: uid.clone(), ends };
-        self.node.ask(Target::Id(uid.clone()), request).await;
+        let request = Request::CacheUnread { uid: uid.clone(), ends };
+        self.node.request(Target::Id(uid.clone()), request).await;
         Some(unread)
     }
 }
@@ -79,11 +80,11 @@ mod tests {
     use futures::FutureExt as _;
     use jindou_core::request::{Reply, Request};
 
-    use super::super::tests::{group, person, row, world};
+    use super::super::tests::{group, person, row, with_conversations};
     use crate::testing::{Fixture, message};
 
     #[test]
-    fn the_total_counts_the_list_and_the_conversation_that_begins() {
+    fn total_includes_new_conversation() {
         let rows = vec![
             (group("g"), row(1, 0)),
             (person("b", "a"), row(0, 2)),
@@ -91,7 +92,7 @@ mod tests {
         ];
         let logs =
             vec![(group("g"), 5, 3), (person("b", "a"), 3, 0), (person("b", "____system"), 9, 0)];
-        let fixture = world(rows, logs);
+        let fixture = with_conversations(rows, logs);
         let total = |id: &str, seq| {
             let new = message(seq, id, 2);
             fixture.api.unread_total(&"b".into(), &new).now_or_never().unwrap()
@@ -99,21 +100,22 @@ mod tests {
         // Two group messages after the reader's own, and one message after the deletion.
         assert_eq!(total("g", 5), Some(3));
         let keeps = |end: &str| {
-            let (_, kept) = fixture.last_asked();
-            kept.starts_with("KeepUnread") && kept.contains(end)
+            let (_, existing) = fixture.last_request();
+            existing.starts_with("KeepUnread") && existing.contains(end)
         };
         assert!(keeps(r#"{ channel: ChannelId { id: "g", kind: 2 }, last_seq: 5, read_to: 3 }"#));
-        let begins = r#"{ channel: ChannelId { id: "new", kind: 2 }, last_seq: 1, read_to: 0 }"#;
-        assert!(!keeps(begins));
+        let new_conversation =
+            r#"{ channel: ChannelId { id: "new", kind: 2 }, last_seq: 1, read_to: 0 }"#;
+        assert!(!keeps(new_conversation));
         assert_eq!(total("new", 1), Some(4), "its row is not written yet");
-        assert!(keeps(begins));
+        assert!(keeps(new_conversation));
         assert_eq!(total("new", 0), Some(3), "it is not stored");
-        assert!(!keeps(begins));
+        assert!(!keeps(new_conversation));
     }
 
     #[test]
-    fn what_was_counted_lately_needs_one_question() {
-        let fixture = Fixture::answers(|_, request| {
+    fn cached_total_needs_one_request() {
+        let fixture = Fixture::with_responder(|_, request| {
             let Request::Unread { new: Some((channel, 5)), .. } = request else {
                 unreachable!("{request:?}")
             };

@@ -2,25 +2,25 @@
 
 use futures::future::join_all;
 use jindou_core::{
-    id::{NodeId, ShardId, SlotId},
+    id::{NodeId, RaftGroupId, ShardId},
     request::{Reply, Request, Target},
-    scan::{Bounds, ChannelFilter, ChannelSummary, Scan, ScanOf, ScanRows},
+    scan::{Bounds, ChannelFilter, ChannelSummary, Scan, ScanQuery, ScanRows},
 };
 use serde::Serialize;
 
 use super::{
     format::{TimesJson, channel_row_id, kind_name, time},
-    page::{self, ByTime, Dated, Page, PageJson},
+    page::{self, Page, PageJson, TimePageQuery, Timestamped},
     scan,
 };
 use crate::{
-    api::{Api, Call},
-    cluster::{ClusterView, SlotView, is_zero},
-    response::{ApiResult, Refusal, value},
+    api::{Api, ApiRequest},
+    cluster::{ClusterView, RaftGroupView, is_zero},
+    response::{ApiError, ApiResult, json_response},
 };
 
-impl Dated for ChannelSummary {
-    fn pick(rows: ScanRows) -> Option<Vec<Self>> {
+impl Timestamped for ChannelSummary {
+    fn from_rows(rows: ScanRows) -> Option<Vec<Self>> {
         if let ScanRows::Channels(channels) = rows { Some(channels) } else { None }
     }
 
@@ -55,7 +55,7 @@ impl ChannelJson {
         let zone = api.settings.zone;
         Self {
             id: channel_row_id(&found.channel),
-            slot: api.node.slots().number_of(&found.channel.id),
+            slot: api.node.layout().slot_of(&found.channel.id),
             channel_id: found.channel.id.to_string(),
             channel_type: found.channel.kind,
             ban: found.info.ban.into(),
@@ -78,18 +78,18 @@ impl ChannelJson {
 }
 
 /// Parses the filter: 0 or 1 for flags, and bounds for counts. v2 crashes on both.
-fn filter(call: &Call) -> ChannelFilter {
-    let is_given = |name: &str| !call.query.text(name).is_empty();
-    let flag = |name: &str| is_given(name).then(|| call.query.signed(name) == 1);
+fn filter(req: &ApiRequest) -> ChannelFilter {
+    let is_given = |name: &str| !req.query.text(name).is_empty();
+    let flag = |name: &str| is_given(name).then(|| req.query.signed(name) == 1);
     let bounds = |name: &str| {
         let (min, max) = (format!("{name}_gte"), format!("{name}_lte"));
         Bounds {
-            min: call.query.unsigned(&min),
-            max: if is_given(&max) { call.query.unsigned(&max) } else { u64::MAX },
+            min: req.query.unsigned(&min),
+            max: if is_given(&max) { req.query.unsigned(&max) } else { u64::MAX },
         }
     };
     ChannelFilter {
-        kind: (call.query.unsigned("channel_type") > 0).then(|| call.query.kind("channel_type")),
+        kind: (req.query.unsigned("channel_type") > 0).then(|| req.query.kind("channel_type")),
         ban: flag("ban"),
         disband: flag("disband"),
         members: bounds("subscriber_count"),
@@ -99,30 +99,35 @@ fn filter(call: &Call) -> ChannelFilter {
 }
 
 /// Finds the matching channels in the given Raft groups.
-async fn found(api: &Api, call: &Call, slots: &[SlotId]) -> Result<Page<ChannelSummary>, Refusal> {
-    let id = call.query.text("channel_id").trim();
-    let filter = filter(call);
+async fn find_channels(
+    api: &Api,
+    req: &ApiRequest,
+    raft_groups: &[RaftGroupId],
+) -> Result<Page<ChannelSummary>, ApiError> {
+    let id = req.query.text("channel_id").trim();
+    let filter = filter(req);
     if id.is_empty() {
-        let what = |made| ScanOf::Channels { made, filter };
-        return page::by_time(api, slots, ByTime::read(call), what).await;
+        let kind = |created| ScanQuery::Channels { created, filter };
+        return page::by_time(api, raft_groups, TimePageQuery::read(req), kind).await;
     }
     // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, 0)?;
-    let slot = api.node.slot_of(id);
+    let raft_group = api.node.raft_group_of(id);
     let mut rows = Vec::new();
-    if slots.contains(&slot) {
-        let what = ScanOf::ChannelsOf { id: id.into(), filter };
-        let request = Scan { slot, what, after: None, count_max: 256 };
-        rows = ChannelSummary::pick(scan(api, request).await?.rows).ok_or(Refusal::Confused)?;
+    if raft_groups.contains(&raft_group) {
+        let query = ScanQuery::ChannelsOf { id: id.into(), filter };
+        let request = Scan { raft_group, query, after: None, count_max: 256 };
+        rows =
+            ChannelSummary::from_rows(scan(api, request).await?.rows).ok_or(ApiError::Internal)?;
     }
     Ok(Page { rows, more: false, errors: Vec::new() })
 }
 
 /// GET /cluster/channels.
-pub(crate) async fn search(api: &Api, call: &Call) -> ApiResult {
-    let Page { rows, more, errors } = found(api, call, &page::slots(api)).await?;
+pub(crate) async fn search(api: &Api, req: &ApiRequest) -> ApiResult {
+    let Page { rows, more, errors } = find_channels(api, req, &page::raft_groups(api)).await?;
     let data = rows.iter().map(|channel| ChannelJson::new(api, channel)).collect();
-    Ok(value(&PageJson::new(data, more, errors)))
+    Ok(json_response(&PageJson::new(data, more, errors)))
 }
 
 #[derive(Serialize)]
@@ -149,18 +154,18 @@ struct NodeChannelJson {
 }
 
 impl NodeChannelJson {
-    fn new(api: &Api, slot: &SlotView, found: &ChannelSummary) -> Self {
+    fn new(api: &Api, raft_group: &RaftGroupView, found: &ChannelSummary) -> Self {
         let zone = api.settings.zone;
-        let leader = slot.leader.map_or(0, |node| node.0);
+        let leader = raft_group.leader.map_or(0, |node| node.0);
         Self {
             channel_id: found.channel.id.to_string(),
             channel_type: found.channel.kind,
             channel_type_format: kind_name(found.channel.kind),
-            replica_count: slot.voters.len(),
-            replicas: slot.voters.iter().map(|node| node.0).collect(),
+            replica_count: raft_group.voters.len(),
+            replicas: raft_group.voters.iter().map(|node| node.0).collect(),
             leader_id: leader,
-            term: slot.term,
-            slot_id: api.node.slots().number_of(&found.channel.id),
+            term: raft_group.term,
+            slot_id: api.node.layout().slot_of(&found.channel.id),
             slot_leader_id: leader,
             last_message_seq: found.last_seq,
             last_append_time: time(found.last_timestamp.saturating_mul(1000), zone),
@@ -185,44 +190,50 @@ struct NodeChannelsJson {
 }
 
 /// GET /cluster/nodes/:id/channels: channels in the Raft groups that the node leads.
-pub(crate) async fn of_node(api: &Api, call: &Call) -> ApiResult {
+pub(crate) async fn led_by_node(api: &Api, req: &ApiRequest) -> ApiResult {
     let view = super::view(api).await?;
-    let node = call.params.text("id").parse().ok().map(NodeId);
-    let member = node.and_then(|node| view.member(node)).ok_or(Refusal::Rule("node not found"))?;
+    let node = req.params.text("id").parse().ok().map(NodeId);
+    let member =
+        node.and_then(|node| view.member(node)).ok_or(ApiError::Static("node not found"))?;
     if !member.online {
-        return Err(Refusal::Rule("node offline"));
+        return Err(ApiError::Static("node offline"));
     }
-    let led = |slot: &&SlotView| slot.leader == Some(member.id);
-    let mut slots: Vec<SlotId> = view.slots.iter().filter(led).map(|slot| slot.slot).collect();
-    slots.sort_unstable();
-    let running = running(api, member.id).await?;
-    let Page { rows, more, errors } = found(api, call, &slots).await?;
+    let led = |raft_group: &&RaftGroupView| raft_group.leader == Some(member.id);
+    let mut raft_groups: Vec<RaftGroupId> =
+        view.raft_groups.iter().filter(led).map(|raft_group| raft_group.id).collect();
+    raft_groups.sort_unstable();
+    let running = cached_channel_count(api, member.id).await?;
+    let Page { rows, more, errors } = find_channels(api, req, &raft_groups).await?;
     let data = rows.iter().filter_map(|channel| {
-        let slot = slot_of(api, &view, channel)?;
-        Some(NodeChannelJson::new(api, slot, channel))
+        let raft_group = raft_group_of(api, &view, channel)?;
+        Some(NodeChannelJson::new(api, raft_group, channel))
     });
     let page = PageJson::new(data.collect(), more, errors);
-    Ok(value(&NodeChannelsJson { running, page }))
+    Ok(json_response(&NodeChannelsJson { running, page }))
 }
 
-fn slot_of<'a>(api: &Api, view: &'a ClusterView, found: &ChannelSummary) -> Option<&'a SlotView> {
-    view.slot(api.node.slot_of(&found.channel.id))
+fn raft_group_of<'a>(
+    api: &Api,
+    view: &'a ClusterView,
+    found: &ChannelSummary,
+) -> Option<&'a RaftGroupView> {
+    view.raft_group(api.node.raft_group_of(&found.channel.id))
 }
 
 /// The number of channels cached on a node. All nodes have the same shard count.
-async fn running(api: &Api, node: NodeId) -> Result<u64, Refusal> {
-    let asked = (0..api.node.shards()).map(|shard| {
+async fn cached_channel_count(api: &Api, node: NodeId) -> Result<u64, ApiError> {
+    let requests = (0..api.node.shards()).map(|shard| {
         let shard = ShardId(shard);
         let target = if node == api.settings.node {
             Target::Shard(shard)
         } else {
             Target::Node(node, shard)
         };
-        api.node.ask(target, Request::Vars)
+        api.node.request(target, Request::Metrics)
     });
     let mut running = 0;
-    for reply in join_all(asked).await {
-        let Reply::Vars(vars) = reply else { return Err(Refusal::by(&reply, "")) };
+    for reply in join_all(requests).await {
+        let Reply::Metrics(vars) = reply else { return Err(ApiError::from_reply(&reply, "")) };
         running += vars.channels_cached;
     }
     Ok(running)

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use jindou_core::{
-    id::{Name, SlotId},
+    id::{Name, RaftGroupId},
     request::{Reply, Request, Target},
     row::{Conversation, Summary, SummaryQuery},
-    scan::{ConversationSummary, Scan, ScanOf, ScanPage, ScanRows},
+    scan::{ConversationSummary, Scan, ScanPage, ScanQuery, ScanRows},
 };
 use serde::Serialize;
 
 use super::{
     format::{kind_name, row_id, time},
-    page::{self, Gaps, Patience},
+    page::{self, Deadline, ScanErrors},
     scan,
 };
 use crate::{
-    api::{Api, Call},
-    response::{ApiResult, Refusal, value},
+    api::{Api, ApiRequest},
+    response::{ApiError, ApiResult, json_response},
     time::Zone,
 };
 
@@ -75,31 +75,33 @@ struct ConversationsJson {
 
 /// GET /cluster/conversations: one user's conversations, most recently updated first, or all in
 /// storage order. `current_page` starts at 1. `total` is computed only for a single user.
-pub(crate) async fn search(api: &Api, call: &Call) -> ApiResult {
-    let limit = page::limit(call);
-    let before = usize::try_from(call.query.unsigned("current_page").max(1) - 1);
+pub(crate) async fn search(api: &Api, req: &ApiRequest) -> ApiResult {
+    let limit = page::limit(req);
+    let before = usize::try_from(req.query.unsigned("current_page").max(1) - 1);
     let skip = before.unwrap_or(usize::MAX).saturating_mul(limit);
-    let uid = call.query.text("uid").trim();
+    let uid = req.query.text("uid").trim();
     let (total, rows, errors) = if uid.is_empty() {
-        let (rows, errors) = of_all(api, skip, limit).await?;
+        let (rows, errors) = scan_all(api, skip, limit).await?;
         (0, rows, errors)
     } else {
         api.settings.check_uid("uid", uid)?;
-        let all = of_user(api, uid.into()).await?;
+        let all = fetch_for_user(api, uid.into()).await?;
         (all.len(), all.into_iter().skip(skip).take(limit).collect(), Vec::new())
     };
     let summaries = summaries(api, &rows).await?;
     let zone = api.settings.zone;
     let data = rows.iter().zip(&summaries);
     let data = data.map(|(row, summary)| ConversationJson::new(row, summary, zone)).collect();
-    Ok(value(&ConversationsJson { total, data, errors }))
+    Ok(json_response(&ConversationsJson { total, data, errors }))
 }
 
-async fn of_user(api: &Api, uid: Name) -> Result<Vec<ConversationSummary>, Refusal> {
+async fn fetch_for_user(api: &Api, uid: Name) -> Result<Vec<ConversationSummary>, ApiError> {
     let request = Request::Conversations { uid: uid.clone() };
-    let reply = api.node.ask(Target::Id(uid.clone()), request).await;
-    let Reply::Conversations(mut rows) = reply else { return Err(Refusal::by(&reply, "")) };
-    rows.sort_by(|a, b| Conversation::by_touch((&a.0, &a.1), (&b.0, &b.1)));
+    let reply = api.node.request(Target::Id(uid.clone()), request).await;
+    let Reply::Conversations(mut rows) = reply else {
+        return Err(ApiError::from_reply(&reply, ""));
+    };
+    rows.sort_by(|a, b| Conversation::by_recency((&a.0, &a.1), (&b.0, &b.1)));
     let rows = rows.into_iter().map(|(channel, conversation)| ConversationSummary {
         uid: uid.clone(),
         channel,
@@ -109,32 +111,33 @@ async fn of_user(api: &Api, uid: Name) -> Result<Vec<ConversationSummary>, Refus
 }
 
 /// Scans the Raft groups in order. An unreadable group counts as empty.
-async fn of_all(
+async fn scan_all(
     api: &Api,
     mut skip: usize,
     limit: usize,
-) -> Result<(Vec<ConversationSummary>, Vec<String>), Refusal> {
-    let patience = Patience::new(api);
-    let (mut found, mut gaps) = (Vec::new(), Gaps::default());
-    let slots = page::slots(api);
-    for slot in &slots {
+) -> Result<(Vec<ConversationSummary>, Vec<String>), ApiError> {
+    let deadline = Deadline::new(api);
+    let (mut found, mut scan_errors) = (Vec::new(), ScanErrors::default());
+    let raft_groups = page::raft_groups(api);
+    for raft_group in &raft_groups {
         let mut after = None;
         while found.len() < limit {
-            if patience.is_over(api) {
-                gaps.unread(*slot);
+            if deadline.is_expired(api) {
+                scan_errors.timed_out(*raft_group);
                 break;
             }
-            let what = ScanOf::Conversations { skip };
-            let request = Scan { slot: *slot, what, after, count_max: limit - found.len() };
+            let query = ScanQuery::Conversations { skip };
+            let request =
+                Scan { raft_group: *raft_group, query, after, count_max: limit - found.len() };
             let page = match scan(api, request).await {
                 Ok(page) => page,
-                Err(refusal) => {
-                    gaps.failed(*slot, refusal);
+                Err(error) => {
+                    scan_errors.failed(*raft_group, error);
                     break;
                 }
             };
             let ScanPage { rows: ScanRows::Conversations { skipped, list }, next } = page else {
-                return Err(Refusal::Confused);
+                return Err(ApiError::Internal);
             };
             skip = skip.saturating_sub(skipped);
             found.extend(list);
@@ -147,21 +150,21 @@ async fn of_all(
             break;
         }
     }
-    Ok((found, gaps.told(api, slots.len())?))
+    Ok((found, scan_errors.into_messages(api, raft_groups.len())?))
 }
 
 /// Fetches the channel summary for each row, in order.
-async fn summaries(api: &Api, rows: &[ConversationSummary]) -> Result<Vec<Summary>, Refusal> {
-    let mut groups: BTreeMap<(SlotId, &Name), Vec<usize>> = BTreeMap::new();
-    for (place, row) in rows.iter().enumerate() {
-        let slot = api.node.slot_of(&row.channel.id);
-        groups.entry((slot, &row.uid)).or_default().push(place);
+async fn summaries(api: &Api, rows: &[ConversationSummary]) -> Result<Vec<Summary>, ApiError> {
+    let mut groups: BTreeMap<(RaftGroupId, &Name), Vec<usize>> = BTreeMap::new();
+    for (index, row) in rows.iter().enumerate() {
+        let raft_group = api.node.raft_group_of(&row.channel.id);
+        groups.entry((raft_group, &row.uid)).or_default().push(index);
     }
     let mut summaries: Vec<Summary> = rows.iter().map(|_| Summary::default()).collect();
     let groups: Vec<_> = groups.into_iter().collect();
-    for wave in groups.chunks(8 * page::SLOTS_AT_ONCE) {
-        let asked = wave.iter().map(|((slot, uid), places)| {
-            let rows = places.iter().filter_map(|place| rows.get(*place));
+    for batch in groups.chunks(8 * page::SCAN_CONCURRENCY) {
+        let requests = batch.iter().map(|((raft_group, uid), indexes)| {
+            let rows = indexes.iter().filter_map(|index| rows.get(*index));
             let items = rows.map(|row| SummaryQuery {
                 channel: row.channel.clone(),
                 after: 0,
@@ -169,13 +172,15 @@ async fn summaries(api: &Api, rows: &[ConversationSummary]) -> Result<Vec<Summar
                 read_to: 0,
             });
             let request = Request::Summaries { uid: (*uid).clone(), items: items.collect() };
-            api.node.ask(Target::Slot(*slot), request)
+            api.node.request(Target::RaftGroup(*raft_group), request)
         });
-        for ((_, places), reply) in wave.iter().zip(join_all(asked).await) {
-            let Reply::Summaries(of_group) = reply else { return Err(Refusal::by(&reply, "")) };
-            for (place, summary) in places.iter().zip(of_group) {
-                if let Some(kept) = summaries.get_mut(*place) {
-                    *kept = summary;
+        for ((_, indexes), reply) in batch.iter().zip(join_all(requests).await) {
+            let Reply::Summaries(of_group) = reply else {
+                return Err(ApiError::from_reply(&reply, ""));
+            };
+            for (index, summary) in indexes.iter().zip(of_group) {
+                if let Some(existing) = summaries.get_mut(*index) {
+                    *existing = summary;
                 }
             }
         }

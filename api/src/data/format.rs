@@ -3,7 +3,7 @@
 use jindou_core::{
     channel_info::kind,
     id::{ChannelId, fnv1a_64},
-    row::Times,
+    row::Timestamps,
 };
 use serde::Serialize;
 
@@ -19,7 +19,7 @@ pub(super) struct TimesJson {
 }
 
 impl TimesJson {
-    pub(super) fn new(times: Times, zone: Zone) -> Self {
+    pub(super) fn new(times: Timestamps, zone: Zone) -> Self {
         Self {
             created_at: times.created_ns,
             updated_at: times.updated_ms.saturating_mul(1_000_000),

@@ -6,23 +6,23 @@ use http::StatusCode;
 use jindou_core::{
     channel_info::List,
     id::{ChannelId, Name},
-    scan::{Scan, ScanOf, ScanPage, ScanRows},
+    scan::{Scan, ScanPage, ScanQuery, ScanRows},
 };
 
-use super::{named_channel, scan};
+use super::{channel_from_path, scan};
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     http::HttpResponse,
     json::to_json,
-    response::{ApiResult, RESPONSE_SIZE_MAX, Refusal},
+    response::{ApiError, ApiResult, RESPONSE_SIZE_MAX},
 };
 
 /// Uids per scan page.
 const PAGE_COUNT: usize = 10_000;
 
 /// Returns the uids on a channel's list. The channel ID is used as given.
-pub(crate) async fn list(api: &Api, call: &Call, list: List) -> ApiResult {
-    let channel = named_channel(api, call)?;
+pub(crate) async fn list(api: &Api, req: &ApiRequest, list: List) -> ApiResult {
+    let channel = channel_from_path(api, req)?;
     let mut body = b"[".to_vec();
     let mut after = None;
     loop {
@@ -34,7 +34,7 @@ pub(crate) async fn list(api: &Api, call: &Call, list: List) -> ApiResult {
             body.extend_from_slice(&to_json(uid));
         }
         if body.len() > RESPONSE_SIZE_MAX {
-            return Err(Refusal::TooLong { what: "the list", max: RESPONSE_SIZE_MAX });
+            return Err(ApiError::TooLong { what: "the list", max: RESPONSE_SIZE_MAX });
         }
         after = match next {
             Some(next) => Some(next),
@@ -51,12 +51,12 @@ async fn page(
     channel: &ChannelId,
     list: List,
     after: Option<Bytes>,
-) -> Result<(Vec<(Name, i64)>, Option<Bytes>), Refusal> {
-    let slot = api.node.slot_of(&channel.id);
-    let what = ScanOf::List { channel: channel.clone(), list };
-    let found = scan(api, Scan { slot, what, after, count_max: PAGE_COUNT }).await?;
+) -> Result<(Vec<(Name, i64)>, Option<Bytes>), ApiError> {
+    let raft_group = api.node.raft_group_of(&channel.id);
+    let query = ScanQuery::List { channel: channel.clone(), list };
+    let found = scan(api, Scan { raft_group, query, after, count_max: PAGE_COUNT }).await?;
     let ScanPage { rows: ScanRows::List(uids), next } = found else {
-        return Err(Refusal::Confused);
+        return Err(ApiError::Internal);
     };
     Ok((uids, next))
 }

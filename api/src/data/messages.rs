@@ -9,29 +9,29 @@ use std::cmp::Reverse;
 use futures::future::join_all;
 use jindou_core::{
     go_json::decode_base64,
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, Name, RaftGroupId},
     message::{Message, SharedMessage, setting},
-    scan::{MessageFilter, Scan, ScanOf, ScanPage, ScanRows},
+    scan::{MessageFilter, Scan, ScanPage, ScanQuery, ScanRows},
 };
 use serde::Serialize;
 
 use super::{
     format::time,
-    page::{self, Gaps, Patience},
+    page::{self, Deadline, ScanErrors},
     scan,
 };
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     ids::check_text,
-    json::{Base64, ReadError},
-    response::{ApiResult, Refusal, value},
+    json::{Base64, ParseError},
+    response::{ApiError, ApiResult, json_response},
     time::Zone,
 };
 
 /// Payload bytes per page. Further messages go on the next page.
 const PAGE_SIZE_MAX: usize = 16 << 20;
 /// The longest payload substring that can be searched for.
-const PIECE_SIZE_MAX: usize = 64 << 10;
+const PATTERN_SIZE_MAX: usize = 64 << 10;
 
 #[derive(Serialize)]
 struct MessageJson<'a> {
@@ -83,68 +83,69 @@ struct MessagesJson<'a> {
 /// Returns the matching messages and any partial failures.
 pub(crate) async fn find(
     api: &Api,
-    call: &Call,
-) -> Result<(Vec<SharedMessage>, Vec<String>), Refusal> {
-    let filter = filter(api, call)?;
-    if !filter.payload.is_empty() && !api.shows_contents(call) {
-        return Err(Refusal::NoRight);
+    req: &ApiRequest,
+) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
+    let filter = filter(api, req)?;
+    if !filter.payload.is_empty() && !api.may_read_payloads(req) {
+        return Err(ApiError::Forbidden);
     }
-    let id = call.query.text("channel_id").trim();
-    let query = Query { limit: page::limit(call), newest_first: !page::is_backward(call), filter };
+    let id = req.query.text("channel_id").trim();
+    let query =
+        MessageQuery { limit: page::limit(req), newest_first: !page::is_backward(req), filter };
     if id.is_empty() {
-        return over_all(api, call, query).await;
+        return search_all(api, req, query).await;
     }
     // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, 0)?;
-    let channel = ChannelId::new(id, call.query.kind("channel_type"));
-    in_channel(api, call, channel, query).await
+    let channel = ChannelId::new(id, req.query.kind("channel_type"));
+    search_channel(api, req, channel, query).await
 }
 
 /// GET /cluster/messages.
-pub(crate) async fn search(api: &Api, call: &Call) -> ApiResult {
-    let (messages, errors) = find(api, call).await?;
-    let shows_contents = api.shows_contents(call);
+pub(crate) async fn search(api: &Api, req: &ApiRequest) -> ApiResult {
+    let (messages, errors) = find(api, req).await?;
+    let shows_contents = api.may_read_payloads(req);
     let zone = api.settings.zone;
     let shown = |message| {
         let json = MessageJson::new(message, zone);
         if shows_contents { json } else { MessageJson { payload: Base64(&[]), ..json } }
     };
     let data = messages.iter().map(|message| shown(message)).collect();
-    Ok(value(&MessagesJson { total: 0, data, errors }))
+    Ok(json_response(&MessagesJson { total: 0, data, errors }))
 }
 
-struct Query {
+struct MessageQuery {
     limit: usize,
     newest_first: bool,
     filter: MessageFilter,
 }
 
 /// Parses the filter. A zero or non-numeric message ID is ignored.
-fn filter(api: &Api, call: &Call) -> Result<MessageFilter, Refusal> {
+fn filter(api: &Api, req: &ApiRequest) -> Result<MessageFilter, ApiError> {
     let text = |name: &str| -> Option<Name> {
-        let text = call.query.text(name).trim();
+        let text = req.query.text(name).trim();
         (!text.is_empty()).then(|| text.into())
     };
     let (from, client_msg_no) = (text("from_uid"), text("client_msg_no"));
     api.settings.check_uid("from_uid", from.as_deref().unwrap_or_default())?;
     check_text("client_msg_no", client_msg_no.as_deref().unwrap_or_default())?;
     let payload =
-        decode_base64(call.query.text("payload").trim().as_bytes()).map_err(ReadError::Base64)?;
-    if payload.len() > PIECE_SIZE_MAX {
-        return Err(Refusal::TooLong { what: "payload", max: PIECE_SIZE_MAX });
+        decode_base64(req.query.text("payload").trim().as_bytes()).map_err(ParseError::Base64)?;
+    if payload.len() > PATTERN_SIZE_MAX {
+        return Err(ApiError::TooLong { what: "payload", max: PATTERN_SIZE_MAX });
     }
-    let id = Some(call.query.signed("message_id")).filter(|id| *id != 0);
+    let id = Some(req.query.signed("message_id")).filter(|id| *id != 0);
     Ok(MessageFilter { from, client_msg_no, id, payload: payload.into() })
 }
 
 /// The top-ranked messages found so far.
-struct Best {
+struct TopMessages {
     limit: usize,
     newest_first: bool,
     messages: Vec<SharedMessage>,
 }
 
-impl Best {
+impl TopMessages {
     /// Merges messages, keeping those that fit on the page. Returns the lowest-ranked ID if the
     /// page is full.
     fn add(&mut self, found: Vec<SharedMessage>) -> Option<i64> {
@@ -168,57 +169,60 @@ impl Best {
     }
 
     /// Returns the messages newest first, regardless of scan direction.
-    fn shown(mut self) -> Vec<SharedMessage> {
+    fn into_sorted(mut self) -> Vec<SharedMessage> {
         self.messages.sort_by_key(|message| Reverse((message.id, message.seq)));
         self.messages
     }
 }
 
 /// The message ID from which the page continues, or 0 for the first page.
-fn offset(call: &Call) -> i64 {
-    call.query.signed("offset_message_id").max(0)
+fn offset(req: &ApiRequest) -> i64 {
+    req.query.signed("offset_message_id").max(0)
 }
 
 /// Searches all channels, by ID.
-async fn over_all(
+async fn search_all(
     api: &Api,
-    call: &Call,
-    query: Query,
-) -> Result<(Vec<SharedMessage>, Vec<String>), Refusal> {
-    let Query { limit, newest_first, filter } = query;
-    let patience = Patience::new(api);
-    let (mut above, mut below) = match (offset(call), newest_first) {
+    req: &ApiRequest,
+    query: MessageQuery,
+) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
+    let MessageQuery { limit, newest_first, filter } = query;
+    let deadline = Deadline::new(api);
+    let (mut above, mut below) = match (offset(req), newest_first) {
         (0, _) => (i64::MIN, i64::MAX),
         (offset, true) => (i64::MIN, offset),
         (offset, false) => (offset, i64::MAX),
     };
-    let mut best = Best { limit, newest_first, messages: Vec::new() };
-    let (slots, mut gaps) = (page::slots(api), Gaps::default());
-    for wave in slots.chunks(page::SLOTS_AT_ONCE) {
-        let mut open: Vec<(SlotId, Option<bytes::Bytes>)> =
-            wave.iter().map(|slot| (*slot, None)).collect();
+    let mut best = TopMessages { limit, newest_first, messages: Vec::new() };
+    let (raft_groups, mut scan_errors) = (page::raft_groups(api), ScanErrors::default());
+    for batch in raft_groups.chunks(page::SCAN_CONCURRENCY) {
+        let mut open: Vec<(RaftGroupId, Option<bytes::Bytes>)> =
+            batch.iter().map(|raft_group| (*raft_group, None)).collect();
         while !open.is_empty() {
-            if patience.is_over(api) {
-                open.iter().for_each(|(slot, _)| gaps.unread(*slot));
+            if deadline.is_expired(api) {
+                open.iter().for_each(|(raft_group, _)| scan_errors.timed_out(*raft_group));
                 break;
             }
-            let asked = std::mem::take(&mut open);
-            let pages = asked.iter().map(|(slot, after)| {
+            let requests = std::mem::take(&mut open);
+            let pages = requests.iter().map(|(raft_group, after)| {
                 let filter = filter.clone();
-                let what = ScanOf::Messages { above, below, newest_first, filter };
+                let kind = ScanQuery::Messages { above, below, newest_first, filter };
                 let after = after.clone();
-                scan(api, Scan { slot: *slot, what, after, count_max: best.limit })
+                scan(
+                    api,
+                    Scan { raft_group: *raft_group, query: kind, after, count_max: best.limit },
+                )
             });
-            for ((slot, _), page) in asked.iter().zip(join_all(pages).await) {
+            for ((raft_group, _), page) in requests.iter().zip(join_all(pages).await) {
                 let page = match page {
                     Ok(page) => page,
-                    Err(refusal) => {
-                        gaps.failed(*slot, refusal);
+                    Err(error) => {
+                        scan_errors.failed(*raft_group, error);
                         continue;
                     }
                 };
                 let ScanPage { rows: ScanRows::Messages(found), next } = page else {
-                    return Err(Refusal::Confused);
+                    return Err(ApiError::Internal);
                 };
                 if let Some(worst) = best.add(found) {
                     if newest_first {
@@ -228,49 +232,49 @@ async fn over_all(
                     }
                 }
                 if next.is_some() {
-                    open.push((*slot, next));
+                    open.push((*raft_group, next));
                 }
             }
             // IDs are unique, so the search is complete.
             if filter.id.is_some() && !best.messages.is_empty() {
-                return Ok((best.shown(), Vec::new()));
+                return Ok((best.into_sorted(), Vec::new()));
             }
         }
     }
-    Ok((best.shown(), gaps.told(api, slots.len())?))
+    Ok((best.into_sorted(), scan_errors.into_messages(api, raft_groups.len())?))
 }
 
 /// Searches one channel, by seq.
-async fn in_channel(
+async fn search_channel(
     api: &Api,
-    call: &Call,
+    req: &ApiRequest,
     channel: ChannelId,
-    query: Query,
-) -> Result<(Vec<SharedMessage>, Vec<String>), Refusal> {
-    let Query { limit, newest_first, filter } = query;
-    let patience = Patience::new(api);
-    let slot = api.node.slot_of(&channel.id);
-    let (first, last) = match (call.query.unsigned("offset_message_seq"), newest_first) {
+    query: MessageQuery,
+) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
+    let MessageQuery { limit, newest_first, filter } = query;
+    let deadline = Deadline::new(api);
+    let raft_group = api.node.raft_group_of(&channel.id);
+    let (first, last) = match (req.query.unsigned("offset_message_seq"), newest_first) {
         (0, _) => (1, u64::MAX),
         (offset, true) => (1, offset - 1),
         (offset, false) => (offset.saturating_add(1), u64::MAX),
     };
-    let id_offset = offset(call);
+    let id_offset = offset(req);
     let is_on_page = |message: &SharedMessage| match newest_first {
         _ if id_offset == 0 => true,
         true => message.id < id_offset,
         false => message.id > id_offset,
     };
-    let mut best = Best { limit, newest_first, messages: Vec::new() };
+    let mut best = TopMessages { limit, newest_first, messages: Vec::new() };
     let (mut after, mut errors) = (None, Vec::new());
     while best.messages.len() < best.limit && first <= last {
-        if patience.is_over(api) {
-            let mut gaps = Gaps::default();
-            gaps.unread(slot);
-            errors = gaps.told(api, 2)?;
+        if deadline.is_expired(api) {
+            let mut scan_errors = ScanErrors::default();
+            scan_errors.timed_out(raft_group);
+            errors = scan_errors.into_messages(api, 2)?;
             break;
         }
-        let what = ScanOf::ChannelMessages {
+        let kind = ScanQuery::ChannelMessages {
             channel: channel.clone(),
             first,
             last,
@@ -278,9 +282,9 @@ async fn in_channel(
             filter: filter.clone(),
         };
         let count_max = best.limit - best.messages.len();
-        let page = scan(api, Scan { slot, what, after, count_max }).await?;
+        let page = scan(api, Scan { raft_group, query: kind, after, count_max }).await?;
         let ScanPage { rows: ScanRows::Messages(mut found), next } = page else {
-            return Err(Refusal::Confused);
+            return Err(ApiError::Internal);
         };
         found.retain(is_on_page);
         best.add(found);
@@ -289,5 +293,5 @@ async fn in_channel(
             None => break,
         };
     }
-    Ok((best.shown(), errors))
+    Ok((best.into_sorted(), errors))
 }

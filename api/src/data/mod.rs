@@ -25,24 +25,24 @@ use jindou_core::{
 
 pub(crate) use self::replicas::StatusBody;
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     cluster::view,
     query::unsigned,
-    response::Refusal,
+    response::ApiError,
 };
 
 /// Scans one page from a Raft group's leader.
-async fn scan(api: &Api, scan: Scan) -> Result<ScanPage, Refusal> {
-    let target = Target::Slot(scan.slot);
-    let reply = api.node.ask(target, Request::Scan(Box::new(scan))).await;
-    let Reply::Scanned(page) = reply else { return Err(Refusal::by(&reply, "")) };
+async fn scan(api: &Api, scan: Scan) -> Result<ScanPage, ApiError> {
+    let target = Target::RaftGroup(scan.raft_group);
+    let reply = api.node.request(target, Request::Scan(Box::new(scan))).await;
+    let Reply::Scanned(page) = reply else { return Err(ApiError::from_reply(&reply, "")) };
     Ok(*page)
 }
 
 /// The channel in the path, with its ID unchanged. The type saturates at 255.
-fn named_channel(api: &Api, call: &Call) -> Result<ChannelId, Refusal> {
-    let id = call.params.text("id");
-    let kind = u8::try_from(unsigned(call.params.text("type"))).unwrap_or(u8::MAX);
+fn channel_from_path(api: &Api, req: &ApiRequest) -> Result<ChannelId, ApiError> {
+    let id = req.params.text("id");
+    let kind = u8::try_from(unsigned(req.params.text("type"))).unwrap_or(u8::MAX);
     // A person channel is named by a uid or by its stored ID, which contains two.
     api.settings.check_channel(id, if id.contains('@') { 0 } else { kind })?;
     Ok(ChannelId::new(id, kind))

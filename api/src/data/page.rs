@@ -7,15 +7,15 @@ use std::cmp::Reverse;
 
 use futures::future::join_all;
 use jindou_core::{
-    id::SlotId,
-    scan::{Made, Scan, ScanOf, ScanPage, ScanRows},
+    id::RaftGroupId,
+    scan::{Scan, ScanPage, ScanQuery, ScanRows, TimeRange},
 };
 use serde::Serialize;
 
 use super::scan;
 use crate::{
-    api::{Api, Call},
-    response::Refusal,
+    api::{Api, ApiRequest},
+    response::ApiError,
 };
 
 /// The default page size.
@@ -23,100 +23,105 @@ const LIMIT_DEFAULT: usize = 20;
 /// The maximum page size.
 const LIMIT_MAX: usize = 1000;
 /// The number of Raft groups scanned concurrently.
-pub(super) const SLOTS_AT_ONCE: usize = 8;
+pub(super) const SCAN_CONCURRENCY: usize = 8;
 /// The timeout for one page. v2's `cluster.reqTimeout` is 10 s.
-const TIME_MAX_MS: u64 = 8000;
+const TIMEOUT_MS: u64 = 8000;
 /// Extra rows fetched per Raft group, which may tie with the page's last row.
 const TIE_COUNT: usize = 8;
 
 /// The requested page size.
-pub(super) fn limit(call: &Call) -> usize {
-    match usize::try_from(call.query.signed("limit")) {
+pub(super) fn limit(req: &ApiRequest) -> usize {
+    match usize::try_from(req.query.signed("limit")) {
         Ok(0) | Err(_) => LIMIT_DEFAULT,
-        Ok(asked) => asked.min(LIMIT_MAX),
+        Ok(requested) => requested.min(LIMIT_MAX),
     }
 }
 
 /// Whether the request pages towards newer rows.
-pub(super) fn is_backward(call: &Call) -> bool {
-    call.query.signed("pre") == 1
+pub(super) fn is_backward(req: &ApiRequest) -> bool {
+    req.query.signed("pre") == 1
 }
 
 /// The deadline for building a page.
-pub(super) struct Patience {
+pub(super) struct Deadline {
     until_ms: u64,
 }
 
-impl Patience {
+impl Deadline {
     pub(super) fn new(api: &Api) -> Self {
-        Self { until_ms: api.node.now().mono_ms.saturating_add(TIME_MAX_MS) }
+        Self { until_ms: api.node.now().mono_ms.saturating_add(TIMEOUT_MS) }
     }
 
-    pub(super) fn is_over(&self, api: &Api) -> bool {
+    pub(super) fn is_expired(&self, api: &Api) -> bool {
         api.node.now().mono_ms >= self.until_ms
     }
 }
 
 /// Partial failures to report with a page.
 #[derive(Debug, Default)]
-pub(super) struct Gaps {
-    errors: Vec<(SlotId, String)>,
-    refusal: Option<Refusal>,
+pub(super) struct ScanErrors {
+    errors: Vec<(RaftGroupId, String)>,
+    first_error: Option<ApiError>,
 }
 
-impl Gaps {
+impl ScanErrors {
     /// Records a Raft group that could not be read.
-    pub(super) fn failed(&mut self, slot: SlotId, refusal: Refusal) {
-        self.errors.push((slot, refusal.to_string()));
-        self.refusal.get_or_insert(refusal);
+    pub(super) fn failed(&mut self, raft_group: RaftGroupId, error: ApiError) {
+        self.errors.push((raft_group, error.to_string()));
+        self.first_error.get_or_insert(error);
     }
 
     /// Records a Raft group whose scan did not finish in time.
-    pub(super) fn unread(&mut self, slot: SlotId) {
-        let text = format!("scan timed out after {} s", TIME_MAX_MS / 1000);
-        self.errors.push((slot, text));
+    pub(super) fn timed_out(&mut self, raft_group: RaftGroupId) {
+        let text = format!("scan timed out after {} s", TIMEOUT_MS / 1000);
+        self.errors.push((raft_group, text));
     }
 
     /// Returns the error messages, or fails if no Raft group could be read.
-    pub(super) fn told(self, api: &Api, slot_count: usize) -> Result<Vec<String>, Refusal> {
-        let told = |(slot, text)| format!("{}: {text}", api.node.slots().name(slot));
-        match self.refusal {
-            Some(refusal) if self.errors.len() >= slot_count => Err(refusal),
-            _ => Ok(self.errors.into_iter().map(told).collect()),
+    pub(super) fn into_messages(
+        self,
+        api: &Api,
+        raft_group_count: usize,
+    ) -> Result<Vec<String>, ApiError> {
+        let describe =
+            |(raft_group, text)| format!("{}: {text}", api.node.layout().describe(raft_group));
+        match self.first_error {
+            Some(error) if self.errors.len() >= raft_group_count => Err(error),
+            _ => Ok(self.errors.into_iter().map(describe).collect()),
         }
     }
 }
 
 /// All Raft groups that hold slots.
-pub(super) fn slots(api: &Api) -> Vec<SlotId> {
-    (0..api.node.slots().count).map(SlotId).collect()
+pub(super) fn raft_groups(api: &Api) -> Vec<RaftGroupId> {
+    (0..api.node.layout().group_count).map(RaftGroupId).collect()
 }
 
 /// A request for a page ordered by creation time.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ByTime {
+pub(super) struct TimePageQuery {
     limit: usize,
-    made: Made,
+    range: TimeRange,
 }
 
-impl ByTime {
+impl TimePageQuery {
     /// `limit`, `offset_created_at` (ns) and `pre`.
-    pub(super) fn read(call: &Call) -> Self {
-        let offset = call.query.signed("offset_created_at").max(0);
-        let newest_first = !is_backward(call);
-        let made = match (offset, newest_first) {
-            (0, _) => Made { after_ns: -1, before_ns: i64::MAX, newest_first },
-            (before_ns, true) => Made { after_ns: -1, before_ns, newest_first },
-            (after_ns, false) => Made { after_ns, before_ns: i64::MAX, newest_first },
+    pub(super) fn read(req: &ApiRequest) -> Self {
+        let offset = req.query.signed("offset_created_at").max(0);
+        let newest_first = !is_backward(req);
+        let range = match (offset, newest_first) {
+            (0, _) => TimeRange { after_ns: -1, before_ns: i64::MAX, newest_first },
+            (before_ns, true) => TimeRange { after_ns: -1, before_ns, newest_first },
+            (after_ns, false) => TimeRange { after_ns, before_ns: i64::MAX, newest_first },
         };
-        Self { limit: limit(call), made }
+        Self { limit: limit(req), range }
     }
 }
 
 /// A row with a creation time.
-pub(super) trait Dated: Sized {
+pub(super) trait Timestamped: Sized {
     /// Extracts rows of this type from a scan result.
-    fn pick(rows: ScanRows) -> Option<Vec<Self>>;
+    fn from_rows(rows: ScanRows) -> Option<Vec<Self>>;
     fn created_ns(&self) -> i64;
 }
 
@@ -131,37 +136,39 @@ pub(super) struct Page<T> {
 }
 
 /// Builds a page from the given Raft groups, ordered by creation time.
-pub(super) async fn by_time<T: Dated>(
+pub(super) async fn by_time<T: Timestamped>(
     api: &Api,
-    slots: &[SlotId],
-    asked: ByTime,
-    what: impl Fn(Made) -> ScanOf,
-) -> Result<Page<T>, Refusal> {
-    let patience = Patience::new(api);
-    let ByTime { limit, mut made } = asked;
-    let (mut best, mut gaps): (Vec<T>, Gaps) = (Vec::new(), Gaps::default());
-    for wave in slots.chunks(SLOTS_AT_ONCE) {
-        let asked = wave.iter().map(|slot| of_slot(api, *slot, what(made), limit, &patience));
-        for (slot, found) in wave.iter().zip(join_all(asked).await) {
+    raft_groups: &[RaftGroupId],
+    requested: TimePageQuery,
+    kind: impl Fn(TimeRange) -> ScanQuery,
+) -> Result<Page<T>, ApiError> {
+    let deadline = Deadline::new(api);
+    let TimePageQuery { limit, mut range } = requested;
+    let (mut best, mut scan_errors): (Vec<T>, ScanErrors) = (Vec::new(), ScanErrors::default());
+    for batch in raft_groups.chunks(SCAN_CONCURRENCY) {
+        let requested = batch
+            .iter()
+            .map(|raft_group| scan_group(api, *raft_group, kind(range), limit, &deadline));
+        for (raft_group, found) in batch.iter().zip(join_all(requested).await) {
             match found {
-                Ok((rows, is_whole)) => {
+                Ok((rows, is_complete)) => {
                     best.extend(rows);
-                    if !is_whole {
-                        gaps.unread(*slot);
+                    if !is_complete {
+                        scan_errors.timed_out(*raft_group);
                     }
                 }
-                Err(refusal) => gaps.failed(*slot, refusal),
+                Err(error) => scan_errors.failed(*raft_group, error),
             }
         }
-        sort(&mut best, made.newest_first);
+        sort(&mut best, range.newest_first);
         let end = end_of_page(&best, limit);
         // An extra row indicates that another page exists.
         best.truncate(end + 1);
         if let Some(beyond) = best.get(end) {
-            if made.newest_first {
-                made.after_ns = beyond.created_ns() - 1;
+            if range.newest_first {
+                range.after_ns = beyond.created_ns() - 1;
             } else {
-                made.before_ns = beyond.created_ns().saturating_add(1);
+                range.before_ns = beyond.created_ns().saturating_add(1);
             }
         }
     }
@@ -169,20 +176,20 @@ pub(super) async fn by_time<T: Dated>(
     let more = best.len() > end;
     best.truncate(end);
     sort(&mut best, true);
-    Ok(Page { rows: best, more, errors: gaps.told(api, slots.len())? })
+    Ok(Page { rows: best, more, errors: scan_errors.into_messages(api, raft_groups.len())? })
 }
 
-fn sort<T: Dated>(rows: &mut [T], newest_first: bool) {
+fn sort<T: Timestamped>(rows: &mut [T], newest_first: bool) {
     if newest_first {
         rows.sort_by_key(|row| Reverse(row.created_ns()));
     } else {
-        rows.sort_by_key(Dated::created_ns);
+        rows.sort_by_key(Timestamped::created_ns);
     }
 }
 
 /// The page length. Rows with equal timestamps stay together, because the next page starts after
 /// that timestamp.
-fn end_of_page<T: Dated>(rows: &[T], limit: usize) -> usize {
+fn end_of_page<T: Timestamped>(rows: &[T], limit: usize) -> usize {
     let Some(last) = limit.checked_sub(1).and_then(|last| rows.get(last)) else {
         return rows.len();
     };
@@ -194,23 +201,23 @@ fn end_of_page<T: Dated>(rows: &[T], limit: usize) -> usize {
 }
 
 /// The first rows of a Raft group, and whether the scan finished in time.
-async fn of_slot<T: Dated>(
+async fn scan_group<T: Timestamped>(
     api: &Api,
-    slot: SlotId,
-    what: ScanOf,
+    raft_group: RaftGroupId,
+    kind: ScanQuery,
     limit: usize,
-    patience: &Patience,
-) -> Result<(Vec<T>, bool), Refusal> {
+    deadline: &Deadline,
+) -> Result<(Vec<T>, bool), ApiError> {
     let wanted = limit + TIE_COUNT;
     let (mut found, mut after) = (Vec::new(), None);
     while found.len() < wanted {
-        if patience.is_over(api) {
+        if deadline.is_expired(api) {
             return Ok((found, false));
         }
         let count_max = wanted - found.len();
-        let request = Scan { slot, what: what.clone(), after, count_max };
+        let request = Scan { raft_group, query: kind.clone(), after, count_max };
         let ScanPage { rows, next } = scan(api, request).await?;
-        found.extend(T::pick(rows).ok_or(Refusal::Confused)?);
+        found.extend(T::from_rows(rows).ok_or(ApiError::Internal)?);
         after = match next {
             Some(next) => Some(next),
             None => break,

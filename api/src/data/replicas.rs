@@ -8,24 +8,24 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use jindou_core::{
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, Name, RaftGroupId},
     request::{Reply, Request, Target},
     row::{Summary, SummaryQuery},
-    scan::{ChannelFilter, ChannelSummary, Scan, ScanOf},
+    scan::{ChannelFilter, ChannelSummary, Scan, ScanQuery},
 };
 use serde::Serialize;
 
 use super::{
+    channel_from_path,
     format::{channel_row_id, time},
-    named_channel,
-    page::{Dated as _, SLOTS_AT_ONCE},
+    page::{SCAN_CONCURRENCY, Timestamped as _},
     scan,
 };
 use crate::{
-    api::{Api, Call},
-    cluster::{ClusterView, ReplicaRole, ReplicaView, SlotView, is_zero},
+    api::{Api, ApiRequest},
+    cluster::{ClusterView, RaftGroupView, ReplicaRole, ReplicaView, is_zero},
     json::body,
-    response::{ApiResult, Refusal, value},
+    response::{ApiError, ApiResult, json_response},
 };
 
 #[derive(Serialize)]
@@ -50,32 +50,36 @@ struct ConfigJson {
 }
 
 /// The channel in the path, the cluster view, and the channel's Raft group.
-async fn placed(api: &Api, call: &Call) -> Result<(ChannelId, ClusterView, SlotView), Refusal> {
-    let channel = named_channel(api, call)?;
+async fn locate_channel(
+    api: &Api,
+    req: &ApiRequest,
+) -> Result<(ChannelId, ClusterView, RaftGroupView), ApiError> {
+    let channel = channel_from_path(api, req)?;
     let view = super::view(api).await?;
-    let slot = view.slot(api.node.slot_of(&channel.id)).cloned();
-    let slot = slot.ok_or(Refusal::Rule("slot not found"))?;
-    Ok((channel, view, slot))
+    let raft_group = view.raft_group(api.node.raft_group_of(&channel.id)).cloned();
+    let raft_group = raft_group.ok_or(ApiError::Static("slot not found"))?;
+    Ok((channel, view, raft_group))
 }
 
 /// GET /cluster/channels/:id/:type/config. Works on any node.
-pub(crate) async fn config(api: &Api, call: &Call) -> ApiResult {
-    let (channel, view, slot) = placed(api, call).await?;
+pub(crate) async fn config(api: &Api, req: &ApiRequest) -> ApiResult {
+    let (channel, view, raft_group) = locate_channel(api, req).await?;
     let numbers = |nodes: &[jindou_core::id::NodeId]| nodes.iter().map(|node| node.0).collect();
     let filter = ChannelFilter { kind: Some(channel.kind), ..ChannelFilter::default() };
-    let what = ScanOf::ChannelsOf { id: channel.id.clone(), filter };
-    let found = scan(api, Scan { slot: slot.slot, what, after: None, count_max: 1 }).await?;
-    let found = ChannelSummary::pick(found.rows).ok_or(Refusal::Confused)?;
+    let query = ScanQuery::ChannelsOf { id: channel.id.clone(), filter };
+    let found =
+        scan(api, Scan { raft_group: raft_group.id, query, after: None, count_max: 1 }).await?;
+    let found = ChannelSummary::from_rows(found.rows).ok_or(ApiError::Internal)?;
     let times = found.first().map(|found| found.times).unwrap_or_default();
-    Ok(value(&ConfigJson {
+    Ok(json_response(&ConfigJson {
         id: channel_row_id(&channel),
         channel_id: channel.id,
         channel_type: channel.kind,
         replica_max_count: view.replica_count,
-        replicas: numbers(&slot.voters),
-        learners: numbers(&slot.learners),
-        learder_id: slot.leader.map_or(0, |node| node.0),
-        term: slot.term,
+        replicas: numbers(&raft_group.voters),
+        learners: numbers(&raft_group.learners),
+        learder_id: raft_group.leader.map_or(0, |node| node.0),
+        term: raft_group.term,
         conf_version: view.version,
         created_at: times.created_ns,
         updated_at: times.updated_ms.saturating_mul(1_000_000),
@@ -104,7 +108,7 @@ struct ReplicaJson {
 }
 
 /// A channel's last message and the progress of its replicas.
-struct Standing {
+struct ReplicaProgress {
     view: ClusterView,
     replicas: Vec<ReplicaView>,
     summary: Summary,
@@ -112,21 +116,21 @@ struct Standing {
     applied: u64,
 }
 
-impl Standing {
-    async fn read(api: &Api, call: &Call) -> Result<Self, Refusal> {
-        let (channel, view, slot) = placed(api, call).await?;
-        let mut replicas = api.node.replicas(slot.slot).await.map_err(Refusal::Told)?;
+impl ReplicaProgress {
+    async fn read(api: &Api, req: &ApiRequest) -> Result<Self, ApiError> {
+        let (channel, view, raft_group) = locate_channel(api, req).await?;
+        let mut replicas = api.node.replicas(raft_group.id).await.map_err(ApiError::Other)?;
         replicas.sort_by_key(|replica| replica.node);
         let applied = replicas.iter().map(|replica| replica.applied).max().unwrap_or(0);
-        let summary = summaries(api, slot.slot, vec![channel]).await?.pop().unwrap_or_default();
+        let summary = summaries(api, raft_group.id, vec![channel]).await?.pop().unwrap_or_default();
         Ok(Self { view, replicas, summary, applied })
     }
 
     /// Describes a replica. A lagging replica reports no last message, because it is unknown which
     /// ones it lacks.
     fn local(&self, replica: &ReplicaView) -> LocalReplicaJson {
-        let is_whole = replica.applied >= self.applied;
-        let (seq, ms) = if is_whole { end(&self.summary) } else { (0, 0) };
+        let is_caught_up = replica.applied >= self.applied;
+        let (seq, ms) = if is_caught_up { last_seq_and_time(&self.summary) } else { (0, 0) };
         LocalReplicaJson {
             replica_id: replica.node.0,
             leader_id: replica.leader.map_or(0, |node| node.0),
@@ -140,19 +144,19 @@ impl Standing {
 }
 
 /// Seq and time in Unix ms of a channel's last message.
-fn end(summary: &Summary) -> (u64, i64) {
+fn last_seq_and_time(summary: &Summary) -> (u64, i64) {
     let timestamp = summary.recents.first().map_or(0, |message| message.timestamp);
     (summary.last_seq, timestamp.saturating_mul(1000))
 }
 
 /// GET /cluster/channels/:id/:type/replicas: the replicas that responded.
-pub(crate) async fn replicas(api: &Api, call: &Call) -> ApiResult {
-    let standing = Standing::read(api, call).await?;
-    let list: Vec<ReplicaJson> = standing
+pub(crate) async fn replicas(api: &Api, req: &ApiRequest) -> ApiResult {
+    let progress = ReplicaProgress::read(api, req).await?;
+    let list: Vec<ReplicaJson> = progress
         .replicas
         .iter()
         .map(|replica| {
-            let local = standing.local(replica);
+            let local = progress.local(replica);
             let (role, role_format) = match replica.role {
                 ReplicaRole::Follower => (1, "follower"),
                 ReplicaRole::Candidate => (2, "candidate"),
@@ -164,15 +168,15 @@ pub(crate) async fn replicas(api: &Api, call: &Call) -> ApiResult {
             ReplicaJson { local, role, role_format, last_msg_time_format }
         })
         .collect();
-    Ok(value(&list))
+    Ok(json_response(&list))
 }
 
 /// GET /cluster/channels/:id/:type/localReplica: this node's replica.
-pub(crate) async fn local_replica(api: &Api, call: &Call) -> ApiResult {
-    let standing = Standing::read(api, call).await?;
-    let own = standing.replicas.iter().find(|replica| replica.node == standing.view.node);
-    let own = own.ok_or(Refusal::Rule("this node has no replica of the channel"))?;
-    Ok(value(&standing.local(own)))
+pub(crate) async fn local_replica(api: &Api, req: &ApiRequest) -> ApiResult {
+    let progress = ReplicaProgress::read(api, req).await?;
+    let own = progress.replicas.iter().find(|replica| replica.node == progress.view.node);
+    let own = own.ok_or(ApiError::Static("this node has no replica of the channel"))?;
+    Ok(json_response(&progress.local(own)))
 }
 
 body! {
@@ -199,16 +203,16 @@ struct StatusJson {
 }
 
 /// POST /cluster/channel/status, in request order. A channel is running if its Raft group is.
-pub(crate) async fn status(api: &Api, call: &Call) -> ApiResult {
-    let body: StatusBody = call.read()?;
+pub(crate) async fn status(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: StatusBody = req.parse_body()?;
     if body.channels.len() > STATUS_COUNT_MAX {
-        return Err(Refusal::TooMany { what: "channels", max: STATUS_COUNT_MAX });
+        return Err(ApiError::TooMany { what: "channels", max: STATUS_COUNT_MAX });
     }
-    let mut by_slot: BTreeMap<SlotId, Vec<usize>> = BTreeMap::new();
+    let mut by_raft_group: BTreeMap<RaftGroupId, Vec<usize>> = BTreeMap::new();
     let mut list: Vec<StatusJson> = Vec::with_capacity(body.channels.len());
-    for (place, ChannelBody { channel_id, channel_type }) in body.channels.into_iter().enumerate() {
+    for (index, ChannelBody { channel_id, channel_type }) in body.channels.into_iter().enumerate() {
         api.settings.check_channel(&channel_id, 0)?;
-        by_slot.entry(api.node.slot_of(&channel_id)).or_default().push(place);
+        by_raft_group.entry(api.node.raft_group_of(&channel_id)).or_default().push(index);
         list.push(StatusJson {
             channel_id,
             channel_type,
@@ -217,21 +221,21 @@ pub(crate) async fn status(api: &Api, call: &Call) -> ApiResult {
             last_msg_time: 0,
         });
     }
-    let by_slot: Vec<_> = by_slot.into_iter().collect();
-    for wave in by_slot.chunks(SLOTS_AT_ONCE) {
-        let asked = wave.iter().map(|(slot, places)| {
-            let channel = |place: &usize| {
-                let item = list.get(*place)?;
+    let by_raft_group: Vec<_> = by_raft_group.into_iter().collect();
+    for batch in by_raft_group.chunks(SCAN_CONCURRENCY) {
+        let requests = batch.iter().map(|(raft_group, indexes)| {
+            let channel = |index: &usize| {
+                let item = list.get(*index)?;
                 Some(ChannelId::new(item.channel_id.as_str(), item.channel_type))
             };
-            summaries(api, *slot, places.iter().filter_map(channel).collect())
+            summaries(api, *raft_group, indexes.iter().filter_map(channel).collect())
         });
-        for ((_, places), summaries) in wave.iter().zip(join_all(asked).await) {
+        for ((_, indexes), summaries) in batch.iter().zip(join_all(requests).await) {
             // Channels of a leaderless Raft group are not running.
             let Ok(summaries) = summaries else { continue };
-            for (place, summary) in places.iter().zip(summaries) {
-                if let Some(item) = list.get_mut(*place) {
-                    let (seq, ms) = end(&summary);
+            for (index, summary) in indexes.iter().zip(summaries) {
+                if let Some(item) = list.get_mut(*index) {
+                    let (seq, ms) = last_seq_and_time(&summary);
                     item.running = 1;
                     item.last_msg_seq = seq;
                     item.last_msg_time = ms.saturating_mul(1_000_000);
@@ -239,22 +243,22 @@ pub(crate) async fn status(api: &Api, call: &Call) -> ApiResult {
             }
         }
     }
-    Ok(value(&list))
+    Ok(json_response(&list))
 }
 
 /// Fetches summaries with the newest message for channels of one Raft group, in order.
 async fn summaries(
     api: &Api,
-    slot: SlotId,
+    raft_group: RaftGroupId,
     channels: Vec<ChannelId>,
-) -> Result<Vec<Summary>, Refusal> {
+) -> Result<Vec<Summary>, ApiError> {
     let query = |channel| SummaryQuery { channel, after: 0, count_max: 1, read_to: u64::MAX };
     let items = channels.into_iter().map(query).collect();
     let request = Request::Summaries { uid: Name::from(""), items };
-    let reply = api.node.ask(Target::Slot(slot), request).await;
+    let reply = api.node.request(Target::RaftGroup(raft_group), request).await;
     if let Reply::Summaries(summaries) = reply {
         Ok(summaries)
     } else {
-        Err(Refusal::by(&reply, ""))
+        Err(ApiError::from_reply(&reply, ""))
     }
 }

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jindou_core::{
     channel_info::{ChannelInfo, List},
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, Name, RaftGroupId},
     request::{Failure, OnlineItem, Reply, Request, Target},
-    row::{Conversation, Summary, Times},
-    scan::{ChannelSummary, DeviceSummary, Scan, ScanOf, ScanPage, ScanRows},
+    row::{Conversation, Summary, Timestamps},
+    scan::{ChannelSummary, DeviceSummary, Scan, ScanPage, ScanQuery, ScanRows},
 };
 use serde_json::json;
 
@@ -31,13 +31,13 @@ fn names(names: &[&str]) -> ScanRows {
 }
 
 #[test]
-fn a_list_is_read_page_by_page() {
-    let fixture = Fixture::answers(|to, request| {
+fn list_is_read_page_by_page() {
+    let fixture = Fixture::with_responder(|to, request| {
         let Request::Scan(scan) = request else { return Reply::Done };
-        assert_eq!(*to, Target::Slot(scan.slot));
-        assert_eq!(scan.slot, SlotId::of("g", 64));
+        assert_eq!(*to, Target::RaftGroup(scan.raft_group));
+        assert_eq!(scan.raft_group, RaftGroupId::of("g", 64));
         let channel = ChannelId::new("g", 2);
-        assert_eq!(scan.what, ScanOf::List { channel, list: List::Deny });
+        assert_eq!(scan.query, ScanQuery::List { channel, list: List::Deny });
         match scan.after.as_deref() {
             None => scanned(names(&["a", "<b>"]), Some(b"b")),
             Some(b"b") => scanned(names(&[]), Some(b"c")),
@@ -53,31 +53,31 @@ fn each_list_has_its_route() {
     for (route, list) in
         [("subscribers", List::Members), ("denylist", List::Deny), ("allowlist", List::Allow)]
     {
-        let fixture = Fixture::answers(|_, _| scanned(names(&[]), None));
+        let fixture = Fixture::with_responder(|_, _| scanned(names(&[]), None));
         let url = format!("/cluster/channels/a%2Fb/300/{route}");
         assert_eq!(fixture.get(&url), (200, "[]".to_owned()));
-        assert!(fixture.last_asked().1.contains("a/b"));
+        assert!(fixture.last_request().1.contains("a/b"));
         let url = format!("/cluster/channels/%E7%BE%A4/300/{route}");
         assert_eq!(fixture.get(&url), (200, "[]".to_owned()));
-        let (_, asked) = fixture.last_asked();
+        let (_, requests) = fixture.last_request();
         let channel = ChannelId::new("群", 255);
-        let slot = SlotId::of("群", 64);
-        let what = ScanOf::List { channel, list };
-        let scan = Scan { slot, what, after: None, count_max: 10_000 };
-        assert_eq!(asked, format!("{:?}", Request::Scan(Box::new(scan))));
+        let raft_group = RaftGroupId::of("群", 64);
+        let query = ScanQuery::List { channel, list };
+        let scan = Scan { raft_group, query, after: None, count_max: 10_000 };
+        assert_eq!(requests, format!("{:?}", Request::Scan(Box::new(scan))));
     }
 }
 
 #[test]
-fn bad_ids_and_failures_are_refused() {
-    let fixture = Fixture::silent();
+fn invalid_ids_and_failures_return_errors() {
+    let fixture = Fixture::no_requests();
     let long = "x".repeat(5000);
-    let refused = fixture.get(&format!("/cluster/channels/{long}/1/subscribers"));
-    assert_eq!(refused, err("channel_id is longer than 4096 bytes"));
-    let fixture = Fixture::answers(|_, _| Reply::Failed(Failure::NoLeader));
-    let refused = fixture.get("/cluster/channels/g/2/subscribers");
-    assert_eq!(refused, err("获取频道所在节点失败！"));
-    let fixture = Fixture::answers(|_, _| Reply::Done);
+    let rejected = fixture.get(&format!("/cluster/channels/{long}/1/subscribers"));
+    assert_eq!(rejected, err("channel_id is longer than 4096 bytes"));
+    let fixture = Fixture::with_responder(|_, _| Reply::Failed(Failure::NoLeader));
+    let rejected = fixture.get("/cluster/channels/g/2/subscribers");
+    assert_eq!(rejected, err("获取频道所在节点失败！"));
+    let fixture = Fixture::with_responder(|_, _| Reply::Done);
     assert_eq!(fixture.get("/cluster/channels/g/x/subscribers"), err("internal error"));
 }
 
@@ -94,7 +94,7 @@ mod store {
         ChannelSummary {
             channel: ChannelId::new(format!("c{n}"), 2),
             info: ChannelInfo { ban: n.is_multiple_of(2), ..ChannelInfo::default() },
-            times: Times { created_ns: created_ns(n), updated_ms: 1_735_689_600_000 },
+            times: Timestamps { created_ns: created_ns(n), updated_ms: 1_735_689_600_000 },
             members: 3,
             deny: 0,
             allow: 1,
@@ -105,14 +105,14 @@ mod store {
 
     /// One page of a Raft group's channels, out of `count` in the cluster.
     pub(super) fn page(scan: &Scan, count: u32) -> Reply {
-        let ScanOf::Channels { made, filter } = &scan.what else { panic!("{scan:?}") };
+        let ScanQuery::Channels { created, filter } = &scan.query else { panic!("{scan:?}") };
         let after = scan.after.as_ref().map(|bytes| {
             let bytes: [u8; 4] = bytes.as_ref().try_into().unwrap();
             u32::from_be_bytes(bytes)
         });
         let mut numbers: Vec<u32> = (0..count).collect();
         numbers.sort_by_key(|n| (created_ns(*n), *n));
-        if made.newest_first {
+        if created.newest_first {
             numbers.reverse();
         }
         let mut found: Vec<u32> = numbers
@@ -120,14 +120,14 @@ mod store {
             .filter(|n| {
                 let found = channel(*n);
                 let ns = found.times.created_ns;
-                SlotId::of(&found.channel.id, 64) == scan.slot
-                    && made.after_ns < ns
-                    && ns < made.before_ns
+                RaftGroupId::of(&found.channel.id, 64) == scan.raft_group
+                    && created.after_ns < ns
+                    && ns < created.before_ns
                     && filter.ban.is_none_or(|ban| ban == found.info.ban)
             })
             .collect();
-        if let Some(place) = found.iter().position(|n| Some(*n) == after) {
-            found.drain(..=place);
+        if let Some(index) = found.iter().position(|n| Some(*n) == after) {
+            found.drain(..=index);
         }
         let shown = found.len().min(scan.count_max).min(2);
         let next = (found.len() > shown && shown > 0).then(|| found[shown - 1]);
@@ -139,9 +139,9 @@ mod store {
 }
 
 fn channels(count: u32) -> Fixture {
-    Fixture::answers(move |to, request| {
+    Fixture::with_responder(move |to, request| {
         let Request::Scan(scan) = request else { panic!("{request:?}") };
-        assert_eq!(*to, Target::Slot(scan.slot));
+        assert_eq!(*to, Target::RaftGroup(scan.raft_group));
         store::page(scan, count)
     })
 }
@@ -158,7 +158,7 @@ fn listed(fixture: &Fixture, url: &str) -> (Vec<String>, i64, bool) {
 }
 
 #[test]
-fn pages_over_all_slots_leave_no_channel_out() {
+fn paging_returns_every_channel_once() {
     let fixture = channels(200);
     for limit in [1, 7, 20, 500] {
         let (mut seen, mut offset, mut pages) = (Vec::new(), 0, 0);
@@ -180,7 +180,7 @@ fn pages_over_all_slots_leave_no_channel_out() {
 }
 
 #[test]
-fn a_page_backwards_is_shown_newest_first() {
+fn backward_page_is_newest_first() {
     let fixture = channels(60);
     let middle = store::created_ns(30);
     let url = format!("/cluster/channels?limit=6&pre=1&offset_created_at={middle}");
@@ -191,10 +191,10 @@ fn a_page_backwards_is_shown_newest_first() {
 }
 
 #[test]
-fn a_channel_is_written_as_v2_writes_it() {
-    let fixture = Fixture::answers(|_, request| {
+fn channel_json_matches_v2() {
+    let fixture = Fixture::with_responder(|_, request| {
         let Request::Scan(scan) = request else { panic!("{request:?}") };
-        let ScanOf::ChannelsOf { id, filter } = &scan.what else { panic!("{scan:?}") };
+        let ScanQuery::ChannelsOf { id, filter } = &scan.query else { panic!("{scan:?}") };
         assert_eq!((&**id, filter.kind), ("c1", Some(2)));
         scanned(ScanRows::Channels(vec![store::channel(1)]), None)
     });
@@ -214,7 +214,7 @@ fn a_channel_is_written_as_v2_writes_it() {
 }
 
 #[test]
-fn filters_that_crash_v2_get_an_answer() {
+fn filters_that_crash_v2_succeed() {
     let fixture = channels(20);
     let (ids, ..) = listed(&fixture, "/cluster/channels?ban=1&limit=100");
     assert_eq!(ids.len(), 10);
@@ -230,15 +230,15 @@ fn filters_that_crash_v2_get_an_answer() {
         assert_eq!(fixture.get(&format!("/cluster/channels?{query}")).0, 200, "{query}");
     }
     let long = "x".repeat(9000);
-    let refused = Fixture::silent().get(&format!("/cluster/channels?channel_id={long}"));
-    assert_eq!(refused, err("channel_id is longer than 8192 bytes"));
+    let rejected = Fixture::no_requests().get(&format!("/cluster/channels?channel_id={long}"));
+    assert_eq!(rejected, err("channel_id is longer than 8192 bytes"));
 }
 
 #[test]
-fn a_slot_without_a_leader_is_told_and_does_not_hide_the_others() {
-    let fixture = Fixture::answers(|_, request| {
+fn leaderless_group_yields_partial_results() {
+    let fixture = Fixture::with_responder(|_, request| {
         let Request::Scan(scan) = request else { panic!("{request:?}") };
-        if scan.slot == SlotId(3) {
+        if scan.raft_group == RaftGroupId(3) {
             return Reply::Failed(Failure::NoLeader);
         }
         store::page(scan, 50)
@@ -247,20 +247,20 @@ fn a_slot_without_a_leader_is_told_and_does_not_hide_the_others() {
     let page: serde_json::Value = serde_json::from_str(&body).unwrap();
     assert_eq!((status, &page["errors"]), (200, &json!(["slot 3: 获取频道所在节点失败！"])));
     assert!(page["data"].as_array().unwrap().len() > 40);
-    let fixture = Fixture::answers(|_, _| Reply::Failed(Failure::NoLeader));
+    let fixture = Fixture::with_responder(|_, _| Reply::Failed(Failure::NoLeader));
     assert_eq!(fixture.get("/cluster/channels"), err("获取频道所在节点失败！"));
 }
 
 #[test]
 fn devices_never_show_their_token() {
-    let fixture = Fixture::answers(|_, request| match request {
+    let fixture = Fixture::with_responder(|_, request| match request {
         Request::Scan(_) => {
             let device = |has_token| DeviceSummary {
                 uid: "u".into(),
                 device_flag: 1,
                 level: 1,
                 has_token,
-                times: Times::default(),
+                times: Timestamps::default(),
             };
             scanned(ScanRows::Devices(vec![device(true), device(false)]), None)
         }
@@ -279,14 +279,14 @@ fn devices_never_show_their_token() {
 }
 
 #[test]
-fn messages_of_all_channels_come_by_id_and_the_bound_moves() {
-    let fixture = Fixture::answers(|_, request| {
+fn global_message_search_orders_by_id_and_narrows_range() {
+    let fixture = Fixture::with_responder(|_, request| {
         let Request::Scan(scan) = request else { panic!("{request:?}") };
-        let ScanOf::Messages { above, below, newest_first: true, .. } = scan.what else {
+        let ScanQuery::Messages { above, below, newest_first: true, .. } = scan.query else {
             panic!("{scan:?}");
         };
         let found = (1..=9_u64)
-            .map(|n| message(n * 64 + u64::from(scan.slot.0), "g", 2))
+            .map(|n| message(n * 64 + u64::from(scan.raft_group.0), "g", 2))
             .filter(|message| above < message.id && message.id < below)
             .rev()
             .take(scan.count_max)
@@ -303,13 +303,13 @@ fn messages_of_all_channels_come_by_id_and_the_bound_moves() {
     assert_eq!(ids("/cluster/messages?limit=3"), ["1000639", "1000638", "1000637"]);
     let older = ids("/cluster/messages?limit=2&offset_message_id=1000637");
     assert_eq!(older, ["1000636", "1000635"]);
-    let (_, last) = fixture.last_asked();
+    let (_, last) = fixture.last_request();
     assert!(last.contains("above: 1000630"), "{last}");
 }
 
 #[test]
-fn hostile_searches_for_messages_are_refused_or_answered() {
-    let fixture = Fixture::answers(|_, _| scanned(ScanRows::Messages(Vec::new()), None));
+fn malformed_message_searches_are_handled() {
+    let fixture = Fixture::with_responder(|_, _| scanned(ScanRows::Messages(Vec::new()), None));
     for query in [
         "limit=-1&offset_message_id=x&offset_message_seq=99999999999999999999",
         "channel_id=g&channel_type=2&offset_message_seq=99999999999999999999&pre=1",
@@ -321,20 +321,20 @@ fn hostile_searches_for_messages_are_refused_or_answered() {
         let (status, body) = fixture.get(&format!("/cluster/messages?{query}"));
         assert_eq!((status, &*body), (200, r#"{"total":0,"data":[]}"#), "{query}");
     }
-    let silent = Fixture::silent();
-    let refused = silent.get("/cluster/messages?payload=%21");
-    assert_eq!(refused, err("illegal base64 data at input byte 0"));
+    let silent = Fixture::no_requests();
+    let rejected = silent.get("/cluster/messages?payload=%21");
+    assert_eq!(rejected, err("illegal base64 data at input byte 0"));
     let long = "YWFh".repeat(30_000);
-    let refused = silent.get(&format!("/cluster/messages?payload={long}"));
-    assert_eq!(refused, err("payload is longer than 65536 bytes"));
+    let rejected = silent.get(&format!("/cluster/messages?payload={long}"));
+    assert_eq!(rejected, err("payload is longer than 65536 bytes"));
     let long = "x".repeat(70_000);
-    let refused = silent.get(&format!("/cluster/messages?client_msg_no={long}"));
-    assert_eq!(refused, err("client_msg_no is longer than 32767 bytes"));
+    let rejected = silent.get(&format!("/cluster/messages?client_msg_no={long}"));
+    assert_eq!(rejected, err("client_msg_no is longer than 32767 bytes"));
 }
 
 #[test]
-fn conversations_are_paged_by_count_and_show_what_is_unread() {
-    let fixture = Fixture::answers(|_, request| match request {
+fn conversations_are_paged_with_unread_counts() {
+    let fixture = Fixture::with_responder(|_, request| match request {
         Request::Conversations { .. } => {
             let row = |n: u32| {
                 let (read_to, updated_ms) = (n.into(), 5000 - i64::from(n));
@@ -363,20 +363,20 @@ fn conversations_are_paged_by_count_and_show_what_is_unread() {
 }
 
 #[test]
-fn the_state_of_channels_comes_in_the_order_of_the_question() {
-    let fixture = Fixture::answers(|to, request| {
+fn channel_status_preserves_request_order() {
+    let fixture = Fixture::with_responder(|to, request| {
         let Request::Summaries { items, .. } = request else { panic!("{request:?}") };
-        if *to == Target::Slot(SlotId::of("b", 64)) {
+        if *to == Target::RaftGroup(RaftGroupId::of("b", 64)) {
             return Reply::Failed(Failure::NoLeader);
         }
         let summary = |_| Summary { last_seq: 9, own_seq: 0, recents: Vec::new() };
         Reply::Summaries(items.iter().map(summary).collect())
     });
     let body = r#"{"channels":[{"channel_id":"b","channel_type":2},{"channel_id":"a"}]}"#;
-    let (status, answer) = fixture.post("/cluster/channel/status", body);
+    let (status, response) = fixture.post("/cluster/channel/status", body);
     assert_eq!(status, 200);
     assert_eq!(
-        answer,
+        response,
         "[{\"channel_id\":\"b\",\"channel_type\":2,\"running\":0,\"last_msg_seq\":0,\
          \"last_msg_time\":0},{\"channel_id\":\"a\",\"channel_type\":0,\"running\":1,\
          \"last_msg_seq\":9,\"last_msg_time\":0}]"

@@ -4,27 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use jindou_core::{
-    id::{Name, SlotId},
+    id::{Name, RaftGroupId},
     request::{Reply, Request, Target},
-    scan::{DeviceSummary, Scan, ScanOf, ScanRows, UserSummary},
+    scan::{DeviceSummary, Scan, ScanQuery, ScanRows, UserSummary},
 };
 use serde::Serialize;
 
 use super::{
     format::{TimesJson, row_id},
-    page::{self, ByTime, Dated, Page, PageJson},
+    page::{self, Page, PageJson, TimePageQuery, Timestamped},
     scan,
 };
 use crate::{
-    api::{Api, Call},
-    response::{ApiResult, Refusal, value},
+    api::{Api, ApiRequest},
+    response::{ApiError, ApiResult, json_response},
 };
 
 /// The placeholder for tokens, which are never returned.
 const HIDDEN_TOKEN: &str = "******";
 
-impl Dated for UserSummary {
-    fn pick(rows: ScanRows) -> Option<Vec<Self>> {
+impl Timestamped for UserSummary {
+    fn from_rows(rows: ScanRows) -> Option<Vec<Self>> {
         if let ScanRows::Users(users) = rows { Some(users) } else { None }
     }
 
@@ -33,8 +33,8 @@ impl Dated for UserSummary {
     }
 }
 
-impl Dated for DeviceSummary {
-    fn pick(rows: ScanRows) -> Option<Vec<Self>> {
+impl Timestamped for DeviceSummary {
+    fn from_rows(rows: ScanRows) -> Option<Vec<Self>> {
         if let ScanRows::Devices(devices) = rows { Some(devices) } else { None }
     }
 
@@ -83,20 +83,20 @@ struct DeviceJson {
 }
 
 /// Finds one user's rows, or a page of all users' rows by creation time.
-async fn found<T: Dated>(
+async fn find_rows<T: Timestamped>(
     api: &Api,
-    call: &Call,
-    of_user: impl FnOnce(Name) -> ScanOf,
-    of_all: impl Fn(jindou_core::scan::Made) -> ScanOf,
-) -> Result<Page<T>, Refusal> {
-    let uid = call.query.text("uid").trim();
+    req: &ApiRequest,
+    of_user: impl FnOnce(Name) -> ScanQuery,
+    of_all: impl Fn(jindou_core::scan::TimeRange) -> ScanQuery,
+) -> Result<Page<T>, ApiError> {
+    let uid = req.query.text("uid").trim();
     if uid.is_empty() {
-        return page::by_time(api, &page::slots(api), ByTime::read(call), of_all).await;
+        return page::by_time(api, &page::raft_groups(api), TimePageQuery::read(req), of_all).await;
     }
     api.settings.check_uid("uid", uid)?;
-    let slot = api.node.slot_of(uid);
-    let request = Scan { slot, what: of_user(uid.into()), after: None, count_max: 256 };
-    let rows = T::pick(scan(api, request).await?.rows).ok_or(Refusal::Confused)?;
+    let raft_group = api.node.raft_group_of(uid);
+    let request = Scan { raft_group, query: of_user(uid.into()), after: None, count_max: 256 };
+    let rows = T::from_rows(scan(api, request).await?.rows).ok_or(ApiError::Internal)?;
     Ok(Page { rows, more: false, errors: Vec::new() })
 }
 
@@ -106,16 +106,16 @@ pub(crate) async fn online<'a>(
     api: &Api,
     uids: impl Iterator<Item = &'a Name>,
 ) -> BTreeMap<Name, Vec<u8>> {
-    let mut by_slot: BTreeMap<SlotId, BTreeSet<Name>> = BTreeMap::new();
+    let mut by_raft_group: BTreeMap<RaftGroupId, BTreeSet<Name>> = BTreeMap::new();
     for uid in uids {
-        by_slot.entry(api.node.slot_of(uid)).or_default().insert(uid.clone());
+        by_raft_group.entry(api.node.raft_group_of(uid)).or_default().insert(uid.clone());
     }
-    let asked = by_slot.into_iter().map(|(slot, uids)| {
+    let requests = by_raft_group.into_iter().map(|(raft_group, uids)| {
         let request = Request::Online { uids: uids.iter().cloned().collect() };
-        async move { (uids, api.node.ask(Target::Slot(slot), request).await) }
+        async move { (uids, api.node.request(Target::RaftGroup(raft_group), request).await) }
     });
     let mut flags: BTreeMap<Name, Vec<u8>> = BTreeMap::new();
-    for (uids, reply) in join_all(asked).await {
+    for (uids, reply) in join_all(requests).await {
         if let Reply::Online(items) = reply {
             flags.extend(uids.into_iter().map(|uid| (uid, Vec::new())));
             for item in items {
@@ -127,10 +127,10 @@ pub(crate) async fn online<'a>(
 }
 
 /// GET /cluster/users.
-pub(crate) async fn users(api: &Api, call: &Call) -> ApiResult {
-    let one = |uid| ScanOf::User { uid };
-    let all = |made| ScanOf::Users { made };
-    let Page { rows, more, errors } = found::<UserSummary>(api, call, one, all).await?;
+pub(crate) async fn users(api: &Api, req: &ApiRequest) -> ApiResult {
+    let one = |uid| ScanQuery::User { uid };
+    let all = |created| ScanQuery::Users { created };
+    let Page { rows, more, errors } = find_rows::<UserSummary>(api, req, one, all).await?;
     let online = online(api, rows.iter().map(|user| &user.uid)).await;
     let data = rows.into_iter().map(|user| {
         let flags = online.get(&user.uid).map_or(&[][..], Vec::as_slice);
@@ -140,21 +140,21 @@ pub(crate) async fn users(api: &Api, call: &Call) -> ApiResult {
             online_device_count: flags.iter().collect::<BTreeSet<_>>().len(),
             traffic: TrafficJson { conn_count: flags.len(), ..TrafficJson::default() },
             times: TimesJson::new(user.times, api.settings.zone),
-            slot: api.node.slots().number_of(&user.uid),
+            slot: api.node.layout().slot_of(&user.uid),
             uid: user.uid,
         }
     });
-    Ok(value(&PageJson::new(data.collect(), more, errors)))
+    Ok(json_response(&PageJson::new(data.collect(), more, errors)))
 }
 
 /// GET /cluster/devices.
-pub(crate) async fn devices(api: &Api, call: &Call) -> ApiResult {
+pub(crate) async fn devices(api: &Api, req: &ApiRequest) -> ApiResult {
     // v2 treats 0 (the app flag) as "any".
-    let flag = call.query.unsigned("device_flag");
+    let flag = req.query.unsigned("device_flag");
     let device_flag = u8::try_from(flag).ok().filter(|flag| *flag > 0);
-    let one = |uid| ScanOf::DevicesOf { uid, device_flag };
-    let all = |made| ScanOf::Devices { made, device_flag };
-    let Page { rows, more, errors } = found::<DeviceSummary>(api, call, one, all).await?;
+    let one = |uid| ScanQuery::DevicesOf { uid, device_flag };
+    let all = |created| ScanQuery::Devices { created, device_flag };
+    let Page { rows, more, errors } = find_rows::<DeviceSummary>(api, req, one, all).await?;
     let online = online(api, rows.iter().map(|device| &device.uid)).await;
     let data = rows.into_iter().map(|device| {
         let flags = online.get(&device.uid).map_or(&[][..], Vec::as_slice);
@@ -177,5 +177,5 @@ pub(crate) async fn devices(api: &Api, call: &Call) -> ApiResult {
             uid: device.uid,
         }
     });
-    Ok(value(&PageJson::new(data.collect(), more, errors)))
+    Ok(json_response(&PageJson::new(data.collect(), more, errors)))
 }

@@ -30,14 +30,14 @@ fn request(method: Method, path_and_query: &str) -> HttpRequest {
 }
 
 fn get(path_and_query: &str) -> HttpResponse {
-    answer(&request(Method::GET, path_and_query), &addresses())
+    handle(&request(Method::GET, path_and_query), &addresses())
 }
 
 fn location(response: &HttpResponse) -> (u16, &str) {
     (response.status.as_u16(), response.headers[LOCATION].to_str().unwrap())
 }
 
-fn reached(query: &str) -> String {
+fn connect_sources(query: &str) -> String {
     let policy = get(&format!("/chatdemo/?{query}")).headers[CONTENT_SECURITY_POLICY].clone();
     let policy = policy.to_str().unwrap().to_owned();
     let (_, rest) = policy.split_once("connect-src ").unwrap();
@@ -45,12 +45,12 @@ fn reached(query: &str) -> String {
 }
 
 #[test]
-fn every_way_leads_to_the_page_by_relative_redirects() {
+fn entry_paths_use_relative_redirects() {
     assert_eq!(location(&get("/")), (302, "/chatdemo?apiurl=http://10.0.0.1:5001"));
     assert_eq!(location(&get("/login")), (302, "/chatdemo/?apiurl=http://10.0.0.1:5001"));
     assert_eq!(location(&get("/chatdemo")), (301, "/chatdemo/"));
-    let kept = "/chatdemo?apiurl=http://GW:15001&x=%20";
-    assert_eq!(location(&get(kept)), (301, "/chatdemo/?apiurl=http://GW:15001&x=%20"));
+    let with_query = "/chatdemo?apiurl=http://GW:15001&x=%20";
+    assert_eq!(location(&get(with_query)), (301, "/chatdemo/?apiurl=http://GW:15001&x=%20"));
     for path in ["/chatdemo/", "/chatdemo/none/such", "/chatdemo/index.html", "/chatdemo/?apiurl=x"]
     {
         let page = get(path);
@@ -61,7 +61,7 @@ fn every_way_leads_to_the_page_by_relative_redirects() {
 }
 
 #[test]
-fn nothing_else_is_there() {
+fn other_paths_are_404() {
     for path in ["/favicon.ico", "/health", "/route", "/web/", "/chatdemox", "/%zz", "//chatdemo/"]
     {
         assert_eq!(get(path), {
@@ -70,12 +70,12 @@ fn nothing_else_is_there() {
             expected
         });
     }
-    let post = answer(&request(Method::POST, "/chatdemo/"), &addresses());
+    let post = handle(&request(Method::POST, "/chatdemo/"), &addresses());
     assert_eq!(post.status, StatusCode::NOT_FOUND);
 }
 
 #[test]
-fn each_file_has_its_type_and_is_sent_once() {
+fn files_have_content_type_and_etag() {
     for file in FILES {
         let path = format!("/chatdemo/{}", file.name);
         let first = get(&path);
@@ -83,19 +83,19 @@ fn each_file_has_its_type_and_is_sent_once() {
         assert!(!first.body.is_empty());
         let mut again = request(Method::GET, &path);
         again.headers.insert(IF_NONE_MATCH, first.headers[ETAG].clone());
-        assert_eq!(answer(&again, &addresses()).status, StatusCode::NOT_MODIFIED);
+        assert_eq!(handle(&again, &addresses()).status, StatusCode::NOT_MODIFIED);
     }
 }
 
 #[test]
-fn the_page_reaches_the_api_of_its_address_and_the_clients_port_and_nobody_else() {
+fn csp_allows_only_api_and_client_ports() {
     let own = "ws://gw:15200";
     assert_eq!(
-        reached("apiurl=http://gw.example:15001/x"),
+        connect_sources("apiurl=http://gw.example:15001/x"),
         format!("'self' http://gw.example:15001 ws://gw.example:* wss://gw.example:* {own}")
     );
     assert_eq!(
-        reached(""),
+        connect_sources(""),
         format!("'self' http://10.0.0.1:5001 ws://10.0.0.1:* wss://10.0.0.1:* {own}")
     );
     for bad in [
@@ -110,19 +110,19 @@ fn the_page_reaches_the_api_of_its_address_and_the_clients_port_and_nobody_else(
         "apiurl=http://a%0d%0ax",
         "apiurl=x",
     ] {
-        assert_eq!(reached(bad), format!("'self' {own}"), "{bad}");
+        assert_eq!(connect_sources(bad), format!("'self' {own}"), "{bad}");
     }
 }
 
 #[test]
-fn a_machine_without_an_address_is_known_by_the_browsers_name_for_it() {
+fn missing_host_falls_back_to_host_header() {
     let nowhere = Addresses { api_url: "http://:5001".into(), ..Addresses::default() };
-    let told = |host: &'static str| {
+    let redirect_for = |host: &'static str| {
         let mut request = request(Method::GET, "/login");
         request.headers.insert(HOST, HeaderValue::from_static(host));
-        answer(&request, &nowhere).headers[LOCATION].to_str().unwrap().to_owned()
+        handle(&request, &nowhere).headers[LOCATION].to_str().unwrap().to_owned()
     };
-    assert_eq!(told("gw:5172"), "/chatdemo/?apiurl=http://gw:5001");
-    assert_eq!(told("gw"), "/chatdemo/?apiurl=http://gw:5001");
-    assert_eq!(told("a b;"), "/chatdemo/?apiurl=http://127.0.0.1:5001");
+    assert_eq!(redirect_for("gw:5172"), "/chatdemo/?apiurl=http://gw:5001");
+    assert_eq!(redirect_for("gw"), "/chatdemo/?apiurl=http://gw:5001");
+    assert_eq!(redirect_for("a b;"), "/chatdemo/?apiurl=http://127.0.0.1:5001");
 }

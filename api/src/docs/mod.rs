@@ -11,47 +11,49 @@ use crate::{
     api::Api,
     http::HttpResponse,
     json::to_json,
-    response::{ApiResult, value},
+    response::{ApiResult, json_response},
 };
 
-const SHUT: &str = "API documentation is disabled in release mode";
+const DISABLED: &str = "API documentation is disabled in release mode";
 
 /// Returns the response, or 403 in release mode.
-fn open(api: &Api, answer: impl FnOnce() -> HttpResponse) -> ApiResult {
+fn unless_release(api: &Api, response: impl FnOnce() -> HttpResponse) -> ApiResult {
     if !api.settings.release {
-        return Ok(answer());
+        return Ok(response());
     }
-    let shut = json!({
+    let disabled = json!({
         "error": "Forbidden",
-        "message": SHUT,
+        "message": DISABLED,
         "mode": "release",
         "suggestion": "set mode to debug on a non-production node",
     });
-    Ok(HttpResponse::json(StatusCode::FORBIDDEN, to_json(&shut)))
+    Ok(HttpResponse::json(StatusCode::FORBIDDEN, to_json(&disabled)))
 }
 
 /// GET /docs: the routes as a page.
 pub(crate) fn index(api: &Api) -> ApiResult {
     const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 
-    open(api, || HttpResponse::text(StatusCode::OK, HTML, page::page()))
+    unless_release(api, || HttpResponse::text(StatusCode::OK, HTML, page::page()))
 }
 
 /// GET /docs/.
-pub(crate) fn folder(api: &Api) -> ApiResult {
-    open(api, || HttpResponse::redirect(StatusCode::MOVED_PERMANENTLY, "/docs"))
+pub(crate) fn redirect_to_index(api: &Api) -> ApiResult {
+    unless_release(api, || HttpResponse::redirect(StatusCode::MOVED_PERMANENTLY, "/docs"))
 }
 
 /// GET /docs/openapi.json.
 pub(crate) fn open_api(api: &Api) -> ApiResult {
     let version = &api.settings.version.version;
-    open(api, || value(&open_api::document(version, api.wants_manager_token())))
+    unless_release(api, || {
+        json_response(&open_api::document(version, api.requires_manager_token()))
+    })
 }
 
 /// GET /docs/health.
 pub(crate) fn health(api: &Api) -> ApiResult {
-    Ok(value(&if api.settings.release {
-        json!({"description": SHUT, "mode": "release", "service": "docs", "status": "disabled"})
+    Ok(json_response(&if api.settings.release {
+        json!({"description": DISABLED, "mode": "release", "service": "docs", "status": "disabled"})
     } else {
         json!({
             "description": "API documentation",

@@ -6,8 +6,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    manager::Need,
-    routes::{GROUPS, Ports, Row, Verb},
+    manager::Access,
+    routes::{GROUPS, Ports, RouteSpec, Verb},
 };
 
 /// One method on one path.
@@ -51,7 +51,7 @@ pub(super) fn document(version: &str, token_set: bool) -> Value {
         "info": {"title": "Jindou", "version": version},
         "tags": tags,
         "paths": paths,
-        "components": {"securitySchemes": security_schemes(), "responses": refusals()},
+        "components": {"securitySchemes": security_schemes(), "responses": error_responses()},
     })
 }
 
@@ -71,7 +71,7 @@ fn security_schemes() -> Value {
     })
 }
 
-fn refusals() -> Value {
+fn error_responses() -> Value {
     json!({
         "Refused": {
             "description": "The request was rejected or failed; the X-Cause header may give details",
@@ -85,15 +85,15 @@ fn refusals() -> Value {
     })
 }
 
-fn operation(row: &Row, tag: &'static str, token_set: bool) -> Operation {
-    let refusal = |name: &str| json!({"$ref": format!("#/components/responses/{name}")});
+fn operation(row: &RouteSpec, tag: &'static str, token_set: bool) -> Operation {
+    let error = |name: &str| json!({"$ref": format!("#/components/responses/{name}")});
     let mut responses =
-        BTreeMap::from([("200", json!({"description": "Success"})), ("400", refusal("Refused"))]);
-    if !is_open(row) {
-        responses.insert("401", refusal("Unknown"));
+        BTreeMap::from([("200", json!({"description": "Success"})), ("400", error("Refused"))]);
+    if !is_public(row) {
+        responses.insert("401", error("Unknown"));
     }
-    if row.need != Need::Nothing {
-        responses.insert("403", refusal("NoRight"));
+    if row.access != Access::Unrestricted {
+        responses.insert("403", error("NoRight"));
     }
     let manager_port = json!({
         "url": "http://{host}:{port}",
@@ -115,8 +115,8 @@ fn operation(row: &Row, tag: &'static str, token_set: bool) -> Operation {
     }
 }
 
-fn body(row: &Row) -> Option<Value> {
-    if row.takes_file {
+fn body(row: &RouteSpec) -> Option<Value> {
+    if row.is_upload {
         let content = json!({"schema": {"type": "string", "format": "binary"}});
         return Some(json!({"required": true, "content": {"application/octet-stream": content}}));
     }
@@ -126,7 +126,7 @@ fn body(row: &Row) -> Option<Value> {
     Some(json!({"required": true, "content": {"application/json": content}}))
 }
 
-fn parameters(row: &Row) -> Vec<Value> {
+fn parameters(row: &RouteSpec) -> Vec<Value> {
     let parameter = |(name, example, form): (&str, &str, Option<String>)| {
         // The type is inferred from the example.
         let example: Value = example.parse::<u64>().map_or_else(|_| json!(example), Value::from);
@@ -138,25 +138,30 @@ fn parameters(row: &Row) -> Vec<Value> {
             "example": example,
         })
     };
-    row.names().map(parameter).collect()
+    row.parameters().map(parameter).collect()
 }
 
 /// Whether the route is documented as needing no token.
-fn is_open(row: &Row) -> bool {
+fn is_public(row: &RouteSpec) -> bool {
     row.is_health || row.ports == Ports::Manager
 }
 
 /// The accepted security schemes. An empty object allows anonymous access.
-fn security(row: &Row, token_set: bool) -> Vec<Value> {
-    if is_open(row) {
+fn security(row: &RouteSpec, token_set: bool) -> Vec<Value> {
+    if is_public(row) {
         return Vec::new();
     }
-    let mut ways = vec![json!({"managerToken": []})];
+    let mut schemes = vec![json!({"managerToken": []})];
     if row.ports == Ports::Both {
-        ways.push(json!({"login": []}));
+        schemes.push(json!({"login": []}));
     }
-    if !token_set && matches!(row.need, Need::Nothing | Need::Read(_) | Need::Known(_)) {
-        ways.push(json!({}));
+    if !token_set
+        && matches!(
+            row.access,
+            Access::Unrestricted | Access::Read(_) | Access::WriteOrAnonymous(_)
+        )
+    {
+        schemes.push(json!({}));
     }
-    ways
+    schemes
 }

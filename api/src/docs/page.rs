@@ -1,6 +1,6 @@
 //! The routes as a self-contained HTML page, without scripts or external resources.
 
-use crate::routes::{GROUPS, Ports, Row, Verb};
+use crate::routes::{GROUPS, Ports, RouteSpec, Verb};
 
 const HEAD: &str = r#"<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><title>Jindou API</title>
@@ -25,7 +25,7 @@ pub(super) fn page() -> String {
     page + "</body></html>\n"
 }
 
-fn item(row: &Row) -> String {
+fn item(row: &RouteSpec) -> String {
     let method = match row.verb {
         Verb::Get => "GET",
         Verb::Post => "POST",

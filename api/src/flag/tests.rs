@@ -8,14 +8,14 @@ use jindou_core::{
 
 use crate::{
     manager::testing::admin_token,
-    testing::{Fixture, err, fine, seen},
+    testing::{Fixture, err, status_and_body, success},
 };
 
 const BEFORE: ChannelInfo =
     ChannelInfo { large: true, ban: true, disband: false, send_ban: true, allow_stranger: true };
 
 fn fixture() -> Fixture {
-    Fixture::answers(|_, request| match request {
+    Fixture::with_responder(|_, request| match request {
         Request::SetFlag { .. } => Reply::Failed(Failure::Unsupported),
         Request::ReadInfo { .. } => Reply::Info(Some(BEFORE)),
         Request::WriteChannel { info: Some(_), reset: false, members, .. }
@@ -30,11 +30,11 @@ fn fixture() -> Fixture {
 fn post(fixture: &Fixture, target: &str, body: &str) -> (u16, String) {
     let mut headers = HeaderMap::new();
     headers.insert(AUTHORIZATION, admin_token().parse().unwrap());
-    seen(&fixture.call_manager_with("POST", target, body, headers))
+    status_and_body(&fixture.call_manager_with("POST", target, body, headers))
 }
 
 #[test]
-fn one_flag_changes_and_the_others_stay_during_an_upgrade() {
+fn other_flags_are_preserved_during_upgrade() {
     let channel = r#"{"channel_id":"g1","channel_type":2}"#;
     let user = r#"{"uid":"u1"}"#;
     for (target, body, id, info) in [
@@ -48,16 +48,19 @@ fn one_flag_changes_and_the_others_stay_during_an_upgrade() {
         ("user/unmute", user, "u1-1", ChannelInfo { send_ban: false, ..BEFORE }),
     ] {
         let fixture = fixture();
-        assert_eq!(post(&fixture, &format!("/manager/{target}"), body), fine(), "{target}");
-        let (_, asked) = fixture.last_asked();
+        assert_eq!(post(&fixture, &format!("/manager/{target}"), body), success(), "{target}");
+        let (_, requests) = fixture.last_request();
         let (name, kind) = id.split_once('-').unwrap();
-        assert!(asked.contains(&format!("id: \"{name}\", kind: {kind}")), "{target}: {asked}");
-        assert!(asked.contains(&format!("{info:?}")), "{target}: {asked}");
+        assert!(
+            requests.contains(&format!("id: \"{name}\", kind: {kind}")),
+            "{target}: {requests}"
+        );
+        assert!(requests.contains(&format!("{info:?}")), "{target}: {requests}");
     }
 }
 
 #[test]
-fn what_has_no_such_flag_is_refused() {
+fn invalid_targets_are_rejected() {
     let fixture = fixture();
     let ban = |body: &str| post(&fixture, "/manager/channel/ban", body);
     let needed = err("channel_id and channel_type are required");
@@ -69,5 +72,5 @@ fn what_has_no_such_flag_is_refused() {
         assert_eq!(ban(&body), never, "{kind}");
     }
     assert_eq!(post(&fixture, "/manager/user/ban", "{}"), err("uid is required"));
-    assert!(fixture.asked().is_empty());
+    assert!(fixture.requests().is_empty());
 }

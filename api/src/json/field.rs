@@ -5,7 +5,7 @@ use jindou_core::go_json::decode_base64;
 use serde_json::{Value as Schema, json};
 
 use super::{
-    ReadError,
+    ParseError,
     value::{Members, Text, Value},
 };
 
@@ -18,17 +18,17 @@ pub(crate) trait Field {
     fn schema() -> Schema;
 
     /// Assigns a value. `null` and mismatched types change nothing; the latter record an error.
-    fn read(&mut self, value: Value<'_>, faults: &mut Faults);
+    fn read(&mut self, value: Value<'_>, errors: &mut FieldErrors);
 }
 
 /// Records the first parse error. Parsing continues after it, as in Go.
 #[derive(Debug, Default)]
-pub(crate) struct Faults {
-    first: Option<ReadError>,
+pub(crate) struct FieldErrors {
+    first: Option<ParseError>,
     path: Vec<&'static str>,
 }
 
-impl Faults {
+impl FieldErrors {
     /// Runs `read` with `name` appended to the error path.
     pub(crate) fn within(&mut self, name: &'static str, read: impl FnOnce(&mut Self)) {
         self.path.push(name);
@@ -37,7 +37,7 @@ impl Faults {
     }
 
     /// The members of a value that must be an object.
-    pub(crate) fn members<'a>(&mut self, value: Value<'a>, wanted: &'static str) -> Members<'a> {
+    pub(crate) fn members<'a>(&mut self, value: Value<'a>, expected: &'static str) -> Members<'a> {
         if let Value::Object(members) = value {
             return members;
         }
@@ -48,7 +48,7 @@ impl Faults {
         {
             return Members::NONE;
         }
-        self.other_kind(value, wanted);
+        self.type_mismatch(value, expected);
         Members::NONE
     }
 
@@ -56,7 +56,7 @@ impl Faults {
     pub(super) fn elements<'a>(
         &mut self,
         value: Value<'a>,
-        wanted: &'static str,
+        expected: &'static str,
     ) -> Option<Vec<Value<'a>>> {
         match value {
             Value::Array(items) => return Some(items.collect()),
@@ -73,29 +73,29 @@ impl Faults {
             }
             Value::Text(_) | Value::Number(_) | Value::Bool(_) => {}
         }
-        self.other_kind(value, wanted);
+        self.type_mismatch(value, expected);
         None
     }
 
     /// Records a type mismatch. `null` matches every type.
-    fn other_kind(&mut self, value: Value<'_>, wanted: &'static str) {
+    fn type_mismatch(&mut self, value: Value<'_>, expected: &'static str) {
         if matches!(value, Value::Null) {
             return;
         }
         let path = &self.path;
-        self.first.get_or_insert_with(|| ReadError::Kind {
+        self.first.get_or_insert_with(|| ParseError::Kind {
             found: value.kind(),
             field: if path.is_empty() {
                 "value".to_owned()
             } else {
                 format!("field {}", path.join("."))
             },
-            wanted,
+            wanted: expected,
         });
     }
 
     /// Returns the first error, if any.
-    pub(super) fn into_result(self) -> Result<(), ReadError> {
+    pub(super) fn into_result(self) -> Result<(), ParseError> {
         self.first.map_or(Ok(()), Err)
     }
 }
@@ -107,11 +107,11 @@ impl Field for String {
         json!({"type": "string"})
     }
 
-    fn read(&mut self, value: Value<'_>, faults: &mut Faults) {
+    fn read(&mut self, value: Value<'_>, errors: &mut FieldErrors) {
         if let Value::Text(text) = value {
             *self = text.decode();
         } else {
-            faults.other_kind(value, Self::KIND);
+            errors.type_mismatch(value, Self::KIND);
         }
     }
 }
@@ -126,14 +126,14 @@ macro_rules! integer {
                 json!({"type": "integer"})
             }
 
-            fn read(&mut self, value: Value<'_>, faults: &mut Faults) {
+            fn read(&mut self, value: Value<'_>, faults: &mut FieldErrors) {
                 if let Value::Number(digits) = value
                     && let Ok(number) = digits.parse()
                     && (<$type>::MIN != 0 || !digits.starts_with('-'))
                 {
                     *self = number;
                 } else {
-                    faults.other_kind(value, Self::KIND);
+                    faults.type_mismatch(value, Self::KIND);
                 }
             }
         })*
@@ -155,26 +155,26 @@ impl Field for Bytes {
         json!({"type": "string", "format": "byte"})
     }
 
-    fn read(&mut self, value: Value<'_>, faults: &mut Faults) {
+    fn read(&mut self, value: Value<'_>, errors: &mut FieldErrors) {
         if let Value::Text(text) = value {
-            match decode_base64(text.meant().as_bytes()) {
+            match decode_base64(text.unescape().as_bytes()) {
                 Ok(bytes) => *self = bytes.into(),
-                Err(place) => {
-                    faults.first.get_or_insert(ReadError::Base64(place));
+                Err(offset) => {
+                    errors.first.get_or_insert(ParseError::Base64(offset));
                 }
             }
         } else if let Value::Array(items) = value {
             let mut bytes = Vec::new();
             for item in items {
                 let mut byte = 0_u8;
-                byte.read(item, faults);
+                byte.read(item, errors);
                 bytes.push(byte);
             }
             *self = bytes.into();
         } else if matches!(value, Value::Null) {
             *self = Bytes::new();
         } else {
-            faults.other_kind(value, Self::KIND);
+            errors.type_mismatch(value, Self::KIND);
         }
     }
 }
@@ -190,7 +190,7 @@ impl Field for Raw {
         json!({})
     }
 
-    fn read(&mut self, value: Value<'_>, _: &mut Faults) {
+    fn read(&mut self, value: Value<'_>, _: &mut FieldErrors) {
         let mut json = Vec::new();
         if !matches!(value, Value::Null) {
             value.write(&mut json);
@@ -210,14 +210,14 @@ impl<T: Field + Default> Field for Vec<T> {
         json!({"type": "array", "items": T::schema()})
     }
 
-    fn read(&mut self, value: Value<'_>, faults: &mut Faults) {
-        let Some(elements) = faults.elements(value, Self::KIND) else {
+    fn read(&mut self, value: Value<'_>, errors: &mut FieldErrors) {
+        let Some(elements) = errors.elements(value, Self::KIND) else {
             return;
         };
         self.clear();
         for value in elements {
             let mut element = T::default();
-            element.read(value, faults);
+            element.read(value, errors);
             self.push(element);
         }
     }
@@ -231,11 +231,11 @@ impl<T: Field + Default> Field for Option<T> {
         T::schema()
     }
 
-    fn read(&mut self, value: Value<'_>, faults: &mut Faults) {
+    fn read(&mut self, value: Value<'_>, errors: &mut FieldErrors) {
         if matches!(value, Value::Null) {
             *self = None;
         } else {
-            self.get_or_insert_default().read(value, faults);
+            self.get_or_insert_default().read(value, errors);
         }
     }
 }

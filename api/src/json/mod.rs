@@ -12,19 +12,19 @@ mod write;
 use jindou_core::go_json::{Scanner, SyntaxError, decode_base64, first_value};
 
 pub(crate) use self::{
-    field::{Faults, Field, Raw},
+    field::{Field, FieldErrors, Raw},
     value::Value,
-    write::{Base64, LongList, Quoted, Verbatim, to_json, to_json_of_size},
+    write::{Base64, ListWriter, Quoted, Verbatim, to_json, to_json_with_capacity},
 };
 
 /// The bytes scanned, and the elements parsed, between yields in a long list.
-const PART_SIZE: usize = 256 << 10;
-const PART_COUNT: usize = 4_096;
+const BYTES_PER_TURN: usize = 256 << 10;
+const ELEMENTS_PER_TURN: usize = 4_096;
 
 /// A body parse error. Messages match Go's where conformance scenarios or backends may compare
 /// them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ReadError {
+pub(crate) enum ParseError {
     /// The input is not JSON or exceeds a limit.
     #[error(transparent)]
     Syntax(#[from] SyntaxError),
@@ -45,12 +45,12 @@ pub(crate) enum ReadError {
 
 /// Parses the first JSON value of a body, ignoring a byte-order mark and trailing data. Lists may
 /// have at most `count_max` elements.
-pub(crate) fn read<T: Field + Default>(body: &[u8], count_max: usize) -> Result<T, ReadError> {
-    let text = first_value(without_mark(body), count_max)?;
+pub(crate) fn read<T: Field + Default>(body: &[u8], count_max: usize) -> Result<T, ParseError> {
+    let text = first_value(strip_bom(body), count_max)?;
     let mut target = T::default();
-    let mut faults = Faults::default();
-    target.read(Value::of(text), &mut faults);
-    faults.into_result()?;
+    let mut errors = FieldErrors::default();
+    target.read(Value::of(text), &mut errors);
+    errors.into_result()?;
     Ok(target)
 }
 
@@ -59,29 +59,29 @@ pub(crate) async fn read_list<T: Field + Default>(
     body: &[u8],
     count_max: usize,
     pause: impl AsyncFn(),
-) -> Result<Vec<T>, ReadError> {
-    let mut scanner = Scanner::new(without_mark(body), count_max)?;
-    while !scanner.go_on(PART_SIZE)? {
+) -> Result<Vec<T>, ParseError> {
+    let mut scanner = Scanner::new(strip_bom(body), count_max)?;
+    while !scanner.advance(BYTES_PER_TURN)? {
         pause().await;
     }
-    let mut faults = Faults::default();
-    let values = faults.elements(Value::of(scanner.text()?), <Vec<T>>::KIND).unwrap_or_default();
+    let mut errors = FieldErrors::default();
+    let values = errors.elements(Value::of(scanner.text()?), <Vec<T>>::KIND).unwrap_or_default();
     let mut list = Vec::with_capacity(values.len());
-    for part in values.chunks(PART_COUNT) {
+    for part in values.chunks(ELEMENTS_PER_TURN) {
         if !list.is_empty() {
             pause().await;
         }
         for value in part {
             let mut element = T::default();
-            element.read(*value, &mut faults);
+            element.read(*value, &mut errors);
             list.push(element);
         }
     }
-    faults.into_result()?;
+    errors.into_result()?;
     Ok(list)
 }
 
-fn without_mark(body: &[u8]) -> &[u8] {
+fn strip_bom(body: &[u8]) -> &[u8] {
     body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body)
 }
 
@@ -113,7 +113,7 @@ macro_rules! body {
                 serde_json::json!({"type": "object", "properties": fields})
             }
 
-            fn read(&mut self, value: $crate::json::Value<'_>, faults: &mut $crate::json::Faults) {
+            fn read(&mut self, value: $crate::json::Value<'_>, faults: &mut $crate::json::FieldErrors) {
                 for (key, value) in faults.members(value, Self::KIND) {
                     $(if key.is(stringify!($field)) {
                         faults.within(stringify!($field), |faults| {
@@ -133,7 +133,7 @@ pub(crate) use body;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AnyBody {
     /// Parses a body, only to validate it.
-    pub(crate) check: fn(&[u8]) -> Result<(), ReadError>,
+    pub(crate) check: fn(&[u8]) -> Result<(), ParseError>,
     /// Returns the JSON schema.
     pub(crate) schema: fn() -> serde_json::Value,
 }

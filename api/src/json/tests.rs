@@ -4,9 +4,9 @@ use bytes::Bytes;
 use jindou_core::go_json::{Scanner, SyntaxError, decode_base64, first_value};
 use proptest::prelude::*;
 
-use super::{Base64, Field, Quoted, ReadError, Verbatim, fuzz_body, to_json};
+use super::{Base64, Field, ParseError, Quoted, Verbatim, fuzz_body, to_json};
 
-fn read<T: Field + Default>(body: &[u8]) -> Result<T, ReadError> {
+fn read<T: Field + Default>(body: &[u8]) -> Result<T, ParseError> {
     super::read(body, 100)
 }
 
@@ -33,12 +33,12 @@ fn outer(text: &str) -> Outer {
     read(text.as_bytes()).unwrap()
 }
 
-fn fault(text: &str) -> String {
+fn parse_error(text: &str) -> String {
     read::<Outer>(text.as_bytes()).unwrap_err().to_string()
 }
 
 #[test]
-fn the_first_value_counts_and_what_follows_does_not() {
+fn trailing_data_is_ignored() {
     assert_eq!(outer(r#"{"uid":"a"} trailing"#).uid, "a");
     assert_eq!(outer(" \t\r\n{\"uid\":\"a\"}{").uid, "a");
     assert_eq!(outer("null"), Outer::default());
@@ -46,7 +46,7 @@ fn the_first_value_counts_and_what_follows_does_not() {
 }
 
 #[test]
-fn names_match_in_any_case_and_the_last_one_counts() {
+fn keys_are_case_insensitive_and_last_wins() {
     assert_eq!(outer(r#"{"UID":"a","uId":"b"}"#).uid, "b");
     assert_eq!(outer(r#"{"\u0075id":"a"}"#).uid, "a");
     assert_eq!(outer("{\"li\u{17f}t\":[\"a\"],\"\u{212a}ind\":3}").list, ["a"]);
@@ -57,7 +57,7 @@ fn names_match_in_any_case_and_the_last_one_counts() {
 }
 
 #[test]
-fn null_leaves_what_is_there_but_empties_lists() {
+fn null_keeps_scalars_and_clears_lists() {
     let read =
         outer(r#"{"uid":"a","uid":null,"kind":null,"list":["a"],"list":null,"header":null}"#);
     assert_eq!((read.uid.as_str(), read.kind, read.list.len()), ("a", 0, 0));
@@ -98,16 +98,16 @@ fn integers_have_the_range_of_their_field() {
         r#"{"payload":[256]}"#,
         r#"{"payload":["a"]}"#,
     ] {
-        let text = fault(bad);
+        let text = parse_error(bad);
         assert!(text.starts_with("json: cannot unmarshal "), "{bad}: {text}");
     }
     assert_eq!(
-        fault(r#"{"header":{"flag":1.5}}"#),
+        parse_error(r#"{"header":{"flag":1.5}}"#),
         "json: cannot unmarshal number 1.5 into field header.flag of type int"
     );
-    assert_eq!(fault("[]"), "json: cannot unmarshal array into value of type Outer");
+    assert_eq!(parse_error("[]"), "json: cannot unmarshal array into value of type Outer");
     assert_eq!(
-        fault(r#"{"kind":256,"uid":5,"payload":"*"}"#),
+        parse_error(r#"{"kind":256,"uid":5,"payload":"*"}"#),
         "json: cannot unmarshal number 256 into field kind of type uint8",
         "the first error is reported"
     );
@@ -115,7 +115,10 @@ fn integers_have_the_range_of_their_field() {
 
 #[test]
 fn only_the_first_value_is_read() {
-    assert_eq!(fault("{bad}"), "invalid character 'b' looking for beginning of object key string");
+    assert_eq!(
+        parse_error("{bad}"),
+        "invalid character 'b' looking for beginning of object key string"
+    );
     assert_eq!(read::<i64>(b"01"), Ok(0));
     assert_eq!(read::<i64>(b"12x"), Ok(12));
     assert_eq!(read::<Option<Vec<String>>>(b"nullx"), Ok(None));
@@ -137,20 +140,23 @@ fn depth_is_bounded_and_no_stack_is_used() {
         format!("{{\"zzz\":{}{},\"uid\":\"a\"}}", "[".repeat(depth), "]".repeat(depth))
     };
     assert_eq!(outer(&deep(9_999)).uid, "a");
-    assert_eq!(fault(&deep(10_000)), "invalid character '[' exceeded max depth");
-    assert_eq!(fault(&"[".repeat(1_000_000)), "invalid character '[' exceeded max depth");
-    assert_eq!(fault(&"{\"a\":".repeat(1_000_000)), "invalid character '{' exceeded max depth");
+    assert_eq!(parse_error(&deep(10_000)), "invalid character '[' exceeded max depth");
+    assert_eq!(parse_error(&"[".repeat(1_000_000)), "invalid character '[' exceeded max depth");
+    assert_eq!(
+        parse_error(&"{\"a\":".repeat(1_000_000)),
+        "invalid character '{' exceeded max depth"
+    );
 }
 
 #[test]
 fn bytes_are_base64_or_numbers() {
-    assert_eq!(fault(r#"{"payload":"e3*="}"#), "illegal base64 data at input byte 2");
+    assert_eq!(parse_error(r#"{"payload":"e3*="}"#), "illegal base64 data at input byte 2");
     assert_eq!(outer(r#"{"payload":"bT\nE="}"#).payload, "m1");
     assert_eq!(outer(r#"{"payload":[109,51]}"#).payload, "m3");
 }
 
 #[test]
-fn answers_are_written_as_go_does() {
+fn escaping_matches_go() {
     assert_eq!(
         to_json("<a & b>\u{2028}\u{2029}\"\\\n\u{1}群/"),
         r#""\u003ca \u0026 b\u003e\u2028\u2029\"\\\n\u0001群/""#
@@ -194,7 +200,7 @@ fn any_json() -> impl Strategy<Value = serde_json::Value> {
 }
 
 #[test]
-fn values_of_every_kind_have_a_form() {
+fn serde_types_serialize() {
     #[derive(serde::Serialize)]
     enum Kind {
         Plain,
@@ -217,8 +223,8 @@ proptest! {
     #[test]
     fn output_matches_serde_except_for_go_escapes(json in any_json()) {
         let mut expected = serde_json::to_string(&json).unwrap();
-        for letter in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
-            expected = expected.replace(letter, &format!("\\u{:04x}", u32::from(letter)));
+        for ch in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
+            expected = expected.replace(ch, &format!("\\u{:04x}", u32::from(ch)));
         }
         prop_assert_eq!(to_json(&json), expected);
     }
@@ -231,10 +237,10 @@ proptest! {
     #[test]
     fn corrupt_json_never_panics(json in any_json(), cut in any::<prop::sample::Index>(), byte: u8) {
         let mut text = json.to_string().into_bytes();
-        let place = cut.index(text.len());
-        text[place] = byte;
+        let offset = cut.index(text.len());
+        text[offset] = byte;
         fuzz_body(&text);
-        fuzz_body(&text[..place]);
+        fuzz_body(&text[..offset]);
     }
 
     #[test]
@@ -251,7 +257,7 @@ proptest! {
     ) {
         let in_parts = || {
             let mut scanner = Scanner::new(text.as_bytes(), 3)?;
-            while !scanner.go_on(size)? {}
+            while !scanner.advance(size)? {}
             scanner.text()
         };
         prop_assert_eq!(in_parts(), first_value(text.as_bytes(), 3));
@@ -286,7 +292,7 @@ proptest! {
 }
 
 #[test]
-fn a_byte_order_mark_and_phps_empty_objects_are_read() {
+fn bom_and_php_empty_objects_are_accepted() {
     assert_eq!(outer("\u{feff}{\"uid\":\"a\"}").uid, "a");
     assert_eq!(outer(r#"{"uid":"a","header":[]}"#), outer(r#"{"uid":"a"}"#));
     for text in ["[]", r#"{"header":[1]}"#, r#"{"header":""}"#] {
@@ -295,7 +301,7 @@ fn a_byte_order_mark_and_phps_empty_objects_are_read() {
 }
 
 #[test]
-fn phps_lists_with_gaps_are_read() {
+fn php_sparse_lists_are_accepted() {
     let inners = |list: &str| outer(&format!("{{\"inners\":{list}}}")).inners;
     assert_eq!(inners(r#"{"0":{},"2":{}}"#), inners("[{},{}]"));
     assert_eq!(read::<Vec<String>>(br#"{"1":"a","3":"b"}"#).unwrap(), ["a", "b"]);
@@ -305,7 +311,7 @@ fn phps_lists_with_gaps_are_read() {
 }
 
 #[test]
-fn a_list_is_read_as_far_as_its_bound() {
+fn list_length_is_limited() {
     let list = |element: &str, count: usize, end: &str| {
         read::<Outer>(
             format!("{{\"inners\":[{}{end}", [element].repeat(count).join(",")).as_bytes(),

@@ -25,19 +25,19 @@ pub(crate) struct Text<'a>(&'a [u8]);
 /// The elements of an array.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Items<'a> {
-    rest: Rest<'a>,
+    rest: Cursor<'a>,
 }
 
 /// The members of an object.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Members<'a> {
-    rest: Rest<'a>,
+    rest: Cursor<'a>,
 }
 
 impl<'a> Value<'a> {
     /// Wraps validated JSON.
     pub(crate) fn of(text: &'a [u8]) -> Self {
-        Rest(text).value().unwrap_or(Self::Null)
+        Cursor(text).value().unwrap_or(Self::Null)
     }
 
     /// Go's name for the value's type.
@@ -74,7 +74,7 @@ impl Value<'_> {
 
 impl<'a> Members<'a> {
     /// No members.
-    pub(crate) const NONE: Members<'static> = Members { rest: Rest(&[]) };
+    pub(crate) const NONE: Members<'static> = Members { rest: Cursor(&[]) };
 }
 
 impl<'a> Iterator for Items<'a> {
@@ -103,10 +103,10 @@ impl<'a> Iterator for Members<'a> {
 
 /// The unconsumed input.
 #[derive(Clone, Copy, Debug)]
-struct Rest<'a>(&'a [u8]);
+struct Cursor<'a>(&'a [u8]);
 
-impl<'a> Rest<'a> {
-    fn blanks(&mut self) {
+impl<'a> Cursor<'a> {
+    fn skip_whitespace(&mut self) {
         while let [b' ' | b'\t' | b'\r' | b'\n', rest @ ..] = self.0 {
             self.0 = rest;
         }
@@ -114,7 +114,7 @@ impl<'a> Rest<'a> {
 
     /// Skips whitespace, then `byte` if present.
     fn skip(&mut self, byte: u8) {
-        self.blanks();
+        self.skip_whitespace();
         if let [first, rest @ ..] = self.0
             && *first == byte
         {
@@ -145,7 +145,7 @@ impl<'a> Rest<'a> {
     }
 
     fn value(&mut self) -> Option<Value<'a>> {
-        self.blanks();
+        self.skip_whitespace();
         Some(match self.0.first()? {
             b'n' => {
                 self.take(4);
@@ -160,8 +160,8 @@ impl<'a> Rest<'a> {
                 Value::Bool(false)
             }
             b'"' => Value::Text(Text(self.string())),
-            b'[' => Value::Array(Items { rest: Rest(self.nested()) }),
-            b'{' => Value::Object(Members { rest: Rest(self.nested()) }),
+            b'[' => Value::Array(Items { rest: Cursor(self.nested()) }),
+            b'{' => Value::Object(Members { rest: Cursor(self.nested()) }),
             _ => {
                 let is_part = |b: &u8| matches!(b, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
                 let size = self.0.iter().position(|byte| !is_part(byte)).unwrap_or(self.0.len());
@@ -183,11 +183,11 @@ impl<'a> Rest<'a> {
     /// Consumes an array or object and returns it without brackets.
     fn nested(&mut self) -> &'a [u8] {
         let mut depth = 0_usize;
-        let mut place = 0;
-        while let Some(byte) = self.0.get(place) {
+        let mut offset = 0;
+        while let Some(byte) = self.0.get(offset) {
             match byte {
                 b'"' => {
-                    place += string_size(self.0.get(place..).unwrap_or_default());
+                    offset += string_size(self.0.get(offset..).unwrap_or_default());
                     continue;
                 }
                 b'[' | b'{' => depth += 1,
@@ -199,22 +199,22 @@ impl<'a> Rest<'a> {
                 }
                 _ => {}
             }
-            place += 1;
+            offset += 1;
         }
-        let whole = self.take(place.saturating_add(1));
+        let whole = self.take(offset.saturating_add(1));
         whole.get(1..whole.len().saturating_sub(1)).unwrap_or_default()
     }
 }
 
 /// The size of the string at the start of the text, quotes included.
 fn string_size(text: &[u8]) -> usize {
-    let mut place = 1;
-    while let Some(plain) = text.get(place..).and_then(|rest| memchr2(b'"', b'\\', rest)) {
-        place += plain;
-        if text.get(place) == Some(&b'"') {
-            return place + 1;
+    let mut offset = 1;
+    while let Some(plain) = text.get(offset..).and_then(|rest| memchr2(b'"', b'\\', rest)) {
+        offset += plain;
+        if text.get(offset) == Some(&b'"') {
+            return offset + 1;
         }
-        place += 2;
+        offset += 2;
     }
     text.len()
 }
@@ -222,11 +222,11 @@ fn string_size(text: &[u8]) -> usize {
 impl<'a> Text<'a> {
     /// Resolves escapes. Invalid UTF-8 and unpaired surrogates become U+FFFD.
     pub(crate) fn decode(&self) -> String {
-        self.meant().into_owned()
+        self.unescape().into_owned()
     }
 
     /// Like [`Self::decode`], but borrows if possible.
-    pub(super) fn meant(&self) -> Cow<'a, str> {
+    pub(super) fn unescape(&self) -> Cow<'a, str> {
         if memchr(b'\\', self.0).is_none()
             && let Ok(text) = str::from_utf8(self.0)
         {
@@ -234,8 +234,8 @@ impl<'a> Text<'a> {
         }
         let mut text = String::with_capacity(self.0.len());
         let mut rest = self.0;
-        while let Some(place) = rest.iter().position(|byte| *byte == b'\\') {
-            let (plain, escape) = rest.split_at_checked(place).unwrap_or((rest, &[]));
+        while let Some(offset) = rest.iter().position(|byte| *byte == b'\\') {
+            let (plain, escape) = rest.split_at_checked(offset).unwrap_or((rest, &[]));
             text.push_str(&String::from_utf8_lossy(plain));
             rest = push_escape(&mut text, escape);
         }
@@ -259,12 +259,12 @@ impl<'a> Text<'a> {
         if self.0.iter().all(|byte| byte.is_ascii() && *byte != b'\\') {
             return false;
         }
-        self.meant().chars().map(fold).eq(name.chars().map(fold))
+        self.unescape().chars().map(fold).eq(name.chars().map(fold))
     }
 }
 
-fn fold(letter: char) -> char {
-    match letter {
+fn fold(ch: char) -> char {
+    match ch {
         '\u{17f}' => 's',
         '\u{212a}' => 'k',
         other => other.to_ascii_lowercase(),
@@ -273,10 +273,10 @@ fn fold(letter: char) -> char {
 
 /// Decodes the leading escape and returns the remaining input.
 fn push_escape<'a>(text: &mut String, escape: &'a [u8]) -> &'a [u8] {
-    let [_, letter, rest @ ..] = escape else {
+    let [_, ch, rest @ ..] = escape else {
         return &[];
     };
-    let plain = match letter {
+    let plain = match ch {
         b'b' => '\u{8}',
         b'f' => '\u{c}',
         b'n' => '\n',

@@ -18,11 +18,11 @@ use serde::{
 
 /// A value as JSON.
 pub(crate) fn to_json<T: Serialize + ?Sized>(value: &T) -> Bytes {
-    to_json_of_size(value, 128)
+    to_json_with_capacity(value, 128)
 }
 
 /// Serializes into a buffer preallocated with `size` bytes.
-pub(crate) fn to_json_of_size<T: Serialize + ?Sized>(value: &T, size: usize) -> Bytes {
+pub(crate) fn to_json_with_capacity<T: Serialize + ?Sized>(value: &T, size: usize) -> Bytes {
     let mut out = Vec::with_capacity(size);
     let written = value.serialize(Json::at(&mut out));
     debug_assert!(written.is_ok(), "responses must be representable as JSON");
@@ -30,11 +30,11 @@ pub(crate) fn to_json_of_size<T: Serialize + ?Sized>(value: &T, size: usize) -> 
 }
 
 /// Incrementally writes an object whose last field is a long list.
-pub(crate) struct LongList {
+pub(crate) struct ListWriter {
     out: Vec<u8>,
 }
 
-impl LongList {
+impl ListWriter {
     const END: &'static [u8] = b"]}";
 
     /// Starts from the object with an empty list. `size` estimates the final size in bytes.
@@ -47,7 +47,7 @@ impl LongList {
     }
 
     pub(crate) fn push<T: Serialize>(&mut self, item: &T) {
-        let written = Parts { out: &mut self.out, end: Self::END }.item(item);
+        let written = Compound { out: &mut self.out, end: Self::END }.item(item);
         debug_assert!(written.is_ok(), "responses must be representable as JSON");
     }
 
@@ -95,7 +95,7 @@ struct Json<'a> {
 }
 
 /// Writes the elements and closing bracket of an array or object.
-struct Parts<'a> {
+struct Compound<'a> {
     out: &'a mut Vec<u8>,
     end: &'static [u8],
 }
@@ -130,7 +130,7 @@ impl<'a> Json<'a> {
         out.push(b'"');
         // No early exit, so that the loop vectorizes.
         if text.bytes().fold(false, |found, byte| found | is_special(byte)) {
-            text.chars().for_each(|letter| escape(out, letter));
+            text.chars().for_each(|ch| escape(out, ch));
         } else {
             out.extend_from_slice(text.as_bytes());
         }
@@ -138,30 +138,30 @@ impl<'a> Json<'a> {
         Ok(())
     }
 
-    fn begin(self, begin: &[u8], end: &'static [u8]) -> Parts<'a> {
+    fn begin(self, begin: &[u8], end: &'static [u8]) -> Compound<'a> {
         self.out.extend_from_slice(begin);
-        Parts { out: self.out, end }
+        Compound { out: self.out, end }
     }
 }
 
-fn escape(out: &mut Vec<u8>, letter: char) {
-    let short = match letter {
-        '"' | '\\' => letter,
+fn escape(out: &mut Vec<u8>, ch: char) {
+    let short = match ch {
+        '"' | '\\' => ch,
         '\u{8}' => 'b',
         '\u{c}' => 'f',
         '\n' => 'n',
         '\r' => 'r',
         '\t' => 't',
         '\0'..' ' | '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-            return out.extend_from_slice(format!("\\u{:04x}", u32::from(letter)).as_bytes());
+            return out.extend_from_slice(format!("\\u{:04x}", u32::from(ch)).as_bytes());
         }
-        _ => return out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
+        _ => return out.extend_from_slice(ch.encode_utf8(&mut [0; 4]).as_bytes()),
     };
     out.push(b'\\');
     out.extend_from_slice(short.encode_utf8(&mut [0; 4]).as_bytes());
 }
 
-impl Parts<'_> {
+impl Compound<'_> {
     fn is_first(&self) -> bool {
         matches!(self.out.last(), Some(b'[' | b'{'))
     }
@@ -209,12 +209,12 @@ macro_rules! integers {
 impl<'a> Serializer for Json<'a> {
     type Ok = ();
     type Error = fmt::Error;
-    type SerializeSeq = Parts<'a>;
-    type SerializeTuple = Parts<'a>;
-    type SerializeTupleStruct = Parts<'a>;
+    type SerializeSeq = Compound<'a>;
+    type SerializeTuple = Compound<'a>;
+    type SerializeTupleStruct = Compound<'a>;
     type SerializeTupleVariant = Impossible<(), fmt::Error>;
-    type SerializeMap = Parts<'a>;
-    type SerializeStruct = Parts<'a>;
+    type SerializeMap = Compound<'a>;
+    type SerializeStruct = Compound<'a>;
     type SerializeStructVariant = Impossible<(), fmt::Error>;
 
     integers! {
@@ -295,15 +295,15 @@ impl<'a> Serializer for Json<'a> {
         object.finish()
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Parts<'a>, fmt::Error> {
+    fn serialize_seq(self, _: Option<usize>) -> Result<Compound<'a>, fmt::Error> {
         Ok(self.begin(b"[", b"]"))
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Parts<'a>, fmt::Error> {
+    fn serialize_tuple(self, _: usize) -> Result<Compound<'a>, fmt::Error> {
         Ok(self.begin(b"[", b"]"))
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Parts<'a>, fmt::Error> {
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Compound<'a>, fmt::Error> {
         Ok(self.begin(b"[", b"]"))
     }
 
@@ -317,11 +317,11 @@ impl<'a> Serializer for Json<'a> {
         Err(fmt::Error)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Parts<'a>, fmt::Error> {
+    fn serialize_map(self, _: Option<usize>) -> Result<Compound<'a>, fmt::Error> {
         Ok(self.begin(b"{", b"}"))
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Parts<'a>, fmt::Error> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Compound<'a>, fmt::Error> {
         Ok(self.begin(b"{", b"}"))
     }
 
@@ -336,7 +336,7 @@ impl<'a> Serializer for Json<'a> {
     }
 }
 
-impl SerializeSeq for Parts<'_> {
+impl SerializeSeq for Compound<'_> {
     type Ok = ();
     type Error = fmt::Error;
 
@@ -349,7 +349,7 @@ impl SerializeSeq for Parts<'_> {
     }
 }
 
-impl SerializeTuple for Parts<'_> {
+impl SerializeTuple for Compound<'_> {
     type Ok = ();
     type Error = fmt::Error;
 
@@ -362,7 +362,7 @@ impl SerializeTuple for Parts<'_> {
     }
 }
 
-impl SerializeTupleStruct for Parts<'_> {
+impl SerializeTupleStruct for Compound<'_> {
     type Ok = ();
     type Error = fmt::Error;
 
@@ -375,7 +375,7 @@ impl SerializeTupleStruct for Parts<'_> {
     }
 }
 
-impl SerializeStruct for Parts<'_> {
+impl SerializeStruct for Compound<'_> {
     type Ok = ();
     type Error = fmt::Error;
 
@@ -389,7 +389,7 @@ impl SerializeStruct for Parts<'_> {
 }
 
 /// Maps with string keys.
-impl SerializeMap for Parts<'_> {
+impl SerializeMap for Compound<'_> {
     type Ok = ();
     type Error = fmt::Error;
 

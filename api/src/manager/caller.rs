@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
-use jindou_core::{forwarded::Forwarded, networks::Networks};
+use jindou_core::{forwarded::Forwarded, networks::CidrSet};
 
 use super::{
     jwt::{self, JwtError},
@@ -31,12 +31,12 @@ pub(crate) enum Caller {
     /// process ([`crate::Node::is_operator_process`]).
     Local,
     /// Not authenticated.
-    Anyone,
+    Anonymous,
 }
 
 /// An authentication failure on the manager port (docs/http-api.md#manager-port).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum AuthError {
     /// No token was presented.
     #[error("Authorization header is required")]
     Missing,
@@ -45,21 +45,21 @@ pub(crate) enum Refused {
     Invalid(JwtError),
     /// The user was removed, has a new password or logged out.
     #[error("the login has been revoked")]
-    Ended,
+    Revoked,
     /// This node does not have the signing key yet.
     #[error("the login signing key is not available yet")]
     NoKey,
 }
 
-impl Refused {
+impl AuthError {
     /// Whether the token was never issued, as opposed to expired or revoked.
-    pub(crate) fn is_guess(self) -> bool {
+    pub(crate) fn is_forged(self) -> bool {
         matches!(self, Self::Invalid(error) if error != JwtError::Expired)
     }
 }
 
 /// The login token from the Authorization header, or else from the query.
-fn shown<'a>(headers: &'a HeaderMap, query: &'a Query) -> &'a str {
+fn login_token<'a>(headers: &'a HeaderMap, query: &'a Query) -> &'a str {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let text = header.filter(|text| !text.is_empty()).unwrap_or(query.text("Authorization"));
     text.strip_prefix("Bearer ").unwrap_or(text).trim()
@@ -67,41 +67,41 @@ fn shown<'a>(headers: &'a HeaderMap, query: &'a Query) -> &'a str {
 
 impl Api {
     /// Whether `managerToken` is set.
-    pub(crate) fn wants_manager_token(&self) -> bool {
-        self.settings.draws_manager_token || !self.settings.manager_token.trim().is_empty()
+    pub(crate) fn requires_manager_token(&self) -> bool {
+        self.settings.generates_manager_token || !self.settings.manager_token.trim().is_empty()
     }
 
-    fn is_manager_token(&self, given: &[u8]) -> bool {
-        if self.settings.draws_manager_token {
-            let drawn = self.node.manager_token();
-            return drawn.is_some_and(|drawn| same(given, drawn.reveal()));
+    fn is_manager_token(&self, provided: &[u8]) -> bool {
+        if self.settings.generates_manager_token {
+            let generated = self.node.manager_token();
+            return generated.is_some_and(|generated| same(provided, generated.reveal()));
         }
-        self.wants_manager_token() && same(given, self.settings.manager_token.as_bytes())
+        self.requires_manager_token() && same(provided, self.settings.manager_token.as_bytes())
     }
 
     /// Whether the request has a bearer token for `/metrics`, as Prometheus sends it.
-    pub(crate) fn shows_metrics_token(&self, headers: &HeaderMap) -> bool {
-        let given = headers.get(AUTHORIZATION).map_or(&b""[..], HeaderValue::as_bytes);
-        let given = given.strip_prefix(b"Bearer ").unwrap_or_default();
+    pub(crate) fn has_metrics_token(&self, headers: &HeaderMap) -> bool {
+        let provided = headers.get(AUTHORIZATION).map_or(&b""[..], HeaderValue::as_bytes);
+        let provided = provided.strip_prefix(b"Bearer ").unwrap_or_default();
         let token = self.settings.metrics.token.as_ref();
-        token.is_some_and(|token| same(given, token.reveal())) || self.is_manager_token(given)
+        token.is_some_and(|token| same(provided, token.reveal())) || self.is_manager_token(provided)
     }
 
     /// Whether the request has the correct manager token.
-    pub(crate) fn shows_manager_token(&self, headers: &HeaderMap) -> bool {
-        headers.get(TOKEN).is_some_and(|given| self.is_manager_token(given.as_bytes()))
+    pub(crate) fn has_manager_token(&self, headers: &HeaderMap) -> bool {
+        headers.get(TOKEN).is_some_and(|provided| self.is_manager_token(provided.as_bytes()))
     }
 
     /// Identifies a caller on the API port. An invalid login token is ignored, not rejected
     /// (docs/http-api.md#who-is-let-in).
     pub(crate) async fn caller(&self, request: &HttpRequest, query: &Query) -> Caller {
-        if self.shows_manager_token(&request.headers) {
+        if self.has_manager_token(&request.headers) {
             return Caller::Manager;
         }
-        match self.user(request, query).await {
+        match self.verify_login(request, query).await {
             Ok(login) => Caller::User(login),
             Err(_) if self.is_local(request) => Caller::Local,
-            Err(_) => Caller::Anyone,
+            Err(_) => Caller::Anonymous,
         }
     }
 
@@ -110,40 +110,40 @@ impl Api {
         &self,
         request: &HttpRequest,
         query: &Query,
-    ) -> Result<Caller, Refused> {
-        if self.shows_manager_token(&request.headers) {
+    ) -> Result<Caller, AuthError> {
+        if self.has_manager_token(&request.headers) {
             return Ok(Caller::Manager);
         }
-        self.user(request, query).await.map(Caller::User)
+        self.verify_login(request, query).await.map(Caller::User)
     }
 
     /// Verifies the login token and checks that it is not revoked.
-    async fn user(&self, request: &HttpRequest, query: &Query) -> Result<Login, Refused> {
-        let token = shown(&request.headers, query);
+    async fn verify_login(&self, request: &HttpRequest, query: &Query) -> Result<Login, AuthError> {
+        let token = login_token(&request.headers, query);
         if token.is_empty() {
-            return Err(Refused::Missing);
+            return Err(AuthError::Missing);
         }
-        let key = self.login_key().await.map_err(|_| Refused::NoKey)?;
+        let key = self.login_key().await.map_err(|_| AuthError::NoKey)?;
         let now_s = self.node.now().unix_ms.div_euclid(1000);
-        let claims = jwt::verify(token, key.reveal(), now_s).map_err(Refused::Invalid)?;
+        let claims = jwt::verify(token, key.reveal(), now_s).map_err(AuthError::Invalid)?;
         let login = Login::new(token, &claims);
-        let goes_on = self.is_same_password(&claims, &key) && !self.has_logged_out(&login);
-        if goes_on { Ok(login) } else { Err(Refused::Ended) }
+        let is_active = self.is_same_password(&claims, &key) && !self.has_logged_out(&login);
+        if is_active { Ok(login) } else { Err(AuthError::Revoked) }
     }
 
     /// Whether the request comes from a local process other than a browser or a reverse proxy that
     /// sets forwarding headers. Always false if a manager token is set.
     fn is_local(&self, request: &HttpRequest) -> bool {
-        const FOR_OTHERS: [&str; 4] = ["origin", "forwarded", "x-forwarded-for", "x-real-ip"];
+        const RELAY_HEADERS: [&str; 4] = ["origin", "forwarded", "x-forwarded-for", "x-real-ip"];
 
-        !self.wants_manager_token()
+        !self.requires_manager_token()
             && request.peer.ip().to_canonical().is_loopback()
-            && !FOR_OTHERS.iter().any(|name| request.headers.contains_key(*name))
+            && !RELAY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
     }
 }
 
 /// The client address: the socket's peer, or the address forwarded by one of `trustedProxies`.
-pub(crate) fn client_ip(request: &HttpRequest, trusted: &Networks) -> IpAddr {
+pub(crate) fn client_ip(request: &HttpRequest, trusted: &CidrSet) -> IpAddr {
     let peer = request.peer.ip().to_canonical();
     if !trusted.contains(peer) {
         return peer;
@@ -151,8 +151,8 @@ pub(crate) fn client_ip(request: &HttpRequest, trusted: &Networks) -> IpAddr {
     let real = request.headers.get(REAL_IP).map(HeaderValue::as_bytes);
     let chain: Vec<&[u8]> =
         request.headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes).collect();
-    let told = Forwarded::by_headers(chain.into_iter(), real, None);
-    told.client(trusted).map_or(peer, |client| client.ip())
+    let forwarded = Forwarded::from_headers(chain.into_iter(), real, None);
+    forwarded.client(trusted).map_or(peer, |client| client.ip())
 }
 
 impl Caller {
@@ -161,7 +161,7 @@ impl Caller {
         match self {
             Self::Manager | Self::Plugin | Self::Local => true,
             Self::User(login) => login.may(users, resource, 'w'),
-            Self::Anyone => is_open,
+            Self::Anonymous => is_open,
         }
     }
 
@@ -169,7 +169,7 @@ impl Caller {
     pub(crate) fn may_read(&self, users: &[ManagerUser], resource: &str) -> bool {
         match self {
             Self::User(login) => login.may(users, resource, 'r'),
-            Self::Manager | Self::Plugin | Self::Local | Self::Anyone => true,
+            Self::Manager | Self::Plugin | Self::Local | Self::Anonymous => true,
         }
     }
 }

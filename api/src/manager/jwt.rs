@@ -64,7 +64,7 @@ fn mac(key: &[u8], text: &str) -> Option<Hmac<Sha256>> {
 }
 
 /// A keyed hash that detects password changes and reveals nothing without the key.
-pub(super) fn password_mark(key: &[u8], name: &str, password: &[u8]) -> Option<String> {
+pub(super) fn password_fingerprint(key: &[u8], name: &str, password: &[u8]) -> Option<String> {
     // Domain separation: a token's signing input never contains a zero byte.
     let mac = mac(key, name)?.chain_update([0]).chain_update(password);
     Some(URL_SAFE_NO_PAD.encode(mac.finalize().into_bytes()))
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_good_until_it_expires() {
+    fn token_is_valid_until_expiry() {
         let token = sign(&claims(), b"key").unwrap();
         assert_eq!(verify(&token, b"key", 199), Ok(claims()));
         assert_eq!(verify(&token, b"key", 200), Err(JwtError::Expired));
@@ -137,7 +137,7 @@ mod tests {
 
     /// The example of RFC 7515, appendix A.1, with its key: signed with a line break in the header.
     #[test]
-    fn the_signature_is_rfc_7515s() {
+    fn signature_matches_rfc_7515() {
         let key = URL_SAFE_NO_PAD
             .decode("AyM1SysPpbyDfgZld3umj1qzKObwVMkoqQ-EstJQLr_T-1qS0gZH75aKtMN3Yj0iPS4hcgUuTwjAzZr1Z9CAow")
             .unwrap();
@@ -147,23 +147,23 @@ mod tests {
     }
 
     #[test]
-    fn every_changed_byte_is_noticed() {
+    fn tampering_is_detected() {
         let token = sign(&claims(), b"key").unwrap();
-        for place in 0..token.len() {
+        for offset in 0..token.len() {
             for byte in [b'A', b'B', b'.', b'='] {
                 let mut bytes = token.clone().into_bytes();
-                if std::mem::replace(bytes.get_mut(place).unwrap(), byte) != byte {
+                if std::mem::replace(bytes.get_mut(offset).unwrap(), byte) != byte {
                     let changed = String::from_utf8(bytes).unwrap();
                     assert!(verify(&changed, b"key", 150).is_err(), "{changed}");
                 }
             }
-            assert!(verify(token.get(..place).unwrap(), b"key", 150).is_err());
+            assert!(verify(token.get(..offset).unwrap(), b"key", 150).is_err());
         }
         assert!(verify(&format!("{token}x"), b"key", 150).is_err());
     }
 
     #[test]
-    fn forgeries_are_refused() {
+    fn forgeries_are_rejected() {
         let good = r#"{"username":"guest","exp":200}"#;
         let hs256 = r#"{"alg":"HS256"}"#;
         assert!(verify(&forged(hs256, good, b"key"), b"key", 150).is_ok());

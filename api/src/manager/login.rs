@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, StatusCode, header::RETRY_AFTER};
-use jindou_core::networks::Networks;
+use jindou_core::networks::CidrSet;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    attempts::{Attempts, Limited},
+    attempts::{AuthAttempts, RateLimited},
     jwt::{self, Claims},
-    users::{ManagerUser, Right},
+    users::{ManagerUser, Permission},
 };
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     http::HttpResponse,
     json::{body, to_json},
-    response::{ApiResult, Refusal, value},
+    response::{ApiError, ApiResult, json_response},
     secret::{Secret, same},
 };
 
@@ -33,25 +33,25 @@ pub struct LoginSettings {
     /// `jwt.issuer`.
     pub issuer: String,
     /// Proxies whose forwarding headers are trusted.
-    pub trusted_proxies: Networks,
+    pub trusted_proxies: CidrSet,
     /// Failed attempts, shared by all shards.
-    pub attempts: Arc<Attempts>,
+    pub attempts: Arc<AuthAttempts>,
 }
 
 impl Default for LoginSettings {
     /// A single read-only user, `guest`.
     fn default() -> Self {
-        let reads = Right { resource: "*".to_owned(), actions: "r".to_owned() };
+        let reads = Permission { resource: "*".to_owned(), actions: "r".to_owned() };
         Self {
             users: vec![ManagerUser {
                 name: "guest".to_owned(),
                 password: Secret::new("guest"),
-                rights: vec![reads],
+                permissions: vec![reads],
             }],
             key: None,
             expire_s: 30 * 86_400,
             issuer: "wukongim".to_owned(),
-            trusted_proxies: Networks::default(),
+            trusted_proxies: CidrSet::default(),
             attempts: Arc::default(),
         }
     }
@@ -72,35 +72,35 @@ struct LoginJson {
 
 /// POST /manager/login. Failed attempts are rate-limited. Timing reveals neither whether the user
 /// exists nor how much of the password matched.
-pub(crate) async fn login(api: &Api, call: &Call) -> ApiResult {
-    let body: LoginBody = call.read()?;
+pub(crate) async fn login(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: LoginBody = req.parse_body()?;
     if body.password.is_empty() {
-        return Err(Refusal::Rule("密码不能为空"));
+        return Err(ApiError::Static("密码不能为空"));
     }
     if body.username.is_empty() {
-        return Err(Refusal::Rule("用户名不能为空"));
+        return Err(ApiError::Static("用户名不能为空"));
     }
     let settings = &api.settings.login;
     let now_ms = api.node.now().unix_ms;
-    if let Err(limited) = settings.attempts.check(call.client, &body.username, now_ms) {
-        let why = "too many failed logins for this address or username";
-        api.tell_refused("/manager/login", &call.client.to_string(), why);
+    if let Err(limited) = settings.attempts.check(req.client, &body.username, now_ms) {
+        let reason = "too many failed logins for this address or username";
+        api.log_rejection("/manager/login", &req.client.to_string(), reason);
         return Ok(too_many(limited));
     }
     let Some(user) = find(&settings.users, &body) else {
-        settings.attempts.failed(call.client, &body.username, now_ms);
-        return Err(Refusal::Rule("用户名或密码错误"));
+        settings.attempts.failed(req.client, &body.username, now_ms);
+        return Err(ApiError::Static("用户名或密码错误"));
     };
-    let key = api.login_key().await.map_err(|_| Refusal::Rule("没有配置jwt.secret"))?;
+    let key = api.login_key().await.map_err(|_| ApiError::Static("没有配置jwt.secret"))?;
     let now_s = now_ms.div_euclid(1000);
     let exp = now_s.saturating_add(settings.expire_s);
     let (iss, username) = (settings.issuer.clone(), user.name.clone());
-    let pwd = jwt::password_mark(key.reveal(), &username, user.password.reveal());
-    let pwd = pwd.ok_or(Refusal::Confused)?;
+    let pwd = jwt::password_fingerprint(key.reveal(), &username, user.password.reveal());
+    let pwd = pwd.ok_or(ApiError::Internal)?;
     let jti = format!("{:032x}", api.node.random());
     let claims = Claims { iss, exp, iat: now_s, username: username.clone(), pwd, jti };
-    let token = jwt::sign(&claims, key.reveal()).ok_or(Refusal::Confused)?;
-    Ok(value(&LoginJson { exp, permissions: user.permissions(), token, username }))
+    let token = jwt::sign(&claims, key.reveal()).ok_or(ApiError::Internal)?;
+    Ok(json_response(&LoginJson { exp, permissions: user.format_permissions(), token, username }))
 }
 
 /// Finds the user with these credentials. Compares digests for every user, so timing depends only
@@ -119,7 +119,7 @@ fn find<'a>(users: &'a [ManagerUser], body: &LoginBody) -> Option<&'a ManagerUse
     found
 }
 
-fn too_many(Limited { wait_s }: Limited) -> HttpResponse {
+fn too_many(RateLimited { wait_s }: RateLimited) -> HttpResponse {
     #[derive(Serialize)]
     struct Body {
         msg: &'static str,

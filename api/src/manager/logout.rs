@@ -17,15 +17,15 @@ use super::{
 };
 use crate::{
     api::{
-        Api, Call,
+        Api, ApiRequest,
         cluster_keys::{Keys, Writes},
     },
-    response::{ApiResult, Refusal, ok},
+    response::{ApiError, ApiResult, ok},
     secret::{Secret, same},
 };
 
 /// The number of individually revoked tokens per user.
-const REMEMBERED_MAX: usize = 200;
+const REVOKED_MAX: usize = 200;
 /// Matches every token of a user.
 const ALL: &str = "all";
 /// Attempts to find a free key during concurrent logouts.
@@ -38,19 +38,19 @@ pub(crate) struct Login {
     /// A digest of the token.
     token: String,
     issued_s: i64,
-    ends_s: i64,
+    expires_s: i64,
 }
 
 /// The value of a logout key.
-struct Ended<'a> {
+struct Revocation<'a> {
     token: &'a str,
-    ends_s: i64,
+    expires_s: i64,
 }
 
-impl<'a> Ended<'a> {
+impl<'a> Revocation<'a> {
     fn read(value: &'a [u8]) -> Option<Self> {
-        let (token, ends_s) = str::from_utf8(value).ok()?.split_once(' ')?;
-        Some(Self { token, ends_s: ends_s.parse().ok()? })
+        let (token, expires_s) = str::from_utf8(value).ok()?.split_once(' ')?;
+        Some(Self { token, expires_s: expires_s.parse().ok()? })
     }
 }
 
@@ -67,7 +67,7 @@ fn digest(text: &str) -> String {
 impl Login {
     pub(super) fn new(token: &str, claims: &Claims) -> Self {
         let name = claims.username.clone();
-        Self { name, token: digest(token), issued_s: claims.iat, ends_s: claims.exp }
+        Self { name, token: digest(token), issued_s: claims.iat, expires_s: claims.exp }
     }
 
     /// Whether the user has this permission.
@@ -76,7 +76,7 @@ impl Login {
     }
 
     /// The prefix of the user's logout keys.
-    fn folder(&self) -> String {
+    fn key_prefix(&self) -> String {
         format!("{LOGOUT_PREFIX}{}/", digest(&self.name))
     }
 }
@@ -93,60 +93,66 @@ impl Api {
         if claims.pwd.is_empty() {
             return login.key.is_some() || self.node.has_older_nodes();
         }
-        let mark = jwt::password_mark(key.reveal(), &user.name, user.password.reveal());
-        mark.is_some_and(|mark| same(mark.as_bytes(), claims.pwd.as_bytes()))
+        let fingerprint =
+            jwt::password_fingerprint(key.reveal(), &user.name, user.password.reveal());
+        fingerprint.is_some_and(|fingerprint| same(fingerprint.as_bytes(), claims.pwd.as_bytes()))
     }
 
     /// Whether the user has logged out, according to this node's copy of the metadata.
     pub(super) fn has_logged_out(&self, login: &Login) -> bool {
-        let ended = self.node.logouts(&login.folder());
-        ended.iter().filter_map(|value| Ended::read(value)).any(|ended| login.is_ended_by(&ended))
+        let revoked = self.node.logouts(&login.key_prefix());
+        revoked
+            .iter()
+            .filter_map(|value| Revocation::read(value))
+            .any(|revoked| login.is_revoked_by(&revoked))
     }
 }
 
 impl Login {
-    fn is_ended_by(&self, ended: &Ended<'_>) -> bool {
-        ended.token == self.token || (ended.token == ALL && self.issued_s <= ended.ends_s)
+    fn is_revoked_by(&self, revoked: &Revocation<'_>) -> bool {
+        revoked.token == self.token || (revoked.token == ALL && self.issued_s <= revoked.expires_s)
     }
 
     /// The next writes needed to revoke this login; empty once it is revoked.
     fn writes(&self, known: &Keys, now_s: i64) -> Writes {
         if known
             .values()
-            .filter_map(|value| Ended::read(value))
-            .any(|ended| self.is_ended_by(&ended))
+            .filter_map(|value| Revocation::read(value))
+            .any(|revoked| self.is_revoked_by(&revoked))
         {
             return Vec::new();
         }
-        let folder = self.folder();
-        let mut keys = (0..REMEMBERED_MAX).map(|n| format!("{folder}{n}"));
+        let prefix = self.key_prefix();
+        let mut keys = (0..REVOKED_MAX).map(|n| format!("{prefix}{n}"));
         if let Some(key) = keys.find(|key| !known.contains_key(key)) {
-            return vec![(key, format!("{} {}", self.token, self.ends_s).into_bytes())];
+            return vec![(key, format!("{} {}", self.token, self.expires_s).into_bytes())];
         }
-        let is_over = |value: &Bytes| Ended::read(value).is_none_or(|ended| ended.ends_s <= now_s);
+        let is_expired = |value: &Bytes| {
+            Revocation::read(value).is_none_or(|revoked| revoked.expires_s <= now_s)
+        };
         let numbered = || known.iter().filter(|(key, _)| !key.ends_with(ALL));
-        let over = numbered().filter(|(_, value)| is_over(value));
-        let over: Vec<_> = over.map(|(key, _)| (key.clone(), Vec::new())).collect();
-        if !over.is_empty() {
-            return over;
+        let expired = numbered().filter(|(_, value)| is_expired(value));
+        let expired: Vec<_> = expired.map(|(key, _)| (key.clone(), Vec::new())).collect();
+        if !expired.is_empty() {
+            return expired;
         }
-        let all = (format!("{folder}{ALL}"), format!("{ALL} {now_s}").into_bytes());
-        let gone = numbered().map(|(key, _)| (key.clone(), Vec::new()));
-        [all].into_iter().chain(gone).collect()
+        let all = (format!("{prefix}{ALL}"), format!("{ALL} {now_s}").into_bytes());
+        let deleted = numbered().map(|(key, _)| (key.clone(), Vec::new()));
+        [all].into_iter().chain(deleted).collect()
     }
 }
 
 /// POST /manager/logout.
-pub(crate) async fn logout(api: &Api, call: &Call) -> ApiResult {
-    let Caller::User(login) = &call.caller else {
-        return Err(Refusal::Rule("the request has no valid login token"));
+pub(crate) async fn logout(api: &Api, req: &ApiRequest) -> ApiResult {
+    let Caller::User(login) = &req.caller else {
+        return Err(ApiError::Static("the request has no valid login token"));
     };
     let now_s = api.node.now().unix_ms.div_euclid(1000).max(login.issued_s);
     for _ in 0..TRIES_MAX {
         let modify = |known: &Keys| Ok(login.writes(known, now_s));
-        if !api.update_cluster_keys(&login.folder(), REMEMBERED_MAX + 1, modify).await? {
+        if !api.update_cluster_keys(&login.key_prefix(), REVOKED_MAX + 1, modify).await? {
             return Ok(ok());
         }
     }
-    Err(Refusal::Failed(Failure::Busy))
+    Err(ApiError::Failed(Failure::Busy))
 }

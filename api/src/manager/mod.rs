@@ -21,14 +21,14 @@ pub(crate) mod testing;
 mod tests;
 
 pub use self::{
-    attempts::Attempts,
+    attempts::AuthAttempts,
     login::LoginSettings,
-    users::{ManagerUser, Right},
+    users::{ManagerUser, Permission},
 };
 pub(crate) use self::{
-    caller::{Caller, Refused, TOKEN, client_ip},
+    caller::{AuthError, Caller, TOKEN, client_ip},
     login::{LoginBody, login},
     logout::logout,
     pages::page,
-    rights::{CONTENTS, Need, Rights, VIEW},
+    rights::{Access, CONTENTS, Permissions, VIEW},
 };

@@ -41,7 +41,7 @@ pub(crate) fn page(path: &str, request: &HttpRequest) -> HttpResponse {
     }
     let name = path.strip_prefix("/web/").unwrap_or_default();
     let file = FILES.iter().find(|file| file.name == name).unwrap_or(&INDEX);
-    let mut response = file.answer(request);
+    let mut response = file.serve(request);
     response.headers.extend(HEADERS);
     response
 }
@@ -54,7 +54,7 @@ mod tests {
 
     /// File URLs contain a content hash, on which `build.js` and the server must agree.
     #[test]
-    fn the_index_names_its_files_by_their_contents() {
+    fn index_references_files_by_content_hash() {
         let index = str::from_utf8(INDEX.bytes).unwrap();
         for name in ["app.js", "app.css"] {
             let file = FILES.iter().find(|file| file.name == name).unwrap();
@@ -64,9 +64,9 @@ mod tests {
     }
 
     #[test]
-    fn what_a_browser_loads_is_small() {
+    fn bundle_is_small() {
         let sizes = FILES.iter().filter(|file| file.name.starts_with("app."));
-        let size: usize = sizes.map(|file| file.packed.len()).sum();
+        let size: usize = sizes.map(|file| file.gzipped.len()).sum();
         assert!(size < 250 << 10, "{size} bytes");
     }
 }

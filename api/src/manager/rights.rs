@@ -13,49 +13,45 @@ pub(crate) const CONTENTS: &str = "messageContent";
 
 /// A route's access requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum Access {
     /// Only the port's own authentication, plus read permission for GET on the manager port.
-    Nothing,
+    Unrestricted,
     /// Read permission on a resource, enforced on the manager port.
     Read(&'static str),
     /// Write permission on a resource. The API port also allows anonymous callers, as v2 does,
     /// because backends use these routes.
-    Known(&'static str),
+    WriteOrAnonymous(&'static str),
     /// Write permission on a resource, on both ports.
-    Always(&'static str),
+    Write(&'static str),
     /// Like `Write`, but local callers also need a token.
-    Shown(&'static str),
+    WriteWithToken(&'static str),
 }
 
 /// Maps routes to their access requirements.
-pub(crate) struct Rights {
-    post: Router<Need>,
+pub(crate) struct Permissions {
+    post: Router<Access>,
     /// Requirements for non-GET requests under prefixes that accept any method.
-    folders: Vec<(&'static str, Need)>,
+    prefixes: Vec<(&'static str, Access)>,
 }
 
-impl Rights {
+impl Permissions {
     /// Builds the table from the routes of both ports, including disabled ones.
     pub(crate) fn new() -> Self {
-        let (mut post, mut folders) = (Router::new(), Vec::new());
+        let (mut post, mut prefixes) = (Router::new(), Vec::new());
         for row in routes::rows().filter(|row| row.ports != Ports::Api) {
             match row.verb {
                 Verb::Get => {}
                 Verb::Post => {
-                    let added = post.insert(row.path, row.need);
-                    debug_assert!(
-                        added.is_ok(),
-                        "conflicting routes: {}",
-                        row.path
-                    );
+                    let added = post.insert(row.path, row.access);
+                    debug_assert!(added.is_ok(), "conflicting routes: {}", row.path);
                 }
                 Verb::Any => {
-                    let folder = row.path.split('{').next().unwrap_or_default();
-                    folders.push((folder, row.need));
+                    let prefix = row.path.split('{').next().unwrap_or_default();
+                    prefixes.push((prefix, row.access));
                 }
             }
         }
-        Self { post, folders }
+        Self { post, prefixes }
     }
 
     /// Whether the caller may use a decoded path on the API port, where reads are unrestricted.
@@ -66,13 +62,13 @@ impl Rights {
         method: &Method,
         path: &str,
     ) -> bool {
-        let need = self.need(method, path, Need::Nothing);
-        matches!(need, Need::Read(_)) || need.is_met(caller, users)
+        let access = self.required_access(method, path, Access::Unrestricted);
+        matches!(access, Access::Read(_)) || access.is_met(caller, users)
     }
 
     /// Whether the route's requirement is [`Access::Write`], which excludes anonymous callers.
-    pub(crate) fn is_for_known(&self, method: &Method, path: &str) -> bool {
-        matches!(self.need(method, path, Need::Nothing), Need::Always(_))
+    pub(crate) fn requires_operator(&self, method: &Method, path: &str) -> bool {
+        matches!(self.required_access(method, path, Access::Unrestricted), Access::Write(_))
     }
 
     /// Like [`Self::allow`], for the manager port. Unlisted paths require write permission on all
@@ -84,42 +80,42 @@ impl Rights {
         method: &Method,
         path: &str,
     ) -> bool {
-        self.need(method, path, Need::Always("*")).is_met(caller, users)
+        self.required_access(method, path, Access::Write("*")).is_met(caller, users)
     }
 
-    fn need(&self, method: &Method, path: &str, unnamed: Need) -> Need {
+    fn required_access(&self, method: &Method, path: &str, fallback: Access) -> Access {
         if method == Method::GET || method == Method::HEAD {
-            return Need::Read(VIEW);
+            return Access::Read(VIEW);
         }
         match self.post.at(path) {
             Ok(found) if method == Method::POST => *found.value,
             Ok(_) | Err(_) => {
-                let folder = self.folders.iter().find(|(folder, _)| path.starts_with(folder));
-                folder.map_or(unnamed, |(_, need)| *need)
+                let prefix = self.prefixes.iter().find(|(prefix, _)| path.starts_with(prefix));
+                prefix.map_or(fallback, |(_, access)| *access)
             }
         }
     }
 }
 
-impl Need {
+impl Access {
     /// The resource that the permission applies to.
     pub(crate) fn resource(self) -> &'static str {
         match self {
-            Self::Nothing => "",
+            Self::Unrestricted => "",
             Self::Read(resource)
-            | Self::Known(resource)
-            | Self::Always(resource)
-            | Self::Shown(resource) => resource,
+            | Self::WriteOrAnonymous(resource)
+            | Self::Write(resource)
+            | Self::WriteWithToken(resource) => resource,
         }
     }
 
     fn is_met(self, caller: &Caller, users: &[ManagerUser]) -> bool {
         match self {
-            Self::Nothing => true,
+            Self::Unrestricted => true,
             Self::Read(resource) => caller.may_read(users, resource),
-            Self::Known(resource) => caller.may_write(users, resource, true),
-            Self::Always(resource) => caller.may_write(users, resource, false),
-            Self::Shown(resource) => {
+            Self::WriteOrAnonymous(resource) => caller.may_write(users, resource, true),
+            Self::Write(resource) => caller.may_write(users, resource, false),
+            Self::WriteWithToken(resource) => {
                 *caller != Caller::Local && caller.may_write(users, resource, false)
             }
         }

@@ -2,21 +2,21 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use super::{
-    ManagerUser, Right,
-    jwt::{Claims, password_mark, sign},
+    ManagerUser, Permission,
+    jwt::{Claims, password_fingerprint, sign},
 };
 use crate::secret::Secret;
 
 /// A user with all permissions.
 pub(crate) fn admin() -> ManagerUser {
-    let all = Right { resource: "*".to_owned(), actions: "*".to_owned() };
-    ManagerUser { name: "admin".to_owned(), password: Secret::new("x"), rights: vec![all] }
+    let all = Permission { resource: "*".to_owned(), actions: "*".to_owned() };
+    ManagerUser { name: "admin".to_owned(), password: Secret::new("x"), permissions: vec![all] }
 }
 
 /// A valid login token for that user.
 pub(crate) fn admin_token() -> String {
     let (key, user) = (Secret::new("drawn"), admin());
-    let pwd = password_mark(key.reveal(), &user.name, user.password.reveal()).unwrap();
+    let pwd = password_fingerprint(key.reveal(), &user.name, user.password.reveal()).unwrap();
     let (iss, username, jti) = (String::new(), user.name, String::new());
     sign(&Claims { iss, exp: i64::MAX, iat: 0, username, pwd, jti }, key.reveal()).unwrap()
 }

@@ -15,21 +15,21 @@ use jindou_core::{
 };
 use serde_json::{Value, json};
 
-use super::{ManagerUser, Right, client_ip};
+use super::{ManagerUser, Permission, client_ip};
 use crate::{
     HttpRequest, Secret,
-    testing::{Fixture, err, fine, message, seen},
+    testing::{Fixture, err, message, status_and_body, success},
 };
 
-fn user(name: &str, rights: &[(&str, &str)]) -> ManagerUser {
-    let right = |(resource, actions): &(&str, &str)| Right {
+fn user(name: &str, permissions: &[(&str, &str)]) -> ManagerUser {
+    let right = |(resource, actions): &(&str, &str)| Permission {
         resource: (*resource).to_owned(),
         actions: (*actions).to_owned(),
     };
     ManagerUser {
         name: name.to_owned(),
         password: Secret::new(format!("{name}-pw")),
-        rights: rights.iter().map(right).collect(),
+        permissions: permissions.iter().map(right).collect(),
     }
 }
 
@@ -75,18 +75,18 @@ fn bearer(fixture: &Fixture, name: &str) -> HeaderMap {
     headers(&[("authorization", &format!("Bearer {token}"))])
 }
 
-const NO_RIGHT: &str = r#"{"msg":"没有权限","status":403}"#;
+const FORBIDDEN: &str = r#"{"msg":"没有权限","status":403}"#;
 
 #[test]
-fn a_login_gives_a_token_that_opens_the_manager_port() {
+fn login_token_authenticates_on_manager_port() {
     let fixture = fixture();
-    let answer = login(&fixture, "op");
-    assert_eq!(answer["exp"], 1_735_689_600 + 30 * 86_400);
-    assert_eq!(answer["permissions"], "slotMigrate:rw,connKick:w,*:r");
-    assert_eq!(answer["username"], "op");
-    let token = answer["token"].as_str().unwrap();
-    let get = |target: &str, given: HeaderMap| {
-        fixture.call_manager_with("GET", target, "", given).status.as_u16()
+    let response = login(&fixture, "op");
+    assert_eq!(response["exp"], 1_735_689_600 + 30 * 86_400);
+    assert_eq!(response["permissions"], "slotMigrate:rw,connKick:w,*:r");
+    assert_eq!(response["username"], "op");
+    let token = response["token"].as_str().unwrap();
+    let get = |target: &str, provided: HeaderMap| {
+        fixture.call_manager_with("GET", target, "", provided).status.as_u16()
     };
     let with = |text: String| headers(&[("authorization", &text)]);
     assert_eq!(get("/varz/setting", with(format!("Bearer {token}"))), 200);
@@ -107,7 +107,7 @@ fn a_login_gives_a_token_that_opens_the_manager_port() {
 }
 
 #[test]
-fn a_token_ends_and_another_clusters_is_refused() {
+fn expired_and_foreign_tokens_are_rejected() {
     let ours = fixture();
     let token = bearer(&ours, "admin");
     for (change, error) in [
@@ -124,20 +124,20 @@ fn a_token_ends_and_another_clusters_is_refused() {
             },
         );
         let response = theirs.call_manager_with("GET", "/varz/setting", "", token.clone());
-        assert_eq!(seen(&response), (401, json!({"error": error}).to_string()));
+        assert_eq!(status_and_body(&response), (401, json!({"error": error}).to_string()));
     }
-    let blind = Fixture::configured(
+    let keyless = Fixture::configured(
         |_, _| Reply::Done,
         |node, _| node.login_key = Err("no majority".to_owned()),
     );
-    let response = blind.call_manager_with("GET", "/varz/setting", "", token);
+    let response = keyless.call_manager_with("GET", "/varz/setting", "", token);
     assert_eq!(response.status, StatusCode::UNAUTHORIZED);
     let body = r#"{"username":"guest","password":"guest"}"#;
-    assert_eq!(blind.post("/manager/login", body), err("没有配置jwt.secret"));
+    assert_eq!(keyless.post("/manager/login", body), err("没有配置jwt.secret"));
 }
 
 #[test]
-fn the_manager_port_is_shut_but_for_its_doors() {
+fn manager_port_requires_login_except_for_public_paths() {
     let fixture = fixture();
     for path in ["/", "/varz", "/cluster/nodes", "/connz", "/user/token", "/nope", "/favicon.ico"]
         .into_iter()
@@ -145,7 +145,7 @@ fn the_manager_port_is_shut_but_for_its_doors() {
     {
         let response = fixture.call_manager("GET", path);
         let body = r#"{"error":"Authorization header is required"}"#.to_owned();
-        assert_eq!(seen(&response), (401, body), "{path}");
+        assert_eq!(status_and_body(&response), (401, body), "{path}");
         assert_eq!(response.headers["content-type"], "application/json; charset=utf-8");
         assert_eq!(response.headers["access-control-allow-origin"], "*");
     }
@@ -170,7 +170,7 @@ fn the_manager_port_is_shut_but_for_its_doors() {
 }
 
 #[test]
-fn guest_reads_and_does_nothing_else() {
+fn guest_is_read_only() {
     let fixture = fixture();
     let guest = bearer(&fixture, "guest");
     for (method, path) in [
@@ -203,41 +203,41 @@ fn guest_reads_and_does_nothing_else() {
         "/stress/stop",
         "/plugins/p/x",
     ] {
-        let refused = (403, NO_RIGHT.to_owned());
+        let forbidden = (403, FORBIDDEN.to_owned());
         for body in ["{}", "{", ""] {
             let response = fixture.call_manager_with("POST", path, body, guest.clone());
-            assert_eq!(seen(&response), refused, "{path} on the manager port");
+            assert_eq!(status_and_body(&response), forbidden, "{path} on the manager port");
             // A logged-in user has the same permissions on the API port.
             let response = fixture.call_with("POST", path, body, guest.clone());
-            assert_eq!(seen(&response), refused, "{path} on the API port");
+            assert_eq!(status_and_body(&response), forbidden, "{path} on the API port");
         }
     }
-    assert!(fixture.node.changes.borrow().is_empty() && fixture.asked().is_empty());
+    assert!(fixture.node.changes.borrow().is_empty() && fixture.requests().is_empty());
 }
 
 #[test]
-fn rights_are_for_what_they_name() {
+fn permissions_apply_per_resource() {
     let fixture = fixture();
     let op = bearer(&fixture, "op");
-    let post = |path: &str, given: &HeaderMap| {
-        seen(&fixture.call_manager_with("POST", path, "{}", given.clone()))
+    let post = |path: &str, provided: &HeaderMap| {
+        status_and_body(&fixture.call_manager_with("POST", path, "{}", provided.clone()))
     };
-    let refused = (403, NO_RIGHT.to_owned());
+    let forbidden = (403, FORBIDDEN.to_owned());
     assert_eq!(
         post("/cluster/slots/1/migrate", &op),
         err("migrateFrom or migrateTo is 0"),
         "reaches the route's validation"
     );
     assert_eq!(post("/conn/kick", &op), err("conn_id is 0"));
-    assert_eq!(post("/cluster/slots/1/election", &op), refused);
-    assert_eq!(post("/conn/remove", &op), refused);
+    assert_eq!(post("/cluster/slots/1/election", &op), forbidden);
+    assert_eq!(post("/conn/remove", &op), forbidden);
     let admin = bearer(&fixture, "admin");
     assert_eq!(post("/conn/remove", &admin), err("conn_id is 0"));
     assert_eq!(post("/stress/add", &admin), err("请求压测机失败！"));
     assert_eq!(post("/message/send", &admin).0, 404, "it is not on this port");
 }
 
-const ENDED: &str = r#"{"error":"the login has been revoked"}"#;
+const REVOKED: &str = r#"{"error":"the login has been revoked"}"#;
 
 /// A node with these users, after a restart.
 fn restarted(users: Vec<ManagerUser>) -> Fixture {
@@ -245,24 +245,24 @@ fn restarted(users: Vec<ManagerUser>) -> Fixture {
 }
 
 #[test]
-fn a_log_in_ends_with_its_user_and_its_password() {
+fn user_removal_or_password_change_revokes_login() {
     let admin = bearer(&fixture(), "admin");
     let all = || user("admin", &[("*", "*")]);
-    let ask = |users, port_is_managers: bool| {
+    let send_request = |users, on_manager_port: bool| {
         let after = restarted(users);
-        let response = if port_is_managers {
+        let response = if on_manager_port {
             after.call_manager_with("GET", "/varz/setting", "", admin.clone())
         } else {
             after.call_with("POST", "/plugin/bind", "{}", admin.clone())
         };
-        seen(&response)
+        status_and_body(&response)
     };
-    assert_eq!(ask(vec![all()], true).0, 200);
-    assert_eq!(ask(vec![user("op", &[("*", "*")])], true), (401, ENDED.to_owned()));
+    assert_eq!(send_request(vec![all()], true).0, 200);
+    assert_eq!(send_request(vec![user("op", &[("*", "*")])], true), (401, REVOKED.to_owned()));
     let changed = || ManagerUser { password: Secret::new("new"), ..all() };
-    assert_eq!(ask(vec![changed()], true), (401, ENDED.to_owned()));
-    assert_eq!(ask(vec![changed()], false), (403, NO_RIGHT.to_owned()));
-    assert_eq!(ask(vec![all()], false), err("plugin_no and uid is required"));
+    assert_eq!(send_request(vec![changed()], true), (401, REVOKED.to_owned()));
+    assert_eq!(send_request(vec![changed()], false), (403, FORBIDDEN.to_owned()));
+    assert_eq!(send_request(vec![all()], false), err("plugin_no and uid is required"));
 }
 
 /// A token without a password fingerprint.
@@ -275,8 +275,8 @@ fn foreign_token() -> HeaderMap {
 }
 
 #[test]
-fn tokens_without_a_password_are_those_of_jwt_secret_and_of_the_release_before() {
-    let ask = |has_older_nodes, key: Option<Secret>| {
+fn token_without_fingerprint_needs_jwt_secret_or_upgrade() {
+    let send_request = |has_older_nodes, key: Option<Secret>| {
         let fixture = Fixture::configured(
             |_, _| Reply::Done,
             |node, settings| {
@@ -287,16 +287,16 @@ fn tokens_without_a_password_are_those_of_jwt_secret_and_of_the_release_before()
         );
         fixture.call_manager_with("GET", "/varz/setting", "", foreign_token()).status.as_u16()
     };
-    assert_eq!(ask(false, None), 401);
-    assert_eq!(ask(true, None), 200);
-    assert_eq!(ask(false, Some(Secret::new("drawn"))), 200);
+    assert_eq!(send_request(false, None), 401);
+    assert_eq!(send_request(true, None), 200);
+    assert_eq!(send_request(false, Some(Secret::new("drawn"))), 200);
 }
 
 /// A mock of the metadata group's keys.
 #[derive(Clone, Default)]
-struct Kept(Rc<RefCell<BTreeMap<String, Bytes>>>);
+struct MockMetadata(Rc<RefCell<BTreeMap<String, Bytes>>>);
 
-impl Kept {
+impl MockMetadata {
     fn reply(&self, request: &Request) -> Reply {
         match request {
             Request::ReadClusterKeys { prefix } => {
@@ -325,40 +325,40 @@ impl Kept {
 }
 
 #[test]
-fn who_logs_out_ends_one_log_in_at_every_node() {
-    let kept = Kept::default();
-    let group_0 = kept.clone();
+fn logout_revokes_one_login() {
+    let stored = MockMetadata::default();
+    let metadata = stored.clone();
     let fixture = Fixture::configured(
-        move |_, request| group_0.reply(request),
+        move |_, request| metadata.reply(request),
         |node, settings| {
-            node.logouts = kept.0.clone();
+            node.logouts = stored.0.clone();
             settings.login.users = vec![user("admin", &[("*", "*")]), user("op", &[("*", "r")])];
         },
     );
-    let get = |given: &HeaderMap| {
-        seen(&fixture.call_manager_with("GET", "/varz/setting", "", given.clone()))
+    let get = |provided: &HeaderMap| {
+        status_and_body(&fixture.call_manager_with("GET", "/varz/setting", "", provided.clone()))
     };
-    let end = |given: &HeaderMap| {
-        seen(&fixture.call_manager_with("POST", "/manager/logout", "", given.clone()))
+    let end = |provided: &HeaderMap| {
+        status_and_body(&fixture.call_manager_with("POST", "/manager/logout", "", provided.clone()))
     };
     let (one, other) = (bearer(&fixture, "admin"), bearer(&fixture, "admin"));
-    assert_eq!(end(&one), fine());
-    assert_eq!(get(&one), (401, ENDED.to_owned()));
-    assert_eq!(end(&one), (401, ENDED.to_owned()));
+    assert_eq!(end(&one), success());
+    assert_eq!(get(&one), (401, REVOKED.to_owned()));
+    assert_eq!(end(&one), (401, REVOKED.to_owned()));
     assert_eq!(get(&other).0, 200);
     // Exceeding the per-user limit revokes all of that user's logins.
     let op = bearer(&fixture, "op");
     for _ in 0..200 {
-        assert_eq!(end(&bearer(&fixture, "admin")), fine());
+        assert_eq!(end(&bearer(&fixture, "admin")), success());
     }
     assert_eq!(get(&other).0, 401);
-    assert_eq!(kept.0.borrow().len(), 1);
+    assert_eq!(stored.0.borrow().len(), 1);
     assert_eq!(get(&op).0, 200);
     assert_eq!(fixture.post("/manager/logout", ""), err("the request has no valid login token"));
 }
 
 #[test]
-fn reading_takes_the_right_to_read() {
+fn reads_require_read_permission() {
     let fixture = Fixture::configured(
         |_, request| match request {
             Request::Scan(_) => Reply::Scanned(Box::new(ScanPage {
@@ -375,44 +375,51 @@ fn reading_takes_the_right_to_read() {
             ];
         },
     );
-    let ask = |name: &str, method: &str, target: &str| {
-        seen(&fixture.call_manager_with(method, target, "{}", bearer(&fixture, name)))
+    let send_request = |name: &str, method: &str, target: &str| {
+        status_and_body(&fixture.call_manager_with(method, target, "{}", bearer(&fixture, name)))
     };
-    let refused = (403, NO_RIGHT.to_owned());
-    assert_eq!(ask("mover", "GET", "/varz/setting"), refused);
-    assert_eq!(ask("mover", "POST", "/cluster/channel/status"), refused);
-    assert_eq!(ask("viewer", "GET", "/varz/setting").0, 200);
+    let forbidden = (403, FORBIDDEN.to_owned());
+    assert_eq!(send_request("mover", "GET", "/varz/setting"), forbidden);
+    assert_eq!(send_request("mover", "POST", "/cluster/channel/status"), forbidden);
+    assert_eq!(send_request("viewer", "GET", "/varz/setting").0, 200);
     let messages = "/cluster/messages?channel_id=g1&channel_type=2";
     let payload = |name| {
-        let answer: Value = serde_json::from_str(&ask(name, "GET", messages).1).unwrap();
-        answer["data"][0]["payload"].clone()
+        let response: Value = serde_json::from_str(&send_request(name, "GET", messages).1).unwrap();
+        response["data"][0]["payload"].clone()
     };
     assert_eq!(payload("guest"), "bTE=");
     assert_eq!(payload("viewer"), "");
     // Searching payloads requires permission to read them.
-    assert_eq!(ask("viewer", "GET", &format!("{messages}&payload=bTE=")), refused);
-    assert_eq!(ask("viewer", "POST", "/cluster/message/eventsync"), refused);
-    assert_eq!(ask("guest", "POST", "/cluster/message/eventsync").0, 400);
+    assert_eq!(send_request("viewer", "GET", &format!("{messages}&payload=bTE=")), forbidden);
+    assert_eq!(send_request("viewer", "POST", "/cluster/message/eventsync"), forbidden);
+    assert_eq!(send_request("guest", "POST", "/cluster/message/eventsync").0, 400);
 }
 
 #[test]
-fn the_manager_token_may_do_everything() {
+fn manager_token_has_all_permissions() {
     let fixture = configured("sec-ret");
     let right = headers(&[("token", "sec-ret")]);
-    let get = |given: &HeaderMap| {
-        fixture.call_manager_with("GET", "/varz/setting", "", given.clone()).status.as_u16()
+    let get = |provided: &HeaderMap| {
+        fixture.call_manager_with("GET", "/varz/setting", "", provided.clone()).status.as_u16()
     };
     assert_eq!(get(&right), 200);
     assert_eq!(get(&headers(&[("token", "sec-reT")])), 401);
     assert_eq!(get(&headers(&[("token", "")])), 401);
     let post = |path| fixture.call_manager_with("POST", path, "{}", right.clone());
-    assert_eq!(seen(&post("/conn/kick")), err("conn_id is 0"));
-    assert_eq!(seen(&post("/cluster/slots/1/migrate")), err("migrateFrom or migrateTo is 0"));
-    assert_eq!(fixture.post("/manager/login", "{}").0, 401, "the API port always requires the token");
+    assert_eq!(status_and_body(&post("/conn/kick")), err("conn_id is 0"));
+    assert_eq!(
+        status_and_body(&post("/cluster/slots/1/migrate")),
+        err("migrateFrom or migrateTo is 0")
+    );
+    assert_eq!(
+        fixture.post("/manager/login", "{}").0,
+        401,
+        "the API port always requires the token"
+    );
 }
 
 #[test]
-fn nobody_becomes_the_manager_by_a_login() {
+fn manager_uid_cannot_log_in() {
     let fixture = Fixture::configured(
         |_, _| Reply::Done,
         |_, settings| settings.login.users.push(user("admin", &[("*", "*")])),
@@ -426,30 +433,30 @@ fn nobody_becomes_the_manager_by_a_login() {
     // The manager uid is not a user, even in a correctly signed token.
     let key = Secret::new("drawn");
     let username = "____manager".to_owned();
-    let pwd = super::jwt::password_mark(key.reveal(), &username, b"").unwrap();
+    let pwd = super::jwt::password_fingerprint(key.reveal(), &username, b"").unwrap();
     let (iss, jti) = (String::new(), String::new());
     let claims = super::jwt::Claims { iss, exp: i64::MAX, iat: 0, username, pwd, jti };
     let token = super::jwt::sign(&claims, key.reveal()).unwrap();
-    let given = headers(&[("authorization", &token)]);
-    let response = fixture.call_manager_with("POST", "/conn/kick", "{}", given);
-    assert_eq!(seen(&response), (401, ENDED.to_owned()));
+    let provided = headers(&[("authorization", &token)]);
+    let response = fixture.call_manager_with("POST", "/conn/kick", "{}", provided);
+    assert_eq!(status_and_body(&response), (401, REVOKED.to_owned()));
 }
 
 #[test]
-fn on_the_api_port_who_is_not_known_may_do_what_v2_leaves_open() {
+fn anonymous_api_access_matches_v2() {
     let fixture = fixture();
-    let afar = |path| seen(&fixture.call_from_afar("POST", path, "{}"));
-    assert_eq!(afar("/conn/kick"), err("conn_id is 0"));
-    assert_eq!(afar("/conn/remove"), err("conn_id is 0"));
+    let remote = |path| status_and_body(&fixture.call_from_remote("POST", path, "{}"));
+    assert_eq!(remote("/conn/kick"), err("conn_id is 0"));
+    assert_eq!(remote("/conn/remove"), err("conn_id is 0"));
     // Binding users to plugins requires a token, as in v2.
-    assert_eq!(fixture.post("/plugin/bind", "{}"), (403, NO_RIGHT.to_owned()));
+    assert_eq!(fixture.post("/plugin/bind", "{}"), (403, FORBIDDEN.to_owned()));
     for path in ["/cluster/slots/1/migrate", "/cluster/channels/g/2/stop", "/stress/start"] {
-        assert_eq!(afar(path), (403, NO_RIGHT.to_owned()), "{path}");
-        let nearby = fixture.post(path, "{}");
-        assert_ne!(nearby.0, 403, "{path} from a local process");
+        assert_eq!(remote(path), (403, FORBIDDEN.to_owned()), "{path}");
+        let local = fixture.post(path, "{}");
+        assert_ne!(local.0, 403, "{path} from a local process");
         for name in ["origin", "forwarded", "x-forwarded-for", "x-real-ip"] {
-            let given = headers(&[(name, "10.0.0.1")]);
-            let response = fixture.call_with("POST", path, "{}", given);
+            let provided = headers(&[(name, "10.0.0.1")]);
+            let response = fixture.call_with("POST", path, "{}", provided);
             assert_eq!(response.status, StatusCode::FORBIDDEN, "{path} through {name}");
         }
     }
@@ -459,17 +466,17 @@ fn on_the_api_port_who_is_not_known_may_do_what_v2_leaves_open() {
 
 /// nginx sets no forwarding headers by default.
 #[test]
-fn a_gateway_on_the_machine_makes_nobody_its_operator() {
+fn local_proxy_is_not_an_operator() {
     let fixture = fixture();
-    fixture.node.is_gateway_here.set(true);
+    fixture.node.has_local_proxy.set(true);
     for path in ["/cluster/slots/1/migrate", "/cluster/nodes/2/remove", "/cluster/recover"] {
-        assert_eq!(fixture.post(path, "{}"), (403, NO_RIGHT.to_owned()), "{path}");
+        assert_eq!(fixture.post(path, "{}"), (403, FORBIDDEN.to_owned()), "{path}");
     }
     assert_eq!(fixture.post("/conn/kick", "{}"), err("conn_id is 0"), "as in v2");
 }
 
 #[test]
-fn who_shows_what_opens_nothing_is_counted_and_named_by_its_address() {
+fn invalid_tokens_are_counted_and_logged_by_address() {
     let fixture = configured("secret");
     for pairs in [
         [("token", "guess"), ("x-forwarded-for", "203.0.113.9")],
@@ -480,18 +487,21 @@ fn who_shows_what_opens_nothing_is_counted_and_named_by_its_address() {
     }
     // A browser that has not logged in yet.
     assert_eq!(fixture.call_manager("GET", "/varz").status, StatusCode::UNAUTHORIZED);
-    let given = headers(&[("token", "guess"), ("x-forwarded-for", "203.0.113.8")]);
-    let response = fixture.call_with("POST", "/user/token", "{}", given);
+    let provided = headers(&[("token", "guess"), ("x-forwarded-for", "203.0.113.8")]);
+    let response = fixture.call_with("POST", "/user/token", "{}", provided);
     assert_eq!(response.status, StatusCode::UNAUTHORIZED);
-    assert_eq!(fixture.api.settings.login.attempts.refused(), (3, 0));
-    let told = fixture.node.warnings.borrow();
-    assert_eq!(told.len(), 2, "{told:?}");
-    assert!(told[0].contains("203.0.113.9") && told[1].contains("203.0.113.8"), "{told:?}");
-    assert!(!told.iter().any(|line| line.contains("guess") || line.contains("secret")));
+    assert_eq!(fixture.api.settings.login.attempts.rejections(), (3, 0));
+    let warnings = fixture.node.warnings.borrow();
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert!(
+        warnings[0].contains("203.0.113.9") && warnings[1].contains("203.0.113.8"),
+        "{warnings:?}"
+    );
+    assert!(!warnings.iter().any(|line| line.contains("guess") || line.contains("secret")));
 }
 
 #[test]
-fn refusals_of_a_login_are_v2s() {
+fn login_errors_match_v2() {
     let fixture = fixture();
     for (body, text) in [
         ("{}", "密码不能为空"),
@@ -511,12 +521,12 @@ fn refusals_of_a_login_are_v2s() {
 }
 
 #[test]
-fn who_guesses_passwords_waits_and_nobody_else() {
+fn failed_logins_are_rate_limited_per_address() {
     let fixture = fixture();
     let from = |address: &str, password: &str| {
         let body = json!({"username": "guest", "password": password}).to_string();
-        let given = headers(&[("x-forwarded-for", address)]);
-        fixture.call_manager_with("POST", "/manager/login", &body, given)
+        let provided = headers(&[("x-forwarded-for", address)]);
+        fixture.call_manager_with("POST", "/manager/login", &body, provided)
     };
     let mut limited = 0;
     for n in 0..30 {
@@ -527,20 +537,27 @@ fn who_guesses_passwords_waits_and_nobody_else() {
         }
     }
     assert_eq!(limited, 10);
-    let told = fixture.node.warnings.borrow().join("\n");
-    assert!(told.contains("203.0.113.9") && told.contains("too many failed logins"), "{told}");
-    assert!(!told.contains("guess-"), "{told}");
-    let shut = from("203.0.113.9", "guest-pw");
-    assert_eq!(shut.status, StatusCode::TOO_MANY_REQUESTS, "also for the right password");
+    let warnings = fixture.node.warnings.borrow().join("\n");
+    assert!(
+        warnings.contains("203.0.113.9") && warnings.contains("too many failed logins"),
+        "{warnings}"
+    );
+    assert!(!warnings.contains("guess-"), "{warnings}");
+    let locked_out = from("203.0.113.9", "guest-pw");
+    assert_eq!(locked_out.status, StatusCode::TOO_MANY_REQUESTS, "also for the right password");
     assert_eq!(from("203.0.113.10", "guest-pw").status, StatusCode::OK);
     for _ in 0..100 {
-        assert_eq!(from("203.0.113.11", "guest-pw").status, StatusCode::OK, "successful logins are not limited");
+        assert_eq!(
+            from("203.0.113.11", "guest-pw").status,
+            StatusCode::OK,
+            "successful logins are not limited"
+        );
     }
     assert_eq!(fixture.api.settings.login.attempts.counts(), (20, 11));
 }
 
 #[test]
-fn a_gateway_is_believed_when_it_is_ours() {
+fn forwarding_headers_require_trusted_proxy() {
     let trusted = ["10.0.0.0/8", "127.0.0.1"].map(|block| block.parse().unwrap());
     let trusted = trusted.into_iter().collect();
     let seen = RefCell::new(HttpRequest {

@@ -8,12 +8,12 @@ pub struct ManagerUser {
     /// The login name.
     pub name: String,
     pub password: Secret,
-    pub rights: Vec<Right>,
+    pub permissions: Vec<Permission>,
 }
 
 /// Grants actions on a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Right {
+pub struct Permission {
     /// A resource ID, or `*` for all.
     pub resource: String,
     /// Each letter is an action: `r`, `w`, or `*` for all.
@@ -23,16 +23,17 @@ pub struct Right {
 impl ManagerUser {
     /// Whether the user may do `action` (`'r'`, `'w'`) on `resource`.
     pub fn may(&self, resource: &str, action: char) -> bool {
-        self.rights.iter().any(|right| {
-            (right.resource == "*" || right.resource == resource)
-                && right.actions.chars().any(|a| a == '*' || a == action)
+        self.permissions.iter().any(|permission| {
+            (permission.resource == "*" || permission.resource == resource)
+                && permission.actions.chars().any(|a| a == '*' || a == action)
         })
     }
 
     /// The permissions as returned by a login: `slotMigrate:w,*:r`.
-    pub(crate) fn permissions(&self) -> String {
-        let pair = |right: &Right| format!("{}:{}", right.resource, right.actions);
-        self.rights.iter().map(pair).collect::<Vec<_>>().join(",")
+    pub(crate) fn format_permissions(&self) -> String {
+        let pair =
+            |permission: &Permission| format!("{}:{}", permission.resource, permission.actions);
+        self.permissions.iter().map(pair).collect::<Vec<_>>().join(",")
     }
 }
 
@@ -41,18 +42,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rights_are_pairs_of_resource_and_actions() {
-        let right = |resource: &str, actions: &str| Right {
+    fn permissions_match_resource_and_action() {
+        let permission = |resource: &str, actions: &str| Permission {
             resource: resource.to_owned(),
             actions: actions.to_owned(),
         };
-        let user =
-            |rights| ManagerUser { name: "op".to_owned(), password: Secret::new("hush"), rights };
-        let op = user(vec![right("slotMigrate", "rw"), right("*", "r")]);
+        let user = |permissions| ManagerUser {
+            name: "op".to_owned(),
+            password: Secret::new("hush"),
+            permissions,
+        };
+        let op = user(vec![permission("slotMigrate", "rw"), permission("*", "r")]);
         assert!(op.may("slotMigrate", 'w') && op.may("other", 'r') && !op.may("other", 'w'));
-        assert_eq!(op.permissions(), "slotMigrate:rw,*:r");
+        assert_eq!(op.format_permissions(), "slotMigrate:rw,*:r");
         assert!(!format!("{op:?}").contains("hush"));
-        let admin = user(vec![right("*", "*")]);
+        let admin = user(vec![permission("*", "*")]);
         assert!(admin.may("slotMigrate", 'w') && admin.may("x", 'r'));
         assert!(!user(Vec::new()).may("x", 'r'));
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use jindou_core::{
     entry::{DeviceAction, DeviceChange},
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, Name, RaftGroupId},
     message::SharedMessage,
     position::CommandPosition,
     request::{Reply, Request, Target},
@@ -17,13 +17,13 @@ use jindou_core::{
 };
 
 use crate::{
-    api::{Api, Call},
-    conversation::{NO_ROWS, summaries::NO_RECENTS},
+    api::{Api, ApiRequest},
+    conversation::{CONVERSATIONS_ERROR, summaries::RECENTS_ERROR},
     ids::is_blank,
     json::body,
     message::object::MessageJson,
-    response::{ApiResult, Refusal, done, ok, value},
-    stream::{Detail, Streams},
+    response::{ApiError, ApiResult, json_response, ok, write_result},
+    stream::{Detail, MessageRenderer},
 };
 
 /// Limits per response: the number of commands, and the payload bytes after which it ends.
@@ -52,7 +52,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn of(api: &Api, uid: String, device_id: String) -> Result<Self, Refusal> {
+    fn of(api: &Api, uid: String, device_id: String) -> Result<Self, ApiError> {
         api.settings.check_uid("uid", &uid)?;
         api.settings.check_uid("device_id", &device_id)?;
         let device_id = Some(device_id).filter(|id| !is_blank(id)).map(Name::from);
@@ -60,7 +60,7 @@ impl Reader {
     }
 
     /// The positions by command channel.
-    async fn positions(&self, api: &Api) -> Result<Vec<(ChannelId, CommandPosition)>, Refusal> {
+    async fn positions(&self, api: &Api) -> Result<Vec<(ChannelId, CommandPosition)>, ApiError> {
         let uid = self.uid.clone();
         let request = match self.device_id.clone() {
             Some(device_id) => Request::CommandPositions { uid, device_id },
@@ -68,7 +68,7 @@ impl Reader {
         };
         let mut reply = Reply::Done;
         for _ in 0..TRIES_MAX {
-            reply = api.node.ask(Target::Id(self.uid.clone()), request.clone()).await;
+            reply = api.node.request(Target::Id(self.uid.clone()), request.clone()).await;
             if reply != Reply::Done {
                 break;
             }
@@ -82,7 +82,7 @@ impl Reader {
             };
             Ok(rows.into_iter().map(position).collect())
         } else {
-            Err(Refusal::by(&reply, NO_ROWS))
+            Err(ApiError::from_reply(&reply, CONVERSATIONS_ERROR))
         }
     }
 
@@ -91,7 +91,7 @@ impl Reader {
             Some(device_id) => self.change(device_id, DeviceAction::MarkFetched { positions }),
             None => Request::MarkFetched { uid: self.uid.clone(), positions },
         };
-        api.node.ask(Target::Id(self.uid.clone()), request).await
+        api.node.request(Target::Id(self.uid.clone()), request).await
     }
 
     async fn ack_fetched(&self, api: &Api) -> Reply {
@@ -99,7 +99,7 @@ impl Reader {
             Some(device_id) => self.change(device_id, DeviceAction::AckFetched),
             None => Request::AckFetched { uid: self.uid.clone() },
         };
-        api.node.ask(Target::Id(self.uid.clone()), request).await
+        api.node.request(Target::Id(self.uid.clone()), request).await
     }
 
     fn change(&self, device_id: &Name, action: DeviceAction) -> Request {
@@ -109,16 +109,16 @@ impl Reader {
 }
 
 /// POST /message/sync: the oldest commands above the positions, channel by channel.
-pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
+pub(crate) async fn sync(api: &Api, req: &ApiRequest) -> ApiResult {
     if api.settings.command_sync_off {
-        return Ok(value::<[MessageJson<'_>; 0]>(&[]));
+        return Ok(json_response::<[MessageJson<'_>; 0]>(&[]));
     }
-    let body: SyncBody = call.read()?;
+    let body: SyncBody = req.parse_body()?;
     if is_blank(&body.uid) {
-        return Err(Refusal::Rule("用户uid不能为空！"));
+        return Err(ApiError::Static("用户uid不能为空！"));
     }
     let Ok(limit) = usize::try_from(body.limit) else {
-        return Err(Refusal::Rule("limit不能为负数！"));
+        return Err(ApiError::Static("limit不能为负数！"));
     };
     let limit = if limit == 0 { LIMIT_DEFAULT } else { limit.min(LIMIT_MAX) };
     let reader = Reader::of(api, body.uid, body.device_id)?;
@@ -126,11 +126,12 @@ pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
     let mut messages: Vec<SharedMessage> = Vec::new();
     let mut positions = Vec::new();
     let mut size = 0;
-    for (channel, row) in with_news(api, &reader.uid, &rows).await? {
+    for (channel, row) in with_pending_commands(api, &reader.uid, &rows).await? {
         if messages.len() >= limit || size >= SIZE_MAX {
             break;
         }
-        let mut found = above(api, channel.clone(), row.read_to, limit - messages.len()).await?;
+        let mut found =
+            fetch_after(api, channel.clone(), row.read_to, limit - messages.len()).await?;
         // Only fetched commands may be acknowledged.
         let Some(last) = found.last() else { continue };
         positions.push((channel, last.seq));
@@ -138,86 +139,87 @@ pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
         size += found.iter().map(|message| message.payload.len()).sum::<usize>();
         messages.extend(found);
     }
-    let streams = Streams::of(api, &messages).await?;
+    let streams = MessageRenderer::load(api, &messages).await?;
     if !positions.is_empty() || rows.iter().any(|(_, row)| row.fetched_to > 0) {
         let reply = reader.mark_fetched(api, positions).await;
         if reply != Reply::Done {
-            return Err(Refusal::by(&reply, NO_ROWS));
+            return Err(ApiError::from_reply(&reply, CONVERSATIONS_ERROR));
         }
     }
-    let shown = messages.iter().map(|message| streams.show(message, Detail::Full));
-    Ok(value(&shown.collect::<Vec<_>>()))
+    let shown = messages.iter().map(|message| streams.render(message, Detail::Full));
+    Ok(json_response(&shown.collect::<Vec<_>>()))
 }
 
 /// POST /message/syncack: acknowledges the commands of the last sync. A no-op without one.
-pub(crate) async fn ack(api: &Api, call: &Call) -> ApiResult {
+pub(crate) async fn ack(api: &Api, req: &ApiRequest) -> ApiResult {
     if api.settings.command_sync_off {
         return Ok(ok());
     }
-    let body: AckBody = call.read()?;
+    let body: AckBody = req.parse_body()?;
     if is_blank(&body.uid) {
-        return Err(Refusal::Rule("用户UID不能为空！"));
+        return Err(ApiError::Static("用户UID不能为空！"));
     }
     if body.last_message_seq == 0 {
-        return Err(Refusal::Rule("最后一次messageSeq不能为0！"));
+        return Err(ApiError::Static("最后一次messageSeq不能为0！"));
     }
     let reply = Reader::of(api, body.uid, body.device_id)?.ack_fetched(api).await;
-    done(&reply, "消息同步回执失败！")
+    write_result(&reply, "消息同步回执失败！")
 }
 
 /// The rows whose channel has commands past their position. Sends one request per Raft group.
-async fn with_news(
+async fn with_pending_commands(
     api: &Api,
     uid: &Name,
     rows: &[(ChannelId, CommandPosition)],
-) -> Result<Vec<(ChannelId, CommandPosition)>, Refusal> {
-    let mut by_slot: BTreeMap<SlotId, Vec<&(ChannelId, CommandPosition)>> = BTreeMap::new();
+) -> Result<Vec<(ChannelId, CommandPosition)>, ApiError> {
+    let mut by_raft_group: BTreeMap<RaftGroupId, Vec<&(ChannelId, CommandPosition)>> =
+        BTreeMap::new();
     for row in rows {
-        by_slot.entry(api.node.slot_of(&row.0.id)).or_default().push(row);
+        by_raft_group.entry(api.node.raft_group_of(&row.0.id)).or_default().push(row);
     }
-    let asked = by_slot.into_iter().map(|(slot, rows)| async move {
+    let requests = by_raft_group.into_iter().map(|(raft_group, rows)| async move {
         let items = rows
             .iter()
             .map(|(channel, row)| SummaryQuery {
                 channel: channel.clone(),
                 after: row.read_to,
                 count_max: 0,
-                read_to: SummaryQuery::PLACE_ONLY,
+                read_to: SummaryQuery::METADATA_ONLY,
             })
             .collect();
         let request = Request::Summaries { uid: uid.clone(), items };
-        (rows, api.node.ask(Target::Slot(slot), request).await)
+        (rows, api.node.request(Target::RaftGroup(raft_group), request).await)
     });
-    let mut news = Vec::new();
-    for (rows, reply) in join_all(asked).await {
+    let mut pending = Vec::new();
+    for (rows, reply) in join_all(requests).await {
         let Reply::Summaries(summaries) = reply else {
-            return Err(Refusal::by(&reply, NO_RECENTS));
+            return Err(ApiError::from_reply(&reply, RECENTS_ERROR));
         };
         if summaries.len() != rows.len() {
-            return Err(Refusal::Confused);
+            return Err(ApiError::Internal);
         }
         let found = rows.into_iter().zip(&summaries);
         let found = found.filter(|((_, row), summary)| summary.last_seq > row.read_to);
-        news.extend(found.map(|(row, _)| row.clone()));
+        pending.extend(found.map(|(row, _)| row.clone()));
     }
-    news.sort_by(|(a, _), (b, _)| a.cmp(b));
-    Ok(news)
+    pending.sort_by(|(a, _), (b, _)| a.cmp(b));
+    Ok(pending)
 }
 
-async fn above(
+async fn fetch_after(
     api: &Api,
     channel: ChannelId,
     read_to: u64,
     count_max: usize,
-) -> Result<Vec<SharedMessage>, Refusal> {
+) -> Result<Vec<SharedMessage>, ApiError> {
     let target = Target::Id(channel.id.clone());
     let first = read_to.saturating_add(1);
     let request = Request::Messages { channel, first, last: u64::MAX, count_max, from_start: true };
-    let reply = api.node.ask(target, request).await;
+    let reply = api.node.request(target, request).await;
     if let Reply::Messages(found) = reply {
         Ok(found)
     } else {
-        Err(Refusal::by(&reply, NO_RECENTS))
+        Err(ApiError::from_reply(&reply, RECENTS_ERROR))
     }
 }
 
@@ -234,7 +236,7 @@ mod tests {
     use jindou_core::{request::Failure, row::Summary};
 
     use super::*;
-    use crate::testing::{Fixture, err, fine, message, read_log};
+    use crate::testing::{Fixture, err, message, read_log, success};
 
     type Marked = Rc<RefCell<Vec<Vec<(ChannelId, u64)>>>>;
 
@@ -242,8 +244,8 @@ mod tests {
     /// marked as fetched.
     fn fixture(last: u64, fetched_to: u64) -> (Fixture, Marked) {
         let marked = Marked::default();
-        let kept = marked.clone();
-        let fixture = Fixture::answers(move |_, request| match request {
+        let stored = marked.clone();
+        let fixture = Fixture::with_responder(move |_, request| match request {
             Request::CommandConversations { .. } => {
                 let row = |read_to| Conversation { read_to, fetched_to, ..Conversation::default() };
                 let channel = |id| ChannelId::new(id, 2);
@@ -261,7 +263,7 @@ mod tests {
                 Reply::Messages(read_log(channel, last, (*first, *to), *count_max, *from_start))
             }
             Request::MarkFetched { positions, .. } => {
-                kept.borrow_mut().push(positions.clone());
+                stored.borrow_mut().push(positions.clone());
                 Reply::Done
             }
             Request::AckFetched { .. } => Reply::Done,
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_come_channel_by_channel_and_only_what_came_is_marked_as_fetched() {
+    fn only_returned_commands_are_marked_fetched() {
         let (fixture, marked) = fixture(3, 0);
         let all = ["a____cmd 2", "a____cmd 3", "c____cmd 1", "c____cmd 2", "c____cmd 3"];
         assert_eq!(fetched(&fixture, 50), all);
@@ -301,17 +303,17 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_answer_makes_what_was_fetched_before_void() {
+    fn empty_sync_resets_fetched_positions() {
         let (fresh, marked) = fixture(0, 0);
         assert!(fetched(&fresh, 9).is_empty() && marked.borrow().is_empty());
-        let (owed, marked) = fixture(0, 2);
-        assert!(fetched(&owed, 9).is_empty());
+        let (unacked, marked) = fixture(0, 2);
+        assert!(fetched(&unacked, 9).is_empty());
         assert_eq!(*marked.borrow(), [vec![]]);
     }
 
     #[test]
-    fn nothing_is_given_that_could_not_be_noted() {
-        let fixture = Fixture::answers(|_, request| match request {
+    fn sync_fails_if_positions_cannot_be_stored() {
+        let fixture = Fixture::with_responder(|_, request| match request {
             Request::CommandConversations { .. } => {
                 let row = (ChannelId::new("a____cmd", 2), Conversation::default());
                 Reply::Conversations(vec![row])
@@ -322,17 +324,17 @@ mod tests {
             Request::Messages { .. } => Reply::Messages(vec![message(1, "a____cmd", 2).into()]),
             _ => Reply::Failed(Failure::Storage),
         });
-        assert_eq!(fixture.post("/message/sync", r#"{"uid":"u"}"#), err(NO_ROWS));
+        assert_eq!(fixture.post("/message/sync", r#"{"uid":"u"}"#), err(CONVERSATIONS_ERROR));
     }
 
     #[test]
-    fn a_device_gets_what_it_has_not_got_yet() {
-        let asked = Rc::new(RefCell::new(Vec::new()));
-        let kept = asked.clone();
-        let fixture = Fixture::answers(move |_, request| match request {
+    fn device_receives_only_missing_commands() {
+        let requests = Rc::new(RefCell::new(Vec::new()));
+        let stored = requests.clone();
+        let fixture = Fixture::with_responder(move |_, request| match request {
             Request::CommandPositions { device_id, .. } => {
-                kept.borrow_mut().push(format!("positions of {device_id}"));
-                if kept.borrow().len() == 1 {
+                stored.borrow_mut().push(format!("positions of {device_id}"));
+                if stored.borrow().len() == 1 {
                     return Reply::Done;
                 }
                 // 3 and 4 were pushed to it.
@@ -347,7 +349,7 @@ mod tests {
             }
             Request::ChangeDevice(change) => {
                 let DeviceChange { device_id, action, .. } = &**change;
-                kept.borrow_mut().push(match action {
+                stored.borrow_mut().push(match action {
                     DeviceAction::MarkFetched { positions } => {
                         format!("{device_id} is given {}", positions[0].1)
                     }
@@ -368,7 +370,7 @@ mod tests {
         let seqs: Vec<String> = fetch(2);
         assert_eq!(seqs, ["2"]);
         let ack = r#"{"uid":"u","device_id":"phone","last_message_seq":1}"#;
-        assert_eq!(fixture.post("/message/syncack", ack), fine());
+        assert_eq!(fixture.post("/message/syncack", ack), success());
         let expected = [
             "positions of phone",
             "positions of phone",
@@ -377,11 +379,11 @@ mod tests {
             "phone is given 3",
             "phone: AckFetched",
         ];
-        assert_eq!(*asked.borrow(), expected);
+        assert_eq!(*requests.borrow(), expected);
     }
 
     #[test]
-    fn a_device_without_a_name_is_none_and_one_with_too_long_a_name_is_refused() {
+    fn blank_device_id_is_ignored_and_oversized_one_rejected() {
         let (fixture, marked) = fixture(3, 0);
         let body = r#"{"uid":"u","device_id":" ","limit":1}"#;
         assert_eq!(fixture.post("/message/sync", body).0, 200);
@@ -395,8 +397,8 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_the_recorded_texts() {
-        let fixture = Fixture::silent();
+    fn validation_errors_match_v2() {
+        let fixture = Fixture::no_requests();
         for (body, text) in [
             ("", "EOF"),
             ("{", "unexpected EOF"),
@@ -414,13 +416,14 @@ mod tests {
     }
 
     #[test]
-    fn turned_off_both_answer_an_empty_success() {
-        let nobody = |_: &Target, request: &Request| panic!("{request:?}");
-        let fixture = Fixture::configured(nobody, |_, settings| settings.command_sync_off = true);
+    fn disabled_sync_returns_empty_success() {
+        let unexpected = |_: &Target, request: &Request| panic!("{request:?}");
+        let fixture =
+            Fixture::configured(unexpected, |_, settings| settings.command_sync_off = true);
         assert_eq!(fixture.post("/message/sync", r#"{"uid":"u"}"#), (200, "[]".to_owned()));
         let ack = r#"{"uid":"u","last_message_seq":1}"#;
-        assert_eq!(fixture.post("/message/syncack", ack), fine());
+        assert_eq!(fixture.post("/message/syncack", ack), success());
         assert_eq!(fixture.post("/message/sync", "{"), (200, "[]".to_owned()));
-        assert_eq!(fixture.post("/message/syncack", ""), fine());
+        assert_eq!(fixture.post("/message/syncack", ""), success());
     }
 }

@@ -11,13 +11,13 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     http::HttpResponse,
     ids::{is_blank, read_channel},
-    json::{LongList, body},
+    json::{ListWriter, body},
     message::object::{self, MessageJson},
-    response::{ApiResult, Refusal, status, value},
-    stream::{Detail, Streams},
+    response::{ApiError, ApiResult, json_response, status},
+    stream::{Detail, MessageRenderer},
 };
 
 /// The maximum page size. It also applies to requests without a limit, which then report `more`.
@@ -25,7 +25,7 @@ const LIMIT_MAX: usize = 10_000;
 /// A reply with this many payload bytes may have been truncated by storage (see
 /// [`jindou_core::row::Read::Messages`]) or by a peer, which stops before the message that would
 /// exceed 8 MiB.
-const CUT_SUSPECT_SIZE: usize = 4 << 20;
+const TRUNCATION_THRESHOLD: usize = 4 << 20;
 
 body! {
     /// POST /channel/messagesync.
@@ -88,49 +88,49 @@ struct PageJson {
 }
 
 /// Message bytes serialized between yields.
-const PART_SIZE: usize = 128 << 10;
+const BYTES_PER_TURN: usize = 128 << 10;
 
 /// POST /channel/messagesync.
-pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
-    let body: SyncBody = call.read()?;
+pub(crate) async fn sync(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: SyncBody = req.parse_body()?;
     if is_blank(&body.channel_id) {
-        return Err(Refusal::Rule("channel_id不能为空！"));
+        return Err(ApiError::Static("channel_id不能为空！"));
     }
     if is_blank(&body.login_uid) {
-        return Err(Refusal::Rule("login_uid不能为空！"));
+        return Err(ApiError::Static("login_uid不能为空！"));
     }
     // v2 returns one unrequested message for a negative limit.
     let Ok(limit) = usize::try_from(body.limit) else {
-        return Err(Refusal::Rule("limit不能为负数！"));
+        return Err(ApiError::Static("limit不能为负数！"));
     };
     let limit = limit.min(LIMIT_MAX);
     api.settings.check_uid("login_uid", &body.login_uid)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = read_channel(&body.login_uid, &body.channel_id, body.channel_type);
     let (start, end) = (body.start_message_seq, body.end_message_seq);
-    let (messages, is_cut) = match Window::new(start, end, limit, body.pull_mode == 1) {
+    let (messages, is_truncated) = match Window::new(start, end, limit, body.pull_mode == 1) {
         Some(window) => page(api, channel, window).await?,
         None => (Vec::new(), false),
     };
-    let streams = Streams::of(api, &messages).await?;
+    let streams = MessageRenderer::load(api, &messages).await?;
     let is_full = matches!(body.event_summary_mode.trim().to_lowercase().as_str(), "" | "full");
     let detail = if is_full { Detail::Full } else { Detail::Basic };
     let page = PageJson {
         start_message_seq: start,
         end_message_seq: end,
-        more: (is_cut || messages.len() >= limit).into(),
+        more: (is_truncated || messages.len() >= limit).into(),
         messages: [],
     };
     let size: usize = messages.iter().map(|message| object::size(message)).sum();
-    let mut list = LongList::of(&page, 128 + size);
+    let mut list = ListWriter::of(&page, 128 + size);
     let mut written = 0;
     for message in &messages {
-        if written > PART_SIZE {
+        if written > BYTES_PER_TURN {
             written = 0;
-            api.node.pause().await;
+            api.node.yield_now().await;
         }
         written += object::size(message);
-        list.push(&streams.show_one(message, detail));
+        list.push(&streams.render_one(message, detail));
     }
     Ok(HttpResponse::json(StatusCode::OK, list.finish()))
 }
@@ -140,7 +140,7 @@ async fn page(
     api: &Api,
     channel: ChannelId,
     window: Window,
-) -> Result<(Vec<SharedMessage>, bool), Refusal> {
+) -> Result<(Vec<SharedMessage>, bool), ApiError> {
     let found = messages(api, channel.clone(), window).await?;
     let (Some(first), Some(last)) = (found.first(), found.last()) else {
         return Ok((found, false));
@@ -149,53 +149,65 @@ async fn page(
         return Ok((found, false));
     }
     if !window.from_start {
-        let is_cut = first.seq > window.first;
-        return Ok((found, is_cut));
+        let is_truncated = first.seq > window.first;
+        return Ok((found, is_truncated));
     }
     let size: usize = found.iter().map(|message| message.payload.len()).sum();
-    if size < CUT_SUSPECT_SIZE || last.seq >= window.last {
+    if size < TRUNCATION_THRESHOLD || last.seq >= window.last {
         return Ok((found, false));
     }
     let rest = Window { first: last.seq.saturating_add(1), count_max: 1, ..window };
-    let is_cut = !messages(api, channel, rest).await?.is_empty();
-    Ok((found, is_cut))
+    let is_truncated = !messages(api, channel, rest).await?.is_empty();
+    Ok((found, is_truncated))
 }
 
 async fn messages(
     api: &Api,
     channel: ChannelId,
     window: Window,
-) -> Result<Vec<SharedMessage>, Refusal> {
+) -> Result<Vec<SharedMessage>, ApiError> {
     let Window { first, last, count_max, from_start } = window;
     let target = Target::Id(channel.id.clone());
     let request = Request::Messages { channel, first, last, count_max, from_start };
-    let reply = api.node.ask(target, request).await;
-    if let Reply::Messages(messages) = reply { Ok(messages) } else { Err(Refusal::by(&reply, "")) }
+    let reply = api.node.request(target, request).await;
+    if let Reply::Messages(messages) = reply {
+        Ok(messages)
+    } else {
+        Err(ApiError::from_reply(&reply, ""))
+    }
 }
 
 /// A channel's last seq, or 0 if it is empty. Completes by `deadline_ms`, like
 /// [`Node::request_until`].
-pub(crate) async fn last_seq(api: &Api, channel: ChannelId, until_ms: u64) -> Result<u64, Refusal> {
+pub(crate) async fn last_seq(
+    api: &Api,
+    channel: ChannelId,
+    deadline_ms: u64,
+) -> Result<u64, ApiError> {
     let target = Target::Id(channel.id.clone());
-    let reply = api.node.ask_by(until_ms, target, Request::LastSeq { channel }).await;
-    if let Reply::LastSeq(seq) = reply { Ok(seq) } else { Err(Refusal::by(&reply, "")) }
+    let reply = api.node.request_until(deadline_ms, target, Request::LastSeq { channel }).await;
+    if let Reply::LastSeq(seq) = reply { Ok(seq) } else { Err(ApiError::from_reply(&reply, "")) }
 }
 
 /// The channel in the query. With `takes_stored`, a person channel may also be named by its stored
 /// ID.
-fn queried(api: &Api, call: &Call, takes_stored: bool) -> Result<ChannelId, Refusal> {
-    let id = call.query.text("channel_id");
+fn channel_from_query(
+    api: &Api,
+    req: &ApiRequest,
+    takes_stored: bool,
+) -> Result<ChannelId, ApiError> {
+    let id = req.query.text("channel_id");
     if id.is_empty() {
-        return Err(Refusal::Rule("channel_id不能为空"));
+        return Err(ApiError::Static("channel_id不能为空"));
     }
-    let channel_kind = call.query.kind("channel_type");
-    let uid = call.query.text("login_uid");
+    let channel_kind = req.query.kind("channel_type");
+    let uid = req.query.text("login_uid");
     if channel_kind == kind::PERSON && takes_stored && id.contains('@') {
         api.settings.check_channel(id, kind::GROUP)?;
         return Ok(ChannelId::new(id, channel_kind));
     }
     if channel_kind == kind::PERSON && uid.is_empty() {
-        return Err(Refusal::Rule("login_uid不能为空"));
+        return Err(ApiError::Static("login_uid不能为空"));
     }
     api.settings.check_uid("login_uid", uid)?;
     api.settings.check_channel(id, channel_kind)?;
@@ -208,18 +220,18 @@ struct SeqJson {
 }
 
 /// GET /channel/max_message_seq: 0 for a channel without messages.
-pub(crate) async fn max_message_seq(api: &Api, call: &Call) -> ApiResult {
-    let channel = queried(api, call, true)?;
-    let message_seq = last_seq(api, channel, api.until_ms()).await?;
-    Ok(value(&SeqJson { message_seq }))
+pub(crate) async fn max_message_seq(api: &Api, req: &ApiRequest) -> ApiResult {
+    let channel = channel_from_query(api, req, true)?;
+    let message_seq = last_seq(api, channel, api.deadline_ms()).await?;
+    Ok(json_response(&SeqJson { message_seq }))
 }
 
 /// GET /channel/last_message.
-pub(crate) async fn last_message(api: &Api, call: &Call) -> ApiResult {
-    let channel = queried(api, call, false)?;
+pub(crate) async fn last_message(api: &Api, req: &ApiRequest) -> ApiResult {
+    let channel = channel_from_query(api, req, false)?;
     let newest = Window { first: 1, last: u64::MAX, count_max: 1, from_start: false };
     Ok(match messages(api, channel, newest).await?.last() {
-        Some(message) => value(&MessageJson::new(message)),
+        Some(message) => json_response(&MessageJson::new(message)),
         None => status(404),
     })
 }

@@ -8,22 +8,22 @@ use jindou_core::{
     id::ChannelId,
     message::SharedMessage,
     request::{Reply, Request, Target},
-    row::Sought,
+    row::MessageSelector,
 };
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     ids::{is_blank, read_channel},
     json::body,
     message::object::{self, MessageJson},
-    response::{ApiResult, RESPONSE_SIZE_MAX, Refusal, status, value},
+    response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response, status},
 };
 
 /// The maximum number of messages per request.
-const SOUGHT_MAX: usize = 10_000;
+const LOOKUPS_MAX: usize = 10_000;
 
-pub(crate) const NO_CHANNEL: Refusal = Refusal::Rule("channel_id不能为空！");
+pub(crate) const NO_CHANNEL: ApiError = ApiError::Static("channel_id不能为空！");
 
 body! {
     /// POST /messages.
@@ -58,24 +58,24 @@ struct FoundJson<'a> {
 
 /// POST /messages: looks up seqs, then IDs, then client message numbers, each in request order.
 /// Missing messages are omitted. A client message number matches its newest message.
-pub(crate) async fn messages(api: &Api, call: &Call) -> ApiResult {
-    let body: MessagesBody = call.read().map_err(Refusal::bad_body)?;
+pub(crate) async fn messages(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: MessagesBody = req.parse_body().map_err(ApiError::bad_body)?;
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
     }
     let count = body.message_seqs.len() + body.message_ids.len() + body.client_msg_nos.len();
-    if count > SOUGHT_MAX {
-        return Err(Refusal::TooMany { what: "message", max: SOUGHT_MAX });
+    if count > LOOKUPS_MAX {
+        return Err(ApiError::TooMany { what: "message", max: LOOKUPS_MAX });
     }
     api.settings.check_uid("login_uid", &body.login_uid)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = read_channel(&body.login_uid, &body.channel_id, body.channel_type);
-    let seqs = body.message_seqs.into_iter().map(|seq| Sought::Seq(seq.into()));
-    let ids = body.message_ids.into_iter().map(Sought::Id);
+    let seqs = body.message_seqs.into_iter().map(|seq| MessageSelector::Seq(seq.into()));
+    let ids = body.message_ids.into_iter().map(MessageSelector::Id);
     let numbers = body.client_msg_nos.into_iter().filter(|number| !number.is_empty());
-    let numbers = numbers.map(|number| Sought::Newest(number.into()));
+    let numbers = numbers.map(|number| MessageSelector::Newest(number.into()));
     let found = find(api, channel, seqs.chain(ids).chain(numbers).collect()).await?;
-    Ok(value(&FoundJson {
+    Ok(json_response(&FoundJson {
         start_message_seq: 0,
         end_message_seq: 0,
         more: 0,
@@ -84,51 +84,53 @@ pub(crate) async fn messages(api: &Api, call: &Call) -> ApiResult {
 }
 
 /// POST /message: looks up by ID, or else by client message number.
-pub(crate) async fn message(api: &Api, call: &Call) -> ApiResult {
-    let body: MessageBody = call.read().map_err(Refusal::bad_body)?;
+pub(crate) async fn message(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: MessageBody = req.parse_body().map_err(ApiError::bad_body)?;
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
     }
     if body.channel_type == 0 {
-        return Err(Refusal::Rule("channel_type不能为0"));
+        return Err(ApiError::Static("channel_type不能为0"));
     }
     if body.channel_type == kind::PERSON && is_blank(&body.login_uid) {
-        return Err(Refusal::Rule("login_uid不能为空！"));
+        return Err(ApiError::Static("login_uid不能为空！"));
     }
     api.settings.check_uid("login_uid", &body.login_uid)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = read_channel(&body.login_uid, &body.channel_id, body.channel_type);
-    let sought = match (body.message_id, body.client_msg_no) {
+    let selectors = match (body.message_id, body.client_msg_no) {
         (0, number) if number.is_empty() => return Ok(status(404)),
-        (0, number) => Sought::Newest(number.into()),
-        (id, _) => Sought::Id(id),
+        (0, number) => MessageSelector::Newest(number.into()),
+        (id, _) => MessageSelector::Id(id),
     };
-    one(api, channel, sought).await
+    one(api, channel, selectors).await
 }
 
 /// GET /message/byclientmsgno: the oldest message with that number. Person channels are named by
 /// stored ID.
-pub(crate) async fn by_client_msg_no(api: &Api, call: &Call) -> ApiResult {
-    let id = call.query.text("channel_id");
+pub(crate) async fn by_client_msg_no(api: &Api, req: &ApiRequest) -> ApiResult {
+    let id = req.query.text("channel_id");
     if is_blank(id) {
-        return Err(Refusal::Rule("channel_id不能为空"));
+        return Err(ApiError::Static("channel_id不能为空"));
     }
-    let channel_kind = call.query.kind("channel_type");
+    let channel_kind = req.query.kind("channel_type");
     if channel_kind == 0 {
-        return Err(Refusal::Rule("channel_type不能为0"));
+        return Err(ApiError::Static("channel_type不能为0"));
     }
-    let number = call.query.text("client_msg_no");
+    let number = req.query.text("client_msg_no");
     if is_blank(number) {
-        return Err(Refusal::Rule("client_msg_no不能为空"));
+        return Err(ApiError::Static("client_msg_no不能为空"));
     }
     // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, kind::GROUP)?;
-    one(api, ChannelId::new(id, channel_kind), Sought::Oldest(number.into())).await
+    one(api, ChannelId::new(id, channel_kind), MessageSelector::Oldest(number.into())).await
 }
 
-async fn one(api: &Api, channel: ChannelId, sought: Sought) -> ApiResult {
-    let found = find(api, channel, vec![sought]).await?;
-    Ok(found.first().map_or_else(|| status(404), |message| value(&MessageJson::new(message))))
+async fn one(api: &Api, channel: ChannelId, selectors: MessageSelector) -> ApiResult {
+    let found = find(api, channel, vec![selectors]).await?;
+    Ok(found
+        .first()
+        .map_or_else(|| status(404), |message| json_response(&MessageJson::new(message))))
 }
 
 /// The messages that exist, in request order. Replies are limited in size, so the remainder is
@@ -136,23 +138,23 @@ async fn one(api: &Api, channel: ChannelId, sought: Sought) -> ApiResult {
 async fn find(
     api: &Api,
     channel: ChannelId,
-    sought: Vec<Sought>,
-) -> Result<Vec<SharedMessage>, Refusal> {
+    selectors: Vec<MessageSelector>,
+) -> Result<Vec<SharedMessage>, ApiError> {
     let (mut messages, mut size) = (Vec::new(), 0);
-    let mut rest = VecDeque::from(sought);
+    let mut rest = VecDeque::from(selectors);
     while !rest.is_empty() {
-        let sought = rest.iter().cloned().collect();
-        let request = Request::Find { channel: channel.clone(), sought };
-        let reply = api.node.ask(Target::Id(channel.id.clone()), request).await;
+        let selectors = rest.iter().cloned().collect();
+        let request = Request::Find { channel: channel.clone(), selectors };
+        let reply = api.node.request(Target::Id(channel.id.clone()), request).await;
         let Reply::Found(found) = reply else {
-            return Err(Refusal::by(&reply, ""));
+            return Err(ApiError::from_reply(&reply, ""));
         };
         if found.is_empty() || found.len() > rest.len() {
-            return Err(Refusal::Confused);
+            return Err(ApiError::Internal);
         }
         size += found.iter().flatten().map(|message| object::size(message)).sum::<usize>();
         if size > RESPONSE_SIZE_MAX {
-            return Err(Refusal::TooLong { what: "the response", max: RESPONSE_SIZE_MAX });
+            return Err(ApiError::TooLong { what: "the response", max: RESPONSE_SIZE_MAX });
         }
         rest.drain(..found.len());
         messages.extend(found.into_iter().flatten());
@@ -168,18 +170,18 @@ mod tests {
 
     /// Every channel has messages 1 to 3, and each reply covers two lookups.
     fn fixture() -> Fixture {
-        Fixture::answers(|_, request| {
-            let Request::Find { channel, sought } = request else { panic!("{request:?}") };
-            let found = sought.iter().take(2).map(|sought| {
-                let seq = match sought {
-                    Sought::Seq(seq) => *seq,
-                    Sought::Id(id) => u64::try_from(id - 1_000_000).unwrap_or(0),
-                    Sought::Newest(number) | Sought::Oldest(number) => {
+        Fixture::with_responder(|_, request| {
+            let Request::Find { channel, selectors } = request else { panic!("{request:?}") };
+            let found = selectors.iter().take(2).map(|selectors| {
+                let seq = match selectors {
+                    MessageSelector::Seq(seq) => *seq,
+                    MessageSelector::Id(id) => u64::try_from(id - 1_000_000).unwrap_or(0),
+                    MessageSelector::Newest(number) | MessageSelector::Oldest(number) => {
                         number.trim_start_matches('n').parse().unwrap_or(0)
                     }
                 };
-                let is_there = (1..=3).contains(&seq);
-                is_there.then(|| message(seq, &channel.id, channel.kind).into())
+                let exists = (1..=3).contains(&seq);
+                exists.then(|| message(seq, &channel.id, channel.kind).into())
             });
             Reply::Found(found.collect())
         })
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_comes_in_the_order_of_its_parts_and_in_as_many_answers_as_it_takes() {
+    fn batch_keeps_order_across_replies() {
         let fixture = fixture();
         let body = r#"{"channel_id":"g","channel_type":2,"message_seqs":[3,9,1],
             "message_ids":[1000002,77,1000002],"client_msg_nos":["n3","","x","n1"]}"#;
@@ -200,12 +202,12 @@ mod tests {
         let head = r#"{"start_message_seq":0,"end_message_seq":0,"more":0,"messages":[{"header""#;
         assert!(text.starts_with(head), "{text}");
         assert_eq!(seqs(&text), ["3", "1", "2", "2", "3", "1"]);
-        assert_eq!(fixture.asked().len(), 5);
+        assert_eq!(fixture.requests().len(), 5);
     }
 
     #[test]
-    fn messages_that_are_too_long_together_are_refused() {
-        let fixture = Fixture::answers(|_, request| {
+    fn oversized_response_is_rejected() {
+        let fixture = Fixture::with_responder(|_, request| {
             let Request::Find { channel, .. } = request else { panic!("{request:?}") };
             let mut large = message(1, &channel.id, channel.kind);
             large.payload = vec![0; 25 << 20].into();
@@ -216,18 +218,18 @@ mod tests {
             fixture.post("/messages", body),
             err("the response is longer than 67108864 bytes")
         );
-        assert_eq!(fixture.asked().len(), 2);
+        assert_eq!(fixture.requests().len(), 2);
     }
 
     #[test]
-    fn either_side_of_a_person_channel_asks_for_the_same() {
+    fn both_sides_resolve_same_person_channel() {
         for (uid, peer) in [("u1", "u2"), ("u2", "u1")] {
             let fixture = fixture();
             let body = format!(
                 r#"{{"login_uid":"{uid}","channel_id":"{peer}","channel_type":1,"message_seqs":[1]}}"#
             );
             assert_eq!(fixture.post("/messages", &body).0, 200);
-            assert_eq!(fixture.last_asked().0, Target::Id("u2@u1".into()));
+            assert_eq!(fixture.last_request().0, Target::Id("u2@u1".into()));
         }
     }
 
@@ -244,8 +246,8 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_the_recorded_texts() {
-        let fixture = Fixture::silent();
+    fn validation_errors_match_v2() {
+        let fixture = Fixture::no_requests();
         for path in ["/messages", "/message"] {
             for bad in ["", "{", "[]", r#"{"channel_id":1}"#] {
                 assert_eq!(fixture.post(path, bad), err("数据格式有误！"), "{bad}");

@@ -55,7 +55,7 @@ impl<'a> MessageJson<'a> {
     /// The representation is the same for every reader.
     pub(crate) fn new(message: &'a Message) -> Self {
         let from_uid = if &*message.from == SYSTEM_UID { "" } else { &message.from };
-        Self::shown(message, from_uid, channel_id(message, from_uid))
+        Self::with_ids(message, from_uid, channel_id(message, from_uid))
     }
 
     /// The message as it was sent: a command names its base channel, and the system account appears
@@ -63,16 +63,16 @@ impl<'a> MessageJson<'a> {
     pub(crate) fn as_sent(message: &'a Message) -> Self {
         let stored = &*message.channel.id;
         let base = stored.strip_suffix(COMMAND_SUFFIX).unwrap_or(stored);
-        let sent_to = match (&message.shown, message.channel.kind) {
+        let sent_to = match (&message.display_channel_id, message.channel.kind) {
             (Some(shown), _) => shown,
             (None, kind::PERSON) => receiver(base, &message.from),
             (None, kind::TEMP) => stored,
             (None, _) => base,
         };
-        Self::shown(message, &message.from, sent_to)
+        Self::with_ids(message, &message.from, sent_to)
     }
 
-    fn shown(message: &'a Message, from_uid: &'a str, channel_id: &'a str) -> Self {
+    fn with_ids(message: &'a Message, from_uid: &'a str, channel_id: &'a str) -> Self {
         let has = |flag: u8| u8::from(message.flags & flag != 0);
         Self {
             header: Header {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_example() {
+    fn json_matches_documented_example() {
         let message = Message {
             id: 1_895_423_981_234_176_000,
             seq: 12,
@@ -177,7 +177,7 @@ mod tests {
             timestamp: 1_735_689_600,
             topic: "".into(),
             stream_no: "".into(),
-            shown: None,
+            display_channel_id: None,
             payload: (&br#"{"type":1,"content":"hello"}"#[..]).into(),
         };
         assert_eq!(
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_are_shown_when_there_are_some() {
+    fn nonempty_topic_is_included() {
         let mut message = message(1, "g", 2);
         message.topic = "<news>".into();
         message.flags = flag::SYNC_ONCE | flag::NO_PERSIST;

@@ -18,20 +18,20 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     ids::{check_chars, check_size, is_blank, list_channel, send_channel, without_blanks},
     json::{Quoted, body},
     manager::Caller,
-    response::{ApiResult, RETRY_SECONDS, Refusal, Rejection, ok, ok_data, value},
+    response::{ApiError, ApiResult, RETRY_SECONDS, Rejection, json_response, ok, ok_data},
     stream,
 };
 
 /// The number of a batch's messages in flight at once.
 const BATCH_WINDOW: usize = 64;
 
-const NO_PAYLOAD: Refusal = Refusal::Rule("payload不能为空！");
+const NO_PAYLOAD: ApiError = ApiError::Static("payload不能为空！");
 const BAD_CHANNEL: &str = "频道ID不合法！";
-const NUMBER_TAKEN: &str =
+const CLIENT_MSG_NO_IN_USE: &str =
     "client_msg_no is already used by a stream with a different payload";
 
 body! {
@@ -82,8 +82,8 @@ struct SentJson {
 }
 
 /// v2's generic error for an invalid send.
-fn unclear(cause: &str) -> Refusal {
-    Refusal::Vague { text: "无法处理发送消息请求！", cause: cause.to_owned() }
+fn invalid_send(cause: &str) -> ApiError {
+    ApiError::WithCause { text: "无法处理发送消息请求！", cause: cause.to_owned() }
 }
 
 /// Logged for a person message without a sender.
@@ -92,45 +92,45 @@ const NO_SENDER: &str = "offline users will miss person messages without from_ui
 /// POST /message/send: sends to a channel, or a command to a list of uids. Responds once the
 /// message is committed and applied. As in v2, only plugins learn that a channel rule rejected it;
 /// other callers get its ID.
-pub(crate) async fn send(api: &Api, call: &Call) -> ApiResult {
-    let body: SendBody = call.read()?;
+pub(crate) async fn send(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: SendBody = req.parse_body()?;
     if body.payload.is_empty() {
         return Err(NO_PAYLOAD);
     }
     let has_channel = !is_blank(&body.channel_id);
     let has_list = !body.subscribers.is_empty();
     if has_channel && has_list {
-        return Err(unclear("channel_id and subscribers are mutually exclusive"));
+        return Err(invalid_send("channel_id and subscribers are mutually exclusive"));
     }
     if !has_channel && !has_list {
-        return Err(unclear("either channel_id or subscribers is required"));
+        return Err(invalid_send("either channel_id or subscribers is required"));
     }
     if has_list && !body.header.is_command() {
-        return Err(unclear("sending to subscribers requires header.sync_once to be 1"));
+        return Err(invalid_send("sending to subscribers requires header.sync_once to be 1"));
     }
     let from = if is_blank(&body.from_uid) { SYSTEM_UID } else { &body.from_uid };
     api.settings.check_uid("from_uid", from)?;
     if has_list {
-        return send_to_list(api, call, &body, from).await;
+        return send_to_list(api, req, &body, from).await;
     }
     check_chars("channel_id", &body.channel_id, BAD_CHANNEL)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let has_number = !is_blank(&body.client_msg_no);
     let client_msg_no =
-        if has_number { body.client_msg_no.as_str().into() } else { fresh_number(api) };
+        if has_number { body.client_msg_no.as_str().into() } else { generate_client_msg_no(api) };
     let is_command = body.header.is_command();
     let channel = send_channel(from, &body.channel_id, body.channel_type, is_command);
     // Recipients of a command see the channel ID that the backend used.
-    let shown = channel.command_base().map(|_| Name::from(body.channel_id.as_str()));
+    let display_channel_id = channel.command_base().map(|_| Name::from(body.channel_id.as_str()));
     let from = Name::from(from);
     let is_unseen = body.channel_type == kind::PERSON && &*from == SYSTEM_UID && !is_command;
     if is_unseen && !api.settings.system_conversations_on {
-        api.hint(NO_SENDER);
+        api.warn_rate_limited(NO_SENDER);
     }
     let is_stream = body.is_stream == 1;
     let send = ApiSend {
         channel,
-        shown,
+        display_channel_id,
         from,
         client_msg_no: client_msg_no.clone(),
         flags: body.header.flags(),
@@ -140,19 +140,19 @@ pub(crate) async fn send(api: &Api, call: &Call) -> ApiResult {
         payload: body.payload,
     };
     check_sizes(api, &send)?;
-    let _permit = api.admit(call, &send.channel, queued_size(&send)).await?;
+    let _permit = api.admit(req, &send.channel, queued_size(&send)).await?;
     if is_stream {
         check_size("client_msg_no", &client_msg_no, CLIENT_NO_SIZE_MAX)?;
         // The claim lets later events omit the sender.
         stream::claim(api, &client_msg_no, &send.channel, &send.from, true).await?;
     }
     let sent = is_stream.then(|| (send.channel.clone(), send.payload.clone()));
-    let (message_id, seq, code) = ask(api, send).await?;
-    if code != Code::Success && call.caller == Caller::Plugin {
-        return Err(Refusal::Told(cause(code).to_owned()));
+    let (message_id, seq, code) = submit(api, send).await?;
+    if code != Code::Success && req.caller == Caller::Plugin {
+        return Err(ApiError::Other(cause(code).to_owned()));
     }
     if let Some(sent) = sent.filter(|_| has_number && seq > 0) {
-        check_words(api, sent, seq).await?;
+        check_stream_payload(api, sent, seq).await?;
     }
     let message_idstr = api.settings.id_strings_on.then_some(Quoted(message_id));
     Ok(ok_data(SentJson { client_msg_no, message_id, message_idstr }))
@@ -160,31 +160,31 @@ pub(crate) async fn send(api: &Api, call: &Call) -> ApiResult {
 
 /// Stream messages are deduplicated by client message number alone (G4). Reports an error if the
 /// number was reused with a different payload, which is not stored.
-async fn check_words(
+async fn check_stream_payload(
     api: &Api,
     (channel, payload): (ChannelId, Bytes),
     seq: u64,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let target = Target::Id(channel.id.clone());
     let request =
         Request::Messages { channel, first: seq, last: seq, count_max: 1, from_start: true };
-    if let Reply::Messages(stored) = api.node.ask(target, request).await
+    if let Reply::Messages(stored) = api.node.request(target, request).await
         && stored.iter().any(|stored| stored.payload != payload)
     {
-        return Err(Refusal::Rule(NUMBER_TAKEN));
+        return Err(ApiError::Static(CLIENT_MSG_NO_IN_USE));
     }
     // It is stored, whether or not it can be read now.
     Ok(())
 }
 
 /// A command to a list of uids: stored in a channel named after the list, or pushed only.
-async fn send_to_list(api: &Api, call: &Call, body: &SendBody, from: &str) -> ApiResult {
+async fn send_to_list(api: &Api, req: &ApiRequest, body: &SendBody, from: &str) -> ApiResult {
     api.settings.check_uids("subscriber", &body.subscribers)?;
     let mut seen = BTreeSet::new();
     let mut recipients = without_blanks(&body.subscribers);
     recipients.retain(|uid| seen.insert(uid.clone()));
     if recipients.is_empty() {
-        return Err(unclear("all subscribers are blank"));
+        return Err(invalid_send("all subscribers are blank"));
     }
     let channel = if body.header.no_persist == 1 {
         ChannelId::new(ONLINE_COMMAND_CHANNEL, kind::TEMP)
@@ -193,9 +193,9 @@ async fn send_to_list(api: &Api, call: &Call, body: &SendBody, from: &str) -> Ap
     };
     let send = ApiSend {
         channel,
-        shown: None,
+        display_channel_id: None,
         from: from.into(),
-        client_msg_no: fresh_number(api),
+        client_msg_no: generate_client_msg_no(api),
         flags: body.header.flags(),
         setting: 0,
         expire: body.expire,
@@ -203,18 +203,18 @@ async fn send_to_list(api: &Api, call: &Call, body: &SendBody, from: &str) -> Ap
         payload: body.payload.clone(),
     };
     check_sizes(api, &send)?;
-    let _permit = api.admit(call, &send.channel, queued_size(&send)).await?;
-    ask(api, send).await?;
+    let _permit = api.admit(req, &send.channel, queued_size(&send)).await?;
+    submit(api, send).await?;
     Ok(ok())
 }
 
 /// The default client message number: 32 random hex digits and a 0.
-fn fresh_number(api: &Api) -> Name {
+fn generate_client_msg_no(api: &Api) -> Name {
     format!("{:032x}0", api.node.random()).into()
 }
 
 /// Rejects a message that would not fit in a RECV frame.
-fn check_sizes(api: &Api, send: &ApiSend) -> Result<(), Refusal> {
+fn check_sizes(api: &Api, send: &ApiSend) -> Result<(), ApiError> {
     check_size("client_msg_no", &send.client_msg_no, STRING_SIZE_MAX)?;
     let head = RecvHead {
         from_uid: &send.from,
@@ -224,7 +224,7 @@ fn check_sizes(api: &Api, send: &ApiSend) -> Result<(), Refusal> {
         ..RecvHead::default()
     };
     let max = head.payload_size_max(!api.settings.encryption_off);
-    if send.payload.len() > max { Err(Refusal::TooLong { what: "payload", max }) } else { Ok(()) }
+    if send.payload.len() > max { Err(ApiError::TooLong { what: "payload", max }) } else { Ok(()) }
 }
 
 /// About how many bytes a send takes in the shard's queue.
@@ -237,21 +237,21 @@ fn queued_size(send: &ApiSend) -> usize {
 
 /// Submits a send and returns its ID (even if rejected), its seq if stored, and its reason code.
 /// Fails if the node could not process it.
-async fn ask(api: &Api, send: ApiSend) -> Result<(i64, u64, Code), Refusal> {
+async fn submit(api: &Api, send: ApiSend) -> Result<(i64, u64, Code), ApiError> {
     let target = Target::Id(send.channel.id.clone());
-    let who = send.from.clone();
-    let reply = api.node.ask(target, Request::Send(Box::new(send))).await;
+    let sender = send.from.clone();
+    let reply = api.node.request(target, Request::Send(Box::new(send))).await;
     let Reply::Sent { message_id, seq, code } = reply else {
-        return Err(Refusal::of_send(&reply));
+        return Err(ApiError::from_send_reply(&reply));
     };
     if code == Code::RateLimit {
-        return Err(Refusal::Rejected(Rejection::Channel));
+        return Err(ApiError::Rejected(Rejection::Channel));
     }
     if code == Code::SystemError {
-        return Err(Refusal::Failed(Failure::Busy));
+        return Err(ApiError::Failed(Failure::Busy));
     }
     if code != Code::Success {
-        api.tell_refused("send", &who, cause(code));
+        api.log_rejection("send", &sender, cause(code));
     }
     Ok((message_id, seq, code))
 }
@@ -274,13 +274,13 @@ struct BatchJson<'a> {
 
 /// POST /message/sendbatch: one person message per non-blank uid. The whole request is rejected
 /// only if flow control rejected every message.
-pub(crate) async fn send_batch(api: &Api, call: &Call) -> ApiResult {
-    let body: &SendBatchBody = &call.read()?;
+pub(crate) async fn send_batch(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: &SendBatchBody = &req.parse_body()?;
     if is_blank(&body.from_uid) {
-        return Err(Refusal::Rule("from_uid不能为空！"));
+        return Err(ApiError::Static("from_uid不能为空！"));
     }
     if body.subscribers.is_empty() {
-        return Err(Refusal::Rule("subscribers不能为空！"));
+        return Err(ApiError::Static("subscribers不能为空！"));
     }
     if body.payload.is_empty() {
         return Err(NO_PAYLOAD);
@@ -293,23 +293,23 @@ pub(crate) async fn send_batch(api: &Api, call: &Call) -> ApiResult {
         let sent = window
             .iter()
             .filter(|uid| !is_blank(uid))
-            .map(|uid| async move { (uid, send_to_person(api, call, body, uid).await) });
+            .map(|uid| async move { (uid, send_to_person(api, req, body, uid).await) });
         for (uid, outcome) in join_all(sent).await {
-            if let Err(Refusal::Rejected(cause)) = outcome {
+            if let Err(ApiError::Rejected(cause)) = outcome {
                 rejection = Some(cause);
             } else {
                 are_all_rejected = false;
             }
-            if let Err(refusal) = outcome {
+            if let Err(error) = outcome {
                 failed.fail_uids.push(uid);
-                failed.reason.push(refusal.to_string());
+                failed.reason.push(error.to_string());
             }
         }
     }
     if let Some(rejection) = rejection.filter(|_| are_all_rejected) {
-        return Err(Refusal::Rejected(rejection));
+        return Err(ApiError::Rejected(rejection));
     }
-    let mut response = value(&failed);
+    let mut response = json_response(&failed);
     if rejection.is_some() {
         response.headers.insert(RETRY_AFTER, RETRY_SECONDS);
     }
@@ -318,18 +318,18 @@ pub(crate) async fn send_batch(api: &Api, call: &Call) -> ApiResult {
 
 async fn send_to_person(
     api: &Api,
-    call: &Call,
+    req: &ApiRequest,
     body: &SendBatchBody,
     uid: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     check_chars("subscriber", uid, BAD_CHANNEL)?;
     api.settings.check_uid("subscriber", uid)?;
     let channel = send_channel(&body.from_uid, uid, kind::PERSON, body.header.is_command());
     let send = ApiSend {
-        shown: channel.command_base().map(|_| uid.into()),
+        display_channel_id: channel.command_base().map(|_| uid.into()),
         channel,
         from: body.from_uid.as_str().into(),
-        client_msg_no: fresh_number(api),
+        client_msg_no: generate_client_msg_no(api),
         flags: body.header.flags(),
         setting: 0,
         expire: 0,
@@ -337,8 +337,8 @@ async fn send_to_person(
         payload: body.payload.clone(),
     };
     check_sizes(api, &send)?;
-    let _permit = api.admission.admit_batched(call.client, queued_size(&send)).await;
-    ask(api, send).await.map(|_| ())
+    let _permit = api.admission.admit_batched(req.client, queued_size(&send)).await;
+    submit(api, send).await.map(|_| ())
 }
 
 #[cfg(test)]

@@ -13,14 +13,14 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     conversation::{
         CHANNEL_COUNT_MAX, RECENT_COUNT_DEFAULT,
-        summaries::{NO_RECENTS, RECENT_TOTAL_MAX, summaries},
+        summaries::{RECENT_TOTAL_MAX, RECENTS_ERROR, summaries},
     },
     json::body,
     message::object::{self, MessageJson},
-    response::{ApiResult, RESPONSE_SIZE_MAX, Refusal, value},
+    response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
 };
 
 /// The number of channels read concurrently. Each may return 16 MiB.
@@ -50,10 +50,10 @@ struct ChannelJson<'a> {
 }
 
 /// POST /conversation/syncMessages: the newest messages, newest first, or the oldest ones.
-pub(crate) async fn sync_messages(api: &Api, call: &Call) -> ApiResult {
-    let body: SyncMessagesBody = call.read().map_err(Refusal::bad_body)?;
+pub(crate) async fn sync_messages(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: SyncMessagesBody = req.parse_body().map_err(ApiError::bad_body)?;
     if body.channels.len() > CHANNEL_COUNT_MAX {
-        return Err(Refusal::TooMany { what: "channel", max: CHANNEL_COUNT_MAX });
+        return Err(ApiError::TooMany { what: "channel", max: CHANNEL_COUNT_MAX });
     }
     api.settings.check_uid("uid", &body.uid)?;
     for channel in &body.channels {
@@ -67,22 +67,22 @@ pub(crate) async fn sync_messages(api: &Api, call: &Call) -> ApiResult {
     let is_newest = body.order_by_last == 1;
     let channel_of = |from: &FromBody| ChannelId::new(from.channel_id.as_str(), from.channel_type);
     // Fetch duplicate channels once, from their lowest seq.
-    let mut once: BTreeMap<ChannelId, u64> = BTreeMap::new();
+    let mut unique: BTreeMap<ChannelId, u64> = BTreeMap::new();
     for from in &body.channels {
-        let seq = once.entry(channel_of(from)).or_insert(from.last_msg_seq);
+        let seq = unique.entry(channel_of(from)).or_insert(from.last_msg_seq);
         *seq = from.last_msg_seq.min(*seq);
     }
-    let queries = once.iter().map(|(channel, seq)| SummaryQuery {
+    let queries = unique.iter().map(|(channel, seq)| SummaryQuery {
         channel: channel.clone(),
         after: seq.saturating_sub(1),
         count_max: if is_newest { count } else { 1 },
         read_to: 0,
     });
-    let found = summaries(api, &uid, queries.collect(), api.until_ms()).await?;
-    let found: BTreeMap<&ChannelId, _> = once.keys().zip(&found).collect();
+    let found = summaries(api, &uid, queries.collect(), api.deadline_ms()).await?;
+    let found: BTreeMap<&ChannelId, _> = unique.keys().zip(&found).collect();
     let mut oldest = BTreeMap::new();
     if !is_newest {
-        oldest = oldest_of(api, &once, count).await?;
+        oldest = oldest_of(api, &unique, count).await?;
     }
     let mut left = RESPONSE_SIZE_MAX;
     let mut has_room = |message: &&SharedMessage| {
@@ -114,7 +114,7 @@ pub(crate) async fn sync_messages(api: &Api, call: &Call) -> ApiResult {
             }
         })
         .collect();
-    Ok(value(&items))
+    Ok(json_response(&items))
 }
 
 /// The oldest messages of each channel from its seq, up to the response size limit.
@@ -122,7 +122,7 @@ async fn oldest_of(
     api: &Api,
     channels: &BTreeMap<ChannelId, u64>,
     count_max: usize,
-) -> Result<BTreeMap<ChannelId, Vec<SharedMessage>>, Refusal> {
+) -> Result<BTreeMap<ChannelId, Vec<SharedMessage>>, ApiError> {
     let mut oldest = BTreeMap::new();
     let mut size = 0;
     let channels: Vec<(&ChannelId, &u64)> = channels.iter().collect();
@@ -130,7 +130,7 @@ async fn oldest_of(
         if size >= RESPONSE_SIZE_MAX {
             break;
         }
-        let asked = window.iter().map(|(channel, seq)| async move {
+        let requests = window.iter().map(|(channel, seq)| async move {
             let target = Target::Id(channel.id.clone());
             let request = Request::Messages {
                 channel: (*channel).clone(),
@@ -139,11 +139,11 @@ async fn oldest_of(
                 count_max,
                 from_start: true,
             };
-            ((*channel).clone(), api.node.ask(target, request).await)
+            ((*channel).clone(), api.node.request(target, request).await)
         });
-        for (channel, reply) in join_all(asked).await {
+        for (channel, reply) in join_all(requests).await {
             let Reply::Messages(messages) = reply else {
-                return Err(Refusal::by(&reply, NO_RECENTS));
+                return Err(ApiError::from_reply(&reply, RECENTS_ERROR));
             };
             size += messages.iter().map(|message| message.payload.len()).sum::<usize>();
             oldest.insert(channel, messages);
@@ -162,7 +162,7 @@ mod tests {
 
     /// Channels with nine messages; the reader has sent the seventh.
     fn fixture() -> Fixture {
-        Fixture::answers(|_, request| match request {
+        Fixture::with_responder(|_, request| match request {
             Request::Messages { channel, first, last, count_max, from_start } => {
                 Reply::Messages(read_log(channel, 9, (*first, *last), *count_max, *from_start))
             }
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn either_end_is_given() {
+    fn returns_oldest_or_newest_messages() {
         assert_eq!(seqs(r#","msg_count":2"#), [["4", "5"], ["8", "9"]]);
         assert_eq!(seqs(r#","msg_count":2,"order_by_last":1"#), [["9", "8"], ["9", "8"]]);
         let all = seqs("");
@@ -206,8 +206,8 @@ mod tests {
     }
 
     #[test]
-    fn channels_show_nothing_when_the_answer_is_full() {
-        let fixture = Fixture::answers(|_, request| match request {
+    fn full_response_leaves_remaining_channels_empty() {
+        let fixture = Fixture::with_responder(|_, request| match request {
             Request::Summaries { items, .. } => {
                 let summary = |item: &SummaryQuery| {
                     let mut large = message(1, &item.channel.id, 2);
@@ -227,10 +227,10 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_body_is_refused() {
+    fn malformed_body_is_rejected() {
         for bad in ["", "{", "[]", r#"{"channels":["x"]}"#] {
-            let answer = Fixture::silent().post("/conversation/syncMessages", bad);
-            assert_eq!(answer, err("数据格式有误！"));
+            let response = Fixture::no_requests().post("/conversation/syncMessages", bad);
+            assert_eq!(response, err("数据格式有误！"));
         }
     }
 }

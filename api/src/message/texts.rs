@@ -6,7 +6,7 @@ use std::{cell::RefCell, rc::Rc, sync::Arc};
 use jindou_core::{map::Map, message::SharedMessage};
 
 use crate::{
-    json::to_json_of_size,
+    json::to_json_with_capacity,
     message::object::{self, MessageJson},
 };
 
@@ -17,42 +17,42 @@ const PAYLOAD_SIZE_MAX: usize = 4 << 10;
 
 /// One shard's cache, keyed by message ID.
 #[derive(Debug, Default)]
-pub(crate) struct MessageTexts(RefCell<Kept>);
+pub(crate) struct MessageJsonCache(RefCell<Inner>);
 
 #[derive(Debug, Default)]
-struct Kept {
-    texts: Map<i64, (SharedMessage, Rc<str>)>,
+struct Inner {
+    entries: Map<i64, (SharedMessage, Rc<str>)>,
     size: usize,
 }
 
-impl MessageTexts {
+impl MessageJsonCache {
     /// The serialized [`MessageJson::new`] of a message, or `None` if it is too large to cache.
-    pub(crate) fn of(&self, message: &SharedMessage) -> Option<Rc<str>> {
+    pub(crate) fn get_or_insert(&self, message: &SharedMessage) -> Option<Rc<str>> {
         if message.payload.len() > PAYLOAD_SIZE_MAX {
             return None;
         }
-        let mut kept = self.0.borrow_mut();
-        if let Some((known, text)) = kept.texts.get(&message.id)
+        let mut cache = self.0.borrow_mut();
+        if let Some((known, text)) = cache.entries.get(&message.id)
             // Messages from peers are new allocations each time.
             && (Arc::ptr_eq(known, message) || known == message)
         {
             return Some(text.clone());
         }
-        let json = to_json_of_size(&MessageJson::new(message), object::size(message));
+        let json = to_json_with_capacity(&MessageJson::new(message), object::size(message));
         let text: Rc<str> = std::str::from_utf8(&json).ok()?.into();
-        kept.put(message.clone(), text.clone());
+        cache.put(message.clone(), text.clone());
         Some(text)
     }
 }
 
-impl Kept {
+impl Inner {
     fn put(&mut self, message: SharedMessage, text: Rc<str>) {
         self.size += size(&message, &text);
-        if let Some((old, text)) = self.texts.insert(message.id, (message, text)) {
+        if let Some((old, text)) = self.entries.insert(message.id, (message, text)) {
             self.size -= size(&old, &text);
         }
         while self.size > SIZE_MAX {
-            let Some((_, (old, text))) = self.texts.swap_remove_index(0) else { break };
+            let Some((_, (old, text))) = self.entries.swap_remove_index(0) else { break };
             self.size -= size(&old, &text);
         }
     }
@@ -70,35 +70,35 @@ mod tests {
     use crate::{json::to_json, testing::message};
 
     #[test]
-    fn a_text_is_made_once_and_for_one_message() {
-        let texts = MessageTexts::default();
+    fn json_is_reused_only_for_identical_message() {
+        let cache = MessageJsonCache::default();
         let first: SharedMessage = message(1, "g", 2).into();
-        let text = texts.of(&first).unwrap();
+        let text = cache.get_or_insert(&first).unwrap();
         assert_eq!(text.as_bytes(), to_json(&MessageJson::new(&first)));
         let again = SharedMessage::new((*first).clone());
-        assert!(Rc::ptr_eq(&text, &texts.of(&again).unwrap()));
+        assert!(Rc::ptr_eq(&text, &cache.get_or_insert(&again).unwrap()));
         let mut other = (*first).clone();
         other.payload = "another".into();
-        let other = texts.of(&other.into()).unwrap();
+        let other = cache.get_or_insert(&other.into()).unwrap();
         assert_ne!(text, other);
-        assert_eq!(texts.0.borrow().texts.len(), 1);
+        assert_eq!(cache.0.borrow().entries.len(), 1);
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
-        let texts = MessageTexts::default();
+    fn cache_size_is_limited() {
+        let cache = MessageJsonCache::default();
         let mut large = message(1, "g", 2);
         large.payload = vec![7; PAYLOAD_SIZE_MAX].into();
         for id in 0..2_000 {
             large.id = id;
-            assert!(texts.of(&large.clone().into()).is_some());
+            assert!(cache.get_or_insert(&large.clone().into()).is_some());
         }
-        let kept = texts.0.borrow();
-        let sum: usize = kept.texts.values().map(|(message, text)| size(message, text)).sum();
+        let kept = cache.0.borrow();
+        let sum: usize = kept.entries.values().map(|(message, text)| size(message, text)).sum();
         assert_eq!(kept.size, sum);
         assert!((SIZE_MAX / 2..=SIZE_MAX).contains(&sum));
         drop(kept);
         large.payload = vec![7; PAYLOAD_SIZE_MAX + 1].into();
-        assert!(texts.of(&large.into()).is_none());
+        assert!(cache.get_or_insert(&large.into()).is_none());
     }
 }

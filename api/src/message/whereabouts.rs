@@ -10,10 +10,10 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     data::{messages, users::online},
     json::Quoted,
-    response::{ApiResult, Refusal, value},
+    response::{ApiError, ApiResult, json_response},
 };
 
 /// The maximum number of messages reported. Several may share a client message number.
@@ -21,7 +21,7 @@ const FOUND_MAX: usize = 5;
 /// The maximum number of recipients reported per message.
 const READERS_MAX: usize = 100;
 /// The number of recipients queried concurrently.
-const ASKED_MAX: usize = 16;
+const CONCURRENCY: usize = 16;
 
 #[derive(Serialize)]
 struct FoundJson {
@@ -69,7 +69,7 @@ struct MessagesJson {
 }
 
 /// Whether a user has read a channel up to a seq.
-async fn has_read(api: &Api, until_ms: u64, uid: &Name, message: &Message) -> Option<bool> {
+async fn has_read(api: &Api, deadline_ms: u64, uid: &Name, message: &Message) -> Option<bool> {
     if message.channel.command_base().is_some() {
         return None;
     }
@@ -77,23 +77,24 @@ async fn has_read(api: &Api, until_ms: u64, uid: &Name, message: &Message) -> Op
         return Some(true);
     }
     let request = Request::Conversations { uid: uid.clone() };
-    let reply = api.node.ask_by(until_ms, Target::Id(uid.clone()), request).await;
+    let reply = api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
     let Reply::Conversations(all) = reply else { return None };
     let own = all.iter().find(|(channel, _)| *channel == message.channel);
     Some(own.is_some_and(|(_, conversation)| conversation.read_position() >= message.seq))
 }
 
 /// Searches the pending webhook events for a message.
-async fn webhook(api: &Api, until_ms: u64, message: &Message) -> Option<WebhookState> {
-    if !api.settings.tells_messages {
+async fn webhook(api: &Api, deadline_ms: u64, message: &Message) -> Option<WebhookState> {
+    if !api.settings.message_webhook_on {
         return Some(WebhookState::None);
     }
     let channel = &message.channel;
     let mut first = 0;
     loop {
-        let request = Request::Untold { channel: channel.clone(), first };
-        let reply = api.node.ask_by(until_ms, Target::Id(channel.id.clone()), request).await;
-        let Reply::Untold { messages, next } = reply else { return None };
+        let request = Request::PendingWebhooks { channel: channel.clone(), first };
+        let reply =
+            api.node.request_until(deadline_ms, Target::Id(channel.id.clone()), request).await;
+        let Reply::PendingWebhooks { messages, next } = reply else { return None };
         if messages.iter().any(|(of, seq)| of == channel && *seq == message.seq) {
             return Some(WebhookState::Waiting);
         }
@@ -102,27 +103,27 @@ async fn webhook(api: &Api, until_ms: u64, message: &Message) -> Option<WebhookS
     }
 }
 
-async fn tell(
+async fn describe(
     api: &Api,
     message: &Message,
-    (leader, until_ms): (Option<NodeId>, u64),
-) -> Result<FoundJson, Refusal> {
+    (leader, deadline_ms): (Option<NodeId>, u64),
+) -> Result<FoundJson, ApiError> {
     let base = message.channel.command_base();
     let channel: ChannelId = base.unwrap_or_else(|| message.channel.clone());
     let target = Target::Id(channel.id.clone());
-    let reply = api.node.ask(target, Request::ReadRecipients { channel }).await;
-    let Reply::List(recipients) = reply else { return Err(Refusal::by(&reply, "")) };
+    let reply = api.node.request(target, Request::ReadRecipients { channel }).await;
+    let Reply::List(recipients) = reply else { return Err(ApiError::from_reply(&reply, "")) };
     let shown: Vec<&Name> = recipients.iter().map(|(uid, _)| uid).take(READERS_MAX).collect();
     let online = online(api, shown.iter().copied()).await;
     let mut readers = Vec::new();
-    for some in shown.chunks(ASKED_MAX) {
-        let read = join_all(some.iter().map(|uid| has_read(api, until_ms, uid, message))).await;
-        let told = some.iter().zip(read).map(|(uid, read)| ReaderJson {
+    for chunk in shown.chunks(CONCURRENCY) {
+        let read = join_all(chunk.iter().map(|uid| has_read(api, deadline_ms, uid, message))).await;
+        let rows = chunk.iter().zip(read).map(|(uid, read)| ReaderJson {
             uid: (*uid).clone(),
             read,
             online: online.get(*uid).map(|flags| !flags.is_empty()),
         });
-        readers.extend(told);
+        readers.extend(rows);
     }
     Ok(FoundJson {
         message_idstr: Quoted(message.id),
@@ -132,33 +133,33 @@ async fn tell(
         message_seq: message.seq,
         from_uid: message.from.clone(),
         timestamp: message.timestamp.saturating_mul(1000),
-        slot: api.node.slots().number_of(&message.channel.id),
+        slot: api.node.layout().slot_of(&message.channel.id),
         leader_id: leader.map(|node| node.0.to_string()),
         recipients: recipients.len(),
         readers,
-        webhook: webhook(api, until_ms, message).await,
+        webhook: webhook(api, deadline_ms, message).await,
     })
 }
 
 /// GET /manager/message, by `client_msg_no` or `message_id`; faster with the channel.
-pub(crate) async fn message(api: &Api, call: &Call) -> ApiResult {
-    let has_id = call.query.signed("message_id") != 0;
-    if !has_id && call.query.text("client_msg_no").trim().is_empty() {
-        return Err(Refusal::Rule("client_msg_no or message_id is needed"));
+pub(crate) async fn message(api: &Api, req: &ApiRequest) -> ApiResult {
+    let has_id = req.query.signed("message_id") != 0;
+    if !has_id && req.query.text("client_msg_no").trim().is_empty() {
+        return Err(ApiError::Static("client_msg_no or message_id is needed"));
     }
-    let (messages, errors) = messages::find(api, call).await?;
-    let homes = api.node.ask(Target::Shard(ShardId(0)), Request::Homes).await;
+    let (messages, errors) = messages::find(api, req).await?;
+    let leaders = api.node.request(Target::Shard(ShardId(0)), Request::Leaders).await;
     let leader = |message: &Message| {
-        let Reply::Homes(homes) = &homes else { return None };
-        let slot = api.node.slot_of(&message.channel.id);
-        homes.get(usize::from(slot.0)).copied().flatten().map(|home| home.node)
+        let Reply::Leaders(leaders) = &leaders else { return None };
+        let raft_group = api.node.raft_group_of(&message.channel.id);
+        leaders.get(usize::from(raft_group.0)).copied().flatten().map(|home| home.node)
     };
-    let until_ms = api.until_ms();
+    let deadline_ms = api.deadline_ms();
     let mut found = Vec::new();
     for message in messages.iter().take(FOUND_MAX) {
-        found.push(tell(api, message, (leader(message), until_ms)).await?);
+        found.push(describe(api, message, (leader(message), deadline_ms)).await?);
     }
-    Ok(value(&MessagesJson { found, errors }))
+    Ok(json_response(&MessagesJson { found, errors }))
 }
 
 #[cfg(test)]
@@ -182,7 +183,7 @@ mod tests {
     use crate::testing::{Fixture, err, message as stored};
 
     #[test]
-    fn a_message_is_told_with_who_has_read_it() {
+    fn status_includes_read_state() {
         let fixture = Fixture::configured(
             |_, request| match request {
                 Request::Scan(_) => Reply::Scanned(Box::new(ScanPage {
@@ -205,24 +206,26 @@ mod tests {
                     Reply::Conversations(vec![(ChannelId::new("g", 2), conversation)])
                 }
                 // The second page has it.
-                Request::Untold { first: 0, .. } => {
-                    Reply::Untold { messages: vec![(ChannelId::new("g", 2), 6)], next: Some(9) }
-                }
-                Request::Untold { .. } => {
-                    Reply::Untold { messages: vec![(ChannelId::new("g", 2), 7)], next: Some(10) }
-                }
+                Request::PendingWebhooks { first: 0, .. } => Reply::PendingWebhooks {
+                    messages: vec![(ChannelId::new("g", 2), 6)],
+                    next: Some(9),
+                },
+                Request::PendingWebhooks { .. } => Reply::PendingWebhooks {
+                    messages: vec![(ChannelId::new("g", 2), 7)],
+                    next: Some(10),
+                },
                 _ => Reply::Done,
             },
             |node, settings| {
-                node.homes = vec![Some(ShardAddr { node: NodeId(3), shard: ShardId(0) }); 64];
-                settings.tells_messages = true;
+                node.leaders = vec![Some(ShardAddr { node: NodeId(3), shard: ShardId(0) }); 64];
+                settings.message_webhook_on = true;
             },
         );
         let target = "/manager/message?client_msg_no=n7&channel_id=g&channel_type=2";
         let (status, body) = fixture.get_manager(target);
         assert_eq!(status, 200, "{body}");
-        let answer: Value = serde_json::from_str(&body).unwrap();
-        let found = &answer["found"][0];
+        let response: Value = serde_json::from_str(&body).unwrap();
+        let found = &response["found"][0];
         assert_eq!((&found["message_seq"], &found["leader_id"]), (&json!(7), &json!("3")));
         assert_eq!(found["message_idstr"], "1000007");
         assert_eq!(

@@ -4,16 +4,21 @@ use prometheus::Opts;
 
 use super::{
     Kind::{self, Counter, Gauge},
-    Page,
+    Scrape,
 };
-use crate::figures::{ClusterFigures, GroupFigures, PeerFigures};
+use crate::figures::{ClusterStats, GroupStats, PeerStats};
 
-type OfPeer = fn(&PeerFigures) -> u64;
+type PeerGetter = fn(&PeerStats) -> u64;
 
 /// One series per peer.
-const PEERS: &[(&str, Kind, OfPeer, &str)] = &[
+const PEERS: &[(&str, Kind, PeerGetter, &str)] = &[
     ("jindou_peer_up", Gauge, |p| p.is_up.into(), "1: all connections to the node are up."),
-    ("jindou_peer_refused", Gauge, |p| p.refusal.is_some().into(), "1: either node rejects the other's links."),
+    (
+        "jindou_peer_refused",
+        Gauge,
+        |p| p.rejection.is_some().into(),
+        "1: either node rejects the other's links.",
+    ),
     ("jindou_peer_bytes_in_total", Counter, |p| p.bytes_in, "Bytes from the node."),
     ("jindou_peer_bytes_out_total", Counter, |p| p.bytes_out, "Bytes to the node."),
     ("jindou_peer_frames_in_total", Counter, |p| p.frames_in, "Frames from the node."),
@@ -23,11 +28,16 @@ const PEERS: &[(&str, Kind, OfPeer, &str)] = &[
     ("jindou_peer_resets_total", Counter, |p| p.resets, "Times that a shard's links failed."),
 ];
 
-type OfGroups = fn(&GroupFigures) -> u64;
+type GroupGetter = fn(&GroupStats) -> u64;
 
 /// One series per node.
-const GROUPS: &[(&str, Kind, OfGroups, &str)] = &[
-    ("jindou_groups_leading", Gauge, |g| g.leading, "Raft groups led here, including the metadata group."),
+const GROUPS: &[(&str, Kind, GroupGetter, &str)] = &[
+    (
+        "jindou_groups_leading",
+        Gauge,
+        |g| g.leading,
+        "Raft groups led here, including the metadata group.",
+    ),
     ("jindou_groups_held", Gauge, |g| g.held, "Local replicas, including the metadata group."),
     (
         "jindou_groups_leaderless",
@@ -45,10 +55,10 @@ const GROUPS: &[(&str, Kind, OfGroups, &str)] = &[
     (
         "jindou_groups_short",
         Gauge,
-        |g| u64::try_from(g.short.len()).unwrap_or(u64::MAX),
+        |g| u64::try_from(g.under_replicated.len()).unwrap_or(u64::MAX),
         "Under-replicated Raft groups led here.",
     ),
-    ("jindou_voters_wanted", Gauge, |g| g.voters_wanted, "Target number of voters per Raft group."),
+    ("jindou_voters_wanted", Gauge, |g| g.target_voters, "Target number of voters per Raft group."),
     (
         "jindou_follower_lag_max_entries",
         Gauge,
@@ -61,12 +71,7 @@ const GROUPS: &[(&str, Kind, OfGroups, &str)] = &[
         |g| g.apply_lag_max,
         "Largest number of committed but unapplied entries in any local replica.",
     ),
-    (
-        "jindou_leader_changes_total",
-        Counter,
-        |g| g.leader_changes,
-        "Raft leader changes observed.",
-    ),
+    ("jindou_leader_changes_total", Counter, |g| g.leader_changes, "Raft leader changes observed."),
     (
         "jindou_elections_total",
         Counter,
@@ -75,8 +80,8 @@ const GROUPS: &[(&str, Kind, OfGroups, &str)] = &[
     ),
 ];
 
-pub(super) fn put(page: &Page, figures: &ClusterFigures) -> prometheus::Result<()> {
-    for peer in &figures.peers {
+pub(super) fn put(page: &Scrape, stats: &ClusterStats) -> prometheus::Result<()> {
+    for peer in &stats.peers {
         let of_node = |name: &str, help: &str| {
             Opts::new(name, help).const_label("node", peer.node.0.to_string())
         };
@@ -93,7 +98,7 @@ pub(super) fn put(page: &Page, figures: &ClusterFigures) -> prometheus::Result<(
         }
     }
     for (name, kind, value, help) in GROUPS {
-        page.put(Opts::new(*name, *help), *kind, value(&figures.groups))?;
+        page.put(Opts::new(*name, *help), *kind, value(&stats.groups))?;
     }
     Ok(())
 }

@@ -1,15 +1,15 @@
 //! Metrics of the disk reserve.
 
-use jindou_core::request::Vars;
+use jindou_core::request::ShardMetrics;
 use prometheus::Opts;
 
 use super::{
     Kind::{Counter, Gauge},
-    Page,
+    Scrape,
 };
 
-pub(super) fn put(page: &Page, shards: &[Vars]) -> prometheus::Result<()> {
-    let disk = shards.first().map(|vars| vars.disk).unwrap_or_default();
+pub(super) fn put(page: &Scrape, shards: &[ShardMetrics]) -> prometheus::Result<()> {
+    let disk = shards.first().map(|stats| stats.disk).unwrap_or_default();
     for (name, value, help) in [
         ("jindou_disk_reserve_bytes", disk.reserve, "Space that the node keeps free."),
         ("jindou_disk_low", disk.is_low.into(), "1 while this node is at its disk reserve."),
@@ -23,5 +23,5 @@ pub(super) fn put(page: &Page, shards: &[Vars]) -> prometheus::Result<()> {
         page.put(Opts::new(name, help), Gauge, value)?;
     }
     let opts = Opts::new("jindou_disk_rejected_total", "Writes rejected for lack of disk space.");
-    page.put(opts, Counter, shards.iter().map(|vars| vars.rejected_by_disk).sum())
+    page.put(opts, Counter, shards.iter().map(|stats| stats.rejected_by_disk).sum())
 }

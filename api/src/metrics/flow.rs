@@ -2,16 +2,16 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use jindou_core::{budget::Queue, request::Vars};
+use jindou_core::{budget::Queue, request::ShardMetrics};
 use prometheus::Opts;
 
 use super::{
     Kind::{self, Counter, Gauge},
-    OfShards, Page,
+    Scrape, ShardGetter,
 };
-use crate::{node::Io, settings::ApiSettings};
+use crate::{node::IoStats, settings::ApiSettings};
 
-const BY_SHARD: &[(&str, Kind, OfShards, &str)] = &[
+const BY_SHARD: &[(&str, Kind, ShardGetter, &str)] = &[
     (
         "jindou_flow_channels_throttled",
         Gauge,
@@ -39,27 +39,27 @@ const BY_SHARD: &[(&str, Kind, OfShards, &str)] = &[
 ];
 
 pub(super) fn put(
-    page: &Page,
-    shards: &[Vars],
-    io: &[Io],
+    page: &Scrape,
+    shards: &[ShardMetrics],
+    io: &[IoStats],
     settings: &ApiSettings,
 ) -> prometheus::Result<()> {
     for (name, kind, value, help) in BY_SHARD {
         page.put_by_shard(name, *kind, help, shards.iter().map(value))?;
     }
     for (by, count) in [
-        ("channel", shards.iter().map(|vars| vars.flow.rejected_by_channel).sum()),
-        ("budget", shards.iter().map(|vars| vars.flow.rejected_by_budget).sum()),
+        ("channel", shards.iter().map(|stats| stats.flow.rejected_by_channel).sum()),
+        ("budget", shards.iter().map(|stats| stats.flow.rejected_by_budget).sum()),
         ("http", settings.admission_timeouts.load(Ordering::Relaxed)),
     ] {
         let opts = Opts::new("jindou_flow_rejected_total", "Sends rejected by flow control.");
         page.put(opts.const_label("by", by), Counter, count)?;
     }
-    for (shard, (vars, io)) in shards.iter().zip(io).enumerate() {
+    for (shard, (stats, io)) in shards.iter().zip(io).enumerate() {
         let opts = |name, help| Opts::new(name, help).const_label("shard", shard.to_string());
         let age = opts("jindou_flow_backlog_age_seconds", "Age of the oldest pending fan-out.");
-        page.put_float(age, Gauge, Duration::from_millis(vars.flow.backlog_age_ms).as_secs_f64())?;
-        let mut usage = vars.flow.usage;
+        page.put_float(age, Gauge, Duration::from_millis(stats.flow.backlog_age_ms).as_secs_f64())?;
+        let mut usage = stats.flow.usage;
         usage.set(Queue::ClientOutput, io.output_size.try_into().unwrap_or(usize::MAX));
         usage.set(Queue::LinkOutput, io.link_output_size.try_into().unwrap_or(usize::MAX));
         for (opts, sizes) in [

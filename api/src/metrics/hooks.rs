@@ -1,21 +1,22 @@
 //! Moderation hook metrics.
 
-use jindou_core::request::{HookVars, Vars};
+use jindou_core::request::{HookMetrics, ShardMetrics};
 use prometheus::Opts;
 
 use super::{
     Kind::{Counter, Gauge},
-    Page,
+    Scrape,
 };
 
-pub(super) fn put(page: &Page, shards: &[Vars]) -> prometheus::Result<()> {
-    let sum = |of: fn(&HookVars) -> u64| -> u64 { shards.iter().map(|vars| of(&vars.hooks)).sum() };
+pub(super) fn put(page: &Scrape, shards: &[ShardMetrics]) -> prometheus::Result<()> {
+    let sum =
+        |of: fn(&HookMetrics) -> u64| -> u64 { shards.iter().map(|stats| of(&stats.hooks)).sum() };
     for (verdict, count) in [
         ("pass", sum(|hooks| hooks.passed)),
-        ("change", sum(|hooks| hooks.changed)),
-        ("refuse", sum(|hooks| hooks.refused)),
+        ("change", sum(|hooks| hooks.rewritten)),
+        ("refuse", sum(|hooks| hooks.rejected)),
         ("none_passed", sum(|hooks| hooks.unknown_passed)),
-        ("none_refused", sum(|hooks| hooks.unknown_refused)),
+        ("none_refused", sum(|hooks| hooks.unknown_rejected)),
     ] {
         let opts = Opts::new("jindou_hook_verdicts_total", "Client messages by hook verdict.");
         page.put(opts.const_label("verdict", verdict), Counter, count)?;

@@ -2,13 +2,13 @@
 
 use jindou_core::{
     code::Code,
-    request::{SendsLimited, Vars},
-    token::TokenFault,
+    request::{RateLimitMetrics, ShardMetrics},
+    token::TokenError,
 };
 use prometheus::Opts;
 
-use super::{Kind::Counter, Page};
-use crate::manager::Attempts;
+use super::{Kind::Counter, Scrape};
+use crate::manager::AuthAttempts;
 
 /// Reason codes that reject a CONNECT.
 const CONNECTS: &[Code] =
@@ -30,21 +30,25 @@ const SENDS: &[Code] = &[
     Code::DiskFull,
 ];
 
-pub(super) fn put(page: &Page, shards: &[Vars], attempts: &Attempts) -> prometheus::Result<()> {
-    let put = |door: &str, reason: &str, count: u64| {
+pub(super) fn put(
+    page: &Scrape,
+    shards: &[ShardMetrics],
+    attempts: &AuthAttempts,
+) -> prometheus::Result<()> {
+    let put = |listener: &str, reason: &str, count: u64| {
         let opts = Opts::new("jindou_refusals_total", "Rejections by entry point and reason.");
-        page.put(opts.const_label("door", door).const_label("reason", reason), Counter, count)
+        page.put(opts.const_label("door", listener).const_label("reason", reason), Counter, count)
     };
     for code in CONNECTS {
-        let count = shards.iter().map(|vars| vars.connects_refused_by.of(*code)).sum();
+        let count = shards.iter().map(|stats| stats.connects_rejected_by_code.get(*code)).sum();
         put("connect", code.name(), count)?;
     }
     for code in SENDS {
-        let count = shards.iter().map(|vars| vars.sends_refused_by.of(*code)).sum();
+        let count = shards.iter().map(|stats| stats.sends_rejected_by_code.get(*code)).sum();
         put("send", code.name(), count)?;
     }
-    let limited = |of: fn(&SendsLimited) -> u64| -> u64 {
-        shards.iter().map(|vars| of(&vars.sends_limited)).sum()
+    let limited = |of: fn(&RateLimitMetrics) -> u64| -> u64 {
+        shards.iter().map(|stats| of(&stats.sends_limited)).sum()
     };
     for (by, count) in [
         ("connection", limited(|limited| limited.connection)),
@@ -52,15 +56,14 @@ pub(super) fn put(page: &Page, shards: &[Vars], attempts: &Attempts) -> promethe
         ("address", limited(|limited| limited.address)),
         ("channel", limited(|limited| limited.channel)),
     ] {
-        let opts =
-            Opts::new("jindou_sends_limited_total", "Sends rejected by a rate limit.");
+        let opts = Opts::new("jindou_sends_limited_total", "Sends rejected by a rate limit.");
         page.put(opts.const_label("by", by), Counter, count)?;
     }
-    for fault in TokenFault::ALL {
-        let count = shards.iter().map(|vars| vars.jwts_refused.of(fault)).sum();
-        put("jwt", fault.name(), count)?;
+    for error in TokenError::ALL {
+        let count = shards.iter().map(|stats| stats.jwts_rejected.get(error)).sum();
+        put("jwt", error.name(), count)?;
     }
-    let (tokens, rights) = attempts.refused();
+    let (tokens, denied) = attempts.rejections();
     put("http", "token", tokens)?;
-    put("http", "right", rights)
+    put("http", "right", denied)
 }

@@ -1,28 +1,32 @@
 use http::header::CONTENT_TYPE;
 use jindou_core::{
-    id::{NodeId, SlotId},
+    id::{NodeId, RaftGroupId},
     request::{Failure, Reply, Traffic},
 };
 
 use super::*;
 use crate::{
-    figures::{GroupFigures, PeerFigures},
-    testing::{Fixture, seen},
+    figures::{GroupStats, PeerStats},
+    testing::{Fixture, status_and_body},
 };
 
-fn page() -> String {
-    let fixture = Fixture::answers(|_, _| {
+fn scrape() -> String {
+    let fixture = Fixture::with_responder(|_, _| {
         let traffic = Traffic { messages_in: 7, ..Traffic::default() };
-        Reply::Vars(Box::new(Vars { connections: 3, traffic, ..Vars::default() }))
+        Reply::Metrics(Box::new(ShardMetrics {
+            connections: 3,
+            traffic,
+            ..ShardMetrics::default()
+        }))
     });
     let response = fixture.call_manager("GET", "/metrics");
     assert_eq!(response.headers.get(CONTENT_TYPE), Some(&TEXT));
-    seen(&response).1
+    status_and_body(&response).1
 }
 
 #[test]
-fn names_of_v2_have_sums_and_its_labels() {
-    let page = page();
+fn v2_metrics_are_summed_and_labelled() {
+    let page = scrape();
     for line in [
         "# TYPE app_conn_count_total gauge",
         r#"app_conn_count_total{otel_scope_name="metrics",otel_scope_version=""} 6"#,
@@ -41,8 +45,8 @@ fn names_of_v2_have_sums_and_its_labels() {
 }
 
 #[test]
-fn refusals_are_counted_by_their_reason() {
-    let page = page();
+fn rejections_are_counted_by_reason() {
+    let page = scrape();
     for series in [
         r#"{door="connect",reason="AuthFail"}"#,
         r#"{door="send",reason="RateLimit"}"#,
@@ -54,8 +58,8 @@ fn refusals_are_counted_by_their_reason() {
 }
 
 #[test]
-fn our_names_have_a_series_per_shard() {
-    let page = page();
+fn jindou_metrics_have_series_per_shard() {
+    let page = scrape();
     assert!(
         page.contains("jindou_connections{shard=\"0\"} 3\njindou_connections{shard=\"1\"} 3\n")
     );
@@ -72,15 +76,15 @@ fn our_names_have_a_series_per_shard() {
 }
 
 #[test]
-fn the_cluster_has_a_series_per_node_and_one_per_figure_of_the_groups() {
-    let peer = |node: u64, is_up: bool| PeerFigures {
+fn peer_and_group_metrics_are_exported() {
+    let peer = |node: u64, is_up: bool| PeerStats {
         node: NodeId(node),
         address: "h:1".to_owned(),
         is_up,
         was_up: true,
         down_ms: None,
-        trouble: None,
-        refusal: (!is_up).then(|| "no member".to_owned()),
+        error: None,
+        rejection: (!is_up).then(|| "no member".to_owned()),
         rtt_us: is_up.then_some(1_500),
         bytes_in: 10 * node,
         bytes_out: 20 * node,
@@ -91,26 +95,26 @@ fn the_cluster_has_a_series_per_node_and_one_per_figure_of_the_groups() {
         resets: 3,
         lag: is_up.then_some(70),
     };
-    let groups = GroupFigures {
+    let groups = GroupStats {
         held: 65,
         leading: 22,
         leaderless: 1,
         non_voting: 2,
         failed: 3,
-        voters_wanted: 3,
-        short: vec![SlotId(4), SlotId(9)],
+        target_voters: 3,
+        under_replicated: vec![RaftGroupId(4), RaftGroupId(9)],
         lag_max: 70,
         apply_lag_max: 6,
         leader_changes: 7,
         elections: 8,
-        ..GroupFigures::default()
+        ..GroupStats::default()
     };
-    let figures = ClusterFigures { peers: vec![peer(2, true), peer(3, false)], groups };
+    let stats = ClusterStats { peers: vec![peer(2, true), peer(3, false)], groups };
     let fixture = Fixture::configured(
-        |_, _| Reply::Vars(Box::default()),
-        |node, _| node.figures = Ok(figures),
+        |_, _| Reply::Metrics(Box::default()),
+        |node, _| node.cluster_stats = Ok(stats),
     );
-    let page = seen(&fixture.call_manager("GET", "/metrics")).1;
+    let page = status_and_body(&fixture.call_manager("GET", "/metrics")).1;
     for line in [
         "# TYPE jindou_peer_up gauge",
         r#"jindou_peer_up{node="2"} 1"#,
@@ -148,16 +152,16 @@ fn the_cluster_has_a_series_per_node_and_one_per_figure_of_the_groups() {
 }
 
 #[test]
-fn the_disk_can_be_watched() {
+fn disk_metrics_are_exported() {
     let fixture = Fixture::configured(
-        |_, _| Reply::Vars(Box::default()),
+        |_, _| Reply::Metrics(Box::default()),
         |node, _| {
             (node.process.volume_free, node.process.volume_size) = (7, 90);
             node.process.written_size = 12;
-            node.process.fsyncs.count(1_000);
+            node.process.fsyncs.record(1_000);
         },
     );
-    let page = seen(&fixture.call_manager("GET", "/metrics")).1;
+    let page = status_and_body(&fixture.call_manager("GET", "/metrics")).1;
     for line in [
         "jindou_disk_free_bytes 7",
         "jindou_disk_size_bytes 90",
@@ -169,12 +173,12 @@ fn the_disk_can_be_watched() {
 }
 
 #[test]
-fn no_page_is_better_than_a_wrong_one() {
-    let fixture = Fixture::answers(|_, _| Reply::Failed(Failure::Busy));
+fn scrape_fails_instead_of_returning_partial_data() {
+    let fixture = Fixture::with_responder(|_, _| Reply::Failed(Failure::Busy));
     assert_eq!(fixture.call_manager("GET", "/metrics").status, StatusCode::SERVICE_UNAVAILABLE);
     let fixture = Fixture::configured(
-        |_, _| Reply::Vars(Box::default()),
-        |node, _| node.figures = Err("shard 1 of this node does not answer".to_owned()),
+        |_, _| Reply::Metrics(Box::default()),
+        |node, _| node.cluster_stats = Err("shard 1 of this node does not answer".to_owned()),
     );
     assert_eq!(fixture.call_manager("GET", "/metrics").status, StatusCode::SERVICE_UNAVAILABLE);
 }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use prometheus::proto::{Bucket, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 
-use crate::node::Io;
+use crate::node::IoStats;
 
 /// `None` until the shards run: the encoder rejects a family without series.
-pub(super) fn family(shards: &[Io]) -> Option<MetricFamily> {
+pub(super) fn family(shards: &[IoStats]) -> Option<MetricFamily> {
     let mut family = MetricFamily::default();
     family.set_name("jindou_shard_turn_seconds".to_owned());
     family.set_help("Duration of event loop iterations.".to_owned());
@@ -16,7 +16,7 @@ pub(super) fn family(shards: &[Io]) -> Option<MetricFamily> {
     (!shards.is_empty()).then_some(family)
 }
 
-fn series((shard, io): (usize, &Io)) -> Metric {
+fn series((shard, io): (usize, &IoStats)) -> Metric {
     let seconds = |us| Duration::from_micros(us).as_secs_f64();
     let bucket = |&(bound_us, count): &(u64, u64)| {
         let mut bucket = Bucket::default();

@@ -1,29 +1,29 @@
 use jindou_core::request::Failure;
 
 use super::*;
-use crate::testing::{Fixture, err, fine};
+use crate::testing::{Fixture, err, success};
 
-fn asked(fixture: &Fixture) -> String {
-    fixture.last_asked().1
+fn last_request(fixture: &Fixture) -> String {
+    fixture.last_request().1
 }
 
 #[test]
-fn messages_are_written_with_their_places() {
-    let fixture = Fixture::answers(|_, _| Reply::LastSeq(2));
+fn messages_keep_ids_and_seqs() {
+    let fixture = Fixture::with_responder(|_, _| Reply::LastSeq(2));
     let body = r#"{"channel_id":"a@b","channel_type":1,"messages":[
         {"header":{"red_dot":1,"no_persist":1},"setting":8,"message_id":77,"client_msg_no":"n","message_seq":2,
          "from_uid":"","topic":"t","expire":3,"timestamp":5,"payload":"aGk="}]}"#;
-    let answer = (200, r#"{"last_message_seq":2}"#.to_owned());
-    assert_eq!(fixture.post("/migrate/messages", body), answer);
-    let asked = asked(&fixture);
+    let response = (200, r#"{"last_message_seq":2}"#.to_owned());
+    assert_eq!(fixture.post("/migrate/messages", body), response);
+    let requests = last_request(&fixture);
     for part in ["seq: 2", "id: 77", r#"from: "____system""#, "flags: 2", r#"payload: b"hi""#] {
-        assert!(asked.contains(part), "{part} of {asked}");
+        assert!(requests.contains(part), "{part} of {requests}");
     }
 }
 
 #[test]
-fn what_cannot_be_stored_is_refused() {
-    let fixture = Fixture::silent();
+fn invalid_data_is_rejected() {
+    let fixture = Fixture::no_requests();
     for (path, body) in [
         ("messages", r#"{"channel_id":"","messages":[]}"#),
         ("messages", r#"{"channel_id":"g","messages":[{"message_seq":1}]}"#),
@@ -52,36 +52,36 @@ fn what_cannot_be_stored_is_refused() {
 }
 
 #[test]
-fn pieces_go_by_user_and_the_first_failure_is_told() {
-    let fixture = Fixture::agreeable();
+fn items_are_grouped_by_user_and_first_error_is_returned() {
+    let fixture = Fixture::succeeding();
     let body = r#"{"conversations":[
         {"uid":"a","channel_id":"g","channel_type":2,"readed_to_msg_seq":4,"updated_at":9},
         {"uid":"b","channel_id":"g","channel_type":2},
         {"uid":"a","channel_id":"h","channel_type":2}]}"#;
-    assert_eq!(fixture.post("/migrate/conversations", body), fine());
-    assert_eq!(fixture.asked().len(), 2);
+    assert_eq!(fixture.post("/migrate/conversations", body), success());
+    assert_eq!(fixture.requests().len(), 2);
     let devices = r#"{"devices":[{"uid":"a","device_flag":1,"device_level":1,"token":"t"}]}"#;
-    assert_eq!(fixture.post("/migrate/devices", devices), fine());
+    assert_eq!(fixture.post("/migrate/devices", devices), success());
     let list = r#"{"channel_id":"g","channel_type":2,"list":"denylist","uids":["a",""]}"#;
-    assert_eq!(fixture.post("/migrate/list", list), fine());
-    assert!(asked(&fixture).contains(r#"list: Deny, uids: ["a"]"#));
-    let fixture = Fixture::answers(|_, _| Reply::Failed(Failure::Busy));
+    assert_eq!(fixture.post("/migrate/list", list), success());
+    assert!(last_request(&fixture).contains(r#"list: Deny, uids: ["a"]"#));
+    let fixture = Fixture::with_responder(|_, _| Reply::Failed(Failure::Busy));
     assert_eq!(fixture.post("/migrate/conversations", body), err("server is busy"));
 }
 
 #[test]
-fn rows_are_read_back_as_they_stand() {
+fn conversations_are_read_back() {
     let fixture = Fixture::replies([Reply::Conversations(Vec::new())]);
-    let answer = fixture.post("/migrate/conversations/read", r#"{"uids":["a"]}"#);
-    assert_eq!(answer, (200, "[]".to_owned()));
+    let response = fixture.post("/migrate/conversations/read", r#"{"uids":["a"]}"#);
+    assert_eq!(response, (200, "[]".to_owned()));
 }
 
 #[test]
-fn strangers_and_guests_may_not() {
-    let fixture = Fixture::silent();
+fn anonymous_import_is_rejected() {
+    let fixture = Fixture::no_requests();
     let routes = ["messages", "conversations", "conversations/read", "devices", "list"];
     for path in routes.map(|path| format!("/migrate/{path}")) {
-        assert_eq!(fixture.call_from_afar("POST", &path, "{}").status.as_u16(), 403, "{path}");
+        assert_eq!(fixture.call_from_remote("POST", &path, "{}").status.as_u16(), 403, "{path}");
         assert_eq!(fixture.call_manager("POST", &path).status.as_u16(), 401, "{path}");
     }
 }

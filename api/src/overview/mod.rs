@@ -9,14 +9,14 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use futures::future::join;
 use serde::Serialize;
 
-pub(crate) use self::status::Status;
-use self::status::{Disk, Hot, Throttled};
+pub(crate) use self::status::StatusReport;
+use self::status::{Disk, HotChannel, Throttled};
 use crate::{
     api::Api,
     audit::EntryJson,
     node::Warning,
-    reports::{NodeError, Report},
-    response::{ApiResult, value},
+    reports::{NodeError, PeerQuery},
+    response::{ApiResult, json_response},
     samples::{BEHIND_ENTRIES, Number},
 };
 
@@ -33,7 +33,7 @@ struct OverviewJson<'a> {
     slots: SlotsJson,
     nodes: Vec<NodeJson>,
     failures: Vec<WarningJson>,
-    hot: Vec<Hot>,
+    hot: Vec<HotChannel>,
     throttled: Vec<&'a Throttled>,
     /// Recent admin actions; empty if the metadata group is unavailable.
     changes: Vec<EntryJson>,
@@ -60,12 +60,12 @@ struct NodeJson {
     lag_entries: u64,
     lag_since: Option<i64>,
     #[serde(flatten)]
-    own: Option<OwnJson>,
+    own: Option<SelfReportJson>,
     stop: StopJson,
 }
 
 #[derive(Serialize)]
-struct OwnJson {
+struct SelfReportJson {
     version: String,
     leads: u64,
     replicas: u64,
@@ -96,17 +96,18 @@ struct WarningJson {
 }
 
 /// Status reports by node ID.
-type Statuses = BTreeMap<u64, Status>;
+type Statuses = BTreeMap<u64, StatusReport>;
 
 /// GET /manager/overview.
 pub(crate) async fn overview(api: &Api) -> ApiResult {
-    let statuses = api.reports(Report::Status, api.own_status(), None);
-    let ((answers, errors), changes) = join(statuses, api.acts(None, CHANGES_MAX)).await;
-    let all: Statuses = answers.into_iter().map(|(node, status)| (node.0, status)).collect();
-    let silent = silent::status(api, &all).await;
-    let leaders: Vec<&Status> = all.values().chain(&silent).collect();
-    let sum = |count: fn(&Status) -> u64| leaders.iter().map(|leader| count(leader)).sum::<u64>();
-    let (count, led) = (u64::from(api.node.slots().number_count), sum(|status| status.led));
+    let statuses = api.query_nodes(PeerQuery::Status, api.local_status(), None);
+    let ((responses, errors), changes) = join(statuses, api.audit_entries(None, CHANGES_MAX)).await;
+    let all: Statuses = responses.into_iter().map(|(node, status)| (node.0, status)).collect();
+    let unreported = silent::status(api, &all).await;
+    let leaders: Vec<&StatusReport> = all.values().chain(&unreported).collect();
+    let sum =
+        |count: fn(&StatusReport) -> u64| leaders.iter().map(|leader| count(leader)).sum::<u64>();
+    let (count, led) = (u64::from(api.node.layout().slot_count), sum(|status| status.led));
     let slots = SlotsJson {
         count,
         led: led.min(count),
@@ -114,7 +115,7 @@ pub(crate) async fn overview(api: &Api) -> ApiResult {
         moving: sum(|status| status.moving),
     };
     let nodes = nodes(&all, &leaders, &slots);
-    Ok(value(&OverviewJson {
+    Ok(json_response(&OverviewJson {
         time: api.node.now().unix_ms,
         version: &api.settings.version.version,
         slots,
@@ -122,13 +123,13 @@ pub(crate) async fn overview(api: &Api) -> ApiResult {
         failures: failures(&all),
         hot: hot(&all),
         throttled: throttled(&all),
-        changes: changes.map(|(acts, _)| acts).unwrap_or_default(),
+        changes: changes.map(|(actions, _)| actions).unwrap_or_default(),
         errors,
     }))
 }
 
 /// Every node that appears in any report.
-fn nodes(all: &Statuses, leaders: &[&Status], slots: &SlotsJson) -> Vec<NodeJson> {
+fn nodes(all: &Statuses, leaders: &[&StatusReport], slots: &SlotsJson) -> Vec<NodeJson> {
     let mut nodes: BTreeMap<u64, NodeJson> = BTreeMap::new();
     for peer in all.values().flat_map(|status| &status.peers) {
         let node = nodes.entry(peer.id).or_default();
@@ -143,14 +144,14 @@ fn nodes(all: &Statuses, leaders: &[&Status], slots: &SlotsJson) -> Vec<NodeJson
         if !status.addr.is_empty() {
             node.addr.clone_from(&status.addr);
         }
-        node.own = Some(OwnJson::new(status));
+        node.own = Some(SelfReportJson::new(status));
     }
     let behind: Vec<u64> =
         nodes.iter().filter(|(_, n)| n.lag_entries > BEHIND_ENTRIES).map(|(id, _)| *id).collect();
     for (id, node) in &mut nodes {
         node.id = id.to_string();
         if !node.online {
-            node.since = away_since(all, *id);
+            node.since = offline_since(all, *id);
         }
         node.stop = stop(*id, leaders, slots, behind.iter().any(|other| other != id));
     }
@@ -159,14 +160,14 @@ fn nodes(all: &Statuses, leaders: &[&Status], slots: &SlotsJson) -> Vec<NodeJson
 
 /// When a node went offline, in Unix ms: the latest link loss. Peers that never reached it are only
 /// a fallback.
-fn away_since(all: &Statuses, id: u64) -> Option<i64> {
+fn offline_since(all: &Statuses, id: u64) -> Option<i64> {
     let seen = || all.values().flat_map(|status| &status.peers).filter(|peer| peer.id == id);
     let lost = seen().filter(|peer| peer.was_up).filter_map(|peer| peer.away_since).max();
     lost.or_else(|| seen().filter_map(|peer| peer.away_since).min())
 }
 
-impl OwnJson {
-    fn new(status: &Status) -> Self {
+impl SelfReportJson {
+    fn new(status: &StatusReport) -> Self {
         Self {
             version: status.version.clone(),
             leads: status.led,
@@ -185,8 +186,9 @@ impl OwnJson {
 
 /// Whether a node can be stopped safely. `others_lag` means that one of the remaining nodes is
 /// lagging.
-fn stop(id: u64, leaders: &[&Status], slots: &SlotsJson, others_lag: bool) -> StopJson {
-    let is_in = |list: fn(&Status) -> &Vec<u64>| leaders.iter().any(|s| list(s).contains(&id));
+fn stop(id: u64, leaders: &[&StatusReport], slots: &SlotsJson, others_lag: bool) -> StopJson {
+    let is_in =
+        |list: fn(&StatusReport) -> &Vec<u64>| leaders.iter().any(|s| list(s).contains(&id));
     let checks = [
         ("last_replica", is_in(|status| &status.alone)),
         ("would_lose_majority", is_in(|status| &status.needed) || slots.led < slots.count),
@@ -200,7 +202,7 @@ fn stop(id: u64, leaders: &[&Status], slots: &SlotsJson, others_lag: bool) -> St
 
 /// Recent distinct warnings and errors.
 fn failures(all: &Statuses) -> Vec<WarningJson> {
-    let of_node = |(id, status): (&u64, &Status)| {
+    let of_node = |(id, status): (&u64, &StatusReport)| {
         let node_id = id.to_string();
         let json = move |failure: Warning| {
             let Warning { time_ms, level, text, count } = failure;
@@ -215,10 +217,14 @@ fn failures(all: &Statuses) -> Vec<WarningJson> {
 }
 
 /// The busiest channels of the cluster.
-fn hot(all: &Statuses) -> Vec<Hot> {
-    let of_node = |(id, status): (&u64, &Status)| {
+fn hot(all: &Statuses) -> Vec<HotChannel> {
+    let of_node = |(id, status): (&u64, &StatusReport)| {
         let node_id = id.to_string();
-        status.hot.clone().into_iter().map(move |hot| Hot { node_id: node_id.clone(), ..hot })
+        status
+            .hot
+            .clone()
+            .into_iter()
+            .map(move |hot| HotChannel { node_id: node_id.clone(), ..hot })
     };
     let mut hot: Vec<_> = all.iter().flat_map(of_node).collect();
     hot.sort_by(|a, b| b.messages_per_s.total_cmp(&a.messages_per_s));

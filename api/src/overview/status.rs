@@ -4,7 +4,7 @@ use futures::future::{join, join_all};
 use jindou_core::{
     id::{NodeId, ShardId},
     request::{Reply, Request, Target},
-    shard::CLUSTER_SLOT,
+    shard::METADATA_GROUP,
 };
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ use crate::{api::Api, node::Warning, samples::Number};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Status {
+pub(crate) struct StatusReport {
     pub(super) version: String,
     /// The start time in Unix ms.
     pub(super) since: i64,
@@ -28,7 +28,7 @@ pub(crate) struct Status {
     pub(super) needed: Vec<u64>,
     /// Nodes that are the only voter of a group.
     pub(super) alone: Vec<u64>,
-    pub(super) peers: Vec<Peer>,
+    pub(super) peers: Vec<PeerStatus>,
     pub(super) connections: Option<Number>,
     pub(super) users: Option<Number>,
     pub(super) sends_per_s: Option<Number>,
@@ -38,14 +38,14 @@ pub(crate) struct Status {
     pub(super) memory: u64,
     pub(super) cpu_percent: f64,
     pub(super) failures: Vec<Warning>,
-    pub(super) hot: Vec<Hot>,
+    pub(super) hot: Vec<HotChannel>,
     pub(super) throttled: Vec<Throttled>,
 }
 
 /// Another node, as this one sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Peer {
+pub(super) struct PeerStatus {
     pub(super) id: u64,
     pub(super) addr: String,
     /// Its lag in entries, for groups led by this node.
@@ -74,7 +74,7 @@ pub(super) struct Disk {
 
 /// A channel with many messages.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Hot {
+pub(super) struct HotChannel {
     pub(super) channel_id: String,
     pub(super) channel_type: u8,
     pub(super) messages_per_s: f64,
@@ -92,21 +92,25 @@ pub(super) struct Throttled {
 }
 
 /// Seconds over which the shards count the messages of channels.
-const COUNTED_S: f64 = 10.0;
+const HOT_WINDOW_S: f64 = 10.0;
 
 impl Api {
     /// Builds this node's status report.
-    pub(crate) async fn own_status(&self) -> Result<Status, String> {
-        let figures = self.node.figures().await?;
-        let (hot, throttled) = join(self.own_hot(), self.own_throttled()).await;
-        let (groups, process) = (&figures.groups, self.node.process());
+    pub(crate) async fn local_status(&self) -> Result<StatusReport, String> {
+        let stats = self.node.cluster_stats().await?;
+        let (hot, throttled) = join(self.hot_channels(), self.throttled_channels()).await;
+        let (groups, process) = (&stats.groups, self.node.process());
         let (samples, now) = (&self.settings.samples, self.node.now());
         let now_s = now.unix_ms.div_euclid(1000);
         let latest = |name| samples.latest(name, now_s).map(Number);
         let ago = |ms: u64| now.unix_ms.saturating_sub(i64::try_from(ms).unwrap_or(i64::MAX));
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-        let short = groups.short.iter().filter(|slot| **slot != CLUSTER_SLOT).count();
-        let peers = figures.peers.iter().map(|peer| Peer {
+        let short = groups
+            .under_replicated
+            .iter()
+            .filter(|raft_group| **raft_group != METADATA_GROUP)
+            .count();
+        let peers = stats.peers.iter().map(|peer| PeerStatus {
             id: peer.node.0,
             addr: peer.address.clone(),
             lag: peer.lag.unwrap_or(0),
@@ -115,18 +119,18 @@ impl Api {
             was_up: peer.was_up,
             away_since: peer.down_ms.map(ago),
         });
-        Ok(Status {
+        Ok(StatusReport {
             version: self.settings.version.version.clone(),
             since: process.started_ms,
             addr: groups.address.clone(),
             led: groups.slots_leading,
             short: u64::try_from(short)
                 .unwrap_or(u64::MAX)
-                .saturating_mul(self.node.slots().share().into()),
+                .saturating_mul(self.node.layout().slots_per_group().into()),
             moving: groups.moving,
             held: groups.slots_held,
-            needed: ids(&groups.needed),
-            alone: ids(&groups.alone),
+            needed: ids(&groups.quorum_critical),
+            alone: ids(&groups.sole_voters),
             peers: peers.collect(),
             connections: latest("connections"),
             users: latest("users"),
@@ -141,16 +145,16 @@ impl Api {
             },
             memory: process.resident_size,
             cpu_percent: process.cpu_percent,
-            failures: self.node.failures(),
+            failures: self.node.recent_warnings(),
             hot,
             throttled,
         })
     }
 
     /// The throttled channels that this node leads.
-    async fn own_throttled(&self) -> Vec<Throttled> {
+    async fn throttled_channels(&self) -> Vec<Throttled> {
         let requests = (0..self.node.shards())
-            .map(|shard| self.node.ask(Target::Shard(ShardId(shard)), Request::Throttled));
+            .map(|shard| self.node.request(Target::Shard(ShardId(shard)), Request::Throttled));
         let channels = join_all(requests).await.into_iter().flat_map(|reply| {
             if let Reply::Throttled(channels) = reply { channels } else { Vec::new() }
         });
@@ -164,17 +168,17 @@ impl Api {
     }
 
     /// The busiest channels that this node leads.
-    async fn own_hot(&self) -> Vec<Hot> {
-        let asked = (0..self.node.shards())
-            .map(|shard| self.node.ask(Target::Shard(ShardId(shard)), Request::Busiest));
-        let replies = join_all(asked).await.into_iter();
+    async fn hot_channels(&self) -> Vec<HotChannel> {
+        let request = (0..self.node.shards())
+            .map(|shard| self.node.request(Target::Shard(ShardId(shard)), Request::Busiest));
+        let replies = join_all(request).await.into_iter();
         let counted = replies.flat_map(|reply| {
             if let Reply::Busiest(counted) = reply { counted } else { Vec::new() }
         });
-        let hot = counted.map(|(channel, count)| Hot {
+        let hot = counted.map(|(channel, count)| HotChannel {
             channel_id: channel.id.to_string(),
             channel_type: channel.kind,
-            messages_per_s: f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / COUNTED_S,
+            messages_per_s: f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / HOT_WINDOW_S,
             node_id: String::new(),
         });
         hot.collect()

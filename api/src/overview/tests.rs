@@ -6,16 +6,16 @@
 )]
 
 use jindou_core::{
-    id::{ChannelId, NodeId, SlotId},
+    id::{ChannelId, NodeId, RaftGroupId},
     request::{Reply, Request},
 };
 use serde_json::{Value, json};
 
-use super::{Status, status::Peer};
+use super::{StatusReport, status::PeerStatus};
 use crate::{
     cluster::{
         ClusterView,
-        tests::{slot_view, three},
+        tests::{raft_group_view, three_nodes},
     },
     node::Warning,
     testing::Fixture,
@@ -23,8 +23,9 @@ use crate::{
 
 /// Node 1001 leads 40 slots, one with an offline voter. Node 1002 leads the rest, and 1003 does not
 /// respond.
-fn fixture(configure: impl FnOnce(&mut Status)) -> Fixture {
-    let mut other = Status { led: 24, held: 64, addr: "h2:1".to_owned(), ..Status::default() };
+fn fixture(configure: impl FnOnce(&mut StatusReport)) -> Fixture {
+    let mut other =
+        StatusReport { led: 24, held: 64, addr: "h2:1".to_owned(), ..StatusReport::default() };
     other.failures =
         vec![Warning { time_ms: 9, level: "error".to_owned(), text: "no".to_owned(), count: 2 }];
     configure(&mut other);
@@ -36,16 +37,21 @@ fn fixture(configure: impl FnOnce(&mut Status)) -> Fixture {
             _ => Reply::Done,
         },
         |node, _| {
-            let slots = (0..64).map(|slot| {
-                let leader = if slot < 40 { 1001 } else { 1002 + u64::from(slot >= 60) };
-                slot_view(slot, leader, &[1001, 1002, 1003])
+            let raft_groups = (0..64).map(|raft_group| {
+                let leader =
+                    if raft_group < 40 { 1001 } else { 1002 + u64::from(raft_group >= 60) };
+                raft_group_view(raft_group, leader, &[1001, 1002, 1003])
             });
-            node.cluster = Ok(ClusterView { slots: slots.collect(), slot_count: 64, ..three() });
-            let figures = node.figures.as_mut().unwrap();
-            (figures.groups.slots_leading, figures.groups.slots_held) = (40, 64);
-            figures.groups.short = vec![SlotId(3)];
-            figures.groups.needed = vec![NodeId(1002)];
-            node.reports = vec![
+            node.cluster = Ok(ClusterView {
+                raft_groups: raft_groups.collect(),
+                slot_count: 64,
+                ..three_nodes()
+            });
+            let stats = node.cluster_stats.as_mut().unwrap();
+            (stats.groups.slots_leading, stats.groups.slots_held) = (40, 64);
+            stats.groups.under_replicated = vec![RaftGroupId(3)];
+            stats.groups.quorum_critical = vec![NodeId(1002)];
+            node.peer_responses = vec![
                 (NodeId(1002), Ok(serde_json::to_string(&other).unwrap())),
                 (NodeId(1003), Err("node 1003 does not answer".to_owned())),
             ];
@@ -62,15 +68,15 @@ fn overview(fixture: &Fixture) -> Value {
 }
 
 #[test]
-fn the_first_page_is_put_together_from_all_nodes_that_answer() {
-    let answer = overview(&fixture(|_| ()));
-    assert_eq!(answer["slots"], json!({"count": 64, "led": 64, "replicated": 63, "moving": 0}));
-    let nodes = answer["nodes"].as_array().unwrap();
+fn overview_aggregates_responding_nodes() {
+    let response = overview(&fixture(|_| ()));
+    assert_eq!(response["slots"], json!({"count": 64, "led": 64, "replicated": 63, "moving": 0}));
+    let nodes = response["nodes"].as_array().unwrap();
     assert_eq!((&nodes[0]["id"], &nodes[0]["leads"]), (&json!("1001"), &json!(40)));
     assert_eq!(nodes[0]["stop"], json!({"safe": true, "reasons": []}));
     assert_eq!(nodes[1]["stop"], json!({"safe": false, "reasons": ["would_lose_majority"]}));
     assert_eq!((&nodes[1]["addr"], &nodes[1]["online"]), (&json!("h2:1"), &json!(true)));
-    let texts: Vec<_> = answer["failures"]
+    let texts: Vec<_> = response["failures"]
         .as_array()
         .unwrap()
         .iter()
@@ -79,49 +85,57 @@ fn the_first_page_is_put_together_from_all_nodes_that_answer() {
     assert_eq!(texts, [(&json!("1002"), &json!("no")), (&json!("1001"), &json!("slow"))]);
     let hot =
         json!({"channel_id": "g", "channel_type": 2, "messages_per_s": 5.0, "node_id": "1001"});
-    assert_eq!(answer["hot"][0], hot);
-    assert_eq!(answer["errors"][0]["node_id"], "1003");
+    assert_eq!(response["hot"][0], hot);
+    assert_eq!(response["errors"][0]["node_id"], "1003");
 }
 
 #[test]
-fn who_is_behind_is_told_by_the_others() {
+fn lag_is_reported_by_peers() {
     let fixture = fixture(|status| {
         let (lag_since, away_since) = (Some(77), Some(78));
         let addr = "h3:1".to_owned();
         let lag = 5_000;
-        status.peers = vec![Peer { id: 1003, addr, lag, lag_since, away_since, ..Peer::default() }];
+        status.peers = vec![PeerStatus {
+            id: 1003,
+            addr,
+            lag,
+            lag_since,
+            away_since,
+            ..PeerStatus::default()
+        }];
     });
-    let answer = overview(&fixture);
-    let behind = &answer["nodes"][2];
+    let response = overview(&fixture);
+    let behind = &response["nodes"][2];
     assert_eq!((&behind["id"], &behind["online"]), (&json!("1003"), &json!(false)));
     assert_eq!((&behind["lag_entries"], &behind["lag_since"]), (&json!(5_000), &json!(77)));
     assert_eq!(behind["since"], 78, "when it went offline");
-    assert_eq!(answer["nodes"][0]["stop"]["reasons"], json!(["behind"]));
+    assert_eq!(response["nodes"][0]["stop"]["reasons"], json!(["behind"]));
 }
 
 #[test]
-fn an_older_node_that_is_reached_and_does_not_tell_is_no_alarm() {
+fn reachable_node_without_report_is_online() {
     let fixture = fixture(|status| {
         status.led = 20;
-        status.peers = vec![Peer { id: 1003, is_up: true, was_up: true, ..Peer::default() }];
+        status.peers =
+            vec![PeerStatus { id: 1003, is_up: true, was_up: true, ..PeerStatus::default() }];
     });
-    let answer = overview(&fixture);
-    assert_eq!(answer["slots"], json!({"count": 64, "led": 64, "replicated": 63, "moving": 0}));
-    let older = &answer["nodes"][2];
+    let response = overview(&fixture);
+    assert_eq!(response["slots"], json!({"count": 64, "led": 64, "replicated": 63, "moving": 0}));
+    let older = &response["nodes"][2];
     assert_eq!((&older["id"], &older["online"]), (&json!("1003"), &json!(true)));
     assert_eq!(older["since"], json!(null), "its start time is unknown");
-    assert_eq!(answer["nodes"][0]["stop"], json!({"safe": true, "reasons": []}));
-    assert_eq!(answer["errors"][0]["node_id"], "1003");
+    assert_eq!(response["nodes"][0]["stop"], json!({"safe": true, "reasons": []}));
+    assert_eq!(response["errors"][0]["node_id"], "1003");
 }
 
 #[test]
-fn who_lost_a_node_last_knows_when_it_went() {
+fn offline_time_is_latest_link_loss() {
     let seen = |was_up: bool, away_since: i64| {
         let away_since = Some(away_since);
-        let peers = vec![Peer { id: 3, was_up, away_since, ..Peer::default() }];
-        Status { peers, ..Status::default() }
+        let peers = vec![PeerStatus { id: 3, was_up, away_since, ..PeerStatus::default() }];
+        StatusReport { peers, ..StatusReport::default() }
     };
-    let away_since = |all: [Status; 2]| super::away_since(&(1..).zip(all).collect(), 3);
+    let away_since = |all: [StatusReport; 2]| super::offline_since(&(1..).zip(all).collect(), 3);
     assert_eq!(away_since([seen(true, 10), seen(false, 12)]), Some(10), "one peer started later");
     assert_eq!(away_since([seen(true, 10), seen(true, 11)]), Some(11), "one lost its link before");
     assert_eq!(away_since([seen(false, 9), seen(false, 12)]), Some(9), "both peers started later");
@@ -133,8 +147,8 @@ fn throttled_channels_of_all_nodes_are_listed_by_backlog_age() {
         json!({"channel_id": "room", "channel_type": 9, "backlog_age_ms": 900, "node_id": "1002"});
     let local =
         json!({"channel_id": "g", "channel_type": 2, "backlog_age_ms": 300, "node_id": "1001"});
-    let answer = overview(&fixture(|status| {
+    let response = overview(&fixture(|status| {
         status.throttled = vec![serde_json::from_value(remote.clone()).unwrap()]
     }));
-    assert_eq!([&answer["throttled"][0], &answer["throttled"][1]], [&remote, &local]);
+    assert_eq!([&response["throttled"][0], &response["throttled"][1]], [&remote, &local]);
 }

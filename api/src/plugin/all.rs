@@ -4,37 +4,38 @@ use jindou_core::id::NodeId;
 use serde::Serialize;
 
 use super::{
-    host::{PluginAsk, PluginJson, PluginReply, is_ai},
+    host::{PluginJson, PluginReply, PluginRequest, is_ai},
     install::PLUGIN_SIZE_MAX,
 };
 use crate::{
-    api::{Api, Call},
-    reports::{NodeError, Report},
-    response::{ApiResult, value},
+    api::{Api, ApiRequest},
+    reports::{NodeError, PeerQuery},
+    response::{ApiResult, json_response},
     settings::PluginUploads,
 };
 
 #[derive(Serialize)]
-struct AllJson {
+struct InventoryJson {
     data: Vec<PluginJson>,
     errors: Vec<NodeError>,
     /// The upload size limit in bytes; 0 if uploads are disabled.
     upload_size_max: u64,
 }
 
-pub(crate) async fn all(api: &Api, call: &Call) -> ApiResult {
-    let only = Some(call.query.unsigned("node_id")).filter(|node| *node > 0).map(NodeId);
-    let (report, own) = (Report::Plugins(PluginAsk::List), api.node.plugins(PluginAsk::List));
-    let (answers, errors) = api.reports(report, own, only).await;
-    let is_wanted = |plugin: &_| call.query.text("type") != "ai" || is_ai(plugin);
+pub(crate) async fn all(api: &Api, req: &ApiRequest) -> ApiResult {
+    let only = Some(req.query.unsigned("node_id")).filter(|node| *node > 0).map(NodeId);
+    let (report, own) =
+        (PeerQuery::Plugins(PluginRequest::List), api.node.plugins(PluginRequest::List));
+    let (responses, errors) = api.query_nodes(report, own, only).await;
+    let is_wanted = |plugin: &_| req.query.text("type") != "ai" || is_ai(plugin);
     let mut data = Vec::new();
-    for (node, reply) in answers {
+    for (node, reply) in responses {
         if let PluginReply::List(plugins) = reply {
-            let wanted = plugins.into_iter().filter(is_wanted);
-            data.extend(wanted.map(|plugin| PluginJson::new(api, node, plugin)));
+            let selected = plugins.into_iter().filter(is_wanted);
+            data.extend(selected.map(|plugin| PluginJson::new(api, node, plugin)));
         }
     }
     let is_off = api.settings.plugin_uploads == PluginUploads::Off;
     let upload_size_max = if is_off { 0 } else { PLUGIN_SIZE_MAX };
-    Ok(value(&AllJson { data, errors, upload_size_max }))
+    Ok(json_response(&InventoryJson { data, errors, upload_size_max }))
 }

@@ -12,20 +12,20 @@ use serde_json::{Map, Value};
 
 use super::{ConfigBody, UninstallBody};
 use crate::{
-    api::{Api, Call},
-    connection::is_here,
+    api::{Api, ApiRequest},
+    connection::is_local_node,
     http::HttpResponse,
     json::to_json,
-    plan::plan_act,
-    reports::Report,
-    response::{ApiResult, Refusal, done, value},
+    plan::dry_run_action,
+    reports::PeerQuery,
+    response::{ApiError, ApiResult, json_response, write_result},
     time::rfc3339,
 };
 
 /// A request to a node's plugin host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum PluginAsk {
+pub enum PluginRequest {
     /// Lists the plugins.
     List,
     /// Returns a plugin's latest log lines.
@@ -114,7 +114,7 @@ pub struct PluginLine {
 
 /// An HTTP request for a plugin.
 #[derive(Clone, Debug)]
-pub struct PluginCall {
+pub struct PluginHttpRequest {
     pub method: Method,
     /// The path after the plugin ID, with its leading slash.
     pub path: String,
@@ -122,28 +122,28 @@ pub struct PluginCall {
     /// The first value of each key.
     pub query: BTreeMap<String, String>,
     pub body: Bytes,
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// A failed HTTP request to a plugin.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PluginFault {
+pub enum PluginHttpError {
     /// No plugin has this ID.
     Unknown,
     /// The plugin is not running.
-    Away,
+    Offline,
     Failed(String),
 }
 
 /// A plugin's HTTP status, headers and body.
-pub type PluginAnswer = Result<(StatusCode, Vec<(String, String)>, Bytes), PluginFault>;
+pub type PluginHttpResult = Result<(StatusCode, Vec<(String, String)>, Bytes), PluginHttpError>;
 
 /// The same timeout as in v2.
-const CALL_MAX: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default number of log lines.
 const LINES_DEFAULT: usize = 100;
 
-const NOT_FOUND: Refusal = Refusal::Rule("plugin not found");
+const NOT_FOUND: ApiError = ApiError::Static("plugin not found");
 
 /// v2's plugin object, extended with restarts and the last error.
 #[derive(Serialize)]
@@ -176,7 +176,7 @@ struct Template {
 }
 
 /// `status` of a plugin that is connected, and of one that is not.
-const THERE: u8 = 1;
+const ONLINE: u8 = 1;
 const OFFLINE: u8 = 3;
 
 impl PluginJson {
@@ -192,7 +192,7 @@ impl PluginJson {
             config: plugin.config,
             created_at: time(plugin.created_ms),
             updated_at: time(plugin.updated_ms),
-            status: if plugin.is_there { THERE } else { OFFLINE },
+            status: if plugin.is_there { ONLINE } else { OFFLINE },
             version: plugin.version,
             methods: plugin.methods,
             priority: plugin.priority,
@@ -210,37 +210,42 @@ pub(super) fn is_ai(plugin: &PluginInfo) -> bool {
 }
 
 /// Sends a request to a node's plugin host. 0 means this node.
-async fn ask(api: &Api, node_id: u64, ask: PluginAsk) -> Result<PluginReply, Refusal> {
-    if is_here(api, node_id) {
-        return api.node.plugins(ask).await.map_err(Refusal::Told);
+async fn query_host(
+    api: &Api,
+    node_id: u64,
+    query_host: PluginRequest,
+) -> Result<PluginReply, ApiError> {
+    if is_local_node(api, node_id) {
+        return api.node.plugins(query_host).await.map_err(ApiError::Other);
     }
     // Serializing a query cannot fail.
-    let asked = serde_json::to_string(&Report::Plugins(ask)).unwrap_or_default();
-    match api.node.reports(Some(NodeId(node_id)), asked).await.pop() {
-        None => Err(Refusal::Rule("node not found")),
-        Some((_, Err(text))) => Err(Refusal::Told(text)),
+    let request = serde_json::to_string(&PeerQuery::Plugins(query_host)).unwrap_or_default();
+    match api.node.query_peers(Some(NodeId(node_id)), request).await.pop() {
+        None => Err(ApiError::Static("node not found")),
+        Some((_, Err(text))) => Err(ApiError::Other(text)),
         Some((_, Ok(text))) => {
-            serde_json::from_str(&text).map_err(|error| Refusal::Told(error.to_string()))
+            serde_json::from_str(&text).map_err(|error| ApiError::Other(error.to_string()))
         }
     }
 }
 
 /// GET /plugins: of this node, or of `node_id`.
-pub(crate) async fn list(api: &Api, call: &Call) -> ApiResult {
-    let node_id = call.query.unsigned("node_id");
-    let PluginReply::List(mut plugins) = ask(api, node_id, PluginAsk::List).await? else {
-        return Err(Refusal::Confused);
+pub(crate) async fn list(api: &Api, req: &ApiRequest) -> ApiResult {
+    let node_id = req.query.unsigned("node_id");
+    let PluginReply::List(mut plugins) = query_host(api, node_id, PluginRequest::List).await?
+    else {
+        return Err(ApiError::Internal);
     };
-    if call.query.text("type") == "ai" {
+    if req.query.text("type") == "ai" {
         plugins.retain(is_ai);
     }
     let node = if node_id == 0 { api.settings.node } else { NodeId(node_id) };
     let shown = plugins.into_iter().map(|plugin| PluginJson::new(api, node, plugin));
-    Ok(value(&shown.collect::<Vec<PluginJson>>()))
+    Ok(json_response(&shown.collect::<Vec<PluginJson>>()))
 }
 
 /// GET /pluginlogs/:plugin.
-pub(crate) async fn lines(api: &Api, call: &Call) -> ApiResult {
+pub(crate) async fn lines(api: &Api, req: &ApiRequest) -> ApiResult {
     #[derive(Serialize)]
     struct LineJson {
         sequence: u64,
@@ -255,18 +260,19 @@ pub(crate) async fn lines(api: &Api, call: &Call) -> ApiResult {
         entries: Vec<LineJson>,
     }
 
-    let no = call.params.text("plugin").to_owned();
-    let node_id = call.query.unsigned("node_id");
-    let count = usize::try_from(call.query.unsigned("limit")).unwrap_or(usize::MAX);
+    let no = req.params.text("plugin").to_owned();
+    let node_id = req.query.unsigned("node_id");
+    let count = usize::try_from(req.query.unsigned("limit")).unwrap_or(usize::MAX);
     let count = if count == 0 { LINES_DEFAULT } else { count };
-    let lines = match ask(api, node_id, PluginAsk::Lines { no: no.clone(), count }).await? {
-        PluginReply::Lines(lines) => lines,
-        PluginReply::Unknown => return Err(NOT_FOUND),
-        PluginReply::List(_)
-        | PluginReply::Done
-        | PluginReply::Away
-        | PluginReply::Answer { .. } => return Err(Refusal::Confused),
-    };
+    let lines =
+        match query_host(api, node_id, PluginRequest::Lines { no: no.clone(), count }).await? {
+            PluginReply::Lines(lines) => lines,
+            PluginReply::Unknown => return Err(NOT_FOUND),
+            PluginReply::List(_)
+            | PluginReply::Done
+            | PluginReply::Away
+            | PluginReply::Answer { .. } => return Err(ApiError::Internal),
+        };
     let entry = |line: PluginLine| LineJson {
         sequence: line.sequence,
         stream: line.stream,
@@ -275,97 +281,98 @@ pub(crate) async fn lines(api: &Api, call: &Call) -> ApiResult {
     };
     let node_id = if node_id == 0 { api.settings.node.0 } else { node_id };
     let entries = lines.into_iter().map(entry).collect();
-    Ok(value(&LinesJson { plugin_no: no, node_id, entries }))
+    Ok(json_response(&LinesJson { plugin_no: no, node_id, entries }))
 }
 
 /// POST /pluginconfig/:plugin.
-pub(crate) async fn configure(api: &Api, call: &Call) -> ApiResult {
-    let ConfigBody { node_id, config } = call.read()?;
+pub(crate) async fn configure(api: &Api, req: &ApiRequest) -> ApiResult {
+    let ConfigBody { node_id, config } = req.parse_body()?;
     let config =
         if config.0.is_empty() { Ok(Map::new()) } else { serde_json::from_slice(&config.0) };
     if node_id == 0 {
-        return Err(Refusal::Rule("node_id is required"));
+        return Err(ApiError::Static("node_id is required"));
     }
-    let no = call.params.text("plugin").to_owned();
-    if let Some(answer) = plan(api, call, node_id, &no).await {
-        return answer;
+    let no = req.params.text("plugin").to_owned();
+    if let Some(response) = dry_run_change(api, req, node_id, &no).await {
+        return response;
     }
-    let config = config.map_err(|_| Refusal::Rule("config must be an object"))?;
-    finish(ask(api, node_id, PluginAsk::Configure { no, config }).await?)
+    let config = config.map_err(|_| ApiError::Static("config must be an object"))?;
+    finish(query_host(api, node_id, PluginRequest::Configure { no, config }).await?)
 }
 
 /// POST /plugin/uninstall.
-pub(crate) async fn uninstall(api: &Api, call: &Call) -> ApiResult {
-    end(api, call, |no| PluginAsk::Uninstall { no }).await
+pub(crate) async fn uninstall(api: &Api, req: &ApiRequest) -> ApiResult {
+    stop_plugin(api, req, |no| PluginRequest::Uninstall { no }).await
 }
 
 /// POST /plugin/restart.
-pub(crate) async fn restart(api: &Api, call: &Call) -> ApiResult {
-    end(api, call, |no| PluginAsk::Restart { no }).await
+pub(crate) async fn restart(api: &Api, req: &ApiRequest) -> ApiResult {
+    stop_plugin(api, req, |no| PluginRequest::Restart { no }).await
 }
 
-async fn end(api: &Api, call: &Call, how: fn(String) -> PluginAsk) -> ApiResult {
-    let UninstallBody { plugin_no, node_id } = call.read()?;
+async fn stop_plugin(api: &Api, req: &ApiRequest, how: fn(String) -> PluginRequest) -> ApiResult {
+    let UninstallBody { plugin_no, node_id } = req.parse_body()?;
     if plugin_no.is_empty() {
-        return Err(Refusal::Rule("plugin_no is required"));
+        return Err(ApiError::Static("plugin_no is required"));
     }
-    if let Some(answer) = plan(api, call, node_id, &plugin_no).await {
-        return answer;
+    if let Some(response) = dry_run_change(api, req, node_id, &plugin_no).await {
+        return response;
     }
-    finish(ask(api, node_id, how(plugin_no)).await?)
+    finish(query_host(api, node_id, how(plugin_no)).await?)
 }
 
 /// The response if the request is a dry run. Checks that the plugin exists.
-async fn plan(api: &Api, call: &Call, node: u64, no: &str) -> Option<ApiResult> {
-    let answer = plan_act(call)?;
-    Some(match ask(api, node, PluginAsk::List).await {
-        Ok(PluginReply::List(all)) if all.iter().any(|plugin| plugin.no == no) => answer,
+async fn dry_run_change(api: &Api, req: &ApiRequest, node: u64, no: &str) -> Option<ApiResult> {
+    let response = dry_run_action(req)?;
+    Some(match query_host(api, node, PluginRequest::List).await {
+        Ok(PluginReply::List(all)) if all.iter().any(|plugin| plugin.no == no) => response,
         Ok(PluginReply::List(_)) => Err(NOT_FOUND),
-        Ok(_) => Err(Refusal::Confused),
-        Err(refusal) => Err(refusal),
+        Ok(_) => Err(ApiError::Internal),
+        Err(error) => Err(error),
     })
 }
 
 fn finish(reply: PluginReply) -> ApiResult {
     match reply {
-        PluginReply::Done => done(&jindou_core::request::Reply::Done, ""),
+        PluginReply::Done => write_result(&jindou_core::request::Reply::Done, ""),
         PluginReply::Unknown => Err(NOT_FOUND),
         PluginReply::List(_)
         | PluginReply::Lines(_)
         | PluginReply::Away
-        | PluginReply::Answer { .. } => Err(Refusal::Confused),
+        | PluginReply::Answer { .. } => Err(ApiError::Internal),
     }
 }
 
 /// Forwards any method on /plugins/:plugin/… to the plugin. The status in error bodies matches v2.
-pub(crate) async fn forward(api: &Api, call: &Call) -> HttpResponse {
+pub(crate) async fn forward(api: &Api, req: &ApiRequest) -> HttpResponse {
     #[derive(Serialize)]
     struct Body {
         msg: &'static str,
         status: u16,
     }
 
-    let refuse =
+    let reject =
         |msg, status| HttpResponse::json(StatusCode::BAD_REQUEST, to_json(&Body { msg, status }));
-    let request = PluginCall {
-        method: call.method.clone(),
-        path: format!("/{}", call.params.text("path")),
-        headers: call.headers.clone(),
-        query: call.query.first_values(),
-        body: call.body.clone(),
-        patience: CALL_MAX,
+    let request = PluginHttpRequest {
+        method: req.method.clone(),
+        path: format!("/{}", req.params.text("path")),
+        headers: req.headers.clone(),
+        query: req.query.first_values(),
+        body: req.body.clone(),
+        timeout: REQUEST_TIMEOUT,
     };
-    match api.node.call_plugin(call.params.text("plugin").to_owned(), request).await {
+    match api.node.call_plugin(req.params.text("plugin").to_owned(), request).await {
         Ok((status, headers, body)) => {
             let named = headers.into_iter().filter_map(|(name, value)| {
-                let name = HeaderName::try_from(name).ok().filter(|name| !is_ours(name))?;
+                let name =
+                    HeaderName::try_from(name).ok().filter(|name| !is_connection_header(name))?;
                 Some((name, HeaderValue::try_from(value).ok()?))
             });
             HttpResponse { status, headers: named.collect(), body }
         }
-        Err(PluginFault::Unknown) => refuse("plugin not found", 404),
-        Err(PluginFault::Away) => refuse("plugin offline", 503),
-        Err(PluginFault::Failed(text)) => {
+        Err(PluginHttpError::Unknown) => reject("plugin not found", 404),
+        Err(PluginHttpError::Offline) => reject("plugin offline", 503),
+        Err(PluginHttpError::Failed(text)) => {
             let plain = HeaderValue::from_static("text/plain; charset=utf-8");
             HttpResponse::text(StatusCode::INTERNAL_SERVER_ERROR, plain, text)
         }
@@ -373,68 +380,76 @@ pub(crate) async fn forward(api: &Api, call: &Call) -> HttpResponse {
 }
 
 /// Handles a peer's request for this node's plugins.
-pub(crate) async fn answer(api: &Api, ask: PluginAsk) -> Result<PluginReply, String> {
-    let PluginAsk::Call { no, method, path, headers, query, body } = ask else {
-        return api.node.plugins(ask).await;
+pub(crate) async fn handle_peer_request(
+    api: &Api,
+    plugin_request: PluginRequest,
+) -> Result<PluginReply, String> {
+    let PluginRequest::Call { no, method, path, headers, query, body } = plugin_request else {
+        return api.node.plugins(plugin_request).await;
     };
     let named = headers.into_iter().filter_map(|(name, value)| {
         Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
     });
-    let call = PluginCall {
+    let req = PluginHttpRequest {
         method: Method::try_from(method.as_str()).map_err(|error| error.to_string())?,
         path,
         headers: named.collect(),
         query,
         body: BASE64_STANDARD.decode(body).map_err(|error| error.to_string())?.into(),
-        patience: CALL_MAX,
+        timeout: REQUEST_TIMEOUT,
     };
-    match api.node.call_plugin(no, call).await {
+    match api.node.call_plugin(no, req).await {
         Ok((status, headers, body)) => {
             let body = BASE64_STANDARD.encode(body);
             Ok(PluginReply::Answer { status: status.as_u16(), headers, body })
         }
-        Err(PluginFault::Unknown) => Ok(PluginReply::Unknown),
-        Err(PluginFault::Away) => Ok(PluginReply::Away),
-        Err(PluginFault::Failed(text)) => Err(text),
+        Err(PluginHttpError::Unknown) => Ok(PluginReply::Unknown),
+        Err(PluginHttpError::Offline) => Ok(PluginReply::Away),
+        Err(PluginHttpError::Failed(text)) => Err(text),
     }
 }
 
 impl Api {
     /// Forwards an HTTP request to a plugin on any node. 0 means this node.
-    pub async fn call_plugin_of(&self, node: NodeId, no: String, call: PluginCall) -> PluginAnswer {
-        if is_here(self, node.0) {
-            return self.node.call_plugin(no, call).await;
+    pub async fn call_plugin_on(
+        &self,
+        node: NodeId,
+        no: String,
+        req: PluginHttpRequest,
+    ) -> PluginHttpResult {
+        if is_local_node(self, node.0) {
+            return self.node.call_plugin(no, req).await;
         }
-        let texts = call
+        let texts = req
             .headers
             .iter()
             .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
-        let asked = PluginAsk::Call {
+        let request = PluginRequest::Call {
             no,
-            method: call.method.to_string(),
-            path: call.path,
+            method: req.method.to_string(),
+            path: req.path,
             headers: texts.collect(),
-            query: call.query,
-            body: BASE64_STANDARD.encode(call.body),
+            query: req.query,
+            body: BASE64_STANDARD.encode(req.body),
         };
-        let failed = |why: &str| Err(PluginFault::Failed(why.to_owned()));
-        match ask(self, node.0, asked).await {
+        let failed = |reason: &str| Err(PluginHttpError::Failed(reason.to_owned()));
+        match query_host(self, node.0, request).await {
             Ok(PluginReply::Answer { status, headers, body }) => {
                 match (StatusCode::from_u16(status), BASE64_STANDARD.decode(body)) {
                     (Ok(status), Ok(body)) => Ok((status, headers, body.into())),
                     _ => failed("invalid response from plugin"),
                 }
             }
-            Ok(PluginReply::Unknown) => Err(PluginFault::Unknown),
-            Ok(PluginReply::Away) => Err(PluginFault::Away),
+            Ok(PluginReply::Unknown) => Err(PluginHttpError::Unknown),
+            Ok(PluginReply::Away) => Err(PluginHttpError::Offline),
             Ok(_) => failed("unexpected response from peer"),
-            Err(refusal) => failed(&refusal.to_string()),
+            Err(error) => failed(&error.to_string()),
         }
     }
 }
 
 /// Headers about the connection, which the HTTP layer writes.
-fn is_ours(name: &HeaderName) -> bool {
+fn is_connection_header(name: &HeaderName) -> bool {
     use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE};
     [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE].contains(name)
 }

@@ -6,30 +6,30 @@ use jindou_core::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    api::{Api, Call},
-    plan::plan_act,
-    reports::{NodeError, Report},
-    response::{ApiResult, Refusal, value},
+    api::{Api, ApiRequest},
+    plan::dry_run_action,
+    reports::{NodeError, PeerQuery},
+    response::{ApiError, ApiResult, json_response},
     settings::PluginUploads,
 };
 
 /// The maximum plugin size in bytes.
 pub const PLUGIN_SIZE_MAX: u64 = 256 << 20;
 /// Chunks are small because shards process them, which delays other work.
-pub const PLUGIN_PIECE_SIZE: usize = 64 << 10;
+pub const PLUGIN_CHUNK_SIZE: usize = 64 << 10;
 /// The error for an oversized plugin.
 pub const PLUGIN_TOO_LARGE: &str = "plugin exceeds the 256 MiB limit";
 /// The maximum file name length, within the limit of most file systems.
 const NAME_SIZE_MAX: usize = 200;
 /// Chunks in flight per peer.
-const PIECES_MAX: usize = 4;
+const CHUNKS_IN_FLIGHT_MAX: usize = 4;
 /// Attempts per step if a peer does not respond.
 const TRIES: usize = 10;
 
 const BAD_NAME: &str =
     "file must be a name of letters, digits, dots, - and _ that ends in .wkp and has no path";
-const OFF: &str = "plugin uploads are disabled: plugin.uploadOn is false";
-const OF_NODES_OFF: &str =
+const UPLOADS_DISABLED: &str = "plugin uploads are disabled: plugin.uploadOn is false";
+const PEER_UPLOADS_DISABLED: &str =
     "plugins from peers are rejected: neither cluster.secret nor cluster.tls is set";
 
 /// A completely received file.
@@ -75,28 +75,28 @@ pub fn is_plugin_name(file: &str) -> bool {
 }
 
 /// Validates an upload before its body is read.
-pub(crate) fn check(api: &Api, call: &Call) -> Result<(), Refusal> {
+pub(crate) fn check(api: &Api, req: &ApiRequest) -> Result<(), ApiError> {
     if api.settings.plugin_uploads == PluginUploads::Off {
-        return Err(Refusal::Rule(OFF));
+        return Err(ApiError::Static(UPLOADS_DISABLED));
     }
-    if !is_plugin_name(call.query.text("file")) {
-        return Err(Refusal::Rule(BAD_NAME));
+    if !is_plugin_name(req.query.text("file")) {
+        return Err(ApiError::Static(BAD_NAME));
     }
-    if call.query.unsigned("size") > PLUGIN_SIZE_MAX {
-        return Err(Refusal::Rule(PLUGIN_TOO_LARGE));
+    if req.query.unsigned("size") > PLUGIN_SIZE_MAX {
+        return Err(ApiError::Static(PLUGIN_TOO_LARGE));
     }
     Ok(())
 }
 
 /// POST /plugin/install, after the upload is received.
-pub(crate) async fn install(api: &Api, call: &Call) -> ApiResult {
-    check(api, call)?;
-    if let Some(answer) = plan_act(call) {
-        return answer;
+pub(crate) async fn install(api: &Api, req: &ApiRequest) -> ApiResult {
+    check(api, req)?;
+    if let Some(response) = dry_run_action(req) {
+        return response;
     }
-    let upload = call.upload.clone().ok_or(Refusal::Rule("no file was uploaded"))?;
-    let upload = upload.map_err(Refusal::Told)?;
-    let file = call.query.text("file");
+    let upload = req.upload.clone().ok_or(ApiError::Static("no file was uploaded"))?;
+    let upload = upload.map_err(ApiError::Other)?;
+    let file = req.query.text("file");
     let id = upload.id;
     let installed = install_everywhere(api, file, &upload).await;
     // Remove the temporary file if it was not placed.
@@ -106,71 +106,77 @@ pub(crate) async fn install(api: &Api, call: &Call) -> ApiResult {
 
 async fn install_everywhere(api: &Api, file: &str, upload: &Upload) -> ApiResult {
     let (own, Upload { id, size, sha256 }) = (api.settings.node, upload);
-    let view = api.node.cluster().await.map_err(Refusal::Told)?;
-    let placed = api.node.install(InstallStep::Place { id: *id, size: *size }).await;
-    placed.map_err(Refusal::Told)?;
+    let view = api.node.cluster().await.map_err(ApiError::Other)?;
+    let committed = api.node.install(InstallStep::Place { id: *id, size: *size }).await;
+    committed.map_err(ApiError::Other)?;
     let others = view.nodes.iter().map(|node| node.id).filter(|node| *node != own);
-    let told = others.map(|node| async move { (node, bring(api, node, file, upload).await) });
-    let told = join_all(told).await;
+    let result =
+        others.map(|node| async move { (node, install_on_peer(api, node, file, upload).await) });
+    let result = join_all(result).await;
     let (mut nodes, mut errors) = (vec![own.0], Vec::new());
-    for (node, told) in told {
-        match told {
+    for (node, result) in result {
+        match result {
             Ok(()) => nodes.push(node.0),
             Err(msg) => errors.push(NodeError::new(node, msg)),
         }
     }
     nodes.sort_unstable();
-    Ok(value(&InstalledJson { file, size: *size, sha256, nodes, errors }))
+    Ok(json_response(&InstalledJson { file, size: *size, sha256, nodes, errors }))
 }
 
 /// Sends the file to a peer and installs it there.
-async fn bring(api: &Api, node: NodeId, file: &str, upload: &Upload) -> Result<(), String> {
+async fn install_on_peer(
+    api: &Api,
+    node: NodeId,
+    file: &str,
+    upload: &Upload,
+) -> Result<(), String> {
     let (id, size) = (upload.id, upload.size);
     let put = |offset| async move {
-        let content = api.node.uploaded(id, offset).await?;
-        tell(api, node, InstallStep::Put { id, file: file.to_owned(), offset, content }).await
+        let content = api.node.read_upload_chunk(id, offset).await?;
+        send_step(api, node, InstallStep::Put { id, file: file.to_owned(), offset, content }).await
     };
-    let brought = async {
+    let transfer = async {
         // The peer accepts or rejects the file on the first chunk.
         put(0).await?;
-        let rest = (0..size).step_by(PLUGIN_PIECE_SIZE).skip(1).map(put);
-        stream::iter(rest).buffer_unordered(PIECES_MAX).try_collect::<()>().await?;
-        tell(api, node, InstallStep::Place { id, size }).await
+        let rest = (0..size).step_by(PLUGIN_CHUNK_SIZE).skip(1).map(put);
+        stream::iter(rest).buffer_unordered(CHUNKS_IN_FLIGHT_MAX).try_collect::<()>().await?;
+        send_step(api, node, InstallStep::Place { id, size }).await
     };
-    let brought = brought.await;
+    let transfer = transfer.await;
     // Frees the peer for another upload. If this is lost, an idle timeout does.
-    api.node.reports(Some(node), as_report(InstallStep::End { id })).await;
-    brought
+    api.node.query_peers(Some(node), encode_step(InstallStep::End { id })).await;
+    transfer
 }
 
-fn as_report(step: InstallStep) -> String {
+fn encode_step(step: InstallStep) -> String {
     // Serializing a query cannot fail.
-    serde_json::to_string(&Report::Install(step)).unwrap_or_default()
+    serde_json::to_string(&PeerQuery::Install(step)).unwrap_or_default()
 }
 
 /// Runs a step on a peer. Steps are idempotent, so it retries if there is no response.
-async fn tell(api: &Api, node: NodeId, step: InstallStep) -> Result<(), String> {
-    let asked = as_report(step);
-    let mut why = String::new();
+async fn send_step(api: &Api, node: NodeId, step: InstallStep) -> Result<(), String> {
+    let request = encode_step(step);
+    let mut reason = String::new();
     for _ in 0..TRIES {
-        match api.node.reports(Some(node), asked.clone()).await.pop() {
+        match api.node.query_peers(Some(node), request.clone()).await.pop() {
             None => return Err("node not found".to_owned()),
-            Some((_, Err(text))) => why = text,
+            Some((_, Err(text))) => reason = text,
             Some((_, Ok(text))) => {
-                let told = serde_json::from_str::<Result<(), String>>(&text);
-                return told.map_err(|error| error.to_string())?;
+                let result = serde_json::from_str::<Result<(), String>>(&text);
+                return result.map_err(|error| error.to_string())?;
             }
         }
     }
-    Err(why)
+    Err(reason)
 }
 
 /// Handles a peer's install step. Only authenticated peers are trusted.
-pub(crate) async fn answer(api: &Api, step: InstallStep) -> Result<(), String> {
+pub(crate) async fn handle_peer_request(api: &Api, step: InstallStep) -> Result<(), String> {
     match api.settings.plugin_uploads {
-        PluginUploads::Off => Err(OFF.to_owned()),
-        PluginUploads::OfManagers => Err(OF_NODES_OFF.to_owned()),
-        PluginUploads::OfNodesToo => api.node.install(step).await,
+        PluginUploads::Off => Err(UPLOADS_DISABLED.to_owned()),
+        PluginUploads::FromManagers => Err(PEER_UPLOADS_DISABLED.to_owned()),
+        PluginUploads::FromManagersAndPeers => api.node.install(step).await,
     }
 }
 
@@ -185,25 +191,26 @@ mod tests {
     use crate::testing::Fixture;
 
     #[test]
-    fn a_node_takes_programs_of_others_only_if_it_can_know_them() {
-        for (uploads, why) in [
-            (PluginUploads::Off, OFF),
-            (PluginUploads::OfManagers, OF_NODES_OFF),
+    fn peer_installs_require_peer_authentication() {
+        for (uploads, reason) in [
+            (PluginUploads::Off, UPLOADS_DISABLED),
+            (PluginUploads::FromManagers, PEER_UPLOADS_DISABLED),
             // The step reaches the mock node, which has no disk.
-            (PluginUploads::OfNodesToo, "this node can't install plugins"),
+            (PluginUploads::FromManagersAndPeers, "this node can't install plugins"),
         ] {
             let fixture = Fixture::configured(
                 |_, _| Reply::Done,
                 |_, settings| settings.plugin_uploads = uploads,
             );
-            let told = block_on(fixture.api.report(&as_report(InstallStep::End { id: 1 })));
-            let told: Result<(), String> = serde_json::from_str(&told.unwrap()).unwrap();
-            assert_eq!(told, Err(why.to_owned()));
+            let result =
+                block_on(fixture.api.handle_peer_query(&encode_step(InstallStep::End { id: 1 })));
+            let result: Result<(), String> = serde_json::from_str(&result.unwrap()).unwrap();
+            assert_eq!(result, Err(reason.to_owned()));
         }
     }
 
     #[test]
-    fn a_file_is_named_as_a_plugin_and_leads_nowhere_else() {
+    fn plugin_file_names_are_validated() {
         for good in ["a.wkp", "wk.plugin.hello-linux-amd64.wkp", "A_1.wkp"] {
             assert!(is_plugin_name(good), "{good}");
         }

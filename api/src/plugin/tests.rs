@@ -10,16 +10,16 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     manager::testing::{admin, admin_token},
-    testing::{Fixture, err, fine, seen},
+    testing::{Fixture, err, status_and_body, success},
 };
 
 type Keys = Rc<RefCell<BTreeMap<String, Bytes>>>;
 
 /// A node that stores metadata keys.
-fn keeping(keys: &Keys) -> Fixture {
+fn with_keys(keys: &Keys) -> Fixture {
     let keys = keys.clone();
-    let answer = move |to: &Target, request: &Request| {
-        assert_eq!(*to, Target::Slot(CLUSTER_SLOT));
+    let response = move |to: &Target, request: &Request| {
+        assert_eq!(*to, Target::RaftGroup(METADATA_GROUP));
         let mut keys = keys.borrow_mut();
         match request {
             Request::ReadClusterKeys { prefix } => {
@@ -40,14 +40,14 @@ fn keeping(keys: &Keys) -> Fixture {
             other => panic!("{other:?}"),
         }
     };
-    Fixture::configured(answer, |_, settings| settings.login.users = vec![admin()])
+    Fixture::configured(response, |_, settings| settings.login.users = vec![admin()])
 }
 
 /// Posts as an administrator, because binding requires a login.
 fn post(fixture: &Fixture, path: &str, body: &str) -> (u16, String) {
     let mut headers = HeaderMap::new();
     headers.insert("authorization", admin_token().parse().unwrap());
-    seen(&fixture.call_with("POST", path, body, headers))
+    status_and_body(&fixture.call_with("POST", path, body, headers))
 }
 
 fn list(fixture: &Fixture, query: &str) -> Vec<(String, String)> {
@@ -61,21 +61,21 @@ fn list(fixture: &Fixture, query: &str) -> Vec<(String, String)> {
 #[test]
 fn users_are_bound_and_unbound() {
     let keys = Keys::default();
-    let fixture = keeping(&keys);
+    let fixture = with_keys(&keys);
     let bind = |path: &str, uid: &str, plugin_no: &str| {
         post(&fixture, path, &json!({"uid": uid, "plugin_no": plugin_no}).to_string())
     };
     assert_eq!(list(&fixture, ""), []);
-    assert_eq!(bind("/user/update_plugin_no", "a", "p"), fine());
-    assert_eq!(bind("/plugin/bind", "a\",b", "p"), fine());
-    assert_eq!(bind("/plugin/bind", "a", "q"), fine());
-    assert_eq!(bind("/plugin/bind", "a", "p"), fine());
+    assert_eq!(bind("/user/update_plugin_no", "a", "p"), success());
+    assert_eq!(bind("/plugin/bind", "a\",b", "p"), success());
+    assert_eq!(bind("/plugin/bind", "a", "q"), success());
+    assert_eq!(bind("/plugin/bind", "a", "p"), success());
     let pair = |uid: &str, plugin: &str| (uid.to_owned(), plugin.to_owned());
     assert_eq!(list(&fixture, "?uid=a"), [pair("a", "p"), pair("a", "q")]);
     assert_eq!(list(&fixture, "?plugin_no=p"), [pair("a", "p"), pair("a\",b", "p")]);
     assert_eq!(list(&fixture, "?uid=none"), []);
-    assert_eq!(bind("/plugin/unbind", "a", "p"), fine());
-    assert_eq!(bind("/plugin/unbind", "a", "p"), fine());
+    assert_eq!(bind("/plugin/unbind", "a", "p"), success());
+    assert_eq!(bind("/plugin/unbind", "a", "p"), success());
     assert_eq!(list(&fixture, "?uid=a"), [pair("a", "q")]);
     let (_, body) = fixture.get("/plugin/bind?uid=a");
     let time = 1_735_689_600_000_000_000_i64;
@@ -84,9 +84,9 @@ fn users_are_bound_and_unbound() {
 }
 
 #[test]
-fn bindings_are_bounded() {
+fn bindings_are_limited() {
     let keys = Keys::default();
-    let fixture = keeping(&keys);
+    let fixture = with_keys(&keys);
     for n in 0..BINDINGS_MAX {
         let key = key_of(&format!("u{n}"), "p").unwrap();
         keys.borrow_mut().insert(key, Bytes::from_static(b"[1,1]"));
@@ -94,13 +94,13 @@ fn bindings_are_bounded() {
     let body = |uid: &str| json!({"uid": uid, "plugin_no": "p"}).to_string();
     let full = err("too many plugin bindings");
     assert_eq!(post(&fixture, "/plugin/bind", &body("one more")), full);
-    assert_eq!(post(&fixture, "already bound", &body("u7")), fine(), "it is there");
+    assert_eq!(post(&fixture, "already bound", &body("u7")), success(), "it is there");
     let long = body(&"\u{1}".repeat(100));
     assert_eq!(post(&fixture, "/plugin/bind", &long).0, 400, "escapes count");
 }
 
 #[test]
-fn refusals_of_bindings() {
+fn invalid_bindings_are_rejected() {
     let failed = |_: &Target, _: &Request| Reply::Failed(Failure::Timeout);
     let fixture = Fixture::configured(failed, |_, settings| settings.login.users = vec![admin()]);
     let required = err("plugin_no and uid is required");
@@ -114,12 +114,15 @@ fn refusals_of_bindings() {
 }
 
 #[test]
-fn no_plugin_is_there() {
-    let fixture = Fixture::silent();
+fn unknown_plugin_is_not_found() {
+    let fixture = Fixture::no_requests();
     assert_eq!(fixture.get("/plugins?type=ai"), (200, "[]".to_owned()));
     let nothing = (400, r#"{"msg":"plugin not found","status":404}"#.to_owned());
     for method in ["GET", "POST", "PUT", "DELETE", "PATCH"] {
-        assert_eq!(seen(&fixture.call(method, "/plugins/wk.plugin.search/search", "{}")), nothing);
+        assert_eq!(
+            status_and_body(&fixture.call(method, "/plugins/wk.plugin.search/search", "{}")),
+            nothing
+        );
     }
     for (path, body, text) in [
         ("/plugin/uninstall", "{}", "plugin_no is required"),

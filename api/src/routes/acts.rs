@@ -6,7 +6,7 @@ use jindou_core::channel_info::{
 };
 
 use super::{
-    Row,
+    RouteSpec,
     channels::{CHANNEL, UIDS},
     post_manager, routes,
 };
@@ -17,7 +17,7 @@ use crate::{
         list::{self, ListBody, SubscriberBody},
     },
     flag::{self, UserBody},
-    manager::Need::Always,
+    manager::Access::Write,
     user::devices::{self, DeviceQuitBody},
 };
 
@@ -30,47 +30,47 @@ const SUBSCRIBERS: &str = r#"{"channel_id":"g1","channel_type":2,"subscribers":[
 const USER: &str = r#"{"uid":"u1"}"#;
 
 /// An admin action on a channel.
-const fn channel(name: &'static str, path: &'static str, summary: &'static str) -> Row {
-    post_manager(Always(CHANNELS), path, summary).acts(name, audit::channel)
+const fn channel(name: &'static str, path: &'static str, summary: &'static str) -> RouteSpec {
+    post_manager(Write(CHANNELS), path, summary).audited(name, audit::channel)
 }
 
 /// An admin action on a user.
-const fn user(name: &'static str, path: &'static str, summary: &'static str) -> Row {
-    post_manager(Always(USERS), path, summary).acts(name, audit::user)
+const fn user(name: &'static str, path: &'static str, summary: &'static str) -> RouteSpec {
+    post_manager(Write(USERS), path, summary).audited(name, audit::user)
 }
 
 routes! { Acts |api, call|
     Ban = channel("channel_ban", "/manager/channel/ban", "Ban a channel, blocking all sends")
-        .reads::<DeleteBody>(CHANNEL) => flag::of_channel(api, call, (Flag::Ban, true)).await,
+        .with_body::<DeleteBody>(CHANNEL) => flag::set_channel_flag(api, call, (Flag::Ban, true)).await,
     Unban = channel("channel_unban", "/manager/channel/unban", "Unban a channel")
-        .reads::<DeleteBody>(CHANNEL) => flag::of_channel(api, call, (Flag::Ban, false)).await,
+        .with_body::<DeleteBody>(CHANNEL) => flag::set_channel_flag(api, call, (Flag::Ban, false)).await,
     Disband = channel("channel_disband", "/manager/channel/disband", "Disband a channel")
-        .reads::<DeleteBody>(CHANNEL)
-        => flag::of_channel(api, call, (Flag::Disband, true)).await,
+        .with_body::<DeleteBody>(CHANNEL)
+        => flag::set_channel_flag(api, call, (Flag::Disband, true)).await,
     Restore = channel("channel_restore", "/manager/channel/restore", "Restore a disbanded channel")
-        .reads::<DeleteBody>(CHANNEL)
-        => flag::of_channel(api, call, (Flag::Disband, false)).await,
+        .with_body::<DeleteBody>(CHANNEL)
+        => flag::set_channel_flag(api, call, (Flag::Disband, false)).await,
     Join = channel("channel_join", "/manager/channel/subscriber_add", "Add members")
-        .reads::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, call).await,
+        .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, call).await,
     Leave = channel("channel_leave", "/manager/channel/subscriber_remove", "Remove members")
-        .reads::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_remove(api, call).await,
+        .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_remove(api, call).await,
     Deny = channel("channel_deny", "/manager/channel/blacklist_add", "Add to the deny list")
-        .reads::<ListBody>(UIDS) => list::blacklist(api, call, Add).await,
+        .with_body::<ListBody>(UIDS) => list::blacklist(api, call, Add).await,
     Pardon = channel("channel_pardon", "/manager/channel/blacklist_remove", "Remove from the deny list")
-        .reads::<ListBody>(UIDS) => list::blacklist(api, call, Remove).await,
+        .with_body::<ListBody>(UIDS) => list::blacklist(api, call, Remove).await,
     Allow = channel("channel_allow", "/manager/channel/whitelist_add", "Add to the allow list")
-        .reads::<ListBody>(UIDS) => list::whitelist(api, call, Add).await,
+        .with_body::<ListBody>(UIDS) => list::whitelist(api, call, Add).await,
     Disallow = channel("channel_disallow", "/manager/channel/whitelist_remove", "Remove from the allow list")
-        .reads::<ListBody>(UIDS) => list::whitelist(api, call, Remove).await,
+        .with_body::<ListBody>(UIDS) => list::whitelist(api, call, Remove).await,
     UserBan = user("user_ban", "/manager/user/ban", "Ban a user from logging in")
-        .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::Ban, true)).await,
+        .with_body::<UserBody>(USER) => flag::set_user_flag(api, call, (Flag::Ban, true)).await,
     UserUnban = user("user_unban", "/manager/user/unban", "Unban a user")
-        .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::Ban, false)).await,
+        .with_body::<UserBody>(USER) => flag::set_user_flag(api, call, (Flag::Ban, false)).await,
     UserMute = user("user_mute", "/manager/user/mute", "Mute a user")
-        .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::SendBan, true)).await,
+        .with_body::<UserBody>(USER) => flag::set_user_flag(api, call, (Flag::SendBan, true)).await,
     UserUnmute = user("user_unmute", "/manager/user/unmute", "Unmute a user")
-        .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::SendBan, false)).await,
+        .with_body::<UserBody>(USER) => flag::set_user_flag(api, call, (Flag::SendBan, false)).await,
     UserLogout = user("user_logout", "/manager/user/device_quit", "Log a user's devices out")
-        .reads::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)
+        .with_body::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)
         => devices::device_quit(api, call).await,
 }

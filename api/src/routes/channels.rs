@@ -14,39 +14,39 @@ pub(super) const UIDS: &str = r#"{"channel_id":"g1","channel_type":2,"uids":["u1
 
 routes! { Channels |api, call|
     Create = post("/channel", "Create a channel, or overwrite its flags")
-        .reads::<ChannelBody>(
+        .with_body::<ChannelBody>(
             r#"{"channel_id":"g1","channel_type":2,"ban":0,"subscribers":["u1","u2"],"reset":0}"#,
         ) => channel::create(api, call).await,
     Info = post("/channel/info", "Overwrite the flags of a channel")
-        .reads::<InfoBody>(r#"{"channel_id":"g1","channel_type":2,"ban":1}"#)
+        .with_body::<InfoBody>(r#"{"channel_id":"g1","channel_type":2,"ban":1}"#)
         => channel::info(api, call).await,
     Delete = post("/channel/delete", "Disband a channel")
-        .reads::<DeleteBody>(CHANNEL) => channel::delete(api, call).await,
+        .with_body::<DeleteBody>(CHANNEL) => channel::delete(api, call).await,
     SubscriberAdd = post("/channel/subscriber_add", "Add members")
-        .reads::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, call).await,
+        .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, call).await,
     SubscriberRemove = post("/channel/subscriber_remove", "Remove members")
-        .reads::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_remove(api, call).await,
+        .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_remove(api, call).await,
     SubscriberClear = post("/channel/subscriber_remove_all", "Remove all members")
-        .reads::<ClearBody>(CHANNEL) => list::subscriber_remove_all(api, call).await,
+        .with_body::<ClearBody>(CHANNEL) => list::subscriber_remove_all(api, call).await,
     SetRecipients = post("/tmpchannel/subscriber_set", "Set a temporary channel's recipients")
-        .reads::<RecipientsBody>(r#"{"channel_id":"t1","uids":["u1","u2"]}"#)
+        .with_body::<RecipientsBody>(r#"{"channel_id":"t1","uids":["u1","u2"]}"#)
         => list::set_recipients(api, call).await,
     DenyAdd = post("/channel/blacklist_add", "Add to the deny list")
-        .reads::<ListBody>(UIDS) => list::blacklist(api, call, Add).await,
+        .with_body::<ListBody>(UIDS) => list::blacklist(api, call, Add).await,
     DenySet = post("/channel/blacklist_set", "Replace the deny list")
-        .reads::<ListBody>(UIDS) => list::blacklist(api, call, Set).await,
+        .with_body::<ListBody>(UIDS) => list::blacklist(api, call, Set).await,
     DenyRemove = post("/channel/blacklist_remove", "Remove from the deny list")
-        .reads::<ListBody>(UIDS) => list::blacklist(api, call, Remove).await,
+        .with_body::<ListBody>(UIDS) => list::blacklist(api, call, Remove).await,
     DenyClear = post("/channel/blacklist_remove_all", "Empty the deny list")
-        .reads::<ClearBody>(CHANNEL) => list::blacklist(api, call, Clear).await,
+        .with_body::<ClearBody>(CHANNEL) => list::blacklist(api, call, Clear).await,
     AllowAdd = post("/channel/whitelist_add", "Add to the allow list")
-        .reads::<ListBody>(UIDS) => list::whitelist(api, call, Add).await,
+        .with_body::<ListBody>(UIDS) => list::whitelist(api, call, Add).await,
     AllowSet = post("/channel/whitelist_set", "Replace the allow list")
-        .reads::<ListBody>(UIDS) => list::whitelist(api, call, Set).await,
+        .with_body::<ListBody>(UIDS) => list::whitelist(api, call, Set).await,
     AllowRemove = post("/channel/whitelist_remove", "Remove from the allow list")
-        .reads::<ListBody>(UIDS) => list::whitelist(api, call, Remove).await,
+        .with_body::<ListBody>(UIDS) => list::whitelist(api, call, Remove).await,
     AllowClear = post("/channel/whitelist_remove_all", "Empty the allow list")
-        .reads::<ClearBody>(CHANNEL) => list::whitelist(api, call, Clear).await,
+        .with_body::<ClearBody>(CHANNEL) => list::whitelist(api, call, Clear).await,
     Allowed = get(Api, "/channel/whitelist", "The allow list")
         .with("channel_id=g1&channel_type=2") => list::read_whitelist(api, call).await,
 }

@@ -13,13 +13,13 @@ use crate::{
         slots,
     },
     http::HttpResponse,
-    manager::Need::{self, Always},
+    manager::Access::{self, Write},
 };
 
-const NODES: Need = Always("nodeChange");
-const MOVE: Need = Always("clusterchannelMigrate");
-const START: Need = Always("clusterchannelStart");
-const STOP: Need = Always("clusterchannelStop");
+const NODES: Access = Write("nodeChange");
+const MOVE: Access = Write("clusterchannelMigrate");
+const START: Access = Write("clusterchannelStart");
+const STOP: Access = Write("clusterchannelStop");
 const FROM_TO: &str = r#"{"migrate_from":1001,"migrate_to":1002}"#;
 
 routes! { Cluster |api, call|
@@ -45,32 +45,32 @@ routes! { Cluster |api, call|
     // v2 also performs no check and returns an empty body.
     CheckLogConflict = get(Both, "/cluster/devtools/checkLogConflict", "No-op, as in v2")
         => Ok(HttpResponse::empty(StatusCode::OK)),
-    Migrate = post_both(Always("slotMigrate"), "/cluster/slots/{id}/migrate", "Move a replica")
+    Migrate = post_both(Write("slotMigrate"), "/cluster/slots/{id}/migrate", "Move a replica")
         .with("id=1")
-        .acts("slot_migrate", audit::slot)
-        .reads::<MigrateBody>(FROM_TO) => change::migrate(api, call).await,
-    Elect = post_both(Always("slotElection"), "/cluster/slots/{id}/election", "Change the leader")
-        .acts("slot_election", audit::slot)
+        .audited("slot_migrate", audit::slot)
+        .with_body::<MigrateBody>(FROM_TO) => change::migrate(api, call).await,
+    Elect = post_both(Write("slotElection"), "/cluster/slots/{id}/election", "Change the leader")
+        .audited("slot_election", audit::slot)
         .with("id=1") => change::elect(api, call).await,
     Remove = post_both(NODES, "/cluster/nodes/{id}/remove", "Move a node's replicas and remove it")
-        .acts("node_remove", audit::node)
+        .audited("node_remove", audit::node)
         .with("id=1002") => change::remove(api, call).await,
     Keep = post_both(NODES, "/cluster/nodes/{id}/keep", "Cancel a node's removal")
-        .acts("node_keep", audit::node)
+        .audited("node_keep", audit::node)
         .with("id=1002") => change::keep(api, call).await,
     Drain = post_both(NODES, "/cluster/nodes/{id}/drain", "Transfer leadership away from a node")
-        .acts("node_drain", audit::node)
+        .audited("node_drain", audit::node)
         .with("id=1002") => change::drain(api, call).await,
     Resume = post_both(NODES, "/cluster/nodes/{id}/resume", "Let a drained node lead again")
-        .acts("node_resume", audit::node)
+        .audited("node_resume", audit::node)
         .with("id=1002") => change::resume(api, call).await,
     Replace = post_both(NODES, "/cluster/nodes/{id}/replace", "Replace a failed node")
         .with("id=1002")
-        .acts("node_replace", audit::node)
-        .reads::<ReplaceBody>(r#"{"addr":"10.0.0.9:11110"}"#) => change::replace(api, call).await,
+        .audited("node_replace", audit::node)
+        .with_body::<ReplaceBody>(r#"{"addr":"10.0.0.9:11110"}"#) => change::replace(api, call).await,
     Recover = post_both(NODES, "/cluster/recover", "Force recovery from permanent quorum loss")
-        .acts("cluster_recover", audit::cluster)
-        .reads::<RecoverBody>(r#"{"node":1001}"#) => change::recover(api, call).await,
+        .audited("cluster_recover", audit::cluster)
+        .with_body::<RecoverBody>(r#"{"node":1001}"#) => change::recover(api, call).await,
     Confirm = post_both(NODES, "/cluster/nodes/{id}/confirm", "Accept a copied data directory")
         .with("id=1001") => integrity::confirm(api, call).await,
     Verify = post_both(NODES, "/cluster/slots/{id}/verify", "Compare the replicas of a slot")
@@ -81,5 +81,5 @@ routes! { Cluster |api, call|
         .with("id=g1&type=2") => channel_change::start_or_stop(call),
     ChannelMigrate = post_both(MOVE, "/cluster/channels/{id}/{type}/migrate", "Unsupported: migrate the slot")
         .with("id=g1&type=2")
-        .reads::<MigrateBody>(FROM_TO) => channel_change::migrate(call),
+        .with_body::<MigrateBody>(FROM_TO) => channel_change::migrate(call),
 }

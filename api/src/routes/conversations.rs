@@ -13,23 +13,23 @@ const SEEN: &str = r#"{"uid":"u1","channel_id":"g1","channel_type":2,"message_se
 
 routes! { Conversations |api, call|
     Sync = post("/conversation/sync", "A user's conversations with their newest messages")
-        .reads::<SyncBody>(r#"{"uid":"u1","msg_count":3,"page":1,"page_size":100}"#)
+        .with_body::<SyncBody>(r#"{"uid":"u1","msg_count":3,"page":1,"page_size":100}"#)
         => conversation::sync(api, call).await,
     ByChannels = post("/conversation/syncByChannels", "The conversations of these channels")
-        .reads::<ByChannelsBody>(
+        .with_body::<ByChannelsBody>(
             r#"{"uid":"u1","channels":[{"channel_id":"g1","channel_type":2}],"msg_count":15}"#,
         ) => conversation::sync_by_channels(api, call).await,
     Channels = post("/conversation/channels", "The channels of a user's conversations")
-        .reads::<UidBody>(r#"{"uid":"u1"}"#) => conversation::channels(api, call).await,
+        .with_body::<UidBody>(r#"{"uid":"u1"}"#) => conversation::channels(api, call).await,
     Messages = post("/conversation/syncMessages", "Messages of many channels")
-        .reads::<SyncMessagesBody>(
+        .with_body::<SyncMessagesBody>(
             r#"{"uid":"u1","channels":[{"channel_id":"g1","channel_type":2,"last_msg_seq":1}]}"#,
         ) => sync_messages::sync_messages(api, call).await,
     ClearUnread = post("/conversations/clearUnread", "Mark a conversation as read")
-        .reads::<ReadBody>(SEEN) => read_mark::clear_unread(api, call).await,
+        .with_body::<ReadBody>(SEEN) => read_mark::clear_unread(api, call).await,
     SetUnread = post("/conversations/setUnread", "Set the unread count")
-        .reads::<ReadBody>(r#"{"uid":"u1","channel_id":"g1","channel_type":2,"unread":2}"#)
+        .with_body::<ReadBody>(r#"{"uid":"u1","channel_id":"g1","channel_type":2,"unread":2}"#)
         => read_mark::set_unread(api, call).await,
     Delete = post("/conversations/delete", "Hide a conversation until a new message arrives")
-        .reads::<ReadBody>(SEEN) => read_mark::delete(api, call).await,
+        .with_body::<ReadBody>(SEEN) => read_mark::delete(api, call).await,
 }

@@ -5,7 +5,7 @@ use jindou_core::channel_info::List;
 use super::{Ports::Both, get, post_both, routes};
 use crate::{
     data::{StatusBody, channels, conversations, members, messages, replicas, users},
-    manager::{Need::Read, VIEW},
+    manager::{Access::Read, VIEW},
 };
 
 /// Channel search parameters. Empty values do not filter.
@@ -22,7 +22,7 @@ routes! { Data |api, call|
     Channels = get(Both, "/cluster/channels", "Channels")
         .with(CHANNELS) => channels::search(api, call).await,
     NodeChannels = get(Both, "/cluster/nodes/{id}/channels", "Channels that a node leads")
-        .with(NODE_CHANNELS) => channels::of_node(api, call).await,
+        .with(NODE_CHANNELS) => channels::led_by_node(api, call).await,
     Users = get(Both, "/cluster/users", "Users")
         .with("uid=&offset_created_at=0&pre=0&limit=20") => users::users(api, call).await,
     Devices = get(Both, "/cluster/devices", "Devices")
@@ -48,6 +48,6 @@ routes! { Data |api, call|
     LocalReplica = get(Both, "/cluster/channels/{id}/{type}/localReplica", "This node's replica")
         .with(CHANNEL) => replicas::local_replica(api, call).await,
     Status = post_both(Read(VIEW), "/cluster/channel/status", "Status and last seq of channels")
-        .reads::<StatusBody>(r#"{"channels":[{"channel_id":"g1","channel_type":2}]}"#)
+        .with_body::<StatusBody>(r#"{"channels":[{"channel_id":"g1","channel_type":2}]}"#)
         => replicas::status(api, call).await,
 }

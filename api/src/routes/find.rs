@@ -3,8 +3,8 @@
 use http::Method;
 use matchit::Router;
 
-use super::{Ports, Row, Verb, row::Switch, rows};
-use crate::query::{decode_part, percent_encoded};
+use super::{Ports, RouteSpec, Verb, row::Switch, rows};
+use crate::query::{decode_segment, percent_encoded};
 
 /// Path parameters, such as `id`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,22 +19,22 @@ impl Params {
 
 impl From<matchit::Params<'_, '_>> for Params {
     fn from(params: matchit::Params<'_, '_>) -> Self {
-        Self(params.iter().map(|(key, value)| (key.to_owned(), decode_part(value))).collect())
+        Self(params.iter().map(|(key, value)| (key.to_owned(), decode_segment(value))).collect())
     }
 }
 
 /// The result of route matching.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum RouteMatch {
     /// A route and its path parameters.
-    Row(&'static Row, Params),
+    Route(&'static RouteSpec, Params),
     /// The path matches with its trailing slash added or removed.
-    Elsewhere(String),
-    Nothing,
+    Redirect(String),
+    NotFound,
 }
 
 /// The paths of one method.
-type Table = Router<&'static Row>;
+type Table = Router<&'static RouteSpec>;
 
 /// The paths of a port.
 #[derive(Default)]
@@ -53,14 +53,14 @@ pub(crate) struct Routes {
 impl Routes {
     /// Builds the tables, including the `stress` and `pprofOn` routes if enabled.
     pub(crate) fn new(stress_on: bool, profiling_on: bool) -> Self {
-        let is_there = |row: &&Row| match row.switch {
+        let is_enabled = |row: &&RouteSpec| match row.switch {
             Switch::Always => true,
             Switch::Stress => stress_on,
             Switch::Profiling => profiling_on,
         };
         let of = |port| {
             let mut tables = PortTables::default();
-            for row in rows().filter(is_there).filter(|row| row.is_on(port)) {
+            for row in rows().filter(is_enabled).filter(|row| row.is_on(port)) {
                 tables.put(row);
             }
             tables
@@ -69,19 +69,19 @@ impl Routes {
     }
 
     /// Matches a path on the API port.
-    pub(crate) fn find(&self, method: &Method, path: &str) -> Found {
+    pub(crate) fn find(&self, method: &Method, path: &str) -> RouteMatch {
         self.api.find(method, path)
     }
 
     /// Matches a path on the manager port.
-    pub(crate) fn find_manager(&self, method: &Method, path: &str) -> Found {
+    pub(crate) fn find_manager(&self, method: &Method, path: &str) -> RouteMatch {
         self.manager.find(method, path)
     }
 }
 
 impl PortTables {
     /// Adds a route. A test checks that none conflict.
-    fn put(&mut self, row: &'static Row) {
+    fn put(&mut self, row: &'static RouteSpec) {
         let table = match row.verb {
             Verb::Get => &mut self.get,
             Verb::Post => &mut self.post,
@@ -91,7 +91,7 @@ impl PortTables {
         debug_assert!(added.is_ok(), "conflicting routes: {}", row.path);
     }
 
-    fn find(&self, method: &Method, path: &str) -> Found {
+    fn find(&self, method: &Method, path: &str) -> RouteMatch {
         let table = if method == Method::GET || method == Method::HEAD {
             &self.get
         } else if method == Method::POST {
@@ -101,18 +101,18 @@ impl PortTables {
         };
         for table in [table, &self.any] {
             if let Ok(found) = table.at(path) {
-                return Found::Row(found.value, found.params.into());
+                return RouteMatch::Route(found.value, found.params.into());
             }
         }
         // Like v2, try the same method with the trailing slash toggled.
         let other = match path.strip_suffix('/') {
-            Some("") => return Found::Nothing,
+            Some("") => return RouteMatch::NotFound,
             Some(shorter) => shorter.to_owned(),
             None => format!("{path}/"),
         };
         match table.at(&other) {
-            Ok(_) => Found::Elsewhere(encode_path(&other)),
-            Err(_) => Found::Nothing,
+            Ok(_) => RouteMatch::Redirect(encode_path(&other)),
+            Err(_) => RouteMatch::NotFound,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Login routes, and routes served only on the manager port.
 
-use super::{Ports::Manager, Row, get, post_both, routes};
+use super::{Ports::Manager, RouteSpec, get, post_both, routes};
 use crate::{
-    manager::{self, LoginBody, Need::Nothing},
+    manager::{self, Access::Unrestricted, LoginBody},
     message::whereabouts,
     metrics, overview, samples, why,
 };
@@ -11,16 +11,16 @@ use crate::{
 const LOGIN_SIZE_MAX: usize = 4 << 10;
 
 routes! { Manager |api, call|
-    Login = post_both(Nothing, "/manager/login", "Log in as a manager user")
-        .reads::<LoginBody>(r#"{"username":"guest","password":"guest"}"#)
-        .up_to(LOGIN_SIZE_MAX) => manager::login(api, call).await,
-    Logout = post_both(Nothing, "/manager/logout", "Log out")
+    Login = post_both(Unrestricted, "/manager/login", "Log in as a manager user")
+        .with_body::<LoginBody>(r#"{"username":"guest","password":"guest"}"#)
+        .body_limit(LOGIN_SIZE_MAX) => manager::login(api, call).await,
+    Logout = post_both(Unrestricted, "/manager/logout", "Log out")
         => manager::logout(api, call).await,
     Metrics = get(Manager, "/metrics", "Metrics for Prometheus") => Ok(metrics::metrics(api).await),
     Overview = get(Manager, "/manager/overview", "Cluster overview")
         => overview::overview(api).await,
     SendCheck = get(Manager, "/manager/why", "Diagnose why a user cannot send to a channel")
-        .with("uid=u1&channel_id=g1&channel_type=2") => why::why(api, call).await,
+        .with("uid=u1&channel_id=g1&channel_type=2") => why::diagnose(api, call).await,
     Message = get(Manager, "/manager/message", "Delivery and read status of a message")
         .with("client_msg_no=n1&message_id=0&channel_id=g1&channel_type=2")
         => whereabouts::message(api, call).await,
@@ -34,10 +34,10 @@ routes! { Manager |api, call|
         .with("latest=300") => samples::system(api, call).await,
 }
 
-pub(super) const PAGES: &[Row] = &[
-    get(Manager, "/web", "Redirects to /web/").shows(manager::page),
-    get(Manager, "/web/", "Manager web UI").shows(manager::page),
+pub(super) const PAGES: &[RouteSpec] = &[
+    get(Manager, "/web", "Redirects to /web/").with_page(manager::page),
+    get(Manager, "/web/", "Manager web UI").with_page(manager::page),
     get(Manager, "/web/{*path}", "Web UI pages and assets")
         .with("path=logo.png")
-        .shows(manager::page),
+        .with_page(manager::page),
 ];

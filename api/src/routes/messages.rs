@@ -2,7 +2,7 @@
 
 use super::{Ports::Api, get, post, post_both, routes};
 use crate::{
-    manager::{CONTENTS, Need::Read},
+    manager::{Access::Read, CONTENTS},
     message::{
         command_sync::{self, AckBody, SyncBody as CommandsBody},
         history::{self, SyncBody},
@@ -12,30 +12,30 @@ use crate::{
     stream::{self, EventBody, EventSyncBody},
 };
 
-const LANES: &str = r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"c1","limit":200}"#;
+const EVENT_SYNC: &str = r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"c1","limit":200}"#;
 
 routes! { Messages |api, call|
     Send = post("/message/send", "Send a message")
-        .reads::<SendBody>(
+        .with_body::<SendBody>(
             r#"{"header":{"red_dot":1},"from_uid":"u1","channel_id":"u2","channel_type":1,
               "payload":"aGVsbG8="}"#,
         ) => send::send(api, call).await,
     SendBatch = post("/message/sendbatch", "Send a payload to many users, one message each")
-        .reads::<SendBatchBody>(
+        .with_body::<SendBatchBody>(
             r#"{"header":{"red_dot":1},"from_uid":"u1","subscribers":["u2"],"payload":"aGVsbG8="}"#,
         ) => send::send_batch(api, call).await,
     Commands = post("/message/sync", "Fetch missed command messages of a user or device")
-        .reads::<CommandsBody>(r#"{"uid":"u1","limit":200,"device_id":"d1"}"#)
+        .with_body::<CommandsBody>(r#"{"uid":"u1","limit":200,"device_id":"d1"}"#)
         => command_sync::sync(api, call).await,
     CommandsAck = post("/message/syncack", "Acknowledge the commands of the last sync")
-        .reads::<AckBody>(r#"{"uid":"u1","last_message_seq":1,"device_id":"d1"}"#)
+        .with_body::<AckBody>(r#"{"uid":"u1","last_message_seq":1,"device_id":"d1"}"#)
         => command_sync::ack(api, call).await,
     Several = post("/messages", "Messages by seq, ID or client message number")
-        .reads::<MessagesBody>(
+        .with_body::<MessagesBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"message_seqs":[1,2]}"#,
         ) => lookup::messages(api, call).await,
     One = post("/message", "A message by ID or client message number")
-        .reads::<MessageBody>(
+        .with_body::<MessageBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"client_msg_no":"n1"}"#,
         ) => lookup::message(api, call).await,
     ByNumber = get(Api, "/message/byclientmsgno", "The oldest message with a client number")
@@ -48,17 +48,17 @@ routes! { Messages |api, call|
         .with("channel_id=g1&channel_type=2&login_uid=u1")
         => history::max_message_seq(api, call).await,
     History = post("/channel/messagesync", "A page of a channel's messages")
-        .reads::<SyncBody>(
+        .with_body::<SyncBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"start_message_seq":40,
               "limit":3,"pull_mode":0}"#,
         ) => history::sync(api, call).await,
     Event = post("/message/event", "Append an event to a stream")
-        .reads::<EventBody>(
+        .with_body::<EventBody>(
             r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"c1","event_id":"e1",
               "event_type":"stream.delta","payload":{"kind":"text","delta":"Hel"}}"#,
         ) => stream::event(api, call).await,
     EventSync = post("/message/eventsync", "The last event of each substream")
-        .reads::<EventSyncBody>(LANES) => stream::event_sync(api, call).await,
+        .with_body::<EventSyncBody>(EVENT_SYNC) => stream::event_sync(api, call).await,
     ManagerEventSync = post_both(Read(CONTENTS), "/cluster/message/eventsync", "As /message/eventsync")
-        .reads::<EventSyncBody>(LANES) => stream::event_sync(api, call).await,
+        .with_body::<EventSyncBody>(EVENT_SYNC) => stream::event_sync(api, call).await,
 }

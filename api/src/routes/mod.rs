@@ -27,11 +27,11 @@ use futures::future::LocalBoxFuture;
 use self::row::{get, post, post_both, post_manager, routes};
 pub(crate) use self::{
     acts::{CHANNELS, USERS},
-    find::{Found, Params, Routes},
-    row::{Behind, Ports, Row, Verb},
+    find::{Params, RouteMatch, Routes},
+    row::{Endpoint, Ports, RouteSpec, Verb},
 };
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     response::ApiResult,
 };
 
@@ -53,7 +53,7 @@ pub(crate) enum Handler {
 }
 
 /// All routes, grouped for the documentation.
-pub(crate) static GROUPS: &[(&str, &[Row])] = &[
+pub(crate) static GROUPS: &[(&str, &[RouteSpec])] = &[
     ("System", system::ROWS),
     ("Users", users::ROWS),
     ("Channels", channels::ROWS),
@@ -71,13 +71,17 @@ pub(crate) static GROUPS: &[(&str, &[Row])] = &[
 ];
 
 /// All routes.
-pub(crate) fn rows() -> impl Iterator<Item = &'static Row> {
+pub(crate) fn rows() -> impl Iterator<Item = &'static RouteSpec> {
     GROUPS.iter().flat_map(|(_, rows)| rows.iter())
 }
 
 impl Handler {
     /// Runs the handler on a request whose body has been read.
-    pub(crate) fn answer<'a>(self, api: &'a Api, call: &'a Call) -> LocalBoxFuture<'a, ApiResult> {
+    pub(crate) fn dispatch<'a>(
+        self,
+        api: &'a Api,
+        call: &'a ApiRequest,
+    ) -> LocalBoxFuture<'a, ApiResult> {
         match self {
             Self::System(route) => route.answer(api, call),
             Self::Users(route) => route.answer(api, call),

@@ -1,43 +1,43 @@
 //! The declaration of a route, with all its metadata.
 
 use crate::{
-    audit::{Act, Tell},
+    audit::{AdminAction, Describe},
     http::{HttpRequest, HttpResponse},
     json::{AnyBody, Field},
-    manager::Need,
+    manager::Access,
     routes::Handler,
 };
 
 /// A route.
 #[derive(Debug)]
-pub(crate) struct Row {
+pub(crate) struct RouteSpec {
     pub(crate) verb: Verb,
     /// Parameters are in braces; `{*path}` matches the rest.
     pub(crate) path: &'static str,
     pub(crate) ports: Ports,
-    pub(crate) need: Need,
+    pub(crate) access: Access,
     /// A one-line description.
     pub(crate) summary: &'static str,
     /// Example path and query parameters: `id=1&limit=20`.
     pub(crate) params: &'static str,
     pub(crate) body: Option<Body>,
     /// The body is a file that is streamed to disk.
-    pub(crate) takes_file: bool,
-    pub(crate) behind: Behind,
+    pub(crate) is_upload: bool,
+    pub(crate) endpoint: Endpoint,
     pub(crate) switch: Switch,
     /// The body size limit.
     pub(crate) body_size_max: usize,
     /// Set for routes that are audited and support dry runs.
-    pub(crate) act: Option<Act>,
+    pub(crate) action: Option<AdminAction>,
     /// Requires no `managerToken`, so that container health checks work (docs/health.md).
     pub(crate) is_health: bool,
 }
 
 /// The implementation of a route.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Behind {
+pub(crate) enum Endpoint {
     /// A v2 route that this version does not serve.
-    Later,
+    NotImplemented,
     /// A static page, selected by decoded path and request head. No body is read.
     Page(Page),
     Handler(Handler),
@@ -80,30 +80,38 @@ pub(crate) struct Body {
 }
 
 /// A GET route.
-pub(super) const fn get(ports: Ports, path: &'static str, summary: &'static str) -> Row {
-    Row::new(Verb::Get, ports, Need::Nothing, path, summary)
+pub(super) const fn get(ports: Ports, path: &'static str, summary: &'static str) -> RouteSpec {
+    RouteSpec::new(Verb::Get, ports, Access::Unrestricted, path, summary)
 }
 
 /// A POST route on the API port that needs no specific permission.
-pub(super) const fn post(path: &'static str, summary: &'static str) -> Row {
-    Row::new(Verb::Post, Ports::Api, Need::Nothing, path, summary)
+pub(super) const fn post(path: &'static str, summary: &'static str) -> RouteSpec {
+    RouteSpec::new(Verb::Post, Ports::Api, Access::Unrestricted, path, summary)
 }
 
 /// A POST route on both ports.
-pub(super) const fn post_both(need: Need, path: &'static str, summary: &'static str) -> Row {
-    Row::new(Verb::Post, Ports::Both, need, path, summary)
+pub(super) const fn post_both(
+    access: Access,
+    path: &'static str,
+    summary: &'static str,
+) -> RouteSpec {
+    RouteSpec::new(Verb::Post, Ports::Both, access, path, summary)
 }
 
 /// A POST route on the manager port.
-pub(super) const fn post_manager(need: Need, path: &'static str, summary: &'static str) -> Row {
-    Row::new(Verb::Post, Ports::Manager, need, path, summary)
+pub(super) const fn post_manager(
+    access: Access,
+    path: &'static str,
+    summary: &'static str,
+) -> RouteSpec {
+    RouteSpec::new(Verb::Post, Ports::Manager, access, path, summary)
 }
 
-impl Row {
+impl RouteSpec {
     pub(super) const fn new(
         verb: Verb,
         ports: Ports,
-        need: Need,
+        access: Access,
         path: &'static str,
         summary: &'static str,
     ) -> Self {
@@ -111,15 +119,15 @@ impl Row {
             verb,
             path,
             ports,
-            need,
+            access,
             summary,
             params: "",
             body: None,
-            takes_file: false,
-            behind: Behind::Later,
+            is_upload: false,
+            endpoint: Endpoint::NotImplemented,
             switch: Switch::Always,
             body_size_max: usize::MAX,
-            act: None,
+            action: None,
             is_health: false,
         }
     }
@@ -131,26 +139,26 @@ impl Row {
     }
 
     /// Declares the body type and an example.
-    pub(super) const fn reads<T: Field + Default>(mut self, example: &'static str) -> Self {
+    pub(super) const fn with_body<T: Field + Default>(mut self, example: &'static str) -> Self {
         self.body = Some(Body { example, kind: AnyBody::of::<T>() });
         self
     }
 
     /// Declares the body as a plugin upload.
-    pub(super) const fn takes_plugin(mut self) -> Self {
-        self.takes_file = true;
+    pub(super) const fn with_upload(mut self) -> Self {
+        self.is_upload = true;
         self
     }
 
     /// Sets the body size limit.
-    pub(super) const fn up_to(mut self, size: usize) -> Self {
+    pub(super) const fn body_limit(mut self, size: usize) -> Self {
         self.body_size_max = size;
         self
     }
 
     /// Marks the route as an admin action.
-    pub(super) const fn acts(mut self, name: &'static str, tell: Tell) -> Self {
-        self.act = Some(Act { name, tell });
+    pub(super) const fn audited(mut self, name: &'static str, describe: Describe) -> Self {
+        self.action = Some(AdminAction { name, describe });
         self
     }
 
@@ -167,22 +175,22 @@ impl Row {
     }
 
     pub(super) const fn with_handler(mut self, handler: Handler) -> Self {
-        self.behind = Behind::Handler(handler);
+        self.endpoint = Endpoint::Handler(handler);
         self
     }
 
-    pub(super) const fn shows(mut self, page: Page) -> Self {
-        self.behind = Behind::Page(page);
+    pub(super) const fn with_page(mut self, page: Page) -> Self {
+        self.endpoint = Endpoint::Page(page);
         self
     }
 
     /// Whether this version serves it.
     pub(crate) fn is_served(&self) -> bool {
-        !matches!(self.behind, Behind::Later)
+        !matches!(self.endpoint, Endpoint::NotImplemented)
     }
 
     /// Each parameter's name, example and, for path parameters, placeholder.
-    pub(crate) fn names(
+    pub(crate) fn parameters(
         &self,
     ) -> impl Iterator<Item = (&'static str, &'static str, Option<String>)> {
         let pairs = self.params.split('&').filter_map(|pair| pair.split_once('='));
@@ -195,7 +203,7 @@ impl Row {
     /// An example path and query.
     pub(crate) fn target(&self) -> String {
         let (mut path, mut query) = (self.path.to_owned(), Vec::new());
-        for (name, example, form) in self.names() {
+        for (name, example, form) in self.parameters() {
             match form {
                 Some(form) => path = path.replace(&form, example),
                 None => query.push(format!("{name}={example}")),
@@ -228,7 +236,7 @@ macro_rules! routes {
             $($name,)+
         }
 
-        pub(super) const ROWS: &[$crate::routes::Row] =
+        pub(super) const ROWS: &[$crate::routes::RouteSpec] =
             &[$($row.with_handler($crate::routes::Handler::$group(Route::$name)),)+];
 
         impl Route {
@@ -237,7 +245,7 @@ macro_rules! routes {
             pub(super) fn answer<'a>(
                 self,
                 $api: &'a $crate::api::Api,
-                $call: &'a $crate::api::Call,
+                $call: &'a $crate::api::ApiRequest,
             ) -> futures::future::LocalBoxFuture<'a, $crate::response::ApiResult> {
                 match self {
                     $(Self::$name => Box::pin(async move { $answer }),)+

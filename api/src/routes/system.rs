@@ -2,8 +2,8 @@
 
 use super::{Ports::Api, Ports::Both, get, post, post_both, routes};
 use crate::{
-    audit, client_addresses, connection, connection::EndBody, docs, health, manager::Need::Known,
-    varz,
+    audit, client_addresses, connection, connection::EndBody, docs, health,
+    manager::Access::WriteOrAnonymous, varz,
 };
 
 routes! { System |api, call|
@@ -17,21 +17,21 @@ routes! { System |api, call|
     Connz = get(Both, "/connz", "The connections of a node")
         .with("node_id=0&uid=u1&offset=0&limit=20&sort=idleDesc")
         => connection::connz(api, call).await,
-    Kick = post_both(Known("connKick"), "/conn/kick", "Send DISCONNECT and close a connection")
-        .acts("conn_kick", audit::connection)
-        .reads::<EndBody>(r#"{"uid":"u1","conn_id":17,"node_id":0}"#)
-        => connection::end(api, call, true).await,
-    Remove = post_both(Known("connRemove"), "/conn/remove", "Close a connection without DISCONNECT")
-        .acts("conn_remove", audit::connection)
-        .reads::<EndBody>(r#"{"uid":"u1","conn_id":17,"node_id":0}"#)
-        => connection::end(api, call, false).await,
+    Kick = post_both(WriteOrAnonymous("connKick"), "/conn/kick", "Send DISCONNECT and close a connection")
+        .audited("conn_kick", audit::connection)
+        .with_body::<EndBody>(r#"{"uid":"u1","conn_id":17,"node_id":0}"#)
+        => connection::close(api, call, true).await,
+    Remove = post_both(WriteOrAnonymous("connRemove"), "/conn/remove", "Close a connection without DISCONNECT")
+        .audited("conn_remove", audit::connection)
+        .with_body::<EndBody>(r#"{"uid":"u1","conn_id":17,"node_id":0}"#)
+        => connection::close(api, call, false).await,
     Where = get(Api, "/route", "Client addresses; intranet=1 returns the internal one")
         .with("intranet=0") => client_addresses::route(api, call),
     WhereBatch = post("/route/batch", "Client addresses for a list of users")
         .with("intranet=0")
-        .reads::<Option<Vec<String>>>(r#"["u1","u2"]"#) => client_addresses::batch(api, call),
+        .with_body::<Option<Vec<String>>>(r#"["u1","u2"]"#) => client_addresses::batch(api, call),
     Docs = get(Api, "/docs", "API reference as HTML") => docs::index(api),
-    DocsRedirect = get(Api, "/docs/", "Redirects to /docs") => docs::folder(api),
+    DocsRedirect = get(Api, "/docs/", "Redirects to /docs") => docs::redirect_to_index(api),
     OpenApi = get(Api, "/docs/openapi.json", "API reference as OpenAPI") => docs::open_api(api),
     DocsHealth = get(Api, "/docs/health", "Whether the documentation is served")
         => docs::health(api),

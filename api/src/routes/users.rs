@@ -10,21 +10,21 @@ const UIDS: &str = r#"{"uids":["u_10000"]}"#;
 
 routes! { Users |api, call|
     Token = post("/user/token", "Register a device, or change its token")
-        .reads::<TokenBody>(r#"{"uid":"u1","token":"t0k3n","device_flag":0,"device_level":1}"#)
+        .with_body::<TokenBody>(r#"{"uid":"u1","token":"t0k3n","device_flag":0,"device_level":1}"#)
         => devices::token(api, call).await,
     DeviceQuit = post("/user/device_quit", "Revoke a device's token and close its connections")
-        .reads::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)
+        .with_body::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)
         => devices::device_quit(api, call).await,
     OnlineStatus = post("/user/onlinestatus", "Online status of users")
-        .reads::<Vec<String>>(r#"["u1","u2"]"#) => devices::online_status(api, call).await,
+        .with_body::<Vec<String>>(r#"["u1","u2"]"#) => devices::online_status(api, call).await,
     Systems = get(Api, "/user/systemuids", "The system accounts")
         => system_accounts::list(api).await,
     SystemsAdd = post("/user/systemuids_add", "Add system accounts")
-        .reads::<UidsBody>(UIDS) => system_accounts::change(api, call, true).await,
+        .with_body::<UidsBody>(UIDS) => system_accounts::change(api, call, true).await,
     SystemsRemove = post("/user/systemuids_remove", "Remove system accounts")
-        .reads::<UidsBody>(UIDS) => system_accounts::change(api, call, false).await,
+        .with_body::<UidsBody>(UIDS) => system_accounts::change(api, call, false).await,
     CacheAdd = post("/user/systemuids_add_to_cache", "Add system accounts on this node only")
-        .reads::<UidsBody>(UIDS) => system_accounts::change_cache(api, call, true).await,
+        .with_body::<UidsBody>(UIDS) => system_accounts::change_cache(api, call, true).await,
     CacheRemove = post("/user/systemuids_remove_from_cache", "Remove system accounts on this node only")
-        .reads::<UidsBody>(UIDS) => system_accounts::change_cache(api, call, false).await,
+        .with_body::<UidsBody>(UIDS) => system_accounts::change_cache(api, call, false).await,
 }

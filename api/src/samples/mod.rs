@@ -19,17 +19,17 @@ use std::{
 use jindou_core::id::NodeId;
 use serde::{Deserialize, Serialize, Serializer};
 
-pub use self::past::PastQuery;
+pub use self::past::PrometheusQuery;
 pub(crate) use self::v2::{app, cluster, system};
 use self::{
     ring::{Ring, Window},
     series::{Counts, SERIES},
 };
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     manager::Caller,
-    reports::{NodeError, Report},
-    response::{ApiResult, Refusal, value},
+    reports::{NodeError, PeerQuery},
+    response::{ApiError, ApiResult, json_response},
     varz,
 };
 
@@ -45,10 +45,10 @@ const FILLING_S: i64 = 600;
 
 /// A node's metric history, shared by its shards.
 #[derive(Debug, Default)]
-pub struct Samples(Mutex<Kept>);
+pub struct Samples(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct State {
     ring: Ring,
     /// The counters at the last sample.
     last: Option<Counts>,
@@ -57,34 +57,34 @@ struct Kept {
 }
 
 impl Samples {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The newest value of a series.
     pub(crate) fn latest(&self, name: &str, now_s: i64) -> Option<f32> {
-        let series = series::place(name)?;
-        let values = self.kept().ring.read(Window::last(LATEST_S, now_s), series);
+        let series = series::index_of(name)?;
+        let values = self.lock().ring.read(Window::last(LATEST_S, now_s), series);
         values.into_iter().rev().flatten().next()
     }
 
     /// When a node began lagging, in Unix ms.
     pub(crate) fn behind_since(&self, node: NodeId) -> Option<i64> {
-        self.kept().behind.get(&node).copied()
+        self.lock().behind.get(&node).copied()
     }
 
     /// Seconds until the disk is full, extrapolated from up to one day.
     #[expect(clippy::cast_possible_truncation, reason = "saturation is acceptable")]
     pub(crate) fn full_in_s(&self, now_s: i64) -> Option<i64> {
-        let series = series::place("disk_free")?;
+        let series = series::index_of("disk_free")?;
         let window = Window::last(ring::LONG_S, now_s);
-        let values = self.kept().ring.read(window, series);
+        let values = self.lock().ring.read(window, series);
         let mut known = window.times().zip(values).filter_map(|(time, value)| Some((time, value?)));
         let (first_s, first) = known.next()?;
         let (last_s, last) = known.last()?;
-        let passed_s = last_s - first_s;
-        let seconds = f64::from(last) * (passed_s as f64) / f64::from(first - last);
-        let is_filling = passed_s >= FILLING_S && first > last;
+        let elapsed_s = last_s - first_s;
+        let seconds = f64::from(last) * (elapsed_s as f64) / f64::from(first - last);
+        let is_filling = elapsed_s >= FILLING_S && first > last;
         is_filling.then_some(seconds as i64)
     }
 }
@@ -108,13 +108,13 @@ impl Serialize for Number {
 
 /// Selects samples from a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Wanted {
+pub(crate) struct SampleQuery {
     window: Window,
     /// Series names; empty selects all.
     names: Vec<String>,
 }
 
-impl Wanted {
+impl SampleQuery {
     fn has(&self, series: &str) -> bool {
         self.names.is_empty() || self.names.iter().any(|name| name == series)
     }
@@ -133,32 +133,32 @@ impl Api {
     /// Samples this node. Call it every 5 s on one shard. Skips the sample if statistics are
     /// unavailable.
     pub async fn take_sample(&self) {
-        let Ok(shards) = varz::of_shards(self).await else { return };
-        let Ok(figures) = self.node.figures().await else { return };
+        let Ok(shards) = varz::shard_stats(self).await else { return };
+        let Ok(stats) = self.node.cluster_stats().await else { return };
         let (now, io, process) = (self.node.now(), self.node.io(), self.node.process());
-        let lag = figures.groups.lag_max;
+        let lag = stats.groups.lag_max;
         let counts = Counts { mono_ms: now.mono_ms, shards, io, process, lag };
-        let mut kept = self.settings.samples.kept();
-        for peer in &figures.peers {
+        let mut state = self.settings.samples.lock();
+        for peer in &stats.peers {
             if peer.lag.is_some_and(|lag| lag > BEHIND_ENTRIES) {
-                kept.behind.entry(peer.node).or_insert(now.unix_ms);
+                state.behind.entry(peer.node).or_insert(now.unix_ms);
             } else {
-                kept.behind.remove(&peer.node);
+                state.behind.remove(&peer.node);
             }
         }
-        if let Some(last) = &kept.last {
+        if let Some(last) = &state.last {
             let sample = series::sample(last, &counts);
-            kept.ring.put(now.unix_ms.div_euclid(1000), &sample, series::fold);
+            state.ring.put(now.unix_ms.div_euclid(1000), &sample, series::fold);
         }
-        kept.last = Some(counts);
+        state.last = Some(counts);
     }
 
     /// This node's samples.
-    pub(crate) fn own_samples(&self, wanted: &Wanted) -> Vec<Series> {
-        let kept = self.settings.samples.kept();
-        let named = SERIES.iter().enumerate().filter(|(_, (name, _))| wanted.has(name));
-        let series = named.map(|(place, (name, _))| {
-            let values = kept.ring.read(wanted.window, place);
+    pub(crate) fn local_samples(&self, selection: &SampleQuery) -> Vec<Series> {
+        let state = self.settings.samples.lock();
+        let named = SERIES.iter().enumerate().filter(|(_, (name, _))| selection.has(name));
+        let series = named.map(|(index, (name, _))| {
+            let values = state.ring.read(selection.window, index);
             let values = values.into_iter().map(|value| value.map(Number)).collect();
             Series { name: (*name).to_owned(), node_id: String::new(), values }
         });
@@ -167,39 +167,42 @@ impl Api {
 }
 
 /// The samples of all nodes, or of one, by node.
-async fn gather(
+async fn collect_series(
     api: &Api,
-    wanted: Wanted,
+    selection: SampleQuery,
     only: Option<NodeId>,
-) -> Result<(Vec<Series>, Vec<NodeError>), Refusal> {
-    if !wanted.window.is_kept() {
-        let Some(query) = PastQuery::new(&wanted, only) else { return Ok(Default::default()) };
-        let series = api.node.past(query).await.map_err(|error| {
-            Refusal::Told(format!("Prometheus query failed (trace.prometheusApiUrl): {error}"))
+) -> Result<(Vec<Series>, Vec<NodeError>), ApiError> {
+    if !selection.window.is_retained() {
+        let Some(query) = PrometheusQuery::new(&selection, only) else {
+            return Ok(Default::default());
+        };
+        let series = api.node.query_prometheus(query).await.map_err(|error| {
+            ApiError::Other(format!("Prometheus query failed (trace.prometheusApiUrl): {error}"))
         })?;
         return Ok((series, Vec::new()));
     }
-    let own = async { Ok(api.own_samples(&wanted)) };
-    let (answers, errors) = api.reports(Report::Samples(wanted.clone()), own, only).await;
+    let own = async { Ok(api.local_samples(&selection)) };
+    let (responses, errors) =
+        api.query_nodes(PeerQuery::Samples(selection.clone()), own, only).await;
     let of_node = |(node, all): (NodeId, Vec<Series>)| {
         all.into_iter().map(move |series| Series { node_id: node.0.to_string(), ..series })
     };
-    Ok((answers.into_iter().flat_map(of_node).collect(), errors))
+    Ok((responses.into_iter().flat_map(of_node).collect(), errors))
 }
 
 /// The node that a query names; `None`: all.
-fn only(call: &Call) -> Option<NodeId> {
-    Some(call.query.unsigned("node_id")).filter(|node| *node != 0).map(NodeId)
+fn node_filter(req: &ApiRequest) -> Option<NodeId> {
+    Some(req.query.unsigned("node_id")).filter(|node| *node != 0).map(NodeId)
 }
 
 /// The requested time window. Ranges beyond local retention need Prometheus and an authenticated
 /// caller.
-fn window(api: &Api, call: &Call, name: &str) -> Window {
-    let range_s = Some(call.query.signed(name)).filter(|range_s| *range_s > 0);
+fn window(api: &Api, req: &ApiRequest, name: &str) -> Window {
+    let range_s = Some(req.query.signed(name)).filter(|range_s| *range_s > 0);
     let (range_s, now_s) = (range_s.unwrap_or(RANGE_S), api.node.now().unix_ms.div_euclid(1000));
-    let may_ask = api.settings.prometheus_on && call.caller != Caller::Anyone;
-    if may_ask && range_s > ring::LONG_S {
-        return Window::past(range_s, now_s);
+    let may_query = api.settings.prometheus_on && req.caller != Caller::Anonymous;
+    if may_query && range_s > ring::LONG_S {
+        return Window::long_term(range_s, now_s);
     }
     Window::last(range_s, now_s)
 }
@@ -214,13 +217,13 @@ struct SamplesJson {
 }
 
 /// GET /manager/samples.
-pub(crate) async fn samples(api: &Api, call: &Call) -> ApiResult {
-    let window = window(api, call, "range");
-    let names = call.query.text("names").split(',').filter(|name| !name.is_empty());
-    let wanted = Wanted { window, names: names.map(str::to_owned).collect() };
-    let (series, errors) = gather(api, wanted, only(call)).await?;
+pub(crate) async fn samples(api: &Api, req: &ApiRequest) -> ApiResult {
+    let window = window(api, req, "range");
+    let names = req.query.text("names").split(',').filter(|name| !name.is_empty());
+    let selection = SampleQuery { window, names: names.map(str::to_owned).collect() };
+    let (series, errors) = collect_series(api, selection, node_filter(req)).await?;
     let Window { step_s, from, count } = window;
-    Ok(value(&SamplesJson { step_s, from, count, series, errors }))
+    Ok(json_response(&SamplesJson { step_s, from, count, series, errors }))
 }
 
 #[cfg(test)]

@@ -5,9 +5,9 @@ use jindou_core::id::NodeId;
 use serde::Deserialize;
 
 use super::{
-    Number, Series, Wanted,
+    Number, SampleQuery, Series,
     ring::Window,
-    series::{Of, SERIES},
+    series::{Measure, SERIES},
 };
 
 /// The metric for each series. Other series have no long-term history.
@@ -62,27 +62,29 @@ const METRICS: &[(&str, &str)] = &[
 /// A `/api/v1/query_range` query and its response parser. Parsing is slow, so run it off the shard
 /// threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PastQuery {
+pub struct PrometheusQuery {
     window: Window,
     /// In PromQL.
     query: String,
 }
 
-impl PastQuery {
+impl PrometheusQuery {
     /// `None` if Prometheus has none of the series.
-    pub(super) fn new(wanted: &Wanted, only: Option<NodeId>) -> Option<Self> {
-        let window = wanted.window;
+    pub(super) fn new(selection: &SampleQuery, only: Option<NodeId>) -> Option<Self> {
+        let window = selection.window;
         let nodes =
             only.map_or("id!=\"\"".to_owned(), |node| format!("id=\"{node}\"", node = node.0));
-        let parts = SERIES.iter().filter(|(name, _)| wanted.has(name)).filter_map(|(name, of)| {
-            let (_, metric) = METRICS.iter().find(|(known, _)| known == name)?;
-            let function = if matches!(of, Of::Rate(_)) { "rate" } else { "avg_over_time" };
-            let step_s = window.step_s;
-            Some(format!(
-                "label_replace(sum by (id) ({function}({metric}{{{nodes}}}[{step_s}s])), \
+        let parts =
+            SERIES.iter().filter(|(name, _)| selection.has(name)).filter_map(|(name, of)| {
+                let (_, metric) = METRICS.iter().find(|(known, _)| known == name)?;
+                let function =
+                    if matches!(of, Measure::Rate(_)) { "rate" } else { "avg_over_time" };
+                let step_s = window.step_s;
+                Some(format!(
+                    "label_replace(sum by (id) ({function}({metric}{{{nodes}}}[{step_s}s])), \
                  \"series\", \"{name}\", \"\", \"\")"
-            ))
-        });
+                ))
+            });
         let query = parts.collect::<Vec<_>>().join(" or ");
         (!query.is_empty()).then_some(Self { window, query })
     }
@@ -122,8 +124,8 @@ impl PastQuery {
         let mut values = vec![None; self.window.count];
         for (time_s, value) in found.values {
             let value = value.parse().ok().filter(|value: &f32| value.is_finite());
-            if let Some(place) = self.place(time_s).and_then(|place| values.get_mut(place)) {
-                *place = value.map(Number);
+            if let Some(index) = self.index_at(time_s).and_then(|index| values.get_mut(index)) {
+                *index = value.map(Number);
             }
         }
         Series { name: found.metric.series, node_id: found.metric.id, values }
@@ -131,9 +133,9 @@ impl PastQuery {
 
     /// The index of the sample at a time.
     #[expect(clippy::cast_possible_truncation, reason = "Unix seconds fit in i64")]
-    fn place(&self, time_s: f64) -> Option<usize> {
-        let passed_s = (time_s.round() as i64).checked_sub(self.window.from)?;
-        usize::try_from(passed_s.checked_div(self.window.step_s)?).ok()
+    fn index_at(&self, time_s: f64) -> Option<usize> {
+        let elapsed_s = (time_s.round() as i64).checked_sub(self.window.from)?;
+        usize::try_from(elapsed_s.checked_div(self.window.step_s)?).ok()
     }
 }
 

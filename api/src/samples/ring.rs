@@ -10,15 +10,15 @@ const SHORT_S: i64 = 3_600;
 /// The local retention period.
 pub(super) const LONG_S: i64 = 86_400;
 /// The longest range queried from Prometheus.
-const PAST_S: i64 = 366 * LONG_S;
+const PROMETHEUS_RANGE_S_MAX: i64 = 366 * LONG_S;
 /// The approximate number of samples in such a range.
-const PAST_COUNT: i64 = 432;
+const PROMETHEUS_SAMPLES: i64 = 432;
 
 /// The downsampling function for one minute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fold {
+pub(super) enum Aggregate {
     Mean,
-    Most,
+    Max,
 }
 
 /// Samples at a fixed interval. Unknown values are NaN.
@@ -37,7 +37,7 @@ impl Track {
         Self { step_s, count, steps: Vec::new(), values: Vec::new() }
     }
 
-    fn place(&self, step: i64) -> usize {
+    fn index_of(&self, step: i64) -> usize {
         let count = i64::try_from(self.count).unwrap_or(1);
         usize::try_from(step.rem_euclid(count)).unwrap_or(0)
     }
@@ -47,19 +47,19 @@ impl Track {
             self.steps = vec![i64::MIN; self.count];
             self.values = vec![f32::NAN; self.count * sample.len()];
         }
-        let place = self.place(step);
-        let values = self.values.get_mut(place * sample.len()..(place + 1) * sample.len());
-        if let (Some(at), Some(values)) = (self.steps.get_mut(place), values) {
+        let index = self.index_of(step);
+        let values = self.values.get_mut(index * sample.len()..(index + 1) * sample.len());
+        if let (Some(at), Some(values)) = (self.steps.get_mut(index), values) {
             *at = step;
             values.copy_from_slice(sample);
         }
     }
 
     fn get(&self, step: i64, series: usize) -> Option<f32> {
-        let place = self.place(step);
-        self.steps.get(place).filter(|at| **at == step)?;
+        let index = self.index_of(step);
+        self.steps.get(index).filter(|at| **at == step)?;
         let width = self.values.len() / self.count;
-        self.values.get(place * width + series).copied().filter(|value| !value.is_nan())
+        self.values.get(index * width + series).copied().filter(|value| !value.is_nan())
     }
 }
 
@@ -96,9 +96,9 @@ impl Window {
     }
 
     /// The last `range_s` seconds, for ranges beyond local retention.
-    pub(super) fn past(range_s: i64, now_s: i64) -> Self {
-        let range_s = range_s.clamp(LONG_S, PAST_S);
-        let minutes = (range_s / PAST_COUNT + LONG_STEP_S - 1) / LONG_STEP_S;
+    pub(super) fn long_term(range_s: i64, now_s: i64) -> Self {
+        let range_s = range_s.clamp(LONG_S, PROMETHEUS_RANGE_S_MAX);
+        let minutes = (range_s / PROMETHEUS_SAMPLES + LONG_STEP_S - 1) / LONG_STEP_S;
         let step_s = minutes * LONG_STEP_S;
         let count = range_s / step_s;
         let from = (now_s.div_euclid(step_s) - count + 1) * step_s;
@@ -106,7 +106,7 @@ impl Window {
     }
 
     /// Whether nodes retain samples at this resolution.
-    pub(super) fn is_kept(self) -> bool {
+    pub(super) fn is_retained(self) -> bool {
         self.step_s <= LONG_STEP_S
     }
 
@@ -118,7 +118,7 @@ impl Window {
 
 impl Ring {
     /// Records a sample.
-    pub(super) fn put(&mut self, now_s: i64, sample: &[f32], fold: impl Fn(usize) -> Fold) {
+    pub(super) fn put(&mut self, now_s: i64, sample: &[f32], fold: impl Fn(usize) -> Aggregate) {
         self.short.put(now_s.div_euclid(STEP_S), sample);
         let minute = now_s.div_euclid(LONG_STEP_S);
         let per_minute = LONG_STEP_S / STEP_S;
@@ -126,14 +126,14 @@ impl Ring {
         let folded: Vec<f32> = (0..sample.len())
             .map(|series| {
                 let known = steps.clone().filter_map(|step| self.short.get(step, series));
-                let (mut count, mut sum, mut most) = (0_u8, 0.0, f32::NAN);
+                let (mut count, mut sum, mut max) = (0_u8, 0.0, f32::NAN);
                 for value in known {
-                    (count, sum, most) = (count + 1, sum + value, value.max(most));
+                    (count, sum, max) = (count + 1, sum + value, value.max(max));
                 }
                 match fold(series) {
-                    Fold::Most => most,
+                    Aggregate::Max => max,
                     // No samples yields NaN, as intended.
-                    Fold::Mean => sum / f32::from(count),
+                    Aggregate::Mean => sum / f32::from(count),
                 }
             })
             .collect();
@@ -151,12 +151,12 @@ impl Ring {
 mod tests {
     use super::*;
 
-    fn fold(series: usize) -> Fold {
-        if series == 0 { Fold::Mean } else { Fold::Most }
+    fn fold(series: usize) -> Aggregate {
+        if series == 0 { Aggregate::Mean } else { Aggregate::Max }
     }
 
     #[test]
-    fn an_hour_has_all_samples_and_a_day_one_a_minute() {
+    fn hour_has_full_resolution_and_day_is_downsampled() {
         let mut ring = Ring::default();
         for n in 0..17_280_u16 {
             let value = f32::from(n);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_measured_is_not_known() {
+    fn missing_samples_are_none() {
         let mut ring = Ring::default();
         assert_eq!(ring.read(Window::last(10, 100), 0), [None, None]);
         ring.put(95, &[1.0, f32::NAN], fold);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_remembers_within_two_megabytes() {
+    fn history_fits_in_one_mebibyte() {
         let mut ring = Ring::default();
         ring.put(0, &vec![0.0; super::super::series::SERIES.len()], fold);
         let size = |track: &Track| 4 * track.values.capacity() + 8 * track.steps.capacity();

@@ -3,11 +3,11 @@
 use futures::executor::block_on;
 use jindou_core::{
     id::NodeId,
-    request::{Reply, Traffic, Vars},
+    request::{Reply, ShardMetrics, Traffic},
 };
 use serde_json::{Value, json};
 
-use crate::testing::{Fixture, seen};
+use crate::testing::{Fixture, status_and_body};
 
 /// A node that has 3 connections on each of two shards, and got 10 messages a second between samples.
 fn measured() -> Fixture {
@@ -20,16 +20,16 @@ fn measured() -> Fixture {
     fixture
 }
 
-fn fixture_at(passed_ms: i64, messages_in: u64) -> Fixture {
+fn fixture_at(elapsed_ms: i64, messages_in: u64) -> Fixture {
     let traffic = Traffic { messages_in, ..Traffic::default() };
-    let vars = Vars { connections: 3, traffic, ..Vars::default() };
+    let stats = ShardMetrics { connections: 3, traffic, ..ShardMetrics::default() };
     Fixture::configured(
-        move |_, _| Reply::Vars(Box::new(vars)),
+        move |_, _| Reply::Metrics(Box::new(stats)),
         |node, _| {
-            node.now_ms += passed_ms;
-            node.mono_ms = passed_ms.unsigned_abs();
+            node.now_ms += elapsed_ms;
+            node.mono_ms = elapsed_ms.unsigned_abs();
             let series = json!([{"name": "connections", "values": [null, 4]}]);
-            node.reports = vec![
+            node.peer_responses = vec![
                 (NodeId(1002), Ok(series.to_string())),
                 (NodeId(1003), Err("node 1003 does not answer".to_owned())),
             ];
@@ -44,12 +44,12 @@ fn get(fixture: &Fixture, target: &str) -> Value {
 }
 
 #[test]
-fn samples_are_of_all_nodes_and_name_who_is_away() {
+fn samples_cover_all_nodes_and_report_offline_ones() {
     let fixture = measured();
-    let answer = get(&fixture, "/manager/samples?range=10&names=connections,send_packets");
+    let response = get(&fixture, "/manager/samples?range=10&names=connections,send_packets");
     let from = 1_735_689_600;
     assert_eq!(
-        answer,
+        response,
         json!({
             "step_s": 5, "from": from, "count": 2,
             "series": [
@@ -69,16 +69,16 @@ fn samples_are_of_all_nodes_and_name_who_is_away() {
 }
 
 #[test]
-fn another_node_is_answered_as_it_asks() {
+fn peer_query_returns_requested_samples() {
     let fixture = measured();
-    let ask = r#"{"samples":{"window":{"step_s":5,"from":1735689605,"count":1},"names":["connections"]}}"#;
-    let answer = block_on(fixture.api.report(ask));
-    assert_eq!(answer.as_deref(), Ok(r#"[{"name":"connections","values":[6]}]"#));
-    assert!(block_on(fixture.api.report(r#"{"later":1}"#)).is_err());
+    let send = r#"{"samples":{"window":{"step_s":5,"from":1735689605,"count":1},"names":["connections"]}}"#;
+    let response = block_on(fixture.api.handle_peer_query(send));
+    assert_eq!(response.as_deref(), Ok(r#"[{"name":"connections","values":[6]}]"#));
+    assert!(block_on(fixture.api.handle_peer_query(r#"{"later":1}"#)).is_err());
 }
 
 #[test]
-fn charts_of_v2_show_the_same() {
+fn v2_charts_use_same_samples() {
     let fixture = measured();
     let app = get(&fixture, "/metrics/app?latest=10");
     assert_eq!(app.as_array().unwrap().len(), 1, "only times that have been measured");
@@ -91,7 +91,7 @@ fn charts_of_v2_show_the_same() {
     assert_eq!(cluster[0]["channel_active_count"], json!([{"label": "1001", "value": 0.0}]));
     let system = get(&fixture, "/metrics/system?latest=10");
     assert_eq!(system[0]["filefd_allocated"], 0);
-    assert_eq!(get(&Fixture::silent(), "/metrics/system"), json!([]));
+    assert_eq!(get(&Fixture::no_requests(), "/metrics/system"), json!([]));
 }
 
 #[test]
@@ -100,15 +100,16 @@ fn more_than_a_day_comes_from_prometheus() {
         let past = past.map(str::to_owned).map_err(str::to_owned);
         Fixture::configured(
             |_, request| unreachable!("{request:?}"),
-            |node, settings| (node.past, settings.prometheus_on) = (past, true),
+            |node, settings| (node.prometheus_response, settings.prometheus_on) = (past, true),
         )
     };
     let from = 1_735_689_600 - 431 * 600;
-    let asked = "/manager/samples?range=259200&names=connections,send_packets,ack_p99_us&node_id=2";
+    let requests =
+        "/manager/samples?range=259200&names=connections,send_packets,ack_p99_us&node_id=2";
     let known = fixture(Ok(r#"{"status":"success","data":{"resultType":"matrix","result":[
             {"metric":{"id":"2","series":"send_packets"},"values":[[1735431000,"0.5"],[1735431600,"NaN"],[1735689600,"7"]]},
             {"metric":{"id":"2","series":"connections"},"values":[[1735431600.2,"3"]]}]}}"#));
-    let answer = get(&known, asked);
+    let answer = get(&known, requests);
     assert_eq!((&answer["step_s"], &answer["from"]), (&json!(600), &json!(from)));
     assert_eq!((&answer["count"], &answer["errors"]), (&json!(432), &json!([])));
     let [connections, sends] = &answer["series"].as_array().unwrap()[..] else { unreachable!() };
@@ -122,7 +123,7 @@ fn more_than_a_day_comes_from_prometheus() {
     );
     let values = sends["values"].as_array().unwrap();
     assert_eq!((&values[0], &values[1], &values[431]), (&json!(0.5), &json!(null), &json!(7)));
-    let form = known.node.past_asked.borrow()[0].form();
+    let form = known.node.prometheus_queries.borrow()[0].form();
     let query = "label_replace(sum by (id) (avg_over_time(app_conn_count_total{id=\"2\"}[600s])), \
          \"series\", \"connections\", \"\", \"\") or \
          label_replace(sum by (id) (rate(app_send_packet_count_total{id=\"2\"}[600s])), \
@@ -138,22 +139,22 @@ fn more_than_a_day_comes_from_prometheus() {
     );
 
     // Anonymous callers get only locally retained data.
-    let asked_before = known.node.past_asked.borrow().len();
+    let queries_before = known.node.prometheus_queries.borrow().len();
     for path in ["/metrics/app", "/metrics/cluster", "/metrics/system"] {
         let response = known.call_manager("GET", &format!("{path}?latest=259200"));
-        assert_eq!(seen(&response), (200, "[]".to_owned()), "{path}");
+        assert_eq!(status_and_body(&response), (200, "[]".to_owned()), "{path}");
     }
-    assert_eq!(known.node.past_asked.borrow().len(), asked_before);
+    assert_eq!(known.node.prometheus_queries.borrow().len(), queries_before);
 
     for (past, text) in [
         (Err("it does not answer: refused"), "it does not answer: refused"),
         (Ok(r#"{"status":"error","errorType":"bad_data","error":"too long"}"#), "too long"),
         (Ok(r#"{"status":"success"}"#), "response has no data"),
     ] {
-        let away = fixture(past);
+        let failing = fixture(past);
         let msg = format!("Prometheus query failed (trace.prometheusApiUrl): {text}");
-        assert_eq!(away.get_manager(asked), crate::testing::err(&msg));
-        assert_eq!(get(&away, "/metrics/app?latest=259200"), json!([]));
+        assert_eq!(failing.get_manager(requests), crate::testing::err(&msg));
+        assert_eq!(get(&failing, "/metrics/app?latest=259200"), json!([]));
     }
     // Prometheus is not queried for series that it lacks.
     let nothing = get(&fixture(Ok("")), "/manager/samples?range=259200&names=ack_p99_us");
@@ -161,7 +162,7 @@ fn more_than_a_day_comes_from_prometheus() {
 }
 
 #[test]
-fn without_a_prometheus_more_than_a_day_is_a_day() {
-    let answer = get(&measured(), "/manager/samples?range=259200&names=connections");
-    assert_eq!((&answer["step_s"], &answer["count"]), (&json!(60), &json!(1440)));
+fn range_is_clamped_to_one_day_without_prometheus() {
+    let response = get(&measured(), "/manager/samples?range=259200&names=connections");
+    assert_eq!((&response["step_s"], &response["count"]), (&json!(60), &json!(1440)));
 }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{Number, Series, Wanted, gather, only, window};
+use super::{Number, SampleQuery, Series, collect_series, node_filter, window};
 use crate::{
-    api::{Api, Call},
-    response::{ApiResult, value},
+    api::{Api, ApiRequest},
+    response::{ApiResult, json_response},
 };
 
 /// v2's field, and the series that it shows.
@@ -73,10 +73,10 @@ const SYSTEM: &[Field] = &[
 const FILES: &str = "filefd_allocated";
 
 /// Each node's value at a sample index, where present.
-fn at<'a>(all: &'a [Series], name: &str, place: usize) -> Vec<(&'a str, f32)> {
+fn at<'a>(all: &'a [Series], name: &str, index: usize) -> Vec<(&'a str, f32)> {
     let named = all.iter().filter(|series| series.name == name);
     let known =
-        named.filter_map(|series| Some((&*series.node_id, (*series.values.get(place)?)?.0)));
+        named.filter_map(|series| Some((&*series.node_id, (*series.values.get(index)?)?.0)));
     known.collect()
 }
 
@@ -104,21 +104,23 @@ const POINTS_PER_TURN: usize = 32;
 /// The points at which some node was measured.
 async fn points(
     api: &Api,
-    call: &Call,
+    req: &ApiRequest,
     fields: &[Field],
     show: impl Fn(&str, Vec<(&str, f32)>) -> Value,
 ) -> BTreeMap<i64, Map<String, Value>> {
-    let window = window(api, call, "latest");
+    let window = window(api, req, "latest");
     let names = fields.iter().map(|(_, name)| (*name).to_owned()).collect();
     // As in v2, a Prometheus failure yields no data.
-    let (all, _) = gather(api, Wanted { window, names }, only(call)).await.unwrap_or_default();
-    let is_known = |place: usize| {
-        all.iter().any(|series| series.values.get(place).is_some_and(Option::is_some))
+    let (all, _) = collect_series(api, SampleQuery { window, names }, node_filter(req))
+        .await
+        .unwrap_or_default();
+    let is_known = |index: usize| {
+        all.iter().any(|series| series.values.get(index).is_some_and(Option::is_some))
     };
-    let known = window.times().enumerate().filter(|(place, _)| is_known(*place));
-    let point = |(place, time): (usize, i64)| {
+    let known = window.times().enumerate().filter(|(index, _)| is_known(*index));
+    let point = |(index, time): (usize, i64)| {
         let fields = fields.iter().map(|(field, name)| {
-            let value = show(field, at(&all, name, place));
+            let value = show(field, at(&all, name, index));
             ((*field).to_owned(), value)
         });
         (time, fields.chain([("timestamp".to_owned(), time.into())]).collect())
@@ -126,7 +128,7 @@ async fn points(
     let mut points = BTreeMap::new();
     for (done, known) in known.enumerate() {
         if done % POINTS_PER_TURN == POINTS_PER_TURN - 1 {
-            api.node.pause().await;
+            api.node.yield_now().await;
         }
         points.extend([point(known)]);
     }
@@ -134,24 +136,24 @@ async fn points(
 }
 
 fn list(points: BTreeMap<i64, Map<String, Value>>) -> ApiResult {
-    Ok(value(&points.into_values().collect::<Vec<_>>()))
+    Ok(json_response(&points.into_values().collect::<Vec<_>>()))
 }
 
 /// GET /metrics/app: sums over the nodes. Counts are whole numbers.
-pub(crate) async fn app(api: &Api, call: &Call) -> ApiResult {
-    list(points(api, call, APP, sum).await)
+pub(crate) async fn app(api: &Api, req: &ApiRequest) -> ApiResult {
+    list(points(api, req, APP, sum).await)
 }
 
 /// GET /metrics/cluster.
-pub(crate) async fn cluster(api: &Api, call: &Call) -> ApiResult {
-    list(points(api, call, CLUSTER, by_node).await)
+pub(crate) async fn cluster(api: &Api, req: &ApiRequest) -> ApiResult {
+    list(points(api, req, CLUSTER, by_node).await)
 }
 
 /// GET /metrics/system.
-pub(crate) async fn system(api: &Api, call: &Call) -> ApiResult {
+pub(crate) async fn system(api: &Api, req: &ApiRequest) -> ApiResult {
     let show = |field: &str, known: Vec<(&str, f32)>| match field {
         FILES => sum(field, known),
         _ => by_node(field, known),
     };
-    list(points(api, call, SYSTEM, show).await)
+    list(points(api, req, SYSTEM, show).await)
 }

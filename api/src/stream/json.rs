@@ -3,7 +3,9 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jindou_core::{
     message::Message,
-    stream::{FINISH_LANE, LaneStatus, LaneView, MAIN_LANE, Snapshot, StreamView},
+    stream::{
+        FINISH_SUBSTREAM, MAIN_SUBSTREAM, Snapshot, StreamView, SubstreamStatus, SubstreamView,
+    },
 };
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -36,7 +38,7 @@ pub(crate) struct EventMeta<'a> {
     #[serde(skip_serializing_if = "is_zero")]
     open_event_count: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    events: Vec<LaneJson<'a>>,
+    events: Vec<SubstreamJson<'a>>,
 }
 
 /// `event_sync_hint`.
@@ -47,7 +49,7 @@ pub(crate) struct SyncHint<'a> {
 }
 
 #[derive(Serialize)]
-struct LaneJson<'a> {
+struct SubstreamJson<'a> {
     event_key: &'a str,
     status: &'static str,
     #[serde(skip_serializing_if = "is_zero")]
@@ -87,50 +89,50 @@ impl Serialize for SnapshotJson<'_> {
 }
 
 /// Renders a message, adding stream fields if it has events.
-pub(crate) fn show<'a>(
+pub(crate) fn render_with_stream<'a>(
     message: &'a Message,
     view: &'a StreamView,
     detail: Detail,
 ) -> MessageJson<'a> {
     let mut json = MessageJson::new(message);
-    if view.lanes.is_empty() {
+    if view.substreams.is_empty() {
         return json;
     }
-    let listed = || view.lanes.iter().filter(|lane| lane.key != FINISH_LANE);
-    let count = |lanes: usize| u64::try_from(lanes).unwrap_or(u64::MAX);
-    let last = listed().map(|lane| lane.lane.seq).max().unwrap_or(0);
-    let is_open = |lane: &&LaneView| lane.lane.status == LaneStatus::Open;
+    let listed = || view.substreams.iter().filter(|substream| substream.key != FINISH_SUBSTREAM);
+    let count = |substreams: usize| u64::try_from(substreams).unwrap_or(u64::MAX);
+    let last = listed().map(|substream| substream.state.seq).max().unwrap_or(0);
+    let is_open = |substream: &&SubstreamView| substream.state.status == SubstreamStatus::Open;
     json.event_meta = Some(EventMeta {
         has_events: true,
-        completed: view.lanes.iter().any(|lane| lane.key == FINISH_LANE),
+        completed: view.substreams.iter().any(|substream| substream.key == FINISH_SUBSTREAM),
         event_version: last,
         last_msg_event_seq: last,
         event_count: count(listed().count()),
         open_event_count: count(listed().filter(is_open).count()),
-        events: listed().map(|lane| lane_json(lane, detail)).collect(),
+        events: listed().map(|substream| substream_json(substream, detail)).collect(),
     });
     json.event_sync_hint =
         Some(SyncHint { client_msg_no: &message.client_msg_no, from_msg_event_seq: 0 });
-    if let Some(main) = view.lanes.iter().find(|lane| lane.key == MAIN_LANE) {
-        json.end = main.lane.status.is_end().into();
-        json.end_reason = main.lane.end_reason;
-        json.error = &main.lane.error;
+    if let Some(main) = view.substreams.iter().find(|substream| substream.key == MAIN_SUBSTREAM) {
+        json.end = main.state.status.is_terminal().into();
+        json.end_reason = main.state.end_reason;
+        json.error = &main.state.error;
         json.stream_data = main.snapshot().map(stream_data).unwrap_or_default();
     }
     json
 }
 
-fn lane_json(lane: &LaneView, detail: Detail) -> LaneJson<'_> {
-    LaneJson {
-        event_key: &lane.key,
-        status: lane.lane.status.name(),
-        last_msg_event_seq: lane.lane.seq,
+fn substream_json(substream: &SubstreamView, detail: Detail) -> SubstreamJson<'_> {
+    SubstreamJson {
+        event_key: &substream.key,
+        status: substream.state.status.name(),
+        last_msg_event_seq: substream.state.seq,
         snapshot: match detail {
-            Detail::Full => lane.snapshot().map(SnapshotJson),
+            Detail::Full => substream.snapshot().map(SnapshotJson),
             Detail::Basic => None,
         },
-        end_reason: lane.lane.end_reason.into(),
-        error: &lane.lane.error,
+        end_reason: substream.state.end_reason.into(),
+        error: &substream.state.error,
     }
 }
 
@@ -162,7 +164,7 @@ fn stream_data(snapshot: Snapshot<'_>) -> String {
 
 /// A substream's last stored event, as returned by eventsync.
 #[derive(Serialize)]
-pub(crate) struct StoredLaneJson<'a> {
+pub(crate) struct StoredSubstreamJson<'a> {
     event_id: &'a str,
     event_key: &'a str,
     event_type: &'a str,
@@ -174,7 +176,7 @@ pub(crate) struct StoredLaneJson<'a> {
 
 enum StoredPayload<'a> {
     Snapshot(SnapshotJson<'a>),
-    Status(&'a LaneView),
+    Status(&'a SubstreamView),
 }
 
 impl Serialize for StoredPayload<'_> {
@@ -190,28 +192,28 @@ impl Serialize for StoredPayload<'_> {
         match self {
             Self::Snapshot(snapshot) => snapshot.serialize(serializer),
             Self::Status(view) => {
-                let end = Some(view.lane.status).filter(|status| status.is_end());
-                let status = end.map_or("", LaneStatus::name);
-                let (end_reason, error) = (view.lane.end_reason, &*view.lane.error);
+                let end = Some(view.state.status).filter(|status| status.is_terminal());
+                let status = end.map_or("", SubstreamStatus::name);
+                let (end_reason, error) = (view.state.end_reason, &*view.state.error);
                 Status { end_reason, error, status }.serialize(serializer)
             }
         }
     }
 }
 
-impl<'a> StoredLaneJson<'a> {
-    pub(crate) fn new(view: &'a LaneView) -> Self {
+impl<'a> StoredSubstreamJson<'a> {
+    pub(crate) fn new(view: &'a SubstreamView) -> Self {
         Self {
-            event_id: &view.lane.event_id,
+            event_id: &view.state.event_id,
             event_key: &view.key,
-            event_type: &view.lane.event_type,
-            msg_event_seq: view.lane.seq,
-            occurred_at: view.lane.occurred_ms,
+            event_type: &view.state.event_type,
+            msg_event_seq: view.state.seq,
+            occurred_at: view.state.occurred_ms,
             payload: match view.stored_snapshot() {
                 Some(snapshot) => StoredPayload::Snapshot(SnapshotJson(snapshot)),
                 None => StoredPayload::Status(view),
             },
-            visibility: &view.lane.visibility,
+            visibility: &view.state.visibility,
         }
     }
 }

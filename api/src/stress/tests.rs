@@ -11,25 +11,27 @@ use bytes::Bytes;
 use jindou_core::entry::KeyChange;
 
 use super::*;
-use crate::testing::{Fixture, seen};
+use crate::testing::{Fixture, status_and_body};
 
 const ADDR: &str = "http://127.0.0.1:9466";
 
 /// A mock metadata group and one allowed tester.
-fn fixture(answers: Vec<(&'static str, Result<String, String>)>) -> Fixture {
-    let kept: Rc<RefCell<BTreeMap<String, Bytes>>> = Rc::default();
+fn fixture(responses: Vec<(&'static str, Result<String, String>)>) -> Fixture {
+    let stored: Rc<RefCell<BTreeMap<String, Bytes>>> = Rc::default();
     Fixture::configured(
         move |_, request| match request {
             Request::ReadClusterKeys { prefix } => {
-                let kept = kept.borrow();
-                let found = kept.iter().filter(|(key, _)| key.starts_with(prefix));
+                let stored = stored.borrow();
+                let found = stored.iter().filter(|(key, _)| key.starts_with(prefix));
                 Reply::ClusterKeys(found.map(|(key, value)| (key.clone(), value.clone())).collect())
             }
             Request::SwapClusterKeys(swap) => {
                 for KeyChange { key, value, .. } in &swap.changes {
                     match value.is_empty() {
-                        true => drop(kept.borrow_mut().remove(key)),
-                        false => drop(kept.borrow_mut().insert(key.clone(), value.clone().into())),
+                        true => drop(stored.borrow_mut().remove(key)),
+                        false => {
+                            drop(stored.borrow_mut().insert(key.clone(), value.clone().into()))
+                        }
                     }
                 }
                 Reply::Done
@@ -37,7 +39,7 @@ fn fixture(answers: Vec<(&'static str, Result<String, String>)>) -> Fixture {
             other => unreachable!("{other:?}"),
         },
         |node, settings| {
-            node.testers = answers;
+            node.testers = responses;
             settings.stress_on = true;
             settings.testers = vec![ADDR.to_owned()];
             settings.addresses.api_url = "http://10.0.0.1:5001".to_owned();
@@ -50,7 +52,7 @@ fn ok_text(text: &str) -> Result<String, String> {
 }
 
 #[test]
-fn a_tester_is_added_started_watched_stopped_and_forgotten() {
+fn tester_lifecycle() {
     // Responses of v2's testers.
     let fixture = fixture(vec![
         ("/v1/exchange", ok_text(r#"{"id":"t1"}"#)),
@@ -66,25 +68,25 @@ fn a_tester_is_added_started_watched_stopped_and_forgotten() {
     );
     let (_, list) = fixture.get("/stress/infoList");
     let list: Value = serde_json::from_str(&list).unwrap();
-    let wanted = json!([{ "no": "t1", "addr": ADDR, "cpu_percent": 1.5, "status": 1 }]);
-    assert_eq!(list, wanted);
+    let expected = json!([{ "no": "t1", "addr": ADDR, "cpu_percent": 1.5, "status": 1 }]);
+    assert_eq!(list, expected);
     let task = r#"{"no":"t1","online":10,"channels":[{"count":1}],"p2p":null}"#;
     assert_eq!(fixture.post("/stress/start", task), done);
     let (_, report) = fixture.post("/stress/report", r#"{"no":"t1"}"#);
     assert_eq!(report, r#"{"online":9,"send":70}"#);
     assert_eq!(fixture.post("/stress/stop", r#"{"no":"t1"}"#), done);
-    let asked = fixture.node.testers_asked.borrow().clone();
+    let requests = fixture.node.tester_requests.borrow().clone();
     let task =
         r#"{"online":10,"channels":[{"count":1}],"p2p":null,"user_prefix":"","channel_prefix":""}"#;
-    let wanted = [
+    let expected = [
         ("/v1/exchange", Some(r#"{"server":"http://10.0.0.1:5001"}"#)),
         ("/v1/systemInfo", None),
         ("/v1/stress/start", Some(task)),
         ("/v1/stress/report", None),
         ("/v1/stress/stop", Some("")),
     ];
-    let wanted = wanted.map(|(path, body)| (format!("{ADDR}{path}"), body.map(str::to_owned)));
-    assert_eq!(asked, wanted);
+    let expected = expected.map(|(path, body)| (format!("{ADDR}{path}"), body.map(str::to_owned)));
+    assert_eq!(requests, expected);
     assert_eq!(fixture.post("/stress/remove", r#"{"no":"t1"}"#), done);
     assert_eq!(fixture.post("/stress/remove", r#"{"no":"t1"}"#), done, "already removed");
     assert_eq!(fixture.get("/stress/infoList"), (200, "[]".to_owned()));
@@ -94,7 +96,7 @@ fn a_tester_is_added_started_watched_stopped_and_forgotten() {
 }
 
 #[test]
-fn nobody_is_called_whom_the_operator_has_not_allowed() {
+fn unlisted_addresses_are_never_contacted() {
     let fixture = fixture(Vec::new());
     for addr in [
         "",
@@ -107,13 +109,13 @@ fn nobody_is_called_whom_the_operator_has_not_allowed() {
         let response = fixture.call("POST", "/stress/add", &body);
         let cause = response.headers["x-cause"].to_str().unwrap().to_owned();
         assert!(cause.contains("stressTesters"), "{addr}: {cause}");
-        assert_eq!(seen(&response).0, 400);
+        assert_eq!(status_and_body(&response).0, 400);
     }
-    assert!(fixture.node.testers_asked.borrow().is_empty());
+    assert!(fixture.node.tester_requests.borrow().is_empty());
 }
 
 #[test]
-fn a_tester_that_is_gone_or_not_allowed_any_more_stays_in_the_list_with_the_reason() {
+fn unavailable_tester_is_listed_with_reason() {
     let mut fixture = fixture(vec![
         ("/v1/exchange", ok_text(r#"{"id":"t1"}"#)),
         ("/v1/systemInfo", Err("it does not answer".to_owned())),
@@ -126,9 +128,9 @@ fn a_tester_that_is_gone_or_not_allowed_any_more_stays_in_the_list_with_the_reas
     assert_eq!((&shown[0]["status"], &shown[0]["desc"]), (&json!(3), &json!("it does not answer")));
     assert_eq!(shown[0]["memory_percent_desc"], "");
     fixture.api.settings.testers.clear();
-    let asked = fixture.node.testers_asked.borrow().len();
+    let requests = fixture.node.tester_requests.borrow().len();
     assert!(list(&fixture)[0]["desc"].as_str().unwrap().contains("stressTesters"));
-    assert_eq!(fixture.node.testers_asked.borrow().len(), asked);
+    assert_eq!(fixture.node.tester_requests.borrow().len(), requests);
 }
 
 #[test]

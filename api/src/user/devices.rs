@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use futures::stream::{self, StreamExt as _};
 use jindou_core::{
-    id::{Name, SYSTEM_UID, SlotId},
+    id::{Name, RaftGroupId, SYSTEM_UID},
     map::{Map, Set},
     request::{Reply, Request, Target},
 };
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     ids::{check_chars, check_text, is_blank},
     json::body,
-    plan::plan_act,
-    response::{ApiResult, Refusal, done, ok, value},
+    plan::dry_run_action,
+    response::{ApiError, ApiResult, json_response, ok, write_result},
 };
 
 body! {
@@ -24,17 +24,17 @@ body! {
 }
 
 /// POST /user/token: registers a device's token and level, or updates them.
-pub(crate) async fn token(api: &Api, call: &Call) -> ApiResult {
-    let body: TokenBody = call.read()?;
+pub(crate) async fn token(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: TokenBody = req.parse_body()?;
     if body.uid.is_empty() {
-        return Err(Refusal::Rule("uid不能为空！"));
+        return Err(ApiError::Static("uid不能为空！"));
     }
     if body.token.is_empty() {
-        return Err(Refusal::Rule("token不能为空！"));
+        return Err(ApiError::Static("token不能为空！"));
     }
     check_chars("uid", &body.uid, "uid不能包含特殊字符！")?;
     if body.uid == SYSTEM_UID {
-        return Err(Refusal::Rule("系统账号不允许更新token！"));
+        return Err(ApiError::Static("系统账号不允许更新token！"));
     }
     api.settings.check_uid("uid", &body.uid)?;
     check_text("token", &body.token)?;
@@ -45,7 +45,7 @@ pub(crate) async fn token(api: &Api, call: &Call) -> ApiResult {
         device_level: body.device_level,
         token: body.token,
     };
-    done(&api.node.ask(Target::Id(uid), request).await, "")
+    write_result(&api.node.request(Target::Id(uid), request).await, "")
 }
 
 body! {
@@ -54,14 +54,14 @@ body! {
 }
 
 /// POST /user/device_quit: revokes device tokens and closes their connections.
-pub(crate) async fn device_quit(api: &Api, call: &Call) -> ApiResult {
-    let body: DeviceQuitBody = call.read()?;
+pub(crate) async fn device_quit(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: DeviceQuitBody = req.parse_body()?;
     if body.uid.is_empty() {
-        return Err(Refusal::Rule("uid不能为空！"));
+        return Err(ApiError::Static("uid不能为空！"));
     }
     api.settings.check_uid("uid", &body.uid)?;
-    if let Some(answer) = plan_act(call) {
-        return answer;
+    if let Some(response) = dry_run_action(req) {
+        return response;
     }
     let device_flags = match (body.device_flag, u8::try_from(body.device_flag)) {
         // Every possible flag; v2 covers only three.
@@ -72,7 +72,7 @@ pub(crate) async fn device_quit(api: &Api, call: &Call) -> ApiResult {
     };
     let uid = Name::from(body.uid);
     let request = Request::QuitDevices { uid: uid.clone(), device_flags };
-    done(&api.node.ask(Target::Id(uid), request).await, "")
+    write_result(&api.node.request(Target::Id(uid), request).await, "")
 }
 
 #[derive(Serialize)]
@@ -86,34 +86,34 @@ struct OnlineJson<'a> {
 const USERS_PER_TURN: usize = 4_096;
 
 /// POST /user/onlinestatus: one item per connection of each uid, in request order.
-pub(crate) async fn online_status(api: &Api, call: &Call) -> ApiResult {
-    let uids: Vec<String> = call.read_list(api.node()).await?;
+pub(crate) async fn online_status(api: &Api, req: &ApiRequest) -> ApiResult {
+    let uids: Vec<String> = req.parse_list(api.node()).await?;
     if uids.is_empty() {
         return Ok(ok());
     }
     api.settings.check_uids("uid", &uids)?;
-    let mut by_slot: BTreeMap<SlotId, Vec<Name>> = BTreeMap::new();
+    let mut by_raft_group: BTreeMap<RaftGroupId, Vec<Name>> = BTreeMap::new();
     let mut known: Set<&str> = Set::default();
-    for part in uids.chunks(USERS_PER_TURN) {
+    for chunk in uids.chunks(USERS_PER_TURN) {
         if !known.is_empty() {
-            api.node.pause().await;
+            api.node.yield_now().await;
         }
-        for uid in part.iter().filter(|uid| !is_blank(uid)) {
+        for uid in chunk.iter().filter(|uid| !is_blank(uid)) {
             if known.insert(uid.as_str()) {
-                let slot = api.node.slot_of(uid);
-                by_slot.entry(slot).or_default().push(uid.as_str().into());
+                let raft_group = api.node.raft_group_of(uid);
+                by_raft_group.entry(raft_group).or_default().push(uid.as_str().into());
             }
         }
     }
-    let slots_at_once = (USERS_PER_TURN * by_slot.len() / uids.len()).max(1);
-    let asked = by_slot
-        .into_iter()
-        .map(|(slot, uids)| api.node.ask(Target::Slot(slot), Request::Online { uids }));
-    let mut replies = stream::iter(asked).buffered(slots_at_once);
+    let concurrency = (USERS_PER_TURN * by_raft_group.len() / uids.len()).max(1);
+    let requests = by_raft_group.into_iter().map(|(raft_group, uids)| {
+        api.node.request(Target::RaftGroup(raft_group), Request::Online { uids })
+    });
+    let mut replies = stream::iter(requests).buffered(concurrency);
     let mut flags: Map<Name, Vec<u8>> = Map::default();
     while let Some(reply) = replies.next().await {
         let Reply::Online(items) = reply else {
-            return Err(Refusal::by(&reply, ""));
+            return Err(ApiError::from_reply(&reply, ""));
         };
         for item in items {
             flags.entry(item.uid).or_default().push(item.device_flag);
@@ -126,7 +126,7 @@ pub(crate) async fn online_status(api: &Api, call: &Call) -> ApiResult {
             flags.iter().map(|flag| OnlineJson { uid, device_flag: *flag, online: 1 })
         })
         .collect();
-    Ok(value(&list))
+    Ok(json_response(&list))
 }
 
 #[cfg(test)]

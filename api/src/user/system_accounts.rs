@@ -5,14 +5,14 @@ use futures::future::join_all;
 use jindou_core::{
     id::ShardId,
     request::{Reply, Request, Target},
-    shard::{CLUSTER_SLOT, SYSTEM_UID_PREFIX},
+    shard::{METADATA_GROUP, SYSTEM_UID_PREFIX},
 };
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, ApiRequest},
     ids::without_blanks,
     json::body,
-    response::{ApiResult, Refusal, done, ok, value},
+    response::{ApiError, ApiResult, json_response, ok, write_result},
 };
 
 body! {
@@ -21,27 +21,30 @@ body! {
 }
 
 /// POST /user/systemuids_add and _remove. Both are idempotent.
-pub(crate) async fn change(api: &Api, call: &Call, add: bool) -> ApiResult {
-    let body: UidsBody = call.read()?;
+pub(crate) async fn change(api: &Api, req: &ApiRequest, add: bool) -> ApiResult {
+    let body: UidsBody = req.parse_body()?;
     api.settings.check_uids("uid", &body.uids)?;
     let uids = without_blanks(&body.uids);
-    let reply = api.node.ask(Target::Slot(CLUSTER_SLOT), Request::ChangeSystems { add, uids });
-    let storage = if add { "添加系统账号失败！" } else { "移除系统账号失败！" };
-    done(&reply.await, storage)
+    let reply = api
+        .node
+        .request(Target::RaftGroup(METADATA_GROUP), Request::ChangeSystemAccounts { add, uids });
+    let storage_error =
+        if add { "添加系统账号失败！" } else { "移除系统账号失败！" };
+    write_result(&reply.await, storage_error)
 }
 
 /// POST /user/systemuids_add_to_cache and _remove_from_cache: changes only this node's cache, not
 /// the stored list.
-pub(crate) async fn change_cache(api: &Api, call: &Call, add: bool) -> ApiResult {
-    let body: UidsBody = call.read()?;
+pub(crate) async fn change_cache(api: &Api, req: &ApiRequest, add: bool) -> ApiResult {
+    let body: UidsBody = req.parse_body()?;
     api.settings.check_uids("uid", &body.uids)?;
     let uids = without_blanks(&body.uids);
-    let ask = |shard| {
-        let request = Request::CacheSystems { add, uids: uids.clone() };
-        api.node.ask(Target::Shard(ShardId(shard)), request)
+    let send = |shard| {
+        let request = Request::CacheSystemAccounts { add, uids: uids.clone() };
+        api.node.request(Target::Shard(ShardId(shard)), request)
     };
-    for reply in join_all((0..api.node.shards()).map(ask)).await {
-        done(&reply, "")?;
+    for reply in join_all((0..api.node.shards()).map(send)).await {
+        write_result(&reply, "")?;
     }
     Ok(ok())
 }
@@ -50,12 +53,12 @@ pub(crate) async fn change_cache(api: &Api, call: &Call, add: bool) -> ApiResult
 /// some clients cannot parse as a list.
 pub(crate) async fn list(api: &Api) -> ApiResult {
     let request = Request::ReadClusterKeys { prefix: SYSTEM_UID_PREFIX.to_owned() };
-    let reply = api.node.ask(Target::Slot(CLUSTER_SLOT), request).await;
+    let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
     let Reply::ClusterKeys(keys) = reply else {
-        return Err(Refusal::by(&reply, "获取系统账号失败！"));
+        return Err(ApiError::from_reply(&reply, "获取系统账号失败！"));
     };
     let uids = keys.iter().filter_map(|(key, _)| key.strip_prefix(SYSTEM_UID_PREFIX));
-    Ok(value(&uids.collect::<Vec<&str>>()))
+    Ok(json_response(&uids.collect::<Vec<&str>>()))
 }
 
 #[cfg(test)]
@@ -64,27 +67,27 @@ mod tests {
     use jindou_core::request::Failure;
 
     use super::*;
-    use crate::testing::{Fixture, err, fine};
+    use crate::testing::{Fixture, err, success};
 
     #[test]
-    fn a_change_goes_to_the_clusters_own_state() {
-        let fixture = Fixture::agreeable();
+    fn changes_go_to_metadata_group() {
+        let fixture = Fixture::succeeding();
         let body = r#"{"uids":["a","","b"]}"#;
-        assert_eq!(fixture.post("/user/systemuids_add", body), fine());
-        let asked = r#"ChangeSystems { add: true, uids: ["a", "b"] }"#.to_owned();
-        assert_eq!(fixture.last_asked(), (Target::Slot(CLUSTER_SLOT), asked));
-        assert_eq!(fixture.post("/user/systemuids_remove", body), fine());
-        let asked = r#"ChangeSystems { add: false, uids: ["a", "b"] }"#.to_owned();
-        assert_eq!(fixture.last_asked(), (Target::Slot(CLUSTER_SLOT), asked));
+        assert_eq!(fixture.post("/user/systemuids_add", body), success());
+        let requests = r#"ChangeSystems { add: true, uids: ["a", "b"] }"#.to_owned();
+        assert_eq!(fixture.last_request(), (Target::RaftGroup(METADATA_GROUP), requests));
+        assert_eq!(fixture.post("/user/systemuids_remove", body), success());
+        let requests = r#"ChangeSystems { add: false, uids: ["a", "b"] }"#.to_owned();
+        assert_eq!(fixture.last_request(), (Target::RaftGroup(METADATA_GROUP), requests));
     }
 
     #[test]
-    fn failures_have_the_recorded_texts() {
+    fn errors_match_v2() {
         for (path, text) in [
             ("/user/systemuids_add", "添加系统账号失败！"),
             ("/user/systemuids_remove", "移除系统账号失败！"),
         ] {
-            let fixture = Fixture::answers(|_, _| Reply::Failed(Failure::Storage));
+            let fixture = Fixture::with_responder(|_, _| Reply::Failed(Failure::Storage));
             assert_eq!(fixture.post(path, r#"{"uids":["a"]}"#), err(text));
             assert_eq!(fixture.post(path, "{"), err("unexpected EOF"));
             assert_eq!(fixture.post(path, r#"{"uids":"a"}"#).0, 400);
@@ -92,21 +95,21 @@ mod tests {
     }
 
     #[test]
-    fn every_shard_of_the_node_hears_of_its_cache() {
+    fn cache_change_reaches_every_shard() {
         for (path, add) in
             [("/user/systemuids_add_to_cache", true), ("/user/systemuids_remove_from_cache", false)]
         {
-            let fixture = Fixture::agreeable();
-            assert_eq!(fixture.post(path, r#"{"uids":["a"]}"#), fine());
-            let asked = format!(r#"CacheSystems {{ add: {add}, uids: ["a"] }}"#);
-            let shards = [0, 1].map(|shard| (Target::Shard(ShardId(shard)), asked.clone()));
-            assert_eq!(fixture.asked(), shards);
+            let fixture = Fixture::succeeding();
+            assert_eq!(fixture.post(path, r#"{"uids":["a"]}"#), success());
+            let requests = format!(r#"CacheSystems {{ add: {add}, uids: ["a"] }}"#);
+            let shards = [0, 1].map(|shard| (Target::Shard(ShardId(shard)), requests.clone()));
+            assert_eq!(fixture.requests(), shards);
             assert_eq!(fixture.post(path, "{"), err("unexpected EOF"));
         }
     }
 
     #[test]
-    fn the_list_is_without_the_prefix() {
+    fn list_strips_key_prefix() {
         let keys = ["system_uid/a", "system_uid/b@c"];
         let keys = keys.map(|key| (key.to_owned(), Bytes::from_static(b"1"))).to_vec();
         let fixture = Fixture::replies([Reply::ClusterKeys(keys), Reply::ClusterKeys(vec![])]);

@@ -8,25 +8,25 @@ use jindou_core::{
 
 use super::*;
 use crate::{
-    node::Process,
+    node::ProcessStats,
     testing::{Fixture, err},
 };
 
 fn node() -> Fixture {
     Fixture::configured(
         |target, request| match request {
-            Request::Vars => Reply::Vars(Box::new(Vars {
+            Request::Metrics => Reply::Metrics(Box::new(ShardMetrics {
                 connections: 2,
                 sessions: 1,
                 online_users: 1,
                 unacked: 4,
                 traffic: Traffic { messages_in: 10, bytes_out: 5, ..Traffic::default() },
-                ..Vars::default()
+                ..ShardMetrics::default()
             })),
             Request::Connections => {
                 let Target::Shard(shard) = target else { unreachable!("{target:?}") };
-                let one = |place, live| ConnectionInfo {
-                    conn: ConnId::new(*shard, place, 0),
+                let one = |index, live| ConnectionInfo {
+                    conn: ConnId::new(*shard, index, 0),
                     uid: "a".into(),
                     device_id: "d".into(),
                     device_flag: 0,
@@ -36,19 +36,19 @@ fn node() -> Fixture {
                     peer: ([127, 0, 0, 1], 9).into(),
                     last_activity_ms: 0,
                     opened_ms: 0,
-                    traffic: Traffic { messages_in: u64::from(place), ..Traffic::default() },
+                    traffic: Traffic { messages_in: u64::from(index), ..Traffic::default() },
                 };
                 Reply::Connections(vec![one(1, true), one(2, true), one(3, false)])
             }
             other => unreachable!("{other:?}"),
         },
         |node, settings| {
-            node.process = Process {
+            node.process = ProcessStats {
                 started_ms: node.now_ms - 93_784_000,
                 resident_size: 1024,
                 cpu_percent: 0.5,
                 threads: 3,
-                ..Process::default()
+                ..ProcessStats::default()
             };
             settings.addresses.tcp = "127.0.0.1:5100".to_owned();
             settings.addresses.api_url = "http://127.0.0.1:5001".to_owned();
@@ -58,7 +58,7 @@ fn node() -> Fixture {
 }
 
 #[test]
-fn every_field_is_there_in_order() {
+fn varz_json_matches_v2() {
     let version = env!("CARGO_PKG_VERSION");
     assert_eq!(
         node().get("/varz?node_id=x"),
@@ -72,7 +72,7 @@ fn every_field_is_there_in_order() {
 }
 
 #[test]
-fn connections_are_added_when_asked_for() {
+fn connections_are_included_on_request() {
     let messages = |target: &str| -> Vec<u64> {
         let (_, text) = node().get(target);
         let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
@@ -86,24 +86,24 @@ fn connections_are_added_when_asked_for() {
 }
 
 #[test]
-fn another_node_answers_for_itself() {
-    let asked = |answer: Result<String, String>| {
+fn remote_varz_is_fetched_from_peer() {
+    let requests = |response: Result<String, String>| {
         Fixture::configured(
             |_, _| unreachable!(),
-            |node, _| node.reports = vec![(NodeId(1002), answer)],
+            |node, _| node.peer_responses = vec![(NodeId(1002), response)],
         )
     };
     let own = node();
-    let report = block_on(own.api.report(r#"{"varz":{"conn_limit":1}}"#));
+    let report = block_on(own.api.handle_peer_query(r#"{"varz":{"conn_limit":1}}"#));
     let here = own.get("/varz?show=conn&conn_limit=1");
     assert_eq!(report.as_ref(), Ok(&here.1));
-    assert_eq!(asked(report).get("/varz?node_id=1002&show=conn&conn_limit=1"), here);
-    assert_eq!(asked(Err("away".to_owned())).get("/varz?node_id=1002"), err("away"));
+    assert_eq!(requests(report).get("/varz?node_id=1002&show=conn&conn_limit=1"), here);
+    assert_eq!(requests(Err("away".to_owned())).get("/varz?node_id=1002"), err("away"));
     assert_eq!(node().get("/varz?node_id=77"), err("node not found"));
 }
 
 #[test]
-fn settings_say_which_pages_have_data() {
+fn setting_reports_enabled_features() {
     let body = r#"{"logger":{"trace_on":0,"loki_on":0},"prometheus_on":0,"stress_on":0}"#;
     assert_eq!(node().get("/varz/setting"), (200, body.to_owned()));
 }

@@ -7,12 +7,12 @@ use std::thread::sleep;
 
 use anyhow::{Context, bail};
 
-use super::Say;
+use super::ControlMessage;
 use super::link::{Link, Side, read_secret};
-use crate::args::{Common, Load, Workload};
+use crate::args::{CommonArgs, Load, Workload};
 use crate::http::connect;
 use crate::process::Usage;
-use crate::report::{Measured, join_dialled};
+use crate::report::{Measurement, merge_dial_stats};
 
 struct Agent<'a> {
     name: &'a str,
@@ -21,38 +21,40 @@ struct Agent<'a> {
 
 impl Agent<'_> {
     /// Receives a message, converting `Failed` into an error.
-    fn hear(&mut self) -> anyhow::Result<Say> {
-        match self.link.hear() {
-            Ok(Say::Failed(why)) => bail!("agent {}: {why}", self.name),
-            Ok(said) => Ok(said),
+    fn recv(&mut self) -> anyhow::Result<ControlMessage> {
+        match self.link.recv() {
+            Ok(ControlMessage::Failed(reason)) => bail!("agent {}: {reason}", self.name),
+            Ok(message) => Ok(message),
             Err(error) => Err(error.context(format!("agent {}", self.name))),
         }
     }
 }
 
 /// Runs the workload on all agents concurrently.
-pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Measured> {
+pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Measurement> {
     let common = workload.common();
-    let path =
-        common.secret.as_ref().context("--agents requires --secret, a file containing the shared secret")?;
+    let path = common
+        .secret
+        .as_ref()
+        .context("--agents requires --secret, a file containing the shared secret")?;
     let secret = read_secret(path)?;
     let count = common.agents.len();
     let mut agents = Vec::with_capacity(count);
-    for (place, name) in common.agents.iter().enumerate() {
-        let words = share(workload, load, place, count)?;
+    for (index, name) in common.agents.iter().enumerate() {
+        let argv = agent_args(workload, load, index, count)?;
         let socket: TcpStream = connect(name).with_context(|| format!("agent {name}"))?;
         let link = Link::new(socket, Side::Coordinator, &secret);
         let mut agent = Agent { name, link: link.with_context(|| format!("agent {name}"))? };
-        agent.link.say(&Say::Begin(words))?;
+        agent.link.send(&ControlMessage::Begin(argv))?;
         agents.push(agent);
     }
     for agent in &mut agents {
-        if !matches!(agent.hear()?, Say::Connected) {
+        if !matches!(agent.recv()?, ControlMessage::Connected) {
             bail!("agent {} did not connect", agent.name);
         }
     }
     for agent in &mut agents {
-        agent.link.say(&Say::Go)?;
+        agent.link.send(&ControlMessage::Go)?;
     }
     if std::io::stderr().is_terminal() {
         let seconds = (load.warmup + load.duration).as_secs();
@@ -65,10 +67,10 @@ pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Mea
         sleep(load.duration);
         (before, Usage::read(common))
     });
-    let mut all: Option<Measured> = None;
+    let mut all: Option<Measurement> = None;
     let mut dialled = Vec::new();
     for agent in &mut agents {
-        let Say::Done(mut part) = agent.hear()? else {
+        let ControlMessage::Done(mut part) = agent.recv()? else {
             bail!("agent {} did not report its results", agent.name);
         };
         part.generators.iter_mut().for_each(|own| agent.name.clone_into(&mut own.name));
@@ -79,7 +81,7 @@ pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Mea
         }
     }
     let mut all = all.context("no agent")?;
-    all.dialled = join_dialled(&dialled)?;
+    all.dialled = merge_dial_stats(&dialled)?;
     if let Some((before, after)) = usage {
         all.before = Usage { own: all.before.own, ..before };
         all.after = Usage { own: all.after.own, ..after };
@@ -88,17 +90,17 @@ pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Mea
 }
 
 /// Builds an agent's command line: the original arguments plus overrides for its share of the load.
-fn share(
+fn agent_args(
     workload: &Workload,
     load: &Load,
-    place: usize,
+    index: usize,
     count: usize,
 ) -> anyhow::Result<Vec<String>> {
-    let common: &Common = workload.common();
-    let mut words = common.words.clone();
-    let mut add = |name: &str, value: String| words.extend([format!("--{name}"), value]);
-    add("prefix", format!("{}-a{place}", common.prefix));
-    add("seed", common.seed.wrapping_add(u64::try_from(place)?).to_string());
+    let common: &CommonArgs = workload.common();
+    let mut argv = common.argv.clone();
+    let mut add = |name: &str, value: String| argv.extend([format!("--{name}"), value]);
+    add("prefix", format!("{}-a{index}", common.prefix));
+    add("seed", common.seed.wrapping_add(u64::try_from(index)?).to_string());
     if let Some(rate) = load.rate {
         add("rate", (rate / count as f64).to_string());
     }
@@ -108,7 +110,7 @@ fn share(
     match workload {
         Workload::Send(args) => {
             let pairs = args.connections / 2;
-            let own = 2 * (pairs / count + usize::from(place < pairs % count));
+            let own = 2 * (pairs / count + usize::from(index < pairs % count));
             anyhow::ensure!(own > 0, "fewer pairs of connections than agents");
             add("connections", own.to_string());
         }
@@ -128,5 +130,5 @@ fn share(
         | Workload::Storm(_)
         | Workload::Streams(_) => bail!("agents support only send and fanout"),
     }
-    Ok(words)
+    Ok(argv)
 }

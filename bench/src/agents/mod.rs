@@ -16,7 +16,7 @@ mod link;
 
 use serde::{Deserialize, Serialize};
 
-use crate::report::Measured;
+use crate::report::Measurement;
 
 pub(crate) use agent::agent;
 pub use agent::serve;
@@ -24,12 +24,12 @@ pub(crate) use coordinator::coordinate;
 
 /// A message between coordinator and agent.
 #[derive(Serialize, Deserialize)]
-enum Say {
+enum ControlMessage {
     /// The arguments after `jindou bench`.
     Begin(Vec<String>),
     Connected,
     Go,
-    Done(Box<Measured>),
+    Done(Box<Measurement>),
     Failed(String),
 }
 

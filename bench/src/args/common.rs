@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::values::{Addresses, Cpus, Target, duration, positive};
-use crate::socket::Authority;
+use crate::socket::CaBundle;
 
 /// Default client endpoint.
 const TARGET: &str = "tcp://127.0.0.1:5100";
@@ -18,7 +18,7 @@ const METRICS: &str = "http://127.0.0.1:5300/metrics";
 
 /// Options of every workload.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Common {
+pub(crate) struct CommonArgs {
     /// Client endpoint: tcp://HOST:PORT or ws://HOST:PORT[/PATH], or tls:// and wss:// for TLS.
     /// Several nodes (tcp://HOST:PORT,HOST:PORT) are used round-robin. `fanout` also supports
     /// nats://HOST:PORT and centrifugo://HOST:PORT
@@ -27,7 +27,7 @@ pub(crate) struct Common {
 
     /// PEM file of CA certificates to trust in addition to the system roots
     #[arg(long, value_name = "FILE")]
-    pub(crate) ca: Option<Authority>,
+    pub(crate) ca: Option<CaBundle>,
 
     /// Use JSON-RPC instead of binary frames (payloads are not encrypted)
     #[arg(long)]
@@ -108,7 +108,7 @@ pub(crate) struct Common {
 
     /// The original command-line arguments
     #[arg(skip)]
-    pub(crate) words: Vec<String>,
+    pub(crate) argv: Vec<String>,
 
     /// Generator threads; connections are divided among them
     #[arg(long, default_value_t = 1, value_parser = positive, value_name = "N")]
@@ -141,7 +141,7 @@ pub(crate) struct Common {
     pub(crate) html: Option<PathBuf>,
 }
 
-impl Common {
+impl CommonArgs {
     /// The API URL of the first node.
     pub(crate) fn http(&self) -> &str {
         let all = self.http.as_deref().unwrap_or(HTTP);
@@ -159,7 +159,7 @@ impl Common {
     }
 
     /// Clears `--pid` and `--metrics`, for generators that do not monitor the server.
-    pub(crate) fn look_away(&mut self) {
+    pub(crate) fn disable_monitoring(&mut self) {
         (self.pid, self.metrics) = (Vec::new(), None);
     }
 

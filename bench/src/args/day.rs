@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{Arrivals, Common, Load, Promises, Sizes, duration, rate};
+use super::{Arrivals, CommonArgs, Guarantees, Load, Sizes, duration, rate};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DayArgs {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
 
     /// Workload mix: support, office, live, or the path of a TOML file
     #[arg(value_name = "MIX")]
@@ -32,7 +32,7 @@ pub(crate) struct DayArgs {
     pub(crate) drain: Duration,
 
     #[command(flatten)]
-    pub(crate) promises: Promises,
+    pub(crate) guarantees: Guarantees,
 }
 
 impl DayArgs {
@@ -48,7 +48,7 @@ impl DayArgs {
             messages: None,
             drain: self.drain,
             until: None,
-            promises: self.promises,
+            guarantees: self.guarantees,
         }
     }
 }

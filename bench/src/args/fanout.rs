@@ -2,12 +2,12 @@
 
 use clap::Args;
 
-use super::{Common, Load, positive};
+use super::{CommonArgs, Load, positive};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FanoutArgs {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
     #[command(flatten)]
     pub(crate) load: Load,
 

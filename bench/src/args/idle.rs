@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{Common, duration, positive};
+use super::{CommonArgs, duration, positive};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct IdleArgs {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
 
     /// Connections
     #[arg(short = 'n', long, default_value_t = 10_000, value_parser = positive, value_name = "N")]

@@ -48,12 +48,12 @@ pub(crate) struct Load {
     pub(crate) until: Option<Until>,
 
     #[command(flatten)]
-    pub(crate) promises: Promises,
+    pub(crate) guarantees: Guarantees,
 }
 
 /// Failure criteria in addition to lost, duplicated and misdelivered messages.
 #[derive(Clone, Copy, Debug, Default, Args)]
-pub(crate) struct Promises {
+pub(crate) struct Guarantees {
     /// Also fail on retransmitted RECVs and on SENDs without a SENDACK
     #[arg(long)]
     pub(crate) strict: bool,
@@ -87,7 +87,7 @@ pub(crate) struct Pairs {
     pub(crate) drain: Duration,
 
     #[command(flatten)]
-    pub(crate) promises: Promises,
+    pub(crate) guarantees: Guarantees,
 }
 
 /// Distribution of inter-arrival times in an open loop.

@@ -2,14 +2,14 @@
 
 use clap::Args;
 
-use super::{Common, Pairs, rate};
+use super::{CommonArgs, Pairs, rate};
 
 #[derive(Clone, Debug, Args)]
 #[command(mut_arg("connections", |arg| arg.default_value("100")))]
 #[command(mut_arg("warmup", |arg| arg.default_value("1s")))]
 pub(crate) struct ManagerArgs {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
     #[command(flatten)]
     pub(crate) pairs: Pairs,
 

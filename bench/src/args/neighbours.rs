@@ -2,12 +2,12 @@
 
 use clap::{Args, ValueEnum};
 
-use super::{Common, Pairs, payload_size, positive, rate};
+use super::{CommonArgs, Pairs, payload_size, positive, rate};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct NeighboursArgs {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
     #[command(flatten)]
     pub(crate) pairs: Pairs,
 

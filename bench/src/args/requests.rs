@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::{Common, duration, payload_size, positive};
+use super::{CommonArgs, duration, payload_size, positive};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RequestsArgs {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
 
     /// Route to benchmark
     #[arg(value_enum)]
@@ -52,7 +52,7 @@ pub(crate) enum Route {
 }
 
 impl Route {
-    pub(crate) fn words(self) -> &'static str {
+    pub(crate) fn path(self) -> &'static str {
         match self {
             Self::Sync => "/conversation/sync",
             Self::History => "/channel/messagesync",

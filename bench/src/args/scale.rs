@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use super::{Common, SendArgs, duration, payload_size, positive, rate};
+use super::{CommonArgs, SendArgs, duration, payload_size, positive, rate};
 
 /// How unrelated users are measured.
 #[derive(Clone, Debug, Args)]
@@ -54,7 +54,7 @@ pub(crate) struct OverloadArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GroupArgs {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
     #[command(flatten)]
     pub(crate) observation: Observation,
 

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{Common, duration, payload_size, positive};
+use super::{CommonArgs, duration, payload_size, positive};
 
 #[derive(Clone, Debug, Args)]
 #[command(mut_arg("dials", |arg| arg.default_value("1000")))]
 pub(crate) struct StormArgs {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
 
     /// Number of users
     #[arg(short = 'n', long, default_value_t = 1000, value_parser = positive, value_name = "N")]

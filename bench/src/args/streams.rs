@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{Common, duration, payload_size, positive};
+use super::{CommonArgs, duration, payload_size, positive};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StreamsArgs {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
 
     /// Concurrent streams; each has one writer thread and one reader
     #[arg(short = 'n', long, default_value_t = 20, value_parser = positive, value_name = "N")]

@@ -2,14 +2,14 @@
 
 use clap::Args;
 
-use super::{Common, payload_size};
+use super::{CommonArgs, payload_size};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TesterArgs {
     /// Load goes only to --target and --http, regardless of the manager's request. A node is
     /// rejected unless --http lists its address
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
 
     /// Address to listen on. Requests are unauthenticated: any client that reaches it can start a
     /// test

@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::speaker::Speech;
+use crate::speaker::ServerKind;
 
 /// The client endpoint of the server under load.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     /// Only `fanout` supports NATS and Centrifugo.
-    pub(crate) speech: Speech,
+    pub(crate) server_kind: ServerKind,
     /// Whether to use WebSocket instead of raw TCP.
     pub(crate) ws: bool,
     pub(crate) tls: bool,
@@ -25,20 +25,22 @@ impl FromStr for Target {
 
     fn from_str(text: &str) -> Result<Target, String> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("tcp", text));
-        let (speech, ws, tls) = match scheme {
-            "tcp" => (Speech::Im, false, false),
-            "tls" => (Speech::Im, false, true),
-            "ws" => (Speech::Im, true, false),
-            "wss" => (Speech::Im, true, true),
-            "nats" => (Speech::Nats, false, false),
-            "centrifugo" => (Speech::Centrifugo, true, false),
+        let (server_kind, ws, tls) = match scheme {
+            "tcp" => (ServerKind::Im, false, false),
+            "tls" => (ServerKind::Im, false, true),
+            "ws" => (ServerKind::Im, true, false),
+            "wss" => (ServerKind::Im, true, true),
+            "nats" => (ServerKind::Nats, false, false),
+            "centrifugo" => (ServerKind::Centrifugo, true, false),
             other => {
                 return Err(format!("unsupported scheme {other}://; expected tcp, tls, ws or wss"));
             }
         };
         let (authority, path) = match rest.split_once('/') {
             Some((authority, path)) => (authority, format!("/{path}")),
-            None if speech == Speech::Centrifugo => (rest, "/connection/websocket".to_owned()),
+            None if server_kind == ServerKind::Centrifugo => {
+                (rest, "/connection/websocket".to_owned())
+            }
             None => (rest, "/".to_owned()),
         };
         let authorities: Vec<String> = authority.split(',').map(str::to_owned).collect();
@@ -48,7 +50,7 @@ impl FromStr for Target {
                 return Err("expected HOST:PORT".to_owned());
             }
         }
-        Ok(Target { speech, ws, tls, authorities, path })
+        Ok(Target { server_kind, ws, tls, authorities, path })
     }
 }
 
@@ -56,8 +58,8 @@ impl std::fmt::Display for Target {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let authorities = self.authorities.join(",");
         match (self.ws, self.tls) {
-            _ if self.speech == Speech::Nats => write!(f, "nats://{authorities}"),
-            _ if self.speech == Speech::Centrifugo => {
+            _ if self.server_kind == ServerKind::Nats => write!(f, "nats://{authorities}"),
+            _ if self.server_kind == ServerKind::Centrifugo => {
                 write!(f, "centrifugo://{authorities}{}", self.path)
             }
             (true, false) => write!(f, "ws://{authorities}{}", self.path),
@@ -83,16 +85,16 @@ impl Sizes {
     }
 
     /// Maps a random number to the index of a size, by weight.
-    pub(crate) fn pick(&self, drawn: u64) -> usize {
-        let mut left = drawn % self.0.iter().map(|(_, share)| share).sum::<u64>().max(1);
-        let place = self.0.iter().position(|(_, share)| match left.checked_sub(*share) {
+    pub(crate) fn pick(&self, random: u64) -> usize {
+        let mut left = random % self.0.iter().map(|(_, share)| share).sum::<u64>().max(1);
+        let index = self.0.iter().position(|(_, share)| match left.checked_sub(*share) {
             None => true,
             Some(rest) => {
                 left = rest;
                 false
             }
         });
-        place.unwrap_or(0)
+        index.unwrap_or(0)
     }
 
     /// A number for a single size, otherwise a string.
@@ -146,8 +148,9 @@ impl FromStr for Addresses {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Addresses, String> {
-        let address =
-            |text: &str| text.trim().parse::<IpAddr>().map_err(|_| format!("invalid IP address {text}"));
+        let address = |text: &str| {
+            text.trim().parse::<IpAddr>().map_err(|_| format!("invalid IP address {text}"))
+        };
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let number = |address| match address {
             IpAddr::V4(address) => u128::from(address.to_bits()),
@@ -174,7 +177,9 @@ impl FromStr for Cpus {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Cpus, String> {
-        let number = |text: &str| text.parse::<usize>().map_err(|_| "expected a CPU list such as 1 or 0,2-3".to_owned());
+        let number = |text: &str| {
+            text.parse::<usize>().map_err(|_| "expected a CPU list such as 1 or 0,2-3".to_owned())
+        };
         let mut cpus = Vec::new();
         for part in text.split(',') {
             match part.split_once('-') {
@@ -190,7 +195,9 @@ impl FromStr for Cpus {
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let cut = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
     let (number, unit) = text.split_at(cut);
-    let number: f64 = number.parse().map_err(|_| "expected a duration such as 500ms, 10s, 2m or 1h".to_owned())?;
+    let number: f64 = number
+        .parse()
+        .map_err(|_| "expected a duration such as 500ms, 10s, 2m or 1h".to_owned())?;
     let unit = match unit {
         "ms" => 0.001,
         "" | "s" => 1.0,
@@ -229,9 +236,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_shares() {
+    fn sizes_are_weighted() {
         let sizes: Sizes = "10:1,20:3,0:1".parse().unwrap();
-        let picked: Vec<usize> = (0..10).map(|drawn| sizes.pick(drawn)).collect();
+        let picked: Vec<usize> = (0..10).map(|random| sizes.pick(random)).collect();
         assert_eq!(picked, [0, 1, 1, 1, 2, 0, 1, 1, 1, 2]);
         assert_eq!(sizes.to_string().parse(), Ok(sizes));
         assert_eq!((Sizes::one(5).json(), Sizes::one(5).pick(7)), (5.into(), 0));
@@ -241,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_come_one_by_one_or_in_ranges() {
+    fn parses_addresses_and_ranges() {
         let read = |text: &str| -> Vec<String> {
             text.parse::<Addresses>().unwrap().0.iter().map(IpAddr::to_string).collect()
         };

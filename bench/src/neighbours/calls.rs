@@ -5,21 +5,21 @@ use std::borrow::Cow;
 use anyhow::Context;
 use serde_json::json;
 
-use super::{Cue, Scene};
+use super::{RunContext, Signals};
 use crate::args::{Arrivals, NeighboursArgs};
-use crate::calls::{Call, Caller, Calls};
+use crate::calls::{ApiClient, ApiRequest, HttpLoad};
 use crate::report::Neighbour;
 use crate::requests::payload;
 use crate::schedule::Schedule;
-use crate::setup::{api, make_group, spread};
+use crate::setup::{api, create_group, run_parallel};
 
 /// Each connection has one request in flight.
-const CALLERS: usize = 4;
+const HTTP_CONNECTIONS: usize = 4;
 /// Connections that populate the history, with one message in flight each.
 const WRITERS: usize = 8;
 
 /// The request to repeat.
-pub(super) struct Question {
+pub(super) struct RequestTemplate {
     path: &'static str,
     body: Body,
     /// Substring that occurs once per item in a response. If empty, items are not counted.
@@ -35,61 +35,66 @@ enum Body {
 
 /// Waits for the start signal, then sends requests on schedule.
 pub(super) fn disturb(
-    scene: &Scene<'_>,
-    cue: &Cue,
-    question: &Question,
+    context: &RunContext<'_>,
+    signals: &Signals,
+    request: &RequestTemplate,
 ) -> anyhow::Result<Option<Neighbour>> {
-    let Scene { args, persons } = scene;
-    if cue.ready.send(()).is_err() {
+    let RunContext { args, persons } = context;
+    if signals.ready.send(()).is_err() {
         return Ok(None);
     }
-    let Ok((begin, end)) = cue.windows.recv() else {
+    let Ok((begin, end)) = signals.windows.recv() else {
         return Ok(None);
     };
     let schedule =
         Schedule::new(begin, end, args.disturbance_rate(), Arrivals::Uniform, args.common.seed);
-    let write = |number| Call { path: question.path, body: question.body.write(number) };
-    let calls =
-        Calls { clock: persons.clock, schedule, end, callers: CALLERS, item: question.item };
-    Ok(Some(Neighbour::Calls(calls.make(&args.common, &write)?)))
+    let write = |number| ApiRequest { path: request.path, body: request.body.write(number) };
+    let calls = HttpLoad {
+        clock: persons.clock,
+        schedule,
+        end,
+        connection_count: HTTP_CONNECTIONS,
+        item: request.item,
+    };
+    Ok(Some(Neighbour::Requests(calls.run(&args.common, &write)?)))
 }
 
 /// The channel that the requests target.
-fn channel(scene: &Scene<'_>) -> String {
-    format!("{}-n{:x}", scene.args.common.prefix, scene.persons.run)
+fn channel(context: &RunContext<'_>) -> String {
+    format!("{}-n{:x}", context.args.common.prefix, context.persons.run)
 }
 
-impl Question {
+impl RequestTemplate {
     /// Adds members to one group, which grows with each request.
-    pub(super) fn members(scene: &Scene<'_>) -> anyhow::Result<Question> {
-        let channel = channel(scene);
-        make_group(&api(&scene.args.common), &channel, &[format!("{channel}-owner")])?;
-        let body = Body::NewMembers { channel, count: scene.args.members };
-        Ok(Question { path: "/channel/subscriber_add", body, item: "" })
+    pub(super) fn members(context: &RunContext<'_>) -> anyhow::Result<RequestTemplate> {
+        let channel = channel(context);
+        create_group(&api(&context.args.common), &channel, &[format!("{channel}-owner")])?;
+        let body = Body::NewMembers { channel, count: context.args.members };
+        Ok(RequestTemplate { path: "/channel/subscriber_add", body, item: "" })
     }
 
     /// Queries the online status of many users. Only the measured clients are online.
-    pub(super) fn status(scene: &Scene<'_>) -> Question {
-        let name = channel(scene);
+    pub(super) fn status(context: &RunContext<'_>) -> RequestTemplate {
+        let name = channel(context);
         let others = (0..).map(|i| format!("{name}-{i}"));
-        let asked: Vec<String> =
-            scene.persons.uids.iter().cloned().chain(others).take(scene.args.uids).collect();
-        let body = Body::Same(json!(asked).to_string());
-        Question { path: "/user/onlinestatus", body, item: "\"online\":1" }
+        let uids: Vec<String> =
+            context.persons.uids.iter().cloned().chain(others).take(context.args.uids).collect();
+        let body = Body::Same(json!(uids).to_string());
+        RequestTemplate { path: "/user/onlinestatus", body, item: "\"online\":1" }
     }
 
     /// Reads a channel's history, which is populated first.
-    pub(super) fn history(scene: &Scene<'_>) -> anyhow::Result<Question> {
-        let channel = channel(scene);
-        store(scene.args, &channel)?;
+    pub(super) fn history(context: &RunContext<'_>) -> anyhow::Result<RequestTemplate> {
+        let channel = channel(context);
+        store(context.args, &channel)?;
         let body = json!({
             "login_uid": "u",
             "channel_id": channel,
             "channel_type": 2,
-            "limit": scene.args.messages,
+            "limit": context.args.messages,
         });
         let body = Body::Same(body.to_string());
-        Ok(Question { path: "/channel/messagesync", body, item: "\"message_seq\":" })
+        Ok(RequestTemplate { path: "/channel/messagesync", body, item: "\"message_seq\":" })
     }
 }
 
@@ -104,10 +109,10 @@ fn store(args: &NeighboursArgs, channel: &str) -> anyhow::Result<()> {
     });
     let body = body.to_string();
     let shares: Vec<usize> = (0..WRITERS).map(|i| (args.messages + i) / WRITERS).collect();
-    spread(&shares, |_, count| {
-        let mut connection = Caller::new(&args.common)?.open()?;
+    run_parallel(&shares, |_, count| {
+        let mut connection = ApiClient::new(&args.common)?.open()?;
         for _ in 0..*count {
-            connection.ask("/message/send", &body).context("store a message")?;
+            connection.request("/message/send", &body).context("store a message")?;
         }
         Ok(())
     })?;
@@ -137,13 +142,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_call_names_new_members() {
+    fn each_request_adds_new_members() {
         let body = Body::NewMembers { channel: "g".to_owned(), count: 2 };
         let read =
             |number| -> serde_json::Value { serde_json::from_str(&body.write(number)).unwrap() };
-        let wanted =
+        let expected =
             json!({ "channel_id": "g", "channel_type": 2, "subscribers": ["g-0-0", "g-0-1"] });
-        assert_eq!(read(0), wanted);
+        assert_eq!(read(0), expected);
         assert_eq!(read(7).pointer("/subscribers/1").unwrap(), "g-7-1");
     }
 }

@@ -5,39 +5,42 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use super::{Cue, Scene};
+use super::{RunContext, Signals};
 use crate::args::{Arrivals, Sizes};
-use crate::chat::{Chat, Pace};
-use crate::drive::{Watch, drive, step};
+use crate::chat::{Pace, Traffic};
+use crate::drive::{Observers, drive, step};
 use crate::engine::{Engine, nanos};
 use crate::layout::{Channel, Layout, Members, Routes};
-use crate::persons::Persons;
+use crate::persons::UserPairs;
 use crate::report::Neighbour;
 use crate::run::dial;
 use crate::schedule::{Schedule, Window};
-use crate::setup::{api, make_group, register};
+use crate::setup::{api, create_group, register};
 
 /// How often to check for a signal.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Connects the members, waits for the start signal and sends. Stays connected until the measured
 /// clients finish, because mass disconnects would also disturb them.
-pub(super) fn disturb(scene: &Scene<'_>, cue: &Cue) -> anyhow::Result<Option<Neighbour>> {
-    let Scene { args, persons } = scene;
-    let Persons { profile, clock, run, .. } = persons;
+pub(super) fn disturb(
+    context: &RunContext<'_>,
+    signals: &Signals,
+) -> anyhow::Result<Option<Neighbour>> {
+    let RunContext { args, persons } = context;
+    let UserPairs { profile, clock, run, .. } = persons;
     let common = &args.common;
     let channel = format!("{}-n{run:x}", common.prefix);
     let uids: Vec<String> = (0..=args.members).map(|i| format!("{}-g{i}", common.prefix)).collect();
-    make_group(&api(common), &channel, &uids)?;
+    create_group(&api(common), &channel, &uids)?;
     register(common, uids.iter())?;
     let (mut engine, _) = dial(common, profile, *clock, &uids, None)?;
-    if cue.ready.send(()).is_err() {
+    if signals.ready.send(()).is_err() {
         return Ok(None);
     }
-    let Some((begin, end)) = hold(&mut engine, cue)? else {
+    let Some((begin, end)) = hold(&mut engine, signals)? else {
         return Ok(None);
     };
-    let lost = uids.len() - engine.live();
+    let lost = uids.len() - engine.connected_count();
     ensure!(lost == 0, "{lost} members were lost before the first message to the group");
     let receivers = u32::try_from(args.members).context("too many members")?;
     let layout = Layout {
@@ -52,22 +55,22 @@ pub(super) fn disturb(scene: &Scene<'_>, cue: &Cue) -> anyhow::Result<Option<Nei
     // The measured clients' two phases use `run` and `run + 1`.
     let run = run.wrapping_add(2);
     let window = Window { start: begin, begin, end };
-    let mut chat = Chat::new(layout, Pace::Open(schedule), run, window, u64::MAX)?;
-    let watch = Watch { usage: None, live: None, heed: None };
+    let mut chat = Traffic::new(layout, Pace::Open(schedule), run, window, u64::MAX)?;
+    let watch = Observers { usage: None, progress: None, monitor: None };
     drive(&mut engine, &mut chat, window, nanos(args.pairs.drain), &watch)?;
-    let tally = engine.tally();
-    hold(&mut engine, cue)?;
+    let tally = engine.client_stats();
+    hold(&mut engine, signals)?;
     Ok(Some(Neighbour::Group { counts: Box::new(chat.finish()), tally }))
 }
 
 /// Keeps the members online until the next signal. Returns `None` once the measured clients have
 /// finished.
-fn hold(engine: &mut Engine<'_>, cue: &Cue) -> anyhow::Result<Option<(u64, u64)>> {
+fn hold(engine: &mut Engine<'_>, signals: &Signals) -> anyhow::Result<Option<(u64, u64)>> {
     loop {
-        match cue.windows.try_recv() {
+        match signals.windows.try_recv() {
             Ok(window) => return Ok(Some(window)),
             Err(TryRecvError::Disconnected) => return Ok(None),
-            Err(TryRecvError::Empty) => step(engine, LOOK)?,
+            Err(TryRecvError::Empty) => step(engine, POLL_INTERVAL)?,
         }
     }
 }

@@ -5,24 +5,24 @@ use std::str;
 
 use memchr::memmem;
 
-use crate::client::{Answer, Closed, Profile, SUCCESS, Sink};
-use crate::talk::Talk;
-use crate::wire::Post;
+use crate::client::{CloseReason, Profile, SUCCESS, SendResult, Sink};
+use crate::talk::ClientState;
+use crate::wire::OutgoingMessage;
 
 /// Maximum line length in bytes.
 const LINE_MAX: usize = 64 << 10;
 
 pub(crate) struct Nats {
-    pub(crate) talk: Talk,
+    pub(crate) state: ClientState,
     /// An incomplete message.
-    held: Vec<u8>,
+    partial: Vec<u8>,
     /// Commands awaiting `+OK`: the client seq of a PUB, or `None` for other commands.
     unconfirmed: VecDeque<Option<u32>>,
 }
 
 /// A protocol operation sent by the server.
 #[derive(Debug, PartialEq, Eq)]
-enum Said<'a> {
+enum ServerOp<'a> {
     Info,
     Ok,
     Ping,
@@ -32,24 +32,24 @@ enum Said<'a> {
 }
 
 impl Nats {
-    pub(crate) fn new(at: usize) -> Nats {
-        Nats { talk: Talk::new(at), held: Vec::new(), unconfirmed: VecDeque::new() }
+    pub(crate) fn new(conn_id: usize) -> Nats {
+        Nats { state: ClientState::new(conn_id), partial: Vec::new(), unconfirmed: VecDeque::new() }
     }
 
     /// The reply subject carries the message's number.
-    pub(crate) fn send(&mut self, profile: &Profile, post: &Post<'_>) {
+    pub(crate) fn send(&mut self, profile: &Profile, post: &OutgoingMessage<'_>) {
         let payload = profile.payloads.get(post.payload).map_or(&[][..], Vec::as_slice);
         let size = payload.len().to_string();
         for part in ["PUB ", post.channel_id, " ", post.client_msg_no, " ", &size, "\r\n"] {
-            self.talk.out.extend_from_slice(part.as_bytes());
+            self.state.out.extend_from_slice(part.as_bytes());
         }
-        self.talk.out.extend_from_slice(payload);
-        self.talk.out.extend_from_slice(b"\r\n");
+        self.state.out.extend_from_slice(payload);
+        self.state.out.extend_from_slice(b"\r\n");
         self.unconfirmed.push_back(Some(post.client_seq));
     }
 
     pub(crate) fn ping(&mut self) {
-        self.talk.out.extend_from_slice(b"PING\r\n");
+        self.state.out.extend_from_slice(b"PING\r\n");
     }
 
     pub(crate) fn feed(
@@ -57,51 +57,54 @@ impl Nats {
         input: &[u8],
         profile: &Profile,
         sink: &mut impl Sink,
-    ) -> Result<(), Closed> {
-        let mut held = std::mem::take(&mut self.held);
+    ) -> Result<(), CloseReason> {
+        let mut partial = std::mem::take(&mut self.partial);
         let mut rest = input;
-        if !held.is_empty() {
-            held.extend_from_slice(input);
-            rest = &held;
+        if !partial.is_empty() {
+            partial.extend_from_slice(input);
+            rest = &partial;
         }
-        while let Some((said, after)) = next(rest)? {
-            self.take(&said, profile, sink)?;
+        while let Some((op, after)) = next(rest)? {
+            self.handle(&op, profile, sink)?;
             rest = after;
         }
-        self.held = rest.to_vec();
+        self.partial = rest.to_vec();
         Ok(())
     }
 
-    fn take(
+    fn handle(
         &mut self,
-        said: &Said<'_>,
+        op: &ServerOp<'_>,
         profile: &Profile,
         sink: &mut impl Sink,
-    ) -> Result<(), Closed> {
-        let talk = &mut self.talk;
-        match said {
-            Said::Msg { no, payload } => {
-                talk.receive(profile, || profile.says(payload));
-                sink.recv(talk.at, no, None);
+    ) -> Result<(), CloseReason> {
+        let state = &mut self.state;
+        match op {
+            ServerOp::Msg { no, payload } => {
+                state.receive(profile, || profile.has_payload(payload));
+                sink.on_recv(state.conn_id, no, None);
             }
-            Said::Ok => {
+            ServerOp::Ok => {
                 if let Some(Some(client_seq)) = self.unconfirmed.pop_front() {
-                    sink.answer(talk.at, Answer { client_seq, reason: SUCCESS, message_seq: 0 });
+                    sink.on_sendack(
+                        state.conn_id,
+                        SendResult { client_seq, reason: SUCCESS, message_seq: 0 },
+                    );
                 }
             }
-            Said::Ping => talk.out.extend_from_slice(b"PONG\r\n"),
+            ServerOp::Ping => state.out.extend_from_slice(b"PONG\r\n"),
             // The server has processed the CONNECT and SUB before the PING.
-            Said::Pong if !talk.is_live => talk.begin(sink),
-            Said::Pong => talk.tally.pongs += 1,
-            Said::Info if talk.is_live => {}
-            Said::Info => {
+            ServerOp::Pong if !state.is_connected => state.set_connected(sink),
+            ServerOp::Pong => state.stats.pongs += 1,
+            ServerOp::Info if state.is_connected => {}
+            ServerOp::Info => {
                 let connect = "CONNECT {\"verbose\":true,\"pedantic\":false,\"echo\":false,\"name\":\"jindou bench\"}";
                 for part in [connect, "\r\nSUB ", &profile.channel, " 1\r\nPING\r\n"] {
-                    talk.out.extend_from_slice(part.as_bytes());
+                    state.out.extend_from_slice(part.as_bytes());
                 }
                 self.unconfirmed.extend([None, None]);
             }
-            Said::Err(why) => return Err(Closed::Protocol((*why).to_owned())),
+            ServerOp::Err(reason) => return Err(CloseReason::Protocol((*reason).to_owned())),
         }
         Ok(())
     }
@@ -109,37 +112,40 @@ impl Nats {
 
 /// Parses the first operation and returns it with the remaining bytes, or `None` if it is
 /// incomplete.
-fn next(bytes: &[u8]) -> Result<Option<(Said<'_>, &[u8])>, Closed> {
-    let bad = |what: &str| Closed::Protocol(format!("invalid NATS input: {what}"));
+fn next(bytes: &[u8]) -> Result<Option<(ServerOp<'_>, &[u8])>, CloseReason> {
+    let bad = |what: &str| CloseReason::Protocol(format!("invalid NATS input: {what}"));
     let Some(end) = memmem::find(bytes, b"\r\n") else {
         return if bytes.len() > LINE_MAX { Err(bad("line too long")) } else { Ok(None) };
     };
     let line = bytes.get(..end).and_then(|line| str::from_utf8(line).ok());
     let line = line.ok_or_else(|| bad("invalid UTF-8"))?;
     let rest = bytes.get(end + 2..).unwrap_or_default();
-    let (verb, words) = line.split_once(' ').unwrap_or((line, ""));
-    let said = match verb {
+    let (verb, fields) = line.split_once(' ').unwrap_or((line, ""));
+    let op = match verb {
         "MSG" => {
             // Subject, subscription, reply subject, size.
-            let mut words = words.split(' ');
+            let mut fields = fields.split(' ');
             let (no, size) =
-                (words.nth(2), words.next().and_then(|size| size.parse::<usize>().ok()));
+                (fields.nth(2), fields.next().and_then(|size| size.parse::<usize>().ok()));
             let (Some(no), Some(size)) = (no, size) else {
                 return Err(bad(line));
             };
             let Some(payload) = rest.get(..size).filter(|_| rest.len() >= size + 2) else {
                 return Ok(None);
             };
-            return Ok(Some((Said::Msg { no, payload }, rest.get(size + 2..).unwrap_or_default())));
+            return Ok(Some((
+                ServerOp::Msg { no, payload },
+                rest.get(size + 2..).unwrap_or_default(),
+            )));
         }
-        "+OK" => Said::Ok,
-        "PING" => Said::Ping,
-        "PONG" => Said::Pong,
-        "INFO" => Said::Info,
-        "-ERR" => Said::Err(words),
+        "+OK" => ServerOp::Ok,
+        "PING" => ServerOp::Ping,
+        "PONG" => ServerOp::Pong,
+        "INFO" => ServerOp::Info,
+        "-ERR" => ServerOp::Err(fields),
         _ => return Err(bad(line)),
     };
-    Ok(Some((said, rest)))
+    Ok(Some((op, rest)))
 }
 
 #[cfg(test)]
@@ -149,20 +155,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_and_messages_are_taken_when_they_are_whole() {
+    fn parses_only_complete_operations() {
         let all = b"INFO {\"a\":1}\r\n+OK\r\nMSG g 1 n7 4\r\na\r\nb\r\nPING\r\n";
         for end in 0..=all.len() {
-            let (mut rest, mut said) = (all.get(..end).unwrap(), Vec::new());
+            let (mut rest, mut op) = (all.get(..end).unwrap(), Vec::new());
             while let Some((one, after)) = next(rest).unwrap() {
-                said.push(one);
+                op.push(one);
                 rest = after;
             }
             let payload = &b"a\r\nb"[..];
-            let wanted = [Said::Info, Said::Ok, Said::Msg { no: "n7", payload }, Said::Ping];
-            assert_eq!(said, wanted.get(..said.len()).unwrap(), "{end}");
-            assert_eq!(said.len() == 4, end == all.len());
+            let expected =
+                [ServerOp::Info, ServerOp::Ok, ServerOp::Msg { no: "n7", payload }, ServerOp::Ping];
+            assert_eq!(op, expected.get(..op.len()).unwrap(), "{end}");
+            assert_eq!(op.len() == 4, end == all.len());
         }
-        assert_eq!(next(b"-ERR 'no'\r\n").unwrap().unwrap().0, Said::Err("'no'"));
+        assert_eq!(next(b"-ERR 'no'\r\n").unwrap().unwrap().0, ServerOp::Err("'no'"));
         for wrong in [&b"HTTP/1.1 400 Bad Request\r\n"[..], b"MSG g 1 4\r\nabcd\r\n", b"\xff\r\n"] {
             assert!(next(wrong).is_err());
         }

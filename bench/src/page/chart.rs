@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::escape;
-use crate::report::number;
+use crate::report::format_number;
 
 const WIDTH: f64 = 860.0;
 const HEIGHT: f64 = 280.0;
@@ -27,7 +27,7 @@ pub(crate) struct Line {
 /// Axis configuration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Axes {
-    pub(crate) x: Across,
+    pub(crate) x: XAxis,
     pub(crate) unit: &'static str,
     /// Whether the y axis is logarithmic.
     pub(crate) is_logarithmic: bool,
@@ -35,7 +35,7 @@ pub(crate) struct Axes {
 
 /// The quantity on the x axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Across {
+pub(crate) enum XAxis {
     Seconds,
     /// Percentiles, with equal width for each additional nine.
     Percentiles,
@@ -50,7 +50,7 @@ pub(crate) fn chart(title: &str, axes: Axes, lines: &[Line]) -> String {
     if !highest.is_finite() {
         return String::new();
     }
-    let right = points().map(|point| axes.x.place(point.0)).fold(0.0, f64::max).max(1e-9);
+    let right = points().map(|point| axes.x.position(point.0)).fold(0.0, f64::max).max(1e-9);
     let ticks = match axes.is_logarithmic {
         true => decades(values().fold(f64::INFINITY, f64::min), highest),
         false => steps(highest),
@@ -58,7 +58,7 @@ pub(crate) fn chart(title: &str, axes: Axes, lines: &[Line]) -> String {
     let scale = |value: f64| if axes.is_logarithmic { value.log10() } else { value };
     let bottom = ticks.first().map_or(0.0, |tick| scale(*tick));
     let top = ticks.last().map_or(1.0, |tick| scale(*tick));
-    let x = |at: f64| LEFT + axes.x.place(at) / right * (WIDTH - LEFT - RIGHT);
+    let x = |at: f64| LEFT + axes.x.position(at) / right * (WIDTH - LEFT - RIGHT);
     let y = |value: f64| {
         let share = (scale(value) - bottom) / (top - bottom).max(1e-9);
         HEIGHT - BOTTOM - share * (HEIGHT - TOP - BOTTOM)
@@ -68,7 +68,7 @@ pub(crate) fn chart(title: &str, axes: Axes, lines: &[Line]) -> String {
     let _ = write!(svg, "<figure><figcaption>{}</figcaption>", escape(title));
     let _ = write!(svg, "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">");
     for tick in &ticks {
-        let (at, text) = (y(*tick), number(*tick));
+        let (at, text) = (y(*tick), format_number(*tick));
         let text = if text.contains('.') {
             text.trim_end_matches('0').trim_end_matches('.')
         } else {
@@ -114,9 +114,9 @@ pub(crate) fn chart(title: &str, axes: Axes, lines: &[Line]) -> String {
                 dots,
                 "<circle cx=\"{px:.1}\" cy=\"{py:.1}\" r=\"4\"><title>{}: {} {} at {}</title></circle>",
                 escape(&line.name),
-                number(value),
+                format_number(value),
                 axes.unit,
-                axes.x.words(*at),
+                axes.x.label(*at),
             );
         }
         let _ = write!(svg, "<g class=\"c{colour}{dashed}\"><path d=\"{path}\"/>{dots}</g>");
@@ -130,34 +130,34 @@ pub(crate) fn chart(title: &str, axes: Axes, lines: &[Line]) -> String {
     svg
 }
 
-impl Across {
+impl XAxis {
     /// The unscaled x coordinate.
-    fn place(self, at: f64) -> f64 {
+    fn position(self, at: f64) -> f64 {
         match self {
-            Across::Seconds => at,
-            Across::Percentiles => -(1.0 - at / 100.0).max(1e-6).log10(),
+            XAxis::Seconds => at,
+            XAxis::Percentiles => -(1.0 - at / 100.0).max(1e-6).log10(),
         }
     }
 
     fn ticks(self, right: f64) -> Vec<(f64, String)> {
         match self {
-            Across::Seconds => steps(right)
+            XAxis::Seconds => steps(right)
                 .into_iter()
                 .filter(|tick| *tick <= right)
-                .map(|tick| (tick, self.words(tick)))
+                .map(|tick| (tick, self.label(tick)))
                 .collect(),
-            Across::Percentiles => [0.0, 50.0, 90.0, 99.0, 99.9, 99.99, 99.999]
+            XAxis::Percentiles => [0.0, 50.0, 90.0, 99.0, 99.9, 99.99, 99.999]
                 .into_iter()
-                .filter(|percent| self.place(*percent) <= right + 1e-9)
-                .map(|percent| (percent, self.words(percent)))
+                .filter(|percent| self.position(*percent) <= right + 1e-9)
+                .map(|percent| (percent, self.label(percent)))
                 .collect(),
         }
     }
 
-    fn words(self, at: f64) -> String {
+    fn label(self, at: f64) -> String {
         match self {
-            Across::Seconds => format!("{} s", (at * 1000.0).round() / 1000.0),
-            Across::Percentiles => format!("{at} %"),
+            XAxis::Seconds => format!("{} s", (at * 1000.0).round() / 1000.0),
+            XAxis::Percentiles => format!("{at} %"),
         }
     }
 }
@@ -201,14 +201,14 @@ mod tests {
         assert_eq!(steps(1_000.0), [0.0, 200.0, 400.0, 600.0, 800.0, 1_000.0]);
         assert_eq!(decades(3.0, 250.0), [1.0, 10.0, 100.0, 1_000.0]);
         let words = |right| -> Vec<String> {
-            Across::Percentiles.ticks(right).into_iter().map(|tick| tick.1).collect()
+            XAxis::Percentiles.ticks(right).into_iter().map(|tick| tick.1).collect()
         };
         assert_eq!(words(2.0), ["0 %", "50 %", "90 %", "99 %"]);
     }
 
     #[test]
-    fn a_line_breaks_where_nothing_was_measured_and_names_stay_text() {
-        let axes = Axes { x: Across::Seconds, unit: "ms", is_logarithmic: true };
+    fn gaps_break_lines_and_names_are_escaped() {
+        let axes = Axes { x: XAxis::Seconds, unit: "ms", is_logarithmic: true };
         let points = [(0.0, Some(10.0)), (1.0, None), (2.0, Some(100.0)), (3.0, Some(10.0))];
         let svg = chart("<t>", axes, &[line(&points)]);
         assert!(svg.contains("<path d=\"M70.0 246.0M586.7 12.0L845.0 246.0\"/>"), "{svg}");

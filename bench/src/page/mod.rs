@@ -7,21 +7,21 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use crate::compare::{Row, compared, differences};
-use chart::{Across, Axes, Line, chart};
+use crate::compare::{Row, compare_metrics, differences};
+use chart::{Axes, Line, XAxis, chart};
 
 const STYLE: &str = include_str!("page.css");
 
 /// A report and its display name.
 #[derive(Clone, Debug)]
-pub(crate) struct Shown<'a> {
+pub(crate) struct NamedReport<'a> {
     pub(crate) name: String,
     pub(crate) report: &'a Value,
 }
 
-pub(crate) fn page(shown: &[Shown<'_>]) -> String {
+pub(crate) fn render_page(named: &[NamedReport<'_>]) -> String {
     let workloads =
-        shown.iter().filter_map(|one| one.report.pointer("/settings/workload")?.as_str());
+        named.iter().filter_map(|one| one.report.pointer("/settings/workload")?.as_str());
     let mut workloads: Vec<&str> = workloads.collect();
     workloads.dedup();
     let title = escape(&format!("Load test: {}", workloads.join(", ")));
@@ -31,22 +31,22 @@ pub(crate) fn page(shown: &[Shown<'_>]) -> String {
          <meta name=\"viewport\" content=\"width=device-width\"><title>{title}</title><style>{STYLE}</style>\
          <h1>{title}</h1>"
     );
-    for one in shown {
-        page.push_str(&verdict(one, shown.len() > 1));
+    for one in named {
+        page.push_str(&verdict(one, named.len() > 1));
     }
-    page.push_str(&figures(shown));
+    page.push_str(&metrics_table(named));
     // For a single report, plot each round as a line.
-    let rounds = match shown {
+    let rounds = match named {
         [one] => one.report.get("rounds").and_then(Value::as_array),
         _ => None,
     };
     let rounds = rounds.into_iter().flatten().enumerate();
-    let rounds: Vec<Shown<'_>> = rounds
-        .map(|(round, report)| Shown { name: format!("round {}", round + 1), report })
+    let rounds: Vec<NamedReport<'_>> = rounds
+        .map(|(round, report)| NamedReport { name: format!("round {}", round + 1), report })
         .collect();
-    let lines = if rounds.is_empty() { shown } else { &rounds };
+    let lines = if rounds.is_empty() { named } else { &rounds };
     page.push_str(&charts(lines));
-    page.push_str(&settings(shown));
+    page.push_str(&settings(named));
     page.push_str("</html>\n");
     page
 }
@@ -67,29 +67,30 @@ pub(crate) fn escape(text: &str) -> String {
     safe
 }
 
-fn verdict(shown: &Shown<'_>, is_named: bool) -> String {
-    let name = if is_named { format!("{}: ", escape(&shown.name)) } else { String::new() };
-    let failures = shown.report.get("failures").and_then(Value::as_array);
+fn verdict(named: &NamedReport<'_>, is_named: bool) -> String {
+    let name = if is_named { format!("{}: ", escape(&named.name)) } else { String::new() };
+    let failures = named.report.get("failures").and_then(Value::as_array);
     let failures: Vec<&str> = failures.into_iter().flatten().filter_map(Value::as_str).collect();
     if failures.is_empty() {
         return format!("<p class=\"good\">{name}passed</p>");
     }
-    let items: String = failures.iter().map(|why| format!("<li>{}</li>", escape(why))).collect();
+    let items: String =
+        failures.iter().map(|reason| format!("<li>{}</li>", escape(reason))).collect();
     format!("<div class=\"bad\">{name}failed<ul>{items}</ul></div>")
 }
 
-fn figures(shown: &[Shown<'_>]) -> String {
-    let reports: Vec<&Value> = shown.iter().map(|one| one.report).collect();
+fn metrics_table(named: &[NamedReport<'_>]) -> String {
+    let reports: Vec<&Value> = named.iter().map(|one| one.report).collect();
     let mut table = String::from("<h2>Results</h2><table><tr><th>");
-    for one in shown {
-        let name = if shown.len() > 1 { escape(&one.name) } else { String::new() };
+    for one in named {
+        let name = if named.len() > 1 { escape(&one.name) } else { String::new() };
         let _ = write!(table, "<th>{name}");
     }
-    for Row { label, cells, changes } in compared(&reports) {
+    for Row { label, cells, changes } in compare_metrics(&reports) {
         let _ = write!(table, "<tr><th>{}", escape(&label));
-        for (place, cell) in cells.iter().enumerate() {
+        for (index, cell) in cells.iter().enumerate() {
             let _ = write!(table, "<td>{}", escape(cell));
-            if let Some((words, class)) = place.checked_sub(1).and_then(|place| changes.get(place))
+            if let Some((words, class)) = index.checked_sub(1).and_then(|index| changes.get(index))
             {
                 let _ = write!(table, " <small class=\"{class}\">{}</small>", escape(words));
             }
@@ -102,28 +103,28 @@ fn figures(shown: &[Shown<'_>]) -> String {
     table + "</table>" + if has_rounds { noise } else { "" }
 }
 
-fn charts(shown: &[Shown<'_>]) -> String {
+fn charts(named: &[NamedReport<'_>]) -> String {
     let over_time = |title: &str, unit, is_logarithmic, parts: &[(&str, &str, f64)]| {
         let mut lines = Vec::new();
-        for (colour, one) in shown.iter().enumerate() {
-            for (place, (part, field, scale)) in parts.iter().enumerate() {
-                let name = if shown.len() > 1 {
+        for (colour, one) in named.iter().enumerate() {
+            for (index, (part, field, scale)) in parts.iter().enumerate() {
+                let name = if named.len() > 1 {
                     format!("{} {part}", one.name)
                 } else {
                     (*part).to_owned()
                 };
-                let colour = if shown.len() > 1 { colour } else { place };
+                let colour = if named.len() > 1 { colour } else { index };
                 let points = series(one.report, field, *scale);
-                lines.push(Line { name, colour, is_dashed: place > 0, points });
+                lines.push(Line { name, colour, is_dashed: index > 0, points });
             }
         }
-        chart(title, Axes { x: Across::Seconds, unit, is_logarithmic }, &lines)
+        chart(title, Axes { x: XAxis::Seconds, unit, is_logarithmic }, &lines)
     };
     let rates = [("acked", "acked_per_s", 1.0), ("delivered", "delivered_per_s", 1.0)];
     let latencies = [("p99", "sendack_p99_us", 1e3), ("p50", "sendack_p50_us", 1e3)];
     let mut curves = Vec::new();
-    for (colour, one) in shown.iter().enumerate() {
-        for (place, part) in ["sendack", "recv"].into_iter().enumerate() {
+    for (colour, one) in named.iter().enumerate() {
+        for (index, part) in ["sendack", "recv"].into_iter().enumerate() {
             let points = one.report.pointer(&format!("/curves/{part}")).and_then(Value::as_array);
             let points = points.into_iter().flatten().filter_map(|point| {
                 let (percent, us) = (point.get(0)?.as_f64()?, point.get(1)?.as_f64()?);
@@ -131,20 +132,15 @@ fn charts(shown: &[Shown<'_>]) -> String {
             });
             let points = points.collect();
             let name =
-                if shown.len() > 1 { format!("{} {part}", one.name) } else { part.to_owned() };
-            let colour = if shown.len() > 1 { colour } else { place };
-            curves.push(Line { name, colour, is_dashed: place > 0, points });
+                if named.len() > 1 { format!("{} {part}", one.name) } else { part.to_owned() };
+            let colour = if named.len() > 1 { colour } else { index };
+            curves.push(Line { name, colour, is_dashed: index > 0, points });
         }
     }
-    let axes = Axes { x: Across::Percentiles, unit: "ms", is_logarithmic: true };
+    let axes = Axes { x: XAxis::Percentiles, unit: "ms", is_logarithmic: true };
     [
         over_time("Messages per second", "/s", false, &rates),
-        over_time(
-            "SENDACK latency by scheduled send time",
-            "ms",
-            true,
-            &latencies,
-        ),
+        over_time("SENDACK latency by scheduled send time", "ms", true, &latencies),
         chart("Latency percentiles", axes, &curves),
     ]
     .concat()
@@ -155,12 +151,12 @@ fn series(report: &Value, field: &str, scale: f64) -> Vec<(f64, Option<f64>)> {
     let width = report.pointer("/series/interval_s").and_then(Value::as_f64).unwrap_or(1.0);
     let values = report.pointer(&format!("/series/{field}")).and_then(Value::as_array);
     let values = values.into_iter().flatten().enumerate();
-    values.map(|(place, value)| (place as f64 * width, value.as_f64().map(|n| n / scale))).collect()
+    values.map(|(index, value)| (index as f64 * width, value.as_f64().map(|n| n / scale))).collect()
 }
 
-fn settings(shown: &[Shown<'_>]) -> String {
+fn settings(named: &[NamedReport<'_>]) -> String {
     let mut table = String::from("<h2>Settings</h2><table>");
-    let reports: Vec<&Value> = shown.iter().map(|one| one.report).collect();
+    let reports: Vec<&Value> = named.iter().map(|one| one.report).collect();
     let first = reports.first().and_then(|report| report.get("settings")?.as_object());
     let differing = differences(&reports);
     for (name, value) in first.into_iter().flatten() {
@@ -201,17 +197,17 @@ mod tests {
     }
 
     #[test]
-    fn a_page_stands_alone_and_keeps_users_text_text() {
+    fn page_is_self_contained_and_escaped() {
         let hostile = "<script>alert('x')</script>\"onload=\"";
         let mut bad = report(5.0, hostile);
         bad["failures"] = json!([hostile]);
         bad["settings"]["workload"] = hostile.into();
         let good = report(7.0, "bench");
-        let shown = [
-            Shown { name: hostile.to_owned(), report: &bad },
-            Shown { name: "b".to_owned(), report: &good },
+        let named = [
+            NamedReport { name: hostile.to_owned(), report: &bad },
+            NamedReport { name: "b".to_owned(), report: &good },
         ];
-        for page in [page(&shown), page(&shown[..1])] {
+        for page in [render_page(&named), render_page(&named[..1])] {
             assert!(!page.contains("<script") && !page.contains("\"onload"), "{page}");
             assert!(page.contains("&lt;script&gt;alert(&#39;x&#39;)"));
             for outside in ["http:", "https:", "url(", "@import", "src=", "href="] {
@@ -221,15 +217,15 @@ mod tests {
     }
 
     #[test]
-    fn a_single_report_shows_its_rounds() {
+    fn single_report_shows_rounds() {
         let mut all = report(5.0, "a");
         all["rounds"] = json!([report(5.0, "a"), report(6.0, "a")]);
-        let text = page(&[Shown { name: "all".to_owned(), report: &all }]);
+        let text = render_page(&[NamedReport { name: "all".to_owned(), report: &all }]);
         assert!(text.contains("round 2 acked: 6.000 /s at 0.5 s"), "{text}");
         assert!(text.contains("round 1 sendack: 0.100 ms at 50 %"), "{text}");
         assert!(text.contains("<th>size<td>128") && text.contains("passed"));
         let one = report(5.0, "a");
-        let single = page(&[Shown { name: "all".to_owned(), report: &one }]);
+        let single = render_page(&[NamedReport { name: "all".to_owned(), report: &one }]);
         assert!(text.contains("Medians") && !single.contains("Medians"));
     }
 }

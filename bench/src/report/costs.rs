@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Unit, number, thousands_f};
-use crate::args::Common;
+use super::{Unit, format_number, thousands_f};
+use crate::args::CommonArgs;
 use crate::process::Usage;
 
 pub(crate) struct Costs {
@@ -20,7 +20,7 @@ pub(crate) struct Costs {
 
 /// Computes the costs between two usage snapshots.
 pub(crate) fn costs(
-    common: &Common,
+    common: &CommonArgs,
     unit: &Unit,
     elapsed: Duration,
     before: &Usage,
@@ -28,8 +28,8 @@ pub(crate) fn costs(
 ) -> Costs {
     let mut server = Vec::new();
     let mut processes = Vec::new();
-    for (place, pid) in common.pid.iter().enumerate() {
-        let (line, json) = process(*pid, place, unit, elapsed, before, after);
+    for (index, pid) in common.pid.iter().enumerate() {
+        let (line, json) = process(*pid, index, unit, elapsed, before, after);
         server.push(line);
         processes.push(json);
     }
@@ -41,14 +41,14 @@ pub(crate) fn costs(
 
 fn process(
     pid: u32,
-    place: usize,
+    index: usize,
     unit: &Unit,
     elapsed: Duration,
     before: &Usage,
     after: &Usage,
 ) -> (String, Value) {
-    let at = |usage: &Usage| usage.cpu.get(place).copied().flatten();
-    let resident = after.resident.get(place).copied().flatten();
+    let at = |usage: &Usage| usage.cpu.get(index).copied().flatten();
+    let resident = after.resident.get(index).copied().flatten();
     let (Some(first), Some(last)) = (at(before), at(after)) else {
         return (format!("cpu        pid {pid}: not measured"), json!({ "pid": pid }));
     };
@@ -72,24 +72,29 @@ fn process(
 
 /// The server's written bytes and fsyncs, where available.
 fn disk(unit: &Unit, elapsed: Duration, before: &Usage, after: &Usage) -> (Option<String>, Value) {
-    let (first, last) = (before.asked.disk(), after.asked.disk());
+    let (first, last) = (before.scrape.disk(), after.scrape.disk());
     let since = |first: Option<u64>, last: Option<u64>| Some(last?.saturating_sub(first?));
     // Prefer the kernel's count: it covers all writes and needs no server metrics.
     let written = since(before.written(), after.written()).or(since(first.written, last.written));
     let fsyncs = since(first.fsyncs, last.fsyncs);
     let per = |n: u64| n as f64 / unit.count.max(1) as f64;
     let seconds = elapsed.as_secs_f64().max(1e-9);
-    let told = [
+    let text = [
         written.map(|n| {
             let rate = n as f64 / 1e6 / seconds;
             format!("{} B written per {}, {rate:.1} MB/s", thousands_f(per(n)), unit.name)
         }),
         fsyncs.map(|n| {
-            format!("{:.3} fsyncs per {}, {}/s", per(n), unit.name, number(n as f64 / seconds))
+            format!(
+                "{:.3} fsyncs per {}, {}/s",
+                per(n),
+                unit.name,
+                format_number(n as f64 / seconds)
+            )
         }),
     ];
-    let told: Vec<_> = told.into_iter().flatten().collect();
-    let line = (!told.is_empty()).then(|| format!("disk       {}", told.join("; ")));
+    let text: Vec<_> = text.into_iter().flatten().collect();
+    let line = (!text.is_empty()).then(|| format!("disk       {}", text.join("; ")));
     let json = json!({
         "written_per_unit": written.map(per),
         "written": written,
@@ -104,9 +109,9 @@ fn generator(unit: &Unit, elapsed: Duration, before: &Usage, after: &Usage) -> (
     let cores = own.as_secs_f64() / elapsed.as_secs_f64().max(1e-9);
     let per = micros_per(own, unit.count);
     let of_server = share(own, before, after);
-    let beside = of_server.map(|share| format!(", {:.0} % of the server's", 100.0 * share));
-    let beside = beside.unwrap_or_default();
-    let line = format!("generator  {per:.2} µs per {}, {cores:.2} cores{beside}", unit.name);
+    let comparison = of_server.map(|share| format!(", {:.0} % of the server's", 100.0 * share));
+    let comparison = comparison.unwrap_or_default();
+    let line = format!("generator  {per:.2} µs per {}, {cores:.2} cores{comparison}", unit.name);
     (line, json!({ "cpu_us_per_unit": per, "cores": cores, "of_server": of_server }))
 }
 
@@ -137,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_generator_stands_beside_all_processes_of_the_server() {
+    fn generator_cost_is_relative_to_all_server_processes() {
         let (before, after) = (usage([10, 0], 1_000, 5), usage([110, 300], 41_000, 105));
         let unit = Unit { name: "send", count: 1_000 };
         let (line, json) = generator(&unit, Duration::from_secs(2), &before, &after);

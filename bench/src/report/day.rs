@@ -2,37 +2,41 @@
 
 use serde_json::{Map, json};
 
-use super::{Called, Report, table, thousands};
+use super::{Report, RequestStats, table, thousands};
 use crate::counts::Counts;
 
 /// Adds the latencies of direct messages, group messages and reads.
-pub(crate) fn day(mut report: Report, counts: &Counts, reads: &[(&'static str, Called)]) -> Report {
+pub(crate) fn day(
+    mut report: Report,
+    counts: &Counts,
+    reads: &[(&'static str, RequestStats)],
+) -> Report {
     let [persons, groups] = counts.kinds.each_ref().map(|latency| latency.summary());
     let kinds = [("persons", persons), ("groups", groups)];
     let mut rows: Vec<_> = kinds.into_iter().filter(|(_, summary)| summary.count > 0).collect();
     for (name, summary) in &rows {
         report.add(name, json!({ "sendack": summary.json() }));
     }
-    rows.extend(reads.iter().map(|(name, called)| (*name, called.latency.summary())));
+    rows.extend(reads.iter().map(|(name, stats)| (*name, stats.latency.summary())));
     report.lines.extend(table(&rows));
     let mut calls = Map::new();
-    for (place, (name, called)) in reads.iter().enumerate() {
-        let answer = called.latency.summary();
-        let late = called.planned - answer.count - called.failed;
+    for (index, (name, stats)) in reads.iter().enumerate() {
+        let response = stats.latency.summary();
+        let late = stats.planned - response.count - stats.failed;
         report.lines.push(format!(
             "{:<11}{name}: {} of {} succeeded, {} failed, {late} not offered",
-            if place == 0 { "reads" } else { "" },
-            thousands(answer.count),
-            thousands(called.planned),
-            called.failed,
+            if index == 0 { "reads" } else { "" },
+            thousands(response.count),
+            thousands(stats.planned),
+            stats.failed,
         ));
-        if let Some(why) = &called.why {
-            report.failures.push(format!("{} reads of {name} failed: {why}", called.failed));
+        if let Some(reason) = &stats.first_error {
+            report.failures.push(format!("{} reads of {name} failed: {reason}", stats.failed));
         }
-        let mut json = answer.json();
+        let mut json = response.json();
         if let Some(members) = json.as_object_mut() {
-            members.insert("planned".to_owned(), called.planned.into());
-            members.insert("failed".to_owned(), called.failed.into());
+            members.insert("planned".to_owned(), stats.planned.into());
+            members.insert("failed".to_owned(), stats.failed.into());
         }
         calls.insert((*name).to_owned(), json);
     }

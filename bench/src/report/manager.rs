@@ -6,16 +6,16 @@ use super::{
     Phase, Report, check, check_json, connect_json, connected, table, thousands_f, verdict,
 };
 use crate::args::ManagerArgs;
-use crate::client::Tally;
+use crate::client::ClientStats;
 use crate::counts::Counts;
-use crate::engine::Dialled;
+use crate::engine::DialStats;
 use crate::latency::Latency;
 
 /// Phases that share one send rate.
-pub(crate) struct Loaded {
+pub(crate) struct LoadLevel {
     pub(crate) name: &'static str,
     /// The phase without manager requests.
-    pub(crate) alone: Phase,
+    pub(crate) baseline: Phase,
     /// The phases with manager requests, by name.
     pub(crate) visits: Vec<(&'static str, Visit)>,
 }
@@ -23,11 +23,11 @@ pub(crate) struct Loaded {
 /// A phase with manager requests.
 pub(crate) struct Visit {
     pub(crate) sends: Phase,
-    pub(crate) asked: CallTimes,
+    pub(crate) times: RequestTimes,
 }
 
 /// Latencies of a repeated sequence of requests.
-pub(crate) struct CallTimes {
+pub(crate) struct RequestTimes {
     /// From the scheduled time to the last response.
     pub(crate) all: Latency,
     /// Per request.
@@ -38,9 +38,9 @@ pub(crate) fn manager(
     titles: [String; 2],
     settings: Value,
     args: &ManagerArgs,
-    dialled: &Dialled,
-    tally: &Tally,
-    loads: &[Loaded],
+    dialled: &DialStats,
+    tally: &ClientStats,
+    loads: &[LoadLevel],
 ) -> anyhow::Result<Report> {
     let mut lines = Vec::from(titles);
     lines.push(connected(dialled));
@@ -57,35 +57,35 @@ pub(crate) fn manager(
     json.insert("settings".to_owned(), settings);
     json.insert("connect".to_owned(), connect_json(dialled));
     json.insert("check".to_owned(), check_json(&all, tally));
-    let failures = verdict(&all, tally, args.pairs.promises);
+    let failures = verdict(&all, tally, args.pairs.guarantees);
     Ok(Report { lines, json: json.into(), failures })
 }
 
-impl Loaded {
+impl LoadLevel {
     fn phases(&self) -> impl Iterator<Item = &Phase> {
-        std::iter::once(&self.alone).chain(self.visits.iter().map(|(_, visit)| &visit.sends))
+        std::iter::once(&self.baseline).chain(self.visits.iter().map(|(_, visit)| &visit.sends))
     }
 
     fn lines(&self, args: &ManagerArgs) -> Vec<String> {
-        let acked = self.alone.counts.window_acked as f64 / self.alone.elapsed.as_secs_f64();
+        let acked = self.baseline.counts.window_acked as f64 / self.baseline.elapsed.as_secs_f64();
         let mut lines = vec![format!("{:<11}{} sends/s", self.name, thousands_f(acked))];
         let mut rows = Vec::new();
-        for (name, Visit { asked, .. }) in &self.visits {
-            rows.push((*name, asked.all.summary()));
+        for (name, Visit { times, .. }) in &self.visits {
+            rows.push((*name, times.all.summary()));
             // A single request needs no breakdown.
-            let each = asked.each.iter().filter(|_| asked.each.len() > 1);
+            let each = times.each.iter().filter(|_| times.each.len() > 1);
             rows.extend(each.map(|(name, latency)| (*name, latency.summary())));
         }
-        let acks = self.alone.counts.ack_latency.summary();
+        let acks = self.baseline.counts.ack_latency.summary();
         rows.extend((acks.count > 0).then_some(("SENDACK", acks)));
         lines.extend(table(&rows));
-        for (place, pid) in args.common.pid.iter().enumerate() {
-            let Some(cores) = cores(&self.alone, place) else {
+        for (index, pid) in args.common.pid.iter().enumerate() {
+            let Some(cores) = cores(&self.baseline, index) else {
                 lines.push(format!("cpu        pid {pid}: not measured"));
                 continue;
             };
             let costs = self.visits.iter().filter_map(|(name, visit)| {
-                Some(format!(", {:.2} ms per {name}", self.cost_ms(visit, place)?))
+                Some(format!(", {:.2} ms per {name}", self.cost_ms(visit, index)?))
             });
             let costs: String = costs.collect();
             lines.push(format!("cpu        pid {pid}: {cores:.3} cores at baseline{costs}"));
@@ -94,35 +94,35 @@ impl Loaded {
     }
 
     fn json(&self, args: &ManagerArgs) -> Value {
-        let places = || 0..args.common.pid.len();
+        let indexes = || 0..args.common.pid.len();
         let visits = self.visits.iter().map(|(name, visit)| {
-            let each = visit.asked.each.iter();
+            let each = visit.times.each.iter();
             let each = each.map(|(name, latency)| ((*name).to_owned(), latency.summary().json()));
-            let costs: Vec<_> = places().map(|place| self.cost_ms(visit, place)).collect();
-            let all = visit.asked.all.summary().json();
+            let costs: Vec<_> = indexes().map(|index| self.cost_ms(visit, index)).collect();
+            let all = visit.times.all.summary().json();
             let each: Map<_, _> = each.collect();
             ((*name).to_owned(), json!({ "all": all, "each": each, "cpu_ms": costs }))
         });
-        let cores: Vec<_> = places().map(|place| cores(&self.alone, place)).collect();
+        let cores: Vec<_> = indexes().map(|index| cores(&self.baseline, index)).collect();
         json!({
-            "sendack": self.alone.counts.ack_latency.summary().json(),
+            "sendack": self.baseline.counts.ack_latency.summary().json(),
             "cores": cores,
             "visits": visits.collect::<Map<_, _>>(),
         })
     }
 
     /// A process's CPU time per visit, above the baseline.
-    fn cost_ms(&self, visit: &Visit, place: usize) -> Option<f64> {
-        let more = cores(&visit.sends, place)? - cores(&self.alone, place)?;
-        let count = visit.asked.all.summary().count.max(1) as f64;
+    fn cost_ms(&self, visit: &Visit, index: usize) -> Option<f64> {
+        let more = cores(&visit.sends, index)? - cores(&self.baseline, index)?;
+        let count = visit.times.all.summary().count.max(1) as f64;
         Some(more * visit.sends.elapsed.as_secs_f64() * 1e3 / count)
     }
 }
 
 /// CPU cores used by a process.
-fn cores(phase: &Phase, place: usize) -> Option<f64> {
+fn cores(phase: &Phase, index: usize) -> Option<f64> {
     let [before, after] =
-        [&phase.before, &phase.after].map(|usage| usage.cpu.get(place).copied().flatten());
+        [&phase.before, &phase.after].map(|usage| usage.cpu.get(index).copied().flatten());
     Some(after?.saturating_sub(before?).as_secs_f64() / phase.elapsed.as_secs_f64())
 }
 
@@ -148,11 +148,11 @@ mod tests {
     }
 
     #[test]
-    fn looking_costs_what_is_used_more_than_while_nobody_looks() {
+    fn visit_cost_excludes_baseline() {
         let mut all = Latency::new().unwrap();
         (0..4).for_each(|_| all.record(1));
-        let visit = Visit { sends: phase(110), asked: CallTimes { all, each: Vec::new() } };
-        let load = Loaded { name: "idle", alone: phase(100), visits: Vec::new() };
+        let visit = Visit { sends: phase(110), times: RequestTimes { all, each: Vec::new() } };
+        let load = LoadLevel { name: "idle", baseline: phase(100), visits: Vec::new() };
         assert!((load.cost_ms(&visit, 0).unwrap() - 2.5).abs() < 1e-9);
         assert_eq!(load.cost_ms(&visit, 1), None);
     }

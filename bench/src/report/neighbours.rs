@@ -9,16 +9,16 @@ use super::{
     verdict,
 };
 use crate::args::NeighboursArgs;
-use crate::client::Tally;
+use crate::client::ClientStats;
 use crate::counts::Counts;
-use crate::engine::Dialled;
+use crate::engine::DialStats;
 use crate::latency::{Latency, Summary};
 use crate::process::Usage;
 
 /// The results of the measured clients.
-pub(crate) struct Calm {
-    pub(crate) dialled: Dialled,
-    pub(crate) tally: Tally,
+pub(crate) struct ClientMeasurement {
+    pub(crate) dialled: DialStats,
+    pub(crate) tally: ClientStats,
     pub(crate) quiet: Phase,
     pub(crate) disturbed: Phase,
 }
@@ -35,38 +35,38 @@ pub(crate) struct Phase {
 /// The noisy neighbour's own results.
 pub(crate) enum Neighbour {
     /// Messages to a group.
-    Group { counts: Box<Counts>, tally: Tally },
+    Group { counts: Box<Counts>, tally: ClientStats },
     /// HTTP API requests.
-    Calls(Called),
+    Requests(RequestStats),
 }
 
 /// Statistics of scheduled HTTP API requests.
-pub(crate) struct Called {
+pub(crate) struct RequestStats {
     /// From the scheduled time, for successful requests.
     pub(crate) latency: Latency,
     /// Scheduled requests, including those skipped because no connection became free in time.
     pub(crate) planned: u64,
     /// Requests that were rejected or got no response.
     pub(crate) failed: u64,
-    pub(crate) why: Option<String>,
+    pub(crate) first_error: Option<String>,
     /// Total size of the response bodies.
     pub(crate) bytes: u64,
     /// Users or messages in the responses.
     pub(crate) items: u64,
 }
 
-impl Called {
-    pub(crate) fn new() -> anyhow::Result<Called> {
+impl RequestStats {
+    pub(crate) fn new() -> anyhow::Result<RequestStats> {
         let latency = Latency::new()?;
-        Ok(Called { latency, planned: 0, failed: 0, why: None, bytes: 0, items: 0 })
+        Ok(RequestStats { latency, planned: 0, failed: 0, first_error: None, bytes: 0, items: 0 })
     }
 
     /// Merges the statistics of another connection.
-    pub(crate) fn merge(&mut self, other: Called) -> anyhow::Result<()> {
+    pub(crate) fn merge(&mut self, other: RequestStats) -> anyhow::Result<()> {
         self.latency.merge(&other.latency)?;
         self.planned += other.planned;
         self.failed += other.failed;
-        self.why = self.why.take().or(other.why);
+        self.first_error = self.first_error.take().or(other.first_error);
         self.bytes += other.bytes;
         self.items += other.items;
         Ok(())
@@ -77,23 +77,23 @@ pub(crate) fn neighbours(
     titles: [String; 2],
     settings: Value,
     args: &NeighboursArgs,
-    calm: &Calm,
+    calm: &ClientMeasurement,
     neighbour: &Neighbour,
 ) -> anyhow::Result<Report> {
-    let Calm { dialled, tally, quiet, disturbed } = calm;
+    let ClientMeasurement { dialled, tally, quiet, disturbed } = calm;
     let mut lines = Vec::from(titles);
     lines.push(connected(dialled));
-    let (alone, beside) =
+    let (baseline, noisy) =
         (quiet.counts.ack_latency.summary(), disturbed.counts.ack_latency.summary());
-    lines.extend(table(&[("quiet", alone), ("disturbed", beside)]));
-    let ratios = ratios(&alone, &beside);
+    lines.extend(table(&[("quiet", baseline), ("disturbed", noisy)]));
+    let ratios = ratios(&baseline, &noisy);
     let columns: String = ratios.iter().map(|ratio| format!("{ratio:>10.2}")).collect();
     lines.push(format!("  ratio   {columns}"));
-    let fared = Fared::new(args, neighbour);
+    let summary = DisturbanceReport::new(args, neighbour);
     let late = disturbed.counts.lateness.summary();
-    let rows: Vec<_> = fared.rows.into_iter().chain([("sent late", late)]).collect();
+    let rows: Vec<_> = summary.rows.into_iter().chain([("sent late", late)]).collect();
     lines.extend(table(&rows).into_iter().skip(1));
-    lines.push(fared.line);
+    lines.push(summary.line);
     let mut all = quiet.counts.clone();
     all.merge(&disturbed.counts)?;
     let [line, _] = check("quiet", &quiet.counts, tally);
@@ -106,14 +106,14 @@ pub(crate) fn neighbours(
     let disturbed_json = phase(args, "send of the disturbed phase", disturbed, &mut lines);
     lines.push(format!(
         "generator  {:.2} cores in the quiet phase, {:.2} in the disturbed one",
-        own_cores(quiet),
-        own_cores(disturbed)
+        generator_cores(quiet),
+        generator_cores(disturbed)
     ));
-    let mut failures = verdict(&all, tally, args.pairs.promises);
+    let mut failures = verdict(&all, tally, args.pairs.guarantees);
     if disturbed.counts.acked == 0 {
         failures.push("no send was acknowledged in the disturbed phase".to_owned());
     }
-    failures.extend(fared.failures);
+    failures.extend(summary.failures);
     let [p50, p90, p99, p999, max] = ratios;
     let json = json!({
         "settings": settings,
@@ -121,7 +121,7 @@ pub(crate) fn neighbours(
         "quiet": quiet_json,
         "disturbed": disturbed_json,
         "ratio": { "p50": p50, "p90": p90, "p99": p99, "p999": p999, "max": max },
-        "disturbance": fared.json,
+        "disturbance": summary.json,
         "check": check_json(&all, tally),
     });
     Ok(Report { lines, json, failures })
@@ -129,9 +129,9 @@ pub(crate) fn neighbours(
 
 /// The ratio of disturbed to quiet latency for each percentile.
 fn ratios(quiet: &Summary, disturbed: &Summary) -> [f64; 5] {
-    let figures = |s: &Summary| [s.p50, s.p90, s.p99, s.p999, s.max];
-    let mut ratios = figures(disturbed).map(|ns| ns as f64);
-    for (ratio, ns) in ratios.iter_mut().zip(figures(quiet)) {
+    let percentiles = |s: &Summary| [s.p50, s.p90, s.p99, s.p999, s.max];
+    let mut ratios = percentiles(disturbed).map(|ns| ns as f64);
+    for (ratio, ns) in ratios.iter_mut().zip(percentiles(quiet)) {
         *ratio /= ns.max(1) as f64;
     }
     ratios
@@ -162,33 +162,35 @@ fn phase(
     })
 }
 
-fn own_cores(phase: &Phase) -> f64 {
+fn generator_cores(phase: &Phase) -> f64 {
     let own = phase.after.own.saturating_sub(phase.before.own);
     own.as_secs_f64() / phase.elapsed.as_secs_f64().max(1e-9)
 }
 
 /// The report section on the disturbance itself.
-struct Fared {
+struct DisturbanceReport {
     rows: Vec<(&'static str, Summary)>,
     line: String,
     json: Value,
     failures: Vec<String>,
 }
 
-impl Fared {
-    fn new(args: &NeighboursArgs, neighbour: &Neighbour) -> Fared {
+impl DisturbanceReport {
+    fn new(args: &NeighboursArgs, neighbour: &Neighbour) -> DisturbanceReport {
         match neighbour {
-            Neighbour::Group { counts, tally } => Fared::group(args, counts, tally),
-            Neighbour::Calls(called) => Fared::calls(args.disturbance.name(), called),
+            Neighbour::Group { counts, tally } => DisturbanceReport::group(args, counts, tally),
+            Neighbour::Requests(stats) => {
+                DisturbanceReport::requests(args.disturbance.name(), stats)
+            }
         }
     }
 
-    fn group(args: &NeighboursArgs, counts: &Counts, tally: &Tally) -> Fared {
+    fn group(args: &NeighboursArgs, counts: &Counts, tally: &ClientStats) -> DisturbanceReport {
         let [ack, recv, last] =
             [&counts.ack_latency, &counts.recv_latency, &counts.last_latency].map(Latency::summary);
         let [line, _] = check("group", counts, tally);
-        let failures = verdict(counts, tally, args.pairs.promises);
-        Fared {
+        let failures = verdict(counts, tally, args.pairs.guarantees);
+        DisturbanceReport {
             rows: vec![("group ack", ack), ("each RECV", recv), ("last RECV", last)],
             line,
             json: json!({
@@ -201,32 +203,33 @@ impl Fared {
         }
     }
 
-    fn calls(name: &str, called: &Called) -> Fared {
-        let Called { latency, planned, failed, why, bytes, items } = called;
-        let answer = latency.summary();
-        let each = |n: u64| thousands(n / answer.count.max(1));
-        let because = why.as_ref().map(|why| format!(" (the first: {why})")).unwrap_or_default();
-        let late = planned - answer.count - failed;
+    fn requests(name: &str, stats: &RequestStats) -> DisturbanceReport {
+        let RequestStats { latency, planned, failed, first_error: reason, bytes, items } = stats;
+        let response = latency.summary();
+        let each = |n: u64| thousands(n / response.count.max(1));
+        let cause =
+            reason.as_ref().map(|reason| format!(" (the first: {reason})")).unwrap_or_default();
+        let late = planned - response.count - failed;
         let found = if *items == 0 { String::new() } else { format!(", {} found", each(*items)) };
         let line = format!(
-            "{name:<11}{} of {planned} requests succeeded, {failed} failed{because}, {late} not offered; \
+            "{name:<11}{} of {planned} requests succeeded, {failed} failed{cause}, {late} not offered; \
              {} B{found} each",
-            answer.count,
+            response.count,
             each(*bytes),
         );
-        let failures = match answer.count {
-            0 => vec![format!("{name}: no request succeeded{because}")],
+        let failures = match response.count {
+            0 => vec![format!("{name}: no request succeeded{cause}")],
             _ => Vec::new(),
         };
         let json = json!({
-            "answer": answer.json(),
+            "answer": response.json(),
             "planned": planned,
             "failed": failed,
-            "why": why,
+            "why": reason,
             "bytes": bytes,
             "items": items,
         });
-        Fared { rows: vec![("response", answer)], line, json, failures }
+        DisturbanceReport { rows: vec![("response", response)], line, json, failures }
     }
 }
 
@@ -237,25 +240,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ratios_are_of_the_same_figure_and_need_no_quiet_one() {
+    fn ratios_match_percentiles_and_tolerate_zero() {
         let quiet = Summary { count: 9, p50: 100, p90: 200, p99: 400, p999: 500, max: 0 };
         let disturbed = Summary { count: 1, p50: 150, p90: 200, p99: 100, p999: 1_000, max: 7 };
         assert_eq!(ratios(&quiet, &disturbed), [1.5, 1.0, 0.25, 2.0, 7.0]);
     }
 
     #[test]
-    fn calls_fail_a_run_only_when_none_was_answered() {
-        let mut called = Called::new().unwrap();
-        (called.planned, called.failed, called.why) = (3, 3, Some("busy".to_owned()));
-        let fared = Fared::calls("status", &called);
-        assert_eq!(fared.failures, ["status: no request succeeded (the first: busy)"]);
-        (called.planned, called.bytes, called.items) = (6, 6_000, 40);
-        called.latency.record(1);
-        called.latency.record(1);
-        let fared = Fared::calls("status", &called);
-        assert!(fared.failures.is_empty());
+    fn run_fails_only_if_all_requests_fail() {
+        let mut stats = RequestStats::new().unwrap();
+        (stats.planned, stats.failed, stats.first_error) = (3, 3, Some("busy".to_owned()));
+        let summary = DisturbanceReport::requests("status", &stats);
+        assert_eq!(summary.failures, ["status: no request succeeded (the first: busy)"]);
+        (stats.planned, stats.bytes, stats.items) = (6, 6_000, 40);
+        stats.latency.record(1);
+        stats.latency.record(1);
+        let summary = DisturbanceReport::requests("status", &stats);
+        assert!(summary.failures.is_empty());
         let line = "2 of 6 requests succeeded, 3 failed (the first: busy), 1 not offered; \
                     3,000 B, 20 found each";
-        assert_eq!(fared.line, format!("status     {line}"));
+        assert_eq!(summary.line, format!("status     {line}"));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use super::{Costs, Report, Unit, costs, table};
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::latency::Summary;
 use crate::process::Usage;
 
@@ -25,7 +25,7 @@ pub(crate) struct Timed {
     pub(crate) failures: Vec<String>,
 }
 
-pub(crate) fn timed(common: &Common, timed: Timed) -> Report {
+pub(crate) fn timed(common: &CommonArgs, timed: Timed) -> Report {
     let Timed { mut lines, latencies, unit, elapsed, before, after, json, failures } = timed;
     lines.extend(table(&latencies));
     let Costs { server, generator, processes, disk, own } =

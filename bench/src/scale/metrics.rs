@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use serde_json::json;
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::http::Api;
 use crate::report::{Report, thousands_f};
 
@@ -29,7 +29,7 @@ struct Sample(BTreeMap<&'static str, f64>);
 
 impl Sample {
     fn scrape(api: &Api) -> anyhow::Result<Sample> {
-        let (status, page) = api.ask("GET", "", "").context("scrape --metrics")?;
+        let (status, page) = api.request("GET", "", "").context("scrape --metrics")?;
         ensure!(status == 200, "--metrics returned status {status}");
         Ok(Sample::parse(&page))
     }
@@ -77,7 +77,7 @@ pub(super) struct Node {
 }
 
 /// Measures the nodes without load for `duration`.
-pub(super) fn baseline(common: &Common, duration: Duration) -> anyhow::Result<Vec<Node>> {
+pub(super) fn baseline(common: &CommonArgs, duration: Duration) -> anyhow::Result<Vec<Node>> {
     let mut first = Vec::new();
     for url in common.all_metrics() {
         let api = Api::new(url, common.manager_token.as_deref());

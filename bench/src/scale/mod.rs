@@ -14,7 +14,7 @@ use std::sync::mpsc::channel;
 use std::thread::{ScopedJoinHandle, scope, sleep};
 use std::time::Instant;
 
-use crate::args::{Common, Observation, Sizes};
+use crate::args::{CommonArgs, Observation, Sizes};
 use crate::engine::nanos;
 use crate::report::{Report, thousands};
 use crate::setup::profile;
@@ -32,7 +32,7 @@ struct Applied {
 
 /// Runs `load` and adds its effect on unrelated users and on the nodes to its report.
 fn observe(
-    common: &Common,
+    common: &CommonArgs,
     options: &Observation,
     clock: Instant,
     load: impl FnOnce() -> anyhow::Result<Applied>,
@@ -72,7 +72,7 @@ fn join<T>(thread: ScopedJoinHandle<'_, T>) -> anyhow::Result<T> {
 }
 
 /// One line for each kind of violation that occurred.
-fn failures(faults: &[(u64, &str)]) -> Vec<String> {
-    let found = faults.iter().filter(|(count, _)| *count > 0);
-    found.map(|(count, fault)| format!("{} {fault}", thousands(*count))).collect()
+fn failures(violations: &[(u64, &str)]) -> Vec<String> {
+    let found = violations.iter().filter(|(count, _)| *count > 0);
+    found.map(|(count, description)| format!("{} {description}", thousands(*count))).collect()
 }

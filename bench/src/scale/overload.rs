@@ -10,7 +10,7 @@ use super::{Applied, observe};
 use crate::args::{Load, OverloadArgs, SendArgs, Workload};
 use crate::engine::nanos;
 use crate::report::{Report, thousands_f};
-use crate::run::{Cues, messages};
+use crate::run::{RunHooks, run_messages};
 use crate::schedule::Window;
 
 const FACTOR_MAX: f64 = 100.0;
@@ -25,7 +25,7 @@ pub(crate) fn run(args: &OverloadArgs) -> anyhow::Result<Report> {
         send.load.rate.is_none() && send.load.knee.is_none() && send.load.messages.is_none(),
         "overload sets its own rate: --rate, --knee and --messages do not apply"
     );
-    let closed = messages(&Workload::Send(send.clone()), &Cues::NONE)?;
+    let closed = run_messages(&Workload::Send(send.clone()), &RunHooks::NONE)?;
     let peak = goodput(&closed);
     ensure!(peak > 0.0, "no send was acknowledged while measuring the peak");
     let clock = Instant::now();
@@ -55,13 +55,13 @@ fn goodput(report: &Report) -> f64 {
 fn offer(send: &SendArgs, rate: f64, clock: Instant) -> anyhow::Result<Applied> {
     let load = Load { rate: Some(rate.ceil()), ..send.load.clone() };
     let started: OnceLock<(Instant, Window)> = OnceLock::new();
-    let cues = Cues {
-        begun: &|since, window| _ = started.set((since, window)),
+    let hooks = RunHooks {
+        on_start: &|since, window| _ = started.set((since, window)),
         // A generator that is behind must stop on time too, because recovery counts from then.
-        heed: Some(&|_, now| started.get().is_none_or(|(_, window)| now < window.end)),
-        ..Cues::NONE
+        monitor: Some(&|_, now| started.get().is_none_or(|(_, window)| now < window.end)),
+        ..RunHooks::NONE
     };
-    let report = messages(&Workload::Send(SendArgs { load, ..send.clone() }), &cues)?;
+    let report = run_messages(&Workload::Send(SendArgs { load, ..send.clone() }), &hooks)?;
     let (since, window) = started.get().context("the load did not start")?;
     let offset = nanos(since.duration_since(clock));
     let accepted = report.json.pointer("/check/acked").and_then(Value::as_u64).unwrap_or(0);

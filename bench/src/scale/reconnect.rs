@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::client::{Profile, Sink};
 use crate::engine::Engine;
 use crate::run::dial;
 use crate::setup::register;
-use crate::wire::Wire as _;
+use crate::wire::Connections as _;
 
 /// The shortest wait before a reconnect.
 const BACKOFF_MS: usize = 50;
@@ -27,7 +27,7 @@ pub(super) struct Pool<'a> {
 impl<'a> Pool<'a> {
     /// Logs all users in.
     pub(super) fn connect(
-        common: &Common,
+        common: &CommonArgs,
         profile: &'a Profile,
         clock: Instant,
         uids: Vec<String>,
@@ -59,7 +59,7 @@ impl<'a> Pool<'a> {
         }
         self.engine.flush();
         self.engine.turn(timeout, sink)?;
-        let closed: Vec<usize> = self.engine.lose().into_iter().map(|(at, _)| at).collect();
+        let closed: Vec<usize> = self.engine.take_closed().into_iter().map(|(at, _)| at).collect();
         closed.iter().for_each(|at| self.retry_later(*at));
         Ok(closed)
     }

@@ -9,10 +9,10 @@ use serde::Serialize;
 use super::reconnect::Pool;
 use super::tag::Tag;
 use crate::backpressure::{BACKLOG_MAX, WAIT_MAX};
-use crate::client::{Answer, Sink};
+use crate::client::{SendResult, Sink};
 use crate::engine::nanos;
 use crate::ledger::Ack;
-use crate::wire::{Post, Wire as _};
+use crate::wire::{Connections as _, OutgoingMessage};
 
 /// The longest wait for input, ns.
 const POLL_MAX: u64 = 20_000_000;
@@ -50,7 +50,7 @@ impl Outcomes {
         for record in records {
             match record.ack {
                 Some(Ack::Stored) => all.accepted += 1,
-                Some(Ack::Refused) => all.rejected += 1,
+                Some(Ack::Rejected) => all.rejected += 1,
                 Some(Ack::Unknown) => all.unknown += 1,
                 Some(Ack::None) => all.unanswered += 1,
                 None => all.not_offered += 1,
@@ -173,14 +173,14 @@ impl<'a> Senders<'a> {
                 && let Some(record) = log.records.get_mut(index)
             {
                 if is_online && engine.backlog(at) <= BACKLOG_MAX {
-                    let post = Post {
+                    let post = OutgoingMessage {
                         channel_id,
                         channel_type: self.channel_type,
                         client_seq: u32::try_from(index + 1)?,
                         client_msg_no: &Tag { run: *run, index, due: record.due }.to_string(),
                         payload: 0,
                     };
-                    engine.post(at, &post);
+                    engine.queue_send(at, &post);
                     record.ack = Some(Ack::None);
                     in_flight.insert(index);
                     if engine.backlog(at) > BACKLOG_MAX {
@@ -197,27 +197,27 @@ impl<'a> Senders<'a> {
 }
 
 impl Sink for Tracker {
-    fn now(&mut self, now: u64) {
+    fn set_now(&mut self, now: u64) {
         self.now = now;
     }
 
-    fn live(&mut self, at: usize) {
+    fn on_connected(&mut self, at: usize) {
         if let Some(since) = self.log.online_since.get_mut(at) {
             *since = Some(self.now);
         }
     }
 
-    fn answer(&mut self, _: usize, answer: Answer) {
-        let index = (answer.client_seq as usize).wrapping_sub(1);
+    fn on_sendack(&mut self, _: usize, result: SendResult) {
+        let index = (result.client_seq as usize).wrapping_sub(1);
         if self.in_flight.remove(&index)
             && let Some(record) = self.log.records.get_mut(index)
         {
-            record.ack = Some(Ack::of(answer.reason));
+            record.ack = Some(Ack::from_reason(result.reason));
             record.acked_at = self.now;
         }
     }
 
-    fn recv(&mut self, at: usize, client_msg_no: &str, _: Option<u32>) {
+    fn on_recv(&mut self, at: usize, client_msg_no: &str, _: Option<u32>) {
         let Some(tag) = Tag::parse(client_msg_no, self.run) else { return };
         if tag.index % self.log.online_since.len() == at {
             self.log.own_received += u64::from(self.log.stayed_online(at, tag.due));

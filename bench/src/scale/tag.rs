@@ -15,7 +15,7 @@ pub(super) struct Tag {
 impl Tag {
     /// A fresh value for `run`.
     pub(super) fn new_run(seed: u64) -> u32 {
-        (crate::setup::run_number(seed) >> 32) as u32
+        (crate::setup::new_run_id(seed) >> 32) as u32
     }
 
     /// The tag at the start of `text`, if it belongs to that run.

@@ -10,7 +10,7 @@ use super::reconnect::Pool;
 use super::senders::{Log, Outcomes, Record, Senders};
 use super::tag::Tag;
 use super::{SECOND, failures};
-use crate::args::{Arrivals, Common, Observation};
+use crate::args::{Arrivals, CommonArgs, Observation};
 use crate::client::Profile;
 use crate::engine::nanos;
 use crate::latency::Latency;
@@ -22,7 +22,7 @@ pub(super) const PAYLOAD_SIZE: usize = 100;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(7);
 
 pub(super) fn connect<'a>(
-    common: &Common,
+    common: &CommonArgs,
     options: &Observation,
     profile: &'a Profile,
     clock: Instant,

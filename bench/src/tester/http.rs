@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 /// Further connections wait in the accept queue.
-const CALLS_MAX: usize = 4;
+const CONCURRENCY_MAX: usize = 4;
 /// In bytes.
 const REQUEST_SIZE_MAX: usize = 1 << 20;
 const HEADERS_MAX: usize = 64;
 /// Timeout for reading a whole request.
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff after a failed `accept`: the load may have exhausted the file descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Request {
@@ -23,11 +23,11 @@ pub(super) struct Request {
     pub(super) path: String,
     pub(super) host: String,
     /// Whether the request has an `Origin` header.
-    pub(super) is_from_page: bool,
+    pub(super) is_from_browser: bool,
     pub(super) body: Vec<u8>,
 }
 
-pub(super) struct Answer {
+pub(super) struct Response {
     pub(super) status: u16,
     pub(super) body: Value,
 }
@@ -35,15 +35,15 @@ pub(super) struct Answer {
 /// Serves until the process exits.
 pub(super) fn serve(
     listener: &TcpListener,
-    answer: &(dyn Fn(&Request) -> Answer + Sync),
+    handler: &(dyn Fn(&Request) -> Response + Sync),
 ) -> anyhow::Result<()> {
     std::thread::scope(|scope| {
-        for _ in 0..CALLS_MAX {
+        for _ in 0..CONCURRENCY_MAX {
             std::thread::Builder::new().name("calls".into()).spawn_scoped(scope, || {
                 loop {
                     match listener.accept() {
-                        Ok((socket, _)) => attend(socket, answer),
-                        Err(_) => std::thread::sleep(PAUSE),
+                        Ok((socket, _)) => handle_connection(socket, handler),
+                        Err(_) => std::thread::sleep(ACCEPT_BACKOFF),
                     }
                 }
             })?;
@@ -52,10 +52,10 @@ pub(super) fn serve(
     })
 }
 
-fn attend(mut socket: TcpStream, answer: &dyn Fn(&Request) -> Answer) {
+fn handle_connection(mut socket: TcpStream, handler: &dyn Fn(&Request) -> Response) {
     let (status, body) = match receive(&mut socket) {
         Ok(request) => {
-            let Answer { status, body } = answer(&request);
+            let Response { status, body } = handler(&request);
             (status, body.to_string())
         }
         Err(Some(status)) => (status, String::new()),
@@ -67,7 +67,7 @@ fn attend(mut socket: TcpStream, answer: &dyn Fn(&Request) -> Answer) {
         body.len()
     );
     // The client may have disconnected.
-    let _ = socket.set_write_timeout(Some(REQUEST_TIME_MAX));
+    let _ = socket.set_write_timeout(Some(REQUEST_TIMEOUT));
     let _ = socket.write_all((head + &body).as_bytes());
 }
 
@@ -76,7 +76,7 @@ fn receive(socket: &mut TcpStream) -> Result<Request, Option<u16>> {
     let began = Instant::now();
     let (mut received, mut buffer) = (Vec::new(), [0; 16 << 10]);
     loop {
-        let left = REQUEST_TIME_MAX.saturating_sub(began.elapsed());
+        let left = REQUEST_TIMEOUT.saturating_sub(began.elapsed());
         if left.is_zero() {
             return Err(Some(408));
         }
@@ -122,7 +122,7 @@ fn parse(received: &[u8]) -> Result<Option<Request>, u16> {
         method: head.method.unwrap_or_default().to_owned(),
         path: path.split('?').next().unwrap_or_default().to_owned(),
         host: field("host").unwrap_or_default(),
-        is_from_page: field("origin").is_some(),
+        is_from_browser: field("origin").is_some(),
         body: body.to_vec(),
     }))
 }
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_taken_when_it_is_whole() {
+    fn parses_only_complete_requests() {
         let whole = b"POST /v1/x?y=1 HTTP/1.1\r\nhost: h:1\r\nContent-Length: 2\r\n\r\n{}";
         for end in 0..whole.len() {
             assert_eq!(parse(whole.get(..end).unwrap()), Ok(None), "{end}");
@@ -143,16 +143,16 @@ mod tests {
             method: "POST".to_owned(),
             path: "/v1/x".to_owned(),
             host: "h:1".to_owned(),
-            is_from_page: false,
+            is_from_browser: false,
             body: b"{}".to_vec(),
         };
         assert_eq!(parse(whole), Ok(Some(request)));
         let of_page = parse(b"GET / HTTP/1.1\r\nOrigin: http://h\r\n\r\n").unwrap().unwrap();
-        assert!(of_page.is_from_page && of_page.body.is_empty());
+        assert!(of_page.is_from_browser && of_page.body.is_empty());
     }
 
     #[test]
-    fn what_is_no_request_has_a_status() {
+    fn invalid_request_maps_to_status() {
         for (text, status) in [
             ("no HTTP\r\n\r\n", 400),
             ("GET / HTTP/1.1\r\nContent-Length: x\r\n\r\n", 400),

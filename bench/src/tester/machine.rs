@@ -14,7 +14,7 @@ pub(super) struct Machine {
 
 /// Uses WuKongIM's field names. Sizes are in bytes.
 #[derive(Debug, Serialize)]
-pub(super) struct Figures {
+pub(super) struct HostStats {
     cpu_percent: f64,
     cpu_percent_desc: String,
     cpu_core: usize,
@@ -29,7 +29,7 @@ pub(super) struct Figures {
 }
 
 impl Machine {
-    pub(super) fn read(&self) -> Figures {
+    pub(super) fn read(&self) -> HostStats {
         let now = ticks(&fs::read_to_string("/proc/stat").unwrap_or_default());
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let before = std::mem::replace(&mut *last, now);
@@ -38,7 +38,7 @@ impl Machine {
         let (total, free) = memory(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
         let used = total.saturating_sub(free);
         let memory_percent = 100.0 * used as f64 / total.max(1) as f64;
-        Figures {
+        HostStats {
             cpu_percent,
             cpu_percent_desc: format!("{cpu_percent:.0}%"),
             cpu_core: cores(),
@@ -60,7 +60,7 @@ pub(super) fn describe() -> String {
     format!("{} CPU, {}", cores(), gigabytes(total))
 }
 
-pub(super) fn name() -> String {
+pub(super) fn hostname() -> String {
     let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("tester").to_owned()
 }
@@ -96,12 +96,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_found_in_what_the_kernel_writes() {
+    fn parses_proc_stat_and_meminfo() {
         assert_eq!(ticks("cpu  10 1 9 70 10 0 0 0 5 0\ncpu0 1 1 1 1 1 1 1 1"), (100, 80));
         let info = "MemTotal:       2000 kB\nMemFree:  1 kB\nMemAvailable:    500 kB\n";
         assert_eq!(memory(info), (2_048_000, 512_000));
         assert_eq!((ticks(""), memory("")), ((0, 0), (0, 0)));
-        let figures = Machine::default().read();
-        assert!(figures.memory_total > 0 && figures.cpu_percent <= 100.0, "{figures:?}");
+        let stats = Machine::default().read();
+        assert!(stats.memory_total > 0 && stats.cpu_percent <= 100.0, "{stats:?}");
     }
 }

@@ -25,9 +25,9 @@ use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::args::{Command, TesterArgs, understand};
-use http::{Answer, Request};
-use load::{Running, Stats};
+use crate::args::{Command, TesterArgs, try_parse};
+use http::{Request, Response};
+use load::{Stats, TestRun};
 use machine::Machine;
 use task::Task;
 
@@ -42,7 +42,7 @@ struct Tester {
     no: String,
     machine: Machine,
     /// The current or most recent test.
-    last: Mutex<Option<Arc<Running>>>,
+    last: Mutex<Option<Arc<TestRun>>>,
 }
 
 /// The request body of POST /v1/exchange.
@@ -57,7 +57,7 @@ struct Info<'a> {
     no: &'a str,
     addr: String,
     #[serde(flatten)]
-    machine: machine::Figures,
+    machine: machine::HostStats,
     desc: String,
     status: u8,
     task: Task,
@@ -69,68 +69,68 @@ struct Info<'a> {
 pub(crate) fn tester(args: TesterArgs) -> anyhow::Result<()> {
     let listener =
         TcpListener::bind(&args.listen).with_context(|| format!("listen on {}", args.listen))?;
-    crate::tell(&format!("listening for managers on http://{}", listener.local_addr()?));
-    answer(&listener, args)
+    crate::print_status(&format!("listening for managers on http://{}", listener.local_addr()?));
+    serve_with(&listener, args)
 }
 
 /// Runs a tester on `listener`, with the arguments after `jindou bench`.
 ///
 /// # Errors
 /// The arguments are not a valid `tester` command, or the listener fails.
-pub fn serve(listener: &TcpListener, words: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
-    match understand(words).map_err(anyhow::Error::msg)? {
-        Command::Tester(args) => answer(listener, args),
+pub fn serve(listener: &TcpListener, argv: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
+    match try_parse(argv).map_err(anyhow::Error::msg)? {
+        Command::Tester(args) => serve_with(listener, args),
         Command::Run(_) | Command::Compare(_) | Command::Agent(_) | Command::GroupWorker => {
             bail!("expected the tester subcommand")
         }
     }
 }
 
-fn answer(listener: &TcpListener, args: TesterArgs) -> anyhow::Result<()> {
+fn serve_with(listener: &TcpListener, args: TesterArgs) -> anyhow::Result<()> {
     ensure!(args.common.threads == 1, "tester does not support --threads");
-    let no = format!("{}-{}", machine::name(), listener.local_addr()?.port());
+    let no = format!("{}-{}", machine::hostname(), listener.local_addr()?.port());
     let tester = Tester { args, no, machine: Machine::default(), last: Mutex::default() };
     http::serve(listener, &|request| {
-        tester.answer(request).unwrap_or_else(|error| {
-            crate::tell(&format!("{} {}: {error:#}", request.method, request.path));
-            Answer { status: 400, body: json!({ "msg": format!("{error:#}"), "status": 400 }) }
+        tester.handle(request).unwrap_or_else(|error| {
+            crate::print_status(&format!("{} {}: {error:#}", request.method, request.path));
+            Response { status: 400, body: json!({ "msg": format!("{error:#}"), "status": 400 }) }
         })
     })
 }
 
 impl Tester {
-    fn answer(&self, request: &Request) -> anyhow::Result<Answer> {
+    fn handle(&self, request: &Request) -> anyhow::Result<Response> {
         // Prevent cross-site requests: any web page can reach a loopback listener.
-        ensure!(!request.is_from_page, "browser requests are not allowed");
+        ensure!(!request.is_from_browser, "browser requests are not allowed");
         let body = match (request.method.as_str(), request.path.as_str()) {
-            ("POST", "/v1/exchange") => self.meet(&read(&request.body)?)?,
+            ("POST", "/v1/exchange") => self.handshake(&read(&request.body)?)?,
             ("GET", "/v1/systemInfo") => serde_json::to_value(self.info(&request.host))?,
             ("POST", "/v1/stress/start") => self.start(read(&request.body)?)?,
             ("POST", "/v1/stress/stop") => self.stop()?,
             ("GET", "/v1/stress/report") => serde_json::to_value(self.report())?,
             _ => {
-                return Ok(Answer {
+                return Ok(Response {
                     status: 404,
                     body: json!({ "msg": "no such path", "status": 404 }),
                 });
             }
         };
-        Ok(Answer { status: 200, body })
+        Ok(Response { status: 200, body })
     }
 
     /// Checks that the calling server is the configured target and returns the tester's ID.
-    fn meet(&self, asked: &Exchange) -> anyhow::Result<Value> {
+    fn handshake(&self, request: &Exchange) -> anyhow::Result<Value> {
         let common = &self.args.common;
-        let is_it = common.all_http().any(|known| authority(known) == authority(&asked.server));
+        let is_it = common.all_http().any(|known| authority(known) == authority(&request.server));
         ensure!(
             is_it,
             "this tester targets {}, not {}; if both are the same server, restart the tester with --http {},{}",
             common.http(),
-            asked.server,
+            request.server,
             common.http(),
-            authority(&asked.server),
+            authority(&request.server),
         );
-        crate::tell(&format!("accepted server {}", asked.server));
+        crate::print_status(&format!("accepted server {}", request.server));
         Ok(json!({ "id": self.no }))
     }
 
@@ -161,7 +161,7 @@ impl Tester {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let is_busy = last.as_ref().is_some_and(|running| !running.has_ended());
         ensure!(!is_busy, "a test is already running; stop it first");
-        *last = Some(Running::start(&self.args, task)?);
+        *last = Some(TestRun::start(&self.args, task)?);
         Ok(json!({}))
     }
 
@@ -175,7 +175,7 @@ impl Tester {
         self.last().map(|running| running.stats()).unwrap_or_default()
     }
 
-    fn last(&self) -> Option<Arc<Running>> {
+    fn last(&self) -> Option<Arc<TestRun>> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -17,8 +17,8 @@ const MEMBERS_MAX: usize = 10_000_000;
 /// Total messages per second. One thread can send a few hundred thousand.
 const RATE_MAX: f64 = 1_000_000.0;
 /// Minimum and approximate maximum number of messages before the sequence of chats repeats.
-const DECK_MIN: usize = 20_000;
-const DECK_MAX: usize = 1_000_000;
+const CYCLE_MIN: usize = 20_000;
+const CYCLE_MAX: usize = 1_000_000;
 
 /// A task, with WuKongIM's field names. Missing fields default to zero, as in Go.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,8 +85,11 @@ impl Task {
     }
 
     /// Rejects inconsistent tasks and those above the tester's limits.
-    pub(super) fn check(&self) -> anyhow::Result<()> {
-        ensure!((1..=ONLINE_MAX).contains(&self.online), "online must be between 1 and {ONLINE_MAX}");
+    pub(super) fn validate(&self) -> anyhow::Result<()> {
+        ensure!(
+            (1..=ONLINE_MAX).contains(&self.online),
+            "online must be between 1 and {ONLINE_MAX}"
+        );
         let pairs = self.pairs();
         ensure!(pairs.count == 0 || self.online > 1, "pairs require at least two online users");
         let mut chats = pairs.count;
@@ -98,7 +101,10 @@ impl Task {
                 online <= count.min(self.online),
                 "a group's online count exceeds its member count or the number of online users"
             );
-            ensure!(online > 0 || group.msg_rate == 0, "a group with a message rate needs an online member");
+            ensure!(
+                online > 0 || group.msg_rate == 0,
+                "a group with a message rate needs an online member"
+            );
             chats = chats.saturating_add(group.count);
             all_members = all_members.saturating_add(group.count.saturating_mul(count));
         }
@@ -123,23 +129,23 @@ impl Task {
     }
 
     /// Generates users, channels and routes. `users` and `groups` are their name prefixes.
-    pub(super) fn layout(&self, people: &str, groups: &str, size: usize) -> anyhow::Result<Layout> {
-        let uids: Vec<String> = (0..self.online).map(|i| format!("{people}-{i}")).collect();
+    pub(super) fn layout(&self, users: &str, groups: &str, size: usize) -> anyhow::Result<Layout> {
+        let uids: Vec<String> = (0..self.online).map(|i| format!("{users}-{i}")).collect();
         let mut channels: Vec<Channel> =
             uids.iter().map(|uid| Channel::person(uid.clone(), true)).collect();
-        let mut dice = ChaCha8Rng::seed_from_u64(1);
-        let mut deck = Deck::new(self.rates());
+        let mut rng = ChaCha8Rng::seed_from_u64(1);
+        let mut cycle = WeightedCycle::new(self.rates());
         for (kind, group) in self.groups().iter().enumerate() {
             let online = group.members().online;
-            for place in 0..group.count {
+            for index in 0..group.count {
                 // Members are consecutive users, starting at a different offset in each group.
-                let first = place * self.online / group.count;
+                let first = index * self.online / group.count;
                 let mut members: Vec<usize> =
                     (first..first + online).map(|member| member % self.online).collect();
                 members.sort_unstable();
-                deck.add(group.msg_rate, Writers::Group(channels.len()), &mut dice);
+                cycle.add(group.msg_rate, Writers::Group(channels.len()), &mut rng);
                 let receivers = u32::try_from(online.saturating_sub(1))?;
-                let id = format!("{groups}-{kind}-{place}");
+                let id = format!("{groups}-{kind}-{index}");
                 channels.push(Channel { id, members: Members::Some(members), receivers });
             }
         }
@@ -148,17 +154,20 @@ impl Task {
             // Users form a ring and are paired at increasing distances.
             let distance = 1 + (pair / self.online) % (self.online - 1).max(1);
             let one = pair % self.online;
-            deck.add(pairs.msg_rate, Writers::Pair(one, (one + distance) % self.online), &mut dice);
+            cycle.add(pairs.msg_rate, Writers::Pair(one, (one + distance) % self.online), &mut rng);
         }
         let (mut order, mut routes) = (Vec::new(), vec![Vec::new(); self.online]);
-        for writers in deck.shuffled(&mut dice) {
+        for writers in cycle.shuffled(&mut rng) {
             let (sender, channel) = match writers {
-                Writers::Pair(one, other) if dice.next_u32() % 2 == 0 => (one, other),
+                Writers::Pair(one, other) if rng.next_u32() % 2 == 0 => (one, other),
                 Writers::Pair(one, other) => (other, one),
                 Writers::Group(channel) => {
                     let group = channels.get(channel).map(|channel| &channel.members);
                     let Some(Members::Some(members)) = group else { continue };
-                    (*members.get(draw(&mut dice, members.len())).context("no member")?, channel)
+                    (
+                        *members.get(random_below(&mut rng, members.len())).context("no member")?,
+                        channel,
+                    )
                 }
             };
             order.push(sender);
@@ -166,15 +175,15 @@ impl Task {
                 route.push(channel);
             }
         }
-        let routes = Routes::Deck { order, routes };
+        let routes = Routes::Cycle { order, routes };
         Ok(Layout { uids, senders: self.online, channels, routes, sizes: Sizes::one(size) })
     }
 
     /// The layout's groups with all members, including offline ones.
-    pub(super) fn made<'a>(
+    pub(super) fn groups_to_create<'a>(
         &self,
         layout: &'a Layout,
-        people: &str,
+        users: &str,
     ) -> impl Iterator<Item = Group<'a>> {
         let sizes = self.groups().iter().flat_map(|group| {
             let Subscribers { count, online } = group.members();
@@ -184,10 +193,10 @@ impl Task {
             Members::Some(members) => Some((channel.id.as_str(), members)),
             Members::Person | Members::All => None,
         });
-        groups.zip(sizes).map(move |((id, members), away)| {
+        groups.zip(sizes).map(move |((id, members), offline)| {
             let online = members.iter().filter_map(|member| layout.uids.get(*member).cloned());
-            let away = (0..away).map(|i| format!("{people}-away-{i}"));
-            Group { id, uids: online.chain(away).collect() }
+            let offline = (0..offline).map(|i| format!("{users}-away-{i}"));
+            Group { id, uids: online.chain(offline).collect() }
         })
     }
 }
@@ -202,48 +211,51 @@ enum Writers {
 }
 
 /// A list in which each chat occurs in proportion to its message rate.
-struct Deck {
+struct WeightedCycle {
     /// Messages per minute that one entry represents.
     unit: u32,
-    cards: Vec<Writers>,
+    entries: Vec<Writers>,
 }
 
-impl Deck {
-    fn new(rates: impl Iterator<Item = (usize, u32)>) -> Deck {
+impl WeightedCycle {
+    fn new(rates: impl Iterator<Item = (usize, u32)>) -> WeightedCycle {
         let (mut unit, mut all) = (0, 0u64);
         for (count, rate) in rates {
-            unit = greatest_divisor(unit, rate);
+            unit = gcd(unit, rate);
             all = all.saturating_add(u64::try_from(count).unwrap_or(u64::MAX) * u64::from(rate));
         }
-        let coarse = all.div_ceil(u64::try_from(DECK_MAX).unwrap_or(u64::MAX));
-        Deck { unit: unit.max(u32::try_from(coarse).unwrap_or(u32::MAX)).max(1), cards: Vec::new() }
+        let coarse = all.div_ceil(u64::try_from(CYCLE_MAX).unwrap_or(u64::MAX));
+        WeightedCycle {
+            unit: unit.max(u32::try_from(coarse).unwrap_or(u32::MAX)).max(1),
+            entries: Vec::new(),
+        }
     }
 
-    fn add(&mut self, rate: u32, writers: Writers, dice: &mut ChaCha8Rng) {
+    fn add(&mut self, rate: u32, writers: Writers, rng: &mut ChaCha8Rng) {
         // Round randomly if the rate is not a multiple of the unit.
-        let has_more = dice.next_u32() % self.unit < rate % self.unit;
+        let has_more = rng.next_u32() % self.unit < rate % self.unit;
         let count = usize::try_from(rate / self.unit).unwrap_or(0) + usize::from(has_more);
-        self.cards.extend(std::iter::repeat_n(writers, count));
+        self.entries.extend(std::iter::repeat_n(writers, count));
     }
 
     /// Repeats the entries up to the minimum length and shuffles them.
-    fn shuffled(mut self, dice: &mut ChaCha8Rng) -> Vec<Writers> {
-        let times = DECK_MIN.div_ceil(self.cards.len().max(1));
-        self.cards = self.cards.repeat(times);
-        for place in (1..self.cards.len()).rev() {
-            self.cards.swap(place, draw(dice, place + 1));
+    fn shuffled(mut self, rng: &mut ChaCha8Rng) -> Vec<Writers> {
+        let times = CYCLE_MIN.div_ceil(self.entries.len().max(1));
+        self.entries = self.entries.repeat(times);
+        for index in (1..self.entries.len()).rev() {
+            self.entries.swap(index, random_below(rng, index + 1));
         }
-        self.cards
+        self.entries
     }
 }
 
-fn greatest_divisor(one: u32, other: u32) -> u32 {
-    if other == 0 { one } else { greatest_divisor(other, one % other) }
+fn gcd(one: u32, other: u32) -> u32 {
+    if other == 0 { one } else { gcd(other, one % other) }
 }
 
-fn draw(dice: &mut ChaCha8Rng, count: usize) -> usize {
+fn random_below(rng: &mut ChaCha8Rng, count: usize) -> usize {
     let count = u64::try_from(count.max(1)).unwrap_or(1);
-    usize::try_from(dice.next_u64() % count).unwrap_or(0)
+    usize::try_from(rng.next_u64() % count).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -259,16 +271,16 @@ mod tests {
     }
 
     #[test]
-    fn chats_have_messages_as_often_as_they_were_asked_for() {
+    fn chats_get_requested_rates() {
         let task = task(
             r#"{"online":40,"channels":[{"count":3,"type":2,"subscriber":{"count":25,"online":10},"msg_rate":30},
                 {"count":1,"type":2,"subscriber":{"count":5,"online":5},"msg_rate":90}],
                 "p2p":{"count":50,"msg_rate":60},"user_prefix":"","channel_prefix":""}"#,
         );
-        task.check().unwrap();
+        task.validate().unwrap();
         assert!((task.rate() - 53.0).abs() < 1e-9, "{}", task.rate());
         let layout = task.layout("u", "g", 10).unwrap();
-        let Routes::Deck { order, .. } = &layout.routes else { panic!() };
+        let Routes::Cycle { order, .. } = &layout.routes else { panic!() };
         let mut sent = [0u32; 40];
         let mut found: BTreeMap<&str, usize> = BTreeMap::new();
         for sender in order {
@@ -282,25 +294,25 @@ mod tests {
         }
         // In units of 30 per minute: 3 groups with one entry, one with three, 50 pairs with two.
         let rounds = order.len() / 106;
-        let wanted = [("g-0-0", 1), ("g-0-1", 1), ("g-0-2", 1), ("g-1-0", 3), ("pairs", 100)];
-        assert_eq!(found, wanted.map(|(name, cards)| (name, cards * rounds)).into());
+        let expected = [("g-0-0", 1), ("g-0-1", 1), ("g-0-2", 1), ("g-1-0", 3), ("pairs", 100)];
+        assert_eq!(found, expected.map(|(name, cards)| (name, cards * rounds)).into());
         let made: Vec<_> =
-            task.made(&layout, "u").map(|group| (group.id, group.uids.len())).collect();
+            task.groups_to_create(&layout, "u").map(|group| (group.id, group.uids.len())).collect();
         assert_eq!(made, [("g-0-0", 25), ("g-0-1", 25), ("g-0-2", 25), ("g-1-0", 5)]);
     }
 
     #[test]
-    fn people_may_only_be_there() {
+    fn idle_only_task_is_valid() {
         let task = task(r#"{"online":1,"channels":null,"p2p":null}"#);
-        task.check().unwrap();
+        task.validate().unwrap();
         let layout = task.layout("u", "g", 10).unwrap();
         assert_eq!((layout.uids.len(), layout.channels.len()), (1, 1));
         assert!(task.rate().abs() < 1e-9);
     }
 
     #[test]
-    fn what_makes_no_sense_is_named() {
-        for (json, told) in [
+    fn invalid_task_reports_cause() {
+        for (json, expected) in [
             ("{}", "online must be between 1"),
             (r#"{"online":4000000000}"#, "online must be between 1"),
             (r#"{"online":1,"p2p":{"count":1,"msg_rate":1}}"#, "two online users"),
@@ -317,18 +329,18 @@ mod tests {
             ),
             (r#"{"online":9,"p2p":{"count":9,"msg_rate":4000000000}}"#, "messages per second"),
         ] {
-            let error = task(json).check().unwrap_err().to_string();
-            assert!(error.contains(told), "{json}: {error}");
+            let error = task(json).validate().unwrap_err().to_string();
+            assert!(error.contains(expected), "{json}: {error}");
         }
         assert!(serde_json::from_str::<Task>(r#"{"online":-1}"#).is_err());
     }
 
     #[test]
-    fn many_messages_make_no_endless_deck() {
+    fn cycle_length_is_bounded() {
         let pairs = r#"{"online":1000,"p2p":{"count":90000,"msg_rate":59999},
                        "channels":[{"count":1,"subscriber":{"count":2,"online":2},"msg_rate":1}]}"#;
         let layout = task(pairs).layout("u", "g", 1).unwrap();
-        let Routes::Deck { order, .. } = &layout.routes else { panic!() };
-        assert!((90_000..=2 * DECK_MAX).contains(&order.len()), "{}", order.len());
+        let Routes::Cycle { order, .. } = &layout.routes else { panic!() };
+        assert!((90_000..=2 * CYCLE_MAX).contains(&order.len()), "{}", order.len());
     }
 }

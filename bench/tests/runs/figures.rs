@@ -2,24 +2,24 @@
 
 use std::ffi::OsString;
 
-use crate::standin::{Fault, SLOWNESS, StandIn};
+use crate::standin::{Fault, MockServer, SLOW_DELAY};
 use crate::{SHORT, bench};
 
 #[test]
-fn a_slow_server_is_not_told_faster_than_it_is() {
-    let server = StandIn::start(Fault::Slow);
+fn latency_includes_server_delay() {
+    let server = MockServer::start(Fault::Slow);
     let (verdict, json) =
         bench(&server, "send --target TCP -n 2 -k 1 --warmup 0s --duration 60s --messages 20");
     assert_eq!(verdict, Ok(()), "{json:#}");
-    for who in ["sendack", "recv"] {
-        let fastest = json["curves"][who][0][1].as_f64().unwrap();
-        assert!(fastest >= 0.999 * SLOWNESS.as_secs_f64() * 1e6, "{who}: {json:#}");
+    for kind in ["sendack", "recv"] {
+        let fastest = json["curves"][kind][0][1].as_f64().unwrap();
+        assert!(fastest >= 0.999 * SLOW_DELAY.as_secs_f64() * 1e6, "{kind}: {json:#}");
     }
 }
 
 #[test]
-fn rounds_have_their_noise_beside_each_figure() {
-    let server = StandIn::start(Fault::None);
+fn rounds_report_spread() {
+    let server = MockServer::start(Fault::None);
     let (verdict, json) = bench(&server, &format!("send --target TCP -n 2 --rounds 3 {SHORT}"));
     assert_eq!(verdict, Ok(()), "{json:#}");
     let rounds = json["rounds"].as_array().unwrap();
@@ -36,8 +36,8 @@ fn rounds_have_their_noise_beside_each_figure() {
 }
 
 #[test]
-fn the_knee_of_a_slow_server_is_found() {
-    let server = StandIn::start(Fault::Slow);
+fn finds_knee_of_slow_server() {
+    let server = MockServer::start(Fault::Slow);
     // Each of the two connections handles at most 50 sends per second.
     let line =
         "send --target TCP -n 2 --knee 100ms --rate 50 --warmup 0s --duration 300ms --prove 0";
@@ -53,10 +53,10 @@ fn the_knee_of_a_slow_server_is_found() {
 }
 
 #[test]
-fn a_run_leaves_a_page_a_table_and_what_others_are_compared_with() {
-    let server = StandIn::start(Fault::None);
-    let folder = tempfile::tempdir().unwrap();
-    let file = |name: &str| folder.path().join(name).display().to_string();
+fn writes_html_and_csv_and_compares_reports() {
+    let server = MockServer::start(Fault::None);
+    let dir = tempfile::tempdir().unwrap();
+    let file = |name: &str| dir.path().join(name).display().to_string();
     let hostile = "<script>alert(1)</script>";
     let line = format!(
         "send --target TCP -n 2 --rounds 3 --prefix {hostile} --html {} --csv {} {SHORT}",

@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 
-use crate::standin::{Fault, StandIn};
+use crate::standin::{Fault, MockServer};
 use crate::{SHORT, bench};
 
 #[test]
 fn one_connection_and_offline_receivers() {
-    let server = StandIn::start(Fault::None);
+    let server = MockServer::start(Fault::None);
     let (verdict, json) = bench(&server, &format!("send --target TCP -n 1 -k 1 {SHORT}"));
     assert_eq!(verdict, Ok(()));
     assert_eq!(json["connect"]["connections"], 2);
@@ -17,8 +17,8 @@ fn one_connection_and_offline_receivers() {
 }
 
 #[test]
-fn an_open_loop_keeps_its_rate() {
-    let server = StandIn::start(Fault::None);
+fn open_loop_keeps_its_rate() {
+    let server = MockServer::start(Fault::None);
     for arrivals in ["uniform", "poisson"] {
         let line = format!(
             "send --target TCP -n 4 --rate 1000 --arrivals {arrivals} --warmup 100ms --duration 1s --pid {}",
@@ -34,8 +34,8 @@ fn an_open_loop_keeps_its_rate() {
 }
 
 #[test]
-fn a_group() {
-    let server = StandIn::start(Fault::None);
+fn fanout_reaches_all_members() {
+    let server = MockServer::start(Fault::None);
     let line = format!(
         "fanout --target TCP -g 70 --senders 2 -k 5 --verify 1 --strict {SHORT} --messages 60"
     );
@@ -47,8 +47,8 @@ fn a_group() {
 }
 
 #[test]
-fn messages_of_several_sizes_keep_their_shares() {
-    let server = StandIn::start(Fault::None);
+fn payload_sizes_follow_weights() {
+    let server = MockServer::start(Fault::None);
     let line = format!("send --target TCP -n 4 -k 8 --size 10:1,300:3 --verify 1 {SHORT}");
     let (verdict, json) = bench(&server, &line);
     assert_eq!(verdict, Ok(()), "{json:#}");
@@ -61,10 +61,10 @@ fn messages_of_several_sizes_keep_their_shares() {
 }
 
 #[test]
-fn a_day_has_messages_groups_and_reads() {
-    let server = StandIn::start(Fault::None);
-    let folder = tempfile::tempdir().unwrap();
-    let mix = folder.path().join("mix.toml");
+fn day_mixes_messages_groups_and_reads() {
+    let server = MockServer::start(Fault::None);
+    let dir = tempfile::tempdir().unwrap();
+    let mix = dir.path().join("mix.toml");
     let text = "users = 20\nthink = '100ms'\nsize = '20:1,90:1'\n[persons]\nshare = 4\ncontacts = 3\n\
                 [[groups]]\nshare = 4\ncount = 3\nmembers = 5\nwriters = 2\n[history]\nshare = 1\n\
                 [conversations]\nshare = 1";
@@ -77,13 +77,13 @@ fn a_day_has_messages_groups_and_reads() {
     assert_eq!(verdict, Ok(()), "{json:#}");
     let count = |pointer: &str| json.pointer(pointer).unwrap().as_u64().unwrap();
     // 200 actions per second: 80 direct messages, 80 group messages, 20 reads of each kind.
-    for (pointer, wanted, slack) in [
+    for (pointer, expected, slack) in [
         ("/persons/sendack/count", 160, 60),
         ("/groups/sendack/count", 160, 60),
         ("/calls/history/planned", 40, 25),
         ("/calls/conversations/planned", 40, 25),
     ] {
-        assert!(count(pointer).abs_diff(wanted) < slack, "{pointer}: {json:#}");
+        assert!(count(pointer).abs_diff(expected) < slack, "{pointer}: {json:#}");
     }
     assert!(count("/check/delivered") > 2 * count("/check/acked"), "groups have four receivers");
     let (verdict, _) = bench(&server, "day party --target TCP");
@@ -91,8 +91,8 @@ fn a_day_has_messages_groups_and_reads() {
 }
 
 #[test]
-fn everybody_comes_back_and_gets_what_was_missed() {
-    let server = StandIn::start(Fault::None);
+fn storm_syncs_missed_messages() {
+    let server = MockServer::start(Fault::None);
     let line = "storm --target TCP -n 60 --missed 3 --callers 4";
     let (verdict, json) = bench(&server, line);
     assert_eq!(verdict, Ok(()), "{json:#}");
@@ -101,7 +101,7 @@ fn everybody_comes_back_and_gets_what_was_missed() {
     }
     // A sync cannot complete before its user has connected.
     assert!(json["synced"]["max_us"].as_f64() >= json["connack"]["p50_us"].as_f64());
-    let server = StandIn::start(Fault::ForgetSome);
+    let server = MockServer::start(Fault::ForgetSome);
     let (verdict, json) = bench(&server, line);
     assert_eq!(
         verdict.unwrap_err(),
@@ -111,11 +111,11 @@ fn everybody_comes_back_and_gets_what_was_missed() {
 }
 
 #[test]
-fn streams_are_read_along_and_stand_in_the_history() {
-    let words = "-n 3 --deltas 4 --every 20ms --size 5 --duration 300ms --drain 1s";
-    for wire in ["TCP", "WS --rpc"] {
-        let server = StandIn::start(Fault::None);
-        let (verdict, json) = bench(&server, &format!("streams --target {wire} {words}"));
+fn streams_are_delivered_and_stored() {
+    let args = "-n 3 --deltas 4 --every 20ms --size 5 --duration 300ms --drain 1s";
+    for transport in ["TCP", "WS --rpc"] {
+        let server = MockServer::start(Fault::None);
+        let (verdict, json) = bench(&server, &format!("streams --target {transport} {args}"));
         assert_eq!(verdict, Ok(()), "{json:#}");
         // Each stream has four deltas and two closing events.
         let events = json["events"].as_u64().unwrap();
@@ -123,21 +123,21 @@ fn streams_are_read_along_and_stand_in_the_history() {
         assert_eq!(json["event"]["count"], events);
         assert_eq!(json["check"]["looked_up"], 3);
     }
-    for (fault, told) in [
+    for (fault, expected) in [
         (Fault::LoseSome, "1 events were acknowledged and never delivered"),
         (Fault::ForgetSome, "3 streams are missing or altered in the history"),
     ] {
-        let server = StandIn::start(fault);
+        let server = MockServer::start(fault);
         let (verdict, json) =
-            bench(&server, &format!("streams --target TCP {words} --duration 500ms"));
-        assert_eq!(verdict.unwrap_err(), told, "{json:#}");
+            bench(&server, &format!("streams --target TCP {args} --duration 500ms"));
+        assert_eq!(verdict.unwrap_err(), expected, "{json:#}");
     }
 }
 
 #[test]
-fn messages_are_sent_by_http_in_one_channel_each_or_in_a_new_one_each_time() {
+fn http_sends_reuse_or_create_channels() {
     for (route, has_one_each) in [("send", false), ("first", true)] {
-        let server = StandIn::start(Fault::None);
+        let server = MockServer::start(Fault::None);
         let line = format!("requests {route} -n 3 --size 10 --warmup 0s --duration 200ms");
         let (verdict, json) = bench(&server, &line);
         assert_eq!(verdict, Ok(()), "{json:#}");
@@ -150,7 +150,7 @@ fn messages_are_sent_by_http_in_one_channel_each_or_in_a_new_one_each_time() {
 
 #[test]
 fn missed_commands_are_read() {
-    let server = StandIn::start(Fault::None);
+    let server = MockServer::start(Fault::None);
     let (verdict, json) =
         bench(&server, "requests commands -n 3 --size 10 --warmup 0s --duration 200ms");
     assert_eq!(verdict, Ok(()), "{json:#}");

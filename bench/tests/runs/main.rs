@@ -25,16 +25,16 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
-use standin::StandIn;
+use standin::MockServer;
 
 /// A port that is bound but not listening.
-struct Closed(Socket);
+struct ClosedPort(Socket);
 
-impl Closed {
-    fn new() -> Closed {
+impl ClosedPort {
+    fn new() -> ClosedPort {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
-        Closed(socket)
+        ClosedPort(socket)
     }
 
     fn authority(&self) -> String {
@@ -51,22 +51,22 @@ impl Closed {
 }
 
 /// Polls until the condition holds.
-fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
-    while !is_so() {
+    while !condition() {
         assert!(Instant::now() < until, "{what}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 /// Runs a command line and returns its result and JSON report.
-fn bench(server: &StandIn, line: &str) -> (Result<(), String>, Value) {
-    bench_alone(server, &format!("{line} --http http://127.0.0.1:{}", server.http))
+fn bench(server: &MockServer, line: &str) -> (Result<(), String>, Value) {
+    bench_raw(server, &format!("{line} --http http://127.0.0.1:{}", server.http))
 }
 
 /// Like [`bench`], without appending `--http`.
-fn bench_alone(server: &StandIn, line: &str) -> (Result<(), String>, Value) {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn bench_raw(server: &MockServer, line: &str) -> (Result<(), String>, Value) {
+    let _turn = RUN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let file = tempfile::NamedTempFile::new().unwrap();
     let line = line
         .replace("TCP", &format!("tcp://127.0.0.1:{}", server.tcp))
@@ -82,4 +82,4 @@ const SHORT: &str = "--warmup 0s --duration 60s --messages 600";
 const FAULTY: &str = "--warmup 0s --duration 60s --messages 600 --drain 1s";
 
 /// Serializes runs, because they measure wall time.
-static TURN: Mutex<()> = Mutex::new(());
+static RUN_LOCK: Mutex<()> = Mutex::new(());

@@ -1,15 +1,15 @@
 //! The `neighbours` and `manager` workloads.
 
 use crate::bench;
-use crate::standin::{Fault, StandIn};
+use crate::standin::{Fault, MockServer};
 
 /// Two short phases. The number of completed requests depends on the machine.
 const NEIGHBOURS: &str =
     "-n 4 --calm-rate 50 --rate 20 --warmup 100ms --duration 1s --verify 1 --strict";
 
 #[test]
-fn calm_clients_are_measured_alone_and_beside_each_neighbour() {
-    let server = StandIn::start(Fault::None);
+fn measures_with_and_without_each_disturbance() {
+    let server = MockServer::start(Fault::None);
     for (line, items) in [
         ("group -g 70", None),
         ("members -g 30", Some(0)),
@@ -40,8 +40,8 @@ fn calm_clients_are_measured_alone_and_beside_each_neighbour() {
 }
 
 #[test]
-fn a_neighbours_lost_messages_fail_the_run_too() {
-    let server = StandIn::start(Fault::LoseSome);
+fn lost_neighbour_messages_fail_run() {
+    let server = MockServer::start(Fault::LoseSome);
     // The measured pair sends so little that only group messages are lost.
     let line = "neighbours group -g 3 --target TCP -n 2 --calm-rate 1 --rate 100 --warmup 0s \
                 --duration 1s --drain 500ms";
@@ -51,8 +51,8 @@ fn a_neighbours_lost_messages_fail_the_run_too() {
 }
 
 #[test]
-fn the_managers_page_is_measured_on_an_idle_and_on_a_busy_node() {
-    let server = StandIn::start(Fault::None);
+fn manager_page_is_measured_idle_and_busy() {
+    let server = MockServer::start(Fault::None);
     let line = format!(
         "manager --target TCP --manager http://127.0.0.1:{} -n 4 --rate 200 --pages 20 --warmup 100ms \
          --duration 1s --verify 1 --strict --pid {}",

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn the_benchmarks_are_those_of_their_data() {
+fn benchmark_page_matches_data() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let page = fs::read_to_string(root.join("docs/benchmarks.md")).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let made = folder.path().join("made.md");
+    let dir = tempfile::tempdir().unwrap();
+    let made = dir.path().join("made.md");
     fs::write(&made, &page).unwrap();
     let mut turns = Command::new("python3");
     turns.arg("-B").arg(root.join("bench/turns.py")).arg("--json");

@@ -63,7 +63,7 @@ impl<T> Histogram<T> {
     /// Computes the percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         let samples = self.counts.iter().sum();
-        let at = |permille| self.at(permille, samples);
+        let at = |permille| self.value_at_permille(permille, samples);
         PercentileStats {
             samples,
             p0_1: at(1),
@@ -77,7 +77,7 @@ impl<T> Histogram<T> {
         }
     }
 
-    fn at(&self, permille: u64, samples: u64) -> u64 {
+    fn value_at_permille(&self, permille: u64, samples: u64) -> u64 {
         let wanted = (u128::from(samples) * u128::from(permille)).div_ceil(1000);
         let mut seen = 0u128;
         let mut least = 0u64;
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_lie_where_they_should() {
+    fn percentiles_round_down_to_powers_of_two() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!(histogram.percentile_stats(), PercentileStats::default());
         for _ in 0..98 {

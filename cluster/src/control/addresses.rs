@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use jindou_core::{
-    effect::Place,
+    effect::RemoteTarget,
     id::{NodeId, ShardId},
 };
 
 use super::{
-    Control, LOOK_MAX,
+    Control, STATUS_TIMEOUT,
     message::{ControlRequest, ControlResponse},
 };
 
@@ -22,7 +22,7 @@ impl Control {
         let Some(addr) = self.settings().addr.clone() else { return };
         let request = ControlRequest::Addresses { addr };
         loop {
-            self.pause(INTERVAL).await;
+            self.sleep(INTERVAL).await;
             let peers = self.host().peers();
             if peers.iter().all(|(_, is_up)| *is_up) {
                 continue;
@@ -47,21 +47,29 @@ impl Control {
         request: &ControlRequest,
     ) -> Option<ControlResponse> {
         if is_up {
-            return Some(self.ask(node, Place::Shard(ShardId(0)), request.clone(), LOOK_MAX).await);
+            return Some(
+                self.request_node(
+                    node,
+                    RemoteTarget::Shard(ShardId(0)),
+                    request.clone(),
+                    STATUS_TIMEOUT,
+                )
+                .await,
+            );
         }
         // A node on a copied data directory has no links yet.
         let (_, addr) = self.settings().seed.clone().filter(|(seed, _)| *seed == node)?;
-        self.ask_at(addr, request, LOOK_MAX).await.ok().map(|(_, response)| response)
+        self.request_address(addr, request, STATUS_TIMEOUT).await.ok().map(|(_, response)| response)
     }
 
     /// A member reports its own address.
     pub(super) fn note_address(&self, node: NodeId, addr: String) {
-        let is_news = self.metadata().read(|metadata| {
+        let is_changed = self.metadata().read(|metadata| {
             let known = metadata.nodes.get(&node).map(|member| &member.addr);
-            known != Some(&addr) || metadata.told.contains_key(&node)
+            known != Some(&addr) || metadata.announced.contains_key(&node)
         });
-        if is_news {
-            self.metadata().hear_address(node, addr);
+        if is_changed {
+            self.metadata().set_announced_address(node, addr);
         }
     }
 
@@ -69,7 +77,7 @@ impl Control {
     pub(super) fn known_addresses(&self) -> ControlResponse {
         self.metadata().read(|metadata| {
             let nodes = metadata.nodes.iter().map(|(node, member)| {
-                (node.0, metadata.told.get(node).unwrap_or(&member.addr).clone())
+                (node.0, metadata.announced.get(node).unwrap_or(&member.addr).clone())
             });
             ControlResponse::Addresses { nodes: nodes.collect() }
         })

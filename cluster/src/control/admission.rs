@@ -2,16 +2,16 @@
 
 use jindou_core::id::NodeId;
 
-use super::{host::Settings, metadata::Metadata, positions::Positions};
+use super::{host::Settings, metadata::Metadata, positions::DiskPositions};
 
 /// The handshake fields that admission depends on.
 #[derive(Clone, Copy, Debug)]
-pub struct Caller {
+pub struct PeerHello {
     pub node: NodeId,
     /// The peer's cluster ID; 0 if it has none.
     pub cluster_id: u64,
     /// Both ends know the same secret.
-    pub is_proven: bool,
+    pub is_authenticated: bool,
     /// The peer wants a member link rather than a one-off request.
     pub is_peer: bool,
     /// The highest position of this node's disk that the peer has seen; 0 if none.
@@ -20,11 +20,11 @@ pub struct Caller {
 
 /// The reason for rejecting a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum AdmissionError {
     /// A retry may succeed shortly.
-    Later(String),
+    Retry(String),
     /// An operator must intervene; the message says how.
-    Stranger(String),
+    Denied(String),
     /// The two nodes are on different sides of a history fork.
     Forked(String),
 }
@@ -37,36 +37,39 @@ pub enum Refused {
 pub fn admit(
     own: &Settings,
     metadata: &Metadata,
-    positions: &Positions,
-    caller: &Caller,
-) -> Result<(), Refused> {
+    positions: &DiskPositions,
+    caller: &PeerHello,
+) -> Result<(), AdmissionError> {
     let id = caller.node.0;
-    let stranger = |text: String| Err(Refused::Stranger(text));
+    let denied = |text: String| Err(AdmissionError::Denied(text));
     if !(1..=1023).contains(&id) {
-        return stranger(format!("node ID {id} is outside the range 1 to 1023"));
+        return denied(format!("node ID {id} is outside the range 1 to 1023"));
     }
     let is_member = metadata.nodes.contains_key(&caller.node);
     if metadata.cluster_id == 0 {
         if caller.is_peer {
-            return Err(Refused::Later(format!("node {} has not joined a cluster yet", own.node.0)));
+            return Err(AdmissionError::Retry(format!(
+                "node {} has not joined a cluster yet",
+                own.node.0
+            )));
         }
         let is_invited = own.members.iter().any(|(node, _)| *node == caller.node);
         if is_invited || own.seed.is_some() {
             return Ok(());
         }
-        return stranger(format!(
+        return denied(format!(
             "node {id} is not in the cluster.initNodes of node {}: the list must be the same on every node",
             own.node.0
         ));
     }
     if caller.cluster_id == 0 {
         if caller.is_peer {
-            return Err(Refused::Later(format!(
+            return Err(AdmissionError::Retry(format!(
                 "node {id} is not a member yet: it must join first"
             )));
         }
         if !is_member && own.addr.is_none() {
-            return stranger(format!(
+            return denied(format!(
                 "node {} cannot accept joins: cluster.serverAddr (WK_CLUSTER_SERVERADDR) is not set",
                 own.node.0
             ));
@@ -74,21 +77,21 @@ pub fn admit(
         return Ok(());
     }
     if metadata.removed.contains(&caller.node) && !is_member {
-        return stranger(format!(
+        return denied(format!(
             "node {id} was removed from the cluster: to join again, start it on an empty directory"
         ));
     }
-    if metadata.secret.is_some() && !caller.is_proven {
-        return stranger(format!("node {id} does not know the cluster's secret"));
+    if metadata.secret.is_some() && !caller.is_authenticated {
+        return denied(format!("node {id} does not know the cluster's secret"));
     }
-    if !positions.bears(caller.node, caller.seen) && caller.is_peer {
-        return Err(Refused::Later(format!(
+    if !positions.verify_own(caller.node, caller.seen) && caller.is_peer {
+        return Err(AdmissionError::Retry(format!(
             "data directory rollback detected on node {}: its replicas must give up their votes first",
             own.node.0
         )));
     }
     if caller.is_peer && !positions.confirm_by(caller.node) {
-        return Err(Refused::Later(format!(
+        return Err(AdmissionError::Retry(format!(
             "node {} runs on a copied data directory and waits for all members to confirm it",
             own.node.0
         )));
@@ -106,17 +109,17 @@ mod tests {
 
     use super::{
         super::{
-            metadata::{Member, Status},
+            metadata::{Member, MemberStatus},
             tests::settings,
         },
         *,
     };
 
-    fn founded() -> Metadata {
+    fn bootstrapped() -> Metadata {
         let member = Member {
             addr: "h:2".into(),
             api_url: String::new(),
-            status: Status::Joined,
+            status: MemberStatus::Joined,
             created_at: 0,
         };
         Metadata {
@@ -128,56 +131,61 @@ mod tests {
         }
     }
 
-    fn judge(
+    fn try_admit(
         metadata: &Metadata,
         node: u64,
         cluster_id: u64,
-        is_proven: bool,
+        is_authenticated: bool,
         is_peer: bool,
-    ) -> Result<(), Refused> {
-        let positions = Positions::new(Arc::new(MemoryLog::new()));
-        let caller = Caller { node: NodeId(node), cluster_id, is_proven, is_peer, seen: 0 };
+    ) -> Result<(), AdmissionError> {
+        let positions = DiskPositions::new(Arc::new(MemoryLog::new()));
+        let caller =
+            PeerHello { node: NodeId(node), cluster_id, is_authenticated, is_peer, seen: 0 };
         admit(&settings(1), metadata, &positions, &caller)
     }
 
     #[track_caller]
-    fn refused(judged: &Result<(), Refused>, word: &str) {
+    fn assert_denied(verdict: &Result<(), AdmissionError>, expected: &str) {
         assert!(
-            matches!(judged, Err(Refused::Stranger(text)) if text.contains(word)),
-            "{judged:?}"
+            matches!(verdict, Err(AdmissionError::Denied(text)) if text.contains(expected)),
+            "{verdict:?}"
         );
     }
 
     #[track_caller]
-    fn later(judged: &Result<(), Refused>) {
-        assert!(matches!(judged, Err(Refused::Later(_))), "{judged:?}");
+    fn assert_retry(verdict: &Result<(), AdmissionError>) {
+        assert!(matches!(verdict, Err(AdmissionError::Retry(_))), "{verdict:?}");
     }
 
     #[test]
-    fn before_there_is_a_cluster_those_of_the_list_may_ask_and_nobody_has_links() {
+    fn before_bootstrap_only_requests_from_listed_nodes_are_admitted() {
         let nothing = Metadata::default();
-        assert_eq!(judge(&nothing, 2, 0, false, false), Ok(()));
-        assert_eq!(judge(&nothing, 2, 9, false, false), Ok(()), "the peer already has a cluster");
-        refused(&judge(&nothing, 3, 0, false, false), "cluster.initNodes");
-        refused(&judge(&nothing, 5_000, 0, false, false), "1 to 1023");
-        later(&judge(&nothing, 2, 0, false, true));
-        later(&judge(&nothing, 2, 9, false, true));
+        assert_eq!(try_admit(&nothing, 2, 0, false, false), Ok(()));
+        assert_eq!(
+            try_admit(&nothing, 2, 9, false, false),
+            Ok(()),
+            "the peer already has a cluster"
+        );
+        assert_denied(&try_admit(&nothing, 3, 0, false, false), "cluster.initNodes");
+        assert_denied(&try_admit(&nothing, 5_000, 0, false, false), "1 to 1023");
+        assert_retry(&try_admit(&nothing, 2, 0, false, true));
+        assert_retry(&try_admit(&nothing, 2, 9, false, true));
     }
 
     #[test]
-    fn a_cluster_has_links_with_its_members_and_answers_those_who_have_nothing() {
-        let cluster = founded();
-        assert_eq!(judge(&cluster, 2, 7, true, true), Ok(()));
-        assert_eq!(judge(&cluster, 2, 0, false, false), Ok(()), "wiped");
-        later(&judge(&cluster, 2, 0, false, true));
-        assert_eq!(judge(&cluster, 9, 0, false, false), Ok(()), "joining");
-        refused(&judge(&cluster, 2, 7, false, true), "secret");
+    fn members_get_links_and_empty_nodes_only_requests() {
+        let cluster = bootstrapped();
+        assert_eq!(try_admit(&cluster, 2, 7, true, true), Ok(()));
+        assert_eq!(try_admit(&cluster, 2, 0, false, false), Ok(()), "wiped");
+        assert_retry(&try_admit(&cluster, 2, 0, false, true));
+        assert_eq!(try_admit(&cluster, 9, 0, false, false), Ok(()), "joining");
+        assert_denied(&try_admit(&cluster, 2, 7, false, true), "secret");
     }
 
     #[test]
-    fn only_who_was_removed_is_told_so() {
-        let cluster = founded();
-        refused(&judge(&cluster, 3, 7, true, true), "was removed");
-        assert_eq!(judge(&cluster, 9, 7, true, true), Ok(()), "it joined a moment ago");
+    fn only_removed_nodes_are_rejected_as_removed() {
+        let cluster = bootstrapped();
+        assert_denied(&try_admit(&cluster, 3, 7, true, true), "was removed");
+        assert_eq!(try_admit(&cluster, 9, 7, true, true), Ok(()), "it joined a moment ago");
     }
 }

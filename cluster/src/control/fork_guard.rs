@@ -17,9 +17,9 @@ use std::{
 use jindou_core::id::NodeId;
 
 use super::{
-    admission::Refused,
+    admission::AdmissionError,
     history::{self, History, Run, Span},
-    positions::{Positions, life_of},
+    positions::{DiskPositions, generation_of},
 };
 
 /// Shared by all shards, as a part of [`DiskPositions`].
@@ -44,13 +44,13 @@ impl State {
     fn extend(&mut self, node: u16, run: Run, end: u64) {
         // The run and the position are read separately, and a new disk generation may start in
         // between.
-        if run != Run::default() && life_of(run.start) == life_of(end) {
+        if run != Run::default() && generation_of(run.start) == generation_of(end) {
             self.history.insert(Span { node, run, end });
         }
     }
 }
 
-impl Positions {
+impl DiskPositions {
     /// Locks the state and brings this node's own span up to date.
     fn fork_state(&self) -> MutexGuard<'_, State> {
         let mut state = self.guard.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -66,7 +66,7 @@ impl Positions {
 
     /// A replica has applied an entry that was not in its log when it was opened.
     pub(crate) fn note_commit(&self) {
-        if !self.has_committed() && self.ahead() == 0 {
+        if !self.has_committed() && self.lost_position() == 0 {
             self.guard.has_committed.store(true, Ordering::Release);
         }
     }
@@ -84,7 +84,7 @@ impl Positions {
     }
 
     /// Records the run and the position in a member's ping.
-    pub fn see_run(&self, node: NodeId, run: [u64; 2], position: u64) {
+    pub fn observe_run(&self, node: NodeId, run: [u64; 2], position: u64) {
         if let Ok(node) = u16::try_from(node.0) {
             self.fork_state().extend(node, Run::from_words(run), position);
         }
@@ -109,14 +109,14 @@ impl Positions {
     ///
     /// # Errors
     /// The histories have forked, or the peer's shows that this node's disk was rolled back.
-    pub fn merge_history(&self, peer: NodeId, encoded: &[u8]) -> Result<(), Refused> {
+    pub fn merge_history(&self, peer: NodeId, encoded: &[u8]) -> Result<(), AdmissionError> {
         let spans = history::decode(encoded);
         let mut state = self.fork_state();
         if let Some(Span { node, .. }) = spans.iter().find(|span| state.history.contradicts(span)) {
             drop(state);
             let cause = format!("node {node} has served from a restored disk");
             self.report_fork(peer, &cause);
-            return Err(Refused::Forked(format!(
+            return Err(AdmissionError::Forked(format!(
                 "history fork: {cause}. Choose the side to keep with `jindou cluster resolve-fork`"
             )));
         }
@@ -125,7 +125,7 @@ impl Positions {
                 spans.iter().filter(|span| span.node == node && span.run.is_sibling_of(run));
             if let Some(end) = earlier.map(|span| span.end).max().filter(|end| *end > run.start) {
                 self.note_rollback(peer, end);
-                return Err(Refused::Later(format!(
+                return Err(AdmissionError::Retry(format!(
                     "the disk of node {node} was rolled back; its replicas give up their votes first"
                 )));
             }
@@ -175,18 +175,18 @@ mod tests {
     use super::{super::positions::tests::write, *};
 
     /// Node 1 starts at position 11 and writes.
-    fn run_on_copy(id: u32, writes: u64) -> Positions {
+    fn run_on_copy(id: u32, writes: u64) -> DiskPositions {
         let log = Arc::new(jindou_storage::MemoryLog::new());
         write(&log, 10);
-        let positions = Positions::new(log.clone());
+        let positions = DiskPositions::new(log.clone());
         positions.start_run(NodeId(1), Run { lineage: 7, id, start: positions.own() });
         write(&log, writes);
         positions
     }
 
-    fn witness_of(node: &Positions) -> Positions {
-        let witness = Positions::new(Arc::new(jindou_storage::MemoryLog::new()));
-        witness.see_run(NodeId(1), node.run(), node.own());
+    fn witness_of(node: &DiskPositions) -> DiskPositions {
+        let witness = DiskPositions::new(Arc::new(jindou_storage::MemoryLog::new()));
+        witness.observe_run(NodeId(1), node.run(), node.own());
         witness
     }
 
@@ -197,9 +197,9 @@ mod tests {
         let (two, three) = (witness_of(&restored), witness_of(&original));
         assert_eq!(two.merge_history(NodeId(3), &three.history()), Ok(()));
         let merged = restored.merge_history(NodeId(2), &two.history());
-        assert!(matches!(merged, Err(Refused::Later(_))), "{merged:?}");
+        assert!(matches!(merged, Err(AdmissionError::Retry(_))), "{merged:?}");
         restored.note_commit();
-        assert_eq!((restored.ahead(), restored.run()), (16, [0; 2]));
+        assert_eq!((restored.lost_position(), restored.run()), (16, [0; 2]));
     }
 
     #[test]
@@ -211,8 +211,8 @@ mod tests {
             let (two, three) = (witness_of(&restored), witness_of(&original));
             for (node, peer) in [(&two, &three), (&three, &two), (&restored, &three)] {
                 let merged = node.merge_history(NodeId(9), &peer.history());
-                assert!(matches!(merged, Err(Refused::Forked(_))), "{merged:?}");
-                assert_eq!((node.diverged().len(), node.ahead()), (1, 0));
+                assert!(matches!(merged, Err(AdmissionError::Forked(_))), "{merged:?}");
+                assert_eq!((node.diverged().len(), node.lost_position()), (1, 0));
                 assert_eq!(node.merge_history(NodeId(9), &[]), Ok(()), "the peer was wiped");
                 assert!(node.diverged().is_empty());
             }

@@ -35,18 +35,18 @@ pub struct Introduction {
 
 /// The result of requesting a listed node's introduction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Heard {
+pub(super) enum ProbeResult {
     /// The node responded.
     Introduced(Introduction),
     /// The node runs a release with a different bootstrap protocol.
-    Older,
+    OlderRelease,
     /// The request failed; the message is operator-facing.
-    Nothing(String),
+    Failed(String),
 }
 
 /// The identity of a new cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Birth {
+pub(super) struct ClusterIdentity {
     pub(super) cluster_id: u64,
     pub(super) secret: Vec<u8>,
     /// The newest entry format that all initial nodes can read; 0 if one did not report it.
@@ -54,9 +54,9 @@ pub(super) struct Birth {
     pub(super) format: u8,
 }
 
-impl Birth {
+impl ClusterIdentity {
     /// Derives the identity from the initial nodes' disk IDs.
-    pub(super) fn of(disks: &BTreeMap<NodeId, [u8; 32]>, format: u8) -> Self {
+    pub(super) fn derive(disks: &BTreeMap<NodeId, [u8; 32]>, format: u8) -> Self {
         let digest = |label: &[u8]| {
             let mut hash = Sha256::new_with_prefix(label);
             for (node, disk) in disks {
@@ -76,14 +76,14 @@ impl Birth {
 }
 
 /// The error for a settings fingerprint mismatch.
-pub(super) const OTHER_SETTINGS: &str = "cluster.slotCount, limits.uidMax or limits.channelIdMax differ: they must be the \
+pub(super) const SETTINGS_MISMATCH: &str = "cluster.slotCount, limits.uidMax or limits.channelIdMax differ: they must be the \
                                          same on every node";
 
 /// A peer's Raft group count that differs from this node's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum OtherSlots {
+pub(super) enum PeerGroupCount {
     /// The peer is empty too, and can still change its count.
-    Open(u16),
+    Negotiable(u16),
     /// The peer belongs to a cluster.
     Fixed(u16),
 }
@@ -93,19 +93,19 @@ pub(super) enum OtherSlots {
 ///
 /// # Errors
 /// The peers belong to clusters with different counts.
-pub(super) fn slots_to_take(
+pub(super) fn group_count_to_adopt(
     own: u16,
-    is_met: bool,
-    others: &BTreeSet<OtherSlots>,
+    has_matching_cluster: bool,
+    others: &BTreeSet<PeerGroupCount>,
 ) -> Result<Option<u16>, String> {
     let fixed = others.iter().filter_map(|other| match other {
-        OtherSlots::Fixed(count) => Some(*count),
-        OtherSlots::Open(_) => None,
+        PeerGroupCount::Fixed(count) => Some(*count),
+        PeerGroupCount::Negotiable(_) => None,
     });
-    let fixed: BTreeSet<u16> = fixed.chain(is_met.then_some(own)).collect();
+    let fixed: BTreeSet<u16> = fixed.chain(has_matching_cluster.then_some(own)).collect();
     let open = others.iter().filter_map(|other| match other {
-        OtherSlots::Open(count) => Some(*count),
-        OtherSlots::Fixed(_) => None,
+        PeerGroupCount::Negotiable(count) => Some(*count),
+        PeerGroupCount::Fixed(_) => None,
     });
     let mut wanted = fixed.iter().copied();
     match (wanted.next(), wanted.next()) {
@@ -121,9 +121,9 @@ pub(super) fn slots_to_take(
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     /// Every listed node is empty: persist and announce this identity.
-    Agree(Birth),
+    Agree(ClusterIdentity),
     /// All nodes have agreed, or some have already bootstrapped.
-    Found(Birth),
+    Bootstrap(ClusterIdentity),
     /// A cluster exists: join through one of these nodes.
     Join(Vec<(NodeId, String)>),
     /// Retry later; the message gives the reason.
@@ -136,13 +136,13 @@ pub(super) enum Decision {
 pub(super) fn decide(
     node: NodeId,
     own: &Introduction,
-    agreed: Option<&Birth>,
+    agreed: Option<&ClusterIdentity>,
     listed: &[(NodeId, String)],
-    heard: &BTreeMap<NodeId, Heard>,
+    probed: &BTreeMap<NodeId, ProbeResult>,
 ) -> Decision {
-    let introduced = |node: &NodeId| match heard.get(node) {
-        Some(Heard::Introduced(introduction)) => Some(introduction),
-        Some(Heard::Older | Heard::Nothing(_)) | None => None,
+    let introduced = |node: &NodeId| match probed.get(node) {
+        Some(ProbeResult::Introduced(introduction)) => Some(introduction),
+        Some(ProbeResult::OlderRelease | ProbeResult::Failed(_)) | None => None,
     };
     let others = || listed.iter().filter(|(other, _)| *other != node);
     let mut disks: BTreeMap<NodeId, [u8; 32]> =
@@ -154,21 +154,22 @@ pub(super) fn decide(
         .filter(|(_, other)| other.cluster_id != 0)
         .map(|(id, other)| (id, (other.cluster_id, other.entries)))
         .collect();
-    let numbers: BTreeSet<u64> = clusters.values().map(|(cluster_id, _)| *cluster_id).collect();
-    if numbers.len() > 1 {
-        return Decision::Wait(two_clusters(&clusters));
+    let cluster_ids: BTreeSet<u64> = clusters.values().map(|(cluster_id, _)| *cluster_id).collect();
+    if cluster_ids.len() > 1 {
+        return Decision::Wait(multiple_clusters_message(&clusters));
     }
-    if let Some(birth) = agreed.filter(|birth| numbers.contains(&birth.cluster_id)) {
+    if let Some(identity) = agreed.filter(|identity| cluster_ids.contains(&identity.cluster_id)) {
         // The others have bootstrapped with this node as a member.
-        return Decision::Found(birth.clone());
+        return Decision::Bootstrap(identity.clone());
     }
-    let is_within =
-        |id: &NodeId| clusters.contains_key(id) || matches!(heard.get(id), Some(Heard::Older));
-    let within: Vec<_> = others().filter(|(id, _)| is_within(id)).cloned().collect();
-    if !within.is_empty() {
-        return Decision::Join(within);
+    let is_member = |id: &NodeId| {
+        clusters.contains_key(id) || matches!(probed.get(id), Some(ProbeResult::OlderRelease))
+    };
+    let members: Vec<_> = others().filter(|(id, _)| is_member(id)).cloned().collect();
+    if !members.is_empty() {
+        return Decision::Join(members);
     }
-    if let Some(text) = missing(others(), heard) {
+    if let Some(text) = missing_nodes_message(others(), probed) {
         return Decision::Wait(text);
     }
     let differs = |(id, _): &&(NodeId, String)| {
@@ -179,33 +180,33 @@ pub(super) fn decide(
         return Decision::Wait(format!(
             "waiting for the same cluster.initNodes everywhere: node {} lists {}, this node {}",
             other.0,
-            named(theirs),
-            named(&own.members)
+            format_ids(theirs),
+            format_ids(&own.members)
         ));
     }
-    let is_set_otherwise = |(id, _): &&(NodeId, String)| {
+    let has_other_settings = |(id, _): &&(NodeId, String)| {
         let theirs = introduced(id).map_or(0, |other| other.fingerprint);
         theirs != 0 && theirs != own.fingerprint
     };
-    if let Some((other, _)) = others().find(is_set_otherwise) {
-        return Decision::Wait(format!("waiting for node {}: {OTHER_SETTINGS}", other.0));
+    if let Some((other, _)) = others().find(has_other_settings) {
+        return Decision::Wait(format!("waiting for node {}: {SETTINGS_MISMATCH}", other.0));
     }
     let formats = others().map(|(id, _)| introduced(id).map_or(0, |other| other.format));
-    let birth = Birth::of(&disks, formats.fold(own.format, u8::min));
+    let identity = ClusterIdentity::derive(&disks, formats.fold(own.format, u8::min));
     let has_agreed = |(id, _): &(NodeId, String)| {
-        introduced(id).is_some_and(|other| other.agreed == birth.cluster_id)
+        introduced(id).is_some_and(|other| other.agreed == identity.cluster_id)
     };
-    if agreed == Some(&birth) && others().all(has_agreed) {
-        return Decision::Found(birth);
+    if agreed == Some(&identity) && others().all(has_agreed) {
+        return Decision::Bootstrap(identity);
     }
-    Decision::Agree(birth)
+    Decision::Agree(identity)
 }
 
-fn named(ids: &[u64]) -> String {
+fn format_ids(ids: &[u64]) -> String {
     ids.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
 }
 
-fn two_clusters(clusters: &BTreeMap<NodeId, (u64, u64)>) -> String {
+fn multiple_clusters_message(clusters: &BTreeMap<NodeId, (u64, u64)>) -> String {
     let of = |(node, (cluster_id, entries)): (&NodeId, &(u64, u64))| {
         format!("node {} to {cluster_id:016x} and holds {entries} entries", node.0)
     };
@@ -216,23 +217,23 @@ fn two_clusters(clusters: &BTreeMap<NodeId, (u64, u64)>) -> String {
     )
 }
 
-fn missing<'a>(
+fn missing_nodes_message<'a>(
     others: impl Iterator<Item = &'a (NodeId, String)>,
-    heard: &BTreeMap<NodeId, Heard>,
+    probed: &BTreeMap<NodeId, ProbeResult>,
 ) -> Option<String> {
-    let silent = |(id, addr): &(NodeId, String)| {
-        let why = match heard.get(id) {
-            Some(Heard::Introduced(_) | Heard::Older) => return None,
-            Some(Heard::Nothing(why)) => format!(" ({why})"),
+    let unreachable = |(id, addr): &(NodeId, String)| {
+        let reason = match probed.get(id) {
+            Some(ProbeResult::Introduced(_) | ProbeResult::OlderRelease) => return None,
+            Some(ProbeResult::Failed(reason)) => format!(" ({reason})"),
             None => String::new(),
         };
-        Some(format!("node {} at {addr}{why}", id.0))
+        Some(format!("node {} at {addr}{reason}", id.0))
     };
-    let silent: Vec<String> = others.filter_map(silent).collect();
-    (!silent.is_empty()).then(|| {
+    let unreachable: Vec<String> = others.filter_map(unreachable).collect();
+    (!unreachable.is_empty()).then(|| {
         format!(
             "waiting for {}: bootstrap requires every node in cluster.initNodes to report an empty data directory. To bootstrap without a node that has no data, take it out of the list on all other nodes",
-            silent.join(", ")
+            unreachable.join(", ")
         )
     })
 }
@@ -249,120 +250,140 @@ mod tests {
         Introduction { disk: [disk; 32], members: vec![1, 2, 3], ..Introduction::default() }
     }
 
-    fn heard(nodes: &[(u64, Introduction)]) -> BTreeMap<NodeId, Heard> {
-        nodes.iter().map(|(id, own)| (NodeId(*id), Heard::Introduced(own.clone()))).collect()
+    fn probe_results(nodes: &[(u64, Introduction)]) -> BTreeMap<NodeId, ProbeResult> {
+        nodes.iter().map(|(id, own)| (NodeId(*id), ProbeResult::Introduced(own.clone()))).collect()
     }
 
     /// The decision of node 1.
-    fn at_first(agreed: Option<&Birth>, nodes: &[(u64, Introduction)]) -> Decision {
-        decide(NodeId(1), &empty(1), agreed, &listed(), &heard(nodes))
+    fn decide_on_node_1(
+        agreed: Option<&ClusterIdentity>,
+        nodes: &[(u64, Introduction)],
+    ) -> Decision {
+        decide(NodeId(1), &empty(1), agreed, &listed(), &probe_results(nodes))
     }
 
     #[track_caller]
-    fn waits(decision: &Decision, words: &[&str]) {
+    fn assert_waits(decision: &Decision, fragments: &[&str]) {
         let Decision::Wait(text) = decision else { panic!("{decision:?}") };
-        for word in words {
-            assert!(text.contains(word), "{word:?} is not in {text:?}");
+        for fragment in fragments {
+            assert!(text.contains(fragment), "{fragment:?} is not in {text:?}");
         }
     }
 
     #[test]
-    fn nobody_founds_before_every_listed_node_has_said_that_it_is_empty() {
-        waits(&at_first(None, &[]), &["node 2 at h:2, node 3 at h:3"]);
-        waits(&at_first(None, &[(2, empty(2))]), &["waiting for node 3 at h:3:", "take it out"]);
-        let refused = BTreeMap::from([(NodeId(3), Heard::Nothing("refused".to_owned()))]);
-        waits(&decide(NodeId(1), &empty(1), None, &listed(), &refused), &["h:3 (refused)"]);
+    fn bootstrap_waits_for_every_listed_node() {
+        assert_waits(&decide_on_node_1(None, &[]), &["node 2 at h:2, node 3 at h:3"]);
+        assert_waits(
+            &decide_on_node_1(None, &[(2, empty(2))]),
+            &["waiting for node 3 at h:3:", "take it out"],
+        );
+        let refused = BTreeMap::from([(NodeId(3), ProbeResult::Failed("refused".to_owned()))]);
+        assert_waits(&decide(NodeId(1), &empty(1), None, &listed(), &refused), &["h:3 (refused)"]);
     }
 
     #[test]
-    fn all_agree_on_one_number_and_then_begin() {
-        let Decision::Agree(birth) = at_first(None, &[(2, empty(2)), (3, empty(3))]) else {
-            panic!("all are empty")
-        };
-        let agreed = |disk| Introduction { agreed: birth.cluster_id, ..empty(disk) };
-        let others = [(2, agreed(2)), (3, empty(3))];
-        assert_eq!(at_first(Some(&birth), &others), Decision::Agree(birth.clone()), "3 has not");
-        let all = [(2, agreed(2)), (3, agreed(3))];
-        assert_eq!(at_first(Some(&birth), &all), Decision::Found(birth.clone()));
-        // Another node derives the same ID, whatever the response order.
-        let second =
-            decide(NodeId(2), &empty(2), None, &listed(), &heard(&[(3, empty(3)), (1, empty(1))]));
-        assert_eq!(second, Decision::Agree(birth.clone()));
-        // Node 3 has since lost its disk.
-        let Decision::Agree(other) = at_first(Some(&birth), &[(2, agreed(2)), (3, empty(9))])
+    fn nodes_agree_on_cluster_id_before_bootstrap() {
+        let Decision::Agree(identity) = decide_on_node_1(None, &[(2, empty(2)), (3, empty(3))])
         else {
             panic!("all are empty")
         };
-        assert_ne!(other.cluster_id, birth.cluster_id);
+        let agreed = |disk| Introduction { agreed: identity.cluster_id, ..empty(disk) };
+        let others = [(2, agreed(2)), (3, empty(3))];
+        assert_eq!(
+            decide_on_node_1(Some(&identity), &others),
+            Decision::Agree(identity.clone()),
+            "3 has not"
+        );
+        let all = [(2, agreed(2)), (3, agreed(3))];
+        assert_eq!(decide_on_node_1(Some(&identity), &all), Decision::Bootstrap(identity.clone()));
+        // Another node derives the same ID, whatever the response order.
+        let second = decide(
+            NodeId(2),
+            &empty(2),
+            None,
+            &listed(),
+            &probe_results(&[(3, empty(3)), (1, empty(1))]),
+        );
+        assert_eq!(second, Decision::Agree(identity.clone()));
+        // Node 3 has since lost its disk.
+        let Decision::Agree(other) =
+            decide_on_node_1(Some(&identity), &[(2, agreed(2)), (3, empty(9))])
+        else {
+            panic!("all are empty")
+        };
+        assert_ne!(other.cluster_id, identity.cluster_id);
         // Node 2 has bootstrapped and no longer sends its disk ID.
-        let begun = Introduction { cluster_id: birth.cluster_id, disk: [0; 32], ..agreed(2) };
-        assert_eq!(at_first(Some(&birth), &[(2, begun)]), Decision::Found(birth));
+        let begun = Introduction { cluster_id: identity.cluster_id, disk: [0; 32], ..agreed(2) };
+        assert_eq!(decide_on_node_1(Some(&identity), &[(2, begun)]), Decision::Bootstrap(identity));
     }
 
     #[test]
-    fn nodes_with_other_settings_found_nothing_together() {
+    fn settings_mismatch_blocks_bootstrap() {
         let of = |fingerprint| Introduction { fingerprint, ..empty(2) };
         let decide = |fingerprint| {
             let own = Introduction { fingerprint: 5, ..empty(1) };
-            let others = heard(&[(2, of(fingerprint)), (3, empty(3))]);
+            let others = probe_results(&[(2, of(fingerprint)), (3, empty(3))]);
             decide(NodeId(1), &own, None, &listed(), &others)
         };
-        waits(&decide(6), &["node 2", "cluster.slotCount"]);
+        assert_waits(&decide(6), &["node 2", "cluster.slotCount"]);
         assert!(matches!(decide(5), Decision::Agree(_)));
         assert!(matches!(decide(0), Decision::Agree(_)), "an earlier release sends no fingerprint");
     }
 
     #[test]
-    fn empty_nodes_take_the_slots_of_a_cluster_and_else_the_most() {
-        use OtherSlots::{Fixed, Open};
-        let take = |is_met, others: &[OtherSlots]| {
-            slots_to_take(16, is_met, &others.iter().copied().collect())
+    fn empty_node_adopts_cluster_group_count_or_the_highest() {
+        use PeerGroupCount::{Fixed, Negotiable};
+        let take = |has_matching_cluster, others: &[PeerGroupCount]| {
+            group_count_to_adopt(16, has_matching_cluster, &others.iter().copied().collect())
         };
         assert_eq!(take(false, &[]), Ok(None));
-        assert_eq!(take(false, &[Open(8)]), Ok(None), "the peer adopts our count");
-        assert_eq!(take(false, &[Open(32), Open(64)]), Ok(Some(64)));
-        assert_eq!(take(false, &[Open(32), Fixed(8)]), Ok(Some(8)));
-        assert_eq!(take(true, &[Open(32)]), Ok(None), "the count must not oscillate");
+        assert_eq!(take(false, &[Negotiable(8)]), Ok(None), "the peer adopts our count");
+        assert_eq!(take(false, &[Negotiable(32), Negotiable(64)]), Ok(Some(64)));
+        assert_eq!(take(false, &[Negotiable(32), Fixed(8)]), Ok(Some(8)));
+        assert_eq!(take(true, &[Negotiable(32)]), Ok(None), "the count must not oscillate");
         assert!(take(true, &[Fixed(8)]).is_err() && take(false, &[Fixed(8), Fixed(64)]).is_err());
     }
 
     #[test]
-    fn whoever_meets_a_cluster_founds_none() {
+    fn existing_cluster_is_joined() {
         let member = Introduction { cluster_id: 9, disk: [0; 32], ..empty(0) };
         let join = Decision::Join(vec![(NodeId(2), "h:2".to_owned())]);
-        assert_eq!(at_first(None, &[(2, member.clone())]), join);
-        assert_eq!(at_first(None, &[(2, member.clone()), (3, empty(3))]), join);
-        let older = BTreeMap::from([(NodeId(2), Heard::Older)]);
+        assert_eq!(decide_on_node_1(None, &[(2, member.clone())]), join);
+        assert_eq!(decide_on_node_1(None, &[(2, member.clone()), (3, empty(3))]), join);
+        let older = BTreeMap::from([(NodeId(2), ProbeResult::OlderRelease)]);
         assert_eq!(decide(NodeId(1), &empty(1), None, &listed(), &older), join);
         let other = Introduction { cluster_id: 8, entries: 70, ..member.clone() };
-        waits(&at_first(None, &[(2, member), (3, other)]), &["different clusters", "holds 70"]);
+        assert_waits(
+            &decide_on_node_1(None, &[(2, member), (3, other)]),
+            &["different clusters", "holds 70"],
+        );
     }
 
     #[test]
-    fn lists_that_differ_are_told() {
+    fn node_list_mismatch_is_reported() {
         let short = Introduction { members: vec![1, 2], ..empty(2) };
-        let decision = at_first(None, &[(2, short), (3, empty(3))]);
-        waits(&decision, &["node 2 lists 1 2, this node 1 2 3"]);
+        let decision = decide_on_node_1(None, &[(2, short), (3, empty(3))]);
+        assert_waits(&decision, &["node 2 lists 1 2, this node 1 2 3"]);
     }
 
     #[test]
-    fn a_new_cluster_begins_with_the_format_that_all_read() {
+    fn new_cluster_uses_lowest_supported_format() {
         let reads = |disk, format| Introduction { format, ..empty(disk) };
         let format = |second, third| {
-            let others = heard(&[(2, reads(2, second)), (3, reads(3, third))]);
+            let others = probe_results(&[(2, reads(2, second)), (3, reads(3, third))]);
             let decision = decide(NodeId(1), &reads(1, 3), None, &listed(), &others);
-            let Decision::Agree(birth) = decision else { panic!("all are empty") };
-            birth.format
+            let Decision::Agree(identity) = decision else { panic!("all are empty") };
+            identity.format
         };
         assert_eq!((format(3, 3), format(3, 2), format(0, 3)), (3, 2, 0));
     }
 
     #[test]
-    fn a_node_alone_founds_as_soon_as_it_has_agreed_with_itself() {
-        let alone = Introduction { members: vec![1], ..empty(1) };
+    fn single_node_bootstraps_without_peers() {
+        let single = Introduction { members: vec![1], ..empty(1) };
         let listed = [(NodeId(1), "h:1".to_owned())];
-        let decide = |agreed| decide(NodeId(1), &alone, agreed, &listed, &BTreeMap::new());
-        let Decision::Agree(birth) = decide(None) else { panic!("expected agreement") };
-        assert_eq!(decide(Some(&birth)), Decision::Found(birth));
+        let decide = |agreed| decide(NodeId(1), &single, agreed, &listed, &BTreeMap::new());
+        let Decision::Agree(identity) = decide(None) else { panic!("expected agreement") };
+        assert_eq!(decide(Some(&identity)), Decision::Bootstrap(identity));
     }
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use jindou_core::{
-    effect::{Now, Place},
+    effect::{Now, RemoteTarget},
     id::{NodeId, ShardId},
     request::{Reply, Request, Target},
 };
 
 use super::{
     message::{ControlRequest, ControlResponse},
-    positions::Positions,
+    positions::DiskPositions,
 };
 use crate::{Router, groups::Groups, placement::replica_count};
 
@@ -21,7 +21,7 @@ use crate::{Router, groups::Groups, placement::replica_count};
 pub struct Settings {
     pub node: NodeId,
     pub shard_count: u16,
-    pub slot_count: u16,
+    pub group_count: u16,
     /// The advertised address for peer links.
     pub addr: Option<String>,
     /// The advertised API URL.
@@ -67,13 +67,13 @@ pub trait Host: 'static {
     /// The leader table.
     fn router(&self) -> &Router;
     /// Disk positions, shared by all shards.
-    fn positions(&self) -> &Arc<Positions>;
+    fn positions(&self) -> &Arc<DiskPositions>;
     /// The shard's ID.
     fn shard(&self) -> ShardId;
     /// The current time.
     fn now(&self) -> Now;
     /// Generates unpredictable bytes.
-    fn draw(&self) -> Result<[u8; 32], String>;
+    fn random_bytes(&self) -> Result<[u8; 32], String>;
 
     /// Starts accepting peer connections.
     fn listen(&self) -> Result<(), String>;
@@ -82,27 +82,27 @@ pub trait Host: 'static {
     /// The current peers, and whether their links are up.
     fn peers(&self) -> Vec<(NodeId, bool)>;
     /// Sets the cluster ID and secret used in handshakes.
-    fn identify(&self, cluster_id: u64, secret: Option<&Bytes>);
+    fn set_identity(&self, cluster_id: u64, secret: Option<&Bytes>);
     /// Sets the entry format that all nodes can read.
     fn set_format(&self, format: u8);
     /// Sets the timestamp range for message IDs: [`jindou_core::effect::Event::IdTimes`].
     fn set_id_times(&self, after_ms: i64, until_ms: i64);
 
     /// Sends a request to a shard of a member.
-    fn ask_member(
+    fn request_member(
         &self,
         to: NodeId,
-        place: Place,
+        place: RemoteTarget,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, String>>;
     /// Sends a request to an address, before links exist. Also returns the responder's ID.
-    fn ask_address(
+    fn request_address(
         &self,
         addr: String,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), String>>;
     /// Sends a request to another shard of this node.
-    fn ask_shard(
+    fn request_shard(
         &self,
         shard: ShardId,
         request: ControlRequest,
@@ -111,16 +111,16 @@ pub trait Host: 'static {
     fn request(&self, to: Target, request: Request) -> LocalBoxFuture<'static, Reply>;
 
     /// Passes a query from another node's API to this shard's API.
-    fn report(&self, asked: String) -> LocalBoxFuture<'static, Result<String, String>>;
+    fn report(&self, query: String) -> LocalBoxFuture<'static, Result<String, String>>;
 
     /// Restarts this empty node with another Raft group count. Called repeatedly until the restart,
     /// and never if all nodes have the same count.
-    fn begin_again(&self, _slot_count: u16) {}
+    fn restart_with_group_count(&self, _raft_group_count: u16) {}
 
     /// Reports to the operator what this node is waiting for; `None` clears the message.
     fn set_waiting(&self, text: Option<String>);
     /// Reports which nodes must return before writes resume; `None` clears the message.
-    fn set_missing(&self, text: Option<String>);
+    fn set_quorum_loss(&self, text: Option<String>);
 }
 
 #[cfg(test)]
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_replica_count_is_the_configured_one_or_follows_the_nodes() {
+    fn replica_count_is_configured_or_follows_node_count() {
         let own = super::super::tests::settings(1);
         assert_eq!([1, 3, 4, 5].map(|nodes| own.replicas(nodes)), [1, 3, 3, 5]);
         let fixed = Settings { replica_count: Some(3), ..own };

@@ -10,14 +10,14 @@ use super::{Control, message::ControlRequest};
 const RESERVED_MS: i64 = 60_000;
 /// Minimum extension per renewal: IDs may already be ahead of the clock, which may lag for a long
 /// time.
-const MORE_MS: i64 = 3_000;
+const EXTENSION_MIN_MS: i64 = 3_000;
 /// How long a reservation lasts.
 const RENEWAL_MS: u64 = 30_000;
 
 impl Control {
     /// An upper bound on the timestamps used by the first release, which persisted no reservation
     /// and clamped earlier times to [`MESSAGE_EPOCH_MS`].
-    pub(super) fn id_times_of_before(&self) -> i64 {
+    pub(super) fn legacy_id_time_limit(&self) -> i64 {
         let written_ms = self.settings().written_ms;
         written_ms.map_or(0, |written_ms| (written_ms + RESERVED_MS).max(MESSAGE_EPOCH_MS))
     }
@@ -29,7 +29,7 @@ impl Control {
         let mut after_ms = self.host().now().unix_ms + RESERVED_MS;
         if after_ms <= recorded_ms {
             // The clock is behind the record, so all copies of this disk would start at the same ID.
-            after_ms = recorded_ms + i64::from(self.random_u32()?) % MORE_MS;
+            after_ms = recorded_ms + i64::from(self.random_u32()?) % EXTENSION_MIN_MS;
         }
         Ok((after_ms, self.reserve_id_times(after_ms).await?))
     }
@@ -37,10 +37,11 @@ impl Control {
     /// Persists a new reservation and returns its end.
     async fn reserve_id_times(&self, after_ms: i64) -> Result<i64, String> {
         let now = self.host().now();
-        let kept_ms = self.record(|record| record.ids_until_ms).max(MESSAGE_EPOCH_MS).max(after_ms);
-        let until_ms = (now.unix_ms + RESERVED_MS).max(kept_ms + MORE_MS);
+        let reserved_ms =
+            self.record(|record| record.ids_until_ms).max(MESSAGE_EPOCH_MS).max(after_ms);
+        let until_ms = (now.unix_ms + RESERVED_MS).max(reserved_ms + EXTENSION_MIN_MS);
         self.0.renew_ids_ms.set(now.mono_ms + RENEWAL_MS);
-        self.keep_record(|record| record.ids_until_ms = until_ms).await?;
+        self.persist_record(|record| record.ids_until_ms = until_ms).await?;
         Ok(until_ms)
     }
 
@@ -50,7 +51,7 @@ impl Control {
         let is_near = now.unix_ms + RESERVED_MS / 2 > self.record(|record| record.ids_until_ms);
         if is_near || now.mono_ms >= self.0.renew_ids_ms.get() {
             let until_ms = self.reserve_id_times(0).await?;
-            self.ask_shards(ControlRequest::IdTimes { after_ms: 0, until_ms }).await;
+            self.request_all_shards(ControlRequest::IdTimes { after_ms: 0, until_ms }).await;
         }
         Ok(())
     }

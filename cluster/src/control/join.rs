@@ -7,26 +7,27 @@ use jindou_core::id::NodeId;
 use super::{
     Control,
     message::{ControlRequest, ControlResponse},
-    metadata::{Member, Metadata, Status, drained_entry, node_entry, removed_entry},
-    node_record::{Joined, Recovering},
+    metadata::{Member, MemberStatus, Metadata, drained_entry, node_entry, removed_entry},
+    node_record::{JoinCredentials, RecoveryState},
 };
 
-const JOIN_MAX: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Control {
     /// Joins through a member. The error is operator-facing.
-    pub(super) async fn join_at(&self, node: NodeId, addr: String) -> Result<(), String> {
+    pub(super) async fn join_through(&self, node: NodeId, addr: String) -> Result<(), String> {
         let request = self.join_request(true, 0);
-        let asking = format!("joining through node {} at {addr}", node.0);
-        let response = self.ask_at(addr, &request, JOIN_MAX).await;
-        let (_, response) = response.map_err(|reason| format!("{asking}: {reason}"))?;
+        let context = format!("joining through node {} at {addr}", node.0);
+        let response = self.request_address(addr, &request, JOIN_TIMEOUT).await;
+        let (_, response) = response.map_err(|reason| format!("{context}: {reason}"))?;
         match response {
             ControlResponse::Joined { cluster_id, secret, nodes } => {
                 let nodes = nodes.into_iter().map(|(id, member)| (NodeId(id), member)).collect();
-                let joined = Some(Joined { cluster_id, secret: secret.clone() });
-                self.keep_record(|record| (record.agreed, record.joined) = (None, joined)).await?;
+                let joined = Some(JoinCredentials { cluster_id, secret: secret.clone() });
+                self.persist_record(|record| (record.agreed, record.joined) = (None, joined))
+                    .await?;
                 let secret = bytes::Bytes::from(secret);
-                self.metadata().learn(Metadata {
+                self.metadata().seed(Metadata {
                     cluster_id,
                     expected_id: cluster_id,
                     secret: Some(secret).filter(|secret| !secret.is_empty()),
@@ -35,14 +36,14 @@ impl Control {
                 });
                 // Start a new disk generation if needed, so that positions of a previous disk no
                 // longer count as a rollback.
-                self.begin_anew_if_gone_back().await?;
+                self.handle_rollback().await?;
                 // Must precede the next handshake.
-                self.follow_metadata();
+                self.on_metadata_changed();
                 tracing::info!(through = node.0, "joined the cluster");
                 Ok(())
             }
-            ControlResponse::Failed { reason, .. } => Err(format!("{asking}: {reason}")),
-            _ => Err(format!("{asking}: unexpected response")),
+            ControlResponse::Failed { reason, .. } => Err(format!("{context}: {reason}")),
+            _ => Err(format!("{context}: unexpected response")),
         }
     }
 
@@ -70,28 +71,28 @@ impl Control {
         blank: bool,
         entries: u64,
     ) -> ControlResponse {
-        let (known, is_founded, was_removed, was_drained) = self.metadata().read(|metadata| {
+        let (known, is_bootstrapped, was_removed, was_drained) = self.metadata().read(|metadata| {
             let known = metadata.nodes.get(&node).cloned();
             let was_drained = known.is_none() && metadata.drained.contains(&node);
             (known, metadata.is_stored, metadata.removed.contains(&node), was_drained)
         });
-        let is_under_way = |recovering: &Recovering| !recovering.is_done;
+        let is_in_progress = |recovering: &RecoveryState| !recovering.is_done;
         let is_recovering =
-            self.record(|record| record.recovering.as_ref().is_some_and(is_under_way));
+            self.record(|record| record.recovering.as_ref().is_some_and(is_in_progress));
         // An initial node that lost its disk may be needed to commit the bootstrap. After a forced
         // recovery there are no other initial nodes, although the metadata group briefly still
         // lists them.
-        let is_founder = blank
+        let is_initial_node = blank
             && self.record(|record| {
-                let founding = record.founding.as_ref().filter(|_| record.recovering.is_none());
-                founding.is_some_and(|founding| founding.nodes.contains(&(node.0, addr.clone())))
+                let plan = record.founding.as_ref().filter(|_| record.recovering.is_none());
+                plan.is_some_and(|plan| plan.nodes.contains(&(node.0, addr.clone())))
             });
-        if is_recovering || !is_founded && !is_founder {
-            return ControlResponse::later("the cluster is bootstrapping");
+        if is_recovering || !is_bootstrapped && !is_initial_node {
+            return ControlResponse::retryable("the cluster is bootstrapping");
         }
         let member = match known {
             None if !blank => {
-                return ControlResponse::refuse(format!(
+                return ControlResponse::reject(format!(
                     "node {} was removed from this cluster, which holds {} entries. Its {entries} local entries cannot be reused: to rejoin, start it on an empty directory",
                     node.0,
                     self.entry_count().await
@@ -100,10 +101,10 @@ impl Control {
             None => {
                 tracing::info!(node = node.0, %addr, "node is joining");
                 let created_at = self.host().now().unix_ms / 1_000;
-                Member { addr, api_url, status: Status::Joining, created_at }
+                Member { addr, api_url, status: MemberStatus::Joining, created_at }
             }
             Some(known) if blank && known.addr != addr => {
-                return ControlResponse::refuse(format!(
+                return ControlResponse::reject(format!(
                     "node {} is registered at {}: if this is its replacement, say so first with \
                      `jindou cluster replace {} {addr}`; if it is another node, give it another \
                      cluster.nodeId",
@@ -113,7 +114,7 @@ impl Control {
             // A node that lost its disk may be needed for a quorum, so admit it without a write. It
             // updates its API URL once it is running.
             Some(known) if known.addr == addr && (blank || known.api_url == api_url) => {
-                return self.joined();
+                return self.joined_response();
             }
             Some(known) => {
                 tracing::info!(node = node.0, %addr, %api_url, "node address changed");
@@ -121,18 +122,18 @@ impl Control {
             }
         };
         if let Err(reason) = self.admit_others().await {
-            return ControlResponse::later(reason);
+            return ControlResponse::retryable(reason);
         }
         let mut entries = vec![node_entry(node, &member)];
         entries.extend(was_removed.then(|| removed_entry(node, false)));
         entries.extend(was_drained.then(|| drained_entry(node, false)));
         match self.write(entries, false).await {
-            Ok(()) => self.joined(),
-            Err(reason) => ControlResponse::later(reason),
+            Ok(()) => self.joined_response(),
+            Err(reason) => ControlResponse::retryable(reason),
         }
     }
 
-    fn joined(&self) -> ControlResponse {
+    fn joined_response(&self) -> ControlResponse {
         self.metadata().read(|metadata| ControlResponse::Joined {
             cluster_id: metadata.cluster_id,
             secret: metadata.secret.as_deref().unwrap_or_default().to_vec(),

@@ -1,7 +1,7 @@
 //! A summary of a Raft log entry, exchanged between nodes. It omits the contents, which include
 //! messages and tokens.
 
-use jindou_core::entry::{Entry, EntryHead};
+use jindou_core::entry::{Entry, EntryHeader};
 use serde::{Deserialize, Serialize};
 
 use crate::{LogContent, LogItem};
@@ -25,7 +25,7 @@ impl From<LogItem> for LogLine {
     fn from(item: LogItem) -> Self {
         let (kind, bytes) = match item.content {
             LogContent::Blank => ("blank", None),
-            LogContent::Members => ("members", None),
+            LogContent::Membership => ("members", None),
             LogContent::Entry(bytes) => ("entry", Some(bytes)),
         };
         let bytes = bytes.unwrap_or_default();
@@ -36,7 +36,7 @@ impl From<LogItem> for LogLine {
             kind: kind.to_owned(),
             commands: Entry::decode(&bytes).map_or(0, |entry| count(entry.commands.len())),
             size: count(bytes.len()),
-            time_ms: EntryHead::decode(&bytes).map_or(0, |head| head.time_ms),
+            time_ms: EntryHeader::decode(&bytes).map_or(0, |head| head.time_ms),
         }
     }
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_tells_nothing_of_what_an_entry_says() {
+    fn summary_omits_entry_contents() {
         let content = LogContent::Entry(Bytes::from_static(b"hush: not an entry at all"));
         let line = LogLine::from(LogItem { index: 7, term: 2, content });
         let expected =

@@ -6,48 +6,48 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use jindou_core::{
-    effect::Place,
-    id::{NodeId, ShardId, SlotId},
+    effect::RemoteTarget,
+    id::{NodeId, RaftGroupId, ShardId},
 };
 use openraft::AsyncRuntime;
 
 use super::{
-    Control, LOOK_MAX,
-    founding::OTHER_SETTINGS,
+    Control, STATUS_TIMEOUT,
+    founding::SETTINGS_MISMATCH,
     message::{ControlRequest, ControlResponse, NodeChange, read_request, to_bytes},
-    metadata::{Member, Status, drained_entry, node_entry},
+    metadata::{Member, MemberStatus, drained_entry, node_entry},
 };
-use crate::{CLUSTER_SLOT, Node, Runtime};
+use crate::{METADATA_GROUP, Node, Runtime};
 
 /// How often a stopping node checks for leadership that it has regained.
-const HAND_OVER_PAUSE: Duration = Duration::from_millis(50);
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(50);
 /// How many times a request may be forwarded towards the metadata leader.
 const HOPS_MAX: u8 = 3;
 
 impl Control {
     /// Handles an encoded request from another node. `is_authenticated`: it knows the cluster
     /// secret.
-    pub fn answer_node(
+    pub fn handle_peer_request(
         &self,
         from: NodeId,
-        is_proven: bool,
+        is_authenticated: bool,
         request: &[u8],
     ) -> LocalBoxFuture<'_, Bytes> {
         let request = read_request(request);
         Box::pin(async move {
             let response = match request {
-                Ok(request) => self.answer_from(from, is_proven, request).await,
-                Err(error) => ControlResponse::refuse(error),
+                Ok(request) => self.authorize_and_handle(from, is_authenticated, request).await,
+                Err(error) => ControlResponse::reject(error),
             };
             to_bytes(&response)
         })
     }
 
     /// A non-member may only introduce itself or request its own admission.
-    async fn answer_from(
+    async fn authorize_and_handle(
         &self,
         from: NodeId,
-        is_proven: bool,
+        is_authenticated: bool,
         request: ControlRequest,
     ) -> ControlResponse {
         let (is_member, has_secret) = self
@@ -59,24 +59,24 @@ impl Control {
             _ => false,
         };
         if !is_member && !is_own_join {
-            return ControlResponse::refuse(format!("node {} is not a member", from.0));
+            return ControlResponse::reject(format!("node {} is not a member", from.0));
         }
         match request {
             ControlRequest::HandOver
             | ControlRequest::Distrust
             | ControlRequest::IdTimes { .. }
             | ControlRequest::Recover
-            | ControlRequest::RecoverShard => ControlResponse::refuse(
-                "this request is only accepted from the local node",
-            ),
+            | ControlRequest::RecoverShard => {
+                ControlResponse::reject("this request is only accepted from the local node")
+            }
             ControlRequest::Here { .. }
             | ControlRequest::Addresses { .. }
             | ControlRequest::Verify { .. }
             | ControlRequest::PauseApply { .. }
             | ControlRequest::Hash { .. }
-                if has_secret && !is_proven =>
+                if has_secret && !is_authenticated =>
             {
-                ControlResponse::refuse(format!("node {} is not authenticated", from.0))
+                ControlResponse::reject(format!("node {} is not authenticated", from.0))
             }
             ControlRequest::Here { addr } => {
                 self.note_address(from, addr);
@@ -86,26 +86,32 @@ impl Control {
                 self.note_address(from, addr);
                 self.known_addresses()
             }
-            request => self.answer(request).await,
+            request => self.handle(request).await,
         }
     }
 
     /// Handles a request on this shard.
-    pub fn answer(&self, request: ControlRequest) -> LocalBoxFuture<'_, ControlResponse> {
-        Box::pin(self.carry_out(request))
+    pub fn handle(&self, request: ControlRequest) -> LocalBoxFuture<'_, ControlResponse> {
+        Box::pin(self.dispatch(request))
     }
 
-    async fn carry_out(&self, request: ControlRequest) -> ControlResponse {
+    async fn dispatch(&self, request: ControlRequest) -> ControlResponse {
         match request {
             ControlRequest::Introduce { .. } => {
                 ControlResponse::Introduced { own: self.introduction().await }
             }
             ControlRequest::Addresses { .. } | ControlRequest::Here { .. } => {
-                ControlResponse::refuse("this request is only accepted from another node")
+                ControlResponse::reject("this request is only accepted from another node")
             }
-            ControlRequest::Verify { slot } => self.on_verify(SlotId(slot)).await,
-            ControlRequest::PauseApply { slot } => self.on_pause_apply(SlotId(slot)),
-            ControlRequest::Hash { slot, index } => self.on_hash(SlotId(slot), index).await,
+            ControlRequest::Verify { slot: raft_group } => {
+                self.on_verify(RaftGroupId(raft_group)).await
+            }
+            ControlRequest::PauseApply { slot: raft_group } => {
+                self.on_pause_apply(RaftGroupId(raft_group))
+            }
+            ControlRequest::Hash { slot: raft_group, index } => {
+                self.on_hash(RaftGroupId(raft_group), index).await
+            }
             ControlRequest::Groups => {
                 let now = self.host().now();
                 ControlResponse::Groups {
@@ -118,12 +124,12 @@ impl Control {
                 }
             }
             ControlRequest::HandOver => {
-                self.hand_over().await;
+                self.prepare_shutdown().await;
                 ControlResponse::Done
             }
-            ControlRequest::Distrust => match self.groups().distrust().await {
+            ControlRequest::Distrust => match self.groups().revoke_votes().await {
                 Ok(()) => ControlResponse::Done,
-                Err(error) => ControlResponse::later(error.to_string()),
+                Err(error) => ControlResponse::retryable(error.to_string()),
             },
             ControlRequest::IdTimes { after_ms, until_ms } => {
                 self.host().set_id_times(after_ms, until_ms);
@@ -131,32 +137,34 @@ impl Control {
             }
             ControlRequest::Recover => self.recover().await,
             ControlRequest::RecoverShard => self.recover_shard().await,
-            ControlRequest::Close { slot } => {
+            ControlRequest::Close { slot: raft_group } => {
                 // If the replica is re-added meanwhile, the leader's next frame reopens it.
-                if !self.groups().is_leading(SlotId(slot)) {
-                    self.groups().close(SlotId(slot)).await;
+                if !self.groups().is_leading(RaftGroupId(raft_group)) {
+                    self.groups().close(RaftGroupId(raft_group)).await;
                 }
                 ControlResponse::Done
             }
-            ControlRequest::SetVoters { slot, voters } => {
-                self.set_voters(SlotId(slot), voters).await
+            ControlRequest::SetVoters { slot: raft_group, voters } => {
+                self.set_voters(RaftGroupId(raft_group), voters).await
             }
-            ControlRequest::Transfer { slot, to } => {
-                match self.groups().transfer(SlotId(slot), NodeId(to)).await {
+            ControlRequest::Transfer { slot: raft_group, to } => {
+                match self.groups().transfer(RaftGroupId(raft_group), NodeId(to)).await {
                     Ok(()) => ControlResponse::Done,
-                    Err(error) => ControlResponse::later(error.to_string()),
+                    Err(error) => ControlResponse::retryable(error.to_string()),
                 }
             }
-            ControlRequest::Join { .. } | ControlRequest::Node { .. } if !self.leads_cluster() => {
-                self.pass_on(request).await
+            ControlRequest::Join { .. } | ControlRequest::Node { .. }
+                if !self.is_metadata_leader() =>
+            {
+                self.forward_to_leader(request).await
             }
             ControlRequest::Join { fingerprint, .. }
                 if fingerprint != self.settings().fingerprint =>
             {
-                ControlResponse::refuse(OTHER_SETTINGS)
+                ControlResponse::reject(SETTINGS_MISMATCH)
             }
             ControlRequest::Join { format, .. } if format < self.metadata().read(|m| m.format) => {
-                ControlResponse::refuse(
+                ControlResponse::reject(
                     "the cluster uses an entry format that this release cannot read: upgrade to the cluster's release or a later one",
                 )
             }
@@ -166,60 +174,67 @@ impl Control {
             ControlRequest::Node { node, change, .. } => {
                 self.change_node(NodeId(node), change).await
             }
-            ControlRequest::Report { asked } => match self.host().report(asked).await {
+            ControlRequest::Report { asked: query } => match self.host().report(query).await {
                 Ok(told) => ControlResponse::Report { told },
-                Err(reason) => ControlResponse::later(reason),
+                Err(reason) => ControlResponse::retryable(reason),
             },
-            ControlRequest::Logs { slot, after, before, limit } => {
-                self.read_logs(SlotId(slot), after, before, limit).await
+            ControlRequest::Logs { slot: raft_group, after, before, limit } => {
+                self.read_logs(RaftGroupId(raft_group), after, before, limit).await
             }
         }
     }
 
     /// Transfers all leadership for a shutdown, including any that this node wins afterwards.
-    async fn hand_over(&self) {
+    async fn prepare_shutdown(&self) {
         if self.host().shard() == ShardId(0) {
             if !self.host().peers().is_empty()
-                && let (None, Some(missing)) = (self.outlook().await, self.outlook_without().await)
+                && let (None, Some(missing)) =
+                    (self.quorum_loss().await, self.quorum_loss_after_stop().await)
             {
                 tracing::warn!(reason = %missing, "stopping this node loses quorum");
             }
-            self.note_positions().await;
+            self.persist_positions().await;
         }
         let begin = Instant::now();
-        let count = self.groups().hand_over().await;
-        let (shard, took) = (self.host().shard().0, begin.elapsed());
-        tracing::info!(shard, groups = count, elapsed = ?took, "transferred leadership");
+        let count = self.groups().transfer_all_leadership().await;
+        let (shard, elapsed) = (self.host().shard().0, begin.elapsed());
+        tracing::info!(shard, groups = count, elapsed = ?elapsed, "transferred leadership");
         let control = self.clone();
         drop(Runtime::spawn(async move {
             loop {
-                control.pause(HAND_OVER_PAUSE).await;
-                control.groups().hand_over().await;
+                control.sleep(TRANSFER_INTERVAL).await;
+                control.groups().transfer_all_leadership().await;
             }
         }));
     }
 
     /// Forwards a request to the metadata leader.
-    async fn pass_on(&self, mut request: ControlRequest) -> ControlResponse {
+    async fn forward_to_leader(&self, mut request: ControlRequest) -> ControlResponse {
         if let ControlRequest::Join { hops, .. } | ControlRequest::Node { hops, .. } = &mut request
         {
             *hops += 1;
             if *hops > HOPS_MAX {
-                return ControlResponse::later("the metadata group's leader is changing");
+                return ControlResponse::retryable("the metadata group's leader is changing");
             }
         }
-        match self.host().router().leader(CLUSTER_SLOT) {
+        match self.host().router().leader(METADATA_GROUP) {
             Some(leader) => {
-                Box::pin(self.ask(leader, Place::Slot(CLUSTER_SLOT), request, LOOK_MAX * 5)).await
+                Box::pin(self.request_node(
+                    leader,
+                    RemoteTarget::RaftGroup(METADATA_GROUP),
+                    request,
+                    STATUS_TIMEOUT * 5,
+                ))
+                .await
             }
-            None => ControlResponse::later(match self.outlook().await {
+            None => ControlResponse::retryable(match self.quorum_loss().await {
                 Some(missing) => format!("the cluster cannot accept changes: {missing}"),
                 None => "the metadata group has no known leader".to_owned(),
             }),
         }
     }
 
-    async fn set_voters(&self, slot: SlotId, voters: Vec<u64>) -> ControlResponse {
+    async fn set_voters(&self, raft_group: RaftGroupId, voters: Vec<u64>) -> ControlResponse {
         let members: Result<Vec<(NodeId, Node)>, u64> = self.metadata().read(|metadata| {
             voters
                 .iter()
@@ -231,30 +246,30 @@ impl Control {
                 .collect()
         });
         match members {
-            Err(id) => ControlResponse::later(format!("unknown node {id}")),
-            Ok(members) => match self.groups().change_voters(slot, &members).await {
+            Err(id) => ControlResponse::retryable(format!("unknown node {id}")),
+            Ok(members) => match self.groups().change_voters(raft_group, &members).await {
                 Ok(()) => ControlResponse::Done,
-                Err(error) => ControlResponse::later(error.to_string()),
+                Err(error) => ControlResponse::retryable(error.to_string()),
             },
         }
     }
 
     async fn change_node(&self, node: NodeId, change: NodeChange) -> ControlResponse {
         let (known, others) = self.metadata().read(|metadata| {
-            let others = metadata.holders().into_iter().filter(|id| *id != node).count();
+            let others = metadata.data_nodes().into_iter().filter(|id| *id != node).count();
             (metadata.nodes.get(&node).cloned(), others)
         });
         let Some(known) = known else {
-            return ControlResponse::refuse(format!("there is no node {}", node.0));
+            return ControlResponse::reject(format!("there is no node {}", node.0));
         };
         let member = |member| node_entry(node, &member);
         let entry = match change {
             NodeChange::Leave if others == 0 => {
-                return ControlResponse::refuse("cannot remove the last node of the cluster");
+                return ControlResponse::reject("cannot remove the last node of the cluster");
             }
-            NodeChange::Leave => member(Member { status: Status::Leaving, ..known }),
-            NodeChange::Stay if known.status == Status::Leaving => {
-                member(Member { status: Status::Joining, ..known })
+            NodeChange::Leave => member(Member { status: MemberStatus::Leaving, ..known }),
+            NodeChange::Stay if known.status == MemberStatus::Leaving => {
+                member(Member { status: MemberStatus::Joining, ..known })
             }
             NodeChange::Stay => return ControlResponse::Done,
             NodeChange::Replace { addr } => member(Member { addr, ..known }),
@@ -263,7 +278,7 @@ impl Control {
         };
         match self.write(vec![entry], false).await {
             Ok(()) => ControlResponse::Done,
-            Err(reason) => ControlResponse::later(reason),
+            Err(reason) => ControlResponse::retryable(reason),
         }
     }
 
@@ -271,14 +286,14 @@ impl Control {
     /// `before`.
     async fn read_logs(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         after: Option<u64>,
         before: Option<u64>,
         limit: u64,
     ) -> ControlResponse {
         let reports = self.reports();
-        let Some(group) = reports.iter().find(|group| group.slot == slot.0) else {
-            return ControlResponse::refuse("the node has no replica of the Raft group");
+        let Some(group) = reports.iter().find(|group| group.slot == raft_group.0) else {
+            return ControlResponse::reject("the node has no replica of the Raft group");
         };
         let range = match (after, before) {
             (Some(after), _) => {
@@ -293,9 +308,9 @@ impl Control {
         let (mut start, mut lines) = (range.start, Vec::new());
         // Read page by page to bound the memory used by large entries.
         while start < range.end {
-            let items = match self.groups().log_page(slot, start..range.end).await {
+            let items = match self.groups().log_page(raft_group, start..range.end).await {
                 Ok(items) => items,
-                Err(reason) => return ControlResponse::later(reason),
+                Err(reason) => return ControlResponse::retryable(reason),
             };
             let Some(last) = items.last() else { break };
             start = last.index.saturating_add(1);

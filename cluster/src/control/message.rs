@@ -150,7 +150,7 @@ pub enum ControlResponse {
         own: Introduction,
     },
     /// To [`ControlRequest::Recover`] and [`ControlRequest::RecoverShard`].
-    Recovered(Recovered),
+    Recovered(RecoveryReport),
     /// To [`ControlRequest::Join`]: the cluster's identity and members.
     #[serde(rename = "entered")]
     Joined {
@@ -201,7 +201,7 @@ pub enum ControlResponse {
 
 /// The outcome of a forced recovery, by Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recovered {
+pub struct RecoveryReport {
     /// Groups of which the node had a replica.
     pub kept: Vec<u16>,
     /// Those whose replica was new or had lost its log, and may lack much data.
@@ -252,11 +252,11 @@ pub struct GroupReport {
 
 impl ControlResponse {
     /// A retryable failure.
-    pub fn later(reason: impl Into<String>) -> Self {
+    pub fn retryable(reason: impl Into<String>) -> Self {
         Self::Failed { reason: reason.into(), retry: true }
     }
 
-    pub fn refuse(reason: impl Into<String>) -> Self {
+    pub fn reject(reason: impl Into<String>) -> Self {
         Self::Failed { reason: reason.into(), retry: false }
     }
 }
@@ -273,7 +273,8 @@ pub fn read_request(bytes: &[u8]) -> Result<ControlRequest, String> {
 }
 
 pub(crate) fn read_response(bytes: &[u8]) -> ControlResponse {
-    serde_json::from_slice(bytes).unwrap_or_else(|error| ControlResponse::later(error.to_string()))
+    serde_json::from_slice(bytes)
+        .unwrap_or_else(|error| ControlResponse::retryable(error.to_string()))
 }
 
 #[cfg(test)]
@@ -281,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_come_back_and_unknown_fields_are_skipped() {
+    fn messages_round_trip_and_ignore_unknown_fields() {
         let request = ControlRequest::SetVoters { slot: 3, voters: vec![1, 2] };
         assert_eq!(read_request(&to_bytes(&request)), Ok(request));
         let newer = br#"{"ask":"transfer","slot":1,"to":2,"gently":true}"#;

@@ -34,7 +34,7 @@ const DRAINED_PREFIX: &str = "drained/";
 /// A node's membership state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Status {
+pub enum MemberStatus {
     /// Replicas are being moved to it.
     Joining,
     /// It has its share of replicas.
@@ -52,7 +52,7 @@ pub struct Member {
     #[serde(default)]
     pub api_url: String,
     /// Its membership state.
-    pub status: Status,
+    pub status: MemberStatus,
     /// When it was first registered, in Unix seconds.
     #[serde(default)]
     pub created_at: i64,
@@ -89,7 +89,7 @@ pub struct Metadata {
     pub expected_id: u64,
     /// Addresses that nodes announced directly, which are newer than the stored ones. Not
     /// persisted.
-    pub told: BTreeMap<NodeId, String>,
+    pub announced: BTreeMap<NodeId, String>,
     /// Addresses of unreachable nodes that other members have passed on. Not persisted.
     pub relayed: BTreeMap<NodeId, String>,
 }
@@ -131,22 +131,25 @@ impl Metadata {
                     }
                 }
                 let Some(node) = node_of(NODE_PREFIX, key) else { return };
-                self.told.remove(&node);
+                self.announced.remove(&node);
                 self.relayed.remove(&node);
                 if value.is_empty() {
                     self.nodes.remove(&node);
                 } else if let Ok(member) = serde_json::from_slice(value) {
                     self.nodes.insert(node, member);
                 } else {
-                    tracing::error!(node = node.0, "failed to decode node entry in the metadata group");
+                    tracing::error!(
+                        node = node.0,
+                        "failed to decode node entry in the metadata group"
+                    );
                 }
             }
         }
     }
 
     /// Nodes that should hold replicas.
-    pub fn holders(&self) -> Vec<NodeId> {
-        let holds = |status| matches!(status, Status::Joined | Status::Joining);
+    pub fn data_nodes(&self) -> Vec<NodeId> {
+        let holds = |status| matches!(status, MemberStatus::Joined | MemberStatus::Joining);
         self.nodes.iter().filter(|(_, m)| holds(m.status)).map(|(id, _)| *id).collect()
     }
 }
@@ -199,14 +202,15 @@ impl SharedMetadata {
     }
 
     /// Sets provisional metadata, used until the metadata group is replicated here.
-    pub fn learn(&self, told: Metadata) {
+    pub fn seed(&self, provisional: Metadata) {
         self.change(|metadata| {
             if metadata.cluster_id == 0 {
                 // A node that restarted during bootstrap has already loaded these from the metadata
                 // group.
                 let own = std::mem::take(metadata);
                 let (login_key, manager_token) = (own.login_key, own.manager_token);
-                *metadata = Metadata { login_key, manager_token, logouts: own.logouts, ..told };
+                *metadata =
+                    Metadata { login_key, manager_token, logouts: own.logouts, ..provisional };
             }
         });
     }
@@ -222,7 +226,7 @@ impl SharedMetadata {
 
     /// Sets the identity of the cluster that admitted this node. The metadata log may start with
     /// another ID, from before a forced recovery.
-    pub fn expect(&self, cluster_id: u64, secret: &[u8]) {
+    pub fn expect_cluster(&self, cluster_id: u64, secret: &[u8]) {
         self.change(|metadata| {
             if (metadata.cluster_id, metadata.is_stored) != (cluster_id, true) {
                 metadata.secret =
@@ -234,9 +238,9 @@ impl SharedMetadata {
     }
 
     /// Records an address that a node announced.
-    pub(crate) fn hear_address(&self, node: NodeId, addr: String) {
+    pub(crate) fn set_announced_address(&self, node: NodeId, addr: String) {
         self.change(|metadata| {
-            metadata.told.insert(node, addr);
+            metadata.announced.insert(node, addr);
         });
     }
 
@@ -264,8 +268,8 @@ impl SharedMetadata {
     }
 
     /// Runs a closure under the read lock. Keep it short.
-    pub fn read<T>(&self, look: impl FnOnce(&Metadata) -> T) -> T {
-        look(&self.metadata.read().unwrap_or_else(PoisonError::into_inner))
+    pub fn read<T>(&self, read: impl FnOnce(&Metadata) -> T) -> T {
+        read(&self.metadata.read().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -273,14 +277,14 @@ impl SharedMetadata {
 mod tests {
     use super::*;
 
-    fn member(status: Status) -> Member {
+    fn member(status: MemberStatus) -> Member {
         Member { addr: "10.0.0.1:11110".into(), api_url: String::new(), status, created_at: 3 }
     }
 
     #[test]
-    fn the_metadata_follows_the_keys() {
+    fn applied_keys_update_metadata() {
         let shared = SharedMetadata::default();
-        let (key, value) = node_entry(NodeId(7), &member(Status::Joining));
+        let (key, value) = node_entry(NodeId(7), &member(MemberStatus::Joining));
         shared.apply(&key, &value.into());
         shared.apply(ID_KEY, &Bytes::copy_from_slice(&9u64.to_le_bytes()));
         shared.apply(LOGIN_KEY, &Bytes::from_static(b"x"));
@@ -291,16 +295,16 @@ mod tests {
         shared.apply("logout/a/b", &Bytes::new());
         assert!(shared.read(|d| d.logouts.is_empty()));
         assert_eq!(shared.read(|d| d.login_key.clone()), Some(Bytes::from_static(b"x")));
-        assert_eq!(shared.read(|d| (d.cluster_id, d.holders())), (9, vec![NodeId(7)]));
+        assert_eq!(shared.read(|d| (d.cluster_id, d.data_nodes())), (9, vec![NodeId(7)]));
         let (key, value) = removal(NodeId(7));
         shared.apply(&key, &value.into());
         assert!(shared.read(|d| d.nodes.is_empty()));
     }
 
     #[test]
-    fn a_cluster_of_its_own_waits_for_no_word_of_the_one_before() {
+    fn pinned_id_overrides_expected_id() {
         let shared = SharedMetadata::default();
-        shared.expect(7, b"secret");
+        shared.expect_cluster(7, b"secret");
         shared.pin(9, NodeId(1));
         let known = [7_u64, 9].map(|id| {
             shared.apply(ID_KEY, &Bytes::copy_from_slice(&id.to_le_bytes()));
@@ -310,17 +314,17 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_is_to_hold_nothing() {
+    fn leaving_node_is_not_a_data_node() {
         let shared = SharedMetadata::default();
-        for (id, status) in [(1, Status::Leaving), (3, Status::Joined)] {
+        for (id, status) in [(1, MemberStatus::Leaving), (3, MemberStatus::Joined)] {
             let (key, value) = node_entry(NodeId(id), &member(status));
             shared.apply(&key, &value.into());
         }
-        assert_eq!(shared.read(Metadata::holders), [NodeId(3)]);
+        assert_eq!(shared.read(Metadata::data_nodes), [NodeId(3)]);
     }
 
     #[test]
-    fn a_drained_node_is_one_until_somebody_says_otherwise() {
+    fn drain_lasts_until_cleared() {
         let shared = SharedMetadata::default();
         for (is_drained, known) in [(true, vec![NodeId(3)]), (false, Vec::new())] {
             let (key, value) = drained_entry(NodeId(3), is_drained);
@@ -330,46 +334,46 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_a_former_cluster_does_not_count_for_who_has_joined_this_one() {
+    fn joined_node_ignores_former_cluster_id() {
         let number = |id: u64| Bytes::copy_from_slice(&id.to_le_bytes());
         let is_in = |shared: &SharedMetadata| shared.read(|d| (d.cluster_id, d.is_stored));
         let joined = SharedMetadata::default();
-        joined.learn(Metadata { cluster_id: 9, expected_id: 9, ..Metadata::default() });
+        joined.seed(Metadata { cluster_id: 9, expected_id: 9, ..Metadata::default() });
         joined.apply(ID_KEY, &number(7));
         assert_eq!(is_in(&joined), (9, false));
         // After a restart at this point, the node loads the old ID from disk.
         let restarted = SharedMetadata::default();
         restarted.apply(ID_KEY, &number(7));
-        restarted.expect(9, b"secret");
+        restarted.expect_cluster(9, b"secret");
         let secret = restarted.read(|metadata| metadata.secret.clone());
         assert_eq!(secret.as_deref(), Some(&b"secret"[..]), "the node can still authenticate");
         assert_eq!(is_in(&restarted), (9, false));
         for shared in [joined, restarted] {
             shared.apply(ID_KEY, &number(9));
-            shared.expect(9, b"");
+            shared.expect_cluster(9, b"");
             assert_eq!(is_in(&shared), (9, true));
         }
     }
 
     #[test]
-    fn what_is_learned_of_a_cluster_that_is_being_founded_takes_no_secrets_away() {
+    fn seeding_preserves_loaded_secrets() {
         let shared = SharedMetadata::default();
         let secret = Bytes::from_static(b"x");
         for key in [LOGIN_KEY, MANAGER_TOKEN, "logout/a"] {
             shared.apply(key, &secret);
         }
-        shared.learn(Metadata { cluster_id: 5, ..Metadata::default() });
+        shared.seed(Metadata { cluster_id: 5, ..Metadata::default() });
         let known = shared.read(Clone::clone);
         assert_eq!((known.cluster_id, known.logouts.len()), (5, 1));
         assert_eq!([known.login_key, known.manager_token], [Some(secret.clone()), Some(secret)]);
     }
 
     #[test]
-    fn what_a_member_told_counts_until_group_0_is_here() {
+    fn only_the_first_seed_applies() {
         let shared = SharedMetadata::default();
-        let told = Metadata { cluster_id: 5, ..Metadata::default() };
-        shared.learn(told.clone());
-        shared.learn(Metadata { cluster_id: 6, ..told });
+        let provisional = Metadata { cluster_id: 5, ..Metadata::default() };
+        shared.seed(provisional.clone());
+        shared.seed(Metadata { cluster_id: 6, ..provisional });
         assert_eq!(shared.read(|d| d.cluster_id), 5);
     }
 }

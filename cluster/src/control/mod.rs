@@ -53,15 +53,15 @@ use std::{
 
 use futures::lock::Mutex;
 use jindou_core::{
-    effect::Place,
-    id::{NodeId, ShardId, SlotId},
+    effect::RemoteTarget,
+    id::{NodeId, RaftGroupId, ShardId},
     request::{ClusterWrite, Reply, Request, Target},
 };
 use openraft::AsyncRuntime;
 
 use self::{
-    bootstrap::Bootstrap,
-    founding::OtherSlots,
+    bootstrap::BootstrapState,
+    founding::PeerGroupCount,
     message::{ControlRequest, ControlResponse, GroupReport, read_response, to_bytes},
     metadata::SharedMetadata,
     node_record::NodeRecord,
@@ -70,74 +70,74 @@ pub use self::{
     founding::Introduction,
     host::{Host, Settings},
     log_line::LogLine,
-    observed::{Observed, Seen},
-    outlook::{Voters, outlook},
-    positions::Positions,
+    observed::{ClusterView, NodeReport},
+    outlook::{Voters, describe_quorum_loss},
+    positions::DiskPositions,
 };
-use crate::{CLUSTER_SLOT, GroupStatus, Runtime, groups::Groups};
+use crate::{GroupStatus, METADATA_GROUP, Runtime, groups::Groups};
 
 /// Control-plane state shared by all shards of a node.
 #[derive(Debug)]
-pub struct Common {
+pub struct ControlShared {
     /// The configuration.
     pub settings: Settings,
     /// The cluster metadata.
     pub metadata: SharedMetadata,
-    bootstrap: Bootstrap,
+    bootstrap: BootstrapState,
 }
 
-impl Common {
+impl ControlShared {
     /// Creates the state of a starting node.
     pub fn new(settings: Settings) -> Self {
-        Self { settings, metadata: SharedMetadata::default(), bootstrap: Bootstrap::default() }
+        Self { settings, metadata: SharedMetadata::default(), bootstrap: BootstrapState::default() }
     }
 
     /// Records that a cluster member dialled this empty node as a peer, which means that this node
     /// lost its disk.
-    pub fn set_missed_by(&self, node: NodeId, cluster_id: u64) {
-        *self.bootstrap.missed_by() = Some((node, cluster_id));
+    pub fn set_claimed_by(&self, node: NodeId, cluster_id: u64) {
+        *self.bootstrap.claimed_by() = Some((node, cluster_id));
     }
 
     /// Records that a dialled node has a different Raft group count. `is_fixed`: it cannot adopt
     /// ours.
-    pub fn see_slot_count(&self, slot_count: u16, is_fixed: bool) {
-        let seen = if is_fixed { OtherSlots::Fixed } else { OtherSlots::Open };
-        self.bootstrap.other_slots().insert(seen(slot_count));
+    pub fn observe_group_count(&self, raft_group_count: u16, is_fixed: bool) {
+        let seen = if is_fixed { PeerGroupCount::Fixed } else { PeerGroupCount::Negotiable };
+        self.bootstrap.peer_group_counts().insert(seen(raft_group_count));
     }
 }
 
 /// A shard's handle to the control plane. Clones share state.
 #[derive(Clone)]
-pub struct Control(Rc<Parts>);
+pub struct Control(Rc<ControlInner>);
 
-struct Parts {
+struct ControlInner {
     host: Rc<dyn Host>,
-    common: Arc<Common>,
+    shared: Arc<ControlShared>,
     /// Maintained by the first shard.
     record: RefCell<NodeRecord>,
     /// Held while the record is being saved.
     saving: Mutex<()>,
     comparisons: verify::Comparisons,
     /// This single-node cluster has admitted another node, or is about to.
-    admits: Cell<bool>,
+    is_admitting: Cell<bool>,
     /// When to renew the message ID reservation.
     renew_ids_ms: Cell<u64>,
     /// The cluster rejected this node's addresses, and that has been reported.
-    is_refused: Cell<bool>,
+    is_address_rejected: Cell<bool>,
 }
 
 impl Control {
     /// Creates the handle for one shard.
-    pub fn new(host: Rc<dyn Host>, common: Arc<Common>) -> Self {
-        Self(Rc::new(Parts {
+    pub fn new(host: Rc<dyn Host>, shared: Arc<ControlShared>) -> Self {
+        Self(Rc::new(ControlInner {
             host,
-            common,
+            shared,
             record: RefCell::default(),
             saving: Mutex::new(()),
             comparisons: RefCell::default(),
-            admits: Cell::new(false),
+            is_admitting: Cell::new(false),
             renew_ids_ms: Cell::new(0),
-            is_refused: Cell::new(false),
+            is_address_rejected: Cell::new(false),
         }))
     }
 
@@ -146,18 +146,18 @@ impl Control {
         &*self.0.host
     }
 
-    fn common(&self) -> &Common {
-        &self.0.common
+    fn shared(&self) -> &ControlShared {
+        &self.0.shared
     }
 
     /// The configuration.
     pub fn settings(&self) -> &Settings {
-        &self.0.common.settings
+        &self.0.shared.settings
     }
 
     /// The cluster metadata.
     pub fn metadata(&self) -> &SharedMetadata {
-        &self.0.common.metadata
+        &self.0.shared.metadata
     }
 
     fn groups(&self) -> &Groups {
@@ -165,7 +165,7 @@ impl Control {
     }
 
     /// Sleeps on this shard's runtime.
-    pub async fn pause(&self, time: Duration) {
+    pub async fn sleep(&self, time: Duration) {
         Runtime::sleep(time).await;
     }
 
@@ -175,44 +175,44 @@ impl Control {
     }
 
     /// Whether this shard leads the metadata group.
-    fn leads_cluster(&self) -> bool {
-        self.groups().is_leading(CLUSTER_SLOT) && !self.groups().is_retiring()
+    fn is_metadata_leader(&self) -> bool {
+        self.groups().is_leading(METADATA_GROUP) && !self.groups().is_shutting_down()
     }
 
-    fn record<T>(&self, look: impl FnOnce(&NodeRecord) -> T) -> T {
-        look(&self.0.record.borrow())
+    fn record<T>(&self, read: impl FnOnce(&NodeRecord) -> T) -> T {
+        read(&self.0.record.borrow())
     }
 
     fn change_record(&self, change: impl FnOnce(&mut NodeRecord)) {
         change(&mut self.0.record.borrow_mut());
     }
 
-    fn admits(&self) -> bool {
-        self.0.admits.get()
+    fn is_admitting(&self) -> bool {
+        self.0.is_admitting.get()
     }
 
     /// Clears the single-node marker. This must be durable before another node can claim the same
     /// cluster ID, or this disk would be mistaken for an outdated copy.
     async fn admit_others(&self) -> Result<(), String> {
-        self.0.admits.set(true);
+        self.0.is_admitting.set(true);
         if self.record(|record| record.alone_in.is_some()) {
             if self.settings().members.is_empty() {
                 tracing::info!(
                     "cluster is growing beyond one node; list all nodes in cluster.initNodes (WK_CLUSTER_INITNODES) so that this node can find them after a disk loss or address change"
                 );
             }
-            self.keep_record(|record| record.alone_in = None).await?;
+            self.persist_record(|record| record.alone_in = None).await?;
         }
         Ok(())
     }
 
     /// Updates the node record, on disk first.
-    async fn keep_record(&self, change: impl FnOnce(&mut NodeRecord)) -> Result<(), String> {
+    async fn persist_record(&self, change: impl FnOnce(&mut NodeRecord)) -> Result<(), String> {
         let _saving = self.0.saving.lock().await;
         let mut record = self.record(Clone::clone);
         change(&mut record);
         record.directory_id = record.directory_id.or(self.settings().directory_id);
-        record.notes = self.host().positions().count_note();
+        record.notes = self.host().positions().count_record_write();
         self.groups().save_node_record(&record).await?;
         self.change_record(|own| *own = record);
         Ok(())
@@ -220,19 +220,19 @@ impl Control {
 
     /// Applies changed metadata to the peer links, the drained set and the handshake identity. A
     /// node without a cluster has no links, so that replicas of another cluster cannot reach it.
-    pub fn follow_metadata(&self) {
+    pub fn on_metadata_changed(&self) {
         let metadata = self.metadata().read(Clone::clone);
-        if metadata.cluster_id == 0 || !self.common().bootstrap.has_read() {
+        if metadata.cluster_id == 0 || !self.shared().bootstrap.is_loaded() {
             return;
         }
         let (host, own) = (self.host(), self.settings());
         host.set_format(metadata.format.max(1));
-        host.identify(metadata.cluster_id, metadata.secret.as_ref());
+        host.set_identity(metadata.cluster_id, metadata.secret.as_ref());
         self.groups().set_drained(metadata.drained);
         for (node, member) in metadata.nodes.iter().filter(|(node, _)| **node != own.node) {
             let mut addresses: Vec<String> = Vec::new();
             let known = [
-                metadata.told.get(node),
+                metadata.announced.get(node),
                 Some(&member.addr),
                 own.configured_addr(*node),
                 metadata.relayed.get(node),
@@ -252,61 +252,63 @@ impl Control {
     }
 
     /// Sends this node's address to a newly connected member, which may not know it yet.
-    pub fn greet(&self, node: NodeId) {
+    pub fn announce_address(&self, node: NodeId) {
         let Some(addr) = self.settings().addr.clone() else { return };
         let control = self.clone();
         drop(Runtime::spawn(async move {
-            let place = Place::Shard(ShardId(0));
+            let place = RemoteTarget::Shard(ShardId(0));
             // An older release rejects this request and learns the address from the metadata group.
-            let _ = control.ask(node, place, ControlRequest::Here { addr }, LOOK_MAX).await;
+            let _ = control
+                .request_node(node, place, ControlRequest::Here { addr }, STATUS_TIMEOUT)
+                .await;
         }));
     }
 
     /// Sends a request to a shard of any node, including this one.
-    pub async fn ask(
+    pub async fn request_node(
         &self,
         to: NodeId,
-        place: Place,
+        place: RemoteTarget,
         request: ControlRequest,
-        time_max: Duration,
+        timeout: Duration,
     ) -> ControlResponse {
         if to == self.settings().node {
             let shard = match place {
-                Place::Shard(shard) => shard,
-                Place::Slot(slot) => self.shard_of(slot),
+                RemoteTarget::Shard(shard) => shard,
+                RemoteTarget::RaftGroup(raft_group) => self.shard_of(raft_group),
             };
             if shard == self.host().shard() {
-                return self.answer(request).await;
+                return self.handle(request).await;
             }
-            return self.host().ask_shard(shard, request).await;
+            return self.host().request_shard(shard, request).await;
         }
-        let asked = self.host().ask_member(to, place, to_bytes(&request));
-        match Runtime::timeout(time_max, asked).await {
+        let pending = self.host().request_member(to, place, to_bytes(&request));
+        match Runtime::timeout(timeout, pending).await {
             Ok(Ok(response)) => read_response(&response),
-            Ok(Err(reason)) => ControlResponse::later(reason),
-            Err(_) => ControlResponse::later(format!("request to node {} timed out", to.0)),
+            Ok(Err(reason)) => ControlResponse::retryable(reason),
+            Err(_) => ControlResponse::retryable(format!("request to node {} timed out", to.0)),
         }
     }
 
     /// Sends a request to an address, before links exist. Also returns the responder's ID.
-    async fn ask_at(
+    async fn request_address(
         &self,
         addr: String,
         request: &ControlRequest,
-        time_max: Duration,
+        timeout: Duration,
     ) -> Result<(NodeId, ControlResponse), String> {
-        let asked = self.host().ask_address(addr, to_bytes(request));
-        match Runtime::timeout(time_max, asked).await {
-            Ok(answered) => answered.map(|(node, response)| (node, read_response(&response))),
+        let pending = self.host().request_address(addr, to_bytes(request));
+        match Runtime::timeout(timeout, pending).await {
+            Ok(result) => result.map(|(node, response)| (node, read_response(&response))),
             Err(_) => Err("request timed out".to_owned()),
         }
     }
 
-    fn shard_of(&self, slot: SlotId) -> ShardId {
-        if slot == CLUSTER_SLOT {
+    fn shard_of(&self, raft_group: RaftGroupId) -> ShardId {
+        if raft_group == METADATA_GROUP {
             return ShardId(0);
         }
-        ShardId::of(slot, self.settings().shard_count)
+        ShardId::of(raft_group, self.settings().shard_count)
     }
 
     /// Sends a request to the core.
@@ -326,7 +328,7 @@ impl Control {
         let write = |(key, value)| ClusterWrite { key, value, if_absent };
         let entries = entries.into_iter().map(write).collect();
         let request = Request::WriteClusterKeys { entries };
-        match self.request(Target::Slot(CLUSTER_SLOT), request).await {
+        match self.request(Target::RaftGroup(METADATA_GROUP), request).await {
             Reply::Done => Ok(()),
             Reply::Failed(failure) => Err(failure.to_string()),
             _ => Err("unexpected reply from the shard".to_owned()),
@@ -336,19 +338,21 @@ impl Control {
     /// Status reports for this shard's replicas.
     pub fn reports(&self) -> Vec<GroupReport> {
         let (groups, now_ms) = (self.groups(), self.host().now().mono_ms);
-        let report = |slot| groups.status(slot).map(|status| report(slot, &status, now_ms));
-        groups.slots().into_iter().filter_map(report).collect()
+        let report = |raft_group| {
+            groups.status(raft_group).map(|status| report(raft_group, &status, now_ms))
+        };
+        groups.raft_groups().into_iter().filter_map(report).collect()
     }
 }
 
 /// Timeout for a status request to another node.
-const LOOK_MAX: Duration = Duration::from_millis(1_000);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// Converts a group's status to the form sent to other nodes.
-fn report(slot: SlotId, status: &GroupStatus, now_ms: u64) -> GroupReport {
+fn report(raft_group: RaftGroupId, status: &GroupStatus, now_ms: u64) -> GroupReport {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     GroupReport {
-        slot: slot.0,
+        slot: raft_group.0,
         leader: status.leader.map(|leader| leader.0),
         leads: status.leading && now_ms < status.lease_ms,
         term: status.term,

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use jindou_storage::Outcome;
 use serde::{Deserialize, Serialize};
 
-use super::{founding::Birth, history::Span, message::Recovered};
+use super::{founding::ClusterIdentity, history::Span, message::RecoveryReport};
 use crate::groups::Groups;
 
 /// The pseudo-group under which the record is stored; no real group has this ID.
-const PLACE: u16 = u16::MAX;
+const RECORD_GROUP: u16 = u16::MAX;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -19,13 +19,13 @@ pub(super) struct NodeRecord {
     /// The random disk ID, generated when the data directory was empty.
     pub(super) disk: [u8; 32],
     /// The cluster that this node has agreed to bootstrap.
-    pub(super) agreed: Option<Birth>,
+    pub(super) agreed: Option<ClusterIdentity>,
     /// A bootstrap in progress: some local groups may be missing.
-    pub(super) founding: Option<Founding>,
+    pub(super) founding: Option<BootstrapPlan>,
     /// A forced recovery, until the metadata group reflects it.
-    pub(super) recovering: Option<Recovering>,
+    pub(super) recovering: Option<RecoveryState>,
     /// The cluster that admitted this node, until the local metadata replica reflects it.
-    pub(super) joined: Option<Joined>,
+    pub(super) joined: Option<JoinCredentials>,
     /// The cluster ID, if this node was the only member when last checked.
     pub(super) alone_in: Option<u64>,
     /// Nodes that were removed from it.
@@ -54,18 +54,18 @@ pub(super) struct NodeRecord {
 
 /// The credentials that a node needs to reconnect before it has replicated anything.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Joined {
+pub(super) struct JoinCredentials {
     pub(super) cluster_id: u64,
     pub(super) secret: Vec<u8>,
 }
 
 /// The progress of a forced recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Recovering {
+pub(super) struct RecoveryState {
     /// The new cluster's ID.
     pub(super) cluster_id: u64,
     /// The replicas present when the recovery started.
-    pub(super) found: Recovered,
+    pub(super) found: RecoveryReport,
     /// Every group has been reduced to this node. That must not be repeated: others may have joined
     /// since.
     pub(super) is_done: bool,
@@ -74,9 +74,9 @@ pub(super) struct Recovering {
 /// The parameters for creating a new cluster's groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Founding {
+pub(super) struct BootstrapPlan {
     /// The cluster's identity.
-    pub(super) birth: Birth,
+    pub(super) birth: ClusterIdentity,
     /// All nodes, with their addresses.
     pub(super) nodes: Vec<(u64, String)>,
     /// Replicas per Raft group.
@@ -86,13 +86,11 @@ pub(super) struct Founding {
 impl Groups {
     /// Reads the record; `None` if it was never saved.
     pub(super) async fn read_node_record(&self) -> Result<Option<NodeRecord>, String> {
-        let read = self.0.lanes.ask(|lanes, done| lanes.log.load(PLACE, 0, done));
+        let read = self.0.storage.request(|storage, done| storage.log.load(RECORD_GROUP, 0, done));
         match read.await {
             Ok(Outcome::Log(log)) => {
                 let record = log.vote.as_deref().map(serde_json::from_slice).transpose();
-                record.map_err(|error| {
-                    format!("the node record is corrupt: {error}")
-                })
+                record.map_err(|error| format!("the node record is corrupt: {error}"))
             }
             Ok(other) => Err(format!("unexpected storage response: {other:?}")),
             Err(error) => Err(error.to_string()),
@@ -101,14 +99,17 @@ impl Groups {
 
     /// Waits until all applied state is fsynced.
     pub(super) async fn sync_state(&self) -> Result<(), String> {
-        let synced = self.0.lanes.ask(|lanes, done| lanes.state.sync(done));
+        let synced = self.0.storage.request(|storage, done| storage.state.sync(done));
         synced.await.map(drop).map_err(|error| error.to_string())
     }
 
     /// Saves the record and waits for the fsync.
     pub(super) async fn save_node_record(&self, record: &NodeRecord) -> Result<(), String> {
         let bytes = Bytes::from(serde_json::to_vec(record).map_err(|error| error.to_string())?);
-        let saved = self.0.lanes.ask(|lanes, done| lanes.log.save_vote(PLACE, bytes, done));
+        let saved = self
+            .0
+            .storage
+            .request(|storage, done| storage.log.save_vote(RECORD_GROUP, bytes, done));
         saved.await.map(drop).map_err(|error| error.to_string())
     }
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use jindou_core::id::{NodeId, SlotId};
+use jindou_core::id::{NodeId, RaftGroupId};
 
 use super::message::GroupReport;
 
 /// One node's status.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct NodeReport {
     /// Its replicas.
     pub groups: Vec<GroupReport>,
     /// Seconds since it started.
@@ -23,31 +23,34 @@ pub struct Seen {
 
 /// The status of all groups, collected from the nodes that responded.
 #[derive(Clone, Debug, Default)]
-pub struct Observed {
+pub struct ClusterView {
     /// Nodes that responded.
-    pub nodes: BTreeMap<NodeId, Seen>,
+    pub nodes: BTreeMap<NodeId, NodeReport>,
     /// Each group's report from its leader. Leaderless groups are absent.
-    pub led: BTreeMap<SlotId, GroupReport>,
+    pub leader_reports: BTreeMap<RaftGroupId, GroupReport>,
 }
 
-impl Observed {
+impl ClusterView {
     /// Adds a node's report.
-    pub fn add(&mut self, node: NodeId, seen: Seen) {
-        for group in &seen.groups {
-            let slot = SlotId(group.slot);
+    pub fn add(&mut self, node: NodeId, report: NodeReport) {
+        for group in &report.groups {
+            let raft_group = RaftGroupId(group.slot);
             let place = |group: &GroupReport| (group.term, group.leader);
-            let is_newer = self.led.get(&slot).is_none_or(|known| place(known) < place(group));
+            let is_newer = self
+                .leader_reports
+                .get(&raft_group)
+                .is_none_or(|known| place(known) < place(group));
             if group.leads && is_newer {
-                self.led.insert(slot, group.clone());
+                self.leader_reports.insert(raft_group, group.clone());
             }
         }
-        self.nodes.insert(node, seen);
+        self.nodes.insert(node, report);
     }
 
     /// Whether a node's replica has lost its log and cannot vote.
-    pub fn is_non_voting(&self, slot: SlotId, node: NodeId) -> bool {
-        let groups = self.nodes.get(&node).into_iter().flat_map(|seen| &seen.groups);
-        groups.into_iter().any(|group| group.slot == slot.0 && group.non_voting)
+    pub fn is_non_voting(&self, raft_group: RaftGroupId, node: NodeId) -> bool {
+        let groups = self.nodes.get(&node).into_iter().flat_map(|report| &report.groups);
+        groups.into_iter().any(|group| group.slot == raft_group.0 && group.non_voting)
     }
 }
 
@@ -56,16 +59,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_that_think_they_lead_the_newer_one_counts() {
-        let mut observed = Observed::default();
+    fn newest_leader_report_wins() {
+        let mut observed = ClusterView::default();
         // A node with a higher ID can still be elected in the same term.
         for (node, term) in [(1, 3), (3, 3), (2, 3), (4, 2)] {
             let leader = Some(node);
             let group =
                 GroupReport { slot: 4, leads: true, term, leader, ..GroupReport::default() };
-            observed.add(NodeId(node), Seen { groups: vec![group], ..Seen::default() });
+            observed.add(NodeId(node), NodeReport { groups: vec![group], ..NodeReport::default() });
         }
-        let led = observed.led.get(&SlotId(4));
+        let led = observed.leader_reports.get(&RaftGroupId(4));
         assert_eq!(led.map(|group| (group.term, group.leader)), Some((3, Some(3))));
         assert_eq!(observed.nodes.len(), 4);
     }

@@ -4,40 +4,42 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use jindou_core::{
-    effect::Place,
-    id::{NodeId, ShardId, SlotId},
+    effect::RemoteTarget,
+    id::{NodeId, RaftGroupId, ShardId},
     request::{Reply, Request, Target},
 };
 
-use super::bootstrap::old_copy;
+use super::bootstrap::outdated_copy_message;
 use super::{
-    Control, LOOK_MAX,
-    message::{ControlRequest, ControlResponse, Recovered},
+    Control, STATUS_TIMEOUT,
+    message::{ControlRequest, ControlResponse, RecoveryReport},
     metadata::node_keys,
-    node_record::Recovering,
-    positions::start_of,
+    node_record::RecoveryState,
+    positions::generation_start,
 };
-use crate::{CLUSTER_SLOT, placement};
+use crate::{METADATA_GROUP, placement};
 
 impl Control {
     /// Sends a request to every local shard.
-    pub(super) async fn ask_shards(&self, request: ControlRequest) -> Vec<ControlResponse> {
+    pub(super) async fn request_all_shards(&self, request: ControlRequest) -> Vec<ControlResponse> {
         let own = self.settings().node;
-        let shards = (0..self.settings().shard_count).map(|shard| Place::Shard(ShardId(shard)));
-        join_all(shards.map(|shard| self.ask(own, shard, request.clone(), LOOK_MAX))).await
+        let shards =
+            (0..self.settings().shard_count).map(|shard| RemoteTarget::Shard(ShardId(shard)));
+        join_all(shards.map(|shard| self.request_node(own, shard, request.clone(), STATUS_TIMEOUT)))
+            .await
     }
 
     /// Updates the node record. Runs periodically on the first shard.
     ///
     /// # Errors
     /// The node must exit and must not restart on this data directory.
-    pub(super) async fn tend_record(&self) -> Result<(), String> {
+    pub(super) async fn maintain_record(&self) -> Result<(), String> {
         let own = self.settings().node;
         let (was_alone_in, was_format) = self.record(|record| (record.alone_in, record.format));
         let (alone_in, removed, knows_others, format) = self.metadata().read(|metadata| {
             let knows_others = metadata.nodes.keys().any(|node| *node != own);
             let alone_in = if metadata.is_stored {
-                Some(metadata.cluster_id).filter(|_| !knows_others && !self.admits())
+                Some(metadata.cluster_id).filter(|_| !knows_others && !self.is_admitting())
             } else {
                 was_alone_in
             };
@@ -46,29 +48,29 @@ impl Control {
         });
         if knows_others {
             // If they leave, this becomes a single-node cluster again.
-            self.0.admits.set(false);
+            self.0.is_admitting.set(false);
         }
-        if self.host().positions().ahead() != 0 && alone_in.is_some() {
-            let ahead = self.host().positions().ahead_by();
-            return Err(old_copy(ahead));
+        if self.host().positions().lost_position() != 0 && alone_in.is_some() {
+            let ahead = self.host().positions().rollback_witness();
+            return Err(outdated_copy_message(ahead));
         }
-        if let Err(reason) = self.begin_anew_if_gone_back().await {
+        if let Err(reason) = self.handle_rollback().await {
             tracing::warn!(%reason, "failed to handle data directory rollback");
         }
-        let is_news = self.record(|record| {
+        let is_changed = self.record(|record| {
             record.alone_in != alone_in || record.removed != removed || record.format != format
         });
-        if is_news {
-            self.keep(|record| {
+        if is_changed {
+            self.persist_record_or_warn(|record| {
                 // Another node may have been admitted since the metadata was read.
-                record.alone_in = alone_in.filter(|_| !self.admits());
+                record.alone_in = alone_in.filter(|_| !self.is_admitting());
                 (record.removed, record.format) = (removed, format);
             })
             .await;
         }
         self.track_confirmation().await;
-        self.forget_beginnings().await;
-        self.note_positions().await;
+        self.clear_completed_transitions().await;
+        self.persist_positions().await;
         if let Err(reason) = self.renew_id_times().await {
             tracing::warn!(%reason, "failed to renew message ID reservation; IDs will lag the clock");
         }
@@ -78,19 +80,20 @@ impl Control {
     /// Clears bootstrap, join and recovery state from the record once the metadata group has it.
     /// The metadata must be fsynced first: peers would reject a node that lost the cluster secret
     /// in a crash.
-    async fn forget_beginnings(&self) {
-        let has_founded =
+    async fn clear_completed_transitions(&self) {
+        let has_bootstrapped =
             self.record(|record| record.founding.is_some()) && self.has_all_groups().await;
-        let is_alone = self.metadata().read(|m| m.is_stored && m.pinned_id == 0);
-        let is_done = |recovering: &Recovering| recovering.is_done;
+        let is_single_node = self.metadata().read(|m| m.is_stored && m.pinned_id == 0);
+        let is_done = |recovering: &RecoveryState| recovering.is_done;
         let has_recovered =
-            is_alone && self.record(|record| record.recovering.as_ref().is_some_and(is_done));
+            is_single_node && self.record(|record| record.recovering.as_ref().is_some_and(is_done));
         let is_in = self.metadata().read(|m| m.is_stored && m.expected_id == 0);
         let has_joined = is_in && self.record(|record| record.joined.is_some());
-        if (has_founded || has_recovered || has_joined) && self.groups().sync_state().await.is_ok()
+        if (has_bootstrapped || has_recovered || has_joined)
+            && self.groups().sync_state().await.is_ok()
         {
-            self.keep(|record| {
-                record.founding.take_if(|_| has_founded);
+            self.persist_record_or_warn(|record| {
+                record.founding.take_if(|_| has_bootstrapped);
                 record.recovering.take_if(|_| has_recovered);
                 record.joined.take_if(|_| has_joined);
             })
@@ -99,12 +102,15 @@ impl Control {
     }
 
     /// Persists the peers' disk positions.
-    pub(super) async fn note_positions(&self) {
+    pub(super) async fn persist_positions(&self) {
         let positions = self.host().positions();
-        let (seen, spans) = (self.record(|record| positions.news(&record.seen)), positions.spans());
-        if seen.is_some() || self.record(|record| record.spans != spans) {
-            self.keep(|record| {
-                record.seen.extend(seen.unwrap_or_default());
+        let (observed, spans) = (
+            self.record(|record| positions.changed_peer_positions(&record.seen)),
+            positions.spans(),
+        );
+        if observed.is_some() || self.record(|record| record.spans != spans) {
+            self.persist_record_or_warn(|record| {
+                record.seen.extend(observed.unwrap_or_default());
                 record.spans = spans;
             })
             .await;
@@ -113,51 +119,59 @@ impl Control {
 
     /// Whether all local groups of a new cluster are on disk and have an entry from a leader.
     async fn has_all_groups(&self) -> bool {
-        let Some(founding) = self.record(|record| record.founding.clone()) else { return true };
+        let Some(plan) = self.record(|record| record.founding.clone()) else { return true };
         let own = self.settings();
-        let ids: Vec<NodeId> = founding.nodes.iter().map(|(node, _)| NodeId(*node)).collect();
-        let is_ours = |slot: &SlotId| {
-            placement::replicas(*slot, &ids, founding.replica_count).contains(&own.node)
+        let ids: Vec<NodeId> = plan.nodes.iter().map(|(node, _)| NodeId(*node)).collect();
+        let is_ours = |raft_group: &RaftGroupId| {
+            placement::replicas(*raft_group, &ids, plan.replica_count).contains(&own.node)
         };
-        let has_begun = |reports: &[super::message::GroupReport], slot: SlotId| {
-            reports.iter().any(|group| group.slot == slot.0 && group.last > 0)
+        let has_entries = |reports: &[super::message::GroupReport], raft_group: RaftGroupId| {
+            reports.iter().any(|group| group.slot == raft_group.0 && group.last > 0)
         };
-        let Some((_, seen)) = self.look_at(own.node).await else { return false };
-        (0..own.slot_count).map(SlotId).filter(is_ours).all(|slot| has_begun(&seen.groups, slot))
-            && has_begun(&seen.groups, CLUSTER_SLOT)
+        let Some((_, observed)) = self.observe_node(own.node).await else { return false };
+        (0..own.group_count)
+            .map(RaftGroupId)
+            .filter(is_ours)
+            .all(|raft_group| has_entries(&observed.groups, raft_group))
+            && has_entries(&observed.groups, METADATA_GROUP)
             && self.metadata().read(|metadata| metadata.is_stored)
     }
 
     /// Handles a pending rollback, in which peers have seen this disk at a later position. The
     /// replicas have lost votes and entries, so they must not vote until they are re-added.
-    pub(super) async fn begin_anew_if_gone_back(&self) -> Result<(), String> {
+    pub(super) async fn handle_rollback(&self) -> Result<(), String> {
         let positions = self.host().positions().clone();
-        let (own, ahead) = (positions.own(), positions.ahead());
+        let (own, ahead) = (positions.own(), positions.lost_position());
         if ahead == 0 {
             return Ok(());
         }
-        let lives = positions.begin_anew();
-        let own_groups = self.look_at(self.settings().node).await;
-        if own_groups.is_none_or(|(_, seen)| !seen.groups.is_empty()) {
-            tracing::warn!(position = own, seen_by_peers = ahead, "data directory rollback detected: an old copy was restored or fsynced writes were lost; replicas will not vote until a quorum re-adds them automatically");
+        let generation = positions.next_generation();
+        let own_groups = self.observe_node(self.settings().node).await;
+        if own_groups.is_none_or(|(_, observed)| !observed.groups.is_empty()) {
+            tracing::warn!(
+                position = own,
+                seen_by_peers = ahead,
+                "data directory rollback detected: an old copy was restored or fsynced writes were lost; replicas will not vote until a quorum re-adds them automatically"
+            );
             // Persisted first, so that a restart resumes the handling.
-            self.keep_record(|record| (record.gone_back, record.founding) = (ahead, None)).await?;
-            for response in self.ask_shards(ControlRequest::Distrust).await {
+            self.persist_record(|record| (record.gone_back, record.founding) = (ahead, None))
+                .await?;
+            for response in self.request_all_shards(ControlRequest::Distrust).await {
                 if let ControlResponse::Failed { reason, .. } = response {
                     return Err(format!("failed to revoke a replica's vote: {reason}"));
                 }
             }
         }
         let (after_ms, until_ms) = self.skip_used_id_times().await?;
-        self.ask_shards(ControlRequest::IdTimes { after_ms, until_ms }).await;
+        self.request_all_shards(ControlRequest::IdTimes { after_ms, until_ms }).await;
         let lineage = self.random_u32()?;
-        self.keep_record(|record| {
-            (record.lives, record.gone_back, record.founding) = (lives, 0, None);
+        self.persist_record(|record| {
+            (record.lives, record.gone_back, record.founding) = (generation, 0, None);
             record.lineage = Some(lineage);
         })
         .await?;
-        self.start_run(start_of(lives))?;
-        positions.set_lives(lives);
+        self.start_run(generation_start(generation))?;
+        positions.set_generation(generation);
         // Replicas without a vote are safe, however old the copy is.
         positions.set_unconfirmed(BTreeSet::new());
         Ok(())
@@ -170,84 +184,89 @@ impl Control {
             // Check several times: a slow node is not lost, and recovery is irreversible.
             let mut missing = None;
             for _ in 0..3 {
-                missing = self.outlook().await;
+                missing = self.quorum_loss().await;
                 if missing.is_none() {
                     break;
                 }
                 // Requests on recently closed links fail immediately.
-                self.pause(LOOK_MAX).await;
+                self.sleep(STATUS_TIMEOUT).await;
             }
             let Some(missing) = missing else {
-                return ControlResponse::refuse(
+                return ControlResponse::reject(
                     "recovery is not needed: every Raft group on this node has a quorum. Use `jindou cluster remove` for a node that will not return",
                 );
             };
             tracing::warn!(reason = %missing, "forcing recovery as a single-node cluster");
             if let Err(reason) = self.begin_recovery().await {
-                return ControlResponse::later(reason);
+                return ControlResponse::retryable(reason);
             }
         }
         match self.finish_recovery().await {
             Ok(Some(found)) => ControlResponse::Recovered(found),
-            Ok(None) => ControlResponse::later("this node has already been recovered as a single-node cluster"),
-            Err(reason) => ControlResponse::later(reason),
+            Ok(None) => ControlResponse::retryable(
+                "this node has already been recovered as a single-node cluster",
+            ),
+            Err(reason) => ControlResponse::retryable(reason),
         }
     }
 
     /// Records which replicas exist, and closes the links to the old cluster.
     async fn begin_recovery(&self) -> Result<(), String> {
         let own = self.settings();
-        let (_, seen) = self.look_at(own.node).await.ok_or("failed to read the local node's status")?;
-        let mut found = Recovered::default();
-        for slot in (0..own.slot_count).chain([CLUSTER_SLOT.0]) {
-            let group = seen.groups.iter().find(|group| group.slot == slot);
+        let (_, observed) =
+            self.observe_node(own.node).await.ok_or("failed to read the local node's status")?;
+        let mut found = RecoveryReport::default();
+        for raft_group in (0..own.group_count).chain([METADATA_GROUP.0]) {
+            let group = observed.groups.iter().find(|group| group.slot == raft_group);
             match group.filter(|group| group.last.max(group.applied) > 0) {
                 Some(group) => {
-                    found.kept.push(slot);
-                    found.doubtful.extend(group.non_voting.then_some(slot));
+                    found.kept.push(raft_group);
+                    found.doubtful.extend(group.non_voting.then_some(raft_group));
                 }
-                None => found.lost.push(slot),
+                None => found.lost.push(raft_group),
             }
         }
-        let drawn = self.host().draw()?;
-        let cluster_id = drawn.first_chunk().map_or(1, |bytes| u64::from_le_bytes(*bytes).max(1));
-        let recovering = Recovering { cluster_id, found, is_done: false };
-        self.keep_record(|record| (record.recovering, record.joined) = (Some(recovering), None))
+        let random = self.host().random_bytes()?;
+        let cluster_id = random.first_chunk().map_or(1, |bytes| u64::from_le_bytes(*bytes).max(1));
+        let recovering = RecoveryState { cluster_id, found, is_done: false };
+        self.persist_record(|record| (record.recovering, record.joined) = (Some(recovering), None))
             .await?;
         self.metadata().pin(cluster_id, own.node);
-        self.follow_metadata();
+        self.on_metadata_changed();
         self.host().positions().set_unconfirmed(BTreeSet::new());
         Ok(())
     }
 
     /// Makes this node the only member of every group. Returns the report, or `None` if no recovery
     /// is pending.
-    pub(super) async fn finish_recovery(&self) -> Result<Option<Recovered>, String> {
+    pub(super) async fn finish_recovery(&self) -> Result<Option<RecoveryReport>, String> {
         let recovering = self.record(|record| record.recovering.clone());
         let Some(recovering) = recovering.filter(|recovering| !recovering.is_done) else {
             return Ok(None);
         };
-        for response in self.ask_shards(ControlRequest::RecoverShard).await {
+        for response in self.request_all_shards(ControlRequest::RecoverShard).await {
             if let ControlResponse::Failed { reason, .. } = response {
                 return Err(reason);
             }
         }
         let found = recovering.found.clone();
-        let done = Recovering { is_done: true, ..recovering };
-        self.keep_record(|record| record.recovering = Some(done)).await?;
-        tracing::warn!(recovered_groups = found.kept.len(), possibly_incomplete = %named(&found.doubtful), lost = %named(&found.lost), "recovered as a single-node cluster; lost Raft groups restart empty");
+        let done = RecoveryState { is_done: true, ..recovering };
+        self.persist_record(|record| record.recovering = Some(done)).await?;
+        tracing::warn!(recovered_groups = found.kept.len(), possibly_incomplete = %format_groups(&found.doubtful), lost = %format_groups(&found.lost), "recovered as a single-node cluster; lost Raft groups restart empty");
         Ok(Some(found))
     }
 
     /// Recovers this shard's groups.
     pub(super) async fn recover_shard(&self) -> ControlResponse {
         let own = self.settings();
-        let is_own = |slot: &SlotId| self.shard_of(*slot) == self.host().shard();
-        let slots = (0..own.slot_count).map(SlotId).chain([CLUSTER_SLOT]).filter(is_own);
-        for slot in slots {
-            let alone = self.groups().stand_alone(slot, own.addr.clone().unwrap_or_default());
-            if let Err(error) = alone.await {
-                return ControlResponse::later(error.to_string());
+        let is_own = |raft_group: &RaftGroupId| self.shard_of(*raft_group) == self.host().shard();
+        let raft_groups =
+            (0..own.group_count).map(RaftGroupId).chain([METADATA_GROUP]).filter(is_own);
+        for raft_group in raft_groups {
+            let forced =
+                self.groups().force_single_node(raft_group, own.addr.clone().unwrap_or_default());
+            if let Err(error) = forced.await {
+                return ControlResponse::retryable(error.to_string());
             }
         }
         ControlResponse::Done
@@ -256,7 +275,7 @@ impl Control {
     /// The other nodes that the metadata group still lists.
     pub(super) async fn others_in_metadata(&self) -> Result<Vec<NodeId>, String> {
         let request = Request::ReadClusterKeys { prefix: String::new() };
-        match self.request(Target::Slot(CLUSTER_SLOT), request).await {
+        match self.request(Target::RaftGroup(METADATA_GROUP), request).await {
             Reply::ClusterKeys(keys) => {
                 let nodes = node_keys(keys.iter().map(|(key, _)| key.as_str()));
                 Ok(nodes.filter(|node| *node != self.settings().node).collect())
@@ -266,19 +285,22 @@ impl Control {
         }
     }
 
-    pub(super) async fn keep(&self, change: impl FnOnce(&mut super::node_record::NodeRecord)) {
-        if let Err(reason) = self.keep_record(change).await {
+    pub(super) async fn persist_record_or_warn(
+        &self,
+        change: impl FnOnce(&mut super::node_record::NodeRecord),
+    ) {
+        if let Err(reason) = self.persist_record(change).await {
             tracing::warn!(%reason, "failed to write the node record");
         }
     }
 }
 
 /// Formats Raft group IDs for a log line.
-fn named(slots: &[u16]) -> String {
-    let name = |slot: &u16| match SlotId(*slot) {
-        CLUSTER_SLOT => "metadata".to_owned(),
-        SlotId(slot) => slot.to_string(),
+fn format_groups(raft_groups: &[u16]) -> String {
+    let name = |raft_group: &u16| match RaftGroupId(*raft_group) {
+        METADATA_GROUP => "metadata".to_owned(),
+        RaftGroupId(raft_group) => raft_group.to_string(),
     };
-    let names: Vec<_> = slots.iter().map(name).collect();
+    let names: Vec<_> = raft_groups.iter().map(name).collect();
     if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }

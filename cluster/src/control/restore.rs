@@ -8,7 +8,7 @@ use super::{Control, history::Run};
 
 impl Control {
     pub(super) fn random_u32(&self) -> Result<u32, String> {
-        let [a, b, c, d, ..] = self.host().draw()?;
+        let [a, b, c, d, ..] = self.host().random_bytes()?;
         Ok(u32::from_le_bytes([a, b, c, d]))
     }
 
@@ -44,7 +44,7 @@ impl Control {
         let unconfirmed = self.host().positions().unconfirmed();
         if unconfirmed.is_empty() {
             self.host().set_waiting(None);
-            return self.keep(|record| record.directory_id = directory_id).await;
+            return self.persist_record_or_warn(|record| record.directory_id = directory_id).await;
         }
         let nodes: Vec<String> = unconfirmed.iter().map(|node| node.0.to_string()).collect();
         self.host().set_waiting(Some(format!(

@@ -9,7 +9,7 @@ pub(super) fn settings(node: u64) -> Settings {
     Settings {
         node: NodeId(node),
         shard_count: 1,
-        slot_count: 4,
+        group_count: 4,
         addr: Some(format!("h:{node}")),
         api_url: format!("http://h{node}:5001"),
         members: vec![(NodeId(1), "h:1".into()), (NodeId(2), "h:2".into())],

@@ -11,13 +11,13 @@ use futures::{
     future::{LocalBoxFuture, Shared, join_all},
 };
 use jindou_core::{
-    effect::Place,
-    id::{NodeId, SlotId},
+    effect::RemoteTarget,
+    id::{NodeId, RaftGroupId},
 };
 use openraft::AsyncRuntime as _;
 
 use super::{
-    Control, LOOK_MAX,
+    Control, STATUS_TIMEOUT,
     message::{ControlRequest, ControlResponse},
 };
 use crate::Runtime;
@@ -29,51 +29,60 @@ const HASH_TIMEOUT: Duration = Duration::from_hours(6);
 
 /// The comparisons in progress on a shard: at most one per group.
 pub(super) type Comparisons =
-    RefCell<BTreeMap<SlotId, Shared<LocalBoxFuture<'static, ControlResponse>>>>;
+    RefCell<BTreeMap<RaftGroupId, Shared<LocalBoxFuture<'static, ControlResponse>>>>;
 
 impl Control {
     /// Has a group's leader compare its replicas.
-    pub fn verify(&self, slot: SlotId) -> LocalBoxFuture<'_, ControlResponse> {
+    pub fn verify(&self, raft_group: RaftGroupId) -> LocalBoxFuture<'_, ControlResponse> {
         Box::pin(async move {
-            let Some(leader) = self.host().router().leader(slot) else {
-                return ControlResponse::later("the Raft group has no leader");
+            let Some(leader) = self.host().router().leader(raft_group) else {
+                return ControlResponse::retryable("the Raft group has no leader");
             };
-            let request = ControlRequest::Verify { slot: slot.0 };
-            self.ask(leader, Place::Slot(slot), request, RESPONSE_TIMEOUT + LOOK_MAX * 5).await
+            let request = ControlRequest::Verify { slot: raft_group.0 };
+            self.request_node(
+                leader,
+                RemoteTarget::RaftGroup(raft_group),
+                request,
+                RESPONSE_TIMEOUT + STATUS_TIMEOUT * 5,
+            )
+            .await
         })
     }
 
-    pub(super) async fn on_verify(&self, slot: SlotId) -> ControlResponse {
+    pub(super) async fn on_verify(&self, raft_group: RaftGroupId) -> ControlResponse {
         let start = || {
             let control = self.clone();
             let comparison = async move {
-                let response = control.compare_replicas(slot).await;
-                control.0.comparisons.borrow_mut().remove(&slot);
+                let response = control.compare_replicas(raft_group).await;
+                control.0.comparisons.borrow_mut().remove(&raft_group);
                 response
             };
             let comparison = comparison.boxed_local().shared();
             drop(Runtime::spawn(comparison.clone()));
             comparison
         };
-        let comparison = self.0.comparisons.borrow_mut().entry(slot).or_insert_with(start).clone();
+        let comparison =
+            self.0.comparisons.borrow_mut().entry(raft_group).or_insert_with(start).clone();
         Runtime::timeout(RESPONSE_TIMEOUT, comparison).await.unwrap_or(ControlResponse::Pending)
     }
 
-    async fn compare_replicas(&self, slot: SlotId) -> ControlResponse {
-        let Some(status) = self.groups().status(slot).filter(|status| status.leading) else {
-            return ControlResponse::later("the Raft group's leader is changing");
+    async fn compare_replicas(&self, raft_group: RaftGroupId) -> ControlResponse {
+        let Some(status) = self.groups().status(raft_group).filter(|status| status.leading) else {
+            return ControlResponse::retryable("the Raft group's leader is changing");
         };
         let own = self.settings().node;
         let mut nodes: Vec<_> = status.members.into_keys().filter(|node| *node != own).collect();
         if nodes.is_empty() {
             // There is nothing to compare, but reading every row verifies its checksum.
-            let hashes = vec![(own.0, self.groups().hash_now(slot).await.map(hex))];
+            let hashes = vec![(own.0, self.groups().hash_now(raft_group).await.map(hex))];
             return ControlResponse::Verified { index: status.applied.unwrap_or(0), hashes };
         }
         let (mut index, mut hashes) = (0, Vec::new());
         // The first round finds unresponsive nodes, so that no paused replica waits for one.
-        for request in [ControlRequest::Groups, ControlRequest::PauseApply { slot: slot.0 }] {
-            for (node, response) in self.ask_replicas(&nodes, slot, &request, LOOK_MAX).await {
+        for request in [ControlRequest::Groups, ControlRequest::PauseApply { slot: raft_group.0 }] {
+            for (node, response) in
+                self.request_replicas(&nodes, raft_group, &request, STATUS_TIMEOUT).await
+            {
                 match response {
                     ControlResponse::Groups { .. } => {}
                     ControlResponse::Paused { index: reached } => index = reached.max(index),
@@ -85,10 +94,12 @@ impl Control {
             }
         }
         // If the replica is gone, its hash reports that.
-        index = index.max(self.groups().pause_apply(slot).unwrap_or(0));
+        index = index.max(self.groups().pause_apply(raft_group).unwrap_or(0));
         nodes.push(own);
-        let request = ControlRequest::Hash { slot: slot.0, index };
-        for (node, response) in self.ask_replicas(&nodes, slot, &request, HASH_TIMEOUT).await {
+        let request = ControlRequest::Hash { slot: raft_group.0, index };
+        for (node, response) in
+            self.request_replicas(&nodes, raft_group, &request, HASH_TIMEOUT).await
+        {
             hashes.push(match response {
                 ControlResponse::Hash { hash } => (node.0, Ok(hash)),
                 other => (node.0, Err(failure(other))),
@@ -97,32 +108,41 @@ impl Control {
         hashes.sort();
         let computed = || hashes.iter().filter_map(|(_, hash)| hash.as_ref().ok());
         if computed().min() != computed().max() {
-            tracing::error!(raft_group = slot.0, index, ?hashes, "replica state mismatch");
+            tracing::error!(raft_group = raft_group.0, index, ?hashes, "replica state mismatch");
         }
         ControlResponse::Verified { index, hashes }
     }
 
-    async fn ask_replicas(
+    async fn request_replicas(
         &self,
         nodes: &[NodeId],
-        slot: SlotId,
+        raft_group: RaftGroupId,
         request: &ControlRequest,
         timeout: Duration,
     ) -> Vec<(NodeId, ControlResponse)> {
-        let ask = |node| async move {
-            (node, self.ask(node, Place::Slot(slot), request.clone(), timeout).await)
+        let request_fn = |node| async move {
+            (
+                node,
+                self.request_node(
+                    node,
+                    RemoteTarget::RaftGroup(raft_group),
+                    request.clone(),
+                    timeout,
+                )
+                .await,
+            )
         };
-        join_all(nodes.iter().copied().map(ask)).await
+        join_all(nodes.iter().copied().map(request_fn)).await
     }
 
-    pub(super) fn on_pause_apply(&self, slot: SlotId) -> ControlResponse {
-        let paused = self.groups().pause_apply(slot);
-        paused.map_or_else(ControlResponse::later, |index| ControlResponse::Paused { index })
+    pub(super) fn on_pause_apply(&self, raft_group: RaftGroupId) -> ControlResponse {
+        let paused = self.groups().pause_apply(raft_group);
+        paused.map_or_else(ControlResponse::retryable, |index| ControlResponse::Paused { index })
     }
 
-    pub(super) async fn on_hash(&self, slot: SlotId, index: u64) -> ControlResponse {
-        let hashed = self.groups().hash_at(slot, index).await.map(hex);
-        hashed.map_or_else(ControlResponse::later, |hash| ControlResponse::Hash { hash })
+    pub(super) async fn on_hash(&self, raft_group: RaftGroupId, index: u64) -> ControlResponse {
+        let hashed = self.groups().hash_at(raft_group, index).await.map(hex);
+        hashed.map_or_else(ControlResponse::retryable, |hash| ControlResponse::Hash { hash })
     }
 }
 

@@ -2,31 +2,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jindou_core::id::{NodeId, SlotId};
+use jindou_core::id::{NodeId, RaftGroupId};
 
-use super::{NodeStatus, Placed, Step, next_steps};
-use crate::CLUSTER_SLOT;
+use super::{GroupPlacement, NodeStatus, Step, next_steps};
+use crate::METADATA_GROUP;
 
 /// The maximum number of concurrent changes.
 const STEP_COUNT_MAX: usize = 8;
 
 /// The placement reported by the reachable nodes.
 #[derive(Clone, Debug, Default)]
-pub struct Observed {
+pub struct ObservedPlacement {
     /// Each group's placement according to its leader. Leaderless groups are absent.
-    pub led: BTreeMap<SlotId, Placed>,
+    pub groups: BTreeMap<RaftGroupId, GroupPlacement>,
     /// Nodes that responded.
-    pub answering: BTreeSet<NodeId>,
+    pub reachable: BTreeSet<NodeId>,
     /// Nodes that should not receive leadership.
     pub retiring: BTreeSet<NodeId>,
     /// Replicas that may not vote because they started empty.
-    pub non_voting: BTreeSet<(SlotId, NodeId)>,
+    pub non_voting: BTreeSet<(RaftGroupId, NodeId)>,
     /// Groups in joint consensus, or with a learner that is awaiting promotion or left over from an
     /// abandoned change.
-    pub copied: BTreeSet<SlotId>,
+    pub in_transition: BTreeSet<RaftGroupId>,
 }
 
-impl Observed {
+impl ObservedPlacement {
     /// Returns the next steps: none if placement has converged or the target nodes are unreachable.
     ///
     /// A replica that started empty may not vote until it is removed and re-added
@@ -36,47 +36,57 @@ impl Observed {
         nodes: &BTreeMap<NodeId, NodeStatus>,
         replica_count: usize,
     ) -> Vec<Step> {
-        let mut slots: BTreeMap<SlotId, Placed> = BTreeMap::new();
+        let mut raft_groups: BTreeMap<RaftGroupId, GroupPlacement> = BTreeMap::new();
         let mut steps = Vec::new();
-        for (slot, placed) in &self.led {
-            let is_non_voting = |voter: &&NodeId| self.non_voting.contains(&(*slot, **voter));
+        for (raft_group, placed) in &self.groups {
+            let is_non_voting = |voter: &&NodeId| self.non_voting.contains(&(*raft_group, **voter));
             match placed.voters.iter().find(is_non_voting) {
                 Some(non_voting) => {
                     let others = placed.voters.iter().filter(|voter| *voter != non_voting);
                     let voters: Vec<NodeId> = others.copied().collect();
                     if !voters.is_empty() {
-                        steps.push(Step::SetVoters { slot: *slot, voters });
+                        steps.push(Step::SetVoters { raft_group: *raft_group, voters });
                     }
                 }
                 None => {
-                    slots.insert(*slot, placed.clone());
+                    raft_groups.insert(*raft_group, placed.clone());
                 }
             }
         }
-        let answers = |node: &NodeId| self.answering.contains(node);
+        let is_reachable = |node: &NodeId| self.reachable.contains(node);
         let seen = |(id, status): (&NodeId, &NodeStatus)| {
             let stays = !matches!(status, NodeStatus::Leaving | NodeStatus::Removed);
-            (*id, if stays && !answers(id) { NodeStatus::Away } else { *status })
+            (*id, if stays && !is_reachable(id) { NodeStatus::Unreachable } else { *status })
         };
         let nodes = nodes.iter().map(seen).collect();
-        steps.extend(next_steps(&nodes, replica_count, &slots, STEP_COUNT_MAX));
+        steps.extend(next_steps(&nodes, replica_count, &raft_groups, STEP_COUNT_MAX));
         // A learner that is still needed has a step of its own. Remove the others.
-        let is_wanted = |slot: &SlotId| steps.iter().any(|step| step.slot() == *slot);
-        let left: Vec<SlotId> =
-            self.copied.iter().copied().filter(|slot| !is_wanted(slot)).collect();
-        let same = |slot| Some(Step::SetVoters { slot, voters: slots.get(&slot)?.voters.clone() });
+        let is_wanted =
+            |raft_group: &RaftGroupId| steps.iter().any(|step| step.raft_group() == *raft_group);
+        let left: Vec<RaftGroupId> = self
+            .in_transition
+            .iter()
+            .copied()
+            .filter(|raft_group| !is_wanted(raft_group))
+            .collect();
+        let same = |raft_group| {
+            Some(Step::SetVoters {
+                raft_group,
+                voters: raft_groups.get(&raft_group)?.voters.clone(),
+            })
+        };
         steps.extend(left.into_iter().filter_map(same));
         steps.retain(|step| match step {
-            Step::Transfer { to, .. } => answers(to) && !self.retiring.contains(to),
+            Step::Transfer { to, .. } => is_reachable(to) && !self.retiring.contains(to),
             // A voter set without a reachable majority could never be changed again.
-            Step::SetVoters { slot, voters } => {
-                let before = slots.get(slot).map_or(&[][..], |placed| &placed.voters);
-                let alive = voters.iter().filter(|voter| answers(voter)).count();
+            Step::SetVoters { raft_group, voters } => {
+                let before = raft_groups.get(raft_group).map_or(&[][..], |placed| &placed.voters);
+                let alive = voters.iter().filter(|voter| is_reachable(voter)).count();
                 2 * alive > voters.len()
-                    && voters.iter().filter(|voter| !before.contains(voter)).all(answers)
+                    && voters.iter().filter(|voter| !before.contains(voter)).all(is_reachable)
             }
         });
-        steps.sort_by_key(|step| step.slot() != CLUSTER_SLOT);
+        steps.sort_by_key(|step| step.raft_group() != METADATA_GROUP);
         steps.truncate(STEP_COUNT_MAX);
         steps
     }

@@ -10,9 +10,9 @@ use std::{
 };
 
 /// Resolves to a task's result. Dropping it detaches the task.
-pub struct JoinHandle<T>(Rc<RefCell<Joined<T>>>);
+pub struct JoinHandle<T>(Rc<RefCell<JoinState<T>>>);
 
-struct Joined<T> {
+struct JoinState<T> {
     done: Option<T>,
     waiting: Option<Waker>,
 }
@@ -23,7 +23,7 @@ where
     F: Future + 'static,
     F::Output: 'static,
 {
-    let joined = Rc::new(RefCell::new(Joined { done: None, waiting: None }));
+    let joined = Rc::new(RefCell::new(JoinState { done: None, waiting: None }));
     let handle = JoinHandle(joined.clone());
     let task = async move {
         let done = work.await;

@@ -36,7 +36,7 @@ pub trait Simulation {
     /// Sleeps until the given time.
     fn sleep_until(&self, at_ns: u64) -> LocalBoxFuture<'static, ()>;
     /// Generates a random number.
-    fn draw(&self) -> u64;
+    fn random_u64(&self) -> u64;
     /// Runs a task to completion in a new simulation.
     fn block_on(&self, task: LocalBoxFuture<'_, ()>);
 }
@@ -107,7 +107,7 @@ impl AsyncRuntime for Runtime {
 
     fn thread_rng() -> SmallRng {
         match SIMULATION.get() {
-            Some(simulation) => SmallRng::seed_from_u64(simulation.draw()),
+            Some(simulation) => SmallRng::seed_from_u64(simulation.random_u64()),
             None => SmallRng::from_rng(&mut MonoioRuntime::thread_rng()),
         }
     }
@@ -135,12 +135,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_runtime_for_openraft() {
+    fn passes_openraft_runtime_suite() {
         openraft_rt::testing::Suite::<Runtime>::test_all();
     }
 
     #[test]
-    fn a_future_that_sleeps_before_it_has_a_task_is_woken() {
+    fn sleep_polled_before_spawn_is_woken() {
         Runtime::new(1).block_on(async {
             let (woken, has_woken) = futures::channel::oneshot::channel();
             crate::group::run_now(async move {

@@ -32,7 +32,7 @@ struct Queue<T> {
 
 impl<T> Queue<T> {
     /// Whether a sender with this ticket, or without one, may enqueue.
-    fn has_room(&self, ticket: Option<u64>) -> bool {
+    fn can_send(&self, ticket: Option<u64>) -> bool {
         let first = self.waiting.front().map(|(first, _)| *first);
         self.items.len() < self.count_max && (first.is_none() || first == ticket)
     }
@@ -47,16 +47,16 @@ impl<T> Queue<T> {
 type Shared<T> = Rc<RefCell<Queue<T>>>;
 
 /// A sender waiting for capacity.
-struct Turn<'a, T> {
+struct SendWaiter<'a, T> {
     queue: &'a Shared<T>,
     ticket: Option<u64>,
 }
 
-impl<T> Turn<'_, T> {
+impl<T> SendWaiter<'_, T> {
     /// Ready when there is capacity or the receiver is gone.
     fn poll(&mut self, context: &Context<'_>) -> Poll<()> {
         let queue = &mut *self.queue.borrow_mut();
-        if queue.is_closed || queue.has_room(self.ticket) {
+        if queue.is_closed || queue.can_send(self.ticket) {
             return Poll::Ready(());
         }
         let waker = context.waker();
@@ -72,7 +72,7 @@ impl<T> Turn<'_, T> {
     }
 }
 
-impl<T> Drop for Turn<'_, T> {
+impl<T> Drop for SendWaiter<'_, T> {
     fn drop(&mut self) {
         let Some(ticket) = self.ticket else { return };
         let next = {
@@ -117,14 +117,14 @@ impl Mpsc for LocalMpsc {
 impl<T> MpscSender<LocalMpsc, T> for Sender<T> {
     /// Not an `async fn`, whose future would reserve space for the item twice.
     fn send(&self, msg: T) -> impl Future<Output = Result<(), SendError<T>>> {
-        let mut waiting = Some((Turn { queue: &self.0, ticket: None }, msg));
+        let mut waiting = Some((SendWaiter { queue: &self.0, ticket: None }, msg));
         poll_fn(move |context| {
-            if let Some((turn, _)) = &mut waiting {
-                ready!(turn.poll(context));
+            if let Some((waiter, _)) = &mut waiting {
+                ready!(waiter.poll(context));
             }
             // Drop the waiter only after enqueueing, so that the next sender is woken only if
             // capacity remains.
-            let Some((_turn, msg)) = waiting.take() else { return Poll::Ready(Ok(())) };
+            let Some((_waiter, msg)) = waiting.take() else { return Poll::Ready(Ok(())) };
             let receiver = {
                 let mut queue = self.0.borrow_mut();
                 if queue.is_closed {
@@ -174,8 +174,12 @@ impl<T> MpscReceiver<T> for Receiver<T> {
         let (item, sender) = {
             let mut queue = self.0.borrow_mut();
             let Some(item) = queue.items.pop_front() else {
-                let is_over = queue.sender_count == 0;
-                return Err(if is_over { TryRecvError::Disconnected } else { TryRecvError::Empty });
+                let is_disconnected = queue.sender_count == 0;
+                return Err(if is_disconnected {
+                    TryRecvError::Disconnected
+                } else {
+                    TryRecvError::Empty
+                });
             };
             if queue.items.is_empty() {
                 queue.items.shrink_to(KEEP_COUNT_MAX);

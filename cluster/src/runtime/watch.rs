@@ -170,8 +170,8 @@ impl<T> Drop for Receiver<T> {
         self.shared.receiver_count.set(self.shared.receiver_count.get() - 1);
         let waker = {
             let mut waiting = self.shared.waiting.borrow_mut();
-            let place = waiting.iter().position(|(of, _)| *of == self.id);
-            place.map(|place| waiting.swap_remove(place))
+            let index = waiting.iter().position(|(of, _)| *of == self.id);
+            index.map(|index| waiting.swap_remove(index))
         };
         drop(waker);
     }

@@ -9,22 +9,23 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Disk, TestNode, Toy, entry, liveness, no_meddling, until};
+use crate::support::{Disk, StateDigest, TestNode, entry, in_runtime, pass_through, until};
 use jindou_cluster::{NoPeers, Options};
-use jindou_core::id::{NodeId, SlotId, Slots};
+use jindou_core::id::{NodeId, RaftGroupId, SlotLayout};
 use jindou_storage::{Outcome, Storage, StorageOptions, wait};
 
-const SLOTS: [SlotId; 4] = [SlotId(0), SlotId(1), SlotId(17), SlotId(63)];
+const RAFT_GROUPS: [RaftGroupId; 4] =
+    [RaftGroupId(0), RaftGroupId(1), RaftGroupId(17), RaftGroupId(63)];
 const DIR: &str = "JINDOU_CRASH_TEST_DIR";
 const SIZE: usize = 300;
 /// Progress lines to read before the kill. By then each group has committed 30 entries.
-const TOLD_COUNT: usize = 7 * SLOTS.len();
+const PROGRESS_LINES_MIN: usize = 7 * RAFT_GROUPS.len();
 
 fn open(path: &Path) -> Storage {
     Storage::open(&StorageOptions {
         path: path.to_owned(),
         node: NodeId(1),
-        slots: Slots::single(64),
+        layout: SlotLayout::one_to_one(64),
         state_cache_size: 32 << 20,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 1,
@@ -37,9 +38,9 @@ fn open(path: &Path) -> Storage {
 }
 
 async fn boot(storage: &Storage) -> TestNode {
-    let node = TestNode::start(1, Disk::of(storage), NoPeers, Options::default(), no_meddling());
-    node.open_alone(&SLOTS).await;
-    until("all lead", || node.leading_count() == SLOTS.len()).await;
+    let node = TestNode::start(1, Disk::of(storage), NoPeers, Options::default(), pass_through());
+    node.open_single_node(&RAFT_GROUPS).await;
+    until("all lead", || node.leading_count() == RAFT_GROUPS.len()).await;
     node
 }
 
@@ -50,21 +51,21 @@ fn victim() {
     let Some(path) = std::env::var_os(DIR).map(PathBuf::from) else {
         return;
     };
-    liveness(async move || {
+    in_runtime(async move || {
         let storage = open(&path);
         let node = boot(&storage).await;
         // The first line may start with the test's name.
         println!();
         for round in 0.. {
-            let counts = SLOTS.map(|slot| node.count(slot));
-            for (slot, count) in SLOTS.into_iter().zip(counts) {
-                println!("{} {count}", slot.0);
+            let counts = RAFT_GROUPS.map(|raft_group| node.count(raft_group));
+            for (raft_group, count) in RAFT_GROUPS.into_iter().zip(counts) {
+                println!("{} {count}", raft_group.0);
                 for proposal in count..count + 5 {
-                    node.groups.propose(slot, proposal, entry(proposal, SIZE));
+                    node.groups.propose(raft_group, proposal, entry(proposal, SIZE));
                 }
             }
             let all = || {
-                let now = SLOTS.map(|slot| node.count(slot));
+                let now = RAFT_GROUPS.map(|raft_group| node.count(raft_group));
                 now.iter().zip(counts).all(|(now, then)| *now == then + 5)
             };
             until("committed", all).await;
@@ -79,7 +80,7 @@ fn victim() {
 }
 
 #[test]
-fn what_was_confirmed_before_a_kill_is_there_after_it() {
+fn committed_entries_survive_sigkill() {
     let rounds = std::env::var("JINDOU_CRASH_TEST_ROUNDS").map_or(5, |n| n.parse().unwrap());
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = dir.path().join("data");
@@ -92,37 +93,41 @@ fn what_was_confirmed_before_a_kill_is_there_after_it() {
             .spawn()
             .unwrap();
         let lines = BufReader::new(victim.stdout.take().unwrap());
-        let (tell, told) = mpsc::channel();
+        let (progress_sender, reported) = mpsc::channel();
         let reader = std::thread::spawn(move || {
             let mut confirmed = BTreeMap::new();
             for line in lines.lines().map_while(Result::ok) {
-                let mut words = line.split(' ').map(str::parse::<u64>);
-                if let (Some(Ok(slot)), Some(Ok(count))) = (words.next(), words.next()) {
-                    confirmed.insert(u16::try_from(slot).unwrap(), count);
-                    let _ = tell.send(());
+                let mut fields = line.split(' ').map(str::parse::<u64>);
+                if let (Some(Ok(raft_group)), Some(Ok(count))) = (fields.next(), fields.next()) {
+                    confirmed.insert(u16::try_from(raft_group).unwrap(), count);
+                    let _ = progress_sender.send(());
                 }
             }
             confirmed
         });
-        assert_eq!(told.iter().take(TOLD_COUNT).count(), TOLD_COUNT, "the child process exited early");
+        assert_eq!(
+            reported.iter().take(PROGRESS_LINES_MIN).count(),
+            PROGRESS_LINES_MIN,
+            "the child process exited early"
+        );
         std::thread::sleep(Duration::from_millis(700 + 237 * (round % 4)));
         victim.kill().unwrap();
         victim.wait().unwrap();
         confirmed.extend(reader.join().unwrap());
         let (path, confirmed) = (path.clone(), confirmed.clone());
-        liveness(async move || {
+        in_runtime(async move || {
             let storage = open(&path);
             let node = boot(&storage).await;
-            for slot in SLOTS {
-                let toy = node.toy(slot);
-                let least = confirmed.get(&slot.0).copied().unwrap_or_default();
-                assert!(toy.count >= least, "{slot}: {} of {least}", toy.count);
-                assert!(toy.count <= least + 5, "{slot}: {} of {least}", toy.count);
-                let mut expected = Toy::default();
-                for proposal in 0..toy.count {
+            for raft_group in RAFT_GROUPS {
+                let digest = node.digest(raft_group);
+                let least = confirmed.get(&raft_group.0).copied().unwrap_or_default();
+                assert!(digest.count >= least, "{raft_group}: {} of {least}", digest.count);
+                assert!(digest.count <= least + 5, "{raft_group}: {} of {least}", digest.count);
+                let mut expected = StateDigest::default();
+                for proposal in 0..digest.count {
                     expected.step(&entry(proposal, SIZE));
                 }
-                assert_eq!(toy.hash, expected.hash, "{slot}");
+                assert_eq!(digest.hash, expected.hash, "{raft_group}");
             }
             node.groups.shutdown().await;
             storage.close();

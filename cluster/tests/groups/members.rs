@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use crate::support::{
-    SLOT,
+    RAFT_GROUP,
     cluster::{Cluster, member},
-    entry, liveness, until,
+    entry, in_runtime, until,
 };
-use jindou_cluster::{AsyncRuntime, CLUSTER_SLOT, GroupStatus, MembershipError, Runtime};
-use jindou_core::id::{NodeId, SlotId};
+use jindou_cluster::{AsyncRuntime, GroupStatus, METADATA_GROUP, MembershipError, Runtime};
+use jindou_core::id::{NodeId, RaftGroupId};
 
 impl Cluster {
     fn status(&self, id: u64) -> Option<GroupStatus> {
-        self.nodes[&id].groups.status(SLOT)
+        self.nodes[&id].groups.status(RAFT_GROUP)
     }
 
     /// Sets the voters, retrying across leader changes.
@@ -21,9 +21,9 @@ impl Cluster {
         for _ in 0..20 {
             let leader = self.leader().await;
             let groups = self.nodes[&leader].groups.clone();
-            match groups.change_voters(SLOT, &desired).await {
+            match groups.change_voters(RAFT_GROUP, &desired).await {
                 Ok(()) => return,
-                Err(MembershipError::Moved(_) | MembershipError::NotLeader { .. }) => {}
+                Err(MembershipError::LeaderMoved(_) | MembershipError::NotLeader { .. }) => {}
                 Err(error) => panic!("{error}"),
             }
             Runtime::sleep(Duration::from_millis(20)).await;
@@ -37,8 +37,8 @@ fn nodes(ids: &[u64]) -> Vec<NodeId> {
 }
 
 #[test]
-fn a_fourth_node_takes_the_place_of_each_of_three() {
-    liveness(async || {
+fn each_voter_can_be_replaced() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(400).await;
         cluster.sync();
@@ -68,16 +68,16 @@ fn a_fourth_node_takes_the_place_of_each_of_three() {
 }
 
 #[test]
-fn a_slot_of_one_grows_to_three_and_has_leases() {
-    liveness(async || {
-        let mut cluster = Cluster::of(1, 1, &[SLOT], false).await;
+fn single_replica_grows_to_three_and_uses_leases() {
+    in_runtime(async || {
+        let mut cluster = Cluster::start_with(1, 1, &[RAFT_GROUP], false).await;
         cluster.write(10).await;
-        assert_eq!(cluster.nodes[&1].seen.borrow().leases[&SLOT], u64::MAX);
+        assert_eq!(cluster.nodes[&1].seen.borrow().leases[&RAFT_GROUP], u64::MAX);
         cluster.boot(2).await;
         cluster.boot(3).await;
         cluster.set_voters(&[1, 2, 3]).await;
         until("a lease of a leader with followers", || {
-            let lease = cluster.nodes[&1].seen.borrow().leases[&SLOT];
+            let lease = cluster.nodes[&1].seen.borrow().leases[&RAFT_GROUP];
             lease != u64::MAX && lease > cluster.world.borrow().now_ms()
         })
         .await;
@@ -88,44 +88,46 @@ fn a_slot_of_one_grows_to_three_and_has_leases() {
 }
 
 #[test]
-fn slots_live_where_they_are_placed_and_only_there() {
-    liveness(async || {
-        let mut slots: Vec<_> = (0..8).map(SlotId).collect();
-        slots.push(CLUSTER_SLOT);
-        let cluster = Cluster::of(6, 3, &slots, false).await;
-        for slot in &slots {
-            cluster.leader_of(*slot).await;
+fn groups_open_only_where_placed() {
+    in_runtime(async || {
+        let mut raft_groups: Vec<_> = (0..8).map(RaftGroupId).collect();
+        raft_groups.push(METADATA_GROUP);
+        let cluster = Cluster::start_with(6, 3, &raft_groups, false).await;
+        for raft_group in &raft_groups {
+            cluster.leader_of(*raft_group).await;
         }
-        for slot in 0..8 {
-            let here = |id: &u64| cluster.nodes[id].groups.status(SlotId(slot)).is_some();
+        for raft_group in 0..8 {
+            let here =
+                |id: &u64| cluster.nodes[id].groups.status(RaftGroupId(raft_group)).is_some();
             let holders: Vec<u64> = cluster.nodes.keys().copied().filter(here).collect();
-            let mut expected: Vec<u64> = (0..3).map(|n| (u64::from(slot) + n) % 6 + 1).collect();
+            let mut expected: Vec<u64> =
+                (0..3).map(|n| (u64::from(raft_group) + n) % 6 + 1).collect();
             expected.sort_unstable();
-            assert_eq!(holders, expected, "{slot}");
+            assert_eq!(holders, expected, "{raft_group}");
         }
-        let leader = cluster.leader_of(CLUSTER_SLOT).await;
+        let leader = cluster.leader_of(METADATA_GROUP).await;
         let groups = cluster.nodes[&leader].groups.clone();
-        assert_eq!(groups.status(CLUSTER_SLOT).unwrap().voters, nodes(&[1, 2, 3, 4, 5]));
-        groups.set_learners(CLUSTER_SLOT, &[member(6)]).await.unwrap();
+        assert_eq!(groups.status(METADATA_GROUP).unwrap().voters, nodes(&[1, 2, 3, 4, 5]));
+        groups.set_learners(METADATA_GROUP, &[member(6)]).await.unwrap();
         let copies = || {
-            let status = cluster.nodes[&6].groups.status(CLUSTER_SLOT);
+            let status = cluster.nodes[&6].groups.status(METADATA_GROUP);
             status.is_some_and(|status| status.learners == nodes(&[6]) && status.leader.is_some())
         };
         until("node 6 is a learner of the metadata group", copies).await;
-        groups.set_learners(CLUSTER_SLOT, &[]).await.unwrap();
-        let closed = || cluster.nodes[&6].groups.status(CLUSTER_SLOT).is_none();
+        groups.set_learners(METADATA_GROUP, &[]).await.unwrap();
+        let closed = || cluster.nodes[&6].groups.status(METADATA_GROUP).is_none();
         until("the learner is closed", closed).await;
     });
 }
 
 #[test]
-fn an_emptied_node_copies_and_never_votes_until_it_is_made_a_voter_anew() {
-    liveness(async || wiped(false).await);
+fn wiped_node_does_not_vote_until_readded() {
+    in_runtime(async || wiped(false).await);
 }
 
 #[test]
-fn an_emptied_node_that_starts_again_remembers_that_it_must_not_vote() {
-    liveness(async || wiped(true).await);
+fn wiped_node_stays_non_voting_after_restart() {
+    in_runtime(async || wiped(true).await);
 }
 
 async fn wiped(restarts: bool) {
@@ -137,11 +139,11 @@ async fn wiped(restarts: bool) {
     let wiped = (1..=3).find(|id| *id != leader).unwrap();
     let third = (1..=3).find(|id| *id != leader && *id != wiped).unwrap();
     cluster.kill(wiped).await;
-    cluster.lanes.remove(&wiped);
+    cluster.stores.remove(&wiped);
     cluster.write(10).await;
     cluster.boot(wiped).await;
     let groups = cluster.nodes[&wiped].groups.clone();
-    until("the leader contacts it", || groups.status(SLOT).is_some()).await;
+    until("the leader contacts it", || groups.status(RAFT_GROUP).is_some()).await;
     cluster.settled().await;
     if restarts {
         cluster.kill(wiped).await;
@@ -168,15 +170,15 @@ async fn wiped(restarts: bool) {
 
 /// Its partial log ends at a membership in which it was the only voter.
 #[test]
-fn an_emptied_founder_that_is_stopped_while_it_copies_does_not_lead_alone() {
-    liveness(async || {
-        let mut cluster = Cluster::of(1, 1, &[SLOT], false).await;
+fn wiped_first_node_restarted_during_catch_up_does_not_lead() {
+    in_runtime(async || {
+        let mut cluster = Cluster::start_with(1, 1, &[RAFT_GROUP], false).await;
         cluster.write(2_000).await;
         cluster.boot(2).await;
         cluster.boot(3).await;
         cluster.set_voters(&[1, 2, 3]).await;
         cluster.kill(1).await;
-        cluster.lanes.remove(&1);
+        cluster.stores.remove(&1);
         cluster.write(10).await;
         cluster.world.borrow_mut().delay_max = Duration::from_millis(20);
         for attempt in 1.. {
@@ -190,7 +192,7 @@ fn an_emptied_founder_that_is_stopped_while_it_copies_does_not_lead_alone() {
             }
             // After a stall the whole log may arrive at once.
             assert!(attempt < 100, "{end:?}");
-            cluster.lanes.remove(&1);
+            cluster.stores.remove(&1);
         }
         cluster.boot(1).await;
         cluster.write(10).await;
@@ -200,28 +202,28 @@ fn an_emptied_founder_that_is_stopped_while_it_copies_does_not_lead_alone() {
 }
 
 #[test]
-fn a_disk_that_has_gone_back_gets_no_vote_by_making_the_groups_of_its_cluster_again() {
-    liveness(async || {
+fn rolled_back_node_regains_no_vote_by_bootstrapping() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
         let before = cluster.status(leader).unwrap().term;
         let old = leader % 3 + 1;
         let groups = cluster.nodes[&old].groups.clone();
-        groups.distrust().await.unwrap();
-        cluster.nodes[&leader].groups.peer(NodeId(old), true);
+        groups.revoke_votes().await.unwrap();
+        cluster.nodes[&leader].groups.set_peer_up(NodeId(old), true);
         // Proposals made before the fencing may be lost.
         until("the leader is fenced", || cluster.status(leader).unwrap().term > before).await;
         let members = (1..=3).map(member).collect();
-        groups.bootstrap_placed(&[SLOT], &members, 3).await.unwrap();
+        groups.bootstrap_placed(&[RAFT_GROUP], &members, 3).await.unwrap();
         assert!(!cluster.status(old).unwrap().may_vote);
         cluster.write(10).await;
     });
 }
 
 #[test]
-fn g2_a_leader_of_before_commits_nothing_with_a_disk_that_has_gone_back() {
-    liveness(async || {
+fn g2_stale_leader_cannot_commit_with_rolled_back_replica() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
@@ -230,8 +232,8 @@ fn g2_a_leader_of_before_commits_nothing_with_a_disk_that_has_gone_back() {
         // With the third node down, the leader's majority depends on the replica that lost its
         // votes.
         cluster.kill((leader + 1) % 3 + 1).await;
-        groups.distrust().await.unwrap();
-        cluster.nodes[&leader].groups.peer(NodeId(leader % 3 + 1), true);
+        groups.revoke_votes().await.unwrap();
+        cluster.nodes[&leader].groups.set_peer_up(NodeId(leader % 3 + 1), true);
         until("the leader is fenced", || cluster.status(leader).unwrap().term > before).await;
         assert!(!cluster.status(leader).unwrap().leading);
         cluster.boot((leader + 1) % 3 + 1).await;
@@ -240,13 +242,13 @@ fn g2_a_leader_of_before_commits_nothing_with_a_disk_that_has_gone_back() {
 }
 
 #[test]
-fn g2_a_leader_of_before_commits_nothing_with_an_empty_disk() {
-    liveness(async || {
+fn g2_stale_leader_cannot_commit_with_wiped_replica() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let before = cluster.leader().await;
         let term = cluster.status(before).unwrap().term;
-        cluster.world.borrow_mut().cut.insert(NodeId(before));
+        cluster.world.borrow_mut().isolated.insert(NodeId(before));
         let successor = || cluster.leaders().into_iter().find(|leader| *leader != before);
         until("another leads", || successor().is_some()).await;
         let successor = successor().unwrap();
@@ -258,11 +260,11 @@ fn g2_a_leader_of_before_commits_nothing_with_an_empty_disk() {
         until("acknowledged", has_all).await;
         cluster.kill(successor).await;
         cluster.kill(emptied).await;
-        cluster.empty(emptied);
-        cluster.world.borrow_mut().cut.remove(&NodeId(before));
+        cluster.wipe(emptied);
+        cluster.world.borrow_mut().isolated.remove(&NodeId(before));
         cluster.boot(emptied).await;
         // This entry would overwrite an acknowledged one.
-        cluster.nodes[&before].groups.propose(SLOT, 999, entry(999, 500));
+        cluster.nodes[&before].groups.propose(RAFT_GROUP, 999, entry(999, 500));
         until("the leader is fenced", || {
             let status = cluster.status(before).unwrap();
             status.term > term && !status.leading
@@ -274,15 +276,15 @@ fn g2_a_leader_of_before_commits_nothing_with_an_empty_disk() {
 }
 
 #[test]
-fn a_leader_that_is_alone_leads_on_when_a_node_comes_back_empty() {
-    liveness(async || {
-        let mut cluster = Cluster::of(1, 1, &[SLOT], false).await;
+fn sole_voter_is_reelected_after_wiped_learner_fences_it() {
+    in_runtime(async || {
+        let mut cluster = Cluster::start_with(1, 1, &[RAFT_GROUP], false).await;
         cluster.write(10).await;
         let term = cluster.status(1).unwrap().term;
-        cluster.empty(2);
+        cluster.wipe(2);
         cluster.boot(2).await;
         let groups = cluster.nodes[&1].groups.clone();
-        groups.set_learners(SLOT, &[member(2)]).await.unwrap();
+        groups.set_learners(RAFT_GROUP, &[member(2)]).await.unwrap();
         until("the leader is fenced and re-elected", || {
             let status = cluster.status(1).unwrap();
             status.term > term && status.leading
@@ -294,17 +296,17 @@ fn a_leader_that_is_alone_leads_on_when_a_node_comes_back_empty() {
 }
 
 #[test]
-fn two_nodes_go_on_when_one_comes_back_empty() {
-    liveness(async || one_of_two_is_emptied(false).await);
+fn two_nodes_survive_one_wipe() {
+    in_runtime(async || wipe_one_of_two(false).await);
 }
 
 #[test]
-fn two_nodes_go_on_when_both_start_and_one_is_empty() {
-    liveness(async || one_of_two_is_emptied(true).await);
+fn two_nodes_survive_full_restart_with_one_wiped() {
+    in_runtime(async || wipe_one_of_two(true).await);
 }
 
-async fn one_of_two_is_emptied(both_start: bool) {
-    let mut cluster = Cluster::of(2, 2, &[SLOT], false).await;
+async fn wipe_one_of_two(both_start: bool) {
+    let mut cluster = Cluster::start_with(2, 2, &[RAFT_GROUP], false).await;
     cluster.write(10).await;
     let other = cluster.leader().await;
     let emptied = 3 - other;
@@ -313,7 +315,7 @@ async fn one_of_two_is_emptied(both_start: bool) {
         cluster.kill(other).await;
         cluster.boot(other).await;
     }
-    cluster.empty(emptied);
+    cluster.wipe(emptied);
     cluster.boot(emptied).await;
     until("it has caught up", || cluster.has_all(emptied)).await;
     cluster.write(10).await;
@@ -324,16 +326,16 @@ async fn one_of_two_is_emptied(both_start: bool) {
 }
 
 #[test]
-fn two_nodes_go_on_when_the_disk_of_one_has_gone_back() {
-    liveness(async || {
-        let mut cluster = Cluster::of(2, 2, &[SLOT], false).await;
+fn two_nodes_survive_one_rollback() {
+    in_runtime(async || {
+        let mut cluster = Cluster::start_with(2, 2, &[RAFT_GROUP], false).await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
         let term = cluster.status(leader).unwrap().term;
         let groups = cluster.nodes[&(3 - leader)].groups.clone();
-        groups.distrust().await.unwrap();
+        groups.revoke_votes().await.unwrap();
         // Simulate a reconnect: the leader sends a heartbeat and sees the fencing vote.
-        cluster.nodes[&leader].groups.peer(NodeId(3 - leader), true);
+        cluster.nodes[&leader].groups.set_peer_up(NodeId(3 - leader), true);
         until("the leader is fenced and re-elected", || {
             let status = cluster.status(leader).unwrap();
             status.term > term && status.leading
@@ -345,12 +347,12 @@ fn two_nodes_go_on_when_the_disk_of_one_has_gone_back() {
 
 /// Its followers would not campaign while its node is alive.
 #[test]
-fn a_leader_whose_disk_has_gone_back_lets_another_lead() {
-    liveness(async || {
+fn rolled_back_leader_transfers_leadership() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
-        cluster.nodes[&leader].groups.clone().distrust().await.unwrap();
+        cluster.nodes[&leader].groups.clone().revoke_votes().await.unwrap();
         cluster.write(10).await;
         assert_ne!(cluster.leader().await, leader);
     });
@@ -358,9 +360,9 @@ fn a_leader_whose_disk_has_gone_back_lets_another_lead() {
 
 /// The old two-voter set needs the wiped node, so the other two do not form a joint majority.
 #[test]
-fn two_become_three_also_if_their_leader_loses_its_disk_meanwhile() {
-    liveness(async || {
-        let mut cluster = Cluster::of(2, 2, &[SLOT], false).await;
+fn growth_to_three_survives_leader_disk_loss() {
+    in_runtime(async || {
+        let mut cluster = Cluster::start_with(2, 2, &[RAFT_GROUP], false).await;
         cluster.write(10).await;
         cluster.boot(3).await;
         cluster.world.borrow_mut().delay_max = Duration::from_millis(20);
@@ -368,12 +370,12 @@ fn two_become_three_also_if_their_leader_loses_its_disk_meanwhile() {
         let groups = cluster.nodes[&leader].groups.clone();
         let desired: Vec<_> = (1..=3).map(member).collect();
         drop(Runtime::spawn(async move {
-            let _ = groups.change_voters(SLOT, &desired).await;
+            let _ = groups.change_voters(RAFT_GROUP, &desired).await;
         }));
         let is_joint = || cluster.status(3 - leader).is_some_and(|status| status.joint);
         until("joint consensus", is_joint).await;
         cluster.kill(leader).await;
-        cluster.empty(leader);
+        cluster.wipe(leader);
         cluster.boot(leader).await;
         cluster.write(10).await;
         cluster.set_voters(&[3 - leader, 3]).await;
@@ -383,8 +385,8 @@ fn two_become_three_also_if_their_leader_loses_its_disk_meanwhile() {
 }
 
 #[test]
-fn a_leader_that_is_refused_tells_its_shard_of_no_skipped_term() {
-    liveness(async || {
+fn fenced_leader_does_not_report_skipped_terms() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
@@ -392,56 +394,56 @@ fn a_leader_that_is_refused_tells_its_shard_of_no_skipped_term() {
         let emptied = leader % 3 + 1;
         cluster.kill(emptied).await;
         cluster.kill(6 - leader - emptied).await;
-        cluster.empty(emptied);
+        cluster.wipe(emptied);
         cluster.boot(emptied).await;
-        let told = || cluster.nodes[&leader].seen.borrow().leaders[&SLOT];
-        until("the leader is fenced", || told().0.is_none()).await;
-        assert_eq!(told(), (None, term + 1));
+        let reported = || cluster.nodes[&leader].seen.borrow().leaders[&RAFT_GROUP];
+        until("the leader is fenced", || reported().0.is_none()).await;
+        assert_eq!(reported(), (None, term + 1));
     });
 }
 
 #[test]
-fn a_replica_that_has_only_refused_a_leader_begins_with_nothing_when_it_is_left_alone() {
-    liveness(async || {
+fn forced_recovery_with_only_a_fencing_vote_starts_empty() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
         let emptied = leader % 3 + 1;
         cluster.kill(emptied).await;
         cluster.kill(6 - leader - emptied).await;
-        cluster.empty(emptied);
+        cluster.wipe(emptied);
         cluster.boot(emptied).await;
-        let refused = || cluster.status(emptied).is_some_and(|status| status.term > 0);
-        until("it has fenced the leader", refused).await;
+        let rejected = || cluster.status(emptied).is_some_and(|status| status.term > 0);
+        until("it has fenced the leader", rejected).await;
         cluster.kill(leader).await;
         let groups = cluster.nodes[&emptied].groups.clone();
-        let before = groups.stand_alone(SLOT, member(emptied).1.addr).await.unwrap();
+        let before = groups.force_single_node(RAFT_GROUP, member(emptied).1.addr).await.unwrap();
         assert_eq!(before, None);
         until("it leads", || cluster.leaders() == [emptied]).await;
-        groups.propose(SLOT, 999, entry(999, 500));
-        until("it writes", || cluster.nodes[&emptied].count(SLOT) == 1).await;
+        groups.propose(RAFT_GROUP, 999, entry(999, 500));
+        until("it writes", || cluster.nodes[&emptied].count(RAFT_GROUP) == 1).await;
         assert_eq!(cluster.status(emptied).unwrap().voters, nodes(&[emptied]));
     });
 }
 
 #[test]
-fn an_address_that_changes_is_known_to_all() {
-    liveness(async || {
+fn address_change_reaches_all_members() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
         let mut desired: Vec<_> = (1..=3).map(member).collect();
         desired[1].1.addr = "10.9.9.9:1".into();
         let groups = cluster.nodes[&leader].groups.clone();
-        groups.change_voters(SLOT, &desired).await.unwrap();
-        groups.change_voters(SLOT, &desired).await.unwrap();
+        groups.change_voters(RAFT_GROUP, &desired).await.unwrap();
+        groups.change_voters(RAFT_GROUP, &desired).await.unwrap();
         let known = || {
             (1..=3).all(|id| cluster.status(id).unwrap().members[&NodeId(2)].addr == "10.9.9.9:1")
         };
         until("known to all", known).await;
         let follower = leader % 3 + 1;
         let groups = cluster.nodes[&follower].groups.clone();
-        let error = groups.change_voters(SLOT, &desired).await.unwrap_err();
+        let error = groups.change_voters(RAFT_GROUP, &desired).await.unwrap_err();
         let MembershipError::NotLeader { leader: known } = error else { panic!("{error}") };
         assert_eq!(known, Some(NodeId(leader)));
     });

@@ -2,19 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{SLOT, TestNode, cluster::Cluster, entry, liveness, until};
+use crate::support::{RAFT_GROUP, TestNode, cluster::Cluster, entry, in_runtime, until};
 use jindou_cluster::{AsyncRuntime, Runtime};
 use jindou_core::id::NodeId;
 use jindou_storage::{Outcome, wait};
 
 #[test]
-fn three_replicas_elect_a_leader_and_apply_the_same() {
-    liveness(async || {
+fn three_replicas_elect_a_leader_and_converge() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(500).await;
         let leader = cluster.leader().await;
         for node in cluster.nodes.values() {
-            assert_eq!(node.router.leader(SLOT), Some(NodeId(leader)));
+            assert_eq!(node.router.leader(RAFT_GROUP), Some(NodeId(leader)));
             assert_eq!(node.groups.ready(), 1);
             assert_eq!(node.failed(), []);
         }
@@ -23,21 +23,21 @@ fn three_replicas_elect_a_leader_and_apply_the_same() {
 }
 
 #[test]
-fn a_proposal_at_a_follower_fails() {
-    liveness(async || {
+fn proposal_on_follower_fails() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(1).await;
         let leader = cluster.leader().await;
         let follower = cluster.nodes.values().find(|node| node.id.0 != leader);
         let follower = follower.unwrap();
-        follower.groups.propose(SLOT, 99, entry(99, 8));
-        until("it fails", || follower.failed() == [(SLOT, 99)]).await;
+        follower.groups.propose(RAFT_GROUP, 99, entry(99, 8));
+        until("it fails", || follower.failed() == [(RAFT_GROUP, 99)]).await;
     });
 }
 
 #[test]
-fn a_dead_leader_is_replaced_and_catches_up_from_the_log() {
-    liveness(async || {
+fn dead_leader_is_replaced_and_catches_up_from_the_log() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(100).await;
         let dead = cluster.leader().await;
@@ -50,43 +50,43 @@ fn a_dead_leader_is_replaced_and_catches_up_from_the_log() {
         cluster.write(100).await;
         cluster.boot(dead).await;
         cluster.settled().await;
-        assert_eq!(cluster.nodes[&dead].seen.borrow().opened[&SLOT], 1);
+        assert_eq!(cluster.nodes[&dead].seen.borrow().opened[&RAFT_GROUP], 1);
         cluster.write(100).await;
     });
 }
 
 #[test]
-fn a_follower_that_missed_what_was_purged_gets_a_snapshot() {
-    liveness(async || snapshot_for_a_late_follower(false, 0).await);
+fn follower_behind_purged_log_gets_a_snapshot() {
+    in_runtime(async || snapshot_to_lagging_follower(false, 0).await);
 }
 
 #[test]
-fn on_disk_a_snapshot_of_many_chunks_replaces_a_late_followers_rows() {
-    liveness(async || snapshot_for_a_late_follower(true, 12).await);
+fn multi_chunk_snapshot_replaces_rows_on_disk() {
+    in_runtime(async || snapshot_to_lagging_follower(true, 12).await);
 }
 
-async fn snapshot_for_a_late_follower(on_disk: bool, ballast: usize) {
+async fn snapshot_to_lagging_follower(on_disk: bool, padding_rows: usize) {
     let mut cluster = Cluster::start_on(on_disk).await;
     cluster.write(100).await;
     let leader = cluster.leader().await;
     let late = (1..=3).find(|id| *id != leader).unwrap();
     cluster.kill(late).await;
     for node in cluster.nodes.values() {
-        node.ballast.set(ballast);
+        node.padding_rows.set(padding_rows);
     }
     cluster.write(500).await;
     cluster.sync();
     until("purged", || cluster.first_index(leader) > 500).await;
     // A follower that needs a snapshot cannot receive leadership.
     let groups = cluster.nodes[&cluster.leader().await].groups.clone();
-    let error = groups.transfer(SLOT, NodeId(late)).await.unwrap_err();
+    let error = groups.transfer(RAFT_GROUP, NodeId(late)).await.unwrap_err();
     assert!(error.to_string().contains("a snapshot first"), "{error}");
     cluster.boot(late).await;
     cluster.settled().await;
     let node = &cluster.nodes[&late];
-    let opened = node.seen.borrow().opened[&SLOT];
+    let opened = node.seen.borrow().opened[&RAFT_GROUP];
     assert_eq!(opened, 2, "opened again by the snapshot");
-    node.ballast.set(ballast);
+    node.padding_rows.set(padding_rows);
     cluster.write(100).await;
     let hashes: Vec<_> = cluster.nodes.values().map(hash).collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
@@ -103,33 +103,34 @@ async fn snapshot_for_a_late_follower(on_disk: bool, ballast: usize) {
 
 /// Hashes the group's rows in the state store.
 fn hash(node: &TestNode) -> u128 {
-    match wait(|done| node.state.hash(SLOT, done)) {
+    match wait(|done| node.state.hash(RAFT_GROUP, done)) {
         Ok(Outcome::Hash(hash)) => hash,
         other => panic!("no hash: {other:?}"),
     }
 }
 
 #[test]
-fn a_minority_confirms_nothing_and_agrees_later() {
-    liveness(async || {
+fn minority_commits_nothing_and_converges_later() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let old = cluster.leader().await;
-        cluster.world.borrow_mut().cut.insert(NodeId(old));
+        cluster.world.borrow_mut().isolated.insert(NodeId(old));
         let lost = &cluster.nodes[&old];
         for proposal in 1_000..1_010 {
-            lost.groups.propose(SLOT, proposal, entry(proposal, 500));
+            lost.groups.propose(RAFT_GROUP, proposal, entry(proposal, 500));
         }
         let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
-        until("another leads", || others.iter().any(|id| cluster.nodes[id].is_leading(SLOT))).await;
-        assert_eq!(lost.count(SLOT), 10);
-        let successor = others.iter().find(|id| cluster.nodes[id].is_leading(SLOT)).unwrap();
+        until("another leads", || others.iter().any(|id| cluster.nodes[id].is_leading(RAFT_GROUP)))
+            .await;
+        assert_eq!(lost.count(RAFT_GROUP), 10);
+        let successor = others.iter().find(|id| cluster.nodes[id].is_leading(RAFT_GROUP)).unwrap();
         for _ in 0..10 {
             let node = &cluster.nodes[successor];
-            node.groups.propose(SLOT, cluster.next, entry(cluster.next, 500));
+            node.groups.propose(RAFT_GROUP, cluster.next, entry(cluster.next, 500));
             cluster.next += 1;
         }
-        cluster.world.borrow_mut().cut.clear();
+        cluster.world.borrow_mut().isolated.clear();
         cluster.settled().await;
         let failed = cluster.nodes[&old].failed();
         assert_eq!(failed.len(), 10, "{failed:?}");
@@ -138,8 +139,8 @@ fn a_minority_confirms_nothing_and_agrees_later() {
 }
 
 #[test]
-fn a_commit_is_told_with_the_next_entries() {
-    liveness(async || {
+fn commit_index_is_piggybacked_on_entries() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let (leader, before) = (cluster.leader().await, cluster.world.borrow().frames);
@@ -156,14 +157,14 @@ fn a_commit_is_told_with_the_next_entries() {
 
 /// Counts the frames in 1.5 s during which this thread never stalled. Leaders send heartbeats after
 /// a stall, so the preceding 0.5 s must be free of stalls too.
-async fn frames_of_a_calm_time(cluster: &Cluster) -> usize {
+async fn count_idle_frames(cluster: &Cluster) -> usize {
     let frames = || cluster.world.borrow().frames;
-    let (mut before, mut naps) = (frames(), 0);
-    while naps < 200 {
+    let (mut before, mut ticks) = (frames(), 0);
+    while ticks < 200 {
         let start = Instant::now();
         Runtime::sleep(Duration::from_millis(10)).await;
-        naps = if start.elapsed() < Duration::from_millis(100) { naps + 1 } else { 0 };
-        if naps == 50 {
+        ticks = if start.elapsed() < Duration::from_millis(100) { ticks + 1 } else { 0 };
+        if ticks == 50 {
             before = frames();
         }
     }
@@ -171,11 +172,11 @@ async fn frames_of_a_calm_time(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn an_idle_group_says_nothing_and_takes_a_proposal_at_once() {
-    liveness(async || {
+fn idle_group_sends_nothing_and_accepts_proposals() {
+    in_runtime(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
-        assert_eq!(frames_of_a_calm_time(&cluster).await, 0, "an idle group sends no frames");
+        assert_eq!(count_idle_frames(&cluster).await, 0, "an idle group sends no frames");
         let leader = cluster.leader().await;
         let start = Instant::now();
         cluster.propose(leader);

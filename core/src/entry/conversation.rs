@@ -2,13 +2,13 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::AsText;
+use super::AsStr;
 use crate::id::{ChannelId, Name};
 
 /// A change to a user's conversation row, sent from one Raft group to another.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConversationChange {
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub uid: Name,
     pub channel: ChannelId,
     pub action: ConversationAction,
@@ -46,7 +46,7 @@ pub enum ConversationAction {
     Show,
     /// Creates a missing command message cursor. Messages up to `read_to` were sent before the user
     /// became a recipient.
-    Begin {
+    CreateCursor {
         /// The read position of a new row.
         read_to: u64,
     },
@@ -55,10 +55,10 @@ pub enum ConversationAction {
 /// A change to one device's command message cursors.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DeviceChange {
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub uid: Name,
     /// The device ID sent in CONNECT.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub device_id: Name,
     pub action: DeviceAction,
 }
@@ -67,7 +67,7 @@ pub struct DeviceChange {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum DeviceAction {
     /// The device requested command messages and has its own cursors from now on.
-    Ask,
+    Register,
     /// Records how far the device has fetched, replacing the previous fetch.
     MarkFetched {
         /// By command channel.
@@ -91,7 +91,7 @@ impl DeviceChange {
                 positions.iter().map(|(channel, _)| 32 + channel.id.len()).sum()
             }
             DeviceAction::Acknowledge { channel, .. } => channel.id.len(),
-            DeviceAction::Ask | DeviceAction::AckFetched => 0,
+            DeviceAction::Register | DeviceAction::AckFetched => 0,
         };
         96 + self.uid.len() + self.device_id.len() + channels
     }
@@ -107,7 +107,11 @@ impl ConversationAction {
             | Self::DeleteTo { .. }
             | Self::Remove
             | Self::AckTo { .. } => 1,
-            Self::Join { .. } | Self::Leave | Self::Hide | Self::Show | Self::Begin { .. } => 3,
+            Self::Join { .. }
+            | Self::Leave
+            | Self::Hide
+            | Self::Show
+            | Self::CreateCursor { .. } => 3,
         }
     }
 }

@@ -15,9 +15,9 @@ use crate::id::Name;
 
 /// Archives a [`Name`] or an [`OptionalName`](crate::id::OptionalName) as a string.
 #[derive(Debug)]
-pub struct AsText;
+pub struct AsStr;
 
-impl<T: Deref<Target = str>> ArchiveWith<T> for AsText {
+impl<T: Deref<Target = str>> ArchiveWith<T> for AsStr {
     type Archived = ArchivedString;
     type Resolver = StringResolver;
 
@@ -27,7 +27,7 @@ impl<T: Deref<Target = str>> ArchiveWith<T> for AsText {
 }
 
 impl<T: Deref<Target = str>, S: Fallible<Error: Source> + Writer + ?Sized> SerializeWith<T, S>
-    for AsText
+    for AsStr
 {
     fn serialize_with(field: &T, serializer: &mut S) -> Result<Self::Resolver, S::Error> {
         ArchivedString::serialize_from_str(field, serializer)
@@ -35,7 +35,7 @@ impl<T: Deref<Target = str>, S: Fallible<Error: Source> + Writer + ?Sized> Seria
 }
 
 impl<T: for<'a> From<&'a str>, D: Fallible + ?Sized> DeserializeWith<ArchivedString, T, D>
-    for AsText
+    for AsStr
 {
     fn deserialize_with(field: &ArchivedString, _: &mut D) -> Result<T, D::Error> {
         Ok(field.as_str().into())
@@ -44,11 +44,11 @@ impl<T: for<'a> From<&'a str>, D: Fallible + ?Sized> DeserializeWith<ArchivedStr
 
 /// Archives a list of [`Name`]s as strings.
 #[derive(Debug)]
-pub struct AsTexts;
+pub struct AsStrList;
 
-struct TextRef<'a>(&'a Name);
+struct NameRef<'a>(&'a Name);
 
-impl Archive for TextRef<'_> {
+impl Archive for NameRef<'_> {
     type Archived = ArchivedString;
     type Resolver = StringResolver;
 
@@ -57,13 +57,13 @@ impl Archive for TextRef<'_> {
     }
 }
 
-impl<S: Fallible<Error: Source> + Writer + ?Sized> Serialize<S> for TextRef<'_> {
+impl<S: Fallible<Error: Source> + Writer + ?Sized> Serialize<S> for NameRef<'_> {
     fn serialize(&self, serializer: &mut S) -> Result<Self::Resolver, S::Error> {
         ArchivedString::serialize_from_str(self.0, serializer)
     }
 }
 
-impl ArchiveWith<Vec<Name>> for AsTexts {
+impl ArchiveWith<Vec<Name>> for AsStrList {
     type Archived = Archived<Vec<String>>;
     type Resolver = Resolver<Vec<String>>;
 
@@ -73,17 +73,19 @@ impl ArchiveWith<Vec<Name>> for AsTexts {
 }
 
 impl<S: Fallible<Error: Source> + Allocator + Writer + ?Sized> SerializeWith<Vec<Name>, S>
-    for AsTexts
+    for AsStrList
 {
     fn serialize_with(field: &Vec<Name>, serializer: &mut S) -> Result<VecResolver, S::Error> {
-        ArchivedVec::<ArchivedString>::serialize_from_iter::<TextRef<'_>, _, S>(
-            field.iter().map(TextRef),
+        ArchivedVec::<ArchivedString>::serialize_from_iter::<NameRef<'_>, _, S>(
+            field.iter().map(NameRef),
             serializer,
         )
     }
 }
 
-impl<D: Fallible + ?Sized> DeserializeWith<ArchivedVec<ArchivedString>, Vec<Name>, D> for AsTexts {
+impl<D: Fallible + ?Sized> DeserializeWith<ArchivedVec<ArchivedString>, Vec<Name>, D>
+    for AsStrList
+{
     fn deserialize_with(
         field: &ArchivedVec<ArchivedString>,
         _: &mut D,
@@ -99,7 +101,7 @@ pub struct NamedTimes;
 /// A name and a timestamp.
 #[derive(Archive, Serialize, Deserialize)]
 pub struct NamedTime {
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     name: Name,
     time: i64,
 }
@@ -195,7 +197,7 @@ where
     }
 }
 
-impl ArchiveWith<Arc<[Name]>> for AsTexts {
+impl ArchiveWith<Arc<[Name]>> for AsStrList {
     type Archived = Archived<Vec<String>>;
     type Resolver = Resolver<Vec<String>>;
 
@@ -205,18 +207,18 @@ impl ArchiveWith<Arc<[Name]>> for AsTexts {
 }
 
 impl<S: Fallible<Error: Source> + Allocator + Writer + ?Sized> SerializeWith<Arc<[Name]>, S>
-    for AsTexts
+    for AsStrList
 {
     fn serialize_with(field: &Arc<[Name]>, serializer: &mut S) -> Result<VecResolver, S::Error> {
-        ArchivedVec::<ArchivedString>::serialize_from_iter::<TextRef<'_>, _, S>(
-            field.iter().map(TextRef),
+        ArchivedVec::<ArchivedString>::serialize_from_iter::<NameRef<'_>, _, S>(
+            field.iter().map(NameRef),
             serializer,
         )
     }
 }
 
 impl<D: Fallible + ?Sized> DeserializeWith<ArchivedVec<ArchivedString>, Arc<[Name]>, D>
-    for AsTexts
+    for AsStrList
 {
     fn deserialize_with(
         field: &ArchivedVec<ArchivedString>,
@@ -230,7 +232,7 @@ impl<D: Fallible + ?Sized> DeserializeWith<ArchivedVec<ArchivedString>, Arc<[Nam
 #[derive(Debug)]
 pub struct AsCount;
 
-fn wide(count: usize) -> u64 {
+fn to_u64(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
@@ -239,13 +241,13 @@ impl ArchiveWith<usize> for AsCount {
     type Resolver = ();
 
     fn resolve_with(field: &usize, resolver: (), out: Place<Self::Archived>) {
-        wide(*field).resolve(resolver, out);
+        to_u64(*field).resolve(resolver, out);
     }
 }
 
 impl<S: Fallible + ?Sized> SerializeWith<usize, S> for AsCount {
     fn serialize_with(field: &usize, serializer: &mut S) -> Result<(), S::Error> {
-        wide(*field).serialize(serializer)
+        to_u64(*field).serialize(serializer)
     }
 }
 

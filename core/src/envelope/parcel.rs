@@ -7,8 +7,8 @@ use smallvec::SmallVec;
 
 use super::{Epoch, MemberDelta, Part, Parts, SetVersion};
 use crate::{
-    entry::{AsText, AsTexts, Shared},
-    id::{ChannelId, ConnId, Name, SessionAddr, ShardAddr, SlotId, names_size},
+    entry::{AsStr, AsStrList, Shared},
+    id::{ChannelId, ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, names_size},
     message::SharedMessage,
 };
 
@@ -17,7 +17,7 @@ pub type Conns = SmallVec<[ConnId; 2]>;
 
 /// The payload of a delivery batch.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Content {
+pub enum BatchContent {
     /// To the presence owner of these uids.
     Deliver {
         #[rkyv(with = Shared)]
@@ -44,15 +44,15 @@ pub enum Content {
     Kick {
         conn: ConnId,
         /// The DISCONNECT reason; `None` closes without a frame.
-        #[rkyv(with = with::Map<AsText>)]
+        #[rkyv(with = with::Map<AsStr>)]
         text: Option<Name>,
     },
     /// To a shard that was unreachable: these sessions may have missed pushes. They are closed
     /// without a frame, so that their clients reconnect and sync.
-    EndSessions {
+    CloseSessions {
         conns: Vec<ConnId>,
         /// Also covers the sessions of all users in these Raft groups.
-        slots: Vec<SlotId>,
+        raft_groups: Vec<RaftGroupId>,
     },
     /// To the session's shard: the user's send ban changed.
     SendBan {
@@ -61,16 +61,16 @@ pub enum Content {
         banned: bool,
     },
     /// To every shard: the current system accounts.
-    Systems {
+    SystemAccounts {
         /// The index of the metadata group entry that produced the list.
         version: u64,
         /// The complete list.
-        #[rkyv(with = AsTexts)]
+        #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
     },
     /// To the session's shard: a backend registered its device, which now has its own command
     /// message cursors.
-    DeviceNamed {
+    DeviceRegistered {
         conn: ConnId,
     },
     /// As [`Self::Push`], but queued and written in slices.
@@ -82,7 +82,7 @@ pub enum Content {
     /// Updates a member set that the receiver caches for the sender.
     Members(Box<MemberDelta>),
     /// Evicts these channels from that cache.
-    ForgetMembers {
+    EvictMembers {
         channels: Vec<ChannelId>,
     },
     /// As [`Self::Deliver`], to cached member sets of the message's channel.
@@ -106,7 +106,7 @@ pub enum Content {
     },
 }
 
-impl Content {
+impl BatchContent {
     /// The channel whose order it must preserve, or `None` if it may overtake messages.
     pub(crate) fn channel(&self) -> Option<&ChannelId> {
         if let Self::FindOnline { channel, .. } | Self::FindOnlineCached { channel, .. } = self {
@@ -129,12 +129,12 @@ impl Content {
             Self::FindOnline { .. }
             | Self::FindOnlineCached { .. }
             | Self::Kick { .. }
-            | Self::EndSessions { .. }
+            | Self::CloseSessions { .. }
             | Self::SendBan { .. }
-            | Self::Systems { .. }
-            | Self::DeviceNamed { .. }
+            | Self::SystemAccounts { .. }
+            | Self::DeviceRegistered { .. }
             | Self::Members(_)
-            | Self::ForgetMembers { .. } => None,
+            | Self::EvictMembers { .. } => None,
         }
     }
 
@@ -149,27 +149,27 @@ impl Content {
             Self::Push { message, conns } => message.size() + size_of_val(&**conns),
             Self::BulkPush { message, conns } => message.size() + size_of_val(&**conns),
             Self::DeliverCached { message, sets, .. } => message.size() + size_of_val(&**sets),
-            Self::EndSessions { conns, .. } => RECORD + size_of_val(&**conns),
-            Self::Systems { uids, .. } => RECORD + names_size(uids),
+            Self::CloseSessions { conns, .. } => RECORD + size_of_val(&**conns),
+            Self::SystemAccounts { uids, .. } => RECORD + names_size(uids),
             Self::Members(delta) => RECORD + names_size(&delta.added) + names_size(&delta.removed),
-            Self::ForgetMembers { channels } => {
+            Self::EvictMembers { channels } => {
                 RECORD + channels.iter().map(|channel| channel.id.len()).sum::<usize>()
             }
             Self::FindOnline { channel, .. } | Self::FindOnlineCached { channel, .. } => {
                 RECORD + channel.id.len()
             }
-            Self::Kick { .. } | Self::SendBan { .. } | Self::DeviceNamed { .. } => RECORD,
+            Self::Kick { .. } | Self::SendBan { .. } | Self::DeviceRegistered { .. } => RECORD,
         }
     }
 
     /// Applies [`Except::flip_time`] to the content.
     #[must_use]
-    pub fn turned(mut self, clock_ms: i64) -> Self {
+    pub fn flip_time(mut self, clock_ms: i64) -> Self {
         if let Self::Deliver { except, .. }
         | Self::FanOut { except, .. }
         | Self::DeliverCached { except, .. } = &mut self
         {
-            *except = except.turned(clock_ms);
+            *except = except.flip_time(clock_ms);
         }
         self
     }
@@ -199,7 +199,7 @@ pub enum Except {
 impl Except {
     /// Converts a timestamp to an age relative to `clock_ms`, or back.
     #[must_use]
-    pub fn turned(self, clock_ms: i64) -> Self {
+    pub fn flip_time(self, clock_ms: i64) -> Self {
         match self {
             Self::None | Self::Sender(_) => self,
             Self::Since { ms, sender } => Self::Since { ms: clock_ms.saturating_sub(ms), sender },
@@ -208,7 +208,7 @@ impl Except {
 
     /// Whether to exclude a session that started no earlier than `since_ms`. Uncertain cases are
     /// delivered, because sessions drop duplicates.
-    pub(crate) fn leaves_out(self, session: SessionAddr, since_ms: i64) -> bool {
+    pub(crate) fn excludes(self, session: SessionAddr, since_ms: i64) -> bool {
         match self {
             Self::None => false,
             Self::Sender(sender) => sender == session,

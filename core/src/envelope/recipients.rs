@@ -12,8 +12,8 @@ use rkyv::{
 use smallvec::SmallVec;
 
 use crate::{
-    entry::AsTexts,
-    id::{ChannelId, Name, SlotId, names_size},
+    entry::AsStrList,
+    id::{ChannelId, Name, RaftGroupId, names_size},
     map::Map,
     members::MemberSet,
 };
@@ -21,12 +21,12 @@ use crate::{
 /// The recipients in one Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Part {
-    pub slot: SlotId,
+    pub raft_group: RaftGroupId,
     pub uids: Uids,
 }
 
 /// Recipients partitioned by Raft group: either all lists or all sets.
-pub(crate) type Plan = Arc<[Part]>;
+pub(crate) type DeliveryPlan = Arc<[Part]>;
 
 /// The recipients that one shard leads. Usually stored inline, because freeing another core's allocation is expensive.
 pub type Parts = SmallVec<[Part; 1]>;
@@ -43,7 +43,7 @@ pub enum Uids {
 /// Identifies a member set that the receiving shard has cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SetVersion {
-    pub slot: SlotId,
+    pub raft_group: RaftGroupId,
     /// The number of deltas applied to the empty set.
     pub version: u64,
 }
@@ -52,31 +52,35 @@ pub struct SetVersion {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct MemberDelta {
     pub channel: ChannelId,
-    pub slot: SlotId,
-    #[rkyv(with = AsTexts)]
+    pub raft_group: RaftGroupId,
+    #[rkyv(with = AsStrList)]
     pub added: Vec<Name>,
-    #[rkyv(with = AsTexts)]
+    #[rkyv(with = AsStrList)]
     pub removed: Vec<Name>,
 }
 
 impl Part {
     /// Partitions uids by Raft group, as lists.
-    pub(crate) fn plan(uids: Vec<Name>, slot_count: u16) -> Plan {
-        Self::member_plan(uids, slot_count, usize::MAX)
+    pub(crate) fn plan(uids: Vec<Name>, raft_group_count: u16) -> DeliveryPlan {
+        Self::member_plan(uids, raft_group_count, usize::MAX)
     }
 
     /// Partitions a channel's members by Raft group, as sets if there are more than `inline_max`.
-    pub(crate) fn member_plan(uids: Vec<Name>, slot_count: u16, inline_max: usize) -> Plan {
+    pub(crate) fn member_plan(
+        uids: Vec<Name>,
+        raft_group_count: u16,
+        inline_max: usize,
+    ) -> DeliveryPlan {
         let is_inline = uids.len() <= inline_max;
-        let mut groups: Map<SlotId, Vec<Name>> = Map::default();
+        let mut groups: Map<RaftGroupId, Vec<Name>> = Map::default();
         for uid in uids {
-            groups.entry(SlotId::of(&uid, slot_count)).or_default().push(uid);
+            groups.entry(RaftGroupId::of(&uid, raft_group_count)).or_default().push(uid);
         }
         let pack = |uids: Vec<Name>| match is_inline {
             true => uids.into(),
             false => Uids::Set(MemberSet::new(uids)),
         };
-        groups.into_iter().map(|(slot, uids)| Self { slot, uids: pack(uids) }).collect()
+        groups.into_iter().map(|(raft_group, uids)| Self { raft_group, uids: pack(uids) }).collect()
     }
 
     pub(crate) fn count(parts: &[Self]) -> usize {
@@ -138,7 +142,7 @@ impl Archive for Uids {
 
 impl<S: Fallible<Error: Source> + Allocator + Writer + ?Sized> Serialize<S> for Uids {
     fn serialize(&self, serializer: &mut S) -> Result<VecResolver, S::Error> {
-        AsTexts::serialize_with(&self.to_list(), serializer)
+        AsStrList::serialize_with(&self.to_list(), serializer)
     }
 }
 

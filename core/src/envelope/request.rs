@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::Part;
 use crate::{
     code::Code,
-    entry::{AsText, AsTexts},
+    entry::{AsStr, AsStrList},
     id::{ChannelId, Name, SessionAddr, names_size},
     request::{Reply, Request},
 };
@@ -16,13 +16,13 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Login {
     pub session: SessionAddr,
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub uid: Name,
     pub device_flag: u8,
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub device_id: Name,
     /// The token as sent.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub token: Name,
 }
 
@@ -43,17 +43,17 @@ pub struct JwtLogin {
 
 /// An authorization check that a send needs from another Raft group (ARCHITECTURE.md#across-slots).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Question {
+pub enum RemoteLookup {
     /// Whether `sender` may send to `receiver`. Handled by the receiver's presence owner.
     Person {
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         sender: Name,
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         receiver: Name,
     },
     /// Whether `sender` may send to `channel`, ignoring its flags. Handled by the channel's leader.
     Member {
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         sender: Name,
         /// The base channel.
         channel: ChannelId,
@@ -61,7 +61,7 @@ pub enum Question {
     /// Whether `sender` may store a command message for the recipients of `base`. The channel's
     /// leader responds once every recipient has a cursor.
     Commands {
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         sender: Name,
         /// Skips the sender checks.
         trusted: bool,
@@ -77,10 +77,10 @@ pub enum ShardRequest {
     /// Authenticates and registers a session.
     Login(Login),
     /// Authorizes a send.
-    Question(Question),
+    Lookup(RemoteLookup),
     /// Returns those uids, all of one Raft group, that have no master session.
-    Absent {
-        #[rkyv(with = AsTexts)]
+    Offline {
+        #[rkyv(with = AsStrList)]
         uids: Arc<[Name]>,
     },
     /// Returns a channel's recipients.
@@ -100,13 +100,15 @@ impl ShardRequest {
         let names = match self {
             Self::Api(request) => request.size(),
             Self::Login(login) => login.size(),
-            Self::JwtLogin(proven) => proven.login.size(),
-            Self::Question(Question::Person { sender, receiver }) => sender.len() + receiver.len(),
-            Self::Question(Question::Member { sender, channel })
-            | Self::Question(Question::Commands { sender, base: channel, .. }) => {
+            Self::JwtLogin(verified) => verified.login.size(),
+            Self::Lookup(RemoteLookup::Person { sender, receiver }) => {
+                sender.len() + receiver.len()
+            }
+            Self::Lookup(RemoteLookup::Member { sender, channel })
+            | Self::Lookup(RemoteLookup::Commands { sender, base: channel, .. }) => {
                 sender.len() + channel.id.len()
             }
-            Self::Absent { uids } => names_size(uids),
+            Self::Offline { uids } => names_size(uids),
             Self::Recipients { channel } | Self::Online { channel, .. } => channel.id.len(),
         };
         256 + names
@@ -119,10 +121,10 @@ pub enum ShardResponse {
     /// To [`ShardRequest::Api`].
     Reply(Reply),
     /// To [`ShardRequest::Login`]: the presence owner has registered the session.
-    Welcome {
+    LoginAccepted {
         /// Must be deregistered if it has closed in the meantime.
         session: SessionAddr,
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         uid: Name,
         /// The device level.
         level: u8,
@@ -135,7 +137,7 @@ pub enum ShardResponse {
     NotLeader,
     /// To [`RemoteLookup::Commands`]: success, and the message's entry must create the sender's
     /// cursor.
-    OpensSender,
+    CreateSenderCursor,
     /// To [`ShardRequest::Offline`], [`ShardRequest::Online`] and [`ShardRequest::Recipients`].
-    Uids(#[rkyv(with = AsTexts)] Arc<[Name]>),
+    Uids(#[rkyv(with = AsStrList)] Arc<[Name]>),
 }

@@ -4,7 +4,7 @@ use rkyv::{Archive, Deserialize, Serialize, with};
 
 use crate::{
     code::Code,
-    entry::AsTexts,
+    entry::AsStrList,
     id::{Name, SessionAddr, ShardAddr, names_size},
     message::Message,
     request::RequestToken,
@@ -46,7 +46,7 @@ pub struct SendTask {
     /// The message; seq 0, timestamp not set.
     pub message: Message,
     /// Explicit recipients; `None` means the channel's.
-    #[rkyv(with = with::Map<AsTexts>)]
+    #[rkyv(with = with::Map<AsStrList>)]
     pub recipients: Option<Vec<Name>>,
     /// The sender is the system device, which skips the sender checks
     /// (docs/protocol.md#reserved-ids).
@@ -76,7 +76,7 @@ impl SendTask {
 
 /// The additional fields of [`super::Envelope::SendRewritten`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Changed {
+pub struct Rewrite {
     /// [`SendTask::original`], little-endian.
     pub original: [u8; 16],
     /// As in [`super::Envelope::Send`].
@@ -96,7 +96,7 @@ pub struct Epoch {
 
 impl Epoch {
     /// Whether this epoch equals or precedes `other` in the same incarnation.
-    pub(crate) fn is_until(self, other: Self) -> bool {
+    pub(crate) fn is_at_or_before(self, other: Self) -> bool {
         self.incarnation == other.incarnation && self.count <= other.count
     }
 }
@@ -115,5 +115,5 @@ pub enum SendOutcome {
     },
     /// The send failed or its outcome is unknown. Later sends of this epoch are not executed
     /// either.
-    Again,
+    Retry,
 }

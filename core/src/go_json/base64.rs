@@ -11,14 +11,14 @@ pub fn decode_base64(text: &[u8]) -> Result<Vec<u8>, usize> {
     if let Ok(bytes) = STANDARD.decode_to_vec(text) {
         return Ok(bytes);
     }
-    let mut reader = Reader { text, place: 0, bytes: Vec::with_capacity(text.len() / 4 * 3) };
+    let mut reader = Reader { text, offset: 0, bytes: Vec::with_capacity(text.len() / 4 * 3) };
     while reader.group()? {}
     Ok(reader.bytes)
 }
 
 struct Reader<'a> {
     text: &'a [u8],
-    place: usize,
+    offset: usize,
     bytes: Vec<u8>,
 }
 
@@ -26,8 +26,8 @@ impl Reader<'_> {
     /// The next byte, skipping line breaks.
     fn next(&mut self) -> Option<u8> {
         loop {
-            let byte = *self.text.get(self.place)?;
-            self.place += 1;
+            let byte = *self.text.get(self.offset)?;
+            self.offset += 1;
             if !matches!(byte, b'\n' | b'\r') {
                 return Some(byte);
             }
@@ -40,11 +40,11 @@ impl Reader<'_> {
         for count in 0..4 {
             let Some(byte) = self.next() else {
                 // As in Go, this is the group's start unless the group contains a line break.
-                return if count == 0 { Ok(false) } else { Err(self.place - count) };
+                return if count == 0 { Ok(false) } else { Err(self.offset - count) };
             };
             let Some(six) = six_bits(byte) else {
                 if byte != b'=' || count < 2 {
-                    return Err(self.place - 1);
+                    return Err(self.offset - 1);
                 }
                 return self.padding(bits, count).map(|()| false);
             };
@@ -60,7 +60,7 @@ impl Reader<'_> {
             match self.next() {
                 Some(b'=') => {}
                 // Go reports the offset before the invalid character.
-                Some(_) => return Err(self.place - 2),
+                Some(_) => return Err(self.offset - 2),
                 None => return Err(self.text.len()),
             }
             self.push(bits << 12, 1);
@@ -68,7 +68,7 @@ impl Reader<'_> {
             self.push(bits << 6, 2);
         }
         match self.next() {
-            Some(_) => Err(self.place - 1),
+            Some(_) => Err(self.offset - 1),
             None => Ok(()),
         }
     }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_is_read_as_go_reads_it() {
+    fn decoding_matches_go() {
         for (text, expected) in [
             ("", Ok("")),
             ("e30=", Ok("{}")),

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_shown_as_go_shows_them() {
+    fn byte_quoting_matches_go() {
         let shown: Vec<String> = b"\x00\x07\x08\t\n\x0b\x0c\r\x1b'\"\\a\x7f\x80\xa0\xad\xe9"
             .iter()
             .map(|byte| quoted(*byte))

@@ -10,7 +10,7 @@ const NUMBER_COUNT_MAX: usize = 1 << 20;
 
 /// An enclosing object or array, with its element count so far.
 #[derive(Clone, Copy, Debug)]
-enum Open {
+enum Container {
     Object(usize),
     Array(usize),
 }
@@ -22,7 +22,7 @@ enum Open {
 /// The first syntax error.
 pub fn first_value(bytes: &[u8], count_max: usize) -> Result<&[u8], SyntaxError> {
     let mut scanner = Scanner::new(bytes, count_max)?;
-    scanner.go_on(usize::MAX)?;
+    scanner.advance(usize::MAX)?;
     scanner.text()
 }
 
@@ -32,9 +32,9 @@ pub struct Scanner<'a> {
     bytes: &'a [u8],
     /// Where the value begins.
     start: usize,
-    place: usize,
+    offset: usize,
     count_max: usize,
-    open: Vec<Open>,
+    open: Vec<Container>,
 }
 
 impl<'a> Scanner<'a> {
@@ -43,9 +43,9 @@ impl<'a> Scanner<'a> {
     /// # Errors
     /// The input contains no value.
     pub fn new(bytes: &'a [u8], count_max: usize) -> Result<Self, SyntaxError> {
-        let mut scanner = Self { bytes, start: 0, place: 0, count_max, open: Vec::new() };
-        scanner.blanks();
-        scanner.start = scanner.place;
+        let mut scanner = Self { bytes, start: 0, offset: 0, count_max, open: Vec::new() };
+        scanner.skip_whitespace();
+        scanner.start = scanner.offset;
         if scanner.start == bytes.len() { Err(SyntaxError::Empty) } else { Ok(scanner) }
     }
 
@@ -54,7 +54,7 @@ impl<'a> Scanner<'a> {
     /// # Errors
     /// The input is truncated.
     pub fn text(&self) -> Result<&'a [u8], SyntaxError> {
-        self.bytes.get(self.start..self.place).ok_or(SyntaxError::Truncated)
+        self.bytes.get(self.start..self.offset).ok_or(SyntaxError::Truncated)
     }
 }
 
@@ -63,8 +63,8 @@ impl Scanner<'_> {
     ///
     /// # Errors
     /// The first syntax error.
-    pub fn go_on(&mut self, size: usize) -> Result<bool, SyntaxError> {
-        let until = self.place.saturating_add(size);
+    pub fn advance(&mut self, size: usize) -> Result<bool, SyntaxError> {
+        let until = self.offset.saturating_add(size);
         let mut open = std::mem::take(&mut self.open);
         let has_ended = self.value(&mut open, until)?;
         self.open = open;
@@ -72,37 +72,37 @@ impl Scanner<'_> {
     }
 
     fn peek(&self) -> Result<u8, SyntaxError> {
-        self.bytes.get(self.place).copied().ok_or(SyntaxError::Truncated)
+        self.bytes.get(self.offset).copied().ok_or(SyntaxError::Truncated)
     }
 
     fn next(&mut self) -> Result<u8, SyntaxError> {
         let byte = self.peek()?;
-        self.place += 1;
+        self.offset += 1;
         Ok(byte)
     }
 
-    fn blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         while matches!(self.peek(), Ok(b' ' | b'\t' | b'\r' | b'\n')) {
-            self.place += 1;
+            self.offset += 1;
         }
     }
 
-    fn next_word(&mut self) -> Result<u8, SyntaxError> {
-        self.blanks();
+    fn next_non_whitespace(&mut self) -> Result<u8, SyntaxError> {
+        self.skip_whitespace();
         self.next()
     }
 
     /// Scans the elements that start before `until`. Returns whether the outermost value is
     /// complete.
-    fn value(&mut self, open: &mut Vec<Open>, until: usize) -> Result<bool, SyntaxError> {
-        while self.place < until {
-            let first = self.next_word()?;
+    fn value(&mut self, open: &mut Vec<Container>, until: usize) -> Result<bool, SyntaxError> {
+        while self.offset < until {
+            let first = self.next_non_whitespace()?;
             let ended = match first {
                 b'{' => {
-                    enter(open, Open::Object(0), b'{')?;
-                    self.blanks();
+                    enter(open, Container::Object(0), b'{')?;
+                    self.skip_whitespace();
                     if self.peek()? == b'}' {
-                        self.place += 1;
+                        self.offset += 1;
                         open.pop();
                         true
                     } else {
@@ -111,10 +111,10 @@ impl Scanner<'_> {
                     }
                 }
                 b'[' => {
-                    enter(open, Open::Array(0), b'[')?;
-                    self.blanks();
+                    enter(open, Container::Array(0), b'[')?;
+                    self.skip_whitespace();
                     if self.peek()? == b']' {
-                        self.place += 1;
+                        self.offset += 1;
                         open.pop();
                         true
                     } else {
@@ -137,13 +137,17 @@ impl Scanner<'_> {
     }
 
     /// Consumes the delimiters after a value. Returns whether the outermost value is complete.
-    fn after_value(&mut self, open: &mut Vec<Open>, is_number: bool) -> Result<bool, SyntaxError> {
+    fn after_value(
+        &mut self,
+        open: &mut Vec<Container>,
+        is_number: bool,
+    ) -> Result<bool, SyntaxError> {
         let mut max = match open.last() {
-            Some(Open::Array(_)) if is_number => self.count_max.max(NUMBER_COUNT_MAX),
+            Some(Container::Array(_)) if is_number => self.count_max.max(NUMBER_COUNT_MAX),
             _ => self.count_max,
         };
         loop {
-            if let Some(Open::Object(count) | Open::Array(count)) = open.last_mut() {
+            if let Some(Container::Object(count) | Container::Array(count)) = open.last_mut() {
                 *count += 1;
                 if *count > max {
                     return Err(SyntaxError::TooMany { max });
@@ -152,7 +156,7 @@ impl Scanner<'_> {
             max = self.count_max;
             match open.last() {
                 None => return Ok(true),
-                Some(Open::Object(_)) => match self.next_word()? {
+                Some(Container::Object(_)) => match self.next_non_whitespace()? {
                     b',' => {
                         self.key()?;
                         return Ok(false);
@@ -160,7 +164,7 @@ impl Scanner<'_> {
                     b'}' => {}
                     byte => return Err(character(byte, "after object key:value pair")),
                 },
-                Some(Open::Array(_)) => match self.next_word()? {
+                Some(Container::Array(_)) => match self.next_non_whitespace()? {
                     b',' => return Ok(false),
                     b']' => {}
                     byte => return Err(character(byte, "after array element")),
@@ -172,13 +176,13 @@ impl Scanner<'_> {
 
     /// A member's name and the colon.
     fn key(&mut self) -> Result<(), SyntaxError> {
-        match self.next_word()? {
+        match self.next_non_whitespace()? {
             b'"' => self.string()?,
             byte => {
                 return Err(character(byte, "looking for beginning of object key string"));
             }
         }
-        match self.next_word()? {
+        match self.next_non_whitespace()? {
             b':' => Ok(()),
             byte => Err(character(byte, "after object key")),
         }
@@ -187,7 +191,7 @@ impl Scanner<'_> {
     /// The rest of a string whose quote was read.
     fn string(&mut self) -> Result<(), SyntaxError> {
         loop {
-            self.plain_characters();
+            self.skip_plain_characters();
             match self.next()? {
                 b'"' => return Ok(()),
                 b'\\' => match self.next()? {
@@ -209,21 +213,21 @@ impl Scanner<'_> {
     }
 
     /// Skips unescaped string characters, sixteen bytes at a time.
-    fn plain_characters(&mut self) {
+    fn skip_plain_characters(&mut self) {
         let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
-        let rest = self.bytes.get(self.place..).unwrap_or_default();
+        let rest = self.bytes.get(self.offset..).unwrap_or_default();
         // A fold, unlike `any`, is compiled to vector instructions.
         let is_plain = |part: &&[u8; 16]| !part.iter().fold(false, |any, b| any | is_special(*b));
         let skipped = 16 * rest.as_chunks().0.iter().take_while(is_plain).count();
         let last = rest.iter().skip(skipped).take_while(|byte| !is_special(**byte));
-        self.place += skipped + last.count();
+        self.offset += skipped + last.count();
     }
 
     /// The rest of `true`, `false` or `null` whose first letter was read.
     fn literal(&mut self, rest: &[(u8, &'static str)]) -> Result<(), SyntaxError> {
-        for (wanted, place) in rest {
+        for (expected, place) in rest {
             let byte = self.next()?;
-            if byte != *wanted {
+            if byte != *expected {
                 return Err(character(byte, place));
             }
         }
@@ -243,13 +247,13 @@ impl Scanner<'_> {
             self.digits();
         }
         if self.peek() == Ok(b'.') {
-            self.place += 1;
+            self.offset += 1;
             self.at_least_one_digit("after decimal point in numeric literal")?;
         }
         if matches!(self.peek(), Ok(b'e' | b'E')) {
-            self.place += 1;
+            self.offset += 1;
             if matches!(self.peek(), Ok(b'+' | b'-')) {
-                self.place += 1;
+                self.offset += 1;
             }
             self.at_least_one_digit("in exponent of numeric literal")?;
         }
@@ -267,7 +271,7 @@ impl Scanner<'_> {
 
     fn digits(&mut self) {
         while matches!(self.peek(), Ok(b'0'..=b'9')) {
-            self.place += 1;
+            self.offset += 1;
         }
     }
 }
@@ -293,11 +297,11 @@ fn character(byte: u8, place: &'static str) -> SyntaxError {
     SyntaxError::Character { byte, place }
 }
 
-fn enter(open: &mut Vec<Open>, what: Open, byte: u8) -> Result<(), SyntaxError> {
+fn enter(open: &mut Vec<Container>, container: Container, byte: u8) -> Result<(), SyntaxError> {
     if open.len() >= DEPTH_MAX {
         return Err(character(byte, "exceeded max depth"));
     }
-    open.push(what);
+    open.push(container);
     Ok(())
 }
 
@@ -306,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_have_the_texts_of_the_go_decoder() {
+    fn error_messages_match_go() {
         for (text, error) in [
             ("", "EOF"),
             (" \n", "EOF"),
@@ -340,10 +344,11 @@ mod tests {
             (r#"{"a":trux}"#, "invalid character 'x' in literal true (expecting 'e')"),
             ("1ex", "invalid character 'x' in exponent of numeric literal"),
         ] {
-            let fault = first_value(text.as_bytes(), usize::MAX).map_err(|fault| fault.to_string());
-            assert_eq!(fault, Err(error.to_owned()), "{text:?}");
+            let result =
+                first_value(text.as_bytes(), usize::MAX).map_err(|result| result.to_string());
+            assert_eq!(result, Err(error.to_owned()), "{text:?}");
         }
-        let sound: &[u8] = br#"{"a":[1,-2.5e+3,true,null,"x\u00e9\n",{}],"b":{"c":[]}}"#;
-        assert_eq!(first_value(sound, usize::MAX), Ok(sound));
+        let valid: &[u8] = br#"{"a":[1,-2.5e+3,true,null,"x\u00e9\n",{}],"b":{"c":[]}}"#;
+        assert_eq!(first_value(valid, usize::MAX), Ok(valid));
     }
 }

@@ -3,23 +3,23 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, with};
 
-use super::{ConnectionInfo, Vars};
+use super::{ConnectionInfo, ShardMetrics};
 use crate::{
     channel_info::ChannelInfo,
     code::Code,
-    entry::{AsText, NamedTimes, Shared},
+    entry::{AsStr, NamedTimes, Shared},
     id::{ChannelId, Name, ShardAddr},
     message::SharedMessage,
     position::CommandPosition,
     row::{Conversation, Summary},
     scan::ScanPage,
-    stream::{EventPlace, Head, StreamRefusal, StreamView},
+    stream::{EventAck, StreamError, StreamHead, StreamView},
 };
 
 /// One connection of a user (docs/http-api.md#devices-and-presence).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct OnlineItem {
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub uid: Name,
     pub device_flag: u8,
 }
@@ -60,7 +60,7 @@ pub enum Failure {
 pub enum Reply {
     Done,
     /// Not permitted; nothing changed.
-    Refused(Code),
+    Rejected(Code),
     /// The result of a send. Unless `code` is success, the message was rejected and not stored.
     Sent {
         /// For a duplicate, the original message's ID (G4).
@@ -78,9 +78,9 @@ pub enum Reply {
     Summaries(Vec<Summary>),
     /// Cached summaries of channels that the shard leads. On `None`, query the channel's Raft
     /// group.
-    KnownSummaries(Vec<Option<Summary>>),
+    CachedSummaries(Vec<Option<Summary>>),
     /// The last known leader of each Raft group, which may be stale.
-    Homes(Vec<Option<ShardAddr>>),
+    Leaders(Vec<Option<ShardAddr>>),
     /// A list with the Unix ms when each uid was added.
     List(#[rkyv(with = NamedTimes)] Vec<(Name, i64)>),
     /// Flags, `None` when the channel does not exist.
@@ -92,17 +92,17 @@ pub enum Reply {
     Conversations(Vec<(ChannelId, Conversation)>),
     /// Every connection of the shard.
     Connections(Vec<ConnectionInfo>),
-    Vars(Box<Vars>),
+    Metrics(Box<ShardMetrics>),
     /// Metadata keys and values, sorted by key.
     ClusterKeys(Vec<(String, Bytes)>),
     Failed(Failure),
     /// Messages in request order; `None` if not found.
     Found(#[rkyv(with = with::Map<with::Map<Shared>>)] Vec<Option<SharedMessage>>),
     /// A stream event was appended.
-    Event(Box<EventPlace>),
-    StreamRefused(StreamRefusal),
+    Event(Box<EventAck>),
+    StreamRejected(StreamError),
     /// The owner of a `client_msg_no`; unclaimed if [`StreamHead::claimed_ms`] is 0.
-    StreamClaim(Box<Head>),
+    StreamClaim(Box<StreamHead>),
     /// Streams in request order. If the size limit truncates the reply, request the remainder.
     Streams(Vec<StreamView>),
     /// A page of a search.
@@ -114,7 +114,7 @@ pub enum Reply {
     /// A user's total unread count; `None` if it is not cached.
     Unread(Option<u64>),
     /// Messages by channel and seq.
-    Untold {
+    PendingWebhooks {
         messages: Vec<(ChannelId, u64)>,
         /// The start of the next page
         /// ([`Request::PendingWebhooks`](super::Request::PendingWebhooks)), if any.

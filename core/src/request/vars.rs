@@ -6,10 +6,10 @@ use crate::{
     budget::Usage,
     code::Code,
     disk_space::DiskStatus,
-    durations::Durations,
-    entry::AsText,
+    durations::LatencyHistogram,
+    entry::AsStr,
     id::{ConnId, Name},
-    token::ByFault,
+    token::TokenErrorCounts,
 };
 
 /// A connection as reported by /connz (docs/http-api.md#connections).
@@ -17,10 +17,10 @@ use crate::{
 pub struct ConnectionInfo {
     pub conn: ConnId,
     /// Empty before CONNECT succeeded.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub uid: Name,
     /// Empty before CONNECT succeeded.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub device_id: Name,
     pub device_flag: u8,
     /// 0 slave, 1 master.
@@ -60,23 +60,23 @@ pub struct Traffic {
 
 /// Response counts by reason code.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ByCode([u64; 32]);
+pub struct CodeCounts([u64; 32]);
 
-impl ByCode {
-    pub(crate) fn count(&mut self, code: impl Into<u8>) {
+impl CodeCounts {
+    pub(crate) fn increment(&mut self, code: impl Into<u8>) {
         if let Some(count) = self.0.get_mut(usize::from(code.into())) {
             *count += 1;
         }
     }
 
-    pub fn of(&self, code: Code) -> u64 {
+    pub fn get(&self, code: Code) -> u64 {
         self.0.get(usize::from(u8::from(code))).copied().unwrap_or(0)
     }
 }
 
 /// SENDs rejected by each rate limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SendsLimited {
+pub struct RateLimitMetrics {
     pub connection: u64,
     pub user: u64,
     pub address: u64,
@@ -85,13 +85,13 @@ pub struct SendsLimited {
 
 /// Hook outcomes for client SENDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HookVars {
+pub struct HookMetrics {
     pub passed: u64,
-    pub changed: u64,
-    pub refused: u64,
+    pub rewritten: u64,
+    pub rejected: u64,
     /// Without a verdict.
     pub unknown_passed: u64,
-    pub unknown_refused: u64,
+    pub unknown_rejected: u64,
     /// The hook queue was full.
     pub full: u64,
     /// Gauge: sends awaiting a verdict.
@@ -102,7 +102,7 @@ pub struct HookVars {
 
 /// Flow control metrics of one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FlowVars {
+pub struct FlowMetrics {
     /// Gauge: budget use. Socket and link output are accounted outside the core.
     pub usage: Usage,
     /// Gauge: the age of the oldest group message that has not reached all its sessions.
@@ -123,7 +123,7 @@ pub struct FlowVars {
 
 /// Counters and gauges of one shard. Each is exported as a metric.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Vars {
+pub struct ShardMetrics {
     /// Sockets open now.
     pub connections: u64,
     /// Authenticated connections.
@@ -137,14 +137,14 @@ pub struct Vars {
     /// RECVs dropped after the last retry or because too many were unacknowledged.
     pub retries_dropped: u64,
     /// Sessions closed because a RECV arrived out of order (G6) or may have been missed (G8).
-    pub sessions_out_of_step: u64,
+    pub sessions_out_of_sync: u64,
     /// Messages stored since the start.
     pub stored: u64,
     /// Duplicate sends, acknowledged with the original ID and seq (G4).
     pub deduplicated: u64,
     /// Deduplication records evicted by the count limit before they expired, which shortens G4's
     /// window.
-    pub dedupe_cut: u64,
+    pub dedupe_evicted: u64,
     pub proposals: u64,
     /// Entries that were applied within 500 ms of their proposal.
     pub proposals_prompt: u64,
@@ -160,18 +160,18 @@ pub struct Vars {
     /// Commands rejected by load shedding.
     pub shed: u64,
     /// Raft groups led by this shard.
-    pub slots_leading: u64,
+    pub raft_groups_leading: u64,
     /// Successful CONNECTs since startup.
     pub connects: u64,
-    pub connects_refused: u64,
+    pub connects_rejected: u64,
     /// Connections closed for a malformed frame.
     pub protocol_errors: u64,
     /// Webhook events queued in the Raft groups that this shard leads.
-    pub notices: u64,
+    pub webhooks_queued: u64,
     /// Their size in bytes.
-    pub notices_size: u64,
+    pub webhook_queue_size: u64,
     /// Webhook events dropped by the age or size limit.
-    pub notices_dropped: u64,
+    pub webhooks_dropped: u64,
     /// Channels held in memory.
     pub channels_cached: u64,
     /// Users held in memory.
@@ -197,15 +197,15 @@ pub struct Vars {
     pub sendack_bytes: u64,
     /// SENDACKs with an error code.
     #[rkyv(with = Skip)]
-    pub sends_refused: u64,
+    pub sends_rejected: u64,
     #[rkyv(with = Skip)]
-    pub sends_refused_by: ByCode,
+    pub sends_rejected_by_code: CodeCounts,
     #[rkyv(with = Skip)]
-    pub sends_limited: SendsLimited,
+    pub sends_limited: RateLimitMetrics,
     #[rkyv(with = Skip)]
-    pub hooks: HookVars,
+    pub hooks: HookMetrics,
     #[rkyv(with = Skip)]
-    pub flow: FlowVars,
+    pub flow: FlowMetrics,
     /// Gauge: the state of the whole node.
     #[rkyv(with = Skip)]
     pub disk: DiskStatus,
@@ -213,17 +213,17 @@ pub struct Vars {
     #[rkyv(with = Skip)]
     pub rejected_by_disk: u64,
     #[rkyv(with = Skip)]
-    pub connects_refused_by: ByCode,
+    pub connects_rejected_by_code: CodeCounts,
     /// Failed authentications with a JWT, by error.
     #[rkyv(with = Skip)]
-    pub jwts_refused: ByFault,
+    pub jwts_rejected: TokenErrorCounts,
     /// Gauge: sends awaiting a result.
     #[rkyv(with = Skip)]
     pub sends_waiting: u64,
     /// Latency from receiving a send to acknowledging it.
     #[rkyv(with = Skip)]
-    pub acks: Durations,
+    pub acks: LatencyHistogram,
     /// Latency from proposing an entry to applying it locally.
     #[rkyv(with = Skip)]
-    pub commits: Durations,
+    pub commits: LatencyHistogram,
 }

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{Conversation, DedupeRecord, Device, Row, Times};
+use super::{Conversation, DedupeRecord, Device, Row, Timestamps};
 use crate::{
     channel_info::ChannelInfo,
-    entry::{AsCount, AsText, Shared},
-    id::{ChannelId, LogId, Name, SlotId},
+    entry::{AsCount, AsStr, Shared},
+    id::{ChannelId, LogId, Name, RaftGroupId},
     message::SharedMessage,
-    notice::{NoticeHead, StoredNotice},
+    notice::{QueuedWebhook, WebhookQueueHead},
     position::CommandPosition,
     scan::{Scan, ScanPage},
     stream::{StreamKey, StreamPart, StreamView},
@@ -44,7 +44,7 @@ pub enum Read {
     },
     /// Individual messages of a channel, in request order. The result is truncated after 16 MiB of
     /// payload, but always includes the first message.
-    Find { channel: ChannelId, sought: Vec<Sought> },
+    Find { channel: ChannelId, selectors: Vec<MessageSelector> },
     /// A stream's in-memory state: its head, its substreams, and the last
     /// [`crate::stream::DEDUPE_PARTS`] parts of each text, in order.
     Stream(StreamKey),
@@ -53,24 +53,24 @@ pub enum Read {
     /// A page of a search.
     Scan(Box<Scan>),
     /// Queued webhook events with `first <= number`, ascending, up to 1 MiB of payload.
-    Notices {
+    Webhooks {
         /// The lowest number.
         first: u64,
         count_max: usize,
         /// Also loads the events' messages.
-        contents: bool,
+        with_messages: bool,
     },
 }
 
 /// Selects one message in [`Read::Find`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Sought {
+pub enum MessageSelector {
     Seq(u64),
     Id(i64),
     /// The newest message with this non-empty `client_msg_no`.
-    Newest(#[rkyv(with = AsText)] Name),
+    Newest(#[rkyv(with = AsStr)] Name),
     /// The oldest message with this non-empty `client_msg_no`.
-    Oldest(#[rkyv(with = AsText)] Name),
+    Oldest(#[rkyv(with = AsStr)] Name),
 }
 
 /// One channel of [`Read::Summaries`].
@@ -90,10 +90,10 @@ pub struct SummaryQuery {
 impl SummaryQuery {
     /// As [`Self::read_to`], requests only seqs and timestamps. Payloads may be omitted, and
     /// [`Summary::own_seq`] is not looked up.
-    pub const PLACE_ONLY: u64 = u64::MAX;
+    pub const METADATA_ONLY: u64 = u64::MAX;
 
-    pub fn wants_place_only(&self) -> bool {
-        self.read_to == Self::PLACE_ONLY
+    pub fn is_metadata_only(&self) -> bool {
+        self.read_to == Self::METADATA_ONLY
     }
 }
 
@@ -112,7 +112,7 @@ pub struct Summary {
 
 impl Summary {
     /// For metadata-only queries.
-    pub fn leave_out_contents(&mut self) {
+    pub fn strip_payloads(&mut self) {
         for message in &mut self.recents {
             SharedMessage::make_mut(message).payload = Bytes::new();
         }
@@ -125,7 +125,7 @@ pub struct ChannelRows {
     /// `None` if the channel was never created.
     pub info: Option<ChannelInfo>,
     /// When they were set.
-    pub times: Times,
+    pub times: Timestamps,
     /// Members, in key order.
     pub members: Vec<(Name, i64)>,
     pub deny: Vec<(Name, i64)>,
@@ -154,8 +154,8 @@ impl UserRows {
     pub fn add(&mut self, row: Row) {
         if let Row::Conversation { channel, conversation: Some(conversation), .. } = row {
             self.conversations.push((channel, conversation));
-        } else if let Row::CommandDevice { device_id, asked_ms: Some(asked_ms), .. } = row {
-            self.command_devices.push((device_id, asked_ms));
+        } else if let Row::CommandDevice { device_id, requested_ms: Some(requested_ms), .. } = row {
+            self.command_devices.push((device_id, requested_ms));
         } else if let Row::CommandPosition {
             device_id, channel, position: Some(position), ..
         } = row
@@ -167,18 +167,18 @@ impl UserRows {
 
 /// The rows that a shard needs to open a Raft group.
 #[derive(Clone, Debug, Default)]
-pub struct SlotRows {
+pub struct RaftGroupRows {
     /// The last applied entry, if any.
     pub applied: Option<LogId>,
     /// Deduplication records by entry index, ascending.
     pub dedupe: Vec<(u64, Vec<DedupeRecord>)>,
     /// Outbox rows: target, index, changes; ascending by (target, index).
-    pub outbox: Vec<(SlotId, u64, Bytes)>,
+    pub outbox: Vec<(RaftGroupId, u64, Bytes)>,
     /// The last applied outbox index of each source Raft group.
-    pub received: Vec<(SlotId, u64)>,
+    pub received: Vec<(RaftGroupId, u64)>,
     /// Metadata keys (metadata group only).
     pub cluster: Vec<(String, Bytes)>,
-    pub notices: NoticeHead,
+    pub webhook_queue: WebhookQueueHead,
 }
 
 /// The result of a [`Read`].
@@ -205,5 +205,5 @@ pub enum Rows {
     /// The read failed, with an error message for the log.
     Failed(String),
     /// To [`Read::Webhooks`].
-    Notices(Vec<StoredNotice>),
+    Webhooks(Vec<QueuedWebhook>),
 }

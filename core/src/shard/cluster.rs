@@ -27,13 +27,13 @@
 //!   after 500 ms at most. The shards exit together once all are idle.
 
 use super::{
-    CLUSTER_SLOT, Shard, context::Context, routing::shards_of, session::Sessions, slot::Kept,
-    sources, systems, task::Completion, webhook::Sources,
+    METADATA_GROUP, Shard, context::Context, routing::shards_of, session::Sessions,
+    slot::RetainedMessage, sources, systems, task::Completion, webhook::Sources,
 };
 use crate::{
     effect::{Effect, PeerState},
-    envelope::{Announced, Envelope, Except, ShardResponse},
-    id::{NodeId, SlotId},
+    envelope::{AnnouncedSession, Envelope, Except, ShardResponse},
+    id::{NodeId, RaftGroupId},
     link,
     map::{Map, Set},
     request::{Failure, Reply},
@@ -44,93 +44,95 @@ const ANNOUNCED_MAX: usize = 1_024;
 
 impl Shard {
     /// Takes over as leader of a Raft group.
-    pub(super) fn begin_to_lead(&mut self, slot: SlotId) {
+    pub(super) fn become_leader(&mut self, raft_group: RaftGroupId) {
         let ctx = &mut self.ctx;
-        let Some(kept) = self.slots.undelivered(slot, ctx.now.clock_ms()) else {
+        let Some(retained) = self.replicas.undelivered(raft_group, ctx.now.clock_ms()) else {
             return;
         };
-        ctx.routing.begin_to_lead(slot);
+        ctx.routing.become_leader(raft_group);
         let leader = Some(ctx.settings.node);
-        ctx.out.effects.push(Effect::LeaderKnown { slot, leader });
-        self.presence.begin(ctx, slot);
-        self.delivery.send_unrouted(ctx, slot);
-        self.resync_if_dropped(slot);
+        ctx.out.effects.push(Effect::LeaderKnown { raft_group, leader });
+        self.presence.begin(ctx, raft_group);
+        self.delivery.send_unrouted(ctx, raft_group);
+        self.resync_if_dropped(raft_group);
         // Redeliver the messages that the previous leader may not have delivered (G8).
-        for kept in kept {
-            self.deliver_kept(slot, kept);
+        for retained in retained {
+            self.redeliver(raft_group, retained);
         }
         let ctx = &mut self.ctx;
-        self.slots.resume_outbox(ctx, slot);
-        self.slots.take_early_rows(ctx, &mut self.store, slot);
-        if slot == CLUSTER_SLOT {
-            systems::tell(ctx, (&self.slots, &mut self.delivery), Completion::None);
+        self.replicas.resume_outbox(ctx, raft_group);
+        self.replicas.process_early_rows(ctx, &mut self.cache, raft_group);
+        if raft_group == METADATA_GROUP {
+            systems::broadcast(ctx, (&self.replicas, &mut self.delivery), Completion::None);
         }
-        self.webhook.begin(ctx, sources!(self), slot);
-        self.slots.mark_dirty(slot);
+        self.webhook.begin(ctx, sources!(self), raft_group);
+        self.replicas.mark_dirty(raft_group);
     }
 
     /// A leader that cannot redeliver everything closes all sessions: it does not know which ones would have a gap (G8).
-    pub(super) fn resync_if_dropped(&mut self, slot: SlotId) {
+    pub(super) fn resync_if_dropped(&mut self, raft_group: RaftGroupId) {
         let ctx = &mut self.ctx;
-        if ctx.leads(slot) && self.slots.has_dropped_undelivered(slot) {
-            ctx.warn(format!("redelivery buffer overflowed before failover; closing sessions so that clients resync raft_group={}", slot.0));
-            let slots: Vec<SlotId> = (0..ctx.settings.slot_count).map(SlotId).collect();
+        if ctx.leads(raft_group) && self.replicas.has_dropped_undelivered(raft_group) {
+            ctx.warn(format!("redelivery buffer overflowed before failover; closing sessions so that clients resync raft_group={}", raft_group.0));
+            let raft_groups: Vec<RaftGroupId> =
+                (0..ctx.settings.raft_group_count).map(RaftGroupId).collect();
             for shard in ctx.routing.shards_known() {
-                self.delivery.miss(ctx, shard, Vec::new(), slots.clone());
+                self.delivery.mark_missed(ctx, shard, Vec::new(), raft_groups.clone());
             }
         }
     }
 
     /// Delivers a message that the previous leader may not have delivered.
-    fn deliver_kept(&mut self, slot: SlotId, kept: Kept) {
+    fn redeliver(&mut self, raft_group: RaftGroupId, retained: RetainedMessage) {
         let ctx = &mut self.ctx;
-        let Kept { index, applied_ms, message, recipients } = kept;
+        let RetainedMessage { index, applied_ms, message, recipients } = retained;
         let has_peers = ctx.routing.has_peers();
-        let completion = if has_peers { Completion::Entry(slot, index) } else { Completion::None };
+        let completion =
+            if has_peers { Completion::Entry(raft_group, index) } else { Completion::None };
         let except = Except::Since { ms: applied_ms, sender: None };
         let what = (message, recipients);
-        self.delivery.deliver(ctx, &mut self.store, what, (except, completion));
+        self.delivery.deliver(ctx, &mut self.cache, what, (except, completion));
     }
 
     /// Handles a message that another replica retained from before this node restarted.
-    pub(super) fn on_undelivered(&mut self, slot: SlotId, kept: Kept) {
-        let is_news = self.slots.recall(slot, kept.clone());
-        if is_news && self.ctx.leads(slot) {
-            self.deliver_kept(slot, kept);
+    pub(super) fn on_undelivered(&mut self, raft_group: RaftGroupId, retained: RetainedMessage) {
+        let is_new = self.replicas.restore_undelivered(raft_group, retained.clone());
+        if is_new && self.ctx.leads(raft_group) {
+            self.redeliver(raft_group, retained);
         }
     }
 
     /// Steps down as leader of a Raft group.
-    pub(super) fn resign(&mut self, slot: SlotId) {
+    pub(super) fn resign(&mut self, raft_group: RaftGroupId) {
         let ctx = &mut self.ctx;
-        ctx.routing.resign(slot);
-        self.webhook.end(slot);
-        for (task, epoch) in self.store.take_gated(slot, ctx.settings.slot_count) {
-            self.send_gate.send_again(ctx, slot, &task, epoch);
+        ctx.routing.resign(raft_group);
+        self.webhook.end(raft_group);
+        for (task, epoch) in self.cache.take_gated(raft_group, ctx.settings.raft_group_count) {
+            self.send_gate.request_retry(ctx, raft_group, &task, epoch);
         }
-        self.send_gate.return_waiting(ctx, slot);
-        self.slots.resign(ctx, slot);
-        self.presence.end(slot);
-        self.delivery.leave_slot(ctx, slot);
+        self.send_gate.return_waiting(ctx, raft_group);
+        self.replicas.resign(ctx, raft_group);
+        self.presence.end(raft_group);
+        self.delivery.leave_raft_group(ctx, raft_group);
     }
 
     /// Handles a report of a Raft group's leader.
-    pub(super) fn on_leader(&mut self, slot: SlotId, leader: Option<NodeId>, term: u64) {
+    pub(super) fn on_leader(&mut self, raft_group: RaftGroupId, leader: Option<NodeId>, term: u64) {
         let ctx = &mut self.ctx;
-        if !ctx.routing.is_news(slot, leader, term) {
+        if !ctx.routing.is_newer(raft_group, leader, term) {
             return;
         }
-        if ctx.routing.doubts_before(slot, term, ctx.now.mono_ms) {
-            self.sessions.end_out_of_step(ctx, Vec::new(), &[slot]);
+        if ctx.routing.may_have_missed_before(raft_group, term, ctx.now.mono_ms) {
+            self.sessions.close_for_resync(ctx, Vec::new(), &[raft_group]);
         }
-        ctx.routing.set_leader(slot, leader, term);
-        self.delivery.take_back_parcels(ctx, slot);
+        ctx.routing.set_leader(raft_group, leader, term);
+        self.delivery.reclaim_batches(ctx, raft_group);
         // Reroute queued deliveries for a Raft group that another shard now leads.
-        if ctx.routing.shard_of(slot) != Some(ctx.me()) {
-            self.presence.end(slot);
-            self.delivery.leave_slot(ctx, slot);
+        if ctx.routing.shard_of(raft_group) != Some(ctx.me()) {
+            self.presence.end(raft_group);
+            self.delivery.leave_raft_group(ctx, raft_group);
         }
-        ctx.spread_leader(slot);
+        ctx.broadcast_leader(raft_group);
     }
 
     /// The links to another node came up or went down.
@@ -141,20 +143,20 @@ impl Shard {
             }
             PeerState::Down => {
                 let unanswered = self.ctx.set_down(node);
-                self.delivery.stop_parcels(&mut self.ctx, node);
+                self.delivery.pause_batches(&mut self.ctx, node);
                 for id in unanswered {
                     self.on_response(id, ShardResponse::Reply(Reply::Failed(Failure::NoLeader)));
                 }
             }
             PeerState::Dead => {
-                self.lose_node(node);
+                self.on_node_lost(node);
                 // Disconnect clients so that they reconnect to a node that can serve them (G12).
-                if self.ctx.routing.is_cut_off() {
-                    self.sessions.end_all(&mut self.ctx);
+                if self.ctx.routing.is_in_minority() {
+                    self.sessions.close_all(&mut self.ctx);
                 }
             }
             PeerState::Removed => {
-                self.lose_node(node);
+                self.on_node_lost(node);
                 self.ctx.routing.forget(node);
                 self.delivery.forget_node(node);
             }
@@ -162,14 +164,14 @@ impl Shard {
     }
 
     /// Stops waiting for a node and its sessions.
-    fn lose_node(&mut self, node: NodeId) {
+    fn on_node_lost(&mut self, node: NodeId) {
         let ctx = &mut self.ctx;
         ctx.routing.set_dead(node);
         self.presence.miss_sessions_of(ctx, node);
-        for (shard, content) in self.delivery.drop_session_parcels(ctx, node) {
+        for (shard, content) in self.delivery.drop_session_batches(ctx, node) {
             self.delivery.miss_content(ctx, shard, content);
         }
-        self.delivery.redirect_parcels(ctx, node);
+        self.delivery.reroute_batches(ctx, node);
         self.presence.open_complete(ctx);
     }
 
@@ -177,90 +179,90 @@ impl Shard {
         let ctx = &mut self.ctx;
         let known = ctx.routing.peer(node);
         if known.is_none() {
-            for (slot, state) in self.slots.led(ctx) {
-                self.delivery.completions.meet_followers(slot, state.applied());
+            for (raft_group, state) in self.replicas.led(ctx) {
+                self.delivery.completions.on_new_follower(raft_group, state.applied());
             }
             // Followers must learn the delivered index before one of them can become leader.
             self.next_housekeeping_ms = 0;
         }
         let is_new = known.is_some_and(|known| known.incarnation != incarnation);
         if is_new {
-            let doubtful = ctx.routing.doubtful_slots_of(node, ctx.now.mono_ms);
-            if !doubtful.is_empty() {
-                self.sessions.end_out_of_step(ctx, Vec::new(), &doubtful);
+            let suspect = ctx.routing.suspect_groups_of(node, ctx.now.mono_ms);
+            if !suspect.is_empty() {
+                self.sessions.close_for_resync(ctx, Vec::new(), &suspect);
             }
         }
         ctx.routing.set_up(node, (incarnation, shard_count), ctx.now.clock_ms());
         if is_new {
             self.presence.forget_sessions_of(ctx, node);
-            self.delivery.drop_session_parcels(ctx, node);
-            self.delivery.redirect_parcels(ctx, node);
+            self.delivery.drop_session_batches(ctx, node);
+            self.delivery.reroute_batches(ctx, node);
         }
-        self.delivery.tell_missed(ctx, node, incarnation);
-        ctx.greet_leaders(node);
-        self.delivery.repeat_parcels(ctx, node);
-        systems::tell_node(ctx, (&self.slots, &mut self.delivery), (node, shard_count));
+        self.delivery.close_missed(ctx, node, incarnation);
+        ctx.sync_leaders(node);
+        self.delivery.retransmit_to_node(ctx, node);
+        systems::send_to_node(ctx, (&self.replicas, &mut self.delivery), (node, shard_count));
         let from = ctx.me();
         for to in shards_of(node, shard_count) {
             ctx.send_to(to, link::greeting());
             ctx.send_to(to, Envelope::Resumed { from });
         }
         self.delivery.share_missed(ctx, node);
-        self.slots.share_undelivered(ctx, node);
+        self.replicas.share_undelivered(ctx, node);
     }
 
     /// At the end of a turn, announces sessions and retransmits pending work to Raft groups whose
     /// route changed, then runs the retries that are due.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn flush_routing(&mut self) {
         let ctx = &mut self.ctx;
         let moved = ctx.routing.take_moved();
         if !moved.is_empty() {
             // This must precede any login, because an announcement replaces the leader's session
             // list.
             announce(ctx, &self.sessions, &moved);
-            for (conn, id) in ctx.repeat_requests(&moved) {
+            for (conn, id) in ctx.retry_requests(&moved) {
                 self.sessions.set_login_id(conn, id);
             }
-            for slot in &moved {
-                ctx.repeat_sends(*slot);
-                self.delivery.send_unrouted(ctx, *slot);
-                self.slots.resend_outbox_to(ctx, *slot);
+            for raft_group in &moved {
+                ctx.retry_sends(*raft_group);
+                self.delivery.send_unrouted(ctx, *raft_group);
+                self.replicas.resend_outbox_to(ctx, *raft_group);
             }
         }
         if ctx.routing.take_due(ctx.now.mono_ms) {
-            ctx.repeat_due_sends();
-            ctx.repeat_due_requests();
-            self.delivery.send_due_parcels(ctx);
+            ctx.retry_due_sends();
+            ctx.retry_due_requests();
+            self.delivery.send_due_batches(ctx);
             self.presence.open_due(ctx);
         }
     }
 }
 
 /// Announces this shard's sessions to the leaders of the given Raft groups.
-fn announce(ctx: &mut Context, sessions: &Sessions, slots: &Set<SlotId>) {
-    let mut by_slot: Map<SlotId, Vec<Announced>> = Map::default();
-    for slot in slots {
-        if *slot != CLUSTER_SLOT && ctx.routing.leader_of(*slot).is_some() {
-            by_slot.insert(*slot, Vec::new());
+fn announce(ctx: &mut Context, sessions: &Sessions, raft_groups: &Set<RaftGroupId>) {
+    let mut by_raft_group: Map<RaftGroupId, Vec<AnnouncedSession>> = Map::default();
+    for raft_group in raft_groups {
+        if *raft_group != METADATA_GROUP && ctx.routing.leader_of(*raft_group).is_some() {
+            by_raft_group.insert(*raft_group, Vec::new());
         }
     }
-    if by_slot.is_empty() {
+    if by_raft_group.is_empty() {
         return;
     }
     for announced in sessions.announced(ctx) {
-        if let Some(sessions) = by_slot.get_mut(&ctx.slot_of(&announced.uid)) {
+        if let Some(sessions) = by_raft_group.get_mut(&ctx.raft_group_of(&announced.uid)) {
             sessions.push(announced);
         }
     }
     let from = ctx.me();
-    for (slot, mut sessions) in by_slot {
+    for (raft_group, mut sessions) in by_raft_group {
         let mut first = true;
-        let term = ctx.routing.term_of(slot);
+        let term = ctx.routing.term_of(raft_group);
         loop {
             let rest = sessions.split_off(sessions.len().min(ANNOUNCED_MAX));
             let last = rest.is_empty();
-            let piece = Envelope::Announce { from, slot, term, first, last, sessions };
-            ctx.send_to_slot(slot, piece);
+            let piece = Envelope::Announce { from, raft_group, term, first, last, sessions };
+            ctx.send_to_leader(raft_group, piece);
             if last {
                 break;
             }

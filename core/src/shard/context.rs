@@ -7,7 +7,7 @@ use rand_chacha::ChaCha12Rng;
 use rand_core::{RngCore as _, SeedableRng as _};
 
 use super::{
-    busiest::Busiest, flow::Flow, hooks::Hooks, ids::MessageIds, limits::SendLimits,
+    busiest::TopChannels, flow::Flow, hooks::Hooks, ids::MessageIds, limits::SendLimits,
     routing::Routing, task::Task,
 };
 use crate::{
@@ -16,11 +16,11 @@ use crate::{
     disk_space::DiskStatus,
     effect::{Effect, Now, Outbox},
     envelope::{Envelope, Origin},
-    id::{ConnId, Name, SessionAddr, ShardAddr, ShardId, SlotId},
+    id::{ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, ShardId},
     map::Set,
-    notice::tell,
-    refusals::{Refusals, cause},
-    request::{Reply, RequestToken, Vars},
+    notice::webhook_flag,
+    refusals::{RejectionLog, cause},
+    request::{Reply, RequestToken, ShardMetrics},
     settings::Settings,
 };
 
@@ -36,7 +36,7 @@ pub(crate) struct Context {
     /// nothing.
     number: u64,
     /// The message events that consumers other than the webhook receiver subscribe to.
-    pub(crate) tells: u8,
+    pub(crate) event_mask: u8,
     /// The entry format that this shard may write; 0 until it is known.
     pub(crate) format: u8,
     pub(crate) draining: bool,
@@ -45,12 +45,12 @@ pub(crate) struct Context {
     pub(crate) is_overloaded: bool,
     /// Callers of this shard's API that wait for a reply.
     callers: Set<RequestToken>,
-    refusals: Refusals,
+    rejection_log: RejectionLog,
     empty: Name,
     /// Leaders, peers, and the sends and requests that await a response.
     pub(crate) routing: Routing,
-    pub(crate) vars: Vars,
-    pub(crate) busiest: Busiest,
+    pub(crate) metrics: ShardMetrics,
+    pub(crate) top_channels: TopChannels,
     pub(crate) flow: Flow,
     /// Bytes that all sessions retain for retransmission.
     pub(crate) unacked_size: usize,
@@ -60,13 +60,13 @@ pub(crate) struct Context {
     /// SENDACKs for this shard's sessions, written once the current frame has been processed.
     pub(crate) acks: VecDeque<(Origin, (i64, u64, Reason))>,
     /// Local tasks, which run before the next event.
-    pub(crate) local: VecDeque<Task>,
+    pub(crate) tasks: VecDeque<Task>,
     pub(crate) out: Outbox,
 }
 
 /// The kind of operation that was rejected, for logging.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Refused {
+pub(crate) enum Rejected {
     /// A connection that has not sent a valid CONNECT.
     Connection,
     Connect,
@@ -81,13 +81,13 @@ pub(crate) enum Reason {
     /// Rejected by a hook, with a code of its choice.
     Hook(u8),
     /// No hook returned a verdict.
-    Unjudged,
+    Unmoderated,
 }
 
 impl Reason {
     /// Converts a hook's rejection code, which must never be reported as success.
-    pub(crate) fn of_hook(reason: u8) -> Self {
-        if reason <= Code::Success.into() { Self::Unjudged } else { Self::Hook(reason) }
+    pub(crate) fn from_hook(reason: u8) -> Self {
+        if reason <= Code::Success.into() { Self::Unmoderated } else { Self::Hook(reason) }
     }
 
     pub(crate) fn is_success(self) -> bool {
@@ -99,7 +99,7 @@ impl Reason {
         match self {
             Self::Code(code) => cause(code),
             Self::Hook(_) => "rejected by hook",
-            Self::Unjudged => "no hook verdict before the timeout; the client may retry",
+            Self::Unmoderated => "no hook verdict before the timeout; the client may retry",
         }
     }
 }
@@ -109,12 +109,12 @@ impl From<Reason> for u8 {
         match reason {
             Reason::Code(code) => code.into(),
             Reason::Hook(reason) => reason,
-            Reason::Unjudged => Code::SystemError.into(),
+            Reason::Unmoderated => Code::SystemError.into(),
         }
     }
 }
 
-impl Refused {
+impl Rejected {
     const fn name(self) -> &'static str {
         match self {
             Self::Connection => "connection",
@@ -134,23 +134,23 @@ impl Context {
             number: rng.next_u64(),
             rng,
             ids: MessageIds::new(settings.node, id, settings.shard_count),
-            tells: 0,
+            event_mask: 0,
             format: 0,
             draining: false,
             disk: DiskStatus::default(),
             is_overloaded: false,
             callers: Set::default(),
-            refusals: Refusals::default(),
+            rejection_log: RejectionLog::default(),
             empty: "".into(),
             routing: Routing::new(&settings),
-            vars: Vars::default(),
-            busiest: Busiest::default(),
+            metrics: ShardMetrics::default(),
+            top_channels: TopChannels::default(),
             flow: Flow::new(&settings),
             unacked_size: 0,
             limits: SendLimits::new(&settings),
             hooks: Hooks::new(settings.has_hook),
             acks: VecDeque::new(),
-            local: VecDeque::new(),
+            tasks: VecDeque::new(),
             out: Outbox::default(),
             settings,
         }
@@ -166,31 +166,34 @@ impl Context {
         SessionAddr { node: self.settings.node, conn }
     }
 
-    pub(crate) fn slot_of(&self, id: &str) -> SlotId {
-        SlotId::of(id, self.settings.slot_count)
+    pub(crate) fn raft_group_of(&self, id: &str) -> RaftGroupId {
+        RaftGroupId::of(id, self.settings.raft_group_count)
     }
 
     /// Whether this shard leads the Raft group, according to its replica.
-    pub(crate) fn leads(&self, slot: SlotId) -> bool {
-        self.routing.leads(slot)
+    pub(crate) fn leads(&self, raft_group: RaftGroupId) -> bool {
+        self.routing.leads(raft_group)
     }
 
     /// Whether this shard leads with a valid lease, so that local reads are up to date (G7).
-    pub(crate) fn leads_now(&self, slot: SlotId) -> bool {
-        self.routing.leads_until(slot) > self.now.mono_ms
+    pub(crate) fn has_lease(&self, raft_group: RaftGroupId) -> bool {
+        self.routing.lease_expiry_ms(raft_group) > self.now.mono_ms
     }
 
     /// Whether this shard leads the Raft group and knows of no leader with a higher term.
-    pub(crate) fn is_home(&self, slot: SlotId) -> bool {
-        self.leads(slot) && self.routing.is_leader_here(slot)
+    pub(crate) fn is_presence_owner(&self, raft_group: RaftGroupId) -> bool {
+        self.leads(raft_group) && self.routing.is_leader_here(raft_group)
     }
 
     /// The events that a stored message of this channel type raises, for the webhook receiver or a
     /// plugin.
-    pub(crate) fn tells_of(&self, channel_kind: u8) -> u8 {
-        let others =
-            if channel_kind == kind::AGENT { self.tells & !tell::OFFLINE } else { self.tells };
-        self.settings.tells_of(channel_kind) | others
+    pub(crate) fn event_mask_of(&self, channel_kind: u8) -> u8 {
+        let others = if channel_kind == kind::AGENT {
+            self.event_mask & !webhook_flag::OFFLINE
+        } else {
+            self.event_mask
+        };
+        self.settings.webhook_flags_for(channel_kind) | others
     }
 
     /// A number that this shard has not used yet.
@@ -202,7 +205,7 @@ impl Context {
     /// Sends an envelope to a shard of this node; one for this shard is handled before the next event.
     pub(crate) fn send(&mut self, to: ShardId, envelope: Envelope) {
         if to == self.id {
-            self.local.push_back(Task::Envelope(envelope));
+            self.tasks.push_back(Task::Envelope(envelope));
         } else {
             self.out.effects.push(Effect::Send { to, envelope });
         }
@@ -214,24 +217,30 @@ impl Context {
     }
 
     /// Replies to an API caller on this shard. A late reply is dropped.
-    pub(crate) fn give_reply(&mut self, token: RequestToken, reply: Reply) {
+    pub(crate) fn reply_local(&mut self, token: RequestToken, reply: Reply) {
         if self.callers.swap_remove(&token) {
             self.out.effects.push(Effect::Reply { token, reply });
         }
     }
 
     /// Reports the result of a send to the session or API caller that submitted it.
-    pub(crate) fn answer_sender(&mut self, origin: Origin, message_id: i64, seq: u64, code: Code) {
+    pub(crate) fn reply_to_sender(
+        &mut self,
+        origin: Origin,
+        message_id: i64,
+        seq: u64,
+        code: Code,
+    ) {
         match origin {
             Origin::Session { .. } => {
                 self.acks.push_back((origin, (message_id, seq, Reason::Code(code))));
             }
-            Origin::Api { token } => self.give_reply(token, Reply::Sent { message_id, seq, code }),
+            Origin::Api { token } => self.reply_local(token, Reply::Sent { message_id, seq, code }),
         }
     }
 
     /// Reports to a session that its message was rejected.
-    pub(crate) fn refuse_sender(&mut self, origin: Origin, message_id: i64, reason: Reason) {
+    pub(crate) fn reject_send(&mut self, origin: Origin, message_id: i64, reason: Reason) {
         self.acks.push_back((origin, (message_id, 0, reason)));
     }
 
@@ -244,15 +253,16 @@ impl Context {
     }
 
     /// Logs a rejection, suppressing repeats.
-    pub(crate) fn log_refusal(&mut self, what: Refused, who: &str, why: &str) {
-        if let Some(line) = self.refusals.tell(what.name(), who, why, self.now.mono_ms) {
+    pub(crate) fn log_rejection(&mut self, what: Rejected, subject: &str, reason: &str) {
+        if let Some(line) = self.rejection_log.line(what.name(), subject, reason, self.now.mono_ms)
+        {
             self.warn(line);
         }
     }
 
     /// Logs a warning, rate-limited per `about` key.
-    pub(crate) fn hint(&mut self, about: impl Hash, text: impl FnOnce() -> String) {
-        if self.refusals.reminds(about, self.now.mono_ms) {
+    pub(crate) fn warn_throttled(&mut self, about: impl Hash, text: impl FnOnce() -> String) {
+        if self.rejection_log.should_warn(about, self.now.mono_ms) {
             self.warn(text());
         }
     }

@@ -7,7 +7,7 @@ const NODE_BITS: u32 = 10;
 const COUNTER_BITS: u32 = 12;
 /// Headroom below the persisted limit, used when the counter overflows while the timestamp cannot
 /// advance.
-const SPARE_MS: i64 = 1_000;
+const HEADROOM_MS: i64 = 1_000;
 
 /// The time between two IDs, in milliseconds.
 pub(crate) fn ms_between(id: i64, other: i64) -> u64 {
@@ -44,14 +44,14 @@ impl MessageIds {
         }
         // A new node has no persisted limit, and that report may arrive after its first limit was
         // written.
-        if until_ms < i64::MAX || !self.may_be_drawn() {
-            self.until_ms = until_ms - SPARE_MS;
+        if until_ms < i64::MAX || !self.is_ready() {
+            self.until_ms = until_ms - HEADROOM_MS;
         }
     }
 
     /// Whether IDs can be generated, which requires knowing the range that earlier runs may have
     /// used.
-    pub(crate) fn may_be_drawn(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.until_ms != 0
     }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_of_a_node_are_unique_and_rise_on_each_shard() {
+    fn ids_are_unique_per_node_and_increase_per_shard() {
         let mut seen = std::collections::BTreeSet::new();
         for shard in 0..3 {
             let mut ids = MessageIds::new(NodeId(1001), ShardId(shard), 3);
@@ -95,14 +95,14 @@ mod tests {
 
     /// Boards without a clock battery start in 1970 after every power loss.
     #[test]
-    fn ids_rise_over_restarts_whatever_the_clock_does() {
+    fn ids_increase_across_restarts_and_clock_jumps() {
         const HOUR_MS: i64 = 3_600_000;
-        let (mut last, mut kept_ms) = (0, 0);
+        let (mut last, mut persisted_ms) = (0, 0);
         for begin_ms in [0, 5_000, 1_700_000_000_000, 0, 1_600_000_000_000, 1_700_000_000_001] {
             let mut ids = MessageIds::new(NodeId(7), ShardId(1), 2);
-            let after_ms = kept_ms;
-            kept_ms = begin_ms.max(after_ms).max(MESSAGE_EPOCH_MS) + 10_000;
-            ids.set_times(after_ms, kept_ms);
+            let after_ms = persisted_ms;
+            persisted_ms = begin_ms.max(after_ms).max(MESSAGE_EPOCH_MS) + 10_000;
+            ids.set_times(after_ms, persisted_ms);
             for n in 0..10_000 {
                 // NTP corrects the clock before the new time is reserved on disk.
                 let unix_ms = if n < 5_000 { begin_ms } else { begin_ms + HOUR_MS };
@@ -113,9 +113,9 @@ mod tests {
         }
     }
     #[test]
-    fn no_late_word_takes_the_limit_away() {
+    fn late_report_does_not_remove_limit() {
         let mut ids = MessageIds::new(NodeId(7), ShardId(1), 2);
-        assert!(!ids.may_be_drawn());
+        assert!(!ids.is_ready());
         ids.set_times(0, 1_700_000_060_000);
         ids.set_times(0, i64::MAX);
         let id = ids.next(1_800_000_000_000);

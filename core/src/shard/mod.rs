@@ -47,33 +47,33 @@ use std::sync::Arc;
 use rand_core::RngCore as _;
 
 use self::{
-    channel::{Judge, SendGate},
+    channel::{Authorizer, SendGate},
     context::Context,
     delivery::Delivery,
     presence::Presence,
     requests::EarlySends,
     session::Sessions,
-    slot::{Kept, Slots},
-    store::Store,
-    systems::Systems,
+    slot::{Replicas, RetainedMessage},
+    store::StateCache,
+    systems::SystemAccounts,
     task::Completion,
     webhook::{Sources, Webhook},
 };
 use crate::{
     budget::{Queue, Usage},
-    effect::{Event, Inbox, Now, Outbox, Stepped},
-    envelope::{Changed, Envelope},
-    id::{ShardId, SlotId},
+    effect::{Event, Inbox, Now, Outbox, StepOutcome},
+    envelope::{Envelope, Rewrite},
+    id::{RaftGroupId, ShardId},
     link,
-    notice::tell,
-    request::{FlowVars, HookVars, Vars},
+    notice::webhook_flag,
+    request::{FlowMetrics, HookMetrics, ShardMetrics},
     settings::Settings,
 };
 
 pub use slot::SYSTEM_UID_PREFIX;
 
 /// The ID of the metadata group, which replicates the cluster's own state.
-pub const CLUSTER_SLOT: SlotId = SlotId(u16::MAX);
+pub const METADATA_GROUP: RaftGroupId = RaftGroupId(u16::MAX);
 
 /// The interval between housekeeping passes while any work is pending.
 const HOUSEKEEPING_MS: u64 = 500;
@@ -87,11 +87,11 @@ pub struct Shard {
     sessions: Sessions,
     presence: Presence,
     send_gate: SendGate,
-    slots: Slots,
+    replicas: Replicas,
     delivery: Delivery,
-    store: Store,
+    cache: StateCache,
     webhook: Webhook,
-    systems: Systems,
+    system_accounts: SystemAccounts,
     early_sends: EarlySends,
     next_housekeeping_ms: u64,
     /// Whether housekeeping may be needed.
@@ -102,24 +102,24 @@ pub struct Shard {
 macro_rules! sources {
     ($shard:ident) => {
         &mut Sources {
-            store: &mut $shard.store,
-            slots: &mut $shard.slots,
+            cache: &mut $shard.cache,
+            replicas: &mut $shard.replicas,
             presence: &$shard.presence,
         }
     };
 }
 
 /// Borrows the state needed to authorize sends.
-macro_rules! judge {
+macro_rules! authorizer {
     ($shard:ident) => {
-        &mut Judge {
-            store: &mut $shard.store,
-            slots: &mut $shard.slots,
-            systems: &mut $shard.systems,
+        &mut Authorizer {
+            cache: &mut $shard.cache,
+            replicas: &mut $shard.replicas,
+            system_accounts: &mut $shard.system_accounts,
         }
     };
 }
-use {judge, sources};
+use {authorizer, sources};
 
 impl Shard {
     /// Creates an empty shard. `seed` must be unpredictable and differ at each start: keys, salts
@@ -132,11 +132,11 @@ impl Shard {
             sessions: Sessions::default(),
             presence: Presence::default(),
             send_gate: SendGate::default(),
-            slots: Slots::new(proposer),
+            replicas: Replicas::new(proposer),
             delivery: Delivery::default(),
-            store: Store::default(),
+            cache: StateCache::default(),
             webhook: Webhook::default(),
-            systems: Systems::default(),
+            system_accounts: SystemAccounts::default(),
             early_sends: EarlySends::default(),
             next_housekeeping_ms: 0,
             may_be_busy: false,
@@ -145,65 +145,67 @@ impl Shard {
 
     /// Runs one turn: consumes all events in `inbox` and appends effects to `outbox`. The caller
     /// must clear both. Work per event is bounded; large fan-outs are sliced across turns
-    /// (`Stepped::more`).
-    pub fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
+    /// (`StepOutcome::more`).
+    pub fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
         self.ctx.now = now;
         self.delivery.begin_step();
         self.send_gate.begin_step();
         std::mem::swap(&mut self.ctx.out, outbox);
-        self.slots.begin_step();
-        self.slots.take_later_rows(&mut self.ctx, &mut self.store);
-        while let Some(slot) = self.slots.next_postponed() {
-            self.slots.apply_ready(&mut self.ctx, &mut self.store, slot);
-            self.do_tasks();
+        self.replicas.begin_step();
+        self.replicas.process_deferred_rows(&mut self.ctx, &mut self.cache);
+        while let Some(raft_group) = self.replicas.next_deferred() {
+            self.replicas.apply_ready(&mut self.ctx, &mut self.cache, raft_group);
+            self.run_tasks();
         }
         let Inbox { events, bytes, .. } = inbox;
-        let looks_closely = events.is_empty() || now.mono_ms >= self.next_housekeeping_ms;
+        let checks_busy = events.is_empty() || now.mono_ms >= self.next_housekeeping_ms;
         for event in events.drain(..) {
             if let Event::Bytes { conn, range } = event {
                 if let Some(bytes) = bytes.get_mut(range) {
                     self.sessions.read(&mut self.ctx, conn, bytes);
                 }
             } else {
-                self.take_sends();
+                self.submit_sends();
                 self.on_event(event);
             }
-            self.do_tasks();
+            self.run_tasks();
         }
         self.sessions.resume(&mut self.ctx);
-        self.take_sends();
-        self.on_time();
-        self.settle();
-        self.do_tasks();
+        self.submit_sends();
+        self.run_timers();
+        self.flush_routing();
+        self.run_tasks();
         self.delivery.deliver_small(&mut self.ctx, &self.presence, &mut self.sessions);
         self.delivery.deliver_bulk(&mut self.ctx, &self.presence);
-        self.do_tasks();
+        self.run_tasks();
         let is_congested = inbox.is_output_congested;
         if !is_congested {
             self.delivery.write_slices(&mut self.ctx, &mut self.sessions);
-            self.sessions.repeat_unacked(&mut self.ctx);
+            self.sessions.retransmit_unacked(&mut self.ctx);
         }
         self.admit_waiting();
         let completions = &mut self.delivery.completions;
-        self.slots.flush(&mut self.ctx, |slot, applied| completions.news(slot, applied));
+        self.replicas.flush(&mut self.ctx, |raft_group, applied| {
+            completions.report_delivered(raft_group, applied)
+        });
         self.delivery.send_receipts(&mut self.ctx);
-        self.do_tasks();
-        self.store.shrink(&self.ctx);
+        self.run_tasks();
+        self.cache.shrink(&self.ctx);
         self.sessions.seal(&mut self.ctx);
         std::mem::swap(&mut self.ctx.out, outbox);
         // `is_busy` scans every replica, which is too expensive to do on each turn.
-        self.may_be_busy = !looks_closely || self.is_busy();
+        self.may_be_busy = !checks_busy || self.is_busy();
         let has_output = self.delivery.has_pushes() || self.sessions.is_retransmitting();
         let more = self.has_work() || (has_output && !is_congested);
         let retry_ms = (has_output && is_congested).then_some(now.mono_ms + CONGESTION_MS);
-        Stepped { more, wake_at_ms: self.wake_at_ms(retry_ms) }
+        StepOutcome { more, wake_at_ms: self.wake_at_ms(retry_ms) }
     }
 
     /// Whether there is work that needs neither an event nor room in client sockets.
     fn has_work(&self) -> bool {
         self.delivery.has_jobs()
             || self.delivery.completions.has_urgent_receipts()
-            || self.slots.has_work()
+            || self.replicas.has_work()
             || self.ctx.flow.has_work()
             || self.sessions.has_resumable()
     }
@@ -211,18 +213,18 @@ impl Shard {
     /// Fills the channel windows that have room, then rejects the sends that cannot wait any longer.
     fn admit_waiting(&mut self) {
         if self.ctx.flow.shed_at_ms().is_some() || self.ctx.flow.has_work() {
-            while self.send_gate.admit_next(&mut self.ctx, judge!(self)) {
-                self.do_tasks();
+            while self.send_gate.admit_next(&mut self.ctx, authorizer!(self)) {
+                self.run_tasks();
             }
             self.send_gate.shed(&mut self.ctx);
         }
-        self.do_tasks();
+        self.run_tasks();
     }
 
     /// Submits the SENDs read so far, before another event can close their sessions.
-    fn take_sends(&mut self) {
-        self.sessions.take_sends(&mut self.ctx);
-        self.do_tasks();
+    fn submit_sends(&mut self) {
+        self.sessions.submit_sends(&mut self.ctx);
+        self.run_tasks();
     }
 
     fn on_event(&mut self, event: Event) {
@@ -231,78 +233,80 @@ impl Shard {
             Event::Opened { conn, port, peer } => self.sessions.open(ctx, conn, port, peer),
             // Handled by `step`, which has the bytes.
             Event::Bytes { .. } => {}
-            Event::Closed { conn } => self.sessions.close(ctx, conn),
+            Event::Closed { conn } => self.sessions.on_closed(ctx, conn),
             Event::Envelope(envelope) => self.on_envelope(envelope),
             Event::Request { token, to, request } => self.on_request(token, to, request),
-            Event::SlotOpened { slot, rows } => {
-                self.resign(slot);
+            Event::RaftGroupOpened { raft_group, rows } => {
+                self.resign(raft_group);
                 let ctx = &mut self.ctx;
-                self.delivery.completions.forget_slot(slot);
-                self.slots.open(ctx, slot, *rows);
-                self.store.forget_slot(ctx, slot);
-                if slot == CLUSTER_SLOT {
-                    systems::tell(ctx, (&self.slots, &mut self.delivery), Completion::None);
+                self.delivery.completions.forget_raft_group(raft_group);
+                self.replicas.open(ctx, raft_group, *rows);
+                self.cache.forget_raft_group(ctx, raft_group);
+                if raft_group == METADATA_GROUP {
+                    systems::broadcast(ctx, (&self.replicas, &mut self.delivery), Completion::None);
                 }
             }
-            Event::Leading { slot, leading: false } => self.resign(slot),
-            Event::Leading { slot, leading: true } => self.begin_to_lead(slot),
-            Event::Leader { slot, leader, term } => self.on_leader(slot, leader, term),
+            Event::Leading { raft_group, leading: false } => self.resign(raft_group),
+            Event::Leading { raft_group, leading: true } => self.become_leader(raft_group),
+            Event::Leader { raft_group, leader, term } => self.on_leader(raft_group, leader, term),
             Event::Leases(leases) => {
-                for (slot, until_ms) in leases {
-                    if self.slots.get(slot).is_some() {
-                        ctx.routing.set_lease(slot, until_ms);
-                        self.presence.open_if_complete(ctx, slot);
-                        self.delivery.release_held(slot);
+                for (raft_group, until_ms) in leases {
+                    if self.replicas.get(raft_group).is_some() {
+                        ctx.routing.set_lease(raft_group, until_ms);
+                        self.presence.open_if_complete(ctx, raft_group);
+                        self.delivery.release_held(raft_group);
                     }
                 }
             }
             Event::Peer { node, state } => self.on_peer(node, state),
-            Event::Remote { from, envelope } => match link::reads(&envelope) {
-                Some(reads) => {
-                    if ctx.routing.set_reads(from, reads) {
+            Event::Remote { from, envelope } => match link::advertised_level(&envelope) {
+                Some(version) => {
+                    if ctx.routing.set_envelope_version(from, version) {
                         self.delivery.share_missed(ctx, from);
-                        self.slots.share_undelivered(ctx, from);
+                        self.replicas.share_undelivered(ctx, from);
                     }
                 }
                 None => self.on_envelope(envelope),
             },
-            Event::Committed { slot, log_id, body } => {
-                self.slots.on_committed(ctx, &mut self.store, slot, (log_id, body));
+            Event::Committed { raft_group, log_id, body } => {
+                self.replicas.on_committed(ctx, &mut self.cache, raft_group, (log_id, body));
             }
-            Event::ProposeFailed { slot, proposal } => {
-                self.slots.on_propose_failed(ctx, slot, proposal);
+            Event::ProposeFailed { raft_group, proposal } => {
+                self.replicas.on_propose_failed(ctx, raft_group, proposal);
             }
             Event::Read { id, rows } => {
-                if let Some(loaded) = self.store.on_rows(ctx, id, rows) {
+                if let Some(loaded) = self.cache.on_rows(ctx, id, rows) {
                     self.on_loaded(loaded);
                 }
             }
-            Event::Persisted { size } => self.slots.on_persisted(size),
+            Event::Persisted { size } => self.replicas.on_persisted(size),
             Event::Drain => {
                 ctx.draining = true;
-                self.sessions.begin_to_leave(ctx);
+                self.sessions.start_drain(ctx);
             }
             Event::Format(format) => {
                 if ctx.format < 3 && format >= 3 {
-                    self.webhook.begin_to_remember(ctx);
+                    self.webhook.enable_online_records(ctx);
                 }
                 ctx.format = ctx.format.max(format);
             }
-            Event::IdTimes { after_ms, until_ms } => self.on_id_times(after_ms, until_ms),
-            Event::SystemsSourced { uids } => {
-                self.systems.on_sourced(ctx.now.mono_ms, uids.as_deref());
-                self.systems.exempt(ctx);
+            Event::IdRangeReserved { after_ms, until_ms } => self.on_id_times(after_ms, until_ms),
+            Event::SystemAccountsFetched { uids } => {
+                self.system_accounts.on_datasource_response(ctx.now.mono_ms, uids.as_deref());
+                self.system_accounts.update_exemptions(ctx);
             }
             Event::TokenChecked { conn, outcome } => {
                 self.sessions.on_token_checked(ctx, conn, outcome);
             }
-            Event::Dispatched { slot, incarnation, number } => {
-                self.webhook.on_dispatched(ctx, sources!(self), (slot, incarnation, number));
+            Event::Dispatched { raft_group, incarnation, number } => {
+                self.webhook.on_dispatched(ctx, sources!(self), (raft_group, incarnation, number));
             }
             Event::DiskSpace(status) => ctx.disk = status,
-            Event::Tells { tells } => ctx.tells = tells & tell::ALL,
-            Event::Hooks { are_on } => ctx.hooks.set_on(are_on),
-            Event::Judged { number, verdict } => ctx.on_judged(number, verdict),
+            Event::Subscriptions { webhook_flags } => {
+                ctx.event_mask = webhook_flags & webhook_flag::ALL
+            }
+            Event::Hooks { enabled } => ctx.hooks.set_enabled(enabled),
+            Event::Moderated { number, verdict } => ctx.on_moderated(number, verdict),
         }
     }
 
@@ -310,24 +314,24 @@ impl Shard {
         let ctx = &mut self.ctx;
         match envelope {
             Envelope::Send { task, epoch, after } => {
-                self.send_gate.on_send(ctx, judge!(self), (task, epoch, after));
+                self.send_gate.on_send(ctx, authorizer!(self), (task, epoch, after));
             }
-            Envelope::SendChanged { mut task, changed } => {
-                let Changed { original, epoch, after } = *changed;
+            Envelope::SendRewritten { mut task, rewrite } => {
+                let Rewrite { original, epoch, after } = *rewrite;
                 Arc::make_mut(&mut task).original = Some(u128::from_le_bytes(original));
-                self.send_gate.on_send(ctx, judge!(self), (task, epoch, after));
+                self.send_gate.on_send(ctx, authorizer!(self), (task, epoch, after));
             }
-            Envelope::Sent { slot, number, epoch, outcome } => {
-                ctx.on_sent(slot, number, epoch, outcome);
+            Envelope::Sent { raft_group, number, epoch, outcome } => {
+                ctx.on_sent(raft_group, number, epoch, outcome);
             }
             Envelope::Request { from, id, request } => self.on_shard_request(from, id, request),
             Envelope::Response { id, response } => self.on_response(id, *response),
-            Envelope::Left { session, uid } => self.presence.on_left(ctx, session, &uid),
-            Envelope::Parcel { receipt, content } => {
+            Envelope::SessionClosed { session, uid } => self.presence.on_left(ctx, session, &uid),
+            Envelope::DeliveryBatch { receipt, content } => {
                 if let Some((content, completion)) =
-                    self.delivery.take_parcel(ctx, receipt, content)
+                    self.delivery.accept_batch(ctx, receipt, content)
                 {
-                    self.open_parcel(content, completion);
+                    self.on_batch(content, completion);
                     self.delivery.completions.release(&mut self.ctx, completion);
                 }
             }
@@ -336,69 +340,75 @@ impl Shard {
             }
             Envelope::Credit { by, number } => self.delivery.on_credit(ctx, by, number),
             Envelope::Stalled { by, number } => self.delivery.on_stalled(ctx, by, number),
-            Envelope::NotHome { by, epoch, slots, .. } => {
-                self.delivery.on_not_home(ctx, by, epoch, &slots);
+            Envelope::NotOwner { by, epoch, raft_groups, .. } => {
+                self.delivery.on_not_owner(ctx, by, epoch, &raft_groups);
             }
-            Envelope::Leader { slot, leader, term } => self.on_leader(slot, leader, term),
+            Envelope::Leader { raft_group, leader, term } => {
+                self.on_leader(raft_group, leader, term)
+            }
             Envelope::Resumed { from } => {
                 ctx.routing.resume(from);
-                self.delivery.repeat_parcels_to(ctx, from);
+                self.delivery.retransmit_to_shard(ctx, from);
             }
-            Envelope::Announce { from, slot, term, first, last, sessions } => {
-                let (whose, which) = ((from, slot, term), (first, last, sessions));
-                self.presence.on_announce(ctx, whose, which);
+            Envelope::Announce { from, raft_group, term, first, last, sessions } => {
+                let (origin, chunk) = ((from, raft_group, term), (first, last, sessions));
+                self.presence.on_announce(ctx, origin, chunk);
                 if last {
-                    self.webhook.look_again(ctx, slot);
+                    self.webhook.schedule_offline_scan(ctx, raft_group);
                 }
             }
             Envelope::Outbox { source, target, index, changes } => {
-                let whose = (source, target);
-                self.slots.on_outbox(ctx, &mut self.store, whose, (index, changes));
+                let origin = (source, target);
+                self.replicas.on_outbox(ctx, &mut self.cache, origin, (index, changes));
             }
-            Envelope::OutboxTaken { source, target, index } => {
-                self.slots.on_outbox_taken(ctx, source, target, index);
+            Envelope::OutboxAck { source, target, index } => {
+                self.replicas.on_outbox_confirmed(ctx, source, target, index);
             }
-            Envelope::Missed { at, incarnation, conns, slots } => {
-                self.delivery.on_missed(ctx, (at, incarnation), conns, slots);
+            Envelope::Missed { at, incarnation, conns, raft_groups } => {
+                self.delivery.on_missed(ctx, (at, incarnation), conns, raft_groups);
             }
-            Envelope::Undelivered { slot, index, age_ms, message, recipients } => {
+            Envelope::Undelivered { raft_group, index, age_ms, message, recipients } => {
                 let applied_ms = ctx.now.clock_ms().saturating_sub(age_ms);
                 let recipients = recipients.map(Into::into);
-                self.on_undelivered(slot, Kept { index, applied_ms, message, recipients });
+                self.on_undelivered(
+                    raft_group,
+                    RetainedMessage { index, applied_ms, message, recipients },
+                );
             }
-            Envelope::UndeliveredOmitted { slot, first, last } => {
-                if self.slots.note_omitted(slot, first, last) {
-                    self.resync_if_dropped(slot);
+            Envelope::UndeliveredOmitted { raft_group, first, last } => {
+                if self.replicas.record_omitted(raft_group, first, last) {
+                    self.resync_if_dropped(raft_group);
                 }
             }
-            Envelope::Spent(spent) => {
+            Envelope::RateUsage(spent) => {
                 let now_us = ctx.now_us();
-                ctx.limits.hear(&spent, now_us);
+                ctx.limits.merge_usage(&spent, now_us);
             }
         }
     }
 
-    fn on_time(&mut self) {
+    fn run_timers(&mut self) {
         let ctx = &mut self.ctx;
-        ctx.tell_spent();
-        ctx.end_judging();
-        self.sessions.on_time(ctx);
+        ctx.sync_rate_limits();
+        ctx.expire_moderation();
+        self.sessions.run_timers(ctx);
         while let Some(finished) = self.ctx.take_overdue_request() {
             self.on_finished(finished);
         }
         let ctx = &mut self.ctx;
-        self.store.retry_reads(ctx);
+        self.cache.retry_reads(ctx);
         if ctx.now.mono_ms >= self.next_housekeeping_ms {
             self.next_housekeeping_ms = ctx.now.mono_ms + HOUSEKEEPING_MS;
-            self.slots.answer_overdue(ctx);
-            ctx.answer_overdue_sends();
+            self.replicas.expire_waiters(ctx);
+            ctx.expire_sends();
             ctx.flow.forget_idle(ctx.now.mono_ms);
-            self.delivery.look_after_parcels(ctx);
+            self.delivery.housekeeping(ctx);
             let completions = &mut self.delivery.completions;
-            let delivered = |slot, applied| completions.news_if_untold(slot, applied);
-            self.slots.look_after_outboxes(ctx, delivered);
-            self.webhook.look_after(ctx, sources!(self));
-            self.slots.forget_changes(ctx.now.mono_ms);
+            let delivered =
+                |raft_group, applied| completions.report_delivered_if_needed(raft_group, applied);
+            self.replicas.maintain_outboxes(ctx, delivered);
+            self.webhook.housekeeping(ctx, sources!(self));
+            self.replicas.expire_replies(ctx.now.mono_ms);
         }
     }
 
@@ -406,8 +416,8 @@ impl Shard {
     fn is_busy(&self) -> bool {
         self.ctx.routing.send_count() > 0
             || self.delivery.counts().1 > 0
-            || self.slots.is_busy(self.next_housekeeping_ms.saturating_sub(HOUSEKEEPING_MS))
-            || self.webhook.is_busy(&self.slots)
+            || self.replicas.is_busy(self.next_housekeeping_ms.saturating_sub(HOUSEKEEPING_MS))
+            || self.webhook.is_busy(&self.replicas)
     }
 
     /// The earliest timer deadline.
@@ -420,10 +430,10 @@ impl Shard {
             routing.next_deadline_ms(),
             routing.next_due_ms(),
             self.delivery.receipts_due_ms(),
-            self.store.retry_at_ms(),
-            self.store.rests_at_ms(),
-            self.slots.deltas_due_ms(),
-            self.ctx.limits.tells_at_ms(),
+            self.cache.retry_at_ms(),
+            self.cache.idle_at_ms(),
+            self.replicas.deltas_due_ms(),
+            self.ctx.limits.sync_at_ms(),
             self.ctx.hooks.due_ms(),
             self.may_be_busy.then_some(self.next_housekeeping_ms),
         ];
@@ -434,32 +444,32 @@ impl Shard {
     /// drain, and no pending offline check for a disconnected client.
     pub fn is_idle(&self) -> bool {
         let is_done = || {
-            self.delivery.moving_count() == 0
-                && !self.ctx.routing.asks_for_unacked()
-                && self.slots.are_idle(&self.ctx)
+            self.delivery.in_flight_count() == 0
+                && !self.ctx.routing.has_offline_checks()
+                && self.replicas.are_idle(&self.ctx)
         };
         !self.delivery.has_jobs()
             && !self.delivery.has_pushes()
             && self.ctx.caller_count() == 0
             && self.ctx.routing.send_count() == 0
             && self.ctx.hooks.count() == 0
-            && !self.sessions.are_leaving()
-            && (self.ctx.is_hopeless() || is_done())
+            && !self.sessions.is_draining()
+            && (self.ctx.is_draining_in_minority() || is_done())
     }
 
     /// A one-line summary of pending work, for logging.
-    pub fn unfinished(&self) -> String {
-        let (jobs, parcels) = self.delivery.counts();
+    pub fn describe_pending(&self) -> String {
+        let (jobs, batches) = self.delivery.counts();
         format!(
-            "{jobs} deliveries, {parcels} delivery batches, {} requests, {} sends, {} awaiting moderation; {}",
+            "{jobs} deliveries, {batches} delivery batches, {} requests, {} sends, {} awaiting moderation; {}",
             self.ctx.caller_count(),
             self.ctx.routing.send_count(),
             self.ctx.hooks.count(),
-            self.slots.unfinished(&self.ctx),
+            self.replicas.describe_pending(&self.ctx),
         )
     }
 
-    fn flow_vars(&self) -> FlowVars {
+    fn flow_metrics(&self) -> FlowMetrics {
         let Context { flow, routing, now, .. } = &self.ctx;
         let (waiting_size, windowed_size) = flow.sizes();
         let mut usage = Usage::default();
@@ -468,38 +478,40 @@ impl Shard {
         usage.set(Queue::Admission, waiting_size);
         usage.set(Queue::Delivery, windowed_size + self.delivery.size());
         usage.set(Queue::Membership, self.delivery.membership_size());
-        usage.set(Queue::Redelivery, self.slots.undelivered_size());
+        usage.set(Queue::Redelivery, self.replicas.undelivered_size());
         usage.set(Queue::Unacked, self.ctx.unacked_size);
-        usage.set(Queue::Storage, self.slots.state_queue_size());
-        FlowVars {
+        usage.set(Queue::Storage, self.replicas.state_queue_size());
+        FlowMetrics {
             usage,
             backlog_age_ms: flow.backlog_age_ms(now.mono_ms),
             channels_throttled: flow.throttled_count(now.mono_ms) as u64,
-            ..self.ctx.vars.flow
+            ..self.ctx.metrics.flow
         }
     }
 
-    fn vars(&self) -> Vars {
+    fn metrics(&self) -> ShardMetrics {
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         let (connections, sessions, unacked) = self.sessions.counts();
-        let (channels, users, streams) = self.store.counts();
-        let led = || self.slots.led(&self.ctx);
-        Vars {
+        let (channels, users, streams) = self.cache.counts();
+        let led = || self.replicas.led(&self.ctx);
+        ShardMetrics {
             connections,
             sessions,
             unacked,
             online_users: count(self.presence.user_count()),
-            slots_leading: count(led().count()),
+            raft_groups_leading: count(led().count()),
             channels_cached: count(channels),
             users_cached: count(users),
             streams_cached: count(streams),
             sends_waiting: count(self.ctx.routing.send_count()),
-            hooks: HookVars { waiting: count(self.ctx.hooks.count()), ..self.ctx.vars.hooks },
+            hooks: HookMetrics { waiting: count(self.ctx.hooks.count()), ..self.ctx.metrics.hooks },
             disk: self.ctx.disk,
-            flow: self.flow_vars(),
-            notices: led().map(|(_, slot)| slot.notices().count()).sum(),
-            notices_size: led().map(|(_, slot)| slot.notices().size()).sum(),
-            ..self.ctx.vars
+            flow: self.flow_metrics(),
+            webhooks_queued: led().map(|(_, raft_group)| raft_group.webhook_queue().count()).sum(),
+            webhook_queue_size: led()
+                .map(|(_, raft_group)| raft_group.webhook_queue().size())
+                .sum(),
+            ..self.ctx.metrics
         }
     }
 }

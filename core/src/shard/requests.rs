@@ -13,48 +13,47 @@ use std::sync::Arc;
 
 pub(super) use self::sends::EarlySends;
 use self::{
-    command_positions::as_all_read,
+    command_positions::downgrade_request,
     sends::{send_for, try_send},
 };
 use super::{
-    CLUSTER_SLOT, Shard,
-    channel::on_question,
+    METADATA_GROUP, Shard,
+    channel::on_remote_lookup,
     context::Context,
-    routing::{Caller, Requester, To},
-    store::{Channel, Purpose, Window, user::User},
+    routing::{Caller, Destination, Requester},
+    store::{Channel, ReadPurpose, SeqRange, user::User},
     systems, webhook,
 };
 use crate::{
     disk_space::adds_data,
     entry::{COMMAND_SIZE_MAX, Command, ConversationAction},
-    envelope::{Login, Question, ShardRequest},
-    id::{ChannelId, Name, ShardAddr, SlotId},
+    envelope::{Login, RemoteLookup, ShardRequest},
+    id::{ChannelId, Name, RaftGroupId, ShardAddr},
     request::{Failure, Reply, Request, RequestToken, Target},
     row::Read,
 };
 
 /// The maximum number of pending webhook events scanned per request.
-const UNTOLD_COUNT_MAX: usize = 4_096;
+const PENDING_EVENTS_MAX: usize = 4_096;
 
 impl Shard {
     /// Validates and routes an API request that arrived on this shard.
     pub(super) fn on_request(&mut self, token: RequestToken, to: Target, request: Request) {
         let ctx = &mut self.ctx;
         ctx.await_reply(token);
-        if ctx.routing.is_full_of_requests() {
-            ctx.vars.shed += 1;
-            return ctx.give_reply(token, Reply::Failed(Failure::Busy));
+        if ctx.routing.is_request_queue_full() {
+            ctx.metrics.shed += 1;
+            return ctx.reply_local(token, Reply::Failed(Failure::Busy));
         }
         if request.size() > COMMAND_SIZE_MAX {
-            return ctx.give_reply(token, Reply::Failed(Failure::TooLarge));
+            return ctx.reply_local(token, Reply::Failed(Failure::TooLarge));
         }
         if ctx.disk.rejects_writes && adds_data(&request) {
-            ctx.vars.rejected_by_disk += 1;
-            return ctx.give_reply(token, Reply::Failed(Failure::DiskFull));
+            ctx.metrics.rejected_by_disk += 1;
+            return ctx.reply_local(token, Reply::Failed(Failure::DiskFull));
         }
-        if matches!(request, Request::Send(_) | Request::TrySend { .. }) && !ctx.ids.may_be_drawn()
-        {
-            return self.early_sends.keep(ctx, (token, to, request));
+        if matches!(request, Request::Send(_) | Request::TrySend { .. }) && !ctx.ids.is_ready() {
+            return self.early_sends.push(ctx, (token, to, request));
         }
         if let Request::Send(send) = request {
             return send_for(ctx, token, *send);
@@ -62,30 +61,32 @@ impl Shard {
         if let Request::TrySend { channel, from } = request {
             return try_send(ctx, token, channel, from);
         }
-        if let Request::Homes = request {
-            let homes = shards_of_slots(ctx);
-            return ctx.give_reply(token, Reply::Homes(homes));
+        if let Request::Leaders = request {
+            let leaders = leader_shards(ctx);
+            return ctx.reply_local(token, Reply::Leaders(leaders));
         }
         if ctx.format < 5 && is_atomic_update(&request) {
             // Format 0 is not known yet, which must not trigger the caller's non-atomic fallback.
             let failure = if ctx.format == 0 { Failure::NoLeader } else { Failure::Unsupported };
-            return ctx.give_reply(token, Reply::Failed(failure));
+            return ctx.reply_local(token, Reply::Failed(failure));
         }
-        let Some(request) = as_all_read(ctx.format, request) else {
-            return ctx.give_reply(token, Reply::Failed(Failure::NoLeader));
+        let Some(request) = downgrade_request(ctx.format, request) else {
+            return ctx.reply_local(token, Reply::Failed(Failure::NoLeader));
         };
         let to = match to {
-            Target::Id(id) => To::Slot(ctx.slot_of(&id)),
-            Target::Slot(slot) => To::Slot(slot),
-            Target::Shard(shard) => To::Shard(ShardAddr { node: ctx.settings.node, shard }),
-            Target::Node(node, shard) => To::Shard(ShardAddr { node, shard }),
+            Target::Id(id) => Destination::RaftGroup(ctx.raft_group_of(&id)),
+            Target::RaftGroup(raft_group) => Destination::RaftGroup(raft_group),
+            Target::Shard(shard) => {
+                Destination::Shard(ShardAddr { node: ctx.settings.node, shard })
+            }
+            Target::Node(node, shard) => Destination::Shard(ShardAddr { node, shard }),
         };
-        if let To::Shard(shard) = to
+        if let Destination::Shard(shard) = to
             && !ctx.routing.is_up(shard.node)
         {
-            return ctx.give_reply(token, Reply::Failed(Failure::NoLeader));
+            return ctx.reply_local(token, Reply::Failed(Failure::NoLeader));
         }
-        ctx.ask(ShardRequest::Api(request), to, Requester::Api(token));
+        ctx.request(ShardRequest::Api(request), to, Requester::Api(token));
     }
 
     /// Handles a request from any shard, including this one.
@@ -101,41 +102,41 @@ impl Shard {
             ShardRequest::Login(login) => {
                 self.log_in((caller, &request, login), None);
             }
-            ShardRequest::JwtLogin(proven) => {
-                self.log_in((caller, &request, &proven.login), Some(proven.level));
+            ShardRequest::JwtLogin(verified) => {
+                self.log_in((caller, &request, &verified.login), Some(verified.level));
             }
-            ShardRequest::Question(Question::Commands { sender, trusted, base }) => {
-                let parts = (&mut self.store, &mut self.slots);
+            ShardRequest::Lookup(RemoteLookup::Commands { sender, trusted, base }) => {
+                let parts = (&mut self.cache, &mut self.replicas);
                 let command = (sender, *trusted, base);
-                self.send_gate.cursors.on_question(ctx, parts, (caller, &request), command);
+                self.send_gate.cursors.on_remote_lookup(ctx, parts, (caller, &request), command);
             }
-            ShardRequest::Question(question) => {
-                on_question(ctx, &mut self.store, (caller, &request), question);
+            ShardRequest::Lookup(lookup) => {
+                on_remote_lookup(ctx, &mut self.cache, (caller, &request), lookup);
             }
-            ShardRequest::Absent { uids } => {
-                webhook::on_absent_request(ctx, &self.presence, caller, uids);
+            ShardRequest::Offline { uids } => {
+                webhook::on_offline_request(ctx, &self.presence, caller, uids);
             }
             ShardRequest::Online { channel, part } => {
                 let response = self.delivery.find_online(ctx, &self.presence, (channel, part));
                 ctx.respond(caller, response);
             }
             ShardRequest::Recipients { channel } => {
-                webhook::on_recipients_request(ctx, &mut self.store, (caller, &request), channel);
+                webhook::on_recipients_request(ctx, &mut self.cache, (caller, &request), channel);
             }
-            ShardRequest::Api(called) => self.serve((caller, &request), called.clone()),
+            ShardRequest::Api(api_request) => self.serve((caller, &request), api_request.clone()),
         }
     }
 
     /// Handles the login of a session on any shard.
-    fn log_in(&mut self, asked: (Caller, &Arc<ShardRequest>, &Login), jwt_level: Option<u8>) {
+    fn log_in(&mut self, incoming: (Caller, &Arc<ShardRequest>, &Login), jwt_level: Option<u8>) {
         let ctx = &mut self.ctx;
         self.delivery.deliver_small(ctx, &self.presence, &mut self.sessions);
-        self.presence.on_login(ctx, &mut self.store, asked, jwt_level);
+        self.presence.on_login(ctx, &mut self.cache, incoming, jwt_level);
     }
 
     /// Executes an API request that was routed to this shard.
-    fn serve(&mut self, asked: (Caller, &Arc<ShardRequest>), request: Request) {
-        let ((caller, _), ctx) = (asked, &mut self.ctx);
+    fn serve(&mut self, incoming: (Caller, &Arc<ShardRequest>), request: Request) {
+        let ((caller, _), ctx) = (incoming, &mut self.ctx);
         // List and stream updates depend on the entry format, which will be known shortly. The
         // requester retries.
         if ctx.format == 0
@@ -163,38 +164,42 @@ impl Shard {
             Request::ChangeList { channel, list, change, uids } => {
                 self.change_list(caller, &channel, list, (change, uids));
             }
-            Request::ReadList { channel, list } => self.read_list(asked, &channel, list),
-            Request::ReadRecipients { channel } => self.read_recipients(asked, &channel),
+            Request::ReadList { channel, list } => self.read_list(incoming, &channel, list),
+            Request::ReadRecipients { channel } => self.read_recipients(incoming, &channel),
             Request::ReadInfo { channel } => {
-                self.answer_from_channel(asked, &channel, |c| Reply::Info(c.info));
+                self.reply_from_channel(incoming, &channel, |c| Reply::Info(c.info));
             }
             Request::LastSeq { channel } => {
-                self.answer_from_channel(asked, &channel, |c| Reply::LastSeq(c.last_seq));
+                self.reply_from_channel(incoming, &channel, |c| Reply::LastSeq(c.last_seq));
             }
             Request::Messages { channel, first, last, count_max, from_start } => {
-                let window = Window { first, last, count_max, from_start };
+                let window = SeqRange { first, last, count_max, from_start };
                 self.read_messages(caller, channel, window);
             }
-            Request::Find { channel, sought } => {
-                let slot = channel.slot(ctx.settings.slot_count);
-                self.read_for(caller, slot, Read::Find { channel, sought });
+            Request::Find { channel, selectors } => {
+                let raft_group = channel.raft_group(ctx.settings.raft_group_count);
+                self.read_for(caller, raft_group, Read::Find { channel, selectors });
             }
             // The shard that receives these from the API routes them as sends.
             Request::Send(_) | Request::TrySend { .. } => {
                 ctx.reply(caller, Reply::Failed(Failure::Busy));
             }
-            Request::CommandConversations { uid } => self.read_command_conversations(asked, &uid),
-            Request::MarkFetched { uid, positions } => self.mark_fetched(caller, uid, positions),
-            Request::AckFetched { uid } => self.ack_fetched(asked, uid),
-            Request::AckCommand { uid, channel, seq } => self.ack_command(asked, uid, channel, seq),
-            Request::CommandPositions { uid, device_id } => {
-                self.read_command_positions(asked, uid, device_id);
+            Request::CommandConversations { uid } => {
+                self.read_command_conversations(incoming, &uid)
             }
-            Request::ChangeDevice(change) => self.change_device(asked, *change),
-            Request::Conversations { uid } => self.read_conversations(asked, &uid),
+            Request::MarkFetched { uid, positions } => self.mark_fetched(caller, uid, positions),
+            Request::AckFetched { uid } => self.ack_fetched(incoming, uid),
+            Request::AckCommand { uid, channel, seq } => {
+                self.ack_command(incoming, uid, channel, seq)
+            }
+            Request::CommandPositions { uid, device_id } => {
+                self.read_command_positions(incoming, uid, device_id);
+            }
+            Request::ChangeDevice(change) => self.change_device(incoming, *change),
+            Request::Conversations { uid } => self.read_conversations(incoming, &uid),
             Request::Summaries { uid, items } => self.read_summaries(caller, uid, items),
-            Request::KnownSummaries { uid, items } => {
-                self.store.known_summaries(ctx, caller, (&uid, &items));
+            Request::CachedSummaries { uid, items } => {
+                self.cache.cached_summaries(ctx, caller, (&uid, &items));
             }
             Request::ReadTo { uid, channel, seq } => {
                 let action = ConversationAction::ReadTo { read_to: seq };
@@ -205,75 +210,76 @@ impl Shard {
                 self.change_conversation(caller, uid, channel, action);
             }
             Request::SetToken { uid, device_flag, device_level, token } => {
-                self.set_token(asked, uid, (device_flag, device_level, token));
+                self.set_token(incoming, uid, (device_flag, device_level, token));
             }
             Request::QuitDevices { uid, device_flags } => {
-                self.quit_devices(asked, uid, device_flags);
+                self.quit_devices(incoming, uid, device_flags);
             }
-            Request::Online { uids } => self.answer_who_is_online(caller, uids),
-            Request::StreamEvent(event) => self.append_event(asked, event),
+            Request::Online { uids } => self.read_online_status(caller, uids),
+            Request::StreamEvent(event) => self.append_event(incoming, event),
             Request::ClaimStream(claim) => self.claim_stream(caller, claim),
-            Request::ReadClaim { client_msg_no } => self.read_claim(asked, client_msg_no),
+            Request::ReadClaim { client_msg_no } => self.read_claim(incoming, client_msg_no),
             Request::Streams { streams } => self.read_streams(caller, streams),
-            Request::Scan(scan) => self.read_for(caller, scan.slot, Read::Scan(scan)),
+            Request::Scan(scan) => self.read_for(caller, scan.raft_group, Read::Scan(scan)),
             Request::Import(import) => self.import(caller, import),
-            Request::ChangeSystems { add, uids } => {
-                systems::change(ctx, &mut self.slots, caller, (add, uids));
+            Request::ChangeSystemAccounts { add, uids } => {
+                systems::change(ctx, &mut self.replicas, caller, (add, uids));
             }
-            Request::CacheSystems { add, uids } => {
-                let reply = self.systems.cache(add, uids);
-                self.systems.exempt(ctx);
+            Request::CacheSystemAccounts { add, uids } => {
+                let reply = self.system_accounts.set_overrides(add, uids);
+                self.system_accounts.update_exemptions(ctx);
                 ctx.reply(caller, reply);
             }
             Request::WriteClusterKeys { entries } => self.write_cluster_keys(caller, entries),
             Request::AppendClusterKey { list, value, count_max } => {
                 let command = Command::AppendClusterKey { list, value, count_max };
-                self.slots.propose_for(ctx, caller, CLUSTER_SLOT, vec![command]);
+                self.replicas.propose_for(ctx, caller, METADATA_GROUP, vec![command]);
             }
             Request::ReadClusterKeys { prefix } => self.read_cluster_keys(caller, &prefix),
-            Request::Homes => {
-                let homes = shards_of_slots(ctx);
-                ctx.reply(caller, Reply::Homes(homes));
+            Request::Leaders => {
+                let leaders = leader_shards(ctx);
+                ctx.reply(caller, Reply::Leaders(leaders));
             }
-            Request::Unread { uid, new } => self.read_unread(asked, &uid, new.as_ref()),
-            Request::KeepUnread { uid, ends } => self.keep_unread(asked, &uid, ends),
+            Request::Unread { uid, new } => self.read_unread(incoming, &uid, new.as_ref()),
+            Request::CacheUnread { uid, ends } => self.cache_unread(incoming, &uid, ends),
             Request::Connections => {
                 let list = self.sessions.infos(ctx);
                 ctx.reply(caller, Reply::Connections(list));
             }
-            Request::EndConnection { uid, conn, kick } => {
-                self.sessions.end_connection(ctx, &uid, (conn, kick));
+            Request::CloseConnection { uid, conn, kick } => {
+                self.sessions.close_connection(ctx, &uid, (conn, kick));
                 ctx.reply(caller, Reply::Done);
             }
-            Request::Vars => {
-                let vars = Box::new(self.vars());
-                self.ctx.reply(caller, Reply::Vars(vars));
+            Request::Metrics => {
+                let metrics = Box::new(self.metrics());
+                self.ctx.reply(caller, Reply::Metrics(metrics));
             }
-            Request::Untold { channel, first } => {
-                let slot = channel.slot(ctx.settings.slot_count);
-                let read = Read::Notices { first, count_max: UNTOLD_COUNT_MAX, contents: false };
-                self.read_for(caller, slot, read);
+            Request::PendingWebhooks { channel, first } => {
+                let raft_group = channel.raft_group(ctx.settings.raft_group_count);
+                let read =
+                    Read::Webhooks { first, count_max: PENDING_EVENTS_MAX, with_messages: false };
+                self.read_for(caller, raft_group, read);
             }
             Request::Throttled => {
                 let throttled = ctx.flow.throttled(ctx.now.mono_ms);
                 ctx.reply(caller, Reply::Throttled(throttled));
             }
             Request::Busiest => {
-                let busiest = ctx.busiest.shown(ctx.now.mono_ms);
-                ctx.reply(caller, Reply::Busiest(busiest));
+                let top = ctx.top_channels.report(ctx.now.mono_ms);
+                ctx.reply(caller, Reply::Busiest(top));
             }
         }
     }
 
     /// Proposes a caller's commands. The outcome of the last one is the reply.
     fn propose_for(&mut self, caller: Caller, id: &str, commands: Vec<Command>) {
-        let slot = self.ctx.slot_of(id);
-        self.slots.propose_for(&mut self.ctx, caller, slot, commands);
+        let raft_group = self.ctx.raft_group_of(id);
+        self.replicas.propose_for(&mut self.ctx, caller, raft_group, commands);
     }
 
     /// Proposes a command only if it would change state. Does nothing while that is unknown
     /// (`None`).
-    fn change_if(&mut self, caller: Caller, changes: Option<bool>, id: &str, command: Command) {
+    fn propose_if(&mut self, caller: Caller, changes: Option<bool>, id: &str, command: Command) {
         match changes {
             None => {}
             Some(true) => self.propose_for(caller, id, vec![command]),
@@ -282,51 +288,51 @@ impl Shard {
     }
 
     /// Serves a caller with a storage read.
-    fn read_for(&mut self, caller: Caller, slot: SlotId, read: Read) {
-        if reads_or_refuses(&mut self.ctx, caller, slot) {
-            self.store.read(&mut self.ctx, slot, read, Purpose::Api(caller));
+    fn read_for(&mut self, caller: Caller, raft_group: RaftGroupId, read: Read) {
+        if check_lease(&mut self.ctx, caller, raft_group) {
+            self.cache.read(&mut self.ctx, raft_group, read, ReadPurpose::Api(caller));
         }
     }
 
-    fn answer_from_channel(
+    fn reply_from_channel(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),
         channel: &ChannelId,
         reply: impl FnOnce(&Channel) -> Reply,
     ) {
         let ctx = &mut self.ctx;
-        if reads_or_refuses(ctx, caller, channel.slot(ctx.settings.slot_count))
-            && let Some(channel) = self.store.channel(ctx, channel, || caller.again(request))
+        if check_lease(ctx, caller, channel.raft_group(ctx.settings.raft_group_count))
+            && let Some(channel) = self.cache.channel(ctx, channel, || caller.replay(request))
         {
             let reply = reply(channel);
             ctx.reply(caller, reply);
         }
     }
 
-    fn answer_from_user(
+    fn reply_from_user(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),
         uid: &Name,
         reply: impl FnOnce(&mut User) -> Reply,
     ) {
-        if let Some(reply) = self.look_at_user((caller, request), uid, reply) {
+        if let Some(reply) = self.with_user((caller, request), uid, reply) {
             self.ctx.reply(caller, reply);
         }
     }
 
     /// Runs a closure on a cached user. `None`: the request was rejected, or will be replayed once
     /// the user is loaded.
-    fn look_at_user<T>(
+    fn with_user<T>(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),
         uid: &Name,
-        look: impl FnOnce(&mut User) -> T,
+        inspect: impl FnOnce(&mut User) -> T,
     ) -> Option<T> {
         let ctx = &mut self.ctx;
-        if !reads_or_refuses(ctx, caller, ctx.slot_of(uid)) {
+        if !check_lease(ctx, caller, ctx.raft_group_of(uid)) {
             return None;
         }
-        self.store.user(ctx, uid, || caller.again(request)).map(look)
+        self.cache.user(ctx, uid, || caller.replay(request)).map(inspect)
     }
 }
 
@@ -336,15 +342,17 @@ fn is_atomic_update(request: &Request) -> bool {
 
 /// Returns whether this shard holds the lease, so that reads are up to date (G7). Otherwise rejects
 /// the request.
-fn reads_or_refuses(ctx: &mut Context, caller: Caller, slot: SlotId) -> bool {
-    let leads = ctx.leads_now(slot);
+fn check_lease(ctx: &mut Context, caller: Caller, raft_group: RaftGroupId) -> bool {
+    let leads = ctx.has_lease(raft_group);
     if !leads {
-        ctx.refuse_as_follower(caller, slot);
+        ctx.reject_not_leader(caller, raft_group);
     }
     leads
 }
 
 /// The leader shard of each Raft group, if known.
-fn shards_of_slots(ctx: &Context) -> Vec<Option<ShardAddr>> {
-    (0..ctx.settings.slot_count).map(|slot| ctx.routing.shard_of(SlotId(slot))).collect()
+fn leader_shards(ctx: &Context) -> Vec<Option<ShardAddr>> {
+    (0..ctx.settings.raft_group_count)
+        .map(|raft_group| ctx.routing.shard_of(RaftGroupId(raft_group)))
+        .collect()
 }

@@ -2,46 +2,50 @@
 //! them.
 
 use super::{
-    Shard,
-    channel::Judge,
-    judge,
+    Shard, authorizer,
+    channel::Authorizer,
     routing::{FinishedRequest, Requester},
     slot::{Outcome, Waiter},
     sources,
-    store::{Loaded, Purpose, reply_found},
+    store::{Loaded, ReadPurpose, reply_found},
     task::Task,
     webhook::{self, Sources},
 };
 use crate::{
     code::Code,
     envelope::{Envelope, Epoch, SendOutcome, SendTask, ShardResponse},
-    id::SlotId,
+    id::RaftGroupId,
     request::{Failure, Reply},
     row::Rows,
 };
 
 impl Shard {
     /// Reports a command's outcome to its waiter.
-    pub(super) fn complete(&mut self, slot: SlotId, waiter: Waiter, outcome: Outcome) {
+    pub(super) fn complete(&mut self, raft_group: RaftGroupId, waiter: Waiter, outcome: Outcome) {
         let ctx = &mut self.ctx;
         match waiter {
-            Waiter::Nobody => {}
-            Waiter::Send(task, epoch) => self.answer_send(slot, (&task, epoch), &outcome),
-            Waiter::Api(caller) => self.slots.reply_to_change(ctx, caller, outcome.into_reply()),
+            Waiter::Detached => {}
+            Waiter::Send(task, epoch) => self.complete_send(raft_group, (&task, epoch), &outcome),
+            Waiter::Api(caller) => self.replicas.reply_to_write(ctx, caller, outcome.into_reply()),
             Waiter::Outbox { source, target, index } => {
                 // On failure, the source retransmits the row.
                 if !matches!(outcome, Outcome::Failed(_)) {
-                    ctx.send_to_slot(source, Envelope::OutboxTaken { source, target, index });
+                    ctx.send_to_leader(source, Envelope::OutboxAck { source, target, index });
                 }
             }
             Waiter::Cursors { base } => {
                 let is_done = matches!(outcome, Outcome::Done | Outcome::Sent { .. });
-                self.send_gate.cursors.on_made(ctx, &mut self.store, &base, is_done);
+                self.send_gate.cursors.on_created(ctx, &mut self.cache, &base, is_done);
             }
         }
     }
 
-    fn answer_send(&mut self, slot: SlotId, send: (&SendTask, Epoch), outcome: &Outcome) {
+    fn complete_send(
+        &mut self,
+        raft_group: RaftGroupId,
+        send: (&SendTask, Epoch),
+        outcome: &Outcome,
+    ) {
         let outcome = match *outcome {
             Outcome::Sent { message_id, seq } => {
                 SendOutcome::Done { message_id, seq, code: Code::Success }
@@ -49,9 +53,9 @@ impl Shard {
             Outcome::Done | Outcome::Replied(_) | Outcome::Failed(Failure::Storage) => {
                 SendOutcome::Done { message_id: 0, seq: 0, code: Code::SystemError }
             }
-            Outcome::Failed(_) => SendOutcome::Again,
+            Outcome::Failed(_) => SendOutcome::Retry,
         };
-        self.send_gate.answer(&mut self.ctx, slot, send, outcome);
+        self.send_gate.respond(&mut self.ctx, raft_group, send, outcome);
     }
 
     /// Handles a response. Late responses are dropped, but a successful login for a closed
@@ -59,11 +63,11 @@ impl Shard {
     pub(super) fn on_response(&mut self, id: u64, response: ShardResponse) {
         match self.ctx.take_response(id, response) {
             Ok(Some(finished)) => self.on_finished(finished),
-            Err(ShardResponse::Welcome { session, uid, .. })
+            Err(ShardResponse::LoginAccepted { session, uid, .. })
                 if !self.sessions.is_open(session.conn) =>
             {
-                let slot = self.ctx.slot_of(&uid);
-                self.ctx.send_to_slot(slot, Envelope::Left { session, uid });
+                let raft_group = self.ctx.raft_group_of(&uid);
+                self.ctx.send_to_leader(raft_group, Envelope::SessionClosed { session, uid });
             }
             Ok(None) | Err(_) => {}
         }
@@ -74,25 +78,25 @@ impl Shard {
         let FinishedRequest { id, requester, request, response } = finished;
         let ctx = &mut self.ctx;
         match requester {
-            Requester::Nobody => {}
+            Requester::Detached => {}
             Requester::Device { conn, term } => {
-                if matches!(response, ShardResponse::Reply(Reply::Refused(_))) {
-                    self.sessions.set_unnamed(conn, Some(term));
+                if matches!(response, ShardResponse::Reply(Reply::Rejected(_))) {
+                    self.sessions.set_no_cursors_term(conn, Some(term));
                 }
             }
             Requester::Api(token) => {
                 let failed = || Reply::Failed(Failure::NoLeader);
                 let reply =
                     if let ShardResponse::Reply(reply) = response { reply } else { failed() };
-                ctx.give_reply(token, reply);
+                ctx.reply_local(token, reply);
             }
             Requester::Session(conn) => {
                 let outcome = match response {
-                    ShardResponse::Welcome { level, send_ban, .. } => Ok((level, send_ban)),
+                    ShardResponse::LoginAccepted { level, send_ban, .. } => Ok((level, send_ban)),
                     ShardResponse::Code(code) => Err(code),
                     ShardResponse::Reply(_)
                     | ShardResponse::NotLeader
-                    | ShardResponse::OpensSender
+                    | ShardResponse::CreateSenderCursor
                     | ShardResponse::Uids(_) => Err(Code::SystemError),
                 };
                 self.sessions.on_logged_in(ctx, conn, outcome);
@@ -100,23 +104,23 @@ impl Shard {
             Requester::Gate(channel) => {
                 let verdict = match response {
                     ShardResponse::Code(code) => (code, false),
-                    ShardResponse::OpensSender => (Code::Success, true),
+                    ShardResponse::CreateSenderCursor => (Code::Success, true),
                     ShardResponse::Reply(_)
-                    | ShardResponse::Welcome { .. }
+                    | ShardResponse::LoginAccepted { .. }
                     | ShardResponse::NotLeader
                     | ShardResponse::Uids(_) => (Code::SystemError, false),
                 };
-                self.send_gate.on_verdict(ctx, judge!(self), (id, &channel), verdict);
+                self.send_gate.on_verdict(ctx, authorizer!(self), (id, &channel), verdict);
             }
             Requester::Rejections { channel, from, epoch } => {
                 let has_arrived = matches!(response, ShardResponse::Uids(_));
                 self.send_gate.on_confirmation(ctx, (&channel, from, epoch), has_arrived);
             }
             Requester::Unacked { uid, messages } => {
-                webhook::tell_unacked(ctx, &uid, messages, &response);
+                webhook::on_offline_checked(ctx, &uid, messages, &response);
             }
-            Requester::Notice { slot, incarnation, number } => {
-                let event = (slot, incarnation, number);
+            Requester::Webhook { raft_group, incarnation, number } => {
+                let event = (raft_group, incarnation, number);
                 self.webhook.on_response(ctx, &self.presence, event, (&request, response));
             }
             Requester::Cursors { base, uids } => {
@@ -125,7 +129,7 @@ impl Shard {
                 } else {
                     None
                 };
-                let parts = (&mut self.store, &mut self.slots);
+                let parts = (&mut self.cache, &mut self.replicas);
                 self.send_gate.cursors.on_command_count(ctx, parts, (&base, uids), count);
             }
         }
@@ -139,23 +143,28 @@ impl Shard {
                 // Apply entries first, so that later tasks see their changes and do not overtake
                 // them.
                 waiting.sort_by_key(|task| !matches!(task, Task::RowForApply { .. }));
-                ctx.local.extend(waiting);
+                ctx.tasks.extend(waiting);
                 return;
             }
             Loaded::Rows(purpose, rows) => (purpose, rows),
         };
         match (purpose, rows) {
-            (Purpose::Messages(read), Rows::Messages(messages)) => {
-                self.store.on_messages(ctx, read, messages);
+            (ReadPurpose::Messages(read), Rows::Messages(messages)) => {
+                self.cache.on_messages(ctx, read, messages);
             }
-            (Purpose::Summaries(read), Rows::Summaries(summaries)) => {
-                self.store.on_summaries(ctx, read, summaries);
+            (ReadPurpose::Summaries(read), Rows::Summaries(summaries)) => {
+                self.cache.on_summaries(ctx, read, summaries);
             }
-            (Purpose::Notices(slot, incarnation), rows) => {
-                self.webhook.on_notices(ctx, sources!(self), (slot, incarnation), rows);
+            (ReadPurpose::WebhookEvents(raft_group, incarnation), rows) => {
+                self.webhook.on_events_read(ctx, sources!(self), (raft_group, incarnation), rows);
             }
-            (Purpose::OldNotices(slot, incarnation), rows) => {
-                self.webhook.on_old_notices(ctx, &mut self.slots, (slot, incarnation), &rows);
+            (ReadPurpose::OldestWebhookEvents(raft_group, incarnation), rows) => {
+                self.webhook.on_oldest_events_read(
+                    ctx,
+                    &mut self.replicas,
+                    (raft_group, incarnation),
+                    &rows,
+                );
             }
             (purpose, rows) => {
                 let Some(caller) = purpose.caller() else {
@@ -165,7 +174,9 @@ impl Shard {
                     Rows::Found(found) => return reply_found(ctx, caller, found),
                     Rows::Scanned(page) => Reply::Scanned(Box::new(page)),
                     Rows::Streams(streams) => Reply::Streams(streams),
-                    Rows::Notices(stored) => self.webhook.untold(ctx.settings.slot_count, stored),
+                    Rows::Webhooks(stored) => {
+                        self.webhook.pending_messages(ctx.settings.raft_group_count, stored)
+                    }
                     Rows::Failed(error) => {
                         ctx.warn(format!("state store read failed error={error:?}"));
                         Reply::Failed(Failure::Storage)

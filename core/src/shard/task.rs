@@ -10,10 +10,12 @@ use super::{
 };
 use crate::{
     entry::Command,
-    envelope::{Content, Envelope, Epoch, Except, Plan, Receipt, SendTask, ShardResponse},
-    id::{ChannelId, ConnId, Name, ShardAddr, SlotId},
+    envelope::{
+        BatchContent, DeliveryPlan, Envelope, Epoch, Except, Receipt, SendTask, ShardResponse,
+    },
+    id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
     message::SharedMessage,
-    notice::StoredNotice,
+    notice::QueuedWebhook,
     row::Device,
 };
 
@@ -30,14 +32,14 @@ pub(crate) enum Task {
     /// Deliver a message from an applied entry.
     Deliver {
         message: SharedMessage,
-        recipients: Option<Plan>,
+        recipients: Option<DeliveryPlan>,
         except: Except,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         index: u64,
     },
     /// Deliver a message that is not stored.
     DeliverUnstored {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         message: SharedMessage,
         recipients: Option<Vec<Name>>,
         except: Except,
@@ -49,32 +51,32 @@ pub(crate) enum Task {
     },
     /// A row needed by the entry being applied has been loaded.
     RowForApply {
-        slot: SlotId,
+        raft_group: RaftGroupId,
     },
     /// A user needed by an incoming outbox row has been loaded.
     RowForOutbox {
-        source: SlotId,
-        target: SlotId,
+        source: RaftGroupId,
+        target: RaftGroupId,
         index: u64,
     },
     /// A Raft group may have more entries to apply.
     Apply {
-        slot: SlotId,
+        raft_group: RaftGroupId,
     },
     /// Send an entry's updates to sessions before its callers are answered.
-    TellSessions {
-        slot: SlotId,
+    UpdateSessions {
+        raft_group: RaftGroupId,
         index: u64,
-        news: News,
+        updates: SessionUpdates,
     },
     /// All sessions have received an entry's updates.
-    SessionsKnow {
-        slot: SlotId,
+    SessionsUpdated {
+        raft_group: RaftGroupId,
         index: u64,
     },
     /// Report a command's outcome to its waiter.
     Complete {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         waiter: Waiter,
         outcome: Outcome,
     },
@@ -84,20 +86,20 @@ pub(crate) enum Task {
         response: ShardResponse,
     },
     /// Send a delivery batch to a shard.
-    Parcel {
+    SendBatch {
         to: ShardAddr,
-        content: Content,
+        content: BatchContent,
     },
     /// These connections of a shard, and its sessions of users in these Raft groups, have missed
     /// pushes.
     Miss {
         at: ShardAddr,
         conns: Vec<ConnId>,
-        slots: Vec<SlotId>,
+        raft_groups: Vec<RaftGroupId>,
     },
     /// A Raft group's presence is complete, so its held deliveries can resume.
-    UsersKnown {
-        slot: SlotId,
+    PresenceReady {
+        raft_group: RaftGroupId,
     },
     /// A user's master device has not acknowledged these messages.
     Unacknowledged {
@@ -109,13 +111,13 @@ pub(crate) enum Task {
     /// A session began or ended.
     Status(Box<StatusChange>),
     /// An entry has created webhook events.
-    NewNotices {
-        slot: SlotId,
-        notices: Vec<StoredNotice>,
+    NewWebhookEvents {
+        raft_group: RaftGroupId,
+        events: Vec<QueuedWebhook>,
     },
     /// A webhook event has completed with nothing to send.
     Dispatched {
-        slot: SlotId,
+        raft_group: RaftGroupId,
         incarnation: u64,
         number: u64,
     },
@@ -123,29 +125,32 @@ pub(crate) enum Task {
 
 /// The changes in an entry that affect live sessions.
 #[derive(Debug, Default)]
-pub(crate) struct News {
+pub(crate) struct SessionUpdates {
     /// Personal channels whose flags have changed.
-    pub(crate) flags_of: Vec<ChannelId>,
+    pub(crate) flags_changed: Vec<ChannelId>,
     /// Devices that have gained their own command cursors.
     pub(crate) devices: Vec<(Name, Name)>,
     /// The number of changes to the system accounts.
-    pub(crate) systems_changes: usize,
+    pub(crate) system_account_changes: usize,
     /// Devices whose sessions must close, and whether another device has replaced each.
-    pub(crate) ended: Vec<(Name, u8, bool)>,
+    pub(crate) kicked: Vec<(Name, u8, bool)>,
 }
 
-impl News {
+impl SessionUpdates {
     pub(crate) fn count(&self) -> usize {
-        self.flags_of.len() + self.devices.len() + self.systems_changes + self.ended.len()
+        self.flags_changed.len()
+            + self.devices.len()
+            + self.system_account_changes
+            + self.kicked.len()
     }
 
     /// Kicks a device whose token is revoked or replaced. This also applies to a duplicate command,
     /// because the leader that first applied it may not have notified the sessions.
-    pub(crate) fn note_token(&mut self, command: &Command) {
+    pub(crate) fn record_token_change(&mut self, command: &Command) {
         if let Command::SetToken { uid, device_flag, device_level, only_existing, .. } = command
             && (*only_existing || *device_level == Device::MASTER)
         {
-            self.ended.push((uid.clone(), *device_flag, !only_existing));
+            self.kicked.push((uid.clone(), *device_flag, !only_existing));
         }
     }
 }
@@ -165,13 +170,13 @@ pub(crate) enum Completion {
     /// No notification is needed.
     None,
     /// The followers of a Raft group on this shard, which then need not redeliver the entry.
-    Entry(SlotId, u64),
+    Entry(RaftGroupId, u64),
     /// The callers of an entry, which are answered once sessions have its updates.
-    Callers(SlotId, u64),
+    Callers(RaftGroupId, u64),
     /// The shard that sent this delivery batch.
-    Parcel(Receipt),
+    Batch(Receipt),
     /// Deliveries waiting for another shard to close the sessions that missed them.
-    Ended(u64),
+    SessionsClosed(u64),
     /// A channel's window, and after it the completion with which the message's delivery began.
     Message(u64),
 }

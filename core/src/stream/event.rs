@@ -5,27 +5,27 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{LaneStatus, StreamKey};
-use crate::{entry::AsText, id::Name};
+use super::{StreamKey, SubstreamStatus};
+use crate::{entry::AsStr, id::Name};
 
 /// An event's effect on its substream.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum EventAction {
     /// A text delta. An empty one only opens the substream.
-    Append(#[rkyv(with = AsText)] Name),
+    Append(#[rkyv(with = AsStr)] Name),
     /// A non-text delta, whose payload replaces the live content.
     Replace,
     /// The event's payload is the stored snapshot.
     Snapshot,
     /// Terminates the substream.
     End {
-        status: LaneStatus,
+        status: SubstreamStatus,
         /// Used if the substream has no snapshot of its own.
         snapshot: Option<Bytes>,
         /// Supplied by the caller.
         end_reason: u8,
         /// Supplied by the caller.
-        #[rkyv(with = AsText)]
+        #[rkyv(with = AsStr)]
         error: Name,
     },
     /// Updates only the last event's metadata.
@@ -44,23 +44,23 @@ impl EventAction {
 pub struct StreamEvent {
     pub stream: StreamKey,
     /// The channel ID as the caller gave it, which clients see.
-    #[rkyv(with = AsText)]
-    pub shown: Name,
+    #[rkyv(with = AsStr)]
+    pub display_channel_id: Name,
     /// Empty defaults to the stream's sender.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub from: Name,
     /// 0 defaults to the stream's message ID.
     pub message_id: i64,
     /// Unique within the substream. Duplicates are ignored.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub event_id: Name,
     /// The type as sent.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub kind: Name,
-    #[rkyv(with = AsText)]
-    pub lane: Name,
+    #[rkyv(with = AsStr)]
+    pub substream: Name,
     /// As sent; `private` and `restricted` are hidden from eventsync.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub visibility: Name,
     /// Unix ms as sent; 0 if absent.
     pub occurred_ms: i64,
@@ -77,11 +77,11 @@ impl StreamEvent {
         let texts = [
             &self.stream.channel.id,
             &self.stream.client_msg_no,
-            &self.shown,
+            &self.display_channel_id,
             &self.from,
             &self.event_id,
             &self.kind,
-            &self.lane,
+            &self.substream,
             &self.visibility,
         ];
         let action = match &self.action {
@@ -100,7 +100,7 @@ impl StreamEvent {
 pub struct StreamAppend {
     pub event: StreamEvent,
     /// A snapshot's plain text, to which later deltas are appended.
-    #[rkyv(with = rkyv::with::Map<AsText>)]
+    #[rkyv(with = rkyv::with::Map<AsStr>)]
     pub text: Option<Name>,
     /// Identifies the request, to deduplicate internal retries; 0 if it is never retried.
     pub request: u64,
@@ -123,32 +123,32 @@ impl StreamAppend {
 /// The text of a payload `{"kind":"text","text":…}`.
 fn text_of(payload: &[u8]) -> Option<Name> {
     #[derive(serde::Deserialize)]
-    struct Words<'a> {
+    struct TextPayload<'a> {
         #[serde(borrow)]
         kind: Cow<'a, str>,
         #[serde(borrow)]
         text: Cow<'a, str>,
     }
 
-    let words: Words<'_> = serde_json::from_slice(payload).ok()?;
-    (words.kind == "text").then(|| (&*words.text).into())
+    let parsed: TextPayload<'_> = serde_json::from_slice(payload).ok()?;
+    (parsed.kind == "text").then(|| (&*parsed.text).into())
 }
 
 /// The result of appending an event.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct EventPlace {
+pub struct EventAck {
     /// The substream's last stored seq.
     pub seq: u64,
     /// The substream's status as the API names it; empty for stored, non-terminal events.
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub status: Name,
-    #[rkyv(with = AsText)]
+    #[rkyv(with = AsStr)]
     pub from: Name,
 }
 
 /// The reason that an event was rejected. The state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Archive, Serialize, Deserialize)]
-pub enum StreamRefusal {
+pub enum StreamError {
     /// The substream has ended.
     #[error("stream closed")]
     Closed,
@@ -159,7 +159,7 @@ pub enum StreamRefusal {
     #[error("stream is too large")]
     TooLarge,
     #[error("stream has too many event keys")]
-    TooManyLanes,
+    TooManySubstreams,
     /// The caller must claim the `client_msg_no` and retry.
     #[error("stream is not claimed")]
     Unclaimed,
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_text_is_the_text_of_a_snapshot() {
+    fn snapshot_text_requires_text_kind() {
         let text = |payload: &str| text_of(payload.as_bytes()).map(|text| text.to_string());
         assert_eq!(text(r#"{"text":"a\nb","n":1,"kind":"text"}"#), Some("a\nb".to_owned()));
         for other in [r#"{"kind":"binary","text":"a"}"#, r#"{"kind":"text"}"#, "[1]", "\"text\""] {

@@ -3,21 +3,21 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{Head, Lane, Source, StreamPart};
+use super::{SnapshotSource, StreamHead, StreamPart, Substream};
 
 /// A complete stream, assembled from its rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct StreamView {
-    pub head: Head,
+    pub head: StreamHead,
     /// Sorted by key.
-    pub lanes: Vec<LaneView>,
+    pub substreams: Vec<SubstreamView>,
 }
 
 /// A substream with its text and contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct LaneView {
+pub struct SubstreamView {
     pub key: String,
-    pub lane: Lane,
+    pub state: Substream,
     pub text: String,
     /// Its live content; empty: none.
     pub live: Bytes,
@@ -32,20 +32,20 @@ pub enum Snapshot<'a> {
     Json(&'a [u8]),
 }
 
-impl LaneView {
+impl SubstreamView {
     /// The stored snapshot, which lags behind the deltas of an open substream.
     pub fn stored_snapshot(&self) -> Option<Snapshot<'_>> {
-        match self.lane.snapshot {
-            Source::None => None,
-            Source::Text => Some(Snapshot::Text(&self.text)),
-            Source::Live => Some(Snapshot::Json(&self.live)),
-            Source::Stored => Some(Snapshot::Json(&self.stored)),
+        match self.state.snapshot {
+            SnapshotSource::None => None,
+            SnapshotSource::Text => Some(Snapshot::Text(&self.text)),
+            SnapshotSource::Live => Some(Snapshot::Json(&self.live)),
+            SnapshotSource::Stored => Some(Snapshot::Json(&self.stored)),
         }
     }
 
     /// The latest snapshot, including deltas while the substream is open.
     pub fn snapshot(&self) -> Option<Snapshot<'_>> {
-        if self.lane.status.is_end() {
+        if self.state.status.is_terminal() {
             return self.stored_snapshot();
         }
         let json = [&self.live, &self.stored].into_iter().find(|json| !json.is_empty());
@@ -59,7 +59,7 @@ impl LaneView {
 
 impl StreamView {
     /// Assembles a stream from its rows. Text parts must be in order.
-    pub fn of(parts: impl IntoIterator<Item = StreamPart>) -> Self {
+    pub fn from_parts(parts: impl IntoIterator<Item = StreamPart>) -> Self {
         let mut view = Self::default();
         for part in parts {
             view.add(part);
@@ -70,28 +70,37 @@ impl StreamView {
     fn add(&mut self, part: StreamPart) {
         match part {
             StreamPart::Head(head) => self.head = head,
-            StreamPart::Lane { key, lane } => self.lane(&key).lane = lane,
-            StreamPart::Text { key, text, .. } => self.lane(&key).text.push_str(&text),
-            StreamPart::Content { key, is_live: true, json } => self.lane(&key).live = json,
-            StreamPart::Content { key, is_live: false, json } => self.lane(&key).stored = json,
+            StreamPart::Substream { key, substream } => self.substream_mut(&key).state = substream,
+            StreamPart::Text { key, text, .. } => self.substream_mut(&key).text.push_str(&text),
+            StreamPart::Content { key, is_live: true, json } => {
+                self.substream_mut(&key).live = json
+            }
+            StreamPart::Content { key, is_live: false, json } => {
+                self.substream_mut(&key).stored = json
+            }
         }
     }
 
-    fn lane(&mut self, key: &str) -> &mut LaneView {
-        let place = match self.lanes.binary_search_by(|lane| (*lane.key).cmp(key)) {
-            Ok(place) => place,
-            Err(place) => {
-                self.lanes.insert(place, LaneView { key: key.to_owned(), ..LaneView::default() });
-                place
+    fn substream_mut(&mut self, key: &str) -> &mut SubstreamView {
+        let index = match self.substreams.binary_search_by(|substream| (*substream.key).cmp(key)) {
+            Ok(index) => index,
+            Err(index) => {
+                self.substreams.insert(
+                    index,
+                    SubstreamView { key: key.to_owned(), ..SubstreamView::default() },
+                );
+                index
             }
         };
         #[expect(clippy::indexing_slicing, reason = "the index was found or inserted above")]
-        &mut self.lanes[place]
+        &mut self.substreams[index]
     }
 
     /// The approximate size in bytes.
     pub fn size(&self) -> usize {
-        let of_lane = |lane: &LaneView| 256 + lane.text.len() + lane.live.len() + lane.stored.len();
-        128 + self.lanes.iter().map(of_lane).sum::<usize>()
+        let substream_size = |substream: &SubstreamView| {
+            256 + substream.text.len() + substream.live.len() + substream.stored.len()
+        };
+        128 + self.substreams.iter().map(substream_size).sum::<usize>()
     }
 }

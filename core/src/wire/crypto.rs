@@ -22,8 +22,8 @@ use md5::{Digest, Md5};
 
 pub use self::{
     agreement::{ClientKey, KeyError, ServerKey},
-    batch::{Batch, Blank},
-    checks::Checks,
+    batch::{SealBatch, UnsealedPacket},
+    checks::VerifyBatch,
 };
 use super::frame::{Recv, RecvHead, Send};
 use crate::go_json::decode_base64;
@@ -34,7 +34,7 @@ pub const MESSAGE_KEY_SIZE: usize = 32;
 pub const SALT_SIZE: usize = 16;
 
 /// The chunk size shared by the cipher, base64 and MD5.
-const PIECE: usize = 48;
+const CHUNK: usize = 48;
 const BLOCK: usize = 16;
 
 /// Size of the wire form of `plain` plaintext bytes.
@@ -172,9 +172,9 @@ impl Sealer {
     /// Appends the wire form of `plain` to `out`.
     pub fn seal(&self, plain: &[u8], out: &mut Vec<u8>) {
         out.reserve(sealed_size(plain.len()));
-        let mut pieces = Pieces::new(self, out);
-        pieces.update(plain);
-        pieces.finish();
+        let mut chunks = ChunkEncryptor::new(self, out);
+        chunks.update(plain);
+        chunks.finish();
     }
 
     /// See [`Cipher::message_key`].
@@ -184,23 +184,23 @@ impl Sealer {
         parts: impl IntoIterator<Item = &'a [u8]>,
     ) -> [u8; MESSAGE_KEY_SIZE] {
         let mut digest = Md5::new();
-        let mut pieces = Pieces::new(self, &mut digest);
+        let mut chunks = ChunkEncryptor::new(self, &mut digest);
         for part in parts {
-            pieces.update(part);
+            chunks.update(part);
         }
-        pieces.finish();
-        key_text(digest.finalize().into())
+        chunks.finish();
+        hex_digest(digest.finalize().into())
     }
 
     /// The key of a RECV whose payload has the wire form `payload`.
     #[must_use]
     pub(crate) fn recv_key(&self, head: &RecvHead<'_>, payload: &[u8]) -> [u8; MESSAGE_KEY_SIZE] {
-        with_signed(head, |parts| self.message_key(parts.into_iter().chain([payload])))
+        with_signed_recv(head, |parts| self.message_key(parts.into_iter().chain([payload])))
     }
 }
 
 /// Calls `read` with the fields that a RECV's message key covers before the payload.
-fn with_signed<T>(head: &RecvHead<'_>, read: impl FnOnce([&[u8]; 7]) -> T) -> T {
+fn with_signed_recv<T>(head: &RecvHead<'_>, read: impl FnOnce([&[u8]; 7]) -> T) -> T {
     let (mut id, mut seq) = (itoa::Buffer::new(), itoa::Buffer::new());
     let (mut time, mut kind) = (itoa::Buffer::new(), itoa::Buffer::new());
     read([
@@ -227,7 +227,7 @@ fn with_signed_send<T>(send: &Send<'_>, read: impl FnOnce([&[u8]; 5]) -> T) -> T
 }
 
 /// Formats a digest as lower-case hexadecimal.
-fn key_text(digest: [u8; 16]) -> [u8; MESSAGE_KEY_SIZE] {
+fn hex_digest(digest: [u8; 16]) -> [u8; MESSAGE_KEY_SIZE] {
     let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
     let mut text = [0; MESSAGE_KEY_SIZE];
     for (pair, byte) in text.as_chunks_mut().0.iter_mut().zip(digest) {
@@ -237,53 +237,53 @@ fn key_text(digest: [u8; 16]) -> [u8; MESSAGE_KEY_SIZE] {
 }
 
 /// A destination for base64 output.
-trait Text {
+trait Base64Sink {
     fn put(&mut self, text: &[u8]);
 }
 
-impl Text for Vec<u8> {
+impl Base64Sink for Vec<u8> {
     fn put(&mut self, text: &[u8]) {
         self.extend_from_slice(text);
     }
 }
 
-impl Text for Md5 {
+impl Base64Sink for Md5 {
     fn put(&mut self, text: &[u8]) {
         Digest::update(self, text);
     }
 }
 
 /// Encrypts and base64-encodes a byte stream chunk by chunk.
-struct Pieces<'a, T> {
+struct ChunkEncryptor<'a, T> {
     chain: cbc::Encryptor<&'a Aes128Enc>,
-    piece: [u8; PIECE],
+    chunk: [u8; CHUNK],
     filled: usize,
-    text: &'a mut T,
+    sink: &'a mut T,
 }
 
-impl<'a, T: Text> Pieces<'a, T> {
-    fn new(sealer: &'a Sealer, text: &'a mut T) -> Self {
+impl<'a, T: Base64Sink> ChunkEncryptor<'a, T> {
+    fn new(sealer: &'a Sealer, sink: &'a mut T) -> Self {
         Self {
             chain: cbc::Encryptor::inner_iv_init(&sealer.schedule, &sealer.iv.into()),
-            piece: [0; PIECE],
+            chunk: [0; CHUNK],
             filled: 0,
-            text,
+            sink,
         }
     }
 
     fn update(&mut self, mut bytes: &[u8]) {
-        while let Some(room) = self.piece.get_mut(self.filled..) {
+        while let Some(room) = self.chunk.get_mut(self.filled..) {
             let size = room.len().min(bytes.len());
             let (head, rest) = bytes.split_at(size);
-            if let Some(place) = room.get_mut(..size) {
-                place.copy_from_slice(head);
+            if let Some(target) = room.get_mut(..size) {
+                target.copy_from_slice(head);
             }
             self.filled += size;
             bytes = rest;
-            if self.filled < PIECE {
+            if self.filled < CHUNK {
                 return;
             }
-            self.flush(PIECE);
+            self.flush(CHUNK);
             self.filled = 0;
         }
     }
@@ -293,21 +293,21 @@ impl<'a, T: Text> Pieces<'a, T> {
     fn finish(mut self) {
         let size = (self.filled / BLOCK + 1) * BLOCK;
         let pad = (size - self.filled) as u8;
-        if let Some(place) = self.piece.get_mut(self.filled..size) {
-            place.fill(pad);
+        if let Some(target) = self.chunk.get_mut(self.filled..size) {
+            target.fill(pad);
         }
         self.flush(size);
     }
 
     fn flush(&mut self, size: usize) {
-        let Some(piece) = self.piece.get_mut(..size) else {
+        let Some(chunk) = self.chunk.get_mut(..size) else {
             return;
         };
-        let (blocks, _) = piece.as_chunks_mut::<BLOCK>();
+        let (blocks, _) = chunk.as_chunks_mut::<BLOCK>();
         for block in blocks {
             self.chain.encrypt_block_mut(block.into());
         }
-        let mut text = [0; PIECE / 3 * 4];
-        self.text.put(STANDARD.encode(piece, Out::from_slice(&mut text)));
+        let mut text = [0; CHUNK / 3 * 4];
+        self.sink.put(STANDARD.encode(chunk, Out::from_slice(&mut text)));
     }
 }

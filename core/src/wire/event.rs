@@ -75,7 +75,7 @@ mod tests {
 
     /// Uses `event_delta` from the packet test vectors.
     #[test]
-    fn data_is_written_as_recorded() {
+    fn encoding_matches_test_vector() {
         let mut data = EventData {
             client_msg_no: "c1",
             channel_id: "u1",

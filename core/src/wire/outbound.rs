@@ -55,7 +55,7 @@ impl Framing {
         out: &mut Vec<u8>,
         packet: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let place = out.len();
+        let offset = out.len();
         let start = self.start(out);
         match packet(out) {
             Ok(()) => {
@@ -63,7 +63,7 @@ impl Framing {
                 Ok(())
             }
             Err(error) => {
-                out.truncate(place);
+                out.truncate(offset);
                 Err(error)
             }
         }

@@ -15,7 +15,7 @@ pub enum Proxy {
     /// Not a PROXY header; the bytes belong to the client.
     Absent,
     /// More bytes are needed.
-    Need,
+    Incomplete,
     /// A header of `size` bytes.
     Header {
         /// Bytes to drop.
@@ -35,33 +35,33 @@ pub struct ProxyError;
 /// # Errors
 /// See [`ProxyError`].
 pub fn parse(buf: &[u8]) -> Result<Proxy, ProxyError> {
-    if starts_alike(buf, V1_START) {
-        return if buf.len() < V1_START.len() { Ok(Proxy::Need) } else { parse_v1(buf) };
+    if matches_prefix(buf, V1_START) {
+        return if buf.len() < V1_START.len() { Ok(Proxy::Incomplete) } else { parse_v1(buf) };
     }
-    if starts_alike(buf, V2_START) {
+    if matches_prefix(buf, V2_START) {
         return parse_v2(buf);
     }
     Ok(Proxy::Absent)
 }
 
 /// Whether `buf` is non-empty and matches `start` over their common length.
-fn starts_alike(buf: &[u8], start: &[u8]) -> bool {
+fn matches_prefix(buf: &[u8], start: &[u8]) -> bool {
     !buf.is_empty() && buf.iter().zip(start).all(|(a, b)| a == b)
 }
 
 fn parse_v1(buf: &[u8]) -> Result<Proxy, ProxyError> {
     let head = buf.get(..LINE_SIZE_MAX).unwrap_or(buf);
     let Some(end) = head.windows(2).position(|pair| pair == b"\r\n") else {
-        return if head.len() < LINE_SIZE_MAX { Ok(Proxy::Need) } else { Err(ProxyError) };
+        return if head.len() < LINE_SIZE_MAX { Ok(Proxy::Incomplete) } else { Err(ProxyError) };
     };
     let line = core::str::from_utf8(head.get(..end).unwrap_or_default()).map_err(|_| ProxyError)?;
-    let mut words = line.split(' ').skip(1);
-    let family = words.next();
+    let mut fields = line.split(' ').skip(1);
+    let family = fields.next();
     if family == Some("UNKNOWN") {
         return Ok(Proxy::Header { size: end + 2, peer: None });
     }
     let (Some(source), Some(_), Some(port), Some(_), None) =
-        (words.next(), words.next(), words.next(), words.next(), words.next())
+        (fields.next(), fields.next(), fields.next(), fields.next(), fields.next())
     else {
         return Err(ProxyError);
     };
@@ -77,14 +77,14 @@ fn parse_v1(buf: &[u8]) -> Result<Proxy, ProxyError> {
 fn parse_v2(buf: &[u8]) -> Result<Proxy, ProxyError> {
     let Some(&[command, family, high, low]) = buf.get(12..16).and_then(|head| head.first_chunk())
     else {
-        return Ok(Proxy::Need);
+        return Ok(Proxy::Incomplete);
     };
     let size = 16 + usize::from(u16::from_be_bytes([high, low]));
     if command >> 4 != 2 || command & 0x0f > 1 || size > V2_SIZE_MAX {
         return Err(ProxyError);
     }
     let Some(body) = buf.get(16..size) else {
-        return Ok(Proxy::Need);
+        return Ok(Proxy::Incomplete);
     };
     let local = command & 0x0f == 0;
     let peer = match family >> 4 {
@@ -114,7 +114,7 @@ mod tests {
     fn check(whole: &[u8], expected: Option<&str>) {
         for end in 0..whole.len() {
             let part = parse(&whole[..end]);
-            assert!(matches!(part, Ok(Proxy::Need)) || end == 0, "{end}: {part:?}");
+            assert!(matches!(part, Ok(Proxy::Incomplete)) || end == 0, "{end}: {part:?}");
         }
         let peer = expected.map(|text| text.parse().unwrap());
         let header = Proxy::Header { size: whole.len(), peer };
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_names_the_client() {
+    fn parses_v1_header() {
         check(b"PROXY TCP4 10.1.2.3 10.0.0.1 4711 5100\r\n", Some("10.1.2.3:4711"));
         check(b"PROXY TCP6 2001:db8::7 ::1 4711 5100\r\n", Some("[2001:db8::7]:4711"));
         check(b"PROXY UNKNOWN\r\n", None);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binary_header_names_the_client() {
+    fn parses_v2_header() {
         let start = V2_START.as_slice();
         let v4 = [0x21, 0x11, 0, 12, 10, 1, 2, 3, 10, 0, 0, 1, 0x12, 0x67, 0x13, 0xec];
         check(&[start, &v4].concat(), Some("10.1.2.3:4711"));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_begins_alike_is_an_error_and_other_bytes_are_the_client_s() {
+    fn distinguishes_malformed_from_absent_header() {
         let long = [b"PROXY TCP4 ".as_slice(), &[b'1'; 120]].concat();
         for bad in [
             b"PROXY TCP4 10.1.2.3 10.0.0.1 4711\r\n".as_slice(),

@@ -46,7 +46,7 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
         9 => Command::WriteClusterKey { key: text(input), value: input.bytes().to_vec() },
         10 => Command::MessageTo { message: Box::new(message(input)), recipients: input.names() },
         11 => Command::Delivered { index: input.number() },
-        12 => Command::ChangeSystems { add: input.bit(), uids: input.names() },
+        12 => Command::ChangeSystemAccounts { add: input.bit(), uids: input.names() },
         13 => Command::StreamEvent(Box::new(event(input))),
         14 => Command::ClaimStream(Box::new(StreamClaim {
             client_msg_no: input.name(),
@@ -54,21 +54,21 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
             from: input.name(),
             replaces: input.bit(),
         })),
-        15 => Command::OpenCommands { base: input.channel(), uids: input.names() },
+        15 => Command::CreateCursors { base: input.channel(), uids: input.names() },
         16 => Command::MarkFetched {
             uid: input.name(),
             positions: some(input, |input| (input.channel(), input.number())),
         },
         17 => Command::AckFetched { uid: input.name() },
-        18 => Command::TellStatus { item: input.name() },
-        19 => Command::NoticesDone { up_to: input.number(), total: input.number() },
+        18 => Command::NotifyStatus { item: input.name() },
+        19 => Command::WebhooksDone { up_to: input.number(), total: input.number() },
         20 => Command::Import(Box::new(import(input))),
         21 => Command::AppendEvent(Box::new(StreamAppend {
             event: event(input),
             text: input.bit().then(|| input.name()),
             request: input.number(),
         })),
-        22 => Command::TellPresence {
+        22 => Command::NotifyPresence {
             item: input.name(),
             uid: input.name(),
             device_flag: input.byte(),
@@ -80,18 +80,18 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
             value: input.bytes().to_vec(),
             count_max: u32::from(input.byte()),
         },
-        25 => Command::ReviseList {
+        25 => Command::ChangeListV3 {
             channel: input.channel(),
             list: list(input),
             change: list_change(input),
             uids: input.names(),
         },
-        26 => Command::OpenCommandsAfter {
+        26 => Command::CreateCursorsAfter {
             base: input.channel(),
             uids: input.names(),
             read_to: input.number(),
         },
-        27 => Command::Changed { original: std::array::from_fn(|_| input.byte()) },
+        27 => Command::Rewritten { original: std::array::from_fn(|_| input.byte()) },
         28 => Command::SetFlag {
             channel: input.channel(),
             flag: match input.byte() % 3 {
@@ -123,7 +123,7 @@ pub(crate) fn change(input: &mut Input<'_>) -> ConversationChange {
         2 => ConversationAction::ReadTo { read_to: seq },
         3 => ConversationAction::DeleteTo { seq },
         4 => ConversationAction::AckTo { read_to: seq },
-        5 => ConversationAction::Begin { read_to: seq },
+        5 => ConversationAction::CreateCursor { read_to: seq },
         6 => ConversationAction::Join { read_to: seq },
         7 => ConversationAction::Leave,
         8 => ConversationAction::Hide,
@@ -148,7 +148,7 @@ fn message(input: &mut Input<'_>) -> NewMessage {
         expire: u32::from(input.byte()),
         topic: input.name().into(),
         stream_no: input.name().into(),
-        shown: input.bit().then(|| input.name()),
+        display_channel_id: input.bit().then(|| input.name()),
         opens_conversations: input.bit(),
         payload: input.bytes().to_vec().into(),
     }

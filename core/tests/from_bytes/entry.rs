@@ -1,6 +1,6 @@
 //! Fuzzes the decoding of Raft entries and outbox rows with arbitrary bytes and mutated encodings.
 
-use jindou_core::entry::{DedupeWindow, Entry, EntryHead, decode_changes, encode_changes};
+use jindou_core::entry::{DedupeWindow, Entry, EntryHeader, decode_changes, encode_changes};
 
 use crate::{
     commands::{change, command},
@@ -17,10 +17,10 @@ pub(crate) fn play(data: &[u8]) {
     }
     let mut input = Input(rest);
     let count = input.byte() % 4;
-    let whole = if choice & 2 == 0 {
+    let encoded = if choice & 2 == 0 {
         let (proposer, proposal) = (input.number(), input.number());
         let window = DedupeWindow { count_max: input.number(), ms: input.number() };
-        let head = EntryHead { proposer, proposal, time_ms: -1, window };
+        let head = EntryHeader { proposer, proposal, time_ms: -1, window };
         let commands = (0..count).map(|_| command(&mut input)).collect();
         let entry = Entry { head, commands };
         let bytes = entry.encode().expect("an entry can be written");
@@ -32,15 +32,15 @@ pub(crate) fn play(data: &[u8]) {
         assert_eq!(decode_changes(&bytes).expect("valid encoding"), changes);
         bytes
     };
-    let mut bytes = whole.to_vec();
+    let mut bytes = encoded.to_vec();
     while !input.is_empty() && !bytes.is_empty() {
-        let place = usize::try_from(input.number()).unwrap_or(0) % bytes.len();
+        let offset = usize::try_from(input.number()).unwrap_or(0) % bytes.len();
         match input.byte() {
             // Truncate.
-            0 => bytes.truncate(place),
+            0 => bytes.truncate(offset),
             value => {
-                let place = bytes.len() - 1 - place;
-                bytes[place] = bytes[place].wrapping_add(value);
+                let offset = bytes.len() - 1 - offset;
+                bytes[offset] = bytes[offset].wrapping_add(value);
             }
         }
     }
@@ -51,14 +51,14 @@ pub(crate) fn play(data: &[u8]) {
 fn check(bytes: &[u8]) {
     let entry = Entry::decode(bytes).ok();
     if let Some(entry) = &entry {
-        assert_eq!(EntryHead::decode(bytes), Some(entry.head));
-        let again = entry.encode().expect("a decoded entry re-encodes");
-        assert_eq!(&Entry::decode(&again).expect("valid encoding"), entry);
+        assert_eq!(EntryHeader::decode(bytes), Some(entry.head));
+        let reencoded = entry.encode().expect("a decoded entry re-encodes");
+        assert_eq!(&Entry::decode(&reencoded).expect("valid encoding"), entry);
     }
     let changes = decode_changes(bytes).ok();
     if let Some(changes) = &changes {
-        let again = encode_changes(changes).expect("decoded changes re-encode");
-        assert_eq!(&decode_changes(&again).expect("valid encoding"), changes);
+        let reencoded = encode_changes(changes).expect("decoded changes re-encode");
+        assert_eq!(&decode_changes(&reencoded).expect("valid encoding"), changes);
     }
     // Decoding must not depend on alignment.
     let shifted = [&[0], bytes].concat();

@@ -12,12 +12,12 @@ use proptest::{collection::vec, prelude::*};
 
 proptest! {
     #[test]
-    fn an_entry_is_read_as_it_was_written_or_not_at_all(data in vec(any::<u8>(), 0..400)) {
+    fn entry_round_trips_or_is_rejected(data in vec(any::<u8>(), 0..400)) {
         entry::play(&data);
     }
 
     #[test]
-    fn a_node_holds_its_promises_in_any_order_of_events(data in vec(any::<u8>(), 0..2_000)) {
+    fn node_invariants_hold_in_any_event_order(data in vec(any::<u8>(), 0..2_000)) {
         node::play(&data);
     }
 }

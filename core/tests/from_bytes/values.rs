@@ -4,7 +4,7 @@ use jindou_core::{
     channel_info::{ChannelInfo, List, ListChange},
     entry::{DeviceAction, DeviceChange},
     import::{Import, ImportedConversation, ImportedMessage},
-    stream::{EventAction, LaneStatus, StreamEvent, StreamKey},
+    stream::{EventAction, StreamEvent, StreamKey, SubstreamStatus},
 };
 
 use crate::input::Input;
@@ -48,7 +48,7 @@ pub(crate) fn info(input: &mut Input<'_>) -> ChannelInfo {
 pub(crate) fn device_change(input: &mut Input<'_>) -> DeviceChange {
     let (uid, device_id) = (input.name(), input.name());
     let action = match input.byte() % 4 {
-        0 => DeviceAction::Ask,
+        0 => DeviceAction::Register,
         1 => DeviceAction::MarkFetched {
             positions: some(input, |input| (input.channel(), input.number())),
         },
@@ -61,12 +61,12 @@ pub(crate) fn device_change(input: &mut Input<'_>) -> DeviceChange {
 pub(crate) fn event(input: &mut Input<'_>) -> StreamEvent {
     StreamEvent {
         stream: StreamKey::new(input.channel(), input.name()),
-        shown: input.name(),
+        display_channel_id: input.name(),
         from: input.name(),
         message_id: input.number().cast_signed(),
         event_id: input.name(),
         kind: input.name(),
-        lane: input.name(),
+        substream: input.name(),
         visibility: input.name(),
         occurred_ms: input.number().cast_signed(),
         payload: input.bytes().to_vec().into(),
@@ -75,7 +75,7 @@ pub(crate) fn event(input: &mut Input<'_>) -> StreamEvent {
             1 => EventAction::Replace,
             2 => EventAction::Snapshot,
             3 => EventAction::End {
-                status: if input.bit() { LaneStatus::Error } else { LaneStatus::Closed },
+                status: if input.bit() { SubstreamStatus::Error } else { SubstreamStatus::Closed },
                 snapshot: input.bit().then(|| input.bytes().to_vec().into()),
                 end_reason: input.byte(),
                 error: input.name(),

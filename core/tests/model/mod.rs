@@ -75,8 +75,8 @@ impl Model {
 
     /// The last seq that a user wrote itself.
     fn own_last(&self, uid: &str, channel: &ChannelId) -> u64 {
-        let place = self.messages(channel).iter().rposition(|message| &*message.from == uid);
-        place.map_or(0, |place| place as u64 + 1)
+        let index = self.messages(channel).iter().rposition(|message| &*message.from == uid);
+        index.map_or(0, |index| index as u64 + 1)
     }
 
     /// Whether a client of this user may write to a group.
@@ -169,7 +169,7 @@ impl Model {
     }
 
     /// Removes a user from the deny list, which restores the conversation.
-    pub(crate) fn pardon(&mut self, uid: &str, group: &ChannelId) {
+    pub(crate) fn undeny(&mut self, uid: &str, group: &ChannelId) {
         let channel = self.channels.entry(group.clone()).or_default();
         channel.denied.remove(uid);
         let is_member = channel.members.contains(uid);

@@ -12,21 +12,21 @@ impl Nodes {
     pub(crate) fn connect_as(&mut self, node: usize, uid: &str, device: &str) -> Client {
         let client = self.begin_connect(node, uid, device);
         self.run();
-        let answer = self.heard(client).into_iter().next().unwrap_or(Value::Null);
-        assert_eq!(answer["result"]["reasonCode"], 1, "{answer}");
+        let response = self.take_output(client).into_iter().next().unwrap_or(Value::Null);
+        assert_eq!(response["result"]["reasonCode"], 1, "{response}");
         client
     }
 
-    pub(crate) fn hang_up(&mut self, client: Client) {
+    pub(crate) fn disconnect(&mut self, client: Client) {
         self.event(client.node, client.conn.shard().0, Event::Closed { conn: client.conn });
     }
 
     /// Connects without waiting.
     pub(crate) fn begin_connect(&mut self, node: usize, uid: &str, device: &str) -> Client {
-        self.begin_to_show(node, (uid, device), "")
+        self.begin_connect_with_token(node, (uid, device), "")
     }
 
-    pub(crate) fn begin_to_show(
+    pub(crate) fn begin_connect_with_token(
         &mut self,
         node: usize,
         (uid, device): (&str, &str),
@@ -41,11 +41,11 @@ impl Nodes {
         let client = Client { node, conn };
         self.clients.insert(client);
         let params = json!({"uid": uid, "deviceId": device, "deviceFlag": 0, "token": token});
-        self.say(client, &json!({"method": "connect", "id": "c", "params": params}));
+        self.write(client, &json!({"method": "connect", "id": "c", "params": params}));
         client
     }
 
-    pub(crate) fn say(&mut self, client: Client, object: &Value) {
+    pub(crate) fn write(&mut self, client: Client, object: &Value) {
         let shard = usize::from(client.conn.shard().0);
         if let Some(inbox) = self.nodes[client.node].inboxes.get_mut(shard) {
             inbox.push_bytes(client.conn, object.to_string().as_bytes());
@@ -55,7 +55,7 @@ impl Nodes {
     pub(crate) fn send(&mut self, client: Client, channel: &str, kind: u8, number: &str) {
         let params = json!({"channelId": channel, "channelType": kind, "clientMsgNo": number,
                             "payload": "aGk="});
-        self.say(client, &json!({"method": "send", "id": number, "params": params}));
+        self.write(client, &json!({"method": "send", "id": number, "params": params}));
     }
 
     /// Sends `size` bytes of payload to a group channel.
@@ -63,18 +63,18 @@ impl Nodes {
         let payload = "AAAA".repeat(size / 3);
         let params = json!({"channelId": group, "channelType": 2, "clientMsgNo": number,
                             "payload": payload});
-        self.say(client, &json!({"method": "send", "id": number, "params": params}));
+        self.write(client, &json!({"method": "send", "id": number, "params": params}));
     }
 
     /// A message to a group that is not stored, and so has no seq.
     pub(crate) fn send_unstored(&mut self, client: Client, group: &str, number: &str) {
         let params = json!({"channelId": group, "channelType": 2, "clientMsgNo": number,
                             "payload": "aGk=", "header": {"noPersist": true}});
-        self.say(client, &json!({"method": "send", "id": number, "params": params}));
+        self.write(client, &json!({"method": "send", "id": number, "params": params}));
     }
 
     /// Returns the objects received since the last call, and acknowledges every RECV.
-    pub(crate) fn heard(&mut self, client: Client) -> Vec<Value> {
+    pub(crate) fn take_output(&mut self, client: Client) -> Vec<Value> {
         let bytes = self.outputs.remove(&client).unwrap_or_default();
         let stream = serde_json::Deserializer::from_slice(&bytes).into_iter::<Value>();
         let objects: Vec<Value> = stream.map(|object| object.expect("whole objects")).collect();
@@ -82,16 +82,16 @@ impl Nodes {
             for object in objects.iter().filter(|object| object["method"] == "recv") {
                 let ack = json!({"messageId": object["params"]["messageId"],
                                  "messageSeq": object["params"]["messageSeq"]});
-                self.say(client, &json!({"method": "recvack", "params": ack}));
+                self.write(client, &json!({"method": "recvack", "params": ack}));
             }
         }
         objects
     }
 
     /// Returns the SENDACKs and RECVs received since the last call.
-    pub(crate) fn listen(&mut self, client: Client) -> (Vec<Ack>, Vec<Recv>) {
+    pub(crate) fn receive(&mut self, client: Client) -> (Vec<Ack>, Vec<Recv>) {
         let (mut acks, mut recvs) = (Vec::new(), Vec::new());
-        for object in self.heard(client) {
+        for object in self.take_output(client) {
             if object["method"] == "recv" {
                 let params = &object["params"];
                 let channel = params["channelId"].as_str().unwrap().to_owned();
@@ -114,18 +114,18 @@ impl Nodes {
     ) -> (u64, u64) {
         self.send(client, channel, kind, number);
         self.run();
-        let (acks, _) = self.listen(client);
+        let (acks, _) = self.receive(client);
         let ack = acks.into_iter().find(|(id, ..)| id == number).expect("a SENDACK");
         (ack.1, ack.2)
     }
 
     // ---- backend ----
 
-    pub(crate) fn ask(&mut self, node: usize, to: Target, request: Request) -> RequestToken {
-        self.ask_at((node, ShardId(0)), to, request)
+    pub(crate) fn request(&mut self, node: usize, to: Target, request: Request) -> RequestToken {
+        self.request_at((node, ShardId(0)), to, request)
     }
 
-    pub(crate) fn ask_at(
+    pub(crate) fn request_at(
         &mut self,
         (node, shard): (usize, ShardId),
         to: Target,
@@ -137,27 +137,27 @@ impl Nodes {
         token
     }
 
-    pub(crate) fn answer(&mut self, token: RequestToken) -> Option<Reply> {
+    pub(crate) fn take_reply(&mut self, token: RequestToken) -> Option<Reply> {
         self.replies.remove(&token)
     }
 
-    pub(crate) fn ask_wait(&mut self, node: usize, id: &str, request: Request) -> Reply {
-        let token = self.ask(node, Target::Id(id.into()), request);
+    pub(crate) fn request_wait(&mut self, node: usize, id: &str, request: Request) -> Reply {
+        let token = self.request(node, Target::Id(id.into()), request);
         self.run();
-        self.answer(token).expect("a reply")
+        self.take_reply(token).expect("a reply")
     }
 
-    pub(crate) fn group(&mut self, id: &str, members: &[&str]) {
+    pub(crate) fn create_group(&mut self, id: &str, members: &[&str]) {
         let members = members.iter().map(|m| Name::from(*m)).collect();
         let info = Some(ChannelInfo::default());
         let request =
             Request::WriteChannel { channel: ChannelId::new(id, 2), info, reset: false, members };
-        assert!(matches!(self.ask_wait(0, id, request), Reply::Done));
+        assert!(matches!(self.request_wait(0, id, request), Reply::Done));
     }
 
     /// The `client_msg_no` of each of a channel's messages, in seq order.
     pub(crate) fn stored(&self, channel: &ChannelId) -> Vec<String> {
-        let leader = self.leaders[&channel.slot(self.slot_count)];
+        let leader = self.leaders[&channel.raft_group(self.raft_group_count)];
         let messages = &self.nodes[leader].store.messages;
         let of = messages.range((channel.clone(), 0)..=(channel.clone(), u64::MAX));
         of.map(|(_, message)| message.client_msg_no.to_string()).collect()
@@ -165,7 +165,7 @@ impl Nodes {
 
     /// A user's devices that have their own command message cursors.
     pub(crate) fn command_devices(&self, uid: &str) -> Vec<Name> {
-        let leader = self.leaders[&self.slot_of(uid)];
+        let leader = self.leaders[&self.raft_group_of(uid)];
         let devices = self.nodes[leader].store.command_devices.keys();
         devices.filter(|(of, _)| &**of == uid).map(|(_, device_id)| device_id.clone()).collect()
     }

@@ -4,74 +4,79 @@ use super::*;
 
 impl Nodes {
     /// Advances the term without electing a leader.
-    pub(crate) fn elect_nobody(&mut self, slot: SlotId) {
-        self.terms.entry(slot).and_modify(|term| *term += 1);
+    pub(crate) fn fail_election(&mut self, raft_group: RaftGroupId) {
+        self.terms.entry(raft_group).and_modify(|term| *term += 1);
     }
 
     /// Makes a node the leader, and notifies the previous one if it is reachable.
-    pub(crate) fn lead(&mut self, slot: SlotId, node: usize) {
-        self.elect(slot, node);
-        self.serve(slot);
+    pub(crate) fn lead(&mut self, raft_group: RaftGroupId, node: usize) {
+        self.elect(raft_group, node);
+        self.serve(raft_group);
     }
 
     /// Changes the leader within a term, as when a node with a higher ID is also elected in it.
-    pub(crate) fn outbid(&mut self, slot: SlotId, node: usize) {
-        self.terms.entry(slot).and_modify(|term| *term -= 1);
-        self.lead(slot, node);
+    pub(crate) fn lead_in_same_term(&mut self, raft_group: RaftGroupId, node: usize) {
+        self.terms.entry(raft_group).and_modify(|term| *term -= 1);
+        self.lead(raft_group, node);
     }
 
     /// Simulates a replica fencing earlier leaders: the next leader has a much higher term.
-    pub(crate) fn refuse_leaders(&mut self, slot: SlotId) {
-        self.terms.entry(slot).and_modify(|term| *term += 3 * TERMS_SKIPPED);
+    pub(crate) fn fence_leaders(&mut self, raft_group: RaftGroupId) {
+        self.terms.entry(raft_group).and_modify(|term| *term += 3 * TERMS_SKIPPED);
     }
 
     /// Announces the next leader, which does not serve until [`Nodes::serve`].
-    pub(crate) fn elect(&mut self, slot: SlotId, node: usize) {
-        let old = self.leaders.insert(slot, node);
-        let term = *self.terms.entry(slot).and_modify(|term| *term += 1).or_insert(1);
+    pub(crate) fn elect(&mut self, raft_group: RaftGroupId, node: usize) {
+        let old = self.leaders.insert(raft_group, node);
+        let term = *self.terms.entry(raft_group).and_modify(|term| *term += 1).or_insert(1);
         if let Some(old) = old.filter(|old| self.nodes[*old].alive) {
-            if old == node || self.can_talk(node, old) {
-                self.resign(old, slot);
+            if old == node || self.is_connected(node, old) {
+                self.step_down(old, raft_group);
             } else {
                 // The old leader is unreachable and only sees its lease expire.
-                self.stale.insert((old, slot));
-                self.slot_event(old, slot, Event::Leases(vec![(slot, 0)]));
+                self.stale.insert((old, raft_group));
+                self.raft_group_event(old, raft_group, Event::Leases(vec![(raft_group, 0)]));
             }
         }
-        if self.stale.remove(&(node, slot)) {
-            self.resign(node, slot);
+        if self.stale.remove(&(node, raft_group)) {
+            self.step_down(node, raft_group);
         }
-        self.apply_to(node, slot);
+        self.apply_to(node, raft_group);
         for replica in 0..self.replicas {
-            if self.can_talk(node, replica) {
+            if self.is_connected(node, replica) {
                 let leader = Some(node_id(node));
-                self.slot_event(replica, slot, Event::Leader { slot, leader, term });
+                self.raft_group_event(
+                    replica,
+                    raft_group,
+                    Event::Leader { raft_group, leader, term },
+                );
             }
         }
     }
 
     /// Lets the elected leader serve.
-    pub(crate) fn serve(&mut self, slot: SlotId) {
-        let node = self.leaders[&slot];
-        self.slot_event(node, slot, Event::Leading { slot, leading: true });
-        self.slot_event(node, slot, Event::Leases(vec![(slot, u64::MAX)]));
+    pub(crate) fn serve(&mut self, raft_group: RaftGroupId) {
+        let node = self.leaders[&raft_group];
+        self.raft_group_event(node, raft_group, Event::Leading { raft_group, leading: true });
+        self.raft_group_event(node, raft_group, Event::Leases(vec![(raft_group, u64::MAX)]));
         self.catch_up();
     }
 
-    pub(super) fn resign(&mut self, node: usize, slot: SlotId) {
-        self.slot_event(node, slot, Event::Leading { slot, leading: false });
-        let (failed, rest): (VecDeque<_>, VecDeque<_>) =
-            std::mem::take(&mut self.held).into_iter().partition(|h| h.0 == node && h.1 == slot);
+    pub(super) fn step_down(&mut self, node: usize, raft_group: RaftGroupId) {
+        self.raft_group_event(node, raft_group, Event::Leading { raft_group, leading: false });
+        let (failed, rest): (VecDeque<_>, VecDeque<_>) = std::mem::take(&mut self.held)
+            .into_iter()
+            .partition(|h| h.0 == node && h.1 == raft_group);
         self.held = rest;
         for (_, _, proposal, _) in failed {
-            self.slot_event(node, slot, Event::ProposeFailed { slot, proposal });
+            self.raft_group_event(node, raft_group, Event::ProposeFailed { raft_group, proposal });
         }
     }
 
     /// Sets the expiry of the leader's lease.
-    pub(crate) fn lease(&mut self, slot: SlotId, until_ms: u64) {
-        let leader = self.leaders[&slot];
-        self.slot_event(leader, slot, Event::Leases(vec![(slot, until_ms)]));
+    pub(crate) fn lease(&mut self, raft_group: RaftGroupId, until_ms: u64) {
+        let leader = self.leaders[&raft_group];
+        self.raft_group_event(leader, raft_group, Event::Leases(vec![(raft_group, until_ms)]));
     }
 
     /// Starts a node's graceful shutdown.
@@ -86,74 +91,82 @@ impl Nodes {
     }
 
     /// Moves leadership of all the node's Raft groups to other live replicas.
-    pub(crate) fn lead_elsewhere(&mut self, node: usize) {
-        let slots: Vec<SlotId> =
-            self.leaders.iter().filter(|(_, n)| **n == node).map(|(slot, _)| *slot).collect();
+    pub(crate) fn transfer_leadership_from(&mut self, node: usize) {
+        let raft_groups: Vec<RaftGroupId> = self
+            .leaders
+            .iter()
+            .filter(|(_, n)| **n == node)
+            .map(|(raft_group, _)| *raft_group)
+            .collect();
         let others: Vec<usize> =
             (0..self.replicas).filter(|n| *n != node && self.nodes[*n].alive).collect();
-        for (slot, other) in slots.into_iter().zip(others.into_iter().cycle()) {
-            self.lead(slot, other);
+        for (raft_group, other) in raft_groups.into_iter().zip(others.into_iter().cycle()) {
+            self.lead(raft_group, other);
         }
     }
 
-    pub(super) fn apply_to(&mut self, node: usize, slot: SlotId) {
-        let log = self.logs.get(&slot).cloned().unwrap_or_default();
-        let from = self.nodes[node].next.get(&slot).copied().unwrap_or(0);
+    pub(super) fn apply_to(&mut self, node: usize, raft_group: RaftGroupId) {
+        let log = self.logs.get(&raft_group).cloned().unwrap_or_default();
+        let from = self.nodes[node].next.get(&raft_group).copied().unwrap_or(0);
         for (index, entry) in log.into_iter().enumerate().skip(from) {
             let log_id = LogId { term: 1, node: 1, index: u64::try_from(index).unwrap() };
             let body = Committed::Entry(entry);
-            self.slot_event(node, slot, Event::Committed { slot, log_id, body });
-            self.nodes[node].next.insert(slot, index + 1);
+            self.raft_group_event(node, raft_group, Event::Committed { raft_group, log_id, body });
+            self.nodes[node].next.insert(raft_group, index + 1);
         }
     }
 
     /// Sends the current leader and all missing entries to every reachable replica.
     pub(super) fn catch_up(&mut self) {
-        for (node, slot) in self.stale.clone() {
-            let leader = self.leaders[&slot];
-            if self.nodes[leader].alive && self.can_talk(leader, node) {
-                self.stale.remove(&(node, slot));
-                self.resign(node, slot);
+        for (node, raft_group) in self.stale.clone() {
+            let leader = self.leaders[&raft_group];
+            if self.nodes[leader].alive && self.is_connected(leader, node) {
+                self.stale.remove(&(node, raft_group));
+                self.step_down(node, raft_group);
             }
         }
-        for (slot, leader) in self.leaders.clone() {
+        for (raft_group, leader) in self.leaders.clone() {
             if !self.nodes[leader].alive {
                 continue;
             }
             for replica in 0..self.replicas {
-                if self.nodes[replica].alive && self.can_talk(leader, replica) {
-                    let (node, term) = (Some(node_id(leader)), self.terms[&slot]);
-                    let event = Event::Leader { slot, leader: node, term };
-                    self.slot_event(replica, slot, event);
-                    self.apply_to(replica, slot);
+                if self.nodes[replica].alive && self.is_connected(leader, replica) {
+                    let (node, term) = (Some(node_id(leader)), self.terms[&raft_group]);
+                    let event = Event::Leader { raft_group, leader: node, term };
+                    self.raft_group_event(replica, raft_group, event);
+                    self.apply_to(replica, raft_group);
                 }
             }
         }
     }
 
-    pub(crate) fn log_len(&self, slot: SlotId) -> usize {
-        self.logs.get(&slot).map_or(0, Vec::len)
+    pub(crate) fn log_len(&self, raft_group: RaftGroupId) -> usize {
+        self.logs.get(&raft_group).map_or(0, Vec::len)
     }
 
-    pub(super) fn append(&mut self, slot: SlotId, entry: Bytes) {
-        self.logs.entry(slot).or_default().push(entry);
-        let leader = self.leaders[&slot];
+    pub(super) fn append(&mut self, raft_group: RaftGroupId, entry: Bytes) {
+        self.logs.entry(raft_group).or_default().push(entry);
+        let leader = self.leaders[&raft_group];
         for replica in 0..self.replicas {
-            if self.can_talk(leader, replica) {
-                self.apply_to(replica, slot);
+            if self.is_connected(leader, replica) {
+                self.apply_to(replica, raft_group);
             }
         }
     }
 
     pub(crate) fn release_commits(&mut self) {
         self.hold_commits = false;
-        for (node, slot, proposal, entry) in std::mem::take(&mut self.held) {
-            if self.leaders[&slot] == node {
-                self.append(slot, entry);
-            } else if self.stale.contains(&(node, slot)) {
-                self.held.push_back((node, slot, proposal, entry));
+        for (node, raft_group, proposal, entry) in std::mem::take(&mut self.held) {
+            if self.leaders[&raft_group] == node {
+                self.append(raft_group, entry);
+            } else if self.stale.contains(&(node, raft_group)) {
+                self.held.push_back((node, raft_group, proposal, entry));
             } else {
-                self.slot_event(node, slot, Event::ProposeFailed { slot, proposal });
+                self.raft_group_event(
+                    node,
+                    raft_group,
+                    Event::ProposeFailed { raft_group, proposal },
+                );
             }
         }
     }

@@ -13,16 +13,18 @@ use crate::world::Store;
 use bytes::Bytes;
 use jindou_core::{
     channel_info::ChannelInfo,
-    effect::{Committed, Effect, Event, Inbox, Now, Outbox, PeerState, Place, Port, TERMS_SKIPPED},
+    effect::{
+        Committed, Effect, Event, Inbox, Now, Outbox, PeerState, Port, RemoteTarget, TERMS_SKIPPED,
+    },
     entry,
     envelope::Envelope,
     hook::Verdict,
-    id::{ChannelId, ConnId, LogId, Name, NodeId, ShardId, SlotId},
+    id::{ChannelId, ConnId, LogId, Name, NodeId, RaftGroupId, ShardId},
     link,
     notice::Dispatch,
     request::{Reply, Request, RequestToken, Target},
     settings::Settings,
-    shard::{CLUSTER_SLOT, Shard},
+    shard::{METADATA_GROUP, Shard},
     token::TokenGrant,
 };
 use serde_json::{Value, json};
@@ -37,9 +39,9 @@ pub(crate) type Recv = (String, u64);
 /// How long a node is down before it counts as dead.
 const DEAD_MS: u64 = 1_500;
 /// A stalled link is declared down after this time.
-const SILENCE_MS: u64 = 1_200;
+const LINK_TIMEOUT_MS: u64 = 1_200;
 /// [`Nodes::run`] also waits for timers that are due within this time.
-const MOMENT_MS: u64 = 5;
+const SHORT_TIMER_MS: u64 = 5;
 
 /// A client of one of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +56,7 @@ struct Node {
     inboxes: Vec<Inbox>,
     store: Store,
     /// The index of each Raft group's next entry to apply.
-    next: BTreeMap<SlotId, usize>,
+    next: BTreeMap<RaftGroupId, usize>,
     alive: bool,
     incarnation: u64,
 }
@@ -64,38 +66,38 @@ pub(crate) struct Nodes {
     nodes: Vec<Node>,
     /// The first `replicas` nodes replicate every Raft group.
     replicas: usize,
-    pub(crate) slot_count: u16,
-    logs: BTreeMap<SlotId, Vec<Bytes>>,
-    pub(crate) leaders: BTreeMap<SlotId, usize>,
-    terms: BTreeMap<SlotId, u64>,
+    pub(crate) raft_group_count: u16,
+    logs: BTreeMap<RaftGroupId, Vec<Bytes>>,
+    pub(crate) leaders: BTreeMap<RaftGroupId, usize>,
+    terms: BTreeMap<RaftGroupId, u64>,
     /// In-flight envelopes by (source node, source shard, target node).
-    links: BTreeMap<Link, VecDeque<(Place, Vec<u8>)>>,
+    links: BTreeMap<Link, VecDeque<(RemoteTarget, Vec<u8>)>>,
     /// Cut links, with the time of the cut.
     cut: BTreeMap<(usize, usize), u64>,
     dead: BTreeSet<(usize, usize)>,
     /// Links that deliver nothing but have not timed out yet, with the start of the stall.
     stalled: BTreeMap<(usize, usize), u64>,
     /// Deposed leaders that do not know it yet.
-    stale: BTreeSet<(usize, SlotId)>,
+    stale: BTreeSet<(usize, RaftGroupId)>,
     /// Nodes of the first release, as far as links are concerned.
     pub(crate) first_release: BTreeSet<usize>,
     /// A shard that is not stepped.
-    pub(crate) standing: Option<(usize, ShardId)>,
+    pub(crate) frozen_shard: Option<(usize, ShardId)>,
     /// A node whose client sockets take no fan-out.
     pub(crate) congested: Option<usize>,
     /// Connections whose reads are paused.
     pub(crate) paused: BTreeSet<Client>,
     /// Bytes sent between nodes, the share in delivery batches, and bytes written to clients.
     pub(crate) link_bytes: usize,
-    pub(crate) parcel_bytes: usize,
+    pub(crate) delivery_bytes: usize,
     pub(crate) client_bytes: usize,
     pub(crate) hold_commits: bool,
-    held: VecDeque<(usize, SlotId, u64, Bytes)>,
+    held: VecDeque<(usize, RaftGroupId, u64, Bytes)>,
     outputs: BTreeMap<Client, Vec<u8>>,
     clients: BTreeSet<Client>,
     pub(crate) closed: BTreeSet<Client>,
     replies: BTreeMap<RequestToken, Reply>,
-    pub(crate) told: Vec<Dispatch>,
+    pub(crate) dispatched: Vec<Dispatch>,
     /// The hook's verdict on every client send, if a hook is set.
     pub(crate) hook: Option<Verdict>,
     pub(crate) keys: BTreeMap<(usize, String), Bytes>,
@@ -112,15 +114,15 @@ pub(crate) fn node_id(node: usize) -> NodeId {
 
 impl Nodes {
     /// `shards` is each node's shard count. The first `replicas` nodes replicate every Raft group.
-    pub(crate) fn new(shards: &[u16], replicas: usize, slot_count: u16) -> Self {
-        Self::with(shards, replicas, slot_count, |_| {})
+    pub(crate) fn new(shards: &[u16], replicas: usize, raft_group_count: u16) -> Self {
+        Self::with(shards, replicas, raft_group_count, |_| {})
     }
 
     /// Like `new`, with modified settings on all nodes.
     pub(crate) fn with(
         shards: &[u16],
         replicas: usize,
-        slot_count: u16,
+        raft_group_count: u16,
         change: impl Fn(&mut Settings),
     ) -> Self {
         let mut settings = Settings::default();
@@ -129,7 +131,7 @@ impl Nodes {
             settings: Arc::new(Settings {
                 node: node_id(n),
                 shard_count: shards[n],
-                slot_count,
+                raft_group_count,
                 ..settings.clone()
             }),
             shards: Vec::new(),
@@ -142,7 +144,7 @@ impl Nodes {
         let mut this = Self {
             nodes: nodes.collect(),
             replicas,
-            slot_count,
+            raft_group_count,
             logs: BTreeMap::new(),
             leaders: BTreeMap::new(),
             terms: BTreeMap::new(),
@@ -152,11 +154,11 @@ impl Nodes {
             stalled: BTreeMap::new(),
             stale: BTreeSet::new(),
             first_release: BTreeSet::new(),
-            standing: None,
+            frozen_shard: None,
             congested: None,
             paused: BTreeSet::new(),
             link_bytes: 0,
-            parcel_bytes: 0,
+            delivery_bytes: 0,
             client_bytes: 0,
             hold_commits: false,
             held: VecDeque::new(),
@@ -164,7 +166,7 @@ impl Nodes {
             clients: BTreeSet::new(),
             closed: BTreeSet::new(),
             replies: BTreeMap::new(),
-            told: Vec::new(),
+            dispatched: Vec::new(),
             hook: None,
             keys: BTreeMap::new(),
             next_conn: 0,
@@ -175,32 +177,32 @@ impl Nodes {
         for node in 0..shards.len() {
             this.start(node);
         }
-        for (n, slot) in this.slots().into_iter().enumerate() {
-            this.lead(slot, n % replicas);
+        for (n, raft_group) in this.raft_groups().into_iter().enumerate() {
+            this.lead(raft_group, n % replicas);
         }
         this.run();
         this
     }
 
-    fn slots(&self) -> Vec<SlotId> {
-        (0..self.slot_count).map(SlotId).chain([CLUSTER_SLOT]).collect()
+    fn raft_groups(&self) -> Vec<RaftGroupId> {
+        (0..self.raft_group_count).map(RaftGroupId).chain([METADATA_GROUP]).collect()
     }
 
     /// Restarts one node with modified settings.
-    pub(crate) fn set(&mut self, node: usize, change: impl FnOnce(&mut Settings)) {
+    pub(crate) fn restart_with(&mut self, node: usize, change: impl FnOnce(&mut Settings)) {
         self.kill(node);
-        self.lead_elsewhere(node);
+        self.transfer_leadership_from(node);
         change(Arc::make_mut(&mut self.nodes[node].settings));
         self.start(node);
         self.run();
     }
 
-    pub(crate) fn entry_count(&self, slot: SlotId) -> usize {
-        self.logs.get(&slot).map_or(0, Vec::len)
+    pub(crate) fn entry_count(&self, raft_group: RaftGroupId) -> usize {
+        self.logs.get(&raft_group).map_or(0, Vec::len)
     }
 
-    pub(crate) fn slot_of(&self, id: &str) -> SlotId {
-        SlotId::of(id, self.slot_count)
+    pub(crate) fn raft_group_of(&self, id: &str) -> RaftGroupId {
+        RaftGroupId::of(id, self.raft_group_count)
     }
 
     fn event(&mut self, node: usize, shard: u16, event: Event) {
@@ -214,13 +216,13 @@ impl Nodes {
         self.hook = Some(verdict);
         for node in 0..self.nodes.len() {
             for shard in 0..self.nodes[node].settings.shard_count {
-                self.event(node, shard, Event::Hooks { are_on: true });
+                self.event(node, shard, Event::Hooks { enabled: true });
             }
         }
     }
 
-    fn slot_event(&mut self, node: usize, slot: SlotId, event: Event) {
-        let shard = ShardId::of(slot, self.nodes[node].settings.shard_count);
+    fn raft_group_event(&mut self, node: usize, raft_group: RaftGroupId, event: Event) {
+        let shard = ShardId::of(raft_group, self.nodes[node].settings.shard_count);
         self.event(node, shard.0, event);
     }
 
@@ -244,25 +246,33 @@ impl Nodes {
             .collect();
         of.inboxes = (0..count).map(|_| Inbox::default()).collect();
         for inbox in &mut of.inboxes {
-            inbox.events.push(Event::IdTimes { after_ms: 0, until_ms: i64::MAX });
+            inbox.events.push(Event::IdRangeReserved { after_ms: 0, until_ms: i64::MAX });
             inbox.events.push(Event::Format(entry::FORMAT));
         }
         of.next.clear();
         if node < self.replicas {
-            for slot in self.slots() {
-                let rows = Box::new(self.nodes[node].store.open(slot));
+            for raft_group in self.raft_groups() {
+                let rows = Box::new(self.nodes[node].store.open(raft_group));
                 let next = rows.applied.map_or(0, |id| usize::try_from(id.index).unwrap() + 1);
-                self.nodes[node].next.insert(slot, next);
-                self.slot_event(node, slot, Event::SlotOpened { slot, rows });
-                if let Some(leader) = self.leaders.get(&slot).copied() {
-                    let (leader, term) = (Some(node_id(leader)), self.terms[&slot]);
-                    self.slot_event(node, slot, Event::Leader { slot, leader, term });
+                self.nodes[node].next.insert(raft_group, next);
+                self.raft_group_event(
+                    node,
+                    raft_group,
+                    Event::RaftGroupOpened { raft_group, rows },
+                );
+                if let Some(leader) = self.leaders.get(&raft_group).copied() {
+                    let (leader, term) = (Some(node_id(leader)), self.terms[&raft_group]);
+                    self.raft_group_event(
+                        node,
+                        raft_group,
+                        Event::Leader { raft_group, leader, term },
+                    );
                 }
             }
         }
         for other in 0..self.nodes.len() {
             if other != node && self.nodes[other].alive {
-                self.tell_up(node, other);
+                self.notify_link_up(node, other);
             }
         }
         self.catch_up();
@@ -291,16 +301,16 @@ impl Nodes {
         self.cut.contains_key(&Self::pair(a, b))
     }
 
-    pub(crate) fn can_talk(&self, a: usize, b: usize) -> bool {
+    pub(crate) fn is_connected(&self, a: usize, b: usize) -> bool {
         a == b || (self.nodes[a].alive && self.nodes[b].alive && !self.is_cut(a, b))
     }
 
     /// Whether the link is up and not stalled.
-    pub(crate) fn is_heard(&self, a: usize, b: usize) -> bool {
-        self.can_talk(a, b) && !self.stalled.contains_key(&Self::pair(a, b))
+    pub(crate) fn is_reachable(&self, a: usize, b: usize) -> bool {
+        self.is_connected(a, b) && !self.stalled.contains_key(&Self::pair(a, b))
     }
 
-    fn tell_up(&mut self, a: usize, b: usize) {
+    fn notify_link_up(&mut self, a: usize, b: usize) {
         for (me, other) in [(a, b), (b, a)] {
             let (incarnation, shard_count) =
                 (self.nodes[other].incarnation, self.nodes[other].settings.shard_count);
@@ -313,7 +323,7 @@ impl Nodes {
         self.dead.remove(&Self::pair(a, b));
     }
 
-    fn tell(&mut self, a: usize, b: usize, state: PeerState) {
+    fn notify_peer_state(&mut self, a: usize, b: usize, state: PeerState) {
         for (me, other) in [(a, b), (b, a)] {
             for shard in 0..self.nodes[me].settings.shard_count {
                 self.event(me, shard, Event::Peer { node: node_id(other), state });
@@ -322,7 +332,7 @@ impl Nodes {
     }
 
     /// Makes `me` consider `other` dead, without `other` noticing.
-    pub(crate) fn bury(&mut self, me: usize, other: usize) {
+    pub(crate) fn declare_dead(&mut self, me: usize, other: usize) {
         for shard in 0..self.nodes[me].settings.shard_count {
             let state = PeerState::Dead;
             self.event(me, shard, Event::Peer { node: node_id(other), state });
@@ -345,19 +355,19 @@ impl Nodes {
         self.links.retain(|(from, _, to), _| Self::pair(*from, *to) != Self::pair(a, b));
         self.cut.insert(Self::pair(a, b), self.now.mono_ms);
         self.stalled.remove(&Self::pair(a, b));
-        self.tell(a, b, PeerState::Down);
+        self.notify_peer_state(a, b, PeerState::Down);
     }
 
     /// Silently stops delivery between two nodes until their pings time out.
     pub(crate) fn stall(&mut self, a: usize, b: usize) {
-        if self.can_talk(a, b) && a != b {
+        if self.is_connected(a, b) && a != b {
             self.stalled.entry(Self::pair(a, b)).or_insert(self.now.mono_ms);
         }
     }
 
     /// Drops in-flight envelopes and keeps the link down until it is healed.
     pub(crate) fn cut(&mut self, a: usize, b: usize) {
-        if self.can_talk(a, b) && a != b {
+        if self.is_connected(a, b) && a != b {
             self.lose_link(a, b);
         }
     }
@@ -365,7 +375,7 @@ impl Nodes {
     /// The links of two nodes come up.
     pub(crate) fn heal(&mut self, a: usize, b: usize) {
         if self.is_cut(a, b) && self.nodes[a].alive && self.nodes[b].alive {
-            self.tell_up(a, b);
+            self.notify_link_up(a, b);
             self.catch_up();
         }
     }
@@ -387,7 +397,10 @@ impl Nodes {
         self.wake_at_ms = None;
         for node in 0..self.nodes.len() {
             for shard in 0..self.nodes[node].shards.len() {
-                if self.standing.is_some_and(|(of, id)| (of, usize::from(id.0)) == (node, shard)) {
+                if self
+                    .frozen_shard
+                    .is_some_and(|(of, id)| (of, usize::from(id.0)) == (node, shard))
+                {
                     continue;
                 }
                 let of = &mut self.nodes[node];
@@ -413,12 +426,14 @@ impl Nodes {
                 };
                 busy = true;
                 let shard = match place {
-                    Place::Slot(slot) => ShardId::of(slot, self.nodes[to].settings.shard_count),
-                    Place::Shard(shard) => shard,
+                    RemoteTarget::RaftGroup(raft_group) => {
+                        ShardId::of(raft_group, self.nodes[to].settings.shard_count)
+                    }
+                    RemoteTarget::Shard(shard) => shard,
                 };
                 for envelope in link::decode(&bytes.into()).expect("our own bytes") {
                     let is_first = self.first_release.contains(&to);
-                    assert!(!is_first || link::needs(&envelope) == 0);
+                    assert!(!is_first || link::required_level(&envelope) == 0);
                     self.event(to, shard.0, Event::Remote { from: node_id(from), envelope });
                 }
             }
@@ -429,16 +444,17 @@ impl Nodes {
     /// Runs until the nodes are idle and no short timer is pending.
     pub(crate) fn run(&mut self) {
         let mut turns = 0;
-        while self.turn(usize::MAX) || self.wait_a_moment() {
+        while self.turn(usize::MAX) || self.wait_for_short_timer() {
             turns += 1;
             assert!(turns < 10_000, "the nodes never became idle");
         }
     }
 
     /// Advances to the next timer if it is due within [`SHORT_TIMER_MS`].
-    fn wait_a_moment(&mut self) -> bool {
+    fn wait_for_short_timer(&mut self) -> bool {
         let now = self.now.mono_ms;
-        let due = self.wake_at_ms.take().filter(|due| (now + 1..=now + MOMENT_MS).contains(due));
+        let due =
+            self.wake_at_ms.take().filter(|due| (now + 1..=now + SHORT_TIMER_MS).contains(due));
         if let Some(due) = due {
             self.tick(due - now);
         }
@@ -458,7 +474,7 @@ impl Nodes {
         self.now.mono_us += 1_000 * ms;
         self.now.unix_ms += i64::try_from(ms).unwrap();
         let now = self.now.mono_ms;
-        let silent = self.stalled.iter().filter(|(_, since)| **since + SILENCE_MS <= now);
+        let silent = self.stalled.iter().filter(|(_, since)| **since + LINK_TIMEOUT_MS <= now);
         for (a, b) in silent.map(|(pair, _)| *pair).collect::<Vec<_>>() {
             self.lose_link(a, b);
         }
@@ -466,7 +482,7 @@ impl Nodes {
         let late: Vec<_> = late.map(|(pair, _)| *pair).collect();
         for (a, b) in late {
             if self.dead.insert((a, b)) {
-                self.tell(a, b, PeerState::Dead);
+                self.notify_peer_state(a, b, PeerState::Dead);
             }
         }
     }
@@ -486,28 +502,33 @@ impl Nodes {
                     self.closed.insert(Client { node, conn });
                 }
                 Effect::Send { to, envelope } => self.event(node, to.0, Event::Envelope(envelope)),
-                Effect::Forward { to, place: at, envelope } => {
+                Effect::Forward { to, target: at, envelope } => {
                     let to = usize::try_from(to.0 - 1001).unwrap();
                     assert_ne!(to, node, "to itself");
                     let is_first = self.first_release.contains(&node);
-                    let is_unknown = link::reads(&envelope).is_some() || link::needs(&envelope) > 0;
-                    if self.can_talk(node, to) && !(is_first && is_unknown) {
+                    let is_unknown = link::advertised_level(&envelope).is_some()
+                        || link::required_level(&envelope) > 0;
+                    if self.is_connected(node, to) && !(is_first && is_unknown) {
                         let mut bytes = Vec::new();
                         link::push(&mut bytes, &envelope).expect("an envelope");
                         self.link_bytes += bytes.len();
-                        if matches!(envelope, Envelope::Parcel { .. }) {
-                            self.parcel_bytes += bytes.len();
+                        if matches!(envelope, Envelope::DeliveryBatch { .. }) {
+                            self.delivery_bytes += bytes.len();
                         }
                         self.links.entry((node, place, to)).or_default().push_back((at, bytes));
                     }
                 }
-                Effect::Propose { slot, proposal, entry } => {
-                    if self.hold_commits || self.stale.contains(&(node, slot)) {
-                        self.held.push_back((node, slot, proposal, entry));
-                    } else if self.leaders[&slot] == node {
-                        self.append(slot, entry);
+                Effect::Propose { raft_group, proposal, entry } => {
+                    if self.hold_commits || self.stale.contains(&(node, raft_group)) {
+                        self.held.push_back((node, raft_group, proposal, entry));
+                    } else if self.leaders[&raft_group] == node {
+                        self.append(raft_group, entry);
                     } else {
-                        self.slot_event(node, slot, Event::ProposeFailed { slot, proposal });
+                        self.raft_group_event(
+                            node,
+                            raft_group,
+                            Event::ProposeFailed { raft_group, proposal },
+                        );
                     }
                 }
                 Effect::Persist(persist) => {
@@ -515,8 +536,8 @@ impl Nodes {
                     self.nodes[node].store.persist(persist);
                     self.event(node, place, Event::Persisted { size });
                 }
-                Effect::Read { id, slot, read } => {
-                    let rows = self.nodes[node].store.read(slot, &read);
+                Effect::Read { id, raft_group, read } => {
+                    let rows = self.nodes[node].store.read(raft_group, &read);
                     self.event(node, place, Event::Read { id, rows });
                 }
                 Effect::Reply { token, reply } => {
@@ -525,7 +546,9 @@ impl Nodes {
                 Effect::ClusterKey { key, value } => {
                     self.keys.insert((node, key), value);
                 }
-                Effect::Applied { .. } | Effect::LeaderKnown { .. } | Effect::Named { .. } => {}
+                Effect::Applied { .. }
+                | Effect::LeaderKnown { .. }
+                | Effect::ClientAddress { .. } => {}
                 Effect::Reading { conn, is_paused: true } => {
                     assert!(self.paused.insert(Client { node, conn }));
                 }
@@ -533,18 +556,19 @@ impl Nodes {
                     assert!(self.paused.remove(&Client { node, conn }));
                 }
                 Effect::Warn(text) => {
-                    let is_known = ["request rejected ", "message has no recipients ", "buffer overflowed"];
+                    let is_known =
+                        ["request rejected ", "message has no recipients ", "buffer overflowed"];
                     assert!(is_known.iter().any(|known| text.contains(known)), "{text}");
                 }
-                Effect::Dispatch(dispatch) => self.told.push(dispatch),
-                Effect::FetchSystems => panic!("there is no datasource"),
+                Effect::Dispatch(dispatch) => self.dispatched.push(dispatch),
+                Effect::FetchSystemAccounts => panic!("there is no datasource"),
                 Effect::CheckToken(check) => {
                     let outcome = Ok(TokenGrant { level: 1, until_ms: i64::MAX });
                     self.event(node, place, Event::TokenChecked { conn: check.conn, outcome });
                 }
-                Effect::Judge(candidate) => {
+                Effect::Moderate(candidate) => {
                     let verdict = self.hook.clone().expect("a hook");
-                    self.event(node, place, Event::Judged { number: candidate.number, verdict });
+                    self.event(node, place, Event::Moderated { number: candidate.number, verdict });
                 }
                 Effect::Trace(step) => panic!("tracing is disabled: {step:?}"),
             }

@@ -5,7 +5,7 @@ use jindou_core::{
     entry::{KeyChange, KeySwap},
     id::ChannelId,
     request::{Failure, Reply, Request, Target},
-    shard::CLUSTER_SLOT,
+    shard::METADATA_GROUP,
 };
 
 use crate::{nodes::Nodes, world::World};
@@ -24,13 +24,13 @@ fn swap(changes: &[(&str, &str, &str)]) -> Request {
 }
 
 fn commit(nodes: &mut Nodes, changes: &[(&str, &str, &str)]) -> Reply {
-    let token = nodes.ask(1, Target::Slot(CLUSTER_SLOT), swap(changes));
+    let token = nodes.request(1, Target::RaftGroup(METADATA_GROUP), swap(changes));
     nodes.run();
-    nodes.answer(token).unwrap()
+    nodes.take_reply(token).unwrap()
 }
 
 #[test]
-fn a_swap_is_all_or_nothing_and_respects_the_key_limit() {
+fn swap_is_atomic_and_respects_key_limit() {
     let nodes = &mut Nodes::new(&[1, 2, 1], 3, 2);
     assert_eq!(commit(nodes, &[("a", "", "1")]), Reply::Done);
     assert_eq!(commit(nodes, &[("b", "", "1"), ("a", "", "2")]), CONFLICT);
@@ -43,22 +43,23 @@ fn a_swap_is_all_or_nothing_and_respects_the_key_limit() {
 }
 
 #[test]
-fn a_swap_retried_after_a_failover_keeps_its_first_outcome() {
+fn swap_retried_after_failover_keeps_first_outcome() {
     let nodes = &mut Nodes::new(&[1, 1, 1, 1], 3, 2);
-    nodes.lead(CLUSTER_SLOT, 0);
+    nodes.lead(METADATA_GROUP, 0);
     nodes.advance(1_000);
     nodes.hold_commits = true;
-    let tokens =
-        ["1", "2"].map(|value| nodes.ask(3, Target::Slot(CLUSTER_SLOT), swap(&[("a", "", value)])));
+    let tokens = ["1", "2"].map(|value| {
+        nodes.request(3, Target::RaftGroup(METADATA_GROUP), swap(&[("a", "", value)]))
+    });
     nodes.run();
     nodes.cut(0, 3);
     nodes.release_commits();
     nodes.run();
     assert_eq!(commit(nodes, &[("a", "1", "")]), Reply::Done);
-    assert_eq!(tokens.map(|token| nodes.answer(token)), [None, None]);
-    nodes.lead(CLUSTER_SLOT, 1);
+    assert_eq!(tokens.map(|token| nodes.take_reply(token)), [None, None]);
+    nodes.lead(METADATA_GROUP, 1);
     nodes.advance(1_000);
-    assert_eq!(tokens.map(|token| nodes.answer(token)), [Some(Reply::Done), Some(CONFLICT)]);
+    assert_eq!(tokens.map(|token| nodes.take_reply(token)), [Some(Reply::Done), Some(CONFLICT)]);
     assert_eq!(commit(nodes, &[("a", "", "3")]), Reply::Done, "a retry wrote the key again");
 }
 
@@ -66,10 +67,10 @@ fn a_swap_retried_after_a_failover_keeps_its_first_outcome() {
 fn atomic_updates_need_entry_format_5() {
     let mut world = World::new(1);
     let ban = Request::SetFlag { channel: ChannelId::new("g", 2), flag: Flag::Ban, value: true };
-    world.write_format(4);
+    world.set_format(4);
     for request in [ban.clone(), swap(&[("a", "", "1")])] {
-        assert_eq!(world.ask_wait("g", request), Reply::Failed(Failure::Unsupported));
+        assert_eq!(world.request_wait("g", request), Reply::Failed(Failure::Unsupported));
     }
-    world.write_format(5);
-    assert_eq!(world.ask_wait("g", ban), Reply::Done);
+    world.set_format(5);
+    assert_eq!(world.request_wait("g", ban), Reply::Done);
 }

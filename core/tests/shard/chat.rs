@@ -8,19 +8,19 @@ use jindou_core::{
     code::Code,
     entry::{DeviceAction, DeviceChange},
     id::{ChannelId, person_channel},
-    networks::Block,
+    networks::Cidr,
     position::CommandPosition,
     request::{Failure, Reply, Request},
     settings::Settings,
 };
 
-fn on_one_and_three_shards(story: impl Fn(World)) {
-    story(World::new(1));
-    story(World::new(3));
+fn on_one_and_three_shards(scenario: impl Fn(World)) {
+    scenario(World::new(1));
+    scenario(World::new(3));
 }
 
 #[test]
-fn two_people_chat_and_the_seqs_are_dense() {
+fn person_channel_seqs_are_gapless() {
     on_one_and_three_shards(|mut world| {
         let (ann, bob) = (world.connect("ann"), world.connect("bob"));
         assert_eq!(world.send_wait(ann, "bob", 1, "1").1, 1);
@@ -32,42 +32,42 @@ fn two_people_chat_and_the_seqs_are_dense() {
 }
 
 #[test]
-fn a_message_that_is_only_tried_is_judged_and_reaches_nobody() {
+fn dry_run_send_is_authorized_but_not_delivered() {
     on_one_and_three_shards(|mut world| {
-        world.group("g", &["ann", "bob"]);
+        world.create_group("g", &["ann", "bob"]);
         let bob = world.connect("bob");
         let channel = ChannelId::new("g", 2);
-        for (from, wanted) in [("ann", Code::Success), ("eve", Code::SubscriberNotExist)] {
+        for (from, expected) in [("ann", Code::Success), ("eve", Code::SubscriberNotExist)] {
             let request = Request::TrySend { channel: channel.clone(), from: from.into() };
-            let Reply::Sent { code, seq, .. } = world.ask_wait("g", request) else {
+            let Reply::Sent { code, seq, .. } = world.request_wait("g", request) else {
                 panic!("no code")
             };
-            assert_eq!((code, seq), (wanted, 0));
+            assert_eq!((code, seq), (expected, 0));
         }
         assert!(world.received(bob).is_empty());
-        assert_eq!(world.ask_wait("g", Request::LastSeq { channel }), Reply::LastSeq(0));
+        assert_eq!(world.request_wait("g", Request::LastSeq { channel }), Reply::LastSeq(0));
     });
 }
 
 #[test]
-fn g1_nothing_is_acknowledged_before_it_is_committed() {
+fn g1_ack_waits_for_commit() {
     on_one_and_three_shards(|mut world| {
-        world.group("g", &["ann", "bob"]);
+        world.create_group("g", &["ann", "bob"]);
         let (ann, bob) = (world.connect("ann"), world.connect("bob"));
         world.hold_commits = true;
         world.send(ann, "g", 2, "1");
-        let token = world.ask("h", Request::Disband { channel: ChannelId::new("h", 2) });
+        let token = world.request("h", Request::Disband { channel: ChannelId::new("h", 2) });
         world.run();
-        assert!(world.heard(ann).is_empty() && world.heard(bob).is_empty());
-        assert!(world.answer(token).is_none());
+        assert!(world.take_output(ann).is_empty() && world.take_output(bob).is_empty());
+        assert!(world.take_reply(token).is_none());
         world.release_commits();
         assert_eq!(world.received(bob), [1]);
-        assert!(matches!(world.answer(token), Some(Reply::Done)));
+        assert!(matches!(world.take_reply(token), Some(Reply::Done)));
     });
 }
 
 #[test]
-fn g4_a_repeated_client_number_gets_the_first_place_and_no_second_push() {
+fn g4_duplicate_gets_original_seq_and_no_push() {
     on_one_and_three_shards(|mut world| {
         let (ann, bob) = (world.connect("ann"), world.connect("bob"));
         let first = world.send_wait(ann, "bob", 1, "same");
@@ -89,27 +89,30 @@ fn g4_a_repeated_client_number_gets_the_first_place_and_no_second_push() {
 }
 
 #[test]
-fn g4_other_words_under_a_used_number_are_another_message() {
+fn g4_different_payload_is_not_a_duplicate() {
     on_one_and_three_shards(|mut world| {
         let (ann, bob) = (world.connect("ann"), world.connect("bob"));
-        world.write_format(3);
-        for words in ["cGFpZA==", "c2VudA==", "cGFpZA=="] {
-            world.send_words(ann, "bob", 1, "order", words);
+        world.set_format(3);
+        for payload in ["cGFpZA==", "c2VudA==", "cGFpZA=="] {
+            world.send_payload(ann, "bob", 1, "order", payload);
         }
         world.run();
-        let seqs: Vec<u64> =
-            world.heard(ann).iter().map(|o| o["result"]["messageSeq"].as_u64().unwrap()).collect();
+        let seqs: Vec<u64> = world
+            .take_output(ann)
+            .iter()
+            .map(|o| o["result"]["messageSeq"].as_u64().unwrap())
+            .collect();
         assert_eq!(seqs, [1, 2, 1]);
         assert_eq!(world.received(bob), [1, 2]);
     });
 }
 
 #[test]
-fn g4_a_repeated_send_is_known_whenever_the_format_rises_and_whoever_has_heard_of_it() {
+fn g4_deduplication_survives_format_upgrade() {
     on_one_and_three_shards(|mut world| {
         let ann = world.connect("ann");
         let before = world.send_wait(ann, "bob", 1, "before");
-        world.write_format(3);
+        world.set_format(3);
         assert_eq!(world.send_wait(ann, "bob", 1, "before"), before);
         let after = world.send_wait(ann, "bob", 1, "after");
         // The next leader does not know the new format yet.
@@ -121,7 +124,7 @@ fn g4_a_repeated_send_is_known_whenever_the_format_rises_and_whoever_has_heard_o
 }
 
 #[test]
-fn g4_the_same_number_twice_in_one_entry_is_stored_once() {
+fn g4_duplicate_within_entry_is_stored_once() {
     let mut world = World::new(1);
     let ann = world.connect("ann");
     world.hold_commits = true;
@@ -131,13 +134,16 @@ fn g4_the_same_number_twice_in_one_entry_is_stored_once() {
     world.send(ann, "bob", 1, "same");
     world.run();
     world.release_commits();
-    let seqs: Vec<u64> =
-        world.heard(ann).iter().map(|o| o["result"]["messageSeq"].as_u64().unwrap()).collect();
+    let seqs: Vec<u64> = world
+        .take_output(ann)
+        .iter()
+        .map(|o| o["result"]["messageSeq"].as_u64().unwrap())
+        .collect();
     assert_eq!(seqs, [1, 2, 2]);
 }
 
 #[test]
-fn g6_five_hundred_in_flight_keep_their_order_through_a_cold_gate() {
+fn g6_pipelined_sends_stay_ordered_with_cold_cache() {
     on_one_and_three_shards(|mut world| {
         let (ann, bob) = (world.connect("ann"), world.connect("bob"));
         for n in 0..500 {
@@ -145,7 +151,7 @@ fn g6_five_hundred_in_flight_keep_their_order_through_a_cold_gate() {
         }
         world.run();
         let acks: Vec<(String, u64)> = world
-            .heard(ann)
+            .take_output(ann)
             .iter()
             .map(|o| {
                 let seq = o["result"]["messageSeq"].as_u64().unwrap();
@@ -159,9 +165,9 @@ fn g6_five_hundred_in_flight_keep_their_order_through_a_cold_gate() {
 }
 
 #[test]
-fn g9_a_removed_member_gets_nothing_that_comes_after_the_answer() {
+fn g9_removed_member_gets_no_later_messages() {
     on_one_and_three_shards(|mut world| {
-        world.group("g", &["ann", "bob"]);
+        world.create_group("g", &["ann", "bob"]);
         let (ann, bob) = (world.connect("ann"), world.connect("bob"));
         world.send_wait(ann, "g", 2, "1");
         let request = Request::ChangeList {
@@ -170,7 +176,7 @@ fn g9_a_removed_member_gets_nothing_that_comes_after_the_answer() {
             change: ListChange::Remove,
             uids: vec!["bob".into()],
         };
-        assert!(matches!(world.ask_wait("g", request), Reply::Done));
+        assert!(matches!(world.request_wait("g", request), Reply::Done));
         world.send_wait(ann, "g", 2, "2");
         assert_eq!(world.received(bob), [1]);
         assert_eq!(world.send_wait(bob, "g", 2, "3").0, 3);
@@ -180,13 +186,13 @@ fn g9_a_removed_member_gets_nothing_that_comes_after_the_answer() {
 }
 
 #[test]
-fn a_visitor_has_its_own_chat_in_its_list() {
+fn visitor_gets_a_conversation() {
     on_one_and_three_shards(|mut world| {
         let channel = ChannelId::new("guest", 10);
         let (info, members) = (None, vec!["staff".into()]);
         let request =
             Request::WriteChannel { channel: channel.clone(), info, reset: false, members };
-        world.ask_wait("guest", request);
+        world.request_wait("guest", request);
         let guest = world.connect("guest");
         assert_eq!(world.send_wait(guest, "guest", 10, "1").0, 1);
         for uid in ["guest", "staff"] {
@@ -197,7 +203,7 @@ fn a_visitor_has_its_own_chat_in_its_list() {
 }
 
 #[test]
-fn a_visitor_whose_chat_began_without_a_conversation_gets_one_with_the_next_message() {
+fn missing_visitor_conversation_is_created_on_next_message() {
     on_one_and_three_shards(|mut world| {
         let channel = ChannelId::new("guest", 10);
         let guest = world.connect("guest");
@@ -205,7 +211,7 @@ fn a_visitor_whose_chat_began_without_a_conversation_gets_one_with_the_next_mess
         // Reproduce the state left by 0.1.0, where a removal deletes the row without a tombstone.
         let (list, change, uids) = (List::Members, ListChange::Remove, vec!["guest".into()]);
         let request = Request::ChangeList { channel: channel.clone(), list, change, uids };
-        world.ask_wait("guest", request);
+        world.request_wait("guest", request);
         let row = ("guest".into(), channel.clone());
         assert!(!world.store.conversations.contains_key(&row));
         world.api_send("staff", channel, "2");
@@ -214,7 +220,7 @@ fn a_visitor_whose_chat_began_without_a_conversation_gets_one_with_the_next_mess
 }
 
 #[test]
-fn a_deny_list_of_the_receiver_acts_on_the_next_message() {
+fn deny_list_applies_to_next_message() {
     on_one_and_three_shards(|mut world| {
         let (ann, bob) = (world.connect("ann"), world.connect("bob"));
         assert_eq!(world.send_wait(ann, "bob", 1, "1").0, 1);
@@ -224,28 +230,28 @@ fn a_deny_list_of_the_receiver_acts_on_the_next_message() {
             change,
             uids: vec!["ann".into()],
         };
-        world.ask_wait("bob", change(ListChange::Add));
+        world.request_wait("bob", change(ListChange::Add));
         assert_eq!(world.send_wait(ann, "bob", 1, "2").0, 4);
         assert_eq!(world.send_wait(bob, "ann", 1, "3").0, 1, "one direction only");
-        world.ask_wait("bob", change(ListChange::Remove));
+        world.request_wait("bob", change(ListChange::Remove));
         assert_eq!(world.send_wait(ann, "bob", 1, "4").0, 1);
         assert_eq!(world.received(bob), [1, 3]);
     });
 }
 
 #[test]
-fn an_answer_about_members_waits_for_their_conversations() {
+fn membership_reply_waits_for_conversations() {
     on_one_and_three_shards(|mut world| {
         world.hold_commits = true;
         let members: Vec<_> = (0..20).map(|n| format!("m{n}").as_str().into()).collect();
         let channel = ChannelId::new("g", 2);
         let request =
             Request::WriteChannel { channel: channel.clone(), info: None, reset: false, members };
-        let token = world.ask("g", request);
+        let token = world.request("g", request);
         world.run();
-        assert!(world.answer(token).is_none());
+        assert!(world.take_reply(token).is_none());
         world.release_commits();
-        assert!(matches!(world.answer(token), Some(Reply::Done)));
+        assert!(matches!(world.take_reply(token), Some(Reply::Done)));
         assert_eq!(world.store.conversations.len(), 20);
         world.advance(2_000);
         assert!(world.store.outbox.is_empty(), "acknowledged rows are deleted");
@@ -253,9 +259,9 @@ fn an_answer_about_members_waits_for_their_conversations() {
 }
 
 #[test]
-fn an_outbox_survives_a_restart_and_takes_effect_once() {
+fn outbox_survives_restart_and_applies_once() {
     on_one_and_three_shards(|mut world| {
-        world.group("warm", &["ann"]);
+        world.create_group("warm", &["ann"]);
         world.hold_commits = true;
         let ann = world.connect("ann");
         world.send(ann, "bob", 1, "1");
@@ -263,13 +269,13 @@ fn an_outbox_survives_a_restart_and_takes_effect_once() {
         // Only the message itself is committed; then the process dies.
         let (settings, mut logs) = ((*world.settings).clone(), world.logs.clone());
         world.release_commits();
-        for (slot, log) in &world.logs {
-            let known = logs.entry(*slot).or_default();
-            if known.len() < log.len() && *slot == SLOT_OF_PAIR.slot(8) {
+        for (raft_group, log) in &world.logs {
+            let known = logs.entry(*raft_group).or_default();
+            if known.len() < log.len() && *raft_group == PERSON_CHANNEL.raft_group(8) {
                 known.push(log[known.len()].clone());
             }
         }
-        let mut world = World::on_store(settings, Store::default(), logs);
+        let mut world = World::recover(settings, Store::default(), logs);
         world.advance(5_000);
         let uids: Vec<&str> = world
             .store
@@ -283,14 +289,14 @@ fn an_outbox_survives_a_restart_and_takes_effect_once() {
     });
 }
 
-static SLOT_OF_PAIR: std::sync::LazyLock<ChannelId> =
+static PERSON_CHANNEL: std::sync::LazyLock<ChannelId> =
     std::sync::LazyLock::new(|| ChannelId::new(person_channel("ann", "bob"), 1));
 
 #[test]
-fn replay_from_nothing_and_from_a_snapshot_give_the_same_state() {
+fn full_replay_matches_snapshot_replay() {
     on_one_and_three_shards(|mut world| {
         let ann = world.connect("ann");
-        world.group("g", &["ann", "bob", "eve"]);
+        world.create_group("g", &["ann", "bob", "eve"]);
         let mut half = Store::default();
         for n in 0..60 {
             world.send_wait(
@@ -313,7 +319,7 @@ fn replay_from_nothing_and_from_a_snapshot_give_the_same_state() {
 }
 
 #[test]
-fn the_same_device_replaces_its_older_session() {
+fn same_device_replaces_older_session() {
     on_one_and_three_shards(|mut world| {
         let (old, _) = world.try_connect("ann", "phone", 0, "");
         let (other, _) = world.try_connect("ann", "tablet", 0, "");
@@ -326,9 +332,9 @@ fn the_same_device_replaces_its_older_session() {
 }
 
 #[test]
-fn a_master_ends_other_devices_with_a_word() {
+fn master_login_kicks_other_devices() {
     let settings =
-        Settings { token_auth: true, slot_count: 8, shard_count: 2, ..Settings::default() };
+        Settings { token_auth: true, raft_group_count: 8, shard_count: 2, ..Settings::default() };
     let mut world = World::with(settings);
     let token = |token: &str| Request::SetToken {
         uid: "ann".into(),
@@ -336,42 +342,42 @@ fn a_master_ends_other_devices_with_a_word() {
         device_level: 1,
         token: token.into(),
     };
-    world.ask_wait("ann", token("t"));
-    let (refused, answer) = world.try_connect("ann", "phone", 0, "wrong");
-    assert_eq!(answer["error"]["code"], 2);
-    assert!(world.is_closed(refused));
+    world.request_wait("ann", token("t"));
+    let (rejected, response) = world.try_connect("ann", "phone", 0, "wrong");
+    assert_eq!(response["error"]["code"], 2);
+    assert!(world.is_closed(rejected));
     let (old, _) = world.try_connect("ann", "phone", 0, "t");
     let (new, _) = world.try_connect("ann", "tablet", 0, "t");
-    assert_eq!(world.heard(old)[0]["params"]["reason"], "login in other device");
+    assert_eq!(world.take_output(old)[0]["params"]["reason"], "login in other device");
     assert!(world.is_closed(old));
-    world.ask_wait("ann", token("t2"));
-    assert_eq!(world.heard(new)[0]["params"]["reasonCode"], 12);
+    world.request_wait("ann", token("t2"));
+    assert_eq!(world.take_output(new)[0]["params"]["reasonCode"], 12);
     assert!(world.is_closed(new));
 }
 
 #[test]
-fn whoever_is_logged_out_everywhere_has_no_session_left() {
+fn device_quit_closes_sessions() {
     on_one_and_three_shards(|mut world| {
         let (phone, _) = world.try_connect("ann", "phone", 0, "");
         let (other, _) = world.try_connect("ann", "car", 7, "");
         let bob = world.connect("bob");
         let quit = |device_flags| Request::QuitDevices { uid: "ann".into(), device_flags };
-        world.ask_wait("ann", quit(vec![7]));
+        world.request_wait("ann", quit(vec![7]));
         assert!(world.is_closed(other) && !world.is_closed(phone));
-        world.ask_wait("ann", quit((0..=255).collect()));
+        world.request_wait("ann", quit((0..=255).collect()));
         assert!(world.is_closed(phone) && !world.is_closed(bob));
     });
 }
 
 #[test]
-fn an_unacknowledged_recv_comes_five_times_more_and_then_no_more() {
+fn unacked_recv_is_retransmitted_five_times() {
     let mut world = World::new(1);
     let (ann, bob) = (world.connect("ann"), world.connect("bob"));
     world.send_wait(ann, "bob", 1, "1");
     for _ in 0..10 {
         world.advance(60_000);
         for client in [ann, bob] {
-            world.say(client, &serde_json::json!({"method": "ping", "id": "p"}));
+            world.write(client, &serde_json::json!({"method": "ping", "id": "p"}));
         }
         world.run();
     }
@@ -379,16 +385,16 @@ fn an_unacknowledged_recv_comes_five_times_more_and_then_no_more() {
 }
 
 #[test]
-fn who_slept_finds_a_message_once_and_can_acknowledge_it_when_it_wakes() {
+fn suspended_client_gets_no_retransmissions_until_it_resumes() {
     let ping = serde_json::json!({"method": "ping", "id": "p"});
     let mut world = World::new(1);
     let (ann, bob) = (world.connect("ann"), world.connect("bob"));
     // The client's last ping crosses the message in flight.
     world.send_wait(ann, "bob", 1, "1");
-    world.say(bob, &ping);
+    world.write(bob, &ping);
     world.advance(175_000);
     assert_eq!(world.received(bob), [1]);
-    world.say(bob, &ping);
+    world.write(bob, &ping);
     world.advance(5_000);
     assert_eq!(world.received(bob), [0; 0]);
     // The client is active again but has not acknowledged the message.
@@ -397,7 +403,7 @@ fn who_slept_finds_a_message_once_and_can_acknowledge_it_when_it_wakes() {
 }
 
 #[test]
-fn silence_ends_a_connection_before_and_after_connect() {
+fn idle_timeout_applies_before_and_after_connect() {
     let mut world = World::new(1);
     let (mute, ann) = (world.open(), world.connect("ann"));
     world.advance(2_500);
@@ -407,12 +413,12 @@ fn silence_ends_a_connection_before_and_after_connect() {
 }
 
 #[test]
-fn a_caller_that_waits_too_long_is_told_so() {
+fn uncommitted_requests_time_out() {
     let mut world = World::new(1);
     let ann = world.connect("ann");
     world.hold_commits = true;
     world.send(ann, "bob", 1, "1");
-    let token = world.ask(
+    let token = world.request(
         "g",
         Request::WriteChannel {
             channel: ChannelId::new("g", 2),
@@ -422,25 +428,25 @@ fn a_caller_that_waits_too_long_is_told_so() {
         },
     );
     world.advance(6_500);
-    assert!(matches!(world.answer(token), Some(Reply::Failed(_))));
-    assert_eq!(world.heard(ann)[0]["result"]["reasonCode"], 15);
+    assert!(matches!(world.take_reply(token), Some(Reply::Failed(_))));
+    assert_eq!(world.take_output(ann)[0]["result"]["reasonCode"], 15);
     world.release_commits();
     assert_eq!(world.send_wait(ann, "bob", 1, "1").1, 1, "a retry after a timeout is deduplicated");
 }
 
 #[test]
-fn only_a_trusted_peer_may_name_the_client_and_only_once() {
+fn proxy_header_requires_trusted_peer() {
     let peer_of = |trusted: &str, socket: &str| {
-        let trusted_proxies = trusted.split_whitespace().map(|b| b.parse::<Block>().unwrap());
+        let trusted_proxies = trusted.split_whitespace().map(|b| b.parse::<Cidr>().unwrap());
         let mut world = World::with(Settings {
-            slot_count: 8,
+            raft_group_count: 8,
             trusted_proxies: trusted_proxies.collect(),
             ..Settings::default()
         });
         let client = world.open_from(socket);
-        world.say_bytes(client, b"PROXY TCP4 9.8.7.6 10.0.0.1 4711 5100\r\n");
+        world.write_bytes(client, b"PROXY TCP4 9.8.7.6 10.0.0.1 4711 5100\r\n");
         world.run();
-        let Reply::Connections(infos) = world.ask_wait("x", Request::Connections) else {
+        let Reply::Connections(infos) = world.request_wait("x", Request::Connections) else {
             panic!("no connections");
         };
         assert!(!world.is_closed(client), "the header is skipped either way");
@@ -454,7 +460,7 @@ fn only_a_trusted_peer_may_name_the_client_and_only_once() {
 
 /// Otherwise a proxy's clients would share one limit, or forged addresses would bypass it.
 #[test]
-fn a_connection_counts_for_whom_its_gateway_speaks() {
+fn connection_limit_uses_forwarded_address() {
     let mut world = World::with(Settings { counts_addresses: true, ..Settings::default() });
     let connect = br#"{"method":"connect","id":"c","params":{"uid":"ann","deviceId":"d"}}"#;
     for (from, header) in [
@@ -463,15 +469,18 @@ fn a_connection_counts_for_whom_its_gateway_speaks() {
         ("8.8.8.8:9", "PROXY TCP4 9.8.7.6 10.0.0.1 4711 5100\r\n"),
     ] {
         let client = world.open_from(from);
-        world.say_bytes(client, &[header.as_bytes(), connect].concat());
+        world.write_bytes(client, &[header.as_bytes(), connect].concat());
         world.run();
     }
     // The last one was counted when it was accepted.
-    assert_eq!(world.named, ["9.8.7.6", "10.0.0.1"].map(|ip| ip.parse::<IpAddr>().unwrap()));
+    assert_eq!(
+        world.client_addresses,
+        ["9.8.7.6", "10.0.0.1"].map(|ip| ip.parse::<IpAddr>().unwrap())
+    );
 }
 
 #[test]
-fn whoever_waits_is_answered_by_the_next_leader() {
+fn next_leader_completes_pending_sends() {
     let mut world = World::new(1);
     let ann = world.connect("ann");
     world.send_wait(ann, "bob", 1, "0");
@@ -481,51 +490,52 @@ fn whoever_waits_is_answered_by_the_next_leader() {
     world.send(ann, "bob", 1, "2");
     world.run();
     world.lead_all(false);
-    assert!(world.heard(ann).is_empty());
+    assert!(world.take_output(ann).is_empty());
     world.release_commits();
     world.lead_all(true);
-    let answers: Vec<(String, u64)> = world
-        .heard(ann)
+    let responses: Vec<(String, u64)> = world
+        .take_output(ann)
         .iter()
         .map(|o| (o["id"].as_str().unwrap().into(), o["result"]["messageSeq"].as_u64().unwrap()))
         .collect();
-    assert_eq!(answers, [("1".into(), 2), ("2".into(), 3)]);
+    assert_eq!(responses, [("1".into(), 2), ("2".into(), 3)]);
 }
 
 #[test]
-fn without_a_leader_senders_are_told_in_the_end() {
+fn requests_time_out_without_leader() {
     let mut world = World::new(1);
     let ann = world.connect("ann");
     world.send_wait(ann, "bob", 1, "0");
     world.lead_all(false);
     world.send(ann, "bob", 1, "1");
-    let token = world.ask("bob", Request::Conversations { uid: "bob".into() });
+    let token = world.request("bob", Request::Conversations { uid: "bob".into() });
     world.advance(4_000);
-    assert!(world.heard(ann).is_empty());
+    assert!(world.take_output(ann).is_empty());
     world.advance(2_000);
-    assert_eq!(world.heard(ann)[0]["result"]["reasonCode"], 15);
-    let answer = world.answer(token);
-    assert!(matches!(answer, Some(Reply::Failed(Failure::NoLeader))), "{answer:?}");
+    assert_eq!(world.take_output(ann)[0]["result"]["reasonCode"], 15);
+    let response = world.take_reply(token);
+    assert!(matches!(response, Some(Reply::Failed(Failure::NoLeader))), "{response:?}");
 }
 
 #[test]
-fn g18_one_user_opens_so_many_sessions_and_no_more() {
-    let settings = Settings { sessions_per_user_max: 2, slot_count: 8, ..Settings::default() };
+fn g18_sessions_per_user_are_limited() {
+    let settings =
+        Settings { sessions_per_user_max: 2, raft_group_count: 8, ..Settings::default() };
     let mut world = World::with(settings);
     let (first, _) = world.try_connect("ann", "a", 0, "");
     world.try_connect("ann", "b", 0, "");
-    let (third, answer) = world.try_connect("ann", "c", 0, "");
-    assert_eq!(answer["error"]["code"], 22);
+    let (third, response) = world.try_connect("ann", "c", 0, "");
+    assert_eq!(response["error"]["code"], 22);
     assert!(world.is_closed(third) && !world.is_closed(first));
     world.connect("bob");
     // A reconnecting device replaces its old session.
-    let (again, answer) = world.try_connect("ann", "a", 0, "");
-    assert_eq!(answer["result"]["reasonCode"], 1);
+    let (again, response) = world.try_connect("ann", "a", 0, "");
+    assert_eq!(response["result"]["reasonCode"], 1);
     assert!(world.is_closed(first) && !world.is_closed(again));
 }
 
 #[test]
-fn until_all_nodes_know_of_devices_their_user_stands_for_them() {
+fn devices_share_user_cursor_before_format_3() {
     on_one_and_three_shards(|mut world| {
         let id = format!("{}____cmd", person_channel("ann", "bob"));
         let channel = ChannelId::new(id, 1);
@@ -538,17 +548,17 @@ fn until_all_nodes_know_of_devices_their_user_stands_for_them() {
             let (uid, device_id) = ("bob".into(), "phone".into());
             Request::ChangeDevice(Box::new(DeviceChange { uid, device_id, action }))
         };
-        let Reply::Conversations(rows) = world.ask_wait("bob", request.clone()) else {
+        let Reply::Conversations(rows) = world.request_wait("bob", request.clone()) else {
             panic!("expected the user's cursors");
         };
         assert_eq!((rows.len(), rows[0].1.read_to), (1, 0));
         let positions = vec![(channel.clone(), 2)];
         for action in [DeviceAction::MarkFetched { positions }, DeviceAction::AckFetched] {
-            assert_eq!(world.ask_wait("bob", change(action)), Reply::Done);
+            assert_eq!(world.request_wait("bob", change(action)), Reply::Done);
         }
-        world.write_format(3);
-        assert_eq!(world.ask_wait("bob", request.clone()), Reply::Done);
+        world.set_format(3);
+        assert_eq!(world.request_wait("bob", request.clone()), Reply::Done);
         let positions = vec![(channel, CommandPosition::at(2))];
-        assert_eq!(world.ask_wait("bob", request), Reply::CommandPositions(positions));
+        assert_eq!(world.request_wait("bob", request), Reply::CommandPositions(positions));
     });
 }

@@ -11,7 +11,7 @@ use jindou_core::{
     row::Conversation,
 };
 
-fn four() -> Nodes {
+fn four_nodes() -> Nodes {
     Nodes::new(&[2, 1, 3, 2], 3, 8)
 }
 
@@ -19,7 +19,7 @@ fn four() -> Nodes {
 fn send(channel: &ChannelId, from: &str, number: &str) -> Request {
     Request::Send(Box::new(ApiSend {
         channel: channel.clone(),
-        shown: None,
+        display_channel_id: None,
         from: from.into(),
         client_msg_no: number.into(),
         flags: flag::SYNC_ONCE,
@@ -32,7 +32,7 @@ fn send(channel: &ChannelId, from: &str, number: &str) -> Request {
 
 fn command(nodes: &mut Nodes, node: usize, channel: &ChannelId, from: &str, number: &str) -> u64 {
     let request = send(channel, from, number);
-    match nodes.ask_wait(node, &channel.id, request) {
+    match nodes.request_wait(node, &channel.id, request) {
         Reply::Sent { seq, code: Code::Success, .. } => seq,
         other => panic!("{other:?}"),
     }
@@ -40,7 +40,7 @@ fn command(nodes: &mut Nodes, node: usize, channel: &ChannelId, from: &str, numb
 
 fn rows(nodes: &mut Nodes, node: usize, uid: &str) -> Vec<(ChannelId, Conversation)> {
     let request = Request::CommandConversations { uid: uid.into() };
-    match nodes.ask_wait(node, uid, request) {
+    match nodes.request_wait(node, uid, request) {
         Reply::Conversations(rows) => rows,
         other => panic!("{other:?}"),
     }
@@ -54,15 +54,15 @@ fn members(nodes: &mut Nodes, change: ListChange, uids: &[&str]) {
     let uids: Vec<Name> = uids.iter().map(|uid| Name::from(*uid)).collect();
     let channel = ChannelId::new("g", 2);
     let request = Request::ChangeList { channel, list: List::Members, change, uids };
-    assert_eq!(nodes.ask_wait(0, "g", request), Reply::Done);
+    assert_eq!(nodes.request_wait(0, "g", request), Reply::Done);
 }
 
 #[test]
-fn every_member_has_a_row_when_a_command_is_answered() {
-    let mut nodes = four();
+fn every_member_has_cursor_when_send_is_acknowledged() {
+    let mut nodes = four_nodes();
     let names: Vec<String> = (0..40).map(|n| format!("u{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    nodes.group("g", &names);
+    nodes.create_group("g", &names);
     let channel = ChannelId::new("g____cmd", 2);
     assert_eq!(command(&mut nodes, 3, &channel, "u0", "1"), 1);
     for (n, name) in names.iter().enumerate() {
@@ -75,9 +75,9 @@ fn every_member_has_a_row_when_a_command_is_answered() {
 }
 
 #[test]
-fn commands_are_for_those_who_are_members_when_they_come() {
-    let mut nodes = four();
-    nodes.group("g", &["ann", "bob"]);
+fn recipients_are_members_at_send_time() {
+    let mut nodes = four_nodes();
+    nodes.create_group("g", &["ann", "bob"]);
     let channel = ChannelId::new("g____cmd", 2);
     let mut last = 0;
     let mut next = |nodes: &mut Nodes| {
@@ -115,12 +115,12 @@ fn commands_are_for_those_who_are_members_when_they_come() {
 }
 
 #[test]
-fn rows_that_are_made_while_a_member_leaves_and_comes_again_are_made_again() {
-    let mut nodes = four();
-    nodes.group("g", &["ann", "bob"]);
+fn cursor_is_recreated_after_concurrent_rejoin() {
+    let mut nodes = four_nodes();
+    nodes.create_group("g", &["ann", "bob"]);
     let channel = ChannelId::new("g____cmd", 2);
     nodes.hold_commits = true;
-    let first = nodes.ask(0, Target::Id(channel.id.clone()), send(&channel, "ann", "1"));
+    let first = nodes.request(0, Target::Id(channel.id.clone()), send(&channel, "ann", "1"));
     nodes.run();
     let list = |change| Request::ChangeList {
         channel: ChannelId::new("g", 2),
@@ -129,39 +129,42 @@ fn rows_that_are_made_while_a_member_leaves_and_comes_again_are_made_again() {
         uids: vec!["bob".into()],
     };
     let changes = [ListChange::Remove, ListChange::Add]
-        .map(|change| nodes.ask(0, Target::Id("g".into()), list(change)));
+        .map(|change| nodes.request(0, Target::Id("g".into()), list(change)));
     nodes.run();
     nodes.release_commits();
     nodes.run();
-    assert!(matches!(nodes.answer(first), Some(Reply::Sent { seq: 1, .. })));
-    assert_eq!(changes.map(|token| nodes.answer(token)), [Some(Reply::Done), Some(Reply::Done)]);
+    assert!(matches!(nodes.take_reply(first), Some(Reply::Sent { seq: 1, .. })));
+    assert_eq!(
+        changes.map(|token| nodes.take_reply(token)),
+        [Some(Reply::Done), Some(Reply::Done)]
+    );
     assert_eq!(command(&mut nodes, 0, &channel, "ann", "2"), 2);
     let [read_to] = positions(&mut nodes, 0, "bob")[..] else { panic!("bob has no row") };
     assert!(read_to < 2, "the second command is for bob");
 }
 
 #[test]
-fn rows_are_written_once_and_again_only_by_a_new_leader() {
-    let mut nodes = four();
-    nodes.group("g", &["ann", "bob", "eve"]);
+fn cursors_are_rewritten_only_by_new_leader() {
+    let mut nodes = four_nodes();
+    nodes.create_group("g", &["ann", "bob", "eve"]);
     let (base, channel) = (ChannelId::new("g", 2), ChannelId::new("g____cmd", 2));
-    let slot = nodes.slot_of(&base.id);
+    let raft_group = nodes.raft_group_of(&base.id);
     assert_eq!(command(&mut nodes, 0, &channel, "ann", "a1"), 1);
     // The sender's second message ensures its own cursor. After that, no cursor is written.
     assert_eq!(command(&mut nodes, 0, &channel, "ann", "a2"), 2);
     nodes.advance(2_000);
-    let written = nodes.log_len(slot);
+    let written = nodes.log_len(raft_group);
     for n in 3..20 {
         assert_eq!(command(&mut nodes, 0, &channel, ["ann", "bob"][n % 2], &format!("{n}")), {
             u64::try_from(n).unwrap()
         });
     }
-    if nodes.slot_of(&channel.id) != slot {
+    if nodes.raft_group_of(&channel.id) != raft_group {
         nodes.advance(2_000);
-        assert_eq!(nodes.log_len(slot), written, "no entry for the rows");
+        assert_eq!(nodes.log_len(raft_group), written, "no entry for the rows");
     }
     for next in [1, 2, 0] {
-        nodes.lead(slot, next);
+        nodes.lead(raft_group, next);
         nodes.run();
         members(&mut nodes, ListChange::Remove, &["eve"]);
         members(&mut nodes, ListChange::Add, &["eve", "kim"]);
@@ -176,28 +179,28 @@ fn rows_are_written_once_and_again_only_by_a_new_leader() {
 }
 
 #[test]
-fn commands_that_come_together_wait_for_the_rows_together() {
-    let mut nodes = four();
-    nodes.group("g", &["ann", "bob"]);
+fn concurrent_sends_share_cursor_creation() {
+    let mut nodes = four_nodes();
+    nodes.create_group("g", &["ann", "bob"]);
     let channel = ChannelId::new("g____cmd", 2);
     let tokens: Vec<_> = (0..20)
         .map(|n| {
             let request = send(&channel, "ann", &format!("{n}"));
-            nodes.ask(n % 4, Target::Id(channel.id.clone()), request)
+            nodes.request(n % 4, Target::Id(channel.id.clone()), request)
         })
         .collect();
     nodes.run();
     for token in tokens {
-        let answer = nodes.answer(token);
-        assert!(matches!(answer, Some(Reply::Sent { code: Code::Success, .. })), "{answer:?}");
+        let response = nodes.take_reply(token);
+        assert!(matches!(response, Some(Reply::Sent { code: Code::Success, .. })), "{response:?}");
     }
     assert_eq!(positions(&mut nodes, 1, "bob"), [0]);
 }
 
 #[test]
-fn a_stranger_may_not_command_and_a_pair_needs_nobody() {
-    let mut nodes = four();
-    nodes.group("g", &["ann"]);
+fn permissions_and_cursors_depend_on_channel_type() {
+    let mut nodes = four_nodes();
+    nodes.create_group("g", &["ann"]);
     let (ann, eve) = (nodes.connect(0, "ann"), nodes.connect(1, "eve"));
     assert_eq!(nodes.send_wait(eve, "g____cmd", 2, "1").0, 3);
     assert_eq!(nodes.send_wait(ann, "g____cmd", 2, "2"), (1, 1));
@@ -213,10 +216,10 @@ fn a_stranger_may_not_command_and_a_pair_needs_nobody() {
 }
 
 #[test]
-fn what_one_node_gave_is_acknowledged_on_another_through_changes_of_leader() {
-    let mut nodes = four();
-    nodes.group("g", &["ann", "bob"]);
-    nodes.group("h", &["ann", "bob"]);
+fn fetch_is_acknowledged_across_nodes_and_failover() {
+    let mut nodes = four_nodes();
+    nodes.create_group("g", &["ann", "bob"]);
+    nodes.create_group("h", &["ann", "bob"]);
     let (g, h) = (ChannelId::new("g____cmd", 2), ChannelId::new("h____cmd", 2));
     for n in 1..=3 {
         command(&mut nodes, 0, &g, "ann", &format!("g{n}"));
@@ -225,20 +228,20 @@ fn what_one_node_gave_is_acknowledged_on_another_through_changes_of_leader() {
     let uid: Name = "bob".into();
     let mark_fetched = |nodes: &mut Nodes, node, positions| {
         let request = Request::MarkFetched { uid: uid.clone(), positions };
-        assert_eq!(nodes.ask_wait(node, &uid, request), Reply::Done);
+        assert_eq!(nodes.request_wait(node, &uid, request), Reply::Done);
     };
     let take = |nodes: &mut Nodes, node| {
         let request = Request::AckFetched { uid: uid.clone() };
-        assert_eq!(nodes.ask_wait(node, &uid, request), Reply::Done);
+        assert_eq!(nodes.request_wait(node, &uid, request), Reply::Done);
     };
     take(&mut nodes, 3);
     assert_eq!(positions(&mut nodes, 1, "bob"), [0, 0]);
     mark_fetched(&mut nodes, 0, vec![(g.clone(), 2), (h.clone(), 3)]);
     // Each fetch replaces the previous one.
     mark_fetched(&mut nodes, 1, vec![(g.clone(), 1)]);
-    let slot = nodes.slot_of("bob");
-    let next = (nodes.leaders[&slot] + 1) % 3;
-    nodes.lead(slot, next);
+    let raft_group = nodes.raft_group_of("bob");
+    let next = (nodes.leaders[&raft_group] + 1) % 3;
+    nodes.lead(raft_group, next);
     nodes.run();
     take(&mut nodes, 2);
     assert_eq!(positions(&mut nodes, 3, "bob"), [1, 0]);
@@ -249,7 +252,7 @@ fn what_one_node_gave_is_acknowledged_on_another_through_changes_of_leader() {
         [(&h, 2, [1, 2]), (&h, 1, [1, 2]), (&ChannelId::new("x____cmd", 2), 5, [1, 2])]
     {
         let request = Request::AckCommand { uid: uid.clone(), channel: channel.clone(), seq };
-        assert_eq!(nodes.ask_wait(1, &uid, request), Reply::Done);
+        assert_eq!(nodes.request_wait(1, &uid, request), Reply::Done);
         assert_eq!(positions(&mut nodes, 0, "bob"), expected);
     }
     nodes.advance(3_000);
@@ -257,16 +260,16 @@ fn what_one_node_gave_is_acknowledged_on_another_through_changes_of_leader() {
 }
 
 #[test]
-fn a_command_is_not_answered_before_a_members_slot_has_its_row() {
-    let mut nodes = four();
-    nodes.group("g", &["ann", "bob"]);
+fn ack_waits_for_member_cursors() {
+    let mut nodes = four_nodes();
+    nodes.create_group("g", &["ann", "bob"]);
     let channel = ChannelId::new("g____cmd", 2);
     nodes.hold_commits = true;
-    let token = nodes.ask(0, Target::Id(channel.id.clone()), send(&channel, "ann", "1"));
+    let token = nodes.request(0, Target::Id(channel.id.clone()), send(&channel, "ann", "1"));
     nodes.run();
-    assert_eq!(nodes.answer(token), None);
+    assert_eq!(nodes.take_reply(token), None);
     nodes.release_commits();
     nodes.run();
-    assert!(matches!(nodes.answer(token), Some(Reply::Sent { seq: 1, .. })));
+    assert!(matches!(nodes.take_reply(token), Some(Reply::Sent { seq: 1, .. })));
     assert_eq!(positions(&mut nodes, 2, "bob"), [0]);
 }

@@ -8,7 +8,7 @@ use crate::nodes::Nodes;
 use jindou_core::{
     channel_info::{List, ListChange},
     code::Code,
-    id::{ChannelId, Name, SlotId, person_channel},
+    id::{ChannelId, Name, RaftGroupId, person_channel},
     request::{ApiSend, Reply, Request, Target},
     row::{Conversation, Summary, SummaryQuery},
 };
@@ -51,7 +51,7 @@ fn op() -> impl Strategy<Value = Op> {
         2 => user().prop_map(Op::Add),
         1 => user().prop_map(Op::Reset),
         1 => (user(), any::<bool>()).prop_map(|(u, add)| Op::Deny(u, add)),
-        2 => (0..8u16, 0..REPLICAS).prop_map(|(slot, node)| Op::Lead(slot, node)),
+        2 => (0..8u16, 0..REPLICAS).prop_map(|(raft_group, node)| Op::Lead(raft_group, node)),
         1 => (0..REPLICAS).prop_map(Op::Kill),
     ]
 }
@@ -68,23 +68,23 @@ fn channel_of(user: usize, other: usize) -> ChannelId {
     }
 }
 
-fn number(place: usize, what: &str) -> Name {
-    format!("{what}{place}").into()
+fn number(index: usize, prefix: &str) -> Name {
+    format!("{prefix}{index}").into()
 }
 
-fn write(nodes: &mut Nodes, node: usize, from: usize, channel: &ChannelId, place: usize) -> u64 {
+fn write(nodes: &mut Nodes, node: usize, from: usize, channel: &ChannelId, index: usize) -> u64 {
     let request = Request::Send(Box::new(ApiSend {
         channel: channel.clone(),
-        shown: None,
+        display_channel_id: None,
         from: USERS[from].into(),
-        client_msg_no: number(place, "n"),
+        client_msg_no: number(index, "n"),
         flags: 0,
         setting: 0,
         expire: 0,
         recipients: None,
         payload: "x".into(),
     }));
-    match nodes.ask_wait(node, &channel.id, request) {
+    match nodes.request_wait(node, &channel.id, request) {
         Reply::Sent { seq, code: Code::Success, .. } => seq,
         other => panic!("{other:?}"),
     }
@@ -93,28 +93,34 @@ fn write(nodes: &mut Nodes, node: usize, from: usize, channel: &ChannelId, place
 fn change_list(nodes: &mut Nodes, node: usize, list: List, change: ListChange, user: usize) {
     let uids = vec![Name::from(USERS[user])];
     let request = Request::ChangeList { channel: group(), list, change, uids };
-    assert_eq!(nodes.ask_wait(node, "g", request), Reply::Done);
+    assert_eq!(nodes.request_wait(node, "g", request), Reply::Done);
 }
 
 /// (read_to, deleted_to, unread count) of each visible conversation.
-fn seen(nodes: &mut Nodes, node: usize, user: usize) -> BTreeMap<ChannelId, (u64, u64, u64)> {
+fn visible_conversations(
+    nodes: &mut Nodes,
+    node: usize,
+    user: usize,
+) -> BTreeMap<ChannelId, (u64, u64, u64)> {
     let uid: Name = USERS[user].into();
     let request = Request::Conversations { uid: uid.clone() };
-    let rows: Vec<(ChannelId, Conversation)> = match nodes.ask_wait(node, &uid, request) {
+    let rows: Vec<(ChannelId, Conversation)> = match nodes.request_wait(node, &uid, request) {
         Reply::Conversations(rows) => rows,
         other => panic!("{other:?}"),
     };
     let mut found = BTreeMap::new();
     for (channel, row) in rows.into_iter().filter(|(_, row)| !row.is_hidden()) {
-        let slot = nodes.slot_of(&channel.id);
+        let raft_group = nodes.raft_group_of(&channel.id);
         let items =
             vec![SummaryQuery { channel: channel.clone(), after: 0, count_max: 1, read_to: 0 }];
         let request = Request::Summaries { uid: uid.clone(), items };
-        let token = nodes.ask(node, Target::Slot(slot), request);
+        let token = nodes.request(node, Target::RaftGroup(raft_group), request);
         nodes.run();
-        let Some(Reply::Summaries(summaries)) = nodes.answer(token) else { panic!("no summaries") };
+        let Some(Reply::Summaries(summaries)) = nodes.take_reply(token) else {
+            panic!("no summaries")
+        };
         let [summary] = &summaries[..] else { panic!("{summaries:?}") };
-        if let Some(known) = known(nodes, node, user, &channel) {
+        if let Some(known) = cached_summary(nodes, node, user, &channel) {
             assert_eq!(&known, summary, "the cached summary differs");
         }
         let newest = summary.recents.first().map_or(0, |message| message.seq);
@@ -127,15 +133,22 @@ fn seen(nodes: &mut Nodes, node: usize, user: usize) -> BTreeMap<ChannelId, (u64
 }
 
 /// The summary that the channel's leader has cached for a user.
-fn known(nodes: &mut Nodes, node: usize, user: usize, channel: &ChannelId) -> Option<Summary> {
-    let Reply::Homes(homes) = nodes.ask_wait(node, "", Request::Homes) else { panic!("no leaders") };
-    let home = homes[usize::from(nodes.slot_of(&channel.id).0)]?;
+fn cached_summary(
+    nodes: &mut Nodes,
+    node: usize,
+    user: usize,
+    channel: &ChannelId,
+) -> Option<Summary> {
+    let Reply::Leaders(leaders) = nodes.request_wait(node, "", Request::Leaders) else {
+        panic!("no leaders")
+    };
+    let owner = leaders[usize::from(nodes.raft_group_of(&channel.id).0)]?;
     let items = vec![SummaryQuery { channel: channel.clone(), after: 0, count_max: 1, read_to: 0 }];
-    let request = Request::KnownSummaries { uid: USERS[user].into(), items };
-    let token = nodes.ask(node, Target::Node(home.node, home.shard), request);
+    let request = Request::CachedSummaries { uid: USERS[user].into(), items };
+    let token = nodes.request(node, Target::Node(owner.node, owner.shard), request);
     nodes.run();
-    match nodes.answer(token) {
-        Some(Reply::KnownSummaries(known)) => known.into_iter().next()?,
+    match nodes.take_reply(token) {
+        Some(Reply::CachedSummaries(known)) => known.into_iter().next()?,
         other => panic!("{other:?}"),
     }
 }
@@ -143,26 +156,26 @@ fn known(nodes: &mut Nodes, node: usize, user: usize, channel: &ChannelId) -> Op
 fn check(ops: &[Op]) {
     let mut nodes = Nodes::new(&[2, 1, 2, 1], REPLICAS, 8);
     let mut model = Model::default();
-    nodes.group("g", &USERS);
+    nodes.create_group("g", &USERS);
     USERS.iter().for_each(|uid| model.add(uid, &group()));
-    for (place, op) in ops.iter().enumerate() {
-        let node = place % 4;
+    for (index, op) in ops.iter().enumerate() {
+        let node = index % 4;
         match *op {
             Op::Group(user) => {
-                let seq = model.send(USERS[user], &group(), &number(place, "n"));
-                assert_eq!(write(&mut nodes, node, user, &group(), place), seq);
+                let seq = model.send(USERS[user], &group(), &number(index, "n"));
+                assert_eq!(write(&mut nodes, node, user, &group(), index), seq);
             }
             Op::Person(from, to) => {
                 let channel = channel_of(from, to);
-                let seq = model.send(USERS[from], &channel, &number(place, "n"));
-                assert_eq!(write(&mut nodes, node, from, &channel, place), seq);
+                let seq = model.send(USERS[from], &channel, &number(index, "n"));
+                assert_eq!(write(&mut nodes, node, from, &channel, index), seq);
             }
             Op::Read(user, other, back) => {
                 let channel = channel_of(user, other);
                 let seq = model.last(&channel).saturating_sub(back);
                 let uid = Name::from(USERS[user]);
                 let request = Request::ReadTo { uid: uid.clone(), channel: channel.clone(), seq };
-                assert_eq!(nodes.ask_wait(node, &uid, request), Reply::Done);
+                assert_eq!(nodes.request_wait(node, &uid, request), Reply::Done);
                 model.read_to(USERS[user], &channel, seq);
             }
             Op::Delete(user, other) => {
@@ -171,7 +184,7 @@ fn check(ops: &[Op]) {
                 let uid = Name::from(USERS[user]);
                 let request =
                     Request::DeleteConversation { uid: uid.clone(), channel: channel.clone(), seq };
-                assert_eq!(nodes.ask_wait(node, &uid, request), Reply::Done);
+                assert_eq!(nodes.request_wait(node, &uid, request), Reply::Done);
                 model.delete(USERS[user], &channel, seq);
             }
             Op::Remove(user) => {
@@ -192,16 +205,16 @@ fn check(ops: &[Op]) {
                 if add {
                     model.deny(USERS[user], &group());
                 } else {
-                    model.pardon(USERS[user], &group());
+                    model.undeny(USERS[user], &group());
                 }
             }
-            Op::Lead(slot, leader) => {
-                nodes.lead(SlotId(slot), leader);
+            Op::Lead(raft_group, leader) => {
+                nodes.lead(RaftGroupId(raft_group), leader);
                 nodes.run();
             }
             Op::Kill(node) => {
                 nodes.kill(node);
-                nodes.lead_elsewhere(node);
+                nodes.transfer_leadership_from(node);
                 nodes.run();
                 nodes.start(node);
                 nodes.advance(1_100);
@@ -213,8 +226,8 @@ fn check(ops: &[Op]) {
                 (channel.clone(), (row.read_to, row.deleted_to, unread))
             });
             let expected: BTreeMap<ChannelId, (u64, u64, u64)> = rows.collect();
-            let found = seen(&mut nodes, (place + user) % 4, user);
-            assert_eq!(found, expected, "{uid} after {place}: {op:?}");
+            let found = visible_conversations(&mut nodes, (index + user) % 4, user);
+            assert_eq!(found, expected, "{uid} after {index}: {op:?}");
         }
     }
     nodes.advance(3_000);
@@ -225,7 +238,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn conversations_and_unread_follow_the_model_through_failures(
+    fn conversations_match_model_through_failures(
         ops in prop::collection::vec(op(), 1..40),
     ) {
         check(&ops);

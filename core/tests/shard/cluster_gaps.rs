@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use crate::nodes::{Client, Nodes};
-use jindou_core::id::{ChannelId, SlotId};
+use jindou_core::id::{ChannelId, RaftGroupId};
 use proptest::prelude::*;
 
 /// The first `REPLICAS` nodes replicate every Raft group.
 const REPLICAS: usize = 3;
 const NODES: usize = 4;
-const SLOTS: u16 = 4;
+const RAFT_GROUPS: u16 = 4;
 
 #[derive(Clone, Copy, Debug)]
 enum Op {
@@ -18,7 +18,7 @@ enum Op {
     Stall { a: usize, b: usize },
     Cut { a: usize, b: usize },
     Heal { a: usize, b: usize },
-    Lead { slot: u16, node: usize },
+    Lead { raft_group: u16, node: usize },
     Kill { node: usize },
     Start,
     Time { ms: u64 },
@@ -31,14 +31,14 @@ fn op() -> impl Strategy<Value = Op> {
         2 => pair().prop_map(|(a, b)| Op::Stall { a, b }),
         3 => pair().prop_map(|(a, b)| Op::Cut { a, b }),
         1 => pair().prop_map(|(a, b)| Op::Heal { a, b }),
-        3 => (0..SLOTS, 0..REPLICAS).prop_map(|(slot, node)| Op::Lead { slot, node }),
+        3 => (0..RAFT_GROUPS, 0..REPLICAS).prop_map(|(raft_group, node)| Op::Lead { raft_group, node }),
         1 => (0..REPLICAS).prop_map(|node| Op::Kill { node }),
         1 => Just(Op::Start),
         4 => (1..40u64).prop_map(|count| Op::Time { ms: count * 50 }),
     ]
 }
 
-struct Story {
+struct Scenario {
     nodes: Nodes,
     writers: Vec<Client>,
     readers: Vec<Client>,
@@ -47,11 +47,11 @@ struct Story {
     count: usize,
 }
 
-impl Story {
+impl Scenario {
     /// `is_bulk`: the small group is delivered like a large one, over links with a window of one
     /// delivery batch.
     fn new(is_bulk: bool) -> Self {
-        let mut nodes = Nodes::with(&[2, 1, 2, 1], REPLICAS, SLOTS, |all| {
+        let mut nodes = Nodes::with(&[2, 1, 2, 1], REPLICAS, RAFT_GROUPS, |all| {
             if is_bulk {
                 (all.inline_members_max, all.link_window) = (0, 1);
             }
@@ -59,7 +59,7 @@ impl Story {
         let names = |kind: &str| (0..NODES).map(|n| format!("{kind}{n}")).collect::<Vec<_>>();
         let (writers, readers) = (names("writer"), names("reader"));
         let all: Vec<&str> = writers.iter().chain(&readers).map(String::as_str).collect();
-        nodes.group("g", &all);
+        nodes.create_group("g", &all);
         let mut connect = |names: &[String]| -> Vec<Client> {
             names.iter().enumerate().map(|(n, name)| nodes.connect(n, name)).collect()
         };
@@ -70,7 +70,7 @@ impl Story {
     /// Whether a node reaches a majority of replicas and can hold a lease.
     fn has_majority(&self, node: usize) -> bool {
         let reaches =
-            |other: &usize| self.killed != Some(*other) && self.nodes.is_heard(node, *other);
+            |other: &usize| self.killed != Some(*other) && self.nodes.is_reachable(node, *other);
         self.killed != Some(node) && 2 * (0..REPLICAS).filter(reaches).count() > REPLICAS
     }
 
@@ -80,15 +80,15 @@ impl Story {
 
     /// Replaces leaders that have lost their majority.
     fn elect(&mut self) {
-        for (slot, leader) in self.nodes.leaders.clone() {
+        for (raft_group, leader) in self.nodes.leaders.clone() {
             let next = (0..REPLICAS).find(|node| self.has_majority(*node)).expect("a majority");
             if !self.has_majority(leader) {
-                self.nodes.lead(slot, next);
+                self.nodes.lead(raft_group, next);
             }
         }
     }
 
-    fn carry_out(&mut self, op: Op) {
+    fn apply(&mut self, op: Op) {
         match op {
             Op::Send { from } => {
                 self.count += 1;
@@ -108,8 +108,8 @@ impl Story {
                 }
             }
             Op::Heal { a, b } => self.nodes.heal(a, b),
-            Op::Lead { slot, node } if self.has_majority(node) => {
-                self.nodes.lead(SlotId(slot), node);
+            Op::Lead { raft_group, node } if self.has_majority(node) => {
+                self.nodes.lead(RaftGroupId(raft_group), node);
             }
             Op::Kill { node } if self.killed.is_none() => {
                 self.killed = Some(node);
@@ -125,7 +125,7 @@ impl Story {
         }
         self.elect();
         self.nodes.run();
-        self.listen();
+        self.assert_no_gaps();
     }
 
     fn start(&mut self) {
@@ -134,36 +134,36 @@ impl Story {
         }
     }
 
-    fn listen(&mut self) {
+    fn assert_no_gaps(&mut self) {
         for (client, seen) in self.readers.iter().zip(&mut self.seen) {
-            seen.extend(self.nodes.listen(*client).1.iter().map(|(_, seq)| *seq));
+            seen.extend(self.nodes.receive(*client).1.iter().map(|(_, seq)| *seq));
             let whole = (1..).zip(seen.iter()).all(|(seq, seen)| seq == *seen);
             assert!(whole, "{client:?} has a gap: {seen:?}");
         }
     }
 }
 
-fn play(ops: impl IntoIterator<Item = Op> + Clone) {
-    play_with(ops.clone(), false);
-    play_with(ops, true);
+fn run(ops: impl IntoIterator<Item = Op> + Clone) {
+    run_with(ops.clone(), false);
+    run_with(ops, true);
 }
 
-fn play_with(ops: impl IntoIterator<Item = Op>, is_bulk: bool) {
-    let mut story = Story::new(is_bulk);
+fn run_with(ops: impl IntoIterator<Item = Op>, is_bulk: bool) {
+    let mut scenario = Scenario::new(is_bulk);
     for op in ops {
-        story.carry_out(op);
+        scenario.apply(op);
     }
-    story.start();
-    story.nodes.heal_all();
-    for (slot, leader) in story.nodes.leaders.clone() {
-        story.nodes.lead(slot, leader);
+    scenario.start();
+    scenario.nodes.heal_all();
+    for (raft_group, leader) in scenario.nodes.leaders.clone() {
+        scenario.nodes.lead(raft_group, leader);
     }
-    story.nodes.advance(8_000);
-    story.listen();
-    let last = story.nodes.stored(&ChannelId::new("g", 2)).len();
-    for (client, seen) in story.readers.iter().zip(&story.seen) {
-        let is_over = story.nodes.closed.contains(client);
-        assert!(is_over || seen.len() == last, "{client:?} has {seen:?} of {last}");
+    scenario.nodes.advance(8_000);
+    scenario.assert_no_gaps();
+    let last = scenario.nodes.stored(&ChannelId::new("g", 2)).len();
+    for (client, seen) in scenario.readers.iter().zip(&scenario.seen) {
+        let is_closed = scenario.nodes.closed.contains(client);
+        assert!(is_closed || seen.len() == last, "{client:?} has {seen:?} of {last}");
     }
 }
 
@@ -171,33 +171,36 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_session_ends_before_it_has_a_gap(ops in prop::collection::vec(op(), 1..50)) {
-        play(ops);
+    fn session_is_closed_before_any_gap(ops in prop::collection::vec(op(), 1..50)) {
+        run(ops);
     }
 }
 
 /// The next leader redelivers everything since the first message that another client missed.
 #[test]
-fn who_has_everything_stays_when_another_leads() {
-    let mut story = Story::new(false);
-    story.carry_out(Op::Cut { a: 2, b: 1 });
+fn caught_up_client_survives_failover() {
+    let mut scenario = Scenario::new(false);
+    scenario.apply(Op::Cut { a: 2, b: 1 });
     for _ in 0..400 {
-        story.carry_out(Op::Send { from: 0 });
-        story.carry_out(Op::Time { ms: 100 });
+        scenario.apply(Op::Send { from: 0 });
+        scenario.apply(Op::Time { ms: 100 });
     }
-    story.carry_out(Op::Lead { slot: 2, node: 0 });
-    for place in [0, 2] {
-        assert_eq!(story.seen[place].len(), 400);
-        assert!(!story.nodes.closed.contains(&story.readers[place]), "reader {place} is gone");
+    scenario.apply(Op::Lead { raft_group: 2, node: 0 });
+    for index in [0, 2] {
+        assert_eq!(scenario.seen[index].len(), 400);
+        assert!(
+            !scenario.nodes.closed.contains(&scenario.readers[index]),
+            "reader {index} is gone"
+        );
     }
 }
 
 /// The leader fails before delivering, and its successor has restarted since the message was
 /// stored.
 #[test]
-fn g8_what_a_leader_forgot_when_it_ran_anew_is_delivered() {
-    play([
-        Op::Lead { slot: 2, node: 0 },
+fn g8_restarted_leader_redelivers() {
+    run([
+        Op::Lead { raft_group: 2, node: 0 },
         Op::Cut { a: 1, b: 3 },
         Op::Send { from: 0 },
         Op::Kill { node: 0 },
@@ -209,11 +212,11 @@ fn g8_what_a_leader_forgot_when_it_ran_anew_is_delivered() {
 /// The leader retains a message while the recipient's presence owner is unreachable, and then
 /// fails.
 #[test]
-fn g8_what_could_not_be_delivered_for_long_is_delivered_by_the_next_leader() {
-    play([
+fn g8_new_leader_redelivers_after_long_partition() {
+    run([
         Op::Cut { a: 2, b: 1 },
-        Op::Lead { slot: 1, node: 2 },
-        Op::Lead { slot: 2, node: 1 },
+        Op::Lead { raft_group: 1, node: 2 },
+        Op::Lead { raft_group: 2, node: 1 },
         Op::Send { from: 0 },
         Op::Time { ms: 30_000 },
         Op::Kill { node: 1 },
@@ -221,14 +224,14 @@ fn g8_what_could_not_be_delivered_for_long_is_delivered_by_the_next_leader() {
 }
 
 #[test]
-fn a_new_leader_that_ran_anew_pushes_what_came_before_first() {
-    play([
+fn restarted_leader_pushes_older_messages_first() {
+    run([
         Op::Cut { a: 1, b: 3 },
         Op::Send { from: 0 },
         Op::Cut { a: 3, b: 0 },
         Op::Kill { node: 1 },
         Op::Start,
-        Op::Lead { slot: 2, node: 1 },
+        Op::Lead { raft_group: 2, node: 1 },
         Op::Send { from: 2 },
         Op::Send { from: 0 },
     ]);

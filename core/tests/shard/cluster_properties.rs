@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::nodes::{Ack, Client, Nodes, Recv};
 use jindou_core::{
-    id::{ChannelId, SlotId, person_channel},
+    id::{ChannelId, RaftGroupId, person_channel},
     request::{Reply, Request},
 };
 use proptest::prelude::*;
@@ -22,7 +22,7 @@ enum Op {
     },
     /// A Raft group changes its leader.
     Lead {
-        slot: u16,
+        raft_group: u16,
         node: usize,
     },
     Cut {
@@ -49,7 +49,7 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         6 => (0..4usize, 0..5usize, 1..6usize)
             .prop_map(|(from, to, count)| Op::Send { from, to, count }),
-        3 => (0..4u16, 0..3usize).prop_map(|(slot, node)| Op::Lead { slot, node }),
+        3 => (0..4u16, 0..3usize).prop_map(|(raft_group, node)| Op::Lead { raft_group, node }),
         1 => (0..4usize, 0..4usize).prop_map(|(a, b)| Op::Cut { a, b }),
         2 => (0..4usize, 0..4usize).prop_map(|(a, b)| Op::Heal { a, b }),
         6 => (1..4usize, 1..4usize).prop_map(|(count, deliver)| Op::Turns { count, deliver }),
@@ -60,7 +60,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 /// Records each client's sends and receipts.
-struct Story {
+struct Scenario {
     nodes: Nodes,
     clients: Vec<Client>,
     /// By (sender, channel): numbers in the order of writing.
@@ -72,11 +72,11 @@ struct Story {
     elapsed_ms: u64,
 }
 
-impl Story {
+impl Scenario {
     fn new() -> Self {
         let mut nodes = Nodes::new(&[2, 1, 2, 1], 3, 4);
         let clients: Vec<Client> = (0..4).map(|n| nodes.connect(n, NAMES[n])).collect();
-        nodes.group("g", &NAMES);
+        nodes.create_group("g", &NAMES);
         let lists = || vec![Vec::new(); 4];
         Self {
             nodes,
@@ -89,15 +89,15 @@ impl Story {
         }
     }
 
-    fn listen(&mut self) {
+    fn receive(&mut self) {
         for (n, client) in self.clients.iter().enumerate() {
-            let (acks, recvs) = self.nodes.listen(*client);
+            let (acks, recvs) = self.nodes.receive(*client);
             self.acks[n].extend(acks);
             self.recvs[n].extend(recvs);
         }
     }
 
-    fn carry_out(&mut self, op: &Op) {
+    fn apply(&mut self, op: &Op) {
         match *op {
             Op::Send { from, to, count } => {
                 for _ in 0..count {
@@ -108,7 +108,7 @@ impl Story {
                     self.nodes.send(self.clients[from], channel, kind, &number);
                 }
             }
-            Op::Lead { slot, node } => self.nodes.lead(SlotId(slot), node),
+            Op::Lead { raft_group, node } => self.nodes.lead(RaftGroupId(raft_group), node),
             Op::Cut { a, b } if a != b => {
                 self.nodes.cut(a, b);
                 self.cuts.insert((a.min(b), a.max(b)), self.elapsed_ms);
@@ -134,7 +134,7 @@ impl Story {
                 self.cuts.remove(&(a, b));
             }
         }
-        self.listen();
+        self.receive();
     }
 
     fn check(&mut self) {
@@ -142,7 +142,7 @@ impl Story {
         self.nodes.heal_all();
         for _ in 0..30 {
             self.nodes.advance(250);
-            self.listen();
+            self.receive();
         }
         assert!(self.nodes.replicas_agree());
         for node in 0..4 {
@@ -150,7 +150,7 @@ impl Story {
         }
         for (n, name) in NAMES.iter().enumerate() {
             let uids = vec![(*name).into()];
-            let reply = self.nodes.ask_wait(n, name, Request::Online { uids });
+            let reply = self.nodes.request_wait(n, name, Request::Online { uids });
             assert!(matches!(&reply, Reply::Online(items) if items.len() == 1), "G11: {reply:?}");
         }
         for ((from, to), numbers) in &self.written {
@@ -209,11 +209,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
-    fn sends_and_pushes_survive_whatever_happens(ops in prop::collection::vec(op(), 1..60)) {
-        let mut story = Story::new();
+    fn sends_and_pushes_survive_arbitrary_faults(ops in prop::collection::vec(op(), 1..60)) {
+        let mut scenario = Scenario::new();
         for op in &ops {
-            story.carry_out(op);
+            scenario.apply(op);
         }
-        story.check();
+        scenario.check();
     }
 }

@@ -5,36 +5,36 @@ use jindou_core::{
     channel_info::{List, ListChange},
     id::{ChannelId, Name},
     request::{Failure, Reply, Request, Target},
-    shard::{CLUSTER_SLOT, SYSTEM_UID_PREFIX},
+    shard::{METADATA_GROUP, SYSTEM_UID_PREFIX},
 };
 
-fn four() -> Nodes {
+fn four_nodes() -> Nodes {
     Nodes::new(&[2, 1, 3, 2], 3, 8)
 }
 
 fn change(nodes: &mut Nodes, node: usize, add: bool, uids: &[&str]) -> Option<Reply> {
     let uids: Vec<Name> = uids.iter().map(|uid| Name::from(*uid)).collect();
-    let request = Request::ChangeSystems { add, uids };
-    let token = nodes.ask(node, Target::Slot(CLUSTER_SLOT), request);
+    let request = Request::ChangeSystemAccounts { add, uids };
+    let token = nodes.request(node, Target::RaftGroup(METADATA_GROUP), request);
     nodes.run();
-    nodes.answer(token)
+    nodes.take_reply(token)
 }
 
 fn listed(nodes: &mut Nodes, node: usize) -> Vec<String> {
     let request = Request::ReadClusterKeys { prefix: SYSTEM_UID_PREFIX.to_owned() };
-    let token = nodes.ask(node, Target::Slot(CLUSTER_SLOT), request);
+    let token = nodes.request(node, Target::RaftGroup(METADATA_GROUP), request);
     nodes.run();
-    let Some(Reply::ClusterKeys(keys)) = nodes.answer(token) else { panic!("no list") };
+    let Some(Reply::ClusterKeys(keys)) = nodes.take_reply(token) else { panic!("no list") };
     keys.into_iter().map(|(key, _)| key[SYSTEM_UID_PREFIX.len()..].to_owned()).collect()
 }
 
 #[test]
-fn an_answered_change_holds_for_the_next_send_wherever_the_channel_is_led() {
-    let mut nodes = four();
+fn acknowledged_change_applies_on_every_node() {
+    let mut nodes = four_nodes();
     let boss = nodes.connect(3, "boss");
     let groups: Vec<String> = (0..16).map(|n| format!("g{n}")).collect();
     for group in &groups {
-        nodes.group(group, &["ann"]);
+        nodes.create_group(group, &["ann"]);
         assert_eq!(nodes.send_wait(boss, group, 2, "a").0, 3);
     }
     for (add, reason) in [(true, 1), (false, 3), (true, 1)] {
@@ -49,8 +49,8 @@ fn an_answered_change_holds_for_the_next_send_wherever_the_channel_is_led() {
 }
 
 #[test]
-fn everybody_may_write_to_a_system_account_that_refuses_them() {
-    let mut nodes = four();
+fn system_account_deny_list_is_ignored() {
+    let mut nodes = four_nodes();
     let ann = nodes.connect(0, "ann");
     let deny = Request::ChangeList {
         channel: ChannelId::new("boss", 1),
@@ -58,7 +58,7 @@ fn everybody_may_write_to_a_system_account_that_refuses_them() {
         change: ListChange::Add,
         uids: vec!["ann".into()],
     };
-    assert_eq!(nodes.ask_wait(0, "boss", deny), Reply::Done);
+    assert_eq!(nodes.request_wait(0, "boss", deny), Reply::Done);
     assert_eq!(nodes.send_wait(ann, "boss", 1, "1").0, 4);
     assert_eq!(change(&mut nodes, 2, true, &["boss", "other"]), Some(Reply::Done));
     assert_eq!(nodes.send_wait(ann, "boss", 1, "2").0, 1);
@@ -67,9 +67,9 @@ fn everybody_may_write_to_a_system_account_that_refuses_them() {
 }
 
 #[test]
-fn a_node_that_does_not_hear_of_a_change_keeps_it_from_being_answered_until_it_is_dead() {
-    let mut nodes = four();
-    nodes.lead(CLUSTER_SLOT, 0);
+fn unreachable_node_delays_reply_until_declared_dead() {
+    let mut nodes = four_nodes();
+    nodes.lead(METADATA_GROUP, 0);
     nodes.run();
     nodes.cut(0, 3);
     assert_eq!(change(&mut nodes, 0, true, &["boss"]), None, "node 3 may not know");
@@ -79,17 +79,17 @@ fn a_node_that_does_not_hear_of_a_change_keeps_it_from_being_answered_until_it_i
     nodes.run();
     assert_eq!(change(&mut nodes, 0, true, &["boss"]), Some(Reply::Done));
     let boss = nodes.connect(3, "boss");
-    nodes.group("g", &["ann"]);
+    nodes.create_group("g", &["ann"]);
     assert_eq!(nodes.send_wait(boss, "g", 2, "a").0, 1);
 }
 
 #[test]
-fn the_list_outlives_restarts_and_changes_of_leader() {
-    let mut nodes = four();
+fn list_survives_restart_and_failover() {
+    let mut nodes = four_nodes();
     assert_eq!(change(&mut nodes, 0, true, &["boss"]), Some(Reply::Done));
     for node in 0..3 {
         nodes.kill(node);
-        nodes.lead_elsewhere(node);
+        nodes.transfer_leadership_from(node);
         nodes.run();
         nodes.start(node);
         nodes.heal_all();
@@ -97,7 +97,7 @@ fn the_list_outlives_restarts_and_changes_of_leader() {
         let boss = nodes.connect(node, "boss");
         for n in 0..8 {
             let group = format!("g{n}");
-            nodes.group(&group, &["ann"]);
+            nodes.create_group(&group, &["ann"]);
             assert_eq!(nodes.send_wait(boss, &group, 2, &format!("{node} {n}")).0, 1);
         }
     }
@@ -105,8 +105,8 @@ fn the_list_outlives_restarts_and_changes_of_leader() {
 }
 
 #[test]
-fn there_is_a_bound() {
-    let mut nodes = four();
+fn account_count_is_limited() {
+    let mut nodes = four_nodes();
     let uids: Vec<String> = (0..10_000).map(|n| format!("u{n:05}")).collect();
     let uids: Vec<&str> = uids.iter().map(String::as_str).collect();
     assert_eq!(change(&mut nodes, 0, true, &uids), Some(Reply::Done));

@@ -29,7 +29,7 @@ enum Op {
     /// A user becomes the only member.
     Reset(usize),
     Deny(usize),
-    Pardon(usize),
+    Undeny(usize),
     Restart,
 }
 
@@ -44,20 +44,20 @@ fn op() -> impl Strategy<Value = Op> {
         2 => user.clone().prop_map(Op::Add),
         1 => user.clone().prop_map(Op::Reset),
         1 => user.clone().prop_map(Op::Deny),
-        1 => user.prop_map(Op::Pardon),
+        1 => user.prop_map(Op::Undeny),
         1 => Just(Op::Restart),
     ]
 }
 
 fn clients(world: &mut World) -> Vec<Client> {
-    world.write_format(FORMAT);
+    world.set_format(FORMAT);
     USERS.iter().map(|uid| world.connect(uid)).collect()
 }
 
 fn change(world: &mut World, group: &ChannelId, how: (List, ListChange), uid: &str) {
     let ((list, change), uids) = (how, vec![uid.into()]);
     let request = Request::ChangeList { channel: group.clone(), list, change, uids };
-    assert!(matches!(world.ask_wait(&group.id, request), Reply::Done));
+    assert!(matches!(world.request_wait(&group.id, request), Reply::Done));
 }
 
 fn check(shards: u16, ops: &[Op]) {
@@ -65,7 +65,7 @@ fn check(shards: u16, ops: &[Op]) {
     let mut clients_now = clients(&mut world);
     let mut model = Model::default();
     let group = ChannelId::new("g", 2);
-    world.group("g", &USERS);
+    world.create_group("g", &USERS);
     USERS.iter().for_each(|uid| model.add(uid, &group));
     for (number, op) in ops.iter().enumerate() {
         let number = number.to_string();
@@ -89,7 +89,7 @@ fn check(shards: u16, ops: &[Op]) {
                 let uid: Name = USERS[*user].into();
                 let seq = model.last(&group).saturating_sub(*back);
                 let request = Request::ReadTo { uid: uid.clone(), channel: group.clone(), seq };
-                assert!(matches!(world.ask_wait(&uid, request), Reply::Done));
+                assert!(matches!(world.request_wait(&uid, request), Reply::Done));
                 model.read_to(&uid, &group, seq);
             }
             Op::Delete(user) => {
@@ -97,7 +97,7 @@ fn check(shards: u16, ops: &[Op]) {
                 let seq = model.last(&group);
                 let request =
                     Request::DeleteConversation { uid: uid.clone(), channel: group.clone(), seq };
-                assert!(matches!(world.ask_wait(&uid, request), Reply::Done));
+                assert!(matches!(world.request_wait(&uid, request), Reply::Done));
                 model.delete(&uid, &group, seq);
             }
             Op::Remove(user) => {
@@ -116,9 +116,9 @@ fn check(shards: u16, ops: &[Op]) {
                 change(&mut world, &group, (List::Deny, ListChange::Add), USERS[*user]);
                 model.deny(USERS[*user], &group);
             }
-            Op::Pardon(user) => {
+            Op::Undeny(user) => {
                 change(&mut world, &group, (List::Deny, ListChange::Remove), USERS[*user]);
-                model.pardon(USERS[*user], &group);
+                model.undeny(USERS[*user], &group);
             }
             Op::Restart => {
                 world.restart();
@@ -143,7 +143,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn conversations_follow_the_model(
+    fn conversations_match_model(
         shards in 1..4u16,
         ops in prop::collection::vec(op(), 1..60),
     ) {

@@ -19,19 +19,19 @@ const WEBSOCKET_KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
 
 /// The defect injected into a SEND.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
-    Good,
+enum Defect {
+    Intact,
     WrongKey,
-    NoCiphertext,
-    Nobody,
+    BadCiphertext,
+    BlankChannel,
 }
 
-impl Fate {
-    fn answer(self) -> Code {
+impl Defect {
+    fn expected_code(self) -> Code {
         match self {
-            Self::Good => Code::Success,
-            Self::WrongKey | Self::NoCiphertext => Code::PayloadDecodeError,
-            Self::Nobody => Code::ChannelIDError,
+            Self::Intact => Code::Success,
+            Self::WrongKey | Self::BadCiphertext => Code::PayloadDecodeError,
+            Self::BlankChannel => Code::ChannelIDError,
         }
     }
 }
@@ -43,7 +43,7 @@ struct Received {
     payload: Vec<u8>,
 }
 
-struct Person {
+struct BinaryClient {
     client: Client,
     port: Port,
     inbound: Inbound,
@@ -52,7 +52,7 @@ struct Person {
     received: Vec<Received>,
 }
 
-impl Person {
+impl BinaryClient {
     fn connect(world: &mut World, uid: &str, port: Port) -> Self {
         let transport = match port {
             Port::Tcp => Transport::Tcp,
@@ -70,7 +70,7 @@ impl Person {
         if transport == Transport::Ws {
             let mut request = Vec::new();
             client_request(&mut request, "localhost", "/", WEBSOCKET_KEY);
-            world.say_bytes(client, &request);
+            world.write_bytes(client, &request);
         }
         let key = ClientKey::from_seed([uid.as_bytes()[0]; 32]);
         let connect = Frame::Connect(Connect {
@@ -82,9 +82,9 @@ impl Person {
             client_timestamp: 0,
             client_key: key.public_base64(),
         });
-        person.say(world, &connect);
+        person.write(world, &connect);
         world.run();
-        let mut bytes = world.heard_bytes(client);
+        let mut bytes = world.take_bytes(client);
         let mut feed = person.inbound.feed(&mut bytes);
         let Ok(Some(Incoming::Frame(Frame::Connack(ack)))) = feed.next(&mut Vec::new()) else {
             panic!("no CONNACK")
@@ -94,7 +94,7 @@ impl Person {
         person
     }
 
-    fn say(&self, world: &mut World, frame: &Frame<'_>) {
+    fn write(&self, world: &mut World, frame: &Frame<'_>) {
         let mut bytes = Vec::new();
         if self.port == Port::Ws {
             let start = message_start(&mut bytes);
@@ -103,34 +103,34 @@ impl Person {
         } else {
             encode(frame, VERSION_LATEST, &mut bytes).unwrap();
         }
-        world.say_bytes(self.client, &bytes);
+        world.write_bytes(self.client, &bytes);
     }
 
-    fn send(&self, world: &mut World, client_seq: u32, payload: &[u8], fate: Fate) {
+    fn send(&self, world: &mut World, client_seq: u32, payload: &[u8], defect: Defect) {
         let mut sealed = Vec::new();
         self.cipher.seal(payload, &mut sealed);
-        if matches!(fate, Fate::NoCiphertext) {
+        if matches!(defect, Defect::BadCiphertext) {
             sealed.truncate(sealed.len() - 1);
         }
         let number = client_seq.to_string();
         let mut send = Send {
             client_seq,
             client_msg_no: &number,
-            channel_id: if matches!(fate, Fate::Nobody) { " " } else { "zoe" },
+            channel_id: if matches!(defect, Defect::BlankChannel) { " " } else { "zoe" },
             channel_type: 1,
             payload: &sealed,
             ..Send::default()
         };
         let mut key = self.cipher.send_key(&send);
-        if matches!(fate, Fate::WrongKey) {
+        if matches!(defect, Defect::WrongKey) {
             key.reverse();
         }
         send.msg_key = std::str::from_utf8(&key).unwrap();
-        self.say(world, &Frame::Send(send));
+        self.write(world, &Frame::Send(send));
     }
 
-    fn listen(&mut self, world: &mut World) {
-        let mut bytes = world.heard_bytes(self.client);
+    fn receive(&mut self, world: &mut World) {
+        let mut bytes = world.take_bytes(self.client);
         let mut feed = self.inbound.feed(&mut bytes);
         while let Some(incoming) = feed.next(&mut Vec::new()).unwrap() {
             let Incoming::Frame(frame) = incoming else { panic!("no frame: {incoming:?}") };
@@ -151,21 +151,21 @@ impl Person {
 
 /// Interleaves runs of TCP and WebSocket members.
 #[test]
-fn each_member_of_a_group_gets_a_message_by_its_own_key() {
+fn group_message_is_encrypted_per_member() {
     let uids: Vec<String> = ('a'..='z').map(String::from).collect();
     let mut world = World::new(1);
-    world.group("g", &uids.iter().map(String::as_str).collect::<Vec<_>>());
-    let port = |place: usize| if place % 7 < 4 { Port::Tcp } else { Port::Ws };
-    let mut members: Vec<Person> = (0..)
+    world.create_group("g", &uids.iter().map(String::as_str).collect::<Vec<_>>());
+    let port = |index: usize| if index % 7 < 4 { Port::Tcp } else { Port::Ws };
+    let mut members: Vec<BinaryClient> = (0..)
         .zip(&uids)
-        .map(|(place, uid)| Person::connect(&mut world, uid, port(place)))
+        .map(|(index, uid)| BinaryClient::connect(&mut world, uid, port(index)))
         .collect();
     // Covers both WebSocket header sizes.
     let texts = [1, 100, 1_000].map(|size| "x".repeat(size));
     for text in &texts {
         let send = ApiSend {
             channel: ChannelId::new("g", 2),
-            shown: None,
+            display_channel_id: None,
             from: "k".into(),
             client_msg_no: text.len().to_string().into(),
             flags: 0,
@@ -174,19 +174,19 @@ fn each_member_of_a_group_gets_a_message_by_its_own_key() {
             recipients: None,
             payload: text.clone().into(),
         };
-        world.ask_wait("g", Request::Send(Box::new(send)));
+        world.request_wait("g", Request::Send(Box::new(send)));
     }
     for member in &mut members {
-        member.listen(&mut world);
+        member.receive(&mut world);
         let got = member.received.iter().map(|recv| (&*recv.from, &*recv.payload));
         assert!(got.eq(texts.iter().map(|text| ("k", text.as_bytes()))));
     }
 }
 
-fn any_send() -> impl Strategy<Value = (usize, usize, Fate)> {
-    let broken = [Fate::WrongKey, Fate::NoCiphertext, Fate::Nobody];
-    let fate = prop_oneof![3 => Just(Fate::Good), 1 => prop::sample::select(broken.to_vec())];
-    (0..SENDERS.len(), 0..900_usize, fate)
+fn any_send() -> impl Strategy<Value = (usize, usize, Defect)> {
+    let broken = [Defect::WrongKey, Defect::BadCiphertext, Defect::BlankChannel];
+    let defect = prop_oneof![3 => Just(Defect::Intact), 1 => prop::sample::select(broken.to_vec())];
+    (0..SENDERS.len(), 0..900_usize, defect)
 }
 
 const SENDERS: [(&str, Port); 4] =
@@ -196,34 +196,34 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn each_send_of_a_turn_has_its_own_verdict(
+    fn batched_sends_are_verified_individually(
         sends in prop::collection::vec(any_send(), 1..120),
     ) {
         let mut world = World::new(1);
-        let mut zoe = Person::connect(&mut world, "zoe", Port::Ws);
+        let mut zoe = BinaryClient::connect(&mut world, "zoe", Port::Ws);
         let mut senders =
-            SENDERS.map(|(uid, port)| Person::connect(&mut world, uid, port));
-        for (seq, (sender, size, fate)) in (1..).zip(&sends) {
-            senders[*sender].send(&mut world, seq, &vec![b'x'; *size], *fate);
+            SENDERS.map(|(uid, port)| BinaryClient::connect(&mut world, uid, port));
+        for (seq, (sender, size, defect)) in (1..).zip(&sends) {
+            senders[*sender].send(&mut world, seq, &vec![b'x'; *size], *defect);
         }
         world.run();
 
-        zoe.listen(&mut world);
-        for (place, sender) in senders.iter_mut().enumerate() {
-            sender.listen(&mut world);
-            let its = || (1_u32..).zip(&sends).filter(|(_, (sender, ..))| *sender == place);
+        zoe.receive(&mut world);
+        for (index, sender) in senders.iter_mut().enumerate() {
+            sender.receive(&mut world);
+            let its = || (1_u32..).zip(&sends).filter(|(_, (sender, ..))| *sender == index);
             // Rejections are acknowledged before stored messages, each in send order.
-            let answers = |is_good: bool| {
-                its().map(|(seq, (_, _, fate))| (seq, fate.answer()))
-                    .filter(move |(_, answer)| (*answer == Code::Success) == is_good)
-                    .map(|(seq, answer)| (seq, u8::from(answer)))
+            let responses = |is_good: bool| {
+                its().map(|(seq, (_, _, defect))| (seq, defect.expected_code()))
+                    .filter(move |(_, response)| (*response == Code::Success) == is_good)
+                    .map(|(seq, response)| (seq, u8::from(response)))
             };
-            let expected: Vec<(u32, u8)> = answers(false).chain(answers(true)).collect();
+            let expected: Vec<(u32, u8)> = responses(false).chain(responses(true)).collect();
             prop_assert_eq!(&sender.acks, &expected);
 
-            let uid = SENDERS[place].0;
+            let uid = SENDERS[index].0;
             let stored: Vec<Received> = its()
-                .filter(|(_, (_, _, fate))| matches!(fate, Fate::Good))
+                .filter(|(_, (_, _, defect))| matches!(defect, Defect::Intact))
                 .map(|(seq, (_, size, _))| Received {
                     from: uid.to_owned(),
                     number: seq.to_string(),

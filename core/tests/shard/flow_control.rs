@@ -7,8 +7,8 @@ use jindou_core::{
     budget::{Budget, Queue},
     channel_info::{List, ListChange},
     id::{ChannelId, ShardId},
-    notice::{WebhookEvent, tell},
-    request::{FlowVars, Reply, Request, Target},
+    notice::{WebhookEvent, webhook_flag},
+    request::{FlowMetrics, Reply, Request, Target},
     settings::Settings,
 };
 
@@ -30,11 +30,11 @@ fn member(number: usize) -> String {
 impl Group {
     fn new(member_count: usize, change: impl Fn(&mut Settings)) -> Self {
         let mut nodes = Nodes::with(&[1, 2, 1, 1], 3, 8, change);
-        nodes.lead(nodes.slot_of("g"), 0);
+        nodes.lead(nodes.raft_group_of("g"), 0);
         nodes.run();
         let members: Vec<String> = (0..member_count).map(member).collect();
         let members = members.iter().map(String::as_str);
-        nodes.group("g", &members.chain(["writer", "guest"]).collect::<Vec<_>>());
+        nodes.create_group("g", &members.chain(["writer", "guest"]).collect::<Vec<_>>());
         let readers = (0..READERS).map(|n| nodes.connect(EDGE, &member(n))).collect();
         let writer = nodes.connect(2, "writer");
         nodes.advance(2_000);
@@ -59,17 +59,17 @@ impl Group {
     fn change(&mut self, change: ListChange, uid: &str) {
         let (channel, list, uids) = (ChannelId::new("g", 2), List::Members, vec![uid.into()]);
         let request = Request::ChangeList { channel, list, change, uids };
-        let token = self.nodes.ask(0, Target::Id("g".into()), request);
+        let token = self.nodes.request(0, Target::Id("g".into()), request);
         self.spin(100);
-        assert_eq!(self.nodes.answer(token), Some(Reply::Done));
+        assert_eq!(self.nodes.take_reply(token), Some(Reply::Done));
     }
 
     fn seqs(&mut self, client: Client) -> Vec<u64> {
-        self.nodes.listen(client).1.into_iter().map(|(_, seq)| seq).collect()
+        self.nodes.receive(client).1.into_iter().map(|(_, seq)| seq).collect()
     }
 
     fn reasons(&mut self, client: Client) -> Vec<u64> {
-        self.nodes.listen(client).0.into_iter().map(|(_, reason, _)| reason).collect()
+        self.nodes.receive(client).0.into_iter().map(|(_, reason, _)| reason).collect()
     }
 
     fn assert_delivered(&mut self, count: u64) {
@@ -82,11 +82,13 @@ impl Group {
         self.nodes.stored(&ChannelId::new("g", 2))
     }
 
-    fn flow(&mut self, node: usize) -> FlowVars {
-        let token = self.nodes.ask(node, Target::Shard(ShardId(0)), Request::Vars);
+    fn flow(&mut self, node: usize) -> FlowMetrics {
+        let token = self.nodes.request(node, Target::Shard(ShardId(0)), Request::Metrics);
         self.nodes.turn(0);
-        let Some(Reply::Vars(vars)) = self.nodes.answer(token) else { panic!("no metrics") };
-        vars.flow
+        let Some(Reply::Metrics(metrics)) = self.nodes.take_reply(token) else {
+            panic!("no metrics")
+        };
+        metrics.flow
     }
 
     fn assert_queues_empty(&mut self) {
@@ -117,23 +119,24 @@ impl Group {
 
 #[test]
 fn traffic_between_nodes_does_not_depend_on_offline_members() {
-    for tells in [0, tell::OFFLINE] {
-        let bytes = |count| Group::new(count, |all| all.tells = tells).bytes_per_message();
+    for webhook_flags in [0, webhook_flag::OFFLINE] {
+        let bytes =
+            |count| Group::new(count, |all| all.webhook_flags = webhook_flags).bytes_per_message();
         let (small, large) = (bytes(300), bytes(3_000));
         assert!(large <= small + small / 10 && large < 10_000, "{small} and {large} bytes");
     }
 }
 
 #[test]
-fn a_burst_is_delivered_in_order_and_within_the_link_window() {
+fn burst_is_delivered_in_order_within_link_window() {
     let mut group = Group::new(3_000, |all| all.link_window = 8 << 10);
     group.send(200);
     for _ in 0..10 {
         // Each reset forces a retransmission, member sets included.
         for _ in 0..8 {
-            let before = group.nodes.parcel_bytes;
+            let before = group.nodes.delivery_bytes;
             group.spin(5);
-            let bytes = group.nodes.parcel_bytes - before;
+            let bytes = group.nodes.delivery_bytes - before;
             assert!(bytes < 96 << 10, "{bytes} bytes in one round trip");
         }
         group.nodes.cut(0, 1);
@@ -172,7 +175,7 @@ fn g18_a_flooded_channel_rejects_only_its_own_senders() {
 }
 
 #[test]
-fn the_senders_of_a_throttled_channel_take_turns() {
+fn throttled_channel_is_fair_to_senders() {
     let mut group = Group::new(300, |all| all.channel_window_max = 4);
     let guest = group.nodes.connect(2, "guest");
     group.send(100);
@@ -186,7 +189,7 @@ fn the_senders_of_a_throttled_channel_take_turns() {
 fn g6_a_lost_rejection_does_not_reorder_sends() {
     let mut group = Group::new(300, |all| all.channel_window_max = 1);
     // Deliveries must not depend on the link that will stall.
-    group.nodes.lead_elsewhere(2);
+    group.nodes.transfer_leadership_from(2);
     group.nodes.advance(2_000);
     group.nodes.congested = Some(EDGE);
     group.send(2);
@@ -233,7 +236,7 @@ fn g8_g9_queued_messages_keep_their_membership_through_failover() {
     group.send(2);
     group.spin(50);
     group.nodes.kill(0);
-    group.nodes.lead_elsewhere(0);
+    group.nodes.transfer_leadership_from(0);
     group.nodes.congested = None;
     group.send(1);
     group.nodes.advance(3_000);
@@ -252,7 +255,7 @@ fn g8_sessions_are_closed_if_a_new_leader_cannot_redeliver_everything() {
     }
     assert!(group.nodes.closed.is_empty());
     group.nodes.kill(0);
-    group.nodes.lead(group.nodes.slot_of("g"), 2);
+    group.nodes.lead(group.nodes.raft_group_of("g"), 2);
     group.nodes.advance(500);
     assert!(group.nodes.closed.contains(&group.readers[0]));
 }
@@ -260,7 +263,7 @@ fn g8_sessions_are_closed_if_a_new_leader_cannot_redeliver_everything() {
 #[test]
 fn g8_sessions_are_closed_if_a_restarted_leader_was_not_sent_everything() {
     let mut group = Group::new(1_000, |_| {});
-    group.nodes.lead_elsewhere(1);
+    group.nodes.transfer_leadership_from(1);
     group.nodes.advance(2_000);
     group.nodes.cut(0, 2);
     group.nodes.advance(2_000);
@@ -276,7 +279,7 @@ fn g8_sessions_are_closed_if_a_restarted_leader_was_not_sent_everything() {
     group.spin(50);
     assert!(!group.nodes.closed.contains(&group.readers[0]));
     group.nodes.kill(0);
-    group.nodes.lead(group.nodes.slot_of("g"), 1);
+    group.nodes.lead(group.nodes.raft_group_of("g"), 1);
     group.spin(50);
     assert!(group.nodes.closed.contains(&group.readers[0]));
 }
@@ -331,20 +334,22 @@ fn g18_large_payloads_are_shed_while_replication_is_slow() {
 #[test]
 fn g13_a_large_backlog_during_failover_closes_no_session() {
     let mut group = Group::new(READERS, |_| {});
-    let mut slots = (0..READERS).map(|number| (number, group.nodes.slot_of(&member(number))));
-    let (number, slot) = slots.rfind(|(_, slot)| *slot != group.nodes.slot_of("g")).unwrap();
+    let mut raft_groups =
+        (0..READERS).map(|number| (number, group.nodes.raft_group_of(&member(number))));
+    let (number, raft_group) =
+        raft_groups.rfind(|(_, raft_group)| *raft_group != group.nodes.raft_group_of("g")).unwrap();
     let reader = group.readers.swap_remove(number);
     for other in std::mem::replace(&mut group.readers, vec![reader]) {
-        group.nodes.hang_up(other);
+        group.nodes.disconnect(other);
     }
-    group.nodes.lead(slot, 1);
+    group.nodes.lead(raft_group, 1);
     group.nodes.advance(2_000);
     group.nodes.kill(1);
     for number in 0..15 {
         group.nodes.send_large(group.writer, "g", &number.to_string(), 600_000);
         group.nodes.advance(50);
     }
-    group.nodes.lead_elsewhere(1);
+    group.nodes.transfer_leadership_from(1);
     group.nodes.advance(3_000);
     assert!(!group.nodes.closed.contains(&reader));
     group.assert_delivered(15);
@@ -367,14 +372,14 @@ fn evicted_member_sets_are_sent_again() {
 }
 
 #[test]
-fn a_node_of_an_earlier_release_gets_member_lists() {
+fn older_release_gets_member_lists() {
     let mut group = Group::new(300, |_| {});
     group.nodes.first_release.insert(1);
-    group.nodes.set(1, |all| all.inline_members_max = usize::MAX);
+    group.nodes.restart_with(1, |all| all.inline_members_max = usize::MAX);
     let reader = group.nodes.connect(1, &member(READERS));
-    group.nodes.lead(group.nodes.slot_of(&member(READERS)), 1);
+    group.nodes.lead(group.nodes.raft_group_of(&member(READERS)), 1);
     group.readers = vec![reader, group.nodes.connect(1, "guest")];
-    group.nodes.lead(group.nodes.slot_of("guest"), 0);
+    group.nodes.lead(group.nodes.raft_group_of("guest"), 0);
     group.nodes.advance(2_000);
     group.send(20);
     group.nodes.advance(1_000);
@@ -383,28 +388,29 @@ fn a_node_of_an_earlier_release_gets_member_lists() {
 
 #[test]
 fn msg_offline_names_exactly_the_members_without_a_master_session() {
-    let mut group = Group::new(300, |all| all.tells = tell::OFFLINE);
-    group.nodes.set(EDGE, |all| (all.jwt_on, all.token_auth) = (true, true));
-    let log_in = |group: &mut Group, number| {
-        let client = group.nodes.begin_to_show(EDGE, (&member(number), "d"), "eyJh.eyJi.c");
+    let mut group = Group::new(300, |all| all.webhook_flags = webhook_flag::OFFLINE);
+    group.nodes.restart_with(EDGE, |all| (all.jwt_on, all.token_auth) = (true, true));
+    let login = |group: &mut Group, number| {
+        let client =
+            group.nodes.begin_connect_with_token(EDGE, (&member(number), "d"), "eyJh.eyJi.c");
         group.nodes.advance(100);
         client
     };
     let offline = |group: &mut Group| -> BTreeSet<String> {
-        let uids = group.nodes.told.drain(..).flat_map(|dispatch| match dispatch.what {
+        let uids = group.nodes.dispatched.drain(..).flat_map(|dispatch| match dispatch.event {
             WebhookEvent::Offline { uids, .. } => uids,
             _ => Vec::new(),
         });
         uids.map(|uid| uid.to_string()).collect()
     };
-    let masters: Vec<Client> = (0..10).map(|number| log_in(&mut group, number)).collect();
+    let masters: Vec<Client> = (0..10).map(|number| login(&mut group, number)).collect();
     group.change(ListChange::Remove, "guest");
     group.send(1);
     group.nodes.advance(500);
     assert_eq!(offline(&mut group), (10..300).map(member).collect());
 
     assert_eq!(group.seqs(masters[0]), [1]);
-    log_in(&mut group, 10);
+    login(&mut group, 10);
     group.change(ListChange::Add, &member(300));
     group.nodes.congested = Some(EDGE);
     group.send(1);
@@ -412,7 +418,7 @@ fn msg_offline_names_exactly_the_members_without_a_master_session() {
     assert_eq!(offline(&mut group), (11..=300).map(member).collect());
 
     // The message is still queued for this session.
-    group.nodes.hang_up(masters[0]);
+    group.nodes.disconnect(masters[0]);
     group.spin(200);
     assert_eq!(offline(&mut group), [member(0)].into());
 }
@@ -427,7 +433,7 @@ fn g18_a_connection_beyond_its_share_is_paused_and_loses_nothing() {
         assert_eq!(group.nodes.paused, [group.writer].into());
         assert!(group.flow(2).usage.get(Queue::Sends) < 11 * 170);
         if closes {
-            group.nodes.hang_up(group.writer);
+            group.nodes.disconnect(group.writer);
         }
         group.nodes.release_commits();
         group.nodes.advance(500);
@@ -444,12 +450,12 @@ fn g18_unacknowledged_recvs_are_retransmitted_in_slices() {
     let first = group.nodes.client_bytes;
     group.nodes.tick(90_000);
     for reader in group.readers.clone() {
-        group.nodes.say(reader, &serde_json::json!({"method": "ping", "id": "p"}));
+        group.nodes.write(reader, &serde_json::json!({"method": "ping", "id": "p"}));
     }
     group.nodes.run();
     group.nodes.tick(29_000);
     for reader in group.readers.clone() {
-        group.nodes.say(reader, &serde_json::json!({"method": "ping", "id": "p"}));
+        group.nodes.write(reader, &serde_json::json!({"method": "ping", "id": "p"}));
     }
     group.nodes.run();
     group.nodes.tick(1_000);

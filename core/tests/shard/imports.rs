@@ -7,7 +7,7 @@ use jindou_core::{
     import::{Import, ImportedConversation, ImportedMessage},
     message::SharedMessage,
     request::{Reply, Request},
-    row::{Conversation, Sought},
+    row::{Conversation, MessageSelector},
 };
 
 fn messages(seqs: std::ops::RangeInclusive<u64>) -> Request {
@@ -32,18 +32,18 @@ fn history(world: &mut World) -> Vec<SharedMessage> {
     let channel = ChannelId::new("g", 2);
     let (first, last, count_max, from_start) = (1, u64::MAX, 100, true);
     let request = Request::Messages { channel, first, last, count_max, from_start };
-    let Reply::Messages(messages) = world.ask_wait("g", request) else { panic!("no messages") };
+    let Reply::Messages(messages) = world.request_wait("g", request) else { panic!("no messages") };
     messages
 }
 
 #[test]
-fn messages_keep_their_places_and_what_comes_again_is_passed_over() {
+fn import_preserves_seqs_and_skips_duplicates() {
     for shards in [1, 3] {
         let mut world = World::new(shards);
-        world.group("g", &["ann", "bob"]);
+        world.create_group("g", &["ann", "bob"]);
         let bob = world.connect("bob");
         let import = |world: &mut World, seqs, last| {
-            assert_eq!(world.ask_wait("g", messages(seqs)), Reply::LastSeq(last));
+            assert_eq!(world.request_wait("g", messages(seqs)), Reply::LastSeq(last));
         };
         import(&mut world, 1..=3, 3);
         import(&mut world, 2..=5, 5);
@@ -52,8 +52,8 @@ fn messages_keep_their_places_and_what_comes_again_is_passed_over() {
         world.lead_all(true);
         import(&mut world, 1..=6, 6);
         let found = history(&mut world);
-        let places: Vec<_> = found.iter().map(|m| (m.seq, m.id)).collect();
-        assert_eq!(places, (1..=6).zip(1001..).collect::<Vec<_>>());
+        let positions: Vec<_> = found.iter().map(|m| (m.seq, m.id)).collect();
+        assert_eq!(positions, (1..=6).zip(1001..).collect::<Vec<_>>());
         let last = &found[5];
         assert_eq!(
             (last.timestamp, last.flags, last.setting, last.expire),
@@ -63,8 +63,9 @@ fn messages_keep_their_places_and_what_comes_again_is_passed_over() {
         assert!(world.is_closed(bob) || world.received(bob).is_empty(), "nothing is pushed");
 
         let channel = ChannelId::new("g", 2);
-        let sought = vec![Sought::Id(1004), Sought::Newest("n5".into())];
-        let Reply::Found(found) = world.ask_wait("g", Request::Find { channel, sought }) else {
+        let selectors = vec![MessageSelector::Id(1004), MessageSelector::Newest("n5".into())];
+        let Reply::Found(found) = world.request_wait("g", Request::Find { channel, selectors })
+        else {
             panic!("not found");
         };
         assert_eq!(found.iter().flatten().map(|m| m.seq).collect::<Vec<_>>(), [4, 5]);
@@ -77,7 +78,7 @@ fn messages_keep_their_places_and_what_comes_again_is_passed_over() {
 fn import_members(world: &mut World) {
     let (channel, uids) = (ChannelId::new("g", 2), vec!["ann".into(), "bob".into()]);
     let list = Import::List { channel, list: List::Members, uids };
-    assert_eq!(world.ask_wait("g", Request::Import(Box::new(list))), Reply::Done);
+    assert_eq!(world.request_wait("g", Request::Import(Box::new(list))), Reply::Done);
 }
 
 /// Imports Ann's conversation for the group.
@@ -85,20 +86,20 @@ fn import_conversation(world: &mut World, read_to: u64) {
     let channel = ChannelId::new("g", 2);
     let (deleted_to, created_ms, updated_ms) = (2, 1_000, 2_000);
     let row = ImportedConversation { channel, read_to, deleted_to, created_ms, updated_ms };
-    let piece = Import::Conversations { uid: "ann".into(), rows: vec![row] };
-    assert_eq!(world.ask_wait("ann", Request::Import(Box::new(piece))), Reply::Done);
+    let batch = Import::Conversations { uid: "ann".into(), rows: vec![row] };
+    assert_eq!(world.request_wait("ann", Request::Import(Box::new(batch))), Reply::Done);
 }
 
 fn conversations(world: &mut World) -> Vec<(ChannelId, Conversation)> {
-    let reply = world.ask_wait("ann", Request::Conversations { uid: "ann".into() });
+    let reply = world.request_wait("ann", Request::Conversations { uid: "ann".into() });
     let Reply::Conversations(rows) = reply else { panic!("no rows") };
     rows
 }
 
 #[test]
-fn who_was_removed_since_an_import_has_the_chat_again_after_the_next() {
+fn reimport_restores_removed_members_conversation() {
     let mut world = World::new(2);
-    world.write_format(3);
+    world.set_format(3);
     import_members(&mut world);
     import_conversation(&mut world, 7);
     let request = Request::ChangeList {
@@ -107,7 +108,7 @@ fn who_was_removed_since_an_import_has_the_chat_again_after_the_next() {
         change: ListChange::Remove,
         uids: vec!["ann".into()],
     };
-    assert_eq!(world.ask_wait("g", request), Reply::Done);
+    assert_eq!(world.request_wait("g", request), Reply::Done);
     assert_eq!(conversations(&mut world), []);
     import_members(&mut world);
     import_conversation(&mut world, 7);
@@ -117,12 +118,12 @@ fn who_was_removed_since_an_import_has_the_chat_again_after_the_next() {
 }
 
 #[test]
-fn conversations_stand_as_told_and_lists_open_none() {
+fn conversations_are_imported_verbatim_and_lists_create_none() {
     let mut world = World::new(2);
     import_members(&mut world);
     let channel = ChannelId::new("g", 2);
     let request = Request::ReadList { channel, list: List::Members };
-    let Reply::List(members) = world.ask_wait("g", request) else { panic!("no list") };
+    let Reply::List(members) = world.request_wait("g", request) else { panic!("no list") };
     assert_eq!(members.len(), 2);
 
     assert_eq!(conversations(&mut world), []);

@@ -6,7 +6,7 @@ use crate::world::{Client, World};
 use jindou_core::{
     channel_info::{List, ListChange},
     effect::{Effect, Event, Inbox, Now, Outbox},
-    id::{ChannelId, ShardId, SlotId},
+    id::{ChannelId, RaftGroupId, ShardId},
     request::{Reply, Request, RequestToken, Target},
     row::Read,
     settings::Settings,
@@ -17,12 +17,12 @@ use serde_json::json;
 /// A group whose members are all online.
 fn large_group(world: &mut World, count: usize) -> Vec<Client> {
     let members: Vec<String> = (0..count).map(|n| format!("m{n}")).collect();
-    world.group("g", &members.iter().map(String::as_str).collect::<Vec<&str>>());
+    world.create_group("g", &members.iter().map(String::as_str).collect::<Vec<&str>>());
     members.iter().map(|member| world.connect(member)).collect()
 }
 
 #[test]
-fn two_people_chat_between_the_slices_of_a_large_group() {
+fn large_fan_out_does_not_block_chat() {
     let mut world = World::new(1);
     let members = large_group(&mut world, 1_500);
     let (ann, bob) = (world.connect("ann"), world.connect("bob"));
@@ -44,7 +44,7 @@ fn two_people_chat_between_the_slices_of_a_large_group() {
         served += others.iter().map(|member| world.received(*member).len()).sum::<usize>();
     }
     assert_eq!(received, [2]);
-    assert_eq!(world.heard(ann).len(), 1, "an acknowledgement");
+    assert_eq!(world.take_output(ann).len(), 1, "an acknowledgement");
     assert!(served < others.len(), "the chat waited for the whole fan-out");
 
     world.run();
@@ -53,16 +53,16 @@ fn two_people_chat_between_the_slices_of_a_large_group() {
 }
 
 #[test]
-fn two_people_chat_while_the_users_of_new_members_are_read() {
+fn loading_new_members_does_not_block_chat() {
     let mut world = World::new(1);
-    world.group("g", &["owner"]);
+    world.create_group("g", &["owner"]);
     let (ann, bob) = (world.connect("ann"), world.connect("bob"));
     world.send_wait(ann, "bob", 1, "1");
     assert_eq!(world.received(bob), [1]);
 
     world.hold_reads = true;
     let uids = (0..500).map(|n| format!("m{n}").into()).collect();
-    let added = world.ask(
+    let added = world.request(
         "g",
         Request::ChangeList {
             channel: ChannelId::new("g", 2),
@@ -75,21 +75,22 @@ fn two_people_chat_while_the_users_of_new_members_are_read() {
     world.send(ann, "bob", 1, "2");
     world.run();
     assert_eq!(world.received(bob), [2], "the chat waited for unrelated reads");
-    assert!(world.answer(added).is_none());
+    assert!(world.take_reply(added).is_none());
     world.release_reads();
     world.run();
-    assert!(matches!(world.answer(added), Some(Reply::Done)));
+    assert!(matches!(world.take_reply(added), Some(Reply::Done)));
 }
 
 /// Sets up chatting pairs ("a0" with "b0" and so on), then adds thousands of members to a group
 /// channel. On return, every Raft group has just committed an entry that updates its share of those
 /// users.
 fn chat_beside_new_members(
-    slot_count: u16,
+    raft_group_count: u16,
     pair_count: usize,
 ) -> (World, Vec<(Client, Client)>, RequestToken) {
-    let mut world = World::with(Settings { shard_count: 1, slot_count, ..Settings::default() });
-    world.group("g", &["owner"]);
+    let mut world =
+        World::with(Settings { shard_count: 1, raft_group_count, ..Settings::default() });
+    world.create_group("g", &["owner"]);
     let mut pairs = Vec::new();
     for n in 0..pair_count {
         let (ann, bob) = (world.connect(&format!("a{n}")), world.connect(&format!("b{n}")));
@@ -101,7 +102,7 @@ fn chat_beside_new_members(
     let uids = (0..6_400).map(|n| format!("m{n}").into()).collect();
     let request = Request::ChangeList { channel, list, change: ListChange::Add, uids };
     world.hold_commits = true;
-    let added = world.ask("g", request);
+    let added = world.request("g", request);
     world.run();
     world.commit_held();
     world.hold_commits = true;
@@ -111,7 +112,7 @@ fn chat_beside_new_members(
 }
 
 #[test]
-fn two_people_chat_while_thousands_become_members() {
+fn bulk_membership_change_does_not_block_chat() {
     let (mut world, pairs, added) = chat_beside_new_members(8, 1);
     let (ann, bob) = pairs[0];
     world.send(ann, "b0", 1, "2");
@@ -121,14 +122,14 @@ fn two_people_chat_while_thousands_become_members() {
         received = world.received(bob);
     }
     assert_eq!(received, [2]);
-    assert!(world.answer(added).is_none(), "the chat waited for all new members");
+    assert!(world.take_reply(added).is_none(), "the chat waited for all new members");
     world.run();
-    assert!(matches!(world.answer(added), Some(Reply::Done)));
+    assert!(matches!(world.take_reply(added), Some(Reply::Done)));
 }
 
 /// The senders' Raft groups also have large entries pending, some near the end of the queue.
 #[test]
-fn slots_in_which_somebody_writes_come_before_others_with_new_members() {
+fn raft_groups_with_sends_apply_first() {
     let (mut world, pairs, added) = chat_beside_new_members(64, 5);
     assert!(world.turn(), "the first Raft groups applied their new members");
     for (n, (ann, _)) in pairs.iter().enumerate() {
@@ -141,22 +142,22 @@ fn slots_in_which_somebody_writes_come_before_others_with_new_members() {
         turns += 1;
     }
     assert!(turns < 20, "{turns} of about 64 turns");
-    assert!(world.answer(added).is_none());
+    assert!(world.take_reply(added).is_none());
 }
 
 #[test]
-fn people_write_to_a_visitor_whose_rows_are_being_read() {
+fn loading_visitor_does_not_block_sends() {
     let mut world = World::new(1);
     let (guest, channel) = (world.connect("guest"), ChannelId::new("guest", 10));
     world.send_wait(guest, "guest", 10, "1");
     // Reproduce the state left by 0.1.0: the visitor has no conversation for the chat.
     let (list, change, uids) = (List::Members, ListChange::Remove, vec!["guest".into()]);
     let request = Request::ChangeList { channel: channel.clone(), list, change, uids };
-    world.ask_wait("guest", request);
+    world.request_wait("guest", request);
     // Finish any work that would load the visitor after the restart.
     world.advance(3_000);
     world.restart();
-    world.ask_wait("guest", Request::LastSeq { channel: channel.clone() });
+    world.request_wait("guest", Request::LastSeq { channel: channel.clone() });
 
     world.hold_reads = true;
     let reply = world.api_send("staff", channel.clone(), "2");
@@ -168,32 +169,28 @@ fn people_write_to_a_visitor_whose_rows_are_being_read() {
 }
 
 #[test]
-fn who_logs_in_between_the_slices_of_a_group_gets_only_what_comes_later() {
+fn login_during_fan_out_gets_only_later_messages() {
     let mut world = World::new(1);
     let members = large_group(&mut world, 1_500);
     let last = *members.last().unwrap();
     world.close(last);
     world.run();
     world.send(members[0], "g", 2, "1");
-    while world.heard(members[0]).is_empty() {
+    while world.take_output(members[0]).is_empty() {
         assert!(world.turn(), "no acknowledgement");
     }
     let again = world.open();
     let params = json!({"uid": "m1499", "deviceId": "d", "deviceFlag": 0, "token": ""});
-    world.say(again, &json!({"method": "connect", "id": "c", "params": params}));
+    world.write(again, &json!({"method": "connect", "id": "c", "params": params}));
     world.advance(100);
-    assert_eq!(
-        world.heard(again).len(),
-        1,
-        "only the CONNACK, and no earlier message"
-    );
+    assert_eq!(world.take_output(again).len(), 1, "only the CONNACK, and no earlier message");
     assert_eq!(world.received(members[1_498]), [1]);
     world.send_wait(members[0], "g", 2, "2");
     assert_eq!(world.received(again), [2]);
 }
 
 #[test]
-fn g18_members_who_are_away_take_their_time_in_slices_too() {
+fn g18_offline_member_lookups_are_sliced() {
     const GROUPS: usize = 200;
     const MEMBERS: usize = 300;
     const LOOKED_UP_PER_TURN: usize = 8_192;
@@ -203,7 +200,7 @@ fn g18_members_who_are_away_take_their_time_in_slices_too() {
     let members: Vec<String> = (0..MEMBERS).map(|n| format!("m{n}")).collect();
     let members: Vec<&str> = members.iter().map(String::as_str).collect();
     for group in 0..GROUPS {
-        world.group(&format!("g{group}"), &members);
+        world.create_group(&format!("g{group}"), &members);
     }
     let sender = world.connect("m0");
     world.hold_commits = true;
@@ -217,11 +214,11 @@ fn g18_members_who_are_away_take_their_time_in_slices_too() {
         turns += 1;
     }
     assert!(turns >= GROUPS * MEMBERS / LOOKED_UP_PER_TURN, "all in {turns} turns");
-    assert_eq!(world.heard(sender).len(), GROUPS);
+    assert_eq!(world.take_output(sender).len(), GROUPS);
 }
 
 #[test]
-fn g6_members_of_a_large_group_get_everything_in_order() {
+fn g6_large_group_delivery_is_ordered() {
     for shards in [1, 3] {
         let mut world = World::new(shards);
         let members = large_group(&mut world, 150);
@@ -240,18 +237,18 @@ fn g6_members_of_a_large_group_get_everything_in_order() {
 }
 
 #[test]
-fn new_members_of_one_slot_are_read_together() {
+fn new_members_are_loaded_in_batches() {
     let mut world = World::new(1);
-    world.group("g", &["owner"]);
+    world.create_group("g", &["owner"]);
     let members: Vec<String> = (0..500).map(|n| format!("m{n}")).collect();
     let before = world.read_count;
-    world.group("g", &members.iter().map(String::as_str).collect::<Vec<&str>>());
+    world.create_group("g", &members.iter().map(String::as_str).collect::<Vec<&str>>());
     assert!(world.read_count - before <= 16, "{} reads", world.read_count - before);
 }
 
 /// Raft groups are polled for pending work periodically, not after every event.
 #[test]
-fn a_shard_looks_once_more_and_sleeps() {
+fn idle_shard_wakes_once_more_then_sleeps() {
     let mut shard = Shard::new(ShardId(0), Arc::new(Settings::default()), [7; 32]);
     let mut wake_at = |mono_ms, event: Option<Event>| {
         let now = Now { unix_ms: 0, mono_ms, mono_us: 1_000 * mono_ms };
@@ -265,27 +262,27 @@ fn a_shard_looks_once_more_and_sleeps() {
 
 /// IDs must not repeat after a restart, and the API opens before the node knows which were used.
 #[test]
-fn a_send_of_the_api_waits_until_its_id_can_be_drawn() {
-    let settings = Settings { slot_count: 1, shard_count: 1, ..Settings::default() };
+fn api_send_waits_for_id_range() {
+    let settings = Settings { raft_group_count: 1, shard_count: 1, ..Settings::default() };
     let leader = Some(settings.node);
     let mut shard = Shard::new(ShardId(0), Arc::new(settings), [7; 32]);
     let mut step = |events| {
         let mut outbox = Outbox::default();
         shard.step(Now::default(), &mut Inbox { events, ..Inbox::default() }, &mut outbox);
-        let judged =
+        let reads_channel =
             |effect: &Effect| matches!(effect, Effect::Read { read: Read::Channel(_), .. });
-        outbox.effects.iter().any(judged)
+        outbox.effects.iter().any(reads_channel)
     };
-    let (slot, rows) = (SlotId(0), Box::default());
+    let (raft_group, rows) = (RaftGroupId(0), Box::default());
     step(vec![
-        Event::SlotOpened { slot, rows },
-        Event::Leader { slot, leader, term: 1 },
-        Event::Leading { slot, leading: true },
-        Event::Leases(vec![(slot, u64::MAX)]),
+        Event::RaftGroupOpened { raft_group, rows },
+        Event::Leader { raft_group, leader, term: 1 },
+        Event::Leading { raft_group, leading: true },
+        Event::Leases(vec![(raft_group, u64::MAX)]),
     ]);
     let channel = ChannelId::new("g", 2);
     let request = Request::TrySend { channel, from: "ann".into() };
-    let to = Target::Slot(slot);
+    let to = Target::RaftGroup(raft_group);
     assert!(!step(vec![Event::Request { token: RequestToken(1), to, request }]));
-    assert!(step(vec![Event::IdTimes { after_ms: 5_000, until_ms: 65_000 }]));
+    assert!(step(vec![Event::IdRangeReserved { after_ms: 5_000, until_ms: 65_000 }]));
 }

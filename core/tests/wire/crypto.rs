@@ -14,7 +14,7 @@ fn str<'a>(value: &'a Value, name: &str) -> &'a str {
 }
 
 fn bytes<const N: usize>(text: &str) -> [u8; N] {
-    core::array::from_fn(|place| u8::from_str_radix(&text[2 * place..2 * place + 2], 16).unwrap())
+    core::array::from_fn(|index| u8::from_str_radix(&text[2 * index..2 * index + 2], 16).unwrap())
 }
 
 fn cipher_of(vectors: &Value, agreement: &str) -> Cipher {
@@ -25,7 +25,7 @@ fn cipher_of(vectors: &Value, agreement: &str) -> Cipher {
 }
 
 #[test]
-fn both_sides_agree_on_the_key_of_the_sdk() {
+fn key_exchange_matches_sdk() {
     let vectors = vectors();
     for entry in vectors["agreements"].as_array().unwrap() {
         let client = ClientKey::from_seed(bytes(str(entry, "client_private_hex")));
@@ -42,7 +42,7 @@ fn both_sides_agree_on_the_key_of_the_sdk() {
 }
 
 #[test]
-fn payloads_are_sealed_and_opened_as_the_sdk_does() {
+fn payload_encryption_matches_sdk() {
     let vectors = vectors();
     for entry in vectors["payload_encryption"].as_array().unwrap() {
         let cipher = cipher_of(&vectors, str(entry, "agreement"));
@@ -59,7 +59,7 @@ fn payloads_are_sealed_and_opened_as_the_sdk_does() {
 }
 
 #[test]
-fn message_keys_are_those_of_the_sdk() {
+fn message_keys_match_sdk() {
     let vectors = vectors();
     for entry in vectors["msg_keys"].as_array().unwrap() {
         let cipher = cipher_of(&vectors, str(entry, "agreement"));
@@ -109,7 +109,7 @@ fn message_keys_are_those_of_the_sdk() {
 }
 
 #[test]
-fn unusable_client_keys_are_told_apart() {
+fn invalid_client_keys_have_distinct_errors() {
     let server = ServerKey::from_seed([7; 32]);
     let check = |key: &str| server.agree(key, *b"0123456789abcdef").err();
     assert_eq!(check(""), Some(KeyError::Short));

@@ -68,7 +68,7 @@ fn go_view(request: &RpcRequest<'_>) -> (&'static str, Value) {
 }
 
 #[test]
-fn client_frames_are_read_as_v2_reads_them() {
+fn client_frames_decode_like_v2() {
     let file = load(include_str!("../vectors/jsonrpc_go.json"));
     let cases = file["client_to_server"].as_array().unwrap();
     assert!(cases.len() > 30);
@@ -128,7 +128,7 @@ fn client_frames_are_read_as_v2_reads_them() {
 }
 
 /// Parses a vector and encodes it with our encoder.
-fn encode_again(text: &str) -> String {
+fn reencode(text: &str) -> String {
     let object = load(text);
     let id = str(&object, "id");
     let mut out = Vec::new();
@@ -204,7 +204,7 @@ fn encode_again(text: &str) -> String {
 }
 
 #[test]
-fn server_frames_are_written_as_v2_writes_them_but_for_the_members_sdks_need() {
+fn server_frames_match_v2_plus_sdk_fields() {
     let file = load(include_str!("../vectors/jsonrpc_go.json"));
     for case in file["server_to_client"].as_array().unwrap() {
         let name = str(case, "name");
@@ -229,13 +229,13 @@ fn server_frames_are_written_as_v2_writes_them_but_for_the_members_sdks_need() {
             "pong" => text.replace("\"req-4\"", "\"req-4\",\"result\":{}"),
             _ => text.to_owned(),
         };
-        assert_eq!(encode_again(text), expected, "{name}");
+        assert_eq!(reencode(text), expected, "{name}");
         assert!(serde_json::from_str::<Value>(&expected).is_ok(), "{name}");
     }
 }
 
 #[test]
-fn frames_of_the_easy_sdks_are_read() {
+fn easy_sdk_frames_decode() {
     let file = load(include_str!("../vectors/jsonrpc_sdk_frames.json"));
     for (sdk, frames) in file["client_frames"].as_object().unwrap() {
         for case in frames.as_array().unwrap() {
@@ -272,7 +272,7 @@ fn frames_of_the_easy_sdks_are_read() {
 }
 
 #[test]
-fn params_of_other_shapes_are_told_as_go_tells_them() {
+fn type_errors_match_go() {
     let check = |params: &str, expected: &str| {
         let text = format!("{{\"method\":\"send\",\"id\":\"1\",\"params\":{params}}}");
         let RpcError { id, message } = decode(text.as_bytes()).unwrap_err();
@@ -303,7 +303,7 @@ fn params_of_other_shapes_are_told_as_go_tells_them() {
 }
 
 #[test]
-fn odd_but_valid_texts_are_read() {
+fn unusual_valid_json_decodes() {
     let text =
         br#" { "method" : "send", "id":"\u4f60\ud83d\ude00", "params" : { "channel_id":"old",
         "channelId":"new", "CHANNELTYPE": 2, "header": null, "setting": {"SIGNAL":true},
@@ -342,7 +342,7 @@ fn transcript(texts: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_bad_object_is_answered_once_and_the_next_one_works() {
+fn invalid_object_gets_one_error_and_decoding_resumes() {
     let ping = r#"{"method":"ping","id":"p"}"#;
     assert_eq!(transcript(&[ping, r#"{"method":}"#, ping]), ["p", "error", "p"]);
     assert_eq!(transcript(&[ping, "\x10\x11 hello ", "more", ping]), ["p", "error", "p"]);
@@ -354,7 +354,7 @@ fn a_bad_object_is_answered_once_and_the_next_one_works() {
 }
 
 #[test]
-fn an_object_above_one_mebibyte_ends_the_connection() {
+fn object_above_1_mib_closes_connection() {
     let ping = r#"{"method":"ping","id":"p"}"#;
     let fits = format!("{{\"x\":\"{}\",{}", "y".repeat(1_048_576 - 33), &ping[1..]);
     assert_eq!(fits.len(), 1_048_576);

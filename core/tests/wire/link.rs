@@ -9,29 +9,30 @@ use jindou_core::{
     code::Code,
     entry::{ConversationAction, ConversationChange, DeviceAction, DeviceChange, StreamClaim},
     envelope::{
-        Announced, Content, Envelope, Epoch, Except, JwtLogin, Login, MemberDelta, Origin, Part,
-        Question, Receipt, SendOutcome, SendTask, SetVersion, ShardRequest, ShardResponse,
+        AnnouncedSession, BatchContent, Envelope, Epoch, Except, JwtLogin, Login, MemberDelta,
+        Origin, Part, Receipt, RemoteLookup, SendOutcome, SendTask, SetVersion, ShardRequest,
+        ShardResponse,
     },
-    id::{ChannelId, ConnId, Name, NodeId, SessionAddr, ShardAddr, ShardId, SlotId},
+    id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr, ShardId},
     link,
     message::Message,
     position::CommandPosition,
     request::{
         ApiSend, ClusterWrite, ConnectionInfo, Failure, OnlineItem, Reply, Request, RequestToken,
-        Traffic, Vars,
+        ShardMetrics, Traffic,
     },
-    row::{Conversation, ConversationEnd, Summary, SummaryQuery},
-    scan::{MessageFilter, Scan, ScanOf, ScanPage, ScanRows},
+    row::{Conversation, Summary, SummaryQuery, UnreadRange},
+    scan::{MessageFilter, Scan, ScanPage, ScanQuery, ScanRows},
     stream::{
-        EventAction, EventPlace, Head, Lane, LaneStatus, LaneView, Source, StreamEvent, StreamKey,
-        StreamRefusal, StreamView,
+        EventAck, EventAction, SnapshotSource, StreamError, StreamEvent, StreamHead, StreamKey,
+        StreamView, Substream, SubstreamStatus, SubstreamView,
     },
 };
 use proptest::prelude::*;
 
 /// Generated values for the variants' fields.
 #[derive(Clone, Debug)]
-struct Stuff {
+struct Sample {
     name: Name,
     names: Vec<Name>,
     payload: Bytes,
@@ -40,11 +41,11 @@ struct Stuff {
     flag: bool,
 }
 
-fn stuff() -> impl Strategy<Value = Stuff> {
+fn any_sample() -> impl Strategy<Value = Sample> {
     let names = prop::collection::vec(".{0,24}", 0..5);
     let payload = prop::collection::vec(any::<u8>(), 0..2_000);
     (".{0,40}", names, payload, any::<u64>(), any::<u16>(), any::<bool>()).prop_map(
-        |(name, names, payload, number, small, flag)| Stuff {
+        |(name, names, payload, number, small, flag)| Sample {
             name: name.into(),
             names: names.into_iter().map(Name::from).collect(),
             payload: payload.into(),
@@ -55,13 +56,13 @@ fn stuff() -> impl Strategy<Value = Stuff> {
     )
 }
 
-impl Stuff {
+impl Sample {
     fn channel(&self) -> ChannelId {
         ChannelId::new(self.name.clone(), self.small.to_le_bytes()[0])
     }
 
-    fn slot(&self) -> SlotId {
-        SlotId(self.small)
+    fn raft_group(&self) -> RaftGroupId {
+        RaftGroupId(self.small)
     }
 
     fn shard(&self) -> ShardAddr {
@@ -105,7 +106,7 @@ impl Stuff {
             timestamp: self.time(),
             topic: self.name.clone().into(),
             stream_no: "".into(),
-            shown: self.some(self.name.clone()),
+            display_channel_id: self.some(self.name.clone()),
             payload: self.payload.clone(),
         }
     }
@@ -120,35 +121,38 @@ impl Stuff {
 
     fn parts(&self) -> Vec<Part> {
         vec![
-            Part { slot: self.slot(), uids: self.names.clone().into() },
-            Part { slot: SlotId(1), uids: Vec::new().into() },
+            Part { raft_group: self.raft_group(), uids: self.names.clone().into() },
+            Part { raft_group: RaftGroupId(1), uids: Vec::new().into() },
         ]
     }
 
-    fn contents(&self) -> Vec<Content> {
+    fn contents(&self) -> Vec<BatchContent> {
         let (message, except) = (Arc::new(self.message()), self.except());
         let (conn, text) = (ConnId(self.number), self.some(self.name.clone()));
-        let (slot, channel, id) = (self.slot(), self.channel(), self.number);
-        let set = SetVersion { slot, version: self.number };
+        let (raft_group, channel, id) = (self.raft_group(), self.channel(), self.number);
+        let set = SetVersion { raft_group, version: self.number };
         let (added, removed) = (self.names.clone(), vec![self.name.clone()]);
         vec![
-            Content::BulkPush { message: message.clone(), conns: [conn; 3].into() },
-            Content::Members(Box::new(MemberDelta {
+            BatchContent::BulkPush { message: message.clone(), conns: [conn; 3].into() },
+            BatchContent::Members(Box::new(MemberDelta {
                 channel: channel.clone(),
-                slot,
+                raft_group,
                 added,
                 removed,
             })),
-            Content::ForgetMembers { channels: vec![channel.clone()] },
-            Content::DeliverCached { message: message.clone(), sets: vec![set], except },
-            Content::FindOnlineCached { id, channel, set },
-            Content::Deliver { message: message.clone(), parts: self.parts().into(), except },
-            Content::FanOut { message: message.clone(), base: self.channel(), except },
-            Content::Push { message, conns: vec![conn; usize::from(self.small % 9)].into() },
-            Content::Kick { conn, text },
-            Content::EndSessions { conns: vec![conn; 2], slots: vec![self.slot()] },
-            Content::SendBan { conn, banned: self.flag },
-            Content::DeviceNamed { conn },
+            BatchContent::EvictMembers { channels: vec![channel.clone()] },
+            BatchContent::DeliverCached { message: message.clone(), sets: vec![set], except },
+            BatchContent::FindOnlineCached { id, channel, set },
+            BatchContent::Deliver { message: message.clone(), parts: self.parts().into(), except },
+            BatchContent::FanOut { message: message.clone(), base: self.channel(), except },
+            BatchContent::Push { message, conns: vec![conn; usize::from(self.small % 9)].into() },
+            BatchContent::Kick { conn, text },
+            BatchContent::CloseSessions {
+                conns: vec![conn; 2],
+                raft_groups: vec![self.raft_group()],
+            },
+            BatchContent::SendBan { conn, banned: self.flag },
+            BatchContent::DeviceRegistered { conn },
         ]
     }
 
@@ -158,7 +162,7 @@ impl Stuff {
         let count_max = usize::from(self.small);
         let send = ApiSend {
             channel: channel.clone(),
-            shown: self.some(uid.clone()),
+            display_channel_id: self.some(uid.clone()),
             from: uid.clone(),
             client_msg_no: uid.clone(),
             flags: 1,
@@ -201,8 +205,8 @@ impl Stuff {
                 from_start: self.flag,
             },
             Request::Summaries { uid: uid.clone(), items: vec![query.clone()] },
-            Request::KnownSummaries { uid: uid.clone(), items: vec![query] },
-            Request::Homes,
+            Request::CachedSummaries { uid: uid.clone(), items: vec![query] },
+            Request::Leaders,
             Request::SetToken {
                 uid: uid.clone(),
                 device_flag: 1,
@@ -215,17 +219,17 @@ impl Stuff {
             Request::DeleteConversation { uid: uid.clone(), channel, seq },
             Request::Conversations { uid: uid.clone() },
             Request::Connections,
-            Request::EndConnection { uid: uid.clone(), conn: ConnId(seq), kick: self.flag },
-            Request::Vars,
+            Request::CloseConnection { uid: uid.clone(), conn: ConnId(seq), kick: self.flag },
+            Request::Metrics,
             Request::WriteClusterKeys { entries: vec![write] },
             Request::ReadClusterKeys { prefix: "node/".into() },
             Request::Scan(Box::new(self.scan())),
-            Request::CacheSystems { add: self.flag, uids: vec![uid.clone()] },
+            Request::CacheSystemAccounts { add: self.flag, uids: vec![uid.clone()] },
             Request::CommandPositions { uid: uid.clone(), device_id: uid.clone() },
             Request::Unread { uid: uid.clone(), new: self.some((self.channel(), seq)) },
-            Request::KeepUnread {
+            Request::CacheUnread {
                 uid: uid.clone(),
-                ends: vec![ConversationEnd { channel: self.channel(), last_seq: seq, read_to: 1 }],
+                ends: vec![UnreadRange { channel: self.channel(), last_seq: seq, read_to: 1 }],
             },
             Request::ChangeDevice(Box::new(DeviceChange {
                 uid: uid.clone(),
@@ -242,7 +246,7 @@ impl Stuff {
         let (text, channel) = (self.name.clone(), self.channel());
         let stream = StreamKey::new(channel.clone(), text.clone());
         let end = EventAction::End {
-            status: LaneStatus::Error,
+            status: SubstreamStatus::Error,
             snapshot: self.some(self.payload.clone()),
             end_reason: 1,
             error: text.clone(),
@@ -256,12 +260,12 @@ impl Stuff {
         ];
         let event = |action| StreamEvent {
             stream: stream.clone(),
-            shown: text.clone(),
+            display_channel_id: text.clone(),
             from: text.clone(),
             message_id: self.time(),
             event_id: text.clone(),
             kind: text.clone(),
-            lane: text.clone(),
+            substream: text.clone(),
             visibility: text.clone(),
             occurred_ms: self.time(),
             payload: self.payload.clone(),
@@ -286,8 +290,8 @@ impl Stuff {
             payload: self.payload.clone(),
         };
         Scan {
-            slot: SlotId(3),
-            what: ScanOf::Messages {
+            raft_group: RaftGroupId(3),
+            query: ScanQuery::Messages {
                 above: 1,
                 below: self.time(),
                 newest_first: self.flag,
@@ -319,24 +323,28 @@ impl Stuff {
             opened_ms: 1,
             traffic: self.traffic(),
         };
-        let vars = Vars { connections: self.number, traffic: self.traffic(), ..Vars::default() };
+        let metrics = ShardMetrics {
+            connections: self.number,
+            traffic: self.traffic(),
+            ..ShardMetrics::default()
+        };
         let row = Conversation { read_to: self.number, ..Conversation::default() };
         let online = OnlineItem { uid: self.name.clone(), device_flag: 2 };
         vec![
             Reply::Done,
-            Reply::Refused(Code::Ban),
+            Reply::Rejected(Code::Ban),
             Reply::Sent { message_id: self.time(), seq: self.number, code: Code::Success },
             Reply::LastSeq(self.number),
             Reply::Messages(vec![message]),
             Reply::Summaries(vec![summary.clone()]),
-            Reply::KnownSummaries(vec![None, Some(summary)]),
-            Reply::Homes(vec![None, Some(self.shard())]),
+            Reply::CachedSummaries(vec![None, Some(summary)]),
+            Reply::Leaders(vec![None, Some(self.shard())]),
             Reply::List(self.names.iter().map(|name| (name.clone(), self.time())).collect()),
             Reply::Info(self.some(self.info())),
             Reply::Online(vec![online]),
             Reply::Conversations(vec![(self.channel(), row)]),
             Reply::Connections(vec![connection]),
-            Reply::Vars(Box::new(vars)),
+            Reply::Metrics(Box::new(metrics)),
             Reply::ClusterKeys(vec![(self.name.to_string(), self.payload.clone())]),
             Reply::Failed(Failure::NoLeader),
             Reply::Failed(Failure::TooLarge),
@@ -351,20 +359,25 @@ impl Stuff {
 
     fn stream_replies(&self) -> Vec<Reply> {
         let text = self.name.clone();
-        let place = EventPlace { seq: self.number, status: text.clone(), from: text.clone() };
-        let head = Head { from: text.clone(), owner: self.channel(), ..Head::default() };
-        let lane = LaneView {
+        let index = EventAck { seq: self.number, status: text.clone(), from: text.clone() };
+        let head =
+            StreamHead { from: text.clone(), owner: self.channel(), ..StreamHead::default() };
+        let substream = SubstreamView {
             key: text.to_string(),
-            lane: Lane { event_id: text.clone(), snapshot: Source::Live, ..Lane::default() },
+            state: Substream {
+                event_id: text.clone(),
+                snapshot: SnapshotSource::Live,
+                ..Substream::default()
+            },
             text: text.to_string(),
             live: self.payload.clone(),
             stored: self.payload.clone(),
         };
         vec![
-            Reply::Event(Box::new(place)),
-            Reply::StreamRefused(StreamRefusal::Closed),
+            Reply::Event(Box::new(index)),
+            Reply::StreamRejected(StreamError::Closed),
             Reply::StreamClaim(Box::new(head.clone())),
-            Reply::Streams(vec![StreamView { head, lanes: vec![lane] }]),
+            Reply::Streams(vec![StreamView { head, substreams: vec![substream] }]),
         ]
     }
 
@@ -383,8 +396,9 @@ impl Stuff {
             .push(ShardRequest::JwtLogin(Box::new(JwtLogin { login: login.clone(), level: 1 })));
         requests.push(ShardRequest::Login(login));
         requests
-            .push(ShardRequest::Question(Question::Person { sender: sender.clone(), receiver }));
-        requests.push(ShardRequest::Question(Question::Member { sender, channel: self.channel() }));
+            .push(ShardRequest::Lookup(RemoteLookup::Person { sender: sender.clone(), receiver }));
+        requests
+            .push(ShardRequest::Lookup(RemoteLookup::Member { sender, channel: self.channel() }));
         requests
     }
 
@@ -392,7 +406,12 @@ impl Stuff {
         let (session, uid) = (self.session(), self.name.clone());
         let mut responses: Vec<ShardResponse> =
             self.replies().into_iter().map(ShardResponse::Reply).collect();
-        responses.push(ShardResponse::Welcome { session, uid, level: 1, send_ban: self.flag });
+        responses.push(ShardResponse::LoginAccepted {
+            session,
+            uid,
+            level: 1,
+            send_ban: self.flag,
+        });
         responses.push(ShardResponse::Code(Code::AuthFail));
         responses.push(ShardResponse::NotLeader);
         responses
@@ -400,7 +419,8 @@ impl Stuff {
 
     /// Every variant.
     fn envelopes(&self) -> Vec<Envelope> {
-        let (from, slot, epoch, number) = (self.shard(), self.slot(), self.epoch(), self.number);
+        let (from, raft_group, epoch, number) =
+            (self.shard(), self.raft_group(), self.epoch(), self.number);
         let origins = [
             Origin::Api { token: RequestToken(number) },
             Origin::Session { session: self.session(), client_seq: 1, flags: 2, rpc: 3 },
@@ -421,8 +441,8 @@ impl Stuff {
             all.push(Envelope::Send { task, epoch, after: number });
         }
         let done = SendOutcome::Done { message_id: self.time(), seq: 1, code: Code::Success };
-        for outcome in [done, SendOutcome::Again] {
-            all.push(Envelope::Sent { slot, number, epoch, outcome });
+        for outcome in [done, SendOutcome::Retry] {
+            all.push(Envelope::Sent { raft_group, number, epoch, outcome });
         }
         for request in self.shard_requests() {
             all.push(Envelope::Request { from, id: number, request: Arc::new(request) });
@@ -432,15 +452,15 @@ impl Stuff {
         }
         for content in self.contents() {
             let receipt = self.some(Receipt { from, epoch, begin: number, number });
-            all.push(Envelope::Parcel { receipt, content });
+            all.push(Envelope::DeliveryBatch { receipt, content });
         }
         let change = ConversationChange {
             uid: self.name.clone(),
             channel: self.channel(),
             action: ConversationAction::ReadTo { read_to: number },
         };
-        let (source, target, index) = (slot, SlotId(3), number);
-        let announced = Announced {
+        let (source, target, index) = (raft_group, RaftGroupId(3), number);
+        let announced = AnnouncedSession {
             uid: self.name.clone(),
             conn: ConnId(number),
             device_flag: 1,
@@ -449,24 +469,24 @@ impl Stuff {
             age_ms: self.time(),
         };
         all.extend([
-            Envelope::Left { session: self.session(), uid: self.name.clone() },
+            Envelope::SessionClosed { session: self.session(), uid: self.name.clone() },
             Envelope::Delivered { by: from, number, later: vec![number; 2] },
-            Envelope::NotHome { by: from, epoch, number, slots: vec![slot; 3] },
+            Envelope::NotOwner { by: from, epoch, number, raft_groups: vec![raft_group; 3] },
             Envelope::Outbox { source, target, index, changes: vec![change] },
-            Envelope::OutboxTaken { source, target, index },
-            Envelope::Leader { slot, leader: self.some(NodeId(number)), term: number },
+            Envelope::OutboxAck { source, target, index },
+            Envelope::Leader { raft_group, leader: self.some(NodeId(number)), term: number },
             Envelope::Resumed { from },
             Envelope::Stalled { by: from, number },
-            Envelope::UndeliveredOmitted { slot, first: 1, last: number },
+            Envelope::UndeliveredOmitted { raft_group, first: 1, last: number },
             Envelope::Credit { by: from, number },
             Envelope::Missed {
                 at: from,
                 incarnation: number,
                 conns: vec![ConnId(number); 3],
-                slots: vec![slot; 2],
+                raft_groups: vec![raft_group; 2],
             },
             Envelope::Undelivered {
-                slot,
+                raft_group,
                 index: number,
                 age_ms: self.time(),
                 message: Arc::new(self.message()),
@@ -474,7 +494,7 @@ impl Stuff {
             },
             Envelope::Announce {
                 from,
-                slot,
+                raft_group,
                 term: number,
                 first: self.flag,
                 last: !self.flag,
@@ -489,17 +509,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_envelope_comes_back(stuff in stuff()) {
-        let envelopes = stuff.envelopes();
+    fn envelopes_round_trip(sample in any_sample()) {
+        let envelopes = sample.envelopes();
         let bytes = Bytes::from(link::encode(&envelopes).unwrap());
         prop_assert_eq!(link::decode(&bytes).unwrap(), envelopes);
     }
 
     #[test]
-    fn a_batch_that_is_cut_is_refused(stuff in stuff(), place: prop::sample::Index) {
-        let envelopes = stuff.envelopes();
+    fn truncated_batch_is_rejected(sample in any_sample(), index: prop::sample::Index) {
+        let envelopes = sample.envelopes();
         let bytes = Bytes::from(link::encode(&envelopes).unwrap());
-        let cut = bytes.slice(..place.index(bytes.len()));
+        let cut = bytes.slice(..index.index(bytes.len()));
         if let Ok(read) = link::decode(&cut) {
             // The cut fell on a record boundary.
             prop_assert_eq!(&read[..], &envelopes[..read.len()]);
@@ -508,20 +528,20 @@ proptest! {
     }
 
     #[test]
-    fn changed_bytes_break_nothing(
-        stuff in stuff(),
+    fn corrupted_bytes_do_not_panic(
+        sample in any_sample(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
     ) {
-        let mut bytes = link::encode(&stuff.envelopes()).unwrap();
-        for (place, byte) in changes {
-            let place = place.index(bytes.len());
-            bytes[place] = byte;
+        let mut bytes = link::encode(&sample.envelopes()).unwrap();
+        for (index, byte) in changes {
+            let index = index.index(bytes.len());
+            bytes[index] = byte;
         }
         let _ = link::decode(&bytes.into());
     }
 
     #[test]
-    fn garbage_is_no_envelope(garbage in prop::collection::vec(any::<u8>(), 1..400)) {
+    fn garbage_is_rejected(garbage in prop::collection::vec(any::<u8>(), 1..400)) {
         let mut bytes = vec![link::VERSION];
         bytes.extend_from_slice(&u32::try_from(garbage.len()).unwrap().to_le_bytes());
         bytes.extend_from_slice(&garbage);
@@ -533,10 +553,10 @@ proptest! {
 }
 
 #[test]
-fn a_record_that_claims_more_than_there_is_takes_no_memory() {
+fn oversized_record_is_rejected_without_allocation() {
     let bytes = vec![link::VERSION, 0xff, 0xff, 0xff, 0xff, 0, 0];
     assert!(matches!(link::decode(&bytes.into()), Err(link::LinkError::TooLarge(_))));
-    let stuff = Stuff {
+    let sample = Sample {
         name: "n".into(),
         names: Vec::new(),
         payload: vec![0; link::RECORD_SIZE_MAX].into(),
@@ -545,7 +565,7 @@ fn a_record_that_claims_more_than_there_is_takes_no_memory() {
         flag: false,
     };
     let mut out = b"before".to_vec();
-    let envelope = Envelope::Parcel { receipt: None, content: stuff.contents().remove(0) };
+    let envelope = Envelope::DeliveryBatch { receipt: None, content: sample.contents().remove(0) };
     assert!(matches!(link::push(&mut out, &envelope), Err(link::LinkError::TooLarge(_))));
     assert_eq!(out, b"before");
 }

@@ -19,7 +19,7 @@ fn cases(file: &Value) -> &[Value] {
 }
 
 /// Decodes one frame that must fill `bytes`.
-fn whole<'a>(bytes: &'a [u8], version: u8, name: &str) -> Frame<'a> {
+fn decode_exact<'a>(bytes: &'a [u8], version: u8, name: &str) -> Frame<'a> {
     let (frame, size) = decode(bytes, version).unwrap().unwrap_or_else(|| panic!("{name}: part"));
     assert_eq!(size, bytes.len(), "{name}");
     frame
@@ -32,7 +32,7 @@ fn encoded(frame: &Frame<'_>, version: u8) -> Vec<u8> {
 }
 
 #[test]
-fn every_go_packet_is_read_and_written_as_the_go_library_does() {
+fn packets_match_go_library() {
     let file = load(include_str!("../vectors/packets_go.json"));
     assert_eq!(cases(&file).len(), 65);
     for case in cases(&file) {
@@ -46,7 +46,7 @@ fn every_go_packet_is_read_and_written_as_the_go_library_does() {
             continue;
         }
         let expected = frame_of(str(case, "packet"), version, &case["fields"]);
-        assert_eq!(whole(&bytes, version, name), expected, "{name}");
+        assert_eq!(decode_exact(&bytes, version, name), expected, "{name}");
         if name == "recv_stream_v1" {
             // Without stream fields, we clear the bit below version 5 (docs/protocol.md#versions).
             // The library keeps it at version 1.
@@ -60,7 +60,7 @@ fn every_go_packet_is_read_and_written_as_the_go_library_does() {
 }
 
 #[test]
-fn recvs_of_the_hot_path_are_those_of_the_codec() {
+fn recv_fast_path_matches_generic_encoder() {
     let file = load(include_str!("../vectors/packets_go.json"));
     for case in cases(&file).iter().filter(|case| case["packet"] == "RECV") {
         let name = str(case, "name");
@@ -71,7 +71,7 @@ fn recvs_of_the_hot_path_are_those_of_the_codec() {
         let head = RecvHead::from(&recv);
         let mut out = b"before".to_vec();
         encode_recv(&mut out, version, &head, None, recv.payload).unwrap();
-        let Frame::Recv(plain) = whole(&out[6..], version, name) else {
+        let Frame::Recv(plain) = decode_exact(&out[6..], version, name) else {
             panic!("{name}");
         };
         let cleared = if version < 5 { setting::STREAM } else { 0 };
@@ -87,7 +87,7 @@ fn recvs_of_the_hot_path_are_those_of_the_codec() {
         let cipher = Cipher::from_parts(*b"c230f91349d08277", *b"0123456789abcdef");
         out.clear();
         encode_recv(&mut out, version, &head, Some(&cipher), recv.payload).unwrap();
-        let Frame::Recv(sealed) = whole(&out, version, name) else {
+        let Frame::Recv(sealed) = decode_exact(&out, version, name) else {
             panic!("{name}");
         };
         assert!(cipher.verify_recv(&sealed), "{name}");
@@ -100,7 +100,7 @@ fn recvs_of_the_hot_path_are_those_of_the_codec() {
 }
 
 #[test]
-fn malformed_input_gets_the_library_s_verdict_except_where_ours_is_stricter() {
+fn malformed_input_matches_go_library_or_is_stricter() {
     let file = load(include_str!("../vectors/malformed_go.json"));
     assert_eq!(cases(&file).len(), 23);
     for case in cases(&file) {
@@ -128,7 +128,7 @@ fn malformed_input_gets_the_library_s_verdict_except_where_ours_is_stricter() {
 }
 
 #[test]
-fn packets_of_the_js_sdks_are_read_verified_and_written_again() {
+fn js_sdk_packets_verify_and_round_trip() {
     let file = load(include_str!("../vectors/js_client_packets.json"));
     let key = str(&file["key"], "key").as_bytes().try_into().unwrap();
     let cipher = Cipher::from_parts(key, str(&file["key"], "iv").as_bytes().try_into().unwrap());
@@ -136,7 +136,7 @@ fn packets_of_the_js_sdks_are_read_verified_and_written_again() {
         let name = str(case, "name");
         let version = number(case, "version");
         let bytes = hex(str(case, "hex"));
-        let found = whole(&bytes, version, name);
+        let found = decode_exact(&bytes, version, name);
         assert_eq!(encoded(&found, version), bytes, "{name}");
         let expected = frame_of(str(case, "packet"), version, &case["fields"]);
         let Frame::Send(send) = found else {
@@ -156,7 +156,7 @@ fn packets_of_the_js_sdks_are_read_verified_and_written_again() {
 }
 
 #[test]
-fn what_the_js_sdks_read_in_server_frames_is_what_we_read() {
+fn server_frames_decode_like_js_sdks() {
     let packets = load(include_str!("../vectors/packets_go.json"));
     let file = load(include_str!("../vectors/js_client_packets.json"));
     for entry in file["decoded_by_sdk"].as_array().unwrap() {
@@ -164,7 +164,7 @@ fn what_the_js_sdks_read_in_server_frames_is_what_we_read() {
         let case = cases(&packets).iter().find(|case| case["name"] == name).unwrap();
         let bytes = hex(str(case, "hex"));
         let result = &entry["result"];
-        match whole(&bytes, number(case, "version"), name) {
+        match decode_exact(&bytes, number(case, "version"), name) {
             Frame::Sendack(ack) => {
                 assert_eq!(ack.message_id, number::<i64>(result, "messageID"), "{name}");
                 assert_eq!(ack.message_seq, number::<u32>(result, "messageSeq"), "{name}");
@@ -211,7 +211,7 @@ fn what_the_js_sdks_read_in_server_frames_is_what_we_read() {
 
 /// Replays a recorded session: decodes both directions through [`Inbound`], derives the cipher,
 /// verifies and decrypts each message, and re-encodes each frame.
-fn play(text: &str, version: u8) {
+fn replay(text: &str, version: u8) {
     let session = load(text);
     let seed: [u8; 32] = hex(str(&session, "server_private_hex")).try_into().unwrap();
     let server = ServerKey::from_seed(seed);
@@ -262,8 +262,8 @@ fn play(text: &str, version: u8) {
                 }
                 Frame::Recv(recv) => {
                     let cipher = cipher.unwrap();
-                    let right = !name.contains("wrong msgKey");
-                    assert_eq!(cipher.verify_recv(&recv), right, "{name}");
+                    let is_valid = !name.contains("wrong msgKey");
+                    assert_eq!(cipher.verify_recv(&recv), is_valid, "{name}");
                     let mut plain = Vec::new();
                     cipher.open(recv.payload, &mut plain).unwrap();
                     if let Some(text) = fields["plaintext"].as_str() {
@@ -273,7 +273,7 @@ fn play(text: &str, version: u8) {
                     let head = RecvHead::from(&recv);
                     let mut ours = Vec::new();
                     encode_recv(&mut ours, version, &head, Some(&cipher), &plain).unwrap();
-                    assert_eq!(ours == encoded(&frame, version), right, "{name}");
+                    assert_eq!(ours == encoded(&frame, version), is_valid, "{name}");
                 }
                 Frame::Recvack(ack) => {
                     assert_eq!(ack.message_id, number::<i64>(fields, "messageId"));
@@ -292,27 +292,27 @@ fn play(text: &str, version: u8) {
         drop(feed);
         assert!(count > 0, "{name}");
         assert_eq!(again, bytes, "{name}");
-        assert_eq!(inbound.held_size(), 0, "{name}");
+        assert_eq!(inbound.buffered_size(), 0, "{name}");
     }
 }
 
 #[test]
-fn a_session_of_js_1_3_5_plays() {
-    play(include_str!("../vectors/session_js_1.3.5.json"), 5);
+fn replays_js_1_3_5_session() {
+    replay(include_str!("../vectors/session_js_1.3.5.json"), 5);
 }
 
 #[test]
-fn a_session_of_js_1_0_4_plays() {
-    play(include_str!("../vectors/session_js_1.0.4.json"), 2);
+fn replays_js_1_0_4_session() {
+    replay(include_str!("../vectors/session_js_1.0.4.json"), 2);
 }
 
 #[test]
-fn a_session_of_the_go_sdk_plays() {
-    play(include_str!("../vectors/session_go_sdk_tcp.json"), 2);
+fn replays_go_sdk_session() {
+    replay(include_str!("../vectors/session_go_sdk_tcp.json"), 2);
 }
 
 #[test]
-fn whole_frames_before_a_bad_one_are_given_first() {
+fn frames_before_error_are_returned() {
     let mut inbound = Inbound::new(Transport::Tcp, true);
     let mut bytes = hex("7070d00100");
     let mut feed = inbound.feed(&mut bytes);

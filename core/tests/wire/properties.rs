@@ -23,18 +23,18 @@ use tungstenite::{Message, WebSocket};
 
 /// The contents that a frame borrows.
 #[derive(Clone, Debug)]
-struct Material {
+struct FrameFields {
     kind: u8,
     bits: u8,
     bytes: [u8; 4],
-    words: [u32; 2],
+    ints: [u32; 2],
     longs: [i64; 2],
     texts: [String; 7],
     payload: Vec<u8>,
     stream: bool,
 }
 
-fn material() -> impl Strategy<Value = Material> {
+fn any_fields() -> impl Strategy<Value = FrameFields> {
     let texts = proptest::array::uniform7(prop_oneof!["[a-z0-9@_-]{0,12}", ".{0,40}"]);
     (
         1_u8..=12,
@@ -46,11 +46,11 @@ fn material() -> impl Strategy<Value = Material> {
         vec(any::<u8>(), 0..400),
         any::<bool>(),
     )
-        .prop_map(|(kind, bits, bytes, words, longs, texts, payload, stream)| Material {
+        .prop_map(|(kind, bits, bytes, ints, longs, texts, payload, stream)| FrameFields {
             kind,
             bits,
             bytes,
-            words,
+            ints,
             longs,
             texts,
             payload,
@@ -58,7 +58,7 @@ fn material() -> impl Strategy<Value = Material> {
         })
 }
 
-impl Material {
+impl FrameFields {
     /// A frame whose every field is on the wire at `version`.
     fn frame(&self, version: u8) -> Frame<'_> {
         self.frame_of(self.kind, version)
@@ -67,7 +67,7 @@ impl Material {
     fn frame_of(&self, kind: u8, version: u8) -> Frame<'_> {
         let [a, b, c, d, e, f, g] = self.texts.each_ref().map(String::as_str);
         let [w, x, y, z] = self.bytes;
-        let ([seq, expire], [id, time]) = (self.words, self.longs);
+        let ([seq, expire], [id, time]) = (self.ints, self.longs);
         let expire = if version >= 3 { expire } else { 0 };
         let flags = Flags::from_bits(self.bits);
         let has_stream = (2..5).contains(&version) && w & setting::STREAM != 0;
@@ -157,16 +157,16 @@ impl Material {
 
 /// Feeds `bytes` in chunks. Returns the formatted packets and errors, and the transport's
 /// responses. Stops at the first error, as callers do.
-fn transcript(mut inbound: Inbound, bytes: &[u8], pieces: &[usize]) -> (Vec<String>, Vec<u8>) {
+fn transcript(mut inbound: Inbound, bytes: &[u8], chunks: &[usize]) -> (Vec<String>, Vec<u8>) {
     let (mut seen, mut out) = (Vec::new(), Vec::new());
     let mut rest = bytes;
-    let mut pieces = pieces.iter().cycle();
+    let mut chunks = chunks.iter().cycle();
     while !rest.is_empty() {
-        let size = pieces.next().copied().unwrap_or(rest.len()).clamp(1, rest.len());
-        let (piece, behind) = rest.split_at(size);
-        rest = behind;
-        let mut piece = piece.to_vec();
-        let mut feed = inbound.feed(&mut piece);
+        let size = chunks.next().copied().unwrap_or(rest.len()).clamp(1, rest.len());
+        let (chunk, remainder) = rest.split_at(size);
+        rest = remainder;
+        let mut chunk = chunk.to_vec();
+        let mut feed = inbound.feed(&mut chunk);
         loop {
             match feed.next(&mut out) {
                 Ok(Some(incoming)) => seen.push(format!("{incoming:?}")),
@@ -201,11 +201,11 @@ fn client_stream(payload: &[u8], cuts: &[(usize, u8)], mask: [u8; 4]) -> Vec<u8>
     let mut rest = payload;
     let mut open = false;
     for &(size, choice) in cuts {
-        let (piece, behind) = rest.split_at(size.min(rest.len()));
-        rest = behind;
+        let (chunk, remainder) = rest.split_at(size.min(rest.len()));
+        rest = remainder;
         let last = choice & 1 == 0;
         let opcode = if open { 0 } else { 2 };
-        client_frame(opcode | if last { 0x80 } else { 0 }, piece, mask, &mut out);
+        client_frame(opcode | if last { 0x80 } else { 0 }, chunk, mask, &mut out);
         open = !last;
         if choice & 6 == 6 {
             let first = if choice & 8 == 0 { 0x89 } else { 0x8a };
@@ -217,18 +217,18 @@ fn client_stream(payload: &[u8], cuts: &[(usize, u8)], mask: [u8; 4]) -> Vec<u8>
 }
 
 /// An in-memory socket.
-struct Wire {
+struct MockSocket {
     input: Cursor<Vec<u8>>,
     output: Vec<u8>,
 }
 
-impl Read for Wire {
+impl Read for MockSocket {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         self.input.read(buf)
     }
 }
 
-impl Write for Wire {
+impl Write for MockSocket {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         self.output.extend_from_slice(buf);
         Ok(buf.len())
@@ -240,8 +240,11 @@ impl Write for Wire {
 }
 
 /// The data that tungstenite reads from `bytes`, whole messages only, until it ends or fails.
-fn other_reads(bytes: &[u8], role: OtherRole) -> (Vec<Vec<u8>>, Option<tungstenite::Error>) {
-    let wire = Wire { input: Cursor::new(bytes.to_vec()), output: Vec::new() };
+fn read_with_tungstenite(
+    bytes: &[u8],
+    role: OtherRole,
+) -> (Vec<Vec<u8>>, Option<tungstenite::Error>) {
+    let wire = MockSocket { input: Cursor::new(bytes.to_vec()), output: Vec::new() };
     let mut socket = WebSocket::from_raw_socket(wire, role, Some(WebSocketConfig::default()));
     let mut messages = Vec::new();
     loop {
@@ -255,14 +258,14 @@ fn other_reads(bytes: &[u8], role: OtherRole) -> (Vec<Vec<u8>>, Option<tungsteni
 }
 
 /// The data that we read from `bytes`, and whether it ended in an error.
-fn we_read(bytes: &[u8], role: Role) -> (Vec<u8>, bool) {
+fn read_payload(bytes: &[u8], role: Role) -> (Vec<u8>, bool) {
     let mut reader = Reader::new(role);
     let mut copy = bytes.to_vec();
-    let (mut place, mut data, mut out) = (0, Vec::new(), Vec::new());
+    let (mut index, mut data, mut out) = (0, Vec::new(), Vec::new());
     loop {
-        match reader.step(&mut copy, &mut place, &mut out) {
+        match reader.step(&mut copy, &mut index, &mut out) {
             Ok(Step::Data(range)) => data.extend_from_slice(copy.get(range).unwrap()),
-            Ok(Step::Need | Step::Close) => return (data, false),
+            Ok(Step::Incomplete | Step::Close) => return (data, false),
             Err(_) => return (data, true),
         }
     }
@@ -270,8 +273,8 @@ fn we_read(bytes: &[u8], role: Role) -> (Vec<u8>, bool) {
 
 proptest! {
     #[test]
-    fn a_frame_is_read_as_it_was_written(material in material(), version in 0_u8..7) {
-        let frame = material.frame(version);
+    fn frames_round_trip(fields in any_fields(), version in 0_u8..7) {
+        let frame = fields.frame(version);
         let mut out = b"before".to_vec();
         encode(&frame, version, &mut out).unwrap();
         let bytes = out.get(6..).unwrap();
@@ -283,7 +286,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_sealed_opens_and_its_size_is_known(
+    fn encryption_round_trips_with_predicted_size(
         key in any::<[u8; 16]>(), iv in any::<[u8; 16]>(), plain in vec(any::<u8>(), 0..300),
     ) {
         let cipher = Cipher::from_parts(key, iv);
@@ -301,23 +304,23 @@ proptest! {
     }
 
     #[test]
-    fn a_signed_text_may_come_in_parts(
+    fn message_key_is_independent_of_chunking(
         plain in vec(any::<u8>(), 0..300), cuts in vec(0_usize..60, 0..8),
     ) {
         let cipher = Cipher::from_parts(*b"c230f91349d08277", *b"0123456789abcdef");
         let mut rest = plain.as_slice();
         let mut parts = Vec::new();
         for cut in cuts {
-            let (part, behind) = rest.split_at(cut.min(rest.len()));
+            let (part, remainder) = rest.split_at(cut.min(rest.len()));
             parts.push(part);
-            rest = behind;
+            rest = remainder;
         }
         parts.push(rest);
         prop_assert_eq!(cipher.message_key(parts), cipher.message_key([plain.as_slice()]));
     }
 
     #[test]
-    fn foreign_ciphertext_gives_an_error_and_leaves_no_trace(wire in vec(any::<u8>(), 0..100)) {
+    fn failed_decryption_leaves_output_unchanged(wire in vec(any::<u8>(), 0..100)) {
         let cipher = Cipher::from_parts([1; 16], [2; 16]);
         let mut out = b"kept".to_vec();
         if cipher.open(&wire, &mut out).is_err() {
@@ -326,11 +329,11 @@ proptest! {
     }
 
     #[test]
-    fn a_delivery_can_be_checked_and_opened(material in material(), version in 0_u8..7) {
-        let head = material.head();
+    fn encrypted_recv_verifies_and_decrypts(fields in any_fields(), version in 0_u8..7) {
+        let head = fields.head();
         let cipher = Cipher::from_parts([3; 16], [4; 16]);
         let mut out = Vec::new();
-        encode_recv(&mut out, version, &head, Some(&cipher), &material.payload).unwrap();
+        encode_recv(&mut out, version, &head, Some(&cipher), &fields.payload).unwrap();
         let (frame, size) = decode(&out, version).unwrap().unwrap();
         prop_assert_eq!(size, out.len());
         let Frame::Recv(recv) = frame else { unreachable!("a RECV was written") };
@@ -338,15 +341,15 @@ proptest! {
         prop_assert_eq!(recv.stream, None);
         let mut plain = Vec::new();
         cipher.open(recv.payload, &mut plain).unwrap();
-        prop_assert_eq!(&plain, &material.payload);
+        prop_assert_eq!(&plain, &fields.payload);
         let mut again = Vec::new();
         encode(&frame, version, &mut again).unwrap();
         prop_assert_eq!(again, out);
     }
 
     #[test]
-    fn json_calls_are_read_as_they_were_written(material in material(), id in ".{0,20}") {
-        let Frame::Send(send) = material.frame_of(3, 5) else {
+    fn json_requests_round_trip(fields in any_fields(), id in ".{0,20}") {
+        let Frame::Send(send) = fields.frame_of(3, 5) else {
             unreachable!("kind 3 is SEND")
         };
         let mut out = Vec::new();
@@ -361,7 +364,7 @@ proptest! {
         prop_assert_eq!((&*found.topic, &*found.client_msg_no), (send.topic, send.client_msg_no));
         prop_assert_eq!(found.payload, send.payload);
 
-        let Frame::Connect(connect) = material.frame_of(1, 5) else {
+        let Frame::Connect(connect) = fields.frame_of(1, 5) else {
             unreachable!("kind 1 is CONNECT")
         };
         out.clear();
@@ -380,11 +383,11 @@ proptest! {
     }
 
     #[test]
-    fn json_deliveries_are_read_as_they_were_written(material in material()) {
+    fn json_recvs_round_trip(fields in any_fields()) {
         use base64::Engine;
-        let head = material.head();
+        let head = fields.head();
         let mut out = Vec::new();
-        jsonrpc::encode_recv(&mut out, &head, &material.payload);
+        jsonrpc::encode_recv(&mut out, &head, &fields.payload);
         let reply = jsonrpc::decode_reply(&out).unwrap();
         prop_assert_eq!(reply.method.as_deref(), Some("recv"));
         let recv: jsonrpc::RpcRecv = serde_json::from_str(reply.params.unwrap().get()).unwrap();
@@ -393,34 +396,34 @@ proptest! {
         prop_assert_eq!(recv.channel_id.as_str(), head.channel_id);
         let text = recv.payload.unwrap();
         let payload = base64::engine::general_purpose::STANDARD.decode(text).unwrap();
-        prop_assert_eq!(&payload, &material.payload);
+        prop_assert_eq!(&payload, &fields.payload);
     }
 
     #[test]
-    fn pieces_do_not_matter_on_tcp(
-        materials in vec(material(), 1..6), pieces in vec(1_usize..40, 0..6),
+    fn tcp_decoding_is_independent_of_chunking(
+        materials in vec(any_fields(), 1..6), chunks in vec(1_usize..40, 0..6),
         tail in vec(any::<u8>(), 0..12), json in any::<bool>(),
     ) {
         let mut bytes = Vec::new();
-        for material in &materials {
-            encode(&material.frame(5), 5, &mut bytes).unwrap();
+        for fields in &materials {
+            encode(&fields.frame(5), 5, &mut bytes).unwrap();
         }
         bytes.extend(tail);
         let inbound = Inbound::new(Transport::Tcp, json);
         let whole = transcript(inbound.clone(), &bytes, &[]);
         prop_assert_eq!(&transcript(inbound.clone(), &bytes, &[1]), &whole);
-        prop_assert_eq!(&transcript(inbound, &bytes, &pieces), &whole);
+        prop_assert_eq!(&transcript(inbound, &bytes, &chunks), &whole);
     }
 
     #[test]
-    fn pieces_do_not_matter_for_json(
+    fn json_decoding_is_independent_of_chunking(
         parts in vec(prop_oneof![
             Just(r#"{"method":"ping","id":"1"}"#.to_owned()),
             Just(r#"{"method":"send","id":"2","params":{"payload":{"a":"}"}}}"#.to_owned()),
             Just(r#"{"method":}"#.to_owned()), Just("[{}]".to_owned()),
             "[ \t\r\n]{0,3}", r#"[{}\[\]a":\\,]{0,10}"#,
         ], 0..8),
-        pieces in vec(1_usize..40, 0..6), framed in any::<bool>(),
+        chunks in vec(1_usize..40, 0..6), framed in any::<bool>(),
     ) {
         let text = format!("{{}}{}", parts.concat());
         let (inbound, bytes) = if framed {
@@ -432,36 +435,36 @@ proptest! {
         };
         let whole = transcript(inbound.clone(), &bytes, &[]);
         prop_assert_eq!(&transcript(inbound.clone(), &bytes, &[1]), &whole);
-        prop_assert_eq!(&transcript(inbound, &bytes, &pieces), &whole);
+        prop_assert_eq!(&transcript(inbound, &bytes, &chunks), &whole);
     }
 
     #[test]
-    fn pieces_messages_and_fragments_do_not_matter_on_websocket(
-        materials in vec(material(), 1..6), cuts in vec((0_usize..200, any::<u8>()), 0..8),
-        mask in any::<[u8; 4]>(), pieces in vec(1_usize..40, 0..6), damage in any::<(bool, usize, u8)>(),
+    fn websocket_decoding_is_independent_of_fragmentation(
+        materials in vec(any_fields(), 1..6), cuts in vec((0_usize..200, any::<u8>()), 0..8),
+        mask in any::<[u8; 4]>(), chunks in vec(1_usize..40, 0..6), corruption in any::<(bool, usize, u8)>(),
     ) {
         let mut packets = Vec::new();
-        for material in &materials {
-            encode(&material.frame(5), 5, &mut packets).unwrap();
+        for fields in &materials {
+            encode(&fields.frame(5), 5, &mut packets).unwrap();
         }
         let bare = transcript(Inbound::new(Transport::Tcp, true), &packets, &[]);
         let mut bytes = UPGRADE.to_vec();
         bytes.extend(client_stream(&packets, &cuts, mask));
         let inbound = Inbound::new(Transport::Ws, true);
         prop_assert_eq!(transcript(inbound.clone(), &bytes, &[]).0, bare.0);
-        let (harm, place, value) = damage;
-        if harm {
-            let place = place % bytes.len();
-            *bytes.get_mut(place).unwrap() = value;
+        let (is_corrupted, index, value) = corruption;
+        if is_corrupted {
+            let index = index % bytes.len();
+            *bytes.get_mut(index).unwrap() = value;
         }
         let whole = transcript(inbound.clone(), &bytes, &[]);
         prop_assert_eq!(&transcript(inbound.clone(), &bytes, &[1]), &whole);
-        prop_assert_eq!(&transcript(inbound, &bytes, &pieces), &whole);
+        prop_assert_eq!(&transcript(inbound, &bytes, &chunks), &whole);
     }
 
     #[test]
-    fn random_bytes_never_panic_and_pieces_do_not_matter(
-        bytes in vec(any::<u8>(), 0..200), json in any::<bool>(), pieces in vec(1_usize..9, 0..6),
+    fn random_bytes_decode_consistently_without_panic(
+        bytes in vec(any::<u8>(), 0..200), json in any::<bool>(), chunks in vec(1_usize..9, 0..6),
     ) {
         let mut upgraded = UPGRADE.to_vec();
         upgraded.extend_from_slice(&bytes);
@@ -475,29 +478,29 @@ proptest! {
             let inbound = Inbound::new(transport, json);
             let whole = transcript(inbound.clone(), bytes, &[]);
             prop_assert_eq!(&transcript(inbound.clone(), bytes, &[1]), &whole);
-            prop_assert_eq!(&transcript(inbound, bytes, &pieces), &whole);
+            prop_assert_eq!(&transcript(inbound, bytes, &chunks), &whole);
         }
     }
 
     #[test]
-    fn we_read_the_data_that_tungstenite_reads(
+    fn reader_matches_tungstenite(
         payload in vec(any::<u8>(), 0..2_000), cuts in vec((0_usize..500, any::<u8>()), 0..8),
-        mask in any::<[u8; 4]>(), damage in any::<(bool, usize, u8)>(),
+        mask in any::<[u8; 4]>(), corruption in any::<(bool, usize, u8)>(),
     ) {
         let mut bytes = client_stream(&payload, &cuts, mask);
-        let (ours, failed) = we_read(&bytes, Role::Server);
-        let (theirs, _) = other_reads(&bytes, OtherRole::Server);
+        let (ours, failed) = read_payload(&bytes, Role::Server);
+        let (theirs, _) = read_with_tungstenite(&bytes, OtherRole::Server);
         prop_assert!(!failed);
         prop_assert_eq!(&ours, &payload);
         prop_assert_eq!(theirs.concat(), payload);
         // After corruption, tungstenite's complete messages are a prefix of our output, and it
         // fails whenever we do.
-        let (harm, place, value) = damage;
-        if harm {
-            let place = place % bytes.len();
-            *bytes.get_mut(place).unwrap() = value;
-            let (ours, failed) = we_read(&bytes, Role::Server);
-            let (theirs, error) = other_reads(&bytes, OtherRole::Server);
+        let (is_corrupted, index, value) = corruption;
+        if is_corrupted {
+            let index = index % bytes.len();
+            *bytes.get_mut(index).unwrap() = value;
+            let (ours, failed) = read_payload(&bytes, Role::Server);
+            let (theirs, error) = read_with_tungstenite(&bytes, OtherRole::Server);
             let theirs = theirs.concat();
             prop_assert!(ours.starts_with(&theirs));
             if failed {
@@ -507,7 +510,7 @@ proptest! {
     }
 
     #[test]
-    fn tungstenite_reads_the_messages_that_we_write(
+    fn tungstenite_reads_our_messages(
         payloads in vec(prop_oneof![vec(any::<u8>(), 0..200), vec(any::<u8>(), 65_530..65_540)], 1..5),
         mask in any::<[u8; 4]>(),
     ) {
@@ -520,14 +523,14 @@ proptest! {
             client.extend_from_slice(payload);
             message_end_masked(&mut client, start, Opcode::Binary, mask);
         }
-        prop_assert_eq!(&other_reads(&server, OtherRole::Client).0, &payloads);
-        prop_assert_eq!(&other_reads(&client, OtherRole::Server).0, &payloads);
-        prop_assert_eq!(we_read(&server, Role::Client), (payloads.concat(), false));
+        prop_assert_eq!(&read_with_tungstenite(&server, OtherRole::Client).0, &payloads);
+        prop_assert_eq!(&read_with_tungstenite(&client, OtherRole::Server).0, &payloads);
+        prop_assert_eq!(read_payload(&server, Role::Client), (payloads.concat(), false));
     }
 }
 
 #[test]
-fn a_client_reads_replies_of_a_server() {
+fn client_decodes_server_replies() {
     let mut inbound = Inbound::client(Transport::Tcp, true, "");
     let mut bytes = Vec::new();
     jsonrpc::encode_ping_result(&mut bytes, "7");

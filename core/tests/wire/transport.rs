@@ -2,7 +2,7 @@
 //! buffering.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use jindou_core::networks::Networks;
+use jindou_core::networks::CidrSet;
 use jindou_core::wire::frame::{Connect, Frame, FrameError, Send, encode, setting};
 use jindou_core::wire::inbound::{Inbound, Incoming, Transport, WireError};
 use jindou_core::wire::outbound::Framing;
@@ -37,8 +37,8 @@ fn feed(
 
 fn name(incoming: &Incoming<'_>) -> String {
     match incoming {
-        Incoming::Peer(told) => {
-            let client = told.client(&Networks::default());
+        Incoming::Forwarded(forwarded) => {
+            let client = forwarded.client(&CidrSet::default());
             client.map_or("peer unknown".to_owned(), |client| format!("peer {client}"))
         }
         Incoming::Frame(Frame::Connect(connect)) => format!("connect {}", connect.uid),
@@ -80,12 +80,12 @@ fn upgraded() -> Inbound {
     assert_eq!(feed(&mut inbound, UPGRADE.as_bytes(), &mut out), (vec![], None));
     assert_eq!(std::str::from_utf8(&out).unwrap(), ACCEPT);
     assert!(inbound.is_open());
-    assert_eq!(inbound.held_size(), 0);
+    assert_eq!(inbound.buffered_size(), 0);
     inbound
 }
 
 #[test]
-fn an_upgrade_is_accepted_in_any_pieces_and_letter_case() {
+fn upgrade_ignores_chunking_and_case() {
     upgraded();
     let other = UPGRADE
         .replace("Host", "HOST")
@@ -101,7 +101,7 @@ fn an_upgrade_is_accepted_in_any_pieces_and_letter_case() {
 }
 
 #[test]
-fn a_browser_may_bring_many_cookies() {
+fn upgrade_accepts_large_cookies() {
     let cookies = format!("Host: x\r\nCookie: a={}", "x".repeat(60_000));
     let request = UPGRADE.replace("Host: x", &cookies);
     for size in [1_400, 16_384, request.len()] {
@@ -115,7 +115,7 @@ fn a_browser_may_bring_many_cookies() {
 }
 
 #[test]
-fn a_bad_upgrade_gets_an_http_answer() {
+fn invalid_upgrade_gets_http_error() {
     let check = |request: &str, status: &str, error: UpgradeError| {
         let mut inbound = Inbound::new(Transport::Ws, true);
         let mut out = Vec::new();
@@ -123,7 +123,10 @@ fn a_bad_upgrade_gets_an_http_answer() {
         assert_eq!((seen, failed), (vec![], Some(WireError::Upgrade(error))), "{request}");
         let text = String::from_utf8(out.clone()).unwrap();
         assert!(text.starts_with(&format!("HTTP/1.1 {status} ")), "{text}");
-        assert!(text.ends_with(&format!("\r\nX-Cause: WebSocket upgrade failed: {error}\r\n\r\n")), "{text}");
+        assert!(
+            text.ends_with(&format!("\r\nX-Cause: WebSocket upgrade failed: {error}\r\n\r\n")),
+            "{text}"
+        );
         assert_eq!(feed(&mut inbound, UPGRADE.as_bytes(), &mut out), (vec![], None));
         assert_eq!(out.len(), text.len());
     };
@@ -146,7 +149,7 @@ fn a_bad_upgrade_gets_an_http_answer() {
 }
 
 #[test]
-fn a_proxy_in_front_tells_the_address_in_headers() {
+fn upgrade_reports_forwarded_address() {
     let check = |headers: &str, expected: &[&str]| {
         let request = UPGRADE.replace("Host: x", &format!("Host: x\r\n{headers}"));
         let mut inbound = Inbound::new(Transport::Ws, true);
@@ -167,7 +170,7 @@ fn a_proxy_in_front_tells_the_address_in_headers() {
 }
 
 #[test]
-fn packets_and_messages_need_not_agree() {
+fn packets_may_span_message_boundaries() {
     let mut inbound = upgraded();
     let mut out = Vec::new();
     // Bytes sent together with the upgrade are decoded.
@@ -180,9 +183,9 @@ fn packets_and_messages_need_not_agree() {
     let packet = connect("c");
     let (front, back) = packet.split_at(7);
     assert_eq!(feed(&mut inbound, &ws(0x82, front), &mut out).0, [""; 0]);
-    assert!(inbound.held_size() > 0);
+    assert!(inbound.buffered_size() > 0);
     assert_eq!(feed(&mut inbound, &ws(0x82, back), &mut out).0, ["connect c"]);
-    assert_eq!(inbound.held_size(), 0);
+    assert_eq!(inbound.buffered_size(), 0);
 }
 
 #[test]
@@ -203,8 +206,8 @@ fn fragments_are_joined_around_control_frames() {
 }
 
 #[test]
-fn close_is_answered_and_ends_the_stream() {
-    for (body, answer) in [
+fn close_is_echoed_and_ends_stream() {
+    for (body, response) in [
         (b"\x03\xe8bye".as_slice(), b"\x88\x02\x03\xe8".as_slice()),
         (b"", b"\x88\x00"),
         (b"\x03", b"\x88\x00"),
@@ -213,21 +216,21 @@ fn close_is_answered_and_ends_the_stream() {
         let mut out = Vec::new();
         let bytes = [ws(0x88, body), ws(0x82, &[0x70])].concat();
         assert_eq!(feed(&mut inbound, &bytes, &mut out), (vec!["close".into()], None));
-        assert_eq!(out, answer);
+        assert_eq!(out, response);
         assert_eq!(feed(&mut inbound, &ws(0x82, &[0x70]), &mut out), (vec![], None));
-        assert_eq!(inbound.held_size(), 0);
+        assert_eq!(inbound.buffered_size(), 0);
     }
 }
 
 #[test]
-fn a_peer_that_breaks_the_protocol_is_closed_with_a_reason() {
-    let check = |bytes: &[u8], error: WebSocketError, answer: &[u8]| {
+fn protocol_violation_closes_with_code() {
+    let check = |bytes: &[u8], error: WebSocketError, response: &[u8]| {
         let mut inbound = upgraded();
         let mut out = Vec::new();
         let bytes = [&ws(0x82, &[0x70]), bytes].concat();
         let (seen, failed) = feed(&mut inbound, &bytes, &mut out);
         assert_eq!((seen, failed), (vec!["Ping".to_owned()], Some(WireError::WebSocket(error))));
-        assert_eq!(out, answer);
+        assert_eq!(out, response);
     };
     let broken = b"\x88\x02\x03\xea";
     check(b"\x82\x01\x70", WebSocketError::Mask, broken);
@@ -243,7 +246,7 @@ fn a_peer_that_breaks_the_protocol_is_closed_with_a_reason() {
 }
 
 #[test]
-fn what_follows_connect_can_wait_for_the_negotiated_version() {
+fn input_after_connect_waits_for_negotiated_version() {
     let send = Frame::Send(Send {
         setting: setting::STREAM,
         stream_no: Some("s"),
@@ -263,18 +266,18 @@ fn what_follows_connect_can_wait_for_the_negotiated_version() {
         let mut first = inbound.feed(&mut bytes);
         assert_eq!(name(&first.next(&mut out).unwrap().unwrap()), "connect a");
         drop(first);
-        assert!(inbound.held_size() > 0);
+        assert!(inbound.buffered_size() > 0);
         inbound.set_version(2);
         // More input arrives while the remainder is still buffered.
         let (seen, error) = feed(&mut inbound, &wrap(&[0x70]), &mut out);
         assert_eq!(error, None);
         assert_eq!(seen, ["send g Some(\"s\")", "send g Some(\"s\")", "Ping", "Ping"]);
-        assert_eq!(inbound.held_size(), 0);
+        assert_eq!(inbound.buffered_size(), 0);
     }
 }
 
 #[test]
-fn a_proxy_header_may_stand_in_front_of_either_protocol() {
+fn proxy_header_may_precede_either_protocol() {
     let line = b"PROXY TCP4 10.1.2.3 10.0.0.1 4711 5100\r\n".as_slice();
     let v2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x0a\x01\x02\x03\x0a\0\0\x01\x12\x67\x13\xec"
         .as_slice();
@@ -292,7 +295,7 @@ fn a_proxy_header_may_stand_in_front_of_either_protocol() {
             seen.extend(feed(&mut pieces, &[byte], &mut Vec::new()).0);
         }
         assert_eq!(seen, ["peer 10.1.2.3:4711", expected]);
-        assert_eq!(pieces.held_size(), 0);
+        assert_eq!(pieces.buffered_size(), 0);
     }
     // Only the first header is treated as a PROXY header.
     let twice = [line, line].concat();
@@ -301,7 +304,7 @@ fn a_proxy_header_may_stand_in_front_of_either_protocol() {
 }
 
 #[test]
-fn the_first_byte_that_is_not_blank_tells_the_protocol() {
+fn first_non_whitespace_byte_selects_protocol() {
     let ping = r#"{"method":"ping","id":"p"}"#;
     let run = |json: bool, bytes: &[u8]| {
         feed(&mut Inbound::new(Transport::Tcp, json), bytes, &mut Vec::new())
@@ -320,14 +323,14 @@ fn the_first_byte_that_is_not_blank_tells_the_protocol() {
 }
 
 #[test]
-fn a_frame_above_the_limit_is_refused_by_its_length() {
+fn oversized_frame_is_rejected_by_length() {
     let oversized = |client_seq| FrameError::Oversized { size: 1_048_577, client_seq };
     let send = b"\x30\x81\x80\x40\0\x01\x02\x03\x04";
     let (_, failed) = feed(&mut Inbound::new(Transport::Tcp, true), send, &mut Vec::new());
     assert_eq!(failed, Some(WireError::Frame(oversized(Some(0x0102_0304)))));
     for (bytes, error) in [
         (b"\x30\x81\x80\x40".as_slice(), oversized(None)),
-        (b"\x30\xff\xff\xff\xff", FrameError::LengthEndless),
+        (b"\x30\xff\xff\xff\xff", FrameError::LengthUnterminated),
         (b"\0", FrameError::TypeReserved(0)),
     ] {
         let mut inbound = Inbound::new(Transport::Tcp, true);
@@ -343,7 +346,7 @@ fn a_frame_above_the_limit_is_refused_by_its_length() {
 }
 
 #[test]
-fn a_packet_leaves_bare_or_as_one_message() {
+fn outbound_framing_matches_transport() {
     for size in [0, 1, 125, 126, 127, 65_535, 65_536, 100_000] {
         let payload = vec![7_u8; size];
         for (framing, kind) in [
@@ -378,35 +381,35 @@ fn a_packet_leaves_bare_or_as_one_message() {
 }
 
 #[test]
-fn a_client_and_a_server_understand_each_other() {
+fn client_and_server_interoperate() {
     let key = "dGhlIHNhbXBsZSBub25jZQ==";
     let mut request = Vec::new();
     client_request(&mut request, "example.org:5200", "/", key);
     let mut server = Inbound::new(Transport::Ws, true);
-    let mut answer = Vec::new();
-    assert_eq!(feed(&mut server, &request, &mut answer), (vec![], None));
-    Framing::Binary.write(&mut answer, |out| encode(&Frame::Pong, 5, out)).unwrap();
+    let mut response = Vec::new();
+    assert_eq!(feed(&mut server, &request, &mut response), (vec![], None));
+    Framing::Binary.write(&mut response, |out| encode(&Frame::Pong, 5, out)).unwrap();
     let mut client = Inbound::client(Transport::Ws, false, key);
     let mut out = Vec::new();
-    for byte in &answer {
-        assert!(!client.is_open() || client.held_size() <= 16);
+    for byte in &response {
+        assert!(!client.is_open() || client.buffered_size() <= 16);
         let (seen, error) = feed(&mut client, &[*byte], &mut out);
         assert_eq!(error, None);
-        assert_eq!(seen.is_empty(), std::ptr::from_ref(byte) != answer.last().unwrap());
+        assert_eq!(seen.is_empty(), std::ptr::from_ref(byte) != response.last().unwrap());
     }
     // A wrong accept key, and a rejected upgrade.
     let mut other = Inbound::client(Transport::Ws, false, "AAAAAAAAAAAAAAAAAAAAAA==");
-    let (_, error) = feed(&mut other, &answer, &mut out);
+    let (_, error) = feed(&mut other, &response, &mut out);
     let header = UpgradeError::Header("Sec-WebSocket-Accept");
     assert_eq!(error, Some(WireError::Upgrade(header)));
     let mut other = Inbound::client(Transport::Ws, false, key);
     let (_, error) = feed(&mut other, b"HTTP/1.1 400 Bad Request\r\n\r\n", &mut out);
-    assert_eq!(error, Some(WireError::Upgrade(UpgradeError::Refused(400))));
+    assert_eq!(error, Some(WireError::Upgrade(UpgradeError::Rejected(400))));
     assert!(out.is_empty());
 }
 
 #[test]
-fn an_idle_connection_is_small() {
+fn idle_connection_is_small() {
     assert!(size_of::<Inbound>() <= 160, "{}", size_of::<Inbound>());
     assert_eq!(size_of::<jindou_core::wire::crypto::Cipher>(), 32);
 }

@@ -12,14 +12,14 @@ use std::{
 use jindou_core::{
     channel_info::ChannelInfo,
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, Port, ReadId},
-    hook::{Candidate, Verdict},
-    id::{ChannelId, ConnId, LogId, Name, ShardId, SlotId},
+    hook::{ModerationRequest, Verdict},
+    id::{ChannelId, ConnId, LogId, Name, RaftGroupId, ShardId},
     notice::Dispatch,
     request::{ApiSend, Reply, Request, RequestToken, Target},
     row::Rows,
     settings::Settings,
     shard::Shard,
-    token::{TokenCheck, TokenFault, TokenGrant},
+    token::{TokenCheck, TokenError, TokenGrant},
 };
 use serde_json::{Value, json};
 pub(crate) use store::Store;
@@ -34,9 +34,9 @@ pub(crate) struct World {
     inboxes: Vec<Inbox>,
     pub(crate) store: Store,
     /// All committed entries, by Raft group.
-    pub(crate) logs: BTreeMap<SlotId, Vec<bytes::Bytes>>,
+    pub(crate) logs: BTreeMap<RaftGroupId, Vec<bytes::Bytes>>,
     /// Proposals that wait while commits are held back.
-    held: VecDeque<(SlotId, bytes::Bytes)>,
+    held: VecDeque<(RaftGroupId, bytes::Bytes)>,
     pub(crate) hold_commits: bool,
     /// Read results queued while `hold_reads` is set.
     held_reads: VecDeque<(usize, ReadId, Rows)>,
@@ -48,19 +48,19 @@ pub(crate) struct World {
     /// The number of reads issued.
     pub(crate) read_count: u64,
     outputs: BTreeMap<ConnId, Vec<u8>>,
-    heard: BTreeMap<ConnId, Vec<Value>>,
+    parsed_output: BTreeMap<ConnId, Vec<Value>>,
     closed: BTreeSet<ConnId>,
     replies: BTreeMap<RequestToken, Reply>,
     pub(crate) warnings: Vec<String>,
-    pub(crate) told: Vec<Dispatch>,
+    pub(crate) dispatched: Vec<Dispatch>,
     /// The number of datasource queries.
-    pub(crate) asked: u64,
+    pub(crate) datasource_queries: u64,
     /// JWTs awaiting [`Self::complete_token_check`].
-    pub(crate) shown: Vec<TokenCheck>,
+    pub(crate) token_checks: Vec<TokenCheck>,
     /// Sends awaiting a verdict, with their shards.
-    pub(crate) candidates: VecDeque<(usize, Candidate)>,
+    pub(crate) moderation_queue: VecDeque<(usize, ModerationRequest)>,
     /// The addresses that proxied connections were attributed to.
-    pub(crate) named: Vec<IpAddr>,
+    pub(crate) client_addresses: Vec<IpAddr>,
     next_conn: u32,
     next_token: u64,
     term: u64,
@@ -73,18 +73,18 @@ pub(crate) struct Client(pub(crate) ConnId);
 
 impl World {
     pub(crate) fn new(shard_count: u16) -> Self {
-        Self::with(Settings { shard_count, slot_count: 8, ..Settings::default() })
+        Self::with(Settings { shard_count, raft_group_count: 8, ..Settings::default() })
     }
 
     pub(crate) fn with(settings: Settings) -> Self {
-        Self::on_store(settings, Store::default(), BTreeMap::new())
+        Self::recover(settings, Store::default(), BTreeMap::new())
     }
 
     /// Starts from an existing store and logs, replaying entries after the applied position.
-    pub(crate) fn on_store(
+    pub(crate) fn recover(
         settings: Settings,
         store: Store,
-        logs: BTreeMap<SlotId, Vec<bytes::Bytes>>,
+        logs: BTreeMap<RaftGroupId, Vec<bytes::Bytes>>,
     ) -> Self {
         Self::replica(settings, store, logs, true)
     }
@@ -93,7 +93,7 @@ impl World {
     pub(crate) fn replica(
         settings: Settings,
         store: Store,
-        logs: BTreeMap<SlotId, Vec<bytes::Bytes>>,
+        logs: BTreeMap<RaftGroupId, Vec<bytes::Bytes>>,
         leading: bool,
     ) -> Self {
         let settings = Arc::new(settings);
@@ -118,15 +118,15 @@ impl World {
             written: (0, 0),
             read_count: 0,
             outputs: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            parsed_output: BTreeMap::new(),
             closed: BTreeSet::new(),
             replies: BTreeMap::new(),
             warnings: Vec::new(),
-            told: Vec::new(),
-            asked: 0,
-            shown: Vec::new(),
-            candidates: VecDeque::new(),
-            named: Vec::new(),
+            dispatched: Vec::new(),
+            datasource_queries: 0,
+            token_checks: Vec::new(),
+            moderation_queue: VecDeque::new(),
+            client_addresses: Vec::new(),
             next_conn: 0,
             next_token: 0,
             term: 0,
@@ -134,39 +134,39 @@ impl World {
             settings,
         };
         for shard in 0..world.shards.len() {
-            world.event(shard, Event::IdTimes { after_ms: 0, until_ms: i64::MAX });
+            world.event(shard, Event::IdRangeReserved { after_ms: 0, until_ms: i64::MAX });
             world.event(shard, Event::Format(1));
         }
-        for slot in (0..world.settings.slot_count).map(SlotId) {
-            world.open_slot(slot);
-            world.lead(slot, leading);
+        for raft_group in (0..world.settings.raft_group_count).map(RaftGroupId) {
+            world.open_raft_group(raft_group);
+            world.lead(raft_group, leading);
         }
         world.run();
         world
     }
 
-    fn open_slot(&mut self, slot: SlotId) {
-        let rows = Box::new(self.store.open(slot));
+    fn open_raft_group(&mut self, raft_group: RaftGroupId) {
+        let rows = Box::new(self.store.open(raft_group));
         let next = rows.applied.map_or(0, |id| id.index + 1);
-        self.event(self.shard_of(slot), Event::SlotOpened { slot, rows });
-        let log = self.logs.get(&slot).cloned().unwrap_or_default();
+        self.event(self.shard_of(raft_group), Event::RaftGroupOpened { raft_group, rows });
+        let log = self.logs.get(&raft_group).cloned().unwrap_or_default();
         for (index, entry) in (0..).zip(log).skip(usize::try_from(next).unwrap()) {
-            self.commit(slot, index, entry);
+            self.commit(raft_group, index, entry);
         }
     }
 
-    fn shard_of(&self, slot: SlotId) -> usize {
-        ShardId::of(slot, self.settings.shard_count).0.into()
+    fn shard_of(&self, raft_group: RaftGroupId) -> usize {
+        ShardId::of(raft_group, self.settings.shard_count).0.into()
     }
 
     fn event(&mut self, shard: usize, event: Event) {
         self.inboxes[shard].events.push(event);
     }
 
-    fn commit(&mut self, slot: SlotId, index: u64, entry: bytes::Bytes) {
+    fn commit(&mut self, raft_group: RaftGroupId, index: u64, entry: bytes::Bytes) {
         let log_id = LogId { term: 1, node: 1, index };
         let body = Committed::Entry(entry);
-        self.event(self.shard_of(slot), Event::Committed { slot, log_id, body });
+        self.event(self.shard_of(raft_group), Event::Committed { raft_group, log_id, body });
     }
 
     /// Steps every shard until nothing is left to do.
@@ -205,12 +205,12 @@ impl World {
                 Effect::Send { to, envelope } => {
                     self.event(to.0.into(), Event::Envelope(envelope));
                 }
-                Effect::Propose { slot, entry, .. } => {
+                Effect::Propose { raft_group, entry, .. } => {
                     self.written.0 += entry.len();
                     if self.hold_commits {
-                        self.held.push_back((slot, entry));
+                        self.held.push_back((raft_group, entry));
                     } else {
-                        self.append(slot, entry);
+                        self.append(raft_group, entry);
                     }
                 }
                 Effect::Persist(persist) => {
@@ -220,11 +220,11 @@ impl World {
                     self.event(shard, Event::Persisted { size });
                 }
                 Effect::Applied { .. } => {}
-                Effect::Read { id, slot, read } => {
+                Effect::Read { id, raft_group, read } => {
                     self.read_count += 1;
                     let rows = match self.fail_reads {
                         true => Rows::Failed("a broken disk".to_owned()),
-                        false => self.store.read(slot, &read),
+                        false => self.store.read(raft_group, &read),
                     };
                     if self.hold_reads {
                         self.held_reads.push_back((shard, id, rows));
@@ -238,22 +238,22 @@ impl World {
                 Effect::Forward { .. } | Effect::LeaderKnown { .. } | Effect::ClusterKey { .. } => {
                 }
                 Effect::Warn(text) => self.warnings.push(text),
-                Effect::Dispatch(dispatch) => self.told.push(dispatch),
-                Effect::FetchSystems => self.asked += 1,
-                Effect::CheckToken(check) => self.shown.push(*check),
-                Effect::Judge(candidate) => self.candidates.push_back((shard, *candidate)),
+                Effect::Dispatch(dispatch) => self.dispatched.push(dispatch),
+                Effect::FetchSystemAccounts => self.datasource_queries += 1,
+                Effect::CheckToken(check) => self.token_checks.push(*check),
+                Effect::Moderate(candidate) => self.moderation_queue.push_back((shard, *candidate)),
                 Effect::Reading { .. } => {}
-                Effect::Named { client, .. } => self.named.push(client),
+                Effect::ClientAddress { client, .. } => self.client_addresses.push(client),
                 Effect::Trace(step) => panic!("tracing is disabled: {step:?}"),
             }
         }
     }
 
-    fn append(&mut self, slot: SlotId, entry: bytes::Bytes) {
-        let log = self.logs.entry(slot).or_default();
+    fn append(&mut self, raft_group: RaftGroupId, entry: bytes::Bytes) {
+        let log = self.logs.entry(raft_group).or_default();
         log.push(entry.clone());
         let index = u64::try_from(log.len() - 1).unwrap();
-        self.commit(slot, index, entry);
+        self.commit(raft_group, index, entry);
     }
 
     /// Commits the held proposals and stops holding new ones.
@@ -265,8 +265,8 @@ impl World {
     /// Like `release_commits`, without stepping the shards.
     pub(crate) fn commit_held(&mut self) {
         self.hold_commits = false;
-        while let Some((slot, entry)) = self.held.pop_front() {
-            self.append(slot, entry);
+        while let Some((raft_group, entry)) = self.held.pop_front() {
+            self.append(raft_group, entry);
         }
     }
 
@@ -288,9 +288,12 @@ impl World {
     }
 
     /// Simulates the webhook endpoint accepting an event.
-    pub(crate) fn taken(&mut self, dispatch: &Dispatch) {
-        let Dispatch { slot, incarnation, number, .. } = *dispatch;
-        self.event(self.shard_of(slot), Event::Dispatched { slot, incarnation, number });
+    pub(crate) fn ack_dispatch(&mut self, dispatch: &Dispatch) {
+        let Dispatch { raft_group, incarnation, number, .. } = *dispatch;
+        self.event(
+            self.shard_of(raft_group),
+            Event::Dispatched { raft_group, incarnation, number },
+        );
     }
 
     /// Starts a graceful shutdown.
@@ -302,46 +305,46 @@ impl World {
     }
 
     /// Delivers a datasource result to all shards.
-    pub(crate) fn sourced(&mut self, uids: Option<&[&str]>) {
+    pub(crate) fn complete_datasource_query(&mut self, uids: Option<&[&str]>) {
         for shard in 0..self.shards.len() {
             let uids = uids.map(|uids| uids.iter().map(|uid| Name::from(*uid)).collect());
-            self.event(shard, Event::SystemsSourced { uids });
+            self.event(shard, Event::SystemAccountsFetched { uids });
         }
         self.run();
     }
 
     /// Completes the most recent JWT verification.
-    pub(crate) fn checked(&mut self, outcome: Result<TokenGrant, TokenFault>) {
-        let conn = self.shown.pop().expect("a JWT").conn;
+    pub(crate) fn complete_token_check(&mut self, outcome: Result<TokenGrant, TokenError>) {
+        let conn = self.token_checks.pop().expect("a JWT").conn;
         self.event(conn.shard().0.into(), Event::TokenChecked { conn, outcome });
         self.run();
     }
 
     /// Enables or disables moderation.
-    pub(crate) fn set_hooks(&mut self, are_on: bool) {
+    pub(crate) fn set_hooks(&mut self, enabled: bool) {
         for shard in 0..self.shards.len() {
-            self.event(shard, Event::Hooks { are_on });
+            self.event(shard, Event::Hooks { enabled });
         }
         self.run();
     }
 
     /// Sets the message events that plugins subscribe to.
-    pub(crate) fn tell_others(&mut self, tells: u8) {
+    pub(crate) fn set_subscriptions(&mut self, webhook_flags: u8) {
         for shard in 0..self.shards.len() {
-            self.event(shard, Event::Tells { tells });
+            self.event(shard, Event::Subscriptions { webhook_flags });
         }
         self.run();
     }
 
     /// Returns a verdict for the queued send at this index.
-    pub(crate) fn judge(&mut self, place: usize, verdict: Verdict) {
-        let (shard, candidate) = self.candidates.remove(place).expect("a queued send");
-        self.event(shard, Event::Judged { number: candidate.number, verdict });
+    pub(crate) fn moderate(&mut self, index: usize, verdict: Verdict) {
+        let (shard, candidate) = self.moderation_queue.remove(index).expect("a queued send");
+        self.event(shard, Event::Moderated { number: candidate.number, verdict });
         self.run();
     }
 
     /// Sets the entry format that all nodes support.
-    pub(crate) fn write_format(&mut self, format: u8) {
+    pub(crate) fn set_format(&mut self, format: u8) {
         for shard in 0..self.shards.len() {
             self.event(shard, Event::Format(format));
         }
@@ -361,39 +364,39 @@ impl World {
     pub(crate) fn restart(&mut self) {
         let settings = (*self.settings).clone();
         let old = std::mem::replace(self, Self::with(settings.clone()));
-        *self = Self::on_store(settings, old.store, old.logs);
+        *self = Self::recover(settings, old.store, old.logs);
     }
 
     /// Gains or loses leadership of all Raft groups.
     pub(crate) fn lead_all(&mut self, leading: bool) {
-        for slot in (0..self.settings.slot_count).map(SlotId) {
-            self.lead(slot, leading);
+        for raft_group in (0..self.settings.raft_group_count).map(RaftGroupId) {
+            self.lead(raft_group, leading);
         }
         self.run();
     }
 
     /// Gains or loses leadership of one Raft group.
-    pub(crate) fn lead(&mut self, slot: SlotId, leading: bool) {
+    pub(crate) fn lead(&mut self, raft_group: RaftGroupId, leading: bool) {
         self.term += 1;
-        let (shard, leader) = (self.shard_of(slot), leading.then_some(self.settings.node));
-        self.event(shard, Event::Leader { slot, leader, term: self.term });
-        self.event(shard, Event::Leading { slot, leading });
+        let (shard, leader) = (self.shard_of(raft_group), leading.then_some(self.settings.node));
+        self.event(shard, Event::Leader { raft_group, leader, term: self.term });
+        self.event(shard, Event::Leading { raft_group, leading });
         if leading {
-            self.event(shard, Event::Leases(vec![(slot, u64::MAX)]));
+            self.event(shard, Event::Leases(vec![(raft_group, u64::MAX)]));
         }
     }
 
     /// Installs a snapshot of the store's contents.
-    pub(crate) fn install(&mut self, slot: SlotId) {
-        self.lead(slot, false);
-        self.open_slot(slot);
-        self.lead(slot, true);
+    pub(crate) fn install_snapshot(&mut self, raft_group: RaftGroupId) {
+        self.lead(raft_group, false);
+        self.open_raft_group(raft_group);
+        self.lead(raft_group, true);
         self.run();
     }
 
     /// Commits an entry that none of these shards has proposed.
-    pub(crate) fn commit_foreign(&mut self, slot: SlotId, entry: bytes::Bytes) {
-        self.append(slot, entry);
+    pub(crate) fn commit_foreign(&mut self, raft_group: RaftGroupId, entry: bytes::Bytes) {
+        self.append(raft_group, entry);
         self.run();
     }
 
@@ -424,19 +427,19 @@ impl World {
         self.event(shard, Event::Closed { conn: client.0 });
     }
 
-    pub(crate) fn say(&mut self, client: Client, object: &Value) {
-        self.say_bytes(client, object.to_string().as_bytes());
+    pub(crate) fn write(&mut self, client: Client, object: &Value) {
+        self.write_bytes(client, object.to_string().as_bytes());
     }
 
-    pub(crate) fn say_bytes(&mut self, client: Client, bytes: &[u8]) {
+    pub(crate) fn write_bytes(&mut self, client: Client, bytes: &[u8]) {
         let shard = usize::from(client.0.shard().0);
         self.inboxes[shard].push_bytes(client.0, bytes);
     }
 
     /// Connects and expects success.
     pub(crate) fn connect(&mut self, uid: &str) -> Client {
-        let (client, answer) = self.try_connect(uid, "d", 0, "");
-        assert_eq!(answer["result"]["reasonCode"], 1, "{answer}");
+        let (client, response) = self.try_connect(uid, "d", 0, "");
+        assert_eq!(response["result"]["reasonCode"], 1, "{response}");
         client
     }
 
@@ -450,29 +453,29 @@ impl World {
         let client = self.open();
         let params =
             json!({"uid": uid, "deviceId": device_id, "deviceFlag": device_flag, "token": token});
-        self.say(client, &json!({"method": "connect", "id": "c", "params": params}));
+        self.write(client, &json!({"method": "connect", "id": "c", "params": params}));
         self.run();
-        let answer = self.heard(client).into_iter().next().unwrap_or(Value::Null);
-        (client, answer)
+        let response = self.take_output(client).into_iter().next().unwrap_or(Value::Null);
+        (client, response)
     }
 
     /// Sends without waiting.
     pub(crate) fn send(&mut self, client: Client, channel: &str, kind: u8, number: &str) {
-        self.send_words(client, channel, kind, number, "aGk=");
+        self.send_payload(client, channel, kind, number, "aGk=");
     }
 
     /// Like `send`, with a base64 payload.
-    pub(crate) fn send_words(
+    pub(crate) fn send_payload(
         &mut self,
         client: Client,
         channel: &str,
         kind: u8,
         number: &str,
-        words: &str,
+        payload: &str,
     ) {
         let params = json!({"channelId": channel, "channelType": kind, "clientMsgNo": number,
-                            "payload": words});
-        self.say(client, &json!({"method": "send", "id": number, "params": params}));
+                            "payload": payload});
+        self.write(client, &json!({"method": "send", "id": number, "params": params}));
     }
 
     /// Sends a message and returns (reason, seq, message ID).
@@ -485,10 +488,10 @@ impl World {
     ) -> (u64, u64, String) {
         self.send(client, channel, kind, number);
         self.run();
-        self.listen(client);
-        let heard = self.heard.entry(client.0).or_default();
-        let place = heard.iter().position(|o| o["id"] == number).expect("a SENDACK");
-        let result = &heard.remove(place)["result"];
+        self.parse_output(client);
+        let objects = self.parsed_output.entry(client.0).or_default();
+        let index = objects.iter().position(|o| o["id"] == number).expect("a SENDACK");
+        let result = &objects.remove(index)["result"];
         (
             result["reasonCode"].as_u64().unwrap(),
             result["messageSeq"].as_u64().unwrap(),
@@ -497,26 +500,26 @@ impl World {
     }
 
     /// The objects received since the last call.
-    pub(crate) fn heard(&mut self, client: Client) -> Vec<Value> {
-        self.listen(client);
-        self.heard.remove(&client.0).unwrap_or_default()
+    pub(crate) fn take_output(&mut self, client: Client) -> Vec<Value> {
+        self.parse_output(client);
+        self.parsed_output.remove(&client.0).unwrap_or_default()
     }
 
     /// The bytes received since the last call.
-    pub(crate) fn heard_bytes(&mut self, client: Client) -> Vec<u8> {
+    pub(crate) fn take_bytes(&mut self, client: Client) -> Vec<u8> {
         self.outputs.remove(&client.0).unwrap_or_default()
     }
 
-    fn listen(&mut self, client: Client) {
+    fn parse_output(&mut self, client: Client) {
         let bytes = self.outputs.remove(&client.0).unwrap_or_default();
         let objects = serde_json::Deserializer::from_slice(&bytes).into_iter().map(Result::unwrap);
-        self.heard.entry(client.0).or_default().extend(objects);
+        self.parsed_output.entry(client.0).or_default().extend(objects);
     }
 
     /// The seqs of the RECVs received since the last call.
     pub(crate) fn received(&mut self, client: Client) -> Vec<u64> {
-        let heard = self.heard(client);
-        let recvs = heard.iter().filter(|o| o["method"] == "recv");
+        let objects = self.take_output(client);
+        let recvs = objects.iter().filter(|o| o["method"] == "recv");
         recvs.map(|o| o["params"]["messageSeq"].as_u64().unwrap()).collect()
     }
 
@@ -527,7 +530,7 @@ impl World {
     // ---- backend ----
 
     /// Submits a request without waiting.
-    pub(crate) fn ask(&mut self, id: &str, request: Request) -> RequestToken {
+    pub(crate) fn request(&mut self, id: &str, request: Request) -> RequestToken {
         self.next_token += 1;
         let token = RequestToken(self.next_token);
         let shard = usize::try_from(self.next_token).unwrap() % self.shards.len();
@@ -535,29 +538,29 @@ impl World {
         token
     }
 
-    pub(crate) fn answer(&mut self, token: RequestToken) -> Option<Reply> {
+    pub(crate) fn take_reply(&mut self, token: RequestToken) -> Option<Reply> {
         self.replies.remove(&token)
     }
 
-    pub(crate) fn ask_wait(&mut self, id: &str, request: Request) -> Reply {
-        let token = self.ask(id, request);
+    pub(crate) fn request_wait(&mut self, id: &str, request: Request) -> Reply {
+        let token = self.request(id, request);
         self.run();
-        self.answer(token).expect("a reply")
+        self.take_reply(token).expect("a reply")
     }
 
-    pub(crate) fn group(&mut self, id: &str, members: &[&str]) {
+    pub(crate) fn create_group(&mut self, id: &str, members: &[&str]) {
         let members = members.iter().map(|m| Name::from(*m)).collect();
         let channel = ChannelId::new(id, 2);
         let info = Some(ChannelInfo::default());
         let request = Request::WriteChannel { channel, info, reset: false, members };
-        assert!(matches!(self.ask_wait(id, request), Reply::Done));
+        assert!(matches!(self.request_wait(id, request), Reply::Done));
     }
 
     pub(crate) fn api_send(&mut self, from: &str, channel: ChannelId, number: &str) -> Reply {
         let id = channel.id.clone();
         let request = Request::Send(Box::new(ApiSend {
             channel,
-            shown: None,
+            display_channel_id: None,
             from: from.into(),
             client_msg_no: number.into(),
             flags: 0,
@@ -566,6 +569,6 @@ impl World {
             recipients: None,
             payload: b"hi".as_slice().into(),
         }));
-        self.ask_wait(&id, request)
+        self.request_wait(&id, request)
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use jindou_core::{
     channel_info::{ChannelInfo, List},
-    id::{ChannelId, LogId, Name, SlotId},
+    id::{ChannelId, LogId, Name, RaftGroupId},
     message::SharedMessage,
-    notice::{Notice, NoticeHead, NoticeRow, StoredNotice},
+    notice::{QueuedWebhook, WebhookQueueHead, WebhookRecord, WebhookRow},
     position::CommandPosition,
     row::{
-        ChannelRows, Conversation, DedupeRecord, Device, Persist, Read, Row, Rows, SlotRows,
-        Sought, Summary, Times, UserRows,
+        ChannelRows, Conversation, DedupeRecord, Device, MessageSelector, Persist, RaftGroupRows,
+        Read, Row, Rows, Summary, Timestamps, UserRows,
     },
     stream::{StreamKey, StreamPart, StreamView},
 };
@@ -18,7 +18,7 @@ use jindou_core::{
 /// The rows of all Raft groups.
 #[derive(Clone, Default, Debug, PartialEq)]
 pub(crate) struct Store {
-    applied: BTreeMap<SlotId, LogId>,
+    applied: BTreeMap<RaftGroupId, LogId>,
     pub(crate) messages: BTreeMap<(ChannelId, u64), SharedMessage>,
     sent: BTreeMap<(ChannelId, Name), u64>,
     infos: BTreeMap<ChannelId, ChannelInfo>,
@@ -27,20 +27,20 @@ pub(crate) struct Store {
     pub(crate) conversations: BTreeMap<(Name, ChannelId), Conversation>,
     pub(crate) command_devices: BTreeMap<(Name, Name), i64>,
     command_positions: BTreeMap<(Name, Name, ChannelId), CommandPosition>,
-    dedupe: BTreeMap<(SlotId, u64), Vec<DedupeRecord>>,
-    pub(crate) outbox: BTreeMap<(SlotId, SlotId, u64), bytes::Bytes>,
-    received: BTreeMap<(SlotId, SlotId), u64>,
-    cluster: BTreeMap<(SlotId, String), bytes::Bytes>,
+    dedupe: BTreeMap<(RaftGroupId, u64), Vec<DedupeRecord>>,
+    pub(crate) outbox: BTreeMap<(RaftGroupId, RaftGroupId, u64), bytes::Bytes>,
+    received: BTreeMap<(RaftGroupId, RaftGroupId), u64>,
+    cluster: BTreeMap<(RaftGroupId, String), bytes::Bytes>,
     /// Keyed by stream, row kind, substream and part number.
     streams: BTreeMap<(StreamKey, u8, Name, u32), StreamPart>,
-    pub(crate) notices: BTreeMap<(SlotId, u64), NoticeRow>,
-    pub(crate) notice_heads: BTreeMap<SlotId, NoticeHead>,
+    pub(crate) webhooks: BTreeMap<(RaftGroupId, u64), WebhookRow>,
+    pub(crate) webhook_heads: BTreeMap<RaftGroupId, WebhookQueueHead>,
 }
 
 impl Store {
     pub(crate) fn persist(&mut self, persist: Persist) {
-        let slot = persist.slot;
-        self.applied.insert(slot, persist.applied);
+        let raft_group = persist.raft_group;
+        self.applied.insert(raft_group, persist.applied);
         for row in persist.rows {
             match row {
                 Row::Message(m) => {
@@ -72,9 +72,9 @@ impl Store {
                         self.conversations.remove(&(uid, channel));
                     }
                 },
-                Row::CommandDevice { uid, device_id, asked_ms } => match asked_ms {
-                    Some(asked_ms) => {
-                        self.command_devices.insert((uid, device_id), asked_ms);
+                Row::CommandDevice { uid, device_id, requested_ms } => match requested_ms {
+                    Some(requested_ms) => {
+                        self.command_devices.insert((uid, device_id), requested_ms);
                     }
                     None => {
                         self.command_devices.remove(&(uid, device_id));
@@ -90,91 +90,91 @@ impl Store {
                 },
                 Row::Dedupe { index, records } => match records {
                     Some(records) => {
-                        self.dedupe.insert((slot, index), records);
+                        self.dedupe.insert((raft_group, index), records);
                     }
                     None => {
-                        self.dedupe.remove(&(slot, index));
+                        self.dedupe.remove(&(raft_group, index));
                     }
                 },
                 Row::Outbox { target, index, changes } => match changes {
                     Some(row) => {
-                        self.outbox.insert((slot, target, index), row);
+                        self.outbox.insert((raft_group, target, index), row);
                     }
                     None => {
-                        self.outbox.remove(&(slot, target, index));
+                        self.outbox.remove(&(raft_group, target, index));
                     }
                 },
                 Row::Received { source, index } => {
-                    self.received.insert((slot, source), index);
+                    self.received.insert((raft_group, source), index);
                 }
                 Row::ClusterKey { key, value } => {
-                    self.cluster.insert((slot, key), value);
+                    self.cluster.insert((raft_group, key), value);
                 }
-                Row::NoClusterKey { key } => {
-                    self.cluster.remove(&(slot, key));
+                Row::DeleteClusterKey { key } => {
+                    self.cluster.remove(&(raft_group, key));
                 }
-                Row::Membership(_) | Row::Dated { .. } => {}
+                Row::Membership(_) | Row::TimeIndex { .. } => {}
                 Row::Stream { stream, part } => {
-                    let (piece, lane, number) = place_of(&part);
-                    self.streams.insert((stream, piece, lane, number), part);
+                    let (piece, substream, number) = part_key(&part);
+                    self.streams.insert((stream, piece, substream, number), part);
                 }
-                Row::Notice { number, row } => match row {
+                Row::Webhook { number, row } => match row {
                     Some(row) => {
-                        self.notices.insert((slot, number), row);
+                        self.webhooks.insert((raft_group, number), row);
                     }
                     None => {
-                        self.notices.remove(&(slot, number));
+                        self.webhooks.remove(&(raft_group, number));
                     }
                 },
-                Row::NoticeHead(head) => {
-                    self.notice_heads.insert(slot, head);
+                Row::WebhookQueueHead(head) => {
+                    self.webhook_heads.insert(raft_group, head);
                 }
             }
         }
     }
 
-    pub(crate) fn open(&self, slot: SlotId) -> SlotRows {
-        SlotRows {
-            applied: self.applied.get(&slot).copied(),
-            dedupe: of_slot(&self.dedupe, slot).map(|(i, r)| (i, r.clone())).collect(),
+    pub(crate) fn open(&self, raft_group: RaftGroupId) -> RaftGroupRows {
+        RaftGroupRows {
+            applied: self.applied.get(&raft_group).copied(),
+            dedupe: of_raft_group(&self.dedupe, raft_group).map(|(i, r)| (i, r.clone())).collect(),
             outbox: self
                 .outbox
                 .iter()
-                .filter(|((source, ..), _)| *source == slot)
+                .filter(|((source, ..), _)| *source == raft_group)
                 .map(|((_, target, index), row)| (*target, *index, row.clone()))
                 .collect(),
-            received: of_slot(&self.received, slot).map(|(s, i)| (s, *i)).collect(),
+            received: of_raft_group(&self.received, raft_group).map(|(s, i)| (s, *i)).collect(),
             cluster: self
                 .cluster
                 .iter()
-                .filter(|((of, _), _)| *of == slot)
+                .filter(|((of, _), _)| *of == raft_group)
                 .map(|((_, key), value)| (key.clone(), value.clone()))
                 .collect(),
-            notices: self.notice_heads.get(&slot).copied().unwrap_or_default(),
+            webhook_queue: self.webhook_heads.get(&raft_group).copied().unwrap_or_default(),
         }
     }
 
-    pub(crate) fn read(&self, slot: SlotId, read: &Read) -> Rows {
+    pub(crate) fn read(&self, raft_group: RaftGroupId, read: &Read) -> Rows {
         match read {
-            Read::Notices { first, count_max, .. } => {
-                let range = (slot, *first)..=(slot, u64::MAX);
+            Read::Webhooks { first, count_max, .. } => {
+                let range = (raft_group, *first)..=(raft_group, u64::MAX);
                 let stored =
-                    self.notices.range(range).take(*count_max).map(|((_, number), row)| {
-                        let notice = Notice::decode(&row.notice).ok();
-                        let message = match &notice {
-                            Some(Notice::Stored { channel, seq, .. }) => {
+                    self.webhooks.range(range).take(*count_max).map(|((_, number), row)| {
+                        let record = WebhookRecord::decode(&row.record).ok();
+                        let message = match &record {
+                            Some(WebhookRecord::Stored { channel, seq, .. }) => {
                                 self.messages.get(&(channel.clone(), *seq)).cloned()
                             }
-                            Some(Notice::Status { .. }) | None => None,
+                            Some(WebhookRecord::Status { .. }) | None => None,
                         };
                         let (number, total, time_ms) = (*number, row.total, row.time_ms);
-                        StoredNotice { number, total, time_ms, notice, message }
+                        QueuedWebhook { number, total, time_ms, record, message }
                     });
-                Rows::Notices(stored.collect())
+                Rows::Webhooks(stored.collect())
             }
             Read::Channel(channel) => Rows::Channel(ChannelRows {
                 info: self.infos.get(channel).copied(),
-                times: Times::default(),
+                times: Timestamps::default(),
                 members: self.list(channel, List::Members),
                 deny: self.list(channel, List::Deny),
                 allow: self.list(channel, List::Allow),
@@ -194,8 +194,8 @@ impl Store {
                 let part = if *from_start { &all[..count] } else { &all[all.len() - count..] };
                 Rows::Messages(part.to_vec())
             }
-            Read::Find { channel, sought } => {
-                Rows::Found(sought.iter().map(|sought| self.find(channel, sought)).collect())
+            Read::Find { channel, selectors } => {
+                Rows::Found(selectors.iter().map(|selector| self.find(channel, selector)).collect())
             }
             Read::Stream(stream) => {
                 let parts = self.parts(stream);
@@ -249,7 +249,7 @@ impl Store {
                 .command_devices
                 .iter()
                 .filter(|((owner, _), _)| owner == uid)
-                .map(|((_, device_id), asked_ms)| (device_id.clone(), *asked_ms))
+                .map(|((_, device_id), requested_ms)| (device_id.clone(), *requested_ms))
                 .collect(),
             command_positions: self
                 .command_positions
@@ -260,14 +260,14 @@ impl Store {
         }
     }
 
-    fn find(&self, channel: &ChannelId, sought: &Sought) -> Option<SharedMessage> {
+    fn find(&self, channel: &ChannelId, selector: &MessageSelector) -> Option<SharedMessage> {
         let all = (channel.clone(), 0)..=(channel.clone(), u64::MAX);
         let mut all = self.messages.range(all).map(|(_, message)| message);
-        match sought {
-            Sought::Seq(seq) => all.find(|m| m.seq == *seq),
-            Sought::Id(id) => all.find(|m| m.id == *id),
-            Sought::Newest(number) => all.rfind(|m| m.client_msg_no == *number),
-            Sought::Oldest(number) => all.find(|m| m.client_msg_no == *number),
+        match selector {
+            MessageSelector::Seq(seq) => all.find(|m| m.seq == *seq),
+            MessageSelector::Id(id) => all.find(|m| m.id == *id),
+            MessageSelector::Newest(number) => all.rfind(|m| m.client_msg_no == *number),
+            MessageSelector::Oldest(number) => all.find(|m| m.client_msg_no == *number),
         }
         .cloned()
     }
@@ -279,7 +279,7 @@ impl Store {
     }
 
     pub(crate) fn stream(&self, stream: &StreamKey) -> StreamView {
-        StreamView::of(self.parts(stream))
+        StreamView::from_parts(self.parts(stream))
     }
 
     fn list(&self, channel: &ChannelId, list: List) -> Vec<(Name, i64)> {
@@ -296,21 +296,21 @@ impl Store {
     }
 }
 
-fn place_of(part: &StreamPart) -> (u8, Name, u32) {
+fn part_key(part: &StreamPart) -> (u8, Name, u32) {
     match part {
         StreamPart::Head(_) => (0, "".into(), 0),
-        StreamPart::Lane { key, .. } => (1, key.clone(), 0),
+        StreamPart::Substream { key, .. } => (1, key.clone(), 0),
         StreamPart::Text { key, number, .. } => (2, key.clone(), *number),
         StreamPart::Content { key, is_live, .. } => (3, key.clone(), u32::from(*is_live)),
     }
 }
 
-fn of_slot<K: Copy, V>(
-    map: &BTreeMap<(SlotId, K), V>,
-    slot: SlotId,
+fn of_raft_group<K: Copy, V>(
+    map: &BTreeMap<(RaftGroupId, K), V>,
+    raft_group: RaftGroupId,
 ) -> impl Iterator<Item = (K, &V)>
 where
-    (SlotId, K): Ord,
+    (RaftGroupId, K): Ord,
 {
-    map.iter().filter(move |((s, _), _)| *s == slot).map(|((_, key), value)| (*key, value))
+    map.iter().filter(move |((s, _), _)| *s == raft_group).map(|((_, key), value)| (*key, value))
 }

@@ -5,9 +5,9 @@ use std::task::{Context, Poll};
 
 use jindou_core::id::ConnId;
 
-use super::{Conns, Phase};
+use super::{ConnTable, Phase};
 
-impl Conns {
+impl ConnTable {
     pub(crate) fn pause(&mut self, id: ConnId) {
         if self.phase(id) == Phase::Open {
             self.paused.entry(id).or_default();

@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 
 use jindou_core::{id::ConnId, map::Map};
 
-use super::{Conn, Conns, Phase};
+use super::{Conn, ConnTable, Phase};
 use crate::{settings::NetSettings, sys};
 
 const CHECK_INTERVAL_MS: u64 = 250;
@@ -51,7 +51,7 @@ impl Conn {
     }
 }
 
-impl Conns {
+impl ConnTable {
     /// Whether fan-out should wait.
     pub(crate) fn is_congested(&self) -> bool {
         self.output_size > self.settings.output_total_size_max / 2
@@ -81,7 +81,7 @@ impl Conns {
         for id in self.find_stalled(now_ms).into_iter().take(EVICT_COUNT_MAX) {
             let Some(conn) = self.get(id).filter(|_| excess_size > 0) else { break };
             excess_size = excess_size.saturating_sub(conn.backlog_size());
-            if conn.phase == Phase::Open && conn.is_known() {
+            if conn.phase == Phase::Open && conn.is_announced() {
                 evicted.push(id);
             }
             self.counters.closed_slow.add(1);
@@ -92,11 +92,11 @@ impl Conns {
 
     /// Updates the watchlist. Returns the readers that missed their target, largest backlog first.
     fn find_stalled(&mut self, now_ms: u64) -> Vec<ConnId> {
-        let places = self.places.iter().zip(0..);
-        let mut backlogs: Vec<_> = places
-            .filter_map(|(place, number)| {
-                let conn = place.conn.as_deref()?;
-                let id = ConnId::new(self.shard, number, place.generation);
+        let slots = self.slab.iter().zip(0..);
+        let mut backlogs: Vec<_> = slots
+            .filter_map(|(slot, number)| {
+                let conn = slot.conn.as_deref()?;
+                let id = ConnId::new(self.shard, number, slot.generation);
                 let is_sending = conn.sending_size > 0 && conn.phase != Phase::Dead;
                 is_sending.then_some((conn.backlog_size(), id, &conn.socket))
             })

@@ -12,14 +12,14 @@ use jindou_core::{
     id::ConnId,
 };
 
-use super::{Conns, Phase, find};
-use crate::link::tls::{Session, TlsFault};
+use super::{ConnTable, Phase, find};
+use crate::link::tls::{TlsSession, TlsSessionError};
 
 /// The TLS side of a connection.
-pub(crate) struct Tls {
-    session: Session,
+pub(crate) struct ConnTls {
+    session: TlsSession,
     /// The `Event::Opened` to emit after the handshake; `None` once emitted.
-    opens: Option<(Port, SocketAddr)>,
+    pending_open: Option<(Port, SocketAddr)>,
     /// Included in the count of handshakes in progress.
     is_counted: bool,
     /// Whether `close_notify` has been queued.
@@ -28,43 +28,43 @@ pub(crate) struct Tls {
 
 /// The result of processing received bytes.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Taken {
+pub(crate) enum ReceiveOutcome {
     /// Passed to the state machine or buffered by the TLS session.
-    Well,
+    Accepted,
     /// The peer sent `close_notify`.
     Ended,
     /// A TLS error closes the connection. `must_notify` is set if the state machine knows the
     /// connection.
-    Wrong { must_tell: bool },
+    Invalid { must_notify: bool },
 }
 
-impl Tls {
+impl ConnTls {
     /// Creates the state for a new handshake.
-    pub(crate) fn new(session: Session, port: Port, peer: SocketAddr) -> Self {
-        Self { session, opens: Some((port, peer)), is_counted: false, is_finished: false }
+    pub(crate) fn new(session: TlsSession, port: Port, peer: SocketAddr) -> Self {
+        Self { session, pending_open: Some((port, peer)), is_counted: false, is_finished: false }
     }
 
     pub(super) fn is_handshaking(&self) -> bool {
-        self.opens.is_some()
+        self.pending_open.is_some()
     }
 }
 
-impl Conns {
+impl ConnTable {
     /// Processes bytes read from an open connection.
-    pub(crate) fn take(
+    pub(crate) fn receive(
         &mut self,
         id: ConnId,
         bytes: &[u8],
         inbox: &mut Inbox,
         now_ms: u64,
-    ) -> Taken {
-        let Some(tls) = find(&mut self.places, self.shard, id).and_then(|conn| conn.tls.as_mut())
+    ) -> ReceiveOutcome {
+        let Some(tls) = find(&mut self.slab, self.shard, id).and_then(|conn| conn.tls.as_mut())
         else {
             inbox.push_bytes(id, bytes);
-            return Taken::Well;
+            return ReceiveOutcome::Accepted;
         };
-        let opens = &mut tls.opens;
-        let opened = tls.session.open(bytes, |plain| {
+        let opens = &mut tls.pending_open;
+        let opened = tls.session.decrypt(bytes, |plain| {
             // The last handshake message may arrive together with application data.
             if let Some((port, peer)) = opens.take() {
                 inbox.events.push(Event::Opened { conn: id, port, peer });
@@ -73,32 +73,35 @@ impl Conns {
         });
         if !tls.session.is_handshaking()
             && opened.is_ok()
-            && let Some((port, peer)) = tls.opens.take()
+            && let Some((port, peer)) = tls.pending_open.take()
         {
             inbox.events.push(Event::Opened { conn: id, port, peer });
         }
-        let is_known = tls.opens.is_none();
+        let is_known = tls.pending_open.is_none();
         if is_known {
-            self.uncount(id);
+            self.release_handshake(id);
         }
         // Flush any handshake response or alert.
-        self.mark(id);
+        self.mark_dirty(id);
         match opened {
-            Ok(()) => Taken::Well,
-            Err(TlsFault::Closed) => Taken::Ended,
-            Err(fault) => {
-                let why =
-                    if let TlsFault::Plain = fault { "no TLS".into() } else { fault.to_string() };
-                tracing::debug!(reason = %why, "closing connection after TLS error");
+            Ok(()) => ReceiveOutcome::Accepted,
+            Err(TlsSessionError::Closed) => ReceiveOutcome::Ended,
+            Err(error) => {
+                let reason = if let TlsSessionError::Plain = error {
+                    "no TLS".into()
+                } else {
+                    error.to_string()
+                };
+                tracing::debug!(reason = %reason, "closing connection after TLS error");
                 self.close(id, now_ms);
-                Taken::Wrong { must_tell: is_known }
+                ReceiveOutcome::Invalid { must_notify: is_known }
             }
         }
     }
 
     pub(crate) fn is_handshaking(&self, id: ConnId) -> bool {
-        let conn = self.places.get(id.place()).and_then(|place| place.conn.as_deref());
-        conn.and_then(|conn| conn.tls.as_deref()).is_some_and(Tls::is_handshaking)
+        let conn = self.slab.get(id.index()).and_then(|slot| slot.conn.as_deref());
+        conn.and_then(|conn| conn.tls.as_deref()).is_some_and(ConnTls::is_handshaking)
     }
 
     /// Starts a handshake's timeout, and aborts the oldest handshake if there are too many.
@@ -112,23 +115,23 @@ impl Conns {
         while self.handshake_count > self.settings.handshake_count_max
             && let Some((_, oldest)) = self.handshakes.pop_front()
         {
-            self.end_handshake(oldest);
+            self.abort_handshake(oldest);
         }
     }
 
     /// Aborts the connection if it is still handshaking. Returns whether it was.
-    pub(super) fn end_handshake(&mut self, id: ConnId) -> bool {
+    pub(super) fn abort_handshake(&mut self, id: ConnId) -> bool {
         let is_open = self.phase(id) == Phase::Open && self.is_handshaking(id);
         if is_open {
-            self.counters.handshakes_cut.add(1);
+            self.counters.handshakes_aborted.add(1);
             self.kill(id);
         }
         is_open
     }
 
     /// Removes a completed or failed handshake from the count.
-    pub(super) fn uncount(&mut self, id: ConnId) {
-        if let Some(tls) = find(&mut self.places, self.shard, id).and_then(|conn| conn.tls.as_mut())
+    pub(super) fn release_handshake(&mut self, id: ConnId) {
+        if let Some(tls) = find(&mut self.slab, self.shard, id).and_then(|conn| conn.tls.as_mut())
             && std::mem::take(&mut tls.is_counted)
         {
             self.handshake_count -= 1;
@@ -137,8 +140,8 @@ impl Conns {
 
     /// Encrypts queued output, after any pending TLS records. Called immediately before a send,
     /// with none in flight. Queues `close_notify` once a closing connection has no output left.
-    pub(super) fn seal(&mut self, id: ConnId) {
-        let Some(conn) = find(&mut self.places, self.shard, id) else {
+    pub(super) fn encrypt_output(&mut self, id: ConnId) {
+        let Some(conn) = find(&mut self.slab, self.shard, id) else {
             return;
         };
         let Some(tls) = conn.tls.as_mut().filter(|_| conn.phase != Phase::Dead) else {
@@ -153,9 +156,9 @@ impl Conns {
         if plain_size == 0 && !tls.session.has_output() {
             return;
         }
-        let sealed = tls.session.seal(&conn.output);
+        let sealed = tls.session.encrypt(&conn.output);
         conn.output.clear();
-        let pulled = sealed.and_then(|()| tls.session.pull(&mut conn.output));
+        let pulled = sealed.and_then(|()| tls.session.take_output(&mut conn.output));
         let size = conn.output.len();
         self.count_output(self.output_size - plain_size + size);
         if pulled.is_err() {

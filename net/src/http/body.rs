@@ -15,9 +15,9 @@ use super::{HttpResponse, HttpSettings};
 pub struct HttpBody {
     incoming: Incoming,
     settings: HttpSettings,
-    share: Share,
+    reservation: Reservation,
     /// Whether the body has been read to the end.
-    is_taken: Rc<Cell<bool>>,
+    is_consumed: Rc<Cell<bool>>,
 }
 
 impl HttpBody {
@@ -25,10 +25,10 @@ impl HttpBody {
         incoming: Incoming,
         settings: HttpSettings,
         all: Rc<Cell<usize>>,
-        is_taken: Rc<Cell<bool>>,
+        is_consumed: Rc<Cell<bool>>,
     ) -> Self {
-        is_taken.set(incoming.is_end_stream());
-        Self { incoming, settings, share: Share { all, size: 0 }, is_taken }
+        is_consumed.set(incoming.is_end_stream());
+        Self { incoming, settings, reservation: Reservation { all, size: 0 }, is_consumed }
     }
 
     /// Reads the entire body. Rejects one larger than `size_max` or the configured limit, without
@@ -37,25 +37,25 @@ impl HttpBody {
     /// # Errors
     /// The error response to send.
     pub async fn read(&mut self, size_max: usize) -> Result<Bytes, HttpResponse> {
-        if self.is_taken.get() {
+        if self.is_consumed.get() {
             return Ok(Bytes::new());
         }
         let size_max = size_max.min(self.settings.body_size_max);
-        let refused = |status| HttpResponse { status, ..HttpResponse::default() };
+        let rejected = |status| HttpResponse { status, ..HttpResponse::default() };
         if self.incoming.size_hint().lower() > size_max as u64 {
-            return Err(refused(StatusCode::PAYLOAD_TOO_LARGE));
+            return Err(rejected(StatusCode::PAYLOAD_TOO_LARGE));
         }
         let time = Duration::from_millis(self.settings.body_ms);
         // Boxed, because most requests have their body in the first read and none is pending here.
         let read = monoio::time::timeout(time, Box::pin(self.collect(size_max))).await;
-        let bytes = read.unwrap_or(Err(StatusCode::REQUEST_TIMEOUT)).map_err(refused)?;
-        self.is_taken.set(true);
+        let bytes = read.unwrap_or(Err(StatusCode::REQUEST_TIMEOUT)).map_err(rejected)?;
+        self.is_consumed.set(true);
         Ok(bytes)
     }
 
     /// The Content-Length, or 0 if absent.
     #[must_use]
-    pub fn announced_size(&self) -> u64 {
+    pub fn content_length(&self) -> u64 {
         self.incoming.size_hint().lower()
     }
 
@@ -64,15 +64,15 @@ impl HttpBody {
     ///
     /// # Errors
     /// The client disconnected or timed out.
-    pub async fn next_piece(&mut self) -> Result<Option<Bytes>, PieceError> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, BodyError> {
         let time = Duration::from_millis(self.settings.body_ms);
         loop {
             let frame = monoio::time::timeout(time, Box::pin(self.next_frame())).await;
-            let Some(frame) = frame.map_err(|_| PieceError::Silent)? else {
-                self.is_taken.set(true);
+            let Some(frame) = frame.map_err(|_| BodyError::TimedOut)? else {
+                self.is_consumed.set(true);
                 return Ok(None);
             };
-            if let Ok(bytes) = frame.map_err(|_| PieceError::Gone)?.into_data() {
+            if let Ok(bytes) = frame.map_err(|_| BodyError::Disconnected)?.into_data() {
                 return Ok(Some(bytes));
             }
         }
@@ -87,7 +87,7 @@ impl HttpBody {
             let Ok(bytes) = frame.into_data() else {
                 continue;
             };
-            self.share.grow(bytes.len(), size_max, self.settings.body_total_size_max)?;
+            self.reservation.grow(bytes.len(), size_max, self.settings.body_total_size_max)?;
             if first.is_empty() && whole.is_empty() {
                 first = bytes;
                 continue;
@@ -108,21 +108,21 @@ impl HttpBody {
 
 /// A failure while streaming a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PieceError {
+pub enum BodyError {
     #[error("request body was interrupted")]
-    Gone,
+    Disconnected,
     #[error("request body read timed out")]
-    Silent,
+    TimedOut,
 }
 
 /// A request's share of the body memory limit, released on drop.
 #[derive(Debug)]
-struct Share {
+struct Reservation {
     all: Rc<Cell<usize>>,
     size: usize,
 }
 
-impl Share {
+impl Reservation {
     fn grow(&mut self, size: usize, size_max: usize, total_max: usize) -> Result<(), StatusCode> {
         if self.size + size > size_max {
             return Err(StatusCode::PAYLOAD_TOO_LARGE);
@@ -136,7 +136,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.all.set(self.all.get().saturating_sub(self.size));
     }

@@ -12,8 +12,8 @@ use monoio::net::TcpStream;
 
 use super::LocalBoxFuture;
 use crate::{
-    handle::{Handle, Hold},
-    rt::{self, ReadHalf, WriteHalf, is_passing},
+    handle::{DrainGuard, Handle},
+    rt::{self, ReadHalf, WriteHalf, is_transient},
     sys,
 };
 
@@ -24,23 +24,23 @@ const READ_SIZE_MAX: usize = 256 << 10;
 const COPY_SIZE_MAX: usize = 16 << 10;
 
 pub(super) struct Socket {
-    reader: Side<ReadHalf, Vec<u8>>,
-    writer: Side<WriteHalf, ()>,
+    reader: HalfState<ReadHalf, Vec<u8>>,
+    writer: HalfState<WriteHalf, ()>,
     /// The data from the last read, and how much of it has been consumed.
     input: Vec<u8>,
     taken: usize,
     handle: Handle,
     /// Held from write to flush, so that a drain waits for the response.
-    sending: Option<Hold>,
+    sending: Option<DrainGuard>,
 }
 
 /// One half of the connection, or the pending operation that owns it.
-struct Side<Half, T> {
+struct HalfState<Half, T> {
     half: Option<Half>,
     operation: Option<LocalBoxFuture<(Half, io::Result<T>)>>,
 }
 
-impl<Half, T> Side<Half, T> {
+impl<Half, T> HalfState<Half, T> {
     fn new(half: Half) -> Self {
         Self { half: Some(half), operation: None }
     }
@@ -57,7 +57,7 @@ impl<Half, T> Side<Half, T> {
 impl Socket {
     pub(super) fn new(stream: TcpStream, handle: Handle) -> Self {
         let (read, write) = rt::split(stream);
-        let (reader, writer) = (Side::new(read), Side::new(write));
+        let (reader, writer) = (HalfState::new(read), HalfState::new(write));
         Self { reader, writer, input: Vec::new(), taken: 0, handle, sending: None }
     }
 
@@ -93,7 +93,7 @@ async fn read(mut half: ReadHalf, mut buffer: Vec<u8>) -> (ReadHalf, io::Result<
     loop {
         let outcome;
         (outcome, buffer) = half.read(buffer).await;
-        if !outcome.as_ref().is_err_and(is_passing) {
+        if !outcome.as_ref().is_err_and(is_transient) {
             return (half, outcome.map(|_| buffer));
         }
     }
@@ -139,9 +139,9 @@ impl Write for Socket {
         ready!(self.writer.poll(context))?;
         let size: usize = parts.iter().map(|part| part.len()).sum();
         if let Some(half) = self.writer.half.as_ref().filter(|_| size > COPY_SIZE_MAX) {
-            match sys::send_parts(half, parts) {
+            match sys::send_vectored(half, parts) {
                 // Fall back to a copied send, which waits for buffer space.
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_transient(&error) => {}
                 outcome => return Poll::Ready(outcome),
             }
         }
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_grows_while_reads_fill_it_and_goes_when_one_does_not() {
+    fn buffer_grows_on_full_reads_and_shrinks_otherwise() {
         let mut buffer = Vec::new();
         let mut after = |is_filled: bool| {
             buffer.resize(buffer.capacity() - usize::from(!is_filled), 0);

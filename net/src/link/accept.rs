@@ -15,30 +15,30 @@ use bytes::Bytes;
 use jindou_core::id::{NodeId, ShardAddr, ShardId};
 
 use super::{
-    Inner, Refusal, RefusalCode, Responder,
-    dial::{no_secret, no_version, other_secret},
+    Inner, LinkRejection, RejectionCode, Responder,
+    dial::{secret_mismatch, secret_missing, version_mismatch},
     frame::{Frame, FrameError},
-    fuse::Fuse,
-    greet::{Greeted, Greeting},
-    hello::{Challenge, Hello, Prover, Purpose, history_in, is_proof, prove, with_history},
-    identity::{Held, HelloInfo, in_use},
-    wire::{Reading, Traffic, Wire, WireError},
+    fuse::SocketDeadline,
+    greet::{HandshakePermit, PendingLink},
+    hello::{Challenge, Hello, Prover, Purpose, history_in, prove, verify_proof, with_history},
+    identity::{HelloInfo, NodeIdGuard, in_use},
+    wire::{LinkReader, LinkSocket, LinkSocketError, Traffic},
 };
 
 /// A link that another node's shard has opened.
-pub(crate) struct Accepted {
+pub(crate) struct IncomingLink {
     info: HelloInfo,
-    wire: Rc<Wire>,
-    is_over: Cell<bool>,
+    wire: Rc<LinkSocket>,
+    is_closed: Cell<bool>,
     /// Envelopes from an incarnation to which this shard has no bundle yet. They must be delivered
     /// after its `PeerState::Up`.
     held: RefCell<Vec<Bytes>>,
     held_size: Cell<usize>,
     /// Prevents other incarnations from using the node ID.
-    _held: Held,
+    _node_id_guard: NodeIdGuard,
 }
 
-impl Accepted {
+impl IncomingLink {
     pub(crate) fn node(&self) -> NodeId {
         self.info.node
     }
@@ -50,18 +50,18 @@ impl Accepted {
     /// Whether a member's link has been idle for `silence_ms`.
     pub(crate) fn is_silent(&self, now_ms: u64, silence_ms: u64) -> bool {
         let is_bundle = self.info.purpose == Purpose::Bundle;
-        is_bundle && now_ms > self.wire.heard_ms() + silence_ms
+        is_bundle && now_ms > self.wire.last_received_ms() + silence_ms
     }
 
     /// Closes the link and discards further input.
-    pub(crate) fn end(&self) {
-        self.is_over.set(true);
+    pub(crate) fn close(&self) {
+        self.is_closed.set(true);
         self.held.borrow_mut().clear();
-        self.wire.cut();
+        self.wire.abort();
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.is_over.get()
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.get()
     }
 
     pub(super) fn from(&self) -> ShardAddr {
@@ -69,13 +69,13 @@ impl Accepted {
     }
 
     /// Queues a response. Closes the link if the peer is not reading its responses.
-    fn respond(wire: &Rc<Wire>, frame: &Frame, size_max: usize) {
+    fn respond(wire: &Rc<LinkSocket>, frame: &Frame, size_max: usize) {
         let size = frame.body_size();
         if size > size_max {
             tracing::warn!(size, "response exceeds link frame limit; closing link");
-            wire.cut();
+            wire.abort();
         } else if wire.queue(frame).is_err() {
-            wire.cut();
+            wire.abort();
         }
     }
 
@@ -91,73 +91,74 @@ impl Accepted {
 
 impl Inner {
     /// Runs the checks that need only the hello. Returns the negotiated version.
-    fn judge_hello(&self, hello: &Hello, address: SocketAddr) -> Result<u8, Refusal> {
-        let version =
-            hello.version().ok_or_else(|| no_version(hello.version_min, hello.version_max))?;
+    fn validate_hello(&self, hello: &Hello, address: SocketAddr) -> Result<u8, LinkRejection> {
+        let version = hello
+            .version()
+            .ok_or_else(|| version_mismatch(hello.version_min, hello.version_max))?;
         if hello.side.node == self.settings.node {
             return Err(if hello.side.incarnation == self.settings.incarnation {
-                let text = format!(
+                let message = format!(
                     "node {} connected to itself: its own address is listed as a peer",
                     self.settings.node.0
                 );
-                Refusal::new(RefusalCode::Itself, text)
+                LinkRejection::new(RejectionCode::Itself, message)
             } else {
                 in_use(self.settings.node, &format!("the node that {} dialled", address.ip()))
             });
         }
-        self.judge_side(&hello.side, &hello.disks)?;
-        if hello.wanted != self.handle.shard().0 {
-            let text = format!(
+        self.validate_cluster_id(&hello.side, &hello.disks)?;
+        if hello.target_shard != self.handle.shard().0 {
+            let message = format!(
                 "node {} has {} shards; shard {} does not exist",
-                self.settings.node.0, self.settings.shard_count, hello.wanted
+                self.settings.node.0, self.settings.shard_count, hello.target_shard
             );
-            return Err(Refusal::new(RefusalCode::NoSuchShard, text));
+            return Err(LinkRejection::new(RejectionCode::NoSuchShard, message));
         }
         Ok(version)
     }
 
     /// Registers a link and closes any older one from the same shard, so that old frames cannot
     /// follow new ones.
-    fn take_in(&self, accepted: &Rc<Accepted>) {
+    fn register_incoming(&self, accepted: &Rc<IncomingLink>) {
         self.flush_intake(accepted.node());
         let mut all = self.accepted.borrow_mut();
         if accepted.info.purpose == Purpose::Bundle {
             for other in all.iter() {
                 let is_same = other.from() == accepted.from();
                 if is_same && other.info.purpose == Purpose::Bundle {
-                    other.end();
+                    other.close();
                 }
             }
             if let Some(peer) = self.peers.borrow().get(&accepted.node()) {
-                accepted.wire.count_at(&peer.traffic);
+                accepted.wire.attribute_traffic(&peer.traffic);
             }
         }
         all.push(Rc::clone(accepted));
         self.handle.counters().links_accepted.set(all.len() as u64);
     }
 
-    fn let_go(&self, accepted: &Rc<Accepted>) {
+    fn unregister_incoming(&self, accepted: &Rc<IncomingLink>) {
         let mut all = self.accepted.borrow_mut();
         all.retain(|other| !Rc::ptr_eq(other, accepted));
         self.handle.counters().links_accepted.set(all.len() as u64);
     }
 
     /// Attributes to a new peer the traffic of links that it opened earlier.
-    pub(crate) fn count_accepted_at(&self, node: NodeId, traffic: &Rc<Traffic>) {
+    pub(crate) fn attribute_incoming_traffic(&self, node: NodeId, traffic: &Rc<Traffic>) {
         for accepted in self.accepted.borrow().iter() {
             if accepted.info.purpose == Purpose::Bundle && accepted.node() == node {
-                accepted.wire.count_at(traffic);
+                accepted.wire.attribute_traffic(traffic);
             }
         }
     }
 
     /// Closes the matching incoming links of a node.
-    pub(crate) fn end_accepted(&self, node: NodeId, which: impl Fn(&Accepted) -> bool) {
+    pub(crate) fn close_incoming(&self, node: NodeId, which: impl Fn(&IncomingLink) -> bool) {
         self.flush_intake(node);
         for accepted in self.accepted.borrow().iter() {
             let is_bundle = accepted.info.purpose == Purpose::Bundle;
             if is_bundle && accepted.node() == node && which(accepted) {
-                accepted.end();
+                accepted.close();
             }
         }
     }
@@ -184,18 +185,18 @@ impl Inner {
 
     fn on_dialler_frame(
         self: &Rc<Self>,
-        accepted: &Rc<Accepted>,
+        accepted: &Rc<IncomingLink>,
         frame: Frame,
-    ) -> Result<(), WireError> {
+    ) -> Result<(), LinkSocketError> {
         let (info, size_max) = (&accepted.info, self.settings.body_size_max());
         let is_member = info.purpose == Purpose::Bundle;
         match frame {
             Frame::Ping { time_ms, disk, run } => {
                 if is_member {
-                    self.inbound.heard(info.node, self.now_ms());
-                    self.identity.gatekeeper().see_disk(info.node, disk, run);
+                    self.inbound.on_heartbeat(info.node, self.now_ms());
+                    self.identity.gatekeeper().on_disk_position(info.node, disk, run);
                 }
-                Accepted::respond(&accepted.wire, &Frame::Pong(time_ms), size_max);
+                IncomingLink::respond(&accepted.wire, &Frame::Pong(time_ms), size_max);
             }
             Frame::RaftRequest { id, group, body } if is_member => {
                 let respond =
@@ -208,7 +209,7 @@ impl Inner {
                 } else {
                     let size = accepted.held_size.get() + body.len();
                     if size > self.settings.accepted_size_max {
-                        return Err(WireError::TooSlow(size));
+                        return Err(LinkSocketError::TooSlow(size));
                     }
                     accepted.held_size.set(size);
                     accepted.held.borrow_mut().push(body);
@@ -219,7 +220,7 @@ impl Inner {
                     accepted.responder(size_max, move |body| Frame::ControlResponse { id, body });
                 self.inbound.control(*info, body, respond);
             }
-            Frame::Refusal(refusal) => return Err(WireError::Io(refusal.to_string())),
+            Frame::Rejection(rejection) => return Err(LinkSocketError::Io(rejection.to_string())),
             Frame::Hello(_)
             | Frame::Challenge(_)
             | Frame::Proof(_)
@@ -230,89 +231,100 @@ impl Inner {
             | Frame::Envelopes(_)
             | Frame::Fragment { .. }
             | Frame::ControlResponse { .. } => {
-                return Err(FrameError::OutOfPlace(frame.kind()).into());
+                return Err(FrameError::Unexpected(frame.kind()).into());
             }
         }
         Ok(())
     }
 }
 
-enum NoLink {
-    Refused(Refusal),
-    Gone(WireError),
+enum HandshakeError {
+    Rejected(LinkRejection),
+    Disconnected(LinkSocketError),
 }
 
-impl From<WireError> for NoLink {
-    fn from(error: WireError) -> Self {
-        Self::Gone(error)
+impl From<LinkSocketError> for HandshakeError {
+    fn from(error: LinkSocketError) -> Self {
+        Self::Disconnected(error)
     }
 }
 
-impl From<Refusal> for NoLink {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
+impl From<LinkRejection> for HandshakeError {
+    fn from(rejection: LinkRejection) -> Self {
+        Self::Rejected(rejection)
     }
 }
 
 /// Completes the handshake, then serves requests and pings until the link closes.
-pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, greeting: Greeting) {
-    let Greeted { stream, address, hello, session } = greeted;
+pub(crate) async fn serve(
+    inner: Rc<Inner>,
+    deadline: Rc<SocketDeadline>,
+    pending: PendingLink,
+    permit: HandshakePermit,
+) {
+    let PendingLink { stream, address, hello, session } = pending;
     let settings = &inner.settings;
-    let (wire, mut reading) =
-        Wire::new(stream, fuse, &inner.flusher, settings.accepted_size_max, Rc::default(), session);
-    let welcome = welcome(&inner, &wire, &mut reading, address, &hello).await;
+    let (wire, mut reading) = LinkSocket::new(
+        stream,
+        deadline,
+        &inner.flusher,
+        settings.accepted_size_max,
+        Rc::default(),
+        session,
+    );
+    let welcome = accept_handshake(&inner, &wire, &mut reading, address, &hello).await;
     let (info, held) = match welcome {
         Ok(welcome) => welcome,
-        Err(NoLink::Gone(error)) => {
+        Err(HandshakeError::Disconnected(error)) => {
             tracing::debug!(%address, %error, "peer handshake failed");
-            return wire.cut();
+            return wire.abort();
         }
-        Err(NoLink::Refused(refusal)) => {
-            inner.handle.counters().link_refusals.add(1);
+        Err(HandshakeError::Rejected(rejection)) => {
+            inner.handle.counters().link_rejections.add(1);
             let node = Hello::decode(&hello).map_or(0, |hello| hello.side.node.0);
-            if refusal.code == RefusalCode::Later {
+            if rejection.code == RejectionCode::Later {
                 // One of the nodes is still starting.
-                tracing::debug!(%address, node, reason = %refusal, "peer link deferred");
+                tracing::debug!(%address, node, reason = %rejection, "peer link deferred");
             } else {
-                inner.tell_of_stranger(address, &format!("node {node}: {refusal}"));
+                inner.log_rejection(address, &format!("node {node}: {rejection}"));
             }
-            return inner.refuse(&wire, &mut reading, refusal).await;
+            return inner.reject(&wire, &mut reading, rejection).await;
         }
     };
-    drop(greeting);
+    drop(permit);
     let end_ms = inner.now_ms() + settings.control_ms;
-    wire.fuse().set((info.purpose == Purpose::Control).then_some(end_ms));
+    wire.deadline().set((info.purpose == Purpose::Control).then_some(end_ms));
     reading.set_size_max(settings.frame_size_max);
-    let accepted = Rc::new(Accepted {
+    let accepted = Rc::new(IncomingLink {
         info,
         wire,
-        is_over: Cell::new(false),
+        is_closed: Cell::new(false),
         held: RefCell::default(),
         held_size: Cell::new(0),
-        _held: held,
+        _node_id_guard: held,
     });
-    inner.take_in(&accepted);
+    inner.register_incoming(&accepted);
     if info.purpose == Purpose::Bundle {
-        inner.kick(info.node);
+        inner.redial_now(info.node);
     }
     let _ = accepted.wire.queue(&Frame::Welcome);
     // On a saturated link pings arrive late. Other bytes stand in for them, so that groups start no elections.
     let ping_due_ms = Cell::new(0);
     let on_progress = || {
         if info.purpose == Purpose::Bundle && inner.now_ms() >= ping_due_ms.get() {
-            inner.inbound.heard(info.node, inner.now_ms());
+            inner.inbound.on_heartbeat(info.node, inner.now_ms());
         }
     };
     let error = loop {
         while inner.intake.is_full() && inner.intake.has_frames_of(&accepted) {
-            inner.handle.pause().await;
+            inner.handle.yield_turn().await;
         }
         let frame = accepted.wire.read_frame_with(&mut reading, on_progress).await;
         if matches!(frame, Ok(Frame::Ping { .. })) {
             ping_due_ms.set(inner.now_ms() + settings.ping_ms);
         }
-        if accepted.is_over.get() {
-            break WireError::Closed;
+        if accepted.is_closed.get() {
+            break LinkSocketError::Closed;
         }
         match frame.and_then(|frame| inner.on_dialler_frame(&accepted, frame)) {
             Ok(()) => {}
@@ -320,62 +332,64 @@ pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, gr
         }
     };
     tracing::debug!(node = info.node.0, shard = info.shard, %error, "incoming link closed");
-    while !accepted.is_over() && inner.intake.has_frames_of(&accepted) {
-        inner.handle.pause().await;
+    while !accepted.is_closed() && inner.intake.has_frames_of(&accepted) {
+        inner.handle.yield_turn().await;
     }
-    accepted.end();
-    inner.let_go(&accepted);
+    accepted.close();
+    inner.unregister_incoming(&accepted);
 }
 
 /// The acceptor's part of the handshake, up to the welcome.
-async fn welcome(
+async fn accept_handshake(
     inner: &Inner,
-    wire: &Rc<Wire>,
-    reading: &mut Reading,
+    wire: &Rc<LinkSocket>,
+    reading: &mut LinkReader,
     address: SocketAddr,
-    got: &Bytes,
-) -> Result<(HelloInfo, Held), NoLink> {
+    received: &Bytes,
+) -> Result<(HelloInfo, NodeIdGuard), HandshakeError> {
     let hello =
-        Hello::decode(got).ok_or_else(|| WireError::Io("malformed hello".to_owned()))?;
-    let version = inner.judge_hello(&hello, address)?;
-    wire.ensure_is(hello.side.node)?;
+        Hello::decode(received).ok_or_else(|| LinkSocketError::Io("malformed hello".to_owned()))?;
+    let version = inner.validate_hello(&hello, address)?;
+    wire.verify_peer(hello.side.node)?;
     let secret = inner.identity.secret();
     let side = &hello.side;
     if hello.purpose == Purpose::Bundle && side.cluster_id != 0 && inner.identity.cluster_id() == 0
     {
-        inner.identity.gatekeeper().missed_by(side.node, side.cluster_id);
+        inner.identity.gatekeeper().on_dialled_as_member(side.node, side.cluster_id);
     }
     let common = secret.as_ref().filter(|_| side.has_secret);
     if let Some(secret) = &secret
         && secret.is_required()
         && !side.has_secret
     {
-        return Err(no_secret(side.node).into());
+        return Err(secret_missing(side.node).into());
     }
     let mut challenge = Challenge {
         version,
-        side: inner.side(secret.is_some()),
+        side: inner.local_endpoint(secret.is_some()),
         proof: common.map(|_| [0; 32]),
-        disks: inner.disks(Some(side.node)),
+        disks: inner.disk_positions(Some(side.node)),
     };
     let history = inner.identity.history(hello.purpose);
     let mut sent = with_history(challenge.encode(), &history);
     if let Some(secret) = common {
-        challenge.proof = Some(prove(secret.bytes(), Prover::Acceptor, got, &sent));
+        challenge.proof = Some(prove(secret.bytes(), Prover::Acceptor, received, &sent));
         sent = with_history(challenge.encode(), &history);
     }
     wire.queue(&Frame::Challenge(sent.clone()))?;
     let proof = match wire.read_frame(reading).await? {
         Frame::Proof(proof) => proof,
-        Frame::Refusal(refusal) => return Err(WireError::Io(refusal.to_string()).into()),
-        other => return Err(WireError::from(FrameError::OutOfPlace(other.kind())).into()),
+        Frame::Rejection(rejection) => {
+            return Err(LinkSocketError::Io(rejection.to_string()).into());
+        }
+        other => return Err(LinkSocketError::from(FrameError::Unexpected(other.kind())).into()),
     };
     if let Some(secret) = common
-        && !is_proof(secret.bytes(), Prover::Dialer, got, &sent, &proof)
+        && !verify_proof(secret.bytes(), Prover::Dialer, received, &sent, &proof)
     {
-        return Err(other_secret(side.node, inner.settings.node).into());
+        return Err(secret_mismatch(side.node, inner.settings.node).into());
     }
-    inner.judge_slot_count(side)?;
+    inner.validate_group_count(side)?;
     let info = HelloInfo {
         version,
         node: side.node,
@@ -388,7 +402,7 @@ async fn welcome(
         disks: hello.disks,
         address,
     };
-    inner.identity.admit(&info, history_in(got, hello.encode().len()))?;
-    let held = inner.identity.hold(&info)?;
+    inner.identity.admit(&info, history_in(received, hello.encode().len()))?;
+    let held = inner.identity.claim_node_id(&info)?;
     Ok((info, held))
 }

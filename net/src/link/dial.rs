@@ -18,17 +18,17 @@ use rustls::pki_types::ServerName;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{
-    Inner, LinkError, Refusal, RefusalCode,
+    Inner, LinkError, LinkRejection, RejectionCode,
     frame::{Frame, FrameError},
-    fuse::Fuse,
+    fuse::SocketDeadline,
     hello::{
-        Challenge, Disks, Hello, Prover, Purpose, Side, VERSION_FRAGMENTS, VERSION_MAX,
-        VERSION_MIN, history_in, is_proof, prove, with_history,
+        Challenge, DiskPositions, Endpoint, Hello, Prover, Purpose, VERSION_FRAGMENTS, VERSION_MAX,
+        VERSION_MIN, history_in, prove, verify_proof, with_history,
     },
-    identity::{Arrival, HelloInfo},
-    tls::{Session, TlsFault, peer_name},
+    identity::{HelloInfo, MailboxMessage},
+    tls::{TlsSession, TlsSessionError, peer_name},
     waiters::Waiters,
-    wire::{Reading, Traffic, Wire, WireError, prepare},
+    wire::{LinkReader, LinkSocket, LinkSocketError, Traffic, prepare},
 };
 use crate::{probe::DriverKind, rt};
 
@@ -39,26 +39,26 @@ const ADDRESS_COUNT_MAX: usize = 4;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     #[error("{address}: {source}")]
-    LookUp { address: String, source: io::Error },
+    Resolve { address: String, source: io::Error },
     #[error("{address}: {source}")]
     Connect { address: SocketAddr, source: io::Error },
     #[error("{address}: {source}")]
-    Hello { address: SocketAddr, source: WireError },
+    Hello { address: SocketAddr, source: LinkSocketError },
     #[error("{0}")]
-    Refused(Refusal),
+    Rejected(LinkRejection),
     #[error("peer shards report different node identities")]
     Mixed,
 }
 
-pub(crate) struct Open {
-    pub(crate) wire: Rc<Wire>,
-    pub(crate) reading: Reading,
+pub(crate) struct EstablishedLink {
+    pub(crate) wire: Rc<LinkSocket>,
+    pub(crate) reading: LinkReader,
     pub(crate) info: HelloInfo,
 }
 
 #[derive(Clone)]
-struct Dial {
-    wanted: u16,
+struct DialTarget {
+    target_shard: u16,
     expected: Option<NodeId>,
     purpose: Purpose,
     traffic: Rc<Traffic>,
@@ -72,9 +72,9 @@ pub(crate) async fn bundle(
     node: NodeId,
     address: &str,
     traffic: &Rc<Traffic>,
-) -> Result<Vec<Open>, DialError> {
-    let dial = Dial {
-        wanted: 0,
+) -> Result<Vec<EstablishedLink>, DialError> {
+    let dial = DialTarget {
+        target_shard: 0,
         expected: Some(node),
         purpose: Purpose::Bundle,
         traffic: Rc::clone(traffic),
@@ -85,14 +85,14 @@ pub(crate) async fn bundle(
     // Separate tasks run the handshakes concurrently and are never cancelled.
     let others = Waiters::default();
     let mut waiting = Vec::new();
-    for wanted in 1..info.shard_count {
+    for target_shard in 1..info.shard_count {
         let (ticket, other) = others.wait();
         waiting.push(other);
         let (inner, others) = (Rc::clone(inner), others.clone());
-        let dial = Dial { wanted, ..dial.clone() };
+        let dial = DialTarget { target_shard, ..dial.clone() };
         rt::spawn(async move {
             let open = open_at(&inner, address, &dial).await;
-            others.answer(ticket, open);
+            others.complete(ticket, open);
         });
     }
     let mut opens = vec![Ok(first)];
@@ -113,94 +113,104 @@ pub(crate) async fn control(inner: Rc<Inner>, address: String, body: Bytes, tick
     let opened = match inner.peer_name(&address) {
         Ok(name) => {
             let (purpose, traffic) = (Purpose::Control, Rc::default());
-            let dial = Dial { wanted: 0, expected: None, purpose, traffic, name };
+            let dial = DialTarget { target_shard: 0, expected: None, purpose, traffic, name };
             open(&inner, &address, &dial).await
         }
         Err(error) => Err(error),
     };
-    let answer = match opened {
-        Ok((Open { wire, mut reading, info }, _)) => {
-            wire.fuse().set(Some(inner.now_ms() + inner.settings.control_ms));
-            let answer = ask(&wire, &mut reading, body).await;
-            wire.cut();
-            answer.map(|body| (info.node, body))
+    let response = match opened {
+        Ok((EstablishedLink { wire, mut reading, info }, _)) => {
+            wire.deadline().set(Some(inner.now_ms() + inner.settings.control_ms));
+            let response = request(&wire, &mut reading, body).await;
+            wire.abort();
+            response.map(|body| (info.node, body))
         }
-        Err(DialError::Refused(refusal)) => Err(LinkError::Refused(refusal)),
+        Err(DialError::Rejected(rejection)) => Err(LinkError::Rejected(rejection)),
         Err(error) => Err(LinkError::Broken(error.to_string())),
     };
-    inner.controls.answer(ticket, answer);
+    inner.controls.complete(ticket, response);
 }
 
-async fn ask(wire: &Rc<Wire>, reading: &mut Reading, body: Bytes) -> Result<Bytes, LinkError> {
-    let broken = |error: WireError| LinkError::Broken(error.to_string());
+async fn request(
+    wire: &Rc<LinkSocket>,
+    reading: &mut LinkReader,
+    body: Bytes,
+) -> Result<Bytes, LinkError> {
+    let broken = |error: LinkSocketError| LinkError::Broken(error.to_string());
     wire.queue(&Frame::ControlRequest { id: 0, body }).map_err(broken)?;
     match wire.read_frame(reading).await.map_err(broken)? {
         Frame::ControlResponse { body, .. } => Ok(body),
-        Frame::Refusal(refusal) => Err(LinkError::Refused(refusal)),
-        other => Err(broken(FrameError::OutOfPlace(other.kind()).into())),
+        Frame::Rejection(rejection) => Err(LinkError::Rejected(rejection)),
+        other => Err(broken(FrameError::Unexpected(other.kind()).into())),
     }
 }
 
 async fn open(
     inner: &Rc<Inner>,
     address: &str,
-    dial: &Dial,
-) -> Result<(Open, SocketAddr), DialError> {
-    let failed = |source| DialError::LookUp { address: address.to_owned(), source };
-    let addresses = look_up(inner, address).await.map_err(failed)?;
-    let mut trouble = failed(io::ErrorKind::NotFound.into());
+    dial: &DialTarget,
+) -> Result<(EstablishedLink, SocketAddr), DialError> {
+    let failed = |source| DialError::Resolve { address: address.to_owned(), source };
+    let addresses = resolve(inner, address).await.map_err(failed)?;
+    let mut last_error = failed(io::ErrorKind::NotFound.into());
     for address in addresses.into_iter().take(ADDRESS_COUNT_MAX) {
         match open_at(inner, address, dial).await {
             Ok(open) => return Ok((open, address)),
-            Err(error) => trouble = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(trouble)
+    Err(last_error)
 }
 
 /// Resolves host:port. DNS lookups run on a separate thread because they can take seconds.
-async fn look_up(inner: &Rc<Inner>, address: &str) -> io::Result<Vec<SocketAddr>> {
+async fn resolve(inner: &Rc<Inner>, address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
     }
-    let door = inner.identity.door(inner.handle.shard().0).ok_or(io::ErrorKind::NotConnected)?;
-    let (door, address) = (door.clone(), address.to_owned());
+    let mailbox =
+        inner.identity.mailbox(inner.handle.shard().0).ok_or(io::ErrorKind::NotConnected)?;
+    let (mailbox, address) = (mailbox.clone(), address.to_owned());
     let (ticket, waiting) = inner.lookups.wait();
     std::thread::Builder::new().name("look-up".to_owned()).spawn(move || {
         let result = address.to_socket_addrs().map(Iterator::collect);
         // The shard may have stopped.
-        let _ = door.put(Arrival::Resolved { ticket, result });
+        let _ = mailbox.put(MailboxMessage::Resolved { ticket, result });
     })?;
     waiting.await
 }
 
-async fn open_at(inner: &Rc<Inner>, address: SocketAddr, dial: &Dial) -> Result<Open, DialError> {
-    let (stream, fuse) =
+async fn open_at(
+    inner: &Rc<Inner>,
+    address: SocketAddr,
+    dial: &DialTarget,
+) -> Result<EstablishedLink, DialError> {
+    let (stream, deadline) =
         connect(inner, address).await.map_err(|source| DialError::Connect { address, source })?;
     let settings = &inner.settings;
     let session = match (&settings.tls, &dial.name) {
         (Some(tls), Some(name)) => {
-            let session = Session::dialer(tls, name.clone());
-            Some(session.map_err(|fault| tls_refused(&address, &fault))?)
+            let session = TlsSession::dialer(tls, name.clone());
+            Some(session.map_err(|fault| tls_rejection(&address, &fault))?)
         }
         (_, _) => None,
     };
     let (size_max, traffic) = (settings.output_size_max, Rc::clone(&dial.traffic));
-    let (wire, mut reading) = Wire::new(stream, fuse, &inner.flusher, size_max, traffic, session);
-    match say_hello(inner, &wire, &mut reading, dial, address).await {
+    let (wire, mut reading) =
+        LinkSocket::new(stream, deadline, &inner.flusher, size_max, traffic, session);
+    match dial_handshake(inner, &wire, &mut reading, dial, address).await {
         Ok(info) => {
-            wire.fuse().set(None);
+            wire.deadline().set(None);
             if info.version >= VERSION_FRAGMENTS {
                 wire.enable_fragments();
             }
             reading.set_size_max(settings.frame_size_max);
-            Ok(Open { wire, reading, info })
+            Ok(EstablishedLink { wire, reading, info })
         }
         Err(error) => {
             wire.finish();
             Err(match error {
-                DialError::Hello { source: WireError::Tls(fault), .. } => {
-                    tls_refused(&address, &fault)
+                DialError::Hello { source: LinkSocketError::Tls(fault), .. } => {
+                    tls_rejection(&address, &fault)
                 }
                 error => error,
             })
@@ -209,18 +219,21 @@ async fn open_at(inner: &Rc<Inner>, address: SocketAddr, dial: &Dial) -> Result<
 }
 
 /// Reports a TLS error as a rejection, because it persists until the configuration changes.
-fn tls_refused(address: &dyn fmt::Display, fault: &TlsFault) -> DialError {
-    DialError::Refused(Refusal::new(RefusalCode::Tls, format!("{address}: {fault}")))
+fn tls_rejection(address: &dyn fmt::Display, error: &TlsSessionError) -> DialError {
+    DialError::Rejected(LinkRejection::new(RejectionCode::Tls, format!("{address}: {error}")))
 }
 
 /// Connects. A timeout shuts the socket down instead of cancelling the operation.
-async fn connect(inner: &Inner, address: SocketAddr) -> io::Result<(TcpStream, Rc<Fuse>)> {
+async fn connect(
+    inner: &Inner,
+    address: SocketAddr,
+) -> io::Result<(TcpStream, Rc<SocketDeadline>)> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_nonblocking(true)?;
     prepare(&socket);
-    let fuse = Fuse::new(socket.try_clone()?);
-    fuse.set(Some(inner.now_ms() + inner.settings.handshake_ms));
-    inner.fuses.add(&fuse);
+    let deadline = SocketDeadline::new(socket.try_clone()?);
+    deadline.set(Some(inner.now_ms() + inner.settings.handshake_ms));
+    inner.deadlines.add(&deadline);
     match socket.connect(&address.into()) {
         Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
         Ok(()) | Err(_) => {}
@@ -235,41 +248,41 @@ async fn connect(inner: &Inner, address: SocketAddr) -> io::Result<(TcpStream, R
     second.peer_addr().map_err(|_| io::ErrorKind::TimedOut)?;
     // io_uring waits for readiness only on blocking sockets.
     second.set_nonblocking(inner.handle.0.driver == DriverKind::Epoll)?;
-    Ok((stream, fuse))
+    Ok((stream, deadline))
 }
 
 /// The dialer's part of the handshake.
-async fn say_hello(
+async fn dial_handshake(
     inner: &Inner,
-    wire: &Rc<Wire>,
-    reading: &mut Reading,
-    dial: &Dial,
+    wire: &Rc<LinkSocket>,
+    reading: &mut LinkReader,
+    dial: &DialTarget,
     address: SocketAddr,
 ) -> Result<HelloInfo, DialError> {
-    let failed = |source: WireError| DialError::Hello { address, source };
+    let failed = |source: LinkSocketError| DialError::Hello { address, source };
     let secret = inner.identity.secret();
     let hello = Hello {
         version_min: VERSION_MIN,
         version_max: VERSION_MAX,
         purpose: dial.purpose,
-        wanted: dial.wanted,
-        side: inner.side(secret.is_some()),
-        disks: inner.disks(dial.expected),
+        target_shard: dial.target_shard,
+        side: inner.local_endpoint(secret.is_some()),
+        disks: inner.disk_positions(dial.expected),
     };
     let sent = with_history(hello.encode(), &inner.identity.history(dial.purpose));
     wire.queue(&Frame::Hello(sent.clone())).map_err(failed)?;
-    let got = match wire.read_frame(reading).await.map_err(failed)? {
+    let received = match wire.read_frame(reading).await.map_err(failed)? {
         Frame::Challenge(body) => body,
-        Frame::Refusal(refusal) => {
-            if refusal.code == RefusalCode::SlotCount {
-                inner.identity.gatekeeper().see_slot_count(None, true);
+        Frame::Rejection(rejection) => {
+            if rejection.code == RejectionCode::RaftGroupCount {
+                inner.identity.gatekeeper().on_group_count_mismatch(None, true);
             }
-            return Err(DialError::Refused(refusal));
+            return Err(DialError::Rejected(rejection));
         }
-        other => return Err(failed(FrameError::OutOfPlace(other.kind()).into())),
+        other => return Err(failed(FrameError::Unexpected(other.kind()).into())),
     };
-    let challenge = Challenge::decode(&got)
-        .ok_or_else(|| failed(WireError::Io("malformed challenge".to_owned())))?;
+    let challenge = Challenge::decode(&received)
+        .ok_or_else(|| failed(LinkSocketError::Io("malformed challenge".to_owned())))?;
     let other = &challenge.side;
     let info = HelloInfo {
         version: challenge.version,
@@ -284,43 +297,48 @@ async fn say_hello(
         address,
     };
     let mut proof = Bytes::new();
-    let verdict = inner.judge_challenge(dial, &challenge, address);
-    let verdict = verdict.and_then(|()| wire.ensure_is(other.node)).and_then(|()| {
+    let verdict = inner.validate_challenge(dial, &challenge, address);
+    let verdict = verdict.and_then(|()| wire.verify_peer(other.node)).and_then(|()| {
         match (&secret, &challenge.proof) {
             (Some(secret), Some(theirs)) => {
-                if !is_proof(secret.bytes(), Prover::Acceptor, &sent, &got, theirs) {
-                    return Err(other_secret(other.node, inner.settings.node));
+                if !verify_proof(secret.bytes(), Prover::Acceptor, &sent, &received, theirs) {
+                    return Err(secret_mismatch(other.node, inner.settings.node));
                 }
-                let ours = prove(secret.bytes(), Prover::Dialer, &sent, &got);
+                let ours = prove(secret.bytes(), Prover::Dialer, &sent, &received);
                 proof = Bytes::copy_from_slice(&ours);
                 Ok(())
             }
             (Some(secret), None) if secret.is_required() || other.has_secret => {
-                Err(no_secret(other.node))
+                Err(secret_missing(other.node))
             }
             (Some(_) | None, _) => Ok(()),
         }
     });
     let verdict = verdict.and_then(|()| {
-        inner.judge_slot_count(other).inspect_err(|_| {
+        inner.validate_group_count(other).inspect_err(|_| {
             let is_fixed = other.cluster_id != 0;
-            inner.identity.gatekeeper().see_slot_count(Some(other.slot_count), is_fixed);
+            inner
+                .identity
+                .gatekeeper()
+                .on_group_count_mismatch(Some(other.raft_group_count), is_fixed);
         })
     });
     let verdict = verdict.and_then(|()| match dial.purpose {
-        Purpose::Bundle => inner.identity.admit(&info, history_in(&got, challenge.encode().len())),
+        Purpose::Bundle => {
+            inner.identity.admit(&info, history_in(&received, challenge.encode().len()))
+        }
         Purpose::Control => Ok(()),
     });
-    if let Err(refusal) = verdict {
+    if let Err(rejection) = verdict {
         // Let the peer log the reason too.
-        wire.queue(&Frame::Refusal(refusal.clone())).map_err(failed)?;
-        return Err(DialError::Refused(refusal));
+        wire.queue(&Frame::Rejection(rejection.clone())).map_err(failed)?;
+        return Err(DialError::Rejected(rejection));
     }
     wire.queue(&Frame::Proof(proof)).map_err(failed)?;
     match wire.read_frame(reading).await.map_err(failed)? {
         Frame::Welcome => Ok(info),
-        Frame::Refusal(refusal) => Err(DialError::Refused(refusal)),
-        other => Err(failed(FrameError::OutOfPlace(other.kind()).into())),
+        Frame::Rejection(rejection) => Err(DialError::Rejected(rejection)),
+        other => Err(failed(FrameError::Unexpected(other.kind()).into())),
     }
 }
 
@@ -330,17 +348,17 @@ impl Inner {
         if self.settings.tls.is_none() {
             return Ok(None);
         }
-        peer_name(address).map(Some).map_err(|fault| tls_refused(&address, &fault))
+        peer_name(address).map(Some).map_err(|error| tls_rejection(&address, &error))
     }
 
     /// This end of a link.
-    pub(crate) fn side(&self, has_secret: bool) -> Side {
-        Side {
+    pub(crate) fn local_endpoint(&self, has_secret: bool) -> Endpoint {
+        Endpoint {
             node: self.settings.node,
             incarnation: self.settings.incarnation,
             shard: self.handle.shard().0,
             shard_count: self.settings.shard_count,
-            slot_count: self.settings.slot_count,
+            raft_group_count: self.settings.raft_group_count,
             cluster_id: self.identity.cluster_id(),
             has_secret,
             nonce: self.identity.nonce(),
@@ -348,83 +366,87 @@ impl Inner {
     }
 
     /// This node's disk position and the last known position of `other`.
-    pub(crate) fn disks(&self, other: Option<NodeId>) -> Disks {
+    pub(crate) fn disk_positions(&self, other: Option<NodeId>) -> DiskPositions {
         let gatekeeper = self.identity.gatekeeper();
-        let other = other.map_or(0, |other| gatekeeper.disk_of(other));
-        Disks { own: gatekeeper.disk(), other }
+        let other = other.map_or(0, |other| gatekeeper.peer_disk_position(other));
+        DiskPositions { own: gatekeeper.disk_position(), other }
     }
 
     /// Rejects a peer from a different cluster.
-    pub(crate) fn judge_side(&self, side: &Side, disks: &Disks) -> Result<(), Refusal> {
+    pub(crate) fn validate_cluster_id(
+        &self,
+        side: &Endpoint,
+        disks: &DiskPositions,
+    ) -> Result<(), LinkRejection> {
         let (own, other) = (self.identity.cluster_id(), side.cluster_id);
         if own != 0 && other != 0 && own != other {
-            let text = format!(
+            let message = format!(
                 "node {} belongs to cluster {other:016x} ({} disk writes) and node {} to cluster {own:016x} ({} disk writes): check the peer addresses; to join one node to the other's cluster, start it with an empty data directory",
                 side.node.0,
                 disks.writes(),
                 self.settings.node.0,
-                self.disks(None).writes()
+                self.disk_positions(None).writes()
             );
-            return Err(Refusal::new(RefusalCode::Cluster, text));
+            return Err(LinkRejection::new(RejectionCode::Cluster, message));
         }
         Ok(())
     }
 
     /// Requires equal Raft group counts. A node without data adopts its peers' count.
-    pub(crate) fn judge_slot_count(&self, side: &Side) -> Result<(), Refusal> {
-        let (own, other) = (self.settings.slot_count, side.slot_count);
+    pub(crate) fn validate_group_count(&self, side: &Endpoint) -> Result<(), LinkRejection> {
+        let (own, other) = (self.settings.raft_group_count, side.raft_group_count);
         if own != other {
-            let text = format!(
+            let message = format!(
                 "node {} has {other} Raft groups but node {} has {own}: a node without data adopts its peer's count, and an existing cluster keeps its own",
                 side.node.0, self.settings.node.0
             );
-            return Err(Refusal::new(RefusalCode::SlotCount, text));
+            return Err(LinkRejection::new(RejectionCode::RaftGroupCount, message));
         }
         Ok(())
     }
 
-    fn judge_challenge(
+    fn validate_challenge(
         &self,
-        dial: &Dial,
+        dial: &DialTarget,
         challenge: &Challenge,
         address: SocketAddr,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), LinkRejection> {
         if !(VERSION_MIN..=VERSION_MAX).contains(&challenge.version) {
-            return Err(no_version(challenge.version, challenge.version));
+            return Err(version_mismatch(challenge.version, challenge.version));
         }
         let side = &challenge.side;
         if let Some(expected) = dial.expected
             && side.node != expected
         {
-            let text = format!(
+            let message = format!(
                 "{address} is node {}, expected node {}: check the peer addresses",
                 side.node.0, expected.0
             );
-            return Err(Refusal::new(RefusalCode::OtherNode, text));
+            return Err(LinkRejection::new(RejectionCode::OtherNode, message));
         }
-        self.judge_side(side, &challenge.disks)
+        self.validate_cluster_id(side, &challenge.disks)
     }
 }
 
-pub(crate) fn no_version(min: u8, max: u8) -> Refusal {
-    let text = format!(
+pub(crate) fn version_mismatch(min: u8, max: u8) -> LinkRejection {
+    let message = format!(
         "link versions {min} to {max} are incompatible with {VERSION_MIN} to {VERSION_MAX}: upgrade one release at a time"
     );
-    Refusal::new(RefusalCode::Version, text)
+    LinkRejection::new(RejectionCode::Version, message)
 }
 
-pub(crate) fn other_secret(a: NodeId, b: NodeId) -> Refusal {
-    let text = format!(
+pub(crate) fn secret_mismatch(a: NodeId, b: NodeId) -> LinkRejection {
+    let message = format!(
         "nodes {} and {} have different secrets: set the same WK_CLUSTER_SECRET on all nodes",
         a.0, b.0
     );
-    Refusal::new(RefusalCode::Secret, text)
+    LinkRejection::new(RejectionCode::Secret, message)
 }
 
-pub(crate) fn no_secret(node: NodeId) -> Refusal {
-    let text = format!(
+pub(crate) fn secret_missing(node: NodeId) -> LinkRejection {
+    let message = format!(
         "node {} has no secret: set the WK_CLUSTER_SECRET that the other nodes have",
         node.0
     );
-    Refusal::new(RefusalCode::Secret, text)
+    LinkRejection::new(RejectionCode::Secret, message)
 }

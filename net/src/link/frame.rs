@@ -18,7 +18,7 @@
 
 use bytes::Bytes;
 
-use super::hello::Refusal;
+use super::hello::LinkRejection;
 
 /// The bytes before a frame's body.
 pub(crate) const HEAD_SIZE: usize = 5;
@@ -38,7 +38,7 @@ pub enum Kind {
     Challenge = 2,
     Proof = 3,
     Welcome = 4,
-    Refusal = 5,
+    Rejection = 5,
     Ping = 6,
     Pong = 7,
     RaftRequest = 8,
@@ -61,7 +61,7 @@ pub enum Frame {
     /// The link is open.
     Welcome,
     /// The link is rejected and will be closed.
-    Refusal(Refusal),
+    Rejection(LinkRejection),
     /// A heartbeat.
     Ping {
         /// The dialer's clock.
@@ -125,17 +125,17 @@ pub enum FrameError {
     Short(Kind),
     /// The frame is invalid in this role or state.
     #[error("unexpected {0:?} frame")]
-    OutOfPlace(Kind),
+    Unexpected(Kind),
 }
 
 impl Kind {
-    fn of(byte: u8) -> Option<Self> {
+    fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Hello,
             2 => Self::Challenge,
             3 => Self::Proof,
             4 => Self::Welcome,
-            5 => Self::Refusal,
+            5 => Self::Rejection,
             6 => Self::Ping,
             7 => Self::Pong,
             8 => Self::RaftRequest,
@@ -153,7 +153,7 @@ impl Frame {
     /// Reads a frame; `bytes` are kind and body.
     pub fn decode(mut bytes: Bytes) -> Result<Self, FrameError> {
         let &byte = bytes.first().ok_or(FrameError::Empty)?;
-        let kind = Kind::of(byte).ok_or(FrameError::Kind(byte))?;
+        let kind = Kind::from_byte(byte).ok_or(FrameError::Kind(byte))?;
         let mut body = bytes.split_off(1);
         let short = FrameError::Short(kind);
         Ok(match kind {
@@ -164,7 +164,7 @@ impl Frame {
             Kind::Fragment => {
                 Self::Fragment { stream: *body.first().ok_or(short)?, bytes: body.slice(1..) }
             }
-            Kind::Refusal => Self::Refusal(Refusal::decode(&body).ok_or(short)?),
+            Kind::Rejection => Self::Rejection(LinkRejection::decode(&body).ok_or(short)?),
             Kind::Ping => Self::Ping {
                 time_ms: take_u64(&mut body).ok_or(short)?,
                 disk: take_u64(&mut body).unwrap_or(0),
@@ -201,11 +201,11 @@ impl Frame {
                 out.push(*stream);
                 out.extend_from_slice(bytes);
             }
-            Self::Refusal(refusal) => refusal.encode(out),
+            Self::Rejection(rejection) => rejection.encode(out),
             Self::Ping { time_ms, disk, run } => {
                 out.extend_from_slice(&time_ms.to_le_bytes());
                 out.extend_from_slice(&disk.to_le_bytes());
-                out.extend(run.iter().flat_map(|word| word.to_le_bytes()));
+                out.extend(run.iter().flat_map(|part| part.to_le_bytes()));
             }
             Self::Pong(time_ms) => out.extend_from_slice(&time_ms.to_le_bytes()),
             Self::RaftRequest { id, group, body } => {
@@ -234,7 +234,7 @@ impl Frame {
             | Self::RaftResponse { body, .. }
             | Self::ControlRequest { body, .. }
             | Self::ControlResponse { body, .. } => body.len(),
-            Self::Welcome | Self::Refusal(_) | Self::Ping { .. } | Self::Pong(_) => 0,
+            Self::Welcome | Self::Rejection(_) | Self::Ping { .. } | Self::Pong(_) => 0,
         }
     }
 
@@ -248,7 +248,7 @@ impl Frame {
             Self::Challenge(_) => Kind::Challenge,
             Self::Proof(_) => Kind::Proof,
             Self::Welcome => Kind::Welcome,
-            Self::Refusal(_) => Kind::Refusal,
+            Self::Rejection(_) => Kind::Rejection,
             Self::Ping { .. } => Kind::Ping,
             Self::Pong(_) => Kind::Pong,
             Self::RaftRequest { .. } => Kind::RaftRequest,
@@ -314,7 +314,7 @@ impl FrameReader {
         self.size_max = size_max;
     }
 
-    pub fn held_size(&self) -> usize {
+    pub fn buffered_size(&self) -> usize {
         self.buffer.len() - self.start
     }
 
@@ -329,11 +329,14 @@ impl FrameReader {
     }
 
     /// Returns the next complete frame. The stream is unusable after an error.
-    #[expect(clippy::should_implement_trait, reason = "returns Result<Option<_>>, as is usual for parsers")]
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "returns Result<Option<_>>, as is usual for parsers"
+    )]
     pub fn next(&mut self) -> Result<Option<Frame>, FrameError> {
         let held = self.buffer.get(self.start..).unwrap_or_default();
         let Some(&head) = held.first_chunk::<4>() else {
-            self.rest();
+            self.reclaim();
             return Ok(None);
         };
         let size = usize::try_from(u32::from_le_bytes(head)).unwrap_or(usize::MAX);
@@ -355,7 +358,7 @@ impl FrameReader {
     }
 
     /// Discards consumed bytes and releases memory after a burst.
-    fn rest(&mut self) {
+    fn reclaim(&mut self) {
         if self.start == self.buffer.len() {
             self.buffer.clear();
             self.buffer.shrink_to(KEEP_SIZE_MAX);
@@ -368,7 +371,7 @@ impl FrameReader {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use super::{super::hello::RefusalCode, *};
+    use super::{super::hello::RejectionCode, *};
 
     fn all() -> Vec<Frame> {
         let body = Bytes::from_static(b"a body");
@@ -377,7 +380,7 @@ mod tests {
             Frame::Challenge(body.clone()),
             Frame::Proof(Bytes::new()),
             Frame::Welcome,
-            Frame::Refusal(Refusal::new(RefusalCode::NotMember, "let it join first")),
+            Frame::Rejection(LinkRejection::new(RejectionCode::NotMember, "let it join first")),
             Frame::Ping { time_ms: u64::MAX, disk: 7, run: [8, 9] },
             Frame::Pong(3),
             Frame::Fragment { stream: 1, bytes: body.clone() },
@@ -391,20 +394,20 @@ mod tests {
 
     /// Golden bytes: other releases depend on this encoding.
     #[test]
-    fn a_frame_is_its_length_its_kind_and_its_body() {
+    fn frame_encoding_is_stable() {
         let mut out = Vec::new();
         Frame::RaftRequest { id: 2, group: 258, body: Bytes::from_static(b"ab") }.encode(&mut out);
         assert_eq!(out, [13, 0, 0, 0, 8, 2, 0, 0, 0, 0, 0, 0, 0, 2, 1, b'a', b'b']);
     }
 
     #[test]
-    fn a_ping_of_the_first_release_says_nothing_of_disks() {
+    fn legacy_ping_has_no_disk_position() {
         let bytes = Bytes::from_static(&[6, 5, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(Frame::decode(bytes), Ok(Frame::Ping { time_ms: 5, disk: 0, run: [0; 2] }));
     }
 
     #[test]
-    fn frames_come_out_as_they_went_in_whatever_the_pieces() {
+    fn frames_round_trip_in_any_chunking() {
         let mut bytes = Vec::new();
         all().iter().for_each(|frame| frame.encode(&mut bytes));
         for size in [1, 2, 3, 7, 1000, LARGE_SIZE + 7, bytes.len()] {
@@ -417,13 +420,13 @@ mod tests {
                 }
             }
             assert_eq!(got, all(), "pieces of {size}");
-            assert_eq!(reader.held_size(), 0);
+            assert_eq!(reader.buffered_size(), 0);
             assert!(reader.buffer.capacity() <= KEEP_SIZE_MAX);
         }
     }
 
     #[test]
-    fn a_length_over_the_bound_is_found_at_once() {
+    fn oversized_length_is_rejected_immediately() {
         let mut reader = FrameReader::new(100);
         reader.push(&101_u32.to_le_bytes());
         assert_eq!(reader.next(), Err(FrameError::TooLarge { size: 101, max: 100 }));
@@ -433,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_an_error() {
+    fn malformed_frames_are_rejected() {
         let mut reader = FrameReader::new(100);
         reader.push(&[0, 0, 0, 0]);
         assert_eq!(reader.next(), Err(FrameError::Empty));
@@ -441,7 +444,7 @@ mod tests {
             (&[99_u8][..], FrameError::Kind(99)),
             (&[6, 1, 2], FrameError::Short(Kind::Ping)),
             (&[8, 1, 2, 3, 4, 5, 6, 7, 8, 9], FrameError::Short(Kind::RaftRequest)),
-            (&[5], FrameError::Short(Kind::Refusal)),
+            (&[5], FrameError::Short(Kind::Rejection)),
         ] {
             assert_eq!(Frame::decode(Bytes::copy_from_slice(bytes)), Err(error));
         }

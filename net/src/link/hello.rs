@@ -42,14 +42,14 @@ pub enum Purpose {
 
 /// The identity claimed by one end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Side {
+pub struct Endpoint {
     pub node: NodeId,
     /// Generated randomly at startup.
     pub incarnation: u64,
     /// The shard at this end of the link.
     pub shard: u16,
     pub shard_count: u16,
-    pub slot_count: u16,
+    pub raft_group_count: u16,
     /// The cluster; 0 when the node does not know it yet.
     pub cluster_id: u64,
     /// Whether the node has a cluster secret.
@@ -61,7 +61,7 @@ pub struct Side {
 /// Disk positions reported by one side ([`super::Gatekeeper`]); 0 if unknown. Older releases omit
 /// them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Disks {
+pub struct DiskPositions {
     /// The sender's position.
     pub own: u64,
     /// The receiver's position, as last seen by the sender.
@@ -77,11 +77,11 @@ pub struct Hello {
     pub version_max: u8,
     pub purpose: Purpose,
     /// The shard to connect to on the accepting node.
-    pub wanted: u16,
+    pub target_shard: u16,
     /// The dialer.
-    pub side: Side,
+    pub side: Endpoint,
     /// Disk positions of the dialer and the target node.
-    pub disks: Disks,
+    pub disks: DiskPositions,
 }
 
 /// The acceptor's response to a hello.
@@ -90,16 +90,16 @@ pub struct Challenge {
     /// The negotiated version.
     pub version: u8,
     /// The acceptor.
-    pub side: Side,
+    pub side: Endpoint,
     /// Present if both sides have a secret.
     pub proof: Option<[u8; 32]>,
     /// Disk positions of the acceptor and the dialer.
-    pub disks: Disks,
+    pub disks: DiskPositions,
 }
 
 /// The kind of rejection. The numeric codes are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RefusalCode {
+pub enum RejectionCode {
     /// No common version, or no hello at all.
     Version,
     /// The dialer connected to itself.
@@ -107,7 +107,7 @@ pub enum RefusalCode {
     /// A member of another cluster.
     Cluster,
     /// The Raft group counts differ.
-    SlotCount,
+    RaftGroupCount,
     /// Another running node uses the node ID.
     InUse,
     /// Not a member, and not joining.
@@ -126,13 +126,13 @@ pub enum RefusalCode {
     Other(u8),
 }
 
-impl RefusalCode {
-    fn of(byte: u8) -> Self {
+impl RejectionCode {
+    fn from_byte(byte: u8) -> Self {
         match byte {
             1 => Self::Version,
             2 => Self::Itself,
             3 => Self::Cluster,
-            4 => Self::SlotCount,
+            4 => Self::RaftGroupCount,
             5 => Self::InUse,
             6 => Self::NotMember,
             7 => Self::Secret,
@@ -149,7 +149,7 @@ impl RefusalCode {
             Self::Version => 1,
             Self::Itself => 2,
             Self::Cluster => 3,
-            Self::SlotCount => 4,
+            Self::RaftGroupCount => 4,
             Self::InUse => 5,
             Self::NotMember => 6,
             Self::Secret => 7,
@@ -165,13 +165,13 @@ impl RefusalCode {
 /// The reason and remedy for a rejected link, logged by the rejected node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct Refusal {
-    pub code: RefusalCode,
+pub struct LinkRejection {
+    pub code: RejectionCode,
     pub text: String,
 }
 
-impl Refusal {
-    pub fn new(code: RefusalCode, text: impl Into<String>) -> Self {
+impl LinkRejection {
+    pub fn new(code: RejectionCode, text: impl Into<String>) -> Self {
         Self { code, text: text.into() }
     }
 
@@ -181,7 +181,7 @@ impl Refusal {
         let text = text.get(..TEXT_SIZE_MAX).unwrap_or(text);
         let text = String::from_utf8_lossy(text);
         let clean = text.chars().map(|c| if c.is_control() { ' ' } else { c });
-        Some(Self { code: RefusalCode::of(code), text: clean.collect() })
+        Some(Self { code: RejectionCode::from_byte(code), text: clean.collect() })
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -214,13 +214,13 @@ impl Fields<'_> {
     }
 }
 
-impl Side {
+impl Endpoint {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.node.0.to_le_bytes());
         out.extend_from_slice(&self.incarnation.to_le_bytes());
         out.extend_from_slice(&self.shard.to_le_bytes());
         out.extend_from_slice(&self.shard_count.to_le_bytes());
-        out.extend_from_slice(&self.slot_count.to_le_bytes());
+        out.extend_from_slice(&self.raft_group_count.to_le_bytes());
         out.extend_from_slice(&self.cluster_id.to_le_bytes());
         out.push(u8::from(self.has_secret));
         out.extend_from_slice(&self.nonce);
@@ -232,7 +232,7 @@ impl Side {
             incarnation: fields.u64()?,
             shard: fields.u16()?,
             shard_count: fields.u16()?,
-            slot_count: fields.u16()?,
+            raft_group_count: fields.u16()?,
             cluster_id: fields.u64()?,
             has_secret: fields.u8()? != 0,
             nonce: fields.array()?,
@@ -240,7 +240,7 @@ impl Side {
     }
 }
 
-impl Disks {
+impl DiskPositions {
     /// The sender's write count, for display. Omits the upper bits, which count disk generations.
     pub(crate) fn writes(self) -> u64 {
         self.own & ((1 << 40) - 1)
@@ -267,7 +267,7 @@ impl Hello {
             Purpose::Bundle => 0,
             Purpose::Control => 1,
         });
-        out.extend_from_slice(&self.wanted.to_le_bytes());
+        out.extend_from_slice(&self.target_shard.to_le_bytes());
         self.side.encode(&mut out);
         self.disks.encode(&mut out);
         out
@@ -287,9 +287,9 @@ impl Hello {
                 1 => Purpose::Control,
                 _ => return None,
             },
-            wanted: fields.u16()?,
-            side: Side::decode(&mut fields)?,
-            disks: Disks::decode(&mut fields),
+            target_shard: fields.u16()?,
+            side: Endpoint::decode(&mut fields)?,
+            disks: DiskPositions::decode(&mut fields),
         })
     }
 
@@ -318,8 +318,8 @@ impl Challenge {
         Some(Self {
             proof: is_proven.then_some(proof),
             version: fields.u8()?,
-            side: Side::decode(&mut fields)?,
-            disks: Disks::decode(&mut fields),
+            side: Endpoint::decode(&mut fields)?,
+            disks: DiskPositions::decode(&mut fields),
         })
     }
 
@@ -389,7 +389,7 @@ pub(crate) fn prove(
 }
 
 /// Verifies a proof in constant time.
-pub(crate) fn is_proof(
+pub(crate) fn verify_proof(
     secret: &[u8],
     prover: Prover,
     hello: &[u8],
@@ -409,18 +409,25 @@ mod tests {
     const OLD_SIZE: usize = 9 + 8 + 8 + 2 + 2 + 2 + 8 + 1 + 32;
 
     fn hello() -> Hello {
-        let side = Side {
+        let side = Endpoint {
             node: NodeId(1001),
             incarnation: 5,
             shard: 1,
             shard_count: 2,
-            slot_count: 64,
+            raft_group_count: 64,
             cluster_id: 0,
             has_secret: true,
             nonce: [7; 32],
         };
-        let disks = Disks { own: 70, other: 80 };
-        Hello { version_min: 1, version_max: 3, purpose: Purpose::Bundle, wanted: 4, side, disks }
+        let disks = DiskPositions { own: 70, other: 80 };
+        Hello {
+            version_min: 1,
+            version_max: 3,
+            purpose: Purpose::Bundle,
+            target_shard: 4,
+            side,
+            disks,
+        }
     }
 
     fn challenge(proof: Option<[u8; PROOF_SIZE]>) -> Challenge {
@@ -429,17 +436,17 @@ mod tests {
 
     /// Golden bytes: other releases depend on this encoding.
     #[test]
-    fn a_hello_begins_with_magic_and_versions() {
+    fn hello_encoding_is_stable() {
         let bytes = hello().encode();
         assert_eq!(bytes[..17], *b"JNDU\x01\x03\x00\x04\x00\xe9\x03\x00\x00\x00\x00\x00\x00");
         assert_eq!(bytes.len(), OLD_SIZE + 16);
         // The first release ends here.
-        let old = Hello { disks: Disks::default(), ..hello() };
+        let old = Hello { disks: DiskPositions::default(), ..hello() };
         assert_eq!(Hello::decode(&bytes[..OLD_SIZE]), Some(old));
     }
 
     #[test]
-    fn what_a_newer_version_adds_is_skipped_and_what_is_missing_is_an_error() {
+    fn trailing_bytes_are_ignored_and_truncation_fails() {
         let mut bytes = hello().encode();
         bytes.extend_from_slice(b"more");
         assert_eq!(Hello::decode(&bytes), Some(hello()));
@@ -467,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lower_of_both_versions_is_spoken() {
+    fn lower_version_is_negotiated() {
         let with = |min, max| Hello { version_min: min, version_max: max, ..hello() }.version();
         assert_eq!(with(1, 1), Some(1));
         assert_eq!(with(1, 9), Some(2));
@@ -476,11 +483,11 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_of_one_side_one_secret_and_one_handshake() {
+    fn proof_is_bound_to_role_secret_and_handshake() {
         let (ours, theirs) = (hello().encode(), challenge(None).encode());
         let proof = prove(b"secret", Prover::Dialer, &ours, &theirs);
         let check = |secret: &[u8], prover, ours: &[u8], theirs: &[u8]| {
-            is_proof(secret, prover, ours, theirs, &proof)
+            verify_proof(secret, prover, ours, theirs, &proof)
         };
         assert!(check(b"secret", Prover::Dialer, &ours, &theirs));
         // The proof field itself is not covered.
@@ -496,14 +503,14 @@ mod tests {
     }
 
     #[test]
-    fn a_strangers_text_is_short_and_printable() {
+    fn rejection_message_is_truncated_and_sanitized() {
         let mut body = vec![6];
         body.extend_from_slice("bad \u{1b}[31m news\n".as_bytes());
         body.resize(5000, b'x');
-        let refusal = Refusal::decode(&body).unwrap();
-        assert_eq!(refusal.code, RefusalCode::NotMember);
-        assert!(refusal.text.starts_with("bad  [31m news x"));
-        assert!(refusal.text.len() <= TEXT_SIZE_MAX);
-        assert_eq!(Refusal::decode(&[]), None);
+        let rejection = LinkRejection::decode(&body).unwrap();
+        assert_eq!(rejection.code, RejectionCode::NotMember);
+        assert!(rejection.text.starts_with("bad  [31m news x"));
+        assert!(rejection.text.len() <= TEXT_SIZE_MAX);
+        assert_eq!(LinkRejection::decode(&[]), None);
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::id::NodeId;
 
-use super::{Inner, accept::Accepted};
+use super::{Inner, accept::IncomingLink};
 use crate::rt;
 
 const TURN_SIZE_MAX: usize = 512 << 10;
@@ -21,7 +21,7 @@ pub(super) struct Intake {
     turn: Cell<u64>,
     /// Bytes taken in that turn.
     taken_size: Cell<usize>,
-    queue: RefCell<VecDeque<(Rc<Accepted>, Bytes)>>,
+    queue: RefCell<VecDeque<(Rc<IncomingLink>, Bytes)>>,
     queue_size: Cell<usize>,
 }
 
@@ -33,7 +33,7 @@ impl Intake {
         taken_size < TURN_SIZE_MAX
     }
 
-    fn pop(&self, turn: u64) -> Option<(Rc<Accepted>, Bytes)> {
+    fn pop(&self, turn: u64) -> Option<(Rc<IncomingLink>, Bytes)> {
         let mut queue = self.queue.borrow_mut();
         let (_, body) = queue.front().filter(|(_, body)| self.admit(turn, body))?;
         self.queue_size.set(self.queue_size.get() - size_of_entry(body));
@@ -44,18 +44,18 @@ impl Intake {
         self.queue_size.get() > QUEUE_SIZE_MAX
     }
 
-    pub(super) fn has_frames_of(&self, link: &Rc<Accepted>) -> bool {
+    pub(super) fn has_frames_of(&self, link: &Rc<IncomingLink>) -> bool {
         self.queue.borrow().iter().any(|(from, _)| Rc::ptr_eq(from, link))
     }
 }
 
 fn size_of_entry(body: &Bytes) -> usize {
-    body.len() + size_of::<(Rc<Accepted>, Bytes)>()
+    body.len() + size_of::<(Rc<IncomingLink>, Bytes)>()
 }
 
 impl Inner {
     /// Passes a frame of envelopes to the shard, in this turn or a later one.
-    pub(super) fn take_envelopes(self: &Rc<Self>, link: &Rc<Accepted>, body: Bytes) {
+    pub(super) fn take_envelopes(self: &Rc<Self>, link: &Rc<IncomingLink>, body: Bytes) {
         let intake = &self.intake;
         if intake.queue.borrow().is_empty() {
             if intake.admit(self.handle.0.gate.turn(), &body) {
@@ -71,7 +71,7 @@ impl Inner {
     /// fence may have overtaken these envelopes, so they must not be dropped (G8).
     pub(super) fn flush_intake(&self, node: NodeId) {
         for (link, body) in self.intake.queue.take() {
-            if link.node() != node || link.is_over() {
+            if link.node() != node || link.is_closed() {
                 self.intake.queue.borrow_mut().push_back((link, body));
             } else {
                 self.intake.queue_size.update(|size| size - size_of_entry(&body));
@@ -85,13 +85,13 @@ impl Inner {
 async fn drain(inner: Rc<Inner>) {
     loop {
         while let Some((link, body)) = inner.intake.pop(inner.handle.0.gate.turn()) {
-            if !link.is_over() {
+            if !link.is_closed() {
                 inner.inbound.envelopes(link.from(), body);
             }
         }
         if inner.intake.queue.borrow().is_empty() {
             return;
         }
-        inner.handle.pause().await;
+        inner.handle.yield_turn().await;
     }
 }

@@ -53,34 +53,34 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     budget::Queue,
-    effect::{PeerState, Place},
+    effect::{PeerState, RemoteTarget},
     id::{NodeId, ShardAddr, ShardId},
 };
 
 use self::{
-    accept::Accepted,
+    accept::IncomingLink,
     frame::Frame,
-    fuse::Fuses,
-    greet::Doorman,
-    identity::{Arrival, Door},
+    fuse::SocketDeadlines,
+    greet::LinkAcceptor,
+    identity::{Mailbox, MailboxMessage},
     intake::Intake,
     output::BATCH_SIZE,
-    peer::{Bundle, Outgoing, Peer},
+    peer::{Bundle, LinkPeer, OutgoingLink},
     waiters::Waiters,
     wire::Flusher,
 };
 pub use self::{
-    hello::{Disks, Purpose, Refusal, RefusalCode},
-    identity::{Gatekeeper, HelloInfo, Identity, Secret},
+    hello::{DiskPositions, LinkRejection, Purpose, RejectionCode},
+    identity::{ClusterSecret, Gatekeeper, HelloInfo, Identity},
     reassembly::Reassembler,
     status::LinkStatus,
-    tls::{LinkTls, NotOfNode, PemFile, TlsError},
+    tls::{LinkTls, NodeCertError, PemFile, TlsError},
 };
 use crate::{
     admission::Admission,
     handle::Handle,
     http::LocalBoxFuture,
-    listener::{self, Listening},
+    listener::{self, Listener},
     rt,
 };
 
@@ -100,7 +100,7 @@ pub struct LinkSettings {
     /// Generated randomly at startup.
     pub incarnation: u64,
     pub shard_count: u16,
-    pub slot_count: u16,
+    pub raft_group_count: u16,
     /// Maximum ping interval between shards that share Raft groups.
     pub ping_ms: u64,
     /// A peer that is unresponsive for longer is marked down at the next ping.
@@ -114,9 +114,9 @@ pub struct LinkSettings {
     /// Timeout for a control message sent to an address.
     pub control_ms: u64,
     /// Initial reconnect backoff. Doubles up to `backoff_max_ms`.
-    pub pause_min_ms: u64,
+    pub backoff_min_ms: u64,
     /// Maximum reconnect backoff.
-    pub pause_max_ms: u64,
+    pub backoff_max_ms: u64,
     /// The largest frame.
     pub frame_size_max: usize,
     /// The last resort against a producer that ignores congestion: with more output on a dialled link, its bundle is reset.
@@ -124,7 +124,7 @@ pub struct LinkSettings {
     /// Responses, or envelopes of an unknown incarnation, that may wait on an accepted link before it is closed.
     pub accepted_size_max: usize,
     /// Maximum concurrent handshakes per shard. Further sockets are closed immediately.
-    pub greeting_count_max: usize,
+    pub handshake_count_max: usize,
     /// Checked on accept. Links do not hold a permit.
     pub admission: Admission,
     /// If set, plaintext links are rejected; otherwise TLS links are.
@@ -133,24 +133,24 @@ pub struct LinkSettings {
 
 impl LinkSettings {
     /// The defaults for a node.
-    pub fn new(node: NodeId, incarnation: u64, shard_count: u16, slot_count: u16) -> Self {
+    pub fn new(node: NodeId, incarnation: u64, shard_count: u16, raft_group_count: u16) -> Self {
         Self {
             node,
             incarnation,
             shard_count,
-            slot_count,
+            raft_group_count,
             ping_ms: 150,
             timeout_ms: 600,
             silence_ms: 2_000,
             dead_ms: 1_500,
             handshake_ms: 1_000,
             control_ms: 5_000,
-            pause_min_ms: 50,
-            pause_max_ms: 1_000,
+            backoff_min_ms: 50,
+            backoff_max_ms: 1_000,
             frame_size_max: 16 << 20,
             output_size_max: 256 << 20,
             accepted_size_max: 64 << 20,
-            greeting_count_max: 256,
+            handshake_count_max: 256,
             admission: Admission::new(0, 0),
             tls: None,
         }
@@ -181,7 +181,7 @@ pub enum LinkError {
     Broken(String),
     /// The peer rejected the link.
     #[error("rejected: {0}")]
-    Refused(Refusal),
+    Rejected(LinkRejection),
 }
 
 /// Sends the response to a request. May be called later, on the shard's thread. Dropping it leaves
@@ -202,12 +202,12 @@ pub trait LinkInbound {
     fn peer(&self, node: NodeId, state: PeerState);
     /// A ping arrived; called before the pong is sent. Also called while other traffic delays
     /// pings.
-    fn heard(&self, from: NodeId, mono_ms: u64);
+    fn on_heartbeat(&self, from: NodeId, mono_ms: u64);
     /// Every shard of `node` that shares Raft groups with this one has acknowledged a ping sent at
     /// or after `sent_mono_ms` (local clock).
-    fn answered(&self, node: NodeId, sent_mono_ms: u64);
+    fn on_heartbeat_ack(&self, node: NodeId, sent_mono_ms: u64);
     /// A peer rejected this node's links. Reported again only if the reason changes.
-    fn refused(&self, node: NodeId, refusal: &Refusal);
+    fn on_rejected(&self, node: NodeId, rejection: &LinkRejection);
 }
 
 pub(crate) struct Inner {
@@ -215,17 +215,17 @@ pub(crate) struct Inner {
     settings: LinkSettings,
     identity: Arc<Identity>,
     inbound: Rc<dyn LinkInbound>,
-    peers: RefCell<BTreeMap<NodeId, Peer>>,
-    accepted: RefCell<Vec<Rc<Accepted>>>,
+    peers: RefCell<BTreeMap<NodeId, LinkPeer>>,
+    accepted: RefCell<Vec<Rc<IncomingLink>>>,
     flusher: Flusher,
-    fuses: Fuses,
+    deadlines: SocketDeadlines,
     intake: Intake,
     lookups: Waiters<io::Result<Vec<SocketAddr>>>,
     controls: Waiters<Result<(NodeId, Bytes), LinkError>>,
-    listening: RefCell<Vec<Rc<Listening>>>,
-    greeting_count: Cell<usize>,
+    listening: RefCell<Vec<Rc<Listener>>>,
+    handshake_count: Cell<usize>,
     /// When a rejected link was last logged as a warning.
-    stranger_told_ms: Cell<Option<u64>>,
+    rejection_logged_ms: Cell<Option<u64>>,
     generation: Cell<u64>,
     is_stopped: Cell<bool>,
 }
@@ -256,8 +256,8 @@ impl Links {
     ) -> Self {
         let flusher = Flusher::new(&handle);
         let (sender, arrivals) = flume::bounded(ARRIVAL_COUNT_MAX);
-        let door = Door { sender, waker: handle.waker() };
-        if identity.open_door(handle.shard().0, door).is_none() {
+        let mailbox = Mailbox { sender, waker: handle.waker() };
+        if identity.register_mailbox(handle.shard().0, mailbox).is_none() {
             tracing::error!(shard = handle.shard().0, "links already initialized for shard");
         }
         let links = Self(Rc::new(Inner {
@@ -268,13 +268,13 @@ impl Links {
             peers: RefCell::default(),
             accepted: RefCell::default(),
             flusher: flusher.clone(),
-            fuses: Fuses::default(),
+            deadlines: SocketDeadlines::default(),
             intake: Intake::default(),
             lookups: Waiters::default(),
             controls: Waiters::default(),
             listening: RefCell::default(),
-            greeting_count: Cell::new(0),
-            stranger_told_ms: Cell::new(None),
+            handshake_count: Cell::new(0),
+            rejection_logged_ms: Cell::new(None),
             generation: Cell::new(0),
             is_stopped: Cell::new(false),
         }));
@@ -285,7 +285,7 @@ impl Links {
                 return false;
             };
             for arrival in arrivals.try_iter().take(TAKE_COUNT_MAX) {
-                inner.arrive(arrival);
+                inner.on_mailbox_message(arrival);
             }
             !arrivals.is_empty()
         });
@@ -297,8 +297,8 @@ impl Links {
     /// during a drain, because pending work may need the peers.
     pub fn listen(&self, listener: TcpListener) -> io::Result<()> {
         let inner = &self.0;
-        let doorman = Doorman(Rc::downgrade(inner));
-        let listening = listener::listen_until_stopped(&inner.handle, listener, doorman)?;
+        let acceptor = LinkAcceptor(Rc::downgrade(inner));
+        let listening = listener::listen_until_stopped(&inner.handle, listener, acceptor)?;
         inner.listening.borrow_mut().push(listening);
         Ok(())
     }
@@ -316,7 +316,7 @@ impl Links {
     pub fn send(
         &self,
         to: NodeId,
-        place: Place,
+        place: RemoteTarget,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), LinkError> {
         let bundle = self.0.bundle(to).ok_or(LinkError::Unreachable(to))?;
@@ -331,14 +331,14 @@ impl Links {
     }
 
     /// Keeps later Raft frames from overtaking the envelopes that are queued on this link.
-    pub fn fence(&self, to: NodeId, place: Place) {
+    pub fn fence(&self, to: NodeId, place: RemoteTarget) {
         if let Some(wire) = self.wire(to, place) {
             wire.fence();
         }
     }
 
     /// Whether producers without a window should hold back: the link is slow, or the shard's links exceed their budget.
-    pub fn is_congested(&self, to: NodeId, place: Place) -> bool {
+    pub fn is_congested(&self, to: NodeId, place: RemoteTarget) -> bool {
         let Inner { handle, settings, .. } = &*self.0;
         let limit = handle.0.settings.budget.limit(Queue::LinkOutput);
         self.wire(to, place).filter(|wire| wire.size() > FAIR_SIZE).is_some_and(|wire| {
@@ -349,11 +349,11 @@ impl Links {
     }
 
     /// Whether a large request of this Raft group is still queued.
-    pub fn is_backlogged(&self, to: NodeId, group: u16, place: Place) -> bool {
+    pub fn is_backlogged(&self, to: NodeId, group: u16, place: RemoteTarget) -> bool {
         self.wire(to, place).is_some_and(|wire| wire.output().has_bulk_of(group))
     }
 
-    fn wire(&self, to: NodeId, place: Place) -> Option<Rc<wire::Wire>> {
+    fn wire(&self, to: NodeId, place: RemoteTarget) -> Option<Rc<wire::LinkSocket>> {
         Some(Rc::clone(&self.0.bundle(to)?.link(place)?.wire))
     }
 
@@ -364,20 +364,20 @@ impl Links {
         &self,
         to: NodeId,
         group: u16,
-        place: Place,
+        place: RemoteTarget,
         body: Bytes,
     ) -> LocalBoxFuture<Result<Bytes, LinkError>> {
-        self.ask(to, place, body, |id, body| Frame::RaftRequest { id, group, body })
+        self.request(to, place, body, |id, body| Frame::RaftRequest { id, group, body })
     }
 
     /// Sends a control message to a shard of a peer that is up.
     pub fn control(
         &self,
         to: NodeId,
-        place: Place,
+        place: RemoteTarget,
         body: Bytes,
     ) -> LocalBoxFuture<Result<Bytes, LinkError>> {
-        self.ask(to, place, body, |id, body| Frame::ControlRequest { id, body })
+        self.request(to, place, body, |id, body| Frame::ControlRequest { id, body })
     }
 
     /// Sends a control message to `address` (host:port) over a dedicated link. Returns the
@@ -397,23 +397,23 @@ impl Links {
         Box::pin(waiting)
     }
 
-    fn ask(
+    fn request(
         &self,
         to: NodeId,
-        place: Place,
+        place: RemoteTarget,
         body: Bytes,
         frame: impl FnOnce(u64, Bytes) -> Frame,
     ) -> LocalBoxFuture<Result<Bytes, LinkError>> {
-        match self.try_ask(to, place, body, frame) {
+        match self.try_request(to, place, body, frame) {
             Ok(waiting) => Box::pin(waiting),
             Err(error) => Box::pin(async move { Err(error) }),
         }
     }
 
-    fn try_ask(
+    fn try_request(
         &self,
         to: NodeId,
-        place: Place,
+        place: RemoteTarget,
         body: Bytes,
         frame: impl FnOnce(u64, Bytes) -> Frame,
     ) -> Result<waiters::Waiting<Result<Bytes, LinkError>>, LinkError> {
@@ -423,7 +423,7 @@ impl Links {
         }
         let bundle = self.0.bundle(to).ok_or(LinkError::Unreachable(to))?;
         let link = bundle.link(place).ok_or(LinkError::Unreachable(to))?;
-        let (id, waiting) = link.calls.wait();
+        let (id, waiting) = link.requests.wait();
         match link.wire.queue(&frame(id, body)) {
             Ok(()) => Ok(waiting),
             Err(error) => Err(self.0.broken(&bundle, &error)),
@@ -444,7 +444,7 @@ impl Links {
     pub fn reset_all(&self, reason: &str) {
         let nodes: Vec<NodeId> = self.0.peers.borrow().keys().copied().collect();
         for node in nodes {
-            self.0.end_accepted(node, |_| true);
+            self.0.close_incoming(node, |_| true);
             if let Some(bundle) = self.0.bundle(node) {
                 self.0.reset(&bundle, reason);
             }
@@ -460,10 +460,10 @@ impl Links {
         }
         let peers = std::mem::take(&mut *inner.peers.borrow_mut());
         for peer in peers.into_values() {
-            peer.end();
+            peer.close();
         }
         for accepted in inner.accepted.borrow_mut().drain(..) {
-            accepted.end();
+            accepted.close();
         }
     }
 }
@@ -473,25 +473,25 @@ impl Inner {
         self.peers.borrow().get(&node)?.bundle.clone()
     }
 
-    fn arrive(self: &Rc<Self>, arrival: Arrival) {
+    fn on_mailbox_message(self: &Rc<Self>, arrival: MailboxMessage) {
         match arrival {
-            Arrival::Socket(caller) => self.take_over(caller),
-            Arrival::Resolved { ticket, result } => self.lookups.answer(ticket, result),
+            MailboxMessage::Socket(caller) => self.take_over(caller),
+            MailboxMessage::Resolved { ticket, result } => self.lookups.complete(ticket, result),
         }
     }
 
     /// Resets a bundle whose output queue has overflowed.
-    fn broken(self: &Rc<Self>, bundle: &Rc<Bundle>, error: &wire::WireError) -> LinkError {
+    fn broken(self: &Rc<Self>, bundle: &Rc<Bundle>, error: &wire::LinkSocketError) -> LinkError {
         self.reset(bundle, &error.to_string());
         LinkError::Broken(error.to_string())
     }
 }
 
 impl Bundle {
-    fn link(&self, place: Place) -> Option<&Outgoing> {
+    fn link(&self, place: RemoteTarget) -> Option<&OutgoingLink> {
         let shard = match place {
-            Place::Slot(slot) => ShardId::of(slot, self.shard_count),
-            Place::Shard(shard) => shard,
+            RemoteTarget::RaftGroup(raft_group) => ShardId::of(raft_group, self.shard_count),
+            RemoteTarget::Shard(shard) => shard,
         };
         self.links.get(usize::from(shard.0))
     }

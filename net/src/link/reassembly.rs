@@ -22,7 +22,7 @@ impl Reassembler {
 
     /// Buffered bytes of an incomplete frame that blocks the link.
     pub(crate) fn blocking_size(&self) -> usize {
-        self.link.held_size()
+        self.link.buffered_size()
     }
 
     /// See [`FrameReader::push`].
@@ -41,7 +41,7 @@ impl Reassembler {
             let frame = self.link.next()?;
             let Some(Frame::Fragment { stream, bytes }) = frame else { return Ok(frame) };
             let stream = self.streams.get_mut(usize::from(stream));
-            stream.ok_or(FrameError::OutOfPlace(Kind::Fragment))?.push(&bytes);
+            stream.ok_or(FrameError::Unexpected(Kind::Fragment))?.push(&bytes);
         }
     }
 }
@@ -58,6 +58,6 @@ mod tests {
             reader.next_frame()
         };
         assert_eq!(read(1), Err(FrameError::TooLarge { size: 101, max: 100 }));
-        assert_eq!(read(2), Err(FrameError::OutOfPlace(Kind::Fragment)));
+        assert_eq!(read(2), Err(FrameError::Unexpected(Kind::Fragment)));
     }
 }

@@ -2,7 +2,7 @@
 
 use jindou_core::id::NodeId;
 
-use super::{Inner, Refusal};
+use super::{Inner, LinkRejection};
 
 /// The links of one shard to one node.
 #[derive(Clone, Debug)]
@@ -37,9 +37,9 @@ pub struct LinkStatus {
     /// Number of link failures.
     pub resets: u64,
     /// The last reason for the links being down.
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
     /// Set if the peer rejects this node.
-    pub refusal: Option<Refusal>,
+    pub rejection: Option<LinkRejection>,
 }
 
 pub(crate) fn status(inner: &Inner) -> Vec<LinkStatus> {
@@ -56,17 +56,17 @@ pub(crate) fn status(inner: &Inner) -> Vec<LinkStatus> {
             incarnation: peer.incarnation,
             shard_count: bundle.map(|bundle| bundle.shard_count),
             down_ms: bundle.is_none().then(|| now_ms.saturating_sub(peer.down_ms)),
-            silent_ms: bundle.map(|bundle| now_ms.saturating_sub(bundle.heard_ms())),
+            silent_ms: bundle.map(|bundle| now_ms.saturating_sub(bundle.last_received_ms())),
             rtt_us: bundle.and_then(|bundle| bundle.rtt_us.get()),
             bytes_in: traffic.bytes_in.get(),
             bytes_out: traffic.bytes_out.get(),
             frames_in: traffic.frames_in.get(),
             frames_out: traffic.frames_out.get(),
             queue_size: links.iter().map(|link| link.wire.size()).sum(),
-            request_count: links.iter().map(|link| link.calls.count()).sum(),
+            request_count: links.iter().map(|link| link.requests.count()).sum(),
             resets: peer.resets,
-            trouble: peer.trouble.clone(),
-            refusal: peer.refusal.clone(),
+            last_error: peer.last_error.clone(),
+            rejection: peer.rejection.clone(),
         }
     });
     status.collect()

@@ -11,7 +11,7 @@ use jindou_core::{
 };
 
 use super::{Inner, peer::Bundle};
-use crate::pause_in_step_ms;
+use crate::aligned_delay_ms;
 
 /// A tick delayed to this many periods times out no peer, because pongs may be waiting unread.
 const LATE_COUNT: u64 = 3;
@@ -32,9 +32,9 @@ pub(crate) async fn tick(links: Weak<Inner>) {
     let Some((period_ms, mut before_ms)) = start else {
         return;
     };
-    let mut pause_ms = period_ms;
+    let mut delay_ms = period_ms;
     loop {
-        monoio::time::sleep(Duration::from_millis(pause_ms)).await;
+        monoio::time::sleep(Duration::from_millis(delay_ms)).await;
         let Some(inner) = links.upgrade() else {
             return;
         };
@@ -42,15 +42,15 @@ pub(crate) async fn tick(links: Weak<Inner>) {
             return;
         }
         let Now { mono_ms: now_ms, unix_ms, .. } = inner.handle.now();
-        let late_ms = now_ms.saturating_sub(before_ms + pause_ms);
+        let late_ms = now_ms.saturating_sub(before_ms + delay_ms);
         let is_late = late_ms >= (LATE_COUNT - 1) * period_ms;
         before_ms = now_ms;
-        pause_ms = pause_in_step_ms(period_ms, unix_ms);
-        inner.fuses.sweep(now_ms);
+        delay_ms = aligned_delay_ms(period_ms, unix_ms);
+        inner.deadlines.sweep(now_ms);
         inner.ping_all(now_ms, late_ms, is_late);
-        inner.bury(now_ms);
+        inner.declare_dead(now_ms);
         if !is_late {
-            inner.end_silent(now_ms);
+            inner.close_idle(now_ms);
         }
     }
 }
@@ -77,7 +77,7 @@ impl Inner {
 
     /// Declares peers dead after `dead_ms`. Also closes their incoming links, so that they notice
     /// the outage even if only one direction failed.
-    fn bury(&self, now_ms: u64) {
+    fn declare_dead(&self, now_ms: u64) {
         let mut dead: Vec<NodeId> = Vec::new();
         for (&node, peer) in self.peers.borrow_mut().iter_mut() {
             let is_down = peer.bundle.is_none() && !peer.is_dead;
@@ -87,16 +87,16 @@ impl Inner {
             }
         }
         for node in dead {
-            self.end_accepted(node, |_| true);
+            self.close_incoming(node, |_| true);
             self.inbound.peer(node, PeerState::Dead);
         }
     }
 
-    fn end_silent(&self, now_ms: u64) {
+    fn close_idle(&self, now_ms: u64) {
         for accepted in self.accepted.borrow().iter() {
             if accepted.is_silent(now_ms, self.settings.silence_ms) {
                 self.flush_intake(accepted.node());
-                accepted.end();
+                accepted.close();
             }
         }
     }
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_was_late_or_has_come_back_is_patient() {
+    fn timeout_extends_after_lag_or_reconnect() {
         assert_eq!(silence_max_ms(600, 0, None, 100_000), 600);
         assert_eq!(silence_max_ms(600, 140, None, 100_000), 740);
         assert_eq!(silence_max_ms(600, 0, Some(80_000), 100_000), 1_200);

@@ -23,7 +23,7 @@ use rustls::{
 };
 use webpki::EndEntityCert;
 
-use super::{Refusal, RefusalCode};
+use super::{LinkRejection, RejectionCode};
 
 /// Reported when only the peer uses TLS.
 pub(crate) const OTHER_IS_TLS: &str =
@@ -37,7 +37,7 @@ pub(crate) const OTHER_IS_PLAIN: &str =
 const NODE_NAME: &str = "jindou://node/";
 
 /// Bytes needed to distinguish TLS from a plaintext hello.
-pub(crate) const BEGIN_SIZE: usize = 3;
+pub(crate) const SNIFF_SIZE: usize = 3;
 
 /// Whether the bytes start a TLS handshake record of version 3.x. As a frame length they would
 /// exceed the hello size limit.
@@ -82,7 +82,7 @@ pub struct LinkTls {
     server: Arc<ServerConfig>,
     own: CertificateDer<'static>,
     /// Whether to reject certificates without a node ID.
-    wants_node: bool,
+    requires_node_id: bool,
 }
 
 impl fmt::Debug for LinkTls {
@@ -107,33 +107,34 @@ impl LinkTls {
         let roots = Arc::new(roots(authority)?);
         let own = certificates(chain)?;
         let own_key = PrivateKeyDer::from_pem_slice(key.bytes)
-            .map_err(|error| broken_pem(key, "private key", &error))?;
-        let shown = own.first().cloned().ok_or_else(|| missing(chain, "certificate"))?;
+            .map_err(|error| pem_error(key, "private key", &error))?;
+        let presented = own.first().cloned().ok_or_else(|| missing(chain, "certificate"))?;
         let pair = |error: Error| pair_error(chain, key, &error);
-        let refused = |error: VerifierBuilderError| unusable(authority, error.to_string());
-        let asked = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-            .build()
-            .map_err(refused)?;
+        let rejected = |error: VerifierBuilderError| unusable(authority, error.to_string());
+        let client_verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
+                .build()
+                .map_err(rejected)?;
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .map_err(pair)?
-            .with_client_cert_verifier(asked)
+            .with_client_cert_verifier(client_verifier)
             .with_single_cert(own.clone(), own_key.clone_key())
             .map_err(pair)?;
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
-        let wanted = WebPkiServerVerifier::builder_with_provider(roots, provider.clone())
+        let expected = WebPkiServerVerifier::builder_with_provider(roots, provider.clone())
             .build()
-            .map_err(refused)?;
+            .map_err(rejected)?;
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(pair)?
-            .with_webpki_verifier(wanted)
+            .with_webpki_verifier(expected)
             .with_client_auth_cert(own, own_key)
             .map_err(pair)?;
         client.resumption = Resumption::disabled();
         let (client, server) = (Arc::new(client), Arc::new(server));
-        Ok(Self { client, server, own: shown, wants_node: false })
+        Ok(Self { client, server, own: presented, requires_node_id: false })
     }
 
     /// Binds the configuration to this node. With `requires_node_id`, every certificate must name
@@ -141,38 +142,38 @@ impl LinkTls {
     ///
     /// # Errors
     /// The local certificate is not valid for this node.
-    pub fn of_node(self, node: NodeId, wants_node: bool) -> Result<Self, NotOfNode> {
-        ensure_of_node(&self.own, node, wants_node)?;
-        Ok(Self { wants_node, ..self })
+    pub fn for_node(self, node: NodeId, requires_node_id: bool) -> Result<Self, NodeCertError> {
+        verify_node_id(&self.own, node, requires_node_id)?;
+        Ok(Self { requires_node_id, ..self })
     }
 }
 
 /// A certificate is not valid for the node that presents it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotOfNode {
+pub enum NodeCertError {
     #[error("node {0} presented a certificate that belongs to {1}")]
     Other(u64, String),
     #[error(
         "the certificate of node {0} lacks the name {NODE_NAME}{0}, which cluster.tls.nodeIdOn requires"
     )]
-    Nobody(u64),
+    MissingNodeId(u64),
 }
 
 /// If the certificate names any nodes, `node` must be among them.
-fn ensure_of_node(
+fn verify_node_id(
     certificate: &CertificateDer<'_>,
     node: NodeId,
-    wants_node: bool,
-) -> Result<(), NotOfNode> {
+    requires_node_id: bool,
+) -> Result<(), NodeCertError> {
     let parsed = EndEntityCert::try_from(certificate);
     let names = parsed.iter().flat_map(|parsed| parsed.valid_uri_names());
     let names: Vec<_> = names.filter(|name| name.starts_with(NODE_NAME)).collect();
-    let wanted = format!("{NODE_NAME}{}", node.0);
+    let expected = format!("{NODE_NAME}{}", node.0);
     if names.is_empty() {
-        return if wants_node { Err(NotOfNode::Nobody(node.0)) } else { Ok(()) };
+        return if requires_node_id { Err(NodeCertError::MissingNodeId(node.0)) } else { Ok(()) };
     }
-    let is_own = names.iter().any(|name| *name == wanted);
-    if is_own { Ok(()) } else { Err(NotOfNode::Other(node.0, names.join(", "))) }
+    let is_own = names.iter().any(|name| *name == expected);
+    if is_own { Ok(()) } else { Err(NodeCertError::Other(node.0, names.join(", "))) }
 }
 
 /// Attributes an error to the certificate, or to the certificate and key together.
@@ -189,14 +190,14 @@ fn unusable(file: PemFile<'_>, reason: String) -> TlsError {
 }
 
 fn bad_certificate(file: PemFile<'_>, error: &Error) -> TlsError {
-    unusable(file, format!("invalid certificate: {}", text(error)))
+    unusable(file, format!("invalid certificate: {}", describe(error)))
 }
 
 fn missing(file: PemFile<'_>, what: &'static str) -> TlsError {
     TlsError::Missing { file: file.name.to_owned(), what }
 }
 
-pub(crate) fn broken_pem(file: PemFile<'_>, what: &'static str, error: &pem::Error) -> TlsError {
+pub(crate) fn pem_error(file: PemFile<'_>, what: &'static str, error: &pem::Error) -> TlsError {
     if matches!(error, pem::Error::NoItemsFound) {
         missing(file, what)
     } else if matches!(error, pem::Error::MissingSectionEnd { .. }) {
@@ -207,15 +208,19 @@ pub(crate) fn broken_pem(file: PemFile<'_>, what: &'static str, error: &pem::Err
 }
 
 /// Formats an error. For certificate errors, the caller adds which certificate failed.
-fn text(error: &Error) -> String {
-    if let Error::InvalidCertificate(why) = error { why.to_string() } else { error.to_string() }
+fn describe(error: &Error) -> String {
+    if let Error::InvalidCertificate(reason) = error {
+        reason.to_string()
+    } else {
+        error.to_string()
+    }
 }
 
 pub(crate) fn certificates(file: PemFile<'_>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let what = "certificate";
     let all = CertificateDer::pem_slice_iter(file.bytes)
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| broken_pem(file, what, &error))?;
+        .map_err(|error| pem_error(file, what, &error))?;
     if all.is_empty() { Err(missing(file, what)) } else { Ok(all) }
 }
 
@@ -229,7 +234,7 @@ fn roots(file: PemFile<'_>) -> Result<RootCertStore, TlsError> {
 
 /// A fatal TLS session error.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum TlsFault {
+pub(crate) enum TlsSessionError {
     #[error("{OTHER_IS_PLAIN}")]
     Plain,
     #[error("connection closed by peer")]
@@ -237,14 +242,14 @@ pub(crate) enum TlsFault {
     #[error("invalid peer certificate: {0}")]
     Certificate(String),
     #[error("the peer rejected this node's certificate: {0}")]
-    Unaccepted(String),
+    RejectedByPeer(String),
     #[error("TLS: {0}")]
     Other(String),
 }
 
-impl From<Error> for TlsFault {
+impl From<Error> for TlsSessionError {
     fn from(error: Error) -> Self {
-        let text = text(&error);
+        let text = describe(&error);
         if matches!(error, Error::InvalidCertificate(_) | Error::NoCertificatesPresented) {
             Self::Certificate(text)
         } else if matches!(
@@ -262,86 +267,90 @@ impl From<Error> for TlsFault {
                     | AlertDescription::AccessDenied
             )
         ) {
-            Self::Unaccepted(text)
+            Self::RejectedByPeer(text)
         } else {
             Self::Other(text)
         }
     }
 }
 
-impl From<io::Error> for TlsFault {
+impl From<io::Error> for TlsSessionError {
     fn from(error: io::Error) -> Self {
         Self::Other(error.to_string())
     }
 }
 
 /// The certificate name required for a host:port address.
-pub(crate) fn peer_name(address: &str) -> Result<ServerName<'static>, TlsFault> {
+pub(crate) fn peer_name(address: &str) -> Result<ServerName<'static>, TlsSessionError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     if let Ok(ip) = bare.parse::<IpAddr>() {
         return Ok(ServerName::from(ip));
     }
     ServerName::try_from(bare.to_owned())
-        .map_err(|_| TlsFault::Other(format!("invalid server name {bare:?}")))
+        .map_err(|_| TlsSessionError::Other(format!("invalid server name {bare:?}")))
 }
 
 /// One end of a TLS connection.
-pub(crate) struct Session {
+pub(crate) struct TlsSession {
     connection: Box<Connection>,
     /// Whether any bytes have been received.
     is_begun: bool,
     /// See [`LinkTls::requires_node_id`].
-    wants_node: bool,
+    requires_node_id: bool,
 }
 
-impl Session {
+impl TlsSession {
     /// The dialer's end. Plaintext written during the handshake is sent after it.
-    pub(crate) fn dialer(tls: &LinkTls, name: ServerName<'static>) -> Result<Self, TlsFault> {
+    pub(crate) fn dialer(
+        tls: &LinkTls,
+        name: ServerName<'static>,
+    ) -> Result<Self, TlsSessionError> {
         let connection = ClientConnection::new(tls.client.clone(), name)?;
-        Ok(Self::new(connection.into(), tls.wants_node))
+        Ok(Self::new(connection.into(), tls.requires_node_id))
     }
 
     /// The acceptor's end.
-    pub(crate) fn acceptor(tls: &LinkTls) -> Result<Self, TlsFault> {
-        Ok(Self::new(ServerConnection::new(tls.server.clone())?.into(), tls.wants_node))
+    pub(crate) fn acceptor(tls: &LinkTls) -> Result<Self, TlsSessionError> {
+        Ok(Self::new(ServerConnection::new(tls.server.clone())?.into(), tls.requires_node_id))
     }
 
     /// The server end of a client connection.
-    pub(crate) fn server(config: Arc<ServerConfig>) -> Result<Self, TlsFault> {
+    pub(crate) fn server(config: Arc<ServerConfig>) -> Result<Self, TlsSessionError> {
         Ok(Self::new(ServerConnection::new(config)?.into(), false))
     }
 
-    fn new(mut connection: Connection, wants_node: bool) -> Self {
+    fn new(mut connection: Connection, requires_node_id: bool) -> Self {
         // Callers limit queued output before encryption.
         connection.set_buffer_limit(None);
-        Self { connection: Box::new(connection), is_begun: false, wants_node }
+        Self { connection: Box::new(connection), is_begun: false, requires_node_id }
     }
 
     /// Checks the peer's claimed node ID against its certificate.
-    pub(crate) fn ensure_is(&self, node: NodeId) -> Result<(), Refusal> {
-        let shown = self.connection.peer_certificates().and_then(<[_]>::first);
+    pub(crate) fn verify_peer(&self, node: NodeId) -> Result<(), LinkRejection> {
+        let presented = self.connection.peer_certificates().and_then(<[_]>::first);
         // A link without a certificate fails earlier.
-        let fault = shown.and_then(|shown| ensure_of_node(shown, node, self.wants_node).err());
-        fault.map_or(Ok(()), |fault| Err(Refusal::new(RefusalCode::Tls, fault.to_string())))
+        let error = presented
+            .and_then(|presented| verify_node_id(presented, node, self.requires_node_id).err());
+        error.map_or(Ok(()), |error| Err(LinkRejection::new(RejectionCode::Tls, error.to_string())))
     }
 
     /// Decrypts received bytes. rustls buffers at most one incomplete record.
-    pub(crate) fn open(
+    pub(crate) fn decrypt(
         &mut self,
         mut bytes: &[u8],
         mut push: impl FnMut(&[u8]),
-    ) -> Result<(), TlsFault> {
+    ) -> Result<(), TlsSessionError> {
         if !self.is_begun && !bytes.is_empty() {
             self.is_begun = true;
             // A handshake record or an alert.
             if !matches!(bytes, [0x15 | 0x16] | [0x15 | 0x16, 0x03, ..]) {
-                return Err(TlsFault::Plain);
+                return Err(TlsSessionError::Plain);
             }
         }
         while !bytes.is_empty() {
             if self.connection.read_tls(&mut bytes)? == 0 {
-                return Err(TlsFault::Closed);
+                return Err(TlsSessionError::Closed);
             }
             self.connection.process_new_packets()?;
             self.drain(&mut push)?;
@@ -349,11 +358,11 @@ impl Session {
         Ok(())
     }
 
-    fn drain(&mut self, push: &mut impl FnMut(&[u8])) -> Result<(), TlsFault> {
+    fn drain(&mut self, push: &mut impl FnMut(&[u8])) -> Result<(), TlsSessionError> {
         loop {
             let mut reader = self.connection.reader();
             let size = match reader.fill_buf() {
-                Ok([]) => return Err(TlsFault::Closed),
+                Ok([]) => return Err(TlsSessionError::Closed),
                 Ok(plain) => {
                     push(plain);
                     plain.len()
@@ -366,7 +375,7 @@ impl Session {
     }
 
     /// Encrypts plaintext; [`TlsSession::take_output`] returns the records.
-    pub(crate) fn seal(&mut self, plain: &[u8]) -> Result<(), TlsFault> {
+    pub(crate) fn encrypt(&mut self, plain: &[u8]) -> Result<(), TlsSessionError> {
         Ok(self.connection.writer().write_all(plain)?)
     }
 
@@ -385,7 +394,7 @@ impl Session {
     }
 
     /// Moves all pending records to `out`. They must be sent in this order.
-    pub(crate) fn pull(&mut self, out: &mut Vec<u8>) -> Result<(), TlsFault> {
+    pub(crate) fn take_output(&mut self, out: &mut Vec<u8>) -> Result<(), TlsSessionError> {
         while self.connection.wants_write() {
             self.connection.write_tls(out)?;
         }
@@ -393,7 +402,7 @@ impl Session {
     }
 }
 
-impl fmt::Debug for Session {
+impl fmt::Debug for TlsSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session").finish_non_exhaustive()
     }

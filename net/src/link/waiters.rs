@@ -11,7 +11,7 @@ use std::{
 
 enum Waiter<T> {
     Waiting(Option<Waker>),
-    Answered(T),
+    Completed(T),
 }
 
 struct Table<T> {
@@ -45,15 +45,15 @@ impl<T> Waiters<T> {
     }
 
     /// Completes a waiter, unless it was dropped or is already complete.
-    pub(crate) fn answer(&self, ticket: u64, answer: T) {
+    pub(crate) fn complete(&self, ticket: u64, complete: T) {
         let mut table = self.0.borrow_mut();
         let Some(waiter) = table.waiting.get_mut(&ticket) else {
             return;
         };
-        if matches!(waiter, Waiter::Answered(_)) {
+        if matches!(waiter, Waiter::Completed(_)) {
             return;
         }
-        let before = std::mem::replace(waiter, Waiter::Answered(answer));
+        let before = std::mem::replace(waiter, Waiter::Completed(complete));
         drop(table);
         if let Waiter::Waiting(Some(waker)) = before {
             waker.wake();
@@ -61,10 +61,10 @@ impl<T> Waiters<T> {
     }
 
     /// Completes all waiters with the same response.
-    pub(crate) fn answer_all(&self, answer: impl Fn() -> T) {
+    pub(crate) fn complete_all(&self, response: impl Fn() -> T) {
         let tickets: Vec<u64> = self.0.borrow().waiting.keys().copied().collect();
         for ticket in tickets {
-            self.answer(ticket, answer());
+            self.complete(ticket, response());
         }
     }
 
@@ -85,7 +85,7 @@ impl<T> Future for Waiting<T> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let mut table = self.waiters.0.borrow_mut();
         match table.waiting.remove(&self.ticket) {
-            Some(Waiter::Answered(answer)) => Poll::Ready(answer),
+            Some(Waiter::Completed(response)) => Poll::Ready(response),
             Some(Waiter::Waiting(_)) | None => {
                 let waker = Some(context.waker().clone());
                 table.waiting.insert(self.ticket, Waiter::Waiting(waker));

@@ -16,15 +16,15 @@ use monoio::{buf::IoBuf, net::TcpStream};
 use socket2::Socket;
 
 use super::{
-    Reassembler, Refusal,
+    LinkRejection, Reassembler,
     frame::{Frame, FrameError, HANDSHAKE_SIZE_MAX},
-    fuse::Fuse,
+    fuse::SocketDeadline,
     output::Output,
-    tls::{Session, TlsFault},
+    tls::{TlsSession, TlsSessionError},
 };
 use crate::{
     handle::Handle,
-    rt::{self, ReadHalf, SharedBuffer, WriteHalf, is_passing},
+    rt::{self, ReadHalf, SharedBuffer, WriteHalf, is_transient},
     sys,
 };
 
@@ -32,7 +32,7 @@ use crate::{
 const READ_SIZE: usize = 64 << 10;
 /// Maximum bytes sent by consecutive direct system calls. The next send goes through the runtime,
 /// which lets other tasks run.
-const AT_ONCE_SIZE_MAX: usize = 1 << 20;
+const DIRECT_SEND_SIZE_MAX: usize = 1 << 20;
 /// Larger chunks are split into several sends.
 const PIECE_SIZE: usize = 256 << 10;
 /// The size of a send while the kernel's buffer is full: what a ping or a Raft frame waits for at most.
@@ -44,7 +44,7 @@ const UNSENT_SIZE: u32 = 128 << 10;
 
 /// A fatal link error.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum WireError {
+pub(crate) enum LinkSocketError {
     #[error("connection closed by peer")]
     Closed,
     #[error("{0}")]
@@ -52,7 +52,7 @@ pub(crate) enum WireError {
     #[error("{0}")]
     Frame(#[from] FrameError),
     #[error("{0}")]
-    Tls(#[from] TlsFault),
+    Tls(#[from] TlsSessionError),
     #[error("peer is not reading: {0} bytes queued")]
     TooSlow(usize),
 }
@@ -63,7 +63,7 @@ pub(crate) struct Flusher(Rc<FlusherInner>);
 
 struct FlusherInner {
     handle: Handle,
-    dirty: RefCell<Vec<Rc<Wire>>>,
+    dirty: RefCell<Vec<Rc<LinkSocket>>>,
     /// Shared read buffers for epoll and io_uring respectively, so that idle links hold none.
     shared_buffer: Option<SharedBuffer>,
     buffer: RefCell<Vec<u8>>,
@@ -103,7 +103,7 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    fn take(&self, other: &Self) {
+    fn merge(&self, other: &Self) {
         add(&self.bytes_in, other.bytes_in.get());
         add(&self.bytes_out, other.bytes_out.get());
         add(&self.frames_in, other.frames_in.get());
@@ -115,32 +115,32 @@ fn add(cell: &Cell<u64>, count: u64) {
     cell.set(cell.get().wrapping_add(count));
 }
 
-pub(crate) struct Wire {
+pub(crate) struct LinkSocket {
     flusher: Flusher,
-    fuse: Rc<Fuse>,
+    deadline: Rc<SocketDeadline>,
     /// `None` while a send is in flight.
     write: RefCell<Option<WriteHalf>>,
     output: RefCell<Output>,
-    session: Option<RefCell<Session>>,
+    session: Option<RefCell<TlsSession>>,
     /// Bytes queued or in flight.
     size: Cell<usize>,
     size_max: usize,
     /// Bytes sent directly since the last send through the runtime.
-    at_once_size: Cell<usize>,
+    direct_send_size: Cell<usize>,
     /// The kernel's buffer has been full since the output was last empty.
     is_blocked: Cell<bool>,
     is_dirty: Cell<bool>,
-    is_cut: Cell<bool>,
+    is_aborted: Cell<bool>,
     /// Send FIN once the output is flushed.
     is_finishing: Cell<bool>,
-    heard_ms: Cell<u64>,
+    last_received_ms: Cell<u64>,
     /// When part of a backlog was last sent.
-    moved_ms: Cell<u64>,
+    last_progress_ms: Cell<u64>,
     traffic: RefCell<Rc<Traffic>>,
 }
 
 /// The read half and its buffered input.
-pub(crate) struct Reading {
+pub(crate) struct LinkReader {
     half: ReadHalf,
     reader: Reassembler,
     turn: u64,
@@ -149,7 +149,7 @@ pub(crate) struct Reading {
     was_full: bool,
 }
 
-impl Reading {
+impl LinkReader {
     /// Replaces the handshake's frame size limit.
     pub(crate) fn set_size_max(&mut self, size_max: usize) {
         self.reader.set_size_max(size_max);
@@ -168,35 +168,35 @@ pub(crate) fn duplicate(stream: &TcpStream) -> io::Result<Socket> {
     sys::duplicate(stream).map(Socket::from)
 }
 
-impl Wire {
+impl LinkSocket {
     /// Wraps a connected socket. `deadline` and `session` must belong to it.
     pub(crate) fn new(
         stream: TcpStream,
-        fuse: Rc<Fuse>,
+        deadline: Rc<SocketDeadline>,
         flusher: &Flusher,
         size_max: usize,
         traffic: Rc<Traffic>,
-        session: Option<Session>,
-    ) -> (Rc<Self>, Reading) {
+        session: Option<TlsSession>,
+    ) -> (Rc<Self>, LinkReader) {
         let (half, write) = rt::split(stream);
         let wire = Rc::new(Self {
             flusher: flusher.clone(),
-            fuse,
+            deadline,
             write: RefCell::new(Some(write)),
             output: RefCell::default(),
             session: session.map(RefCell::new),
             size: Cell::new(0),
             size_max,
-            at_once_size: Cell::new(0),
+            direct_send_size: Cell::new(0),
             is_blocked: Cell::new(false),
             is_dirty: Cell::new(false),
-            is_cut: Cell::new(false),
+            is_aborted: Cell::new(false),
             is_finishing: Cell::new(false),
-            heard_ms: Cell::new(flusher.0.handle.now().mono_ms),
-            moved_ms: Cell::new(0),
+            last_received_ms: Cell::new(flusher.0.handle.now().mono_ms),
+            last_progress_ms: Cell::new(0),
             traffic: RefCell::new(traffic),
         });
-        let reading = Reading {
+        let reading = LinkReader {
             half,
             reader: Reassembler::new(HANDSHAKE_SIZE_MAX),
             turn: 0,
@@ -207,16 +207,16 @@ impl Wire {
     }
 
     /// Switches to the given counters, carrying over the totals so far.
-    pub(crate) fn count_at(&self, traffic: &Rc<Traffic>) {
+    pub(crate) fn attribute_traffic(&self, traffic: &Rc<Traffic>) {
         let before = self.traffic.replace(Rc::clone(traffic));
         if !Rc::ptr_eq(&before, traffic) {
-            traffic.take(&before);
+            traffic.merge(&before);
         }
     }
 
     /// Checks the peer's claimed node ID against its certificate, if TLS is enabled.
-    pub(crate) fn ensure_is(&self, node: NodeId) -> Result<(), Refusal> {
-        self.session.as_ref().map_or(Ok(()), |session| session.borrow().ensure_is(node))
+    pub(crate) fn verify_peer(&self, node: NodeId) -> Result<(), LinkRejection> {
+        self.session.as_ref().map_or(Ok(()), |session| session.borrow().verify_peer(node))
     }
 
     /// Bytes queued or in flight.
@@ -241,23 +241,23 @@ impl Wire {
         total.set(total.get() + size as u64 - self.size.replace(size) as u64);
     }
 
-    pub(crate) fn heard_ms(&self) -> u64 {
-        self.heard_ms.get()
+    pub(crate) fn last_received_ms(&self) -> u64 {
+        self.last_received_ms.get()
     }
 
     /// When the peer last sent data or accepted part of a backlog, which may be delaying pings.
     pub(crate) fn alive_ms(&self) -> u64 {
-        self.heard_ms.get().max(self.moved_ms.get())
+        self.last_received_ms.get().max(self.last_progress_ms.get())
     }
 
-    pub(crate) fn fuse(&self) -> &Fuse {
-        &self.fuse
+    pub(crate) fn deadline(&self) -> &SocketDeadline {
+        &self.deadline
     }
 
     /// Shuts the socket down, discards queued output and stops the reader.
-    pub(crate) fn cut(&self) {
-        if !self.is_cut.replace(true) {
-            self.fuse.blow();
+    pub(crate) fn abort(&self) {
+        if !self.is_aborted.replace(true) {
+            self.deadline.shut_down();
             *self.output.borrow_mut() = Output::default();
             self.set_size(0);
         }
@@ -266,10 +266,10 @@ impl Wire {
     /// Stops accepting output and sends FIN once the queue is flushed.
     pub(crate) fn finish(self: &Rc<Self>) {
         self.is_finishing.set(true);
-        self.mark();
+        self.mark_dirty();
     }
 
-    fn mark(self: &Rc<Self>) {
+    fn mark_dirty(self: &Rc<Self>) {
         if !self.is_dirty.replace(true) {
             let flusher = &self.flusher.0;
             flusher.dirty.borrow_mut().push(Rc::clone(self));
@@ -282,23 +282,23 @@ impl Wire {
         self: &Rc<Self>,
         size: usize,
         put: impl FnOnce(&mut Output) -> T,
-    ) -> Result<Option<T>, WireError> {
-        if self.is_cut.get() || self.is_finishing.get() {
+    ) -> Result<Option<T>, LinkSocketError> {
+        if self.is_aborted.get() || self.is_finishing.get() {
             return Ok(None);
         }
         if self.size.get() + size > self.size_max {
-            return Err(WireError::TooSlow(self.size.get()));
+            return Err(LinkSocketError::TooSlow(self.size.get()));
         }
         let mut output = self.output.borrow_mut();
         let sending_size = self.size.get() - output.size();
         let result = put(&mut output);
         self.set_size(sending_size + output.size());
-        self.mark();
+        self.mark_dirty();
         Ok(Some(result))
     }
 
     /// Queues a frame. Does nothing after an abort.
-    pub(crate) fn queue(self: &Rc<Self>, frame: &Frame) -> Result<(), WireError> {
+    pub(crate) fn queue(self: &Rc<Self>, frame: &Frame) -> Result<(), LinkSocketError> {
         self.put(frame.body_size(), |output| output.push(frame))?;
         self.count_out(Some(frame));
         Ok(())
@@ -310,7 +310,7 @@ impl Wire {
         self: &Rc<Self>,
         max: usize,
         encode: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<Option<usize>, WireError> {
+    ) -> Result<Option<usize>, LinkSocketError> {
         let size = self.put(0, |output| output.push_envelope(max, encode))?;
         if let Some((_, true)) = size {
             self.count_out(None);
@@ -323,9 +323,9 @@ impl Wire {
     fn start(self: &Rc<Self>) -> bool {
         let Some(half) = self.write.borrow_mut().take() else { return true };
         match self.pop() {
-            Some(chunk) => rt::begin(send(Rc::clone(self), half, chunk)),
+            Some(chunk) => rt::poll_or_spawn(send(Rc::clone(self), half, chunk)),
             None => {
-                self.rest(half);
+                self.set_idle(half);
                 false
             }
         }
@@ -333,7 +333,7 @@ impl Wire {
 
     /// Returns the next chunk to send, which is empty if only TLS records are pending.
     fn pop(&self) -> Option<Vec<u8>> {
-        if self.is_cut.get() {
+        if self.is_aborted.get() {
             return None;
         }
         let mut output = self.output.borrow_mut();
@@ -347,9 +347,9 @@ impl Wire {
     }
 
     /// Passes received bytes to the reader, decrypting them if needed.
-    fn open(&self, reader: &mut Reassembler, bytes: &[u8]) -> Result<(), TlsFault> {
+    fn decrypt(&self, reader: &mut Reassembler, bytes: &[u8]) -> Result<(), TlsSessionError> {
         match &self.session {
-            Some(session) => session.borrow_mut().open(bytes, |plain| reader.push(plain)),
+            Some(session) => session.borrow_mut().decrypt(bytes, |plain| reader.push(plain)),
             None => {
                 reader.push(bytes);
                 Ok(())
@@ -358,36 +358,40 @@ impl Wire {
     }
 
     /// Encrypts plaintext into `out`, after any pending TLS records.
-    fn seal(session: &RefCell<Session>, plain: &[u8], out: &mut Vec<u8>) -> Result<(), TlsFault> {
+    fn encrypt(
+        session: &RefCell<TlsSession>,
+        plain: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), TlsSessionError> {
         let mut session = session.borrow_mut();
-        session.seal(plain)?;
-        session.pull(out)
+        session.encrypt(plain)?;
+        session.take_output(out)
     }
 
     /// Called when no output remains.
-    fn rest(&self, half: WriteHalf) {
+    fn set_idle(&self, half: WriteHalf) {
         *self.write.borrow_mut() = Some(half);
         self.is_blocked.set(false);
         if self.is_finishing.get() {
             // The peer may already have closed.
-            let _ = self.fuse.socket.shutdown(Shutdown::Write);
+            let _ = self.deadline.socket.shutdown(Shutdown::Write);
         }
     }
 
     /// Reads the next frame. Not cancel-safe: abort the socket to interrupt it.
     pub(crate) async fn read_frame(
         self: &Rc<Self>,
-        reading: &mut Reading,
-    ) -> Result<Frame, WireError> {
+        reading: &mut LinkReader,
+    ) -> Result<Frame, LinkSocketError> {
         self.read_frame_with(reading, || ()).await
     }
 
     /// Like [`Self::read_frame`], but reports each read that ends inside a frame.
     pub(crate) async fn read_frame_with(
         self: &Rc<Self>,
-        reading: &mut Reading,
+        reading: &mut LinkReader,
         on_progress: impl Fn(),
-    ) -> Result<Frame, WireError> {
+    ) -> Result<Frame, LinkSocketError> {
         loop {
             if let Some(frame) = reading.reader.next_frame()? {
                 self.count_in(&frame);
@@ -398,27 +402,30 @@ impl Wire {
             }
             self.yield_to_others(reading).await;
             match self.read(reading).await {
-                Ok((0, _)) => return Err(WireError::Closed),
+                Ok((0, _)) => return Err(LinkSocketError::Closed),
                 Ok((size, opened)) => {
                     self.count_read(size);
                     // A TLS handshake response or alert.
                     if self.has_tls_output() {
-                        self.mark();
+                        self.mark_dirty();
                     }
                     opened?;
                 }
-                Err(error) if is_passing(&error) => {}
-                Err(error) => return Err(WireError::Io(error.to_string())),
+                Err(error) if is_transient(&error) => {}
+                Err(error) => return Err(LinkSocketError::Io(error.to_string())),
             }
         }
     }
 
     /// Returns the number of bytes read and the decryption result.
-    async fn read(&self, reading: &mut Reading) -> io::Result<(usize, Result<(), TlsFault>)> {
+    async fn read(
+        &self,
+        reading: &mut LinkReader,
+    ) -> io::Result<(usize, Result<(), TlsSessionError>)> {
         let shared = &self.flusher.0;
         if let Some(buffer) = &shared.shared_buffer {
             let size = reading.half.read_shared(buffer).await?;
-            return Ok((size, buffer.with(size, |bytes| self.open(&mut reading.reader, bytes))));
+            return Ok((size, buffer.with(size, |bytes| self.decrypt(&mut reading.reader, bytes))));
         }
         if !std::mem::take(&mut reading.was_full) {
             reading.half.readable().await?;
@@ -428,7 +435,7 @@ impl Wire {
         buffer.reserve(READ_SIZE);
         let size = sys::receive(&reading.half, &mut buffer)?;
         reading.was_full = size == buffer.capacity();
-        Ok((size, self.open(&mut reading.reader, &buffer)))
+        Ok((size, self.decrypt(&mut reading.reader, &buffer)))
     }
 
     fn count_in(&self, frame: &Frame) {
@@ -456,44 +463,46 @@ impl Wire {
         let handle = &self.flusher.0.handle;
         add(&self.traffic.borrow().bytes_in, size as u64);
         handle.counters().link_bytes_in.add(size as u64);
-        self.heard_ms.set(handle.now().mono_ms);
+        self.last_received_ms.set(handle.now().mono_ms);
     }
 
     /// Prevents a continuous sender from starving other tasks.
-    async fn yield_to_others(&self, reading: &mut Reading) {
+    async fn yield_to_others(&self, reading: &mut LinkReader) {
         let handle = &self.flusher.0.handle;
         let turn = handle.0.gate.turn();
         reading.count = if reading.turn == turn { reading.count + 1 } else { 1 };
         reading.turn = turn;
         if reading.count > READ_COUNT_MAX {
             handle.0.notify.notify();
-            handle.0.gate.begin(turn).await;
+            handle.0.gate.wait_next_turn(turn).await;
         }
     }
 
     /// Discards input until EOF or the socket's deadline.
-    pub(crate) async fn read_out(self: &Rc<Self>, reading: &mut Reading) {
-        while let Ok(_refused) = self.read_frame(reading).await {}
+    pub(crate) async fn discard_input(self: &Rc<Self>, reading: &mut LinkReader) {
+        while let Ok(_rejected) = self.read_frame(reading).await {}
     }
 }
 
-impl Drop for Wire {
+impl Drop for LinkSocket {
     fn drop(&mut self) {
         self.set_size(0);
     }
 }
 
 /// Sends a chunk, then any further output, until the queue is empty.
-async fn send(wire: Rc<Wire>, mut half: WriteHalf, mut chunk: Vec<u8>) {
-    let mut sealed = Vec::new();
+async fn send(wire: Rc<LinkSocket>, mut half: WriteHalf, mut chunk: Vec<u8>) {
+    let mut ciphertext = Vec::new();
     loop {
         let is_sent;
         (is_sent, chunk) = match &wire.session {
-            Some(session) => send_sealed(&wire, &mut half, session, chunk, &mut sealed).await,
+            Some(session) => {
+                send_encrypted(&wire, &mut half, session, chunk, &mut ciphertext).await
+            }
             None => send_plain(&wire, &mut half, chunk).await,
         };
         if !is_sent {
-            wire.cut();
+            wire.abort();
         }
         wire.output.borrow_mut().recycle(chunk);
         match wire.pop() {
@@ -501,26 +510,26 @@ async fn send(wire: Rc<Wire>, mut half: WriteHalf, mut chunk: Vec<u8>) {
             None => break,
         }
     }
-    wire.rest(half);
+    wire.set_idle(half);
 }
 
 /// Encrypts and sends a chunk in pieces.
-async fn send_sealed(
-    wire: &Wire,
+async fn send_encrypted(
+    wire: &LinkSocket,
     half: &mut WriteHalf,
-    session: &RefCell<Session>,
+    session: &RefCell<TlsSession>,
     chunk: Vec<u8>,
-    sealed: &mut Vec<u8>,
+    ciphertext: &mut Vec<u8>,
 ) -> (bool, Vec<u8>) {
     let mut pieces = chunk.chunks(PIECE_SIZE);
     // TLS records may be pending even without plaintext.
     let mut next = Some(pieces.next().unwrap_or_default());
     while let Some(plain) = next {
-        let mut out = std::mem::take(sealed);
+        let mut out = std::mem::take(ciphertext);
         out.clear();
-        let result = Wire::seal(session, plain, &mut out);
+        let result = LinkSocket::encrypt(session, plain, &mut out);
         let is_sent;
-        (is_sent, *sealed) = send_plain(wire, half, out).await;
+        (is_sent, *ciphertext) = send_plain(wire, half, out).await;
         if result.is_err() || !is_sent {
             return (false, chunk);
         }
@@ -530,21 +539,25 @@ async fn send_sealed(
 }
 
 /// Sends raw bytes. Large chunks are split, and each piece sent counts as peer activity.
-async fn send_plain(wire: &Wire, half: &mut WriteHalf, mut chunk: Vec<u8>) -> (bool, Vec<u8>) {
+async fn send_plain(
+    wire: &LinkSocket,
+    half: &mut WriteHalf,
+    mut chunk: Vec<u8>,
+) -> (bool, Vec<u8>) {
     let mut start = 0;
     while start < chunk.len() {
         let end = chunk.len().min(start + PIECE_SIZE);
-        let size = wire.at_once_size.get() + end - start;
+        let size = wire.direct_send_size.get() + end - start;
         let mut result = Err(io::ErrorKind::WouldBlock.into());
-        if size <= AT_ONCE_SIZE_MAX {
-            wire.at_once_size.set(size);
+        if size <= DIRECT_SEND_SIZE_MAX {
+            wire.direct_send_size.set(size);
             result = sys::send(half, chunk.get(start..end).unwrap_or_default());
             if !result.as_ref().is_ok_and(|size| *size == end - start) {
                 wire.is_blocked.set(true);
             }
         }
         if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-            wire.at_once_size.set(0);
+            wire.direct_send_size.set(0);
             let slice;
             (result, slice) = half.write(chunk.slice(start..end)).await;
             chunk = slice.into_inner();
@@ -556,10 +569,10 @@ async fn send_plain(wire: &Wire, half: &mut WriteHalf, mut chunk: Vec<u8>) -> (b
                 let handle = &wire.flusher.0.handle;
                 handle.counters().link_bytes_out.add(size as u64);
                 if wire.size() > PIECE_SIZE {
-                    wire.moved_ms.set(handle.now().mono_ms);
+                    wire.last_progress_ms.set(handle.now().mono_ms);
                 }
             }
-            Err(error) if is_passing(&error) => {}
+            Err(error) if is_transient(&error) => {}
             Ok(_) | Err(_) => return (false, chunk),
         }
     }

@@ -9,35 +9,35 @@ const WINDOW_MS: u64 = 64;
 const COUNT_PER_MS_MAX: u64 = 16;
 /// Three arrivals with shorter gaps mark a closed-loop client. Two may be just a RECVACK and a
 /// SEND.
-const HURRY_MS: u16 = 10;
+const SHORT_GAP_MS: u16 = 10;
 /// At most one in this many arrivals may come from a closed-loop client.
-const COUNT_PER_HURRIED: u64 = 8;
+const CLOSED_LOOP_RATIO: u64 = 8;
 /// This many consecutive short gaps on one connection disable pausing, which would otherwise keep
 /// its share of arrivals small.
 const STREAK_MAX: u8 = 16;
 
 /// A connection's recent arrival pattern.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Beat {
+pub(super) struct Activity {
     /// The last arrival time, on a wrapping clock.
-    came_ms: u16,
+    last_arrival_ms: u16,
     /// Short gaps in a row.
     streak: u8,
 }
 
-impl Beat {
+impl Activity {
     /// Treats the first bytes of a new connection as latency-sensitive.
     pub(super) fn new(now_ms: u64) -> Self {
-        Self { came_ms: wrapped(now_ms), streak: 1 }
+        Self { last_arrival_ms: wrapped(now_ms), streak: 1 }
     }
 
-    fn came(&mut self, now_ms: u64) {
-        let is_soon = wrapped(now_ms).wrapping_sub(self.came_ms) < HURRY_MS;
+    fn record_arrival(&mut self, now_ms: u64) {
+        let is_soon = wrapped(now_ms).wrapping_sub(self.last_arrival_ms) < SHORT_GAP_MS;
         let streak = if is_soon { self.streak.saturating_add(1) } else { 0 };
-        *self = Self { came_ms: wrapped(now_ms), streak };
+        *self = Self { last_arrival_ms: wrapped(now_ms), streak };
     }
 
-    fn is_hurried(self) -> bool {
+    fn is_closed_loop(self) -> bool {
         self.streak >= 2
     }
 }
@@ -49,28 +49,28 @@ fn wrapped(ms: u64) -> u16 {
 
 /// A shard's arrival statistics.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct ReadCoalescer {
     begin_ms: u64,
     count: u64,
-    hurried_count: u64,
+    closed_loop_count: u64,
     /// A connection has had a long streak in this window.
     has_streak: bool,
     may_pause: bool,
 }
 
-impl Pace {
-    pub(super) fn came(&mut self, beat: &mut Beat, now_ms: u64) {
+impl ReadCoalescer {
+    pub(super) fn record_arrival(&mut self, activity: &mut Activity, now_ms: u64) {
         let length_ms = now_ms.saturating_sub(self.begin_ms);
         if length_ms >= WINDOW_MS {
             let may_pause = (length_ms..=length_ms * COUNT_PER_MS_MAX).contains(&self.count)
-                && self.hurried_count * COUNT_PER_HURRIED <= self.count
+                && self.closed_loop_count * CLOSED_LOOP_RATIO <= self.count
                 && !self.has_streak;
             *self = Self { begin_ms: now_ms, may_pause, ..Self::default() };
         }
-        beat.came(now_ms);
+        activity.record_arrival(now_ms);
         self.count += 1;
-        self.hurried_count += u64::from(beat.is_hurried());
-        self.has_streak |= beat.streak >= STREAK_MAX;
+        self.closed_loop_count += u64::from(activity.is_closed_loop());
+        self.has_streak |= activity.streak >= STREAK_MAX;
     }
 
     pub(super) fn may_pause(&self) -> bool {
@@ -84,75 +84,84 @@ mod tests {
 
     /// Simulates one second in which each connection sends at the given offsets of each round.
     /// Returns whether pausing ends up enabled.
-    fn pauses(pace: &mut Pace, (conn_count, round_ms): (u64, u64), moments_ms: &[u64]) -> bool {
-        let begin_ms = pace.begin_ms + WINDOW_MS;
-        let mut beats: Vec<Beat> = (0..conn_count).map(|_| Beat::new(begin_ms)).collect();
+    fn pauses(
+        coalescer: &mut ReadCoalescer,
+        (conn_count, round_ms): (u64, u64),
+        moments_ms: &[u64],
+    ) -> bool {
+        let begin_ms = coalescer.begin_ms + WINDOW_MS;
+        let mut activities: Vec<Activity> =
+            (0..conn_count).map(|_| Activity::new(begin_ms)).collect();
         for now_ms in begin_ms..begin_ms + 1_000 {
-            for (number, beat) in (0..).zip(&mut beats) {
+            for (number, activity) in (0..).zip(&mut activities) {
                 if moments_ms.contains(&((now_ms + number) % round_ms)) {
-                    pace.came(beat, now_ms);
+                    coalescer.record_arrival(activity, now_ms);
                 }
             }
         }
-        pace.may_pause()
+        coalescer.may_pause()
     }
 
     #[test]
-    fn many_who_each_send_a_little_are_left_alone() {
-        assert!(pauses(&mut Pace::default(), (200, 100), &[0]));
-        assert!(pauses(&mut Pace::default(), (200, 200), &[0, 1]), "a RECVACK, then a SEND");
+    fn many_low_rate_clients_are_coalesced() {
+        assert!(pauses(&mut ReadCoalescer::default(), (200, 100), &[0]));
+        assert!(
+            pauses(&mut ReadCoalescer::default(), (200, 200), &[0, 1]),
+            "a RECVACK, then a SEND"
+        );
     }
 
     #[test]
-    fn a_trickle_and_a_flood_are_read_at_once() {
-        assert!(!pauses(&mut Pace::default(), (200, 400), &[0]));
-        assert!(!pauses(&mut Pace::default(), (1_000, 20), &[0]));
+    fn very_low_and_high_rates_are_not_coalesced() {
+        assert!(!pauses(&mut ReadCoalescer::default(), (200, 400), &[0]));
+        assert!(!pauses(&mut ReadCoalescer::default(), (1_000, 20), &[0]));
     }
 
     #[test]
-    fn who_answers_each_answer_at_once_ends_the_pauses() {
-        let mut pace = Pace::default();
+    fn closed_loop_clients_disable_coalescing() {
+        let mut coalescer = ReadCoalescer::default();
         for round_ms in [1, 4, 9] {
-            assert!(pauses(&mut pace, (200, 100), &[0]));
-            assert!(!pauses(&mut pace, (16, round_ms), &[0]), "{round_ms}");
+            assert!(pauses(&mut coalescer, (200, 100), &[0]));
+            assert!(!pauses(&mut coalescer, (16, round_ms), &[0]), "{round_ms}");
         }
     }
 
     #[test]
-    fn who_has_just_connected_is_in_a_hurry_also_when_the_clock_wraps() {
+    fn new_connection_is_closed_loop_across_clock_wrap() {
         let now_ms = u64::from(u16::MAX);
         let is_hurried_after = |gap_ms| {
-            let mut beat = Beat::new(now_ms);
-            beat.came(now_ms + gap_ms);
-            beat.is_hurried()
+            let mut activity = Activity::new(now_ms);
+            activity.record_arrival(now_ms + gap_ms);
+            activity.is_closed_loop()
         };
         assert_eq!([1, 9, 10].map(is_hurried_after), [true, true, false]);
     }
 
     #[test]
-    fn one_in_a_hurry_among_many_ends_the_pauses_while_it_lasts() {
-        let (mut pace, mut bot) = (Pace::default(), Beat::new(0));
-        let mut beats = [Beat::new(0); 800];
+    fn single_closed_loop_client_suspends_coalescing() {
+        let (mut coalescer, mut bot) = (ReadCoalescer::default(), Activity::new(0));
+        let mut activities = [Activity::new(0); 800];
         let mut paused_ms = Vec::new();
         for now_ms in 0..3_000 {
-            for (_, beat) in (0..).zip(&mut beats).filter(|(number, _)| number / 8 == now_ms % 100)
+            for (_, activity) in
+                (0..).zip(&mut activities).filter(|(number, _)| number / 8 == now_ms % 100)
             {
-                pace.came(beat, now_ms);
+                coalescer.record_arrival(activity, now_ms);
             }
             if (1_000..2_000).contains(&now_ms) && now_ms % 2 == 0 {
-                pace.came(&mut bot, now_ms);
+                coalescer.record_arrival(&mut bot, now_ms);
             }
-            paused_ms.extend(pace.may_pause().then_some(now_ms));
+            paused_ms.extend(coalescer.may_pause().then_some(now_ms));
         }
         assert!(paused_ms.contains(&1_000) && paused_ms.contains(&2_200));
         assert!(!paused_ms.iter().any(|ms| (1_040..2_000).contains(ms)));
     }
 
     #[test]
-    fn after_a_silence_nobody_waits() {
-        let mut pace = Pace::default();
-        assert!(pauses(&mut pace, (200, 100), &[0]));
-        pace.came(&mut Beat::new(0), 10_000);
-        assert!(!pace.may_pause());
+    fn idle_period_disables_coalescing() {
+        let mut coalescer = ReadCoalescer::default();
+        assert!(pauses(&mut coalescer, (200, 100), &[0]));
+        coalescer.record_arrival(&mut Activity::new(0), 10_000);
+        assert!(!coalescer.may_pause());
     }
 }

@@ -17,18 +17,18 @@ use std::{
 };
 
 use jindou_core::{
-    effect::{Effect, Event, Executor, Inbox, Now, Outbox, Port, Stepped},
+    effect::{Effect, Event, Executor, Inbox, Now, Outbox, Port, StepOutcome},
     id::{ConnId, ShardId},
     request::Reply,
 };
 use jindou_net::{
-    Admission, ClientTls, Driver, DriverChoice, DriverKind, Handle, Homes, HttpRequest,
-    HttpResponse, HttpService, HttpSettings, LocalBoxFuture, Machine, NetSettings, ShardContext,
+    Admission, ClientTls, Driver, DriverChoice, DriverKind, Handle, HttpRequest, HttpResponse,
+    HttpService, HttpSettings, LocalBoxFuture, Machine, NetSettings, ShardAffinity, ShardContext,
     Shards, ShardsSettings, bind, probe, raise_open_files, start,
 };
 
 /// The timeout for every wait.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Both drivers; only epoll where the kernel has no io_uring.
 pub fn drivers() -> Vec<DriverKind> {
@@ -41,7 +41,7 @@ pub fn drivers() -> Vec<DriverKind> {
 }
 
 /// No pending work and no timer.
-pub const IDLE: Stepped = Stepped { more: false, wake_at_ms: None };
+pub const IDLE: StepOutcome = StepOutcome { more: false, wake_at_ms: None };
 
 /// Adds a write to the outbox.
 pub fn write(outbox: &mut Outbox, conn: ConnId, bytes: &[u8]) {
@@ -51,7 +51,7 @@ pub fn write(outbox: &mut Outbox, conn: ConnId, bytes: &[u8]) {
 }
 
 /// Echoes input.
-pub fn echo(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
+pub fn echo(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
     for event in inbox.events.drain(..) {
         match event {
             Event::Bytes { conn, range } => write(outbox, conn, &inbox.bytes[range]),
@@ -86,9 +86,9 @@ pub fn pausing() -> impl Machine {
 }
 
 /// Ignores effects, but panics on warnings.
-pub struct Nobody;
+pub struct NoopExecutor;
 
-impl Executor for Nobody {
+impl Executor for NoopExecutor {
     fn perform(&mut self, effect: Effect) {
         if let Effect::Warn(text) = effect {
             panic!("{text}");
@@ -96,7 +96,7 @@ impl Executor for Nobody {
     }
 }
 
-pub struct Plan {
+pub struct NodeBuilder {
     pub driver: DriverKind,
     pub shard_count: u16,
     pub net: NetSettings,
@@ -105,10 +105,10 @@ pub struct Plan {
     /// Enables client TLS.
     pub tls: Option<ClientTls>,
     /// Enables shard affinity.
-    pub homes: Option<Homes>,
+    pub affinity: Option<ShardAffinity>,
 }
 
-impl Plan {
+impl NodeBuilder {
     pub fn new(driver: DriverKind, shard_count: u16) -> Self {
         Self {
             driver,
@@ -117,7 +117,7 @@ impl Plan {
             http: HttpSettings::default(),
             admission: Admission::new(0, 0),
             tls: None,
-            homes: None,
+            affinity: None,
         }
     }
 
@@ -138,21 +138,21 @@ impl Plan {
             driver: self.driver,
             net: self.net,
         };
-        let Self { admission, http: http_settings, tls, homes, .. } = self;
+        let Self { admission, http: http_settings, tls, affinity, .. } = self;
         let shards = start(&settings, async move |context: ShardContext| {
             let handle = context.handle.clone();
-            let place = usize::from(context.shard.0);
+            let index = usize::from(context.shard.0);
             assert_eq!(context.handle.shard(), context.shard);
             let machine = machine(&handle);
-            let driver = Driver::new(context, machine, Nobody).unwrap();
-            let socket = sockets.0[place].try_clone().unwrap();
-            match (tls, homes) {
+            let driver = Driver::new(context, machine, NoopExecutor).unwrap();
+            let socket = sockets.0[index].try_clone().unwrap();
+            match (tls, affinity) {
                 (None, None) => handle.listen(socket, Port::Tcp, admission),
-                (None, Some(homes)) => handle.listen_for_homes(socket, admission, homes),
+                (None, Some(affinity)) => handle.listen_with_affinity(socket, admission, affinity),
                 (Some(tls), _) => handle.listen_tls(socket, Port::Tcp, admission, tls),
             }
             .unwrap();
-            let socket = sockets.1[place].try_clone().unwrap();
+            let socket = sockets.1[index].try_clone().unwrap();
             let service = Rc::new(Service(handle.clone()));
             handle.serve_http(socket, Admission::new(0, 0), http_settings, service).unwrap();
             drop(sockets);
@@ -170,14 +170,14 @@ impl HttpService for Service {
     fn call(&self, mut request: HttpRequest) -> LocalBoxFuture<HttpResponse> {
         let handle = self.0.clone();
         Box::pin(async move {
-            let is_judged = request.path != "/refused";
-            let body = match request.body.read(if is_judged { usize::MAX } else { 4 }).await {
+            let is_accepted = request.path != "/refused";
+            let body = match request.body.read(if is_accepted { usize::MAX } else { 4 }).await {
                 Ok(body) => body,
-                Err(answer) => return answer,
+                Err(response) => return response,
             };
             if request.path == "/ask" {
                 use jindou_core::request::{Request, Target};
-                let reply = handle.request(Target::Shard(handle.shard()), Request::Vars).await;
+                let reply = handle.request(Target::Shard(handle.shard()), Request::Metrics).await;
                 assert!(matches!(reply, Reply::Done));
             }
             if request.path == "/slow" {
@@ -241,7 +241,7 @@ impl Drop for Node {
 pub fn wait_until(is_true: impl Fn() -> bool, text: impl Fn() -> String) {
     let begin = Instant::now();
     while !is_true() {
-        assert!(begin.elapsed() < PATIENCE, "{}", text());
+        assert!(begin.elapsed() < TIMEOUT, "{}", text());
         std::thread::sleep(Duration::from_millis(2));
     }
 }
@@ -249,8 +249,8 @@ pub fn wait_until(is_true: impl Fn() -> bool, text: impl Fn() -> String) {
 pub fn connect(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap();
     stream.set_nodelay(true).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(TIMEOUT)).unwrap();
     stream
 }
 

@@ -7,14 +7,16 @@ use std::{
     time::Duration,
 };
 
-use jindou_core::effect::{Event, Inbox, Now, Outbox, Stepped};
+use jindou_core::effect::{Event, Inbox, Now, Outbox, StepOutcome};
 use jindou_net::DriverKind;
 
-use crate::common::{IDLE, Node, PATIENCE, Plan, check_echo, drivers, echo, pausing, read, write};
+use crate::common::{
+    IDLE, Node, NodeBuilder, TIMEOUT, check_echo, drivers, echo, pausing, read, write,
+};
 
 /// A node, a paused connection with unread input, and a connection that controls it.
 fn paused(driver: DriverKind) -> (Node, TcpStream, TcpStream) {
-    let node = Plan::new(driver, 1).start(|_| pausing());
+    let node = NodeBuilder::new(driver, 1).start(|_| pausing());
     let (mut paused, mut control) = (node.connect(), node.connect());
     check_echo(&mut paused, b"pause");
     paused.write_all(b"unread").unwrap();
@@ -53,7 +55,7 @@ fn many_readable_sockets_are_spread_over_turns() {
     for driver in drivers() {
         let largest = Arc::new(Mutex::new(0));
         let shared = Arc::clone(&largest);
-        let node = Plan::new(driver, 1).start(move |_| {
+        let node = NodeBuilder::new(driver, 1).start(move |_| {
             move |now: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
                 let mut largest = shared.lock().unwrap();
                 *largest = inbox.bytes.len().max(*largest);
@@ -78,7 +80,7 @@ fn many_readable_sockets_are_spread_over_turns() {
 fn fan_out_waits_for_healthy_readers_and_evicts_stalled_ones() {
     const SIZE: usize = 1 << 20;
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.net.output_total_size_max = 8 * SIZE;
         let (sender, closed) = mpsc::channel();
         let node = plan.start(move |handle| {
@@ -95,12 +97,12 @@ fn fan_out_waits_for_healthy_readers_and_evicts_stalled_ones() {
                 if let Some(conn) = recipients.pop_if(|_| !inbox.is_output_congested) {
                     write(outbox, conn, &vec![7; SIZE]);
                 }
-                Stepped { wake_at_ms: Some(now.mono_ms + 2), ..IDLE }
+                StepOutcome { wake_at_ms: Some(now.mono_ms + 2), ..IDLE }
             }
         });
         // The listener has its socket options once the driver runs.
         read(&mut node.connect(), SIZE);
-        closed.recv_timeout(PATIENCE).unwrap();
+        closed.recv_timeout(TIMEOUT).unwrap();
         let _stalled = [(); 5].map(|()| node.connect());
         node.wait_for(5 * SIZE as u64, |counters| counters.output_size.get());
         let mut healthy = [(); 20].map(|()| node.connect());
@@ -109,7 +111,7 @@ fn fan_out_waits_for_healthy_readers_and_evicts_stalled_ones() {
                 scope.spawn(|| read(stream, SIZE));
             }
         });
-        closed.recv_timeout(PATIENCE).unwrap();
+        closed.recv_timeout(TIMEOUT).unwrap();
         assert!((1..=5).contains(&node.sum(|counters| counters.closed_slow.get())));
     }
 }
@@ -119,12 +121,12 @@ fn fan_out_waits_for_healthy_readers_and_evicts_stalled_ones() {
 fn timers_fire_while_every_turn_wakes_many_tasks() {
     for driver in drivers() {
         let (sender, fired) = mpsc::channel();
-        let _node = Plan::new(driver, 1).start(move |handle| {
+        let _node = NodeBuilder::new(driver, 1).start(move |handle| {
             for _ in 0..128 {
                 let handle = handle.clone();
                 drop(monoio::spawn(async move {
                     loop {
-                        handle.pause().await;
+                        handle.yield_turn().await;
                         monoio::spawn(async {}).await;
                     }
                 }));
@@ -135,6 +137,6 @@ fn timers_fire_while_every_turn_wakes_many_tasks() {
             }));
             echo
         });
-        fired.recv_timeout(PATIENCE).unwrap();
+        fired.recv_timeout(TIMEOUT).unwrap();
     }
 }

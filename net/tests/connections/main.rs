@@ -20,26 +20,29 @@ use std::{
 };
 
 use common::{
-    IDLE, Node, PATIENCE, Plan, check_echo, drivers, echo, is_closed, read, wait_until, write,
+    IDLE, Node, NodeBuilder, TIMEOUT, check_echo, drivers, echo, is_closed, read, wait_until, write,
 };
-use jindou_core::effect::{Effect, Event, Inbox, Now, Outbox, Stepped};
+use jindou_core::effect::{Effect, Event, Inbox, Now, Outbox, StepOutcome};
 use jindou_net::{Admission, DriverKind};
 
 fn echo_nodes(shard_count: u16) -> Vec<Node> {
-    drivers().into_iter().map(|driver| Plan::new(driver, shard_count).start(|_| echo)).collect()
+    drivers()
+        .into_iter()
+        .map(|driver| NodeBuilder::new(driver, shard_count).start(|_| echo))
+        .collect()
 }
 
 #[test]
-fn a_thousand_connections_get_their_own_bytes_back() {
+fn thousand_connections_echo_independently() {
     for node in echo_nodes(2) {
         let mut streams: Vec<TcpStream> = (0..1000).map(|_| node.connect()).collect();
         for round in 0..5_usize {
-            let message = |place: usize| format!("{round}:{place};").repeat(1 + place % 50);
-            for (place, stream) in streams.iter_mut().enumerate() {
-                stream.write_all(message(place).as_bytes()).unwrap();
+            let message = |index: usize| format!("{round}:{index};").repeat(1 + index % 50);
+            for (index, stream) in streams.iter_mut().enumerate() {
+                stream.write_all(message(index).as_bytes()).unwrap();
             }
-            for (place, stream) in streams.iter_mut().enumerate() {
-                let expected = message(place);
+            for (index, stream) in streams.iter_mut().enumerate() {
+                let expected = message(index);
                 assert_eq!(read(stream, expected.len()), expected.as_bytes());
             }
         }
@@ -58,9 +61,9 @@ fn a_thousand_connections_get_their_own_bytes_back() {
 
 /// The output stays below the size limit, so only the timeout applies.
 #[test]
-fn who_takes_nothing_of_what_waits_for_it_is_cut_off() {
+fn stalled_reader_times_out() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.net.stall_ms = 300;
         plan.net.output_size_max = 1 << 30;
         let node = plan.start(|_| echo);
@@ -73,7 +76,7 @@ fn who_takes_nothing_of_what_waits_for_it_is_cut_off() {
 }
 
 #[test]
-fn large_messages_come_back_whole() {
+fn large_messages_echo_intact() {
     for node in echo_nodes(1) {
         let mut stream = node.connect();
         let bytes: Vec<u8> = (0..3_000_000_u32).map(|n| n.to_le_bytes()[n as usize % 4]).collect();
@@ -87,7 +90,7 @@ fn large_messages_come_back_whole() {
 
 /// A read that waited for more would hold a buffer, and there are fewer of them than connections.
 #[test]
-fn who_has_filled_a_buffer_to_the_byte_holds_none() {
+fn exactly_full_read_releases_buffer() {
     for node in echo_nodes(1) {
         let mut streams: Vec<TcpStream> = (0..600).map(|_| node.connect()).collect();
         for size in [16 << 10, 32 << 10, 1] {
@@ -100,10 +103,10 @@ fn who_has_filled_a_buffer_to_the_byte_holds_none() {
 
 /// G18: backpressure from a full inbox starves no connection.
 #[test]
-fn when_a_step_has_room_for_one_read_those_who_flood_take_turns() {
+fn flooding_clients_share_full_inbox_fairly() {
     const READ_COUNT: usize = 8;
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.net.inbox_size_max = 1;
         let (reads, order) = mpsc::channel();
         let held = Arc::new(Mutex::new(()));
@@ -128,7 +131,7 @@ fn when_a_step_has_room_for_one_read_those_who_flood_take_turns() {
         drop(guard);
         let mut sizes = BTreeMap::new();
         while sizes.values().all(|size| *size < bytes.len()) {
-            let (conn, size) = order.recv_timeout(PATIENCE).unwrap();
+            let (conn, size) = order.recv_timeout(TIMEOUT).unwrap();
             *sizes.entry(conn).or_insert(0) += size;
         }
         let served = sizes.values().filter(|size| **size >= bytes.len() / 2);
@@ -140,7 +143,7 @@ fn when_a_step_has_room_for_one_read_those_who_flood_take_turns() {
 /// A read stops at an urgent byte, which is not part of the stream. Some clients send one as a
 /// liveness probe.
 #[test]
-fn bytes_behind_an_urgent_one_are_read() {
+fn data_after_urgent_byte_is_read() {
     for node in echo_nodes(1) {
         let mut stream = node.connect();
         let socket = socket2::Socket::from(stream.try_clone().unwrap());
@@ -156,11 +159,11 @@ fn bytes_behind_an_urgent_one_are_read() {
 }
 
 #[test]
-fn many_who_each_send_a_little_gather_and_lose_nothing() {
+fn coalesced_reads_lose_no_data() {
     for driver in drivers().into_iter().filter(|driver| *driver == DriverKind::IoUring) {
-        let node = Plan::new(driver, 1).start(|_| echo);
+        let node = NodeBuilder::new(driver, 1).start(|_| echo);
         let mut streams: Vec<TcpStream> = (0..200).map(|_| node.connect()).collect();
-        let (end, mut round_count) = (Instant::now() + PATIENCE, 0);
+        let (end, mut round_count) = (Instant::now() + TIMEOUT, 0);
         while node.sum(|counters| counters.pauses.get()) < 20 {
             assert!(Instant::now() < end, "the shard does not pause");
             for streams in streams.chunks_mut(8) {
@@ -182,7 +185,7 @@ fn many_who_each_send_a_little_gather_and_lose_nothing() {
 }
 
 #[test]
-fn bytes_may_come_one_by_one() {
+fn single_byte_writes_are_echoed() {
     for node in echo_nodes(1) {
         let mut stream = node.connect();
         for byte in 0..=255_u8 {
@@ -196,9 +199,9 @@ fn bytes_may_come_one_by_one() {
 }
 
 #[test]
-fn a_slow_reader_costs_only_itself() {
+fn slow_consumer_is_isolated() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.net.output_size_max = 1 << 20;
         let node = plan.start(|_| echo);
         let mut slow = node.connect();
@@ -208,7 +211,7 @@ fn a_slow_reader_costs_only_itself() {
         let begin = Instant::now();
         // Write until the server disconnects.
         loop {
-            assert!(begin.elapsed() < PATIENCE, "the slow reader was not disconnected");
+            assert!(begin.elapsed() < TIMEOUT, "the slow reader was not disconnected");
             check_echo(&mut other, b"still here");
             match slow.write(&chunk) {
                 Ok(_) => {}
@@ -224,7 +227,7 @@ fn a_slow_reader_costs_only_itself() {
 }
 
 #[test]
-fn a_half_closed_socket_gets_its_answers_and_the_end() {
+fn half_closed_socket_receives_responses_and_fin() {
     for node in echo_nodes(1) {
         for size in [1, 1000, 300_000] {
             let mut stream = node.connect();
@@ -244,7 +247,7 @@ fn a_half_closed_socket_gets_its_answers_and_the_end() {
 }
 
 /// Responds to `n` bytes with `n` KiB, then closes.
-fn answer_and_close(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
+fn respond_and_close(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
     for event in inbox.events.drain(..) {
         if let Event::Bytes { conn, range } = event {
             for _ in range {
@@ -258,9 +261,9 @@ fn answer_and_close(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
 }
 
 #[test]
-fn a_close_sends_what_was_written_before() {
+fn close_flushes_queued_output() {
     for driver in drivers() {
-        let node = Plan::new(driver, 1).start(|_| answer_and_close);
+        let node = NodeBuilder::new(driver, 1).start(|_| respond_and_close);
         for count in [1, 100, 3000] {
             let mut stream = node.connect();
             stream.write_all(&vec![b'q'; count]).unwrap();
@@ -278,18 +281,18 @@ fn a_close_sends_what_was_written_before() {
 }
 
 #[test]
-fn a_peer_that_never_closes_is_cut_off() {
+fn graceful_close_times_out() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1);
+        let mut plan = NodeBuilder::new(driver, 1);
         plan.net.close_ms = 100;
-        let node = plan.start(|_| answer_and_close);
+        let node = plan.start(|_| respond_and_close);
         // One client reads its response but stays open; the other never reads.
-        let mut polite = node.connect();
-        polite.write_all(b"q").unwrap();
+        let mut lingering = node.connect();
+        lingering.write_all(b"q").unwrap();
         let mut got = Vec::new();
-        polite.read_to_end(&mut got).unwrap();
-        let mut deaf = node.connect();
-        deaf.write_all(&[b'q'; 3500]).unwrap();
+        lingering.read_to_end(&mut got).unwrap();
+        let mut stalled = node.connect();
+        stalled.write_all(&[b'q'; 3500]).unwrap();
         node.wait_for(2, |counters| counters.closed_late.get());
         node.wait_for(0, |counters| counters.open.get());
         node.wait_for(0, |counters| counters.output_size.get());
@@ -297,9 +300,9 @@ fn a_peer_that_never_closes_is_cut_off() {
 }
 
 #[test]
-fn bytes_after_a_close_reach_nobody() {
+fn input_after_close_is_discarded() {
     for driver in drivers() {
-        let node = Plan::new(driver, 1).start(|_| {
+        let node = NodeBuilder::new(driver, 1).start(|_| {
             let mut is_closed = false;
             move |_: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
                 for event in inbox.events.drain(..) {
@@ -330,9 +333,9 @@ fn bytes_after_a_close_reach_nobody() {
 }
 
 #[test]
-fn a_refused_connection_is_closed_and_its_place_comes_back() {
+fn connection_limit_rejects_then_recovers() {
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 2);
+        let mut plan = NodeBuilder::new(driver, 2);
         plan.admission = Admission::new(0, 3);
         let node = plan.start(|_| echo);
         let mut held: Vec<TcpStream> = (0..3).map(|_| node.connect()).collect();
@@ -340,7 +343,7 @@ fn a_refused_connection_is_closed_and_its_place_comes_back() {
             check_echo(stream, b"in");
         }
         assert!(is_closed(&mut node.connect()));
-        node.wait_for(1, |counters| counters.refused.get());
+        node.wait_for(1, |counters| counters.rejected.get());
         drop(held.pop());
         node.wait_for(2, |counters| counters.open.get());
         wait_until(
@@ -355,9 +358,9 @@ fn a_refused_connection_is_closed_and_its_place_comes_back() {
 }
 
 #[test]
-fn places_are_used_again_with_another_id() {
+fn reused_slab_entry_gets_new_id() {
     for driver in drivers() {
-        let node = Plan::new(driver, 1).start(|_| {
+        let node = NodeBuilder::new(driver, 1).start(|_| {
             |_: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
                 for event in inbox.events.drain(..) {
                     if let Event::Opened { conn, .. } = event {

@@ -17,50 +17,50 @@ use jindou_core::{
     id::{NodeId, ShardAddr, ShardId},
 };
 use jindou_net::{
-    Driver, DriverKind, Gatekeeper, HelloInfo, Identity, LinkInbound, LinkSettings, Links,
-    NetSettings, Purpose, Refusal, RefusalCode, Responder, Secret, ShardContext, ShardWaker,
+    ClusterSecret, Driver, DriverKind, Gatekeeper, HelloInfo, Identity, LinkInbound, LinkRejection,
+    LinkSettings, Links, NetSettings, Purpose, RejectionCode, Responder, ShardContext, ShardWaker,
     Shards, ShardsSettings, bind,
     link::{
         frame::{Frame, FrameReader},
-        hello::{Challenge, Disks, Hello, Side},
+        hello::{Challenge, DiskPositions, Endpoint, Hello},
     },
     start,
 };
 
-use crate::common::{IDLE, Nobody, PATIENCE, connect};
+use crate::common::{IDLE, NoopExecutor, TIMEOUT, connect};
 
 /// A recorded `LinkInbound` callback.
 #[derive(Clone, Debug)]
-pub(crate) enum Seen {
+pub(crate) enum LinkEvent {
     Envelopes { shard: u16, from: ShardAddr, body: Bytes },
     Peer { shard: u16, node: u64, state: PeerState },
-    Answered { shard: u16, node: u64, sent_ms: u64 },
-    Heard { shard: u16, node: u64 },
-    Refused { refusal: Refusal },
+    HeartbeatAck { shard: u16, node: u64, sent_ms: u64 },
+    Heartbeat { shard: u16, node: u64 },
+    Rejected { rejection: LinkRejection },
 }
 
 /// Admits members, and any node for a control message.
 pub(crate) struct Members(pub(crate) Mutex<Vec<u64>>);
 
 impl Gatekeeper for Members {
-    fn admit(&self, hello: &HelloInfo) -> Result<(), Refusal> {
+    fn admit(&self, hello: &HelloInfo) -> Result<(), LinkRejection> {
         let is_member = self.0.lock().unwrap().contains(&hello.node.0);
         if is_member || hello.purpose == Purpose::Control {
             return Ok(());
         }
         let text = format!("node {} is not a member: let it join first", hello.node.0);
-        Err(Refusal::new(RefusalCode::NotMember, text))
+        Err(LinkRejection::new(RejectionCode::NotMember, text))
     }
 }
 
 /// Records events. Echoes Raft frames with their destination, and control messages with their
 /// sender.
-struct Ears {
+struct Recorder {
     shard: u16,
-    seen: flume::Sender<Seen>,
+    seen: flume::Sender<LinkEvent>,
 }
 
-impl LinkInbound for Ears {
+impl LinkInbound for Recorder {
     fn raft(&self, from: NodeId, group: u16, frame: Bytes, respond: Responder) {
         // This payload suppresses the response.
         if frame != "nothing" {
@@ -70,7 +70,7 @@ impl LinkInbound for Ears {
     }
 
     fn envelopes(&self, from: ShardAddr, body: Bytes) {
-        let _ = self.seen.send(Seen::Envelopes { shard: self.shard, from, body });
+        let _ = self.seen.send(LinkEvent::Envelopes { shard: self.shard, from, body });
     }
 
     fn control(&self, from: HelloInfo, body: Bytes, respond: Responder) {
@@ -86,34 +86,35 @@ impl LinkInbound for Ears {
     }
 
     fn peer(&self, node: NodeId, state: PeerState) {
-        let _ = self.seen.send(Seen::Peer { shard: self.shard, node: node.0, state });
+        let _ = self.seen.send(LinkEvent::Peer { shard: self.shard, node: node.0, state });
     }
 
-    fn heard(&self, from: NodeId, _: u64) {
-        let _ = self.seen.send(Seen::Heard { shard: self.shard, node: from.0 });
+    fn on_heartbeat(&self, from: NodeId, _: u64) {
+        let _ = self.seen.send(LinkEvent::Heartbeat { shard: self.shard, node: from.0 });
     }
 
-    fn answered(&self, node: NodeId, sent_ms: u64) {
-        let _ = self.seen.send(Seen::Answered { shard: self.shard, node: node.0, sent_ms });
+    fn on_heartbeat_ack(&self, node: NodeId, sent_ms: u64) {
+        let _ =
+            self.seen.send(LinkEvent::HeartbeatAck { shard: self.shard, node: node.0, sent_ms });
     }
 
-    fn refused(&self, _: NodeId, refusal: &Refusal) {
-        let _ = self.seen.send(Seen::Refused { refusal: refusal.clone() });
+    fn on_rejected(&self, _: NodeId, rejection: &LinkRejection) {
+        let _ = self.seen.send(LinkEvent::Rejected { rejection: rejection.clone() });
     }
 }
 
 type Command = Box<dyn FnOnce(&Links) + Send>;
 
 #[derive(Clone)]
-pub(crate) struct Plan {
+pub(crate) struct NodeBuilder {
     pub(crate) driver: DriverKind,
     pub(crate) settings: LinkSettings,
     pub(crate) cluster_id: u64,
-    pub(crate) secret: Option<Secret>,
+    pub(crate) secret: Option<ClusterSecret>,
     pub(crate) members: Vec<u64>,
 }
 
-impl Plan {
+impl NodeBuilder {
     pub(crate) fn new(driver: DriverKind, node: u64, shard_count: u16) -> Self {
         // The first incarnation. Restart tests increment it.
         let settings = LinkSettings::new(NodeId(node), node * 100, shard_count, 64);
@@ -145,9 +146,9 @@ impl Plan {
         let shards = start(&shards_settings, async move |context: ShardContext| {
             let (handle, shard) = (context.handle.clone(), context.shard);
             let idle = |_: Now, _: &mut Inbox, _: &mut Outbox| IDLE;
-            let driver = Driver::new(context, idle, Nobody).unwrap();
-            let ears = Rc::new(Ears { shard: shard.0, seen });
-            let links = Links::new(handle.clone(), settings, identity, ears);
+            let driver = Driver::new(context, idle, NoopExecutor).unwrap();
+            let recorder = Rc::new(Recorder { shard: shard.0, seen });
+            let links = Links::new(handle.clone(), settings, identity, recorder);
             let socket = sockets[usize::from(shard.0)].try_clone().unwrap();
             drop(sockets);
             links.listen(socket).unwrap();
@@ -166,7 +167,7 @@ impl Plan {
         })
         .unwrap();
         let mut commands: Vec<_> =
-            (0..shard_count).map(|_| readies.recv_timeout(PATIENCE).unwrap()).collect();
+            (0..shard_count).map(|_| readies.recv_timeout(TIMEOUT).unwrap()).collect();
         commands.sort_by_key(|&(shard, ..)| shard);
         let commands = commands.into_iter().map(|(_, sender, waker)| (sender, waker)).collect();
         Node { shard_count, address, gate, identity: named, commands, events, shards: Some(shards) }
@@ -180,7 +181,7 @@ pub(crate) struct Node {
     pub(crate) gate: Arc<Members>,
     pub(crate) identity: Arc<Identity>,
     commands: Vec<(flume::Sender<Command>, ShardWaker)>,
-    pub(crate) events: flume::Receiver<Seen>,
+    pub(crate) events: flume::Receiver<LinkEvent>,
     shards: Option<Shards>,
 }
 
@@ -193,7 +194,7 @@ impl Node {
     ) -> T {
         let (sender, result) = flume::bounded(1);
         self.post(shard, move |links| sender.send(run(links)).unwrap());
-        result.recv_timeout(PATIENCE).unwrap()
+        result.recv_timeout(TIMEOUT).unwrap()
     }
 
     /// Schedules a closure on a shard's thread.
@@ -209,11 +210,11 @@ impl Node {
         shard: u16,
         run: impl FnOnce(&Links) -> jindou_net::LocalBoxFuture<T> + Send + 'static,
     ) -> T {
-        self.ask_on(shard, run).recv_timeout(PATIENCE).unwrap()
+        self.spawn_on(shard, run).recv_timeout(TIMEOUT).unwrap()
     }
 
     /// Like `wait_on`, but returns a receiver for the result.
-    pub(crate) fn ask_on<T: Send + 'static>(
+    pub(crate) fn spawn_on<T: Send + 'static>(
         &self,
         shard: u16,
         run: impl FnOnce(&Links) -> jindou_net::LocalBoxFuture<T> + Send + 'static,
@@ -237,10 +238,10 @@ impl Node {
     }
 
     /// Waits for the first matching event, discarding others.
-    pub(crate) fn wait_for<T>(&self, mut find: impl FnMut(Seen) -> Option<T>) -> T {
+    pub(crate) fn wait_for<T>(&self, mut find: impl FnMut(LinkEvent) -> Option<T>) -> T {
         let begin = Instant::now();
         loop {
-            let left = PATIENCE.saturating_sub(begin.elapsed());
+            let left = TIMEOUT.saturating_sub(begin.elapsed());
             let seen = self.events.recv_timeout(left).expect("timed out waiting for event");
             if let Some(found) = find(seen) {
                 return found;
@@ -253,7 +254,9 @@ impl Node {
         let mut left: Vec<u16> = (0..self.shard_count).collect();
         while !left.is_empty() {
             let at = self.wait_for(|seen| match seen {
-                Seen::Peer { shard, node: of, state } if of == node && is(state) => Some(shard),
+                LinkEvent::Peer { shard, node: of, state } if of == node && is(state) => {
+                    Some(shard)
+                }
                 _ => None,
             });
             left.retain(|&shard| shard != at);
@@ -264,9 +267,9 @@ impl Node {
         self.wait_for_peer(node, |state| matches!(state, PeerState::Up { .. }));
     }
 
-    pub(crate) fn wait_for_refusal(&self) -> Refusal {
+    pub(crate) fn wait_for_rejection(&self) -> LinkRejection {
         self.wait_for(|seen| match seen {
-            Seen::Refused { refusal, .. } => Some(refusal),
+            LinkEvent::Rejected { rejection, .. } => Some(rejection),
             _ => None,
         })
     }
@@ -288,7 +291,7 @@ impl Node {
 }
 
 pub(crate) fn send(links: &Links, to: u64, place: u16, numbers: std::ops::Range<u64>) -> bool {
-    let place = jindou_core::effect::Place::Shard(ShardId(place));
+    let place = jindou_core::effect::RemoteTarget::Shard(ShardId(place));
     let mut is_sent = true;
     for number in numbers {
         let encode = |out: &mut Vec<u8>| out.extend_from_slice(&number.to_le_bytes());
@@ -339,7 +342,7 @@ impl Proxy {
         let address = listener.local_addr().unwrap();
         let streams: Arc<Mutex<Vec<TcpStream>>> = Arc::default();
         let is_open = Arc::new(AtomicBool::new(true));
-        let (kept, open) = (Arc::clone(&streams), Arc::clone(&is_open));
+        let (tracked, open) = (Arc::clone(&streams), Arc::clone(&is_open));
         std::thread::spawn(move || {
             for client in listener.incoming() {
                 let client = client.unwrap();
@@ -352,7 +355,7 @@ impl Proxy {
                 client.set_nodelay(true).unwrap();
                 server.set_nodelay(true).unwrap();
                 // Register before forwarding, so that `cut` covers every connection.
-                kept.lock().unwrap().push(client.try_clone().unwrap());
+                tracked.lock().unwrap().push(client.try_clone().unwrap());
                 for (from, to) in [(&client, &server), (&server, &client)] {
                     let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
                     std::thread::spawn(move || copy(from, to, rate));
@@ -388,18 +391,18 @@ fn copy(from: TcpStream, mut to: TcpStream, rate: Option<u32>) {
 }
 
 /// A scripted link endpoint with one shard and no secret.
-pub(crate) struct Actor {
+pub(crate) struct MockPeer {
     pub(crate) stream: TcpStream,
     reader: FrameReader,
 }
 
-pub(crate) fn side(node: u64, incarnation: u64) -> Side {
-    Side {
+pub(crate) fn side(node: u64, incarnation: u64) -> Endpoint {
+    Endpoint {
         node: NodeId(node),
         incarnation,
         shard: 0,
         shard_count: 1,
-        slot_count: 64,
+        raft_group_count: 64,
         cluster_id: 7,
         has_secret: false,
         nonce: [9; 32],
@@ -412,56 +415,57 @@ pub(crate) fn hello(node: u64, incarnation: u64) -> Hello {
         version_min: 1,
         version_max: 1,
         purpose: Purpose::Bundle,
-        wanted: 0,
+        target_shard: 0,
         side,
-        disks: Disks::default(),
+        disks: DiskPositions::default(),
     }
 }
 
-impl Actor {
+impl MockPeer {
     pub(crate) fn new(stream: TcpStream) -> Self {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self { stream, reader: FrameReader::new(1 << 24) }
     }
 
     /// Connects and sends `hello` without reading the response.
     pub(crate) fn dial(address: SocketAddr, hello: &Hello) -> Self {
-        let mut actor = Self::new(connect(address));
-        actor.say(&Frame::Hello(hello.encode().into()));
-        actor
+        let mut peer = Self::new(connect(address));
+        peer.send_frame(&Frame::Hello(hello.encode().into()));
+        peer
     }
 
     /// Connects and completes the handshake.
-    pub(crate) fn enter(address: SocketAddr, hello: &Hello) -> Self {
-        let mut actor = Self::dial(address, hello);
-        assert!(matches!(actor.hear(), Some(Frame::Challenge(_))));
-        actor.say(&Frame::Proof(Bytes::new()));
-        assert_eq!(actor.hear(), Some(Frame::Welcome));
-        actor
+    pub(crate) fn handshake(address: SocketAddr, hello: &Hello) -> Self {
+        let mut peer = Self::dial(address, hello);
+        assert!(matches!(peer.recv_frame(), Some(Frame::Challenge(_))));
+        peer.send_frame(&Frame::Proof(Bytes::new()));
+        assert_eq!(peer.recv_frame(), Some(Frame::Welcome));
+        peer
     }
 
     /// Accepts a link as `side` and completes the handshake.
-    pub(crate) fn accept(listener: &TcpListener, side: Side) -> Self {
-        let mut actor = Self::new(listener.accept().unwrap().0);
-        let Some(Frame::Hello(body)) = actor.hear() else {
+    pub(crate) fn accept(listener: &TcpListener, side: Endpoint) -> Self {
+        let mut peer = Self::new(listener.accept().unwrap().0);
+        let Some(Frame::Hello(body)) = peer.recv_frame() else {
             panic!("no hello");
         };
         assert!(Hello::decode(&body).is_some());
-        let challenge = Challenge { version: 1, side, proof: None, disks: Disks::default() };
-        actor.say(&Frame::Challenge(challenge.encode().into()));
-        assert_eq!(actor.hear(), Some(Frame::Proof(Bytes::new())));
-        actor.say(&Frame::Welcome);
-        actor
+        let challenge =
+            Challenge { version: 1, side, proof: None, disks: DiskPositions::default() };
+        peer.send_frame(&Frame::Challenge(challenge.encode().into()));
+        assert_eq!(peer.recv_frame(), Some(Frame::Proof(Bytes::new())));
+        peer.send_frame(&Frame::Welcome);
+        peer
     }
 
-    pub(crate) fn say(&mut self, frame: &Frame) {
+    pub(crate) fn send_frame(&mut self, frame: &Frame) {
         let mut bytes = Vec::new();
         frame.encode(&mut bytes);
         self.stream.write_all(&bytes).unwrap();
     }
 
     /// The next frame; `None`: the link was closed.
-    pub(crate) fn hear(&mut self) -> Option<Frame> {
+    pub(crate) fn recv_frame(&mut self) -> Option<Frame> {
         let mut buffer = [0; 4096];
         loop {
             if let Some(frame) = self.reader.next().unwrap() {
@@ -480,6 +484,6 @@ impl Actor {
 }
 
 /// Sleeps when there is no event to wait for.
-pub(crate) fn pause(ms: u64) {
+pub(crate) fn sleep_ms(ms: u64) {
     std::thread::sleep(Duration::from_millis(ms));
 }

@@ -4,17 +4,17 @@ use std::{io::Write, net::TcpListener};
 
 use bytes::Bytes;
 use jindou_core::{
-    effect::Place,
+    effect::RemoteTarget,
     id::{NodeId, ShardId},
 };
 use jindou_net::{Links, link::frame::Frame};
 
 use crate::{
-    cluster::{Actor, Plan, Proxy, Seen, hello, side},
+    cluster::{LinkEvent, MockPeer, NodeBuilder, Proxy, hello, side},
     common::{drivers, wait_until},
 };
 
-const FIRST: Place = Place::Shard(ShardId(0));
+const FIRST: RemoteTarget = RemoteTarget::Shard(ShardId(0));
 
 fn send(links: &Links, size: usize) {
     links.send(NodeId(2), FIRST, |out| out.extend_from_slice(&vec![5; size])).unwrap();
@@ -23,17 +23,18 @@ fn send(links: &Links, size: usize) {
 #[test]
 fn raft_and_pings_pass_a_large_backlog_on_a_slow_link() {
     for driver in drivers() {
-        let (a, b) = (Plan::new(driver, 1, 1).start(), Plan::new(driver, 2, 1).start());
+        let (a, b) =
+            (NodeBuilder::new(driver, 1, 1).start(), NodeBuilder::new(driver, 2, 1).start());
         let proxy = Proxy::throttled(b.address, 10_000_000);
         a.dial(2, proxy.address);
         a.wait_for_up(2);
         a.on(0, |links| (0..5).for_each(|_| send(links, 15 << 20)));
         assert!(a.on(0, |links| links.is_congested(NodeId(2), FIRST)));
         a.wait_on(0, |links| links.call(NodeId(2), 0, FIRST, Bytes::from_static(b"x"))).unwrap();
-        assert!(!b.events.drain().any(|seen| matches!(seen, Seen::Envelopes { .. })));
+        assert!(!b.events.drain().any(|seen| matches!(seen, LinkEvent::Envelopes { .. })));
         let mut ping_count = 0;
         b.wait_for(|seen| {
-            ping_count += usize::from(matches!(seen, Seen::Heard { .. }));
+            ping_count += usize::from(matches!(seen, LinkEvent::Heartbeat { .. }));
             (ping_count == 5).then_some(())
         });
         assert_eq!(a.on(0, |links| links.status()[0].resets), 0);
@@ -47,13 +48,13 @@ fn raft_and_pings_pass_a_large_backlog_on_a_slow_link() {
 #[test]
 fn version_1_peer_receives_no_fragments() {
     for driver in drivers() {
-        let a = Plan::new(driver, 1, 1).start();
+        let a = NodeBuilder::new(driver, 1, 1).start();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         a.dial(2, listener.local_addr().unwrap());
-        let mut actor = Actor::accept(&listener, side(2, 5));
+        let mut peer = MockPeer::accept(&listener, side(2, 5));
         a.wait_for_up(2);
         a.on(0, |links| send(links, 1 << 20));
-        let mut frames = std::iter::from_fn(|| actor.hear());
+        let mut frames = std::iter::from_fn(|| peer.recv_frame());
         let frame = frames.find(|frame| !matches!(frame, Frame::Ping { .. }));
         assert!(matches!(frame, Some(Frame::Envelopes(body)) if body.len() == 1 << 20));
     }
@@ -62,29 +63,29 @@ fn version_1_peer_receives_no_fragments() {
 #[test]
 fn progress_of_an_unfragmented_frame_counts_as_a_heartbeat() {
     for driver in drivers() {
-        let a = Plan::new(driver, 1, 1).start();
-        let mut actor = Actor::enter(a.address, &hello(2, 5));
+        let a = NodeBuilder::new(driver, 1, 1).start();
+        let mut peer = MockPeer::handshake(a.address, &hello(2, 5));
         let mut bytes = Vec::new();
         Frame::Envelopes(vec![0; 1 << 20].into()).encode(&mut bytes);
-        actor.stream.write_all(&bytes[..1 << 19]).unwrap();
-        a.wait_for(|seen| matches!(seen, Seen::Heard { node: 2, .. }).then_some(()));
+        peer.stream.write_all(&bytes[..1 << 19]).unwrap();
+        a.wait_for(|seen| matches!(seen, LinkEvent::Heartbeat { node: 2, .. }).then_some(()));
     }
 }
 
 #[test]
 fn burst_before_a_close_arrives_complete_and_in_order() {
     for driver in drivers() {
-        let a = Plan::new(driver, 1, 1).start();
-        let mut actor = Actor::enter(a.address, &hello(2, 5));
+        let a = NodeBuilder::new(driver, 1, 1).start();
+        let mut peer = MockPeer::handshake(a.address, &hello(2, 5));
         // Each large frame exhausts a turn, so the small one behind it is deferred.
         let bodies = || (0..8).map(|tag| vec![tag; if tag % 2 == 0 { 600_000 } else { 8 }]);
         let mut bytes = Vec::new();
         bodies().for_each(|body| Frame::Envelopes(body.into()).encode(&mut bytes));
-        actor.stream.write_all(&bytes).unwrap();
-        drop(actor);
+        peer.stream.write_all(&bytes).unwrap();
+        drop(peer);
         for expected in bodies() {
             assert!(a.wait_for(|seen| match seen {
-                Seen::Envelopes { body, .. } => Some(body == expected),
+                LinkEvent::Envelopes { body, .. } => Some(body == expected),
                 _ => None,
             }));
         }

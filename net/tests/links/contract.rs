@@ -13,7 +13,7 @@ pub(crate) trait Pair {
     fn next(&self) -> (u16, u64);
     /// Sends a Raft request to node 2, which responds with its shard, the group and the text. The
     /// text "nothing" gets no response.
-    fn ask(&self, slot: u16, text: &str) -> PendingResponse;
+    fn request(&self, raft_group: u16, text: &str) -> PendingResponse;
     /// The connections from node 1 to node 2 fail.
     fn cut(&self);
 }
@@ -25,7 +25,7 @@ pub(crate) type PendingResponse = Box<dyn FnOnce() -> Option<String>>;
 const EPOCH: u64 = 1_000_000;
 
 /// Each shard gets all that was sent to it, once and in order.
-pub(crate) fn keep_order(pair: &impl Pair) {
+pub(crate) fn check_ordering(pair: &impl Pair) {
     pair.wait_for(true);
     const COUNT: u64 = 1_000;
     for first in (0..COUNT).step_by(50) {
@@ -43,7 +43,7 @@ pub(crate) fn keep_order(pair: &impl Pair) {
 }
 
 /// A failure loses only a suffix: nothing arrives after a gap until the links are up again.
-pub(crate) fn lose_only_the_end(pair: &impl Pair) {
+pub(crate) fn check_no_gaps(pair: &impl Pair) {
     for epoch in 0..4 {
         pair.wait_for(true);
         for step in 0..40 {
@@ -73,16 +73,16 @@ pub(crate) fn lose_only_the_end(pair: &impl Pair) {
 }
 
 /// A request reaches its Raft group's shard, or fails if the links do.
-pub(crate) fn answer_or_say_that_they_failed(pair: &impl Pair) {
+pub(crate) fn check_requests(pair: &impl Pair) {
     pair.wait_for(true);
-    for slot in 0..5 {
-        let answer = pair.ask(slot, "ping");
-        assert_eq!(answer(), Some(format!("{} {slot} ping", slot % 2)));
+    for raft_group in 0..5 {
+        let response = pair.request(raft_group, "ping");
+        assert_eq!(response(), Some(format!("{} {raft_group} ping", raft_group % 2)));
     }
-    let answer = pair.ask(1, "nothing");
+    let response = pair.request(1, "nothing");
     pair.cut();
-    assert_eq!(answer(), None);
+    assert_eq!(response(), None);
     pair.wait_for(false);
     pair.wait_for(true);
-    assert!(pair.ask(3, "again")().is_some());
+    assert!(pair.request(3, "again")().is_some());
 }

@@ -8,11 +8,11 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    effect::{PeerState, Place},
+    effect::{PeerState, RemoteTarget},
     id::{NodeId, ShardId},
 };
 use jindou_net::{
-    DriverKind, LinkError, LinkTls, PemFile, RefusalCode, Secret, TlsError,
+    ClusterSecret, DriverKind, LinkError, LinkTls, PemFile, RejectionCode, TlsError,
     link::{
         frame::{Frame, FrameReader},
         hello::Hello,
@@ -28,12 +28,11 @@ use rustls::{
 };
 
 use crate::{
-    cluster::{Node, Plan, Seen, hello, numbers, send},
-    common::{PATIENCE, connect, drivers, is_closed, wait_until},
+    cluster::{LinkEvent, Node, NodeBuilder, hello, numbers, send},
+    common::{TIMEOUT, connect, drivers, is_closed, wait_until},
 };
 
-const OTHER_IS_TLS: &str =
-    "the peer uses TLS: cluster.tls must be set on all nodes or none";
+const OTHER_IS_TLS: &str = "the peer uses TLS: cluster.tls must be set on all nodes or none";
 const OTHER_IS_PLAIN: &str =
     "the peer does not use TLS: cluster.tls must be set on all nodes or none";
 
@@ -97,7 +96,7 @@ fn tls(certificate: &str, key: &str, authority: &str) -> Result<LinkTls, TlsErro
 }
 
 fn node(driver: DriverKind, node: u64, shard_count: u16, tls: Option<LinkTls>) -> Node {
-    let mut plan = Plan::new(driver, node, shard_count);
+    let mut plan = NodeBuilder::new(driver, node, shard_count);
     plan.settings.tls = tls;
     plan.start()
 }
@@ -108,9 +107,9 @@ fn nodes_with_tls_carry_requests_and_envelopes_of_all_sizes() {
     let authority = Authority::new();
     for driver in drivers() {
         let plan = |node, shard_count| {
-            let mut plan = Plan::new(driver, node, shard_count);
+            let mut plan = NodeBuilder::new(driver, node, shard_count);
             plan.settings.tls = Some(authority.node());
-            plan.secret = Some(Secret::configured(&b"one"[..]));
+            plan.secret = Some(ClusterSecret::configured(&b"one"[..]));
             plan
         };
         let (a, b) = (plan(1, 2).start(), plan(2, 3).start());
@@ -119,25 +118,25 @@ fn nodes_with_tls_carry_requests_and_envelopes_of_all_sizes() {
         a.wait_for_peer(2, |s| s == PeerState::Up { incarnation: 200, shard_count: 3 });
         b.wait_for_up(1);
         for shard in 0..3 {
-            let place = Place::Shard(ShardId(shard));
+            let place = RemoteTarget::Shard(ShardId(shard));
             let small = move |links: &jindou_net::Links| {
                 links.call(NodeId(2), 5, place, Bytes::from_static(b"body"))
             };
             assert_eq!(a.wait_on(1, small).unwrap(), format!("1 {shard} 5 body"));
             let big = Bytes::from(vec![7; 4 << 20]);
             let sent = big.clone();
-            let ask = move |links: &jindou_net::Links| links.call(NodeId(2), 5, place, sent);
-            let answer = a.wait_on(0, ask).unwrap();
-            assert_eq!(answer.slice(answer.len() - big.len()..), big);
+            let request = move |links: &jindou_net::Links| links.call(NodeId(2), 5, place, sent);
+            let response = a.wait_on(0, request).unwrap();
+            assert_eq!(response.slice(response.len() - big.len()..), big);
         }
         let huge = Bytes::from(vec![7; 16 << 20]);
-        let place = Place::Shard(ShardId(1));
+        let place = RemoteTarget::Shard(ShardId(1));
         let outcome = b.wait_on(0, move |links| links.call(NodeId(1), 9, place, huge));
         assert!(matches!(outcome, Err(LinkError::TooLarge { .. })));
         // Numbers, and between them one envelope of 4 MiB, in order.
         a.post(1, |links| {
             assert!(send(links, 2, 2, 0..COUNT));
-            let place = Place::Shard(ShardId(2));
+            let place = RemoteTarget::Shard(ShardId(2));
             let fill = |out: &mut Vec<u8>| {
                 for number in COUNT..COUNT + (4 << 20) / 8 {
                     out.extend_from_slice(&number.to_le_bytes());
@@ -150,7 +149,7 @@ fn nodes_with_tls_carry_requests_and_envelopes_of_all_sizes() {
         let mut next = 0;
         while next < 2 * COUNT + (4 << 20) / 8 {
             b.wait_for(|seen| match seen {
-                Seen::Envelopes { shard: 2, body, .. } => {
+                LinkEvent::Envelopes { shard: 2, body, .. } => {
                     for number in numbers(&body) {
                         assert_eq!(number, next);
                         next += 1;
@@ -161,34 +160,34 @@ fn nodes_with_tls_carry_requests_and_envelopes_of_all_sizes() {
             });
         }
         let at = b.address.to_string();
-        let answer = a.wait_on(0, move |links| links.control_at(at, Bytes::from_static(b"x")));
-        assert_eq!(answer.unwrap(), (NodeId(2), Bytes::from_static(b"1 x")));
+        let response = a.wait_on(0, move |links| links.control_at(at, Bytes::from_static(b"x")));
+        assert_eq!(response.unwrap(), (NodeId(2), Bytes::from_static(b"1 x")));
         assert_eq!(a.on(0, |links| links.status()[0].resets), 0);
     }
 }
 
 #[test]
-fn the_certificate_must_bear_the_host_of_the_address() {
+fn certificate_must_match_host() {
     let authority = Authority::new();
     for driver in drivers() {
         let named = authority.pair(&["localhost"]).tls(&authority).unwrap();
         let (a, b) = (node(driver, 1, 1, Some(authority.node())), node(driver, 2, 2, Some(named)));
         a.dial(2, b.address);
-        let refusal = a.wait_for_refusal();
-        assert_eq!(refusal.code, RefusalCode::Tls);
-        assert!(refusal.text.contains("invalid peer certificate"), "{refusal}");
-        assert!(refusal.text.contains("not valid for name"), "{refusal}");
+        let rejection = a.wait_for_rejection();
+        assert_eq!(rejection.code, RejectionCode::Tls);
+        assert!(rejection.text.contains("invalid peer certificate"), "{rejection}");
+        assert!(rejection.text.contains("not valid for name"), "{rejection}");
         let at = format!("localhost:{}", b.address.port());
         a.on(0, |links| links.set_peer(NodeId(2), Some(at)));
         a.wait_for_up(2);
         let at = format!("no_such_name!:{}", b.address.port());
-        let answer = a.wait_on(0, move |links| links.control_at(at, Bytes::new()));
-        assert!(matches!(answer, Err(LinkError::Refused(_))), "{answer:?}");
+        let response = a.wait_on(0, move |links| links.control_at(at, Bytes::new()));
+        assert!(matches!(response, Err(LinkError::Rejected(_))), "{response:?}");
     }
 }
 
 #[test]
-fn a_certificate_that_names_a_node_is_good_for_no_other() {
+fn certificate_is_bound_to_node_id() {
     let authority = Authority::new();
     let of = |uris: &[&str]| authority.pair_of(&["127.0.0.1"], uris).tls(&authority).unwrap();
     let first = of(&["https://example.com/", "jindou://node/1"]);
@@ -200,35 +199,38 @@ fn a_certificate_that_names_a_node_is_good_for_no_other() {
         let unnamed = node(driver, 4, 1, Some(authority.node()));
         for (dialer, other, address) in [(&thief, 3, c.address), (&c, 2, thief.address)] {
             dialer.dial(other, address);
-            let refusal = dialer.wait_for_refusal();
-            assert_eq!(refusal.code, RefusalCode::Tls);
+            let rejection = dialer.wait_for_rejection();
+            assert_eq!(rejection.code, RejectionCode::Tls);
             let text = "node 2 presented a certificate that belongs to jindou://node/1";
-            assert!(refusal.text.contains(text), "{refusal}");
+            assert!(rejection.text.contains(text), "{rejection}");
             let at = address.to_string();
-            let answer = dialer.wait_on(0, move |links| links.control_at(at, Bytes::new()));
-            assert!(matches!(answer, Err(LinkError::Refused(_))), "{answer:?}");
+            let response = dialer.wait_on(0, move |links| links.control_at(at, Bytes::new()));
+            assert!(matches!(response, Err(LinkError::Rejected(_))), "{response:?}");
         }
         for dialer in [&c, &unnamed] {
             dialer.dial(1, a.address);
             dialer.wait_for_up(1);
         }
         // If node IDs are required, certificates without one are rejected.
-        let strict = of(&["jindou://node/5"]).of_node(NodeId(5), true).unwrap();
+        let strict = of(&["jindou://node/5"]).for_node(NodeId(5), true).unwrap();
         let strict = node(driver, 5, 1, Some(strict));
         unnamed.dial(5, strict.address);
-        let refusal = unnamed.wait_for_refusal();
-        assert!(refusal.text.contains("lacks the name jindou://node/4"), "{refusal}");
+        let rejection = unnamed.wait_for_rejection();
+        assert!(rejection.text.contains("lacks the name jindou://node/4"), "{rejection}");
         c.dial(5, strict.address);
         c.wait_for_up(5);
     }
-    assert!(first.clone().of_node(NodeId(1), true).is_ok());
-    assert!(first.of_node(NodeId(2), false).is_err(), "another node's certificate must fail startup");
-    assert!(authority.node().of_node(NodeId(1), false).is_ok());
-    assert!(authority.node().of_node(NodeId(1), true).is_err());
+    assert!(first.clone().for_node(NodeId(1), true).is_ok());
+    assert!(
+        first.for_node(NodeId(2), false).is_err(),
+        "another node's certificate must fail startup"
+    );
+    assert!(authority.node().for_node(NodeId(1), false).is_ok());
+    assert!(authority.node().for_node(NodeId(1), true).is_err());
 }
 
 #[test]
-fn a_certificate_of_another_ca_is_refused_with_a_text() {
+fn untrusted_ca_is_rejected() {
     let authority = Authority::new();
     let others = [Authority::named("b"), Authority::new()];
     for (driver, other) in drivers().into_iter().flat_map(|d| others.iter().map(move |o| (d, o))) {
@@ -236,22 +238,22 @@ fn a_certificate_of_another_ca_is_refused_with_a_text() {
         // Neither side trusts the other.
         let a = node(driver, 1, 1, Some(other.node()));
         // Trusts the cluster, but presents an untrusted certificate.
-        let shown = other.pair(&["127.0.0.1"]).tls(&authority).unwrap();
-        let c = node(driver, 3, 1, Some(shown));
-        for (dialer, text) in [
-            (&a, "invalid peer certificate"),
-            (&c, "the peer rejected this node's certificate"),
-        ] {
+        let presented = other.pair(&["127.0.0.1"]).tls(&authority).unwrap();
+        let c = node(driver, 3, 1, Some(presented));
+        for (dialer, text) in
+            [(&a, "invalid peer certificate"), (&c, "the peer rejected this node's certificate")]
+        {
             dialer.dial(2, b.address);
-            let refusal = dialer.wait_for_refusal();
-            assert_eq!(refusal.code, RefusalCode::Tls);
-            assert!(refusal.text.contains(text), "{refusal}");
+            let rejection = dialer.wait_for_rejection();
+            assert_eq!(rejection.code, RejectionCode::Tls);
+            assert!(rejection.text.contains(text), "{rejection}");
             assert!(!dialer.on(0, |links| links.is_up(NodeId(2))));
         }
-        let refusals = || b.counters().iter().map(|counters| counters.link_refusals.get()).sum();
+        let rejections =
+            || b.counters().iter().map(|counters| counters.link_rejections.get()).sum();
         wait_until(
             || {
-                let count: u64 = refusals();
+                let count: u64 = rejections();
                 count >= 2
             },
             || "not counted".to_owned(),
@@ -263,23 +265,23 @@ fn a_certificate_of_another_ca_is_refused_with_a_text() {
 }
 
 #[test]
-fn plain_and_tls_refuse_each_other_with_a_text_on_both_sides() {
+fn tls_mismatch_is_reported_on_both_sides() {
     let authority = Authority::new();
     for driver in drivers() {
         let (a, b) = (node(driver, 1, 1, None), node(driver, 2, 2, Some(authority.node())));
         a.dial(2, b.address);
         b.dial(1, a.address);
-        let refusal = a.wait_for_refusal();
-        assert_eq!((refusal.code, refusal.text.as_str()), (RefusalCode::Tls, OTHER_IS_TLS));
-        let refusal = b.wait_for_refusal();
-        assert_eq!(refusal.code, RefusalCode::Tls);
-        assert!(refusal.text.ends_with(OTHER_IS_PLAIN), "{refusal}");
+        let rejection = a.wait_for_rejection();
+        assert_eq!((rejection.code, rejection.text.as_str()), (RejectionCode::Tls, OTHER_IS_TLS));
+        let rejection = b.wait_for_rejection();
+        assert_eq!(rejection.code, RejectionCode::Tls);
+        assert!(rejection.text.ends_with(OTHER_IS_PLAIN), "{rejection}");
         let at = b.address.to_string();
-        let answer = a.wait_on(0, move |links| links.control_at(at, Bytes::from_static(b"x")));
-        assert!(matches!(answer, Err(LinkError::Refused(_))), "{answer:?}");
+        let response = a.wait_on(0, move |links| links.control_at(at, Bytes::from_static(b"x")));
+        assert!(matches!(response, Err(LinkError::Rejected(_))), "{response:?}");
         let at = a.address.to_string();
-        let answer = b.wait_on(0, move |links| links.control_at(at, Bytes::from_static(b"x")));
-        assert!(matches!(answer, Err(LinkError::Refused(_))), "{answer:?}");
+        let response = b.wait_on(0, move |links| links.control_at(at, Bytes::from_static(b"x")));
+        assert!(matches!(response, Err(LinkError::Rejected(_))), "{response:?}");
         for (node, other) in [(&a, 2), (&b, 1)] {
             assert!(!node.on(0, move |links| links.is_up(NodeId(other))));
             assert_eq!(node.counters()[0].links_accepted.get(), 0);
@@ -290,7 +292,7 @@ fn plain_and_tls_refuse_each_other_with_a_text_on_both_sides() {
 type Stream = StreamOwned<ClientConnection, TcpStream>;
 
 /// Connects as a member over TLS and completes the handshake.
-fn enter(authority: &Authority, address: SocketAddr, hello: &Hello) -> Stream {
+fn handshake(authority: &Authority, address: SocketAddr, hello: &Hello) -> Stream {
     let pair = authority.pair(&["127.0.0.1"]);
     let mut roots = RootCertStore::empty();
     roots.add(authority.0.der().clone()).unwrap();
@@ -307,24 +309,24 @@ fn enter(authority: &Authority, address: SocketAddr, hello: &Hello) -> Stream {
     let name = ServerName::from(address.ip());
     let connection = ClientConnection::new(Arc::new(config), name).unwrap();
     let stream = connect(address);
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut stream = StreamOwned::new(connection, stream);
-    say(&mut stream, &Frame::Hello(hello.encode().into()));
+    send_frame(&mut stream, &Frame::Hello(hello.encode().into()));
     let mut reader = FrameReader::new(1 << 24);
-    assert!(matches!(hear(&mut stream, &mut reader), Some(Frame::Challenge(_))));
-    say(&mut stream, &Frame::Proof(Bytes::new()));
-    assert_eq!(hear(&mut stream, &mut reader), Some(Frame::Welcome));
+    assert!(matches!(recv_frame(&mut stream, &mut reader), Some(Frame::Challenge(_))));
+    send_frame(&mut stream, &Frame::Proof(Bytes::new()));
+    assert_eq!(recv_frame(&mut stream, &mut reader), Some(Frame::Welcome));
     stream
 }
 
-fn say(stream: &mut Stream, frame: &Frame) {
+fn send_frame(stream: &mut Stream, frame: &Frame) {
     let mut bytes = Vec::new();
     frame.encode(&mut bytes);
     stream.write_all(&bytes).unwrap();
 }
 
 /// The next frame; `None`: the link was closed.
-fn hear(stream: &mut Stream, reader: &mut FrameReader) -> Option<Frame> {
+fn recv_frame(stream: &mut Stream, reader: &mut FrameReader) -> Option<Frame> {
     let mut buffer = [0; 4096];
     loop {
         if let Some(frame) = reader.next().unwrap() {
@@ -347,7 +349,7 @@ fn hear(stream: &mut Stream, reader: &mut FrameReader) -> Option<Frame> {
 fn garbage_after_the_handshake_closes_that_link_only() {
     let authority = Authority::new();
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1, 1);
+        let mut plan = NodeBuilder::new(driver, 1, 1);
         plan.settings.tls = Some(authority.node());
         plan.settings.frame_size_max = 1 << 20;
         let a = plan.start();
@@ -363,18 +365,18 @@ fn garbage_after_the_handshake_closes_that_link_only() {
         let garbage: [&[u8]; 2] =
             [&[0xAA; 64], &[[0x17, 3, 3, 0, 32].as_slice(), &[7; 32]].concat()];
         for bytes in garbage {
-            let mut stream = enter(&authority, a.address, &hello(2, 5));
+            let mut stream = handshake(&authority, a.address, &hello(2, 5));
             accepted(2);
             stream.sock.write_all(bytes).unwrap();
-            assert_eq!(hear(&mut stream, &mut FrameReader::new(1 << 24)), None);
+            assert_eq!(recv_frame(&mut stream, &mut FrameReader::new(1 << 24)), None);
             accepted(1);
         }
-        let mut stream = enter(&authority, a.address, &hello(2, 5));
-        say(&mut stream, &Frame::Ping { time_ms: 5, disk: 0, run: [0; 2] });
+        let mut stream = handshake(&authority, a.address, &hello(2, 5));
+        send_frame(&mut stream, &Frame::Ping { time_ms: 5, disk: 0, run: [0; 2] });
         let mut reader = FrameReader::new(1 << 24);
-        assert_eq!(hear(&mut stream, &mut reader), Some(Frame::Pong(5)));
+        assert_eq!(recv_frame(&mut stream, &mut reader), Some(Frame::Pong(5)));
         stream.write_all(&((1 << 20) + 1_u32).to_le_bytes()).unwrap();
-        assert_eq!(hear(&mut stream, &mut reader), None);
+        assert_eq!(recv_frame(&mut stream, &mut reader), None);
         accepted(1);
         assert_eq!(b.on(0, |links| links.status()[0].resets), 0);
         assert!(b.on(0, |links| links.is_up(NodeId(1))));
@@ -383,10 +385,10 @@ fn garbage_after_the_handshake_closes_that_link_only() {
 
 /// Output queued for a shard that stops reading is bounded.
 #[test]
-fn a_peer_that_does_not_read_costs_its_own_bundle() {
+fn slow_peer_resets_only_its_bundle() {
     let authority = Authority::new();
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1, 1);
+        let mut plan = NodeBuilder::new(driver, 1, 1);
         plan.settings.tls = Some(authority.node());
         plan.settings.timeout_ms = 60_000;
         plan.settings.output_size_max = 8 << 20;
@@ -401,7 +403,7 @@ fn a_peer_that_does_not_read_costs_its_own_bundle() {
         b.post(0, move |_| {
             let _ = woken.recv();
         });
-        let place = Place::Shard(ShardId(0));
+        let place = RemoteTarget::Shard(ShardId(0));
         let mut sent = 0;
         while a.on(0, move |links| {
             let fill = |out: &mut Vec<u8>| out.resize(out.len() + (1 << 20), 5);
@@ -420,10 +422,10 @@ fn a_peer_that_does_not_read_costs_its_own_bundle() {
 }
 
 #[test]
-fn a_handshake_that_stalls_is_over_in_time() {
+fn stalled_handshake_times_out() {
     let authority = Authority::new();
     for driver in drivers() {
-        let mut plan = Plan::new(driver, 1, 2);
+        let mut plan = NodeBuilder::new(driver, 1, 2);
         plan.settings.tls = Some(authority.node());
         plan.settings.handshake_ms = 300;
         let a = plan.start();
@@ -439,7 +441,7 @@ fn a_handshake_that_stalls_is_over_in_time() {
 }
 
 #[test]
-fn files_that_are_of_no_use_are_named() {
+fn errors_name_invalid_files() {
     let (authority, other) = (Authority::new(), Authority::new());
     let (pair, second) = (authority.pair(&["a"]), other.pair(&["b"]));
     let ca = authority.0.pem();

@@ -8,26 +8,26 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    effect::{PeerState, Place},
-    id::{NodeId, ShardId, SlotId},
+    effect::{PeerState, RemoteTarget},
+    id::{NodeId, RaftGroupId, ShardId},
 };
 use jindou_net::{Counters, LinkError};
 
 use crate::{
-    cluster::{Node, Plan, Proxy, Seen, numbers, send},
-    common::{PATIENCE, drivers},
+    cluster::{LinkEvent, Node, NodeBuilder, Proxy, numbers, send},
+    common::{TIMEOUT, drivers},
     contract,
 };
 
 fn two(driver: jindou_net::DriverKind) -> (Node, Node) {
-    let (a, b) = (Plan::new(driver, 1, 2).start(), Plan::new(driver, 2, 3).start());
+    let (a, b) = (NodeBuilder::new(driver, 1, 2).start(), NodeBuilder::new(driver, 2, 3).start());
     a.dial(2, b.address);
     b.dial(1, a.address);
     (a, b)
 }
 
 #[test]
-fn each_shard_reaches_each_shard_of_the_other_node_in_order() {
+fn all_shard_pairs_deliver_in_order() {
     for driver in drivers() {
         let (a, b) = two(driver);
         a.wait_for_peer(2, |s| s == PeerState::Up { incarnation: 200, shard_count: 3 });
@@ -49,7 +49,7 @@ fn each_shard_reaches_each_shard_of_the_other_node_in_order() {
         let mut got: BTreeMap<(u16, u16), u64> = BTreeMap::new();
         while got.values().sum::<u64>() < COUNT * 6 {
             b.wait_for(|seen| match seen {
-                Seen::Envelopes { shard, from, body } => {
+                LinkEvent::Envelopes { shard, from, body } => {
                     assert_eq!(from.node, NodeId(1));
                     let next = got.entry((from.shard.0, shard)).or_default();
                     for number in numbers(&body) {
@@ -66,24 +66,24 @@ fn each_shard_reaches_each_shard_of_the_other_node_in_order() {
 }
 
 #[test]
-fn a_request_goes_to_the_shard_of_its_slot_and_its_response_comes_back() {
+fn request_is_routed_by_raft_group() {
     for driver in drivers() {
         let (a, b) = two(driver);
         a.wait_for_up(2);
         b.wait_for_up(1);
-        for slot in 0..7 {
-            let place = Place::Slot(SlotId(slot));
-            let ask = move |links: &jindou_net::Links| {
-                links.call(NodeId(2), slot, place, Bytes::from_static(b"body"))
+        for raft_group in 0..7 {
+            let place = RemoteTarget::RaftGroup(RaftGroupId(raft_group));
+            let request = move |links: &jindou_net::Links| {
+                links.call(NodeId(2), raft_group, place, Bytes::from_static(b"body"))
             };
-            let answer = a.wait_on(1, ask).unwrap();
-            assert_eq!(answer, format!("1 {} {slot} body", slot % 3));
+            let response = a.wait_on(1, request).unwrap();
+            assert_eq!(response, format!("1 {} {raft_group} body", raft_group % 3));
         }
         let big = Bytes::from(vec![7; 5 << 20]);
         let sent = big.clone();
-        let place = Place::Shard(ShardId(1));
-        let answer = b.wait_on(2, move |links| links.call(NodeId(1), 9, place, sent)).unwrap();
-        assert_eq!(answer.slice(answer.len() - big.len()..), big);
+        let place = RemoteTarget::Shard(ShardId(1));
+        let response = b.wait_on(2, move |links| links.call(NodeId(1), 9, place, sent)).unwrap();
+        assert_eq!(response.slice(response.len() - big.len()..), big);
         // Traffic includes incoming links, which carried the large request.
         let status = a.on(1, |links| links.status());
         let size = big.len() as u64;
@@ -102,7 +102,7 @@ fn a_request_goes_to_the_shard_of_its_slot_and_its_response_comes_back() {
         assert!(matches!(large, Err(LinkError::TooLarge { .. })));
         assert!(b.send(0, 1, 1, 0..1));
         let body = a.wait_for(|seen| match seen {
-            Seen::Envelopes { body, .. } => Some(body),
+            LinkEvent::Envelopes { body, .. } => Some(body),
             _ => None,
         });
         assert_eq!(numbers(&body), [0]);
@@ -117,40 +117,40 @@ fn control_messages_go_to_peers_and_to_addresses() {
     for driver in drivers() {
         let (a, b) = two(driver);
         a.wait_for_up(2);
-        let answer = a.wait_on(0, |links| {
-            links.control(NodeId(2), Place::Shard(ShardId(0)), Bytes::from_static(b"leader"))
+        let response = a.wait_on(0, |links| {
+            links.control(NodeId(2), RemoteTarget::Shard(ShardId(0)), Bytes::from_static(b"leader"))
         });
-        assert_eq!(answer.unwrap(), "1 leader");
+        assert_eq!(response.unwrap(), "1 leader");
         // A response may take longer than the idle timeout of member links.
         let at = b.address.to_string();
         let slow = Bytes::from_static(b"slow");
-        let answer = a.wait_on(1, move |links| links.control_at(at, slow));
-        assert_eq!(answer.unwrap().1, "1 slow");
+        let response = a.wait_on(1, move |links| links.control_at(at, slow));
+        assert_eq!(response.unwrap().1, "1 slow");
         // A non-member that knows only an address.
-        let mut plan = Plan::new(driver, 10, 1);
+        let mut plan = NodeBuilder::new(driver, 10, 1);
         plan.cluster_id = 0;
         let fresh = plan.start();
         let at = format!("localhost:{}", b.address.port());
-        let answer =
+        let response =
             fresh.wait_on(0, move |links| links.control_at(at, Bytes::from_static(b"let me in")));
-        assert_eq!(answer.unwrap(), (NodeId(2), Bytes::from_static(b"10 let me in")));
-        let nobody = "127.0.0.1:1".to_owned();
-        let answer = fresh.wait_on(0, move |links| links.control_at(nobody, Bytes::new()));
-        assert!(matches!(answer, Err(LinkError::Broken(_))));
+        assert_eq!(response.unwrap(), (NodeId(2), Bytes::from_static(b"10 let me in")));
+        let closed_port = "127.0.0.1:1".to_owned();
+        let response = fresh.wait_on(0, move |links| links.control_at(closed_port, Bytes::new()));
+        assert!(matches!(response, Err(LinkError::Broken(_))));
         let at = "no.such.host.invalid:5".to_owned();
-        let answer = fresh.wait_on(0, move |links| links.control_at(at, Bytes::new()));
-        assert!(matches!(answer, Err(LinkError::Broken(_))));
+        let response = fresh.wait_on(0, move |links| links.control_at(at, Bytes::new()));
+        assert!(matches!(response, Err(LinkError::Broken(_))));
     }
 }
 
 #[test]
-fn pings_tell_both_sides_that_the_other_is_there() {
+fn pings_report_liveness_on_both_sides() {
     for driver in drivers() {
         let (a, b) = two(driver);
         let mut sent: Vec<u64> = Vec::new();
         while sent.len() < 5 {
             let time = a.wait_for(|seen| match seen {
-                Seen::Answered { shard: 0, node: 2, sent_ms } => Some(sent_ms),
+                LinkEvent::HeartbeatAck { shard: 0, node: 2, sent_ms } => Some(sent_ms),
                 _ => None,
             });
             sent.push(time);
@@ -160,7 +160,7 @@ fn pings_tell_both_sides_that_the_other_is_there() {
         let mut count = 0;
         while count < 20 {
             count += b.wait_for(|seen| match seen {
-                Seen::Heard { node: 1, shard } => {
+                LinkEvent::Heartbeat { node: 1, shard } => {
                     assert!(shard < 3);
                     Some(1)
                 }
@@ -181,16 +181,17 @@ struct Pair {
     b: Node,
     proxy: Proxy,
     /// Numbers received by `b` but not yet consumed.
-    came: RefCell<VecDeque<(u16, u64)>>,
+    received: RefCell<VecDeque<(u16, u64)>>,
 }
 
 impl Pair {
     fn start(driver: jindou_net::DriverKind) -> Self {
-        let (a, b) = (Plan::new(driver, 1, 1).start(), Plan::new(driver, 2, 2).start());
+        let (a, b) =
+            (NodeBuilder::new(driver, 1, 1).start(), NodeBuilder::new(driver, 2, 2).start());
         let proxy = Proxy::new(b.address);
         a.dial(2, proxy.address);
         b.dial(1, a.address);
-        Self { a, b, proxy, came: RefCell::default() }
+        Self { a, b, proxy, received: RefCell::default() }
     }
 }
 
@@ -214,23 +215,25 @@ impl contract::Pair for Pair {
     }
 
     fn next(&self) -> (u16, u64) {
-        if let Some(number) = self.came.borrow_mut().pop_front() {
+        if let Some(number) = self.received.borrow_mut().pop_front() {
             return number;
         }
         let (shard, body) = self.b.wait_for(|seen| match seen {
-            Seen::Envelopes { shard, body, .. } => Some((shard, body)),
+            LinkEvent::Envelopes { shard, body, .. } => Some((shard, body)),
             _ => None,
         });
-        self.came.borrow_mut().extend(numbers(&body).into_iter().map(|number| (shard, number)));
+        self.received.borrow_mut().extend(numbers(&body).into_iter().map(|number| (shard, number)));
         self.next()
     }
 
-    fn ask(&self, slot: u16, text: &str) -> contract::PendingResponse {
-        let (place, text) = (Place::Slot(SlotId(slot)), Bytes::from(text.to_owned()));
-        let answer = self.a.ask_on(0, move |links| links.call(NodeId(2), slot, place, text));
+    fn request(&self, raft_group: u16, text: &str) -> contract::PendingResponse {
+        let (place, text) =
+            (RemoteTarget::RaftGroup(RaftGroupId(raft_group)), Bytes::from(text.to_owned()));
+        let response =
+            self.a.spawn_on(0, move |links| links.call(NodeId(2), raft_group, place, text));
         Box::new(move || {
-            let answer = answer.recv_timeout(PATIENCE).unwrap().ok()?;
-            let text = String::from_utf8(answer.to_vec()).unwrap();
+            let response = response.recv_timeout(TIMEOUT).unwrap().ok()?;
+            let text = String::from_utf8(response.to_vec()).unwrap();
             text.strip_prefix("1 ").map(str::to_owned)
         })
     }
@@ -242,10 +245,10 @@ impl contract::Pair for Pair {
 }
 
 #[test]
-fn they_keep_what_links_promise() {
+fn real_links_satisfy_contract() {
     for driver in drivers() {
-        contract::keep_order(&Pair::start(driver));
-        contract::lose_only_the_end(&Pair::start(driver));
-        contract::answer_or_say_that_they_failed(&Pair::start(driver));
+        contract::check_ordering(&Pair::start(driver));
+        contract::check_no_gaps(&Pair::start(driver));
+        contract::check_requests(&Pair::start(driver));
     }
 }

@@ -9,33 +9,33 @@ use super::record::{DISK_FULL, Outcome};
 use super::{Attempt, Facts, Fault, Findings, History, Kind, Limits, Message};
 
 /// How long acknowledgements are examined after a failover starts.
-const LOOK: u64 = 30_000_000_000;
+const FAILOVER_WINDOW: u64 = 30_000_000_000;
 /// A session's recorded end is its last receive time, which may precede its node's failure by this
 /// much.
-const SILENT: u64 = 3_000_000_000;
+const CLOSE_TOLERANCE: u64 = 3_000_000_000;
 /// A session younger than this when a node fails may be out of sync with the next leader.
-const YOUNG: u64 = 2_000_000_000;
+const SESSION_AGE_MIN: u64 = 2_000_000_000;
 
-pub(super) fn check(facts: &Facts<'_>, limits: &Limits, found: &mut Findings) {
+pub(super) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings) {
     if facts.history.faults.is_empty() {
         return;
     }
     let heal = limits.heal.as_nanos() as u64;
     let waits = waits(facts);
-    check_writes(facts.history, &waits, heal, found);
-    check_silence(facts.history, limits, found);
-    check_calm(facts.history, found);
-    check_refusals(facts, found);
+    check_writes(facts.history, &waits, heal, findings);
+    check_timeouts(facts.history, limits, findings);
+    check_sessions_survive(facts.history, findings);
+    check_rejections(facts, findings);
     for fault in &facts.history.faults {
         match fault.kind {
             Kind::Kill | Kind::Wipe if fault.quorum && fault.nodes.len() == 1 => {
-                check_failover(facts.history, &waits, fault, limits, found);
+                check_failover(facts.history, &waits, fault, limits, findings);
             }
-            Kind::Stop | Kind::Join if fault.quorum => check_graceful(facts, fault, found),
+            Kind::Stop | Kind::Join if fault.quorum => check_graceful(facts, fault, findings),
             _ => {}
         }
         if fault.kind == Kind::Join {
-            check_spread(facts.history, fault, found);
+            check_balance(facts.history, fault, findings);
         }
     }
 }
@@ -50,10 +50,10 @@ fn waits<'a>(facts: &Facts<'a>) -> Waits<'a> {
     for (key, message) in &facts.messages {
         let acked = match message.acked {
             Some(acked) => acked,
-            None if message.attempts.iter().any(|attempt| attempt.is_refused()) => continue,
+            None if message.attempts.iter().any(|attempt| attempt.is_rejected()) => continue,
             None => end,
         };
-        channels.entry(key.0).or_default().push((acked, message.wanted));
+        channels.entry(key.0).or_default().push((acked, message.scheduled));
     }
     let mut out = Waits::new();
     for (channel, mut all) in channels {
@@ -80,7 +80,7 @@ fn waits<'a>(facts: &Facts<'a>) -> Waits<'a> {
 
 /// G12: every channel accepts writes within the recovery time while there is a quorum. Each fault
 /// restarts that time, because a writer may fail over to the node that is partitioned next.
-fn check_writes(history: &History, waits: &Waits<'_>, heal: u64, found: &mut Findings) {
+fn check_writes(history: &History, waits: &Waits<'_>, heal: u64, findings: &mut Findings) {
     let excuse = |fault: &Fault| {
         let end = if fault.quorum { fault.start } else { fault.end };
         (fault.start, end)
@@ -104,14 +104,14 @@ fn check_writes(history: &History, waits: &Waits<'_>, heal: u64, found: &mut Fin
                     "{channel} acknowledged nothing for {wait:?} from {}, despite a quorum",
                     longest.1
                 );
-                found.add("G12", text);
+                findings.add("G12", text);
             }
         }
     }
 }
 
 /// Every request gets a result or a retryable error.
-fn check_silence(history: &History, limits: &Limits, found: &mut Findings) {
+fn check_timeouts(history: &History, limits: &Limits, findings: &mut Findings) {
     for silence in &history.silences {
         // A partitioned node must still respond to its clients.
         let touched = |fault: &Fault| {
@@ -126,29 +126,29 @@ fn check_silence(history: &History, limits: &Limits, found: &mut Findings) {
             during && harmed
         };
         let wait = silence.to - silence.from;
-        if Duration::from_nanos(wait) >= limits.answer && !history.faults.iter().any(touched) {
+        if Duration::from_nanos(wait) >= limits.response && !history.faults.iter().any(touched) {
             let (what, node) = (&silence.what, silence.node);
             let wait = Duration::from_nanos(wait);
-            found.add("G12", format!("node {node} did not respond to {what} within {wait:?}"));
+            findings.add("G12", format!("node {node} did not respond to {what} within {wait:?}"));
         }
     }
 }
 
 /// Payloads up to this size fit a RECV frame regardless of its other fields.
-const FITS: usize = 700 << 10;
+const SAFE_PAYLOAD_SIZE: usize = 700 << 10;
 
 /// Whether the attempt was rejected for its size, independently of cluster state.
 fn is_too_large(attempt: &Attempt) -> bool {
-    attempt.is_refused() && attempt.payload.len() > FITS
+    attempt.is_rejected() && attempt.payload.len() > SAFE_PAYLOAD_SIZE
 }
 
 /// No cluster state may cause a permanent rejection of a member's message, which would not be
 /// retried.
-fn check_refusals(facts: &Facts<'_>, found: &mut Findings) {
+fn check_rejections(facts: &Facts<'_>, findings: &mut Findings) {
     let members = Members::new(&facts.history.memberships);
-    let fits = |attempt: &&Attempt| attempt.payload.len() <= FITS;
-    let refused = facts.history.attempts.iter().filter(|attempt| attempt.is_refused());
-    for attempt in refused.filter(fits).filter(|attempt| !attempt.is_rate_limited()) {
+    let fits = |attempt: &&Attempt| attempt.payload.len() <= SAFE_PAYLOAD_SIZE;
+    let rejected = facts.history.attempts.iter().filter(|attempt| attempt.is_rejected());
+    for attempt in rejected.filter(fits).filter(|attempt| !attempt.is_rate_limited()) {
         let (channel, sender) = (&attempt.channel, &attempt.sender);
         let is_full = |fault: &Fault| {
             fault.kind == Kind::DiskFull
@@ -157,9 +157,9 @@ fn check_refusals(facts: &Facts<'_>, found: &mut Findings) {
         };
         let is_expected = attempt.outcome == Outcome::Refused { reason: DISK_FULL }
             && facts.history.faults.iter().any(is_full);
-        if !is_expected && members.must(channel, sender, attempt.sent, u64::MAX) {
+        if !is_expected && members.is_definite_member(channel, sender, attempt.sent, u64::MAX) {
             let (number, outcome) = (&attempt.client_msg_no, attempt.outcome);
-            found.add("G12", format!("{channel}: {number} of {sender} ended with {outcome:?}"));
+            findings.add("G12", format!("{channel}: {number} of {sender} ended with {outcome:?}"));
         }
     }
 }
@@ -196,7 +196,7 @@ fn longest(waits: &Waits<'_>, from: u64, to: u64) -> Gaps {
 
 /// Gaps of every fault, in the order of the faults.
 pub fn gaps(history: &History) -> Vec<Gaps> {
-    let facts = Facts::gather(history, &mut Findings::default());
+    let facts = Facts::build(history, &mut Findings::default());
     let waits = waits(&facts);
     history.faults.iter().map(|fault| longest(&waits, fault.start, until(history, fault))).collect()
 }
@@ -204,7 +204,7 @@ pub fn gaps(history: &History) -> Vec<Gaps> {
 /// The end of the period attributed to a fault.
 fn until(history: &History, fault: &Fault) -> u64 {
     let later = history.faults.iter().map(|other| other.start).filter(|at| *at > fault.start);
-    later.min().unwrap_or(u64::MAX).min(fault.end.max(fault.start.saturating_add(LOOK)))
+    later.min().unwrap_or(u64::MAX).min(fault.end.max(fault.start.saturating_add(FAILOVER_WINDOW)))
 }
 
 /// G13: every channel resumes acknowledging soon after one node fails.
@@ -213,27 +213,27 @@ fn check_failover(
     waits: &Waits<'_>,
     fault: &Fault,
     limits: &Limits,
-    found: &mut Findings,
+    findings: &mut Findings,
 ) {
     // This is not a single-node failure if other nodes are still recovering.
     let just = limits.failover.as_nanos() as u64;
-    let is_alone =
+    let is_isolated =
         |other: &Fault| other.start >= fault.start || other.end.saturating_add(just) < fault.start;
-    if limits.is_crowded && !history.faults.iter().all(is_alone) {
+    if limits.has_back_to_back_faults && !history.faults.iter().all(is_isolated) {
         return;
     }
     let to = until(history, fault);
     // A gap that extends into the next fault is attributed to that fault.
-    let last = if limits.is_crowded { to.saturating_sub(just) } else { to };
+    let last = if limits.has_back_to_back_faults { to.saturating_sub(just) } else { to };
     let gaps = longest(waits, fault.start, last);
     if gaps.p99 > limits.failover {
-        found.add("G13", format!("after {:?} of {:?}: {gaps}", fault.kind, fault.nodes));
+        findings.add("G13", format!("after {:?} of {:?}: {gaps}", fault.kind, fault.nodes));
     }
 }
 
 /// G13: readers on other nodes stay connected when one node fails or stops. Checked only until
 /// another kind of fault, after which a session may have missed a push and must close.
-fn check_calm(history: &History, found: &mut Findings) {
+fn check_sessions_survive(history: &History, findings: &mut Findings) {
     let is_single = |fault: &&Fault| {
         let kinds = [Kind::Kill, Kind::Vanish, Kind::Wipe, Kind::Stop];
         fault.quorum && fault.nodes.len() == 1 && kinds.contains(&fault.kind)
@@ -245,22 +245,23 @@ fn check_calm(history: &History, found: &mut Findings) {
         let (uid, node) = (&*session.uid, session.node);
         let Some(closed) = session.closed.filter(|at| *at < until) else { continue };
         let is_excused = |fault: &Fault| {
-            let during = closed + SILENT >= fault.start && closed <= fault.end;
+            let during = closed + CLOSE_TOLERANCE >= fault.start && closed <= fault.end;
             during && fault.nodes.contains(&node)
         };
-        let was_there = |fault: &Fault| fault.start > session.open + YOUNG && fault.start <= closed;
+        let was_there =
+            |fault: &Fault| fault.start > session.open + SESSION_AGE_MIN && fault.start <= closed;
         let mut gone = history.unacked.iter().map(|unacked| unacked.connection);
         let is_concerned = readers.contains(uid)
             && history.faults.iter().any(was_there)
             && !gone.any(|connection| connection == session.connection);
         if is_concerned && !history.faults.iter().any(is_excused) {
-            found.add("G13", format!("{uid} lost its connection to {node} at {closed}"));
+            findings.add("G13", format!("{uid} lost its connection to {node} at {closed}"));
         }
     }
 }
 
 /// G13, G14: one retry is enough during a graceful stop or a join.
-fn check_graceful(facts: &Facts<'_>, fault: &Fault, found: &mut Findings) {
+fn check_graceful(facts: &Facts<'_>, fault: &Fault, findings: &mut Findings) {
     let rule = if fault.kind == Kind::Stop { "G13" } else { "G14" };
     let during = |message: &Message<'_>| {
         let mut sent = message.attempts.iter().map(|attempt| attempt.sent);
@@ -278,18 +279,18 @@ fn check_graceful(facts: &Facts<'_>, fault: &Fault, found: &mut Findings) {
         let text = format!(
             "{kind:?} of {nodes:?}: {count} messages failed more than once, as {key:?}: {outcomes:?}"
         );
-        found.add(rule, text);
+        findings.add(rule, text);
     }
 }
 
 /// G14: replicas and leaders are balanced across all nodes, including the new one.
-fn check_spread(history: &History, fault: &Fault, found: &mut Findings) {
+fn check_balance(history: &History, fault: &Fault, findings: &mut Findings) {
     let Some(spread) = history.spreads.iter().rfind(|spread| spread.at >= fault.end) else {
         return;
     };
     let missing = fault.nodes.iter().find(|node| !spread.nodes.contains_key(*node));
     if let Some(node) = missing {
-        found.add("G14", format!("node {node} joined but hosts no Raft group"));
+        findings.add("G14", format!("node {node} joined but hosts no Raft group"));
     }
     let uneven = |numbers: &mut dyn Iterator<Item = u32>| {
         let (mut low, mut high) = (u32::MAX, 0);
@@ -299,9 +300,9 @@ fn check_spread(history: &History, fault: &Fault, found: &mut Findings) {
         high.saturating_sub(low) > 1
     };
     if uneven(&mut spread.nodes.values().map(|counts| counts.0)) {
-        found.add("G14", format!("replicas are unbalanced: {:?}", spread.nodes));
+        findings.add("G14", format!("replicas are unbalanced: {:?}", spread.nodes));
     }
     if uneven(&mut spread.nodes.values().map(|counts| counts.1)) {
-        found.add("G14", format!("leaders are unbalanced: {:?}", spread.nodes));
+        findings.add("G14", format!("leaders are unbalanced: {:?}", spread.nodes));
     }
 }

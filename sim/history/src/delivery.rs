@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Facts, Findings, Membership, Message, Session, key};
 
-pub(super) fn check(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn check(facts: &Facts<'_>, findings: &mut Findings) {
     let members = Members::new(&facts.history.memberships);
-    check_cut(facts, &members, found);
+    check_removed_members(facts, &members, findings);
     if facts.history.settled > 0 {
-        check_sessions(facts, &members, found);
-        check_readers(facts, &members, found);
+        check_sessions(facts, &members, findings);
+        check_readers(facts, &members, findings);
     }
 }
 
@@ -41,7 +41,7 @@ impl<'a> Members<'a> {
     }
 
     /// Whether an unacknowledged change may still take effect at `to`.
-    fn is_open(&self, (channel, uid): (&str, &str), added: bool, to: u64) -> bool {
+    fn is_pending(&self, (channel, uid): (&str, &str), added: bool, to: u64) -> bool {
         let is_it = |change: &&Membership| {
             change.added == added && change.answered.is_none() && change.sent <= to
         };
@@ -49,8 +49,8 @@ impl<'a> Members<'a> {
     }
 
     /// Whether `uid` was a member throughout, whatever the outcome of unacknowledged changes.
-    pub(super) fn must(&self, channel: &str, uid: &str, from: u64, to: u64) -> bool {
-        if self.is_open((channel, uid), false, to) {
+    pub(super) fn is_definite_member(&self, channel: &str, uid: &str, from: u64, to: u64) -> bool {
+        if self.is_pending((channel, uid), false, to) {
             return false;
         }
         let mut is = false;
@@ -67,8 +67,8 @@ impl<'a> Members<'a> {
     }
 
     /// Whether `uid` may have been a member at any time in the interval.
-    pub(super) fn may(&self, channel: &str, uid: &str, from: u64, to: u64) -> bool {
-        if self.is_open((channel, uid), true, to) {
+    pub(super) fn is_possible_member(&self, channel: &str, uid: &str, from: u64, to: u64) -> bool {
+        if self.is_pending((channel, uid), true, to) {
             return true;
         }
         let mut is = false;
@@ -84,7 +84,7 @@ impl<'a> Members<'a> {
 }
 
 /// G9: no RECV of a message that was sent after the removal of its receiver had been acknowledged.
-fn check_cut(facts: &Facts<'_>, members: &Members<'_>, found: &mut Findings) {
+fn check_removed_members(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findings) {
     for push in &facts.history.pushes {
         if members.changes(&push.channel, &push.uid).is_empty() {
             continue;
@@ -92,9 +92,9 @@ fn check_cut(facts: &Facts<'_>, members: &Members<'_>, found: &mut Findings) {
         let Some(message) = facts.messages.get(&key(&push.channel, &push.message)) else {
             continue;
         };
-        if !members.may(&push.channel, &push.uid, message.sent, push.at) {
+        if !members.is_possible_member(&push.channel, &push.uid, message.sent, push.at) {
             let (channel, uid, seq) = (&push.channel, &push.uid, push.message.seq);
-            found.add("G9", format!("{channel}: RECV {seq} went to {uid}, removed before it"));
+            findings.add("G9", format!("{channel}: RECV {seq} went to {uid}, removed before it"));
         }
     }
 }
@@ -117,7 +117,7 @@ fn placed<'a>(facts: &'a Facts<'_>) -> BTreeMap<&'a str, Placed<'a>> {
 
 /// G8: a connection receives every message sent after it opened. If it closed before the cluster
 /// settled, there is no gap before the last message it received.
-fn check_sessions(facts: &Facts<'_>, members: &Members<'_>, found: &mut Findings) {
+fn check_sessions(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findings) {
     let channels = placed(facts);
     let mut pushed: BTreeMap<u64, BTreeMap<&str, BTreeSet<u32>>> = BTreeMap::new();
     for push in &facts.history.pushes {
@@ -135,7 +135,7 @@ fn check_sessions(facts: &Facts<'_>, members: &Members<'_>, found: &mut Findings
             let missing = missing(session, facts.history.settled, messages, got)
                 .filter(|(_, message)| {
                     let end = message.acked.unwrap_or(facts.history.settled);
-                    members.must(channel, &session.uid, message.sent, end)
+                    members.is_definite_member(channel, &session.uid, message.sent, end)
                 })
                 .map(|(seq, _)| seq);
             let missing: Vec<u32> = missing.collect();
@@ -148,7 +148,7 @@ fn check_sessions(facts: &Facts<'_>, members: &Members<'_>, found: &mut Findings
                     session.open,
                     session.closed,
                 );
-                found.add("G8", text);
+                findings.add("G8", text);
             }
         }
     }
@@ -173,7 +173,7 @@ fn missing<'a>(
 }
 
 /// G8: a user's pushes and post-reconnect syncs together leave no gap.
-fn check_readers(facts: &Facts<'_>, members: &Members<'_>, found: &mut Findings) {
+fn check_readers(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findings) {
     let mut known: BTreeMap<(&str, &str), BTreeSet<u32>> = BTreeMap::new();
     for push in &facts.history.pushes {
         known.entry((&push.channel, &push.uid)).or_default().insert(push.message.seq);
@@ -194,14 +194,14 @@ fn check_readers(facts: &Facts<'_>, members: &Members<'_>, found: &mut Findings)
                 .filter(|(seq, _, _)| !known.is_some_and(|known| known.contains(seq)))
                 .filter(|(_, _, message)| {
                     let end = message.acked.unwrap_or(facts.history.settled);
-                    members.must(channel, uid, message.sent, end)
+                    members.is_definite_member(channel, uid, message.sent, end)
                 })
                 .map(|(seq, _, _)| *seq)
                 .collect();
             if let Some(first) = missing.first() {
                 let count = missing.len();
                 let text = format!("{channel}: {uid} never saw {count} messages, first {first}");
-                found.add("G8", text);
+                findings.add("G8", text);
             }
         }
     }

@@ -7,8 +7,8 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attempt, Conversation, Fault, History, Listing, Logout, Membership, Offline, Position,
-    Presence, Probe, Push, Read, Session, Silence, Spread, Status, Stream, Unacked,
+    Attempt, Conversation, Fault, History, Listing, Logout, Membership, Offline, Placement,
+    Position, Presence, Probe, Push, Read, RequestTimeout, Session, Status, Stream, Unacked,
 };
 
 /// Bytes as base64 text.
@@ -40,9 +40,9 @@ enum Line {
     Conversation(Conversation),
     Presence(Presence),
     Fault(Fault),
-    Silence(Silence),
+    Silence(RequestTimeout),
     Probe(Probe),
-    Spread(Spread),
+    Spread(Placement),
     Listing(Listing),
     Stream(Stream),
     Status(Status),

@@ -19,7 +19,7 @@ pub struct Probe {
     pub is_served: bool,
 }
 
-pub(super) fn check(history: &History, found: &mut Findings) {
+pub(super) fn check(history: &History, findings: &mut Findings) {
     let mut unreported_since = BTreeMap::new();
     for &Probe { node, at, is_healthy, is_served } in &history.probes {
         let since = unreported_since.remove(&node).unwrap_or(at);
@@ -28,7 +28,7 @@ pub(super) fn check(history: &History, found: &mut Findings) {
         }
         let duration = Duration::from_nanos(at - since);
         if duration > UNREPORTED_MAX {
-            found.add(
+            findings.add(
                 "G20",
                 format!(
                     "node {node} reported healthy while writes failed for {duration:?} from {since}"

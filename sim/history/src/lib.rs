@@ -33,16 +33,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-pub use back_end::{Logout, Offline, Status, Unacked, told_online};
+pub use back_end::{Logout, Offline, Status, Unacked, reported_online};
 pub use cluster::{Gaps, gaps};
 pub use file::{base64, load, save};
 pub use health::Probe;
-pub use list::{Listing, Place};
+pub use list::{ListEntry, Listing};
 pub use record::{
-    Attempt, Conversation, Counts, Fault, Kind, Membership, Outcome, Position, Presence, Push,
-    RATE_LIMITED, Read, Session, Silence, Spread, Stored, TRY_AGAIN,
+    Attempt, Conversation, Counts, Fault, Kind, Membership, Outcome, Placement, Position, Presence,
+    Push, RATE_LIMITED, Read, RequestTimeout, Session, Stored, TRY_AGAIN,
 };
-pub use stream::{Append, Stream, StreamSeen, Words};
+pub use stream::{Append, Stream, StreamOp, StreamSeen};
 
 /// All recorded operations, observations and faults.
 #[derive(Clone, Debug, Default)]
@@ -56,9 +56,9 @@ pub struct History {
     pub conversations: Vec<Conversation>,
     pub presences: Vec<Presence>,
     pub faults: Vec<Fault>,
-    pub silences: Vec<Silence>,
+    pub silences: Vec<RequestTimeout>,
     pub probes: Vec<Probe>,
-    pub spreads: Vec<Spread>,
+    pub spreads: Vec<Placement>,
     pub listings: Vec<Listing>,
     pub streams: Vec<Stream>,
     pub statuses: Vec<Status>,
@@ -81,10 +81,10 @@ pub struct Limits {
     /// Maximum gap between a channel's acknowledgements when one of several nodes is killed (G13).
     pub failover: Duration,
     /// Maximum time to any response, including an error.
-    pub answer: Duration,
+    pub response: Duration,
     /// Faults may occur back to back, as in the simulator. G13 then applies only to faults that
     /// start well after the previous one, and only until the next.
-    pub is_crowded: bool,
+    pub has_back_to_back_faults: bool,
 }
 
 impl Default for Limits {
@@ -93,8 +93,8 @@ impl Default for Limits {
             heal: Duration::from_secs(10),
             idle: Duration::from_secs(20),
             failover: Duration::from_secs(3),
-            answer: Duration::from_millis(6500),
-            is_crowded: false,
+            response: Duration::from_millis(6500),
+            has_back_to_back_faults: false,
         }
     }
 }
@@ -120,34 +120,34 @@ pub fn check(history: &History) -> Vec<Violation> {
 
 /// Like [`check`], with custom limits.
 pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
-    let mut found = Findings::default();
-    let facts = Facts::gather(history, &mut found);
-    log::check(&facts, &mut found);
-    delivery::check(&facts, &mut found);
-    unread::check(&facts, &mut found);
-    presence::check(history, limits, &mut found);
-    list::check(&facts, &mut found);
-    stream::check(history, &mut found);
-    back_end::check(history, limits, &mut found);
-    offline::check(&facts, &mut found);
-    cluster::check(&facts, limits, &mut found);
-    health::check(history, &mut found);
-    found.0
+    let mut findings = Findings::default();
+    let facts = Facts::build(history, &mut findings);
+    log::check(&facts, &mut findings);
+    delivery::check(&facts, &mut findings);
+    unread::check(&facts, &mut findings);
+    presence::check(history, limits, &mut findings);
+    list::check(&facts, &mut findings);
+    stream::check(history, &mut findings);
+    back_end::check(history, limits, &mut findings);
+    offline::check(&facts, &mut findings);
+    cluster::check(&facts, limits, &mut findings);
+    health::check(history, &mut findings);
+    findings.0
 }
 
 /// Panics with the first violations, if there are any.
 pub fn assert_holds(history: &History) {
-    let found = check(history);
-    assert!(found.is_empty(), "{}", summary(&found));
+    let findings = check(history);
+    assert!(findings.is_empty(), "{}", summary(&findings));
 }
 
 /// Formats the count and first examples of violations for each rule.
-pub fn summary(found: &[Violation]) -> String {
+pub fn summary(findings: &[Violation]) -> String {
     let mut rules: BTreeMap<&str, Vec<&Violation>> = BTreeMap::new();
-    for violation in found {
+    for violation in findings {
         rules.entry(violation.rule).or_default().push(violation);
     }
-    let mut out = format!("{} violations", found.len());
+    let mut out = format!("{} violations", findings.len());
     for (rule, all) in rules {
         out += &format!("\n  {rule}: {} times", all.len());
         for violation in all.iter().take(6) {
@@ -195,7 +195,7 @@ impl fmt::Debug for Content<'_> {
 #[derive(Default)]
 struct Message<'a> {
     attempts: Vec<&'a Attempt>,
-    wanted: u64,
+    scheduled: u64,
     /// The earliest time it could have been accepted.
     sent: u64,
     /// The time of the first acknowledgement.
@@ -213,8 +213,8 @@ struct Facts<'a> {
 }
 
 impl<'a> Facts<'a> {
-    fn gather(history: &'a History, found: &mut Findings) -> Self {
-        let mut messages = log::gather(history, found);
+    fn build(history: &'a History, findings: &mut Findings) -> Self {
+        let mut messages = log::collect_messages(history, findings);
         let whole = history.reads.iter().filter(|read| read.settled && read.from == 1);
         let settled: BTreeMap<_, _> = whole.map(|read| (read.channel.as_str(), read)).collect();
         for read in settled.values() {

@@ -13,21 +13,21 @@ pub struct Listing {
     pub uid: String,
     /// The size of the requested first page; `None` for the full list.
     pub page_size: Option<usize>,
-    pub places: Vec<Place>,
+    pub places: Vec<ListEntry>,
 }
 
 /// A conversation and its newest message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct ListEntry {
     pub channel: String,
     pub timestamp: i64,
     pub id: i64,
 }
 
-pub(super) fn check(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn check(facts: &Facts<'_>, findings: &mut Findings) {
     let mut whole: BTreeMap<&str, &Listing> = BTreeMap::new();
     for listing in &facts.history.listings {
-        check_order(facts, listing, found);
+        check_order(facts, listing, findings);
         if listing.page_size.is_none() {
             whole.insert(&listing.uid, listing);
         }
@@ -39,21 +39,25 @@ pub(super) fn check(facts: &Facts<'_>, found: &mut Findings) {
         let newest = &whole.places[..size.min(whole.places.len())];
         if page.places != newest {
             let (uid, given) = (&page.uid, &page.places);
-            found.add("list", format!("{uid} got {given:?} where {newest:?} are the newest"));
+            findings.add("list", format!("{uid} got {given:?} where {newest:?} are the newest"));
         }
     }
 }
 
-fn check_order(facts: &Facts<'_>, listing: &Listing, found: &mut Findings) {
+fn check_order(facts: &Facts<'_>, listing: &Listing, findings: &mut Findings) {
     let uid = &listing.uid;
     if !listing.places.is_sorted_by_key(|place| Reverse((place.timestamp, place.id))) {
-        found.add("list", format!("conversations of {uid} are out of order: {:?}", listing.places));
+        findings
+            .add("list", format!("conversations of {uid} are out of order: {:?}", listing.places));
     }
     for place in &listing.places {
         let last = facts.settled.get(place.channel.as_str()).and_then(|read| read.messages.last());
         if let Some(last) = last.filter(|last| last.id != place.id) {
             let (channel, id) = (&place.channel, last.id);
-            found.add("list", format!("{channel} is listed with message {} for {uid}, expected {id}", place.id));
+            findings.add(
+                "list",
+                format!("{channel} is listed with message {} for {uid}, expected {id}", place.id),
+            );
         }
     }
 }

@@ -4,34 +4,34 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Content, Facts, Findings, History, Key, Message, Outcome, Read, Stored, key};
 
-pub(super) fn check(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn check(facts: &Facts<'_>, findings: &mut Findings) {
     let Facts { history, messages, settled } = facts;
-    check_dense(history, found);
-    check_one_order(history, found);
-    check_once(settled, found);
-    check_known(history, messages, found);
-    check_kept(messages, settled, found);
-    check_real_time(messages, found);
-    check_written_order(messages, found);
-    check_push_order(history, found);
-    check_fresh(facts, found);
-    check_forward(history, found);
+    check_dense(history, findings);
+    check_one_order(history, findings);
+    check_once(settled, findings);
+    check_known(history, messages, findings);
+    check_durable(messages, settled, findings);
+    check_real_time(messages, findings);
+    check_written_order(messages, findings);
+    check_push_order(history, findings);
+    check_fresh(facts, findings);
+    check_monotonic_reads(history, findings);
 }
 
-pub(super) fn gather<'a>(
+pub(super) fn collect_messages<'a>(
     history: &'a History,
-    found: &mut Findings,
+    findings: &mut Findings,
 ) -> BTreeMap<Key<'a>, Message<'a>> {
     let mut messages: BTreeMap<Key<'_>, Message<'_>> = BTreeMap::new();
     for attempt in &history.attempts {
         let (channel, sender) = (attempt.channel.as_str(), attempt.sender.as_str());
         let key = (channel, sender, attempt.client_msg_no.as_str(), Content(&attempt.payload));
         let message = messages.entry(key).or_insert_with(|| Message {
-            wanted: u64::MAX,
+            scheduled: u64::MAX,
             sent: u64::MAX,
             ..Message::default()
         });
-        message.wanted = message.wanted.min(attempt.wanted);
+        message.scheduled = message.scheduled.min(attempt.wanted);
         if !attempt.is_rate_limited() {
             message.sent = message.sent.min(attempt.sent);
         }
@@ -44,7 +44,8 @@ pub(super) fn gather<'a>(
                 let same_seq = seq.is_none() || other_seq.is_none() || seq == other_seq;
                 if other_id != id || !same_seq {
                     let first = (other_id, other_seq);
-                    found.add("G4", format!("{key:?} got {first:?}, sent again {:?}", (id, seq)));
+                    findings
+                        .add("G4", format!("{key:?} got {first:?}, sent again {:?}", (id, seq)));
                 }
             }
         }
@@ -54,12 +55,12 @@ pub(super) fn gather<'a>(
 }
 
 /// G2: seqs are 1..n without gaps.
-fn check_dense(history: &History, found: &mut Findings) {
+fn check_dense(history: &History, findings: &mut Findings) {
     for read in &history.reads {
         for (expected, stored) in (read.from..).zip(&read.messages) {
             if stored.seq != expected {
                 let (channel, got) = (&read.channel, stored.seq);
-                found.add("G2", format!("{channel}: seq {got} where {expected} should be"));
+                findings.add("G2", format!("{channel}: seq {got} where {expected} should be"));
                 break;
             }
         }
@@ -67,7 +68,7 @@ fn check_dense(history: &History, found: &mut Findings) {
 }
 
 /// G2, G3: a seq identifies the same message in every read and push.
-fn check_one_order(history: &History, found: &mut Findings) {
+fn check_one_order(history: &History, findings: &mut Findings) {
     let mut named: BTreeMap<(&str, u32), &Stored> = BTreeMap::new();
     let reads = history
         .reads
@@ -77,32 +78,36 @@ fn check_one_order(history: &History, found: &mut Findings) {
     for (channel, stored) in reads.chain(pushes) {
         let first = *named.entry((channel, stored.seq)).or_insert(stored);
         if first.payload != stored.payload {
-            found.add("G2", format!("{channel} seq {} carries two payloads", stored.seq));
+            findings.add("G2", format!("{channel} seq {} carries two payloads", stored.seq));
         } else if first != stored {
-            found.add("G3", format!("{channel}: {first:?} and {stored:?} have one seq"));
+            findings.add("G3", format!("{channel}: {first:?} and {stored:?} have one seq"));
         }
     }
 }
 
 /// G4: a channel contains each (sender, client_msg_no, content) and each message ID at most once.
-fn check_once(settled: &BTreeMap<&str, &Read>, found: &mut Findings) {
+fn check_once(settled: &BTreeMap<&str, &Read>, findings: &mut Findings) {
     for (channel, read) in settled {
         let (mut numbers, mut ids) = (BTreeMap::new(), BTreeMap::new());
         for stored in &read.messages {
             let message = key(channel, stored);
             if let Some(first) = numbers.insert(message, stored.seq) {
-                found.add("G4", format!("{message:?} at {first} and {}", stored.seq));
+                findings.add("G4", format!("{message:?} at {first} and {}", stored.seq));
             }
             if let Some(first) = ids.insert(stored.id, stored.seq) {
                 let (id, again) = (stored.id, stored.seq);
-                found.add("G3", format!("{channel}: id {id} at {first} and {again}"));
+                findings.add("G3", format!("{channel}: id {id} at {first} and {again}"));
             }
         }
     }
 }
 
 /// G5: every observed message was sent and not rejected.
-fn check_known(history: &History, messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findings) {
+fn check_known(
+    history: &History,
+    messages: &BTreeMap<Key<'_>, Message<'_>>,
+    findings: &mut Findings,
+) {
     let reads = (history.reads.iter())
         .flat_map(|read| read.messages.iter().map(|stored| (key(&read.channel, stored), read.end)));
     let pushes = history.pushes.iter().map(|push| (key(&push.channel, &push.message), push.at));
@@ -113,22 +118,22 @@ fn check_known(history: &History, messages: &BTreeMap<Key<'_>, Message<'_>>, fou
     }
     for (key, at) in first_seen {
         let Some(message) = messages.get(&key) else {
-            found.add("G5", format!("{key:?} was never sent"));
+            findings.add("G5", format!("{key:?} was never sent"));
             continue;
         };
-        if message.attempts.iter().all(|attempt| attempt.is_refused()) {
-            found.add("G5", format!("{key:?} was rejected but stored"));
+        if message.attempts.iter().all(|attempt| attempt.is_rejected()) {
+            findings.add("G5", format!("{key:?} was rejected but stored"));
         } else if at < message.sent && message.attempts.iter().any(|one| one.is_rate_limited()) {
-            found.add("G5", format!("{key:?} was rejected and appeared before its retry"));
+            findings.add("G5", format!("{key:?} was rejected and appeared before its retry"));
         }
     }
 }
 
 /// G1: acknowledged messages are stored with the acknowledged ID and seq.
-fn check_kept(
+fn check_durable(
     messages: &BTreeMap<Key<'_>, Message<'_>>,
     settled: &BTreeMap<&str, &Read>,
-    found: &mut Findings,
+    findings: &mut Findings,
 ) {
     for (key, message) in messages {
         let Some(read) = settled.get(key.0) else {
@@ -143,19 +148,19 @@ fn check_kept(
                 None => None,
             };
             let Some(stored) = stored else {
-                found.add("G1", format!("{key:?} was acknowledged as {seq:?} and is missing"));
+                findings.add("G1", format!("{key:?} was acknowledged as {seq:?} and is missing"));
                 continue;
             };
             if stored.id != id || seq.is_some_and(|seq| seq != stored.seq) {
                 let (is, was) = ((stored.id, stored.seq), (id, seq));
-                found.add("G1", format!("{key:?} was acknowledged as {was:?} and is {is:?}"));
+                findings.add("G1", format!("{key:?} was acknowledged as {was:?} and is {is:?}"));
             }
         }
     }
 }
 
 /// G6: acknowledged before another was sent means a lower seq.
-fn check_real_time(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findings) {
+fn check_real_time(messages: &BTreeMap<Key<'_>, Message<'_>>, findings: &mut Findings) {
     let mut channels: BTreeMap<&str, Vec<(u32, &Message<'_>)>> = BTreeMap::new();
     for (key, message) in messages {
         if let Some(seq) = message.seq {
@@ -170,7 +175,7 @@ fn check_real_time(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findin
         for (seq, message) in placed {
             if message.acked.is_some_and(|acked| acked < latest.1) {
                 let before = latest.0;
-                found.add(
+                findings.add(
                     "G6",
                     format!("{channel}: {seq} was acknowledged before {before} was sent"),
                 );
@@ -184,7 +189,7 @@ fn check_real_time(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findin
 
 /// G6: a connection's sends to a channel keep their order. Only messages with a single non-rejected
 /// attempt count, because it is unknown which of several succeeded.
-fn check_written_order(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findings) {
+fn check_written_order(messages: &BTreeMap<Key<'_>, Message<'_>>, findings: &mut Findings) {
     let mut written: BTreeMap<(u64, &str), Vec<(u64, u32)>> = BTreeMap::new();
     for (key, message) in messages {
         let mut attempts = message.attempts.iter().filter(|attempt| !attempt.is_rate_limited());
@@ -198,14 +203,14 @@ fn check_written_order(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Fi
             if pair[0].1 > pair[1].1 {
                 let text =
                     format!("{channel}: connection {connection} wrote {pair:?} (place, seq)");
-                found.add("G6", text);
+                findings.add("G6", text);
             }
         }
     }
 }
 
 /// G6: a connection receives a channel's RECVs in seq order, except for retransmissions.
-fn check_push_order(history: &History, found: &mut Findings) {
+fn check_push_order(history: &History, findings: &mut Findings) {
     let mut last: BTreeMap<(u64, &str), (u32, BTreeSet<i64>)> = BTreeMap::new();
     for push in &history.pushes {
         let (seq, ids) = last.entry((push.connection, &push.channel)).or_default();
@@ -215,7 +220,7 @@ fn check_push_order(history: &History, found: &mut Findings) {
         }
         if message.seq <= *seq {
             let (channel, uid, got) = (&push.channel, &push.uid, message.seq);
-            found.add("G6", format!("{channel}: RECV {got} of {uid} came after {seq}"));
+            findings.add("G6", format!("{channel}: RECV {got} of {uid} came after {seq}"));
         }
         *seq = message.seq.max(*seq);
     }
@@ -223,7 +228,7 @@ fn check_push_order(history: &History, found: &mut Findings) {
 
 /// G7: a read includes everything that any node acknowledged before it started. Reads have no gaps
 /// (G2), so checking the highest seq is enough.
-fn check_fresh(facts: &Facts<'_>, found: &mut Findings) {
+fn check_fresh(facts: &Facts<'_>, findings: &mut Findings) {
     let mut acked: BTreeMap<&str, Vec<(u64, u32, &str)>> = BTreeMap::new();
     for (key, message) in &facts.messages {
         for attempt in &message.attempts {
@@ -257,13 +262,13 @@ fn check_fresh(facts: &Facts<'_>, found: &mut Findings) {
             let text = format!(
                 "{channel}: {reader} read to {end} without {number} ({seq}), acknowledged before"
             );
-            found.add("G7", text);
+            findings.add("G7", text);
         }
     }
 }
 
 /// G7: a read is never older than the reader's earlier reads or pushes.
-fn check_forward(history: &History, found: &mut Findings) {
+fn check_monotonic_reads(history: &History, findings: &mut Findings) {
     /// A reader's observation, ordered by the time it takes effect.
     enum Seen {
         Known(u32),
@@ -287,7 +292,8 @@ fn check_forward(history: &History, found: &mut Findings) {
             match seen {
                 Seen::Known(seq) => known = known.max(seq),
                 Seen::Read(last) if last < known => {
-                    found.add("G7", format!("{channel} regressed for {reader}: {last} < {known}"));
+                    findings
+                        .add("G7", format!("{channel} regressed for {reader}: {last} < {known}"));
                 }
                 Seen::Read(_) => {}
             }

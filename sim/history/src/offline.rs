@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::delivery::Members;
 use super::{Facts, Findings, Offline, key};
 
-pub(super) fn check(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn check(facts: &Facts<'_>, findings: &mut Findings) {
     let history = facts.history;
     let members = Members::new(&history.memberships);
     // By message id: the time of its last event, and the users named.
@@ -22,15 +22,16 @@ pub(super) fn check(facts: &Facts<'_>, found: &mut Findings) {
             let (until, named) = events.remove(&stored.id).unwrap_or((u64::MAX, BTreeSet::new()));
             let wrong = history.never_online.iter().find_map(|uid| {
                 if named.contains(uid.as_str()) {
-                    let may = members.may(channel, uid, message.sent, until);
+                    let may = members.is_possible_member(channel, uid, message.sent, until);
                     (!may).then(|| format!("names non-member {uid}"))
                 } else {
-                    let must = members.must(channel, uid, message.sent, until);
+                    let must = members.is_definite_member(channel, uid, message.sent, until);
                     must.then(|| format!("omits {uid}"))
                 }
             });
             if let Some(wrong) = wrong {
-                found.add("webhook", format!("{channel}: msg.offline of {} {wrong}", stored.seq));
+                findings
+                    .add("webhook", format!("{channel}: msg.offline of {} {wrong}", stored.seq));
             }
         }
     }

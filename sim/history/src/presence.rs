@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Fault, Findings, History, Kind, Limits, Presence, Session};
 
-pub(super) fn check(history: &History, limits: &Limits, found: &mut Findings) {
+pub(super) fn check(history: &History, limits: &Limits, findings: &mut Findings) {
     let heal = limits.heal.as_nanos() as u64;
     let idle = heal.max(limits.idle.as_nanos() as u64);
     let mut users: BTreeMap<&str, Vec<&Session>> = BTreeMap::new();
@@ -12,7 +12,7 @@ pub(super) fn check(history: &History, limits: &Limits, found: &mut Findings) {
         users.entry(&session.uid).or_default().push(session);
     }
     for seen in &history.presences {
-        if !history.faults.iter().all(|fault| is_calm(fault, seen, heal)) {
+        if !history.faults.iter().all(|fault| is_unaffected(fault, seen, heal)) {
             continue;
         }
         for uid in &seen.asked {
@@ -33,17 +33,20 @@ pub(super) fn check(history: &History, limits: &Limits, found: &mut Findings) {
                 let text = format!(
                     "node {node} reports {uid} offline at {at}, despite a connection to {of} since {open}"
                 );
-                found.add("G11", text);
+                findings.add("G11", text);
             }
             if is_online && !sessions.iter().any(lived) {
-                found.add("G11", format!("node {node} reports {uid} online at {at} without a connection"));
+                findings.add(
+                    "G11",
+                    format!("node {node} reports {uid} online at {at} without a connection"),
+                );
             }
         }
     }
 }
 
 /// Whether presence must be correct at this time and node despite the fault.
-fn is_calm(fault: &Fault, seen: &Presence, heal: u64) -> bool {
+fn is_unaffected(fault: &Fault, seen: &Presence, heal: u64) -> bool {
     let just = |moment: u64| seen.end >= moment && seen.start <= moment + heal;
     let during = seen.end >= fault.start && seen.start <= fault.end;
     let out_of_reach = during && (!fault.quorum || fault.nodes.contains(&seen.node));

@@ -79,7 +79,7 @@ pub(super) const DISK_FULL: u8 = 31;
 
 impl Attempt {
     /// Whether this attempt definitely stored nothing.
-    pub(super) fn is_refused(&self) -> bool {
+    pub(super) fn is_rejected(&self) -> bool {
         matches!(self.outcome, Outcome::Refused { reason } if reason != TRY_AGAIN)
     }
 
@@ -230,7 +230,7 @@ pub enum Kind {
 
 /// A request that timed out on an open connection to a healthy node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Silence {
+pub struct RequestTimeout {
     pub what: String,
     pub node: u16,
     pub from: u64,
@@ -239,7 +239,7 @@ pub struct Silence {
 
 /// Raft group placement reported by a node: (replicas, leaders) per node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Spread {
+pub struct Placement {
     pub at: u64,
     pub nodes: BTreeMap<u16, (u32, u32)>,
 }

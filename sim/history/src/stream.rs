@@ -22,7 +22,7 @@ pub struct Stream {
 /// An event that was retried until acknowledged.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Append {
-    pub words: Words,
+    pub words: StreamOp,
     pub tries: u32,
     /// Whether the last attempt was acknowledged.
     pub is_answered: bool,
@@ -30,7 +30,7 @@ pub struct Append {
 
 /// The kind and content of a stream event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Words {
+pub enum StreamOp {
     Open,
     Delta(String),
     /// Replaces everything before.
@@ -46,60 +46,60 @@ pub struct StreamSeen {
     pub is_closed: bool,
 }
 
-pub(super) fn check(history: &History, found: &mut Findings) {
+pub(super) fn check(history: &History, findings: &mut Findings) {
     for stream in &history.streams {
-        let wanted = Wanted::new(stream);
+        let expected = Expected::new(stream);
         for seen in &stream.seen {
-            if let Some(wrong) = wanted.wrong_with(seen) {
+            if let Some(wrong) = expected.mismatch(seen) {
                 let (number, node) = (&stream.client_msg_no, seen.node);
-                found.add("stream", format!("{number} at {node}: {wrong}: {:?}", seen.text));
+                findings.add("stream", format!("{number} at {node}: {wrong}: {:?}", seen.text));
             }
         }
     }
 }
 
 /// The expected final state of a stream.
-struct Wanted<'a> {
+struct Expected<'a> {
     /// The required deltas, in order.
-    words: Vec<&'a str>,
+    deltas: Vec<&'a str>,
     /// Unacknowledged attempts, which may be applied at any later time.
-    more: BTreeMap<&'a str, u32>,
+    optional: BTreeMap<&'a str, u32>,
     /// False if a snapshot may have been applied twice or never, which leaves the content
     /// undetermined.
     is_certain: bool,
     /// Whether the cluster can detect consecutive duplicates.
-    knows_repeats: bool,
+    detects_duplicates: bool,
     is_closed: bool,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> Expected<'a> {
     fn new(stream: &'a Stream) -> Self {
-        let mut wanted = Self {
-            words: Vec::new(),
-            more: BTreeMap::new(),
+        let mut expected = Self {
+            deltas: Vec::new(),
+            optional: BTreeMap::new(),
             is_certain: true,
-            knows_repeats: stream.ids_differ,
+            detects_duplicates: stream.ids_differ,
             is_closed: false,
         };
         for Append { words, tries, is_answered } in &stream.appends {
             let is_single = *tries == 1 && *is_answered;
             match words {
-                Words::Open => wanted.knows_repeats &= is_single,
-                Words::Delta(word) => {
-                    wanted.words.extend(is_answered.then_some(word.as_str()));
-                    *wanted.more.entry(word).or_default() += tries - u32::from(*is_answered);
+                StreamOp::Open => expected.detects_duplicates &= is_single,
+                StreamOp::Delta(word) => {
+                    expected.deltas.extend(is_answered.then_some(word.as_str()));
+                    *expected.optional.entry(word).or_default() += tries - u32::from(*is_answered);
                 }
-                Words::Snapshot(word) => {
-                    wanted.words = vec![word];
-                    wanted.is_certain &= is_single;
+                StreamOp::Snapshot(word) => {
+                    expected.deltas = vec![word];
+                    expected.is_certain &= is_single;
                 }
-                Words::Close => wanted.is_closed = *is_answered,
+                StreamOp::Close => expected.is_closed = *is_answered,
             }
         }
-        wanted
+        expected
     }
 
-    fn wrong_with(&self, seen: &StreamSeen) -> Option<String> {
+    fn mismatch(&self, seen: &StreamSeen) -> Option<String> {
         if self.is_closed && !seen.is_closed {
             return Some("still open after an acknowledged close".to_owned());
         }
@@ -107,8 +107,8 @@ impl<'a> Wanted<'a> {
             return None;
         }
         let words: Vec<&str> = seen.text.split_whitespace().collect();
-        let mut next = self.words.iter().peekable();
-        let mut more = self.more.clone();
+        let mut next = self.deltas.iter().peekable();
+        let mut more = self.optional.clone();
         for word in &words {
             if next.next_if_eq(&word).is_some() {
                 continue;
@@ -121,7 +121,7 @@ impl<'a> Wanted<'a> {
         if let Some(missing) = next.peek() {
             return Some(format!("{missing} was acknowledged but is missing"));
         }
-        let again = doubled(&words).filter(|_| self.knows_repeats);
+        let again = doubled(&words).filter(|_| self.detects_duplicates);
         again.map(|word| format!("{word} is duplicated"))
     }
 }

@@ -73,12 +73,12 @@ fn rules(mut history: History, change: impl FnOnce(&mut History)) -> Vec<&'stati
 }
 
 #[test]
-fn a_good_history_breaks_nothing() {
+fn valid_history_passes() {
     assert_eq!(check(&good()), []);
 }
 
 #[test]
-fn an_unknown_attempt_may_be_there_or_not() {
+fn unknown_attempt_may_be_stored_or_lost() {
     assert!(broken(|h| h.attempts[3].outcome = Outcome::Unknown).is_empty());
     let lost = broken(|h| {
         h.attempts[3].outcome = Outcome::Unknown;
@@ -89,7 +89,7 @@ fn an_unknown_attempt_may_be_there_or_not() {
 }
 
 #[test]
-fn g1_an_acked_message_that_is_missing_is_found() {
+fn g1_detects_lost_message() {
     let lost = broken(|h| {
         h.reads[1].messages.pop();
     });
@@ -97,7 +97,7 @@ fn g1_an_acked_message_that_is_missing_is_found() {
 }
 
 #[test]
-fn g1_an_acked_message_under_another_seq_or_id_is_found() {
+fn g1_detects_changed_seq_or_id() {
     let moved = broken(|h| {
         h.attempts[3].outcome = Outcome::Acked { at: 45, id: 104, seq: Some(5) };
     });
@@ -109,28 +109,28 @@ fn g1_an_acked_message_under_another_seq_or_id_is_found() {
 }
 
 #[test]
-fn g2_a_hole_is_found() {
-    let hole = broken(|h| {
+fn g2_detects_gap() {
+    let gap = broken(|h| {
         h.attempts[1].outcome = Outcome::Unknown;
         h.reads[0].messages.pop();
         h.reads[1].messages.remove(1);
     });
-    assert!(hole.contains(&"G2"), "{hole:?}");
+    assert!(gap.contains(&"G2"), "{gap:?}");
 }
 
 #[test]
-fn g2_one_seq_with_two_payloads_is_found() {
+fn g2_detects_conflicting_payloads() {
     let two = broken(|h| h.pushes[2].message.payload = b"other".to_vec());
     assert!(two.contains(&"G2"), "{two:?}");
 }
 
 #[test]
-fn g3_one_seq_with_two_ids_is_found() {
+fn g3_detects_conflicting_ids() {
     assert_eq!(broken(|h| h.pushes[2].message.id = 7), ["G3"]);
 }
 
 #[test]
-fn g4_a_message_that_stands_twice_is_found() {
+fn g4_detects_duplicate() {
     let twice = broken(|h| {
         let mut again = stored(5);
         again.client_msg_no = "no-4".to_owned();
@@ -141,7 +141,7 @@ fn g4_a_message_that_stands_twice_is_found() {
 }
 
 #[test]
-fn g4_a_repeat_that_gets_another_id_is_found() {
+fn g4_detects_retry_with_new_id() {
     let repeat = |id| {
         broken(move |h| {
             let mut again = h.attempts[3].clone();
@@ -155,19 +155,19 @@ fn g4_a_repeat_that_gets_another_id_is_found() {
 }
 
 #[test]
-fn g5_a_message_that_nobody_sent_is_found() {
+fn g5_detects_phantom_message() {
     let phantom = broken(|h| h.reads[1].messages.push(stored(5)));
     assert_eq!(phantom, ["G5"]);
 }
 
 #[test]
-fn g5_a_message_that_was_refused_is_found() {
-    let refused = broken(|h| h.attempts[3].outcome = Outcome::Refused { reason: 3 });
-    assert_eq!(refused, ["G5"]);
+fn g5_detects_stored_rejected_message() {
+    let rejected = broken(|h| h.attempts[3].outcome = Outcome::Refused { reason: 3 });
+    assert_eq!(rejected, ["G5"]);
 }
 
 #[test]
-fn g6_an_acked_message_behind_one_sent_later_is_found() {
+fn g6_detects_real_time_order_violation() {
     let late = broken(|h| {
         // Message 3, from another connection, is sent after 4 was acknowledged.
         (h.attempts[2].connection, h.attempts[2].sent) = (9, 50);
@@ -177,7 +177,7 @@ fn g6_an_acked_message_behind_one_sent_later_is_found() {
 }
 
 #[test]
-fn g6_sends_of_one_connection_out_of_order_are_found() {
+fn g6_detects_reordered_sends() {
     let swapped = broken(|h| {
         // All are concurrent, so only the write order constrains them.
         for attempt in &mut h.attempts {
@@ -189,7 +189,7 @@ fn g6_sends_of_one_connection_out_of_order_are_found() {
 }
 
 #[test]
-fn g6_a_push_out_of_order_is_found_and_a_repeated_push_is_fine() {
+fn g6_detects_reordered_push_but_allows_retransmission() {
     assert_eq!(broken(|h| h.pushes.swap(1, 2)), ["G6"]);
     let repeated = broken(|h| {
         let again = h.pushes[1].clone();
@@ -199,7 +199,7 @@ fn g6_a_push_out_of_order_is_found_and_a_repeated_push_is_fine() {
 }
 
 #[test]
-fn g7_a_read_without_what_was_acked_before_is_found() {
+fn g7_detects_stale_read() {
     let stale = broken(|h| {
         h.reads[0].start = 38;
         h.reads[0].end = 39;
@@ -208,7 +208,7 @@ fn g7_a_read_without_what_was_acked_before_is_found() {
 }
 
 #[test]
-fn g7_a_read_behind_a_push_is_found() {
+fn g7_detects_read_older_than_push() {
     let behind = broken(|h| {
         h.attempts[1].outcome = Outcome::Unknown;
         h.reads.insert(0, read(30, 1));
@@ -217,7 +217,7 @@ fn g7_a_read_behind_a_push_is_found() {
 }
 
 #[test]
-fn g7_a_channel_that_goes_back_is_found() {
+fn g7_detects_non_monotonic_reads() {
     let back = broken(|h| {
         h.attempts[3].outcome = Outcome::Unknown;
         h.reads.insert(1, read(50, 4));
@@ -282,18 +282,18 @@ fn late(history: &mut History, place: usize, sent: u64, acked: u64) {
 }
 
 #[test]
-fn a_good_history_of_a_cluster_breaks_nothing() {
+fn valid_cluster_history_passes() {
     assert_eq!(check(&clustered()), []);
 }
 
 #[test]
-fn g5_a_message_refused_with_try_again_may_be_there() {
+fn g5_allows_stored_message_after_retryable_error() {
     let maybe = broken(|h| h.attempts[3].outcome = Outcome::Refused { reason: TRY_AGAIN });
     assert!(maybe.is_empty());
 }
 
 #[test]
-fn g8_a_message_that_an_open_connection_never_got_is_found() {
+fn g8_detects_missing_push() {
     let lost = rules(clustered(), |h| {
         h.pushes.pop();
     });
@@ -309,8 +309,8 @@ fn g8_a_message_that_an_open_connection_never_got_is_found() {
 }
 
 #[test]
-fn g8_a_hole_in_what_a_closed_connection_got_is_found() {
-    let hole = rules(clustered(), |h| {
+fn g8_detects_gap_on_closed_connection() {
+    let gap = rules(clustered(), |h| {
         h.sessions[0].closed = Some(49);
         h.presences.clear();
         h.pushes.remove(1);
@@ -318,11 +318,11 @@ fn g8_a_hole_in_what_a_closed_connection_got_is_found() {
         all.settled = false;
         h.reads.push(all);
     });
-    assert_eq!(hole, ["G8"]);
+    assert_eq!(gap, ["G8"]);
 }
 
 #[test]
-fn g8_a_gap_between_connection_and_sync_is_found() {
+fn g8_detects_gap_between_sync_and_push() {
     let gap = rules(clustered(), |h| {
         h.reads.remove(0);
     });
@@ -330,7 +330,7 @@ fn g8_a_gap_between_connection_and_sync_is_found() {
 }
 
 #[test]
-fn g8_who_is_no_member_need_not_get_it() {
+fn g8_exempts_non_members() {
     let removed = rules(clustered(), |h| {
         h.pushes.pop();
         h.memberships.push(member("bob", false, 38));
@@ -340,13 +340,13 @@ fn g8_who_is_no_member_need_not_get_it() {
 }
 
 #[test]
-fn g9_a_conversation_of_somebody_who_has_left_is_found() {
+fn g9_detects_conversation_of_removed_member() {
     let left = rules(clustered(), |h| h.memberships.push(member("bob", false, 58 * S)));
     assert_eq!(left, ["G9"]);
 }
 
 #[test]
-fn g9_a_message_pushed_to_a_removed_member_is_found() {
+fn g9_detects_push_to_removed_member() {
     let after = |sent: u64| {
         rules(clustered(), move |h| {
             h.memberships.push(member("bob", false, sent));
@@ -365,7 +365,7 @@ fn g9_a_message_pushed_to_a_removed_member_is_found() {
 }
 
 #[test]
-fn g10_a_wrong_count_or_a_missing_conversation_is_found() {
+fn g10_detects_wrong_count_or_missing_conversation() {
     let counts = |last_seq, read_seq, unread| Some(Counts { last_seq, read_seq, unread });
     let with = |state| rules(clustered(), move |h| h.conversations[0].state = state);
     assert_eq!(with(counts(4, 0, 3)), ["G10"]);
@@ -374,7 +374,7 @@ fn g10_a_wrong_count_or_a_missing_conversation_is_found() {
 }
 
 #[test]
-fn g10_what_was_read_for_certain_is_not_unread_and_the_rest_is() {
+fn g10_unread_count_follows_read_position() {
     let read_at = |sent: u64, answered, unread| {
         rules(clustered(), move |h| {
             let (channel, uid) = (CHANNEL.to_owned(), "bob".to_owned());
@@ -394,7 +394,7 @@ fn g10_what_was_read_for_certain_is_not_unread_and_the_rest_is() {
 }
 
 #[test]
-fn g10_a_read_position_that_moves_back_is_found() {
+fn g10_detects_read_position_regression() {
     let back = rules(clustered(), |h| {
         let mut earlier = h.conversations[0].clone();
         (earlier.settled, earlier.start, earlier.end) = (false, 30, 31);
@@ -405,7 +405,7 @@ fn g10_a_read_position_that_moves_back_is_found() {
 }
 
 #[test]
-fn g11_wrong_presence_is_found_once_it_had_time_to_heal() {
+fn g11_detects_wrong_presence_after_recovery_time() {
     let seen = |start: u64, online: &[&str]| {
         let online = online.iter().map(|uid| (*uid).to_owned()).collect();
         rules(clustered(), move |h| {
@@ -429,7 +429,7 @@ fn g11_wrong_presence_is_found_once_it_had_time_to_heal() {
 }
 
 #[test]
-fn g12_a_channel_that_takes_no_writes_is_found() {
+fn g12_detects_unavailable_channel() {
     let slow = |quorum| {
         rules(clustered(), move |h| {
             h.faults[0].kind = Kind::Cut;
@@ -466,10 +466,10 @@ fn g12_a_channel_that_takes_no_writes_is_found() {
 }
 
 #[test]
-fn g12_silence_is_found_except_of_a_node_that_is_away() {
+fn g12_detects_timeout_on_healthy_node() {
     let silence = |node, from, to| {
         rules(clustered(), move |h| {
-            h.silences.push(Silence { what: "SEND".to_owned(), node, from, to });
+            h.silences.push(RequestTimeout { what: "SEND".to_owned(), node, from, to });
         })
     };
     assert_eq!(silence(1, 2 * S, 9 * S), ["G12"]);
@@ -478,8 +478,8 @@ fn g12_silence_is_found_except_of_a_node_that_is_away() {
 }
 
 #[test]
-fn g12_a_member_that_is_refused_for_good_is_found() {
-    let refused = |sender: &str, reason| {
+fn g12_detects_permanent_rejection_of_member() {
+    let rejected = |sender: &str, reason| {
         let sender = sender.to_owned();
         rules(clustered(), move |h| {
             let mut fifth = h.attempts[3].clone();
@@ -488,12 +488,12 @@ fn g12_a_member_that_is_refused_for_good_is_found() {
             h.attempts.push(fifth);
         })
     };
-    assert_eq!(refused("ann", 3), ["G12"]);
-    assert!(refused("eve", 3).is_empty());
+    assert_eq!(rejected("ann", 3), ["G12"]);
+    assert!(rejected("eve", 3).is_empty());
 }
 
 #[test]
-fn g13_a_slow_failover_is_found() {
+fn g13_detects_slow_failover() {
     let failover = |acked| {
         rules(clustered(), move |h| {
             late(h, 3, 2 * S, acked);
@@ -514,7 +514,7 @@ fn loses_bob(kind: Kind, node: u16) -> Vec<&'static str> {
 }
 
 #[test]
-fn g13_a_connection_that_ends_because_another_node_dies_is_found() {
+fn g13_detects_disconnect_on_surviving_node() {
     assert_eq!(loses_bob(Kind::Kill, 2), ["G13"]);
     assert!(loses_bob(Kind::Kill, 1).is_empty());
     assert!(loses_bob(Kind::Cut, 2).is_empty());
@@ -535,14 +535,14 @@ fn fails(kind: Kind, times: u64) -> Vec<&'static str> {
 }
 
 #[test]
-fn g13_a_graceful_stop_that_fails_a_send_twice_is_found() {
+fn g13_detects_repeated_failure_during_graceful_stop() {
     assert_eq!(fails(Kind::Stop, 2), ["G13"]);
     assert!(fails(Kind::Stop, 1).is_empty());
 }
 
 #[test]
-fn g13_no_stop_is_to_blame_for_the_refusal_of_what_no_frame_holds() {
-    let refused = |size: usize| {
+fn g13_exempts_oversized_messages() {
+    let rejected = |size: usize| {
         rules(clustered(), move |h| {
             h.faults = vec![fault(Kind::Stop, 39, 30 * S)];
             h.presences.clear();
@@ -555,19 +555,19 @@ fn g13_no_stop_is_to_blame_for_the_refusal_of_what_no_frame_holds() {
             }
         })
     };
-    assert!(refused(800_000).is_empty());
-    assert_eq!(refused(700_000), ["G13"]);
+    assert!(rejected(800_000).is_empty());
+    assert_eq!(rejected(700_000), ["G13"]);
 }
 
 #[test]
-fn g14_a_join_that_fails_a_send_or_leaves_slots_uneven_is_found() {
+fn g14_detects_failed_sends_or_imbalance_after_join() {
     assert_eq!(fails(Kind::Join, 2), ["G14"]);
     let spread = |counts: [(u32, u32); 3]| {
         rules(clustered(), move |h| {
             h.faults = vec![fault(Kind::Join, 39, 30 * S)];
             h.presences.clear();
             let nodes = (1..).zip(counts).collect();
-            h.spreads.push(Spread { at: 31 * S, nodes });
+            h.spreads.push(Placement { at: 31 * S, nodes });
         })
     };
     assert!(spread([(64, 21), (64, 21), (64, 22)]).is_empty());
@@ -576,9 +576,9 @@ fn g14_a_join_that_fails_a_send_or_leaves_slots_uneven_is_found() {
 }
 
 #[test]
-fn a_history_comes_back_from_disk_as_it_was() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("history.jsonl");
+fn history_round_trips_through_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("history.jsonl");
     let mut history = clustered();
     history.positions.push(Position {
         channel: CHANNEL.to_owned(),
@@ -588,10 +588,10 @@ fn a_history_comes_back_from_disk_as_it_was() {
         sent: 1,
         answered: None,
     });
-    history.silences.push(Silence { what: "SEND".to_owned(), node: 1, from: 0, to: 1 });
-    history.spreads.push(Spread { at: 1, nodes: BTreeMap::from([(1, (64, 64))]) });
+    history.silences.push(RequestTimeout { what: "SEND".to_owned(), node: 1, from: 0, to: 1 });
+    history.spreads.push(Placement { at: 1, nodes: BTreeMap::from([(1, (64, 64))]) });
     history.logouts.push(Logout { uid: "bob".to_owned(), sent: 1, answered: None });
-    let words = Words::Delta("a".to_owned());
+    let words = StreamOp::Delta("a".to_owned());
     let (channel, client_msg_no) = (CHANNEL.to_owned(), "s".to_owned());
     let appends = vec![Append { words, tries: 1, is_answered: true }];
     let seen = Vec::new();

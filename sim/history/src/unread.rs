@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 use super::delivery::Members;
 use super::{Conversation, Facts, Findings, Position};
 
-pub(super) fn check(facts: &Facts<'_>, found: &mut Findings) {
-    check_backwards(facts, found);
+pub(super) fn check(facts: &Facts<'_>, findings: &mut Findings) {
+    check_backwards(facts, findings);
     let members = Members::new(&facts.history.memberships);
     let channels = Channels::new(facts);
     for seen in facts.history.conversations.iter().filter(|seen| seen.state.is_some()) {
         let (channel, uid) = (&seen.channel, &seen.uid);
         if !members.changes(channel, uid).is_empty()
-            && !members.may(channel, uid, seen.start, seen.end)
+            && !members.is_possible_member(channel, uid, seen.start, seen.end)
         {
-            found.add("G9", format!("{channel}: {uid} has left, and sees a conversation"));
+            findings.add("G9", format!("{channel}: {uid} has left, and sees a conversation"));
         }
     }
     for seen in facts.history.conversations.iter().filter(|seen| seen.settled) {
-        check_exact(facts, &members, &channels, seen, found);
+        check_exact(facts, &members, &channels, seen, findings);
     }
 }
 
 /// A read position never moves back, unless the membership changed and with it the conversation.
-fn check_backwards(facts: &Facts<'_>, found: &mut Findings) {
+fn check_backwards(facts: &Facts<'_>, findings: &mut Findings) {
     let history = facts.history;
     let members = Members::new(&history.memberships);
     let mut all: BTreeMap<(&str, &str), Vec<&Conversation>> = BTreeMap::new();
@@ -49,7 +49,7 @@ fn check_backwards(facts: &Facts<'_>, found: &mut Findings) {
             }
             if let Some(counts) = state.filter(|counts| counts.read_seq < highest.0) {
                 let (now, was) = (counts.read_seq, highest.0);
-                found.add("G10", format!("{channel}: {uid} had read {was}, later {now}"));
+                findings.add("G10", format!("{channel}: {uid} had read {was}, later {now}"));
             }
         }
     }
@@ -88,12 +88,12 @@ impl<'a> Channels<'a> {
 
 /// Lower and upper bounds of a seq.
 #[derive(Clone, Copy, Default)]
-struct Reach {
+struct SeqBounds {
     low: u32,
     high: u32,
 }
 
-impl Reach {
+impl SeqBounds {
     /// The seq covered by a request, in a channel whose final seq is `last`.
     fn of(channels: &Channels<'_>, position: &Position, last: u32) -> Self {
         let Position { channel, seen, sent, answered, .. } = position;
@@ -115,13 +115,13 @@ fn check_exact(
     members: &Members<'_>,
     channels: &Channels<'_>,
     seen: &Conversation,
-    found: &mut Findings,
+    findings: &mut Findings,
 ) {
     let Some(read) = facts.settled.get(seen.channel.as_str()) else {
         return;
     };
     let (channel, uid, last) = (&seen.channel, &seen.uid, read.last());
-    if last == 0 || !members.must(channel, uid, seen.start, seen.end) {
+    if last == 0 || !members.is_definite_member(channel, uid, seen.start, seen.end) {
         return;
     }
     let own = read.messages.iter().filter(|stored| stored.from == *uid);
@@ -130,7 +130,7 @@ fn check_exact(
     let changes = members.changes(channel, uid);
     let first = changes.iter().rev().take_while(|change| change.added).last();
     let again = first.zip(changes.last()).filter(|_| changes.len() > 1);
-    let (mut reads, mut deletes, mut since) = (Reach::default(), Reach::default(), 0);
+    let (mut reads, mut deletes, mut since) = (SeqBounds::default(), SeqBounds::default(), 0);
     if let Some((first, answered)) = again.map(|(first, joined)| (first, joined.answered)) {
         reads.low = channels.low(channel, first.sent);
         reads.high = answered.map_or(last, |at| channels.high(channel, at));
@@ -140,7 +140,7 @@ fn check_exact(
         if position.channel != *channel || position.uid != *uid || position.sent < since {
             continue;
         }
-        let reach = Reach::of(channels, position, last);
+        let reach = SeqBounds::of(channels, position, last);
         reads.extend(reach);
         if position.deletes {
             deletes.extend(reach);
@@ -148,12 +148,12 @@ fn check_exact(
     }
     let Some(counts) = seen.state else {
         if deletes.high < last {
-            found.add("G10", format!("{channel}: no conversation of {uid}"));
+            findings.add("G10", format!("{channel}: no conversation of {uid}"));
         }
         return;
     };
     if deletes.low >= last {
-        found.add("G10", format!("{channel}: {uid} has deleted all, and sees a conversation"));
+        findings.add("G10", format!("{channel}: {uid} has deleted all, and sees a conversation"));
     }
     let (low, high) = (reads.low.max(own).min(last), reads.high.max(own).min(last));
     let right = last - high..=last - low;
@@ -161,6 +161,6 @@ fn check_exact(
         let text = format!(
             "{channel}: {uid} has {counts:?} where last is {last}, unread within {right:?}"
         );
-        found.add("G10", text);
+        findings.add("G10", text);
     }
 }

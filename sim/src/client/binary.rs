@@ -6,7 +6,7 @@ use jindou_core::wire::{
     inbound::{Inbound, Incoming, Transport},
 };
 
-use super::{Channel, Login, SUCCESS, Said, Speech};
+use super::{Channel, Codec, Login, SUCCESS, ServerPacket};
 use crate::history::Stored;
 
 pub(super) struct Binary {
@@ -27,7 +27,7 @@ impl Binary {
     }
 }
 
-impl Speech for Binary {
+impl Codec for Binary {
     fn login(&mut self, login: &Login<'_>) -> Vec<u8> {
         bytes(&Frame::Connect(Connect {
             version: VERSION_LATEST,
@@ -40,21 +40,21 @@ impl Speech for Binary {
         }))
     }
 
-    fn send(&self, place: u64, to: &Channel, client_msg_no: &str, payload: &[u8]) -> Vec<u8> {
-        let mut sealed = Vec::new();
-        self.cipher().seal(payload, &mut sealed);
+    fn send(&self, client_seq: u64, to: &Channel, client_msg_no: &str, payload: &[u8]) -> Vec<u8> {
+        let mut ciphertext = Vec::new();
+        self.cipher().seal(payload, &mut ciphertext);
         let send = Send {
             flags: Flags { red_dot: true, ..Flags::default() },
-            client_seq: u32::try_from(place).expect("few sends"),
+            client_seq: u32::try_from(client_seq).expect("few sends"),
             client_msg_no,
             channel_id: &to.id,
             channel_type: to.kind,
-            payload: &sealed,
+            payload: &ciphertext,
             ..Send::default()
         };
         let key = self.cipher().send_key(&send);
         let msg_key = std::str::from_utf8(&key).expect("hexadecimal digits");
-        lengthen(&bytes(&Frame::Send(Send { msg_key, payload: &[], ..send })), &sealed)
+        append_payload(&bytes(&Frame::Send(Send { msg_key, payload: &[], ..send })), &ciphertext)
     }
 
     fn acknowledge(&self, message: &Stored) -> Vec<u8> {
@@ -66,7 +66,7 @@ impl Speech for Binary {
         bytes(&Frame::Ping)
     }
 
-    fn read(&mut self, mut bytes: Vec<u8>) -> Vec<Said> {
+    fn read(&mut self, mut bytes: Vec<u8>) -> Vec<ServerPacket> {
         let (mut all, mut out) = (Vec::new(), Vec::new());
         let mut feed = self.inbound.feed(&mut bytes);
         while let Some(incoming) = feed.next(&mut out).expect("server frames are valid") {
@@ -77,17 +77,17 @@ impl Speech for Binary {
                     self.cipher = is_in.then(|| {
                         self.key.agree(connack.server_key, connack.salt).expect("a good key")
                     });
-                    Said::Login(is_in)
+                    ServerPacket::Login(is_in)
                 }
-                Frame::Sendack(ack) => Said::Ack {
-                    place: ack.client_seq.into(),
+                Frame::Sendack(ack) => ServerPacket::Ack {
+                    client_seq: ack.client_seq.into(),
                     reason: ack.reason,
                     id: ack.message_id,
                     seq: ack.message_seq,
                 },
                 Frame::Recv(recv) => received(&recv, self.cipher.as_ref().expect("logged in")),
-                Frame::Disconnect(_) => Said::End,
-                _ => Said::Other,
+                Frame::Disconnect(_) => ServerPacket::End,
+                _ => ServerPacket::Other,
             });
         }
         all
@@ -101,7 +101,7 @@ fn bytes(frame: &Frame<'_>) -> Vec<u8> {
 }
 
 /// Appends a payload of any size to an empty frame, because the encoder rejects oversized frames.
-fn lengthen(frame: &[u8], payload: &[u8]) -> Vec<u8> {
+fn append_payload(frame: &[u8], payload: &[u8]) -> Vec<u8> {
     let last = frame[1..].iter().position(|byte| byte & 0x80 == 0).expect("the end of a length");
     let (mut out, fields) = (vec![frame[0]], &frame[last + 2..]);
     let mut left = fields.len() + payload.len();
@@ -115,12 +115,12 @@ fn lengthen(frame: &[u8], payload: &[u8]) -> Vec<u8> {
     out
 }
 
-fn received(recv: &Recv<'_>, cipher: &Cipher) -> Said {
+fn received(recv: &Recv<'_>, cipher: &Cipher) -> ServerPacket {
     assert!(cipher.verify_recv(recv), "invalid message key in {recv:?}");
     let mut payload = Vec::new();
     cipher.open(recv.payload, &mut payload).expect("payload decrypts");
-    Said::Recv {
-        channel: Channel::shown(recv.channel_id, recv.channel_type.into()),
+    ServerPacket::Recv {
+        channel: Channel::from_response(recv.channel_id, recv.channel_type.into()),
         message: Stored {
             seq: recv.message_seq,
             id: recv.message_id,

@@ -10,8 +10,8 @@ pub use jindou_core::channel_info::kind::{GROUP, PERSON};
 use crate::{
     history::Stored,
     node::Process,
-    runtime::{Dice, timeout},
-    socket::{Heard, Socket},
+    runtime::{SimRng, timeout},
+    socket::{Socket, SocketEvent},
 };
 
 /// The success reason code.
@@ -38,7 +38,7 @@ impl Channel {
     }
 
     /// Builds a channel from the fields of a response.
-    pub fn shown(id: &str, kind: u64) -> Self {
+    pub fn from_response(id: &str, kind: u64) -> Self {
         let kind = if kind == u64::from(PERSON) { PERSON } else { GROUP };
         Self { id: id.to_owned(), kind }
     }
@@ -71,7 +71,7 @@ pub struct Login<'a> {
 pub enum Event {
     /// The response to a send.
     Ack {
-        place: u64,
+        client_seq: u64,
         /// [`SUCCESS`] or an error code.
         reason: u8,
         id: i64,
@@ -87,11 +87,11 @@ pub enum Event {
 }
 
 /// A decoded server packet.
-enum Said {
+enum ServerPacket {
     /// The login response, and whether it succeeded.
     Login(bool),
     Ack {
-        place: u64,
+        client_seq: u64,
         reason: u8,
         id: i64,
         seq: u32,
@@ -106,22 +106,22 @@ enum Said {
 }
 
 /// Encodes client packets and decodes server packets for one protocol.
-trait Speech {
+trait Codec {
     fn login(&mut self, login: &Login<'_>) -> Vec<u8>;
-    fn send(&self, place: u64, to: &Channel, client_msg_no: &str, payload: &[u8]) -> Vec<u8>;
+    fn send(&self, client_seq: u64, to: &Channel, client_msg_no: &str, payload: &[u8]) -> Vec<u8>;
     fn acknowledge(&self, message: &Stored) -> Vec<u8>;
     fn ping(&self) -> Vec<u8>;
-    fn read(&mut self, bytes: Vec<u8>) -> Vec<Said>;
+    fn read(&mut self, bytes: Vec<u8>) -> Vec<ServerPacket>;
 }
 
 /// A session.
 pub struct Client {
     socket: Rc<Socket>,
-    speech: Box<dyn Speech>,
+    codec: Box<dyn Codec>,
     /// Packets received but not yet consumed.
-    said: VecDeque<(Said, u64)>,
-    heard: u64,
-    is_over: bool,
+    received: VecDeque<(ServerPacket, u64)>,
+    last_received: u64,
+    is_closed: bool,
 }
 
 impl Client {
@@ -129,34 +129,34 @@ impl Client {
     pub async fn login(
         process: &Process,
         login: &Login<'_>,
-        mut dice: Dice,
-        patience: Duration,
+        mut rng: SimRng,
+        limit: Duration,
     ) -> Option<Self> {
-        let desk = dice.pick(&process.desks).clone();
-        if !desk.accepts_clients() {
+        let mailbox = rng.pick(&process.mailboxes).clone();
+        if !mailbox.accepts_clients() {
             return None;
         }
-        let mut speech: Box<dyn Speech> = if login.is_binary {
-            Box::new(binary::Binary::new(dice.seed()))
+        let mut codec: Box<dyn Codec> = if login.is_binary {
+            Box::new(binary::Binary::new(rng.seed()))
         } else {
             Box::<json::Json>::default()
         };
-        let socket = Socket::connect(process.process, &desk, dice);
-        socket.write(speech.login(login));
-        let said = VecDeque::new();
-        let mut client = Self { socket, speech, said, heard: 0, is_over: false };
-        let answer = timeout(patience, client.hear()).await;
+        let socket = Socket::connect(process.process, &mailbox, rng);
+        socket.write(codec.login(login));
+        let received = VecDeque::new();
+        let mut client = Self { socket, codec, received, last_received: 0, is_closed: false };
+        let response = timeout(limit, client.receive()).await;
         // On failure, dropping the client closes the connection.
-        matches!(answer, Ok(Some((Said::Login(true), _)))).then_some(client)
+        matches!(response, Ok(Some((ServerPacket::Login(true), _)))).then_some(client)
     }
 
     /// Sends a message, numbered `client_seq` on this connection.
-    pub fn send(&self, place: u64, to: &Channel, client_msg_no: &str, payload: &[u8]) {
-        self.socket.write(self.speech.send(place, to, client_msg_no, payload));
+    pub fn send(&self, client_seq: u64, to: &Channel, client_msg_no: &str, payload: &[u8]) {
+        self.socket.write(self.codec.send(client_seq, to, client_msg_no, payload));
     }
 
     pub fn ping(&self) {
-        self.socket.write(self.speech.ping());
+        self.socket.write(self.codec.ping());
     }
 
     /// Whether the node has applied backpressure to this connection since then.
@@ -165,59 +165,61 @@ impl Client {
     }
 
     /// The arrival time of the last consumed packet.
-    pub fn heard(&self) -> u64 {
-        self.heard
+    pub fn last_received(&self) -> u64 {
+        self.last_received
     }
 
     /// Whether a close from the node has been consumed.
-    pub fn is_over(&self) -> bool {
-        self.is_over
+    pub fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
-    fn take(&mut self, (heard, at): (Heard, u64)) {
-        let said = match heard {
-            Heard::End => vec![Said::End],
-            Heard::Bytes(bytes) => self.speech.read(bytes),
+    fn take(&mut self, (input, at): (SocketEvent, u64)) {
+        let packet = match input {
+            SocketEvent::Closed => vec![ServerPacket::End],
+            SocketEvent::Bytes(bytes) => self.codec.read(bytes),
         };
-        self.said.extend(said.into_iter().map(|said| (said, at)));
+        self.received.extend(packet.into_iter().map(|packet| (packet, at)));
     }
 
     /// Returns the next packet, or `None` if the connection closed.
-    async fn hear(&mut self) -> Option<(Said, u64)> {
-        while self.said.is_empty() {
-            let heard = self.socket.next().await;
-            self.take(heard);
+    async fn receive(&mut self) -> Option<(ServerPacket, u64)> {
+        while self.received.is_empty() {
+            let input = self.socket.next().await;
+            self.take(input);
         }
-        let (said, at) = self.said.pop_front()?;
-        self.heard = at;
-        self.is_over = matches!(said, Said::End);
-        (!self.is_over).then_some((said, at))
+        let (packet, at) = self.received.pop_front()?;
+        self.last_received = at;
+        self.is_closed = matches!(packet, ServerPacket::End);
+        (!self.is_closed).then_some((packet, at))
     }
 
     /// Returns the next event, acknowledging every message.
     pub async fn next(&mut self) -> Event {
-        let Some((said, at)) = self.hear().await else { return Event::Closed };
-        match said {
-            Said::Recv { channel, message } => {
-                self.socket.write(self.speech.acknowledge(&message));
+        let Some((packet, at)) = self.receive().await else { return Event::Closed };
+        match packet {
+            ServerPacket::Recv { channel, message } => {
+                self.socket.write(self.codec.acknowledge(&message));
                 Event::Recv { channel, message, at }
             }
-            Said::Ack { place, reason, id, seq } => Event::Ack { place, reason, id, seq },
-            Said::Login(_) | Said::Other | Said::End => Event::Other,
+            ServerPacket::Ack { client_seq, reason, id, seq } => {
+                Event::Ack { client_seq, reason, id, seq }
+            }
+            ServerPacket::Login(_) | ServerPacket::Other | ServerPacket::End => Event::Other,
         }
     }
 
     /// Takes the received messages without acknowledging them, as when a device drops off the
     /// network.
     pub fn unread(&mut self) -> Vec<Stored> {
-        while let Some(heard) = self.socket.take() {
-            self.take(heard);
+        while let Some(input) = self.socket.take() {
+            self.take(input);
         }
-        let message = |(said, _)| match said {
-            Said::Recv { message, .. } => Some(message),
+        let message = |(packet, _)| match packet {
+            ServerPacket::Recv { message, .. } => Some(message),
             _ => None,
         };
-        self.said.drain(..).filter_map(message).collect()
+        self.received.drain(..).filter_map(message).collect()
     }
 }
 

@@ -14,13 +14,13 @@ use futures::{
 };
 use jindou_cluster::{GroupId, Node, Transport, TransportError};
 use jindou_core::{
-    effect::{PeerState, Place},
+    effect::{PeerState, RemoteTarget},
     id::{NodeId, ShardId},
 };
 
 use super::{
     Gate, Handling, Host, Inbound, Network,
-    connection::{End, Frame, Link},
+    connection::{Endpoint, Frame, Link},
     now_ms,
 };
 use crate::runtime::{Executor, Notify, sleep, spawn, timeout};
@@ -31,8 +31,8 @@ const TIMEOUT_MS: u64 = 600;
 const SILENCE_MS: u64 = 2_000;
 const DEAD_MS: u64 = 1_500;
 const HANDSHAKE: Duration = Duration::from_millis(1_000);
-const PAUSE_MIN_MS: u64 = 50;
-const PAUSE_MAX_MS: u64 = 1_000;
+const BACKOFF_MIN_MS: u64 = 50;
+const BACKOFF_MAX_MS: u64 = 1_000;
 /// How long the timeout stays doubled after the same incarnation reconnects.
 const STRAINED_MS: u64 = 30_000;
 /// A tick delayed this much times out no peer.
@@ -40,14 +40,14 @@ const LATE_MS: u64 = 2 * PING_MS;
 
 /// The links of one shard.
 #[derive(Clone)]
-pub struct Links(pub(super) Rc<Shard>);
+pub struct Links(pub(super) Rc<ShardLinks>);
 
-pub(super) struct Shard {
+pub(super) struct ShardLinks {
     network: Network,
     node: NodeId,
     incarnation: u64,
     pub(super) inbound: Rc<dyn Inbound>,
-    peers: RefCell<BTreeMap<NodeId, Peer>>,
+    peers: RefCell<BTreeMap<NodeId, SimPeer>>,
     pub(super) accepted: RefCell<Vec<Rc<Link>>>,
     /// `None` admits every peer.
     pub(super) gate: Option<Rc<Gate>>,
@@ -55,7 +55,7 @@ pub(super) struct Shard {
 }
 
 #[derive(Default)]
-struct Peer {
+struct SimPeer {
     /// Candidate addresses. The first is dialled next.
     addresses: VecDeque<String>,
     /// Changes when the peer is re-added, which stops the previous reconnect task.
@@ -63,14 +63,14 @@ struct Peer {
     /// One link per remote shard; empty while the peer is down.
     links: Vec<Rc<Link>>,
     incarnation: Option<u64>,
-    answered_ms: u64,
+    acked_ms: u64,
     down_ms: u64,
     returned_ms: Option<u64>,
     is_dead: bool,
     /// The links went down.
     ended: Rc<Notify>,
     /// Interrupts the reconnect backoff.
-    kick: Rc<Notify>,
+    redial: Rc<Notify>,
 }
 
 impl Links {
@@ -82,7 +82,7 @@ impl Links {
         gate: Option<Rc<Gate>>,
         inbound: Rc<dyn Inbound>,
     ) -> Self {
-        let shard = Rc::new(Shard {
+        let shard = Rc::new(ShardLinks {
             gate,
             network: network.clone(),
             node,
@@ -104,7 +104,7 @@ impl Links {
         if addresses.is_empty() {
             self.0.reset(node);
             let was_known = self.0.peers.borrow_mut().remove(&node).is_some();
-            self.0.end_accepted(node, |_| true);
+            self.0.close_incoming(node, |_| true);
             if was_known {
                 self.0.inbound.peer(node, PeerState::Removed);
             }
@@ -115,16 +115,16 @@ impl Links {
             let is_new = |address: &String| !peer.addresses.contains(address);
             if addresses.iter().any(is_new) || addresses.len() != peer.addresses.len() {
                 peer.addresses = addresses.into();
-                peer.kick.notify();
+                peer.redial.notify();
             }
             return;
         }
-        let generation = self.0.network.0.dice.borrow_mut().next();
+        let generation = self.0.network.0.rng.borrow_mut().next();
         let addresses = addresses.into();
-        let peer = Peer { addresses, generation, down_ms: now_ms(), ..Peer::default() };
+        let peer = SimPeer { addresses, generation, down_ms: now_ms(), ..SimPeer::default() };
         peers.insert(node, peer);
         drop(peers);
-        spawn(keep(self.0.clone(), node, generation));
+        spawn(reconnect_loop(self.0.clone(), node, generation));
     }
 
     /// The configured peers, and whether each is up.
@@ -137,14 +137,14 @@ impl Links {
     pub fn control(
         &self,
         to: NodeId,
-        place: Place,
+        place: RemoteTarget,
         body: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, String>> {
         let Some(link) = self.0.link(to, place) else {
             return async move { Err(format!("node {} is unreachable", to.0)) }.boxed_local();
         };
         let (sender, receiver) = oneshot::channel();
-        link.ask(None, body, sender);
+        link.request(None, body, sender);
         async move { receiver.await.map_err(|_| "the links were reset".to_owned()) }.boxed_local()
     }
 
@@ -155,30 +155,30 @@ impl Links {
         body: Bytes,
     ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), String>> {
         let shard = self.0.clone();
-        let asked = async move {
+        let request = async move {
             let host = shard.host(&address).await.ok_or("connection refused")?;
             let (sender, receiver) = oneshot::channel();
             let (from, target, process) = (shard.node, host.shards[0].clone(), host.process);
-            let (own, planted) = (shard.gate.clone(), shard.network.0.planted);
+            let (own, bug) = (shard.gate.clone(), shard.network.0.injected_bug);
             Executor::current().after(process, 0, move || {
                 let Some(target) = target.upgrade() else { return };
                 let (Some(own), Some(other)) = (&own, &target.gate) else { return };
-                match own.greet(other, false, planted) {
+                match own.handshake(other, false, bug) {
                     // The caller may have gone.
                     Ok(is_proven) => target.inbound.control(
                         from,
                         is_proven,
                         body,
-                        Box::new(move |answer| drop(sender.send(Ok(answer)))),
+                        Box::new(move |response| drop(sender.send(Ok(response)))),
                     ),
-                    Err(refused) => drop(sender.send(Err(refused))),
+                    Err(rejection) => drop(sender.send(Err(rejection))),
                 }
             });
-            let answer = receiver.await.map_err(|_| "connection closed".to_owned())??;
+            let response = receiver.await.map_err(|_| "connection closed".to_owned())??;
             shard.network.cross(host.node, from).await;
-            Ok((host.node, answer))
+            Ok((host.node, response))
         };
-        asked.boxed_local()
+        request.boxed_local()
     }
 
     /// Sends an envelope, which `encode` appends, to a shard of another node; without links it is
@@ -186,7 +186,7 @@ impl Links {
     pub fn send(
         &self,
         to: NodeId,
-        place: Place,
+        place: RemoteTarget,
         handling: Handling,
         encode: impl FnOnce(&mut Vec<u8>),
     ) {
@@ -205,17 +205,17 @@ impl Transport for Links {
         group: GroupId,
         frame: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, TransportError>> {
-        let Some(link) = self.0.link(to, Place::Slot(group.slot())) else {
+        let Some(link) = self.0.link(to, RemoteTarget::RaftGroup(group.raft_group())) else {
             return async move { Err(TransportError::Unreachable(to)) }.boxed_local();
         };
         let (sender, receiver) = oneshot::channel();
-        link.ask(Some(group), frame, sender);
+        link.request(Some(group), frame, sender);
         let broken = || TransportError::Broken("the links were reset".to_owned());
         async move { receiver.await.map_err(|_| broken()) }.boxed_local()
     }
 }
 
-impl Shard {
+impl ShardLinks {
     /// Returns the host at an address after one packet delay.
     async fn host(&self, address: &str) -> Option<Host> {
         let host = self.network.0.hosts.borrow().get(address).cloned();
@@ -229,12 +229,14 @@ impl Shard {
         is_there.then_some(host)
     }
 
-    fn link(&self, to: NodeId, place: Place) -> Option<Rc<Link>> {
+    fn link(&self, to: NodeId, place: RemoteTarget) -> Option<Rc<Link>> {
         let peers = self.peers.borrow();
         let links = &peers.get(&to)?.links;
         let shard = match place {
-            Place::Slot(slot) => ShardId::of(slot, u16::try_from(links.len()).ok()?.max(1)),
-            Place::Shard(shard) => shard,
+            RemoteTarget::RaftGroup(raft_group) => {
+                ShardId::of(raft_group, u16::try_from(links.len()).ok()?.max(1))
+            }
+            RemoteTarget::Shard(shard) => shard,
         };
         links.get(usize::from(shard.0)).cloned()
     }
@@ -251,10 +253,10 @@ impl Shard {
         peers.get(&node).is_none_or(|peer| peer.incarnation == Some(incarnation))
     }
 
-    fn end_accepted(&self, node: NodeId, which: impl Fn(&Link) -> bool) {
+    fn close_incoming(&self, node: NodeId, which: impl Fn(&Link) -> bool) {
         let all = self.accepted.borrow().clone();
         for link in all.iter().filter(|link| link.dialler.node == node && which(link)) {
-            link.end();
+            link.close_acceptor();
         }
     }
 
@@ -269,24 +271,24 @@ impl Shard {
             std::mem::take(&mut peer.links)
         };
         for link in links {
-            link.drop_it();
+            link.close_dialler();
         }
         self.network.0.resets.update(|count| count + 1);
         self.inbound.peer(node, PeerState::Down);
     }
 
-    pub(super) fn review_answers(&self, node: NodeId) {
+    pub(super) fn update_acked(&self, node: NodeId) {
         let all_ms = {
             let mut peers = self.peers.borrow_mut();
             let Some(peer) = peers.get_mut(&node) else { return };
-            let all_ms = peer.links.iter().map(|link| link.answered_ms.get()).min().unwrap_or(0);
-            if all_ms <= peer.answered_ms {
+            let all_ms = peer.links.iter().map(|link| link.acked_ms.get()).min().unwrap_or(0);
+            if all_ms <= peer.acked_ms {
                 return;
             }
-            peer.answered_ms = all_ms;
+            peer.acked_ms = all_ms;
             all_ms
         };
-        self.inbound.answered(node, all_ms);
+        self.inbound.on_heartbeat_ack(node, all_ms);
     }
 
     fn ping(&self, node: NodeId) {
@@ -299,7 +301,7 @@ impl Shard {
     }
 
     /// Installs the links to all shards of a node.
-    fn come_up(&self, node: NodeId, links: Vec<Rc<Link>>) {
+    fn install_bundle(&self, node: NodeId, links: Vec<Rc<Link>>) {
         let Some(first) = links.first() else { return };
         let incarnation = first.acceptor.incarnation;
         let shard_count = u16::try_from(links.len()).expect("few shards");
@@ -314,11 +316,11 @@ impl Shard {
             }
             peer.links = links;
             peer.incarnation = Some(incarnation);
-            peer.answered_ms = 0;
+            peer.acked_ms = 0;
             peer.is_dead = false;
         }
         self.inbound.peer(node, PeerState::Up { incarnation, shard_count });
-        self.end_accepted(node, |link| link.dialler.incarnation != incarnation);
+        self.close_incoming(node, |link| link.dialler.incarnation != incarnation);
         let all = self.accepted.borrow().clone();
         for link in all.iter().filter(|link| link.dialler.node == node) {
             let held = std::mem::take(&mut *link.held.borrow_mut());
@@ -330,59 +332,64 @@ impl Shard {
     }
 
     /// Registers an incoming link and closes any older one from the same shard.
-    fn take_in(&self, link: &Rc<Link>, from: ShardId) {
+    fn register_incoming(&self, link: &Rc<Link>, from: ShardId) {
         let is_same =
             |other: &Link| other.dialler.shard.upgrade().is_none_or(|shard| shard.shard == from);
-        self.end_accepted(link.dialler.node, is_same);
-        link.heard_ms.set(now_ms());
+        self.close_incoming(link.dialler.node, is_same);
+        link.last_received_ms.set(now_ms());
         self.accepted.borrow_mut().push(link.clone());
         if let Some(peer) = self.peers.borrow().get(&link.dialler.node)
             && peer.links.is_empty()
         {
-            peer.kick.notify();
+            peer.redial.notify();
         }
     }
 }
 
-impl Shard {
+impl ShardLinks {
     /// Returns the dial parameters, unless the peer was removed or replaced.
-    fn dialling(&self, node: NodeId, generation: u64) -> Option<(String, Rc<Notify>, Rc<Notify>)> {
+    fn dial_params(
+        &self,
+        node: NodeId,
+        generation: u64,
+    ) -> Option<(String, Rc<Notify>, Rc<Notify>)> {
         let peers = self.peers.borrow();
         let peer = peers.get(&node).filter(|peer| peer.generation == generation)?;
-        Some((peer.addresses.front()?.clone(), peer.ended.clone(), peer.kick.clone()))
+        Some((peer.addresses.front()?.clone(), peer.ended.clone(), peer.redial.clone()))
     }
 }
 
 /// Keeps the links to a node up.
-async fn keep(shard: Rc<Shard>, node: NodeId, generation: u64) {
-    let mut pause_ms = PAUSE_MIN_MS;
-    while let Some((address, ended, kick)) = shard.dialling(node, generation) {
+async fn reconnect_loop(shard: Rc<ShardLinks>, node: NodeId, generation: u64) {
+    let mut backoff_ms = BACKOFF_MIN_MS;
+    while let Some((address, ended, redial)) = shard.dial_params(node, generation) {
         if let Ok(Some(links)) = timeout(HANDSHAKE, dial(&shard, node, &address)).await
-            && shard.dialling(node, generation).is_some()
+            && shard.dial_params(node, generation).is_some()
         {
             let begin_ms = now_ms();
-            shard.come_up(node, links);
+            shard.install_bundle(node, links);
             ended.wait().await;
             if now_ms() > begin_ms + 1_000 {
-                pause_ms = PAUSE_MIN_MS;
+                backoff_ms = BACKOFF_MIN_MS;
             }
         } else if let Some(peer) = shard.peers.borrow_mut().get_mut(&node) {
             peer.addresses.rotate_left(1);
         }
-        let half_ms = pause_ms / 2;
-        let dice_ms = shard.network.0.dice.borrow_mut().between(0, half_ms);
-        let rest = timeout(Duration::from_millis(half_ms + dice_ms), kick.wait());
-        pause_ms = if rest.await.is_ok() { PAUSE_MIN_MS } else { (pause_ms * 2).min(PAUSE_MAX_MS) };
+        let half_ms = backoff_ms / 2;
+        let jitter_ms = shard.network.0.rng.borrow_mut().between(0, half_ms);
+        let rest = timeout(Duration::from_millis(half_ms + jitter_ms), redial.wait());
+        backoff_ms =
+            if rest.await.is_ok() { BACKOFF_MIN_MS } else { (backoff_ms * 2).min(BACKOFF_MAX_MS) };
     }
 }
 
 /// Connects to every shard of a node. Returns `None` if there is no listener, a different node or a
 /// rejection.
-async fn dial(shard: &Rc<Shard>, node: NodeId, address: &str) -> Option<Vec<Rc<Link>>> {
+async fn dial(shard: &Rc<ShardLinks>, node: NodeId, address: &str) -> Option<Vec<Rc<Link>>> {
     let network = shard.network.clone();
     let host = shard.host(address).await.filter(|host| host.node == node)?;
     let Host { process, incarnation, shards, .. } = host;
-    let dialler = |shard: &Rc<Shard>| End {
+    let dialler = |shard: &Rc<ShardLinks>| Endpoint {
         node: shard.node,
         process: Executor::current().process(),
         incarnation: shard.incarnation,
@@ -391,24 +398,24 @@ async fn dial(shard: &Rc<Shard>, node: NodeId, address: &str) -> Option<Vec<Rc<L
     let links: Vec<Rc<Link>> = shards
         .into_iter()
         .map(|target| {
-            let acceptor = End { node, process, incarnation, shard: target };
+            let acceptor = Endpoint { node, process, incarnation, shard: target };
             Link::new(&network, dialler(shard), acceptor)
         })
         .collect();
     // A paused process cannot complete the handshake.
     let (welcome, welcomed) = oneshot::channel();
     let (taken, from) = (links.clone(), shard.shard);
-    let (own, planted) = (shard.gate.clone(), network.0.planted);
+    let (own, bug) = (shard.gate.clone(), network.0.injected_bug);
     Executor::current().after(process, 0, move || {
         let other = taken.first().and_then(|link| link.acceptor.shard.upgrade()?.gate.clone());
         if let (Some(own), Some(other)) = (own, other)
-            && own.greet(&other, true, planted).is_err()
+            && own.handshake(&other, true, bug).is_err()
         {
             return;
         }
         for link in &taken {
             if let Some(shard) = link.acceptor.shard.upgrade() {
-                shard.take_in(link, from);
+                shard.register_incoming(link, from);
             }
         }
         // The dialler may have timed out.
@@ -421,7 +428,7 @@ async fn dial(shard: &Rc<Shard>, node: NodeId, address: &str) -> Option<Vec<Rc<L
 }
 
 /// Sends pings and detects timeouts and dead peers.
-async fn tick(shard: Weak<Shard>) {
+async fn tick(shard: Weak<ShardLinks>) {
     let mut before_ms = now_ms();
     loop {
         sleep(Duration::from_millis(PING_MS)).await;
@@ -432,18 +439,18 @@ async fn tick(shard: Weak<Shard>) {
         before_ms = now_ms;
         let nodes: Vec<NodeId> = shard.peers.borrow().keys().copied().collect();
         for node in nodes {
-            shard.look_at(node, now_ms, late_ms, is_late);
+            shard.check_peer(node, now_ms, late_ms, is_late);
         }
         if !is_late {
-            let silent = |link: &Rc<Link>| now_ms > link.heard_ms.get() + SILENCE_MS;
+            let silent = |link: &Rc<Link>| now_ms > link.last_received_ms.get() + SILENCE_MS;
             let all = shard.accepted.borrow().clone();
-            all.iter().filter(|link| silent(link)).for_each(Link::end);
+            all.iter().filter(|link| silent(link)).for_each(Link::close_acceptor);
         }
     }
 }
 
-impl Shard {
-    fn look_at(&self, node: NodeId, now_ms: u64, late_ms: u64, is_late: bool) {
+impl ShardLinks {
+    fn check_peer(&self, node: NodeId, now_ms: u64, late_ms: u64, is_late: bool) {
         let (is_silent, is_dead) = {
             let mut peers = self.peers.borrow_mut();
             let Some(peer) = peers.get_mut(&node) else { return };
@@ -457,7 +464,7 @@ impl Shard {
         if is_silent && !is_late {
             self.reset(node);
         } else if is_dead {
-            self.end_accepted(node, |_| true);
+            self.close_incoming(node, |_| true);
             self.inbound.peer(node, PeerState::Dead);
         } else {
             self.ping(node);

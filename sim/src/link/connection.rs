@@ -14,12 +14,12 @@ use jindou_core::id::NodeId;
 
 use super::{
     Inner, Network,
-    bundle::Shard,
+    bundle::ShardLinks,
     now_ms,
     output::{Handling, Output},
 };
 use crate::{
-    planted::Planted,
+    planted::InjectedBug,
     runtime::{Executor, ProcessId, WORLD},
 };
 
@@ -64,19 +64,19 @@ impl Frame {
 
 impl Inner {
     /// Whether the injected bug affects this frame.
-    fn spoils(&self, frame: &Frame, planted: Planted) -> bool {
-        self.planted == Some(planted)
+    fn triggers_bug(&self, frame: &Frame, bug: InjectedBug) -> bool {
+        self.injected_bug == Some(bug)
             && matches!(frame, Frame::Envelope(..))
-            && self.dice.borrow_mut().chance(2)
+            && self.rng.borrow_mut().chance(2)
     }
 }
 
 /// One end of a link.
-pub(super) struct End {
+pub(super) struct Endpoint {
     pub(super) node: NodeId,
     pub(super) process: ProcessId,
     pub(super) incarnation: u64,
-    pub(super) shard: Weak<Shard>,
+    pub(super) shard: Weak<ShardLinks>,
 }
 
 /// One direction of a link: frames come out in the order in which they were transmitted.
@@ -94,10 +94,10 @@ struct Pipe {
 /// One connection.
 pub(super) struct Link {
     network: Weak<Inner>,
-    pub(super) dialler: End,
-    pub(super) acceptor: End,
-    there: Pipe,
-    back: Pipe,
+    pub(super) dialler: Endpoint,
+    pub(super) acceptor: Endpoint,
+    forward: Pipe,
+    reverse: Pipe,
     /// Closed by the dialler.
     is_dropped: Cell<bool>,
     /// Closed by the acceptor.
@@ -105,44 +105,44 @@ pub(super) struct Link {
     /// Envelopes of an incarnation that the acceptor's shard does not know yet.
     pub(super) held: RefCell<Vec<Bytes>>,
     /// When the acceptor last received a frame.
-    pub(super) heard_ms: Cell<u64>,
+    pub(super) last_received_ms: Cell<u64>,
     /// When the dialler last received a frame.
     pub(super) alive_ms: Cell<u64>,
-    pub(super) answered_ms: Cell<u64>,
-    calls: RefCell<BTreeMap<u64, oneshot::Sender<Bytes>>>,
-    next_call: Cell<u64>,
+    pub(super) acked_ms: Cell<u64>,
+    requests: RefCell<BTreeMap<u64, oneshot::Sender<Bytes>>>,
+    next_request_id: Cell<u64>,
 }
 
 impl Link {
-    pub(super) fn new(network: &Network, dialler: End, acceptor: End) -> Rc<Self> {
+    pub(super) fn new(network: &Network, dialler: Endpoint, acceptor: Endpoint) -> Rc<Self> {
         Rc::new(Self {
             network: Rc::downgrade(&network.0),
             dialler,
             acceptor,
-            there: Pipe::default(),
-            back: Pipe::default(),
+            forward: Pipe::default(),
+            reverse: Pipe::default(),
             is_dropped: Cell::new(false),
             is_ended: Cell::new(false),
             held: RefCell::default(),
-            heard_ms: Cell::new(0),
+            last_received_ms: Cell::new(0),
             alive_ms: Cell::new(0),
-            answered_ms: Cell::new(0),
-            calls: RefCell::default(),
-            next_call: Cell::new(0),
+            acked_ms: Cell::new(0),
+            requests: RefCell::default(),
+            next_request_id: Cell::new(0),
         })
     }
 
     /// Sends a Raft request, or a control request if `group` is `None`. `caller` receives the
     /// response or is dropped with the connection.
-    pub(super) fn ask(
+    pub(super) fn request(
         self: &Rc<Self>,
         group: Option<GroupId>,
         body: Bytes,
         caller: oneshot::Sender<Bytes>,
     ) {
-        let id = self.next_call.get();
-        self.next_call.set(id + 1);
-        self.calls.borrow_mut().insert(id, caller);
+        let id = self.next_request_id.get();
+        self.next_request_id.set(id + 1);
+        self.requests.borrow_mut().insert(id, caller);
         self.send(
             true,
             match group {
@@ -153,20 +153,20 @@ impl Link {
     }
 
     /// The pipe of one direction, with its sender and receiver.
-    fn direction(&self, forth: bool) -> (&Pipe, &End, &End) {
-        if forth {
-            (&self.there, &self.dialler, &self.acceptor)
+    fn direction(&self, is_forward: bool) -> (&Pipe, &Endpoint, &Endpoint) {
+        if is_forward {
+            (&self.forward, &self.dialler, &self.acceptor)
         } else {
-            (&self.back, &self.acceptor, &self.dialler)
+            (&self.reverse, &self.acceptor, &self.dialler)
         }
     }
 
-    pub(super) fn send(self: &Rc<Self>, forth: bool, frame: Frame) {
+    pub(super) fn send(self: &Rc<Self>, is_forward: bool, frame: Frame) {
         let Some(network) = self.network.upgrade() else { return };
         let Some(capacity) = network.capacity else {
-            return self.transmit(forth, frame, Executor::current().now_ns());
+            return self.transmit(is_forward, frame, Executor::current().now_ns());
         };
-        let (pipe, from, _) = self.direction(forth);
+        let (pipe, from, _) = self.direction(is_forward);
         if pipe.has_overflowed.get() {
             return;
         }
@@ -177,64 +177,64 @@ impl Link {
             network.overflows.update(|count| count + 1);
             assert!(network.overflows.get() <= OVERFLOWS_MAX, "links overflow in a loop");
             let link = self.clone();
-            Executor::current().after(from.process, 0, move || link.broken());
+            Executor::current().after(from.process, 0, move || link.on_reset());
         } else if was_idle {
-            self.flush(forth, capacity.bandwidth);
+            self.flush(is_forward, capacity.bandwidth);
         }
     }
 
     /// Transmits buffered frames one at a time, until none is left.
-    fn flush(self: &Rc<Self>, forth: bool, bandwidth: u64) {
+    fn flush(self: &Rc<Self>, is_forward: bool, bandwidth: u64) {
         let Some(network) = self.network.upgrade() else { return };
-        let (pipe, from, to) = self.direction(forth);
+        let (pipe, from, to) = self.direction(is_forward);
         let executor = Executor::current();
         let (now_ns, mut output) = (executor.now_ns(), pipe.output.borrow_mut());
         if pipe.sent_ns.get() <= now_ns
             && let Some(frame) = output.pop()
         {
             let duration_ns = frame.size() as u64 * 1_000_000_000 / bandwidth;
-            pipe.sent_ns.set(network.wires.reserve((from.node, to.node), now_ns, duration_ns));
-            self.transmit(forth, frame, pipe.sent_ns.get());
+            pipe.sent_ns.set(network.fabric.reserve((from.node, to.node), now_ns, duration_ns));
+            self.transmit(is_forward, frame, pipe.sent_ns.get());
         }
         if !output.is_empty() {
             let (link, wait_ns) = (self.clone(), pipe.sent_ns.get() - now_ns);
-            executor.after(from.process, wait_ns, move || link.flush(forth, bandwidth));
+            executor.after(from.process, wait_ns, move || link.flush(is_forward, bandwidth));
         }
     }
 
     /// Puts a frame on the wire; its last byte leaves at `sent_ns`.
-    fn transmit(self: &Rc<Self>, forth: bool, frame: Frame, sent_ns: u64) {
-        let (pipe, from, to) = self.direction(forth);
+    fn transmit(self: &Rc<Self>, is_forward: bool, frame: Frame, sent_ns: u64) {
+        let (pipe, from, to) = self.direction(is_forward);
         let Some(network) = self.network.upgrade() else { return };
         let executor = Executor::current();
-        let due_ns = sent_ns + network.wires.delay_ns(from.node, to.node);
+        let due_ns = sent_ns + network.fabric.delay_ns(from.node, to.node);
         let due_ns = due_ns.max(pipe.last_ns.get());
         pipe.last_ns.set(due_ns);
-        if network.spoils(&frame, Planted::LinkForgets) {
+        if network.triggers_bug(&frame, InjectedBug::LinkForgets) {
             return;
         }
         let place = pipe.queue.borrow().len();
-        let overtakes = place > 0 && network.spoils(&frame, Planted::LinkDisorder);
+        let overtakes = place > 0 && network.triggers_bug(&frame, InjectedBug::LinkDisorder);
         pipe.queue.borrow_mut().insert(place - usize::from(overtakes), frame);
         let link = self.clone();
-        executor.after(to.process, due_ns - executor.now_ns(), move || link.arrive(forth));
+        executor.after(to.process, due_ns - executor.now_ns(), move || link.arrive(is_forward));
     }
 
     /// The next frame of a pipe has crossed the wire, if there is one.
-    fn arrive(self: Rc<Self>, forth: bool) {
+    fn arrive(self: Rc<Self>, is_forward: bool) {
         let Some(network) = self.network.upgrade() else { return };
-        let (pipe, from, to) = self.direction(forth);
-        if let Some(again_ns) = network.wires.stall_ns(from.node, to.node) {
+        let (pipe, from, to) = self.direction(is_forward);
+        if let Some(retry_ns) = network.fabric.stall_ns(from.node, to.node) {
             // Later frames are delayed too.
             let executor = Executor::current();
-            let due_ns = executor.now_ns() + again_ns;
+            let due_ns = executor.now_ns() + retry_ns;
             pipe.last_ns.set(pipe.last_ns.get().max(due_ns));
-            executor.after(to.process, again_ns, move || self.arrive(forth));
+            executor.after(to.process, retry_ns, move || self.arrive(is_forward));
             return;
         }
         let frame = pipe.queue.borrow_mut().pop_front();
         match frame {
-            Some(frame) if forth => self.at_acceptor(frame),
+            Some(frame) if is_forward => self.at_acceptor(frame),
             Some(frame) => self.at_dialler(frame),
             None => {}
         }
@@ -246,7 +246,7 @@ impl Link {
             return;
         };
         let from = self.dialler.node;
-        self.heard_ms.set(now_ms());
+        self.last_received_ms.set(now_ms());
         let responder = |id| {
             let link = self.clone();
             Box::new(move |body| {
@@ -270,10 +270,10 @@ impl Link {
                 }
             }
             Frame::Ping(sent_ms, disk, run) => {
-                shard.inbound.heard(from, now_ms());
+                shard.inbound.on_heartbeat(from, now_ms());
                 if let Some(gate) = &shard.gate {
-                    gate.positions.see(from, disk);
-                    gate.positions.see_run(from, run, disk);
+                    gate.positions.observe(from, disk);
+                    gate.positions.observe_run(from, run, disk);
                 }
                 self.send(false, Frame::Pong(sent_ms));
             }
@@ -289,13 +289,13 @@ impl Link {
         self.alive_ms.set(now_ms());
         match frame {
             Frame::Response { id, body } => {
-                let caller = self.calls.borrow_mut().remove(&id);
+                let caller = self.requests.borrow_mut().remove(&id);
                 // The caller may have been dropped.
                 let _ = caller.map(|caller| caller.send(body));
             }
             Frame::Pong(sent_ms) => {
-                self.answered_ms.set(self.answered_ms.get().max(sent_ms));
-                shard.review_answers(self.acceptor.node);
+                self.acked_ms.set(self.acked_ms.get().max(sent_ms));
+                shard.update_acked(self.acceptor.node);
             }
             Frame::RaftRequest { .. }
             | Frame::ControlRequest { .. }
@@ -307,19 +307,19 @@ impl Link {
     }
 
     /// Handles a connection reset in the current process.
-    pub(super) fn broken(self: &Rc<Self>) {
+    pub(super) fn on_reset(self: &Rc<Self>) {
         let process = Executor::current().process();
         if process == self.dialler.process {
             if let Some(shard) = self.dialler.shard.upgrade().filter(|_| !self.is_dropped.get()) {
                 shard.reset(self.acceptor.node);
             }
         } else {
-            self.end();
+            self.close_acceptor();
         }
     }
 
     /// Closes the acceptor's end and notifies the dialler.
-    pub(super) fn end(self: &Rc<Self>) {
+    pub(super) fn close_acceptor(self: &Rc<Self>) {
         if self.is_ended.replace(true) {
             return;
         }
@@ -327,31 +327,31 @@ impl Link {
         if let Some(shard) = self.acceptor.shard.upgrade() {
             shard.accepted.borrow_mut().retain(|other| !Rc::ptr_eq(other, self));
         }
-        self.tell_reset(&self.acceptor, &self.dialler);
+        self.send_reset(&self.acceptor, &self.dialler);
     }
 
     /// Closes the dialler's end. Frames in flight may still arrive before the acceptor is notified.
-    pub(super) fn drop_it(self: &Rc<Self>) {
+    pub(super) fn close_dialler(self: &Rc<Self>) {
         if !self.is_dropped.replace(true) {
-            self.calls.borrow_mut().clear();
-            self.tell_reset(&self.dialler, &self.acceptor);
+            self.requests.borrow_mut().clear();
+            self.send_reset(&self.dialler, &self.acceptor);
         }
     }
 
     /// Sends FIN or RST after all transmitted frames. It is lost if it arrives during a partition.
-    fn tell_reset(self: &Rc<Self>, from: &End, to: &End) {
+    fn send_reset(self: &Rc<Self>, from: &Endpoint, to: &Endpoint) {
         let Some(network) = self.network.upgrade() else { return };
-        let forth = to.process == self.acceptor.process;
-        let pipe = if forth { &self.there } else { &self.back };
+        let is_forward = to.process == self.acceptor.process;
+        let pipe = if is_forward { &self.forward } else { &self.reverse };
         // Buffered frames are lost with the connection.
         pipe.output.take();
         let executor = Executor::current();
-        let wire_ns = network.wires.delay_ns(from.node, to.node);
+        let wire_ns = network.fabric.delay_ns(from.node, to.node);
         let due_ns = (executor.now_ns() + wire_ns).max(pipe.last_ns.get());
         let (link, process, ends) = (self.clone(), to.process, (from.node, to.node));
         executor.after(WORLD, due_ns - executor.now_ns(), move || {
-            if network.wires.stall_ns(ends.0, ends.1).is_none() {
-                Executor::current().after(process, 0, move || link.broken());
+            if network.fabric.stall_ns(ends.0, ends.1).is_none() {
+                Executor::current().after(process, 0, move || link.on_reset());
             }
         });
     }

@@ -27,11 +27,11 @@ pub use self::{
     gate::Gate,
     output::{Capacity, Handling},
 };
-use self::{bundle::Shard, connection::Link};
+use self::{bundle::ShardLinks, connection::Link};
 use crate::{
-    planted::Planted,
-    runtime::{Dice, Executor, ProcessId, now_ns, sleep},
-    wires::Wires,
+    planted::InjectedBug,
+    runtime::{Executor, ProcessId, SimRng, now_ns, sleep},
+    wires::Fabric,
 };
 
 /// Sends the response to a request.
@@ -48,9 +48,9 @@ pub trait Inbound {
     /// A peer came up, went down or was declared dead.
     fn peer(&self, node: NodeId, state: PeerState);
     /// A ping arrived.
-    fn heard(&self, from: NodeId, mono_ms: u64);
+    fn on_heartbeat(&self, from: NodeId, mono_ms: u64);
     /// Every shard of `node` has acknowledged a ping sent at or after `sent_mono_ms`.
-    fn answered(&self, node: NodeId, sent_mono_ms: u64);
+    fn on_heartbeat_ack(&self, node: NodeId, sent_mono_ms: u64);
 }
 
 /// All nodes that can be dialled.
@@ -58,15 +58,15 @@ pub trait Inbound {
 pub struct Network(Rc<Inner>);
 
 struct Inner {
-    planted: Option<Planted>,
-    wires: Rc<Wires>,
+    injected_bug: Option<InjectedBug>,
+    fabric: Rc<Fabric>,
     /// `None`: bandwidth and buffers are unlimited.
     capacity: Option<Capacity>,
     resets: Cell<u64>,
     overflows: Cell<u64>,
     /// By address.
     hosts: RefCell<BTreeMap<String, Host>>,
-    dice: RefCell<Dice>,
+    rng: RefCell<SimRng>,
 }
 
 #[derive(Clone)]
@@ -75,7 +75,7 @@ struct Host {
     process: ProcessId,
     incarnation: u64,
     /// By shard.
-    shards: Vec<Weak<Shard>>,
+    shards: Vec<Weak<ShardLinks>>,
 }
 
 fn now_ms() -> u64 {
@@ -85,14 +85,14 @@ fn now_ms() -> u64 {
 impl Network {
     /// Creates a network without hosts.
     pub fn new(
-        wires: Rc<Wires>,
+        fabric: Rc<Fabric>,
         capacity: Option<Capacity>,
-        dice: Dice,
-        planted: Option<Planted>,
+        rng: SimRng,
+        injected_bug: Option<InjectedBug>,
     ) -> Self {
-        let (hosts, dice) = (RefCell::default(), RefCell::new(dice));
+        let (hosts, rng) = (RefCell::default(), RefCell::new(rng));
         let (resets, overflows) = (Cell::new(0), Cell::new(0));
-        Self(Rc::new(Inner { planted, wires, capacity, resets, overflows, hosts, dice }))
+        Self(Rc::new(Inner { injected_bug, fabric, capacity, resets, overflows, hosts, rng }))
     }
 
     /// How often a shard has reset its links to a peer.
@@ -110,7 +110,7 @@ impl Network {
 
     /// Removes a node's process. With `sends_reset` its connections are reset; otherwise peers are
     /// not notified.
-    pub fn close(&self, node: NodeId, told: bool) {
+    pub fn close(&self, node: NodeId, sends_reset: bool) {
         let host = {
             let mut hosts = self.0.hosts.borrow_mut();
             let address =
@@ -124,19 +124,19 @@ impl Network {
             .filter_map(Weak::upgrade)
             .flat_map(|shard| shard.all_links())
             .collect();
-        for link in wires.into_iter().filter(|_| told) {
+        for link in wires.into_iter().filter(|_| sends_reset) {
             let to = if link.dialler.node == node { &link.acceptor } else { &link.dialler };
-            let delay_ns = self.0.wires.delay_ns(node, to.node);
+            let delay_ns = self.0.fabric.delay_ns(node, to.node);
             let (process, reset) = (to.process, link.clone());
-            Executor::current().after(process, delay_ns, move || reset.broken());
+            Executor::current().after(process, delay_ns, move || reset.on_reset());
         }
     }
 
     /// Waits for as long as a packet takes from one node to another.
     pub async fn cross(&self, from: NodeId, to: NodeId) {
-        sleep(Duration::from_nanos(self.0.wires.delay_ns(from, to))).await;
-        while let Some(again_ns) = self.0.wires.stall_ns(from, to) {
-            sleep(Duration::from_nanos(again_ns)).await;
+        sleep(Duration::from_nanos(self.0.fabric.delay_ns(from, to))).await;
+        while let Some(retry_ns) = self.0.fabric.stall_ns(from, to) {
+            sleep(Duration::from_nanos(retry_ns)).await;
         }
     }
 }

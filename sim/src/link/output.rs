@@ -33,7 +33,7 @@ impl Handling {
             Envelope::Missed { .. } => Self::Fenced,
             Envelope::Undelivered { .. } => Self::Unscaled,
             Envelope::Request { request, .. }
-                if matches!(**request, ShardRequest::Absent { .. }) =>
+                if matches!(**request, ShardRequest::Offline { .. }) =>
             {
                 Self::Unscaled
             }
@@ -53,7 +53,7 @@ fn counted_size(frame: &Frame) -> usize {
 #[derive(Default)]
 pub(super) struct Output {
     pings: VecDeque<Frame>,
-    calls: VecDeque<Frame>,
+    requests: VecDeque<Frame>,
     envelopes: VecDeque<Frame>,
     envelopes_size: usize,
     /// Envelopes that must be sent before the next request.
@@ -65,7 +65,7 @@ impl Output {
         match frame {
             Frame::Ping(..) | Frame::Pong(_) => self.pings.push_back(frame),
             Frame::RaftRequest { .. } | Frame::ControlRequest { .. } | Frame::Response { .. } => {
-                self.calls.push_back(frame);
+                self.requests.push_back(frame);
             }
             Frame::Envelope(_, handling) => {
                 self.envelopes_size += counted_size(&frame);
@@ -79,7 +79,7 @@ impl Output {
 
     /// The oldest frame of the most urgent class.
     pub(super) fn pop(&mut self) -> Option<Frame> {
-        self.pings.pop_front().or_else(|| self.calls.pop_front_if(|_| self.fenced == 0)).or_else(
+        self.pings.pop_front().or_else(|| self.requests.pop_front_if(|_| self.fenced == 0)).or_else(
             || {
                 self.fenced = self.fenced.saturating_sub(1);
                 self.envelopes
@@ -90,7 +90,7 @@ impl Output {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.pings.is_empty() && self.calls.is_empty() && self.envelopes.is_empty()
+        self.pings.is_empty() && self.requests.is_empty() && self.envelopes.is_empty()
     }
 
     pub(super) fn envelopes_size(&self) -> usize {

@@ -17,12 +17,12 @@ impl Clock {
     }
 
     /// Converts simulation time to local time.
-    pub(super) fn show(self, now_ns: u64) -> u64 {
+    pub(super) fn to_local(self, now_ns: u64) -> u64 {
         self.offset_ns + scale(now_ns, self.rate(), 0, MILLION)
     }
 
     /// The earliest simulation time at which the clock reads at least `local_ns`.
-    pub(super) fn when(self, local_ns: u64) -> u64 {
+    pub(super) fn to_global(self, local_ns: u64) -> u64 {
         let rate = self.rate();
         scale(local_ns.saturating_sub(self.offset_ns), MILLION, rate - 1, rate)
     }
@@ -49,7 +49,7 @@ mod tests {
         for drift_ppm in [-20_000, -1, 0, 7, 20_000] {
             let clock = Clock { offset_ns: 1_000, drift_ppm };
             for local_ns in [0, 999, 1_000, 1_001, 12_345_678_901, 1 << 60] {
-                assert!(clock.show(clock.when(local_ns)) >= local_ns);
+                assert!(clock.to_local(clock.to_global(local_ns)) >= local_ns);
             }
         }
     }

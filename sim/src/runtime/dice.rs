@@ -5,12 +5,12 @@ use rand_core::{RngCore, SeedableRng};
 
 /// A deterministic RNG stream, identified by a seed and a name.
 #[derive(Clone, Debug)]
-pub struct Dice(ChaCha8Rng);
+pub struct SimRng(ChaCha8Rng);
 
-impl Dice {
+impl SimRng {
     /// Creates an independent stream for one component, so that removing another does not affect
     /// it.
-    pub fn of(seed: u64, name: &str) -> Self {
+    pub fn new(seed: u64, name: &str) -> Self {
         let mut key = [0; 32];
         for (place, byte) in name.bytes().enumerate() {
             key[8 + place % 24] ^= byte;

@@ -19,7 +19,7 @@ use std::{
 
 use jindou_cluster::simulate;
 
-use super::{Thread, clock::Clock, dice::Dice};
+use super::{Thread, clock::Clock, dice::SimRng};
 
 /// A simulated process, or [`WORLD`] for the network, disks and clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,34 +33,34 @@ const POLL_COUNT_MAX: u64 = 3_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct TaskId {
-    place: usize,
-    life: u64,
+    index: usize,
+    generation: u64,
 }
 
 type Work = Pin<Box<dyn Future<Output = ()>>>;
 
 struct Task {
-    life: u64,
+    generation: u64,
     owner: ProcessId,
     /// `None` while it is being polled.
     work: Option<(Work, Waker)>,
-    bell: Arc<Bell>,
+    signal: Arc<TaskWaker>,
 }
 
 /// A task's waker. `Wake` requires thread safety, although there is only one thread.
-struct Bell {
+struct TaskWaker {
     task: TaskId,
-    is_rung: AtomicBool,
+    is_woken: AtomicBool,
     woken: Arc<Mutex<Vec<TaskId>>>,
 }
 
-impl Wake for Bell {
+impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.is_rung.swap(true, Ordering::Relaxed) {
+        if !self.is_woken.swap(true, Ordering::Relaxed) {
             self.woken.lock().unwrap_or_else(PoisonError::into_inner).push(self.task);
         }
     }
@@ -97,16 +97,16 @@ struct Inner {
     now_ns: Cell<u64>,
     tasks: RefCell<Vec<Option<Task>>>,
     free: RefCell<Vec<usize>>,
-    lives: Cell<u64>,
+    next_generation: Cell<u64>,
     ready: RefCell<VecDeque<TaskId>>,
     woken: Arc<Mutex<Vec<TaskId>>>,
     timers: RefCell<BTreeMap<TimerId, Timer>>,
     timer_count: Cell<u64>,
     processes: RefCell<Vec<Process>>,
     current: Cell<ProcessId>,
-    dice: RefCell<Dice>,
+    rng: RefCell<SimRng>,
     /// The number of ready tasks among which the next is picked; 1 means FIFO.
-    spread: Cell<usize>,
+    scheduler_window: Cell<usize>,
     polls: Cell<u64>,
 }
 
@@ -120,21 +120,21 @@ pub struct Executor(Rc<Inner>);
 
 impl Executor {
     /// Creates an empty executor at time 0.
-    pub fn new(dice: Dice) -> Self {
+    pub fn new(rng: SimRng) -> Self {
         let world = Process { state: State::Running, clock: Clock::default(), parked: Vec::new() };
         Self(Rc::new(Inner {
             now_ns: Cell::new(0),
             tasks: RefCell::default(),
             free: RefCell::default(),
-            lives: Cell::new(0),
+            next_generation: Cell::new(0),
             ready: RefCell::default(),
             woken: Arc::default(),
             timers: RefCell::default(),
             timer_count: Cell::new(0),
             processes: RefCell::new(vec![world]),
             current: Cell::new(WORLD),
-            dice: RefCell::new(dice),
-            spread: Cell::new(1),
+            rng: RefCell::new(rng),
+            scheduler_window: Cell::new(1),
             polls: Cell::new(0),
         }))
     }
@@ -154,8 +154,8 @@ impl Executor {
     }
 
     /// Picks the next task randomly among the first `count` ready ones.
-    pub fn set_spread(&self, count: usize) {
-        self.0.spread.set(count.max(1));
+    pub fn set_scheduler_window(&self, count: usize) {
+        self.0.scheduler_window.set(count.max(1));
     }
 
     /// Simulation time in nanoseconds.
@@ -166,18 +166,18 @@ impl Executor {
     /// The current process's local time.
     pub(super) fn local_ns(&self) -> u64 {
         let processes = self.0.processes.borrow();
-        processes[self.0.current.get().place()].clock.show(self.now_ns())
+        processes[self.0.current.get().index()].clock.to_local(self.now_ns())
     }
 
     /// Converts the current process's local time to simulation time.
     pub(super) fn global_ns(&self, local_ns: u64) -> u64 {
         let processes = self.0.processes.borrow();
-        processes[self.0.current.get().place()].clock.when(local_ns)
+        processes[self.0.current.get().index()].clock.to_global(local_ns)
     }
 
     /// Generates a random number for openraft.
-    pub(super) fn draw(&self) -> u64 {
-        self.0.dice.borrow_mut().next()
+    pub(super) fn random(&self) -> u64 {
+        self.0.rng.borrow_mut().next()
     }
 
     // ---- processes ----
@@ -205,24 +205,27 @@ impl Executor {
 
     /// Kills another process and drops its tasks.
     pub fn kill(&self, process: ProcessId) {
-        assert!(process != WORLD && self.process() != process, "cannot kill the current process or WORLD");
+        assert!(
+            process != WORLD && self.process() != process,
+            "cannot kill the current process or WORLD"
+        );
         let parked = {
-            let dead = &mut self.0.processes.borrow_mut()[process.place()];
+            let dead = &mut self.0.processes.borrow_mut()[process.index()];
             dead.state = State::Dead;
             mem::take(&mut dead.parked)
         };
         let is_of = |task: &Option<Task>| task.as_ref().is_some_and(|task| task.owner == process);
-        let places: Vec<usize> = {
+        let indexes: Vec<usize> = {
             let tasks = self.0.tasks.borrow();
-            (0..tasks.len()).filter(|place| is_of(&tasks[*place])).collect()
+            (0..tasks.len()).filter(|index| is_of(&tasks[*index])).collect()
         };
         // Destructors may wake tasks, spawn them or cancel timers.
         self.enter(process, || {
             drop(parked);
-            for place in places {
-                let task = self.0.tasks.borrow_mut()[place].take();
+            for index in indexes {
+                let task = self.0.tasks.borrow_mut()[index].take();
                 drop(task);
-                self.0.free.borrow_mut().push(place);
+                self.0.free.borrow_mut().push(index);
             }
         });
     }
@@ -237,7 +240,7 @@ impl Executor {
         if !self.change(process, State::Paused, State::Running) {
             return;
         }
-        let parked = mem::take(&mut self.0.processes.borrow_mut()[process.place()].parked);
+        let parked = mem::take(&mut self.0.processes.borrow_mut()[process.index()].parked);
         for one in parked {
             match one {
                 Parked::Task(task) => self.0.ready.borrow_mut().push_back(task),
@@ -247,7 +250,7 @@ impl Executor {
     }
 
     fn change(&self, process: ProcessId, from: State, to: State) -> bool {
-        let state = &mut self.0.processes.borrow_mut()[process.place()].state;
+        let state = &mut self.0.processes.borrow_mut()[process.index()].state;
         let is_so = *state == from;
         if is_so {
             *state = to;
@@ -260,24 +263,27 @@ impl Executor {
     /// Spawns a task in the current process.
     pub fn spawn(&self, work: impl Future<Output = ()> + 'static) {
         let owner = self.process();
-        if self.0.processes.borrow()[owner.place()].state == State::Dead {
+        if self.0.processes.borrow()[owner.index()].state == State::Dead {
             return;
         }
-        let life = self.0.lives.get();
-        self.0.lives.set(life + 1);
-        let place = self.0.free.borrow_mut().pop();
+        let generation = self.0.next_generation.get();
+        self.0.next_generation.set(generation + 1);
+        let index = self.0.free.borrow_mut().pop();
         let mut tasks = self.0.tasks.borrow_mut();
-        let place = place.unwrap_or_else(|| {
+        let index = index.unwrap_or_else(|| {
             tasks.push(None);
             tasks.len() - 1
         });
-        let task = TaskId { place, life };
-        let bell =
-            Arc::new(Bell { task, is_rung: AtomicBool::new(false), woken: self.0.woken.clone() });
+        let task = TaskId { index, generation };
+        let signal = Arc::new(TaskWaker {
+            task,
+            is_woken: AtomicBool::new(false),
+            woken: self.0.woken.clone(),
+        });
         let work: Work = Box::pin(work);
-        let waker = Waker::from(bell.clone());
+        let waker = Waker::from(signal.clone());
         waker.wake_by_ref();
-        tasks[place] = Some(Task { life, owner, work: Some((work, waker)), bell });
+        tasks[index] = Some(Task { generation, owner, work: Some((work, waker)), signal });
     }
 
     /// Runs `work` in `process` after a simulation-time delay, unless it has been killed.
@@ -313,17 +319,20 @@ impl Executor {
         let _restore = Restore(before);
         let mut work = pin!(work);
         // A sentinel index.
-        let task = TaskId { place: usize::MAX, life: 0 };
-        let bell =
-            Arc::new(Bell { task, is_rung: AtomicBool::new(true), woken: self.0.woken.clone() });
-        let waker = Waker::from(bell.clone());
+        let task = TaskId { index: usize::MAX, generation: 0 };
+        let signal = Arc::new(TaskWaker {
+            task,
+            is_woken: AtomicBool::new(true),
+            woken: self.0.woken.clone(),
+        });
+        let waker = Waker::from(signal.clone());
         loop {
-            if bell.is_rung.swap(false, Ordering::Relaxed)
+            if signal.is_woken.swap(false, Ordering::Relaxed)
                 && let Poll::Ready(done) = work.as_mut().poll(&mut Context::from_waker(&waker))
             {
                 return done;
             }
-            while !bell.is_rung.load(Ordering::Relaxed) {
+            while !signal.is_woken.load(Ordering::Relaxed) {
                 if !self.poll_one() {
                     assert!(self.advance(), "deadlock: no ready tasks or timers");
                 }
@@ -343,29 +352,32 @@ impl Executor {
                 ready.extend(woken.drain(..));
             }
             drop(woken);
-            let count = ready.len().min(inner.spread.get());
-            let place = if count > 1 { inner.dice.borrow_mut().below(count) } else { 0 };
-            ready.remove(place)
+            let count = ready.len().min(inner.scheduler_window.get());
+            let index = if count > 1 { inner.rng.borrow_mut().below(count) } else { 0 };
+            ready.remove(index)
         };
         let Some(id) = next else { return false };
-        if id.place == usize::MAX {
+        if id.index == usize::MAX {
             return true;
         }
         let (owner, (mut work, waker)) = {
             let mut tasks = inner.tasks.borrow_mut();
-            let task = tasks[id.place].as_mut().filter(|task| task.life == id.life);
+            let task = tasks[id.index].as_mut().filter(|task| task.generation == id.generation);
             let Some(task) = task else { return true };
-            let process = &mut inner.processes.borrow_mut()[task.owner.place()];
+            let process = &mut inner.processes.borrow_mut()[task.owner.index()];
             if process.state == State::Paused {
                 process.parked.push(Parked::Task(id));
                 return true;
             }
             let Some(work) = task.work.take() else { return true };
-            task.bell.is_rung.store(false, Ordering::Relaxed);
+            task.signal.is_woken.store(false, Ordering::Relaxed);
             (task.owner, work)
         };
         inner.polls.set(inner.polls.get() + 1);
-        assert!(inner.polls.get() < POLL_COUNT_MAX, "livelock: tasks keep running without time advancing");
+        assert!(
+            inner.polls.get() < POLL_COUNT_MAX,
+            "livelock: tasks keep running without time advancing"
+        );
         let poll = self.enter(owner, || {
             let poll = work.as_mut().poll(&mut Context::from_waker(&waker));
             if poll.is_pending() {
@@ -375,11 +387,11 @@ impl Executor {
             None
         });
         let mut tasks = inner.tasks.borrow_mut();
-        match (poll, tasks[id.place].as_mut().filter(|task| task.life == id.life)) {
+        match (poll, tasks[id.index].as_mut().filter(|task| task.generation == id.generation)) {
             (Some(work), Some(task)) => task.work = Some((work, waker)),
             (None, Some(_)) => {
-                tasks[id.place] = None;
-                inner.free.borrow_mut().push(id.place);
+                tasks[id.index] = None;
+                inner.free.borrow_mut().push(id.index);
             }
             // It was killed meanwhile.
             (work, None) => {
@@ -402,12 +414,12 @@ impl Executor {
         match timer {
             Timer::Wake(waker) => waker.wake(),
             Timer::Run(process, run) => {
-                let state = self.0.processes.borrow()[process.place()].state;
+                let state = self.0.processes.borrow()[process.index()].state;
                 match state {
                     State::Running => self.enter(process, run),
                     State::Paused => {
                         let mut processes = self.0.processes.borrow_mut();
-                        processes[process.place()].parked.push(Parked::Run(run));
+                        processes[process.index()].parked.push(Parked::Run(run));
                     }
                     State::Dead => drop(run),
                 }
@@ -418,7 +430,7 @@ impl Executor {
 }
 
 impl ProcessId {
-    fn place(self) -> usize {
+    fn index(self) -> usize {
         self.0 as usize
     }
 }

@@ -18,7 +18,7 @@ use jindou_cluster::Simulation;
 
 pub use self::{
     clock::Clock,
-    dice::Dice,
+    dice::SimRng,
     executor::{Executor, ProcessId, WORLD},
     notify::Notify,
 };
@@ -137,12 +137,12 @@ impl Simulation for Thread {
         Box::pin(Sleep { deadline_ns: at_ns, timer: None })
     }
 
-    fn draw(&self) -> u64 {
-        Executor::current().draw()
+    fn random_u64(&self) -> u64 {
+        Executor::current().random()
     }
 
     fn block_on(&self, task: LocalBoxFuture<'_, ()>) {
-        Executor::new(Dice::of(0, "runtime")).block_on(task);
+        Executor::new(SimRng::new(0, "runtime")).block_on(task);
     }
 }
 
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_runtime_for_openraft() {
+    fn passes_openraft_runtime_suite() {
         simulate(&Thread);
         openraft_rt::testing::Suite::<Runtime>::test_all();
     }

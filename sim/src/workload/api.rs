@@ -6,7 +6,7 @@ use jindou_api::HttpRequest;
 use jindou_core::id::NodeId;
 use serde_json::{Value, json};
 
-use super::{GIVE_UP, World, number};
+use super::{REQUEST_TIMEOUT, World, number};
 use crate::{
     client::Channel,
     history::{Stored, StreamSeen},
@@ -19,14 +19,19 @@ const PAGE: usize = 1_000;
 impl World {
     /// Sends a POST to a random shard of a node. Returns `None` unless the status is 200.
     pub(super) async fn post(&self, node: NodeId, path: &str, body: &Value) -> Option<Value> {
-        let (status, answer) = self.ask(node, path, body).await?;
-        (status == 200).then_some(answer)
+        let (status, response) = self.request(node, path, body).await?;
+        (status == 200).then_some(response)
     }
 
     /// Like `post`, but returns any status. `None` means no response.
-    pub(super) async fn ask(&self, node: NodeId, path: &str, body: &Value) -> Option<(u16, Value)> {
+    pub(super) async fn request(
+        &self,
+        node: NodeId,
+        path: &str,
+        body: &Value,
+    ) -> Option<(u16, Value)> {
         let (start, process) = (self.now(), self.cluster.process(node)?);
-        let api = self.dice.borrow_mut().pick(&process.apis).clone();
+        let api = self.rng.borrow_mut().pick(&process.apis).clone();
         let request = HttpRequest {
             method: Method::POST,
             path: path.to_owned(),
@@ -35,19 +40,19 @@ impl World {
             body: self.cluster.body(body).to_string().into(),
             peer: "127.0.0.1:9".parse().expect("an address"),
         };
-        let way = std::time::Duration::from_micros(self.dice.borrow_mut().between(50, 900));
-        sleep(way).await;
+        let latency = std::time::Duration::from_micros(self.rng.borrow_mut().between(50, 900));
+        sleep(latency).await;
         let asked = self.cluster.run_at(&process, async move { api.handle(request).await });
-        let answer = match timeout(GIVE_UP, asked).await {
-            Ok(answer) => answer?,
+        let response = match timeout(REQUEST_TIMEOUT, asked).await {
+            Ok(response) => response?,
             Err(_) => {
-                self.silent(path, node, start);
+                self.record_timeout(path, node, start);
                 return None;
             }
         };
-        sleep(way).await;
-        let json = serde_json::from_slice(&answer.body).unwrap_or(Value::Null);
-        Some((answer.status.as_u16(), json))
+        sleep(latency).await;
+        let json = serde_json::from_slice(&response.body).unwrap_or(Value::Null);
+        Some((response.status.as_u16(), json))
     }
 
     /// The body of `POST /message/send`.

@@ -11,67 +11,74 @@ use std::{
 use jindou_core::id::NodeId;
 use serde_json::{Value, json};
 
-use super::{AGAIN, Habit, Phase, Route, World, large::LARGE, number};
+use super::{NodeSelector, Phase, RETRY_DELAY, WorkloadFeature, World, large::LARGE, number};
 use crate::{
     client::{Channel, GROUP},
-    history::{Conversation, Counts, Listing, Membership, Place, Position, Presence, Read, Stored},
+    history::{
+        Conversation, Counts, ListEntry, Listing, Membership, Position, Presence, Read, Stored,
+    },
 };
 
 /// The backend's reader name in the history.
 pub(super) const READER: &str = "back end";
 
-pub(super) struct BackEnd {
+pub(super) struct Backend {
     pub(super) world: Rc<World>,
-    pub(super) route: Route,
+    pub(super) route: NodeSelector,
 }
 
 /// One API request attempt.
 pub(super) struct ApiCall {
     pub(super) sent: u64,
     /// The response time and body.
-    pub(super) answer: Option<(u64, Value)>,
+    pub(super) response: Option<(u64, Value)>,
 }
 
-impl BackEnd {
+impl Backend {
     pub(super) fn new(world: &Rc<World>) -> Self {
-        Self { world: world.clone(), route: Route::new(world, 0) }
+        Self { world: world.clone(), route: NodeSelector::new(world, 0) }
     }
 
     /// The backend's background tasks.
     pub(super) fn all(world: &Rc<World>) -> Vec<Pin<Box<dyn Future<Output = ()>>>> {
-        let (history, talks) = (Self::new(world), Self::new(world));
+        let (history, conversations) = (Self::new(world), Self::new(world));
         let (members, presence) = (Self::new(world), Self::new(world));
         vec![
             Box::pin(history.read_history()),
-            Box::pin(talks.read_conversations()),
-            Box::pin(members.move_members()),
+            Box::pin(conversations.read_conversations()),
+            Box::pin(members.churn_members()),
             Box::pin(presence.watch_presence()),
         ]
     }
 
     /// Retries a request until it succeeds. Returns every attempt, because a failed one may still
     /// be applied.
-    pub(super) async fn insist(&mut self, path: &str, body: &Value, phase: Phase) -> Vec<ApiCall> {
-        let mut asked = Vec::new();
+    pub(super) async fn post_with_retry(
+        &mut self,
+        path: &str,
+        body: &Value,
+        phase: Phase,
+    ) -> Vec<ApiCall> {
+        let mut requests = Vec::new();
         while self.world.phase() <= phase {
             let sent = self.world.now();
-            let answer = self.world.post(self.route.door(), path, body).await;
-            let answer = answer.map(|answer| (self.world.now(), answer));
-            let is_done = answer.is_some();
-            asked.push(ApiCall { sent, answer });
+            let response = self.world.post(self.route.node(), path, body).await;
+            let response = response.map(|response| (self.world.now(), response));
+            let is_done = response.is_some();
+            requests.push(ApiCall { sent, response });
             if is_done {
                 break;
             }
-            self.route.leave();
-            self.world.pause(phase, AGAIN).await;
+            self.route.fail_over();
+            self.world.pause(phase, RETRY_DELAY).await;
         }
-        asked
+        requests
     }
 
-    fn record_change(&self, channel: &str, uid: &str, added: bool, asked: &[ApiCall]) {
-        for ApiCall { sent, answer } in asked {
+    fn record_change(&self, channel: &str, uid: &str, added: bool, requests: &[ApiCall]) {
+        for ApiCall { sent, response } in requests {
             let (channel, uid) = (channel.to_owned(), uid.to_owned());
-            let (sent, answered) = (*sent, answer.as_ref().map(|(at, _)| *at));
+            let (sent, answered) = (*sent, response.as_ref().map(|(at, _)| *at));
             let change = Membership { channel, uid, added, sent, answered };
             self.world.record(|h| h.memberships.push(change));
         }
@@ -81,7 +88,7 @@ impl BackEnd {
     pub(super) async fn register(&mut self, uid: &str, flag: u8, level: u8) {
         let token = self.world.token(uid);
         let body = json!({"uid": uid, "token": token, "device_flag": flag, "device_level": level});
-        self.insist("/user/token", &body, Phase::Running).await;
+        self.post_with_retry("/user/token", &body, Phase::Running).await;
     }
 
     /// Registers all devices. Each user's first device is the master.
@@ -98,17 +105,17 @@ impl BackEnd {
         self.register(LARGE, 0, 1).await;
     }
 
-    pub(super) async fn make_channels(&mut self) {
+    pub(super) async fn create_channels(&mut self) {
         let world = self.world.clone();
-        if world.does(Habit::Webhooks) {
+        if world.has_feature(WorkloadFeature::Webhooks) {
             self.register_all().await;
         }
         for (group, members) in &world.plan.groups {
             let body =
                 json!({"channel_id": group.id, "channel_type": GROUP, "subscribers": members});
-            let asked = self.insist("/channel", &body, Phase::Running).await;
+            let requests = self.post_with_retry("/channel", &body, Phase::Running).await;
             for uid in members {
-                self.record_change(&group.id, uid, true, &asked);
+                self.record_change(&group.id, uid, true, &requests);
             }
         }
         // Both users of a person channel are permanent members.
@@ -129,8 +136,8 @@ impl BackEnd {
         groups.chain(persons).collect()
     }
 
-    pub(super) fn some_node(&mut self) -> NodeId {
-        *self.route.dice.pick(&self.world.cluster.nodes())
+    pub(super) fn random_node(&mut self) -> NodeId {
+        *self.route.rng.pick(&self.world.cluster.nodes())
     }
 
     /// Reads the tail of random channels, and occasionally a whole channel.
@@ -139,11 +146,11 @@ impl BackEnd {
         let channels = self.channels();
         while self.world.phase() == Phase::Running {
             self.world.pause(Phase::Running, Duration::from_millis(400)).await;
-            let (uid, of) = self.route.dice.pick(&channels).clone();
+            let (uid, of) = self.route.rng.pick(&channels).clone();
             let last = known.get(&of.name(&uid)).copied().unwrap_or(0);
-            let whole = self.route.dice.chance(10);
+            let whole = self.route.rng.chance(10);
             let from = if whole { 1 } else { last.saturating_sub(5).max(1) };
-            let node = self.some_node();
+            let node = self.random_node();
             if let Some(read) = self.read(node, &uid, &of, from, false).await {
                 known.insert(of.name(&uid), read);
             }
@@ -173,27 +180,28 @@ impl BackEnd {
         let world = self.world.clone();
         while world.phase() == Phase::Running {
             world.pause(Phase::Running, Duration::from_millis(700)).await;
-            let reader = self.route.dice.pick(&world.plan.readers);
-            if reader.channels.is_empty() || self.route.dice.chance(66) {
-                let node = self.some_node();
+            let reader = self.route.rng.pick(&world.plan.readers);
+            if reader.channels.is_empty() || self.route.rng.chance(66) {
+                let node = self.random_node();
                 self.conversations(node, &reader.uid, false).await;
                 continue;
             }
-            let channel = self.route.dice.pick(&reader.channels);
+            let channel = self.route.rng.pick(&reader.channels);
             if world.plan.has_churn(channel) {
                 continue;
             }
             let (uid, name) = (reader.uid.clone(), channel.name(&reader.uid));
-            let deletes = world.does(Habit::Marks) && self.route.dice.chance(30);
+            let deletes =
+                world.has_feature(WorkloadFeature::ReadMarks) && self.route.rng.chance(30);
             let seen = self.seen(&uid, &name);
             let body = json!({
                 "uid": uid, "channel_id": channel.id, "channel_type": channel.kind,
                 "message_seq": seen.unwrap_or(0),
             });
             let path = if deletes { "/conversations/delete" } else { "/conversations/clearUnread" };
-            let (sent, node) = (world.now(), self.some_node());
+            let (sent, node) = (world.now(), self.random_node());
             let answered = world.post(node, path, &body).await.map(|_| world.now());
-            world.cluster.story.tell(|| {
+            world.cluster.trace.record(|| {
                 let is_done = answered.is_some();
                 format!("{uid} has read {name} to {seen:?}, deletes {deletes}: {is_done}")
             });
@@ -204,12 +212,12 @@ impl BackEnd {
 
     /// Picks a received seq as the read position.
     fn seen(&mut self, uid: &str, channel: &str) -> Option<u32> {
-        if !self.world.does(Habit::Marks) || self.route.dice.chance(30) {
+        if !self.world.has_feature(WorkloadFeature::ReadMarks) || self.route.rng.chance(30) {
             return None;
         }
         let key = (uid.to_owned(), channel.to_owned());
         let last = self.world.pushed.borrow().get(&key).copied()?;
-        u32::try_from(self.route.dice.between(1, last.max(1).into())).ok()
+        u32::try_from(self.route.rng.between(1, last.max(1).into())).ok()
     }
 
     /// Lists a user's conversations on one node: the first page, or all.
@@ -221,27 +229,27 @@ impl BackEnd {
     ) -> Option<Value> {
         let (page, size) = (u8::from(page_size.is_some()), page_size.unwrap_or(0));
         let body = json!({"uid": uid, "msg_count": 1, "page": page, "page_size": size});
-        let answer = self.world.post(node, "/conversation/sync", &body).await?;
-        let place = |one: &Value| Place {
+        let response = self.world.post(node, "/conversation/sync", &body).await?;
+        let place = |one: &Value| ListEntry {
             channel: channel_of(one).name(uid),
             timestamp: one["timestamp"].as_i64().expect("a time"),
             id: Stored::read(&one["recents"][0]).id,
         };
-        let places = answer.as_array().expect("a list").iter().map(place).collect();
+        let places = response.as_array().expect("a list").iter().map(place).collect();
         if self.world.phase() > Phase::Draining {
             let listing = Listing { uid: uid.to_owned(), page_size, places };
             self.world.record(|h| h.listings.push(listing));
         }
-        Some(answer)
+        Some(response)
     }
 
     /// Reads all conversations of a user at one node.
     pub(super) async fn conversations(&self, node: NodeId, uid: &str, settled: bool) -> Option<()> {
         let start = self.world.now();
-        let answer = self.listing(node, uid, None).await?;
+        let response = self.listing(node, uid, None).await?;
         let end = self.world.now();
         let mut missing = self.channels_of(uid);
-        for one in answer.as_array().expect("a list") {
+        for one in response.as_array().expect("a list") {
             let number = |name: &str| {
                 let number = one[name].as_u64().expect("a number");
                 u32::try_from(number).expect("a seq")
@@ -273,12 +281,12 @@ impl BackEnd {
     }
 
     /// Removes readers from groups and adds them back.
-    async fn move_members(mut self) {
+    async fn churn_members(mut self) {
         let world = self.world.clone();
         while world.phase() == Phase::Running && !world.plan.churn.is_empty() {
-            let (group, uid) = self.route.dice.pick(&world.plan.churn).clone();
+            let (group, uid) = self.route.rng.pick(&world.plan.churn).clone();
             self.change(&group, &uid, false).await;
-            let wait = Duration::from_millis(self.route.dice.between(200, 3_000));
+            let wait = Duration::from_millis(self.route.rng.between(200, 3_000));
             world.pause(Phase::Running, wait).await;
             self.change(&group, &uid, true).await;
             world.pause(Phase::Running, wait).await;
@@ -287,7 +295,7 @@ impl BackEnd {
 
     pub(super) async fn change(&mut self, group: &Channel, uid: &str, added: bool) {
         // In older releases, a member removed by a reset keeps the conversation.
-        let is_replaced = !added && self.world.cluster.is_newest && self.route.dice.chance(50);
+        let is_replaced = !added && self.world.cluster.is_newest && self.route.rng.chance(50);
         let is_add = added || is_replaced;
         let path = if is_add { "/channel/subscriber_add" } else { "/channel/subscriber_remove" };
         let mut named = vec![uid.to_owned()];
@@ -300,15 +308,15 @@ impl BackEnd {
             "channel_id": group.id, "channel_type": group.kind, "subscribers": named,
             "reset": u8::from(is_replaced),
         });
-        let asked = self.insist(path, &body, Phase::Settling).await;
-        self.world.cluster.story.tell(|| format!("{uid} in {}: {added}", group.id));
-        self.record_change(&group.id, uid, added, &asked);
+        let requests = self.post_with_retry(path, &body, Phase::Settling).await;
+        self.world.cluster.trace.record(|| format!("{uid} in {}: {added}", group.id));
+        self.record_change(&group.id, uid, added, &requests);
     }
 
     async fn watch_presence(mut self) {
         while self.world.phase() == Phase::Running {
             self.world.pause(Phase::Running, Duration::from_millis(900)).await;
-            let node = self.some_node();
+            let node = self.random_node();
             self.presence(node).await;
         }
     }
@@ -317,15 +325,15 @@ impl BackEnd {
     pub(super) async fn presence(&self, node: NodeId) -> Option<BTreeSet<String>> {
         let plan = &self.world.plan;
         let readers = plan.readers.iter().map(|reader| reader.uid.clone());
-        let asked: Vec<_> = readers.chain(plan.visitor.clone()).collect();
+        let requests: Vec<_> = readers.chain(plan.visitor.clone()).collect();
         let start = self.world.now();
-        let answer = self.world.post(node, "/user/onlinestatus", &json!(asked)).await?;
+        let response = self.world.post(node, "/user/onlinestatus", &json!(requests)).await?;
         let end = self.world.now();
-        let all = answer.as_array().into_iter().flatten().filter(|one| one["online"] == 1);
+        let all = response.as_array().into_iter().flatten().filter(|one| one["online"] == 1);
         let online: BTreeSet<_> =
             all.filter_map(|one| one["uid"].as_str().map(str::to_owned)).collect();
         let list = online.iter().cloned().collect();
-        let seen = Presence { node: number(node), start, end, asked, online: list };
+        let seen = Presence { node: number(node), start, end, asked: requests, online: list };
         self.world.record(|h| h.presences.push(seen));
         Some(online)
     }
@@ -333,5 +341,5 @@ impl BackEnd {
 
 fn channel_of(conversation: &Value) -> Channel {
     let id = conversation["channel_id"].as_str().expect("an id");
-    Channel::shown(id, conversation["channel_type"].as_u64().expect("a type"))
+    Channel::from_response(id, conversation["channel_type"].as_u64().expect("a type"))
 }

@@ -3,9 +3,9 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use super::{
-    AGAIN, Phase, World,
-    back_end::BackEnd,
-    plan::{BURST_WRITERS, CROWD},
+    Phase, RETRY_DELAY, World,
+    back_end::Backend,
+    plan::{BURST_GROUP, BURST_WRITERS},
     session::nanos,
     writer::IDLE_WAIT,
 };
@@ -53,28 +53,28 @@ impl World {
         self.bursts.start.set(self.now() + nanos(IDLE_WAIT));
         self.bursts.quota.update(|quota| quota + count);
         sleep(IDLE_WAIT).await;
-        self.cluster.story.tell(|| format!("burst of {count} messages per writer"));
+        self.cluster.trace.record(|| format!("burst of {count} messages per writer"));
     }
 }
 
 /// Removes and adds online and offline members during each burst.
 pub(super) async fn churn(world: Rc<World>) {
-    let (mut back_end, group) = (BackEnd::new(&world), Channel::group(CROWD));
+    let (mut backend, group) = (Backend::new(&world), Channel::group(BURST_GROUP));
     let uids = [&world.plan.readers[0].uid, &world.plan.never_online[0]];
     let mut handled = 0;
     while world.phase() == Phase::Running {
         let start = world.bursts.start.get();
         if start == handled {
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
             continue;
         }
         handled = start;
         sleep(Duration::from_nanos(start.saturating_sub(world.now()))).await;
         for _ in 0..CHURN_COUNT {
-            let uid = *back_end.route.dice.pick(&uids);
+            let uid = *backend.route.rng.pick(&uids);
             for added in [false, true] {
-                sleep(Duration::from_millis(back_end.route.dice.between(0, 40))).await;
-                back_end.change(&group, uid, added).await;
+                sleep(Duration::from_millis(backend.route.rng.between(0, 40))).await;
+                backend.change(&group, uid, added).await;
             }
         }
     }

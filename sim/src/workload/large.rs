@@ -6,7 +6,7 @@ use jindou_core::code::Code;
 use serde_json::Value;
 
 use super::{
-    AGAIN, Phase, Route, World,
+    NodeSelector, Phase, RETRY_DELAY, World,
     session::{Session, nanos},
 };
 use crate::{
@@ -35,32 +35,32 @@ fn attempt(world: &World, client_msg_no: &str, size: usize) -> Attempt {
 
 /// Sends an oversized payload over a connection until it is definitely rejected.
 pub(super) async fn by_session(world: Rc<World>) {
-    let mut route = Route::new(&world, 0);
+    let mut route = NodeSelector::new(&world, 0);
     while let Some(mut session) = route.session(LARGE, 0, Phase::Draining).await {
         let mut attempt = attempt(&world, "by session", TOO_LARGE);
         let (group, _) = &world.plan.groups[0];
         session.client.send(1, group, &attempt.client_msg_no, &attempt.payload);
-        if let Some(reason) = answer(&mut session, &route).await {
+        if let Some(reason) = await_sendack(&mut session, &route).await {
             assert_ne!(reason, SUCCESS, "an oversized payload was accepted");
             attempt.outcome = Outcome::Refused { reason };
         }
-        let is_told = !matches!(
+        let is_final = !matches!(
             attempt.outcome,
             Outcome::Unknown | Outcome::Refused { reason: TRY_AGAIN | RATE_LIMITED }
         );
         world.record(|h| h.attempts.push(attempt));
-        if is_told {
+        if is_final {
             return;
         }
-        route.leave();
-        world.pause(Phase::Draining, AGAIN).await;
+        route.fail_over();
+        world.pause(Phase::Draining, RETRY_DELAY).await;
     }
 }
 
 /// Returns the SENDACK's reason code, or `None` if the connection closes first.
-async fn answer(session: &mut Session, route: &Route) -> Option<u8> {
+async fn await_sendack(session: &mut Session, route: &NodeSelector) -> Option<u8> {
     loop {
-        match session.next(route, AGAIN).await {
+        match session.next(route, RETRY_DELAY).await {
             Some(Event::Ack { reason, .. }) => return Some(reason),
             Some(Event::Closed) => return None,
             _ => {}
@@ -69,38 +69,38 @@ async fn answer(session: &mut Session, route: &Route) -> Option<u8> {
 }
 
 /// Whether the rejection is definite. An unknown outcome also returns 400.
-fn is_too_long(answer: &Value) -> bool {
-    answer["msg"].as_str().is_some_and(|text| text.starts_with("payload is longer than"))
+fn is_too_long(response: &Value) -> bool {
+    response["msg"].as_str().is_some_and(|text| text.starts_with("payload is longer than"))
 }
 
 /// Sends a payload near the limit over HTTP.
 pub(super) async fn by_http(world: Rc<World>) {
-    let mut route = Route::new(&world, 0);
-    let size = usize::try_from(route.dice.between(700_000, 1_000_000)).expect("a size");
-    let wait = Duration::from_millis(route.dice.between(500, 5_000));
+    let mut route = NodeSelector::new(&world, 0);
+    let size = usize::try_from(route.rng.between(700_000, 1_000_000)).expect("a size");
+    let wait = Duration::from_millis(route.rng.between(500, 5_000));
     world.pause(Phase::Running, wait).await;
     let end = world.now() + nanos(Duration::from_secs(60));
     let (group, _) = &world.plan.groups[0];
     while world.now() < end {
         let mut attempt = attempt(&world, "by http", size);
         let body = World::message(LARGE, group, &attempt.client_msg_no, &attempt.payload);
-        let answer = world.ask(route.door(), "/message/send", &body).await;
-        attempt.outcome = match answer {
-            Some((200, answer)) => {
-                let id = answer["data"]["message_id"].as_i64().expect("an id");
+        let response = world.request(route.node(), "/message/send", &body).await;
+        attempt.outcome = match response {
+            Some((200, response)) => {
+                let id = response["data"]["message_id"].as_i64().expect("an id");
                 Outcome::Acked { at: world.now(), id, seq: None }
             }
-            Some((400, answer)) if is_too_long(&answer) => {
+            Some((400, response)) if is_too_long(&response) => {
                 Outcome::Refused { reason: Code::NotAllowSend.into() }
             }
             _ => Outcome::Unknown,
         };
-        let is_told = attempt.outcome != Outcome::Unknown;
+        let is_final = attempt.outcome != Outcome::Unknown;
         world.record(|h| h.attempts.push(attempt));
-        if is_told {
+        if is_final {
             return;
         }
-        route.leave();
-        world.pause(Phase::Over, AGAIN).await;
+        route.fail_over();
+        world.pause(Phase::Finished, RETRY_DELAY).await;
     }
 }

@@ -3,20 +3,20 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{
-    AGAIN, Habit, Phase,
-    back_end::{BackEnd, READER},
+    Phase, RETRY_DELAY, WorkloadFeature,
+    back_end::{Backend, READER},
     session::nanos,
 };
 use crate::{client::Channel, history::Limits};
 
 /// The time allowed for a settled cluster to respond.
-const PATIENCE: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time allowed for offline status webhooks to arrive.
-const TOLD_MAX: Duration = Duration::from_secs(60);
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl BackEnd {
+impl Backend {
     /// Queries every node.
-    pub(super) async fn look_at_the_end(&mut self) {
+    pub(super) async fn read_final_state(&mut self) {
         let (world, nodes) = (self.world.clone(), self.world.cluster.nodes());
         let heal = nanos(Limits::default().heal);
         let mut lasts = Vec::new();
@@ -30,7 +30,7 @@ impl BackEnd {
         // Wait until all readers have all messages, or the recovery time expires.
         let end = world.now() + heal;
         while world.now() < end && !(self.all_listen() && self.all_pushed(&lasts)) {
-            world.pause(Phase::Over, AGAIN).await;
+            world.pause(Phase::Finished, RETRY_DELAY).await;
         }
         let settled = world.now();
         world.record(|h| h.settled = settled);
@@ -40,10 +40,10 @@ impl BackEnd {
             for node in &nodes {
                 self.until(async || self.conversations(*node, &uid, true).await).await;
             }
-            let (node, size) = (self.some_node(), 1 + self.route.dice.below(3));
+            let (node, size) = (self.random_node(), 1 + self.route.rng.below(3));
             self.until(async || self.listing(node, &uid, Some(size)).await).await;
         }
-        self.look_at_streams().await;
+        self.read_streams().await;
         let last_fault = world.history.borrow().faults.iter().map(|fault| fault.end).max();
         let expected: BTreeSet<_> =
             world.plan.readers.iter().map(|reader| reader.uid.clone()).collect();
@@ -55,18 +55,18 @@ impl BackEnd {
                     self.presence(*node).await;
                     break;
                 }
-                world.pause(Phase::Over, AGAIN).await;
+                world.pause(Phase::Finished, RETRY_DELAY).await;
             }
         }
-        let end = world.now() + nanos(TOLD_MAX);
-        let is_told = || world.cluster.receiver.online() == expected;
-        while world.does(Habit::Webhooks) && world.now() < end && !is_told() {
-            world.pause(Phase::Over, AGAIN).await;
+        let end = world.now() + nanos(WEBHOOK_TIMEOUT);
+        let is_reported = || world.cluster.receiver.online() == expected;
+        while world.has_feature(WorkloadFeature::Webhooks) && world.now() < end && !is_reported() {
+            world.pause(Phase::Finished, RETRY_DELAY).await;
         }
     }
 
     /// Reads every stream on every node.
-    async fn look_at_streams(&self) {
+    async fn read_streams(&self) {
         let world = self.world.clone();
         let mut streams = std::mem::take(&mut world.history.borrow_mut().streams);
         for stream in &mut streams {
@@ -81,13 +81,13 @@ impl BackEnd {
 
     /// Retries until the probe succeeds.
     async fn until<T>(&self, probe: impl AsyncFn() -> Option<T>) -> T {
-        let end = self.world.now() + nanos(PATIENCE);
+        let end = self.world.now() + nanos(READ_TIMEOUT);
         loop {
             if let Some(found) = probe().await {
                 return found;
             }
             assert!(self.world.now() < end, "the settled cluster did not respond");
-            self.world.pause(Phase::Over, AGAIN).await;
+            self.world.pause(Phase::Finished, RETRY_DELAY).await;
         }
     }
 

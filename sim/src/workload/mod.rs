@@ -25,23 +25,23 @@ use std::{
 use futures::future::join_all;
 use jindou_core::id::NodeId;
 
-pub use self::plan::{Habit, Plan};
-use self::{back_end::BackEnd, bursts::Bursts};
+pub use self::plan::{WorkloadFeature, WorkloadPlan};
+use self::{back_end::Backend, bursts::Bursts};
 use crate::{
     client::Channel,
     cluster::Cluster,
-    history::{Fault, History, Kind, Push, Silence, Stored, Violation},
-    runtime::{Dice, Executor, sleep},
+    history::{Fault, History, Kind, Push, RequestTimeout, Stored, Violation},
+    runtime::{Executor, SimRng, sleep},
 };
 
 /// A connection that does not respond to pings for this long is closed.
-const DEAD: Duration = Duration::from_secs(3);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a client pings.
 const PING: Duration = Duration::from_secs(1);
 /// Exceeds the server's longest response time. Some requests query two Raft groups in sequence,
 /// with 5 s for each.
-const GIVE_UP: Duration = Duration::from_secs(11);
-const AGAIN: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(11);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The workload's phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,13 +53,13 @@ pub enum Phase {
     /// Only readers are active.
     Settling,
     /// All clients stop.
-    Over,
+    Finished,
 }
 
 /// The clients, and their history.
 pub struct World {
     pub cluster: Rc<Cluster>,
-    plan: Plan,
+    plan: WorkloadPlan,
     bursts: Bursts,
     phase: Cell<Phase>,
     connections: Cell<u64>,
@@ -68,14 +68,14 @@ pub struct World {
     history: RefCell<History>,
     /// Last seq pushed to a user in a channel.
     pushed: RefCell<BTreeMap<(String, String), u32>>,
-    dice: RefCell<Dice>,
+    rng: RefCell<SimRng>,
 }
 
 type Task = std::pin::Pin<Box<dyn Future<Output = ()>>>;
 
 impl World {
     /// Creates the channels in a ready cluster.
-    pub async fn new(cluster: Rc<Cluster>, plan: Plan, dice: Dice) -> Rc<Self> {
+    pub async fn new(cluster: Rc<Cluster>, plan: WorkloadPlan, rng: SimRng) -> Rc<Self> {
         let world = Rc::new(Self {
             cluster,
             plan,
@@ -85,9 +85,9 @@ impl World {
             listening: Cell::new(0),
             history: RefCell::default(),
             pushed: RefCell::default(),
-            dice: RefCell::new(dice),
+            rng: RefCell::new(rng),
         });
-        BackEnd::new(&world).make_channels().await;
+        Backend::new(&world).create_channels().await;
         world
     }
 
@@ -105,17 +105,17 @@ impl World {
         if self.plan.visitor.is_some() {
             clients.others.push(start(visitor::run(self.clone())));
         }
-        if self.does(Habit::Large) {
+        if self.has_feature(WorkloadFeature::Large) {
             clients.changing.push(start(large::by_session(self.clone())));
             clients.changing.push(start(large::by_http(self.clone())));
         }
-        if self.does(Habit::Streams) {
+        if self.has_feature(WorkloadFeature::Streams) {
             clients.changing.push(start(streams::run(self.clone())));
         }
-        if self.does(Habit::Bursts) {
+        if self.has_feature(WorkloadFeature::Bursts) {
             clients.changing.push(start(bursts::churn(self.clone())));
         }
-        clients.changing.extend(BackEnd::all(self).into_iter().map(start));
+        clients.changing.extend(Backend::all(self).into_iter().map(start));
         clients
     }
 
@@ -124,13 +124,17 @@ impl World {
         Executor::current().now_ns()
     }
 
-    fn does(&self, habit: Habit) -> bool {
-        self.cluster.habits.contains(&habit)
+    fn has_feature(&self, feature: WorkloadFeature) -> bool {
+        self.cluster.features.contains(&feature)
     }
 
     /// The login token of a user's devices.
     fn token(&self, uid: &str) -> String {
-        if self.does(Habit::Webhooks) { format!("token of {uid}") } else { String::new() }
+        if self.has_feature(WorkloadFeature::Webhooks) {
+            format!("token of {uid}")
+        } else {
+            String::new()
+        }
     }
 
     fn phase(&self) -> Phase {
@@ -153,8 +157,8 @@ impl World {
     }
 
     /// Creates an RNG for one client.
-    fn dice(&self) -> Dice {
-        Dice::of(self.dice.borrow_mut().next(), "client")
+    fn client_rng(&self) -> SimRng {
+        SimRng::new(self.rng.borrow_mut().next(), "client")
     }
 
     /// Adds to the history.
@@ -164,23 +168,23 @@ impl World {
 
     /// Records the start of a fault and returns its index.
     pub fn fault(&self, kind: Kind, nodes: &[NodeId], quorum: bool) -> usize {
-        self.cluster.story.tell(|| format!("{kind:?} of {:?}", numbers(nodes)));
+        self.cluster.trace.record(|| format!("{kind:?} of {:?}", numbers(nodes)));
         let fault = Fault { kind, nodes: numbers(nodes), start: self.now(), end: u64::MAX, quorum };
         self.record(|h| h.faults.push(fault));
         self.history.borrow().faults.len() - 1
     }
 
     /// Records the end of the fault at this index.
-    pub fn healed(&self, place: usize) {
+    pub fn healed(&self, index: usize) {
         let now = self.now();
-        let fault = &mut self.history.borrow_mut().faults[place];
+        let fault = &mut self.history.borrow_mut().faults[index];
         fault.end = now;
-        self.cluster.story.tell(|| format!("{:?} of {:?} healed", fault.kind, fault.nodes));
+        self.cluster.trace.record(|| format!("{:?} of {:?} healed", fault.kind, fault.nodes));
     }
 
     fn pushed(&self, uid: &str, connection: u64, channel: &Channel, (message, at): (Stored, u64)) {
         let channel = channel.name(uid);
-        self.cluster.story.tell(|| {
+        self.cluster.trace.record(|| {
             let (seq, number) = (message.seq, &message.client_msg_no);
             format!("{uid} gets {number}, {channel} {seq}")
         });
@@ -191,9 +195,10 @@ impl World {
         self.record(|h| h.pushes.push(push));
     }
 
-    fn silent(&self, what: &str, node: NodeId, from: u64) {
-        let silence = Silence { what: what.to_owned(), node: number(node), from, to: self.now() };
-        self.cluster.story.tell(|| format!("node {} did not respond to {what}", node.0));
+    fn record_timeout(&self, what: &str, node: NodeId, from: u64) {
+        let silence =
+            RequestTimeout { what: what.to_owned(), node: number(node), from, to: self.now() };
+        self.cluster.trace.record(|| format!("node {} did not respond to {what}", node.0));
         self.record(|h| h.silences.push(silence));
     }
 
@@ -203,13 +208,13 @@ impl World {
         self.phase.set(Phase::Draining);
         join_all(clients.changing).await;
         self.phase.set(Phase::Settling);
-        BackEnd::new(self).look_at_the_end().await;
+        Backend::new(self).read_final_state().await;
         let undrained = self.check_drained().await.err();
-        if self.does(Habit::Webhooks) {
+        if self.has_feature(WorkloadFeature::Webhooks) {
             self.record(|h| h.never_online.clone_from(&self.plan.never_online));
         }
-        self.cluster.receiver.tell(&mut self.history.borrow_mut());
-        self.phase.set(Phase::Over);
+        self.cluster.receiver.drain_into(&mut self.history.borrow_mut());
+        self.phase.set(Phase::Finished);
         join_all(clients.others).await;
         (self.history.take(), undrained)
     }
@@ -244,26 +249,26 @@ pub struct Clients {
 }
 
 /// Selects a client's node and fails over to others.
-struct Route {
+struct NodeSelector {
     world: Rc<World>,
-    dice: Dice,
-    door: usize,
+    rng: SimRng,
+    index: usize,
 }
 
-impl Route {
+impl NodeSelector {
     fn new(world: &Rc<World>, first: usize) -> Self {
-        Self { world: world.clone(), dice: world.dice(), door: first }
+        Self { world: world.clone(), rng: world.client_rng(), index: first }
     }
 
     /// The selected node, which changes only on [`NodeSelector::fail_over`].
-    fn door(&self) -> NodeId {
+    fn node(&self) -> NodeId {
         let nodes = self.world.cluster.nodes();
-        nodes[self.door % nodes.len()]
+        nodes[self.index % nodes.len()]
     }
 
     /// Selects another node at random.
-    fn leave(&mut self) {
+    fn fail_over(&mut self) {
         let count = self.world.cluster.nodes().len();
-        self.door = (self.door + 1 + self.dice.below(count.max(2) - 1)) % count;
+        self.index = (self.index + 1 + self.rng.below(count.max(2) - 1)) % count;
     }
 }

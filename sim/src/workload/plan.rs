@@ -2,24 +2,24 @@
 
 use std::time::Duration;
 
-use crate::{client::Channel, runtime::Dice};
+use crate::{client::Channel, runtime::SimRng};
 
 /// The group that receives bursts.
-pub(super) const CROWD: &str = "crowd";
+pub(super) const BURST_GROUP: &str = "crowd";
 /// The writers that send them, and nothing else.
 pub(super) const BURST_WRITERS: [&str; 2] = ["b0", "b1"];
 /// Offline members of that group.
-const CROWD_SIZE: usize = 200;
+const BURST_GROUP_SIZE: usize = 200;
 /// Long uids make a member list large on the links at little CPU cost.
 const CROWD_UID_SIZE: usize = 120;
 
 /// Optional client behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Habit {
+pub enum WorkloadFeature {
     /// Writers reuse a `client_msg_no` with a different payload.
-    SameNumber,
+    ReusedMsgNo,
     /// Readers mark read or delete up to a given message.
-    Marks,
+    ReadMarks,
     /// Devices sleep, and wake up on the same connection.
     Sleep,
     /// Clients use the binary protocol, and some payloads exceed the frame limit.
@@ -35,11 +35,11 @@ pub enum Habit {
     Bursts,
 }
 
-impl Habit {
+impl WorkloadFeature {
     /// Features enabled in one run in four. Bursts cost more and are rarer.
     pub const COMMON: [Self; 7] = [
-        Self::SameNumber,
-        Self::Marks,
+        Self::ReusedMsgNo,
+        Self::ReadMarks,
         Self::Sleep,
         Self::Large,
         Self::Streams,
@@ -66,7 +66,7 @@ pub struct ReaderPlan {
 }
 
 /// The users and channels of a run.
-pub struct Plan {
+pub struct WorkloadPlan {
     pub writers: Vec<WriterPlan>,
     pub readers: Vec<ReaderPlan>,
     /// Groups, with their members.
@@ -79,14 +79,14 @@ pub struct Plan {
     pub never_online: Vec<String>,
     /// A user without channels that connects and disconnects.
     pub visitor: Option<String>,
-    pub pace: Duration,
+    pub send_interval: Duration,
 }
 
-impl Plan {
+impl WorkloadPlan {
     /// Generates a small plan: many short runs find more bugs than one long run.
-    pub fn new(dice: &mut Dice, client_count_max: usize) -> Self {
-        let writers = (2 + dice.below(3)).min(client_count_max);
-        let readers = (1 + dice.below(3)).min(client_count_max);
+    pub fn new(rng: &mut SimRng, client_count_max: usize) -> Self {
+        let writers = (2 + rng.below(3)).min(client_count_max);
+        let readers = (1 + rng.below(3)).min(client_count_max);
         let writer = |n| WriterPlan { uid: format!("w{n}"), by_http: n == 2, channels: Vec::new() };
         let mut plan = Self {
             writers: (0..writers).map(writer).collect(),
@@ -95,19 +95,19 @@ impl Plan {
             persons: Vec::new(),
             churn: Vec::new(),
             never_online: Vec::new(),
-            visitor: dice.chance(50).then(|| "v".to_owned()),
-            pace: Duration::from_millis(dice.between(50, 900)),
+            visitor: rng.chance(50).then(|| "v".to_owned()),
+            send_interval: Duration::from_millis(rng.between(50, 900)),
         };
         for n in 0..readers {
-            let devices = if dice.chance(30) { vec![0, 1] } else { vec![0] };
+            let devices = if rng.chance(30) { vec![0, 1] } else { vec![0] };
             plan.readers.push(ReaderPlan { uid: format!("r{n}"), devices, channels: Vec::new() });
         }
-        for n in 0..1 + dice.below(3) {
-            plan.add_group(n, dice);
+        for n in 0..1 + rng.below(3) {
+            plan.add_group(n, rng);
         }
-        for n in 0..1 + dice.below(3) {
+        for n in 0..1 + rng.below(3) {
             let writer = &mut plan.writers[n % writers];
-            let reader = &mut plan.readers[dice.below(readers)];
+            let reader = &mut plan.readers[rng.below(readers)];
             let channel = Channel::person(&reader.uid);
             if writer.channels.contains(&channel) {
                 continue;
@@ -127,8 +127,8 @@ impl Plan {
     }
 
     /// Adds the group and the writers of [`WorkloadFeature::Bursts`]. All readers are members.
-    pub fn add_crowd(&mut self) {
-        let group = Channel::group(CROWD);
+    pub fn add_burst_group(&mut self) {
+        let group = Channel::group(BURST_GROUP);
         let mut members = BURST_WRITERS.map(str::to_owned).to_vec();
         for uid in members.clone() {
             self.writers.push(WriterPlan { uid, by_http: false, channels: vec![group.clone()] });
@@ -137,17 +137,17 @@ impl Plan {
             reader.channels.push(group.clone());
             members.push(reader.uid.clone());
         }
-        self.never_online.extend((0..CROWD_SIZE).map(|n| format!("{n:o<CROWD_UID_SIZE$}")));
+        self.never_online.extend((0..BURST_GROUP_SIZE).map(|n| format!("{n:o<CROWD_UID_SIZE$}")));
         members.extend_from_slice(&self.never_online);
         self.groups.push((group, members));
     }
 
     /// Whether members leave and rejoin this channel.
     pub(super) fn has_churn(&self, channel: &Channel) -> bool {
-        channel.id == CROWD || self.churn.iter().any(|(group, _)| group == channel)
+        channel.id == BURST_GROUP || self.churn.iter().any(|(group, _)| group == channel)
     }
 
-    fn add_group(&mut self, n: usize, dice: &mut Dice) {
+    fn add_group(&mut self, n: usize, rng: &mut SimRng) {
         let group = Channel::group(&format!("g{n}"));
         let mut members = Vec::new();
         for writer in &mut self.writers {
@@ -155,7 +155,7 @@ impl Plan {
             members.push(writer.uid.clone());
         }
         for reader in &mut self.readers {
-            if dice.chance(70) {
+            if rng.chance(70) {
                 reader.channels.push(group.clone());
                 members.push(reader.uid.clone());
                 if n == 0 && self.churn.is_empty() {

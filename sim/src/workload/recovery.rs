@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use jindou_core::{budget::Queue, request::Vars};
+use jindou_core::{budget::Queue, request::ShardMetrics};
 
 use super::{
-    AGAIN, Habit, World,
-    plan::{BURST_WRITERS, CROWD},
+    RETRY_DELAY, WorkloadFeature, World,
+    plan::{BURST_GROUP, BURST_WRITERS},
     session::nanos,
 };
 use crate::{
@@ -67,7 +67,7 @@ impl World {
             if self.now() > deadline {
                 return Err(not_recovered(AFTER_FAULTS, &text));
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
@@ -80,7 +80,7 @@ impl World {
             let baseline = self.baseline();
             sleep(STABLE / 6).await;
             let Some(text) = self.symptom(&baseline).await else { continue };
-            self.cluster.story.tell(|| format!("not normal: {text}"));
+            self.cluster.trace.record(|| format!("not normal: {text}"));
             normal_since = self.now();
             if normal_since > start.max(self.bursts.finished_at()) + nanos(limit) {
                 return Err(not_recovered(limit, &text));
@@ -114,19 +114,19 @@ impl World {
         if terms != baseline.terms {
             return Some(format!("terms changed from {:x?} to {terms:x?}", baseline.terms));
         }
-        if self.does(Habit::Hook) {
+        if self.has_feature(WorkloadFeature::Hook) {
             // The simulated hook makes sends time out regardless of load.
             return None;
         }
         let history = self.history.borrow();
         let mut attempts = history.attempts[baseline.attempts..].iter();
         let Attempt { client_msg_no, channel, sent, outcome, .. } =
-            attempts.find(|attempt| attempt.channel != CROWD && !is_prompt(attempt))?;
+            attempts.find(|attempt| attempt.channel != BURST_GROUP && !is_prompt(attempt))?;
         Some(format!("{client_msg_no}, sent to {channel} at {sent}, ended with {outcome:?}"))
     }
 
     /// The first thing that `inspect` reports about the metrics of a shard.
-    async fn find_in_shards(&self, inspect: fn(&Vars) -> Option<String>) -> Option<String> {
+    async fn find_in_shards(&self, inspect: fn(&ShardMetrics) -> Option<String>) -> Option<String> {
         self.cluster.metrics().await.into_iter().find_map(|(at, vars)| {
             inspect(&vars).map(|text| format!("shard {}.{} has {text}", at.node.0, at.shard.0))
         })
@@ -141,19 +141,19 @@ fn is_prompt(attempt: &Attempt) -> bool {
     matches!(attempt.outcome, Outcome::Acked { at, .. } if at <= attempt.sent + nanos(PROMPT))
 }
 
-fn backlog(vars: &Vars) -> Option<String> {
+fn backlog(vars: &ShardMetrics) -> Option<String> {
     let age = Duration::from_millis(vars.flow.backlog_age_ms);
     (age > PROMPT).then(|| format!("a delivery backlog of {age:?}"))
 }
 
-fn leftover(vars: &Vars) -> Option<String> {
+fn leftover(vars: &ShardMetrics) -> Option<String> {
     let mut usage = vars.flow.usage;
     usage.set(Queue::Requests, usage.get(Queue::Requests).saturating_sub(METRICS_REQUEST_SIZE));
     let queues = TRANSIENT.map(|queue| (queue.name(), usage.get(queue) as u64));
     let gauges = [
         ("sends_waiting", vars.sends_waiting),
         ("backlog_age_ms", vars.flow.backlog_age_ms),
-        ("notices", vars.notices),
+        ("notices", vars.webhooks_queued),
     ];
     let (name, value) = queues.into_iter().chain(gauges).find(|(_, value)| *value > 0)?;
     Some(format!("{name} = {value}"))

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use super::{
     Phase, World,
-    back_end::{ApiCall, BackEnd},
+    back_end::{ApiCall, Backend},
 };
 use crate::{
     client::Channel,
-    history::{Append, Attempt, Outcome, Stream, Words},
+    history::{Append, Attempt, Outcome, Stream, StreamOp},
 };
 
 /// The sender's uid.
@@ -21,7 +21,7 @@ const BOT: &str = "bot";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ids {
     /// Unique IDs.
-    Differ,
+    Unique,
     /// IDs repeat every few deltas.
     Restart,
     /// All events share one ID, and each delta's text is sent twice.
@@ -29,10 +29,10 @@ enum Ids {
 }
 
 impl Ids {
-    fn of(self, place: usize) -> String {
+    fn of(self, index: usize) -> String {
         match self {
-            Self::Differ => place.to_string(),
-            Self::Restart => (place % 3).to_string(),
+            Self::Unique => index.to_string(),
+            Self::Restart => (index % 3).to_string(),
             Self::Same => "answer".to_owned(),
         }
     }
@@ -40,25 +40,25 @@ impl Ids {
 
 struct Bot {
     world: Rc<World>,
-    back_end: BackEnd,
+    backend: Backend,
     group: Channel,
     client_msg_no: String,
 }
 
 /// Streams until the running phase ends.
 pub(super) async fn run(world: Rc<World>) {
-    let (mut back_end, mut count) = (BackEnd::new(&world), 0);
+    let (mut backend, mut count) = (Backend::new(&world), 0);
     while world.phase() == Phase::Running {
-        let wait = Duration::from_millis(back_end.route.dice.between(200, 3_000));
+        let wait = Duration::from_millis(backend.route.rng.between(200, 3_000));
         world.pause(Phase::Running, wait).await;
         count += 1;
-        let (group, _) = back_end.route.dice.pick(&world.plan.groups).clone();
+        let (group, _) = backend.route.rng.pick(&world.plan.groups).clone();
         let client_msg_no = format!("stream-{count}");
-        let mut bot = Bot { world: world.clone(), back_end, group, client_msg_no };
+        let mut bot = Bot { world: world.clone(), backend, group, client_msg_no };
         if bot.send().await {
             bot.stream().await;
         }
-        back_end = bot.back_end;
+        backend = bot.backend;
     }
 }
 
@@ -68,12 +68,12 @@ impl Bot {
         let number = &self.client_msg_no;
         let mut body = World::message(BOT, &self.group, number, number.as_bytes());
         body["is_stream"] = 1.into();
-        let asked = self.back_end.insist("/message/send", &body, Phase::Draining).await;
-        let is_there = asked.last().is_some_and(|asked| asked.answer.is_some());
-        let wanted = asked.first().map_or(0, |asked| asked.sent);
-        for ApiCall { sent, answer } in asked {
-            let id = |answer: &Value| answer["data"]["message_id"].as_i64().expect("an id");
-            let acked = |(at, answer)| Outcome::Acked { at, id: id(&answer), seq: None };
+        let requests = self.backend.post_with_retry("/message/send", &body, Phase::Draining).await;
+        let is_there = requests.last().is_some_and(|requests| requests.response.is_some());
+        let wanted = requests.first().map_or(0, |requests| requests.sent);
+        for ApiCall { sent, response } in requests {
+            let id = |response: &Value| response["data"]["message_id"].as_i64().expect("an id");
+            let acked = |(at, response)| Outcome::Acked { at, id: id(&response), seq: None };
             let attempt = Attempt {
                 channel: self.group.id.clone(),
                 sender: BOT.to_owned(),
@@ -83,7 +83,7 @@ impl Bot {
                 place: 0,
                 wanted,
                 sent,
-                outcome: answer.map_or(Outcome::Unknown, acked),
+                outcome: response.map_or(Outcome::Unknown, acked),
             };
             self.world.record(|h| h.attempts.push(attempt));
         }
@@ -91,47 +91,47 @@ impl Bot {
     }
 
     async fn stream(&mut self) {
-        let ids = *self.back_end.route.dice.pick(&[Ids::Differ, Ids::Restart, Ids::Same]);
-        let count = 2 + self.back_end.route.dice.below(8);
-        let snapshot = self.back_end.route.dice.below(3 * count);
-        let mut appends = vec![self.append(&ids.of(0), Words::Open).await];
-        for place in 1..=count {
-            let word = if ids == Ids::Same { place / 2 } else { place };
-            let words = if place == snapshot {
-                Words::Snapshot(format!("so-far-{word}"))
+        let ids = *self.backend.route.rng.pick(&[Ids::Unique, Ids::Restart, Ids::Same]);
+        let count = 2 + self.backend.route.rng.below(8);
+        let snapshot = self.backend.route.rng.below(3 * count);
+        let mut appends = vec![self.append(&ids.of(0), StreamOp::Open).await];
+        for index in 1..=count {
+            let word = if ids == Ids::Same { index / 2 } else { index };
+            let words = if index == snapshot {
+                StreamOp::Snapshot(format!("so-far-{word}"))
             } else {
-                Words::Delta(format!("word-{word}"))
+                StreamOp::Delta(format!("word-{word}"))
             };
-            appends.push(self.append(&ids.of(place), words).await);
+            appends.push(self.append(&ids.of(index), words).await);
         }
-        appends.push(self.append(&ids.of(0), Words::Close).await);
+        appends.push(self.append(&ids.of(0), StreamOp::Close).await);
         let (channel, client_msg_no) = (self.group.id.clone(), self.client_msg_no.clone());
-        let ids_differ = ids == Ids::Differ;
+        let ids_differ = ids == Ids::Unique;
         let stream = Stream { channel, client_msg_no, ids_differ, appends, seen: Vec::new() };
         self.world.record(|h| h.streams.push(stream));
     }
 
-    async fn append(&mut self, event_id: &str, words: Words) -> Append {
+    async fn append(&mut self, event_id: &str, words: StreamOp) -> Append {
         let (kind, payload) = match &words {
-            Words::Open => ("stream.open", json!({})),
-            Words::Delta(word) => {
+            StreamOp::Open => ("stream.open", json!({})),
+            StreamOp::Delta(word) => {
                 ("stream.delta", json!({"kind": "text", "delta": format!("{word} ")}))
             }
-            Words::Snapshot(word) => {
+            StreamOp::Snapshot(word) => {
                 ("stream.snapshot", json!({"kind": "text", "text": format!("{word} ")}))
             }
-            Words::Close => ("stream.close", json!({"end_reason": 0})),
+            StreamOp::Close => ("stream.close", json!({"end_reason": 0})),
         };
         let body = json!({
             "channel_id": self.group.id, "channel_type": self.group.kind, "from_uid": BOT,
             "client_msg_no": self.client_msg_no, "event_id": event_id, "event_type": kind,
             "payload": payload,
         });
-        let asked = self.back_end.insist("/message/event", &body, Phase::Settling).await;
-        let is_answered = asked.last().is_some_and(|asked| asked.answer.is_some());
-        let tries = u32::try_from(asked.len()).expect("few tries");
-        let story = &self.world.cluster.story;
-        story.tell(|| format!("{} {event_id}: {words:?}, {tries} tries", self.client_msg_no));
+        let requests = self.backend.post_with_retry("/message/event", &body, Phase::Settling).await;
+        let is_answered = requests.last().is_some_and(|requests| requests.response.is_some());
+        let tries = u32::try_from(requests.len()).expect("few tries");
+        let trace = &self.world.cluster.trace;
+        trace.record(|| format!("{} {event_id}: {words:?}, {tries} tries", self.client_msg_no));
         Append { words, tries, is_answered }
     }
 }

@@ -5,8 +5,8 @@ use std::{rc::Rc, time::Duration};
 use serde_json::json;
 
 use super::{
-    Habit, Phase, Route, World,
-    back_end::BackEnd,
+    NodeSelector, Phase, WorkloadFeature, World,
+    back_end::Backend,
     number,
     session::{self, nanos},
 };
@@ -21,39 +21,39 @@ const FLAG: u8 = 7;
 /// Connects and disconnects repeatedly.
 pub(super) async fn run(world: Rc<World>) {
     let uid = world.plan.visitor.clone().expect("a visitor");
-    let mut route = Route::new(&world, 0);
-    let mut back_end = world.does(Habit::Webhooks).then(|| BackEnd::new(&world));
+    let mut route = NodeSelector::new(&world, 0);
+    let mut backend = world.has_feature(WorkloadFeature::Webhooks).then(|| Backend::new(&world));
     loop {
-        if let Some(back_end) = &mut back_end {
-            back_end.register(&uid, FLAG, 0).await;
+        if let Some(backend) = &mut backend {
+            backend.register(&uid, FLAG, 0).await;
         }
         let session = route.session(&uid, FLAG, Phase::Running).await;
-        let Some(mut line) = session else { return };
+        let Some(mut conn) = session else { return };
         let (connection, open) = (world.connection(), world.now());
-        let end = open + route.dice.between(1, 8) * 1_000_000_000;
-        let is_left = stay(&mut line, &route, end).await;
-        if is_left && back_end.is_some() && route.dice.chance(50) {
-            log_out(&mut line, &route, &uid).await;
+        let end = open + route.rng.between(1, 8) * 1_000_000_000;
+        let is_left = stay(&mut conn, &route, end).await;
+        if is_left && backend.is_some() && route.rng.chance(50) {
+            log_out(&mut conn, &route, &uid).await;
         }
-        let (node, closed) = (number(line.node), Some(line.end(&world)));
-        let is_there = line.is_there(&world);
-        drop(line);
+        let (node, closed) = (number(conn.node), Some(conn.end_time(&world)));
+        let is_there = conn.is_node_alive(&world);
+        drop(conn);
         let session = Session { uid: uid.clone(), connection, node, open, closed };
         world.record(|h| h.sessions.push(session));
-        if back_end.is_some() && !is_there {
+        if backend.is_some() && !is_there {
             // A user that never reconnects must still be reported offline.
             return;
         }
-        route.leave();
-        let away = Duration::from_secs(route.dice.between(1, 10));
-        world.pause(Phase::Running, away).await;
+        route.fail_over();
+        let offline_time = Duration::from_secs(route.rng.between(1, 10));
+        world.pause(Phase::Running, offline_time).await;
     }
 }
 
 /// Returns whether the connection stays open until `end`.
-async fn stay(line: &mut session::Session, route: &Route, end: u64) -> bool {
+async fn stay(conn: &mut session::Session, route: &NodeSelector, end: u64) -> bool {
     while route.world.phase() == Phase::Running && route.world.now() < end {
-        if let Some(Event::Closed) = line.next(route, Duration::from_millis(250)).await {
+        if let Some(Event::Closed) = conn.next(route, Duration::from_millis(250)).await {
             return false;
         }
     }
@@ -61,17 +61,17 @@ async fn stay(line: &mut session::Session, route: &Route, end: u64) -> bool {
 }
 
 /// Logs the user out on all devices, which must close this connection.
-async fn log_out(line: &mut session::Session, route: &Route, uid: &str) {
+async fn log_out(conn: &mut session::Session, route: &NodeSelector, uid: &str) {
     let world = &route.world;
     let sent = world.now();
     let body = json!({"uid": uid, "device_flag": -1});
-    let answer = world.post(route.door(), "/user/device_quit", &body).await;
-    let answered = answer.map(|_| world.now());
-    world.cluster.story.tell(|| format!("{uid} is logged out: {}", answered.is_some()));
+    let response = world.post(route.node(), "/user/device_quit", &body).await;
+    let answered = response.map(|_| world.now());
+    world.cluster.trace.record(|| format!("{uid} is logged out: {}", answered.is_some()));
     world.record(|h| h.logouts.push(Logout { uid: uid.to_owned(), sent, answered }));
     let due = world.now() + 2 * nanos(Limits::default().heal);
     while answered.is_some() && world.now() < due {
-        if let Some(Event::Closed) = line.next(route, Duration::from_millis(250)).await {
+        if let Some(Event::Closed) = conn.next(route, Duration::from_millis(250)).await {
             return;
         }
     }

@@ -12,18 +12,18 @@ use jindou_cluster::{
 };
 use jindou_core::{
     request::{Reply, Request, Target},
-    shard::CLUSTER_SLOT,
+    shard::METADATA_GROUP,
 };
 
-use super::Operator;
+use super::ClusterAdmin;
 use crate::node::process;
 
 /// Retry interval until a manager token exists.
-const DRAW_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Random bytes in a generated manager token.
 const TOKEN_SIZE: usize = 24;
 
-impl Operator {
+impl ClusterAdmin {
     /// Returns the login key from the local replica or the metadata leader, generating it if none
     /// exists. With concurrent writers, the first commit wins.
     ///
@@ -33,12 +33,13 @@ impl Operator {
         if let Some(key) = self.control.metadata().read(|metadata| metadata.login_key.clone()) {
             return Ok(Secret::new(key));
         }
-        if let Some(key) = self.read_drawn(LOGIN_KEY).await? {
+        if let Some(key) = self.read_secret(LOGIN_KEY).await? {
             return Ok(Secret::new(key));
         }
-        let drawn = process::seed().map_err(|error| format!("failed to read random bytes: {error}"))?;
-        self.control.write(vec![(LOGIN_KEY.to_owned(), drawn.to_vec())], true).await?;
-        let key = self.read_drawn(LOGIN_KEY).await?;
+        let generated =
+            process::seed().map_err(|error| format!("failed to read random bytes: {error}"))?;
+        self.control.write(vec![(LOGIN_KEY.to_owned(), generated.to_vec())], true).await?;
+        let key = self.read_secret(LOGIN_KEY).await?;
         key.map(Secret::new).ok_or_else(|| "failed to store the login key".to_owned())
     }
 
@@ -56,54 +57,55 @@ impl Operator {
 
     /// Generates a manager token once the cluster can store one, unless it exists. Only the
     /// generating node prints it, once.
-    pub(in crate::node) async fn draw_manager_token(self) {
-        let mut told = String::new();
+    pub(in crate::node) async fn ensure_manager_token(self) {
+        let mut last_error = String::new();
         loop {
-            match self.try_to_draw().await {
-                Ok(drawn) => return drawn.into_iter().for_each(show),
+            match self.try_generate_token().await {
+                Ok(generated) => return generated.into_iter().for_each(print_token),
                 // Waiting for peers is reported elsewhere.
-                Err(why) if why != told => {
-                    tracing::debug!(error = %why, "manager token not available yet");
-                    told = why;
+                Err(reason) if reason != last_error => {
+                    tracing::debug!(error = %reason, "manager token not available yet");
+                    last_error = reason;
                 }
                 Err(_) => {}
             }
-            Runtime::sleep(DRAW_PAUSE).await;
+            Runtime::sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Returns the token if this node generated it.
-    async fn try_to_draw(&self) -> Result<Option<String>, String> {
-        if self.manager_token().is_some() || self.read_drawn(MANAGER_TOKEN).await?.is_some() {
+    async fn try_generate_token(&self) -> Result<Option<String>, String> {
+        if self.manager_token().is_some() || self.read_secret(MANAGER_TOKEN).await?.is_some() {
             return Ok(None);
         }
-        let seed = process::seed().map_err(|error| format!("failed to read random bytes: {error}"))?;
-        let drawn: String =
+        let seed =
+            process::seed().map_err(|error| format!("failed to read random bytes: {error}"))?;
+        let generated: String =
             seed.iter().take(TOKEN_SIZE).map(|byte| format!("{byte:02x}")).collect();
-        let entry = (MANAGER_TOKEN.to_owned(), drawn.clone().into_bytes());
+        let entry = (MANAGER_TOKEN.to_owned(), generated.clone().into_bytes());
         self.control.write(vec![entry], true).await?;
-        let kept = self.read_drawn(MANAGER_TOKEN).await?;
-        let kept = kept.ok_or_else(|| "failed to store the manager token".to_owned())?;
+        let stored = self.read_secret(MANAGER_TOKEN).await?;
+        let stored = stored.ok_or_else(|| "failed to store the manager token".to_owned())?;
         // Another node may have committed its token first.
-        Ok(Some(drawn).filter(|drawn| *drawn.as_bytes() == *kept))
+        Ok(Some(generated).filter(|generated| *generated.as_bytes() == *stored))
     }
 
-    async fn read_drawn(&self, wanted: &str) -> Result<Option<Bytes>, String> {
-        let request = Request::ReadClusterKeys { prefix: wanted.to_owned() };
-        let reply = self.control.request(Target::Slot(CLUSTER_SLOT), request).await;
+    async fn read_secret(&self, name: &str) -> Result<Option<Bytes>, String> {
+        let request = Request::ReadClusterKeys { prefix: name.to_owned() };
+        let reply = self.control.request(Target::RaftGroup(METADATA_GROUP), request).await;
         if let Reply::Failed(failure) = reply {
             return Err(failure.to_string());
         }
         let Reply::ClusterKeys(keys) = reply else {
             return Err("unexpected response from shard".to_owned());
         };
-        Ok(keys.into_iter().find(|(key, _)| key == wanted).map(|(_, value)| value))
+        Ok(keys.into_iter().find(|(key, _)| key == name).map(|(_, value)| value))
     }
 }
 
 /// Prints the token to stdout, bypassing the log. Uses a thread so that a blocked stdout cannot
 /// stall the shard.
-fn show(token: String) {
+fn print_token(token: String) {
     let text = format!(
         "\nGenerated a manager token, which is shown only now. Backends and `jindou cluster` need it:\n\n  {token}\n\n"
     );

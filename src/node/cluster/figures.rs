@@ -7,72 +7,72 @@ use std::{
 };
 
 use futures::future::{Either, join_all, select};
-use jindou_api::{ClusterFigures, GroupFigures, PeerFigures};
-use jindou_cluster::{CLUSTER_SLOT, GroupStatus, control::Control};
-use jindou_core::id::{NodeId, ShardId, SlotId};
+use jindou_api::{ClusterStats, GroupStats, PeerStats};
+use jindou_cluster::{GroupStatus, METADATA_GROUP, control::Control};
+use jindou_core::id::{NodeId, RaftGroupId, ShardId};
 use jindou_net::link::LinkStatus;
 
-use super::{NodeHost, Operator};
+use super::{ClusterAdmin, NodeHost};
 
 /// Timeout for a shard to report its metrics.
-const TELL_MAX: Duration = Duration::from_millis(1_000);
+const COLLECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The cluster metrics of one shard.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ShardFigures {
+pub(super) struct ShardClusterMetrics {
     /// Its links to each other node.
     links: Vec<LinkStatus>,
-    groups: GroupFigures,
+    groups: GroupStats,
     /// Per peer, its largest replication lag among the groups led here.
     lags: BTreeMap<NodeId, u64>,
 }
 
-impl Operator {
+impl ClusterAdmin {
     /// Collects this node's link and Raft group metrics. Errors are meant for the operator.
-    pub(in crate::node) async fn figures(&self) -> Result<ClusterFigures, String> {
+    pub(in crate::node) async fn metrics(&self) -> Result<ClusterStats, String> {
         let (settings, host) = (self.control.settings(), &self.host);
-        let told = (0..settings.shard_count).map(|shard| async move {
-            let told = host.mailboxes.ask_figures(ShardId(shard)).into_recv_async();
-            match select(told, Box::pin(self.control.pause(TELL_MAX))).await {
-                Either::Left((Ok(figures), _)) => Ok(figures),
+        let pending = (0..settings.shard_count).map(|shard| async move {
+            let pending = host.mailboxes.request_metrics(ShardId(shard)).into_recv_async();
+            match select(pending, Box::pin(self.control.sleep(COLLECT_TIMEOUT))).await {
+                Either::Left((Ok(metrics), _)) => Ok(metrics),
                 Either::Left((Err(_), _)) | Either::Right(_) => {
                     Err(format!("shard {shard} of this node is not responding"))
                 }
             }
         });
-        let shards = join_all(told).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let mut figures = sum(&shards);
+        let shards = join_all(pending).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let mut metrics = sum(&shards);
         for slots in [
-            &mut figures.groups.slots_held,
-            &mut figures.groups.slots_leading,
-            &mut figures.groups.moving,
+            &mut metrics.groups.slots_held,
+            &mut metrics.groups.slots_leading,
+            &mut metrics.groups.moving,
         ] {
-            *slots *= u64::from(host.slots.share());
+            *slots *= u64::from(host.layout.slots_per_group());
         }
-        figures.groups.address = settings.addr.clone().unwrap_or_default();
-        figures.groups.leaderless = count(host.health.unserved().len());
-        Ok(figures)
+        metrics.groups.address = settings.addr.clone().unwrap_or_default();
+        metrics.groups.leaderless = count(host.health.unserved().len());
+        Ok(metrics)
     }
 }
 
 /// Computes the metrics of the current shard.
-pub(super) fn shard_figures(control: &Control, host: &NodeHost) -> ShardFigures {
+pub(super) fn shard_metrics(control: &Control, host: &NodeHost) -> ShardClusterMetrics {
     let settings = control.settings();
-    let nodes = match control.metadata().read(|metadata| metadata.holders().len()) {
+    let nodes = match control.metadata().read(|metadata| metadata.data_nodes().len()) {
         // During bootstrap, use the configured members.
         0 => settings.members.len(),
         holders => holders,
     };
-    let voters_wanted = count(settings.replicas(nodes));
+    let target_voters = count(settings.replicas(nodes));
     let groups = &host.groups;
-    let statuses = groups.slots().into_iter().filter_map(|slot| {
-        let status = groups.status(slot)?;
-        Some((slot, status))
+    let statuses = groups.raft_groups().into_iter().filter_map(|raft_group| {
+        let status = groups.status(raft_group)?;
+        Some((raft_group, status))
     });
-    let mut figures = of_groups(settings.node, voters_wanted, host.links.status(), statuses);
-    figures.groups.failed = count(groups.failed());
-    figures.groups.elections = groups.elections();
-    figures
+    let mut metrics = summarize_groups(settings.node, target_voters, host.links.status(), statuses);
+    metrics.groups.failed = count(groups.failed());
+    metrics.groups.elections = groups.elections();
+    metrics
 }
 
 fn count(n: usize) -> u64 {
@@ -80,75 +80,77 @@ fn count(n: usize) -> u64 {
 }
 
 /// The number of entries after `index` in a log that ends at `last`. Indices start at 0.
-fn beyond(last: Option<u64>, index: Option<u64>) -> u64 {
+fn entries_after(last: Option<u64>, index: Option<u64>) -> u64 {
     let entries = |end: Option<u64>| end.map_or(0, |end| end.saturating_add(1));
     entries(last).saturating_sub(entries(index))
 }
 
 /// Summarizes a shard's Raft groups, using its links to determine liveness.
-fn of_groups(
+fn summarize_groups(
     own: NodeId,
-    voters_wanted: u64,
+    target_voters: u64,
     links: Vec<LinkStatus>,
-    statuses: impl Iterator<Item = (SlotId, GroupStatus)>,
-) -> ShardFigures {
+    statuses: impl Iterator<Item = (RaftGroupId, GroupStatus)>,
+) -> ShardClusterMetrics {
     let live: BTreeSet<NodeId> =
         links.iter().filter(|link| link.is_up).map(|link| link.node).chain([own]).collect();
-    let mut groups = GroupFigures { voters_wanted, ..GroupFigures::default() };
+    let mut groups = GroupStats { target_voters, ..GroupStats::default() };
     let mut lags: BTreeMap<NodeId, u64> = BTreeMap::new();
-    for (slot, status) in statuses {
+    for (raft_group, status) in statuses {
         groups.held += 1;
-        let is_slot = u64::from(slot != CLUSTER_SLOT);
-        groups.slots_held += is_slot;
+        let is_data_group = u64::from(raft_group != METADATA_GROUP);
+        groups.slots_held += is_data_group;
         groups.non_voting += u64::from(!status.may_vote);
-        let apply_lag = beyond(status.committed, status.applied);
+        let apply_lag = entries_after(status.committed, status.applied);
         groups.apply_lag_max = groups.apply_lag_max.max(apply_lag);
         if !status.leading {
             continue;
         }
         groups.leading += 1;
-        groups.moving += is_slot * u64::from(status.joint || !status.learners.is_empty());
+        groups.moving += is_data_group * u64::from(status.joint || !status.learners.is_empty());
         let voters: Vec<NodeId> = status
             .voters
             .iter()
             .copied()
             .filter(|voter| live.contains(voter) && !status.lagging.contains(voter))
             .collect();
-        if count(voters.len()) < voters_wanted {
-            groups.short.push(slot);
+        if count(voters.len()) < target_voters {
+            groups.under_replicated.push(raft_group);
         }
         let majority = status.voters.len() / 2 + 1;
         if voters.len() >= majority && !status.stalled {
-            groups.slots_leading += is_slot;
+            groups.slots_leading += is_data_group;
         }
         if status.voters.len() == 1 {
-            groups.alone.extend(voters);
+            groups.sole_voters.extend(voters);
         } else if voters.len() <= majority {
-            groups.needed.extend(voters);
+            groups.quorum_critical.extend(voters);
         }
         for (node, matched) in &status.matched {
-            let lag = beyond(status.last_log, *matched);
+            let lag = entries_after(status.last_log, *matched);
             groups.lag_max = groups.lag_max.max(lag);
             let most = lags.entry(*node).or_default();
             *most = lag.max(*most);
         }
     }
-    ShardFigures { links, groups, lags }
+    ShardClusterMetrics { links, groups, lags }
 }
 
 /// Aggregates the metrics of all shards.
-fn sum(shards: &[ShardFigures]) -> ClusterFigures {
-    let mut peers: BTreeMap<NodeId, (usize, PeerFigures)> = BTreeMap::new();
-    let mut all = GroupFigures::default();
+fn sum(shards: &[ShardClusterMetrics]) -> ClusterStats {
+    let mut peers: BTreeMap<NodeId, (usize, PeerStats)> = BTreeMap::new();
+    let mut all = GroupStats::default();
     for shard in shards {
         for link in &shard.links {
-            let (up_count, peer) =
-                peers.entry(link.node).or_insert_with(|| (0, unmet(link.node, &link.address)));
+            let (up_count, peer) = peers
+                .entry(link.node)
+                .or_insert_with(|| (0, empty_peer_metrics(link.node, &link.address)));
             *up_count += usize::from(link.is_up);
             add(peer, link);
         }
         for (node, lag) in &shard.lags {
-            let (_, peer) = peers.entry(*node).or_insert_with(|| (0, unmet(*node, "")));
+            let (_, peer) =
+                peers.entry(*node).or_insert_with(|| (0, empty_peer_metrics(*node, "")));
             peer.lag = peer.lag.max(Some(*lag));
         }
         let groups = &shard.groups;
@@ -156,37 +158,37 @@ fn sum(shards: &[ShardFigures]) -> ClusterFigures {
         all.slots_held += groups.slots_held;
         all.slots_leading += groups.slots_leading;
         all.moving += groups.moving;
-        all.needed.extend_from_slice(&groups.needed);
-        all.alone.extend_from_slice(&groups.alone);
+        all.quorum_critical.extend_from_slice(&groups.quorum_critical);
+        all.sole_voters.extend_from_slice(&groups.sole_voters);
         all.leading += groups.leading;
         all.non_voting += groups.non_voting;
         all.failed += groups.failed;
         all.elections += groups.elections;
-        all.voters_wanted = all.voters_wanted.max(groups.voters_wanted);
+        all.target_voters = all.target_voters.max(groups.target_voters);
         all.lag_max = all.lag_max.max(groups.lag_max);
         all.apply_lag_max = all.apply_lag_max.max(groups.apply_lag_max);
-        all.short.extend_from_slice(&groups.short);
+        all.under_replicated.extend_from_slice(&groups.under_replicated);
     }
-    all.short.sort_unstable();
-    for nodes in [&mut all.needed, &mut all.alone] {
+    all.under_replicated.sort_unstable();
+    for nodes in [&mut all.quorum_critical, &mut all.sole_voters] {
         nodes.sort_unstable();
         nodes.dedup();
     }
     let is_up = |up_count| up_count == shards.len();
     let peers = peers.into_values();
-    let peers = peers.map(|(up_count, peer)| PeerFigures { is_up: is_up(up_count), ..peer });
-    ClusterFigures { peers: peers.collect(), groups: all }
+    let peers = peers.map(|(up_count, peer)| PeerStats { is_up: is_up(up_count), ..peer });
+    ClusterStats { peers: peers.collect(), groups: all }
 }
 
-fn unmet(node: NodeId, address: &str) -> PeerFigures {
-    PeerFigures {
+fn empty_peer_metrics(node: NodeId, address: &str) -> PeerStats {
+    PeerStats {
         node,
         address: address.to_owned(),
         is_up: false,
         was_up: false,
         down_ms: None,
-        trouble: None,
-        refusal: None,
+        error: None,
+        rejection: None,
         rtt_us: None,
         bytes_in: 0,
         bytes_out: 0,
@@ -200,14 +202,14 @@ fn unmet(node: NodeId, address: &str) -> PeerFigures {
 }
 
 /// Adds one shard's link to a peer's totals.
-fn add(peer: &mut PeerFigures, link: &LinkStatus) {
+fn add(peer: &mut PeerStats, link: &LinkStatus) {
     peer.was_up |= link.incarnation.is_some();
     peer.down_ms = peer.down_ms.max(link.down_ms);
-    if !link.is_up && peer.trouble.is_none() {
-        peer.trouble.clone_from(&link.trouble);
+    if !link.is_up && peer.error.is_none() {
+        peer.error.clone_from(&link.last_error);
     }
-    if peer.refusal.is_none() {
-        peer.refusal = link.refusal.as_ref().map(ToString::to_string);
+    if peer.rejection.is_none() {
+        peer.rejection = link.rejection.as_ref().map(ToString::to_string);
     }
     peer.rtt_us = peer.rtt_us.max(link.rtt_us);
     peer.bytes_in += link.bytes_in;
@@ -221,7 +223,7 @@ fn add(peer: &mut PeerFigures, link: &LinkStatus) {
 
 #[cfg(test)]
 mod tests {
-    use jindou_net::link::{Refusal, RefusalCode};
+    use jindou_net::link::{LinkRejection, RejectionCode};
 
     use super::*;
 
@@ -242,8 +244,8 @@ mod tests {
             queue_size: 5,
             request_count: 3,
             resets: 1,
-            trouble: (!is_up).then(|| "timed out".to_owned()),
-            refusal: None,
+            last_error: (!is_up).then(|| "timed out".to_owned()),
+            rejection: None,
         }
     }
 
@@ -263,85 +265,90 @@ mod tests {
         }
     }
 
-    fn shard(links: Vec<LinkStatus>, statuses: Vec<(u16, GroupStatus)>) -> ShardFigures {
-        let statuses = statuses.into_iter().map(|(slot, status)| (SlotId(slot), status));
-        of_groups(NodeId(1), 3, links, statuses)
+    fn shard(links: Vec<LinkStatus>, statuses: Vec<(u16, GroupStatus)>) -> ShardClusterMetrics {
+        let statuses =
+            statuses.into_iter().map(|(raft_group, status)| (RaftGroupId(raft_group), status));
+        summarize_groups(NodeId(1), 3, links, statuses)
     }
 
     #[test]
-    fn a_lagging_follower_and_a_late_apply_are_seen() {
+    fn reports_replication_and_apply_lag() {
         let late = GroupStatus { applied: Some(89), ..group(false, &[]) };
         let blank = GroupStatus { applied: None, committed: None, ..group(false, &[]) };
         let up = || vec![link(2, true), link(3, true)];
         let one = shard(up(), vec![(0, group(true, &[(2, Some(99)), (3, Some(95))])), (2, late)]);
         let other = shard(up(), vec![(1, group(true, &[(2, Some(98)), (3, None)])), (3, blank)]);
-        let figures = sum(&[one, other]);
-        let groups = &figures.groups;
+        let metrics = sum(&[one, other]);
+        let groups = &metrics.groups;
         assert_eq!((groups.held, groups.leading, groups.non_voting), (4, 2, 0));
         assert_eq!((groups.lag_max, groups.apply_lag_max), (100, 10));
-        let lags: Vec<_> = figures.peers.iter().map(|peer| (peer.node.0, peer.lag)).collect();
+        let lags: Vec<_> = metrics.peers.iter().map(|peer| (peer.node.0, peer.lag)).collect();
         assert_eq!(lags, [(2, Some(1)), (3, Some(100))]);
-        assert!(groups.short.is_empty());
+        assert!(groups.under_replicated.is_empty());
     }
 
     #[test]
-    fn a_node_that_was_lost_is_told_from_one_that_was_never_reached() {
+    fn distinguishes_lost_from_never_connected_peer() {
         let lost = LinkStatus { incarnation: Some(7), ..link(2, false) };
-        let figures = sum(&[shard(vec![lost, link(3, false)], vec![])]);
-        let peers: Vec<_> = figures.peers.iter().map(|peer| (peer.is_up, peer.was_up)).collect();
+        let metrics = sum(&[shard(vec![lost, link(3, false)], vec![])]);
+        let peers: Vec<_> = metrics.peers.iter().map(|peer| (peer.is_up, peer.was_up)).collect();
         assert_eq!(peers, [(false, true), (false, false)]);
     }
 
     #[test]
-    fn a_node_is_up_when_every_shard_reaches_it_and_its_figures_are_sums() {
+    fn peer_metrics_aggregate_across_shards() {
         let one = shard(vec![link(2, true), link(3, true)], vec![]);
         let other = shard(vec![link(2, true), link(3, false)], vec![]);
-        let figures = sum(&[one.clone(), other]);
-        let [two, three] = figures.peers.as_slice() else { panic!("{figures:?}") };
-        assert!(two.is_up && two.trouble.is_none() && two.down_ms.is_none());
+        let metrics = sum(&[one.clone(), other]);
+        let [two, three] = metrics.peers.as_slice() else { panic!("{metrics:?}") };
+        assert!(two.is_up && two.error.is_none() && two.down_ms.is_none());
         assert_eq!((two.bytes_in, two.bytes_out, two.frames_in, two.frames_out), (20, 40, 2, 4));
         assert_eq!((two.queue_size, two.requests, two.resets, two.rtt_us), (10, 6, 2, Some(100)));
         assert!(!three.is_up && three.down_ms == Some(700) && three.rtt_us == Some(150));
-        assert_eq!(three.trouble.as_deref(), Some("timed out"));
+        assert_eq!(three.error.as_deref(), Some("timed out"));
         // A shard without a link to a peer counts as disconnected.
         assert!(!sum(&[one, shard(vec![], vec![])]).peers.iter().any(|peer| peer.is_up));
     }
 
     #[test]
-    fn a_lagging_voter_does_not_count_and_a_stalled_leader_serves_nothing() {
+    fn excludes_lagging_voters_and_stalled_leaders() {
         let lagging = GroupStatus { lagging: vec![NodeId(3)], ..group(true, &[]) };
         let stalled = GroupStatus { stalled: true, ..group(true, &[]) };
         let groups =
             shard(vec![link(2, true), link(3, true)], vec![(0, lagging), (1, stalled)]).groups;
         assert_eq!(
-            (groups.short, groups.needed, groups.slots_leading),
-            (vec![SlotId(0)], vec![NodeId(1), NodeId(2)], 1)
+            (groups.under_replicated, groups.quorum_critical, groups.slots_leading),
+            (vec![RaftGroupId(0)], vec![NodeId(1), NodeId(2)], 1)
         );
         assert_eq!(shard(vec![], vec![(0, group(true, &[]))]).groups.slots_leading, 0);
     }
 
     #[test]
-    fn a_group_is_short_while_a_voter_is_away_or_was_left_out() {
-        let refusal = Refusal::new(RefusalCode::NotMember, "gone");
-        let refused = LinkStatus { refusal: Some(refusal.clone()), ..link(3, false) };
+    fn offline_or_removed_voter_means_under_replicated() {
+        let rejection = LinkRejection::new(RejectionCode::NotMember, "gone");
+        let rejected = LinkStatus { rejection: Some(rejection.clone()), ..link(3, false) };
         let non_voting = GroupStatus { may_vote: false, ..group(false, &[]) };
         let two = GroupStatus { voters: vec![NodeId(1), NodeId(2)], ..group(true, &[]) };
-        let away = shard(
-            vec![link(2, true), refused],
+        let degraded = shard(
+            vec![link(2, true), rejected],
             vec![(9, two.clone()), (4, group(true, &[])), (5, group(false, &[])), (6, non_voting)],
         );
-        let figures = sum(&[away]);
-        assert_eq!(figures.groups.short, [SlotId(4), SlotId(9)]);
-        assert_eq!(figures.groups.needed, [NodeId(1), NodeId(2)], "two of three voters remain");
-        assert_eq!(figures.groups.non_voting, 1);
-        let refusals: Vec<_> = figures.peers.iter().map(|peer| peer.refusal.clone()).collect();
-        assert_eq!(refusals, [None, Some(refusal.to_string())]);
+        let metrics = sum(&[degraded]);
+        assert_eq!(metrics.groups.under_replicated, [RaftGroupId(4), RaftGroupId(9)]);
+        assert_eq!(
+            metrics.groups.quorum_critical,
+            [NodeId(1), NodeId(2)],
+            "two of three voters remain"
+        );
+        assert_eq!(metrics.groups.non_voting, 1);
+        let rejections: Vec<_> = metrics.peers.iter().map(|peer| peer.rejection.clone()).collect();
+        assert_eq!(rejections, [None, Some(rejection.to_string())]);
         let back = shard(vec![link(2, true), link(3, true)], vec![(4, group(true, &[])), (9, two)]);
-        assert_eq!(sum(&[back]).groups.short, [SlotId(9)]);
+        assert_eq!(sum(&[back]).groups.under_replicated, [RaftGroupId(9)]);
         let whole = shard(vec![link(2, true), link(3, true)], vec![(4, group(true, &[]))]);
-        assert!(sum(&[whole]).groups.needed.is_empty());
+        assert!(sum(&[whole]).groups.quorum_critical.is_empty());
         let single = GroupStatus { voters: vec![NodeId(1)], ..group(true, &[]) };
         let groups = sum(&[shard(vec![], vec![(4, single)])]).groups;
-        assert_eq!((groups.alone, groups.needed), (vec![NodeId(1)], vec![]));
+        assert_eq!((groups.sole_voters, groups.quorum_critical), (vec![NodeId(1)], vec![]));
     }
 }

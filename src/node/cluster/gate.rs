@@ -3,83 +3,83 @@
 use std::sync::Arc;
 
 use jindou_cluster::control::{
-    Common, Positions,
-    admission::{Caller, Refused, admit},
+    ControlShared, DiskPositions,
+    admission::{AdmissionError, PeerHello, admit},
 };
-use jindou_core::id::{NodeId, Slots};
-use jindou_net::link::{Gatekeeper, HelloInfo, Purpose, Refusal, RefusalCode};
+use jindou_core::id::{NodeId, SlotLayout};
+use jindou_net::link::{Gatekeeper, HelloInfo, LinkRejection, Purpose, RejectionCode};
 
 use crate::node::health::NodeHealth;
 
 /// Shared by all shards of the node.
-pub(super) struct Gate {
-    pub(super) common: Arc<Common>,
-    pub(super) positions: Arc<Positions>,
+pub(super) struct PeerAdmission {
+    pub(super) common: Arc<ControlShared>,
+    pub(super) positions: Arc<DiskPositions>,
     pub(super) health: Arc<NodeHealth>,
-    pub(super) slots: Slots,
+    pub(super) layout: SlotLayout,
 }
 
-impl Gatekeeper for Gate {
-    fn admit(&self, hello: &HelloInfo) -> Result<(), Refusal> {
+impl Gatekeeper for PeerAdmission {
+    fn admit(&self, hello: &HelloInfo) -> Result<(), LinkRejection> {
         if self.health.is_disk_stalled() {
             let text = format!("the disk of node {} is stalled", self.common.settings.node.0);
-            return Err(Refusal::new(RefusalCode::Later, text));
+            return Err(LinkRejection::new(RejectionCode::Later, text));
         }
-        let caller = Caller {
+        let caller = PeerHello {
             node: hello.node,
             cluster_id: hello.cluster_id,
-            is_proven: hello.is_proven,
+            is_authenticated: hello.is_proven,
             is_peer: hello.purpose == Purpose::Bundle,
             seen: hello.disks.other,
         };
-        let Common { settings, metadata, .. } = &*self.common;
+        let ControlShared { settings, metadata, .. } = &*self.common;
         metadata
             .read(|metadata| admit(settings, metadata, &self.positions, &caller))
-            .map_err(refusal)
+            .map_err(to_link_rejection)
     }
 
     fn history(&self) -> Vec<u8> {
         self.positions.history()
     }
 
-    fn merge_history(&self, node: NodeId, history: &[u8]) -> Result<(), Refusal> {
-        self.positions.merge_history(node, history).map_err(refusal)
+    fn merge_history(&self, node: NodeId, history: &[u8]) -> Result<(), LinkRejection> {
+        self.positions.merge_history(node, history).map_err(to_link_rejection)
     }
 
     fn run(&self) -> [u64; 2] {
         self.positions.run()
     }
 
-    fn missed_by(&self, node: NodeId, cluster_id: u64) {
-        self.common.set_missed_by(node, cluster_id);
+    fn on_dialled_as_member(&self, node: NodeId, cluster_id: u64) {
+        self.common.set_claimed_by(node, cluster_id);
     }
 
-    fn see_slot_count(&self, slot_count: Option<u16>, is_fixed: bool) {
-        let slot_count = slot_count.unwrap_or(self.slots.number_count);
+    fn on_group_count_mismatch(&self, raft_group_count: Option<u16>, is_fixed: bool) {
+        let raft_group_count = raft_group_count.unwrap_or(self.layout.slot_count);
         // Otherwise the peer has a different cluster.slotCount and is incompatible.
-        if slot_count != 0 && self.slots.number_count.is_multiple_of(slot_count) {
-            self.common.see_slot_count(slot_count, is_fixed);
+        if raft_group_count != 0 && self.layout.slot_count.is_multiple_of(raft_group_count) {
+            self.common.observe_group_count(raft_group_count, is_fixed);
         }
     }
 
-    fn disk(&self) -> u64 {
+    fn disk_position(&self) -> u64 {
         self.positions.own()
     }
 
-    fn disk_of(&self, node: NodeId) -> u64 {
-        self.positions.seen_of(node)
+    fn peer_disk_position(&self, node: NodeId) -> u64 {
+        self.positions.peer_position(node)
     }
 
-    fn see_disk(&self, node: NodeId, at: u64, run: [u64; 2]) {
-        self.positions.see(node, at);
-        self.positions.see_run(node, run, at);
+    fn on_disk_position(&self, node: NodeId, at: u64, run: [u64; 2]) {
+        self.positions.observe(node, at);
+        self.positions.observe_run(node, run, at);
     }
 }
 
-fn refusal(refused: Refused) -> Refusal {
-    match refused {
-        Refused::Later(text) => Refusal::new(RefusalCode::Later, text),
-        Refused::Stranger(text) => Refusal::new(RefusalCode::NotMember, text),
-        Refused::Forked(text) => Refusal::new(RefusalCode::Cluster, text),
+fn to_link_rejection(rejected: AdmissionError) -> LinkRejection {
+    match rejected {
+        AdmissionError::Retry(text) => LinkRejection::new(RejectionCode::Later, text),
+        AdmissionError::Denied(text) => LinkRejection::new(RejectionCode::NotMember, text),
+        AdmissionError::Forked(text) => LinkRejection::new(RejectionCode::Cluster, text),
     }
 }

@@ -13,13 +13,13 @@ use jindou_cluster::{
     AsyncRuntime as _, GroupId, Groups, Node, Runtime, Transport, TransportError, control::Control,
 };
 use jindou_core::{
-    effect::{Event, PeerState, Place},
+    effect::{Event, PeerState, RemoteTarget},
     id::{NodeId, ShardAddr, ShardId},
     link::decode,
 };
 use jindou_net::{
     Handle,
-    link::{HelloInfo, LinkError, LinkInbound, Links, Refusal, RefusalCode, Responder},
+    link::{HelloInfo, LinkError, LinkInbound, LinkRejection, Links, RejectionCode, Responder},
 };
 
 use crate::node::health::NodeHealth;
@@ -65,7 +65,9 @@ impl LinkInbound for Inbound {
                     self.handle.push(Event::Remote { from: from.node, envelope });
                 }
             }
-            Err(error) => tracing::error!(node = from.node.0, %error, "failed to decode envelopes; dropping them"),
+            Err(error) => {
+                tracing::error!(node = from.node.0, %error, "failed to decode envelopes; dropping them")
+            }
         }
     }
 
@@ -73,12 +75,12 @@ impl LinkInbound for Inbound {
         let Some((_, control)) = self.inner.get() else { return };
         let control = control.clone();
         drop(Runtime::spawn(async move {
-            respond(control.answer_node(from.node, from.is_proven, &body).await);
+            respond(control.handle_peer_request(from.node, from.is_proven, &body).await);
         }));
     }
 
     fn peer(&self, node: NodeId, state: PeerState) {
-        self.health.set_reached(node, matches!(state, PeerState::Up { .. }));
+        self.health.set_reachable(node, matches!(state, PeerState::Up { .. }));
         // Every shard has its own links; log only once.
         if self.handle.shard() == ShardId(0) {
             match state {
@@ -88,7 +90,7 @@ impl LinkInbound for Inbound {
                 PeerState::Removed => tracing::info!(node = node.0, "peer removed"),
             }
             if let (PeerState::Up { .. }, Some((_, control))) = (state, self.inner.get()) {
-                control.greet(node);
+                control.announce_address(node);
             }
         }
         if let Some(groups) = self.groups() {
@@ -96,41 +98,41 @@ impl LinkInbound for Inbound {
             if let PeerState::Up { incarnation, .. } = state
                 && incarnations.insert(node, incarnation).is_some_and(|old| old != incarnation)
             {
-                groups.restarted(node);
+                groups.on_peer_restart(node);
             }
-            groups.peer(node, matches!(state, PeerState::Up { .. }));
+            groups.set_peer_up(node, matches!(state, PeerState::Up { .. }));
         }
         self.handle.push(Event::Peer { node, state });
     }
 
-    fn heard(&self, from: NodeId, mono_ms: u64) {
+    fn on_heartbeat(&self, from: NodeId, mono_ms: u64) {
         if let Some(groups) = self.groups() {
-            groups.heard(from, mono_ms);
+            groups.on_ping(from, mono_ms);
         }
     }
 
-    fn answered(&self, node: NodeId, sent_mono_ms: u64) {
+    fn on_heartbeat_ack(&self, node: NodeId, sent_mono_ms: u64) {
         if let Some(groups) = self.groups() {
-            groups.peer_answered(node, sent_mono_ms);
+            groups.on_ping_ack(node, sent_mono_ms);
         }
     }
 
-    fn refused(&self, node: NodeId, refusal: &Refusal) {
+    fn on_rejected(&self, node: NodeId, rejection: &LinkRejection) {
         if self.handle.shard() != ShardId(0) {
             return;
         }
-        if refusal.code == RefusalCode::Later {
+        if rejection.code == RejectionCode::Later {
             // One of the two nodes is still starting.
-            return tracing::info!(node = node.0, reason = %refusal, "peer link not ready yet");
+            return tracing::info!(node = node.0, reason = %rejection, "peer link not ready yet");
         }
-        tracing::error!(node = node.0, reason = %refusal, "peer rejected this node");
-        if refusal.code == RefusalCode::Cluster {
-            self.health.note_stranger(node, refusal.to_string());
+        tracing::error!(node = node.0, reason = %rejection, "peer rejected this node");
+        if rejection.code == RejectionCode::Cluster {
+            self.health.record_foreign_peer(node, rejection.to_string());
         }
         let is_member = self.inner.get().is_some_and(|(_, control)| control.is_member());
-        if is_member && refusal.code == RefusalCode::NotMember {
+        if is_member && rejection.code == RejectionCode::NotMember {
             // Without links this node can serve nothing, so /health fails; this adds the reason.
-            self.health.set_waiting(Some(format!("node {} says: {refusal}", node.0)));
+            self.health.set_waiting(Some(format!("node {} says: {rejection}", node.0)));
         }
     }
 }
@@ -146,12 +148,12 @@ impl Transport for LinkTransport {
         group: GroupId,
         frame: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, TransportError>> {
-        let called = self.0.call(to, group.0, Place::Slot(group.slot()), frame);
-        called
-            .map(move |answer| {
-                answer.map_err(|error| match error {
+        let pending = self.0.call(to, group.0, RemoteTarget::RaftGroup(group.raft_group()), frame);
+        pending
+            .map(move |response| {
+                response.map_err(|error| match error {
                     LinkError::Unreachable(_) => TransportError::Unreachable(to),
-                    LinkError::Broken(_) | LinkError::TooLarge { .. } | LinkError::Refused(_) => {
+                    LinkError::Broken(_) | LinkError::TooLarge { .. } | LinkError::Rejected(_) => {
                         TransportError::Broken(error.to_string())
                     }
                 })
@@ -160,6 +162,6 @@ impl Transport for LinkTransport {
     }
 
     fn is_backlogged(&self, to: NodeId, group: GroupId) -> bool {
-        self.0.is_backlogged(to, group.0, Place::Slot(group.slot()))
+        self.0.is_backlogged(to, group.0, RemoteTarget::RaftGroup(group.raft_group()))
     }
 }

@@ -2,17 +2,17 @@
 
 use jindou_api::Verification;
 use jindou_cluster::control::{message::ControlResponse, verify::failure};
-use jindou_core::id::{NodeId, SlotId};
+use jindou_core::id::{NodeId, RaftGroupId};
 
-use super::Operator;
+use super::ClusterAdmin;
 
-impl Operator {
+impl ClusterAdmin {
     /// Compares the replicas of a Raft group; `None`: still in progress.
     pub(in crate::node) async fn verify(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
     ) -> Result<Option<Verification>, String> {
-        match self.control.verify(slot).await {
+        match self.control.verify(raft_group).await {
             ControlResponse::Pending => Ok(None),
             ControlResponse::Verified { index, hashes } => {
                 let hashes = hashes.into_iter().map(|(node, hash)| (NodeId(node), hash)).collect();

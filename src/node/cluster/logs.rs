@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use jindou_api::{LogEntryView, LogPage, LogQuery};
 use jindou_cluster::{
-    CLUSTER_SLOT,
+    METADATA_GROUP,
     control::{
         LogLine,
         message::{ControlRequest, ControlResponse},
     },
 };
-use jindou_core::effect::Place;
+use jindou_core::effect::RemoteTarget;
 
-use super::Operator;
+use super::ClusterAdmin;
 
 /// Timeout for a node to read its log.
-const READ_MAX: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn view(line: LogLine) -> LogEntryView {
     LogEntryView {
@@ -29,17 +29,21 @@ fn view(line: LogLine) -> LogEntryView {
     }
 }
 
-impl Operator {
+impl ClusterAdmin {
     /// A page of a node's log.
     pub(in crate::node) async fn logs(&self, query: LogQuery) -> Result<LogPage, String> {
-        let slot = query.slot.unwrap_or(CLUSTER_SLOT);
+        let raft_group = query.raft_group.unwrap_or(METADATA_GROUP);
         let request = ControlRequest::Logs {
-            slot: slot.0,
+            slot: raft_group.0,
             after: query.after,
             before: query.before,
             limit: query.limit,
         };
-        match self.control.ask(query.node, Place::Slot(slot), request, READ_MAX).await {
+        match self
+            .control
+            .request_node(query.node, RemoteTarget::RaftGroup(raft_group), request, READ_TIMEOUT)
+            .await
+        {
             ControlResponse::Logs { lines, applied, last } => {
                 Ok(LogPage { entries: lines.into_iter().map(view).collect(), applied, last })
             }

@@ -17,7 +17,7 @@ use jindou_net::ShardWaker;
 
 use super::{
     NodeHost,
-    figures::{ShardFigures, shard_figures},
+    figures::{ShardClusterMetrics, shard_metrics},
 };
 
 /// A request to another shard.
@@ -25,19 +25,19 @@ pub(super) enum Message {
     /// A control request, as also sent by peers.
     ControlRequest(ControlRequest, flume::Sender<ControlResponse>),
     /// A request for the shard's link and Raft group metrics.
-    Figures(flume::Sender<ShardFigures>),
+    Metrics(flume::Sender<ShardClusterMetrics>),
 }
 
 /// Handles the messages queued for this shard.
-pub(super) fn take(control: &Control, host: &NodeHost) {
-    while let Some(message) = host.mailboxes.take(host.shard()) {
+pub(super) fn process_messages(control: &Control, host: &NodeHost) {
+    while let Some(message) = host.mailboxes.try_recv(host.shard()) {
         // The requester may have timed out.
         match message {
-            Message::Figures(answer) => drop(answer.send(shard_figures(control, host))),
-            Message::ControlRequest(request, answer) => {
+            Message::Metrics(reply) => drop(reply.send(shard_metrics(control, host))),
+            Message::ControlRequest(request, reply) => {
                 let control = control.clone();
                 drop(Runtime::spawn(async move {
-                    let _ = answer.send(control.answer(request).await);
+                    let _ = reply.send(control.handle(request).await);
                 }));
             }
         }
@@ -74,52 +74,52 @@ impl Mailboxes {
     }
 
     /// Pops the next message for a shard.
-    pub(super) fn take(&self, shard: ShardId) -> Option<Message> {
+    pub(super) fn try_recv(&self, shard: ShardId) -> Option<Message> {
         self.boxes.get(usize::from(shard.0))?.1.try_recv().ok()
     }
 
     /// Sends a control request to a local shard.
-    pub(super) async fn ask(&self, shard: ShardId, request: ControlRequest) -> ControlResponse {
-        let (answer, answered) = flume::bounded(1);
-        if !self.put(shard, Message::ControlRequest(request, answer)) {
-            return ControlResponse::refuse(format!("there is no shard {}", shard.0));
+    pub(super) async fn request(&self, shard: ShardId, request: ControlRequest) -> ControlResponse {
+        let (reply, response_rx) = flume::bounded(1);
+        if !self.send(shard, Message::ControlRequest(request, reply)) {
+            return ControlResponse::reject(format!("there is no shard {}", shard.0));
         }
-        answered
+        response_rx
             .into_recv_async()
             .await
-            .unwrap_or_else(|_| ControlResponse::later("the shard has stopped"))
+            .unwrap_or_else(|_| ControlResponse::retryable("the shard has stopped"))
     }
 
     /// Requests a shard's metrics. The channel disconnects if the shard does not exist.
-    pub(super) fn ask_figures(&self, shard: ShardId) -> flume::Receiver<ShardFigures> {
-        let (answer, answered) = flume::bounded(1);
-        self.put(shard, Message::Figures(answer));
-        answered
+    pub(super) fn request_metrics(&self, shard: ShardId) -> flume::Receiver<ShardClusterMetrics> {
+        let (reply, response_rx) = flume::bounded(1);
+        self.send(shard, Message::Metrics(reply));
+        response_rx
     }
 
     /// Makes every shard transfer its leaderships. Blocks, so it must not run on a shard.
-    pub(in crate::node) fn hand_over(&self, time_max: Duration) {
-        let end = Instant::now() + time_max;
-        let (answer, answered) = flume::unbounded();
+    pub(in crate::node) fn transfer_leadership(&self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
+        let (reply, response_rx) = flume::unbounded();
         let shards = 0..u16::try_from(self.boxes.len()).unwrap_or(u16::MAX);
         for shard in shards {
-            self.put(
+            self.send(
                 ShardId(shard),
-                Message::ControlRequest(ControlRequest::HandOver, answer.clone()),
+                Message::ControlRequest(ControlRequest::HandOver, reply.clone()),
             );
         }
-        drop(answer);
-        while answered.recv_deadline(end).is_ok() {}
+        drop(reply);
+        while response_rx.recv_deadline(deadline).is_ok() {}
     }
 
-    fn put(&self, shard: ShardId, message: Message) -> bool {
-        let place = usize::from(shard.0);
-        let Some((sender, _)) = self.boxes.get(place) else {
+    fn send(&self, shard: ShardId, message: Message) -> bool {
+        let index = usize::from(shard.0);
+        let Some((sender, _)) = self.boxes.get(index) else {
             return false;
         };
         // `self` holds the receiver, so sending cannot fail.
         let is_put = sender.send(message).is_ok();
-        if let Some(waker) = self.wakers.get().and_then(|wakers| wakers.get(place)) {
+        if let Some(waker) = self.wakers.get().and_then(|wakers| wakers.get(index)) {
             waker.wake();
         }
         is_put

@@ -32,32 +32,32 @@ use std::{
 use anyhow::Context as _;
 use jindou_cluster::{
     Groups, Options,
-    control::{Common, Control, Positions},
+    control::{Control, ControlShared, DiskPositions},
 };
-use jindou_core::id::Slots;
+use jindou_core::id::SlotLayout;
 use jindou_net::{
-    Admission, Descriptors, Handle, PerAddress,
-    link::{Identity, LinkSettings, Links, Secret},
+    Admission, FdLimit, Handle, PerAddressLimit,
+    link::{ClusterSecret, Identity, LinkSettings, Links},
 };
 use jindou_storage::Storage;
 
-use self::gate::Gate;
+use self::gate::PeerAdmission;
 pub(super) use self::{
     drawn::{has_older_nodes, logouts, manager_token},
     host::NodeHost,
     inbound::{Inbound, LinkTransport},
     mailbox::Mailboxes,
-    operator::Operator,
+    operator::ClusterAdmin,
     settings::ClusterSettings,
 };
-use super::{health::NodeHealth, process, shard::Parts};
+use super::{health::NodeHealth, process, shard::ShardDeps};
 
 /// Cluster state shared by all shards of the node.
 #[derive(Clone)]
 pub(super) struct ClusterParts {
     settings: Arc<ClusterSettings>,
-    pub(super) common: Arc<Common>,
-    pub(super) positions: Arc<Positions>,
+    pub(super) common: Arc<ControlShared>,
+    pub(super) positions: Arc<DiskPositions>,
     identity: Arc<Identity>,
     pub(super) mailboxes: Mailboxes,
     incarnation: u64,
@@ -73,26 +73,27 @@ impl ClusterParts {
         mut settings: ClusterSettings,
         storage: &Storage,
         health: &Arc<NodeHealth>,
-        descriptors: Descriptors,
+        descriptors: FdLimit,
     ) -> anyhow::Result<Self> {
         settings.control.written_ms = storage.written_ms();
         settings.control.directory_id = directory_id(storage);
-        let common = Arc::new(Common::new(settings.control.clone()));
-        let positions = Arc::new(Positions::new(storage.log()));
-        let slots = settings.slots;
-        let gate = Gate {
+        let common = Arc::new(ControlShared::new(settings.control.clone()));
+        let positions = Arc::new(DiskPositions::new(storage.log()));
+        let layout = settings.layout;
+        let gate = PeerAdmission {
             common: common.clone(),
             positions: positions.clone(),
             health: health.clone(),
-            slots,
+            layout,
         };
-        let dice = || process::seed().context("failed to read random bytes");
-        let secret = settings.secret.as_deref().map(Secret::configured);
-        let incarnation = dice()?.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        let random_bytes = || process::seed().context("failed to read random bytes");
+        let secret = settings.secret.as_deref().map(ClusterSecret::configured);
+        let incarnation =
+            random_bytes()?.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
         let shard_count = settings.control.shard_count;
-        let identity = Identity::new(shard_count, 0, secret, dice()?, Arc::new(gate));
+        let identity = Identity::new(shard_count, 0, secret, random_bytes()?, Arc::new(gate));
         let mailboxes = Mailboxes::new(shard_count);
-        let admission = Admission::within(descriptors, 0, PerAddress::default());
+        let admission = Admission::with_fd_limit(descriptors, 0, PerAddressLimit::default());
         let settings = Arc::new(settings);
         Ok(Self { settings, common, positions, identity, mailboxes, incarnation, admission })
     }
@@ -107,15 +108,15 @@ impl ClusterParts {
                 control.node,
                 self.incarnation,
                 control.shard_count,
-                control.slot_count,
+                control.group_count,
             )
         };
         Links::new(handle.clone(), settings, self.identity.clone(), inbound)
     }
 
     /// The mapping from slots to Raft groups.
-    pub(super) fn slots(&self) -> Slots {
-        self.settings.slots
+    pub(super) fn layout(&self) -> SlotLayout {
+        self.settings.layout
     }
 
     /// The options for this node's Raft groups.
@@ -127,7 +128,7 @@ impl ClusterParts {
     pub(super) fn control(
         &self,
         handle: &Handle,
-        parts: &Parts,
+        parts: &ShardDeps,
         links: &Links,
         groups: &Groups,
         listeners: Vec<TcpListener>,
@@ -143,19 +144,19 @@ impl ClusterParts {
             positions: self.positions.clone(),
             mailboxes: self.mailboxes.clone(),
             health: parts.health.clone(),
-            again: parts.again.clone(),
-            slots: self.slots(),
+            restart: parts.restart.clone(),
+            layout: self.layout(),
             has_secret: self.settings.secret.is_some(),
             api: OnceCell::new(),
         });
         let control = Control::new(host.clone(), self.common.clone());
-        let (source, beside, mut seen) = (control.clone(), host.clone(), None);
+        let (source, source_host, mut seen) = (control.clone(), host.clone(), None);
         handle.add_source(move |_| {
             let version = source.metadata().version();
             if seen.replace(version) != Some(version) {
-                source.follow_metadata();
+                source.on_metadata_changed();
             }
-            mailbox::take(&source, &beside);
+            mailbox::process_messages(&source, &source_host);
             false
         });
         (control, host)

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use jindou_cluster::CLUSTER_SLOT;
-use jindou_core::id::SlotId;
+use jindou_cluster::METADATA_GROUP;
+use jindou_core::id::RaftGroupId;
 
-use super::{NodeHost, Operator};
+use super::{ClusterAdmin, NodeHost};
 
 /// Between polls: while all groups are available, while one is not, and at least during startup.
 const HEALTHY_INTERVAL: Duration = Duration::from_secs(2);
@@ -14,7 +14,7 @@ const STARTUP_INTERVAL: Duration = Duration::from_millis(5);
 /// How long after a stall leadership is not rebalanced to this node.
 const PROBATION: Duration = Duration::from_secs(60);
 
-impl Operator {
+impl ClusterAdmin {
     /// Runs on the first shard for as long as the node does. Notifies `serving` when all groups are first available.
     pub(in crate::node) async fn monitor_groups(self, serving: flume::Sender<()>) {
         let mut serving = Some(serving);
@@ -22,21 +22,25 @@ impl Operator {
         // Polling starts when leaders are known, so that the backoff does not delay a normal startup.
         let start = Instant::now();
         while !health.is_ready() && start.elapsed() < HEALTHY_INTERVAL {
-            control.pause(STARTUP_INTERVAL).await;
+            control.sleep(STARTUP_INTERVAL).await;
         }
         let mut backoff = STARTUP_INTERVAL;
         loop {
-            let observed = control.look().await;
-            let slots = (0..control.settings().slot_count).map(SlotId).chain([CLUSTER_SLOT]);
-            let unavailable: Vec<SlotId> =
-                slots.filter(|slot| observed.led.get(slot).is_none_or(|led| led.stalled)).collect();
+            let observed = control.observe_cluster().await;
+            let raft_groups =
+                (0..control.settings().group_count).map(RaftGroupId).chain([METADATA_GROUP]);
+            let unavailable: Vec<RaftGroupId> = raft_groups
+                .filter(|raft_group| {
+                    observed.leader_reports.get(raft_group).is_none_or(|led| led.stalled)
+                })
+                .collect();
             health.set_unavailable(&unavailable);
             if let Some(serving) = serving.take_if(|_| unavailable.is_empty()) {
                 // The receiver is gone only if the node is stopping.
                 let _ = serving.send(());
             }
             backoff = (2 * backoff).min(UNHEALTHY_INTERVAL);
-            control.pause(if unavailable.is_empty() { HEALTHY_INTERVAL } else { backoff }).await;
+            control.sleep(if unavailable.is_empty() { HEALTHY_INTERVAL } else { backoff }).await;
         }
     }
 }

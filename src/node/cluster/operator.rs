@@ -3,32 +3,32 @@
 use std::{rc::Rc, time::Duration};
 
 use jindou_api::{
-    ClusterChange, ClusterView, NodeStatus, NodeView, Recovery, ReplicaRole, ReplicaView, SlotView,
-    next_leader,
+    ClusterChange, ClusterView, NodeStatus, NodeView, RaftGroupView, Recovery, ReplicaRole,
+    ReplicaView, next_leader,
 };
 use jindou_cluster::control::{
     Control,
     message::{ControlRequest, ControlResponse, GroupReport, NodeChange},
-    metadata::{Metadata, Status},
+    metadata::{MemberStatus, Metadata},
 };
 use jindou_core::{
-    effect::Place,
-    id::{NodeId, ShardId, SlotId},
-    shard::CLUSTER_SLOT,
+    effect::RemoteTarget,
+    id::{NodeId, RaftGroupId, ShardId},
+    shard::METADATA_GROUP,
 };
 
 use super::NodeHost;
 
 /// Response timeout for an admin action; the action itself continues afterwards.
-const CHANGE_MAX: Duration = Duration::from_secs(50);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(50);
 /// Timeout and poll interval while waiting for a new cluster's metadata.
-const FOUNDING_MAX: Duration = Duration::from_secs(3);
-const FOUNDING_PAUSE: Duration = Duration::from_millis(20);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(3);
+const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Retries and interval for finding the leaders of all Raft groups.
-const LOOK_AGAIN_MAX: usize = 5;
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const LEADER_POLLS_MAX: usize = 5;
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The replica count that v2 reports by default.
-const USUAL_REPLICA_COUNT: usize = 3;
+const DEFAULT_REPLICA_COUNT: usize = 3;
 
 fn ids(nodes: &[u64]) -> Vec<NodeId> {
     nodes.iter().copied().map(NodeId).collect()
@@ -40,12 +40,12 @@ fn count(n: usize) -> u32 {
 
 /// Serves the API's cluster requests on the shard that received them.
 #[derive(Clone)]
-pub(in crate::node) struct Operator {
+pub(in crate::node) struct ClusterAdmin {
     pub(super) control: Control,
     pub(super) host: Rc<NodeHost>,
 }
 
-impl Operator {
+impl ClusterAdmin {
     /// Wraps a shard's control plane.
     pub(in crate::node) fn new(control: Control, host: Rc<NodeHost>) -> Self {
         Self { control, host }
@@ -53,36 +53,37 @@ impl Operator {
 
     /// Waits for the metadata: a new cluster serves messages shortly before its first leader has
     /// written it.
-    async fn founded(&self) -> Result<Metadata, String> {
-        let tries = FOUNDING_MAX.as_millis() / FOUNDING_PAUSE.as_millis();
-        for _ in 0..tries {
+    async fn wait_for_metadata(&self) -> Result<Metadata, String> {
+        let attempts = BOOTSTRAP_TIMEOUT.as_millis() / BOOTSTRAP_POLL_INTERVAL.as_millis();
+        for _ in 0..attempts {
             let metadata = self.control.metadata().read(Clone::clone);
             if metadata.cluster_id != 0 {
                 return Ok(metadata);
             }
-            self.control.pause(FOUNDING_PAUSE).await;
+            self.control.sleep(BOOTSTRAP_POLL_INTERVAL).await;
         }
         Err("this node belongs to no cluster yet".to_owned())
     }
 
     /// The current cluster state as observed from this node.
     pub(in crate::node) async fn view(&self) -> Result<ClusterView, String> {
-        let metadata = self.founded().await?;
-        let mut observed = self.control.look().await;
+        let metadata = self.wait_for_metadata().await?;
+        let mut observed = self.control.observe_cluster().await;
         // Retry, so that an election or lease renewal is not reported as a missing leader.
-        for _ in 0..LOOK_AGAIN_MAX {
-            if observed.led.len() > usize::from(self.control.settings().slot_count) {
+        for _ in 0..LEADER_POLLS_MAX {
+            if observed.leader_reports.len() > usize::from(self.control.settings().group_count) {
                 break;
             }
-            self.control.pause(LOOK_PAUSE).await;
-            observed = self.control.look().await;
+            self.control.sleep(LEADER_POLL_INTERVAL).await;
+            observed = self.control.observe_cluster().await;
         }
-        let group_0 = observed.led.get(&CLUSTER_SLOT);
-        let slot_view = |slot: u16| {
-            let led = observed.led.get(&SlotId(slot)).cloned().unwrap_or_default();
-            let is_empty = |voter: &NodeId| observed.is_non_voting(SlotId(slot), *voter);
-            SlotView {
-                slot: SlotId(slot),
+        let metadata_group = observed.leader_reports.get(&METADATA_GROUP);
+        let raft_group_view = |raft_group: u16| {
+            let led =
+                observed.leader_reports.get(&RaftGroupId(raft_group)).cloned().unwrap_or_default();
+            let is_empty = |voter: &NodeId| observed.is_non_voting(RaftGroupId(raft_group), *voter);
+            RaftGroupView {
+                id: RaftGroupId(raft_group),
                 leader: led.leader.map(NodeId),
                 term: led.term,
                 voters: ids(&led.voters),
@@ -94,10 +95,11 @@ impl Operator {
                 is_stalled: led.stalled,
             }
         };
-        let slots: Vec<SlotView> = (0..self.control.settings().slot_count).map(slot_view).collect();
-        let counted = |which: &dyn Fn(&SlotView) -> bool| {
-            count(slots.iter().filter(|slot| which(slot)).count())
-                * u32::from(self.host.slots.share())
+        let raft_groups: Vec<RaftGroupView> =
+            (0..self.control.settings().group_count).map(raft_group_view).collect();
+        let counted = |which: &dyn Fn(&RaftGroupView) -> bool| {
+            count(raft_groups.iter().filter(|raft_group| which(raft_group)).count())
+                * u32::from(self.host.layout.slots_per_group())
         };
         let nodes = metadata
             .nodes
@@ -110,42 +112,47 @@ impl Operator {
                     api_url: member.api_url.clone(),
                     online: seen.is_some(),
                     status: match member.status {
-                        Status::Joining | Status::Joined if metadata.drained.contains(id) => {
+                        MemberStatus::Joining | MemberStatus::Joined
+                            if metadata.drained.contains(id) =>
+                        {
                             NodeStatus::Drained
                         }
-                        Status::Joining => NodeStatus::Joining,
-                        Status::Joined => NodeStatus::Joined,
-                        Status::Leaving => NodeStatus::Leaving,
+                        MemberStatus::Joining => NodeStatus::Joining,
+                        MemberStatus::Joined => NodeStatus::Joined,
+                        MemberStatus::Leaving => NodeStatus::Leaving,
                     },
                     created_at: member.created_at,
-                    slot_count: counted(&|slot| slot.voters.contains(id)),
-                    leader_count: counted(&|slot| slot.leader == Some(*id)),
+                    slot_count: counted(&|raft_group| raft_group.voters.contains(id)),
+                    leader_count: counted(&|raft_group| raft_group.leader == Some(*id)),
                     uptime_s: seen.map(|seen| seen.uptime_s),
                     app_version: seen.map(|seen| seen.version.clone()),
-                    votes: true,
+                    can_vote: true,
                 }
             })
             .collect();
         let replica_count =
-            self.control.settings().replicas(metadata.nodes.len().max(USUAL_REPLICA_COUNT));
+            self.control.settings().replicas(metadata.nodes.len().max(DEFAULT_REPLICA_COUNT));
         Ok(ClusterView {
             node: self.control.settings().node,
-            version: group_0.map_or(0, |group| group.applied),
-            slot_count: self.host.slots.number_count,
+            version: metadata_group.map_or(0, |group| group.applied),
+            slot_count: self.host.layout.slot_count,
             replica_count: u16::try_from(replica_count).unwrap_or(u16::MAX),
-            leader: group_0.and_then(|group| group.leader).map(NodeId),
-            term: group_0.map_or(0, |group| group.term),
+            leader: metadata_group.and_then(|group| group.leader).map(NodeId),
+            term: metadata_group.map_or(0, |group| group.term),
             nodes,
-            slots,
-            metadata: slot_view(CLUSTER_SLOT.0),
+            raft_groups,
+            metadata: raft_group_view(METADATA_GROUP.0),
             disk_low: self.host.health.disk_space.low_nodes(),
-            missing: self.control.outlook().await,
+            missing: self.control.quorum_loss().await,
         })
     }
 
     /// The state of each replica of a Raft group.
-    pub(in crate::node) async fn replicas(&self, slot: SlotId) -> Result<Vec<ReplicaView>, String> {
-        let observed = self.control.look().await;
+    pub(in crate::node) async fn replicas(
+        &self,
+        raft_group: RaftGroupId,
+    ) -> Result<Vec<ReplicaView>, String> {
+        let observed = self.control.observe_cluster().await;
         let of = |node: NodeId, group: &GroupReport| ReplicaView {
             node,
             leader: group.leader.map(NodeId),
@@ -165,7 +172,7 @@ impl Operator {
             .nodes
             .iter()
             .filter_map(|(node, seen)| {
-                let group = seen.groups.iter().find(|group| group.slot == slot.0)?;
+                let group = seen.groups.iter().find(|group| group.slot == raft_group.0)?;
                 Some(of(*node, group))
             })
             .collect())
@@ -174,8 +181,10 @@ impl Operator {
     /// Performs an admin action.
     pub(in crate::node) async fn change(&self, change: ClusterChange) -> Result<(), String> {
         let (node, change) = match change {
-            ClusterChange::Migrate { slot, from, to } => return self.migrate(slot, from, to).await,
-            ClusterChange::Elect { slot } => return self.elect(slot).await,
+            ClusterChange::Migrate { raft_group, from, to } => {
+                return self.migrate(raft_group, from, to).await;
+            }
+            ClusterChange::Elect { raft_group } => return self.elect(raft_group).await,
             ClusterChange::ConfirmDirectory => return self.control.confirm_directory(),
             ClusterChange::Remove { node } => (node, NodeChange::Leave),
             ClusterChange::Keep { node } => (node, NodeChange::Stay),
@@ -183,51 +192,65 @@ impl Operator {
             ClusterChange::Resume { node } => (node, NodeChange::Resume),
             ClusterChange::Replace { node, addr } => (node, NodeChange::Replace { addr }),
         };
-        outcome(self.control.answer(ControlRequest::Node { node: node.0, change, hops: 0 }).await)
+        outcome(self.control.handle(ControlRequest::Node { node: node.0, change, hops: 0 }).await)
     }
 
     /// Turns this node into a single-node cluster. Runs on the first shard.
     pub(in crate::node) async fn recover(&self) -> Result<Recovery, String> {
-        let (own, first) = (self.control.settings().node, Place::Shard(ShardId(0)));
-        let slots = |slots: Vec<u16>| slots.into_iter().map(SlotId).collect();
-        match self.control.ask(own, first, ControlRequest::Recover, CHANGE_MAX).await {
-            ControlResponse::Recovered(told) => Ok(Recovery {
-                kept: slots(told.kept),
-                doubtful: slots(told.doubtful),
-                lost: slots(told.lost),
+        let (own, first) = (self.control.settings().node, RemoteTarget::Shard(ShardId(0)));
+        let raft_groups =
+            |raft_groups: Vec<u16>| raft_groups.into_iter().map(RaftGroupId).collect();
+        match self.control.request_node(own, first, ControlRequest::Recover, CHANGE_TIMEOUT).await {
+            ControlResponse::Recovered(recovery) => Ok(Recovery {
+                retained: raft_groups(recovery.kept),
+                incomplete: raft_groups(recovery.doubtful),
+                lost: raft_groups(recovery.lost),
             }),
             ControlResponse::Failed { reason, .. } => Err(reason),
             _ => Err("unexpected response from the first shard".to_owned()),
         }
     }
 
-    async fn led(&self, slot: SlotId) -> Result<(NodeId, GroupReport), String> {
-        let observed = self.control.look().await;
-        let group = observed.led.get(&slot).ok_or("the slot has no leader")?;
+    async fn find_leader(&self, raft_group: RaftGroupId) -> Result<(NodeId, GroupReport), String> {
+        let observed = self.control.observe_cluster().await;
+        let group = observed.leader_reports.get(&raft_group).ok_or("the slot has no leader")?;
         let leader = group.leader.ok_or("the slot has no leader")?;
         Ok((NodeId(leader), group.clone()))
     }
 
-    async fn migrate(&self, slot: SlotId, from: NodeId, to: NodeId) -> Result<(), String> {
-        let (leader, group) = self.led(slot).await?;
+    async fn migrate(
+        &self,
+        raft_group: RaftGroupId,
+        from: NodeId,
+        to: NodeId,
+    ) -> Result<(), String> {
+        let (leader, group) = self.find_leader(raft_group).await?;
         let request = if group.voters.contains(&to.0) {
-            ControlRequest::Transfer { slot: slot.0, to: to.0 }
+            ControlRequest::Transfer { slot: raft_group.0, to: to.0 }
         } else {
             let others = group.voters.iter().copied().filter(|voter| *voter != from.0);
-            ControlRequest::SetVoters { slot: slot.0, voters: others.chain([to.0]).collect() }
+            ControlRequest::SetVoters { slot: raft_group.0, voters: others.chain([to.0]).collect() }
         };
-        outcome(self.control.ask(leader, Place::Slot(slot), request, CHANGE_MAX).await)
+        outcome(
+            self.control
+                .request_node(leader, RemoteTarget::RaftGroup(raft_group), request, CHANGE_TIMEOUT)
+                .await,
+        )
     }
 
     /// Transfers leadership to the next voter.
-    async fn elect(&self, slot: SlotId) -> Result<(), String> {
-        let (leader, group) = self.led(slot).await?;
+    async fn elect(&self, raft_group: RaftGroupId) -> Result<(), String> {
+        let (leader, group) = self.find_leader(raft_group).await?;
         let mut voters = ids(&group.voters);
         self.control.metadata().read(|all| voters.retain(|id| !all.drained.contains(id)));
         let next = next_leader(&voters, leader);
         let to = next.ok_or("no other node can lead the slot")?;
-        let request = ControlRequest::Transfer { slot: slot.0, to: to.0 };
-        outcome(self.control.ask(leader, Place::Slot(slot), request, CHANGE_MAX).await)
+        let request = ControlRequest::Transfer { slot: raft_group.0, to: to.0 };
+        outcome(
+            self.control
+                .request_node(leader, RemoteTarget::RaftGroup(raft_group), request, CHANGE_TIMEOUT)
+                .await,
+        )
     }
 }
 

@@ -5,43 +5,43 @@ use std::time::Duration;
 use futures::future::join_all;
 use jindou_cluster::control::message::{ControlRequest, ControlResponse};
 use jindou_core::{
-    effect::Place,
+    effect::RemoteTarget,
     id::{NodeId, ShardId},
 };
 
-use super::Operator;
+use super::ClusterAdmin;
 
 /// Timeout when querying all nodes.
-const REPORT_MAX: Duration = Duration::from_millis(1_000);
+const BROADCAST_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Timeout when querying one node, which may have to wait for a plugin.
-const ALONE_MAX: Duration = Duration::from_secs(5);
+const SINGLE_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Operator {
+impl ClusterAdmin {
     /// Queries all other nodes, or `only` one.
     pub(in crate::node) async fn reports(
         &self,
         only: Option<NodeId>,
-        asked: String,
+        query: String,
     ) -> Vec<(NodeId, Result<String, String>)> {
         let own = self.control.settings().node;
         let nodes: Vec<NodeId> =
             self.control.metadata().read(|metadata| metadata.nodes.keys().copied().collect());
-        let wanted = |node: &NodeId| *node != own && only.is_none_or(|only| only == *node);
-        let time_max = if only.is_some() { ALONE_MAX } else { REPORT_MAX };
-        let asked = nodes.into_iter().filter(wanted).map(|node| {
-            let request = ControlRequest::Report { asked: asked.clone() };
+        let is_selected = |node: &NodeId| *node != own && only.is_none_or(|only| only == *node);
+        let timeout = if only.is_some() { SINGLE_NODE_TIMEOUT } else { BROADCAST_TIMEOUT };
+        let query = nodes.into_iter().filter(is_selected).map(|node| {
+            let request = ControlRequest::Report { asked: query.clone() };
             async move {
-                let place = Place::Shard(ShardId(0));
-                (node, read(self.control.ask(node, place, request, time_max).await))
+                let place = RemoteTarget::Shard(ShardId(0));
+                (node, read(self.control.request_node(node, place, request, timeout).await))
             }
         });
-        join_all(asked).await
+        join_all(query).await
     }
 }
 
 fn read(response: ControlResponse) -> Result<String, String> {
     match response {
-        ControlResponse::Report { told } => Ok(told),
+        ControlResponse::Report { told: report } => Ok(report),
         ControlResponse::Failed { reason, .. } if reason.contains("unknown variant") => {
             Err("the node runs an older release that does not support this report".to_owned())
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jindou_cluster::control::Settings;
 use jindou_core::{
     entry::FORMAT,
-    id::{NodeId, Slots},
+    id::{NodeId, SlotLayout},
 };
 use jindou_net::link::{LinkTls, PemFile};
 
@@ -18,7 +18,7 @@ use crate::config::{Config, TlsFiles};
 pub(in crate::node) struct ClusterSettings {
     /// Control plane settings.
     pub(super) control: Settings,
-    pub(super) slots: Slots,
+    pub(super) layout: SlotLayout,
     /// The configured secret.
     pub(super) secret: Option<Bytes>,
     /// Mutual TLS for links; `None`: plaintext.
@@ -30,10 +30,10 @@ impl ClusterSettings {
     ///
     /// # Errors
     /// The configuration is invalid; the message explains how to fix it.
-    pub(in crate::node) fn of(
+    pub(in crate::node) fn from_config(
         config: &Config,
         shard_count: u16,
-        slots: Slots,
+        layout: SlotLayout,
     ) -> anyhow::Result<Self> {
         let cluster = &config.cluster;
         let node = NodeId(cluster.node_id.into());
@@ -54,7 +54,7 @@ impl ClusterSettings {
         let control = Settings {
             node,
             shard_count,
-            slot_count: slots.count,
+            group_count: layout.group_count,
             addr: cluster.server_addr.clone().or(own),
             api_url: cluster.api_url.clone().unwrap_or_else(|| config.route.api.clone()),
             members: if seed.is_some() { Vec::new() } else { members },
@@ -69,7 +69,7 @@ impl ClusterSettings {
         };
         Ok(Self {
             control,
-            slots,
+            layout,
             secret: cluster.secret.as_ref().map(|s| Bytes::copy_from_slice(s.reveal().as_bytes())),
             tls: cluster.tls.as_ref().map(|files| read_tls(files, node)).transpose()?,
         })
@@ -87,7 +87,7 @@ fn read_tls(files: &TlsFiles, node: NodeId) -> anyhow::Result<LinkTls> {
     let key = read("keyFile", &files.key)?;
     let ca = read("caFile", &files.ca)?;
     let tls = LinkTls::new(pem(&cert), pem(&key), pem(&ca))?;
-    tls.of_node(node, files.node_id_on).with_context(|| format!("{} is invalid", cert.0))
+    tls.for_node(node, files.node_id_on).with_context(|| format!("{} is invalid", cert.0))
 }
 
 fn pem((name, bytes): &(String, Vec<u8>)) -> PemFile<'_> {
@@ -101,9 +101,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tls_file_that_is_of_no_use_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let [cert, key, ca] = ["a.crt", "a.key", "ca.crt"].map(|name| folder.path().join(name));
+    fn error_names_invalid_tls_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let [cert, key, ca] = ["a.crt", "a.key", "ca.crt"].map(|name| dir.path().join(name));
         let files = TlsFiles { cert, key, ca: ca.clone(), node_id_on: false };
         let read_tls = |files| read_tls(files, NodeId(7));
         let error = read_tls(&files).unwrap_err().to_string();
@@ -112,8 +112,8 @@ mod tests {
             fs::write(path, "hello").unwrap();
         }
         let error = read_tls(&files).unwrap_err().to_string();
-        let wanted =
+        let expected =
             format!("cluster.tls.caFile {} contains no certificate in PEM format", ca.display());
-        assert_eq!(error, wanted);
+        assert_eq!(error, expected);
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use jindou_cluster::{
     AsyncRuntime as _, Runtime,
-    control::{Control, Host, metadata::Status},
+    control::{Control, Host, metadata::MemberStatus},
 };
 use jindou_core::{
     disk_space::DiskStatus,
@@ -22,16 +22,16 @@ use super::{
     LOW_PREFIX, State,
     policy::{self, Member},
 };
-use crate::node::{Running, health::NodeHealth, shard::Parts};
+use crate::node::{RunningShards, health::NodeHealth, shard::ShardDeps};
 
 /// Long enough for a follower to apply its own write to the metadata group.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
-const HAND_OVER_INTERVAL: Duration = Duration::from_secs(1);
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes a shard follow the disk status. The first shard also runs the coordinator.
 pub(in crate::node) fn attach(
     handle: &Handle,
-    parts: &Parts,
+    parts: &ShardDeps,
     control: &Control,
     host: Rc<dyn Host>,
 ) {
@@ -49,8 +49,8 @@ pub(in crate::node) fn attach(
             let (health, groups) = (health.clone(), groups.clone());
             drop(Runtime::spawn(async move {
                 while health.disk_space.version.load(Ordering::Acquire) == version {
-                    groups.hand_over_paused().await;
-                    Runtime::sleep(HAND_OVER_INTERVAL).await;
+                    groups.transfer_paused_leadership().await;
+                    Runtime::sleep(TRANSFER_INTERVAL).await;
                 }
             }));
         }
@@ -71,7 +71,7 @@ pub(in crate::node) fn attach(
 
 struct Coordinator {
     health: Arc<NodeHealth>,
-    running: Arc<OnceLock<Running>>,
+    running: Arc<OnceLock<RunningShards>>,
     control: Control,
     host: Rc<dyn Host>,
     is_publishing: Rc<Cell<bool>>,
@@ -88,7 +88,7 @@ impl Coordinator {
             let status = self.decide(&state);
             if status != state.status {
                 shared.set_status(status);
-                self.running.get().into_iter().for_each(Running::wake);
+                self.running.get().into_iter().for_each(RunningShards::wake);
                 log_change(&state, status);
             }
             if state.low_nodes.contains(&self.control.settings().node) != status.is_low {
@@ -106,7 +106,7 @@ impl Coordinator {
         let own = Member { is_low: space.is_low, is_reachable: true };
         let mut members: Vec<Member> = self.control.metadata().read(|metadata| {
             let holders =
-                metadata.nodes.iter().filter(|(_, member)| member.status != Status::Joining);
+                metadata.nodes.iter().filter(|(_, member)| member.status != MemberStatus::Joining);
             holders.map(|(node, _)| if *node == settings.node { own } else { peer(node) }).collect()
         });
         if members.is_empty() {

@@ -11,7 +11,7 @@ use ureq::{Agent, tls::TlsConfig};
 use crate::{
     config::Secret,
     node::webhook::{signed, with_event},
-    trust::told,
+    trust::redact_error,
 };
 
 const EVENT: &str = "msg.beforeSend";
@@ -22,7 +22,7 @@ const IDLE_MAX: usize = 32;
 
 /// A client for the moderation backend. Clones share a connection pool.
 #[derive(Clone)]
-pub(super) struct Judge {
+pub(super) struct HookClient {
     agent: Agent,
     url: String,
     secret: Option<Secret>,
@@ -30,25 +30,25 @@ pub(super) struct Judge {
 
 /// A failed hook request.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CallError {
-    #[error("{}", told(.0))]
-    Call(#[from] ureq::Error),
+pub(super) enum HookError {
+    #[error("{}", redact_error(.0))]
+    Request(#[from] ureq::Error),
     #[error("status {0}")]
     Status(u16),
     #[error("the response is not a list of verdicts: {0}")]
     Body(#[from] serde_json::Error),
-    #[error("{got} verdicts for {wanted} message(s)")]
-    Count { got: usize, wanted: usize },
+    #[error("{got} verdicts for {expected} message(s)")]
+    Count { got: usize, expected: usize },
 }
 
 /// The backend's verdict on one message; `null` and `{}` mean pass.
 #[derive(Debug, Default, Deserialize)]
-struct Said {
+struct VerdictBody {
     reason: Option<u8>,
     payload: Option<String>,
 }
 
-impl Judge {
+impl HookClient {
     pub(super) fn new(url: &str, secret: Option<Secret>, tls: &TlsConfig) -> Self {
         let config = Agent::config_builder()
             .http_status_as_error(false)
@@ -62,42 +62,42 @@ impl Judge {
     }
 
     /// Requests one verdict per message. An invalid item yields an unknown verdict.
-    pub(super) fn ask(
+    pub(super) fn moderate(
         &self,
         messages: &[SharedMessage],
-        within: Duration,
-    ) -> Result<Vec<Verdict>, CallError> {
+        timeout: Duration,
+    ) -> Result<Vec<Verdict>, HookError> {
         let body = jindou_api::notify_body(messages);
         let request = self.agent.post(&self.url);
-        let request = request.config().timeout_global(Some(within)).build();
-        let mut answer = signed(request, self.secret.as_ref(), &body).send(&body[..])?;
-        let status = answer.status().as_u16();
-        let body = answer.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec()?;
+        let request = request.config().timeout_global(Some(timeout)).build();
+        let mut response = signed(request, self.secret.as_ref(), &body).send(&body[..])?;
+        let status = response.status().as_u16();
+        let body = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec()?;
         if !(200..=299).contains(&status) {
-            return Err(CallError::Status(status));
+            return Err(HookError::Status(status));
         }
         verdicts(&body, messages.len())
     }
 }
 
 /// Parses a response. An empty body passes all messages.
-fn verdicts(body: &[u8], wanted: usize) -> Result<Vec<Verdict>, CallError> {
+fn verdicts(body: &[u8], expected: usize) -> Result<Vec<Verdict>, HookError> {
     if body.trim_ascii().is_empty() {
-        return Ok(vec![Verdict::Pass; wanted]);
+        return Ok(vec![Verdict::Pass; expected]);
     }
-    let said: Vec<Value> = serde_json::from_slice(body)?;
-    if said.len() != wanted {
-        return Err(CallError::Count { got: said.len(), wanted });
+    let raw: Vec<Value> = serde_json::from_slice(body)?;
+    if raw.len() != expected {
+        return Err(HookError::Count { got: raw.len(), expected });
     }
-    Ok(said.into_iter().map(|said| verdict(said).unwrap_or(Verdict::Unknown)).collect())
+    Ok(raw.into_iter().map(|raw| verdict(raw).unwrap_or(Verdict::Unknown)).collect())
 }
 
-fn verdict(said: Value) -> Option<Verdict> {
-    let said: Option<Said> = serde_json::from_value(said).ok()?;
-    let Said { reason, payload } = said.unwrap_or_default();
+fn verdict(raw: Value) -> Option<Verdict> {
+    let raw: Option<VerdictBody> = serde_json::from_value(raw).ok()?;
+    let VerdictBody { reason, payload } = raw.unwrap_or_default();
     Some(match (reason, payload.filter(|payload| !payload.is_empty())) {
-        (Some(reason), _) if reason > 1 => Verdict::Refuse(reason),
-        (_, Some(payload)) => Verdict::Change(BASE64_STANDARD.decode(payload).ok()?.into()),
+        (Some(reason), _) if reason > 1 => Verdict::Reject(reason),
+        (_, Some(payload)) => Verdict::Rewrite(BASE64_STANDARD.decode(payload).ok()?.into()),
         (_, None) => Verdict::Pass,
     })
 }
@@ -110,14 +110,14 @@ mod tests {
     #[test]
     fn each_message_has_its_own_verdict() {
         let body = br#"[null, {}, {"reason":1,"payload":""}, {"reason":11,"payload":"!"}, {"payload":"aGk="}]"#;
-        let change = Verdict::Change(b"hi".as_slice().into());
-        let wanted = [Verdict::Pass, Verdict::Pass, Verdict::Pass, Verdict::Refuse(11), change];
-        assert_eq!(verdicts(body, 5).unwrap(), wanted);
+        let change = Verdict::Rewrite(b"hi".as_slice().into());
+        let expected = [Verdict::Pass, Verdict::Pass, Verdict::Pass, Verdict::Reject(11), change];
+        assert_eq!(verdicts(body, 5).unwrap(), expected);
         assert_eq!(verdicts(b" \n", 2).unwrap(), [Verdict::Pass, Verdict::Pass]);
-        assert!(matches!(verdicts(body, 4), Err(CallError::Count { got: 5, wanted: 4 })));
+        assert!(matches!(verdicts(body, 4), Err(HookError::Count { got: 5, expected: 4 })));
         let body = br#"[{"reason":300}, {"payload":"?"}, 1, null]"#;
-        let wanted = [Verdict::Unknown, Verdict::Unknown, Verdict::Unknown, Verdict::Pass];
-        assert_eq!(verdicts(body, 4).unwrap(), wanted);
+        let expected = [Verdict::Unknown, Verdict::Unknown, Verdict::Unknown, Verdict::Pass];
+        assert_eq!(verdicts(body, 4).unwrap(), expected);
         for bad in [&b"{}"[..], b"ok", b"[null"] {
             assert!(verdicts(bad, 1).is_err(), "{bad:?}");
         }

@@ -10,46 +10,46 @@ use bytes::Bytes;
 use jindou_core::{code::Code, effect::Event, hook::Verdict, id::ShardId};
 use prost::Message as _;
 
-use super::{Case, Desk};
+use super::{Job, Pipeline};
 use crate::plugins::{
-    AskError, Plugins,
+    Plugins, RpcError,
     messages::{Conn, SendPacket},
 };
 
 /// The plugins that moderate messages.
-pub(super) struct Chain {
+pub(super) struct PluginChain {
     plugins: OnceLock<Plugins>,
     /// Plugin IDs in priority order.
-    judges: RwLock<Arc<[String]>>,
+    moderators: RwLock<Arc<[String]>>,
     /// Whether another hook keeps moderation enabled without plugins.
     is_always_on: bool,
     /// Total time for all plugins.
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// One message's progress through the chain.
-struct Round {
-    case: Case,
-    judges: Arc<[String]>,
+struct ChainRun {
+    job: Job,
+    moderators: Arc<[String]>,
     /// Index of the next plugin.
-    place: usize,
+    index: usize,
     /// The reason code from the previous plugin.
     reason: u32,
-    until: Instant,
+    deadline: Instant,
 }
 
-impl Chain {
-    pub(super) fn new(is_always_on: bool, patience: Duration) -> Self {
-        let (plugins, judges) = (OnceLock::new(), RwLock::default());
-        Self { plugins, judges, is_always_on, patience }
+impl PluginChain {
+    pub(super) fn new(is_always_on: bool, timeout: Duration) -> Self {
+        let (plugins, moderators) = (OnceLock::new(), RwLock::default());
+        Self { plugins, moderators, is_always_on, timeout }
     }
 
-    fn judges(&self) -> Arc<[String]> {
-        self.judges.read().unwrap_or_else(PoisonError::into_inner).clone()
+    fn moderators(&self) -> Arc<[String]> {
+        self.moderators.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-impl Desk {
+impl Pipeline {
     pub(super) fn set_plugins(&self, plugins: &Plugins) {
         // Set only once: a node has one plugin host.
         let _ = self.chain.plugins.set(plugins.clone());
@@ -62,98 +62,109 @@ impl Desk {
             return;
         };
         // Hold the lock while notifying, so that shards receive concurrent updates in order.
-        let mut judges = self.chain.judges.write().unwrap_or_else(PoisonError::into_inner);
-        *judges = plugins.with_method("Send").into();
-        let are_on = !judges.is_empty();
+        let mut moderators = self.chain.moderators.write().unwrap_or_else(PoisonError::into_inner);
+        *moderators = plugins.with_method("Send").into();
+        let enabled = !moderators.is_empty();
         if !self.chain.is_always_on {
             let shards = (0..).map(ShardId).take(self.shards.len());
-            self.answer(shards.map(|shard| (shard, Event::Hooks { are_on })));
+            self.send_events(shards.map(|shard| (shard, Event::Hooks { enabled })));
         }
     }
 
     /// Passes messages that cleared the other hooks to the plugins.
-    pub(super) fn show(self: &Arc<Self>, cases: Vec<Case>) {
-        let judges = self.chain.judges();
-        if judges.is_empty() {
-            return self.answer(cases.iter().map(|case| case.end(Verdict::Pass)));
+    pub(super) fn run_plugins(self: &Arc<Self>, jobs: Vec<Job>) {
+        let moderators = self.chain.moderators();
+        if moderators.is_empty() {
+            return self.send_events(jobs.iter().map(|job| job.finish(Verdict::Pass)));
         }
-        let until = Instant::now() + self.chain.patience;
-        for case in cases {
-            let judges = judges.clone();
-            self.go_on(Round { case, judges, place: 0, reason: Code::Success as u32, until });
+        let deadline = Instant::now() + self.chain.timeout;
+        for job in jobs {
+            let moderators = moderators.clone();
+            self.advance(ChainRun {
+                job,
+                moderators,
+                index: 0,
+                reason: Code::Success as u32,
+                deadline,
+            });
         }
     }
 
     /// Invokes the next plugin, or reports the final verdict.
-    fn go_on(self: &Arc<Self>, mut round: Round) {
+    fn advance(self: &Arc<Self>, mut run: ChainRun) {
         let Some(plugins) = self.chain.plugins.get() else {
-            return self.answer([round.end()]);
+            return self.send_events([run.finish()]);
         };
         // A plugin may have disconnected since the list was built.
-        let is_there = |no: &String| plugins.is_there(no) == Some(true);
-        let mut left = round.judges.iter().enumerate().skip(round.place);
-        let Some((place, no)) = left.find(|(_, no)| is_there(no)) else {
-            return self.answer([round.end()]);
+        let is_connected = |no: &String| plugins.is_connected(no) == Some(true);
+        let mut left = run.moderators.iter().enumerate().skip(run.index);
+        let Some((index, no)) = left.find(|(_, no)| is_connected(no)) else {
+            return self.send_events([run.finish()]);
         };
         let no = no.clone();
-        round.place = place;
-        let left = round.until.saturating_duration_since(Instant::now());
-        let (packet, desk) = (round.packet(), self.clone());
-        let asked = no.clone();
-        let answer = move |said| desk.on_said(round, &asked, said);
-        plugins.ask(&no, "/plugin/send", packet, left, Box::new(answer));
+        run.index = index;
+        let left = run.deadline.saturating_duration_since(Instant::now());
+        let (packet, pipeline) = (run.packet(), self.clone());
+        let plugin_no = no.clone();
+        let callback = move |response| pipeline.on_plugin_response(run, &plugin_no, response);
+        plugins.request(&no, "/plugin/send", packet, left, Box::new(callback));
     }
 
-    fn on_said(self: &Arc<Self>, mut round: Round, no: &str, said: Result<Bytes, AskError>) {
-        let said = said.map(SendPacket::decode);
-        match said {
+    fn on_plugin_response(
+        self: &Arc<Self>,
+        mut run: ChainRun,
+        no: &str,
+        response: Result<Bytes, RpcError>,
+    ) {
+        let response = response.map(SendPacket::decode);
+        match response {
             Ok(Ok(SendPacket { payload, reason, .. })) => {
-                if !payload.is_empty() && payload != round.case.message.payload {
-                    round.case.change(payload);
+                if !payload.is_empty() && payload != run.job.message.payload {
+                    run.job.set_payload(payload);
                 }
-                round.reason = reason;
-                round.place += 1;
-                self.go_on(round);
+                run.reason = reason;
+                run.index += 1;
+                self.advance(run);
             }
             Ok(Err(error)) => {
-                self.fail(round, &format!("plugin {no} returned an invalid response: {error}"))
+                self.fail(run, &format!("plugin {no} returned an invalid response: {error}"))
             }
-            Err(error) => self.fail(round, &format!("plugin {no} returned no verdict: {error}")),
+            Err(error) => self.fail(run, &format!("plugin {no} returned no verdict: {error}")),
         }
     }
 
     /// Handles a missing verdict: continues with the next plugin if the channel type fails open and
     /// time remains.
-    fn fail(self: &Arc<Self>, mut round: Round, why: &str) {
-        self.remind(why);
-        if !self.open.contains(round.case.message.channel.kind) {
-            return self.answer([round.case.end(Verdict::Unknown)]);
+    fn fail(self: &Arc<Self>, mut run: ChainRun, reason: &str) {
+        self.warn_throttled(reason);
+        if !self.fail_open.contains(run.job.message.channel.kind) {
+            return self.send_events([run.job.finish(Verdict::Unknown)]);
         }
-        round.case.is_unjudged = true;
-        if Instant::now() >= round.until {
-            return self.answer([round.end()]);
+        run.job.is_unmoderated = true;
+        if Instant::now() >= run.deadline {
+            return self.send_events([run.finish()]);
         }
-        round.place += 1;
-        self.go_on(round);
+        run.index += 1;
+        self.advance(run);
     }
 }
 
-impl Round {
+impl ChainRun {
     /// Derives the verdict from the last reason code. v2 plugins pass a message by leaving it
     /// unchanged or 0.
-    fn end(&self) -> (ShardId, Event) {
-        self.case.end(if self.reason <= Code::Success as u32 {
+    fn finish(&self) -> (ShardId, Event) {
+        self.job.finish(if self.reason <= Code::Success as u32 {
             Verdict::Pass
         } else {
-            Verdict::Refuse(u8::try_from(self.reason).unwrap_or(Code::SystemError.into()))
+            Verdict::Reject(u8::try_from(self.reason).unwrap_or(Code::SystemError.into()))
         })
     }
 
     fn packet(&self) -> Bytes {
-        let (message, session) = (&self.case.message, &self.case.session);
+        let (message, session) = (&self.job.message, &self.job.session);
         let packet = SendPacket {
             from_uid: message.from.to_string(),
-            channel_id: message.addressed().to_owned(),
+            channel_id: message.sender_channel_id().to_owned(),
             channel_type: message.channel.kind.into(),
             payload: message.payload.clone(),
             reason: self.reason,

@@ -9,59 +9,59 @@ use serde::de::IgnoredAny;
 const COUNT_MAX: usize = 100_000;
 
 /// A compiled word list.
-pub(super) struct Words {
+pub(super) struct WordFilter {
     finder: AhoCorasick,
     /// By pattern.
-    ends: Vec<Ends>,
+    wildcards: Vec<Wildcards>,
 }
 
 /// Whether a pattern has a leading or trailing `*`, which lifts the word boundary requirement.
 #[derive(Clone, Copy)]
-struct Ends {
-    is_open_before: bool,
-    is_open_after: bool,
+struct Wildcards {
+    has_leading: bool,
+    has_trailing: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum WordsError {
+pub(super) enum WordListError {
     #[error("the file is not valid UTF-8")]
-    Text,
+    InvalidUtf8,
     #[error("the list has more than {COUNT_MAX} words")]
     TooMany,
     #[error("{0}")]
     Build(#[from] BuildError),
 }
 
-impl fmt::Debug for Words {
+impl fmt::Debug for WordFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} words", self.ends.len())
+        write!(f, "{} words", self.wildcards.len())
     }
 }
 
-impl Words {
+impl WordFilter {
     /// Parses a list with one word or phrase per line, skipping empty lines and `#` comments.
-    pub(super) fn read(file: &[u8]) -> Result<Self, WordsError> {
-        let text = std::str::from_utf8(file).map_err(|_| WordsError::Text)?;
+    pub(super) fn parse(file: &[u8]) -> Result<Self, WordListError> {
+        let text = std::str::from_utf8(file).map_err(|_| WordListError::InvalidUtf8)?;
         let text = text.trim_start_matches('\u{feff}');
         let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
-        let (mut words, mut ends) = (Vec::new(), Vec::new());
+        let (mut words, mut wildcards) = (Vec::new(), Vec::new());
         for line in lines {
             let word = Folded::new(line.trim_matches('*')).text;
             if word.trim().is_empty() {
                 continue;
             }
             if words.len() == COUNT_MAX {
-                return Err(WordsError::TooMany);
+                return Err(WordListError::TooMany);
             }
             words.push(word);
-            let (is_open_before, is_open_after) = (line.starts_with('*'), line.ends_with('*'));
-            ends.push(Ends { is_open_before, is_open_after });
+            let (has_leading, has_trailing) = (line.starts_with('*'), line.ends_with('*'));
+            wildcards.push(Wildcards { has_leading, has_trailing });
         }
-        Ok(Self { finder: AhoCorasick::new(words)?, ends })
+        Ok(Self { finder: AhoCorasick::new(words)?, wildcards })
     }
 
     pub(super) fn count(&self) -> usize {
-        self.ends.len()
+        self.wildcards.len()
     }
 
     /// Replaces each character of a blocked word with `*`; `None` if nothing matches. In JSON, only
@@ -72,13 +72,13 @@ impl Words {
             return self.mask_text(text).map(String::into_bytes);
         }
         let (mut masked, mut copied) = (Vec::new(), 0);
-        for place in texts_of(payload) {
-            let literal = payload.get(place.clone())?;
+        for position in string_values(payload) {
+            let literal = payload.get(position.clone())?;
             let text: String = serde_json::from_slice(literal).ok()?;
             if let Some(text) = self.mask_text(&text) {
-                masked.extend_from_slice(payload.get(copied..place.start)?);
+                masked.extend_from_slice(payload.get(copied..position.start)?);
                 serde_json::to_writer(&mut masked, &text).ok()?;
-                copied = place.end;
+                copied = position.end;
             }
         }
         if copied == 0 {
@@ -92,9 +92,9 @@ impl Words {
         let folded = Folded::new(text);
         let found = self.finder.find_overlapping_iter(&folded.text);
         let found = found.filter(|found| {
-            self.ends.get(found.pattern().as_usize()).is_some_and(|ends| {
-                (ends.is_open_before || folded.is_edge(found.start()))
-                    && (ends.is_open_after || folded.is_edge(found.end()))
+            self.wildcards.get(found.pattern().as_usize()).is_some_and(|ends| {
+                (ends.has_leading || folded.is_boundary(found.start()))
+                    && (ends.has_trailing || folded.is_boundary(found.end()))
             })
         });
         let mut found: Vec<Range<usize>> =
@@ -104,11 +104,11 @@ impl Words {
         }
         found.sort_unstable_by_key(|range| range.start);
         let (mut found, mut end) = (found.into_iter().peekable(), 0);
-        let masked = text.char_indices().map(|(place, c)| {
-            while let Some(range) = found.next_if(|range| range.start <= place) {
+        let masked = text.char_indices().map(|(position, c)| {
+            while let Some(range) = found.next_if(|range| range.start <= position) {
                 end = end.max(range.end);
             }
-            if place < end { '*' } else { c }
+            if position < end { '*' } else { c }
         });
         Some(masked.collect())
     }
@@ -124,9 +124,9 @@ struct Folded {
 impl Folded {
     fn new(text: &str) -> Self {
         let mut folded = Self { text: String::with_capacity(text.len()), origins: Vec::new() };
-        for (place, c) in text.char_indices().filter(|(_, c)| !is_invisible(*c)) {
+        for (position, c) in text.char_indices().filter(|(_, c)| !is_invisible(*c)) {
             folded.text.extend(c.to_lowercase());
-            folded.origins.resize(folded.text.len(), place..place + c.len_utf8());
+            folded.origins.resize(folded.text.len(), position..position + c.len_utf8());
         }
         folded
     }
@@ -139,8 +139,8 @@ impl Folded {
 
     /// Whether a position is a word boundary: not between two letters, unless their script is
     /// written without spaces.
-    fn is_edge(&self, place: usize) -> bool {
-        let Some((before, after)) = self.text.split_at_checked(place) else {
+    fn is_boundary(&self, position: usize) -> bool {
+        let Some((before, after)) = self.text.split_at_checked(position) else {
             return false;
         };
         let is_letter = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric() && !is_unspaced(c));
@@ -169,8 +169,8 @@ const fn is_unspaced(c: char) -> bool {
 }
 
 /// The ranges of string values in well-formed JSON, including quotes and excluding keys.
-fn texts_of(json: &[u8]) -> Vec<Range<usize>> {
-    let mut places = Vec::new();
+fn string_values(json: &[u8]) -> Vec<Range<usize>> {
+    let mut ranges = Vec::new();
     let (mut at, mut begin, mut last) = (0, None, None);
     while let Some(byte) = json.get(at) {
         match (byte, begin) {
@@ -184,12 +184,12 @@ fn texts_of(json: &[u8]) -> Vec<Range<usize>> {
             // The preceding string was a key.
             (b':', None) => last = None,
             (b' ' | b'\n' | b'\r' | b'\t', None) => {}
-            (_, None) => places.extend(last.take()),
+            (_, None) => ranges.extend(last.take()),
         }
         at += 1;
     }
-    places.extend(last);
-    places
+    ranges.extend(last);
+    ranges
 }
 
 #[cfg(test)]
@@ -200,14 +200,14 @@ mod tests {
     use super::*;
 
     fn masked(words: &str, text: &str) -> String {
-        let masked = Words::read(words.as_bytes()).unwrap().mask(text.as_bytes());
+        let masked = WordFilter::parse(words.as_bytes()).unwrap().mask(text.as_bytes());
         masked.map_or_else(|| text.to_owned(), |masked| String::from_utf8(masked).unwrap())
     }
 
     #[test]
-    fn words_are_found_whole_whatever_their_case() {
+    fn matches_whole_words_ignoring_case() {
         let words = "# insults\nass\ndarn*\n*wit\n\nbad word";
-        for (text, wanted) in [
+        for (text, expected) in [
             ("a classic pass", "a classic pass"),
             ("ASS! kick-ass", "***! kick-***"),
             ("darned, undarned", "****ed, undarned"),
@@ -215,38 +215,40 @@ mod tests {
             ("Bad Word badword", "******** badword"),
             ("a\u{200b}s\u{200b}s", "*****"),
         ] {
-            assert_eq!(masked(words, text), wanted);
+            assert_eq!(masked(words, text), expected);
         }
     }
 
     #[test]
-    fn scripts_without_blanks_have_no_edges() {
+    fn unspaced_scripts_need_no_boundary() {
         assert_eq!(masked("笨蛋", "你是笨蛋吗"), "你是**吗");
         assert_eq!(masked("바보", "바보야"), "**야");
         assert_eq!(masked("дурак", "ДУРАК дураки"), "***** дураки");
     }
 
     #[test]
-    fn of_json_the_texts_are_looked_at_and_all_else_stays_as_it_is() {
+    fn masks_only_json_string_values() {
         let text = r#"{ "darn" : 1.50, "content":"d\u0061rn \"it\"", "a":["x","darn" ], "n":null}"#;
-        let wanted = r#"{ "darn" : 1.50, "content":"**** \"it\"", "a":["x","****" ], "n":null}"#;
-        assert_eq!(masked("darn", text), wanted);
+        let expected = r#"{ "darn" : 1.50, "content":"**** \"it\"", "a":["x","****" ], "n":null}"#;
+        assert_eq!(masked("darn", text), expected);
         assert_eq!(masked("darn", r#""darn""#), r#""****""#);
-        assert!(Words::read(b"darn").unwrap().mask(&[0xff, b'd', b'a', b'r', b'n']).is_none());
+        assert!(
+            WordFilter::parse(b"darn").unwrap().mask(&[0xff, b'd', b'a', b'r', b'n']).is_none()
+        );
     }
 
     #[test]
-    fn a_list_that_is_of_no_use_is_refused() {
-        assert!(matches!(Words::read(&[0xff]), Err(WordsError::Text)));
+    fn rejects_invalid_list() {
+        assert!(matches!(WordFilter::parse(&[0xff]), Err(WordListError::InvalidUtf8)));
         let many = (0..=COUNT_MAX).map(|n| format!("w{n}\n")).collect::<String>();
-        assert!(matches!(Words::read(many.as_bytes()), Err(WordsError::TooMany)));
-        assert_eq!(Words::read(b"\n# a\n*\n").unwrap().count(), 0);
+        assert!(matches!(WordFilter::parse(many.as_bytes()), Err(WordListError::TooMany)));
+        assert_eq!(WordFilter::parse(b"\n# a\n*\n").unwrap().count(), 0);
     }
 
     proptest! {
         #[test]
         fn masking_is_complete_and_preserves_length(text in "[aAbB *\u{200b}é你]{0,30}") {
-            let words = Words::read("ab\n*b*\n你b".as_bytes()).unwrap();
+            let words = WordFilter::parse("ab\n*b*\n你b".as_bytes()).unwrap();
             if let Some(masked) = words.mask_text(&text) {
                 prop_assert_eq!(masked.chars().count(), text.chars().count());
                 prop_assert!(words.mask_text(&masked).is_none());
@@ -256,7 +258,7 @@ mod tests {
         #[test]
         fn any_json_stays_json(text in ".{0,20}", word in "[a-z]{1,2}") {
             let json = serde_json::json!({ "k": text, "l": [text, 1] });
-            let words = Words::read(format!("*{word}*").as_bytes()).unwrap();
+            let words = WordFilter::parse(format!("*{word}*").as_bytes()).unwrap();
             if let Some(masked) = words.mask(json.to_string().as_bytes()) {
                 let masked: serde_json::Value = serde_json::from_slice(&masked).unwrap();
                 prop_assert_eq!(&masked["l"][0], &masked["k"]);

@@ -3,7 +3,7 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "the library's enums may gain variants")]
 
-use jindou_core::token::TokenFault;
+use jindou_core::token::TokenError;
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind, Validation, decode, decode_header,
     errors::ErrorKind,
@@ -26,7 +26,7 @@ const P256_SIZE: usize = 65;
 
 /// The required issuer and audience.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Parties {
+pub(super) struct ExpectedClaims {
     pub(super) issuer: Option<String>,
     pub(super) audience: Option<String>,
 }
@@ -35,51 +35,56 @@ pub(super) struct Parties {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum KeysError {
     #[error("neither public keys in PEM form nor a JWKS")]
-    Form,
+    InvalidFormat,
     #[error("no usable key: {0}")]
-    Useless(&'static str),
+    NoUsableKey(&'static str),
 }
 
 struct Key {
-    name: Option<String>,
+    kid: Option<String>,
     algorithm: Algorithm,
     key: DecodingKey,
     rules: Validation,
 }
 
 /// The trusted keys.
-pub(super) struct Keys(Vec<Key>);
+pub(super) struct KeySet(Vec<Key>);
 
 #[derive(Deserialize)]
-struct Set {
+struct Jwks {
     keys: Vec<Value>,
 }
 
-impl Keys {
+impl KeySet {
     /// Parses a key set. Symmetric keys are accepted only from a private source.
-    pub(super) fn read(
+    pub(super) fn parse(
         text: &[u8],
-        parties: &Parties,
+        expected_claims: &ExpectedClaims,
         is_private: bool,
     ) -> Result<Self, KeysError> {
-        let text = std::str::from_utf8(text).map_err(|_| KeysError::Form)?;
+        let text = std::str::from_utf8(text).map_err(|_| KeysError::InvalidFormat)?;
         let keys: Vec<_> = if text.contains("-----BEGIN ") {
-            blocks(text).map(of_pem).take(COUNT_MAX).collect()
+            blocks(text).map(parse_pem).take(COUNT_MAX).collect()
         } else {
-            let set: Set = serde_json::from_str(text).map_err(|_| KeysError::Form)?;
-            set.keys.iter().take(COUNT_MAX).map(|key| of_jwk(key, is_private)).collect()
+            let set: Jwks = serde_json::from_str(text).map_err(|_| KeysError::InvalidFormat)?;
+            set.keys.iter().take(COUNT_MAX).map(|key| parse_jwk(key, is_private)).collect()
         };
-        let (mut good, mut why) = (Vec::new(), "the key set is empty");
+        let (mut good, mut reason) = (Vec::new(), "the key set is empty");
         for key in keys {
             match key {
-                Ok((name, algorithm, key)) => {
-                    good.push(Key { name, algorithm, key, rules: rules(algorithm, parties) });
+                Ok((kid, algorithm, key)) => {
+                    good.push(Key {
+                        kid,
+                        algorithm,
+                        key,
+                        rules: rules(algorithm, expected_claims),
+                    });
                 }
                 // A set may contain keys for other services.
-                Err(fault) => why = fault,
+                Err(error) => reason = error,
             }
         }
-        if good.is_empty() { Err(KeysError::Useless(why)) } else { Ok(Self(good)) }
+        if good.is_empty() { Err(KeysError::NoUsableKey(reason)) } else { Ok(Self(good)) }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -87,25 +92,25 @@ impl Keys {
     }
 
     /// Verifies a token's signature and returns its claims.
-    pub(super) fn claims_of(&self, token: &str) -> Result<Map<String, Value>, TokenFault> {
+    pub(super) fn verify(&self, token: &str) -> Result<Map<String, Value>, TokenError> {
         // `none` and other unknown algorithms fail to parse.
-        let header = decode_header(token).map_err(|_| TokenFault::Form)?;
+        let header = decode_header(token).map_err(|_| TokenError::Form)?;
         let may_be = |key: &&Key| {
-            let is_meant = match (&key.name, &header.kid) {
+            let is_meant = match (&key.kid, &header.kid) {
                 (Some(name), Some(kid)) => name == kid,
                 (None, _) | (_, None) => true,
             };
             is_meant && key.algorithm == header.alg
         };
         // If the key ID is known, an algorithm mismatch is final: reloading would not help.
-        let is_known = self.0.iter().any(|key| key.name.is_some() && key.name == header.kid);
-        let mut fault = if is_known { TokenFault::Signature } else { TokenFault::Key };
+        let is_known = self.0.iter().any(|key| key.kid.is_some() && key.kid == header.kid);
+        let mut fault = if is_known { TokenError::Signature } else { TokenError::Key };
         for key in self.0.iter().filter(may_be).take(TRY_COUNT_MAX) {
             fault = match decode::<Map<String, Value>>(token, &key.key, &key.rules) {
                 Ok(token) => return Ok(token.claims),
-                Err(error) => fault_of(error.kind()),
+                Err(error) => map_error(error.kind()),
             };
-            if fault != TokenFault::Signature {
+            if fault != TokenError::Signature {
                 break;
             }
         }
@@ -113,37 +118,37 @@ impl Keys {
     }
 }
 
-fn fault_of(error: &ErrorKind) -> TokenFault {
+fn map_error(error: &ErrorKind) -> TokenError {
     match error {
-        ErrorKind::InvalidSignature => TokenFault::Signature,
-        ErrorKind::ExpiredSignature | ErrorKind::ImmatureSignature => TokenFault::Time,
+        ErrorKind::InvalidSignature => TokenError::Signature,
+        ErrorKind::ExpiredSignature | ErrorKind::ImmatureSignature => TokenError::Time,
         ErrorKind::InvalidIssuer
         | ErrorKind::InvalidAudience
         | ErrorKind::InvalidClaimFormat(_)
-        | ErrorKind::MissingRequiredClaim(_) => TokenFault::Issuer,
-        _ => TokenFault::Form,
+        | ErrorKind::MissingRequiredClaim(_) => TokenError::Issuer,
+        _ => TokenError::Form,
     }
 }
 
 /// The checks besides the signature. Expiry is checked later, because its claim name is
 /// configurable.
-fn rules(algorithm: Algorithm, parties: &Parties) -> Validation {
+fn rules(algorithm: Algorithm, expected_claims: &ExpectedClaims) -> Validation {
     let mut rules = Validation::new(algorithm);
     rules.leeway = LEEWAY_S;
     rules.validate_exp = false;
     rules.validate_nbf = true;
-    let Parties { issuer, audience } = parties;
+    let ExpectedClaims { issuer, audience } = expected_claims;
     issuer.iter().for_each(|issuer| rules.set_issuer(&[issuer]));
     audience.iter().for_each(|audience| rules.set_audience(&[audience]));
-    let wanted = [("iss", issuer), ("aud", audience)];
-    let wanted: Vec<_> =
-        wanted.iter().filter(|(_, set)| set.is_some()).map(|(name, _)| name).collect();
-    rules.set_required_spec_claims(&wanted);
+    let required = [("iss", issuer), ("aud", audience)];
+    let required: Vec<_> =
+        required.iter().filter(|(_, set)| set.is_some()).map(|(name, _)| name).collect();
+    rules.set_required_spec_claims(&required);
     rules
 }
 
 /// A key with its ID and algorithm, or the reason why it is unusable.
-type Found = Result<(Option<String>, Algorithm, DecodingKey), &'static str>;
+type ParsedKey = Result<(Option<String>, Algorithm, DecodingKey), &'static str>;
 
 /// The blocks of a PEM text.
 fn blocks(text: &str) -> impl Iterator<Item = &str> {
@@ -156,7 +161,7 @@ fn blocks(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-fn of_pem(block: &str) -> Found {
+fn parse_pem(block: &str) -> ParsedKey {
     if block.lines().next().is_some_and(|line| line.contains("PRIVATE")) {
         return Err("expected a public key, found a private key");
     }
@@ -170,9 +175,9 @@ fn of_pem(block: &str) -> Found {
     Ok((None, algorithm, key))
 }
 
-fn of_jwk(key: &Value, is_private: bool) -> Found {
+fn parse_jwk(key: &Value, is_private: bool) -> ParsedKey {
     let jwk = Jwk::deserialize(key).map_err(|_| "malformed JWK")?;
-    let (algorithm, told) = match &jwk.algorithm {
+    let (algorithm, key_algorithm) = match &jwk.algorithm {
         AlgorithmParameters::RSA(_) => (Algorithm::RS256, KeyAlgorithm::RS256),
         AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => {
             (Algorithm::ES256, KeyAlgorithm::ES256)
@@ -190,7 +195,7 @@ fn of_jwk(key: &Value, is_private: bool) -> Found {
         .as_ref()
         .is_none_or(|of| *of == PublicKeyUse::Signature)
         && common.key_operations.as_ref().is_none_or(|all| all.contains(&KeyOperations::Verify));
-    if !is_to_verify || common.key_algorithm.is_some_and(|algorithm| algorithm != told) {
+    if !is_to_verify || common.key_algorithm.is_some_and(|algorithm| algorithm != key_algorithm) {
         return Err("not a verification key for RS256, ES256, EdDSA or HS256");
     }
     let key = DecodingKey::from_jwk(&jwk).map_err(|_| "malformed JWK")?;
@@ -244,34 +249,34 @@ yXv+ucabZjDOW2eq63JcsV+t72BKHOuxkI2S5SmmO1aJ3Sx1RrFuetCa9TVnPLrw
 -----END PUBLIC KEY-----
 ";
 
-    fn read(text: &str) -> Result<Keys, KeysError> {
+    fn read(text: &str) -> Result<KeySet, KeysError> {
         super::super::ring::install();
-        Keys::read(text.as_bytes(), &Parties::default(), true)
+        KeySet::parse(text.as_bytes(), &ExpectedClaims::default(), true)
     }
 
-    fn code(bytes: impl AsRef<[u8]>) -> String {
+    fn base64url(bytes: impl AsRef<[u8]>) -> String {
         BASE64_URL_SAFE_NO_PAD.encode(bytes)
     }
 
     /// Builds a token from a header, claims and a signing function.
     fn token(head: &Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
-        let signed = format!("{}.{}", code(head.to_string()), code(claims.to_string()));
-        let signature = code(sign(signed.as_bytes()));
+        let signed = format!("{}.{}", base64url(head.to_string()), base64url(claims.to_string()));
+        let signature = base64url(sign(signed.as_bytes()));
         format!("{signed}.{signature}")
     }
 
     #[test]
-    fn each_kind_of_key_is_read_from_pem_and_verifies_what_it_has_signed() {
+    fn verifies_with_each_pem_key_type() {
         let [p256, ed25519] = [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ED25519]
             .map(|kind| rcgen::KeyPair::generate_for(kind).unwrap());
         let text = format!("{RSA}{}{}", p256.public_key_pem(), ed25519.public_key_pem());
         let keys = read(&text).unwrap();
         assert_eq!(keys.count(), 3);
         let by_p256 = |text: &[u8]| {
-            let dice = ring::rand::SystemRandom::new();
+            let rng = ring::rand::SystemRandom::new();
             let pair = &p256.serialize_der();
-            let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pair, &dice);
-            pair.unwrap().sign(&dice, text).unwrap().as_ref().to_vec()
+            let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pair, &rng);
+            pair.unwrap().sign(&rng, text).unwrap().as_ref().to_vec()
         };
         let by_ed25519 = |text: &[u8]| {
             let pair = Ed25519KeyPair::from_pkcs8(&ed25519.serialize_der()).unwrap();
@@ -283,43 +288,44 @@ yXv+ucabZjDOW2eq63JcsV+t72BKHOuxkI2S5SmmO1aJ3Sx1RrFuetCa9TVnPLrw
             token(&json!({"alg": "ES256"}), &claims, by_p256),
             token(&json!({"alg": "EdDSA", "kid": "any"}), &claims, by_ed25519),
         ] {
-            assert_eq!(keys.claims_of(&token).unwrap()["sub"], "ann");
-            let damaged = token.replace(".ey", ".eyJ4IjowLC");
-            assert!(keys.claims_of(&damaged).is_err());
+            assert_eq!(keys.verify(&token).unwrap()["sub"], "ann");
+            let corrupted = token.replace(".ey", ".eyJ4IjowLC");
+            assert!(keys.verify(&corrupted).is_err());
         }
     }
 
     #[test]
-    fn a_set_of_keys_says_which_is_meant() {
+    fn jwks_selects_key_by_id() {
         let rsa = json!({"kty": "RSA", "kid": "a", "n": RSA_MODULUS, "e": "AQAB", "alg": "RS256"});
         let strange = json!({"kty": "EC", "kid": "b", "crv": "secp256k1", "x": "AA", "y": "AA"});
         let keys = read(&json!({"keys": [strange, 7, rsa]}).to_string()).unwrap();
         assert_eq!(keys.count(), 1);
-        assert_eq!(keys.claims_of(BY_RSA).unwrap()["sub"], "ann");
+        assert_eq!(keys.verify(BY_RSA).unwrap()["sub"], "ann");
         let unsigned = |head: Value| token(&head, &json!({"sub": "ann"}), |_| vec![1; 256]);
-        for (head, fault) in [
-            (json!({"alg": "RS256", "kid": "a"}), TokenFault::Signature),
-            (json!({"alg": "RS256", "kid": "b"}), TokenFault::Key),
+        for (head, error) in [
+            (json!({"alg": "RS256", "kid": "a"}), TokenError::Signature),
+            (json!({"alg": "RS256", "kid": "b"}), TokenError::Key),
             // Algorithm confusion: the public key must never be used as an HMAC secret.
-            (json!({"alg": "HS256", "kid": "a"}), TokenFault::Signature),
-            (json!({"alg": "HS256"}), TokenFault::Key),
-            (json!({"alg": "none", "kid": "a"}), TokenFault::Form),
-            (json!({"alg": "RS256", "kid": "a", "crit": ["x"]}), TokenFault::Form),
+            (json!({"alg": "HS256", "kid": "a"}), TokenError::Signature),
+            (json!({"alg": "HS256"}), TokenError::Key),
+            (json!({"alg": "none", "kid": "a"}), TokenError::Form),
+            (json!({"alg": "RS256", "kid": "a", "crit": ["x"]}), TokenError::Form),
         ] {
-            assert_eq!(keys.claims_of(&unsigned(head.clone())), Err(fault), "{head}");
+            assert_eq!(keys.verify(&unsigned(head.clone())), Err(error), "{head}");
         }
         for text in ["", "a", "a.b", "..", "eyJ.e30.", "a.b.c.d"] {
-            assert_eq!(keys.claims_of(text), Err(TokenFault::Form), "{text:?}");
+            assert_eq!(keys.verify(text), Err(TokenError::Form), "{text:?}");
         }
     }
 
     #[test]
-    fn keys_that_are_of_no_use_are_named() {
+    fn reports_unusable_keys() {
         let error = |text: &str| read(text).err().unwrap().to_string();
         let p384 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
-        let secret =
-            |size: usize| json!({"keys": [{"kty": "oct", "k": code(vec![7; size])}]}).to_string();
-        for (text, why) in [
+        let secret = |size: usize| {
+            json!({"keys": [{"kty": "oct", "k": base64url(vec![7; size])}]}).to_string()
+        };
+        for (text, reason) in [
             ("hello", "neither public keys in PEM form nor a JWKS"),
             (r#"{"keys": []}"#, "the key set is empty"),
             (SHORT_RSA, "2048 bits"),
@@ -327,36 +333,36 @@ yXv+ucabZjDOW2eq63JcsV+t72BKHOuxkI2S5SmmO1aJ3Sx1RrFuetCa9TVnPLrw
             (&p384.serialize_pem(), "private key"),
             (&secret(31), "32 bytes"),
         ] {
-            assert!(error(text).contains(why), "{}", error(text));
+            assert!(error(text).contains(reason), "{}", error(text));
         }
         assert_eq!(read(&secret(32)).unwrap().count(), 1);
         // A secret served at a URL would let any reader forge tokens.
-        let fetched = Keys::read(secret(32).as_bytes(), &Parties::default(), false);
+        let fetched = KeySet::parse(secret(32).as_bytes(), &ExpectedClaims::default(), false);
         assert!(fetched.err().unwrap().to_string().contains("from a file"));
     }
 
     #[test]
-    fn tokens_of_others_and_for_others_are_refused() {
+    fn rejects_wrong_issuer_or_audience() {
         super::super::ring::install();
         let secret = [7; 32];
-        let set = json!({"keys": [{"kty": "oct", "k": code(secret)}]}).to_string();
+        let set = json!({"keys": [{"kty": "oct", "k": base64url(secret)}]}).to_string();
         let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &secret);
         let outcome = |issuer: Option<&str>, audience: Option<&str>, claims: Value| {
             let [issuer, audience] = [issuer, audience].map(|text| text.map(str::to_owned));
-            let parties = Parties { issuer, audience };
-            let keys = Keys::read(set.as_bytes(), &parties, true).unwrap();
+            let expected_claims = ExpectedClaims { issuer, audience };
+            let keys = KeySet::parse(set.as_bytes(), &expected_claims, true).unwrap();
             let sign = |text: &[u8]| ring::hmac::sign(&key, text).as_ref().to_vec();
-            keys.claims_of(&token(&json!({"alg": "HS256"}), &claims, sign)).err()
+            keys.verify(&token(&json!({"alg": "HS256"}), &claims, sign)).err()
         };
-        let fault = Some(TokenFault::Issuer);
+        let error = Some(TokenError::Issuer);
         assert_eq!(outcome(None, None, json!({"iss": "a"})), None);
         assert_eq!(outcome(Some("a"), None, json!({"iss": "a"})), None);
-        assert_eq!(outcome(Some("a"), None, json!({"iss": "b"})), fault);
-        assert_eq!(outcome(Some("a"), None, json!({})), fault);
+        assert_eq!(outcome(Some("a"), None, json!({"iss": "b"})), error);
+        assert_eq!(outcome(Some("a"), None, json!({})), error);
         assert_eq!(outcome(None, Some("chat"), json!({"aud": ["shop", "chat"]})), None);
-        assert_eq!(outcome(None, Some("chat"), json!({"aud": "shop"})), fault);
-        assert_eq!(outcome(None, Some("chat"), json!({})), fault);
-        assert_eq!(outcome(None, None, json!({"aud": "shop"})), fault);
-        assert_eq!(outcome(None, None, json!({"nbf": 9e9})), Some(TokenFault::Time));
+        assert_eq!(outcome(None, Some("chat"), json!({"aud": "shop"})), error);
+        assert_eq!(outcome(None, Some("chat"), json!({})), error);
+        assert_eq!(outcome(None, None, json!({"aud": "shop"})), error);
+        assert_eq!(outcome(None, None, json!({"nbf": 9e9})), Some(TokenError::Time));
     }
 }

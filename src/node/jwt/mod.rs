@@ -25,81 +25,83 @@ use flume::RecvTimeoutError;
 use jindou_core::{
     effect::Event,
     id::ConnId,
-    token::{TokenCheck, TokenFault, TokenGrant},
+    token::{TokenCheck, TokenError, TokenGrant},
 };
 use jindou_net::Handle;
 use ureq::tls::TlsConfig;
 
 use self::{
     claims::{Client, grant},
-    keys::{Keys, Parties},
-    source::Source,
+    keys::{ExpectedClaims, KeySet},
+    source::KeyLoader,
 };
-use super::Running;
-use crate::config::{Claims, ClientJwt};
+use super::RunningShards;
+use crate::config::{ClaimNames, ClientJwt};
 
 /// Maximum tokens queued for the workers; a worker clears these well within the authentication
 /// timeout.
-const WAITING_COUNT_MAX: usize = 4_096;
+const QUEUE_LEN_MAX: usize = 4_096;
 /// Maximum tokens waiting for a key refresh.
-const ASKING_COUNT_MAX: usize = 1_024;
+const RETRY_QUEUE_LEN_MAX: usize = 1_024;
 /// One worker verifies tokens about as fast as two shards accept clients.
 const SHARDS_PER_THREAD: u16 = 2;
 
-type Outcome = Result<TokenGrant, TokenFault>;
+type Outcome = Result<TokenGrant, TokenError>;
 
 /// The shards' handle to the JWT workers. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Jwts {
-    waiting: flume::Sender<TokenCheck>,
-    desk: Desk,
+pub(super) struct JwtService {
+    queue: flume::Sender<TokenCheck>,
+    verifier: TokenVerifier,
     /// By shard.
-    answers: Arc<[flume::Receiver<(ConnId, Outcome)>]>,
+    results: Arc<[flume::Receiver<(ConnId, Outcome)>]>,
 }
 
 /// State shared by the workers.
 #[derive(Clone)]
-struct Desk {
+struct TokenVerifier {
     /// `None` until the first successful load.
-    keys: Arc<RwLock<Option<Arc<Keys>>>>,
-    names: Arc<Claims>,
+    keys: Arc<RwLock<Option<Arc<KeySet>>>>,
+    names: Arc<ClaimNames>,
     shards: Arc<[flume::Sender<(ConnId, Outcome)>]>,
-    running: Arc<OnceLock<Running>>,
+    running: Arc<OnceLock<RunningShards>>,
 }
 
-impl Desk {
+impl TokenVerifier {
     /// Validates a token against the loaded keys.
-    fn judge(&self, check: &TokenCheck) -> Outcome {
+    fn validate(&self, check: &TokenCheck) -> Outcome {
         let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let claims = keys.ok_or(TokenFault::Unchecked)?.claims_of(&check.token)?;
+        let claims = keys.ok_or(TokenError::Unchecked)?.verify(&check.token)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_ms = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
         let client = Client { uid: &check.uid, device_flag: check.device_flag };
         grant(&claims, &self.names, client, now_ms)
     }
 
-    fn answer(&self, conn: ConnId, outcome: Outcome) {
+    fn respond(&self, conn: ConnId, outcome: Outcome) {
         let shard = usize::from(conn.shard().0);
         // The shard may have exited.
-        let is_heard = self.shards.get(shard).is_some_and(|to| to.send((conn, outcome)).is_ok());
-        if is_heard && let Some(waker) = self.running.get().and_then(|on| on.wakers.get(shard)) {
+        let is_sent = self.shards.get(shard).is_some_and(|to| to.send((conn, outcome)).is_ok());
+        if is_sent && let Some(waker) = self.running.get().and_then(|on| on.wakers.get(shard)) {
             waker.wake();
         }
     }
 
     /// Reloads the keys, keeping the current ones on failure.
-    fn renew(&self, source: &mut Source) {
-        let was_away = source.is_away;
+    fn reload_keys(&self, source: &mut KeyLoader) {
+        let was_unavailable = source.is_unavailable;
         match source.read() {
             Ok(None) => {}
             Ok(Some(keys)) => {
                 let mut known = self.keys.write().unwrap_or_else(PoisonError::into_inner);
-                if known.as_ref().is_none_or(|known| known.count() != keys.count()) || was_away {
+                if known.as_ref().is_none_or(|known| known.count() != keys.count())
+                    || was_unavailable
+                {
                     tracing::info!(count = keys.count(), "loaded clientJwt.keys");
                 }
                 *known = Some(Arc::new(keys));
             }
-            Err(error) if !was_away => {
+            Err(error) if !was_unavailable => {
                 tracing::warn!(%error, "failed to load clientJwt.keys; keeping previous keys");
             }
             Err(_) => {}
@@ -107,7 +109,7 @@ impl Desk {
     }
 }
 
-impl Jwts {
+impl JwtService {
     /// Spawns the workers if client JWTs are configured.
     ///
     /// # Errors
@@ -116,55 +118,59 @@ impl Jwts {
         settings: Option<&ClientJwt>,
         tls: TlsConfig,
         shard_count: u16,
-        running: &Arc<OnceLock<Running>>,
+        running: &Arc<OnceLock<RunningShards>>,
     ) -> anyhow::Result<Option<Self>> {
         let Some(ClientJwt { keys, issuer, audience, claims }) = settings else {
             return Ok(None);
         };
         ring::install();
-        let parties = Parties { issuer: issuer.clone(), audience: audience.clone() };
-        let mut source = Source::new(keys, parties, tls);
+        let expected_claims = ExpectedClaims { issuer: issuer.clone(), audience: audience.clone() };
+        let mut source = KeyLoader::new(keys, expected_claims, tls);
         let first = match source.is_file() {
             true => source.read().context("failed to load clientJwt.keys")?,
             false => None,
         };
-        let (shards, answers): (Vec<_>, Vec<_>) =
+        let (shards, results): (Vec<_>, Vec<_>) =
             (0..shard_count).map(|_| flume::unbounded()).unzip();
-        let desk = Desk {
+        let verifier = TokenVerifier {
             keys: Arc::new(RwLock::new(first.map(Arc::new))),
             names: Arc::new(claims.clone()),
             shards: shards.into(),
             running: running.clone(),
         };
-        let (waiting, shown) = flume::bounded::<TokenCheck>(WAITING_COUNT_MAX);
-        let (asking, asked) = flume::bounded(ASKING_COUNT_MAX);
+        let (queue, tokens) = flume::bounded::<TokenCheck>(QUEUE_LEN_MAX);
+        let (retry_queue, retries) = flume::bounded(RETRY_QUEUE_LEN_MAX);
         for _ in 0..shard_count.div_ceil(SHARDS_PER_THREAD) {
-            let (desk, shown, asking) = (desk.clone(), shown.clone(), asking.clone());
-            let check = move || shown.iter().for_each(|check| desk.check(check, &asking));
-            thread::Builder::new().name("jwt".into()).spawn(check).context("failed to spawn JWT worker thread")?;
+            let (verifier, tokens, retry_queue) =
+                (verifier.clone(), tokens.clone(), retry_queue.clone());
+            let check = move || tokens.iter().for_each(|check| verifier.check(check, &retry_queue));
+            thread::Builder::new()
+                .name("jwt".into())
+                .spawn(check)
+                .context("failed to spawn JWT worker thread")?;
         }
-        let keeper = desk.clone();
+        let refresher = verifier.clone();
         thread::Builder::new()
             .name("jwt-keys".into())
-            .spawn(move || keeper.keep(source, &asked))
+            .spawn(move || refresher.run_refresher(source, &retries))
             .context("failed to spawn JWT key refresh thread")?;
-        Ok(Some(Self { waiting, desk, answers: answers.into() }))
+        Ok(Some(Self { queue, verifier, results: results.into() }))
     }
 
     /// [`jindou_core::effect::Effect::CheckToken`].
     pub(super) fn check(&self, check: TokenCheck) {
-        if let Err(error) = self.waiting.try_send(check) {
-            self.desk.answer(error.into_inner().conn, Err(TokenFault::Unchecked));
+        if let Err(error) = self.queue.try_send(check) {
+            self.verifier.respond(error.into_inner().conn, Err(TokenError::Unchecked));
         }
     }
 
     /// Forwards results to a shard's inbox.
-    pub(super) fn listen(&self, handle: &Handle, shard: usize) {
-        let Some(answers) = self.answers.get(shard).cloned() else {
+    pub(super) fn attach(&self, handle: &Handle, shard: usize) {
+        let Some(results) = self.results.get(shard).cloned() else {
             return;
         };
         handle.add_source(move |handle| {
-            for (conn, outcome) in answers.try_iter() {
+            for (conn, outcome) in results.try_iter() {
                 handle.push(Event::TokenChecked { conn, outcome });
             }
             false
@@ -172,41 +178,41 @@ impl Jwts {
     }
 }
 
-impl Desk {
+impl TokenVerifier {
     /// Validates a token, or defers it to the refresher if its key is unknown.
-    fn check(&self, check: TokenCheck, asking: &flume::Sender<TokenCheck>) {
-        let outcome = self.judge(&check);
-        if !matches!(outcome, Err(TokenFault::Key | TokenFault::Unchecked)) {
-            return self.answer(check.conn, outcome);
+    fn check(&self, check: TokenCheck, retry_queue: &flume::Sender<TokenCheck>) {
+        let outcome = self.validate(&check);
+        if !matches!(outcome, Err(TokenError::Key | TokenError::Unchecked)) {
+            return self.respond(check.conn, outcome);
         }
-        if let Err(error) = asking.try_send(check) {
-            self.answer(error.into_inner().conn, Err(TokenFault::Unchecked));
+        if let Err(error) = retry_queue.try_send(check) {
+            self.respond(error.into_inner().conn, Err(TokenError::Unchecked));
         }
     }
 
     /// Refreshes the keys periodically and retries tokens with unknown keys.
-    fn keep(&self, mut source: Source, asked: &flume::Receiver<TokenCheck>) {
+    fn run_refresher(&self, mut source: KeyLoader, retries: &flume::Receiver<TokenCheck>) {
         loop {
-            match asked.recv_timeout(source.rest()) {
-                Ok(check) => self.ask_for(&check, &mut source),
-                Err(RecvTimeoutError::Timeout) => self.renew(&mut source),
+            match retries.recv_timeout(source.time_until_due()) {
+                Ok(check) => self.retry_with_reload(&check, &mut source),
+                Err(RecvTimeoutError::Timeout) => self.reload_keys(&mut source),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
     }
 
-    fn ask_for(&self, check: &TokenCheck, source: &mut Source) {
+    fn retry_with_reload(&self, check: &TokenCheck, source: &mut KeyLoader) {
         let is_unknown =
-            |outcome: &Outcome| matches!(outcome, Err(TokenFault::Key | TokenFault::Unchecked));
-        let mut outcome = self.judge(check);
-        if is_unknown(&outcome) && source.may_ask() {
-            self.renew(source);
-            outcome = self.judge(check);
+            |outcome: &Outcome| matches!(outcome, Err(TokenError::Key | TokenError::Unchecked));
+        let mut outcome = self.validate(check);
+        if is_unknown(&outcome) && source.may_force_reload() {
+            self.reload_keys(source);
+            outcome = self.validate(check);
         }
         // The key source is unavailable, so the token cannot be declared invalid.
-        if is_unknown(&outcome) && source.is_away {
-            outcome = Err(TokenFault::Unchecked);
+        if is_unknown(&outcome) && source.is_unavailable {
+            outcome = Err(TokenError::Unchecked);
         }
-        self.answer(check.conn, outcome);
+        self.respond(check.conn, outcome);
     }
 }

@@ -13,7 +13,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
-use jindou_api::{Api, PluginCall, PluginFault};
+use jindou_api::{Api, PluginHttpError, PluginHttpRequest};
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::{
     id::{ChannelId, NodeId},
@@ -23,12 +23,12 @@ use jindou_core::{
 use prost::Message;
 use serde_json::{Value, json};
 
-use super::{errands::Errands, sight::Sight};
+use super::{errands::Scheduler, sight::Topology};
 use crate::plugins::{
-    AskError, Call, Caller,
+    Caller, HostRequest, RpcError,
     messages::{
         Channel, ChannelMessages, ConversationsReq, ConversationsResp, ForwardReq, Header,
-        HttpResponse, MessageBatch, MessagesReq, MessagesResp, SendReq, SendResp, Stored,
+        HttpResponse, MessageBatch, MessagesReq, MessagesResp, SendReq, SendResp, StoredMessage,
         StreamClose, StreamOpened, StreamWrite, StreamWritten,
     },
 };
@@ -38,16 +38,16 @@ const MESSAGES_MAX: u32 = 1_000;
 const MESSAGES_DEFAULT: u32 = 100;
 /// Once a response reaches this size, each remaining channel gets one message.
 const MESSAGES_SIZE_MAX: usize = 1 << 20;
-const CHANNELS_AT_ONCE: usize = 16;
+const CHANNEL_CONCURRENCY: usize = 16;
 /// Maximum open streams per plugin.
 const STREAMS_MAX: usize = 10_000;
 const NOT_OPEN: &str = "no such stream is open";
 /// Attempts to abort a disconnected plugin's stream; its Raft group may be briefly leaderless.
-const END_TRIES: u32 = 10;
-const END_PAUSE: Duration = Duration::from_secs(1);
+const ABORT_ATTEMPTS: u32 = 10;
+const ABORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Path and timeout for forwarding an HTTP request to another plugin.
 pub(super) const FORWARD: &str = "/plugin/httpForward";
-const FORWARD_MAX: Duration = Duration::from_secs(5);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Open streams by plugin ID and stream number; a close request carries only the number.
 #[derive(Clone, Default)]
@@ -55,14 +55,14 @@ pub(super) struct Streams(Arc<Mutex<BTreeMap<String, BTreeMap<String, Stream>>>>
 
 #[derive(Clone)]
 struct Stream {
-    place: Place,
+    target: StreamTarget,
     /// The plugin that writes the stream.
     caller: Caller,
 }
 
 /// The channel and sender of a stream.
 #[derive(Clone)]
-struct Place {
+struct StreamTarget {
     channel_id: String,
     channel_type: u32,
     from_uid: String,
@@ -86,90 +86,92 @@ impl Streams {
     }
 
     /// Aborts the streams of disconnected plugins, whose readers would otherwise wait forever.
-    pub(super) fn end_left(&self, errands: &Errands) {
-        let mut left = Vec::new();
+    pub(super) fn abort_orphaned(&self, scheduler: &Scheduler) {
+        let mut orphaned = Vec::new();
         self.lock().retain(|_, open| {
-            left.extend(open.extract_if(.., |_, stream| stream.caller.is_gone()));
+            orphaned.extend(open.extract_if(.., |_, stream| stream.caller.is_disconnected()));
             !open.is_empty()
         });
-        for (stream_no, stream) in left {
-            errands.send(move |api| {
-                Box::pin(async move { give_up_stream(&api, &stream_no, &stream).await })
+        for (stream_no, stream) in orphaned {
+            scheduler.spawn(move |api| {
+                Box::pin(async move { abort_stream(&api, &stream_no, &stream).await })
             });
         }
     }
 }
 
 /// Finishes a stream with an error event.
-async fn give_up_stream(api: &Api, stream_no: &str, stream: &Stream) {
+async fn abort_stream(api: &Api, stream_no: &str, stream: &Stream) {
     let error = ("stream.error", json!({"error": "the plugin disconnected"}));
     for (kind, payload) in [error, ("stream.finish", json!({}))] {
-        let mut tries = 1;
-        while let Err(error) = append(api, stream_no, &stream.place, (kind, payload.clone())).await
+        let mut attempts = 1;
+        while let Err(error) = append(api, stream_no, &stream.target, (kind, payload.clone())).await
         {
-            if tries == END_TRIES {
+            if attempts == ABORT_ATTEMPTS {
                 tracing::warn!(plugin = stream.caller.no, %error, "failed to abort plugin stream; it remains open");
                 return;
             }
-            tries += 1;
-            Runtime::sleep(END_PAUSE).await;
+            attempts += 1;
+            Runtime::sleep(ABORT_RETRY_INTERVAL).await;
         }
     }
 }
 
-pub(super) fn failed(why: impl Display) -> AskError {
-    AskError::Failed(why.to_string())
+pub(super) fn failed(reason: impl Display) -> RpcError {
+    RpcError::Failed(reason.to_string())
 }
 
-fn read<T: Message + Default>(body: Bytes) -> Result<T, AskError> {
+fn decode<T: Message + Default>(body: Bytes) -> Result<T, RpcError> {
     T::decode(body).map_err(failed)
 }
 
 /// Dispatches a plugin request.
 pub(super) async fn serve(
     api: &Api,
-    (streams, sight): (&Streams, &Sight),
-    call: &Call,
-) -> Result<Bytes, AskError> {
+    (streams, topology): (&Streams, &Topology),
+    call: &HostRequest,
+) -> Result<Bytes, RpcError> {
     let body = call.body.clone();
-    let answer = match call.path.as_str() {
+    let encoded = match call.path.as_str() {
         "/message/send" => {
-            let (message_id, _) = send(api, read(body)?, false).await?;
+            let (message_id, _) = send(api, decode(body)?, false).await?;
             SendResp { message_id }.encode_to_vec()
         }
-        "/channel/messages" => messages(api, read(body)?).await?.encode_to_vec(),
-        "/conversation/channels" => conversations(api, read(body)?).await?.encode_to_vec(),
-        "/cluster/config" => sight.config(api).await?.encode_to_vec(),
-        "/cluster/channels/belongNode" => sight.belonging(api, read(body)?).await?.encode_to_vec(),
-        FORWARD => forward(api, &call.caller.no, read(body)?).await?.encode_to_vec(),
+        "/channel/messages" => messages(api, decode(body)?).await?.encode_to_vec(),
+        "/conversation/channels" => conversations(api, decode(body)?).await?.encode_to_vec(),
+        "/cluster/config" => topology.config(api).await?.encode_to_vec(),
+        "/cluster/channels/belongNode" => {
+            topology.channels_by_leader(api, decode(body)?).await?.encode_to_vec()
+        }
+        FORWARD => forward(api, &call.caller.no, decode(body)?).await?.encode_to_vec(),
         "/stream/open" => {
-            open_stream(api, streams, (&call.caller, read(body)?)).await?.encode_to_vec()
+            open_stream(api, streams, (&call.caller, decode(body)?)).await?.encode_to_vec()
         }
         "/stream/write" => {
-            write_stream(api, streams, (&call.caller, read(body)?)).await?.encode_to_vec()
+            write_stream(api, streams, (&call.caller, decode(body)?)).await?.encode_to_vec()
         }
         "/stream/close" => {
-            close_stream(api, streams, (&call.caller, read(body)?)).await?;
+            close_stream(api, streams, (&call.caller, decode(body)?)).await?;
             Vec::new()
         }
-        _ => return Err(AskError::Unknown),
+        _ => return Err(RpcError::NotFound),
     };
-    Ok(answer.into())
+    Ok(encoded.into())
 }
 
 /// Invokes an API route in-process and returns its JSON response.
-async fn ask(api: &Api, path: &str, body: &Value) -> Result<Value, AskError> {
-    let response = api.answer_inside(path, body.to_string().into()).await;
+async fn call_api(api: &Api, path: &str, body: &Value) -> Result<Value, RpcError> {
+    let response = api.handle_internal(path, body.to_string().into()).await;
     let said: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     if response.status == StatusCode::OK {
         return Ok(said);
     }
-    let why = said.get("msg").and_then(Value::as_str);
-    Err(why.map_or_else(|| failed(response.status), failed))
+    let reason = said.get("msg").and_then(Value::as_str);
+    Err(reason.map_or_else(|| failed(response.status), failed))
 }
 
 /// Sends a message and returns its ID and `client_msg_no`.
-async fn send(api: &Api, sent: SendReq, is_stream: bool) -> Result<(i64, String), AskError> {
+async fn send(api: &Api, sent: SendReq, is_stream: bool) -> Result<(i64, String), RpcError> {
     let Header { no_persist, red_dot, sync_once } = sent.header.unwrap_or_default();
     let body = json!({
         "header": {
@@ -180,8 +182,8 @@ async fn send(api: &Api, sent: SendReq, is_stream: bool) -> Result<(i64, String)
         "channel_id": sent.channel_id, "channel_type": sent.channel_type,
         "payload": BASE64_STANDARD.encode(&sent.payload), "is_stream": u8::from(is_stream),
     });
-    let said = ask(api, "/message/send", &body).await?;
-    let data = said.get("data").unwrap_or(&Value::Null);
+    let response = call_api(api, "/message/send", &body).await?;
+    let data = response.get("data").unwrap_or(&Value::Null);
     let number = data["client_msg_no"].as_str().unwrap_or_default();
     Ok((data["message_id"].as_i64().unwrap_or(0), number.to_owned()))
 }
@@ -189,14 +191,14 @@ async fn send(api: &Api, sent: SendReq, is_stream: bool) -> Result<(i64, String)
 /// Reads messages from several channels. Duplicates are merged, because v2's search plugin lists a
 /// channel once per notification. Plugins treat fewer than `limit` messages as the end, so the
 /// response carries the effective limit.
-async fn messages(api: &Api, asked: MessagesReq) -> Result<MessagesResp, AskError> {
+async fn messages(api: &Api, params: MessagesReq) -> Result<MessagesResp, RpcError> {
     let mut seen = BTreeSet::new();
-    let mut channels = asked.channels;
+    let mut channels = params.channels;
     channels
         .retain(|it| seen.insert((it.channel_id.clone(), it.channel_type, it.start_message_seq)));
     let size = Cell::new(0);
-    let answers = stream::iter(channels).map(|channel| messages_of(api, channel, &size));
-    let channels = answers.buffered(CHANNELS_AT_ONCE).try_collect().await?;
+    let responses = stream::iter(channels).map(|channel| messages_of(api, channel, &size));
+    let channels = responses.buffered(CHANNEL_CONCURRENCY).try_collect().await?;
     Ok(MessagesResp { channels })
 }
 
@@ -205,11 +207,11 @@ async fn messages_of(
     api: &Api,
     channel: ChannelMessages,
     size: &Cell<usize>,
-) -> Result<ChannelMessages, AskError> {
+) -> Result<ChannelMessages, RpcError> {
     let kind = u8::try_from(channel.channel_type).map_err(failed)?;
-    let wanted = if channel.limit == 0 { MESSAGES_DEFAULT } else { channel.limit };
+    let requested = if channel.limit == 0 { MESSAGES_DEFAULT } else { channel.limit };
     let is_full = size.get() >= MESSAGES_SIZE_MAX;
-    let limit = if is_full { 1 } else { wanted.min(MESSAGES_MAX) };
+    let limit = if is_full { 1 } else { requested.min(MESSAGES_MAX) };
     let request = Request::Messages {
         channel: ChannelId::new(channel.channel_id.as_str(), kind),
         first: channel.start_message_seq.max(1),
@@ -218,7 +220,7 @@ async fn messages_of(
         from_start: true,
     };
     let to = Target::Id(channel.channel_id.as_str().into());
-    let reply = api.node().ask(to, request).await;
+    let reply = api.node().request(to, request).await;
     if let Reply::Failed(failure) = reply {
         return Err(failed(failure));
     }
@@ -231,15 +233,15 @@ async fn messages_of(
             break;
         }
         size.update(|size| size + message.payload.len());
-        messages.push(Stored::from(&**message));
+        messages.push(StoredMessage::from(&**message));
     }
-    let is_cut = messages.len() < found.len();
-    let limit = if is_cut { u32::try_from(messages.len()).unwrap_or(limit) } else { limit };
+    let is_truncated = messages.len() < found.len();
+    let limit = if is_truncated { u32::try_from(messages.len()).unwrap_or(limit) } else { limit };
     Ok(ChannelMessages { messages, limit, ..channel })
 }
 
-async fn conversations(api: &Api, asked: ConversationsReq) -> Result<ConversationsResp, AskError> {
-    let said = ask(api, "/conversation/channels", &json!({"uid": asked.uid})).await?;
+async fn conversations(api: &Api, params: ConversationsReq) -> Result<ConversationsResp, RpcError> {
+    let response = call_api(api, "/conversation/channels", &json!({"uid": params.uid})).await?;
     let channel = |channel: &Value| Channel {
         channel_id: channel["channel_id"].as_str().unwrap_or_default().to_owned(),
         channel_type: channel["channel_type"]
@@ -247,37 +249,39 @@ async fn conversations(api: &Api, asked: ConversationsReq) -> Result<Conversatio
             .and_then(|kind| u32::try_from(kind).ok())
             .unwrap_or(0),
     };
-    Ok(ConversationsResp { channels: said.as_array().into_iter().flatten().map(channel).collect() })
+    Ok(ConversationsResp {
+        channels: response.as_array().into_iter().flatten().map(channel).collect(),
+    })
 }
 
 /// Forwards an HTTP request to a plugin on any node; the default target is the calling plugin.
-async fn forward(api: &Api, own: &str, asked: ForwardReq) -> Result<HttpResponse, AskError> {
-    let request = asked.request.ok_or_else(|| failed("missing request"))?;
+async fn forward(api: &Api, own: &str, params: ForwardReq) -> Result<HttpResponse, RpcError> {
+    let request = params.request.ok_or_else(|| failed("missing request"))?;
     let mut headers = HeaderMap::new();
     for (name, value) in &request.headers {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
             headers.insert(name, value);
         }
     }
-    let call = PluginCall {
+    let call = PluginHttpRequest {
         method: Method::try_from(request.method.as_str()).map_err(failed)?,
         path: request.path,
         headers,
         query: request.query.into_iter().collect(),
         body: request.body,
-        patience: FORWARD_MAX,
+        timeout: FORWARD_TIMEOUT,
     };
-    let no = if asked.plugin_no.is_empty() { own } else { &asked.plugin_no };
+    let no = if params.plugin_no.is_empty() { own } else { &params.plugin_no };
     // -1 means all nodes, which v2 treats as the local node.
-    let node = NodeId(u64::try_from(asked.to_node_id).unwrap_or(0));
-    match api.call_plugin_of(node, no.to_owned(), call).await {
+    let node = NodeId(u64::try_from(params.to_node_id).unwrap_or(0));
+    match api.call_plugin_on(node, no.to_owned(), call).await {
         Ok((status, headers, body)) => {
             let status = status.as_u16().into();
             Ok(HttpResponse { status, headers: headers.into_iter().collect(), body })
         }
-        Err(PluginFault::Unknown) => Err(failed("plugin not found")),
-        Err(PluginFault::Away) => Err(failed("plugin offline")),
-        Err(PluginFault::Failed(why)) => Err(AskError::Failed(why)),
+        Err(PluginHttpError::Unknown) => Err(failed("plugin not found")),
+        Err(PluginHttpError::Offline) => Err(failed("plugin offline")),
+        Err(PluginHttpError::Failed(reason)) => Err(RpcError::Failed(reason)),
     }
 }
 
@@ -286,23 +290,23 @@ async fn open_stream(
     api: &Api,
     streams: &Streams,
     (caller, sent): (&Caller, SendReq),
-) -> Result<StreamOpened, AskError> {
+) -> Result<StreamOpened, RpcError> {
     if streams.count_of(&caller.no) >= STREAMS_MAX {
         return Err(failed("too many streams are open"));
     }
-    let place = Place {
+    let target = StreamTarget {
         channel_id: sent.channel_id.clone(),
         channel_type: sent.channel_type,
         from_uid: sent.from_uid.clone(),
     };
     let (_, stream_no) = send(api, sent, true).await?;
-    let stream = Stream { place, caller: caller.clone() };
+    let stream = Stream { target, caller: caller.clone() };
     streams.lock().entry(caller.no.clone()).or_default().insert(stream_no.clone(), stream);
     // The plugin may have disconnected before the stream was registered.
-    if caller.is_gone()
+    if caller.is_disconnected()
         && let Some(stream) = streams.take(&caller.no, &stream_no)
     {
-        give_up_stream(api, &stream_no, &stream).await;
+        abort_stream(api, &stream_no, &stream).await;
     }
     Ok(StreamOpened { stream_no })
 }
@@ -311,20 +315,20 @@ async fn write_stream(
     api: &Api,
     streams: &Streams,
     (caller, written): (&Caller, StreamWrite),
-) -> Result<StreamWritten, AskError> {
+) -> Result<StreamWritten, RpcError> {
     streams.get(&caller.no, &written.stream_no).ok_or_else(|| failed(NOT_OPEN))?;
-    let place = Place {
+    let target = StreamTarget {
         channel_id: written.channel_id,
         channel_type: written.channel_type,
         from_uid: written.from_uid,
     };
-    let payload = json!({"kind": "text", "delta": words(&written.payload)});
-    append(api, &written.stream_no, &place, ("stream.delta", payload)).await?;
+    let payload = json!({"kind": "text", "delta": delta_text(&written.payload)});
+    append(api, &written.stream_no, &target, ("stream.delta", payload)).await?;
     Ok(StreamWritten { message_id: 0, client_msg_no: written.stream_no })
 }
 
 /// Extracts a delta; v2 plugins wrap each one in a text message.
-fn words(payload: &[u8]) -> String {
+fn delta_text(payload: &[u8]) -> String {
     let message = serde_json::from_slice::<Value>(payload).ok();
     let content = message.as_ref().and_then(|message| message["content"].as_str());
     content.map_or_else(|| String::from_utf8_lossy(payload).into_owned(), str::to_owned)
@@ -333,34 +337,34 @@ fn words(payload: &[u8]) -> String {
 async fn close_stream(
     api: &Api,
     streams: &Streams,
-    (caller, asked): (&Caller, StreamClose),
-) -> Result<(), AskError> {
-    let known = streams.get(&caller.no, &asked.stream_no);
-    let place = known.ok_or_else(|| failed(NOT_OPEN))?.place;
+    (caller, params): (&Caller, StreamClose),
+) -> Result<(), RpcError> {
+    let known = streams.get(&caller.no, &params.stream_no);
+    let target = known.ok_or_else(|| failed(NOT_OPEN))?.target;
     for kind in ["stream.close", "stream.finish"] {
-        append(api, &asked.stream_no, &place, (kind, json!({}))).await?;
+        append(api, &params.stream_no, &target, (kind, json!({}))).await?;
     }
     // Remove it last: after a failure, the plugin can retry, or the stream is aborted when it
     // disconnects.
-    streams.take(&caller.no, &asked.stream_no);
+    streams.take(&caller.no, &params.stream_no);
     Ok(())
 }
 
 async fn append(
     api: &Api,
     stream_no: &str,
-    place: &Place,
+    target: &StreamTarget,
     (kind, payload): (&str, Value),
-) -> Result<(), AskError> {
+) -> Result<(), RpcError> {
     let body = json!({
-        "channel_id": place.channel_id, "channel_type": place.channel_type,
-        "from_uid": place.from_uid, "client_msg_no": stream_no,
+        "channel_id": target.channel_id, "channel_type": target.channel_type,
+        "from_uid": target.from_uid, "client_msg_no": stream_no,
         "event_id": format!("{:032x}", api.node().random()), "event_type": kind, "payload": payload,
     });
-    ask(api, "/message/event", &body).await.map(drop)
+    call_api(api, "/message/event", &body).await.map(drop)
 }
 
-impl From<&jindou_core::message::Message> for Stored {
+impl From<&jindou_core::message::Message> for StoredMessage {
     fn from(message: &jindou_core::message::Message) -> Self {
         Self {
             message_id: message.id,
@@ -378,7 +382,7 @@ impl From<&jindou_core::message::Message> for Stored {
 
 /// Encodes a message for plugins as a batch of one.
 pub(super) fn batch_of(message: &SharedMessage) -> Vec<u8> {
-    MessageBatch { messages: vec![Stored::from(&**message)] }.encode_to_vec()
+    MessageBatch { messages: vec![StoredMessage::from(&**message)] }.encode_to_vec()
 }
 
 #[cfg(test)]
@@ -386,8 +390,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_of_a_stream_are_texts_or_messages_with_one() {
-        assert_eq!(words(r#"{"type":1,"content":"hé"}"#.as_bytes()), "hé");
-        assert_eq!([words(b"hi"), words(b"[1]"), words(b"12")], ["hi", "[1]", "12"]);
+    fn delta_is_plain_text_or_message_content() {
+        assert_eq!(delta_text(r#"{"type":1,"content":"hé"}"#.as_bytes()), "hé");
+        assert_eq!([delta_text(b"hi"), delta_text(b"[1]"), delta_text(b"12")], ["hi", "[1]", "12"]);
     }
 }

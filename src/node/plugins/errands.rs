@@ -19,70 +19,73 @@ use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::id::ShardId;
 use jindou_net::{Handle, LocalBoxFuture};
 
-use crate::node::Running;
+use crate::node::RunningShards;
 
 /// Concurrent plugin requests per shard.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 /// Plugins get at most 1/N of a shard's time; a shard that never sleeps would make clients wait for
 /// the CPU.
-const PARTS: u32 = 4;
+const TIME_SHARE_DIVISOR: u32 = 4;
 /// The burst allowance.
-const PIECE: Duration = Duration::from_micros(500);
+const BURST: Duration = Duration::from_micros(500);
 
 /// A task to run on a shard.
-type Errand = Box<dyn FnOnce(Rc<Api>) -> LocalBoxFuture<()> + Send>;
+type ShardTask = Box<dyn FnOnce(Rc<Api>) -> LocalBoxFuture<()> + Send>;
 
-enum Given {
+enum QueuedTask {
     /// Submitted by the node; not throttled.
-    Own(Errand),
+    Internal(ShardTask),
     /// Submitted by a plugin.
-    Asked(Errand),
+    Plugin(ShardTask),
 }
 
 /// One shard's throttled queue of plugin requests.
-struct Asked {
-    waiting: RefCell<VecDeque<Errand>>,
+struct ThrottledQueue {
+    waiting: RefCell<VecDeque<ShardTask>>,
     /// The number of running tasks.
     busy: Cell<usize>,
     /// When the time used so far is back within the plugins' share.
-    even_at: Cell<Instant>,
+    next_run_at: Cell<Instant>,
 }
 
-impl Asked {
+impl ThrottledQueue {
     /// Enqueues a task in FIFO order.
-    fn take(self: &Rc<Self>, errand: Errand, api: Rc<Api>) {
-        self.waiting.borrow_mut().push_back(errand);
-        if self.busy.get() == AT_ONCE {
+    fn push(self: &Rc<Self>, task: ShardTask, api: Rc<Api>) {
+        self.waiting.borrow_mut().push_back(task);
+        if self.busy.get() == CONCURRENCY {
             return;
         }
         self.busy.update(|count| count + 1);
         let this = self.clone();
         drop(Runtime::spawn(async move {
-            while let Some(errand) = this.next() {
-                this.spend(errand(api.clone())).await;
+            while let Some(task) = this.next() {
+                this.run_throttled(task(api.clone())).await;
                 // Yield one turn per running task, so that clients get a turn after each request.
                 for _ in 0..this.busy.get() {
-                    api.node().pause().await;
+                    api.node().yield_now().await;
                 }
             }
             this.busy.update(|count| count - 1);
         }));
     }
 
-    fn next(&self) -> Option<Errand> {
+    fn next(&self) -> Option<ShardTask> {
         self.waiting.borrow_mut().pop_front()
     }
 
     /// Runs a task once the time share allows it, and charges its run time.
-    async fn spend(&self, errand: impl Future<Output = ()>) {
-        while let Some(early) = self.even_at.get().checked_duration_since(Instant::now() + PIECE) {
+    async fn run_throttled(&self, task: impl Future<Output = ()>) {
+        while let Some(early) =
+            self.next_run_at.get().checked_duration_since(Instant::now() + BURST)
+        {
             Runtime::sleep(early).await;
         }
-        let mut errand = pin!(errand);
+        let mut task = pin!(task);
         poll_fn(|context| {
             let begin = Instant::now();
-            let polled = errand.as_mut().poll(context);
-            self.even_at.set(self.even_at.get().max(begin) + PARTS * begin.elapsed());
+            let polled = task.as_mut().poll(context);
+            self.next_run_at
+                .set(self.next_run_at.get().max(begin) + TIME_SHARE_DIVISOR * begin.elapsed());
             polled
         })
         .await;
@@ -91,30 +94,32 @@ impl Asked {
 
 /// Submits tasks to the shards round-robin. Cheap to clone.
 #[derive(Clone)]
-pub(in crate::node) struct Errands {
-    shards: Arc<[(flume::Sender<Given>, flume::Receiver<Given>)]>,
+pub(in crate::node) struct Scheduler {
+    shards: Arc<[(flume::Sender<QueuedTask>, flume::Receiver<QueuedTask>)]>,
     next: Arc<AtomicUsize>,
-    running: Arc<OnceLock<Running>>,
+    running: Arc<OnceLock<RunningShards>>,
 }
 
-impl Errands {
-    pub(in crate::node) fn new(shard_count: u16, running: &Arc<OnceLock<Running>>) -> Self {
+impl Scheduler {
+    pub(in crate::node) fn new(shard_count: u16, running: &Arc<OnceLock<RunningShards>>) -> Self {
         let shards = (0..shard_count).map(|_| flume::unbounded()).collect();
         Self { shards, next: Arc::default(), running: running.clone() }
     }
 
     /// Makes a shard run its tasks.
-    pub(in crate::node) fn listen(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
-        let Some((_, given)) = self.shards.get(usize::from(shard.0)).cloned() else {
+    pub(in crate::node) fn attach(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
+        let Some((_, queued)) = self.shards.get(usize::from(shard.0)).cloned() else {
             return;
         };
-        let (waiting, busy, even_at) = (RefCell::default(), Cell::new(0), Instant::now().into());
-        let (api, asked) = (Rc::downgrade(api), Rc::new(Asked { waiting, busy, even_at }));
+        let (waiting, busy, next_run_at) =
+            (RefCell::default(), Cell::new(0), Instant::now().into());
+        let (api, queue) =
+            (Rc::downgrade(api), Rc::new(ThrottledQueue { waiting, busy, next_run_at }));
         handle.add_source(move |_| {
-            for given in given.try_iter() {
-                match (given, api.upgrade()) {
-                    (Given::Own(errand), Some(api)) => drop(Runtime::spawn(errand(api))),
-                    (Given::Asked(errand), Some(api)) => asked.take(errand, api),
+            for queued in queued.try_iter() {
+                match (queued, api.upgrade()) {
+                    (QueuedTask::Internal(task), Some(api)) => drop(Runtime::spawn(task(api))),
+                    (QueuedTask::Plugin(task), Some(api)) => queue.push(task, api),
                     (_, None) => {}
                 }
             }
@@ -123,24 +128,24 @@ impl Errands {
     }
 
     /// Submits an internal task. A stopping shard may drop it.
-    pub(super) fn send(&self, errand: impl FnOnce(Rc<Api>) -> LocalBoxFuture<()> + Send + 'static) {
-        self.give(Given::Own(Box::new(errand)));
+    pub(super) fn spawn(&self, task: impl FnOnce(Rc<Api>) -> LocalBoxFuture<()> + Send + 'static) {
+        self.enqueue(QueuedTask::Internal(Box::new(task)));
     }
 
     /// Submits a plugin request, subject to throttling.
-    pub(super) fn serve(
+    pub(super) fn spawn_throttled(
         &self,
-        errand: impl FnOnce(Rc<Api>) -> LocalBoxFuture<()> + Send + 'static,
+        task: impl FnOnce(Rc<Api>) -> LocalBoxFuture<()> + Send + 'static,
     ) {
-        self.give(Given::Asked(Box::new(errand)));
+        self.enqueue(QueuedTask::Plugin(Box::new(task)));
     }
 
-    fn give(&self, errand: Given) {
-        let place = self.next.fetch_add(1, Ordering::Relaxed) % self.shards.len().max(1);
-        if let Some((shard, _)) = self.shards.get(place) {
-            let _ = shard.send(errand);
+    fn enqueue(&self, task: QueuedTask) {
+        let index = self.next.fetch_add(1, Ordering::Relaxed) % self.shards.len().max(1);
+        if let Some((shard, _)) = self.shards.get(index) {
+            let _ = shard.send(task);
         }
-        if let Some(waker) = self.running.get().and_then(|running| running.wakers.get(place)) {
+        if let Some(waker) = self.running.get().and_then(|running| running.wakers.get(index)) {
             waker.wake();
         }
     }

@@ -19,14 +19,14 @@ use std::{
 use jindou_core::{
     id::SYSTEM_UID,
     message::{SharedMessage, flag},
-    notice::{Dispatch, WebhookEvent, tell},
+    notice::{Dispatch, WebhookEvent, webhook_flag},
 };
 use prost::Message as _;
 
-use super::{calls::batch_of, errands::Errands};
+use super::{calls::batch_of, errands::Scheduler};
 use crate::{
-    node::webhook::{Unkept, Webhooks},
-    plugins::{Kind, Plugins, Post, messages::RecvPacket},
+    node::webhook::{VolatileBudget, Webhooks},
+    plugins::{PluginDelivery, Plugins, QueueKind, messages::RecvPacket},
 };
 
 /// Maximum messages and payload bytes per write.
@@ -35,18 +35,18 @@ const BATCH_SIZE_MAX: usize = 4 << 20;
 /// Cache lifetime of the user-to-plugin bindings.
 const BINDINGS_MAX_AGE: Duration = Duration::from_secs(1);
 /// Timeout for fetching the bindings.
-const BINDINGS_MAX: Duration = Duration::from_secs(5);
+const BINDINGS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handle to the feed threads.
 pub(in crate::node) struct Feed {
     stored: flume::Sender<Dispatch>,
-    away: flume::Sender<Dispatch>,
+    offline: flume::Sender<Dispatch>,
     /// Limits the bytes of queued events without a row. Each Raft group's window limits the others.
-    unstored: Arc<Unkept>,
-    post: Post,
+    unstored: Arc<VolatileBudget>,
+    delivery: PluginDelivery,
     plugins: Plugins,
-    /// The event kinds that plugins subscribe to, as [`tell`] bits.
-    tells: AtomicU8,
+    /// The event kinds that plugins subscribe to, as [`webhook_flag`] bits.
+    subscriptions: AtomicU8,
 }
 
 impl Feed {
@@ -54,77 +54,96 @@ impl Feed {
     pub(super) fn start(
         plugins: &Plugins,
         webhooks: &Webhooks,
-        errands: Errands,
+        scheduler: Scheduler,
     ) -> std::io::Result<Self> {
         // Each Raft group limits its in-flight events.
         let (stored, stored_queue) = flume::unbounded::<Dispatch>();
-        let (away, away_queue) = flume::unbounded::<Dispatch>();
-        let unstored = Arc::<Unkept>::default();
+        let (offline, offline_queue) = flume::unbounded::<Dispatch>();
+        let unstored = Arc::<VolatileBudget>::default();
         let queued = unstored.clone();
-        let post = Post::new(plugins);
-        let (kept, followed, told) = (post.clone(), plugins.clone(), webhooks.clone());
+        let delivery = PluginDelivery::new(plugins);
+        let (worker_delivery, worker_plugins, acks) =
+            (delivery.clone(), plugins.clone(), webhooks.clone());
         thread::Builder::new().name("plugins-stored".into()).spawn(move || {
             while let Ok(first) = stored_queue.recv() {
-                let events = gather(first, &stored_queue);
-                keep_stored(&followed, &kept, &events);
-                told.took(&events);
+                let events = collect_batch(first, &stored_queue);
+                enqueue_stored(&worker_plugins, &worker_delivery, &events);
+                acks.acknowledge(&events);
             }
         })?;
-        let (kept, followed, told) = (post.clone(), plugins.clone(), webhooks.clone());
+        let (worker_delivery, worker_plugins, acks) =
+            (delivery.clone(), plugins.clone(), webhooks.clone());
         thread::Builder::new().name("plugins-away".into()).spawn(move || {
-            let mut bindings = Bindings { errands, by_uid: HashMap::new(), read: None };
-            while let Ok(event) = away_queue.recv() {
-                if let WebhookEvent::Offline { message, uids } = &event.what
+            let mut bindings = Bindings { scheduler, by_uid: HashMap::new(), fetched_at: None };
+            while let Ok(event) = offline_queue.recv() {
+                if let WebhookEvent::Offline { message, uids } = &event.event
                     && message.flags & flag::SYNC_ONCE == 0
                     && &*message.from != SYSTEM_UID
                 {
                     for uid in uids {
-                        keep_received(&followed, &kept, message, (&**uid, bindings.of(uid)));
+                        enqueue_received(
+                            &worker_plugins,
+                            &worker_delivery,
+                            message,
+                            (&**uid, bindings.of(uid)),
+                        );
                     }
                 }
-                if !event.has_row() {
+                if !event.is_durable() {
                     queued.remove(&event);
                 }
-                told.took(std::slice::from_ref(&event));
+                acks.acknowledge(std::slice::from_ref(&event));
             }
         })?;
-        Ok(Self { stored, away, unstored, post, plugins: plugins.clone(), tells: AtomicU8::new(0) })
+        Ok(Self {
+            stored,
+            offline,
+            unstored,
+            delivery,
+            plugins: plugins.clone(),
+            subscriptions: AtomicU8::new(0),
+        })
     }
 
     /// Recomputes and returns the subscriptions after a plugin change.
-    pub(super) fn follow(&self) -> u8 {
-        self.post.follow();
-        let wants = |kind: Kind| !self.plugins.expected(kind.method()).is_empty();
+    pub(super) fn refresh(&self) -> u8 {
+        self.delivery.refresh();
+        let wants = |kind: QueueKind| !self.plugins.expected(kind.method()).is_empty();
         let bit = |kind, bit| if wants(kind) { bit } else { 0 };
-        let tells = bit(Kind::Stored, tell::STORED) | bit(Kind::Received, tell::OFFLINE);
-        self.tells.store(tells, Ordering::Relaxed);
-        tells
+        let subscriptions = bit(QueueKind::Stored, webhook_flag::STORED)
+            | bit(QueueKind::Received, webhook_flag::OFFLINE);
+        self.subscriptions.store(subscriptions, Ordering::Relaxed);
+        subscriptions
     }
 
     /// Whether any plugin subscribes to this event.
-    pub(in crate::node) fn wants(&self, event: &WebhookEvent) -> bool {
+    pub(in crate::node) fn is_subscribed(&self, event: &WebhookEvent) -> bool {
         let bit = match event {
-            WebhookEvent::Stored(_) => tell::STORED,
-            WebhookEvent::Offline { .. } => tell::OFFLINE,
+            WebhookEvent::Stored(_) => webhook_flag::STORED,
+            WebhookEvent::Offline { .. } => webhook_flag::OFFLINE,
             WebhookEvent::Status(_) => 0,
         };
-        self.tells.load(Ordering::Relaxed) & bit != 0
+        self.subscriptions.load(Ordering::Relaxed) & bit != 0
     }
 
     /// Enqueues an event; `false` if the queue is full.
     pub(in crate::node) fn push(&self, event: Dispatch) -> bool {
-        let queue =
-            if matches!(event.what, WebhookEvent::Stored(_)) { &self.stored } else { &self.away };
-        let has_room = (event.has_row() || self.unstored.add(&event)) && queue.send(event).is_ok();
+        let queue = if matches!(event.event, WebhookEvent::Stored(_)) {
+            &self.stored
+        } else {
+            &self.offline
+        };
+        let has_room =
+            (event.is_durable() || self.unstored.add(&event)) && queue.send(event).is_ok();
         if !has_room {
-            self.plugins.figures().missed.fetch_add(1, Ordering::Relaxed);
+            self.plugins.metrics().dropped.fetch_add(1, Ordering::Relaxed);
         }
         has_room
     }
 }
 
 /// Batches `first` with the events already queued.
-fn gather(first: Dispatch, queue: &flume::Receiver<Dispatch>) -> Vec<Dispatch> {
+fn collect_batch(first: Dispatch, queue: &flume::Receiver<Dispatch>) -> Vec<Dispatch> {
     let size_of = |event: &Dispatch| stored(event).map_or(0, |message| message.payload.len());
     let mut size = size_of(&first);
     let mut events = vec![first];
@@ -137,69 +156,69 @@ fn gather(first: Dispatch, queue: &flume::Receiver<Dispatch>) -> Vec<Dispatch> {
 }
 
 fn stored(event: &Dispatch) -> Option<&SharedMessage> {
-    match &event.what {
+    match &event.event {
         WebhookEvent::Stored(message) => Some(message),
         WebhookEvent::Offline { .. } | WebhookEvent::Status(_) => None,
     }
 }
 
-fn keep_stored(plugins: &Plugins, post: &Post, events: &[Dispatch]) {
+fn enqueue_stored(plugins: &Plugins, delivery: &PluginDelivery, events: &[Dispatch]) {
     let bodies: Vec<Vec<u8>> = events.iter().filter_map(stored).map(batch_of).collect();
-    for no in plugins.expected(Kind::Stored.method()) {
-        post.keep(Kind::Stored, &no, &bodies);
+    for no in plugins.expected(QueueKind::Stored.method()) {
+        delivery.enqueue(QueueKind::Stored, &no, &bodies);
     }
 }
 
 /// Enqueues the message for the user's highest-priority plugin.
-fn keep_received(
+fn enqueue_received(
     plugins: &Plugins,
-    post: &Post,
+    delivery: &PluginDelivery,
     message: &SharedMessage,
     (uid, bound): (&str, &[String]),
 ) {
     if bound.is_empty() {
         return;
     }
-    let expected = plugins.expected(Kind::Received.method());
+    let expected = plugins.expected(QueueKind::Received.method());
     let Some(no) = expected.iter().rev().find(|no| bound.contains(no)) else {
         return;
     };
     let packet = RecvPacket {
         from_uid: message.from.to_string(),
         to_uid: uid.to_owned(),
-        channel_id: message.addressed().to_owned(),
+        channel_id: message.sender_channel_id().to_owned(),
         channel_type: message.channel.kind.into(),
         payload: message.payload.clone(),
     };
-    post.keep(Kind::Received, no, &[packet.encode_to_vec()]);
+    delivery.enqueue(QueueKind::Received, no, &[packet.encode_to_vec()]);
 }
 
 /// A cache of the user-to-plugin bindings in the metadata group.
 struct Bindings {
-    errands: Errands,
+    scheduler: Scheduler,
     by_uid: HashMap<String, Vec<String>>,
-    read: Option<Instant>,
+    fetched_at: Option<Instant>,
 }
 
 impl Bindings {
     /// The plugins of a user.
     fn of(&mut self, uid: &str) -> &[String] {
-        if self.read.is_none_or(|read| read.elapsed() >= BINDINGS_MAX_AGE) {
-            let (answer, answered) = flume::bounded(1);
-            self.errands.send(move |api| {
+        if self.fetched_at.is_none_or(|read| read.elapsed() >= BINDINGS_MAX_AGE) {
+            let (reply, response_rx) = flume::bounded(1);
+            self.scheduler.spawn(move |api| {
                 Box::pin(async move {
                     // The receiver below may have timed out.
-                    let _ = answer.send(api.plugin_users().await);
+                    let _ = reply.send(api.plugin_users().await);
                 })
             });
             // Keep the cached bindings on failure.
-            if let Ok(Ok(all)) = answered.recv_timeout(BINDINGS_MAX) {
+            if let Ok(Ok(all)) = response_rx.recv_timeout(BINDINGS_TIMEOUT) {
                 self.by_uid.clear();
                 for (uid, no) in all {
                     self.by_uid.entry(uid).or_default().push(no);
                 }
             }
-            self.read = Some(Instant::now());
+            self.fetched_at = Some(Instant::now());
         }
         self.by_uid.get(uid).map(Vec::as_slice).unwrap_or_default()
     }

@@ -6,71 +6,71 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_api::{Api, ClusterView, NodeView, SlotView};
+use jindou_api::{Api, ClusterView, NodeView, RaftGroupView};
 
 use super::calls::failed;
 use crate::plugins::{
-    AskError,
+    RpcError,
     messages::{BelongNodeReq, BelongNodeResp, BelongNodes, Channel, ClusterConfig, Node, Slot},
 };
 
 /// Cache lifetime. A refresh queries every shard of every node.
-const FRESH: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// A cluster view and its fetch time.
-struct Look {
+struct CachedView {
     at: Instant,
     view: Arc<ClusterView>,
 }
 
 /// The cached cluster view. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Sight(Arc<Mutex<Option<Look>>>);
+pub(super) struct Topology(Arc<Mutex<Option<CachedView>>>);
 
-impl Sight {
-    fn last(&self) -> MutexGuard<'_, Option<Look>> {
+impl Topology {
+    fn last(&self) -> MutexGuard<'_, Option<CachedView>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn look(&self, api: &Api) -> Result<Arc<ClusterView>, AskError> {
-        if let Some(last) = self.last().as_ref().filter(|last| last.at.elapsed() < FRESH) {
+    async fn view(&self, api: &Api) -> Result<Arc<ClusterView>, RpcError> {
+        if let Some(last) = self.last().as_ref().filter(|last| last.at.elapsed() < CACHE_TTL) {
             return Ok(last.view.clone());
         }
         let at = Instant::now();
-        let view = Arc::new(api.node().cluster().await.map_err(AskError::Failed)?);
-        *self.last() = Some(Look { at, view: view.clone() });
+        let view = Arc::new(api.node().cluster().await.map_err(RpcError::Failed)?);
+        *self.last() = Some(CachedView { at, view: view.clone() });
         Ok(view)
     }
 
-    pub(super) async fn config(&self, api: &Api) -> Result<ClusterConfig, AskError> {
-        let view = self.look(api).await?;
+    pub(super) async fn config(&self, api: &Api) -> Result<ClusterConfig, RpcError> {
+        let view = self.view(api).await?;
         let node = |node: &NodeView| Node {
             id: node.id.0,
             cluster_addr: node.addr.clone(),
             api_addr: node.api_url.clone(),
             online: node.online,
         };
-        let slot = |(id, slot): (u16, &SlotView)| Slot {
+        let slot = |(id, slot): (u16, &RaftGroupView)| Slot {
             id: id.into(),
             leader: slot.leader.map_or(0, |node| node.0),
             term: u32::try_from(slot.term).unwrap_or(u32::MAX),
             replicas: slot.voters.iter().map(|node| node.0).collect(),
         };
-        let slots = view.numbered().map(slot).collect();
+        let slots = view.by_slot().map(slot).collect();
         Ok(ClusterConfig { slots, nodes: view.nodes.iter().map(node).collect() })
     }
 
     /// Groups channels by their leader node.
-    pub(super) async fn belonging(
+    pub(super) async fn channels_by_leader(
         &self,
         api: &Api,
-        asked: BelongNodeReq,
-    ) -> Result<BelongNodes, AskError> {
-        let view = self.look(api).await?;
+        request: BelongNodeReq,
+    ) -> Result<BelongNodes, RpcError> {
+        let view = self.view(api).await?;
         let mut by_node: BTreeMap<u64, Vec<Channel>> = BTreeMap::new();
-        for channel in asked.channels {
-            let slot = api.node().slot_of(&channel.channel_id);
-            let found = view.slots.iter().find(|view| view.slot == slot);
+        for channel in request.channels {
+            let raft_group = api.node().raft_group_of(&channel.channel_id);
+            let found = view.raft_groups.iter().find(|view| view.id == raft_group);
             let leader =
                 found.and_then(|view| view.leader).ok_or_else(|| failed("a slot has no leader"))?;
             by_node.entry(leader.0).or_default().push(channel);

@@ -10,70 +10,70 @@ use bytes::Bytes;
 use jindou_core::notice::{Dispatch, WebhookEvent};
 
 use super::{
-    Desk, STATUS, Taken,
-    call::{CallError, Post},
-    retry::{Aside, Backoff},
+    DeliveryTracker, EventId, STATUS,
+    call::{DeliveryError, WebhookTransport},
+    retry::{Backoff, DeferredEvent},
 };
 
 /// Approximate payload bytes per request, so that the JSON fits gRPC's default 4 MiB limit.
 const BODY_SIZE_MAX: usize = 2 << 20;
 /// After this many consecutive rejections, the receiver is assumed to reject the event type. This
 /// many events of each later batch are still probed individually.
-const FEW: usize = 8;
+const PROBE_COUNT: usize = 8;
 
 /// The worker for one event queue.
-pub(super) struct Batches {
+pub(super) struct BatchSender {
     pub(super) event: &'static str,
     pub(super) queue: flume::Receiver<Dispatch>,
-    pub(super) post: Box<dyn Post>,
-    pub(super) desk: Desk,
+    pub(super) transport: Box<dyn WebhookTransport>,
+    pub(super) tracker: DeliveryTracker,
     /// Maximum events per request.
     pub(super) count_max: usize,
     /// The batching interval.
     pub(super) interval: Duration,
-    pub(super) wish: Wish,
+    pub(super) acceptance: Acceptance,
 }
 
 /// Infers from responses whether the receiver accepts this event type.
 #[derive(Debug, Default)]
-pub(super) struct Wish {
+pub(super) struct Acceptance {
     /// The latest request number, of any event type, at the first rejection.
-    refused_at: Option<u64>,
+    rejected_at: Option<u64>,
     /// A request started after the first rejection succeeded before a later one.
-    takes_others: bool,
+    accepts_others: bool,
     /// Events dropped as unsupported since the last success.
-    unwanted: usize,
+    dropped: usize,
 }
 
-impl Wish {
+impl Acceptance {
     /// Whether the event type appears unsupported, so that events get only one attempt.
-    fn is_none(&self) -> bool {
-        self.unwanted >= FEW
+    fn rejects_all(&self) -> bool {
+        self.dropped >= PROBE_COUNT
     }
 }
 
-impl Batches {
+impl BatchSender {
     /// Delivers events until the process exits.
     pub(super) fn run(mut self) {
-        let mut aside = Vec::new();
+        let mut deferred = Vec::new();
         loop {
-            let first = match aside.iter().map(|aside: &Aside| aside.due).min() {
+            let first = match deferred.iter().map(|deferred: &DeferredEvent| deferred.due).min() {
                 Some(due) => self.queue.recv_deadline(due),
                 None => self.queue.recv().map_err(|_| flume::RecvTimeoutError::Disconnected),
             };
             match first {
                 Ok(first) => {
-                    let batch = self.gather(first);
-                    self.tell(batch, &mut aside);
+                    let batch = self.collect_batch(first);
+                    self.deliver(batch, &mut deferred);
                 }
                 Err(flume::RecvTimeoutError::Timeout) => {}
                 Err(flume::RecvTimeoutError::Disconnected) => return,
             }
-            self.try_aside(&mut aside);
+            self.retry_deferred(&mut deferred);
         }
     }
 
-    fn gather(&self, first: Dispatch) -> Vec<Dispatch> {
+    fn collect_batch(&self, first: Dispatch) -> Vec<Dispatch> {
         let until = Instant::now() + self.interval;
         let mut size = size_of(&first);
         let mut batch = vec![first];
@@ -86,49 +86,56 @@ impl Batches {
     }
 
     /// Retries a batch until every event is delivered, deferred or dropped.
-    fn tell(&mut self, batch: Vec<Dispatch>, aside: &mut Vec<Aside>) {
-        if self.wish.unwanted == 0 {
+    fn deliver(&mut self, batch: Vec<Dispatch>, deferred: &mut Vec<DeferredEvent>) {
+        if self.acceptance.dropped == 0 {
             // Earlier successes say nothing about an outage that starts now.
-            self.wish = Wish::default();
+            self.acceptance = Acceptance::default();
         }
-        self.tell_part(batch, Instant::now(), aside);
+        self.deliver_part(batch, Instant::now(), deferred);
     }
 
-    fn tell_part(&mut self, mut batch: Vec<Dispatch>, begun: Instant, aside: &mut Vec<Aside>) {
-        let (mut backoff, mut refusals) = (Backoff::default(), 0);
+    fn deliver_part(
+        &mut self,
+        mut batch: Vec<Dispatch>,
+        started: Instant,
+        deferred: &mut Vec<DeferredEvent>,
+    ) {
+        let (mut backoff, mut rejections) = (Backoff::default(), 0);
         loop {
-            let Err(error) = self.call(&batch) else {
-                return self.desk.took(batch.iter().map(Taken::from));
+            let Err(error) = self.send(&batch) else {
+                return self.tracker.on_delivered(batch.iter().map(EventId::from));
             };
-            if begun.elapsed() >= self.desk.patience {
-                return self.desk.give_up(self.event, batch.iter().map(Taken::from));
+            if started.elapsed() >= self.tracker.retry_timeout {
+                return self.tracker.drop_expired(self.event, batch.iter().map(EventId::from));
             }
-            refusals = match &error {
-                CallError::Away(_) => 0,
-                CallError::Late(_) | CallError::TooLarge(_) | CallError::Cut(_)
+            rejections = match &error {
+                DeliveryError::Unavailable(_) => 0,
+                DeliveryError::Timeout(_)
+                | DeliveryError::TooLarge(_)
+                | DeliveryError::ConnectionReset(_)
                     if batch.len() > 1 =>
                 {
                     let later = batch.split_off(batch.len() / 2);
-                    self.tell_part(batch, begun, aside);
-                    return self.tell_part(later, begun, aside);
+                    self.deliver_part(batch, started, deferred);
+                    return self.deliver_part(later, started, deferred);
                 }
                 // A single event cannot be split.
-                CallError::TooLarge(_) => self.desk.tries_max,
-                CallError::Late(_)
-                | CallError::Cut(_)
-                | CallError::Refused(_)
-                | CallError::Unwanted(_) => refusals + 1,
+                DeliveryError::TooLarge(_) => self.tracker.attempts_max,
+                DeliveryError::Timeout(_)
+                | DeliveryError::ConnectionReset(_)
+                | DeliveryError::Rejected(_)
+                | DeliveryError::ClientError(_) => rejections + 1,
             };
-            let is_unwanted = self.is_unwanted(&error);
+            let is_unwanted = self.is_unsupported(&error);
             if is_unwanted && (batch.len() == 1 || self.event == STATUS) {
-                return self.desk.give_up_refused(self.event, batch.iter().map(Taken::from));
+                return self.tracker.drop_rejected(self.event, batch.iter().map(EventId::from));
             }
-            if is_unwanted || refusals >= self.desk.tries_max {
-                batch = self.tell_apart(batch, begun, aside);
+            if is_unwanted || rejections >= self.tracker.attempts_max {
+                batch = self.deliver_individually(batch, started, deferred);
                 if batch.is_empty() {
                     return;
                 }
-                refusals = 0;
+                rejections = 0;
             }
             thread::sleep(backoff.next());
         }
@@ -136,84 +143,87 @@ impl Batches {
 
     /// Sends the events, or the first few, individually, and defers or drops rejected ones. Returns
     /// those to retry once the receiver is available.
-    fn tell_apart(
+    fn deliver_individually(
         &mut self,
         batch: Vec<Dispatch>,
-        begun: Instant,
-        aside: &mut Vec<Aside>,
+        started: Instant,
+        deferred: &mut Vec<DeferredEvent>,
     ) -> Vec<Dispatch> {
-        let (mut refused, mut left) = (Vec::new(), Vec::new());
-        let (mut is_any_taken, mut is_unwanted) = (false, true);
+        let (mut rejected, mut left) = (Vec::new(), Vec::new());
+        let (mut is_any_delivered, mut is_unwanted) = (false, true);
         let mut batch = batch.into_iter();
         while let Some(dispatch) = batch.next() {
-            match self.call(std::slice::from_ref(&dispatch)) {
+            match self.send(std::slice::from_ref(&dispatch)) {
                 Ok(()) => {
-                    is_any_taken = true;
-                    self.desk.took(std::iter::once(Taken::from(&dispatch)));
+                    is_any_delivered = true;
+                    self.tracker.on_delivered(std::iter::once(EventId::from(&dispatch)));
                 }
-                Err(CallError::Away(_)) => {
+                Err(DeliveryError::Unavailable(_)) => {
                     left.push(dispatch);
                     left.extend(batch.by_ref());
                 }
                 Err(error) => {
-                    is_unwanted &= matches!(error, CallError::Unwanted(_));
-                    refused.push(dispatch);
-                    if is_unwanted && self.wish.is_none() && refused.len() >= FEW {
-                        refused.extend(batch.by_ref());
+                    is_unwanted &= matches!(error, DeliveryError::ClientError(_));
+                    rejected.push(dispatch);
+                    if is_unwanted && self.acceptance.rejects_all() && rejected.len() >= PROBE_COUNT
+                    {
+                        rejected.extend(batch.by_ref());
                     }
                 }
             }
         }
-        if !left.is_empty() && !is_any_taken {
+        if !left.is_empty() && !is_any_delivered {
             // The receiver was shutting down, so its rejections are inconclusive.
-            refused.append(&mut left);
-            return refused;
+            rejected.append(&mut left);
+            return rejected;
         }
-        if refused.is_empty() {
+        if rejected.is_empty() {
             return left;
         }
         // Status events are never deferred: stale ones would arrive after newer ones.
-        if self.event == STATUS || (!is_any_taken && is_unwanted && self.wish.takes_others) {
-            if !is_any_taken {
-                self.wish.unwanted += refused.len();
+        if self.event == STATUS
+            || (!is_any_delivered && is_unwanted && self.acceptance.accepts_others)
+        {
+            if !is_any_delivered {
+                self.acceptance.dropped += rejected.len();
             }
-            self.desk.give_up_refused(self.event, refused.iter().map(Taken::from));
+            self.tracker.drop_rejected(self.event, rejected.iter().map(EventId::from));
         } else {
-            self.tell_later(refused, begun, aside);
+            self.defer(rejected, started, deferred);
         }
         left
     }
 
     /// Whether the error confirms that the receiver rejects this event type.
-    pub(super) fn is_unwanted(&self, error: &CallError) -> bool {
+    pub(super) fn is_unsupported(&self, error: &DeliveryError) -> bool {
         let is_sure = match error {
-            CallError::Away(_) | CallError::Cut(_) => false,
-            CallError::Unwanted(_) => true,
-            CallError::Late(_) | CallError::TooLarge(_) | CallError::Refused(_) => {
+            DeliveryError::Unavailable(_) | DeliveryError::ConnectionReset(_) => false,
+            DeliveryError::ClientError(_) => true,
+            DeliveryError::Timeout(_) | DeliveryError::TooLarge(_) | DeliveryError::Rejected(_) => {
                 self.event == STATUS
             }
         };
-        is_sure && self.wish.is_none()
+        is_sure && self.acceptance.rejects_all()
     }
 
-    pub(super) fn call(&mut self, batch: &[Dispatch]) -> Result<(), CallError> {
-        let last_taken = self.desk.receiver.last_taken();
-        let answer = self.desk.call(&mut *self.post, self.event, &body_of(batch));
-        match &answer {
-            Ok(()) => self.wish = Wish::default(),
-            Err(CallError::Away(_) | CallError::Cut(_)) => {}
+    pub(super) fn send(&mut self, batch: &[Dispatch]) -> Result<(), DeliveryError> {
+        let last_success = self.tracker.receiver.last_success();
+        let result = self.tracker.send(&mut *self.transport, self.event, &body_of(batch));
+        match &result {
+            Ok(()) => self.acceptance = Acceptance::default(),
+            Err(DeliveryError::Unavailable(_) | DeliveryError::ConnectionReset(_)) => {}
             Err(_) => {
-                let last_call = self.desk.receiver.last_call();
-                let refused_at = *self.wish.refused_at.get_or_insert(last_call);
-                self.wish.takes_others |= last_taken > refused_at;
+                let last_request = self.tracker.receiver.last_request();
+                let rejected_at = *self.acceptance.rejected_at.get_or_insert(last_request);
+                self.acceptance.accepts_others |= last_success > rejected_at;
             }
         }
-        answer
+        result
     }
 }
 
 fn size_of(dispatch: &Dispatch) -> usize {
-    match &dispatch.what {
+    match &dispatch.event {
         WebhookEvent::Stored(message) | WebhookEvent::Offline { message, .. } => {
             256 + message.payload.len()
         }
@@ -226,7 +236,7 @@ fn body_of(batch: &[Dispatch]) -> Bytes {
     let mut messages = Vec::new();
     let mut items = Vec::new();
     for dispatch in batch {
-        match &dispatch.what {
+        match &dispatch.event {
             WebhookEvent::Stored(message) | WebhookEvent::Offline { message, .. } => {
                 messages.push(message.clone())
             }
@@ -251,23 +261,23 @@ mod tests {
 
     use super::super::{
         NOTIFY, OFFLINE,
-        testing::{Answers, desk, event, message_of},
+        testing::{MockTransport, event, message_of, tracker},
     };
     use super::*;
 
     fn batches(
         event: &'static str,
-        answer: impl FnMut(&Bytes) -> Result<(), CallError> + 'static,
-    ) -> Batches {
+        result: impl FnMut(&Bytes) -> Result<(), DeliveryError> + 'static,
+    ) -> BatchSender {
         let (_, queue) = flume::unbounded();
-        Batches {
+        BatchSender {
             event,
             queue,
-            post: Box::new(Answers(answer)),
-            desk: desk(1),
+            transport: Box::new(MockTransport(result)),
+            tracker: tracker(1),
             count_max: 100,
             interval: Duration::ZERO,
-            wish: Wish::default(),
+            acceptance: Acceptance::default(),
         }
     }
 
@@ -282,108 +292,114 @@ mod tests {
         parts.filter_map(|part| part.split(',').next()?.parse().ok()).collect()
     }
 
-    fn given_up(batches: &Batches) -> u64 {
-        batches.desk.health.webhooks.given_up.load(Ordering::Relaxed)
+    fn dropped(batches: &BatchSender) -> u64 {
+        batches.tracker.health.webhooks.dropped.load(Ordering::Relaxed)
     }
 
     #[test]
-    fn a_batch_that_is_too_large_goes_in_parts_and_a_message_that_is_waits_aside() {
-        for answer in [CallError::TooLarge, CallError::Cut] {
-            let taken = Rc::new(RefCell::new(Vec::new()));
-            let log = taken.clone();
+    fn splits_oversized_batch_and_defers_oversized_message() {
+        for result in [DeliveryError::TooLarge, DeliveryError::ConnectionReset] {
+            let delivered = Rc::new(RefCell::new(Vec::new()));
+            let log = delivered.clone();
             let mut batches = batches(NOTIFY, move |body| {
                 if body.len() > 10_000 {
-                    return Err(answer("too large".to_owned()));
+                    return Err(result("too large".to_owned()));
                 }
                 log.borrow_mut().extend(seqs(body));
                 Ok(())
             });
             let size = |seq| if seq == 5 { 20_000 } else { 2_000 };
-            let mut aside = Vec::new();
-            batches.tell((1..=8).map(|seq| stored(seq, size(seq))).collect(), &mut aside);
-            assert_eq!(*taken.borrow(), [1, 2, 3, 4, 6, 7, 8]);
-            assert_eq!(aside.iter().map(|aside| aside.dispatch.number).collect::<Vec<_>>(), [5]);
-            assert_eq!(given_up(&batches), 0);
+            let mut deferred = Vec::new();
+            batches.deliver((1..=8).map(|seq| stored(seq, size(seq))).collect(), &mut deferred);
+            assert_eq!(*delivered.borrow(), [1, 2, 3, 4, 6, 7, 8]);
+            assert_eq!(
+                deferred.iter().map(|deferred| deferred.dispatch.number).collect::<Vec<_>>(),
+                [5]
+            );
+            assert_eq!(dropped(&batches), 0);
         }
     }
 
     /// Simulates a successful delivery of another event type.
-    fn push(desk: &Desk) {
-        let _ = desk.call(&mut Answers(|_: &Bytes| Ok(())), OFFLINE, &Bytes::new());
+    fn push(tracker: &DeliveryTracker) {
+        let _ = tracker.send(&mut MockTransport(|_: &Bytes| Ok(())), OFFLINE, &Bytes::new());
     }
 
     /// Rejects all messages while running `during` in each request. Returns the deferred events and
     /// the drop count.
-    fn refused_while(during: impl Fn(&Desk) + 'static) -> (Vec<u64>, u64) {
-        let desk = desk(1);
-        let heard = desk.clone();
+    fn rejected_while(during: impl Fn(&DeliveryTracker) + 'static) -> (Vec<u64>, u64) {
+        let desk = tracker(1);
+        let shared = desk.clone();
         let mut batches = batches(NOTIFY, move |_| {
-            during(&heard);
-            Err(CallError::Unwanted("404".to_owned()))
+            during(&shared);
+            Err(DeliveryError::ClientError("404".to_owned()))
         });
-        batches.desk = desk;
-        let mut aside = Vec::new();
-        batches.tell((1..=3).map(|seq| stored(seq, 9)).collect(), &mut aside);
-        (aside.iter().map(|aside| aside.dispatch.number).collect(), given_up(&batches))
+        batches.tracker = desk;
+        let mut deferred = Vec::new();
+        batches.deliver((1..=3).map(|seq| stored(seq, 9)).collect(), &mut deferred);
+        (deferred.iter().map(|deferred| deferred.dispatch.number).collect(), dropped(&batches))
     }
 
     #[test]
-    fn only_what_is_taken_of_a_later_call_shows_that_messages_are_not_wanted() {
-        assert_eq!(refused_while(push), (vec![], 3));
+    fn only_later_success_marks_type_unsupported() {
+        assert_eq!(rejected_while(push), (vec![], 3));
         // A request that started before the first rejection and succeeded after it.
-        let late = |desk: &Desk| {
-            desk.receiver.taken.fetch_max(1, Ordering::Relaxed);
+        let late = |tracker: &DeliveryTracker| {
+            tracker.receiver.last_success.fetch_max(1, Ordering::Relaxed);
         };
-        assert_eq!(refused_while(late), (vec![1, 2, 3], 0));
+        assert_eq!(rejected_while(late), (vec![1, 2, 3], 0));
     }
 
     #[test]
-    fn what_was_taken_before_an_outage_does_not_show_that_messages_are_not_wanted() {
-        let mut batches = batches(NOTIFY, |_| Err(CallError::Unwanted("404".to_owned())));
-        let mut aside = Vec::new();
-        batches.tell(vec![stored(1, 9)], &mut aside);
-        push(&batches.desk);
-        batches.tell(vec![stored(2, 9), stored(3, 9)], &mut aside);
-        assert_eq!((aside.len(), given_up(&batches)), (3, 0));
+    fn success_before_outage_does_not_cause_drops() {
+        let mut batches = batches(NOTIFY, |_| Err(DeliveryError::ClientError("404".to_owned())));
+        let mut deferred = Vec::new();
+        batches.deliver(vec![stored(1, 9)], &mut deferred);
+        push(&batches.tracker);
+        batches.deliver(vec![stored(2, 9), stored(3, 9)], &mut deferred);
+        assert_eq!((deferred.len(), dropped(&batches)), (3, 0));
     }
 
     #[test]
-    fn wanted_messages_are_not_given_up_with_malformed_ones() {
-        let (calls, taken) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Vec::new())));
-        let (count, log, desk) = (calls.clone(), taken.clone(), desk(1));
-        let heard = desk.clone();
+    fn valid_messages_survive_malformed_batch() {
+        let (calls, delivered) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Vec::new())));
+        let (count, log, desk) = (calls.clone(), delivered.clone(), tracker(1));
+        let shared = desk.clone();
         let mut batches = batches(NOTIFY, move |body| {
             count.set(count.get() + 1);
-            push(&heard);
+            push(&shared);
             // All others are malformed.
             if seqs(body).iter().any(|seq| ![109, 111].contains(seq)) {
-                return Err(CallError::Unwanted("400".to_owned()));
+                return Err(DeliveryError::ClientError("400".to_owned()));
             }
             log.borrow_mut().extend(seqs(body));
             Ok(())
         });
-        batches.desk = desk;
-        let mut aside = Vec::new();
-        let mut tell = |seqs: RangeInclusive<u64>| {
+        batches.tracker = desk;
+        let mut deferred = Vec::new();
+        let mut send = |seqs: RangeInclusive<u64>| {
             calls.set(0);
-            batches.tell(seqs.map(|seq| stored(seq, 9)).collect(), &mut aside);
-            (calls.get(), given_up(&batches))
+            batches.deliver(seqs.map(|seq| stored(seq, 9)).collect(), &mut deferred);
+            (calls.get(), dropped(&batches))
         };
-        assert_eq!(tell(1..=8), (1 + 8, 8));
-        assert_eq!(tell(9..=108), (1 + FEW, 108), "the event type appears unsupported");
-        assert_eq!(tell(109..=111), (1 + 3, 108));
-        assert_eq!(*taken.borrow(), [109, 111]);
-        assert_eq!(aside.iter().map(|aside| aside.dispatch.number).collect::<Vec<_>>(), [110]);
+        assert_eq!(send(1..=8), (1 + 8, 8));
+        assert_eq!(send(9..=108), (1 + PROBE_COUNT, 108), "the event type appears unsupported");
+        assert_eq!(send(109..=111), (1 + 3, 108));
+        assert_eq!(*delivered.borrow(), [109, 111]);
+        assert_eq!(
+            deferred.iter().map(|deferred| deferred.dispatch.number).collect::<Vec<_>>(),
+            [110]
+        );
     }
 
     #[test]
-    fn a_receiver_that_fails_and_restarts_hears_who_is_online() {
-        let answers = ["500", "500", "down", "ok"];
-        let (mut calls, taken) = (answers.into_iter(), Rc::new(RefCell::new(Vec::new())));
-        let log = taken.clone();
+    fn status_events_survive_receiver_restart() {
+        let responses = ["500", "500", "down", "ok"];
+        let (mut calls, delivered) = (responses.into_iter(), Rc::new(RefCell::new(Vec::new())));
+        let log = delivered.clone();
         let mut batches = batches(STATUS, move |body| match calls.next() {
-            Some("500") => Err(CallError::Refused("500".to_owned())),
-            Some("down") => Err(CallError::Away("connection refused".to_owned())),
+            Some("500") => Err(DeliveryError::Rejected("500".to_owned())),
+            Some("down") => Err(DeliveryError::Unavailable("connection refused".to_owned())),
             _ => {
                 log.borrow_mut().push(String::from_utf8_lossy(body).into_owned());
                 Ok(())
@@ -391,8 +407,8 @@ mod tests {
         });
         let items = ["a-0-1", "b-0-1", "c-0-1"].into_iter().zip(1..);
         let items = items.map(|(item, n)| event(n, WebhookEvent::Status(item.into())));
-        batches.tell(items.collect(), &mut Vec::new());
-        assert_eq!(*taken.borrow(), [r#"["a-0-1","b-0-1","c-0-1"]"#]);
-        assert_eq!(given_up(&batches), 0);
+        batches.deliver(items.collect(), &mut Vec::new());
+        assert_eq!(*delivered.borrow(), [r#"["a-0-1","b-0-1","c-0-1"]"#]);
+        assert_eq!(dropped(&batches), 0);
     }
 }

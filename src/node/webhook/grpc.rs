@@ -20,47 +20,47 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use monoio::{LegacyDriver, RuntimeBuilder, net::TcpStream, time::TimeDriver};
 use monoio_compat::hyper::{MonoioExecutor, MonoioIo};
 
-use super::call::{CallError, Post};
+use super::call::{DeliveryError, WebhookTransport};
 
 const METHOD: &str = "/wkhook.WebhookService/SendWebhook";
 /// The request and connect timeout, as in v2.
-const CALL_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Generous: a response has two small fields.
 const RESPONSE_SIZE_MAX: usize = 1 << 20;
 /// `EventStatus`.
 const SUCCESS: u64 = 1;
 /// Transient gRPC codes: deadline exceeded, resource exhausted, unavailable.
-const AWAY: [&str; 3] = ["4", "8", "14"];
+const UNAVAILABLE_CODES: [&str; 3] = ["4", "8", "14"];
 /// Client error codes: invalid argument, unimplemented.
-const UNWANTED: [&str; 2] = ["3", "12"];
+const CLIENT_ERROR_CODES: [&str; 2] = ["3", "12"];
 /// Resource exhausted means overload, unless the message reports an oversized request. The patterns
 /// cover gRPC for Go and the C core, Java and .NET.
 const EXHAUSTED: &str = "8";
-const SIZE_TEXTS: [&str; 3] =
+const TOO_LARGE_PATTERNS: [&str; 3] =
     ["larger than max", "exceeds maximum size", "exceeds the maximum configured message size"];
 /// tonic returns out of range for an oversized request. No receiver's limit is below
 /// `SIZE_LIMIT_MIN`.
 const OUT_OF_RANGE: &str = "11";
-const BOUND_MIN: usize = 16 << 10;
+const SIZE_LIMIT_MIN: usize = 16 << 10;
 
 type Runtime = monoio::Runtime<TimeDriver<LegacyDriver>>;
 
 /// One worker's gRPC client: a lazily opened connection and a runtime that drives it during
 /// requests.
-pub(super) struct GrpcPost {
+pub(super) struct GrpcTransport {
     addr: String,
-    call_max: Duration,
+    timeout: Duration,
     runtime: Option<Runtime>,
-    open: Option<Open>,
+    connection: Option<Connection>,
 }
 
-struct Open {
-    sender: SendRequest<Whole>,
+struct Connection {
+    sender: SendRequest<FullBody>,
     /// A duplicate of the socket, for shutdown.
     socket: net::TcpStream,
 }
 
-impl Drop for Open {
+impl Drop for Connection {
     /// Makes the connection task exit the next time the runtime runs.
     fn drop(&mut self) {
         // The socket may already be closed.
@@ -68,85 +68,88 @@ impl Drop for Open {
     }
 }
 
-impl GrpcPost {
+impl GrpcTransport {
     /// `addr`: host and port.
     pub(super) fn new(addr: &str) -> Self {
-        Self { addr: addr.to_owned(), call_max: CALL_MAX, runtime: None, open: None }
+        Self { addr: addr.to_owned(), timeout: REQUEST_TIMEOUT, runtime: None, connection: None }
     }
 }
 
-impl Post for GrpcPost {
-    fn post(&mut self, event: &str, body: &Bytes) -> Result<(), CallError> {
+impl WebhookTransport for GrpcTransport {
+    fn post(&mut self, event: &str, body: &Bytes) -> Result<(), DeliveryError> {
         let frame = request_frame(event, body)?;
         let runtime = match &mut self.runtime {
             Some(runtime) => runtime,
-            None => self.runtime.insert(build()?),
+            None => self.runtime.insert(build_runtime()?),
         };
-        let (addr, call_max, kept) = (self.addr.as_str(), self.call_max, self.open.take());
-        let (open, answer) = runtime.block_on(async move {
-            if kept.is_some() {
-                match try_call(addr, call_max, kept, frame.clone()).await {
+        let (addr, timeout, pooled) = (self.addr.as_str(), self.timeout, self.connection.take());
+        let (connection, response) = runtime.block_on(async move {
+            if pooled.is_some() {
+                match try_call(addr, timeout, pooled, frame.clone()).await {
                     // The pooled connection may have been closed while idle; retry on a new one.
-                    (_, Err(CallError::Away(_))) => {}
-                    answered => return answered,
+                    (_, Err(DeliveryError::Unavailable(_))) => {}
+                    result => return result,
                 }
             }
-            try_call(addr, call_max, None, frame).await
+            try_call(addr, timeout, None, frame).await
         });
-        self.open = open;
-        answer
+        self.connection = connection;
+        response
     }
 }
 
 /// Uses epoll, which is always available and sufficient for this request rate.
-fn build() -> Result<Runtime, CallError> {
+fn build_runtime() -> Result<Runtime, DeliveryError> {
     let built = RuntimeBuilder::<LegacyDriver>::new().enable_timer().build();
-    built.map_err(|error| CallError::Away(error.to_string()))
+    built.map_err(|error| DeliveryError::Unavailable(error.to_string()))
 }
 
 /// Sends a request on the pooled or a new connection, and returns the connection if it is reusable.
 async fn try_call(
     addr: &str,
-    call_max: Duration,
-    kept: Option<Open>,
+    timeout: Duration,
+    pooled: Option<Connection>,
     frame: Bytes,
-) -> (Option<Open>, Result<(), CallError>) {
+) -> (Option<Connection>, Result<(), DeliveryError>) {
     let calling = async {
-        let mut open = match kept {
-            Some(open) => open,
-            None => connect(addr, call_max).await?,
+        let mut connection = match pooled {
+            Some(connection) => connection,
+            None => connect(addr, timeout).await?,
         };
-        match call(addr, &mut open.sender, frame).await {
-            Err(CallError::Away(error)) => Err(CallError::Away(error)),
-            answer => Ok((open, answer)),
+        match call(addr, &mut connection.sender, frame).await {
+            Err(DeliveryError::Unavailable(error)) => Err(DeliveryError::Unavailable(error)),
+            response => Ok((connection, response)),
         }
     };
-    match monoio::time::timeout(call_max, calling).await {
-        Ok(Ok((open, answer))) => (Some(open), answer),
+    match monoio::time::timeout(timeout, calling).await {
+        Ok(Ok((connection, response))) => (Some(connection), response),
         Ok(Err(error)) => (None, Err(error)),
-        Err(_) => (None, Err(CallError::Late(format!("timed out after {call_max:?}")))),
+        Err(_) => (None, Err(DeliveryError::Timeout(format!("timed out after {timeout:?}")))),
     }
 }
 
-async fn connect(addr: &str, connect_max: Duration) -> Result<Open, CallError> {
-    let away = |error: &dyn Display| CallError::Away(format!("connecting: {error}"));
-    let socket = connect_socket(addr, connect_max).map_err(|error| away(&error))?;
-    let stream = socket.try_clone().and_then(TcpStream::from_std).map_err(|error| away(&error))?;
-    let stream = stream.try_into_poll_io().map_err(|(error, _)| away(&error))?;
-    let (sender, connection) =
-        handshake(MonoioExecutor, MonoioIo::new(stream)).await.map_err(|error| away(&error))?;
+async fn connect(addr: &str, timeout: Duration) -> Result<Connection, DeliveryError> {
+    let unavailable =
+        |error: &dyn Display| DeliveryError::Unavailable(format!("connecting: {error}"));
+    let socket = connect_socket(addr, timeout).map_err(|error| unavailable(&error))?;
+    let stream =
+        socket.try_clone().and_then(TcpStream::from_std).map_err(|error| unavailable(&error))?;
+    let stream = stream.try_into_poll_io().map_err(|(error, _)| unavailable(&error))?;
+    let (sender, connection) = handshake(MonoioExecutor, MonoioIo::new(stream))
+        .await
+        .map_err(|error| unavailable(&error))?;
     drop(monoio::spawn(async move {
         // The pending request reports connection errors.
         let _ = connection.await;
     }));
-    Ok(Open { sender, socket })
+    Ok(Connection { sender, socket })
 }
 
 /// Blocks, which is safe because nothing else runs on this thread.
-fn connect_socket(addr: &str, connect_max: Duration) -> io::Result<net::TcpStream> {
+fn connect_socket(addr: &str, timeout: Duration) -> io::Result<net::TcpStream> {
     let mut last = io::ErrorKind::AddrNotAvailable.into();
     for addr in addr.to_socket_addrs()? {
-        match net::TcpStream::connect_timeout(&addr, connect_max) {
+        match net::TcpStream::connect_timeout(&addr, timeout) {
             Ok(socket) => {
                 // TCP_NODELAY is optional.
                 let _ = socket.set_nodelay(true);
@@ -159,25 +162,29 @@ fn connect_socket(addr: &str, connect_max: Duration) -> io::Result<net::TcpStrea
     Err(last)
 }
 
-async fn call(addr: &str, sender: &mut SendRequest<Whole>, frame: Bytes) -> Result<(), CallError> {
-    let away = |error: &dyn Display| CallError::Away(error.to_string());
+async fn call(
+    addr: &str,
+    sender: &mut SendRequest<FullBody>,
+    frame: Bytes,
+) -> Result<(), DeliveryError> {
+    let unavailable = |error: &dyn Display| DeliveryError::Unavailable(error.to_string());
     let size = frame.len();
     let request = Request::post(format!("http://{addr}{METHOD}"))
         .header(header::CONTENT_TYPE, "application/grpc")
         .header(header::TE, "trailers")
         .header(header::USER_AGENT, "jindou")
-        .body(Whole(Some(frame)))
-        .map_err(|error| away(&error))?;
-    sender.ready().await.map_err(|error| away(&error))?;
-    let answer = sender.send_request(request).await.map_err(|error| away(&error))?;
-    check_gateway(answer.status())?;
-    check_status(answer.headers(), size)?;
-    let mut body = answer.into_body();
+        .body(FullBody(Some(frame)))
+        .map_err(|error| unavailable(&error))?;
+    sender.ready().await.map_err(|error| unavailable(&error))?;
+    let response = sender.send_request(request).await.map_err(|error| unavailable(&error))?;
+    check_http_status(response.status())?;
+    check_status(response.headers(), size)?;
+    let mut body = response.into_body();
     let mut bytes = BytesMut::new();
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        match frame.map_err(|error| away(&error))?.into_data() {
+        match frame.map_err(|error| unavailable(&error))?.into_data() {
             Ok(data) if bytes.len() + data.len() <= RESPONSE_SIZE_MAX => bytes.put(data),
-            Ok(_) => return Err(CallError::Refused("response too large".to_owned())),
+            Ok(_) => return Err(DeliveryError::Rejected("response too large".to_owned())),
             Err(frame) => {
                 if let Ok(trailers) = frame.into_trailers() {
                     check_status(&trailers, size)?;
@@ -187,22 +194,24 @@ async fn call(addr: &str, sender: &mut SendRequest<Whole>, frame: Bytes) -> Resu
     }
     match event_status(&bytes) {
         Some(SUCCESS) => Ok(()),
-        Some(_) | None => Err(CallError::Refused("the receiver reported a failure".to_owned())),
+        Some(_) | None => {
+            Err(DeliveryError::Rejected("the receiver reported a failure".to_owned()))
+        }
     }
 }
 
 /// Checks the HTTP status; a failure comes from a reverse proxy.
-fn check_gateway(status: StatusCode) -> Result<(), CallError> {
+fn check_http_status(status: StatusCode) -> Result<(), DeliveryError> {
     let text = format!("status {}", status.as_u16());
     match status {
-        StatusCode::PAYLOAD_TOO_LARGE => Err(CallError::TooLarge(text)),
+        StatusCode::PAYLOAD_TOO_LARGE => Err(DeliveryError::TooLarge(text)),
         _ if status.is_success() => Ok(()),
-        _ => Err(CallError::Away(text)),
+        _ => Err(DeliveryError::Unavailable(text)),
     }
 }
 
 /// Checks grpc-status in trailers or a trailers-only response. `size` is the request size.
-fn check_status(headers: &HeaderMap, size: usize) -> Result<(), CallError> {
+fn check_status(headers: &HeaderMap, size: usize) -> Result<(), DeliveryError> {
     let field = |name| headers.get(name).map(HeaderValue::as_bytes);
     match field("grpc-status") {
         None | Some(b"0") => Ok(()),
@@ -210,23 +219,23 @@ fn check_status(headers: &HeaderMap, size: usize) -> Result<(), CallError> {
             let status = String::from_utf8_lossy(status);
             let message = String::from_utf8_lossy(field("grpc-message").unwrap_or_default());
             let is_too_large = match &*status {
-                EXHAUSTED => SIZE_TEXTS.iter().any(|text| message.contains(text)),
-                OUT_OF_RANGE => size > BOUND_MIN,
+                EXHAUSTED => TOO_LARGE_PATTERNS.iter().any(|text| message.contains(text)),
+                OUT_OF_RANGE => size > SIZE_LIMIT_MIN,
                 _ => false,
             };
             let text = format!("grpc-status {status}");
             Err(match &*status {
-                _ if is_too_large => CallError::TooLarge(text),
-                code if AWAY.contains(&code) => CallError::Away(text),
-                code if UNWANTED.contains(&code) => CallError::Unwanted(text),
-                _ => CallError::Refused(text),
+                _ if is_too_large => DeliveryError::TooLarge(text),
+                code if UNAVAILABLE_CODES.contains(&code) => DeliveryError::Unavailable(text),
+                code if CLIENT_ERROR_CODES.contains(&code) => DeliveryError::ClientError(text),
+                _ => DeliveryError::Rejected(text),
             })
         }
     }
 }
 
 /// Encodes `EventReq { string event = 1; bytes data = 2; }` as a gRPC frame.
-fn request_frame(event: &str, data: &[u8]) -> Result<Bytes, CallError> {
+fn request_frame(event: &str, data: &[u8]) -> Result<Bytes, DeliveryError> {
     let mut message = BytesMut::with_capacity(data.len() + event.len() + 16);
     for (tag, field) in [(0x0a, event.as_bytes()), (0x12, data)] {
         message.put_u8(tag);
@@ -234,7 +243,7 @@ fn request_frame(event: &str, data: &[u8]) -> Result<Bytes, CallError> {
         message.put(field);
     }
     let size = u32::try_from(message.len())
-        .map_err(|_| CallError::Refused("the event is too large for gRPC".to_owned()))?;
+        .map_err(|_| DeliveryError::Rejected("the event is too large for gRPC".to_owned()))?;
     let mut frame = BytesMut::with_capacity(message.len() + 5);
     frame.put_u8(0);
     frame.put_u32(size);
@@ -296,9 +305,9 @@ fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// A body with a single data frame.
-struct Whole(Option<Bytes>);
+struct FullBody(Option<Bytes>);
 
-impl Body for Whole {
+impl Body for FullBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -320,24 +329,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_receiver_that_is_silent_is_left_in_time() {
+    fn silent_receiver_times_out() {
         let silent = net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut post = GrpcPost::new(&silent.local_addr().unwrap().to_string());
-        post.call_max = Duration::from_millis(200);
-        let answer = post.post("msg.notify", &Bytes::from_static(b"[]"));
-        assert!(matches!(answer, Err(CallError::Late(_))), "{answer:?}");
+        let mut transport = GrpcTransport::new(&silent.local_addr().unwrap().to_string());
+        transport.timeout = Duration::from_millis(200);
+        let response = transport.post("msg.notify", &Bytes::from_static(b"[]"));
+        assert!(matches!(response, Err(DeliveryError::Timeout(_))), "{response:?}");
         // The timeout closed the connection.
         let (mut socket, _) = silent.accept().unwrap();
-        socket.set_read_timeout(Some(CALL_MAX)).unwrap();
+        socket.set_read_timeout(Some(REQUEST_TIMEOUT)).unwrap();
         io::Read::read_to_end(&mut socket, &mut Vec::new()).unwrap();
         drop(silent);
-        let answer = post.post("msg.notify", &Bytes::from_static(b"[]"));
-        assert!(matches!(answer, Err(CallError::Away(_))), "{answer:?}");
+        let response = transport.post("msg.notify", &Bytes::from_static(b"[]"));
+        assert!(matches!(response, Err(DeliveryError::Unavailable(_))), "{response:?}");
     }
 
     #[test]
-    fn a_receiver_that_is_exhausted_is_away_unless_it_speaks_of_the_size() {
-        let answer = |code, text, size| {
+    fn distinguishes_overload_from_size_limit() {
+        let response = |code, text, size| {
             let mut headers = HeaderMap::new();
             headers.insert("grpc-status", HeaderValue::from_static(code));
             headers.insert("grpc-message", HeaderValue::from_static(text));
@@ -348,24 +357,27 @@ mod tests {
             "gRPC message exceeds maximum size 4194304: 5242880",
             "Received message exceeds the maximum configured message size.",
         ] {
-            assert!(matches!(answer("8", text, 5 << 20), CallError::TooLarge(_)), "{text}");
+            assert!(matches!(response("8", text, 5 << 20), DeliveryError::TooLarge(_)), "{text}");
         }
-        assert!(matches!(answer("8", "too many requests", 5 << 20), CallError::Away(_)));
-        assert!(matches!(answer("14", "", 5 << 20), CallError::Away(_)));
-        assert!(matches!(answer("11", "", 5 << 20), CallError::TooLarge(_)));
-        assert!(matches!(answer("11", "", 1 << 10), CallError::Refused(_)));
+        assert!(matches!(
+            response("8", "too many requests", 5 << 20),
+            DeliveryError::Unavailable(_)
+        ));
+        assert!(matches!(response("14", "", 5 << 20), DeliveryError::Unavailable(_)));
+        assert!(matches!(response("11", "", 5 << 20), DeliveryError::TooLarge(_)));
+        assert!(matches!(response("11", "", 1 << 10), DeliveryError::Rejected(_)));
     }
 
     #[test]
-    fn a_gateway_may_have_a_bound_too() {
-        let answer = |status| check_gateway(StatusCode::from_u16(status).unwrap());
-        assert!(answer(200).is_ok());
-        assert!(matches!(answer(413), Err(CallError::TooLarge(_))));
-        assert!(matches!(answer(404), Err(CallError::Away(_))));
+    fn classifies_proxy_statuses() {
+        let response = |status| check_http_status(StatusCode::from_u16(status).unwrap());
+        assert!(response(200).is_ok());
+        assert!(matches!(response(413), Err(DeliveryError::TooLarge(_))));
+        assert!(matches!(response(404), Err(DeliveryError::Unavailable(_))));
     }
 
     #[test]
-    fn a_request_is_what_protoc_writes() {
+    fn request_encoding_matches_protoc() {
         let frame = request_frame("msg.notify", b"[]").unwrap();
         assert_eq!(&*frame, b"\0\0\0\0\x10\x0a\x0amsg.notify\x12\x02[]");
         let long = request_frame("e", &[7; 300]).unwrap();
@@ -373,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_read_with_what_we_do_not_know_in_it() {
+    fn response_decoding_skips_unknown_fields() {
         assert_eq!(event_status(b"\0\0\0\0\x02\x08\x01"), Some(1));
         assert_eq!(event_status(b"\0\0\0\0\0"), Some(0));
         assert_eq!(event_status(b"\0\0\0\0\x09\x12\x03abc\x08\x01\x18\x07"), Some(1));

@@ -11,33 +11,33 @@ use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 use ureq::{Agent, RequestBuilder, Timeout, tls::TlsConfig, typestate::WithBody};
 
-use super::call::{CallError, Post};
-use crate::{config::Secret, trust::told};
+use super::call::{DeliveryError, WebhookTransport};
+use crate::{config::Secret, trust::redact_error};
 
 /// The timeouts of v2.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
-const RESPONSE_MAX: Duration = Duration::from_secs(10);
-const TOTAL_MAX: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Response bytes to drain so that the connection can be reused.
 const RESPONSE_SIZE_MAX: u64 = 64 << 10;
 /// Above this size, a connection reset may indicate a body limit.
-const LARGE: usize = 512 << 10;
+const LARGE_BODY_SIZE: usize = 512 << 10;
 
 /// A client for one URL. Clones share a connection pool.
 #[derive(Clone)]
-pub(super) struct HttpPost {
+pub(super) struct HttpTransport {
     agent: Agent,
     url: String,
     secret: Option<Secret>,
 }
 
-impl HttpPost {
+impl HttpTransport {
     pub(super) fn new(url: &str, secret: Option<Secret>, tls: &TlsConfig) -> Self {
         let config = Agent::config_builder()
             .http_status_as_error(false)
-            .timeout_connect(Some(CONNECT_MAX))
-            .timeout_recv_response(Some(RESPONSE_MAX))
-            .timeout_global(Some(TOTAL_MAX))
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_recv_response(Some(RESPONSE_TIMEOUT))
+            .timeout_global(Some(TOTAL_TIMEOUT))
             .max_idle_connections_per_host(super::OFFLINE_THREAD_COUNT + 2)
             .max_idle_connections(2 * super::OFFLINE_THREAD_COUNT)
             .user_agent("jindou")
@@ -48,15 +48,15 @@ impl HttpPost {
     }
 }
 
-impl Post for HttpPost {
-    fn post(&mut self, event: &str, body: &Bytes) -> Result<(), CallError> {
+impl WebhookTransport for HttpTransport {
+    fn post(&mut self, event: &str, body: &Bytes) -> Result<(), DeliveryError> {
         let request = self.agent.post(with_event(&self.url, event));
-        let answer = signed(request, self.secret.as_ref(), body).send(&body[..]);
-        let mut answer = answer.map_err(|error| no_answer(&error, body.len()))?;
-        let status = answer.status().as_u16();
+        let response = signed(request, self.secret.as_ref(), body).send(&body[..]);
+        let mut response = response.map_err(|error| classify_error(&error, body.len()))?;
+        let status = response.status().as_u16();
         // Drain the body so that the connection can be reused.
-        let _ = answer.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec();
-        judge(status)
+        let _ = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec();
+        check_status(status)
     }
 }
 
@@ -77,43 +77,43 @@ pub(crate) fn signed(
 }
 
 /// Classifies a transport error for a request of `size` bytes.
-fn no_answer(error: &ureq::Error, size: usize) -> CallError {
+fn classify_error(error: &ureq::Error, size: usize) -> DeliveryError {
     use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
-    let text = told(error);
+    let text = redact_error(error);
     let is_cut = |error: &std::io::Error| {
         matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset)
     };
     if matches!(error, ureq::Error::Timeout(Timeout::RecvResponse)) {
-        CallError::Late(text)
-    } else if size > LARGE && matches!(error, ureq::Error::Io(error) if is_cut(error)) {
-        CallError::Cut(text)
+        DeliveryError::Timeout(text)
+    } else if size > LARGE_BODY_SIZE && matches!(error, ureq::Error::Io(error) if is_cut(error)) {
+        DeliveryError::ConnectionReset(text)
     } else {
-        CallError::Away(text)
+        DeliveryError::Unavailable(text)
     }
 }
 
 /// Classifies a response status.
-fn judge(status: u16) -> Result<(), CallError> {
+fn check_status(status: u16) -> Result<(), DeliveryError> {
     let text = || format!("status {status}");
     match status {
         200..=299 => Ok(()),
-        408 | 429 | 502..=504 => Err(CallError::Away(text())),
+        408 | 429 | 502..=504 => Err(DeliveryError::Unavailable(text())),
         // nginx's default limit is 1 MB.
-        413 => Err(CallError::TooLarge(text())),
-        400..=499 => Err(CallError::Unwanted(text())),
-        _ => Err(CallError::Refused(text())),
+        413 => Err(DeliveryError::TooLarge(text())),
+        400..=499 => Err(DeliveryError::ClientError(text())),
+        _ => Err(DeliveryError::Rejected(text())),
     }
 }
 
 /// Appends the event name to the URL's query.
 pub(crate) fn with_event(url: &str, event: &str) -> String {
     let url = url.split_once('#').map_or(url, |(url, _)| url);
-    let joint = match url.split_once('?') {
+    let separator = match url.split_once('?') {
         None => "?",
         Some((_, query)) if query.is_empty() || query.ends_with('&') => "",
         Some(_) => "&",
     };
-    format!("{url}{joint}event={event}")
+    format!("{url}{separator}event={event}")
 }
 
 /// Hexadecimal HMAC-SHA256 with the secret over the Unix time in seconds, a dot, and the body.
@@ -133,34 +133,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_may_have_a_query() {
-        for (url, wanted) in [
+    fn appends_event_to_existing_query() {
+        for (url, expected) in [
             ("http://a/b", "http://a/b?event=e"),
             ("http://a/b?", "http://a/b?event=e"),
             ("http://a/b?key=1", "http://a/b?key=1&event=e"),
             ("http://a/b?key=1&#x", "http://a/b?key=1&event=e"),
         ] {
-            assert_eq!(with_event(url, "e"), wanted);
+            assert_eq!(with_event(url, "e"), expected);
         }
     }
 
     #[test]
-    fn a_status_says_whether_less_or_later_may_be_taken() {
-        assert!(matches!(judge(413), Err(CallError::TooLarge(_))));
-        assert!(matches!(judge(414), Err(CallError::Unwanted(_))));
-        assert!(matches!(judge(429), Err(CallError::Away(_))));
+    fn classifies_statuses() {
+        assert!(matches!(check_status(413), Err(DeliveryError::TooLarge(_))));
+        assert!(matches!(check_status(414), Err(DeliveryError::ClientError(_))));
+        assert!(matches!(check_status(429), Err(DeliveryError::Unavailable(_))));
     }
 
     #[test]
-    fn a_connection_that_breaks_under_a_large_body_may_want_a_smaller_one() {
-        let answer = |kind: ErrorKind, size| no_answer(&ureq::Error::Io(kind.into()), size);
-        assert!(matches!(answer(ErrorKind::ConnectionReset, 1 << 20), CallError::Cut(_)));
-        assert!(matches!(answer(ErrorKind::ConnectionReset, 1 << 10), CallError::Away(_)));
-        assert!(matches!(answer(ErrorKind::ConnectionRefused, 1 << 20), CallError::Away(_)));
+    fn reset_with_large_body_suggests_size_limit() {
+        let response = |kind: ErrorKind, size| classify_error(&ureq::Error::Io(kind.into()), size);
+        assert!(matches!(
+            response(ErrorKind::ConnectionReset, 1 << 20),
+            DeliveryError::ConnectionReset(_)
+        ));
+        assert!(matches!(
+            response(ErrorKind::ConnectionReset, 1 << 10),
+            DeliveryError::Unavailable(_)
+        ));
+        assert!(matches!(
+            response(ErrorKind::ConnectionRefused, 1 << 20),
+            DeliveryError::Unavailable(_)
+        ));
     }
 
     #[test]
-    fn the_signature_is_what_openssl_says() {
+    fn signature_matches_openssl() {
         // printf '1735689600.[1]' | openssl dgst -sha256 -hmac key
         let secret = Secret::new("key".to_owned());
         assert_eq!(

@@ -9,30 +9,30 @@ use std::{
     },
 };
 
-use super::Taken;
+use super::EventId;
 
 /// For each shared event, the number of acknowledgements to absorb before completion.
 #[derive(Default)]
-pub(super) struct Joint {
-    left: Mutex<HashMap<Taken, u32>>,
+pub(super) struct SharedAcks {
+    pending: Mutex<HashMap<EventId, u32>>,
     /// The map's length, to skip the lock when it is empty.
     count: AtomicUsize,
 }
 
-impl Joint {
+impl SharedAcks {
     /// Registers an event with two consumers.
-    pub(super) fn add(&self, event: Taken) {
-        let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn add(&self, event: EventId) {
+        let mut left = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         *left.entry(event).or_default() += 1;
         self.count.store(left.len(), Ordering::Release);
     }
 
     /// Records an acknowledgement and returns whether it was the last.
-    pub(super) fn ends(&self, event: &Taken) -> bool {
+    pub(super) fn acknowledge(&self, event: &EventId) -> bool {
         if self.count.load(Ordering::Acquire) == 0 {
             return true;
         }
-        let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut left = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(more) = left.get_mut(event) else {
             return true;
         };
@@ -47,18 +47,21 @@ impl Joint {
 
 #[cfg(test)]
 mod tests {
-    use jindou_core::id::SlotId;
+    use jindou_core::id::RaftGroupId;
 
     use super::*;
 
     #[test]
-    fn what_two_are_to_take_ends_with_the_second() {
-        let (joint, event) =
-            (Joint::default(), |number| Taken { slot: SlotId(1), incarnation: 1, number });
-        joint.add(event(1));
+    fn shared_event_completes_on_second_ack() {
+        let (acks, event) = (SharedAcks::default(), |number| EventId {
+            raft_group: RaftGroupId(1),
+            incarnation: 1,
+            number,
+        });
+        acks.add(event(1));
         // Both events of a message that is dispatched twice have the same number.
-        joint.add(event(1));
-        let ends: Vec<bool> = (0..4).map(|_| joint.ends(&event(1))).collect();
-        assert_eq!((ends, joint.ends(&event(2))), (vec![false, false, true, true], true));
+        acks.add(event(1));
+        let ends: Vec<bool> = (0..4).map(|_| acks.acknowledge(&event(1))).collect();
+        assert_eq!((ends, acks.acknowledge(&event(2))), (vec![false, false, true, true], true));
     }
 }

@@ -34,33 +34,33 @@ use std::{
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use jindou_api::{Api, WebhookFigures};
+use jindou_api::{Api, WebhookStats};
 use jindou_core::{
     channel_info::kind,
     effect::Event,
-    id::{NodeId, ShardId, SlotId},
-    notice::{Dispatch, WebhookEvent, tell},
-    refusals::Refusals,
+    id::{NodeId, RaftGroupId, ShardId},
+    notice::{Dispatch, WebhookEvent, webhook_flag},
+    refusals::RejectionLog,
 };
 use jindou_net::Handle;
 use ureq::tls::TlsConfig;
 
 use self::{
-    batches::{Batches, Wish},
-    call::{CallError, Post, Way},
-    http::HttpPost,
-    joint::Joint,
-    singles::Singles,
-    unread::Counter,
+    batches::{Acceptance, BatchSender},
+    call::{DeliveryError, Endpoint, WebhookTransport},
+    http::HttpTransport,
+    joint::SharedAcks,
+    singles::OfflineSender,
+    unread::UnreadCounter,
 };
 pub(super) use self::{
     http::{signed, with_event},
     retry::Backoff,
-    unkept::Unkept,
+    unkept::VolatileBudget,
 };
-use super::{Running, health::NodeHealth, plugins::Feed};
+use super::{RunningShards, health::NodeHealth, plugins::Feed};
 use crate::config::{
-    Config, Outside,
+    Config, Integrations,
     events::{NOTIFY, OFFLINE, STATUS},
 };
 
@@ -69,51 +69,51 @@ const OFFLINE_THREAD_COUNT: usize = 16;
 /// Workers have shallow call stacks.
 const STACK_SIZE: usize = 512 << 10;
 /// How long shutdown waits for volatile events, which no other node can resend.
-const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Acknowledgements passed to a shard per turn.
-const TAKEN_PER_TURN_MAX: usize = 4_096;
+const ACKS_PER_TURN_MAX: usize = 4_096;
 
 /// Identifies an event for acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Taken {
-    slot: SlotId,
+pub(super) struct EventId {
+    raft_group: RaftGroupId,
     incarnation: u64,
     number: u64,
 }
 
-impl From<&Dispatch> for Taken {
+impl From<&Dispatch> for EventId {
     fn from(dispatch: &Dispatch) -> Self {
-        let Dispatch { slot, incarnation, number, .. } = *dispatch;
-        Self { slot, incarnation, number }
+        let Dispatch { raft_group, incarnation, number, .. } = *dispatch;
+        Self { raft_group, incarnation, number }
     }
 }
 
 /// The events that the receiver is configured for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
-    /// Bits of [`tell`].
-    pub(super) tells: u8,
+pub(super) struct Subscriptions {
+    /// Bits of [`webhook_flag`].
+    pub(super) kinds: u8,
     pub(super) status: bool,
 }
 
-impl Wanted {
+impl Subscriptions {
     /// No events without an address; all events without a filter.
-    pub(super) fn new(outside: &Outside) -> Self {
-        if outside.webhook_http.is_none() && outside.webhook_grpc.is_none() {
-            return Self { tells: 0, status: false };
+    pub(super) fn new(integrations: &Integrations) -> Self {
+        if integrations.webhook_http.is_none() && integrations.webhook_grpc.is_none() {
+            return Self { kinds: 0, status: false };
         }
-        let focus = &outside.webhook_focus;
+        let focus = &integrations.webhook_focus;
         let wants = |event: &str| focus.is_empty() || focus.iter().any(|name| *name == event);
         let bit = |event, bit| if wants(event) { bit } else { 0 };
-        let tells = bit(NOTIFY, tell::STORED) | bit(OFFLINE, tell::OFFLINE);
-        Self { tells, status: wants(STATUS) }
+        let kinds = bit(NOTIFY, webhook_flag::STORED) | bit(OFFLINE, webhook_flag::OFFLINE);
+        Self { kinds, status: wants(STATUS) }
     }
 
     /// Whether the receiver subscribes to this event, which may exist only for plugins.
-    fn has(self, event: &WebhookEvent) -> bool {
+    fn contains(self, event: &WebhookEvent) -> bool {
         match event {
-            WebhookEvent::Stored(_) => self.tells & tell::STORED != 0,
-            WebhookEvent::Offline { .. } => self.tells & tell::OFFLINE != 0,
+            WebhookEvent::Stored(_) => self.kinds & webhook_flag::STORED != 0,
+            WebhookEvent::Offline { .. } => self.kinds & webhook_flag::OFFLINE != 0,
             WebhookEvent::Status(_) => self.status,
         }
     }
@@ -121,18 +121,18 @@ impl Wanted {
 
 /// Delivery counters.
 #[derive(Debug, Default)]
-pub(super) struct Figures {
-    taken: AtomicU64,
+pub(super) struct WebhookCounters {
+    delivered: AtomicU64,
     failures: AtomicU64,
-    given_up: AtomicU64,
+    dropped: AtomicU64,
 }
 
-impl Figures {
-    pub(super) fn read(&self) -> WebhookFigures {
-        WebhookFigures {
-            taken: self.taken.load(Ordering::Relaxed),
+impl WebhookCounters {
+    pub(super) fn read(&self) -> WebhookStats {
+        WebhookStats {
+            delivered: self.delivered.load(Ordering::Relaxed),
             failures: self.failures.load(Ordering::Relaxed),
-            given_up: self.given_up.load(Ordering::Relaxed),
+            dropped: self.dropped.load(Ordering::Relaxed),
         }
     }
 }
@@ -141,14 +141,14 @@ impl Figures {
 #[derive(Clone)]
 pub(super) struct Webhooks {
     queues: Option<Arc<Queues>>,
-    wanted: Wanted,
+    subscriptions: Subscriptions,
     /// The plugin feed, which consumes the same events.
     feed: Arc<OnceLock<Feed>>,
-    desk: Desk,
+    tracker: DeliveryTracker,
     /// By shard.
-    taken: Arc<[flume::Receiver<Taken>]>,
+    acks: Arc<[flume::Receiver<EventId>]>,
     /// Set if offline events include unread counts.
-    unread: Option<Counter>,
+    unread: Option<UnreadCounter>,
 }
 
 struct Queues {
@@ -161,121 +161,137 @@ struct Queues {
 
 /// The request history of one receiver.
 #[derive(Default)]
-struct Receiver {
+struct ReceiverState {
     /// The number of requests started, which also numbers them.
-    calls: AtomicU64,
+    requests: AtomicU64,
     /// The highest number of a successful request.
-    taken: AtomicU64,
+    last_success: AtomicU64,
     /// Rate-limits warnings about this receiver.
-    told: Mutex<Refusals>,
+    log_throttle: Mutex<RejectionLog>,
 }
 
-impl Receiver {
-    fn last_call(&self) -> u64 {
-        self.calls.load(Ordering::Relaxed)
+impl ReceiverState {
+    fn last_request(&self) -> u64 {
+        self.requests.load(Ordering::Relaxed)
     }
 
-    fn last_taken(&self) -> u64 {
-        self.taken.load(Ordering::Relaxed)
+    fn last_success(&self) -> u64 {
+        self.last_success.load(Ordering::Relaxed)
     }
 }
 
 /// Records delivery results and acknowledges events to the shards. Shared by all workers.
 #[derive(Clone)]
-struct Desk {
-    shards: Arc<[flume::Sender<Taken>]>,
-    running: Arc<OnceLock<Running>>,
+struct DeliveryTracker {
+    shards: Arc<[flume::Sender<EventId>]>,
+    running: Arc<OnceLock<RunningShards>>,
     health: Arc<NodeHealth>,
-    receiver: Arc<Receiver>,
-    unkept: Arc<Unkept>,
-    joint: Arc<Joint>,
-    begun: Instant,
+    receiver: Arc<ReceiverState>,
+    volatile: Arc<VolatileBudget>,
+    shared_acks: Arc<SharedAcks>,
+    started: Instant,
     /// How long an event is retried.
-    patience: Duration,
+    retry_timeout: Duration,
     /// Attempts for a rejected batch before its events are sent individually.
-    tries_max: u32,
+    attempts_max: u32,
 }
 
-impl Desk {
+impl DeliveryTracker {
     /// Counts and acknowledges delivered events.
-    fn took(&self, events: impl ExactSizeIterator<Item = Taken>) {
-        self.count_taken(events.len());
-        self.end(events);
+    fn on_delivered(&self, events: impl ExactSizeIterator<Item = EventId>) {
+        self.count_delivered(events.len());
+        self.acknowledge(events);
     }
 
-    fn count_taken(&self, count: usize) {
+    fn count_delivered(&self, count: usize) {
         let count = u64::try_from(count).unwrap_or(0);
-        self.health.webhooks.taken.fetch_add(count, Ordering::Relaxed);
+        self.health.webhooks.delivered.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Sends a request and records its result.
-    fn call(&self, post: &mut dyn Post, event: &str, body: &Bytes) -> Result<(), CallError> {
-        let number = self.receiver.calls.fetch_add(1, Ordering::Relaxed) + 1;
-        let answer = post.post(event, body);
-        match &answer {
+    fn send(
+        &self,
+        transport: &mut dyn WebhookTransport,
+        event: &str,
+        body: &Bytes,
+    ) -> Result<(), DeliveryError> {
+        let number = self.receiver.requests.fetch_add(1, Ordering::Relaxed) + 1;
+        let result = transport.post(event, body);
+        match &result {
             Ok(()) => {
-                self.receiver.taken.fetch_max(number, Ordering::Relaxed);
+                self.receiver.last_success.fetch_max(number, Ordering::Relaxed);
             }
             Err(error) => self.count_failure(event, error),
         }
-        answer
+        result
     }
 
     /// Drops events whose retry timeout has expired.
-    fn give_up(&self, event: &str, events: impl ExactSizeIterator<Item = Taken>) {
-        let (count, patience) = (events.len(), self.patience.as_secs());
-        tracing::warn!(event, count, timeout_s = patience, "webhook retry timeout expired; dropping events");
-        self.count_given_up(count);
-        self.end(events);
+    fn drop_expired(&self, event: &str, events: impl ExactSizeIterator<Item = EventId>) {
+        let (count, timeout) = (events.len(), self.retry_timeout.as_secs());
+        tracing::warn!(
+            event,
+            count,
+            timeout_s = timeout,
+            "webhook retry timeout expired; dropping events"
+        );
+        self.count_dropped(count);
+        self.acknowledge(events);
     }
 
     /// Drops events that the receiver rejects.
-    fn give_up_refused(&self, event: &str, events: impl ExactSizeIterator<Item = Taken>) {
-        self.remind(&format!(
+    fn drop_rejected(&self, event: &str, events: impl ExactSizeIterator<Item = EventId>) {
+        self.warn_throttled(&format!(
             "dropping {event} events that the receiver rejects; if it does not need them, omit {event} from webhook.focusEvents"
         ));
-        self.count_given_up(events.len());
-        self.end(events);
+        self.count_dropped(events.len());
+        self.acknowledge(events);
     }
 
     /// Drops a volatile event because the memory limit is reached.
-    fn give_up_unkept(&self, event: Taken) {
-        self.remind("the in-memory msg.offline queue is full; dropping new events");
-        self.count_given_up(1);
-        self.end(std::iter::once(event));
+    fn drop_overflow(&self, event: EventId) {
+        self.warn_throttled("the in-memory msg.offline queue is full; dropping new events");
+        self.count_dropped(1);
+        self.acknowledge(std::iter::once(event));
     }
 
-    fn count_given_up(&self, count: usize) {
+    fn count_dropped(&self, count: usize) {
         let count = u64::try_from(count).unwrap_or(0);
-        self.health.webhooks.given_up.fetch_add(count, Ordering::Relaxed);
+        self.health.webhooks.dropped.fetch_add(count, Ordering::Relaxed);
     }
 
-    fn count_failure(&self, event: &str, error: &CallError) {
+    fn count_failure(&self, event: &str, error: &DeliveryError) {
         self.health.webhooks.failures.fetch_add(1, Ordering::Relaxed);
-        self.remind(&format!("{event} request failed and will be retried: {error}"));
+        self.warn_throttled(&format!("{event} request failed and will be retried: {error}"));
     }
 
     /// Logs a rate-limited warning.
-    fn remind(&self, text: &str) {
-        let now_ms = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-        if self.receiver.told.lock().is_ok_and(|mut told| told.reminds(text, now_ms)) {
+    fn warn_throttled(&self, text: &str) {
+        let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        if self
+            .receiver
+            .log_throttle
+            .lock()
+            .is_ok_and(|mut notified| notified.should_warn(text, now_ms))
+        {
             tracing::warn!(error = text, "webhook delivery failed");
         }
     }
 
     /// Acknowledges events to their shards once all consumers are done.
-    fn end(&self, events: impl Iterator<Item = Taken>) {
+    fn acknowledge(&self, events: impl Iterator<Item = EventId>) {
         let shard_count = u16::try_from(self.shards.len()).unwrap_or(1).max(1);
-        let mut told = vec![false; self.shards.len()];
-        for taken in events.filter(|taken| self.joint.ends(taken)) {
-            let place = usize::from(ShardId::of(taken.slot, shard_count).0);
-            if let (Some(shard), Some(told)) = (self.shards.get(place), told.get_mut(place)) {
+        let mut notified = vec![false; self.shards.len()];
+        for acks in events.filter(|acks| self.shared_acks.acknowledge(acks)) {
+            let index = usize::from(ShardId::of(acks.raft_group, shard_count).0);
+            if let (Some(shard), Some(notified)) = (self.shards.get(index), notified.get_mut(index))
+            {
                 // The shard may have exited.
-                *told |= shard.send(taken).is_ok();
+                *notified |= shard.send(acks).is_ok();
             }
         }
         let Some(running) = self.running.get() else { return };
-        for (waker, _) in running.wakers.iter().zip(told).filter(|(_, told)| *told) {
+        for (waker, _) in running.wakers.iter().zip(notified).filter(|(_, notified)| *notified) {
             waker.wake();
         }
     }
@@ -290,31 +306,32 @@ impl Webhooks {
         config: &Config,
         tls: &TlsConfig,
         shard_count: u16,
-        running: &Arc<OnceLock<Running>>,
+        running: &Arc<OnceLock<RunningShards>>,
         health: &Arc<NodeHealth>,
     ) -> anyhow::Result<Self> {
-        let outside = &config.outside;
-        let (shards, taken): (Vec<_>, Vec<_>) =
-            (0..shard_count).map(|_| flume::unbounded()).unzip();
-        let desk = Desk {
+        let integrations = &config.integrations;
+        let (shards, acks): (Vec<_>, Vec<_>) = (0..shard_count).map(|_| flume::unbounded()).unzip();
+        let tracker = DeliveryTracker {
             shards: shards.into(),
             running: running.clone(),
             health: health.clone(),
             receiver: Arc::default(),
-            unkept: Arc::default(),
-            joint: Arc::default(),
-            begun: Instant::now(),
-            patience: outside.webhook_time_max,
-            tries_max: outside.webhook_retry_max,
+            volatile: Arc::default(),
+            shared_acks: Arc::default(),
+            started: Instant::now(),
+            retry_timeout: integrations.webhook_time_max,
+            attempts_max: integrations.webhook_retry_max,
         };
-        let wanted = Wanted::new(outside);
-        let is_on = wanted.tells != 0 || wanted.status;
-        let unread = outside.webhook_unread.then(|| Counter::new(shard_count, running));
-        let queues = match is_on.then(|| general(outside, tls)).flatten() {
-            Some(way) => Some(Arc::new(start_threads(config, &desk, &way, tls, unread.as_ref())?)),
+        let subscriptions = Subscriptions::new(integrations);
+        let is_on = subscriptions.kinds != 0 || subscriptions.status;
+        let unread = integrations.webhook_unread.then(|| UnreadCounter::new(shard_count, running));
+        let queues = match is_on.then(|| default_endpoint(integrations, tls)).flatten() {
+            Some(endpoint) => {
+                Some(Arc::new(start_threads(config, &tracker, &endpoint, tls, unread.as_ref())?))
+            }
             None => None,
         };
-        Ok(Self { queues, wanted, feed: Arc::default(), desk, taken: taken.into(), unread })
+        Ok(Self { queues, subscriptions, feed: Arc::default(), tracker, acks: acks.into(), unread })
     }
 
     /// Registers the plugin feed as a second consumer.
@@ -328,30 +345,30 @@ impl Webhooks {
     }
 
     /// Acknowledges events on behalf of the plugin feed.
-    pub(super) fn took(&self, events: &[Dispatch]) {
-        self.desk.end(events.iter().map(Taken::from));
+    pub(super) fn acknowledge(&self, events: &[Dispatch]) {
+        self.tracker.acknowledge(events.iter().map(EventId::from));
     }
 
     /// [`jindou_core::effect::Effect::Dispatch`].
     pub(super) fn dispatch(&self, dispatch: Dispatch) {
-        let queues = self.queues.as_ref().filter(|_| self.wanted.has(&dispatch.what));
-        let feed = self.feed.get().filter(|feed| feed.wants(&dispatch.what));
+        let queues = self.queues.as_ref().filter(|_| self.subscriptions.contains(&dispatch.event));
+        let feed = self.feed.get().filter(|feed| feed.is_subscribed(&dispatch.event));
         if let Some(feed) = feed {
             if queues.is_some() {
-                self.desk.joint.add((&dispatch).into());
+                self.tracker.shared_acks.add((&dispatch).into());
             }
             if !feed.push(dispatch.clone()) {
-                self.desk.end(std::iter::once((&dispatch).into()));
+                self.tracker.acknowledge(std::iter::once((&dispatch).into()));
             }
         }
         let Some(queues) = queues else {
             if feed.is_none() {
                 // The event has no subscriber.
-                self.desk.end(std::iter::once((&dispatch).into()));
+                self.tracker.acknowledge(std::iter::once((&dispatch).into()));
             }
             return;
         };
-        let queue = match (&dispatch.what, &queues.agents) {
+        let queue = match (&dispatch.event, &queues.agents) {
             (WebhookEvent::Stored(message), Some(agents))
                 if message.channel.kind == kind::AGENT =>
             {
@@ -361,8 +378,8 @@ impl Webhooks {
             (WebhookEvent::Offline { .. }, _) => &queues.offline,
             (WebhookEvent::Status(_), _) => &queues.status,
         };
-        if !dispatch.has_row() && !self.desk.unkept.add(&dispatch) {
-            return self.desk.give_up_unkept((&dispatch).into());
+        if !dispatch.is_durable() && !self.tracker.volatile.add(&dispatch) {
+            return self.tracker.drop_overflow((&dispatch).into());
         }
         // The workers live as long as the process.
         let _ = queue.send(dispatch);
@@ -370,24 +387,26 @@ impl Webhooks {
 
     /// Waits briefly for volatile events after the shards have stopped.
     pub(super) fn finish(&self) {
-        self.desk.unkept.wait(LAST_WORDS_MAX);
+        self.tracker.volatile.wait(SHUTDOWN_FLUSH_TIMEOUT);
     }
 
     /// Forwards acknowledgements to a shard's inbox.
-    pub(super) fn listen(&self, handle: &Handle, shard: ShardId) {
-        let Some(taken) = self.taken.get(usize::from(shard.0)).cloned() else {
+    pub(super) fn attach(&self, handle: &Handle, shard: ShardId) {
+        let Some(acks) = self.acks.get(usize::from(shard.0)).cloned() else {
             return;
         };
         handle.add_source(move |handle| {
-            for Taken { slot, incarnation, number } in taken.try_iter().take(TAKEN_PER_TURN_MAX) {
-                handle.push(Event::Dispatched { slot, incarnation, number });
+            for EventId { raft_group, incarnation, number } in
+                acks.try_iter().take(ACKS_PER_TURN_MAX)
+            {
+                handle.push(Event::Dispatched { raft_group, incarnation, number });
             }
-            !taken.is_empty()
+            !acks.is_empty()
         });
     }
 
     /// Makes a shard serve unread counts, if enabled.
-    pub(super) fn count_unread(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
+    pub(super) fn attach_unread_counter(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
         if let Some(unread) = &self.unread {
             unread.serve(handle, shard, api);
         }
@@ -395,60 +414,81 @@ impl Webhooks {
 }
 
 /// The endpoint for all events except agent messages. gRPC takes precedence over HTTP.
-fn general(outside: &Outside, tls: &TlsConfig) -> Option<Way> {
-    if let Some(addr) = &outside.webhook_grpc {
-        return Some(Way::Grpc(addr.clone()));
+fn default_endpoint(integrations: &Integrations, tls: &TlsConfig) -> Option<Endpoint> {
+    if let Some(addr) = &integrations.webhook_grpc {
+        return Some(Endpoint::Grpc(addr.clone()));
     }
-    let url = outside.webhook_http.as_deref()?;
-    Some(Way::Http(HttpPost::new(url, outside.webhook_secret.clone(), tls)))
+    let url = integrations.webhook_http.as_deref()?;
+    Some(Endpoint::Http(HttpTransport::new(url, integrations.webhook_secret.clone(), tls)))
 }
 
 fn start_threads(
     config: &Config,
-    desk: &Desk,
-    way: &Way,
+    tracker: &DeliveryTracker,
+    endpoint: &Endpoint,
     tls: &TlsConfig,
-    unread: Option<&Counter>,
+    unread: Option<&UnreadCounter>,
 ) -> anyhow::Result<Queues> {
-    let outside = &config.outside;
+    let integrations = &config.integrations;
     let (notify, notify_queue) = flume::unbounded();
     let (offline, offline_queue) = flume::unbounded();
     let (status, status_queue) = flume::unbounded();
     let node = NodeId(config.cluster.node_id.into());
     for n in 0..OFFLINE_THREAD_COUNT {
-        let (queue, way, desk) = (offline_queue.clone(), way.clone(), desk.clone());
-        let (compress_above, unread) = (outside.webhook_compress_above, unread.cloned());
+        let (queue, endpoint, tracker) = (offline_queue.clone(), endpoint.clone(), tracker.clone());
+        let (compress_above, unread) = (integrations.webhook_compress_above, unread.cloned());
         spawn(format!("offline-{n}"), move || {
-            let (post, refused) = (way.open(), Vec::new());
-            Singles { queue, post, desk, compress_above, node, unread, refused }.run();
+            let (transport, rejected) = (endpoint.open(), Vec::new());
+            OfflineSender { queue, transport, tracker, compress_above, node, unread, rejected }
+                .run();
         })?;
     }
-    let batches = |event, queue, way: Way, desk: Desk, count_max, interval| {
-        let wish = Wish::default();
-        move || Batches { event, queue, post: way.open(), desk, count_max, interval, wish }.run()
-    };
-    let interval = outside.webhook_interval;
-    let agents = match outside.agent_webhook.as_deref() {
+    let batches =
+        |event, queue, endpoint: Endpoint, tracker: DeliveryTracker, count_max, interval| {
+            let acceptance = Acceptance::default();
+            move || {
+                BatchSender {
+                    event,
+                    queue,
+                    transport: endpoint.open(),
+                    tracker,
+                    count_max,
+                    interval,
+                    acceptance,
+                }
+                .run()
+            }
+        };
+    let interval = integrations.webhook_interval;
+    let agents = match integrations.agent_webhook.as_deref() {
         Some(url) => {
             let (agents, queue) = flume::unbounded();
             // Always HTTP.
-            let way = Way::Http(HttpPost::new(url, outside.webhook_secret.clone(), tls));
-            let desk = Desk { receiver: Arc::default(), ..desk.clone() };
-            let run = batches(NOTIFY, queue, way, desk, outside.agent_batch_max, interval);
+            let endpoint =
+                Endpoint::Http(HttpTransport::new(url, integrations.webhook_secret.clone(), tls));
+            let tracker = DeliveryTracker { receiver: Arc::default(), ..tracker.clone() };
+            let run =
+                batches(NOTIFY, queue, endpoint, tracker, integrations.agent_batch_max, interval);
             spawn("notify-agents".to_owned(), run)?;
             Some(agents)
         }
         None => None,
     };
-    let run =
-        batches(STATUS, status_queue, way.clone(), desk.clone(), STATUS_COUNT_MAX, STATUS_INTERVAL);
+    let run = batches(
+        STATUS,
+        status_queue,
+        endpoint.clone(),
+        tracker.clone(),
+        STATUS_COUNT_MAX,
+        STATUS_INTERVAL,
+    );
     spawn("status".to_owned(), run)?;
     let run = batches(
         NOTIFY,
         notify_queue,
-        way.clone(),
-        desk.clone(),
-        outside.webhook_batch_max,
+        endpoint.clone(),
+        tracker.clone(),
+        integrations.webhook_batch_max,
         interval,
     );
     spawn("notify".to_owned(), run)?;
@@ -471,18 +511,19 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn only_what_is_in_focus_is_told_and_nothing_without_an_address() {
-        let wanted = |file: &str| {
-            let Wanted { tells, status } = Wanted::new(&config(file, &[]).outside);
-            (tells, status)
+    fn subscriptions_follow_address_and_filter() {
+        let subscriptions = |file: &str| {
+            let Subscriptions { kinds, status } =
+                Subscriptions::new(&config(file, &[]).integrations);
+            (kinds, status)
         };
-        assert_eq!(wanted(""), (0, false));
-        assert_eq!(wanted("agent: {webhook: {httpAddr: 'http://a'}}"), (0, false));
-        assert_eq!(wanted("webhook: {httpAddr: 'http://a'}"), (tell::ALL, true));
-        assert_eq!(wanted("webhook: {grpcAddr: 'a:1'}"), (tell::ALL, true));
+        assert_eq!(subscriptions(""), (0, false));
+        assert_eq!(subscriptions("agent: {webhook: {httpAddr: 'http://a'}}"), (0, false));
+        assert_eq!(subscriptions("webhook: {httpAddr: 'http://a'}"), (webhook_flag::ALL, true));
+        assert_eq!(subscriptions("webhook: {grpcAddr: 'a:1'}"), (webhook_flag::ALL, true));
         let focus = "webhook: {httpAddr: 'http://a', focusEvents: [msg.offline, no.such]}";
-        assert_eq!(wanted(focus), (tell::OFFLINE, false));
+        assert_eq!(subscriptions(focus), (webhook_flag::OFFLINE, false));
         let focus = "webhook: {httpAddr: 'http://a', focusEvents: [no.such]}";
-        assert_eq!(wanted(focus), (tell::ALL, true));
+        assert_eq!(subscriptions(focus), (webhook_flag::ALL, true));
     }
 }

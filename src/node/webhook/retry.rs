@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use jindou_core::notice::Dispatch;
 
-use super::{Taken, batches::Batches, singles::Singles};
+use super::{EventId, batches::BatchSender, singles::OfflineSender};
 
 /// Retry interval for an individually rejected event.
-const ASIDE: Duration = Duration::from_secs(60);
+const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes of rejected events that a worker retains for retry; beyond it the oldest are dropped.
-const REFUSED_SIZE_MAX: usize = 1 << 20;
+const REJECTED_SIZE_MAX: usize = 1 << 20;
 
-const FIRST: Duration = Duration::from_secs(1);
-const MAX: Duration = Duration::from_secs(15);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// Exponential backoff from 1 s to 15 s.
 #[derive(Debug, Default)]
@@ -24,91 +24,101 @@ pub(crate) struct Backoff {
 impl Backoff {
     /// Returns the delay after another failure.
     pub(crate) fn next(&mut self) -> Duration {
-        let next = self.last.map_or(FIRST, |last| (last * 2).min(MAX));
+        let next = self.last.map_or(BACKOFF_MIN, |last| (last * 2).min(BACKOFF_MAX));
         self.last = Some(next);
         next
     }
 }
 
 /// A rejected event that is retried separately, so that it does not block others.
-pub(super) struct Aside {
+pub(super) struct DeferredEvent {
     pub(super) dispatch: Dispatch,
-    pub(super) begun: Instant,
+    pub(super) started: Instant,
     pub(super) due: Instant,
 }
 
-impl Batches {
-    pub(super) fn tell_later(
+impl BatchSender {
+    pub(super) fn defer(
         &self,
-        refused: Vec<Dispatch>,
-        begun: Instant,
-        aside: &mut Vec<Aside>,
+        rejected: Vec<Dispatch>,
+        started: Instant,
+        deferred: &mut Vec<DeferredEvent>,
     ) {
-        let due = Instant::now() + ASIDE;
-        tracing::warn!(event = self.event, count = refused.len(), retry_interval_s = ASIDE.as_secs(), "webhook events rejected; retrying later");
-        aside.extend(refused.into_iter().map(|dispatch| Aside { dispatch, begun, due }));
+        let due = Instant::now() + DEFERRED_RETRY_INTERVAL;
+        tracing::warn!(
+            event = self.event,
+            count = rejected.len(),
+            retry_interval_s = DEFERRED_RETRY_INTERVAL.as_secs(),
+            "webhook events rejected; retrying later"
+        );
+        deferred.extend(rejected.into_iter().map(|dispatch| DeferredEvent {
+            dispatch,
+            started,
+            due,
+        }));
     }
 
     /// Retries the deferred events that are due.
-    pub(super) fn try_aside(&mut self, aside: &mut Vec<Aside>) {
+    pub(super) fn retry_deferred(&mut self, deferred: &mut Vec<DeferredEvent>) {
         let now = Instant::now();
-        let due: Vec<Aside> = aside.extract_if(.., |aside| aside.due <= now).collect();
+        let due: Vec<DeferredEvent> =
+            deferred.extract_if(.., |deferred| deferred.due <= now).collect();
         for mut one in due {
-            let taken = std::iter::once(Taken::from(&one.dispatch));
-            let Err(error) = self.call(std::slice::from_ref(&one.dispatch)) else {
-                self.desk.took(taken);
+            let acks = std::iter::once(EventId::from(&one.dispatch));
+            let Err(error) = self.send(std::slice::from_ref(&one.dispatch)) else {
+                self.tracker.on_delivered(acks);
                 continue;
             };
-            if self.is_unwanted(&error) {
-                self.desk.give_up_refused(self.event, taken);
-            } else if one.begun.elapsed() >= self.desk.patience {
-                self.desk.give_up(self.event, taken);
+            if self.is_unsupported(&error) {
+                self.tracker.drop_rejected(self.event, acks);
+            } else if one.started.elapsed() >= self.tracker.retry_timeout {
+                self.tracker.drop_expired(self.event, acks);
             } else {
-                one.due = Instant::now() + ASIDE;
-                aside.push(one);
+                one.due = Instant::now() + DEFERRED_RETRY_INTERVAL;
+                deferred.push(one);
             }
         }
     }
 }
 
 /// A rejected offline event awaiting retry.
-pub(super) struct Refused {
+pub(super) struct RejectedEvent {
     pub(super) body: Bytes,
-    pub(super) tries: u32,
+    pub(super) attempts: u32,
     pub(super) backoff: Backoff,
     pub(super) due: Instant,
 }
 
-impl Singles {
+impl OfflineSender {
     /// Schedules a retry, or drops the event after its last attempt.
-    pub(super) fn keep(&mut self, refused: Refused) {
-        if refused.tries >= self.desk.tries_max {
-            return self.desk.count_given_up(1);
+    pub(super) fn schedule_retry(&mut self, rejected: RejectedEvent) {
+        if rejected.attempts >= self.tracker.attempts_max {
+            return self.tracker.count_dropped(1);
         }
-        self.refused.push(refused);
-        while self.refused.len() > 1 && self.refused_size() > REFUSED_SIZE_MAX {
-            self.refused.remove(0);
-            self.desk.count_given_up(1);
+        self.rejected.push(rejected);
+        while self.rejected.len() > 1 && self.rejected_size() > REJECTED_SIZE_MAX {
+            self.rejected.remove(0);
+            self.tracker.count_dropped(1);
         }
     }
 
-    fn refused_size(&self) -> usize {
-        self.refused.iter().map(|refused| refused.body.len()).sum()
+    fn rejected_size(&self) -> usize {
+        self.rejected.iter().map(|rejected| rejected.body.len()).sum()
     }
 
     /// Retries one event that is due.
-    pub(super) fn try_again(&mut self) {
+    pub(super) fn retry_due(&mut self) {
         let now = Instant::now();
-        let Some(place) = self.refused.iter().position(|refused| refused.due <= now) else {
+        let Some(index) = self.rejected.iter().position(|rejected| rejected.due <= now) else {
             return;
         };
-        let mut refused = self.refused.remove(place);
-        if self.post(&refused.body).is_ok() {
-            return self.desk.count_taken(1);
+        let mut rejected = self.rejected.remove(index);
+        if self.post(&rejected.body).is_ok() {
+            return self.tracker.count_delivered(1);
         }
-        refused.tries += 1;
-        refused.due = Instant::now() + refused.backoff.next();
-        self.keep(refused);
+        rejected.attempts += 1;
+        rejected.due = Instant::now() + rejected.backoff.next();
+        self.schedule_retry(rejected);
     }
 }
 
@@ -117,9 +127,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_a_bound() {
+    fn backoff_doubles_up_to_limit() {
         let mut backoff = Backoff::default();
-        let pauses: Vec<u64> = (0..6).map(|_| backoff.next().as_secs()).collect();
-        assert_eq!(pauses, [1, 2, 4, 8, 15, 15]);
+        let delays: Vec<u64> = (0..6).map(|_| backoff.next().as_secs()).collect();
+        assert_eq!(delays, [1, 2, 4, 8, 15, 15]);
     }
 }

@@ -8,83 +8,87 @@
 use std::{thread, time::Instant};
 
 use bytes::Bytes;
-use jindou_api::Offline;
+use jindou_api::OfflineEvent;
 use jindou_core::{
     id::NodeId,
     notice::{Dispatch, WebhookEvent},
 };
 
 use super::{
-    Desk, OFFLINE, Taken,
-    call::{CallError, Post},
-    retry::{Backoff, Refused},
-    unread::Counter,
+    DeliveryTracker, EventId, OFFLINE,
+    call::{DeliveryError, WebhookTransport},
+    retry::{Backoff, RejectedEvent},
+    unread::UnreadCounter,
 };
 
 /// One msg.offline worker.
-pub(super) struct Singles {
+pub(super) struct OfflineSender {
     pub(super) queue: flume::Receiver<Dispatch>,
-    pub(super) post: Box<dyn Post>,
-    pub(super) desk: Desk,
+    pub(super) transport: Box<dyn WebhookTransport>,
+    pub(super) tracker: DeliveryTracker,
     pub(super) compress_above: Option<usize>,
     pub(super) node: NodeId,
-    pub(super) unread: Option<Counter>,
-    pub(super) refused: Vec<Refused>,
+    pub(super) unread: Option<UnreadCounter>,
+    pub(super) rejected: Vec<RejectedEvent>,
 }
 
-impl Singles {
+impl OfflineSender {
     /// Delivers events until the process exits.
     pub(super) fn run(mut self) {
         loop {
-            let next = match self.refused.iter().map(|refused| refused.due).min() {
+            let next = match self.rejected.iter().map(|rejected| rejected.due).min() {
                 Some(due) => self.queue.recv_deadline(due),
                 None => self.queue.recv().map_err(|_| flume::RecvTimeoutError::Disconnected),
             };
             match next {
                 Ok(dispatch) => {
-                    self.tell(&dispatch);
-                    if !dispatch.has_row() {
-                        self.desk.unkept.remove(&dispatch);
+                    self.deliver(&dispatch);
+                    if !dispatch.is_durable() {
+                        self.tracker.volatile.remove(&dispatch);
                     }
                 }
                 Err(flume::RecvTimeoutError::Timeout) => {}
                 Err(flume::RecvTimeoutError::Disconnected) => return,
             }
-            self.try_again();
+            self.retry_due();
         }
     }
 
-    fn tell(&mut self, dispatch: &Dispatch) {
-        let taken = std::iter::once(Taken::from(dispatch));
-        let WebhookEvent::Offline { message, uids } = &dispatch.what else {
-            return self.desk.end(taken);
+    fn deliver(&mut self, dispatch: &Dispatch) {
+        let acks = std::iter::once(EventId::from(dispatch));
+        let WebhookEvent::Offline { message, uids } = &dispatch.event else {
+            return self.tracker.acknowledge(acks);
         };
         // Draining shards no longer serve unread counts.
-        let unread = self.unread.as_ref().filter(|_| !self.desk.health.is_draining());
-        let unread = unread.map(|unread| unread.ask(dispatch.slot, message, uids));
+        let unread = self.unread.as_ref().filter(|_| !self.tracker.health.is_draining());
+        let unread = unread.map(|unread| unread.totals(dispatch.raft_group, message, uids));
         let unread = unread.unwrap_or_default();
-        let offline = Offline { message, uids, unread: &unread, source: self.node };
+        let offline = OfflineEvent { message, uids, unread: &unread, source: self.node };
         let body = offline.body(self.compress_above);
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut backoff = Backoff::default();
         loop {
             let Err(error) = self.post(&body) else {
-                return self.desk.took(taken);
+                return self.tracker.on_delivered(acks);
             };
-            if !matches!(error, CallError::Away(_) | CallError::Cut(_)) {
-                self.desk.end(taken);
-                let refused =
-                    Refused { body, tries: 1, due: Instant::now() + backoff.next(), backoff };
-                return self.keep(refused);
+            if !matches!(error, DeliveryError::Unavailable(_) | DeliveryError::ConnectionReset(_)) {
+                self.tracker.acknowledge(acks);
+                let rejected = RejectedEvent {
+                    body,
+                    attempts: 1,
+                    due: Instant::now() + backoff.next(),
+                    backoff,
+                };
+                return self.schedule_retry(rejected);
             }
-            if begun.elapsed() >= self.desk.patience {
-                return self.desk.give_up(OFFLINE, taken);
+            if started.elapsed() >= self.tracker.retry_timeout {
+                return self.tracker.drop_expired(OFFLINE, acks);
             }
             thread::sleep(backoff.next());
         }
     }
 
-    pub(super) fn post(&mut self, body: &Bytes) -> Result<(), CallError> {
-        self.desk.call(&mut *self.post, OFFLINE, body)
+    pub(super) fn post(&mut self, body: &Bytes) -> Result<(), DeliveryError> {
+        self.tracker.send(&mut *self.transport, OFFLINE, body)
     }
 }

@@ -7,29 +7,29 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{ChannelId, SlotId},
+    id::{ChannelId, RaftGroupId},
     message::Message,
     notice::{Dispatch, WebhookEvent},
 };
 
 use super::{
-    Desk,
-    call::{CallError, Post},
+    DeliveryTracker,
+    call::{DeliveryError, WebhookTransport},
 };
 use crate::node::health::NodeHealth;
 
 /// A tracker with the given attempt limit.
-pub(super) fn desk(tries_max: u32) -> Desk {
-    Desk {
+pub(super) fn tracker(attempts_max: u32) -> DeliveryTracker {
+    DeliveryTracker {
         shards: Arc::default(),
         running: Arc::default(),
         health: Arc::new(NodeHealth::new(1, false, 0)),
         receiver: Arc::default(),
-        unkept: Arc::default(),
-        joint: Arc::default(),
-        begun: Instant::now(),
-        patience: Duration::from_hours(1),
-        tries_max,
+        volatile: Arc::default(),
+        shared_acks: Arc::default(),
+        started: Instant::now(),
+        retry_timeout: Duration::from_hours(1),
+        attempts_max,
     }
 }
 
@@ -47,21 +47,21 @@ pub(super) fn message_of(seq: u64, size: usize) -> Message {
         timestamp: 0,
         topic: "".into(),
         stream_no: "".into(),
-        shown: None,
+        display_channel_id: None,
         payload: vec![0; size].into(),
     }
 }
 
 /// A stored event of the first Raft group.
-pub(super) fn event(number: u64, what: WebhookEvent) -> Dispatch {
-    Dispatch { slot: SlotId(0), incarnation: 0, number, what }
+pub(super) fn event(number: u64, event: WebhookEvent) -> Dispatch {
+    Dispatch { raft_group: RaftGroupId(0), incarnation: 0, number, event }
 }
 
 /// A transport that responds by calling a closure with the body.
-pub(super) struct Answers<F>(pub(super) F);
+pub(super) struct MockTransport<F>(pub(super) F);
 
-impl<F: FnMut(&Bytes) -> Result<(), CallError>> Post for Answers<F> {
-    fn post(&mut self, _: &str, body: &Bytes) -> Result<(), CallError> {
+impl<F: FnMut(&Bytes) -> Result<(), DeliveryError>> WebhookTransport for MockTransport<F> {
+    fn post(&mut self, _: &str, body: &Bytes) -> Result<(), DeliveryError> {
         (self.0)(body)
     }
 }

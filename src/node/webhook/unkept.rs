@@ -17,13 +17,13 @@ const UID_SIZE: usize = 48;
 
 /// The memory budget of queued volatile events.
 #[derive(Default)]
-pub(crate) struct Unkept {
+pub(crate) struct VolatileBudget {
     size: Mutex<usize>,
-    is_less: Condvar,
+    released: Condvar,
 }
 
 fn size_of(dispatch: &Dispatch) -> usize {
-    let size = match &dispatch.what {
+    let size = match &dispatch.event {
         WebhookEvent::Offline { message, uids } => message.payload.len() + UID_SIZE * uids.len(),
         WebhookEvent::Stored(message) => message.payload.len(),
         WebhookEvent::Status(item) => item.len(),
@@ -31,7 +31,7 @@ fn size_of(dispatch: &Dispatch) -> usize {
     OVERHEAD + size
 }
 
-impl Unkept {
+impl VolatileBudget {
     /// Reserves space for an event; `false` if the budget is exhausted.
     pub(crate) fn add(&self, dispatch: &Dispatch) -> bool {
         let Ok(mut size) = self.size.lock() else { return false };
@@ -49,13 +49,13 @@ impl Unkept {
         if let Ok(mut size) = self.size.lock() {
             *size = size.saturating_sub(size_of(dispatch));
         }
-        self.is_less.notify_all();
+        self.released.notify_all();
     }
 
     /// Waits until no event is queued or the timeout expires.
-    pub(super) fn wait(&self, time_max: Duration) {
+    pub(super) fn wait(&self, timeout: Duration) {
         if let Ok(size) = self.size.lock() {
-            let _ = self.is_less.wait_timeout_while(size, time_max, |size| *size > 0);
+            let _ = self.released.wait_timeout_while(size, timeout, |size| *size > 0);
         }
     }
 }
@@ -65,11 +65,11 @@ mod tests {
     use std::sync::{Arc, atomic::Ordering};
 
     use super::super::{
-        Queues, Wanted, Webhooks,
-        testing::{desk, event, message_of},
+        Queues, Subscriptions, Webhooks,
+        testing::{event, message_of, tracker},
     };
     use super::*;
-    use jindou_core::notice::tell;
+    use jindou_core::notice::webhook_flag;
 
     /// Webhooks whose msg.offline queue has no worker.
     fn stuck() -> (Webhooks, flume::Receiver<Dispatch>) {
@@ -80,10 +80,10 @@ mod tests {
         (
             Webhooks {
                 queues,
-                wanted: Wanted { tells: tell::ALL, status: true },
+                subscriptions: Subscriptions { kinds: webhook_flag::ALL, status: true },
                 feed: Arc::default(),
-                desk: desk(1),
-                taken: Arc::default(),
+                tracker: tracker(1),
+                acks: Arc::default(),
                 unread: None,
             },
             queue,
@@ -91,22 +91,22 @@ mod tests {
     }
 
     #[test]
-    fn what_no_row_remembers_waits_within_a_bound() {
+    fn volatile_events_are_limited() {
         let (webhooks, queue) = stuck();
         let message = Arc::new(message_of(1, (1 << 20) - OVERHEAD - UID_SIZE));
         let event = |number| {
             let (message, uids) = (message.clone(), vec!["u".into()]);
             event(number, WebhookEvent::Offline { message, uids })
         };
-        let given_up = || webhooks.desk.health.webhooks.given_up.load(Ordering::Relaxed);
+        let dropped = || webhooks.tracker.health.webhooks.dropped.load(Ordering::Relaxed);
         for _ in 0..100 {
             webhooks.dispatch(event(u64::MAX));
         }
-        assert_eq!((queue.len(), given_up()), (64, 36));
+        assert_eq!((queue.len(), dropped()), (64, 36));
         webhooks.dispatch(event(1));
-        assert_eq!((queue.len(), given_up()), (65, 36), "stored events are exempt");
-        webhooks.desk.unkept.remove(&event(u64::MAX));
+        assert_eq!((queue.len(), dropped()), (65, 36), "stored events are exempt");
+        webhooks.tracker.volatile.remove(&event(u64::MAX));
         webhooks.dispatch(event(u64::MAX));
-        assert_eq!((queue.len(), given_up()), (66, 36));
+        assert_eq!((queue.len(), dropped()), (66, 36));
     }
 }

@@ -11,59 +11,64 @@ use futures::{StreamExt as _, stream};
 use jindou_api::Api;
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::{
-    id::{Name, ShardId, SlotId},
+    id::{Name, RaftGroupId, ShardId},
     message::SharedMessage,
 };
 use jindou_net::Handle;
 
-use super::super::Running;
+use super::super::RunningShards;
 
 /// With more recipients, totals are omitted because counting would delay the event too long.
 pub(super) const UID_COUNT_MAX: usize = 1_000;
 /// Recipients counted concurrently.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 /// After this timeout, the event is sent without totals.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One total per recipient; `None` if unavailable.
 pub(super) type Totals = Vec<Option<u64>>;
 
-struct Question {
+struct CountRequest {
     message: SharedMessage,
     uids: Vec<Name>,
-    answer: flume::Sender<Totals>,
+    reply: flume::Sender<Totals>,
 }
 
 /// Requests unread totals from the shards. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Counter {
-    shards: Arc<[(flume::Sender<Question>, flume::Receiver<Question>)]>,
-    running: Arc<OnceLock<Running>>,
+pub(super) struct UnreadCounter {
+    shards: Arc<[(flume::Sender<CountRequest>, flume::Receiver<CountRequest>)]>,
+    running: Arc<OnceLock<RunningShards>>,
 }
 
-impl Counter {
-    pub(super) fn new(shard_count: u16, running: &Arc<OnceLock<Running>>) -> Self {
+impl UnreadCounter {
+    pub(super) fn new(shard_count: u16, running: &Arc<OnceLock<RunningShards>>) -> Self {
         let shards = (0..shard_count).map(|_| flume::unbounded()).collect();
         Self { shards, running: running.clone() }
     }
 
     /// Blocks for the totals of a message's recipients; empty if unavailable.
-    pub(super) fn ask(&self, slot: SlotId, message: &SharedMessage, uids: &[Name]) -> Totals {
+    pub(super) fn totals(
+        &self,
+        raft_group: RaftGroupId,
+        message: &SharedMessage,
+        uids: &[Name],
+    ) -> Totals {
         let shard_count = u16::try_from(self.shards.len()).unwrap_or(1).max(1);
-        let place = usize::from(ShardId::of(slot, shard_count).0);
-        let (Some((queue, _)), Some(running)) = (self.shards.get(place), self.running.get()) else {
+        let index = usize::from(ShardId::of(raft_group, shard_count).0);
+        let (Some((queue, _)), Some(running)) = (self.shards.get(index), self.running.get()) else {
             return Totals::new();
         };
         if uids.len() > UID_COUNT_MAX {
             return Totals::new();
         }
-        let (answer, answered) = flume::bounded(1);
+        let (reply, response_rx) = flume::bounded(1);
         // `self` holds the receiver, so sending cannot fail.
-        let _ = queue.send(Question { message: message.clone(), uids: uids.to_vec(), answer });
-        if let Some(waker) = running.wakers.get(place) {
+        let _ = queue.send(CountRequest { message: message.clone(), uids: uids.to_vec(), reply });
+        if let Some(waker) = running.wakers.get(index) {
             waker.wake();
         }
-        answered.recv_timeout(PATIENCE).unwrap_or_default()
+        response_rx.recv_timeout(TIMEOUT).unwrap_or_default()
     }
 
     /// Makes a shard serve count requests.
@@ -73,17 +78,18 @@ impl Counter {
         };
         let api = api.clone();
         handle.add_source(move |_| {
-            for question in queue.try_iter() {
-                drop(Runtime::spawn(count(api.clone(), question)));
+            for request in queue.try_iter() {
+                drop(Runtime::spawn(count(api.clone(), request)));
             }
             false
         });
     }
 }
 
-async fn count(api: Rc<Api>, question: Question) {
-    let Question { message, uids, answer } = question;
-    let totals = stream::iter(&uids).map(|uid| api.unread_total(uid, &message)).buffered(AT_ONCE);
+async fn count(api: Rc<Api>, request: CountRequest) {
+    let CountRequest { message, uids, reply } = request;
+    let totals =
+        stream::iter(&uids).map(|uid| api.unread_total(uid, &message)).buffered(CONCURRENCY);
     // The requester may have timed out.
-    let _ = answer.send(totals.collect().await);
+    let _ = reply.send(totals.collect().await);
 }

@@ -29,7 +29,7 @@ use std::{
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use jindou_core::id::ShardId;
-use jindou_storage::{Completion, LogLane, LogOptions, LogStorage, Outcome, completions};
+use jindou_storage::{Completion, DiskLog, LogOptions, LogStorage, Outcome, completions};
 use segments::SegmentLog;
 
 const GROUP_COUNT: usize = 64;
@@ -83,7 +83,7 @@ fn open(kind: &str, path: &Path) -> Arc<dyn LogStorage> {
             if let Ok(mib) = std::env::var("MEMORY_MIB") {
                 options.memory_size_max = mib.parse::<u64>().unwrap() << 20;
             }
-            Arc::new(LogLane::open(&options, Arc::new(|e| panic!("{e}"))).unwrap())
+            Arc::new(DiskLog::open(&options, Arc::new(|e| panic!("{e}"))).unwrap())
         }
         "segments" => Arc::new(SegmentLog::open(path).unwrap()),
         other => panic!("{other}: fjall or segments"),
@@ -95,19 +95,19 @@ fn run(kind: &str, path: &Path, in_flight: usize, per_entry: usize, seconds: u64
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
     let entry = payload(per_entry * MESSAGE_SIZE);
     let mut next_index = [1u64; GROUP_COUNT];
-    let mut begun = vec![Instant::now(); in_flight];
-    let append = |place: usize, next_index: &mut [u64; GROUP_COUNT]| {
-        let group = place % GROUP_COUNT;
+    let mut started_at = vec![Instant::now(); in_flight];
+    let append = |position: usize, next_index: &mut [u64; GROUP_COUNT]| {
+        let group = position % GROUP_COUNT;
         let index = next_index[group];
         next_index[group] += 1;
         // Allocate each entry separately, as in production.
         let entries = vec![(index, Bytes::copy_from_slice(&entry))];
-        let done = sender.done(place as u64);
+        let done = sender.done(position as u64);
         log.append(group as u16, entries, done).unwrap();
     };
-    for (place, begun) in begun.iter_mut().enumerate() {
-        *begun = Instant::now();
-        append(place, &mut next_index);
+    for (position, started_at) in started_at.iter_mut().enumerate() {
+        *started_at = Instant::now();
+        append(position, &mut next_index);
     }
     let mut latency = Histogram::<u64>::new_with_bounds(1, 60_000_000, 3).unwrap();
     let warm = Duration::from_secs(1);
@@ -133,7 +133,7 @@ fn run(kind: &str, path: &Path, in_flight: usize, per_entry: usize, seconds: u64
         }
         if at >= warm {
             before.get_or_insert_with(|| (cpu(), written()));
-            latency.record((now - begun[token as usize]).as_nanos() as u64 / 1000).unwrap();
+            latency.record((now - started_at[token as usize]).as_nanos() as u64 / 1000).unwrap();
         }
         second_count += 1;
         if at >= second_at + Duration::from_secs(1) {
@@ -156,7 +156,7 @@ fn run(kind: &str, path: &Path, in_flight: usize, per_entry: usize, seconds: u64
                 }
             }
         }
-        begun[token as usize] = now;
+        started_at[token as usize] = now;
         append(token as usize, &mut next_index);
     }
     let (before_cpu, before_written) = before.unwrap();
@@ -181,11 +181,11 @@ fn run(kind: &str, path: &Path, in_flight: usize, per_entry: usize, seconds: u64
 fn payload(size: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15u64;
     (0..size)
-        .map(|place| {
+        .map(|position| {
             state ^= state << 13;
             state ^= state >> 7;
             state ^= state << 17;
-            if place % 2 == 0 { state as u8 } else { b'a' }
+            if position % 2 == 0 { state as u8 } else { b'a' }
         })
         .collect()
 }

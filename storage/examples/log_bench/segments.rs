@@ -48,9 +48,9 @@ struct Group {
     vote: Option<Bytes>,
 }
 
-struct Lane {
+struct SegmentWriter {
     path: PathBuf,
-    made: u64,
+    created_count: u64,
     generation: u64,
     live: VecDeque<Segment>,
     free: Vec<File>,
@@ -63,9 +63,9 @@ impl SegmentLog {
         std::fs::create_dir_all(path)?;
         let (queue, requests) = flume::unbounded();
         let size = Arc::new(AtomicUsize::new(0));
-        let mut lane = Lane {
+        let mut writer = SegmentWriter {
             path: path.to_owned(),
-            made: 0,
+            created_count: 0,
             generation: 0,
             live: VecDeque::new(),
             free: Vec::new(),
@@ -74,11 +74,11 @@ impl SegmentLog {
         };
         // Pre-write three segments to start in a steady state.
         for _ in 0..3 {
-            let file = lane.make()?;
-            lane.free.push(file);
+            let file = writer.create_segment()?;
+            writer.free.push(file);
         }
-        lane.rotate()?;
-        thread::spawn(move || lane.run(&requests).unwrap());
+        writer.rotate()?;
+        thread::spawn(move || writer.run(&requests).unwrap());
         Ok(Self { queue, size })
     }
 
@@ -87,18 +87,18 @@ impl SegmentLog {
     }
 }
 
-impl Lane {
-    fn make(&mut self) -> io::Result<File> {
-        self.made += 1;
+impl SegmentWriter {
+    fn create_segment(&mut self) -> io::Result<File> {
+        self.created_count += 1;
         let file = OpenOptions::new()
             .create(true)
             .truncate(true)
             .read(true)
             .write(true)
-            .open(self.path.join(format!("{}.seg", self.made)))?;
+            .open(self.path.join(format!("{}.seg", self.created_count)))?;
         let zeros = vec![0u8; 4 << 10];
-        for place in 0..SEGMENT_SIZE >> 12 {
-            file.write_all_at(&zeros, place << 12)?;
+        for block in 0..SEGMENT_SIZE >> 12 {
+            file.write_all_at(&zeros, block << 12)?;
         }
         file.sync_all()?;
         Ok(file)
@@ -118,7 +118,7 @@ impl Lane {
         }
         let file = match self.free.pop() {
             Some(file) => file,
-            None => self.make()?,
+            None => self.create_segment()?,
         };
         self.generation += 1;
         self.end = 0;
@@ -286,7 +286,7 @@ impl LogStorage for SegmentLog {
         self.size.load(Ordering::Relaxed)
     }
 
-    fn written(&self) -> u64 {
+    fn write_count(&self) -> u64 {
         0
     }
 }

@@ -37,7 +37,7 @@ pub(crate) enum Change {
 
 /// Reads one batch; `None` if it is invalid or the input has ended.
 pub(super) fn read(reader: &mut impl Read) -> io::Result<Option<Batch>> {
-    whole_or_none(read_whole(reader, None))
+    eof_as_none(parse(reader, None))
 }
 
 /// Reads one batch and its operations. `changes` is valid only if the batch is intact.
@@ -45,17 +45,17 @@ pub(super) fn read_changes(
     reader: &mut impl Read,
     changes: &mut Vec<Change>,
 ) -> io::Result<Option<Batch>> {
-    whole_or_none(read_whole(reader, Some(changes)))
+    eof_as_none(parse(reader, Some(changes)))
 }
 
-fn whole_or_none(batch: io::Result<Option<Batch>>) -> io::Result<Option<Batch>> {
+fn eof_as_none(batch: io::Result<Option<Batch>>) -> io::Result<Option<Batch>> {
     match batch {
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         batch => batch,
     }
 }
 
-fn read_whole(
+fn parse(
     reader: &mut impl Read,
     mut changes: Option<&mut Vec<Change>>,
 ) -> io::Result<Option<Batch>> {
@@ -76,8 +76,8 @@ fn read_whole(
             3 if left == 0 => {
                 let expected = u64::from_le_bytes(take(reader, &mut size)?);
                 let magic: [u8; 4] = take(reader, &mut size)?;
-                let whole = magic == MAGIC && hash.digest() == expected;
-                return Ok(whole.then_some(Batch { size, seqno, number }));
+                let is_intact = magic == MAGIC && hash.digest() == expected;
+                return Ok(is_intact.then_some(Batch { size, seqno, number }));
             }
             _ => return Ok(None),
         }
@@ -90,10 +90,10 @@ fn read_whole(
             }
             continue;
         }
-        let head: [u8; 20] = take(reader, &mut size)?;
-        hash.update(&head);
+        let header: [u8; 20] = take(reader, &mut size)?;
+        hash.update(&header);
         let [kind, compression, s0, s1, s2, s3, s4, s5, s6, s7, k0, k1, _, _, _, _, v0, v1, v2, v3] =
-            head;
+            header;
         if compression != 0 || kind > 2 {
             return Ok(None);
         }

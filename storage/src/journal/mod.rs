@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub(crate) use self::{batch::Change, check::check, trash::Trash};
+pub(crate) use self::{batch::Change, check::check, trash::JournalReclaimer};
 
 /// Which batches may be missing after a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) enum Unsynced {
 
 /// All journals of a database, including those staged for replay, oldest first.
 fn journals(database: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut journals = journals_in(&database.join(replay::ASIDE))?;
+    let mut journals = journals_in(&database.join(replay::STAGING_DIR))?;
     journals.extend(journals_in(database)?);
     journals.sort_by_key(|path| number_of(path));
     Ok(journals)

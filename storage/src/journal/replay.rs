@@ -28,8 +28,8 @@ use super::{
 use crate::{database, dir::sync_dir};
 
 /// Directories for journals during and after the replay.
-pub(super) const ASIDE: &str = "aside";
-const DONE: &str = "done";
+pub(super) const STAGING_DIR: &str = "aside";
+const DONE_DIR: &str = "done";
 /// Minimum unflushed bytes that justify a table, which costs about six fsyncs.
 pub(crate) const TABLE_SIZE_MIN: u64 = 1 << 20;
 
@@ -45,13 +45,13 @@ const NO_COMMIT: [u8; 1] = [6];
 type Row = (UserKey, Option<UserValue>);
 
 /// Cleans up after an interrupted replay.
-pub(crate) fn begin(database: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(database.join(DONE)) {
+pub(crate) fn clean_up(database: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(database.join(DONE_DIR)) {
         Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
         _ => {}
     }
-    let aside = journals_in(&database.join(ASIDE))?;
-    let Some(last) = aside.last().and_then(|path| number_of(path)) else {
+    let staged = journals_in(&database.join(STAGING_DIR))?;
+    let Some(last) = staged.last().and_then(|path| number_of(path)) else {
         return Ok(());
     };
     // Newer journals contain only replayed rows.
@@ -65,49 +65,49 @@ pub(crate) fn begin(database: &Path) -> io::Result<()> {
 
 /// Hides the journals from fjall and creates an empty one. Without a journal, fjall would restart
 /// its sequence numbers.
-pub(crate) fn set_aside(database: &Path) -> io::Result<()> {
-    let aside = database.join(ASIDE);
-    fs::create_dir_all(&aside)?;
+pub(crate) fn stage(database: &Path) -> io::Result<()> {
+    let staged = database.join(STAGING_DIR);
+    fs::create_dir_all(&staged)?;
     for path in journals_in(database)?.iter().rev() {
         if let Some(name) = path.file_name() {
-            fs::rename(path, aside.join(name))?;
-            sync_dir(&aside)?;
+            fs::rename(path, staged.join(name))?;
+            sync_dir(&staged)?;
         }
     }
-    let last = journals_in(&aside)?.last().and_then(|path| number_of(path));
+    let last = journals_in(&staged)?.last().and_then(|path| number_of(path));
     let next = last.map_or(0, |last| last + 1);
     File::create_new(database.join(format!("{next}.jnl")))?.sync_all()?;
     sync_dir(database)
 }
 
 /// Replays the staged journals into the open database, then deletes them.
-pub(crate) fn bring_in(path: &Path, database: &Database) -> fjall::Result<()> {
-    let (aside, done) = (path.join(ASIDE), path.join(DONE));
+pub(crate) fn apply(path: &Path, database: &Database) -> fjall::Result<()> {
+    let (staged, done) = (path.join(STAGING_DIR), path.join(DONE_DIR));
     let mut replay = Replay::new(database)?;
-    for journal in journals_in(&aside)? {
+    for journal in journals_in(&staged)? {
         replay.read(&journal)?;
     }
     // New writes must have higher seqnos than any earlier write.
     let last = replay.last_seqno.max(database.seqno());
     database.supervisor.seqno.fetch_max(last + SEQNO_GAP);
-    let mut few = database.batch().durability(Some(PersistMode::SyncAll));
+    let mut small_rows = database.batch().durability(Some(PersistMode::SyncAll));
     let mut last = None;
-    for unsaved in replay.keyspaces.into_values() {
-        if unsaved.is_void {
-            database.delete_keyspace(unsaved.keyspace)?;
-        } else if unsaved.size >= TABLE_SIZE_MIN {
-            unsaved.save()?;
-        } else if !unsaved.rows.is_empty() {
-            last = Some(unsaved.keyspace.clone());
-            unsaved.add_to(&mut few);
+    for unflushed in replay.keyspaces.into_values() {
+        if unflushed.is_partly_cleared {
+            database.delete_keyspace(unflushed.keyspace)?;
+        } else if unflushed.size >= TABLE_SIZE_MIN {
+            unflushed.ingest()?;
+        } else if !unflushed.rows.is_empty() {
+            last = Some(unflushed.keyspace.clone());
+            unflushed.add_to(&mut small_rows);
         }
     }
     if let Some(last) = last {
-        few.remove(&last, NO_COMMIT);
-        few.commit()?;
+        small_rows.remove(&last, NO_COMMIT);
+        small_rows.commit()?;
     }
-    if aside.exists() {
-        fs::rename(&aside, &done)?;
+    if staged.exists() {
+        fs::rename(&staged, &done)?;
         sync_dir(path)?;
         fs::remove_dir_all(&done)?;
     }
@@ -116,29 +116,32 @@ pub(crate) fn bring_in(path: &Path, database: &Database) -> fjall::Result<()> {
 
 /// Replay state by keyspace ID.
 struct Replay {
-    keyspaces: BTreeMap<u64, Unsaved>,
+    keyspaces: BTreeMap<u64, Unflushed>,
     last_seqno: u64,
 }
 
 /// A keyspace's rows that are in journals but not in tables.
-struct Unsaved {
+struct Unflushed {
     keyspace: Keyspace,
     /// Rows up to this sequence number are in tables.
-    saved: Option<u64>,
+    flushed_seqno: Option<u64>,
     /// In write order.
     rows: Vec<Row>,
     size: u64,
     /// A clear was interrupted before the old tables were dropped.
-    is_void: bool,
+    is_partly_cleared: bool,
 }
 
 impl Replay {
     fn new(database: &Database) -> fjall::Result<Self> {
         let mut keyspaces = BTreeMap::new();
         for keyspace in database::keyspaces(database)? {
-            let saved = keyspace.tree.get_highest_persisted_seqno();
+            let flushed_seqno = keyspace.tree.get_highest_persisted_seqno();
             let (id, rows) = (keyspace.id(), Vec::new());
-            keyspaces.insert(id, Unsaved { keyspace, saved, rows, size: 0, is_void: false });
+            keyspaces.insert(
+                id,
+                Unflushed { keyspace, flushed_seqno, rows, size: 0, is_partly_cleared: false },
+            );
         }
         Ok(Self { keyspaces, last_seqno: 0 })
     }
@@ -152,21 +155,22 @@ impl Replay {
                 match change {
                     Change::Row { keyspace, key, value } => {
                         // Skip rows of deleted keyspaces.
-                        if let Some(unsaved) = self.keyspaces.get_mut(&keyspace)
-                            && unsaved.saved < Some(batch.seqno)
+                        if let Some(unflushed) = self.keyspaces.get_mut(&keyspace)
+                            && unflushed.flushed_seqno < Some(batch.seqno)
                         {
                             let size = key.len() + value.as_ref().map_or(0, |value| value.len());
-                            unsaved.size += size as u64;
-                            unsaved.rows.push((key, value));
+                            unflushed.size += size as u64;
+                            unflushed.rows.push((key, value));
                         }
                     }
                     Change::Clear { keyspace } => {
-                        if let Some(unsaved) = self.keyspaces.get_mut(&keyspace) {
-                            unsaved.rows.clear();
-                            unsaved.size = 0;
+                        if let Some(unflushed) = self.keyspaces.get_mut(&keyspace) {
+                            unflushed.rows.clear();
+                            unflushed.size = 0;
                             // A clear drops the tables before any later write.
-                            unsaved.is_void =
-                                unsaved.saved.is_some_and(|saved| saved < batch.seqno);
+                            unflushed.is_partly_cleared = unflushed
+                                .flushed_seqno
+                                .is_some_and(|flushed_seqno| flushed_seqno < batch.seqno);
                         }
                     }
                 }
@@ -176,7 +180,7 @@ impl Replay {
     }
 }
 
-impl Unsaved {
+impl Unflushed {
     /// The latest version of each row, in key order.
     fn last_rows(rows: &mut [Row]) -> impl Iterator<Item = Row> {
         rows.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -185,7 +189,7 @@ impl Unsaved {
     }
 
     /// Writes the rows as a new table.
-    fn save(mut self) -> fjall::Result<()> {
+    fn ingest(mut self) -> fjall::Result<()> {
         let mut table = self.keyspace.start_ingestion()?;
         for (key, value) in Self::last_rows(&mut self.rows) {
             match value {

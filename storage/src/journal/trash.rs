@@ -12,47 +12,47 @@ use std::{
 };
 
 /// Errors affect only latency: closing a deleted file frees it at once.
-pub(crate) struct Trash {
+pub(crate) struct JournalReclaimer {
     database: PathBuf,
-    held: BTreeMap<PathBuf, File>,
+    open_files: BTreeMap<PathBuf, File>,
 }
 
-impl Trash {
+impl JournalReclaimer {
     pub(crate) fn new(database: &Path) -> Self {
-        Self { database: database.to_owned(), held: BTreeMap::new() }
+        Self { database: database.to_owned(), open_files: BTreeMap::new() }
     }
 
     /// Opens the current journals, and closes those that now exist only under another name.
-    pub(crate) fn hold(&mut self) {
+    pub(crate) fn track_journals(&mut self) {
         let journals = super::journals_in(&self.database).unwrap_or_default();
-        self.held
+        self.open_files
             .retain(|path, file| journals.contains(path) || size_if_deleted(path, file).is_some());
         for path in journals {
-            if !self.held.contains_key(&path)
+            if !self.open_files.contains_key(&path)
                 && let Ok(file) = File::options().write(true).open(&path)
             {
-                self.held.insert(path, file);
+                self.open_files.insert(path, file);
             }
         }
     }
 
     /// Shrinks a deleted journal by `size` bytes, or closes it if no more remain. Returns `false`
     /// if there is none.
-    pub(crate) fn cut(&mut self, size: u64) -> bool {
+    pub(crate) fn reclaim(&mut self, size: u64) -> bool {
         let deleted = self
-            .held
+            .open_files
             .iter()
             .find_map(|(path, file)| Some((path, file, size_if_deleted(path, file)?)));
-        let Some((path, file, whole)) = deleted else { return false };
-        if whole <= size || file.set_len(whole - size).is_err() {
-            self.held.remove(&path.clone());
+        let Some((path, file, file_size)) = deleted else { return false };
+        if file_size <= size || file.set_len(file_size - size).is_err() {
+            self.open_files.remove(&path.clone());
         }
         true
     }
 
     /// Closes all files before an idle period.
-    pub(crate) fn let_go(&mut self) {
-        self.held.clear();
+    pub(crate) fn close_all(&mut self) {
+        self.open_files.clear();
     }
 }
 
@@ -76,31 +76,31 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.jnl");
         fs::write(&path, [7; 100]).unwrap();
-        let mut trash = Trash::new(dir.path());
-        trash.held.insert(path, tempfile::tempfile().unwrap());
-        assert!(!trash.cut(40));
+        let mut reclaimer = JournalReclaimer::new(dir.path());
+        reclaimer.open_files.insert(path, tempfile::tempfile().unwrap());
+        assert!(!reclaimer.reclaim(40));
     }
 
     #[test]
-    fn only_what_has_no_name_any_more_is_cut() {
+    fn only_unlinked_journals_are_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let [deleted, linked, current, backup] =
             ["1.jnl", "2.jnl", "3.jnl", "backup"].map(|name| dir.path().join(name));
         for path in [&deleted, &linked, &current] {
             fs::write(path, [7; 100]).unwrap();
         }
-        let mut trash = Trash::new(dir.path());
-        trash.hold();
-        assert!(!trash.cut(40));
+        let mut reclaimer = JournalReclaimer::new(dir.path());
+        reclaimer.track_journals();
+        assert!(!reclaimer.reclaim(40));
 
         let seen = File::open(&deleted).unwrap();
         fs::hard_link(&linked, &backup).unwrap();
         [&deleted, &linked].into_iter().for_each(|path| fs::remove_file(path).unwrap());
-        trash.hold();
-        assert_eq!(trash.held.keys().collect::<Vec<_>>(), [&deleted, &current]);
-        let cuts = [(); 4].map(|()| (trash.cut(40), seen.metadata().unwrap().len()));
+        reclaimer.track_journals();
+        assert_eq!(reclaimer.open_files.keys().collect::<Vec<_>>(), [&deleted, &current]);
+        let cuts = [(); 4].map(|()| (reclaimer.reclaim(40), seen.metadata().unwrap().len()));
         assert_eq!(cuts, [(true, 60), (true, 20), (true, 20), (false, 20)]);
-        assert_eq!(trash.held.keys().collect::<Vec<_>>(), [&current]);
+        assert_eq!(reclaimer.open_files.keys().collect::<Vec<_>>(), [&current]);
         assert_eq!([backup, current].map(|path| fs::read(path).unwrap()), [[7; 100]; 2]);
     }
 }

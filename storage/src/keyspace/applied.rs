@@ -10,10 +10,10 @@
 //! group.
 
 use bytes::Bytes;
-use jindou_core::id::{LogId, SlotId};
+use jindou_core::id::{LogId, RaftGroupId};
 
 use crate::{
-    codec::{Writer, whole},
+    codec::{Writer, parse_exact},
     error::StorageError,
 };
 
@@ -22,28 +22,28 @@ const VERSION: u8 = 1;
 
 /// Selects one of a Raft group's two rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum RowKind {
     Position,
     Membership,
 }
 
-pub(crate) fn key(slot: SlotId, what: What) -> Vec<u8> {
-    let what = match what {
-        What::Position => 0,
-        What::Membership => 1,
+pub(crate) fn key(raft_group: RaftGroupId, kind: RowKind) -> Vec<u8> {
+    let kind = match kind {
+        RowKind::Position => 0,
+        RowKind::Membership => 1,
     };
-    Writer::with_capacity(3).slot(slot).u8(what).done()
+    Writer::with_capacity(3).raft_group(raft_group).u8(kind).finish()
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, What), StorageError> {
-    whole(NAME, "key", key, |key| {
-        let slot = key.slot()?;
-        let what = match key.u8()? {
-            0 => What::Position,
-            1 => What::Membership,
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, RowKind), StorageError> {
+    parse_exact(NAME, "key", key, |key| {
+        let raft_group = key.raft_group()?;
+        let kind = match key.u8()? {
+            0 => RowKind::Position,
+            1 => RowKind::Membership,
             _ => return None,
         };
-        Some((slot, what))
+        Some((raft_group, kind))
     })
 }
 
@@ -53,18 +53,18 @@ pub(crate) fn encode_position(applied: LogId) -> Vec<u8> {
         .u64(applied.term)
         .u64(applied.node)
         .u64(applied.index)
-        .done()
+        .finish()
 }
 
 pub(crate) fn decode_position(value: &[u8]) -> Result<LogId, StorageError> {
-    whole(NAME, "position", value, |value| {
+    parse_exact(NAME, "position", value, |value| {
         value.version(VERSION)?;
         Some(LogId { term: value.u64()?, node: value.u64()?, index: value.u64()? })
     })
 }
 
 pub(crate) fn encode_membership(membership: &[u8]) -> Vec<u8> {
-    Writer::with_capacity(1 + membership.len()).u8(VERSION).bytes(membership).done()
+    Writer::with_capacity(1 + membership.len()).u8(VERSION).bytes(membership).finish()
 }
 
 pub(crate) fn decode_membership(value: &[u8]) -> Result<Bytes, StorageError> {
@@ -83,9 +83,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_rows_come_back(slot: u16, term: u64, node: u64, index: u64, members: Vec<u8>) {
-            for what in [What::Position, What::Membership] {
-                prop_assert_eq!(parse_key(&key(SlotId(slot), what)).unwrap(), (SlotId(slot), what));
+        fn encoding_round_trips(raft_group: u16, term: u64, node: u64, index: u64, members: Vec<u8>) {
+            for kind in [RowKind::Position, RowKind::Membership] {
+                prop_assert_eq!(parse_key(&key(RaftGroupId(raft_group), kind)).unwrap(), (RaftGroupId(raft_group), kind));
             }
             let applied = LogId { term, node, index };
             prop_assert_eq!(decode_position(&encode_position(applied)).unwrap(), applied);
@@ -93,7 +93,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode_position(&bytes), decode_membership(&bytes));
         }
     }

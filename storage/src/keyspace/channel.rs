@@ -10,12 +10,12 @@
 
 use jindou_core::{
     channel_info::ChannelInfo,
-    id::{ChannelId, SlotId},
-    row::Times,
+    id::{ChannelId, RaftGroupId},
+    row::Timestamps,
 };
 
 use crate::{
-    codec::{Writer, channel_prefix, whole},
+    codec::{Writer, channel_prefix, parse_exact},
     error::StorageError,
 };
 
@@ -24,28 +24,28 @@ const VERSION: u8 = 2;
 /// Has no timestamps.
 const VERSION_1: u8 = 1;
 
-pub(crate) fn key(slot: SlotId, channel: &ChannelId) -> Result<Vec<u8>, StorageError> {
-    Ok(channel_prefix(NAME, slot, channel)?.done())
+pub(crate) fn key(raft_group: RaftGroupId, channel: &ChannelId) -> Result<Vec<u8>, StorageError> {
+    Ok(channel_prefix(NAME, raft_group, channel)?.finish())
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, ChannelId), StorageError> {
-    whole(NAME, "key", key, |key| Some((key.slot()?, key.channel()?)))
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, ChannelId), StorageError> {
+    parse_exact(NAME, "key", key, |key| Some((key.raft_group()?, key.channel()?)))
 }
 
-pub(crate) fn encode(info: &ChannelInfo, times: &Times) -> Vec<u8> {
+pub(crate) fn encode(info: &ChannelInfo, times: &Timestamps) -> Vec<u8> {
     let ChannelInfo { large, ban, disband, send_ban, allow_stranger } = *info;
     let bits = [large, ban, disband, send_ban, allow_stranger];
-    let bits = (0u8..).zip(bits).fold(0, |all, (place, bit)| all | u8::from(bit) << place);
+    let bits = (0u8..).zip(bits).fold(0, |all, (shift, bit)| all | u8::from(bit) << shift);
     Writer::with_capacity(18)
         .u8(VERSION)
         .u8(bits)
         .i64(times.created_ns)
         .i64(times.updated_ms)
-        .done()
+        .finish()
 }
 
-pub(crate) fn decode(value: &[u8]) -> Result<(ChannelInfo, Times), StorageError> {
-    whole(NAME, "value", value, |value| {
+pub(crate) fn decode(value: &[u8]) -> Result<(ChannelInfo, Timestamps), StorageError> {
+    parse_exact(NAME, "value", value, |value| {
         let version = value.u8()?;
         let bits = value.u8().filter(|bits| *bits < 32)?;
         let info = ChannelInfo {
@@ -56,8 +56,8 @@ pub(crate) fn decode(value: &[u8]) -> Result<(ChannelInfo, Times), StorageError>
             allow_stranger: bits & 16 != 0,
         };
         let times = match version {
-            VERSION => Times { created_ns: value.i64()?, updated_ms: value.i64()? },
-            VERSION_1 => Times::default(),
+            VERSION => Timestamps { created_ns: value.i64()?, updated_ms: value.i64()? },
+            VERSION_1 => Timestamps::default(),
             _ => return None,
         };
         Some((info, times))
@@ -74,22 +74,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(slot: u16, channel in any_channel(), info in any_info()) {
-            let key = key(SlotId(slot), &channel).unwrap();
-            prop_assert_eq!(parse_key(&key).unwrap(), (SlotId(slot), channel));
-            let times = Times { created_ns: i64::from(slot), updated_ms: -1 };
+        fn encoding_round_trips(raft_group: u16, channel in any_channel(), info in any_info()) {
+            let key = key(RaftGroupId(raft_group), &channel).unwrap();
+            prop_assert_eq!(parse_key(&key).unwrap(), (RaftGroupId(raft_group), channel));
+            let times = Timestamps { created_ns: i64::from(raft_group), updated_ms: -1 };
             prop_assert_eq!(decode(&encode(&info, &times)).unwrap(), (info, times));
         }
 
         #[test]
-        fn a_row_of_version_1_is_read(bits in 0u8..32) {
+        fn version_1_decodes(bits in 0u8..32) {
             let (info, times) = decode(&[1, bits]).unwrap();
-            prop_assert_eq!(times, Times::default());
+            prop_assert_eq!(times, Timestamps::default());
             prop_assert_eq!(encode(&info, &times)[1], bits);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes));
         }
     }

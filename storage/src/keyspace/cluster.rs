@@ -10,7 +10,7 @@
 //! when the user is reported offline.
 
 use bytes::Bytes;
-use jindou_core::id::SlotId;
+use jindou_core::id::RaftGroupId;
 
 use crate::{
     codec::{Cursor, Writer, name_bytes},
@@ -20,22 +20,22 @@ use crate::{
 pub(crate) const NAME: &str = "cluster";
 const VERSION: u8 = 1;
 
-pub(crate) fn key(slot: SlotId, name: &str) -> Result<Vec<u8>, StorageError> {
+pub(crate) fn key(raft_group: RaftGroupId, name: &str) -> Result<Vec<u8>, StorageError> {
     let name = name_bytes(NAME, name)?;
-    Ok(Writer::with_capacity(2 + name.len()).slot(slot).bytes(name).done())
+    Ok(Writer::with_capacity(2 + name.len()).raft_group(raft_group).bytes(name).finish())
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, String), StorageError> {
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, String), StorageError> {
     let parse = || {
         let mut key = Cursor::new(key);
-        let slot = key.slot()?;
-        Some((slot, String::from_utf8(key.rest().to_vec()).ok()?))
+        let raft_group = key.raft_group()?;
+        Some((raft_group, String::from_utf8(key.rest().to_vec()).ok()?))
     };
     parse().ok_or_else(|| StorageError::corrupt(NAME, "key"))
 }
 
 pub(crate) fn encode(value: &[u8]) -> Vec<u8> {
-    Writer::with_capacity(1 + value.len()).u8(VERSION).bytes(value).done()
+    Writer::with_capacity(1 + value.len()).u8(VERSION).bytes(value).finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<Bytes, StorageError> {
@@ -54,14 +54,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(slot: u16, name: String, value: Vec<u8>) {
-            let key = key(SlotId(slot), &name).unwrap();
-            prop_assert_eq!(parse_key(&key).unwrap(), (SlotId(slot), name));
+        fn encoding_round_trips(raft_group: u16, name: String, value: Vec<u8>) {
+            let key = key(RaftGroupId(raft_group), &name).unwrap();
+            prop_assert_eq!(parse_key(&key).unwrap(), (RaftGroupId(raft_group), name));
             prop_assert_eq!(decode(&encode(&value)).unwrap(), value);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes));
         }
     }

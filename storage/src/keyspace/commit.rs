@@ -14,7 +14,7 @@
 //! until every keyspace has a newer row in its tables, and deletions may leave none.
 
 use crate::{
-    codec::{Writer, whole},
+    codec::{Writer, parse_exact},
     error::StorageError,
 };
 
@@ -24,11 +24,11 @@ pub(crate) const VALUE_SIZE: usize = 9;
 const VERSION: u8 = 1;
 
 pub(crate) fn encode(number: u64) -> Vec<u8> {
-    Writer::with_capacity(VALUE_SIZE).u8(VERSION).u64(number).done()
+    Writer::with_capacity(VALUE_SIZE).u8(VERSION).u64(number).finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<u64, StorageError> {
-    whole(NAME, "number", value, |value| value.version(VERSION)?.u64())
+    parse_exact(NAME, "number", value, |value| value.version(VERSION)?.u64())
 }
 
 #[cfg(test)]
@@ -41,23 +41,23 @@ mod tests {
 
     /// A snapshot install deletes its Raft group's entire key range.
     #[test]
-    fn the_number_stands_in_no_slots_range() {
-        for slot in 0..=u16::MAX {
-            let KeyRange(range) = KeyRange::of(&slot.to_be_bytes());
-            assert!(!std::ops::RangeBounds::contains(&range, &KEY.to_vec()), "{slot}");
+    fn key_is_outside_every_group_range() {
+        for raft_group in 0..=u16::MAX {
+            let KeyRange(range) = KeyRange::with_prefix(&raft_group.to_be_bytes());
+            assert!(!std::ops::RangeBounds::contains(&range, &KEY.to_vec()), "{raft_group}");
         }
     }
 
     proptest! {
         #[test]
-        fn a_number_comes_back(number: u64) {
+        fn encoding_round_trips(number: u64) {
             let value = encode(number);
             prop_assert_eq!(value.len(), VALUE_SIZE);
             prop_assert_eq!(decode(&value).unwrap(), number);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = decode(&bytes);
         }
     }

@@ -19,13 +19,13 @@
 //! to the user's Raft group, not the channel's, and live until deleted.
 
 use jindou_core::{
-    id::{ChannelId, SlotId},
+    id::{ChannelId, RaftGroupId},
     position::CommandPosition,
     row::{Conversation, Row},
 };
 
 use crate::{
-    codec::{Cursor, Writer, name_bytes, name_prefix, whole},
+    codec::{Cursor, Writer, name_bytes, name_prefix, parse_exact},
     error::StorageError,
 };
 
@@ -38,34 +38,38 @@ const MARK_DEVICE: u8 = 0xfe;
 const MARK_POSITION: u8 = 0xff;
 
 /// The key prefix of a user's conversations.
-pub(crate) fn prefix(slot: SlotId, uid: &str) -> Result<Vec<u8>, StorageError> {
-    Ok(name_prefix(NAME, slot, uid)?.done())
+pub(crate) fn prefix(raft_group: RaftGroupId, uid: &str) -> Result<Vec<u8>, StorageError> {
+    Ok(name_prefix(NAME, raft_group, uid)?.finish())
 }
 
-pub(crate) fn key(slot: SlotId, uid: &str, channel: &ChannelId) -> Result<Vec<u8>, StorageError> {
+pub(crate) fn key(
+    raft_group: RaftGroupId,
+    uid: &str,
+    channel: &ChannelId,
+) -> Result<Vec<u8>, StorageError> {
     let id = name_bytes(NAME, &channel.id)?;
-    Ok(name_prefix(NAME, slot, uid)?.u8(channel.kind).bytes(id).done())
+    Ok(name_prefix(NAME, raft_group, uid)?.u8(channel.kind).bytes(id).finish())
 }
 
 pub(crate) fn device_key(
-    slot: SlotId,
+    raft_group: RaftGroupId,
     uid: &str,
     device_id: &str,
 ) -> Result<Vec<u8>, StorageError> {
     let device_id = name_bytes(NAME, device_id)?;
-    Ok(name_prefix(NAME, slot, uid)?.u8(0).u8(MARK_DEVICE).bytes(device_id).done())
+    Ok(name_prefix(NAME, raft_group, uid)?.u8(0).u8(MARK_DEVICE).bytes(device_id).finish())
 }
 
 pub(crate) fn position_key(
-    slot: SlotId,
+    raft_group: RaftGroupId,
     uid: &str,
     device_id: &str,
     channel: &ChannelId,
 ) -> Result<Vec<u8>, StorageError> {
     let (device_id, id) = (name_bytes(NAME, device_id)?, name_bytes(NAME, &channel.id)?);
     let size = u16::try_from(device_id.len()).unwrap_or(u16::MAX);
-    let key = name_prefix(NAME, slot, uid)?.u8(channel.kind).u8(MARK_POSITION);
-    Ok(key.u16(size).bytes(device_id).bytes(id).done())
+    let key = name_prefix(NAME, raft_group, uid)?.u8(channel.kind).u8(MARK_POSITION);
+    Ok(key.u16(size).bytes(device_id).bytes(id).finish())
 }
 
 /// Whether the value is that of a conversation, and not of a device or a channel that the user has left.
@@ -78,27 +82,27 @@ pub(crate) fn is_conversation(value: &[u8]) -> bool {
 }
 
 /// Decodes any of the three row kinds.
-pub(crate) fn parse(key: &[u8], value: &[u8]) -> Result<(SlotId, Row), StorageError> {
+pub(crate) fn parse(key: &[u8], value: &[u8]) -> Result<(RaftGroupId, Row), StorageError> {
     let corrupt = || StorageError::corrupt(NAME, "key");
     let mut key = Cursor::new(key);
-    let mut head = || Some((key.slot()?, key.name()?, key.u8()?));
-    let (slot, uid, kind) = head().ok_or_else(corrupt)?;
+    let mut head = || Some((key.raft_group()?, key.name()?, key.u8()?));
+    let (raft_group, uid, kind) = head().ok_or_else(corrupt)?;
     let mark = key.peek().first().copied().filter(|byte| *byte >= MARK_DEVICE);
     if mark.is_some() {
         key.u8();
     }
     let row = if mark == Some(MARK_DEVICE) {
-        let device_id = key.last_name().ok_or_else(corrupt)?;
-        Row::CommandDevice { uid, device_id, asked_ms: Some(decode_device(value)?) }
+        let device_id = key.trailing_name().ok_or_else(corrupt)?;
+        Row::CommandDevice { uid, device_id, requested_ms: Some(decode_device(value)?) }
     } else if mark == Some(MARK_POSITION) {
-        let (device_id, id) = key.name().zip(key.last_name()).ok_or_else(corrupt)?;
+        let (device_id, id) = key.name().zip(key.trailing_name()).ok_or_else(corrupt)?;
         let (channel, position) = (ChannelId { id, kind }, Some(decode_position(value)?));
         Row::CommandPosition { uid, device_id, channel, position }
     } else {
-        let channel = ChannelId { id: key.last_name().ok_or_else(corrupt)?, kind };
+        let channel = ChannelId { id: key.trailing_name().ok_or_else(corrupt)?, kind };
         Row::Conversation { uid, channel, conversation: Some(decode(value)?) }
     };
-    Ok((slot, row))
+    Ok((raft_group, row))
 }
 
 pub(crate) fn encode(conversation: &Conversation) -> Vec<u8> {
@@ -109,22 +113,17 @@ pub(crate) fn encode(conversation: &Conversation) -> Vec<u8> {
         .u64(conversation.deleted_to)
         .i64(conversation.created_ms)
         .i64(conversation.updated_ms);
-    if fetched == 0 { value.done() } else { value.u64(fetched).done() }
+    if fetched == 0 { value.finish() } else { value.u64(fetched).finish() }
 }
 
-pub(crate) fn encode_device(asked_ms: i64) -> Vec<u8> {
-    Writer::with_capacity(9).u8(VERSION_DEVICE).i64(asked_ms).done()
+pub(crate) fn encode_device(requested_ms: i64) -> Vec<u8> {
+    Writer::with_capacity(9).u8(VERSION_DEVICE).i64(requested_ms).finish()
 }
 
 fn decode_device(value: &[u8]) -> Result<i64, StorageError> {
-    whole(
-        NAME,
-        "device",
-        value,
-        |value| {
-            if value.u8()? == VERSION_DEVICE { value.i64() } else { None }
-        },
-    )
+    parse_exact(NAME, "device", value, |value| {
+        if value.u8()? == VERSION_DEVICE { value.i64() } else { None }
+    })
 }
 
 pub(crate) fn encode_position(position: &CommandPosition) -> Vec<u8> {
@@ -134,11 +133,11 @@ pub(crate) fn encode_position(position: &CommandPosition) -> Vec<u8> {
         .u64(position.pushed_after)
         .u64(position.pushed_to)
         .u64(position.fetched_to)
-        .done()
+        .finish()
 }
 
 fn decode_position(value: &[u8]) -> Result<CommandPosition, StorageError> {
-    whole(NAME, "position", value, |value| {
+    parse_exact(NAME, "position", value, |value| {
         if value.u8()? != VERSION_POSITION {
             return None;
         }
@@ -152,7 +151,7 @@ fn decode_position(value: &[u8]) -> Result<CommandPosition, StorageError> {
 }
 
 fn decode(value: &[u8]) -> Result<Conversation, StorageError> {
-    whole(NAME, "value", value, |value| {
+    parse_exact(NAME, "value", value, |value| {
         let version = value.u8()?;
         let row = Conversation {
             read_to: value.u64()?,
@@ -179,28 +178,28 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(
-            slot: u16,
+        fn encoding_round_trips(
+            raft_group: u16,
             uid in any_name(),
             channel in any_channel(),
             conversation in any_conversation(),
         ) {
-            let key = key(SlotId(slot), &uid, &channel).unwrap();
-            prop_assert!(key.starts_with(&prefix(SlotId(slot), &uid).unwrap()));
-            let back = parse(&key, &encode(&conversation)).unwrap();
+            let key = key(RaftGroupId(raft_group), &uid, &channel).unwrap();
+            prop_assert!(key.starts_with(&prefix(RaftGroupId(raft_group), &uid).unwrap()));
+            let decoded = parse(&key, &encode(&conversation)).unwrap();
             let row = Row::Conversation { uid, channel, conversation: Some(conversation) };
-            prop_assert_eq!(format!("{back:?}"), format!("{:?}", (SlotId(slot), row)));
+            prop_assert_eq!(format!("{decoded:?}"), format!("{:?}", (RaftGroupId(raft_group), row)));
         }
 
         #[test]
-        fn only_what_a_user_still_has_is_a_conversation(conversation in any_conversation()) {
+        fn left_channel_is_not_a_conversation(conversation in any_conversation()) {
             prop_assert!(is_conversation(&encode(&conversation)));
             let left = Conversation { fetched_to: Conversation::LEFT, ..conversation };
             prop_assert!(!is_conversation(&encode(&left)));
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse(&bytes, &encode_device(0)), decode(&bytes));
             let _ = (decode_device(&bytes), decode_position(&bytes));
         }

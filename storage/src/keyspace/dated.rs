@@ -9,12 +9,12 @@
 //! Written with the entity's first row, and lives as long. Read by scans.
 
 use jindou_core::{
-    id::{ChannelId, Name, SlotId},
-    row::Dated,
+    id::{ChannelId, Name, RaftGroupId},
+    row::TimeIndexed,
 };
 
 use crate::{
-    codec::{Cursor, Writer, name_bytes, whole},
+    codec::{Cursor, Writer, name_bytes, parse_exact},
     error::StorageError,
 };
 
@@ -31,47 +31,53 @@ pub(crate) enum Kind {
 }
 
 /// The key prefix of one entity kind.
-pub(crate) fn prefix(slot: SlotId, kind: Kind) -> Vec<u8> {
-    Writer::with_capacity(16).slot(slot).u8(kind as u8).done()
+pub(crate) fn prefix(raft_group: RaftGroupId, kind: Kind) -> Vec<u8> {
+    Writer::with_capacity(16).raft_group(raft_group).u8(kind as u8).finish()
 }
 
 /// The key prefix of a timestamp. Times before 1970 are clamped to 0.
-pub(crate) fn time_prefix(slot: SlotId, kind: Kind, created_ns: i64) -> Vec<u8> {
+pub(crate) fn time_prefix(raft_group: RaftGroupId, kind: Kind, created_ns: i64) -> Vec<u8> {
     let created = u64::try_from(created_ns).unwrap_or(0);
-    Writer::over(prefix(slot, kind)).u64(created).done()
+    Writer::from_vec(prefix(raft_group, kind)).u64(created).finish()
 }
 
-pub(crate) fn key(slot: SlotId, what: &Dated, created_ns: i64) -> Result<Vec<u8>, StorageError> {
-    let over = |kind| Writer::over(time_prefix(slot, kind, created_ns));
-    Ok(match what {
-        Dated::Channel(channel) => {
-            over(Kind::Channel).u8(channel.kind).bytes(name_bytes(NAME, &channel.id)?)
+pub(crate) fn key(
+    raft_group: RaftGroupId,
+    entity: &TimeIndexed,
+    created_ns: i64,
+) -> Result<Vec<u8>, StorageError> {
+    let start_key = |kind| Writer::from_vec(time_prefix(raft_group, kind, created_ns));
+    Ok(match entity {
+        TimeIndexed::Channel(channel) => {
+            start_key(Kind::Channel).u8(channel.kind).bytes(name_bytes(NAME, &channel.id)?)
         }
-        Dated::User(uid) => over(Kind::User).bytes(name_bytes(NAME, uid)?),
-        Dated::Device(uid, flag) => over(Kind::Device).u8(*flag).bytes(name_bytes(NAME, uid)?),
+        TimeIndexed::User(uid) => start_key(Kind::User).bytes(name_bytes(NAME, uid)?),
+        TimeIndexed::Device(uid, flag) => {
+            start_key(Kind::Device).u8(*flag).bytes(name_bytes(NAME, uid)?)
+        }
     }
-    .done())
+    .finish())
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, Dated, i64), StorageError> {
-    let parse = || -> Option<(SlotId, Dated, i64)> {
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, TimeIndexed, i64), StorageError> {
+    let parse = || -> Option<(RaftGroupId, TimeIndexed, i64)> {
         let mut key = Cursor::new(key);
-        let (slot, kind) = (key.slot()?, key.u8()?);
+        let (raft_group, kind) = (key.raft_group()?, key.u8()?);
         let created_ns = i64::try_from(key.u64()?).ok()?;
-        let name = |key: &mut Cursor<'_>| -> Option<Name> { key.last_name() };
-        let what = match kind {
+        let name = |key: &mut Cursor<'_>| -> Option<Name> { key.trailing_name() };
+        let entity = match kind {
             1 => {
                 let kind = key.u8()?;
-                Dated::Channel(ChannelId { kind, id: name(&mut key)? })
+                TimeIndexed::Channel(ChannelId { kind, id: name(&mut key)? })
             }
-            2 => Dated::User(name(&mut key)?),
+            2 => TimeIndexed::User(name(&mut key)?),
             3 => {
                 let flag = key.u8()?;
-                Dated::Device(name(&mut key)?, flag)
+                TimeIndexed::Device(name(&mut key)?, flag)
             }
             _ => return None,
         };
-        Some((slot, what, created_ns))
+        Some((raft_group, entity, created_ns))
     };
     parse().ok_or_else(|| StorageError::corrupt(NAME, "key"))
 }
@@ -81,7 +87,7 @@ pub(crate) fn encode() -> Vec<u8> {
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<(), StorageError> {
-    whole(NAME, "value", value, |value| value.version(VERSION).map(|_| ()))
+    parse_exact(NAME, "value", value, |value| value.version(VERSION).map(|_| ()))
 }
 
 #[cfg(test)]
@@ -90,24 +96,24 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::any_dated;
+    use crate::testing::any_entity;
 
     proptest! {
         #[test]
-        fn a_row_comes_back(slot: u16, what in any_dated(), at in 0..i64::MAX) {
-            let key = key(SlotId(slot), &what, at).unwrap();
-            prop_assert_eq!(parse_key(&key).unwrap(), (SlotId(slot), what, at));
+        fn encoding_round_trips(raft_group: u16, entity in any_entity(), at in 0..i64::MAX) {
+            let key = key(RaftGroupId(raft_group), &entity, at).unwrap();
+            prop_assert_eq!(parse_key(&key).unwrap(), (RaftGroupId(raft_group), entity, at));
             prop_assert!(decode(&encode()).is_ok());
         }
 
         #[test]
-        fn keys_are_in_order_of_time(what in any_dated(), a in 0..i64::MAX, b in 0..i64::MAX) {
-            let key = |at| key(SlotId(1), &what, at).unwrap();
+        fn keys_sort_by_time(entity in any_entity(), a in 0..i64::MAX, b in 0..i64::MAX) {
+            let key = |at| key(RaftGroupId(1), &entity, at).unwrap();
             prop_assert_eq!(key(a).cmp(&key(b)), a.cmp(&b));
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes));
         }
     }

@@ -8,10 +8,10 @@
 //! One row per entry that stored messages with a client key. Read in full at startup, and deleted
 //! on apply once the window has passed the entry.
 
-use jindou_core::{id::SlotId, row::DedupeRecord};
+use jindou_core::{id::RaftGroupId, row::DedupeRecord};
 
 use crate::{
-    codec::{Cursor, Writer, whole},
+    codec::{Cursor, Writer, parse_exact},
     error::StorageError,
 };
 
@@ -19,12 +19,12 @@ pub(crate) const NAME: &str = "dedupe";
 const VERSION: u8 = 1;
 const RECORD_SIZE: usize = 40;
 
-pub(crate) fn key(slot: SlotId, index: u64) -> Vec<u8> {
-    Writer::with_capacity(10).slot(slot).u64(index).done()
+pub(crate) fn key(raft_group: RaftGroupId, index: u64) -> Vec<u8> {
+    Writer::with_capacity(10).raft_group(raft_group).u64(index).finish()
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, u64), StorageError> {
-    whole(NAME, "key", key, |key| Some((key.slot()?, key.u64()?)))
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, u64), StorageError> {
+    parse_exact(NAME, "key", key, |key| Some((key.raft_group()?, key.u64()?)))
 }
 
 pub(crate) fn encode(records: &[DedupeRecord]) -> Vec<u8> {
@@ -34,7 +34,7 @@ pub(crate) fn encode(records: &[DedupeRecord]) -> Vec<u8> {
         .fold(value, |value, record| {
             value.u128(record.digest).i64(record.id).u64(record.seq).i64(record.time_ms)
         })
-        .done()
+        .finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<Vec<DedupeRecord>, StorageError> {
@@ -69,13 +69,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(slot: u16, index: u64, records in any_dedupe()) {
-            prop_assert_eq!(parse_key(&key(SlotId(slot), index)).unwrap(), (SlotId(slot), index));
+        fn encoding_round_trips(raft_group: u16, index: u64, records in any_dedupe()) {
+            prop_assert_eq!(parse_key(&key(RaftGroupId(raft_group), index)).unwrap(), (RaftGroupId(raft_group), index));
             prop_assert_eq!(decode(&encode(&records)).unwrap(), records);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes));
         }
     }

@@ -10,12 +10,12 @@
 //! every login.
 
 use jindou_core::{
-    id::{Name, SlotId},
-    row::{Device, Times},
+    id::{Name, RaftGroupId},
+    row::{Device, Timestamps},
 };
 
 use crate::{
-    codec::{Cursor, Writer, name_prefix, whole},
+    codec::{Cursor, Writer, name_prefix, parse_exact},
     error::StorageError,
 };
 
@@ -25,16 +25,20 @@ const VERSION: u8 = 2;
 const VERSION_1: u8 = 1;
 
 /// The key prefix of a user's devices.
-pub(crate) fn prefix(slot: SlotId, uid: &str) -> Result<Vec<u8>, StorageError> {
-    Ok(name_prefix(NAME, slot, uid)?.done())
+pub(crate) fn prefix(raft_group: RaftGroupId, uid: &str) -> Result<Vec<u8>, StorageError> {
+    Ok(name_prefix(NAME, raft_group, uid)?.finish())
 }
 
-pub(crate) fn key(slot: SlotId, uid: &str, device_flag: u8) -> Result<Vec<u8>, StorageError> {
-    Ok(name_prefix(NAME, slot, uid)?.u8(device_flag).done())
+pub(crate) fn key(
+    raft_group: RaftGroupId,
+    uid: &str,
+    device_flag: u8,
+) -> Result<Vec<u8>, StorageError> {
+    Ok(name_prefix(NAME, raft_group, uid)?.u8(device_flag).finish())
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, Name, u8), StorageError> {
-    whole(NAME, "key", key, |key| Some((key.slot()?, key.name()?, key.u8()?)))
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, Name, u8), StorageError> {
+    parse_exact(NAME, "key", key, |key| Some((key.raft_group()?, key.name()?, key.u8()?)))
 }
 
 pub(crate) fn encode(device: &Device) -> Vec<u8> {
@@ -44,7 +48,7 @@ pub(crate) fn encode(device: &Device) -> Vec<u8> {
         .i64(device.times.created_ns)
         .i64(device.times.updated_ms)
         .bytes(device.token.as_bytes())
-        .done()
+        .finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<Device, StorageError> {
@@ -52,8 +56,8 @@ pub(crate) fn decode(value: &[u8]) -> Result<Device, StorageError> {
         let mut value = Cursor::new(value);
         let (version, level) = (value.u8()?, value.u8()?);
         let times = match version {
-            VERSION => Times { created_ns: value.i64()?, updated_ms: value.i64()? },
-            VERSION_1 => Times::default(),
+            VERSION => Timestamps { created_ns: value.i64()?, updated_ms: value.i64()? },
+            VERSION_1 => Timestamps::default(),
             _ => return None,
         };
         Some(Device { level, times, token: String::from_utf8(value.rest().to_vec()).ok()? })
@@ -71,24 +75,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(slot: u16, uid in any_name(), flag: u8, level: u8, token: String) {
-            let key = key(SlotId(slot), &uid, flag).unwrap();
-            prop_assert!(key.starts_with(&prefix(SlotId(slot), &uid).unwrap()));
-            prop_assert_eq!(parse_key(&key).unwrap(), (SlotId(slot), uid, flag));
-            let times = Times { created_ns: i64::from(slot), updated_ms: -1 };
+        fn encoding_round_trips(raft_group: u16, uid in any_name(), flag: u8, level: u8, token: String) {
+            let key = key(RaftGroupId(raft_group), &uid, flag).unwrap();
+            prop_assert!(key.starts_with(&prefix(RaftGroupId(raft_group), &uid).unwrap()));
+            prop_assert_eq!(parse_key(&key).unwrap(), (RaftGroupId(raft_group), uid, flag));
+            let times = Timestamps { created_ns: i64::from(raft_group), updated_ms: -1 };
             let device = Device { level, token, times };
             prop_assert_eq!(decode(&encode(&device)).unwrap(), device);
         }
 
         #[test]
-        fn a_row_of_version_1_is_read(level: u8, token: String) {
+        fn version_1_decodes(level: u8, token: String) {
             let value = [&[1, level], token.as_bytes()].concat();
-            let times = Times::default();
+            let times = Timestamps::default();
             prop_assert_eq!(decode(&value).unwrap(), Device { level, token, times });
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes));
         }
     }

@@ -8,10 +8,10 @@
 //!
 //! Startup migrates the markers and deletes the keyspace.
 
-use jindou_core::id::SlotId;
+use jindou_core::id::RaftGroupId;
 
 use crate::{
-    codec::{Cursor, whole},
+    codec::{Cursor, parse_exact},
     error::StorageError,
 };
 
@@ -19,23 +19,23 @@ pub(crate) const NAME: &str = "install";
 const VERSION: u8 = 1;
 
 #[cfg(test)]
-pub(crate) fn key(slot: SlotId) -> Vec<u8> {
-    slot.0.to_be_bytes().to_vec()
+pub(crate) fn key(raft_group: RaftGroupId) -> Vec<u8> {
+    raft_group.0.to_be_bytes().to_vec()
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<SlotId, StorageError> {
+pub(crate) fn parse_key(key: &[u8]) -> Result<RaftGroupId, StorageError> {
     let mut key = Cursor::new(key);
-    let slot = key.slot().filter(|_| key.end().is_some());
-    slot.ok_or_else(|| StorageError::corrupt(NAME, "key"))
+    let raft_group = key.raft_group().filter(|_| key.end().is_some());
+    raft_group.ok_or_else(|| StorageError::corrupt(NAME, "key"))
 }
 
 #[cfg(test)]
 pub(crate) fn encode(chunk_count: u32) -> Vec<u8> {
-    crate::codec::Writer::with_capacity(5).u8(VERSION).u32(chunk_count).done()
+    crate::codec::Writer::with_capacity(5).u8(VERSION).u32(chunk_count).finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<u32, StorageError> {
-    whole(NAME, "value", value, |value| value.version(VERSION)?.u32())
+    parse_exact(NAME, "value", value, |value| value.version(VERSION)?.u32())
 }
 
 #[cfg(test)]
@@ -47,13 +47,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(slot: u16, chunk_count: u32) {
-            prop_assert_eq!(parse_key(&key(SlotId(slot))).unwrap(), SlotId(slot));
+        fn encoding_round_trips(raft_group: u16, chunk_count: u32) {
+            prop_assert_eq!(parse_key(&key(RaftGroupId(raft_group))).unwrap(), RaftGroupId(raft_group));
             prop_assert_eq!(decode(&encode(chunk_count)).unwrap(), chunk_count);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes));
         }
     }

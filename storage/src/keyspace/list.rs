@@ -10,11 +10,11 @@
 
 use jindou_core::{
     channel_info::List,
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, Name, RaftGroupId},
 };
 
 use crate::{
-    codec::{Cursor, Writer, channel_prefix, name_bytes, whole},
+    codec::{Cursor, Writer, channel_prefix, name_bytes, parse_exact},
     error::StorageError,
 };
 
@@ -30,7 +30,7 @@ fn list_code(list: List) -> u8 {
     }
 }
 
-fn list_of(code: u8) -> Option<List> {
+fn list_from_code(code: u8) -> Option<List> {
     Some(match code {
         0 => List::Members,
         1 => List::Deny,
@@ -41,41 +41,44 @@ fn list_of(code: u8) -> Option<List> {
 }
 
 /// The key prefix of all lists of a channel.
-pub(crate) fn prefix(slot: SlotId, channel: &ChannelId) -> Result<Vec<u8>, StorageError> {
-    Ok(channel_prefix(NAME, slot, channel)?.done())
+pub(crate) fn prefix(
+    raft_group: RaftGroupId,
+    channel: &ChannelId,
+) -> Result<Vec<u8>, StorageError> {
+    Ok(channel_prefix(NAME, raft_group, channel)?.finish())
 }
 
 /// List and uid of a key that begins with `prefix`.
-pub(crate) fn item_of(prefix: &[u8], key: &[u8]) -> Result<(List, Name), StorageError> {
+pub(crate) fn parse_item(prefix: &[u8], key: &[u8]) -> Result<(List, Name), StorageError> {
     let parse = || {
         let mut key = Cursor::new(key.strip_prefix(prefix)?);
-        Some((list_of(key.u8()?)?, key.last_name()?))
+        Some((list_from_code(key.u8()?)?, key.trailing_name()?))
     };
     parse().ok_or_else(|| StorageError::corrupt(NAME, "key"))
 }
 
 pub(crate) fn key(
-    slot: SlotId,
+    raft_group: RaftGroupId,
     channel: &ChannelId,
     list: List,
     uid: &str,
 ) -> Result<Vec<u8>, StorageError> {
     let uid = name_bytes(NAME, uid)?;
-    Ok(channel_prefix(NAME, slot, channel)?.u8(list_code(list)).bytes(uid).done())
+    Ok(channel_prefix(NAME, raft_group, channel)?.u8(list_code(list)).bytes(uid).finish())
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, ChannelId, List, Name), StorageError> {
-    whole(NAME, "key", key, |key| {
-        Some((key.slot()?, key.channel()?, list_of(key.u8()?)?, key.last_name()?))
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, ChannelId, List, Name), StorageError> {
+    parse_exact(NAME, "key", key, |key| {
+        Some((key.raft_group()?, key.channel()?, list_from_code(key.u8()?)?, key.trailing_name()?))
     })
 }
 
 pub(crate) fn encode(added_ms: i64) -> Vec<u8> {
-    Writer::with_capacity(9).u8(VERSION).i64(added_ms).done()
+    Writer::with_capacity(9).u8(VERSION).i64(added_ms).finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<i64, StorageError> {
-    whole(NAME, "value", value, |value| value.version(VERSION)?.i64())
+    parse_exact(NAME, "value", value, |value| value.version(VERSION)?.i64())
 }
 
 #[cfg(test)]
@@ -88,23 +91,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(
-            slot: u16,
+        fn encoding_round_trips(
+            raft_group: u16,
             channel in any_channel(),
             list in any_list(),
             uid in any_name(),
             at: i64,
         ) {
-            let key = key(SlotId(slot), &channel, list, &uid).unwrap();
-            let prefix = prefix(SlotId(slot), &channel).unwrap();
-            prop_assert_eq!(item_of(&prefix, &key).unwrap(), (list, uid.clone()));
-            prop_assert_eq!(parse_key(&key).unwrap(), (SlotId(slot), channel, list, uid));
+            let key = key(RaftGroupId(raft_group), &channel, list, &uid).unwrap();
+            let prefix = prefix(RaftGroupId(raft_group), &channel).unwrap();
+            prop_assert_eq!(parse_item(&prefix, &key).unwrap(), (list, uid.clone()));
+            prop_assert_eq!(parse_key(&key).unwrap(), (RaftGroupId(raft_group), channel, list, uid));
             prop_assert_eq!(decode(&encode(at)).unwrap(), at);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
-            let _ = (parse_key(&bytes), decode(&bytes), item_of(b"x", &bytes));
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
+            let _ = (parse_key(&bytes), decode(&bytes), parse_item(b"x", &bytes));
         }
     }
 }

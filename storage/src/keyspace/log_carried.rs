@@ -9,7 +9,7 @@
 //! Recovery ignores older generations within the range, even where this one was later truncated.
 
 use crate::{
-    codec::{Writer, whole},
+    codec::{Writer, parse_exact},
     error::StorageError,
 };
 
@@ -21,22 +21,22 @@ const VERSION: u8 = 1;
 pub(crate) const ROWS: std::ops::Range<[u8; 1]> = [TAG]..[TAG + 1];
 
 pub(crate) fn key(group: u16, first: u64) -> Vec<u8> {
-    Writer::with_capacity(11).u8(TAG).u16(group).u64(first).done()
+    Writer::with_capacity(11).u8(TAG).u16(group).u64(first).finish()
 }
 
 pub(crate) fn parse_key(key: &[u8]) -> Result<(u16, u64), StorageError> {
-    whole(NAME, "key", key, |key| {
+    parse_exact(NAME, "key", key, |key| {
         key.version(TAG)?;
         Some((key.u16()?, key.u64()?))
     })
 }
 
 pub(crate) fn encode(last: u64) -> Vec<u8> {
-    Writer::with_capacity(9).u8(VERSION).u64(last).done()
+    Writer::with_capacity(9).u8(VERSION).u64(last).finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<u64, StorageError> {
-    whole(NAME, "value", value, |value| value.version(VERSION)?.u64())
+    parse_exact(NAME, "value", value, |value| value.version(VERSION)?.u64())
 }
 
 #[cfg(test)]
@@ -48,13 +48,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(group: u16, first: u64, last: u64) {
+        fn encoding_round_trips(group: u16, first: u64, last: u64) {
             prop_assert_eq!(parse_key(&key(group, first)).unwrap(), (group, first));
             prop_assert_eq!(decode(&encode(last)).unwrap(), last);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes));
         }
     }

@@ -12,7 +12,7 @@
 //! deletes nothing: reads start after the purge mark, and a generation is cleared once all its
 //! entries are purged. A relocated entry may exist in two generations; the newer one wins.
 
-use crate::{codec::whole, error::StorageError};
+use crate::{codec::parse_exact, error::StorageError};
 
 pub(crate) const NAME: &str = "log entry";
 const TAG: u8 = 1;
@@ -29,7 +29,7 @@ pub(crate) fn key(group: u16, index: u64) -> Key {
 }
 
 pub(crate) fn parse_key(key: &[u8]) -> Result<(u16, u64), StorageError> {
-    whole(NAME, "key", key, |key| {
+    parse_exact(NAME, "key", key, |key| {
         key.version(TAG)?;
         Some((key.u16()?, key.u64()?))
     })
@@ -44,14 +44,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_come_back_and_are_in_order(a: (u16, u64), b: (u16, u64)) {
+        fn keys_round_trip_and_sort(a: (u16, u64), b: (u16, u64)) {
             let (x, y) = (key(a.0, a.1), key(b.0, b.1));
             prop_assert_eq!(parse_key(&x).unwrap(), a);
             prop_assert_eq!(x.cmp(&y), a.cmp(&b));
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = parse_key(&bytes);
         }
     }

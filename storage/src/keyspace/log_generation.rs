@@ -21,7 +21,7 @@ pub(crate) const SPARE_KEY: [u8; 1] = [3];
 const VERSION: u8 = 1;
 
 pub(crate) fn encode(order: u64) -> Vec<u8> {
-    Writer::with_capacity(9).u8(VERSION).u64(order).done()
+    Writer::with_capacity(9).u8(VERSION).u64(order).finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<u64, StorageError> {
@@ -43,12 +43,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_head_row_comes_back(order: u64) {
+        fn encoding_round_trips(order: u64) {
             prop_assert_eq!(decode(&encode(order)).unwrap(), order);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = decode(&bytes);
         }
     }

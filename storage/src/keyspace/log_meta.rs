@@ -16,7 +16,7 @@
 use bytes::Bytes;
 
 use crate::{
-    codec::{Cursor, Writer, whole},
+    codec::{Cursor, Writer, parse_exact},
     error::StorageError,
 };
 
@@ -26,7 +26,7 @@ const VERSION: u8 = 1;
 
 /// The kind of metadata row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum What {
+pub(crate) enum MetaKind {
     Vote,
     Committed,
     Purged,
@@ -39,7 +39,7 @@ pub(crate) struct WalRow {
     /// The salt of valid records; 0 if the file holds nothing needed.
     pub(crate) salt: u64,
     /// The last append that recovery does not need from the WAL.
-    pub(crate) taken: u64,
+    pub(crate) checkpoint: u64,
     /// The lifetime record count when this salt was generated.
     pub(crate) records: u64,
 }
@@ -47,34 +47,34 @@ pub(crate) struct WalRow {
 /// The range of all rows.
 pub(crate) const ROWS: std::ops::Range<[u8; 1]> = [TAG]..[TAG + 1];
 
-pub(crate) fn key(group: u16, what: What) -> [u8; 4] {
+pub(crate) fn key(group: u16, kind: MetaKind) -> [u8; 4] {
     let [high, low] = group.to_be_bytes();
-    let what = match what {
-        What::Vote => 0,
-        What::Committed => 1,
-        What::Purged => 2,
-        What::Wal => 3,
+    let kind = match kind {
+        MetaKind::Vote => 0,
+        MetaKind::Committed => 1,
+        MetaKind::Purged => 2,
+        MetaKind::Wal => 3,
     };
-    [TAG, high, low, what]
+    [TAG, high, low, kind]
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(u16, What), StorageError> {
-    whole(NAME, "key", key, |key| {
+pub(crate) fn parse_key(key: &[u8]) -> Result<(u16, MetaKind), StorageError> {
+    parse_exact(NAME, "key", key, |key| {
         key.version(TAG)?;
         let group = key.u16()?;
-        let what = match key.u8()? {
-            0 => What::Vote,
-            1 => What::Committed,
-            2 => What::Purged,
-            3 => What::Wal,
+        let kind = match key.u8()? {
+            0 => MetaKind::Vote,
+            1 => MetaKind::Committed,
+            2 => MetaKind::Purged,
+            3 => MetaKind::Wal,
             _ => return None,
         };
-        Some((group, what))
+        Some((group, kind))
     })
 }
 
 pub(crate) fn encode(bytes: &[u8]) -> Vec<u8> {
-    Writer::with_capacity(1 + bytes.len()).u8(VERSION).bytes(bytes).done()
+    Writer::with_capacity(1 + bytes.len()).u8(VERSION).bytes(bytes).finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<Bytes, StorageError> {
@@ -85,7 +85,7 @@ pub(crate) fn decode(value: &[u8]) -> Result<Bytes, StorageError> {
 }
 
 pub(crate) fn encode_purged(index: u64, mark: &[u8]) -> Vec<u8> {
-    Writer::with_capacity(9 + mark.len()).u8(VERSION).u64(index).bytes(mark).done()
+    Writer::with_capacity(9 + mark.len()).u8(VERSION).u64(index).bytes(mark).finish()
 }
 
 pub(crate) fn decode_purged(value: &[u8]) -> Result<(u64, Bytes), StorageError> {
@@ -98,14 +98,14 @@ pub(crate) fn decode_purged(value: &[u8]) -> Result<(u64, Bytes), StorageError> 
 }
 
 pub(crate) fn encode_wal(row: WalRow) -> Vec<u8> {
-    let WalRow { salt, taken, records } = row;
-    Writer::with_capacity(25).u8(VERSION).u64(salt).u64(taken).u64(records).done()
+    let WalRow { salt, checkpoint, records } = row;
+    Writer::with_capacity(25).u8(VERSION).u64(salt).u64(checkpoint).u64(records).finish()
 }
 
 pub(crate) fn decode_wal(value: &[u8]) -> Result<WalRow, StorageError> {
-    whole(NAME, "write-ahead log", value, |value| {
+    parse_exact(NAME, "write-ahead log", value, |value| {
         value.version(VERSION)?;
-        Some(WalRow { salt: value.u64()?, taken: value.u64()?, records: value.u64()? })
+        Some(WalRow { salt: value.u64()?, checkpoint: value.u64()?, records: value.u64()? })
     })
 }
 
@@ -118,19 +118,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_come_back(group: u16, index: u64, salt: u64, bytes: Vec<u8>) {
-            for what in [What::Vote, What::Committed, What::Purged, What::Wal] {
-                prop_assert_eq!(parse_key(&key(group, what)).unwrap(), (group, what));
+        fn encoding_round_trips(group: u16, index: u64, salt: u64, bytes: Vec<u8>) {
+            for kind in [MetaKind::Vote, MetaKind::Committed, MetaKind::Purged, MetaKind::Wal] {
+                prop_assert_eq!(parse_key(&key(group, kind)).unwrap(), (group, kind));
             }
             prop_assert_eq!(decode(&encode(&bytes)).unwrap(), bytes.clone());
             let purged = decode_purged(&encode_purged(index, &bytes)).unwrap();
             prop_assert_eq!(purged, (index, Bytes::from(bytes)));
-            let row = WalRow { salt, taken: index, records: salt ^ index };
+            let row = WalRow { salt, checkpoint: index, records: salt ^ index };
             prop_assert_eq!(decode_wal(&encode_wal(row)).unwrap(), row);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes), decode_purged(&bytes), decode_wal(&bytes));
         }
     }

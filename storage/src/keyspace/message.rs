@@ -17,12 +17,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, Name, RaftGroupId},
     message::{Message, SharedMessage},
 };
 
 use crate::{
-    codec::{Cursor, Writer, channel_prefix, whole},
+    codec::{Cursor, Writer, channel_prefix, parse_exact},
     error::StorageError,
 };
 
@@ -33,12 +33,19 @@ const VERSION: u8 = 1;
 pub(crate) const SEPARATED_SIZE_MIN: u32 = 256 + 96;
 
 /// The key prefix of a channel's messages.
-pub(crate) fn prefix(slot: SlotId, channel: &ChannelId) -> Result<Vec<u8>, StorageError> {
-    Ok(channel_prefix(NAME, slot, channel)?.done())
+pub(crate) fn prefix(
+    raft_group: RaftGroupId,
+    channel: &ChannelId,
+) -> Result<Vec<u8>, StorageError> {
+    Ok(channel_prefix(NAME, raft_group, channel)?.finish())
 }
 
-pub(crate) fn key(slot: SlotId, channel: &ChannelId, seq: u64) -> Result<Vec<u8>, StorageError> {
-    Ok(channel_prefix(NAME, slot, channel)?.u64(seq).done())
+pub(crate) fn key(
+    raft_group: RaftGroupId,
+    channel: &ChannelId,
+    seq: u64,
+) -> Result<Vec<u8>, StorageError> {
+    Ok(channel_prefix(NAME, raft_group, channel)?.u64(seq).finish())
 }
 
 /// Counts the Raft group, kind, length, ID and seq.
@@ -46,8 +53,8 @@ pub(crate) fn key_size(channel: &ChannelId) -> usize {
     channel.id.len() + 13
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, ChannelId, u64), StorageError> {
-    whole(NAME, "key", key, |key| Some((key.slot()?, key.channel()?, key.u64()?)))
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, ChannelId, u64), StorageError> {
+    parse_exact(NAME, "key", key, |key| Some((key.raft_group()?, key.channel()?, key.u64()?)))
 }
 
 /// Splits a key into its channel prefix and seq.
@@ -66,14 +73,14 @@ pub(crate) fn seq_of(key: &[u8]) -> Result<u64, StorageError> {
 
 /// Upper bound on the value size: 23 fixed bytes, four lengths of up to five bytes, the strings and
 /// the payload.
-pub(crate) fn room_for(message: &Message) -> usize {
+pub(crate) fn encoded_size_max(message: &Message) -> usize {
     let Message { from, client_msg_no, topic, stream_no, payload, .. } = message;
-    let texts: [&str; _] = [from, client_msg_no, topic, stream_no];
-    43 + texts.iter().map(|text| text.len()).sum::<usize>() + payload.len()
+    let strings: [&str; _] = [from, client_msg_no, topic, stream_no];
+    43 + strings.iter().map(|text| text.len()).sum::<usize>() + payload.len()
 }
 
 pub(crate) fn encode(message: &Message) -> Vec<u8> {
-    write(Writer::with_capacity(room_for(message)), message).done()
+    write(Writer::with_capacity(encoded_size_max(message)), message).finish()
 }
 
 pub(crate) fn write(out: Writer, message: &Message) -> Writer {
@@ -83,10 +90,10 @@ pub(crate) fn write(out: Writer, message: &Message) -> Writer {
         .u8(message.flags)
         .u8(message.setting)
         .u32(message.expire)
-        .text(&message.from)
-        .text(&message.client_msg_no)
-        .text(&message.topic)
-        .text(&message.stream_no)
+        .string(&message.from)
+        .string(&message.client_msg_no)
+        .string(&message.topic)
+        .string(&message.stream_no)
         .bytes(&message.payload)
 }
 
@@ -106,11 +113,11 @@ pub(crate) fn decode(
             flags: value.u8()?,
             setting: value.u8()?,
             expire: value.u32()?,
-            from: Name::from(value.text()?),
-            client_msg_no: Name::from(value.text()?),
-            topic: value.text()?.into(),
-            stream_no: value.text()?.into(),
-            shown: None,
+            from: Name::from(value.string()?),
+            client_msg_no: Name::from(value.string()?),
+            topic: value.string()?.into(),
+            stream_no: value.string()?.into(),
+            display_channel_id: None,
             payload: Bytes::copy_from_slice(value.rest()),
         })
     };
@@ -129,24 +136,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_message_comes_back(message in any_message(), slot: u16) {
-            let key = key(SlotId(slot), &message.channel, message.seq).unwrap();
-            let (back_slot, channel, seq) = parse_key(&key).unwrap();
-            prop_assert_eq!(back_slot, SlotId(slot));
+        fn encoding_round_trips(message in any_message(), raft_group: u16) {
+            let key = key(RaftGroupId(raft_group), &message.channel, message.seq).unwrap();
+            let (decoded_group, channel, seq) = parse_key(&key).unwrap();
+            prop_assert_eq!(decoded_group, RaftGroupId(raft_group));
             prop_assert_eq!(seq_of(&key).unwrap(), seq);
-            prop_assert!(key.starts_with(&prefix(back_slot, &channel).unwrap()));
-            let back = decode(&channel, seq, &encode(&message)).unwrap();
-            prop_assert_eq!(&*back, &message);
+            prop_assert!(key.starts_with(&prefix(decoded_group, &channel).unwrap()));
+            let decoded = decode(&channel, seq, &encode(&message)).unwrap();
+            prop_assert_eq!(&*decoded, &message);
         }
 
         #[test]
-        fn keys_of_a_channel_are_in_order_of_seq(channel in any_channel(), a: u64, b: u64) {
-            let (x, y) = (key(SlotId(1), &channel, a).unwrap(), key(SlotId(1), &channel, b).unwrap());
+        fn keys_sort_by_seq(channel in any_channel(), a: u64, b: u64) {
+            let (x, y) = (key(RaftGroupId(1), &channel, a).unwrap(), key(RaftGroupId(1), &channel, b).unwrap());
             prop_assert_eq!(x.cmp(&y), a.cmp(&b));
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = parse_key(&bytes);
             let _ = decode(&ChannelId::new("g", 2), 1, &bytes);
         }

@@ -28,7 +28,7 @@ pub(crate) mod sent;
 pub(crate) mod stream;
 
 use jindou_core::{
-    id::{LogId, SlotId},
+    id::{LogId, RaftGroupId},
     row::Row,
 };
 
@@ -51,8 +51,8 @@ pub(crate) enum Table {
     /// A snapshot install writes it last.
     Applied = 11,
     Stream = 12,
-    Dated = 13,
-    Notice = 14,
+    CreationTime = 13,
+    WebhookEvent = 14,
 }
 
 impl Table {
@@ -70,8 +70,8 @@ impl Table {
         Self::Cluster,
         Self::Applied,
         Self::Stream,
-        Self::Dated,
-        Self::Notice,
+        Self::CreationTime,
+        Self::WebhookEvent,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -88,8 +88,8 @@ impl Table {
             Self::Cluster => cluster::NAME,
             Self::Applied => applied::NAME,
             Self::Stream => stream::NAME,
-            Self::Dated => dated::NAME,
-            Self::Notice => notice::NAME,
+            Self::CreationTime => dated::NAME,
+            Self::WebhookEvent => notice::NAME,
         }
     }
 
@@ -98,7 +98,7 @@ impl Table {
         self as u8
     }
 
-    pub(crate) fn of_code(code: u8) -> Option<Self> {
+    pub(crate) fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|table| table.code() == code)
     }
 }
@@ -120,81 +120,87 @@ pub(crate) enum Stored {
 }
 
 /// Encodes a row.
-pub(crate) fn encode(slot: SlotId, row: &Row) -> Result<RawRow, StorageError> {
+pub(crate) fn encode(raft_group: RaftGroupId, row: &Row) -> Result<RawRow, StorageError> {
     let (table, key, value) = match row {
         Row::Message(message) => (
             Table::Message,
-            message::key(slot, &message.channel, message.seq)?,
+            message::key(raft_group, &message.channel, message.seq)?,
             Some(message::encode(message)),
         ),
         Row::Sent { channel, uid, seq } => {
-            (Table::Sent, sent::key(slot, channel, uid)?, Some(sent::encode(*seq)))
+            (Table::Sent, sent::key(raft_group, channel, uid)?, Some(sent::encode(*seq)))
         }
         Row::Info { channel, info, times } => {
-            (Table::Channel, channel::key(slot, channel)?, Some(channel::encode(info, times)))
+            (Table::Channel, channel::key(raft_group, channel)?, Some(channel::encode(info, times)))
         }
         Row::ListItem { channel, list, uid, added_ms } => {
-            (Table::List, list::key(slot, channel, *list, uid)?, added_ms.map(list::encode))
+            (Table::List, list::key(raft_group, channel, *list, uid)?, added_ms.map(list::encode))
         }
-        Row::Device { uid, device_flag, device } => {
-            (Table::Device, device::key(slot, uid, *device_flag)?, Some(device::encode(device)))
-        }
+        Row::Device { uid, device_flag, device } => (
+            Table::Device,
+            device::key(raft_group, uid, *device_flag)?,
+            Some(device::encode(device)),
+        ),
         Row::Conversation { uid, channel, conversation } => (
             Table::Conversation,
-            conversation::key(slot, uid, channel)?,
+            conversation::key(raft_group, uid, channel)?,
             conversation.as_ref().map(conversation::encode),
         ),
-        Row::CommandDevice { uid, device_id, asked_ms } => (
+        Row::CommandDevice { uid, device_id, requested_ms } => (
             Table::Conversation,
-            conversation::device_key(slot, uid, device_id)?,
-            asked_ms.map(conversation::encode_device),
+            conversation::device_key(raft_group, uid, device_id)?,
+            requested_ms.map(conversation::encode_device),
         ),
         Row::CommandPosition { uid, device_id, channel, position } => (
             Table::Conversation,
-            conversation::position_key(slot, uid, device_id, channel)?,
+            conversation::position_key(raft_group, uid, device_id, channel)?,
             position.as_ref().map(conversation::encode_position),
         ),
         Row::Dedupe { index, records } => {
-            (Table::Dedupe, dedupe::key(slot, *index), records.as_deref().map(dedupe::encode))
+            (Table::Dedupe, dedupe::key(raft_group, *index), records.as_deref().map(dedupe::encode))
         }
         Row::Outbox { target, index, changes } => (
             Table::Outbox,
-            outbox::key(slot, *target, *index),
+            outbox::key(raft_group, *target, *index),
             changes.as_deref().map(outbox::encode),
         ),
         Row::Received { source, index } => {
-            (Table::Received, received::key(slot, *source), Some(received::encode(*index)))
+            (Table::Received, received::key(raft_group, *source), Some(received::encode(*index)))
         }
         Row::ClusterKey { key, value } => {
-            (Table::Cluster, cluster::key(slot, key)?, Some(cluster::encode(value)))
+            (Table::Cluster, cluster::key(raft_group, key)?, Some(cluster::encode(value)))
         }
-        Row::NoClusterKey { key } => (Table::Cluster, cluster::key(slot, key)?, None),
+        Row::DeleteClusterKey { key } => (Table::Cluster, cluster::key(raft_group, key)?, None),
         Row::Membership(membership) => (
             Table::Applied,
-            applied::key(slot, applied::What::Membership),
+            applied::key(raft_group, applied::RowKind::Membership),
             Some(applied::encode_membership(membership)),
         ),
         Row::Stream { stream, part } => {
-            (Table::Stream, stream::key(slot, stream, part)?, Some(stream::encode(part)))
+            (Table::Stream, stream::key(raft_group, stream, part)?, Some(stream::encode(part)))
         }
-        Row::Dated { what, created_ns } => {
-            (Table::Dated, dated::key(slot, what, *created_ns)?, Some(dated::encode()))
+        Row::TimeIndex { target: what, created_ns } => {
+            (Table::CreationTime, dated::key(raft_group, what, *created_ns)?, Some(dated::encode()))
         }
-        Row::Notice { number, row } => {
-            (Table::Notice, notice::key(slot, *number), row.as_ref().map(notice::encode))
-        }
-        Row::NoticeHead(head) => {
-            (Table::Notice, notice::key(slot, notice::HEAD), Some(notice::encode_head(head)))
-        }
+        Row::Webhook { number, row } => (
+            Table::WebhookEvent,
+            notice::key(raft_group, *number),
+            row.as_ref().map(notice::encode),
+        ),
+        Row::WebhookQueueHead(head) => (
+            Table::WebhookEvent,
+            notice::key(raft_group, notice::HEAD),
+            Some(notice::encode_head(head)),
+        ),
     };
     Ok(RawRow { table, key, value })
 }
 
 /// Encodes a Raft group's applied position.
-pub(crate) fn encode_applied(slot: SlotId, applied: LogId) -> RawRow {
+pub(crate) fn encode_applied(raft_group: RaftGroupId, applied: LogId) -> RawRow {
     RawRow {
         table: Table::Applied,
-        key: applied::key(slot, applied::What::Position),
+        key: applied::key(raft_group, applied::RowKind::Position),
         value: Some(applied::encode_position(applied)),
     }
 }
@@ -204,76 +210,80 @@ pub(crate) fn decode(
     table: Table,
     key: &[u8],
     value: &[u8],
-) -> Result<(SlotId, Stored), StorageError> {
-    let (slot, row) = match table {
+) -> Result<(RaftGroupId, Stored), StorageError> {
+    let (raft_group, row) = match table {
         Table::Message => {
-            let (slot, channel, seq) = message::parse_key(key)?;
-            (slot, Row::Message(message::decode(&channel, seq, value)?))
+            let (raft_group, channel, seq) = message::parse_key(key)?;
+            (raft_group, Row::Message(message::decode(&channel, seq, value)?))
         }
         Table::Sent => {
-            let (slot, channel, uid) = sent::parse_key(key)?;
+            let (raft_group, channel, uid) = sent::parse_key(key)?;
             let seq = sent::decode(value)?;
-            (slot, Row::Sent { channel, uid, seq })
+            (raft_group, Row::Sent { channel, uid, seq })
         }
         Table::Channel => {
-            let (slot, channel) = channel::parse_key(key)?;
+            let (raft_group, channel) = channel::parse_key(key)?;
             let (info, times) = channel::decode(value)?;
-            (slot, Row::Info { channel, info, times })
+            (raft_group, Row::Info { channel, info, times })
         }
         Table::List => {
-            let (slot, channel, list, uid) = list::parse_key(key)?;
+            let (raft_group, channel, list, uid) = list::parse_key(key)?;
             let row = Row::ListItem { channel, list, uid, added_ms: Some(list::decode(value)?) };
-            (slot, row)
+            (raft_group, row)
         }
         Table::Device => {
-            let (slot, uid, device_flag) = device::parse_key(key)?;
+            let (raft_group, uid, device_flag) = device::parse_key(key)?;
             let row = Row::Device { uid, device_flag, device: device::decode(value)? };
-            (slot, row)
+            (raft_group, row)
         }
         Table::Conversation => conversation::parse(key, value)?,
         Table::Dedupe => {
-            let (slot, index) = dedupe::parse_key(key)?;
+            let (raft_group, index) = dedupe::parse_key(key)?;
             let records = Some(dedupe::decode(value)?);
-            (slot, Row::Dedupe { index, records })
+            (raft_group, Row::Dedupe { index, records })
         }
         Table::Outbox => {
-            let (slot, target, index) = outbox::parse_key(key)?;
+            let (raft_group, target, index) = outbox::parse_key(key)?;
             let row = Row::Outbox { target, index, changes: Some(outbox::decode(value)?) };
-            (slot, row)
+            (raft_group, row)
         }
         Table::Received => {
-            let (slot, source) = received::parse_key(key)?;
+            let (raft_group, source) = received::parse_key(key)?;
             let index = received::decode(value)?;
-            (slot, Row::Received { source, index })
+            (raft_group, Row::Received { source, index })
         }
         Table::Cluster => {
-            let (slot, key) = cluster::parse_key(key)?;
+            let (raft_group, key) = cluster::parse_key(key)?;
             let value = cluster::decode(value)?;
-            (slot, Row::ClusterKey { key, value })
+            (raft_group, Row::ClusterKey { key, value })
         }
         Table::Stream => {
-            let (slot, stream, part) = stream::decode(key, value)?;
-            (slot, Row::Stream { stream, part })
+            let (raft_group, stream, part) = stream::decode(key, value)?;
+            (raft_group, Row::Stream { stream, part })
         }
-        Table::Dated => {
-            let (slot, what, created_ns) = dated::parse_key(key)?;
+        Table::CreationTime => {
+            let (raft_group, what, created_ns) = dated::parse_key(key)?;
             dated::decode(value)?;
-            (slot, Row::Dated { what, created_ns })
+            (raft_group, Row::TimeIndex { target: what, created_ns })
         }
-        Table::Notice => match notice::parse_key(key)? {
-            (slot, notice::HEAD) => (slot, Row::NoticeHead(notice::decode_head(value)?)),
-            (slot, number) => (slot, Row::Notice { number, row: Some(notice::decode(value)?) }),
+        Table::WebhookEvent => match notice::parse_key(key)? {
+            (raft_group, notice::HEAD) => {
+                (raft_group, Row::WebhookQueueHead(notice::decode_head(value)?))
+            }
+            (raft_group, number) => {
+                (raft_group, Row::Webhook { number, row: Some(notice::decode(value)?) })
+            }
         },
         Table::Applied => match applied::parse_key(key)? {
-            (slot, applied::What::Position) => {
-                return Ok((slot, Stored::Applied(applied::decode_position(value)?)));
+            (raft_group, applied::RowKind::Position) => {
+                return Ok((raft_group, Stored::Applied(applied::decode_position(value)?)));
             }
-            (slot, applied::What::Membership) => {
-                (slot, Row::Membership(applied::decode_membership(value)?))
+            (raft_group, applied::RowKind::Membership) => {
+                (raft_group, Row::Membership(applied::decode_membership(value)?))
             }
         },
     };
-    Ok((slot, Stored::Row(row)))
+    Ok((raft_group, Stored::Row(row)))
 }
 
 #[cfg(test)]
@@ -285,27 +295,27 @@ mod tests {
     use crate::testing::any_row;
 
     #[test]
-    fn every_table_has_its_own_name_and_number() {
-        for (place, table) in Table::ALL.into_iter().enumerate() {
-            assert_eq!(usize::from(table.code()), place + 1);
-            assert_eq!(Table::of_code(table.code()), Some(table));
+    fn table_names_and_codes_are_unique() {
+        for (index, table) in Table::ALL.into_iter().enumerate() {
+            assert_eq!(usize::from(table.code()), index + 1);
+            assert_eq!(Table::from_code(table.code()), Some(table));
         }
         let mut names = Table::ALL.map(Table::name).to_vec();
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), Table::ALL.len());
-        assert_eq!(Table::of_code(0), None);
+        assert_eq!(Table::from_code(0), None);
     }
 
     proptest! {
         #[test]
-        fn a_row_comes_back_from_its_bytes(slot: u16, row in any_row()) {
-            let raw = encode(SlotId(slot), &row).unwrap();
-            prop_assert!(raw.key.starts_with(&slot.to_be_bytes()));
+        fn encoding_round_trips(raft_group: u16, row in any_row()) {
+            let raw = encode(RaftGroupId(raft_group), &row).unwrap();
+            prop_assert!(raw.key.starts_with(&raft_group.to_be_bytes()));
             if let Some(value) = raw.value {
-                let (back_slot, back) = decode(raw.table, &raw.key, &value).unwrap();
-                prop_assert_eq!(back_slot, SlotId(slot));
-                prop_assert_eq!(format!("{back:?}"), format!("{:?}", Stored::Row(row)));
+                let (decoded_group, decoded) = decode(raw.table, &raw.key, &value).unwrap();
+                prop_assert_eq!(decoded_group, RaftGroupId(raft_group));
+                prop_assert_eq!(format!("{decoded:?}"), format!("{:?}", Stored::Row(row)));
             }
         }
     }

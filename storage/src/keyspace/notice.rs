@@ -11,12 +11,12 @@
 
 use bytes::Bytes;
 use jindou_core::{
-    id::SlotId,
-    notice::{NoticeHead, NoticeRow},
+    id::RaftGroupId,
+    notice::{WebhookQueueHead, WebhookRow},
 };
 
 use crate::{
-    codec::{Writer, whole},
+    codec::{Writer, parse_exact},
     error::StorageError,
 };
 
@@ -26,52 +26,52 @@ const VERSION: u8 = 1;
 /// The number of the head's key.
 pub(crate) const HEAD: u64 = 0;
 
-pub(crate) fn key(slot: SlotId, number: u64) -> Vec<u8> {
-    Writer::with_capacity(10).slot(slot).u64(number).done()
+pub(crate) fn key(raft_group: RaftGroupId, number: u64) -> Vec<u8> {
+    Writer::with_capacity(10).raft_group(raft_group).u64(number).finish()
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, u64), StorageError> {
-    whole(NAME, "key", key, |key| Some((key.slot()?, key.u64()?)))
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, u64), StorageError> {
+    parse_exact(NAME, "key", key, |key| Some((key.raft_group()?, key.u64()?)))
 }
 
-pub(crate) fn encode_head(head: &NoticeHead) -> Vec<u8> {
+pub(crate) fn encode_head(head: &WebhookQueueHead) -> Vec<u8> {
     Writer::with_capacity(33)
         .u8(VERSION)
         .u64(head.first)
         .u64(head.next)
         .u64(head.total)
-        .u64(head.gone)
-        .done()
+        .u64(head.removed)
+        .finish()
 }
 
-pub(crate) fn decode_head(value: &[u8]) -> Result<NoticeHead, StorageError> {
-    whole(NAME, "head", value, |value| {
+pub(crate) fn decode_head(value: &[u8]) -> Result<WebhookQueueHead, StorageError> {
+    parse_exact(NAME, "head", value, |value| {
         value.version(VERSION)?;
         let (first, next) = (value.u64()?, value.u64()?);
-        Some(NoticeHead { first, next, total: value.u64()?, gone: value.u64()? })
+        Some(WebhookQueueHead { first, next, total: value.u64()?, removed: value.u64()? })
     })
 }
 
-pub(crate) fn encode(row: &NoticeRow) -> Vec<u8> {
-    Writer::with_capacity(17 + row.notice.len())
+pub(crate) fn encode(row: &WebhookRow) -> Vec<u8> {
+    Writer::with_capacity(17 + row.record.len())
         .u8(VERSION)
         .u64(row.total)
         .i64(row.time_ms)
-        .bytes(&row.notice)
-        .done()
+        .bytes(&row.record)
+        .finish()
 }
 
-pub(crate) fn decode(value: &[u8]) -> Result<NoticeRow, StorageError> {
+pub(crate) fn decode(value: &[u8]) -> Result<WebhookRow, StorageError> {
     let corrupt = || StorageError::corrupt(NAME, "value");
     let [VERSION, rest @ ..] = value else {
         return Err(corrupt());
     };
     let (total, rest) = rest.split_first_chunk::<8>().ok_or_else(corrupt)?;
-    let (time_ms, notice) = rest.split_first_chunk::<8>().ok_or_else(corrupt)?;
-    Ok(NoticeRow {
+    let (time_ms, event) = rest.split_first_chunk::<8>().ok_or_else(corrupt)?;
+    Ok(WebhookRow {
         total: u64::from_be_bytes(*total),
         time_ms: i64::from_be_bytes(*time_ms),
-        notice: Bytes::copy_from_slice(notice),
+        record: Bytes::copy_from_slice(event),
     })
 }
 
@@ -84,16 +84,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(slot: u16, number: u64, total: u64, time_ms: i64, notice: Vec<u8>) {
-            prop_assert_eq!(parse_key(&key(SlotId(slot), number)).unwrap(), (SlotId(slot), number));
-            let row = NoticeRow { total, time_ms, notice: notice.into() };
+        fn encoding_round_trips(raft_group: u16, number: u64, total: u64, time_ms: i64, event: Vec<u8>) {
+            prop_assert_eq!(parse_key(&key(RaftGroupId(raft_group), number)).unwrap(), (RaftGroupId(raft_group), number));
+            let row = WebhookRow { total, time_ms, record: event.into() };
             prop_assert_eq!(decode(&encode(&row)).unwrap(), row);
-            let head = NoticeHead { first: number, next: total, total: number, gone: total };
+            let head = WebhookQueueHead { first: number, next: total, total: number, removed: total };
             prop_assert_eq!(decode_head(&encode_head(&head)).unwrap(), head);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes), decode_head(&bytes));
         }
     }

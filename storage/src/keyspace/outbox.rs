@@ -9,26 +9,26 @@
 //! has committed them.
 
 use bytes::Bytes;
-use jindou_core::id::SlotId;
+use jindou_core::id::RaftGroupId;
 
 use crate::{
-    codec::{Writer, whole},
+    codec::{Writer, parse_exact},
     error::StorageError,
 };
 
 pub(crate) const NAME: &str = "outbox";
 const VERSION: u8 = 1;
 
-pub(crate) fn key(slot: SlotId, target: SlotId, index: u64) -> Vec<u8> {
-    Writer::with_capacity(12).slot(slot).slot(target).u64(index).done()
+pub(crate) fn key(raft_group: RaftGroupId, target: RaftGroupId, index: u64) -> Vec<u8> {
+    Writer::with_capacity(12).raft_group(raft_group).raft_group(target).u64(index).finish()
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, SlotId, u64), StorageError> {
-    whole(NAME, "key", key, |key| Some((key.slot()?, key.slot()?, key.u64()?)))
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, RaftGroupId, u64), StorageError> {
+    parse_exact(NAME, "key", key, |key| Some((key.raft_group()?, key.raft_group()?, key.u64()?)))
 }
 
 pub(crate) fn encode(changes: &[u8]) -> Vec<u8> {
-    Writer::with_capacity(1 + changes.len()).u8(VERSION).bytes(changes).done()
+    Writer::with_capacity(1 + changes.len()).u8(VERSION).bytes(changes).finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<Bytes, StorageError> {
@@ -47,15 +47,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(slot: u16, target: u16, index: u64, changes: Vec<u8>) {
-            let (slot, target) = (SlotId(slot), SlotId(target));
-            let key = key(slot, target, index);
-            prop_assert_eq!(parse_key(&key).unwrap(), (slot, target, index));
+        fn encoding_round_trips(raft_group: u16, target: u16, index: u64, changes: Vec<u8>) {
+            let (raft_group, target) = (RaftGroupId(raft_group), RaftGroupId(target));
+            let key = key(raft_group, target, index);
+            prop_assert_eq!(parse_key(&key).unwrap(), (raft_group, target, index));
             prop_assert_eq!(decode(&encode(&changes)).unwrap(), changes);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes));
         }
     }

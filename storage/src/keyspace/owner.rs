@@ -18,7 +18,7 @@ use siphasher::sip::SipHasher13;
 
 use super::Table;
 use crate::{
-    codec::{Cursor, whole},
+    codec::{Cursor, parse_exact},
     error::StorageError,
 };
 
@@ -32,29 +32,30 @@ pub(crate) const WORD_COUNT: u32 = 1 << 19;
 
 /// A bit mask within one 64-bit word of the filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Word {
-    pub(crate) place: u32,
+pub(crate) struct FilterWord {
+    pub(crate) index: u32,
     pub(crate) bits: u64,
 }
 
-impl Word {
+impl FilterWord {
     /// Hashes an owner's key prefix to at most three bits.
-    pub(crate) fn of(table: Table, prefix: &[u8]) -> Self {
+    pub(crate) fn for_prefix(table: Table, prefix: &[u8]) -> Self {
         let mut digest = SipHasher13::new();
         digest.write_u8(table.code());
         digest.write(prefix);
-        let [a, b, c, _, place @ ..] = digest.finish().to_be_bytes();
+        let [a, b, c, _, index @ ..] = digest.finish().to_be_bytes();
         let bits = [a, b, c].into_iter().fold(0, |bits, bit| bits | 1 << (bit % 64));
-        Self { place: u32::from_be_bytes(place) % WORD_COUNT, bits }
+        Self { index: u32::from_be_bytes(index) % WORD_COUNT, bits }
     }
 
     pub(crate) fn encode(self) -> ([u8; 4], [u8; 8]) {
-        (self.place.to_be_bytes(), self.bits.to_be_bytes())
+        (self.index.to_be_bytes(), self.bits.to_be_bytes())
     }
 
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self, StorageError> {
-        let place = whole(NAME, "key", key, |key| key.u32().filter(|place| *place < WORD_COUNT))?;
-        Ok(Self { place, bits: whole(NAME, "value", value, Cursor::u64)? })
+        let index =
+            parse_exact(NAME, "key", key, |key| key.u32().filter(|index| *index < WORD_COUNT))?;
+        Ok(Self { index, bits: parse_exact(NAME, "value", value, Cursor::u64)? })
     }
 }
 
@@ -72,7 +73,7 @@ pub(crate) fn prefix_of(table: Table, key: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
-    use jindou_core::{id::SlotId, row::Row};
+    use jindou_core::{id::RaftGroupId, row::Row};
     use proptest::prelude::*;
 
     use super::*;
@@ -82,37 +83,40 @@ mod tests {
     };
 
     #[test]
-    fn the_bits_of_an_owner_stay_where_they_are_stored() {
-        let prefix = device::prefix(SlotId(21), "ann").unwrap();
-        assert_eq!(Word::of(Table::Device, &prefix), Word { place: 23_782, bits: 0b1100_1000 });
+    fn filter_hash_is_stable() {
+        let prefix = device::prefix(RaftGroupId(21), "ann").unwrap();
+        assert_eq!(
+            FilterWord::for_prefix(Table::Device, &prefix),
+            FilterWord { index: 23_782, bits: 0b1100_1000 }
+        );
     }
 
     proptest! {
         #[test]
-        fn a_row_belongs_to_the_prefix_by_which_it_is_read(slot: u16, row in any_row()) {
-            let slot = SlotId(slot);
+        fn filter_prefix_matches_read_prefix(raft_group: u16, row in any_row()) {
+            let raft_group = RaftGroupId(raft_group);
             let expected = match &row {
-                Row::Message(stored) => Some(message::prefix(slot, &stored.channel)),
-                Row::ListItem { channel, .. } => Some(list::prefix(slot, channel)),
-                Row::Device { uid, .. } => Some(device::prefix(slot, uid)),
+                Row::Message(stored) => Some(message::prefix(raft_group, &stored.channel)),
+                Row::ListItem { channel, .. } => Some(list::prefix(raft_group, channel)),
+                Row::Device { uid, .. } => Some(device::prefix(raft_group, uid)),
                 Row::Conversation { uid, .. }
                 | Row::CommandDevice { uid, .. }
-                | Row::CommandPosition { uid, .. } => Some(conversation::prefix(slot, uid)),
+                | Row::CommandPosition { uid, .. } => Some(conversation::prefix(raft_group, uid)),
                 _ => None,
             };
-            let (raw, expected) = (keyspace::encode(slot, &row).unwrap(), expected.map(Result::unwrap));
+            let (raw, expected) = (keyspace::encode(raft_group, &row).unwrap(), expected.map(Result::unwrap));
             prop_assert_eq!(prefix_of(raw.table, &raw.key), expected.as_deref());
         }
 
         #[test]
-        fn a_word_comes_back(place in 0..WORD_COUNT, bits: u64) {
-            let (key, value) = Word { place, bits }.encode();
-            prop_assert_eq!(Word::decode(&key, &value).unwrap(), Word { place, bits });
+        fn encoding_round_trips(index in 0..WORD_COUNT, bits: u64) {
+            let (key, value) = FilterWord { index, bits }.encode();
+            prop_assert_eq!(FilterWord::decode(&key, &value).unwrap(), FilterWord { index, bits });
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
-            let _ = (Word::decode(&bytes, &bytes), TABLES.map(|table| prefix_of(table, &bytes)));
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
+            let _ = (FilterWord::decode(&bytes, &bytes), TABLES.map(|table| prefix_of(table, &bytes)));
         }
     }
 }

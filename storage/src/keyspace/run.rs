@@ -49,16 +49,16 @@ pub(crate) fn encode<'a>(
     for (_, value) in rows.take(count) {
         run = run.u16(value.len().try_into().ok()?).bytes(value);
     }
-    let plain = run.done();
+    let plain = run.finish();
     Some((compress(plain.get(1..)?).filter(|run| run.len() < plain.len()).unwrap_or(plain), count))
 }
 
 fn compress(body: &[u8]) -> Option<Vec<u8>> {
     let size = body.len().try_into().ok()?;
-    let room = block::get_maximum_output_size(body.len());
-    let mut run = Writer::with_capacity(3 + room).u8(COMPRESSED).u16(size).done();
+    let capacity = block::get_maximum_output_size(body.len());
+    let mut run = Writer::with_capacity(3 + capacity).u8(COMPRESSED).u16(size).finish();
     let start = run.len();
-    run.resize(start + room, 0);
+    run.resize(start + capacity, 0);
     let block_size = block::compress_into(body, run.get_mut(start..)?).ok()?;
     run.truncate(start + block_size);
     Some(run)
@@ -77,31 +77,31 @@ pub(crate) struct Run {
     first: u64,
     body: Vec<u8>,
     /// Each message's byte range in `body`.
-    places: Vec<Range<usize>>,
+    ranges: Vec<Range<usize>>,
 }
 
 impl Run {
     pub(crate) fn seqs(&self) -> RangeInclusive<u64> {
-        self.first..=self.first + (self.places.len() - 1) as u64
+        self.first..=self.first + (self.ranges.len() - 1) as u64
     }
 
     /// The encoded message with this seq.
     pub(crate) fn get(&self, seq: u64) -> Option<&[u8]> {
         let number = usize::try_from(seq.checked_sub(self.first)?).ok()?;
-        self.body.get(self.places.get(number)?.clone())
+        self.body.get(self.ranges.get(number)?.clone())
     }
 
     /// Parses a body. `key` is the last message's key.
     fn parse(key: &[u8], body: Vec<u8>) -> Option<Self> {
-        let (mut rest, mut places) = (Cursor::new(&body), Vec::new());
+        let (mut rest, mut ranges) = (Cursor::new(&body), Vec::new());
         while rest.end().is_none() {
             let size = usize::from(rest.u16()?);
             let start = body.len() - rest.peek().len();
             rest.take(size)?;
-            places.push(start..start + size);
+            ranges.push(start..start + size);
         }
-        let before = u64::try_from(places.len().checked_sub(1)?).ok()?;
-        Some(Self { first: split_key(key)?.1.checked_sub(before)?, body, places })
+        let before = u64::try_from(ranges.len().checked_sub(1)?).ok()?;
+        Some(Self { first: split_key(key)?.1.checked_sub(before)?, body, ranges })
     }
 }
 
@@ -119,14 +119,14 @@ pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Option<Run>, StorageErr
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-    use jindou_core::id::{ChannelId, SlotId};
+    use jindou_core::id::{ChannelId, RaftGroupId};
     use proptest::{collection::vec, prelude::*};
 
     use super::*;
     use crate::keyspace::message;
 
     fn key(id: &str, seq: u64) -> Vec<u8> {
-        message::key(SlotId(1), &ChannelId::new(id, 2), seq).unwrap()
+        message::key(RaftGroupId(1), &ChannelId::new(id, 2), seq).unwrap()
     }
 
     /// Encodes a run from `(seq, value size)` pairs.
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_are_alike_are_compressed() {
+    fn similar_messages_are_compressed() {
         let (value, _) = run_of(&[(1, 500), (2, 500), (3, 500)]).unwrap();
         assert!(value.first() == Some(&COMPRESSED) && value.len() < 100, "{value:?}");
     }
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_is_empty_cut_or_longer_than_its_channel_is_damage() {
+    fn empty_truncated_or_overlong_run_is_corruption() {
         let [plain, compressed] =
             [1, 100].map(|size| run_of(&[(1, size), (2, size), (3, size)]).unwrap().0);
         assert!(decode(&key("g", 3), &[PLAIN]).is_err());
@@ -185,7 +185,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_come_back(values in vec(prop_oneof![vec(0..2_u8, 0..200), vec(any::<u8>(), 0..200)], 3..40)) {
+        fn encoding_round_trips(values in vec(prop_oneof![vec(0..2_u8, 0..200), vec(any::<u8>(), 0..200)], 3..40)) {
             let rows: Vec<_> = (5..).zip(values).collect();
             let (value, count) = encode(rows.iter().map(|(seq, value)| (*seq, &value[..]))).unwrap();
             prop_assert!(value.len() <= 1 + rows.iter().map(|(_, value)| 2 + value.len()).sum::<usize>());
@@ -193,7 +193,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(key: Vec<u8>, value: Vec<u8>) {
+        fn invalid_input_never_panics(key: Vec<u8>, value: Vec<u8>) {
             for version in [PLAIN, COMPRESSED] {
                 let _ = decode(&key, &[&[version], value.as_slice()].concat());
             }

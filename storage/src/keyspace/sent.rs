@@ -8,19 +8,23 @@
 //! Overwritten with each message, and lives as long as the history. Summaries read it because a
 //! user's own messages are never unread.
 
-use jindou_core::id::{ChannelId, Name, SlotId};
+use jindou_core::id::{ChannelId, Name, RaftGroupId};
 
 use crate::{
-    codec::{Writer, channel_prefix, name_bytes, whole},
+    codec::{Writer, channel_prefix, name_bytes, parse_exact},
     error::StorageError,
 };
 
 pub(crate) const NAME: &str = "sent";
 const VERSION: u8 = 1;
 
-pub(crate) fn key(slot: SlotId, channel: &ChannelId, uid: &str) -> Result<Vec<u8>, StorageError> {
+pub(crate) fn key(
+    raft_group: RaftGroupId,
+    channel: &ChannelId,
+    uid: &str,
+) -> Result<Vec<u8>, StorageError> {
     let uid = name_bytes(NAME, uid)?;
-    Ok(channel_prefix(NAME, slot, channel)?.bytes(uid).done())
+    Ok(channel_prefix(NAME, raft_group, channel)?.bytes(uid).finish())
 }
 
 /// Builds the key from the channel's message key prefix.
@@ -28,16 +32,18 @@ pub(crate) fn join_key(prefix: &[u8], uid: &str) -> Vec<u8> {
     [prefix, uid.as_bytes()].concat()
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, ChannelId, Name), StorageError> {
-    whole(NAME, "key", key, |key| Some((key.slot()?, key.channel()?, key.last_name()?)))
+pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, ChannelId, Name), StorageError> {
+    parse_exact(NAME, "key", key, |key| {
+        Some((key.raft_group()?, key.channel()?, key.trailing_name()?))
+    })
 }
 
 pub(crate) fn encode(seq: u64) -> Vec<u8> {
-    Writer::with_capacity(9).u8(VERSION).u64(seq).done()
+    Writer::with_capacity(9).u8(VERSION).u64(seq).finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<u64, StorageError> {
-    whole(NAME, "value", value, |value| value.version(VERSION)?.u64())
+    parse_exact(NAME, "value", value, |value| value.version(VERSION)?.u64())
 }
 
 #[cfg(test)]
@@ -50,14 +56,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_comes_back(slot: u16, channel in any_channel(), uid in any_name(), seq: u64) {
-            let key = key(SlotId(slot), &channel, &uid).unwrap();
-            prop_assert_eq!(parse_key(&key).unwrap(), (SlotId(slot), channel, uid));
+        fn encoding_round_trips(raft_group: u16, channel in any_channel(), uid in any_name(), seq: u64) {
+            let key = key(RaftGroupId(raft_group), &channel, &uid).unwrap();
+            prop_assert_eq!(parse_key(&key).unwrap(), (RaftGroupId(raft_group), channel, uid));
             prop_assert_eq!(decode(&encode(seq)).unwrap(), seq);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
             let _ = (parse_key(&bytes), decode(&bytes));
         }
     }

@@ -27,12 +27,14 @@
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{ChannelId, Name, SlotId},
-    stream::{EventDigest, Head, Lane, LaneStatus, Source, StreamKey, StreamPart},
+    id::{ChannelId, Name, RaftGroupId},
+    stream::{
+        EventDigest, SnapshotSource, StreamHead, StreamKey, StreamPart, Substream, SubstreamStatus,
+    },
 };
 
 use crate::{
-    codec::{Cursor, NAME_SIZE_MAX, Writer, channel_prefix, name_bytes, whole},
+    codec::{Cursor, NAME_SIZE_MAX, Writer, channel_prefix, name_bytes, parse_exact},
     error::StorageError,
 };
 
@@ -40,91 +42,100 @@ pub(crate) const NAME: &str = "stream";
 const VERSION: u8 = 1;
 
 const HEAD: u8 = 0;
-const LANE: u8 = 1;
+const SUBSTREAM: u8 = 1;
 const TEXT: u8 = 2;
 const CONTENT: u8 = 3;
 
 /// The key prefix of all parts of a stream.
-pub(crate) fn prefix(slot: SlotId, stream: &StreamKey) -> Result<Vec<u8>, StorageError> {
-    Ok(begin(slot, stream)?.done())
+pub(crate) fn prefix(raft_group: RaftGroupId, stream: &StreamKey) -> Result<Vec<u8>, StorageError> {
+    Ok(start_key(raft_group, stream)?.finish())
 }
 
 /// The key range of the header and substream metadata.
-pub(crate) fn outline(
-    slot: SlotId,
+pub(crate) fn metadata_range(
+    raft_group: RaftGroupId,
     stream: &StreamKey,
 ) -> Result<std::ops::Range<Vec<u8>>, StorageError> {
-    Ok(begin(slot, stream)?.u8(HEAD).done()..begin(slot, stream)?.u8(TEXT).done())
+    Ok(start_key(raft_group, stream)?.u8(HEAD).finish()
+        ..start_key(raft_group, stream)?.u8(TEXT).finish())
 }
 
 /// The key prefix of a substream's text segments.
-pub(crate) fn texts(slot: SlotId, stream: &StreamKey, lane: &str) -> Result<Vec<u8>, StorageError> {
-    Ok(sized(begin(slot, stream)?.u8(TEXT), lane)?.done())
+pub(crate) fn text_prefix(
+    raft_group: RaftGroupId,
+    stream: &StreamKey,
+    substream: &str,
+) -> Result<Vec<u8>, StorageError> {
+    Ok(length_prefixed(start_key(raft_group, stream)?.u8(TEXT), substream)?.finish())
 }
 
-fn begin(slot: SlotId, stream: &StreamKey) -> Result<Writer, StorageError> {
-    sized(channel_prefix(NAME, slot, &stream.channel)?, &stream.client_msg_no)
+fn start_key(raft_group: RaftGroupId, stream: &StreamKey) -> Result<Writer, StorageError> {
+    length_prefixed(channel_prefix(NAME, raft_group, &stream.channel)?, &stream.client_msg_no)
 }
 
-fn sized(writer: Writer, name: &str) -> Result<Writer, StorageError> {
+fn length_prefixed(writer: Writer, name: &str) -> Result<Writer, StorageError> {
     let bytes = name_bytes(NAME, name)?;
     let size = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
     Ok(writer.u16(size).bytes(bytes))
 }
 
 pub(crate) fn key(
-    slot: SlotId,
+    raft_group: RaftGroupId,
     stream: &StreamKey,
     part: &StreamPart,
 ) -> Result<Vec<u8>, StorageError> {
-    let key = begin(slot, stream)?;
+    let key = start_key(raft_group, stream)?;
     Ok(match part {
         StreamPart::Head(_) => key.u8(HEAD),
-        StreamPart::Lane { key: lane, .. } => key.u8(LANE).bytes(name_bytes(NAME, lane)?),
-        StreamPart::Text { key: lane, number, .. } => sized(key.u8(TEXT), lane)?.u32(*number),
-        StreamPart::Content { key: lane, is_live, .. } => {
-            sized(key.u8(CONTENT), lane)?.u8(u8::from(*is_live))
+        StreamPart::Substream { key: substream, .. } => {
+            key.u8(SUBSTREAM).bytes(name_bytes(NAME, substream)?)
+        }
+        StreamPart::Text { key: substream, number, .. } => {
+            length_prefixed(key.u8(TEXT), substream)?.u32(*number)
+        }
+        StreamPart::Content { key: substream, is_live, .. } => {
+            length_prefixed(key.u8(CONTENT), substream)?.u8(u8::from(*is_live))
         }
     }
-    .done())
+    .finish())
 }
 
 pub(crate) fn encode(part: &StreamPart) -> Vec<u8> {
     let writer = Writer::with_capacity(part.size() + 32).u8(VERSION);
     match part {
         StreamPart::Head(head) => writer
-            .text(&head.from)
+            .string(&head.from)
             .i64(head.message_id)
             .u64(head.seq)
             .u64(head.version)
             .u64(head.size)
             .i64(head.claimed_ms)
             .u8(head.owner.kind)
-            .text(&head.owner.id),
-        StreamPart::Lane { lane, .. } => writer
-            .u8(match lane.status {
-                LaneStatus::Open => 0,
-                LaneStatus::Closed => 1,
-                LaneStatus::Error => 2,
-                LaneStatus::Cancelled => 3,
+            .string(&head.owner.id),
+        StreamPart::Substream { substream, .. } => writer
+            .u8(match substream.status {
+                SubstreamStatus::Open => 0,
+                SubstreamStatus::Closed => 1,
+                SubstreamStatus::Error => 2,
+                SubstreamStatus::Cancelled => 3,
             })
-            .u64(lane.seq)
-            .text(&lane.event_id)
-            .text(&lane.event_type)
-            .text(&lane.visibility)
-            .i64(lane.occurred_ms)
-            .u8(match lane.snapshot {
-                Source::None => 0,
-                Source::Text => 1,
-                Source::Live => 2,
-                Source::Stored => 3,
+            .u64(substream.seq)
+            .string(&substream.event_id)
+            .string(&substream.event_type)
+            .string(&substream.visibility)
+            .i64(substream.occurred_ms)
+            .u8(match substream.snapshot {
+                SnapshotSource::None => 0,
+                SnapshotSource::Text => 1,
+                SnapshotSource::Live => 2,
+                SnapshotSource::Stored => 3,
             })
-            .u64(lane.text_size)
-            .u32(lane.part_count)
-            .u64(lane.live_size)
-            .u64(lane.stored_size)
-            .u8(lane.end_reason)
-            .text(&lane.error),
+            .u64(substream.text_size)
+            .u32(substream.part_count)
+            .u64(substream.live_size)
+            .u64(substream.stored_size)
+            .u8(substream.end_reason)
+            .string(&substream.error),
         StreamPart::Text { events, text, .. } => {
             let count = u16::try_from(events.len()).unwrap_or(u16::MAX).min(u16::MAX / 2);
             let events = events.iter().take(count.into());
@@ -135,30 +146,30 @@ pub(crate) fn encode(part: &StreamPart) -> Vec<u8> {
         }
         StreamPart::Content { json, .. } => writer.bytes(json),
     }
-    .done()
+    .finish()
 }
 
 /// The key suffix that identifies a stream part.
-enum Piece {
+enum PartKey {
     Head,
-    Lane(Name),
+    Substream(Name),
     Text(Name, u32),
     Content(Name, bool),
 }
 
-fn parse_key(key: &[u8]) -> Result<(SlotId, StreamKey, Piece), StorageError> {
-    whole(NAME, "key", key, |key| {
-        let slot = key.slot()?;
+fn parse_key(key: &[u8]) -> Result<(RaftGroupId, StreamKey, PartKey), StorageError> {
+    parse_exact(NAME, "key", key, |key| {
+        let raft_group = key.raft_group()?;
         let channel = key.channel()?;
         let stream = StreamKey { channel, client_msg_no: key.name()? };
-        let piece = match key.u8()? {
-            HEAD => Piece::Head,
-            LANE => Piece::Lane(key.last_name()?),
-            TEXT => Piece::Text(key.name()?, key.u32()?),
+        let part_key = match key.u8()? {
+            HEAD => PartKey::Head,
+            SUBSTREAM => PartKey::Substream(key.trailing_name()?),
+            TEXT => PartKey::Text(key.name()?, key.u32()?),
             CONTENT => {
-                let lane = key.name()?;
-                Piece::Content(
-                    lane,
+                let substream = key.name()?;
+                PartKey::Content(
+                    substream,
                     match key.u8()? {
                         0 => false,
                         1 => true,
@@ -168,7 +179,7 @@ fn parse_key(key: &[u8]) -> Result<(SlotId, StreamKey, Piece), StorageError> {
             }
             _ => return None,
         };
-        Some((slot, stream, piece))
+        Some((raft_group, stream, part_key))
     })
 }
 
@@ -176,14 +187,16 @@ fn parse_key(key: &[u8]) -> Result<(SlotId, StreamKey, Piece), StorageError> {
 pub(crate) fn decode(
     key: &[u8],
     value: &[u8],
-) -> Result<(SlotId, StreamKey, StreamPart), StorageError> {
-    let (slot, stream, piece) = parse_key(key)?;
-    let part = whole(NAME, "value", value, |value| {
+) -> Result<(RaftGroupId, StreamKey, StreamPart), StorageError> {
+    let (raft_group, stream, part_key) = parse_key(key)?;
+    let part = parse_exact(NAME, "value", value, |value| {
         value.version(VERSION)?;
-        Some(match piece {
-            Piece::Head => StreamPart::Head(head(value)?),
-            Piece::Lane(key) => StreamPart::Lane { key, lane: lane(value)? },
-            Piece::Text(key, number) => {
+        Some(match part_key {
+            PartKey::Head => StreamPart::Head(decode_head(value)?),
+            PartKey::Substream(key) => {
+                StreamPart::Substream { key, substream: decode_substream(value)? }
+            }
+            PartKey::Text(key, number) => {
                 let count = value.u16()?;
                 let digests = (0..count).map(|_| value.u64()).collect::<Option<Vec<u64>>>()?;
                 let (events, _) = digests.as_chunks();
@@ -191,18 +204,18 @@ pub(crate) fn decode(
                 let text = std::str::from_utf8(value.rest()).ok()?.to_owned();
                 StreamPart::Text { key, number, events: events.collect(), text }
             }
-            Piece::Content(key, is_live) => {
+            PartKey::Content(key, is_live) => {
                 let json = Bytes::copy_from_slice(value.rest());
                 StreamPart::Content { key, is_live, json }
             }
         })
     })?;
-    Ok((slot, stream, part))
+    Ok((raft_group, stream, part))
 }
 
-fn head(value: &mut Cursor<'_>) -> Option<Head> {
-    Some(Head {
-        from: value.text()?.into(),
+fn decode_head(value: &mut Cursor<'_>) -> Option<StreamHead> {
+    Some(StreamHead {
+        from: value.string()?.into(),
         message_id: value.i64()?,
         seq: value.u64()?,
         version: value.u64()?,
@@ -210,30 +223,30 @@ fn head(value: &mut Cursor<'_>) -> Option<Head> {
         claimed_ms: value.i64()?,
         owner: {
             let kind = value.u8()?;
-            ChannelId::new(value.text()?, kind)
+            ChannelId::new(value.string()?, kind)
         },
     })
 }
 
-fn lane(value: &mut Cursor<'_>) -> Option<Lane> {
-    Some(Lane {
+fn decode_substream(value: &mut Cursor<'_>) -> Option<Substream> {
+    Some(Substream {
         status: match value.u8()? {
-            0 => LaneStatus::Open,
-            1 => LaneStatus::Closed,
-            2 => LaneStatus::Error,
-            3 => LaneStatus::Cancelled,
+            0 => SubstreamStatus::Open,
+            1 => SubstreamStatus::Closed,
+            2 => SubstreamStatus::Error,
+            3 => SubstreamStatus::Cancelled,
             _ => return None,
         },
         seq: value.u64()?,
-        event_id: value.text()?.into(),
-        event_type: value.text()?.into(),
-        visibility: value.text()?.into(),
+        event_id: value.string()?.into(),
+        event_type: value.string()?.into(),
+        visibility: value.string()?.into(),
         occurred_ms: value.i64()?,
         snapshot: match value.u8()? {
-            0 => Source::None,
-            1 => Source::Text,
-            2 => Source::Live,
-            3 => Source::Stored,
+            0 => SnapshotSource::None,
+            1 => SnapshotSource::Text,
+            2 => SnapshotSource::Live,
+            3 => SnapshotSource::Stored,
             _ => return None,
         },
         text_size: value.u64()?,
@@ -241,7 +254,7 @@ fn lane(value: &mut Cursor<'_>) -> Option<Lane> {
         live_size: value.u64()?,
         stored_size: value.u64()?,
         end_reason: value.u8()?,
-        error: value.text()?.into(),
+        error: value.string()?.into(),
     })
 }
 
@@ -257,23 +270,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_piece_comes_back(slot: u16, stream in any_stream(), part in any_stream_part()) {
-            let key = key(SlotId(slot), &stream, &part).unwrap();
-            prop_assert!(key.starts_with(&prefix(SlotId(slot), &stream).unwrap()));
-            let is_outline = matches!(part, StreamPart::Head(_) | StreamPart::Lane { .. });
-            let outline = outline(SlotId(slot), &stream).unwrap();
-            prop_assert_eq!(outline.contains(&key), is_outline);
-            if let StreamPart::Text { key: lane, .. } = &part {
-                prop_assert!(key.starts_with(&texts(SlotId(slot), &stream, lane).unwrap()));
+        fn encoding_round_trips(raft_group: u16, stream in any_stream(), part in any_stream_part()) {
+            let key = key(RaftGroupId(raft_group), &stream, &part).unwrap();
+            prop_assert!(key.starts_with(&prefix(RaftGroupId(raft_group), &stream).unwrap()));
+            let is_metadata = matches!(part, StreamPart::Head(_) | StreamPart::Substream { .. });
+            let metadata = metadata_range(RaftGroupId(raft_group), &stream).unwrap();
+            prop_assert_eq!(metadata.contains(&key), is_metadata);
+            if let StreamPart::Text { key: substream, .. } = &part {
+                prop_assert!(key.starts_with(&text_prefix(RaftGroupId(raft_group), &stream, substream).unwrap()));
             }
-            let back = decode(&key, &encode(&part)).unwrap();
-            prop_assert_eq!(back, (SlotId(slot), stream, part));
+            let decoded = decode(&key, &encode(&part)).unwrap();
+            prop_assert_eq!(decoded, (RaftGroupId(raft_group), stream, part));
         }
 
         #[test]
-        fn texts_are_in_order_and_of_one_lane(
+        fn text_segments_sort_within_their_substream(
             stream in any_stream(),
-            (lane, other) in (any_name(), any_name()),
+            (substream, other) in (any_name(), any_name()),
             (a, b) in any::<(u32, u32)>(),
         ) {
             let text = |key: &Name, number| StreamPart::Text {
@@ -282,14 +295,14 @@ mod tests {
                 events: Vec::new(),
                 text: String::new(),
             };
-            let key = |part: StreamPart| key(SlotId(1), &stream, &part).unwrap();
-            prop_assert_eq!(key(text(&lane, a)).cmp(&key(text(&lane, b))), a.cmp(&b));
-            let prefix = texts(SlotId(1), &stream, &lane).unwrap();
-            prop_assert_eq!(key(text(&other, a)).starts_with(&prefix), lane == other);
+            let key = |part: StreamPart| key(RaftGroupId(1), &stream, &part).unwrap();
+            prop_assert_eq!(key(text(&substream, a)).cmp(&key(text(&substream, b))), a.cmp(&b));
+            let prefix = text_prefix(RaftGroupId(1), &stream, &substream).unwrap();
+            prop_assert_eq!(key(text(&other, a)).starts_with(&prefix), substream == other);
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(key: Vec<u8>, value: Vec<u8>) {
+        fn invalid_input_never_panics(key: Vec<u8>, value: Vec<u8>) {
             let _ = decode(&key, &value);
         }
     }

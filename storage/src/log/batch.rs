@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fjall::{Keyspace, OwnedWriteBatch};
 
-use super::{index::Segment, request::Touch};
+use super::{index::Segment, request::Access};
 use crate::keyspace::{
     log_carried, log_entry,
-    log_meta::{self, WalRow, What},
+    log_meta::{self, MetaKind, WalRow},
 };
 
 /// Approximate per-entry overhead in memory and in the journal.
@@ -25,12 +25,12 @@ pub(super) struct Batch {
     pub(super) written: BTreeSet<u64>,
     pub(super) size: u64,
     /// Entry count and bytes per group.
-    pub(super) shares: BTreeMap<u16, (u64, u64)>,
-    pub(super) meta: BTreeMap<(u16, What), Vec<u8>>,
+    pub(super) usage: BTreeMap<u16, (u64, u64)>,
+    pub(super) meta: BTreeMap<(u16, MetaKind), Vec<u8>>,
     pub(super) purged: BTreeMap<u16, u64>,
     pub(super) appended: Vec<(u16, u64)>,
     /// Ranges copied from an older generation.
-    pub(super) carried: Vec<(u16, Segment)>,
+    pub(super) relocated: Vec<(u16, Segment)>,
     pub(super) appended_groups: BTreeSet<u16>,
     pub(super) truncated: BTreeMap<u16, Option<u64>>,
 }
@@ -43,11 +43,11 @@ impl Batch {
             order,
             written: BTreeSet::from([order]),
             size: 0,
-            shares: BTreeMap::new(),
+            usage: BTreeMap::new(),
             meta: BTreeMap::new(),
             purged: BTreeMap::new(),
             appended: Vec::new(),
-            carried: Vec::new(),
+            relocated: Vec::new(),
             appended_groups: BTreeSet::new(),
             truncated: BTreeMap::new(),
         }
@@ -55,15 +55,15 @@ impl Batch {
 
     /// Whether a request can join this batch. It must not depend on the batch's writes or repeat a
     /// key, because rows in a batch are unordered.
-    pub(super) fn admits(&self, touch: &Touch) -> bool {
-        match touch {
-            Touch::Nothing => true,
-            Touch::Append(group) => !self.truncated.contains_key(group),
-            Touch::Look(group) => {
+    pub(super) fn admits(&self, access: &Access) -> bool {
+        match access {
+            Access::Independent => true,
+            Access::Append(group) => !self.truncated.contains_key(group),
+            Access::ReadOrTruncate(group) => {
                 !self.appended_groups.contains(group)
                     && !self.truncated.contains_key(group)
                     && !self.purged.contains_key(group)
-                    && !self.meta.contains_key(&(*group, What::Vote))
+                    && !self.meta.contains_key(&(*group, MetaKind::Vote))
             }
         }
     }
@@ -89,12 +89,12 @@ impl Batch {
     fn count(&mut self, group: u16, size: usize) {
         let size = size as u64 + ENTRY_OVERHEAD;
         self.size += size;
-        let share = self.shares.entry(group).or_default();
-        *share = (share.0 + 1, share.1 + size);
+        let usage = self.usage.entry(group).or_default();
+        *usage = (usage.0 + 1, usage.1 + size);
     }
 
     /// Copies entries from an older generation.
-    pub(super) fn carry(
+    pub(super) fn relocate(
         &mut self,
         group: u16,
         segment: Segment,
@@ -108,7 +108,7 @@ impl Batch {
         }
         let key = log_carried::key(group, segment.first);
         self.rows.insert(&self.head, key, log_carried::encode(segment.last));
-        self.carried.push((group, segment));
+        self.relocated.push((group, segment));
         // Its entries must not be truncated in the batch that writes them.
         self.appended_groups.insert(group);
         Ok(())
@@ -116,15 +116,15 @@ impl Batch {
 
     pub(super) fn vote(&mut self, group: u16, vote: &[u8]) {
         let value = log_meta::encode(vote);
-        self.meta.insert((group, What::Vote), value);
+        self.meta.insert((group, MetaKind::Vote), value);
     }
 
     pub(super) fn committed(&mut self, group: u16, committed: &[u8]) {
         let value = log_meta::encode(committed);
-        self.meta.insert((group, What::Committed), value);
+        self.meta.insert((group, MetaKind::Committed), value);
     }
 
     pub(super) fn wal(&mut self, number: u16, row: WalRow) {
-        self.meta.insert((number, What::Wal), log_meta::encode_wal(row));
+        self.meta.insert((number, MetaKind::Wal), log_meta::encode_wal(row));
     }
 }

@@ -8,36 +8,36 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{batch::Batch, request::Place};
+use super::{batch::Batch, request::WalPosition};
 
 struct Append {
-    at: Place,
+    at: WalPosition,
     entries: Vec<(u64, Bytes)>,
     since: Instant,
 }
 
 /// Selects entries to write to the database.
 #[derive(Clone, Copy)]
-pub(super) enum Wanted {
+pub(super) enum Selection {
     All,
     Group(u16),
     /// One WAL's appends up to this position.
-    Upto(Place),
+    UpTo(WalPosition),
 }
 
-impl Wanted {
-    fn includes(self, group: u16, (wal, number): Place) -> bool {
+impl Selection {
+    fn includes(self, group: u16, (wal, number): WalPosition) -> bool {
         match self {
             Self::All => true,
-            Self::Group(wanted) => wanted == group,
-            Self::Upto((of, upto)) => of == wal && number <= upto,
+            Self::Group(selection) => selection == group,
+            Self::UpTo((of, upto)) => of == wal && number <= upto,
         }
     }
 }
 
 /// Entries not yet in the log database.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct WalBacklog {
     /// Appends per group, oldest first. A group uses a single WAL.
     groups: BTreeMap<u16, VecDeque<Append>>,
     /// The write-ahead log of each group.
@@ -46,10 +46,10 @@ pub(super) struct Held {
     last: BTreeMap<u16, u64>,
 }
 
-impl Held {
+impl WalBacklog {
     pub(super) fn push(
         &mut self,
-        at: Place,
+        at: WalPosition,
         group: u16,
         entries: Vec<(u64, Bytes)>,
         since: Instant,
@@ -65,23 +65,25 @@ impl Held {
     }
 
     /// Selects all appends in the WAL that this group uses.
-    pub(super) fn beside(&self, group: u16) -> Wanted {
-        self.wals.get(&group).map_or(Wanted::Group(group), |wal| Wanted::Upto((*wal, u64::MAX)))
+    pub(super) fn select_wal_of(&self, group: u16) -> Selection {
+        self.wals
+            .get(&group)
+            .map_or(Selection::Group(group), |wal| Selection::UpTo((*wal, u64::MAX)))
     }
 
     /// Each group's oldest append.
-    fn firsts(&self) -> impl Iterator<Item = (u16, &Append)> {
+    fn oldest_appends(&self) -> impl Iterator<Item = (u16, &Append)> {
         self.groups.iter().filter_map(|(group, appends)| Some((*group, appends.front()?)))
     }
 
     /// Whether any entry matches the selection.
-    pub(super) fn has(&self, wanted: Wanted) -> bool {
-        self.firsts().any(|(group, first)| wanted.includes(group, first.at))
+    pub(super) fn has(&self, selection: Selection) -> bool {
+        self.oldest_appends().any(|(group, first)| selection.includes(group, first.at))
     }
 
     /// When the oldest entry arrived.
-    pub(super) fn since(&self) -> Option<Instant> {
-        self.firsts().map(|(_, first)| first.since).min()
+    pub(super) fn oldest_arrival(&self) -> Option<Instant> {
+        self.oldest_appends().map(|(_, first)| first.since).min()
     }
 
     /// Drops a group's entries up to `index`.
@@ -98,10 +100,11 @@ impl Held {
     }
 
     /// Moves the selected entries into a batch. Returns `false` if the batch filled up first.
-    pub(super) fn move_to(&mut self, batch: &mut Batch, wanted: Wanted) -> bool {
+    pub(super) fn move_to(&mut self, batch: &mut Batch, selection: Selection) -> bool {
         for (group, appends) in &mut self.groups {
             while !batch.is_full()
-                && let Some(first) = appends.pop_front_if(|first| wanted.includes(*group, first.at))
+                && let Some(first) =
+                    appends.pop_front_if(|first| selection.includes(*group, first.at))
             {
                 for (index, entry) in first.entries {
                     batch.append(*group, index, &entry);
@@ -109,13 +112,13 @@ impl Held {
             }
         }
         self.groups.retain(|_, appends| !appends.is_empty());
-        !self.has(wanted)
+        !self.has(selection)
     }
 
     /// The append number up to which a WAL has no backlog. The database may also have later
     /// appends.
-    pub(super) fn taken(&self, wal: u16) -> u64 {
-        let firsts = self.firsts().map(|(_, first)| first.at).filter(|(of, _)| *of == wal);
+    pub(super) fn checkpoint(&self, wal: u16) -> u64 {
+        let firsts = self.oldest_appends().map(|(_, first)| first.at).filter(|(of, _)| *of == wal);
         let before = firsts.map(|(_, number)| number - 1).min();
         before.unwrap_or_else(|| self.last.get(&wal).copied().unwrap_or(0))
     }

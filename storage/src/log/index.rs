@@ -16,7 +16,7 @@ pub(super) struct Segment {
 pub(super) struct GroupIndex {
     segments: Vec<Segment>,
     /// The last purged index.
-    mark: Option<u64>,
+    last_purged: Option<u64>,
 }
 
 impl GroupIndex {
@@ -24,8 +24,8 @@ impl GroupIndex {
         &self.segments
     }
 
-    pub(super) fn mark(&self) -> Option<u64> {
-        self.mark
+    pub(super) fn last_purged(&self) -> Option<u64> {
+        self.last_purged
     }
 
     pub(super) fn first(&self) -> Option<u64> {
@@ -38,7 +38,7 @@ impl GroupIndex {
 
     /// Records `first..=last` in a generation, discarding all known entries from `first` on.
     pub(super) fn add(&mut self, first: u64, last: u64, generation: u64) {
-        let first = first.max(self.mark.map_or(0, |mark| mark.saturating_add(1)));
+        let first = first.max(self.last_purged.map_or(0, |mark| mark.saturating_add(1)));
         if first > last {
             return;
         }
@@ -54,14 +54,14 @@ impl GroupIndex {
     }
 
     /// Removes `first..=last`, keeping the entries on either side.
-    pub(super) fn forget(&mut self, first: u64, last: u64) {
+    pub(super) fn remove_range(&mut self, first: u64, last: u64) {
         let before = |s: &Segment| first.checked_sub(1).map(|end| (s.first, s.last.min(end)));
-        let behind = |s: &Segment| last.checked_add(1).map(|start| (s.first.max(start), s.last));
+        let after = |s: &Segment| last.checked_add(1).map(|start| (s.first.max(start), s.last));
         self.segments =
             self.segments
                 .iter()
                 .flat_map(|segment| {
-                    let parts = [before(segment), behind(segment)];
+                    let parts = [before(segment), after(segment)];
                     parts.into_iter().flatten().filter(|(first, last)| first <= last).map(
                         |(first, last)| Segment { first, last, generation: segment.generation },
                     )
@@ -71,11 +71,11 @@ impl GroupIndex {
 
     /// Moves `first..=last` to a generation, keeping later entries.
     pub(super) fn insert(&mut self, first: u64, last: u64, generation: u64) {
-        self.forget(first, last);
-        let first = first.max(self.mark.map_or(0, |mark| mark.saturating_add(1)));
+        self.remove_range(first, last);
+        let first = first.max(self.last_purged.map_or(0, |mark| mark.saturating_add(1)));
         if first <= last {
-            let place = self.segments.partition_point(|segment| segment.first < first);
-            self.segments.insert(place, Segment { first, last, generation });
+            let position = self.segments.partition_point(|segment| segment.first < first);
+            self.segments.insert(position, Segment { first, last, generation });
         }
     }
 
@@ -99,7 +99,7 @@ impl GroupIndex {
 
     /// Permanently removes all entries up to `index`.
     pub(super) fn purge(&mut self, index: u64) {
-        self.mark = Some(self.mark.map_or(index, |mark| mark.max(index)));
+        self.last_purged = Some(self.last_purged.map_or(index, |mark| mark.max(index)));
         self.segments.retain_mut(|segment| {
             segment.first = segment.first.max(index.saturating_add(1));
             segment.first <= segment.last
@@ -150,7 +150,7 @@ mod tests {
     enum Op {
         Add(u64, u64),
         /// Relocates the generation this far behind the newest.
-        Carry(u64),
+        Relocate(u64),
         Truncate(u64),
         Purge(u64),
     }
@@ -158,7 +158,7 @@ mod tests {
     fn any_op() -> impl Strategy<Value = Op> {
         prop_oneof![
             4 => (1u64..6, 0u64..3).prop_map(|(count, step)| Op::Add(count, step)),
-            2 => (1u64..5).prop_map(Op::Carry),
+            2 => (1u64..5).prop_map(Op::Relocate),
             1 => (0u64..40).prop_map(Op::Truncate),
             2 => (0u64..40).prop_map(Op::Purge),
         ]
@@ -168,7 +168,7 @@ mod tests {
         /// Checks appends, truncations, purges and relocations against a map from index to
         /// generation.
         #[test]
-        fn the_index_is_what_a_map_says(ops in prop::collection::vec(any_op(), 0..40)) {
+        fn index_matches_model(ops in prop::collection::vec(any_op(), 0..40)) {
             let mut index = GroupIndex::default();
             let mut model = BTreeMap::new();
             let (mut generation, mut next, mut mark) = (0, 0, None);
@@ -180,8 +180,8 @@ mod tests {
                         model.extend((next..next + count).map(|index| (index, generation)));
                         next += count;
                     }
-                    Op::Carry(back) => {
-                        let old = generation.saturating_sub(back);
+                    Op::Relocate(distance) => {
+                        let old = generation.saturating_sub(distance);
                         generation += 1;
                         for segment in index.segments().to_vec() {
                             if segment.generation == old {

@@ -7,43 +7,43 @@ use fjall::{
     config::{CompressionPolicy, FilterPolicy},
 };
 
-use crate::{database::wait_for_tables, dir::sync_dir, keyspace::log_generation};
+use crate::{database::wait_for_flushes, dir::sync_dir, keyspace::log_generation};
 
 /// A maintenance operation.
 pub(super) enum Job {
     /// Creates a keyspace for the next generation.
-    Make,
+    Create,
     /// Empties an obsolete, never-flushed keyspace for reuse.
     Clear(Keyspace),
     /// Flushes a keyspace that has been in memory too long.
     Flush(Keyspace),
     /// Delays the next job until all flushes have finished.
-    Settle,
+    AwaitFlushes,
     /// Deletes an obsolete keyspace.
     Delete(Keyspace),
 }
 
 /// The maintenance thread. On drop, it finishes its queue and stops.
-pub(super) struct Keeper {
+pub(super) struct Maintenance {
     jobs: Option<flume::Sender<Job>>,
-    made: flume::Receiver<fjall::Result<Keyspace>>,
+    ready: flume::Receiver<fjall::Result<Keyspace>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Keeper {
+impl Maintenance {
     /// `number` is the next keyspace number.
     pub(super) fn start(database: Database, mut number: u64) -> std::io::Result<Self> {
         let (jobs, inbox) = flume::unbounded();
-        let (outbox, made) = flume::unbounded();
+        let (outbox, ready) = flume::unbounded();
         let thread = Builder::new().name("log-keeper".into()).spawn(move || {
             for job in inbox {
                 let result = match job {
-                    Job::Make => {
+                    Job::Create => {
                         number += 1;
-                        make(&database, number - 1).map(Some)
+                        create(&database, number - 1).map(Some)
                     }
                     Job::Clear(keyspace) => clear(&keyspace).map(|()| Some(keyspace)),
-                    Job::Settle => wait_for_tables(&database).map(|()| None),
+                    Job::AwaitFlushes => wait_for_flushes(&database).map(|()| None),
                     Job::Flush(keyspace) => keyspace.rotate_memtable().map(|_| None),
                     Job::Delete(keyspace) => database.delete_keyspace(keyspace).map(|()| None),
                 };
@@ -52,7 +52,7 @@ impl Keeper {
                 }
             }
         })?;
-        Ok(Self { jobs: Some(jobs), made, thread: Some(thread) })
+        Ok(Self { jobs: Some(jobs), ready, thread: Some(thread) })
     }
 
     /// Finishes the queued jobs and stops the thread.
@@ -63,24 +63,24 @@ impl Keeper {
         }
     }
 
-    pub(super) fn give(&self, job: Job) {
+    pub(super) fn submit(&self, job: Job) {
         if let Some(jobs) = &self.jobs {
             let _ = jobs.send(job);
         }
     }
 
     /// Returns a newly created or cleared keyspace, if any. An error from any job is fatal.
-    pub(super) fn take(&self) -> fjall::Result<Option<Keyspace>> {
-        self.made.try_recv().ok().transpose()
+    pub(super) fn try_take_spare(&self) -> fjall::Result<Option<Keyspace>> {
+        self.ready.try_recv().ok().transpose()
     }
 
     /// Waits for a keyspace that is being created or cleared.
-    pub(super) fn wait(&self) -> fjall::Result<Keyspace> {
-        self.made.recv().unwrap_or(Err(fjall::Error::Poisoned))
+    pub(super) fn wait_for_spare(&self) -> fjall::Result<Keyspace> {
+        self.ready.recv().unwrap_or(Err(fjall::Error::Poisoned))
     }
 }
 
-fn make(database: &Database, number: u64) -> fjall::Result<Keyspace> {
+fn create(database: &Database, number: u64) -> fjall::Result<Keyspace> {
     let name = format!("{}{number}", log_generation::NAME_PREFIX);
     // Entries are short-lived and read by range, so filters and compression do not help. Memtables
     // are rotated manually.
@@ -93,7 +93,7 @@ fn make(database: &Database, number: u64) -> fjall::Result<Keyspace> {
     })?;
     // fjall does not fsync the new directory's parent.
     keyspace.path().parent().map_or(Ok(()), sync_dir)?;
-    begin(&keyspace)?;
+    init_spare(&keyspace)?;
     Ok(keyspace)
 }
 
@@ -101,18 +101,18 @@ fn make(database: &Database, number: u64) -> fjall::Result<Keyspace> {
 /// deletes the keyspace.
 fn clear(keyspace: &Keyspace) -> fjall::Result<()> {
     keyspace.clear()?;
-    begin(keyspace)
+    init_spare(keyspace)
 }
 
 /// Flushes a placeholder row. fjall deletes a journal only when each keyspace in it has a newer row
 /// in a table, and rotates the journal only during a flush.
-fn begin(keyspace: &Keyspace) -> fjall::Result<()> {
+fn init_spare(keyspace: &Keyspace) -> fjall::Result<()> {
     keyspace.insert(log_generation::SPARE_KEY, [])?;
     keyspace.rotate_memtable()?;
     Ok(())
 }
 
-impl Drop for Keeper {
+impl Drop for Maintenance {
     fn drop(&mut self) {
         self.stop();
     }

@@ -12,18 +12,18 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::durations::Durations;
+use jindou_core::durations::LatencyHistogram;
 
 use super::{
     LogFull, LogState, LogStorage, OnFatal,
     batch::Batch,
-    held::{Held, Wanted},
-    request::{Inlet, Request, Shared, entries_size, lock},
+    held::{Selection, WalBacklog},
+    request::{Request, RequestSender, Shared, entries_size, lock},
     store::LogStore,
-    wal::{self, Common, Wal},
+    wal::{self, Wal, WalShared},
 };
 use crate::{
-    alarm::Alarm,
+    alarm::FatalAlarm,
     completion::{Done, Outcome, Responses},
     error::{OpenError, StorageError},
     idle::OnIdle,
@@ -48,9 +48,9 @@ pub struct LogOptions {
     /// The number of [`Wal`]s: one per shard that can write one. Default 0.
     pub wal_count: u16,
     /// How long WAL-backed entries may wait in the log thread's queue. Default 250 ms.
-    pub gather_time: Duration,
+    pub batch_delay: Duration,
     /// Memtables are flushed after this long without requests. Default 10 s.
-    pub rest: Duration,
+    pub idle_timeout: Duration,
     /// Called on the log thread after one further idle timeout.
     pub on_idle: OnIdle,
 }
@@ -66,8 +66,8 @@ impl LogOptions {
             cache_size: 4 << 20,
             open_count_max: 64,
             wal_count: 0,
-            gather_time: Duration::from_millis(250),
-            rest: Duration::from_secs(10),
+            batch_delay: Duration::from_millis(250),
+            idle_timeout: Duration::from_secs(10),
             on_idle: OnIdle::default(),
         }
     }
@@ -75,18 +75,18 @@ impl LogOptions {
 
 /// How often commit positions are saved. They may be stale, because the next leader commits the
 /// remainder again.
-const HINT_PAUSE: Duration = Duration::from_secs(1);
+const COMMITTED_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The on-disk [`LogStorage`]: a handle to the log thread.
-pub struct LogLane {
-    inlet: Inlet,
-    common: Vec<Arc<Common>>,
+pub struct DiskLog {
+    sender: RequestSender,
+    wal_states: Vec<Arc<WalShared>>,
     /// WALs not yet claimed by a shard.
     wals: Mutex<Vec<(Wal, File)>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-impl LogLane {
+impl DiskLog {
     /// Opens the database and starts the log thread. If a commit or WAL write fails, `on_fatal` is
     /// called once, from that thread or a shard.
     pub fn open(options: &LogOptions, on_fatal: OnFatal) -> Result<Self, OpenError> {
@@ -108,43 +108,43 @@ impl LogLane {
         on_fatal: OnFatal,
     ) -> Result<Self, OpenError> {
         wal::recover(&mut store, &options.path)?;
-        let (wals, records) = wal::begin(&mut store, &options.path, options.wal_count)?;
-        let common: Vec<_> = wals.iter().map(|(_, common)| common.clone()).collect();
+        let (wals, records) = wal::initialize(&mut store, &options.path, options.wal_count)?;
+        let wal_states: Vec<_> = wals.iter().map(|(_, wal_state)| wal_state.clone()).collect();
         let (queue, requests) = flume::unbounded();
         let shared = Arc::new(Shared::default());
-        shared.written.store(store.written() + records, Ordering::Release);
-        let alarm = Alarm::new("log", &options.path, on_fatal);
-        let lane = Lane {
+        shared.write_count.store(store.last_commit() + records, Ordering::Release);
+        let alarm = FatalAlarm::new("log", &options.path, on_fatal);
+        let writer = LogWriter {
             store,
-            wals: common.clone(),
-            held: Held::default(),
+            wals: wal_states.clone(),
+            backlog: WalBacklog::default(),
             requests,
             shared: shared.clone(),
             alarm: alarm.clone(),
-            waiting: None,
-            hints_at: None,
+            deferred: None,
+            save_committed_at: None,
             failure: None,
             stopped: false,
             responses: Responses::default(),
-            gather_time: options.gather_time,
+            batch_delay: options.batch_delay,
             is_behind: false,
-            rest: options.rest,
+            idle_timeout: options.idle_timeout,
             on_idle: options.on_idle.clone(),
             is_idle: true,
         };
         let thread = Builder::new()
             .name("log-lane".into())
-            .spawn(move || lane.run())
+            .spawn(move || writer.run())
             .map_err(|source| OpenError::Thread { source })?;
-        let inlet = Inlet {
+        let sender = RequestSender {
             queue,
             queue_size_max: options.queue_size_max,
             shared,
             thread: thread.thread().clone(),
         };
-        let begin = |(file, common)| (Wal::new(common, inlet.clone(), alarm.clone()), file);
+        let begin = |(file, wal_state)| (Wal::new(wal_state, sender.clone(), alarm.clone()), file);
         let wals = wals.into_iter().map(begin).collect();
-        Ok(Self { inlet, common, wals: Mutex::new(wals), thread: Mutex::new(Some(thread)) })
+        Ok(Self { sender, wal_states, wals: Mutex::new(wals), thread: Mutex::new(Some(thread)) })
     }
 
     /// Claims an unused WAL and its file ([`LogOptions::wal_count`]).
@@ -155,14 +155,14 @@ impl LogLane {
     /// Finishes the queued requests, stops the thread and closes the database. Later requests fail
     /// with [`StorageError::Closed`].
     pub fn stop(&self) {
-        self.inlet.send(Request::Stop);
+        self.sender.send(Request::Stop);
         if let Some(thread) = lock(&self.thread).take() {
             let _ = thread.join();
         }
     }
 }
 
-impl LogStorage for LogLane {
+impl LogStorage for DiskLog {
     fn append_with(
         &self,
         group: u16,
@@ -171,101 +171,105 @@ impl LogStorage for LogLane {
         done: Done,
     ) -> Result<(), LogFull> {
         let size = entries_size(&entries);
-        let before = self.inlet.shared.queue_size.fetch_add(size, Ordering::Relaxed);
-        if before > 0 && before.saturating_add(size) > self.inlet.queue_size_max {
-            self.inlet.shared.queue_size.fetch_sub(size, Ordering::Relaxed);
+        let before = self.sender.shared.queue_size.fetch_add(size, Ordering::Relaxed);
+        if before > 0 && before.saturating_add(size) > self.sender.queue_size_max {
+            self.sender.shared.queue_size.fetch_sub(size, Ordering::Relaxed);
             return Err(LogFull { entries, done });
         }
-        self.inlet.send(Request::Append { group, entries, vote, size, done });
+        self.sender.send(Request::Append { group, entries, vote, size, done });
         Ok(())
     }
 
     fn save_vote(&self, group: u16, vote: Bytes, done: Done) {
-        self.inlet.send(Request::Vote { group, vote, done });
+        self.sender.send(Request::Vote { group, vote, done });
     }
 
     fn truncate_after(&self, group: u16, index: Option<u64>, done: Done) {
-        self.inlet.send(Request::Truncate { group, index, done });
+        self.sender.send(Request::Truncate { group, index, done });
     }
 
     fn purge_to(&self, group: u16, index: u64, mark: Bytes, done: Done) {
-        self.inlet.send(Request::Purge { group, index, mark, done });
+        self.sender.send(Request::Purge { group, index, mark, done });
     }
 
     fn save_committed(&self, group: u16, committed: Bytes) {
-        let mut hints = lock(&self.inlet.shared.committed);
-        hints.insert(group, committed);
+        let mut positions = lock(&self.sender.shared.committed);
+        positions.insert(group, committed);
     }
 
     fn read(&self, group: u16, range: Range<u64>, size_max: usize, done: Done) {
-        self.inlet.send(Request::Read { group, range, size_max, done });
+        self.sender.send(Request::Read { group, range, size_max, done });
     }
 
     fn load(&self, group: u16, tail_size_max: usize, done: Done) {
-        self.inlet.send(Request::Load { group, tail_size_max, done });
+        self.sender.send(Request::Load { group, tail_size_max, done });
     }
 
     fn queue_size(&self) -> usize {
-        self.inlet.shared.queue_size.load(Ordering::Relaxed)
+        self.sender.shared.queue_size.load(Ordering::Relaxed)
     }
 
-    fn written(&self) -> u64 {
-        self.inlet.shared.written.load(Ordering::Acquire)
+    fn write_count(&self) -> u64 {
+        self.sender.shared.write_count.load(Ordering::Acquire)
     }
 
-    fn fsyncs(&self) -> Durations {
-        let by_lane = *lock(&self.inlet.shared.fsyncs);
-        self.common.iter().fold(by_lane, |all, wal| all.and(&wal.writes()))
+    fn fsyncs(&self) -> LatencyHistogram {
+        let commits = *lock(&self.sender.shared.fsyncs);
+        self.wal_states.iter().fold(commits, |all, wal| all.merge(&wal.writes()))
     }
 }
 
-impl Drop for LogLane {
+impl Drop for DiskLog {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
 /// The state of the log thread.
-struct Lane {
+struct LogWriter {
     store: LogStore,
-    wals: Vec<Arc<Common>>,
-    held: Held,
+    wals: Vec<Arc<WalShared>>,
+    backlog: WalBacklog,
     requests: flume::Receiver<Request>,
     shared: Arc<Shared>,
-    alarm: Alarm,
+    alarm: FatalAlarm,
     /// A request deferred until the previous batch has committed.
-    waiting: Option<Request>,
+    deferred: Option<Request>,
     /// When commit positions are next due; `None` means immediately.
-    hints_at: Option<Instant>,
+    save_committed_at: Option<Instant>,
     failure: Option<StorageError>,
     stopped: bool,
     responses: Responses,
-    gather_time: Duration,
+    batch_delay: Duration,
     /// The last batch was full before the queue was empty.
     is_behind: bool,
-    rest: Duration,
+    idle_timeout: Duration,
     on_idle: OnIdle,
     /// `on_idle` has been called for this idle period.
     is_idle: bool,
 }
 
-impl Lane {
+impl LogWriter {
     fn run(mut self) {
         while let Some(first) = self.next() {
             if self.failure.is_some() {
                 self.fail(first);
             } else {
                 // Skip the delay after a full batch: the queue may hold urgent requests.
-                if matches!(first, Request::Hold { .. }) && !self.is_behind {
-                    self.gather();
+                if matches!(first, Request::WalAppend { .. }) && !self.is_behind {
+                    self.wait_for_batch();
                 }
                 self.drain(first);
             }
             // A read may have detected corruption.
             self.failure = self.failure.take().or_else(|| self.alarm.raised().cloned());
             self.responses.publish();
-            if self.held.since().is_some_and(|since| since.elapsed() >= self.rest) {
-                self.release();
+            if self
+                .backlog
+                .oldest_arrival()
+                .is_some_and(|since| since.elapsed() >= self.idle_timeout)
+            {
+                self.checkpoint_all();
             }
         }
         self.close();
@@ -276,14 +280,16 @@ impl Lane {
         if self.stopped {
             return None;
         }
-        if let Some(request) = self.waiting.take() {
+        if let Some(request) = self.deferred.take() {
             return Some(request);
         }
-        while self.failure.is_none() && (!self.is_idle || self.store.is_restless()) {
-            match self.requests.recv_timeout(self.rest) {
-                Err(flume::RecvTimeoutError::Timeout) if !self.held.is_empty() => self.release(),
-                Err(flume::RecvTimeoutError::Timeout) if self.store.is_restless() => {
-                    self.store.rest();
+        while self.failure.is_none() && (!self.is_idle || self.store.needs_idle_flush()) {
+            match self.requests.recv_timeout(self.idle_timeout) {
+                Err(flume::RecvTimeoutError::Timeout) if !self.backlog.is_empty() => {
+                    self.checkpoint_all()
+                }
+                Err(flume::RecvTimeoutError::Timeout) if self.store.needs_idle_flush() => {
+                    self.store.flush_when_idle();
                 }
                 Err(flume::RecvTimeoutError::Timeout) => {
                     self.on_idle.call();
@@ -303,9 +309,9 @@ impl Lane {
 
     /// Lets WAL-backed entries accumulate until the batch delay expires or an urgent request
     /// arrives.
-    fn gather(&self) {
-        let until = Instant::now() + self.gather_time;
-        while !self.shared.hurry.swap(false, Ordering::Acquire) {
+    fn wait_for_batch(&self) {
+        let until = Instant::now() + self.batch_delay;
+        while !self.shared.is_urgent.swap(false, Ordering::Acquire) {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 break;
@@ -329,9 +335,9 @@ impl Lane {
         let now = Instant::now();
         let mut next = Some(first);
         while let Some(request) = next {
-            if !self.prepare(&request, &mut batch) || !batch.admits(&request.touches()) {
+            if !self.prepare(&request, &mut batch) || !batch.admits(&request.access()) {
                 // The request depends on, or conflicts with, uncommitted writes.
-                self.waiting = Some(request);
+                self.deferred = Some(request);
                 break;
             }
             size += self.perform(request, now, &mut batch, &mut done);
@@ -349,19 +355,23 @@ impl Lane {
     /// Adds the backlog entries that a request depends on to the batch. Returns `false` if they do
     /// not fit and the request must wait.
     fn prepare(&mut self, request: &Request, batch: &mut Batch) -> bool {
-        let wanted = match request {
-            Request::Free(place) => Wanted::Upto(*place),
+        let selection = match request {
+            Request::Checkpoint(place) => Selection::UpTo(*place),
             // Recovery must not replay truncated entries from the WAL.
-            Request::Truncate { group, .. } => self.held.beside(*group),
+            Request::Truncate { group, .. } => self.backlog.select_wal_of(*group),
             Request::Append { group, .. }
             | Request::Read { group, .. }
-            | Request::Load { group, .. } => Wanted::Group(*group),
-            Request::Hold { .. } | Request::Vote { .. } | Request::Purge { .. } | Request::Stop => {
+            | Request::Load { group, .. } => Selection::Group(*group),
+            Request::WalAppend { .. }
+            | Request::Vote { .. }
+            | Request::Purge { .. }
+            | Request::Stop => {
                 return true;
             }
         };
         // A batch does not append to a group that it truncates.
-        !self.held.has(wanted) || (batch.truncated.is_empty() && self.held.move_to(batch, wanted))
+        !self.backlog.has(selection)
+            || (batch.truncated.is_empty() && self.backlog.move_to(batch, selection))
     }
 
     /// Adds a write to the batch or serves a read. Returns the size of the request's entries.
@@ -385,11 +395,11 @@ impl Lane {
                 }
                 done.push(to);
             }
-            Request::Hold { group, entries, size, at } => {
-                self.held.push(at, group, entries, now);
+            Request::WalAppend { group, entries, size, at } => {
+                self.backlog.push(at, group, entries, now);
                 self.shared.queue_size.fetch_sub(size, Ordering::Relaxed);
             }
-            Request::Free(_) => self.note_taken(batch),
+            Request::Checkpoint(_) => self.record_checkpoints(batch),
             Request::Vote { group, vote, done: to } => {
                 batch.vote(group, &vote);
                 done.push(to);
@@ -400,15 +410,15 @@ impl Lane {
             }
             Request::Purge { group, index, mark, done: to } => {
                 self.store.purge(group, index, &mark, batch);
-                self.held.purge(group, index);
+                self.backlog.purge(group, index);
                 done.push(to);
             }
             Request::Read { group, range, size_max, done: to } => {
-                let entries = self.alarm.heed(self.store.read(group, &range, size_max));
+                let entries = self.alarm.check_read(self.store.read(group, &range, size_max));
                 self.responses.push(to, entries.map(Outcome::Entries));
             }
             Request::Load { group, tail_size_max, done: to } => {
-                let state = self.alarm.heed(self.load(group, tail_size_max));
+                let state = self.alarm.check_read(self.load(group, tail_size_max));
                 self.responses.push(to, state.map(|state| Outcome::Log(Box::new(state))));
             }
         }
@@ -425,22 +435,24 @@ impl Lane {
 
     fn commit(&mut self, mut batch: Batch, size: usize, done: Vec<Done>) {
         let begin = Instant::now();
-        if self.hints_at.is_none_or(|at| at <= begin) {
-            self.hints_at = begin.checked_add(HINT_PAUSE);
+        if self.save_committed_at.is_none_or(|at| at <= begin) {
+            self.save_committed_at = begin.checked_add(COMMITTED_SAVE_INTERVAL);
             for (group, committed) in mem::take(&mut *lock(&self.shared.committed)) {
                 batch.committed(group, &committed);
             }
         }
-        self.note_taken(&mut batch);
-        let before = self.store.written();
+        self.record_checkpoints(&mut batch);
+        let before = self.store.last_commit();
         let result = self.store.commit(batch);
         if result.is_ok() {
-            self.wals.iter().for_each(|wal| wal.set_taken(self.held.taken(wal.number)));
+            self.wals
+                .iter()
+                .for_each(|wal| wal.set_checkpoint(self.backlog.checkpoint(wal.number)));
         }
         if !done.is_empty() {
-            self.shared.count(begin.elapsed());
+            self.shared.record_fsync(begin.elapsed());
         }
-        self.shared.written.fetch_add(self.store.written() - before, Ordering::AcqRel);
+        self.shared.write_count.fetch_add(self.store.last_commit() - before, Ordering::AcqRel);
         // Release queue space first, so that callers can retry on completion.
         self.shared.queue_size.fetch_sub(size, Ordering::Relaxed);
         match result {
@@ -454,11 +466,11 @@ impl Lane {
     }
 
     /// Adds advanced WAL checkpoints to the batch.
-    fn note_taken(&self, batch: &mut Batch) {
+    fn record_checkpoints(&self, batch: &mut Batch) {
         for wal in &self.wals {
-            let taken = self.held.taken(wal.number);
-            if taken > wal.taken() {
-                batch.wal(wal.number, wal.row(taken));
+            let checkpoint = self.backlog.checkpoint(wal.number);
+            if checkpoint > wal.checkpoint() {
+                batch.wal(wal.number, wal.row(checkpoint));
             }
         }
     }
@@ -473,7 +485,7 @@ impl Lane {
     }
 
     fn fail(&mut self, request: Request) {
-        if let Request::Append { size, .. } | Request::Hold { size, .. } = &request {
+        if let Request::Append { size, .. } | Request::WalAppend { size, .. } = &request {
             self.shared.queue_size.fetch_sub(*size, Ordering::Relaxed);
         }
         if matches!(request, Request::Stop) {
@@ -485,12 +497,12 @@ impl Lane {
     }
 
     /// Writes the entire WAL backlog to the database.
-    fn release(&mut self) {
+    fn checkpoint_all(&mut self) {
         let mut is_done = false;
         while self.failure.is_none() && !is_done {
             match self.store.batch() {
                 Ok(mut batch) => {
-                    is_done = self.held.move_to(&mut batch, Wanted::All);
+                    is_done = self.backlog.move_to(&mut batch, Selection::All);
                     self.commit(batch, 0, Vec::new());
                 }
                 Err(e) => self.poison(&e, Vec::new()),
@@ -499,15 +511,15 @@ impl Lane {
     }
 
     fn close(&mut self) {
-        self.hints_at = None;
-        self.release();
+        self.save_committed_at = None;
+        self.checkpoint_all();
         if self.failure.is_none()
             && let Err(e) = self.store.close()
         {
             self.poison(&e, Vec::new());
         }
         for request in self.requests.drain() {
-            request.refuse();
+            request.reject();
         }
     }
 }

@@ -32,8 +32,8 @@ pub(super) fn generation(
     order: u64,
     index: &mut BTreeMap<u16, GroupIndex>,
 ) -> Result<u64> {
-    let carried = carried(keyspace)?;
-    let mut groups: BTreeSet<u16> = carried.keys().copied().collect();
+    let relocated = relocated_ranges(keyspace)?;
+    let mut groups: BTreeSet<u16> = relocated.keys().copied().collect();
     let mut from = 0;
     while let Some((group, _)) = first_entry(keyspace, (from, 0), (u16::MAX, u64::MAX))? {
         groups.insert(group);
@@ -46,22 +46,22 @@ pub(super) fn generation(
     for group in groups {
         let known = index.entry(group).or_default();
         let mut from = Some(0);
-        for (first, last) in carried.get(&group).into_iter().flatten().copied() {
+        for (first, last) in relocated.get(&group).into_iter().flatten().copied() {
             if let (Some(from), Some(before)) = (from, first.checked_sub(1))
-                && let Some((first, last)) = run(keyspace, group, from, before)?
+                && let Some((first, last)) = stored_range(keyspace, group, from, before)?
             {
                 count += last - first + 1;
                 known.add(first, last, order);
             }
-            known.forget(first, last);
-            if let Some((first, last)) = run(keyspace, group, first, last)? {
+            known.remove_range(first, last);
+            if let Some((first, last)) = stored_range(keyspace, group, first, last)? {
                 count += last - first + 1;
                 known.insert(first, last, order);
             }
             from = last.checked_add(1);
         }
         if let Some(from) = from
-            && let Some((first, last)) = run(keyspace, group, from, u64::MAX)?
+            && let Some((first, last)) = stored_range(keyspace, group, from, u64::MAX)?
         {
             count += last - first + 1;
             known.add(first, last, order);
@@ -71,18 +71,23 @@ pub(super) fn generation(
 }
 
 /// Each group's relocated ranges, in order.
-fn carried(keyspace: &Keyspace) -> Result<BTreeMap<u16, Vec<(u64, u64)>>> {
-    let mut carried: BTreeMap<u16, Vec<(u64, u64)>> = BTreeMap::new();
+fn relocated_ranges(keyspace: &Keyspace) -> Result<BTreeMap<u16, Vec<(u64, u64)>>> {
+    let mut relocated: BTreeMap<u16, Vec<(u64, u64)>> = BTreeMap::new();
     for row in keyspace.range(log_carried::ROWS) {
         let (key, value) = row.into_inner().map_err(read_error)?;
         let (group, first) = log_carried::parse_key(&key)?;
-        carried.entry(group).or_default().push((first, log_carried::decode(&value)?));
+        relocated.entry(group).or_default().push((first, log_carried::decode(&value)?));
     }
-    Ok(carried)
+    Ok(relocated)
 }
 
 /// The lowest and highest stored index within `first..=last`.
-fn run(keyspace: &Keyspace, group: u16, first: u64, last: u64) -> Result<Option<(u64, u64)>> {
+fn stored_range(
+    keyspace: &Keyspace,
+    group: u16,
+    first: u64,
+    last: u64,
+) -> Result<Option<(u64, u64)>> {
     let Some((_, first)) = first_entry(keyspace, (group, first), (group, last))? else {
         return Ok(None);
     };

@@ -12,12 +12,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::durations::Durations;
+use jindou_core::durations::LatencyHistogram;
 
 use crate::{completion::Done, error::StorageError};
 
 /// Queued bytes at which WAL-backed entries wake the log thread.
-const GATHER_SIZE_MAX: usize = 1 << 20;
+const WAKE_SIZE: usize = 1 << 20;
 
 pub(super) enum Request {
     Append {
@@ -28,14 +28,14 @@ pub(super) enum Request {
         done: Done,
     },
     /// Entries that a write-ahead log makes durable.
-    Hold {
+    WalAppend {
         group: u16,
         entries: Vec<(u64, Bytes)>,
         size: usize,
-        at: Place,
+        at: WalPosition,
     },
     /// A WAL needs to reuse its space up to this append.
-    Free(Place),
+    Checkpoint(WalPosition),
     Vote {
         group: u16,
         vote: Bytes,
@@ -67,60 +67,60 @@ pub(super) enum Request {
 }
 
 /// A WAL number and an append number within that WAL.
-pub(super) type Place = (u16, u64);
+pub(super) type WalPosition = (u16, u64);
 
 #[derive(Default)]
 pub(super) struct Shared {
     pub(super) queue_size: AtomicUsize,
     /// The lifetime count of commits and WAL records.
-    pub(super) written: AtomicU64,
+    pub(super) write_count: AtomicU64,
     /// Unsaved commit positions. The lock is held only for a swap.
     pub(super) committed: Mutex<BTreeMap<u16, Bytes>>,
-    pub(super) fsyncs: Mutex<Durations>,
+    pub(super) fsyncs: Mutex<LatencyHistogram>,
     /// A caller is waiting for a queued request.
-    pub(super) hurry: AtomicBool,
+    pub(super) is_urgent: AtomicBool,
 }
 
 impl Shared {
     /// Records the latency of a commit that a caller waited for.
-    pub(super) fn count(&self, took: Duration) {
+    pub(super) fn record_fsync(&self, took: Duration) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        lock(&self.fsyncs).count(took_us);
+        lock(&self.fsyncs).record(took_us);
     }
 }
 
 /// The sending end of the request queue.
 #[derive(Clone)]
-pub(super) struct Inlet {
+pub(super) struct RequestSender {
     pub(super) queue: flume::Sender<Request>,
     pub(super) queue_size_max: usize,
     pub(super) shared: Arc<Shared>,
     pub(super) thread: Thread,
 }
 
-impl Inlet {
+impl RequestSender {
     /// Submits an urgent request.
     pub(super) fn send(&self, request: Request) {
         if let Err(flume::SendError(request)) = self.queue.send(request) {
-            request.refuse();
+            request.reject();
         }
-        self.hurry();
+        self.wake();
     }
 
     /// Ends the log thread's batch delay.
-    pub(super) fn hurry(&self) {
-        self.shared.hurry.store(true, Ordering::Release);
+    pub(super) fn wake(&self) {
+        self.shared.is_urgent.store(true, Ordering::Release);
         self.thread.unpark();
     }
 
     /// Submits WAL-backed entries.
-    pub(super) fn hold(&self, group: u16, entries: Vec<(u64, Bytes)>, at: Place) {
+    pub(super) fn send_wal_append(&self, group: u16, entries: Vec<(u64, Bytes)>, at: WalPosition) {
         let size = entries_size(&entries);
         let before = self.shared.queue_size.fetch_add(size, Ordering::Relaxed);
         // The log thread may have stopped.
-        let _ = self.queue.send(Request::Hold { group, entries, size, at });
-        if before < GATHER_SIZE_MAX && before + size >= GATHER_SIZE_MAX {
-            self.hurry();
+        let _ = self.queue.send(Request::WalAppend { group, entries, size, at });
+        if before < WAKE_SIZE && before + size >= WAKE_SIZE {
+            self.wake();
         }
     }
 
@@ -131,9 +131,9 @@ impl Inlet {
 }
 
 impl Request {
-    pub(super) fn refuse(self) {
+    pub(super) fn reject(self) {
         if let Some(done) = self.into_done() {
-            done.answer(Err(StorageError::Closed));
+            done.respond(Err(StorageError::Closed));
         }
     }
 
@@ -145,32 +145,32 @@ impl Request {
             | Self::Purge { done, .. }
             | Self::Read { done, .. }
             | Self::Load { done, .. } => Some(done),
-            Self::Hold { .. } | Self::Free(_) | Self::Stop => None,
+            Self::WalAppend { .. } | Self::Checkpoint(_) | Self::Stop => None,
         }
     }
 }
 
 /// How a request interacts with the uncommitted writes of a batch.
-pub(super) enum Touch {
+pub(super) enum Access {
     /// Commutes with the rest of the batch.
-    Nothing,
+    Independent,
     /// Cannot share a batch with a truncation of the group.
     Append(u16),
     /// Requires the group's earlier appends to be committed.
-    Look(u16),
+    ReadOrTruncate(u16),
 }
 
 impl Request {
-    pub(super) fn touches(&self) -> Touch {
+    pub(super) fn access(&self) -> Access {
         match self {
-            Self::Append { group, .. } => Touch::Append(*group),
+            Self::Append { group, .. } => Access::Append(*group),
             Self::Vote { .. }
             | Self::Purge { .. }
-            | Self::Hold { .. }
-            | Self::Free(_)
-            | Self::Stop => Touch::Nothing,
+            | Self::WalAppend { .. }
+            | Self::Checkpoint(_)
+            | Self::Stop => Access::Independent,
             Self::Truncate { group, .. } | Self::Read { group, .. } | Self::Load { group, .. } => {
-                Touch::Look(*group)
+                Access::ReadOrTruncate(*group)
             }
         }
     }

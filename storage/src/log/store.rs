@@ -29,7 +29,7 @@ use super::{
     LogOptions, LogState,
     batch::{Batch, ENTRY_OVERHEAD},
     index::{GroupIndex, Segment},
-    keeper::{Job, Keeper},
+    keeper::{Job, Maintenance},
     recover,
 };
 use crate::{
@@ -38,37 +38,37 @@ use crate::{
     journal::Unsynced,
     keyspace::{
         log_entry, log_generation,
-        log_meta::{self, WalRow, What},
+        log_meta::{self, MetaKind, WalRow},
     },
-    synced::Commits,
+    synced::CommitTracker,
 };
 
 /// The journal size at which fjall would flush the active generation. Generations are flushed or
 /// deleted long before.
 const JOURNAL_SIZE_MAX: u64 = 1 << 30;
 /// Maximum unflushed bytes in an idle log.
-const REST_SIZE_MAX: u64 = 1 << 20;
+const IDLE_SIZE_MAX: u64 = 1 << 20;
 /// Maximum number of spare keyspaces.
 const SPARE_COUNT_MAX: usize = 8;
 /// Uses of a keyspace before it is deleted.
 const USE_COUNT_MAX: u32 = 100;
 /// Above this many generations, sparse ones are relocated.
-const GENERATION_COUNT_CALM: usize = 3;
+const RELOCATION_THRESHOLD: usize = 3;
 
 pub(super) struct LogStore {
-    keeper: Keeper,
+    maintenance: Maintenance,
     /// Keyed by order; the last is active.
     generations: BTreeMap<u64, Generation>,
     /// Empty keyspaces for future generations.
     spares: Vec<Keyspace>,
     /// Spares being created or cleared.
-    coming: usize,
+    pending_spares: usize,
     /// Use count by keyspace ID.
     uses: BTreeMap<u64, u32>,
     groups: BTreeMap<u16, GroupIndex>,
     /// Metadata rows, copied into each new generation.
-    meta: BTreeMap<(u16, What), Vec<u8>>,
-    commits: Commits,
+    meta: BTreeMap<(u16, MetaKind), Vec<u8>>,
+    commits: CommitTracker,
     /// Bytes written since startup.
     size_written: u64,
     generation_size_max: u64,
@@ -82,7 +82,7 @@ struct Generation {
     size: u64,
     entry_count: u64,
     /// Entry count and bytes per group. Not recovered after a restart.
-    shares: BTreeMap<u16, (u64, u64)>,
+    usage: BTreeMap<u16, (u64, u64)>,
     /// The value of `size_written` at the first unflushed write.
     unflushed_since: Option<u64>,
     /// Whether entries may be in tables.
@@ -95,7 +95,7 @@ impl Generation {
         Self {
             size: keyspace.disk_space() + in_memory,
             entry_count: 0,
-            shares: BTreeMap::new(),
+            usage: BTreeMap::new(),
             unflushed_since: (in_memory > 0).then_some(0),
             is_flushed: true,
             keyspace,
@@ -104,7 +104,7 @@ impl Generation {
 
     /// Estimates a segment's size in bytes.
     fn size_of(&self, group: u16, segment: &Segment) -> u64 {
-        let (count, size) = match self.shares.get(&group) {
+        let (count, size) = match self.usage.get(&group) {
             Some((count, size)) => (*count, *size),
             None => (self.entry_count, self.size),
         };
@@ -124,17 +124,17 @@ impl LogStore {
                 .manual_journal_persist(true)
                 .open()
         })?;
-        let found = |e| OpenError::found(&options.path, e);
-        let keyspaces = Found::look(&database).map_err(found)?;
-        let keeper = Keeper::start(database.clone(), keyspaces.next_number)
+        let found = |e| OpenError::from_read(&options.path, e);
+        let keyspaces = ExistingKeyspaces::scan(&database).map_err(found)?;
+        let maintenance = Maintenance::start(database.clone(), keyspaces.next_number)
             .map_err(|source| OpenError::Thread { source })?;
-        keeper.give(Job::Make);
-        keyspaces.others.into_iter().map(Job::Delete).for_each(|job| keeper.give(job));
+        maintenance.submit(Job::Create);
+        keyspaces.unused.into_iter().map(Job::Delete).for_each(|job| maintenance.submit(job));
         let mut store = Self {
-            keeper,
+            maintenance,
             generations: keyspaces.generations,
             spares: Vec::new(),
-            coming: 1,
+            pending_spares: 1,
             uses: BTreeMap::new(),
             groups: BTreeMap::new(),
             meta: BTreeMap::new(),
@@ -150,15 +150,15 @@ impl LogStore {
 
     /// Loads the metadata rows and rebuilds the index.
     fn recover(&mut self) -> Result<(), StorageError> {
-        if let Some((_, youngest)) = self.generations.last_key_value() {
-            for row in youngest.keyspace.range(log_meta::ROWS) {
+        if let Some((_, newest)) = self.generations.last_key_value() {
+            for row in newest.keyspace.range(log_meta::ROWS) {
                 let (key, value) = row.into_inner().map_err(read_error)?;
-                let (group, what) = log_meta::parse_key(&key)?;
-                if what == What::Purged {
+                let (group, kind) = log_meta::parse_key(&key)?;
+                if kind == MetaKind::Purged {
                     let (index, _) = log_meta::decode_purged(&value)?;
                     self.groups.entry(group).or_default().purge(index);
                 }
-                self.meta.insert((group, what), value.to_vec());
+                self.meta.insert((group, kind), value.to_vec());
             }
         }
         for (order, generation) in &mut self.generations {
@@ -170,20 +170,21 @@ impl LogStore {
 
     /// The state of every WAL ever used.
     pub(super) fn wals(&self) -> Result<BTreeMap<u16, WalRow>, StorageError> {
-        let rows = self.meta.iter().filter(|((_, what), _)| *what == What::Wal);
+        let rows = self.meta.iter().filter(|((_, kind), _)| *kind == MetaKind::Wal);
         rows.map(|((number, _), value)| Ok((*number, log_meta::decode_wal(value)?))).collect()
     }
 
     /// Whether an entry is stored or already purged.
-    pub(super) fn knows(&self, group: u16, index: u64) -> bool {
-        self.groups.get(&group).and_then(|known| known.last().max(known.mark())) >= Some(index)
+    pub(super) fn covers(&self, group: u16, index: u64) -> bool {
+        self.groups.get(&group).and_then(|known| known.last().max(known.last_purged()))
+            >= Some(index)
     }
 
     /// Starts a batch, in a new generation if the active one is full.
     pub(super) fn batch(&mut self) -> fjall::Result<Batch> {
-        while let Some(keyspace) = self.keeper.take()? {
+        while let Some(keyspace) = self.maintenance.try_take_spare()? {
             self.spares.push(keyspace);
-            self.coming -= 1;
+            self.pending_spares -= 1;
         }
         match self.generations.last_key_value() {
             Some((order, head)) if head.size < self.generation_size_max => {
@@ -200,55 +201,55 @@ impl LogStore {
         let head = match self.spares.pop() {
             Some(keyspace) => keyspace,
             None => {
-                let keyspace = self.keeper.wait()?;
-                self.coming -= 1;
+                let keyspace = self.maintenance.wait_for_spare()?;
+                self.pending_spares -= 1;
                 keyspace
             }
         };
         *self.uses.entry(head.id()).or_default() += 1;
-        if self.spares.is_empty() && self.coming == 0 {
-            self.coming += 1;
-            self.keeper.give(Job::Make);
+        if self.spares.is_empty() && self.pending_spares == 0 {
+            self.pending_spares += 1;
+            self.maintenance.submit(Job::Create);
         }
         let mut batch = Batch::new(self.database.batch(), head.clone(), order);
         let value = log_generation::encode(order);
         batch.rows.insert(&head, log_generation::HEAD_KEY, value);
         batch.meta = self.meta.clone();
-        self.carry_over(&mut batch)?;
+        self.relocate_sparse(&mut batch)?;
         self.flush_beyond(self.memory_size_max.saturating_sub(self.generation_size_max));
         self.generations.insert(order, Generation { is_flushed: false, ..Generation::new(head) });
         Ok(batch)
     }
 
     /// Releases generations without live entries, except the active one.
-    fn drop_dead(&mut self) {
-        let youngest = self.generations.last_key_value().map(|(order, _)| *order);
+    fn release_obsolete(&mut self) {
+        let newest = self.generations.last_key_value().map(|(order, _)| *order);
         let needed: BTreeSet<u64> = self
             .groups
             .values()
             .flat_map(GroupIndex::segments)
             .map(|segment| segment.generation)
-            .chain(youngest)
+            .chain(newest)
             .collect();
         let dead = self.generations.extract_if(.., |order, _| !needed.contains(order));
         for (_, generation) in dead {
             let Generation { keyspace, is_flushed, .. } = generation;
             let uses = self.uses.get(&keyspace.id()).copied().unwrap_or(USE_COUNT_MAX);
-            let is_wanted = self.spares.len() + self.coming < SPARE_COUNT_MAX;
+            let is_wanted = self.spares.len() + self.pending_spares < SPARE_COUNT_MAX;
             if is_flushed || uses >= USE_COUNT_MAX || !is_wanted {
                 self.uses.remove(&keyspace.id());
-                self.keeper.give(Job::Delete(keyspace));
+                self.maintenance.submit(Job::Delete(keyspace));
             } else {
-                self.coming += 1;
-                self.keeper.give(Job::Clear(keyspace));
+                self.pending_spares += 1;
+                self.maintenance.submit(Job::Clear(keyspace));
             }
         }
     }
 
     /// Copies the live entries of the sparsest generation so that it can be released. Otherwise a
     /// quiet group with a long log would pin every generation that a busy group fills.
-    fn carry_over(&self, batch: &mut Batch) -> fjall::Result<()> {
-        if self.generations.len() <= GENERATION_COUNT_CALM {
+    fn relocate_sparse(&self, batch: &mut Batch) -> fjall::Result<()> {
+        if self.generations.len() <= RELOCATION_THRESHOLD {
             return Ok(());
         }
         let mut live: BTreeMap<u64, u64> = BTreeMap::new();
@@ -268,27 +269,27 @@ impl LogStore {
         };
         for (group, index) in &self.groups {
             for segment in index.segments().iter().filter(|s| s.generation == order) {
-                batch.carry(*group, *segment, &generation.keyspace)?;
+                batch.relocate(*group, *segment, &generation.keyspace)?;
             }
         }
         Ok(())
     }
 
     /// Whether [`Self::flush_when_idle`] would free memory.
-    pub(super) fn is_restless(&self) -> bool {
+    pub(super) fn needs_idle_flush(&self) -> bool {
         let since = self.generations.values().filter_map(|generation| generation.unflushed_since);
-        since.min().is_some_and(|since| self.size_written - since > REST_SIZE_MAX)
+        since.min().is_some_and(|since| self.size_written - since > IDLE_SIZE_MAX)
     }
 
     /// Flushes all generations, including the active one.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn flush_when_idle(&mut self) {
         self.flush_beyond(0);
         // fjall frees flushed memtables only at a later rotation, which preparing a spare triggers.
         // Keep one spare so that writers need not wait for the flush.
         let spare = if self.spares.len() > 1 { self.spares.pop() } else { None };
-        self.coming += 1;
-        self.keeper.give(Job::Settle);
-        self.keeper.give(spare.map_or(Job::Make, Job::Clear));
+        self.pending_spares += 1;
+        self.maintenance.submit(Job::AwaitFlushes);
+        self.maintenance.submit(spare.map_or(Job::Create, Job::Clear));
     }
 
     /// Flushes generations whose oldest unflushed row is more than `size_max` written bytes old.
@@ -299,25 +300,25 @@ impl LogStore {
             {
                 generation.unflushed_since = None;
                 generation.is_flushed = true;
-                self.keeper.give(Job::Flush(generation.keyspace.clone()));
+                self.maintenance.submit(Job::Flush(generation.keyspace.clone()));
             }
         }
     }
 
     /// Flushes so that the next startup has little to replay.
     pub(super) fn close(&mut self) -> fjall::Result<()> {
-        self.keeper.stop();
-        database::settle(&self.database)
+        self.maintenance.stop();
+        database::flush_for_shutdown(&self.database)
     }
 
     /// Advances a group's purge mark. It never moves backwards.
     pub(super) fn purge(&self, group: u16, index: u64, mark: &[u8], batch: &mut Batch) {
-        let stored = self.groups.get(&group).and_then(GroupIndex::mark);
+        let stored = self.groups.get(&group).and_then(GroupIndex::last_purged);
         let known = batch.purged.get(&group).copied().or(stored);
         if known.is_none_or(|known| known < index) {
             batch.purged.insert(group, index);
             let value = log_meta::encode_purged(index, mark);
-            batch.meta.insert((group, What::Purged), value);
+            batch.meta.insert((group, MetaKind::Purged), value);
         }
     }
 
@@ -371,12 +372,14 @@ impl LogStore {
     }
 
     pub(super) fn load(&self, group: u16, tail_size_max: usize) -> Result<LogState, StorageError> {
-        let meta = |what| self.meta.get(&(group, what));
-        let bytes = |what| meta(what).map(|value| log_meta::decode(value)).transpose();
+        let meta = |kind| self.meta.get(&(group, kind));
+        let bytes = |kind| meta(kind).map(|value| log_meta::decode(value)).transpose();
         let mut state = LogState {
-            vote: bytes(What::Vote)?,
-            committed: bytes(What::Committed)?,
-            purged: meta(What::Purged).map(|value| log_meta::decode_purged(value)).transpose()?,
+            vote: bytes(MetaKind::Vote)?,
+            committed: bytes(MetaKind::Committed)?,
+            purged: meta(MetaKind::Purged)
+                .map(|value| log_meta::decode_purged(value))
+                .transpose()?,
             ..LogState::default()
         };
         if let Some(index) = self.groups.get(&group) {
@@ -422,7 +425,7 @@ impl LogStore {
     }
 
     /// The number of the last commit.
-    pub(super) fn written(&self) -> u64 {
+    pub(super) fn last_commit(&self) -> u64 {
         self.commits.last()
     }
 
@@ -430,16 +433,16 @@ impl LogStore {
     pub(super) fn commit(&mut self, batch: Batch) -> fjall::Result<()> {
         let mut rows = batch.rows;
         let mut size = batch.size;
-        for ((group, what), value) in batch.meta {
+        for ((group, kind), value) in batch.meta {
             size += value.len() as u64 + ENTRY_OVERHEAD;
-            let key = log_meta::key(group, what);
+            let key = log_meta::key(group, kind);
             rows.insert(&batch.head, key.as_slice(), value.as_slice());
-            self.meta.insert((group, what), value);
+            self.meta.insert((group, kind), value);
         }
         if rows.is_empty() {
             return Ok(());
         }
-        self.commits.number(&mut rows, &batch.head);
+        self.commits.stamp(&mut rows, &batch.head);
         let _in_flight = crate::stall::InFlight::begin();
         rows.durability(Some(PersistMode::SyncData)).commit()?;
         self.commits.committed();
@@ -452,14 +455,14 @@ impl LogStore {
         self.size_written += size;
         if let Some(head) = self.generations.get_mut(&batch.order) {
             head.size += size;
-            for (group, (count, size)) in batch.shares {
-                let share = head.shares.entry(group).or_default();
-                *share = (share.0 + count, share.1 + size);
+            for (group, (count, size)) in batch.usage {
+                let usage = head.usage.entry(group).or_default();
+                *usage = (usage.0 + count, usage.1 + size);
                 head.entry_count += count;
             }
         }
-        let carried = !batch.carried.is_empty();
-        for (group, segment) in batch.carried {
+        let relocated = !batch.relocated.is_empty();
+        for (group, segment) in batch.relocated {
             let known = self.groups.entry(group).or_default();
             known.insert(segment.first, segment.last, batch.order);
         }
@@ -475,8 +478,8 @@ impl LogStore {
         for (group, index) in batch.purged {
             self.groups.entry(group).or_default().purge(index);
         }
-        if purged || carried {
-            self.drop_dead();
+        if purged || relocated {
+            self.release_obsolete();
         }
         Ok(())
     }
@@ -489,15 +492,15 @@ fn key_range(group: u16, part: &Segment) -> std::ops::RangeInclusive<log_entry::
 
 /// The keyspaces found at startup.
 #[derive(Default)]
-struct Found {
+struct ExistingKeyspaces {
     generations: BTreeMap<u64, Generation>,
     /// Unused spares, possibly only partly created or cleared.
-    others: Vec<Keyspace>,
+    unused: Vec<Keyspace>,
     next_number: u64,
 }
 
-impl Found {
-    fn look(database: &Database) -> Result<Self, StorageError> {
+impl ExistingKeyspaces {
+    fn scan(database: &Database) -> Result<Self, StorageError> {
         let mut found = Self::default();
         for keyspace in database::keyspaces(database).map_err(read_error)? {
             let name = &**keyspace.name();
@@ -511,7 +514,7 @@ impl Found {
                     let order = log_generation::decode(&head)?;
                     found.generations.insert(order, Generation::new(keyspace));
                 }
-                None => found.others.push(keyspace),
+                None => found.unused.push(keyspace),
             }
         }
         Ok(found)

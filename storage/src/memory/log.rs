@@ -15,7 +15,7 @@ use crate::{
 /// ([`MemoryLog::new`]) or on [`MemoryLog::fsync`] ([`MemoryLog::with_manual_fsync`]).
 /// [`MemoryLog::fail`] simulates a failed fsync.
 pub struct MemoryLog {
-    held: bool,
+    manual_fsync: bool,
     inner: Mutex<Inner>,
 }
 
@@ -47,7 +47,7 @@ struct Group {
 }
 
 impl Group {
-    fn perform(&mut self, write: &Write) {
+    fn apply(&mut self, write: &Write) {
         match write {
             Write::Append(entries, vote) => {
                 self.entries.extend(entries.iter().cloned());
@@ -96,13 +96,13 @@ impl Group {
 impl MemoryLog {
     /// A log whose writes are durable when the call returns.
     pub fn new() -> Self {
-        Self { held: false, inner: Mutex::default() }
+        Self { manual_fsync: false, inner: Mutex::default() }
     }
 
     /// A log whose writes complete, and survive [`MemoryLog::crash`], only after
     /// [`MemoryLog::fsync`].
-    pub fn held() -> Self {
-        Self { held: true, inner: Mutex::default() }
+    pub fn with_manual_fsync() -> Self {
+        Self { manual_fsync: true, inner: Mutex::default() }
     }
 
     /// Makes all pending writes durable and completes them in order.
@@ -113,21 +113,21 @@ impl MemoryLog {
     /// Makes the first `count` pending writes durable and completes them, since an fsync covers
     /// only earlier writes.
     pub fn fsync_first(&self, count: usize) {
-        self.answer_first(count, true);
+        self.complete_first(count, true);
     }
 
     /// Acknowledges the first `count` pending writes but loses them, like a faulty disk.
     pub fn lose_first(&self, count: usize) {
-        self.answer_first(count, false);
+        self.complete_first(count, false);
     }
 
-    fn answer_first(&self, count: usize, is_durable: bool) {
+    fn complete_first(&self, count: usize, is_durable: bool) {
         let inner = &mut *lock(&self.inner);
         let mut responses = Responses::default();
         for (group, write, done) in inner.unsynced.drain(..count.min(inner.unsynced.len())) {
             if is_durable {
                 inner.written += 1;
-                inner.durable.entry(group).or_default().perform(&write);
+                inner.durable.entry(group).or_default().apply(&write);
             }
             if let Some(done) = done {
                 responses.push(done, Ok(Outcome::Done));
@@ -148,21 +148,21 @@ impl MemoryLog {
 
     /// Simulates a power loss in which the first `surviving` unsynced writes reach the disk. Clears
     /// any failure.
-    pub fn crash_after(&self, kept: usize) {
+    pub fn crash_after(&self, surviving: usize) {
         let inner = &mut *lock(&self.inner);
-        for (group, write, _) in inner.unsynced.drain(..).take(kept) {
+        for (group, write, _) in inner.unsynced.drain(..).take(surviving) {
             inner.written += 1;
-            inner.durable.entry(group).or_default().perform(&write);
+            inner.durable.entry(group).or_default().apply(&write);
         }
         inner.failure = None;
         inner.visible = inner.durable.clone();
     }
 
     /// Simulates restoring a backup: replaces everything with the durable contents of `backup`.
-    pub fn restore(&self, copied: &Self) {
+    pub fn restore(&self, backup: &Self) {
         let (durable, written) = {
-            let copied = lock(&copied.inner);
-            (copied.durable.clone(), copied.written)
+            let backup = lock(&backup.inner);
+            (backup.durable.clone(), backup.written)
         };
         let visible = durable.clone();
         *lock(&self.inner) = Inner { visible, durable, written, ..Inner::default() };
@@ -182,11 +182,11 @@ impl MemoryLog {
     }
 
     /// Fails the request if the log is poisoned; otherwise returns the handle.
-    fn refuse(&self, done: Done) -> Option<Done> {
+    fn reject_if_failed(&self, done: Done) -> Option<Done> {
         let failure = lock(&self.inner).failure.clone();
         match failure {
             Some(failure) => {
-                done.answer(Err(failure));
+                done.respond(Err(failure));
                 None
             }
             None => Some(done),
@@ -195,7 +195,7 @@ impl MemoryLog {
 
     fn write(&self, group: u16, write: Write, done: Option<Done>) {
         let done = match done {
-            Some(done) => match self.refuse(done) {
+            Some(done) => match self.reject_if_failed(done) {
                 Some(done) => Some(done),
                 None => return,
             },
@@ -203,10 +203,10 @@ impl MemoryLog {
         };
         {
             let inner = &mut *lock(&self.inner);
-            inner.visible.entry(group).or_default().perform(&write);
+            inner.visible.entry(group).or_default().apply(&write);
             inner.unsynced.push((group, write, done));
         }
-        if !self.held {
+        if !self.manual_fsync {
             self.fsync();
         }
     }
@@ -247,7 +247,7 @@ impl LogStorage for MemoryLog {
     }
 
     fn read(&self, group: u16, range: Range<u64>, size_max: usize, done: Done) {
-        let Some(done) = self.refuse(done) else { return };
+        let Some(done) = self.reject_if_failed(done) else { return };
         let mut size = 0usize;
         let entries = match lock(&self.inner).visible.get(&group) {
             Some(group) if !range.is_empty() => group
@@ -262,24 +262,24 @@ impl LogStorage for MemoryLog {
                 .collect(),
             _ => Vec::new(),
         };
-        done.answer(Ok(Outcome::Entries(entries)));
+        done.respond(Ok(Outcome::Entries(entries)));
     }
 
     fn load(&self, group: u16, tail_size_max: usize, done: Done) {
-        let Some(done) = self.refuse(done) else { return };
+        let Some(done) = self.reject_if_failed(done) else { return };
         let state = lock(&self.inner)
             .visible
             .get(&group)
             .map(|group| group.state(tail_size_max))
             .unwrap_or_default();
-        done.answer(Ok(Outcome::Log(Box::new(state))));
+        done.respond(Ok(Outcome::Log(Box::new(state))));
     }
 
     fn queue_size(&self) -> usize {
         0
     }
 
-    fn written(&self) -> u64 {
+    fn write_count(&self) -> u64 {
         lock(&self.inner).written
     }
 }

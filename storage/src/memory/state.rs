@@ -9,17 +9,17 @@ use std::{collections::BTreeMap, sync::Mutex};
 use bytes::Bytes;
 use jindou_core::{
     effect::Outbox,
-    id::SlotId,
+    id::RaftGroupId,
     row::{Persist, Read},
 };
 
-use self::slot::Slot;
+use self::slot::MemoryRows;
 use super::lock;
 use crate::{
     completion::{CompletionSender, Done, Outcome, Responses},
     error::StorageError,
     keyspace::Stored,
-    state::{OpenedSlot, SnapshotReader, StateStorage, chunk},
+    state::{OpenedRaftGroup, SnapshotReader, StateStorage, chunk},
 };
 
 /// An in-memory [`StateStorage`]. Writes are visible immediately, and survive
@@ -31,73 +31,73 @@ pub struct MemoryState {
 
 #[derive(Default)]
 struct Inner {
-    slots: BTreeMap<SlotId, Slot>,
-    durable: BTreeMap<SlotId, Slot>,
+    raft_groups: BTreeMap<RaftGroupId, MemoryRows>,
+    durable: BTreeMap<RaftGroupId, MemoryRows>,
     unsynced: Vec<Persist>,
-    installs: BTreeMap<SlotId, Install>,
+    installs: BTreeMap<RaftGroupId, Install>,
 }
 
 /// A snapshot that is being received.
 #[derive(Default)]
 struct Install {
-    slot: Slot,
+    raft_group: MemoryRows,
     chunk_count: u32,
     complete: bool,
 }
 
 /// Applies rows and position together.
-fn take_over(slots: &mut BTreeMap<SlotId, Slot>, persist: Persist) {
-    let slot = slots.entry(persist.slot).or_default();
+fn apply_batch(raft_groups: &mut BTreeMap<RaftGroupId, MemoryRows>, persist: Persist) {
+    let raft_group = raft_groups.entry(persist.raft_group).or_default();
     for row in persist.rows {
-        slot.perform(row);
+        raft_group.apply(row);
     }
-    slot.applied = Some(persist.applied);
+    raft_group.applied = Some(persist.applied);
 }
 
 impl Inner {
     /// Makes the first `count` pending batches durable.
     fn sync(&mut self, count: usize) {
         for persist in self.unsynced.drain(..count.min(self.unsynced.len())) {
-            take_over(&mut self.durable, persist);
+            apply_batch(&mut self.durable, persist);
         }
     }
 
     /// A Raft group's rows; empty for an unknown group.
-    fn slot(&mut self, slot: SlotId) -> &Slot {
-        self.slots.entry(slot).or_default()
+    fn raft_group(&mut self, raft_group: RaftGroupId) -> &MemoryRows {
+        self.raft_groups.entry(raft_group).or_default()
     }
 
-    fn take_chunk(&mut self, slot: SlotId, bytes: &[u8]) -> Result<(), StorageError> {
-        let refused = |reason: &str| StorageError::Chunk(reason.into());
+    fn add_chunk(&mut self, raft_group: RaftGroupId, bytes: &[u8]) -> Result<(), StorageError> {
+        let rejected = |reason: &str| StorageError::Chunk(reason.into());
         let mut install = self
             .installs
-            .remove(&slot)
-            .ok_or_else(|| refused("no snapshot install in progress"))?;
+            .remove(&raft_group)
+            .ok_or_else(|| rejected("no snapshot install in progress"))?;
         if install.complete {
-            return Err(refused("chunk received after the final chunk"));
+            return Err(rejected("chunk received after the final chunk"));
         }
-        let parsed = chunk::parse(bytes, slot, install.chunk_count)?;
+        let parsed = chunk::parse(bytes, raft_group, install.chunk_count)?;
         for row in parsed.rows {
             match row.stored {
-                Stored::Row(row) => install.slot.perform(row),
-                Stored::Applied(applied) => install.slot.applied = Some(applied),
+                Stored::Row(row) => install.raft_group.apply(row),
+                Stored::Applied(applied) => install.raft_group.applied = Some(applied),
             }
         }
         install.chunk_count += 1;
         install.complete = parsed.last;
-        self.installs.insert(slot, install);
+        self.installs.insert(raft_group, install);
         Ok(())
     }
 
-    fn end_install(&mut self, slot: SlotId) -> Result<OpenedSlot, StorageError> {
-        let install = self.installs.remove(&slot);
+    fn end_install(&mut self, raft_group: RaftGroupId) -> Result<OpenedRaftGroup, StorageError> {
+        let install = self.installs.remove(&raft_group);
         let Some(install) = install.filter(|install| install.complete) else {
             return Err(StorageError::Chunk("final chunk is missing".into()));
         };
-        let opened = install.slot.opened();
-        self.unsynced.retain(|persist| persist.slot != slot);
-        self.durable.insert(slot, install.slot.clone());
-        self.slots.insert(slot, install.slot);
+        let opened = install.raft_group.opened();
+        self.unsynced.retain(|persist| persist.raft_group != raft_group);
+        self.durable.insert(raft_group, install.raft_group.clone());
+        self.raft_groups.insert(raft_group, install.raft_group);
         Ok(opened)
     }
 }
@@ -114,18 +114,18 @@ impl MemoryState {
     }
 
     /// Simulates a power loss in which only the first `surviving` unsynced batches reach the disk.
-    pub fn crash_after(&self, kept: usize) {
+    pub fn crash_after(&self, surviving: usize) {
         let inner = &mut *lock(&self.inner);
-        inner.sync(kept);
+        inner.sync(surviving);
         inner.unsynced.clear();
         inner.installs.clear();
-        inner.slots = inner.durable.clone();
+        inner.raft_groups = inner.durable.clone();
     }
 
     /// Simulates restoring a backup: replaces everything with the durable contents of `backup`.
-    pub fn restore(&self, copied: &Self) {
-        let durable = lock(&copied.inner).durable.clone();
-        *lock(&self.inner) = Inner { slots: durable.clone(), durable, ..Inner::default() };
+    pub fn restore(&self, backup: &Self) {
+        let durable = lock(&backup.inner).durable.clone();
+        *lock(&self.inner) = Inner { raft_groups: durable.clone(), durable, ..Inner::default() };
     }
 }
 
@@ -135,70 +135,72 @@ impl StateStorage for MemoryState {
         {
             let inner = &mut *lock(&self.inner);
             inner.unsynced.push(persist.clone());
-            take_over(&mut inner.slots, persist);
+            apply_batch(&mut inner.raft_groups, persist);
         }
         let mut responses = Responses::default();
         responses.persisted(from, size);
         responses.publish();
     }
 
-    fn read(&self, slot: SlotId, read: Read, done: Done) {
-        let rows = lock(&self.inner).slot(slot).read(read);
-        done.answer(Ok(Outcome::Rows(rows)));
+    fn read(&self, raft_group: RaftGroupId, read: Read, done: Done) {
+        let rows = lock(&self.inner).raft_group(raft_group).read(read);
+        done.respond(Ok(Outcome::Rows(rows)));
     }
 
-    fn open_slot(&self, slot: SlotId, done: Done) {
-        let opened = lock(&self.inner).slot(slot).opened();
-        done.answer(Ok(Outcome::Slot(Box::new(opened))));
+    fn open_raft_group(&self, raft_group: RaftGroupId, done: Done) {
+        let opened = lock(&self.inner).raft_group(raft_group).opened();
+        done.respond(Ok(Outcome::RaftGroup(Box::new(opened))));
     }
 
-    fn snapshot(&self, slot: SlotId, done: Done) {
-        let copy = lock(&self.inner).slot(slot).clone();
+    fn snapshot(&self, raft_group: RaftGroupId, done: Done) {
+        let copy = lock(&self.inner).raft_group(raft_group).clone();
         let (applied, membership) = (copy.applied, copy.membership.clone());
         // Encode lazily: many callers need only the position.
-        let mut begun = None;
+        let mut started = None;
         let next = move |done: Done| {
-            let chunks = match &mut begun {
+            let chunks = match &mut started {
                 Some(chunks) => Ok(chunks),
-                None => copy.chunks(slot).map(|chunks| begun.insert(chunks.into_iter())),
+                None => copy.chunks(raft_group).map(|chunks| started.insert(chunks.into_iter())),
             };
-            done.answer(chunks.map(|chunks| Outcome::Chunk(chunks.next())));
+            done.respond(chunks.map(|chunks| Outcome::Chunk(chunks.next())));
         };
-        let reader = SnapshotReader::new(slot, applied, membership, Box::new(next));
-        done.answer(Ok(Outcome::Snapshot(reader)));
+        let reader = SnapshotReader::new(raft_group, applied, membership, Box::new(next));
+        done.respond(Ok(Outcome::Snapshot(reader)));
     }
 
-    fn install_begin(&self, slot: SlotId, done: Done) {
-        lock(&self.inner).installs.insert(slot, Install::default());
-        done.answer(Ok(Outcome::Done));
+    fn install_begin(&self, raft_group: RaftGroupId, done: Done) {
+        lock(&self.inner).installs.insert(raft_group, Install::default());
+        done.respond(Ok(Outcome::Done));
     }
 
-    fn install_chunk(&self, slot: SlotId, chunk: Bytes, done: Done) {
-        let result = lock(&self.inner).take_chunk(slot, &chunk);
-        done.answer(result.map(|()| Outcome::Done));
+    fn install_chunk(&self, raft_group: RaftGroupId, chunk: Bytes, done: Done) {
+        let result = lock(&self.inner).add_chunk(raft_group, &chunk);
+        done.respond(result.map(|()| Outcome::Done));
     }
 
-    fn install_end(&self, slot: SlotId, done: Done) {
-        let result = lock(&self.inner).end_install(slot);
-        done.answer(result.map(|opened| Outcome::Slot(Box::new(opened))));
+    fn install_end(&self, raft_group: RaftGroupId, done: Done) {
+        let result = lock(&self.inner).end_install(raft_group);
+        done.respond(result.map(|opened| Outcome::RaftGroup(Box::new(opened))));
     }
 
-    fn hash(&self, slot: SlotId, done: Done) {
-        let result = lock(&self.inner).slot(slot).hash(slot);
-        done.answer(result.map(Outcome::Hash));
+    fn hash(&self, raft_group: RaftGroupId, done: Done) {
+        let result = lock(&self.inner).raft_group(raft_group).hash(raft_group);
+        done.respond(result.map(Outcome::Hash));
     }
 
     fn sync(&self, done: Done) {
-        let mut moved = Vec::new();
+        let mut advanced = Vec::new();
         let inner = &mut *lock(&self.inner);
         inner.sync(usize::MAX);
-        for (id, slot) in &mut inner.slots {
-            if let Some(applied) = slot.applied.filter(|_| slot.synced != slot.applied) {
-                slot.synced = Some(applied);
-                moved.push((*id, applied));
+        for (id, raft_group) in &mut inner.raft_groups {
+            if let Some(applied) =
+                raft_group.applied.filter(|_| raft_group.synced != raft_group.applied)
+            {
+                raft_group.synced = Some(applied);
+                advanced.push((*id, applied));
             }
         }
-        done.answer(Ok(Outcome::Synced(moved)));
+        done.respond(Ok(Outcome::Synced(advanced)));
     }
 
     fn queue_size(&self) -> usize {

@@ -15,7 +15,7 @@ use crate::{
     bad_blocks, data_files,
     journal::{self, Change, Unsynced, salvage::AtGap},
     keyspace::commit,
-    synced::{self, Synced},
+    synced::{self, SyncMarker},
 };
 
 /// The keyspace that holds the names of the others.
@@ -23,7 +23,7 @@ const CATALOG: u64 = 0;
 const VERSION_MARKER: &[u8] = b"FJL\x03";
 
 /// The newest readable version of a row.
-pub(super) struct FoundRow {
+pub(super) struct SalvagedRow {
     pub(super) key: UserKey,
     /// `None`: it was in a blob file, and is lost.
     pub(super) value: Option<UserValue>,
@@ -39,21 +39,21 @@ struct Keyspace {
     first_seqno: u64,
 }
 
-pub(super) struct Database {
+pub(super) struct OfflineDatabase {
     pub(super) path: PathBuf,
     pub(super) findings: Vec<Finding>,
     pub(super) names: BTreeMap<u64, UserValue>,
     pub(super) is_catalog_corrupt: bool,
     pub(super) is_journal_corrupt: bool,
     keyspaces: BTreeMap<u64, Keyspace>,
-    synced: Synced,
+    synced: SyncMarker,
     journal_seqno: u64,
     /// The highest sequence number and commit number among the rows read so far.
     newest_seqno: Cell<u64>,
     last_commit: Cell<u64>,
 }
 
-impl Database {
+impl OfflineDatabase {
     /// Verifies all files.
     pub(super) fn open(path: PathBuf, unsynced: Unsynced) -> Result<Self> {
         let mut findings = Vec::new();
@@ -165,7 +165,7 @@ impl Database {
     pub(super) fn for_each(
         &self,
         id: u64,
-        mut visit: impl FnMut(FoundRow) -> Result<()>,
+        mut visit: impl FnMut(SalvagedRow) -> Result<()>,
     ) -> Result<()> {
         let Some(keyspace) = self.keyspaces.get(&id) else { return Ok(()) };
         let mut sources: Vec<Box<dyn Iterator<Item = _>>> =
@@ -195,7 +195,7 @@ impl Database {
                     Some(_) | None => blob::read(&path, &key, &value)?.map(Into::into),
                 },
             };
-            visit(FoundRow { key, value, seqno })?;
+            visit(SalvagedRow { key, value, seqno })?;
         }
         Ok(())
     }

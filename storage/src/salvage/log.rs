@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Finding, Result, database::Database};
+use super::{Finding, Result, database::OfflineDatabase};
 use crate::{
     keyspace::{
         log_entry, log_generation,
-        log_meta::{self, WalRow, What},
+        log_meta::{self, MetaKind, WalRow},
     },
     log::wal::file as wal,
 };
@@ -24,7 +24,7 @@ pub struct GroupLog {
     pub entries: BTreeMap<u64, Bytes>,
 }
 
-pub(super) fn read(database: &mut Database) -> Result<BTreeMap<u16, GroupLog>> {
+pub(super) fn read(database: &mut OfflineDatabase) -> Result<BTreeMap<u16, GroupLog>> {
     let mut generations = Vec::new();
     for id in database.keyspace_ids() {
         let (mut order, mut rows) = (None, Vec::new());
@@ -48,15 +48,15 @@ pub(super) fn read(database: &mut Database) -> Result<BTreeMap<u16, GroupLog>> {
     for (key, value) in generations.into_iter().flat_map(|(_, rows)| rows) {
         if let Ok((group, index)) = log_entry::parse_key(&key) {
             logs.entry(group).or_default().entries.insert(index, Bytes::from_owner(value));
-        } else if let Ok((number, what)) = log_meta::parse_key(&key) {
+        } else if let Ok((number, kind)) = log_meta::parse_key(&key) {
             let log = logs.entry(number).or_default();
-            match what {
-                What::Vote => log.vote = Some(log_meta::decode(&value)?),
-                What::Committed => log.committed = Some(log_meta::decode(&value)?),
-                What::Purged => {
+            match kind {
+                MetaKind::Vote => log.vote = Some(log_meta::decode(&value)?),
+                MetaKind::Committed => log.committed = Some(log_meta::decode(&value)?),
+                MetaKind::Purged => {
                     log.purged = log.purged.take().max(Some(log_meta::decode_purged(&value)?));
                 }
-                What::Wal => wals.extend([(number, log_meta::decode_wal(&value)?)]),
+                MetaKind::Wal => wals.extend([(number, log_meta::decode_wal(&value)?)]),
             }
         }
     }
@@ -65,7 +65,7 @@ pub(super) fn read(database: &mut Database) -> Result<BTreeMap<u16, GroupLog>> {
 }
 
 fn add_wals(
-    database: &mut Database,
+    database: &mut OfflineDatabase,
     mut wals: BTreeMap<u16, WalRow>,
     logs: &mut BTreeMap<u16, GroupLog>,
 ) -> Result<()> {
@@ -90,7 +90,7 @@ fn add_wals(
             let purged = log.purged.as_ref().map(|(index, _)| *index);
             for (index, entry) in append.entries {
                 // Any other entry that the database lacks was truncated.
-                if at > row.taken || Some(index) <= purged {
+                if at > row.checkpoint || Some(index) <= purged {
                     log.entries.entry(index).or_insert(entry);
                 }
             }

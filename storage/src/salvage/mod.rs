@@ -20,12 +20,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::id::{LogId, NodeId, SlotId, Slots};
+use jindou_core::id::{LogId, NodeId, RaftGroupId, SlotLayout};
 
-use self::database::Database;
+use self::database::OfflineDatabase;
 pub use self::{
     log::GroupLog,
-    state::{Inventory, SlotState},
+    state::{Inventory, SalvagedGroup},
 };
 use crate::{
     OpenError, StorageError,
@@ -78,7 +78,7 @@ impl Finding {
         findings: &mut Vec<Self>,
     ) -> Result<Option<T>> {
         match result {
-            Err(OpenError::Damaged { path, reason }) => findings.push(Self { path, reason }),
+            Err(OpenError::Corrupt { path, reason }) => findings.push(Self { path, reason }),
             Err(OpenError::Io { path, source }) if is_data_loss(&source) => {
                 findings.push(Self { path, reason: source.to_string() });
             }
@@ -90,36 +90,36 @@ impl Finding {
 
 /// The Raft state to write along with the salvaged rows.
 #[derive(Default)]
-pub struct Plan {
+pub struct RebuildPlan {
     /// The applied position and membership of each Raft group.
-    pub positions: BTreeMap<SlotId, (LogId, Bytes)>,
+    pub positions: BTreeMap<RaftGroupId, (LogId, Bytes)>,
     pub logs: BTreeMap<u16, GroupLog>,
 }
 
 /// Everything that is readable in a data directory. Holds its lock.
 pub struct Salvage {
     pub node: NodeId,
-    pub slots: Slots,
+    pub layout: SlotLayout,
     pub log_findings: Vec<Finding>,
     pub logs: BTreeMap<u16, GroupLog>,
     pub inventory: Inventory,
-    state: Database,
+    state: OfflineDatabase,
     dir: DataDir,
 }
 
 impl Salvage {
     /// Verifies every checksum and decodes every row.
     pub fn open(root: &Path) -> Result<Self> {
-        let (dir, node, slots) = DataDir::open_existing(root)?;
-        let mut log = Database::open(dir.log(), Unsynced::Last)?;
+        let (dir, node, layout) = DataDir::open_existing(root)?;
+        let mut log = OfflineDatabase::open(dir.log(), Unsynced::Last)?;
         let logs = log::read(&mut log)?;
-        let mut state = Database::open(dir.state(), Unsynced::Tail)?;
-        let inventory = Inventory::take(&mut state)?;
+        let mut state = OfflineDatabase::open(dir.state(), Unsynced::Tail)?;
+        let inventory = Inventory::scan(&mut state)?;
         if inventory.unreadable_count > 0 && state.findings.is_empty() {
             let reason = format!("{} rows cannot be decoded", inventory.unreadable_count);
             state.findings.push(Finding::new(&dir.state(), reason));
         }
-        Ok(Self { node, slots, log_findings: log.findings, logs, inventory, state, dir })
+        Ok(Self { node, layout, log_findings: log.findings, logs, inventory, state, dir })
     }
 
     pub fn state_findings(&self) -> &[Finding] {
@@ -141,8 +141,8 @@ impl Salvage {
     }
 
     /// Whether the next startup will replace the group's rows with a received snapshot.
-    pub fn has_pending_snapshot(&self, slot: SlotId) -> bool {
-        self.dir.install().join(format!("{}.whole", slot.0)).exists()
+    pub fn has_pending_snapshot(&self, raft_group: RaftGroupId) -> bool {
+        self.dir.install().join(format!("{}.whole", raft_group.0)).exists()
     }
 
     /// If only the state's journal is corrupt, rolls the state back to before the corruption, provided that `can_replay`
@@ -153,7 +153,7 @@ impl Salvage {
             return Ok(false);
         }
         self.state.read_journals(AtGap::Stop)?;
-        let newest = std::mem::replace(&mut self.inventory, Inventory::take(&mut self.state)?);
+        let newest = std::mem::replace(&mut self.inventory, Inventory::scan(&mut self.state)?);
         if !self.state.has_tables_ahead_of_journal() && can_replay(self) {
             return Ok(true);
         }
@@ -163,7 +163,7 @@ impl Salvage {
     }
 
     /// Replaces the databases with rebuilt ones, or with none if there is no plan. Returns where the originals are.
-    pub fn replace(self, plan: Option<&Plan>) -> Result<PathBuf> {
+    pub fn replace(self, plan: Option<&RebuildPlan>) -> Result<PathBuf> {
         let root = self.dir.root();
         // The node could not write files that root has created.
         let owner = root.join("FORMAT").metadata()?.uid();

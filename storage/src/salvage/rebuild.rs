@@ -5,19 +5,19 @@ use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc};
 use bytes::Bytes;
 use fjall::{CompressionType, UserKey, UserValue};
 use jindou_core::{
-    id::{ChannelId, SlotId},
-    notice::NoticeRow,
+    id::{ChannelId, RaftGroupId},
+    notice::WebhookRow,
     position::CommandPosition,
     row::Row,
 };
 
 use super::{
-    GroupLog, Inventory, Plan, Result, SalvageError,
-    database::Database,
+    GroupLog, Inventory, RebuildPlan, Result, SalvageError,
+    database::OfflineDatabase,
     state::{decode, keyspace_of},
 };
 use crate::{
-    LogLane, LogOptions, LogStorage as _, OnFatal, StateLane, StateOptions, StateStorage as _,
+    DiskLog, DiskState, LogOptions, LogStorage as _, OnFatal, StateOptions, StateStorage as _,
     database::{self, STATE_WORKER_COUNT},
     dir::sync_dir,
     journal::Unsynced,
@@ -33,40 +33,50 @@ const APPEND_COUNT: usize = 256;
 type Sink<'a> = &'a mut dyn FnMut(UserKey, UserValue) -> fjall::Result<()>;
 
 /// Creates durable log and state databases in `target`.
-pub(super) fn write(target: &Path, from: &Database, found: &Inventory, plan: &Plan) -> Result<()> {
+pub(super) fn write(
+    target: &Path,
+    from: &OfflineDatabase,
+    inventory: &Inventory,
+    plan: &RebuildPlan,
+) -> Result<()> {
     let (report, failures) = flume::unbounded();
     let on_fatal: OnFatal = Arc::new(move |error| drop(report.send(error.clone())));
     let options = StateOptions::new(target.join("state"), target.join("install"));
-    write_state(&options.path, from, found, plan)?;
+    write_state(&options.path, from, inventory, plan)?;
     // Opening it builds the indexes, which are derived from the rows.
-    let state = StateLane::open(&options, on_fatal.clone(), Arc::new(|_| {}))?;
+    let state = DiskState::open(&options, on_fatal.clone(), Arc::new(|_| {}))?;
     wait(|done| state.sync(done))?;
     drop(state);
     sync_dir(&options.path.join("keyspaces"))?;
-    write_log(&LogLane::open(&LogOptions::new(target.join("log")), on_fatal)?, &plan.logs)?;
+    write_log(&DiskLog::open(&LogOptions::new(target.join("log")), on_fatal)?, &plan.logs)?;
     failures.try_recv().map_or(Ok(()), |failure| Err(failure.into()))
 }
 
-fn write_log(lane: &LogLane, logs: &BTreeMap<u16, GroupLog>) -> Result<()> {
+fn write_log(store: &DiskLog, logs: &BTreeMap<u16, GroupLog>) -> Result<()> {
     for (group, log) in logs {
         let GroupLog { vote, committed, purged, entries } = log.clone();
         if let Some(vote) = vote {
-            wait(|done| lane.save_vote(*group, vote, done))?;
+            wait(|done| store.save_vote(*group, vote, done))?;
         }
         if let Some((index, mark)) = purged {
-            wait(|done| lane.purge_to(*group, index, mark, done))?;
+            wait(|done| store.purge_to(*group, index, mark, done))?;
         }
         for entries in Vec::from_iter(entries).chunks(APPEND_COUNT) {
-            wait(|done| lane.append(*group, entries.to_vec(), done))?;
+            wait(|done| store.append(*group, entries.to_vec(), done))?;
         }
         if let Some(committed) = committed {
-            lane.save_committed(*group, committed);
+            store.save_committed(*group, committed);
         }
     }
     Ok(())
 }
 
-fn write_state(path: &Path, from: &Database, found: &Inventory, plan: &Plan) -> Result<()> {
+fn write_state(
+    path: &Path,
+    from: &OfflineDatabase,
+    inventory: &Inventory,
+    plan: &RebuildPlan,
+) -> Result<()> {
     let (target, _) = database::open(path, Unsynced::Tail, || {
         let builder = fjall::Database::builder(path).worker_threads(STATE_WORKER_COUNT);
         builder.max_cached_files(Some(256)).journal_compression(CompressionType::None).open()
@@ -81,12 +91,12 @@ fn write_state(path: &Path, from: &Database, found: &Inventory, plan: &Plan) -> 
         let mut ingestion = keyspace.start_ingestion()?;
         let sink: Sink<'_> = &mut |key, value| ingestion.write(key, value);
         if table == Table::Applied {
-            for (slot, (applied, membership)) in &plan.positions {
-                put(sink, keyspace::encode_applied(*slot, *applied))?;
-                put(sink, keyspace::encode(*slot, &Row::Membership(membership.clone()))?)?;
+            for (raft_group, (applied, membership)) in &plan.positions {
+                put(sink, keyspace::encode_applied(*raft_group, *applied))?;
+                put(sink, keyspace::encode(*raft_group, &Row::Membership(membership.clone()))?)?;
             }
         } else {
-            copy(table, from, found, sink)?;
+            copy(table, from, inventory, sink)?;
         }
         ingestion.finish()?;
     }
@@ -97,25 +107,26 @@ fn put(sink: Sink<'_>, RawRow { key, value, .. }: RawRow) -> Result<()> {
     Ok(value.map_or(Ok(()), |value| sink(key.into(), value.into()))?)
 }
 
-fn copy(table: Table, from: &Database, found: &Inventory, sink: Sink<'_>) -> Result<()> {
+fn copy(table: Table, from: &OfflineDatabase, inventory: &Inventory, sink: Sink<'_>) -> Result<()> {
     let Some((id, _)) = keyspace_of(from, table) else { return Ok(()) };
-    let (mut count, mut queue) = (0, EventQueue { slot: SlotId(0), numbers: 0..0, total: 0 });
+    let (mut count, mut queue) =
+        (0, EventQueue { raft_group: RaftGroupId(0), numbers: 0..0, total: 0 });
     from.for_each(id, |row| {
         let Some((value, mut stored)) = decode(table, &row) else { return Ok(()) };
         count += 1;
-        if let Some((slot, Stored::Row(mut decoded))) = stored.pop()
+        if let Some((raft_group, Stored::Row(mut decoded))) = stored.pop()
             && !from.findings.is_empty()
         {
-            if !queue.admits(slot, &decoded, sink)? {
+            if !queue.admits(raft_group, &decoded, sink)? {
                 return Ok(());
             }
-            if drop_lost_references(&mut decoded, found) {
-                return put(sink, keyspace::encode(slot, &decoded)?);
+            if drop_lost_references(&mut decoded, inventory) {
+                return put(sink, keyspace::encode(raft_group, &decoded)?);
             }
         }
         Ok(sink(row.key, value)?)
     })?;
-    if count != found.row_counts.get(&table).copied().unwrap_or(0) {
+    if count != inventory.row_counts.get(&table).copied().unwrap_or(0) {
         return Err(SalvageError::Unstable);
     }
     queue.fill_before(u64::MAX, sink)
@@ -123,8 +134,9 @@ fn copy(table: Table, from: &Database, found: &Inventory, sink: Sink<'_>) -> Res
 
 /// A channel continues after its last readable message: new messages must not count as read, and a retry of a lost one
 /// must not count as a duplicate. Returns whether the row may have changed.
-fn drop_lost_references(row: &mut Row, found: &Inventory) -> bool {
-    let last = |channel: &ChannelId| found.channels.get(channel).map_or(u64::MAX, |seqs| seqs.0);
+fn drop_lost_references(row: &mut Row, inventory: &Inventory) -> bool {
+    let last =
+        |channel: &ChannelId| inventory.channels.get(channel).map_or(u64::MAX, |seqs| seqs.0);
     #[expect(clippy::wildcard_enum_match_arm, reason = "other rows tolerate a missing message")]
     match row {
         Row::Sent { channel, seq, .. } => *seq = last(channel).min(*seq),
@@ -139,8 +151,9 @@ fn drop_lost_references(row: &mut Row, found: &Inventory) -> bool {
         }
         Row::Dedupe { records, .. } => {
             let all = records.iter().flat_map(|records| records.iter().copied());
-            let kept: Vec<_> = all.filter(|record| !found.lost_ids.contains(&record.id)).collect();
-            *records = (!kept.is_empty()).then_some(kept);
+            let retained: Vec<_> =
+                all.filter(|record| !inventory.lost_ids.contains(&record.id)).collect();
+            *records = (!retained.is_empty()).then_some(retained);
         }
         _ => return false,
     }
@@ -150,7 +163,7 @@ fn drop_lost_references(row: &mut Row, found: &Inventory) -> bool {
 /// Keeps a Raft group's webhook queue free of gaps. Lost events become empty ones, which delivery
 /// skips.
 struct EventQueue {
-    slot: SlotId,
+    raft_group: RaftGroupId,
     /// Event numbers that the head row declares and that are not yet written.
     numbers: Range<u64>,
     total: u64,
@@ -158,12 +171,12 @@ struct EventQueue {
 
 impl EventQueue {
     /// Fills the gap before a row. Returns `false` for an event outside its queue's range.
-    fn admits(&mut self, slot: SlotId, row: &Row, sink: Sink<'_>) -> Result<bool> {
-        if let Row::NoticeHead(head) = row {
+    fn admits(&mut self, raft_group: RaftGroupId, row: &Row, sink: Sink<'_>) -> Result<bool> {
+        if let Row::WebhookQueueHead(head) = row {
             self.fill_before(u64::MAX, sink)?;
-            *self = Self { slot, numbers: head.first..head.next, total: head.gone };
-        } else if let Row::Notice { number, row: Some(event) } = row {
-            if slot != self.slot || !self.numbers.contains(number) {
+            *self = Self { raft_group, numbers: head.first..head.next, total: head.removed };
+        } else if let Row::Webhook { number, row: Some(event) } = row {
+            if raft_group != self.raft_group || !self.numbers.contains(number) {
                 return Ok(false);
             }
             self.fill_before(*number, sink)?;
@@ -174,8 +187,8 @@ impl EventQueue {
 
     fn fill_before(&self, end: u64, sink: Sink<'_>) -> Result<()> {
         (self.numbers.start..self.numbers.end.min(end)).try_for_each(|number| {
-            let row = Some(NoticeRow { total: self.total, time_ms: 0, notice: Bytes::new() });
-            put(sink, keyspace::encode(self.slot, &Row::Notice { number, row })?)
+            let row = Some(WebhookRow { total: self.total, time_ms: 0, record: Bytes::new() });
+            put(sink, keyspace::encode(self.raft_group, &Row::Webhook { number, row })?)
         })
     }
 }

@@ -8,20 +8,20 @@ use std::{
 use bytes::Bytes;
 use fjall::UserValue;
 use jindou_core::{
-    id::{ChannelId, LogId, SlotId},
+    id::{ChannelId, LogId, RaftGroupId},
     row::Row,
-    shard::CLUSTER_SLOT,
+    shard::METADATA_GROUP,
 };
 
 use super::{
     Result, SalvageError,
-    database::{Database, FoundRow},
+    database::{OfflineDatabase, SalvagedRow},
 };
 use crate::keyspace::{self, Stored, Table, message, run};
 
 /// The salvaged state of one Raft group.
 #[derive(Clone, Debug, Default)]
-pub struct SlotState {
+pub struct SalvagedGroup {
     pub applied: Option<LogId>,
     pub membership: Option<Bytes>,
     /// The highest index in this group's log that any row refers to.
@@ -35,7 +35,7 @@ pub struct SlotState {
 /// The readable state.
 #[derive(Debug, Default)]
 pub struct Inventory {
-    pub slots: BTreeMap<SlotId, SlotState>,
+    pub raft_groups: BTreeMap<RaftGroupId, SalvagedGroup>,
     pub message_count: u64,
     /// Message seqs that are known to have existed and cannot be read.
     pub lost_messages: Vec<(ChannelId, RangeInclusive<u64>)>,
@@ -50,7 +50,7 @@ pub struct Inventory {
 }
 
 /// The keyspace of a table, and whether it had to be inferred from the order in which keyspaces are created.
-pub(super) fn keyspace_of(database: &Database, table: Table) -> Option<(u64, bool)> {
+pub(super) fn keyspace_of(database: &OfflineDatabase, table: Table) -> Option<(u64, bool)> {
     let named = database.names.iter().find(|(_, name)| ***name == *table.name().as_bytes());
     let usual = u64::from(table.code());
     let may_infer = database.is_catalog_corrupt && !database.names.contains_key(&usual);
@@ -58,7 +58,10 @@ pub(super) fn keyspace_of(database: &Database, table: Table) -> Option<(u64, boo
 }
 
 /// The value of a row and what it holds: several messages if it is a run. `None`: it is unreadable.
-pub(super) fn decode(table: Table, row: &FoundRow) -> Option<(UserValue, Vec<(SlotId, Stored)>)> {
+pub(super) fn decode(
+    table: Table,
+    row: &SalvagedRow,
+) -> Option<(UserValue, Vec<(RaftGroupId, Stored)>)> {
     let (key, value) = (&row.key, row.value.clone()?);
     let run = if table == Table::Message { run::decode(key, &value).ok()? } else { None };
     let stored = match run {
@@ -74,7 +77,7 @@ pub(super) fn decode(table: Table, row: &FoundRow) -> Option<(UserValue, Vec<(Sl
 }
 
 impl Inventory {
-    pub(super) fn take(database: &mut Database) -> Result<Self> {
+    pub(super) fn scan(database: &mut OfflineDatabase) -> Result<Self> {
         let mut this = Self::default();
         // The deduplication window comes first, so that messages can be ticked off in it.
         let others = Table::ALL.into_iter().filter(|table| *table != Table::Dedupe);
@@ -84,7 +87,9 @@ impl Inventory {
                 match decode(table, &row) {
                     Some((_, stored)) => {
                         *this.row_counts.entry(table).or_default() += 1;
-                        stored.into_iter().for_each(|(slot, one)| this.add(slot, one, row.seqno));
+                        stored
+                            .into_iter()
+                            .for_each(|(raft_group, one)| this.add(raft_group, one, row.seqno));
                     }
                     None if is_inferred && row.value.is_some() => {
                         return Err(SalvageError::CatalogLost);
@@ -101,18 +106,18 @@ impl Inventory {
             }
         }
         // Rows and position are committed together. A start renumbers them, so only compare after corruption.
-        for slot in this.slots.values_mut().filter(|_| !database.findings.is_empty()) {
-            slot.is_position_stale = slot.rows_seqno > slot.position_seqno;
+        for raft_group in this.raft_groups.values_mut().filter(|_| !database.findings.is_empty()) {
+            raft_group.is_position_stale = raft_group.rows_seqno > raft_group.position_seqno;
         }
         Ok(this)
     }
 
-    fn add(&mut self, slot: SlotId, stored: Stored, seqno: u64) {
-        let state = self.slots.entry(slot).or_default();
+    fn add(&mut self, raft_group: RaftGroupId, stored: Stored, seqno: u64) {
+        let state = self.raft_groups.entry(raft_group).or_default();
         let row = match stored {
             Stored::Applied(applied) => {
                 (state.applied, state.position_seqno) = (Some(applied), Some(seqno));
-                return self.note_index(slot, applied.index);
+                return self.note_index(raft_group, applied.index);
             }
             Stored::Row(row) => row,
         };
@@ -132,11 +137,11 @@ impl Inventory {
             Row::Sent { channel, seq, .. } => self.note_seq(channel, seq),
             Row::Dedupe { index, records: Some(records) } => {
                 self.lost_ids.extend(records.iter().map(|record| record.id));
-                self.note_index(slot, index);
+                self.note_index(raft_group, index);
             }
-            Row::Outbox { index, .. } => self.note_index(slot, index),
+            Row::Outbox { index, .. } => self.note_index(raft_group, index),
             Row::Received { source, index } => self.note_index(source, index),
-            Row::ClusterKey { key, .. } if slot == CLUSTER_SLOT => {
+            Row::ClusterKey { key, .. } if raft_group == METADATA_GROUP => {
                 self.metadata_keys.insert(key);
             }
             _ => {}
@@ -157,8 +162,8 @@ impl Inventory {
         *known = seq.max(*known);
     }
 
-    fn note_index(&mut self, slot: SlotId, index: u64) {
-        let state = self.slots.entry(slot).or_default();
+    fn note_index(&mut self, raft_group: RaftGroupId, index: u64) {
+        let state = self.raft_groups.entry(raft_group).or_default();
         state.last_index = state.last_index.max(index);
     }
 }

@@ -3,11 +3,11 @@
 use jindou_core::{
     channel_info::List,
     id::ChannelId,
-    row::Dated,
-    scan::{ChannelFilter, ChannelSummary, Made, ScanPage, ScanRows},
+    row::TimeIndexed,
+    scan::{ChannelFilter, ChannelSummary, ScanPage, ScanRows, TimeRange},
 };
 
-use super::{Budget, KeyRange, Page, Result, cursor, list};
+use super::{KeyRange, PageBudget, PageRequest, Result, cursor, list};
 use crate::{
     error::StorageError,
     keyspace::{
@@ -19,22 +19,22 @@ use crate::{
 
 /// Channels in creation-time order.
 pub(super) fn page(
-    page: &Page<'_>,
-    made: Made,
+    page: &PageRequest<'_>,
+    created: TimeRange,
     filter: &ChannelFilter,
-    mut budget: Budget,
+    mut budget: PageBudget,
 ) -> Result<ScanPage> {
     let mut channels = Vec::new();
     let mut last = None;
     let mut next = None;
-    for key in page.dated(Kind::Channel, made)? {
+    for key in page.by_creation_time(Kind::Channel, created)? {
         let key = key?;
-        if !budget.may_look() {
+        if !budget.can_examine() {
             next = last;
             break;
         }
-        budget.look(1);
-        let (_, Dated::Channel(channel), _) = dated::parse_key(&key)? else {
+        budget.examine(1);
+        let (_, TimeIndexed::Channel(channel), _) = dated::parse_key(&key)? else {
             return Err(StorageError::corrupt(dated::NAME, "key"));
         };
         if let Some(found) = summary(page, channel, filter, &mut budget)? {
@@ -51,8 +51,8 @@ pub(super) fn page(
 }
 
 /// The channels with this ID, across all 256 types.
-pub(super) fn of(page: &Page<'_>, id: &str, filter: &ChannelFilter) -> Result<ScanPage> {
-    let mut budget = Budget::new(usize::MAX);
+pub(super) fn by_id(page: &PageRequest<'_>, id: &str, filter: &ChannelFilter) -> Result<ScanPage> {
+    let mut budget = PageBudget::new(usize::MAX);
     let mut channels = Vec::new();
     for kind in 0..=u8::MAX {
         channels.extend(summary(page, ChannelId::new(id, kind), filter, &mut budget)?);
@@ -62,15 +62,15 @@ pub(super) fn of(page: &Page<'_>, id: &str, filter: &ChannelFilter) -> Result<Sc
 
 /// Summarizes a channel if it exists and matches the filter. Cheap checks come first.
 fn summary(
-    page: &Page<'_>,
+    page: &PageRequest<'_>,
     channel: ChannelId,
     filter: &ChannelFilter,
-    budget: &mut Budget,
+    budget: &mut PageBudget,
 ) -> Result<Option<ChannelSummary>> {
     if filter.kind.is_some_and(|kind| kind != channel.kind) {
         return Ok(None);
     }
-    let row = page.source.value(Table::Channel, &channel::key(page.slot, &channel)?)?;
+    let row = page.source.value(Table::Channel, &channel::key(page.raft_group, &channel)?)?;
     let Some(row) = row else { return Ok(None) };
     let (info, times) = channel::decode(&row)?;
     if filter.ban.is_some_and(|ban| ban != info.ban)
@@ -80,11 +80,14 @@ fn summary(
     }
     let mut count = |which| -> Result<u64> {
         let count = list::count(page, &channel, which)?;
-        budget.look(usize::try_from(count).unwrap_or(usize::MAX));
+        budget.examine(usize::try_from(count).unwrap_or(usize::MAX));
         Ok(count)
     };
     let (deny, allow, members) = (count(List::Deny)?, count(List::Allow)?, count(List::Members)?);
-    if !(filter.deny.holds(deny) && filter.allow.holds(allow) && filter.members.holds(members)) {
+    if !(filter.deny.contains(deny)
+        && filter.allow.contains(allow)
+        && filter.members.contains(members))
+    {
         return Ok(None);
     }
     let (last_seq, last_timestamp) = last_message(page, &channel)?;
@@ -101,8 +104,8 @@ fn summary(
 }
 
 /// Seq and time of a channel's last message.
-fn last_message(page: &Page<'_>, channel: &ChannelId) -> Result<(u64, i64)> {
-    let range = KeyRange::of(&message::prefix(page.slot, channel)?);
+fn last_message(page: &PageRequest<'_>, channel: &ChannelId) -> Result<(u64, i64)> {
+    let range = KeyRange::with_prefix(&message::prefix(page.raft_group, channel)?);
     let Some(row) = page.source.rows(Table::Message, range).next_back() else {
         return Ok((0, 0));
     };

@@ -5,11 +5,15 @@ use jindou_core::{
     scan::{ConversationSummary, ScanPage, ScanRows},
 };
 
-use super::{Budget, KeyRange, Page, Result, cursor};
+use super::{KeyRange, PageBudget, PageRequest, Result, cursor};
 use crate::keyspace::{Table, conversation};
 
-pub(super) fn page(page: &Page<'_>, skip: usize, mut budget: Budget) -> Result<ScanPage> {
-    let prefix = page.slot.0.to_be_bytes();
+pub(super) fn page(
+    page: &PageRequest<'_>,
+    skip: usize,
+    mut budget: PageBudget,
+) -> Result<ScanPage> {
+    let prefix = page.raft_group.0.to_be_bytes();
     let from = page.cursor(&prefix)?;
     let mut list = Vec::new();
     let mut skipped = 0;
@@ -18,11 +22,11 @@ pub(super) fn page(page: &Page<'_>, skip: usize, mut budget: Budget) -> Result<S
     if let Some(range) = KeyRange::after(&prefix, from) {
         for row in page.source.rows(Table::Conversation, range) {
             let (key, value) = row?;
-            if !budget.may_look() {
+            if !budget.can_examine() {
                 next = last;
                 break;
             }
-            budget.look(1);
+            budget.examine(1);
             if !conversation::is_conversation(&value) {
                 last = Some(key);
                 continue;

@@ -8,31 +8,31 @@ use jindou_core::{
     scan::{ScanPage, ScanRows},
 };
 
-use super::{Budget, KeyRange, Page, Result, cursor, end_of};
+use super::{KeyRange, PageBudget, PageRequest, Result, cursor, prefix_end};
 use crate::keyspace::{Table, list};
 
 pub(super) fn page(
-    page: &Page<'_>,
+    page: &PageRequest<'_>,
     channel: &ChannelId,
     which: List,
-    mut budget: Budget,
+    mut budget: PageBudget,
 ) -> Result<ScanPage> {
-    let of_channel = list::prefix(page.slot, channel)?;
-    let prefix = list::key(page.slot, channel, which, "")?;
+    let of_channel = list::prefix(page.raft_group, channel)?;
+    let prefix = list::key(page.raft_group, channel, which, "")?;
     let from = page.cursor(&prefix)?;
     let mut items = Vec::new();
     let mut next = None;
     if let Some(range) = KeyRange::after(&prefix, from) {
         for row in page.source.rows(Table::List, range) {
             let (key, value) = row?;
-            let (_, uid) = list::item_of(&of_channel, &key)?;
-            if !budget.may_look() || !budget.take(uid.len() + 32) {
+            let (_, uid) = list::parse_item(&of_channel, &key)?;
+            if !budget.can_examine() || !budget.take(uid.len() + 32) {
                 next = items.last().and_then(|(uid, _): &(jindou_core::id::Name, i64)| {
-                    list::key(page.slot, channel, which, uid).ok()
+                    list::key(page.raft_group, channel, which, uid).ok()
                 });
                 break;
             }
-            budget.look(1);
+            budget.examine(1);
             items.push((uid, list::decode(&value)?));
         }
     }
@@ -40,9 +40,9 @@ pub(super) fn page(
 }
 
 /// The number of items in a list.
-pub(super) fn count(page: &Page<'_>, channel: &ChannelId, which: List) -> Result<u64> {
-    let prefix = list::key(page.slot, channel, which, "")?;
-    let range = KeyRange::new(Bound::Included(prefix.clone()), end_of(&prefix));
+pub(super) fn count(page: &PageRequest<'_>, channel: &ChannelId, which: List) -> Result<u64> {
+    let prefix = list::key(page.raft_group, channel, which, "")?;
+    let range = KeyRange::new(Bound::Included(prefix.clone()), prefix_end(&prefix));
     let mut count = 0;
     if let Some(range) = range {
         for key in page.source.keys(Table::List, range) {

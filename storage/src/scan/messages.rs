@@ -14,7 +14,7 @@ use jindou_core::{
     scan::{MessageFilter, ScanPage, ScanRows},
 };
 
-use super::{Budget, KeyRange, Page, Result, cursor, end_of};
+use super::{KeyRange, PageBudget, PageRequest, Result, cursor, prefix_end};
 use crate::keyspace::{Table, message, sent};
 
 /// How many positions a message may be out of ID order.
@@ -28,49 +28,48 @@ const ID_TIME_SHIFT: u32 = 22;
 const SEEK_COST: usize = 8;
 
 /// The filter and sort order.
-pub(super) struct Wanted<'a> {
+pub(super) struct MessageQuery<'a> {
     pub(super) newest_first: bool,
     pub(super) filter: &'a MessageFilter,
 }
 
 /// Messages of one channel by seq.
-pub(super) fn of_channel(
-    page: &Page<'_>,
+pub(super) fn channel_page(
+    page: &PageRequest<'_>,
     channel: &ChannelId,
     (first, last): (u64, u64),
-    wanted: &Wanted<'_>,
-    mut budget: Budget,
+    query: &MessageQuery<'_>,
+    mut budget: PageBudget,
 ) -> Result<ScanPage> {
     let empty = ScanPage { rows: ScanRows::Messages(Vec::new()), next: None };
-    if wanted.filter.id.is_some() {
-        let mut search = Search::new(page, (i64::MIN, i64::MAX), wanted, 1)?;
+    if query.filter.id.is_some() {
+        let mut search = Search::new(page, (i64::MIN, i64::MAX), query, 1)?;
         search.channel(channel, None)?;
         search.found.retain(|message| (first..=last).contains(&message.seq));
         return Ok(ScanPage { rows: ScanRows::Messages(search.found), next: None });
     }
-    let Some(last) = last_of_sender(page, channel, wanted.filter)?.map(|sent| sent.min(last))
-    else {
+    let Some(last) = last_of_sender(page, channel, query.filter)?.map(|sent| sent.min(last)) else {
         return Ok(empty);
     };
-    let key = |seq| message::key(page.slot, channel, seq);
-    let after = page.cursor(&message::prefix(page.slot, channel)?)?;
+    let key = |seq| message::key(page.raft_group, channel, seq);
+    let after = page.cursor(&message::prefix(page.raft_group, channel)?)?;
     let (from, to) = (Bound::Included(key(first)?), Bound::Included(key(last)?));
     let range = match after {
-        Some(after) if wanted.newest_first => KeyRange::new(from, Bound::Excluded(after)),
+        Some(after) if query.newest_first => KeyRange::new(from, Bound::Excluded(after)),
         Some(after) => KeyRange::new(Bound::Excluded(after), to),
         None => KeyRange::new(from, to),
     };
     let Some(range) = range else { return Ok(empty) };
     let (mut found, mut next, mut before) = (Vec::new(), None, None);
-    for row in rows(page, range, wanted.newest_first) {
+    for row in rows(page, range, query.newest_first) {
         let (seq, message) = row.and_then(|(key, value)| read(channel, &key, &value))?;
-        let is_taken = wanted.filter.takes(&message);
-        if !budget.may_look() || is_taken && !budget.take(size(&message)) {
+        let is_match = query.filter.matches(&message);
+        if !budget.can_examine() || is_match && !budget.take(size(&message)) {
             next = before;
             break;
         }
-        budget.look(1);
-        if is_taken {
+        budget.examine(1);
+        if is_match {
             found.push(message);
         }
         before = Some(seq);
@@ -81,14 +80,14 @@ pub(super) fn of_channel(
 
 /// The top messages with `above < id < below` among those this page examines, across channels.
 pub(super) fn page(
-    page: &Page<'_>,
+    page: &PageRequest<'_>,
     between: (i64, i64),
-    wanted: &Wanted<'_>,
+    query: &MessageQuery<'_>,
     count_max: usize,
 ) -> Result<ScanPage> {
-    let mut search = Search::new(page, between, wanted, count_max)?;
-    let slot = page.slot.0.to_be_bytes();
-    let next = match page.cursor(&slot)? {
+    let mut search = Search::new(page, between, query, count_max)?;
+    let raft_group = page.raft_group.0.to_be_bytes();
+    let next = match page.cursor(&raft_group)? {
         Some(after) => {
             let (_, channel, seq) = message::parse_key(&after)?;
             match search.channel(&channel, Some(seq))? {
@@ -97,14 +96,14 @@ pub(super) fn page(
             }
         }
         None if search.seqs.as_ref().is_some_and(Vec::is_empty) => None,
-        None => search.channels(Bound::Included(slot.to_vec()))?,
+        None => search.channels(Bound::Included(raft_group.to_vec()))?,
     };
     Ok(ScanPage { rows: ScanRows::Messages(search.found), next: next.map(Bytes::from) })
 }
 
 struct Search<'a> {
-    page: &'a Page<'a>,
-    wanted: &'a Wanted<'a>,
+    page: &'a PageRequest<'a>,
+    wanted: &'a MessageQuery<'a>,
     count_max: usize,
     /// Exclusive ID bounds, narrowed as results accumulate.
     above: i64,
@@ -113,26 +112,30 @@ struct Search<'a> {
     seqs: Option<Vec<u64>>,
     /// The top results so far, in order.
     found: Vec<SharedMessage>,
-    budget: Budget,
+    budget: PageBudget,
 }
 
 impl<'a> Search<'a> {
     fn new(
-        page: &'a Page<'a>,
+        page: &'a PageRequest<'a>,
         (above, below): (i64, i64),
-        wanted: &'a Wanted<'a>,
+        query: &'a MessageQuery<'a>,
         count_max: usize,
     ) -> Result<Self> {
-        let seqs = wanted.filter.id.map(|id| page.source.seqs_of(page.slot, id)).transpose()?;
-        let budget = Budget::new(usize::MAX);
-        Ok(Self { page, wanted, count_max, above, below, seqs, found: Vec::new(), budget })
+        let seqs = query
+            .filter
+            .id
+            .map(|id| page.source.candidate_seqs(page.raft_group, id))
+            .transpose()?;
+        let budget = PageBudget::new(usize::MAX);
+        Ok(Self { page, wanted: query, count_max, above, below, seqs, found: Vec::new(), budget })
     }
 
     /// Scans all channels from a key on. Returns the resume key.
     fn channels(&mut self, mut from: Bound<Vec<u8>>) -> Result<Option<Vec<u8>>> {
-        let slot = self.page.slot.0.to_be_bytes();
+        let raft_group = self.page.raft_group.0.to_be_bytes();
         loop {
-            let Some(range) = KeyRange::new(from, end_of(&slot)) else { return Ok(None) };
+            let Some(range) = KeyRange::new(from, prefix_end(&raft_group)) else { return Ok(None) };
             let Some(key) = self.page.source.keys(Table::Message, range).next() else {
                 return Ok(None);
             };
@@ -141,10 +144,10 @@ impl<'a> Search<'a> {
                 return Ok(Some(stopped));
             }
             let end = last_key(self.page, &channel)?;
-            if !self.budget.may_look() {
+            if !self.budget.can_examine() {
                 // This cursor marks the channel as exhausted in the scan direction.
                 let done = if self.wanted.newest_first { 0 } else { u64::MAX };
-                return message::key(self.page.slot, &channel, done).map(Some);
+                return message::key(self.page.raft_group, &channel, done).map(Some);
             }
             from = Bound::Excluded(end);
         }
@@ -152,11 +155,11 @@ impl<'a> Search<'a> {
 
     /// Scans one channel, optionally after a seq. Returns a resume key if it stops early.
     fn channel(&mut self, channel: &ChannelId, after: Option<u64>) -> Result<Option<Vec<u8>>> {
-        self.budget.look(SEEK_COST);
+        self.budget.examine(SEEK_COST);
         if let Some(seqs) = self.seqs.clone() {
             // The previous page already examined the channel it ended on.
             return self
-                .look_at(channel, seqs.into_iter().filter(|_| after.is_none()))
+                .probe(channel, seqs.into_iter().filter(|_| after.is_none()))
                 .map(|()| None);
         }
         let filter = self.wanted.filter;
@@ -180,52 +183,52 @@ impl<'a> Search<'a> {
             } else {
                 (id >= self.below, id <= self.above)
             };
-            let is_taken = !too_far && !not_yet && filter.takes(&message);
-            if !self.budget.may_look() || is_taken && !self.budget.take(size(&message)) {
+            let is_match = !too_far && !not_yet && filter.matches(&message);
+            if !self.budget.can_examine() || is_match && !self.budget.take(size(&message)) {
                 // This page has examined at least one row, so the scan makes progress.
                 let stopped = before.or(after);
                 return match stopped {
-                    Some(seq) => message::key(self.page.slot, channel, seq).map(Some),
-                    None => self.before(channel).map(Some),
+                    Some(seq) => message::key(self.page.raft_group, channel, seq).map(Some),
+                    None => self.start_cursor(channel).map(Some),
                 };
             }
-            self.budget.look(1);
+            self.budget.examine(1);
             before = Some(seq);
             missed = if too_far { missed + 1 } else { 0 };
             if missed > DISORDER_MAX {
                 break;
             }
-            if is_taken {
+            if is_match {
                 // A full result set narrows the bound, so later rows count as misses.
-                self.keep(message);
+                self.insert(message);
             }
         }
         Ok(None)
     }
 
     /// Examines individual seqs of a channel.
-    fn look_at(&mut self, channel: &ChannelId, seqs: impl Iterator<Item = u64>) -> Result<()> {
+    fn probe(&mut self, channel: &ChannelId, seqs: impl Iterator<Item = u64>) -> Result<()> {
         for seq in seqs {
-            let key = message::key(self.page.slot, channel, seq)?;
+            let key = message::key(self.page.raft_group, channel, seq)?;
             let Some(value) = self.page.source.value(Table::Message, &key)? else { continue };
             let message = message::decode(channel, seq, &value)?;
             let is_between = self.above < message.id && message.id < self.below;
-            if is_between && self.wanted.filter.takes(&message) {
-                self.keep(message);
+            if is_between && self.wanted.filter.matches(&message) {
+                self.insert(message);
             }
         }
         Ok(())
     }
 
     /// A cursor that resumes at the start of the channel.
-    fn before(&self, channel: &ChannelId) -> Result<Vec<u8>> {
+    fn start_cursor(&self, channel: &ChannelId) -> Result<Vec<u8>> {
         let seq = if self.wanted.newest_first { u64::MAX } else { 0 };
-        message::key(self.page.slot, channel, seq)
+        message::key(self.page.raft_group, channel, seq)
     }
 
     /// The first and the last message of a channel.
     fn ends(&self, channel: &ChannelId) -> Result<Option<(SharedMessage, SharedMessage)>> {
-        let range = KeyRange::of(&message::prefix(self.page.slot, channel)?);
+        let range = KeyRange::with_prefix(&message::prefix(self.page.raft_group, channel)?);
         let mut rows = self.page.source.rows(Table::Message, range);
         let Some(oldest) = rows.next() else { return Ok(None) };
         let newest = rows.next_back();
@@ -255,21 +258,21 @@ impl<'a> Search<'a> {
                 first = first.max(above);
             }
             None if self.wanted.newest_first && self.below < i64::MAX => {
-                let place = self.place_of(channel, (first, last), self.below)?;
-                last = last.min(place.saturating_add(DISORDER_MAX));
+                let position = self.lower_bound(channel, (first, last), self.below)?;
+                last = last.min(position.saturating_add(DISORDER_MAX));
             }
             None if !self.wanted.newest_first && self.above > 0 => {
-                let place = self.place_of(channel, (first, last), self.above)?;
-                first = first.max(place.saturating_sub(DISORDER_MAX));
+                let position = self.lower_bound(channel, (first, last), self.above)?;
+                first = first.max(position.saturating_sub(DISORDER_MAX));
             }
             None => {}
         }
-        let key = |seq| message::key(self.page.slot, channel, seq);
+        let key = |seq| message::key(self.page.raft_group, channel, seq);
         Ok(KeyRange::new(Bound::Included(key(first)?), Bound::Included(key(last)?)))
     }
 
     /// Binary-searches for approximately the first seq whose ID is at least `id`.
-    fn place_of(
+    fn lower_bound(
         &mut self,
         channel: &ChannelId,
         (mut first, mut last): (u64, u64),
@@ -277,8 +280,8 @@ impl<'a> Search<'a> {
     ) -> Result<u64> {
         while first < last {
             let middle = first + (last - first) / 2;
-            self.budget.look(1);
-            let key = message::key(self.page.slot, channel, middle)?;
+            self.budget.examine(1);
+            let key = message::key(self.page.raft_group, channel, middle)?;
             let is_below = match self.page.source.value(Table::Message, &key)? {
                 Some(value) => message::decode(channel, middle, &value)?.id < id,
                 None => true,
@@ -293,12 +296,12 @@ impl<'a> Search<'a> {
     }
 
     /// Inserts a result, evicting the worst one beyond the limit.
-    fn keep(&mut self, message: SharedMessage) {
+    fn insert(&mut self, message: SharedMessage) {
         let newest_first = self.wanted.newest_first;
-        let place = self.found.partition_point(|other| {
+        let position = self.found.partition_point(|other| {
             if newest_first { other.id > message.id } else { other.id < message.id }
         });
-        self.found.insert(place, message);
+        self.found.insert(position, message);
         if self.found.len() > self.count_max {
             self.found.pop();
         }
@@ -315,22 +318,22 @@ impl<'a> Search<'a> {
 }
 
 /// The last key that a channel may have.
-fn last_key(page: &Page<'_>, channel: &ChannelId) -> Result<Vec<u8>> {
-    message::key(page.slot, channel, u64::MAX)
+fn last_key(page: &PageRequest<'_>, channel: &ChannelId) -> Result<Vec<u8>> {
+    message::key(page.raft_group, channel, u64::MAX)
 }
 
 /// The highest seq that can match the sender filter; `None` if that sender has no messages here.
 fn last_of_sender(
-    page: &Page<'_>,
+    page: &PageRequest<'_>,
     channel: &ChannelId,
     filter: &MessageFilter,
 ) -> Result<Option<u64>> {
     let Some(from) = &filter.from else { return Ok(Some(u64::MAX)) };
-    let row = page.source.value(Table::Sent, &sent::key(page.slot, channel, from)?)?;
+    let row = page.source.value(Table::Sent, &sent::key(page.raft_group, channel, from)?)?;
     row.map(|value| sent::decode(&value)).transpose()
 }
 
-fn rows<'a>(page: &Page<'a>, range: KeyRange, newest_first: bool) -> super::RowsOf<'a> {
+fn rows<'a>(page: &PageRequest<'a>, range: KeyRange, newest_first: bool) -> super::RowIter<'a> {
     let rows = page.source.rows(Table::Message, range);
     if newest_first { Box::new(rows.rev()) } else { rows }
 }

@@ -15,9 +15,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use fjall::{UserKey, UserValue};
 use jindou_core::{
-    id::SlotId,
-    row::Times,
-    scan::{Made, Scan, ScanOf, ScanPage},
+    id::RaftGroupId,
+    row::Timestamps,
+    scan::{Scan, ScanPage, ScanQuery, TimeRange},
 };
 
 use crate::{
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Rows examined per page: about 10 ms of work.
-pub(crate) const LOOK_COUNT_MAX: usize = 20_000;
+pub(crate) const EXAMINED_COUNT_MAX: usize = 20_000;
 /// Maximum bytes per page. The first row always fits.
 pub(crate) const PAGE_SIZE_MAX: usize = 2 << 20;
 
@@ -38,58 +38,61 @@ type Result<T> = std::result::Result<T, StorageError>;
 /// Keys in order.
 pub(crate) type Keys<'a> = Box<dyn DoubleEndedIterator<Item = Result<UserKey>> + 'a>;
 /// Rows in key order.
-pub(crate) type RowsOf<'a> = Box<dyn DoubleEndedIterator<Item = Result<(UserKey, UserValue)>> + 'a>;
+pub(crate) type RowIter<'a> =
+    Box<dyn DoubleEndedIterator<Item = Result<(UserKey, UserValue)>> + 'a>;
 
 /// A key range whose start does not exceed its end.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyRange(pub(crate) (Bound<Vec<u8>>, Bound<Vec<u8>>));
 
 /// An ordered store of rows.
-pub(crate) trait Source {
+pub(crate) trait RowSource {
     /// The keys in a range, without reading blobs. A message run yields only its last key.
     fn keys(&self, table: Table, range: KeyRange) -> Keys<'_>;
     /// The rows of a range.
-    fn rows(&self, table: Table, range: KeyRange) -> RowsOf<'_>;
+    fn rows(&self, table: Table, range: KeyRange) -> RowIter<'_>;
     /// One value.
     fn value(&self, table: Table, key: &[u8]) -> Result<Option<UserValue>>;
     /// Candidate seqs for a message ID, in any channel.
-    fn seqs_of(&self, slot: SlotId, id: i64) -> Result<Vec<u64>>;
+    fn candidate_seqs(&self, raft_group: RaftGroupId, id: i64) -> Result<Vec<u64>>;
 }
 
 /// Reads one page of a scan.
-pub(crate) fn page(source: &dyn Source, scan: &Scan) -> Result<ScanPage> {
-    let request = Page { source, slot: scan.slot, after: scan.after.as_deref() };
-    let budget = Budget::new(scan.count_max.max(1));
-    match &scan.what {
-        ScanOf::List { channel, list } => list::page(&request, channel, *list, budget),
-        ScanOf::Channels { made, filter } => channels::page(&request, *made, filter, budget),
-        ScanOf::ChannelsOf { id, filter } => channels::of(&request, id, filter),
-        ScanOf::Users { made } => users::page(&request, *made, budget),
-        ScanOf::User { uid } => users::one(&request, uid),
-        ScanOf::Devices { made, device_flag } => {
-            users::devices(&request, *made, *device_flag, budget)
+pub(crate) fn page(source: &dyn RowSource, scan: &Scan) -> Result<ScanPage> {
+    let request = PageRequest { source, raft_group: scan.raft_group, after: scan.after.as_deref() };
+    let budget = PageBudget::new(scan.count_max.max(1));
+    match &scan.query {
+        ScanQuery::List { channel, list } => list::page(&request, channel, *list, budget),
+        ScanQuery::Channels { created, filter } => {
+            channels::page(&request, *created, filter, budget)
         }
-        ScanOf::DevicesOf { uid, device_flag } => users::devices_of(&request, uid, *device_flag),
-        ScanOf::Conversations { skip } => conversations::page(&request, *skip, budget),
-        ScanOf::ChannelMessages { channel, first, last, newest_first, filter } => {
-            let wanted = messages::Wanted { newest_first: *newest_first, filter };
-            messages::of_channel(&request, channel, (*first, *last), &wanted, budget)
+        ScanQuery::ChannelsOf { id, filter } => channels::by_id(&request, id, filter),
+        ScanQuery::Users { created } => users::page(&request, *created, budget),
+        ScanQuery::User { uid } => users::one(&request, uid),
+        ScanQuery::Devices { created, device_flag } => {
+            users::devices(&request, *created, *device_flag, budget)
         }
-        ScanOf::Messages { above, below, newest_first, filter } => {
-            let wanted = messages::Wanted { newest_first: *newest_first, filter };
-            messages::page(&request, (*above, *below), &wanted, scan.count_max.max(1))
+        ScanQuery::DevicesOf { uid, device_flag } => users::devices_of(&request, uid, *device_flag),
+        ScanQuery::Conversations { skip } => conversations::page(&request, *skip, budget),
+        ScanQuery::ChannelMessages { channel, first, last, newest_first, filter } => {
+            let query = messages::MessageQuery { newest_first: *newest_first, filter };
+            messages::channel_page(&request, channel, (*first, *last), &query, budget)
+        }
+        ScanQuery::Messages { above, below, newest_first, filter } => {
+            let query = messages::MessageQuery { newest_first: *newest_first, filter };
+            messages::page(&request, (*above, *below), &query, scan.count_max.max(1))
         }
     }
 }
 
 /// The inputs of one page.
-struct Page<'a> {
-    source: &'a dyn Source,
-    slot: SlotId,
+struct PageRequest<'a> {
+    source: &'a dyn RowSource,
+    raft_group: RaftGroupId,
     after: Option<&'a [u8]>,
 }
 
-impl Page<'_> {
+impl PageRequest<'_> {
     /// The resume key, validated to start with `prefix`.
     fn cursor(&self, prefix: &[u8]) -> Result<Option<Vec<u8>>> {
         match self.after {
@@ -100,57 +103,62 @@ impl Page<'_> {
     }
 
     /// Index keys in creation-time order.
-    fn dated(
+    fn by_creation_time(
         &self,
         kind: Kind,
-        made: Made,
+        created: TimeRange,
     ) -> Result<Box<dyn Iterator<Item = Result<UserKey>> + '_>> {
-        let prefix = dated::prefix(self.slot, kind);
+        let prefix = dated::prefix(self.raft_group, kind);
         let cursor = self.cursor(&prefix)?;
         // Both time bounds are exclusive.
-        let low = Bound::Included(match made.after_ns {
+        let low = Bound::Included(match created.after_ns {
             ..0 => prefix.clone(),
-            after => dated::time_prefix(self.slot, kind, after.saturating_add(1)),
+            after => dated::time_prefix(self.raft_group, kind, after.saturating_add(1)),
         });
-        let high = if made.before_ns == i64::MAX {
-            end_of(&prefix)
+        let high = if created.before_ns == i64::MAX {
+            prefix_end(&prefix)
         } else {
-            Bound::Excluded(dated::time_prefix(self.slot, kind, made.before_ns))
+            Bound::Excluded(dated::time_prefix(self.raft_group, kind, created.before_ns))
         };
-        let (low, high) = match (cursor, made.newest_first) {
+        let (low, high) = match (cursor, created.newest_first) {
             (Some(cursor), true) => (low, Bound::Excluded(cursor)),
             (Some(cursor), false) => (Bound::Excluded(cursor), high),
             (None, _) => (low, high),
         };
-        Ok(match (KeyRange::new(low, high), made.newest_first) {
+        Ok(match (KeyRange::new(low, high), created.newest_first) {
             (None, _) => Box::new(std::iter::empty()),
-            (Some(range), true) => Box::new(self.source.keys(Table::Dated, range).rev()),
-            (Some(range), false) => Box::new(self.source.keys(Table::Dated, range)),
+            (Some(range), true) => Box::new(self.source.keys(Table::CreationTime, range).rev()),
+            (Some(range), false) => Box::new(self.source.keys(Table::CreationTime, range)),
         })
     }
 }
 
 /// The remaining limits of a page.
-struct Budget {
+struct PageBudget {
     rows: usize,
     size: usize,
-    looks: usize,
+    examinable: usize,
     is_empty: bool,
 }
 
-impl Budget {
+impl PageBudget {
     fn new(count_max: usize) -> Self {
-        Self { rows: count_max, size: PAGE_SIZE_MAX, looks: LOOK_COUNT_MAX, is_empty: true }
+        Self {
+            rows: count_max,
+            size: PAGE_SIZE_MAX,
+            examinable: EXAMINED_COUNT_MAX,
+            is_empty: true,
+        }
     }
 
     /// Whether another row may be examined.
-    fn may_look(&self) -> bool {
-        self.rows > 0 && self.looks > 0
+    fn can_examine(&self) -> bool {
+        self.rows > 0 && self.examinable > 0
     }
 
     /// Charges for examined rows.
-    fn look(&mut self, count: usize) {
-        self.looks = self.looks.saturating_sub(count);
+    fn examine(&mut self, count: usize) {
+        self.examinable = self.examinable.saturating_sub(count);
     }
 
     /// Reserves space for a row, if it fits.
@@ -181,17 +189,17 @@ impl KeyRange {
     /// The keys that begin with `prefix`, after a key if there is one.
     fn after(prefix: &[u8], cursor: Option<Vec<u8>>) -> Option<Self> {
         let from = cursor.map_or_else(|| Bound::Included(prefix.to_vec()), Bound::Excluded);
-        Self::new(from, end_of(prefix))
+        Self::new(from, prefix_end(prefix))
     }
 
     /// The keys that begin with `prefix`.
-    pub(crate) fn of(prefix: &[u8]) -> Self {
-        Self((Bound::Included(prefix.to_vec()), end_of(prefix)))
+    pub(crate) fn with_prefix(prefix: &[u8]) -> Self {
+        Self((Bound::Included(prefix.to_vec()), prefix_end(prefix)))
     }
 }
 
 /// The upper bound of keys with this prefix.
-fn end_of(prefix: &[u8]) -> Bound<Vec<u8>> {
+fn prefix_end(prefix: &[u8]) -> Bound<Vec<u8>> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if let Some(next) = last.checked_add(1) {
@@ -208,8 +216,8 @@ fn cursor(key: &[u8]) -> Option<Bytes> {
 }
 
 /// The earliest creation time and the latest update time.
-fn together(all: impl Iterator<Item = Times>) -> Times {
-    all.reduce(|a, b| Times {
+fn merge_times(all: impl Iterator<Item = Timestamps>) -> Timestamps {
+    all.reduce(|a, b| Timestamps {
         created_ns: a.created_ns.min(b.created_ns),
         updated_ms: a.updated_ms.max(b.updated_ms),
     })
@@ -221,10 +229,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_prefix_is_the_next_one() {
-        assert_eq!(end_of(&[1, 2]), Bound::Excluded(vec![1, 3]));
-        assert_eq!(end_of(&[1, 255]), Bound::Excluded(vec![2]));
-        assert_eq!(end_of(&[255, 255]), Bound::Unbounded);
-        assert_eq!(end_of(&[]), Bound::Unbounded);
+    fn prefix_end_is_next_prefix() {
+        assert_eq!(prefix_end(&[1, 2]), Bound::Excluded(vec![1, 3]));
+        assert_eq!(prefix_end(&[1, 255]), Bound::Excluded(vec![2]));
+        assert_eq!(prefix_end(&[255, 255]), Bound::Unbounded);
+        assert_eq!(prefix_end(&[]), Bound::Unbounded);
     }
 }

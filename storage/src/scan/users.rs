@@ -2,11 +2,11 @@
 
 use jindou_core::{
     id::Name,
-    row::{Dated, Device},
-    scan::{DeviceSummary, Made, ScanPage, ScanRows, UserSummary},
+    row::{Device, TimeIndexed},
+    scan::{DeviceSummary, ScanPage, ScanRows, TimeRange, UserSummary},
 };
 
-use super::{Budget, KeyRange, Page, Result, cursor, together};
+use super::{KeyRange, PageBudget, PageRequest, Result, cursor, merge_times};
 use crate::{
     error::StorageError,
     keyspace::{
@@ -17,18 +17,22 @@ use crate::{
 };
 
 /// Users ordered by their first device registration.
-pub(super) fn page(page: &Page<'_>, made: Made, mut budget: Budget) -> Result<ScanPage> {
+pub(super) fn page(
+    page: &PageRequest<'_>,
+    created: TimeRange,
+    mut budget: PageBudget,
+) -> Result<ScanPage> {
     let mut users = Vec::new();
     let mut last = None;
     let mut next = None;
-    for key in page.dated(Kind::User, made)? {
+    for key in page.by_creation_time(Kind::User, created)? {
         let key = key?;
-        if !budget.may_look() {
+        if !budget.can_examine() {
             next = last;
             break;
         }
-        budget.look(1);
-        let (_, Dated::User(uid), created_ns) = dated::parse_key(&key)? else {
+        budget.examine(1);
+        let (_, TimeIndexed::User(uid), created_ns) = dated::parse_key(&key)? else {
             return Err(StorageError::corrupt(dated::NAME, "key"));
         };
         if let Some(mut user) = user(page, uid)? {
@@ -46,24 +50,24 @@ pub(super) fn page(page: &Page<'_>, made: Made, mut budget: Budget) -> Result<Sc
 }
 
 /// One user.
-pub(super) fn one(page: &Page<'_>, uid: &Name) -> Result<ScanPage> {
+pub(super) fn one(page: &PageRequest<'_>, uid: &Name) -> Result<ScanPage> {
     let users = user(page, uid.clone())?.into_iter().collect();
     Ok(ScanPage { rows: ScanRows::Users(users), next: None })
 }
 
-fn user(page: &Page<'_>, uid: Name) -> Result<Option<UserSummary>> {
+fn user(page: &PageRequest<'_>, uid: Name) -> Result<Option<UserSummary>> {
     let devices = all_devices(page, &uid)?;
     if devices.is_empty() {
         return Ok(None);
     }
-    let times = together(devices.iter().map(|(_, device)| device.times));
+    let times = merge_times(devices.iter().map(|(_, device)| device.times));
     let device_count = u64::try_from(devices.len()).unwrap_or(u64::MAX);
     Ok(Some(UserSummary { uid, times, device_count }))
 }
 
 /// Returns at most 256 devices.
-fn all_devices(page: &Page<'_>, uid: &str) -> Result<Vec<(u8, Device)>> {
-    let range = KeyRange::of(&device::prefix(page.slot, uid)?);
+fn all_devices(page: &PageRequest<'_>, uid: &str) -> Result<Vec<(u8, Device)>> {
+    let range = KeyRange::with_prefix(&device::prefix(page.raft_group, uid)?);
     page.source
         .rows(Table::Device, range)
         .map(|row| {
@@ -74,7 +78,7 @@ fn all_devices(page: &Page<'_>, uid: &str) -> Result<Vec<(u8, Device)>> {
         .collect()
 }
 
-fn shown(uid: Name, device_flag: u8, device: &Device) -> DeviceSummary {
+fn summarize_device(uid: Name, device_flag: u8, device: &Device) -> DeviceSummary {
     DeviceSummary {
         uid,
         device_flag,
@@ -86,33 +90,33 @@ fn shown(uid: Name, device_flag: u8, device: &Device) -> DeviceSummary {
 
 /// Devices in registration order.
 pub(super) fn devices(
-    page: &Page<'_>,
-    made: Made,
+    page: &PageRequest<'_>,
+    created: TimeRange,
     only: Option<u8>,
-    mut budget: Budget,
+    mut budget: PageBudget,
 ) -> Result<ScanPage> {
     let mut devices = Vec::new();
     let mut last = None;
     let mut next = None;
-    for key in page.dated(Kind::Device, made)? {
+    for key in page.by_creation_time(Kind::Device, created)? {
         let key = key?;
-        if !budget.may_look() {
+        if !budget.can_examine() {
             next = last;
             break;
         }
-        budget.look(1);
-        let (_, Dated::Device(uid, flag), created_ns) = dated::parse_key(&key)? else {
+        budget.examine(1);
+        let (_, TimeIndexed::Device(uid, flag), created_ns) = dated::parse_key(&key)? else {
             return Err(StorageError::corrupt(dated::NAME, "key"));
         };
         if only.is_none_or(|only| only == flag)
             && let Some(row) =
-                page.source.value(Table::Device, &device::key(page.slot, &uid, flag)?)?
+                page.source.value(Table::Device, &device::key(page.raft_group, &uid, flag)?)?
         {
             if !budget.take(uid.len() + 64) {
                 next = last;
                 break;
             }
-            let mut found = shown(uid, flag, &device::decode(&row)?);
+            let mut found = summarize_device(uid, flag, &device::decode(&row)?);
             found.times.created_ns = created_ns;
             devices.push(found);
         }
@@ -122,9 +126,10 @@ pub(super) fn devices(
 }
 
 /// The devices of one user.
-pub(super) fn devices_of(page: &Page<'_>, uid: &Name, only: Option<u8>) -> Result<ScanPage> {
+pub(super) fn devices_of(page: &PageRequest<'_>, uid: &Name, only: Option<u8>) -> Result<ScanPage> {
     let devices = all_devices(page, uid)?;
     let devices = devices.iter().filter(|(flag, _)| only.is_none_or(|only| only == *flag));
-    let devices = devices.map(|(flag, device)| shown(uid.clone(), *flag, device)).collect();
+    let devices =
+        devices.map(|(flag, device)| summarize_device(uid.clone(), *flag, device)).collect();
     Ok(ScanPage { rows: ScanRows::Devices(devices), next: None })
 }

@@ -10,7 +10,7 @@
 //! states produce equal chunks.
 
 use bytes::Bytes;
-use jindou_core::id::SlotId;
+use jindou_core::id::RaftGroupId;
 
 use crate::{
     codec::{Cursor, Writer},
@@ -20,7 +20,7 @@ use crate::{
 
 const MAGIC: &[u8; 4] = b"JDSN";
 const VERSION: u8 = 1;
-const HEAD_SIZE: usize = 16;
+const HEADER_SIZE: usize = 16;
 /// The target chunk size.
 const CHUNK_SIZE: usize = 1 << 20;
 /// Hard limit: covers the target size plus the largest possible row.
@@ -28,14 +28,14 @@ pub(crate) const CHUNK_SIZE_MAX: usize = 64 << 20;
 
 /// Puts rows into chunks.
 pub(crate) struct ChunkWriter {
-    slot: SlotId,
+    raft_group: RaftGroupId,
     ordinal: u32,
     rows: Writer,
 }
 
 impl ChunkWriter {
-    pub(crate) fn new(slot: SlotId) -> Self {
-        Self { slot, ordinal: 0, rows: Writer::with_capacity(CHUNK_SIZE) }
+    pub(crate) fn new(raft_group: RaftGroupId) -> Self {
+        Self { raft_group, ordinal: 0, rows: Writer::with_capacity(CHUNK_SIZE) }
     }
 
     /// Adds a row. Returns the chunk if it is now full.
@@ -52,17 +52,17 @@ impl ChunkWriter {
     }
 
     pub(super) fn close(&mut self, last: bool) -> Bytes {
-        let rows = std::mem::replace(&mut self.rows, Writer::with_capacity(CHUNK_SIZE)).done();
-        let head = Writer::with_capacity(HEAD_SIZE + rows.len())
+        let rows = std::mem::replace(&mut self.rows, Writer::with_capacity(CHUNK_SIZE)).finish();
+        let head = Writer::with_capacity(HEADER_SIZE + rows.len())
             .bytes(MAGIC)
             .u8(VERSION)
             .u8(u8::from(last))
-            .slot(self.slot)
+            .raft_group(self.raft_group)
             .u32(self.ordinal)
-            .done();
+            .finish();
         let crc = checksum(&head, &rows);
         self.ordinal += 1;
-        Writer::over(head).u32(crc).bytes(&rows).done().into()
+        Writer::from_vec(head).u32(crc).bytes(&rows).finish().into()
     }
 }
 
@@ -92,40 +92,45 @@ pub(crate) struct Chunk<'a> {
 }
 
 /// Reads a chunk that came from a peer or a file.
-pub(crate) fn parse(bytes: &[u8], slot: SlotId, ordinal: u32) -> Result<Chunk<'_>, StorageError> {
-    let refused = |reason: &str| StorageError::Chunk(reason.into());
+pub(crate) fn parse(
+    bytes: &[u8],
+    raft_group: RaftGroupId,
+    ordinal: u32,
+) -> Result<Chunk<'_>, StorageError> {
+    let rejected = |reason: &str| StorageError::Chunk(reason.into());
     if bytes.len() > CHUNK_SIZE_MAX {
-        return Err(refused("too large"));
+        return Err(rejected("too large"));
     }
-    let (head, rest) = bytes.split_at_checked(HEAD_SIZE - 4).ok_or_else(|| refused("too short"))?;
+    let (head, rest) =
+        bytes.split_at_checked(HEADER_SIZE - 4).ok_or_else(|| rejected("too short"))?;
     let mut body = Cursor::new(rest);
-    let crc = body.u32().ok_or_else(|| refused("too short"))?;
+    let crc = body.u32().ok_or_else(|| rejected("too short"))?;
     let mut rows = Cursor::new(body.rest());
     if checksum(head, rows.peek()) != crc {
-        return Err(refused("checksum mismatch"));
+        return Err(rejected("checksum mismatch"));
     }
     let mut head = Cursor::new(head);
     if head.take(4) != Some(MAGIC) || head.version(VERSION).is_none() {
-        return Err(refused("unknown format"));
+        return Err(rejected("unknown format"));
     }
     let last = match head.u8() {
         Some(0) => false,
         Some(1) => true,
-        _ => return Err(refused("unknown format")),
+        _ => return Err(rejected("unknown format")),
     };
-    if head.slot() != Some(slot) {
-        return Err(refused("wrong Raft group"));
+    if head.raft_group() != Some(raft_group) {
+        return Err(rejected("wrong Raft group"));
     }
     if head.u32() != Some(ordinal) {
-        return Err(refused("out of order"));
+        return Err(rejected("out of order"));
     }
     let mut parsed = Vec::new();
     while !rows.peek().is_empty() {
-        let row = parse_row(&mut rows).ok_or_else(|| refused("truncated row"))?;
+        let row = parse_row(&mut rows).ok_or_else(|| rejected("truncated row"))?;
         let (table, key, value) = row;
-        let (row_slot, stored) = keyspace::decode(table, key, value)?;
-        if row_slot != slot {
-            return Err(refused("row belongs to another Raft group"));
+        let (row_raft_group, stored) = keyspace::decode(table, key, value)?;
+        if row_raft_group != raft_group {
+            return Err(rejected("row belongs to another Raft group"));
         }
         parsed.push(ChunkRow { table, key, value, stored });
     }
@@ -133,7 +138,7 @@ pub(crate) fn parse(bytes: &[u8], slot: SlotId, ordinal: u32) -> Result<Chunk<'_
 }
 
 fn parse_row<'a>(rows: &mut Cursor<'a>) -> Option<(Table, &'a [u8], &'a [u8])> {
-    let table = Table::of_code(rows.u8()?)?;
+    let table = Table::from_code(rows.u8()?)?;
     let key_size = usize::try_from(rows.u32()?).ok()?;
     let value_size = usize::try_from(rows.u32()?).ok()?;
     Some((table, rows.take(key_size)?, rows.take(value_size)?))
@@ -147,16 +152,16 @@ mod tests {
     use super::*;
     use crate::testing::any_row;
 
-    const SLOT: SlotId = SlotId(5);
+    const RAFT_GROUP: RaftGroupId = RaftGroupId(5);
 
     proptest! {
         #[test]
-        fn rows_come_back_from_their_chunks(rows in prop::collection::vec(any_row(), 0..40)) {
-            let mut writer = ChunkWriter::new(SLOT);
+        fn rows_round_trip_through_chunks(rows in prop::collection::vec(any_row(), 0..40)) {
+            let mut writer = ChunkWriter::new(RAFT_GROUP);
             let mut chunks = Vec::new();
             let mut written = Vec::new();
             for row in &rows {
-                let raw = keyspace::encode(SLOT, row).unwrap();
+                let raw = keyspace::encode(RAFT_GROUP, row).unwrap();
                 if let Some(value) = raw.value {
                     chunks.extend(writer.add(raw.table, &raw.key, &value));
                     written.push((raw.table, raw.key, value));
@@ -165,30 +170,30 @@ mod tests {
             chunks.push(writer.finish());
             let mut read = Vec::new();
             for (ordinal, chunk) in (0..).zip(&chunks) {
-                let parsed = parse(chunk, SLOT, ordinal).unwrap();
+                let parsed = parse(chunk, RAFT_GROUP, ordinal).unwrap();
                 prop_assert_eq!(parsed.last, usize::try_from(ordinal).unwrap() + 1 == chunks.len());
                 let rows = parsed.rows.iter();
                 read.extend(rows.map(|row| (row.table, row.key.to_vec(), row.value.to_vec())));
-                prop_assert!(parse(chunk, SlotId(6), ordinal).is_err());
-                prop_assert!(parse(chunk, SLOT, ordinal + 1).is_err());
+                prop_assert!(parse(chunk, RaftGroupId(6), ordinal).is_err());
+                prop_assert!(parse(chunk, RAFT_GROUP, ordinal + 1).is_err());
             }
             prop_assert_eq!(read, written);
         }
 
         #[test]
-        fn a_changed_bit_is_noticed(row in any_row(), place: prop::sample::Index, bit in 0..8) {
-            let mut writer = ChunkWriter::new(SLOT);
-            let raw = keyspace::encode(SLOT, &row).unwrap();
+        fn bit_flip_is_detected(row in any_row(), index: prop::sample::Index, bit in 0..8) {
+            let mut writer = ChunkWriter::new(RAFT_GROUP);
+            let raw = keyspace::encode(RAFT_GROUP, &row).unwrap();
             writer.add(raw.table, &raw.key, &raw.value.unwrap_or_default());
             let mut bytes = writer.finish().to_vec();
-            let place = place.index(bytes.len());
-            bytes[place] ^= 1u8 << bit;
-            prop_assert!(parse(&bytes, SLOT, 0).is_err());
+            let index = index.index(bytes.len());
+            bytes[index] ^= 1u8 << bit;
+            prop_assert!(parse(&bytes, RAFT_GROUP, 0).is_err());
         }
 
         #[test]
-        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
-            prop_assert!(parse(&bytes, SLOT, 0).is_err());
+        fn invalid_input_never_panics(bytes: Vec<u8>) {
+            prop_assert!(parse(&bytes, RAFT_GROUP, 0).is_err());
         }
     }
 }

@@ -4,7 +4,7 @@
 use std::thread::Builder;
 
 use bytes::Bytes;
-use jindou_core::id::SlotId;
+use jindou_core::id::RaftGroupId;
 
 use super::{SnapshotReader, chunk::ChunkWriter, hash::StateHash, read::Reader};
 use crate::{
@@ -13,27 +13,31 @@ use crate::{
 };
 
 /// Starts an export. The thread exits when the returned reader is dropped.
-pub(super) fn snapshot(reader: Reader, slot: SlotId) -> Result<SnapshotReader, StorageError> {
-    let (applied, membership) = reader.alarm().heed(reader.applied(slot))?;
-    let (orders, inbox) = flume::unbounded::<Done>();
+pub(super) fn snapshot(
+    reader: Reader,
+    raft_group: RaftGroupId,
+) -> Result<SnapshotReader, StorageError> {
+    let (applied, membership) = reader.alarm().check_read(reader.applied(raft_group))?;
+    let (requests, inbox) = flume::unbounded::<Done>();
     Builder::new()
         .name("snapshot".into())
-        .spawn(move || export(&reader, slot, &inbox))
+        .spawn(move || export(&reader, raft_group, &inbox))
         .map_err(|e| StorageError::Read(e.to_string().into()))?;
     let next = move |done: Done| {
-        if let Err(flume::SendError(done)) = orders.send(done) {
-            done.answer(Err(StorageError::Closed));
+        if let Err(flume::SendError(done)) = requests.send(done) {
+            done.respond(Err(StorageError::Closed));
         }
     };
-    Ok(SnapshotReader::new(slot, applied, membership, Box::new(next)))
+    Ok(SnapshotReader::new(raft_group, applied, membership, Box::new(next)))
 }
 
-fn export(reader: &Reader, slot: SlotId, orders: &flume::Receiver<Done>) {
-    let mut chunks = Chunks { rows: reader.rows_of(slot), writer: Some(ChunkWriter::new(slot)) };
-    for done in orders {
-        let chunk = reader.alarm().heed(chunks.next());
+fn export(reader: &Reader, raft_group: RaftGroupId, requests: &flume::Receiver<Done>) {
+    let mut chunks =
+        Chunks { rows: reader.rows_of(raft_group), writer: Some(ChunkWriter::new(raft_group)) };
+    for done in requests {
+        let chunk = reader.alarm().check_read(chunks.next());
         let failed = chunk.is_err();
-        done.answer(chunk.map(Outcome::Chunk));
+        done.respond(chunk.map(Outcome::Chunk));
         if failed {
             break;
         }
@@ -67,28 +71,28 @@ where
 }
 
 /// Hashes a Raft group on a dedicated thread.
-pub(super) fn hash(reader: Reader, slot: SlotId, done: Done) {
+pub(super) fn hash(reader: Reader, raft_group: RaftGroupId, done: Done) {
     let thread = Builder::new().name("hash".into());
     let mut done = Some(done);
     let (sender, receiver) = flume::bounded(1);
     let started = thread.spawn(move || {
-        let result = reader.alarm().heed(hash_rows(&reader, slot)).map(Outcome::Hash);
+        let result = reader.alarm().check_read(hash_rows(&reader, raft_group)).map(Outcome::Hash);
         if let Ok(done) = receiver.recv() {
-            Done::answer(done, result);
+            Done::respond(done, result);
         }
     });
     match (started, done.take()) {
         (Ok(_), Some(done)) => {
             let _ = sender.send(done);
         }
-        (Err(e), Some(done)) => done.answer(Err(StorageError::Read(e.to_string().into()))),
+        (Err(e), Some(done)) => done.respond(Err(StorageError::Read(e.to_string().into()))),
         (_, None) => {}
     }
 }
 
-fn hash_rows(reader: &Reader, slot: SlotId) -> Result<u128, StorageError> {
+fn hash_rows(reader: &Reader, raft_group: RaftGroupId) -> Result<u128, StorageError> {
     let mut hash = StateHash::default();
-    for row in reader.rows_of(slot) {
+    for row in reader.rows_of(raft_group) {
         let (table, key, value) = row?;
         hash.add(table, &key, &value);
     }

@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_core::id::SlotId;
+use jindou_core::id::RaftGroupId;
 
 use super::{
     chunk,
@@ -34,25 +34,25 @@ use crate::{
 };
 
 /// The file extension of a committed snapshot.
-const WHOLE: &str = "whole";
+const COMMITTED_EXTENSION: &str = "whole";
 /// Bytes between fsyncs, which keeps each one short.
 const SYNC_SIZE: u64 = 8 << 20;
 /// How long a snapshot that did not fit is rejected up front, unless space is freed.
-const REFUSAL: Duration = Duration::from_secs(600);
+const NO_SPACE_BACKOFF: Duration = Duration::from_secs(600);
 /// A transfer without a chunk for this long is considered abandoned.
-const SILENCE_MAX: Duration = Duration::from_secs(600);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Queries the disk space at a path.
-type Look = dyn Fn(&Path) -> io::Result<Volume> + Send;
+type VolumeProbe = dyn Fn(&Path) -> io::Result<Volume> + Send;
 
 /// Snapshots being received or installed.
 pub(super) struct Installs {
     path: PathBuf,
-    volume: Box<Look>,
-    open: BTreeMap<SlotId, Receiving>,
-    replacing: BTreeMap<SlotId, Replacement>,
+    volume: Box<VolumeProbe>,
+    open: BTreeMap<RaftGroupId, Receiving>,
+    replacing: BTreeMap<RaftGroupId, Replacement>,
     /// Snapshots that did not fit: a lower bound on their size, and the time of rejection.
-    too_large: BTreeMap<SlotId, (u64, Instant)>,
+    too_large: BTreeMap<RaftGroupId, (u64, Instant)>,
 }
 
 struct Receiving {
@@ -61,7 +61,7 @@ struct Receiving {
     size: u64,
     synced_size: u64,
     complete: bool,
-    heard_at: Instant,
+    last_chunk_at: Instant,
 }
 
 impl Installs {
@@ -79,15 +79,21 @@ impl Installs {
             replacing: BTreeMap::new(),
             too_large: BTreeMap::new(),
         };
-        installs.heed_old_marks(store).map_err(|e| OpenError::found(path, e))?;
+        installs.migrate_legacy_markers(store).map_err(|e| OpenError::from_read(path, e))?;
         for entry in fs::read_dir(path).map_err(at(path))? {
             let file = entry.map_err(at(path))?.path();
-            match slot_of(&file) {
-                Some(slot) => {
+            match raft_group_of(&file) {
+                Some(raft_group) => {
                     let snapshot = File::open(&file).map_err(at(&file))?;
                     let size = snapshot.metadata().map_err(at(&file))?.len();
-                    tracing::warn!(raft_group = slot.0, remaining_mib = size >> 20, "resuming interrupted snapshot install; startup waits for it");
-                    installs.replacing.insert(slot, Replacement::new(slot, snapshot, size));
+                    tracing::warn!(
+                        raft_group = raft_group.0,
+                        remaining_mib = size >> 20,
+                        "resuming interrupted snapshot install; startup waits for it"
+                    );
+                    installs
+                        .replacing
+                        .insert(raft_group, Replacement::new(raft_group, snapshot, size));
                 }
                 None => fs::remove_file(&file).map_err(at(&file))?,
             }
@@ -95,51 +101,51 @@ impl Installs {
         Ok(installs)
     }
 
-    fn file_of(&self, slot: SlotId) -> PathBuf {
-        self.path.join(slot.0.to_string())
+    fn partial_path(&self, raft_group: RaftGroupId) -> PathBuf {
+        self.path.join(raft_group.0.to_string())
     }
 
-    fn whole_file_of(&self, slot: SlotId) -> PathBuf {
-        self.file_of(slot).with_extension(WHOLE)
+    fn committed_path(&self, raft_group: RaftGroupId) -> PathBuf {
+        self.partial_path(raft_group).with_extension(COMMITTED_EXTENSION)
     }
 
     /// Converts the install marker rows of older formats to file names.
-    fn heed_old_marks(&self, store: &StateStore) -> Result<(), StorageError> {
-        let Some(marks) = store.old_install_marks().map_err(read_error)? else {
+    fn migrate_legacy_markers(&self, store: &StateStore) -> Result<(), StorageError> {
+        let Some(marks) = store.legacy_install_markers().map_err(read_error)? else {
             return Ok(());
         };
         for mark in marks.iter() {
             let (key, value) = mark.into_inner().map_err(read_error)?;
-            let slot = install::parse_key(&key)?;
+            let raft_group = install::parse_key(&key)?;
             install::decode(&value)?;
-            if !self.whole_file_of(slot).exists() {
-                self.name_whole(slot).map_err(file_error)?;
+            if !self.committed_path(raft_group).exists() {
+                self.commit_file(raft_group).map_err(file_error)?;
             }
         }
         store.delete(marks).map_err(read_error)
     }
 
     /// The commit point: from here on, the install completes even after a crash.
-    fn name_whole(&self, slot: SlotId) -> io::Result<()> {
-        fs::rename(self.file_of(slot), self.whole_file_of(slot))?;
+    fn commit_file(&self, raft_group: RaftGroupId) -> io::Result<()> {
+        fs::rename(self.partial_path(raft_group), self.committed_path(raft_group))?;
         sync_dir(&self.path)
     }
 
-    pub(super) fn begin(&mut self, slot: SlotId) -> Result<(), StorageError> {
-        self.open.remove(&slot);
-        self.give_up_silent();
-        if let Some((size, seen_at)) = self.too_large.get(&slot)
-            && seen_at.elapsed() < REFUSAL
+    pub(super) fn begin(&mut self, raft_group: RaftGroupId) -> Result<(), StorageError> {
+        self.open.remove(&raft_group);
+        self.abort_timed_out();
+        if let Some((size, seen_at)) = self.too_large.get(&raft_group)
+            && seen_at.elapsed() < NO_SPACE_BACKOFF
         {
-            self.look_for_room(2 * size)?;
+            self.check_free_space(2 * size)?;
         }
-        self.too_large.remove(&slot);
+        self.too_large.remove(&raft_group);
         let file = File::options()
             .read(true)
             .write(true)
             .create(true)
             .truncate(true)
-            .open(self.file_of(slot))
+            .open(self.partial_path(raft_group))
             .map_err(file_error)?;
         let receiving = Receiving {
             file,
@@ -147,92 +153,99 @@ impl Installs {
             size: 0,
             synced_size: 0,
             complete: false,
-            heard_at: Instant::now(),
+            last_chunk_at: Instant::now(),
         };
-        self.open.insert(slot, receiving);
+        self.open.insert(raft_group, receiving);
         Ok(())
     }
 
     /// Frees the disk space of transfers whose sender may have crashed.
-    fn give_up_silent(&mut self) {
-        let is_silent = |receiving: &Receiving| receiving.heard_at.elapsed() > SILENCE_MAX;
-        let silent = self.open.iter().filter(|(_, receiving)| is_silent(receiving));
-        let silent: Vec<SlotId> = silent.map(|(slot, _)| *slot).collect();
-        silent.into_iter().for_each(|slot| self.give_up(slot));
+    fn abort_timed_out(&mut self) {
+        let is_timed_out =
+            |receiving: &Receiving| receiving.last_chunk_at.elapsed() > RECEIVE_TIMEOUT;
+        let timed_out = self.open.iter().filter(|(_, receiving)| is_timed_out(receiving));
+        let timed_out: Vec<RaftGroupId> = timed_out.map(|(raft_group, _)| *raft_group).collect();
+        timed_out.into_iter().for_each(|raft_group| self.abort(raft_group));
     }
 
     /// Adds the next chunk. An error aborts the install.
-    pub(super) fn chunk(&mut self, slot: SlotId, bytes: &[u8]) -> Result<(), StorageError> {
-        let size = self.open.get(&slot).ok_or_else(not_begun)?.size + bytes.len() as u64;
-        let has_room = self.look_for_room(2 * bytes.len() as u64);
-        if let Err(e) = &has_room {
-            tracing::warn!(raft_group = slot.0, error = %e, "not enough disk space to receive snapshot");
-            self.too_large.insert(slot, (size, Instant::now()));
+    pub(super) fn chunk(
+        &mut self,
+        raft_group: RaftGroupId,
+        bytes: &[u8],
+    ) -> Result<(), StorageError> {
+        let size =
+            self.open.get(&raft_group).ok_or_else(no_install_error)?.size + bytes.len() as u64;
+        let has_space = self.check_free_space(2 * bytes.len() as u64);
+        if let Err(e) = &has_space {
+            tracing::warn!(raft_group = raft_group.0, error = %e, "not enough disk space to receive snapshot");
+            self.too_large.insert(raft_group, (size, Instant::now()));
         }
-        let receiving = self.open.get_mut(&slot).ok_or_else(not_begun)?;
-        let result = has_room.and_then(|()| receiving.take(slot, bytes));
+        let receiving = self.open.get_mut(&raft_group).ok_or_else(no_install_error)?;
+        let result = has_space.and_then(|()| receiving.add_chunk(raft_group, bytes));
         if result.is_err() {
-            self.give_up(slot);
+            self.abort(raft_group);
         }
         result
     }
 
     /// Checks for space for the rows of all pending snapshots plus `more` bytes. Passes if free
     /// space is unknown.
-    fn look_for_room(&self, more: u64) -> Result<(), StorageError> {
+    fn check_free_space(&self, more: u64) -> Result<(), StorageError> {
         let Ok(volume) = (self.volume)(&self.path) else { return Ok(()) };
-        let coming = self.open.values().map(|receiving| receiving.size);
-        let replacing = self.replacing.values().map(Replacement::left);
-        let needed = coming.chain(replacing).sum::<u64>() + more + volume.spare();
+        let incoming = self.open.values().map(|receiving| receiving.size);
+        let replacing = self.replacing.values().map(Replacement::remaining_size);
+        let needed = incoming.chain(replacing).sum::<u64>() + more + volume.reserve();
         if volume.free >= needed {
             return Ok(());
         }
         let [free, needed] = [volume.free, needed].map(|size| size >> 20);
-        let reason = format!("not enough disk space: {free} MiB free, at least {needed} MiB needed");
+        let reason =
+            format!("not enough disk space: {free} MiB free, at least {needed} MiB needed");
         Err(StorageError::Chunk(reason.into()))
     }
 
-    fn give_up(&mut self, slot: SlotId) {
-        if self.open.remove(&slot).is_some() {
-            let _ = fs::remove_file(self.file_of(slot));
+    fn abort(&mut self, raft_group: RaftGroupId) {
+        if self.open.remove(&raft_group).is_some() {
+            let _ = fs::remove_file(self.partial_path(raft_group));
         }
     }
 
     /// Commits a fully received snapshot. Its rows are readable once [`Installs::step`] reports
     /// completion.
-    pub(super) fn end(&mut self, slot: SlotId) -> Result<(), StorageError> {
+    pub(super) fn end(&mut self, raft_group: RaftGroupId) -> Result<(), StorageError> {
         let Receiving { mut file, size, complete, .. } =
-            self.open.remove(&slot).ok_or_else(not_begun)?;
-        let named = if complete {
-            file.rewind().and_then(|()| self.name_whole(slot)).map_err(file_error)
+            self.open.remove(&raft_group).ok_or_else(no_install_error)?;
+        let committed = if complete {
+            file.rewind().and_then(|()| self.commit_file(raft_group)).map_err(file_error)
         } else {
             Err(StorageError::Chunk("final chunk is missing".into()))
         };
-        if named.is_err() {
-            let _ = fs::remove_file(self.file_of(slot));
-            let _ = fs::remove_file(self.whole_file_of(slot));
+        if committed.is_err() {
+            let _ = fs::remove_file(self.partial_path(raft_group));
+            let _ = fs::remove_file(self.committed_path(raft_group));
         }
-        named?;
-        self.replacing.insert(slot, Replacement::new(slot, file, size));
+        committed?;
+        self.replacing.insert(raft_group, Replacement::new(raft_group, file, size));
         Ok(())
     }
 
     /// Raft groups whose rows are being replaced and must not be read.
-    pub(super) fn replacing(&self) -> impl Iterator<Item = SlotId> {
+    pub(super) fn replacing(&self) -> impl Iterator<Item = RaftGroupId> {
         self.replacing.keys().copied()
     }
 
     /// Replaces some more rows, and returns the group once all are durable. Errors are fatal,
     /// because the old rows are gone.
-    pub(super) fn go_on(&mut self, store: &mut StateStore) -> Result<Option<Replaced>, String> {
+    pub(super) fn step(&mut self, store: &mut StateStore) -> Result<Option<Replaced>, String> {
         let Some(mut first) = self.replacing.first_entry() else {
             return Ok(None);
         };
-        let replaced = first.get_mut().go_on(store)?;
+        let replaced = first.get_mut().step(store)?;
         if let Some(replaced) = &replaced {
             first.remove();
             // Otherwise the next startup would reinstall it and roll the group back.
-            let removed = fs::remove_file(self.whole_file_of(replaced.slot));
+            let removed = fs::remove_file(self.committed_path(replaced.raft_group));
             removed.and_then(|()| sync_dir(&self.path)).map_err(|e| e.to_string())?;
         }
         Ok(replaced)
@@ -240,14 +253,14 @@ impl Installs {
 }
 
 impl Receiving {
-    fn take(&mut self, slot: SlotId, bytes: &[u8]) -> Result<(), StorageError> {
+    fn add_chunk(&mut self, raft_group: RaftGroupId, bytes: &[u8]) -> Result<(), StorageError> {
         if self.complete {
             return Err(StorageError::Chunk("chunk received after the final chunk".into()));
         }
-        self.complete = chunk::parse(bytes, slot, self.chunk_count)?.last;
+        self.complete = chunk::parse(bytes, raft_group, self.chunk_count)?.last;
         self.write(bytes).map_err(file_error)?;
         self.chunk_count += 1;
-        self.heard_at = Instant::now();
+        self.last_chunk_at = Instant::now();
         Ok(())
     }
 
@@ -266,13 +279,13 @@ impl Receiving {
 }
 
 /// Parses the Raft group from a committed snapshot's file name.
-fn slot_of(file: &Path) -> Option<SlotId> {
-    let is_whole = file.extension().is_some_and(|extension| extension == WHOLE);
-    let slot = file.file_stem().filter(|_| is_whole)?.to_str()?.parse().ok()?;
-    Some(SlotId(slot))
+fn raft_group_of(file: &Path) -> Option<RaftGroupId> {
+    let is_committed = file.extension().is_some_and(|extension| extension == COMMITTED_EXTENSION);
+    let raft_group = file.file_stem().filter(|_| is_committed)?.to_str()?.parse().ok()?;
+    Some(RaftGroupId(raft_group))
 }
 
-fn not_begun() -> StorageError {
+fn no_install_error() -> StorageError {
     StorageError::Chunk("no snapshot install in progress".into())
 }
 
@@ -293,11 +306,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        MemoryState, Outcome, StateLane, StateOptions, StateStorage, alarm::Alarm,
+        DiskState, MemoryState, Outcome, StateOptions, StateStorage, alarm::FatalAlarm,
         state::chunk::ChunkWriter, wait,
     };
 
-    const SLOT: SlotId = SlotId(2);
+    const RAFT_GROUP: RaftGroupId = RaftGroupId(2);
 
     fn at(index: u64) -> LogId {
         LogId { term: 1, node: 1, index }
@@ -309,9 +322,9 @@ mod tests {
             key: format!("{index}-{key}"),
             value: Bytes::from_static(b"value"),
         });
-        let applied = crate::keyspace::encode_applied(SLOT, at(index));
-        let raw = rows.map(|row| crate::keyspace::encode(SLOT, &row).unwrap());
-        let mut writer = ChunkWriter::new(SLOT);
+        let applied = crate::keyspace::encode_applied(RAFT_GROUP, at(index));
+        let raw = rows.map(|row| crate::keyspace::encode(RAFT_GROUP, &row).unwrap());
+        let mut writer = ChunkWriter::new(RAFT_GROUP);
         let mut chunks = Vec::new();
         for row in raw.chain([applied]) {
             assert!(writer.add(row.table, &row.key, &row.value.unwrap()).is_none());
@@ -322,18 +335,18 @@ mod tests {
     }
 
     fn hash(state: &dyn StateStorage) -> u128 {
-        match wait(|done| state.hash(SLOT, done)).unwrap() {
+        match wait(|done| state.hash(RAFT_GROUP, done)).unwrap() {
             Outcome::Hash(hash) => hash,
             other => panic!("{other:?}"),
         }
     }
 
     fn installed(state: &dyn StateStorage, index: u64) -> u128 {
-        wait(|done| state.install_begin(SLOT, done)).unwrap();
+        wait(|done| state.install_begin(RAFT_GROUP, done)).unwrap();
         for chunk in chunks(index) {
-            wait(|done| state.install_chunk(SLOT, chunk, done)).unwrap();
+            wait(|done| state.install_chunk(RAFT_GROUP, chunk, done)).unwrap();
         }
-        wait(|done| state.install_end(SLOT, done)).unwrap();
+        wait(|done| state.install_end(RAFT_GROUP, done)).unwrap();
         hash(state)
     }
 
@@ -341,91 +354,91 @@ mod tests {
         StateOptions::new(path.join("state"), path.join("install"))
     }
 
-    fn lane(path: &Path) -> StateLane {
+    fn open_state(path: &Path) -> DiskState {
         let on_fatal: crate::OnFatal = Arc::new(|e| panic!("{e}"));
-        StateLane::open(&options(path), on_fatal, Arc::new(|_| {})).unwrap()
+        DiskState::open(&options(path), on_fatal, Arc::new(|_| {})).unwrap()
     }
 
     /// Receives a snapshot and simulates a crash after `steps` steps. With 0 steps, all chunks have
     /// arrived but the install is not committed.
     fn interrupted(path: &Path, steps: usize) {
-        let mut store = StateStore::open(&options(path), Alarm::panicking()).unwrap();
+        let mut store = StateStore::open(&options(path), FatalAlarm::panicking()).unwrap();
         let mut installs = Installs::open(&path.join("install"), &store).unwrap();
-        installs.begin(SLOT).unwrap();
+        installs.begin(RAFT_GROUP).unwrap();
         for chunk in chunks(7) {
-            installs.chunk(SLOT, &chunk).unwrap();
+            installs.chunk(RAFT_GROUP, &chunk).unwrap();
         }
         if let Some(steps) = steps.checked_sub(1) {
-            installs.end(SLOT).unwrap();
+            installs.end(RAFT_GROUP).unwrap();
             for _ in 0..steps {
-                assert!(installs.go_on(&mut store).unwrap().is_none());
+                assert!(installs.step(&mut store).unwrap().is_none());
             }
         }
         store.sync().unwrap();
     }
 
     #[test]
-    fn an_interrupted_install_leaves_the_old_state_or_is_finished() {
-        let twin = MemoryState::new();
-        let (old, new) = (installed(&twin, 4), installed(&twin, 7));
+    fn interrupted_install_is_atomic() {
+        let model = MemoryState::new();
+        let (old, new) = (installed(&model, 4), installed(&model, 7));
         assert_ne!(old, new);
         for (steps, expected) in [(0, old), (1, new), (2, new), (3, new), (8, new)] {
             let dir = tempfile::tempdir().unwrap();
-            assert_eq!(installed(&lane(dir.path()), 4), old);
+            assert_eq!(installed(&open_state(dir.path()), 4), old);
             interrupted(dir.path(), steps);
-            assert_eq!(hash(&lane(dir.path())), expected, "after step {steps}");
-            assert_eq!(hash(&lane(dir.path())), expected, "after a second restart");
+            assert_eq!(hash(&open_state(dir.path())), expected, "after step {steps}");
+            assert_eq!(hash(&open_state(dir.path())), expected, "after a second restart");
         }
     }
 
     /// Space is reserved for the log. A retry is rejected before the snapshot is sent again.
     #[test]
-    fn a_snapshot_that_does_not_fit_is_refused_until_there_is_room() {
+    fn snapshot_is_rejected_until_it_fits() {
         let dir = tempfile::tempdir().unwrap();
-        let store = StateStore::open(&options(dir.path()), Alarm::panicking()).unwrap();
+        let store = StateStore::open(&options(dir.path()), FatalAlarm::panicking()).unwrap();
         let path = dir.path().join("install");
         let mut installs = Installs::open(&path, &store).unwrap();
         let free = Arc::new(AtomicU64::new(0));
-        let shown = free.clone();
+        let reported = free.clone();
         installs.volume = Box::new(move |_| {
             // Received files count as used, and 10% is reserved.
             let used = fs::read_dir(&path)?.map(|entry| Ok(entry?.metadata()?.len()));
             let used = used.sum::<io::Result<u64>>()?;
-            Ok(Volume { size: 10_000, free: shown.load(Ordering::Relaxed).saturating_sub(used) })
+            Ok(Volume { size: 10_000, free: reported.load(Ordering::Relaxed).saturating_sub(used) })
         });
         let chunks = chunks(40);
         let size: u64 = chunks.iter().map(|chunk| 4 + chunk.len() as u64).sum();
         let mut send = || {
-            installs.begin(SLOT).map_err(|_| 0)?;
-            for (taken, chunk) in (1..).zip(&chunks) {
-                installs.chunk(SLOT, chunk).map_err(|_| taken)?;
+            installs.begin(RAFT_GROUP).map_err(|_| 0)?;
+            for (ordinal, chunk) in (1..).zip(&chunks) {
+                installs.chunk(RAFT_GROUP, chunk).map_err(|_| ordinal)?;
             }
             Ok(())
         };
         free.store(1_000 + size, Ordering::Relaxed);
-        let refused_at = send().unwrap_err();
-        assert!((10..30).contains(&refused_at), "at chunk {refused_at} of {}", chunks.len());
+        let rejected_at = send().unwrap_err();
+        assert!((10..30).contains(&rejected_at), "at chunk {rejected_at} of {}", chunks.len());
         assert_eq!(send(), Err(0));
         free.store(1_000 + 2 * size, Ordering::Relaxed);
         assert_eq!(send(), Ok(()));
     }
 
     #[test]
-    fn a_snapshot_that_nobody_goes_on_sending_leaves_its_room_to_others() {
+    fn abandoned_transfer_frees_its_space() {
         let dir = tempfile::tempdir().unwrap();
-        let store = StateStore::open(&options(dir.path()), Alarm::panicking()).unwrap();
+        let store = StateStore::open(&options(dir.path()), FatalAlarm::panicking()).unwrap();
         let mut installs = Installs::open(&dir.path().join("install"), &store).unwrap();
-        let here = |installs: &Installs| {
+        let in_progress = |installs: &Installs| {
             let files = fs::read_dir(&installs.path).unwrap().count();
             (installs.open.keys().copied().collect::<Vec<_>>(), files)
         };
-        let (first, next) = (SlotId(3), SlotId(4));
-        installs.begin(SLOT).unwrap();
-        installs.chunk(SLOT, chunks(7).first().unwrap()).unwrap();
+        let (first, next) = (RaftGroupId(3), RaftGroupId(4));
+        installs.begin(RAFT_GROUP).unwrap();
+        installs.chunk(RAFT_GROUP, chunks(7).first().unwrap()).unwrap();
         installs.begin(first).unwrap();
-        assert_eq!(here(&installs), (vec![SLOT, first], 2));
-        installs.open.get_mut(&SLOT).unwrap().heard_at -= SILENCE_MAX;
+        assert_eq!(in_progress(&installs), (vec![RAFT_GROUP, first], 2));
+        installs.open.get_mut(&RAFT_GROUP).unwrap().last_chunk_at -= RECEIVE_TIMEOUT;
         installs.begin(next).unwrap();
-        assert_eq!(here(&installs), (vec![first, next], 2));
+        assert_eq!(in_progress(&installs), (vec![first, next], 2));
     }
 }

@@ -13,15 +13,15 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     effect::Outbox,
-    id::SlotId,
+    id::RaftGroupId,
     row::{Persist, Read},
 };
 
 use super::{
     OnSynced, StateStorage,
-    pending::Handed,
+    pending::PreparedRows,
     request::{Install, Query, Request},
-    writer::{GATHER_SIZE_MAX, Inbox, Writer, stand_back},
+    writer::{COMMIT_TRIGGER_SIZE, Inbox, StateWriter, lower_priority},
 };
 use crate::{
     completion::{CompletionSender, Done},
@@ -46,14 +46,14 @@ pub struct StateOptions {
     pub memtable_size_max: u64,
     /// Message index entries (two per message, 16 bytes each) buffered before they are sorted into
     /// buckets. Default 131,072.
-    pub new_hints_max: usize,
+    pub index_buffer_max: usize,
     /// Maximum time between a write and its fsync. Default 5 s.
     pub sync_interval: Duration,
     /// Bytes written between syncs. Default 6 MiB, so that the log is purged before a WAL needs a
     /// checkpoint.
     pub sync_size_max: u64,
     /// After this long without writes, memtables that pin at least 1 MiB are flushed. Default 10 s.
-    pub rest: Duration,
+    pub idle_timeout: Duration,
     /// Called on the state thread after twice the idle timeout.
     pub on_idle: OnIdle,
 }
@@ -67,25 +67,25 @@ impl StateOptions {
             cache_size: 32 << 20,
             open_count_max: 512,
             memtable_size_max: 32 << 20,
-            new_hints_max: 128 << 10,
+            index_buffer_max: 128 << 10,
             sync_interval: Duration::from_secs(5),
             sync_size_max: 6 << 20,
-            rest: Duration::from_secs(10),
+            idle_timeout: Duration::from_secs(10),
             on_idle: OnIdle::default(),
         }
     }
 }
 
 /// The on-disk [`StateStorage`]: a handle to the state thread.
-pub struct StateLane {
+pub struct DiskState {
     queue: flume::Sender<Request>,
     queue_size: Arc<AtomicUsize>,
-    hurry: Arc<AtomicBool>,
+    is_urgent: Arc<AtomicBool>,
     waker: Thread,
     thread: std::sync::Mutex<Option<JoinHandle<()>>>,
 }
 
-impl StateLane {
+impl DiskState {
     /// Opens the database and starts its threads. An interrupted install resumes in the background
     /// and blocks only its own Raft group. A starting node opens all groups before serving any,
     /// however, so one large install delays them all.
@@ -99,26 +99,26 @@ impl StateLane {
     ) -> Result<Self, OpenError> {
         let (queue, requests) = flume::unbounded();
         let queue_size = Arc::new(AtomicUsize::new(0));
-        let hurry = Arc::new(AtomicBool::new(false));
-        let inbox = Inbox { requests, size: queue_size.clone(), hurry: hurry.clone() };
-        let writer = Writer::open(options, inbox, on_fatal, on_synced)?;
+        let is_urgent = Arc::new(AtomicBool::new(false));
+        let inbox = Inbox { requests, size: queue_size.clone(), is_urgent: is_urgent.clone() };
+        let writer = StateWriter::open(options, inbox, on_fatal, on_synced)?;
         let thread = Builder::new()
             .name("state-lane".into())
             .spawn(move || {
-                stand_back();
+                lower_priority();
                 writer.run();
             })
             .map_err(|source| OpenError::Thread { source })?;
         let waker = thread.thread().clone();
         let thread = std::sync::Mutex::new(Some(thread));
-        Ok(Self { queue, queue_size, hurry, waker, thread })
+        Ok(Self { queue, queue_size, is_urgent, waker, thread })
     }
 
     /// Finishes the queued requests, fsyncs, stops the thread and closes the database. Later
     /// requests fail with [`StorageError::Closed`].
     pub fn stop(&self) {
         let _ = self.queue.send(Request::Stop);
-        self.hurry();
+        self.wake();
         let thread = match self.thread.lock() {
             Ok(mut thread) => thread.take(),
             Err(e) => e.into_inner().take(),
@@ -131,63 +131,63 @@ impl StateLane {
     fn send(&self, request: Request) {
         let rows = matches!(request, Request::Persist { .. });
         if let Err(flume::SendError(request)) = self.queue.send(request) {
-            request.refuse(&StorageError::Closed);
+            request.reject(&StorageError::Closed);
         }
         if !rows {
-            self.hurry();
+            self.wake();
         }
     }
 
     /// Ends the batch delay because a caller is waiting.
-    fn hurry(&self) {
-        self.hurry.store(true, Ordering::Release);
+    fn wake(&self) {
+        self.is_urgent.store(true, Ordering::Release);
         self.waker.unpark();
     }
 }
 
-impl Drop for StateLane {
+impl Drop for DiskState {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
-impl StateStorage for StateLane {
+impl StateStorage for DiskState {
     fn persist(&self, persist: Persist, from: &CompletionSender) {
         let size = Outbox::persist_size(&persist);
-        let rows = Handed::new(persist);
+        let rows = PreparedRows::new(persist);
         let before = self.queue_size.fetch_add(size, Ordering::Relaxed);
         self.send(Request::Persist { rows, size, from: from.clone() });
-        if before < GATHER_SIZE_MAX && before + size >= GATHER_SIZE_MAX {
-            self.hurry();
+        if before < COMMIT_TRIGGER_SIZE && before + size >= COMMIT_TRIGGER_SIZE {
+            self.wake();
         }
     }
 
-    fn read(&self, slot: SlotId, read: Read, done: Done) {
-        self.send(Request::Query(Query::Read(read), slot, done));
+    fn read(&self, raft_group: RaftGroupId, read: Read, done: Done) {
+        self.send(Request::Query(Query::Read(read), raft_group, done));
     }
 
-    fn open_slot(&self, slot: SlotId, done: Done) {
-        self.send(Request::Query(Query::Open, slot, done));
+    fn open_raft_group(&self, raft_group: RaftGroupId, done: Done) {
+        self.send(Request::Query(Query::Open, raft_group, done));
     }
 
-    fn snapshot(&self, slot: SlotId, done: Done) {
-        self.send(Request::Query(Query::Snapshot, slot, done));
+    fn snapshot(&self, raft_group: RaftGroupId, done: Done) {
+        self.send(Request::Query(Query::Snapshot, raft_group, done));
     }
 
-    fn install_begin(&self, slot: SlotId, done: Done) {
-        self.send(Request::Install(Install::Begin, slot, done));
+    fn install_begin(&self, raft_group: RaftGroupId, done: Done) {
+        self.send(Request::Install(Install::Begin, raft_group, done));
     }
 
-    fn install_chunk(&self, slot: SlotId, chunk: Bytes, done: Done) {
-        self.send(Request::Install(Install::Chunk(chunk), slot, done));
+    fn install_chunk(&self, raft_group: RaftGroupId, chunk: Bytes, done: Done) {
+        self.send(Request::Install(Install::Chunk(chunk), raft_group, done));
     }
 
-    fn install_end(&self, slot: SlotId, done: Done) {
-        self.send(Request::Install(Install::End, slot, done));
+    fn install_end(&self, raft_group: RaftGroupId, done: Done) {
+        self.send(Request::Install(Install::End, raft_group, done));
     }
 
-    fn hash(&self, slot: SlotId, done: Done) {
-        self.send(Request::Query(Query::Hash, slot, done));
+    fn hash(&self, raft_group: RaftGroupId, done: Done) {
+        self.send(Request::Query(Query::Hash, raft_group, done));
     }
 
     fn sync(&self, done: Done) {

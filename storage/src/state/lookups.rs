@@ -16,49 +16,49 @@ use fjall::{Keyspace, OwnedWriteBatch, Readable as _, Snapshot};
 
 use crate::{
     error::{StorageError, read_error},
-    keyspace::lookup::{self, Era, Hint},
+    keyspace::lookup::{self, IndexEntry, IndexPartition},
 };
 
 /// The read cost of a `lookup_new` row, in entries.
 const COMMIT_WEIGHT: usize = 32;
 /// Entries merged per new entry, so that a merge finishes before the buffer is half full again.
-const PLACED_PER_NEW: usize = 2;
+const MERGE_RATIO: usize = 2;
 /// Partition size in full buffers: 64 MiB, or one table. Smaller partitions slow queries; larger
 /// ones cost more compaction.
-const GATHERINGS_PER_ERA: u64 = 32;
+const BUFFERS_PER_PARTITION: u64 = 32;
 
 /// The two keyspaces; cheap to clone.
 #[derive(Clone)]
-pub(super) struct LookupTables {
+pub(super) struct MessageIndex {
     pub(super) new: Keyspace,
-    pub(super) placed: Keyspace,
+    pub(super) sorted: Keyspace,
 }
 
 /// The write side of the index.
-pub(super) struct Lookups {
-    tables: LookupTables,
+pub(super) struct IndexWriter {
+    tables: MessageIndex,
     /// Buffered entries that trigger a merge.
-    gathered_max: usize,
+    buffer_max: usize,
     /// The next commit's row number.
     number: u64,
     /// Entries written since row `buffer_from`.
-    gathered: Vec<Hint>,
-    gathered_from: u64,
-    era: Era,
-    placing: Option<Placing>,
+    buffer: Vec<IndexEntry>,
+    buffer_from: u64,
+    partition: IndexPartition,
+    merge: Option<IndexMerge>,
 }
 
 /// An incremental move of buffered entries into `lookup`.
-struct Placing {
+struct IndexMerge {
     /// Sorted.
-    hints: Vec<Hint>,
-    placed: usize,
+    index_entries: Vec<IndexEntry>,
+    merged: usize,
     /// The half-open range of their `lookup_new` rows.
     from: u64,
     to: u64,
 }
 
-impl LookupTables {
+impl MessageIndex {
     /// The first live row number in `lookup_new`.
     fn first(&self, view: &Snapshot) -> Result<u64, StorageError> {
         let first = view.get(&self.new, lookup::FIRST).map_err(read_error)?;
@@ -66,13 +66,18 @@ impl LookupTables {
     }
 
     /// The active partition.
-    fn era(&self, view: &Snapshot) -> Result<Era, StorageError> {
-        let era = view.get(&self.new, lookup::ERA).map_err(read_error)?;
-        era.map_or(Ok(Era::default()), |era| Era::decode(&era))
+    fn partition(&self, view: &Snapshot) -> Result<IndexPartition, StorageError> {
+        let partition = view.get(&self.new, lookup::PARTITION).map_err(read_error)?;
+        partition
+            .map_or(Ok(IndexPartition::default()), |partition| IndexPartition::decode(&partition))
     }
 
     /// Visits all unmerged entries and returns the next row number.
-    fn each_new(&self, view: &Snapshot, mut f: impl FnMut(Hint)) -> Result<u64, StorageError> {
+    fn for_each_unmerged(
+        &self,
+        view: &Snapshot,
+        mut f: impl FnMut(IndexEntry),
+    ) -> Result<u64, StorageError> {
         let mut next = self.first(view)?;
         for row in view.range(&self.new, lookup::new_key(next)..=lookup::new_key(u64::MAX)) {
             let (key, value) = row.into_inner().map_err(read_error)?;
@@ -87,26 +92,29 @@ impl LookupTables {
         &self,
         view: &Snapshot,
         mut digests: Vec<u64>,
-    ) -> Result<Vec<Hint>, StorageError> {
+    ) -> Result<Vec<IndexEntry>, StorageError> {
         if digests.is_empty() {
             return Ok(Vec::new());
         }
         digests.sort_unstable();
         digests.dedup();
         let mut found = Vec::new();
-        self.each_new(view, |hint| {
-            if digests.binary_search(&hint.digest).is_ok() {
-                found.push(hint);
+        self.for_each_unmerged(view, |index_entry| {
+            if digests.binary_search(&index_entry.digest).is_ok() {
+                found.push(index_entry);
             }
         })?;
-        let last_era = self.era(view)?.number;
-        for group in digests.chunk_by(|a, b| lookup::group_of(*a) == lookup::group_of(*b)) {
-            let Some(first) = group.first() else { continue };
-            let rows_of = |era| view.prefix(&self.placed, lookup::prefix(era, *first));
-            for row in (0..=last_era).flat_map(rows_of) {
+        let last_partition = self.partition(view)?.number;
+        for bucket in digests.chunk_by(|a, b| lookup::bucket_of(*a) == lookup::bucket_of(*b)) {
+            let Some(first) = bucket.first() else { continue };
+            let rows_of = |partition| view.prefix(&self.sorted, lookup::prefix(partition, *first));
+            for row in (0..=last_partition).flat_map(rows_of) {
                 let (_, value) = row.into_inner().map_err(read_error)?;
-                let hints = lookup::decode(&value)?;
-                found.extend(hints.filter(|hint| group.binary_search(&hint.digest).is_ok()));
+                let index_entries = lookup::decode(&value)?;
+                found.extend(
+                    index_entries
+                        .filter(|index_entry| bucket.binary_search(&index_entry.digest).is_ok()),
+                );
             }
         }
         found.sort_unstable();
@@ -116,101 +124,103 @@ impl LookupTables {
     }
 }
 
-impl Lookups {
+impl IndexWriter {
     /// Restores the buffer from `lookup_new`.
     pub(super) fn open(
-        tables: LookupTables,
+        tables: MessageIndex,
         view: &Snapshot,
-        gathered_max: usize,
+        buffer_max: usize,
     ) -> Result<Self, StorageError> {
-        let mut gathered = Vec::new();
-        let gathered_from = tables.first(view)?;
-        let number = tables.each_new(view, |hint| gathered.push(hint))?;
-        let era = tables.era(view)?;
-        Ok(Self { tables, gathered_max, number, gathered, gathered_from, era, placing: None })
+        let mut buffer = Vec::new();
+        let buffer_from = tables.first(view)?;
+        let number = tables.for_each_unmerged(view, |index_entry| buffer.push(index_entry))?;
+        let partition = tables.partition(view)?;
+        Ok(Self { tables, buffer_max, number, buffer, buffer_from, partition, merge: None })
     }
 
     /// The number of the active partition.
-    pub(super) fn last_era(&self) -> u32 {
-        self.era.number
+    pub(super) fn last_partition(&self) -> u32 {
+        self.partition.number
     }
 
     /// Writes a commit's entries and advances the current merge. Returns the approximate bytes
     /// written.
-    pub(super) fn add(&mut self, batch: &mut OwnedWriteBatch, hints: &[Hint]) -> u64 {
-        if hints.is_empty() {
+    pub(super) fn add(&mut self, batch: &mut OwnedWriteBatch, index_entries: &[IndexEntry]) -> u64 {
+        if index_entries.is_empty() {
             return 0;
         }
-        let value = lookup::encode(hints);
+        let value = lookup::encode(index_entries);
         let mut size = value.len();
         batch.insert(&self.tables.new, lookup::new_key(self.number), value);
         self.number += 1;
-        self.gathered.extend_from_slice(hints);
+        self.buffer.extend_from_slice(index_entries);
         // A lightly loaded node commits each message separately, and a row costs more than an
         // entry.
-        let commit_count = usize::try_from(self.number - self.gathered_from).unwrap_or(usize::MAX);
-        let weight = self.gathered.len().max(commit_count.saturating_mul(COMMIT_WEIGHT));
-        if weight >= self.gathered_max && self.placing.is_none() {
-            let mut hints = mem::take(&mut self.gathered);
-            hints.sort_unstable();
-            let from = mem::replace(&mut self.gathered_from, self.number);
-            self.placing = Some(Placing { hints, placed: 0, from, to: self.number });
+        let commit_count = usize::try_from(self.number - self.buffer_from).unwrap_or(usize::MAX);
+        let weight = self.buffer.len().max(commit_count.saturating_mul(COMMIT_WEIGHT));
+        if weight >= self.buffer_max && self.merge.is_none() {
+            let mut index_entries = mem::take(&mut self.buffer);
+            index_entries.sort_unstable();
+            let from = mem::replace(&mut self.buffer_from, self.number);
+            self.merge = Some(IndexMerge { index_entries, merged: 0, from, to: self.number });
         }
-        if let Some(placing) = &mut self.placing {
-            let count = PLACED_PER_NEW * hints.len().max(COMMIT_WEIGHT);
-            size += placing.go_on(&self.tables, self.era.number, batch, count);
+        if let Some(merge) = &mut self.merge {
+            let count = MERGE_RATIO * index_entries.len().max(COMMIT_WEIGHT);
+            size += merge.step(&self.tables, self.partition.number, batch, count);
         }
-        if let Some(placed) = self.placing.take_if(|placing| placing.rest().is_empty()) {
-            self.clear_up(&placed, batch);
+        if let Some(merged) = self.merge.take_if(|merge| merge.remaining().is_empty()) {
+            self.finish_merge(&merged, batch);
         }
         size as u64
     }
 
     /// Deletes the merged `lookup_new` rows. The partition may change only here; see
     /// [`IndexMerge::step`].
-    fn clear_up(&mut self, placed: &Placing, batch: &mut OwnedWriteBatch) {
-        for number in placed.from..placed.to {
+    fn finish_merge(&mut self, merged: &IndexMerge, batch: &mut OwnedWriteBatch) {
+        for number in merged.from..merged.to {
             batch.remove(&self.tables.new, lookup::new_key(number));
         }
-        batch.insert(&self.tables.new, lookup::FIRST, lookup::new_key(placed.to));
-        self.era.hint_count = self.era.hint_count.saturating_add(placed.hints.len() as u64);
-        if self.era.hint_count / GATHERINGS_PER_ERA >= self.gathered_max as u64 {
-            self.era = Era { number: self.era.number.saturating_add(1), hint_count: 0 };
+        batch.insert(&self.tables.new, lookup::FIRST, lookup::new_key(merged.to));
+        self.partition.entry_count =
+            self.partition.entry_count.saturating_add(merged.index_entries.len() as u64);
+        if self.partition.entry_count / BUFFERS_PER_PARTITION >= self.buffer_max as u64 {
+            self.partition =
+                IndexPartition { number: self.partition.number.saturating_add(1), entry_count: 0 };
         }
-        batch.insert(&self.tables.new, lookup::ERA, self.era.encode());
+        batch.insert(&self.tables.new, lookup::PARTITION, self.partition.encode());
     }
 }
 
-impl Placing {
-    fn rest(&self) -> &[Hint] {
-        self.hints.get(self.placed..).unwrap_or_default()
+impl IndexMerge {
+    fn remaining(&self) -> &[IndexEntry] {
+        self.index_entries.get(self.merged..).unwrap_or_default()
     }
 
     /// Writes rows until they hold `count` entries. Restarting after a crash is safe: the rows get
     /// the same keys and a superset of the entries.
-    fn go_on(
+    fn step(
         &mut self,
-        tables: &LookupTables,
-        era: u32,
+        tables: &MessageIndex,
+        partition: u32,
         batch: &mut OwnedWriteBatch,
         count: usize,
     ) -> usize {
-        let (before, mut size) = (self.placed, 0);
-        let groups = self.rest().chunk_by(|a, b| a.group() == b.group());
-        let mut placed = before;
-        for group in groups {
-            if placed - before >= count {
+        let (before, mut size) = (self.merged, 0);
+        let buckets = self.remaining().chunk_by(|a, b| a.bucket() == b.bucket());
+        let mut merged = before;
+        for bucket in buckets {
+            if merged - before >= count {
                 break;
             }
-            if let Some(first) = group.first() {
-                let key = lookup::key(era, first.digest, self.from);
-                let value = lookup::encode(group);
+            if let Some(first) = bucket.first() {
+                let key = lookup::key(partition, first.digest, self.from);
+                let value = lookup::encode(bucket);
                 size += key.len() + value.len();
-                batch.insert(&tables.placed, key, value);
+                batch.insert(&tables.sorted, key, value);
             }
-            placed += group.len();
+            merged += bucket.len();
         }
-        self.placed = placed;
+        self.merged = merged;
         size
     }
 }
@@ -221,22 +231,22 @@ mod tests {
     use std::sync::Arc;
 
     use jindou_core::{
-        id::{ChannelId, LogId, SlotId},
+        id::{ChannelId, LogId, RaftGroupId},
         message::Message,
         row::{Persist, Row},
     };
 
     use super::*;
     use crate::{
-        alarm::Alarm,
+        alarm::FatalAlarm,
         state::{
             StateOptions,
-            pending::{Handed, Pending},
+            pending::{Pending, PreparedRows},
             store::StateStore,
         },
     };
 
-    const SLOT: SlotId = SlotId(3);
+    const RAFT_GROUP: RaftGroupId = RaftGroupId(3);
     /// Enough that building the index takes several commits.
     const MESSAGE_COUNT: u64 = 6_000;
 
@@ -253,38 +263,38 @@ mod tests {
             timestamp: 1,
             topic: "".into(),
             stream_no: "".into(),
-            shown: None,
+            display_channel_id: None,
             payload: "hello".into(),
         }))
     }
 
-    fn hint_count(store: &StateStore) -> usize {
-        let (tables, view, mut count) = (&store.tables().lookups, store.snapshot(), 0);
-        tables.each_new(&view, |_| count += 1).unwrap();
-        for row in view.prefix(&tables.placed, lookup::slot_prefix(0, SLOT)) {
+    fn entry_count(store: &StateStore) -> usize {
+        let (tables, view, mut count) = (&store.tables().message_index, store.snapshot(), 0);
+        tables.for_each_unmerged(&view, |_| count += 1).unwrap();
+        for row in view.prefix(&tables.sorted, lookup::raft_group_prefix(0, RAFT_GROUP)) {
             count += lookup::decode(&row.value().unwrap()).unwrap().count();
         }
         count
     }
 
     #[test]
-    fn hints_of_a_start_that_was_killed_go_before_they_are_made_again() {
+    fn interrupted_index_build_leaves_no_duplicates() {
         let dir = tempfile::tempdir().unwrap();
         let options = StateOptions {
-            new_hints_max: 1_000,
+            index_buffer_max: 1_000,
             ..StateOptions::new(dir.path().join("state"), dir.path().join("install"))
         };
-        let mut store = StateStore::open(&options, Alarm::panicking()).unwrap();
+        let mut store = StateStore::open(&options, FatalAlarm::panicking()).unwrap();
         let (applied, rows) = (LogId::default(), (1..=MESSAGE_COUNT).map(message).collect());
         let mut pending = Pending::default();
-        pending.add(Handed::new(Persist { slot: SLOT, applied, rows })).unwrap();
+        pending.add(PreparedRows::new(Persist { raft_group: RAFT_GROUP, applied, rows })).unwrap();
         store.commit(pending).unwrap();
         for _ in 0..2 {
             // The completion marker is written last.
-            store.tables().lookups.new.remove(lookup::COMPLETE).unwrap();
+            store.tables().message_index.new.remove(lookup::COMPLETE).unwrap();
             drop(store);
-            store = StateStore::open(&options, Alarm::panicking()).unwrap();
-            assert_eq!(hint_count(&store) as u64, 2 * MESSAGE_COUNT);
+            store = StateStore::open(&options, FatalAlarm::panicking()).unwrap();
+            assert_eq!(entry_count(&store) as u64, 2 * MESSAGE_COUNT);
         }
     }
 }

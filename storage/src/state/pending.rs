@@ -6,7 +6,7 @@ use std::{cmp::Ordering, collections::BTreeMap, mem};
 
 use fjall::{UserKey, UserValue};
 use jindou_core::{
-    id::{LogId, Name, SlotId},
+    id::{LogId, Name, RaftGroupId},
     map::Set,
     row::{Persist, Read, Row},
 };
@@ -14,31 +14,33 @@ use jindou_core::{
 use self::histories::{Appended, Histories, messages_of};
 use crate::{
     error::StorageError,
-    keyspace::{self, RawRow, Table, lookup::Hint},
+    keyspace::{self, RawRow, Table, lookup::IndexEntry},
 };
 
 /// Approximate per-row memtable overhead.
-const ROW_SIZE: usize = 32;
+const ROW_OVERHEAD: usize = 32;
 
 /// An entry's rows, with its messages already encoded.
 ///
 /// Built on the shard, where the messages are still in the CPU cache and their memory returns to
 /// the local allocator while hot.
-pub(super) struct Handed {
-    pub(super) slot: SlotId,
+pub(super) struct PreparedRows {
+    pub(super) raft_group: RaftGroupId,
     applied: LogId,
     appended: Appended,
-    hints: Vec<Hint>,
+    index_entries: Vec<IndexEntry>,
     others: Vec<Row>,
 }
 
-impl Handed {
-    pub(super) fn new(Persist { slot, applied, mut rows }: Persist) -> Self {
+impl PreparedRows {
+    pub(super) fn new(Persist { raft_group, applied, mut rows }: Persist) -> Self {
         let appended = Appended::new(&rows);
-        let mut hints = Vec::with_capacity(2 * messages_of(&rows).count());
-        hints.extend(messages_of(&rows).flat_map(|message| Hint::of(slot, message)));
+        let mut index_entries = Vec::with_capacity(2 * messages_of(&rows).count());
+        index_entries.extend(
+            messages_of(&rows).flat_map(|message| IndexEntry::for_message(raft_group, message)),
+        );
         rows.retain(|row| !matches!(row, Row::Message(_) | Row::Sent { .. }));
-        Self { slot, applied, appended, hints, others: rows }
+        Self { raft_group, applied, appended, index_entries, others: rows }
     }
 }
 
@@ -52,7 +54,7 @@ pub(super) struct Change {
 impl Change {
     /// Approximate size in a journal or memtable.
     pub(super) fn size(&self) -> u64 {
-        (self.key.len() + self.value.as_ref().map_or(0, |value| value.len()) + ROW_SIZE) as u64
+        (self.key.len() + self.value.as_ref().map_or(0, |value| value.len()) + ROW_OVERHEAD) as u64
     }
 }
 
@@ -68,8 +70,8 @@ pub(super) struct Pending {
     histories: Histories,
     /// All other rows, in write order.
     changes: Vec<Change>,
-    hints: Vec<Hint>,
-    applied: BTreeMap<SlotId, LogId>,
+    index_entries: Vec<IndexEntry>,
+    applied: BTreeMap<RaftGroupId, LogId>,
     /// IDs of the channels and users with uncommitted rows.
     owners: Set<Name>,
     size: u64,
@@ -77,23 +79,23 @@ pub(super) struct Pending {
 
 impl Pending {
     /// Adds an entry's rows and position.
-    pub(super) fn add(&mut self, handed: Handed) -> Result<(), StorageError> {
-        let Handed { slot, applied, appended, hints, others } = handed;
+    pub(super) fn add(&mut self, batch: PreparedRows) -> Result<(), StorageError> {
+        let PreparedRows { raft_group, applied, appended, index_entries, others } = batch;
         self.size += appended.size() as u64;
-        self.histories.add(slot, appended, &mut self.owners)?;
-        self.hints.extend(hints);
+        self.histories.add(raft_group, appended, &mut self.owners)?;
+        self.index_entries.extend(index_entries);
         for row in others {
-            let change = Change::from(keyspace::encode(slot, &row)?);
+            let change = Change::from(keyspace::encode(raft_group, &row)?);
             self.size += change.size();
             self.changes.push(change);
             self.owners.extend(owner_of(row));
         }
-        self.applied.insert(slot, applied);
+        self.applied.insert(raft_group, applied);
         Ok(())
     }
 
     /// Whether committing could change the result of this read.
-    pub(super) fn changes(&self, read: &Read) -> bool {
+    pub(super) fn affects(&self, read: &Read) -> bool {
         let has = |id: &Name| self.owners.contains(id);
         match read {
             Read::Channel(channel)
@@ -104,7 +106,7 @@ impl Pending {
             Read::Summaries { items, .. } => items.iter().any(|item| has(&item.channel.id)),
             Read::Stream(stream) => has(&stream.channel.id),
             Read::Streams(streams) => streams.iter().any(|stream| has(&stream.channel.id)),
-            Read::Scan(_) | Read::Notices { .. } => !self.is_empty(),
+            Read::Scan(_) | Read::Webhooks { .. } => !self.is_empty(),
         }
     }
 
@@ -116,12 +118,12 @@ impl Pending {
         self.size
     }
 
-    pub(super) fn applied(&self) -> &BTreeMap<SlotId, LogId> {
+    pub(super) fn applied(&self) -> &BTreeMap<RaftGroupId, LogId> {
         &self.applied
     }
 
-    pub(super) fn hints(&self) -> &[Hint] {
-        &self.hints
+    pub(super) fn index_entries(&self) -> &[IndexEntry] {
+        &self.index_entries
     }
 
     /// The last change to each row, including positions. Sorted by key within each table for
@@ -129,7 +131,9 @@ impl Pending {
     pub(super) fn into_changes(self) -> impl Iterator<Item = Change> {
         let mut changes = self.changes;
         let applied = self.applied.into_iter();
-        changes.extend(applied.map(|(slot, at)| Change::from(keyspace::encode_applied(slot, at))));
+        changes.extend(
+            applied.map(|(raft_group, at)| Change::from(keyspace::encode_applied(raft_group, at))),
+        );
         keep_last(&mut changes, |a, b| (a.table, &a.key).cmp(&(b.table, &b.key)));
         self.histories.into_changes().chain(changes)
     }
@@ -164,11 +168,11 @@ fn owner_of(row: Row) -> Option<Name> {
         | Row::Outbox { .. }
         | Row::Received { .. }
         | Row::ClusterKey { .. }
-        | Row::NoClusterKey { .. }
+        | Row::DeleteClusterKey { .. }
         | Row::Membership(_)
-        | Row::Dated { .. }
-        | Row::Notice { .. }
-        | Row::NoticeHead(_) => None,
+        | Row::TimeIndex { .. }
+        | Row::Webhook { .. }
+        | Row::WebhookQueueHead(_) => None,
     }
 }
 
@@ -192,22 +196,22 @@ mod tests {
         wait,
     };
 
-    const SLOT: SlotId = SlotId(3);
+    const RAFT_GROUP: RaftGroupId = RaftGroupId(3);
 
     fn persist(index: u64, rows: Vec<Row>) -> Persist {
-        Persist { slot: SLOT, applied: LogId { term: 1, node: 1, index }, rows }
+        Persist { raft_group: RAFT_GROUP, applied: LogId { term: 1, node: 1, index }, rows }
     }
 
     fn pending(entries: &[Vec<Row>]) -> Pending {
         let mut pending = Pending::default();
         for (index, rows) in (1..).zip(entries) {
-            pending.add(Handed::new(persist(index, rows.clone()))).unwrap();
+            pending.add(PreparedRows::new(persist(index, rows.clone()))).unwrap();
         }
         pending
     }
 
     /// Expands a run into one row per message.
-    fn singly(Change { table, key, value }: Change) -> Vec<RawRow> {
+    fn expand(Change { table, key, value }: Change) -> Vec<RawRow> {
         let row = |key, value| RawRow { table, key, value };
         let stored = value.as_ref().filter(|_| table == Table::Message);
         let Some(run) = stored.and_then(|value| run::decode(&key, value).unwrap()) else {
@@ -233,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_follow_each_other_become_a_run() {
+    fn consecutive_messages_form_a_run() {
         let row = |(id, seq)| {
             let value = [&[1][..], &[0; 26]].concat();
             Row::Message(message::decode(&ChannelId::new(id, 2), seq, &value).unwrap())
@@ -251,20 +255,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_last_change_of_each_row_is_left_in_order(
+        fn changes_are_deduplicated_and_sorted(
             entries in vec(vec(prop_oneof![any_row(), any_chat_row()], 0..24), 1..12),
         ) {
-            let rows = entries.iter().flatten().map(|row| keyspace::encode(SLOT, row).unwrap());
+            let rows = entries.iter().flatten().map(|row| keyspace::encode(RAFT_GROUP, row).unwrap());
             let applied = persist(entries.len() as u64, Vec::new()).applied;
-            let rows = rows.chain([keyspace::encode_applied(SLOT, applied)]);
+            let rows = rows.chain([keyspace::encode_applied(RAFT_GROUP, applied)]);
             let last: BTreeMap<_, _> = rows.map(|raw| ((raw.table, raw.key), raw.value)).collect();
-            let left = pending(&entries).into_changes().flat_map(singly);
+            let left = pending(&entries).into_changes().flat_map(expand);
             let left = left.map(|raw| ((raw.table, raw.key), raw.value));
             prop_assert_eq!(left.collect::<Vec<_>>(), Vec::from_iter(last));
         }
 
         #[test]
-        fn a_read_that_does_not_wait_misses_nothing(
+        fn unaffected_reads_need_no_commit(
             rows in vec(any_row(), 1..6),
             reads in vec(any_read(), 100),
         ) {
@@ -272,11 +276,11 @@ mod tests {
             let (from, _) = completions(ShardId(0), Arc::new(|| {}));
             with.persist(persist(1, rows.clone()), &from);
             let pending = pending(&[rows]);
-            for read in reads.into_iter().filter(|read| !pending.changes(read)) {
-                let answer = |state: &MemoryState| {
-                    format!("{:?}", wait(|done| state.read(SLOT, read.clone(), done)))
+            for read in reads.into_iter().filter(|read| !pending.affects(read)) {
+                let response = |state: &MemoryState| {
+                    format!("{:?}", wait(|done| state.read(RAFT_GROUP, read.clone(), done)))
                 };
-                prop_assert_eq!(answer(&without), answer(&with));
+                prop_assert_eq!(response(&without), response(&with));
             }
         }
     }

@@ -5,34 +5,36 @@ use std::ops::Bound;
 use fjall::{Keyspace, Readable as _, Snapshot, UserKey, UserValue};
 use jindou_core::{
     channel_info::List,
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, Name, RaftGroupId},
     message::{Message, SharedMessage},
-    notice::{Notice, NoticeHead, StoredNotice},
-    row::{ChannelRows, Read, Rows, SlotRows, Sought, Summary, SummaryQuery, UserRows},
-    stream::{PARTS_REMEMBERED, StreamKey, StreamPart, StreamView},
+    notice::{QueuedWebhook, WebhookQueueHead, WebhookRecord},
+    row::{
+        ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery, UserRows,
+    },
+    stream::{DEDUPE_PARTS, StreamKey, StreamPart, StreamView},
 };
 
-use super::{OpenedSlot, messages, store::Tables, walk::Walk};
+use super::{OpenedRaftGroup, messages, store::Tables, walk::PrefixScanner};
 use crate::{
-    MESSAGES_SIZE_MAX, NOTICES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX,
-    alarm::Alarm,
+    MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, WEBHOOK_EVENTS_SIZE_MAX,
+    alarm::FatalAlarm,
     error::{StorageError, read_error},
     keyspace::{
         Table, applied, channel, cluster, conversation, dedupe, device, list, lookup, message,
         notice, outbox, received, sent, stream,
     },
-    scan::{self, KeyRange, Keys, RowsOf, Source},
+    scan::{self, KeyRange, Keys, RowIter, RowSource},
 };
 
 type Result<T> = std::result::Result<T, StorageError>;
 
 /// The remaining size of a response. The first message always fits.
-pub(crate) struct Budget {
+pub(crate) struct SizeBudget {
     left: usize,
     untouched: bool,
 }
 
-impl Budget {
+impl SizeBudget {
     pub(crate) fn new(size_max: usize) -> Self {
         Self { left: size_max, untouched: true }
     }
@@ -54,28 +56,28 @@ impl Budget {
 pub(super) struct Reader {
     snapshot: Snapshot,
     tables: Tables,
-    alarm: Alarm,
+    alarm: FatalAlarm,
 }
 
 impl Reader {
-    pub(super) fn new(snapshot: Snapshot, tables: Tables, alarm: Alarm) -> Self {
+    pub(super) fn new(snapshot: Snapshot, tables: Tables, alarm: FatalAlarm) -> Self {
         Self { snapshot, tables, alarm }
     }
 
     /// The alarm for reporting corruption.
-    pub(super) fn alarm(&self) -> &Alarm {
+    pub(super) fn alarm(&self) -> &FatalAlarm {
         &self.alarm
     }
 
-    pub(super) fn answer(&self, slot: SlotId, read: &Read) -> Rows {
+    pub(super) fn execute(&self, raft_group: RaftGroupId, read: &Read) -> Rows {
         let rows = match read {
-            Read::Channel(channel) => self.channel(slot, channel).map(Rows::Channel),
-            Read::User(uid) => self.user(slot, uid).map(Rows::User),
-            Read::Users(uids) => self.users(slot, uids).map(Rows::Users),
+            Read::Channel(channel) => self.channel(raft_group, channel).map(Rows::Channel),
+            Read::User(uid) => self.user(raft_group, uid).map(Rows::User),
+            Read::Users(uids) => self.users(raft_group, uids).map(Rows::Users),
             Read::Messages { channel, first, last, count_max, from_start } => {
-                let (range, mut budget) = ((*first, *last), Budget::new(MESSAGES_SIZE_MAX));
+                let (range, mut budget) = ((*first, *last), SizeBudget::new(MESSAGES_SIZE_MAX));
                 let found =
-                    self.messages(slot, channel, range, *count_max, *from_start, &mut budget);
+                    self.messages(raft_group, channel, range, *count_max, *from_start, &mut budget);
                 found.map(|mut messages| {
                     if !from_start {
                         messages.reverse();
@@ -84,23 +86,25 @@ impl Reader {
                 })
             }
             Read::Summaries { uid, items } => {
-                let mut budget = Budget::new(SUMMARIES_SIZE_MAX);
+                let mut budget = SizeBudget::new(SUMMARIES_SIZE_MAX);
                 items
                     .iter()
-                    .map(|item| self.summary(slot, uid, item, &mut budget))
+                    .map(|item| self.summary(raft_group, uid, item, &mut budget))
                     .collect::<Result<_>>()
                     .map(Rows::Summaries)
             }
-            Read::Find { channel, sought } => self.find(slot, channel, sought).map(Rows::Found),
-            Read::Stream(stream) => self.stream(slot, stream).map(Rows::Stream),
-            Read::Streams(streams) => self.streams(slot, streams).map(Rows::Streams),
-            Read::Scan(scan) => scan::page(self, scan).map(Rows::Scanned),
-            Read::Notices { first, count_max, contents } => {
-                self.notices(slot, *first, *count_max, *contents).map(Rows::Notices)
+            Read::Find { channel, selectors } => {
+                self.find(raft_group, channel, selectors).map(Rows::Found)
             }
+            Read::Stream(stream) => self.stream(raft_group, stream).map(Rows::Stream),
+            Read::Streams(streams) => self.streams(raft_group, streams).map(Rows::Streams),
+            Read::Scan(scan) => scan::page(self, scan).map(Rows::Scanned),
+            Read::Webhooks { first, count_max, with_messages } => self
+                .webhook_events(raft_group, *first, *count_max, *with_messages)
+                .map(Rows::Webhooks),
         };
-        self.alarm.heed(rows).unwrap_or_else(|e| {
-            tracing::error!(raft_group = slot.0, error = %e, "state read failed");
+        self.alarm.check_read(rows).unwrap_or_else(|e| {
+            tracing::error!(raft_group = raft_group.0, error = %e, "state read failed");
             Rows::Failed(e.to_string())
         })
     }
@@ -135,29 +139,30 @@ impl Reader {
     }
 
     /// Scans a channel's or user's prefix, unless the Bloom filter rules it out.
-    fn owned<T>(
+    fn scan_filtered<T>(
         &self,
         table: Table,
         prefix: &[u8],
         decode: impl FnMut(&[u8], &[u8]) -> Result<T>,
     ) -> Result<Vec<T>> {
-        if !self.tables.owners.may_have(table, prefix) {
+        if !self.tables.filter.may_contain(table, prefix) {
             return Ok(Vec::new());
         }
         self.scan(table, prefix, decode)
     }
 
-    fn channel(&self, slot: SlotId, channel: &ChannelId) -> Result<ChannelRows> {
-        let info = self.get(Table::Channel, &channel::key(slot, channel)?, channel::decode)?;
+    fn channel(&self, raft_group: RaftGroupId, channel: &ChannelId) -> Result<ChannelRows> {
+        let info =
+            self.get(Table::Channel, &channel::key(raft_group, channel)?, channel::decode)?;
         let mut rows = ChannelRows {
             info: info.map(|(info, _)| info),
             times: info.map(|(_, times)| times).unwrap_or_default(),
-            last_seq: self.last_seq(slot, channel)?,
+            last_seq: self.last_seq(raft_group, channel)?,
             ..ChannelRows::default()
         };
-        let prefix = list::prefix(slot, channel)?;
-        let items = self.owned(Table::List, &prefix, |key, value| {
-            Ok((list::item_of(&prefix, key)?, list::decode(value)?))
+        let prefix = list::prefix(raft_group, channel)?;
+        let items = self.scan_filtered(Table::List, &prefix, |key, value| {
+            Ok((list::parse_item(&prefix, key)?, list::decode(value)?))
         })?;
         for ((list, uid), added_ms) in items {
             match list {
@@ -170,9 +175,9 @@ impl Reader {
         Ok(rows)
     }
 
-    fn last_seq(&self, slot: SlotId, channel: &ChannelId) -> Result<u64> {
-        let prefix = message::prefix(slot, channel)?;
-        if !self.tables.owners.may_have(Table::Message, &prefix) {
+    fn last_seq(&self, raft_group: RaftGroupId, channel: &ChannelId) -> Result<u64> {
+        let prefix = message::prefix(raft_group, channel)?;
+        if !self.tables.filter.may_contain(Table::Message, &prefix) {
             return Ok(0);
         }
         match self.snapshot.prefix(self.keyspace(Table::Message), prefix).next_back() {
@@ -181,21 +186,24 @@ impl Reader {
         }
     }
 
-    fn user(&self, slot: SlotId, uid: &str) -> Result<UserRows> {
+    fn user(&self, raft_group: RaftGroupId, uid: &str) -> Result<UserRows> {
         let mut user = UserRows::default();
         let (devices, conversations) =
-            (device::prefix(slot, uid)?, conversation::prefix(slot, uid)?);
-        self.owned(Table::Device, &devices, |key, value| add_device(&mut user, key, value))?;
-        self.owned(Table::Conversation, &conversations, |key, value| {
+            (device::prefix(raft_group, uid)?, conversation::prefix(raft_group, uid)?);
+        self.scan_filtered(Table::Device, &devices, |key, value| {
+            add_device(&mut user, key, value)
+        })?;
+        self.scan_filtered(Table::Conversation, &conversations, |key, value| {
             add_conversation(&mut user, key, value)
         })?;
         Ok(user)
     }
 
     /// Reads several users and returns them in request order.
-    fn users(&self, slot: SlotId, uids: &[Name]) -> Result<Vec<UserRows>> {
-        let walk = |table| Walk::new(&self.snapshot, &self.tables, table);
-        let (mut devices, mut conversations) = (walk(Table::Device), walk(Table::Conversation));
+    fn users(&self, raft_group: RaftGroupId, uids: &[Name]) -> Result<Vec<UserRows>> {
+        let scanner = |table| PrefixScanner::new(&self.snapshot, &self.tables, table);
+        let (mut devices, mut conversations) =
+            (scanner(Table::Device), scanner(Table::Conversation));
         let mut by_key: Vec<(usize, &Name)> = uids.iter().enumerate().collect();
         // Keys begin with the length of a uid.
         by_key.sort_unstable_by_key(|(_, uid)| (uid.len(), *uid));
@@ -203,14 +211,14 @@ impl Reader {
         for same in by_key.chunk_by(|(_, a), (_, b)| a == b) {
             let [(first, uid), others @ ..] = same else { continue };
             let mut user = UserRows::default();
-            devices.rows_of(&device::prefix(slot, uid)?, |key, value| {
+            devices.rows_of(&device::prefix(raft_group, uid)?, |key, value| {
                 add_device(&mut user, key, value)
             })?;
-            conversations.rows_of(&conversation::prefix(slot, uid)?, |key, value| {
+            conversations.rows_of(&conversation::prefix(raft_group, uid)?, |key, value| {
                 add_conversation(&mut user, key, value)
             })?;
-            for (place, _) in others {
-                users.get_mut(*place).into_iter().for_each(|rows| rows.clone_from(&user));
+            for (index, _) in others {
+                users.get_mut(*index).into_iter().for_each(|rows| rows.clone_from(&user));
             }
             users.get_mut(*first).into_iter().for_each(|rows| *rows = std::mem::take(&mut user));
         }
@@ -220,17 +228,17 @@ impl Reader {
     /// Reads a channel's messages from either end of a seq range.
     fn messages(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         channel: &ChannelId,
         (first, last): (u64, u64),
         count_max: usize,
         from_start: bool,
-        budget: &mut Budget,
+        budget: &mut SizeBudget,
     ) -> Result<Vec<SharedMessage>> {
         if first > last {
             return Ok(Vec::new());
         }
-        let key = |seq| message::key(slot, channel, seq).map(Bound::Included);
+        let key = |seq| message::key(raft_group, channel, seq).map(Bound::Included);
         let rows = self.rows(Table::Message, KeyRange((key(first)?, key(last)?)));
         if from_start {
             collect(channel, rows, count_max, budget)
@@ -242,38 +250,44 @@ impl Reader {
     /// Looks up individual messages, up to the size limit.
     fn find(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         channel: &ChannelId,
-        sought: &[Sought],
+        selector: &[MessageSelector],
     ) -> Result<Vec<Option<SharedMessage>>> {
-        let digest = |sought: &Sought| match sought {
-            Sought::Seq(_) => None,
-            Sought::Id(id) => Some(lookup::of_id(slot, *id)),
-            Sought::Newest(number) | Sought::Oldest(number) => {
-                Some(lookup::of_number(slot, channel, number))
+        let digest = |selector: &MessageSelector| match selector {
+            MessageSelector::Seq(_) => None,
+            MessageSelector::Id(id) => Some(lookup::id_digest(raft_group, *id)),
+            MessageSelector::Newest(number) | MessageSelector::Oldest(number) => {
+                Some(lookup::client_msg_no_digest(raft_group, channel, number))
             }
         };
-        let digests = sought.iter().filter_map(digest).collect();
-        let hints = self.tables.lookups.find(&self.snapshot, digests)?;
-        let seqs = |sought| {
-            let digest = digest(sought).unwrap_or_default();
-            let first = hints.partition_point(|hint| hint.digest < digest);
-            let end = hints.partition_point(|hint| hint.digest <= digest);
-            hints.get(first..end).unwrap_or_default().iter().map(|hint| hint.seq)
+        let digests = selector.iter().filter_map(digest).collect();
+        let index_entries = self.tables.message_index.find(&self.snapshot, digests)?;
+        let seqs = |selector| {
+            let digest = digest(selector).unwrap_or_default();
+            let first = index_entries.partition_point(|index_entry| index_entry.digest < digest);
+            let end = index_entries.partition_point(|index_entry| index_entry.digest <= digest);
+            index_entries
+                .get(first..end)
+                .unwrap_or_default()
+                .iter()
+                .map(|index_entry| index_entry.seq)
         };
-        let mut budget = Budget::new(MESSAGES_SIZE_MAX);
-        let mut found = Vec::with_capacity(sought.len());
-        for sought in sought {
-            let message = match sought {
-                Sought::Seq(seq) => self.message(slot, channel, *seq)?,
-                Sought::Id(id) => self.first(slot, channel, seqs(sought), |m| m.id == *id)?,
-                Sought::Newest(number) => {
-                    let is_it = |message: &Message| message.client_msg_no == *number;
-                    self.first(slot, channel, seqs(sought).rev(), is_it)?
+        let mut budget = SizeBudget::new(MESSAGES_SIZE_MAX);
+        let mut found = Vec::with_capacity(selector.len());
+        for selector in selector {
+            let message = match selector {
+                MessageSelector::Seq(seq) => self.message(raft_group, channel, *seq)?,
+                MessageSelector::Id(id) => {
+                    self.first_match(raft_group, channel, seqs(selector), |m| m.id == *id)?
                 }
-                Sought::Oldest(number) => {
-                    let is_it = |message: &Message| message.client_msg_no == *number;
-                    self.first(slot, channel, seqs(sought), is_it)?
+                MessageSelector::Newest(number) => {
+                    let is_match = |message: &Message| message.client_msg_no == *number;
+                    self.first_match(raft_group, channel, seqs(selector).rev(), is_match)?
+                }
+                MessageSelector::Oldest(number) => {
+                    let is_match = |message: &Message| message.client_msg_no == *number;
+                    self.first_match(raft_group, channel, seqs(selector), is_match)?
                 }
             };
             if message.as_ref().is_some_and(|message| !budget.take(message.payload.len())) {
@@ -286,25 +300,25 @@ impl Reader {
 
     fn message(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         channel: &ChannelId,
         seq: u64,
     ) -> Result<Option<SharedMessage>> {
-        let key = message::key(slot, channel, seq)?;
+        let key = message::key(raft_group, channel, seq)?;
         self.get(Table::Message, &key, |value| message::decode(channel, seq, value))
     }
 
     /// The first candidate that really matches.
-    fn first(
+    fn first_match(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         channel: &ChannelId,
         seqs: impl Iterator<Item = u64>,
-        is_it: impl Fn(&Message) -> bool,
+        is_match: impl Fn(&Message) -> bool,
     ) -> Result<Option<SharedMessage>> {
         for seq in seqs {
-            let message = self.message(slot, channel, seq)?;
-            if message.as_ref().is_some_and(|message| is_it(message)) {
+            let message = self.message(raft_group, channel, seq)?;
+            if message.as_ref().is_some_and(|message| is_match(message)) {
                 return Ok(message);
             }
         }
@@ -313,68 +327,75 @@ impl Reader {
 
     fn summary(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         uid: &str,
         query: &SummaryQuery,
-        budget: &mut Budget,
+        budget: &mut SizeBudget,
     ) -> Result<Summary> {
         let channel = &query.channel;
         let range = (query.after.saturating_add(1), u64::MAX);
-        let mut recents = self.messages(slot, channel, range, query.count_max, false, budget)?;
+        let mut recents =
+            self.messages(raft_group, channel, range, query.count_max, false, budget)?;
         // A position-only query drops the payload, so it needs no budget.
-        let is_bare = recents.is_empty() && query.wants_place_only();
+        let is_bare = recents.is_empty() && query.is_metadata_only();
         if is_bare {
-            recents =
-                self.messages(slot, channel, range, query.count_max, false, &mut Budget::new(0))?;
+            recents = self.messages(
+                raft_group,
+                channel,
+                range,
+                query.count_max,
+                false,
+                &mut SizeBudget::new(0),
+            )?;
         }
-        let own_seq = match query.wants_place_only() {
+        let own_seq = match query.is_metadata_only() {
             true => None,
-            false => self.get(Table::Sent, &sent::key(slot, channel, uid)?, sent::decode)?,
+            false => self.get(Table::Sent, &sent::key(raft_group, channel, uid)?, sent::decode)?,
         };
         let mut summary = Summary {
             last_seq: match recents.first() {
                 Some(newest) => newest.seq,
-                None => self.last_seq(slot, channel)?,
+                None => self.last_seq(raft_group, channel)?,
             },
             own_seq: own_seq.unwrap_or_default(),
             recents,
         };
         if is_bare {
-            summary.leave_out_contents();
+            summary.strip_payloads();
         }
         Ok(summary)
     }
 
     /// The stream parts that a shard caches.
-    fn stream(&self, slot: SlotId, key: &StreamKey) -> Result<Vec<StreamPart>> {
-        let outline = stream::outline(slot, key)?;
+    fn stream(&self, raft_group: RaftGroupId, key: &StreamKey) -> Result<Vec<StreamPart>> {
+        let metadata = stream::metadata_range(raft_group, key)?;
         let mut parts = self
             .snapshot
-            .range(self.keyspace(Table::Stream), outline)
+            .range(self.keyspace(Table::Stream), metadata)
             .map(stream_part)
             .collect::<Result<Vec<StreamPart>>>()?;
-        let lanes = parts.iter().filter_map(|part| match part {
-            StreamPart::Lane { key, .. } => Some(key.clone()),
+        let substreams = parts.iter().filter_map(|part| match part {
+            StreamPart::Substream { key, .. } => Some(key.clone()),
             StreamPart::Head(_) | StreamPart::Text { .. } | StreamPart::Content { .. } => None,
         });
-        for lane in lanes.collect::<Vec<_>>() {
-            let texts = stream::texts(slot, key, &lane)?;
+        for substream in substreams.collect::<Vec<_>>() {
+            let texts = stream::text_prefix(raft_group, key, &substream)?;
             let last = self.snapshot.prefix(self.keyspace(Table::Stream), texts).rev();
-            let last = last.take(PARTS_REMEMBERED).map(stream_part);
+            let last = last.take(DEDUPE_PARTS).map(stream_part);
             let last = last.collect::<Result<Vec<StreamPart>>>()?;
             parts.extend(last.into_iter().rev());
         }
         Ok(parts)
     }
 
-    fn streams(&self, slot: SlotId, keys: &[StreamKey]) -> Result<Vec<StreamView>> {
+    fn streams(&self, raft_group: RaftGroupId, keys: &[StreamKey]) -> Result<Vec<StreamView>> {
         let mut views = Vec::new();
-        let mut budget = Budget::new(STREAMS_SIZE_MAX);
+        let mut budget = SizeBudget::new(STREAMS_SIZE_MAX);
         for key in keys {
-            let prefix = stream::prefix(slot, key)?;
+            let prefix = stream::prefix(raft_group, key)?;
             let parts = self.snapshot.prefix(self.keyspace(Table::Stream), prefix);
             let parts = parts.map(stream_part).collect::<Result<Vec<StreamPart>>>()?;
-            let view = StreamView::of(parts);
+            let view = StreamView::from_parts(parts);
             if !budget.take(view.size()) {
                 break;
             }
@@ -383,54 +404,57 @@ impl Reader {
         Ok(views)
     }
 
-    fn notices(
+    fn webhook_events(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         first: u64,
         count_max: usize,
         contents: bool,
-    ) -> Result<Vec<StoredNotice>> {
-        let mut budget = Budget::new(NOTICES_SIZE_MAX);
-        let mut notices = Vec::new();
-        let range = notice::key(slot, first.max(1))..=notice::key(slot, u64::MAX);
-        for row in self.snapshot.range(self.keyspace(Table::Notice), range).take(count_max) {
+    ) -> Result<Vec<QueuedWebhook>> {
+        let mut budget = SizeBudget::new(WEBHOOK_EVENTS_SIZE_MAX);
+        let mut events = Vec::new();
+        let range = notice::key(raft_group, first.max(1))..=notice::key(raft_group, u64::MAX);
+        for row in self.snapshot.range(self.keyspace(Table::WebhookEvent), range).take(count_max) {
             let (key, value) = row.into_inner().map_err(read_error)?;
             let (_, number) = notice::parse_key(&key)?;
             let row = notice::decode(&value)?;
-            let decoded = Notice::decode(&row.notice).ok();
+            let decoded = WebhookRecord::decode(&row.record).ok();
             let message = match &decoded {
-                Some(Notice::Stored { channel, seq, .. }) if contents => {
-                    self.message(slot, channel, *seq)?
+                Some(WebhookRecord::Stored { channel, seq, .. }) if contents => {
+                    self.message(raft_group, channel, *seq)?
                 }
                 _ => None,
             };
             let payload_size = message.as_ref().map_or(0, |message| message.payload.len());
-            if !budget.take(payload_size + row.notice.len()) {
+            if !budget.take(payload_size + row.record.len()) {
                 break;
             }
             let (total, time_ms) = (row.total, row.time_ms);
-            notices.push(StoredNotice { number, total, time_ms, notice: decoded, message });
+            events.push(QueuedWebhook { number, total, time_ms, record: decoded, message });
         }
-        Ok(notices)
+        Ok(events)
     }
 
     /// A Raft group's applied position and membership.
     pub(super) fn applied(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
     ) -> Result<(Option<jindou_core::id::LogId>, Option<bytes::Bytes>)> {
-        let key = |what| applied::key(slot, what);
+        let key = |kind| applied::key(raft_group, kind);
         let position =
-            self.get(Table::Applied, &key(applied::What::Position), applied::decode_position)?;
-        let membership =
-            self.get(Table::Applied, &key(applied::What::Membership), applied::decode_membership)?;
+            self.get(Table::Applied, &key(applied::RowKind::Position), applied::decode_position)?;
+        let membership = self.get(
+            Table::Applied,
+            &key(applied::RowKind::Membership),
+            applied::decode_membership,
+        )?;
         Ok((position, membership))
     }
 
-    pub(super) fn open_slot(&self, slot: SlotId) -> Result<OpenedSlot> {
-        let (applied, membership) = self.applied(slot)?;
-        let prefix = slot.0.to_be_bytes();
-        let rows = SlotRows {
+    pub(super) fn open_raft_group(&self, raft_group: RaftGroupId) -> Result<OpenedRaftGroup> {
+        let (applied, membership) = self.applied(raft_group)?;
+        let prefix = raft_group.0.to_be_bytes();
+        let rows = RaftGroupRows {
             applied,
             dedupe: self.scan(Table::Dedupe, &prefix, |key, value| {
                 Ok((dedupe::parse_key(key)?.1, dedupe::decode(value)?))
@@ -445,20 +469,24 @@ impl Reader {
             cluster: self.scan(Table::Cluster, &prefix, |key, value| {
                 Ok((cluster::parse_key(key)?.1, cluster::decode(value)?))
             })?,
-            notices: self
-                .get(Table::Notice, &notice::key(slot, notice::HEAD), notice::decode_head)?
-                .unwrap_or_else(NoticeHead::default),
+            webhook_queue: self
+                .get(
+                    Table::WebhookEvent,
+                    &notice::key(raft_group, notice::HEAD),
+                    notice::decode_head,
+                )?
+                .unwrap_or_else(WebhookQueueHead::default),
         };
-        Ok(OpenedSlot { rows, membership })
+        Ok(OpenedRaftGroup { rows, membership })
     }
 
     /// All encoded rows of a Raft group, table by table.
     pub(super) fn rows_of(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
     ) -> impl Iterator<Item = Result<(Table, UserKey, UserValue)>> {
         Table::ALL.into_iter().flat_map(move |table| {
-            let rows = self.rows(table, KeyRange::of(&slot.0.to_be_bytes()));
+            let rows = self.rows(table, KeyRange::with_prefix(&raft_group.0.to_be_bytes()));
             rows.map(move |row| row.map(|(key, value)| (table, key, value)))
         })
     }
@@ -480,13 +508,13 @@ fn stream_part(row: fjall::Guard) -> Result<StreamPart> {
     Ok(stream::decode(&key, &value)?.2)
 }
 
-impl Source for Reader {
+impl RowSource for Reader {
     fn keys(&self, table: Table, range: KeyRange) -> Keys<'_> {
         let rows = self.snapshot.range(self.keyspace(table), range.0);
         Box::new(rows.map(|row| row.key().map_err(read_error)))
     }
 
-    fn rows(&self, table: Table, range: KeyRange) -> RowsOf<'_> {
+    fn rows(&self, table: Table, range: KeyRange) -> RowIter<'_> {
         if table == Table::Message {
             return messages::range(&self.snapshot, self.keyspace(table), range);
         }
@@ -501,9 +529,12 @@ impl Source for Reader {
         self.snapshot.get(self.keyspace(table), key).map_err(read_error)
     }
 
-    fn seqs_of(&self, slot: SlotId, id: i64) -> Result<Vec<u64>> {
-        let hints = self.tables.lookups.find(&self.snapshot, vec![lookup::of_id(slot, id)])?;
-        Ok(hints.iter().map(|hint| hint.seq).collect())
+    fn candidate_seqs(&self, raft_group: RaftGroupId, id: i64) -> Result<Vec<u64>> {
+        let index_entries = self
+            .tables
+            .message_index
+            .find(&self.snapshot, vec![lookup::id_digest(raft_group, id)])?;
+        Ok(index_entries.iter().map(|index_entry| index_entry.seq).collect())
     }
 }
 
@@ -511,7 +542,7 @@ fn collect(
     channel: &ChannelId,
     rows: impl Iterator<Item = Result<(UserKey, UserValue)>>,
     count_max: usize,
-    budget: &mut Budget,
+    budget: &mut SizeBudget,
 ) -> Result<Vec<SharedMessage>> {
     let mut messages = Vec::new();
     for row in rows.take(count_max) {

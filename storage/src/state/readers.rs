@@ -7,9 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_core::{id::SlotId, row::Read};
+use jindou_core::{id::RaftGroupId, row::Read};
 
-use super::{read::Reader, writer::stand_back};
+use super::{read::Reader, writer::lower_priority};
 use crate::{
     completion::{Done, Outcome, Responses},
     error::StorageError,
@@ -22,70 +22,73 @@ const BATCH_TIME: Duration = Duration::from_micros(500);
 const READER_COUNT: usize = 2;
 
 /// A read request. Without `read`, it opens the Raft group.
-pub(super) struct Order {
+pub(super) struct ReadJob {
     pub(super) view: Arc<Reader>,
-    pub(super) slot: SlotId,
+    pub(super) raft_group: RaftGroupId,
     pub(super) read: Option<Read>,
     pub(super) done: Done,
 }
 
 /// On drop, the threads finish the queued reads and exit.
-pub(super) struct Readers {
-    orders: Option<flume::Sender<Order>>,
+pub(super) struct ReaderPool {
+    requests: Option<flume::Sender<ReadJob>>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Readers {
+impl ReaderPool {
     pub(super) fn start() -> io::Result<Self> {
-        let (sender, orders) = flume::unbounded();
+        let (sender, requests) = flume::unbounded();
         let threads = (0..READER_COUNT).map(|_| {
-            let orders = orders.clone();
+            let requests = requests.clone();
             Builder::new().name("state-reader".into()).spawn(move || {
-                stand_back();
-                serve(&orders);
+                lower_priority();
+                serve(&requests);
             })
         });
-        Ok(Self { orders: Some(sender), threads: threads.collect::<io::Result<_>>()? })
+        Ok(Self { requests: Some(sender), threads: threads.collect::<io::Result<_>>()? })
     }
 
-    pub(super) fn read(&self, order: Order) {
-        let rest = match &self.orders {
-            Some(orders) => orders.send(order).err().map(|flume::SendError(order)| order),
-            None => Some(order),
+    pub(super) fn read(&self, request: ReadJob) {
+        let unsent = match &self.requests {
+            Some(requests) => requests.send(request).err().map(|flume::SendError(request)| request),
+            None => Some(request),
         };
-        if let Some(order) = rest {
-            order.done.answer(Err(StorageError::Closed));
+        if let Some(request) = unsent {
+            request.done.respond(Err(StorageError::Closed));
         }
     }
 }
 
-impl Drop for Readers {
+impl Drop for ReaderPool {
     fn drop(&mut self) {
-        self.orders = None;
+        self.requests = None;
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
     }
 }
 
-fn serve(orders: &flume::Receiver<Order>) {
+fn serve(requests: &flume::Receiver<ReadJob>) {
     let mut responses = Responses::default();
-    while let Ok(first) = orders.recv() {
+    while let Ok(first) = requests.recv() {
         let begin = Instant::now();
-        let more = || (begin.elapsed() < BATCH_TIME).then(|| orders.try_recv().ok()).flatten();
-        for order in std::iter::once(first).chain(std::iter::from_fn(more)) {
-            if matches!(order.read, None | Some(Read::Users(_))) {
+        let more = || (begin.elapsed() < BATCH_TIME).then(|| requests.try_recv().ok()).flatten();
+        for request in std::iter::once(first).chain(std::iter::from_fn(more)) {
+            if matches!(request.read, None | Some(Read::Users(_))) {
                 // This read may be slow, so publish finished responses first.
                 responses.publish();
             }
-            let result = match &order.read {
-                Some(read) => Ok(Outcome::Rows(order.view.answer(order.slot, read))),
+            let result = match &request.read {
+                Some(read) => Ok(Outcome::Rows(request.view.execute(request.raft_group, read))),
                 None => {
-                    let opened = order.view.alarm().heed(order.view.open_slot(order.slot));
-                    opened.map(|opened| Outcome::Slot(Box::new(opened)))
+                    let opened = request
+                        .view
+                        .alarm()
+                        .check_read(request.view.open_raft_group(request.raft_group));
+                    opened.map(|opened| Outcome::RaftGroup(Box::new(opened)))
                 }
             };
-            responses.push(order.done, result);
+            responses.push(request.done, result);
         }
         responses.publish();
     }

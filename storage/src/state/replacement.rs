@@ -10,17 +10,17 @@ use std::{
 
 use fjall::{Keyspace, Readable as _, UserKey};
 use jindou_core::{
-    id::{LogId, SlotId},
+    id::{LogId, RaftGroupId},
     row::Row,
 };
 
 use super::{
     chunk::{self, CHUNK_SIZE_MAX},
-    owners::Changed,
+    owners::DirtyWords,
     store::StateStore,
 };
 use crate::{
-    keyspace::{Stored, Table, lookup::Hint},
+    keyspace::{Stored, Table, lookup::IndexEntry},
     scan::KeyRange,
 };
 
@@ -29,20 +29,20 @@ const REMOVE_COUNT: usize = 2_000;
 
 /// A completed replacement.
 pub(super) struct Replaced {
-    pub(super) slot: SlotId,
+    pub(super) raft_group: RaftGroupId,
     /// The snapshot's applied position.
     pub(super) applied: Option<LogId>,
 }
 
 /// A replacement in progress. Restarting it is idempotent.
 pub(super) struct Replacement {
-    slot: SlotId,
+    raft_group: RaftGroupId,
     chunks: BufReader<File>,
     /// Snapshot bytes not yet installed.
-    left: u64,
+    remaining_size: u64,
     next: u32,
     /// Deletion progress; `None` once all old rows are deleted.
-    removed: Option<Removed>,
+    deletion: Option<DeletionCursor>,
     /// The position and membership rows, which are written last.
     last: Vec<(Vec<u8>, Vec<u8>)>,
     applied: Option<LogId>,
@@ -50,7 +50,7 @@ pub(super) struct Replacement {
 
 /// Progress in deleting the old rows.
 #[derive(Default)]
-struct Removed {
+struct DeletionCursor {
     /// The number of fully deleted key ranges.
     range_count: usize,
     /// The last deleted key in the current range.
@@ -59,28 +59,28 @@ struct Removed {
 
 impl Replacement {
     /// `file` must be positioned at its start.
-    pub(super) fn new(slot: SlotId, file: File, size: u64) -> Self {
+    pub(super) fn new(raft_group: RaftGroupId, file: File, size: u64) -> Self {
         Self {
-            slot,
+            raft_group,
             chunks: BufReader::new(file),
-            left: size,
+            remaining_size: size,
             next: 0,
-            removed: Some(Removed::default()),
+            deletion: Some(DeletionCursor::default()),
             last: Vec::new(),
             applied: None,
         }
     }
 
-    pub(super) fn left(&self) -> u64 {
-        self.left
+    pub(super) fn remaining_size(&self) -> u64 {
+        self.remaining_size
     }
 
     /// Performs one step. Errors are fatal.
-    pub(super) fn go_on(&mut self, store: &mut StateStore) -> Result<Option<Replaced>, String> {
+    pub(super) fn step(&mut self, store: &mut StateStore) -> Result<Option<Replaced>, String> {
         let text = |e: fjall::Error| e.to_string();
-        if let Some(removed) = &mut self.removed {
-            if removed.go_on(self.slot, store).map_err(text)? {
-                self.removed = None;
+        if let Some(removed) = &mut self.deletion {
+            if removed.step(self.raft_group, store).map_err(text)? {
+                self.deletion = None;
             }
             return Ok(None);
         }
@@ -92,15 +92,15 @@ impl Replacement {
             batch.insert(store.tables().get(Table::Applied), key, value);
         }
         store.commit_raw(batch, 256, &[]).and_then(|()| store.sync()).map_err(text)?;
-        Ok(Some(Replaced { slot: self.slot, applied: self.applied }))
+        Ok(Some(Replaced { raft_group: self.raft_group, applied: self.applied }))
     }
 
     /// Writes the next chunk's rows. Returns whether it was the last.
     fn add_chunk(&mut self, store: &mut StateStore) -> Result<bool, String> {
         let bytes = read_chunk(&mut self.chunks).map_err(|e| e.to_string())?;
-        let chunk = chunk::parse(&bytes, self.slot, self.next).map_err(|e| e.to_string())?;
-        let (mut batch, mut hints) = (store.batch(), Vec::new());
-        let (owners, mut changed) = (&store.tables().owners, Changed::default());
+        let chunk = chunk::parse(&bytes, self.raft_group, self.next).map_err(|e| e.to_string())?;
+        let (mut batch, mut index_entries) = (store.batch(), Vec::new());
+        let (filter, mut changed) = (&store.tables().filter, DirtyWords::default());
         for row in chunk.rows {
             if let Stored::Applied(position) = row.stored {
                 self.applied = Some(position);
@@ -109,26 +109,26 @@ impl Replacement {
                 self.last.push((row.key.to_vec(), row.value.to_vec()));
                 continue;
             }
-            owners.add(row.table, row.key, &mut changed);
+            filter.add(row.table, row.key, &mut changed);
             batch.insert(store.tables().get(row.table), row.key, row.value);
             if let Stored::Row(Row::Message(message)) = &row.stored {
-                hints.extend(Hint::of(self.slot, message));
+                index_entries.extend(IndexEntry::for_message(self.raft_group, message));
             }
         }
-        let size = bytes.len() as u64 + owners.write(changed, &mut batch);
-        store.commit_raw(batch, size, &hints).map_err(|e| e.to_string())?;
+        let size = bytes.len() as u64 + filter.write(changed, &mut batch);
+        store.commit_raw(batch, size, &index_entries).map_err(|e| e.to_string())?;
         self.next += 1;
-        self.left = self.left.saturating_sub(bytes.len() as u64);
+        self.remaining_size = self.remaining_size.saturating_sub(bytes.len() as u64);
         Ok(chunk.last)
     }
 }
 
-impl Removed {
+impl DeletionCursor {
     /// Deletes more rows and returns whether none remain. Unmerged index entries are left behind;
     /// they are harmless false positives.
-    fn go_on(&mut self, slot: SlotId, store: &mut StateStore) -> fjall::Result<bool> {
+    fn step(&mut self, raft_group: RaftGroupId, store: &mut StateStore) -> fjall::Result<bool> {
         let mut count = REMOVE_COUNT;
-        for (keyspace, prefix) in store.ranges_of(slot).into_iter().skip(self.range_count) {
+        for (keyspace, prefix) in store.ranges_of(raft_group).into_iter().skip(self.range_count) {
             let keys = self.next_keys(&prefix, &keyspace, store, count)?;
             count -= keys.len();
             self.key = keys.last().cloned();
@@ -148,7 +148,7 @@ impl Removed {
         store: &StateStore,
         count: usize,
     ) -> fjall::Result<Vec<UserKey>> {
-        let KeyRange((start, end)) = KeyRange::of(prefix);
+        let KeyRange((start, end)) = KeyRange::with_prefix(prefix);
         // Skip the tombstones already written.
         let from = self.key.as_ref().map_or(start, |key| Bound::Excluded(key.to_vec()));
         let rows = store.snapshot().range(keyspace, (from, end));

@@ -2,20 +2,20 @@
 
 use bytes::Bytes;
 use jindou_core::{
-    id::SlotId,
+    id::RaftGroupId,
     row::{Read, Rows},
 };
 
-use super::pending::Handed;
+use super::pending::PreparedRows;
 use crate::{
     completion::{CompletionSender, Done, Outcome},
     error::StorageError,
 };
 
 pub(super) enum Request {
-    Persist { rows: Handed, size: usize, from: CompletionSender },
-    Query(Query, SlotId, Done),
-    Install(Install, SlotId, Done),
+    Persist { rows: PreparedRows, size: usize, from: CompletionSender },
+    Query(Query, RaftGroupId, Done),
+    Install(Install, RaftGroupId, Done),
     Sync(Done),
     Stop,
 }
@@ -35,21 +35,21 @@ pub(super) enum Install {
 
 impl Request {
     /// The Raft group that the request targets.
-    pub(super) fn slot(&self) -> Option<SlotId> {
+    pub(super) fn raft_group(&self) -> Option<RaftGroupId> {
         match self {
-            Self::Persist { rows, .. } => Some(rows.slot),
-            Self::Query(_, slot, _) | Self::Install(_, slot, _) => Some(*slot),
+            Self::Persist { rows, .. } => Some(rows.raft_group),
+            Self::Query(_, raft_group, _) | Self::Install(_, raft_group, _) => Some(*raft_group),
             Self::Sync(_) | Self::Stop => None,
         }
     }
 
-    pub(super) fn refuse(self, error: &StorageError) {
+    pub(super) fn reject(self, error: &StorageError) {
         match self {
             Self::Query(Query::Read(_), _, done) => {
-                done.answer(Ok(Outcome::Rows(Rows::Failed(error.to_string()))));
+                done.respond(Ok(Outcome::Rows(Rows::Failed(error.to_string()))));
             }
             Self::Query(_, _, done) | Self::Install(_, _, done) | Self::Sync(done) => {
-                done.answer(Err(error.clone()));
+                done.respond(Err(error.clone()));
             }
             Self::Persist { .. } | Self::Stop => {}
         }

@@ -7,25 +7,25 @@ use fjall::{
     Snapshot, UserKey,
     config::{BlockSizePolicy, FilterPolicy},
 };
-use jindou_core::{id::SlotId, row::Row};
+use jindou_core::{id::RaftGroupId, row::Row};
 
 use super::{
     StateOptions,
-    lookups::{LookupTables, Lookups},
+    lookups::{IndexWriter, MessageIndex},
     messages,
-    owners::{Changed, Owners},
+    owners::{DirtyWords, PrefixFilter},
     pending::Pending,
 };
 use crate::{
-    alarm::Alarm,
+    alarm::FatalAlarm,
     database::{self, STATE_WORKER_COUNT},
     engine_log,
     error::{OpenError, StorageError, read_error},
-    janitor::{Janitor, Watched},
+    janitor::{FlushScheduler, WatchedKeyspace},
     journal::Unsynced,
-    keyspace::{self, Stored, Table, install, lookup, lookup::Hint, message, owner},
-    merger::Merger,
-    synced::Commits,
+    keyspace::{self, Stored, Table, install, lookup, lookup::IndexEntry, message, owner},
+    merger::L0Compactor,
+    synced::CommitTracker,
 };
 
 /// The journal size at which fjall seals memtables itself. The flush scheduler acts earlier.
@@ -35,8 +35,8 @@ const JOURNAL_SIZE_MAX: u64 = 512 << 20;
 #[derive(Clone)]
 pub(super) struct Tables {
     tables: [Keyspace; Table::ALL.len()],
-    pub(super) lookups: LookupTables,
-    pub(super) owners: Owners,
+    pub(super) message_index: MessageIndex,
+    pub(super) filter: PrefixFilter,
 }
 
 impl Tables {
@@ -55,7 +55,7 @@ impl Tables {
             applied,
             stream,
             dated,
-            notice,
+            event,
         ] = &self.tables;
         match table {
             Table::Message => message,
@@ -70,18 +70,18 @@ impl Tables {
             Table::Cluster => cluster,
             Table::Applied => applied,
             Table::Stream => stream,
-            Table::Dated => dated,
-            Table::Notice => notice,
+            Table::CreationTime => dated,
+            Table::WebhookEvent => event,
         }
     }
 }
 
 pub(super) struct StateStore {
     // Dropped before the database.
-    janitor: Janitor,
+    flush_scheduler: FlushScheduler,
     tables: Tables,
-    lookups: Lookups,
-    commits: Commits,
+    index_writer: IndexWriter,
+    commits: CommitTracker,
     /// Bytes committed since the last [`Self::sync`], which the log must retain. Runs count
     /// uncompressed.
     unsynced_size: u64,
@@ -91,8 +91,8 @@ pub(super) struct StateStore {
 }
 
 impl StateStore {
-    pub(super) fn open(options: &StateOptions, alarm: Alarm) -> Result<Self, OpenError> {
-        let failed = |e| OpenError::of(&options.path, e);
+    pub(super) fn open(options: &StateOptions, alarm: FatalAlarm) -> Result<Self, OpenError> {
+        let failed = |e| OpenError::from_engine(&options.path, e);
         let (database, commits) = database::open(&options.path, Unsynced::Tail, || {
             Database::builder(&options.path)
                 .worker_threads(STATE_WORKER_COUNT)
@@ -109,13 +109,17 @@ impl StateStore {
         let Ok(tables) = tables.try_into() else {
             return Err(OpenError::Storage(StorageError::Closed));
         };
-        let found = |e| OpenError::found(&options.path, e);
-        let owners = database.keyspace(owner::NAME, by_range).map_err(failed)?;
-        let owners = Owners::open(owners, &database.snapshot()).map_err(found)?;
-        let tables = Tables { tables, lookups: open_lookups(&database).map_err(failed)?, owners };
-        let mut watched: Vec<Watched> = Table::ALL
+        let found = |e| OpenError::from_read(&options.path, e);
+        let filter = database.keyspace(owner::NAME, range_options).map_err(failed)?;
+        let filter = PrefixFilter::open(filter, &database.snapshot()).map_err(found)?;
+        let tables = Tables {
+            tables,
+            message_index: open_message_index(&database).map_err(failed)?,
+            filter,
+        };
+        let mut watched: Vec<WatchedKeyspace> = Table::ALL
             .into_iter()
-            .map(|table| Watched {
+            .map(|table| WatchedKeyspace {
                 keyspace: tables.get(table).clone(),
                 memtable_size_max: match table {
                     Table::Message => options.memtable_size_max,
@@ -130,26 +134,35 @@ impl StateStore {
                     | Table::Cluster
                     | Table::Applied
                     | Table::Stream
-                    | Table::Dated
-                    | Table::Notice => options.memtable_size_max / 4,
+                    | Table::CreationTime
+                    | Table::WebhookEvent => options.memtable_size_max / 4,
                 },
             })
             .collect();
-        let LookupTables { new, placed } = &tables.lookups;
-        watched.extend([new, placed, &tables.owners.keyspace].map(|keyspace| Watched {
+        let MessageIndex { new, sorted } = &tables.message_index;
+        watched.extend([new, sorted, &tables.filter.keyspace].map(|keyspace| WatchedKeyspace {
             keyspace: keyspace.clone(),
             memtable_size_max: options.memtable_size_max / 4,
         }));
-        let merger = Merger::new(database.clone(), alarm);
-        let janitor = Janitor::start("state", &options.path, watched, merger, options.rest)
-            .map_err(|source| OpenError::Thread { source })?;
+        let compactor = L0Compactor::new(database.clone(), alarm);
+        let flush_scheduler =
+            FlushScheduler::start("state", &options.path, watched, compactor, options.idle_timeout)
+                .map_err(|source| OpenError::Thread { source })?;
         let view = database.snapshot();
-        let lookups =
-            Lookups::open(tables.lookups.clone(), &view, options.new_hints_max).map_err(found)?;
-        let mut store =
-            Self { janitor, tables, lookups, commits, unsynced_size: 0, dirty_size: 0, database };
-        store.complete_lookups().map_err(found)?;
-        store.complete_owners().map_err(found)?;
+        let index_writer =
+            IndexWriter::open(tables.message_index.clone(), &view, options.index_buffer_max)
+                .map_err(found)?;
+        let mut store = Self {
+            flush_scheduler,
+            tables,
+            index_writer,
+            commits,
+            unsynced_size: 0,
+            dirty_size: 0,
+            database,
+        };
+        store.ensure_message_index().map_err(found)?;
+        store.ensure_prefix_filter().map_err(found)?;
         Ok(store)
     }
 
@@ -158,11 +171,16 @@ impl StateStore {
     }
 
     /// The keyspace and key prefix of every range that belongs to a Raft group.
-    pub(super) fn ranges_of(&self, slot: SlotId) -> Vec<(Keyspace, Vec<u8>)> {
-        let rows = Table::ALL.map(|table| (self.tables.get(table), slot.0.to_be_bytes().to_vec()));
-        let hints = (0..=self.lookups.last_era())
-            .map(|era| (&self.tables.lookups.placed, lookup::slot_prefix(era, slot)));
-        rows.into_iter().chain(hints).map(|(keyspace, prefix)| (keyspace.clone(), prefix)).collect()
+    pub(super) fn ranges_of(&self, raft_group: RaftGroupId) -> Vec<(Keyspace, Vec<u8>)> {
+        let rows =
+            Table::ALL.map(|table| (self.tables.get(table), raft_group.0.to_be_bytes().to_vec()));
+        let index_entries = (0..=self.index_writer.last_partition()).map(|partition| {
+            (&self.tables.message_index.sorted, lookup::raft_group_prefix(partition, raft_group))
+        });
+        rows.into_iter()
+            .chain(index_entries)
+            .map(|(keyspace, prefix)| (keyspace.clone(), prefix))
+            .collect()
     }
 
     /// A point-in-time view of the committed rows.
@@ -174,15 +192,15 @@ impl StateStore {
     pub(super) fn commit(&mut self, pending: Pending) -> fjall::Result<()> {
         let mut batch = self.database.batch();
         let mut removed_from = BTreeSet::new();
-        let mut changed = Changed::default();
+        let mut changed = DirtyWords::default();
         let (logged_size, mut rows_size) = (pending.size(), 0);
-        let mut size = self.lookups.add(&mut batch, pending.hints());
+        let mut size = self.index_writer.add(&mut batch, pending.index_entries());
         for row in pending.into_changes() {
             rows_size += row.size();
             let keyspace = self.tables.get(row.table);
             match row.value {
                 Some(value) => {
-                    self.tables.owners.add(row.table, &row.key, &mut changed);
+                    self.tables.filter.add(row.table, &row.key, &mut changed);
                     batch.insert(keyspace, row.key, value);
                 }
                 None => {
@@ -191,9 +209,9 @@ impl StateStore {
                 }
             }
         }
-        size += self.tables.owners.write(changed, &mut batch);
+        size += self.tables.filter.write(changed, &mut batch);
         for table in removed_from {
-            self.commits.number(&mut batch, self.tables.get(table));
+            self.commits.stamp(&mut batch, self.tables.get(table));
         }
         // Runs are smaller here than in the log.
         self.unsynced_size += logged_size.saturating_sub(rows_size);
@@ -205,10 +223,10 @@ impl StateStore {
         &mut self,
         mut batch: fjall::OwnedWriteBatch,
         size: u64,
-        hints: &[Hint],
+        index_entries: &[IndexEntry],
     ) -> fjall::Result<()> {
-        let hints_size = self.lookups.add(&mut batch, hints);
-        self.write(batch, size + hints_size)
+        let index_size = self.index_writer.add(&mut batch, index_entries);
+        self.write(batch, size + index_size)
     }
 
     /// Removes rows of a keyspace.
@@ -218,14 +236,14 @@ impl StateStore {
         }
         let (mut batch, size) = (self.batch(), keys.len() as u64 * 64);
         keys.into_iter().for_each(|key| batch.remove(from, key));
-        self.commits.number(&mut batch, from);
+        self.commits.stamp(&mut batch, from);
         self.write(batch, size)
     }
 
     /// The install marker keyspace of older formats, if present.
-    pub(super) fn old_install_marks(&self) -> fjall::Result<Option<Keyspace>> {
+    pub(super) fn legacy_install_markers(&self) -> fjall::Result<Option<Keyspace>> {
         let exists = self.database.keyspace_exists(install::NAME);
-        exists.then(|| self.database.keyspace(install::NAME, plain)).transpose()
+        exists.then(|| self.database.keyspace(install::NAME, base_options)).transpose()
     }
 
     pub(super) fn delete(&self, keyspace: Keyspace) -> fjall::Result<()> {
@@ -233,10 +251,10 @@ impl StateStore {
     }
 
     fn write(&mut self, mut batch: fjall::OwnedWriteBatch, size: u64) -> fjall::Result<()> {
-        self.commits.number(&mut batch, self.tables.get(Table::Applied));
+        self.commits.stamp(&mut batch, self.tables.get(Table::Applied));
         batch.commit()?;
         self.commits.committed();
-        self.janitor.wrote(size);
+        self.flush_scheduler.record_write(size);
         self.unsynced_size += size;
         self.dirty_size += size;
         Ok(())
@@ -248,7 +266,7 @@ impl StateStore {
 
     /// Flushes so that the next startup has little to replay.
     pub(super) fn close(&self) -> fjall::Result<()> {
-        database::settle(&self.database)
+        database::flush_for_shutdown(&self.database)
     }
 
     /// Approximate bytes that a power loss would discard.
@@ -280,71 +298,72 @@ impl StateStore {
 
 /// Opens the message index. An incomplete one is deleted first, because a rebuild would duplicate
 /// its entries under other keys.
-fn open_lookups(database: &Database) -> fjall::Result<LookupTables> {
+fn open_message_index(database: &Database) -> fjall::Result<MessageIndex> {
     let names = [lookup::NEW_NAME, lookup::NAME];
     let is_complete = database.keyspace_exists(lookup::NEW_NAME)
-        && database.keyspace(lookup::NEW_NAME, plain)?.contains_key(lookup::COMPLETE)?;
+        && database.keyspace(lookup::NEW_NAME, base_options)?.contains_key(lookup::COMPLETE)?;
     for name in names.into_iter().filter(|name| !is_complete && database.keyspace_exists(name)) {
-        database.delete_keyspace(database.keyspace(name, plain)?)?;
+        database.delete_keyspace(database.keyspace(name, base_options)?)?;
     }
-    Ok(LookupTables {
-        new: database.keyspace(lookup::NEW_NAME, plain)?,
-        placed: database.keyspace(lookup::NAME, by_range)?,
+    Ok(MessageIndex {
+        new: database.keyspace(lookup::NEW_NAME, base_options)?,
+        sorted: database.keyspace(lookup::NAME, range_options)?,
     })
 }
 
 /// Entries per commit while building the index.
-const COMPLETE_COUNT: usize = 10_000;
+const INDEX_BUILD_BATCH: usize = 10_000;
 
 impl StateStore {
     /// Migration: builds the prefix filter if it is incomplete.
-    fn complete_owners(&mut self) -> Result<(), StorageError> {
-        let (owners, view) = (&self.tables.owners, self.snapshot());
-        if view.contains_key(&owners.keyspace, owner::COMPLETE).map_err(read_error)? {
+    fn ensure_prefix_filter(&mut self) -> Result<(), StorageError> {
+        let (filter, view) = (&self.tables.filter, self.snapshot());
+        if view.contains_key(&filter.keyspace, owner::COMPLETE).map_err(read_error)? {
             return Ok(());
         }
         if !view.is_empty(self.tables.get(Table::Message)).map_err(read_error)? {
             tracing::info!("building the channel and user Bloom filter");
         }
-        let (mut batch, mut changed) = (self.batch(), Changed::default());
+        let (mut batch, mut changed) = (self.batch(), DirtyWords::default());
         for table in owner::TABLES {
-            owners.add_all(table, self.tables.get(table), &view, &mut changed)?;
+            filter.add_all(table, self.tables.get(table), &view, &mut changed)?;
         }
-        let size = owners.write(changed, &mut batch);
-        batch.insert(&owners.keyspace, owner::COMPLETE, []);
+        let size = filter.write(changed, &mut batch);
+        batch.insert(&filter.keyspace, owner::COMPLETE, []);
         self.write(batch, size).map_err(read_error)
     }
 
     /// Migration: builds the message index if it is incomplete.
-    fn complete_lookups(&mut self) -> Result<(), StorageError> {
-        let new = self.tables.lookups.new.clone();
+    fn ensure_message_index(&mut self) -> Result<(), StorageError> {
+        let new = self.tables.message_index.new.clone();
         if new.get(lookup::COMPLETE).map_err(read_error)?.is_some() {
             return Ok(());
         }
-        let (mut hints, mut count) = (Vec::new(), 0);
-        for row in self.snapshot().iter(self.tables.get(Table::Message)).flat_map(messages::singly)
+        let (mut index_entries, mut count) = (Vec::new(), 0);
+        for row in
+            self.snapshot().iter(self.tables.get(Table::Message)).flat_map(messages::expand_row)
         {
             let (key, value) = row?;
-            if let (slot, Stored::Row(Row::Message(message))) =
+            if let (raft_group, Stored::Row(Row::Message(message))) =
                 keyspace::decode(Table::Message, &key, &value)?
             {
-                hints.extend(Hint::of(slot, &message));
+                index_entries.extend(IndexEntry::for_message(raft_group, &message));
                 count += 1;
             }
-            if hints.len() >= COMPLETE_COUNT {
-                self.commit_raw(self.batch(), 0, &hints).map_err(read_error)?;
-                hints.clear();
+            if index_entries.len() >= INDEX_BUILD_BATCH {
+                self.commit_raw(self.batch(), 0, &index_entries).map_err(read_error)?;
+                index_entries.clear();
             }
         }
-        for name in lookup::OLD_NAMES {
+        for name in lookup::LEGACY_NAMES {
             if self.database.keyspace_exists(name) {
-                let old = self.database.keyspace(name, plain).map_err(read_error)?;
+                let old = self.database.keyspace(name, base_options).map_err(read_error)?;
                 self.database.delete_keyspace(old).map_err(read_error)?;
             }
         }
         let mut batch = self.batch();
         batch.insert(&new, lookup::COMPLETE, []);
-        self.commit_raw(batch, 0, &hints).map_err(read_error)?;
+        self.commit_raw(batch, 0, &index_entries).map_err(read_error)?;
         if count > 0 {
             tracing::info!(messages = count, "built the message index");
         }
@@ -353,18 +372,18 @@ impl StateStore {
 }
 
 /// The flush scheduler seals memtables, and the state thread syncs.
-fn plain() -> KeyspaceCreateOptions {
+fn base_options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default().manual_journal_persist(true).max_memtable_size(u64::MAX)
 }
 
 /// Range reads do not use filters.
-fn by_range() -> KeyspaceCreateOptions {
-    plain().filter_policy(FilterPolicy::disabled())
+fn range_options() -> KeyspaceCreateOptions {
+    base_options().filter_policy(FilterPolicy::disabled())
 }
 
 pub(crate) fn table_options(table: Table) -> KeyspaceCreateOptions {
     match table {
-        Table::Message => by_range()
+        Table::Message => range_options()
             .data_block_size_policy(BlockSizePolicy::all(8 << 10))
             .with_kv_separation(Some(
                 KvSeparationOptions::default().separation_threshold(message::SEPARATED_SIZE_MIN),
@@ -376,8 +395,8 @@ pub(crate) fn table_options(table: Table) -> KeyspaceCreateOptions {
         | Table::Received
         | Table::Cluster
         | Table::Stream
-        | Table::Dated
-        | Table::Notice => by_range(),
-        Table::Sent | Table::Channel | Table::Device | Table::Applied => plain(),
+        | Table::CreationTime
+        | Table::WebhookEvent => range_options(),
+        Table::Sent | Table::Channel | Table::Device | Table::Applied => base_options(),
     }
 }

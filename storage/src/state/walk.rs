@@ -10,9 +10,9 @@ use crate::{
 };
 
 /// Unrelated rows to step over before seeking.
-const PASSED_MAX: usize = 8;
+const SKIP_COUNT_MAX: usize = 8;
 
-pub(super) struct Walk<'a> {
+pub(super) struct PrefixScanner<'a> {
     snapshot: &'a Snapshot,
     tables: &'a Tables,
     table: Table,
@@ -21,7 +21,7 @@ pub(super) struct Walk<'a> {
     next: Option<(UserKey, UserValue)>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> PrefixScanner<'a> {
     pub(super) fn new(snapshot: &'a Snapshot, tables: &'a Tables, table: Table) -> Self {
         Self { snapshot, tables, table, rows: None, next: None }
     }
@@ -32,14 +32,15 @@ impl<'a> Walk<'a> {
         prefix: &[u8],
         mut take: impl FnMut(&[u8], &[u8]) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        if !self.tables.owners.may_have(self.table, prefix) {
+        if !self.tables.filter.may_contain(self.table, prefix) {
             return Ok(());
         }
-        let is_before = |walk: &Self| walk.next.as_ref().is_some_and(|(key, _)| &**key < prefix);
-        let mut passed = 0;
-        while passed < PASSED_MAX && is_before(self) {
+        let is_before =
+            |scanner: &Self| scanner.next.as_ref().is_some_and(|(key, _)| &**key < prefix);
+        let mut skipped = 0;
+        while skipped < SKIP_COUNT_MAX && is_before(self) {
             self.step()?;
-            passed += 1;
+            skipped += 1;
         }
         if self.rows.is_none() || is_before(self) {
             self.rows = Some(self.snapshot.range(self.tables.get(self.table), prefix..));

@@ -20,19 +20,19 @@ use std::{
 };
 
 use flume::{RecvTimeoutError, TryRecvError};
-use jindou_core::id::{LogId, SlotId};
+use jindou_core::id::{LogId, RaftGroupId};
 
 use super::{
     OnSynced, StateOptions, export,
     install::Installs,
     pending::Pending,
     read::Reader,
-    readers::{Order, Readers},
+    readers::{ReadJob, ReaderPool},
     request::{Install, Query, Request},
     store::StateStore,
 };
 use crate::{
-    alarm::Alarm,
+    alarm::FatalAlarm,
     completion::{CompletionSender, Done, Outcome, Responses},
     error::{OpenError, StorageError},
     idle::OnIdle,
@@ -46,9 +46,9 @@ const BATCH_SIZE_MAX: u64 = 4 << 20;
 const DIRTY_SIZE_MAX: u64 = 768 << 10;
 /// How long rows wait for a commit unless a read needs them. At 1,000 messages per second, 100
 /// share each wake-up and commit.
-const GATHER_TIME: Duration = Duration::from_millis(100);
+const BATCH_DELAY: Duration = Duration::from_millis(100);
 /// Queued bytes that trigger an immediate commit.
-pub(super) const GATHER_SIZE_MAX: usize = 1 << 20;
+pub(super) const COMMIT_TRIGGER_SIZE: usize = 1 << 20;
 /// State threads yield the CPU to shards and the log thread, which are on every message's critical
 /// path.
 const NICENESS: i32 = 5;
@@ -59,18 +59,18 @@ pub(super) struct Inbox {
     /// Queued row bytes.
     pub(super) size: Arc<AtomicUsize>,
     /// Whether a caller is waiting for a queued request.
-    pub(super) hurry: Arc<AtomicBool>,
+    pub(super) is_urgent: Arc<AtomicBool>,
 }
 
-pub(super) struct Writer {
+pub(super) struct StateWriter {
     // Dropped before the database.
-    readers: Readers,
+    readers: ReaderPool,
     store: StateStore,
     installs: Installs,
     /// Requests for Raft groups that are installing a snapshot.
-    held: BTreeMap<SlotId, Vec<Request>>,
+    deferred: BTreeMap<RaftGroupId, Vec<Request>>,
     inbox: Inbox,
-    alarm: Alarm,
+    alarm: FatalAlarm,
     on_synced: OnSynced,
     sync_interval: Duration,
     sync_size_max: u64,
@@ -81,7 +81,7 @@ pub(super) struct Writer {
     /// The snapshot shared by this turn's reads.
     view: Option<Arc<Reader>>,
     /// Committed but unsynced positions, and the sync deadline.
-    unsynced: BTreeMap<SlotId, LogId>,
+    unsynced: BTreeMap<RaftGroupId, LogId>,
     sync_at: Option<Instant>,
     failure: Option<StorageError>,
     responses: Responses,
@@ -92,16 +92,16 @@ pub(super) struct Writer {
 }
 
 /// Lowers the priority of this thread and the threads it spawns.
-pub(super) fn stand_back() {
+pub(super) fn lower_priority() {
     // Best effort.
     let _ = rustix::process::nice(NICENESS);
 }
 
 /// Opens the database on a low-priority thread, so that fjall's workers inherit that priority.
-fn open_store(options: &StateOptions, alarm: Alarm) -> Result<StateStore, OpenError> {
+fn open_store(options: &StateOptions, alarm: FatalAlarm) -> Result<StateStore, OpenError> {
     let opened = thread::scope(|scope| {
         let opener = scope.spawn(|| {
-            stand_back();
+            lower_priority();
             StateStore::open(options, alarm)
         });
         opener.join()
@@ -112,21 +112,21 @@ fn open_store(options: &StateOptions, alarm: Alarm) -> Result<StateStore, OpenEr
     })?
 }
 
-impl Writer {
+impl StateWriter {
     pub(super) fn open(
         options: &StateOptions,
         inbox: Inbox,
         on_fatal: OnFatal,
         on_synced: OnSynced,
     ) -> Result<Self, OpenError> {
-        let alarm = Alarm::new("state", &options.path, on_fatal);
+        let alarm = FatalAlarm::new("state", &options.path, on_fatal);
         let store = open_store(options, alarm.clone())?;
         let installs = Installs::open(&options.install_path, &store)?;
-        let readers = Readers::start().map_err(|source| OpenError::Thread { source })?;
+        let readers = ReaderPool::start().map_err(|source| OpenError::Thread { source })?;
         Ok(Self {
             readers,
             store,
-            held: installs.replacing().map(|slot| (slot, Vec::new())).collect(),
+            deferred: installs.replacing().map(|raft_group| (raft_group, Vec::new())).collect(),
             installs,
             inbox,
             alarm,
@@ -141,7 +141,7 @@ impl Writer {
             sync_at: None,
             failure: None,
             responses: Responses::default(),
-            idle_after: 2 * options.rest,
+            idle_after: 2 * options.idle_timeout,
             on_idle: options.on_idle.clone(),
             is_idle: true,
         })
@@ -157,7 +157,7 @@ impl Writer {
         let first = if self.commit_at.is_some() { Some(None) } else { self.next() };
         let Some(first) = first else { return false };
         let mut next = first.or_else(|| {
-            self.gather();
+            self.wait_for_batch();
             self.inbox.requests.try_recv().ok()
         });
         while let Some(request) = next {
@@ -171,33 +171,33 @@ impl Writer {
             }
             next = self.inbox.requests.try_recv().ok();
         }
-        if self.gather_time_left().is_none() {
+        if self.remaining_batch_delay().is_none() {
             self.commit();
         }
         self.view = None;
         self.sync_if_due();
         self.responses.publish();
         self.write_back_if_due();
-        if !self.held.is_empty() {
-            self.replace_more();
+        if !self.deferred.is_empty() {
+            self.step_install();
             self.responses.publish();
         }
         true
     }
 
     /// Lets rows accumulate until the batch delay expires or an urgent request arrives.
-    fn gather(&self) {
-        while !self.inbox.hurry.swap(false, Ordering::Acquire)
-            && let Some(left) = self.gather_time_left()
+    fn wait_for_batch(&self) {
+        while !self.inbox.is_urgent.swap(false, Ordering::Acquire)
+            && let Some(left) = self.remaining_batch_delay()
         {
             thread::park_timeout(left);
         }
     }
 
     /// Returns `None` if no rows are pending or a commit is due.
-    fn gather_time_left(&self) -> Option<Duration> {
-        let has_room = self.inbox.size.load(Ordering::Relaxed) < GATHER_SIZE_MAX;
-        let commit_at = self.commit_at.filter(|_| has_room && self.held.is_empty())?;
+    fn remaining_batch_delay(&self) -> Option<Duration> {
+        let has_capacity = self.inbox.size.load(Ordering::Relaxed) < COMMIT_TRIGGER_SIZE;
+        let commit_at = self.commit_at.filter(|_| has_capacity && self.deferred.is_empty())?;
         commit_at.checked_duration_since(Instant::now())
     }
 
@@ -206,7 +206,7 @@ impl Writer {
     fn next(&mut self) -> Option<Option<Request>> {
         let requests = &self.inbox.requests;
         let request = match self.sync_at {
-            _ if !self.held.is_empty() => requests.try_recv().map_err(|e| match e {
+            _ if !self.deferred.is_empty() => requests.try_recv().map_err(|e| match e {
                 TryRecvError::Empty => RecvTimeoutError::Timeout,
                 TryRecvError::Disconnected => RecvTimeoutError::Disconnected,
             }),
@@ -217,7 +217,7 @@ impl Writer {
         match request {
             Ok(request) => Some(Some(request)),
             Err(RecvTimeoutError::Timeout) => {
-                if self.sync_at.is_none() && self.held.is_empty() {
+                if self.sync_at.is_none() && self.deferred.is_empty() {
                     self.on_idle.call();
                     self.is_idle = true;
                 }
@@ -234,36 +234,38 @@ impl Writer {
             self.failure = self.alarm.raised().cloned();
         }
         if let Some(failure) = &self.failure {
-            self.refuse(request, failure);
+            self.reject(request, failure);
             return;
         }
-        if let Some(held) = request.slot().and_then(|slot| self.held.get_mut(&slot)) {
-            held.push(request);
+        if let Some(deferred) =
+            request.raft_group().and_then(|raft_group| self.deferred.get_mut(&raft_group))
+        {
+            deferred.push(request);
             return;
         }
         match request {
             Request::Persist { rows, size, from } => {
                 self.reports.push((from, size));
-                self.commit_at.get_or_insert_with(|| Instant::now() + GATHER_TIME);
+                self.commit_at.get_or_insert_with(|| Instant::now() + BATCH_DELAY);
                 if let Err(e) = self.pending.add(rows) {
                     // An applied row that cannot be encoded violates an internal invariant.
                     self.poison(&e.to_string());
                 }
             }
-            Request::Query(query, slot, done) => {
+            Request::Query(query, raft_group, done) => {
                 // The snapshot must include earlier writes.
                 let needs_rows = match &query {
-                    Query::Read(read) => self.pending.changes(read),
+                    Query::Read(read) => self.pending.affects(read),
                     Query::Open | Query::Snapshot | Query::Hash => true,
                 };
                 if needs_rows {
                     self.commit();
                 }
-                self.query(query, slot, done);
+                self.query(query, raft_group, done);
             }
-            Request::Install(step, slot, done) => {
+            Request::Install(step, raft_group, done) => {
                 self.commit();
-                self.install(step, slot, done);
+                self.install(step, raft_group, done);
             }
             Request::Sync(done) => {
                 self.commit();
@@ -276,32 +278,32 @@ impl Writer {
         }
     }
 
-    fn refuse(&self, request: Request, error: &StorageError) {
+    fn reject(&self, request: Request, error: &StorageError) {
         if let Request::Persist { size, .. } = &request {
             self.inbox.size.fetch_sub(*size, Ordering::Relaxed);
         }
-        request.refuse(error);
+        request.reject(error);
     }
 
-    fn query(&mut self, query: Query, slot: SlotId, done: Done) {
+    fn query(&mut self, query: Query, raft_group: RaftGroupId, done: Done) {
         if let Some(failure) = &self.failure {
-            Request::Query(query, slot, done).refuse(failure);
+            Request::Query(query, raft_group, done).reject(failure);
             return;
         }
         match query {
-            Query::Hash => export::hash(self.new_view(), slot, done),
+            Query::Hash => export::hash(self.new_view(), raft_group, done),
             Query::Snapshot => {
-                let reader = export::snapshot(self.new_view(), slot);
+                let reader = export::snapshot(self.new_view(), raft_group);
                 self.responses.push(done, reader.map(Outcome::Snapshot));
             }
             Query::Read(read) => {
                 let view = self.view.take().unwrap_or_else(|| Arc::new(self.new_view()));
                 self.view = Some(view.clone());
-                self.readers.read(Order { view, slot, read: Some(read), done });
+                self.readers.read(ReadJob { view, raft_group, read: Some(read), done });
             }
             Query::Open => {
                 let view = Arc::new(self.new_view());
-                self.readers.read(Order { view, slot, read: None, done });
+                self.readers.read(ReadJob { view, raft_group, read: None, done });
             }
         }
     }
@@ -310,19 +312,20 @@ impl Writer {
         Reader::new(self.store.snapshot(), self.store.tables().clone(), self.alarm.clone())
     }
 
-    fn install(&mut self, step: Install, slot: SlotId, done: Done) {
+    fn install(&mut self, step: Install, raft_group: RaftGroupId, done: Done) {
         if let Some(failure) = &self.failure {
             self.responses.push(done, Err(failure.clone()));
             return;
         }
         let result = match step {
-            Install::Begin => self.installs.begin(slot),
-            Install::Chunk(chunk) => self.installs.chunk(slot, &chunk),
-            Install::End => match self.installs.end(slot) {
+            Install::Begin => self.installs.begin(raft_group),
+            Install::Chunk(chunk) => self.installs.chunk(raft_group, &chunk),
+            Install::End => match self.installs.end(raft_group) {
                 Ok(()) => {
-                    self.unsynced.remove(&slot);
+                    self.unsynced.remove(&raft_group);
                     // Respond with the group's state once the install completes.
-                    self.held.insert(slot, vec![Request::Query(Query::Open, slot, done)]);
+                    self.deferred
+                        .insert(raft_group, vec![Request::Query(Query::Open, raft_group, done)]);
                     return;
                 }
                 Err(e) => Err(e),
@@ -332,30 +335,31 @@ impl Writer {
     }
 
     /// Advances a snapshot install, and serves the deferred requests when it completes.
-    fn replace_more(&mut self) {
+    fn step_install(&mut self) {
         let failure = self.failure.clone().or_else(|| self.alarm.raised().cloned());
         let replaced = match failure {
             Some(failure) => Err(failure),
-            None => self.installs.go_on(&mut self.store).map_err(|reason| self.poison(&reason)),
+            None => self.installs.step(&mut self.store).map_err(|reason| self.poison(&reason)),
         };
         match replaced {
             Ok(None) => {}
             Ok(Some(replaced)) => {
                 // The replacement was synced with everything before it.
-                self.unsynced.extend(replaced.applied.map(|applied| (replaced.slot, applied)));
+                self.unsynced
+                    .extend(replaced.applied.map(|applied| (replaced.raft_group, applied)));
                 self.sync_at = self.sync_at.or_else(|| Some(Instant::now()));
-                for request in self.held.remove(&replaced.slot).unwrap_or_default() {
+                for request in self.deferred.remove(&replaced.raft_group).unwrap_or_default() {
                     self.perform(request);
                 }
                 self.commit();
             }
-            Err(failure) => self.refuse_held(&failure),
+            Err(failure) => self.reject_deferred(&failure),
         }
     }
 
-    fn refuse_held(&mut self, error: &StorageError) {
-        for request in mem::take(&mut self.held).into_values().flatten() {
-            self.refuse(request, error);
+    fn reject_deferred(&mut self, error: &StorageError) {
+        for request in mem::take(&mut self.deferred).into_values().flatten() {
+            self.reject(request, error);
         }
     }
 
@@ -398,7 +402,7 @@ impl Writer {
 
     /// Skipped while the state thread has a backlog.
     fn write_back_if_due(&mut self) {
-        let is_behind = self.inbox.size.load(Ordering::Relaxed) >= GATHER_SIZE_MAX;
+        let is_behind = self.inbox.size.load(Ordering::Relaxed) >= COMMIT_TRIGGER_SIZE;
         let is_due = self.store.dirty_size() >= DIRTY_SIZE_MAX && !is_behind;
         if is_due
             && self.failure.is_none()
@@ -408,7 +412,7 @@ impl Writer {
         }
     }
 
-    fn sync(&mut self) -> Result<Vec<(SlotId, LogId)>, StorageError> {
+    fn sync(&mut self) -> Result<Vec<(RaftGroupId, LogId)>, StorageError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
@@ -432,7 +436,7 @@ impl Writer {
 
     /// An unfinished install resumes at the next startup.
     fn stop(&mut self) {
-        self.refuse_held(&StorageError::Closed);
+        self.reject_deferred(&StorageError::Closed);
         self.commit();
         if self.failure.is_none() && !self.unsynced.is_empty() {
             let _ = self.sync();
@@ -444,7 +448,7 @@ impl Writer {
         }
         self.responses.publish();
         for request in self.inbox.requests.drain() {
-            request.refuse(&StorageError::Closed);
+            request.reject(&StorageError::Closed);
         }
     }
 }

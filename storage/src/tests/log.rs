@@ -11,23 +11,23 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::{Client, large_dir, log_state, no_failure, small_dir};
-use crate::{LogLane, LogOptions, LogState, LogStorage, MemoryLog, Outcome};
+use crate::{DiskLog, LogOptions, LogState, LogStorage, MemoryLog, Outcome};
 
 /// Small limits, so that generations are filled, deleted, flushed and relocated.
-fn small_lane(path: &Path) -> LogLane {
+fn small_log(path: &Path) -> DiskLog {
     let options = LogOptions {
         generation_size_max: 8_000,
         memory_size_max: 20_000,
         ..LogOptions::new(path.to_owned())
     };
-    LogLane::open(&options, no_failure()).unwrap()
+    DiskLog::open(&options, no_failure()).unwrap()
 }
 
 /// Runs a scenario on disk and in memory.
-fn on_both(story: impl Fn(&dyn LogStorage, &Client)) {
-    story(&MemoryLog::new(), &Client::new());
+fn on_both(scenario: impl Fn(&dyn LogStorage, &Client)) {
+    scenario(&MemoryLog::new(), &Client::new());
     let dir = tempfile::tempdir().unwrap();
-    story(&small_lane(dir.path()), &Client::new());
+    scenario(&small_log(dir.path()), &Client::new());
 }
 
 pub(super) fn entries(range: Range<u64>, size: usize) -> Vec<(u64, Bytes)> {
@@ -56,12 +56,12 @@ pub(super) fn load(log: &dyn LogStorage, client: &Client, group: u16) -> LogStat
 }
 
 #[test]
-fn a_new_group_has_nothing() {
+fn new_group_is_empty() {
     on_both(|log, client| assert_eq!(load(log, client, 3), LogState::default()));
 }
 
 #[test]
-fn requests_of_a_group_take_effect_in_order_without_waiting() {
+fn pipelined_requests_apply_in_order() {
     on_both(|log, client| {
         append(log, client, 1, 0..5, 100);
         log.truncate_after(1, Some(2), client.done());
@@ -85,14 +85,14 @@ fn requests_of_a_group_take_effect_in_order_without_waiting() {
 }
 
 #[test]
-fn groups_know_nothing_of_each_other() {
+fn groups_are_isolated() {
     on_both(|log, client| {
         for group in [0, 1, 255, 256, u16::MAX] {
             append(log, client, group, 1..4, 10);
         }
         log.truncate_after(256, None, client.done());
         log.purge_to(255, 3, Bytes::new(), client.done());
-        client.settle();
+        client.wait_all();
         for (group, count) in [(0, 3), (1, 3), (255, 0), (256, 0), (u16::MAX, 3)] {
             assert_eq!(load(log, client, group).tail.len(), count, "group {group}");
         }
@@ -100,7 +100,7 @@ fn groups_know_nothing_of_each_other() {
 }
 
 #[test]
-fn a_read_is_cut_by_size_and_brings_at_least_one() {
+fn read_respects_size_limit_but_returns_one_entry() {
     on_both(|log, client| {
         append(log, client, 1, 0..50, 100);
         for (range, size_max, expected) in [
@@ -120,7 +120,7 @@ fn a_read_is_cut_by_size_and_brings_at_least_one() {
 }
 
 #[test]
-fn a_log_goes_on_behind_a_snapshot() {
+fn log_continues_after_snapshot() {
     on_both(|log, client| {
         append(log, client, 1, 0..3, 10);
         log.purge_to(1, 100, Bytes::from_static(b"snapshot"), client.done());
@@ -137,31 +137,31 @@ fn an_older_purge_mark_changes_nothing() {
     on_both(|log, client| {
         append(log, client, 1, 0..10, 10);
         log.purge_to(1, 5, Bytes::from_static(b"five"), client.done());
-        client.settle();
+        client.wait_all();
         log.purge_to(1, 3, Bytes::from_static(b"three"), client.done());
         assert_eq!(load(log, client, 1).purged, Some((5, Bytes::from_static(b"five"))));
     });
 }
 
 #[test]
-fn everything_is_there_after_a_restart() {
+fn log_survives_restart() {
     let dir = tempfile::tempdir().unwrap();
     let client = Client::new();
     let before = {
-        let log = small_lane(dir.path());
+        let log = small_log(dir.path());
         for round in 0..20u64 {
             append(&log, &client, 1, round * 5..round * 5 + 5, 200);
             append(&log, &client, 2, round..round + 1, 30);
             if round > 3 {
                 log.purge_to(1, round * 5 - 10, Bytes::from_static(b"m"), client.done());
             }
-            client.settle();
+            client.wait_all();
         }
         log.save_vote(2, Bytes::from_static(b"vote"), client.done());
         log.save_committed(2, Bytes::from_static(b"hint"));
         [load(&log, &client, 1), load(&log, &client, 2)]
     };
-    let log = small_lane(dir.path());
+    let log = small_log(dir.path());
     assert_eq!([load(&log, &client, 1), load(&log, &client, 2)], before);
     assert_eq!(before[1].committed, Some(Bytes::from_static(b"hint")));
     assert_eq!(before[1].tail.len(), 20);
@@ -169,7 +169,7 @@ fn everything_is_there_after_a_restart() {
 
 /// Without deletion and relocation, an idle group would pin every journal.
 #[test]
-fn the_disk_holds_what_is_needed_and_little_more() {
+fn disk_usage_is_bounded() {
     let dir = large_dir();
     let client = Client::new();
     let options = LogOptions {
@@ -177,7 +177,7 @@ fn the_disk_holds_what_is_needed_and_little_more() {
         memory_size_max: 16 << 20,
         ..LogOptions::new(dir.path().to_owned())
     };
-    let log = LogLane::open(&options, no_failure()).unwrap();
+    let log = DiskLog::open(&options, no_failure()).unwrap();
     append(&log, &client, 9, 0..3, 100);
     // Write 300 MB while retaining 20 entries.
     for round in 0..600u64 {
@@ -185,13 +185,13 @@ fn the_disk_holds_what_is_needed_and_little_more() {
         if round > 2 {
             log.purge_to(1, (round - 2) * 10, Bytes::new(), client.done());
         }
-        client.settle();
+        client.wait_all();
     }
     assert_eq!(load(&log, &client, 9).tail, entries(0..3, 100));
     drop(log);
     let size = disk_size(dir.path());
     assert!(size < 160 << 20, "{size} bytes");
-    let log = LogLane::open(&options, no_failure()).unwrap();
+    let log = DiskLog::open(&options, no_failure()).unwrap();
     assert_eq!(load(&log, &client, 9).tail, entries(0..3, 100));
     assert_eq!(load(&log, &client, 1).last, Some(5999));
 }
@@ -199,7 +199,7 @@ fn the_disk_holds_what_is_needed_and_little_more() {
 /// A group with little traffic and a long tail has a few entries in every generation that a busy
 /// one fills.
 #[test]
-fn a_slow_group_does_not_keep_what_a_busy_one_has_left() {
+fn slow_group_does_not_pin_generations() {
     let dir = large_dir();
     let client = Client::new();
     let options = LogOptions {
@@ -207,33 +207,35 @@ fn a_slow_group_does_not_keep_what_a_busy_one_has_left() {
         memory_size_max: 8_000_000,
         ..LogOptions::new(dir.path().to_owned())
     };
-    let log = LogLane::open(&options, no_failure()).unwrap();
+    let log = DiskLog::open(&options, no_failure()).unwrap();
     for round in 0..1_500u64 {
         append(&log, &client, 1, round * 5..round * 5 + 5, 20_000);
         append(&log, &client, 2, round..round + 1, 50);
         log.purge_to(1, round * 5, Bytes::new(), client.done());
-        client.settle();
+        client.wait_all();
     }
     assert_eq!(load(&log, &client, 2).tail, entries(0..1_500, 50));
     drop(log);
     let keyspaces = std::fs::read_dir(dir.path().join("keyspaces")).unwrap().count();
     assert!(keyspaces < 16, "{keyspaces} keyspaces");
-    let log = LogLane::open(&options, no_failure()).unwrap();
+    let log = DiskLog::open(&options, no_failure()).unwrap();
     assert_eq!(load(&log, &client, 2).tail, entries(0..1_500, 50));
     assert_eq!(load(&log, &client, 1).tail, entries(7_496..7_500, 20_000));
 }
 
 /// An idle log is fully flushed, so startup has nothing to replay.
 #[test]
-fn a_log_at_rest_lets_go_of_its_memory() {
+fn idle_log_flushes_memtables() {
     let dir = tempfile::tempdir().unwrap();
     let client = Client::new();
-    let options =
-        LogOptions { rest: Duration::from_millis(50), ..LogOptions::new(dir.path().to_owned()) };
-    let log = LogLane::open(&options, no_failure()).unwrap();
+    let options = LogOptions {
+        idle_timeout: Duration::from_millis(50),
+        ..LogOptions::new(dir.path().to_owned())
+    };
+    let log = DiskLog::open(&options, no_failure()).unwrap();
     append(&log, &client, 1, 0..100, 50_000);
     log.save_vote(1, Bytes::from_static(b"vote"), client.done());
-    client.settle();
+    client.wait_all();
     let flushed = || {
         let tables = std::fs::read_dir(dir.path().join("keyspaces")).unwrap();
         tables.map(|keyspace| disk_size(&keyspace.unwrap().path())).sum::<u64>() > 4 << 20
@@ -248,7 +250,7 @@ fn a_log_at_rest_lets_go_of_its_memory() {
     let before = load(&log, &client, 1);
     assert_eq!((before.first, before.last), (Some(0), Some(100)));
     drop(log);
-    let log = LogLane::open(&options, no_failure()).unwrap();
+    let log = DiskLog::open(&options, no_failure()).unwrap();
     assert_eq!(load(&log, &client, 1), before);
 }
 
@@ -265,10 +267,10 @@ pub(super) fn disk_size(path: &Path) -> u64 {
 }
 
 #[test]
-fn a_full_queue_gives_the_entries_back() {
+fn full_queue_rejects_append() {
     let dir = tempfile::tempdir().unwrap();
     let options = LogOptions { queue_size_max: 10_000, ..LogOptions::new(dir.path().to_owned()) };
-    let log = LogLane::open(&options, no_failure()).unwrap();
+    let log = DiskLog::open(&options, no_failure()).unwrap();
     let client = Client::new();
     let mut index = 0;
     let full = loop {
@@ -279,17 +281,17 @@ fn a_full_queue_gives_the_entries_back() {
         }
     };
     assert_eq!(full.entries, entries(index..index + 1, 5_000));
-    client.under_way.set(client.under_way.get() - 1);
-    client.settle();
+    client.in_flight.set(client.in_flight.get() - 1);
+    client.wait_all();
     assert_eq!(log.queue_size(), 0);
     log.append(1, full.entries, client.done()).unwrap();
     assert_eq!(load(&log, &client, 1).last, Some(index));
 }
 
 #[test]
-fn a_stopped_lane_answers_closed() {
+fn stopped_log_returns_closed() {
     let dir = tempfile::tempdir().unwrap();
-    let log = small_lane(dir.path());
+    let log = small_log(dir.path());
     let client = Client::new();
     append(&log, &client, 1, 0..1, 10);
     log.stop();
@@ -300,16 +302,16 @@ fn a_stopped_lane_answers_closed() {
 }
 
 #[test]
-fn a_held_twin_loses_what_was_not_fsynced() {
-    let log = MemoryLog::held();
+fn memory_log_loses_unsynced_writes() {
+    let log = MemoryLog::with_manual_fsync();
     let client = Client::new();
     append(&log, &client, 1, 0..2, 10);
     log.fsync();
-    assert_eq!(client.settle().len(), 1);
+    assert_eq!(client.wait_all().len(), 1);
     append(&log, &client, 1, 2..4, 10);
     assert_eq!(client.receiver.len(), 0, "acknowledged before the fsync");
     log.load(1, usize::MAX, client.done());
-    client.under_way.set(1);
+    client.in_flight.set(1);
     assert_eq!(log_state(client.last().unwrap()).last, Some(3));
     log.crash();
     log.load(1, usize::MAX, client.done());
@@ -327,7 +329,7 @@ enum Op {
     Committed { group: u16, committed: u8 },
     Read { group: u16, back: u64, count: u64, size_max: usize },
     Load { group: u16, tail: usize },
-    Settle,
+    WaitAll,
     Reopen,
 }
 
@@ -347,7 +349,7 @@ fn any_op() -> impl Strategy<Value = Op> {
             |(group, back, count, size_max)| Op::Read { group, back, count, size_max }
         ),
         3 => (group(), 0usize..3000).prop_map(|(group, tail)| Op::Load { group, tail }),
-        2 => Just(Op::Settle),
+        2 => Just(Op::WaitAll),
         1 => Just(Op::Reopen),
     ]
 }
@@ -355,17 +357,17 @@ fn any_op() -> impl Strategy<Value = Op> {
 /// Sends the same requests to both implementations and compares all responses.
 fn check(ops: Vec<Op>) {
     let dir = small_dir();
-    let mut lane = Some(small_lane(dir.path()));
-    let twin = MemoryLog::new();
+    let mut store = Some(small_log(dir.path()));
+    let model = MemoryLog::new();
     let clients = [Client::new(), Client::new()];
     let mut next = [1u64; 3];
     let mut purged = [0u64; 3];
-    let settle = || {
-        let [a, b] = clients.each_ref().map(Client::settle);
+    let wait_all = || {
+        let [a, b] = clients.each_ref().map(Client::wait_all);
         assert_eq!(format!("{a:?}"), format!("{b:?}"));
     };
     for op in ops {
-        let logs: [&dyn LogStorage; 2] = [lane.as_ref().unwrap(), &twin];
+        let logs: [&dyn LogStorage; 2] = [store.as_ref().unwrap(), &model];
         let each = |request: &dyn Fn(&dyn LogStorage, &Client)| {
             for (log, client) in logs.iter().zip(&clients) {
                 request(*log, client);
@@ -378,29 +380,29 @@ fn check(ops: Vec<Op>) {
                 *next += count;
             }
             Op::Truncate { group, back } => {
-                let place = usize::from(group);
-                let after = (next[place] - 1).saturating_sub(back).max(purged[place]);
+                let position = usize::from(group);
+                let after = (next[position] - 1).saturating_sub(back).max(purged[position]);
                 each(&|log, client| log.truncate_after(group, Some(after), client.done()));
-                next[place] = next[place].min(after + 1);
+                next[position] = next[position].min(after + 1);
             }
             Op::Clear { group } => {
-                let place = usize::from(group);
+                let position = usize::from(group);
                 each(&|log, client| log.truncate_after(group, None, client.done()));
-                next[place] = purged[place] + 1;
+                next[position] = purged[position] + 1;
             }
             Op::Purge { group, keep } => {
-                let place = usize::from(group);
-                let index = (next[place] - 1).saturating_sub(keep).max(purged[place]);
+                let position = usize::from(group);
+                let index = (next[position] - 1).saturating_sub(keep).max(purged[position]);
                 let mark = Bytes::from(vec![u8::try_from(keep).unwrap()]);
                 each(&|log, client| log.purge_to(group, index, mark.clone(), client.done()));
-                purged[place] = index;
+                purged[position] = index;
             }
             Op::Jump { group, ahead } => {
-                let place = usize::from(group);
-                let index = next[place] + ahead;
+                let position = usize::from(group);
+                let index = next[position] + ahead;
                 each(&|log, client| log.purge_to(group, index, Bytes::new(), client.done()));
-                purged[place] = index;
-                next[place] = index + 1;
+                purged[position] = index;
+                next[position] = index + 1;
             }
             Op::Vote { group, vote } => {
                 each(&|log, client| log.save_vote(group, vec![vote].into(), client.done()));
@@ -414,22 +416,22 @@ fn check(ops: Vec<Op>) {
             }
             Op::Load { group, tail } => {
                 // `save_committed` is not ordered with queued requests.
-                settle();
+                wait_all();
                 each(&|log, client| log.load(group, tail, client.done()));
-                settle();
+                wait_all();
             }
-            Op::Settle => settle(),
+            Op::WaitAll => wait_all(),
             Op::Reopen => {
-                settle();
-                lane = None;
-                lane = lane.or_else(|| Some(small_lane(dir.path())));
+                wait_all();
+                store = None;
+                store = store.or_else(|| Some(small_log(dir.path())));
             }
         }
     }
-    settle();
-    let lane: Arc<dyn LogStorage> = Arc::new(lane.unwrap());
+    wait_all();
+    let store: Arc<dyn LogStorage> = Arc::new(store.unwrap());
     for group in 0..3 {
-        assert_eq!(load(&*lane, &clients[0], group), load(&twin, &clients[1], group));
+        assert_eq!(load(&*store, &clients[0], group), load(&model, &clients[1], group));
     }
 }
 
@@ -437,7 +439,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_lane_answers_as_its_twin(ops in prop::collection::vec(any_op(), 1..120)) {
+    fn disk_log_matches_model(ops in prop::collection::vec(any_op(), 1..120)) {
         check(ops);
     }
 }

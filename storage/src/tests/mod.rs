@@ -19,8 +19,8 @@ use std::{cell::Cell, collections::BTreeMap, sync::Arc};
 use jindou_core::id::ShardId;
 
 use crate::{
-    Completion, CompletionSender, Done, LogState, OnFatal, OpenedSlot, Outcome, SnapshotReader,
-    StorageError, completions,
+    Completion, CompletionSender, Done, LogState, OnFatal, OpenedRaftGroup, Outcome,
+    SnapshotReader, StorageError, completions,
 };
 
 /// A mock shard that submits requests and collects their responses.
@@ -28,7 +28,7 @@ struct Client {
     sender: CompletionSender,
     receiver: flume::Receiver<Completion>,
     next_token: Cell<u64>,
-    under_way: Cell<usize>,
+    in_flight: Cell<usize>,
     persisted: Cell<usize>,
 }
 
@@ -41,7 +41,7 @@ impl Client {
             sender,
             receiver,
             next_token: Cell::new(0),
-            under_way: Cell::new(0),
+            in_flight: Cell::new(0),
             persisted: Cell::new(0),
         }
     }
@@ -49,17 +49,17 @@ impl Client {
     /// A response handle for the next request.
     fn done(&self) -> Done {
         let token = self.next_token.replace(self.next_token.get() + 1);
-        self.under_way.set(self.under_way.get() + 1);
+        self.in_flight.set(self.in_flight.get() + 1);
         self.sender.done(token)
     }
 
     /// Waits for all requests in flight.
-    fn settle(&self) -> Responses {
+    fn wait_all(&self) -> Responses {
         let mut responses = Responses::new();
-        while self.under_way.get() > 0 {
+        while self.in_flight.get() > 0 {
             match self.receiver.recv().unwrap() {
                 Completion::Response { token, result } => {
-                    self.under_way.set(self.under_way.get() - 1);
+                    self.in_flight.set(self.in_flight.get() - 1);
                     assert!(responses.insert(token, result).is_none(), "duplicate response");
                 }
                 Completion::Persisted { size } => self.persisted.set(self.persisted.get() + size),
@@ -70,10 +70,10 @@ impl Client {
 
     /// Waits for all requests and returns the last response. The others must succeed.
     fn last(&self) -> Result<Outcome, StorageError> {
-        let mut responses = self.settle();
+        let mut responses = self.wait_all();
         let (_, last) = responses.pop_last().unwrap();
-        for (token, answer) in responses {
-            assert!(answer.is_ok(), "request {token}: {answer:?}");
+        for (token, response) in responses {
+            assert!(response.is_ok(), "request {token}: {response:?}");
         }
         last
     }
@@ -87,8 +87,8 @@ fn small_dir() -> tempfile::TempDir {
 
 /// A directory for hundreds of megabytes, next to the test binary because /tmp may be a tmpfs.
 fn large_dir() -> tempfile::TempDir {
-    let program = std::env::current_exe().unwrap();
-    tempfile::tempdir_in(program.parent().unwrap()).unwrap()
+    let binary = std::env::current_exe().unwrap();
+    tempfile::tempdir_in(binary.parent().unwrap()).unwrap()
 }
 
 fn no_failure() -> OnFatal {
@@ -102,9 +102,9 @@ fn log_state(outcome: Outcome) -> LogState {
     }
 }
 
-fn opened(outcome: Outcome) -> OpenedSlot {
+fn opened(outcome: Outcome) -> OpenedRaftGroup {
     match outcome {
-        Outcome::Slot(opened) => *opened,
+        Outcome::RaftGroup(opened) => *opened,
         other => panic!("{other:?}"),
     }
 }

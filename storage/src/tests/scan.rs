@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jindou_core::{
     channel_info::{ChannelInfo, List},
-    id::{ChannelId, LogId, Name, SlotId},
+    id::{ChannelId, LogId, Name, RaftGroupId},
     message::{Message, SharedMessage},
     position::CommandPosition,
-    row::{Conversation, Dated, Device, Persist, Read, Row, Rows, Times},
+    row::{Conversation, Device, Persist, Read, Row, Rows, TimeIndexed, Timestamps},
     scan::{
-        Bounds, ChannelFilter, ChannelSummary, ConversationSummary, Made, MessageFilter, Scan,
-        ScanOf, ScanPage, ScanRows,
+        Bounds, ChannelFilter, ChannelSummary, ConversationSummary, MessageFilter, Scan, ScanPage,
+        ScanQuery, ScanRows, TimeRange,
     },
 };
 use proptest::prelude::*;
@@ -22,23 +22,23 @@ use super::{
 };
 use crate::{Outcome, StateStorage};
 
-const SLOT: SlotId = SlotId(7);
-const ALL_TIMES: Made = Made { after_ns: -1, before_ns: i64::MAX, newest_first: true };
+const RAFT_GROUP: RaftGroupId = RaftGroupId(7);
+const ALL_TIMES: TimeRange = TimeRange { after_ns: -1, before_ns: i64::MAX, newest_first: true };
 
 fn write(state: &dyn StateStorage, client: &Client, index: u64, rows: Vec<Row>) {
     let applied = LogId { term: 1, node: 1, index };
-    state.persist(Persist { slot: SLOT, applied, rows }, &client.sender);
+    state.persist(Persist { raft_group: RAFT_GROUP, applied, rows }, &client.sender);
 }
 
-fn answer(
+fn run_scan(
     state: &dyn StateStorage,
     client: &Client,
-    what: &ScanOf,
+    what: &ScanQuery,
     after: Option<Bytes>,
     count_max: usize,
 ) -> Rows {
-    let scan = Scan { slot: SLOT, what: what.clone(), after, count_max };
-    state.read(SLOT, Read::Scan(Box::new(scan)), client.done());
+    let scan = Scan { raft_group: RAFT_GROUP, query: what.clone(), after, count_max };
+    state.read(RAFT_GROUP, Read::Scan(Box::new(scan)), client.done());
     match client.last().unwrap() {
         Outcome::Rows(rows) => rows,
         other => panic!("{other:?}"),
@@ -48,11 +48,11 @@ fn answer(
 fn page(
     state: &dyn StateStorage,
     client: &Client,
-    what: &ScanOf,
+    what: &ScanQuery,
     after: Option<Bytes>,
     count_max: usize,
 ) -> ScanPage {
-    match answer(state, client, what, after, count_max) {
+    match run_scan(state, client, what, after, count_max) {
         Rows::Scanned(page) => page,
         other => panic!("{other:?}"),
     }
@@ -62,7 +62,7 @@ fn page(
 fn pages(
     state: &dyn StateStorage,
     client: &Client,
-    what: &ScanOf,
+    what: &ScanQuery,
     count_max: usize,
 ) -> Vec<ScanRows> {
     let (mut all, mut after) = (Vec::new(), None);
@@ -90,9 +90,9 @@ fn ids(rows: Vec<ScanRows>) -> Vec<Name> {
 
 fn channel(id: &str, created_ns: i64, info: ChannelInfo) -> Vec<Row> {
     let channel = ChannelId::new(id, 2);
-    let times = Times { created_ns, updated_ms: 5 };
-    let what = Dated::Channel(channel.clone());
-    vec![Row::Info { channel, info, times }, Row::Dated { what, created_ns }]
+    let times = Timestamps { created_ns, updated_ms: 5 };
+    let target = TimeIndexed::Channel(channel.clone());
+    vec![Row::Info { channel, info, times }, Row::TimeIndex { target, created_ns }]
 }
 
 fn member(id: &str, list: List, uid: &str) -> Row {
@@ -113,7 +113,7 @@ fn message(id: &str, seq: u64, message_id: i64, from: &str, payload: &[u8]) -> S
         timestamp: 1_700_000_000,
         topic: "".into(),
         stream_no: "".into(),
-        shown: None,
+        display_channel_id: None,
         payload: Bytes::copy_from_slice(payload),
     })
 }
@@ -124,7 +124,7 @@ fn sent(message: &SharedMessage) -> Row {
 }
 
 #[test]
-fn channels_come_by_time_in_either_direction() {
+fn channels_sort_by_time_in_both_directions() {
     on_both(|state, client| {
         let banned = ChannelInfo { ban: true, ..ChannelInfo::default() };
         let mut rows = channel("a", 30, ChannelInfo::default());
@@ -134,67 +134,70 @@ fn channels_come_by_time_in_either_direction() {
         rows.push(member("c", List::Deny, "z"));
         rows.push(Row::Message(message("c", 1, 5, "x", b"hello")));
         write(state, client, 1, rows);
-        let list = |made, filter, count_max| {
-            ids(pages(state, client, &ScanOf::Channels { made, filter }, count_max))
+        let list = |created, filter, count_max| {
+            ids(pages(state, client, &ScanQuery::Channels { created, filter }, count_max))
         };
         let any = ChannelFilter::default();
         let names = |names: &[&str]| names.iter().map(|name| Name::from(*name)).collect::<Vec<_>>();
         for count_max in [1, 2, 100] {
             assert_eq!(list(ALL_TIMES, any, count_max), names(&["a", "c", "b"]));
-            let oldest_first = Made { newest_first: false, ..ALL_TIMES };
+            let oldest_first = TimeRange { newest_first: false, ..ALL_TIMES };
             assert_eq!(list(oldest_first, any, count_max), names(&["b", "c", "a"]));
         }
-        let before = Made { before_ns: 30, ..ALL_TIMES };
+        let before = TimeRange { before_ns: 30, ..ALL_TIMES };
         assert_eq!(list(before, any, 9), names(&["c", "b"]));
-        let after = Made { after_ns: 10, newest_first: false, ..ALL_TIMES };
+        let after = TimeRange { after_ns: 10, newest_first: false, ..ALL_TIMES };
         assert_eq!(list(after, any, 9), names(&["c", "a"]));
-        let nothing = Made { after_ns: 30, before_ns: 10, newest_first: true };
+        let nothing = TimeRange { after_ns: 30, before_ns: 10, newest_first: true };
         assert_eq!(list(nothing, any, 9), names(&[]));
-        let huge = Made { after_ns: i64::MAX, before_ns: i64::MAX, newest_first: false };
+        let huge = TimeRange { after_ns: i64::MAX, before_ns: i64::MAX, newest_first: false };
         assert_eq!(list(huge, any, 9), names(&[]));
         assert_eq!(list(ALL_TIMES, ChannelFilter { ban: Some(true), ..any }, 9), names(&["b"]));
         let two = ChannelFilter { members: Bounds { min: 2, max: 2 }, ..any };
         assert_eq!(list(ALL_TIMES, two, 9), names(&["c"]));
-        let what = ScanOf::ChannelsOf { id: "c".into(), filter: any };
+        let what = ScanQuery::ChannelsOf { id: "c".into(), filter: any };
         let found = channels(pages(state, client, &what, 9).remove(0)).remove(0);
         assert_eq!((found.members, found.deny, found.allow), (2, 1, 0));
         assert_eq!((found.last_seq, found.last_timestamp), (1, 1_700_000_000));
-        assert_eq!(found.times, Times { created_ns: 20, updated_ms: 5 });
-        let what = ScanOf::ChannelsOf { id: "none".into(), filter: any };
+        assert_eq!(found.times, Timestamps { created_ns: 20, updated_ms: 5 });
+        let what = ScanQuery::ChannelsOf { id: "none".into(), filter: any };
         assert_eq!(ids(pages(state, client, &what, 9)), names(&[]));
     });
 }
 
 #[test]
-fn users_and_devices_come_by_time_and_without_tokens() {
+fn users_and_devices_sort_by_time_without_tokens() {
     on_both(|state, client| {
         let device = |uid: &str, device_flag, created_ns| {
-            let times = Times { created_ns, updated_ms: created_ns };
+            let times = Timestamps { created_ns, updated_ms: created_ns };
             let device = Device { level: 1, token: "secret".into(), times };
-            let what = Dated::Device(uid.into(), device_flag);
+            let target = TimeIndexed::Device(uid.into(), device_flag);
             vec![
                 Row::Device { uid: uid.into(), device_flag, device },
-                Row::Dated { what, created_ns },
+                Row::TimeIndex { target, created_ns },
             ]
         };
-        let user = |uid: &str, created_ns| Row::Dated { what: Dated::User(uid.into()), created_ns };
+        let user = |uid: &str, created_ns| Row::TimeIndex {
+            target: TimeIndexed::User(uid.into()),
+            created_ns,
+        };
         let mut rows = vec![user("ann", 1), user("bob", 3)];
         rows.extend(device("ann", 0, 1));
         rows.extend(device("ann", 1, 4));
         rows.extend(device("bob", 1, 3));
         write(state, client, 1, rows);
-        let users = |what: ScanOf| -> Vec<(Name, u64)> {
+        let users = |what: ScanQuery| -> Vec<(Name, u64)> {
             let all = pages(state, client, &what, 1).into_iter().flat_map(|rows| match rows {
                 ScanRows::Users(users) => users,
                 other => panic!("{other:?}"),
             });
             all.map(|user| (user.uid, user.device_count)).collect()
         };
-        let all = users(ScanOf::Users { made: ALL_TIMES });
+        let all = users(ScanQuery::Users { created: ALL_TIMES });
         assert_eq!(all, [("bob".into(), 1), ("ann".into(), 2)]);
-        assert_eq!(users(ScanOf::User { uid: "ann".into() }), [("ann".into(), 2)]);
-        assert_eq!(users(ScanOf::User { uid: "eve".into() }), []);
-        let devices = |what: ScanOf| -> Vec<(Name, u8)> {
+        assert_eq!(users(ScanQuery::User { uid: "ann".into() }), [("ann".into(), 2)]);
+        assert_eq!(users(ScanQuery::User { uid: "eve".into() }), []);
+        let devices = |what: ScanQuery| -> Vec<(Name, u8)> {
             let all = pages(state, client, &what, 1).into_iter().flat_map(|rows| match rows {
                 ScanRows::Devices(devices) => devices,
                 other => panic!("{other:?}"),
@@ -203,17 +206,17 @@ fn users_and_devices_come_by_time_and_without_tokens() {
                 .map(|device| (device.uid, device.device_flag))
                 .collect()
         };
-        let all = |device_flag| ScanOf::Devices { made: ALL_TIMES, device_flag };
+        let all = |device_flag| ScanQuery::Devices { created: ALL_TIMES, device_flag };
         assert_eq!(devices(all(None)), [("ann".into(), 1), ("bob".into(), 1), ("ann".into(), 0)]);
         assert_eq!(devices(all(Some(0))), [("ann".into(), 0)]);
-        let of = |device_flag| ScanOf::DevicesOf { uid: "ann".into(), device_flag };
+        let of = |device_flag| ScanQuery::DevicesOf { uid: "ann".into(), device_flag };
         assert_eq!(devices(of(None)), [("ann".into(), 0), ("ann".into(), 1)]);
         assert_eq!(devices(of(Some(1))), [("ann".into(), 1)]);
     });
 }
 
 #[test]
-fn a_page_ends_early_however_many_rows_there_are() {
+fn page_limits_examined_rows() {
     on_both(|state, client| {
         let uid = |n: u32| format!("user-{n:06}");
         for part in 0..5 {
@@ -221,15 +224,15 @@ fn a_page_ends_early_however_many_rows_there_are() {
                 (part * 5000..(part + 1) * 5000).map(|n| member("g", List::Members, &uid(n)));
             write(state, client, u64::from(part) + 1, rows.collect());
         }
-        let what = ScanOf::List { channel: ChannelId::new("g", 2), list: List::Members };
+        let what = ScanQuery::List { channel: ChannelId::new("g", 2), list: List::Members };
         let first = page(state, client, &what, None, usize::MAX);
         let ScanRows::List(uids) = first.rows else { panic!("no list") };
-        assert_eq!(uids.len(), crate::scan::LOOK_COUNT_MAX);
+        assert_eq!(uids.len(), crate::scan::EXAMINED_COUNT_MAX);
         let rest = page(state, client, &what, first.next, usize::MAX);
         let ScanRows::List(rest) = rest.rows else { panic!("no list") };
         assert_eq!(uids.len() + rest.len(), 25_000);
         assert_eq!(rest.first().map(|(uid, _)| uid.to_string()), Some(uid(20_000)));
-        let other = ScanOf::List { channel: ChannelId::new("g", 2), list: List::Deny };
+        let other = ScanQuery::List { channel: ChannelId::new("g", 2), list: List::Deny };
         assert_eq!(page(state, client, &other, None, 9).rows, ScanRows::List(Vec::new()));
     });
 }
@@ -242,14 +245,14 @@ fn a_page_of_messages_is_bounded_in_bytes() {
             (1..=6).map(|seq| message("g", seq, 10 + i64::try_from(seq).unwrap(), "a", &large));
         write(state, client, 1, stored.map(Row::Message).collect());
         for what in [
-            ScanOf::ChannelMessages {
+            ScanQuery::ChannelMessages {
                 channel: ChannelId::new("g", 2),
                 first: 1,
                 last: u64::MAX,
                 newest_first: true,
                 filter: MessageFilter::default(),
             },
-            ScanOf::Messages {
+            ScanQuery::Messages {
                 above: 0,
                 below: i64::MAX,
                 newest_first: true,
@@ -266,7 +269,7 @@ fn a_page_of_messages_is_bounded_in_bytes() {
 }
 
 #[test]
-fn where_devices_stand_is_read_with_their_user_and_is_no_conversation() {
+fn device_cursors_are_not_conversations() {
     on_both(|state, client| {
         let (uid, device_id): (Name, Name) = ("ann".into(), "phone".into());
         let (channel, position) = (ChannelId::new("g____cmd", 2), CommandPosition::at(4));
@@ -275,7 +278,7 @@ fn where_devices_stand_is_read_with_their_user_and_is_no_conversation() {
             Row::CommandDevice {
                 uid: uid.clone(),
                 device_id: device_id.clone(),
-                asked_ms: Some(5),
+                requested_ms: Some(5),
             },
             Row::CommandPosition {
                 uid: uid.clone(),
@@ -293,11 +296,11 @@ fn where_devices_stand_is_read_with_their_user_and_is_no_conversation() {
         let summary =
             ConversationSummary { uid: uid.clone(), channel: channel.clone(), conversation };
         let all = ScanRows::Conversations { skipped: 0, list: vec![summary] };
-        assert_eq!(page(state, client, &ScanOf::Conversations { skip: 0 }, None, 9).rows, all);
+        assert_eq!(page(state, client, &ScanQuery::Conversations { skip: 0 }, None, 9).rows, all);
         let none = ScanRows::Conversations { skipped: 1, list: Vec::new() };
-        assert_eq!(page(state, client, &ScanOf::Conversations { skip: 5 }, None, 9).rows, none);
+        assert_eq!(page(state, client, &ScanQuery::Conversations { skip: 5 }, None, 9).rows, none);
 
-        state.read(SLOT, Read::User(uid), client.done());
+        state.read(RAFT_GROUP, Read::User(uid), client.done());
         let Ok(Outcome::Rows(Rows::User(user))) = client.last() else { panic!("no user") };
         assert_eq!(user.conversations, [(channel.clone(), conversation)]);
         assert_eq!(user.command_devices, [(device_id.clone(), 5)]);
@@ -306,21 +309,21 @@ fn where_devices_stand_is_read_with_their_user_and_is_no_conversation() {
 }
 
 #[test]
-fn a_foreign_cursor_is_refused() {
+fn invalid_cursor_is_rejected() {
     on_both(|state, client| {
         write(state, client, 1, vec![member("g", List::Members, "a")]);
         let channel = ChannelId::new("g", 2);
         let filter = MessageFilter::default();
         for what in [
-            ScanOf::List { channel, list: List::Members },
-            ScanOf::Channels { made: ALL_TIMES, filter: ChannelFilter::default() },
-            ScanOf::Conversations { skip: 0 },
-            ScanOf::Messages { above: 0, below: 9, newest_first: true, filter },
+            ScanQuery::List { channel, list: List::Members },
+            ScanQuery::Channels { created: ALL_TIMES, filter: ChannelFilter::default() },
+            ScanQuery::Conversations { skip: 0 },
+            ScanQuery::Messages { above: 0, below: 9, newest_first: true, filter },
         ] {
             for cursor in [&b""[..], b"x", b"\0\x07", b"\0\x07\x02\0\x01g\0\xff", b"\0\x08\0"] {
                 let after = Some(Bytes::copy_from_slice(cursor));
                 // Either nothing or a failure; never rows of another kind, never a panic.
-                match answer(state, client, &what, after, 5) {
+                match run_scan(state, client, &what, after, 5) {
                     Rows::Failed(_) => {}
                     Rows::Scanned(page) => assert!(page.next.is_none(), "{what:?} {cursor:?}"),
                     other => panic!("{other:?}"),
@@ -332,7 +335,7 @@ fn a_foreign_cursor_is_refused() {
 
 /// On a busy node a send may be overtaken by hundreds.
 #[test]
-fn a_message_is_found_by_id_however_far_from_its_place_it_stands() {
+fn id_lookup_finds_reordered_message() {
     on_both(|state, client| {
         let id_of = |seq: u64| if seq == 900 { 15 } else { seq.cast_signed() * 10 };
         let rows = (1..=1_000).map(|seq| Row::Message(message("g", seq, id_of(seq), "ann", b"")));
@@ -340,8 +343,8 @@ fn a_message_is_found_by_id_however_far_from_its_place_it_stands() {
         let filter = MessageFilter { id: Some(15), ..MessageFilter::default() };
         let (channel, newest_first) = (ChannelId::new("g", 2), true);
         for what in [
-            ScanOf::Messages { above: 0, below: i64::MAX, newest_first, filter: filter.clone() },
-            ScanOf::ChannelMessages { channel, first: 1, last: u64::MAX, newest_first, filter },
+            ScanQuery::Messages { above: 0, below: i64::MAX, newest_first, filter: filter.clone() },
+            ScanQuery::ChannelMessages { channel, first: 1, last: u64::MAX, newest_first, filter },
         ] {
             let found = vec![message("g", 900, 15, "ann", b"")];
             assert_eq!(pages(state, client, &what, 20), [ScanRows::Messages(found)]);
@@ -359,7 +362,7 @@ fn expected(
 ) -> Vec<i64> {
     let mut ids: Vec<i64> = all
         .iter()
-        .filter(|message| above < message.id && message.id < below && filter.takes(message))
+        .filter(|message| above < message.id && message.id < below && filter.matches(message))
         .map(|message| message.id)
         .collect();
     ids.sort_unstable();
@@ -376,7 +379,7 @@ proptest! {
     /// IDs increase with seq except for swapped neighbours. Channels differ in length and time
     /// span.
     #[test]
-    fn the_best_messages_of_all_channels_are_found(
+    fn cross_channel_scan_finds_top_messages(
         lengths in prop::collection::vec((0u64..120, 0i64..400, any::<bool>()), 1..6),
         (above, below) in (0i64..600, 0i64..600),
         newest_first: bool,
@@ -407,7 +410,7 @@ proptest! {
             let rows = all.iter().flat_map(|m| [Row::Message(m.clone()), sent(m)]).collect();
             write(state, client, 1, rows);
             let filter = filter.clone();
-            let what = ScanOf::Messages { above, below, newest_first, filter };
+            let what = ScanQuery::Messages { above, below, newest_first, filter };
             let mut found: Vec<i64> = pages(state, client, &what, count_max)
                 .into_iter()
                 .flat_map(|rows| match rows {

@@ -15,21 +15,21 @@ use super::{
     log::{append, entries, load},
     no_failure, small_dir,
 };
-use crate::{LogLane, LogOptions, LogState, LogStorage, MemoryLog, OpenError, Wal};
+use crate::{DiskLog, LogOptions, LogState, LogStorage, MemoryLog, OpenError, Wal};
 
-fn open_for(dir: &Path, gather_time: Duration) -> Result<LogLane, OpenError> {
+fn open_for(dir: &Path, batch_delay: Duration) -> Result<DiskLog, OpenError> {
     let options = LogOptions {
         generation_size_max: 20_000,
         memory_size_max: 60_000,
         wal_count: 1,
-        gather_time,
+        batch_delay,
         ..LogOptions::new(dir.join("log"))
     };
-    LogLane::open(&options, no_failure())
+    DiskLog::open(&options, no_failure())
 }
 
 /// Opens a log with a batch delay too long to expire.
-fn open(dir: &Path) -> LogLane {
+fn open(dir: &Path) -> DiskLog {
     open_for(dir, Duration::from_hours(1)).unwrap()
 }
 
@@ -37,14 +37,14 @@ fn open(dir: &Path) -> LogLane {
 fn write((wal, file): &mut (Wal, File)) -> u64 {
     let mut durable = 0;
     while let Some(write) = wal.next_write().unwrap() {
-        let written = file.write_at(&write.buffer[write.range.clone()], write.place);
-        durable = wal.written(write, written).unwrap();
+        let written = file.write_at(&write.buffer[write.range.clone()], write.offset);
+        durable = wal.complete_write(write, written).unwrap();
     }
     durable
 }
 
 /// Copies an open log's files, simulating a crash.
-fn killed(dir: &Path) -> tempfile::TempDir {
+fn crash_image(dir: &Path) -> tempfile::TempDir {
     fn copy(from: &Path, to: &Path) {
         fs::create_dir_all(to).unwrap();
         for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
@@ -56,9 +56,9 @@ fn killed(dir: &Path) -> tempfile::TempDir {
             }
         }
     }
-    let left = small_dir();
-    copy(dir, left.path());
-    left
+    let image = small_dir();
+    copy(dir, image.path());
+    image
 }
 
 fn file_of(dir: &Path) -> PathBuf {
@@ -66,7 +66,7 @@ fn file_of(dir: &Path) -> PathBuf {
 }
 
 /// A crash image with `count` entries only in the WAL, one per record.
-fn left_with(count: u64) -> tempfile::TempDir {
+fn crash_image_with(count: u64) -> tempfile::TempDir {
     let dir = small_dir();
     let log = open(dir.path());
     let mut wal = log.take_wal().unwrap();
@@ -74,7 +74,7 @@ fn left_with(count: u64) -> tempfile::TempDir {
         assert_eq!(wal.0.append(1, entries(index..index + 1, 100)), index);
         assert_eq!(write(&mut wal), index);
     }
-    killed(dir.path())
+    crash_image(dir.path())
 }
 
 fn tail(dir: &Path) -> Vec<(u64, Bytes)> {
@@ -82,48 +82,48 @@ fn tail(dir: &Path) -> Vec<(u64, Bytes)> {
 }
 
 #[test]
-fn what_is_durable_there_is_in_the_log_after_a_kill() {
-    let left = left_with(5);
+fn durable_appends_survive_crash() {
+    let image = crash_image_with(5);
     for _ in 0..3 {
-        assert_eq!(tail(left.path()), entries(1..6, 100));
+        assert_eq!(tail(image.path()), entries(1..6, 100));
     }
 }
 
 #[test]
-fn a_record_that_was_under_way_is_missing_and_an_earlier_one_is_damage() {
-    let left = left_with(5);
-    let file = file_of(left.path());
-    let whole = fs::read(&file).unwrap();
+fn only_last_record_may_be_torn() {
+    let image = crash_image_with(5);
+    let file = file_of(image.path());
+    let original = fs::read(&file).unwrap();
     let change = |record: usize| {
-        let mut bytes = whole.clone();
+        let mut bytes = original.clone();
         bytes[record * 4096 + 99] ^= 1;
         fs::write(&file, &bytes).unwrap();
-        killed(left.path())
+        crash_image(image.path())
     };
     assert_eq!(tail(change(5).path()), entries(1..5, 100));
-    let damaged = change(3);
+    let corrupt = change(3);
     for _ in 0..2 {
-        let refused = open_for(damaged.path(), Duration::ZERO).map(|_| ()).unwrap_err().to_string();
-        let path = file_of(damaged.path());
-        assert!(refused.contains(path.to_str().unwrap()), "{refused}");
-        assert!(refused.contains("append 3 is missing before 4"), "{refused}");
+        let error = open_for(corrupt.path(), Duration::ZERO).map(|_| ()).unwrap_err().to_string();
+        let path = file_of(corrupt.path());
+        assert!(error.contains(path.to_str().unwrap()), "{error}");
+        assert!(error.contains("append 3 is missing before 4"), "{error}");
     }
-    fs::remove_file(damaged.path().join("log.synced")).unwrap();
-    assert!(refusal(damaged.path()).contains("append 3 is missing before 4"));
+    fs::remove_file(corrupt.path().join("log.synced")).unwrap();
+    assert!(open_error(corrupt.path()).contains("append 3 is missing before 4"));
 
     // Only one record can have been in flight.
-    let mut bytes = whole.clone();
+    let mut bytes = original.clone();
     for record in [4, 5] {
         bytes[record * 4096 + 99] ^= 1;
     }
     fs::write(&file, &bytes).unwrap();
-    let refused = open_for(left.path(), Duration::ZERO).map(|_| ()).unwrap_err().to_string();
-    assert!(refused.contains("records 5 to 6 are invalid"), "{refused}");
+    let error = open_for(image.path(), Duration::ZERO).map(|_| ()).unwrap_err().to_string();
+    assert!(error.contains("records 5 to 6 are invalid"), "{error}");
 }
 
 /// A large checkpoint takes several commits, and a crash can interrupt it.
 #[test]
-fn what_the_database_has_already_is_not_brought_in_twice() {
+fn replay_skips_stored_entries() {
     let dir = small_dir();
     let client = Client::new();
     let log = open(dir.path());
@@ -137,56 +137,56 @@ fn what_the_database_has_already_is_not_brought_in_twice() {
     // These entries reach the database but not the WAL.
     wal.0.append(1, entries(21..26, 100));
     log.read(1, 0..1, 1, client.done());
-    client.settle();
-    let left = killed(dir.path());
+    client.wait_all();
+    let image = crash_image(dir.path());
     {
-        let log = open(left.path());
+        let log = open(image.path());
         assert_eq!(load(&log, &client, 1).tail, entries(1..26, 100));
         assert_eq!(load(&log, &client, 2).tail, entries(1..21, 100));
         log.truncate_after(1, Some(12), client.done());
-        client.settle();
+        client.wait_all();
     }
-    let log = open(left.path());
+    let log = open(image.path());
     assert_eq!(load(&log, &client, 1).tail, entries(1..13, 100));
     append(&log, &client, 1, 13..15, 50);
-    client.settle();
+    client.wait_all();
     drop(log);
-    let again = tail(left.path());
-    assert_eq!(again, [entries(1..13, 100), entries(13..15, 50)].concat());
+    let reopened = tail(image.path());
+    assert_eq!(reopened, [entries(1..13, 100), entries(13..15, 50)].concat());
 }
 
 #[test]
-fn a_file_that_is_gone_is_damage() {
-    let left = left_with(2);
-    fs::remove_file(file_of(left.path())).unwrap();
+fn missing_file_is_corruption() {
+    let image = crash_image_with(2);
+    fs::remove_file(file_of(image.path())).unwrap();
     for _ in 0..2 {
-        let refused = open_for(left.path(), Duration::ZERO).map(|_| ()).unwrap_err().to_string();
-        assert!(refused.contains("file is missing"), "{refused}");
-        fs::write(file_of(left.path()), [0; 1 << 20]).unwrap();
+        let error = open_for(image.path(), Duration::ZERO).map(|_| ()).unwrap_err().to_string();
+        assert!(error.contains("file is missing"), "{error}");
+        fs::write(file_of(image.path()), [0; 1 << 20]).unwrap();
     }
-    fs::remove_file(left.path().join("log.synced")).unwrap();
-    assert!(refusal(left.path()).contains("file is missing"));
+    fs::remove_file(image.path().join("log.synced")).unwrap();
+    assert!(open_error(image.path()).contains("file is missing"));
 }
 
-fn refusal(dir: &Path) -> String {
+fn open_error(dir: &Path) -> String {
     open_for(dir, Duration::ZERO).map(|_| ()).unwrap_err().to_string()
 }
 
 #[test]
 fn a_truncated_or_zeroed_tail_is_corruption() {
-    let left = left_with(5);
-    let path = file_of(left.path());
-    let whole = fs::read(&path).unwrap();
+    let image = crash_image_with(5);
+    let path = file_of(image.path());
+    let original = fs::read(&path).unwrap();
     for from in [4096, 3 * 4096, 3 * 4096 + 60, 5 * 4096] {
-        fs::write(&path, &whole[..from]).unwrap();
-        assert!(refusal(left.path()).contains("truncated"), "{from}");
-        let mut zeroed = whole.clone();
+        fs::write(&path, &original[..from]).unwrap();
+        assert!(open_error(image.path()).contains("truncated"), "{from}");
+        let mut zeroed = original.clone();
         zeroed[from..6 * 4096].fill(0);
         fs::write(&path, zeroed).unwrap();
-        assert!(refusal(left.path()).contains("zeroed"), "{from}");
+        assert!(open_error(image.path()).contains("zeroed"), "{from}");
     }
-    fs::write(&path, whole).unwrap();
-    assert_eq!(tail(left.path()), entries(1..6, 100));
+    fs::write(&path, original).unwrap();
+    assert_eq!(tail(image.path()), entries(1..6, 100));
 }
 
 #[test]
@@ -206,19 +206,19 @@ fn cancelled_and_short_writes_are_retried_a_few_times() {
 
 /// Happens when a node restarts with fewer shards or another I/O driver.
 #[test]
-fn a_log_without_its_file_goes_on_with_what_was_in_it() {
-    let left = left_with(3);
+fn unused_wal_is_replayed_and_removed() {
+    let image = crash_image_with(3);
     let client = Client::new();
     for _ in 0..2 {
-        let log = LogLane::open(&LogOptions::new(left.path().join("log")), no_failure()).unwrap();
+        let log = DiskLog::open(&LogOptions::new(image.path().join("log")), no_failure()).unwrap();
         assert_eq!(load(&log, &client, 1).tail, entries(1..4, 100));
-        assert!(log.take_wal().is_none() && !file_of(left.path()).exists());
+        assert!(log.take_wal().is_none() && !file_of(image.path()).exists());
     }
 }
 
 /// The file is 16 MiB. One group is never purged, one late and one promptly.
 #[test]
-fn the_database_takes_over_and_the_file_is_used_again() {
+fn checkpoints_let_the_ring_wrap() {
     let dir = small_dir();
     let client = Client::new();
     let log = open_for(dir.path(), Duration::from_millis(1)).unwrap();
@@ -235,16 +235,16 @@ fn the_database_takes_over_and_the_file_is_used_again() {
         if round % 400 == 399 {
             log.purge_to(2, first / 2, Bytes::new(), client.done());
             log.purge_to(3, first - 100, Bytes::new(), client.done());
-            client.settle();
+            client.wait_all();
         }
     }
     while !wal.0.is_empty() {
         write(&mut wal);
     }
-    let left = killed(dir.path());
-    let again = open(left.path());
-    assert!(again.written() >= log.written());
-    let (before, after) = (states(&log), states(&again));
+    let image = crash_image(dir.path());
+    let reopened = open(image.path());
+    assert!(reopened.write_count() >= log.write_count());
+    let (before, after) = (states(&log), states(&reopened));
     assert!(before == after, "{:?}", after.map(|state| (state.first, state.last)));
     assert_eq!(before.map(|state| state.first), [1, 19_996, 39_892].map(Some));
 }
@@ -283,7 +283,7 @@ proptest! {
 
     /// Acknowledged requests survive a crash, in submission order.
     #[test]
-    fn a_kill_changes_nothing_that_was_answered(ops in prop::collection::vec(any_op(), 1..60)) {
+    fn acknowledged_requests_survive_crash(ops in prop::collection::vec(any_op(), 1..60)) {
         let (dir, client) = (small_dir(), Client::new());
         let (log, model) = (open(dir.path()), MemoryLog::new());
         let mut wal = log.take_wal().unwrap();
@@ -294,7 +294,7 @@ proptest! {
                 write(&mut wal);
                 request(&log);
                 request(&model);
-                client.settle();
+                client.wait_all();
             };
             match op {
                 Op::Append(group, count, now) => {
@@ -333,11 +333,11 @@ proptest! {
             }
         }
         write(&mut wal);
-        client.settle();
-        let left = killed(dir.path());
-        let again = open(left.path());
-        prop_assert!(again.written() >= log.written());
-        prop_assert_eq!(states(&again), states(&model));
+        client.wait_all();
+        let image = crash_image(dir.path());
+        let reopened = open(image.path());
+        prop_assert!(reopened.write_count() >= log.write_count());
+        prop_assert_eq!(states(&reopened), states(&model));
         prop_assert_eq!(states(&log), states(&model));
     }
 }

@@ -3,13 +3,13 @@
 use std::{iter, os::unix::fs::FileExt as _, thread};
 
 use bytes::Bytes;
-use jindou_storage::{Done, LogLane, Outcome};
+use jindou_storage::{DiskLog, Done, Outcome};
 
 /// A group, its entries and the response handle.
 pub(crate) type Append = (u16, Vec<(u64, Bytes)>, Done);
 
 /// Starts the thread if the log has an unclaimed WAL.
-pub(crate) fn start(log: &LogLane) -> Option<flume::Sender<Append>> {
+pub(crate) fn start(log: &DiskLog) -> Option<flume::Sender<Append>> {
     let (mut wal, file) = log.take_wal()?;
     let (sender, inbox) = flume::unbounded::<Append>();
     thread::spawn(move || {
@@ -23,12 +23,12 @@ pub(crate) fn start(log: &LogLane) -> Option<flume::Sender<Append>> {
                     thread::yield_now();
                     continue;
                 };
-                let written = file.write_at(&write.buffer[write.range.clone()], write.place);
-                durable = wal.written(write, written).unwrap();
+                let written = file.write_at(&write.buffer[write.range.clone()], write.offset);
+                durable = wal.complete_write(write, written).unwrap();
             }
             for (number, done) in waiting {
                 assert!(number <= durable);
-                done.answer(Ok(Outcome::Done));
+                done.respond(Ok(Outcome::Done));
             }
         }
     });

@@ -6,13 +6,13 @@ use std::{
     sync::LazyLock,
 };
 
-use crate::dice::Dice;
+use crate::dice::Rng;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Disk {
-    Good,
+    Healthy,
     /// A file size limit in 512-byte blocks. Journals grow slightly beyond 64 MB.
-    ShortFiles(u64),
+    FileSizeLimit(u64),
     /// Added fsync latency in µs.
     Slow(u64),
     /// Bytes until the disk is full.
@@ -20,32 +20,32 @@ pub(crate) enum Disk {
 }
 
 impl Disk {
-    pub(crate) fn choose(dice: &mut Dice) -> Self {
-        match dice.below(8) {
-            0 => Self::ShortFiles(135_000),
-            1 => Self::Slow(dice.below(20_000)),
-            2 => Self::Full(dice.below(300 << 20)),
-            _ => Self::Good,
+    pub(crate) fn choose(rng: &mut Rng) -> Self {
+        match rng.below(8) {
+            0 => Self::FileSizeLimit(135_000),
+            1 => Self::Slow(rng.below(20_000)),
+            2 => Self::Full(rng.below(300 << 20)),
+            _ => Self::Healthy,
         }
     }
 
     /// Whether the fault may make the child exit.
     pub(crate) fn may_fail(self) -> bool {
-        matches!(self, Self::ShortFiles(_) | Self::Full(_))
+        matches!(self, Self::FileSizeLimit(_) | Self::Full(_))
     }
 
     /// A command that runs a binary with this fault.
-    pub(crate) fn command(self, program: &Path) -> Command {
+    pub(crate) fn command(self, binary: &Path) -> Command {
         let mut command = Command::new("sh");
         let limit = match self {
-            Self::ShortFiles(size) => format!("ulimit -f {size};"),
-            Self::Good | Self::Slow(_) | Self::Full(_) => String::new(),
+            Self::FileSizeLimit(size) => format!("ulimit -f {size};"),
+            Self::Healthy | Self::Slow(_) | Self::Full(_) => String::new(),
         };
-        command.args(["-c", &format!("trap '' XFSZ; {limit} exec \"$0\" \"$@\"")]).arg(program);
+        command.args(["-c", &format!("trap '' XFSZ; {limit} exec \"$0\" \"$@\"")]).arg(binary);
         match self {
             Self::Slow(delay) => command.env("JINDOU_DISK_DELAY", delay.to_string()),
             Self::Full(size) => command.env("JINDOU_DISK_FREE", size.to_string()),
-            Self::Good | Self::ShortFiles(_) => return command,
+            Self::Healthy | Self::FileSizeLimit(_) => return command,
         };
         command.env("LD_PRELOAD", &*LIBRARY);
         command

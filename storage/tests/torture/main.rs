@@ -32,71 +32,77 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dice::Dice;
+use dice::Rng;
 use disk::Disk;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 const DIR: &str = "JINDOU_TORTURE_DIR";
 const SEED: &str = "JINDOU_TORTURE_SEED";
 /// The file that lists the child's acknowledged writes.
-const TOLD: &str = "told";
+const REPORTS_FILE: &str = "told";
 /// A child's maximum lifetime, unless three times its time to first response is longer.
-const LIFE: Duration = Duration::from_millis(1_500);
+const LIFETIME: Duration = Duration::from_millis(1_500);
 /// Enough runs for one to install a snapshot, even on a slow machine.
-const LIFE_COUNT_MAX: u32 = 100;
+const RUN_COUNT_MAX: u32 = 100;
 
 /// The highest reported number for each `<label> <group>`.
-type Told = BTreeMap<String, u64>;
+type Reports = BTreeMap<String, u64>;
 
 #[test]
-fn nothing_acknowledged_is_lost_whenever_the_process_dies() {
+fn acknowledged_writes_survive_any_crash() {
     let long = std::env::var("JINDOU_TORTURE_SECONDS").ok().map(|text| text.parse().unwrap());
     let seconds = long.unwrap_or(30);
     // The default test uses a fixed seed; a long one uses a random seed.
     let seed = std::env::var(SEED).ok().map(|text| text.parse().unwrap());
-    let mut dice = Dice::new(seed.or(long.is_none().then_some(0x9e37_79b9_7f4a_7c15)));
+    let mut rng = Rng::new(seed.or(long.is_none().then_some(0x9e37_79b9_7f4a_7c15)));
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let begun = Instant::now();
-    let (mut told, mut lives, mut life) = (Told::new(), 0, None);
-    let is_copied = |told: &Told| told.keys().any(|key| key.starts_with("copied"));
-    while life.is_none()
-        || begun.elapsed() < Duration::from_secs(seconds)
-        || (lives < LIFE_COUNT_MAX && !is_copied(&told))
+    let started = Instant::now();
+    let (mut reported, mut runs, mut lifetime) = (Reports::new(), 0, None);
+    let has_installed = |reported: &Reports| reported.keys().any(|key| key.starts_with("copied"));
+    while lifetime.is_none()
+        || started.elapsed() < Duration::from_secs(seconds)
+        || (runs < RUN_COUNT_MAX && !has_installed(&reported))
     {
-        lives += 1;
+        runs += 1;
         // No run has been long enough yet.
-        if begun.elapsed() >= Duration::from_secs(seconds) {
-            life = life.map(|life: Duration| (2 * life).min(Duration::from_secs(60)));
+        if started.elapsed() >= Duration::from_secs(seconds) {
+            lifetime =
+                lifetime.map(|lifetime: Duration| (2 * lifetime).min(Duration::from_secs(60)));
         }
-        let seed = dice.next();
-        fs::write(dir.path().join(TOLD), lines_of(&told)).unwrap();
-        let ended = live(dir.path(), &mut told, seed, life);
-        life = life.or_else(|| Some(LIFE.max(3 * begun.elapsed())));
-        if let Err(words) = ended {
-            let kept = dir.keep();
-            panic!("run {lives}, {SEED}={seed}, data in {}: {words}", kept.display());
+        let seed = rng.next();
+        fs::write(dir.path().join(REPORTS_FILE), lines_of(&reported)).unwrap();
+        let ended = run_child(dir.path(), &mut reported, seed, lifetime);
+        lifetime = lifetime.or_else(|| Some(LIFETIME.max(3 * started.elapsed())));
+        if let Err(error) = ended {
+            let retained_dir = dir.keep();
+            panic!("run {runs}, {SEED}={seed}, data in {}: {error}", retained_dir.display());
         }
     }
     let entries: u64 =
-        told.iter().filter(|(key, _)| key.starts_with("entry")).map(|(_, n)| n).sum();
-    println!("{lives} runs, {entries} entries, none lost");
-    assert!(is_copied(&told), "no snapshot was installed");
+        reported.iter().filter(|(key, _)| key.starts_with("entry")).map(|(_, n)| n).sum();
+    println!("{runs} runs, {entries} entries, none lost");
+    assert!(has_installed(&reported), "no snapshot was installed");
     for what in ["disk", "memory", "read"] {
-        println!("{what}: at most {} MB at startup", told[&format!("{what} 0")] >> 20);
+        println!("{what}: at most {} MB at startup", reported[&format!("{what} 0")] >> 20);
     }
 }
 
-fn lines_of(told: &Told) -> String {
-    told.iter().map(|(key, number)| format!("{key} {number}\n")).collect()
+fn lines_of(reported: &Reports) -> String {
+    reported.iter().map(|(key, number)| format!("{key} {number}\n")).collect()
 }
 
 /// Starts a child, kills it and records its reports. The first run has no `lifetime` and uses a
 /// healthy disk.
-fn live(dir: &Path, told: &mut Told, seed: u64, life: Option<Duration>) -> Result<(), String> {
-    let mut dice = Dice::new(Some(seed));
-    let (disk, moment) = match life {
-        Some(life) => (Disk::choose(&mut dice), Moment::choose(dir, &mut dice, life)),
-        None => (Disk::Good, Moment::Response),
+fn run_child(
+    dir: &Path,
+    reported: &mut Reports,
+    seed: u64,
+    lifetime: Option<Duration>,
+) -> Result<(), String> {
+    let mut rng = Rng::new(Some(seed));
+    let (disk, trigger) = match lifetime {
+        Some(lifetime) => (Disk::choose(&mut rng), KillTrigger::choose(dir, &mut rng, lifetime)),
+        None => (Disk::Healthy, KillTrigger::Response),
     };
     let mut child = disk
         .command(&std::env::current_exe().unwrap())
@@ -120,7 +126,7 @@ fn live(dir: &Path, told: &mut Told, seed: u64, life: Option<Duration>) -> Resul
             });
             lines.collect::<Vec<_>>()
         });
-        moment.await_in(&mut child, &responses);
+        trigger.wait(&mut child, &responses);
         let _ = child.kill();
         (lines.join().unwrap(), errors.join().unwrap())
     });
@@ -128,7 +134,7 @@ fn live(dir: &Path, told: &mut Told, seed: u64, life: Option<Duration>) -> Resul
         if let Some((key, number)) = line.rsplit_once(' ')
             && let Ok(number) = number.parse::<u64>()
         {
-            let known = told.entry(key.to_owned()).or_default();
+            let known = reported.entry(key.to_owned()).or_default();
             *known = number.max(*known);
         }
     }
@@ -139,45 +145,45 @@ fn live(dir: &Path, told: &mut Told, seed: u64, life: Option<Duration>) -> Resul
 }
 
 /// When to kill the child.
-enum Moment {
+enum KillTrigger {
     /// On its first response.
     Response,
     After(Duration),
     /// A delay of `then` after `count` events in a directory.
     Event {
-        seen: Inotify,
+        inotify: Inotify,
         count: usize,
         then: Duration,
-        life: Duration,
+        lifetime: Duration,
     },
 }
 
-impl Moment {
-    fn choose(dir: &Path, dice: &mut Dice, life: Duration) -> Self {
+impl KillTrigger {
+    fn choose(dir: &Path, rng: &mut Rng, lifetime: Duration) -> Self {
         let directories = directories(dir);
-        if dice.one_in(3) || directories.is_empty() {
-            return Self::After(life * u32::try_from(dice.below(1_000)).unwrap() / 1_000);
+        if rng.one_in(3) || directories.is_empty() {
+            return Self::After(lifetime * u32::try_from(rng.below(1_000)).unwrap() / 1_000);
         }
-        let seen = Inotify::init(InitFlags::IN_NONBLOCK).unwrap();
-        let place = usize::try_from(dice.below(directories.len() as u64)).unwrap();
+        let inotify = Inotify::init(InitFlags::IN_NONBLOCK).unwrap();
+        let index = usize::try_from(rng.below(directories.len() as u64)).unwrap();
         let events =
             AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_TO;
-        seen.add_watch(&directories[place], events).unwrap();
-        let then = Duration::from_micros(dice.below(1_000) * dice.below(10));
-        Self::Event { seen, count: usize::try_from(dice.below(12)).unwrap() + 1, then, life }
+        inotify.add_watch(&directories[index], events).unwrap();
+        let then = Duration::from_micros(rng.below(1_000) * rng.below(10));
+        Self::Event { inotify, count: usize::try_from(rng.below(12)).unwrap() + 1, then, lifetime }
     }
 
     /// Waits for the trigger or the child's exit.
-    fn await_in(self, child: &mut Child, responses: &mpsc::Receiver<()>) {
+    fn wait(self, child: &mut Child, responses: &mpsc::Receiver<()>) {
         match self {
             Self::Response => {
                 let _ = responses.recv();
             }
             Self::After(time) => thread::sleep(time),
-            Self::Event { seen, mut count, then, life } => {
-                let end = Instant::now() + life;
+            Self::Event { inotify, mut count, then, lifetime } => {
+                let end = Instant::now() + lifetime;
                 while Instant::now() < end && child.try_wait().unwrap().is_none() {
-                    let events = seen.read_events().map_or(0, |events| events.len());
+                    let events = inotify.read_events().map_or(0, |events| events.len());
                     if events >= count {
                         thread::sleep(then);
                         return;
@@ -213,9 +219,10 @@ fn directories(dir: &Path) -> Vec<PathBuf> {
 fn child() {
     if let Ok(dir) = std::env::var(DIR) {
         let seed = std::env::var(SEED).unwrap().parse().unwrap();
-        let told = fs::read_to_string(Path::new(&dir).join(TOLD)).unwrap();
-        let told = told.lines().filter_map(|line| line.rsplit_once(' '));
-        let told = told.map(|(key, number)| (key.to_owned(), number.parse().unwrap())).collect();
-        work::run(Path::new(&dir), &told, Dice::new(Some(seed)));
+        let reported = fs::read_to_string(Path::new(&dir).join(REPORTS_FILE)).unwrap();
+        let reported = reported.lines().filter_map(|line| line.rsplit_once(' '));
+        let reported =
+            reported.map(|(key, number)| (key.to_owned(), number.parse().unwrap())).collect();
+        work::run(Path::new(&dir), &reported, Rng::new(Some(seed)));
     }
 }

@@ -8,16 +8,16 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{ChannelId, LogId, ShardId, SlotId},
+    id::{ChannelId, LogId, RaftGroupId, ShardId},
     message::Message,
-    row::{Persist, Row, SlotRows},
+    row::{Persist, RaftGroupRows, Row},
 };
 use jindou_storage::{
-    Completion, CompletionSender, LogLane, LogOptions, LogState, LogStorage, OnFatal, OnSynced,
-    OpenError, Outcome, StateLane, StateOptions, StateStorage, completions, wait,
+    Completion, CompletionSender, DiskLog, DiskState, LogOptions, LogState, LogStorage, OnFatal,
+    OnSynced, OpenError, Outcome, StateOptions, StateStorage, completions, wait,
 };
 
-use crate::{Told, ahead, dice::Dice};
+use crate::{Reports, ahead, dice::Rng};
 
 /// The exit code after a failed write, or a startup on a full disk.
 pub(crate) const FATAL: i32 = 17;
@@ -29,7 +29,7 @@ const KEY_COUNT: u64 = 200;
 /// Entries per message.
 const MESSAGE_EVERY: u64 = 20;
 /// Allowed usage of each resource beyond three times the live data.
-const MORE: [(&str, u64); 3] = [
+const ALLOWANCES: [(&str, u64); 3] = [
     // Journals of both databases, and tables that wait for their compaction.
     ("disk", 640 << 20),
     // Journal contents during replay.
@@ -38,9 +38,9 @@ const MORE: [(&str, u64); 3] = [
     ("read", 640 << 20),
 ];
 
-fn tell(word: &str, group: u16, number: u64) {
+fn report(label: &str, group: u16, number: u64) {
     let mut out = std::io::stdout().lock();
-    out.write_all(format!("{word} {group} {number}\n").as_bytes()).unwrap();
+    out.write_all(format!("{label} {group} {number}\n").as_bytes()).unwrap();
 }
 
 fn fatal() -> OnFatal {
@@ -61,27 +61,28 @@ fn opened<T>(result: Result<T, OpenError>) -> T {
 }
 
 /// Reads a numeric field from a file in /proc/self.
-fn figure(file: &str, word: &str) -> u64 {
+fn proc_field(file: &str, label: &str) -> u64 {
     let text = fs::read_to_string(format!("/proc/self/{file}")).unwrap();
-    let line = text.lines().find_map(|line| line.strip_prefix(word)).unwrap();
+    let line = text.lines().find_map(|line| line.strip_prefix(label)).unwrap();
     line.split_whitespace().next().unwrap().parse().unwrap()
 }
 
 /// Reinstalls a Raft group's own snapshot several times and verifies its rows.
-fn copy_over(state: &StateLane, slot: SlotId) -> Option<()> {
+fn reinstall_snapshot(state: &DiskState, raft_group: RaftGroupId) -> Option<()> {
     for _ in 0..3 {
-        let Ok(Outcome::Snapshot(mut reader)) = wait(|done| state.snapshot(slot, done)) else {
+        let Ok(Outcome::Snapshot(mut reader)) = wait(|done| state.snapshot(raft_group, done))
+        else {
             return None;
         };
-        wait(|done| state.install_begin(slot, done)).ok()?;
+        wait(|done| state.install_begin(raft_group, done)).ok()?;
         while let Ok(Outcome::Chunk(Some(chunk))) = wait(|done| reader.next(done)) {
-            wait(|done| state.install_chunk(slot, chunk, done)).ok()?;
+            wait(|done| state.install_chunk(raft_group, chunk, done)).ok()?;
         }
-        let Ok(Outcome::Slot(found)) = wait(|done| state.install_end(slot, done)) else {
+        let Ok(Outcome::RaftGroup(found)) = wait(|done| state.install_end(raft_group, done)) else {
             return None;
         };
-        check_rows(slot.0, &found.rows);
-        tell("copied", slot.0, found.rows.applied.map_or(0, |applied| applied.index));
+        check_rows(raft_group.0, &found.rows);
+        report("copied", raft_group.0, found.rows.applied.map_or(0, |applied| applied.index));
     }
     Some(())
 }
@@ -105,12 +106,12 @@ fn applied(index: u64) -> LogId {
 }
 
 /// The rows of entry `index`.
-fn persist(slot: SlotId, index: u64) -> Persist {
+fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
     let mut rows = vec![
-        Row::ClusterKey { key: (index % KEY_COUNT).to_string(), value: entry(slot.0, index) },
-        Row::Received { source: SlotId(1), index },
+        Row::ClusterKey { key: (index % KEY_COUNT).to_string(), value: entry(raft_group.0, index) },
+        Row::Received { source: RaftGroupId(1), index },
     ];
-    let target = SlotId(2);
+    let target = RaftGroupId(2);
     if has_outbox(index) {
         rows.push(Row::Outbox { target, index, changes: Some(Bytes::from_static(b"changes")) });
     }
@@ -130,31 +131,38 @@ fn persist(slot: SlotId, index: u64) -> Persist {
             timestamp: 1,
             topic: "".into(),
             stream_no: "".into(),
-            shown: None,
-            payload: entry(slot.0, index).slice(..20),
+            display_channel_id: None,
+            payload: entry(raft_group.0, index).slice(..20),
         })));
     }
-    Persist { slot, applied: applied(index), rows }
+    Persist { raft_group, applied: applied(index), rows }
 }
 
 /// Checks that the rows reflect exactly the entries up to the applied position.
-fn check_rows(slot: u16, rows: &SlotRows) -> u64 {
+fn check_rows(raft_group: u16, rows: &RaftGroupRows) -> u64 {
     let last = rows.applied.map_or(0, |applied| applied.index);
     let expected =
         (last.saturating_sub(KEY_COUNT) + 1..=last).map(|index| (index % KEY_COUNT, index));
     let expected: BTreeMap<String, Bytes> =
-        expected.map(|(key, index)| (key.to_string(), entry(slot, index))).collect();
+        expected.map(|(key, index)| (key.to_string(), entry(raft_group, index))).collect();
     let found: BTreeMap<String, Bytes> = rows.cluster.iter().cloned().collect();
-    assert!(found == expected, "Raft group {slot} at {last}: rows do not match the applied position");
-    assert_eq!(rows.received.first().map_or(0, |(_, index)| *index), last, "Raft group {slot}");
+    assert!(
+        found == expected,
+        "Raft group {raft_group} at {last}: rows do not match the applied position"
+    );
+    assert_eq!(
+        rows.received.first().map_or(0, |(_, index)| *index),
+        last,
+        "Raft group {raft_group}"
+    );
     let outbox: Vec<u64> = rows.outbox.iter().map(|(_, index, _)| *index).collect();
     let expected: Vec<u64> =
         Some(last).filter(|last| *last > 0 && has_outbox(*last)).into_iter().collect();
-    assert_eq!(outbox, expected, "Raft group {slot} at {last}");
+    assert_eq!(outbox, expected, "Raft group {raft_group} at {last}");
     last
 }
 
-fn load(log: &LogLane, group: u16) -> LogState {
+fn load(log: &DiskLog, group: u16) -> LogState {
     match wait(|done| log.load(group, usize::MAX, done)).unwrap() {
         Outcome::Log(state) => *state,
         other => panic!("{other:?}"),
@@ -175,7 +183,7 @@ fn size_of(path: &Path) -> u64 {
 }
 
 /// Entries retained before a group's synced position.
-fn kept(group: u16) -> u64 {
+fn retained_count(group: u16) -> u64 {
     match group {
         3 => 400,
         4 => 50,
@@ -183,55 +191,56 @@ fn kept(group: u16) -> u64 {
     }
 }
 
-pub(crate) fn run(dir: &Path, told: &Told, mut dice: Dice) {
+pub(crate) fn run(dir: &Path, reported: &Reports, mut rng: Rng) {
     // The test harness may have left the first line unfinished.
     println!();
-    let (disk, read) = (size_of(dir), figure("io", "rchar:"));
-    let small = dice.one_in(2);
-    let rest = if dice.one_in(2) { Duration::from_millis(30) } else { Duration::from_secs(10) };
-    let wal_count = u16::from(dice.one_in(2));
-    let mut options = LogOptions { rest, wal_count, ..LogOptions::new(dir.join("log")) };
+    let (disk, read) = (size_of(dir), proc_field("io", "rchar:"));
+    let small = rng.one_in(2);
+    let idle_timeout =
+        if rng.one_in(2) { Duration::from_millis(30) } else { Duration::from_secs(10) };
+    let wal_count = u16::from(rng.one_in(2));
+    let mut options = LogOptions { idle_timeout, wal_count, ..LogOptions::new(dir.join("log")) };
     if small {
         (options.generation_size_max, options.memory_size_max) = (1 << 20, 4 << 20);
     }
-    let log = Arc::new(opened(LogLane::open(&options, fatal())));
+    let log = Arc::new(opened(DiskLog::open(&options, fatal())));
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
     let purger = (log.clone(), sender.clone());
-    let on_synced: OnSynced = Arc::new(move |moved| {
-        for (slot, applied) in moved {
-            tell("synced", slot.0, applied.index);
-            let index = applied.index.saturating_sub(kept(slot.0));
+    let on_synced: OnSynced = Arc::new(move |advanced| {
+        for (raft_group, applied) in advanced {
+            report("synced", raft_group.0, applied.index);
+            let index = applied.index.saturating_sub(retained_count(raft_group.0));
             if index > 0 {
                 let mark = Bytes::from(index.to_be_bytes().to_vec());
-                purger.0.purge_to(slot.0, index, mark, purger.1.done(0));
+                purger.0.purge_to(raft_group.0, index, mark, purger.1.done(0));
             }
         }
     });
     let options = StateOptions {
         memtable_size_max: if small { 2 << 20 } else { 32 << 20 },
         sync_interval: Duration::from_millis(50),
-        rest,
+        idle_timeout,
         ..StateOptions::new(dir.join("state"), dir.join("install"))
     };
-    let state = Arc::new(opened(StateLane::open(&options, fatal(), on_synced)));
-    let ahead = ahead::start(&log);
+    let state = Arc::new(opened(DiskState::open(&options, fatal(), on_synced)));
+    let wal_writer = ahead::start(&log);
     let (next, applied) = (Vec::new(), Vec::new());
-    let mut work = Work { log: &log, ahead, state: &state, sender, next, applied };
-    let needed: u64 = (0..GROUP_COUNT).map(|group| work.take_up(group, told)).sum();
-    let read = figure("io", "rchar:") - read;
-    let memory = figure("status", "VmHWM:") << 10;
-    for ((what, more), size) in MORE.into_iter().zip([disk, memory, read]) {
-        tell(what, 0, size);
+    let mut work = Workload { log: &log, wal_writer, state: &state, sender, next, applied };
+    let needed: u64 = (0..GROUP_COUNT).map(|group| work.recover(group, reported)).sum();
+    let read = proc_field("io", "rchar:") - read;
+    let memory = proc_field("status", "VmHWM:") << 10;
+    for ((what, more), size) in ALLOWANCES.into_iter().zip([disk, memory, read]) {
+        report(what, 0, size);
         assert!(size <= 3 * needed + more, "{what}: {size} bytes, and {needed} are needed");
     }
     // Some groups stay idle, so their entries outlive all others.
-    let awake = u16::try_from(dice.below(u64::from(GROUP_COUNT))).unwrap() + 1;
-    if awake < GROUP_COUNT {
+    let active_count = u16::try_from(rng.below(u64::from(GROUP_COUNT))).unwrap() + 1;
+    if active_count < GROUP_COUNT {
         let state = state.clone();
-        std::thread::spawn(move || copy_over(&state, SlotId(awake)));
+        std::thread::spawn(move || reinstall_snapshot(&state, RaftGroupId(active_count)));
     }
     for _ in 0..IN_FLIGHT {
-        (0..awake).for_each(|group| work.append(group));
+        (0..active_count).for_each(|group| work.append(group));
     }
     while let Ok(completion) = receiver.recv() {
         if let Completion::Response { token, result } = completion
@@ -239,42 +248,52 @@ pub(crate) fn run(dir: &Path, told: &Told, mut dice: Dice) {
         {
             assert!(matches!(result, Ok(Outcome::Done)), "{result:?}");
             let group = u16::try_from(token >> 48).unwrap();
-            tell("entry", group, token & ((1 << 48) - 1));
+            report("entry", group, token & ((1 << 48) - 1));
             work.apply(group);
             work.append(group);
         }
     }
 }
 
-struct Work<'a> {
-    log: &'a LogLane,
+struct Workload<'a> {
+    log: &'a DiskLog,
     /// The WAL writer, if this run has one.
-    ahead: Option<flume::Sender<ahead::Append>>,
-    state: &'a StateLane,
+    wal_writer: Option<flume::Sender<ahead::Append>>,
+    state: &'a DiskState,
     sender: CompletionSender,
     /// By group: the next entry, and the last one that was applied.
     next: Vec<u64>,
     applied: Vec<u64>,
 }
 
-impl Work<'_> {
+impl Workload<'_> {
     /// Verifies a group and applies its remaining entries. Returns its live data size.
-    fn take_up(&mut self, group: u16, told: &Told) -> u64 {
-        let told = |word: &str| told.get(&format!("{word} {group}")).copied().unwrap_or(0);
+    fn recover(&mut self, group: u16, reported: &Reports) -> u64 {
+        let reported =
+            |label: &str| reported.get(&format!("{label} {group}")).copied().unwrap_or(0);
         let log = load(self.log, group);
-        let rows = match wait(|done| self.state.open_slot(SlotId(group), done)).unwrap() {
-            Outcome::Slot(slot) => slot.rows,
+        let rows = match wait(|done| self.state.open_raft_group(RaftGroupId(group), done)).unwrap()
+        {
+            Outcome::RaftGroup(raft_group) => raft_group.rows,
             other => panic!("{other:?}"),
         };
         let applied = check_rows(group, &rows);
-        assert!(applied >= told("synced"), "{applied} applied, {} reported durable", told("synced"));
+        assert!(
+            applied >= reported("synced"),
+            "{applied} applied, {} reported durable",
+            reported("synced")
+        );
         let purged = log.purged.as_ref().map_or(0, |(index, _)| *index);
         let last = log.last.unwrap_or(purged);
         assert!(
             purged <= applied && applied <= last,
             "{purged} purged, {applied} applied, {last} last"
         );
-        assert!(last >= told("entry"), "group {group} ends at {last}, {} was acknowledged", told("entry"));
+        assert!(
+            last >= reported("entry"),
+            "group {group} ends at {last}, {} was acknowledged",
+            reported("entry")
+        );
         let expected = (purged + 1..=last).map(|index| (index, entry(group, index)));
         assert!(
             log.tail.iter().cloned().eq(expected),
@@ -297,8 +316,10 @@ impl Work<'_> {
         *next += 1;
         let done = self.sender.done(u64::from(group) << 48 | index);
         let entries = vec![(index, entry(group, index))];
-        match &self.ahead {
-            Some(ahead) if !group.is_multiple_of(4) => ahead.send((group, entries, done)).unwrap(),
+        match &self.wal_writer {
+            Some(wal_writer) if !group.is_multiple_of(4) => {
+                wal_writer.send((group, entries, done)).unwrap()
+            }
             _ => self.log.append(group, entries, done).unwrap(),
         }
     }
@@ -307,7 +328,7 @@ impl Work<'_> {
     fn apply(&mut self, group: u16) {
         let applied = &mut self.applied[usize::from(group)];
         *applied += 1;
-        let persist = persist(SlotId(group), *applied);
+        let persist = persist(RaftGroupId(group), *applied);
         // A node applies backpressure at this queue size.
         while self.state.queue_size() > 32 << 20 {
             std::thread::yield_now();

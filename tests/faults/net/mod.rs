@@ -11,12 +11,12 @@ use std::panic;
 use std::sync::Arc;
 use std::thread;
 
-use crate::support::node::{Place, Spawn};
+use crate::support::node::{Location, Spawn};
 use crate::support::ports::Ports;
 
 use namespace::Namespace;
 use switch::Switch;
-pub use switch::{Host, Wire};
+pub use switch::{Host, Impairment};
 
 /// The clients' host.
 const CLIENTS: Host = 254;
@@ -40,16 +40,16 @@ pub fn with_network<T: Send>(test: impl FnOnce(&Network) -> T + Send) -> T {
 impl Network {
     /// Confines this thread and its descendants to a new network.
     fn new() -> Self {
-        let refused = |e: &dyn std::fmt::Display| {
+        let fall_back = |e: &dyn std::fmt::Display| {
             eprintln!("no network namespaces ({e}): all nodes share the loopback of this host");
             Self::Loopback
         };
         // Probe on another thread first, because a partial setup cannot be undone.
         if let Err(e) = Namespace::new(address(CLIENTS)) {
-            return refused(&e);
+            return fall_back(&e);
         }
         match namespace::enter(address(CLIENTS)) {
-            Err(e) => refused(&e),
+            Err(e) => fall_back(&e),
             Ok(tunnel) => {
                 let switch = Switch::new();
                 switch.plug(CLIENTS, tunnel);
@@ -59,22 +59,22 @@ impl Network {
     }
 
     /// Creates a location for a node; hosts are numbered from 1.
-    pub fn place(&self, host: Host) -> io::Result<Place> {
+    pub fn add_host(&self, host: Host) -> io::Result<Location> {
         match self {
-            Self::Loopback => Ok(Place::Loopback(Ports::reserve())),
+            Self::Loopback => Ok(Location::Loopback(Ports::reserve())),
             Self::Hosts(switch) => {
                 let (namespace, tunnel) = Namespace::new(address(host))?;
                 switch.plug(host, tunnel);
                 let spawn: Spawn = Arc::new(move |command| namespace.spawn(command));
-                Ok(Place::Host { address: address(host).to_string(), spawn })
+                Ok(Location::Host { address: address(host).to_string(), spawn })
             }
         }
     }
 
     /// Disconnects a host from the clients and the `others`, or reconnects it.
     pub fn set_unplugged(&self, host: Host, others: &[Host], cut: bool) {
-        let wire = Wire { cut, ..Wire::default() };
-        let switch = self.wire().unwrap();
+        let wire = Impairment { cut, ..Impairment::default() };
+        let switch = self.switch().unwrap();
         for other in others.iter().copied().chain([CLIENTS]) {
             switch.set(host, other, wire);
             switch.set(other, host, wire);
@@ -82,7 +82,7 @@ impl Network {
     }
 
     /// The switch, if the network supports fault injection.
-    pub fn wire(&self) -> Option<&Switch> {
+    pub fn switch(&self) -> Option<&Switch> {
         match self {
             Self::Hosts(switch) => Some(switch),
             Self::Loopback => None,
@@ -106,7 +106,7 @@ mod tests {
 
     /// Starts an echo server on port 7 of a new host, which lives as long as the second value.
     fn echo(network: &Network, host: Host) -> (Child, Spawn) {
-        let Place::Host { spawn, .. } = network.place(host).unwrap() else {
+        let Location::Host { spawn, .. } = network.add_host(host).unwrap() else {
             panic!("no host");
         };
         let mut command = Command::new(std::env::current_exe().unwrap());
@@ -151,22 +151,22 @@ mod tests {
     }
 
     #[test]
-    fn packets_pass_and_are_cut_one_way_and_slowed_down() {
+    fn switch_forwards_drops_and_delays_packets() {
         with_network(|network| {
-            let Some(wire) = network.wire() else {
+            let Some(wire) = network.switch() else {
                 return;
             };
             let (mut child, _host) = echo(network, 1);
             let mut socket = connect(1);
             round_trip(&mut socket, Duration::from_secs(5)).unwrap();
-            wire.set(1, CLIENTS, Wire { cut: true, ..Wire::default() });
+            wire.set(1, CLIENTS, Impairment { cut: true, ..Impairment::default() });
             assert!(round_trip(&mut socket, Duration::from_millis(300)).is_err());
             wire.heal();
             // TCP retransmits the lost packets.
             socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
             socket.read_exact(&mut [0]).unwrap();
             let delay = Duration::from_millis(30);
-            wire.set(CLIENTS, 1, Wire { delay, ..Wire::default() });
+            wire.set(CLIENTS, 1, Impairment { delay, ..Impairment::default() });
             assert!(round_trip(&mut socket, Duration::from_secs(5)).unwrap() >= delay);
             child.kill().unwrap();
             child.wait().unwrap();
@@ -174,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn two_networks_do_not_meet() {
+    fn networks_are_isolated() {
         // The first barrier waits until both networks exist and the first has been probed.
         let (tried, over) = (Barrier::new(2), Barrier::new(2));
         thread::scope(|scope| {
             scope.spawn(|| {
                 with_network(|network| {
-                    let host = network.wire().map(|_| echo(network, 1));
+                    let host = network.switch().map(|_| echo(network, 1));
                     if host.is_some() {
                         connect(1);
                     }
@@ -194,7 +194,7 @@ mod tests {
             });
             with_network(|network| {
                 tried.wait();
-                if network.wire().is_some() {
+                if network.switch().is_some() {
                     let target = (address(1), 7).into();
                     let met = TcpStream::connect_timeout(&target, Duration::from_millis(300));
                     assert!(met.is_err());

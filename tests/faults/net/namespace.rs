@@ -56,13 +56,13 @@ pub fn enter(address: Ipv4Addr) -> io::Result<File> {
     Ok(tunnel)
 }
 
-fn ip(words: &[&str]) -> io::Result<()> {
-    let output = Command::new("ip").args(words).output()?;
+fn ip(args: &[&str]) -> io::Result<()> {
+    let output = Command::new("ip").args(args).output()?;
     match output.status.success() {
         true => Ok(()),
         false => {
             let text = String::from_utf8_lossy(&output.stderr);
-            Err(io::Error::other(format!("ip {}: {}", words.join(" "), text.trim())))
+            Err(io::Error::other(format!("ip {}: {}", args.join(" "), text.trim())))
         }
     }
 }

@@ -20,7 +20,7 @@ pub type Host = u8;
 
 /// The faults applied to one direction between two hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Wire {
+pub struct Impairment {
     /// Drops all packets.
     pub cut: bool,
     /// The fixed delay.
@@ -33,7 +33,7 @@ pub struct Wire {
 
 /// Delayed packets, by arrival time.
 #[derive(Default)]
-struct Late {
+struct DelayQueue {
     heap: BinaryHeap<Packet>,
     /// The latest arrival time in each direction, which prevents reordering.
     last: HashMap<(Host, Host), Instant>,
@@ -43,14 +43,14 @@ struct Late {
 struct Packet {
     due: Instant,
     /// Orders packets with the same arrival time.
-    place: u64,
+    sequence: u64,
     to: Host,
     bytes: Vec<u8>,
 }
 
 impl Ord for Packet {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (other.due, other.place).cmp(&(self.due, self.place))
+        (other.due, other.sequence).cmp(&(self.due, self.sequence))
     }
 }
 
@@ -62,16 +62,16 @@ impl PartialOrd for Packet {
 
 impl PartialEq for Packet {
     fn eq(&self, other: &Self) -> bool {
-        self.place == other.place
+        self.sequence == other.sequence
     }
 }
 
 impl Eq for Packet {}
 
 struct Shared {
-    wires: RwLock<HashMap<(Host, Host), Wire>>,
+    impairments: RwLock<HashMap<(Host, Host), Impairment>>,
     tunnels: RwLock<BTreeMap<Host, Arc<File>>>,
-    late: Mutex<Late>,
+    delayed: Mutex<DelayQueue>,
     queued: Condvar,
     stop: AtomicBool,
 }
@@ -85,15 +85,15 @@ pub struct Switch {
 impl Switch {
     pub fn new() -> Self {
         let shared = Arc::new(Shared {
-            wires: RwLock::default(),
+            impairments: RwLock::default(),
             tunnels: RwLock::default(),
-            late: Mutex::default(),
+            delayed: Mutex::default(),
             queued: Condvar::new(),
             stop: AtomicBool::new(false),
         });
-        let of_late = Arc::clone(&shared);
-        let late = thread::spawn(move || of_late.deliver_late());
-        Self { shared, threads: Mutex::new(vec![late]) }
+        let delay_thread = Arc::clone(&shared);
+        let delayed = thread::spawn(move || delay_thread.deliver_delayed());
+        Self { shared, threads: Mutex::new(vec![delayed]) }
     }
 
     /// Connects a host.
@@ -101,18 +101,18 @@ impl Switch {
         let tunnel = Arc::new(tunnel);
         self.shared.tunnels.write().unwrap().insert(host, Arc::clone(&tunnel));
         let shared = Arc::clone(&self.shared);
-        let thread = thread::spawn(move || shared.carry(host, &tunnel));
+        let thread = thread::spawn(move || shared.forward(host, &tunnel));
         self.threads.lock().unwrap().push(thread);
     }
 
     /// Sets the impairment of one direction.
-    pub fn set(&self, from: Host, to: Host, wire: Wire) {
-        self.shared.wires.write().unwrap().insert((from, to), wire);
+    pub fn set(&self, from: Host, to: Host, impairment: Impairment) {
+        self.shared.impairments.write().unwrap().insert((from, to), impairment);
     }
 
     /// Removes all impairments.
     pub fn heal(&self) {
-        self.shared.wires.write().unwrap().clear();
+        self.shared.impairments.write().unwrap().clear();
     }
 }
 
@@ -132,8 +132,8 @@ impl Shared {
     }
 
     /// Forwards packets from a host until the switch is dropped.
-    fn carry(&self, from: Host, mut tunnel: &File) {
-        let mut dice = ChaCha8Rng::seed_from_u64(from.into());
+    fn forward(&self, from: Host, mut tunnel: &File) {
+        let mut rng = ChaCha8Rng::seed_from_u64(from.into());
         let mut packet = vec![0; 65_536];
         while !self.stopping() {
             let mut wait = [PollFd::new(tunnel.as_fd(), PollFlags::POLLIN)];
@@ -149,31 +149,39 @@ impl Shared {
                 continue;
             }
             let to = packet[19];
-            let wire = self.wires.read().unwrap().get(&(from, to)).copied().unwrap_or_default();
-            if wire.cut || dice.next_u32() % 1000 < wire.loss {
+            let impairment =
+                self.impairments.read().unwrap().get(&(from, to)).copied().unwrap_or_default();
+            if impairment.cut || rng.next_u32() % 1000 < impairment.loss {
                 continue;
             }
-            self.send(from, to, wire, &packet[..size], &mut dice);
+            self.send(from, to, impairment, &packet[..size], &mut rng);
         }
     }
 
-    fn send(&self, from: Host, to: Host, wire: Wire, packet: &[u8], dice: &mut ChaCha8Rng) {
-        let jitter = u64::try_from(wire.jitter.as_micros()).unwrap();
-        let jitter = Duration::from_micros(dice.next_u64() % (jitter + 1));
+    fn send(
+        &self,
+        from: Host,
+        to: Host,
+        impairment: Impairment,
+        packet: &[u8],
+        rng: &mut ChaCha8Rng,
+    ) {
+        let jitter = u64::try_from(impairment.jitter.as_micros()).unwrap();
+        let jitter = Duration::from_micros(rng.next_u64() % (jitter + 1));
         let now = Instant::now();
-        let mut late = self.late.lock().unwrap();
-        let before = late.last.get(&(from, to)).copied();
-        let due = (now + wire.delay + jitter).max(before.unwrap_or(now));
+        let mut delayed = self.delayed.lock().unwrap();
+        let before = delayed.last.get(&(from, to)).copied();
+        let due = (now + impairment.delay + jitter).max(before.unwrap_or(now));
         if due <= now {
-            late.last.remove(&(from, to));
-            drop(late);
+            delayed.last.remove(&(from, to));
+            drop(delayed);
             self.put(to, packet);
             return;
         }
-        late.last.insert((from, to), due);
-        late.count += 1;
-        let place = late.count;
-        late.heap.push(Packet { due, place, to, bytes: packet.to_vec() });
+        delayed.last.insert((from, to), due);
+        delayed.count += 1;
+        let sequence = delayed.count;
+        delayed.heap.push(Packet { due, sequence, to, bytes: packet.to_vec() });
         self.queued.notify_one();
     }
 
@@ -185,21 +193,21 @@ impl Shared {
         }
     }
 
-    fn deliver_late(&self) {
-        let mut late = self.late.lock().unwrap();
+    fn deliver_delayed(&self) {
+        let mut delayed = self.delayed.lock().unwrap();
         while !self.stopping() {
             let now = Instant::now();
-            let wait = match late.heap.peek() {
+            let wait = match delayed.heap.peek() {
                 None => Duration::from_millis(200),
                 Some(first) => first.due.saturating_duration_since(now),
             };
             if wait.is_zero() {
-                let packet = late.heap.pop().unwrap();
-                drop(late);
+                let packet = delayed.heap.pop().unwrap();
+                drop(delayed);
                 self.put(packet.to, &packet.bytes);
-                late = self.late.lock().unwrap();
+                delayed = self.delayed.lock().unwrap();
             } else {
-                late = self.queued.wait_timeout(late, wait).unwrap().0;
+                delayed = self.queued.wait_timeout(delayed, wait).unwrap().0;
             }
         }
     }

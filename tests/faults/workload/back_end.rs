@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{AGAIN, GIVE_UP, Phase, Route, World, limits};
-use crate::support::PATIENCE;
+use super::{NodeSelector, Phase, REQUEST_TIMEOUT, RETRY_DELAY, World, limits};
+use crate::support::TEST_TIMEOUT;
 use crate::support::api::Api;
 use crate::support::client::{Channel, GROUP, PERSON};
-use crate::support::node::Door;
+use crate::support::node::Endpoint;
 use jindou_history::{Conversation, Counts, Membership, Position, Presence, Read};
 
 /// This reader's name in the history.
@@ -31,57 +31,62 @@ impl Work {
         [Self::History, Self::Conversations, Self::Members, Self::Presence];
 }
 
-pub(super) struct BackEnd<'a> {
+pub(super) struct Backend<'a> {
     world: &'a World,
-    route: Route<'a>,
+    route: NodeSelector<'a>,
 }
 
-impl<'a> BackEnd<'a> {
+impl<'a> Backend<'a> {
     /// Runs one task until the workload ends.
     pub(super) fn work(&mut self, work: Work) {
         match work {
             Work::History => self.read_history(),
             Work::Conversations => self.read_conversations(),
-            Work::Members => self.move_members(),
+            Work::Members => self.churn_members(),
             Work::Presence => self.watch_presence(),
         }
     }
 
     pub(super) fn new(world: &'a World, seed: u64) -> Self {
-        Self { world, route: Route::new(world, 0, seed) }
+        Self { world, route: NodeSelector::new(world, 0, seed) }
     }
 
     /// Sends one request to a node, and records a timeout.
-    fn ask(&mut self, path: &str, body: &Value) -> io::Result<Value> {
+    fn request(&mut self, path: &str, body: &Value) -> io::Result<Value> {
         let (api, node) = self.route.api();
         let (start, sent) = (Instant::now(), self.world.now());
-        let answer = api.ask(path, body);
-        if start.elapsed() >= GIVE_UP && answer.is_err() {
-            self.world.silent(path, node, sent);
+        let response = api.try_post_json(path, body);
+        if start.elapsed() >= REQUEST_TIMEOUT && response.is_err() {
+            self.world.record_timeout(path, node, sent);
         }
-        self.route.leave();
-        answer
+        self.route.switch_node();
+        response
     }
 
     /// Retries until success or the end of `phase`. Returns the times of the first attempt and of
     /// the success.
-    fn insist(&mut self, path: &str, body: &Value, phase: Phase) -> (u64, Option<u64>) {
+    fn request_with_retries(
+        &mut self,
+        path: &str,
+        body: &Value,
+        phase: Phase,
+    ) -> (u64, Option<u64>) {
         let sent = self.world.now();
         while self.world.phase() <= phase {
-            if self.ask(path, body).is_ok() {
+            if self.request(path, body).is_ok() {
                 return (sent, Some(self.world.now()));
             }
-            self.world.pause(phase, AGAIN);
+            self.world.sleep(phase, RETRY_DELAY);
         }
         (sent, None)
     }
 
-    pub(super) fn make_channels(&mut self) {
+    pub(super) fn create_channels(&mut self) {
         let world = self.world;
         for (group, members) in &world.plan.groups {
             let body =
                 json!({"channel_id": group.id, "channel_type": GROUP, "subscribers": members});
-            let (sent, answered) = self.insist("/channel", &body, Phase::Running);
+            let (sent, answered) = self.request_with_retries("/channel", &body, Phase::Running);
             for uid in members {
                 let (channel, uid) = (group.id.clone(), uid.clone());
                 let change = Membership { channel, uid, added: true, sent, answered };
@@ -91,7 +96,7 @@ impl<'a> BackEnd<'a> {
         // Both users of a person channel are permanent members.
         for (writer, reader) in &world.plan.persons {
             for uid in [writer, reader] {
-                let channel = World::name(writer, &Channel::person(reader));
+                let channel = World::channel_key(writer, &Channel::person(reader));
                 let uid = uid.clone();
                 let change = Membership { channel, uid, added: true, sent: 0, answered: Some(0) };
                 world.record(|h| h.memberships.push(change));
@@ -100,13 +105,13 @@ impl<'a> BackEnd<'a> {
     }
 
     /// A random channel, and a user from whose side it is named.
-    fn some_channel(&mut self) -> (String, Channel) {
+    fn random_channel(&mut self) -> (String, Channel) {
         let (groups, persons) = (&self.world.plan.groups, &self.world.plan.persons);
-        let place = self.route.below(groups.len() + persons.len());
-        match groups.get(place) {
+        let index = self.route.below(groups.len() + persons.len());
+        match groups.get(index) {
             Some((group, members)) => (members[0].clone(), group.clone()),
             None => {
-                let (writer, reader) = &persons[place - groups.len()];
+                let (writer, reader) = &persons[index - groups.len()];
                 (reader.clone(), Channel::person(writer))
             }
         }
@@ -116,14 +121,14 @@ impl<'a> BackEnd<'a> {
     fn read_history(&mut self) {
         let mut known = std::collections::HashMap::<String, u32>::new();
         while self.world.phase() == Phase::Running {
-            self.world.pause(Phase::Running, Duration::from_millis(100));
-            let (uid, of) = self.some_channel();
-            let channel = World::name(&uid, &of);
+            self.world.sleep(Phase::Running, Duration::from_millis(100));
+            let (uid, of) = self.random_channel();
+            let channel = World::channel_key(&uid, &of);
             let last = known.get(&channel).copied().unwrap_or(0);
             let from = if self.route.below(10) == 0 { 1 } else { last.saturating_sub(5).max(1) };
-            let doors = self.world.doors();
-            let door = &doors[self.route.below(doors.len())];
-            if let Ok(read) = self.read(door, &uid, &of, from, false) {
+            let endpoints = self.world.endpoints();
+            let endpoint = &endpoints[self.route.below(endpoints.len())];
+            if let Ok(read) = self.read(endpoint, &uid, &of, from, false) {
                 known.insert(channel, read);
             }
         }
@@ -132,21 +137,21 @@ impl<'a> BackEnd<'a> {
     /// Reads a channel from one node and returns its last seq.
     fn read(
         &self,
-        door: &Door,
+        endpoint: &Endpoint,
         uid: &str,
         of: &Channel,
         from: u32,
         settled: bool,
     ) -> io::Result<u32> {
-        let api = Api::new(door.http.clone()).within(GIVE_UP);
+        let api = Api::new(endpoint.http.clone()).with_timeout(REQUEST_TIMEOUT);
         let (start, begun) = (self.world.now(), Instant::now());
         let messages = api.try_history(uid, of, from);
-        if messages.is_err() && begun.elapsed() >= GIVE_UP {
-            self.world.silent("/channel/messagesync", door.node, start);
+        if messages.is_err() && begun.elapsed() >= REQUEST_TIMEOUT {
+            self.world.record_timeout("/channel/messagesync", endpoint.node, start);
         }
         let messages = messages?;
         let last = messages.last().map_or(from - 1, |message| message.seq);
-        let (channel, reader) = (World::name(uid, of), READER.to_owned());
+        let (channel, reader) = (World::channel_key(uid, of), READER.to_owned());
         let end = self.world.now();
         let read = Read { channel, reader, start, end, from, settled, messages };
         self.world.record(|h| h.reads.push(read));
@@ -156,13 +161,13 @@ impl<'a> BackEnd<'a> {
     /// Lists a reader's conversations, or marks one as read.
     fn read_conversations(&mut self) {
         while self.world.phase() == Phase::Running {
-            self.world.pause(Phase::Running, Duration::from_millis(250));
+            self.world.sleep(Phase::Running, Duration::from_millis(250));
             let readers = &self.world.plan.readers;
             let reader = &readers[self.route.below(readers.len())];
             if self.route.below(3) > 0 {
-                let doors = self.world.doors();
-                let door = &doors[self.route.below(doors.len())];
-                let _ = self.conversations(door, &reader.uid, false);
+                let endpoints = self.world.endpoints();
+                let endpoint = &endpoints[self.route.below(endpoints.len())];
+                let _ = self.conversations(endpoint, &reader.uid, false);
                 continue;
             }
             let channel = &reader.channels[self.route.below(reader.channels.len())];
@@ -174,9 +179,9 @@ impl<'a> BackEnd<'a> {
                 "uid": reader.uid, "channel_id": channel.id, "channel_type": channel.kind,
             });
             let sent = self.world.now();
-            let answer = self.ask("/conversations/clearUnread", &body);
-            let answered = answer.is_ok().then(|| self.world.now());
-            let (uid, channel) = (reader.uid.clone(), World::name(&reader.uid, channel));
+            let response = self.request("/conversations/clearUnread", &body);
+            let answered = response.is_ok().then(|| self.world.now());
+            let (uid, channel) = (reader.uid.clone(), World::channel_key(&reader.uid, channel));
             let (seen, deletes) = (None, false);
             let position = Position { channel, uid, seen, deletes, sent, answered };
             self.world.record(|h| h.positions.push(position));
@@ -184,26 +189,27 @@ impl<'a> BackEnd<'a> {
     }
 
     /// Reads all conversations of a user at one node.
-    fn conversations(&self, door: &Door, uid: &str, settled: bool) -> io::Result<()> {
-        let api = Api::new(door.http.clone()).within(GIVE_UP);
+    fn conversations(&self, endpoint: &Endpoint, uid: &str, settled: bool) -> io::Result<()> {
+        let api = Api::new(endpoint.http.clone()).with_timeout(REQUEST_TIMEOUT);
         let (start, begun) = (self.world.now(), Instant::now());
-        let answer = api.ask("/conversation/sync", &json!({"uid": uid, "msg_count": 1}));
-        if answer.is_err() && begun.elapsed() >= GIVE_UP {
-            self.world.silent("/conversation/sync", door.node, start);
+        let response =
+            api.try_post_json("/conversation/sync", &json!({"uid": uid, "msg_count": 1}));
+        if response.is_err() && begun.elapsed() >= REQUEST_TIMEOUT {
+            self.world.record_timeout("/conversation/sync", endpoint.node, start);
         }
-        let (answer, end) = (answer?, self.world.now());
-        let strange = || io::Error::other(format!("malformed conversations: {answer}"));
+        let (response, end) = (response?, self.world.now());
+        let malformed = || io::Error::other(format!("malformed conversations: {response}"));
         let mut missing = self.channels_of(uid);
-        for one in answer.as_array().ok_or_else(strange)? {
+        for one in response.as_array().ok_or_else(malformed)? {
             let number = |name: &str| one[name].as_u64().and_then(|n| u32::try_from(n).ok());
-            let id = one["channel_id"].as_str().ok_or_else(strange)?.to_owned();
+            let id = one["channel_id"].as_str().ok_or_else(malformed)?.to_owned();
             let kind = if one["channel_type"] == PERSON { PERSON } else { GROUP };
-            let channel = World::name(uid, &Channel { id, kind });
+            let channel = World::channel_key(uid, &Channel { id, kind });
             missing.remove(&channel);
             let state = Counts {
-                last_seq: number("last_msg_seq").ok_or_else(strange)?,
-                read_seq: number("readed_to_msg_seq").ok_or_else(strange)?,
-                unread: number("unread").ok_or_else(strange)?,
+                last_seq: number("last_msg_seq").ok_or_else(malformed)?,
+                read_seq: number("readed_to_msg_seq").ok_or_else(malformed)?,
+                unread: number("unread").ok_or_else(malformed)?,
             };
             let (uid, state) = (uid.to_owned(), Some(state));
             let seen = Conversation { channel, uid, start, end, settled, state };
@@ -221,12 +227,12 @@ impl<'a> BackEnd<'a> {
         let plan = &self.world.plan;
         let groups = plan.groups.iter().filter(|(_, all)| all.iter().any(|member| member == uid));
         let persons = plan.persons.iter().filter(|(w, r)| w == uid || r == uid);
-        let persons = persons.map(|(w, r)| World::name(w, &Channel::person(r)));
+        let persons = persons.map(|(w, r)| World::channel_key(w, &Channel::person(r)));
         groups.map(|(group, _)| group.id.clone()).chain(persons).collect()
     }
 
     /// Removes readers from group channels and adds them back.
-    fn move_members(&mut self) {
+    fn churn_members(&mut self) {
         let world = self.world;
         while world.phase() == Phase::Running {
             let churn = &world.plan.churn;
@@ -234,9 +240,9 @@ impl<'a> BackEnd<'a> {
             let uid = &members[self.route.below(members.len())];
             self.change(group, uid, false);
             let wait = Duration::from_millis(200 + self.route.below(1500) as u64);
-            world.pause(Phase::Running, wait);
+            world.sleep(Phase::Running, wait);
             self.change(group, uid, true);
-            world.pause(Phase::Running, wait);
+            world.sleep(Phase::Running, wait);
         }
     }
 
@@ -245,7 +251,7 @@ impl<'a> BackEnd<'a> {
         let body = json!({
             "channel_id": group.id, "channel_type": group.kind, "subscribers": [uid],
         });
-        let (sent, answered) = self.insist(path, &body, Phase::Settling);
+        let (sent, answered) = self.request_with_retries(path, &body, Phase::Settling);
         let (channel, uid) = (group.id.clone(), uid.to_owned());
         let change = Membership { channel, uid, added, sent, answered };
         self.world.record(|h| h.memberships.push(change));
@@ -253,46 +259,46 @@ impl<'a> BackEnd<'a> {
 
     fn watch_presence(&mut self) {
         while self.world.phase() == Phase::Running {
-            self.world.pause(Phase::Running, Duration::from_millis(500));
-            let doors = self.world.doors();
-            let door = &doors[self.route.below(doors.len())];
-            let _ = self.presence(door);
+            self.world.sleep(Phase::Running, Duration::from_millis(500));
+            let endpoints = self.world.endpoints();
+            let endpoint = &endpoints[self.route.below(endpoints.len())];
+            let _ = self.presence(endpoint);
         }
     }
 
     /// Returns the users that one node reports as online.
-    fn presence(&self, door: &Door) -> io::Result<BTreeSet<String>> {
+    fn presence(&self, endpoint: &Endpoint) -> io::Result<BTreeSet<String>> {
         let plan = &self.world.plan;
         let readers = plan.readers.iter().map(|reader| reader.uid.clone());
-        let asked: Vec<_> = readers.chain(plan.visitors.iter().cloned()).collect();
-        let api = Api::new(door.http.clone()).within(GIVE_UP);
+        let queried: Vec<_> = readers.chain(plan.visitors.iter().cloned()).collect();
+        let api = Api::new(endpoint.http.clone()).with_timeout(REQUEST_TIMEOUT);
         let start = self.world.now();
-        let answer = api.ask("/user/onlinestatus", &json!(asked))?;
+        let response = api.try_post_json("/user/onlinestatus", &json!(queried))?;
         let end = self.world.now();
-        let all = answer.as_array().into_iter().flatten();
+        let all = response.as_array().into_iter().flatten();
         let all = all.filter(|one| one["online"] == 1);
         let online: BTreeSet<_> =
             all.filter_map(|one| one["uid"].as_str().map(str::to_owned)).collect();
         let list = online.iter().cloned().collect();
-        let seen = Presence { node: door.node, start, end, asked, online: list };
+        let seen = Presence { node: endpoint.node, start, end, asked: queried, online: list };
         self.world.record(|h| h.presences.push(seen));
         Ok(online)
     }
 
     /// Records every node's final state, and waits for outstanding pushes.
-    pub(super) fn look_at_the_end(&mut self) {
-        let (world, doors) = (self.world, self.world.doors());
+    pub(super) fn read_final_state(&mut self) {
+        let (world, endpoints) = (self.world, self.world.endpoints());
         let heal = limits().heal;
         let mut lasts = Vec::new();
         let groups = world.plan.groups.iter().map(|(group, all)| (all[0].clone(), group.clone()));
         let persons = world.plan.persons.iter();
         let persons = persons.map(|(w, r)| (r.clone(), Channel::person(w)));
         for (uid, channel) in groups.chain(persons) {
-            for door in &doors {
-                let last = self.until(&format!("{channel:?} at {}", door.node), || {
-                    self.read(door, &uid, &channel, 1, true)
+            for endpoint in &endpoints {
+                let last = self.until(&format!("{channel:?} at {}", endpoint.node), || {
+                    self.read(endpoint, &uid, &channel, 1, true)
                 });
-                lasts.push((World::name(&uid, &channel), last));
+                lasts.push((World::channel_key(&uid, &channel), last));
             }
         }
         // Wait until every reader has all messages, or the limit expires.
@@ -305,9 +311,9 @@ impl<'a> BackEnd<'a> {
         let readers = world.plan.readers.iter().map(|reader| reader.uid.clone());
         let writers = world.plan.writers.iter().map(|writer| writer.uid.clone());
         for uid in readers.chain(writers) {
-            for door in &doors {
-                self.until(&format!("conversations of {uid} at {}", door.node), || {
-                    self.conversations(door, &uid, true)
+            for endpoint in &endpoints {
+                self.until(&format!("conversations of {uid} at {}", endpoint.node), || {
+                    self.conversations(endpoint, &uid, true)
                 });
             }
         }
@@ -315,27 +321,27 @@ impl<'a> BackEnd<'a> {
         let expected: BTreeSet<_> =
             world.plan.readers.iter().map(|reader| reader.uid.clone()).collect();
         let due = last_fault.unwrap_or(0) + heal.as_nanos() as u64;
-        for door in &doors {
+        for endpoint in &endpoints {
             // Poll until presence is correct, with one last query after the deadline.
-            while !self.presence(door).is_ok_and(|online| expected == online) {
+            while !self.presence(endpoint).is_ok_and(|online| expected == online) {
                 if world.now() > due {
-                    let _ = self.presence(door);
+                    let _ = self.presence(endpoint);
                     break;
                 }
-                std::thread::sleep(AGAIN);
+                std::thread::sleep(RETRY_DELAY);
             }
         }
     }
 
     /// Retries until the probe succeeds.
     fn until<T>(&self, what: &str, mut probe: impl FnMut() -> io::Result<T>) -> T {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TEST_TIMEOUT;
         loop {
             match probe() {
                 Ok(found) => return found,
                 Err(e) => assert!(Instant::now() < end, "{what}: {e}"),
             }
-            std::thread::sleep(AGAIN);
+            std::thread::sleep(RETRY_DELAY);
         }
     }
 
@@ -351,7 +357,7 @@ impl<'a> BackEnd<'a> {
                     .all(|(group, moving)| group != *of || !moving.contains(&reader.uid))
             };
             let mine = reader.channels.iter().filter(stays);
-            let mine: BTreeSet<_> = mine.map(|of| World::name(&reader.uid, of)).collect();
+            let mine: BTreeSet<_> = mine.map(|of| World::channel_key(&reader.uid, of)).collect();
             lasts.iter().filter(|(channel, _)| mine.contains(channel)).all(|(channel, last)| {
                 let key = (reader.uid.clone(), channel.clone());
                 pushed.get(&key).copied().unwrap_or(0) >= *last

@@ -17,28 +17,29 @@ use std::time::{Duration, Instant};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-use crate::cluster::Doors;
-use crate::support::Dice;
+use crate::cluster::SharedEndpoints;
+use crate::support::SeededRng;
 use crate::support::api::{Api, Stored};
 use crate::support::client::{Channel, Client, Login, PERSON, Received, Transport};
-use crate::support::node::Door;
-use jindou_history::{Fault, History, Kind, Limits, Outcome, Push, Silence, Spread};
+use crate::support::node::Endpoint;
+use jindou_history::{Fault, History, Kind, Limits, Outcome, Placement, Push, RequestTimeout};
 
-use back_end::{BackEnd, Work};
+use back_end::{Backend, Work};
 pub use plan::{Plan, Size};
 use reader::Reader;
 use writer::Writer;
 
 /// A connection is abandoned after this long without a response to its pings.
-pub const DEAD: Duration = Duration::from_secs(if cfg!(debug_assertions) { 10 } else { 3 });
+pub const KEEPALIVE_TIMEOUT: Duration =
+    Duration::from_secs(if cfg!(debug_assertions) { 10 } else { 3 });
 /// How often a client pings.
-const PING: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The request timeout; longer than the response time allowed by [`limits`].
-const GIVE_UP: Duration = Duration::from_secs(if cfg!(debug_assertions) { 17 } else { 8 });
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 17 } else { 8 });
 /// A client gives up if no node accepts a login for this long.
-const LOST: Duration = Duration::from_secs(60);
+const LOGIN_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before a retry.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Time limits for the guarantees; longer for debug builds, which are slow on a busy machine.
 pub fn limits() -> Limits {
@@ -49,7 +50,7 @@ pub fn limits() -> Limits {
     Limits {
         failover: Duration::from_secs(10),
         heal: Duration::from_secs(30),
-        answer: Duration::from_secs(15),
+        response: Duration::from_secs(15),
         ..limits
     }
 }
@@ -63,13 +64,13 @@ pub enum Phase {
     Draining,
     /// Only readers are active.
     Settling,
-    Over,
+    Finished,
 }
 
 /// The clients, and their history.
 pub struct World {
     plan: Plan,
-    doors: Doors,
+    endpoints: SharedEndpoints,
     start: Instant,
     phase: AtomicU8,
     connections: AtomicU64,
@@ -80,44 +81,44 @@ pub struct World {
 
 impl World {
     /// Creates the channels on a running cluster.
-    pub fn new(doors: Doors, plan: Plan) -> Arc<Self> {
+    pub fn new(endpoints: SharedEndpoints, plan: Plan) -> Arc<Self> {
         let world = Arc::new(Self {
             plan,
-            doors,
+            endpoints,
             start: Instant::now(),
             phase: AtomicU8::new(0),
             connections: AtomicU64::new(1),
             history: Mutex::default(),
             pushed: Mutex::default(),
         });
-        BackEnd::new(&world, 0).make_channels();
+        Backend::new(&world, 0).create_channels();
         world
     }
 
     /// Starts all clients.
-    pub fn run(self: &Arc<Self>, dice: &mut Dice) -> Clients {
+    pub fn run(self: &Arc<Self>, rng: &mut SeededRng) -> Clients {
         let mut writers = Vec::new();
         for at in 0..self.plan.writers.len() {
-            let (world, seed) = (Arc::clone(self), dice.between(0, u64::MAX));
+            let (world, seed) = (Arc::clone(self), rng.between(0, u64::MAX));
             let work = move || Writer::new(&world, at, seed).run();
             writers.push(thread::spawn(work));
         }
         let mut others = Vec::new();
         for at in 0..self.plan.readers.len() {
-            let (world, seed) = (Arc::clone(self), dice.between(0, u64::MAX));
+            let (world, seed) = (Arc::clone(self), rng.between(0, u64::MAX));
             others.push(thread::spawn(move || Reader::new(&world, at, seed).run()));
         }
         for at in 0..self.plan.visitors.len() {
-            let (world, seed) = (Arc::clone(self), dice.between(0, u64::MAX));
+            let (world, seed) = (Arc::clone(self), rng.between(0, u64::MAX));
             others.push(thread::spawn(move || reader::visit(&world, at, seed)));
         }
         for work in Work::ALL {
-            let (world, seed) = (Arc::clone(self), dice.between(0, u64::MAX));
-            others.push(thread::spawn(move || BackEnd::new(&world, seed).work(work)));
+            let (world, seed) = (Arc::clone(self), rng.between(0, u64::MAX));
+            others.push(thread::spawn(move || Backend::new(&world, seed).work(work)));
         }
-        for door in self.doors() {
+        for endpoint in self.endpoints() {
             let world = Arc::clone(self);
-            others.push(thread::spawn(move || prober::run(&world, &door)));
+            others.push(thread::spawn(move || prober::run(&world, &endpoint)));
         }
         Clients { writers, others }
     }
@@ -132,7 +133,7 @@ impl World {
     }
 
     fn phase(&self) -> Phase {
-        let all = [Phase::Running, Phase::Draining, Phase::Settling, Phase::Over];
+        let all = [Phase::Running, Phase::Draining, Phase::Settling, Phase::Finished];
         all[usize::from(self.phase.load(Ordering::Relaxed))]
     }
 
@@ -141,7 +142,7 @@ impl World {
     }
 
     /// Sleeps, but not past the end of a phase.
-    fn pause(&self, phase: Phase, time: Duration) {
+    fn sleep(&self, phase: Phase, time: Duration) {
         let end = Instant::now() + time;
         while self.phase() <= phase && Instant::now() < end {
             thread::sleep(time.min(Duration::from_millis(50)));
@@ -167,10 +168,10 @@ impl World {
     }
 
     /// Records the end of a fault.
-    pub fn healed(&self, place: usize) {
+    pub fn healed(&self, index: usize) {
         let now = self.now();
         let mut history = self.history.lock().unwrap();
-        let fault = &mut history.faults[place];
+        let fault = &mut history.faults[index];
         fault.end = now;
         println!("{:6.1} s: {:?} of {:?} healed", now as f64 / 1e9, fault.kind, fault.nodes);
     }
@@ -187,12 +188,12 @@ impl World {
         self.history.lock().unwrap().clone()
     }
 
-    fn doors(&self) -> Vec<Door> {
-        self.doors.read().unwrap().clone()
+    fn endpoints(&self) -> Vec<Endpoint> {
+        self.endpoints.read().unwrap().clone()
     }
 
     /// A channel's canonical name, the same for all of its users.
-    fn name(uid: &str, channel: &Channel) -> String {
+    fn channel_key(uid: &str, channel: &Channel) -> String {
         if channel.kind != PERSON {
             return channel.id.clone();
         }
@@ -201,8 +202,8 @@ impl World {
         pair.join("@")
     }
 
-    fn pushed(&self, uid: &str, connection: u64, at: Instant, received: Received) {
-        let channel = Self::name(uid, &received.channel);
+    fn record_push(&self, uid: &str, connection: u64, at: Instant, received: Received) {
+        let channel = Self::channel_key(uid, &received.channel);
         let message = Stored {
             seq: received.seq,
             id: received.id,
@@ -218,21 +219,21 @@ impl World {
         self.record(|h| h.pushes.push(Push { uid, channel, connection, at, message }));
     }
 
-    fn silent(&self, what: &str, node: u16, from: u64) {
+    fn record_timeout(&self, what: &str, node: u16, from: u64) {
         let (what, to) = (what.to_owned(), self.now());
-        self.record(|h| h.silences.push(Silence { what, node, from, to }));
+        self.record(|h| h.silences.push(RequestTimeout { what, node, from, to }));
     }
 
     /// Stops all clients immediately.
-    pub fn abandon(&self) {
-        self.set_phase(Phase::Over);
+    pub fn abort(&self) {
+        self.set_phase(Phase::Finished);
     }
 
     /// Records the current distribution of replicas and leaders.
-    pub fn spread(&self, nodes: BTreeMap<u16, (u32, u32)>) {
+    pub fn record_distribution(&self, nodes: BTreeMap<u16, (u32, u32)>) {
         let at = self.now();
         println!("{:6.1} s: replicas and leaders {nodes:?}", at as f64 / 1e9);
-        self.record(|h| h.spreads.push(Spread { at, nodes }));
+        self.record(|h| h.spreads.push(Placement { at, nodes }));
     }
 
     /// Drains the workload, reads every node's final state and returns the complete history.
@@ -242,8 +243,8 @@ impl World {
             writer.join().unwrap();
         }
         self.set_phase(Phase::Settling);
-        BackEnd::new(self, 0).look_at_the_end();
-        self.set_phase(Phase::Over);
+        Backend::new(self, 0).read_final_state();
+        self.set_phase(Phase::Finished);
         for thread in clients.others {
             thread.join().unwrap();
         }
@@ -258,54 +259,59 @@ pub struct Clients {
 }
 
 /// Chooses the node that a client uses, and the next one after a failure.
-struct Route<'a> {
+struct NodeSelector<'a> {
     world: &'a World,
-    dice: ChaCha8Rng,
-    door: Option<usize>,
+    rng: ChaCha8Rng,
+    current: Option<usize>,
 }
 
-impl<'a> Route<'a> {
+impl<'a> NodeSelector<'a> {
     fn new(world: &'a World, first: usize, seed: u64) -> Self {
-        Self { world, dice: ChaCha8Rng::seed_from_u64(seed), door: Some(first) }
+        Self { world, rng: ChaCha8Rng::seed_from_u64(seed), current: Some(first) }
     }
 
     /// A number below `count`.
     fn below(&mut self, count: usize) -> usize {
-        (self.dice.next_u64() % count as u64) as usize
+        (self.rng.next_u64() % count as u64) as usize
     }
 
     /// The current node, which changes after [`NodeSelector::switch_node`].
-    fn door(&mut self) -> Door {
-        let doors = self.world.doors();
-        let place = match self.door {
-            Some(place) => place % doors.len(),
-            None => self.below(doors.len()),
+    fn endpoint(&mut self) -> Endpoint {
+        let endpoints = self.world.endpoints();
+        let index = match self.current {
+            Some(index) => index % endpoints.len(),
+            None => self.below(endpoints.len()),
         };
-        self.door = Some(place);
-        doors[place].clone()
+        self.current = Some(index);
+        endpoints[index].clone()
     }
 
     /// Selects another node.
-    fn leave(&mut self) {
-        let count = self.world.doors().len();
+    fn switch_node(&mut self) {
+        let count = self.world.endpoints().len();
         let step = 1 + self.below(count.max(2) - 1);
-        self.door = self.door.map(|place| (place + step) % count);
+        self.current = self.current.map(|index| (index + step) % count);
     }
 
     /// Logs in to any node that accepts. Returns `None` once `phase` has ended or the retries time
     /// out.
-    fn session(&mut self, uid: &str, transport: Transport, phase: Phase) -> Option<(Client, Door)> {
+    fn session(
+        &mut self,
+        uid: &str,
+        transport: Transport,
+        phase: Phase,
+    ) -> Option<(Client, Endpoint)> {
         let mut login = Login::new(uid, transport);
         login.device_id = format!("{uid}-{transport:?}");
-        login.patience = Duration::from_secs(3);
+        login.timeout = Duration::from_secs(3);
         let start = Instant::now();
-        while self.world.phase() <= phase && start.elapsed() < LOST {
-            let door = self.door();
-            match Client::login_at(&door.tcp, &door.ws, &login) {
-                Ok(client) => return Some((client, door)),
+        while self.world.phase() <= phase && start.elapsed() < LOGIN_RETRY_TIMEOUT {
+            let endpoint = self.endpoint();
+            match Client::login_at(&endpoint.tcp, &endpoint.ws, &login) {
+                Ok(client) => return Some((client, endpoint)),
                 Err(_) => {
-                    self.leave();
-                    thread::sleep(AGAIN);
+                    self.switch_node();
+                    thread::sleep(RETRY_DELAY);
                 }
             }
         }
@@ -314,30 +320,30 @@ impl<'a> Route<'a> {
 
     /// The current node's API and ID.
     fn api(&mut self) -> (Api, u16) {
-        let door = self.door();
-        (Api::new(door.http).within(GIVE_UP), door.node)
+        let endpoint = self.endpoint();
+        (Api::new(endpoint.http).with_timeout(REQUEST_TIMEOUT), endpoint.node)
     }
 }
 
 /// Detects a dead connection.
-struct Pulse {
-    heard: Instant,
+struct Keepalive {
+    last_received: Instant,
     pinged: Instant,
 }
 
-impl Pulse {
+impl Keepalive {
     fn new() -> Self {
-        Self { heard: Instant::now(), pinged: Instant::now() }
+        Self { last_received: Instant::now(), pinged: Instant::now() }
     }
 
     /// Sends a ping if one is due. Returns `false` if the connection is dead.
-    fn beats(&mut self, client: &Client) -> bool {
-        if self.pinged.elapsed() >= PING {
+    fn check(&mut self, client: &Client) -> bool {
+        if self.pinged.elapsed() >= PING_INTERVAL {
             self.pinged = Instant::now();
-            if client.ask_pong().is_err() {
+            if client.send_ping().is_err() {
                 return false;
             }
         }
-        self.heard.elapsed() < DEAD
+        self.last_received.elapsed() < KEEPALIVE_TIMEOUT
     }
 }

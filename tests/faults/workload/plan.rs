@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::Dice;
+use crate::support::SeededRng;
 use crate::support::client::{Channel, Transport};
 
 /// Offline members of the large group: too many for the member list to travel with each message.
@@ -10,14 +10,14 @@ const LARGE_GROUP_OFFLINE: usize = 300;
 
 /// How a writer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum SendMethod {
     Client(Transport),
     Http,
 }
 
 pub struct WriterPlan {
     pub uid: String,
-    pub way: Way,
+    pub method: SendMethod,
     /// Used round-robin.
     pub channels: Vec<Channel>,
 }
@@ -41,8 +41,8 @@ pub struct Size {
 impl Size {
     /// 50 channels plus the large group, at 100 sends/s in release builds and fewer in debug
     /// builds.
-    pub fn usual() -> Self {
-        let rate = crate::support::variable("JINDOU_FAULTS_RATE").map(|rate| rate as f64);
+    pub fn standard() -> Self {
+        let rate = crate::support::env_number("JINDOU_FAULTS_RATE").map(|rate| rate as f64);
         let rate = rate.unwrap_or(if cfg!(debug_assertions) { 40.0 } else { 100.0 });
         Self { writers: 10, readers: 9, groups: 30, persons: 20, rate }
     }
@@ -65,14 +65,15 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn new(size: Size, dice: &mut Dice) -> Self {
-        let way = |n: usize| match n % 10 {
-            3 => Way::Client(Transport::Ws),
-            5 => Way::Client(Transport::Json),
-            7 | 9 => Way::Http,
-            _ => Way::Client(Transport::Tcp),
+    pub fn new(size: Size, rng: &mut SeededRng) -> Self {
+        let method = |n: usize| match n % 10 {
+            3 => SendMethod::Client(Transport::Ws),
+            5 => SendMethod::Client(Transport::Json),
+            7 | 9 => SendMethod::Http,
+            _ => SendMethod::Client(Transport::Tcp),
         };
-        let writer = |n| WriterPlan { uid: format!("w{n}"), way: way(n), channels: Vec::new() };
+        let writer =
+            |n| WriterPlan { uid: format!("w{n}"), method: method(n), channels: Vec::new() };
         let reader = |n| ReaderPlan { uid: format!("r{n}"), channels: Vec::new() };
         let mut plan = Self {
             writers: (0..size.writers).map(writer).collect(),
@@ -84,7 +85,7 @@ impl Plan {
             pace: Duration::from_secs_f64(size.writers as f64 / size.rate),
         };
         for n in 0..size.groups {
-            plan.add_group(n, dice);
+            plan.add_group(n, rng);
         }
         plan.add_large_group();
         for n in 0..size.persons {
@@ -95,7 +96,7 @@ impl Plan {
             plan.persons.push((writer.uid.clone(), reader.uid.clone()));
         }
         for writer in &mut plan.writers {
-            shuffle(&mut writer.channels, dice);
+            shuffle(&mut writer.channels, rng);
         }
         plan
     }
@@ -119,7 +120,7 @@ impl Plan {
         self.groups.push((group, members));
     }
 
-    fn add_group(&mut self, n: usize, dice: &mut Dice) {
+    fn add_group(&mut self, n: usize, rng: &mut SeededRng) {
         let group = Channel::group(&format!("g{n}"));
         let mut members = Vec::new();
         // Writers are assigned evenly, regardless of the seed.
@@ -130,23 +131,23 @@ impl Plan {
             members.push(writer.uid.clone());
         }
         let mut readers: Vec<usize> = (0..self.readers.len()).collect();
-        shuffle(&mut readers, dice);
+        shuffle(&mut readers, rng);
         readers.truncate(4);
-        for place in &readers {
-            let reader = &mut self.readers[*place];
+        for index in &readers {
+            let reader = &mut self.readers[*index];
             reader.channels.push(group.clone());
             members.push(reader.uid.clone());
         }
         if n < 3 {
-            let moving = readers[..2].iter().map(|place| self.readers[*place].uid.clone());
+            let moving = readers[..2].iter().map(|index| self.readers[*index].uid.clone());
             self.churn.push((group.clone(), moving.collect()));
         }
         self.groups.push((group, members));
     }
 }
 
-fn shuffle<T>(all: &mut [T], dice: &mut Dice) {
-    for place in (1..all.len()).rev() {
-        all.swap(place, dice.between(0, place as u64 + 1) as usize);
+fn shuffle<T>(all: &mut [T], rng: &mut SeededRng) {
+    for index in (1..all.len()).rev() {
+        all.swap(index, rng.between(0, index as u64 + 1) as usize);
     }
 }

@@ -7,17 +7,17 @@ use jindou_history::Probe;
 use super::{Phase, World};
 use crate::support::api::Api;
 use crate::support::client::Channel;
-use crate::support::node::Door;
+use crate::support::node::Endpoint;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes to one chat after another, which covers all slots, and stays with a chat for as long as it fails.
-pub(super) fn run(world: &World, door: &Door) {
-    let api = Api::new(door.http.clone()).within(TIMEOUT);
+pub(super) fn run(world: &World, endpoint: &Endpoint) {
+    let api = Api::new(endpoint.http.clone()).with_timeout(TIMEOUT);
     let mut number = 0;
     while world.phase() == Phase::Running {
-        let (at, is_healthy) = (world.now(), api.look("/health").is_ok());
+        let (at, is_healthy) = (world.now(), api.try_get_json("/health").is_ok());
         let message = Api::message(
             "prober",
             &Channel::person(&format!("probe{number}")),
@@ -29,9 +29,9 @@ pub(super) fn run(world: &World, door: &Door) {
             .try_post("/message/send", &message)
             .is_ok_and(|reply| matches!(reply.status, 200 | 507));
         world.record(|history| {
-            history.probes.push(Probe { node: door.node, at, is_healthy, is_served })
+            history.probes.push(Probe { node: endpoint.node, at, is_healthy, is_served })
         });
         number += u32::from(is_served);
-        world.pause(Phase::Running, INTERVAL);
+        world.sleep(Phase::Running, INTERVAL);
     }
 }

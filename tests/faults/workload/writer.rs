@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use rand_core::RngCore;
 
-use super::plan::{Way, WriterPlan};
-use super::{AGAIN, GIVE_UP, Phase, Pulse, Route, World};
+use super::plan::{SendMethod, WriterPlan};
+use super::{Keepalive, NodeSelector, Phase, REQUEST_TIMEOUT, RETRY_DELAY, World};
 use crate::support::api::Api;
 use crate::support::client::{Ack, Channel, Client, Event, RATE_LIMITED, SUCCESS};
 use jindou_history::{Attempt, Outcome, TRY_AGAIN};
@@ -17,22 +17,22 @@ const WINDOW: usize = 32;
 /// Overdue messages are sent late, unless they are older than this.
 const BACKLOG: Duration = Duration::from_secs(20);
 /// How long retries continue once draining starts.
-const DRAIN_MAX: Duration = Duration::from_secs(40);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A message awaiting acknowledgement.
 #[derive(Clone)]
-struct Wish {
+struct PendingMessage {
     channel: Channel,
     client_msg_no: String,
     payload: Vec<u8>,
     /// When it was due.
-    wanted: u64,
+    scheduled: u64,
 }
 
 /// A SEND awaiting its SENDACK.
-struct Flying {
+struct InFlight {
     client_seq: u32,
-    wish: Wish,
+    message: PendingMessage,
     attempt: Attempt,
     since: Instant,
 }
@@ -40,38 +40,38 @@ struct Flying {
 pub(super) struct Writer<'a> {
     world: &'a World,
     plan: &'a WriterPlan,
-    route: Route<'a>,
+    route: NodeSelector<'a>,
     count: usize,
     /// When the next message is due.
     due: Instant,
     /// Messages to retry, each with its earliest retry time.
-    again: VecDeque<(Instant, Wish)>,
+    retries: VecDeque<(Instant, PendingMessage)>,
     /// When draining began.
     draining: Option<Instant>,
 }
 
 impl<'a> Writer<'a> {
     pub(super) fn new(world: &'a World, at: usize, seed: u64) -> Self {
-        let mut route = Route::new(world, at, seed);
+        let mut route = NodeSelector::new(world, at, seed);
         // Stagger the writers.
         let first = world.plan.pace.mul_f64((route.below(1000) as f64) / 1000.0);
         let plan = &world.plan.writers[at];
         let due = Instant::now() + first;
-        Self { world, plan, route, count: 0, due, again: VecDeque::new(), draining: None }
+        Self { world, plan, route, count: 0, due, retries: VecDeque::new(), draining: None }
     }
 
     pub(super) fn run(&mut self) {
-        match self.plan.way {
-            Way::Http => self.run_http(),
-            Way::Client(transport) => {
-                while let Some((client, door)) =
+        match self.plan.method {
+            SendMethod::Http => self.run_http(),
+            SendMethod::Client(transport) => {
+                while let Some((client, endpoint)) =
                     self.route.session(&self.plan.uid, transport, Phase::Draining)
                 {
-                    self.converse(client, door.node);
+                    self.run_session(client, endpoint.node);
                     if self.is_done() {
                         return;
                     }
-                    self.route.leave();
+                    self.route.switch_node();
                 }
             }
         }
@@ -82,23 +82,23 @@ impl<'a> Writer<'a> {
             return false;
         }
         let since = self.draining.get_or_insert_with(Instant::now);
-        self.again.is_empty() || since.elapsed() > DRAIN_MAX
+        self.retries.is_empty() || since.elapsed() > DRAIN_TIMEOUT
     }
 
     /// The next message on the schedule, if it is due.
-    fn next_wish(&mut self) -> Option<Wish> {
+    fn next_message(&mut self) -> Option<PendingMessage> {
         let now = Instant::now();
         if self.world.phase() > Phase::Running || now < self.due {
             return None;
         }
-        let wanted = self.world.time(self.due);
+        let scheduled = self.world.time(self.due);
         self.due = (self.due + self.world.plan.pace).max(now - BACKLOG);
         let channel = self.plan.channels[self.count % self.plan.channels.len()].clone();
         self.count += 1;
         let mut payload = vec![0; 16 + self.route.below(200)];
-        self.route.dice.fill_bytes(&mut payload);
+        self.route.rng.fill_bytes(&mut payload);
         let client_msg_no = format!("{}-{}", self.plan.uid, self.count);
-        Some(Wish { channel, client_msg_no, payload, wanted })
+        Some(PendingMessage { channel, client_msg_no, payload, scheduled })
     }
 
     fn record(&self, attempt: Attempt) {
@@ -106,49 +106,55 @@ impl<'a> Writer<'a> {
     }
 
     /// Sends over one connection until it is lost, or nothing is left to do.
-    fn converse(&mut self, mut client: Client, node: u16) {
-        let (connection, mut place) = (self.world.connection(), 0);
-        let mut flying: VecDeque<Flying> = VecDeque::new();
-        let mut pulse = Pulse::new();
+    fn run_session(&mut self, mut client: Client, node: u16) {
+        let (connection, mut index) = (self.world.connection(), 0);
+        let mut in_flight: VecDeque<InFlight> = VecDeque::new();
+        let mut keepalive = Keepalive::new();
         loop {
-            let again = self.again.front().is_some_and(|(from, _)| *from <= Instant::now());
-            let wish = match flying.len() < WINDOW {
-                true if again => self.again.pop_front().map(|(_, wish)| wish),
-                true => self.next_wish(),
+            let again = self.retries.front().is_some_and(|(from, _)| *from <= Instant::now());
+            let message = match in_flight.len() < WINDOW {
+                true if again => self.retries.pop_front().map(|(_, message)| message),
+                true => self.next_message(),
                 false => None,
             };
-            if let Some(wish) = wish {
-                place += 1;
-                let attempt = attempt(self.world, self.plan, &wish, connection, place);
-                let written = client.send(&wish.channel, &wish.client_msg_no, &wish.payload);
+            if let Some(message) = message {
+                index += 1;
+                let attempt = attempt(self.world, self.plan, &message, connection, index);
+                let written =
+                    client.send(&message.channel, &message.client_msg_no, &message.payload);
                 let client_seq = *written.as_ref().unwrap_or(&0);
-                flying.push_back(Flying { client_seq, wish, attempt, since: Instant::now() });
+                in_flight.push_back(InFlight {
+                    client_seq,
+                    message,
+                    attempt,
+                    since: Instant::now(),
+                });
                 if written.is_err() {
                     break;
                 }
                 continue;
             }
-            if flying.is_empty() && self.is_done() {
+            if in_flight.is_empty() && self.is_done() {
                 break;
             }
-            let oldest = flying.front();
-            if let Some(oldest) = oldest.filter(|oldest| oldest.since.elapsed() > GIVE_UP) {
+            let oldest = in_flight.front();
+            if let Some(oldest) = oldest.filter(|oldest| oldest.since.elapsed() > REQUEST_TIMEOUT) {
                 let what =
-                    format!("SEND {} to {}", oldest.wish.client_msg_no, oldest.attempt.channel);
-                self.world.silent(&what, node, oldest.attempt.sent);
+                    format!("SEND {} to {}", oldest.message.client_msg_no, oldest.attempt.channel);
+                self.world.record_timeout(&what, node, oldest.attempt.sent);
                 break;
             }
-            if !pulse.beats(&client) {
+            if !keepalive.check(&client) {
                 break;
             }
             let event = client.next(self.wait());
             if event.is_some() {
-                pulse.heard = Instant::now();
+                keepalive.last_received = Instant::now();
             }
             match event {
-                Some((at, Event::Ack(ack))) => self.acked(&mut flying, at, ack),
+                Some((at, Event::Ack(ack))) => self.acked(&mut in_flight, at, ack),
                 Some((at, Event::Recv(received))) => {
-                    self.world.pushed(&self.plan.uid, connection, at, received);
+                    self.world.record_push(&self.plan.uid, connection, at, received);
                 }
                 Some((_, Event::Closed | Event::Disconnect { .. })) => break,
                 Some((_, Event::Pong)) | None => {}
@@ -156,25 +162,25 @@ impl<'a> Writer<'a> {
             }
         }
         let mut lost = VecDeque::new();
-        for one in flying {
+        for one in in_flight {
             self.record(one.attempt);
-            lost.push_back((Instant::now(), one.wish));
+            lost.push_back((Instant::now(), one.message));
         }
-        lost.append(&mut self.again);
-        self.again = lost;
+        lost.append(&mut self.retries);
+        self.retries = lost;
     }
 
     /// The time until the next send or retry.
     fn wait(&self) -> Duration {
         let now = Instant::now();
-        let again = self.again.front().map(|(from, _)| from.saturating_duration_since(now));
+        let again = self.retries.front().map(|(from, _)| from.saturating_duration_since(now));
         let due = self.due.saturating_duration_since(now);
-        again.unwrap_or(AGAIN).min(due.max(Duration::from_millis(1))).min(AGAIN)
+        again.unwrap_or(RETRY_DELAY).min(due.max(Duration::from_millis(1))).min(RETRY_DELAY)
     }
 
-    fn acked(&mut self, flying: &mut VecDeque<Flying>, at: Instant, ack: Ack) {
-        let found = flying.iter().position(|one| one.client_seq == ack.client_seq);
-        let one = found.and_then(|place| flying.remove(place));
+    fn acked(&mut self, in_flight: &mut VecDeque<InFlight>, at: Instant, ack: Ack) {
+        let found = in_flight.iter().position(|one| one.client_seq == ack.client_seq);
+        let one = found.and_then(|index| in_flight.remove(index));
         let Some(mut one) = one else {
             panic!("{}: unexpected SENDACK: {ack:?}", self.plan.uid);
         };
@@ -183,7 +189,7 @@ impl<'a> Writer<'a> {
             reason => Outcome::Refused { reason },
         };
         if matches!(ack.reason, TRY_AGAIN | RATE_LIMITED) {
-            self.again.push_back((Instant::now() + AGAIN, one.wish));
+            self.retries.push_back((Instant::now() + RETRY_DELAY, one.message));
         }
         self.record(one.attempt);
     }
@@ -193,11 +199,11 @@ impl<'a> Writer<'a> {
         let (world, plan) = (self.world, self.plan);
         thread::scope(|scope| {
             while world.phase() == Phase::Running {
-                match self.next_wish() {
-                    Some(wish) => {
-                        let at = self.route.below(world.doors().len());
-                        let route = Route::new(world, at, self.route.dice.next_u64());
-                        scope.spawn(move || insist(world, plan, route, &wish));
+                match self.next_message() {
+                    Some(message) => {
+                        let at = self.route.below(world.endpoints().len());
+                        let route = NodeSelector::new(world, at, self.route.rng.next_u64());
+                        scope.spawn(move || send_with_retries(world, plan, route, &message));
                     }
                     None => thread::sleep(self.wait()),
                 }
@@ -207,18 +213,24 @@ impl<'a> Writer<'a> {
 }
 
 /// Posts a message until it succeeds.
-fn insist(world: &World, plan: &WriterPlan, mut route: Route<'_>, wish: &Wish) {
+fn send_with_retries(
+    world: &World,
+    plan: &WriterPlan,
+    mut route: NodeSelector<'_>,
+    message: &PendingMessage,
+) {
     let mut draining = None;
     loop {
         let (api, node) = route.api();
-        let body = Api::message(&plan.uid, &wish.channel, &wish.client_msg_no, &wish.payload);
-        let mut attempt = attempt(world, plan, wish, world.connection(), 0);
+        let body =
+            Api::message(&plan.uid, &message.channel, &message.client_msg_no, &message.payload);
+        let mut attempt = attempt(world, plan, message, world.connection(), 0);
         let (start, sent) = (Instant::now(), attempt.sent);
-        let answer = api.ask("/message/send", &body);
-        if answer.is_err() && start.elapsed() >= GIVE_UP {
-            world.silent("/message/send", node, sent);
+        let response = api.try_post_json("/message/send", &body);
+        if response.is_err() && start.elapsed() >= REQUEST_TIMEOUT {
+            world.record_timeout("/message/send", node, sent);
         }
-        let id = answer.ok().and_then(|answer| answer["data"]["message_id"].as_i64());
+        let id = response.ok().and_then(|response| response["data"]["message_id"].as_i64());
         if let Some(id) = id {
             attempt.outcome = Outcome::Acked { at: world.now(), id, seq: None };
         }
@@ -226,23 +238,29 @@ fn insist(world: &World, plan: &WriterPlan, mut route: Route<'_>, wish: &Wish) {
         if world.phase() > Phase::Running {
             draining.get_or_insert_with(Instant::now);
         }
-        if id.is_some() || draining.is_some_and(|since| since.elapsed() > DRAIN_MAX) {
+        if id.is_some() || draining.is_some_and(|since| since.elapsed() > DRAIN_TIMEOUT) {
             return;
         }
-        route.leave();
-        thread::sleep(AGAIN);
+        route.switch_node();
+        thread::sleep(RETRY_DELAY);
     }
 }
 
-fn attempt(world: &World, plan: &WriterPlan, wish: &Wish, connection: u64, place: u64) -> Attempt {
+fn attempt(
+    world: &World,
+    plan: &WriterPlan,
+    message: &PendingMessage,
+    connection: u64,
+    index: u64,
+) -> Attempt {
     Attempt {
-        channel: World::name(&plan.uid, &wish.channel),
+        channel: World::channel_key(&plan.uid, &message.channel),
         sender: plan.uid.clone(),
-        client_msg_no: wish.client_msg_no.clone(),
-        payload: wish.payload.clone(),
+        client_msg_no: message.client_msg_no.clone(),
+        payload: message.payload.clone(),
         connection,
-        place,
-        wanted: wish.wanted,
+        place: index,
+        wanted: message.scheduled,
         sent: world.now(),
         outcome: Outcome::Unknown,
     }

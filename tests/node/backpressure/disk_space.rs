@@ -10,7 +10,7 @@ use crate::support::client::{Channel, Client, DISK_FULL, SUCCESS, Transport};
 use crate::support::node::Node;
 use crate::support::nodes::Nodes;
 use crate::support::volume::Volume;
-use crate::support::{Dice, eventually, http};
+use crate::support::{SeededRng, eventually, http};
 
 const MIB: u64 = 1 << 20;
 const RESERVE: u64 = 64 * MIB;
@@ -79,7 +79,7 @@ fn assert_rejects_only_new_data(node: &Node, room: &Channel) {
     let seq = ann.send(room, "rejected", b"no").unwrap();
     assert_eq!(ann.ack(seq).reason, DISK_FULL);
     let (_, transient) =
-        ann.flagged(Flags { no_persist: true, ..Flags::default() }, room, "", b"typing");
+        ann.frame_with_flags(Flags { no_persist: true, ..Flags::default() }, room, "", b"typing");
     ann.write(&[transient]).unwrap();
     assert_eq!(bob.receive().payload, b"typing");
     assert_eq!(api.history("bob", room).len(), 1);
@@ -98,10 +98,10 @@ fn room_with_one_message(node: &Node) -> Channel {
 /// Sends incompressible messages until one is rejected. Returns how many were acknowledged.
 fn write_until_rejected(node: &Node, uid: &str) -> usize {
     let mut client = Client::connect(node, uid, Transport::Tcp);
-    let (mut dice, mut count) = (Dice::seeded(node.pid().into()), 0);
+    let (mut rng, mut count) = (SeededRng::seeded(node.pid().into()), 0);
     loop {
         let seq = client
-            .send(&Channel::person("reader"), &count.to_string(), &dice.bytes(32 << 10))
+            .send(&Channel::person("reader"), &count.to_string(), &rng.bytes(32 << 10))
             .unwrap();
         match client.ack(seq).reason {
             SUCCESS => count += 1,
@@ -112,7 +112,7 @@ fn write_until_rejected(node: &Node, uid: &str) -> usize {
 }
 
 #[test]
-fn a_cluster_that_fills_its_disks_serves_restarts_and_resumes() {
+fn full_cluster_serves_restarts_and_resumes() {
     let Some(cluster) = Cluster::start(3) else { return };
     let Cluster { nodes, volumes } = &cluster;
     let room = room_with_one_message(&nodes.node(0));
@@ -133,11 +133,11 @@ fn a_cluster_that_fills_its_disks_serves_restarts_and_resumes() {
     }
 
     // Another process takes everything while the nodes are down.
-    (0..3).for_each(|n| nodes.node_to_change(n).kill());
+    (0..3).for_each(|n| nodes.node_mut(n).kill());
     volumes.iter().for_each(|volume| volume.fill(0));
-    (0..3).for_each(|n| nodes.node_to_change(n).launch());
+    (0..3).for_each(|n| nodes.node_mut(n).launch());
     for n in 0..3 {
-        nodes.node_to_change(n).wait_ready();
+        nodes.node_mut(n).wait_ready();
     }
     cluster.await_blocked(1);
     assert_rejects_only_new_data(&nodes.node(1), &room);
@@ -168,12 +168,12 @@ fn one_full_disk_of_three_stops_no_writes() {
     });
 
     // More than its disk holds goes through the full node, before and after a restart.
-    let mut dice = Dice::seeded(1);
+    let mut rng = SeededRng::seeded(1);
     let chats: Vec<Channel> = (0..64).map(|n| Channel::person(&format!("u{n}"))).collect();
     let mut send_to_all = |number: &str, size| {
         await_metric(&nodes.node(0), "jindou_disk_writes_blocked", 0);
         for chat in &chats {
-            nodes.node(0).api().send("ann", chat, number, &dice.bytes(size));
+            nodes.node(0).api().send("ann", chat, number, &rng.bytes(size));
         }
         nodes.node(0).api().get("/health");
     };
@@ -187,20 +187,20 @@ fn one_full_disk_of_three_stops_no_writes() {
     volumes[1].fill(RESERVE * 3 / 4);
     cluster.await_blocked(1);
     assert_eq!(metric(&nodes.node(0), "jindou_disk_replication_paused"), 1);
-    nodes.node_to_change(1).kill();
+    nodes.node_mut(1).kill();
     await_metric(&nodes.node(0), "jindou_disk_replication_paused", 0);
     for chat in &chats {
         let history = eventually("a read", || nodes.node(0).api().try_history("ann", chat, 1).ok());
         assert_eq!(history.len(), 2);
     }
-    nodes.node_to_change(2).wait_ready();
+    nodes.node_mut(2).wait_ready();
     assert_rejects_only_new_data(&nodes.node(2), &room);
     volumes[0].free();
     send_to_all("3", 100);
 }
 
 #[test]
-fn a_single_node_resumes_only_well_above_its_reserve() {
+fn single_node_resumes_well_above_reserve() {
     let Some(cluster) = Cluster::start(1) else { return };
     let (node, volume) = (cluster.nodes.node(0), &cluster.volumes[0]);
     let room = room_with_one_message(&node);

@@ -14,18 +14,18 @@ use std::sync::Arc;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use crate::support::nodes::Nodes;
-use crate::support::{Dice, seed, variable};
+use crate::support::{SeededRng, env_number, seed};
 
 /// Shrinking limits: iterations and time in ms.
 const SHRINK_MAX: (u32, u32) = (300, 180_000);
 
-fn follow_the_model(test: &str, node_count: usize, case_count: u64) {
+fn check_against_model(test: &str, node_count: usize, case_count: u64) {
     let nodes = Arc::new(Nodes::start(node_count, &[]));
-    let long = variable("JINDOU_CASES");
+    let long = env_number("JINDOU_CASES");
     let case_count = long.unwrap_or(case_count);
     // A long run uses fresh seeds instead of the default ones.
-    let is_any = long.is_some() && variable("JINDOU_SEED").is_none();
-    let first = if is_any { Dice::of_clock().seed() } else { seed() };
+    let is_any = long.is_some() && env_number("JINDOU_SEED").is_none();
+    let first = if is_any { SeededRng::from_clock().seed() } else { seed() };
     for seed in (first..).take(case_count as usize) {
         let config = Config {
             cases: 1,
@@ -38,16 +38,16 @@ fn follow_the_model(test: &str, node_count: usize, case_count: u64) {
         bytes[..8].copy_from_slice(&seed.to_le_bytes());
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
         let attempt = Cell::new(0);
-        let played = TestRunner::new_with_rng(config, rng).run(
+        let result = TestRunner::new_with_rng(config, rng).run(
             &operation::operations(node_count),
             |operations| {
                 // Unique names isolate each attempt from earlier ones.
                 let name = format!("{seed}-{}", attempt.replace(attempt.get() + 1));
-                play::play(&nodes, &name, Dice::seeded(seed), &operations);
+                play::run_case(&nodes, &name, SeededRng::seeded(seed), &operations);
                 Ok(())
             },
         );
-        if let Err(e) = played {
+        if let Err(e) = result {
             let replay = format!("JINDOU_SEED={seed} JINDOU_CASES=1 cargo test --test node");
             panic!("{e}\nreplay: {replay} api::conversations::{test} -- --exact");
         }
@@ -55,11 +55,11 @@ fn follow_the_model(test: &str, node_count: usize, case_count: u64) {
 }
 
 #[test]
-fn a_node_follows_the_model_over_kills() {
-    follow_the_model("single_node_matches_model", 1, 8);
+fn single_node_matches_model() {
+    check_against_model("single_node_matches_model", 1, 8);
 }
 
 #[test]
-fn three_nodes_follow_the_model_over_kills() {
-    follow_the_model("cluster_matches_model", 3, 2);
+fn cluster_matches_model() {
+    check_against_model("cluster_matches_model", 3, 2);
 }

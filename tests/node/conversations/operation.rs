@@ -48,7 +48,7 @@ pub enum Change {
     /// Removes all members.
     Empty,
     Deny,
-    Pardon,
+    Undeny,
 }
 
 /// One step of a test case.
@@ -91,7 +91,7 @@ pub enum Operation {
     Kill {
         node: usize,
         after: Duration,
-        away: Duration,
+        downtime: Duration,
     },
 }
 
@@ -131,14 +131,14 @@ fn change() -> impl Strategy<Value = Change> {
         1 => Just(Change::Reset),
         1 => Just(Change::Empty),
         1 => Just(Change::Deny),
-        2 => Just(Change::Pardon),
+        2 => Just(Change::Undeny),
     ]
 }
 
 /// A weighted random operation. Kills are rare.
 fn operation(node_count: usize) -> impl Strategy<Value = Operation> {
     // A single node makes no progress while it is down. A cluster fails over after 600 ms.
-    let away_ms_max: u64 = if node_count == 1 { 1 } else { 1_500 };
+    let downtime_ms_max: u64 = if node_count == 1 { 1 } else { 1_500 };
     prop_oneof![
         20 => (user(), to(), any::<bool>(), flags())
             .prop_map(|(from, to, by_client, flags)| Operation::Send { from, to, by_client, flags }),
@@ -150,9 +150,9 @@ fn operation(node_count: usize) -> impl Strategy<Value = Operation> {
         6 => (user(), 0..GROUPS, change())
             .prop_map(|(user, group, change)| Operation::Change { user, group, change }),
         12 => (user(), sync()).prop_map(|(user, sync)| Operation::Sync { user, sync }),
-        2 => (0..node_count, 0..20u64, 0..away_ms_max).prop_map(|(node, after_ms, away_ms)| {
-            let (after, away) = (Duration::from_millis(after_ms), Duration::from_millis(away_ms));
-            Operation::Kill { node, after, away }
+        2 => (0..node_count, 0..20u64, 0..downtime_ms_max).prop_map(|(node, after_ms, downtime_ms)| {
+            let (after, downtime) = (Duration::from_millis(after_ms), Duration::from_millis(downtime_ms));
+            Operation::Kill { node, after, downtime }
         }),
     ]
 }

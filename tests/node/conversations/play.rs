@@ -19,13 +19,13 @@ use super::operation::{Change, GROUPS, Mode, Operation, Sync, To, USERS};
 use crate::support::api::Api;
 use crate::support::client::{Channel, Client, Event, GROUP, Login, PERSON, SUCCESS, Transport};
 use crate::support::nodes::Nodes;
-use crate::support::{Dice, PATIENCE};
+use crate::support::{SeededRng, TEST_TIMEOUT};
 use jindou_history::TRY_AGAIN;
 
 /// Timeout before retrying on another node.
-const GIVE_UP: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The sync compared for every user after each operation.
-const WHOLE: Sync = Sync {
+const FULL_SYNC: Sync = Sync {
     message_count: 3,
     mode: Mode::All,
     is_incremental: false,
@@ -34,21 +34,21 @@ const WHOLE: Sync = Sync {
 };
 
 /// Runs one case with its own users and groups.
-pub fn play(nodes: &Arc<Nodes>, name: &str, dice: Dice, operations: &[Operation]) {
-    let mut play = Play {
+pub fn run_case(nodes: &Arc<Nodes>, name: &str, rng: SeededRng, operations: &[Operation]) {
+    let mut runner = Runner {
         nodes: Arc::clone(nodes),
         users: USERS.map(|user| User { uid: format!("{user}-{name}"), ..User::default() }),
         groups: (0..GROUPS).map(|group| format!("g{group}-{name}")).collect(),
-        dice,
+        rng,
         model: Model::default(),
         outage: None,
-        may_refuse: nodes.doors().len() > 1,
+        may_fail: nodes.endpoints().len() > 1,
     };
-    play.make_groups();
-    for (place, operation) in operations.iter().enumerate() {
-        play.carry_out(place, operation);
+    runner.create_groups();
+    for (index, operation) in operations.iter().enumerate() {
+        runner.apply(index, operation);
         for user in 0..USERS.len() {
-            play.compare(user, &WHOLE, &format!("after {place}: {operation:?}"));
+            runner.compare(user, &FULL_SYNC, &format!("after {index}: {operation:?}"));
         }
     }
 }
@@ -61,27 +61,27 @@ struct User {
     known: BTreeMap<ChannelId, u64>,
 }
 
-struct Play {
+struct Runner {
     nodes: Arc<Nodes>,
     users: [User; USERS.len()],
     groups: Vec<String>,
     /// Selects the node for each request.
-    dice: Dice,
+    rng: SeededRng,
     model: Model,
     /// The kill and restart in progress.
     outage: Option<JoinHandle<()>>,
     /// Whether requests may fail: after a kill, and always in a cluster, where a slow node can lose
     /// leadership.
-    may_refuse: bool,
+    may_fail: bool,
 }
 
-impl Drop for Play {
+impl Drop for Runner {
     fn drop(&mut self) {
         self.end_outage();
     }
 }
 
-impl Play {
+impl Runner {
     /// Waits until the node that was killed last serves again.
     fn end_outage(&mut self) {
         if let Some(Err(panic)) = self.outage.take().map(JoinHandle::join)
@@ -91,11 +91,11 @@ impl Play {
         }
     }
 
-    fn make_groups(&mut self) {
+    fn create_groups(&mut self) {
         for group in self.groups.clone() {
             let members: Vec<_> = self.users.iter().map(|user| user.uid.clone()).collect();
             let body = json!({"channel_id": group, "channel_type": GROUP, "subscribers": members});
-            self.ask("/channel", &body);
+            self.request("/channel", &body);
             for uid in members {
                 self.model.add(&uid, &ChannelId::new(&*group, GROUP));
             }
@@ -116,15 +116,15 @@ impl Play {
         }
     }
 
-    fn carry_out(&mut self, place: usize, operation: &Operation) {
+    fn apply(&mut self, index: usize, operation: &Operation) {
         match *operation {
             Operation::Send { from, to, by_client, flags } => {
                 let (named, stored) = self.channel(from, to);
-                let number = format!("n{place}");
+                let number = format!("n{index}");
                 if by_client {
                     self.send_by_client(from, &named, &stored, &number, flags);
                 } else {
-                    self.send_by_back_end(from, &named, &stored, &number, flags);
+                    self.send_by_backend(from, &named, &stored, &number, flags);
                 }
             }
             Operation::Read { user, of, unread } => {
@@ -135,12 +135,12 @@ impl Play {
                 let last = self.model.last(&stored);
                 let seq = match unread {
                     None => {
-                        self.ask("/conversations/clearUnread", &body);
+                        self.request("/conversations/clearUnread", &body);
                         last
                     }
                     Some(unread) => {
                         body["unread"] = json!(unread);
-                        self.ask("/conversations/setUnread", &body);
+                        self.request("/conversations/setUnread", &body);
                         // A count above the number of messages leaves one unread.
                         last.checked_sub(unread).unwrap_or(last.saturating_sub(1))
                     }
@@ -151,7 +151,7 @@ impl Play {
                 let (named, stored) = self.channel(user, of);
                 let uid = self.users[user].uid.clone();
                 let body = json!({"uid": uid, "channel_id": named.id, "channel_type": named.kind});
-                self.ask("/conversations/delete", &body);
+                self.request("/conversations/delete", &body);
                 self.model.delete(&uid, &stored, self.model.last(&stored));
             }
             Operation::Late { user, of, unseen, deletes } => {
@@ -166,28 +166,28 @@ impl Play {
                     "message_seq": seen,
                 });
                 if deletes {
-                    self.ask("/conversations/delete", &body);
+                    self.request("/conversations/delete", &body);
                     self.model.delete(&uid, &stored, seen);
                 } else {
-                    self.ask("/conversations/clearUnread", &body);
+                    self.request("/conversations/clearUnread", &body);
                     self.model.read_to(&uid, &stored, seen);
                 }
             }
             Operation::Change { user, group, change } => self.change(user, group, change),
             Operation::Sync { user, ref sync } => {
-                let shown = self.compare(user, sync, &format!("at {place}"));
+                let shown = self.compare(user, sync, &format!("at {index}"));
                 if sync.is_incremental {
                     let lasts = shown.into_iter().map(|item| (item.channel, item.recents[0].0));
                     self.users[user].known.extend(lasts);
                 }
             }
-            Operation::Kill { node, after, away } => {
+            Operation::Kill { node, after, downtime } => {
                 self.end_outage();
-                self.may_refuse = true;
+                self.may_fail = true;
                 let nodes = Arc::clone(&self.nodes);
                 self.outage = Some(thread::spawn(move || {
                     thread::sleep(after);
-                    nodes.restart(node, away);
+                    nodes.restart(node, downtime);
                 }));
             }
         }
@@ -200,36 +200,36 @@ impl Play {
         let stored = ChannelId::new(group, GROUP);
         match change {
             Change::Add => {
-                self.ask("/channel/subscriber_add", &members);
+                self.request("/channel/subscriber_add", &members);
                 self.model.add(&uid, &stored);
             }
             Change::Remove => {
-                self.ask("/channel/subscriber_remove", &members);
+                self.request("/channel/subscriber_remove", &members);
                 self.model.remove(&uid, &stored);
             }
             Change::Reset => {
                 let mut members = members;
                 members["reset"] = json!(1);
-                self.ask("/channel/subscriber_add", &members);
+                self.request("/channel/subscriber_add", &members);
                 self.model.reset(&uid, &stored);
             }
             Change::Empty => {
-                self.ask("/channel/subscriber_remove_all", &list);
+                self.request("/channel/subscriber_remove_all", &list);
                 self.model.remove_all_but(None, &stored);
             }
             Change::Deny => {
-                self.ask("/channel/blacklist_add", &list);
+                self.request("/channel/blacklist_add", &list);
                 self.model.deny(&uid, &stored);
             }
-            Change::Pardon => {
-                self.ask("/channel/blacklist_remove", &list);
+            Change::Undeny => {
+                self.request("/channel/blacklist_remove", &list);
                 self.model.pardon(&uid, &stored);
             }
         }
     }
 
     /// API sends are stored regardless of the sender. Command messages have a separate history.
-    fn send_by_back_end(
+    fn send_by_backend(
         &mut self,
         from: usize,
         named: &Channel,
@@ -243,7 +243,7 @@ impl Play {
             "red_dot": u8::from(flags.red_dot), "no_persist": u8::from(flags.no_persist),
             "sync_once": u8::from(flags.sync_once),
         });
-        self.ask("/message/send", &body);
+        self.request("/message/send", &body);
         if !flags.no_persist && !flags.sync_once {
             self.model.send(&uid, stored, number);
         }
@@ -258,22 +258,22 @@ impl Play {
         number: &str,
         flags: Flags,
     ) {
-        let answer = self.insist(number, |play| {
-            let mut client = match play.users[from].client.take() {
+        let response = self.retry(number, |runner| {
+            let mut client = match runner.users[from].client.take() {
                 Some(client) => client,
-                None => play.log_in(from)?,
+                None => runner.log_in(from)?,
             };
-            let (client_seq, frame) = client.flagged(flags, named, number, b"hi");
+            let (client_seq, frame) = client.frame_with_flags(flags, named, number, b"hi");
             client.write(&[frame]).map_err(|e| e.to_string())?;
             let ack = loop {
-                match client.next(GIVE_UP) {
+                match client.next(REQUEST_TIMEOUT) {
                     Some((_, Event::Ack(ack))) => break ack,
                     Some((_, Event::Recv(_))) => {}
                     other => return Err(format!("{other:?} instead of SENDACK")),
                 }
             };
             assert_eq!(ack.client_seq, client_seq);
-            play.users[from].client = Some(client);
+            runner.users[from].client = Some(client);
             match ack.reason {
                 TRY_AGAIN => Err("retryable SENDACK".to_owned()),
                 _ => Ok(ack),
@@ -281,45 +281,45 @@ impl Play {
         });
         let uid = &self.users[from].uid;
         let is_accepted = stored.kind == PERSON || self.model.accepts(uid, stored);
-        assert_eq!(answer.reason == SUCCESS, is_accepted, "{uid} to {stored:?}: {answer:?}");
+        assert_eq!(response.reason == SUCCESS, is_accepted, "{uid} to {stored:?}: {response:?}");
         let is_stored = is_accepted && !flags.no_persist;
         let seq = if is_stored { self.model.send(uid, stored, number) } else { 0 };
-        assert_eq!(u64::from(answer.seq), seq, "{uid} to {stored:?}: {answer:?}");
+        assert_eq!(u64::from(response.seq), seq, "{uid} to {stored:?}: {response:?}");
     }
 
     /// Logs in to a random node. Each user has a different transport.
     fn log_in(&mut self, user: usize) -> Result<Client, String> {
-        let doors = self.nodes.doors();
-        let door = &doors[self.dice.between(0, doors.len() as u64) as usize];
+        let endpoints = self.nodes.endpoints();
+        let endpoint = &endpoints[self.rng.between(0, endpoints.len() as u64) as usize];
         let mut login = Login::new(&self.users[user].uid, Transport::ALL[user]);
-        login.patience = GIVE_UP;
-        Client::login_at(&door.tcp, &door.ws, &login).map_err(|e| format!("{e:?}"))
+        login.timeout = REQUEST_TIMEOUT;
+        Client::login_at(&endpoint.tcp, &endpoint.ws, &login).map_err(|e| format!("{e:?}"))
     }
 
     /// Retries until success. A single node that was never killed must succeed on the first
     /// attempt.
-    fn insist<T>(
+    fn retry<T>(
         &mut self,
         what: &str,
         mut attempt: impl FnMut(&mut Self) -> Result<T, String>,
     ) -> T {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TEST_TIMEOUT;
         loop {
             match attempt(self) {
-                Ok(answer) => return answer,
-                Err(e) => assert!(self.may_refuse && Instant::now() < end, "{what}: {e}"),
+                Ok(response) => return response,
+                Err(e) => assert!(self.may_fail && Instant::now() < end, "{what}: {e}"),
             }
             thread::sleep(Duration::from_millis(10));
         }
     }
 
     /// Sends a request to random nodes until it succeeds.
-    fn ask(&mut self, path: &str, body: &Value) -> Value {
-        self.insist(path, |play| {
-            let doors = play.nodes.doors();
-            let door = &doors[play.dice.between(0, doors.len() as u64) as usize];
-            let api = Api::new(door.http.clone()).within(GIVE_UP);
-            api.ask(path, body).map_err(|e| format!("{body} at {}: {e}", door.node))
+    fn request(&mut self, path: &str, body: &Value) -> Value {
+        self.retry(path, |runner| {
+            let endpoints = runner.nodes.endpoints();
+            let endpoint = &endpoints[runner.rng.between(0, endpoints.len() as u64) as usize];
+            let api = Api::new(endpoint.http.clone()).with_timeout(REQUEST_TIMEOUT);
+            api.try_post_json(path, body).map_err(|e| format!("{body} at {}: {e}", endpoint.node))
         })
     }
 
@@ -331,7 +331,7 @@ impl Play {
         let mut known_text = String::new();
         for (channel, seq) in &known {
             let separator = if known_text.is_empty() { "" } else { "|" };
-            let id = shown_to(&uid, channel);
+            let id = visible_id(&uid, channel);
             write!(known_text, "{separator}{id}:{}:{seq}", channel.kind).unwrap();
         }
         let mut body = json!({
@@ -342,13 +342,13 @@ impl Play {
         });
         let mut items = Vec::new();
         match sync.page_size {
-            None => items = self.ask("/conversation/sync", &body).as_array().unwrap().clone(),
+            None => items = self.request("/conversation/sync", &body).as_array().unwrap().clone(),
             Some(page_size) => {
                 body["page_size"] = json!(page_size);
                 for page in 1.. {
                     body["page"] = json!(page);
-                    let answer = self.ask("/conversation/sync", &body);
-                    let page = answer.as_array().unwrap();
+                    let response = self.request("/conversation/sync", &body);
+                    let page = response.as_array().unwrap();
                     assert!(page.len() <= page_size);
                     if page.is_empty() {
                         break;
@@ -374,7 +374,7 @@ impl Play {
 }
 
 /// The channel ID as seen by `uid`.
-fn shown_to<'a>(uid: &str, channel: &'a ChannelId) -> &'a str {
+fn visible_id<'a>(uid: &str, channel: &'a ChannelId) -> &'a str {
     match channel.id.split_once('@') {
         Some((one, other)) => {
             if one == uid {

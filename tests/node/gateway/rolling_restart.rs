@@ -5,19 +5,19 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::Gateway;
+use super::ReverseProxy;
 use crate::support::client::{Channel, Client, Event, Login, SUCCESS, Transport};
 use crate::support::nodes::Nodes;
-use crate::support::{PATIENCE, http, program, variable};
+use crate::support::{TEST_TIMEOUT, env_number, http, server_binary};
 
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sends and reconnects until `is_done`. Returns the longest gap between acknowledgements.
-fn chat(gateway: &Gateway, login: &Login, is_done: impl Fn() -> bool) -> Duration {
+fn chat(proxy: &ReverseProxy, login: &Login, is_done: impl Fn() -> bool) -> Duration {
     let (mut client, mut acked, mut longest) = (None, Instant::now(), Duration::ZERO);
     for number in (0..).take_while(|_| !is_done()) {
         thread::sleep(SEND_INTERVAL);
-        client = client.or_else(|| Client::login_at(&gateway.tcp(), &gateway.ws(), login).ok());
+        client = client.or_else(|| Client::login_at(&proxy.tcp(), &proxy.ws(), login).ok());
         let event = client.as_mut().and_then(|client| {
             client
                 .send(
@@ -26,7 +26,7 @@ fn chat(gateway: &Gateway, login: &Login, is_done: impl Fn() -> bool) -> Duratio
                     b"hello",
                 )
                 .ok()?;
-            client.next(PATIENCE)
+            client.next(TEST_TIMEOUT)
         });
         longest = longest.max(acked.elapsed());
         match event {
@@ -37,22 +37,22 @@ fn chat(gateway: &Gateway, login: &Login, is_done: impl Fn() -> bool) -> Duratio
     longest
 }
 
-fn restart_each(nodes: &Nodes, gateway: &Gateway) {
-    let stable = variable("JINDOU_STABLE").unwrap_or(0).to_string();
-    for place in 0..3 {
-        let mut node = nodes.node_to_change(place);
+fn restart_each(nodes: &Nodes, proxy: &ReverseProxy) {
+    let stable = env_number("JINDOU_STABLE").unwrap_or(0).to_string();
+    for index in 0..3 {
+        let mut node = nodes.node_mut(index);
         node.terminate();
         // Enough to make every nginx worker try the stopped node.
         for transport in Transport::ALL.repeat(4) {
             let login =
-                Client::login_at(&gateway.tcp(), &gateway.ws(), &Login::new("visitor", transport));
-            assert!(login.is_ok(), "no login over {transport:?} while node {place} is down");
-            let ready = http::request(&gateway.api(), "GET", "/readyz", b"").unwrap();
-            assert_eq!(ready.status, 200, "while node {place} is down: {}", ready.text());
+                Client::login_at(&proxy.tcp(), &proxy.ws(), &Login::new("visitor", transport));
+            assert!(login.is_ok(), "no login over {transport:?} while node {index} is down");
+            let ready = http::request(&proxy.api(), "GET", "/readyz", b"").unwrap();
+            assert_eq!(ready.status, 200, "while node {index} is down: {}", ready.text());
         }
         node.launch();
         let server = format!("http://{}", node.api_address());
-        let wait = Command::new(program())
+        let wait = Command::new(server_binary())
             .args(["cluster", "wait", "--stable", &stable, "--server", &server])
             .output()
             .unwrap();
@@ -63,17 +63,18 @@ fn restart_each(nodes: &Nodes, gateway: &Gateway) {
 #[test]
 fn nginx_always_has_a_node_left() {
     let nodes = Nodes::start(3, &[]);
-    let Some(gateway) = Gateway::start_for([&nodes.node(0), &nodes.node(1), &nodes.node(2)]) else {
+    let Some(proxy) = ReverseProxy::start_for([&nodes.node(0), &nodes.node(1), &nodes.node(2)])
+    else {
         return;
     };
     thread::scope(|scope| {
-        let restarts = scope.spawn(|| restart_each(&nodes, &gateway));
-        let (gateway, is_done) = (&gateway, || restarts.is_finished());
+        let restarts = scope.spawn(|| restart_each(&nodes, &proxy));
+        let (proxy, is_done) = (&proxy, || restarts.is_finished());
         thread::scope(|scope| {
             for transport in Transport::ALL {
                 scope.spawn(move || {
                     let gap =
-                        chat(gateway, &Login::new(&format!("{transport:?}"), transport), is_done);
+                        chat(proxy, &Login::new(&format!("{transport:?}"), transport), is_done);
                     println!("{transport:?}: longest gap {gap:.0?}");
                 });
             }

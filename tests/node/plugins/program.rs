@@ -13,7 +13,7 @@ use bytes::Bytes;
 use jindou::plugins::frame::{Frame, Status};
 use jindou::plugins::messages::{
     ConfigTemplate, Field, HttpRequest, HttpResponse, MessageBatch, PluginInfo, RecvPacket,
-    SendPacket, SendReq, Started,
+    SendPacket, SendReq, StartResponse,
 };
 use prost::Message;
 use serde_json::{Value, json};
@@ -27,11 +27,11 @@ const RECEIVE: u32 = 3;
 const FLOOD: u64 = 4_000;
 
 /// Logged when the plugin keeps retrying after its registration is rejected.
-pub(super) const STAYS: &str = "retrying registration";
+pub(super) const RETRYING: &str = "retrying registration";
 
 struct Plugin {
     socket: UnixStream,
-    asked: u64,
+    last_request_id: u64,
     config: Value,
     sandbox: PathBuf,
     node: u64,
@@ -42,8 +42,8 @@ pub(super) fn run(socket: &str, methods: &str) {
     println!("it runs");
     let socket = UnixStream::connect(socket).unwrap();
     let (config, sandbox) = (Value::Null, PathBuf::new());
-    let mut plugin = Plugin { socket, asked: 0, config, sandbox, node: 0 };
-    plugin.say(&Frame::Connect { id: 1, no: NO.to_owned() });
+    let mut plugin = Plugin { socket, last_request_id: 0, config, sandbox, node: 0 };
+    plugin.send(&Frame::Connect { id: 1, no: NO.to_owned() });
     let field = |name: &str, kind: &str| Field {
         name: name.to_owned(),
         kind: kind.to_owned(),
@@ -59,8 +59,8 @@ pub(super) fn run(socket: &str, methods: &str) {
         ..PluginInfo::default()
     };
     let started = loop {
-        let said = plugin.ask("/plugin/start", info.encode_to_vec().into()).unwrap();
-        let started = Started::decode(said).unwrap();
+        let response = plugin.request("/plugin/start", info.encode_to_vec().into()).unwrap();
+        let started = StartResponse::decode(response).unwrap();
         if started.success {
             break started;
         }
@@ -69,7 +69,7 @@ pub(super) fn run(socket: &str, methods: &str) {
             exit(5);
         }
         // Like v2.2.5's SDK, keep running unconfigured and retry.
-        println!("{STAYS}");
+        println!("{RETRYING}");
         thread::sleep(Duration::from_millis(100));
     };
     assert!(fs::exists(&started.sandbox).unwrap());
@@ -78,59 +78,59 @@ pub(super) fn run(socket: &str, methods: &str) {
     plugin.node = started.node_id;
     fs::write(plugin.sandbox.join("pid"), id().to_string()).unwrap();
     loop {
-        let frame = plugin.hear();
-        plugin.take(frame);
+        let frame = plugin.recv();
+        plugin.handle(frame);
     }
 }
 
 impl Plugin {
-    fn say(&mut self, frame: &Frame) {
+    fn send(&mut self, frame: &Frame) {
         if self.socket.write_all(&frame.encode()).is_err() {
             exit(0);
         }
     }
 
-    fn hear(&mut self) -> Frame {
+    fn recv(&mut self) -> Frame {
         Frame::read(&mut self.socket).unwrap_or_else(|_| exit(0))
     }
 
     /// Sends a request and handles other frames until the response arrives.
-    fn ask(&mut self, path: &str, body: Bytes) -> Result<Bytes, String> {
-        self.asked += 1;
-        let own = self.asked;
-        self.say(&Frame::Request { id: own, path: path.to_owned(), body });
+    fn request(&mut self, path: &str, body: Bytes) -> Result<Bytes, String> {
+        self.last_request_id += 1;
+        let own = self.last_request_id;
+        self.send(&Frame::Request { id: own, path: path.to_owned(), body });
         loop {
-            match self.hear() {
+            match self.recv() {
                 Frame::Response { id, status: Status::Done, body } if id == own => return Ok(body),
                 Frame::Response { id, status, body } if id == own => {
                     return Err(format!("{status:?} {}", String::from_utf8_lossy(&body)));
                 }
-                frame => self.take(frame),
+                frame => self.handle(frame),
             }
         }
     }
 
-    fn take(&mut self, frame: Frame) {
+    fn handle(&mut self, frame: Frame) {
         match frame {
             Frame::Request { id, path, body } => {
-                let Some(body) = self.answer(&path, body) else { return };
-                self.say(&Frame::Response { id, status: Status::Done, body });
+                let Some(body) = self.respond(&path, body) else { return };
+                self.send(&Frame::Response { id, status: Status::Done, body });
                 if path == "/stop" {
                     println!("it stops");
                     exit(0);
                 }
             }
             Frame::Message { kind: RECEIVE, content } => {
-                let heard = RecvPacket::decode(content).unwrap();
-                let words = format!("to {}: {}", heard.channel_id, text(&heard.payload));
-                let answer = SendReq {
-                    from_uid: heard.to_uid,
-                    channel_id: heard.from_uid,
-                    channel_type: heard.channel_type,
+                let received = RecvPacket::decode(content).unwrap();
+                let words = format!("to {}: {}", received.channel_id, text(&received.payload));
+                let response = SendReq {
+                    from_uid: received.to_uid,
+                    channel_id: received.from_uid,
+                    channel_type: received.channel_type,
                     payload: words.into(),
                     ..SendReq::default()
                 };
-                self.ask("/message/send", answer.encode_to_vec().into()).unwrap();
+                self.request("/message/send", response.encode_to_vec().into()).unwrap();
             }
             Frame::Message { .. }
             | Frame::Connect { .. }
@@ -141,14 +141,14 @@ impl Plugin {
     }
 
     /// Returns the response body, or `None` to send no response.
-    fn answer(&mut self, path: &str, body: Bytes) -> Option<Bytes> {
+    fn respond(&mut self, path: &str, body: Bytes) -> Option<Bytes> {
         match path {
             "/plugin/config_update" => {
                 self.config = serde_json::from_slice(&body).unwrap();
                 Some(Bytes::new())
             }
-            "/plugin/send" => judge(SendPacket::decode(body).unwrap()),
-            "/plugin/persist_after" => self.note(&MessageBatch::decode(body).unwrap()),
+            "/plugin/send" => moderate(SendPacket::decode(body).unwrap()),
+            "/plugin/persist_after" => self.record(&MessageBatch::decode(body).unwrap()),
             "/plugin/route" => {
                 let request = HttpRequest::decode(body).unwrap();
                 Some(self.route(request).encode_to_vec().into())
@@ -159,18 +159,18 @@ impl Plugin {
 
     /// Records received messages. The first `crash` exits, the first `hold` gets no response,
     /// `slow` sleeps, and `flood` floods the server.
-    fn note(&mut self, batch: &MessageBatch) -> Option<Bytes> {
+    fn record(&mut self, batch: &MessageBatch) -> Option<Bytes> {
         if batch.messages.iter().any(|message| message.payload == "slow") {
             thread::sleep(Duration::from_secs(10));
         }
         if batch.messages.iter().any(|message| message.payload == "flood") {
-            let said = self.flood().to_string();
-            fs::write(self.sandbox.join("flood"), said).unwrap();
+            let response = self.flood().to_string();
+            fs::write(self.sandbox.join("flood"), response).unwrap();
         }
         for (words, is_end) in [("crash", true), ("hold", false)] {
-            let met = self.sandbox.join(words);
-            if batch.messages.iter().any(|message| message.payload == words) && !met.exists() {
-                File::create(met).unwrap();
+            let marker = self.sandbox.join(words);
+            if batch.messages.iter().any(|message| message.payload == words) && !marker.exists() {
+                File::create(marker).unwrap();
                 if is_end {
                     exit(4);
                 }
@@ -178,60 +178,60 @@ impl Plugin {
             }
         }
         let path = self.sandbox.join("heard");
-        let mut heard = File::options().create(true).append(true).open(path).unwrap();
+        let mut received = File::options().create(true).append(true).open(path).unwrap();
         for message in &batch.messages {
             let (channel, seq) = (&message.channel_id, message.message_seq);
             let line = format!("{channel} {seq} {} {}\n", message.from, text(&message.payload));
-            heard.write_all(line.as_bytes()).unwrap();
+            received.write_all(line.as_bytes()).unwrap();
         }
         Some(Bytes::new())
     }
 
     /// Pipelines many requests and counts the completed and rejected ones.
     fn flood(&mut self) -> Value {
-        let first = self.asked + 1;
-        self.asked += FLOOD;
-        let ask = |id| {
+        let first = self.last_request_id + 1;
+        self.last_request_id += FLOOD;
+        let request = |id| {
             let path = "/cluster/config".to_owned();
             Frame::Request { id, path, body: Bytes::new() }.encode()
         };
-        let frames: Vec<u8> = (first..=self.asked).flat_map(ask).collect();
+        let frames: Vec<u8> = (first..=self.last_request_id).flat_map(request).collect();
         let mut socket = self.socket.try_clone().unwrap();
         let writing = thread::spawn(move || socket.write_all(&frames).unwrap());
-        let (mut done, mut refused, mut others) = (0, 0, Vec::new());
-        while done + refused < FLOOD {
-            match self.hear() {
+        let (mut done, mut rejected, mut others) = (0, 0, Vec::new());
+        while done + rejected < FLOOD {
+            match self.recv() {
                 Frame::Response { status: Status::Done, .. } => done += 1,
-                Frame::Response { .. } => refused += 1,
+                Frame::Response { .. } => rejected += 1,
                 frame => others.push(frame),
             }
         }
         writing.join().unwrap();
-        others.into_iter().for_each(|frame| self.take(frame));
-        json!({"done": done, "refused": refused})
+        others.into_iter().for_each(|frame| self.handle(frame));
+        json!({"done": done, "refused": rejected})
     }
 
     /// Proxies paths below `/ask` to the server and echoes all other requests.
     fn route(&mut self, request: HttpRequest) -> HttpResponse {
         let headers = HashMap::from([("X-From".to_owned(), "plugin".to_owned())]);
         if let Some(path) = request.path.strip_prefix("/ask") {
-            let (status, body) = match self.ask(path, request.body) {
+            let (status, body) = match self.request(path, request.body) {
                 Ok(body) => (200, body),
-                Err(why) => (400, why.into()),
+                Err(reason) => (400, reason.into()),
             };
             return HttpResponse { status, headers, body };
         }
-        let said = json!({
+        let response = json!({
             "node": self.node,
             "method": request.method, "path": request.path, "q": request.query.get("q"),
             "key": request.headers.get("X-Im-Key"), "config": self.config,
             "body": text(&request.body),
         });
-        HttpResponse { status: 201, headers, body: said.to_string().into() }
+        HttpResponse { status: 201, headers, body: response.to_string().into() }
     }
 }
 
-fn judge(mut packet: SendPacket) -> Option<Bytes> {
+fn moderate(mut packet: SendPacket) -> Option<Bytes> {
     match &*packet.payload {
         b"silence" => return None,
         b"die" => exit(3),

@@ -5,7 +5,7 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use super::{call, login};
+use super::{login, send_request};
 use crate::support::nodes::Nodes;
 
 #[test]
@@ -13,14 +13,15 @@ fn concurrent_updates_all_take_effect() {
     let nodes = Nodes::start(3, &[("WK_AUTH_USERS", "admin:admin-pw:*")]);
     let managers: Vec<String> = nodes.iter().map(|node| node.manager()).collect();
     let token = login(&managers[0], "admin", "admin-pw");
-    let get = |path: &str| call(&managers[0], &token, "GET", path, b"").unwrap();
+    let get = |path: &str| send_request(&managers[0], &token, "GET", path, b"").unwrap();
     let race = |paths: &[&str], body: Value| {
         let (start, body, token) = (&Barrier::new(paths.len()), &body.to_string(), &token);
         thread::scope(|scope| {
             for (path, manager) in paths.iter().zip(managers.iter().cycle()) {
                 scope.spawn(move || {
                     start.wait();
-                    let reply = call(manager, token, "POST", path, body.as_bytes()).unwrap();
+                    let reply =
+                        send_request(manager, token, "POST", path, body.as_bytes()).unwrap();
                     assert_eq!(reply.status, 200, "{path}: {}", reply.text());
                 });
             }

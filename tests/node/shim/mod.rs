@@ -9,18 +9,18 @@ mod tests {
     use std::process::Command;
 
     use super::library;
-    use crate::support::copy;
+    use crate::support::copy_dir;
 
     /// Runs a Python script in the root directory and returns the names and contents of the files
     /// that would survive a power failure.
-    fn left_of(before: &[(&str, &str)], program: &str) -> Vec<(String, String)> {
-        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let (root, shadow) = (folder.path().join("root"), folder.path().join("shadow"));
+    fn surviving_files(before: &[(&str, &str)], program: &str) -> Vec<(String, String)> {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let (root, shadow) = (dir.path().join("root"), dir.path().join("shadow"));
         fs::create_dir(&root).unwrap();
         for (name, text) in before {
             fs::write(root.join(name), text).unwrap();
         }
-        copy(&root, &shadow);
+        copy_dir(&root, &shadow);
         let program = format!(
             "import os\n\
              def sync(path):\n    d = os.open(path, os.O_RDONLY); os.fsync(d); os.close(d)\n\
@@ -37,12 +37,12 @@ mod tests {
             .unwrap();
         assert!(status.success());
         let mut out = Vec::new();
-        let mut folders = vec![shadow.clone()];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(folder).unwrap() {
+        let mut dirs = vec![shadow.clone()];
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(dir).unwrap() {
                 let path = entry.unwrap().path();
                 if path.is_dir() {
-                    folders.push(path);
+                    dirs.push(path);
                     continue;
                 }
                 let name = path.strip_prefix(&shadow).unwrap().to_str().unwrap().to_owned();
@@ -59,8 +59,8 @@ mod tests {
     }
 
     #[test]
-    fn the_lossy_disk_keeps_what_was_fsynced_and_nothing_else() {
-        let left = left_of(
+    fn keeps_only_fsynced_data() {
+        let left = surviving_files(
             &[("log", "0123456789")],
             "d = put('log', b'AB', 2); os.fdatasync(d); os.pwrite(d, b'XY', 6); os.pwrite(d, b'more', 10)\n\
              e = put('new', b'kept'); os.fsync(e); os.write(e, b'lost, but')\n\
@@ -70,8 +70,8 @@ mod tests {
     }
 
     #[test]
-    fn the_lossy_disk_keeps_what_is_written_to_a_file_of_synchronous_writes() {
-        let left = left_of(
+    fn keeps_dsync_writes() {
+        let left = surviving_files(
             &[("log", "0123456789"), ("other", "old")],
             "d = put('log', b'AB', 2, os.O_DSYNC); os.pwrite(d, b'YZ', 8); put('other', b'new')",
         );
@@ -79,8 +79,8 @@ mod tests {
     }
 
     #[test]
-    fn the_lossy_disk_copies_all_that_was_written_between_two_fsyncs() {
-        let left = left_of(
+    fn keeps_all_writes_between_fsyncs() {
+        let left = surviving_files(
             &[],
             "d = put('log', b'one'); os.fsync(d)\n\
              os.lseek(d, 3, 0); os.write(d, b'two'); os.writev(d, [b'three', b'four']); e = os.dup(d); os.write(e, b'five')\n\
@@ -90,8 +90,8 @@ mod tests {
     }
 
     #[test]
-    fn the_lossy_disk_keeps_a_preallocated_file_with_its_holes() {
-        let left = left_of(
+    fn keeps_sparse_preallocation() {
+        let left = surviving_files(
             &[],
             "d = os.open('log', os.O_RDWR | os.O_CREAT); os.ftruncate(d, 8); os.fsync(d)\n\
              os.pwrite(d, b'ab', 0); os.fsync(d); os.pwrite(d, b'cd', 2)",
@@ -100,8 +100,8 @@ mod tests {
     }
 
     #[test]
-    fn the_lossy_disk_forgets_what_was_cut_off_and_written_anew() {
-        let left = left_of(
+    fn discards_truncated_data() {
+        let left = surviving_files(
             &[("log", "0123456789")],
             "d = put('log', b'', 0); os.ftruncate(d, 4); os.fsync(d); os.ftruncate(d, 2); os.ftruncate(d, 6); os.fsync(d); os.ftruncate(d, 0)",
         );
@@ -109,26 +109,26 @@ mod tests {
     }
 
     #[test]
-    fn the_lossy_disk_keeps_a_rename_only_when_its_folder_was_fsynced() {
+    fn rename_needs_fsync() {
         let program = "os.close(put('tmp', b'new')); sync('tmp'); os.rename('tmp', 'current')\n";
         let before = [("current", "old")];
-        assert_eq!(left_of(&before, program), pairs(&[("current", "old"), ("tmp", "new")]));
+        assert_eq!(surviving_files(&before, program), pairs(&[("current", "old"), ("tmp", "new")]));
         let with_folder = format!("{program}sync('.')");
-        assert_eq!(left_of(&before, &with_folder), pairs(&[("current", "new")]));
+        assert_eq!(surviving_files(&before, &with_folder), pairs(&[("current", "new")]));
         let with_file = format!("{program}sync('current')");
-        assert_eq!(left_of(&before, &with_file), pairs(&[("current", "new")]));
+        assert_eq!(surviving_files(&before, &with_file), pairs(&[("current", "new")]));
     }
 
     #[test]
-    fn the_lossy_disk_brings_removed_files_back_until_the_folder_is_fsynced() {
+    fn unlink_needs_directory_fsync() {
         let before = [("a", "1"), ("b", "2")];
-        assert_eq!(left_of(&before, "os.remove('a')"), pairs(&before));
-        assert_eq!(left_of(&before, "os.remove('a'); sync('.')"), pairs(&before[1..]));
+        assert_eq!(surviving_files(&before, "os.remove('a')"), pairs(&before));
+        assert_eq!(surviving_files(&before, "os.remove('a'); sync('.')"), pairs(&before[1..]));
     }
 
     #[test]
-    fn the_lossy_disk_shows_a_file_that_was_never_fsynced_as_empty_when_its_folder_was() {
-        let left = left_of(
+    fn unsynced_file_in_synced_directory_is_empty() {
+        let left = surviving_files(
             &[("old", "1")],
             "os.remove('old'); put('new', b'lost'); os.mkdir('d'); put('d/x', b'kept'); sync('d/x'); sync('.')",
         );

@@ -1,11 +1,11 @@
 use jindou_core::request::Failure;
 
 use super::*;
-use crate::testing::{Fixture, err, fine, succeed};
+use crate::testing::{Fixture, err, succeed, success};
 
 #[test]
-fn members_are_refused_with_the_recorded_texts() {
-    let fixture = Fixture::silent();
+fn member_errors_match_v2() {
+    let fixture = Fixture::no_requests();
     let special = "频道ID不能包含特殊字符！";
     for route in ["/channel/subscriber_add", "/channel/subscriber_remove"] {
         for (body, text) in [
@@ -43,11 +43,11 @@ fn members_are_refused_with_the_recorded_texts() {
 }
 
 #[test]
-fn members_come_and_go() {
-    let fixture = Fixture::agreeable();
-    let check = |route: &str, body: &str, asked: &str| {
-        assert_eq!(fixture.post(route, body), fine());
-        assert_eq!(fixture.last_asked(), (Target::Id("g".into()), asked.to_owned()));
+fn members_are_added_and_removed() {
+    let fixture = Fixture::succeeding();
+    let check = |route: &str, body: &str, requests: &str| {
+        assert_eq!(fixture.post(route, body), success());
+        assert_eq!(fixture.last_request(), (Target::Id("g".into()), requests.to_owned()));
     };
     check(
         "/channel/subscriber_add",
@@ -68,31 +68,34 @@ fn members_come_and_go() {
 }
 
 #[test]
-fn lists_are_refused_with_the_recorded_texts() {
-    let fixture = Fixture::silent();
+fn list_errors_match_v2() {
+    let fixture = Fixture::no_requests();
     let check = |route: &str, body: &str, text: &str| {
         assert_eq!(fixture.post(route, body), err(text), "{route} {body}");
     };
     for list in ["blacklist", "whitelist"] {
-        for how in ["add", "remove", "set", "remove_all"] {
-            let route = format!("/channel/{list}_{how}");
+        for change_kind in ["add", "remove", "set", "remove_all"] {
+            let route = format!("/channel/{list}_{change_kind}");
             check(&route, "", "EOF");
             check(&route, "{", "unexpected EOF");
-            let empty =
-                if how == "set" { "频道ID不能为空！" } else { "channel_id不能为空！" };
+            let empty = if change_kind == "set" {
+                "频道ID不能为空！"
+            } else {
+                "channel_id不能为空！"
+            };
             check(&route, "{}", empty);
-            if how == "set" {
+            if change_kind == "set" {
                 check(&route, r#"{"channel_id":" "}"#, empty);
             } else {
                 check(&route, r#"{"channel_id":"b"}"#, "频道类型不能为0！");
             }
-            if how != "remove_all" {
+            if change_kind != "remove_all" {
                 let bad = r#"{"channel_id":"g","channel_type":2,"uids":"a"}"#;
                 assert_eq!(fixture.post(&route, bad).0, 400);
             }
         }
-        for how in ["add", "remove"] {
-            let route = format!("/channel/{list}_{how}");
+        for change_kind in ["add", "remove"] {
+            let route = format!("/channel/{list}_{change_kind}");
             for uids in ["[]", "null", r#"[""," "]"#] {
                 let body = format!(r#"{{"channel_id":"g","channel_type":2,"uids":{uids}}}"#);
                 check(&route, &body, "uids不能为空！");
@@ -106,36 +109,36 @@ fn lists_are_refused_with_the_recorded_texts() {
 
 #[test]
 fn lists_change_and_blank_uids_are_dropped() {
-    let fixture = Fixture::agreeable();
+    let fixture = Fixture::succeeding();
     for (list, name) in [("blacklist", "Deny"), ("whitelist", "Allow")] {
-        for (how, change, uids) in [
+        for (change_kind, change, uids) in [
             ("add", "Add", r#"["c"]"#),
             ("remove", "Remove", r#"["c"]"#),
             ("set", "Set", r#"["c"]"#),
             ("remove_all", "Clear", "[]"),
         ] {
-            let route = format!("/channel/{list}_{how}");
+            let route = format!("/channel/{list}_{change_kind}");
             let body = r#"{"channel_id":"g","channel_type":2,"uids":["c",""]}"#;
-            assert_eq!(fixture.post(&route, body), fine());
-            let asked = format!(
+            assert_eq!(fixture.post(&route, body), success());
+            let requests = format!(
                 r#"ChangeList {{ channel: ChannelId {{ id: "g", kind: 2 }}, list: {name}, change: {change}, uids: {uids} }}"#
             );
-            assert_eq!(fixture.last_asked(), (Target::Id("g".into()), asked));
+            assert_eq!(fixture.last_request(), (Target::Id("g".into()), requests));
         }
         let empty = r#"{"channel_id":"g@1","channel_type":2,"uids":[]}"#;
-        assert_eq!(fixture.post(&format!("/channel/{list}_set"), empty), fine());
+        assert_eq!(fixture.post(&format!("/channel/{list}_set"), empty), success());
     }
-    for how in ["add", "remove", "remove_all"] {
+    for change_kind in ["add", "remove", "remove_all"] {
         let special = r#"{"channel_id":"g@1","channel_type":2,"uids":["u@1"]}"#;
-        assert_eq!(fixture.post(&format!("/channel/blacklist_{how}"), special), fine());
+        assert_eq!(fixture.post(&format!("/channel/blacklist_{change_kind}"), special), success());
     }
     let special = r#"{"channel_id":"g@1","channel_type":2}"#;
-    assert_eq!(fixture.post("/channel/whitelist_remove_all", special), fine());
-    assert_eq!(fixture.post("/channel/subscriber_remove_all", special), fine());
+    assert_eq!(fixture.post("/channel/whitelist_remove_all", special), success());
+    assert_eq!(fixture.post("/channel/subscriber_remove_all", special), success());
 }
 
 #[test]
-fn a_failed_store_has_a_text_where_v2_has_one() {
+fn storage_errors_match_v2() {
     for (route, text) in [
         ("/channel/subscriber_remove_all", "移除所有订阅者失败！"),
         ("/channel/blacklist_remove_all", "移除所有黑名单失败！"),
@@ -148,7 +151,7 @@ fn a_failed_store_has_a_text_where_v2_has_one() {
 }
 
 #[test]
-fn the_allow_list_is_read_as_objects() {
+fn allow_list_is_returned_as_objects() {
     let fixture = Fixture::replies([
         Reply::List(vec![("u2".into(), 1_735_689_600_000)]),
         Reply::List(Vec::new()),
@@ -165,12 +168,12 @@ fn the_allow_list_is_read_as_objects() {
         )
     );
     assert_eq!(get(), (200, "[]".to_owned()));
-    let asked = r#"ReadList { channel: ChannelId { id: "g", kind: 2 }, list: Allow }"#;
-    assert_eq!(fixture.last_asked(), (Target::Id("g".into()), asked.to_owned()));
+    let requests = r#"ReadList { channel: ChannelId { id: "g", kind: 2 }, list: Allow }"#;
+    assert_eq!(fixture.last_request(), (Target::Id("g".into()), requests.to_owned()));
 }
 
 #[test]
-fn a_request_names_no_more_uids_than_allowed() {
+fn uids_per_request_are_limited() {
     let fixture = Fixture::configured(succeed, |_, settings| {
         settings.uids_per_request_max = 2;
     });
@@ -185,11 +188,11 @@ fn a_request_names_no_more_uids_than_allowed() {
         ("/channel/blacklist_set", "uids", "uid"),
         ("/channel/whitelist_add", "uids", "uid"),
     ] {
-        assert_eq!(fixture.post(route, &group(list, 2)), fine(), "{route}");
-        let asked = fixture.asked().len();
+        assert_eq!(fixture.post(route, &group(list, 2)), success(), "{route}");
+        let requests = fixture.requests().len();
         let text = format!("too many {what} entries in one request (limit 2)");
         assert_eq!(fixture.post(route, &group(list, 3)), err(&text), "{route}");
-        assert_eq!(fixture.asked().len(), asked, "no shard request is made");
+        assert_eq!(fixture.requests().len(), requests, "no shard request is made");
     }
     let send = r#"{"from_uid":"a","payload":"aGk=","subscribers":["u1","u2","u3"]}"#;
     let text = "too many subscribers entries in one request (limit 2)";

@@ -1,14 +1,14 @@
 use super::*;
-use crate::testing::{Fixture, err, fine};
+use crate::testing::{Fixture, err, success};
 
 /// For each write: whether it sets flags, whether it resets the list, and its number of users.
-fn asked(fixture: &Fixture) -> Vec<(bool, bool, usize)> {
-    let asked = fixture.asked();
+fn writes(fixture: &Fixture) -> Vec<(bool, bool, usize)> {
+    let requests = fixture.requests();
     let row = |(_, text): &(Target, String)| {
         let count = text.matches("\"u").count();
         (text.contains("info: Some"), text.contains("reset: true"), count)
     };
-    asked.iter().filter(|(_, text)| !text.starts_with("Scan")).map(row).collect()
+    requests.iter().filter(|(_, text)| !text.starts_with("Scan")).map(row).collect()
 }
 
 fn body(count: usize, reset: u8) -> String {
@@ -20,35 +20,35 @@ fn body(count: usize, reset: u8) -> String {
 }
 
 #[test]
-fn thousands_of_members_come_in_pieces_and_the_others_go_last() {
-    let fixture = Fixture::agreeable();
-    assert_eq!(fixture.post("/channel", &body(2_500, 1)), fine());
-    let pieces = [(true, false, 1_000), (false, false, 1_000), (false, false, 500)];
-    assert_eq!(asked(&fixture), [&pieces[..], &[(false, true, 2_500)]].concat());
+fn large_member_list_is_chunked_and_reset_last() {
+    let fixture = Fixture::succeeding();
+    assert_eq!(fixture.post("/channel", &body(2_500, 1)), success());
+    let chunks = [(true, false, 1_000), (false, false, 1_000), (false, false, 500)];
+    assert_eq!(writes(&fixture), [&chunks[..], &[(false, true, 2_500)]].concat());
 
-    let fixture = Fixture::agreeable();
-    assert_eq!(fixture.post("/channel/subscriber_add", &body(1_001, 0)), fine());
-    assert_eq!(asked(&fixture), [(false, false, 1_000), (false, false, 1)]);
+    let fixture = Fixture::succeeding();
+    assert_eq!(fixture.post("/channel/subscriber_add", &body(1_001, 0)), success());
+    assert_eq!(writes(&fixture), [(false, false, 1_000), (false, false, 1)]);
 
-    let fixture = Fixture::agreeable();
-    assert_eq!(fixture.post("/channel/subscriber_remove", &body(1_001, 0)), fine());
-    assert_eq!(asked(&fixture).len(), 2);
+    let fixture = Fixture::succeeding();
+    assert_eq!(fixture.post("/channel/subscriber_remove", &body(1_001, 0)), success());
+    assert_eq!(writes(&fixture).len(), 2);
 }
 
 #[test]
-fn a_replacement_ends_with_the_whole_list_so_that_the_last_call_wins() {
+fn replacement_ends_with_full_list() {
     for route in ["/channel/subscriber_add", "/channel/blacklist_set", "/tmpchannel/subscriber_set"]
     {
-        let fixture = Fixture::agreeable();
-        assert_eq!(fixture.post(route, &body(20_000, 1)), fine());
-        let counts: Vec<usize> = asked(&fixture).into_iter().map(|(_, _, count)| count).collect();
+        let fixture = Fixture::succeeding();
+        assert_eq!(fixture.post(route, &body(20_000, 1)), success());
+        let counts: Vec<usize> = writes(&fixture).into_iter().map(|(_, _, count)| count).collect();
         assert_eq!(counts, [&[1_000; 20][..], &[20_000]].concat());
     }
 }
 
 /// Every list has two pages, `u0` to `u1499`.
 fn with_long_lists() -> Fixture {
-    Fixture::answers(|_, request| {
+    Fixture::with_responder(|_, request| {
         let Request::Scan(scan) = request else { return Reply::Done };
         let (range, next) = if scan.after.is_none() {
             (0..1_000, Some(Bytes::new()))
@@ -61,11 +61,11 @@ fn with_long_lists() -> Fixture {
 }
 
 #[test]
-fn a_long_list_is_emptied_page_by_page() {
+fn long_list_is_cleared_page_by_page() {
     let counts = |route: &str, body: &str| {
         let fixture = with_long_lists();
-        assert_eq!(fixture.post(route, body), fine());
-        asked(&fixture).into_iter().map(|(_, _, count)| count).collect::<Vec<_>>()
+        assert_eq!(fixture.post(route, body), success());
+        writes(&fixture).into_iter().map(|(_, _, count)| count).collect::<Vec<_>>()
     };
     assert_eq!(counts("/channel", &body(10, 1)), [10, 990, 500, 10]);
     assert_eq!(counts("/channel/subscriber_remove_all", &body(0, 0)), [0, 1_000, 500, 0]);
@@ -77,15 +77,15 @@ fn a_long_list_is_emptied_page_by_page() {
 fn replacing_a_personal_allow_list_opens_no_conversations() {
     let fixture = with_long_lists();
     let body = r#"{"channel_id":"ann","channel_type":1,"uids":["bob"]}"#;
-    assert_eq!(fixture.post("/channel/whitelist_set", body), fine());
-    assert!(fixture.asked().iter().all(|(_, text)| !text.contains("change: Add")));
+    assert_eq!(fixture.post("/channel/whitelist_set", body), success());
+    assert!(fixture.requests().iter().all(|(_, text)| !text.contains("change: Add")));
 }
 
 #[test]
-fn a_failure_after_the_first_piece_reports_an_unknown_outcome() {
+fn failure_after_first_chunk_reports_unknown_outcome() {
     for failure in [Failure::Timeout, Failure::Busy, Failure::NoLeader] {
         let fixture = Fixture::replies([Reply::Done, Reply::Failed(failure)]);
-        let answer = fixture.post("/channel/subscriber_add", &body(3_000, 0));
-        assert_eq!(answer, err("context deadline exceeded"));
+        let response = fixture.post("/channel/subscriber_add", &body(3_000, 0));
+        assert_eq!(response, err("context deadline exceeded"));
     }
 }

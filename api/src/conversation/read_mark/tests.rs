@@ -2,11 +2,11 @@
 use jindou_core::request::Reply;
 
 use super::*;
-use crate::testing::{Fixture, err, fine};
+use crate::testing::{Fixture, err, success};
 
 /// A group with five messages, and a chat of `u1` and `u2` with four.
 fn fixture() -> Fixture {
-    Fixture::answers(|_, request| match request {
+    Fixture::with_responder(|_, request| match request {
         Request::LastSeq { channel } => Reply::LastSeq(match &*channel.id {
             "g" => 5,
             "u2@u1" => 4,
@@ -26,8 +26,8 @@ fn delete_to(id: &str, kind: u8, seq: u64) -> String {
 }
 
 #[test]
-fn bodies_are_refused_with_the_recorded_texts() {
-    let fixture = Fixture::silent();
+fn validation_errors_match_v2() {
+    let fixture = Fixture::no_requests();
     let nothing = "channel_id or channel_type cannot be empty";
     for (route, no_uid) in [
         ("/conversations/clearUnread", "uid cannot be empty"),
@@ -49,23 +49,23 @@ fn bodies_are_refused_with_the_recorded_texts() {
 }
 
 #[test]
-fn read_positions_move_on() {
+fn read_positions_advance() {
     let fixture = fixture();
     let body = |rest: &str| format!(r#"{{"uid":"u1","channel_id":"g","channel_type":2{rest}}}"#);
-    assert_eq!(fixture.post("/conversations/clearUnread", &body("")), fine());
-    assert_eq!(fixture.last_asked(), (Target::Id("u1".into()), read_to(5)));
-    assert_eq!(fixture.post("/conversations/setUnread", &body(r#","unread":2"#)), fine());
-    assert_eq!(fixture.last_asked().1, read_to(3));
+    assert_eq!(fixture.post("/conversations/clearUnread", &body("")), success());
+    assert_eq!(fixture.last_request(), (Target::Id("u1".into()), read_to(5)));
+    assert_eq!(fixture.post("/conversations/setUnread", &body(r#","unread":2"#)), success());
+    assert_eq!(fixture.last_request().1, read_to(3));
     let peer = r#"{"uid":"u1","channel_id":"u2","channel_type":1}"#;
-    assert_eq!(fixture.post("/conversations/delete", peer), fine());
-    assert_eq!(fixture.last_asked().1, delete_to("u2@u1", 1, 4));
+    assert_eq!(fixture.post("/conversations/delete", peer), success());
+    assert_eq!(fixture.last_request().1, delete_to("u2@u1", 1, 4));
 
-    let count = fixture.asked().len();
+    let count = fixture.requests().len();
     for route in ["clearUnread", "setUnread", "delete"] {
         let empty = r#"{"uid":"u1","channel_id":"none","channel_type":2,"unread":3}"#;
-        assert_eq!(fixture.post(&format!("/conversations/{route}"), empty), fine());
+        assert_eq!(fixture.post(&format!("/conversations/{route}"), empty), success());
     }
-    assert_eq!(fixture.asked().len(), count + 3, "a channel without messages changes nothing");
+    assert_eq!(fixture.requests().len(), count + 3, "a channel without messages changes nothing");
 }
 
 #[test]
@@ -86,17 +86,17 @@ fn unread_counts_become_positions() {
 }
 
 #[test]
-fn what_nobody_has_seen_stays_unread_and_is_not_deleted() {
+fn unseen_messages_are_not_marked_read_or_deleted() {
     let fixture = fixture();
     for (seen, reach) in [(0, 5), (3, 3), (5, 5), (9, 5)] {
         let body =
             format!(r#"{{"uid":"u1","channel_id":"g","channel_type":2,"message_seq":{seen}}}"#);
-        assert_eq!(fixture.post("/conversations/clearUnread", &body), fine());
-        assert_eq!(fixture.last_asked().1, read_to(reach));
-        assert_eq!(fixture.post("/conversations/delete", &body), fine());
-        assert_eq!(fixture.last_asked().1, delete_to("g", 2, reach));
+        assert_eq!(fixture.post("/conversations/clearUnread", &body), success());
+        assert_eq!(fixture.last_request().1, read_to(reach));
+        assert_eq!(fixture.post("/conversations/delete", &body), success());
+        assert_eq!(fixture.last_request().1, delete_to("g", 2, reach));
         let body = body.replace('}', r#","unread":1}"#);
-        assert_eq!(fixture.post("/conversations/setUnread", &body), fine());
-        assert_eq!(fixture.last_asked().1, read_to(reach - 1));
+        assert_eq!(fixture.post("/conversations/setUnread", &body), success());
+        assert_eq!(fixture.last_request().1, read_to(reach - 1));
     }
 }

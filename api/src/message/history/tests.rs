@@ -7,7 +7,7 @@ use crate::testing::{Fixture, err, read_log};
 
 /// Every channel has `log_last` messages.
 fn with_log(log_last: u64) -> Fixture {
-    Fixture::answers(move |_, request| match request {
+    Fixture::with_responder(move |_, request| match request {
         Request::Messages { channel, first, last, count_max, from_start } => {
             Reply::Messages(read_log(channel, log_last, (*first, *last), *count_max, *from_start))
         }
@@ -28,7 +28,7 @@ fn seqs(fixture: &Fixture, body: &str) -> (Vec<u64>, u64) {
 }
 
 #[test]
-fn pages_are_those_of_the_recorded_scenarios() {
+fn pages_match_conformance_scenarios() {
     let seven = with_log(7);
     let check = |body: &str, expected: &[u64], more| {
         assert_eq!(seqs(&seven, body), (expected.to_vec(), more), "{body}");
@@ -77,7 +77,7 @@ fn pages_are_those_of_the_recorded_scenarios() {
 }
 
 #[test]
-fn an_unused_channel_gives_an_empty_page() {
+fn unused_channel_returns_empty_page() {
     let empty = with_log(0);
     let body =
         r#"{"login_uid":"a","channel_id":"b","channel_type":1,"limit":3,"start_message_seq":5}"#;
@@ -85,14 +85,14 @@ fn an_unused_channel_gives_an_empty_page() {
         empty.post("/channel/messagesync", body),
         (200, r#"{"start_message_seq":5,"end_message_seq":0,"more":0,"messages":[]}"#.to_owned())
     );
-    let (target, asked) = empty.last_asked();
+    let (target, requests) = empty.last_request();
     assert_eq!(target, Target::Id(jindou_core::id::person_channel("a", "b").into()));
-    assert!(asked.contains("kind: 1"), "{asked}");
+    assert!(requests.contains("kind: 1"), "{requests}");
 }
 
 #[test]
-fn bodies_are_refused_with_the_recorded_texts() {
-    let fixture = Fixture::silent();
+fn validation_errors_match_v2() {
+    let fixture = Fixture::no_requests();
     let check = |body: &str, text: &str| {
         assert_eq!(fixture.post("/channel/messagesync", body), err(text), "{body}");
     };
@@ -124,9 +124,9 @@ fn bodies_are_refused_with_the_recorded_texts() {
 }
 
 #[test]
-fn a_page_cut_by_the_store_says_that_there_is_more() {
+fn truncated_page_reports_more() {
     // Storage returns only the end of the range.
-    let down = Fixture::answers(|_, request| match request {
+    let down = Fixture::with_responder(|_, request| match request {
         Request::Messages { channel, first, last, .. } => {
             Reply::Messages(read_log(channel, 9, (*first, *last), 2, false))
         }
@@ -136,7 +136,7 @@ fn a_page_cut_by_the_store_says_that_there_is_more() {
     assert_eq!(seqs(&down, r#""limit":5,"start_message_seq":7}"#), (vec![6, 7], 1));
 
     // When paging up, a large reply makes the API probe for a following message.
-    let up = Fixture::answers(|_, request| match request {
+    let up = Fixture::with_responder(|_, request| match request {
         Request::Messages { channel, first, last, count_max, .. } => {
             let mut found = read_log(channel, 9, (*first, *last), 2.min(*count_max), true);
             for message in &mut found {
@@ -157,7 +157,7 @@ fn a_page_cut_by_the_store_says_that_there_is_more() {
 }
 
 #[test]
-fn the_last_seq_and_the_last_message_are_told() {
+fn last_seq_and_last_message_are_returned() {
     let three = with_log(3);
     let get = |target: &str| three.get(target);
     let (no_id, no_uid) = (err("channel_id不能为空"), err("login_uid不能为空"));
@@ -169,9 +169,9 @@ fn the_last_seq_and_the_last_message_are_told() {
     let seq = (200, r#"{"message_seq":3}"#.to_owned());
     assert_eq!(get("/channel/max_message_seq?channel_id=g&channel_type=x"), seq);
     assert_eq!(get("/channel/max_message_seq?channel_id=u2&channel_type=1&login_uid=u1"), seq);
-    assert_eq!(three.last_asked().0, Target::Id("u2@u1".into()));
+    assert_eq!(three.last_request().0, Target::Id("u2@u1".into()));
     assert_eq!(get("/channel/max_message_seq?channel_id=u2%40u1&channel_type=1"), seq);
-    assert_eq!(three.last_asked().0, Target::Id("u2@u1".into()));
+    assert_eq!(three.last_request().0, Target::Id("u2@u1".into()));
     let (status, text) = get("/channel/last_message?channel_id=g&channel_type=2");
     assert!(status == 200 && text.contains(r#""message_seq":3,"from_uid":"a""#), "{text}");
     let none = with_log(0).get("/channel/last_message?channel_id=g&channel_type=2");

@@ -1,11 +1,11 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "tests")]
 
 use super::*;
-use crate::testing::{Fixture, err, fine, read_log};
+use crate::testing::{Fixture, err, read_log, success};
 
 /// A node that accepts every message.
 fn sending() -> Fixture {
-    Fixture::answers(|_, request| match request {
+    Fixture::with_responder(|_, request| match request {
         Request::Send(_) => Reply::Sent { message_id: 77, seq: 5, code: Code::Success },
         Request::ClaimStream(_) => Reply::StreamClaim(Box::default()),
         other => unreachable!("{other:?}"),
@@ -13,27 +13,27 @@ fn sending() -> Fixture {
 }
 
 #[test]
-fn sends_are_refused_with_the_recorded_texts() {
-    let fixture = Fixture::silent();
+fn validation_errors_match_v2() {
+    let fixture = Fixture::no_requests();
     let check = |body: &str, text: &str| {
         assert_eq!(fixture.post("/message/send", body), err(text), "{body}");
     };
-    let (no_payload, unclear, bad_id) =
+    let (no_payload, invalid, bad_id) =
         ("payload不能为空！", "无法处理发送消息请求！", "频道ID不合法！");
     check(r#"{"channel_id":"g","channel_type":2}"#, no_payload);
     check(r#"{"channel_id":"g","channel_type":2,"payload":""}"#, no_payload);
     check(r#"{"channel_id":"g","channel_type":2,"payload":null}"#, no_payload);
     check("{}", no_payload);
     check("null", no_payload);
-    check(r#"{"payload":"e30="}"#, unclear);
-    check(r#"{"payload":"e30=","channel_id":"   ","channel_type":2}"#, unclear);
-    check(r#"{"payload":"e30=","subscribers":["a"]}"#, unclear);
-    check(r#"{"payload":"e30=","subscribers":["a"],"header":{"no_persist":1}}"#, unclear);
-    check(r#"{"payload":"e30=","subscribers":["a"],"header":{"sync_once":2}}"#, unclear);
-    check(r#"{"payload":"e30=","subscribers":[" "],"header":{"sync_once":1}}"#, unclear);
+    check(r#"{"payload":"e30="}"#, invalid);
+    check(r#"{"payload":"e30=","channel_id":"   ","channel_type":2}"#, invalid);
+    check(r#"{"payload":"e30=","subscribers":["a"]}"#, invalid);
+    check(r#"{"payload":"e30=","subscribers":["a"],"header":{"no_persist":1}}"#, invalid);
+    check(r#"{"payload":"e30=","subscribers":["a"],"header":{"sync_once":2}}"#, invalid);
+    check(r#"{"payload":"e30=","subscribers":[" "],"header":{"sync_once":1}}"#, invalid);
     let both =
         r#"{"payload":"e30=","subscribers":["a"],"channel_id":"g","header":{"sync_once":1}}"#;
-    check(both, unclear);
+    check(both, invalid);
     for id in ["g@1", "g#1", "g&1"] {
         check(&format!(r#"{{"payload":"e30=","channel_id":"{id}","channel_type":2}}"#), bad_id);
     }
@@ -52,7 +52,7 @@ fn sends_are_refused_with_the_recorded_texts() {
 }
 
 #[test]
-fn a_payload_that_no_receiver_could_be_sent_is_refused_with_the_limit() {
+fn oversized_payload_error_states_limit() {
     let fixture = sending();
     let send = |size: usize| {
         let payload = "AAAA".repeat(size / 3);
@@ -65,27 +65,27 @@ fn a_payload_that_no_receiver_could_be_sent_is_refused_with_the_limit() {
     assert_eq!(send(786_600), err("payload is longer than 786367 bytes"));
     let batch =
         format!(r#"{{"from_uid":"a","subscribers":["b"],"payload":"{}"}}"#, "AAAA".repeat(262_200));
-    let (status, answer) = fixture.post("/message/sendbatch", &batch);
-    assert!(status == 200 && answer.contains("payload is longer than "), "{answer}");
+    let (status, response) = fixture.post("/message/sendbatch", &batch);
+    assert!(status == 200 && response.contains("payload is longer than "), "{response}");
 }
 
 #[test]
-fn a_person_message_goes_to_the_stored_channel_and_tells_its_id() {
+fn person_message_uses_stored_channel_and_returns_id() {
     let fixture = sending();
     let body = r#"{"header":{"red_dot":1},"from_uid":"u1","channel_id":"u2","channel_type":1,
         "client_msg_no":"n1","expire":9,"payload":"aGk="}"#;
-    let answer = r#"{"data":{"client_msg_no":"n1","message_id":77},"status":200}"#;
-    assert_eq!(fixture.post("/message/send", body), (200, answer.to_owned()));
-    let (target, asked) = fixture.last_asked();
+    let response = r#"{"data":{"client_msg_no":"n1","message_id":77},"status":200}"#;
+    assert_eq!(fixture.post("/message/send", body), (200, response.to_owned()));
+    let (target, requests) = fixture.last_request();
     assert_eq!(target, Target::Id("u2@u1".into()));
     assert_eq!(
-        asked,
+        requests,
         r#"Send(ApiSend { channel: ChannelId { id: "u2@u1", kind: 1 }, shown: None, from: "u1", client_msg_no: "n1", flags: 2, setting: 0, expire: 9, recipients: None, payload: b"hi" })"#
     );
 }
 
 #[test]
-fn the_log_says_once_that_a_message_without_a_sender_is_seen_by_nobody_who_is_away() {
+fn missing_sender_is_logged_once() {
     let fixture = sending();
     let unseen = r#"{"channel_id":"b","channel_type":1,"payload":"aGk="}"#;
     for _ in 0..3 {
@@ -108,35 +108,35 @@ fn the_log_says_once_that_a_message_without_a_sender_is_seen_by_nobody_who_is_aw
 }
 
 #[test]
-fn an_id_is_told_as_a_string_where_that_is_wanted() {
+fn id_string_is_returned_when_enabled() {
     let fixture = Fixture::configured(
         |_, _| Reply::Sent { message_id: i64::MAX, seq: 1, code: Code::Success },
         |_, settings| settings.id_strings_on = true,
     );
     let body = r#"{"from_uid":"a","channel_id":"g","channel_type":2,"client_msg_no":"n","payload":"aGk="}"#;
     let id = i64::MAX;
-    let answer = format!(
+    let response = format!(
         r#"{{"data":{{"client_msg_no":"n","message_id":{id},"message_idstr":"{id}"}},"status":200}}"#
     );
-    assert_eq!(fixture.post("/message/send", body), (200, answer));
+    assert_eq!(fixture.post("/message/send", body), (200, response));
 }
 
 #[test]
-fn what_is_left_out_is_filled_in() {
+fn omitted_fields_get_defaults() {
     let fixture = sending();
     let body = r#"{"channel_id":"g","channel_type":2,"payload":[109,51],"from_uid":"  ",
         "client_msg_no":" ","is_stream":1,"header":{"red_dot":7,"sync_once":2,"no_persist":-1}}"#;
-    let answer = r#"{"data":{"client_msg_no":"00000000000000000000000000000abc0","message_id":77},"status":200}"#;
-    assert_eq!(fixture.post("/message/send", body), (200, answer.to_owned()));
-    let (_, asked) = fixture.last_asked();
-    assert!(asked.contains(r#"from: "____system""#), "{asked}");
-    assert!(asked.contains(r#"flags: 0, setting: 2, expire: 0"#), "{asked}");
-    assert!(asked.contains(r#"payload: b"m3""#), "{asked}");
+    let response = r#"{"data":{"client_msg_no":"00000000000000000000000000000abc0","message_id":77},"status":200}"#;
+    assert_eq!(fixture.post("/message/send", body), (200, response.to_owned()));
+    let (_, requests) = fixture.last_request();
+    assert!(requests.contains(r#"from: "____system""#), "{requests}");
+    assert!(requests.contains(r#"flags: 0, setting: 2, expire: 0"#), "{requests}");
+    assert!(requests.contains(r#"payload: b"m3""#), "{requests}");
 }
 
 #[test]
-fn other_words_under_the_number_of_a_stream_are_refused() {
-    let fixture = Fixture::answers(|_, request| match request {
+fn reused_stream_number_with_new_payload_is_rejected() {
+    let fixture = Fixture::with_responder(|_, request| match request {
         Request::ClaimStream(_) => Reply::StreamClaim(Box::default()),
         // The ID and seq of the original message.
         Request::Send(_) => Reply::Sent { message_id: 77, seq: 3, code: Code::Success },
@@ -152,11 +152,11 @@ fn other_words_under_the_number_of_a_stream_are_refused() {
         fixture.post("/message/send", &body)
     };
     assert_eq!(send("bTM=").0, 200, "an identical retry");
-    assert_eq!(send("eA=="), err(NUMBER_TAKEN));
+    assert_eq!(send("eA=="), err(CLIENT_MSG_NO_IN_USE));
 }
 
 #[test]
-fn commands_go_beside_the_channel_and_show_its_name() {
+fn commands_use_command_channel_and_display_base_id() {
     let fixture = sending();
     for (body, stored, shown) in [
         (r#""channel_id":"g","channel_type":2"#, "g____cmd", "Some(\"g\")"),
@@ -168,10 +168,10 @@ fn commands_go_beside_the_channel_and_show_its_name() {
         let body =
             format!(r#"{{"header":{{"sync_once":1}},"from_uid":"u1",{body},"payload":"YQ=="}}"#);
         fixture.post("/message/send", &body);
-        let (target, asked) = fixture.last_asked();
+        let (target, requests) = fixture.last_request();
         assert_eq!(target, Target::Id(stored.into()));
-        assert!(asked.contains(&format!("shown: {shown}, from")), "{asked}");
-        assert!(asked.contains("flags: 4"), "{asked}");
+        assert!(requests.contains(&format!("shown: {shown}, from")), "{requests}");
+        assert!(requests.contains("flags: 4"), "{requests}");
     }
 }
 
@@ -179,29 +179,30 @@ fn commands_go_beside_the_channel_and_show_its_name() {
 fn lists_of_uids_get_commands() {
     let fixture = sending();
     let stored = r#"{"header":{"sync_once":1},"subscribers":["u1","u2"],"payload":"YQ==","client_msg_no":"mine"}"#;
-    assert_eq!(fixture.post("/message/send", stored), fine());
-    let (target, asked) = fixture.last_asked();
+    assert_eq!(fixture.post("/message/send", stored), success());
+    let (target, requests) = fixture.last_request();
     assert_eq!(target, Target::Id("17922244540036557902____cmd".into()));
-    assert!(asked.contains("kind: 8 }, shown: None, from: \"____system\""), "{asked}");
-    assert!(asked.contains(r#"recipients: Some(["u1", "u2"])"#), "{asked}");
-    assert!(!asked.contains("mine"), "client_msg_no is generated: {asked}");
+    assert!(requests.contains("kind: 8 }, shown: None, from: \"____system\""), "{requests}");
+    assert!(requests.contains(r#"recipients: Some(["u1", "u2"])"#), "{requests}");
+    assert!(!requests.contains("mine"), "client_msg_no is generated: {requests}");
 
     let online = r#"{"header":{"sync_once":1,"no_persist":1},"from_uid":"c","subscribers":["b","","b","a"],"payload":"YQ=="}"#;
-    assert_eq!(fixture.post("/message/send", online), fine());
-    let (target, asked) = fixture.last_asked();
+    assert_eq!(fixture.post("/message/send", online), success());
+    let (target, requests) = fixture.last_request();
     assert_eq!(target, Target::Id("systemcmdonline".into()));
-    assert!(asked.contains(r#"from: "c""#) && asked.contains("flags: 5"), "{asked}");
-    assert!(asked.contains(r#"recipients: Some(["b", "a"])"#), "{asked}");
+    assert!(requests.contains(r#"from: "c""#) && requests.contains("flags: 5"), "{requests}");
+    assert!(requests.contains(r#"recipients: Some(["b", "a"])"#), "{requests}");
 }
 
 #[test]
-fn a_refused_message_has_an_id_and_a_failed_one_an_error() {
+fn rejected_send_returns_id_and_failed_send_returns_error() {
     let body = r#"{"channel_id":"g","channel_type":2,"client_msg_no":"n","payload":"YQ=="}"#;
     let sent = |code| Reply::Sent { message_id: 3, seq: 0, code };
-    let answer = (200, r#"{"data":{"client_msg_no":"n","message_id":3},"status":200}"#.to_owned());
+    let response =
+        (200, r#"{"data":{"client_msg_no":"n","message_id":3},"status":200}"#.to_owned());
     for (reply, expected) in [
-        (sent(Code::Ban), answer.clone()),
-        (sent(Code::Disband), answer),
+        (sent(Code::Ban), response.clone()),
+        (sent(Code::Disband), response),
         (sent(Code::SystemError), err("server is busy")),
         (Reply::Failed(Failure::Timeout), err("context deadline exceeded")),
         (Reply::Failed(Failure::NoLeader), err("获取频道所在节点失败！")),
@@ -213,8 +214,8 @@ fn a_refused_message_has_an_id_and_a_failed_one_an_error() {
 }
 
 #[test]
-fn batches_are_refused_in_order() {
-    let fixture = Fixture::silent();
+fn batch_fields_are_validated_in_order() {
+    let fixture = Fixture::no_requests();
     let check = |body: &str, text: &str| {
         assert_eq!(fixture.post("/message/sendbatch", body), err(text), "{body}");
     };
@@ -227,23 +228,23 @@ fn batches_are_refused_in_order() {
 }
 
 #[test]
-fn a_batch_is_a_person_message_each_and_tells_who_got_none() {
-    let fixture = Fixture::answers(|target, _| {
+fn batch_reports_failed_recipients() {
+    let fixture = Fixture::with_responder(|target, _| {
         if *target == Target::Id("d@a".into()) || *target == Target::Id("a@d".into()) {
             return Reply::Failed(Failure::Busy);
         }
         Reply::Sent { message_id: 1, seq: 1, code: Code::Success }
     });
     let body = r#"{"header":{"red_dot":1},"from_uid":"a","subscribers":["b","x@1","","c","y#1","d"],"payload":"aGVsbG8="}"#;
-    let answer = r#"{"fail_uids":["x@1","y#1","d"],"reason":["频道ID不合法！","频道ID不合法！","server is busy"]}"#;
-    assert_eq!(fixture.post("/message/sendbatch", body), (200, answer.to_owned()));
-    assert_eq!(fixture.asked().len(), 3, "b, c and d");
+    let response = r#"{"fail_uids":["x@1","y#1","d"],"reason":["频道ID不合法！","频道ID不合法！","server is busy"]}"#;
+    assert_eq!(fixture.post("/message/sendbatch", body), (200, response.to_owned()));
+    assert_eq!(fixture.requests().len(), 3, "b, c and d");
 
     let many: Vec<String> = (0..200).map(|n| format!("\"u{n}\"")).collect();
     let body = format!(r#"{{"from_uid":"a","subscribers":[{}],"payload":"YQ=="}}"#, many.join(","));
     let empty = (200, r#"{"fail_uids":[],"reason":[]}"#.to_owned());
     assert_eq!(fixture.post("/message/sendbatch", &body), empty);
-    assert_eq!(fixture.asked().len(), 203);
+    assert_eq!(fixture.requests().len(), 203);
 }
 
 const BATCH: &str =
@@ -253,7 +254,7 @@ const THROTTLED: Reply = Reply::Sent { message_id: 3, seq: 0, code: Code::RateLi
 #[test]
 fn flow_control_rejections_are_retryable_on_every_sending_route() {
     let check = |route: &str, body: &str, reply: Reply, status: u16| {
-        let response = Fixture::answers(move |_, _| reply.clone()).call("POST", route, body);
+        let response = Fixture::with_responder(move |_, _| reply.clone()).call("POST", route, body);
         assert_eq!(response.status, status, "{route} {body}");
         assert_eq!(response.headers.get(RETRY_AFTER), Some(&RETRY_SECONDS));
         assert_eq!(response.body, format!(r#"{{"msg":"server is busy","status":{status}}}"#));
@@ -273,7 +274,7 @@ fn flow_control_rejections_are_retryable_on_every_sending_route() {
 }
 
 #[test]
-fn a_batch_that_may_be_stored_in_part_is_not_rejected_as_a_whole() {
+fn partly_stored_batch_is_not_rejected() {
     let stored = Reply::Sent { message_id: 1, seq: 1, code: Code::Success };
     for other in [stored, Reply::Failed(Failure::Timeout)] {
         let response =

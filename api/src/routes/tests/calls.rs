@@ -11,9 +11,9 @@ use jindou_core::{
     code::Code,
     import::Import,
     request::{Reply, Request},
-    row::{Sought, Summary},
-    scan::{Scan, ScanOf, ScanPage, ScanRows},
-    stream::EventPlace,
+    row::{MessageSelector, Summary},
+    scan::{Scan, ScanPage, ScanQuery, ScanRows},
+    stream::EventAck,
 };
 use serde_json::Value;
 
@@ -21,11 +21,11 @@ use super::super::{Ports, Verb, rows};
 use crate::{
     cluster::{LogPage, ReplicaRole, tests as cluster},
     manager::testing::{admin, admin_token},
-    testing::{Fixture, message, read_log, seen},
+    testing::{Fixture, message, read_log, status_and_body},
 };
 
 /// Routes that always fail with this fixture, and their errors.
-const REFUSED: &[(&str, &str)] = &[
+const REJECTED: &[(&str, &str)] = &[
     ("/plugins/{plugin}/", "plugin not found"),
     ("/plugins/{plugin}/{*path}", "plugin not found"),
     ("/plugin/uninstall", "plugin not found"),
@@ -38,12 +38,14 @@ const REFUSED: &[(&str, &str)] = &[
 
 /// An empty page of the scanned row type.
 fn scanned(scan: &Scan) -> Reply {
-    let rows = match &scan.what {
-        ScanOf::List { .. } => ScanRows::List(Vec::new()),
-        ScanOf::Channels { .. } | ScanOf::ChannelsOf { .. } => ScanRows::Channels(Vec::new()),
-        ScanOf::Users { .. } | ScanOf::User { .. } => ScanRows::Users(Vec::new()),
-        ScanOf::Devices { .. } | ScanOf::DevicesOf { .. } => ScanRows::Devices(Vec::new()),
-        ScanOf::ChannelMessages { .. } | ScanOf::Messages { .. } => ScanRows::Messages(Vec::new()),
+    let rows = match &scan.query {
+        ScanQuery::List { .. } => ScanRows::List(Vec::new()),
+        ScanQuery::Channels { .. } | ScanQuery::ChannelsOf { .. } => ScanRows::Channels(Vec::new()),
+        ScanQuery::Users { .. } | ScanQuery::User { .. } => ScanRows::Users(Vec::new()),
+        ScanQuery::Devices { .. } | ScanQuery::DevicesOf { .. } => ScanRows::Devices(Vec::new()),
+        ScanQuery::ChannelMessages { .. } | ScanQuery::Messages { .. } => {
+            ScanRows::Messages(Vec::new())
+        }
         _ => ScanRows::Conversations { skipped: 0, list: Vec::new() },
     };
     Reply::Scanned(Box::new(ScanPage { rows, next: None }))
@@ -54,14 +56,14 @@ fn reply(request: &Request) -> Reply {
     match request {
         Request::Send(_) => Reply::Sent { message_id: 1, seq: 1, code: Code::Success },
         Request::LastSeq { .. } => Reply::LastSeq(1),
-        Request::Import(piece) if matches!(**piece, Import::Messages { .. }) => Reply::LastSeq(1),
+        Request::Import(item) if matches!(**item, Import::Messages { .. }) => Reply::LastSeq(1),
         Request::Messages { channel, first, last, count_max, from_start } => {
             Reply::Messages(read_log(channel, 1, (*first, *last), *count_max, *from_start))
         }
         Request::Summaries { items, .. } => {
             Reply::Summaries(items.iter().map(|_| Summary::default()).collect())
         }
-        Request::KnownSummaries { items, .. } => Reply::KnownSummaries(vec![None; items.len()]),
+        Request::CachedSummaries { items, .. } => Reply::CachedSummaries(vec![None; items.len()]),
         Request::ReadList { .. } | Request::ReadRecipients { .. } => {
             Reply::List(vec![("u1".into(), 1)])
         }
@@ -74,7 +76,7 @@ fn reply(request: &Request) -> Reply {
         Request::TrySend { .. } => Reply::Sent { message_id: 1, seq: 0, code: Code::Success },
         Request::Busiest => Reply::Busiest(Vec::new()),
         Request::Connections => Reply::Connections(Vec::new()),
-        Request::Vars => Reply::Vars(Box::default()),
+        Request::Metrics => Reply::Metrics(Box::default()),
         // All logins are revoked, and one tester is registered.
         Request::ReadClusterKeys { prefix } => {
             let ended = (format!("{prefix}all"), format!("all {}", i64::MAX).into());
@@ -83,12 +85,12 @@ fn reply(request: &Request) -> Reply {
             let known = [ended].into_iter().filter(|(key, _)| key.starts_with("logout/"));
             Reply::ClusterKeys(known.chain([tester].into_iter().filter(is_wanted)).collect())
         }
-        Request::Find { channel, sought } => {
-            let found = |_: &Sought| Some(message(1, &channel.id, channel.kind).into());
-            Reply::Found(sought.iter().map(found).collect())
+        Request::Find { channel, selectors } => {
+            let found = |_: &MessageSelector| Some(message(1, &channel.id, channel.kind).into());
+            Reply::Found(selectors.iter().map(found).collect())
         }
         Request::StreamEvent(_) => {
-            let place = EventPlace { seq: 1, status: "open".into(), from: "u1".into() };
+            let place = EventAck { seq: 1, status: "open".into(), from: "u1".into() };
             Reply::Event(Box::new(place))
         }
         Request::ClaimStream(_) | Request::ReadClaim { .. } => Reply::StreamClaim(Box::default()),
@@ -105,10 +107,10 @@ fn fixture() -> Fixture {
     Fixture::configured(
         |_, request| reply(request),
         |node, settings| {
-            let mut view = cluster::three();
+            let mut view = cluster::three_nodes();
             view.slot_count = 64;
-            view.slots =
-                (0..64).map(|n| cluster::slot_view(n, 1001, &[1001, 1002, 1003])).collect();
+            view.raft_groups =
+                (0..64).map(|n| cluster::raft_group_view(n, 1001, &[1001, 1002, 1003])).collect();
             node.cluster = Ok(view);
             node.replicas = Ok([1001, 1002, 1003]
                 .map(|node| cluster::replica(node, ReplicaRole::Follower))
@@ -129,10 +131,10 @@ fn fixture() -> Fixture {
 }
 
 #[test]
-fn every_route_answers_its_example() {
+fn every_route_handles_its_example() {
     let mut headers = HeaderMap::new();
     headers.insert(AUTHORIZATION, HeaderValue::try_from(admin_token()).unwrap());
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for row in rows() {
         let url = row.target();
         let method = if row.verb == Verb::Post { "POST" } else { "GET" };
@@ -144,47 +146,52 @@ fn every_route_answers_its_example() {
             } else {
                 fixture.call_manager_with(method, &url, body, headers)
             };
-            let refused = REFUSED.iter().find(|(path, _)| *path == row.path);
-            let is_right = match (row.is_served(), refused) {
+            let rejected = REJECTED.iter().find(|(path, _)| *path == row.path);
+            let is_expected = match (row.is_served(), rejected) {
                 (false, _) => response.status == 501,
-                (_, Some((_, why))) => response.status == 400 && seen(&response).1.contains(why),
+                (_, Some((_, reason))) => {
+                    response.status == 400 && status_and_body(&response).1.contains(reason)
+                }
                 (_, None) => response.status == 200 || response.status == 301,
             };
-            if !is_right {
-                faults.push(format!("{method} {url} {body} on {port:?}: {response:?}"));
+            if !is_expected {
+                errors.push(format!("{method} {url} {body} on {port:?}: {response:?}"));
             }
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
 #[test]
-fn the_plan_of_any_act_changes_nothing() {
+fn dry_runs_change_nothing() {
     let mut headers = HeaderMap::new();
     headers.insert(AUTHORIZATION, HeaderValue::try_from(admin_token()).unwrap());
-    for row in rows().filter(|row| row.act.is_some()) {
+    for row in rows().filter(|row| row.action.is_some()) {
         let (url, fixture) = (format!("/manager/plan{}", row.target()), fixture());
         let body = row.body.as_ref().map_or("", |body| body.example);
         let response = fixture.call_manager_with("POST", &url, body, headers.clone());
-        let (status, text) = seen(&response);
+        let (status, text) = status_and_body(&response);
         assert_eq!(status, 200, "{url}: {text}");
         let plan: Value = serde_json::from_str(&text).unwrap();
-        let is_refused = REFUSED.iter().any(|(path, _)| *path == row.path);
-        assert_eq!(plan["possible"], !is_refused, "{url}: {text}");
-        assert_eq!(plan["plan"].as_array().unwrap().is_empty(), is_refused, "{url}: {text}");
-        assert_eq!(plan["right"], row.need.resource(), "{url}");
+        let is_rejected = REJECTED.iter().any(|(path, _)| *path == row.path);
+        assert_eq!(plan["possible"], !is_rejected, "{url}: {text}");
+        assert_eq!(plan["plan"].as_array().unwrap().is_empty(), is_rejected, "{url}: {text}");
+        assert_eq!(plan["right"], row.access.resource(), "{url}");
         assert!(fixture.node.changes.borrow().is_empty(), "{url}");
-        let asked = fixture.asked();
-        assert!(asked.iter().all(|(_, asked)| asked.starts_with("Read")), "{url}: {asked:?}");
+        let requests = fixture.requests();
+        assert!(
+            requests.iter().all(|(_, requests)| requests.starts_with("Read")),
+            "{url}: {requests:?}"
+        );
     }
 }
 
 /// The web UI does not compile without a Chinese translation for each label, so this covers both
 /// languages.
 #[test]
-fn the_audit_page_has_words_for_every_act() {
+fn audit_page_labels_every_action() {
     let page = include_str!("../../../web/src/manager/ui/audit.tsx");
-    for act in rows().filter_map(|row| row.act) {
-        assert!(page.contains(&format!("    {}: t('", act.name)), "{}", act.name);
+    for action in rows().filter_map(|row| row.action) {
+        assert!(page.contains(&format!("    {}: t('", action.name)), "{}", action.name);
     }
 }

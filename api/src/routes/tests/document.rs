@@ -7,19 +7,19 @@ use super::super::{Verb, rows};
 use crate::testing::Fixture;
 
 fn document() -> Value {
-    let (status, body) = Fixture::silent().get("/docs/openapi.json");
+    let (status, body) = Fixture::no_requests().get("/docs/openapi.json");
     assert_eq!(status, 200);
     serde_json::from_str(&body).unwrap()
 }
 
 /// Calls `visit` on every nested object.
-fn each_object(value: &Value, look: &mut impl FnMut(&serde_json::Map<String, Value>)) {
+fn each_object(value: &Value, visit: &mut impl FnMut(&serde_json::Map<String, Value>)) {
     match value {
         Value::Object(members) => {
-            look(members);
-            members.values().for_each(|value| each_object(value, look));
+            visit(members);
+            members.values().for_each(|value| each_object(value, visit));
         }
-        Value::Array(items) => items.iter().for_each(|value| each_object(value, look)),
+        Value::Array(items) => items.iter().for_each(|value| each_object(value, visit)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
@@ -40,7 +40,7 @@ fn every_served_route_is_described() {
 }
 
 #[test]
-fn references_resolve_and_names_of_paths_are_declared() {
+fn references_resolve_and_path_parameters_are_declared() {
     let document = document();
     each_object(&document, &mut |members| {
         let Some(place) = members.get("$ref") else { return };
@@ -84,7 +84,7 @@ fn is_known(example: &Value, schema: &Value) -> bool {
 }
 
 #[test]
-fn examples_of_bodies_are_read_and_hold_nothing_unknown() {
+fn example_bodies_match_schemas() {
     for (row, body) in rows().filter_map(|row| Some((row, row.body.as_ref()?))) {
         assert_eq!((body.kind.check)(body.example.as_bytes()), Ok(()), "{}", row.path);
         let example = serde_json::from_str(body.example).unwrap();
@@ -93,8 +93,8 @@ fn examples_of_bodies_are_read_and_hold_nothing_unknown() {
 }
 
 #[test]
-fn the_page_shows_routes_in_groups_and_needs_no_other_host() {
-    let (status, page) = Fixture::silent().get("/docs");
+fn html_reference_is_grouped_and_self_contained() {
+    let (status, page) = Fixture::no_requests().get("/docs");
     assert_eq!(status, 200);
     assert!(page.contains("<h2>Users</h2>") && page.contains("<code>POST /user/token</code>"));
     assert!(page.contains("GET /tag?channel_id=g1&amp;channel_type=2&amp;tag_key=</pre>"));

@@ -3,15 +3,15 @@
 
 use http::Method;
 
-use super::super::{Behind, Found, Params, Ports, Routes, Verb, data, row::Switch, rows};
+use super::super::{Endpoint, Params, Ports, RouteMatch, Routes, Verb, data, row::Switch, rows};
 use crate::{query::decode_for_routes, routes::Handler};
 
-fn is_nothing(found: &Found) -> bool {
-    matches!(found, Found::Nothing)
+fn is_not_found(found: &RouteMatch) -> bool {
+    matches!(found, RouteMatch::NotFound)
 }
 
 #[test]
-fn every_row_is_found_on_its_ports_and_with_its_switch() {
+fn routes_match_on_their_ports_when_enabled() {
     let (on, off) = (Routes::new(true, true), Routes::new(false, false));
     for row in rows() {
         let target = row.target();
@@ -27,23 +27,23 @@ fn every_row_is_found_on_its_ports_and_with_its_switch() {
                 (Ports::Api, on.find(&method, path)),
                 (Ports::Manager, on.find_manager(&method, path)),
             ] {
-                let is_it = matches!(found, Found::Row(found, _) if found.path == row.path);
+                let is_it = matches!(found, RouteMatch::Route(found, _) if found.path == row.path);
                 assert_eq!(is_it, row.is_on(port), "{method} {path} on {port:?}: {found:?}");
-                assert_eq!(is_nothing(&found), !row.is_on(port), "{method} {path} on {port:?}");
+                assert_eq!(is_not_found(&found), !row.is_on(port), "{method} {path} on {port:?}");
             }
-            let is_off = is_nothing(&off.find(&method, path));
+            let is_off = is_not_found(&off.find(&method, path));
             assert_eq!(is_off, row.switch != Switch::Always || !row.is_on(Ports::Api), "{path}");
         }
     }
 }
 
 #[test]
-fn a_slash_too_many_or_too_few_leads_elsewhere() {
+fn trailing_slash_mismatch_redirects() {
     let routes = Routes::new(false, false);
     let to = |method: Method, path| match routes.find(&method, path) {
-        Found::Elsewhere(place) => place,
-        Found::Row(row, _) => panic!("{row:?}"),
-        Found::Nothing => "nothing".to_owned(),
+        RouteMatch::Redirect(place) => place,
+        RouteMatch::Route(row, _) => panic!("{row:?}"),
+        RouteMatch::NotFound => "nothing".to_owned(),
     };
     assert_eq!(to(Method::GET, "/health/"), "/health");
     assert_eq!(to(Method::POST, "/user/token/"), "/user/token");
@@ -57,20 +57,20 @@ fn a_slash_too_many_or_too_few_leads_elsewhere() {
 }
 
 #[test]
-fn a_channel_id_may_hold_anything_and_head_asks_as_get() {
+fn path_parameters_are_decoded_for_get_and_head() {
     let routes = Routes::new(false, false);
     let path = decode_for_routes("/cluster/channels/a%2Fb%25%E7%BE%A4/2/subscribers");
     for method in [Method::GET, Method::HEAD] {
         let found = routes.find(&method, path.as_deref().unwrap_or_default());
-        let Found::Row(row, params) = found else { panic!("{found:?}") };
-        assert!(matches!(row.behind, Behind::Handler(Handler::Data(data::Route::Subscribers))));
+        let RouteMatch::Route(row, params) = found else { panic!("{found:?}") };
+        assert!(matches!(row.endpoint, Endpoint::Handler(Handler::Data(data::Route::Subscribers))));
         assert_eq!((params.text("id"), params.text("type")), ("a/b%群", "2"));
         assert_eq!(Params::default().text("id"), "");
     }
 }
 
 #[test]
-fn other_methods_cases_and_ports_are_nothing() {
+fn wrong_method_case_or_port_is_not_found() {
     let routes = Routes::new(false, false);
     for (method, path) in [
         (Method::PUT, "/channel"),
@@ -84,7 +84,7 @@ fn other_methods_cases_and_ports_are_nothing() {
         (Method::GET, "/metrics"),
         (Method::POST, "/channel/max_message_seq"),
     ] {
-        assert!(is_nothing(&routes.find(&method, path)), "{path}");
+        assert!(is_not_found(&routes.find(&method, path)), "{path}");
     }
     for (method, path) in [
         (Method::POST, "/message/send"),
@@ -96,6 +96,6 @@ fn other_methods_cases_and_ports_are_nothing() {
         (Method::GET, "/manager/login"),
         (Method::POST, "/metrics"),
     ] {
-        assert!(is_nothing(&routes.find_manager(&method, path)), "{path}");
+        assert!(is_not_found(&routes.find_manager(&method, path)), "{path}");
     }
 }

@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Answer, Sink};
+use crate::client::{SendResult, Sink};
 use crate::latency::Latency;
-use crate::ledger::Bits;
+use crate::ledger::BitSet;
 use crate::scale::tag::Tag;
 
 /// The observations of one worker's members.
@@ -87,7 +87,7 @@ struct Message {
 #[derive(Default)]
 struct Member {
     group: usize,
-    received: Bits,
+    received: BitSet,
     is_offline: bool,
     /// When `is_offline` last changed.
     since: u64,
@@ -192,20 +192,20 @@ impl Audit {
 }
 
 impl Sink for Audit {
-    fn now(&mut self, now: u64) {
+    fn set_now(&mut self, now: u64) {
         self.now = now;
     }
 
-    fn live(&mut self, at: usize) {
+    fn on_connected(&mut self, at: usize) {
         if let Some(member) = self.members.get_mut(at).filter(|member| member.is_offline) {
             self.findings.reconnect.record(self.now.saturating_sub(member.since));
             (member.is_offline, member.since) = (false, self.now);
         }
     }
 
-    fn answer(&mut self, _: usize, _: Answer) {}
+    fn on_sendack(&mut self, _: usize, _: SendResult) {}
 
-    fn recv(&mut self, at: usize, client_msg_no: &str, seq: Option<u32>) {
+    fn on_recv(&mut self, at: usize, client_msg_no: &str, seq: Option<u32>) {
         let Some(tag) = Tag::parse(client_msg_no, self.run) else { return };
         let Some(is_first) = self.deliver(at, tag) else { return };
         let (Some(member), Some(seq)) = (self.members.get_mut(at), seq) else { return };
@@ -219,7 +219,7 @@ impl Sink for Audit {
         member.highest_seq = member.highest_seq.max(seq);
     }
 
-    fn event(&mut self, at: usize, id: &str) {
+    fn on_event(&mut self, at: usize, id: &str) {
         if let Some(tag) = Tag::parse(id, self.run)
             && self.deliver(at, tag) == Some(true)
             && let Some(member) = self.members.get_mut(at)
@@ -243,13 +243,13 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_fault_is_counted() {
+    fn each_violation_is_counted() {
         let mut audit = Audit::new(7, 0..1, 2, 2).unwrap();
         for (index, seq) in [(0, 1), (4, 3), (2, 2), (2, 2), (4, 4), (1, 9)] {
-            audit.recv(0, &tag(index), Some(seq));
+            audit.on_recv(0, &tag(index), Some(seq));
         }
-        audit.event(0, &tag(12));
-        audit.event(0, &tag(10));
+        audit.on_event(0, &tag(12));
+        audit.on_event(0, &tag(10));
         (0..8).for_each(|index| audit.require(index, index as u64));
         assert!(!audit.is_complete());
         let expected = Counts {
@@ -267,15 +267,15 @@ mod tests {
     #[test]
     fn reconnected_member_needs_only_later_messages() {
         let mut audit = Audit::new(7, 0..1, 1, 1).unwrap();
-        audit.recv(0, &tag(0), Some(1));
+        audit.on_recv(0, &tag(0), Some(1));
         audit.disconnect(0, 1);
         audit.disconnect(0, 2);
         assert!(!audit.is_complete());
-        audit.now(3);
-        audit.live(0);
+        audit.set_now(3);
+        audit.on_connected(0);
         (0..4).for_each(|index| audit.require(index, index as u64));
         assert!(!audit.is_complete());
-        audit.recv(0, &tag(3), Some(4));
+        audit.on_recv(0, &tag(3), Some(4));
         assert!(audit.is_complete());
         assert_eq!(audit.finish().counts, Counts { disconnects: 1, ..Counts::default() });
     }

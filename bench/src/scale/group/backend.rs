@@ -10,16 +10,16 @@ use serde_json::{Value, json};
 
 use super::plan::Plan;
 use crate::args::{Arrivals, GroupArgs, Via};
-use crate::calls::{Call, Calls};
+use crate::calls::{ApiRequest, HttpLoad};
 use crate::engine::nanos;
 use crate::http::authority_of;
 use crate::ledger::Ack;
-use crate::report::Called;
+use crate::report::RequestStats;
 use crate::requests::{Connection, StatusError, payload};
 use crate::scale::senders::{Log, Record};
 use crate::scale::tag::Tag;
 use crate::schedule::Schedule;
-use crate::setup::{api, make_channel, spread};
+use crate::setup::{api, create_channel, run_parallel};
 
 const CHURN_CONNECTIONS: usize = 8;
 /// Text after which a sender starts a new stream; the server's limit is 1 MiB.
@@ -31,7 +31,7 @@ pub(super) fn create_groups(plan: Plan<'_>) -> anyhow::Result<()> {
     (0..*groups).try_for_each(|group| {
         let mut uids = plan.members(group);
         uids.extend((group..plan.sender_count()).step_by(*groups).map(|n| plan.sender(n)));
-        make_channel(&api, &plan.channel(group), *channel_type, &uids)
+        create_channel(&api, &plan.channel(group), *channel_type, &uids)
     })
 }
 
@@ -56,12 +56,17 @@ fn message(plan: Plan<'_>, sender: usize, client_msg_no: &str) -> Value {
 }
 
 /// Alternately adds a new member and removes the oldest offline member.
-pub(super) fn churn(plan: Plan<'_>, clock: Instant, span: &Range<u64>) -> anyhow::Result<Called> {
+pub(super) fn churn(
+    plan: Plan<'_>,
+    clock: Instant,
+    span: &Range<u64>,
+) -> anyhow::Result<RequestStats> {
     let GroupArgs { common, groups, members, online, channel_type, churn, .. } = plan.args;
-    let Some(rate) = *churn else { return Called::new() };
+    let Some(rate) = *churn else { return RequestStats::new() };
     let schedule = Schedule::new(span.start, span.end, rate, Arrivals::Uniform, 0);
-    let calls = Calls { clock, schedule, end: span.end, callers: CHURN_CONNECTIONS, item: "" };
-    calls.make(common, &|call| {
+    let calls =
+        HttpLoad { clock, schedule, end: span.end, connection_count: CHURN_CONNECTIONS, item: "" };
+    calls.run(common, &|call| {
         let (path, first) = match call % 2 {
             0 => ("/channel/subscriber_add", members),
             _ => ("/channel/subscriber_remove", online),
@@ -72,7 +77,7 @@ pub(super) fn churn(plan: Plan<'_>, clock: Instant, span: &Range<u64>) -> anyhow
             "channel_type": channel_type,
             "subscribers": [plan.member(number)],
         });
-        Call { path, body: body.to_string().into() }
+        ApiRequest { path, body: body.to_string().into() }
     })
 }
 
@@ -82,7 +87,7 @@ pub(super) fn send(plan: Plan<'_>, clock: Instant, span: &Range<u64>) -> anyhow:
     let nodes: Vec<String> =
         plan.args.common.all_http().map(authority_of).collect::<Result<_, _>>()?;
     let count = plan.sender_count();
-    let parts = spread(&vec![(); count], |number, ()| {
+    let parts = run_parallel(&vec![(); count], |number, ()| {
         let mut sender =
             Sender { plan, number, nodes: &nodes, node: number, connection: None, stream: None };
         let own = plan.schedule(span.start).enumerate().skip(number).step_by(count);
@@ -116,7 +121,7 @@ impl Sender<'_> {
         result.unwrap_or_else(|error| {
             self.connection = None;
             match error.downcast_ref() {
-                Some(StatusError { status: 429 | 503, .. }) => Ack::Refused,
+                Some(StatusError { status: 429 | 503, .. }) => Ack::Rejected,
                 Some(_) => Ack::Unknown,
                 None => {
                     self.node += 1;
@@ -172,6 +177,6 @@ impl Sender<'_> {
                 Connection::open(node, self.plan.args.common.manager_token.as_deref())?
             }
         };
-        self.connection.insert(connection).ask(path, &body.to_string())
+        self.connection.insert(connection).request(path, &body.to_string())
     }
 }

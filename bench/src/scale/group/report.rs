@@ -6,21 +6,21 @@ use super::audit::{Counts, Findings};
 use crate::args::GroupArgs;
 use crate::latency::Latency;
 use crate::ledger::Ack;
-use crate::report::{Called, Report, table, thousands};
+use crate::report::{Report, RequestStats, table, thousands};
 use crate::scale::failures;
 use crate::scale::senders::{Log, Outcomes};
-use crate::setup::speech;
+use crate::setup::describe_target;
 
 pub(super) fn build(
     args: &GroupArgs,
     log: &Log,
     findings: &Findings,
-    churn: &Called,
+    churn: &RequestStats,
 ) -> anyhow::Result<Report> {
     let (mut acks, mut fanout, mut phantoms) = (Latency::new()?, Latency::new()?, 0);
     for (index, record) in log.records.iter().enumerate() {
         let last_delivery = findings.last_delivery.get(&index);
-        phantoms += u64::from(record.ack == Some(Ack::Refused) && last_delivery.is_some());
+        phantoms += u64::from(record.ack == Some(Ack::Rejected) && last_delivery.is_some());
         if record.is_accepted() {
             acks.record(record.acked_at.saturating_sub(record.due));
             if let Some(time) = last_delivery {
@@ -38,7 +38,7 @@ pub(super) fn build(
     let mut lines = vec![
         format!(
             "group      {groups} × {members} members, {online} online, {size} B, {}",
-            speech(common)
+            describe_target(common)
         ),
         format!("sends      {sends}"),
         format!(
@@ -52,7 +52,7 @@ pub(super) fn build(
         ),
     ];
     if args.churn.is_some() {
-        let Called { planned, failed, .. } = churn;
+        let RequestStats { planned, failed, .. } = churn;
         lines.push(format!("churn      {} of {planned} applied, {failed} failed", changes.count));
     }
     let mut rows = vec![

@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 
 use super::audit::{Audit, Findings};
 use super::plan::Plan;
-use crate::args::{Command, Sizes, Via, Workload, understand};
+use crate::args::{Command, Sizes, Via, Workload, try_parse};
 use crate::client::Profile;
 use crate::drive::step;
 use crate::scale::reconnect::Pool;
 use crate::setup::profile;
-use crate::wire::Wire as _;
+use crate::wire::Connections as _;
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 /// The shortest turn. Input accumulates meanwhile, which saves a wake-up per delivery.
@@ -60,7 +60,7 @@ impl Worker {
         let mut child = command.spawn().context("start a worker process")?;
         let output = BufReader::new(child.stdout.take().context("worker has no output")?);
         let mut worker = Worker { child, output };
-        let arguments = plan.args.common.words.clone();
+        let arguments = plan.args.common.argv.clone();
         let epoch = monotonic()?.saturating_sub(clock.elapsed());
         worker.call::<()>(&Assignment { arguments, run: plan.run, members, epoch })?;
         Ok(worker)
@@ -91,7 +91,7 @@ pub(crate) fn serve() -> anyhow::Result<()> {
     let clock =
         Instant::now().checked_sub(monotonic()?.saturating_sub(epoch)).context("invalid epoch")?;
     let Ok(Command::Run(Workload::Group(args))) =
-        understand(arguments.into_iter().map(OsString::from))
+        try_parse(arguments.into_iter().map(OsString::from))
     else {
         bail!("invalid worker arguments");
     };

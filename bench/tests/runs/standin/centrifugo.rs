@@ -12,7 +12,7 @@ use serde::de::IgnoredAny;
 use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
-use super::hub::{self, Flaw, Hub};
+use super::hub::{self, Hub, HubFault};
 
 /// A client command. An empty object is a pong.
 #[derive(Deserialize)]
@@ -30,8 +30,8 @@ struct Publish {
 }
 
 /// Starts the server and returns its port.
-pub fn start(flaw: Flaw) -> u16 {
-    hub::start(flaw, serve)
+pub fn start(fault: HubFault) -> u16 {
+    hub::start(fault, serve)
 }
 
 fn serve(number: usize, mut socket: &TcpStream, hub: &Mutex<Hub>) {
@@ -57,8 +57,8 @@ fn serve(number: usize, mut socket: &TcpStream, hub: &Mutex<Hub>) {
         let mut taken = 0;
         while let Some(Ok(command)) = commands.next() {
             taken = commands.byte_offset();
-            if let Some(answer) = answer(number, socket, &mut hub, &command) {
-                out.extend_from_slice(&framed(&answer));
+            if let Some(response) = handle_command(number, socket, &mut hub, &command) {
+                out.extend_from_slice(&framed(&response));
             }
         }
         text.drain(..taken);
@@ -72,7 +72,12 @@ fn serve(number: usize, mut socket: &TcpStream, hub: &Mutex<Hub>) {
     }
 }
 
-fn answer(number: usize, socket: &TcpStream, hub: &mut Hub, command: &Command) -> Option<String> {
+fn handle_command(
+    number: usize,
+    socket: &TcpStream,
+    hub: &mut Hub,
+    command: &Command,
+) -> Option<String> {
     let id = command.id?;
     if let Some(Publish { channel, data }) = &command.publish {
         let info = r#"{"user":"","client":"4fef19cf-ea13-4fc1-b60d-98d7fdcdd871"}"#;

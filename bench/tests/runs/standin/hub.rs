@@ -7,16 +7,16 @@ use std::thread;
 
 /// The fault injected into the first of every 50 messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flaw {
+pub enum HubFault {
     None,
     Lose,
-    Double,
+    Duplicate,
     /// Delivers it after the next one.
     Swap,
 }
 
 pub struct Hub {
-    flaw: Flaw,
+    fault: HubFault,
     /// Subscribers with their connection numbers.
     members: Vec<(usize, TcpStream)>,
     published: usize,
@@ -24,16 +24,16 @@ pub struct Hub {
 }
 
 /// Starts a server that calls `handler` for each numbered connection, and returns its port.
-pub fn start(flaw: Flaw, attend: fn(usize, &TcpStream, &Mutex<Hub>)) -> u16 {
+pub fn start(fault: HubFault, handler: fn(usize, &TcpStream, &Mutex<Hub>)) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
-    let hub = Hub { flaw, members: Vec::new(), published: 0, late: Vec::new() };
+    let hub = Hub { fault, members: Vec::new(), published: 0, late: Vec::new() };
     let hub = Arc::new(Mutex::new(hub));
     thread::spawn(move || {
         for (number, socket) in listener.incoming().flatten().enumerate() {
             socket.set_nodelay(true).unwrap();
             let hub = Arc::clone(&hub);
-            thread::spawn(move || attend(number, &socket, &hub));
+            thread::spawn(move || handler(number, &socket, &hub));
         }
     });
     port
@@ -47,12 +47,12 @@ impl Hub {
     /// Writes a message to all subscribers except the publisher.
     pub fn publish(&mut self, number: usize, message: &[u8]) {
         self.published += 1;
-        let flaw = if self.published % 50 == 1 { self.flaw } else { Flaw::None };
-        let bytes = match flaw {
-            Flaw::None => [message, &std::mem::take(&mut self.late)].concat(),
-            Flaw::Lose => return,
-            Flaw::Double => [message, message].concat(),
-            Flaw::Swap => {
+        let fault = if self.published % 50 == 1 { self.fault } else { HubFault::None };
+        let bytes = match fault {
+            HubFault::None => [message, &std::mem::take(&mut self.late)].concat(),
+            HubFault::Lose => return,
+            HubFault::Duplicate => [message, message].concat(),
+            HubFault::Swap => {
                 self.late = message.to_vec();
                 return;
             }

@@ -30,15 +30,15 @@ pub enum Fault {
     /// Acknowledges every message but does not deliver every 50th.
     LoseSome,
     /// Delivers every 50th message twice.
-    Double,
+    Duplicate,
     /// Signs every RECV with another connection's key.
     WrongKey,
     /// Fails each 10th send, alternating between reasons 15 and 22.
-    RefuseSome,
+    RejectSome,
     /// Closes every second connection before CONNACK.
     HangUp,
     /// Rejects every CONNECT with reason 2.
-    RefuseAll,
+    RejectAll,
     /// Acknowledges and delivers every message but does not store every 50th.
     ForgetSome,
     /// Stores and delivers every 50th message twice.
@@ -48,10 +48,10 @@ pub enum Fault {
 }
 
 /// The response delay of a slow server.
-pub const SLOWNESS: Duration = Duration::from_millis(20);
+pub const SLOW_DELAY: Duration = Duration::from_millis(20);
 
 /// A running mock server and its ports.
-pub struct StandIn {
+pub struct MockServer {
     pub tcp: u16,
     pub ws: u16,
     pub http: u16,
@@ -79,8 +79,8 @@ struct State {
 
 type Shared = Arc<Mutex<State>>;
 
-impl StandIn {
-    pub fn start(fault: Fault) -> StandIn {
+impl MockServer {
+    pub fn start(fault: Fault) -> MockServer {
         let shared = Shared::default();
         let listen = |transport: Option<Transport>| {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -97,7 +97,7 @@ impl StandIn {
             });
             port
         };
-        StandIn {
+        MockServer {
             tcp: listen(Some(Transport::Tcp)),
             ws: listen(Some(Transport::Ws)),
             http: listen(None),
@@ -149,9 +149,9 @@ fn client(mut socket: TcpStream, transport: Transport, shared: &Shared, fault: F
                     if hangs_up(shared, fault) {
                         return;
                     }
-                    if fault == Fault::RefuseAll {
-                        let refusal = Frame::Connack(Connack { reason: 2, ..Connack::default() });
-                        framing.write(&mut out, |out| encode(&refusal, 5, out)).unwrap();
+                    if fault == Fault::RejectAll {
+                        let rejection = Frame::Connack(Connack { reason: 2, ..Connack::default() });
+                        framing.write(&mut out, |out| encode(&rejection, 5, out)).unwrap();
                         // The client may have disconnected.
                         let _ = writer.lock().unwrap().write_all(&out);
                         return;
@@ -278,12 +278,12 @@ struct Post<'a> {
 
 fn deliver(shared: &Shared, post: &Post<'_>, fault: Fault) -> Sendack {
     if fault == Fault::Slow {
-        thread::sleep(SLOWNESS);
+        thread::sleep(SLOW_DELAY);
     }
     let mut state = shared.lock().unwrap();
     state.messages += 1;
     let id = state.messages;
-    if fault == Fault::RefuseSome && id % 10 == 0 {
+    if fault == Fault::RejectSome && id % 10 == 0 {
         let reason = if id % 20 == 0 { 22 } else { 15 };
         return Sendack { message_id: id, reason, ..Sendack::default() };
     }
@@ -308,7 +308,7 @@ fn deliver(shared: &Shared, post: &Post<'_>, fault: Fault) -> Sendack {
     let seq = seqs[0];
     match fault {
         Fault::LoseSome if id % 50 == 0 => seqs.clear(),
-        Fault::Double if id % 50 == 0 => seqs.push(seq),
+        Fault::Duplicate if id % 50 == 0 => seqs.push(seq),
         _ => {}
     }
     for uid in receivers.iter().filter(|uid| *uid != post.from) {
@@ -384,18 +384,18 @@ fn http(mut socket: TcpStream, shared: &Shared, fault: Fault) {
         let Some((head, body)) = text.split_once("\r\n\r\n") else {
             continue;
         };
-        let header = |wanted: &str| {
+        let header = |expected: &str| {
             let mut headers = head.lines().filter_map(|line| line.split_once(": "));
-            headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
+            headers.find(|(name, _)| name.eq_ignore_ascii_case(expected)).map(|(_, value)| value)
         };
         let length = header("Content-Length").map_or(0, |length| length.parse().unwrap());
         if body.len() < length {
             continue;
         }
-        let answer = called(head, body, shared, fault);
-        let head_size = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", answer.len());
+        let response = handle_request(head, body, shared, fault);
+        let head_size = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", response.len());
         // The client may have disconnected.
-        let _ = socket.write_all((head_size + &answer).as_bytes());
+        let _ = socket.write_all((head_size + &response).as_bytes());
         if header("Connection") == Some("close") {
             return;
         }
@@ -404,7 +404,7 @@ fn http(mut socket: TcpStream, shared: &Shared, fault: Fault) {
 }
 
 /// Returns the response body for an API request.
-fn called(head: &str, body: &str, shared: &Shared, fault: Fault) -> String {
+fn handle_request(head: &str, body: &str, shared: &Shared, fault: Fault) -> String {
     let path = head.split(' ').nth(1).unwrap();
     let json: Value = serde_json::from_str(body).unwrap_or_default();
     let mut state = shared.lock().unwrap();

@@ -4,11 +4,11 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::Mutex;
 
-use super::hub::{self, Flaw, Hub};
+use super::hub::{self, Hub, HubFault};
 
 /// Starts the server and returns its port.
-pub fn start(flaw: Flaw) -> u16 {
-    hub::start(flaw, serve)
+pub fn start(fault: HubFault) -> u16 {
+    hub::start(fault, serve)
 }
 
 fn serve(number: usize, mut socket: &TcpStream, hub: &Mutex<Hub>) {
@@ -19,7 +19,7 @@ fn serve(number: usize, mut socket: &TcpStream, hub: &Mutex<Hub>) {
         let words: Vec<&str> = line.split_whitespace().collect();
         // The lock keeps writes to a socket from interleaving.
         let mut hub = hub.lock().unwrap();
-        let answer: &[u8] = match words[0] {
+        let response: &[u8] = match words[0] {
             "PING" => b"PONG\r\n",
             "SUB" => {
                 hub.join(number, socket);
@@ -34,7 +34,7 @@ fn serve(number: usize, mut socket: &TcpStream, hub: &Mutex<Hub>) {
             }
             _ => b"+OK\r\n",
         };
-        if socket.write_all(answer).is_err() {
+        if socket.write_all(response).is_err() {
             return;
         }
         drop(hub);

@@ -9,15 +9,15 @@ use rustls::crypto::ring;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection};
 
-pub struct Door {
+pub struct TlsProxy {
     pub port: u16,
     /// PEM file of the proxy's certificate.
     pub certificate: tempfile::NamedTempFile,
 }
 
-impl Door {
+impl TlsProxy {
     /// Starts a proxy for the loopback port `inner`.
-    pub fn before(inner: u16) -> Door {
+    pub fn start(inner: u16) -> TlsProxy {
         let signed = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
         let mut certificate = tempfile::NamedTempFile::new().unwrap();
         certificate.write_all(signed.cert.pem().as_bytes()).unwrap();
@@ -34,15 +34,15 @@ impl Door {
             for outside in listener.incoming().flatten() {
                 let tls = ServerConnection::new(Arc::clone(&config)).unwrap();
                 let inside = TcpStream::connect((Ipv4Addr::LOCALHOST, inner)).unwrap();
-                pass(outside, inside, tls);
+                forward(outside, inside, tls);
             }
         });
-        Door { port, certificate }
+        TlsProxy { port, certificate }
     }
 }
 
 /// Forwards each direction on its own thread until EOF.
-fn pass(mut outside: TcpStream, mut inside: TcpStream, mut tls: ServerConnection) {
+fn forward(mut outside: TcpStream, mut inside: TcpStream, mut tls: ServerConnection) {
     outside.set_nodelay(true).unwrap();
     inside.set_nodelay(true).unwrap();
     tls.set_buffer_limit(None);

@@ -5,7 +5,7 @@ use std::{cell::Cell, future::ready, rc::Rc, sync::Arc};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use jindou_core::{
-    effect::{Now, Place},
+    effect::{Now, RemoteTarget},
     id::ShardId,
     request::{Reply, Request, Target},
 };
@@ -15,26 +15,26 @@ use openraft::AsyncRuntime;
 use super::*;
 use crate::{
     NoPeers, Options, Router, Runtime, Setup,
-    control::{Common, Host, Positions, tests::settings},
+    control::{ControlShared, DiskPositions, Host, tests::settings},
     groups::Groups,
     runtime::spawn,
 };
 
 /// A host that cannot reach any peer.
-struct Lone {
+struct IsolatedHost {
     groups: Groups,
     router: Router,
-    positions: Arc<Positions>,
+    positions: Arc<DiskPositions>,
     /// The disk position in its last handshake.
-    told: Rc<Cell<u64>>,
+    advertised: Rc<Cell<u64>>,
 }
 
-impl Lone {
+impl IsolatedHost {
     fn new() -> Self {
         let (node, log) = (NodeId(1), Arc::new(MemoryLog::new()));
         let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
         let router = Router::new(node, 1, 4);
-        let positions = Arc::new(Positions::new(log.clone()));
+        let positions = Arc::new(DiskPositions::new(log.clone()));
         let groups = Groups::new(Setup {
             node,
             log,
@@ -48,19 +48,19 @@ impl Lone {
             options: Options::default(),
         })
         .unwrap();
-        let answered = groups.clone();
+        let handle = groups.clone();
         spawn(async move {
             while let Ok(completion) = receiver.recv_async().await {
                 if let Completion::Response { token, result } = completion {
-                    answered.on_completion(token, result);
+                    handle.on_completion(token, result);
                 }
             }
         });
-        Self { groups, router, positions, told: Rc::default() }
+        Self { groups, router, positions, advertised: Rc::default() }
     }
 }
 
-impl Host for Lone {
+impl Host for IsolatedHost {
     fn groups(&self) -> &Groups {
         &self.groups
     }
@@ -69,7 +69,7 @@ impl Host for Lone {
         &self.router
     }
 
-    fn positions(&self) -> &Arc<Positions> {
+    fn positions(&self) -> &Arc<DiskPositions> {
         &self.positions
     }
 
@@ -81,7 +81,7 @@ impl Host for Lone {
         Now { unix_ms: 1_000_000, mono_ms: 1_000, mono_us: 1_000_000 }
     }
 
-    fn draw(&self) -> Result<[u8; 32], String> {
+    fn random_bytes(&self) -> Result<[u8; 32], String> {
         Ok([7; 32])
     }
 
@@ -95,31 +95,35 @@ impl Host for Lone {
         Vec::new()
     }
 
-    fn identify(&self, _: u64, _: Option<&Bytes>) {}
+    fn set_identity(&self, _: u64, _: Option<&Bytes>) {}
 
     fn set_format(&self, _: u8) {}
 
     fn set_id_times(&self, _: i64, _: i64) {}
 
-    fn ask_member(
+    fn request_member(
         &self,
         _: NodeId,
-        _: Place,
+        _: RemoteTarget,
         _: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, String>> {
         ready(Err("there is no link".to_owned())).boxed_local()
     }
 
-    fn ask_address(
+    fn request_address(
         &self,
         _: String,
         _: Bytes,
     ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), String>> {
-        self.told.set(self.positions.own());
+        self.advertised.set(self.positions.own());
         ready(Err("connection closed after the handshake".to_owned())).boxed_local()
     }
 
-    fn ask_shard(&self, _: ShardId, _: ControlRequest) -> LocalBoxFuture<'static, ControlResponse> {
+    fn request_shard(
+        &self,
+        _: ShardId,
+        _: ControlRequest,
+    ) -> LocalBoxFuture<'static, ControlResponse> {
         ready(ControlResponse::Done).boxed_local()
     }
 
@@ -133,21 +137,22 @@ impl Host for Lone {
 
     fn set_waiting(&self, _: Option<String>) {}
 
-    fn set_missing(&self, _: Option<String>) {}
+    fn set_quorum_loss(&self, _: Option<String>) {}
 }
 
 /// Peers remember the position, and would report a false rollback after the next restart.
 #[test]
-fn a_node_that_was_alone_says_no_more_of_its_disk_than_it_will_know_later() {
+fn single_node_does_not_overstate_its_disk_position() {
     Runtime::new(1).block_on(async {
-        let host = Lone::new();
-        let told = host.told.clone();
-        for notes in 1..=5 {
-            let record = NodeRecord { alone_in: Some(9), notes, ..NodeRecord::default() };
+        let host = IsolatedHost::new();
+        let advertised = host.advertised.clone();
+        for record_writes in 1..=5 {
+            let record =
+                NodeRecord { alone_in: Some(9), notes: record_writes, ..NodeRecord::default() };
             host.groups.save_node_record(&record).await.unwrap();
         }
-        let control = Control::new(Rc::new(host), Arc::new(Common::new(settings(1))));
-        control.look_at_record().await.unwrap();
-        assert_eq!(told.get(), 1, "only node records were written");
+        let control = Control::new(Rc::new(host), Arc::new(ControlShared::new(settings(1))));
+        control.load_record().await.unwrap();
+        assert_eq!(advertised.get(), 1, "only node records were written");
     });
 }

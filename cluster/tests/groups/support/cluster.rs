@@ -11,27 +11,28 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, channel::oneshot, future::LocalBoxFuture};
 use jindou_cluster::{
-    AsyncRuntime, CLUSTER_SLOT, GroupId, Groups, Node, Options, Runtime, Transport, TransportError,
+    AsyncRuntime, GroupId, Groups, METADATA_GROUP, Node, Options, Runtime, Transport,
+    TransportError,
 };
-use jindou_core::id::{NodeId, SlotId, Slots};
+use jindou_core::id::{NodeId, RaftGroupId, SlotLayout};
 use jindou_storage::{LogStorage, MemoryLog, MemoryState, Outcome, Storage, StorageOptions, wait};
 use tempfile::TempDir;
 
-use super::{Disk, SLOT, Seen, TestNode, Toy, entry, no_meddling, until};
+use super::{Disk, RAFT_GROUP, ShardRecord, StateDigest, TestNode, entry, pass_through, until};
 
-const PING: Duration = Duration::from_millis(100);
-const SILENCE_MS: u64 = 600;
+const PING_INTERVAL: Duration = Duration::from_millis(100);
+const LINK_TIMEOUT_MS: u64 = 600;
 
 pub(crate) struct World {
     pub(crate) nodes: BTreeMap<NodeId, Groups>,
-    pub(crate) cut: BTreeSet<NodeId>,
+    pub(crate) isolated: BTreeSet<NodeId>,
     pub(crate) frames: usize,
     pub(crate) is_backlogged: bool,
     /// The maximum delay of each frame, ping and response.
     pub(crate) delay_max: Duration,
-    dice: u64,
+    rng_state: u64,
     start: Instant,
-    seen: BTreeMap<NodeId, Rc<RefCell<Seen>>>,
+    seen: BTreeMap<NodeId, Rc<RefCell<ShardRecord>>>,
     pub(crate) incarnations: BTreeMap<NodeId, u64>,
     /// Leaders that were elected while another node had a lease.
     pub(crate) overlaps: Vec<String>,
@@ -43,33 +44,34 @@ impl World {
         1_000_000 + u64::try_from(self.start.elapsed().as_millis()).unwrap()
     }
 
-    pub(crate) fn roll(&mut self, below: u64) -> u64 {
-        self.dice = self.dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695);
-        (self.dice >> 33) % below.max(1)
+    pub(crate) fn random_below(&mut self, below: u64) -> u64 {
+        self.rng_state =
+            self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695);
+        (self.rng_state >> 33) % below.max(1)
     }
 
     fn delay(&mut self) -> Duration {
         let max = u64::try_from(self.delay_max.as_micros()).unwrap();
-        Duration::from_micros(self.roll(max))
+        Duration::from_micros(self.random_below(max))
     }
 
-    fn is_cut(&self, a: NodeId, b: NodeId) -> bool {
-        self.cut.contains(&a) || self.cut.contains(&b)
+    fn is_partitioned(&self, a: NodeId, b: NodeId) -> bool {
+        self.isolated.contains(&a) || self.isolated.contains(&b)
     }
 
     fn reach(&self, from: NodeId, to: NodeId) -> Option<Groups> {
-        self.nodes.get(&to).filter(|_| !self.is_cut(from, to)).cloned()
+        self.nodes.get(&to).filter(|_| !self.is_partitioned(from, to)).cloned()
     }
 
     /// Checks that no other node holds a lease when a node becomes leader.
-    fn on_leading(&mut self, node: NodeId, slot: SlotId) {
+    fn on_leading(&mut self, node: NodeId, raft_group: RaftGroupId) {
         let now_ms = self.now_ms();
         for (other, seen) in self.seen.iter().filter(|(other, _)| **other != node) {
             let Ok(seen) = seen.try_borrow() else { continue };
-            let lease = seen.leases.get(&slot).copied().unwrap_or(0);
+            let lease = seen.leases.get(&raft_group).copied().unwrap_or(0);
             if lease > now_ms {
                 self.overlaps.push(format!(
-                    "{slot}: {node:?} leads at {now_ms}, {other:?} has a lease until {lease}"
+                    "{raft_group}: {node:?} leads at {now_ms}, {other:?} has a lease until {lease}"
                 ));
             }
         }
@@ -78,12 +80,12 @@ impl World {
 
 /// One node's transport.
 #[derive(Clone)]
-pub(crate) struct Wire {
+pub(crate) struct MockTransport {
     from: NodeId,
     pub(crate) world: Rc<RefCell<World>>,
 }
 
-impl Transport for Wire {
+impl Transport for MockTransport {
     fn is_backlogged(&self, _: NodeId, _: GroupId) -> bool {
         self.world.borrow().is_backlogged
     }
@@ -106,22 +108,22 @@ impl Transport for Wire {
         let Some(target) = target else {
             return async move { Err(TransportError::Unreachable(to)) }.boxed_local();
         };
-        let Some((there, back)) = delays else {
-            target.receive(group, frame, |answer| drop(sender.send(answer)));
+        let Some((outbound, inbound)) = delays else {
+            target.receive(group, frame, |response| drop(sender.send(response)));
             return async move { receiver.await.map_err(|_| TransportError::Unreachable(to)) }
                 .boxed_local();
         };
         async move {
-            Runtime::sleep(there).await;
+            Runtime::sleep(outbound).await;
             let target = world.borrow().reach(from, to);
             let target = target.ok_or(TransportError::Broken("cut".into()))?;
-            target.receive(group, frame, |answer| drop(sender.send(answer)));
-            let answer = receiver.await.map_err(|_| TransportError::Unreachable(to))?;
-            Runtime::sleep(back).await;
-            if world.borrow().is_cut(from, to) {
+            target.receive(group, frame, |response| drop(sender.send(response)));
+            let response = receiver.await.map_err(|_| TransportError::Unreachable(to))?;
+            Runtime::sleep(inbound).await;
+            if world.borrow().is_partitioned(from, to) {
                 return Err(TransportError::Broken("cut".into()));
             }
-            Ok(answer)
+            Ok(response)
         }
         .boxed_local()
     }
@@ -130,21 +132,21 @@ impl Transport for Wire {
 pub(crate) struct Cluster {
     pub(crate) world: Rc<RefCell<World>>,
     pub(crate) nodes: BTreeMap<u64, TestNode>,
-    pub(crate) lanes: BTreeMap<u64, Lanes>,
+    pub(crate) stores: BTreeMap<u64, NodeStorage>,
     /// Wiped nodes whose previous disk their peers remember.
-    emptied: BTreeSet<u64>,
+    wiped: BTreeSet<u64>,
     on_disk: bool,
     pub(crate) next: u64,
-    pub(crate) slots: Vec<SlotId>,
+    pub(crate) raft_groups: Vec<RaftGroupId>,
 }
 
 /// A node's storage, which survives restarts.
-pub(crate) enum Lanes {
+pub(crate) enum NodeStorage {
     Memory(Arc<MemoryLog>, Arc<MemoryState>),
     Disk(TempDir, Option<Storage>),
 }
 
-impl Lanes {
+impl NodeStorage {
     fn new(on_disk: bool) -> Self {
         if on_disk {
             Self::Disk(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), None)
@@ -160,7 +162,7 @@ impl Lanes {
                 let options = StorageOptions {
                     path: dir.path().join("data"),
                     node: NodeId(id),
-                    slots: Slots::single(64),
+                    layout: SlotLayout::one_to_one(64),
                     state_cache_size: 32 << 20,
                     open_count_max: jindou_storage::OPEN_COUNT_MAX,
                     wal_count: 1,
@@ -183,7 +185,7 @@ impl Lanes {
     }
 }
 
-impl Drop for Lanes {
+impl Drop for NodeStorage {
     fn drop(&mut self) {
         self.close();
     }
@@ -201,23 +203,23 @@ impl Cluster {
     }
 
     pub(crate) async fn start_on(on_disk: bool) -> Self {
-        Self::of(3, 3, &[SLOT], on_disk).await
+        Self::start_with(3, 3, &[RAFT_GROUP], on_disk).await
     }
 
     /// Starts `node_count` nodes with `replica_count` replicas per group.
-    pub(crate) async fn of(
+    pub(crate) async fn start_with(
         node_count: u64,
         replica_count: usize,
-        slots: &[SlotId],
+        raft_groups: &[RaftGroupId],
         on_disk: bool,
     ) -> Self {
         let world = World {
             nodes: BTreeMap::new(),
-            cut: BTreeSet::new(),
+            isolated: BTreeSet::new(),
             frames: 0,
             is_backlogged: false,
             delay_max: Duration::ZERO,
-            dice: 7,
+            rng_state: 7,
             start: Instant::now(),
             seen: BTreeMap::new(),
             incarnations: BTreeMap::new(),
@@ -227,90 +229,92 @@ impl Cluster {
             on_disk,
             world: Rc::new(RefCell::new(world)),
             nodes: BTreeMap::new(),
-            lanes: BTreeMap::new(),
-            emptied: BTreeSet::new(),
+            stores: BTreeMap::new(),
+            wiped: BTreeSet::new(),
             next: 0,
-            slots: slots.to_vec(),
+            raft_groups: raft_groups.to_vec(),
         };
         for id in 1..=node_count {
             cluster.boot(id).await;
         }
         let members = (1..=node_count).map(member).collect();
         for node in cluster.nodes.values() {
-            node.groups.bootstrap_placed(slots, &members, replica_count).await.unwrap();
+            node.groups.bootstrap_placed(raft_groups, &members, replica_count).await.unwrap();
         }
         cluster
     }
 
     /// Starts a node and opens its stored groups.
     pub(crate) async fn boot(&mut self, id: u64) {
-        let lanes = self.lanes.entry(id);
-        let disk = lanes.or_insert_with(|| Lanes::new(self.on_disk)).open(id);
-        let wire = Wire { from: NodeId(id), world: self.world.clone() };
+        let stores = self.stores.entry(id);
+        let disk = stores.or_insert_with(|| NodeStorage::new(self.on_disk)).open(id);
+        let transport = MockTransport { from: NodeId(id), world: self.world.clone() };
         let options = Options { keep_count: 20, purge_count_min: 1, ..Options::default() };
         let world = self.world.clone();
-        let on_leading = Rc::new(move |slot| world.borrow_mut().on_leading(NodeId(id), slot));
-        let node = TestNode::start_watched(id, disk, wire, options, no_meddling(), on_leading);
-        if self.emptied.contains(&id) {
+        let on_leading =
+            Rc::new(move |raft_group| world.borrow_mut().on_leading(NodeId(id), raft_group));
+        let node =
+            TestNode::start_watched(id, disk, transport, options, pass_through(), on_leading);
+        if self.wiped.contains(&id) {
             // Peers report its earlier disk position in the handshake.
-            assert!(!node.positions.bears(NodeId(id % 3 + 1), 1_000));
+            assert!(!node.positions.verify_own(NodeId(id % 3 + 1), 1_000));
         }
         {
             let mut world = self.world.borrow_mut();
             world.nodes.insert(NodeId(id), node.groups.clone());
             world.seen.insert(NodeId(id), node.seen.clone());
             *world.incarnations.entry(NodeId(id)).or_default() += 1;
-            world.cut.remove(&NodeId(id));
+            world.isolated.remove(&NodeId(id));
         }
-        let slots: Vec<_> = (0..64).map(SlotId).chain([CLUSTER_SLOT]).collect();
-        node.groups.open_stored(&slots).await.unwrap();
-        live(&self.world, &node);
+        let raft_groups: Vec<_> = (0..64).map(RaftGroupId).chain([METADATA_GROUP]).collect();
+        node.groups.open_stored(&raft_groups).await.unwrap();
+        spawn_timers(&self.world, &node);
         self.nodes.insert(id, node);
     }
 
     /// Gives a stopped node a new disk that holds only a node record.
-    pub(crate) fn empty(&mut self, id: u64) {
+    pub(crate) fn wipe(&mut self, id: u64) {
         let log = Arc::new(MemoryLog::new());
         wait(|done| log.save_vote(u16::MAX, Bytes::from_static(b"{}"), done)).unwrap();
-        self.lanes.insert(id, Lanes::Memory(log, Arc::default()));
-        self.emptied.insert(id);
+        self.stores.insert(id, NodeStorage::Memory(log, Arc::default()));
+        self.wiped.insert(id);
     }
 
     /// Stops a node without notifying its peers.
     pub(crate) async fn kill(&mut self, id: u64) {
         {
             let mut world = self.world.borrow_mut();
-            world.cut.insert(NodeId(id));
+            world.isolated.insert(NodeId(id));
             world.nodes.remove(&NodeId(id));
             world.seen.remove(&NodeId(id));
         }
         let node = self.nodes.remove(&id).unwrap();
         node.alive.set(false);
         node.groups.shutdown().await;
-        self.lanes.get_mut(&id).unwrap().close();
+        self.stores.get_mut(&id).unwrap().close();
     }
 
-    pub(crate) fn leaders_of(&self, slot: SlotId) -> Vec<u64> {
-        let leads = |(id, node): (&u64, &TestNode)| node.is_leading(slot).then_some(*id);
+    pub(crate) fn leaders_of(&self, raft_group: RaftGroupId) -> Vec<u64> {
+        let leads = |(id, node): (&u64, &TestNode)| node.is_leading(raft_group).then_some(*id);
         self.nodes.iter().filter_map(leads).collect()
     }
 
     pub(crate) fn leaders(&self) -> Vec<u64> {
-        self.leaders_of(SLOT)
+        self.leaders_of(RAFT_GROUP)
     }
 
-    pub(crate) async fn leader_of(&self, slot: SlotId) -> u64 {
-        until("one leads", || self.leaders_of(slot).len() == 1).await;
-        self.leaders_of(slot)[0]
+    pub(crate) async fn leader_of(&self, raft_group: RaftGroupId) -> u64 {
+        until("one leads", || self.leaders_of(raft_group).len() == 1).await;
+        self.leaders_of(raft_group)[0]
     }
 
     pub(crate) async fn leader(&self) -> u64 {
-        self.leader_of(SLOT).await
+        self.leader_of(RAFT_GROUP).await
     }
 
     pub(crate) fn propose(&mut self, id: u64) {
         let node = &self.nodes[&id];
-        node.groups.propose(SLOT, self.next, entry(self.next, 500));
+        node.groups.propose(RAFT_GROUP, self.next, entry(self.next, 500));
         self.next += 1;
     }
 
@@ -324,7 +328,7 @@ impl Cluster {
     }
 
     fn expected(&self) -> (u64, u64) {
-        let mut expected = Toy::default();
+        let mut expected = StateDigest::default();
         for proposal in 0..self.next {
             expected.step(&entry(proposal, 500));
         }
@@ -332,13 +336,14 @@ impl Cluster {
     }
 
     pub(crate) fn has_all(&self, id: u64) -> bool {
-        let toy = self.nodes[&id].toy(SLOT);
-        (toy.count, toy.hash) == self.expected()
+        let digest = self.nodes[&id].digest(RAFT_GROUP);
+        (digest.count, digest.hash) == self.expected()
     }
 
     /// Waits until all replicas have applied all proposals.
     pub(crate) async fn settled(&self) {
-        let replicas = self.nodes.iter().filter(|(_, node)| node.groups.status(SLOT).is_some());
+        let replicas =
+            self.nodes.iter().filter(|(_, node)| node.groups.status(RAFT_GROUP).is_some());
         let replicas: Vec<u64> = replicas.map(|(id, _)| *id).collect();
         let same = || replicas.iter().all(|id| self.has_all(*id));
         until("all have applied the same", same).await;
@@ -355,7 +360,8 @@ impl Cluster {
 
     pub(crate) fn first_index(&self, id: u64) -> u64 {
         let log = &self.nodes[&id].log;
-        let Ok(Outcome::Log(stored)) = wait(|done| log.load(GroupId::of(SLOT).0, 0, done)) else {
+        let Ok(Outcome::Log(stored)) = wait(|done| log.load(GroupId::of(RAFT_GROUP).0, 0, done))
+        else {
             panic!("no log");
         };
         stored.first.unwrap()
@@ -363,7 +369,7 @@ impl Cluster {
 }
 
 /// Ticks and pings, until the node is killed.
-fn live(world: &Rc<RefCell<World>>, node: &TestNode) {
+fn spawn_timers(world: &Rc<RefCell<World>>, node: &TestNode) {
     let (groups, alive, clock) = (node.groups.clone(), node.alive.clone(), world.clone());
     drop(Runtime::spawn(async move {
         while alive.get() {
@@ -384,9 +390,9 @@ fn live(world: &Rc<RefCell<World>>, node: &TestNode) {
             };
             for other in others {
                 let link = links.borrow_mut().entry(other).or_default().clone();
-                link.turn(&world, &groups, id, other, &alive);
+                link.tick(&world, &groups, id, other, &alive);
             }
-            Runtime::sleep(PING).await;
+            Runtime::sleep(PING_INTERVAL).await;
         }
     }));
 }
@@ -396,7 +402,7 @@ fn live(world: &Rc<RefCell<World>>, node: &TestNode) {
 struct Link(Rc<Cell<(bool, u64)>>, Rc<Cell<u64>>);
 
 impl Link {
-    fn turn(
+    fn tick(
         &self,
         world: &Rc<RefCell<World>>,
         groups: &Groups,
@@ -408,36 +414,36 @@ impl Link {
             let world = world.borrow();
             (world.now_ms(), world.reach(from, to).is_some(), world.incarnations[&to])
         };
-        let (up, heard_ms) = self.0.get();
+        let (up, last_ack_ms) = self.0.get();
         // A restart breaks the peer's links.
-        let is_broken = now_ms > heard_ms + SILENCE_MS || self.1.get() != incarnation;
+        let is_broken = now_ms > last_ack_ms + LINK_TIMEOUT_MS || self.1.get() != incarnation;
         if up && is_broken {
             self.0.set((false, 0));
-            groups.peer(to, false);
+            groups.set_peer_up(to, false);
         } else if !up && reachable {
             self.0.set((true, now_ms));
             if ![0, incarnation].contains(&self.1.replace(incarnation)) {
-                groups.restarted(to);
+                groups.on_peer_restart(to);
             }
-            groups.peer(to, true);
+            groups.set_peer_up(to, true);
         }
         let (link, world, groups, alive) =
             (self.clone(), world.clone(), groups.clone(), alive.clone());
         drop(Runtime::spawn(async move {
-            let (there, back) = {
+            let (outbound, inbound) = {
                 let mut world = world.borrow_mut();
                 (world.delay(), world.delay())
             };
-            Runtime::sleep(there).await;
+            Runtime::sleep(outbound).await;
             let target = world.borrow().reach(from, to);
             let Some(target) = target else { return };
-            target.heard(from, world.borrow().now_ms());
-            Runtime::sleep(back).await;
-            let cut = world.borrow().is_cut(from, to);
+            target.on_ping(from, world.borrow().now_ms());
+            Runtime::sleep(inbound).await;
+            let cut = world.borrow().is_partitioned(from, to);
             let (up, _) = link.0.get();
             if !cut && up && alive.get() {
                 link.0.set((true, world.borrow().now_ms()));
-                groups.peer_answered(to, now_ms);
+                groups.on_ping_ack(to, now_ms);
             }
         }));
     }

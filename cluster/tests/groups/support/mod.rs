@@ -14,11 +14,11 @@ use std::{
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{StreamExt, channel::mpsc};
 use jindou_cluster::{
-    AsyncRuntime, Groups, Node, Options, Router, Runtime, Setup, Transport, control::Positions,
+    AsyncRuntime, Groups, Node, Options, Router, Runtime, Setup, Transport, control::DiskPositions,
 };
 use jindou_core::{
     effect::{Committed, Event},
-    id::{LogId, NodeId, ShardId, SlotId},
+    id::{LogId, NodeId, RaftGroupId, ShardId},
     row::{Persist, Row},
 };
 use jindou_storage::{
@@ -26,11 +26,11 @@ use jindou_storage::{
     completions,
 };
 
-pub(crate) type LaneResult = Result<Outcome, StorageError>;
+pub(crate) type StorageResult = Result<Outcome, StorageError>;
 
 /// A group's state in the mock shard: enough to check that replicas applied the same entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Toy {
+pub(crate) struct StateDigest {
     pub(crate) applied: Option<LogId>,
     /// Applied entries, excluding blanks and memberships.
     pub(crate) count: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Toy {
     pub(crate) hash: u64,
 }
 
-impl Toy {
+impl StateDigest {
     fn row(&self) -> Row {
         let mut value = BytesMut::new();
         value.put_u64(self.count);
@@ -68,17 +68,17 @@ impl Toy {
 
 /// The events that the mock shard has received.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
-    pub(crate) toys: BTreeMap<SlotId, Toy>,
+pub(crate) struct ShardRecord {
+    pub(crate) digests: BTreeMap<RaftGroupId, StateDigest>,
     /// Own proposals that were committed since the start, in order.
-    pub(crate) committed: Vec<(SlotId, u64)>,
-    pub(crate) failed: Vec<(SlotId, u64)>,
-    pub(crate) leading: BTreeMap<SlotId, bool>,
+    pub(crate) committed: Vec<(RaftGroupId, u64)>,
+    pub(crate) failed: Vec<(RaftGroupId, u64)>,
+    pub(crate) leading: BTreeMap<RaftGroupId, bool>,
     /// The last reported lease of each group that it leads.
-    pub(crate) leases: BTreeMap<SlotId, u64>,
+    pub(crate) leases: BTreeMap<RaftGroupId, u64>,
     /// The last reported leaders and terms.
-    pub(crate) leaders: BTreeMap<SlotId, (Option<NodeId>, u64)>,
-    pub(crate) opened: BTreeMap<SlotId, usize>,
+    pub(crate) leaders: BTreeMap<RaftGroupId, (Option<NodeId>, u64)>,
+    pub(crate) opened: BTreeMap<RaftGroupId, usize>,
     /// Event descriptions, for checking their order.
     pub(crate) events: Vec<String>,
 }
@@ -101,26 +101,26 @@ impl Disk {
 }
 
 /// Rewrites storage results to inject errors.
-pub(crate) type Meddle = Rc<dyn Fn(LaneResult) -> LaneResult>;
+pub(crate) type Interceptor = Rc<dyn Fn(StorageResult) -> StorageResult>;
 
 /// A node with one shard.
 pub(crate) struct TestNode {
     pub(crate) groups: Groups,
-    pub(crate) seen: Rc<RefCell<Seen>>,
+    pub(crate) seen: Rc<RefCell<ShardRecord>>,
     pub(crate) alive: Rc<Cell<bool>>,
     pub(crate) log: Arc<dyn LogStorage>,
     pub(crate) state: Arc<dyn StateStorage>,
     pub(crate) router: Router,
-    pub(crate) positions: Arc<Positions>,
+    pub(crate) positions: Arc<DiskPositions>,
     /// Events wait while this is set.
     pub(crate) paused: Rc<Cell<bool>>,
     /// Extra rows persisted with each applied entry.
-    pub(crate) ballast: Rc<Cell<usize>>,
+    pub(crate) padding_rows: Rc<Cell<usize>>,
     pub(crate) id: NodeId,
 }
 
-pub(crate) fn no_meddling() -> Meddle {
-    Rc::new(|answer| answer)
+pub(crate) fn pass_through() -> Interceptor {
+    Rc::new(|response| response)
 }
 
 pub(crate) fn entry(proposal: u64, size: usize) -> Bytes {
@@ -135,9 +135,9 @@ impl TestNode {
         disk: Disk,
         transport: impl Transport,
         options: Options,
-        meddle: Meddle,
+        intercept: Interceptor,
     ) -> Self {
-        Self::start_watched(id, disk, transport, options, meddle, Rc::new(|_| ()))
+        Self::start_watched(id, disk, transport, options, intercept, Rc::new(|_| ()))
     }
 
     /// `on_leading` is called when the shard becomes a group's leader.
@@ -146,15 +146,15 @@ impl TestNode {
         disk: Disk,
         transport: impl Transport,
         options: Options,
-        meddle: Meddle,
-        on_leading: Rc<dyn Fn(SlotId)>,
+        intercept: Interceptor,
+        on_leading: Rc<dyn Fn(RaftGroupId)>,
     ) -> Self {
         let id = NodeId(id);
         let Disk { log, state, wal } = disk;
         let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
         let (inbox, events) = mpsc::unbounded();
         let router = Router::new(id, 1, 64);
-        let positions = Arc::new(Positions::new(log.clone()));
+        let positions = Arc::new(DiskPositions::new(log.clone()));
         let groups = Groups::new(Setup {
             node: id,
             log: log.clone(),
@@ -179,7 +179,7 @@ impl TestNode {
             router,
             positions,
             paused: Rc::default(),
-            ballast: Rc::default(),
+            padding_rows: Rc::default(),
             id,
         };
         let groups = node.groups.clone();
@@ -187,7 +187,7 @@ impl TestNode {
             while let Ok(completion) = receiver.recv_async().await {
                 if let Completion::Response { token, result } = completion {
                     assert!(Groups::owns(token));
-                    groups.on_completion(token, meddle(result));
+                    groups.on_completion(token, intercept(result));
                 }
             }
         }));
@@ -199,11 +199,11 @@ impl TestNode {
         &self,
         mut events: mpsc::UnboundedReceiver<Event>,
         sender: CompletionSender,
-        on_leading: Rc<dyn Fn(SlotId)>,
+        on_leading: Rc<dyn Fn(RaftGroupId)>,
     ) -> impl Future<Output = ()> + use<> {
         let (groups, seen) = (self.groups.clone(), self.seen.clone());
         let (state, paused) = (self.state.clone(), self.paused.clone());
-        let ballast = self.ballast.clone();
+        let padding_rows = self.padding_rows.clone();
         async move {
             while let Some(event) = events.next().await {
                 while paused.get() {
@@ -211,55 +211,58 @@ impl TestNode {
                 }
                 let seen = &mut *seen.borrow_mut();
                 match event {
-                    Event::SlotOpened { slot, rows } => {
-                        seen.events.push(format!("{slot} opened"));
-                        *seen.opened.entry(slot).or_default() += 1;
-                        let toy = Toy::restore(rows.applied, &rows.cluster);
-                        seen.toys.insert(slot, toy);
+                    Event::RaftGroupOpened { raft_group, rows } => {
+                        seen.events.push(format!("{raft_group} opened"));
+                        *seen.opened.entry(raft_group).or_default() += 1;
+                        let digest = StateDigest::restore(rows.applied, &rows.cluster);
+                        seen.digests.insert(raft_group, digest);
                     }
-                    Event::Committed { slot, log_id, body } => {
-                        let toy = seen.toys.get_mut(&slot).unwrap();
-                        let expected = toy.applied.map_or(0, |applied| applied.index + 1);
-                        assert_eq!(log_id.index, expected, "{slot}: each entry once, in order");
-                        toy.applied = Some(log_id);
+                    Event::Committed { raft_group, log_id, body } => {
+                        let digest = seen.digests.get_mut(&raft_group).unwrap();
+                        let expected = digest.applied.map_or(0, |applied| applied.index + 1);
+                        assert_eq!(
+                            log_id.index, expected,
+                            "{raft_group}: each entry once, in order"
+                        );
+                        digest.applied = Some(log_id);
                         let mut rows = Vec::new();
                         match body {
                             Committed::Blank => {}
                             Committed::Membership(bytes) => rows.push(Row::Membership(bytes)),
                             Committed::Entry(bytes) => {
-                                toy.step(&bytes);
+                                digest.step(&bytes);
                                 let proposal = bytes.first_chunk::<8>().unwrap();
                                 let proposal = u64::from_be_bytes(*proposal);
-                                seen.committed.push((slot, proposal));
-                                for n in 0..ballast.get() {
+                                seen.committed.push((raft_group, proposal));
+                                for n in 0..padding_rows.get() {
                                     rows.push(Row::ClusterKey {
                                         key: format!("ballast {proposal} {n}"),
                                         value: bytes.clone(),
                                     });
                                 }
-                                rows.push(toy.row());
+                                rows.push(digest.row());
                             }
                         }
-                        let persist = Persist { slot, applied: log_id, rows };
+                        let persist = Persist { raft_group, applied: log_id, rows };
                         state.persist(persist, &sender);
-                        groups.applied(slot, log_id);
+                        groups.applied(raft_group, log_id);
                     }
-                    Event::Leading { slot, leading } => {
-                        seen.events.push(format!("{slot} leading {leading}"));
-                        seen.leading.insert(slot, leading);
-                        seen.leases.remove(&slot);
+                    Event::Leading { raft_group, leading } => {
+                        seen.events.push(format!("{raft_group} leading {leading}"));
+                        seen.leading.insert(raft_group, leading);
+                        seen.leases.remove(&raft_group);
                         if leading {
-                            on_leading(slot);
+                            on_leading(raft_group);
                         }
                     }
-                    Event::ProposeFailed { slot, proposal } => {
-                        seen.events.push(format!("{slot} failed {proposal}"));
-                        seen.failed.push((slot, proposal));
+                    Event::ProposeFailed { raft_group, proposal } => {
+                        seen.events.push(format!("{raft_group} failed {proposal}"));
+                        seen.failed.push((raft_group, proposal));
                     }
                     Event::Leases(leases) => seen.leases.extend(leases),
-                    Event::Leader { slot, leader, term } => {
-                        let before = seen.leaders.insert(slot, (leader, term));
-                        assert!(before.is_none_or(|(_, before)| before <= term), "{slot}");
+                    Event::Leader { raft_group, leader, term } => {
+                        let before = seen.leaders.insert(raft_group, (leader, term));
+                        assert!(before.is_none_or(|(_, before)| before <= term), "{raft_group}");
                     }
                     other => panic!("unexpected event: {other:?}"),
                 }
@@ -268,14 +271,14 @@ impl TestNode {
     }
 
     /// Opens groups and bootstraps the new ones with this node as the only member.
-    pub(crate) async fn open_alone(&self, slots: &[SlotId]) {
-        self.groups.open(slots).await.unwrap();
+    pub(crate) async fn open_single_node(&self, raft_groups: &[RaftGroupId]) {
+        self.groups.open(raft_groups).await.unwrap();
         let members = BTreeMap::from([(self.id, Node::default())]);
         self.groups.bootstrap(&members).await.unwrap();
     }
 
-    pub(crate) fn is_leading(&self, slot: SlotId) -> bool {
-        self.seen.borrow().leading.get(&slot) == Some(&true)
+    pub(crate) fn is_leading(&self, raft_group: RaftGroupId) -> bool {
+        self.seen.borrow().leading.get(&raft_group) == Some(&true)
     }
 
     pub(crate) fn leading_count(&self) -> usize {
@@ -283,20 +286,20 @@ impl TestNode {
         seen.leading.values().filter(|leading| **leading).count()
     }
 
-    pub(crate) fn toy(&self, slot: SlotId) -> Toy {
+    pub(crate) fn digest(&self, raft_group: RaftGroupId) -> StateDigest {
         let seen = self.seen.borrow();
-        seen.toys.get(&slot).cloned().unwrap_or_default()
+        seen.digests.get(&raft_group).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn count(&self, slot: SlotId) -> u64 {
-        self.toy(slot).count
+    pub(crate) fn count(&self, raft_group: RaftGroupId) -> u64 {
+        self.digest(raft_group).count
     }
 
-    pub(crate) fn committed(&self) -> Vec<(SlotId, u64)> {
+    pub(crate) fn committed(&self) -> Vec<(RaftGroupId, u64)> {
         self.seen.borrow().committed.clone()
     }
 
-    pub(crate) fn failed(&self) -> Vec<(SlotId, u64)> {
+    pub(crate) fn failed(&self) -> Vec<(RaftGroupId, u64)> {
         self.seen.borrow().failed.clone()
     }
 }
@@ -314,8 +317,8 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// Runs a test in a fresh runtime. On return, its tasks and timers are dropped abruptly, as in a
 /// process exit.
-pub(crate) fn liveness<O: Send + 'static>(test: impl AsyncFnOnce() -> O + Send + 'static) -> O {
+pub(crate) fn in_runtime<O: Send + 'static>(test: impl AsyncFnOnce() -> O + Send + 'static) -> O {
     std::thread::spawn(move || Runtime::new(1).block_on(test())).join().unwrap()
 }
 
-pub(crate) const SLOT: SlotId = SlotId(3);
+pub(crate) const RAFT_GROUP: RaftGroupId = RaftGroupId(3);

@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
-use super::{Judge, SendGate};
+use super::{Authorizer, SendGate};
 use crate::{
     code::Code,
     envelope::{Epoch, SendOutcome, SendTask, ShardRequest},
-    id::{ChannelId, ShardAddr, SlotId},
+    id::{ChannelId, RaftGroupId, ShardAddr},
     link,
     map::Set,
     shard::{
         context::Context,
-        routing::{Requester, To},
+        routing::{Destination, Requester},
     },
 };
 
@@ -29,58 +29,66 @@ pub(super) fn admit(
     if is_dry_run || ctx.flow.admit((task, epoch), recipients, ctx.now.mono_ms) {
         return true;
     }
-    ctx.vars.flow.sends_delayed += 1;
+    ctx.metrics.flow.sends_delayed += 1;
     false
 }
 
 impl SendGate {
     /// Lets the next waiting send proceed, if its channel has room. Permissions are checked again.
-    pub(crate) fn admit_next(&mut self, ctx: &mut Context, judge: &mut Judge<'_>) -> bool {
+    pub(crate) fn admit_next(
+        &mut self,
+        ctx: &mut Context,
+        authorizer: &mut Authorizer<'_>,
+    ) -> bool {
         let Some((task, epoch)) = ctx.flow.next_admitted(ctx.now.mono_ms) else {
             return false;
         };
         let channel = &task.message.channel;
-        let slot = channel.slot(ctx.settings.slot_count);
-        match judge.store.loaded_channel(channel).map(|channel| channel.gated_count()) {
-            Some(gated) if self.is_current(slot, task.from, epoch) => {
-                let verdict = judge.judge(ctx, &task);
-                self.pass(ctx, judge, (slot, task, epoch), (verdict, gated));
+        let raft_group = channel.raft_group(ctx.settings.raft_group_count);
+        match authorizer.cache.loaded_channel(channel).map(|channel| channel.gated_count()) {
+            Some(gated) if self.is_current(raft_group, task.from, epoch) => {
+                let verdict = authorizer.authorize(ctx, &task);
+                self.decide_or_queue(ctx, authorizer, (raft_group, task, epoch), (verdict, gated));
             }
-            Some(_) | None => self.send_again(ctx, slot, &task, epoch),
+            Some(_) | None => self.request_retry(ctx, raft_group, &task, epoch),
         }
         true
     }
 
     /// Whether sends of this epoch have been neither retransmitted nor returned.
-    fn is_current(&self, slot: SlotId, from: ShardAddr, epoch: Epoch) -> bool {
-        let inflow = self.inflows.get(&(slot, from));
-        inflow.is_some_and(|inflow| inflow.epoch == epoch && !inflow.refuses(epoch))
+    fn is_current(&self, raft_group: RaftGroupId, from: ShardAddr, epoch: Epoch) -> bool {
+        let inflow = self.inflows.get(&(raft_group, from));
+        inflow.is_some_and(|inflow| inflow.epoch == epoch && !inflow.rejects(epoch))
     }
 
     /// Rejects the sends that cannot wait any longer.
     pub(crate) fn shed(&mut self, ctx: &mut Context) {
         let mut notified = Set::default();
-        let is_definite = |node| ctx.routing.node_reads(node, link::FLOW_CONTROL);
+        let is_definite = |node| ctx.routing.node_supports(node, link::FLOW_CONTROL);
         for (task, epoch) in ctx.flow.shed(&ctx.settings, ctx.now.mono_ms, is_definite) {
             let (channel, from) = (&task.message.channel, task.from);
-            let slot = channel.slot(ctx.settings.slot_count);
-            if !self.is_current(slot, from, epoch) || !ctx.routing.is_up(from.node) {
-                self.send_again(ctx, slot, &task, epoch);
+            let raft_group = channel.raft_group(ctx.settings.raft_group_count);
+            if !self.is_current(raft_group, from, epoch) || !ctx.routing.is_up(from.node) {
+                self.request_retry(ctx, raft_group, &task, epoch);
                 continue;
             }
             // An earlier release would report a definite rejection even if a previous transmission was stored.
-            let is_definite = ctx.routing.node_reads(from.node, link::FLOW_CONTROL);
+            let is_definite = ctx.routing.node_supports(from.node, link::FLOW_CONTROL);
             let code = if is_definite { Code::RateLimit } else { Code::SystemError };
             let outcome = SendOutcome::Done { message_id: task.message.id, seq: 0, code };
-            self.answer(ctx, slot, (&task, epoch), outcome);
-            ctx.vars.flow.rejected_by_channel += 1;
+            self.respond(ctx, raft_group, (&task, epoch), outcome);
+            ctx.metrics.flow.rejected_by_channel += 1;
             notified.insert((channel.clone(), from, epoch));
         }
         for (channel, from, epoch) in notified {
             ctx.flow.await_confirmation(&channel);
             // An empty lookup, which any shard of any release answers immediately.
-            let probe = ShardRequest::Absent { uids: Arc::default() };
-            ctx.ask(probe, To::Shard(from), Requester::Rejections { channel, from, epoch });
+            let probe = ShardRequest::Offline { uids: Arc::default() };
+            ctx.request(
+                probe,
+                Destination::Shard(from),
+                Requester::Rejections { channel, from, epoch },
+            );
         }
     }
 
@@ -91,19 +99,22 @@ impl SendGate {
         (channel, from, epoch): (&ChannelId, ShardAddr, Epoch),
         has_arrived: bool,
     ) {
-        let inflow = self.inflows.get_mut(&(channel.slot(ctx.settings.slot_count), from));
+        let inflow =
+            self.inflows.get_mut(&(channel.raft_group(ctx.settings.raft_group_count), from));
         if let Some(inflow) = inflow.filter(|inflow| !has_arrived && inflow.epoch == epoch) {
-            inflow.refused = Some(epoch);
+            inflow.rejected = Some(epoch);
         }
         ctx.flow.on_confirmed(channel);
     }
 
     /// Returns the waiting sends of a Raft group after leadership is lost, so that they go to the
     /// next leader.
-    pub(crate) fn return_waiting(&mut self, ctx: &mut Context, slot: SlotId) {
-        let slot_count = ctx.settings.slot_count;
-        for (task, epoch) in ctx.flow.resign(|channel| channel.slot(slot_count) == slot) {
-            self.send_again(ctx, slot, &task, epoch);
+    pub(crate) fn return_waiting(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        let raft_group_count = ctx.settings.raft_group_count;
+        for (task, epoch) in
+            ctx.flow.resign(|channel| channel.raft_group(raft_group_count) == raft_group)
+        {
+            self.request_retry(ctx, raft_group, &task, epoch);
         }
     }
 }

@@ -12,14 +12,14 @@
 //!
 //! A cursor lasts as long as the membership: joining or leaving deletes it, and the next command
 //! message creates one that starts after the existing messages. Until all nodes support
-//! [`Command::OpenCommandsAfter`], it starts at the first message.
+//! [`Command::CreateCursorsAfter`], it starts at the first message.
 //!
 //! Person and agent channels need no lookup: the entry of the first command message creates both
 //! cursors.
 
 use std::sync::Arc;
 
-use super::permissions::{check_member, passes_without_lists};
+use super::permissions::{bypasses_lists, check_member};
 use crate::{
     channel_info::kind,
     code::Code,
@@ -30,36 +30,36 @@ use crate::{
     request::Request,
     shard::{
         context::Context,
-        routing::{Caller, Requester, To},
-        slot::{Slots, Waiter},
-        store::{Needed, Store},
+        routing::{Caller, Destination, Requester},
+        slot::{Replicas, Waiter},
+        store::{NeededCursors, StateCache},
     },
 };
 
 /// Remote lookups waiting for cursors to be created.
-type Questions = Vec<(Caller, Arc<ShardRequest>)>;
+type PendingLookups = Vec<(Caller, Arc<ShardRequest>)>;
 
 /// Cursor creations in progress, by base channel, with the lookups waiting for them.
 #[derive(Debug, Default)]
-pub(crate) struct Cursors(Map<ChannelId, Questions>);
+pub(crate) struct Cursors(Map<ChannelId, PendingLookups>);
 
 impl Cursors {
     /// Authorizes a command message from `sender`, and responds once every recipient has a cursor.
-    pub(crate) fn on_question(
+    pub(crate) fn on_remote_lookup(
         &mut self,
         ctx: &mut Context,
-        (store, slots): (&mut Store, &mut Slots),
+        (cache, replicas): (&mut StateCache, &mut Replicas),
         (caller, request): (Caller, &Arc<ShardRequest>),
         (sender, trusted, base): (&Name, bool, &ChannelId),
     ) {
         // Cursor creation depends on the entry format, which will be known shortly.
-        if !ctx.leads_now(base.slot(ctx.settings.slot_count)) || ctx.format == 0 {
+        if !ctx.has_lease(base.raft_group(ctx.settings.raft_group_count)) || ctx.format == 0 {
             return ctx.respond(caller, ShardResponse::NotLeader);
         }
-        let Some(channel) = store.channel(ctx, base, || caller.again(request)) else {
+        let Some(channel) = cache.channel(ctx, base, || caller.replay(request)) else {
             return;
         };
-        if !passes_without_lists(base, sender, trusted) {
+        if !bypasses_lists(base, sender, trusted) {
             let code = check_member(channel, sender);
             if code != Code::Success {
                 return ctx.respond(caller, ShardResponse::Code(code));
@@ -70,13 +70,13 @@ impl Cursors {
             waiting.push((caller, request.clone()));
             return;
         }
-        let needed = store.change_channel(base, |channel| channel.needed_cursors(sender));
-        let Some(Needed { uids, opens_sender }) = needed else {
+        let needed = cache.change_channel(base, |channel| channel.needed_cursors(sender));
+        let Some(NeededCursors { uids, creates_sender_cursor }) = needed else {
             return;
         };
         if uids.is_empty() {
-            let response = if opens_sender {
-                ShardResponse::OpensSender
+            let response = if creates_sender_cursor {
+                ShardResponse::CreateSenderCursor
             } else {
                 ShardResponse::Code(Code::Success)
             };
@@ -84,21 +84,21 @@ impl Cursors {
         }
         // This lookup is replayed once the cursors exist, and must then defer the sender's cursor
         // to the entry again.
-        if opens_sender
-            && let Some(channel) = store.loaded_channel(base)
+        if creates_sender_cursor
+            && let Some(channel) = cache.loaded_channel(base)
             && let Some(cursors) = &mut channel.missing_cursors
         {
-            cursors.ask_again(sender);
+            cursors.reset_deferred(sender);
         }
-        self.begin(store, base, &uids, vec![(caller, request.clone())]);
+        self.begin(cache, base, &uids, vec![(caller, request.clone())]);
         if ctx.format < 3 {
-            return self.propose(ctx, (store, slots), base, uids, None);
+            return self.propose(ctx, (cache, replicas), base, uids, None);
         }
         // The existing command messages are in another Raft group.
         let channel = command_channel(base);
-        let to = To::Slot(channel.slot(ctx.settings.slot_count));
+        let to = Destination::RaftGroup(channel.raft_group(ctx.settings.raft_group_count));
         let requester = Requester::Cursors { base: base.clone(), uids };
-        ctx.ask(ShardRequest::Api(Request::LastSeq { channel }), to, requester);
+        ctx.request(ShardRequest::Api(Request::LastSeq { channel }), to, requester);
     }
 
     /// Continues cursor creation with the command channel's last seq, or `None` if the request for
@@ -106,14 +106,14 @@ impl Cursors {
     pub(crate) fn on_command_count(
         &mut self,
         ctx: &mut Context,
-        (store, slots): (&mut Store, &mut Slots),
+        (cache, replicas): (&mut StateCache, &mut Replicas),
         (base, uids): (&ChannelId, Vec<Name>),
         seq: Option<u64>,
     ) {
         if seq.is_some() {
-            self.propose(ctx, (store, slots), base, uids, seq);
+            self.propose(ctx, (cache, replicas), base, uids, seq);
         } else {
-            self.on_made(ctx, store, base, false);
+            self.on_created(ctx, cache, base, false);
         }
     }
 
@@ -121,7 +121,7 @@ impl Cursors {
     pub(crate) fn on_delivered(
         &mut self,
         ctx: &mut Context,
-        (store, slots): (&mut Store, &mut Slots),
+        (cache, replicas): (&mut StateCache, &mut Replicas),
         base: &ChannelId,
         command_seq: u64,
     ) {
@@ -130,18 +130,24 @@ impl Cursors {
         }
         // Cursors are not tracked before a channel's first lookup on this shard; the next command
         // message triggers one.
-        let missing = store.loaded_channel(base).and_then(|c| c.missing_cursors.as_ref());
+        let missing = cache.loaded_channel(base).and_then(|c| c.missing_cursors.as_ref());
         let uids = missing.map(|missing| missing.late()).unwrap_or_default();
         if uids.is_empty() {
             return;
         }
         let read_to = (ctx.format >= 3).then(|| command_seq.saturating_sub(1));
-        self.begin(store, base, &uids, Vec::new());
-        self.propose(ctx, (store, slots), base, uids, read_to);
+        self.begin(cache, base, &uids, Vec::new());
+        self.propose(ctx, (cache, replicas), base, uids, read_to);
     }
 
-    fn begin(&mut self, store: &mut Store, base: &ChannelId, uids: &[Name], waiting: Questions) {
-        store.change_channel(base, |channel| channel.begin_cursors(uids));
+    fn begin(
+        &mut self,
+        cache: &mut StateCache,
+        base: &ChannelId,
+        uids: &[Name],
+        waiting: PendingLookups,
+    ) {
+        cache.change_channel(base, |channel| channel.begin_cursors(uids));
         self.0.insert(base.clone(), waiting);
     }
 
@@ -150,36 +156,36 @@ impl Cursors {
     fn propose(
         &mut self,
         ctx: &mut Context,
-        (store, slots): (&mut Store, &mut Slots),
+        (cache, replicas): (&mut StateCache, &mut Replicas),
         base: &ChannelId,
         uids: Vec<Name>,
         read_to: Option<u64>,
     ) {
-        let slot = base.slot(ctx.settings.slot_count);
+        let raft_group = base.raft_group(ctx.settings.raft_group_count);
         let channel = base.clone();
         let command = match read_to {
-            Some(read_to) => Command::OpenCommandsAfter { base: channel, uids, read_to },
-            None => Command::OpenCommands { base: channel, uids },
+            Some(read_to) => Command::CreateCursorsAfter { base: channel, uids, read_to },
+            None => Command::CreateCursors { base: channel, uids },
         };
         let waiter = Waiter::Cursors { base: base.clone() };
-        if !slots.offer(ctx, slot, [(command, waiter)]) {
-            self.on_made(ctx, store, base, false);
+        if !replicas.offer(ctx, raft_group, [(command, waiter)]) {
+            self.on_created(ctx, cache, base, false);
         }
     }
 
     /// Finishes cursor creation. Waiting lookups are replayed on success; on failure, their
     /// requesters retry.
-    pub(crate) fn on_made(
+    pub(crate) fn on_created(
         &mut self,
         ctx: &mut Context,
-        store: &mut Store,
+        cache: &mut StateCache,
         base: &ChannelId,
         is_done: bool,
     ) {
-        store.change_channel(base, |channel| channel.end_cursors(is_done));
+        cache.change_channel(base, |channel| channel.end_cursors(is_done));
         for (caller, request) in self.0.swap_remove(base).unwrap_or_default() {
             if is_done {
-                ctx.local.push_back(caller.again(&request));
+                ctx.tasks.push_back(caller.replay(&request));
             } else {
                 ctx.respond(caller, ShardResponse::NotLeader);
             }

@@ -46,7 +46,7 @@ pub(super) fn check_person(channel: &Channel, sender: &str, allow_off: bool) -> 
 }
 
 /// Whether a sender is exempt from all list checks (docs/messages.md#sender-lists).
-pub(super) fn passes_without_lists(channel: &ChannelId, sender: &str, trusted: bool) -> bool {
+pub(super) fn bypasses_lists(channel: &ChannelId, sender: &str, trusted: bool) -> bool {
     let id = &*channel.id;
     trusted
         || sender == SYSTEM_UID
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_decide_in_the_documented_order() {
+    fn lists_apply_in_documented_order() {
         let mut channel = group(&["a", "b"]);
         let mut rows = Vec::new();
         assert_eq!(check_member(&channel, "a"), Code::Success);

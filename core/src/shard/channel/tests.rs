@@ -12,22 +12,22 @@ use crate::{
 };
 
 /// A send gate and its dependencies.
-struct World {
+struct Fixture {
     ctx: Context,
     gate: SendGate,
-    store: Store,
-    slots: Slots,
-    systems: Systems,
+    cache: StateCache,
+    replicas: Replicas,
+    system_accounts: SystemAccounts,
     channel: ChannelId,
 }
 
-impl World {
+impl Fixture {
     /// Creates a fixture with `channel` cached.
     fn new(channel: ChannelId) -> Self {
-        let (mut ctx, mut store) = (context(Settings::default()), Store::default());
-        load_channel(&mut ctx, &mut store, &channel, ChannelRows::default());
-        let (gate, systems) = (SendGate::default(), Systems::default());
-        Self { ctx, gate, store, slots: Slots::new(1), systems, channel }
+        let (mut ctx, mut cache) = (context(Settings::default()), StateCache::default());
+        load_channel(&mut ctx, &mut cache, &channel, ChannelRows::default());
+        let (gate, system_accounts) = (SendGate::default(), SystemAccounts::default());
+        Self { ctx, gate, cache, replicas: Replicas::new(1), system_accounts, channel }
     }
 
     /// Submits unstored send `number` from "a", whose predecessor is `after`.
@@ -44,13 +44,17 @@ impl World {
             original: None,
         };
         let epoch = Epoch { incarnation: 1, count: epoch };
-        let Self { ctx, gate, store, slots, systems, .. } = self;
-        gate.on_send(ctx, &mut Judge { store, slots, systems }, (Arc::new(task), epoch, after));
+        let Self { ctx, gate, cache, replicas, system_accounts, .. } = self;
+        gate.on_send(
+            ctx,
+            &mut Authorizer { cache, replicas, system_accounts },
+            (Arc::new(task), epoch, after),
+        );
     }
 
     /// The IDs of the lookups started since the last call.
-    fn asked(&mut self) -> Vec<u64> {
-        let requests = self.ctx.local.drain(..).filter_map(|task| match task {
+    fn take_lookups(&mut self) -> Vec<u64> {
+        let requests = self.ctx.tasks.drain(..).filter_map(|task| match task {
             Task::Envelope(Envelope::Request { id, .. }) => Some(id),
             _ => None,
         });
@@ -58,20 +62,20 @@ impl World {
     }
 
     /// Responds to a lookup on behalf of the recipient's Raft group.
-    fn answer(&mut self, question: u64, code: Code) {
-        let Self { ctx, gate, store, slots, systems, channel } = self;
-        let judge = &mut Judge { store, slots, systems };
-        gate.on_verdict(ctx, judge, (question, &*channel), (code, false));
+    fn respond(&mut self, lookup: u64, code: Code) {
+        let Self { ctx, gate, cache, replicas, system_accounts, channel } = self;
+        let authorizer = &mut Authorizer { cache, replicas, system_accounts };
+        gate.on_verdict(ctx, authorizer, (lookup, &*channel), (code, false));
     }
 
     /// The send responses since the last call. `None` is a retry request.
-    fn answered(&mut self) -> Vec<(u64, Option<Code>)> {
+    fn take_responses(&mut self) -> Vec<(u64, Option<Code>)> {
         let mut answered = Vec::new();
-        for task in self.ctx.local.drain(..) {
+        for task in self.ctx.tasks.drain(..) {
             if let Task::Envelope(Envelope::Sent { number, outcome, .. }) = task {
                 let code = match outcome {
                     SendOutcome::Done { code, .. } => Some(code),
-                    SendOutcome::Again => None,
+                    SendOutcome::Retry => None,
                 };
                 answered.push((number, code));
             }
@@ -81,40 +85,40 @@ impl World {
 }
 
 #[test]
-fn a_send_waits_behind_one_that_another_slot_has_to_judge() {
-    let mut world = World::new(ChannelId::new("a@b", kind::PERSON));
+fn send_waits_behind_remote_lookup() {
+    let mut world = Fixture::new(ChannelId::new("a@b", kind::PERSON));
     world.send(1, (1, 1), false);
-    let [asked] = world.asked().try_into().unwrap();
+    let [lookup_id] = world.take_lookups().try_into().unwrap();
     world.send(1, (2, 1), true);
-    assert!(world.answered().is_empty(), "the second send must wait for the first");
-    world.answer(asked, Code::InBlacklist);
-    assert_eq!(world.answered(), [(1, Some(Code::InBlacklist)), (2, Some(Code::Success))]);
+    assert!(world.take_responses().is_empty(), "the second send must wait for the first");
+    world.respond(lookup_id, Code::InBlacklist);
+    assert_eq!(world.take_responses(), [(1, Some(Code::InBlacklist)), (2, Some(Code::Success))]);
 }
 
 #[test]
-fn sends_of_one_step_share_a_question_and_a_later_one_has_its_own() {
-    let mut world = World::new(ChannelId::new("a@b", kind::PERSON));
+fn lookup_is_shared_only_within_a_turn() {
+    let mut world = Fixture::new(ChannelId::new("a@b", kind::PERSON));
     world.send(1, (1, 1), false);
     world.send(1, (2, 1), false);
     world.gate.begin_step();
     world.send(1, (3, 2), false);
-    let [first, second] = world.asked().try_into().unwrap();
-    world.answer(first, Code::Success);
-    assert_eq!(world.answered(), [(1, Some(Code::Success)), (2, Some(Code::Success))]);
-    world.answer(second, Code::InBlacklist);
-    assert_eq!(world.answered(), [(3, Some(Code::InBlacklist))]);
+    let [first, second] = world.take_lookups().try_into().unwrap();
+    world.respond(first, Code::Success);
+    assert_eq!(world.take_responses(), [(1, Some(Code::Success)), (2, Some(Code::Success))]);
+    world.respond(second, Code::InBlacklist);
+    assert_eq!(world.take_responses(), [(3, Some(Code::InBlacklist))]);
     world.send(1, (4, 3), false);
-    assert_eq!(world.asked().len(), 1, "a completed lookup is not reused");
+    assert_eq!(world.take_lookups().len(), 1, "a completed lookup is not reused");
 }
 
 #[test]
-fn after_a_gap_nothing_is_taken_until_all_comes_again() {
-    let mut world = World::new(ChannelId::new("i", kind::INFO));
+fn gap_rejects_sends_until_next_epoch() {
+    let mut world = Fixture::new(ChannelId::new("i", kind::INFO));
     world.send(1, (1, 1), false);
     world.send(1, (3, 2), false);
     world.send(1, (2, 1), false);
-    assert_eq!(world.answered(), [(1, Some(Code::Success)), (3, None), (2, None)]);
+    assert_eq!(world.take_responses(), [(1, Some(Code::Success)), (3, None), (2, None)]);
     world.send(2, (2, 2), false);
     world.send(2, (3, 2), false);
-    assert_eq!(world.answered(), [(2, Some(Code::Success)), (3, Some(Code::Success))]);
+    assert_eq!(world.take_responses(), [(2, Some(Code::Success)), (3, Some(Code::Success))]);
 }

@@ -3,37 +3,42 @@
 
 use super::member_cache::{Cached, evict};
 use crate::{
-    id::{ChannelId, Name, SessionAddr, SlotId},
+    id::{ChannelId, Name, RaftGroupId, SessionAddr},
     map::{Map, Set},
     members::MemberSet,
-    shard::presence::Users,
+    shard::presence::PresenceTable,
 };
 
 /// A session of a member.
 #[derive(Debug)]
-pub(super) struct Listener {
+pub(super) struct MemberSession {
     pub(super) session: SessionAddr,
     pub(super) earliest_ms: i64,
     pub(super) is_master: bool,
-    pub(super) slot: SlotId,
+    pub(super) raft_group: RaftGroupId,
     pub(super) uid: Name,
 }
 
 /// The online members of one channel.
 #[derive(Debug, Default)]
-pub(super) struct Audience {
+pub(super) struct OnlineIndex {
     /// The membership and the presence version that `sessions` reflects.
-    slots: Map<SlotId, (MemberSet, u64)>,
-    listeners: Vec<Listener>,
+    raft_groups: Map<RaftGroupId, (MemberSet, u64)>,
+    sessions: Vec<MemberSession>,
     is_sorted: bool,
 }
 
-impl Audience {
+impl OnlineIndex {
     /// Updates one Raft group's entries from these members and the current sessions. Returns the
     /// number of lookups.
-    pub(super) fn refresh(&mut self, slot: SlotId, members: &MemberSet, users: &Users) -> usize {
+    pub(super) fn refresh(
+        &mut self,
+        raft_group: RaftGroupId,
+        members: &MemberSet,
+        users: &PresenceTable,
+    ) -> usize {
         let version = users.changes().version();
-        let known = self.slots.insert(slot, (members.clone(), version));
+        let known = self.raft_groups.insert(raft_group, (members.clone(), version));
         let rebuild_cost = members.len().min(users.uids().len());
         let difference;
         if let Some((old, since)) = &known
@@ -48,29 +53,40 @@ impl Audience {
                 .chain(logged.filter(|uid| old.contains(uid)))
                 .collect();
             if !changed.is_empty() {
-                self.listeners.retain(|one| one.slot != slot || !changed.contains(&one.uid));
-                self.add(slot, changed.into_iter().filter(|uid| members.contains(uid)), users);
+                self.sessions.retain(|member| {
+                    member.raft_group != raft_group || !changed.contains(&member.uid)
+                });
+                self.add(
+                    raft_group,
+                    changed.into_iter().filter(|uid| members.contains(uid)),
+                    users,
+                );
             }
             return cost;
         }
         if known.is_some() {
-            self.listeners.retain(|listener| listener.slot != slot);
+            self.sessions.retain(|listener| listener.raft_group != raft_group);
         }
         if members.len() == rebuild_cost {
-            self.add(slot, members.iter(), users);
+            self.add(raft_group, members.iter(), users);
         } else {
-            self.add(slot, users.uids().filter(|uid| members.contains(uid)), users);
+            self.add(raft_group, users.uids().filter(|uid| members.contains(uid)), users);
         }
         rebuild_cost
     }
 
-    fn add<'a>(&mut self, slot: SlotId, uids: impl Iterator<Item = &'a Name>, users: &Users) {
+    fn add<'a>(
+        &mut self,
+        raft_group: RaftGroupId,
+        uids: impl Iterator<Item = &'a Name>,
+        users: &PresenceTable,
+    ) {
         for uid in uids {
-            self.listeners.extend(users.sessions_of(uid).iter().map(|known| Listener {
+            self.sessions.extend(users.sessions_of(uid).iter().map(|known| MemberSession {
                 session: known.session,
                 earliest_ms: known.earliest_ms(),
                 is_master: known.is_master(),
-                slot,
+                raft_group,
                 uid: uid.clone(),
             }));
             self.is_sorted = false;
@@ -78,38 +94,38 @@ impl Audience {
     }
 
     fn size(&self) -> usize {
-        let members: usize = self.slots.values().map(|(members, _)| members.size()).sum();
-        members + self.listeners.capacity() * size_of::<Listener>()
+        let members: usize = self.raft_groups.values().map(|(members, _)| members.size()).sum();
+        members + self.sessions.capacity() * size_of::<MemberSession>()
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Audiences(Map<ChannelId, Cached<Audience>>);
+pub(super) struct OnlineIndexes(Map<ChannelId, Cached<OnlineIndex>>);
 
-impl Audiences {
-    pub(super) fn of(&mut self, channel: &ChannelId) -> &mut Audience {
+impl OnlineIndexes {
+    pub(super) fn of(&mut self, channel: &ChannelId) -> &mut OnlineIndex {
         &mut self.0.entry(channel.clone()).or_default().value
     }
 
     /// Sorted by shard and connection. Only the sessions of Raft groups that were just refreshed
     /// are valid.
-    pub(super) fn listeners(&mut self, channel: &ChannelId, now_ms: u64) -> &[Listener] {
-        let Some(Cached { value: audience, size, used_ms }) = self.0.get_mut(channel) else {
+    pub(super) fn sessions(&mut self, channel: &ChannelId, now_ms: u64) -> &[MemberSession] {
+        let Some(Cached { value: index, size, used_ms }) = self.0.get_mut(channel) else {
             return &[];
         };
-        if !std::mem::replace(&mut audience.is_sorted, true) {
-            audience.listeners.sort_by_key(|one| (one.session.shard(), one.session.conn));
+        if !std::mem::replace(&mut index.is_sorted, true) {
+            index.sessions.sort_by_key(|member| (member.session.shard(), member.session.conn));
         }
-        (*size, *used_ms) = (audience.size(), now_ms);
-        &audience.listeners
+        (*size, *used_ms) = (index.size(), now_ms);
+        &index.sessions
     }
 
     /// Drops a Raft group whose presence this shard no longer owns. Its versions restart if
     /// ownership returns.
-    pub(super) fn forget_slot(&mut self, slot: SlotId) {
-        for Cached { value: audience, .. } in self.0.values_mut() {
-            if audience.slots.swap_remove(&slot).is_some() {
-                audience.listeners.retain(|listener| listener.slot != slot);
+    pub(super) fn forget_raft_group(&mut self, raft_group: RaftGroupId) {
+        for Cached { value: index, .. } in self.0.values_mut() {
+            if index.raft_groups.swap_remove(&raft_group).is_some() {
+                index.sessions.retain(|member| member.raft_group != raft_group);
             }
         }
     }

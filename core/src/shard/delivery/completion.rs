@@ -7,12 +7,12 @@ use super::{
     jobs::Job,
     member_cache::MemberCache,
     outgoing::window_of,
-    parcels::{again, is_bulk},
-    went_by::{Endings, WentBy},
+    parcels::{exclude_newer_sessions, is_bulk},
+    went_by::{MissedMessage, PendingCloses},
 };
 use crate::{
-    envelope::{Content, Envelope, Epoch, Part, Receipt},
-    id::{NodeId, ShardAddr, SlotId},
+    envelope::{BatchContent, Envelope, Epoch, Part, Receipt},
+    id::{NodeId, RaftGroupId, ShardAddr},
     link,
     map::Map,
     message::SharedMessage,
@@ -28,11 +28,11 @@ const CREDIT_STEP: usize = 16 << 10;
 /// Reference counts of all in-flight deliveries.
 #[derive(Debug, Default)]
 pub(crate) struct Completions {
-    entries: Map<SlotId, Undelivered>,
-    callers: Map<(SlotId, u64), u32>,
+    entries: Map<RaftGroupId, Undelivered>,
+    callers: Map<(RaftGroupId, u64), u32>,
     messages: Map<u64, Windowed>,
     last_message: u64,
-    parcels: Map<ShardAddr, Incoming>,
+    batches: Map<ShardAddr, IncomingStream>,
     /// The shards that are owed a receipt, with the numbers of batches completed out of order.
     owed: Map<ShardAddr, Vec<u64>>,
     /// The number of batches completed since `owed` was last empty.
@@ -40,12 +40,12 @@ pub(crate) struct Completions {
     /// Whether a caller or a channel window is waiting for one of these receipts.
     is_urgent: bool,
     /// Deliveries waiting for other shards to close sessions.
-    pub(super) endings: Endings,
+    pub(super) pending_closes: PendingCloses,
 }
 
 /// The incomplete batches received from one shard.
 #[derive(Debug)]
-struct Incoming {
+struct IncomingStream {
     epoch: Epoch,
     first: u64,
     /// Each batch's reference count, and whether its receipt is urgent.
@@ -55,13 +55,13 @@ struct Incoming {
     members: MemberCache,
 }
 
-impl Incoming {
+impl IncomingStream {
     fn next_number(&self) -> u64 {
         self.first.wrapping_add(self.counts.len() as u64)
     }
 
     fn send_credit(&mut self, ctx: &mut Context, to: ShardAddr) {
-        if to.node != ctx.settings.node && ctx.routing.node_reads(to.node, link::FLOW_CONTROL) {
+        if to.node != ctx.settings.node && ctx.routing.node_supports(to.node, link::FLOW_CONTROL) {
             self.uncredited = 0;
             let (by, number) = (ctx.me(), self.next_number().wrapping_sub(1));
             ctx.send_to(to, Envelope::Credit { by, number });
@@ -86,7 +86,7 @@ struct Undelivered {
     /// The last entry that needed delivery.
     last: u64,
     /// The delivered index last reported to followers.
-    told: u64,
+    reported: u64,
 }
 
 impl Completions {
@@ -116,17 +116,19 @@ impl Completions {
     /// Adds one unit of outstanding work.
     pub(crate) fn hold(&mut self, completion: Completion) {
         match completion {
-            Completion::None | Completion::Ended(_) => {}
-            Completion::Entry(slot, index) => self.entries.entry(slot).or_default().hold(index),
-            Completion::Callers(slot, index) => {
-                *self.callers.entry((slot, index)).or_default() += 1;
+            Completion::None | Completion::SessionsClosed(_) => {}
+            Completion::Entry(raft_group, index) => {
+                self.entries.entry(raft_group).or_default().hold(index)
+            }
+            Completion::Callers(raft_group, index) => {
+                *self.callers.entry((raft_group, index)).or_default() += 1;
             }
             Completion::Message(number) => {
                 if let Some(windowed) = self.messages.get_mut(&number) {
                     windowed.count += 1;
                 }
             }
-            Completion::Parcel(receipt) => {
+            Completion::Batch(receipt) => {
                 if let Some((count, _)) = self.count_of(&receipt) {
                     *count += 1;
                 }
@@ -138,20 +140,20 @@ impl Completions {
     pub(crate) fn release(&mut self, ctx: &mut Context, completion: Completion) {
         match completion {
             Completion::None => {}
-            Completion::Entry(slot, index) => {
-                if let Some(undelivered) = self.entries.get_mut(&slot) {
+            Completion::Entry(raft_group, index) => {
+                if let Some(undelivered) = self.entries.get_mut(&raft_group) {
                     undelivered.release(index);
                 }
             }
-            Completion::Callers(slot, index) => {
-                let key = (slot, index);
+            Completion::Callers(raft_group, index) => {
+                let key = (raft_group, index);
                 let Some(count) = self.callers.get_mut(&key) else {
                     return;
                 };
                 *count -= 1;
                 if *count == 0 {
                     self.callers.swap_remove(&key);
-                    ctx.local.push_back(Task::SessionsKnow { slot, index });
+                    ctx.tasks.push_back(Task::SessionsUpdated { raft_group, index });
                 }
             }
             Completion::Message(number) => {
@@ -166,10 +168,10 @@ impl Completions {
                     self.release(ctx, done.parent);
                 }
             }
-            Completion::Parcel(receipt) => self.release_parcel(&receipt),
-            Completion::Ended(number) => {
-                for went_by in self.endings.end(number) {
-                    self.release(ctx, went_by.completion);
+            Completion::Batch(receipt) => self.release_batch(&receipt),
+            Completion::SessionsClosed(number) => {
+                for missed in self.pending_closes.end(number) {
+                    self.release(ctx, missed.completion);
                 }
             }
         }
@@ -177,23 +179,23 @@ impl Completions {
 
     /// After delivery to the known sessions of a Raft group's users, keeps the message incomplete
     /// until the unknown sessions are closed.
-    pub(super) fn await_endings(&mut self, ctx: &mut Context, job: &Job, part: &Part) {
+    pub(super) fn await_closes(&mut self, ctx: &mut Context, job: &Job, part: &Part) {
         let Job { message, except, completion, .. } = job;
-        if self.endings.awaited_by(part.slot).next().is_none() {
+        if self.pending_closes.awaited_by(part.raft_group).next().is_none() {
             return;
         }
         let completion = &self.outside_window(ctx, message, *completion);
-        let except = again(*except, ctx.now.clock_ms());
+        let except = exclude_newer_sessions(*except, ctx.now.clock_ms());
         let mut count = 0;
-        for went_by in self.endings.awaited_by(part.slot) {
+        for missed in self.pending_closes.awaited_by(part.raft_group) {
             let (message, part, completion) = (message.clone(), part.clone(), *completion);
-            went_by.push(WentBy { message, part, except, completion });
+            missed.push(MissedMessage { message, part, except, completion });
             count += 1;
         }
         (0..count).for_each(|_| self.hold(*completion));
     }
 
-    fn release_parcel(&mut self, receipt: &Receipt) {
+    fn release_batch(&mut self, receipt: &Receipt) {
         let Some((count, is_urgent)) = self.count_of(receipt) else {
             return;
         };
@@ -204,7 +206,7 @@ impl Completions {
         self.is_urgent |= *is_urgent;
         self.owed_count += 1;
         let owed = self.owed.entry(receipt.from).or_default();
-        let Some(incoming) = self.parcels.get_mut(&receipt.from) else {
+        let Some(incoming) = self.batches.get_mut(&receipt.from) else {
             return;
         };
         if receipt.number != incoming.first {
@@ -218,23 +220,23 @@ impl Completions {
     }
 
     /// Registers an incoming batch. Returns whether it is next in its sender's sequence.
-    pub(super) fn take_in(
+    pub(super) fn accept(
         &mut self,
         ctx: &mut Context,
         receipt: &Receipt,
-        content: &Content,
+        content: &BatchContent,
     ) -> bool {
         let Receipt { from, epoch, begin, number } = *receipt;
-        let fresh = || Incoming {
+        let fresh = || IncomingStream {
             epoch,
             first: begin,
             counts: VecDeque::new(),
             uncredited: 0,
             members: MemberCache::default(),
         };
-        let incoming = self.parcels.entry(from).or_insert_with(fresh);
+        let incoming = self.batches.entry(from).or_insert_with(fresh);
         if incoming.epoch != epoch {
-            if epoch.is_until(incoming.epoch) {
+            if epoch.is_at_or_before(incoming.epoch) {
                 return false;
             }
             *incoming = fresh();
@@ -255,13 +257,13 @@ impl Completions {
 
     /// The member sets that a shard has sent in the current epoch.
     pub(super) fn members_from(&mut self, from: ShardAddr) -> Option<&mut MemberCache> {
-        self.parcels.get_mut(&from).map(|incoming| &mut incoming.members)
+        self.batches.get_mut(&from).map(|incoming| &mut incoming.members)
     }
 
     /// Confirms the arrival of unfinished batches to their senders, so that slow work is not
     /// retransmitted.
     pub(super) fn send_keepalives(&mut self, ctx: &mut Context) {
-        for (from, incoming) in &mut self.parcels {
+        for (from, incoming) in &mut self.batches {
             if !incoming.counts.is_empty() {
                 incoming.send_credit(ctx, *from);
             }
@@ -269,7 +271,7 @@ impl Completions {
     }
 
     pub(super) fn forget_node(&mut self, node: NodeId) {
-        self.parcels.retain(|from, _| from.node != node);
+        self.batches.retain(|from, _| from.node != node);
     }
 
     pub(super) fn take_urgency(&mut self) -> bool {
@@ -281,22 +283,22 @@ impl Completions {
     }
 
     fn count_of(&mut self, receipt: &Receipt) -> Option<&mut (u32, bool)> {
-        let incoming = self.parcels.get_mut(&receipt.from)?;
+        let incoming = self.batches.get_mut(&receipt.from)?;
         if incoming.epoch != receipt.epoch {
             return None;
         }
-        let place = usize::try_from(receipt.number.wrapping_sub(incoming.first)).ok()?;
-        incoming.counts.get_mut(place)
+        let position = usize::try_from(receipt.number.wrapping_sub(incoming.first)).ok()?;
+        incoming.counts.get_mut(position)
     }
 
     /// Takes the receipts owed to the selected shards. Each covers all batches up to a number, plus
     /// individual later ones.
     pub(super) fn take_receipts(
         &mut self,
-        goes: impl Fn(ShardAddr) -> bool,
+        should_send: impl Fn(ShardAddr) -> bool,
     ) -> Vec<(ShardAddr, u64, Vec<u64>)> {
-        let owed = self.owed.extract_if(.., |to, _| goes(*to));
-        let first = |to: &ShardAddr| self.parcels.get(to).map(|incoming| incoming.first);
+        let owed = self.owed.extract_if(.., |to, _| should_send(*to));
+        let first = |to: &ShardAddr| self.batches.get(to).map(|incoming| incoming.first);
         let receipts =
             owed.filter_map(|(to, later)| Some((to, first(&to)?.wrapping_sub(1), later)));
         let receipts = receipts.collect();
@@ -312,34 +314,43 @@ impl Completions {
     }
 
     /// Drops the counts of a Raft group whose state has been replaced.
-    pub(crate) fn forget_slot(&mut self, slot: SlotId) {
-        self.entries.swap_remove(&slot);
-        self.callers.retain(|(of, _), _| *of != slot);
+    pub(crate) fn forget_raft_group(&mut self, raft_group: RaftGroupId) {
+        self.entries.swap_remove(&raft_group);
+        self.callers.retain(|(recipients, _), _| *recipients != raft_group);
     }
 
     /// Schedules a report of the delivered index when a potential follower appears. Entries applied
     /// in single-node mode were delivered without a report, so new followers would redeliver them.
-    pub(crate) fn meet_followers(&mut self, slot: SlotId, applied: u64) {
-        let undelivered = self.entries.entry(slot).or_default();
+    pub(crate) fn on_new_follower(&mut self, raft_group: RaftGroupId, applied: u64) {
+        let undelivered = self.entries.entry(raft_group).or_default();
         undelivered.last = undelivered.last.max(applied);
     }
 
     /// Returns the index up to which all entries are delivered, if it has advanced since the last
     /// report to followers.
-    pub(crate) fn news(&mut self, slot: SlotId, applied: u64) -> Option<u64> {
-        self.entries.entry(slot).or_default().news(applied)
+    pub(crate) fn report_delivered(
+        &mut self,
+        raft_group: RaftGroupId,
+        applied: u64,
+    ) -> Option<u64> {
+        self.entries.entry(raft_group).or_default().report(applied)
     }
 
     /// Like [`Self::report_delivered`], but only if followers would otherwise redeliver a message.
-    pub(crate) fn news_if_untold(&mut self, slot: SlotId, applied: u64) -> Option<u64> {
-        let undelivered = self.entries.get_mut(&slot)?;
-        let is_untold = undelivered.entries.is_empty() && undelivered.told < undelivered.last;
-        is_untold.then(|| undelivered.news(applied)).flatten()
+    pub(crate) fn report_delivered_if_needed(
+        &mut self,
+        raft_group: RaftGroupId,
+        applied: u64,
+    ) -> Option<u64> {
+        let undelivered = self.entries.get_mut(&raft_group)?;
+        let is_unreported =
+            undelivered.entries.is_empty() && undelivered.reported < undelivered.last;
+        is_unreported.then(|| undelivered.report(applied)).flatten()
     }
 }
 
 impl Undelivered {
-    fn place(&self, index: u64) -> Result<usize, usize> {
+    fn position(&self, index: u64) -> Result<usize, usize> {
         // Nearly always the last or the first.
         match self.entries.back() {
             Some((last, _)) if *last == index => Ok(self.entries.len() - 1),
@@ -351,19 +362,19 @@ impl Undelivered {
 
     fn hold(&mut self, index: u64) {
         self.last = self.last.max(index);
-        match self.place(index) {
-            Ok(place) => {
-                if let Some((_, count)) = self.entries.get_mut(place) {
+        match self.position(index) {
+            Ok(position) => {
+                if let Some((_, count)) = self.entries.get_mut(position) {
                     *count += 1;
                 }
             }
-            Err(place) => self.entries.insert(place, (index, 1)),
+            Err(position) => self.entries.insert(position, (index, 1)),
         }
     }
 
     fn release(&mut self, index: u64) {
-        if let Ok(place) = self.place(index)
-            && let Some((_, count)) = self.entries.get_mut(place)
+        if let Ok(position) = self.position(index)
+            && let Some((_, count)) = self.entries.get_mut(position)
         {
             *count = count.saturating_sub(1);
         }
@@ -372,10 +383,10 @@ impl Undelivered {
         }
     }
 
-    fn news(&mut self, applied: u64) -> Option<u64> {
+    fn report(&mut self, applied: u64) -> Option<u64> {
         let done = self.entries.front().map_or(applied, |(index, _)| index.saturating_sub(1));
-        (done > self.told).then(|| {
-            self.told = done;
+        (done > self.reported).then(|| {
+            self.reported = done;
             done
         })
     }
@@ -388,49 +399,52 @@ mod tests {
     use super::*;
     use crate::{id::ShardId, settings::Settings};
 
-    const SLOT: SlotId = SlotId(3);
+    const RAFT_GROUP: RaftGroupId = RaftGroupId(3);
 
     fn context() -> Context {
         Context::new(ShardId(0), Arc::new(Settings::default()), [0; 32])
     }
 
     #[test]
-    fn who_was_alone_tells_its_first_followers_that_all_is_delivered() {
+    fn single_node_reports_delivered_index_to_first_follower() {
         let mut completions = Completions::default();
-        assert_eq!(completions.news_if_untold(SLOT, 40), None);
-        completions.meet_followers(SLOT, 40);
-        assert_eq!(completions.news_if_untold(SLOT, 40), Some(40));
-        completions.meet_followers(SLOT, 40);
-        assert_eq!(completions.news_if_untold(SLOT, 40), None);
+        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 40), None);
+        completions.on_new_follower(RAFT_GROUP, 40);
+        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 40), Some(40));
+        completions.on_new_follower(RAFT_GROUP, 40);
+        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 40), None);
     }
 
     #[test]
-    fn followers_hear_of_an_entry_when_all_before_it_is_done() {
+    fn delivered_index_waits_for_earlier_entries() {
         let (mut ctx, mut completions) = (context(), Completions::default());
-        let entry = |index| Completion::Entry(SLOT, index);
+        let entry = |index| Completion::Entry(RAFT_GROUP, index);
         for index in [3, 3, 5] {
             completions.hold(entry(index));
         }
-        assert_eq!(completions.news(SLOT, 5), Some(2));
+        assert_eq!(completions.report_delivered(RAFT_GROUP, 5), Some(2));
         completions.release(&mut ctx, entry(5));
         completions.release(&mut ctx, entry(3));
-        assert_eq!(completions.news(SLOT, 6), None);
+        assert_eq!(completions.report_delivered(RAFT_GROUP, 6), None);
         completions.release(&mut ctx, entry(3));
-        assert_eq!(completions.news_if_untold(SLOT, 6), Some(6));
-        assert_eq!(completions.news(SLOT, 6), None);
+        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 6), Some(6));
+        assert_eq!(completions.report_delivered(RAFT_GROUP, 6), None);
     }
 
     #[test]
-    fn callers_are_answered_once_all_sessions_know() {
+    fn callers_wait_for_all_session_updates() {
         let (mut ctx, mut completions) = (context(), Completions::default());
-        let callers = Completion::Callers(SLOT, 7);
+        let callers = Completion::Callers(RAFT_GROUP, 7);
         completions.hold(callers);
         completions.hold(callers);
         completions.release(&mut ctx, callers);
-        assert!(ctx.local.is_empty());
+        assert!(ctx.tasks.is_empty());
         completions.release(&mut ctx, callers);
-        assert!(matches!(ctx.local.pop_front(), Some(Task::SessionsKnow { slot: SLOT, index: 7 })));
+        assert!(matches!(
+            ctx.tasks.pop_front(),
+            Some(Task::SessionsUpdated { raft_group: RAFT_GROUP, index: 7 })
+        ));
         completions.release(&mut ctx, callers);
-        assert!(ctx.local.is_empty());
+        assert!(ctx.tasks.is_empty());
     }
 }

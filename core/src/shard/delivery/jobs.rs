@@ -5,8 +5,8 @@
 use std::{collections::VecDeque, ops::Deref};
 
 use crate::{
-    envelope::{Except, Part, Parts, Plan},
-    id::{ChannelId, SlotId},
+    envelope::{DeliveryPlan, Except, Part, Parts},
+    id::{ChannelId, RaftGroupId},
     message::SharedMessage,
     shard::{flow::FairQueue, task::Completion},
 };
@@ -15,9 +15,9 @@ use crate::{
 #[derive(Debug)]
 pub(super) enum Recipients {
     /// The whole plan: this shard owns the presence of every recipient.
-    Whole(Plan),
+    Whole(DeliveryPlan),
     /// The subset whose presence this shard owns.
-    Here(Parts),
+    Local(Parts),
 }
 
 impl Deref for Recipients {
@@ -26,7 +26,7 @@ impl Deref for Recipients {
     fn deref(&self) -> &[Part] {
         match self {
             Self::Whole(plan) => plan,
-            Self::Here(parts) => parts,
+            Self::Local(parts) => parts,
         }
     }
 }
@@ -49,8 +49,8 @@ impl Job {
     }
 
     /// Whether any remaining recipient is in this Raft group.
-    pub(super) fn has_part(&self, slot: SlotId) -> bool {
-        self.remaining().iter().any(|part| part.slot == slot)
+    pub(super) fn has_part(&self, raft_group: RaftGroupId) -> bool {
+        self.remaining().iter().any(|part| part.raft_group == raft_group)
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -105,7 +105,7 @@ impl Jobs {
     }
 
     /// Inserts jobs ahead of all others.
-    pub(super) fn put_first(&mut self, mut first: VecDeque<Job>) {
+    pub(super) fn prepend(&mut self, mut first: VecDeque<Job>) {
         first.append(&mut self.take());
         self.new = first;
     }
@@ -120,7 +120,7 @@ mod tests {
         let channel = ChannelId::new(channel, kind::GROUP);
         Job {
             message: Message { seq, channel, ..Message::example() }.into(),
-            parts: Recipients::Here(Parts::new()),
+            parts: Recipients::Local(Parts::new()),
             part: 0,
             is_bulk,
             except: Except::None,
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_direct_message_waits_only_for_its_own_channel() {
+    fn direct_message_waits_only_for_own_channel() {
         let mut jobs = Jobs::default();
         for job in [job("g", 1, true), job("g", 2, false), job("h", 1, true), job("p", 1, false)] {
             jobs.push(job);
@@ -144,12 +144,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_first_goes_before_the_rest_of_its_channel() {
+    fn prepended_job_precedes_its_channel() {
         let mut jobs = Jobs::default();
         jobs.push(job("g", 2, true));
         assert!(jobs.next_direct().is_none());
         jobs.push(job("g", 3, true));
-        jobs.put_first([job("g", 1, false)].into());
+        jobs.prepend([job("g", 1, false)].into());
         assert_eq!(names(|| jobs.next_direct()), ["g1"]);
         assert_eq!(names(|| jobs.next_bulk()), ["g2", "g3"]);
     }

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use super::{
     Delivery,
     jobs::{Job, Recipients},
-    parcels::again,
-    unrouted::To,
+    parcels::exclude_newer_sessions,
+    unrouted::DeliveryTarget,
 };
 use crate::{
-    envelope::{Content, Part, Parts, ShardResponse, Uids},
+    envelope::{BatchContent, Part, Parts, ShardResponse, Uids},
     id::{ChannelId, ConnId, ShardAddr},
     map::Map,
     shard::{
         context::Context,
-        presence::{Presence, Users},
+        presence::{Presence, PresenceTable},
         session::Sessions,
         task::Completion,
     },
@@ -26,8 +26,8 @@ pub(super) const RECIPIENTS_PER_STEP_MAX: usize = 8_192;
 /// The approximate number of presence lookups for bulk messages per turn.
 const LOOKUPS_PER_STEP: usize = 4_096;
 /// Relative costs of scanning an online index and of sending a batch, compared with one lookup.
-const LISTENERS_PER_LOOKUP: usize = 8;
-const LOOKUPS_PER_PARCEL: usize = 16;
+const INDEX_ENTRIES_PER_LOOKUP: usize = 8;
+const LOOKUPS_PER_BATCH: usize = 16;
 
 impl Delivery {
     /// Delivers the messages that have few recipients, in order.
@@ -56,23 +56,23 @@ impl Delivery {
         ctx: &mut Context,
         sessions: &mut Sessions,
         (job, part): (&Job, &Part),
-        users: &Users,
+        users: &PresenceTable,
     ) {
-        let mut here = std::mem::take(&mut self.targets);
-        let mut away = std::mem::take(&mut self.targets_away);
+        let mut local = std::mem::take(&mut self.targets);
+        let mut remote = std::mem::take(&mut self.remote_targets);
         find_listed(job, part, users, |shard, conn| match shard == ctx.me() {
-            true => here.push(conn),
-            false => away.entry(shard).or_default().push(conn),
+            true => local.push(conn),
+            false => remote.entry(shard).or_default().push(conn),
         });
-        if !here.is_empty() {
-            self.push(ctx, sessions, (&job.message, &here), Completion::None);
-            here.clear();
+        if !local.is_empty() {
+            self.push(ctx, sessions, (&job.message, &local), Completion::None);
+            local.clear();
         }
-        for (shard, conns) in away.drain(..) {
-            let content = Content::Push { message: job.message.clone(), conns };
+        for (shard, conns) in remote.drain(..) {
+            let content = BatchContent::Push { message: job.message.clone(), conns };
             self.send_push(ctx, shard, content, (job, std::slice::from_ref(part)));
         }
-        (self.targets, self.targets_away) = (here, away);
+        (self.targets, self.remote_targets) = (local, remote);
     }
 
     /// Resolves the next bulk messages, serving channels round-robin.
@@ -94,19 +94,19 @@ impl Delivery {
     fn push_bulk(&mut self, ctx: &mut Context, presence: &Presence, job: &mut Job) -> usize {
         let (channel, now_ms) = (&job.message.channel, ctx.now.mono_ms);
         let mut targets: Map<ShardAddr, Vec<ConnId>> = Map::default();
-        let mut is_indexed = vec![false; ctx.settings.slot_count.into()];
+        let mut is_indexed = vec![false; ctx.settings.raft_group_count.into()];
         let (mut served, mut cost) = (Parts::new(), 0);
         while cost < LOOKUPS_PER_STEP
             && let Some(part) = job.parts.get(job.part)
         {
             job.part += 1;
             let Some(users) = self.users_or_divert(ctx, presence, job, part) else {
-                cost += LOOKUPS_PER_PARCEL;
+                cost += LOOKUPS_PER_BATCH;
                 continue;
             };
             if let Some(members) = part.uids.as_set() {
-                cost += self.audiences.of(channel).refresh(part.slot, members, users);
-                if let Some(is_indexed) = is_indexed.get_mut(usize::from(part.slot.0)) {
+                cost += self.online_indexes.of(channel).refresh(part.raft_group, members, users);
+                if let Some(is_indexed) = is_indexed.get_mut(usize::from(part.raft_group.0)) {
                     *is_indexed = true;
                 }
             } else {
@@ -116,12 +116,12 @@ impl Delivery {
             served.push(part.clone());
         }
         if is_indexed.contains(&true) {
-            let listeners = self.audiences.listeners(channel, now_ms);
-            cost += listeners.len() / LISTENERS_PER_LOOKUP;
+            let listeners = self.online_indexes.sessions(channel, now_ms);
+            cost += listeners.len() / INDEX_ENTRIES_PER_LOOKUP;
             for run in listeners.chunk_by(|a, b| a.session.shard() == b.session.shard()) {
                 let mut wanted = run.iter().filter(|one| {
-                    is_indexed.get(usize::from(one.slot.0)) == Some(&true)
-                        && !job.except.leaves_out(one.session, one.earliest_ms)
+                    is_indexed.get(usize::from(one.raft_group.0)) == Some(&true)
+                        && !job.except.excludes(one.session, one.earliest_ms)
                 });
                 if let Some(first) = wanted.next() {
                     let conns = targets.entry(first.session.shard()).or_default();
@@ -131,9 +131,10 @@ impl Delivery {
                 }
             }
         }
-        cost += served.len() + targets.len() * LOOKUPS_PER_PARCEL;
+        cost += served.len() + targets.len() * LOOKUPS_PER_BATCH;
         for (shard, conns) in targets {
-            let content = Content::BulkPush { message: job.message.clone(), conns: conns.into() };
+            let content =
+                BatchContent::BulkPush { message: job.message.clone(), conns: conns.into() };
             self.send_push(ctx, shard, content, (job, &served));
         }
         cost
@@ -147,26 +148,29 @@ impl Delivery {
         presence: &'a Presence,
         job: &Job,
         part: &Part,
-    ) -> Option<&'a Users> {
+    ) -> Option<&'a PresenceTable> {
         let Job { message, except, completion, .. } = job;
-        if !ctx.is_home(part.slot) {
-            let to = To::Uids(part.uids.clone());
-            self.not_here(ctx, part.slot, message.clone(), to, *except, *completion);
+        if !ctx.is_presence_owner(part.raft_group) {
+            let to = DeliveryTarget::Uids(part.uids.clone());
+            self.reroute(ctx, part.raft_group, message.clone(), to, *except, *completion);
             return None;
         }
-        let users = presence.users_of(part.slot)?;
-        if self.held.contains_key(&part.slot) || !users.is_open() || !ctx.leads_now(part.slot) {
+        let users = presence.users_of(part.raft_group)?;
+        if self.held.contains_key(&part.raft_group)
+            || !users.is_open()
+            || !ctx.has_lease(part.raft_group)
+        {
             self.completions.hold(*completion);
-            self.held.entry(part.slot).or_default().push_back(Job {
+            self.held.entry(part.raft_group).or_default().push_back(Job {
                 message: message.clone(),
-                parts: Recipients::Here([part.clone()].into()),
+                parts: Recipients::Local([part.clone()].into()),
                 part: 0,
-                except: again(*except, ctx.now.clock_ms()),
+                except: exclude_newer_sessions(*except, ctx.now.clock_ms()),
                 ..*job
             });
             return None;
         }
-        self.completions.await_endings(ctx, job, part);
+        self.completions.await_closes(ctx, job, part);
         Some(users)
     }
 
@@ -177,26 +181,33 @@ impl Delivery {
         presence: &Presence,
         (channel, part): (&ChannelId, &Part),
     ) -> ShardResponse {
-        let slot = part.slot;
-        let users = presence.users_of(slot).filter(|users| users.is_open() && ctx.leads_now(slot));
+        let raft_group = part.raft_group;
+        let users = presence
+            .users_of(raft_group)
+            .filter(|users| users.is_open() && ctx.has_lease(raft_group));
         let (Some(users), Some(members)) = (users, part.uids.as_set()) else {
             return ShardResponse::NotLeader;
         };
-        self.audiences.of(channel).refresh(slot, members, users);
-        let listeners = self.audiences.listeners(channel, ctx.now.mono_ms).iter();
-        let masters = listeners.filter(|one| one.slot == slot && one.is_master);
+        self.online_indexes.of(channel).refresh(raft_group, members, users);
+        let listeners = self.online_indexes.sessions(channel, ctx.now.mono_ms).iter();
+        let masters = listeners.filter(|one| one.raft_group == raft_group && one.is_master);
         ShardResponse::Uids(masters.map(|one| Arc::clone(&one.uid)).collect())
     }
 }
 
 /// Looks up each uid of a list.
-fn find_listed(job: &Job, part: &Part, users: &Users, mut found: impl FnMut(ShardAddr, ConnId)) {
+fn find_listed(
+    job: &Job,
+    part: &Part,
+    users: &PresenceTable,
+    mut found: impl FnMut(ShardAddr, ConnId),
+) {
     let Uids::List(uids) = &part.uids else {
         return;
     };
     for uid in &**uids {
         for known in users.sessions_of(uid) {
-            if !job.except.leaves_out(known.session, known.earliest_ms()) {
+            if !job.except.excludes(known.session, known.earliest_ms()) {
                 found(known.session.shard(), known.session.conn);
             }
         }

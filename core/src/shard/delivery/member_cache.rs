@@ -4,7 +4,7 @@
 
 use crate::{
     envelope::{MemberDelta, Part, SetVersion, Uids},
-    id::{ChannelId, SlotId},
+    id::{ChannelId, RaftGroupId},
     map::Map,
     members::{Difference, MemberSet},
 };
@@ -51,7 +51,7 @@ pub(super) fn evict<T>(
 }
 
 /// A channel's member sets and their versions.
-type Sets = Map<SlotId, (MemberSet, u64)>;
+type Sets = Map<RaftGroupId, (MemberSet, u64)>;
 
 #[derive(Debug, Default)]
 pub(super) struct MemberCache(Map<ChannelId, Cached<Sets>>);
@@ -60,12 +60,12 @@ impl MemberCache {
     /// Sender: the deltas that bring the receiver to `members`, and the version it has after them.
     pub(super) fn advance(
         &mut self,
-        (channel, slot): (&ChannelId, SlotId),
+        (channel, raft_group): (&ChannelId, RaftGroupId),
         members: &MemberSet,
         now_ms: u64,
     ) -> (Vec<MemberDelta>, SetVersion) {
         let cached = self.0.entry(channel.clone()).or_default();
-        let (known, version) = cached.value.entry(slot).or_default();
+        let (known, version) = cached.value.entry(raft_group).or_default();
         let Difference { added, removed } = known.difference_to(members);
         (cached.used_ms, cached.size) = (now_ms, cached.size + members.size() - known.size());
         *known = members.clone();
@@ -78,10 +78,10 @@ impl MemberCache {
                 size += 8 + uid.len();
                 if is_added { added.push(uid) } else { removed.push(uid) }
             }
-            deltas.push(MemberDelta { channel: channel.clone(), slot, added, removed });
+            deltas.push(MemberDelta { channel: channel.clone(), raft_group, added, removed });
             *version += 1;
         }
-        (deltas, SetVersion { slot, version: *version })
+        (deltas, SetVersion { raft_group, version: *version })
     }
 
     /// Sender: returns the channels that the receiver must forget too.
@@ -91,9 +91,9 @@ impl MemberCache {
 
     /// Receiver: applies the next delta.
     pub(super) fn apply(&mut self, delta: MemberDelta) {
-        let MemberDelta { channel, slot, added, removed } = delta;
+        let MemberDelta { channel, raft_group, added, removed } = delta;
         let cached = self.0.entry(channel).or_default();
-        let (known, version) = cached.value.entry(slot).or_default();
+        let (known, version) = cached.value.entry(raft_group).or_default();
         let members = known.changed(Difference { added, removed });
         cached.size = cached.size + members.size() - known.size();
         (*known, *version) = (members, *version + 1);
@@ -101,9 +101,10 @@ impl MemberCache {
 
     /// Receiver: `None` if the two caches disagree.
     pub(super) fn get(&self, channel: &ChannelId, set: SetVersion) -> Option<Part> {
-        let known = self.0.get(channel).and_then(|cached| cached.value.get(&set.slot));
+        let known = self.0.get(channel).and_then(|cached| cached.value.get(&set.raft_group));
         let (members, version) = known.cloned().unwrap_or_default();
-        (version == set.version).then_some(Part { slot: set.slot, uids: Uids::Set(members) })
+        (version == set.version)
+            .then_some(Part { raft_group: set.raft_group, uids: Uids::Set(members) })
     }
 
     pub(super) fn forget(&mut self, channel: &ChannelId) {

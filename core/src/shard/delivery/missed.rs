@@ -7,140 +7,147 @@
 //! shard now or after this node has failed. A leader change therefore loses no record of a miss.
 
 use crate::{
-    envelope::{Content, Envelope},
-    id::{ConnId, NodeId, ShardAddr, ShardId, SlotId},
+    envelope::{BatchContent, Envelope},
+    id::{ConnId, NodeId, RaftGroupId, ShardAddr, ShardId},
     map::Set,
     shard::{context::Context, delivery::Delivery, task::Completion},
 };
 
 /// A shard and the incarnation of its node.
-pub(super) type Source = (ShardAddr, u64);
+pub(super) type ShardIncarnation = (ShardAddr, u64);
 
 /// The sessions of one shard that missed pushes. Bounded by the numbers of its sessions and of Raft
 /// groups.
 #[derive(Debug, Default)]
 pub(super) struct Missed {
     conns: Set<ConnId>,
-    slots: Set<SlotId>,
+    raft_groups: Set<RaftGroupId>,
 }
 
 impl Delivery {
     /// Records that a batch for sessions on an unreachable shard was dropped.
-    pub(crate) fn miss_content(&mut self, ctx: &mut Context, at: ShardAddr, content: Content) {
+    pub(crate) fn miss_content(&mut self, ctx: &mut Context, at: ShardAddr, content: BatchContent) {
         match content {
-            Content::Push { conns, .. } => self.miss(ctx, at, conns.into_vec(), Vec::new()),
-            Content::BulkPush { conns, .. } => self.miss(ctx, at, conns.to_vec(), Vec::new()),
-            Content::Kick { conn, .. } | Content::SendBan { conn, .. } => {
-                self.miss(ctx, at, vec![conn], Vec::new());
+            BatchContent::Push { conns, .. } => {
+                self.mark_missed(ctx, at, conns.into_vec(), Vec::new())
             }
-            Content::EndSessions { conns, slots } => self.miss(ctx, at, conns, slots),
+            BatchContent::BulkPush { conns, .. } => {
+                self.mark_missed(ctx, at, conns.to_vec(), Vec::new())
+            }
+            BatchContent::Kick { conn, .. } | BatchContent::SendBan { conn, .. } => {
+                self.mark_missed(ctx, at, vec![conn], Vec::new());
+            }
+            BatchContent::CloseSessions { conns, raft_groups } => {
+                self.mark_missed(ctx, at, conns, raft_groups)
+            }
             // Sent again when the node reconnects.
-            Content::Systems { .. } => {}
+            BatchContent::SystemAccounts { .. } => {}
             // At worst, the device receives acknowledged command messages again.
-            Content::DeviceNamed { .. } => {}
-            Content::Deliver { .. }
-            | Content::FanOut { .. }
-            | Content::DeliverCached { .. }
-            | Content::Members(_)
-            | Content::ForgetMembers { .. }
-            | Content::FindOnline { .. }
-            | Content::FindOnlineCached { .. } => {}
+            BatchContent::DeviceRegistered { .. } => {}
+            BatchContent::Deliver { .. }
+            | BatchContent::FanOut { .. }
+            | BatchContent::DeliverCached { .. }
+            | BatchContent::Members(_)
+            | BatchContent::EvictMembers { .. }
+            | BatchContent::FindOnline { .. }
+            | BatchContent::FindOnlineCached { .. } => {}
         }
     }
 
     /// Handles pushes missed by these connections and by the users of these Raft groups.
-    pub(crate) fn miss(
+    pub(crate) fn mark_missed(
         &mut self,
         ctx: &mut Context,
         at: ShardAddr,
         conns: Vec<ConnId>,
-        slots: Vec<SlotId>,
+        raft_groups: Vec<RaftGroupId>,
     ) {
         let peer = ctx.routing.peer(at.node);
         let source = (at, peer.map_or(0, |peer| peer.incarnation));
         if at.node == ctx.settings.node || peer.is_some_and(|peer| !peer.dead) {
             if peer.is_some_and(|peer| !peer.up) {
-                self.tell_others(ctx, source, &conns, &slots);
+                self.report_to_peers(ctx, source, &conns, &raft_groups);
             }
-            return self.end_sessions(ctx, at, conns, slots);
+            return self.close_sessions(ctx, at, conns, raft_groups);
         }
-        let (conns, slots) = self.note_missed(source, conns, slots);
-        self.tell_others(ctx, source, &conns, &slots);
+        let (conns, raft_groups) = self.record_missed(source, conns, raft_groups);
+        self.report_to_peers(ctx, source, &conns, &raft_groups);
     }
 
     /// Instructs a shard to close sessions. Until it has, messages to users of these Raft groups
     /// remain retained, because the next leader may know the sessions.
-    fn end_sessions(
+    fn close_sessions(
         &mut self,
         ctx: &mut Context,
         at: ShardAddr,
         conns: Vec<ConnId>,
-        slots: Vec<SlotId>,
+        raft_groups: Vec<RaftGroupId>,
     ) {
-        let completion = if at.node == ctx.settings.node || slots.is_empty() {
+        let completion = if at.node == ctx.settings.node || raft_groups.is_empty() {
             Completion::None
         } else {
-            self.completions.endings.begin(at, slots.clone())
+            self.completions.pending_closes.begin(at, raft_groups.clone())
         };
-        self.send_parcel(ctx, at, Content::EndSessions { conns, slots }, completion);
+        self.send_batch(ctx, at, BatchContent::CloseSessions { conns, raft_groups }, completion);
     }
 
     /// Records misses and returns those that are new.
-    fn note_missed(
+    fn record_missed(
         &mut self,
-        source: Source,
+        source: ShardIncarnation,
         mut conns: Vec<ConnId>,
-        mut slots: Vec<SlotId>,
-    ) -> (Vec<ConnId>, Vec<SlotId>) {
+        mut raft_groups: Vec<RaftGroupId>,
+    ) -> (Vec<ConnId>, Vec<RaftGroupId>) {
         let missed = self.missed.entry(source).or_default();
         conns.retain(|conn| missed.conns.insert(*conn));
-        slots.retain(|slot| missed.slots.insert(*slot));
-        (conns, slots)
+        raft_groups.retain(|raft_group| missed.raft_groups.insert(*raft_group));
+        (conns, raft_groups)
     }
 
     /// Reports misses to all peers, since one of them may reach the shard.
-    fn tell_others(
+    fn report_to_peers(
         &mut self,
         ctx: &mut Context,
-        source: Source,
+        source: ShardIncarnation,
         conns: &[ConnId],
-        slots: &[SlotId],
+        raft_groups: &[RaftGroupId],
     ) {
-        if conns.is_empty() && slots.is_empty() {
+        if conns.is_empty() && raft_groups.is_empty() {
             return;
         }
         let others: Vec<NodeId> = ctx.routing.peers().map(|(node, _)| node).collect();
         for other in others {
-            self.tell_other(ctx, other, source, conns, slots);
+            self.report_to_peer(ctx, other, source, conns, raft_groups);
         }
     }
 
-    fn tell_other(
+    fn report_to_peer(
         &mut self,
         ctx: &mut Context,
         other: NodeId,
-        (at, incarnation): Source,
+        (at, incarnation): ShardIncarnation,
         conns: &[ConnId],
-        slots: &[SlotId],
+        raft_groups: &[RaftGroupId],
     ) {
-        let peer = ctx.routing.peer(other).filter(|peer| peer.up && peer.reads >= Some(1));
+        let peer =
+            ctx.routing.peer(other).filter(|peer| peer.up && peer.envelope_version >= Some(1));
         if let Some(peer) = peer
             && other != at.node
         {
             let shard = ShardId(at.shard.0 % peer.shard_count.max(1));
-            let (conns, slots) = (conns.to_vec(), slots.to_vec());
-            let word = Envelope::Missed { at, incarnation, conns, slots };
-            ctx.send_to(ShardAddr { node: other, shard }, word);
+            let (conns, raft_groups) = (conns.to_vec(), raft_groups.to_vec());
+            let envelope = Envelope::Missed { at, incarnation, conns, raft_groups };
+            ctx.send_to(ShardAddr { node: other, shard }, envelope);
         }
     }
 
     /// Sends all recorded misses to a peer, which may reach shards that this node cannot.
     pub(crate) fn share_missed(&mut self, ctx: &mut Context, with: NodeId) {
         let missed = std::mem::take(&mut self.missed);
-        for (source, Missed { conns, slots }) in &missed {
+        for (source, Missed { conns, raft_groups }) in &missed {
             let conns: Vec<ConnId> = conns.iter().copied().collect();
-            let slots: Vec<SlotId> = slots.iter().copied().collect();
-            self.tell_other(ctx, with, *source, &conns, &slots);
+            let raft_groups: Vec<RaftGroupId> = raft_groups.iter().copied().collect();
+            self.report_to_peer(ctx, with, *source, &conns, &raft_groups);
         }
         self.missed = missed;
     }
@@ -149,33 +156,39 @@ impl Delivery {
     pub(crate) fn on_missed(
         &mut self,
         ctx: &mut Context,
-        (at, incarnation): Source,
+        (at, incarnation): ShardIncarnation,
         conns: Vec<ConnId>,
-        slots: Vec<SlotId>,
+        raft_groups: Vec<RaftGroupId>,
     ) {
         match ctx.routing.peer(at.node) {
             Some(peer) if peer.up => {
                 // A restarted node has none of its earlier sessions.
                 if peer.incarnation == incarnation {
-                    self.end_sessions(ctx, at, conns, slots);
+                    self.close_sessions(ctx, at, conns, raft_groups);
                 }
             }
             Some(_) | None => {
-                self.note_missed((at, incarnation), conns, slots);
+                self.record_missed((at, incarnation), conns, raft_groups);
             }
         }
     }
 
     /// Closes the sessions that missed pushes on a node that has reconnected in the same
     /// incarnation.
-    pub(crate) fn tell_missed(&mut self, ctx: &mut Context, node: NodeId, incarnation: u64) {
+    pub(crate) fn close_missed(&mut self, ctx: &mut Context, node: NodeId, incarnation: u64) {
         let sources = self.missed.keys();
-        let sources: Vec<Source> = sources.filter(|(at, _)| at.node == node).copied().collect();
+        let sources: Vec<ShardIncarnation> =
+            sources.filter(|(at, _)| at.node == node).copied().collect();
         for source in sources {
-            if let Some(Missed { conns, slots }) = self.missed.swap_remove(&source)
+            if let Some(Missed { conns, raft_groups }) = self.missed.swap_remove(&source)
                 && source.1 == incarnation
             {
-                self.miss(ctx, source.0, conns.into_iter().collect(), slots.into_iter().collect());
+                self.mark_missed(
+                    ctx,
+                    source.0,
+                    conns.into_iter().collect(),
+                    raft_groups.into_iter().collect(),
+                );
             }
         }
     }

@@ -30,25 +30,25 @@ use std::collections::VecDeque;
 
 pub(crate) use self::completion::Completions;
 use self::{
-    audience::Audiences,
+    audience::OnlineIndexes,
     jobs::{Job, Jobs, Recipients},
-    missed::{Missed, Source},
+    missed::{Missed, ShardIncarnation},
     outgoing::Outgoing,
-    parcels::again,
+    parcels::exclude_newer_sessions,
     pushes::Push,
-    unrouted::{Line, To},
+    unrouted::{DeliveryTarget, UnroutedQueue},
 };
 use super::{
     context::Context,
     flow::{self, FairQueue},
-    store::Store,
+    store::StateCache,
     task::{Completion, FanOut, Task},
 };
 use crate::{
     budget::Queue,
     channel_info::kind::{self, is_pair},
-    envelope::{Conns, Content, Epoch, Except, Part, Parts, Plan, Receipt},
-    id::{ChannelId, ConnId, ShardAddr, SlotId, pair_of},
+    envelope::{BatchContent, Conns, DeliveryPlan, Epoch, Except, Part, Parts, Receipt},
+    id::{ChannelId, ConnId, RaftGroupId, ShardAddr, pair_of},
     map::Map,
     message::SharedMessage,
 };
@@ -61,7 +61,7 @@ const JOBS_MAX: usize = 65_536;
 pub(crate) struct Delivery {
     /// Messages for users that this shard leads.
     jobs: Jobs,
-    audiences: Audiences,
+    online_indexes: OnlineIndexes,
     /// Messages for many connections of this shard.
     pushes: FairQueue<ChannelId, Push>,
     /// The number of queued pushes that no window waits for.
@@ -69,22 +69,22 @@ pub(crate) struct Delivery {
     /// The remaining budget of direct-message recipients in this turn.
     recipients_left: usize,
     /// Jobs for Raft groups whose presence is not complete yet.
-    held: Map<SlotId, VecDeque<Job>>,
+    held: Map<RaftGroupId, VecDeque<Job>>,
     /// Reusable buffers: local connections, remote connections, and recipients by presence owner.
     targets: Vec<ConnId>,
-    targets_away: Map<ShardAddr, Conns>,
-    parts_away: Vec<(ShardAddr, Parts)>,
+    remote_targets: Map<ShardAddr, Conns>,
+    remote_parts: Vec<(ShardAddr, Parts)>,
     pub(crate) completions: Completions,
     /// The deadline for sending pending receipts.
     receipts_due_ms: Option<u64>,
     /// Delivery batches by destination shard.
     outgoing: Map<ShardAddr, Outgoing>,
     /// Deliveries to Raft groups with no known leader.
-    unrouted: Map<SlotId, Line>,
+    unrouted: Map<RaftGroupId, UnroutedQueue>,
     /// By Raft group and sender: the epoch up to which batches are returned.
-    refused: Map<(SlotId, ShardAddr), Epoch>,
+    returned: Map<(RaftGroupId, ShardAddr), Epoch>,
     /// Sessions on unreachable shards that have missed pushes.
-    missed: Map<Source, Missed>,
+    missed: Map<ShardIncarnation, Missed>,
     /// The number of unacknowledged batches plus unrouted deliveries.
     count: usize,
     unrouted_count: usize,
@@ -107,7 +107,7 @@ impl Delivery {
 
     /// Bytes queued here, apart from what channel windows account for.
     pub(crate) fn size(&self) -> usize {
-        let unrouted: usize = self.unrouted.values().map(Line::size).sum();
+        let unrouted: usize = self.unrouted.values().map(UnroutedQueue::size).sum();
         self.direct_size
             + self.stalled_size
             + unrouted
@@ -130,14 +130,14 @@ impl Delivery {
 
     /// The number of unacknowledged batches. Unrouted deliveries are excluded, so that a leaderless
     /// Raft group does not affect the others.
-    pub(crate) fn moving_count(&self) -> usize {
+    pub(crate) fn in_flight_count(&self) -> usize {
         self.count - self.unrouted_count
     }
 
     /// Whether deliveries to this Raft group are waiting for a leader. Later ones must not overtake
     /// them.
-    fn has_unrouted(&self, slot: SlotId) -> bool {
-        !self.unrouted.is_empty() && self.unrouted.contains_key(&slot)
+    fn has_unrouted(&self, raft_group: RaftGroupId) -> bool {
+        !self.unrouted.is_empty() && self.unrouted.contains_key(&raft_group)
     }
 
     /// Delivers a stored or transient message to `recipients`, or to its channel's recipients if
@@ -145,38 +145,38 @@ impl Delivery {
     pub(crate) fn deliver(
         &mut self,
         ctx: &mut Context,
-        store: &mut Store,
-        (message, recipients): (SharedMessage, Option<Plan>),
+        cache: &mut StateCache,
+        (message, recipients): (SharedMessage, Option<DeliveryPlan>),
         (except, completion): (Except, Completion),
     ) {
         let count = match &recipients {
             Some(plan) => Part::count(plan),
             None if is_pair(message.channel.kind) => 2,
-            None => store
+            None => cache
                 .loaded_channel(&message.channel)
                 .map_or(flow::UNKNOWN_RECIPIENTS, |channel| channel.recipient_estimate()),
         };
         if !flow::is_windowed(&message, count) {
-            return self.route(ctx, store, (message, recipients), (except, completion));
+            return self.route(ctx, cache, (message, recipients), (except, completion));
         }
         let completion = self.completions.enter_window(ctx, (&message, count), completion);
-        self.route(ctx, store, (message, recipients), (except, completion));
+        self.route(ctx, cache, (message, recipients), (except, completion));
         self.completions.release(ctx, completion);
     }
 
     fn route(
         &mut self,
         ctx: &mut Context,
-        store: &mut Store,
-        (message, recipients): (SharedMessage, Option<Plan>),
+        cache: &mut StateCache,
+        (message, recipients): (SharedMessage, Option<DeliveryPlan>),
         (except, completion): (Except, Completion),
     ) {
-        let group_count = ctx.settings.slot_count;
+        let group_count = ctx.settings.raft_group_count;
         let plan = match recipients {
             Some(plan) => plan,
             None => match message.channel.command_base() {
                 Some(base) => return self.deliver_to_base(ctx, message, base, except, completion),
-                None => match store.loaded_channel(&message.channel) {
+                None => match cache.loaded_channel(&message.channel) {
                     Some(channel) => channel.plan(&ctx.settings),
                     None if is_pair(message.channel.kind) => {
                         Part::plan(pair_of(&message.channel.id), group_count)
@@ -186,25 +186,32 @@ impl Delivery {
                     None => {
                         let base = message.channel.clone();
                         let fan_out = FanOut { message, base, except, completion };
-                        return self.fan_out(ctx, store, fan_out);
+                        return self.fan_out(ctx, cache, fan_out);
                     }
                 },
             },
         };
         if plan.is_empty() {
-            hint_at_nobody(ctx, &message);
+            warn_no_recipients(ctx, &message);
         }
         self.deliver_plan(ctx, &message, &plan, (except, completion));
     }
 
     /// Delivers to the recipients of a channel that may need loading: the message's own, or a
     /// command message's base channel.
-    pub(crate) fn fan_out(&mut self, ctx: &mut Context, store: &mut Store, fan_out: FanOut) {
+    pub(crate) fn fan_out(&mut self, ctx: &mut Context, cache: &mut StateCache, fan_out: FanOut) {
         let FanOut { message, base, except, completion } = fan_out;
-        let group_count = ctx.settings.slot_count;
-        let slot = base.slot(group_count);
-        if !ctx.is_home(slot) {
-            return self.not_here(ctx, slot, message, To::Base(base), except, completion);
+        let group_count = ctx.settings.raft_group_count;
+        let raft_group = base.raft_group(group_count);
+        if !ctx.is_presence_owner(raft_group) {
+            return self.reroute(
+                ctx,
+                raft_group,
+                message,
+                DeliveryTarget::Base(base),
+                except,
+                completion,
+            );
         }
         let plan = if is_pair(base.kind) {
             Part::plan(pair_of(&base.id), group_count)
@@ -213,14 +220,14 @@ impl Delivery {
                 let (message, base) = (message.clone(), base.clone());
                 Task::FanOut(Box::new(FanOut { message, base, except, completion }))
             };
-            match store.channel(ctx, &base, again) {
+            match cache.channel(ctx, &base, again) {
                 Some(channel) => channel.plan(&ctx.settings),
                 None => return self.completions.hold(completion),
             }
         };
         self.deliver_plan(ctx, &message, &plan, (except, completion));
         if message.is_stored() && message.channel != base {
-            ctx.local.push_back(Task::CommandDelivered { base, seq: message.seq });
+            ctx.tasks.push_back(Task::CommandDelivered { base, seq: message.seq });
         }
     }
 
@@ -230,10 +237,12 @@ impl Delivery {
         &mut self,
         ctx: &mut Context,
         message: &SharedMessage,
-        plan: &Plan,
+        plan: &DeliveryPlan,
         (except, completion): (Except, Completion),
     ) {
-        let is_here = |part: &Part| ctx.is_home(part.slot) && !self.has_unrouted(part.slot);
+        let is_here = |part: &Part| {
+            ctx.is_presence_owner(part.raft_group) && !self.has_unrouted(part.raft_group)
+        };
         if plan.iter().all(is_here) {
             self.add_job(
                 ctx,
@@ -256,31 +265,32 @@ impl Delivery {
         self.completions.hold(completion);
         let is_bulk = Part::is_bulk(&parts, ctx.settings.direct_recipients_max)
             || flow::has_large_payload(&message);
-        let except = if is_bulk { again(except, ctx.now.clock_ms()) } else { except };
+        let except =
+            if is_bulk { exclude_newer_sessions(except, ctx.now.clock_ms()) } else { except };
         self.jobs.push(Job { message, parts, part: 0, is_bulk, except, completion });
     }
 
     // ---- presence and leadership changes ----
 
     /// Resumes the jobs that waited for a Raft group's presence, ahead of all later jobs.
-    pub(crate) fn release_held(&mut self, slot: SlotId) {
-        if let Some(held) = self.held.swap_remove(&slot) {
-            self.jobs.put_first(held);
+    pub(crate) fn release_held(&mut self, raft_group: RaftGroupId) {
+        if let Some(held) = self.held.swap_remove(&raft_group) {
+            self.jobs.prepend(held);
         }
     }
 
     /// Reroutes a Raft group's queued deliveries, ahead of any later ones. Called when this shard
     /// steps down, or learns of a leader with a higher term before its replica does.
-    pub(crate) fn leave_slot(&mut self, ctx: &mut Context, slot: SlotId) {
-        self.audiences.forget_slot(slot);
-        self.take_back_pushes(ctx, slot);
-        for job in self.held.swap_remove(&slot).unwrap_or_default() {
-            let job = self.turn_away(ctx, job, slot);
+    pub(crate) fn leave_raft_group(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        self.online_indexes.forget_raft_group(raft_group);
+        self.reclaim_pushes(ctx, raft_group);
+        for job in self.held.swap_remove(&raft_group).unwrap_or_default() {
+            let job = self.reroute_job(ctx, job, raft_group);
             self.completions.release(ctx, job.completion);
         }
         for mut job in self.jobs.take() {
-            if job.has_part(slot) {
-                job = self.turn_away(ctx, job, slot);
+            if job.has_part(raft_group) {
+                job = self.reroute_job(ctx, job, raft_group);
             }
             if job.is_done() {
                 self.completions.release(ctx, job.completion);
@@ -291,13 +301,14 @@ impl Delivery {
     }
 
     /// Reroutes a job's recipients in the given Raft group, and returns the rest of the job.
-    fn turn_away(&mut self, ctx: &mut Context, mut job: Job, slot: SlotId) -> Job {
+    fn reroute_job(&mut self, ctx: &mut Context, mut job: Job, raft_group: RaftGroupId) -> Job {
         let left = job.remaining().iter();
-        let (away, rest): (Parts, Parts) = left.cloned().partition(|part| part.slot == slot);
-        (job.parts, job.part) = (Recipients::Here(rest), 0);
-        for part in away {
-            let (message, to) = (job.message.clone(), To::Uids(part.uids));
-            self.not_here(ctx, part.slot, message, to, job.except, job.completion);
+        let (rerouted, rest): (Parts, Parts) =
+            left.cloned().partition(|part| part.raft_group == raft_group);
+        (job.parts, job.part) = (Recipients::Local(rest), 0);
+        for part in rerouted {
+            let (message, to) = (job.message.clone(), DeliveryTarget::Uids(part.uids));
+            self.reroute(ctx, part.raft_group, message, to, job.except, job.completion);
         }
         job
     }
@@ -306,17 +317,17 @@ impl Delivery {
 
     /// Accepts a batch if it is next in sequence. The caller must process the content and then
     /// release the completion.
-    pub(crate) fn take_parcel(
+    pub(crate) fn accept_batch(
         &mut self,
         ctx: &mut Context,
         receipt: Option<Receipt>,
-        content: Content,
-    ) -> Option<(Content, Completion)> {
-        let content = content.turned(ctx.now.clock_ms());
+        content: BatchContent,
+    ) -> Option<(BatchContent, Completion)> {
+        let content = content.flip_time(ctx.now.clock_ms());
         match receipt {
             None => Some((content, Completion::None)),
-            Some(receipt) if self.completions.take_in(ctx, &receipt, &content) => {
-                let completion = Completion::Parcel(receipt);
+            Some(receipt) if self.completions.accept(ctx, &receipt, &content) => {
+                let completion = Completion::Batch(receipt);
                 let content = self.resolve_members(ctx, receipt, content);
                 if content.is_none() {
                     self.completions.release(ctx, completion);
@@ -333,37 +344,43 @@ impl Delivery {
         &mut self,
         ctx: &mut Context,
         receipt: Receipt,
-        content: Content,
-    ) -> Option<Content> {
+        content: BatchContent,
+    ) -> Option<BatchContent> {
         match content {
-            Content::Members(delta) => self.completions.members_from(receipt.from)?.apply(*delta),
-            Content::ForgetMembers { channels } => {
+            BatchContent::Members(delta) => {
+                self.completions.members_from(receipt.from)?.apply(*delta)
+            }
+            BatchContent::EvictMembers { channels } => {
                 let cache = self.completions.members_from(receipt.from)?;
                 channels.iter().for_each(|channel| cache.forget(channel));
             }
-            Content::DeliverCached { message, sets, except } => {
+            BatchContent::DeliverCached { message, sets, except } => {
                 let cache = self.completions.members_from(receipt.from)?;
                 match sets.iter().map(|set| cache.get(&message.channel, *set)).collect() {
-                    Some(parts) => return Some(Content::Deliver { message, parts, except }),
-                    None => self.give_back(ctx, receipt, sets.iter().map(|set| set.slot).collect()),
+                    Some(parts) => return Some(BatchContent::Deliver { message, parts, except }),
+                    None => self.return_to_sender(
+                        ctx,
+                        receipt,
+                        sets.iter().map(|set| set.raft_group).collect(),
+                    ),
                 }
             }
-            Content::FindOnlineCached { id, channel, set } => {
+            BatchContent::FindOnlineCached { id, channel, set } => {
                 match self.completions.members_from(receipt.from)?.get(&channel, set) {
-                    Some(part) => return Some(Content::FindOnline { id, channel, part }),
-                    None => self.give_back(ctx, receipt, vec![set.slot]),
+                    Some(part) => return Some(BatchContent::FindOnline { id, channel, part }),
+                    None => self.return_to_sender(ctx, receipt, vec![set.raft_group]),
                 }
             }
-            Content::Deliver { .. }
-            | Content::FanOut { .. }
-            | Content::Push { .. }
-            | Content::BulkPush { .. }
-            | Content::FindOnline { .. }
-            | Content::Kick { .. }
-            | Content::EndSessions { .. }
-            | Content::SendBan { .. }
-            | Content::Systems { .. }
-            | Content::DeviceNamed { .. } => return Some(content),
+            BatchContent::Deliver { .. }
+            | BatchContent::FanOut { .. }
+            | BatchContent::Push { .. }
+            | BatchContent::BulkPush { .. }
+            | BatchContent::FindOnline { .. }
+            | BatchContent::Kick { .. }
+            | BatchContent::CloseSessions { .. }
+            | BatchContent::SendBan { .. }
+            | BatchContent::SystemAccounts { .. }
+            | BatchContent::DeviceRegistered { .. } => return Some(content),
         }
         None
     }
@@ -375,54 +392,62 @@ impl Delivery {
         (message, mut parts): (SharedMessage, Parts),
         (except, completion): (Except, Completion),
     ) {
-        if let Completion::Parcel(receipt) = completion {
-            let slots = parts.iter().map(|part| part.slot);
-            let back: Vec<SlotId> =
-                slots.filter(|slot| self.is_given_back(*slot, &receipt)).collect();
-            if !back.is_empty() {
-                parts.retain(|part| !back.contains(&part.slot));
-                self.give_back(ctx, receipt, back);
+        if let Completion::Batch(receipt) = completion {
+            let raft_groups = parts.iter().map(|part| part.raft_group);
+            let returned: Vec<RaftGroupId> =
+                raft_groups.filter(|raft_group| self.is_returned(*raft_group, &receipt)).collect();
+            if !returned.is_empty() {
+                parts.retain(|part| !returned.contains(&part.raft_group));
+                self.return_to_sender(ctx, receipt, returned);
             }
         }
         if !parts.is_empty() {
-            self.add_job(ctx, (message, Recipients::Here(parts)), (except, completion));
+            self.add_job(ctx, (message, Recipients::Local(parts)), (except, completion));
         }
     }
 
     /// Handles a message for the members of a channel that this shard should lead.
-    pub(crate) fn on_fan_out(&mut self, ctx: &mut Context, store: &mut Store, fan_out: FanOut) {
-        let slot = fan_out.base.slot(ctx.settings.slot_count);
+    pub(crate) fn on_fan_out(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        fan_out: FanOut,
+    ) {
+        let raft_group = fan_out.base.raft_group(ctx.settings.raft_group_count);
         match fan_out.completion {
-            Completion::Parcel(receipt) if self.is_given_back(slot, &receipt) => {
-                self.give_back(ctx, receipt, vec![slot]);
+            Completion::Batch(receipt) if self.is_returned(raft_group, &receipt) => {
+                self.return_to_sender(ctx, receipt, vec![raft_group]);
             }
             Completion::None
             | Completion::Entry(..)
             | Completion::Message(_)
             | Completion::Callers(..)
-            | Completion::Parcel(_)
-            | Completion::Ended(_) => self.fan_out(ctx, store, fan_out),
+            | Completion::Batch(_)
+            | Completion::SessionsClosed(_) => self.fan_out(ctx, cache, fan_out),
         }
     }
 
-    fn is_given_back(&self, slot: SlotId, receipt: &Receipt) -> bool {
-        let refused = self.refused.get(&(slot, receipt.from));
-        refused.is_some_and(|epoch| receipt.epoch.is_until(*epoch))
+    fn is_returned(&self, raft_group: RaftGroupId, receipt: &Receipt) -> bool {
+        let rejected = self.returned.get(&(raft_group, receipt.from));
+        rejected.is_some_and(|epoch| receipt.epoch.is_at_or_before(*epoch))
     }
 }
 
 /// Logs the likely cause when a send was reported as successful but has no recipients.
-fn hint_at_nobody(ctx: &mut Context, message: &SharedMessage) {
+fn warn_no_recipients(ctx: &mut Context, message: &SharedMessage) {
     let channel = &message.channel;
     if matches!(channel.kind, kind::LIVE | kind::TEMP) || message.is_event() {
         return;
     }
-    ctx.hint(channel, || {
-        let why = match channel.kind {
+    ctx.warn_throttled(channel, || {
+        let reason = match channel.kind {
             0 => "the request had no channel_type",
             _ => "the channel has no members; add them with /channel or /channel/subscriber_add",
         };
         let id: String = channel.id.chars().take(64).collect();
-        format!("message has no recipients channel={id:?} channel_type={} reason={why:?}", channel.kind)
+        format!(
+            "message has no recipients channel={id:?} channel_type={} reason={reason:?}",
+            channel.kind
+        )
     });
 }

@@ -9,10 +9,10 @@ use std::collections::VecDeque;
 
 use super::{
     member_cache::MemberCache,
-    parcels::{Kept, again},
+    parcels::{RetainedBatch, exclude_newer_sessions},
 };
 use crate::{
-    envelope::{Content, Envelope, Epoch, Part, Receipt, SetVersion},
+    envelope::{BatchContent, Envelope, Epoch, Part, Receipt, SetVersion},
     id::{ChannelId, ShardAddr},
     link,
     settings::Settings,
@@ -36,13 +36,13 @@ pub(super) struct Outgoing {
     begin: u64,
     first: u64,
     /// `None`: completed, rerouted, or never retransmitted.
-    sent: VecDeque<Option<Kept>>,
+    sent: VecDeque<Option<RetainedBatch>>,
     /// The sizes of the latest batches, which have not been credited yet, and their sum.
     in_flight: VecDeque<usize>,
     in_flight_size: usize,
     /// Not yet sent in this epoch.
-    control: VecDeque<Kept>,
-    messages: FairQueue<ChannelId, Kept>,
+    control: VecDeque<RetainedBatch>,
+    messages: FairQueue<ChannelId, RetainedBatch>,
     members: MemberCache,
     /// Nothing is sent until the stream is restarted at this time.
     pub(super) due_ms: Option<u64>,
@@ -89,64 +89,68 @@ impl Outgoing {
         self.first.wrapping_add(self.sent.len() as u64)
     }
 
-    pub(super) fn push(&mut self, ctx: &mut Context, kept: Kept) {
+    pub(super) fn push(&mut self, ctx: &mut Context, retained: RetainedBatch) {
         if self.is_empty() {
             self.progress_ms = ctx.now.mono_ms;
         }
         if self.has_credit(ctx) && !self.has_unsent() {
-            return self.send(ctx, kept);
+            return self.send(ctx, retained);
         }
-        ctx.vars.flow.credit_waits += u64::from(self.due_ms.is_none());
-        match kept.content.channel().cloned() {
-            Some(channel) => self.messages.push(channel, delayed(kept)),
-            None => self.control.push_back(kept),
+        ctx.metrics.flow.credit_waits += u64::from(self.due_ms.is_none());
+        match retained.content.channel().cloned() {
+            Some(channel) => self.messages.push(channel, delayed(retained)),
+            None => self.control.push_back(retained),
         }
     }
 
-    fn requeue(&mut self, kept: Kept) {
-        match kept.content.channel().cloned() {
-            Some(channel) => self.messages.push_front(channel, delayed(kept)),
-            None => self.control.push_front(kept),
+    fn requeue(&mut self, retained: RetainedBatch) {
+        match retained.content.channel().cloned() {
+            Some(channel) => self.messages.push_front(channel, delayed(retained)),
+            None => self.control.push_front(retained),
         }
     }
 
     /// Sends what the window allows.
     fn pump(&mut self, ctx: &mut Context) {
         while self.has_credit(ctx)
-            && let Some(kept) = self.control.pop_front().or_else(|| self.messages.pop())
+            && let Some(retained) = self.control.pop_front().or_else(|| self.messages.pop())
         {
-            self.send(ctx, kept);
+            self.send(ctx, retained);
         }
     }
 
-    fn send(&mut self, ctx: &mut Context, kept: Kept) {
-        match self.encode(ctx, kept.content.clone()) {
-            Some(content) => self.transmit(ctx, content, Some(kept)),
-            None => self.requeue(kept),
+    fn send(&mut self, ctx: &mut Context, retained: RetainedBatch) {
+        match self.encode(ctx, retained.content.clone()) {
+            Some(content) => self.transmit(ctx, content, Some(retained)),
+            None => self.requeue(retained),
         }
     }
 
     /// Converts a batch to the form that the receiver supports. `None`: the member deltas it needs
     /// have filled the window.
-    fn encode(&mut self, ctx: &mut Context, content: Content) -> Option<Content> {
+    fn encode(&mut self, ctx: &mut Context, content: BatchContent) -> Option<BatchContent> {
         if self.is_local(ctx) {
             return Some(content);
         }
-        let is_current = |ctx: &Context| ctx.routing.node_reads(self.to.node, link::FLOW_CONTROL);
-        if let Content::Deliver { message, parts, except } = &content
+        let is_current =
+            |ctx: &Context| ctx.routing.node_supports(self.to.node, link::FLOW_CONTROL);
+        if let BatchContent::Deliver { message, parts, except } = &content
             && content.has_member_sets()
             && is_current(ctx)
         {
             let sets = parts.iter().map(|part| self.sync(ctx, &message.channel, part));
             let sets = sets.collect::<Option<_>>()?;
-            Some(Content::DeliverCached { message: message.clone(), sets, except: *except })
-        } else if let Content::FindOnline { id, channel, part } = content {
+            Some(BatchContent::DeliverCached { message: message.clone(), sets, except: *except })
+        } else if let BatchContent::FindOnline { id, channel, part } = content {
             let set = self.sync(ctx, &channel, &part)?;
-            Some(Content::FindOnlineCached { id, channel, set })
-        } else if let Content::BulkPush { message, conns } = &content
+            Some(BatchContent::FindOnlineCached { id, channel, set })
+        } else if let BatchContent::BulkPush { message, conns } = &content
             && !is_current(ctx)
         {
-            Some(Content::Push { message: message.clone(), conns: conns.iter().copied().collect() })
+            Some(BatchContent::Push {
+                message: message.clone(),
+                conns: conns.iter().copied().collect(),
+            })
         } else {
             Some(content)
         }
@@ -155,25 +159,31 @@ impl Outgoing {
     /// Brings the receiver's copy of a member set up to date. May overdraw the window by that one set.
     fn sync(&mut self, ctx: &mut Context, channel: &ChannelId, part: &Part) -> Option<SetVersion> {
         let members = part.uids.as_set().filter(|_| self.has_credit(ctx))?;
-        let (deltas, set) = self.members.advance((channel, part.slot), members, ctx.now.mono_ms);
+        let (deltas, set) =
+            self.members.advance((channel, part.raft_group), members, ctx.now.mono_ms);
         for delta in deltas {
-            self.transmit(ctx, Content::Members(Box::new(delta)), None);
+            self.transmit(ctx, BatchContent::Members(Box::new(delta)), None);
         }
         Some(set)
     }
 
-    fn transmit(&mut self, ctx: &mut Context, content: Content, kept: Option<Kept>) {
+    fn transmit(
+        &mut self,
+        ctx: &mut Context,
+        content: BatchContent,
+        retained: Option<RetainedBatch>,
+    ) {
         let epoch = Epoch { incarnation: ctx.incarnation, count: self.epoch };
         let (begin, number) = (self.begin, self.next_number());
         let receipt = Some(Receipt { from: ctx.me(), epoch, begin, number });
-        self.sent.push_back(kept);
+        self.sent.push_back(retained);
         if !self.is_local(ctx) {
             let size = content.size();
             self.in_flight.push_back(size);
             self.in_flight_size += size;
         }
-        let content = content.turned(ctx.now.clock_ms());
-        ctx.send_to(self.to, Envelope::Parcel { receipt, content });
+        let content = content.flip_time(ctx.now.clock_ms());
+        ctx.send_to(self.to, Envelope::DeliveryBatch { receipt, content });
     }
 
     /// Starts the next epoch: everything that is not completed is sent again, under new numbers.
@@ -181,8 +191,8 @@ impl Outgoing {
         self.first = self.next_number();
         self.begin = self.first;
         self.epoch += 1;
-        for kept in std::mem::take(&mut self.sent).into_iter().rev().flatten() {
-            self.requeue(kept);
+        for retained in std::mem::take(&mut self.sent).into_iter().rev().flatten() {
+            self.requeue(retained);
         }
         self.in_flight.clear();
         self.in_flight_size = 0;
@@ -213,19 +223,24 @@ impl Outgoing {
     }
 
     /// Removes the completed batches: all up to `number`, and the `later` ones.
-    pub(super) fn complete(&mut self, ctx: &mut Context, number: u64, later: &[u64]) -> Vec<Kept> {
+    pub(super) fn complete(
+        &mut self,
+        ctx: &mut Context,
+        number: u64,
+        later: &[u64],
+    ) -> Vec<RetainedBatch> {
         let (first, len) = (self.first, self.sent.len());
-        let place =
+        let position =
             |number: u64| usize::try_from(number.wrapping_sub(first)).ok().filter(|at| *at < len);
         let mut completed = Vec::new();
-        for place in later.iter().filter_map(|number| place(*number)) {
-            completed.extend(self.sent.get_mut(place).and_then(Option::take));
+        for position in later.iter().filter_map(|number| position(*number)) {
+            completed.extend(self.sent.get_mut(position).and_then(Option::take));
         }
-        if let Some(place) = place(number) {
-            completed.extend(self.sent.drain(..=place).flatten());
+        if let Some(position) = position(number) {
+            completed.extend(self.sent.drain(..=position).flatten());
             self.first = number.wrapping_add(1);
         }
-        while self.sent.pop_front_if(|kept| kept.is_none()).is_some() {
+        while self.sent.pop_front_if(|retained| retained.is_none()).is_some() {
             self.first = self.first.wrapping_add(1);
         }
         if self.sent.is_empty() && self.sent.capacity() > 1_024 {
@@ -243,10 +258,14 @@ impl Outgoing {
 
     /// Visits every retained batch, in order within each channel, and removes those for which
     /// `visit` is true.
-    pub(super) fn extract(&mut self, mut visit: impl FnMut(&mut Kept) -> bool) -> Vec<Kept> {
+    pub(super) fn extract(
+        &mut self,
+        mut visit: impl FnMut(&mut RetainedBatch) -> bool,
+    ) -> Vec<RetainedBatch> {
         let sent = self.sent.iter_mut();
-        let mut removed: Vec<Kept> = sent.filter_map(|kept| kept.take_if(&mut visit)).collect();
-        let mut filter = |queue: &mut VecDeque<Kept>| {
+        let mut removed: Vec<RetainedBatch> =
+            sent.filter_map(|retained| retained.take_if(&mut visit)).collect();
+        let mut filter = |queue: &mut VecDeque<RetainedBatch>| {
             let mut unsent = Vec::from(std::mem::take(queue));
             removed.extend(unsent.extract_if(.., &mut visit));
             *queue = unsent.into();
@@ -256,7 +275,7 @@ impl Outgoing {
         removed
     }
 
-    pub(super) fn find(&mut self, number: u64) -> Option<&mut Kept> {
+    pub(super) fn find(&mut self, number: u64) -> Option<&mut RetainedBatch> {
         self.sent.get_mut(usize::try_from(number.wrapping_sub(self.first)).ok()?)?.as_mut()
     }
 
@@ -269,15 +288,17 @@ impl Outgoing {
         // A stopped stream restarts with empty caches.
         if !channels.is_empty() && self.due_ms.is_none() {
             self.progress_ms = ctx.now.mono_ms;
-            self.transmit(ctx, Content::ForgetMembers { channels }, None);
+            self.transmit(ctx, BatchContent::EvictMembers { channels }, None);
         }
     }
 }
 
 /// Makes a delayed batch skip the sessions that have started in the meantime.
-fn delayed(mut kept: Kept) -> Kept {
-    if let Content::Deliver { except, .. } | Content::FanOut { except, .. } = &mut kept.content {
-        *except = again(*except, kept.kept_ms);
+fn delayed(mut retained: RetainedBatch) -> RetainedBatch {
+    if let BatchContent::Deliver { except, .. } | BatchContent::FanOut { except, .. } =
+        &mut retained.content
+    {
+        *except = exclude_newer_sessions(*except, retained.queued_ms);
     }
-    kept
+    retained
 }

@@ -47,7 +47,7 @@ impl Push {
 
     /// The shard that retains it until it is written.
     fn source(&self) -> Option<ShardAddr> {
-        if let Completion::Parcel(receipt) = self.completion { Some(receipt.from) } else { None }
+        if let Completion::Batch(receipt) = self.completion { Some(receipt.from) } else { None }
     }
 }
 
@@ -77,7 +77,7 @@ impl Delivery {
             Arc::make_mut(&mut conns).sort_unstable();
         }
         self.completions.hold(completion);
-        self.untracked_pushes += usize::from(!matches!(completion, Completion::Parcel(_)));
+        self.untracked_pushes += usize::from(!matches!(completion, Completion::Batch(_)));
         let channel = message.channel.clone();
         self.pushes
             .push(channel, Push { message, conns, written: 0, is_batched: false, completion });
@@ -116,7 +116,7 @@ fn write_slice(
     allowance: usize,
 ) -> (usize, usize) {
     let len = match queue.iter().take_while(|push| push.is_batched).count() {
-        0 => gather_batch(queue),
+        0 => form_batch(queue),
         len => len,
     };
     let connection_cost = WRITE_COST + queue.range(..len).map(Push::cost).sum::<usize>();
@@ -142,16 +142,16 @@ fn write_slice(
 /// Passing another source's push is no different from that source's link being slower: its message counts as
 /// undelivered, so a new presence owner sends it again before later ones. That does not hold for a push without a
 /// source, which therefore keeps its place.
-fn gather_batch(queue: &mut VecDeque<Push>) -> usize {
+fn form_batch(queue: &mut VecDeque<Push>) -> usize {
     let source = queue.front().and_then(Push::source);
     let (mut len, mut cost) = (0, 0);
-    for place in 0..queue.len().min(LOOKAHEAD) {
-        let other = queue.get(place).and_then(Push::source);
+    for position in 0..queue.len().min(LOOKAHEAD) {
+        let other = queue.get(position).and_then(Push::source);
         if len == WRITE_BATCH || cost >= BATCH_COST_MAX || other.is_some() != source.is_some() {
             break;
         }
         if other == source
-            && let Some(push) = queue.remove(place)
+            && let Some(push) = queue.remove(position)
         {
             cost += push.cost();
             queue.insert(len, Push { is_batched: true, ..push });

@@ -3,7 +3,7 @@
 
 use super::Delivery;
 use crate::{
-    effect::{Effect, Place},
+    effect::{Effect, RemoteTarget},
     envelope::Envelope,
     id::ShardAddr,
     shard::context::Context,
@@ -11,22 +11,22 @@ use crate::{
 
 /// The longest delay of a receipt at each hop. Until it arrives, a new leader would redeliver the
 /// message and the sending node cannot shut down.
-const WAIT_MS: u64 = 100;
+const DELAY_MS_MAX: u64 = 100;
 /// All receipts are flushed once more batches than this have completed: a session must still
 /// recognize redeliveries, and tracks only 256 channels or messages without a seq. They are also
 /// flushed when a turn has more effects than this, since they then add little cost.
-const FEW: usize = 32;
+const FLUSH_THRESHOLD: usize = 32;
 
 impl Delivery {
     /// At the end of a turn, sends the receipts that are due or can be piggybacked.
     pub(crate) fn send_receipts(&mut self, ctx: &mut Context) {
         let (by, now_ms) = (ctx.me(), ctx.now.mono_ms);
-        let due_ms = self.receipts_due_ms.unwrap_or(now_ms + WAIT_MS);
-        let are_many = self.completions.owed_count().max(ctx.out.effects.len()) > FEW;
-        let all_go =
+        let due_ms = self.receipts_due_ms.unwrap_or(now_ms + DELAY_MS_MAX);
+        let are_many = self.completions.owed_count().max(ctx.out.effects.len()) > FLUSH_THRESHOLD;
+        let send_all =
             self.completions.take_urgency() || due_ms <= now_ms || ctx.draining || are_many;
-        let goes = |to| all_go || to == by || gets_envelope(ctx, to);
-        for (to, number, later) in self.completions.take_receipts(goes) {
+        let should_send = |to| send_all || to == by || gets_envelope(ctx, to);
+        for (to, number, later) in self.completions.take_receipts(should_send) {
             ctx.send_to(to, Envelope::Delivered { by, number, later });
         }
         self.receipts_due_ms = (self.completions.owed_count() > 0).then_some(due_ms);
@@ -41,10 +41,12 @@ impl Delivery {
 /// Whether this turn already sends an envelope to `shard`.
 fn gets_envelope(ctx: &Context, shard: ShardAddr) -> bool {
     ctx.out.effects.iter().any(|effect| {
-        if let Effect::Forward { to, place, .. } = effect {
-            match place {
-                Place::Shard(id) => (*to, *id) == (shard.node, shard.shard),
-                Place::Slot(slot) => ctx.routing.shard_of(*slot) == Some(shard),
+        if let Effect::Forward { to, target, .. } = effect {
+            match target {
+                RemoteTarget::Shard(id) => (*to, *id) == (shard.node, shard.shard),
+                RemoteTarget::RaftGroup(raft_group) => {
+                    ctx.routing.shard_of(*raft_group) == Some(shard)
+                }
             }
         } else {
             let is_here = shard.node == ctx.settings.node;
@@ -59,7 +61,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        envelope::{Content, Epoch, Receipt},
+        envelope::{BatchContent, Epoch, Receipt},
         id::{ConnId, NodeId, ShardId},
         message::Message,
         settings::Settings,
@@ -68,30 +70,35 @@ mod tests {
     const SENDER: ShardAddr = ShardAddr { node: NodeId(77), shard: ShardId(1) };
 
     /// A shard that has completed one batch.
-    fn after(content: Content) -> (Context, Delivery) {
+    fn after(content: BatchContent) -> (Context, Delivery) {
         let mut ctx = Context::new(ShardId(0), Arc::new(Settings::default()), [0; 32]);
         let mut delivery = Delivery::default();
-        take(&mut ctx, &mut delivery, 5, content);
+        complete_batch(&mut ctx, &mut delivery, 5, content);
         (ctx, delivery)
     }
 
-    fn take(ctx: &mut Context, delivery: &mut Delivery, number: u64, content: Content) {
+    fn complete_batch(
+        ctx: &mut Context,
+        delivery: &mut Delivery,
+        number: u64,
+        content: BatchContent,
+    ) {
         let epoch = Epoch { incarnation: 1, count: 0 };
         let receipt = Receipt { from: SENDER, epoch, begin: 5, number };
-        if let Some((_, completion)) = delivery.take_parcel(ctx, Some(receipt), content) {
+        if let Some((_, completion)) = delivery.accept_batch(ctx, Some(receipt), content) {
             delivery.completions.release(ctx, completion);
         }
     }
 
-    fn push() -> Content {
-        Content::Push {
+    fn push() -> BatchContent {
+        BatchContent::Push {
             message: Arc::new(Message::example()),
             conns: [ConnId(1)].into_iter().collect(),
         }
     }
 
     /// Ends a turn and returns whether a receipt was sent.
-    fn goes(ctx: &mut Context, delivery: &mut Delivery) -> bool {
+    fn sends_receipt(ctx: &mut Context, delivery: &mut Delivery) -> bool {
         delivery.send_receipts(ctx);
         std::mem::take(&mut ctx.out.effects).iter().any(|effect| {
             matches!(effect, Effect::Forward { envelope: Envelope::Delivered { .. }, .. })
@@ -99,44 +106,45 @@ mod tests {
     }
 
     #[test]
-    fn a_receipt_goes_with_an_envelope_for_its_shard() {
+    fn receipt_is_piggybacked() {
         let (mut ctx, mut delivery) = after(push());
-        for (shard, is_company) in [(ShardId(0), false), (SENDER.shard, true)] {
+        for (shard, is_same_shard) in [(ShardId(0), false), (SENDER.shard, true)] {
             ctx.send_to(ShardAddr { shard, ..SENDER }, Envelope::Resumed { from: ctx.me() });
-            assert_eq!(goes(&mut ctx, &mut delivery), is_company);
+            assert_eq!(sends_receipt(&mut ctx, &mut delivery), is_same_shard);
         }
         assert_eq!(delivery.receipts_due_ms(), None);
     }
 
     #[test]
-    fn a_receipt_goes_alone_when_it_has_waited() {
+    fn receipt_is_sent_after_delay() {
         let (mut ctx, mut delivery) = after(push());
-        for now_ms in [0, WAIT_MS - 1] {
+        for now_ms in [0, DELAY_MS_MAX - 1] {
             ctx.now.mono_ms = now_ms;
-            assert!(!goes(&mut ctx, &mut delivery));
-            assert_eq!(delivery.receipts_due_ms(), Some(WAIT_MS));
+            assert!(!sends_receipt(&mut ctx, &mut delivery));
+            assert_eq!(delivery.receipts_due_ms(), Some(DELAY_MS_MAX));
         }
-        ctx.now.mono_ms = WAIT_MS;
-        assert!(goes(&mut ctx, &mut delivery));
+        ctx.now.mono_ms = DELAY_MS_MAX;
+        assert!(sends_receipt(&mut ctx, &mut delivery));
     }
 
     /// Each turn is small, and the clock does not advance.
     #[test]
-    fn receipts_go_before_sessions_forget_what_would_come_again() {
+    fn receipts_flush_before_push_history_overflows() {
         let (mut ctx, mut delivery) = after(push());
-        let went = (6..105).filter(|number| {
-            take(&mut ctx, &mut delivery, *number, push());
-            goes(&mut ctx, &mut delivery)
+        let sent = (6..105).filter(|number| {
+            complete_batch(&mut ctx, &mut delivery, *number, push());
+            sends_receipt(&mut ctx, &mut delivery)
         });
-        assert_eq!(went.collect::<Vec<_>>(), [37, 70, 103]);
+        assert_eq!(sent.collect::<Vec<_>>(), [37, 70, 103]);
     }
 
     #[test]
-    fn a_receipt_goes_at_once_for_a_change_and_in_a_drain() {
-        let (mut ctx, mut delivery) = after(Content::SendBan { conn: ConnId(1), banned: true });
-        assert!(goes(&mut ctx, &mut delivery));
+    fn receipt_is_immediate_for_control_and_drain() {
+        let (mut ctx, mut delivery) =
+            after(BatchContent::SendBan { conn: ConnId(1), banned: true });
+        assert!(sends_receipt(&mut ctx, &mut delivery));
         let (mut ctx, mut delivery) = after(push());
         ctx.draining = true;
-        assert!(goes(&mut ctx, &mut delivery));
+        assert!(sends_receipt(&mut ctx, &mut delivery));
     }
 }

@@ -1,7 +1,7 @@
 //! Deliveries that wait for an unreachable node are retained, but leave their channel's window. Otherwise one node with
 //! flapping links would stop every group that has a member on it (G12).
 
-use super::{Completions, Delivery, parcels::Kept};
+use super::{Completions, Delivery, parcels::RetainedBatch};
 use crate::{
     budget::Queue,
     channel_info::kind::is_pair,
@@ -21,9 +21,9 @@ impl Completions {
         message: &Message,
         completion: Completion,
     ) -> Completion {
-        if let Completion::Parcel(receipt) = completion
+        if let Completion::Batch(receipt) = completion
             && (!is_pair(message.channel.kind) || has_large_payload(message))
-            && ctx.routing.node_reads(receipt.from.node, link::FLOW_CONTROL)
+            && ctx.routing.node_supports(receipt.from.node, link::FLOW_CONTROL)
         {
             let (by, number) = (ctx.me(), receipt.number);
             ctx.send_to(receipt.from, Envelope::Stalled { by, number });
@@ -32,7 +32,7 @@ impl Completions {
     }
 }
 
-impl Kept {
+impl RetainedBatch {
     /// Takes a batch out of its channel's window, unless `total`, the bytes of such batches,
     /// exceeds the budget.
     pub(super) fn stall(
@@ -59,8 +59,10 @@ impl Kept {
 impl Delivery {
     /// Handles a report that the receiver of a batch is waiting for an unreachable node.
     pub(crate) fn on_stalled(&mut self, ctx: &mut Context, by: ShardAddr, number: u64) {
-        if let Some(kept) = self.outgoing.get_mut(&by).and_then(|outgoing| outgoing.find(number)) {
-            kept.stall(ctx, &mut self.completions, &mut self.stalled_size);
+        if let Some(retained) =
+            self.outgoing.get_mut(&by).and_then(|outgoing| outgoing.find(number))
+        {
+            retained.stall(ctx, &mut self.completions, &mut self.stalled_size);
         }
     }
 }

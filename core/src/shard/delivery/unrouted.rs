@@ -5,16 +5,16 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     Delivery,
-    parcels::{Kept, again},
+    parcels::{RetainedBatch, exclude_newer_sessions},
 };
 use crate::{
     budget::Queue,
-    envelope::{Content, Envelope, Epoch, Except, Part, Receipt, Uids},
-    id::{ChannelId, ShardAddr, SlotId},
+    envelope::{BatchContent, Envelope, Epoch, Except, Part, Receipt, Uids},
+    id::{ChannelId, RaftGroupId, ShardAddr},
     message::SharedMessage,
     shard::{
         context::Context,
-        routing::{KEPT_MS, RETRY_MS, RETRY_MS_MAX},
+        routing::{RETENTION_MS, RETRY_MS, RETRY_MS_MAX},
         task::Completion,
     },
 };
@@ -32,26 +32,26 @@ const FAILOVER_COUNT_MAX: usize = 8 * COUNT_MAX;
 #[derive(Debug)]
 struct Unrouted {
     message: SharedMessage,
-    to: To,
+    to: DeliveryTarget,
     except: Except,
     completion: Completion,
     since_ms: u64,
 }
 
 #[derive(Debug)]
-pub(super) enum To {
+pub(super) enum DeliveryTarget {
     Uids(Uids),
     Base(ChannelId),
 }
 
 /// The deliveries waiting for one Raft group's leader, in order.
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(super) struct UnroutedQueue {
     queue: VecDeque<Unrouted>,
     size: usize,
 }
 
-impl To {
+impl DeliveryTarget {
     /// The size in bytes, excluding memory shared with the preceding target.
     fn size(&self, before: Option<&Self>) -> usize {
         match (self, before) {
@@ -68,7 +68,7 @@ impl To {
     }
 }
 
-impl Line {
+impl UnroutedQueue {
     fn push(&mut self, unrouted: Unrouted) {
         let before = self.queue.back().map(|last| &last.to);
         self.size += unrouted.message.size() + unrouted.to.size(before);
@@ -81,8 +81,8 @@ impl Line {
 
     /// Whether the oldest delivery has timed out, or the queue exceeds its limit by more than
     /// `overdraft` bytes.
-    fn is_given_up(&self, now_ms: u64, overdraft: usize) -> bool {
-        let timeout_ms = if self.is_full() { FAILOVER_MS } else { KEPT_MS };
+    fn should_drop(&self, now_ms: u64, overdraft: usize) -> bool {
+        let timeout_ms = if self.is_full() { FAILOVER_MS } else { RETENTION_MS };
         self.size.saturating_sub(SIZE_MAX) > overdraft
             || self.queue.len() > FAILOVER_COUNT_MAX
             || self.queue.front().is_some_and(|first| first.since_ms + timeout_ms <= now_ms)
@@ -95,44 +95,49 @@ impl Line {
 
 impl Delivery {
     /// Reroutes a delivery whose target Raft group this shard does not lead.
-    pub(super) fn not_here(
+    pub(super) fn reroute(
         &mut self,
         ctx: &mut Context,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         message: SharedMessage,
-        to: To,
+        to: DeliveryTarget,
         except: Except,
         completion: Completion,
     ) {
         match completion {
-            Completion::Parcel(receipt) => self.give_back(ctx, receipt, vec![slot]),
+            Completion::Batch(receipt) => self.return_to_sender(ctx, receipt, vec![raft_group]),
             Completion::None
             | Completion::Entry(..)
             | Completion::Message(_)
             | Completion::Callers(..)
-            | Completion::Ended(_) => {
-                self.keep_unrouted(ctx, slot, message, to, except, completion);
+            | Completion::SessionsClosed(_) => {
+                self.queue_unrouted(ctx, raft_group, message, to, except, completion);
             }
         }
     }
 
-    pub(super) fn give_back(&mut self, ctx: &mut Context, receipt: Receipt, slots: Vec<SlotId>) {
+    pub(super) fn return_to_sender(
+        &mut self,
+        ctx: &mut Context,
+        receipt: Receipt,
+        raft_groups: Vec<RaftGroupId>,
+    ) {
         let Receipt { from, epoch, number, .. } = receipt;
-        for slot in &slots {
-            self.refused.insert((*slot, from), epoch);
-            ctx.tell_leader(*slot, from);
+        for raft_group in &raft_groups {
+            self.returned.insert((*raft_group, from), epoch);
+            ctx.send_leader_hint(*raft_group, from);
         }
         let by = ctx.me();
-        ctx.send_to(from, Envelope::NotHome { by, epoch, number, slots });
+        ctx.send_to(from, Envelope::NotOwner { by, epoch, number, raft_groups });
     }
 
     /// Handles a returned batch: reroutes it and all later deliveries to these Raft groups.
-    pub(crate) fn on_not_home(
+    pub(crate) fn on_not_owner(
         &mut self,
         ctx: &mut Context,
         by: ShardAddr,
         epoch: Epoch,
-        slots: &[SlotId],
+        raft_groups: &[RaftGroupId],
     ) {
         let incarnation = ctx.incarnation;
         let Some(outgoing) = self.outgoing.get_mut(&by) else {
@@ -143,92 +148,112 @@ impl Delivery {
         }
         let due_ms = ctx.now.mono_ms + RETRY_MS;
         outgoing.due_ms = Some(outgoing.due_ms.map_or(due_ms, |due| due.min(due_ms)));
-        ctx.routing.due_at(due_ms);
-        for slot in slots {
-            self.take_back(ctx, by, *slot);
-            if ctx.routing.shard_of(*slot) != Some(by) {
-                self.send_unrouted(ctx, *slot);
+        ctx.routing.schedule_retry(due_ms);
+        for raft_group in raft_groups {
+            self.reclaim(ctx, by, *raft_group);
+            if ctx.routing.shard_of(*raft_group) != Some(by) {
+                self.send_unrouted(ctx, *raft_group);
             }
         }
     }
 
     /// After a leader change, reclaims a Raft group's unacknowledged batches for the new leader.
-    pub(crate) fn take_back_parcels(&mut self, ctx: &mut Context, slot: SlotId) {
-        let home = ctx.routing.shard_of(slot);
+    pub(crate) fn reclaim_batches(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        let owner = ctx.routing.shard_of(raft_group);
         let targets: Vec<ShardAddr> = self.outgoing.keys().copied().collect();
         for target in targets {
-            if home != Some(target) {
-                self.take_back(ctx, target, slot);
+            if owner != Some(target) {
+                self.reclaim(ctx, target, raft_group);
             }
         }
     }
 
-    pub(super) fn take_back(&mut self, ctx: &mut Context, target: ShardAddr, slot: SlotId) {
-        let slot_count = ctx.settings.slot_count;
+    pub(super) fn reclaim(
+        &mut self,
+        ctx: &mut Context,
+        target: ShardAddr,
+        raft_group: RaftGroupId,
+    ) {
+        let raft_group_count = ctx.settings.raft_group_count;
         let Some(outgoing) = self.outgoing.get_mut(&target) else {
             return;
         };
         let mut taken = Vec::new();
-        let empty = outgoing.extract(|kept| {
-            let Kept { content, completion, kept_ms, .. } = kept;
+        let empty = outgoing.extract(|retained| {
+            let RetainedBatch { content, completion, queued_ms, .. } = retained;
             match content {
-                Content::Deliver { message, parts, except } => {
-                    for part in parts.iter().filter(|part| part.slot == slot) {
-                        let to = To::Uids(part.uids.clone());
-                        taken.push((message.clone(), to, again(*except, *kept_ms), *completion));
+                BatchContent::Deliver { message, parts, except } => {
+                    for part in parts.iter().filter(|part| part.raft_group == raft_group) {
+                        let to = DeliveryTarget::Uids(part.uids.clone());
+                        taken.push((
+                            message.clone(),
+                            to,
+                            exclude_newer_sessions(*except, *queued_ms),
+                            *completion,
+                        ));
                     }
-                    parts.retain(|part| part.slot != slot);
+                    parts.retain(|part| part.raft_group != raft_group);
                     parts.is_empty()
                 }
-                Content::FanOut { message, base, except } if base.slot(slot_count) == slot => {
-                    let to = To::Base(base.clone());
-                    taken.push((message.clone(), to, again(*except, *kept_ms), *completion));
+                BatchContent::FanOut { message, base, except }
+                    if base.raft_group(raft_group_count) == raft_group =>
+                {
+                    let to = DeliveryTarget::Base(base.clone());
+                    taken.push((
+                        message.clone(),
+                        to,
+                        exclude_newer_sessions(*except, *queued_ms),
+                        *completion,
+                    ));
                     true
                 }
-                Content::FanOut { .. }
-                | Content::Push { .. }
-                | Content::Kick { .. }
-                | Content::EndSessions { .. }
-                | Content::SendBan { .. }
-                | Content::DeviceNamed { .. }
-                | Content::Systems { .. }
-                | Content::BulkPush { .. }
-                | Content::DeliverCached { .. }
-                | Content::Members(_)
-                | Content::ForgetMembers { .. }
-                | Content::FindOnline { .. }
-                | Content::FindOnlineCached { .. } => false,
+                BatchContent::FanOut { .. }
+                | BatchContent::Push { .. }
+                | BatchContent::Kick { .. }
+                | BatchContent::CloseSessions { .. }
+                | BatchContent::SendBan { .. }
+                | BatchContent::DeviceRegistered { .. }
+                | BatchContent::SystemAccounts { .. }
+                | BatchContent::BulkPush { .. }
+                | BatchContent::DeliverCached { .. }
+                | BatchContent::Members(_)
+                | BatchContent::EvictMembers { .. }
+                | BatchContent::FindOnline { .. }
+                | BatchContent::FindOnlineCached { .. } => false,
             }
         });
         for (message, to, except, completion) in taken {
-            self.keep_unrouted(ctx, slot, message, to, except, completion);
+            self.queue_unrouted(ctx, raft_group, message, to, except, completion);
         }
-        for kept in empty {
-            self.release_parcel(ctx, &kept);
+        for retained in empty {
+            self.release_batch(ctx, &retained);
         }
     }
 
     /// Called when this shard loses presence ownership. Unacknowledged or missed pushes from its
     /// own entries also go to the next owner, ahead of any later delivery.
-    pub(crate) fn take_back_pushes(&mut self, ctx: &mut Context, slot: SlotId) {
+    pub(crate) fn reclaim_pushes(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
         let mut taken = Vec::new();
         for outgoing in self.outgoing.values_mut() {
-            outgoing.extract(|kept| {
-                if let Content::Push { message, .. } | Content::BulkPush { message, .. } =
-                    &kept.content
-                    && let Some((parts, except)) = &mut kept.of
-                    && let Some(place) = parts.iter().position(|part| part.slot == slot)
+            outgoing.extract(|retained| {
+                if let BatchContent::Push { message, .. } | BatchContent::BulkPush { message, .. } =
+                    &retained.content
+                    && let Some((parts, except)) = &mut retained.recipients
+                    && let Some(position) =
+                        parts.iter().position(|part| part.raft_group == raft_group)
                 {
-                    let (uids, except) =
-                        (parts.swap_remove(place).uids, again(*except, kept.kept_ms));
-                    taken.push((message.clone(), uids, except, kept.completion));
+                    let (uids, except) = (
+                        parts.swap_remove(position).uids,
+                        exclude_newer_sessions(*except, retained.queued_ms),
+                    );
+                    taken.push((message.clone(), uids, except, retained.completion));
                 }
                 false
             });
         }
-        let went_by = self.completions.endings.take_entries(slot);
+        let missed = self.completions.pending_closes.take_entries(raft_group);
         taken.extend(
-            went_by.iter().map(|one| {
+            missed.iter().map(|one| {
                 (one.message.clone(), one.part.uids.clone(), one.except, one.completion)
             }),
         );
@@ -237,91 +262,106 @@ impl Delivery {
         taken.sort_by_key(|(message, ..)| (message.seq, message.id));
         taken.dedup_by(|a, b| Arc::ptr_eq(&a.0, &b.0) && a.1 == b.1);
         for (message, uids, except, completion) in taken {
-            self.keep_unrouted(ctx, slot, message, To::Uids(uids), except, completion);
+            self.queue_unrouted(
+                ctx,
+                raft_group,
+                message,
+                DeliveryTarget::Uids(uids),
+                except,
+                completion,
+            );
         }
-        for one in went_by {
+        for one in missed {
             self.completions.release(ctx, one.completion);
         }
     }
 
-    pub(super) fn keep_unrouted(
+    pub(super) fn queue_unrouted(
         &mut self,
         ctx: &mut Context,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         message: SharedMessage,
-        to: To,
+        to: DeliveryTarget,
         except: Except,
         completion: Completion,
     ) {
         // A leaderless Raft group must not close the window of every channel that has a member in
         // it.
-        let completion = if self.unrouted.get(&slot).is_some_and(Line::is_full) {
+        let completion = if self.unrouted.get(&raft_group).is_some_and(UnroutedQueue::is_full) {
             completion
         } else {
             self.completions.outside_window(ctx, &message, completion)
         };
         self.completions.hold(completion);
-        let except = again(except, ctx.now.clock_ms());
+        let except = exclude_newer_sessions(except, ctx.now.clock_ms());
         let unrouted = Unrouted { message, to, except, completion, since_ms: ctx.now.mono_ms };
-        self.unrouted.entry(slot).or_default().push(unrouted);
+        self.unrouted.entry(raft_group).or_default().push(unrouted);
         self.count += 1;
         self.unrouted_count += 1;
-        self.give_up_unrouted(ctx, slot);
-        ctx.routing.due_at(ctx.now.mono_ms + RETRY_MS);
+        self.expire_unrouted(ctx, raft_group);
+        ctx.routing.schedule_retry(ctx.now.mono_ms + RETRY_MS);
     }
 
     /// Drops a queue that has overflowed or timed out. The affected sessions are closed, so that
     /// their clients resync.
-    fn give_up_unrouted(&mut self, ctx: &mut Context, slot: SlotId) {
+    fn expire_unrouted(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
         let overdraft = ctx.settings.budget.limit(Queue::Delivery);
         if !self
             .unrouted
-            .get(&slot)
-            .is_some_and(|line| line.is_given_up(ctx.now.mono_ms, overdraft))
+            .get(&raft_group)
+            .is_some_and(|queue| queue.should_drop(ctx.now.mono_ms, overdraft))
         {
             return;
         }
         // The rest is for the same sessions. Dropping it too closes them once rather than once per message.
-        let lost = self.unrouted.swap_remove(&slot).unwrap_or_default().queue;
+        let lost = self.unrouted.swap_remove(&raft_group).unwrap_or_default().queue;
         self.count -= lost.len();
         self.unrouted_count -= lost.len();
         for unrouted in lost {
-            ctx.vars.shed += 1;
+            ctx.metrics.shed += 1;
             self.completions.release(ctx, unrouted.completion);
         }
         for shard in ctx.routing.shards_known() {
-            self.miss(ctx, shard, Vec::new(), vec![slot]);
+            self.mark_missed(ctx, shard, Vec::new(), vec![raft_group]);
         }
     }
 
     /// Retries all unrouted deliveries.
     pub(super) fn send_due_unrouted(&mut self, ctx: &mut Context) {
-        let slots: Vec<SlotId> = self.unrouted.keys().copied().collect();
-        for slot in slots {
-            self.send_unrouted(ctx, slot);
-            self.give_up_unrouted(ctx, slot);
+        let raft_groups: Vec<RaftGroupId> = self.unrouted.keys().copied().collect();
+        for raft_group in raft_groups {
+            self.send_unrouted(ctx, raft_group);
+            self.expire_unrouted(ctx, raft_group);
         }
         if !self.unrouted.is_empty() {
-            ctx.routing.due_at(ctx.now.mono_ms + RETRY_MS_MAX);
+            ctx.routing.schedule_retry(ctx.now.mono_ms + RETRY_MS_MAX);
         }
     }
 
     /// Sends a Raft group's unrouted deliveries, if its leader is now known.
-    pub(crate) fn send_unrouted(&mut self, ctx: &mut Context, slot: SlotId) {
-        if ctx.routing.living_shard_of(slot).is_none() {
+    pub(crate) fn send_unrouted(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        if ctx.routing.live_shard_of(raft_group).is_none() {
             return;
         }
-        let Some(waiting) = self.unrouted.swap_remove(&slot) else {
+        let Some(waiting) = self.unrouted.swap_remove(&raft_group) else {
             return;
         };
         self.count -= waiting.queue.len();
         self.unrouted_count -= waiting.queue.len();
         for Unrouted { message, to, except, completion, .. } in waiting.queue {
             match to {
-                To::Uids(uids) => {
-                    self.deliver_parts(ctx, &message, &[Part { slot, uids }], except, completion);
+                DeliveryTarget::Uids(uids) => {
+                    self.deliver_parts(
+                        ctx,
+                        &message,
+                        &[Part { raft_group, uids }],
+                        except,
+                        completion,
+                    );
                 }
-                To::Base(base) => self.deliver_to_base(ctx, message, base, except, completion),
+                DeliveryTarget::Base(base) => {
+                    self.deliver_to_base(ctx, message, base, except, completion)
+                }
             }
             self.completions.release(ctx, completion);
         }
@@ -334,24 +374,24 @@ mod tests {
     use crate::{id::Name, message::Message};
 
     #[test]
-    fn what_waits_for_a_home_is_bounded_with_its_recipients() {
+    fn queue_limit_counts_recipient_lists() {
         let uid: Name = "u".repeat(4_096).into();
         let list = || -> Arc<[Name]> { vec![uid.clone(); 256].into() };
         let waiting = |next: &dyn Fn() -> Arc<[Name]>| {
-            let mut line = Line::default();
+            let mut queue = UnroutedQueue::default();
             for _ in 0..100 {
-                line.push(Unrouted {
+                queue.push(Unrouted {
                     message: Arc::new(Message::example()),
-                    to: To::Uids(Uids::List(next())),
+                    to: DeliveryTarget::Uids(Uids::List(next())),
                     except: Except::None,
                     completion: Completion::None,
                     since_ms: 0,
                 });
-                if line.is_given_up(FAILOVER_MS, usize::MAX) {
-                    return line.queue.len() - 1;
+                if queue.should_drop(FAILOVER_MS, usize::MAX) {
+                    return queue.queue.len() - 1;
                 }
             }
-            line.queue.len()
+            queue.queue.len()
         };
         assert_eq!(waiting(&list), 7, "each list takes 1 MiB");
         let members = list();

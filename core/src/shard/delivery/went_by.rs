@@ -4,7 +4,7 @@
 
 use crate::{
     envelope::{Except, Part},
-    id::{ShardAddr, SlotId},
+    id::{RaftGroupId, ShardAddr},
     map::Map,
     message::SharedMessage,
     shard::task::Completion,
@@ -16,7 +16,7 @@ const COUNT_MAX: usize = 16_384;
 
 /// A message that was delivered to all known sessions.
 #[derive(Debug)]
-pub(super) struct WentBy {
+pub(super) struct MissedMessage {
     pub(super) message: SharedMessage,
     pub(super) part: Part,
     pub(super) except: Except,
@@ -25,49 +25,53 @@ pub(super) struct WentBy {
 
 /// In-flight requests to close sessions on other shards, by number.
 #[derive(Debug, Default)]
-pub(super) struct Endings {
-    under_way: Map<u64, Ending>,
+pub(super) struct PendingCloses {
+    in_flight: Map<u64, PendingClose>,
     last: u64,
 }
 
 /// A request that one shard close the sessions of users in these Raft groups.
 #[derive(Debug)]
-struct Ending {
+struct PendingClose {
     at: ShardAddr,
-    slots: Vec<SlotId>,
-    went_by: Vec<WentBy>,
+    raft_groups: Vec<RaftGroupId>,
+    missed: Vec<MissedMessage>,
 }
 
-impl Endings {
+impl PendingCloses {
     /// Registers a request that shard `at` close the sessions of users in these Raft groups.
-    pub(super) fn begin(&mut self, at: ShardAddr, slots: Vec<SlotId>) -> Completion {
+    pub(super) fn begin(&mut self, at: ShardAddr, raft_groups: Vec<RaftGroupId>) -> Completion {
         // It completes these in order, so a message needs to wait only for the latest.
-        for earlier in self.under_way.values_mut().filter(|earlier| earlier.at == at) {
-            earlier.slots.retain(|slot| !slots.contains(slot));
+        for earlier in self.in_flight.values_mut().filter(|earlier| earlier.at == at) {
+            earlier.raft_groups.retain(|raft_group| !raft_groups.contains(raft_group));
         }
         self.last += 1;
-        self.under_way.insert(self.last, Ending { at, slots, went_by: Vec::new() });
-        Completion::Ended(self.last)
+        self.in_flight.insert(self.last, PendingClose { at, raft_groups, missed: Vec::new() });
+        Completion::SessionsClosed(self.last)
     }
 
     /// The wait lists that a message to users in this Raft group must join.
-    pub(super) fn awaited_by(&mut self, slot: SlotId) -> impl Iterator<Item = &mut Vec<WentBy>> {
-        let awaited = self
-            .under_way
-            .values_mut()
-            .filter(move |ending| ending.slots.contains(&slot) && ending.went_by.len() < COUNT_MAX);
-        awaited.map(|ending| &mut ending.went_by)
+    pub(super) fn awaited_by(
+        &mut self,
+        raft_group: RaftGroupId,
+    ) -> impl Iterator<Item = &mut Vec<MissedMessage>> {
+        let awaited = self.in_flight.values_mut().filter(move |close| {
+            close.raft_groups.contains(&raft_group) && close.missed.len() < COUNT_MAX
+        });
+        awaited.map(|close| &mut close.missed)
     }
 
     /// Completes a request: the sessions are closed or unreachable.
-    pub(super) fn end(&mut self, number: u64) -> Vec<WentBy> {
-        self.under_way.swap_remove(&number).map(|ending| ending.went_by).unwrap_or_default()
+    pub(super) fn end(&mut self, number: u64) -> Vec<MissedMessage> {
+        self.in_flight.swap_remove(&number).map(|close| close.missed).unwrap_or_default()
     }
 
     /// Takes this shard's own messages for users in a Raft group that another shard now leads.
-    pub(super) fn take_entries(&mut self, slot: SlotId) -> Vec<WentBy> {
-        let is_taken = |one: &mut WentBy| one.part.slot == slot && one.completion.is_own_message();
-        let went_by = self.under_way.values_mut().map(|ending| &mut ending.went_by);
-        went_by.flat_map(|went_by| went_by.extract_if(.., is_taken)).collect()
+    pub(super) fn take_entries(&mut self, raft_group: RaftGroupId) -> Vec<MissedMessage> {
+        let is_taken = |one: &mut MissedMessage| {
+            one.part.raft_group == raft_group && one.completion.is_own_message()
+        };
+        let missed = self.in_flight.values_mut().map(|close| &mut close.missed);
+        missed.flat_map(|missed| missed.extract_if(.., is_taken)).collect()
     }
 }

@@ -220,7 +220,7 @@ impl Flow {
     }
 
     /// A send has been answered. If it was accepted, its delivery takes its place in the window.
-    pub(crate) fn on_answered(&mut self, task: &SendTask, epoch: Epoch) {
+    pub(crate) fn on_send_finished(&mut self, task: &SendTask, epoch: Epoch) {
         let channel = &task.message.channel;
         if let Some(window) = self.channels.get_mut(channel)
             && window.admitted.swap_remove(&(task.from, task.number, epoch)).is_some()

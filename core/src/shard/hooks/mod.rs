@@ -15,7 +15,7 @@ use crate::{
     code::Code,
     effect::Effect,
     envelope::Origin,
-    hook::{Candidate, SenderSession, Verdict},
+    hook::{ModerationRequest, SenderSession, Verdict},
     id::{ChannelId, ConnId},
     map::Map,
     message::{Message, SharedMessage},
@@ -30,22 +30,22 @@ const SIZE_MAX: usize = 64 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Hooks {
     /// Whether any hook is active.
-    is_on: bool,
+    is_enabled: bool,
     /// The number of the first send in `queue`.
     first: u64,
     /// In arrival order, which is also deadline order. `None` marks a released send.
-    queue: VecDeque<Option<Waiting>>,
+    queue: VecDeque<Option<AwaitingVerdict>>,
     /// The numbers of the waiting sends for each key, in submission order.
-    lanes: Map<Lane, VecDeque<u64>>,
+    by_key: Map<OrderingKey, VecDeque<u64>>,
     count: usize,
     size: usize,
 }
 
 /// SENDs with the same connection and channel stay in order.
-type Lane = (ConnId, ChannelId);
+type OrderingKey = (ConnId, ChannelId);
 
 #[derive(Debug)]
-struct Waiting {
+struct AwaitingVerdict {
     message: SharedMessage,
     origin: Origin,
     conn: ConnId,
@@ -55,25 +55,25 @@ struct Waiting {
     verdict: Option<Verdict>,
 }
 
-impl Waiting {
-    fn lane(&self) -> Lane {
+impl AwaitingVerdict {
+    fn key(&self) -> OrderingKey {
         (self.conn, self.message.channel.clone())
     }
 }
 
 impl Hooks {
-    pub(crate) fn new(is_on: bool) -> Self {
-        Self { is_on, ..Self::default() }
+    pub(crate) fn new(is_enabled: bool) -> Self {
+        Self { is_enabled, ..Self::default() }
     }
 
-    pub(crate) fn set_on(&mut self, is_on: bool) {
-        self.is_on = is_on;
+    pub(crate) fn set_enabled(&mut self, is_enabled: bool) {
+        self.is_enabled = is_enabled;
     }
 
     /// Whether SENDs must pass through this queue. After hooks are disabled, they do until it is
     /// empty.
-    pub(crate) fn are_on(&self) -> bool {
-        self.is_on || self.count > 0
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_enabled || self.count > 0
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -82,7 +82,7 @@ impl Hooks {
 
     /// Connections with a send under moderation.
     pub(crate) fn conns(&self) -> impl Iterator<Item = ConnId> {
-        self.lanes.keys().map(|(conn, _)| *conn)
+        self.by_key.keys().map(|(conn, _)| *conn)
     }
 
     /// The earliest verdict deadline.
@@ -90,14 +90,14 @@ impl Hooks {
         self.queue.iter().flatten().next().map(|waiting| waiting.due_ms)
     }
 
-    fn get_mut(&mut self, number: u64) -> Option<&mut Waiting> {
-        let place = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        self.queue.get_mut(place)?.as_mut()
+    fn get_mut(&mut self, number: u64) -> Option<&mut AwaitingVerdict> {
+        let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
+        self.queue.get_mut(index)?.as_mut()
     }
 
-    fn push(&mut self, waiting: Waiting) -> u64 {
+    fn push(&mut self, waiting: AwaitingVerdict) -> u64 {
         let number = self.first + u64::try_from(self.queue.len()).unwrap_or(0);
-        self.lanes.entry(waiting.lane()).or_default().push_back(number);
+        self.by_key.entry(waiting.key()).or_default().push_back(number);
         self.count += 1;
         self.size += waiting.message.size();
         self.queue.push_back(Some(waiting));
@@ -105,16 +105,16 @@ impl Hooks {
     }
 
     /// Removes the first send of a key if it has a verdict.
-    fn take_decided(&mut self, lane: &Lane) -> Option<(Waiting, Verdict)> {
-        let numbers = self.lanes.get_mut(lane)?;
+    fn take_decided(&mut self, key: &OrderingKey) -> Option<(AwaitingVerdict, Verdict)> {
+        let numbers = self.by_key.get_mut(key)?;
         let number = *numbers.front()?;
         let verdict = self.get_mut(number)?.verdict.take()?;
-        let place = usize::try_from(number - self.first).ok()?;
-        let waiting = self.queue.get_mut(place).and_then(Option::take)?;
-        if let Some(numbers) = self.lanes.get_mut(lane) {
+        let index = usize::try_from(number - self.first).ok()?;
+        let waiting = self.queue.get_mut(index).and_then(Option::take)?;
+        if let Some(numbers) = self.by_key.get_mut(key) {
             numbers.pop_front();
             if numbers.is_empty() {
-                self.lanes.swap_remove(lane);
+                self.by_key.swap_remove(key);
             }
         }
         self.count -= 1;
@@ -132,30 +132,30 @@ impl Hooks {
 
 impl Context {
     /// Submits a SEND for moderation after it has passed the session's checks.
-    pub(crate) fn have_judged(&mut self, message: Message, origin: Origin, session: SenderSession) {
+    pub(crate) fn moderate(&mut self, message: Message, origin: Origin, session: SenderSession) {
         if self.draining && !self.routing.has_peers() {
             // `queue_send` rejects it during a drain.
-            return self.keep_send(message, None, false, origin);
+            return self.queue_send(message, None, false, origin);
         }
         let hooks = &self.hooks;
         let has_room = hooks.count < COUNT_MAX && hooks.size + message.size() <= SIZE_MAX;
-        let waits = hooks.lanes.contains_key(&(session.conn, message.channel.clone()));
-        let verdict = match (hooks.is_on, has_room) {
+        let waits = hooks.by_key.contains_key(&(session.conn, message.channel.clone()));
+        let verdict = match (hooks.is_enabled, has_room) {
             (true, true) => None,
             (true, false) => Some(Verdict::Unknown),
             (false, _) => Some(Verdict::Pass),
         };
-        self.vars.hooks.full += u64::from(!has_room);
+        self.metrics.hooks.full += u64::from(!has_room);
         match verdict {
             // It must not overtake earlier sends.
             Some(_) if waits && !has_room => {
-                self.answer_sender(origin, message.id, 0, Code::SystemError);
+                self.reply_to_sender(origin, message.id, 0, Code::SystemError);
             }
-            Some(verdict) if !waits => self.go_on(message, origin, verdict),
+            Some(verdict) if !waits => self.apply_verdict(message, origin, verdict),
             verdict => {
                 let message = Arc::new(message);
-                let is_asked = verdict.is_none();
-                let number = self.hooks.push(Waiting {
+                let needs_verdict = verdict.is_none();
+                let number = self.hooks.push(AwaitingVerdict {
                     message: message.clone(),
                     origin,
                     conn: session.conn,
@@ -163,46 +163,46 @@ impl Context {
                     since_us: self.now.mono_us,
                     verdict,
                 });
-                if is_asked {
-                    let candidate = Candidate { number, message, session };
-                    self.out.effects.push(Effect::Judge(candidate.into()));
+                if needs_verdict {
+                    let candidate = ModerationRequest { number, message, session };
+                    self.out.effects.push(Effect::Moderate(candidate.into()));
                 }
             }
         }
     }
 
     /// Handles a hook's verdict. A late verdict is ignored.
-    pub(crate) fn on_judged(&mut self, number: u64, verdict: Verdict) {
+    pub(crate) fn on_moderated(&mut self, number: u64, verdict: Verdict) {
         if let Some(waiting) = self.hooks.get_mut(number)
             && waiting.verdict.is_none()
         {
             waiting.verdict = Some(verdict);
-            let lane = waiting.lane();
-            self.release_lane(&lane);
+            let key = waiting.key();
+            self.release_decided(&key);
         }
     }
 
     /// Applies the fallback verdict to sends whose deadline has passed.
-    pub(crate) fn end_judging(&mut self) {
+    pub(crate) fn expire_moderation(&mut self) {
         while self.hooks.due_ms().is_some_and(|due_ms| due_ms <= self.now.mono_ms) {
-            self.on_judged(self.hooks.first, Verdict::Unknown);
+            self.on_moderated(self.hooks.first, Verdict::Unknown);
         }
     }
 
     /// Releases the decided sends of a key, in order.
-    fn release_lane(&mut self, lane: &Lane) {
-        while let Some((waiting, verdict)) = self.hooks.take_decided(lane) {
-            self.vars.hooks.waited_us += self.now.mono_us.saturating_sub(waiting.since_us);
-            self.go_on(Arc::unwrap_or_clone(waiting.message), waiting.origin, verdict);
+    fn release_decided(&mut self, key: &OrderingKey) {
+        while let Some((waiting, verdict)) = self.hooks.take_decided(key) {
+            self.metrics.hooks.waited_us += self.now.mono_us.saturating_sub(waiting.since_us);
+            self.apply_verdict(Arc::unwrap_or_clone(waiting.message), waiting.origin, verdict);
         }
     }
 
-    fn go_on(&mut self, mut message: Message, origin: Origin, verdict: Verdict) {
-        let counts = &mut self.vars.hooks;
+    fn apply_verdict(&mut self, mut message: Message, origin: Origin, verdict: Verdict) {
+        let counts = &mut self.metrics.hooks;
         let mut original = None;
         match verdict {
-            Verdict::Change(payload) if payload != message.payload => {
-                counts.changed += 1;
+            Verdict::Rewrite(payload) if payload != message.payload => {
+                counts.rewritten += 1;
                 let Message { channel, from, client_msg_no, .. } = &message;
                 // A client retry must deduplicate to this message, however the hook rewrites it
                 // then (G4).
@@ -210,24 +210,24 @@ impl Context {
                     original = Some(digest(channel, from, client_msg_no, Some(&message.payload)));
                 }
                 message.payload = payload;
-                if !message.fits(!self.settings.encryption_off) {
-                    return self.answer_sender(origin, message.id, 0, Code::NotAllowSend);
+                if !message.fits_in_frame(!self.settings.encryption_off) {
+                    return self.reply_to_sender(origin, message.id, 0, Code::NotAllowSend);
                 }
             }
-            Verdict::Pass | Verdict::Change(_) => counts.passed += 1,
-            Verdict::Refuse(reason) => {
-                counts.refused += 1;
-                return self.refuse_sender(origin, message.id, Reason::of_hook(reason));
+            Verdict::Pass | Verdict::Rewrite(_) => counts.passed += 1,
+            Verdict::Reject(reason) => {
+                counts.rejected += 1;
+                return self.reject_send(origin, message.id, Reason::from_hook(reason));
             }
-            Verdict::Unknown if self.settings.hook_open.contains(message.channel.kind) => {
+            Verdict::Unknown if self.settings.hook_fail_open.contains(message.channel.kind) => {
                 counts.unknown_passed += 1;
             }
             Verdict::Unknown => {
-                counts.unknown_refused += 1;
-                return self.refuse_sender(origin, message.id, Reason::Unjudged);
+                counts.unknown_rejected += 1;
+                return self.reject_send(origin, message.id, Reason::Unmoderated);
             }
         }
-        self.keep_judged(message, original, origin);
+        self.queue_moderated(message, original, origin);
     }
 }
 

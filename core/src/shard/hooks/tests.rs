@@ -16,16 +16,16 @@ fn send(ctx: &mut Context, (conn, group): (u32, u8), id: i64) -> Option<u64> {
     let origin = Origin::Session { session: ctx.session(conn), client_seq: 0, flags: 0, rpc: 0 };
     let channel = ChannelId::new(format!("g{group}"), 2);
     let session = SenderSession { conn, device_id: "d".into(), device_flag: 0, device_level: 1 };
-    ctx.have_judged(Message { id, channel, ..Message::example() }, origin, session);
+    ctx.moderate(Message { id, channel, ..Message::example() }, origin, session);
     match ctx.out.effects.pop() {
-        Some(Effect::Judge(candidate)) => Some(candidate.number),
+        Some(Effect::Moderate(candidate)) => Some(candidate.number),
         _ => None,
     }
 }
 
 /// The IDs of the messages released since the last call.
-fn gone_on(ctx: &mut Context) -> Vec<i64> {
-    let tasks = ctx.local.drain(..).filter_map(|task| match task {
+fn released(ctx: &mut Context) -> Vec<i64> {
+    let tasks = ctx.tasks.drain(..).filter_map(|task| match task {
         Task::Envelope(Envelope::Send { task, .. }) => Some(task.message.id),
         _ => None,
     });
@@ -36,31 +36,31 @@ proptest! {
     /// For any order of verdicts and timeouts, each send is released once, in order within its key,
     /// and no state leaks.
     #[test]
-    fn every_send_goes_on_once_and_in_its_order(
+    fn sends_are_released_once_and_in_order(
         sends in prop::collection::vec((0_u32..3, 0_u8..2, any::<u16>()), 0..200),
         pause in 0_u64..20,
     ) {
-        let mut ctx = context(Settings { hook_open: crate::hook::Kinds::ALL, ..Settings::default() });
-        ctx.hooks.set_on(true);
+        let mut ctx = context(Settings { hook_fail_open: crate::hook::ChannelTypeSet::ALL, ..Settings::default() });
+        ctx.hooks.set_enabled(true);
         let (mut out, mut open) = (Vec::new(), Vec::new());
-        for (id, (conn, group, dice)) in (1..).zip(&sends) {
+        for (id, (conn, group, choice)) in (1..).zip(&sends) {
             open.extend(send(&mut ctx, (*conn, *group), id));
-            if dice % 3 > 0 && !open.is_empty() {
-                let number = open.swap_remove(usize::from(*dice) % open.len());
-                ctx.on_judged(number, Verdict::Pass);
+            if choice % 3 > 0 && !open.is_empty() {
+                let number = open.swap_remove(usize::from(*choice) % open.len());
+                ctx.on_moderated(number, Verdict::Pass);
             }
             ctx.now.mono_ms += pause;
-            ctx.end_judging();
-            out.extend(gone_on(&mut ctx));
+            ctx.expire_moderation();
+            out.extend(released(&mut ctx));
         }
         ctx.now.mono_ms += ctx.settings.hook_ms;
-        ctx.end_judging();
-        out.extend(gone_on(&mut ctx));
-        prop_assert_eq!((ctx.hooks.count, ctx.hooks.size, ctx.hooks.lanes.len()), (0, 0, 0));
+        ctx.expire_moderation();
+        out.extend(released(&mut ctx));
+        prop_assert_eq!((ctx.hooks.count, ctx.hooks.size, ctx.hooks.by_key.len()), (0, 0, 0));
         prop_assert!(ctx.hooks.queue.is_empty() && ctx.hooks.due_ms().is_none());
-        let lane = |id: &i64| usize::try_from(id - 1).ok().and_then(|at| sends.get(at)).map(|s| (s.0, s.1));
-        for one in out.iter().map(lane) {
-            let ids: Vec<&i64> = out.iter().filter(|id| lane(id) == one).collect();
+        let key = |id: &i64| usize::try_from(id - 1).ok().and_then(|at| sends.get(at)).map(|s| (s.0, s.1));
+        for one in out.iter().map(key) {
+            let ids: Vec<&i64> = out.iter().filter(|id| key(id) == one).collect();
             prop_assert!(ids.is_sorted());
         }
         out.sort_unstable();
@@ -69,16 +69,19 @@ proptest! {
 }
 
 #[test]
-fn beyond_the_bound_the_settings_decide_at_once() {
-    let mut ctx = context(Settings { hook_open: crate::hook::Kinds::ALL, ..Settings::default() });
-    ctx.hooks.set_on(true);
+fn full_queue_applies_fallback_verdict() {
+    let mut ctx = context(Settings {
+        hook_fail_open: crate::hook::ChannelTypeSet::ALL,
+        ..Settings::default()
+    });
+    ctx.hooks.set_enabled(true);
     for id in 0..i64::try_from(COUNT_MAX).unwrap_or(0) {
         assert!(send(&mut ctx, (1, 0), id).is_some());
     }
     assert!(send(&mut ctx, (2, 0), -1).is_none());
-    assert_eq!(gone_on(&mut ctx), [-1]);
+    assert_eq!(released(&mut ctx), [-1]);
     // A send that would overtake others is rejected instead.
-    assert!(send(&mut ctx, (1, 0), -2).is_none() && gone_on(&mut ctx).is_empty());
+    assert!(send(&mut ctx, (1, 0), -2).is_none() && released(&mut ctx).is_empty());
     assert!(matches!(ctx.acks.pop_back(), Some((_, (-2, 0, Reason::Code(Code::SystemError))))));
-    assert_eq!((ctx.vars.hooks.full, ctx.hooks.count), (2, COUNT_MAX));
+    assert_eq!((ctx.metrics.hooks.full, ctx.hooks.count), (2, COUNT_MAX));
 }

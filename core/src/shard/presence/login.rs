@@ -12,15 +12,15 @@ use crate::{
     row::Device,
     secret,
     shard::{
-        context::{Context, Refused},
+        context::{Context, Rejected},
         routing::Caller,
-        store::{Store, user::User},
+        store::{StateCache, user::User},
         task::Task,
     },
 };
 
 /// Describes why a token was rejected, for logging.
-fn why_unproven(is_registered: bool, user: &User, login: &Login) -> String {
+fn auth_failure_reason(is_registered: bool, user: &User, login: &Login) -> String {
     let flag = login.device_flag;
     let other = user.flag_of(&login.token).filter(|_| !login.token.is_empty());
     match (other, is_registered) {
@@ -34,23 +34,23 @@ fn why_unproven(is_registered: bool, user: &User, login: &Login) -> String {
 }
 
 /// Compares the login's token in constant time.
-fn shows(login: &Login, wanted: &str) -> bool {
-    secret::is_same(login.token.as_bytes(), wanted.as_bytes())
+fn token_matches(login: &Login, wanted: &str) -> bool {
+    secret::constant_time_eq(login.token.as_bytes(), wanted.as_bytes())
 }
 
 /// Returns the device level, or the reason authentication failed. `None`: the user must be loaded
 /// first.
-fn prove(
+fn authenticate(
     ctx: &mut Context,
-    store: &mut Store,
+    cache: &mut StateCache,
     (caller, request, login): (Caller, &Arc<ShardRequest>, &Login),
     jwt_level: Option<u8>,
 ) -> Option<Result<u8, String>> {
     if login.uid == ctx.settings.manager_uid {
         let wanted = &ctx.settings.manager_token;
-        let is_proven = !wanted.is_empty() && shows(login, wanted);
-        let why = "superuser token does not match managerToken";
-        return Some(if is_proven { Ok(0) } else { Err(why.to_owned()) });
+        let is_authenticated = !wanted.is_empty() && token_matches(login, wanted);
+        let reason = "superuser token does not match managerToken";
+        return Some(if is_authenticated { Ok(0) } else { Err(reason.to_owned()) });
     }
     if let Some(level) = jwt_level {
         return Some(Ok(level));
@@ -58,10 +58,12 @@ fn prove(
     if !ctx.settings.token_auth || ctx.settings.is_visitor(&login.uid) {
         return Some(Ok(0));
     }
-    let user = store.user(ctx, &login.uid, || caller.again(request))?;
+    let user = cache.user(ctx, &login.uid, || caller.replay(request))?;
     Some(match user.device(login.device_flag) {
-        Some(device) if !device.token.is_empty() && shows(login, &device.token) => Ok(device.level),
-        device => Err(why_unproven(device.is_some(), user, login)),
+        Some(device) if !device.token.is_empty() && token_matches(login, &device.token) => {
+            Ok(device.level)
+        }
+        device => Err(auth_failure_reason(device.is_some(), user, login)),
     })
 }
 
@@ -71,30 +73,30 @@ impl Presence {
     pub(crate) fn on_login(
         &mut self,
         ctx: &mut Context,
-        store: &mut Store,
+        cache: &mut StateCache,
         (caller, request, login): (Caller, &Arc<ShardRequest>, &Login),
         jwt_level: Option<u8>,
     ) {
-        let slot = ctx.slot_of(&login.uid);
-        if !ctx.leads_now(slot) {
+        let raft_group = ctx.raft_group_of(&login.uid);
+        if !ctx.has_lease(raft_group) {
             return ctx.respond(caller, ShardResponse::NotLeader);
         }
-        let refuse = |ctx: &mut Context, why: &str, code| {
-            ctx.log_refusal(Refused::Connect, &login.uid, why);
+        let reject = |ctx: &mut Context, reason: &str, code| {
+            ctx.log_rejection(Rejected::Connect, &login.uid, reason);
             ctx.respond(caller, ShardResponse::Code(code));
         };
-        let level = match prove(ctx, store, (caller, request, login), jwt_level) {
+        let level = match authenticate(ctx, cache, (caller, request, login), jwt_level) {
             None => return,
             Some(Ok(level)) => level,
-            Some(Err(why)) => return refuse(ctx, &why, Code::AuthFail),
+            Some(Err(reason)) => return reject(ctx, &reason, Code::AuthFail),
         };
         let personal = ChannelId::new(login.uid.clone(), kind::PERSON);
-        let Some(personal) = store.channel(ctx, &personal, || caller.again(request)) else {
+        let Some(personal) = cache.channel(ctx, &personal, || caller.replay(request)) else {
             return;
         };
         let info = personal.info();
         if info.ban {
-            return refuse(ctx, cause(Code::Ban), Code::Ban);
+            return reject(ctx, cause(Code::Ban), Code::Ban);
         }
         let mut new = UserSession {
             session: login.session,
@@ -102,32 +104,33 @@ impl Presence {
             level,
             device_id: login.device_id.clone(),
             since_ms: ctx.now.clock_ms(),
-            late_ms: DRIFT_MS,
+            uncertainty_ms: DRIFT_MS,
         };
-        let sessions = self.users_of(slot).map_or(&[][..], |users| users.sessions_of(&login.uid));
-        let stays = |old: &&UserSession| old.session != new.session && new.ends(old).is_none();
+        let sessions =
+            self.users_of(raft_group).map_or(&[][..], |users| users.sessions_of(&login.uid));
+        let stays = |old: &&UserSession| old.session != new.session && new.replaces(old).is_none();
         if sessions.iter().filter(stays).count() >= ctx.settings.sessions_per_user_max {
-            let why = "per-user session limit reached";
-            return refuse(ctx, why, Code::RateLimit);
+            let reason = "per-user session limit reached";
+            return reject(ctx, reason, Code::RateLimit);
         }
         if level == Device::MASTER {
-            store.change_user(&login.uid, User::forget_unread);
+            cache.change_user(&login.uid, User::invalidate_unread);
         }
         // A retransmitted login finds its session already registered.
-        let users = self.0.get_mut(&slot);
+        let users = self.0.get_mut(&raft_group);
         let known = users.and_then(|users| users.remove(login.session, &login.uid));
         if let Some(known) = &known {
-            (new.since_ms, new.late_ms) = (known.since_ms, known.late_ms);
+            (new.since_ms, new.uncertainty_ms) = (known.since_ms, known.uncertainty_ms);
         }
         // The latest login wins, regardless of node clocks.
-        self.end_sessions(ctx, &login.uid, |old| new.ends(old));
+        self.close_sessions(ctx, &login.uid, |old| new.replaces(old));
         let change = new.change(true);
-        self.add(slot, login.uid.clone(), new);
+        self.add(raft_group, login.uid.clone(), new);
         if known.is_none() {
-            self.tell_status(ctx, slot, &login.uid, change);
+            self.report_status(ctx, raft_group, &login.uid, change);
         }
         let (session, uid, send_ban) = (login.session, login.uid.clone(), info.send_ban);
-        let response = ShardResponse::Welcome { session, uid, level, send_ban };
-        ctx.local.push_back(Task::Respond { caller, response });
+        let response = ShardResponse::LoginAccepted { session, uid, level, send_ban };
+        ctx.tasks.push_back(Task::Respond { caller, response });
     }
 }

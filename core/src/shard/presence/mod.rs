@@ -9,20 +9,20 @@ mod changes;
 mod login;
 
 use self::changes::ChangeLog;
-use super::{context::Context, routing::WHEN_TOLD, task::Task};
+use super::{context::Context, routing::ON_ROUTE_CHANGE, task::Task};
 use crate::{
-    envelope::{Announced, Content},
-    id::{ConnId, Name, NodeId, SessionAddr, ShardAddr, SlotId},
-    map::{Map, SlotMap},
+    envelope::{AnnouncedSession, BatchContent},
+    id::{ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr},
+    map::{Map, RaftGroupMap},
     row::Device,
 };
 
 /// How long deliveries wait at a new leader for shards that have not announced their sessions.
-const WAIT_MS: u64 = 1_000;
+const ANNOUNCE_TIMEOUT_MS: u64 = 1_000;
 /// The clock drift tolerated between two nodes during a delivery.
 const DRIFT_MS: u16 = 10;
 /// The longest assumed transit time of an announcement.
-const WAY_MS: u16 = 1_000;
+const TRANSIT_MS: u16 = 1_000;
 
 /// The DISCONNECT reason sent to a replaced device (docs/protocol.md#devices).
 const LOGGED_IN_ELSEWHERE: &str = "账号在其他设备上登录";
@@ -30,11 +30,11 @@ const LOGGED_IN_ELSEWHERE: &str = "账号在其他设备上登录";
 /// The sessions of users in the Raft groups that this shard leads or is about to lead. Has no
 /// access to messages.
 #[derive(Debug, Default)]
-pub(crate) struct Presence(SlotMap<Users>);
+pub(crate) struct Presence(RaftGroupMap<PresenceTable>);
 
 /// The sessions of the users in one Raft group.
 #[derive(Debug, Default)]
-pub(crate) struct Users {
+pub(crate) struct PresenceTable {
     by_uid: Map<Name, Vec<UserSession>>,
     /// Every change of `by_uid`.
     changes: ChangeLog,
@@ -55,13 +55,13 @@ pub(crate) struct UserSession {
     /// The start time, by this shard's `Now::clock_ms`.
     since_ms: i64,
     /// How much earlier than `since_ms` the session may have started.
-    late_ms: u16,
+    uncertainty_ms: u16,
 }
 
 /// The start or end of a session, as reported by webhook (docs/http-api.md#useronlinestatus).
 #[derive(Clone, Debug)]
 pub(crate) struct StatusChange {
-    pub(crate) slot: SlotId,
+    pub(crate) raft_group: RaftGroupId,
     pub(crate) uid: Name,
     pub(crate) device_flag: u8,
     pub(crate) item: Name,
@@ -69,7 +69,7 @@ pub(crate) struct StatusChange {
     pub(crate) conn: u64,
 }
 
-impl Users {
+impl PresenceTable {
     /// Whether the table is complete enough to serve deliveries.
     pub(crate) fn is_open(&self) -> bool {
         self.is_open
@@ -94,20 +94,25 @@ impl Users {
 
     /// Builds the status event for a session that started or ended. Its counts reflect the state
     /// after the change.
-    pub(crate) fn status(&self, slot: SlotId, uid: &Name, change: (u8, u64, bool)) -> StatusChange {
+    pub(crate) fn status(
+        &self,
+        raft_group: RaftGroupId,
+        uid: &Name,
+        change: (u8, u64, bool),
+    ) -> StatusChange {
         let (device_flag, conn, is_online) = change;
         let sessions = self.sessions_of(uid);
         let of_device = || sessions.iter().filter(|other| other.device_flag == device_flag);
         let (count, online) = (of_device().count(), u8::from(is_online));
         let item = format!("{uid}-{device_flag}-{online}-{conn}-{count}-{}", sessions.len()).into();
         let conn = of_device().next_back().map_or(0, |other| other.session.conn.0);
-        StatusChange { slot, uid: uid.clone(), device_flag, item, conn }
+        StatusChange { raft_group, uid: uid.clone(), device_flag, item, conn }
     }
 
     fn remove(&mut self, session: SessionAddr, uid: &Name) -> Option<UserSession> {
         let sessions = self.by_uid.get_mut(uid)?;
-        let place = sessions.iter().position(|known| known.session == session)?;
-        let removed = sessions.remove(place);
+        let index = sessions.iter().position(|known| known.session == session)?;
+        let removed = sessions.remove(index);
         if sessions.is_empty() {
             self.by_uid.swap_remove(uid);
         }
@@ -117,14 +122,15 @@ impl Users {
 }
 
 impl Presence {
-    pub(crate) fn users_of(&self, slot: SlotId) -> Option<&Users> {
-        self.0.get(&slot)
+    pub(crate) fn users_of(&self, raft_group: RaftGroupId) -> Option<&PresenceTable> {
+        self.0.get(&raft_group)
     }
 
     /// The sessions of a user, if this shard leads it and knows all of them.
     pub(crate) fn sessions_of(&self, ctx: &Context, uid: &str) -> Option<&[UserSession]> {
-        let slot = ctx.slot_of(uid);
-        let users = self.0.get(&slot).filter(|users| users.is_open && ctx.leads_now(slot))?;
+        let raft_group = ctx.raft_group_of(uid);
+        let users =
+            self.0.get(&raft_group).filter(|users| users.is_open && ctx.has_lease(raft_group))?;
         Some(users.sessions_of(uid))
     }
 
@@ -133,38 +139,44 @@ impl Presence {
         self.0.values().map(|users| users.by_uid.len()).sum()
     }
 
-    fn add(&mut self, slot: SlotId, uid: Name, session: UserSession) {
-        let users = self.0.get_or_insert_with(slot, Users::default);
+    fn add(&mut self, raft_group: RaftGroupId, uid: Name, session: UserSession) {
+        let users = self.0.get_or_insert_with(raft_group, PresenceTable::default);
         users.changes.push(uid.clone());
         // Most users have one session, and a default `Vec` would allocate room for four.
         users.by_uid.entry(uid).or_insert_with(|| Vec::with_capacity(1)).push(session);
     }
 
     /// Queues a webhook event for a session that started or ended.
-    fn tell_status(&self, ctx: &mut Context, slot: SlotId, uid: &Name, change: (u8, u64, bool)) {
-        if ctx.settings.tells_status
-            && let Some(users) = self.0.get(&slot)
+    fn report_status(
+        &self,
+        ctx: &mut Context,
+        raft_group: RaftGroupId,
+        uid: &Name,
+        change: (u8, u64, bool),
+    ) {
+        if ctx.settings.status_webhook_on
+            && let Some(users) = self.0.get(&raft_group)
         {
-            ctx.local.push_back(Task::Status(Box::new(users.status(slot, uid, change))));
+            ctx.tasks.push_back(Task::Status(Box::new(users.status(raft_group, uid, change))));
         }
     }
 
     /// Builds the offline event for a device that did not reconnect after a leader change.
-    pub(crate) fn status_of_gone(
+    pub(crate) fn offline_status(
         &self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         uid: &Name,
         (device_flag, conn): (u8, u64),
     ) -> Option<StatusChange> {
-        Some(self.0.get(&slot)?.status(slot, uid, (device_flag, conn, false)))
+        Some(self.0.get(&raft_group)?.status(raft_group, uid, (device_flag, conn, false)))
     }
 
     /// Removes a session that has closed.
     pub(crate) fn on_left(&mut self, ctx: &mut Context, session: SessionAddr, uid: &Name) {
-        let slot = ctx.slot_of(uid);
-        let removed = self.0.get_mut(&slot).and_then(|users| users.remove(session, uid));
+        let raft_group = ctx.raft_group_of(uid);
+        let removed = self.0.get_mut(&raft_group).and_then(|users| users.remove(session, uid));
         if let Some(removed) = removed {
-            self.tell_status(ctx, slot, uid, removed.change(false));
+            self.report_status(ctx, raft_group, uid, removed.change(false));
         }
     }
 
@@ -179,26 +191,26 @@ impl Presence {
         let text = if is_replaced { LOGGED_IN_ELSEWHERE } else { "" };
         let of_device =
             |old: &UserSession| (old.device_flag == device_flag).then(|| Some(text.into()));
-        self.end_sessions(ctx, uid, of_device);
+        self.close_sessions(ctx, uid, of_device);
     }
 
     /// Closes the sessions for which `close_reason` returns `Some`. The inner value is the
     /// DISCONNECT reason, if one is sent.
-    fn end_sessions(
+    fn close_sessions(
         &mut self,
         ctx: &mut Context,
         uid: &Name,
-        how: impl Fn(&UserSession) -> Option<Option<Name>>,
+        close_reason: impl Fn(&UserSession) -> Option<Option<Name>>,
     ) {
-        let slot = ctx.slot_of(uid);
-        let Some(users) = self.0.get_mut(&slot) else {
+        let raft_group = ctx.raft_group_of(uid);
+        let Some(users) = self.0.get_mut(&raft_group) else {
             return;
         };
         let Some(sessions) = users.by_uid.get_mut(uid) else {
             return;
         };
         let mut ended = Vec::new();
-        sessions.retain(|session| match how(session) {
+        sessions.retain(|session| match close_reason(session) {
             Some(text) => {
                 ended.push((session.clone(), text));
                 false
@@ -210,10 +222,10 @@ impl Presence {
         }
         users.changes.push(uid.clone());
         for (old, text) in ended {
-            let content = Content::Kick { conn: old.session.conn, text };
+            let content = BatchContent::Kick { conn: old.session.conn, text };
             let to = old.session.shard();
-            ctx.local.push_back(Task::Parcel { to, content });
-            self.tell_status(ctx, slot, uid, old.change(false));
+            ctx.tasks.push_back(Task::SendBatch { to, content });
+            self.report_status(ctx, raft_group, uid, old.change(false));
         }
     }
 
@@ -225,7 +237,7 @@ impl Presence {
         uid: &str,
         device_id: Option<&Name>,
     ) -> Vec<SessionAddr> {
-        let users = self.0.get(&ctx.slot_of(uid));
+        let users = self.0.get(&ctx.raft_group_of(uid));
         let sessions = users.map_or(&[][..], |users| users.sessions_of(uid)).iter();
         let wanted = sessions.filter(|known| device_id.is_none_or(|id| known.device_id == *id));
         wanted.map(|known| known.session).collect()
@@ -235,69 +247,74 @@ impl Presence {
 
     /// Takes ownership of a Raft group's presence. Deliveries wait until all shards have announced
     /// their sessions.
-    pub(crate) fn begin(&mut self, ctx: &mut Context, slot: SlotId) {
-        let open_ms = ctx.now.mono_ms + WAIT_MS;
-        self.0.get_or_insert_with(slot, Users::default).open_ms = Some(open_ms);
-        ctx.routing.due_at(open_ms);
-        self.open_if_complete(ctx, slot);
+    pub(crate) fn begin(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        let open_ms = ctx.now.mono_ms + ANNOUNCE_TIMEOUT_MS;
+        self.0.get_or_insert_with(raft_group, PresenceTable::default).open_ms = Some(open_ms);
+        ctx.routing.schedule_retry(open_ms);
+        self.open_if_complete(ctx, raft_group);
     }
 
     /// Drops the presence of a Raft group that another shard leads.
-    pub(crate) fn end(&mut self, slot: SlotId) {
-        self.0.swap_remove(&slot);
+    pub(crate) fn end(&mut self, raft_group: RaftGroupId) {
+        self.0.swap_remove(&raft_group);
     }
 
     /// Starts serving once all shards have announced or the deadline has passed. This requires a
     /// lease; otherwise pushes made by another leader would count as missed.
-    pub(crate) fn open_if_complete(&mut self, ctx: &mut Context, slot: SlotId) {
-        let term = ctx.routing.term_of(slot);
-        let Some(users) = self.0.get_mut(&slot).filter(|users| !users.is_open) else {
+    pub(crate) fn open_if_complete(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        let term = ctx.routing.term_of(raft_group);
+        let Some(users) = self.0.get_mut(&raft_group).filter(|users| !users.is_open) else {
             return;
         };
-        let has_told = |shard: &ShardAddr| users.announced.get(shard).is_some_and(|of| *of >= term);
+        let has_announced =
+            |shard: &ShardAddr| users.announced.get(shard).is_some_and(|of| *of >= term);
         let is_complete = users.open_ms.is_some_and(|open_ms| {
-            open_ms <= ctx.now.mono_ms || ctx.routing.shards_alive().iter().all(has_told)
+            open_ms <= ctx.now.mono_ms || ctx.routing.shards_alive().iter().all(has_announced)
         });
-        if !is_complete || !ctx.leads_now(slot) {
+        if !is_complete || !ctx.has_lease(raft_group) {
             return;
         }
         // The sessions of dead nodes also count as unknown.
         let is_absent = |shard: &ShardAddr| {
-            ctx.routing.peer(shard.node).is_some_and(|peer| peer.dead) || !has_told(shard)
+            ctx.routing.peer(shard.node).is_some_and(|peer| peer.dead) || !has_announced(shard)
         };
         let absent: Vec<ShardAddr> =
             ctx.routing.shards_known().into_iter().filter(is_absent).collect();
         users.is_open = true;
         // From now on, unknown sessions miss pushes.
         for shard in absent {
-            ctx.local.push_back(Task::Miss { at: shard, conns: Vec::new(), slots: vec![slot] });
+            ctx.tasks.push_back(Task::Miss {
+                at: shard,
+                conns: Vec::new(),
+                raft_groups: vec![raft_group],
+            });
         }
-        ctx.local.push_back(Task::UsersKnown { slot });
+        ctx.tasks.push_back(Task::PresenceReady { raft_group });
     }
 
     /// Opens the tables whose announcement deadline has passed, with the sessions known so far.
     pub(crate) fn open_due(&mut self, ctx: &mut Context) {
         let now = ctx.now.mono_ms;
-        let (mut due, mut next_ms) = (Vec::new(), WHEN_TOLD);
-        for (slot, users) in self.0.iter() {
+        let (mut due, mut next_ms) = (Vec::new(), ON_ROUTE_CHANGE);
+        for (raft_group, users) in self.0.iter() {
             match users.open_ms {
-                Some(open_ms) if !users.is_open && open_ms <= now => due.push(*slot),
+                Some(open_ms) if !users.is_open && open_ms <= now => due.push(*raft_group),
                 Some(open_ms) if !users.is_open => next_ms = next_ms.min(open_ms),
                 Some(_) | None => {}
             }
         }
-        ctx.routing.due_at(next_ms);
-        for slot in due {
-            self.open_if_complete(ctx, slot);
+        ctx.routing.schedule_retry(next_ms);
+        for raft_group in due {
+            self.open_if_complete(ctx, raft_group);
         }
     }
 
     /// Rechecks every table after a node is declared dead, since its announcements are no longer
     /// awaited.
     pub(crate) fn open_complete(&mut self, ctx: &mut Context) {
-        let slots: Vec<SlotId> = self.0.keys().copied().collect();
-        for slot in slots {
-            self.open_if_complete(ctx, slot);
+        let raft_groups: Vec<RaftGroupId> = self.0.keys().copied().collect();
+        for raft_group in raft_groups {
+            self.open_if_complete(ctx, raft_group);
         }
     }
 
@@ -307,10 +324,10 @@ impl Presence {
     pub(crate) fn on_announce(
         &mut self,
         ctx: &mut Context,
-        (from, slot, term): (ShardAddr, SlotId, u64),
-        (first, last, sessions): (bool, bool, Vec<Announced>),
+        (from, raft_group, term): (ShardAddr, RaftGroupId, u64),
+        (first, last, sessions): (bool, bool, Vec<AnnouncedSession>),
     ) {
-        let users = self.0.get_or_insert_with(slot, Users::default);
+        let users = self.0.get_or_insert_with(raft_group, PresenceTable::default);
         if first {
             users.changes.invalidate();
             users.by_uid.retain(|_, sessions| {
@@ -324,37 +341,38 @@ impl Presence {
             users.is_open = false;
             users.announced.swap_remove(&from);
             if let Some(open_ms) = &mut users.open_ms {
-                *open_ms = ctx.now.mono_ms + WAIT_MS;
-                ctx.routing.due_at(*open_ms);
+                *open_ms = ctx.now.mono_ms + ANNOUNCE_TIMEOUT_MS;
+                ctx.routing.schedule_retry(*open_ms);
             }
         }
         let clock_ms = ctx.now.clock_ms();
-        for Announced { uid, conn, device_flag, level, device_id, age_ms } in sessions {
+        for AnnouncedSession { uid, conn, device_flag, level, device_id, age_ms } in sessions {
             let session = SessionAddr { node: from.node, conn };
             let since_ms = clock_ms.saturating_sub(age_ms);
-            let late_ms = WAY_MS;
-            let new = UserSession { session, device_flag, level, device_id, since_ms, late_ms };
-            let known = self.0.get(&slot).map_or(&[][..], |users| users.sessions_of(&uid));
-            let younger = known.iter().find_map(|old| {
-                let is_younger = (old.since_ms, old.session) > (new.since_ms, new.session);
-                is_younger.then(|| old.ends(&new)).flatten()
+            let uncertainty_ms = TRANSIT_MS;
+            let new =
+                UserSession { session, device_flag, level, device_id, since_ms, uncertainty_ms };
+            let known = self.0.get(&raft_group).map_or(&[][..], |users| users.sessions_of(&uid));
+            let newer = known.iter().find_map(|old| {
+                let is_newer = (old.since_ms, old.session) > (new.since_ms, new.session);
+                is_newer.then(|| old.replaces(&new)).flatten()
             });
-            if let Some(text) = younger {
-                let content = Content::Kick { conn, text };
-                ctx.local.push_back(Task::Parcel { to: from, content });
+            if let Some(text) = newer {
+                let content = BatchContent::Kick { conn, text };
+                ctx.tasks.push_back(Task::SendBatch { to: from, content });
                 continue;
             }
-            if let Some(users) = self.0.get_mut(&slot) {
+            if let Some(users) = self.0.get_mut(&raft_group) {
                 users.remove(session, &uid);
             }
-            self.end_sessions(ctx, &uid, |old| new.ends(old));
-            self.add(slot, uid, new);
+            self.close_sessions(ctx, &uid, |old| new.replaces(old));
+            self.add(raft_group, uid, new);
         }
         if last {
-            if let Some(users) = self.0.get_mut(&slot) {
+            if let Some(users) = self.0.get_mut(&raft_group) {
                 users.announced.insert(from, term);
             }
-            self.open_if_complete(ctx, slot);
+            self.open_if_complete(ctx, raft_group);
         }
     }
 
@@ -363,15 +381,15 @@ impl Presence {
     /// serving.
     pub(crate) fn miss_sessions_of(&mut self, ctx: &mut Context, node: NodeId) {
         let mut missed: Map<ShardAddr, Vec<ConnId>> = Map::default();
-        for (slot, session) in self.forget_sessions_of(ctx, node) {
-            if ctx.leads_now(slot) {
+        for (raft_group, session) in self.forget_sessions_of(ctx, node) {
+            if ctx.has_lease(raft_group) {
                 missed.entry(session.shard()).or_default().push(session.conn);
-            } else if let Some(users) = self.0.get_mut(&slot) {
+            } else if let Some(users) = self.0.get_mut(&raft_group) {
                 users.is_open = false;
             }
         }
         for (at, conns) in missed {
-            ctx.local.push_back(Task::Miss { at, conns, slots: Vec::new() });
+            ctx.tasks.push_back(Task::Miss { at, conns, raft_groups: Vec::new() });
         }
     }
 
@@ -381,25 +399,25 @@ impl Presence {
         &mut self,
         ctx: &mut Context,
         node: NodeId,
-    ) -> Vec<(SlotId, SessionAddr)> {
+    ) -> Vec<(RaftGroupId, SessionAddr)> {
         let mut forgotten = Vec::new();
         let mut ended = Vec::new();
-        for (slot, users) in self.0.iter_mut() {
+        for (raft_group, users) in self.0.iter_mut() {
             users.changes.invalidate();
             users.announced.retain(|shard, _| shard.node != node);
             users.by_uid.retain(|uid, sessions| {
                 let theirs = sessions.extract_if(.., |known| known.session.node == node);
                 for known in theirs {
-                    forgotten.push((*slot, known.session));
-                    if ctx.settings.tells_status {
-                        ended.push((*slot, uid.clone(), known.change(false)));
+                    forgotten.push((*raft_group, known.session));
+                    if ctx.settings.status_webhook_on {
+                        ended.push((*raft_group, uid.clone(), known.change(false)));
                     }
                 }
                 !sessions.is_empty()
             });
         }
-        for (slot, uid, change) in ended {
-            self.tell_status(ctx, slot, &uid, change);
+        for (raft_group, uid, change) in ended {
+            self.report_status(ctx, raft_group, &uid, change);
         }
         forgotten
     }
@@ -408,12 +426,12 @@ impl Presence {
 impl UserSession {
     /// Whether the session is known from an announcement rather than from a login on this leader.
     pub(crate) fn is_announced(&self) -> bool {
-        self.late_ms == WAY_MS
+        self.uncertainty_ms == TRANSIT_MS
     }
 
     /// The earliest possible start time.
     pub(crate) fn earliest_ms(&self) -> i64 {
-        self.since_ms.saturating_sub(self.late_ms.into())
+        self.since_ms.saturating_sub(self.uncertainty_ms.into())
     }
 
     /// Whether the session belongs to a master device.
@@ -428,7 +446,7 @@ impl UserSession {
 
     /// Whether this session replaces an older one, and the DISCONNECT reason if one is sent
     /// (docs/protocol.md#devices).
-    fn ends(&self, old: &Self) -> Option<Option<Name>> {
+    fn replaces(&self, old: &Self) -> Option<Option<Name>> {
         if old.device_flag != self.device_flag {
             return None;
         }

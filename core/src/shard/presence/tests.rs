@@ -12,7 +12,7 @@ use crate::{
     settings::Settings,
     shard::{
         routing::Caller,
-        store::Store,
+        store::StateCache,
         testing::{context, load_channel},
     },
 };
@@ -21,35 +21,35 @@ use crate::{
 const OTHER: ShardAddr = ShardAddr { node: NodeId(2), shard: ShardId(0) };
 
 /// A shard on which the personal channel of user "u" has these flags.
-fn shard_of_user(settings: Settings, info: ChannelInfo) -> (Context, Store) {
-    let (mut ctx, mut store) = (context(settings), Store::default());
+fn shard_of_user(settings: Settings, info: ChannelInfo) -> (Context, StateCache) {
+    let (mut ctx, mut cache) = (context(settings), StateCache::default());
     let rows = ChannelRows { info: Some(info), ..ChannelRows::default() };
-    load_channel(&mut ctx, &mut store, &ChannelId::new("u", kind::PERSON), rows);
-    (ctx, store)
+    load_channel(&mut ctx, &mut cache, &ChannelId::new("u", kind::PERSON), rows);
+    (ctx, cache)
 }
 
-fn conn(place: u32) -> ConnId {
-    ConnId::new(ShardId(0), place, 0)
+fn conn(index: u32) -> ConnId {
+    ConnId::new(ShardId(0), index, 0)
 }
 
 /// Logs "u" in. Returns the device level or the rejection code.
 fn log_in(
     presence: &mut Presence,
-    (ctx, store): &mut (Context, Store),
-    place: u32,
+    (ctx, cache): &mut (Context, StateCache),
+    index: u32,
 ) -> Result<u8, Code> {
     let login = Login {
-        session: ctx.session(conn(place)),
+        session: ctx.session(conn(index)),
         uid: "u".into(),
         device_flag: 0,
-        device_id: format!("d{place}").into(),
+        device_id: format!("d{index}").into(),
         token: "".into(),
     };
-    let caller = Caller { from: ctx.me(), id: u64::from(place) };
+    let caller = Caller { from: ctx.me(), id: u64::from(index) };
     let request = Arc::new(ShardRequest::Login(login.clone()));
-    presence.on_login(ctx, store, (caller, &request, &login), None);
-    for task in ctx.local.drain(..) {
-        if let Task::Respond { response: ShardResponse::Welcome { level, .. }, .. } = task {
+    presence.on_login(ctx, cache, (caller, &request, &login), None);
+    for task in ctx.tasks.drain(..) {
+        if let Task::Respond { response: ShardResponse::LoginAccepted { level, .. }, .. } = task {
             return Ok(level);
         }
         if let Task::Envelope(Envelope::Response { response, .. }) = task
@@ -62,7 +62,7 @@ fn log_in(
 }
 
 #[test]
-fn a_user_has_as_many_sessions_as_allowed() {
+fn enforces_session_limit() {
     let settings = Settings { sessions_per_user_max: 2, ..Settings::default() };
     let (mut presence, mut shard) =
         (Presence::default(), shard_of_user(settings, ChannelInfo::default()));
@@ -76,7 +76,7 @@ fn a_user_has_as_many_sessions_as_allowed() {
 }
 
 #[test]
-fn a_log_in_that_is_asked_twice_counts_from_the_first_time() {
+fn retransmitted_login_keeps_start_time() {
     let mut shard = shard_of_user(Settings::default(), ChannelInfo::default());
     let mut presence = Presence::default();
     let since = |presence: &Presence| {
@@ -93,7 +93,7 @@ fn a_log_in_that_is_asked_twice_counts_from_the_first_time() {
 }
 
 #[test]
-fn a_banned_user_stays_outside() {
+fn banned_user_is_rejected() {
     let info = ChannelInfo { ban: true, ..ChannelInfo::default() };
     let mut shard = shard_of_user(Settings::default(), info);
     let mut presence = Presence::default();
@@ -102,29 +102,33 @@ fn a_banned_user_stays_outside() {
 }
 
 /// An announced master session of "u".
-fn master(place: u32, age_ms: i64) -> Announced {
-    Announced {
+fn master(index: u32, age_ms: i64) -> AnnouncedSession {
+    AnnouncedSession {
         uid: "u".into(),
-        conn: conn(place),
+        conn: conn(index),
         device_flag: 0,
         level: Device::MASTER,
-        device_id: format!("d{place}").into(),
+        device_id: format!("d{index}").into(),
         age_ms,
     }
 }
 
 #[test]
-fn of_two_master_devices_the_younger_stays_whoever_tells_first() {
+fn newer_master_session_wins_in_any_order() {
     for ages in [(5_000, 10), (10, 5_000)] {
         let (mut ctx, mut presence) = (context(Settings::default()), Presence::default());
-        let (me, slot) = (ctx.me(), ctx.slot_of("u"));
-        presence.on_announce(&mut ctx, (me, slot, 1), (true, true, vec![master(1, ages.0)]));
-        presence.on_announce(&mut ctx, (OTHER, slot, 1), (true, true, vec![master(2, ages.1)]));
-        let (younger, older) = if ages.0 < ages.1 { (1, 2) } else { (2, 1) };
-        let kept = presence.known_sessions_of(&ctx, "u", None);
-        assert_eq!(kept.iter().map(|session| session.conn).collect::<Vec<_>>(), [conn(younger)]);
-        let kicked = ctx.local.iter().filter_map(|task| match task {
-            Task::Parcel { content: Content::Kick { conn, .. }, .. } => Some(*conn),
+        let (me, raft_group) = (ctx.me(), ctx.raft_group_of("u"));
+        presence.on_announce(&mut ctx, (me, raft_group, 1), (true, true, vec![master(1, ages.0)]));
+        presence.on_announce(
+            &mut ctx,
+            (OTHER, raft_group, 1),
+            (true, true, vec![master(2, ages.1)]),
+        );
+        let (newer, older) = if ages.0 < ages.1 { (1, 2) } else { (2, 1) };
+        let remaining = presence.known_sessions_of(&ctx, "u", None);
+        assert_eq!(remaining.iter().map(|session| session.conn).collect::<Vec<_>>(), [conn(newer)]);
+        let kicked = ctx.tasks.iter().filter_map(|task| match task {
+            Task::SendBatch { content: BatchContent::Kick { conn, .. }, .. } => Some(*conn),
             _ => None,
         });
         assert_eq!(kicked.collect::<Vec<_>>(), [conn(older)]);
@@ -132,34 +136,38 @@ fn of_two_master_devices_the_younger_stays_whoever_tells_first() {
 }
 
 #[test]
-fn a_new_leader_serves_when_all_have_told_or_had_the_time() {
+fn new_leader_waits_for_announcements_or_timeout() {
     for is_silent in [false, true] {
         let (mut ctx, mut presence) = (context(Settings::default()), Presence::default());
-        let (me, slot) = (ctx.me(), ctx.slot_of("u"));
+        let (me, raft_group) = (ctx.me(), ctx.raft_group_of("u"));
         ctx.routing.set_up(OTHER.node, (1, 1), 0);
-        presence.begin(&mut ctx, slot);
-        presence.on_announce(&mut ctx, (me, slot, 1), (true, true, Vec::new()));
+        presence.begin(&mut ctx, raft_group);
+        presence.on_announce(&mut ctx, (me, raft_group, 1), (true, true, Vec::new()));
         assert!(presence.sessions_of(&ctx, "u").is_none(), "the other node has not announced yet");
         if is_silent {
-            ctx.now.mono_ms += WAIT_MS;
+            ctx.now.mono_ms += ANNOUNCE_TIMEOUT_MS;
             presence.open_due(&mut ctx);
         } else {
-            presence.on_announce(&mut ctx, (OTHER, slot, 1), (true, true, vec![master(1, 0)]));
+            presence.on_announce(
+                &mut ctx,
+                (OTHER, raft_group, 1),
+                (true, true, vec![master(1, 0)]),
+            );
         }
         let count = presence.sessions_of(&ctx, "u").map(<[UserSession]>::len);
         assert_eq!(count, Some(usize::from(!is_silent)));
         let misses = |task: &Task| matches!(task, Task::Miss { at, .. } if *at == OTHER);
-        assert_eq!(ctx.local.iter().any(misses), is_silent, "unannounced sessions miss pushes");
+        assert_eq!(ctx.tasks.iter().any(misses), is_silent, "unannounced sessions miss pushes");
     }
 }
 
 #[test]
-fn pushes_wait_while_sessions_are_announced_in_pieces() {
+fn pushes_wait_for_last_announcement_chunk() {
     let (mut ctx, mut presence) = (context(Settings::default()), Presence::default());
-    let (me, slot) = (ctx.me(), ctx.slot_of("u"));
-    presence.begin(&mut ctx, slot);
+    let (me, raft_group) = (ctx.me(), ctx.raft_group_of("u"));
+    presence.begin(&mut ctx, raft_group);
     let mut announce = |first, last, sessions| {
-        presence.on_announce(&mut ctx, (me, slot, 1), (first, last, sessions));
+        presence.on_announce(&mut ctx, (me, raft_group, 1), (first, last, sessions));
         presence.open_due(&mut ctx);
         presence.sessions_of(&ctx, "u").map(<[UserSession]>::len)
     };

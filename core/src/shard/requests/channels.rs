@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::reads_or_refuses;
+use super::check_lease;
 use crate::{
     channel_info::{ChannelInfo, List, ListChange},
     entry::Command,
@@ -10,7 +10,7 @@ use crate::{
     id::{ChannelId, Name},
     import::Import,
     request::Reply,
-    shard::{Shard, routing::Caller, store::Window},
+    shard::{Shard, routing::Caller, store::SeqRange},
 };
 
 impl Shard {
@@ -43,11 +43,11 @@ impl Shard {
 
     pub(super) fn read_list(
         &mut self,
-        asked: (Caller, &Arc<ShardRequest>),
+        incoming: (Caller, &Arc<ShardRequest>),
         channel: &ChannelId,
         list: List,
     ) {
-        self.answer_from_channel(asked, channel, |channel| {
+        self.reply_from_channel(incoming, channel, |channel| {
             let list = channel.list(list).into_iter().flatten();
             Reply::List(list.map(|(uid, ms)| (uid.clone(), *ms)).collect())
         });
@@ -55,18 +55,18 @@ impl Shard {
 
     pub(super) fn read_recipients(
         &mut self,
-        asked: (Caller, &Arc<ShardRequest>),
+        incoming: (Caller, &Arc<ShardRequest>),
         channel: &ChannelId,
     ) {
-        self.answer_from_channel(asked, channel, |channel| {
+        self.reply_from_channel(incoming, channel, |channel| {
             Reply::List(channel.recipients().into_iter().map(|uid| (uid, 0)).collect())
         });
     }
 
-    pub(super) fn read_messages(&mut self, caller: Caller, channel: ChannelId, window: Window) {
+    pub(super) fn read_messages(&mut self, caller: Caller, channel: ChannelId, window: SeqRange) {
         let ctx = &mut self.ctx;
-        if reads_or_refuses(ctx, caller, channel.slot(ctx.settings.slot_count)) {
-            self.store.read_messages(ctx, caller, (channel, window));
+        if check_lease(ctx, caller, channel.raft_group(ctx.settings.raft_group_count)) {
+            self.cache.read_messages(ctx, caller, (channel, window));
         }
     }
 
@@ -106,7 +106,7 @@ fn list_command(
 ) -> Command {
     let channel = channel.clone();
     if format >= 3 && matches!(list, List::Members | List::Deny) {
-        Command::ReviseList { channel, list, change, uids }
+        Command::ChangeListV3 { channel, list, change, uids }
     } else {
         Command::ChangeList { channel, list, change, uids }
     }

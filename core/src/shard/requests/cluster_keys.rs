@@ -1,10 +1,10 @@
 //! Requests for cluster keys: the cluster's own state, stored in the metadata group.
 
-use super::reads_or_refuses;
+use super::check_lease;
 use crate::{
     entry::{Command, KeySwap},
     request::{ClusterWrite, Reply},
-    shard::{CLUSTER_SLOT, Shard, routing::Caller, slot::digest_of_request},
+    shard::{METADATA_GROUP, Shard, routing::Caller, slot::digest_of_request},
 };
 
 impl Shard {
@@ -17,18 +17,18 @@ impl Shard {
             }
         };
         let commands: Vec<Command> = entries.into_iter().map(command).collect();
-        self.slots.propose_for(&mut self.ctx, caller, CLUSTER_SLOT, commands);
+        self.replicas.propose_for(&mut self.ctx, caller, METADATA_GROUP, commands);
     }
 
     pub(super) fn swap_cluster_keys(&mut self, caller: Caller, swap: Box<KeySwap>) {
         let request = digest_of_request(caller).to_le_bytes();
         let commands = vec![Command::SwapClusterKeys { request, swap }];
-        self.slots.propose_for(&mut self.ctx, caller, CLUSTER_SLOT, commands);
+        self.replicas.propose_for(&mut self.ctx, caller, METADATA_GROUP, commands);
     }
 
     pub(super) fn read_cluster_keys(&mut self, caller: Caller, prefix: &str) {
-        if reads_or_refuses(&mut self.ctx, caller, CLUSTER_SLOT)
-            && let Some(state) = self.slots.get(CLUSTER_SLOT)
+        if check_lease(&mut self.ctx, caller, METADATA_GROUP)
+            && let Some(state) = self.replicas.get(METADATA_GROUP)
         {
             let keys = state.cluster_keys(prefix);
             let keys = keys.map(|(key, value)| (key.clone(), value.clone())).collect();

@@ -16,7 +16,7 @@ use crate::{
 
 /// Converts a request to a form that all nodes support. Until all support device cursors, the
 /// user's cursors apply. `None`: the entry format is not known yet, or has no equivalent request.
-pub(super) fn as_all_read(format: u8, request: Request) -> Option<Request> {
+pub(super) fn downgrade_request(format: u8, request: Request) -> Option<Request> {
     match (request, format) {
         (Request::CommandPositions { .. } | Request::ChangeDevice(_), 0) => None,
         // Before format 3, the metadata group stores no appended keys, and callers compute unread
@@ -24,8 +24,8 @@ pub(super) fn as_all_read(format: u8, request: Request) -> Option<Request> {
         (
             Request::AppendClusterKey { .. }
             | Request::Unread { .. }
-            | Request::KeepUnread { .. }
-            | Request::Untold { .. },
+            | Request::CacheUnread { .. }
+            | Request::PendingWebhooks { .. },
             0..=2,
         ) => None,
         (Request::CommandPositions { uid, .. }, 1 | 2) => {
@@ -34,7 +34,7 @@ pub(super) fn as_all_read(format: u8, request: Request) -> Option<Request> {
         (Request::ChangeDevice(change), 1 | 2) => {
             let DeviceChange { uid, action, .. } = *change;
             Some(match action {
-                DeviceAction::Ask => Request::CommandConversations { uid },
+                DeviceAction::Register => Request::CommandConversations { uid },
                 DeviceAction::MarkFetched { positions } => Request::MarkFetched { uid, positions },
                 DeviceAction::AckFetched => Request::AckFetched { uid },
                 DeviceAction::Acknowledge { channel, seq } => {
@@ -56,12 +56,12 @@ impl Shard {
         device_id: Name,
     ) {
         let positions = |user: &mut User| {
-            user.asked_last(&device_id).then(|| user.command_positions(&device_id))
+            user.synced_last(&device_id).then(|| user.command_positions(&device_id))
         };
-        match self.look_at_user((caller, request), &uid, positions) {
+        match self.with_user((caller, request), &uid, positions) {
             Some(Some(positions)) => self.ctx.reply(caller, Reply::CommandPositions(positions)),
             Some(None) => {
-                let change = DeviceChange { uid, device_id, action: DeviceAction::Ask };
+                let change = DeviceChange { uid, device_id, action: DeviceAction::Register };
                 self.propose_device_change(caller, change);
             }
             None => {}
@@ -75,17 +75,17 @@ impl Shard {
         change: DeviceChange,
     ) {
         let DeviceChange { uid, device_id, action } = &change;
-        let look = |user: &mut User| match action {
+        let inspect = |user: &mut User| match action {
             DeviceAction::Acknowledge { channel, seq } if user.has_command_device(device_id) => {
                 let has = user.device_has(device_id, channel, *seq);
                 if has { Err(Reply::Done) } else { Ok(()) }
             }
-            DeviceAction::Acknowledge { .. } => Err(Reply::Refused(Code::SubscriberNotExist)),
-            DeviceAction::Ask | DeviceAction::MarkFetched { .. } | DeviceAction::AckFetched => {
-                Ok(())
-            }
+            DeviceAction::Acknowledge { .. } => Err(Reply::Rejected(Code::SubscriberNotExist)),
+            DeviceAction::Register
+            | DeviceAction::MarkFetched { .. }
+            | DeviceAction::AckFetched => Ok(()),
         };
-        match self.look_at_user((caller, request), uid, look) {
+        match self.with_user((caller, request), uid, inspect) {
             Some(Ok(())) => self.propose_device_change(caller, change),
             Some(Err(reply)) => self.ctx.reply(caller, reply),
             None => {}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::reads_or_refuses;
+use super::check_lease;
 use crate::{
     entry::{Command, ConversationAction, ConversationChange},
     envelope::ShardRequest,
@@ -13,13 +13,17 @@ use crate::{
 };
 
 impl Shard {
-    pub(super) fn read_conversations(&mut self, asked: (Caller, &Arc<ShardRequest>), uid: &Name) {
+    pub(super) fn read_conversations(
+        &mut self,
+        incoming: (Caller, &Arc<ShardRequest>),
+        uid: &Name,
+    ) {
         // Nodes running 0.1.0 rely on this order to truncate lists.
         let is_sorted = self.ctx.format < 3;
-        self.answer_from_user(asked, uid, |user| {
+        self.reply_from_user(incoming, uid, |user| {
             let mut rows = user.conversations();
             if is_sorted {
-                rows.sort_by(|a, b| Conversation::by_touch((&a.0, &a.1), (&b.0, &b.1)));
+                rows.sort_by(|a, b| Conversation::by_recency((&a.0, &a.1), (&b.0, &b.1)));
             }
             Reply::Conversations(rows)
         });
@@ -31,9 +35,9 @@ impl Shard {
         let Some(first) = items.first() else {
             return ctx.reply(caller, Reply::Summaries(Vec::new()));
         };
-        let slot = first.channel.slot(ctx.settings.slot_count);
-        if reads_or_refuses(ctx, caller, slot) {
-            self.store.read_summaries(ctx, caller, (slot, uid, items));
+        let raft_group = first.channel.raft_group(ctx.settings.raft_group_count);
+        if check_lease(ctx, caller, raft_group) {
+            self.cache.read_summaries(ctx, caller, (raft_group, uid, items));
         }
     }
 
@@ -51,10 +55,10 @@ impl Shard {
 
     pub(super) fn read_command_conversations(
         &mut self,
-        asked: (Caller, &Arc<ShardRequest>),
+        incoming: (Caller, &Arc<ShardRequest>),
         uid: &Name,
     ) {
-        self.answer_from_user(asked, uid, |user| {
+        self.reply_from_user(incoming, uid, |user| {
             Reply::Conversations(user.own_command_conversations())
         });
     }
@@ -69,25 +73,25 @@ impl Shard {
         self.propose_for(caller, &id, vec![Command::MarkFetched { uid, positions }]);
     }
 
-    pub(super) fn ack_fetched(&mut self, asked: (Caller, &Arc<ShardRequest>), uid: Name) {
-        let has_fetched = self.look_at_user(asked, &uid, |user| user.has_fetched());
+    pub(super) fn ack_fetched(&mut self, incoming: (Caller, &Arc<ShardRequest>), uid: Name) {
+        let has_fetched = self.with_user(incoming, &uid, |user| user.has_fetched());
         let id = uid.clone();
-        self.change_if(asked.0, has_fetched, &id, Command::AckFetched { uid });
+        self.propose_if(incoming.0, has_fetched, &id, Command::AckFetched { uid });
     }
 
     /// Advances a command cursor only if it exists (docs/messages.md#acknowledgements).
     pub(super) fn ack_command(
         &mut self,
-        asked: (Caller, &Arc<ShardRequest>),
+        incoming: (Caller, &Arc<ShardRequest>),
         uid: Name,
         channel: ChannelId,
         seq: u64,
     ) {
         let moves = |user: &mut User| user.reads_before(&channel, seq);
-        let moves = self.look_at_user(asked, &uid, moves);
+        let moves = self.with_user(incoming, &uid, moves);
         let id = uid.clone();
         let action = ConversationAction::AckTo { read_to: seq };
         let change = ConversationChange { uid, channel, action };
-        self.change_if(asked.0, moves, &id, Command::Conversation(change));
+        self.propose_if(incoming.0, moves, &id, Command::Conversation(change));
     }
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Shard {
-    pub(super) fn answer_who_is_online(&mut self, caller: Caller, uids: Vec<Name>) {
+    pub(super) fn read_online_status(&mut self, caller: Caller, uids: Vec<Name>) {
         let mut items = Vec::new();
         for uid in uids {
             let Some(sessions) = self.presence.sessions_of(&self.ctx, &uid) else {
@@ -29,11 +29,11 @@ impl Shard {
 
     /// Returns whether all of a user's sessions are known, so that none can escape a kick.
     /// Otherwise rejects the request, and the caller retries.
-    fn knows_sessions(&mut self, caller: Caller, uid: &Name) -> bool {
+    fn check_presence_complete(&mut self, caller: Caller, uid: &Name) -> bool {
         let is_known = self.presence.sessions_of(&self.ctx, uid).is_some();
         if !is_known {
-            let slot = self.ctx.slot_of(uid);
-            self.ctx.refuse_as_follower(caller, slot);
+            let raft_group = self.ctx.raft_group_of(uid);
+            self.ctx.reject_not_leader(caller, raft_group);
         }
         is_known
     }
@@ -44,21 +44,21 @@ impl Shard {
         uid: Name,
         (device_flag, device_level, token): (u8, u8, String),
     ) {
-        if !self.knows_sessions(caller, &uid) {
+        if !self.check_presence_complete(caller, &uid) {
             return;
         }
         let ctx = &mut self.ctx;
         let personal = ChannelId::new(uid.clone(), kind::PERSON);
-        let Some(personal) = self.store.channel(ctx, &personal, || caller.again(request)) else {
+        let Some(personal) = self.cache.channel(ctx, &personal, || caller.replay(request)) else {
             return;
         };
-        let refusal = match personal.info() {
+        let rejection = match personal.info() {
             info if info.ban => Some(Code::Ban),
             info if info.disband => Some(Code::Disband),
             _ => None,
         };
-        if let Some(code) = refusal {
-            return ctx.reply(caller, Reply::Refused(code));
+        if let Some(code) = rejection {
+            return ctx.reply(caller, Reply::Rejected(code));
         }
         let id = uid.clone();
         let command =
@@ -72,15 +72,15 @@ impl Shard {
         uid: Name,
         mut flags: Vec<u8>,
     ) {
-        if !self.knows_sessions(caller, &uid) {
+        if !self.check_presence_complete(caller, &uid) {
             return;
         }
         let sessions = self.presence.sessions_of(&self.ctx, &uid).unwrap_or_default();
         let online: Vec<u8> = sessions.iter().map(|session| session.device_flag).collect();
-        let leave_out_unknown = |user: &mut User| {
+        let drop_unknown = |user: &mut User| {
             flags.retain(|flag| user.device(*flag).is_some() || online.contains(flag));
         };
-        if self.look_at_user((caller, request), &uid, leave_out_unknown).is_some() {
+        if self.with_user((caller, request), &uid, drop_unknown).is_some() {
             let command = |device_flag| Command::SetToken {
                 uid: uid.clone(),
                 device_flag,

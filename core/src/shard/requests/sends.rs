@@ -22,15 +22,15 @@ pub(crate) struct EarlySends {
 }
 
 impl EarlySends {
-    pub(super) fn keep(
+    pub(super) fn push(
         &mut self,
         ctx: &mut Context,
         (token, to, request): (RequestToken, Target, Request),
     ) {
         let size = self.size + request.size();
         if size > EARLY_SIZE_MAX {
-            ctx.vars.shed += 1;
-            return ctx.give_reply(token, Reply::Failed(Failure::Busy));
+            ctx.metrics.shed += 1;
+            return ctx.reply_local(token, Reply::Failed(Failure::Busy));
         }
         self.size = size;
         self.waiting.push((token, to, request));
@@ -61,10 +61,10 @@ pub(super) fn send_for(ctx: &mut Context, token: RequestToken, send: ApiSend) {
         timestamp: 0,
         topic: "".into(),
         stream_no: "".into(),
-        shown: send.shown,
+        display_channel_id: send.display_channel_id,
         payload: send.payload,
     };
-    ctx.keep_send(message, send.recipients, true, Origin::Api { token });
+    ctx.queue_send(message, send.recipients, true, Origin::Api { token });
 }
 
 /// Dry run: authorizes a message that is not stored and has no recipients.
@@ -81,8 +81,8 @@ pub(super) fn try_send(ctx: &mut Context, token: RequestToken, channel: ChannelI
         timestamp: 0,
         topic: "".into(),
         stream_no: "".into(),
-        shown: None,
+        display_channel_id: None,
         payload: Bytes::new(),
     };
-    ctx.keep_send(message, Some(Vec::new()), false, Origin::Api { token });
+    ctx.queue_send(message, Some(Vec::new()), false, Origin::Api { token });
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::reads_or_refuses;
+use super::check_lease;
 use crate::{
     entry::{Command, StreamClaim},
     envelope::ShardRequest,
@@ -14,7 +14,7 @@ use crate::{
         routing::Caller,
         slot::{Waiter, digest_of_request},
     },
-    stream::{STREAMS_PER_READ_MAX, StreamAppend, StreamEvent, StreamKey, StreamRefusal},
+    stream::{STREAMS_PER_READ_MAX, StreamAppend, StreamError, StreamEvent, StreamKey},
 };
 
 impl Shard {
@@ -26,18 +26,18 @@ impl Shard {
         event: Box<StreamEvent>,
     ) {
         let ctx = &mut self.ctx;
-        let slot = event.stream.slot(ctx.settings.slot_count);
-        if !ctx.leads(slot) {
-            return ctx.refuse_as_follower(caller, slot);
+        let raft_group = event.stream.raft_group(ctx.settings.raft_group_count);
+        if !ctx.leads(raft_group) {
+            return ctx.reject_not_leader(caller, raft_group);
         }
-        let Some(stream) = self.store.stream(ctx, &event.stream, || caller.again(request)) else {
+        let Some(stream) = self.cache.stream(ctx, &event.stream, || caller.replay(request)) else {
             return;
         };
         if !(stream.head.claimed_ms != 0 || event.claimed) {
-            return ctx.reply(caller, Reply::StreamRefused(StreamRefusal::Unclaimed));
+            return ctx.reply(caller, Reply::StreamRejected(StreamError::Unclaimed));
         }
         if !ctx.flow.admit_event(&event.stream.channel, ctx.now.mono_ms) {
-            ctx.vars.flow.rejected_by_channel += 1;
+            ctx.metrics.flow.rejected_by_channel += 1;
             return ctx.reply(caller, Reply::Failed(Failure::Busy));
         }
         let command = if ctx.format >= 3 {
@@ -47,7 +47,7 @@ impl Shard {
         } else {
             Command::StreamEvent(event)
         };
-        if !self.slots.offer(ctx, slot, [(command, Waiter::Api(caller))]) {
+        if !self.replicas.offer(ctx, raft_group, [(command, Waiter::Api(caller))]) {
             ctx.reply(caller, Reply::Failed(Failure::Busy));
         }
     }
@@ -59,8 +59,8 @@ impl Shard {
         client_msg_no: Name,
     ) {
         let (ctx, key) = (&mut self.ctx, StreamKey::claim(client_msg_no));
-        if reads_or_refuses(ctx, caller, key.slot(ctx.settings.slot_count))
-            && let Some(stream) = self.store.stream(ctx, &key, || caller.again(request))
+        if check_lease(ctx, caller, key.raft_group(ctx.settings.raft_group_count))
+            && let Some(stream) = self.cache.stream(ctx, &key, || caller.replay(request))
         {
             let reply = Reply::StreamClaim(Box::new(stream.head.clone()));
             ctx.reply(caller, reply);
@@ -73,19 +73,19 @@ impl Shard {
         let Some(first) = streams.first() else {
             return self.ctx.reply(caller, Reply::Streams(Vec::new()));
         };
-        let slot = first.slot(self.ctx.settings.slot_count);
-        self.read_for(caller, slot, Read::Streams(streams));
+        let raft_group = first.raft_group(self.ctx.settings.raft_group_count);
+        self.read_for(caller, raft_group, Read::Streams(streams));
     }
 
     /// Claims a client message number for a channel.
     pub(super) fn claim_stream(&mut self, caller: Caller, claim: Box<StreamClaim>) {
         let ctx = &mut self.ctx;
-        let slot = ctx.slot_of(&claim.client_msg_no);
-        if !ctx.leads(slot) {
-            return ctx.refuse_as_follower(caller, slot);
+        let raft_group = ctx.raft_group_of(&claim.client_msg_no);
+        if !ctx.leads(raft_group) {
+            return ctx.reject_not_leader(caller, raft_group);
         }
         let command = Command::ClaimStream(claim);
-        if !self.slots.offer(ctx, slot, [(command, Waiter::Api(caller))]) {
+        if !self.replicas.offer(ctx, raft_group, [(command, Waiter::Api(caller))]) {
             ctx.reply(caller, Reply::Failed(Failure::Busy));
         }
     }

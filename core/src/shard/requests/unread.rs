@@ -6,8 +6,8 @@ use crate::{
     envelope::ShardRequest,
     id::{ChannelId, Name},
     request::Reply,
-    row::ConversationEnd,
-    shard::{Shard, presence::UserSession, routing::Caller, store::user::Moment},
+    row::UnreadRange,
+    shard::{Shard, presence::UserSession, routing::Caller, store::user::UnreadStamp},
 };
 
 impl Shard {
@@ -18,32 +18,30 @@ impl Shard {
         uid: &Name,
         new: Option<&(ChannelId, u64)>,
     ) {
-        let moment = self.moment_of(uid);
-        self.answer_from_user((caller, request), uid, |user| {
-            Reply::Unread(user.unread(moment, new))
-        });
+        let stamp = self.unread_stamp(uid);
+        self.reply_from_user((caller, request), uid, |user| Reply::Unread(user.unread(stamp, new)));
     }
 
     /// Caches a count computed by the API, unless a master session has since started: an online
     /// user gets no offline events to keep the count current.
-    pub(super) fn keep_unread(
+    pub(super) fn cache_unread(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),
         uid: &Name,
-        ends: Vec<ConversationEnd>,
+        ends: Vec<UnreadRange>,
     ) {
-        let moment = self.moment_of(uid);
-        if self.look_at_user((caller, request), uid, |_| ()).is_none() {
+        let stamp = self.unread_stamp(uid);
+        if self.with_user((caller, request), uid, |_| ()).is_none() {
             return;
         }
         let sessions = self.presence.sessions_of(&self.ctx, uid);
         if sessions.is_some_and(|sessions| !sessions.iter().any(UserSession::is_master)) {
-            self.store.change_user(uid, |user| user.keep_unread(moment, ends));
+            self.cache.change_user(uid, |user| user.cache_unread(stamp, ends));
         }
         self.ctx.reply(caller, Reply::Done);
     }
 
-    fn moment_of(&self, uid: &Name) -> Moment {
-        (self.ctx.now.mono_ms, self.ctx.routing.term_of(self.ctx.slot_of(uid)))
+    fn unread_stamp(&self, uid: &Name) -> UnreadStamp {
+        (self.ctx.now.mono_ms, self.ctx.routing.term_of(self.ctx.raft_group_of(uid)))
     }
 }

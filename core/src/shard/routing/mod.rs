@@ -9,15 +9,15 @@
 mod pending;
 mod sends;
 
-pub(crate) use self::pending::{Caller, FinishedRequest, Requester, To};
+pub(crate) use self::pending::{Caller, Destination, FinishedRequest, Requester};
 use self::{pending::PendingRequests, sends::Sends};
 use super::context::Context;
 use crate::{
     budget::Budget,
-    effect::{Effect, Place, TERMS_SKIPPED},
+    effect::{Effect, RemoteTarget, TERMS_SKIPPED},
     envelope::Envelope,
-    id::{NodeId, ShardAddr, ShardId, SlotId},
-    map::{Map, Set, SlotMap},
+    id::{NodeId, RaftGroupId, ShardAddr, ShardId},
+    map::{Map, RaftGroupMap, Set},
     settings::Settings,
 };
 
@@ -27,13 +27,13 @@ pub(crate) const RETRY_MS: u64 = 50;
 pub(crate) const RETRY_MS_MAX: u64 = 400;
 /// How long a message waits for its recipients' presence owner. Followers and sessions track it for
 /// the same time.
-pub(crate) const KEPT_MS: u64 = 60_000;
+pub(crate) const RETENTION_MS: u64 = 60_000;
 /// A retry time that never arrives: the retry is triggered by a leader or link change instead.
-pub(crate) const WHEN_TOLD: u64 = u64::MAX;
+pub(crate) const ON_ROUTE_CHANGE: u64 = u64::MAX;
 
 /// The outage after which pushes may have been missed. A leader declares this shard dead 1.5 s
 /// after losing contact, and may have noticed the loss 0.6 s before this shard did.
-const DOUBT_MS: u64 = 900;
+const SUSPECT_AFTER_MS: u64 = 900;
 
 /// The known leader of a Raft group.
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +46,7 @@ struct Leader {
 
 /// This shard's leadership of a Raft group.
 #[derive(Debug, Clone, Copy, Default)]
-struct Lead {
+struct Leadership {
     /// Whether the first entry of its term is committed.
     leads: bool,
     /// The lease expiry (`Now::mono_ms`), before which no other leader can be elected.
@@ -55,7 +55,7 @@ struct Lead {
 
 /// Another node.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Peer {
+pub(crate) struct PeerNode {
     pub(crate) up: bool,
     /// Set when the node is declared dead, until it reconnects.
     pub(crate) dead: bool,
@@ -63,9 +63,9 @@ pub(crate) struct Peer {
     /// When this incarnation was first seen (`Now::clock_ms`).
     pub(crate) since_ms: i64,
     pub(crate) shard_count: u16,
-    /// The highest envelope version it supports ([`crate::link::reads`]), once advertised. 0 is the
+    /// The highest envelope version it supports ([`crate::link::envelope_version`]), once advertised. 0 is the
     /// first release.
-    pub(crate) reads: Option<u64>,
+    pub(crate) envelope_version: Option<u64>,
 }
 
 /// A shard's routing state. It does not interpret the payloads that it carries.
@@ -74,18 +74,18 @@ pub(crate) struct Routing {
     node: NodeId,
     shard_count: u16,
     budget: Budget,
-    leaders: SlotMap<Leader>,
+    leaders: RaftGroupMap<Leader>,
     /// The Raft groups that this shard leads or is about to lead.
-    led: SlotMap<Lead>,
-    peers: Map<NodeId, Peer>,
+    led: RaftGroupMap<Leadership>,
+    peers: Map<NodeId, PeerNode>,
     /// [`PeerNode::envelope_version`] of nodes whose greeting reached a newly started shard before
     /// their link was reported up.
-    early_reads: Map<NodeId, u64>,
+    early_versions: Map<NodeId, u64>,
     /// Shards that have not reported missed pushes since their link failed, with the time of the
     /// failure.
-    unheard: Map<ShardAddr, u64>,
+    awaiting_resume: Map<ShardAddr, u64>,
     /// Raft groups whose leader changed or reconnected. They are processed at the end of the turn.
-    moved: Set<SlotId>,
+    moved: Set<RaftGroupId>,
     /// The earliest retry time of any pending work.
     due_ms: u64,
     requests: PendingRequests,
@@ -98,11 +98,11 @@ impl Routing {
             node: settings.node,
             shard_count: settings.shard_count,
             budget: settings.budget,
-            leaders: SlotMap::default(),
-            led: SlotMap::default(),
+            leaders: RaftGroupMap::default(),
+            led: RaftGroupMap::default(),
             peers: Map::default(),
-            early_reads: Map::default(),
-            unheard: Map::default(),
+            early_versions: Map::default(),
+            awaiting_resume: Map::default(),
             moved: Set::default(),
             due_ms: 0,
             requests: PendingRequests::default(),
@@ -112,39 +112,39 @@ impl Routing {
 
     // ---- lookups ----
 
-    pub(crate) fn leader_of(&self, slot: SlotId) -> Option<NodeId> {
-        self.leaders.get(&slot)?.node
+    pub(crate) fn leader_of(&self, raft_group: RaftGroupId) -> Option<NodeId> {
+        self.leaders.get(&raft_group)?.node
     }
 
-    pub(crate) fn term_of(&self, slot: SlotId) -> u64 {
-        self.leaders.get(&slot).map_or(0, |leader| leader.term)
+    pub(crate) fn term_of(&self, raft_group: RaftGroupId) -> u64 {
+        self.leaders.get(&raft_group).map_or(0, |leader| leader.term)
     }
 
     /// Whether this node is the Raft group's leader in the highest known term.
-    pub(crate) fn is_leader_here(&self, slot: SlotId) -> bool {
-        self.leader_of(slot) == Some(self.node)
+    pub(crate) fn is_leader_here(&self, raft_group: RaftGroupId) -> bool {
+        self.leader_of(raft_group) == Some(self.node)
     }
 
     /// Whether this shard leads the Raft group, according to its replica.
-    pub(crate) fn leads(&self, slot: SlotId) -> bool {
-        self.led.get(&slot).is_some_and(|lead| lead.leads)
+    pub(crate) fn leads(&self, raft_group: RaftGroupId) -> bool {
+        self.led.get(&raft_group).is_some_and(|lead| lead.leads)
     }
 
     /// The expiry of this shard's lease on the Raft group; 0 if it does not lead.
-    pub(crate) fn leads_until(&self, slot: SlotId) -> u64 {
-        self.led.get(&slot).filter(|lead| lead.leads).map_or(0, |lead| lead.lease_ms)
+    pub(crate) fn lease_expiry_ms(&self, raft_group: RaftGroupId) -> u64 {
+        self.led.get(&raft_group).filter(|lead| lead.leads).map_or(0, |lead| lead.lease_ms)
     }
 
-    pub(crate) fn begin_to_lead(&mut self, slot: SlotId) {
-        self.led.get_or_insert_with(slot, Lead::default).leads = true;
+    pub(crate) fn become_leader(&mut self, raft_group: RaftGroupId) {
+        self.led.get_or_insert_with(raft_group, Leadership::default).leads = true;
     }
 
-    pub(crate) fn resign(&mut self, slot: SlotId) {
-        self.led.swap_remove(&slot);
+    pub(crate) fn resign(&mut self, raft_group: RaftGroupId) {
+        self.led.swap_remove(&raft_group);
     }
 
-    pub(crate) fn set_lease(&mut self, slot: SlotId, until_ms: u64) {
-        self.led.get_or_insert_with(slot, Lead::default).lease_ms = until_ms;
+    pub(crate) fn set_lease(&mut self, raft_group: RaftGroupId, until_ms: u64) {
+        self.led.get_or_insert_with(raft_group, Leadership::default).lease_ms = until_ms;
     }
 
     /// Whether there are other nodes. Sequencing and acknowledgements are needed only then.
@@ -152,11 +152,11 @@ impl Routing {
         !self.peers.is_empty()
     }
 
-    pub(crate) fn peer(&self, node: NodeId) -> Option<Peer> {
+    pub(crate) fn peer(&self, node: NodeId) -> Option<PeerNode> {
         self.peers.get(&node).copied()
     }
 
-    pub(crate) fn peers(&self) -> impl Iterator<Item = (NodeId, Peer)> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = (NodeId, PeerNode)> {
         self.peers.iter().map(|(node, peer)| (*node, *peer))
     }
 
@@ -169,35 +169,38 @@ impl Routing {
     }
 
     /// The shard that leads a Raft group, if known.
-    pub(crate) fn shard_of(&self, slot: SlotId) -> Option<ShardAddr> {
-        let node = self.leader_of(slot)?;
+    pub(crate) fn shard_of(&self, raft_group: RaftGroupId) -> Option<ShardAddr> {
+        let node = self.leader_of(raft_group)?;
         let shard_count =
             if node == self.node { self.shard_count } else { self.peers.get(&node)?.shard_count };
-        Some(ShardAddr { node, shard: ShardId::of(slot, shard_count) })
+        Some(ShardAddr { node, shard: ShardId::of(raft_group, shard_count) })
     }
 
     /// Like [`Self::shard_of`], but excludes dead nodes, whose deliveries wait for the next leader.
-    pub(crate) fn living_shard_of(&self, slot: SlotId) -> Option<ShardAddr> {
-        self.shard_of(slot).filter(|shard| !self.is_dead(shard.node))
+    pub(crate) fn live_shard_of(&self, raft_group: RaftGroupId) -> Option<ShardAddr> {
+        self.shard_of(raft_group).filter(|shard| !self.is_dead(shard.node))
     }
 
     /// Whether the Raft group's leader is currently reachable.
-    fn can_reach(&self, slot: SlotId) -> bool {
-        !self.moved.contains(&slot) && self.leader_of(slot).is_some_and(|node| self.is_up(node))
+    fn can_reach(&self, raft_group: RaftGroupId) -> bool {
+        !self.moved.contains(&raft_group)
+            && self.leader_of(raft_group).is_some_and(|node| self.is_up(node))
     }
 
     /// Whether the Raft group's leader has advertised envelope version `needed`.
-    pub(crate) fn is_read_by_leader(&self, slot: SlotId, needed: u64) -> bool {
-        needed == 0 || self.leader_of(slot).is_some_and(|node| self.node_reads(node, needed))
+    pub(crate) fn leader_supports(&self, raft_group: RaftGroupId, needed: u64) -> bool {
+        needed == 0
+            || self.leader_of(raft_group).is_some_and(|node| self.node_supports(node, needed))
     }
 
     /// Whether a node, possibly this one, supports envelope version `needed`.
-    pub(crate) fn node_reads(&self, node: NodeId, needed: u64) -> bool {
-        node == self.node || self.peers.get(&node).and_then(|peer| peer.reads) >= Some(needed)
+    pub(crate) fn node_supports(&self, node: NodeId, needed: u64) -> bool {
+        node == self.node
+            || self.peers.get(&node).and_then(|peer| peer.envelope_version) >= Some(needed)
     }
 
     /// Whether this node cannot reach a majority of the cluster, and so cannot serve clients.
-    pub(crate) fn is_cut_off(&self) -> bool {
+    pub(crate) fn is_in_minority(&self) -> bool {
         let up = self.peers.values().filter(|peer| peer.up).count() + 1;
         self.has_peers() && 2 * up <= self.peers.len() + 1
     }
@@ -212,8 +215,8 @@ impl Routing {
         self.shards_of_nodes(|_| true)
     }
 
-    fn shards_of_nodes(&self, which: impl Fn(&Peer) -> bool) -> Vec<ShardAddr> {
-        let peers = self.peers.iter().filter(|(_, peer)| which(peer));
+    fn shards_of_nodes(&self, filter: impl Fn(&PeerNode) -> bool) -> Vec<ShardAddr> {
+        let peers = self.peers.iter().filter(|(_, peer)| filter(peer));
         std::iter::once((self.node, self.shard_count))
             .chain(peers.map(|(node, peer)| (*node, peer.shard_count)))
             .flat_map(|(node, count)| shards_of(node, count))
@@ -224,47 +227,69 @@ impl Routing {
 
     /// Whether a leader report supersedes the known one. A higher term wins, then a higher node ID,
     /// because a voter may switch to a higher ID within a term.
-    pub(crate) fn is_news(&self, slot: SlotId, leader: Option<NodeId>, term: u64) -> bool {
-        self.leaders.get(&slot).is_none_or(|known| (term, leader) > (known.term, known.node))
+    pub(crate) fn is_newer(
+        &self,
+        raft_group: RaftGroupId,
+        leader: Option<NodeId>,
+        term: u64,
+    ) -> bool {
+        self.leaders.get(&raft_group).is_none_or(|known| (term, leader) > (known.term, known.node))
     }
 
     /// Whether sessions of a Raft group's users may have missed pushes without a report, because an
     /// earlier leader declared this shard dead. Only nodes of the first release omit that report
     /// ([`Envelope::Missed`]).
-    pub(crate) fn doubts_before(&self, slot: SlotId, term: u64, now_ms: u64) -> bool {
-        let known = self.leaders.get(&slot);
+    pub(crate) fn may_have_missed_before(
+        &self,
+        raft_group: RaftGroupId,
+        term: u64,
+        now_ms: u64,
+    ) -> bool {
+        let known = self.leaders.get(&raft_group);
         let last = known.and_then(|known| known.last);
         // Any node may have led in a term that this shard did not observe.
-        let is_whole = known.is_none_or(|known| {
+        let saw_all_terms = known.is_none_or(|known| {
             let elections = term.saturating_sub(known.term) % TERMS_SKIPPED;
             elections == 0 || (elections == 1 && known.node.is_some())
         });
-        self.doubts(slot, now_ms, |node| !is_whole || last == Some(node))
+        self.may_have_missed(raft_group, now_ms, |node| !saw_all_terms || last == Some(node))
     }
 
     /// The Raft groups last led by a restarted node whose users' sessions may have missed pushes.
-    pub(crate) fn doubtful_slots_of(&self, node: NodeId, now_ms: u64) -> Vec<SlotId> {
+    pub(crate) fn suspect_groups_of(&self, node: NodeId, now_ms: u64) -> Vec<RaftGroupId> {
         let led = self.leaders.iter().filter(|(_, leader)| leader.last == Some(node));
-        let led = led.map(|(slot, _)| *slot);
-        led.filter(|slot| self.doubts(*slot, now_ms, |leader| leader == node)).collect()
+        let led = led.map(|(raft_group, _)| *raft_group);
+        led.filter(|raft_group| self.may_have_missed(*raft_group, now_ms, |leader| leader == node))
+            .collect()
     }
 
-    fn doubts(&self, slot: SlotId, now_ms: u64, may_have_led: impl Fn(NodeId) -> bool) -> bool {
-        if self.peers.values().all(|peer| peer.reads != Some(0)) {
+    fn may_have_missed(
+        &self,
+        raft_group: RaftGroupId,
+        now_ms: u64,
+        may_have_led: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        if self.peers.values().all(|peer| peer.envelope_version != Some(0)) {
             return false;
         }
         self.peers.iter().any(|(node, peer)| {
-            let shard = ShardAddr { node: *node, shard: ShardId::of(slot, peer.shard_count) };
-            let since_ms = self.unheard.get(&shard);
-            may_have_led(*node) && since_ms.is_some_and(|since_ms| since_ms + DOUBT_MS <= now_ms)
+            let shard = ShardAddr { node: *node, shard: ShardId::of(raft_group, peer.shard_count) };
+            let since_ms = self.awaiting_resume.get(&shard);
+            may_have_led(*node)
+                && since_ms.is_some_and(|since_ms| since_ms + SUSPECT_AFTER_MS <= now_ms)
         })
     }
 
     /// Records a Raft group's new leader, or that none is known.
-    pub(crate) fn set_leader(&mut self, slot: SlotId, leader: Option<NodeId>, term: u64) {
-        let last = self.leaders.get(&slot).and_then(|known| known.last);
-        self.leaders.insert(slot, Leader { node: leader, term, last: leader.or(last) });
-        self.mark_moved(slot);
+    pub(crate) fn set_leader(
+        &mut self,
+        raft_group: RaftGroupId,
+        leader: Option<NodeId>,
+        term: u64,
+    ) {
+        let last = self.leaders.get(&raft_group).and_then(|known| known.last);
+        self.leaders.insert(raft_group, Leader { node: leader, term, last: leader.or(last) });
+        self.mark_moved(raft_group);
     }
 
     // ---- peer changes ----
@@ -277,10 +302,17 @@ impl Routing {
         clock_ms: i64,
     ) {
         let known = self.peers.get(&node).filter(|known| known.incarnation == incarnation);
-        let early = self.early_reads.swap_remove(&node);
-        let reads = known.and_then(|known| known.reads).or(early);
+        let early = self.early_versions.swap_remove(&node);
+        let envelope_version = known.and_then(|known| known.envelope_version).or(early);
         let since_ms = known.map_or(clock_ms, |known| known.since_ms);
-        let peer = Peer { up: true, dead: false, incarnation, since_ms, shard_count, reads };
+        let peer = PeerNode {
+            up: true,
+            dead: false,
+            incarnation,
+            since_ms,
+            shard_count,
+            envelope_version,
+        };
         self.peers.insert(node, peer);
     }
 
@@ -293,62 +325,62 @@ impl Routing {
     /// Forgets a node that was removed from the cluster.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.peers.swap_remove(&node);
-        self.unheard.retain(|shard, _| shard.node != node);
+        self.awaiting_resume.retain(|shard, _| shard.node != node);
     }
 
     /// Records the envelope version that a node advertises. Returns whether it changed.
-    pub(crate) fn set_reads(&mut self, node: NodeId, reads: u64) -> bool {
+    pub(crate) fn set_envelope_version(&mut self, node: NodeId, version: u64) -> bool {
         let Some(peer) = self.peers.get_mut(&node) else {
-            self.early_reads.insert(node, reads);
+            self.early_versions.insert(node, version);
             return false;
         };
-        peer.reads.replace(reads) != Some(reads)
+        peer.envelope_version.replace(version) != Some(version)
     }
 
     /// Whether the Raft group is led by another node that supports envelope version `needed`.
-    fn leader_reads(&self, slot: SlotId, needed: u64) -> bool {
-        let leader = self.leader_of(slot).and_then(|node| self.peers.get(&node));
-        leader.is_some_and(|peer| peer.reads.is_some_and(|reads| reads >= needed))
+    fn remote_leader_supports(&self, raft_group: RaftGroupId, needed: u64) -> bool {
+        let leader = self.leader_of(raft_group).and_then(|node| self.peers.get(&node));
+        leader.is_some_and(|peer| peer.envelope_version.is_some_and(|version| version >= needed))
     }
 
     /// Handles a remote shard's reconnection. Its responses and receipts may have been lost, so
     /// pending work is retransmitted.
     pub(crate) fn resume(&mut self, from: ShardAddr) {
         // It reports missed pushes before it sends `Resumed`.
-        self.unheard.swap_remove(&from);
+        self.awaiting_resume.swap_remove(&from);
         if let Some(peer) = self.peers.get_mut(&from.node) {
             // Any later release would have advertised its version first.
-            peer.reads.get_or_insert(0);
+            peer.envelope_version.get_or_insert(0);
         }
-        let slots: Vec<SlotId> = self.leaders.keys().copied().collect();
-        for slot in slots {
-            if self.shard_of(slot) == Some(from) {
-                self.mark_moved(slot);
+        let raft_groups: Vec<RaftGroupId> = self.leaders.keys().copied().collect();
+        for raft_group in raft_groups {
+            if self.shard_of(raft_group) == Some(from) {
+                self.mark_moved(raft_group);
             }
         }
     }
 
-    fn mark_moved(&mut self, slot: SlotId) {
-        self.moved.insert(slot);
-        self.stop_sends_of(slot);
+    fn mark_moved(&mut self, raft_group: RaftGroupId) {
+        self.moved.insert(raft_group);
+        self.pause_sends_to_group(raft_group);
     }
 
     /// Takes the Raft groups whose route changed in this turn. Their pending work must be
     /// retransmitted.
-    pub(crate) fn take_moved(&mut self) -> Set<SlotId> {
+    pub(crate) fn take_moved(&mut self) -> Set<RaftGroupId> {
         std::mem::take(&mut self.moved)
     }
 
     // ---- retry timer ----
 
     /// Schedules a retry no later than `due_ms`.
-    pub(crate) fn due_at(&mut self, due_ms: u64) {
+    pub(crate) fn schedule_retry(&mut self, due_ms: u64) {
         self.due_ms = self.due_ms.min(due_ms);
     }
 
     /// The earliest scheduled retry.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
-        (self.due_ms < WHEN_TOLD).then_some(self.due_ms)
+        (self.due_ms < ON_ROUTE_CHANGE).then_some(self.due_ms)
     }
 
     /// Returns whether a retry is due, and if so clears the timer. Each component must then
@@ -356,7 +388,7 @@ impl Routing {
     pub(crate) fn take_due(&mut self, now_ms: u64) -> bool {
         let is_due = self.due_ms <= now_ms;
         if is_due {
-            self.due_ms = WHEN_TOLD;
+            self.due_ms = ON_ROUTE_CHANGE;
         }
         is_due
     }
@@ -370,78 +402,86 @@ impl Context {
         if to.node == self.routing.node {
             self.send(to.shard, envelope);
         } else {
-            let place = Place::Shard(to.shard);
-            self.out.effects.push(Effect::Forward { to: to.node, place, envelope });
+            let target = RemoteTarget::Shard(to.shard);
+            self.out.effects.push(Effect::Forward { to: to.node, target, envelope });
         }
     }
 
     /// Sends to the Raft group's leader. The envelope is dropped if none is known.
-    pub(crate) fn send_to_slot(&mut self, slot: SlotId, envelope: Envelope) {
-        match self.routing.leader_of(slot) {
+    pub(crate) fn send_to_leader(&mut self, raft_group: RaftGroupId, envelope: Envelope) {
+        match self.routing.leader_of(raft_group) {
             Some(node) if node == self.routing.node => {
-                self.send(ShardId::of(slot, self.routing.shard_count), envelope);
+                self.send(ShardId::of(raft_group, self.routing.shard_count), envelope);
             }
             Some(to) => {
-                let place = Place::Slot(slot);
-                self.out.effects.push(Effect::Forward { to, place, envelope });
+                let target = RemoteTarget::RaftGroup(raft_group);
+                self.out.effects.push(Effect::Forward { to, target, envelope });
             }
             None => {}
         }
     }
 
     /// Sends the current leader to a remote shard that wrongly addressed this one.
-    pub(crate) fn tell_leader(&mut self, slot: SlotId, to: ShardAddr) {
+    pub(crate) fn send_leader_hint(&mut self, raft_group: RaftGroupId, to: ShardAddr) {
         if to.node != self.routing.node
             && let Some(Leader { node: Some(node), term, .. }) =
-                self.routing.leaders.get(&slot).copied()
+                self.routing.leaders.get(&raft_group).copied()
             && node != self.routing.node
         {
-            self.send_to(to, Envelope::Leader { slot, leader: Some(node), term });
+            self.send_to(to, Envelope::Leader { raft_group, leader: Some(node), term });
         }
     }
 
     /// Broadcasts a Raft group's leader, if the group belongs to this shard.
-    pub(crate) fn spread_leader(&mut self, slot: SlotId) {
-        let Some(Leader { node: leader, term, .. }) = self.routing.leaders.get(&slot).copied()
+    pub(crate) fn broadcast_leader(&mut self, raft_group: RaftGroupId) {
+        let Some(Leader { node: leader, term, .. }) =
+            self.routing.leaders.get(&raft_group).copied()
         else {
             return;
         };
         let me = self.me().shard;
-        if ShardId::of(slot, self.routing.shard_count) != me {
+        if ShardId::of(raft_group, self.routing.shard_count) != me {
             return;
         }
         for shard in (0..self.routing.shard_count).map(ShardId).filter(|shard| *shard != me) {
-            self.send(shard, Envelope::Leader { slot, leader, term });
+            self.send(shard, Envelope::Leader { raft_group, leader, term });
         }
         if leader == Some(self.routing.node) {
             let up = self.routing.peers().filter(|(_, peer)| peer.up);
             for to in up.map(|(node, _)| node).collect::<Vec<NodeId>>() {
-                self.tell_node(to, slot);
+                self.report_leader(to, raft_group);
             }
         }
-        self.out.effects.push(Effect::LeaderKnown { slot, leader });
+        self.out.effects.push(Effect::LeaderKnown { raft_group, leader });
     }
 
     /// Reports a Raft group's leader to another node.
-    fn tell_node(&mut self, to: NodeId, slot: SlotId) {
-        if let Some(Leader { node: leader, term, .. }) = self.routing.leaders.get(&slot).copied() {
-            let envelope = Envelope::Leader { slot, leader, term };
-            self.out.effects.push(Effect::Forward { to, place: Place::Slot(slot), envelope });
+    fn report_leader(&mut self, to: NodeId, raft_group: RaftGroupId) {
+        if let Some(Leader { node: leader, term, .. }) =
+            self.routing.leaders.get(&raft_group).copied()
+        {
+            let envelope = Envelope::Leader { raft_group, leader, term };
+            self.out.effects.push(Effect::Forward {
+                to,
+                target: RemoteTarget::RaftGroup(raft_group),
+                envelope,
+            });
         }
     }
 
     /// When a node connects, schedules retransmission to the Raft groups it leads, and reports
     /// those that this shard leads.
-    pub(crate) fn greet_leaders(&mut self, node: NodeId) {
+    pub(crate) fn sync_leaders(&mut self, node: NodeId) {
         let leaders = self.routing.leaders.iter();
-        let leaders: Vec<_> = leaders.map(|(slot, leader)| (*slot, leader.node)).collect();
-        for (slot, leader) in leaders {
+        let leaders: Vec<_> =
+            leaders.map(|(raft_group, leader)| (*raft_group, leader.node)).collect();
+        for (raft_group, leader) in leaders {
             if leader == Some(node) {
-                self.routing.mark_moved(slot);
-            } else if ShardId::of(slot, self.routing.shard_count) == self.me().shard
+                self.routing.mark_moved(raft_group);
+            } else if ShardId::of(raft_group, self.routing.shard_count) == self.me().shard
                 && leader == Some(self.routing.node)
             {
-                self.tell_node(node, slot);
+                self.report_leader(node, raft_group);
             }
         }
     }
@@ -452,21 +492,21 @@ impl Context {
         if let Some(peer) = self.routing.peers.get_mut(&node) {
             peer.up = false;
             for shard in shards_of(node, peer.shard_count) {
-                self.routing.unheard.entry(shard).or_insert(self.now.mono_ms);
+                self.routing.awaiting_resume.entry(shard).or_insert(self.now.mono_ms);
             }
         }
-        self.routing.stop_sends(node);
+        self.routing.pause_sends_to_node(node);
         self.routing.requests_to(node)
     }
 
     /// The time against which deadlines are checked. On a node draining in a minority, nothing can
     /// commit, so every deadline counts as expired.
     pub(crate) fn overdue_ms(&self) -> u64 {
-        self.now.mono_ms + if self.is_hopeless() { self.settings.request_ms } else { 0 }
+        self.now.mono_ms + if self.is_draining_in_minority() { self.settings.request_ms } else { 0 }
     }
 
-    pub(crate) fn is_hopeless(&self) -> bool {
-        self.draining && self.routing.is_cut_off()
+    pub(crate) fn is_draining_in_minority(&self) -> bool {
+        self.draining && self.routing.is_in_minority()
     }
 }
 

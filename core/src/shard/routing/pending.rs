@@ -3,12 +3,12 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{Context, RETRY_MS, Routing, WHEN_TOLD};
+use super::{Context, ON_ROUTE_CHANGE, RETRY_MS, Routing};
 use crate::{
     budget::Queue,
     code::Code,
-    envelope::{Content, Envelope, Epoch, ShardRequest, ShardResponse},
-    id::{ChannelId, ConnId, Name, NodeId, ShardAddr, SlotId},
+    envelope::{BatchContent, Envelope, Epoch, ShardRequest, ShardResponse},
+    id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, ShardAddr},
     link,
     map::{Map, Set},
     message::SharedMessage,
@@ -21,9 +21,9 @@ const COUNT_MAX: usize = 65_536;
 
 /// The destination of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum To {
+pub(crate) enum Destination {
     /// The current leader of a Raft group.
-    Slot(SlotId),
+    RaftGroup(RaftGroupId),
     /// One specific shard.
     Shard(ShardAddr),
 }
@@ -37,7 +37,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// A task that replays the request once the rows it needs are loaded.
-    pub(crate) fn again(self, request: &Arc<ShardRequest>) -> Task {
+    pub(crate) fn replay(self, request: &Arc<ShardRequest>) -> Task {
         let (from, id, request) = (self.from, self.id, request.clone());
         Task::Envelope(Envelope::Request { from, id, request })
     }
@@ -58,7 +58,7 @@ pub(crate) enum Requester {
         from: ShardAddr,
         epoch: Epoch,
     },
-    Nobody,
+    Detached,
     /// A session whose device has acknowledged a command message.
     Device {
         conn: ConnId,
@@ -71,8 +71,8 @@ pub(crate) enum Requester {
         messages: Vec<SharedMessage>,
     },
     /// A webhook event of a Raft group, within one period of leadership.
-    Notice {
-        slot: SlotId,
+    Webhook {
+        raft_group: RaftGroupId,
         /// Identifies the period of leadership.
         incarnation: u64,
         number: u64,
@@ -89,12 +89,12 @@ pub(crate) enum Requester {
 #[derive(Debug)]
 struct PendingRequest {
     request: Arc<ShardRequest>,
-    to: To,
+    to: Destination,
     requester: Requester,
     /// The next retry time; `None` while the request is in flight.
     due_ms: Option<u64>,
     /// Whether the last response was "not leader".
-    refused: bool,
+    rejected: bool,
     transmissions: u32,
 }
 
@@ -108,9 +108,9 @@ pub(crate) struct PendingRequests {
 
 impl PendingRequests {
     fn remove(&mut self, id: u64) -> Option<PendingRequest> {
-        let gone = self.open.swap_remove(&id);
-        self.size -= gone.as_ref().map_or(0, |gone| gone.request.size());
-        gone
+        let removed = self.open.swap_remove(&id);
+        self.size -= removed.as_ref().map_or(0, |removed| removed.request.size());
+        removed
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) struct FinishedRequest {
 
 impl Routing {
     /// Whether the pending-request limit is reached, so that new requests must be rejected.
-    pub(crate) fn is_full_of_requests(&self) -> bool {
+    pub(crate) fn is_request_queue_full(&self) -> bool {
         self.requests.open.len() >= COUNT_MAX
             || self.requests.size >= self.budget.limit(Queue::Requests)
     }
@@ -142,7 +142,7 @@ impl Routing {
 
     /// Whether an offline check is pending for a connection that closed with unacknowledged
     /// messages.
-    pub(crate) fn asks_for_unacked(&self) -> bool {
+    pub(crate) fn has_offline_checks(&self) -> bool {
         let mut open = self.requests.open.values();
         open.any(|open| matches!(open.requester, Requester::Unacked { .. }))
     }
@@ -153,14 +153,15 @@ impl Routing {
     }
 
     /// Cancels a request whose response is no longer needed.
-    pub(crate) fn forget_request(&mut self, id: u64) {
+    pub(crate) fn cancel_request(&mut self, id: u64) {
         self.requests.remove(id);
     }
 
     /// The requests addressed directly to a shard of `node`.
     pub(super) fn requests_to(&self, node: NodeId) -> Vec<u64> {
         let open = self.requests.open.iter();
-        let sent = open.filter(|(_, o)| matches!(o.to, To::Shard(shard) if shard.node == node));
+        let sent =
+            open.filter(|(_, o)| matches!(o.to, Destination::Shard(shard) if shard.node == node));
         sent.map(|(id, _)| *id).collect()
     }
 }
@@ -168,13 +169,18 @@ impl Routing {
 impl Context {
     /// Sends a request, retrying until it gets a response or `request_ms` has elapsed. Returns its
     /// ID.
-    pub(crate) fn ask(&mut self, request: ShardRequest, to: To, requester: Requester) -> u64 {
+    pub(crate) fn request(
+        &mut self,
+        request: ShardRequest,
+        to: Destination,
+        requester: Requester,
+    ) -> u64 {
         let open = PendingRequest {
             request: Arc::new(request),
             to,
             requester,
             due_ms: None,
-            refused: false,
+            rejected: false,
             transmissions: 0,
         };
         self.start_request(open)
@@ -198,36 +204,44 @@ impl Context {
             return;
         };
         let (to, request) = (open.to, open.request.clone());
-        let needed = link::needed_by(&request);
+        let needed = link::request_level(&request);
         let due_ms = match to {
-            To::Slot(slot) if !self.routing.can_reach(slot) => Some(WHEN_TOLD),
+            Destination::RaftGroup(raft_group) if !self.routing.can_reach(raft_group) => {
+                Some(ON_ROUTE_CHANGE)
+            }
             // The leader may not have advertised its envelope version yet.
-            To::Slot(slot)
-                if needed > link::implied_by(self.format)
-                    && !self.routing.is_read_by_leader(slot, needed) =>
+            Destination::RaftGroup(raft_group)
+                if needed > link::level_implied_by(self.format)
+                    && !self.routing.leader_supports(raft_group, needed) =>
             {
                 Some(self.now.mono_ms + RETRY_MS)
             }
-            To::Slot(_) | To::Shard(_) => None,
+            Destination::RaftGroup(_) | Destination::Shard(_) => None,
         };
-        self.routing.due_at(due_ms.unwrap_or(WHEN_TOLD));
+        self.routing.schedule_retry(due_ms.unwrap_or(ON_ROUTE_CHANGE));
         if let Some(open) = self.routing.requests.open.get_mut(&id) {
             open.due_ms = due_ms;
             open.transmissions += u32::from(due_ms.is_none());
         }
         match to {
-            To::Slot(slot) if due_ms.is_none() => {
+            Destination::RaftGroup(raft_group) if due_ms.is_none() => {
                 if let ShardRequest::Online { channel, part } = &*request
-                    && let Some(to) = self.routing.shard_of(slot).filter(|to| to.node != from.node)
+                    && let Some(to) =
+                        self.routing.shard_of(raft_group).filter(|to| to.node != from.node)
                 {
-                    let content =
-                        Content::FindOnline { id, channel: channel.clone(), part: part.clone() };
-                    return self.local.push_back(Task::Parcel { to, content });
+                    let content = BatchContent::FindOnline {
+                        id,
+                        channel: channel.clone(),
+                        part: part.clone(),
+                    };
+                    return self.tasks.push_back(Task::SendBatch { to, content });
                 }
-                self.send_to_slot(slot, Envelope::Request { from, id, request });
+                self.send_to_leader(raft_group, Envelope::Request { from, id, request });
             }
-            To::Slot(_) => {}
-            To::Shard(shard) => self.send_to(shard, Envelope::Request { from, id, request }),
+            Destination::RaftGroup(_) => {}
+            Destination::Shard(shard) => {
+                self.send_to(shard, Envelope::Request { from, id, request })
+            }
         }
     }
 
@@ -244,8 +258,8 @@ impl Context {
 
     /// Rejects a request because this shard is not the leader. The caller gets a leader hint and
     /// retries.
-    pub(crate) fn refuse_as_follower(&mut self, caller: Caller, slot: SlotId) {
-        self.tell_leader(slot, caller.from);
+    pub(crate) fn reject_not_leader(&mut self, caller: Caller, raft_group: RaftGroupId) {
+        self.send_leader_hint(raft_group, caller.from);
         self.reply(caller, Reply::Failed(Failure::NoLeader));
     }
 
@@ -259,19 +273,19 @@ impl Context {
         let Some(open) = self.routing.requests.open.get_mut(&id) else {
             return Err(response);
         };
-        let refused = matches!(
+        let rejected = matches!(
             (&response, open.to),
             (
                 ShardResponse::NotLeader | ShardResponse::Reply(Reply::Failed(Failure::NoLeader)),
-                To::Slot(_)
+                Destination::RaftGroup(_)
             )
         );
-        if refused {
+        if rejected {
             // Do not postpone a retry that is already scheduled.
             if open.due_ms.is_none() {
                 let due_ms = self.now.mono_ms + RETRY_MS;
-                (open.due_ms, open.refused) = (Some(due_ms), true);
-                self.routing.due_at(due_ms);
+                (open.due_ms, open.rejected) = (Some(due_ms), true);
+                self.routing.schedule_retry(due_ms);
             }
             return Ok(None);
         }
@@ -298,22 +312,22 @@ impl Context {
                 break;
             }
             self.routing.requests.deadlines.pop_front();
-            let Some(PendingRequest { request, requester, due_ms, refused, .. }) =
+            let Some(PendingRequest { request, requester, due_ms, rejected, .. }) =
                 self.routing.requests.remove(id)
             else {
                 continue;
             };
-            let nobody = refused || due_ms == Some(WHEN_TOLD);
-            let failure = if nobody { Failure::NoLeader } else { Failure::Timeout };
+            let has_no_leader = rejected || due_ms == Some(ON_ROUTE_CHANGE);
+            let failure = if has_no_leader { Failure::NoLeader } else { Failure::Timeout };
             let response = match requester {
                 Requester::Api(_) => ShardResponse::Reply(Reply::Failed(failure)),
                 Requester::Session(_)
                 | Requester::Gate(_)
                 | Requester::Rejections { .. }
-                | Requester::Nobody
+                | Requester::Detached
                 | Requester::Device { .. }
                 | Requester::Unacked { .. }
-                | Requester::Notice { .. }
+                | Requester::Webhook { .. }
                 | Requester::Cursors { .. } => ShardResponse::Code(Code::SystemError),
             };
             return Some(FinishedRequest { id, requester, request, response });
@@ -325,11 +339,12 @@ impl Context {
     ///
     /// The preceding announcement erases logins that are in flight, so a response to an earlier
     /// transmission must not complete one (G8). They get new IDs, which are returned.
-    pub(crate) fn repeat_requests(&mut self, slots: &Set<SlotId>) -> Vec<(ConnId, u64)> {
+    pub(crate) fn retry_requests(&mut self, raft_groups: &Set<RaftGroupId>) -> Vec<(ConnId, u64)> {
         let mut logins = Vec::new();
         let open = self.routing.requests.open.iter();
-        let concerned = open.filter(|(_, o)| matches!(o.to, To::Slot(s) if slots.contains(&s)));
-        for id in concerned.map(|(id, _)| *id).collect::<Vec<u64>>() {
+        let affected = open
+            .filter(|(_, o)| matches!(o.to, Destination::RaftGroup(s) if raft_groups.contains(&s)));
+        for id in affected.map(|(id, _)| *id).collect::<Vec<u64>>() {
             if let Some(open) = self.routing.requests.open.get(&id)
                 && let Requester::Session(conn) = open.requester
                 && let Some(login) = self.routing.requests.remove(id)
@@ -342,9 +357,9 @@ impl Context {
         logins
     }
 
-    pub(crate) fn repeat_due_requests(&mut self) {
+    pub(crate) fn retry_due_requests(&mut self) {
         let now = self.now.mono_ms;
-        let (mut due, mut next_ms) = (Vec::new(), WHEN_TOLD);
+        let (mut due, mut next_ms) = (Vec::new(), ON_ROUTE_CHANGE);
         for (id, open) in &self.routing.requests.open {
             match open.due_ms {
                 Some(due_ms) if due_ms <= now => due.push(*id),
@@ -352,7 +367,7 @@ impl Context {
                 None => {}
             }
         }
-        self.routing.due_at(next_ms);
+        self.routing.schedule_retry(next_ms);
         for id in due {
             self.send_request(id);
         }

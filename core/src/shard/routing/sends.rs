@@ -8,15 +8,15 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{Context, RETRY_MS, RETRY_MS_MAX, Routing, WHEN_TOLD};
+use super::{Context, ON_ROUTE_CHANGE, RETRY_MS, RETRY_MS_MAX, Routing};
 use crate::{
     budget::Queue,
     code::Code,
     effect::Now,
-    envelope::{Changed, Envelope, Epoch, Origin, SendOutcome, SendTask},
-    id::{ConnId, Name, NodeId, SlotId},
+    envelope::{Envelope, Epoch, Origin, Rewrite, SendOutcome, SendTask},
+    id::{ConnId, Name, NodeId, RaftGroupId},
     link,
-    map::SlotMap,
+    map::RaftGroupMap,
     message::Message,
     request::{Failure, Reply},
     shard::flow::{Meter, has_large_payload},
@@ -37,7 +37,7 @@ const LARGE_WINDOW_MIN: usize = 1 << 20;
 
 /// A send that awaits its response.
 #[derive(Debug)]
-struct Kept {
+struct PendingSend {
     task: Arc<SendTask>,
     deadline_ms: u64,
     /// The arrival time (`Now::mono_us`).
@@ -47,7 +47,7 @@ struct Kept {
 
 /// The pending sends to one Raft group.
 #[derive(Debug)]
-struct ToSlot {
+struct SendQueue {
     /// The number of times the queue has been retransmitted.
     epoch: u32,
     /// The number of the first send in `queue`.
@@ -55,16 +55,16 @@ struct ToSlot {
     /// The number of the last send transmitted in this epoch.
     last: Option<u64>,
     /// `None` marks a send that was answered out of order.
-    queue: VecDeque<Option<Kept>>,
+    queue: VecDeque<Option<PendingSend>>,
     /// The next retransmission time. Nothing is transmitted until then.
     due_ms: Option<u64>,
-    delay_ms: u64,
+    backoff_ms: u64,
 }
 
 /// All pending sends of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Sends {
-    slots: SlotMap<ToSlot>,
+    queues: RaftGroupMap<SendQueue>,
     count: usize,
     size: usize,
     /// Bytes of large payloads in flight, and recently stored.
@@ -91,24 +91,24 @@ impl Sends {
         sheds
     }
 
-    fn on_stored(&mut self, kept: &Kept, now: Now) {
-        if has_large_payload(&kept.task.message) {
-            self.large_stored.add(kept.task.message.payload.len(), now.mono_ms);
-            self.large_latency_us = now.mono_us.saturating_sub(kept.since_us);
+    fn on_stored(&mut self, pending: &PendingSend, now: Now) {
+        if has_large_payload(&pending.task.message) {
+            self.large_stored.add(pending.task.message.payload.len(), now.mono_ms);
+            self.large_latency_us = now.mono_us.saturating_sub(pending.since_us);
             if self.large_latency_us > SLOW_US {
                 self.congested_until_ms = now.mono_ms + CONGESTION_MS;
             }
         }
     }
 
-    fn forget(&mut self, kept: &Kept) {
+    fn forget(&mut self, pending: &PendingSend) {
         self.count -= 1;
-        self.large_size -= large_size_of(&kept.task.message);
-        self.size -= kept.task.size();
+        self.large_size -= large_size_of(&pending.task.message);
+        self.size -= pending.task.size();
     }
 }
 
-impl ToSlot {
+impl SendQueue {
     fn shrink(&mut self) {
         while matches!(self.queue.front(), Some(None)) {
             self.queue.pop_front();
@@ -131,24 +131,24 @@ impl Routing {
     }
 
     /// Connections that have a pending send.
-    pub(crate) fn sessions_that_wait(&self) -> impl Iterator<Item = ConnId> {
-        let kept = self.sends.slots.values().flat_map(|to| to.queue.iter().flatten());
-        kept.filter_map(|kept| kept.task.origin.session()).map(|session| session.conn)
+    pub(crate) fn conns_with_pending_sends(&self) -> impl Iterator<Item = ConnId> {
+        let pending = self.sends.queues.values().flat_map(|to| to.queue.iter().flatten());
+        pending.filter_map(|pending| pending.task.origin.session()).map(|session| session.conn)
     }
 
     /// Pauses sends to a Raft group until its route is re-established.
-    pub(super) fn stop_sends_of(&mut self, slot: SlotId) {
-        if let Some(state) = self.sends.slots.get_mut(&slot) {
-            state.due_ms = Some(WHEN_TOLD);
+    pub(super) fn pause_sends_to_group(&mut self, raft_group: RaftGroupId) {
+        if let Some(state) = self.sends.queues.get_mut(&raft_group) {
+            state.due_ms = Some(ON_ROUTE_CHANGE);
         }
     }
 
     /// Pauses sends to the Raft groups led by an unreachable node.
-    pub(super) fn stop_sends(&mut self, node: NodeId) {
-        let slots: Vec<SlotId> = self.sends.slots.keys().copied().collect();
-        for slot in slots {
-            if self.leader_of(slot) == Some(node) {
-                self.stop_sends_of(slot);
+    pub(super) fn pause_sends_to_node(&mut self, node: NodeId) {
+        let raft_groups: Vec<RaftGroupId> = self.sends.queues.keys().copied().collect();
+        for raft_group in raft_groups {
+            if self.leader_of(raft_group) == Some(node) {
+                self.pause_sends_to_group(raft_group);
             }
         }
     }
@@ -156,7 +156,7 @@ impl Routing {
 
 impl Context {
     /// Queues a message for its channel's leader.
-    pub(crate) fn keep_send(
+    pub(crate) fn queue_send(
         &mut self,
         message: Message,
         recipients: Option<Vec<Name>>,
@@ -164,18 +164,23 @@ impl Context {
         origin: Origin,
     ) {
         if self.draining && !self.routing.has_peers() {
-            return refuse(self, origin, message.id, Failure::Busy);
+            return fail_send(self, origin, message.id, Failure::Busy);
         }
-        self.keep(message, None, (recipients, trusted), origin);
+        self.enqueue(message, None, (recipients, trusted), origin);
     }
 
     /// Queues a message that has passed moderation. If the hook changed the payload, `original` is
     /// the digest that a client retry would have.
-    pub(crate) fn keep_judged(&mut self, message: Message, original: Option<u128>, origin: Origin) {
-        self.keep(message, original, (None, false), origin);
+    pub(crate) fn queue_moderated(
+        &mut self,
+        message: Message,
+        original: Option<u128>,
+        origin: Origin,
+    ) {
+        self.enqueue(message, original, (None, false), origin);
     }
 
-    fn keep(
+    fn enqueue(
         &mut self,
         message: Message,
         original: Option<u128>,
@@ -184,8 +189,8 @@ impl Context {
     ) {
         // API sends were already checked as requests.
         if self.disk.rejects_writes && message.is_stored() {
-            self.vars.rejected_by_disk += 1;
-            return self.answer_sender(origin, message.id, 0, Code::DiskFull);
+            self.metrics.rejected_by_disk += 1;
+            return self.reply_to_sender(origin, message.id, 0, Code::DiskFull);
         }
         let size = SendTask::size_of(&message, recipients.as_deref());
         let large_size = large_size_of(&message);
@@ -193,31 +198,31 @@ impl Context {
         if self.routing.sends.size >= self.settings.budget.limit(Queue::Sends) / 4 * quarters
             || (large_size > 0 && self.routing.sends.sheds_large(self.now.mono_ms))
         {
-            self.vars.shed += 1;
-            self.vars.flow.rejected_by_budget += 1;
+            self.metrics.shed += 1;
+            self.metrics.flow.rejected_by_budget += 1;
             return match origin {
                 Origin::Session { .. } => {
-                    self.answer_sender(origin, message.id, 0, Code::RateLimit)
+                    self.reply_to_sender(origin, message.id, 0, Code::RateLimit)
                 }
-                Origin::Api { token } => self.give_reply(token, Reply::Failed(Failure::Busy)),
+                Origin::Api { token } => self.reply_local(token, Reply::Failed(Failure::Busy)),
             };
         }
-        let slot = message.channel.slot(self.settings.slot_count);
-        let (from, reachable) = (self.me(), self.routing.can_reach(slot));
+        let raft_group = message.channel.raft_group(self.settings.raft_group_count);
+        let (from, reachable) = (self.me(), self.routing.can_reach(raft_group));
         let begin = self.next_number();
         let deadline_ms = self.now.mono_ms + self.settings.request_ms;
-        let state = self.routing.sends.slots.get_or_insert_with(slot, || ToSlot {
+        let state = self.routing.sends.queues.get_or_insert_with(raft_group, || SendQueue {
             epoch: 0,
             first: begin,
             last: None,
             queue: VecDeque::new(),
             due_ms: None,
-            delay_ms: RETRY_MS,
+            backoff_ms: RETRY_MS,
         });
         let number = state.first.wrapping_add(u64::try_from(state.queue.len()).unwrap_or(0));
         let task = SendTask { message, recipients, trusted, origin, from, number, original };
         let task = Arc::new(task);
-        state.queue.push_back(Some(Kept {
+        state.queue.push_back(Some(PendingSend {
             task: task.clone(),
             deadline_ms,
             since_us: self.now.mono_us,
@@ -232,137 +237,145 @@ impl Context {
         if reachable {
             let epoch = Epoch { incarnation: self.incarnation, count: state.epoch };
             let after = state.last.replace(number).unwrap_or(number);
-            self.send_task(slot, task, epoch, after);
+            self.send_task(raft_group, task, epoch, after);
         } else {
-            state.due_ms = Some(WHEN_TOLD);
+            state.due_ms = Some(ON_ROUTE_CHANGE);
         }
     }
 
     /// Handles the leader's response to a send.
     pub(crate) fn on_sent(
         &mut self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         number: u64,
         epoch: Epoch,
         outcome: SendOutcome,
     ) {
-        let Some(state) = self.routing.sends.slots.get_mut(&slot) else {
+        let Some(state) = self.routing.sends.queues.get_mut(&raft_group) else {
             return;
         };
         match outcome {
             SendOutcome::Done { message_id, seq, code } => {
-                let place = usize::try_from(number.wrapping_sub(state.first)).unwrap_or(usize::MAX);
-                let Some(kept) = state.queue.get_mut(place).and_then(Option::take) else {
+                let index = usize::try_from(number.wrapping_sub(state.first)).unwrap_or(usize::MAX);
+                let Some(pending) = state.queue.get_mut(index).and_then(Option::take) else {
                     return;
                 };
-                state.delay_ms = RETRY_MS;
+                state.backoff_ms = RETRY_MS;
                 state.shrink();
-                self.routing.sends.forget(&kept);
+                self.routing.sends.forget(&pending);
                 if code == Code::Success {
-                    self.routing.sends.on_stored(&kept, self.now);
+                    self.routing.sends.on_stored(&pending, self.now);
                 }
-                self.vars.acks.count(self.now.mono_us.saturating_sub(kept.since_us));
+                self.metrics.acks.record(self.now.mono_us.saturating_sub(pending.since_us));
                 // A rejection must be definite (G5), but another transmission may have been stored.
-                if code == Code::RateLimit && kept.transmissions > 1 {
-                    return refuse(self, kept.task.origin, message_id, Failure::Timeout);
+                if code == Code::RateLimit && pending.transmissions > 1 {
+                    return fail_send(self, pending.task.origin, message_id, Failure::Timeout);
                 }
-                self.answer_sender(kept.task.origin, message_id, seq, code);
+                self.reply_to_sender(pending.task.origin, message_id, seq, code);
             }
             // Retry even if this send has timed out, because the leader accepts nothing more from
             // this epoch.
-            SendOutcome::Again => {
+            SendOutcome::Retry => {
                 let current = epoch.incarnation == self.incarnation && epoch.count == state.epoch;
                 if !current || state.due_ms.is_some() {
                     return;
                 }
-                let due_ms = self.now.mono_ms + state.delay_ms;
+                let due_ms = self.now.mono_ms + state.backoff_ms;
                 state.due_ms = Some(due_ms);
-                state.delay_ms = (2 * state.delay_ms).min(RETRY_MS_MAX);
-                self.routing.due_at(due_ms);
+                state.backoff_ms = (2 * state.backoff_ms).min(RETRY_MS_MAX);
+                self.routing.schedule_retry(due_ms);
             }
         }
     }
 
     /// Retransmits all pending sends to a Raft group in a new epoch.
-    pub(crate) fn repeat_sends(&mut self, slot: SlotId) {
-        let (incarnation, reachable) = (self.incarnation, self.routing.can_reach(slot));
-        let Some(state) = self.routing.sends.slots.get_mut(&slot) else {
+    pub(crate) fn retry_sends(&mut self, raft_group: RaftGroupId) {
+        let (incarnation, reachable) = (self.incarnation, self.routing.can_reach(raft_group));
+        let Some(state) = self.routing.sends.queues.get_mut(&raft_group) else {
             return;
         };
         if !reachable {
-            state.due_ms = Some(WHEN_TOLD);
+            state.due_ms = Some(ON_ROUTE_CHANGE);
             return;
         }
         state.due_ms = None;
         state.epoch += 1;
         let epoch = Epoch { incarnation, count: state.epoch };
-        state.queue.iter_mut().flatten().for_each(|kept| kept.transmissions += 1);
+        state.queue.iter_mut().flatten().for_each(|pending| pending.transmissions += 1);
         let tasks: Vec<Arc<SendTask>> =
-            state.queue.iter().flatten().map(|kept| kept.task.clone()).collect();
+            state.queue.iter().flatten().map(|pending| pending.task.clone()).collect();
         state.last = tasks.last().map(|task| task.number);
         let mut after = None;
         for task in tasks {
             let number = task.number;
             let after = after.replace(number).unwrap_or(number);
-            self.send_task(slot, task, epoch, after);
+            self.send_task(raft_group, task, epoch, after);
         }
     }
 
-    fn send_task(&mut self, slot: SlotId, task: Arc<SendTask>, epoch: Epoch, after: u64) {
-        let envelope =
-            match task.original.filter(|_| self.routing.leader_reads(slot, link::CHANGED)) {
-                Some(original) => {
-                    let changed = Changed { original: original.to_le_bytes(), epoch, after };
-                    Envelope::SendChanged { task, changed: Box::new(changed) }
-                }
-                None => Envelope::Send { task, epoch, after },
-            };
-        self.send_to_slot(slot, envelope);
+    fn send_task(
+        &mut self,
+        raft_group: RaftGroupId,
+        task: Arc<SendTask>,
+        epoch: Epoch,
+        after: u64,
+    ) {
+        let envelope = match task
+            .original
+            .filter(|_| self.routing.remote_leader_supports(raft_group, link::HOOK_REWRITES))
+        {
+            Some(original) => {
+                let changed = Rewrite { original: original.to_le_bytes(), epoch, after };
+                Envelope::SendRewritten { task, rewrite: Box::new(changed) }
+            }
+            None => Envelope::Send { task, epoch, after },
+        };
+        self.send_to_leader(raft_group, envelope);
     }
 
-    pub(crate) fn repeat_due_sends(&mut self) {
+    pub(crate) fn retry_due_sends(&mut self) {
         let now = self.now.mono_ms;
-        let (mut due, mut next_ms) = (Vec::new(), WHEN_TOLD);
-        for (slot, state) in self.routing.sends.slots.iter() {
+        let (mut due, mut next_ms) = (Vec::new(), ON_ROUTE_CHANGE);
+        for (raft_group, state) in self.routing.sends.queues.iter() {
             match state.due_ms {
-                Some(due_ms) if due_ms <= now => due.push(*slot),
+                Some(due_ms) if due_ms <= now => due.push(*raft_group),
                 Some(due_ms) => next_ms = next_ms.min(due_ms),
                 None => {}
             }
         }
-        self.routing.due_at(next_ms);
-        for slot in due {
-            self.repeat_sends(slot);
+        self.routing.schedule_retry(next_ms);
+        for raft_group in due {
+            self.retry_sends(raft_group);
         }
     }
 
     /// Fails the sends that have timed out. They may or may not have been stored.
-    pub(crate) fn answer_overdue_sends(&mut self) {
+    pub(crate) fn expire_sends(&mut self) {
         if self.routing.sends.count == 0 {
             return;
         }
         let now = self.overdue_ms();
         let mut overdue = Vec::new();
-        for (_, state) in self.routing.sends.slots.iter_mut() {
-            for place in 0..state.queue.len() {
-                match state.queue.get_mut(place) {
-                    Some(Some(kept)) if kept.deadline_ms > now => break,
-                    Some(kept) => overdue.extend(kept.take()),
+        for (_, state) in self.routing.sends.queues.iter_mut() {
+            for index in 0..state.queue.len() {
+                match state.queue.get_mut(index) {
+                    Some(Some(pending)) if pending.deadline_ms > now => break,
+                    Some(pending) => overdue.extend(pending.take()),
                     None => break,
                 }
             }
             state.shrink();
         }
-        for kept in overdue {
-            self.routing.sends.forget(&kept);
-            refuse(self, kept.task.origin, kept.task.message.id, Failure::Timeout);
+        for pending in overdue {
+            self.routing.sends.forget(&pending);
+            fail_send(self, pending.task.origin, pending.task.message.id, Failure::Timeout);
         }
     }
 }
 
-fn refuse(ctx: &mut Context, origin: Origin, message_id: i64, failure: Failure) {
+fn fail_send(ctx: &mut Context, origin: Origin, message_id: i64, failure: Failure) {
     match origin {
-        Origin::Session { .. } => ctx.answer_sender(origin, message_id, 0, Code::SystemError),
-        Origin::Api { token } => ctx.give_reply(token, Reply::Failed(failure)),
+        Origin::Session { .. } => ctx.reply_to_sender(origin, message_id, 0, Code::SystemError),
+        Origin::Api { token } => ctx.reply_local(token, Reply::Failed(failure)),
     }
 }

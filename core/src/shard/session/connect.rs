@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use rand_core::RngCore as _;
 
-use super::{Flow, Jwt, Keys, Link, Live, Pending, Session, Sessions, unacked::UnackedQueue};
+use super::{
+    ConnState, Jwt, Keys, Live, PendingLogin, ReadAction, Session, Sessions, unacked::UnackedQueue,
+};
 use crate::{
     code::Code,
     effect::Effect,
@@ -12,10 +14,10 @@ use crate::{
     id::{ConnId, Name, SYSTEM_DEVICE, SYSTEM_UID, has_special_char},
     refusals::cause,
     shard::{
-        context::{Context, Refused},
-        routing::{Requester, To},
+        context::{Context, Rejected},
+        routing::{Destination, Requester},
     },
-    token::{TokenCheck, TokenFault, TokenGrant},
+    token::{TokenCheck, TokenError, TokenGrant},
     wire::{
         crypto::{SALT_SIZE, ServerKey},
         frame::{self, Connack, Connect, Frame, encode},
@@ -32,9 +34,9 @@ impl Sessions {
     pub(super) fn on_rpc_connect(
         &mut self,
         ctx: &mut Context,
-        link: &mut Link,
+        link: &mut ConnState,
         (rpc, id): (&RpcConnect<'_>, RpcId<'static>),
-    ) -> Flow {
+    ) -> ReadAction {
         let connect = Connect {
             version: rpc.version,
             device_flag: rpc.device_flag,
@@ -50,29 +52,28 @@ impl Sessions {
     pub(super) fn on_connect(
         &mut self,
         ctx: &mut Context,
-        link: &mut Link,
+        link: &mut ConnState,
         (connect, rpc_id): (&Connect<'_>, Option<RpcId<'static>>),
-    ) -> Flow {
-        link.name_client(ctx, None);
-        ctx.vars.connect_frames += 1;
-        ctx.vars.connect_bytes += connect.size();
+    ) -> ReadAction {
+        link.resolve_client_address(ctx, None);
+        ctx.metrics.connect_frames += 1;
+        ctx.metrics.connect_bytes += connect.size();
         let uid = connect.uid;
         let size_max = ctx.settings.uid_size_max;
-        let unusable = uid.trim().is_empty()
+        let is_invalid = uid.trim().is_empty()
             || has_special_char(uid)
             || uid.len() > size_max
             || connect.device_id.len() > size_max;
-        if unusable {
-            let why =
-                "uid is empty, too long or contains @, # or &; or device ID is too long";
-            ctx.log_refusal(Refused::Connect, uid, why);
+        if is_invalid {
+            let reason = "uid is empty, too long or contains @, # or &; or device ID is too long";
+            ctx.log_rejection(Rejected::Connect, uid, reason);
             // WuKongIM v2 sends no response to binary clients.
             if let Some(id) = &rpc_id {
-                link.write(ctx, true, |out| jsonrpc::encode_error(out, Some(id), 0, why));
+                link.write(ctx, true, |out| jsonrpc::encode_error(out, Some(id), 0, reason));
             }
-            return Flow::Close(CloseCode::Policy);
+            return ReadAction::Close(CloseCode::Policy);
         }
-        let mut pending = Pending {
+        let mut pending = PendingLogin {
             uid: uid.into(),
             device_id: connect.device_id.into(),
             device_flag: connect.device_flag,
@@ -84,9 +85,13 @@ impl Sessions {
             jwt: Jwt::None,
         };
         if uid == SYSTEM_UID || connect.device_id == SYSTEM_DEVICE {
-            ctx.log_refusal(Refused::Connect, uid, "uid or device ID is reserved for the server");
-            link.refuse_connect(ctx, &pending, Code::AuthFail);
-            return Flow::Close(CloseCode::Policy);
+            ctx.log_rejection(
+                Rejected::Connect,
+                uid,
+                "uid or device ID is reserved for the server",
+            );
+            link.reject_connect(ctx, &pending, Code::AuthFail);
+            return ReadAction::Close(CloseCode::Policy);
         }
         if pending.rpc_id.is_none() && !ctx.settings.encryption_off {
             let salt = new_salt(ctx);
@@ -97,23 +102,23 @@ impl Sessions {
                     pending.keys = Some(Keys { cipher, server_key, salt });
                 }
                 Err(_) => {
-                    ctx.log_refusal(Refused::Connect, uid, cause(Code::ClientKeyIsEmpty));
-                    link.refuse_connect(ctx, &pending, Code::ClientKeyIsEmpty);
-                    return Flow::Close(CloseCode::Policy);
+                    ctx.log_rejection(Rejected::Connect, uid, cause(Code::ClientKeyIsEmpty));
+                    link.reject_connect(ctx, &pending, Code::ClientKeyIsEmpty);
+                    return ReadAction::Close(CloseCode::Policy);
                 }
             }
         }
         let token: Name = connect.token.into();
-        if ctx.settings.takes_jwt(uid, &token) {
+        if ctx.settings.should_verify_jwt(uid, &token) {
             let (conn, uid, device_flag) = (link.conn, pending.uid.clone(), pending.device_flag);
             let check = TokenCheck { conn, uid, device_flag, token: token.clone() };
             ctx.out.effects.push(Effect::CheckToken(Box::new(check)));
-            pending.jwt = Jwt::Shown(token);
+            pending.jwt = Jwt::Verifying(token);
         } else {
-            pending.ask(ctx, link.conn, ShardRequest::Login, token);
+            pending.request_login(ctx, link.conn, ShardRequest::Login, token);
         }
         link.session = Session::Authenticating(Box::new(pending));
-        Flow::Pause
+        ReadAction::Pause
     }
 
     /// Continues a login after JWT verification. An invalid JWT may still match a stored token.
@@ -121,9 +126,9 @@ impl Sessions {
         &mut self,
         ctx: &mut Context,
         conn: ConnId,
-        outcome: Result<TokenGrant, TokenFault>,
+        outcome: Result<TokenGrant, TokenError>,
     ) {
-        let Some(Some(entry)) = self.conns.get_mut(conn.place()) else {
+        let Some(Some(entry)) = self.conns.get_mut(conn.index()) else {
             return;
         };
         let Session::Authenticating(pending) = &mut entry.link.session else {
@@ -133,19 +138,19 @@ impl Sessions {
         if entry.link.conn != conn {
             return;
         }
-        let Jwt::Shown(token) = std::mem::replace(&mut pending.jwt, Jwt::None) else {
+        let Jwt::Verifying(token) = std::mem::replace(&mut pending.jwt, Jwt::None) else {
             return;
         };
         match outcome {
             Ok(TokenGrant { level, until_ms }) => {
                 let left_ms = u64::try_from(until_ms.saturating_sub(ctx.now.unix_ms)).unwrap_or(0);
-                pending.jwt = Jwt::Good { until_ms: ctx.now.mono_ms.saturating_add(left_ms) };
+                pending.jwt = Jwt::Valid { until_ms: ctx.now.mono_ms.saturating_add(left_ms) };
                 let request = |login| ShardRequest::JwtLogin(Box::new(JwtLogin { login, level }));
-                pending.ask(ctx, conn, request, "".into());
+                pending.request_login(ctx, conn, request, "".into());
             }
-            Err(fault) => {
-                pending.jwt = Jwt::Bad(fault);
-                pending.ask(ctx, conn, ShardRequest::Login, token);
+            Err(error) => {
+                pending.jwt = Jwt::Invalid(error);
+                pending.request_login(ctx, conn, ShardRequest::Login, token);
             }
         }
     }
@@ -177,24 +182,24 @@ impl Sessions {
         };
         let (device_level, send_ban) = match outcome {
             Ok(welcome) => welcome,
-            Err(Code::AuthFail) if matches!(pending.jwt, Jwt::Bad(TokenFault::Unchecked)) => {
-                ctx.vars.jwts_refused.count(TokenFault::Unchecked);
-                entry.link.refuse_for_now(ctx, &pending, TokenFault::Unchecked.why());
+            Err(Code::AuthFail) if matches!(pending.jwt, Jwt::Invalid(TokenError::Unchecked)) => {
+                ctx.metrics.jwts_rejected.increment(TokenError::Unchecked);
+                entry.link.reject_retryable(ctx, &pending, TokenError::Unchecked.description());
                 entry.link.session = Session::Authenticating(pending);
-                return self.end(ctx, entry, CloseCode::GoingAway);
+                return self.disconnect(ctx, entry, CloseCode::GoingAway);
             }
             Err(code) => {
-                entry.link.refuse_connect(ctx, &pending, code);
+                entry.link.reject_connect(ctx, &pending, code);
                 // An earlier transmission may have registered the session; ending it in this state withdraws that.
                 entry.link.session = Session::Authenticating(pending);
-                return self.end(ctx, entry, CloseCode::Policy);
+                return self.disconnect(ctx, entry, CloseCode::Policy);
             }
         };
-        ctx.vars.connects += 1;
+        ctx.metrics.connects += 1;
         entry.link.write_connack(ctx, &pending, Code::Success);
         let json = pending.rpc_id.is_some();
         let version = pending.version.min(frame::VERSION_LATEST);
-        let Pending { uid, device_id, device_flag, keys, jwt, .. } = *pending;
+        let PendingLogin { uid, device_id, device_flag, keys, jwt, .. } = *pending;
         entry.inbound.set_version(version);
         let framing = Framing::of(entry.link.transport, json);
         entry.link.session = Session::Live(Box::new(Live {
@@ -206,11 +211,11 @@ impl Sessions {
             framing,
             cipher: keys.map(|keys| keys.cipher),
             send_ban,
-            unnamed_in: None,
+            no_cursors_term: None,
             device_id,
             since_ms: ctx.now.clock_ms(),
-            until_ms: if let Jwt::Good { until_ms } = jwt { until_ms } else { u64::MAX },
-            memory: None,
+            until_ms: if let Jwt::Valid { until_ms } = jwt { until_ms } else { u64::MAX },
+            history: None,
             unacked: UnackedQueue::default(),
             rpc_sends: None,
             waiting: 0,
@@ -221,13 +226,13 @@ impl Sessions {
         self.session_count += 1;
         entry.link.active_mono_ms = ctx.now.mono_ms;
         self.read_frames(ctx, entry, &mut []);
-        self.take_sends(ctx);
+        self.submit_sends(ctx);
     }
 
     fn server_key(&mut self, ctx: &mut Context) -> Arc<ServerKey> {
         let now = ctx.now.mono_ms;
-        if let Some((made, key)) = &self.server_key
-            && now < made + SERVER_KEY_MS
+        if let Some((created_ms, key)) = &self.server_key
+            && now < created_ms + SERVER_KEY_MS
         {
             return key.clone();
         }
@@ -239,9 +244,9 @@ impl Sessions {
     }
 }
 
-impl Pending {
+impl PendingLogin {
     /// Sends the login request to the leader of the user's Raft group.
-    fn ask(
+    fn request_login(
         &mut self,
         ctx: &mut Context,
         conn: ConnId,
@@ -255,42 +260,46 @@ impl Pending {
             device_id: self.device_id.clone(),
             token,
         };
-        let to = To::Slot(ctx.slot_of(&self.uid));
-        self.login = ctx.ask(request(login), to, Requester::Session(conn));
+        let to = Destination::RaftGroup(ctx.raft_group_of(&self.uid));
+        self.login = ctx.request(request(login), to, Requester::Session(conn));
     }
 }
 
-impl Link {
+impl ConnState {
     /// Rejects a CONNECT whose login request has timed out.
-    pub(super) fn refuse_late_login(&mut self, ctx: &mut Context) {
+    pub(super) fn reject_timed_out_login(&mut self, ctx: &mut Context) {
         let session = std::mem::replace(&mut self.session, Session::Greeting);
         if let Session::Authenticating(pending) = &session {
-            self.refuse_for_now(ctx, pending, "login timed out waiting for the user's Raft group");
+            self.reject_retryable(
+                ctx,
+                pending,
+                "login timed out waiting for the user's Raft group",
+            );
         }
         self.session = session;
     }
 
     /// Rejects a login that may be retried. Only JSON-RPC clients get a response, because
     /// `wukongimjssdk` never retries after a failed CONNACK.
-    fn refuse_for_now(&mut self, ctx: &mut Context, pending: &Pending, why: &str) {
-        ctx.log_refusal(Refused::Connect, &pending.uid, why);
+    fn reject_retryable(&mut self, ctx: &mut Context, pending: &PendingLogin, reason: &str) {
+        ctx.log_rejection(Rejected::Connect, &pending.uid, reason);
         if pending.rpc_id.is_some() {
-            self.refuse_connect(ctx, pending, Code::SystemError);
+            self.reject_connect(ctx, pending, Code::SystemError);
         }
     }
 
-    fn refuse_connect(&mut self, ctx: &mut Context, pending: &Pending, code: Code) {
-        ctx.vars.connects_refused += 1;
-        ctx.vars.connects_refused_by.count(code);
+    fn reject_connect(&mut self, ctx: &mut Context, pending: &PendingLogin, code: Code) {
+        ctx.metrics.connects_rejected += 1;
+        ctx.metrics.connects_rejected_by_code.increment(code);
         if code == Code::AuthFail {
-            if let Jwt::Bad(fault) = pending.jwt {
-                ctx.vars.jwts_refused.count(fault);
-                ctx.log_refusal(Refused::Connect, &pending.uid, fault.why());
+            if let Jwt::Invalid(error) = pending.jwt {
+                ctx.metrics.jwts_rejected.increment(error);
+                ctx.log_rejection(Rejected::Connect, &pending.uid, error.description());
             }
             // The presence owner, possibly on another node, logs the uid. Log the address here to
             // identify token guessing.
-            let why = "authentication failed";
-            ctx.log_refusal(Refused::Connection, &self.peer.ip().to_string(), why);
+            let reason = "authentication failed";
+            ctx.log_rejection(Rejected::Connection, &self.peer.ip().to_string(), reason);
         }
         match &pending.rpc_id {
             Some(id) => {
@@ -302,16 +311,16 @@ impl Link {
         }
     }
 
-    fn write_connack(&mut self, ctx: &mut Context, pending: &Pending, code: Code) {
+    fn write_connack(&mut self, ctx: &mut Context, pending: &PendingLogin, code: Code) {
         let version = pending.version.min(frame::VERSION_LATEST);
         let time_diff = ctx.now.unix_ms.saturating_sub(pending.client_timestamp);
         let node_id = ctx.settings.node.0;
-        let written = ctx.vars.traffic.bytes_out;
+        let written = ctx.metrics.traffic.bytes_out;
         if let Some(id) = &pending.rpc_id {
             let result =
                 ConnectResult { server_version: version, time_diff, reason: code.into(), node_id };
             self.write(ctx, true, |out| jsonrpc::encode_connect_result(out, id, &result));
-            ctx.vars.connack_bytes += ctx.vars.traffic.bytes_out - written;
+            ctx.metrics.connack_bytes += ctx.metrics.traffic.bytes_out - written;
             return;
         }
         let keys = pending.keys.as_ref().filter(|_| code == Code::Success);
@@ -328,7 +337,7 @@ impl Link {
             // All strings are short: this cannot fail.
             let _ = encode(&connack, version, out);
         });
-        ctx.vars.connack_bytes += ctx.vars.traffic.bytes_out - written;
+        ctx.metrics.connack_bytes += ctx.metrics.traffic.bytes_out - written;
     }
 }
 

@@ -5,9 +5,9 @@ use crate::{
     code::Code,
     effect::Effect,
     envelope::Envelope,
-    id::{ConnId, SlotId},
+    id::{ConnId, RaftGroupId},
     message::SharedMessage,
-    notice::tell,
+    notice::webhook_flag,
     shard::{context::Context, task::Task},
     wire::{
         frame::{Disconnect, Frame},
@@ -36,35 +36,35 @@ impl Sessions {
                 entry.link.write_frame(ctx, &Frame::Disconnect(Disconnect { reason, text }));
             }
         }
-        let why = if text.is_some() { CloseCode::Policy } else { CloseCode::GoingAway };
-        self.end(ctx, entry, why);
+        let close_code = if text.is_some() { CloseCode::Policy } else { CloseCode::GoingAway };
+        self.disconnect(ctx, entry, close_code);
     }
 
     /// Closes sessions that have missed pushes, so that their clients reconnect and resync: the
     /// given connections, and those of users in the given Raft groups.
-    pub(crate) fn end_out_of_step(
+    pub(crate) fn close_for_resync(
         &mut self,
         ctx: &mut Context,
         mut conns: Vec<ConnId>,
-        slots: &[SlotId],
+        raft_groups: &[RaftGroupId],
     ) {
         // Only a leader change justifies scanning all connections.
-        if !slots.is_empty() {
-            let of_slots = self.conns.iter().flatten().filter_map(|entry| {
+        if !raft_groups.is_empty() {
+            let affected = self.conns.iter().flatten().filter_map(|entry| {
                 let live = entry.link.session.live()?;
-                slots.contains(&ctx.slot_of(&live.uid)).then_some(entry.link.conn)
+                raft_groups.contains(&ctx.raft_group_of(&live.uid)).then_some(entry.link.conn)
             });
-            conns.extend(of_slots);
+            conns.extend(affected);
         }
         for conn in conns {
-            ctx.vars.sessions_out_of_step += 1;
+            ctx.metrics.sessions_out_of_sync += 1;
             self.kick(ctx, conn, None);
         }
     }
 
     /// Serves `/conn/kick` and `/conn/remove`. The connection is closed only if it belongs to
     /// `uid`.
-    pub(crate) fn end_connection(
+    pub(crate) fn close_connection(
         &mut self,
         ctx: &mut Context,
         uid: &str,
@@ -77,7 +77,7 @@ impl Sessions {
     }
 
     /// Handles a socket that has closed.
-    pub(crate) fn close(&mut self, ctx: &mut Context, conn: ConnId) {
+    pub(crate) fn on_closed(&mut self, ctx: &mut Context, conn: ConnId) {
         self.read_final_frames(ctx, conn);
         if let Some(mut entry) = self.take_conn(conn) {
             self.forget(ctx, &mut entry);
@@ -85,7 +85,7 @@ impl Sessions {
     }
 
     /// Closes every connection without a DISCONNECT, so that clients reconnect to another node.
-    pub(crate) fn end_all(&mut self, ctx: &mut Context) {
+    pub(crate) fn close_all(&mut self, ctx: &mut Context) {
         let conns: Vec<ConnId> = self.conns.iter().flatten().map(|entry| entry.link.conn).collect();
         for conn in conns {
             self.kick(ctx, conn, None);
@@ -93,9 +93,14 @@ impl Sessions {
     }
 
     /// Closes a connection after flushing its buffered output.
-    pub(super) fn end(&mut self, ctx: &mut Context, mut entry: Box<Conn>, why: CloseCode) {
+    pub(super) fn disconnect(
+        &mut self,
+        ctx: &mut Context,
+        mut entry: Box<Conn>,
+        close_code: CloseCode,
+    ) {
         let start = ctx.out.bytes.len();
-        entry.inbound.close(why, &mut ctx.out.bytes);
+        entry.inbound.close(close_code, &mut ctx.out.bytes);
         if ctx.out.bytes.len() > start {
             ctx.out.push_write(entry.link.conn, start..ctx.out.bytes.len());
         }
@@ -110,7 +115,7 @@ impl Sessions {
         let uid = match &entry.link.session {
             Session::Greeting => return,
             Session::Authenticating(pending) => {
-                ctx.routing.forget_request(pending.login);
+                ctx.routing.cancel_request(pending.login);
                 pending.uid.clone()
             }
             Session::Live(live) => {
@@ -119,16 +124,16 @@ impl Sessions {
                 live.uid.clone()
             }
         };
-        let (slot, session) = (ctx.slot_of(&uid), ctx.session(conn));
-        ctx.send_to_slot(slot, Envelope::Left { session, uid: uid.clone() });
-        // Queued after `Left`, so that the offline check does not see this session.
+        let (raft_group, session) = (ctx.raft_group_of(&uid), ctx.session(conn));
+        ctx.send_to_leader(raft_group, Envelope::SessionClosed { session, uid: uid.clone() });
+        // Queued after `SessionClosed`, so that the offline check does not see this session.
         if let Some(messages) = unacked {
-            ctx.local.push_back(Task::Unacknowledged { uid, messages, lost: Some(conn) });
+            ctx.tasks.push_back(Task::Unacknowledged { uid, messages, lost: Some(conn) });
         }
     }
 
     /// Closes the connection if it has timed out; otherwise re-arms its idle timer.
-    pub(super) fn check_silence(&mut self, ctx: &mut Context, conn: ConnId) {
+    pub(super) fn check_idle(&mut self, ctx: &mut Context, conn: ConnId) {
         let Some(mut entry) = self.take_conn(conn) else {
             return;
         };
@@ -142,10 +147,10 @@ impl Sessions {
             Session::Live(live) => (link.active_mono_ms + settings.idle_ms).min(live.until_ms),
         };
         if due <= ctx.now.mono_ms {
-            entry.link.refuse_late_login(ctx);
-            self.end(ctx, entry, CloseCode::GoingAway);
+            entry.link.reject_timed_out_login(ctx);
+            self.disconnect(ctx, entry, CloseCode::GoingAway);
         } else {
-            self.watch(conn, due.min(entry.keep_open(ctx)));
+            self.arm_idle_timer(conn, due.min(entry.keepalive(ctx)));
             self.put_conn(entry);
         }
     }
@@ -156,14 +161,14 @@ impl Session {
     fn take_unacked(&mut self, ctx: &mut Context) -> Option<Vec<SharedMessage>> {
         let live = self.live_mut()?;
         let messages = live.unacked.take_all(&mut ctx.unacked_size);
-        let is_wanted = (ctx.settings.tells | ctx.tells) & tell::OFFLINE != 0;
+        let is_wanted = (ctx.settings.webhook_flags | ctx.event_mask) & webhook_flag::OFFLINE != 0;
         (is_wanted && live.is_master()).then_some(messages)
     }
 }
 
 impl Conn {
     /// Pings an idle WebSocket if that is due. Returns the time of the next check.
-    fn keep_open(&self, ctx: &mut Context) -> u64 {
+    fn keepalive(&self, ctx: &mut Context) -> u64 {
         let (now, link) = (ctx.now.mono_ms, &self.link);
         if link.transport == Transport::Tcp || link.session.live().is_none() {
             return u64::MAX;

@@ -7,7 +7,7 @@ use crate::{
     id::{ChannelId, Name},
     map::Map,
     message::Message,
-    shard::{ids::ms_between, routing::KEPT_MS},
+    shard::{ids::ms_between, routing::RETENTION_MS},
 };
 
 /// The maximum number of channels tracked per session.
@@ -24,7 +24,7 @@ pub(super) enum Order {
     /// No newer message of its channel has been pushed.
     Next,
     /// The message was already pushed to, or sent by, this session.
-    Again,
+    Duplicate,
     /// A newer message of its channel has been pushed, and there is no record of this one.
     Late,
 }
@@ -53,7 +53,7 @@ impl Pushed {
     fn has(&self, seq: u64) -> bool {
         let block = match usize::try_from(self.highest / BLOCK - seq / BLOCK) {
             Ok(0) => Some(&self.last),
-            Ok(back) => self.older.len().checked_sub(back).and_then(|place| self.older.get(place)),
+            Ok(back) => self.older.len().checked_sub(back).and_then(|index| self.older.get(index)),
             Err(_) => None,
         };
         block.is_some_and(|block| block >> (seq % BLOCK) & 1 != 0)
@@ -80,7 +80,7 @@ impl Pushed {
 
 /// The recent messages of one session.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct PushHistory {
     /// Roughly ordered from oldest to newest.
     channels: Map<ChannelId, Pushed>,
     /// IDs of seen messages that no bitmap covers.
@@ -92,7 +92,7 @@ pub(super) struct Memory {
     last_ms: u64,
 }
 
-impl Memory {
+impl PushHistory {
     /// Classifies a message within its ordering key (see [`ordering_key`]), and records it as
     /// pushed if it is in order.
     pub(super) fn push(
@@ -105,11 +105,11 @@ impl Memory {
         self.last_ms = now_ms;
         let own = message.from == *uid && self.has_sent(message.id);
         if own || self.known.contains(&message.id) {
-            return Order::Again;
+            return Order::Duplicate;
         }
         let seq = message.seq;
         if seq == 0 {
-            self.know(message.id, now_ms);
+            self.mark_seen(message.id, now_ms);
             return Order::Next;
         }
         let Some(pushed) = self.channels.get_mut(order) else {
@@ -120,14 +120,14 @@ impl Memory {
             return Order::Next;
         };
         if seq <= pushed.highest {
-            return if pushed.has(seq) { Order::Again } else { Order::Late };
+            return if pushed.has(seq) { Order::Duplicate } else { Order::Late };
         }
         pushed.add(seq);
         Order::Next
     }
 
     /// Records a message that the client has learned of without a push.
-    pub(super) fn know(&mut self, message_id: i64, now_ms: u64) {
+    pub(super) fn mark_seen(&mut self, message_id: i64, now_ms: u64) {
         self.last_ms = now_ms;
         if self.known.len() >= IDS_MAX {
             self.known.pop_front();
@@ -136,9 +136,9 @@ impl Memory {
     }
 
     /// Records a message sent by this session.
-    pub(super) fn sent(&mut self, message_id: i64, now_ms: u64) {
+    pub(super) fn mark_sent(&mut self, message_id: i64, now_ms: u64) {
         self.last_ms = now_ms;
-        let is_old = |first: &mut i64| ms_between(*first, message_id) > KEPT_MS;
+        let is_old = |first: &mut i64| ms_between(*first, message_id) > RETENTION_MS;
         while self.sent.len() >= SENT_MIN && self.sent.pop_front_if(is_old).is_some() {}
         self.sent.push_back(message_id);
     }
@@ -149,15 +149,15 @@ impl Memory {
     }
 
     /// Whether all recorded messages are too old to be redelivered.
-    pub(super) fn is_over(&self, now_ms: u64) -> bool {
-        self.last_ms + KEPT_MS < now_ms
+    pub(super) fn is_expired(&self, now_ms: u64) -> bool {
+        self.last_ms + RETENTION_MS < now_ms
     }
 }
 
 /// The key under which a message's order is tracked, identical for all recipients. It is the
 /// channel, except that each stream orders its events separately, under an ID that no channel can
 /// have.
-pub(super) fn order_of(message: &Message) -> Cow<'_, ChannelId> {
+pub(super) fn ordering_key(message: &Message) -> Cow<'_, ChannelId> {
     let (channel, client_msg_no) = (&message.channel, &message.client_msg_no);
     if message.is_event() {
         let id = format!("{}\n{client_msg_no}\n", channel.id);
@@ -181,52 +181,52 @@ mod tests {
         Message { id, seq, channel: ChannelId::new(channel, 2), ..Message::example() }
     }
 
-    fn push(memory: &mut Memory, channel: &str, seq: u64) -> Order {
+    fn push(history: &mut PushHistory, channel: &str, seq: u64) -> Order {
         let message = message(channel, seq, i64::try_from(seq).unwrap());
-        memory.push(&"b".into(), &message, &order_of(&message), 0)
+        history.push(&"b".into(), &message, &ordering_key(&message), 0)
     }
 
     #[test]
-    fn channels_do_not_disturb_each_other() {
-        let mut memory = Memory::default();
-        assert_eq!(push(&mut memory, "g", 9), Order::Next);
-        assert_eq!(push(&mut memory, "h", 3), Order::Next);
-        assert_eq!(push(&mut memory, "g", 8), Order::Late);
-        assert_eq!(push(&mut memory, "h", 3), Order::Again);
+    fn channels_are_independent() {
+        let mut history = PushHistory::default();
+        assert_eq!(push(&mut history, "g", 9), Order::Next);
+        assert_eq!(push(&mut history, "h", 3), Order::Next);
+        assert_eq!(push(&mut history, "g", 8), Order::Late);
+        assert_eq!(push(&mut history, "h", 3), Order::Duplicate);
     }
 
     #[test]
-    fn own_and_unstored_messages_are_known_by_id() {
-        let mut memory = Memory::default();
-        memory.sent(7, 0);
-        let own = |memory: &mut Memory, seq, id| {
+    fn own_and_unstored_messages_dedupe_by_id() {
+        let mut history = PushHistory::default();
+        history.mark_sent(7, 0);
+        let own = |history: &mut PushHistory, seq, id| {
             let message = message("g", seq, id);
-            memory.push(&"a".into(), &message, &order_of(&message), 0)
+            history.push(&"a".into(), &message, &ordering_key(&message), 0)
         };
-        assert_eq!(own(&mut memory, 4, 7), Order::Again);
-        assert_eq!(own(&mut memory, 0, 8), Order::Next);
-        assert_eq!(own(&mut memory, 0, 8), Order::Again);
-        memory.know(9, 0);
-        assert_eq!(own(&mut memory, 5, 9), Order::Again);
+        assert_eq!(own(&mut history, 4, 7), Order::Duplicate);
+        assert_eq!(own(&mut history, 0, 8), Order::Next);
+        assert_eq!(own(&mut history, 0, 8), Order::Duplicate);
+        history.mark_seen(9, 0);
+        assert_eq!(own(&mut history, 5, 9), Order::Duplicate);
     }
 
     #[test]
-    fn a_fast_sender_recognizes_its_messages_while_they_may_be_redelivered() {
-        let mut memory = Memory::default();
-        (1..10_000).for_each(|id| memory.sent(id, 0));
-        assert!(memory.has_sent(1));
-        memory.sent(i64::MAX, 0);
-        assert_eq!(memory.sent.len(), SENT_MIN);
+    fn own_messages_are_tracked_while_redeliverable() {
+        let mut history = PushHistory::default();
+        (1..10_000).for_each(|id| history.mark_sent(id, 0));
+        assert!(history.has_sent(1));
+        history.mark_sent(i64::MAX, 0);
+        assert_eq!(history.sent.len(), SENT_MIN);
     }
 
     #[test]
-    fn many_channels_are_bounded() {
-        let mut memory = Memory::default();
+    fn tracked_channels_are_bounded() {
+        let mut history = PushHistory::default();
         for n in 0..10_000 {
-            assert_eq!(push(&mut memory, &format!("g{n}"), 5), Order::Next);
-            assert!(memory.channels.len() <= CHANNELS_MAX);
+            assert_eq!(push(&mut history, &format!("g{n}"), 5), Order::Next);
+            assert!(history.channels.len() <= CHANNELS_MAX);
         }
-        assert_eq!(push(&mut memory, "g9999", 5), Order::Again);
+        assert_eq!(push(&mut history, "g9999", 5), Order::Duplicate);
     }
 
     proptest! {
@@ -234,13 +234,13 @@ mod tests {
         /// back.
         #[test]
         fn pushes_leave_in_seq_order(seqs in prop::collection::vec(1_u64..4_000, 0..400)) {
-            let mut memory = Memory::default();
+            let mut history = PushHistory::default();
             let mut out = BTreeSet::new();
             for seq in seqs {
                 let highest = out.last().copied().unwrap_or(0);
-                match push(&mut memory, "g", seq) {
+                match push(&mut history, "g", seq) {
                     Order::Next => prop_assert!(seq > highest),
-                    Order::Again => prop_assert!(out.contains(&seq)),
+                    Order::Duplicate => prop_assert!(out.contains(&seq)),
                     Order::Late => {
                         prop_assert!(seq < highest);
                         prop_assert!(!out.contains(&seq) || highest - seq >= 13 * BLOCK);

@@ -26,9 +26,9 @@ mod window;
 use std::{cmp::Reverse, collections::BinaryHeap, net::SocketAddr, ops::Range, sync::Arc};
 
 use self::{
-    drain::Leaving,
-    memory::Memory,
-    read::Flow,
+    drain::Drain,
+    memory::PushHistory,
+    read::ReadAction,
     submit::{RpcSends, Unchecked},
     unacked::UnackedQueue,
     window::{Reading, SendWindow},
@@ -36,13 +36,13 @@ use self::{
 use super::context::Context;
 use crate::{
     effect::{Effect, Outbox, Port},
-    envelope::Announced,
+    envelope::AnnouncedSession,
     id::{ConnId, Name},
     request::{ConnectionInfo, Traffic},
     row::Device,
-    token::TokenFault,
+    token::TokenError,
     wire::{
-        crypto::{Batch, Cipher, SALT_SIZE, ServerKey},
+        crypto::{Cipher, SALT_SIZE, SealBatch, ServerKey},
         frame::{self, Frame, encode},
         inbound::{Inbound, Transport},
         jsonrpc::RpcId,
@@ -58,10 +58,10 @@ pub(crate) struct Sessions {
     connection_count: u64,
     session_count: u64,
     /// Idle timers: one entry per connection, re-armed when it fires.
-    silence: BinaryHeap<Reverse<(u64, ConnId)>>,
+    idle_timers: BinaryHeap<Reverse<(u64, ConnId)>>,
     server_key: Option<(u64, Arc<ServerKey>)>,
     /// Set while a draining node is disconnecting its clients.
-    leaving: Option<Leaving>,
+    drain: Option<Drain>,
     next_retry_scan_ms: u64,
     /// The next index in `conns` for the retransmission scan in progress.
     retry_cursor: Option<usize>,
@@ -69,24 +69,24 @@ pub(crate) struct Sessions {
     /// SENDs whose message keys are verified as a batch.
     unchecked: Unchecked,
     /// RECVs that are encrypted as a batch.
-    batch: Batch,
+    batch: SealBatch,
 }
 
 /// A connection of this shard.
 #[derive(Debug)]
 struct Conn {
     inbound: Inbound,
-    link: Link,
+    link: ConnState,
 }
 
 /// A connection's state apart from its frame reader.
 #[derive(Debug)]
-struct Link {
+struct ConnState {
     conn: ConnId,
     transport: Transport,
     peer: SocketAddr,
     /// Whether the peer is a trusted proxy that may still report the client's address, once.
-    may_name_client: bool,
+    may_forward_address: bool,
     /// When the connection was accepted, and when it last received bytes (`Now::mono_ms`).
     opened_mono_ms: u64,
     active_mono_ms: u64,
@@ -94,7 +94,7 @@ struct Link {
     woke_mono_ms: u64,
     traffic: Traffic,
     /// Set when reading has stopped. The connection closes once its sends are acknowledged.
-    ending: Option<CloseCode>,
+    closing: Option<CloseCode>,
     reading: Reading,
     session: Session,
 }
@@ -105,14 +105,14 @@ enum Session {
     /// Socket open; nothing but CONNECT is legal.
     Greeting,
     /// The login request is in flight; later frames wait in the reader.
-    Authenticating(Box<Pending>),
+    Authenticating(Box<PendingLogin>),
     /// Bound to a user and device.
     Live(Box<Live>),
 }
 
 /// The CONNECT parameters of a login in progress.
 #[derive(Debug)]
-struct Pending {
+struct PendingLogin {
     uid: Name,
     device_id: Name,
     device_flag: u8,
@@ -133,11 +133,11 @@ enum Jwt {
     /// The client sent no JWT, or JWTs are not accepted.
     None,
     /// Verification is in progress.
-    Shown(Name),
+    Verifying(Name),
     /// The session expires at `until_ms` (`Now::mono_ms`).
-    Good { until_ms: u64 },
+    Valid { until_ms: u64 },
     /// Not a valid JWT, but it may still match a stored token.
-    Bad(TokenFault),
+    Invalid(TokenError),
 }
 
 #[derive(Debug)]
@@ -161,13 +161,13 @@ struct Live {
     send_ban: bool,
     /// The term in which the user's leader reported that this device has no command cursors of its
     /// own.
-    unnamed_in: Option<u64>,
+    no_cursors_term: Option<u64>,
     /// The start time (`Now::clock_ms`).
     since_ms: i64,
     /// When its JWT expires, by `Now::mono_ms`.
     until_ms: u64,
     /// Recently pushed and sent messages; tracked only in a cluster.
-    memory: Option<Box<Memory>>,
+    history: Option<Box<PushHistory>>,
     unacked: UnackedQueue,
     /// `None` until it sends by JSON-RPC.
     rpc_sends: Option<Box<RpcSends>>,
@@ -203,18 +203,18 @@ impl Live {
     }
 
     /// Whether any send is unacknowledged.
-    fn waits(&self) -> bool {
+    fn has_pending_sends(&self) -> bool {
         self.waiting > 0
     }
 
     /// The push history, created on first use.
-    fn memory(&mut self) -> &mut Memory {
-        self.memory.get_or_insert_default()
+    fn history_mut(&mut self) -> &mut PushHistory {
+        self.history.get_or_insert_default()
     }
 
     /// Frees the push history of a session that has been inactive for long enough.
-    fn forget_old(&mut self, now_ms: u64) {
-        self.memory.take_if(|memory| memory.is_over(now_ms));
+    fn expire_history(&mut self, now_ms: u64) {
+        self.history.take_if(|memory| memory.is_expired(now_ms));
     }
 }
 
@@ -243,35 +243,35 @@ impl Sessions {
             Port::Tcp => Transport::Tcp,
             Port::Ws => Transport::Ws,
         };
-        let place = conn.place();
-        while self.conns.len() <= place {
+        let index = conn.index();
+        while self.conns.len() <= index {
             self.conns.push(None);
         }
         let entry = Box::new(Conn {
             inbound: Inbound::new(transport, !ctx.settings.json_off),
-            link: Link {
+            link: ConnState {
                 conn,
                 transport,
                 peer,
-                may_name_client: ctx.settings.trusted_proxies.contains(peer.ip()),
+                may_forward_address: ctx.settings.trusted_proxies.contains(peer.ip()),
                 opened_mono_ms: ctx.now.mono_ms,
                 active_mono_ms: ctx.now.mono_ms,
                 woke_mono_ms: 0,
                 traffic: Traffic::default(),
-                ending: None,
+                closing: None,
                 reading: Reading::Active,
                 session: Session::Greeting,
             },
         });
-        if let Some(slot) = self.conns.get_mut(place) {
-            *slot = Some(entry);
+        if let Some(cell) = self.conns.get_mut(index) {
+            *cell = Some(entry);
         }
         self.connection_count += 1;
-        self.watch(conn, ctx.now.mono_ms + ctx.settings.connect_ms);
+        self.arm_idle_timer(conn, ctx.now.mono_ms + ctx.settings.connect_ms);
     }
 
     pub(crate) fn set_send_ban(&mut self, conn: ConnId, banned: bool) {
-        if let Some(Some(entry)) = self.conns.get_mut(conn.place())
+        if let Some(Some(entry)) = self.conns.get_mut(conn.index())
             && entry.link.conn == conn
             && let Some(live) = entry.link.session.live_mut()
         {
@@ -281,29 +281,29 @@ impl Sessions {
 
     /// Records the term in which the session's device was found to have no command cursors; `None`
     /// once it has some.
-    pub(crate) fn set_unnamed(&mut self, conn: ConnId, in_term: Option<u64>) {
-        if let Some(Some(entry)) = self.conns.get_mut(conn.place())
+    pub(crate) fn set_no_cursors_term(&mut self, conn: ConnId, in_term: Option<u64>) {
+        if let Some(Some(entry)) = self.conns.get_mut(conn.index())
             && entry.link.conn == conn
             && let Some(live) = entry.link.session.live_mut()
         {
-            live.unnamed_in = in_term;
+            live.no_cursors_term = in_term;
         }
     }
 
-    fn watch(&mut self, conn: ConnId, due_ms: u64) {
-        self.silence.push(Reverse((due_ms, conn)));
+    fn arm_idle_timer(&mut self, conn: ConnId, due_ms: u64) {
+        self.idle_timers.push(Reverse((due_ms, conn)));
     }
 
     /// Runs the idle, drain and retransmission timers.
-    pub(crate) fn on_time(&mut self, ctx: &mut Context) {
-        while let Some(Reverse((due, conn))) = self.silence.peek().copied() {
+    pub(crate) fn run_timers(&mut self, ctx: &mut Context) {
+        while let Some(Reverse((due, conn))) = self.idle_timers.peek().copied() {
             if due > ctx.now.mono_ms {
                 break;
             }
-            self.silence.pop();
-            self.check_silence(ctx, conn);
+            self.idle_timers.pop();
+            self.check_idle(ctx, conn);
         }
-        self.end_leaving(ctx);
+        self.continue_drain(ctx);
         if ctx.now.mono_ms >= self.next_retry_scan_ms {
             self.next_retry_scan_ms = ctx.now.mono_ms + ctx.settings.retry_scan_ms;
             self.retry_cursor.get_or_insert(0);
@@ -312,10 +312,10 @@ impl Sessions {
 
     /// The earliest timer deadline.
     pub(crate) fn wake_at_ms(&self) -> Option<u64> {
-        let silence = self.silence.peek().map(|Reverse((due, _))| *due);
-        let leaving = self.leaving.as_ref().map(Leaving::due_ms);
+        let idle = self.idle_timers.peek().map(|Reverse((due, _))| *due);
+        let drain = self.drain.as_ref().map(Drain::due_ms);
         let retry = (self.session_count > 0).then_some(self.next_retry_scan_ms);
-        [silence, leaving, retry].into_iter().flatten().min()
+        [idle, drain, retry].into_iter().flatten().min()
     }
 
     pub(crate) fn infos(&self, ctx: &Context) -> Vec<ConnectionInfo> {
@@ -327,7 +327,7 @@ impl Sessions {
     }
 
     /// All sessions, in the form announced to presence owners.
-    pub(crate) fn announced(&self, ctx: &Context) -> impl Iterator<Item = Announced> {
+    pub(crate) fn announced(&self, ctx: &Context) -> impl Iterator<Item = AnnouncedSession> {
         let clock_ms = ctx.now.clock_ms();
         self.conns.iter().flatten().filter_map(move |entry| entry.link.announced(clock_ms))
     }
@@ -339,27 +339,27 @@ impl Sessions {
         (self.connection_count, self.session_count, u64::try_from(unacked).unwrap_or(u64::MAX))
     }
 
-    fn find(&self, conn: ConnId) -> Option<&Link> {
-        let entry = self.conns.get(conn.place())?.as_ref()?;
+    fn find(&self, conn: ConnId) -> Option<&ConnState> {
+        let entry = self.conns.get(conn.index())?.as_ref()?;
         (entry.link.conn == conn).then_some(&entry.link)
     }
 
     fn take_conn(&mut self, conn: ConnId) -> Option<Box<Conn>> {
-        let slot = self.conns.get_mut(conn.place())?;
-        if slot.as_ref()?.link.conn != conn {
+        let cell = self.conns.get_mut(conn.index())?;
+        if cell.as_ref()?.link.conn != conn {
             return None;
         }
-        slot.take()
+        cell.take()
     }
 
     fn put_conn(&mut self, entry: Box<Conn>) {
-        if let Some(slot) = self.conns.get_mut(entry.link.conn.place()) {
-            *slot = Some(entry);
+        if let Some(cell) = self.conns.get_mut(entry.link.conn.index()) {
+            *cell = Some(entry);
         }
     }
 }
 
-impl Link {
+impl ConnState {
     fn write_frame(&mut self, ctx: &mut Context, frame: &Frame<'_>) {
         let version = self.session.live().map_or(frame::VERSION_LATEST, |live| live.version);
         self.write(ctx, false, |out| {
@@ -378,14 +378,14 @@ impl Link {
         let range: Range<usize> = start..ctx.out.bytes.len();
         let size = u64::try_from(range.len()).unwrap_or(u64::MAX);
         self.traffic.count_frame_out(size);
-        ctx.vars.traffic.count_frame_out(size);
+        ctx.metrics.traffic.count_frame_out(size);
         ctx.out.push_write(self.conn, range);
     }
 
     /// The announcement of this session to its presence owner, as of `clock_ms`.
-    fn announced(&self, clock_ms: i64) -> Option<Announced> {
+    fn announced(&self, clock_ms: i64) -> Option<AnnouncedSession> {
         let live = self.session.live()?;
-        Some(Announced {
+        Some(AnnouncedSession {
             uid: live.uid.clone(),
             conn: self.conn,
             device_flag: live.device_flag,
@@ -437,7 +437,7 @@ mod tests {
 
     /// Every connection has one of each. The limits are allocator size classes.
     #[test]
-    fn an_idle_connection_stays_small() {
+    fn idle_connection_stays_small() {
         let sizes = [size_of::<Conn>(), size_of::<Live>()];
         assert!(sizes[0] <= 256 && sizes[1] <= 192, "{sizes:?}");
     }

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use super::{
     Live, Sessions,
-    memory::{Order, order_of},
-    unacked::Waiting,
+    memory::{Order, ordering_key},
+    unacked::UnackedPush,
 };
 use crate::{
     budget::Queue,
@@ -14,10 +14,10 @@ use crate::{
     id::{ConnId, SYSTEM_UID},
     message::{Message, SharedMessage},
     shard::{context::Context, task::Task},
-    trace::{Action, Step},
+    trace::{Action, TraceRecord},
     wire::{
-        crypto::Batch,
-        frame::{Event, Flags, Frame, RecvHead, encode, encode_blank_recv, encode_recv},
+        crypto::SealBatch,
+        frame::{Event, Flags, Frame, RecvHead, encode, encode_recv, encode_unsealed_recv},
         jsonrpc,
         outbound::Framing,
     },
@@ -34,11 +34,11 @@ const RESERVED_SIZE: usize = 256 << 10;
 /// is shared in the outbox. An encrypted one is copied before encryption, so the batch must not be
 /// sealed in between.
 #[derive(Default)]
-pub(super) struct Last(Option<(Form, Range<usize>)>);
+pub(super) struct LastPacket(Option<(Encoding, Range<usize>)>);
 
 /// The properties that two recipients must share to receive identical bytes.
 #[derive(PartialEq, Eq, Clone, Copy)]
-struct Form {
+struct Encoding {
     json: bool,
     is_encrypted: bool,
     version: u8,
@@ -46,8 +46,8 @@ struct Form {
     own: bool,
 }
 
-impl Last {
-    fn of(&self, form: Form) -> Option<Range<usize>> {
+impl LastPacket {
+    fn of(&self, form: Encoding) -> Option<Range<usize>> {
         self.0.as_ref().filter(|(last, _)| *last == form).map(|(_, range)| range.clone())
     }
 }
@@ -62,13 +62,13 @@ impl Sessions {
         conns: &[ConnId],
         sharers: usize,
     ) {
-        let charge = Waiting::charge_of(message, sharers);
+        let charge = UnackedPush::charge_of(message, sharers);
         let is_over_budget = ctx.unacked_size > ctx.settings.budget.limit(Queue::Unacked);
-        let mut last = Last::default();
-        let order = ctx.routing.has_peers().then(|| order_of(message));
+        let mut last = LastPacket::default();
+        let order = ctx.routing.has_peers().then(|| ordering_key(message));
         let mut late = Vec::new();
         for conn in conns {
-            let Some(Some(entry)) = self.conns.get_mut(conn.place()) else {
+            let Some(Some(entry)) = self.conns.get_mut(conn.index()) else {
                 continue;
             };
             if entry.link.conn != *conn {
@@ -80,10 +80,10 @@ impl Sessions {
             };
             // Another node or leader may already have pushed this message or newer ones.
             if let Some(order) = &order {
-                let memory = live.memory.get_or_insert_default();
-                match memory.push(&live.uid, message, order, ctx.now.mono_ms) {
+                let history = live.history.get_or_insert_default();
+                match history.push(&live.uid, message, order, ctx.now.mono_ms) {
                     Order::Next => {}
-                    Order::Again => continue,
+                    Order::Duplicate => continue,
                     Order::Late => {
                         late.push(*conn);
                         continue;
@@ -94,8 +94,8 @@ impl Sessions {
                 let size = write_event(&mut ctx.out, *conn, live, message, &mut last);
                 if let Some(size) = size {
                     entry.link.traffic.count_event_out(size);
-                    ctx.vars.traffic.count_event_out(size);
-                    ctx.vars.events_pushed += 1;
+                    ctx.metrics.traffic.count_event_out(size);
+                    ctx.metrics.events_pushed += 1;
                 }
                 continue;
             }
@@ -103,13 +103,13 @@ impl Sessions {
             let size = write_recv(&mut ctx.out, *conn, live, message, &mut last, batch);
             let Some(size) = size else { continue };
             entry.link.traffic.count_message_out(size);
-            ctx.vars.traffic.count_message_out(size);
+            ctx.metrics.traffic.count_message_out(size);
             if ctx.settings.traces && message.channel.kind == kind::PERSON {
-                let step = Step::new(Action::PushOnline, message, &live.uid, Some(*conn));
+                let step = TraceRecord::new(Action::PushOnline, message, &live.uid, Some(*conn));
                 ctx.out.effects.push(Effect::Trace(step.into()));
             }
             if message.is_stored() {
-                let waiting = Waiting::new(message.clone(), charge, ctx.now.mono_ms);
+                let waiting = UnackedPush::new(message.clone(), charge, ctx.now.mono_ms);
                 live.unacked.push(waiting, &mut ctx.unacked_size);
                 live.shrink_unacked(ctx, is_silent, is_over_budget);
             }
@@ -119,7 +119,7 @@ impl Sessions {
         }
         // Never push out of order: close the session so that its client reconnects and resyncs (G6,
         // G8).
-        self.end_out_of_step(ctx, late, &[]);
+        self.close_for_resync(ctx, late, &[]);
     }
 
     /// Encrypts the RECVs written so far.
@@ -142,10 +142,10 @@ impl Live {
             return;
         }
         let (messages, count) = self.unacked.shrink((count_max, size_max), &mut ctx.unacked_size);
-        ctx.vars.retries_dropped += u64::try_from(count).unwrap_or(u64::MAX);
+        ctx.metrics.retries_dropped += u64::try_from(count).unwrap_or(u64::MAX);
         if is_silent && self.is_master() {
             let uid = self.uid.clone();
-            ctx.local.push_back(Task::Unacknowledged { uid, messages, lost: None });
+            ctx.tasks.push_back(Task::Unacknowledged { uid, messages, lost: None });
         }
     }
 }
@@ -161,7 +161,7 @@ fn head_of<'a>(message: &'a Message, receiver: &str) -> RecvHead<'a> {
         flags,
         setting: message.setting,
         from_uid: if &*message.from == SYSTEM_UID { "" } else { &message.from },
-        channel_id: message.channel_shown_to(receiver),
+        channel_id: message.channel_id_for(receiver),
         channel_type: message.channel.kind,
         expire: message.expire,
         client_msg_no: &message.client_msg_no,
@@ -179,13 +179,13 @@ pub(super) fn write_recv(
     conn: ConnId,
     live: &Live,
     message: &SharedMessage,
-    last: &mut Last,
-    batch: &mut Batch,
+    last: &mut LastPacket,
+    batch: &mut SealBatch,
 ) -> Option<usize> {
     let own = live.uid == message.from;
     let (json, cipher) = (live.json, live.cipher.filter(|_| !live.json));
     let (version, framing) = (live.version, live.framing);
-    let form = Form { json, is_encrypted: cipher.is_some(), version, framing, own };
+    let form = Encoding { json, is_encrypted: cipher.is_some(), version, framing, own };
     let is_shared = message.channel.kind != kind::PERSON;
     if is_shared && let Some(mut range) = last.of(form) {
         if let Some(cipher) = cipher {
@@ -210,7 +210,7 @@ pub(super) fn write_recv(
         let Some(cipher) = &cipher else {
             return encode_recv(out, version, &head, None, &message.payload).is_ok();
         };
-        let written = encode_blank_recv(out, version, &head, cipher, &message.payload);
+        let written = encode_unsealed_recv(out, version, &head, cipher, &message.payload);
         blank = written.ok().map(|blank| (blank, out.len()));
         blank.is_some()
     })?;
@@ -232,14 +232,14 @@ fn write_event(
     conn: ConnId,
     live: &Live,
     message: &Message,
-    last: &mut Last,
+    last: &mut LastPacket,
 ) -> Option<usize> {
     if !live.json && live.version < EVENT_VERSION_MIN {
         return None;
     }
     // The encoding is the same in all versions that support it.
     let (json, framing) = (live.json, live.framing);
-    let form = Form { json, is_encrypted: false, version: 0, framing, own: false };
+    let form = Encoding { json, is_encrypted: false, version: 0, framing, own: false };
     if let Some(range) = last.of(form) {
         out.effects.push(Effect::Write { conn, range: range.clone() });
         return Some(range.len());

@@ -1,15 +1,15 @@
 //! Decodes incoming bytes into frames and JSON-RPC requests, and dispatches them.
 
 use super::{
-    Conn, Link, Live, Session, Sessions,
+    Conn, ConnState, Live, Session, Sessions,
     recvack::on_recvack,
-    submit::{refuse_oversized, submit, submit_rpc},
+    submit::{reject_oversized, submit, submit_rpc},
 };
 use crate::{
     effect::Effect,
     forwarded::Forwarded,
     id::ConnId,
-    shard::context::{Context, Refused},
+    shard::context::{Context, Rejected},
     wire::{
         frame::{self, Frame, FrameError},
         inbound::{Incoming, WireError},
@@ -23,17 +23,17 @@ const WAITING_SIZE_MAX: usize = 2 * frame::FRAME_SIZE_MAX;
 
 /// The maximum bytes accepted up to the end of CONNECT, including the cookies of a WebSocket
 /// upgrade.
-const STRANGER_SIZE_MAX: usize = HEAD_SIZE_MAX;
+const PRE_CONNECT_SIZE_MAX: usize = HEAD_SIZE_MAX;
 
 /// The read loop's next action after a frame.
-pub(super) enum Flow {
+pub(super) enum ReadAction {
     Next,
     /// Later frames wait.
     Pause,
     /// Flush buffered output, then close the socket.
     Close(CloseCode),
     /// The input is malformed: close once the preceding sends are acknowledged.
-    Broken(CloseCode),
+    Malformed(CloseCode),
 }
 
 impl Sessions {
@@ -43,14 +43,18 @@ impl Sessions {
             return;
         };
         let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        let had = usize::try_from(entry.link.traffic.bytes_in).unwrap_or(usize::MAX);
+        let received = usize::try_from(entry.link.traffic.bytes_in).unwrap_or(usize::MAX);
         if !entry.inbound.is_pong(bytes) {
-            entry.link.hear(ctx.now.mono_ms);
+            entry.link.mark_active(ctx.now.mono_ms);
         }
         entry.link.traffic.bytes_in += size;
-        ctx.vars.traffic.bytes_in += size;
-        let is_stranger = matches!(entry.link.session, Session::Greeting);
-        let room = if is_stranger { STRANGER_SIZE_MAX.saturating_sub(had) } else { bytes.len() };
+        ctx.metrics.traffic.bytes_in += size;
+        let is_unauthenticated = matches!(entry.link.session, Session::Greeting);
+        let room = if is_unauthenticated {
+            PRE_CONNECT_SIZE_MAX.saturating_sub(received)
+        } else {
+            bytes.len()
+        };
         let (first, rest) = bytes.split_at_mut(room.min(bytes.len()));
         self.read_frames(ctx, entry, first);
         if rest.is_empty() {
@@ -60,9 +64,9 @@ impl Sessions {
             return;
         };
         if matches!(entry.link.session, Session::Greeting) {
-            let why = format!("no CONNECT within the first {STRANGER_SIZE_MAX} bytes");
-            refuse_stranger(ctx, &entry.link, &why);
-            self.end(ctx, entry, CloseCode::TooBig);
+            let reason = format!("no CONNECT within the first {PRE_CONNECT_SIZE_MAX} bytes");
+            log_rejected_connection(ctx, &entry.link, &reason);
+            self.disconnect(ctx, entry, CloseCode::TooBig);
         } else {
             self.read_frames(ctx, entry, rest);
         }
@@ -80,10 +84,10 @@ impl Sessions {
         let flow = loop {
             // Decoding consumes a packet, so check for a pause first.
             if matches!(link.session, Session::Authenticating(_)) {
-                break Flow::Pause;
+                break ReadAction::Pause;
             }
             if link.is_paused() {
-                break Flow::Next;
+                break ReadAction::Next;
             }
             let written = ctx.out.bytes.len();
             let incoming = feed.next(&mut ctx.out.bytes);
@@ -92,10 +96,10 @@ impl Sessions {
                 ctx.out.push_write(link.conn, range);
             }
             let flow = match incoming {
-                Ok(None) => break Flow::Next,
-                Ok(Some(Incoming::Peer(told))) => {
-                    link.name_client(ctx, Some(&told));
-                    Flow::Next
+                Ok(None) => break ReadAction::Next,
+                Ok(Some(Incoming::Forwarded(forwarded))) => {
+                    link.resolve_client_address(ctx, Some(&forwarded));
+                    ReadAction::Next
                 }
                 Ok(Some(Incoming::Frame(frame))) => self.on_frame(ctx, link, frame),
                 Ok(Some(Incoming::Rpc(Ok(request)))) => self.on_rpc(ctx, link, request),
@@ -104,79 +108,90 @@ impl Sessions {
                         jsonrpc::encode_error(out, error.id.as_ref(), 0, &error.message);
                     });
                     if link.session.live().is_some() {
-                        Flow::Next
+                        ReadAction::Next
                     } else {
-                        refuse_stranger(ctx, link, "invalid JSON-RPC request");
-                        Flow::Close(CloseCode::Protocol)
+                        log_rejected_connection(ctx, link, "invalid JSON-RPC request");
+                        ReadAction::Close(CloseCode::Protocol)
                     }
                 }
-                Ok(Some(Incoming::Reply(_) | Incoming::Close)) => Flow::Close(CloseCode::GoingAway),
+                Ok(Some(Incoming::Reply(_) | Incoming::Close)) => {
+                    ReadAction::Close(CloseCode::GoingAway)
+                }
                 Err(error) => {
-                    ctx.vars.protocol_errors += 1;
+                    ctx.metrics.protocol_errors += 1;
                     if link.session.live().is_none() {
-                        refuse_stranger(ctx, link, &error.to_string());
+                        log_rejected_connection(ctx, link, &error.to_string());
                     }
                     if let WireError::Frame(FrameError::Oversized {
                         client_seq: Some(seq), ..
                     }) = error
                     {
                         // Earlier sends are answered first.
-                        self.take_sends(ctx);
-                        refuse_oversized(ctx, link, seq);
+                        self.submit_sends(ctx);
+                        reject_oversized(ctx, link, seq);
                     }
-                    Flow::Broken(error.close_code())
+                    ReadAction::Malformed(error.close_code())
                 }
             };
-            if !matches!(flow, Flow::Next) {
+            if !matches!(flow, ReadAction::Next) {
                 break flow;
             }
         };
         drop(feed);
         match flow {
-            Flow::Pause if inbound.held_size() > WAITING_SIZE_MAX => {
-                self.end(ctx, entry, CloseCode::TooBig);
+            ReadAction::Pause if inbound.buffered_size() > WAITING_SIZE_MAX => {
+                self.disconnect(ctx, entry, CloseCode::TooBig);
             }
-            Flow::Next | Flow::Pause => self.put_conn(entry),
-            Flow::Broken(code) if link.session.live().is_some_and(Live::waits) => {
-                link.ending = Some(code);
+            ReadAction::Next | ReadAction::Pause => self.put_conn(entry),
+            ReadAction::Malformed(code)
+                if link.session.live().is_some_and(Live::has_pending_sends) =>
+            {
+                link.closing = Some(code);
                 self.put_conn(entry);
             }
-            Flow::Close(code) | Flow::Broken(code) => self.end(ctx, entry, code),
+            ReadAction::Close(code) | ReadAction::Malformed(code) => {
+                self.disconnect(ctx, entry, code)
+            }
         }
     }
 
-    fn on_frame(&mut self, ctx: &mut Context, link: &mut Link, frame: Frame<'_>) -> Flow {
+    fn on_frame(
+        &mut self,
+        ctx: &mut Context,
+        link: &mut ConnState,
+        frame: Frame<'_>,
+    ) -> ReadAction {
         link.traffic.frames_in += 1;
-        ctx.vars.traffic.frames_in += 1;
+        ctx.metrics.traffic.frames_in += 1;
         match (&mut link.session, frame) {
             (Session::Greeting, Frame::Connect(connect)) => {
                 self.on_connect(ctx, link, (&connect, None))
             }
             (Session::Greeting, _) => {
-                let why = match ctx.settings.json_off {
+                let reason = match ctx.settings.json_off {
                     true => "first frame is not CONNECT; JSON-RPC is disabled by disableJSONRPC",
                     false => "first frame is not CONNECT",
                 };
-                refuse_stranger(ctx, link, why);
-                Flow::Close(CloseCode::Policy)
+                log_rejected_connection(ctx, link, reason);
+                ReadAction::Close(CloseCode::Policy)
             }
-            (Session::Authenticating(_), _) => Flow::Pause,
+            (Session::Authenticating(_), _) => ReadAction::Pause,
             (Session::Live(_), Frame::Send(send)) => {
                 submit(ctx, link, &send, &mut self.unchecked);
                 self.window.on_send(ctx, link, send.payload.len());
                 if self.unchecked.is_full() {
-                    self.take_sends(ctx);
+                    self.submit_sends(ctx);
                 }
-                Flow::Next
+                ReadAction::Next
             }
             (Session::Live(_), Frame::Recvack(ack)) => {
                 on_recvack(ctx, link, (ack.flags, ack.message_id));
-                Flow::Next
+                ReadAction::Next
             }
             (Session::Live(_), Frame::Ping) => {
-                ctx.vars.pings += 1;
+                ctx.metrics.pings += 1;
                 link.write_frame(ctx, &Frame::Pong);
-                Flow::Next
+                ReadAction::Next
             }
             // Server-to-client frames, and frames that WuKongIM v2 ignores
             // (docs/protocol.md#frames).
@@ -191,61 +206,73 @@ impl Sessions {
                 | Frame::Sub(_)
                 | Frame::Suback(_)
                 | Frame::Event(_),
-            ) => Flow::Next,
+            ) => ReadAction::Next,
         }
     }
 
-    fn on_rpc(&mut self, ctx: &mut Context, link: &mut Link, request: RpcRequest<'_>) -> Flow {
+    fn on_rpc(
+        &mut self,
+        ctx: &mut Context,
+        link: &mut ConnState,
+        request: RpcRequest<'_>,
+    ) -> ReadAction {
         link.traffic.frames_in += 1;
-        ctx.vars.traffic.frames_in += 1;
+        ctx.metrics.traffic.frames_in += 1;
         let id = request.id.unwrap_or_default();
         match (&mut link.session, request.call) {
             (Session::Greeting, RpcCall::Connect(connect)) => {
                 self.on_rpc_connect(ctx, link, (&connect, id.into_owned()))
             }
             (Session::Greeting, _) => {
-                let why = "the first request must be connect";
-                link.write(ctx, true, |out| jsonrpc::encode_error(out, Some(&id), 0, why));
-                refuse_stranger(ctx, link, why);
-                Flow::Close(CloseCode::Policy)
+                let reason = "the first request must be connect";
+                link.write(ctx, true, |out| jsonrpc::encode_error(out, Some(&id), 0, reason));
+                log_rejected_connection(ctx, link, reason);
+                ReadAction::Close(CloseCode::Policy)
             }
-            (Session::Authenticating(_), _) => Flow::Pause,
+            (Session::Authenticating(_), _) => ReadAction::Pause,
             (Session::Live(_), RpcCall::Send(send)) => {
                 let size = send.payload.len();
                 submit_rpc(ctx, link, (send, id.into_owned()));
                 self.window.on_send(ctx, link, size);
-                Flow::Next
+                ReadAction::Next
             }
             (Session::Live(_), RpcCall::Recvack(ack)) => {
                 on_recvack(ctx, link, (ack.flags, ack.message_id));
-                Flow::Next
+                ReadAction::Next
             }
             (Session::Live(_), RpcCall::Ping) => {
-                ctx.vars.pings += 1;
+                ctx.metrics.pings += 1;
                 link.write(ctx, true, |out| jsonrpc::encode_ping_result(out, &id));
-                Flow::Next
+                ReadAction::Next
             }
-            (Session::Live(_), RpcCall::Connect(_) | RpcCall::Disconnect { .. }) => Flow::Next,
+            (Session::Live(_), RpcCall::Connect(_) | RpcCall::Disconnect { .. }) => {
+                ReadAction::Next
+            }
         }
     }
 }
 
-impl Link {
+impl ConnState {
     /// Fixes the client address of a connection from a trusted proxy, once: from the forwarded
     /// address, or at CONNECT if there was none.
-    pub(super) fn name_client(&mut self, ctx: &mut Context, told: Option<&Forwarded>) {
-        if !std::mem::take(&mut self.may_name_client) {
+    pub(super) fn resolve_client_address(
+        &mut self,
+        ctx: &mut Context,
+        forwarded: Option<&Forwarded>,
+    ) {
+        if !std::mem::take(&mut self.may_forward_address) {
             return;
         }
-        let client = told.and_then(|told| told.client(&ctx.settings.trusted_proxies));
+        let client =
+            forwarded.and_then(|forwarded| forwarded.client(&ctx.settings.trusted_proxies));
         self.peer = client.unwrap_or(self.peer);
         if ctx.settings.counts_addresses {
-            ctx.out.effects.push(Effect::Named { conn: self.conn, client: self.peer.ip() });
+            ctx.out.effects.push(Effect::ClientAddress { conn: self.conn, client: self.peer.ip() });
         }
     }
 }
 
 /// Logs the rejection of an unauthenticated connection.
-fn refuse_stranger(ctx: &mut Context, link: &Link, why: &str) {
-    ctx.log_refusal(Refused::Connection, &link.peer.ip().to_string(), why);
+fn log_rejected_connection(ctx: &mut Context, link: &ConnState, reason: &str) {
+    ctx.log_rejection(Rejected::Connection, &link.peer.ip().to_string(), reason);
 }

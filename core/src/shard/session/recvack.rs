@@ -1,6 +1,6 @@
 //! RECVACK handling (docs/protocol.md#recvack).
 
-use super::{Link, Live};
+use super::{ConnState, Live};
 use crate::{
     channel_info::kind,
     effect::Effect,
@@ -11,9 +11,9 @@ use crate::{
     request::Request,
     shard::{
         context::Context,
-        routing::{Requester, To},
+        routing::{Destination, Requester},
     },
-    trace::{Action, Step},
+    trace::{Action, TraceRecord},
     wire::frame::Flags,
 };
 
@@ -23,9 +23,9 @@ const SILENCE_MS: u64 = 30_000;
 /// The time within which an active client acknowledges a push.
 const ACK_MS: u64 = 10_000;
 
-impl Link {
+impl ConnState {
     /// Records that bytes were received.
-    pub(super) fn hear(&mut self, now_ms: u64) {
+    pub(super) fn mark_active(&mut self, now_ms: u64) {
         if self.is_silent(now_ms) {
             self.woke_mono_ms = now_ms;
         }
@@ -39,7 +39,7 @@ impl Link {
 
     /// The cutoff for retransmission: an unacknowledged push written by this time is presumed lost.
     /// Retransmitting to a suspended client would deliver duplicates when it wakes.
-    pub(super) fn read_until_ms(&self, now_ms: u64) -> u64 {
+    pub(super) fn retransmit_cutoff_ms(&self, now_ms: u64) -> u64 {
         if self.woke_mono_ms > 0 && now_ms < self.woke_mono_ms + ACK_MS {
             0
         } else if self.is_silent(now_ms) {
@@ -53,8 +53,12 @@ impl Link {
 /// Handles a RECVACK. A command message acknowledged by a master device need not be fetched again,
 /// so the user's cursor advances, as does the device's own if it has one. If that update is lost,
 /// the message is delivered again.
-pub(super) fn on_recvack(ctx: &mut Context, link: &mut Link, (flags, message_id): (Flags, i64)) {
-    ctx.vars.recvacks += 1;
+pub(super) fn on_recvack(
+    ctx: &mut Context,
+    link: &mut ConnState,
+    (flags, message_id): (Flags, i64),
+) {
+    ctx.metrics.recvacks += 1;
     let Some(live) = link.session.live_mut().filter(|_| !flags.no_persist) else {
         return;
     };
@@ -62,16 +66,16 @@ pub(super) fn on_recvack(ctx: &mut Context, link: &mut Link, (flags, message_id)
         return;
     };
     if ctx.settings.traces && message.channel.kind == kind::PERSON {
-        let step = Step::new(Action::Recvack, &message, &live.uid, Some(link.conn));
+        let step = TraceRecord::new(Action::Recvack, &message, &live.uid, Some(link.conn));
         ctx.out.effects.push(Effect::Trace(step.into()));
     }
     acknowledge_on_device(ctx, link.conn, live, &message);
-    if flags.sync_once && live.is_master() && !ctx.routing.is_full_of_requests() {
+    if flags.sync_once && live.is_master() && !ctx.routing.is_request_queue_full() {
         let uid = live.uid.clone();
-        let to = To::Slot(ctx.slot_of(&uid));
+        let to = Destination::RaftGroup(ctx.raft_group_of(&uid));
         let (channel, seq) = (message.channel.clone(), message.seq);
         let request = Request::AckCommand { uid, channel, seq };
-        ctx.ask(ShardRequest::Api(request), to, Requester::Nobody);
+        ctx.request(ShardRequest::Api(request), to, Requester::Detached);
     }
 }
 
@@ -82,18 +86,22 @@ fn acknowledge_on_device(ctx: &mut Context, conn: ConnId, live: &Live, message: 
     if ctx.format < 3
         || live.device_id.is_empty()
         || !(channel.command_base().is_some() && kind::keeps_cursors(channel.kind))
-        || ctx.routing.is_full_of_requests()
+        || ctx.routing.is_request_queue_full()
     {
         return;
     }
-    let slot = ctx.slot_of(&live.uid);
-    let term = ctx.routing.term_of(slot);
-    if live.unnamed_in == Some(term) {
+    let raft_group = ctx.raft_group_of(&live.uid);
+    let term = ctx.routing.term_of(raft_group);
+    if live.no_cursors_term == Some(term) {
         return;
     }
     let action = DeviceAction::Acknowledge { channel: channel.clone(), seq: message.seq };
     let (uid, device_id) = (live.uid.clone(), live.device_id.clone());
     let change = Box::new(DeviceChange { uid, device_id, action });
     let requester = Requester::Device { conn, term };
-    ctx.ask(ShardRequest::Api(Request::ChangeDevice(change)), To::Slot(slot), requester);
+    ctx.request(
+        ShardRequest::Api(Request::ChangeDevice(change)),
+        Destination::RaftGroup(raft_group),
+        requester,
+    );
 }

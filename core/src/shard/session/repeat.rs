@@ -1,10 +1,10 @@
 //! Retransmission of unacknowledged RECVs (docs/protocol.md#recv): a periodic scan of all connections, in slices.
 
 use super::{
-    Link, Sessions,
-    push::{Last, write_recv},
+    ConnState, Sessions,
+    push::{LastPacket, write_recv},
 };
-use crate::{shard::context::Context, wire::crypto::Batch};
+use crate::{shard::context::Context, wire::crypto::SealBatch};
 
 /// The work of one turn, in bytes. A RECV counts its message, and visiting a connection
 /// [`VISIT_COST`].
@@ -17,51 +17,52 @@ impl Sessions {
     }
 
     /// Continues the scan, if one is in progress.
-    pub(crate) fn repeat_unacked(&mut self, ctx: &mut Context) {
+    pub(crate) fn retransmit_unacked(&mut self, ctx: &mut Context) {
         let mut left = SLICE_COST;
         while left > 0
-            && let Some(place) = self.retry_cursor
+            && let Some(index) = self.retry_cursor
         {
-            if let Some(Some(entry)) = self.conns.get_mut(place) {
-                entry.link.repeat_unacked(ctx, &mut self.batch, &mut left);
+            if let Some(Some(entry)) = self.conns.get_mut(index) {
+                entry.link.retransmit_unacked(ctx, &mut self.batch, &mut left);
             }
             if left > 0 {
-                self.retry_cursor = Some(place + 1).filter(|next| *next < self.conns.len());
+                self.retry_cursor = Some(index + 1).filter(|next| *next < self.conns.len());
             }
             left = left.saturating_sub(VISIT_COST);
         }
     }
 }
 
-impl Link {
+impl ConnState {
     /// Retransmits overdue RECVs until none is left or `left` is used up.
-    fn repeat_unacked(&mut self, ctx: &mut Context, batch: &mut Batch, left: &mut usize) {
+    fn retransmit_unacked(&mut self, ctx: &mut Context, batch: &mut SealBatch, left: &mut usize) {
         let now = ctx.now.mono_ms;
-        let due_ms = now.saturating_sub(ctx.settings.retry_ms.max(1)).min(self.read_until_ms(now));
+        let due_ms =
+            now.saturating_sub(ctx.settings.retry_ms.max(1)).min(self.retransmit_cutoff_ms(now));
         let Some(live) = self.session.live_mut() else {
             return;
         };
-        live.forget_old(now);
+        live.expire_history(now);
         while *left > 0
             && let Some(mut waiting) = live.unacked.pop_due(due_ms, &mut ctx.unacked_size)
         {
             *left = left.saturating_sub(waiting.message.size());
-            if waiting.tries >= ctx.settings.retry_count_max {
-                ctx.vars.retries_dropped += 1;
+            if waiting.retries >= ctx.settings.retry_count_max {
+                ctx.metrics.retries_dropped += 1;
                 if live.is_master() {
-                    live.unacked.give_up(waiting, &mut ctx.unacked_size);
+                    live.unacked.push_exhausted(waiting, &mut ctx.unacked_size);
                 }
                 continue;
             }
-            (waiting.pushed_ms, waiting.tries) = (now, waiting.tries + 1);
-            let last = &mut Last::default();
+            (waiting.pushed_ms, waiting.retries) = (now, waiting.retries + 1);
+            let last = &mut LastPacket::default();
             let size = write_recv(&mut ctx.out, self.conn, live, &waiting.message, last, batch);
             if batch.is_full() {
                 batch.seal(&mut ctx.out.bytes);
             }
             if let Some(size) = size {
                 self.traffic.count_message_out(size);
-                ctx.vars.traffic.count_message_out(size);
+                ctx.metrics.traffic.count_message_out(size);
             }
             live.unacked.push(waiting, &mut ctx.unacked_size);
         }

@@ -6,7 +6,7 @@ use std::{collections::VecDeque, net::IpAddr};
 use bytes::Bytes;
 use rand_core::RngCore as _;
 
-use super::{Link, Live, Sessions};
+use super::{ConnState, Live, Sessions};
 use crate::{
     channel_info::kind,
     code::Code,
@@ -15,10 +15,10 @@ use crate::{
     hook::SenderSession,
     id::{ChannelId, ConnId, Name, has_special_char, person_channel, person_peer},
     message::Message,
-    shard::context::{Context, Reason, Refused},
-    trace::{Action, Step},
+    shard::context::{Context, Reason, Rejected},
+    trace::{Action, TraceRecord},
     wire::{
-        crypto::Checks,
+        crypto::VerifyBatch,
         frame::{Flags, Frame, Send, Sendack},
         jsonrpc::{self, RpcId, RpcSend},
     },
@@ -30,8 +30,8 @@ const SENDS_MAX: usize = 64;
 /// Decoded SENDs, in order, that await verification of their message keys.
 #[derive(Debug, Default)]
 pub(super) struct Unchecked {
-    sends: Vec<Opened>,
-    keys: Checks,
+    sends: Vec<DecodedSend>,
+    keys: VerifyBatch,
 }
 
 /// A session's pending JSON-RPC sends. Maps a local number to each request ID.
@@ -50,21 +50,21 @@ impl RpcSends {
     }
 
     fn take(&mut self, number: u64) -> Option<RpcId<'static>> {
-        let place = self.ids.iter().position(|(waiting, _)| *waiting == number)?;
-        self.ids.remove(place).map(|(_, id)| id)
+        let index = self.ids.iter().position(|(waiting, _)| *waiting == number)?;
+        self.ids.remove(index).map(|(_, id)| id)
     }
 }
 
 /// A decoded and decrypted SEND.
 #[derive(Debug)]
-struct Opened {
+struct DecodedSend {
     message: Message,
     origin: Origin,
     code: Code,
     /// Whether its message key is queued for verification.
     is_signed: bool,
     /// The sender's session, if hooks are active.
-    judged_for: Option<Box<SenderSession>>,
+    hook_session: Option<Box<SenderSession>>,
 }
 
 impl Unchecked {
@@ -87,7 +87,7 @@ impl Unchecked {
 /// rejects it.
 pub(super) fn submit(
     ctx: &mut Context,
-    link: &mut Link,
+    link: &mut ConnState,
     send: &Send<'_>,
     unchecked: &mut Unchecked,
 ) {
@@ -114,7 +114,7 @@ pub(super) fn submit(
         Some(_) => {}
         None => payload.extend_from_slice(send.payload),
     }
-    if is_misnamed(ctx, send.channel_id, send.channel_type) {
+    if is_invalid_channel(ctx, send.channel_id, send.channel_type) {
         code = Code::ChannelIDError;
     }
     let message = Message {
@@ -131,17 +131,17 @@ pub(super) fn submit(
         timestamp: 0,
         topic: send.topic.into(),
         stream_no: send.stream_no.unwrap_or_default().into(),
-        shown: None,
+        display_channel_id: None,
         payload: payload.into(),
     };
-    let judged_for = live.judged_for(ctx, link.conn);
-    unchecked.sends.push(Opened { message, origin, code, is_signed, judged_for });
+    let hook_session = live.hook_session(ctx, link.conn);
+    unchecked.sends.push(DecodedSend { message, origin, code, is_signed, hook_session });
 }
 
 /// A SEND over JSON-RPC.
 pub(super) fn submit_rpc(
     ctx: &mut Context,
-    link: &mut Link,
+    link: &mut ConnState,
     (send, rpc_id): (RpcSend<'_>, RpcId<'static>),
 ) {
     let id = ctx.ids.next(ctx.now.unix_ms);
@@ -161,7 +161,7 @@ pub(super) fn submit_rpc(
     let flags = send.flags.to_bits();
     let origin = Origin::Session { session, client_seq: 0, flags, rpc };
     let mut code = live.begin_send(ctx, id, address);
-    if is_misnamed(ctx, &send.channel_id, send.channel_type) {
+    if is_invalid_channel(ctx, &send.channel_id, send.channel_type) {
         code = Code::ChannelIDError;
     }
     let message = Message {
@@ -176,16 +176,16 @@ pub(super) fn submit_rpc(
         timestamp: 0,
         topic: (*send.topic).into(),
         stream_no: "".into(),
-        shown: None,
+        display_channel_id: None,
         payload: send.payload.into(),
     };
-    let judged_for = live.judged_for(ctx, link.conn);
-    keep_or_refuse(ctx, message, (origin, code), judged_for);
+    let hook_session = live.hook_session(ctx, link.conn);
+    route_or_reject(ctx, message, (origin, code), hook_session);
 }
 
 /// Rejects a SEND that exceeds the frame size limit; only its client seq was decoded. Without a
 /// SENDACK, the client would resend it after every reconnect.
-pub(super) fn refuse_oversized(ctx: &mut Context, link: &mut Link, client_seq: u32) {
+pub(super) fn reject_oversized(ctx: &mut Context, link: &mut ConnState, client_seq: u32) {
     let session = ctx.session(link.conn);
     let Some(live) = link.session.live_mut() else {
         return;
@@ -193,11 +193,11 @@ pub(super) fn refuse_oversized(ctx: &mut Context, link: &mut Link, client_seq: u
     live.waiting += 1;
     let id = ctx.ids.next(ctx.now.unix_ms);
     let origin = Origin::Session { session, client_seq, flags: 0, rpc: 0 };
-    ctx.answer_sender(origin, id, 0, Code::NotAllowSend);
+    ctx.reply_to_sender(origin, id, 0, Code::NotAllowSend);
 }
 
-fn count_message_in(ctx: &mut Context, link: &mut Link, size: usize) {
-    for traffic in [&mut link.traffic, &mut ctx.vars.traffic] {
+fn count_message_in(ctx: &mut Context, link: &mut ConnState, size: usize) {
+    for traffic in [&mut link.traffic, &mut ctx.metrics.traffic] {
         traffic.messages_in += 1;
         traffic.message_bytes_in += u64::try_from(size).unwrap_or(u64::MAX);
     }
@@ -214,54 +214,54 @@ fn stored_channel(uid: &str, channel_id: &str, channel_type: u8) -> ChannelId {
 }
 
 /// Whether a client-supplied channel ID is invalid.
-fn is_misnamed(ctx: &Context, channel_id: &str, channel_type: u8) -> bool {
-    let is_nobody = channel_type == kind::PERSON
+fn is_invalid_channel(ctx: &Context, channel_id: &str, channel_type: u8) -> bool {
+    let is_invalid_uid = channel_type == kind::PERSON
         && (channel_id.trim().is_empty() || has_special_char(channel_id));
-    is_nobody || channel_id.len() > ctx.settings.channel_id_size_max
+    is_invalid_uid || channel_id.len() > ctx.settings.channel_id_size_max
 }
 
 /// Routes a message to its channel's Raft group, through moderation if hooks are active, or rejects
 /// it.
-fn keep_or_refuse(
+fn route_or_reject(
     ctx: &mut Context,
     message: Message,
     (origin, mut code): (Origin, Code),
-    judged_for: Option<Box<SenderSession>>,
+    hook_session: Option<Box<SenderSession>>,
 ) {
-    if !message.fits(!ctx.settings.encryption_off) {
+    if !message.fits_in_frame(!ctx.settings.encryption_off) {
         code = Code::NotAllowSend;
     }
     if code != Code::Success {
-        return ctx.answer_sender(origin, message.id, 0, code);
+        return ctx.reply_to_sender(origin, message.id, 0, code);
     }
     if ctx.settings.traces
         && let Origin::Session { session, .. } = &origin
     {
-        let step = Step::new(Action::OnSend, &message, &message.from, Some(session.conn));
+        let step = TraceRecord::new(Action::OnSend, &message, &message.from, Some(session.conn));
         ctx.out.effects.push(Effect::Trace(step.into()));
     }
-    match judged_for {
-        None => ctx.keep_send(message, None, false, origin),
-        Some(session) => ctx.have_judged(message, origin, *session),
+    match hook_session {
+        None => ctx.queue_send(message, None, false, origin),
+        Some(session) => ctx.moderate(message, origin, *session),
     }
 }
 
 impl Sessions {
     /// Verifies the message keys of the decoded SENDs, then routes them.
-    pub(crate) fn take_sends(&mut self, ctx: &mut Context) {
+    pub(crate) fn submit_sends(&mut self, ctx: &mut Context) {
         if self.unchecked.sends.is_empty() {
             return;
         }
-        let mut verdicts = self.unchecked.keys.verdicts().into_iter();
+        let mut verdicts = self.unchecked.keys.verify().into_iter();
         for send in self.unchecked.sends.drain(..) {
-            let Opened { mut message, origin, mut code, is_signed, judged_for } = send;
+            let DecodedSend { mut message, origin, mut code, is_signed, hook_session } = send;
             if is_signed && verdicts.next() != Some(true) {
                 message.payload = Bytes::new();
                 if code == Code::Success {
                     code = Code::PayloadDecodeError;
                 }
             }
-            keep_or_refuse(ctx, message, (origin, code), judged_for);
+            route_or_reject(ctx, message, (origin, code), hook_session);
         }
     }
 
@@ -285,20 +285,20 @@ impl Sessions {
             message_seq: u32::try_from(seq).unwrap_or(u32::MAX),
             reason: reason.into(),
         };
-        ctx.vars.sendacks += 1;
-        ctx.vars.sends_refused += u64::from(!reason.is_success());
-        let written = ctx.vars.traffic.bytes_out;
+        ctx.metrics.sendacks += 1;
+        ctx.metrics.sends_rejected += u64::from(!reason.is_success());
+        let written = ctx.metrics.traffic.bytes_out;
         self.window.on_acknowledged(ctx, &mut entry.link);
         let mut rpc_id = None;
         if let Some(live) = entry.link.session.live_mut() {
             if !reason.is_success() {
-                ctx.vars.sends_refused_by.count(reason);
-                ctx.log_refusal(Refused::Send, &live.uid, reason.cause());
+                ctx.metrics.sends_rejected_by_code.increment(reason);
+                ctx.log_rejection(Rejected::Send, &live.uid, reason.cause());
             }
             // This may be a retry of a send from another connection, so the client already has the
             // message.
-            if ctx.routing.has_peers() && seq > 0 && !live.memory().has_sent(message_id) {
-                live.memory().know(message_id, ctx.now.mono_ms);
+            if ctx.routing.has_peers() && seq > 0 && !live.history_mut().has_sent(message_id) {
+                live.history_mut().mark_seen(message_id, ctx.now.mono_ms);
             }
             rpc_id = live.rpc_sends.as_mut().and_then(|sends| sends.take(rpc));
         }
@@ -308,10 +308,10 @@ impl Sessions {
             }),
             None => entry.link.write_frame(ctx, &Frame::Sendack(ack)),
         }
-        ctx.vars.sendack_bytes += ctx.vars.traffic.bytes_out - written;
-        let is_over = !entry.link.session.live().is_some_and(Live::waits);
-        match entry.link.ending.filter(|_| is_over) {
-            Some(code) => self.end(ctx, entry, code),
+        ctx.metrics.sendack_bytes += ctx.metrics.traffic.bytes_out - written;
+        let is_over = !entry.link.session.live().is_some_and(Live::has_pending_sends);
+        match entry.link.closing.filter(|_| is_over) {
+            Some(code) => self.disconnect(ctx, entry, code),
             None => self.put_conn(entry),
         }
     }
@@ -319,8 +319,8 @@ impl Sessions {
 
 impl Live {
     /// The session details passed to hooks, if any is active.
-    fn judged_for(&self, ctx: &Context, conn: ConnId) -> Option<Box<SenderSession>> {
-        ctx.hooks.are_on().then(|| {
+    fn hook_session(&self, ctx: &Context, conn: ConnId) -> Option<Box<SenderSession>> {
+        ctx.hooks.is_active().then(|| {
             let (device_flag, device_level) = (self.device_flag, self.device_level);
             Box::new(SenderSession {
                 conn,
@@ -337,7 +337,7 @@ impl Live {
         let now_ms = ctx.now.mono_ms;
         self.waiting += 1;
         if ctx.routing.has_peers() {
-            self.memory().sent(message_id, now_ms);
+            self.history_mut().mark_sent(message_id, now_ms);
         }
         if self.send_ban {
             return Code::SendBan;
@@ -350,11 +350,11 @@ impl Live {
             }
             self.sends = self.sends.saturating_add(1);
             if self.sends > per_second_max {
-                ctx.vars.sends_limited.connection += 1;
+                ctx.metrics.sends_limited.connection += 1;
                 return Code::RateLimit;
             }
         }
-        if ctx.limits.are_on() && !ctx.may_send(&self.uid, address) {
+        if ctx.limits.is_enabled() && !ctx.may_send(&self.uid, address) {
             return Code::RateLimit;
         }
         Code::Success

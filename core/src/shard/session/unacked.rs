@@ -7,20 +7,20 @@ use crate::message::SharedMessage;
 
 /// A RECV that awaits its RECVACK.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct UnackedPush {
     pub(super) message: SharedMessage,
     /// The time of the last transmission (`Now::mono_ms`).
     pub(super) pushed_ms: u64,
     /// The number of retransmissions.
-    pub(super) tries: u8,
+    pub(super) retries: u8,
     /// Its bytes in the shard's budget.
     charge: u32,
 }
 
-impl Waiting {
+impl UnackedPush {
     /// Creates the entry for a first transmission.
     pub(super) fn new(message: SharedMessage, charge: u32, now_ms: u64) -> Self {
-        Self { message, pushed_ms: now_ms, tries: 0, charge }
+        Self { message, pushed_ms: now_ms, retries: 0, charge }
     }
 
     /// A queue entry with its spare capacity, and one connection's part of a shared message.
@@ -36,7 +36,7 @@ const STALE_SEARCH: usize = 8;
 /// to date.
 #[derive(Debug, Default)]
 pub(super) struct UnackedQueue {
-    queue: VecDeque<Waiting>,
+    queue: VecDeque<UnackedPush>,
     lag: Option<Box<Lag>>,
     /// Total payload bytes.
     size: usize,
@@ -47,7 +47,7 @@ pub(super) struct UnackedQueue {
 struct Lag {
     /// Pushes that have exhausted their retries. They are retained until acknowledged or reported
     /// as offline events.
-    given_up: VecDeque<Waiting>,
+    exhausted: VecDeque<UnackedPush>,
     /// The highest message id dropped by [`UnackedQueue::shrink`].
     dropped_id: i64,
 }
@@ -55,29 +55,29 @@ struct Lag {
 impl UnackedQueue {
     /// The number of unacknowledged pushes.
     pub(super) fn count(&self) -> usize {
-        self.queue.len() + self.lag.as_ref().map_or(0, |lag| lag.given_up.len())
+        self.queue.len() + self.lag.as_ref().map_or(0, |lag| lag.exhausted.len())
     }
 
-    fn charge(&mut self, waiting: &Waiting, total: &mut usize) {
+    fn charge(&mut self, waiting: &UnackedPush, total: &mut usize) {
         self.size += waiting.message.payload.len();
         *total += waiting.charge as usize;
     }
 
-    fn refund(&mut self, waiting: &Waiting, total: &mut usize) {
+    fn refund(&mut self, waiting: &UnackedPush, total: &mut usize) {
         self.size -= waiting.message.payload.len();
         *total -= waiting.charge as usize;
     }
 
     /// Adds a push that was just written.
-    pub(super) fn push(&mut self, waiting: Waiting, total: &mut usize) {
+    pub(super) fn push(&mut self, waiting: UnackedPush, total: &mut usize) {
         self.charge(&waiting, total);
         self.queue.push_back(waiting);
     }
 
     /// Adds a push that will not be retransmitted again.
-    pub(super) fn give_up(&mut self, waiting: Waiting, total: &mut usize) {
+    pub(super) fn push_exhausted(&mut self, waiting: UnackedPush, total: &mut usize) {
         self.charge(&waiting, total);
-        self.lag.get_or_insert_default().given_up.push_back(waiting);
+        self.lag.get_or_insert_default().exhausted.push_back(waiting);
     }
 
     /// Removes and returns an acknowledged message. Unknown IDs are ignored.
@@ -90,18 +90,18 @@ impl UnackedQueue {
         // an overloaded shard down further.
         let is_stale = self.lag.as_ref().is_some_and(|lag| message_id <= lag.dropped_id);
         let reach = if is_stale { STALE_SEARCH } else { usize::MAX };
-        let is_it = |waiting: &Waiting| waiting.message.id == message_id;
-        let take = |queue: &mut VecDeque<Waiting>| {
-            let place = queue.iter().take(reach).position(is_it)?;
-            queue.remove(place)
+        let is_match = |waiting: &UnackedPush| waiting.message.id == message_id;
+        let take = |queue: &mut VecDeque<UnackedPush>| {
+            let index = queue.iter().take(reach).position(is_match)?;
+            queue.remove(index)
         };
-        let waiting = match self.queue.pop_front_if(|first| is_it(first)) {
+        let waiting = match self.queue.pop_front_if(|first| is_match(first)) {
             Some(first) => first,
-            None => take(&mut self.queue).or_else(|| take(&mut self.lag.as_mut()?.given_up))?,
+            None => take(&mut self.queue).or_else(|| take(&mut self.lag.as_mut()?.exhausted))?,
         };
         self.refund(&waiting, total);
         if self.queue.is_empty() {
-            self.lag.take_if(|lag| lag.given_up.is_empty());
+            self.lag.take_if(|lag| lag.exhausted.is_empty());
             if self.queue.capacity() > 32 {
                 self.queue = VecDeque::new();
             }
@@ -111,8 +111,8 @@ impl UnackedQueue {
 
     /// Removes the oldest push, starting with those that have exhausted their retries.
     fn pop_oldest(&mut self, total: &mut usize) -> Option<SharedMessage> {
-        let given_up = self.lag.as_mut().and_then(|lag| lag.given_up.pop_front());
-        let waiting = given_up.or_else(|| self.queue.pop_front())?;
+        let exhausted = self.lag.as_mut().and_then(|lag| lag.exhausted.pop_front());
+        let waiting = exhausted.or_else(|| self.queue.pop_front())?;
         self.refund(&waiting, total);
         Some(waiting.message)
     }
@@ -145,7 +145,7 @@ impl UnackedQueue {
     }
 
     /// Removes the first push if it was written at or before `pushed_ms`.
-    pub(super) fn pop_due(&mut self, pushed_ms: u64, total: &mut usize) -> Option<Waiting> {
+    pub(super) fn pop_due(&mut self, pushed_ms: u64, total: &mut usize) -> Option<UnackedPush> {
         let waiting = self.queue.pop_front_if(|first| first.pushed_ms <= pushed_ms)?;
         self.refund(&waiting, total);
         Some(waiting)
@@ -164,17 +164,17 @@ mod tests {
         for (pushed_ms, id) in (1..).zip(ids) {
             let message =
                 Arc::new(Message { id, payload: vec![0; 10].into(), ..Message::example() });
-            queue.push(Waiting::new(message, 1, pushed_ms), total);
+            queue.push(UnackedPush::new(message, 1, pushed_ms), total);
         }
         queue
     }
 
-    fn take_due(queue: &mut UnackedQueue, pushed_ms: u64, total: &mut usize) -> Vec<Waiting> {
+    fn take_due(queue: &mut UnackedQueue, pushed_ms: u64, total: &mut usize) -> Vec<UnackedPush> {
         std::iter::from_fn(|| queue.pop_due(pushed_ms, total)).collect()
     }
 
     #[test]
-    fn bounds_drop_the_oldest_and_keep_the_last() {
+    fn limits_drop_oldest_and_keep_newest() {
         let total = &mut 0;
         let mut waiting = queue(1..=10, total);
         let mut shrink = |count_max, size_max| -> Vec<i64> {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_due_comes_out() {
+    fn pops_only_due_pushes() {
         let total = &mut 0;
         let mut waiting = queue(1..=4, total);
         let due: Vec<i64> = take_due(&mut waiting, 2, total).iter().map(|u| u.message.id).collect();
@@ -201,28 +201,32 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_up_makes_room_for_what_is_still_repeated() {
+    fn exhausted_pushes_are_dropped_first() {
         let ids = |messages: &[SharedMessage]| -> Vec<i64> {
             messages.iter().map(|message| message.id).collect()
         };
         let total = &mut 0;
         let mut waiting = queue(1..=6, total);
-        for given_up in take_due(&mut waiting, 4, total) {
-            waiting.give_up(given_up, total);
+        for exhausted in take_due(&mut waiting, 4, total) {
+            waiting.push_exhausted(exhausted, total);
         }
         assert_eq!((waiting.count(), waiting.size), (6, 60));
-        let due: Vec<Waiting> = take_due(&mut waiting, u64::MAX, total);
+        let due: Vec<UnackedPush> = take_due(&mut waiting, u64::MAX, total);
         assert_eq!(due.iter().map(|unacked| unacked.message.id).collect::<Vec<i64>>(), [5, 6]);
         due.into_iter().for_each(|unacked| waiting.push(unacked, total));
         let (dropped, count) = waiting.shrink((5, 1_000), total);
-        assert_eq!((ids(&dropped), count), (vec![1], 0), "already counted when its retries ran out");
+        assert_eq!(
+            (ids(&dropped), count),
+            (vec![1], 0),
+            "already counted when its retries ran out"
+        );
         assert!(waiting.acknowledge(3, total).is_some() && waiting.acknowledge(3, total).is_none());
         let (dropped, count) = waiting.shrink((1, 1_000), total);
         assert_eq!((ids(&dropped), count), (vec![2, 4, 5], 1));
         dropped
             .into_iter()
             .take(1)
-            .for_each(|message| waiting.give_up(Waiting::new(message, 1, 0), total));
+            .for_each(|message| waiting.push_exhausted(UnackedPush::new(message, 1, 0), total));
         assert_eq!(ids(&waiting.take_all(total)), [2, 6]);
         assert_eq!((waiting.count(), waiting.size, *total), (0, 0, 0));
     }

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Link, Live, Sessions};
+use super::{ConnState, Live, Sessions};
 use crate::{
     budget::Queue,
     effect::Effect,
@@ -55,7 +55,7 @@ impl SendWindow {
     }
 
     /// Accounts for a send that has been read, and pauses its connection if that fills its share.
-    pub(super) fn on_send(&mut self, ctx: &mut Context, link: &mut Link, payload_size: usize) {
+    pub(super) fn on_send(&mut self, ctx: &mut Context, link: &mut ConnState, payload_size: usize) {
         let Some(live) = link.session.live_mut() else {
             return;
         };
@@ -66,13 +66,13 @@ impl SendWindow {
             return;
         }
         if std::mem::replace(&mut link.reading, Reading::Paused) == Reading::Active {
-            ctx.vars.flow.read_pauses += 1;
+            ctx.metrics.flow.read_pauses += 1;
             ctx.out.effects.push(Effect::Reading { conn: link.conn, is_paused: true });
         }
     }
 
     /// A send is acknowledged. It is assumed to be of its connection's average size.
-    pub(super) fn on_acknowledged(&mut self, ctx: &Context, link: &mut Link) {
+    pub(super) fn on_acknowledged(&mut self, ctx: &Context, link: &mut ConnState) {
         let Some(live) = link.session.live_mut() else {
             return;
         };
@@ -92,7 +92,7 @@ impl SendWindow {
     }
 }
 
-impl Link {
+impl ConnState {
     pub(super) fn is_paused(&self) -> bool {
         matches!(self.reading, Reading::Paused | Reading::Resumable)
     }
@@ -113,7 +113,7 @@ impl Sessions {
                 continue;
             };
             entry.link.reading = Reading::Resuming;
-            entry.link.hear(ctx.now.mono_ms);
+            entry.link.mark_active(ctx.now.mono_ms);
             self.read_frames(ctx, entry, &mut []);
             if let Some(mut entry) = self.take_conn(conn) {
                 if entry.link.reading == Reading::Resuming {
@@ -127,12 +127,12 @@ impl Sessions {
 
     /// A client may close without waiting for acknowledgements; what it sent before still counts.
     pub(super) fn read_final_frames(&mut self, ctx: &mut Context, conn: ConnId) {
-        if self.find(conn).is_some_and(Link::is_paused)
+        if self.find(conn).is_some_and(ConnState::is_paused)
             && let Some(mut entry) = self.take_conn(conn)
         {
             entry.link.reading = Reading::Final;
             self.read_frames(ctx, entry, &mut []);
-            self.take_sends(ctx);
+            self.submit_sends(ctx);
         }
     }
 }

@@ -14,40 +14,40 @@ use std::collections::VecDeque;
 use crate::{map::Map, request::Reply, shard::routing::Caller};
 
 /// The lifetime of an entry, as a multiple of the request timeout.
-const KEPT_TIMES: u64 = 3;
+const RETENTION_FACTOR: u64 = 3;
 /// The maximum number of cached requests.
 const COUNT_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
-pub(crate) struct Changes {
+pub(crate) struct ReplyCache {
     /// `None` while the write is in progress.
     known: Map<Caller, Option<Reply>>,
     /// The expiry time of each entry, in order.
-    begun: VecDeque<(u64, Caller)>,
+    expiries: VecDeque<(u64, Caller)>,
 }
 
 /// The action to take for an incoming write request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// The request is new.
-    Make,
+    Execute,
     /// The request is in progress and will be answered.
     Wait,
     /// The request has already completed.
     Reply(Reply),
 }
 
-impl Changes {
+impl ReplyCache {
     /// Registers a write request, which its caller may retry for `request_ms`.
     pub(crate) fn begin(&mut self, caller: Caller, now_ms: u64, request_ms: u64) -> Next {
-        self.forget(now_ms);
+        self.expire(now_ms);
         match self.known.get(&caller) {
             Some(Some(reply)) => Next::Reply(reply.clone()),
             Some(None) => Next::Wait,
             None => {
                 self.known.insert(caller, None);
-                self.begun.push_back((now_ms + KEPT_TIMES * request_ms, caller));
-                Next::Make
+                self.expiries.push_back((now_ms + RETENTION_FACTOR * request_ms, caller));
+                Next::Execute
             }
         }
     }
@@ -62,12 +62,12 @@ impl Changes {
     }
 
     /// Removes expired and excess entries.
-    pub(crate) fn forget(&mut self, now_ms: u64) {
-        while let Some((due_ms, caller)) = self.begun.front()
-            && (*due_ms <= now_ms || self.begun.len() > COUNT_MAX)
+    pub(crate) fn expire(&mut self, now_ms: u64) {
+        while let Some((due_ms, caller)) = self.expiries.front()
+            && (*due_ms <= now_ms || self.expiries.len() > COUNT_MAX)
         {
             self.known.swap_remove(caller);
-            self.begun.pop_front();
+            self.expiries.pop_front();
         }
     }
 }
@@ -81,18 +81,18 @@ mod tests {
     };
 
     #[test]
-    fn a_change_is_made_once_unless_it_fails() {
-        let mut changes = Changes::default();
+    fn write_executes_once_unless_it_fails() {
+        let mut changes = ReplyCache::default();
         let from = ShardAddr { node: NodeId(1), shard: ShardId(0) };
         let (one, two) = (Caller { from, id: 1 }, Caller { from, id: 2 });
-        assert_eq!(changes.begin(one, 0, 100), Next::Make);
+        assert_eq!(changes.begin(one, 0, 100), Next::Execute);
         assert_eq!(changes.begin(one, 10, 100), Next::Wait);
         changes.end(one, &Reply::Failed(Failure::NoLeader));
-        assert_eq!(changes.begin(one, 20, 100), Next::Make);
+        assert_eq!(changes.begin(one, 20, 100), Next::Execute);
         changes.end(one, &Reply::Done);
-        assert_eq!(changes.begin(two, 299, 100), Next::Make);
+        assert_eq!(changes.begin(two, 299, 100), Next::Execute);
         assert_eq!(changes.begin(one, 299, 100), Next::Reply(Reply::Done));
-        changes.forget(1_000);
-        assert!(changes.known.is_empty() && changes.begun.is_empty());
+        changes.expire(1_000);
+        assert!(changes.known.is_empty() && changes.expiries.is_empty());
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct Dedupe {
     /// Records before this number may have a digest that omits the payload.
     plain_until: u64,
     /// The records indexed by digest.
-    spots: HashTable<Spot>,
+    by_digest: HashTable<RecordRef>,
     /// Checkpoints of when this replica had applied which records (`Now::mono_ms`). Not replicated.
     marks: VecDeque<(u64, u64)>,
 }
@@ -60,29 +60,29 @@ struct EntrySpan {
 
 /// A reference to a record. It is small because a lookup probes several.
 #[derive(Clone, Copy, Debug)]
-struct Spot {
+struct RecordRef {
     /// The low 32 bits of the digest.
-    hint: u32,
+    fingerprint: u32,
     /// The low 32 bits of the record number.
     number: u32,
 }
 
-impl Spot {
+impl RecordRef {
     fn new(digest: u128, number: u64) -> Self {
-        Self { hint: Self::hint_of(digest), number: Self::end_of(number) }
+        Self { fingerprint: Self::fingerprint_of(digest), number: Self::low_bits(number) }
     }
 
-    fn hint_of(digest: u128) -> u32 {
+    fn fingerprint_of(digest: u128) -> u32 {
         (digest & 0xffff_ffff) as u32
     }
 
-    fn end_of(number: u64) -> u32 {
+    fn low_bits(number: u64) -> u32 {
         (number & 0xffff_ffff) as u32
     }
 
     /// The table selects a bucket by the low bits and compares the high bits.
-    fn hash(hint: u32) -> u64 {
-        u64::from(hint) << 32 | u64::from(hint)
+    fn hash(fingerprint: u32) -> u64 {
+        u64::from(fingerprint) << 32 | u64::from(fingerprint)
     }
 }
 
@@ -185,45 +185,50 @@ impl Dedupe {
 
     /// Prefetches the table memory for these digests. The table has no prefetch API.
     pub(crate) fn prefetch(&self, digests: impl Iterator<Item = u128> + Clone) {
-        let hashes = digests.map(|digest| Spot::hash(Spot::hint_of(digest)));
+        let hashes = digests.map(|digest| RecordRef::hash(RecordRef::fingerprint_of(digest)));
         // Load the control bytes with dummy lookups, which the CPU overlaps.
         for hash in hashes.clone() {
-            black_box(self.spots.find(hash, |_| black_box(true)));
+            black_box(self.by_digest.find(hash, |_| black_box(true)));
         }
         // Prefetch the buckets. Only an occupied one has an address, and one in four consecutive
         // buckets usually is.
-        let mask = self.spots.num_buckets().wrapping_sub(1);
+        let mask = self.by_digest.num_buckets().wrapping_sub(1);
         for hash in hashes {
             let first = usize::try_from(hash).unwrap_or(0) & mask;
-            if let Some(spot) = (first..first + 4).find_map(|place| self.spots.get_bucket(place)) {
-                prefetch::value(spot);
+            if let Some(index_entry) =
+                (first..first + 4).find_map(|position| self.by_digest.get_bucket(position))
+            {
+                prefetch::value(index_entry);
             }
         }
     }
 
     /// The ID and seq of the original message, if this digest is a duplicate.
     pub(crate) fn find(&self, digest: u128) -> Option<(i64, u64)> {
-        let record = self.at(self.spot_of(digest)?)?;
+        let record = self.at(self.find_ref(digest)?)?;
         Some((record.id, record.seq))
     }
 
-    fn spot_of(&self, digest: u128) -> Option<Spot> {
-        let hint = Spot::hint_of(digest);
-        let is_it = |spot: &Spot| {
-            spot.hint == hint && self.at(*spot).is_some_and(|record| record.digest == digest)
+    fn find_ref(&self, digest: u128) -> Option<RecordRef> {
+        let fingerprint = RecordRef::fingerprint_of(digest);
+        let is_match = |index_entry: &RecordRef| {
+            index_entry.fingerprint == fingerprint
+                && self.at(*index_entry).is_some_and(|record| record.digest == digest)
         };
-        self.spots.find(Spot::hash(hint), is_it).copied()
+        self.by_digest.find(RecordRef::hash(fingerprint), is_match).copied()
     }
 
-    fn at(&self, spot: Spot) -> Option<&Record> {
-        let place = spot.number.wrapping_sub(Spot::end_of(self.first));
-        self.records.get(place as usize)
+    fn at(&self, index_entry: RecordRef) -> Option<&Record> {
+        let position = index_entry.number.wrapping_sub(RecordRef::low_bits(self.first));
+        self.records.get(position as usize)
     }
 
-    fn forget(&mut self, gone: Spot) {
-        let is_it = |spot: &Spot| spot.number == gone.number;
-        if let Ok(spot) = self.spots.find_entry(Spot::hash(gone.hint), is_it) {
-            spot.remove();
+    fn forget(&mut self, removed: RecordRef) {
+        let is_match = |index_entry: &RecordRef| index_entry.number == removed.number;
+        if let Ok(index_entry) =
+            self.by_digest.find_entry(RecordRef::hash(removed.fingerprint), is_match)
+        {
+            index_entry.remove();
         }
     }
 
@@ -239,11 +244,15 @@ impl Dedupe {
 
     /// Records a send immediately, so that a duplicate within the same entry is detected.
     pub(crate) fn insert(&mut self, digest: u128, (id, seq): (i64, u64)) {
-        if let Some(older) = self.spot_of(digest) {
+        if let Some(older) = self.find_ref(digest) {
             self.forget(older);
         }
-        let spot = Spot::new(digest, self.next());
-        self.spots.insert_unique(Spot::hash(spot.hint), spot, |spot| Spot::hash(spot.hint));
+        let index_entry = RecordRef::new(digest, self.next());
+        self.by_digest.insert_unique(
+            RecordRef::hash(index_entry.fingerprint),
+            index_entry,
+            |index_entry| RecordRef::hash(index_entry.fingerprint),
+        );
         self.records.push_back(Record { digest, id, seq });
     }
 
@@ -296,7 +305,7 @@ impl Dedupe {
         while self.first < number
             && let Some(record) = self.records.pop_front()
         {
-            self.forget(Spot::new(record.digest, self.first));
+            self.forget(RecordRef::new(record.digest, self.first));
             self.first += 1;
         }
     }
@@ -316,7 +325,7 @@ mod tests {
 
     /// Digests are stored and compared across releases, so they must not change.
     #[test]
-    fn a_digest_is_that_of_its_parts_one_by_one() {
+    fn digest_is_stable() {
         let channel = ChannelId::new("a@b", 1);
         let mut hasher = SipHasher13::new();
         hasher.write_u8(1);
@@ -330,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn sends_by_their_number_alone_are_looked_for_while_there_may_be_some() {
+    fn has_plain_until_plain_records_are_evicted() {
         let mut dedupe =
             Dedupe::new(vec![(1, vec![DedupeRecord { digest: 1, id: 1, seq: 1, time_ms: 1 }])]);
         assert!(dedupe.has_plain());
@@ -345,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_is_bounded_by_time_and_by_count() {
+    fn window_is_bounded_by_age_and_count() {
         let mut dedupe = Dedupe::default();
         let mut rows = Vec::new();
         for n in 1..=4u8 {
@@ -360,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_window_takes_little_more_room_than_its_sends() {
+    fn full_window_has_little_spare_capacity() {
         let mut dedupe = Dedupe::default();
         for n in 0..=255 {
             insert(&mut dedupe, n);
@@ -371,7 +380,7 @@ mod tests {
 
     /// Record numbers grow without limit, but the index stores only their low 32 bits.
     #[test]
-    fn the_newest_of_the_same_sends_is_known_until_it_falls_out() {
+    fn newest_duplicate_is_found_until_evicted() {
         let mut dedupe = Dedupe { first: u64::from(u32::MAX) - 1, ..Dedupe::default() };
         for (index, id) in [(1, 7), (2, 8), (3, 8), (4, 9)] {
             let n = index != 4;
@@ -381,11 +390,11 @@ mod tests {
         }
         assert_eq!((dedupe.find(1), dedupe.find(0)), (Some((8, 1)), Some((9, 0))));
         dedupe.close_entry(5, 200, window(2), &mut Vec::new());
-        assert_eq!((dedupe.find(1), dedupe.find(0), dedupe.spots.len()), (None, None, 0));
+        assert_eq!((dedupe.find(1), dedupe.find(0), dedupe.by_digest.len()), (None, None, 0));
     }
 
     #[test]
-    fn a_clock_that_jumps_ahead_ends_no_window() {
+    fn clock_jump_does_not_expire_records() {
         let mut dedupe = Dedupe::default();
         let mut rows = Vec::new();
         let mut step = |dedupe: &mut Dedupe, n: u8, unix_ms: i64, mono_ms: u64| {
@@ -407,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_gives_the_same_window_again() {
+    fn window_is_restored_from_rows() {
         let mut dedupe = Dedupe::default();
         let mut rows = Vec::new();
         for n in 1..=9u8 {
@@ -416,22 +425,22 @@ mod tests {
                 dedupe.close_entry(n.into(), n.into(), window(4), &mut rows);
             }
         }
-        let mut kept = std::collections::BTreeMap::new();
+        let mut retained = std::collections::BTreeMap::new();
         for row in rows {
             if let Row::Dedupe { index, records } = row {
                 match records {
-                    Some(records) => kept.insert(index, records),
-                    None => kept.remove(&index),
+                    Some(records) => retained.insert(index, records),
+                    None => retained.remove(&index),
                 };
             }
         }
-        let again = Dedupe::new(kept.into_iter().collect());
-        assert_eq!(again.records, dedupe.records);
+        let restored = Dedupe::new(retained.into_iter().collect());
+        assert_eq!(restored.records, dedupe.records);
         let entries = |dedupe: &Dedupe| -> Vec<_> {
             let entries = dedupe.entries.iter();
             entries.map(|entry| (entry.index, entry.time_ms, entry.end - dedupe.first)).collect()
         };
         assert_eq!(entries(&dedupe), [(6, 6, 1), (7, 7, 2), (9, 9, 4)]);
-        assert_eq!(entries(&again), entries(&dedupe));
+        assert_eq!(entries(&restored), entries(&dedupe));
     }
 }

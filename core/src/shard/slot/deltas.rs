@@ -1,27 +1,27 @@
 //! Batches stream deltas briefly. A response streamed token by token produces dozens per second,
 //! and each would otherwise cost a log commit.
 
-use super::Slots;
-use crate::{entry::Command, id::SlotId, map::Set, shard::context::Context};
+use super::Replicas;
+use crate::{entry::Command, id::RaftGroupId, map::Set, shard::context::Context};
 
 /// The minimum interval between two releases of deltas.
-const PAUSE_MS: u64 = 5;
+const INTERVAL_MS: u64 = 5;
 
 /// Raft groups that have only deltas to propose. Any other proposal in the group includes them.
 #[derive(Debug, Default)]
 pub(super) struct Deltas {
-    pub(super) waiting: Set<SlotId>,
+    pub(super) waiting: Set<RaftGroupId>,
     /// The earliest time of the next release.
     due_ms: u64,
 }
 
-impl Slots {
+impl Replicas {
     /// Releases the waiting deltas for proposal if the interval has elapsed.
     pub(super) fn release_deltas(&mut self, ctx: &Context) {
         let Deltas { waiting, due_ms } = &mut self.deltas;
         if !waiting.is_empty() && *due_ms <= ctx.now.mono_ms {
             self.dirty.extend(waiting.drain(..));
-            *due_ms = ctx.now.mono_ms + PAUSE_MS;
+            *due_ms = ctx.now.mono_ms + INTERVAL_MS;
         }
     }
 
@@ -49,7 +49,7 @@ mod tests {
     use crate::{
         effect::Effect,
         id::ChannelId,
-        row::SlotRows,
+        row::RaftGroupRows,
         settings::Settings,
         shard::{slot::Waiter, testing},
         stream::{EventAction, StreamEvent, StreamKey},
@@ -58,12 +58,12 @@ mod tests {
     fn event(action: EventAction) -> Command {
         Command::StreamEvent(Box::new(StreamEvent {
             stream: StreamKey::new(ChannelId::new("g", 2), "c"),
-            shown: "g".into(),
+            display_channel_id: "g".into(),
             from: "".into(),
             message_id: 0,
             event_id: "1".into(),
             kind: "stream.delta".into(),
-            lane: "main".into(),
+            substream: "main".into(),
             visibility: "".into(),
             occurred_ms: 0,
             payload: "{}".into(),
@@ -73,23 +73,27 @@ mod tests {
     }
 
     #[test]
-    fn deltas_wait_for_one_another_and_nobody_for_them() {
+    fn deltas_are_batched_without_delaying_other_commands() {
         let mut ctx = testing::context(Settings::default());
-        let mut slots = Slots::new(1);
-        for slot in 0..5 {
-            slots.open(&mut ctx, SlotId(slot), SlotRows::default());
+        let mut replicas = Replicas::new(1);
+        for raft_group in 0..5 {
+            replicas.open(&mut ctx, RaftGroupId(raft_group), RaftGroupRows::default());
         }
         let mut propose = |at_ms, offered: &[(u16, EventAction)]| {
             ctx.now.mono_ms = at_ms;
-            for (slot, action) in offered {
-                let command = (event(action.clone()), Waiter::Nobody);
-                assert!(slots.offer(&mut ctx, SlotId(*slot), [command]));
+            for (raft_group, action) in offered {
+                let command = (event(action.clone()), Waiter::Detached);
+                assert!(replicas.offer(&mut ctx, RaftGroupId(*raft_group), [command]));
             }
-            slots.flush(&mut ctx, |_, _| None);
+            replicas.flush(&mut ctx, |_, _| None);
             let proposed = ctx.out.effects.drain(..).filter_map(|effect| {
-                if let Effect::Propose { slot, .. } = effect { Some(slot.0) } else { None }
+                if let Effect::Propose { raft_group, .. } = effect {
+                    Some(raft_group.0)
+                } else {
+                    None
+                }
             });
-            (proposed.collect::<Vec<_>>(), slots.deltas_due_ms())
+            (proposed.collect::<Vec<_>>(), replicas.deltas_due_ms())
         };
         let delta = || EventAction::Append("word ".into());
         assert_eq!(propose(100, &[(0, delta()), (1, delta())]), (vec![0, 1], None));

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Slot;
+use super::Replica;
 use crate::{id::Name, row::Row};
 
 /// The prefix of system account keys in the metadata group. The uid follows.
@@ -11,48 +11,48 @@ pub const SYSTEM_UID_PREFIX: &str = "system_uid/";
 pub(crate) const DEVICE_PREFIX: &str = "online/";
 
 /// The cluster key of a system account.
-pub(super) fn key_of_system(uid: &str) -> String {
+pub(super) fn system_account_key(uid: &str) -> String {
     format!("{SYSTEM_UID_PREFIX}{uid}")
 }
 
 /// Whether a cluster key records an online device.
-pub(super) fn is_of_device(key: &str) -> bool {
+pub(super) fn is_device_key(key: &str) -> bool {
     key.starts_with(DEVICE_PREFIX)
 }
 
-fn key_of_device(device_flag: u8, uid: &str) -> String {
+fn device_key(device_flag: u8, uid: &str) -> String {
     format!("{DEVICE_PREFIX}{device_flag}/{uid}")
 }
 
 /// Parses a device key and value into the device flag, uid and reported connection ID.
-pub(crate) fn device_of(key: &str, value: &[u8]) -> Option<(u8, Name, u64)> {
+pub(crate) fn parse_device_key(key: &str, value: &[u8]) -> Option<(u8, Name, u64)> {
     let (flag, uid) = key.strip_prefix(DEVICE_PREFIX)?.split_once('/')?;
     Some((flag.parse().ok()?, uid.into(), u64::from_le_bytes(value.try_into().ok()?)))
 }
 
-impl Slot {
+impl Replica {
     /// The cluster keys with this prefix, excluding device keys.
     pub(crate) fn cluster_keys(&self, prefix: &str) -> impl Iterator<Item = (&String, &Bytes)> {
         let keys = self.cluster.range(prefix.to_owned()..);
         keys.take_while(move |(key, _)| key.starts_with(prefix))
-            .filter(|(key, _)| !is_of_device(key))
+            .filter(|(key, _)| !is_device_key(key))
     }
 
     /// The keys of devices reported as online, starting at `from`.
     pub(crate) fn device_keys(&self, from: String) -> impl Iterator<Item = (&String, &Bytes)> {
-        self.cluster.range(from..).take_while(|(key, _)| is_of_device(key))
+        self.cluster.range(from..).take_while(|(key, _)| is_device_key(key))
     }
 
     /// Whether the device was last reported as online.
-    pub(crate) fn remembers_online(&self, device_flag: u8, uid: &str) -> bool {
-        self.cluster.contains_key(&key_of_device(device_flag, uid))
+    pub(crate) fn is_recorded_online(&self, device_flag: u8, uid: &str) -> bool {
+        self.cluster.contains_key(&device_key(device_flag, uid))
     }
 
     /// During apply, records a device as online on `conn`, or as offline if `conn` is 0.
-    pub(super) fn remember_online(&mut self, device_flag: u8, uid: &str, conn: u64) -> Option<Row> {
-        let key = key_of_device(device_flag, uid);
+    pub(super) fn record_online(&mut self, device_flag: u8, uid: &str, conn: u64) -> Option<Row> {
+        let key = device_key(device_flag, uid);
         if conn == 0 {
-            return self.cluster.remove(&key).map(|_| Row::NoClusterKey { key });
+            return self.cluster.remove(&key).map(|_| Row::DeleteClusterKey { key });
         }
         let value = Bytes::copy_from_slice(&conn.to_le_bytes());
         let old = self.cluster.insert(key.clone(), value.clone());

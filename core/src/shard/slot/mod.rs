@@ -20,44 +20,44 @@ use bytes::Bytes;
 
 pub use self::keys::SYSTEM_UID_PREFIX;
 use self::{
-    apply::LaterEntries,
-    changes::Changes,
+    apply::DeferredEntries,
+    changes::ReplyCache,
     dedupe::Dedupe,
     deltas::Deltas,
-    keys::is_of_device,
-    outbox::{Incoming, LaterRows},
-    undelivered::Recent,
+    keys::is_device_key,
+    outbox::{DeferredRows, IncomingRow},
+    undelivered::RedeliveryBuffer,
 };
 pub(crate) use self::{
     dedupe::{digest, digest_of_request},
-    keys::{DEVICE_PREFIX, device_of},
-    undelivered::Kept,
+    keys::{DEVICE_PREFIX, parse_device_key},
+    undelivered::RetainedMessage,
 };
-use super::{CLUSTER_SLOT, context::Context, routing::Caller, task::Task};
+use super::{METADATA_GROUP, context::Context, routing::Caller, task::Task};
 use crate::{
     code::Code,
     effect::{Committed, Effect},
-    entry::{Command, ConversationChange, EntryHead, NewMessage},
+    entry::{Command, ConversationChange, EntryHeader, NewMessage},
     envelope::{Epoch, SendTask},
-    id::{ChannelId, LogId, SlotId},
-    map::{Map, Set, SlotMap},
-    notice::NoticeHead,
+    id::{ChannelId, LogId, RaftGroupId},
+    map::{Map, RaftGroupMap, Set},
+    notice::WebhookQueueHead,
     request::{Failure, Reply},
-    row::SlotRows,
+    row::RaftGroupRows,
 };
 
 /// All replicas on this shard. Has no access to sockets or sessions.
 #[derive(Debug)]
-pub(crate) struct Slots {
-    by_id: SlotMap<Slot>,
+pub(crate) struct Replicas {
+    by_id: RaftGroupMap<Replica>,
     /// Raft groups whose accumulator may be flushed at the end of this turn.
-    dirty: Set<SlotId>,
+    dirty: Set<RaftGroupId>,
     deltas: Deltas,
-    /// Marks this shard's own entries, see [`crate::entry::EntryHead`].
+    /// Marks this shard's own entries, see [`crate::entry::EntryHeader`].
     proposer: u64,
-    changes: Changes,
-    later_rows: LaterRows,
-    later_entries: LaterEntries,
+    reply_cache: ReplyCache,
+    deferred_rows: DeferredRows,
+    deferred_entries: DeferredEntries,
     /// Bytes queued for the state writer that it has not yet consumed.
     state_queue_size: usize,
 }
@@ -66,13 +66,13 @@ pub(crate) struct Slots {
 #[derive(Debug)]
 pub(crate) enum Waiter {
     /// Nothing on this shard waits for the outcome.
-    Nobody,
+    Detached,
     /// A send, and the epoch in which it was transmitted.
     Send(Arc<SendTask>, Epoch),
     /// A caller of the API.
     Api(Caller),
     /// Another Raft group's outbox.
-    Outbox { source: SlotId, target: SlotId, index: u64 },
+    Outbox { source: RaftGroupId, target: RaftGroupId, index: u64 },
     /// Command messages of a base channel, waiting for their recipients' cursors.
     Cursors { base: ChannelId },
 }
@@ -80,7 +80,7 @@ pub(crate) enum Waiter {
 impl Waiter {
     /// The outcome that a former leader reports for an applied command. Only a leader knows when
     /// other Raft groups have taken the resulting changes, so a send is retried on the new leader.
-    fn told_by_follower(&self, outcome: Outcome) -> Outcome {
+    fn outcome_on_follower(&self, outcome: Outcome) -> Outcome {
         let is_send = matches!(self, Self::Send(..));
         if is_send { Outcome::Failed(Failure::NoLeader) } else { outcome }
     }
@@ -135,7 +135,7 @@ struct Proposal {
 #[derive(Debug)]
 struct Applying {
     log_id: LogId,
-    head: EntryHead,
+    head: EntryHeader,
     batch: Batch,
     /// The number of rows still loading. The entry is rechecked only at zero: a recheck after each
     /// row would register another waiter on every remaining row, doubling the wake-ups each time.
@@ -147,43 +147,43 @@ struct Applying {
 /// Results withheld until other Raft groups have committed an entry's outbox rows and sessions have
 /// been updated.
 #[derive(Debug, Default)]
-struct Held {
+struct HeldResults {
     /// Channels whose first message is among the results. Later results must not overtake it.
     channels: Vec<ChannelId>,
-    targets: Vec<SlotId>,
+    targets: Vec<RaftGroupId>,
     /// Whether session updates are still pending.
     awaits_sessions: bool,
     /// When the waiters time out with an unknown outcome (`Now::mono_ms`).
     deadline_ms: u64,
-    answers: Vec<(Waiter, Outcome)>,
+    results: Vec<(Waiter, Outcome)>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct Replica {
     /// The index of the last applied entry.
     applied: u64,
-    recent: Recent,
+    redelivery: RedeliveryBuffer,
     dedupe: Dedupe,
     /// By source group: the last outbox row applied. Replicated.
-    received: Map<SlotId, u64>,
+    received: Map<RaftGroupId, u64>,
     /// By (target, index): the rows that the target has not confirmed. Replicated.
-    outbox: BTreeMap<(SlotId, u64), Bytes>,
+    outbox: BTreeMap<(RaftGroupId, u64), Bytes>,
     /// By target: the row in flight and its retransmission time. Leader only.
-    sending: Map<SlotId, (u64, u64)>,
+    sending: Map<RaftGroupId, (u64, u64)>,
     /// By target: the last confirmed row. Leader only.
-    confirmed: Map<SlotId, u64>,
+    confirmed: Map<RaftGroupId, u64>,
     /// By target: the last confirmed row whose deletion has not been proposed yet.
-    taken: Map<SlotId, u64>,
+    to_delete: Map<RaftGroupId, u64>,
     /// By source: a row that arrived after this node was elected but before the replica was ready
     /// to lead.
-    early: Map<SlotId, (u64, Vec<ConversationChange>)>,
+    early: Map<RaftGroupId, (u64, Vec<ConversationChange>)>,
     /// By source: the row to propose once its users are loaded. Leader only.
-    incoming: Map<SlotId, Incoming>,
+    incoming: Map<RaftGroupId, IncomingRow>,
     /// The queue of pending webhook events. Replicated.
-    notices: NoticeHead,
+    webhook_queue: WebhookQueueHead,
     /// The number and running total of the last acknowledged webhook event, while its deletion has
     /// not been proposed.
-    notices_done: Option<(u64, u64)>,
+    webhooks_acked: Option<(u64, u64)>,
     /// Cluster keys: metadata in the metadata group, and online devices in the others. Replicated.
     cluster: BTreeMap<String, Bytes>,
     committed: VecDeque<(LogId, Committed)>,
@@ -196,30 +196,30 @@ pub(crate) struct Slot {
     quiet_ms: u64,
     proposals: VecDeque<Proposal>,
     next_proposal: u64,
-    held: BTreeMap<u64, Held>,
+    held: BTreeMap<u64, HeldResults>,
     /// Results that wait only for session updates, regardless of other Raft groups.
-    held_for_sessions: BTreeMap<u64, Held>,
+    held_for_sessions: BTreeMap<u64, HeldResults>,
 }
 
-impl Slot {
-    fn new(rows: SlotRows) -> Self {
+impl Replica {
+    fn new(rows: RaftGroupRows) -> Self {
         Self {
             applied: rows.applied.map_or(0, |id| id.index),
-            recent: Recent::default(),
+            redelivery: RedeliveryBuffer::default(),
             dedupe: Dedupe::new(rows.dedupe),
             received: rows.received.into_iter().collect(),
             outbox: rows
                 .outbox
                 .into_iter()
-                .map(|(slot, index, row)| ((slot, index), row))
+                .map(|(raft_group, index, row)| ((raft_group, index), row))
                 .collect(),
             sending: Map::default(),
             confirmed: Map::default(),
-            taken: Map::default(),
+            to_delete: Map::default(),
             early: Map::default(),
             incoming: Map::default(),
-            notices: rows.notices,
-            notices_done: None,
+            webhook_queue: rows.webhook_queue,
+            webhooks_acked: None,
             cluster: rows.cluster.into_iter().filter(|(_, value)| !value.is_empty()).collect(),
             committed: VecDeque::new(),
             applying: None,
@@ -235,23 +235,23 @@ impl Slot {
     }
 
     /// The next outbox row for `target` that is neither in flight nor confirmed.
-    fn next_outbox(&self, target: SlotId) -> Option<(u64, &Bytes)> {
+    fn next_outbox(&self, target: RaftGroupId) -> Option<(u64, &Bytes)> {
         if self.sending.contains_key(&target) {
             return None;
         }
-        self.next_untaken(target)
+        self.next_unconfirmed(target)
     }
 
     /// The first outbox row for `target` that is not confirmed.
-    fn next_untaken(&self, target: SlotId) -> Option<(u64, &Bytes)> {
+    fn next_unconfirmed(&self, target: RaftGroupId) -> Option<(u64, &Bytes)> {
         let after = self.confirmed.get(&target).map_or(0, |index| index + 1);
         let ((found, index), row) = self.outbox.range((target, after)..).next()?;
         (*found == target).then_some((*index, row))
     }
 
     /// Targets that have outbox rows.
-    fn outbox_targets(&self) -> Vec<SlotId> {
-        let mut targets: Vec<SlotId> = self.outbox.keys().map(|(target, _)| *target).collect();
+    fn outbox_targets(&self) -> Vec<RaftGroupId> {
+        let mut targets: Vec<RaftGroupId> = self.outbox.keys().map(|(target, _)| *target).collect();
         targets.dedup();
         targets
     }
@@ -262,13 +262,13 @@ impl Slot {
     }
 
     /// The queue of pending webhook events.
-    pub(crate) fn notices(&self) -> &NoticeHead {
-        &self.notices
+    pub(crate) fn webhook_queue(&self) -> &WebhookQueueHead {
+        &self.webhook_queue
     }
 
     /// The last acknowledged webhook event, if its deletion has not been proposed yet.
-    pub(crate) fn notices_done(&self) -> Option<u64> {
-        self.notices_done.map(|(up_to, _)| up_to)
+    pub(crate) fn webhooks_acked(&self) -> Option<u64> {
+        self.webhooks_acked.map(|(up_to, _)| up_to)
     }
 
     /// Whether no caller is waiting. On a follower, the waiters of earlier proposals have already
@@ -282,82 +282,82 @@ impl Slot {
     }
 }
 
-impl Slots {
+impl Replicas {
     /// `proposer` must differ at each start.
     pub(crate) fn new(proposer: u64) -> Self {
         Self {
-            by_id: SlotMap::default(),
+            by_id: RaftGroupMap::default(),
             dirty: Set::default(),
             deltas: Deltas::default(),
             proposer,
-            changes: Changes::default(),
-            later_rows: LaterRows::default(),
-            later_entries: LaterEntries::default(),
+            reply_cache: ReplyCache::default(),
+            deferred_rows: DeferredRows::default(),
+            deferred_entries: DeferredEntries::default(),
             state_queue_size: 0,
         }
     }
 
     /// Opens a replica for applying entries, discarding its previous state.
-    pub(crate) fn open(&mut self, ctx: &mut Context, slot: SlotId, rows: SlotRows) {
-        if slot == CLUSTER_SLOT {
+    pub(crate) fn open(&mut self, ctx: &mut Context, raft_group: RaftGroupId, rows: RaftGroupRows) {
+        if raft_group == METADATA_GROUP {
             let keys = rows.cluster.iter();
-            let keys = keys.filter(|(key, value)| !value.is_empty() && !is_of_device(key));
-            let tell = |(key, value): &(String, Bytes)| Effect::ClusterKey {
+            let keys = keys.filter(|(key, value)| !value.is_empty() && !is_device_key(key));
+            let to_effect = |(key, value): &(String, Bytes)| Effect::ClusterKey {
                 key: key.clone(),
                 value: value.clone(),
             };
-            ctx.out.effects.extend(keys.map(tell));
+            ctx.out.effects.extend(keys.map(to_effect));
         }
-        let mut opened = Slot::new(rows);
+        let mut opened = Replica::new(rows);
         // Earlier proposals may still commit, so their numbers must not be reused.
-        opened.next_proposal = self.by_id.get(&slot).map_or(0, |old| old.next_proposal);
-        self.by_id.insert(slot, opened);
+        opened.next_proposal = self.by_id.get(&raft_group).map_or(0, |old| old.next_proposal);
+        self.by_id.insert(raft_group, opened);
     }
 
-    pub(crate) fn get(&self, slot: SlotId) -> Option<&Slot> {
-        self.by_id.get(&slot)
+    pub(crate) fn get(&self, raft_group: RaftGroupId) -> Option<&Replica> {
+        self.by_id.get(&raft_group)
     }
 
-    fn all(&self) -> impl Iterator<Item = (SlotId, &Slot)> {
-        self.by_id.iter().map(|(slot, state)| (*slot, state))
+    fn all(&self) -> impl Iterator<Item = (RaftGroupId, &Replica)> {
+        self.by_id.iter().map(|(raft_group, state)| (*raft_group, state))
     }
 
     /// The replicas that are leaders.
-    pub(crate) fn led(&self, ctx: &Context) -> impl Iterator<Item = (SlotId, &Slot)> {
-        self.all().filter(|(slot, _)| ctx.leads(*slot))
+    pub(crate) fn led(&self, ctx: &Context) -> impl Iterator<Item = (RaftGroupId, &Replica)> {
+        self.all().filter(|(raft_group, _)| ctx.leads(*raft_group))
     }
 
     /// Whether there is work that needs no event.
     pub(crate) fn has_work(&self) -> bool {
-        !self.dirty.is_empty() || self.later_rows.any() || self.later_entries.any()
+        !self.dirty.is_empty() || self.deferred_rows.any() || self.deferred_entries.any()
     }
 
     /// Whether housekeeping is needed even if no event arrives, given the time of its last run.
-    pub(crate) fn is_busy(&self, looked_ms: u64) -> bool {
-        self.by_id.values().any(|slot| {
-            !slot.proposals.is_empty()
-                || !slot.sending.is_empty()
-                || !slot.taken.is_empty()
-                || looked_ms < slot.quiet_ms
+    pub(crate) fn is_busy(&self, last_run_ms: u64) -> bool {
+        self.by_id.values().any(|raft_group| {
+            !raft_group.proposals.is_empty()
+                || !raft_group.sending.is_empty()
+                || !raft_group.to_delete.is_empty()
+                || last_run_ms < raft_group.quiet_ms
         })
     }
 
     /// Whether no caller is waiting on any replica.
     pub(crate) fn are_idle(&self, ctx: &Context) -> bool {
-        self.all().all(|(slot, state)| state.is_idle(ctx.leads(slot)))
+        self.all().all(|(raft_group, state)| state.is_idle(ctx.leads(raft_group)))
     }
 
     /// A summary of pending work, for logging.
-    pub(crate) fn unfinished(&self, ctx: &Context) -> String {
-        let busy = self.all().filter(|(slot, state)| !state.is_idle(ctx.leads(*slot)));
-        let busy = busy.map(|(slot, state)| {
+    pub(crate) fn describe_pending(&self, ctx: &Context) -> String {
+        let busy = self.all().filter(|(raft_group, state)| !state.is_idle(ctx.leads(*raft_group)));
+        let busy = busy.map(|(raft_group, state)| {
             format!(
-                "{slot}: {} queued, {} proposed, {} to apply, {} held{}",
+                "{raft_group}: {} queued, {} proposed, {} to apply, {} held{}",
                 state.accumulator.commands.len(),
                 state.proposals.len(),
                 state.committed.len() + usize::from(state.applying.is_some()),
                 state.held.len() + state.held_for_sessions.len(),
-                if ctx.leads(slot) { ", leader" } else { "" },
+                if ctx.leads(raft_group) { ", leader" } else { "" },
             )
         });
         busy.collect::<Vec<String>>().join("; ")
@@ -374,9 +374,9 @@ impl Slots {
 }
 
 /// Queues a task that reports a command's outcome to its waiter.
-fn complete(ctx: &mut Context, slot: SlotId, waiter: Waiter, outcome: Outcome) {
-    if !matches!(waiter, Waiter::Nobody) {
-        ctx.local.push_back(Task::Complete { slot, waiter, outcome });
+fn complete(ctx: &mut Context, raft_group: RaftGroupId, waiter: Waiter, outcome: Outcome) {
+    if !matches!(waiter, Waiter::Detached) {
+        ctx.tasks.push_back(Task::Complete { raft_group, waiter, outcome });
     }
 }
 
@@ -395,10 +395,10 @@ pub(crate) fn command_size(command: &Command) -> usize {
             message_size(message) + recipients.iter().map(|u| 12 + u.len()).sum::<usize>()
         }
         Command::ChangeList { uids, .. }
-        | Command::ReviseList { uids, .. }
-        | Command::ChangeSystems { uids, .. }
-        | Command::OpenCommandsAfter { uids, .. }
-        | Command::OpenCommands { uids, .. } => {
+        | Command::ChangeListV3 { uids, .. }
+        | Command::ChangeSystemAccounts { uids, .. }
+        | Command::CreateCursorsAfter { uids, .. }
+        | Command::CreateCursors { uids, .. } => {
             96 + uids.iter().map(|u| 12 + u.len()).sum::<usize>()
         }
         Command::FromOutbox { changes, .. } => 64 + changes_size(changes),
@@ -417,17 +417,17 @@ pub(crate) fn command_size(command: &Command) -> usize {
             96 + positions.iter().map(|(channel, _)| 32 + channel.id.len()).sum::<usize>()
         }
         Command::Device(change) => change.size(),
-        Command::TellStatus { item } => 64 + item.len(),
-        Command::TellPresence { item, uid, .. } => 80 + item.len() + uid.len(),
+        Command::NotifyStatus { item } => 64 + item.len(),
+        Command::NotifyPresence { item, uid, .. } => 80 + item.len() + uid.len(),
         Command::Import(import) => import.size(),
         Command::SwapClusterKeys { swap, .. } => swap.size(),
         Command::AckFetched { .. }
         | Command::SetFlag { .. }
         | Command::SetInfo { .. }
         | Command::Disband { .. }
-        | Command::NoticesDone { .. }
+        | Command::WebhooksDone { .. }
         | Command::Once { .. }
-        | Command::Changed { .. }
+        | Command::Rewritten { .. }
         | Command::OutboxDone { .. }
         | Command::Delivered { .. } => 96,
     }

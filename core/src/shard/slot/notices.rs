@@ -1,26 +1,26 @@
 //! Trims a Raft group's webhook queue: the next entry deletes the events that the receiver has
 //! acknowledged.
 
-use super::{Slots, Waiter};
-use crate::{entry::Command, id::SlotId, shard::context::Context};
+use super::{Replicas, Waiter};
+use crate::{entry::Command, id::RaftGroupId, shard::context::Context};
 
-impl Slots {
+impl Replicas {
     /// Records that the receiver has acknowledged all events up to this one.
-    pub(crate) fn note_notices_done(&mut self, slot: SlotId, done: Option<(u64, u64)>) {
-        if let Some(state) = self.by_id.get_mut(&slot).filter(|_| done.is_some()) {
-            state.notices_done = done;
+    pub(crate) fn ack_webhooks(&mut self, raft_group: RaftGroupId, done: Option<(u64, u64)>) {
+        if let Some(state) = self.by_id.get_mut(&raft_group).filter(|_| done.is_some()) {
+            state.webhooks_acked = done;
         }
     }
 
     /// Proposes the deletion of acknowledged events, if no other entry has carried it.
-    pub(crate) fn let_notices_go(&mut self, ctx: &mut Context, slot: SlotId) {
-        let done = self.by_id.get_mut(&slot).and_then(|state| state.notices_done.take());
+    pub(crate) fn trim_webhook_queue(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        let done = self.by_id.get_mut(&raft_group).and_then(|state| state.webhooks_acked.take());
         let Some((up_to, total)) = done else {
             return;
         };
-        let command = Command::NoticesDone { up_to, total };
-        if !self.offer(ctx, slot, [(command, Waiter::Nobody)]) {
-            self.note_notices_done(slot, done);
+        let command = Command::WebhooksDone { up_to, total };
+        if !self.offer(ctx, raft_group, [(command, Waiter::Detached)]) {
+            self.ack_webhooks(raft_group, done);
         }
     }
 }

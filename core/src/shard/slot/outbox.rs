@@ -4,13 +4,13 @@
 
 use std::collections::VecDeque;
 
-use super::{Held, Outcome, Slot, Slots, Waiter, complete};
+use super::{HeldResults, Outcome, Replica, Replicas, Waiter, complete};
 use crate::{
     entry::{Command, ConversationChange, decode_changes},
     envelope::Envelope,
-    id::SlotId,
+    id::RaftGroupId,
     request::Failure,
-    shard::{context::Context, store::Store, task::Task},
+    shard::{context::Context, store::StateCache, task::Task},
 };
 
 /// The retransmission timeout of an unconfirmed row.
@@ -20,17 +20,17 @@ const RESEND_MS: u64 = 2_000;
 const USERS_PER_STEP_MAX: usize = 64;
 
 /// An incoming row: its source and target, and its index and changes.
-type Row = ((SlotId, SlotId), (u64, Vec<ConversationChange>));
+type Row = ((RaftGroupId, RaftGroupId), (u64, Vec<ConversationChange>));
 
 /// Incoming rows deferred to a later turn.
 #[derive(Debug, Default)]
-pub(super) struct LaterRows {
+pub(super) struct DeferredRows {
     rows: VecDeque<Row>,
     /// The remaining budget of user lookups in this turn.
     users_left: usize,
 }
 
-impl LaterRows {
+impl DeferredRows {
     pub(super) fn any(&self) -> bool {
         !self.rows.is_empty()
     }
@@ -38,21 +38,26 @@ impl LaterRows {
 
 /// An incoming row whose users are being loaded.
 #[derive(Debug)]
-pub(super) struct Incoming {
+pub(super) struct IncomingRow {
     index: u64,
     changes: Vec<ConversationChange>,
     missing: usize,
 }
 
-impl Slots {
+impl Replicas {
     /// Resumes sending the outbox after this shard becomes leader.
-    pub(crate) fn resume_outbox(&mut self, ctx: &mut Context, source: SlotId) {
-        let targets = self.by_id.get(&source).map(Slot::outbox_targets).unwrap_or_default();
+    pub(crate) fn resume_outbox(&mut self, ctx: &mut Context, source: RaftGroupId) {
+        let targets = self.by_id.get(&source).map(Replica::outbox_targets).unwrap_or_default();
         self.send_outbox(ctx, source, &targets);
     }
 
     /// Sends the next row to each target that has none in flight.
-    pub(super) fn send_outbox(&mut self, ctx: &mut Context, source: SlotId, targets: &[SlotId]) {
+    pub(super) fn send_outbox(
+        &mut self,
+        ctx: &mut Context,
+        source: RaftGroupId,
+        targets: &[RaftGroupId],
+    ) {
         for target in targets {
             let Some(state) = self.by_id.get_mut(&source) else {
                 return;
@@ -66,7 +71,10 @@ impl Slots {
             let changes = match decode_changes(row) {
                 Ok(changes) => changes,
                 Err(error) => {
-                    ctx.warn(format!("failed to decode outbox row raft_group={} index={index} error=\"{error}\"", source.0));
+                    ctx.warn(format!(
+                        "failed to decode outbox row raft_group={} index={index} error=\"{error}\"",
+                        source.0
+                    ));
                     Vec::new()
                 }
             };
@@ -77,24 +85,24 @@ impl Slots {
     fn send_row(
         &mut self,
         ctx: &mut Context,
-        source: SlotId,
-        target: SlotId,
+        source: RaftGroupId,
+        target: RaftGroupId,
         index: u64,
         changes: Vec<ConversationChange>,
     ) {
         if let Some(state) = self.by_id.get_mut(&source) {
             state.sending.insert(target, (index, ctx.now.mono_ms + RESEND_MS));
         }
-        ctx.send_to_slot(target, Envelope::Outbox { source, target, index, changes });
+        ctx.send_to_leader(target, Envelope::Outbox { source, target, index, changes });
     }
 
     /// Processes the incoming rows deferred by earlier turns.
-    pub(crate) fn take_later_rows(&mut self, ctx: &mut Context, store: &mut Store) {
-        self.later_rows.users_left = USERS_PER_STEP_MAX;
-        while self.later_rows.users_left > 0
-            && let Some((slots, row)) = self.later_rows.rows.pop_front()
+    pub(crate) fn process_deferred_rows(&mut self, ctx: &mut Context, cache: &mut StateCache) {
+        self.deferred_rows.users_left = USERS_PER_STEP_MAX;
+        while self.deferred_rows.users_left > 0
+            && let Some((raft_groups, row)) = self.deferred_rows.rows.pop_front()
         {
-            self.on_outbox(ctx, store, slots, row);
+            self.on_outbox(ctx, cache, raft_groups, row);
         }
     }
 
@@ -103,16 +111,16 @@ impl Slots {
     pub(crate) fn on_outbox(
         &mut self,
         ctx: &mut Context,
-        store: &mut Store,
-        (source, target): (SlotId, SlotId),
+        cache: &mut StateCache,
+        (source, target): (RaftGroupId, RaftGroupId),
         (index, changes): (u64, Vec<ConversationChange>),
     ) {
-        let later = &mut self.later_rows;
-        if later.users_left == 0 {
-            later.rows.push_back(((source, target), (index, changes)));
+        let deferred = &mut self.deferred_rows;
+        if deferred.users_left == 0 {
+            deferred.rows.push_back(((source, target), (index, changes)));
             return;
         }
-        later.users_left = later.users_left.saturating_sub(changes.len());
+        deferred.users_left = deferred.users_left.saturating_sub(changes.len());
         let Some(state) = self.by_id.get_mut(&target) else {
             return;
         };
@@ -125,8 +133,8 @@ impl Slots {
         }
         let waiting = || Task::RowForOutbox { source, target, index };
         let uids = changes.iter().map(|change| &change.uid);
-        let missing = store.missing_users(ctx, target, uids, waiting);
-        state.incoming.insert(source, Incoming { index, changes, missing });
+        let missing = cache.missing_users(ctx, target, uids, waiting);
+        state.incoming.insert(source, IncomingRow { index, changes, missing });
         if missing == 0 {
             self.offer_incoming(ctx, source, target);
         }
@@ -136,7 +144,7 @@ impl Slots {
     pub(crate) fn on_row_for_outbox(
         &mut self,
         ctx: &mut Context,
-        (source, target): (SlotId, SlotId),
+        (source, target): (RaftGroupId, RaftGroupId),
         index: u64,
     ) {
         let state = self.by_id.get_mut(&target);
@@ -151,10 +159,10 @@ impl Slots {
         }
     }
 
-    fn offer_incoming(&mut self, ctx: &mut Context, source: SlotId, target: SlotId) {
+    fn offer_incoming(&mut self, ctx: &mut Context, source: RaftGroupId, target: RaftGroupId) {
         let state = self.by_id.get_mut(&target);
         let incoming = state.and_then(|state| state.incoming.swap_remove(&source));
-        if let Some(Incoming { index, changes, .. }) = incoming
+        if let Some(IncomingRow { index, changes, .. }) = incoming
             && ctx.leads(target)
         {
             let command = Command::FromOutbox { source: source.0, index, changes };
@@ -164,19 +172,24 @@ impl Slots {
     }
 
     /// Processes the rows that arrived before this shard was ready to lead.
-    pub(crate) fn take_early_rows(&mut self, ctx: &mut Context, store: &mut Store, target: SlotId) {
+    pub(crate) fn process_early_rows(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        target: RaftGroupId,
+    ) {
         let early = self.by_id.get_mut(&target).map(|state| std::mem::take(&mut state.early));
         for (source, row) in early.into_iter().flatten() {
-            self.on_outbox(ctx, store, (source, target), row);
+            self.on_outbox(ctx, cache, (source, target), row);
         }
     }
 
     /// Handles the target's confirmation that it has committed a row.
-    pub(crate) fn on_outbox_taken(
+    pub(crate) fn on_outbox_confirmed(
         &mut self,
         ctx: &mut Context,
-        source: SlotId,
-        target: SlotId,
+        source: RaftGroupId,
+        target: RaftGroupId,
         index: u64,
     ) {
         let Some(state) = self.by_id.get_mut(&source) else {
@@ -185,83 +198,88 @@ impl Slots {
         if state.sending.get(&target).is_some_and(|(sent, _)| *sent == index) {
             state.sending.swap_remove(&target);
         }
-        for known in [&mut state.confirmed, &mut state.taken] {
+        for known in [&mut state.confirmed, &mut state.to_delete] {
             let known = known.entry(target).or_insert(index);
             *known = index.max(*known);
         }
         // Entries before the next unconfirmed row no longer wait for this target.
-        let next = state.next_untaken(target).map_or(u64::MAX, |(index, _)| index);
+        let next = state.next_unconfirmed(target).map_or(u64::MAX, |(index, _)| index);
         let mut settled = Vec::new();
         for (index, held) in state.held.range_mut(..next) {
             held.targets.retain(|waiting| *waiting != target);
             settled.push(*index);
         }
         for index in settled {
-            self.answer_held(ctx, source, index);
+            self.release_results(ctx, source, index);
         }
         self.send_outbox(ctx, source, &[target]);
     }
 
     /// Releases results once all sessions have received an entry's updates.
-    pub(crate) fn on_sessions_know(&mut self, ctx: &mut Context, slot: SlotId, index: u64) {
-        let Some(state) = self.by_id.get_mut(&slot) else {
+    pub(crate) fn on_sessions_updated(
+        &mut self,
+        ctx: &mut Context,
+        raft_group: RaftGroupId,
+        index: u64,
+    ) {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
             return;
         };
         if let Some(held) = state.held.get_mut(&index) {
             held.awaits_sessions = false;
         }
         let held = state.held_for_sessions.remove(&index);
-        for (waiter, outcome) in held.into_iter().flat_map(|held| held.answers) {
-            complete(ctx, slot, waiter, outcome);
+        for (waiter, outcome) in held.into_iter().flat_map(|held| held.results) {
+            complete(ctx, raft_group, waiter, outcome);
         }
-        self.answer_held(ctx, slot, index);
+        self.release_results(ctx, raft_group, index);
     }
 
     /// Releases an entry's held results if no Raft group or session is still pending.
-    fn answer_held(&mut self, ctx: &mut Context, slot: SlotId, index: u64) {
-        let Some(state) = self.by_id.get_mut(&slot) else {
+    fn release_results(&mut self, ctx: &mut Context, raft_group: RaftGroupId, index: u64) {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
             return;
         };
-        let is_done = |held: &Held| held.targets.is_empty() && !held.awaits_sessions;
+        let is_done = |held: &HeldResults| held.targets.is_empty() && !held.awaits_sessions;
         if !state.held.get(&index).is_some_and(is_done) {
             return;
         }
-        let answers = state.held.remove(&index).map(|held| held.answers).unwrap_or_default();
-        for (waiter, outcome) in answers {
-            complete(ctx, slot, waiter, outcome);
+        let results = state.held.remove(&index).map(|held| held.results).unwrap_or_default();
+        for (waiter, outcome) in results {
+            complete(ctx, raft_group, waiter, outcome);
         }
     }
 
     /// Retransmits in-flight rows, which may have been lost, after the target's leader changed or
     /// reconnected.
-    pub(crate) fn resend_outbox_to(&mut self, ctx: &mut Context, target: SlotId) {
+    pub(crate) fn resend_outbox_to(&mut self, ctx: &mut Context, target: RaftGroupId) {
         let sources = self
             .by_id
             .iter_mut()
             .filter_map(|(source, state)| state.sending.swap_remove(&target).map(|_| *source));
-        for source in sources.collect::<Vec<SlotId>>() {
+        for source in sources.collect::<Vec<RaftGroupId>>() {
             self.send_outbox(ctx, source, &[target]);
         }
     }
 
     /// Retransmits timed-out rows, and deletes confirmed rows in Raft groups that have nothing else
     /// to propose.
-    pub(crate) fn look_after_outboxes(
+    pub(crate) fn maintain_outboxes(
         &mut self,
         ctx: &mut Context,
-        mut delivered: impl FnMut(SlotId, u64) -> Option<u64>,
+        mut delivered: impl FnMut(RaftGroupId, u64) -> Option<u64>,
     ) {
         let now = ctx.now.mono_ms;
         let has_peers = ctx.routing.has_peers();
-        let slots: Vec<SlotId> = self.by_id.keys().copied().collect();
-        for slot in slots {
-            let Some(state) = self.by_id.get_mut(&slot) else {
+        let raft_groups: Vec<RaftGroupId> = self.by_id.keys().copied().collect();
+        for raft_group in raft_groups {
+            let Some(state) = self.by_id.get_mut(&raft_group) else {
                 continue;
             };
-            if !ctx.leads(slot) {
+            if !ctx.leads(raft_group) {
                 continue;
             }
-            let overdue: Vec<SlotId> = state
+            let overdue: Vec<RaftGroupId> = state
                 .sending
                 .iter()
                 .filter(|(_, (_, due))| *due <= now)
@@ -270,10 +288,10 @@ impl Slots {
             for target in &overdue {
                 state.sending.swap_remove(target);
             }
-            let mut forget: Vec<(Command, Waiter)> = std::mem::take(&mut state.taken)
+            let mut forget: Vec<(Command, Waiter)> = std::mem::take(&mut state.to_delete)
                 .into_iter()
                 .map(|(target, index)| {
-                    (Command::OutboxDone { target: target.0, index }, Waiter::Nobody)
+                    (Command::OutboxDone { target: target.0, index }, Waiter::Detached)
                 })
                 .collect();
             // A quiet group has no other entry on which to piggyback the delivered index.
@@ -282,13 +300,13 @@ impl Slots {
                 && state.quiet_ms <= now;
             if has_peers
                 && is_quiet
-                && let Some(index) = delivered(slot, state.applied)
+                && let Some(index) = delivered(raft_group, state.applied)
             {
-                forget.push((Command::Delivered { index }, Waiter::Nobody));
+                forget.push((Command::Delivered { index }, Waiter::Detached));
             }
-            self.send_outbox(ctx, slot, &overdue);
+            self.send_outbox(ctx, raft_group, &overdue);
             if !forget.is_empty() {
-                self.offer(ctx, slot, forget);
+                self.offer(ctx, raft_group, forget);
             }
         }
     }
@@ -296,22 +314,22 @@ impl Slots {
     /// Times out callers waiting for an entry or its outbox rows; their outcome is unknown. A
     /// stored message is still acknowledged: the target groups will apply its changes eventually,
     /// but may lack a quorum for a long time.
-    pub(crate) fn answer_overdue(&mut self, ctx: &mut Context) {
+    pub(crate) fn expire_waiters(&mut self, ctx: &mut Context) {
         let now = ctx.overdue_ms();
         let mut overdue = Vec::new();
         let unknown = || Outcome::Failed(Failure::Timeout);
-        for (slot, state) in self.by_id.iter_mut() {
+        for (raft_group, state) in self.by_id.iter_mut() {
             for proposal in state.proposals.iter_mut().filter(|p| p.deadline_ms <= now) {
                 for waiter in &mut proposal.batch.waiters {
-                    let waiter = std::mem::replace(waiter, Waiter::Nobody);
-                    overdue.push((*slot, waiter, unknown()));
+                    let waiter = std::mem::replace(waiter, Waiter::Detached);
+                    overdue.push((*raft_group, waiter, unknown()));
                 }
             }
-            let mut is_in_time = |_: &u64, held: &mut Held| {
+            let mut is_in_time = |_: &u64, held: &mut HeldResults| {
                 if held.deadline_ms <= now {
-                    overdue.extend(held.answers.drain(..).map(|(waiter, outcome)| {
+                    overdue.extend(held.results.drain(..).map(|(waiter, outcome)| {
                         let is_stored = matches!(outcome, Outcome::Sent { .. });
-                        (*slot, waiter, if is_stored { outcome } else { unknown() })
+                        (*raft_group, waiter, if is_stored { outcome } else { unknown() })
                     }));
                 }
                 held.deadline_ms > now
@@ -319,8 +337,8 @@ impl Slots {
             state.held.retain(&mut is_in_time);
             state.held_for_sessions.retain(is_in_time);
         }
-        for (slot, waiter, outcome) in overdue {
-            complete(ctx, slot, waiter, outcome);
+        for (raft_group, waiter, outcome) in overdue {
+            complete(ctx, raft_group, waiter, outcome);
         }
     }
 }

@@ -3,13 +3,13 @@
 //! ([`super::stream_deltas`]).
 
 use super::{
-    Batch, Outcome, Proposal, Slots, Waiter, changes::Next, command_size, complete,
+    Batch, Outcome, Proposal, Replicas, Waiter, changes::Next, command_size, complete,
     deltas::is_delta, digest_of_request,
 };
 use crate::{
     effect::Effect,
-    entry::{Command, EntryHead, encode_entry},
-    id::SlotId,
+    entry::{Command, EntryHeader, encode_entry},
+    id::RaftGroupId,
     request::{Failure, Reply},
     shard::{context::Context, routing::Caller},
 };
@@ -22,24 +22,24 @@ const FULL_PROPOSALS_MAX: usize = 4;
 /// followers.
 const QUIET_MS: u64 = 400;
 
-impl Slots {
+impl Replicas {
     /// Adds commands to a Raft group's accumulator, all or none. Returns `false` if this shard is
     /// overloaded or not the leader.
     pub(crate) fn offer(
         &mut self,
         ctx: &mut Context,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         commands: impl AsRef<[(Command, Waiter)]> + IntoIterator<Item = (Command, Waiter)>,
     ) -> bool {
         let store_is_behind = self.state_queue_size > ctx.settings.state_queue_size_max;
-        let Some(state) = self.by_id.get_mut(&slot).filter(|_| ctx.leads(slot)) else {
+        let Some(state) = self.by_id.get_mut(&raft_group).filter(|_| ctx.leads(raft_group)) else {
             return false;
         };
         let size: usize = commands.as_ref().iter().map(|(command, _)| command_size(command)).sum();
         let size_max = ctx.settings.accumulator_size_max;
         let full = state.accumulated_size + size > size_max && state.accumulated_size > 0;
         if full || store_is_behind || ctx.is_overloaded {
-            ctx.vars.shed += 1;
+            ctx.metrics.shed += 1;
             return false;
         }
         if state.accumulator.commands.is_empty() {
@@ -53,9 +53,9 @@ impl Slots {
             state.accumulator.waiters.push(waiter);
         }
         if has_only_deltas {
-            self.deltas.waiting.insert(slot);
+            self.deltas.waiting.insert(raft_group);
         } else {
-            self.mark_dirty(slot);
+            self.mark_dirty(raft_group);
         }
         true
     }
@@ -66,20 +66,20 @@ impl Slots {
         &mut self,
         ctx: &mut Context,
         caller: Caller,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         mut commands: Vec<Command>,
     ) {
         let Some(last) = commands.pop() else {
             return ctx.reply(caller, Reply::Done);
         };
-        if !ctx.leads(slot) {
-            return ctx.refuse_as_follower(caller, slot);
+        if !ctx.leads(raft_group) {
+            return ctx.reject_not_leader(caller, raft_group);
         }
         let mut offered = Vec::with_capacity(commands.len() + 2);
         // Without peers, requests are never lost or retransmitted.
         if ctx.routing.has_peers() {
-            match self.changes.begin(caller, ctx.now.mono_ms, ctx.settings.request_ms) {
-                Next::Make => {}
+            match self.reply_cache.begin(caller, ctx.now.mono_ms, ctx.settings.request_ms) {
+                Next::Execute => {}
                 Next::Wait => return,
                 Next::Reply(reply) => return ctx.reply(caller, reply),
             }
@@ -89,28 +89,28 @@ impl Slots {
             {
                 let key = digest_of_request(caller).to_le_bytes();
                 let count = u32::try_from(commands.len() + 1).unwrap_or(u32::MAX);
-                offered.push((Command::Once { key, count }, Waiter::Nobody));
+                offered.push((Command::Once { key, count }, Waiter::Detached));
             }
         }
-        offered.extend(commands.into_iter().map(|command| (command, Waiter::Nobody)));
+        offered.extend(commands.into_iter().map(|command| (command, Waiter::Detached)));
         offered.push((last, Waiter::Api(caller)));
-        if !self.offer(ctx, slot, offered) {
-            self.reply_to_change(ctx, caller, Reply::Failed(Failure::Busy));
+        if !self.offer(ctx, raft_group, offered) {
+            self.reply_to_write(ctx, caller, Reply::Failed(Failure::Busy));
         }
     }
 
     /// Replies to a write request and caches the reply.
-    pub(crate) fn reply_to_change(&mut self, ctx: &mut Context, caller: Caller, reply: Reply) {
-        self.changes.end(caller, &reply);
+    pub(crate) fn reply_to_write(&mut self, ctx: &mut Context, caller: Caller, reply: Reply) {
+        self.reply_cache.end(caller, &reply);
         ctx.reply(caller, reply);
     }
 
-    pub(crate) fn forget_changes(&mut self, now_ms: u64) {
-        self.changes.forget(now_ms);
+    pub(crate) fn expire_replies(&mut self, now_ms: u64) {
+        self.reply_cache.expire(now_ms);
     }
 
-    pub(crate) fn mark_dirty(&mut self, slot: SlotId) {
-        self.dirty.insert(slot);
+    pub(crate) fn mark_dirty(&mut self, raft_group: RaftGroupId) {
+        self.dirty.insert(raft_group);
     }
 
     /// At the end of a turn, proposes each accumulator that is full or whose Raft group has no
@@ -119,44 +119,44 @@ impl Slots {
     pub(crate) fn flush(
         &mut self,
         ctx: &mut Context,
-        mut delivered: impl FnMut(SlotId, u64) -> Option<u64>,
+        mut delivered: impl FnMut(RaftGroupId, u64) -> Option<u64>,
     ) {
         self.release_deltas(ctx);
-        for slot in std::mem::take(&mut self.dirty) {
-            self.flush_slot(ctx, &mut delivered, slot);
+        for raft_group in std::mem::take(&mut self.dirty) {
+            self.flush_raft_group(ctx, &mut delivered, raft_group);
         }
     }
 
-    fn flush_slot(
+    fn flush_raft_group(
         &mut self,
         ctx: &mut Context,
-        delivered: &mut impl FnMut(SlotId, u64) -> Option<u64>,
-        slot: SlotId,
+        delivered: &mut impl FnMut(RaftGroupId, u64) -> Option<u64>,
+        raft_group: RaftGroupId,
     ) {
-        let Some(state) = self.by_id.get_mut(&slot).filter(|_| ctx.leads(slot)) else {
+        let Some(state) = self.by_id.get_mut(&raft_group).filter(|_| ctx.leads(raft_group)) else {
             return;
         };
         if state.accumulator.commands.is_empty() {
             return;
         }
         let full = state.accumulated_size >= ctx.settings.entry_size_target;
-        let under_way = state.proposals.len();
-        if under_way > 0 && !(full && under_way < FULL_PROPOSALS_MAX) {
+        let in_flight = state.proposals.len();
+        if in_flight > 0 && !(full && in_flight < FULL_PROPOSALS_MAX) {
             return;
         }
-        self.deltas.waiting.swap_remove(&slot);
+        self.deltas.waiting.swap_remove(&raft_group);
         let mut batch = std::mem::take(&mut state.accumulator);
         state.accumulated_size = 0;
         if ctx.routing.has_peers() {
             state.quiet_ms = ctx.now.mono_ms + QUIET_MS;
-            if let Some(index) = delivered(slot, state.applied) {
+            if let Some(index) = delivered(raft_group, state.applied) {
                 batch.push(Command::Delivered { index });
             }
         }
-        if let Some((up_to, total)) = state.notices_done.take() {
-            batch.push(Command::NoticesDone { up_to, total });
+        if let Some((up_to, total)) = state.webhooks_acked.take() {
+            batch.push(Command::WebhooksDone { up_to, total });
         }
-        for (target, index) in std::mem::take(&mut state.taken) {
+        for (target, index) in std::mem::take(&mut state.to_delete) {
             batch.push(Command::OutboxDone { target: target.0, index });
         }
         state.proposed_count = batch.commands.len();
@@ -165,10 +165,10 @@ impl Slots {
         let (unix_ms, mono_ms) = (ctx.now.unix_ms, ctx.now.mono_ms);
         let window = state.dedupe.window(ctx.settings.dedupe_window, unix_ms, mono_ms);
         let head =
-            EntryHead { proposer: self.proposer, proposal: number, time_ms: unix_ms, window };
+            EntryHeader { proposer: self.proposer, proposal: number, time_ms: unix_ms, window };
         match encode_entry(head, &batch.commands) {
             Ok(entry) => {
-                ctx.vars.proposals += 1;
+                ctx.metrics.proposals += 1;
                 let deadline_ms = mono_ms + ctx.settings.request_ms;
                 state.proposals.push_back(Proposal {
                     number,
@@ -176,20 +176,28 @@ impl Slots {
                     since_us: ctx.now.mono_us,
                     deadline_ms,
                 });
-                ctx.out.effects.push(Effect::Propose { slot, proposal: number, entry });
+                ctx.out.effects.push(Effect::Propose { raft_group, proposal: number, entry });
             }
             Err(error) => {
-                ctx.warn(format!("failed to encode entry raft_group={} error=\"{error}\"", slot.0));
+                ctx.warn(format!(
+                    "failed to encode entry raft_group={} error=\"{error}\"",
+                    raft_group.0
+                ));
                 for waiter in batch.waiters {
-                    complete(ctx, slot, waiter, Outcome::Failed(Failure::Storage));
+                    complete(ctx, raft_group, waiter, Outcome::Failed(Failure::Storage));
                 }
             }
         }
     }
 
     /// Notifies a proposal's waiters, once, that it failed or has an unknown outcome.
-    pub(crate) fn on_propose_failed(&mut self, ctx: &mut Context, slot: SlotId, proposal: u64) {
-        let Some(state) = self.by_id.get_mut(&slot) else {
+    pub(crate) fn on_propose_failed(
+        &mut self,
+        ctx: &mut Context,
+        raft_group: RaftGroupId,
+        proposal: u64,
+    ) {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
             return;
         };
         let Some(at) = state.proposals.iter().position(|p| p.number == proposal) else {
@@ -198,39 +206,39 @@ impl Slots {
         let Some(proposal) = state.proposals.remove(at) else {
             return;
         };
-        ctx.vars.proposals_failed += 1;
+        ctx.metrics.proposals_failed += 1;
         for waiter in proposal.batch.waiters {
-            complete(ctx, slot, waiter, Outcome::Failed(Failure::NoLeader));
+            complete(ctx, raft_group, waiter, Outcome::Failed(Failure::NoLeader));
         }
-        self.mark_dirty(slot);
+        self.mark_dirty(raft_group);
     }
 
     /// Notifies all waiters when this shard steps down, so that they can retry. Committed commands
     /// are reported as such; in-flight proposals have an unknown outcome.
-    pub(crate) fn resign(&mut self, ctx: &mut Context, slot: SlotId) {
-        let Some(state) = self.by_id.get_mut(&slot) else {
+    pub(crate) fn resign(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
             return;
         };
         state.sending.clear();
         state.confirmed.clear();
-        state.taken.clear();
+        state.to_delete.clear();
         state.early.clear();
         state.incoming.clear();
         state.accumulated_size = 0;
-        state.notices_done = None;
+        state.webhooks_acked = None;
         let mut waiters = std::mem::take(&mut state.accumulator).waiters;
         for proposal in &mut state.proposals {
             waiters.append(&mut proposal.batch.waiters);
         }
         for waiter in waiters {
-            complete(ctx, slot, waiter, Outcome::Failed(Failure::NoLeader));
+            complete(ctx, raft_group, waiter, Outcome::Failed(Failure::NoLeader));
         }
         let held = std::mem::take(&mut state.held);
         let for_sessions = std::mem::take(&mut state.held_for_sessions);
         let held = held.into_values().chain(for_sessions.into_values());
-        for (waiter, outcome) in held.flat_map(|held| held.answers) {
-            let outcome = waiter.told_by_follower(outcome);
-            complete(ctx, slot, waiter, outcome);
+        for (waiter, outcome) in held.flat_map(|held| held.results) {
+            let outcome = waiter.outcome_on_follower(outcome);
+            complete(ctx, raft_group, waiter, outcome);
         }
     }
 }
@@ -239,6 +247,6 @@ impl Batch {
     /// Adds a command that has no waiter.
     fn push(&mut self, command: Command) {
         self.commands.push(command);
-        self.waiters.push(Waiter::Nobody);
+        self.waiters.push(Waiter::Detached);
     }
 }

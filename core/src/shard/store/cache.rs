@@ -9,8 +9,8 @@ use crate::map::Map;
 
 /// Loaded values, and the waiters of values being loaded.
 #[derive(Debug)]
-pub(crate) struct Cache<K, V, W> {
-    entries: Map<K, Slotted<V, W>>,
+pub(crate) struct ClockCache<K, V, W> {
+    entries: Map<K, CacheEntry<V, W>>,
     size: usize,
     hand: usize,
     /// Whether the cache has been accessed since [`Self::take_used`].
@@ -18,7 +18,7 @@ pub(crate) struct Cache<K, V, W> {
 }
 
 #[derive(Debug)]
-enum Slotted<V, W> {
+enum CacheEntry<V, W> {
     Loading {
         waiters: Vec<W>,
         pinned: bool,
@@ -42,19 +42,19 @@ pub(crate) enum Found<'a, V> {
     Missing,
 }
 
-impl<K: Hash + Eq + Clone, V, W> Default for Cache<K, V, W> {
+impl<K: Hash + Eq + Clone, V, W> Default for ClockCache<K, V, W> {
     fn default() -> Self {
         Self { entries: Map::default(), size: 0, hand: 0, is_used: false }
     }
 }
 
-impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
+impl<K: Hash + Eq + Clone, V, W> ClockCache<K, V, W> {
     /// The value if it is loaded.
     pub(crate) fn get(&mut self, key: &(impl Hash + Equivalent<K>)) -> Option<&mut V> {
         self.is_used = true;
         match self.entries.get_mut(key)? {
-            Slotted::Loading { .. } => None,
-            Slotted::Ready { value, used, .. } => {
+            CacheEntry::Loading { .. } => None,
+            CacheEntry::Ready { value, used, .. } => {
                 *used = true;
                 Some(value)
             }
@@ -64,17 +64,17 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
     /// Returns the value, or queues a waiter for it. `waiter` is called only on a miss.
     pub(crate) fn get_or_wait(&mut self, key: &K, waiter: impl FnOnce() -> W) -> Found<'_, V> {
         self.is_used = true;
-        let Some(place) = self.entries.get_index_of(key) else {
+        let Some(index) = self.entries.get_index_of(key) else {
             let waiters = vec![waiter()];
-            self.entries.insert(key.clone(), Slotted::Loading { waiters, pinned: false });
+            self.entries.insert(key.clone(), CacheEntry::Loading { waiters, pinned: false });
             return Found::Missing;
         };
-        match self.entries.get_index_mut(place).map(|(_, entry)| entry) {
-            Some(Slotted::Ready { value, used, .. }) => {
+        match self.entries.get_index_mut(index).map(|(_, entry)| entry) {
+            Some(CacheEntry::Ready { value, used, .. }) => {
                 *used = true;
                 Found::Ready(value)
             }
-            Some(Slotted::Loading { waiters, .. }) => {
+            Some(CacheEntry::Loading { waiters, .. }) => {
                 waiters.push(waiter());
                 Found::Loading
             }
@@ -85,21 +85,23 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
     /// The number of waiters for the value.
     pub(crate) fn waiting_count(&self, key: &K) -> usize {
         match self.entries.get(key) {
-            Some(Slotted::Loading { waiters, .. }) => waiters.len(),
-            Some(Slotted::Ready { .. }) | None => 0,
+            Some(CacheEntry::Loading { waiters, .. }) => waiters.len(),
+            Some(CacheEntry::Ready { .. }) | None => 0,
         }
     }
 
     /// Whether the value is being loaded.
     pub(crate) fn is_loading(&self, key: &K) -> bool {
-        matches!(self.entries.get(key), Some(Slotted::Loading { .. }))
+        matches!(self.entries.get(key), Some(CacheEntry::Loading { .. }))
     }
 
     /// Pins or unpins a loaded or loading value. A pinned value is retained regardless of the size
     /// limit.
     pub(crate) fn pin(&mut self, key: &K, pin: bool) {
         match self.entries.get_mut(key) {
-            Some(Slotted::Loading { pinned, .. } | Slotted::Ready { pinned, .. }) => *pinned = pin,
+            Some(CacheEntry::Loading { pinned, .. } | CacheEntry::Ready { pinned, .. }) => {
+                *pinned = pin
+            }
             None => {}
         }
     }
@@ -107,10 +109,10 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
     /// Inserts a loaded value and returns its waiters.
     pub(crate) fn put(&mut self, key: &K, value: V, size: usize) -> Vec<W> {
         self.size += size;
-        let ready = Slotted::Ready { value: Box::new(value), size, used: false, pinned: false };
+        let ready = CacheEntry::Ready { value: Box::new(value), size, used: false, pinned: false };
         let (waiters, keep) = match self.entries.insert(key.clone(), ready) {
-            Some(Slotted::Loading { waiters, pinned }) => (waiters, pinned),
-            Some(Slotted::Ready { size, pinned, .. }) => {
+            Some(CacheEntry::Loading { waiters, pinned }) => (waiters, pinned),
+            Some(CacheEntry::Ready { size, pinned, .. }) => {
                 self.size -= size;
                 (Vec::new(), pinned)
             }
@@ -124,7 +126,7 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
 
     /// Recomputes a value's size.
     pub(crate) fn resize(&mut self, key: &K, size_of: impl Fn(&V) -> usize) {
-        if let Some(Slotted::Ready { value, size, .. }) = self.entries.get_mut(key) {
+        if let Some(CacheEntry::Ready { value, size, .. }) = self.entries.get_mut(key) {
             let new = size_of(value);
             self.size = self.size + new - *size;
             *size = new;
@@ -134,8 +136,8 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
     /// All loaded values.
     pub(crate) fn loaded_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         self.entries.iter_mut().filter_map(|(key, entry)| match entry {
-            Slotted::Ready { value, .. } => Some((key, &mut **value)),
-            Slotted::Loading { .. } => None,
+            CacheEntry::Ready { value, .. } => Some((key, &mut **value)),
+            CacheEntry::Loading { .. } => None,
         })
     }
 
@@ -144,34 +146,39 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
     pub(crate) fn forget(&mut self, matches: impl Fn(&K) -> bool, stale: impl Fn(&W) -> bool) {
         let mut freed = 0;
         self.entries.retain(|key, entry| match entry {
-            Slotted::Ready { size, .. } if matches(key) => {
+            CacheEntry::Ready { size, .. } if matches(key) => {
                 freed += *size;
                 false
             }
-            Slotted::Loading { waiters, pinned } if matches(key) => {
+            CacheEntry::Loading { waiters, pinned } if matches(key) => {
                 waiters.retain(|waiter| !stale(waiter));
                 *pinned = false;
                 true
             }
-            Slotted::Ready { .. } | Slotted::Loading { .. } => true,
+            CacheEntry::Ready { .. } | CacheEntry::Loading { .. } => true,
         });
         self.size -= freed;
     }
 
     /// Evicts values not used recently until the cache fits `size_max` (CLOCK), skipping pinned and
     /// `needed` ones. With `is_idle`, also frees the map's spare capacity.
-    pub(crate) fn shrink(&mut self, size_max: usize, rests: bool, needed: impl Fn(&K, &V) -> bool) {
-        let mut looked_at = 0;
+    pub(crate) fn shrink(
+        &mut self,
+        size_max: usize,
+        is_idle: bool,
+        needed: impl Fn(&K, &V) -> bool,
+    ) {
+        let mut visited = 0;
         // One pass clears reference bits, one evicts, and a third covers entries that moved behind
         // the hand.
-        let looks_max = 3 * self.entries.len();
-        while self.size > size_max && looked_at < looks_max {
-            looked_at += 1;
+        let visits_max = 3 * self.entries.len();
+        while self.size > size_max && visited < visits_max {
+            visited += 1;
             if self.hand >= self.entries.len() {
                 self.hand = 0;
             }
             let evicted = match self.entries.get_index_mut(self.hand) {
-                Some((key, Slotted::Ready { value, size, used, pinned: false }))
+                Some((key, CacheEntry::Ready { value, size, used, pinned: false }))
                     if !needed(key, value) =>
                 {
                     if std::mem::take(used) {
@@ -180,7 +187,7 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
                         Some(*size)
                     }
                 }
-                Some((_, Slotted::Ready { .. } | Slotted::Loading { .. })) | None => None,
+                Some((_, CacheEntry::Ready { .. } | CacheEntry::Loading { .. })) | None => None,
             };
             if let Some(size) = evicted {
                 // The newest entry fills the gap, and the hand skips it.
@@ -189,7 +196,7 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
             }
             self.hand += 1;
         }
-        if rests {
+        if is_idle {
             self.entries.shrink_to_fit();
         }
     }
@@ -215,8 +222,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_who_wait_are_called_once_and_in_order() {
-        let mut cache: Cache<u8, u8, u8> = Cache::default();
+    fn waiters_are_returned_once_in_order() {
+        let mut cache: ClockCache<u8, u8, u8> = ClockCache::default();
         assert!(matches!(cache.get_or_wait(&1, || 10), Found::Missing));
         assert!(matches!(cache.get_or_wait(&1, || 11), Found::Loading));
         assert_eq!(cache.put(&1, 7, 1), vec![10, 11]);
@@ -224,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_holds_and_what_is_used_stays() {
-        let mut cache: Cache<u32, u32, ()> = Cache::default();
+    fn eviction_respects_limit_and_keeps_used_values() {
+        let mut cache: ClockCache<u32, u32, ()> = ClockCache::default();
         for n in 0..100 {
             cache.put(&n, n, 10);
             cache.get(&0);
@@ -238,8 +245,8 @@ mod tests {
     }
 
     #[test]
-    fn pinned_and_needed_values_stay_over_the_bound() {
-        let mut cache: Cache<u32, u32, ()> = Cache::default();
+    fn pinned_and_needed_values_are_not_evicted() {
+        let mut cache: ClockCache<u32, u32, ()> = ClockCache::default();
         cache.get_or_wait(&3, || ());
         cache.pin(&3, true);
         for n in 1..=3 {
@@ -254,8 +261,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_on_its_way_keeps_only_waiters_that_are_not_stale() {
-        let mut cache: Cache<u8, u8, u8> = Cache::default();
+    fn forgetting_a_load_drops_stale_waiters() {
+        let mut cache: ClockCache<u8, u8, u8> = ClockCache::default();
         cache.get_or_wait(&1, || 10);
         cache.get_or_wait(&1, || 11);
         cache.pin(&1, true);

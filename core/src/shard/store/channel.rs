@@ -8,11 +8,11 @@ use super::cursors::MissingCursors;
 use crate::{
     channel_info::{ChannelInfo, List, ListChange, kind},
     code::Code,
-    envelope::{Epoch, Part, Plan, SendTask, Uids},
-    id::{COMMAND_SUFFIX, ChannelId, Name, SYSTEM_UID, SlotId, pair_of},
+    envelope::{DeliveryPlan, Epoch, Part, SendTask, Uids},
+    id::{COMMAND_SUFFIX, ChannelId, Name, RaftGroupId, SYSTEM_UID, pair_of},
     map::{Map, Set},
     members::{Difference, MemberSet},
-    row::{ChannelRows, Dated, Row, Times},
+    row::{ChannelRows, Row, TimeIndexed, Timestamps},
     settings::Settings,
     shard::flow::UNKNOWN_RECIPIENTS,
 };
@@ -29,11 +29,11 @@ pub(crate) struct Channel {
     /// `None` if the channel was never created; the default flags then apply.
     pub(crate) info: Option<ChannelInfo>,
     /// When the flags were set.
-    times: Times,
+    times: Timestamps,
     pub(crate) last_seq: u64,
     lists: Option<Box<Lists>>,
     /// Recipients by Raft group; built on demand.
-    plan: Option<Plan>,
+    plan: Option<DeliveryPlan>,
     /// Sends waiting for a remote lookup, and those behind them, in submission order.
     gate: VecDeque<Gated>,
     /// The recipients without a command cursor; `None` until first needed.
@@ -57,11 +57,11 @@ pub(crate) struct Gated {
     pub(crate) task: Arc<SendTask>,
     pub(crate) epoch: Epoch,
     /// The ID of the remote lookup that it waits for.
-    pub(crate) question: Option<u64>,
+    pub(crate) lookup: Option<u64>,
     /// `None` until the send is decided.
     pub(crate) verdict: Option<Code>,
     /// Whether the message's entry must create the sender's command cursor.
-    pub(crate) opens_sender: bool,
+    pub(crate) creates_sender_cursor: bool,
 }
 
 impl Channel {
@@ -112,10 +112,8 @@ impl Channel {
     }
 
     /// Whether the last send at the gate is still waiting for this lookup.
-    pub(crate) fn last_waits_for(&self, question: u64) -> bool {
-        self.gate
-            .back()
-            .is_some_and(|last| last.question == Some(question) && last.verdict.is_none())
+    pub(crate) fn last_waits_for(&self, lookup: u64) -> bool {
+        self.gate.back().is_some_and(|last| last.lookup == Some(lookup) && last.verdict.is_none())
     }
 
     /// Queues a send that needs a lookup, or follows one that does.
@@ -131,15 +129,15 @@ impl Channel {
     /// Applies a lookup's result. Returns the decided sends at the front of the gate, in order.
     pub(crate) fn decide_gated(
         &mut self,
-        question: u64,
+        lookup: u64,
         code: Code,
-        opens_sender: bool,
+        creates_sender_cursor: bool,
     ) -> Vec<Gated> {
         let mut decided = Vec::new();
-        let waits = |gated: &&mut Gated| gated.question == Some(question);
+        let waits = |gated: &&mut Gated| gated.lookup == Some(lookup);
         for gated in self.gate.iter_mut().skip_while(|gated| !waits(gated)).take_while(waits) {
             gated.verdict = Some(code);
-            gated.opens_sender = opens_sender;
+            gated.creates_sender_cursor = creates_sender_cursor;
         }
         while self.gate.front().is_some_and(|gated| gated.verdict.is_some()) {
             decided.extend(self.gate.pop_front());
@@ -156,10 +154,10 @@ impl Channel {
 
     pub(crate) fn set_info(&mut self, info: ChannelInfo, time_ms: i64, rows: &mut Vec<Row>) {
         let channel = self.id.clone();
-        let times = self.times.write(&[&[channel.kind], channel.id.as_bytes()], time_ms);
+        let times = self.times.touch(&[&[channel.kind], channel.id.as_bytes()], time_ms);
         if self.times.created_ns == 0 {
-            let what = Dated::Channel(channel.clone());
-            rows.push(Row::Dated { what, created_ns: times.created_ns });
+            let target = TimeIndexed::Channel(channel.clone());
+            rows.push(Row::TimeIndex { target, created_ns: times.created_ns });
         }
         (self.info, self.times) = (Some(info), times);
         rows.push(Row::Info { channel, info, times });
@@ -184,7 +182,7 @@ impl Channel {
     /// The uids that a change removes from and adds to a list, deduplicated and sorted for
     /// determinism. Named uids are removed or denied whether or not they are listed; existing
     /// members are not added again.
-    pub(crate) fn moves(
+    pub(crate) fn list_diff(
         &self,
         list: List,
         change: ListChange,
@@ -192,22 +190,22 @@ impl Channel {
     ) -> (Vec<Name>, Vec<Name>) {
         let named: Set<&Name> = uids.iter().collect();
         let listed = || self.list(list).into_iter().flat_map(Map::keys);
-        let mut gone: Vec<Name> = match change {
+        let mut removed: Vec<Name> = match change {
             ListChange::Add => Vec::new(),
             ListChange::Remove => named.iter().copied().cloned().collect(),
             ListChange::Set => listed().filter(|uid| !named.contains(uid)).cloned().collect(),
             ListChange::Clear => listed().cloned().collect(),
         };
-        let mut come: Vec<Name> = match change {
+        let mut added: Vec<Name> = match change {
             ListChange::Add | ListChange::Set => {
                 let is_new = |uid: &&&Name| list != List::Members || !self.has(list, uid);
                 named.iter().filter(is_new).copied().cloned().collect()
             }
             ListChange::Remove | ListChange::Clear => Vec::new(),
         };
-        gone.sort_unstable();
-        come.sort_unstable();
-        (gone, come)
+        removed.sort_unstable();
+        added.sort_unstable();
+        (removed, added)
     }
 
     pub(crate) fn change_list(
@@ -322,25 +320,27 @@ impl Channel {
     }
 
     /// The current recipients by Raft group. Plans returned earlier do not change.
-    pub(crate) fn plan(&mut self, settings: &Settings) -> Plan {
-        let slot_count = settings.slot_count;
+    pub(crate) fn plan(&mut self, settings: &Settings) -> DeliveryPlan {
+        let raft_group_count = settings.raft_group_count;
         let unplanned = self.lists.as_mut().map(|lists| std::mem::take(&mut lists.unplanned));
         let plan = match (&self.plan, unplanned.filter(|uids| !uids.is_empty())) {
             (Some(plan), None) => return plan.clone(),
-            (Some(plan), Some(uids)) => self.updated_plan(plan, uids, slot_count),
-            (None, _) if kind::is_pair(self.id.kind) => Part::plan(self.recipients(), slot_count),
+            (Some(plan), Some(uids)) => self.updated_plan(plan, uids, raft_group_count),
+            (None, _) if kind::is_pair(self.id.kind) => {
+                Part::plan(self.recipients(), raft_group_count)
+            }
             (None, _) => {
-                Part::member_plan(self.recipients(), slot_count, settings.inline_members_max)
+                Part::member_plan(self.recipients(), raft_group_count, settings.inline_members_max)
             }
         };
         self.plan.insert(plan).clone()
     }
 
     /// The next version of a plan of member sets, after these uids have joined or left.
-    fn updated_plan(&self, plan: &[Part], uids: Vec<Name>, slot_count: u16) -> Plan {
-        let mut changes: Map<SlotId, Difference> = Map::default();
+    fn updated_plan(&self, plan: &[Part], uids: Vec<Name>, raft_group_count: u16) -> DeliveryPlan {
+        let mut changes: Map<RaftGroupId, Difference> = Map::default();
         for uid in uids.into_iter().filter(|uid| &**uid != SYSTEM_UID && !uid.is_empty()) {
-            let change = changes.entry(SlotId::of(&uid, slot_count)).or_default();
+            let change = changes.entry(RaftGroupId::of(&uid, raft_group_count)).or_default();
             let is_given = self.id.kind == kind::TEMP && self.has(List::Recipients, &uid);
             if is_given || self.has_recipient(&uid) {
                 change.added.push(uid);
@@ -348,14 +348,16 @@ impl Channel {
                 change.removed.push(uid);
             }
         }
-        let mut sets: Map<SlotId, MemberSet> =
-            plan.iter().filter_map(|part| Some((part.slot, part.uids.as_set()?.clone()))).collect();
-        for (slot, change) in changes {
-            let set = sets.entry(slot).or_default();
+        let mut sets: Map<RaftGroupId, MemberSet> = plan
+            .iter()
+            .filter_map(|part| Some((part.raft_group, part.uids.as_set()?.clone())))
+            .collect();
+        for (raft_group, change) in changes {
+            let set = sets.entry(raft_group).or_default();
             *set = set.changed(change);
         }
         let sets = sets.into_iter().filter(|(_, set)| set.len() > 0);
-        sets.map(|(slot, set)| Part { slot, uids: Uids::Set(set) }).collect()
+        sets.map(|(raft_group, set)| Part { raft_group, uids: Uids::Set(set) }).collect()
     }
 }
 
@@ -364,7 +366,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_to_oneself_has_one_recipient() {
+    fn message_to_self_has_one_recipient() {
         let channel = Channel::new(ChannelId::new("u@u", kind::PERSON), ChannelRows::default());
         assert_eq!(channel.recipients(), vec![Name::from("u")]);
     }

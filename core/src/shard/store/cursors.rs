@@ -14,7 +14,7 @@ pub(crate) struct MissingCursors {
     missing: Set<Name>,
     /// The subset whose cursor was deferred to the entry of their own command message. That is
     /// tried only once.
-    left: Set<Name>,
+    deferred: Set<Name>,
     /// The subset whose cursor is being created, and that have remained members since.
     opening: Set<Name>,
 }
@@ -28,29 +28,29 @@ impl MissingCursors {
 
     /// Records a removed member.
     pub(crate) fn leave(&mut self, uid: &Name) {
-        for uids in [&mut self.missing, &mut self.left, &mut self.opening] {
+        for uids in [&mut self.missing, &mut self.deferred, &mut self.opening] {
             uids.swap_remove(uid);
         }
     }
 
     /// The approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
-        64 + 48 * (self.missing.len() + self.left.len() + self.opening.len())
+        64 + 48 * (self.missing.len() + self.deferred.len() + self.opening.len())
     }
 }
 
 /// The cursors that must exist before a command message is stored.
-pub(crate) struct Needed {
+pub(crate) struct NeededCursors {
     /// The users whose cursors must be created now.
     pub(crate) uids: Vec<Name>,
     /// Whether the message's entry creates the sender's cursor.
-    pub(crate) opens_sender: bool,
+    pub(crate) creates_sender_cursor: bool,
 }
 
 impl Channel {
     /// The cursors needed for a command message from `sender`, sorted and limited to one entry's
     /// worth.
-    pub(crate) fn needed_cursors(&mut self, sender: &Name) -> Needed {
+    pub(crate) fn needed_cursors(&mut self, sender: &Name) -> NeededCursors {
         let cursors = if let Some(cursors) = &mut self.missing_cursors {
             cursors
         } else {
@@ -58,9 +58,11 @@ impl Channel {
             self.missing_cursors
                 .insert(Box::new(MissingCursors { missing, ..MissingCursors::default() }))
         };
-        let opens_sender = cursors.missing.contains(sender) && cursors.left.insert(sender.clone());
-        let missing = cursors.missing.iter().filter(|uid| !(opens_sender && *uid == sender));
-        Needed { uids: next_batch(missing), opens_sender }
+        let creates_sender_cursor =
+            cursors.missing.contains(sender) && cursors.deferred.insert(sender.clone());
+        let missing =
+            cursors.missing.iter().filter(|uid| !(creates_sender_cursor && *uid == sender));
+        NeededCursors { uids: next_batch(missing), creates_sender_cursor }
     }
 
     /// Marks these users' cursors as being created.
@@ -71,7 +73,7 @@ impl Channel {
     }
 
     /// Whether cursors are being created.
-    pub(crate) fn makes_cursors(&self) -> bool {
+    pub(crate) fn is_creating_cursors(&self) -> bool {
         self.missing_cursors.as_ref().is_some_and(|cursors| !cursors.opening.is_empty())
     }
 
@@ -92,15 +94,15 @@ impl Channel {
 impl MissingCursors {
     /// The users that became recipients during cursor creation, limited to one entry's worth.
     pub(crate) fn late(&self) -> Vec<Name> {
-        if self.missing.len() <= self.left.len() {
+        if self.missing.len() <= self.deferred.len() {
             return Vec::new();
         }
-        next_batch(self.missing.iter().filter(|uid| !self.left.contains(*uid)))
+        next_batch(self.missing.iter().filter(|uid| !self.deferred.contains(*uid)))
     }
 
     /// Lets a replayed lookup defer the sender's cursor to the entry again.
-    pub(crate) fn ask_again(&mut self, sender: &Name) {
-        self.left.swap_remove(sender);
+    pub(crate) fn reset_deferred(&mut self, sender: &Name) {
+        self.deferred.swap_remove(sender);
     }
 }
 

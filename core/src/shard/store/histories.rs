@@ -3,9 +3,9 @@
 //!
 //! [`history`]: super::history
 
-use super::{Purpose, Store, Window, recents::Moment};
+use super::{ReadPurpose, SeqRange, StateCache, recents::HistoryVersion};
 use crate::{
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, Name, RaftGroupId},
     message::SharedMessage,
     request::Reply,
     row::{Read, Summary, SummaryQuery},
@@ -23,7 +23,7 @@ pub(crate) struct MessagesRead {
     /// Whether truncation keeps the start of the range rather than its end.
     from_start: bool,
     /// The channel and its version when the read began, if the read extends to the latest message.
-    end_of: Option<(ChannelId, Moment)>,
+    end_of: Option<(ChannelId, HistoryVersion)>,
 }
 
 /// An in-flight storage read of conversation summaries.
@@ -32,27 +32,32 @@ pub(crate) struct SummariesRead {
     pub(crate) caller: Caller,
     uid: Name,
     /// Each channel, its version, and whether only its position is needed.
-    channels: Vec<(ChannelId, Moment, bool)>,
+    channels: Vec<(ChannelId, HistoryVersion, bool)>,
 }
 
-impl Store {
+impl StateCache {
     /// Reads messages from the cache, falling back to storage.
     pub(crate) fn read_messages(
         &mut self,
         ctx: &mut Context,
         caller: Caller,
-        (channel, window): (ChannelId, Window),
+        (channel, window): (ChannelId, SeqRange),
     ) {
-        let Window { first, last, count_max, from_start } = window;
-        if let Some(messages) = self.recents.messages(&channel, window) {
+        let SeqRange { first, last, count_max, from_start } = window;
+        if let Some(messages) = self.history.messages(&channel, window) {
             return reply_messages(ctx, caller, messages, from_start);
         }
         let goes_to_end =
-            !from_start && last >= self.recents.last_seq(&channel).unwrap_or(u64::MAX);
-        let end_of = goes_to_end.then(|| (channel.clone(), self.recents.moment(&channel)));
-        let slot = channel.slot(ctx.settings.slot_count);
+            !from_start && last >= self.history.last_seq(&channel).unwrap_or(u64::MAX);
+        let end_of = goes_to_end.then(|| (channel.clone(), self.history.version(&channel)));
+        let raft_group = channel.raft_group(ctx.settings.raft_group_count);
         let read = Read::Messages { channel, first, last, count_max, from_start };
-        self.read(ctx, slot, read, Purpose::Messages(MessagesRead { caller, from_start, end_of }));
+        self.read(
+            ctx,
+            raft_group,
+            read,
+            ReadPurpose::Messages(MessagesRead { caller, from_start, end_of }),
+        );
     }
 
     pub(crate) fn on_messages(
@@ -62,8 +67,8 @@ impl Store {
         messages: Vec<SharedMessage>,
     ) {
         let MessagesRead { caller, from_start, end_of } = read;
-        if let Some((channel, asked)) = end_of {
-            self.recents.keep_messages(&channel, asked, &messages);
+        if let Some((channel, version)) = end_of {
+            self.history.insert_messages(&channel, version, &messages);
         }
         reply_messages(ctx, caller, messages, from_start);
     }
@@ -73,22 +78,22 @@ impl Store {
         &mut self,
         ctx: &mut Context,
         caller: Caller,
-        (slot, uid, items): (SlotId, Name, Vec<SummaryQuery>),
+        (raft_group, uid, items): (RaftGroupId, Name, Vec<SummaryQuery>),
     ) {
-        let known = items.iter().map(|item| self.recents.summary(&uid, item)).collect();
+        let known = items.iter().map(|item| self.history.summary(&uid, item)).collect();
         if let Some(summaries) = known {
-            let places = items.iter().map(SummaryQuery::wants_place_only);
-            return reply_summaries(ctx, caller, summaries, places);
+            let position_only = items.iter().map(SummaryQuery::is_metadata_only);
+            return reply_summaries(ctx, caller, summaries, position_only);
         }
-        let moment = |item: &SummaryQuery| {
+        let with_version = |item: &SummaryQuery| {
             let channel = item.channel.clone();
-            let asked = self.recents.moment(&channel);
-            (channel, asked, item.wants_place_only())
+            let version = self.history.version(&channel);
+            (channel, version, item.is_metadata_only())
         };
-        let channels = items.iter().map(moment).collect();
+        let channels = items.iter().map(with_version).collect();
         let read = SummariesRead { caller, uid: uid.clone(), channels };
-        let purpose = Purpose::Summaries(read);
-        self.read(ctx, slot, Read::Summaries { uid, items }, purpose);
+        let purpose = ReadPurpose::Summaries(read);
+        self.read(ctx, raft_group, Read::Summaries { uid, items }, purpose);
     }
 
     pub(crate) fn on_summaries(
@@ -98,39 +103,49 @@ impl Store {
         summaries: Vec<Summary>,
     ) {
         let SummariesRead { caller, uid, channels } = read;
-        for ((channel, asked, is_place), summary) in channels.iter().zip(&summaries) {
+        for ((channel, version, is_position_only), summary) in channels.iter().zip(&summaries) {
             // A position-only read may omit payloads, which other readers of the cache need.
             let has_contents = || summary.recents.iter().all(|m| !m.payload.is_empty());
-            if !is_place || has_contents() {
-                self.recents.keep_summary(channel, *asked, (!is_place).then_some(&uid), summary);
+            if !is_position_only || has_contents() {
+                self.history.insert_summary(
+                    channel,
+                    *version,
+                    (!is_position_only).then_some(&uid),
+                    summary,
+                );
             }
         }
-        reply_summaries(ctx, caller, summaries, channels.iter().map(|(_, _, is_place)| *is_place));
+        reply_summaries(
+            ctx,
+            caller,
+            summaries,
+            channels.iter().map(|(_, _, is_position_only)| *is_position_only),
+        );
     }
 
     /// Replies with the cached conversation summaries of the channels that this shard leads.
-    pub(crate) fn known_summaries(
+    pub(crate) fn cached_summaries(
         &mut self,
         ctx: &mut Context,
         caller: Caller,
         (uid, items): (&Name, &[SummaryQuery]),
     ) {
-        let is_near = caller.from.node == ctx.settings.node;
-        let mut left = if is_near { usize::MAX } else { REPLY_SIZE_MAX };
-        let slot_count = ctx.settings.slot_count;
+        let is_local = caller.from.node == ctx.settings.node;
+        let mut left = if is_local { usize::MAX } else { REPLY_SIZE_MAX };
+        let raft_group_count = ctx.settings.raft_group_count;
         let mut known = |item: &SummaryQuery| {
-            if !ctx.leads_now(item.channel.slot(slot_count)) {
+            if !ctx.has_lease(item.channel.raft_group(raft_group_count)) {
                 return None;
             }
-            let mut summary = self.recents.summary(uid, item)?;
-            if !is_near && item.wants_place_only() {
-                summary.leave_out_contents();
+            let mut summary = self.history.summary(uid, item)?;
+            if !is_local && item.is_metadata_only() {
+                summary.strip_payloads();
             }
             left = left.checked_sub(content_size(&summary.recents))?;
             Some(summary)
         };
         let summaries = items.iter().map(&mut known).collect();
-        ctx.reply(caller, Reply::KnownSummaries(summaries));
+        ctx.reply(caller, Reply::CachedSummaries(summaries));
     }
 }
 
@@ -166,11 +181,11 @@ pub(crate) fn reply_found(
         });
         if let Some(beyond) = beyond {
             let mut seen = 0;
-            let place = found.iter().position(|message| {
+            let index = found.iter().position(|message| {
                 seen += usize::from(message.is_some());
                 seen > beyond.max(1)
             });
-            found.truncate(place.unwrap_or(found.len()));
+            found.truncate(index.unwrap_or(found.len()));
         }
     }
     ctx.reply(caller, Reply::Found(found));
@@ -182,13 +197,13 @@ fn reply_summaries(
     ctx: &mut Context,
     caller: Caller,
     mut summaries: Vec<Summary>,
-    are_places: impl Iterator<Item = bool>,
+    position_only: impl Iterator<Item = bool>,
 ) {
     if caller.from.node != ctx.settings.node {
         let mut left = REPLY_SIZE_MAX;
-        for (summary, is_place) in summaries.iter_mut().zip(are_places) {
-            if is_place {
-                summary.leave_out_contents();
+        for (summary, is_position_only) in summaries.iter_mut().zip(position_only) {
+            if is_position_only {
+                summary.strip_payloads();
             }
             match left.checked_sub(content_size(&summary.recents)) {
                 Some(rest) => left = rest,

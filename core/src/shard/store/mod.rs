@@ -15,9 +15,9 @@ pub(crate) mod user;
 use std::{collections::VecDeque, sync::Arc};
 
 use self::{
-    cache::{Cache, Found},
+    cache::{ClockCache, Found},
     histories::{MessagesRead, SummariesRead},
-    recents::Recents,
+    recents::HistoryCache,
     stream::Stream,
     user::User,
 };
@@ -26,7 +26,7 @@ use crate::{
     channel_info::kind,
     effect::{Effect, ReadId},
     envelope::{Epoch, SendTask},
-    id::{ChannelId, ChannelRef, Name, SlotId},
+    id::{ChannelId, ChannelRef, Name, RaftGroupId},
     map::Map,
     message::SharedMessage,
     row::{Read, Rows},
@@ -35,49 +35,49 @@ use crate::{
 
 pub(crate) use self::{
     channel::{Channel, Gated},
-    cursors::Needed,
+    cursors::NeededCursors,
     histories::reply_found,
-    tail::Window,
+    tail::SeqRange,
 };
 
 /// The delay before a failed load is retried.
 const RETRY_READ_MS: u64 = 500;
 /// After this long without an access, each cache shrinks to [`IDLE_SIZE`] bytes.
-const REST_MS: u64 = 10_000;
-const REST_SIZE: usize = 256 << 10;
+const IDLE_MS: u64 = 10_000;
+const IDLE_SIZE: usize = 256 << 10;
 /// The maximum number of users per read, since other reads queue behind it.
 const USERS_PER_READ_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub(crate) struct Store {
-    channels: Cache<ChannelId, Channel, Task>,
-    users: Cache<Name, User, Task>,
-    streams: Cache<StreamKey, Stream, Task>,
-    recents: Recents,
+pub(crate) struct StateCache {
+    channels: ClockCache<ChannelId, Channel, Task>,
+    users: ClockCache<Name, User, Task>,
+    streams: ClockCache<StreamKey, Stream, Task>,
+    history: HistoryCache,
     reads: Reads,
     /// The time of the last access (`Now::mono_ms`), and whether the caches have been shrunk since.
     used_ms: u64,
-    is_resting: bool,
+    is_idle: bool,
 }
 
 /// In-flight storage reads.
 #[derive(Debug, Default)]
 struct Reads {
-    open: Map<ReadId, Purpose>,
+    open: Map<ReadId, ReadPurpose>,
     last: u64,
     /// Failed loads, with their retry times.
-    failed: VecDeque<(u64, Purpose)>,
+    failed: VecDeque<(u64, ReadPurpose)>,
 }
 
 /// The purpose of a state store read.
 #[derive(Debug)]
-pub(crate) enum Purpose {
+pub(crate) enum ReadPurpose {
     /// A channel for the cache.
     Channel(ChannelId),
     /// A user for the cache.
     User(Name),
     /// Several users of one Raft group for the cache.
-    Users(SlotId, Vec<Name>),
+    Users(RaftGroupId, Vec<Name>),
     /// A stream for the cache.
     Stream(StreamKey),
     /// Rows for a caller of the API.
@@ -87,9 +87,9 @@ pub(crate) enum Purpose {
     /// Summaries for a caller of the API.
     Summaries(SummariesRead),
     /// A Raft group's next webhook events, for one period of leadership.
-    Notices(SlotId, u64),
+    WebhookEvents(RaftGroupId, u64),
     /// A Raft group's oldest webhook events, for expiry.
-    OldNotices(SlotId, u64),
+    OldestWebhookEvents(RaftGroupId, u64),
 }
 
 /// The result of a read.
@@ -97,10 +97,10 @@ pub(crate) enum Loaded {
     /// A value was cached, and these tasks can resume.
     Woken(Vec<Task>),
     /// Rows that are not for the caches.
-    Rows(Purpose, Rows),
+    Rows(ReadPurpose, Rows),
 }
 
-impl Purpose {
+impl ReadPurpose {
     /// The caller of the API that waits for the rows.
     pub(crate) fn caller(&self) -> Option<Caller> {
         match self {
@@ -111,40 +111,50 @@ impl Purpose {
             | Self::User(_)
             | Self::Users(..)
             | Self::Stream(_)
-            | Self::Notices(..)
-            | Self::OldNotices(..) => None,
+            | Self::WebhookEvents(..)
+            | Self::OldestWebhookEvents(..) => None,
         }
     }
 }
 
 impl Reads {
-    fn begin(&mut self, ctx: &mut Context, slot: SlotId, read: Read, purpose: Purpose) {
+    fn begin(
+        &mut self,
+        ctx: &mut Context,
+        raft_group: RaftGroupId,
+        read: Read,
+        purpose: ReadPurpose,
+    ) {
         self.last += 1;
         let id = ReadId(self.last);
         self.open.insert(id, purpose);
-        ctx.out.effects.push(Effect::Read { id, slot, read });
+        ctx.out.effects.push(Effect::Read { id, raft_group, read });
     }
 
     /// Starts loading a channel, user or stream.
-    fn load(&mut self, ctx: &mut Context, purpose: Purpose) {
-        let slot_count = ctx.settings.slot_count;
-        let (slot, read) = match &purpose {
-            Purpose::Channel(id) => (id.slot(slot_count), Read::Channel(id.clone())),
-            Purpose::User(uid) => (ctx.slot_of(uid), Read::User(uid.clone())),
-            Purpose::Users(slot, uids) => (*slot, Read::Users(uids.clone())),
-            Purpose::Stream(key) => (key.slot(slot_count), Read::Stream(key.clone())),
+    fn load(&mut self, ctx: &mut Context, purpose: ReadPurpose) {
+        let raft_group_count = ctx.settings.raft_group_count;
+        let (raft_group, read) = match &purpose {
+            ReadPurpose::Channel(id) => {
+                (id.raft_group(raft_group_count), Read::Channel(id.clone()))
+            }
+            ReadPurpose::User(uid) => (ctx.raft_group_of(uid), Read::User(uid.clone())),
+            ReadPurpose::Users(raft_group, uids) => (*raft_group, Read::Users(uids.clone())),
+            ReadPurpose::Stream(key) => {
+                (key.raft_group(raft_group_count), Read::Stream(key.clone()))
+            }
             // These are never retried: their callers handle the result.
-            Purpose::Api(_)
-            | Purpose::Messages(_)
-            | Purpose::Summaries(_)
-            | Purpose::Notices(..)
-            | Purpose::OldNotices(..) => return,
+            ReadPurpose::Api(_)
+            | ReadPurpose::Messages(_)
+            | ReadPurpose::Summaries(_)
+            | ReadPurpose::WebhookEvents(..)
+            | ReadPurpose::OldestWebhookEvents(..) => return,
         };
-        self.begin(ctx, slot, read, purpose);
+        self.begin(ctx, raft_group, read, purpose);
     }
 }
 
-impl Store {
+impl StateCache {
     // ---- cache access ----
 
     /// Returns a cached channel. On a miss, loads it and then runs `waiting`.
@@ -157,7 +167,7 @@ impl Store {
         match self.channels.get_or_wait(id, waiting) {
             Found::Ready(channel) => return Some(channel),
             Found::Loading => {}
-            Found::Missing => self.reads.load(ctx, Purpose::Channel(id.clone())),
+            Found::Missing => self.reads.load(ctx, ReadPurpose::Channel(id.clone())),
         }
         None
     }
@@ -172,7 +182,7 @@ impl Store {
         match self.users.get_or_wait(uid, waiting) {
             Found::Ready(user) => return Some(user),
             Found::Loading => {}
-            Found::Missing => self.reads.load(ctx, Purpose::User(uid.clone())),
+            Found::Missing => self.reads.load(ctx, ReadPurpose::User(uid.clone())),
         }
         None
     }
@@ -182,20 +192,20 @@ impl Store {
     pub(crate) fn missing_users<'a>(
         &mut self,
         ctx: &mut Context,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         uids: impl Iterator<Item = &'a Name>,
         waiting: impl Fn() -> Task,
     ) -> usize {
-        let (mut missing, mut unread) = (0, Vec::new());
+        let (mut missing, mut to_load) = (0, Vec::new());
         for uid in uids {
             let found = self.users.get_or_wait(uid, &waiting);
             missing += usize::from(!matches!(found, Found::Ready(_)));
             if matches!(found, Found::Missing) {
-                unread.push(uid.clone());
+                to_load.push(uid.clone());
             }
         }
-        for part in unread.chunks(USERS_PER_READ_MAX) {
-            self.reads.load(ctx, Purpose::Users(slot, part.to_vec()));
+        for part in to_load.chunks(USERS_PER_READ_MAX) {
+            self.reads.load(ctx, ReadPurpose::Users(raft_group, part.to_vec()));
         }
         missing
     }
@@ -210,7 +220,7 @@ impl Store {
         match self.streams.get_or_wait(key, waiting) {
             Found::Ready(stream) => return Some(stream),
             Found::Loading => {}
-            Found::Missing => self.reads.load(ctx, Purpose::Stream(key.clone())),
+            Found::Missing => self.reads.load(ctx, ReadPurpose::Stream(key.clone())),
         }
         None
     }
@@ -280,19 +290,19 @@ impl Store {
     }
 
     /// Updates the history cache with a newly stored message.
-    pub(crate) fn note_message(&mut self, message: &SharedMessage) {
-        self.recents.push(message);
+    pub(crate) fn record_message(&mut self, message: &SharedMessage) {
+        self.history.push(message);
     }
 
     /// Removes the sends waiting at the gates of a Raft group's channels.
     pub(crate) fn take_gated(
         &mut self,
-        slot: SlotId,
-        slot_count: u16,
+        raft_group: RaftGroupId,
+        raft_group_count: u16,
     ) -> Vec<(Arc<SendTask>, Epoch)> {
-        let of_slot = |id: &ChannelId| id.slot(slot_count) == slot;
+        let of_raft_group = |id: &ChannelId| id.raft_group(raft_group_count) == raft_group;
         let channels = self.channels.loaded_mut();
-        let gated = channels.filter(|(id, channel)| channel.has_gated() && of_slot(id));
+        let gated = channels.filter(|(id, channel)| channel.has_gated() && of_raft_group(id));
         let gated = gated.flat_map(|(_, channel)| channel.take_gated());
         gated.map(|gated| (gated.task, gated.epoch)).collect()
     }
@@ -305,25 +315,31 @@ impl Store {
     // ---- storage reads ----
 
     /// Starts a read that bypasses the caches.
-    pub(crate) fn read(&mut self, ctx: &mut Context, slot: SlotId, read: Read, purpose: Purpose) {
-        self.reads.begin(ctx, slot, read, purpose);
+    pub(crate) fn read(
+        &mut self,
+        ctx: &mut Context,
+        raft_group: RaftGroupId,
+        read: Read,
+        purpose: ReadPurpose,
+    ) {
+        self.reads.begin(ctx, raft_group, read, purpose);
     }
 
     /// Handles the result of a read.
     pub(crate) fn on_rows(&mut self, ctx: &mut Context, id: ReadId, rows: Rows) -> Option<Loaded> {
         let purpose = self.reads.open.swap_remove(&id)?;
         let woken = match (purpose, rows) {
-            (Purpose::Channel(id), Rows::Channel(rows)) => {
+            (ReadPurpose::Channel(id), Rows::Channel(rows)) => {
                 let channel = Channel::new(id.clone(), rows);
                 let size = channel.size();
                 self.channels.put(&id, channel, size)
             }
-            (Purpose::User(uid), Rows::User(rows)) => {
+            (ReadPurpose::User(uid), Rows::User(rows)) => {
                 let user = User::new(uid.clone(), rows);
                 let size = user.size();
                 self.users.put(&uid, user, size)
             }
-            (Purpose::Users(_, uids), Rows::Users(rows)) => {
+            (ReadPurpose::Users(_, uids), Rows::Users(rows)) => {
                 let mut woken = Vec::new();
                 for (uid, rows) in uids.into_iter().zip(rows) {
                     let user = User::new(uid.clone(), rows);
@@ -332,29 +348,34 @@ impl Store {
                 }
                 woken
             }
-            (Purpose::Stream(key), Rows::Stream(rows)) => {
+            (ReadPurpose::Stream(key), Rows::Stream(rows)) => {
                 let stream = Stream::new(rows);
                 let size = stream.size();
                 self.streams.put(&key, stream, size)
             }
             (purpose, rows) => {
-                let what = match &purpose {
-                    Purpose::Channel(id) => format!("channel={:?}", id.id),
-                    Purpose::User(uid) => format!("uid={uid:?}"),
-                    Purpose::Users(slot, _) => format!("raft_group={}", slot.0),
-                    Purpose::Stream(key) => format!("stream_channel={:?}", key.channel.id),
-                    Purpose::Api(_)
-                    | Purpose::Messages(_)
-                    | Purpose::Summaries(_)
-                    | Purpose::Notices(..)
-                    | Purpose::OldNotices(..) => return Some(Loaded::Rows(purpose, rows)),
+                let subject = match &purpose {
+                    ReadPurpose::Channel(id) => format!("channel={:?}", id.id),
+                    ReadPurpose::User(uid) => format!("uid={uid:?}"),
+                    ReadPurpose::Users(raft_group, _) => format!("raft_group={}", raft_group.0),
+                    ReadPurpose::Stream(key) => format!("stream_channel={:?}", key.channel.id),
+                    ReadPurpose::Api(_)
+                    | ReadPurpose::Messages(_)
+                    | ReadPurpose::Summaries(_)
+                    | ReadPurpose::WebhookEvents(..)
+                    | ReadPurpose::OldestWebhookEvents(..) => {
+                        return Some(Loaded::Rows(purpose, rows));
+                    }
                 };
-                ctx.warn(format!("storage read failed; retrying {what} error={:?}", failure_of(&rows)));
+                ctx.warn(format!(
+                    "storage read failed; retrying {subject} error={:?}",
+                    failure_of(&rows)
+                ));
                 // Back off, so that a failing store is not retried in a tight loop.
                 let due_ms = ctx.now.mono_ms + RETRY_READ_MS;
-                if let Purpose::Users(_, uids) = purpose {
+                if let ReadPurpose::Users(_, uids) = purpose {
                     // Retry individually, so that one unreadable user does not block the others.
-                    let each = uids.into_iter().map(|uid| (due_ms, Purpose::User(uid)));
+                    let each = uids.into_iter().map(|uid| (due_ms, ReadPurpose::User(uid)));
                     self.reads.failed.extend(each);
                 } else {
                     self.reads.failed.push_back((due_ms, purpose));
@@ -381,26 +402,26 @@ impl Store {
 
     /// Invalidates a Raft group whose state has been replaced. In-flight loads are restarted, and
     /// their stale results are ignored.
-    pub(crate) fn forget_slot(&mut self, ctx: &mut Context, slot: SlotId) {
-        let slot_count = ctx.settings.slot_count;
+    pub(crate) fn forget_raft_group(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        let raft_group_count = ctx.settings.raft_group_count;
         // The new state already includes the entry that was waiting.
         let stale = |task: &Task| matches!(task, Task::RowForApply { .. });
-        self.channels.forget(|channel| channel.slot(slot_count) == slot, stale);
-        self.users.forget(|uid| SlotId::of(uid, slot_count) == slot, stale);
-        self.streams.forget(|stream| stream.slot(slot_count) == slot, stale);
-        self.recents.forget(|channel| channel.slot(slot_count) == slot);
-        let of_slot = |purpose: &Purpose| match purpose {
-            Purpose::Channel(channel) => channel.slot(slot_count) == slot,
-            Purpose::User(uid) => SlotId::of(uid, slot_count) == slot,
-            Purpose::Users(of, _) => *of == slot,
-            Purpose::Stream(stream) => stream.slot(slot_count) == slot,
-            Purpose::Api(_)
-            | Purpose::Messages(_)
-            | Purpose::Summaries(_)
-            | Purpose::Notices(..)
-            | Purpose::OldNotices(..) => false,
+        self.channels.forget(|channel| channel.raft_group(raft_group_count) == raft_group, stale);
+        self.users.forget(|uid| RaftGroupId::of(uid, raft_group_count) == raft_group, stale);
+        self.streams.forget(|stream| stream.raft_group(raft_group_count) == raft_group, stale);
+        self.history.forget(|channel| channel.raft_group(raft_group_count) == raft_group);
+        let of_raft_group = |purpose: &ReadPurpose| match purpose {
+            ReadPurpose::Channel(channel) => channel.raft_group(raft_group_count) == raft_group,
+            ReadPurpose::User(uid) => RaftGroupId::of(uid, raft_group_count) == raft_group,
+            ReadPurpose::Users(of, _) => *of == raft_group,
+            ReadPurpose::Stream(stream) => stream.raft_group(raft_group_count) == raft_group,
+            ReadPurpose::Api(_)
+            | ReadPurpose::Messages(_)
+            | ReadPurpose::Summaries(_)
+            | ReadPurpose::WebhookEvents(..)
+            | ReadPurpose::OldestWebhookEvents(..) => false,
         };
-        let old = self.reads.open.iter().filter(|(_, purpose)| of_slot(purpose));
+        let old = self.reads.open.iter().filter(|(_, purpose)| of_raft_group(purpose));
         for id in old.map(|(id, _)| *id).collect::<Vec<ReadId>>() {
             if let Some(purpose) = self.reads.open.swap_remove(&id) {
                 self.reads.load(ctx, purpose);
@@ -420,34 +441,34 @@ impl Store {
             self.channels.take_used(),
             self.users.take_used(),
             self.streams.take_used(),
-            self.recents.take_used(),
+            self.history.take_used(),
         ];
         if used.contains(&true) {
-            (self.used_ms, self.is_resting) = (ctx.now.mono_ms, false);
+            (self.used_ms, self.is_idle) = (ctx.now.mono_ms, false);
         }
-        let rests = self.rests_at_ms().is_some_and(|at| at <= ctx.now.mono_ms);
+        let is_idle = self.idle_at_ms().is_some_and(|at| at <= ctx.now.mono_ms);
         let size_max = ctx.settings.cache_size_max;
-        let share = |size: usize| if rests { size.min(REST_SIZE) } else { size };
+        let share = |size: usize| if is_idle { size.min(IDLE_SIZE) } else { size };
         let is_needed = |id: &ChannelId, channel: &Channel| {
-            ctx.flow.has_waiting(id) || channel.has_gated() || channel.makes_cursors()
+            ctx.flow.has_waiting(id) || channel.has_gated() || channel.is_creating_cursors()
         };
-        self.channels.shrink(share(size_max / 2), rests, is_needed);
+        self.channels.shrink(share(size_max / 2), is_idle, is_needed);
         let channels = &self.channels;
         let logs_in =
             |uid: &Name, _: &User| channels.is_loading(&ChannelId::new(uid.clone(), kind::PERSON));
-        self.users.shrink(share(size_max / 2), rests, logs_in);
+        self.users.shrink(share(size_max / 2), is_idle, logs_in);
         // Streams in use are pinned.
-        self.streams.shrink(share(size_max / 8), rests, |_, _| false);
-        self.recents.shrink(share(size_max / 4), rests);
-        self.is_resting |= rests;
+        self.streams.shrink(share(size_max / 8), is_idle, |_, _| false);
+        self.history.shrink(share(size_max / 4), is_idle);
+        self.is_idle |= is_idle;
     }
 
     /// The time at which the caches become idle and are shrunk.
-    pub(crate) fn rests_at_ms(&self) -> Option<u64> {
+    pub(crate) fn idle_at_ms(&self) -> Option<u64> {
         let rows = self.channels.size().max(self.users.size()).max(self.streams.size());
-        let size = rows.max(self.recents.size());
-        let much = size > REST_SIZE;
-        (much && !self.is_resting).then_some(self.used_ms + REST_MS)
+        let size = rows.max(self.history.size());
+        let is_large = size > IDLE_SIZE;
+        (is_large && !self.is_idle).then_some(self.used_ms + IDLE_MS)
     }
 }
 
@@ -463,6 +484,6 @@ fn failure_of(rows: &Rows) -> &str {
         | Rows::Stream(_)
         | Rows::Scanned(_)
         | Rows::Streams(_)
-        | Rows::Notices(_) => "unexpected row type in read result",
+        | Rows::Webhooks(_) => "unexpected row type in read result",
     }
 }

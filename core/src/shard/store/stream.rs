@@ -16,12 +16,12 @@ mod lane;
 
 use std::collections::BTreeMap;
 
-use self::lane::{LaneState, Part, digest, row_of, size_of};
+use self::lane::{SubstreamState, TextPart, digest, row_of, size_of};
 use crate::{
     id::{ChannelId, Name, SYSTEM_UID},
     stream::{
-        CLAIM_MS, EventAction, EventPlace, Head, LANE_COUNT_MAX, Lane, LaneStatus,
-        PARTS_REMEMBERED, STREAM_SIZE_MAX, StreamAppend, StreamEvent, StreamPart, StreamRefusal,
+        CLAIM_TTL_MS, DEDUPE_PARTS, EventAck, EventAction, STREAM_SIZE_MAX, SUBSTREAM_COUNT_MAX,
+        StreamAppend, StreamError, StreamEvent, StreamHead, StreamPart, Substream, SubstreamStatus,
         TEXT_SIZE_MAX,
     },
 };
@@ -29,30 +29,30 @@ use crate::{
 /// A stream in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Stream {
-    pub(crate) head: Head,
+    pub(crate) head: StreamHead,
     head_changed: bool,
-    lanes: BTreeMap<Name, LaneState>,
+    substreams: BTreeMap<Name, SubstreamState>,
     /// Rows that are final and not yet written.
     pending: Vec<StreamPart>,
 }
 
 /// Whether and how an event is pushed to clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Push {
+pub(crate) enum PushMode {
     /// Not pushed: clients already have it.
     None,
     /// Pushed, ordered by this version.
     Next(u64),
     /// Pushed although nothing changed, as in WuKongIM v2.
-    Again,
+    Repeat,
 }
 
 /// The result of applying an event.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Applied {
-    pub(crate) place: EventPlace,
+    pub(crate) position: EventAck,
     pub(crate) message_id: i64,
-    pub(crate) push: Push,
+    pub(crate) push: PushMode,
 }
 
 impl Stream {
@@ -62,16 +62,16 @@ impl Stream {
         for row in rows {
             match row {
                 StreamPart::Head(head) => this.head = head,
-                StreamPart::Lane { key, lane } => {
-                    this.lanes.entry(key).or_default().lane = lane;
+                StreamPart::Substream { key, substream } => {
+                    this.substreams.entry(key).or_default().substream = substream;
                 }
                 StreamPart::Text { key, number, events, text } => {
-                    let parts = &mut this.lanes.entry(key).or_default().parts;
+                    let parts = &mut this.substreams.entry(key).or_default().parts;
                     if let Some(last) = parts.back_mut() {
                         last.text = String::new();
                     }
-                    parts.push_back(Part { number, events, text });
-                    if parts.len() > PARTS_REMEMBERED {
+                    parts.push_back(TextPart { number, events, text });
+                    if parts.len() > DEDUPE_PARTS {
                         parts.pop_front();
                     }
                 }
@@ -83,12 +83,12 @@ impl Stream {
 
     /// The approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
-        let of_lane = |(key, state): (&Name, &LaneState)| {
+        let substream_size = |(key, state): (&Name, &SubstreamState)| {
             let parts =
                 state.parts.iter().map(|part| 64 + 16 * part.events.len() + part.text.len());
-            256 + key.len() + state.lane.error.len() + parts.sum::<usize>()
+            256 + key.len() + state.substream.error.len() + parts.sum::<usize>()
         };
-        256 + self.head.from.len() + self.lanes.iter().map(of_lane).sum::<usize>()
+        256 + self.head.from.len() + self.substreams.iter().map(substream_size).sum::<usize>()
     }
 
     /// Links the stream to its stored message. The latest message with its client message number
@@ -104,7 +104,7 @@ impl Stream {
         let head = &mut self.head;
         let is_free = head.claimed_ms == 0
             || head.owner == *channel
-            || head.claimed_ms.saturating_add(CLAIM_MS) < ms;
+            || head.claimed_ms.saturating_add(CLAIM_TTL_MS) < ms;
         if !(is_free || replaces) {
             return;
         }
@@ -121,8 +121,8 @@ impl Stream {
         &mut self,
         event: &StreamEvent,
         time_ms: i64,
-    ) -> Result<Applied, StreamRefusal> {
-        self.take(event, None, time_ms)
+    ) -> Result<Applied, StreamError> {
+        self.apply_event(event, None, time_ms)
     }
 
     /// Applies an event from an entry of format 3 or later.
@@ -130,42 +130,43 @@ impl Stream {
         &mut self,
         append: &StreamAppend,
         time_ms: i64,
-    ) -> Result<Applied, StreamRefusal> {
-        self.take(&append.event, Some(append), time_ms)
+    ) -> Result<Applied, StreamError> {
+        self.apply_event(&append.event, Some(append), time_ms)
     }
 
-    fn take(
+    fn apply_event(
         &mut self,
         event: &StreamEvent,
         append: Option<&StreamAppend>,
         time_ms: i64,
-    ) -> Result<Applied, StreamRefusal> {
+    ) -> Result<Applied, StreamError> {
         let digest = digest(event);
         let is_delta = event.action.is_delta();
-        if let Some(state) = self.lanes.get(&event.lane) {
-            let again = match append {
-                Some(append) => state.has_again(append, digest),
-                None => state.has_any_again(event, digest),
+        if let Some(state) = self.substreams.get(&event.substream) {
+            let duplicate = match append {
+                Some(append) => state.check_duplicate(append, digest),
+                None => state.check_duplicate_legacy(event, digest),
             };
-            if let Some(push) = again {
-                let status = if is_delta { state.lane.status.name() } else { stored_status(state) };
-                return Ok(self.applied(event, state.lane.seq, status, push));
+            if let Some(push) = duplicate {
+                let status =
+                    if is_delta { state.substream.status.name() } else { stored_status(state) };
+                return Ok(self.applied(event, state.substream.seq, status, push));
             }
-            if state.lane.status.is_end() {
+            if state.substream.status.is_terminal() {
                 if is_delta {
-                    return Err(StreamRefusal::Closed);
+                    return Err(StreamError::Closed);
                 }
-                let Lane { seq, status, .. } = &state.lane;
-                return Ok(self.applied(event, *seq, status.name(), Push::Again));
+                let Substream { seq, status, .. } = &state.substream;
+                return Ok(self.applied(event, *seq, status.name(), PushMode::Repeat));
             }
-        } else if self.lanes.len() >= LANE_COUNT_MAX {
-            return Err(StreamRefusal::TooManyLanes);
+        } else if self.substreams.len() >= SUBSTREAM_COUNT_MAX {
+            return Err(StreamError::TooManySubstreams);
         }
-        let state = self.lanes.get(&event.lane);
-        let old = state.map_or_else(Lane::default, |state| state.lane.clone());
+        let state = self.substreams.get(&event.substream);
+        let old = state.map_or_else(Substream::default, |state| state.substream.clone());
         let size = size_after(self.head.size, &old, event, append)?;
         let head = &mut self.head;
-        let state = self.lanes.entry(event.lane.clone()).or_default();
+        let state = self.substreams.entry(event.substream.clone()).or_default();
         (head.size, self.head_changed) = (size, true);
         head.version += 1;
         if head.from.is_empty() {
@@ -179,27 +180,28 @@ impl Stream {
         }
         state.add_text(event, append, digest, &mut self.pending);
         state.add_content(event, append, &mut self.pending);
-        let lane = &mut state.lane;
+        let substream = &mut state.substream;
         if !is_delta {
             head.seq += 1;
-            lane.seq = head.seq;
-            lane.event_id = event.event_id.clone();
-            lane.event_type = event.kind.trim().to_lowercase().into();
-            lane.visibility = event.visibility.clone();
-            lane.occurred_ms = if event.occurred_ms == 0 { time_ms } else { event.occurred_ms };
+            substream.seq = head.seq;
+            substream.event_id = event.event_id.clone();
+            substream.event_type = event.kind.trim().to_lowercase().into();
+            substream.visibility = event.visibility.clone();
+            substream.occurred_ms =
+                if event.occurred_ms == 0 { time_ms } else { event.occurred_ms };
         }
-        let (seq, push) = (lane.seq, Push::Next(head.version));
-        let status = if is_delta { LaneStatus::Open.name() } else { stored_status(state) };
+        let (seq, push) = (substream.seq, PushMode::Next(head.version));
+        let status = if is_delta { SubstreamStatus::Open.name() } else { stored_status(state) };
         Ok(self.applied(event, seq, status, push))
     }
 
-    fn applied(&self, event: &StreamEvent, seq: u64, status: &str, push: Push) -> Applied {
+    fn applied(&self, event: &StreamEvent, seq: u64, status: &str, push: PushMode) -> Applied {
         let from = [&event.from, &self.head.from].into_iter().find(|from| !from.is_empty());
         let from = from.cloned().unwrap_or_else(|| SYSTEM_UID.into());
         let message_id =
             if event.message_id == 0 { self.head.message_id } else { event.message_id };
-        let place = EventPlace { seq, status: status.into(), from };
-        Applied { place, message_id, push }
+        let position = EventAck { seq, status: status.into(), from };
+        Applied { position, message_id, push }
     }
 
     /// Takes the rows changed since the last call.
@@ -208,10 +210,13 @@ impl Stream {
         if std::mem::take(&mut self.head_changed) {
             rows.push(StreamPart::Head(self.head.clone()));
         }
-        for (key, state) in &mut self.lanes {
+        for (key, state) in &mut self.substreams {
             if std::mem::take(&mut state.changed) {
                 rows.extend(state.parts.back().map(|part| row_of(key, part)));
-                rows.push(StreamPart::Lane { key: key.clone(), lane: state.lane.clone() });
+                rows.push(StreamPart::Substream {
+                    key: key.clone(),
+                    substream: state.substream.clone(),
+                });
             }
         }
         rows
@@ -219,43 +224,43 @@ impl Stream {
 }
 
 /// The status reported for a stored event; empty if the substream has not ended.
-fn stored_status(state: &LaneState) -> &'static str {
-    if state.lane.status.is_end() { state.lane.status.name() } else { "" }
+fn stored_status(state: &SubstreamState) -> &'static str {
+    if state.substream.status.is_terminal() { state.substream.status.name() } else { "" }
 }
 
 /// The stream's size after an event, or an error if it would exceed a limit.
 fn size_after(
     size: u64,
-    lane: &Lane,
+    substream: &Substream,
     event: &StreamEvent,
     append: Option<&StreamAppend>,
-) -> Result<u64, StreamRefusal> {
+) -> Result<u64, StreamError> {
     let payload = size_of(&event.payload);
     let (added, removed) = match &event.action {
         EventAction::Append(text) => {
             let added = size_of(text.as_bytes());
-            if lane.text_size + added > TEXT_SIZE_MAX {
-                return Err(StreamRefusal::TooLarge);
+            if substream.text_size + added > TEXT_SIZE_MAX {
+                return Err(StreamError::TooLarge);
             }
             (added, 0)
         }
-        EventAction::Replace => (payload, lane.live_size),
+        EventAction::Replace => (payload, substream.live_size),
         EventAction::Snapshot => match append {
             Some(append) => {
                 let text = append.text.as_ref().map_or(0, |text| size_of(text.as_bytes()));
-                (payload + text, lane.text_size + lane.live_size + lane.stored_size)
+                (payload + text, substream.text_size + substream.live_size + substream.stored_size)
             }
-            None => (payload, lane.stored_size),
+            None => (payload, substream.stored_size),
         },
         EventAction::End { snapshot: Some(json), .. }
-            if lane.text_size == 0 && lane.live_size == 0 =>
+            if substream.text_size == 0 && substream.live_size == 0 =>
         {
-            (size_of(json), lane.stored_size)
+            (size_of(json), substream.stored_size)
         }
         EventAction::End { .. } | EventAction::Note => (0, 0),
     };
     let size = size.saturating_sub(removed).saturating_add(added);
-    if added > 0 && size > STREAM_SIZE_MAX { Err(StreamRefusal::TooLarge) } else { Ok(size) }
+    if added > 0 && size > STREAM_SIZE_MAX { Err(StreamError::TooLarge) } else { Ok(size) }
 }
 
 #[cfg(test)]

@@ -18,17 +18,17 @@ pub(crate) struct Tail {
 /// A requested range of seqs, `first..=last`, limited to `count_max`: the lowest if `from_start`,
 /// otherwise the highest.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Window {
+pub(crate) struct SeqRange {
     pub(crate) first: u64,
     pub(crate) last: u64,
     pub(crate) count_max: usize,
     pub(crate) from_start: bool,
 }
 
-impl Window {
+impl SeqRange {
     /// The lowest and highest seq of the result, given the channel's last seq; `None` if the result
     /// is empty.
-    pub(crate) fn ends(self, last_seq: u64) -> Option<(u64, u64)> {
+    pub(crate) fn resolve(self, last_seq: u64) -> Option<(u64, u64)> {
         let high = self.last.min(last_seq);
         let more = u64::try_from(self.count_max).unwrap_or(u64::MAX).checked_sub(1)?;
         let first = self.first.max(1);
@@ -116,9 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_a_window_are_those_of_the_answer() {
+    fn seq_range_resolves_to_result_bounds() {
         let ends = |first, last, count_max, from_start, last_seq| {
-            Window { first, last, count_max, from_start }.ends(last_seq)
+            SeqRange { first, last, count_max, from_start }.resolve(last_seq)
         };
         assert_eq!(ends(1, u64::MAX, 3, false, 9), Some((7, 9)));
         assert_eq!(ends(0, u64::MAX, 3, true, 9), Some((1, 3)));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_all_here_is_not_given() {
+    fn partially_cached_range_is_a_miss() {
         let all: Vec<SharedMessage> = (11..=20).map(|seq| message(seq, 10)).collect();
         let mut tail = Tail::of(all.iter());
         assert_eq!(seqs(&tail, (18, 20)), Some(vec![18, 19, 20]));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_bound_in_count_and_in_bytes() {
+    fn tail_is_limited_by_count_and_size() {
         let all: Vec<SharedMessage> = (1..=200).map(|seq| message(seq, 10)).collect();
         let tail = Tail::of(all.iter());
         assert_eq!((tail.messages.len(), tail.size), (COUNT_MAX, 10 * COUNT_MAX));

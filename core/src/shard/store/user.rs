@@ -3,7 +3,7 @@
 mod devices;
 mod unread;
 
-pub(crate) use self::unread::Moment;
+pub(crate) use self::unread::UnreadStamp;
 use self::{devices::CommandDevice, unread::Unread};
 use crate::{
     channel_info::kind,
@@ -11,13 +11,13 @@ use crate::{
     id::{COMMAND_SUFFIX, ChannelId, Name, command_channel},
     import::ImportedConversation,
     map::Map,
-    row::{Conversation, Dated, Device, Row, Times, UserRows},
+    row::{Conversation, Device, Row, TimeIndexed, Timestamps, UserRows},
     secret,
 };
 
 /// How long the tombstone of a left channel is retained, because a read-position update may be
 /// delayed while its client is offline.
-const LEFT_MS: i64 = 30 * 24 * 3_600_000;
+const TOMBSTONE_MS: i64 = 30 * 24 * 3_600_000;
 
 /// A user's cached state.
 #[derive(Debug)]
@@ -59,8 +59,9 @@ impl User {
     /// The device flag under which a token is registered, if it is.
     pub(crate) fn flag_of(&self, token: &str) -> Option<u8> {
         let mut devices = self.devices.iter();
-        let is_it = |device: &Device| secret::is_same(device.token.as_bytes(), token.as_bytes());
-        devices.find(|(_, device)| is_it(device)).map(|(flag, _)| *flag)
+        let is_match =
+            |device: &Device| secret::constant_time_eq(device.token.as_bytes(), token.as_bytes());
+        devices.find(|(_, device)| is_match(device)).map(|(flag, _)| *flag)
     }
 
     /// Registers a device, or changes it.
@@ -73,15 +74,15 @@ impl User {
         rows: &mut Vec<Row>,
     ) {
         let uid = self.uid.clone();
-        let mut date = |what, created_ns| rows.push(Row::Dated { what, created_ns });
+        let mut date = |target, created_ns| rows.push(Row::TimeIndex { target, created_ns });
         if self.devices.values().all(|device| device.times.created_ns == 0) {
-            let first = Times::default().write(&[uid.as_bytes()], time_ms);
-            date(Dated::User(uid.clone()), first.created_ns);
+            let first = Timestamps::default().touch(&[uid.as_bytes()], time_ms);
+            date(TimeIndexed::User(uid.clone()), first.created_ns);
         }
-        let old = self.devices.get(&flag).map_or_else(Times::default, |device| device.times);
-        let times = old.write(&[&[flag], uid.as_bytes()], time_ms);
+        let old = self.devices.get(&flag).map_or_else(Timestamps::default, |device| device.times);
+        let times = old.touch(&[&[flag], uid.as_bytes()], time_ms);
         if old.created_ns == 0 {
-            date(Dated::Device(uid.clone(), flag), times.created_ns);
+            date(TimeIndexed::Device(uid.clone(), flag), times.created_ns);
         }
         let device = Device { level, token, times };
         self.devices.insert(flag, device.clone());
@@ -90,8 +91,8 @@ impl User {
 
     /// All conversations, in unspecified order.
     pub(crate) fn conversations(&self) -> Vec<(ChannelId, Conversation)> {
-        let there = self.conversations.iter().filter(|(_, row)| !row.has_left());
-        there.map(|(c, row)| (c.clone(), *row)).collect()
+        let active = self.conversations.iter().filter(|(_, row)| !row.has_left());
+        active.map(|(c, row)| (c.clone(), *row)).collect()
     }
 
     /// Conversations of command channels, by channel.
@@ -153,7 +154,7 @@ impl User {
 
     fn write(&mut self, channel: ChannelId, row: Conversation, rows: &mut Vec<Row>) {
         let old = self.conversations.insert(channel.clone(), row);
-        self.follow_row(&channel, (old.as_ref(), Some(&row)));
+        self.adjust_unread(&channel, (old.as_ref(), Some(&row)));
         if let Some(old) = old.filter(|old| old.read_to != row.read_to) {
             self.hold_devices(&channel, old.read_to, rows);
         }
@@ -180,7 +181,7 @@ impl User {
 
     fn remove(&mut self, channel: ChannelId, rows: &mut Vec<Row>) {
         if let Some(old) = self.conversations.swap_remove(&channel) {
-            self.follow_row(&channel, (Some(&old), None));
+            self.adjust_unread(&channel, (Some(&old), None));
             self.release_devices(&channel, rows);
             let uid = self.uid.clone();
             rows.push(Row::Conversation { uid, channel, conversation: None });
@@ -188,9 +189,10 @@ impl User {
     }
 
     /// Deletes the expired tombstones of left channels.
-    fn forget_left(&mut self, time_ms: i64, rows: &mut Vec<Row>) {
-        let is_over =
-            |row: &Conversation| row.has_left() && row.updated_ms.saturating_add(LEFT_MS) < time_ms;
+    fn expire_tombstones(&mut self, time_ms: i64, rows: &mut Vec<Row>) {
+        let is_over = |row: &Conversation| {
+            row.has_left() && row.updated_ms.saturating_add(TOMBSTONE_MS) < time_ms
+        };
         let over = self.conversations.iter().filter(|(_, row)| is_over(row));
         for channel in over.map(|(channel, _)| channel.clone()).collect::<Vec<ChannelId>>() {
             self.remove(channel, rows);
@@ -207,13 +209,14 @@ impl User {
         rows: &mut Vec<Row>,
     ) {
         use ConversationAction::{
-            AckTo, Begin, DeleteTo, Hide, Join, Leave, OpenIfAbsent, ReadTo, Remove, Reopen, Show,
+            AckTo, CreateCursor, DeleteTo, Hide, Join, Leave, OpenIfAbsent, ReadTo, Remove, Reopen,
+            Show,
         };
         if matches!(action, Join { .. } | Leave) {
             self.remove(command_channel(channel), rows);
         }
         if action == Leave {
-            self.forget_left(time_ms, rows);
+            self.expire_tombstones(time_ms, rows);
         }
         let known = self.conversations.get(channel).copied();
         let old = known.filter(|row| !row.has_left());
@@ -222,7 +225,7 @@ impl User {
             (Remove, _) => return self.remove(channel.clone(), rows),
             (Leave, _) => Conversation { fetched_to: Conversation::LEFT, ..fresh },
             (ReadTo { .. }, None) if known.is_some() => return,
-            (OpenIfAbsent { read_to } | Begin { read_to }, None) => {
+            (OpenIfAbsent { read_to } | CreateCursor { read_to }, None) => {
                 Conversation { read_to, ..fresh }
             }
             (Join { read_to }, old) => {
@@ -242,7 +245,7 @@ impl User {
             (Show, Some(old)) if old.is_hidden() => Conversation { fetched_to: 0, ..old },
             (
                 OpenIfAbsent { .. }
-                | Begin { .. }
+                | CreateCursor { .. }
                 | ReadTo { .. }
                 | AckTo { .. }
                 | DeleteTo { .. }
@@ -274,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_position_never_moves_back() {
+    fn read_position_never_moves_back() {
         use ConversationAction::{OpenIfAbsent, ReadTo, Reopen};
         let row =
             after(&[OpenIfAbsent { read_to: 0 }, ReadTo { read_to: 7 }, ReadTo { read_to: 3 }]);
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hidden_row_comes_back_as_it_was_and_leaving_takes_it() {
+    fn hiding_is_reversible_until_user_leaves() {
         use ConversationAction::{Hide, Join, Leave, OpenIfAbsent, ReadTo, Show};
         let hidden =
             [Join { read_to: 3 }, Hide, OpenIfAbsent { read_to: 0 }, ReadTo { read_to: 5 }];
@@ -301,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_comes_after_the_user_has_left_begins_no_conversation() {
+    fn late_update_does_not_revive_left_conversation() {
         use ConversationAction::{DeleteTo, Hide, Join, Leave, OpenIfAbsent, ReadTo, Show};
         let left = [Join { read_to: 3 }, DeleteTo { seq: 2 }, Leave];
         for late in [ReadTo { read_to: 5 }, DeleteTo { seq: 5 }, Hide, Show] {
@@ -316,10 +319,10 @@ mod tests {
     }
 
     #[test]
-    fn who_left_long_ago_is_forgotten_when_the_user_leaves_again() {
+    fn leaving_expires_old_tombstones() {
         use ConversationAction::{Join, Leave};
         let mut user = User::new("u".into(), UserRows::default());
-        for (id, time_ms) in [("a", 1), ("b", 2 + LEFT_MS), ("c", 2 + LEFT_MS)] {
+        for (id, time_ms) in [("a", 1), ("b", 2 + TOMBSTONE_MS), ("c", 2 + TOMBSTONE_MS)] {
             let channel = ChannelId::new(id, 2);
             user.change(&channel, Join { read_to: 0 }, time_ms, &mut Vec::new());
             user.change(&channel, Leave, time_ms, &mut Vec::new());
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_a_channel_that_was_left_long_ago_are_not_for_the_user() {
+    fn left_channel_has_no_command_conversation() {
         let mut user = User::new("u".into(), UserRows::default());
         for id in ["left____cmd", "group", "group____cmd"] {
             let open = ConversationAction::OpenIfAbsent { read_to: 0 };

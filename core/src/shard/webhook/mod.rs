@@ -13,22 +13,22 @@ use std::collections::VecDeque;
 
 use self::offline::{Listing, Lookup};
 pub(crate) use self::{
-    offline::{on_absent_request, on_recipients_request, on_unacked, tell_unacked},
+    offline::{on_offline_checked, on_offline_request, on_recipients_request, on_unacked},
     status::on_status,
 };
 use super::{
     context::Context,
     presence::Presence,
-    slot::{Slots, Waiter},
-    store::{Purpose, Store},
+    slot::{Replicas, Waiter},
+    store::{ReadPurpose, StateCache},
 };
 use crate::{
     effect::Effect,
     entry::Command,
-    id::{ChannelId, SlotId},
+    id::{ChannelId, RaftGroupId},
     map::Map,
     message::SharedMessage,
-    notice::{Dispatch, Notice, StoredNotice, WITHOUT_ROW, WebhookEvent, tell},
+    notice::{Dispatch, QueuedWebhook, TRANSIENT_BASE, WebhookEvent, WebhookRecord, webhook_flag},
     row::{Read, Rows},
 };
 
@@ -44,12 +44,12 @@ const AGE_CHECK_MS: u64 = 30_000;
 /// In-flight webhook events for each Raft group that this shard leads. Independent of the
 /// transport.
 #[derive(Debug, Default)]
-pub(crate) struct Webhook(Map<SlotId, Feed>);
+pub(crate) struct Webhook(Map<RaftGroupId, Feed>);
 
 /// The state from which events are built.
 pub(crate) struct Sources<'a> {
-    pub(crate) store: &'a mut Store,
-    pub(crate) slots: &'a mut Slots,
+    pub(crate) cache: &'a mut StateCache,
+    pub(crate) replicas: &'a mut Replicas,
     pub(crate) presence: &'a Presence,
 }
 
@@ -63,12 +63,12 @@ struct Feed {
     is_reading: bool,
     /// All events from the oldest in flight onwards, by number. A rejected event does not block
     /// later ones, but a new leader resends those completed after it.
-    window: VecDeque<UnderWay>,
+    window: VecDeque<InFlight>,
     /// The number and size of the window's events that are still in flight.
     open_count: usize,
     size: usize,
     /// In-flight events for unstored messages.
-    without_row: Map<u64, UnderWay>,
+    without_row: Map<u64, InFlight>,
     next_without_row: u64,
     /// Events whose offline recipients are being looked up.
     lookups: Map<u64, Lookup>,
@@ -78,15 +78,15 @@ struct Feed {
     /// The value of `next` at the last age check.
     seen_next: Option<u64>,
     /// The time and starting key of the next scan for devices that have not reconnected.
-    away: Option<(u64, String)>,
+    offline_scan: Option<(u64, String)>,
     /// Whether some online devices may not be recorded in the Raft group.
-    may_not_remember: bool,
+    needs_online_scan: bool,
     /// Whether those devices were already reported to the receiver, before format 3.
-    is_told: bool,
+    is_reported: bool,
 }
 
 #[derive(Debug)]
-struct UnderWay {
+struct InFlight {
     number: u64,
     total: u64,
     /// The number of notifications still outstanding for this event.
@@ -99,12 +99,12 @@ impl Feed {
         self.open_count < WINDOW_COUNT_MAX && self.size < WINDOW_SIZE_MAX
     }
 
-    fn find(&mut self, number: u64) -> Option<&mut UnderWay> {
-        if number >= WITHOUT_ROW {
+    fn find(&mut self, number: u64) -> Option<&mut InFlight> {
+        if number >= TRANSIENT_BASE {
             return self.without_row.get_mut(&number);
         }
-        let place = self.window.binary_search_by_key(&number, |under_way| under_way.number).ok()?;
-        self.window.get_mut(place)
+        let index = self.window.binary_search_by_key(&number, |in_flight| in_flight.number).ok()?;
+        self.window.get_mut(index)
     }
 
     /// Completes one event and removes the window's completed prefix. Returns the number and
@@ -128,42 +128,48 @@ fn dispatch(ctx: &mut Context, dispatch: Dispatch) {
     ctx.out.effects.push(Effect::Dispatch(dispatch));
 }
 
-fn tells_anything(ctx: &Context) -> bool {
-    ctx.settings.tells | ctx.tells != 0 || ctx.settings.tells_status
+fn has_subscribers(ctx: &Context) -> bool {
+    ctx.settings.webhook_flags | ctx.event_mask != 0 || ctx.settings.status_webhook_on
 }
 
 impl Webhook {
     /// Whether housekeeping is needed even if no event arrives.
-    pub(crate) fn is_busy(&self, slots: &Slots) -> bool {
-        self.0.keys().any(|slot| self.is_slot_busy(slots, *slot))
+    pub(crate) fn is_busy(&self, replicas: &Replicas) -> bool {
+        self.0.keys().any(|raft_group| self.is_raft_group_busy(replicas, *raft_group))
     }
 
-    fn is_slot_busy(&self, slots: &Slots, slot: SlotId) -> bool {
-        let has_rows = |slot| {
-            slots
-                .get(slot)
-                .is_some_and(|state| state.notices_done().is_some() || state.notices().count() > 0)
+    fn is_raft_group_busy(&self, replicas: &Replicas, raft_group: RaftGroupId) -> bool {
+        let has_rows = |raft_group| {
+            replicas.get(raft_group).is_some_and(|state| {
+                state.webhooks_acked().is_some() || state.webhook_queue().count() > 0
+            })
         };
-        let has_work =
-            |feed: &Feed| !feed.lookups.is_empty() || feed.away.is_some() || feed.may_not_remember;
-        self.0.get(&slot).is_some_and(|feed| has_work(feed) || has_rows(slot))
+        let has_work = |feed: &Feed| {
+            !feed.lookups.is_empty() || feed.offline_scan.is_some() || feed.needs_online_scan
+        };
+        self.0.get(&raft_group).is_some_and(|feed| has_work(feed) || has_rows(raft_group))
     }
 
     /// Abandons a Raft group's in-flight events after leadership is lost.
-    pub(crate) fn end(&mut self, slot: SlotId) {
-        self.0.swap_remove(&slot);
+    pub(crate) fn end(&mut self, raft_group: RaftGroupId) {
+        self.0.swap_remove(&raft_group);
     }
 
     /// Starts dispatching from the oldest event when this shard becomes leader.
-    pub(crate) fn begin(&mut self, ctx: &mut Context, sources: &mut Sources<'_>, slot: SlotId) {
+    pub(crate) fn begin(
+        &mut self,
+        ctx: &mut Context,
+        sources: &mut Sources<'_>,
+        raft_group: RaftGroupId,
+    ) {
         let incarnation = ctx.next_number();
         let next_age_check_ms = ctx.now.mono_ms;
-        let away = ctx.settings.tells_status.then(|| status::time_to_return(ctx));
-        let may_not_remember = ctx.settings.tells_status && ctx.format >= 3;
-        let next = sources.slots.get(slot).map_or(1, |state| state.notices().first);
-        let feed = Feed { incarnation, next, next_age_check_ms, away, ..Feed::default() };
-        self.0.insert(slot, Feed { may_not_remember, ..feed });
-        self.feed(ctx, sources, slot);
+        let offline_scan = ctx.settings.status_webhook_on.then(|| status::new_offline_scan(ctx));
+        let needs_online_scan = ctx.settings.status_webhook_on && ctx.format >= 3;
+        let next = sources.replicas.get(raft_group).map_or(1, |state| state.webhook_queue().first);
+        let feed = Feed { incarnation, next, next_age_check_ms, offline_scan, ..Feed::default() };
+        self.0.insert(raft_group, Feed { needs_online_scan, ..feed });
+        self.feed(ctx, sources, raft_group);
     }
 
     /// Dispatches newly applied events immediately, unless there is a backlog.
@@ -171,30 +177,33 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        slot: SlotId,
-        added: Vec<StoredNotice>,
+        raft_group: RaftGroupId,
+        added: Vec<QueuedWebhook>,
     ) {
         for stored in added {
-            let Some(feed) = self.0.get(&slot) else {
+            let Some(feed) = self.0.get(&raft_group) else {
                 return;
             };
-            if feed.next != stored.number || !feed.has_room() || ctx.routing.is_full_of_requests() {
-                return self.feed(ctx, sources, slot);
+            if feed.next != stored.number || !feed.has_room() || ctx.routing.is_request_queue_full()
+            {
+                return self.feed(ctx, sources, raft_group);
             }
-            self.begin_to_tell(ctx, sources, slot, stored);
+            self.start_event(ctx, sources, raft_group, stored);
         }
     }
 
     /// Reads more events from storage if there is a backlog and the window has room.
-    fn feed(&mut self, ctx: &mut Context, sources: &mut Sources<'_>, slot: SlotId) {
-        let (Some(feed), Some(state)) = (self.0.get_mut(&slot), sources.slots.get(slot)) else {
+    fn feed(&mut self, ctx: &mut Context, sources: &mut Sources<'_>, raft_group: RaftGroupId) {
+        let (Some(feed), Some(state)) =
+            (self.0.get_mut(&raft_group), sources.replicas.get(raft_group))
+        else {
             return;
         };
-        let head = state.notices();
+        let head = state.webhook_queue();
         feed.next = feed.next.max(head.first);
         let lags = feed.next < head.next;
-        let is_full = ctx.routing.is_full_of_requests();
-        if !lags || !tells_anything(ctx) || feed.is_reading || is_full || !feed.has_room() {
+        let is_full = ctx.routing.is_request_queue_full();
+        if !lags || !has_subscribers(ctx) || feed.is_reading || is_full || !feed.has_room() {
             return;
         }
         // Refill half a window at a time, rather than after each acknowledgement.
@@ -203,95 +212,105 @@ impl Webhook {
         }
         feed.is_reading = true;
         let count_max = WINDOW_COUNT_MAX - feed.open_count;
-        let read = Read::Notices { first: feed.next, count_max, contents: true };
-        sources.store.read(ctx, slot, read, Purpose::Notices(slot, feed.incarnation));
+        let read = Read::Webhooks { first: feed.next, count_max, with_messages: true };
+        sources.cache.read(
+            ctx,
+            raft_group,
+            read,
+            ReadPurpose::WebhookEvents(raft_group, feed.incarnation),
+        );
     }
 
     /// Dispatches events that were read from storage.
-    pub(crate) fn on_notices(
+    pub(crate) fn on_events_read(
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        (slot, incarnation): (SlotId, u64),
+        (raft_group, incarnation): (RaftGroupId, u64),
         rows: Rows,
     ) {
-        let Some(feed) = self.feed_of(slot, incarnation) else {
+        let Some(feed) = self.feed_of(raft_group, incarnation) else {
             return;
         };
         feed.is_reading = false;
-        let Rows::Notices(stored) = rows else {
+        let Rows::Webhooks(stored) = rows else {
             // Housekeeping retries the read.
-            return ctx.warn(format!("failed to read webhook events raft_group={}", slot.0));
+            return ctx.warn(format!("failed to read webhook events raft_group={}", raft_group.0));
         };
         let mut is_any_next = false;
         for stored in stored {
             let is_next = self
-                .feed_of(slot, incarnation)
+                .feed_of(raft_group, incarnation)
                 .is_some_and(|feed| feed.next == stored.number && feed.has_room());
             if !is_next {
                 break;
             }
             is_any_next = true;
-            self.begin_to_tell(ctx, sources, slot, stored);
+            self.start_event(ctx, sources, raft_group, stored);
         }
         // More events may have been added during the read.
         if is_any_next {
-            self.feed(ctx, sources, slot);
+            self.feed(ctx, sources, raft_group);
         }
     }
 
-    fn feed_of(&mut self, slot: SlotId, incarnation: u64) -> Option<&mut Feed> {
-        self.0.get_mut(&slot).filter(|feed| feed.incarnation == incarnation)
+    fn feed_of(&mut self, raft_group: RaftGroupId, incarnation: u64) -> Option<&mut Feed> {
+        self.0.get_mut(&raft_group).filter(|feed| feed.incarnation == incarnation)
     }
 
     /// Adds the next event to the window and dispatches it.
-    fn begin_to_tell(
+    fn start_event(
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        slot: SlotId,
-        stored: StoredNotice,
+        raft_group: RaftGroupId,
+        stored: QueuedWebhook,
     ) {
-        let StoredNotice { number, total, notice, message, .. } = stored;
-        let tells = match &notice {
-            Some(Notice::Stored { tells, .. }) if message.is_some() => *tells & tell::ALL,
+        let QueuedWebhook { number, total, record, message, .. } = stored;
+        let subscribed = match &record {
+            Some(WebhookRecord::Stored { webhook_flags, .. }) if message.is_some() => {
+                *webhook_flags & webhook_flag::ALL
+            }
             // The message is missing or the row is undecodable, so there is nothing to send.
-            Some(Notice::Stored { .. }) | None => 0,
-            Some(Notice::Status { .. }) => 1,
+            Some(WebhookRecord::Stored { .. }) | None => 0,
+            Some(WebhookRecord::Status { .. }) => 1,
         };
-        let left = u8::try_from(tells.count_ones()).unwrap_or(0);
-        let Some(feed) = self.0.get_mut(&slot) else {
+        let left = u8::try_from(subscribed.count_ones()).unwrap_or(0);
+        let Some(feed) = self.0.get_mut(&raft_group) else {
             return;
         };
         let size = size_of(message.as_ref(), 0);
         feed.next = number + 1;
         feed.size += size;
         feed.open_count += 1;
-        feed.window.push_back(UnderWay { number, total, left, size });
+        feed.window.push_back(InFlight { number, total, left, size });
         let incarnation = feed.incarnation;
         if left == 0 {
             let done = feed.close(size);
-            sources.slots.note_notices_done(slot, done);
-            return ctx.warn(format!("skipping webhook event with missing data raft_group={} event={number}", slot.0));
+            sources.replicas.ack_webhooks(raft_group, done);
+            return ctx.warn(format!(
+                "skipping webhook event with missing data raft_group={} event={number}",
+                raft_group.0
+            ));
         }
-        match (notice, message) {
-            (Some(Notice::Status { item }), _) => {
+        match (record, message) {
+            (Some(WebhookRecord::Status { item }), _) => {
                 dispatch(
                     ctx,
-                    Dispatch { slot, incarnation, number, what: WebhookEvent::Status(item) },
+                    Dispatch { raft_group, incarnation, number, event: WebhookEvent::Status(item) },
                 );
             }
-            (Some(Notice::Stored { tells, recipients, .. }), Some(message)) => {
-                if tells & tell::STORED != 0 {
-                    let what = WebhookEvent::Stored(message.clone());
-                    dispatch(ctx, Dispatch { slot, incarnation, number, what });
+            (Some(WebhookRecord::Stored { webhook_flags, recipients, .. }), Some(message)) => {
+                if webhook_flags & webhook_flag::STORED != 0 {
+                    let event = WebhookEvent::Stored(message.clone());
+                    dispatch(ctx, Dispatch { raft_group, incarnation, number, event });
                 }
-                if tells & tell::OFFLINE != 0 {
+                if webhook_flags & webhook_flag::OFFLINE != 0 {
                     let recipients = Some(recipients).filter(|uids| !uids.is_empty());
-                    self.ask_for_absent(ctx, sources, (slot, number), (message, recipients));
+                    self.find_offline(ctx, sources, (raft_group, number), (message, recipients));
                 }
             }
-            (Some(Notice::Stored { .. }) | None, _) => {}
+            (Some(WebhookRecord::Stored { .. }) | None, _) => {}
         }
     }
 
@@ -300,26 +319,26 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        (slot, incarnation, number): (SlotId, u64, u64),
+        (raft_group, incarnation, number): (RaftGroupId, u64, u64),
     ) {
-        let Some(feed) = self.feed_of(slot, incarnation) else {
+        let Some(feed) = self.feed_of(raft_group, incarnation) else {
             return;
         };
-        let Some(under_way) = feed.find(number).filter(|under_way| under_way.left > 0) else {
+        let Some(in_flight) = feed.find(number).filter(|in_flight| in_flight.left > 0) else {
             return;
         };
-        under_way.left -= 1;
-        if number >= WITHOUT_ROW {
-            if under_way.left == 0 {
+        in_flight.left -= 1;
+        if number >= TRANSIENT_BASE {
+            if in_flight.left == 0 {
                 feed.without_row.swap_remove(&number);
             }
             return;
         }
-        if under_way.left == 0 {
-            let size = under_way.size;
+        if in_flight.left == 0 {
+            let size = in_flight.size;
             let done = feed.close(size);
-            sources.slots.note_notices_done(slot, done);
-            self.feed(ctx, sources, slot);
+            sources.replicas.ack_webhooks(raft_group, done);
+            self.feed(ctx, sources, raft_group);
         }
     }
 
@@ -327,23 +346,26 @@ impl Webhook {
 
     /// Retries failed reads and lookups, deletes acknowledged rows, and drops expired or excess
     /// events.
-    pub(crate) fn look_after(&mut self, ctx: &mut Context, sources: &mut Sources<'_>) {
-        let busy = self.0.keys().filter(|slot| self.is_slot_busy(sources.slots, **slot));
-        for slot in busy.copied().collect::<Vec<SlotId>>() {
-            self.check_age(ctx, sources, slot);
-            for (number, Lookup { message, recipients, .. }) in self.take_failed(slot) {
-                self.ask_for_absent(ctx, sources, (slot, number), (message, recipients));
+    pub(crate) fn housekeeping(&mut self, ctx: &mut Context, sources: &mut Sources<'_>) {
+        let busy = self
+            .0
+            .keys()
+            .filter(|raft_group| self.is_raft_group_busy(sources.replicas, **raft_group));
+        for raft_group in busy.copied().collect::<Vec<RaftGroupId>>() {
+            self.check_age(ctx, sources, raft_group);
+            for (number, Lookup { message, recipients, .. }) in self.take_failed(raft_group) {
+                self.find_offline(ctx, sources, (raft_group, number), (message, recipients));
             }
-            self.remember_present(ctx, sources, slot);
-            self.tell_who_stayed_away(ctx, sources, slot);
-            self.feed(ctx, sources, slot);
-            sources.slots.let_notices_go(ctx, slot);
+            self.record_online_devices(ctx, sources, raft_group);
+            self.report_offline_devices(ctx, sources, raft_group);
+            self.feed(ctx, sources, raft_group);
+            sources.replicas.trim_webhook_queue(ctx, raft_group);
         }
     }
 
     /// Takes the lookups that have failed.
-    fn take_failed(&mut self, slot: SlotId) -> Vec<(u64, Lookup)> {
-        let Some(feed) = self.0.get_mut(&slot) else {
+    fn take_failed(&mut self, raft_group: RaftGroupId) -> Vec<(u64, Lookup)> {
+        let Some(feed) = self.0.get_mut(&raft_group) else {
             return Vec::new();
         };
         let is_over = |lookup: &Lookup| lookup.has_failed && lookup.left == 0;
@@ -354,81 +376,93 @@ impl Webhook {
     }
 
     /// Reads the oldest events for expiry, if the queue is over its limit or a check is due.
-    fn check_age(&mut self, ctx: &mut Context, sources: &mut Sources<'_>, slot: SlotId) {
+    fn check_age(&mut self, ctx: &mut Context, sources: &mut Sources<'_>, raft_group: RaftGroupId) {
         let now = ctx.now.mono_ms;
-        let (Some(feed), Some(state)) = (self.0.get_mut(&slot), sources.slots.get(slot)) else {
+        let (Some(feed), Some(state)) =
+            (self.0.get_mut(&raft_group), sources.replicas.get(raft_group))
+        else {
             return;
         };
-        let head = state.notices();
-        let is_over = head.size() > ctx.settings.notices_size_max || !tells_anything(ctx);
+        let head = state.webhook_queue();
+        let is_over = head.size() > ctx.settings.webhook_queue_size_max || !has_subscribers(ctx);
         let is_time = feed.next_age_check_ms <= now;
         if head.count() > 0 && (is_over || is_time) && !feed.is_dropping {
             feed.is_dropping = true;
             feed.next_age_check_ms = now + AGE_CHECK_MS;
             let waiting = head.next.saturating_sub(feed.next);
-            let stood_at = if is_time { feed.seen_next.replace(feed.next) } else { None };
-            if waiting > 0 && !feed.has_room() && stood_at == Some(feed.next) {
+            let previous_next = if is_time { feed.seen_next.replace(feed.next) } else { None };
+            if waiting > 0 && !feed.has_room() && previous_next == Some(feed.next) {
                 let open_count = feed.open_count;
-                ctx.hint("webhooks are stuck", || {
-                    format!("webhook queue stalled, including msg.offline; check receiver responses raft_group={} queued={waiting} in_flight={open_count}", slot.0)
+                ctx.warn_throttled("webhooks are stuck", || {
+                    format!("webhook queue stalled, including msg.offline; check receiver responses raft_group={} queued={waiting} in_flight={open_count}", raft_group.0)
                 });
             }
             let count_max = DROP_COUNT_MAX;
-            let read = Read::Notices { first: head.first, count_max, contents: false };
-            sources.store.read(ctx, slot, read, Purpose::OldNotices(slot, feed.incarnation));
+            let read = Read::Webhooks { first: head.first, count_max, with_messages: false };
+            sources.cache.read(
+                ctx,
+                raft_group,
+                read,
+                ReadPurpose::OldestWebhookEvents(raft_group, feed.incarnation),
+            );
         }
     }
 
     /// Drops those of the oldest events that exceed the age or size limit.
-    pub(crate) fn on_old_notices(
+    pub(crate) fn on_oldest_events_read(
         &mut self,
         ctx: &mut Context,
-        slots: &mut Slots,
-        (slot, incarnation): (SlotId, u64),
+        replicas: &mut Replicas,
+        (raft_group, incarnation): (RaftGroupId, u64),
         rows: &Rows,
     ) {
-        let (Some(feed), Some(state)) = (self.feed_of(slot, incarnation), slots.get(slot)) else {
+        let (Some(feed), Some(state)) =
+            (self.feed_of(raft_group, incarnation), replicas.get(raft_group))
+        else {
             return;
         };
         feed.is_dropping = false;
-        let Rows::Notices(stored) = rows else {
-            return ctx.warn(format!("failed to read webhook events raft_group={}", slot.0));
+        let Rows::Webhooks(stored) = rows else {
+            return ctx.warn(format!("failed to read webhook events raft_group={}", raft_group.0));
         };
-        let (tells, size_max) = (tells_anything(ctx), ctx.settings.notices_size_max);
-        let oldest_ms = ctx.now.unix_ms.saturating_sub(ctx.settings.notice_ms_max);
-        let head = state.notices();
-        let is_given_up = |stored: &&StoredNotice| {
+        let (subscribed, size_max) = (has_subscribers(ctx), ctx.settings.webhook_queue_size_max);
+        let oldest_ms = ctx.now.unix_ms.saturating_sub(ctx.settings.webhook_retention_ms);
+        let head = state.webhook_queue();
+        let should_drop = |stored: &&QueuedWebhook| {
             let left = head.total.saturating_sub(stored.total);
             // Drop slightly more than needed, so that each new event does not trigger another read.
-            !tells || stored.time_ms < oldest_ms || left > size_max - size_max / 16
+            !subscribed || stored.time_ms < oldest_ms || left > size_max - size_max / 16
         };
         let is_over = head.size() > size_max;
-        let given_up: Vec<&StoredNotice> = stored
+        let dropped: Vec<&QueuedWebhook> = stored
             .iter()
-            .take_while(|stored| is_over || !tells || stored.time_ms < oldest_ms)
-            .take_while(is_given_up)
+            .take_while(|stored| is_over || !subscribed || stored.time_ms < oldest_ms)
+            .take_while(should_drop)
             .collect();
-        let taken = state.notices_done().unwrap_or(0);
-        let taken = taken.max(head.first.saturating_sub(1));
-        let lost = given_up.iter().filter(|stored| stored.number > taken).count();
-        let Some((up_to, total)) = given_up.last().map(|last| (last.number, last.total)) else {
+        let acked = state.webhooks_acked().unwrap_or(0);
+        let acked = acked.max(head.first.saturating_sub(1));
+        let lost = dropped.iter().filter(|stored| stored.number > acked).count();
+        let Some((up_to, total)) = dropped.last().map(|last| (last.number, last.total)) else {
             return;
         };
         if lost == 0 {
             return;
         }
-        ctx.vars.notices_dropped += u64::try_from(lost).unwrap_or(u64::MAX);
-        let why = if !tells {
+        ctx.metrics.webhooks_dropped += u64::try_from(lost).unwrap_or(u64::MAX);
+        let reason = if !subscribed {
             "no webhook receiver is configured"
         } else if is_over {
             "queue size limit exceeded"
         } else {
             "not acknowledged before expiry"
         };
-        ctx.warn(format!("dropped webhook events raft_group={} count={lost} reason={why:?}", slot.0));
-        let command = Command::NoticesDone { up_to, total };
+        ctx.warn(format!(
+            "dropped webhook events raft_group={} count={lost} reason={reason:?}",
+            raft_group.0
+        ));
+        let command = Command::WebhooksDone { up_to, total };
         // If the command is rejected, the next check retries.
-        slots.offer(ctx, slot, [(command, Waiter::Nobody)]);
+        replicas.offer(ctx, raft_group, [(command, Waiter::Detached)]);
     }
 }
 

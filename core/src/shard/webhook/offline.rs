@@ -5,22 +5,22 @@
 use std::sync::Arc;
 
 use super::{
-    Sources, UnderWay, WINDOW_COUNT_MAX, WINDOW_SIZE_MAX, Webhook, dispatch, size_of, tell,
+    InFlight, Sources, WINDOW_COUNT_MAX, WINDOW_SIZE_MAX, Webhook, dispatch, size_of, webhook_flag,
 };
 use crate::{
     budget::Queue,
     channel_info::kind,
     envelope::{Part, ShardRequest, ShardResponse},
-    id::{ChannelId, Name, SYSTEM_UID, SlotId, pair_of},
+    id::{ChannelId, Name, RaftGroupId, SYSTEM_UID, pair_of},
     link,
     map::Set,
     message::SharedMessage,
-    notice::{Dispatch, WITHOUT_ROW, WebhookEvent},
+    notice::{Dispatch, TRANSIENT_BASE, WebhookEvent},
     shard::{
         context::Context,
         presence::{Presence, UserSession},
-        routing::{Caller, Requester, To},
-        store::Store,
+        routing::{Caller, Destination, Requester},
+        store::StateCache,
         task::Task,
     },
 };
@@ -43,7 +43,7 @@ pub(super) struct Lookup {
     pub(super) recipients: Option<Vec<Name>>,
     /// The number of outstanding responses.
     pub(super) left: usize,
-    absent: Vec<Name>,
+    offline: Vec<Name>,
     pub(super) has_failed: bool,
 }
 
@@ -52,13 +52,13 @@ impl Listing {
     fn request_next(
         &mut self,
         ctx: &mut Context,
-        (slot, incarnation): (SlotId, u64),
+        (raft_group, incarnation): (RaftGroupId, u64),
         channel: ChannelId,
     ) -> Vec<u64> {
         if let Some(&number) = self.next.first() {
-            let to = To::Slot(channel.slot(ctx.settings.slot_count));
-            let requester = Requester::Notice { slot, incarnation, number };
-            ctx.ask(ShardRequest::Recipients { channel }, to, requester);
+            let to = Destination::RaftGroup(channel.raft_group(ctx.settings.raft_group_count));
+            let requester = Requester::Webhook { raft_group, incarnation, number };
+            ctx.request(ShardRequest::Recipients { channel }, to, requester);
         }
         std::mem::replace(&mut self.requested, std::mem::take(&mut self.next))
     }
@@ -66,63 +66,71 @@ impl Listing {
 
 impl Webhook {
     /// Raises the offline event for an unstored message. It has no row, so it is sent at most once.
-    pub(crate) fn tell_unstored(
+    pub(crate) fn on_unstored(
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         (message, recipients): (SharedMessage, Option<Vec<Name>>),
     ) {
-        let Some(feed) = self.0.get_mut(&slot) else {
+        let Some(feed) = self.0.get_mut(&raft_group) else {
             return;
         };
-        if feed.without_row.len() >= WINDOW_COUNT_MAX || ctx.routing.is_full_of_requests() {
-            ctx.vars.notices_dropped += 1;
+        if feed.without_row.len() >= WINDOW_COUNT_MAX || ctx.routing.is_request_queue_full() {
+            ctx.metrics.webhooks_dropped += 1;
             return;
         }
-        let number = WITHOUT_ROW | feed.next_without_row;
+        let number = TRANSIENT_BASE | feed.next_without_row;
         feed.next_without_row += 1;
         let size = size_of(Some(&message), 0);
-        feed.without_row.insert(number, UnderWay { number, total: 0, left: 1, size });
-        self.ask_for_absent(ctx, sources, (slot, number), (message, recipients));
+        feed.without_row.insert(number, InFlight { number, total: 0, left: 1, size });
+        self.find_offline(ctx, sources, (raft_group, number), (message, recipients));
     }
 
     /// Starts looking up the recipients that have no master session.
-    pub(super) fn ask_for_absent(
+    pub(super) fn find_offline(
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        (slot, number): (SlotId, u64),
+        (raft_group, number): (RaftGroupId, u64),
         (message, recipients): (SharedMessage, Option<Vec<Name>>),
     ) {
-        let slots = ctx.settings.slot_count;
+        let group_count = ctx.settings.raft_group_count;
         let base = message.channel.command_base();
         let channel = base.unwrap_or_else(|| message.channel.clone());
         let plan = match &recipients {
-            Some(uids) => Some(Part::plan(uids.clone(), slots)),
-            None if channel.kind == kind::PERSON => Some(Part::plan(pair_of(&channel.id), slots)),
+            Some(uids) => Some(Part::plan(uids.clone(), group_count)),
+            None if channel.kind == kind::PERSON => {
+                Some(Part::plan(pair_of(&channel.id), group_count))
+            }
             None if channel == message.channel => {
-                sources.store.loaded_channel(&channel).map(|channel| channel.plan(&ctx.settings))
+                sources.cache.loaded_channel(&channel).map(|channel| channel.plan(&ctx.settings))
             }
             None => None,
         };
-        let Some(feed) = self.0.get_mut(&slot) else {
+        let Some(feed) = self.0.get_mut(&raft_group) else {
             return;
         };
-        let lookup = Lookup { message, recipients, left: 1, absent: Vec::new(), has_failed: false };
+        let lookup =
+            Lookup { message, recipients, left: 1, offline: Vec::new(), has_failed: false };
         let incarnation = feed.incarnation;
         feed.lookups.insert(number, lookup);
         match plan {
             Some(plan) => {
-                self.ask_leaders(ctx, sources.presence, (slot, incarnation, number), &plan);
-                self.on_absent(ctx, (slot, incarnation, number), Some(&[]));
+                self.query_presence(
+                    ctx,
+                    sources.presence,
+                    (raft_group, incarnation, number),
+                    &plan,
+                );
+                self.on_offline_result(ctx, (raft_group, incarnation, number), Some(&[]));
             }
             None => {
-                feed.size += if number < WITHOUT_ROW { UNKNOWN_SIZE } else { 0 };
+                feed.size += if number < TRANSIENT_BASE { UNKNOWN_SIZE } else { 0 };
                 let listing = feed.listings.entry(channel.clone()).or_default();
                 listing.next.push(number);
                 if listing.requested.is_empty() {
-                    listing.request_next(ctx, (slot, incarnation), channel);
+                    listing.request_next(ctx, (raft_group, incarnation), channel);
                 }
             }
         }
@@ -133,47 +141,48 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         presence: &Presence,
-        (slot, incarnation): (SlotId, u64),
+        (raft_group, incarnation): (RaftGroupId, u64),
         (channel, uids): (&ChannelId, Option<&[Name]>),
     ) {
-        let Some(feed) = self.feed_of(slot, incarnation) else {
+        let Some(feed) = self.feed_of(raft_group, incarnation) else {
             return;
         };
         let mut listing = feed.listings.swap_remove(channel).unwrap_or_default();
-        let numbers = listing.request_next(ctx, (slot, incarnation), channel.clone());
+        let numbers = listing.request_next(ctx, (raft_group, incarnation), channel.clone());
         if !listing.requested.is_empty() {
             feed.listings.insert(channel.clone(), listing);
         }
-        let stored = numbers.iter().filter(|number| **number < WITHOUT_ROW).count();
+        let stored = numbers.iter().filter(|number| **number < TRANSIENT_BASE).count();
         feed.size = feed.size.saturating_sub(stored * UNKNOWN_SIZE);
-        let (slots, inline_max) = (ctx.settings.slot_count, ctx.settings.inline_members_max);
-        let plan = uids.map(|uids| Part::member_plan(uids.to_vec(), slots, inline_max));
-        for event in numbers.into_iter().map(|number| (slot, incarnation, number)) {
+        let (group_count, inline_max) =
+            (ctx.settings.raft_group_count, ctx.settings.inline_members_max);
+        let plan = uids.map(|uids| Part::member_plan(uids.to_vec(), group_count, inline_max));
+        for event in numbers.into_iter().map(|number| (raft_group, incarnation, number)) {
             if let Some(plan) = &plan {
-                self.ask_leaders(ctx, presence, event, plan);
+                self.query_presence(ctx, presence, event, plan);
             }
-            self.on_absent(ctx, event, plan.as_ref().map(|_| &[][..]));
+            self.on_offline_result(ctx, event, plan.as_ref().map(|_| &[][..]));
         }
     }
 
-    fn ask_leaders(
+    fn query_presence(
         &mut self,
         ctx: &mut Context,
         presence: &Presence,
-        (slot, incarnation, number): (SlotId, u64, u64),
+        (raft_group, incarnation, number): (RaftGroupId, u64, u64),
         plan: &[Part],
     ) {
-        let Some(feed) = self.feed_of(slot, incarnation) else {
+        let Some(feed) = self.feed_of(raft_group, incarnation) else {
             return;
         };
         let more = 24 * Part::count(plan);
         // An event without a row cannot wait on disk.
         let unstored_size = || feed.without_row.values().map(|event| event.size).sum::<usize>();
-        if number >= WITHOUT_ROW
+        if number >= TRANSIENT_BASE
             && more > UNKNOWN_SIZE
             && unstored_size() > ctx.settings.budget.limit(Queue::Requests)
         {
-            ctx.vars.notices_dropped += 1;
+            ctx.metrics.webhooks_dropped += 1;
             return;
         }
         let Some(lookup) = feed.lookups.get_mut(&number) else {
@@ -181,26 +190,30 @@ impl Webhook {
         };
         lookup.left += plan.len();
         let channel = lookup.message.channel.clone();
-        if let Some(under_way) = feed.find(number) {
-            under_way.size += more;
+        if let Some(in_flight) = feed.find(number) {
+            in_flight.size += more;
         }
-        if number < WITHOUT_ROW {
+        if number < TRANSIENT_BASE {
             feed.size += more;
         }
         for part in plan {
             let is_cached = part.uids.as_set().is_some()
-                && ctx.routing.is_read_by_leader(part.slot, link::FLOW_CONTROL);
+                && ctx.routing.leader_supports(part.raft_group, link::FLOW_CONTROL);
             let request = if is_cached {
                 ShardRequest::Online { channel: channel.clone(), part: part.clone() }
             } else {
                 let uids = part.uids.to_list();
-                if let Some(absent) = absent_of(ctx, presence, &uids) {
-                    self.on_absent(ctx, (slot, incarnation, number), Some(&absent));
+                if let Some(offline) = offline_among(ctx, presence, &uids) {
+                    self.on_offline_result(ctx, (raft_group, incarnation, number), Some(&offline));
                     continue;
                 }
-                ShardRequest::Absent { uids }
+                ShardRequest::Offline { uids }
             };
-            ctx.ask(request, To::Slot(part.slot), Requester::Notice { slot, incarnation, number });
+            ctx.request(
+                request,
+                Destination::RaftGroup(part.raft_group),
+                Requester::Webhook { raft_group, incarnation, number },
+            );
         }
     }
 
@@ -209,7 +222,7 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         presence: &Presence,
-        event: (SlotId, u64, u64),
+        event: (RaftGroupId, u64, u64),
         (request, response): (&ShardRequest, ShardResponse),
     ) {
         let uids = if let ShardResponse::Uids(uids) = &response { Some(&**uids) } else { None };
@@ -220,78 +233,78 @@ impl Webhook {
             (ShardRequest::Online { part, .. }, Some(online)) => {
                 let online: Set<&Name> = online.iter().collect();
                 let members = part.uids.as_set().into_iter().flat_map(|set| set.iter());
-                let absent: Vec<Name> =
+                let offline: Vec<Name> =
                     members.filter(|uid| !online.contains(uid)).cloned().collect();
-                self.on_absent(ctx, event, Some(&absent));
+                self.on_offline_result(ctx, event, Some(&offline));
             }
-            _ => self.on_absent(ctx, event, uids),
+            _ => self.on_offline_result(ctx, event, uids),
         }
     }
 
     /// Handles one partial result: the uids without a master session, or `None` if the request
     /// failed.
-    fn on_absent(
+    fn on_offline_result(
         &mut self,
         ctx: &mut Context,
-        (slot, incarnation, number): (SlotId, u64, u64),
+        (raft_group, incarnation, number): (RaftGroupId, u64, u64),
         uids: Option<&[Name]>,
     ) {
-        let Some(feed) = self.feed_of(slot, incarnation) else {
+        let Some(feed) = self.feed_of(raft_group, incarnation) else {
             return;
         };
         let Some(lookup) = feed.lookups.get_mut(&number) else {
             return;
         };
         match uids {
-            Some(uids) => lookup.absent.extend_from_slice(uids),
+            Some(uids) => lookup.offline.extend_from_slice(uids),
             None => lookup.has_failed = true,
         }
         lookup.left = lookup.left.saturating_sub(1);
-        let has_failed = lookup.has_failed && number < WITHOUT_ROW;
+        let has_failed = lookup.has_failed && number < TRANSIENT_BASE;
         if lookup.left > 0 || has_failed {
             return;
         }
-        let Some(Lookup { message, mut absent, .. }) = feed.lookups.swap_remove(&number) else {
+        let Some(Lookup { message, mut offline, .. }) = feed.lookups.swap_remove(&number) else {
             return;
         };
-        absent.retain(|uid| *uid != message.from && &**uid != SYSTEM_UID);
-        if absent.is_empty() {
-            ctx.local.push_back(Task::Dispatched { slot, incarnation, number });
+        offline.retain(|uid| *uid != message.from && &**uid != SYSTEM_UID);
+        if offline.is_empty() {
+            ctx.tasks.push_back(Task::Dispatched { raft_group, incarnation, number });
             return;
         }
         dispatch(
             ctx,
             Dispatch {
-                slot,
+                raft_group,
                 incarnation,
                 number,
-                what: WebhookEvent::Offline { message, uids: absent },
+                event: WebhookEvent::Offline { message, uids: offline },
             },
         );
     }
 }
 
 /// The uids without a master session; `None` unless this shard has their complete presence.
-fn absent_of(ctx: &Context, presence: &Presence, uids: &[Name]) -> Option<Vec<Name>> {
-    let mut absent = Vec::new();
+fn offline_among(ctx: &Context, presence: &Presence, uids: &[Name]) -> Option<Vec<Name>> {
+    let mut offline = Vec::new();
     for uid in uids {
         let sessions = presence.sessions_of(ctx, uid)?;
         if !sessions.iter().any(UserSession::is_master) {
-            absent.push(uid.clone());
+            offline.push(uid.clone());
         }
     }
-    Some(absent)
+    Some(offline)
 }
 
 /// Serves another leader's request for the offline users among `uids`.
-pub(crate) fn on_absent_request(
+pub(crate) fn on_offline_request(
     ctx: &mut Context,
     presence: &Presence,
     caller: Caller,
     uids: &[Name],
 ) {
-    let response = match absent_of(ctx, presence, uids) {
-        Some(absent) => ShardResponse::Uids(absent.into()),
+    let response = match offline_among(ctx, presence, uids) {
+        Some(offline) => ShardResponse::Uids(offline.into()),
         None => ShardResponse::NotLeader,
     };
     ctx.respond(caller, response);
@@ -300,14 +313,14 @@ pub(crate) fn on_absent_request(
 /// Serves another leader's request for a channel's recipients.
 pub(crate) fn on_recipients_request(
     ctx: &mut Context,
-    store: &mut Store,
+    cache: &mut StateCache,
     (caller, request): (Caller, &Arc<ShardRequest>),
     channel_id: &ChannelId,
 ) {
-    if !ctx.leads_now(channel_id.slot(ctx.settings.slot_count)) {
+    if !ctx.has_lease(channel_id.raft_group(ctx.settings.raft_group_count)) {
         return ctx.respond(caller, ShardResponse::NotLeader);
     }
-    if let Some(channel) = store.channel(ctx, channel_id, || caller.again(request)) {
+    if let Some(channel) = cache.channel(ctx, channel_id, || caller.replay(request)) {
         let uids = channel.recipients();
         ctx.respond(caller, ShardResponse::Uids(uids.into()));
     }
@@ -322,42 +335,42 @@ pub(crate) fn on_unacked(
     is_lost: bool,
 ) {
     messages.retain(|message| {
-        ctx.tells_of(message.channel.kind) & tell::OFFLINE != 0 && message.from != *uid
+        ctx.event_mask_of(message.channel.kind) & webhook_flag::OFFLINE != 0 && message.from != *uid
     });
     if messages.is_empty() {
         return;
     }
     if !is_lost {
-        return tell_offline(ctx, uid, messages);
+        return dispatch_offline(ctx, uid, messages);
     }
-    if ctx.routing.is_full_of_requests() {
-        ctx.vars.notices_dropped += u64::try_from(messages.len()).unwrap_or(u64::MAX);
+    if ctx.routing.is_request_queue_full() {
+        ctx.metrics.webhooks_dropped += u64::try_from(messages.len()).unwrap_or(u64::MAX);
         return;
     }
-    let request = ShardRequest::Absent { uids: [uid.clone()].into() };
-    let to = To::Slot(ctx.slot_of(uid));
-    ctx.ask(request, to, Requester::Unacked { uid: uid.clone(), messages });
+    let request = ShardRequest::Offline { uids: [uid.clone()].into() };
+    let to = Destination::RaftGroup(ctx.raft_group_of(uid));
+    ctx.request(request, to, Requester::Unacked { uid: uid.clone(), messages });
 }
 
 /// Raises the offline events unless the user is known to be online. A spurious event is better than
 /// a missing one.
-pub(crate) fn tell_unacked(
+pub(crate) fn on_offline_checked(
     ctx: &mut Context,
     uid: &Name,
     messages: Vec<SharedMessage>,
     response: &ShardResponse,
 ) {
-    if matches!(response, ShardResponse::Uids(absent) if absent.is_empty()) {
+    if matches!(response, ShardResponse::Uids(offline) if offline.is_empty()) {
         return;
     }
-    tell_offline(ctx, uid, messages);
+    dispatch_offline(ctx, uid, messages);
 }
 
-fn tell_offline(ctx: &mut Context, uid: &Name, messages: Vec<SharedMessage>) {
+fn dispatch_offline(ctx: &mut Context, uid: &Name, messages: Vec<SharedMessage>) {
     for message in messages {
-        let slot = message.channel.slot(ctx.settings.slot_count);
-        let what = WebhookEvent::Offline { message, uids: vec![uid.clone()] };
+        let raft_group = message.channel.raft_group(ctx.settings.raft_group_count);
+        let event = WebhookEvent::Offline { message, uids: vec![uid.clone()] };
         // The event has no row, so its acknowledgement is ignored.
-        dispatch(ctx, Dispatch { slot, incarnation: 0, number: WITHOUT_ROW, what });
+        dispatch(ctx, Dispatch { raft_group, incarnation: 0, number: TRANSIENT_BASE, event });
     }
 }

@@ -11,124 +11,128 @@ use bytes::Bytes;
 use super::{Sources, Webhook};
 use crate::{
     entry::Command,
-    id::{Name, SlotId},
+    id::{Name, RaftGroupId},
     shard::{
         context::Context,
         presence::StatusChange,
-        slot::{DEVICE_PREFIX, Slots, Waiter, device_of},
+        slot::{DEVICE_PREFIX, Replicas, Waiter, parse_device_key},
     },
 };
 
 /// The grace period for clients to reconnect after a leader change.
-const RETURN_MS: u64 = 30_000;
+const RECONNECT_GRACE_MS: u64 = 30_000;
 /// The maximum number of devices scanned per housekeeping pass.
-const DEVICES_PER_LOOK_MAX: usize = 1_024;
+const DEVICES_PER_SCAN_MAX: usize = 1_024;
 
 /// Proposes the status event for a session that started or ended.
-pub(crate) fn on_status(ctx: &mut Context, slots: &mut Slots, change: StatusChange) {
-    if !offer_status(ctx, slots, change) {
-        ctx.vars.notices_dropped += 1;
+pub(crate) fn on_status(ctx: &mut Context, replicas: &mut Replicas, change: StatusChange) {
+    if !offer_status(ctx, replicas, change) {
+        ctx.metrics.webhooks_dropped += 1;
     }
 }
 
-fn offer_status(ctx: &mut Context, slots: &mut Slots, change: StatusChange) -> bool {
-    let StatusChange { slot, uid, device_flag, item, conn } = change;
+fn offer_status(ctx: &mut Context, replicas: &mut Replicas, change: StatusChange) -> bool {
+    let StatusChange { raft_group, uid, device_flag, item, conn } = change;
     let command = if ctx.format >= 3 {
-        Command::TellPresence { item, uid, device_flag, conn }
+        Command::NotifyPresence { item, uid, device_flag, conn }
     } else {
-        Command::TellStatus { item }
+        Command::NotifyStatus { item }
     };
-    slots.offer(ctx, slot, [(command, Waiter::Nobody)])
+    replicas.offer(ctx, raft_group, [(command, Waiter::Detached)])
 }
 
 /// The time and starting key of a new scan for devices that have not reconnected.
-pub(super) fn time_to_return(ctx: &Context) -> (u64, String) {
-    (ctx.now.mono_ms + RETURN_MS, DEVICE_PREFIX.to_owned())
+pub(super) fn new_offline_scan(ctx: &Context) -> (u64, String) {
+    (ctx.now.mono_ms + RECONNECT_GRACE_MS, DEVICE_PREFIX.to_owned())
 }
 
 impl Webhook {
     /// Starts recording online devices, once the entry format supports it.
-    pub(crate) fn begin_to_remember(&mut self, ctx: &Context) {
+    pub(crate) fn enable_online_records(&mut self, ctx: &Context) {
         for feed in self.0.values_mut() {
-            (feed.may_not_remember, feed.is_told) = (ctx.settings.tells_status, true);
+            (feed.needs_online_scan, feed.is_reported) = (ctx.settings.status_webhook_on, true);
         }
     }
 
     /// Records online devices that the Raft group lacks: those reported before format 3, and those
     /// that the previous leader admitted but never reported.
-    pub(super) fn remember_present(
+    pub(super) fn record_online_devices(
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        slot: SlotId,
+        raft_group: RaftGroupId,
     ) {
-        let users = sources.presence.users_of(slot).filter(|users| users.is_open());
+        let users = sources.presence.users_of(raft_group).filter(|users| users.is_open());
         let (Some(feed), Some(users), Some(state)) =
-            (self.0.get_mut(&slot), users, sources.slots.get(slot))
+            (self.0.get_mut(&raft_group), users, sources.replicas.get(raft_group))
         else {
             return;
         };
-        if !feed.may_not_remember {
+        if !feed.needs_online_scan {
             return;
         }
-        let is_told = feed.is_told;
+        let is_reported = feed.is_reported;
         // Logins handled by this leader raise their own events.
         let unknown = users.sessions().filter(|(uid, session)| {
-            (is_told || session.is_announced()) && !state.remembers_online(session.device_flag, uid)
+            (is_reported || session.is_announced())
+                && !state.is_recorded_online(session.device_flag, uid)
         });
         let commands: Vec<(Command, Waiter)> = unknown
-            .take(DEVICES_PER_LOOK_MAX)
+            .take(DEVICES_PER_SCAN_MAX)
             .map(|(uid, session)| {
                 let change = (session.device_flag, session.session.conn.0, true);
                 let StatusChange { uid, device_flag, item, conn, .. } =
-                    users.status(slot, uid, change);
-                let item = if is_told { ctx.empty_name() } else { item };
-                (Command::TellPresence { item, uid, device_flag, conn }, Waiter::Nobody)
+                    users.status(raft_group, uid, change);
+                let item = if is_reported { ctx.empty_name() } else { item };
+                (Command::NotifyPresence { item, uid, device_flag, conn }, Waiter::Detached)
             })
             .collect();
-        feed.may_not_remember = !commands.is_empty();
-        if feed.may_not_remember {
+        feed.needs_online_scan = !commands.is_empty();
+        if feed.needs_online_scan {
             // If the commands are rejected, the next scan retries.
-            sources.slots.offer(ctx, slot, commands);
+            sources.replicas.offer(ctx, raft_group, commands);
         }
     }
 
     /// Schedules a scan after a shard re-announces its sessions, because disconnect notifications
     /// may have been lost with a link.
-    pub(crate) fn look_again(&mut self, ctx: &Context, slot: SlotId) {
-        let Some(feed) = self.0.get_mut(&slot).filter(|_| ctx.settings.tells_status) else {
+    pub(crate) fn schedule_offline_scan(&mut self, ctx: &Context, raft_group: RaftGroupId) {
+        let Some(feed) = self.0.get_mut(&raft_group).filter(|_| ctx.settings.status_webhook_on)
+        else {
             return;
         };
         // A scan that has not started yet already covers them.
-        if feed.away.as_ref().is_none_or(|(_, from)| from != DEVICE_PREFIX) {
-            feed.away = Some(time_to_return(ctx));
+        if feed.offline_scan.as_ref().is_none_or(|(_, from)| from != DEVICE_PREFIX) {
+            feed.offline_scan = Some(new_offline_scan(ctx));
         }
     }
 
     /// Reports devices that were online before a leader change or restart and have not reconnected.
-    pub(super) fn tell_who_stayed_away(
+    pub(super) fn report_offline_devices(
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        slot: SlotId,
+        raft_group: RaftGroupId,
     ) {
         let now_ms = ctx.now.mono_ms;
-        let (Some(feed), Some(state)) = (self.0.get_mut(&slot), sources.slots.get(slot)) else {
+        let (Some(feed), Some(state)) =
+            (self.0.get_mut(&raft_group), sources.replicas.get(raft_group))
+        else {
             return;
         };
-        let Some((_, from)) = feed.away.take_if(|(due_ms, _)| *due_ms <= now_ms) else {
+        let Some((_, from)) = feed.offline_scan.take_if(|(due_ms, _)| *due_ms <= now_ms) else {
             return;
         };
         let keys: Vec<(String, Bytes)> = state
             .device_keys(from)
-            .take(DEVICES_PER_LOOK_MAX)
+            .take(DEVICES_PER_SCAN_MAX)
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
-        let is_last = keys.len() < DEVICES_PER_LOOK_MAX;
+        let is_last = keys.len() < DEVICES_PER_SCAN_MAX;
         let mut next = None;
         for (key, value) in keys {
-            let is_done =
-                device_of(&key, &value).is_none_or(|device| look_for(ctx, sources, slot, device));
+            let is_done = parse_device_key(&key, &value)
+                .is_none_or(|device| check_device(ctx, sources, raft_group, device));
             if !is_done {
                 next = Some(key);
                 break;
@@ -136,16 +140,16 @@ impl Webhook {
             // Resume just after this key.
             next = (!is_last).then(|| key + "\0");
         }
-        feed.away = next.map(|key| (now_ms, key));
+        feed.offline_scan = next.map(|key| (now_ms, key));
     }
 }
 
 /// Reports a device as offline unless it has a session. Returns `false` if the check must be
 /// retried.
-fn look_for(
+fn check_device(
     ctx: &mut Context,
     sources: &mut Sources<'_>,
-    slot: SlotId,
+    raft_group: RaftGroupId,
     (device_flag, uid, conn): (u8, Name, u64),
 ) -> bool {
     let Some(sessions) = sources.presence.sessions_of(ctx, &uid) else {
@@ -154,6 +158,6 @@ fn look_for(
     if sessions.iter().any(|session| session.device_flag == device_flag) {
         return true;
     }
-    let gone = sources.presence.status_of_gone(slot, &uid, (device_flag, conn));
-    gone.is_some_and(|gone| offer_status(ctx, sources.slots, gone))
+    let offline = sources.presence.offline_status(raft_group, &uid, (device_flag, conn));
+    offline.is_some_and(|offline| offer_status(ctx, sources.replicas, offline))
 }

@@ -1,85 +1,89 @@
 #![expect(clippy::indexing_slicing, clippy::wildcard_enum_match_arm, reason = "tests")]
 
 use super::*;
-use crate::{row::SlotRows, settings::Settings, shard::testing::context};
+use crate::{row::RaftGroupRows, settings::Settings, shard::testing::context};
 
-const SLOT: SlotId = SlotId(3);
+const RAFT_GROUP: RaftGroupId = RaftGroupId(3);
 
 /// One Raft group's webhook queue and its dependencies.
-struct World {
+struct Fixture {
     ctx: Context,
     webhook: Webhook,
-    store: Store,
-    slots: Slots,
+    cache: StateCache,
+    replicas: Replicas,
     presence: Presence,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
-        let settings = Settings { tells: tell::ALL, tells_status: true, ..Settings::default() };
-        let (mut ctx, mut slots) = (context(settings), Slots::new(1));
-        slots.open(&mut ctx, SLOT, SlotRows::default());
-        let (store, presence) = (Store::default(), Presence::default());
-        let mut world = Self { ctx, webhook: Webhook::default(), store, slots, presence };
-        world.with(|webhook, ctx, sources| webhook.begin(ctx, sources, SLOT));
+        let settings = Settings {
+            webhook_flags: webhook_flag::ALL,
+            status_webhook_on: true,
+            ..Settings::default()
+        };
+        let (mut ctx, mut replicas) = (context(settings), Replicas::new(1));
+        replicas.open(&mut ctx, RAFT_GROUP, RaftGroupRows::default());
+        let (cache, presence) = (StateCache::default(), Presence::default());
+        let mut world = Self { ctx, webhook: Webhook::default(), cache, replicas, presence };
+        world.with(|webhook, ctx, sources| webhook.begin(ctx, sources, RAFT_GROUP));
         world
     }
 
-    fn with(&mut self, act: impl FnOnce(&mut Webhook, &mut Context, &mut Sources<'_>)) {
-        let Self { ctx, webhook, store, slots, presence } = self;
-        act(webhook, ctx, &mut Sources { store, slots, presence });
+    fn with(&mut self, action: impl FnOnce(&mut Webhook, &mut Context, &mut Sources<'_>)) {
+        let Self { ctx, webhook, cache, replicas, presence } = self;
+        action(webhook, ctx, &mut Sources { cache, replicas, presence });
     }
 
     /// Adds events as if entries had created them.
     fn add(&mut self, numbers: std::ops::RangeInclusive<u64>) {
-        let event = |number| StoredNotice {
+        let event = |number| QueuedWebhook {
             number,
             total: 100 * number,
             time_ms: 0,
-            notice: Some(Notice::Status { item: "u-0-1-1-1-1".into() }),
+            record: Some(WebhookRecord::Status { item: "u-0-1-1-1-1".into() }),
             message: None,
         };
         let events = numbers.map(event).collect();
-        self.with(|webhook, ctx, sources| webhook.feed_new(ctx, sources, SLOT, events));
+        self.with(|webhook, ctx, sources| webhook.feed_new(ctx, sources, RAFT_GROUP, events));
     }
 
     /// The incarnation and number of each event dispatched since the last call.
     fn dispatched(&mut self) -> Vec<(u64, u64)> {
-        let gone = self.ctx.out.effects.drain(..).filter_map(|effect| match effect {
+        let dispatched = self.ctx.out.effects.drain(..).filter_map(|effect| match effect {
             Effect::Dispatch(Dispatch { incarnation, number, .. }) => Some((incarnation, number)),
             _ => None,
         });
-        gone.collect()
+        dispatched.collect()
     }
 
     /// Acknowledges one event. Returns the number up to which rows can be deleted.
-    fn take(&mut self, (incarnation, number): (u64, u64)) -> Option<u64> {
-        let taken = (SLOT, incarnation, number);
+    fn acknowledge(&mut self, (incarnation, number): (u64, u64)) -> Option<u64> {
+        let taken = (RAFT_GROUP, incarnation, number);
         self.with(|webhook, ctx, sources| webhook.on_dispatched(ctx, sources, taken));
-        self.slots.get(SLOT).and_then(|state| state.notices_done())
+        self.replicas.get(RAFT_GROUP).and_then(|state| state.webhooks_acked())
     }
 }
 
 #[test]
-fn rows_go_when_all_before_them_are_taken() {
-    let mut world = World::new();
+fn rows_are_deleted_only_as_a_prefix() {
+    let mut world = Fixture::new();
     world.add(1..=3);
-    let gone = world.dispatched();
-    assert_eq!(gone.iter().map(|(_, number)| *number).collect::<Vec<_>>(), [1, 2, 3]);
-    assert_eq!(world.take(gone[1]), None);
-    assert_eq!(world.take(gone[2]), None);
-    assert_eq!(world.take(gone[0]), Some(3));
+    let dispatched = world.dispatched();
+    assert_eq!(dispatched.iter().map(|(_, number)| *number).collect::<Vec<_>>(), [1, 2, 3]);
+    assert_eq!(world.acknowledge(dispatched[1]), None);
+    assert_eq!(world.acknowledge(dispatched[2]), None);
+    assert_eq!(world.acknowledge(dispatched[0]), Some(3));
 }
 
 #[test]
-fn what_was_taken_when_another_led_counts_for_nothing() {
-    let mut world = World::new();
+fn ack_from_earlier_leadership_is_ignored() {
+    let mut world = Fixture::new();
     world.add(1..=1);
     let before = world.dispatched();
-    world.webhook.end(SLOT);
-    world.with(|webhook, ctx, sources| webhook.begin(ctx, sources, SLOT));
+    world.webhook.end(RAFT_GROUP);
+    world.with(|webhook, ctx, sources| webhook.begin(ctx, sources, RAFT_GROUP));
     world.add(1..=1);
     let after = world.dispatched();
-    assert_eq!(world.take(before[0]), None);
-    assert_eq!(world.take(after[0]), Some(1));
+    assert_eq!(world.acknowledge(before[0]), None);
+    assert_eq!(world.acknowledge(after[0]), Some(1));
 }

@@ -7,7 +7,7 @@ use graviola::key_agreement::x25519;
 use md5::{Digest, Md5};
 use x25519_dalek::StaticSecret;
 
-use super::{Cipher, SALT_SIZE, key_text};
+use super::{Cipher, SALT_SIZE, hex_digest};
 
 /// The standard padded alphabet. Like v2, ignores trailing bits.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -33,7 +33,7 @@ pub enum KeyError {
 }
 
 /// An X25519 secret.
-enum Secret {
+enum PrivateKey {
     /// An assembly implementation, over twice as fast, that needs a CPU from the last ten years.
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     Fast(x25519::StaticPrivateKey),
@@ -50,7 +50,7 @@ fn is_cpu_supported() -> bool {
     graviola::util::is_cpu_supported()
 }
 
-impl Secret {
+impl PrivateKey {
     fn new(bytes: [u8; 32]) -> Self {
         #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
         if is_cpu_supported() {
@@ -85,13 +85,13 @@ impl Secret {
 
 /// A private key and its base64 public key.
 struct KeyPair {
-    secret: Secret,
+    secret: PrivateKey,
     public_base64: [u8; 44],
 }
 
 impl KeyPair {
     fn from_seed(seed: [u8; 32]) -> Self {
-        let secret = Secret::new(seed);
+        let secret = PrivateKey::new(seed);
         let mut public_base64 = [0; 44];
         // 32 bytes always fill 44 characters.
         let written = BASE64.encode_slice(secret.public(), &mut public_base64);
@@ -121,7 +121,7 @@ impl KeyPair {
         let written = BASE64.encode_slice(shared, &mut text);
         debug_assert_eq!(written, Ok(44));
         let digest: [u8; 16] = Md5::digest(text).into();
-        let key = key_text(digest).first_chunk().copied().unwrap_or_default();
+        let key = hex_digest(digest).first_chunk().copied().unwrap_or_default();
         Ok(Cipher { key, iv })
     }
 }
@@ -198,18 +198,18 @@ mod tests {
             "edffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
         ]
         .map(|digits| {
-            let byte = |place: usize| u8::from_str_radix(&digits[2 * place..][..2], 16).unwrap();
+            let byte = |index: usize| u8::from_str_radix(&digits[2 * index..][..2], 16).unwrap();
             std::array::from_fn(byte)
         })
     }
 
     proptest! {
         #[test]
-        fn processors_of_any_age_agree_alike(seed: [u8; 32], peer: [u8; 32]) {
-            let (fast, portable) = (Secret::new(seed), Secret::Portable(seed.into()));
+        fn fast_and_portable_implementations_match(seed: [u8; 32], peer: [u8; 32]) {
+            let (fast, portable) = (PrivateKey::new(seed), PrivateKey::Portable(seed.into()));
             prop_assert_eq!(fast.public(), portable.public());
             prop_assert_eq!(fast.agree(peer), portable.agree(peer));
-            let other = Secret::new(peer);
+            let other = PrivateKey::new(peer);
             prop_assert_eq!(fast.agree(other.public()), other.agree(fast.public()));
             for weak in weak_points() {
                 prop_assert_eq!((fast.agree(weak), portable.agree(weak)), (None, None));

@@ -5,7 +5,7 @@ use core::{cmp::Reverse, ops::Range};
 
 #[cfg(target_arch = "x86_64")]
 use super::lanes::{LANES, Lanes};
-use super::{Cipher, MESSAGE_KEY_SIZE, sealed_size, with_signed};
+use super::{Cipher, MESSAGE_KEY_SIZE, sealed_size, with_signed_recv};
 use crate::wire::frame::RecvHead;
 
 /// With fewer packets of equal length, the scalar path is as fast.
@@ -20,7 +20,7 @@ const TEXT_SIZE_MAX: usize = 64 << 10;
 
 /// A written packet that still needs its message key and payload encryption.
 #[derive(Clone, Debug)]
-pub struct Blank {
+pub struct UnsealedPacket {
     /// The connection's cipher.
     pub cipher: Cipher,
     /// The offset of the message key.
@@ -29,7 +29,7 @@ pub struct Blank {
     pub payload: Option<Range<usize>>,
 }
 
-impl Blank {
+impl UnsealedPacket {
     /// Adjusts the offsets after the packet's end moved from `from` to `to`.
     pub(crate) fn move_to(&mut self, from: usize, to: usize) {
         let moved = |place: usize| to - (from - place);
@@ -56,70 +56,70 @@ impl Job<'_> {
 }
 
 #[derive(Debug)]
-struct Waiting {
-    blank: Blank,
+struct PendingPacket {
+    packet: UnsealedPacket,
     /// The signed fields that precede the payload, in `SealBatch::text`.
     head: Range<usize>,
 }
 
 /// Packets awaiting encryption and signing, with reusable buffers.
 #[derive(Debug)]
-pub struct Batch {
+pub struct SealBatch {
     #[cfg(target_arch = "x86_64")]
     lanes: Option<Lanes>,
-    waiting: Vec<Waiting>,
+    pending: Vec<PendingPacket>,
     text: Vec<u8>,
 }
 
-impl Default for Batch {
+impl Default for SealBatch {
     fn default() -> Self {
         Self {
             #[cfg(target_arch = "x86_64")]
             lanes: Lanes::detect(),
-            waiting: Vec::new(),
+            pending: Vec::new(),
             text: Vec::new(),
         }
     }
 }
 
-impl Batch {
+impl SealBatch {
     /// Queues a written RECV.
-    pub fn push(&mut self, blank: Blank, head: &RecvHead<'_>) {
-        with_signed(head, |parts| self.push_signed(blank, &parts));
+    pub fn push(&mut self, packet: UnsealedPacket, head: &RecvHead<'_>) {
+        with_signed_recv(head, |parts| self.push_signed(packet, &parts));
     }
 
     /// Queues a copy of the last packet for another recipient, located `shift` bytes later.
     pub fn push_copy(&mut self, cipher: Cipher, shift: usize) {
-        debug_assert!(!self.waiting.is_empty(), "the packet was sealed before it was copied");
-        let Some(Waiting { blank, head }) = self.waiting.last() else { return };
-        let payload = blank.payload.as_ref().map(|range| range.start + shift..range.end + shift);
-        let blank = Blank { cipher, key_at: blank.key_at + shift, payload };
-        self.waiting.push(Waiting { blank, head: head.clone() });
+        debug_assert!(!self.pending.is_empty(), "the packet was sealed before it was copied");
+        let Some(PendingPacket { packet, head }) = self.pending.last() else { return };
+        let payload = packet.payload.as_ref().map(|range| range.start + shift..range.end + shift);
+        let packet = UnsealedPacket { cipher, key_at: packet.key_at + shift, payload };
+        self.pending.push(PendingPacket { packet, head: head.clone() });
     }
 
     /// Queues a packet whose key covers `parts` followed by the payload.
-    pub(super) fn push_signed(&mut self, blank: Blank, parts: &[&[u8]]) {
+    pub(super) fn push_signed(&mut self, packet: UnsealedPacket, parts: &[&[u8]]) {
         let start = self.text.len();
         parts.iter().for_each(|part| self.text.extend_from_slice(part));
-        self.waiting.push(Waiting { blank, head: start..self.text.len() });
+        self.pending.push(PendingPacket { packet, head: start..self.text.len() });
     }
 
     /// Whether a larger batch would be no more efficient.
     #[must_use]
     pub const fn is_full(&self) -> bool {
-        self.waiting.len() >= COUNT_MAX || self.text.len() >= TEXT_SIZE_MAX
+        self.pending.len() >= COUNT_MAX || self.text.len() >= TEXT_SIZE_MAX
     }
 
     /// Encrypts and signs the queued packets in `out`.
     pub fn seal(&mut self, out: &mut [u8]) {
         // The longest packet determines a group's cost.
-        self.waiting.sort_unstable_by_key(|waiting| Reverse(waiting.signed_size()));
-        let mut rest = self.waiting.as_slice();
+        self.pending.sort_unstable_by_key(|pending| Reverse(pending.signed_size()));
+        let mut rest = self.pending.as_slice();
         while let Some((first, others)) = rest.split_first() {
             #[cfg(target_arch = "x86_64")]
             if let Some(lanes) = &mut self.lanes
                 && let (group, later) = rest.split_at(rest.len().min(LANES))
-                && pays(group)
+                && is_simd_faster(group)
             {
                 seal_group(lanes, group, &self.text, out);
                 rest = later;
@@ -128,21 +128,21 @@ impl Batch {
             first.seal(&self.text, out);
             rest = others;
         }
-        self.waiting.clear();
+        self.pending.clear();
         self.text.clear();
         self.text.shrink_to(TEXT_SIZE_MAX);
     }
 }
 
-impl Waiting {
+impl PendingPacket {
     /// Bytes that the key covers.
     fn signed_size(&self) -> usize {
-        let payload = self.blank.payload.as_ref();
+        let payload = self.packet.payload.as_ref();
         self.head.len() + payload.map_or(0, |payload| sealed_size(payload.len()))
     }
 
     fn job<'a>(&self, text: &'a [u8], out: &'a [u8]) -> Job<'a> {
-        let Blank { cipher, payload, .. } = &self.blank;
+        let UnsealedPacket { cipher, payload, .. } = &self.packet;
         let payload = payload.clone().map(|payload| out.get(payload).unwrap_or_default());
         Job { cipher: *cipher, head: text.get(self.head.clone()).unwrap_or_default(), payload }
     }
@@ -160,8 +160,8 @@ impl Waiting {
     }
 
     fn fill(&self, sealed: &[u8], key: &[u8; MESSAGE_KEY_SIZE], out: &mut [u8]) {
-        let payload_at = self.blank.payload.as_ref().map_or(0, |payload| payload.start);
-        for (at, bytes) in [(payload_at, sealed), (self.blank.key_at, key)] {
+        let payload_at = self.packet.payload.as_ref().map_or(0, |payload| payload.start);
+        for (at, bytes) in [(payload_at, sealed), (self.packet.key_at, key)] {
             if let Some(place) = out.get_mut(at..at + bytes.len()) {
                 place.copy_from_slice(bytes);
             }
@@ -171,22 +171,22 @@ impl Waiting {
 
 /// Whether SIMD is faster for this group, which is sorted longest first.
 #[cfg(target_arch = "x86_64")]
-fn pays(group: &[Waiting]) -> bool {
-    let longest = group.first().map_or(0, Waiting::signed_size);
-    let all: usize = group.iter().map(Waiting::signed_size).sum();
+fn is_simd_faster(group: &[PendingPacket]) -> bool {
+    let longest = group.first().map_or(0, PendingPacket::signed_size);
+    let all: usize = group.iter().map(PendingPacket::signed_size).sum();
     longest <= SIGNED_SIZE_MAX && all >= LANES_MIN * longest
 }
 
 #[cfg(target_arch = "x86_64")]
-fn seal_group(lanes: &mut Lanes, group: &[Waiting], text: &[u8], out: &mut [u8]) {
-    let blank = Job { cipher: Cipher::from_parts([0; 16], [0; 16]), head: &[], payload: None };
-    let mut jobs = [blank; LANES];
-    for (job, waiting) in jobs.iter_mut().zip(group) {
-        *job = waiting.job(text, out);
+fn seal_group(lanes: &mut Lanes, group: &[PendingPacket], text: &[u8], out: &mut [u8]) {
+    let packet = Job { cipher: Cipher::from_parts([0; 16], [0; 16]), head: &[], payload: None };
+    let mut jobs = [packet; LANES];
+    for (job, pending) in jobs.iter_mut().zip(group) {
+        *job = pending.job(text, out);
     }
     let keys = lanes.seal(jobs.get(..group.len()).unwrap_or_default());
-    for (lane, (waiting, key)) in group.iter().zip(&keys).enumerate() {
-        waiting.fill(lanes.sealed(lane), key, out);
+    for (lane, (pending, key)) in group.iter().zip(&keys).enumerate() {
+        pending.fill(lanes.sealed(lane), key, out);
     }
 }
 
@@ -196,20 +196,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::frame::{Flags, VERSION_LATEST, encode_blank_recv, encode_recv};
+    use crate::wire::frame::{Flags, VERSION_LATEST, encode_recv, encode_unsealed_recv};
 
     /// Compares scalar and batched output.
     fn check(recvs: &[(RecvHead<'_>, Cipher, Vec<u8>)], version: u8) {
-        let (mut each, mut together) = (Vec::new(), Vec::new());
-        let mut batch = Batch::default();
+        let (mut scalar, mut batched) = (Vec::new(), Vec::new());
+        let mut batch = SealBatch::default();
         for (head, cipher, payload) in recvs {
-            encode_recv(&mut each, version, head, Some(cipher), payload).expect("it fits");
-            let blank = encode_blank_recv(&mut together, version, head, cipher, payload);
-            batch.push(blank.expect("it fits"), head);
+            encode_recv(&mut scalar, version, head, Some(cipher), payload).expect("it fits");
+            let packet = encode_unsealed_recv(&mut batched, version, head, cipher, payload);
+            batch.push(packet.expect("it fits"), head);
         }
-        batch.seal(&mut together);
+        batch.seal(&mut batched);
         let sizes: Vec<usize> = recvs.iter().map(|(_, _, payload)| payload.len()).collect();
-        assert!(each == together, "payloads of {sizes:?} bytes");
+        assert!(scalar == batched, "payloads of {sizes:?} bytes");
     }
 
     fn any_cipher() -> impl Strategy<Value = Cipher> {
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn every_size_around_the_blocks_gives_the_bytes_of_one_receiver() {
+    fn batch_matches_scalar_at_block_boundaries() {
         for size in 0..200 {
             for from_uid in ["", "a", "a name of 22 characters"] {
                 let payload: Vec<u8> = (0..=255).cycle().take(size).collect();
@@ -236,29 +236,30 @@ mod tests {
     }
 
     #[test]
-    fn copies_give_the_bytes_of_single_packets() {
+    fn copies_match_scalar() {
         let head = RecvHead { from_uid: "ann", channel_id: "group", ..RecvHead::default() };
         let ciphers = (0..20).map(|n| Cipher::from_parts([n + 48; 16], [n ^ 0x5a; 16]));
-        let (mut each, mut together, mut batch) = (Vec::new(), Vec::new(), Batch::default());
+        let (mut scalar, mut batched, mut batch) = (Vec::new(), Vec::new(), SealBatch::default());
         let mut size = 0;
         for cipher in ciphers {
-            encode_recv(&mut each, VERSION_LATEST, &head, Some(&cipher), b"hi").expect("it fits");
-            if together.is_empty() {
-                let blank = encode_blank_recv(&mut together, VERSION_LATEST, &head, &cipher, b"hi");
-                batch.push(blank.expect("it fits"), &head);
-                size = together.len();
+            encode_recv(&mut scalar, VERSION_LATEST, &head, Some(&cipher), b"hi").expect("it fits");
+            if batched.is_empty() {
+                let packet =
+                    encode_unsealed_recv(&mut batched, VERSION_LATEST, &head, &cipher, b"hi");
+                batch.push(packet.expect("it fits"), &head);
+                size = batched.len();
             } else {
-                together.extend_from_within(..size);
+                batched.extend_from_within(..size);
                 batch.push_copy(cipher, size);
             }
         }
-        batch.seal(&mut together);
-        assert_eq!(each, together);
+        batch.seal(&mut batched);
+        assert_eq!(scalar, batched);
     }
 
     proptest! {
         #[test]
-        fn a_batch_gives_the_bytes_of_single_packets(
+        fn batch_matches_scalar(
             recvs in prop::collection::vec((any_cipher(), any_payload(), "\\PC{0,60}"), 1..70),
             (message_id, message_seq, timestamp) in any::<(i64, u32, i32)>(),
             version in 2..=VERSION_LATEST,

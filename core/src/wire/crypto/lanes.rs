@@ -21,7 +21,7 @@ use core::arch::x86_64::{
 };
 use core::ops::Range;
 
-use super::{BLOCK, MESSAGE_KEY_SIZE, PIECE, batch::Job, key_text};
+use super::{BLOCK, CHUNK, MESSAGE_KEY_SIZE, batch::Job, hex_digest};
 
 /// Packets processed in parallel.
 pub(super) const LANES: usize = 16;
@@ -86,12 +86,12 @@ impl Lanes {
         }
 
         let mut chains = Chains::new(jobs);
-        let mut pieces: Texts = [[0; TEXT]; LANES];
-        for at in (0..plain.longest()).step_by(PIECE) {
-            chains.encrypt(plain, at, &mut pieces);
-            for (lane, piece) in pieces.iter_mut().enumerate().take(jobs.len()) {
+        let mut chunks: Texts = [[0; TEXT]; LANES];
+        for at in (0..plain.longest()).step_by(CHUNK) {
+            chains.encrypt(plain, at, &mut chunks);
+            for (lane, chunk) in chunks.iter_mut().enumerate().take(jobs.len()) {
                 let left = plain.left(lane, at);
-                base64(piece, left, signed.grow(lane, text_size(left)));
+                base64(chunk, left, signed.grow(lane, text_size(left)));
             }
         }
         (0..jobs.len()).for_each(|lane| signed.pad(lane));
@@ -112,7 +112,7 @@ struct Rows {
 impl Rows {
     /// Clears the rows and reserves space for these sizes with padding.
     fn clear(&mut self, sizes: impl Iterator<Item = usize>) {
-        self.stride = padded(sizes.max().unwrap_or_default()).next_multiple_of(PIECE) + TEXT;
+        self.stride = padded(sizes.max().unwrap_or_default()).next_multiple_of(CHUNK) + TEXT;
         self.bytes.resize(self.bytes.len().max(self.stride * LANES), 0);
         self.sizes = [0; LANES];
     }
@@ -143,7 +143,7 @@ impl Rows {
 
     /// The number of the lane's bytes in the chunk that starts at `at`.
     fn left(&self, lane: usize, at: usize) -> usize {
-        self.sizes[lane].saturating_sub(at).min(PIECE)
+        self.sizes[lane].saturating_sub(at).min(CHUNK)
     }
 }
 
@@ -158,7 +158,7 @@ const fn text_size(bytes: usize) -> usize {
 
 /// Applies MD5 padding: a one bit, zeros and the total bit length. The block holds 0, 24 or 44
 /// characters, so the padding always fits.
-fn end_of_md5(block: &mut [u8; TEXT], filled: usize, size: usize) {
+fn pad_md5(block: &mut [u8; TEXT], filled: usize, size: usize) {
     debug_assert!(matches!(filled, 0 | 24 | 44));
     match filled {
         0 => *block = [0; TEXT],
@@ -213,8 +213,8 @@ impl Chains {
     /// Encrypts each row's chunk at `start`, up to the end of the longest row. Bytes past the end
     /// of shorter rows are encrypted too.
     #[target_feature(enable = "aes,avx2")]
-    fn encrypt(&mut self, rows: &Rows, start: usize, pieces: &mut Texts) {
-        let size = PIECE.min(rows.longest() - start);
+    fn encrypt(&mut self, rows: &Rows, start: usize, chunks: &mut Texts) {
+        let size = CHUNK.min(rows.longest() - start);
         for first in (0..self.count).step_by(WIDTH) {
             for at in (0..size).step_by(BLOCK) {
                 let mut state = [_mm_setzero_si128(); WIDTH];
@@ -232,7 +232,7 @@ impl Chains {
                 for (lane, state) in state.iter_mut().enumerate() {
                     *state = _mm_aesenclast_si128(*state, self.rounds[10][first + lane]);
                     self.chain[first + lane] = *state;
-                    if let Some(place) = pieces[first + lane][at..].first_chunk_mut() {
+                    if let Some(place) = chunks[first + lane][at..].first_chunk_mut() {
                         store(place, *state);
                     }
                 }
@@ -245,26 +245,26 @@ impl Chains {
     fn sign(&mut self, rows: &Rows) -> [[u8; MESSAGE_KEY_SIZE]; LANES] {
         let longest = rows.longest();
         let mut keys = [[0; MESSAGE_KEY_SIZE]; LANES];
-        let (mut pieces, mut texts): (Texts, Texts) = ([[0; TEXT]; LANES], [[0; TEXT]; LANES]);
+        let (mut chunks, mut texts): (Texts, Texts) = ([[0; TEXT]; LANES], [[0; TEXT]; LANES]);
         let mut digests = Digests::new();
-        for turn in 0..=longest / PIECE {
-            let at = turn * PIECE;
+        for turn in 0..=longest / CHUNK {
+            let at = turn * CHUNK;
             if at < longest {
-                self.encrypt(rows, at, &mut pieces);
+                self.encrypt(rows, at, &mut chunks);
             }
-            for (lane, (text, piece)) in texts.iter_mut().zip(&mut pieces).enumerate() {
+            for (lane, (text, chunk)) in texts.iter_mut().zip(&mut chunks).enumerate() {
                 let left = rows.left(lane, at);
-                base64(piece, left, text);
-                if left < PIECE {
-                    end_of_md5(text, text_size(left), text_size(rows.sizes[lane]));
+                base64(chunk, left, text);
+                if left < CHUNK {
+                    pad_md5(text, text_size(left), text_size(rows.sizes[lane]));
                 }
             }
             digests.update(&texts);
-            let ends = |size: &usize| size / PIECE == turn;
+            let ends = |size: &usize| size / CHUNK == turn;
             if rows.sizes.iter().any(ends) {
                 for ((key, digest), size) in keys.iter_mut().zip(digests.read()).zip(&rows.sizes) {
                     if ends(size) {
-                        *key = key_text(digest);
+                        *key = hex_digest(digest);
                     }
                 }
             }
@@ -277,14 +277,14 @@ impl Chains {
 /// unspecified.
 #[target_feature(enable = "avx2")]
 #[inline]
-fn base64(piece: &mut [u8; TEXT], size: usize, text: &mut [u8; TEXT]) {
-    if size < PIECE {
-        piece[size..][..BLOCK].fill(0);
+fn base64(chunk: &mut [u8; TEXT], size: usize, text: &mut [u8; TEXT]) {
+    if size < CHUNK {
+        chunk[size..][..BLOCK].fill(0);
     }
     for (half, text) in text.as_chunks_mut::<32>().0.iter_mut().enumerate() {
         let start = half * 24;
         let (Some(low), Some(high)) =
-            (piece[start..].first_chunk(), piece[start + 12..].first_chunk())
+            (chunk[start..].first_chunk(), chunk[start + 12..].first_chunk())
         else {
             continue;
         };
@@ -465,9 +465,9 @@ fn turn<const LEFT: i32, const RIGHT: i32>(
             _mm256_add_epi32(a[half], _mm256_add_epi32(word[half], sine)),
             mixed[half],
         );
-        let turned =
+        let rotated =
             _mm256_or_si256(_mm256_slli_epi32::<LEFT>(sum), _mm256_srli_epi32::<RIGHT>(sum));
-        next[half] = _mm256_add_epi32(b[half], turned);
+        next[half] = _mm256_add_epi32(b[half], rotated);
     }
     next
 }

@@ -13,7 +13,7 @@ pub enum FrameError {
     TypeReserved(u8),
     /// All four length bytes have the continuation bit set.
     #[error("frame length does not end within four bytes")]
-    LengthEndless,
+    LengthUnterminated,
     /// Reported as soon as the length is known, before the body arrives.
     #[error("frame of {size} bytes is above the limit of {FRAME_SIZE_MAX}")]
     Oversized {
@@ -67,18 +67,18 @@ fn header(buf: &[u8]) -> Result<Option<Header>, FrameError> {
         return Ok(Some(Header { kind, flags, start: 1, body: 0 }));
     }
     let mut body = 0;
-    for (place, &byte) in rest.iter().take(4).enumerate() {
-        body |= usize::from(byte & 0x7f) << (7 * place);
+    for (index, &byte) in rest.iter().take(4).enumerate() {
+        body |= usize::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
             if body > FRAME_SIZE_MAX {
-                let start = rest.get(place + 1..).unwrap_or_default();
+                let start = rest.get(index + 1..).unwrap_or_default();
                 let client_seq = if kind == Kind::Send { client_seq_of(start) } else { None };
                 return Err(FrameError::Oversized { size: body, client_seq });
             }
-            return Ok(Some(Header { kind, flags, start: place + 2, body }));
+            return Ok(Some(Header { kind, flags, start: index + 2, body }));
         }
     }
-    if rest.len() >= 4 { Err(FrameError::LengthEndless) } else { Ok(None) }
+    if rest.len() >= 4 { Err(FrameError::LengthUnterminated) } else { Ok(None) }
 }
 
 /// Reads the client seq, which follows the setting byte, from a partial SEND. Clients count from 1.

@@ -205,7 +205,7 @@ impl Measure {
     }
 
     /// The bytes remaining below the frame limit, or 0 if a string is too long.
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn remaining(&self) -> usize {
         let is_writable = self.string <= STRING_SIZE_MAX;
         if is_writable { FRAME_SIZE_MAX.saturating_sub(self.size) } else { 0 }
     }

@@ -8,7 +8,7 @@ mod recv;
 
 pub use decode::{FrameError, decode, size};
 pub use encode::{EncodeError, encode};
-pub use recv::{RecvHead, encode_blank_recv, encode_recv};
+pub use recv::{RecvHead, encode_recv, encode_unsealed_recv};
 
 /// Newest protocol version this server speaks (docs/protocol.md#versions). Negotiated = min(client's, this).
 pub const VERSION_LATEST: u8 = 5;

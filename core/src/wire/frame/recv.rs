@@ -2,7 +2,7 @@
 
 use super::encode::{Measure, Sink, recv_fields, write_header};
 use super::{EncodeError, Flags, Kind, Recv, VERSION_LATEST};
-use crate::wire::crypto::{Blank, Cipher, MESSAGE_KEY_SIZE, plain_size_max, sealed_size};
+use crate::wire::crypto::{Cipher, MESSAGE_KEY_SIZE, UnsealedPacket, plain_size_max, sealed_size};
 
 /// A RECV's fields other than the message key and payload. `from_uid` and `channel_id` are as the
 /// recipient sees them (docs/protocol.md#channel-ids).
@@ -48,8 +48,8 @@ impl<'a> From<&Recv<'a>> for RecvHead<'a> {
 }
 
 /// Overwritten with the message key.
-const KEY_BLANK: &str = "00000000000000000000000000000000";
-const _: () = assert!(KEY_BLANK.len() == MESSAGE_KEY_SIZE);
+const KEY_PLACEHOLDER: &str = "00000000000000000000000000000000";
+const _: () = assert!(KEY_PLACEHOLDER.len() == MESSAGE_KEY_SIZE);
 
 impl<'a> RecvHead<'a> {
     /// The packet without its payload.
@@ -77,9 +77,9 @@ impl<'a> RecvHead<'a> {
     #[must_use]
     pub fn payload_size_max(&self, is_encrypted: bool) -> usize {
         let mut measure = Measure::default();
-        recv_fields(&self.packet(KEY_BLANK), VERSION_LATEST, &mut measure);
-        let room = measure.room();
-        if is_encrypted { plain_size_max(room) } else { room }
+        recv_fields(&self.packet(KEY_PLACEHOLDER), VERSION_LATEST, &mut measure);
+        let remaining = measure.remaining();
+        if is_encrypted { plain_size_max(remaining) } else { remaining }
     }
 }
 
@@ -107,8 +107,8 @@ pub fn encode_recv(
     let prepared = cipher.prepare();
     prepared.seal(payload, out);
     let key = prepared.recv_key(head, out.get(payload_start..).unwrap_or_default());
-    if let Some(place) = out.get_mut(key_start..key_start + MESSAGE_KEY_SIZE) {
-        place.copy_from_slice(&key);
+    if let Some(target) = out.get_mut(key_start..key_start + MESSAGE_KEY_SIZE) {
+        target.copy_from_slice(&key);
     }
     Ok(())
 }
@@ -118,19 +118,19 @@ pub fn encode_recv(
 ///
 /// # Errors
 /// See [`EncodeError`]; `out` is then unchanged.
-pub fn encode_blank_recv(
+pub fn encode_unsealed_recv(
     out: &mut Vec<u8>,
     version: u8,
     head: &RecvHead<'_>,
     cipher: &Cipher,
     payload: &[u8],
-) -> Result<Blank, EncodeError> {
+) -> Result<UnsealedPacket, EncodeError> {
     let size = sealed_size(payload.len());
     let key_at = write_head(out, version, head, true, size)?;
     let start = out.len();
     out.bytes(payload);
     out.resize(start + size, 0);
-    Ok(Blank { cipher: *cipher, key_at, payload: Some(start..start + payload.len()) })
+    Ok(UnsealedPacket { cipher: *cipher, key_at, payload: Some(start..start + payload.len()) })
 }
 
 /// Appends a RECV up to its payload and returns the offset of the message key.
@@ -141,7 +141,7 @@ fn write_head(
     is_signed: bool,
     payload_size: usize,
 ) -> Result<usize, EncodeError> {
-    let recv = head.packet(if is_signed { KEY_BLANK } else { "" });
+    let recv = head.packet(if is_signed { KEY_PLACEHOLDER } else { "" });
     let mut measure = Measure::default();
     recv_fields(&recv, version, &mut measure);
     measure.skip(payload_size);
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_payload_fits_and_one_byte_more_does_not() {
+    fn payload_size_max_is_tight() {
         let cipher = Cipher::from_parts([1; 16], [2; 16]);
         for from_uid in ["a", "ann", &"u".repeat(4_096)] {
             let head = RecvHead { from_uid, channel_id: "group", ..RecvHead::default() };

@@ -3,7 +3,7 @@
 use std::mem;
 use std::ops::Range;
 
-use super::{Inbound, Incoming, Link, Mode, WireError};
+use super::{Inbound, Incoming, Mode, TransportState, WireError};
 use crate::forwarded::Forwarded;
 use crate::wire::frame::{self, FrameError};
 use crate::wire::jsonrpc::{self, OBJECT_SIZE_MAX, RpcError, Scan, Scanner};
@@ -15,31 +15,31 @@ use crate::wire::websocket::{self, Reader, Role, Step, client_response};
 pub struct Feed<'b> {
     pub(super) inbound: &'b mut Inbound,
     /// Used instead of `fresh` if input was already buffered.
-    pub(super) held: Vec<u8>,
+    pub(super) buffered: Vec<u8>,
     pub(super) fresh: &'b mut [u8],
     /// Unread payload bytes. Unless it is empty, `ready.end` equals `offset`.
     pub(super) ready: Range<usize>,
     /// The number of socket bytes consumed.
-    pub(super) place: usize,
+    pub(super) offset: usize,
     /// The packet in `Inbound::part` was returned to the caller.
     pub(super) taken: bool,
 }
 
 /// A packet whose boundaries are known.
 enum Found {
-    Peer(Forwarded),
+    Forwarded(Forwarded),
     Garbage(RpcError),
     Close,
     /// In `Inbound::part`.
     Part,
     /// At this range of the input.
-    Here(Range<usize>),
+    InPlace(Range<usize>),
 }
 
 /// The result of reading from the transport layer.
 enum Refill {
     Payload,
-    Peer(Forwarded),
+    Forwarded(Forwarded),
     Nothing,
     Close,
 }
@@ -61,20 +61,20 @@ impl Feed<'_> {
             }
         };
         let range = match found {
-            Found::Peer(peer) => return Ok(Some(Incoming::Peer(peer))),
+            Found::Forwarded(peer) => return Ok(Some(Incoming::Forwarded(peer))),
             Found::Garbage(error) => return Ok(Some(Incoming::Rpc(Err(error)))),
             Found::Part => None,
             Found::Close => {
                 self.finish(true);
                 return Ok(Some(Incoming::Close));
             }
-            Found::Here(range) => Some(range),
+            Found::InPlace(range) => Some(range),
         };
-        let Inbound { mode, role, version, part, link, .. } = &mut *self.inbound;
+        let Inbound { mode, role, version, part, transport, .. } = &mut *self.inbound;
         let packet = match range {
             None => part.as_slice(),
             Some(range) => {
-                let data = if self.held.is_empty() { &*self.fresh } else { &self.held };
+                let data = if self.buffered.is_empty() { &*self.fresh } else { &self.buffered };
                 data.get(range).unwrap_or_default()
             }
         };
@@ -94,7 +94,7 @@ impl Feed<'_> {
             }
         };
         if decoded.is_err() {
-            link.end();
+            transport.stop_reading();
         }
         decoded.map(Some)
     }
@@ -113,24 +113,24 @@ impl Feed<'_> {
     /// Discards all remaining and future input. `is_closed`: a close frame was written.
     fn finish(&mut self, is_closed: bool) {
         if is_closed {
-            self.inbound.link = Link::Done;
+            self.inbound.transport = TransportState::Done;
         }
-        self.inbound.link.end();
+        self.inbound.transport.stop_reading();
         self.inbound.part = Vec::new();
-        self.held = Vec::new();
+        self.buffered = Vec::new();
         self.fresh = &mut [];
-        (self.ready, self.place) = (0..0, 0);
+        (self.ready, self.offset) = (0..0, 0);
     }
 
     fn data(&self) -> &[u8] {
-        if self.held.is_empty() { self.fresh } else { &self.held }
+        if self.buffered.is_empty() { self.fresh } else { &self.buffered }
     }
 
     fn find(&mut self, out: &mut Vec<u8>) -> Result<Option<Found>, WireError> {
         if mem::take(&mut self.taken) {
             self.inbound.part = Vec::new();
         }
-        if self.inbound.link.is_over() {
+        if self.inbound.transport.is_stopped() {
             return Ok(None);
         }
         loop {
@@ -142,7 +142,7 @@ impl Feed<'_> {
             }
             match self.refill(out)? {
                 Refill::Payload => {}
-                Refill::Peer(peer) => return Ok(Some(Found::Peer(peer))),
+                Refill::Forwarded(peer) => return Ok(Some(Found::Forwarded(peer))),
                 Refill::Nothing => return Ok(None),
                 Refill::Close => return Ok(Some(Found::Close)),
             }
@@ -151,46 +151,46 @@ impl Feed<'_> {
 
     /// Gets payload bytes from the transport.
     fn refill(&mut self, out: &mut Vec<u8>) -> Result<Refill, WireError> {
-        let data = if self.held.is_empty() { &mut *self.fresh } else { &mut self.held };
-        let rest = data.get(self.place..).unwrap_or_default();
+        let data = if self.buffered.is_empty() { &mut *self.fresh } else { &mut self.buffered };
+        let rest = data.get(self.offset..).unwrap_or_default();
         if rest.is_empty() {
             return Ok(Refill::Nothing);
         }
-        match &mut self.inbound.link {
-            Link::Tcp => {
-                self.ready = self.place..data.len();
-                self.place = data.len();
+        match &mut self.inbound.transport {
+            TransportState::Tcp => {
+                self.ready = self.offset..data.len();
+                self.offset = data.len();
                 Ok(Refill::Payload)
             }
-            Link::Upgrade => {
+            TransportState::Upgrade => {
                 let Some(upgrade) = websocket::upgrade(rest, out)? else {
                     return Ok(Refill::Nothing);
                 };
-                self.place += upgrade.size;
-                self.inbound.link = Link::Ws(Reader::new(self.inbound.role));
+                self.offset += upgrade.size;
+                self.inbound.transport = TransportState::Ws(Reader::new(self.inbound.role));
                 Ok(match upgrade.forwarded.is_empty() {
                     true => Refill::Payload,
-                    false => Refill::Peer(upgrade.forwarded),
+                    false => Refill::Forwarded(upgrade.forwarded),
                 })
             }
-            Link::Upgrading(accept) => {
+            TransportState::Upgrading(accept) => {
                 let Some(size) = client_response(rest, accept)? else {
                     return Ok(Refill::Nothing);
                 };
-                self.place += size;
-                self.inbound.link = Link::Ws(Reader::new(self.inbound.role));
+                self.offset += size;
+                self.inbound.transport = TransportState::Ws(Reader::new(self.inbound.role));
                 Ok(Refill::Payload)
             }
-            Link::Ws(reader) => match reader.step(data, &mut self.place, out)? {
+            TransportState::Ws(reader) => match reader.step(data, &mut self.offset, out)? {
                 Step::Data(range) => {
                     self.ready = range;
                     Ok(Refill::Payload)
                 }
-                Step::Need => Ok(Refill::Nothing),
+                Step::Incomplete => Ok(Refill::Nothing),
                 Step::Close => Ok(Refill::Close),
             },
-            Link::Deaf(_) | Link::Done => {
-                self.place = data.len();
+            TransportState::Discarding(_) | TransportState::Done => {
+                self.offset = data.len();
                 Ok(Refill::Nothing)
             }
         }
@@ -201,7 +201,7 @@ impl Feed<'_> {
     fn packet(&mut self) -> Result<Option<Found>, WireError> {
         match self.inbound.mode {
             Mode::Start => self.start(),
-            Mode::Detect { blank } => self.detect(blank),
+            Mode::Detect { saw_whitespace } => self.detect(saw_whitespace),
             Mode::Binary => self.binary(),
             Mode::Json(scanner) => self.json(scanner),
         }
@@ -211,51 +211,54 @@ impl Feed<'_> {
     fn start(&mut self) -> Result<Option<Found>, WireError> {
         self.unread();
         let ready = self.data().get(self.ready.clone()).unwrap_or_default();
-        let found = match self.inbound.link {
-            Link::Tcp => proxy::parse(ready)?,
-            Link::Upgrade | Link::Upgrading(_) | Link::Ws(_) | Link::Deaf(_) | Link::Done => {
-                Proxy::Absent
-            }
+        let found = match self.inbound.transport {
+            TransportState::Tcp => proxy::parse(ready)?,
+            TransportState::Upgrade
+            | TransportState::Upgrading(_)
+            | TransportState::Ws(_)
+            | TransportState::Discarding(_)
+            | TransportState::Done => Proxy::Absent,
         };
         match found {
-            Proxy::Need => {
-                self.keep(self.ready.len());
+            Proxy::Incomplete => {
+                self.buffer_partial(self.ready.len());
                 Ok(None)
             }
             Proxy::Absent => {
-                self.inbound.mode = Mode::Detect { blank: false };
+                self.inbound.mode = Mode::Detect { saw_whitespace: false };
                 Ok(None)
             }
             Proxy::Header { size, peer } => {
                 self.ready.start += size;
-                self.inbound.mode = Mode::Detect { blank: false };
-                Ok(peer.map(|peer| Found::Peer(peer.into())))
+                self.inbound.mode = Mode::Detect { saw_whitespace: false };
+                Ok(peer.map(|peer| Found::Forwarded(peer.into())))
             }
         }
     }
 
     /// The first non-whitespace byte distinguishes JSON-RPC from binary
     /// (docs/protocol.md#json-rpc).
-    fn detect(&mut self, mut blank: bool) -> Result<Option<Found>, WireError> {
+    fn detect(&mut self, mut saw_whitespace: bool) -> Result<Option<Found>, WireError> {
         if !self.inbound.json_allowed {
             self.inbound.mode = Mode::Binary;
             return Ok(None);
         }
         // A text message implies JSON-RPC, except that some clients send a binary CONNECT as text.
-        let is_text = matches!(&self.inbound.link, Link::Ws(reader) if reader.is_text());
+        let is_text =
+            matches!(&self.inbound.transport, TransportState::Ws(reader) if reader.is_text());
         while let Some(&byte) = self.data().get(self.ready.clone()).and_then(<[u8]>::first) {
             match byte {
                 b' ' | b'\t' | b'\r' | b'\n' => {
                     self.ready.start += 1;
-                    blank = true;
-                    self.inbound.mode = Mode::Detect { blank };
+                    saw_whitespace = true;
+                    self.inbound.mode = Mode::Detect { saw_whitespace };
                 }
                 _ if byte == b'{' || (is_text && byte >= b' ') => {
                     self.inbound.mode = Mode::Json(Scanner::default());
                     break;
                 }
                 // As frames, tab and line ends are of type 0.
-                _ if blank => return Err(FrameError::TypeReserved(0).into()),
+                _ if saw_whitespace => return Err(FrameError::TypeReserved(0).into()),
                 _ => {
                     self.inbound.mode = Mode::Binary;
                     break;
@@ -272,10 +275,10 @@ impl Feed<'_> {
             return match frame::size(ready)? {
                 Some(size) if size <= ready.len() => {
                     self.ready.start += size;
-                    Ok(Some(Found::Here(start..start + size)))
+                    Ok(Some(Found::InPlace(start..start + size)))
                 }
                 Some(_) | None => {
-                    self.keep(self.ready.len());
+                    self.buffer_partial(self.ready.len());
                     Ok(None)
                 }
             };
@@ -285,11 +288,11 @@ impl Feed<'_> {
                 if self.ready.is_empty() {
                     return Ok(None);
                 }
-                self.keep(1);
+                self.buffer_partial(1);
                 continue;
             };
             let missing = size.saturating_sub(self.inbound.part.len());
-            self.keep(missing.min(self.ready.len()));
+            self.buffer_partial(missing.min(self.ready.len()));
             if self.inbound.part.len() < size {
                 return Ok(None);
             }
@@ -310,21 +313,21 @@ impl Feed<'_> {
                 self.ready.start += skip;
                 return Ok(Some(Found::Garbage(error)));
             }
-            Scan::Part { skip } => {
+            Scan::Partial { skip } => {
                 self.ready.start += skip;
-                self.keep(self.ready.len());
+                self.buffer_partial(self.ready.len());
                 None
             }
-            Scan::Whole { skip, end } if self.inbound.part.is_empty() => {
+            Scan::Complete { skip, end } if self.inbound.part.is_empty() => {
                 let range = self.ready.start + skip..self.ready.start + end;
                 self.ready.start = range.end;
                 if range.len() > OBJECT_SIZE_MAX {
                     return Err(WireError::ObjectOversized);
                 }
-                Some(Found::Here(range))
+                Some(Found::InPlace(range))
             }
-            Scan::Whole { end, .. } => {
-                self.keep(end);
+            Scan::Complete { end, .. } => {
+                self.buffer_partial(end);
                 self.taken = true;
                 Some(Found::Part)
             }
@@ -336,9 +339,9 @@ impl Feed<'_> {
     }
 
     /// Moves bytes from the front of `ready` to the end of the partial packet.
-    fn keep(&mut self, size: usize) {
+    fn buffer_partial(&mut self, size: usize) {
         let end = self.ready.start + size;
-        let data = if self.held.is_empty() { &*self.fresh } else { &self.held };
+        let data = if self.buffered.is_empty() { &*self.fresh } else { &self.buffered };
         let bytes = data.get(self.ready.start..end).unwrap_or_default();
         self.inbound.part.extend_from_slice(bytes);
         self.ready.start = end;
@@ -353,9 +356,9 @@ impl Feed<'_> {
         let mut joined = mem::take(&mut self.inbound.part);
         let part_size = joined.len();
         joined.extend_from_slice(self.data().get(self.ready.start..).unwrap_or_default());
-        self.place = self.place - self.ready.start + part_size;
+        self.offset = self.offset - self.ready.start + part_size;
         self.ready = 0..self.ready.len() + part_size;
-        self.held = joined;
+        self.buffered = joined;
     }
 }
 
@@ -364,11 +367,11 @@ impl Drop for Feed<'_> {
         if self.taken {
             self.inbound.part = Vec::new();
         }
-        if self.inbound.link.is_over() {
+        if self.inbound.transport.is_stopped() {
             self.inbound.part = Vec::new();
             return;
         }
-        let start = if self.ready.is_empty() { self.place } else { self.ready.start };
+        let start = if self.ready.is_empty() { self.offset } else { self.ready.start };
         self.inbound.ready = self.ready.len();
         let rest = self.data().get(start..).unwrap_or_default();
         if !rest.is_empty() {

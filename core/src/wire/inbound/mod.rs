@@ -33,7 +33,7 @@ pub enum Transport {
 pub enum Incoming<'a> {
     /// The client address from a PROXY header or the upgrade request. Use it only if the proxy is
     /// trusted.
-    Peer(Forwarded),
+    Forwarded(Forwarded),
     /// A binary frame.
     Frame(Frame<'a>),
     /// A JSON-RPC request, or the error response for an invalid one.
@@ -65,7 +65,7 @@ pub enum WireError {
 
 /// The state of the transport layer.
 #[derive(Clone, Debug)]
-enum Link {
+enum TransportState {
     Tcp,
     /// Waiting for the request head.
     Upgrade,
@@ -74,7 +74,7 @@ enum Link {
     Ws(Reader),
     /// A WebSocket that carried a malformed packet. Input is discarded, and the close frame is
     /// still to be sent.
-    Deaf(Reader),
+    Discarding(Reader),
     /// Closed or failed: all further bytes are dropped.
     Done,
 }
@@ -96,19 +96,19 @@ impl WireError {
     }
 }
 
-impl Link {
+impl TransportState {
     /// Discards all further input.
-    fn end(&mut self) {
+    fn stop_reading(&mut self) {
         *self = match mem::replace(self, Self::Done) {
-            Self::Ws(reader) => Self::Deaf(reader),
-            Self::Tcp | Self::Upgrade | Self::Upgrading(_) | Self::Deaf(_) | Self::Done => {
+            Self::Ws(reader) => Self::Discarding(reader),
+            Self::Tcp | Self::Upgrade | Self::Upgrading(_) | Self::Discarding(_) | Self::Done => {
                 Self::Done
             }
         };
     }
 
-    const fn is_over(&self) -> bool {
-        matches!(self, Self::Deaf(_) | Self::Done)
+    const fn is_stopped(&self) -> bool {
+        matches!(self, Self::Discarding(_) | Self::Done)
     }
 }
 
@@ -120,7 +120,7 @@ enum Mode {
     /// After any PROXY header.
     Detect {
         /// White space was skipped; only `{` may follow.
-        blank: bool,
+        saw_whitespace: bool,
     },
     Binary,
     Json(Scanner),
@@ -129,7 +129,7 @@ enum Mode {
 /// The state of one connection's reader between two reads.
 #[derive(Clone, Debug)]
 pub struct Inbound {
-    link: Link,
+    transport: TransportState,
     mode: Mode,
     role: Role,
     json_allowed: bool,
@@ -149,11 +149,11 @@ impl Inbound {
     #[must_use]
     pub const fn new(transport: Transport, json_allowed: bool) -> Self {
         let link = match transport {
-            Transport::Tcp => Link::Tcp,
-            Transport::Ws => Link::Upgrade,
+            Transport::Tcp => TransportState::Tcp,
+            Transport::Ws => TransportState::Upgrade,
         };
         Self {
-            link,
+            transport: link,
             mode: Mode::Start,
             role: Role::Server,
             json_allowed,
@@ -169,11 +169,11 @@ impl Inbound {
     #[must_use]
     pub fn client(transport: Transport, json: bool, key: &str) -> Self {
         let link = match transport {
-            Transport::Tcp => Link::Tcp,
-            Transport::Ws => Link::Upgrading(accept_key(key).into()),
+            Transport::Tcp => TransportState::Tcp,
+            Transport::Ws => TransportState::Upgrading(accept_key(key).into()),
         };
         let mode = if json { Mode::Json(Scanner::default()) } else { Mode::Binary };
-        Self { link, mode, role: Role::Client, ..Self::new(transport, json) }
+        Self { transport: link, mode, role: Role::Client, ..Self::new(transport, json) }
     }
 
     /// Sets the negotiated version for subsequent frames.
@@ -194,21 +194,21 @@ impl Inbound {
     /// Whether the transport is up: always on TCP, after the upgrade on WebSocket.
     #[must_use]
     pub const fn is_open(&self) -> bool {
-        matches!(self.link, Link::Tcp | Link::Ws(_))
+        matches!(self.transport, TransportState::Tcp | TransportState::Ws(_))
     }
 
     /// Closes the connection locally, appending a WebSocket close frame if one is due. Write
     /// nothing after it.
     pub fn close(&mut self, code: CloseCode, out: &mut Vec<u8>) {
-        if let Link::Ws(reader) | Link::Deaf(reader) = &self.link {
+        if let TransportState::Ws(reader) | TransportState::Discarding(reader) = &self.transport {
             reader.close(code, out);
         }
-        self.link = Link::Done;
+        self.transport = TransportState::Done;
     }
 
     /// Sends a ping on an open WebSocket, which also keeps intermediate proxies from timing out.
     pub fn ping(&self, out: &mut Vec<u8>) {
-        if let Link::Ws(reader) = &self.link {
+        if let TransportState::Ws(reader) = &self.transport {
             reader.ping(out);
         }
     }
@@ -217,12 +217,13 @@ impl Inbound {
     /// even for a suspended page.
     #[must_use]
     pub(crate) fn is_pong(&self, bytes: &[u8]) -> bool {
-        self.raw.is_empty() && matches!(&self.link, Link::Ws(reader) if reader.is_pong(bytes))
+        self.raw.is_empty()
+            && matches!(&self.transport, TransportState::Ws(reader) if reader.is_pong(bytes))
     }
 
     /// Heap bytes used for incomplete or unread input.
     #[must_use]
-    pub fn held_size(&self) -> usize {
+    pub fn buffered_size(&self) -> usize {
         self.raw.capacity() + self.part.capacity()
     }
 
@@ -231,18 +232,18 @@ impl Inbound {
     /// may be empty.
     pub fn feed<'b>(&'b mut self, bytes: &'b mut [u8]) -> Feed<'b> {
         let ready = 0..mem::take(&mut self.ready);
-        let mut held = mem::take(&mut self.raw);
-        if !held.is_empty() {
-            held.extend_from_slice(bytes);
+        let mut buffered = mem::take(&mut self.raw);
+        if !buffered.is_empty() {
+            buffered.extend_from_slice(bytes);
             return Feed {
-                place: ready.end,
+                offset: ready.end,
                 ready,
-                held,
+                buffered,
                 fresh: &mut [],
                 taken: false,
                 inbound: self,
             };
         }
-        Feed { place: 0, ready: 0..0, held, fresh: bytes, taken: false, inbound: self }
+        Feed { offset: 0, ready: 0..0, buffered, fresh: bytes, taken: false, inbound: self }
     }
 }

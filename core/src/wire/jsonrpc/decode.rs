@@ -18,8 +18,8 @@ pub fn decode(object: &[u8]) -> Result<RpcRequest<'_>, RpcError> {
     let Members(members) = match serde_json::from_slice(object) {
         Ok(members) => members,
         Err(error) => {
-            if let Err(fault) = first_value(object, usize::MAX) {
-                return Err(RpcError::no_json(fault));
+            if let Err(syntax_error) = first_value(object, usize::MAX) {
+                return Err(RpcError::invalid_json(syntax_error));
             }
             return Err(anonymous(match object.first() {
                 Some(b'[') => {
@@ -57,7 +57,7 @@ impl<'a> Probe<'a> {
         };
         for (name, value) in members {
             let value = value.get();
-            let is = |wanted: &str| name.eq_ignore_ascii_case(wanted);
+            let is = |expected: &str| name.eq_ignore_ascii_case(expected);
             if is("jsonrpc") && value != "null" {
                 probe.jsonrpc = Some(string("jsonrpc", value)?);
             } else if is("method") && value != "null" {
@@ -171,8 +171,12 @@ fn connect<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
     params.header()?;
     let version = params.number("version", "version", "int")?;
     Ok(RpcCall::Connect(RpcConnect {
-        version: if version == 0 { VERSION_LATEST } else { low(version) },
-        device_flag: low(params.number("deviceFlag", "device_flag", "jsonrpc.DeviceFlagEnum")?),
+        version: if version == 0 { VERSION_LATEST } else { low_byte(version) },
+        device_flag: low_byte(params.number(
+            "deviceFlag",
+            "device_flag",
+            "jsonrpc.DeviceFlagEnum",
+        )?),
         device_id: params.str("deviceId", "device_id")?,
         uid: params.str("uid", "uid")?,
         token: params.str("token", "token")?,
@@ -187,7 +191,7 @@ fn send<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
         expire: params.number("expire", "expire", "uint32")?,
         client_msg_no: params.str("clientMsgNo", "client_msg_no")?,
         channel_id: params.str("channelId", "channel_id")?,
-        channel_type: low(params.number("channelType", "channel_type", "int")?),
+        channel_type: low_byte(params.number("channelType", "channel_type", "int")?),
         topic: params.str("topic", "topic")?,
         payload: params.payload()?,
     }))
@@ -204,13 +208,13 @@ fn recvack<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
 
 fn disconnect<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
     Ok(RpcCall::Disconnect {
-        reason: low(params.number("reasonCode", "reasonCode", "jsonrpc.ReasonCodeEnum")?),
+        reason: low_byte(params.number("reasonCode", "reasonCode", "jsonrpc.ReasonCodeEnum")?),
         text: params.str("reason", "reason")?,
     })
 }
 
 /// Truncates to eight bits, as v2 does.
-fn low(value: i64) -> u8 {
+fn low_byte(value: i64) -> u8 {
     let [.., low] = value.to_be_bytes();
     low
 }
@@ -220,15 +224,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_are_told_with_the_texts_of_the_go_decoder() {
-        let told = |text: &str| decode(text.as_bytes()).err().map(|error| error.message);
+    fn error_messages_match_go() {
+        let error_of = |text: &str| decode(text.as_bytes()).err().map(|error| error.message);
         let send = r#"{"method":"send","id":"1","params":{"payload":"aG=k"}}"#;
-        let place =
+        let bad_base64 =
             "jsonrpc: failed to unmarshal field: send params: illegal base64 data at input byte 2";
-        assert_eq!(told(send).as_deref(), Some(place));
+        assert_eq!(error_of(send).as_deref(), Some(bad_base64));
         let deep = "jsonrpc: invalid message structure or field combination: invalid character '[' \
                     exceeded max depth";
         let text = format!("{{\"a\":{}}}", "[".repeat(10_000));
-        assert_eq!(told(&text).as_deref(), Some(deep));
+        assert_eq!(error_of(&text).as_deref(), Some(deep));
     }
 }

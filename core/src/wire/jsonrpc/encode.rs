@@ -154,7 +154,7 @@ fn reply(out: &mut Vec<u8>, id: &RpcId<'_>) {
 /// The member `header`, empty where no flag is set.
 pub(super) fn header(out: &mut Vec<u8>, flags: Flags) {
     put(out, "\"header\":{");
-    switches(
+    put_flags(
         out,
         [
             ("noPersist", flags.no_persist),
@@ -169,12 +169,12 @@ pub(super) fn header(out: &mut Vec<u8>, flags: Flags) {
 /// The member `setting`.
 pub(super) fn setting(out: &mut Vec<u8>, bits: u8) {
     put(out, "\"setting\":{");
-    switches(out, SETTING_NAMES.map(|(name, bit)| (name, bits & bit != 0)));
+    put_flags(out, SETTING_NAMES.map(|(name, bit)| (name, bits & bit != 0)));
     put(out, "}");
 }
 
 /// Writes the flags that are set.
-fn switches(out: &mut Vec<u8>, names: [(&str, bool); 4]) {
+fn put_flags(out: &mut Vec<u8>, names: [(&str, bool); 4]) {
     let mut first = true;
     for (name, _) in names.into_iter().filter(|(_, on)| *on) {
         put(out, if first { "\"" } else { ",\"" });
@@ -206,7 +206,7 @@ pub(in crate::wire) fn string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
     let mut done = 0;
     let mut bytes = text.bytes().enumerate().peekable();
-    while let Some((place, byte)) = bytes.next() {
+    while let Some((offset, byte)) = bytes.next() {
         let mut unit = [b'\\', b'u', b'0', b'0', 0, 0];
         let (escape, size): (&[u8], usize) = match byte {
             b'"' => (b"\\\"", 1),
@@ -224,16 +224,16 @@ pub(in crate::wire) fn string(out: &mut Vec<u8>, text: &str) {
                 (*high, *low) = (digit(byte >> 4), digit(byte & 0x0f));
                 (&unit, 1)
             }
-            0xe2 => match text.as_bytes().get(place..place + 3) {
+            0xe2 => match text.as_bytes().get(offset..offset + 3) {
                 Some([_, 0x80, 0xa8]) => (b"\\u2028", 3),
                 Some([_, 0x80, 0xa9]) => (b"\\u2029", 3),
                 _ => continue,
             },
             _ => continue,
         };
-        put_bytes(out, text, done, place);
+        put_bytes(out, text, done, offset);
         out.extend_from_slice(escape);
-        done = place + size;
+        done = offset + size;
         for _ in 1..size {
             bytes.next();
         }
@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_are_escaped_as_go_escapes_them() {
+    fn string_escaping_matches_go() {
         let mut out = Vec::new();
         string(&mut out, "a<b>&\"\\\n\r\t\u{8}\u{c}\u{1}\u{1f}\u{7f}\u{2028}\u{2029}\u{2027}é你");
         assert_eq!(

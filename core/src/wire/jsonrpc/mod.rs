@@ -103,8 +103,9 @@ pub struct RpcError {
 }
 
 impl RpcError {
-    fn no_json(fault: SyntaxError) -> Self {
-        let message = format!("jsonrpc: invalid message structure or field combination: {fault}");
+    fn invalid_json(syntax_error: SyntaxError) -> Self {
+        let message =
+            format!("jsonrpc: invalid message structure or field combination: {syntax_error}");
         Self { id: None, message }
     }
 }

@@ -9,12 +9,12 @@ pub enum Scan {
     /// The whole slice can be discarded.
     Blank,
     /// An object or array continues past the slice.
-    Part {
+    Partial {
         /// Bytes to drop in front of it.
         skip: usize,
     },
     /// An object or array, which may have started in an earlier slice, ends at `end`.
-    Whole {
+    Complete {
         /// Bytes to drop in front of it.
         skip: usize,
         /// Its end.
@@ -62,7 +62,7 @@ impl Scanner {
                         self.skipping = true;
                         let place = "looking for beginning of value";
                         let error =
-                            RpcError::no_json(SyntaxError::Character { byte: other, place });
+                            RpcError::invalid_json(SyntaxError::Character { byte: other, place });
                         return Scan::Garbage { skip: skip + 1, error };
                     }
                 }
@@ -86,11 +86,11 @@ impl Scanner {
                 self.depth -= 1;
                 if self.depth == 0 {
                     *self = Self::default();
-                    return Scan::Whole { skip, end: place + 1 };
+                    return Scan::Complete { skip, end: place + 1 };
                 }
             }
         }
-        Scan::Part { skip }
+        Scan::Partial { skip }
     }
 }
 
@@ -98,19 +98,19 @@ impl Scanner {
 mod tests {
     use super::*;
 
-    fn whole(text: &str) -> (usize, usize) {
+    fn scan_complete(text: &str) -> (usize, usize) {
         let scan = Scanner::default().scan(text.as_bytes());
-        let Scan::Whole { skip, end } = scan else {
+        let Scan::Complete { skip, end } = scan else {
             panic!("{scan:?}");
         };
         (skip, end)
     }
 
     #[test]
-    fn an_object_ends_where_its_braces_do() {
-        assert_eq!(whole(" \r\n{\"a\":{\"}\\\"}\":[{}]}}{"), (3, 22));
-        assert_eq!(whole("{\"a\":]}x"), (0, 7));
-        assert_eq!(whole("[{\"a\":\"]\"}]}"), (0, 11));
+    fn object_ends_at_matching_brace() {
+        assert_eq!(scan_complete(" \r\n{\"a\":{\"}\\\"}\":[{}]}}{"), (3, 22));
+        assert_eq!(scan_complete("{\"a\":]}x"), (0, 7));
+        assert_eq!(scan_complete("[{\"a\":\"]\"}]}"), (0, 11));
     }
 
     #[test]
@@ -118,8 +118,8 @@ mod tests {
         let mut scanner = Scanner::default();
         assert!(matches!(scanner.scan(b" hello"), Scan::Garbage { skip: 2, .. }));
         assert_eq!(scanner.scan(b"ello \x10\xff"), Scan::Blank);
-        assert_eq!(scanner.scan(b"\"} {"), Scan::Part { skip: 3 });
-        assert_eq!(scanner.scan(b"}"), Scan::Whole { skip: 0, end: 1 });
+        assert_eq!(scanner.scan(b"\"} {"), Scan::Partial { skip: 3 });
+        assert_eq!(scanner.scan(b"}"), Scan::Complete { skip: 0, end: 1 });
         assert!(matches!(scanner.scan(b"}"), Scan::Garbage { skip: 1, .. }));
     }
 }

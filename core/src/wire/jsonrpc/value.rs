@@ -119,12 +119,12 @@ impl<'a> Object<'a> {
 
     /// The last member called `name`, falling back to the alias that some SDKs use
     /// (docs/protocol.md#json-rpc). `null` counts as absent.
-    pub(super) fn get(&self, name: &str, other: &str) -> Option<&'a str> {
+    pub(super) fn get(&self, name: &str, alias: &str) -> Option<&'a str> {
         let find = |name: &str| {
             let mut named = self.members.iter().rev();
             named.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.get())
         };
-        find(name).or_else(|| find(other)).filter(|value| *value != "null")
+        find(name).or_else(|| find(alias)).filter(|value| *value != "null")
     }
 
     fn mismatch(&self, value: &str, name: &str, go: &str) -> String {
@@ -136,8 +136,8 @@ impl<'a> Object<'a> {
     }
 
     /// A string, empty when absent.
-    pub(super) fn str(&self, name: &str, other: &str) -> Result<Cow<'a, str>, String> {
-        let Some(value) = self.get(name, other) else {
+    pub(super) fn str(&self, name: &str, alias: &str) -> Result<Cow<'a, str>, String> {
+        let Some(value) = self.get(name, alias) else {
             return Ok(Cow::Borrowed(""));
         };
         text(value).ok_or_else(|| self.mismatch(value, name, "string"))
@@ -156,10 +156,10 @@ impl<'a> Object<'a> {
     pub(super) fn number<T: std::str::FromStr + Default>(
         &self,
         name: &str,
-        other: &str,
+        alias: &str,
         go: &str,
     ) -> Result<T, String> {
-        let Some(value) = self.get(name, other) else {
+        let Some(value) = self.get(name, alias) else {
             return Ok(T::default());
         };
         if kind(value) != "number" {
@@ -217,7 +217,7 @@ impl<'a> Object<'a> {
             "string" => {
                 let text = text(value).unwrap_or_default();
                 decode_base64(text.as_bytes())
-                    .map_err(|place| format!("illegal base64 data at input byte {place}"))
+                    .map_err(|offset| format!("illegal base64 data at input byte {offset}"))
             }
             "object" | "array" => Ok(compact(value)),
             _ => Err(self.mismatch(value, "payload", "[]uint8")),
@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compact_text_keeps_strings_as_they_are() {
+    fn compaction_preserves_strings() {
         let text = compact("{ \"a b\" : [ 1 , \"\\\" x\" ] }");
         assert_eq!(text, b"{\"a b\":[1,\"\\\" x\"]}");
     }

@@ -32,7 +32,7 @@ pub enum UpgradeError {
     Version,
     /// The server did not accept (seen by clients only).
     #[error("upgrade rejected with status {0}")]
-    Refused(u16),
+    Rejected(u16),
 }
 
 impl UpgradeError {
@@ -41,7 +41,7 @@ impl UpgradeError {
         let status = match self {
             Self::Oversized => "431 Request Header Fields Too Large",
             Self::Version => "426 Upgrade Required\r\nSec-WebSocket-Version: 13",
-            Self::Syntax | Self::Method | Self::Header(_) | Self::Refused(_) => "400 Bad Request",
+            Self::Syntax | Self::Method | Self::Header(_) | Self::Rejected(_) => "400 Bad Request",
         };
         format!(
             "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\nX-Cause: WebSocket upgrade failed: {self}\r\n\r\n"
@@ -119,7 +119,7 @@ fn has_end(head: &[u8]) -> bool {
 /// Extracts the forwarding headers.
 fn forwarded(headers: &[Header<'_>]) -> Forwarded {
     let chain = headers.iter().filter(|header| header.name.eq_ignore_ascii_case("X-Forwarded-For"));
-    Forwarded::by_headers(
+    Forwarded::from_headers(
         chain.map(|header| header.value),
         header(headers, "X-Real-IP"),
         header(headers, "X-Real-Port"),
@@ -176,7 +176,7 @@ pub fn client_response(buf: &[u8], accept: &str) -> Result<Option<usize>, Upgrad
     };
     match response.code {
         Some(101) => {}
-        other => return Err(UpgradeError::Refused(other.unwrap_or(0))),
+        other => return Err(UpgradeError::Rejected(other.unwrap_or(0))),
     }
     if header(response.headers, "Sec-WebSocket-Accept") != Some(accept.as_bytes()) {
         return Err(UpgradeError::Header("Sec-WebSocket-Accept"));

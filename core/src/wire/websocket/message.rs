@@ -4,7 +4,7 @@ use super::{Opcode, apply_mask};
 
 /// Space reserved for the header. Four bytes fit payloads of 126 to 65,535 bytes, which covers most
 /// RECVs. Other payloads are shifted, short ones by two bytes.
-const ROOM: usize = 4;
+const HEADER_RESERVE: usize = 4;
 
 /// The start of a message being written.
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub struct MessageStart(usize);
 impl MessageStart {
     /// The offset of the message's first byte.
     #[must_use]
-    pub const fn place(&self) -> usize {
+    pub const fn offset(&self) -> usize {
         self.0
     }
 }
@@ -22,7 +22,7 @@ impl MessageStart {
 /// Leaves room for a header; append the payload next, then call [`message_end`].
 pub fn message_start(out: &mut Vec<u8>) -> MessageStart {
     let start = out.len();
-    out.extend_from_slice(&[0; ROOM]);
+    out.extend_from_slice(&[0; HEADER_RESERVE]);
     MessageStart(start)
 }
 
@@ -37,7 +37,7 @@ pub fn message_end_masked(out: &mut Vec<u8>, start: MessageStart, opcode: Opcode
 }
 
 fn end(out: &mut Vec<u8>, start: usize, opcode: Opcode, mask: Option<[u8; 4]>) {
-    let payload_start = start + ROOM;
+    let payload_start = start + HEADER_RESERVE;
     let payload_size = out.len().saturating_sub(payload_start);
     let (header, header_size) = header(opcode, payload_size, mask.is_some());
     let mask_size = if mask.is_some() { 4 } else { 0 };
@@ -47,12 +47,12 @@ fn end(out: &mut Vec<u8>, start: usize, opcode: Opcode, mask: Option<[u8; 4]>) {
     }
     out.copy_within(payload_start..payload_start + payload_size, moved);
     out.truncate(moved + payload_size);
-    if let Some(place) = out.get_mut(start..start + header_size) {
-        place.copy_from_slice(header.get(..header_size).unwrap_or_default());
+    if let Some(target) = out.get_mut(start..start + header_size) {
+        target.copy_from_slice(header.get(..header_size).unwrap_or_default());
     }
     if let Some(mask) = mask {
-        if let Some(place) = out.get_mut(start + header_size..moved) {
-            place.copy_from_slice(&mask);
+        if let Some(target) = out.get_mut(start + header_size..moved) {
+            target.copy_from_slice(&mask);
         }
         apply_mask(out.get_mut(moved..).unwrap_or_default(), mask);
     }

@@ -35,7 +35,7 @@ pub enum Step {
     Data(Range<usize>),
     /// The header or control frame at `offset` is incomplete. Supply those bytes again with more
     /// input.
-    Need,
+    Incomplete,
     /// The peer closed the connection, and the close reply was appended.
     Close,
 }
@@ -69,10 +69,10 @@ impl Reader {
     pub fn step(
         &mut self,
         buf: &mut [u8],
-        place: &mut usize,
+        offset: &mut usize,
         out: &mut Vec<u8>,
     ) -> Result<Step, WebSocketError> {
-        let step = self.step_checked(buf, place, out);
+        let step = self.step_checked(buf, offset, out);
         if let Err(error) = step {
             let is_long = error == WebSocketError::Oversized;
             self.close(if is_long { CloseCode::TooBig } else { CloseCode::Protocol }, out);
@@ -83,20 +83,20 @@ impl Reader {
     fn step_checked(
         &mut self,
         buf: &mut [u8],
-        place: &mut usize,
+        offset: &mut usize,
         out: &mut Vec<u8>,
     ) -> Result<Step, WebSocketError> {
         loop {
             if self.remaining > 0 {
-                return Ok(self.data(buf, place));
+                return Ok(self.data(buf, offset));
             }
-            let rest = buf.get(*place..).unwrap_or_default();
+            let rest = buf.get(*offset..).unwrap_or_default();
             let mut cursor = Cursor::new(rest);
             // Apart from incomplete input, the parser fails only on a reserved opcode.
             let Some((header, size)) =
                 FrameHeader::parse(&mut cursor).map_err(|_| WebSocketError::Reserved)?
             else {
-                return Ok(Step::Need);
+                return Ok(Step::Incomplete);
             };
             let header_size = usize::try_from(cursor.position()).unwrap_or(rest.len());
             if header.rsv1 || header.rsv2 || header.rsv3 {
@@ -109,24 +109,24 @@ impl Reader {
                 OpCode::Data(kind) => {
                     self.begin(kind, header.is_final, size)?;
                     self.mask = header.mask.unwrap_or_default();
-                    *place += header_size;
+                    *offset += header_size;
                     if size == 0 {
                         continue;
                     }
-                    return Ok(self.data(buf, place));
+                    return Ok(self.data(buf, offset));
                 }
                 OpCode::Control(control) => control,
             };
             if !header.is_final || size > 125 {
                 return Err(WebSocketError::Control);
             }
-            let start = *place + header_size;
+            let start = *offset + header_size;
             let end = start + usize::try_from(size).unwrap_or(usize::MAX);
             let Some(payload) = buf.get_mut(start..end) else {
-                return Ok(Step::Need);
+                return Ok(Step::Incomplete);
             };
             apply_mask(payload, header.mask.unwrap_or_default());
-            *place = end;
+            *offset = end;
             match control {
                 Control::Ping => self.control(0x8a, payload, out),
                 Control::Pong => {}
@@ -186,12 +186,13 @@ impl Reader {
     }
 
     /// Unmasks the available bytes of the current frame.
-    fn data(&mut self, buf: &mut [u8], place: &mut usize) -> Step {
-        let start = *place;
-        let there = buf.len().saturating_sub(start);
-        let size = usize::try_from(self.remaining).map_or(there, |remaining| remaining.min(there));
+    fn data(&mut self, buf: &mut [u8], offset: &mut usize) -> Step {
+        let start = *offset;
+        let available = buf.len().saturating_sub(start);
+        let size =
+            usize::try_from(self.remaining).map_or(available, |remaining| remaining.min(available));
         if size == 0 {
-            return Step::Need;
+            return Step::Incomplete;
         }
         if let Some(bytes) = buf.get_mut(start..start + size)
             && self.role == Role::Server
@@ -200,7 +201,7 @@ impl Reader {
             self.mask.rotate_left(size % 4);
         }
         self.remaining -= size as u64;
-        *place = start + size;
+        *offset = start + size;
         Step::Data(start..start + size)
     }
 

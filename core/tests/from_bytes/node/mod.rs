@@ -15,9 +15,9 @@ use jindou_core::{
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, Port, ReadId},
     entry::FORMAT,
     hook::Verdict,
-    id::{ConnId, LogId, ShardId, SlotId},
+    id::{ConnId, LogId, RaftGroupId, ShardId},
     notice::Dispatch,
-    request::{Reply, Request, RequestToken, Target, Vars},
+    request::{Reply, Request, RequestToken, ShardMetrics, Target},
     row::{Read, Rows},
     settings::Settings,
     shard::Shard,
@@ -30,11 +30,11 @@ const TURNS_MAX: usize = 20_000;
 
 /// The driver's view of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Line {
+enum ConnState {
     Open,
     /// The peer disconnected, but the shard has not processed the event yet.
-    Leaving,
-    Gone,
+    Closing,
+    Closed,
 }
 
 /// The Raft groups that the node leads at the end of a case.
@@ -50,15 +50,15 @@ struct Node {
     shards: Vec<Shard>,
     inboxes: Vec<Inbox>,
     store: Store,
-    logs: BTreeMap<SlotId, Vec<Committed>>,
-    leading: BTreeSet<SlotId>,
+    logs: BTreeMap<RaftGroupId, Vec<Committed>>,
+    leading: BTreeSet<RaftGroupId>,
     hold_commits: bool,
-    held_entries: VecDeque<(SlotId, u64, bytes::Bytes)>,
+    held_entries: VecDeque<(RaftGroupId, u64, bytes::Bytes)>,
     hold_reads: bool,
     held_reads: VecDeque<(usize, ReadId, Rows)>,
     /// The number of upcoming reads that will fail.
     failing_reads: u8,
-    lines: BTreeMap<ConnId, Line>,
+    conns: BTreeMap<ConnId, ConnState>,
     /// The open connections and their protocols.
     clients: [Option<Client>; 3],
     next_generation: u32,
@@ -69,7 +69,7 @@ struct Node {
     open_tokens: BTreeSet<RequestToken>,
     next_token: u64,
     term: u64,
-    last_vars: Vars,
+    last_metrics: ShardMetrics,
     now: Now,
 }
 
@@ -84,14 +84,14 @@ struct Client {
 
 impl Node {
     fn new(settings: Settings) -> Self {
-        Self::on_store(settings, Store::default(), BTreeMap::new(), true, 7)
+        Self::recover(settings, Store::default(), BTreeMap::new(), true, 7)
     }
 
     /// Starts from an existing store and logs, replaying entries after the applied position.
-    fn on_store(
+    fn recover(
         settings: Settings,
         store: Store,
-        logs: BTreeMap<SlotId, Vec<Committed>>,
+        logs: BTreeMap<RaftGroupId, Vec<Committed>>,
         leading: bool,
         seed: u8,
     ) -> Self {
@@ -114,7 +114,7 @@ impl Node {
             hold_reads: false,
             held_reads: VecDeque::new(),
             failing_reads: 0,
-            lines: BTreeMap::new(),
+            conns: BTreeMap::new(),
             clients: [None; 3],
             next_generation: 1,
             sends: BTreeMap::new(),
@@ -123,73 +123,73 @@ impl Node {
             open_tokens: BTreeSet::new(),
             next_token: 0,
             term: 0,
-            last_vars: Vars::default(),
+            last_metrics: ShardMetrics::default(),
             now: Now { unix_ms: 1_700_000_000_000, mono_ms: 1_000, ..Now::default() },
             settings,
         };
         for inbox in &mut node.inboxes {
-            inbox.events.push(Event::IdTimes { after_ms: 0, until_ms: i64::MAX });
+            inbox.events.push(Event::IdRangeReserved { after_ms: 0, until_ms: i64::MAX });
             inbox.events.push(Event::Format(FORMAT));
         }
-        for slot in (0..node.settings.slot_count).map(SlotId) {
-            node.open_slot(slot);
+        for raft_group in (0..node.settings.raft_group_count).map(RaftGroupId) {
+            node.open_raft_group(raft_group);
             if leading {
-                node.lead(slot, true);
+                node.lead(raft_group, true);
             }
         }
         node.run();
         node
     }
 
-    fn shard_of(&self, slot: SlotId) -> usize {
-        ShardId::of(slot, self.settings.shard_count).0.into()
+    fn shard_of(&self, raft_group: RaftGroupId) -> usize {
+        ShardId::of(raft_group, self.settings.shard_count).0.into()
     }
 
     fn event(&mut self, shard: usize, event: Event) {
         self.inboxes[shard].events.push(event);
     }
 
-    fn open_slot(&mut self, slot: SlotId) {
-        let rows = Box::new(self.store.open(slot));
+    fn open_raft_group(&mut self, raft_group: RaftGroupId) {
+        let rows = Box::new(self.store.open(raft_group));
         let next = rows.applied.map_or(0, |id| id.index + 1);
-        self.event(self.shard_of(slot), Event::SlotOpened { slot, rows });
-        let log = self.logs.get(&slot).cloned().unwrap_or_default();
+        self.event(self.shard_of(raft_group), Event::RaftGroupOpened { raft_group, rows });
+        let log = self.logs.get(&raft_group).cloned().unwrap_or_default();
         for (index, body) in (0..).zip(log) {
             if index >= next {
-                self.commit(slot, index, body);
+                self.commit(raft_group, index, body);
             }
         }
     }
 
-    fn lead(&mut self, slot: SlotId, leading: bool) {
+    fn lead(&mut self, raft_group: RaftGroupId, leading: bool) {
         if leading {
-            self.leading.insert(slot);
+            self.leading.insert(raft_group);
         } else {
-            self.leading.remove(&slot);
+            self.leading.remove(&raft_group);
         }
         self.term += 1;
-        let (shard, leader) = (self.shard_of(slot), leading.then_some(self.settings.node));
-        self.event(shard, Event::Leader { slot, leader, term: self.term });
-        self.event(shard, Event::Leading { slot, leading });
+        let (shard, leader) = (self.shard_of(raft_group), leading.then_some(self.settings.node));
+        self.event(shard, Event::Leader { raft_group, leader, term: self.term });
+        self.event(shard, Event::Leading { raft_group, leading });
         if leading {
-            self.event(shard, Event::Leases(vec![(slot, u64::MAX)]));
+            self.event(shard, Event::Leases(vec![(raft_group, u64::MAX)]));
         }
     }
 
-    fn commit(&mut self, slot: SlotId, index: u64, body: Committed) {
+    fn commit(&mut self, raft_group: RaftGroupId, index: u64, body: Committed) {
         let log_id = LogId { term: 1, node: 1, index };
-        self.event(self.shard_of(slot), Event::Committed { slot, log_id, body });
+        self.event(self.shard_of(raft_group), Event::Committed { raft_group, log_id, body });
     }
 
-    fn append(&mut self, slot: SlotId, body: Committed) {
-        let log = self.logs.entry(slot).or_default();
+    fn append(&mut self, raft_group: RaftGroupId, body: Committed) {
+        let log = self.logs.entry(raft_group).or_default();
         log.push(body.clone());
         let index = u64::try_from(log.len() - 1).expect("small");
-        self.commit(slot, index, body);
+        self.commit(raft_group, index, body);
     }
 
-    fn fail(&mut self, slot: SlotId, proposal: u64) {
-        self.event(self.shard_of(slot), Event::ProposeFailed { slot, proposal });
+    fn fail(&mut self, raft_group: RaftGroupId, proposal: u64) {
+        self.event(self.shard_of(raft_group), Event::ProposeFailed { raft_group, proposal });
     }
 
     /// Steps every shard until nothing is left to do.
@@ -203,7 +203,7 @@ impl Node {
                 more |= self.shards[shard].step(self.now, &mut inbox, &mut outbox).more;
                 self.perform(shard, outbox);
                 for conn in left {
-                    self.lines.insert(conn, Line::Gone);
+                    self.conns.insert(conn, ConnState::Closed);
                 }
             }
             if !more && self.inboxes.iter().all(Inbox::is_empty) {
@@ -218,8 +218,8 @@ impl Node {
         for effect in effects {
             match effect {
                 Effect::Write { conn, range } => {
-                    let line = self.lines.get(&conn).expect("write to an unknown connection");
-                    assert_ne!(*line, Line::Gone, "a write to a closed connection");
+                    let state = self.conns.get(&conn).expect("write to an unknown connection");
+                    assert_ne!(*state, ConnState::Closed, "a write to a closed connection");
                     assert_eq!(usize::from(conn.shard().0), shard, "another shard's connection");
                     let bytes = bytes.get(range).expect("within the bytes");
                     assert!(!bytes.is_empty());
@@ -228,16 +228,19 @@ impl Node {
                     }
                 }
                 Effect::Close { conn } => {
-                    let line = self.lines.insert(conn, Line::Gone).expect("close of an unknown connection");
-                    assert_ne!(line, Line::Gone, "closed twice");
+                    let state = self
+                        .conns
+                        .insert(conn, ConnState::Closed)
+                        .expect("close of an unknown connection");
+                    assert_ne!(state, ConnState::Closed, "closed twice");
                 }
                 Effect::Send { to, envelope } => {
                     assert_ne!(usize::from(to.0), shard, "a shard sent an envelope to itself");
                     self.event(to.0.into(), Event::Envelope(envelope));
                 }
-                Effect::Propose { slot, proposal, entry } => {
-                    assert!(self.leading.contains(&slot), "a follower proposes");
-                    self.held_entries.push_back((slot, proposal, entry));
+                Effect::Propose { raft_group, proposal, entry } => {
+                    assert!(self.leading.contains(&raft_group), "a follower proposes");
+                    self.held_entries.push_back((raft_group, proposal, entry));
                 }
                 Effect::Persist(persist) => {
                     let size = Outbox::persist_size(&persist);
@@ -250,34 +253,34 @@ impl Node {
                 | Effect::ClusterKey { .. }
                 | Effect::Warn(_)
                 | Effect::Reading { .. }
-                | Effect::Named { .. }
+                | Effect::ClientAddress { .. }
                 | Effect::Trace(_) => {}
-                Effect::Dispatch(Dispatch { slot, incarnation, number, .. }) => {
-                    self.event(shard, Event::Dispatched { slot, incarnation, number });
+                Effect::Dispatch(Dispatch { raft_group, incarnation, number, .. }) => {
+                    self.event(shard, Event::Dispatched { raft_group, incarnation, number });
                 }
-                Effect::FetchSystems => panic!("there is no datasource"),
+                Effect::FetchSystemAccounts => panic!("there is no datasource"),
                 Effect::CheckToken(check) => panic!("JWTs are disabled: {check:?}"),
-                Effect::Judge(candidate) => {
+                Effect::Moderate(candidate) => {
                     // Some requests get no verdict, and the others get it twice.
                     let number = candidate.number;
                     let verdict = match number % 5 {
                         0 => continue,
-                        1 => Verdict::Change(b"another".as_slice().into()),
-                        2 => Verdict::Refuse(11),
+                        1 => Verdict::Rewrite(b"another".as_slice().into()),
+                        2 => Verdict::Reject(11),
                         3 => Verdict::Unknown,
                         _ => Verdict::Pass,
                     };
-                    self.event(shard, Event::Judged { number, verdict: verdict.clone() });
-                    self.event(shard, Event::Judged { number, verdict });
+                    self.event(shard, Event::Moderated { number, verdict: verdict.clone() });
+                    self.event(shard, Event::Moderated { number, verdict });
                 }
-                Effect::Read { id, slot, read } => {
-                    let rows = self.answer(slot, &read);
+                Effect::Read { id, raft_group, read } => {
+                    let rows = self.execute_read(raft_group, &read);
                     self.held_reads.push_back((shard, id, rows));
                 }
                 Effect::Reply { token, reply } => {
                     assert!(self.open_tokens.remove(&token), "duplicate reply");
-                    if let Reply::Vars(vars) = reply {
-                        self.last_vars = *vars;
+                    if let Reply::Metrics(metrics) = reply {
+                        self.last_metrics = *metrics;
                     }
                 }
             }
@@ -290,7 +293,7 @@ impl Node {
         }
     }
 
-    fn answer(&mut self, slot: SlotId, read: &Read) -> Rows {
+    fn execute_read(&mut self, raft_group: RaftGroupId, read: &Read) -> Rows {
         if let Some(left) = self.failing_reads.checked_sub(1) {
             self.failing_reads = left;
             return Rows::Failed("no".to_owned());
@@ -300,12 +303,12 @@ impl Node {
         {
             return Rows::Messages(Vec::new());
         }
-        self.store.read(slot, read)
+        self.store.read(raft_group, read)
     }
 
     fn release_commits(&mut self) {
-        while let Some((slot, _, entry)) = self.held_entries.pop_front() {
-            self.append(slot, Committed::Entry(entry));
+        while let Some((raft_group, _, entry)) = self.held_entries.pop_front() {
+            self.append(raft_group, Committed::Entry(entry));
         }
     }
 
@@ -317,24 +320,24 @@ impl Node {
     }
 
     /// Fails the pending proposals.
-    fn lose_proposals(&mut self, of: Option<SlotId>) {
-        for (slot, proposal, entry) in std::mem::take(&mut self.held_entries) {
-            if of.is_none_or(|of| of == slot) {
-                self.fail(slot, proposal);
+    fn lose_proposals(&mut self, of: Option<RaftGroupId>) {
+        for (raft_group, proposal, entry) in std::mem::take(&mut self.held_entries) {
+            if of.is_none_or(|of| of == raft_group) {
+                self.fail(raft_group, proposal);
             } else {
-                self.held_entries.push_back((slot, proposal, entry));
+                self.held_entries.push_back((raft_group, proposal, entry));
             }
         }
     }
 
     /// Installs a snapshot of the store's contents. Earlier reads may complete afterwards.
-    fn install(&mut self, slot: SlotId) {
-        self.lead(slot, false);
-        self.lose_proposals(Some(slot));
+    fn install_snapshot(&mut self, raft_group: RaftGroupId) {
+        self.lead(raft_group, false);
+        self.lose_proposals(Some(raft_group));
         self.run();
-        self.open_slot(slot);
+        self.open_raft_group(raft_group);
         self.run();
-        self.lead(slot, true);
+        self.lead(raft_group, true);
     }
 
     /// Kills the node and starts it on what it has stored.
@@ -342,20 +345,20 @@ impl Node {
         let settings = (*self.settings).clone();
         let (store, logs) = (self.store.clone(), std::mem::take(&mut self.logs));
         let seed = u8::try_from(self.next_generation % 199).unwrap_or(0) + 8;
-        let mut next = Self::on_store(settings, store, logs, true, seed);
+        let mut next = Self::recover(settings, store, logs, true, seed);
         next.next_generation = self.next_generation + 1;
         next.next_token = self.next_token;
         *self = next;
     }
 
-    fn open(&mut self, place: usize, port: Port) {
-        self.close(place);
-        let shard = ShardId(u16::try_from(place).unwrap_or(0) % self.settings.shard_count);
+    fn open(&mut self, index: usize, port: Port) {
+        self.close(index);
+        let shard = ShardId(u16::try_from(index).unwrap_or(0) % self.settings.shard_count);
         self.next_generation += 1;
-        let conn = ConnId::new(shard, u32::try_from(place).unwrap_or(0), self.next_generation);
+        let conn = ConnId::new(shard, u32::try_from(index).unwrap_or(0), self.next_generation);
         let peer = "127.0.0.1:9".parse().expect("an address");
-        self.lines.insert(conn, Line::Open);
-        self.clients[place] = Some(Client { conn, port, upgraded: false, json: None });
+        self.conns.insert(conn, ConnState::Open);
+        self.clients[index] = Some(Client { conn, port, upgraded: false, json: None });
         if !self.settings.json_off {
             self.sends.insert(conn, Vec::new());
             self.outputs.insert(conn, Vec::new());
@@ -364,20 +367,20 @@ impl Node {
     }
 
     /// Disconnects the client.
-    fn close(&mut self, place: usize) {
-        if let Some(client) = self.clients[place].take()
-            && self.lines.get(&client.conn) == Some(&Line::Open)
+    fn close(&mut self, index: usize) {
+        if let Some(client) = self.clients[index].take()
+            && self.conns.get(&client.conn) == Some(&ConnState::Open)
         {
-            self.lines.insert(client.conn, Line::Leaving);
+            self.conns.insert(client.conn, ConnState::Closing);
             self.event(client.conn.shard().0.into(), Event::Closed { conn: client.conn });
         }
     }
 
-    fn say(&mut self, client: Client, bytes: &[u8]) {
+    fn write(&mut self, client: Client, bytes: &[u8]) {
         self.inboxes[usize::from(client.conn.shard().0)].push_bytes(client.conn, bytes);
     }
 
-    fn ask(&mut self, to: Target, request: Request) {
+    fn request(&mut self, to: Target, request: Request) {
         self.next_token += 1;
         let token = RequestToken(self.next_token);
         let shard = self.next_generation as usize % self.shards.len();
@@ -398,22 +401,22 @@ impl Node {
     }
 
     /// Disconnects all clients and checks that no session remains.
-    fn all_leave(&mut self) {
-        let still: Vec<ConnId> = self
-            .lines
+    fn disconnect_all(&mut self) {
+        let open_conns: Vec<ConnId> = self
+            .conns
             .iter()
-            .filter(|(_, line)| **line == Line::Open)
+            .filter(|(_, state)| **state == ConnState::Open)
             .map(|(conn, _)| *conn)
             .collect();
-        for conn in still {
+        for conn in open_conns {
             self.event(conn.shard().0.into(), Event::Closed { conn });
         }
         self.run();
         for shard in (0..self.settings.shard_count).map(ShardId) {
-            self.ask(Target::Shard(shard), Request::Vars);
+            self.request(Target::Shard(shard), Request::Metrics);
             self.run();
-            let vars = &self.last_vars;
-            assert_eq!((vars.connections, vars.sessions, vars.online_users), (0, 0, 0));
+            let metrics = &self.last_metrics;
+            assert_eq!((metrics.connections, metrics.sessions, metrics.online_users), (0, 0, 0));
         }
     }
 
@@ -422,15 +425,15 @@ impl Node {
     fn finish(mut self, leads: Leads) {
         (self.hold_commits, self.hold_reads, self.failing_reads) = (false, false, 0);
         self.release_reads();
-        for slot in (0..self.settings.slot_count).map(SlotId) {
+        for raft_group in (0..self.settings.raft_group_count).map(RaftGroupId) {
             let leading = match leads {
                 Leads::All => true,
-                Leads::Some => slot.0 % 2 == 0,
+                Leads::Some => raft_group.0 % 2 == 0,
                 Leads::None => false,
             };
-            self.lead(slot, leading);
+            self.lead(raft_group, leading);
             if !leading {
-                self.lose_proposals(Some(slot));
+                self.lose_proposals(Some(raft_group));
             }
         }
         self.release_commits();
@@ -441,7 +444,7 @@ impl Node {
         assert!(self.open_tokens.is_empty(), "a request got no reply");
         assert!(self.shards.iter().all(Shard::is_idle), "a shard still has pending work");
         for (conn, numbers) in &self.sends {
-            if self.lines.get(conn) == Some(&Line::Open) {
+            if self.conns.get(conn) == Some(&ConnState::Open) {
                 let output = String::from_utf8_lossy(&self.outputs[conn]);
                 for number in numbers {
                     let count = output.matches(&format!("\"id\":\"s{number}\"")).count();
@@ -449,9 +452,9 @@ impl Node {
                 }
             }
         }
-        self.all_leave();
+        self.disconnect_all();
         let settings = (*self.settings).clone();
-        let replica = Self::on_store(settings, Store::default(), self.logs, false, 255);
+        let replica = Self::recover(settings, Store::default(), self.logs, false, 255);
         assert_eq!(replica.store, self.store);
     }
 }

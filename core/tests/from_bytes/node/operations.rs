@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use jindou_core::{
     effect::{Committed, Event, Port},
-    entry::{DedupeWindow, Entry, EntryHead, StreamClaim},
-    id::{ConnId, ShardId, SlotId},
+    entry::{DedupeWindow, Entry, EntryHeader, StreamClaim},
+    id::{ConnId, RaftGroupId, ShardId},
     request::{ApiSend, Request, Target},
     row::SummaryQuery,
     stream::{StreamEvent, StreamKey},
@@ -24,24 +24,24 @@ const UPGRADE: &[u8] = b"GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\n\
 /// Applies the next operation. Some leave their events queued for the next step.
 pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
     let operation = input.byte();
-    let place = usize::from(input.byte()) % node.clients.len();
+    let index = usize::from(input.byte()) % node.clients.len();
     match operation % 24 {
-        0 => node.open(place, if input.bit() { Port::Ws } else { Port::Tcp }),
-        1 => node.close(place),
+        0 => node.open(index, if input.bit() { Port::Ws } else { Port::Tcp }),
+        1 => node.close(index),
         2 => {
             let bytes = input.bytes();
-            if let Some(client) = node.clients[place] {
+            if let Some(client) = node.clients[index] {
                 node.garble(client.conn);
-                node.say(client, bytes);
+                node.write(client, bytes);
             }
         }
-        3 | 4 => connect(node, place, input, operation % 24 == 3),
-        5..=8 => send(node, place, input),
-        9 => acknowledge(node, place, input),
-        10 => packet(node, place, input.bit(), b"{\"method\":\"ping\",\"id\":\"p\"}", &Frame::Ping),
+        3 | 4 => connect(node, index, input, operation % 24 == 3),
+        5..=8 => send(node, index, input),
+        9 => acknowledge(node, index, input),
+        10 => packet(node, index, input.bit(), b"{\"method\":\"ping\",\"id\":\"p\"}", &Frame::Ping),
         11..=13 => {
             let (to, request) = request(node, input);
-            node.ask(to, request);
+            node.request(to, request);
         }
         14 => {
             let ms = u64::from(input.byte());
@@ -53,7 +53,7 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
         17 => node.failing_reads = input.byte() % 4,
         18 => node.lose_proposals(None),
         19 => {
-            let slot = slot(node, input);
+            let slot = raft_group(node, input);
             let leading = input.bit();
             if !leading {
                 node.lead(slot, false);
@@ -66,7 +66,7 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
             }
         }
         20 => {
-            let slot = slot(node, input);
+            let slot = raft_group(node, input);
             foreign_entry(node, slot, input);
         }
         21 => match input.byte() % 4 {
@@ -75,18 +75,18 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
                 node.restart();
             }
             1 => {
-                let slot = slot(node, input);
-                node.install(slot);
+                let slot = raft_group(node, input);
+                node.install_snapshot(slot);
             }
             2 => node.now.unix_ms = i64::try_from(input.number() % (1 << 43)).unwrap_or(0),
             _ => {
-                let shard = place % node.shards.len();
+                let shard = index % node.shards.len();
                 node.event(shard, Event::Drain);
             }
         },
         22 => {
-            let are_on = input.bit();
-            (0..node.shards.len()).for_each(|shard| node.event(shard, Event::Hooks { are_on }));
+            let enabled = input.bit();
+            (0..node.shards.len()).for_each(|shard| node.event(shard, Event::Hooks { enabled }));
         }
         _ => node.run(),
     }
@@ -95,38 +95,38 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
     }
 }
 
-fn slot(node: &Node, input: &mut Input<'_>) -> SlotId {
-    SlotId(u16::from(input.byte()) % node.settings.slot_count)
+fn raft_group(node: &Node, input: &mut Input<'_>) -> RaftGroupId {
+    RaftGroupId(u16::from(input.byte()) % node.settings.raft_group_count)
 }
 
 /// Sends one JSON-RPC or binary packet with the port's framing.
-fn packet(node: &mut Node, place: usize, json: bool, text: &[u8], frame: &Frame<'_>) {
-    let Some(client) = node.clients[place] else {
+fn packet(node: &mut Node, index: usize, json: bool, text: &[u8], frame: &Frame<'_>) {
+    let Some(client) = node.clients[index] else {
         return;
     };
     if !json || client.json == Some(false) || (client.port == Port::Ws && !client.upgraded) {
         node.garble(client.conn);
     }
-    node.clients[place] = Some(Client { json: client.json.or(Some(json)), ..client });
+    node.clients[index] = Some(Client { json: client.json.or(Some(json)), ..client });
     let mut bytes = Vec::new();
     if json {
         bytes.extend_from_slice(text);
     } else if encode(frame, 5, &mut bytes).is_err() {
         return;
     }
-    speak(node, client, json, &bytes);
+    write_framed(node, client, json, &bytes);
 }
 
-fn speak(node: &mut Node, client: Client, json: bool, bytes: &[u8]) {
+fn write_framed(node: &mut Node, client: Client, json: bool, bytes: &[u8]) {
     if client.port == Port::Tcp {
-        return node.say(client, bytes);
+        return node.write(client, bytes);
     }
     let size = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
     let mut message = vec![if json { 0x81 } else { 0x82 }, 0x80 | 126];
     message.extend_from_slice(&size.to_be_bytes());
     message.extend_from_slice(&[0; 4]);
     message.extend_from_slice(bytes);
-    node.say(client, &message);
+    node.write(client, &message);
 }
 
 /// Escapes the contents of a JSON string.
@@ -142,13 +142,13 @@ fn escaped(text: &str) -> String {
     out
 }
 
-fn connect(node: &mut Node, place: usize, input: &mut Input<'_>, json: bool) {
-    if node.clients[place].is_none() {
-        node.open(place, if input.bit() { Port::Ws } else { Port::Tcp });
+fn connect(node: &mut Node, index: usize, input: &mut Input<'_>, json: bool) {
+    if node.clients[index].is_none() {
+        node.open(index, if input.bit() { Port::Ws } else { Port::Tcp });
     }
-    if let Some(client) = node.clients[place].filter(|c| c.port == Port::Ws && !c.upgraded) {
-        node.say(client, UPGRADE);
-        node.clients[place] = Some(Client { upgraded: true, ..client });
+    if let Some(client) = node.clients[index].filter(|c| c.port == Port::Ws && !c.upgraded) {
+        node.write(client, UPGRADE);
+        node.clients[index] = Some(Client { upgraded: true, ..client });
     }
     let (uid, device_id, token) = (input.name(), input.name(), input.name());
     let (version, device_flag) = (input.byte() % 8, input.byte() % 4);
@@ -166,10 +166,10 @@ fn connect(node: &mut Node, place: usize, input: &mut Input<'_>, json: bool) {
         "{{\"method\":\"connect\",\"id\":\"c\",\"params\":{{\"uid\":\"{uid_text}\",\"version\":{version},\
          \"deviceId\":\"{device_text}\",\"deviceFlag\":{device_flag},\"token\":\"{token_text}\"}}}}"
     );
-    packet(node, place, json, text.as_bytes(), &Frame::Connect(connect));
+    packet(node, index, json, text.as_bytes(), &Frame::Connect(connect));
 }
 
-fn send(node: &mut Node, place: usize, input: &mut Input<'_>) {
+fn send(node: &mut Node, index: usize, input: &mut Input<'_>) {
     let channel = input.channel();
     let (choice, setting, number) = (input.byte(), input.byte(), input.byte() % 8);
     let client_msg_no = if number == 0 { String::new() } else { number.to_string() };
@@ -193,7 +193,7 @@ fn send(node: &mut Node, place: usize, input: &mut Input<'_>) {
     let id = node.next_send;
     let json = choice & 0x80 == 0;
     if json
-        && let Some(client) = node.clients[place]
+        && let Some(client) = node.clients[index]
         && let Some(sends) = node.sends.get_mut(&client.conn)
     {
         sends.push(id);
@@ -215,10 +215,10 @@ fn send(node: &mut Node, place: usize, input: &mut Input<'_>) {
         setting & 0x80 != 0,
         setting & 0x08 != 0,
     );
-    packet(node, place, json, text.as_bytes(), &Frame::Send(frame));
+    packet(node, index, json, text.as_bytes(), &Frame::Send(frame));
 }
 
-fn acknowledge(node: &mut Node, place: usize, input: &mut Input<'_>) {
+fn acknowledge(node: &mut Node, index: usize, input: &mut Input<'_>) {
     let back = usize::from(input.byte());
     let json = input.bit();
     let (message_id, message_seq) = match node.store.messages.values().rev().nth(back) {
@@ -230,18 +230,18 @@ fn acknowledge(node: &mut Node, place: usize, input: &mut Input<'_>) {
          \"messageSeq\":{message_seq}}}}}"
     );
     let ack = Recvack { flags: Flags::from_bits(0), message_id, message_seq };
-    packet(node, place, json, text.as_bytes(), &Frame::Recvack(ack));
+    packet(node, index, json, text.as_bytes(), &Frame::Recvack(ack));
 }
 
 /// Commits an entry from another leader, or arbitrary bytes.
-fn foreign_entry(node: &mut Node, slot: SlotId, input: &mut Input<'_>) {
+fn foreign_entry(node: &mut Node, raft_group: RaftGroupId, input: &mut Input<'_>) {
     let body = match input.byte() % 4 {
         0 => Committed::Blank,
         1 => Committed::Membership(input.bytes().to_vec().into()),
         2 => Committed::Entry(input.bytes().to_vec().into()),
         // Replay a valid earlier entry.
         _ => {
-            let log = node.logs.get(&slot).into_iter().flatten();
+            let log = node.logs.get(&raft_group).into_iter().flatten();
             let entries: Vec<_> = log
                 .filter_map(|body| match body {
                     Committed::Entry(bytes) => Entry::decode(bytes).ok(),
@@ -252,7 +252,7 @@ fn foreign_entry(node: &mut Node, slot: SlotId, input: &mut Input<'_>) {
                 return;
             };
             let time_ms = old.head.time_ms + i64::from(input.byte());
-            let head = EntryHead {
+            let head = EntryHeader {
                 proposer: 1,
                 proposal: 1,
                 time_ms,
@@ -264,7 +264,7 @@ fn foreign_entry(node: &mut Node, slot: SlotId, input: &mut Input<'_>) {
             }
         }
     };
-    node.append(slot, body);
+    node.append(raft_group, body);
 }
 
 fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
@@ -291,7 +291,7 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
         7 | 8 => {
             let send = ApiSend {
                 channel,
-                shown: input.bit().then(|| input.name()),
+                display_channel_id: input.bit().then(|| input.name()),
                 from: uid,
                 client_msg_no: input.name(),
                 flags: input.byte() & 0x0f,
@@ -319,7 +319,7 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
             let request = if input.bit() {
                 Request::Summaries { uid, items }
             } else {
-                Request::KnownSummaries { uid, items }
+                Request::CachedSummaries { uid, items }
             };
             (by_shard, request)
         }
@@ -379,13 +379,13 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
         }
         _ => match input.byte() % 4 {
             0 => (by_shard, Request::Connections),
-            1 => (by_shard, Request::Vars),
+            1 => (by_shard, Request::Metrics),
             _ => {
                 let known = node.clients[usize::from(input.byte()) % 3].map(|client| client.conn);
                 let conn = known.unwrap_or_else(|| ConnId(input.number()));
                 let kick = input.bit();
                 let on = ShardId(conn.shard().0 % node.settings.shard_count);
-                (Target::Shard(on), Request::EndConnection { uid, conn, kick })
+                (Target::Shard(on), Request::CloseConnection { uid, conn, kick })
             }
         },
     }

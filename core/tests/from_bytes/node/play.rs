@@ -11,10 +11,10 @@ const OPERATIONS_MAX: usize = 300;
 /// Runs one fuzz case.
 pub(crate) fn play(data: &[u8]) {
     let mut input = Input(data);
-    let (choice, bounds) = (input.byte(), input.byte());
+    let (choice, limits) = (input.byte(), input.byte());
     let mut settings = Settings {
         shard_count: u16::from(choice & 1) + 1,
-        slot_count: 4,
+        raft_group_count: 4,
         token_auth: choice & 2 != 0,
         encryption_off: choice & 4 == 0,
         json_off: choice & 0xf8 == 0xf8,
@@ -22,25 +22,25 @@ pub(crate) fn play(data: &[u8]) {
         manager_token: if choice & 16 == 0 { "" } else { "ann" }.into(),
         ..Settings::default()
     };
-    if bounds & 1 != 0 {
+    if limits & 1 != 0 {
         settings.cache_size_max = 1_000;
     }
-    if bounds & 2 != 0 {
+    if limits & 2 != 0 {
         (settings.unacked_count_max, settings.retry_count_max) = (2, 1);
     }
-    if bounds & 4 != 0 {
+    if limits & 4 != 0 {
         settings.dedupe_window = DedupeWindow { count_max: 2, ms: 1_000 };
     }
-    if bounds & 8 != 0 {
+    if limits & 8 != 0 {
         (settings.accumulator_size_max, settings.entry_size_target) = (600, 200);
     }
-    if bounds & 16 != 0 {
+    if limits & 16 != 0 {
         settings.state_queue_size_max = 300;
     }
-    if bounds & 32 != 0 {
+    if limits & 32 != 0 {
         settings.sends_per_second_max = 2;
     }
-    if bounds & 64 != 0 {
+    if limits & 64 != 0 {
         (settings.uid_size_max, settings.channel_id_size_max) = (3, 8);
     }
     let mut node = Node::new(settings);

@@ -12,7 +12,7 @@ const PART: &str = "*::costs::trace::counted";
 const CALL_COST: u64 = 25;
 
 /// Whether this build and CPU match the baseline. Different code paths run without AVX2 and AES.
-pub(super) fn is_possible() -> bool {
+pub(super) fn is_supported() -> bool {
     #[cfg(target_arch = "x86_64")]
     let is_known = is_x86_feature_detected!("avx2") && is_x86_feature_detected!("aes");
     #[cfg(not(target_arch = "x86_64"))]
@@ -22,35 +22,35 @@ pub(super) fn is_possible() -> bool {
 
 /// Runs a test under callgrind and returns the instruction count of each phase.
 pub(super) fn count(test: &str, part_count: usize) -> Vec<u64> {
-    let is_there = || Command::new("valgrind").arg("--version").output().is_ok();
-    let is_installed = is_there() || apt_install(&["valgrind"]) && is_there();
+    let is_available = || Command::new("valgrind").arg("--version").output().is_ok();
+    let is_installed = is_available() || apt_install(&["valgrind"]) && is_available();
     assert!(is_installed, "valgrind is required (apt-get install valgrind)");
 
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("callgrind");
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder).unwrap();
-    let program = std::env::current_exe().unwrap();
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("callgrind");
+    let _ = fs::remove_dir_all(&dir);
+    fs::create_dir_all(&dir).unwrap();
+    let binary = std::env::current_exe().unwrap();
     let mut command = Command::new("valgrind");
     command
         .args(["--tool=callgrind", "--compress-pos=no", "--compress-strings=no"])
-        .arg(format!("--callgrind-out-file={}", folder.join("part").display()))
+        .arg(format!("--callgrind-out-file={}", dir.join("part").display()))
         .args(["--collect-atstart=no".to_owned(), format!("--toggle-collect={STEP}")])
         .args([format!("--zero-before={PART}"), format!("--dump-after={PART}")])
-        .arg(&program)
+        .arg(&binary)
         .args(["--exact", test]);
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
-    let read = |part| fs::read_to_string(folder.join(format!("part.{part}"))).unwrap();
-    (1..=part_count).map(|part| cost(&read(part), &program)).collect()
+    let read = |part| fs::read_to_string(dir.join(format!("part.{part}"))).unwrap();
+    (1..=part_count).map(|part| cost(&read(part), &binary)).collect()
 }
 
 /// Sums a profile's instructions in the binary itself, plus a fixed cost per library call.
-fn cost(profile: &str, program: &Path) -> u64 {
+fn cost(profile: &str, binary: &Path) -> u64 {
     let (mut sum, mut is_ours, mut leaves) = (0, false, false);
     let mut lines = profile.lines();
     while let Some(line) = lines.next() {
         if let Some(object) = line.strip_prefix("ob=") {
-            is_ours = Path::new(object) == program;
+            is_ours = Path::new(object) == binary;
         } else if line.starts_with("cob=") {
             leaves = true;
         } else if let Some(call) = line.strip_prefix("calls=") {

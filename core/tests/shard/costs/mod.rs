@@ -12,13 +12,13 @@ const CHANGE_MAX: u64 = 5;
 
 /// The workload measured by [`instruction_counts_match_baseline`].
 #[test]
-fn everyday_trace() {
-    trace::play();
+fn typical_workload() {
+    trace::run();
 }
 
 #[test]
-fn the_trace_costs_what_it_did() {
-    if !callgrind::is_possible() {
+fn instruction_counts_match_baseline() {
+    if !callgrind::is_supported() {
         return println!(
             "skipped: the baseline requires a debug build and a CPU with AVX2 and AES"
         );
@@ -31,12 +31,13 @@ fn the_trace_costs_what_it_did() {
         let before = known.lines().find_map(|line| line.strip_prefix(part)?.strip_prefix(": "));
         let before: u64 = before.map_or(0, |count| count.parse().unwrap());
         if now.abs_diff(before) * 100 > before * CHANGE_MAX {
-            let word = if now > before { "regressed" } else { "improved" };
-            writeln!(changed, "{part}: {word}, {now} instructions instead of {before}").unwrap();
+            let direction = if now > before { "regressed" } else { "improved" };
+            writeln!(changed, "{part}: {direction}, {now} instructions instead of {before}")
+                .unwrap();
         }
     }
     if env::var_os("JINDOU_COUNTS").is_some() {
-        return keep(&all);
+        return write_baseline(&all);
     }
     assert!(
         changed.is_empty(),
@@ -46,6 +47,6 @@ fn the_trace_costs_what_it_did() {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the baseline is stored in the repository")]
-fn keep(counts: &str) {
+fn write_baseline(counts: &str) {
     fs::write(COUNTS, counts).unwrap();
 }

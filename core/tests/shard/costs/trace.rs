@@ -31,46 +31,46 @@ pub(super) fn counted(part: &mut dyn FnMut()) {
 }
 
 /// Runs all phases. Setup is not measured.
-pub(super) fn play() {
+pub(super) fn run() {
     let mut world = World::new(1);
-    world.write_format(FORMAT);
-    let mut people: Vec<Person> = Vec::new();
+    world.set_format(FORMAT);
+    let mut people: Vec<BinaryClient> = Vec::new();
     let names: Vec<String> = (0..MEMBERS).map(|n| format!("user-{n}")).collect();
     counted(&mut || {
-        people.extend(names[..PEOPLE].iter().map(|uid| Person::connect(&mut world, uid)));
+        people.extend(names[..PEOPLE].iter().map(|uid| BinaryClient::connect(&mut world, uid)));
     });
 
     // Warm up: the first message creates the conversations.
-    let everybody: Vec<usize> = (0..PEOPLE).collect();
-    chat(&mut world, &people, &everybody, 0);
+    let all_users: Vec<usize> = (0..PEOPLE).collect();
+    chat(&mut world, &people, &all_users, 0);
     counted(&mut || {
         for turn in 1..=8 {
-            everybody.iter().for_each(|person| chat(&mut world, &people, &[*person], turn));
+            all_users.iter().for_each(|person| chat(&mut world, &people, &[*person], turn));
         }
     });
-    counted(&mut || (9..=24).for_each(|turn| chat(&mut world, &people, &everybody, turn)));
+    counted(&mut || (9..=24).for_each(|turn| chat(&mut world, &people, &all_users, turn)));
 
-    people.extend(names[PEOPLE..].iter().map(|uid| Person::connect(&mut world, uid)));
-    world.group("group", &names.iter().map(String::as_str).collect::<Vec<_>>());
-    let mut tell_group = |turn| {
+    people.extend(names[PEOPLE..].iter().map(|uid| BinaryClient::connect(&mut world, uid)));
+    world.create_group("group", &names.iter().map(String::as_str).collect::<Vec<_>>());
+    let mut send_to_group = |turn| {
         people[0].send(&mut world, "group", 2, turn);
         world.run();
         let received = people.iter().map(|person| person.acknowledge(&mut world)).sum::<usize>();
         assert_eq!(received, MEMBERS - 1);
         world.run();
     };
-    tell_group(25);
-    counted(&mut || (26..=30).for_each(&mut tell_group));
+    send_to_group(25);
+    counted(&mut || (26..=30).for_each(&mut send_to_group));
 
     let mut guests = Vec::new();
     counted(&mut || guests.extend((0..PEOPLE).map(|n| world.connect(&format!("guest-{n}")))));
     counted(&mut || {
         for turn in 0..50 {
             world.send_wait(guests[0], "guest-1", 1, &turn.to_string());
-            for recv in world.heard(guests[1]) {
+            for recv in world.take_output(guests[1]) {
                 let (id, seq) = (&recv["params"]["messageId"], &recv["params"]["messageSeq"]);
                 let ack = json!({"messageId": id, "messageSeq": seq});
-                world.say(guests[1], &json!({"method": "recvack", "params": ack}));
+                world.write(guests[1], &json!({"method": "recvack", "params": ack}));
             }
             world.run();
         }
@@ -78,7 +78,7 @@ pub(super) fn play() {
 }
 
 /// Each sender messages its neighbour in one turn, and all recipients acknowledge in the next.
-fn chat(world: &mut World, people: &[Person], senders: &[usize], turn: u32) {
+fn chat(world: &mut World, people: &[BinaryClient], senders: &[usize], turn: u32) {
     for sender in senders {
         people[*sender].send(world, &format!("user-{}", sender ^ 1), 1, turn);
     }
@@ -90,12 +90,12 @@ fn chat(world: &mut World, people: &[Person], senders: &[usize], turn: u32) {
 }
 
 /// A client that uses the binary protocol over TCP.
-struct Person {
+struct BinaryClient {
     client: Client,
     cipher: Cipher,
 }
 
-impl Person {
+impl BinaryClient {
     fn connect(world: &mut World, uid: &str) -> Self {
         let (client, key) = (world.open(), ClientKey::from_seed([7; 32]));
         let connect = Frame::Connect(Connect {
@@ -107,10 +107,10 @@ impl Person {
             client_timestamp: 0,
             client_key: key.public_base64(),
         });
-        say(world, client, &[connect]);
+        send_frames(world, client, &[connect]);
         world.run();
-        let answer = world.heard_bytes(client);
-        let Ok(Some((Frame::Connack(ack), _))) = decode(&answer, VERSION_LATEST) else {
+        let response = world.take_bytes(client);
+        let Ok(Some((Frame::Connack(ack), _))) = decode(&response, VERSION_LATEST) else {
             panic!("no CONNACK")
         };
         Self { client, cipher: key.agree(ack.server_key, ack.salt).unwrap() }
@@ -131,12 +131,12 @@ impl Person {
         };
         let key = self.cipher.send_key(&send);
         send.msg_key = std::str::from_utf8(&key).unwrap();
-        say(world, self.client, &[Frame::Send(send)]);
+        send_frames(world, self.client, &[Frame::Send(send)]);
     }
 
     /// Acknowledges all received RECVs and returns their number.
     fn acknowledge(&self, world: &mut World) -> usize {
-        let (bytes, mut acks, mut at) = (world.heard_bytes(self.client), Vec::new(), 0);
+        let (bytes, mut acks, mut at) = (world.take_bytes(self.client), Vec::new(), 0);
         while let Some((frame, size)) = decode(&bytes[at..], VERSION_LATEST).unwrap() {
             at += size;
             if let Frame::Recv(recv) = frame {
@@ -145,13 +145,13 @@ impl Person {
                 acks.push(Frame::Recvack(Recvack { flags, message_id, message_seq }));
             }
         }
-        say(world, self.client, &acks);
+        send_frames(world, self.client, &acks);
         acks.len()
     }
 }
 
-fn say(world: &mut World, client: Client, frames: &[Frame<'_>]) {
+fn send_frames(world: &mut World, client: Client, frames: &[Frame<'_>]) {
     let mut bytes = Vec::new();
     frames.iter().for_each(|frame| encode(frame, VERSION_LATEST, &mut bytes).unwrap());
-    world.say_bytes(client, &bytes);
+    world.write_bytes(client, &bytes);
 }

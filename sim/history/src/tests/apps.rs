@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn g4_other_words_under_a_used_number_are_another_message() {
+fn g4_reused_client_msg_no_with_new_payload_is_distinct() {
     let used = |payload: Vec<u8>| {
         broken(move |h| {
             let mut fifth = stored(5);
@@ -40,7 +40,7 @@ fn unread(unread: u32) -> Option<Counts> {
 }
 
 #[test]
-fn g10_who_has_read_up_to_a_message_has_not_read_the_next() {
+fn g10_partial_read_leaves_later_messages_unread() {
     assert!(after(Some(3), false, unread(1)).is_empty());
     assert_eq!(after(Some(3), false, unread(0)), ["G10"]);
     assert_eq!(after(Some(3), false, unread(4)), ["G10"]);
@@ -48,7 +48,7 @@ fn g10_who_has_read_up_to_a_message_has_not_read_the_next() {
 }
 
 #[test]
-fn g10_what_is_deleted_is_read_and_gone_and_no_more_than_that() {
+fn g10_delete_affects_only_its_range() {
     assert!(after(None, true, None).is_empty());
     assert_eq!(after(None, true, unread(0)), ["G10"]);
     assert!(after(Some(3), true, unread(1)).is_empty());
@@ -58,9 +58,10 @@ fn g10_what_is_deleted_is_read_and_gone_and_no_more_than_that() {
 }
 
 #[test]
-fn a_list_that_does_not_begin_with_the_newest_message_is_found() {
-    let place = |channel: &str, timestamp, id| Place { channel: channel.to_owned(), timestamp, id };
-    let given = |page_size, places: Vec<Place>| {
+fn detects_misordered_conversation_list() {
+    let place =
+        |channel: &str, timestamp, id| ListEntry { channel: channel.to_owned(), timestamp, id };
+    let given = |page_size, places: Vec<ListEntry>| {
         rules(clustered(), move |h| {
             let all = vec![place("new", 9, 7), place(CHANNEL, 9, 104), place("old", 3, 200)];
             let mut all = Listing { uid: "bob".to_owned(), page_size: None, places: all };
@@ -76,18 +77,18 @@ fn a_list_that_does_not_begin_with_the_newest_message_is_found() {
     assert_eq!(given(None, vec![place(CHANNEL, 9, 103)]), ["list"]);
 }
 
-fn event(words: Words, tries: u32) -> Append {
+fn event(words: StreamOp, tries: u32) -> Append {
     Append { words, tries, is_answered: true }
 }
 
 fn delta(word: &str, tries: u32) -> Append {
-    event(Words::Delta(word.to_owned()), tries)
+    event(StreamOp::Delta(word.to_owned()), tries)
 }
 
 /// Whether `text` is a valid result of these events.
 fn reads(appends: &[Append], ids_differ: bool, text: &str) -> bool {
     let mut appends = appends.to_vec();
-    appends.insert(0, event(Words::Open, 1));
+    appends.insert(0, event(StreamOp::Open, 1));
     let seen = vec![StreamSeen { node: 1, text: text.to_owned(), is_closed: false }];
     let (channel, client_msg_no) = (CHANNEL.to_owned(), "s".to_owned());
     let stream = Stream { channel, client_msg_no, ids_differ, appends, seen };
@@ -95,7 +96,7 @@ fn reads(appends: &[Append], ids_differ: bool, text: &str) -> bool {
 }
 
 #[test]
-fn a_stream_has_all_words_in_order() {
+fn stream_contains_all_deltas_in_order() {
     let all = [delta("a", 1), delta("b", 1), delta("b", 1), delta("c", 1)];
     assert!(reads(&all, false, "a b b c "));
     for wrong in ["a b c", "a b b", "b a b c", "a b b c c", ""] {
@@ -104,7 +105,7 @@ fn a_stream_has_all_words_in_order() {
 }
 
 #[test]
-fn a_word_that_was_sent_again_may_stand_twice_unless_ids_tell() {
+fn retried_delta_may_repeat_unless_ids_are_unique() {
     let all = [delta("a", 1), delta("b", 2), delta("c", 1)];
     assert!(reads(&all, false, "a b b c") && reads(&all, false, "a b c"));
     assert!(!reads(&all, true, "a b b c") && reads(&all, true, "a b c"));
@@ -114,22 +115,25 @@ fn a_word_that_was_sent_again_may_stand_twice_unless_ids_tell() {
 }
 
 #[test]
-fn a_snapshot_stands_for_all_before_it() {
-    let snapshot = |tries| event(Words::Snapshot("ab".to_owned()), tries);
+fn snapshot_replaces_earlier_deltas() {
+    let snapshot = |tries| event(StreamOp::Snapshot("ab".to_owned()), tries);
     let all = [delta("a", 1), delta("b", 1), snapshot(1), delta("c", 1)];
     assert!(reads(&all, true, "ab c"));
     assert!(!reads(&all, true, "a b c") && !reads(&all, true, "ab") && !reads(&all, true, "c"));
-    assert!(reads(&[delta("a", 1), snapshot(2), delta("c", 1)], true, "ab"), "a delayed duplicate snapshot is valid");
+    assert!(
+        reads(&[delta("a", 1), snapshot(2), delta("c", 1)], true, "ab"),
+        "a delayed duplicate snapshot is valid"
+    );
 }
 
 #[test]
-fn a_stream_that_was_closed_and_is_open_is_found() {
-    assert!(!reads(&[delta("a", 1), event(Words::Close, 1)], true, "a"));
+fn detects_ignored_stream_close() {
+    assert!(!reads(&[delta("a", 1), event(StreamOp::Close, 1)], true, "a"));
 }
 
 #[test]
-fn a_wrong_last_status_is_found() {
-    let told = |statuses: &[(&str, u8, bool)]| {
+fn detects_wrong_final_status() {
+    let reported = |statuses: &[(&str, u8, bool)]| {
         let status = |(uid, device_flag, is_online): &(&str, u8, bool)| Status {
             uid: (*uid).to_owned(),
             device_flag: *device_flag,
@@ -137,14 +141,14 @@ fn a_wrong_last_status_is_found() {
         };
         rules(clustered(), |h| h.statuses = statuses.iter().map(status).collect())
     };
-    assert!(told(&[("bob", 0, true), ("cid", 7, true), ("cid", 7, false)]).is_empty());
-    assert!(told(&[("bob", 0, true), ("bob", 1, true), ("bob", 1, false)]).is_empty());
-    assert_eq!(told(&[("bob", 0, true), ("cid", 7, true)]), ["webhook"]);
-    assert_eq!(told(&[("bob", 0, true), ("bob", 0, false)]), ["webhook"]);
+    assert!(reported(&[("bob", 0, true), ("cid", 7, true), ("cid", 7, false)]).is_empty());
+    assert!(reported(&[("bob", 0, true), ("bob", 1, true), ("bob", 1, false)]).is_empty());
+    assert_eq!(reported(&[("bob", 0, true), ("cid", 7, true)]), ["webhook"]);
+    assert_eq!(reported(&[("bob", 0, true), ("bob", 0, false)]), ["webhook"]);
 }
 
 #[test]
-fn who_stays_after_being_logged_out_is_found() {
+fn detects_session_surviving_logout() {
     let logged_out = |sent, answered| {
         rules(clustered(), move |h| {
             h.logouts.push(Logout { uid: "bob".to_owned(), sent, answered });
@@ -157,10 +161,10 @@ fn who_stays_after_being_logged_out_is_found() {
 }
 
 #[test]
-fn a_message_that_a_lost_phone_did_not_acknowledge_and_nobody_is_told_of_is_found() {
-    let lost = |at, told: &[i64], back: Option<u64>| {
+fn detects_missing_offline_event_for_unacked_message() {
+    let lost = |at, reported: &[i64], back: Option<u64>| {
         let offline = |id: &i64| Offline { uid: "bob".to_owned(), id: *id, at };
-        let offline = told.iter().map(offline).collect();
+        let offline = reported.iter().map(offline).collect();
         rules(clustered(), move |h| {
             let first = h.sessions[0].clone();
             h.sessions.extend(back.map(|open| Session { connection: 10, open, ..first }));

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use nix::fcntl::OFlag;
 
 use super::{
-    record::{Append, BLOCK_SIZE, Head, Record, encode_aligned, records},
+    record::{Append, BLOCK_SIZE, Record, RecordHeader, encode_aligned, records},
     zeros::{FILLER, ZeroBlocks, find_zeroed, starts_with_zeros},
 };
 use crate::{
@@ -34,10 +34,14 @@ fn path_of(database: &Path, number: u16) -> PathBuf {
 
 /// Creates or reuses a file and writes an empty first record. Returns `None` if the file system
 /// lacks direct I/O.
-pub(super) fn begin(database: &Path, number: u16, head: Head) -> Result<Option<File>, OpenError> {
+pub(super) fn initialize(
+    database: &Path,
+    number: u16,
+    head: RecordHeader,
+) -> Result<Option<File>, OpenError> {
     let path = path_of(database, number);
     let begun = || -> io::Result<File> {
-        prepare(&path)?;
+        preallocate(&path)?;
         let flags = OFlag::O_DIRECT | OFlag::O_DSYNC;
         let file = OpenOptions::new().write(true).custom_flags(flags.bits()).open(&path)?;
         let nonzero_count = ZeroBlocks::default().nonzero_after(0, BLOCK_SIZE as u64);
@@ -54,7 +58,7 @@ pub(super) fn begin(database: &Path, number: u16, head: Head) -> Result<Option<F
 
 /// Fills missing, unreadable or zeroed ranges so that later writes allocate nothing. The file must
 /// hold no needed records.
-fn prepare(path: &Path) -> io::Result<()> {
+fn preallocate(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
     let filler = vec![FILLER; CHUNK_SIZE];
     for offset in (0..FILE_SIZE).step_by(CHUNK_SIZE) {
@@ -82,7 +86,7 @@ pub(super) fn salt() -> u64 {
 }
 
 /// The contents recovered from a WAL file.
-pub(crate) struct Left {
+pub(crate) struct RecoveredWal {
     /// Appends after the checkpoint, by number.
     pub(super) appends: BTreeMap<u64, Append>,
     /// The lifetime record count.
@@ -91,9 +95,9 @@ pub(crate) struct Left {
 
 /// Reads and verifies a file. Only the last, unacknowledged record may be torn; any other gap is
 /// corruption. An unreadable block matters only where a needed record may be.
-pub(crate) fn read(database: &Path, number: u16, row: WalRow) -> Result<Left, OpenError> {
+pub(crate) fn read(database: &Path, number: u16, row: WalRow) -> Result<RecoveredWal, OpenError> {
     if row.salt == 0 {
-        return Ok(Left { appends: BTreeMap::new(), records: row.records });
+        return Ok(RecoveredWal { appends: BTreeMap::new(), records: row.records });
     }
     let path = path_of(database, number);
     let Contents { bytes, has_bad_blocks } = bad_blocks::read(&path, 0, FILE_SIZE)
@@ -105,18 +109,18 @@ pub(crate) fn read(database: &Path, number: u16, row: WalRow) -> Result<Left, Op
         let nonzero_count = if has_bad_blocks { u32::MAX } else { newest.nonzero_count? };
         find_zeroed(&bytes, newest, nonzero_count)
     });
-    let whole = newest.map(|record| record.head.number);
-    let last = whole.unwrap_or(0).max(row.records);
-    let mut appends = numbered(found).split_off(&(row.taken + 1));
-    let next = (row.taken + 1..).find(|at| !appends.contains_key(at)).unwrap_or(u64::MAX);
-    let behind = appends.split_off(&next);
-    let damage = if whole.is_none() && has_bad_blocks {
+    let last_intact = newest.map(|record| record.head.number);
+    let last = last_intact.unwrap_or(0).max(row.records);
+    let mut appends = numbered(found).split_off(&(row.checkpoint + 1));
+    let next = (row.checkpoint + 1..).find(|at| !appends.contains_key(at)).unwrap_or(u64::MAX);
+    let after_gap = appends.split_off(&next);
+    let corruption = if last_intact.is_none() && has_bad_blocks {
         Some("file is unreadable".to_owned())
-    } else if whole.is_none() {
+    } else if last_intact.is_none() {
         Some("file is missing or belongs to another run".to_owned())
     } else if bytes.len() as u64 != FILE_SIZE {
         Some(format!("file is truncated to {} of {FILE_SIZE} bytes", bytes.len()))
-    } else if let Some((found, _)) = behind.first_key_value() {
+    } else if let Some((found, _)) = after_gap.first_key_value() {
         Some(format!("append {next} is missing before {found}"))
     } else if begun > last + 1 || (begun > last && has_bad_blocks) {
         Some(format!("records {} to {begun} are invalid", last + 1))
@@ -125,9 +129,9 @@ pub(crate) fn read(database: &Path, number: u16, row: WalRow) -> Result<Left, Op
             format!("the block at byte {at}, after the last intact record, is zeroed or unreadable")
         })
     };
-    match damage {
-        Some(reason) => Err(OpenError::Damaged { path, reason }),
-        None => Ok(Left { appends, records: last }),
+    match corruption {
+        Some(reason) => Err(OpenError::Corrupt { path, reason }),
+        None => Ok(RecoveredWal { appends, records: last }),
     }
 }
 

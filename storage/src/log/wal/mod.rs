@@ -37,62 +37,62 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::durations::Durations;
+use jindou_core::durations::LatencyHistogram;
 use nix::errno::Errno;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::record::records;
-pub(super) use self::start::{begin, recover};
+pub(super) use self::start::{initialize, recover};
 use self::{
     file::FILE_SIZE,
-    record::{BLOCK_SIZE, Head},
+    record::{BLOCK_SIZE, RecordHeader},
     ring::Ring,
     zeros::ZeroBlocks,
 };
-use super::request::{Inlet, Request, lock};
-use crate::{alarm::Alarm, error::StorageError, keyspace::log_meta::WalRow};
+use super::request::{Request, RequestSender, lock};
+use crate::{alarm::FatalAlarm, error::StorageError, keyspace::log_meta::WalRow};
 
 /// The largest append that a WAL accepts, measured by [`entries_size`](super::entries_size). Use
 /// [`LogStorage::append`](super::LogStorage::append) for larger ones.
 pub const WAL_APPEND_SIZE_MAX: usize = 1 << 20;
 
 /// Buffer capacity retained after a burst.
-const KEEP_SIZE_MAX: usize = 64 << 10;
+const RETAINED_CAPACITY_MAX: usize = 64 << 10;
 
 /// Retry limit for cancelled or short writes.
 const RETRY_COUNT_MAX: u8 = 8;
 
 /// WAL state shared between its shard and the log thread.
-pub(super) struct Common {
+pub(super) struct WalShared {
     pub(super) number: u16,
     salt: u64,
     /// The lifetime record count at startup.
     records: u64,
     /// Appends up to this number may be overwritten.
-    taken: AtomicU64,
+    checkpoint: AtomicU64,
     /// Write latencies.
-    writes: Mutex<Durations>,
+    writes: Mutex<LatencyHistogram>,
 }
 
-impl Common {
+impl WalShared {
     fn new(number: u16, salt: u64, records: u64) -> Self {
-        Self { number, salt, records, taken: AtomicU64::new(0), writes: Mutex::default() }
+        Self { number, salt, records, checkpoint: AtomicU64::new(0), writes: Mutex::default() }
     }
 
-    pub(super) fn taken(&self) -> u64 {
-        self.taken.load(Ordering::Acquire)
+    pub(super) fn checkpoint(&self) -> u64 {
+        self.checkpoint.load(Ordering::Acquire)
     }
 
-    pub(super) fn set_taken(&self, taken: u64) {
-        self.taken.store(taken, Ordering::Release);
+    pub(super) fn set_checkpoint(&self, checkpoint: u64) {
+        self.checkpoint.store(checkpoint, Ordering::Release);
     }
 
     /// The metadata row that records a checkpoint.
-    pub(super) fn row(&self, taken: u64) -> WalRow {
-        WalRow { salt: self.salt, taken, records: self.records }
+    pub(super) fn row(&self, checkpoint: u64) -> WalRow {
+        WalRow { salt: self.salt, checkpoint, records: self.records }
     }
 
-    pub(super) fn writes(&self) -> Durations {
+    pub(super) fn writes(&self) -> LatencyHistogram {
         *lock(&self.writes)
     }
 }
@@ -103,10 +103,10 @@ pub struct WalWrite {
     pub buffer: Vec<u8>,
     pub range: Range<usize>,
     /// The file offset.
-    pub place: u64,
+    pub offset: u64,
     /// The number of its last append.
     last: u64,
-    begin: Instant,
+    started_at: Instant,
     retry_count: u8,
 }
 
@@ -131,33 +131,33 @@ impl WalWrite {
 
 /// A shard's write-ahead log. See the module documentation.
 pub struct Wal {
-    common: Arc<Common>,
+    shared: Arc<WalShared>,
     ring: Ring,
     zeros: ZeroBlocks,
-    lane: Inlet,
-    alarm: Alarm,
+    sender: RequestSender,
+    alarm: FatalAlarm,
     /// The numbers of the last record and the last append.
     record: u64,
     last: u64,
     /// The next record's body, and the number of its first append.
-    gathered: Vec<u8>,
+    pending: Vec<u8>,
     first: u64,
     /// Reused between writes.
     buffer: Vec<u8>,
 }
 
 impl Wal {
-    pub(super) fn new(common: Arc<Common>, lane: Inlet, alarm: Alarm) -> Self {
+    pub(super) fn new(shared: Arc<WalShared>, sender: RequestSender, alarm: FatalAlarm) -> Self {
         Self {
-            record: common.records,
-            common,
+            record: shared.records,
+            shared,
             // The first block holds the initial empty record.
             ring: Ring::new(FILE_SIZE, BLOCK_SIZE as u64),
             zeros: ZeroBlocks::default(),
-            lane,
+            sender,
             alarm,
             last: 0,
-            gathered: Vec::new(),
+            pending: Vec::new(),
             first: 1,
             buffer: Vec::new(),
         }
@@ -166,7 +166,7 @@ impl Wal {
     /// Whether appends should pause because this buffer or the log thread's queue is full.
     pub fn is_full(&self) -> bool {
         self.alarm.raised().is_none()
-            && (self.gathered.len() >= WAL_APPEND_SIZE_MAX || self.lane.is_full())
+            && (self.pending.len() >= WAL_APPEND_SIZE_MAX || self.sender.is_full())
     }
 
     /// Appends at most [`WAL_APPEND_SIZE_MAX`] bytes of entries in index order, and returns the
@@ -174,14 +174,14 @@ impl Wal {
     /// returns at least that number.
     pub fn append(&mut self, group: u16, entries: Vec<(u64, Bytes)>) -> u64 {
         self.last += 1;
-        self.gathered = record::push(mem::take(&mut self.gathered), group, &entries);
-        self.lane.hold(group, entries, (self.common.number, self.last));
+        self.pending = record::push(mem::take(&mut self.pending), group, &entries);
+        self.sender.send_wal_append(group, entries, (self.shared.number, self.last));
         self.last
     }
 
     /// Whether no appends are pending.
     pub fn is_empty(&self) -> bool {
-        self.gathered.is_empty()
+        self.pending.is_empty()
     }
 
     /// Prepares the next write. Returns `None` if nothing is pending, or if the ring is full until
@@ -191,39 +191,39 @@ impl Wal {
     /// A write or the log thread has failed; pending appends will never be durable.
     pub fn next_write(&mut self) -> Result<Option<WalWrite>, StorageError> {
         if let Some(failure) = self.alarm.raised() {
-            self.gathered.clear();
+            self.pending.clear();
             return Err(failure.clone());
         }
         if self.is_empty() {
             return Ok(None);
         }
-        if self.lane.queue.is_disconnected() {
-            self.gathered.clear();
+        if self.sender.queue.is_disconnected() {
+            self.pending.clear();
             return Err(StorageError::Closed);
         }
-        let size = record::size_in_file(self.gathered.len());
-        let place = self.ring.place(size as u64, self.last, self.common.taken());
-        if let Some(upto) = self.ring.wanted() {
-            self.lane.send(Request::Free((self.common.number, upto)));
+        let size = record::size_in_file(self.pending.len());
+        let offset = self.ring.allocate(size as u64, self.last, self.shared.checkpoint());
+        if let Some(upto) = self.ring.checkpoint_to_request() {
+            self.sender.send(Request::Checkpoint((self.shared.number, upto)));
         }
-        let Some(place) = place else { return Ok(None) };
+        let Some(offset) = offset else { return Ok(None) };
         let mut buffer = mem::take(&mut self.buffer);
         buffer.clear();
-        buffer.shrink_to(KEEP_SIZE_MAX);
+        buffer.shrink_to(RETAINED_CAPACITY_MAX);
         self.record += 1;
-        let head = Head { salt: self.common.salt, number: self.record, first: self.first };
-        let nonzero_count = self.zeros.nonzero_after(place, size as u64);
-        let (buffer, range) = record::encode_aligned(head, &self.gathered, nonzero_count, buffer);
-        self.zeros.note_write(place, buffer.get(range.clone()).unwrap_or_default());
-        self.gathered.clear();
-        self.gathered.shrink_to(KEEP_SIZE_MAX);
+        let head = RecordHeader { salt: self.shared.salt, number: self.record, first: self.first };
+        let nonzero_count = self.zeros.nonzero_after(offset, size as u64);
+        let (buffer, range) = record::encode_aligned(head, &self.pending, nonzero_count, buffer);
+        self.zeros.note_write(offset, buffer.get(range.clone()).unwrap_or_default());
+        self.pending.clear();
+        self.pending.shrink_to(RETAINED_CAPACITY_MAX);
         self.first = self.last + 1;
         Ok(Some(WalWrite {
             buffer,
             range,
-            place,
+            offset,
             last: self.last,
-            begin: Instant::now(),
+            started_at: Instant::now(),
             retry_count: 0,
         }))
     }
@@ -232,12 +232,12 @@ impl Wal {
     ///
     /// # Errors
     /// The write or the log thread failed; no further append may be acknowledged.
-    pub fn written(
+    pub fn complete_write(
         &mut self,
         write: WalWrite,
         result: io::Result<usize>,
     ) -> Result<u64, StorageError> {
-        let WalWrite { buffer, range, last, begin, .. } = write;
+        let WalWrite { buffer, range, last, started_at, .. } = write;
         self.buffer = buffer;
         match result {
             Ok(size) if size == range.len() => {}
@@ -247,9 +247,9 @@ impl Wal {
             }
             Err(e) => return Err(self.alarm.raise(&e.to_string())),
         }
-        let took_us = u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
-        lock(&self.common.writes).count(took_us);
-        self.lane.shared.written.fetch_add(1, Ordering::AcqRel);
+        let took_us = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
+        lock(&self.shared.writes).record(took_us);
+        self.sender.shared.write_count.fetch_add(1, Ordering::AcqRel);
         self.alarm.raised().map_or(Ok(last), |failure| Err(failure.clone()))
     }
 }

@@ -21,7 +21,7 @@ use crate::codec::{Cursor, Writer};
 
 /// A multiple of the disk's atomic write unit.
 pub(crate) const BLOCK_SIZE: usize = 4096;
-const HEAD_SIZE: usize = 32;
+const HEADER_SIZE: usize = 32;
 const TRAILER_SIZE: usize = 8;
 
 /// The entries of one append request.
@@ -34,23 +34,23 @@ pub(crate) struct Append {
 /// Adds an append to a record body.
 pub(super) fn push(appends: Vec<u8>, group: u16, entries: &[(u64, Bytes)]) -> Vec<u8> {
     let count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
-    let appends = Writer::over(appends).u16(group).u32(count);
+    let appends = Writer::from_vec(appends).u16(group).u32(count);
     let add = |appends: Writer, (index, entry): &(u64, Bytes)| {
         let size = u32::try_from(entry.len()).unwrap_or(u32::MAX);
         appends.u64(*index).u32(size).bytes(entry)
     };
-    entries.iter().fold(appends, add).done()
+    entries.iter().fold(appends, add).finish()
 }
 
 /// The padded size of a record with this body size.
 pub(super) fn size_in_file(appends: usize) -> usize {
-    (HEAD_SIZE + appends + TRAILER_SIZE).next_multiple_of(BLOCK_SIZE)
+    (HEADER_SIZE + appends + TRAILER_SIZE).next_multiple_of(BLOCK_SIZE)
 }
 
 /// Encodes a record into an empty buffer, aligned for direct I/O. Returns the buffer and the
 /// record's range.
 pub(super) fn encode_aligned(
-    head: Head,
+    head: RecordHeader,
     appends: &[u8],
     nonzero_count: u32,
     mut buffer: Vec<u8>,
@@ -64,18 +64,18 @@ pub(super) fn encode_aligned(
 }
 
 /// Appends an encoded record to `out`.
-fn encode(head: Head, appends: &[u8], nonzero_count: u32, out: Vec<u8>) -> Vec<u8> {
-    let Head { salt, number, first } = head;
+fn encode(head: RecordHeader, appends: &[u8], nonzero_count: u32, out: Vec<u8>) -> Vec<u8> {
+    let RecordHeader { salt, number, first } = head;
     let end = out.len() + size_in_file(appends.len());
     let size = u32::try_from(appends.len()).unwrap_or(u32::MAX);
-    let out = Writer::over(out).u64(salt).u64(number).u64(first).u32(size);
+    let out = Writer::from_vec(out).u64(salt).u64(number).u64(first).u32(size);
     let out = out.u32(checksum(head, size, appends)).bytes(appends);
-    let mut out = out.u32(nonzero_count).u32(checksum(head, nonzero_count, &[])).done();
+    let mut out = out.u32(nonzero_count).u32(checksum(head, nonzero_count, &[])).finish();
     out.resize(end, 0);
     out
 }
 
-fn checksum(head: Head, size: u32, appends: &[u8]) -> u32 {
+fn checksum(head: RecordHeader, size: u32, appends: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     for part in [head.salt, head.number, head.first] {
         hasher.update(&part.to_be_bytes());
@@ -87,7 +87,7 @@ fn checksum(head: Head, size: u32, appends: &[u8]) -> u32 {
 
 /// Identifies a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct RecordHeader {
     pub(crate) salt: u64,
     pub(crate) number: u64,
     /// The number of its first append.
@@ -97,7 +97,7 @@ pub(crate) struct Head {
 /// An intact record.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Record {
-    pub(crate) head: Head,
+    pub(crate) head: RecordHeader,
     pub(crate) appends: Vec<Append>,
     /// From the trailer, if there is one.
     pub(super) nonzero_count: Option<u32>,
@@ -110,25 +110,25 @@ pub(crate) struct Record {
 pub(crate) fn records(file: &Bytes, salt: u64) -> (Vec<Record>, u64) {
     let mut records = Vec::new();
     let mut last = 0;
-    let mut place = 0;
-    while let Some(rest) = file.get(place..).filter(|rest| !rest.is_empty()) {
-        last = begun(rest, salt).unwrap_or(0).max(last);
+    let mut offset = 0;
+    while let Some(rest) = file.get(offset..).filter(|rest| !rest.is_empty()) {
+        last = peek_number(rest, salt).unwrap_or(0).max(last);
         let (record, size) = decode(file, rest, salt).unzip();
         records.extend(record);
-        place += size.unwrap_or(BLOCK_SIZE).next_multiple_of(BLOCK_SIZE);
+        offset += size.unwrap_or(BLOCK_SIZE).next_multiple_of(BLOCK_SIZE);
     }
     (records, last)
 }
 
 /// The number of the record that starts here, even if it is torn.
-fn begun(part: &[u8], salt: u64) -> Option<u64> {
+fn peek_number(part: &[u8], salt: u64) -> Option<u64> {
     let mut head = Cursor::new(part);
     head.u64().filter(|found| *found == salt)?;
     head.u64()
 }
 
 /// The padded size of the possibly torn record that starts here, if it follows `previous`.
-pub(super) fn size_of_successor(part: &[u8], previous: Head) -> Option<u64> {
+pub(super) fn size_of_successor(part: &[u8], previous: RecordHeader) -> Option<u64> {
     let mut head = Cursor::new(part);
     let (salt, number, _, size) = (head.u64()?, head.u64()?, head.u64()?, head.u32()?);
     let is_next = salt == previous.salt && previous.number.checked_add(1) == Some(number);
@@ -138,14 +138,14 @@ pub(super) fn size_of_successor(part: &[u8], previous: Head) -> Option<u64> {
 /// Decodes the record at the start of `part` and returns it with its size.
 fn decode(file: &Bytes, part: &[u8], salt: u64) -> Option<(Record, usize)> {
     let mut rest = Cursor::new(part);
-    let head = Head { salt: rest.u64()?, number: rest.u64()?, first: rest.u64()? };
+    let head = RecordHeader { salt: rest.u64()?, number: rest.u64()?, first: rest.u64()? };
     let (size, sum) = (rest.u32()?, rest.u32()?);
     let body = rest.take(usize::try_from(size).ok()?).filter(|_| head.salt == salt)?;
     if checksum(head, size, body) != sum {
         return None;
     }
     let nonzero_count = rest.u32().filter(|count| rest.u32() == Some(checksum(head, *count, &[])));
-    let size = HEAD_SIZE + body.len() + nonzero_count.map_or(0, |_| TRAILER_SIZE);
+    let size = HEADER_SIZE + body.len() + nonzero_count.map_or(0, |_| TRAILER_SIZE);
     let end = (file.len() - part.len() + size).next_multiple_of(BLOCK_SIZE) as u64;
     let mut rest = Cursor::new(body);
     let mut appends = Vec::new();

@@ -72,7 +72,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::log::wal::{record::Head, ring::Ring};
+    use crate::log::wal::{record::RecordHeader, ring::Ring};
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 8, ..ProptestConfig::default() })]
@@ -87,9 +87,9 @@ mod tests {
             for (number, (size, byte, landed)) in (1..).zip(writes) {
                 let body = record::push(Vec::new(), 1, &[(number, vec![byte; size].into())]);
                 let size = record::size_in_file(body.len()) as u64;
-                let offset = ring.place(size, number, number - 1).unwrap();
+                let offset = ring.allocate(size, number, number - 1).unwrap();
                 let count = zeros.nonzero_after(offset, size);
-                let head = Head { salt: 7, number, first: number };
+                let head = RecordHeader { salt: 7, number, first: number };
                 let (buffer, range) = record::encode_aligned(head, &body, count, Vec::new());
                 let bytes = Bytes::from(buffer).slice(range);
                 zeros.note_write(offset, &bytes);

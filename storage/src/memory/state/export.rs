@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use fjall::UserValue;
 use jindou_core::{
-    id::{ChannelId, SlotId},
+    id::{ChannelId, RaftGroupId},
     row::{Row, Rows},
     scan::Scan,
 };
 
-use super::slot::Slot;
+use super::slot::MemoryRows;
 use crate::{
     error::StorageError,
     keyspace::{self, RawRow, Table},
-    scan::{self, KeyRange, Keys, RowsOf, Source},
+    scan::{self, KeyRange, Keys, RowIter, RowSource},
     state::{chunk::ChunkWriter, hash::StateHash},
 };
 
-impl Slot {
+impl MemoryRows {
     /// All encoded rows, ordered by table and key.
-    fn raw_rows(&self, slot: SlotId) -> Result<Vec<RawRow>, StorageError> {
+    fn raw_rows(&self, raft_group: RaftGroupId) -> Result<Vec<RawRow>, StorageError> {
         let messages = self.messages.values().flat_map(BTreeMap::values);
         let rows = messages
             .map(|message| Row::Message(message.clone()))
@@ -57,10 +57,10 @@ impl Slot {
                 })
             }))
             .chain(self.command_devices.iter().flat_map(|(uid, devices)| {
-                devices.iter().map(|(device_id, asked_ms)| Row::CommandDevice {
+                devices.iter().map(|(device_id, requested_ms)| Row::CommandDevice {
                     uid: uid.clone(),
                     device_id: device_id.clone(),
-                    asked_ms: Some(*asked_ms),
+                    requested_ms: Some(*requested_ms),
                 })
             }))
             .chain(self.command_positions.iter().flat_map(|(uid, positions)| {
@@ -96,28 +96,28 @@ impl Slot {
                     .map(|part| Row::Stream { stream: stream.clone(), part: part.clone() })
             }))
             .chain(self.membership.clone().map(Row::Membership))
-            .chain(self.dated.iter().map(|(what, created_ns)| Row::Dated {
-                what: what.clone(),
+            .chain(self.creation_times.iter().map(|(what, created_ns)| Row::TimeIndex {
+                target: what.clone(),
                 created_ns: *created_ns,
             }))
-            .chain(self.notice_head.map(Row::NoticeHead))
+            .chain(self.webhook_queue_head.map(Row::WebhookQueueHead))
             .chain(
-                self.notices
+                self.webhook_events
                     .iter()
-                    .map(|(number, row)| Row::Notice { number: *number, row: Some(row.clone()) }),
+                    .map(|(number, row)| Row::Webhook { number: *number, row: Some(row.clone()) }),
             );
         let mut raw: Vec<RawRow> =
-            rows.map(|row| keyspace::encode(slot, &row)).collect::<Result<_, _>>()?;
-        raw.extend(self.applied.map(|at| keyspace::encode_applied(slot, at)));
-        let place = |table| Table::ALL.iter().position(|other| *other == table);
-        raw.sort_by(|a, b| (place(a.table), &a.key).cmp(&(place(b.table), &b.key)));
+            rows.map(|row| keyspace::encode(raft_group, &row)).collect::<Result<_, _>>()?;
+        raw.extend(self.applied.map(|at| keyspace::encode_applied(raft_group, at)));
+        let offset = |table| Table::ALL.iter().position(|other| *other == table);
+        raw.sort_by(|a, b| (offset(a.table), &a.key).cmp(&(offset(b.table), &b.key)));
         Ok(raw)
     }
 
-    pub(super) fn chunks(&self, slot: SlotId) -> Result<Vec<Bytes>, StorageError> {
-        let mut writer = ChunkWriter::new(slot);
+    pub(super) fn chunks(&self, raft_group: RaftGroupId) -> Result<Vec<Bytes>, StorageError> {
+        let mut writer = ChunkWriter::new(raft_group);
         let mut chunks = Vec::new();
-        for row in self.raw_rows(slot)? {
+        for row in self.raw_rows(raft_group)? {
             let value = row.value.unwrap_or_default();
             chunks.extend(writer.add(row.table, &row.key, &value));
         }
@@ -125,16 +125,16 @@ impl Slot {
         Ok(chunks)
     }
 
-    pub(super) fn hash(&self, slot: SlotId) -> Result<u128, StorageError> {
+    pub(super) fn hash(&self, raft_group: RaftGroupId) -> Result<u128, StorageError> {
         let mut hash = StateHash::default();
-        for row in self.raw_rows(slot)? {
+        for row in self.raw_rows(raft_group)? {
             hash.add(row.table, &row.key, &row.value.unwrap_or_default());
         }
         Ok(hash.finish())
     }
 
     pub(super) fn scan(&self, scan: &Scan) -> Result<Rows, StorageError> {
-        let rows = self.raw_rows(scan.slot)?.into_iter();
+        let rows = self.raw_rows(scan.raft_group)?.into_iter();
         let rows = rows.map(|row| ((row.table, row.key), row.value.unwrap_or_default()));
         scan::page(&RawRows(rows.collect()), scan).map(Rows::Scanned)
     }
@@ -143,12 +143,12 @@ impl Slot {
 /// A Raft group's encoded rows.
 struct RawRows(BTreeMap<(Table, Vec<u8>), Vec<u8>>);
 
-impl Source for RawRows {
+impl RowSource for RawRows {
     fn keys(&self, table: Table, range: KeyRange) -> Keys<'_> {
         Box::new(self.rows(table, range).map(|row| row.map(|(key, _)| key)))
     }
 
-    fn rows(&self, table: Table, range: KeyRange) -> RowsOf<'_> {
+    fn rows(&self, table: Table, range: KeyRange) -> RowIter<'_> {
         let rows = self.0.iter().filter(move |((of, key), _)| {
             *of == table && std::ops::RangeBounds::contains(&range.0, key)
         });
@@ -159,9 +159,9 @@ impl Source for RawRows {
         Ok(self.0.get(&(table, key.to_vec())).map(|value| value.as_slice().into()))
     }
 
-    fn seqs_of(&self, slot: SlotId, id: i64) -> Result<Vec<u64>, StorageError> {
+    fn candidate_seqs(&self, raft_group: RaftGroupId, id: i64) -> Result<Vec<u64>, StorageError> {
         let mut seqs = Vec::new();
-        for row in self.rows(Table::Message, KeyRange::of(&slot.0.to_be_bytes())) {
+        for row in self.rows(Table::Message, KeyRange::with_prefix(&raft_group.0.to_be_bytes())) {
             let (key, value) = row?;
             let (_, channel, seq) = keyspace::message::parse_key(&key)?;
             if keyspace::message::decode(&channel, seq, &value)?.id == id {

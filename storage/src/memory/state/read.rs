@@ -6,18 +6,19 @@ use jindou_core::{
     channel_info::List,
     id::{ChannelId, Name},
     message::SharedMessage,
-    notice::{Notice, NoticeRow, StoredNotice},
+    notice::{QueuedWebhook, WebhookRecord, WebhookRow},
     position::CommandPosition,
-    row::{ChannelRows, Read, Rows, Sought, Summary, SummaryQuery, UserRows},
+    row::{ChannelRows, MessageSelector, Read, Rows, Summary, SummaryQuery, UserRows},
     stream::{StreamPart, StreamView},
 };
 
-use super::slot::Slot;
+use super::slot::MemoryRows;
 use crate::{
-    MESSAGES_SIZE_MAX, NOTICES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, state::read::Budget,
+    MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, WEBHOOK_EVENTS_SIZE_MAX,
+    state::read::SizeBudget,
 };
 
-impl Slot {
+impl MemoryRows {
     pub(super) fn read(&self, read: Read) -> Rows {
         match read {
             Read::Channel(channel) => Rows::Channel(ChannelRows {
@@ -32,20 +33,20 @@ impl Slot {
             Read::User(uid) => Rows::User(self.user(&uid)),
             Read::Users(uids) => Rows::Users(uids.iter().map(|uid| self.user(uid)).collect()),
             Read::Messages { channel, first, last, count_max, from_start } => {
-                let mut budget = Budget::new(MESSAGES_SIZE_MAX);
+                let mut budget = SizeBudget::new(MESSAGES_SIZE_MAX);
                 let range = (first, last);
                 Rows::Messages(self.messages(&channel, range, count_max, from_start, &mut budget))
             }
             Read::Summaries { uid, items } => {
-                let mut budget = Budget::new(SUMMARIES_SIZE_MAX);
+                let mut budget = SizeBudget::new(SUMMARIES_SIZE_MAX);
                 let summaries = items.iter();
                 Rows::Summaries(
                     summaries.map(|item| self.summary(&uid, item, &mut budget)).collect(),
                 )
             }
-            Read::Find { channel, sought } => {
-                let mut budget = Budget::new(MESSAGES_SIZE_MAX);
-                let found = sought.iter().map(|sought| self.find(&channel, sought));
+            Read::Find { channel, selectors } => {
+                let mut budget = SizeBudget::new(MESSAGES_SIZE_MAX);
+                let found = selectors.iter().map(|selector| self.find(&channel, selector));
                 let fits = |found: &Option<SharedMessage>| {
                     found.as_ref().is_none_or(|message| budget.take(message.payload.len()))
                 };
@@ -57,16 +58,16 @@ impl Slot {
                 Rows::Stream(parts.filter(is_needed).cloned().collect())
             }
             Read::Streams(streams) => {
-                let mut budget = Budget::new(STREAMS_SIZE_MAX);
+                let mut budget = SizeBudget::new(STREAMS_SIZE_MAX);
                 let views = streams.iter().map(|stream| {
                     let parts = self.streams.get(stream).into_iter().flat_map(BTreeMap::values);
-                    StreamView::of(parts.cloned())
+                    StreamView::from_parts(parts.cloned())
                 });
                 Rows::Streams(views.take_while(|view| budget.take(view.size())).collect())
             }
             Read::Scan(scan) => self.scan(&scan).unwrap_or_else(|e| Rows::Failed(e.to_string())),
-            Read::Notices { first, count_max, contents } => {
-                Rows::Notices(self.stored_notices(first, count_max, contents))
+            Read::Webhooks { first, count_max, with_messages } => {
+                Rows::Webhooks(self.webhook_events(first, count_max, with_messages))
             }
         }
     }
@@ -88,7 +89,7 @@ impl Slot {
                 })
                 .unwrap_or_default(),
             command_devices: self.command_devices.get(uid).map_or_else(Vec::new, |devices| {
-                devices.iter().map(|(id, asked_ms)| (id.clone(), *asked_ms)).collect()
+                devices.iter().map(|(id, requested_ms)| (id.clone(), *requested_ms)).collect()
             }),
             command_positions: self.command_positions(uid),
         }
@@ -127,7 +128,7 @@ impl Slot {
         (first, last): (u64, u64),
         count_max: usize,
         from_start: bool,
-        budget: &mut Budget,
+        budget: &mut SizeBudget,
     ) -> Vec<SharedMessage> {
         let Some(history) = self.messages.get(channel).filter(|_| first <= last) else {
             return Vec::new();
@@ -144,58 +145,63 @@ impl Slot {
         }
     }
 
-    fn find(&self, channel: &ChannelId, sought: &Sought) -> Option<SharedMessage> {
+    fn find(&self, channel: &ChannelId, selector: &MessageSelector) -> Option<SharedMessage> {
         let history = self.messages.get(channel)?;
         let mut messages = history.values();
-        match sought {
-            Sought::Seq(seq) => history.get(seq),
-            Sought::Id(id) => messages.find(|message| message.id == *id),
-            Sought::Newest(number) => messages.rfind(|message| message.client_msg_no == *number),
-            Sought::Oldest(number) => messages.find(|message| message.client_msg_no == *number),
+        match selector {
+            MessageSelector::Seq(seq) => history.get(seq),
+            MessageSelector::Id(id) => messages.find(|message| message.id == *id),
+            MessageSelector::Newest(number) => {
+                messages.rfind(|message| message.client_msg_no == *number)
+            }
+            MessageSelector::Oldest(number) => {
+                messages.find(|message| message.client_msg_no == *number)
+            }
         }
         .cloned()
     }
 
-    fn stored_notices(&self, first: u64, count_max: usize, contents: bool) -> Vec<StoredNotice> {
-        let mut budget = Budget::new(NOTICES_SIZE_MAX);
-        let stored = |(number, row): (&u64, &NoticeRow)| {
-            let notice = Notice::decode(&row.notice).ok();
-            let message = match &notice {
-                Some(Notice::Stored { channel, seq, .. }) if contents => {
+    fn webhook_events(&self, first: u64, count_max: usize, contents: bool) -> Vec<QueuedWebhook> {
+        let mut budget = SizeBudget::new(WEBHOOK_EVENTS_SIZE_MAX);
+        let stored = |(number, row): (&u64, &WebhookRow)| {
+            let record = WebhookRecord::decode(&row.record).ok();
+            let message = match &record {
+                Some(WebhookRecord::Stored { channel, seq, .. }) if contents => {
                     self.messages.get(channel).and_then(|all| all.get(seq)).cloned()
                 }
                 _ => None,
             };
             let payload_size = message.as_ref().map_or(0, |message| message.payload.len());
             let (number, total, time_ms) = (*number, row.total, row.time_ms);
-            budget.take(payload_size + row.notice.len()).then_some(StoredNotice {
+            budget.take(payload_size + row.record.len()).then_some(QueuedWebhook {
                 number,
                 total,
                 time_ms,
-                notice,
+                record,
                 message,
             })
         };
-        self.notices.range(first..).take(count_max).map_while(stored).collect()
+        self.webhook_events.range(first..).take(count_max).map_while(stored).collect()
     }
 
-    fn summary(&self, uid: &Name, query: &SummaryQuery, budget: &mut Budget) -> Summary {
+    fn summary(&self, uid: &Name, query: &SummaryQuery, budget: &mut SizeBudget) -> Summary {
         let channel = &query.channel;
         let range = (query.after.saturating_add(1), u64::MAX);
         let mut recents = self.messages(channel, range, query.count_max, false, budget);
-        let is_bare = recents.is_empty() && query.wants_place_only();
+        let is_bare = recents.is_empty() && query.is_metadata_only();
         if is_bare {
-            recents = self.messages(channel, range, query.count_max, false, &mut Budget::new(0));
+            recents =
+                self.messages(channel, range, query.count_max, false, &mut SizeBudget::new(0));
         }
         recents.reverse();
         let own_seq = self.sent.get(&(channel.clone(), uid.clone())).copied();
         let mut summary = Summary {
             last_seq: self.last_seq(channel),
-            own_seq: own_seq.filter(|_| !query.wants_place_only()).unwrap_or_default(),
+            own_seq: own_seq.filter(|_| !query.is_metadata_only()).unwrap_or_default(),
             recents,
         };
         if is_bare {
-            summary.leave_out_contents();
+            summary.strip_payloads();
         }
         summary
     }

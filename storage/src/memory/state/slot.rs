@@ -5,42 +5,42 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use bytes::Bytes;
 use jindou_core::{
     channel_info::{ChannelInfo, List},
-    id::{ChannelId, LogId, Name, SlotId},
+    id::{ChannelId, LogId, Name, RaftGroupId},
     message::SharedMessage,
-    notice::{NoticeHead, NoticeRow},
+    notice::{WebhookQueueHead, WebhookRow},
     position::CommandPosition,
-    row::{Conversation, Dated, DedupeRecord, Device, Row, SlotRows, Times},
+    row::{Conversation, DedupeRecord, Device, RaftGroupRows, Row, TimeIndexed, Timestamps},
     stream::{StreamKey, StreamPart},
 };
 
-use crate::{keyspace, state::OpenedSlot};
+use crate::{keyspace, state::OpenedRaftGroup};
 
 #[derive(Clone, Default)]
-pub(super) struct Slot {
+pub(super) struct MemoryRows {
     pub(super) applied: Option<LogId>,
     pub(super) synced: Option<LogId>,
     pub(super) membership: Option<Bytes>,
     pub(super) messages: BTreeMap<ChannelId, BTreeMap<u64, SharedMessage>>,
     pub(super) sent: BTreeMap<(ChannelId, Name), u64>,
-    pub(super) infos: BTreeMap<ChannelId, (ChannelInfo, Times)>,
+    pub(super) infos: BTreeMap<ChannelId, (ChannelInfo, Timestamps)>,
     pub(super) lists: BTreeMap<(ChannelId, List), BTreeMap<Name, i64>>,
     pub(super) devices: BTreeMap<Name, BTreeMap<u8, Device>>,
     pub(super) conversations: BTreeMap<Name, BTreeMap<(u8, Name), Conversation>>,
     pub(super) command_devices: BTreeMap<Name, BTreeMap<Name, i64>>,
     pub(super) command_positions: BTreeMap<Name, BTreeMap<(Name, ChannelId), CommandPosition>>,
     pub(super) dedupe: BTreeMap<u64, Vec<DedupeRecord>>,
-    pub(super) outbox: BTreeMap<(SlotId, u64), Bytes>,
-    pub(super) received: BTreeMap<SlotId, u64>,
+    pub(super) outbox: BTreeMap<(RaftGroupId, u64), Bytes>,
+    pub(super) received: BTreeMap<RaftGroupId, u64>,
     pub(super) cluster: BTreeMap<String, Bytes>,
     /// Keyed by stream, then by encoded part key.
     pub(super) streams: BTreeMap<StreamKey, BTreeMap<Vec<u8>, StreamPart>>,
-    pub(super) dated: Vec<(Dated, i64)>,
-    pub(super) notices: BTreeMap<u64, NoticeRow>,
-    pub(super) notice_head: Option<NoticeHead>,
+    pub(super) creation_times: Vec<(TimeIndexed, i64)>,
+    pub(super) webhook_events: BTreeMap<u64, WebhookRow>,
+    pub(super) webhook_queue_head: Option<WebhookQueueHead>,
 }
 
-impl Slot {
-    pub(super) fn perform(&mut self, row: Row) {
+impl MemoryRows {
+    pub(super) fn apply(&mut self, row: Row) {
         match row {
             Row::Message(message) => {
                 self.messages
@@ -64,8 +64,8 @@ impl Slot {
                 let of_user = self.conversations.entry(uid).or_default();
                 set(of_user.entry((channel.kind, channel.id)), conversation);
             }
-            Row::CommandDevice { uid, device_id, asked_ms } => {
-                set(self.command_devices.entry(uid).or_default().entry(device_id), asked_ms);
+            Row::CommandDevice { uid, device_id, requested_ms } => {
+                set(self.command_devices.entry(uid).or_default().entry(device_id), requested_ms);
             }
             Row::CommandPosition { uid, device_id, channel, position } => {
                 let of_user = self.command_positions.entry(uid).or_default();
@@ -81,30 +81,30 @@ impl Slot {
             Row::ClusterKey { key, value } => {
                 self.cluster.insert(key, value);
             }
-            Row::NoClusterKey { key } => {
+            Row::DeleteClusterKey { key } => {
                 self.cluster.remove(&key);
             }
             Row::Membership(membership) => self.membership = Some(membership),
             Row::Stream { stream, part } => {
                 // Keys that cannot be encoded are rejected when rows are serialized.
-                if let Ok(key) = keyspace::stream::key(SlotId(0), &stream, &part) {
+                if let Ok(key) = keyspace::stream::key(RaftGroupId(0), &stream, &part) {
                     self.streams.entry(stream).or_default().insert(key, part);
                 }
             }
-            Row::Dated { what, created_ns } => {
+            Row::TimeIndex { target: what, created_ns } => {
                 let row = (what, created_ns);
-                if !self.dated.contains(&row) {
-                    self.dated.push(row);
+                if !self.creation_times.contains(&row) {
+                    self.creation_times.push(row);
                 }
             }
-            Row::Notice { number, row } => set(self.notices.entry(number), row),
-            Row::NoticeHead(head) => self.notice_head = Some(head),
+            Row::Webhook { number, row } => set(self.webhook_events.entry(number), row),
+            Row::WebhookQueueHead(head) => self.webhook_queue_head = Some(head),
         }
     }
 
-    pub(super) fn opened(&self) -> OpenedSlot {
-        OpenedSlot {
-            rows: SlotRows {
+    pub(super) fn opened(&self) -> OpenedRaftGroup {
+        OpenedRaftGroup {
+            rows: RaftGroupRows {
                 applied: self.applied,
                 dedupe: self.dedupe.clone().into_iter().collect(),
                 outbox: self
@@ -114,7 +114,7 @@ impl Slot {
                     .collect(),
                 received: self.received.clone().into_iter().collect(),
                 cluster: self.cluster.clone().into_iter().collect(),
-                notices: self.notice_head.unwrap_or_default(),
+                webhook_queue: self.webhook_queue_head.unwrap_or_default(),
             },
             membership: self.membership.clone(),
         }
@@ -129,8 +129,8 @@ fn set<K: Ord, V>(entry: Entry<'_, K, V>, value: Option<V>) {
         (Entry::Occupied(old), None) => {
             old.remove();
         }
-        (Entry::Vacant(hole), Some(value)) => {
-            hole.insert(value);
+        (Entry::Vacant(vacant), Some(value)) => {
+            vacant.insert(value);
         }
         (Entry::Vacant(_), None) => {}
     }

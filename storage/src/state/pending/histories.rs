@@ -4,13 +4,13 @@
 use std::ops::Range;
 
 use jindou_core::{
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, Name, RaftGroupId},
     map::{Map, Set},
     message::Message,
     row::Row,
 };
 
-use super::{Change, ROW_SIZE, keep_last};
+use super::{Change, ROW_OVERHEAD, keep_last};
 use crate::{
     codec::{Writer, name_bytes},
     error::StorageError,
@@ -45,7 +45,8 @@ pub(super) fn messages_of(rows: &[Row]) -> impl Iterator<Item = &Message> {
 impl Appended {
     /// Extracts the `message` and `sent` rows.
     pub(super) fn new(rows: &[Row]) -> Self {
-        let mut values = Writer::with_capacity(messages_of(rows).map(message::room_for).sum());
+        let mut values =
+            Writer::with_capacity(messages_of(rows).map(message::encoded_size_max).sum());
         let mut items = Vec::with_capacity(rows.len());
         for row in rows {
             if let Row::Message(stored) = row {
@@ -58,12 +59,12 @@ impl Appended {
                 items.push(NewRow { channel: channel.clone(), seq: *seq, kind });
             }
         }
-        Self { values: values.done(), items }
+        Self { values: values.finish(), items }
     }
 
     /// Approximate memtable size if stored without runs.
     pub(super) fn size(&self) -> usize {
-        let keys = self.items.iter().map(|item| message::key_size(&item.channel) + ROW_SIZE);
+        let keys = self.items.iter().map(|item| message::key_size(&item.channel) + ROW_OVERHEAD);
         self.values.len() + keys.sum::<usize>()
     }
 }
@@ -73,7 +74,7 @@ impl Appended {
 pub(super) struct Histories {
     /// One buffer per entry.
     values: Vec<Vec<u8>>,
-    channels: Map<(SlotId, ChannelId), History>,
+    channels: Map<(RaftGroupId, ChannelId), History>,
 }
 
 /// One channel's pending rows, in write order.
@@ -81,12 +82,12 @@ pub(super) struct Histories {
 struct History {
     /// The channel's key prefix in both tables.
     prefix: Vec<u8>,
-    messages: Vec<Gathered>,
+    messages: Vec<PendingMessage>,
     sent: Vec<(Name, u64)>,
 }
 
 /// A message's seq and the location of its value.
-struct Gathered {
+struct PendingMessage {
     seq: u64,
     entry: usize,
     value: Range<usize>,
@@ -96,7 +97,7 @@ impl Histories {
     /// Adds an entry and records its channel IDs in `owners`.
     pub(super) fn add(
         &mut self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         Appended { values, items }: Appended,
         owners: &mut Set<Name>,
     ) -> Result<(), StorageError> {
@@ -104,15 +105,19 @@ impl Histories {
         self.values.push(values);
         for items in items.chunk_by(|a, b| a.channel == b.channel) {
             let Some(NewRow { channel, .. }) = items.first() else { continue };
-            let history = self.channels.entry((slot, channel.clone())).or_default();
+            let history = self.channels.entry((raft_group, channel.clone())).or_default();
             if history.prefix.is_empty() {
-                history.prefix = message::prefix(slot, channel)?;
+                history.prefix = message::prefix(raft_group, channel)?;
                 owners.insert(channel.id.clone());
             }
             for NewRow { seq, kind, .. } in items {
                 match kind {
                     Kind::Message(value) => {
-                        history.messages.push(Gathered { seq: *seq, entry, value: value.clone() });
+                        history.messages.push(PendingMessage {
+                            seq: *seq,
+                            entry,
+                            value: value.clone(),
+                        });
                     }
                     Kind::SentBy(uid) => {
                         name_bytes(sent::NAME, uid)?;
@@ -141,7 +146,7 @@ impl History {
     /// Packs consecutive messages into runs.
     fn write_messages(&mut self, values: &[Vec<u8>], changes: &mut Vec<Change>) {
         keep_last(&mut self.messages, |a, b| a.seq.cmp(&b.seq));
-        let value_of = |Gathered { entry, value, .. }: &Gathered| {
+        let value_of = |PendingMessage { entry, value, .. }: &PendingMessage| {
             values.get(*entry).and_then(|all| all.get(value.clone())).unwrap_or_default()
         };
         let mut rest = self.messages.iter();

@@ -6,11 +6,11 @@ use jindou_core::{
     channel_info::List,
     id::{ChannelId, Name},
     message::Message,
-    row::{Conversation, Device, Read, Row, Rows, Times},
+    row::{Conversation, Device, Read, Row, Rows, Timestamps},
 };
 
 use super::{
-    SLOT, message, persist, rows, small_lane,
+    RAFT_GROUP, message, persist, rows, small_state,
     snapshots::{chunks, install},
 };
 use crate::{MemoryState, StateStorage, keyspace::owner, tests::Client};
@@ -30,7 +30,7 @@ fn fill(state: &dyn StateStorage, client: &Client) {
             let other = name(row.into());
             // Gaps prevent runs.
             let stored = Message::clone(&message(2 * u64::from(row), 5));
-            let device = Device { level: 1, token: String::new(), times: Times::default() };
+            let device = Device { level: 1, token: String::new(), times: Timestamps::default() };
             all.extend([
                 Row::Message(Arc::new(Message { channel: channel.clone(), ..stored })),
                 Row::Device { uid: uid.clone(), device_flag: row, device },
@@ -48,18 +48,18 @@ fn fill(state: &dyn StateStorage, client: &Client) {
             ]);
         }
     }
-    state.persist(persist(SLOT, 1, all), &client.sender);
+    state.persist(persist(RAFT_GROUP, 1, all), &client.sender);
 }
 
 /// Checks that each channel and user has its rows, and that an unknown one has none.
 fn check(state: &dyn StateStorage, client: &Client) {
     for (number, count) in COUNTS.into_iter().chain([0]).map(usize::from).enumerate() {
-        state.read(SLOT, Read::Channel(ChannelId::new(name(number), 2)), client.done());
+        state.read(RAFT_GROUP, Read::Channel(ChannelId::new(name(number), 2)), client.done());
         let Rows::Channel(channel) = rows(client) else { panic!("no channel") };
         assert_eq!((channel.last_seq, channel.members.len()), (2 * count as u64, count));
-        state.read(SLOT, Read::User(name(number)), client.done());
+        state.read(RAFT_GROUP, Read::User(name(number)), client.done());
         let Rows::User(user) = rows(client) else { panic!("no user") };
-        state.read(SLOT, Read::Users(vec![name(99), name(number)]), client.done());
+        state.read(RAFT_GROUP, Read::Users(vec![name(99), name(number)]), client.done());
         let Rows::Users(users) = rows(client) else { panic!("no users") };
         let counts = users.iter().chain([&user]).map(|u| (u.devices.len(), u.conversations.len()));
         assert_eq!(counts.collect::<Vec<_>>(), [(0, 0), (count, count), (count, count)]);
@@ -68,31 +68,33 @@ fn check(state: &dyn StateStorage, client: &Client) {
 
 /// Checks before and after a restart.
 fn check_twice(path: &Path, client: &Client, prepare: impl FnOnce(&dyn StateStorage)) {
-    let lane = small_lane(path);
-    prepare(&lane);
-    check(&lane, client);
-    drop(lane);
-    check(&small_lane(path), client);
+    let disk = small_state(path);
+    prepare(&disk);
+    check(&disk, client);
+    drop(disk);
+    check(&small_state(path), client);
 }
 
 #[test]
-fn rows_that_were_committed_are_found() {
+fn committed_rows_are_found() {
     let (dir, client) = (tempfile::tempdir().unwrap(), Client::new());
-    check_twice(dir.path(), &client, |lane| fill(lane, &client));
+    check_twice(dir.path(), &client, |disk| fill(disk, &client));
 }
 
 #[test]
-fn rows_that_came_with_a_snapshot_are_found() {
+fn installed_rows_are_found() {
     let (dir, client, source) = (tempfile::tempdir().unwrap(), Client::new(), MemoryState::new());
     fill(&source, &client);
-    let chunks = chunks(&source, &client, SLOT);
-    check_twice(dir.path(), &client, |lane| drop(install(lane, &client, SLOT, &chunks).unwrap()));
+    let chunks = chunks(&source, &client, RAFT_GROUP);
+    check_twice(dir.path(), &client, |disk| {
+        drop(install(disk, &client, RAFT_GROUP, &chunks).unwrap())
+    });
 }
 
 #[test]
-fn rows_of_before_there_was_a_filter_are_found() {
+fn missing_filter_is_rebuilt() {
     let (dir, client) = (tempfile::tempdir().unwrap(), Client::new());
-    fill(&small_lane(dir.path()), &client);
+    fill(&small_state(dir.path()), &client);
     let database = fjall::Database::builder(dir.path().join("state")).open().unwrap();
     let filter = database.keyspace(owner::NAME, Default::default).unwrap();
     database.delete_keyspace(filter).unwrap();

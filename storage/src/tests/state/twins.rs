@@ -7,16 +7,16 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    id::{ChannelId, SlotId},
+    id::{ChannelId, RaftGroupId},
     message::Message,
     position::CommandPosition,
-    row::{Read, Row, Sought, SummaryQuery},
-    scan::{MessageFilter, Scan, ScanOf},
+    row::{MessageSelector, Read, Row, SummaryQuery},
+    scan::{MessageFilter, Scan, ScanQuery},
 };
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::{
-    persist, small_lane,
+    persist, small_state,
     snapshots::{chunks, hash, install},
 };
 use crate::{
@@ -37,22 +37,22 @@ enum Op {
     /// Installs the last saved snapshot.
     Install,
     Sync,
-    Settle,
+    WaitAll,
     Reopen,
 }
 
 fn any_op() -> impl Strategy<Value = Op> {
-    let slot = || 0u16..3;
+    let raft_group = || 0u16..3;
     prop_oneof![
-        20 => (slot(), vec(any_row(), 0..8))
-            .prop_map(|(slot, rows)| Op::Persist(slot, rows)),
-        12 => (slot(), any_read()).prop_map(|(slot, read)| Op::Read(slot, read)),
-        2 => slot().prop_map(Op::Open),
-        2 => slot().prop_map(Op::Hash),
-        1 => slot().prop_map(Op::Save),
+        20 => (raft_group(), vec(any_row(), 0..8))
+            .prop_map(|(raft_group, rows)| Op::Persist(raft_group, rows)),
+        12 => (raft_group(), any_read()).prop_map(|(raft_group, read)| Op::Read(raft_group, read)),
+        2 => raft_group().prop_map(Op::Open),
+        2 => raft_group().prop_map(Op::Hash),
+        1 => raft_group().prop_map(Op::Save),
         1 => Just(Op::Install),
         1 => Just(Op::Sync),
-        3 => Just(Op::Settle),
+        3 => Just(Op::WaitAll),
         1 => Just(Op::Reopen),
     ]
 }
@@ -60,16 +60,16 @@ fn any_op() -> impl Strategy<Value = Op> {
 /// Sends the same requests to both implementations and compares all responses.
 fn check(ops: Vec<Op>) {
     let dir = small_dir();
-    let mut lane = Some(small_lane(dir.path()));
-    let twin = MemoryState::new();
+    let mut disk = Some(small_state(dir.path()));
+    let model = MemoryState::new();
     let clients = [Client::new(), Client::new()];
     let mut index = 0;
     let mut stored = BTreeSet::new();
-    let mut saved: Option<(SlotId, Vec<Bytes>)> = None;
+    let mut saved: Option<(RaftGroupId, Vec<Bytes>)> = None;
     for op in ops {
-        let states: [&dyn StateStorage; 2] = [lane.as_ref().unwrap(), &twin];
-        let settle = || {
-            let [a, b] = clients.each_ref().map(Client::settle);
+        let states: [&dyn StateStorage; 2] = [disk.as_ref().unwrap(), &model];
+        let wait_all = || {
+            let [a, b] = clients.each_ref().map(Client::wait_all);
             assert_eq!(format!("{a:?}"), format!("{b:?}"));
         };
         let each = |request: &dyn Fn(&dyn StateStorage, &Client)| {
@@ -78,62 +78,68 @@ fn check(ops: Vec<Op>) {
             }
         };
         match op {
-            Op::Persist(slot, mut rows) => {
-                let slot = SlotId(slot);
+            Op::Persist(raft_group, mut rows) => {
+                let raft_group = RaftGroupId(raft_group);
                 // Messages are never rewritten.
                 rows.retain(|row| match row {
-                    Row::Message(m) => stored.insert((slot, m.channel.clone(), m.seq)),
+                    Row::Message(m) => stored.insert((raft_group, m.channel.clone(), m.seq)),
                     _ => true,
                 });
                 index += 1;
-                let persist = persist(slot, index, rows);
+                let persist = persist(raft_group, index, rows);
                 each(&|state, client| state.persist(persist.clone(), &client.sender));
             }
-            Op::Read(slot, read) => {
-                each(&|state, client| state.read(SlotId(slot), read.clone(), client.done()));
+            Op::Read(raft_group, read) => {
+                each(&|state, client| {
+                    state.read(RaftGroupId(raft_group), read.clone(), client.done())
+                });
             }
-            Op::Open(slot) => each(&|state, client| state.open_slot(SlotId(slot), client.done())),
-            Op::Hash(slot) => each(&|state, client| state.hash(SlotId(slot), client.done())),
-            Op::Save(slot) => {
-                settle();
-                let slot = SlotId(slot);
-                let chunk_lists = [0, 1].map(|i| chunks(states[i], &clients[i], slot));
+            Op::Open(raft_group) => {
+                each(&|state, client| state.open_raft_group(RaftGroupId(raft_group), client.done()))
+            }
+            Op::Hash(raft_group) => {
+                each(&|state, client| state.hash(RaftGroupId(raft_group), client.done()))
+            }
+            Op::Save(raft_group) => {
+                wait_all();
+                let raft_group = RaftGroupId(raft_group);
+                let chunk_lists = [0, 1].map(|i| chunks(states[i], &clients[i], raft_group));
                 assert_eq!(chunk_lists[0], chunk_lists[1]);
-                saved = chunk_lists.into_iter().next().map(|chunks| (slot, chunks));
+                saved = chunk_lists.into_iter().next().map(|chunks| (raft_group, chunks));
             }
             Op::Install => {
-                settle();
-                if let Some((slot, chunks)) = &saved {
+                wait_all();
+                if let Some((raft_group, chunks)) = &saved {
                     each(&|state, client| {
-                        install(state, client, *slot, chunks).unwrap();
+                        install(state, client, *raft_group, chunks).unwrap();
                     });
-                    let hashes = [0, 1].map(|i| hash(states[i], &clients[i], *slot));
+                    let hashes = [0, 1].map(|i| hash(states[i], &clients[i], *raft_group));
                     assert_eq!(hashes[0], hashes[1]);
                 }
             }
             Op::Sync => {
-                settle();
+                wait_all();
                 // The response depends on earlier automatic syncs, so it is not compared.
                 each(&|state, client| state.sync(client.done()));
-                let _ = clients.each_ref().map(Client::settle);
+                let _ = clients.each_ref().map(Client::wait_all);
             }
-            Op::Settle => settle(),
+            Op::WaitAll => wait_all(),
             Op::Reopen => {
-                settle();
-                lane = None;
-                lane = lane.or_else(|| Some(small_lane(dir.path())));
+                wait_all();
+                disk = None;
+                disk = disk.or_else(|| Some(small_state(dir.path())));
             }
         }
     }
-    let lane = lane.unwrap();
-    for slot in (0..3).map(SlotId) {
-        let _ = clients.each_ref().map(Client::settle);
-        assert_eq!(hash(&lane, &clients[0], slot), hash(&twin, &clients[1], slot));
+    let disk = disk.unwrap();
+    for raft_group in (0..3).map(RaftGroupId) {
+        let _ = clients.each_ref().map(Client::wait_all);
+        assert_eq!(hash(&disk, &clients[0], raft_group), hash(&model, &clients[1], raft_group));
     }
 }
 
 #[test]
-fn positions_of_devices_come_in_one_order() {
+fn device_cursor_order_matches_model() {
     let position = |device_id: &str, id: &str, kind| Row::CommandPosition {
         uid: "ann".into(),
         device_id: device_id.into(),
@@ -147,7 +153,7 @@ fn positions_of_devices_come_in_one_order() {
         position("web", "bob", 1),
         position("web", "ann", 1),
     ];
-    check(vec![Op::Persist(0, rows), Op::Read(0, Read::User("ann".into())), Op::Settle]);
+    check(vec![Op::Persist(0, rows), Op::Read(0, Read::User("ann".into())), Op::WaitAll]);
 }
 
 /// Writes consecutive messages to two channels, so that runs and reads start and end at arbitrary
@@ -159,26 +165,34 @@ fn any_chat() -> impl Strategy<Value = Vec<Op>> {
         |(channel, first, last, count_max, from_start, how)| {
             let (newest_first, filter) = (!from_start, MessageFilter::default());
             let scan = |what, after| {
-                Read::Scan(Box::new(Scan { slot: SlotId(0), what, after, count_max }))
+                Read::Scan(Box::new(Scan {
+                    raft_group: RaftGroupId(0),
+                    query: what,
+                    after,
+                    count_max,
+                }))
             };
             match how {
                 0 => Read::Messages { channel, first, last, count_max, from_start },
-                1 => Read::Find { channel, sought: vec![Sought::Seq(first), Sought::Seq(last)] },
+                1 => Read::Find {
+                    channel,
+                    selectors: vec![MessageSelector::Seq(first), MessageSelector::Seq(last)],
+                },
                 2 => {
                     let query = SummaryQuery { channel, after: first, count_max, read_to: 0 };
                     Read::Summaries { uid: "ann".into(), items: vec![query] }
                 }
                 3 => {
-                    let after = message::key(SlotId(0), &channel, last).ok().map(Bytes::from);
+                    let after = message::key(RaftGroupId(0), &channel, last).ok().map(Bytes::from);
                     let (first, last) = (0, first);
                     scan(
-                        ScanOf::ChannelMessages { channel, first, last, newest_first, filter },
+                        ScanQuery::ChannelMessages { channel, first, last, newest_first, filter },
                         after,
                     )
                 }
                 _ => {
                     let (above, below) = (first.cast_signed(), i64::MAX);
-                    scan(ScanOf::Messages { above, below, newest_first, filter }, None)
+                    scan(ScanQuery::Messages { above, below, newest_first, filter }, None)
                 }
             }
         },
@@ -210,12 +224,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 16, ..ProptestConfig::default() })]
 
     #[test]
-    fn messages_in_runs_are_read_as_single_ones(ops in any_chat()) {
+    fn runs_read_as_individual_messages(ops in any_chat()) {
         check(ops);
     }
 
     #[test]
-    fn the_lane_answers_as_its_twin(ops in vec(any_op(), 1..100)) {
+    fn disk_state_matches_model(ops in vec(any_op(), 1..100)) {
         check(ops);
     }
 }

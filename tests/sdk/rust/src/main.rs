@@ -15,7 +15,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 const PERSON: ChannelType = ChannelType::Person;
 const GROUP: ChannelType = ChannelType::Group;
 const DESKTOP: u8 = 2;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A message's text and the seq from its SENDACK.
 type Sent = (String, u64);
@@ -28,7 +28,7 @@ struct World {
 }
 
 impl World {
-    async fn ask(&mut self, what: &str) -> Result<()> {
+    async fn request_action(&mut self, what: &str) -> Result<()> {
         println!("ask: {what}");
         let answer = self.stdin.next_line().await?;
         (answer.as_deref() == Some("done")).then_some(()).ok_or_else(|| "no response from the test runner".into())
@@ -104,7 +104,7 @@ impl World {
     async fn connect(&self, uid: &str) -> Result<User> {
         let mut user = self.user(uid, &format!("t-{uid}"))?;
         user.client.connect().await?;
-        user.take("connection", PATIENCE, |e| matches!(e, Event::Connect(_))).await?;
+        user.take("connection", TIMEOUT, |e| matches!(e, Event::Connect(_))).await?;
         Ok(user)
     }
 }
@@ -154,7 +154,7 @@ impl User {
     /// The next event of a stream.
     async fn event(&mut self, what: &str) -> Result<(String, String, Value)> {
         let wanted = |e: &Event| matches!(e, Event::CustomEvent(_));
-        match self.take(what, PATIENCE, wanted).await? {
+        match self.take(what, TIMEOUT, wanted).await? {
             Event::CustomEvent(event) => {
                 Ok((event.id.clone(), event.event_type.clone(), event.data.clone()))
             }
@@ -162,7 +162,7 @@ impl User {
         }
     }
 
-    async fn gets(
+    async fn expect_message(
         &mut self,
         from: &str,
         channel: &str,
@@ -170,7 +170,7 @@ impl User {
         sent: &Sent,
     ) -> Result<()> {
         let wanted = |e: &Event| matches!(e, Event::Message(m) if m.payload["content"] == *sent.0);
-        let Event::Message(m) = self.take(&format!("message {sent:?}"), PATIENCE, wanted).await?
+        let Event::Message(m) = self.take(&format!("message {sent:?}"), TIMEOUT, wanted).await?
         else {
             return Err("no message".into());
         };
@@ -204,15 +204,15 @@ async fn main() -> Result<()> {
     let (mut chat, mut talk) = (Vec::new(), Vec::new());
 
     let sent = a.send(&bob, PERSON, "hello Bob").await?;
-    b.gets(&ann, &ann, PERSON, &sent).await?;
+    b.expect_message(&ann, &ann, PERSON, &sent).await?;
     chat.push(sent);
     let sent = b.send(&ann, PERSON, "你好 Ann 🦀").await?;
-    a.gets(&bob, &bob, PERSON, &sent).await?;
+    a.expect_message(&bob, &bob, PERSON, &sent).await?;
     chat.push(sent);
     println!("held: person chat");
 
     let sent = b.send(&group, GROUP, "hello group").await?;
-    a.gets(&bob, &group, GROUP, &sent).await?;
+    a.expect_message(&bob, &group, GROUP, &sent).await?;
     talk.push(sent);
     println!("held: group chat");
 
@@ -234,7 +234,7 @@ async fn main() -> Result<()> {
 
     let second = world.connect(&bob).await?;
     let kick = Event::Disconnect(DisconnectReason::Server { code: 12 });
-    b.take("kick", PATIENCE, |e| format!("{e:?}") == format!("{kick:?}")).await?;
+    b.take("kick", TIMEOUT, |e| format!("{e:?}") == format!("{kick:?}")).await?;
     b.client.destroy().await;
     b = second;
     println!("held: kicked by the same device");
@@ -254,11 +254,11 @@ async fn main() -> Result<()> {
     let command = json!({"header": {"sync_once": 1, "red_dot": 1}, "from_uid": ann,
         "channel_id": group, "channel_type": 2, "payload": content("refresh")});
     world.post("/message/send", command).await?;
-    b.gets(&ann, &group, GROUP, &("refresh".to_owned(), 1)).await?;
+    b.expect_message(&ann, &group, GROUP, &("refresh".to_owned(), 1)).await?;
     println!("held: command");
 
     let sent = a.send(&bob, PERSON, "unread").await?;
-    b.gets(&ann, &ann, PERSON, &sent).await?;
+    b.expect_message(&ann, &ann, PERSON, &sent).await?;
     chat.push(sent);
     assert_eq!(world.unread(&bob, &ann).await?, Some(4));
     let with_ann =
@@ -271,17 +271,17 @@ async fn main() -> Result<()> {
     assert_eq!(world.unread(&bob, &ann).await?, None);
     println!("held: conversations");
 
-    world.ask("kill").await?;
+    world.request_action("kill").await?;
     for user in [&mut a, &mut b] {
-        user.take("loss of connection", PATIENCE, |e| matches!(e, Event::Disconnect(_))).await?;
+        user.take("loss of connection", TIMEOUT, |e| matches!(e, Event::Disconnect(_))).await?;
     }
-    world.ask("start").await?;
+    world.request_action("start").await?;
     for user in [&mut a, &mut b] {
-        user.take("connection after the kill", PATIENCE * 3, |e| matches!(e, Event::Connect(_)))
+        user.take("connection after the kill", TIMEOUT * 3, |e| matches!(e, Event::Connect(_)))
             .await?;
     }
     let sent = a.send(&bob, PERSON, "after the kill").await?;
-    b.gets(&ann, &ann, PERSON, &sent).await?;
+    b.expect_message(&ann, &ann, PERSON, &sent).await?;
     chat.push(sent);
     println!("held: reconnected after the kill");
 
@@ -306,7 +306,7 @@ async fn stream(world: &World, group: &str, a: &mut User, b: &mut User) -> Resul
     }
     world.append(&to, "end", "stream.close", json!({"end_reason": 0})).await?;
     for user in [a, b] {
-        user.gets("bot", group, GROUP, &("stream".to_owned(), 2)).await?;
+        user.expect_message("bot", group, GROUP, &("stream".to_owned(), 2)).await?;
         for (n, word) in words.iter().enumerate() {
             let (id, kind, data) = user.event(word).await?;
             assert_eq!((id, kind.as_str()), (format!("e{n}"), "stream.delta"));
@@ -333,11 +333,11 @@ async fn several_devices(world: &World, cat: &str, ann: &str, a: &mut User) -> R
     world.post("/user/token", token).await?;
     let (mut first, mut second) = (world.connect(cat).await?, world.connect(cat).await?);
     let sent = a.send(cat, PERSON, "to both").await?;
-    first.gets(ann, ann, PERSON, &sent).await?;
-    second.gets(ann, ann, PERSON, &sent).await?;
+    first.expect_message(ann, ann, PERSON, &sent).await?;
+    second.expect_message(ann, ann, PERSON, &sent).await?;
     let sent = first.send(ann, PERSON, "from one").await?;
-    a.gets(cat, cat, PERSON, &sent).await?;
-    second.gets(cat, ann, PERSON, &sent).await?;
+    a.expect_message(cat, cat, PERSON, &sent).await?;
+    second.expect_message(cat, ann, PERSON, &sent).await?;
     first.client.destroy().await;
     second.client.destroy().await;
     Ok(())

@@ -1,52 +1,52 @@
 //! Applies changes to a channel's flags and lists, and to the conversations of the listed users
 //! (docs/messages.md#conversations).
 
-use super::{Gathered, outbox::change_elsewhere};
+use super::{ApplyOutput, outbox::push_to_outbox};
 use crate::{
     channel_info::{ChannelInfo, List, ListChange, kind},
     entry::{ConversationAction, ConversationChange},
-    id::{ChannelId, Name, SlotId, person_channel},
+    id::{ChannelId, Name, RaftGroupId, person_channel},
     row::Row,
-    shard::{context::Context, slot::Slots, store::Store},
+    shard::{context::Context, slot::Replicas, store::StateCache},
 };
 
 /// A list and the operation on it.
 type Change = (List, ListChange);
 
-impl Slots {
+impl Replicas {
     /// Changes the member or deny list, and updates the conversations of added and removed users.
     pub(super) fn revise_list(
         &mut self,
         ctx: &Context,
-        store: &mut Store,
-        (slot, time_ms): (SlotId, i64),
+        cache: &mut StateCache,
+        (raft_group, time_ms): (RaftGroupId, i64),
         channel: &ChannelId,
         ((list, change), uids): (Change, &[Name]),
-        gathered: &mut Gathered,
+        output: &mut ApplyOutput,
     ) {
-        self.settle_recent(ctx, store, slot, channel);
+        self.freeze_recipients(ctx, cache, raft_group, channel);
         let mut actions = Vec::new();
-        store.change_channel(channel, |channel| {
-            let (gone, come) = channel.moves(list, change, uids);
-            let rows = &mut gathered.rows;
-            channel.change_list(list, ListChange::Remove, &gone, time_ms, rows);
-            channel.change_list(list, ListChange::Add, &come, time_ms, rows);
+        cache.change_channel(channel, |channel| {
+            let (removed, added) = channel.list_diff(list, change, uids);
+            let rows = &mut output.rows;
+            channel.change_list(list, ListChange::Remove, &removed, time_ms, rows);
+            channel.change_list(list, ListChange::Add, &added, time_ms, rows);
             let read_to = channel.last_seq;
             match list {
                 List::Members => {
-                    actions.extend(gone.into_iter().map(|u| (u, ConversationAction::Leave)));
+                    actions.extend(removed.into_iter().map(|u| (u, ConversationAction::Leave)));
                     let join = ConversationAction::Join { read_to };
-                    actions.extend(come.into_iter().map(|u| (u, join)));
+                    actions.extend(added.into_iter().map(|u| (u, join)));
                 }
                 List::Deny => {
-                    for uid in gone {
+                    for uid in removed {
                         actions.push((uid.clone(), ConversationAction::Show));
                         // Before format 3, denying a user deleted the conversation.
                         if channel.has_recipient(&uid) {
                             actions.push((uid, ConversationAction::OpenIfAbsent { read_to }));
                         }
                     }
-                    actions.extend(come.into_iter().map(|u| (u, ConversationAction::Hide)));
+                    actions.extend(added.into_iter().map(|u| (u, ConversationAction::Hide)));
                 }
                 List::Allow | List::Recipients => {}
             }
@@ -58,26 +58,26 @@ impl Slots {
         }
         for (uid, action) in actions {
             let channel = channel.clone();
-            change_elsewhere(ctx, gathered, ConversationChange { uid, channel, action });
+            push_to_outbox(ctx, output, ConversationChange { uid, channel, action });
         }
     }
 
     /// Changes a list. For member and deny lists, this has the semantics that predate
-    /// [`crate::entry::Command::ReviseList`].
+    /// [`crate::entry::Command::ChangeListV3`].
     pub(super) fn change_list(
         &mut self,
         ctx: &Context,
-        store: &mut Store,
-        (slot, time_ms): (SlotId, i64),
+        cache: &mut StateCache,
+        (raft_group, time_ms): (RaftGroupId, i64),
         channel: &ChannelId,
         ((list, change), uids): (Change, Vec<Name>),
-        gathered: &mut Gathered,
+        output: &mut ApplyOutput,
     ) {
-        self.settle_recent(ctx, store, slot, channel);
+        self.freeze_recipients(ctx, cache, raft_group, channel);
         let mut last_seq = 0;
-        store.change_channel(channel, |channel| {
+        cache.change_channel(channel, |channel| {
             last_seq = channel.last_seq;
-            channel.change_list(list, change, &uids, time_ms, &mut gathered.rows);
+            channel.change_list(list, change, &uids, time_ms, &mut output.rows);
         });
         let Some(action) = conversation_of_change(channel.kind, (list, change), last_seq) else {
             return;
@@ -89,22 +89,22 @@ impl Slots {
             } else {
                 channel.clone()
             };
-            change_elsewhere(ctx, gathered, ConversationChange { uid, channel, action });
+            push_to_outbox(ctx, output, ConversationChange { uid, channel, action });
         }
     }
 
     /// Fixes the recipients of retained messages before the membership changes.
-    fn settle_recent(
+    fn freeze_recipients(
         &mut self,
         ctx: &Context,
-        store: &mut Store,
-        slot: SlotId,
+        cache: &mut StateCache,
+        raft_group: RaftGroupId,
         channel: &ChannelId,
     ) {
-        if let Some(state) = self.by_id.get_mut(&slot) {
+        if let Some(state) = self.by_id.get_mut(&raft_group) {
             let members =
-                || store.loaded_channel(channel).map(|channel| channel.plan(&ctx.settings));
-            state.recent.settle(channel, members);
+                || cache.loaded_channel(channel).map(|channel| channel.plan(&ctx.settings));
+            state.redelivery.freeze_recipients(channel, members);
         }
     }
 }
@@ -112,26 +112,31 @@ impl Slots {
 /// Sets a channel's flags. `None` creates the channel if needed and leaves existing flags
 /// unchanged.
 pub(super) fn set_info(
-    store: &mut Store,
+    cache: &mut StateCache,
     (channel, info): (ChannelId, Option<ChannelInfo>),
     time_ms: i64,
-    gathered: &mut Gathered,
+    output: &mut ApplyOutput,
 ) {
-    store.change_channel(&channel, |channel| {
+    cache.change_channel(&channel, |channel| {
         let info = match (info, channel.info) {
             (Some(info), _) => info,
             (None, Some(_)) => return,
             (None, None) => ChannelInfo::default(),
         };
-        channel.set_info(info, time_ms, &mut gathered.rows);
+        channel.set_info(info, time_ms, &mut output.rows);
     });
     if channel.kind == kind::PERSON {
-        gathered.news.flags_of.push(channel);
+        output.session_updates.flags_changed.push(channel);
     }
 }
 
-pub(super) fn disband(store: &mut Store, channel: &ChannelId, time_ms: i64, rows: &mut Vec<Row>) {
-    store.change_channel(channel, |channel| {
+pub(super) fn disband(
+    cache: &mut StateCache,
+    channel: &ChannelId,
+    time_ms: i64,
+    rows: &mut Vec<Row>,
+) {
+    cache.change_channel(channel, |channel| {
         if let Some(info) = channel.info {
             channel.set_info(ChannelInfo { disband: true, ..info }, time_ms, rows);
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Gathered, streams::anchor_stream};
+use super::{ApplyOutput, streams::anchor_stream};
 use crate::{
     channel_info::ListChange,
     id::ChannelId,
@@ -10,33 +10,33 @@ use crate::{
     message::{Message, SharedMessage},
     request::Reply,
     row::Row,
-    shard::{context::Context, slot::Outcome, store::Store},
+    shard::{context::Context, slot::Outcome, store::StateCache},
 };
 
 /// Applies one chunk of an import.
 pub(super) fn apply_import(
     ctx: &mut Context,
-    store: &mut Store,
+    cache: &mut StateCache,
     (import, time_ms): (Import, i64),
-    gathered: &mut Gathered,
+    output: &mut ApplyOutput,
 ) -> Outcome {
-    let rows = &mut gathered.rows;
+    let rows = &mut output.rows;
     match import {
         Import::Messages { channel, messages } => {
-            return import_messages(ctx, store, (&channel, messages), gathered);
+            return import_messages(ctx, cache, (&channel, messages), output);
         }
         Import::Conversations { uid, rows: new } => {
-            store.change_user(&uid, |user| {
+            cache.change_user(&uid, |user| {
                 new.iter().for_each(|new| user.put_conversation(new, rows));
             });
         }
         Import::List { channel, list, uids } => {
-            store.change_channel(&channel, |channel| {
+            cache.change_channel(&channel, |channel| {
                 channel.change_list(list, ListChange::Add, &uids, time_ms, rows);
             });
         }
         Import::Device { uid, device_flag, device_level, token } => {
-            store.change_user(&uid, |user| {
+            cache.change_user(&uid, |user| {
                 let known = user.device(device_flag);
                 if known.is_none_or(|d| d.level != device_level || d.token != token) {
                     user.set_device(device_flag, device_level, token, time_ms, rows);
@@ -51,11 +51,11 @@ pub(super) fn apply_import(
 /// is skipped or assigned twice (G2).
 fn import_messages(
     ctx: &mut Context,
-    store: &mut Store,
+    cache: &mut StateCache,
     (channel, messages): (&ChannelId, Vec<ImportedMessage>),
-    gathered: &mut Gathered,
+    output: &mut ApplyOutput,
 ) -> Outcome {
-    let Some(mut last_seq) = store.loaded_channel(channel).map(|channel| channel.last_seq) else {
+    let Some(mut last_seq) = cache.loaded_channel(channel).map(|channel| channel.last_seq) else {
         return Outcome::Done;
     };
     for new in messages {
@@ -75,18 +75,18 @@ fn import_messages(
             timestamp: new.timestamp,
             topic: new.topic.into(),
             stream_no: "".into(),
-            shown: None,
+            display_channel_id: None,
             payload: new.payload,
         });
-        store.note_message(&message);
-        ctx.vars.stored += 1;
+        cache.record_message(&message);
+        ctx.metrics.stored += 1;
         let (uid, seq) = (message.from.clone(), message.seq);
-        gathered.rows.push(Row::Message(message.clone()));
-        gathered.rows.push(Row::Sent { channel: channel.clone(), uid, seq });
+        output.rows.push(Row::Message(message.clone()));
+        output.rows.push(Row::Sent { channel: channel.clone(), uid, seq });
         if message.is_stream() {
-            anchor_stream(store, &message, gathered);
+            anchor_stream(cache, &message, output);
         }
     }
-    store.change_channel(channel, |channel| channel.last_seq = last_seq);
+    cache.change_channel(channel, |channel| channel.last_seq = last_seq);
     Outcome::Replied(Box::new(Reply::LastSeq(last_seq)))
 }

@@ -2,32 +2,38 @@
 
 use std::sync::Arc;
 
-use super::{Delivery, Gathered, Place, outbox::change_elsewhere, streams::anchor_stream};
+use super::{
+    ApplyOutput, EntryPosition, PendingDelivery, outbox::push_to_outbox, streams::anchor_stream,
+};
 use crate::{
     channel_info::kind::is_pair,
     effect::Effect,
     entry::{Command, ConversationAction, ConversationChange, NewMessage},
     envelope::Part,
-    id::{ChannelId, Name, SlotId, pair_of},
+    id::{ChannelId, Name, RaftGroupId, pair_of},
     message::{Message, SharedMessage, flag},
-    notice::{Notice, tell},
+    notice::{WebhookRecord, webhook_flag},
     prefetch,
     row::Row,
     shard::{
         context::Context,
-        slot::{Batch, Outcome, Slots, Waiter, dedupe},
-        store::{Channel, Store},
+        slot::{Batch, Outcome, Replicas, Waiter, dedupe},
+        store::{Channel, StateCache},
     },
-    trace::{Action, Step},
+    trace::{Action, TraceRecord},
 };
 
 /// A message, its explicit recipients and its waiter.
 type Sent<'a> = (NewMessage, Option<Vec<Name>>, &'a Waiter);
 
-impl Slots {
+impl Replicas {
     /// Prefetches an entry's messages and their deduplication buckets. Returns the digest of each
     /// command that is a message.
-    pub(super) fn prepare_messages(&self, slot: SlotId, batch: &Batch) -> Vec<Option<u128>> {
+    pub(super) fn prepare_messages(
+        &self,
+        raft_group: RaftGroupId,
+        batch: &Batch,
+    ) -> Vec<Option<u128>> {
         for new in batch.commands.iter().filter_map(message_of) {
             [&new.channel.id, &new.from, &new.client_msg_no].into_iter().for_each(prefetch::shared);
             prefetch::value(&*new.payload);
@@ -39,7 +45,7 @@ impl Slots {
         }
         let digest = |command| message_of(command).map(digest_of);
         let digests: Vec<_> = batch.commands.iter().map(digest).collect();
-        if let Some(state) = self.by_id.get(&slot) {
+        if let Some(state) = self.by_id.get(&raft_group) {
             state.dedupe.prefetch(digests.iter().flatten().copied());
         }
         digests
@@ -48,83 +54,87 @@ impl Slots {
     pub(super) fn apply_message(
         &mut self,
         ctx: &mut Context,
-        store: &mut Store,
-        Place { slot, index, time_ms }: Place,
+        cache: &mut StateCache,
+        EntryPosition { raft_group, index, time_ms }: EntryPosition,
         (new, recipients, waiter): Sent<'_>,
-        gathered: &mut Gathered,
+        output: &mut ApplyOutput,
     ) -> Outcome {
-        let Some(state) = self.by_id.get_mut(&slot) else {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
             return Outcome::Done;
         };
-        let digest = gathered.digest.take().unwrap_or_else(|| digest_of(&new));
+        let digest = output.digest.take().unwrap_or_else(|| digest_of(&new));
         let other = other_digest_of(&new, state.dedupe.has_plain());
-        let original = gathered.original.take();
+        let original = output.original.take();
         let first = state.dedupe.find(digest);
         let first = first.or_else(|| state.dedupe.find(other?));
         let first = first.or_else(|| state.dedupe.find(original?));
         if let Some((message_id, seq)) = first {
-            ctx.vars.deduplicated += 1;
+            ctx.metrics.deduplicated += 1;
             // A channel's first message creates conversations, so its duplicate waits for them too.
             if seq == 1 {
-                self.await_outbox(slot, gathered);
+                self.await_outbox(raft_group, output);
             }
             return Outcome::Sent { message_id, seq };
         }
-        let Some(channel) = store.loaded_channel(&new.channel) else {
+        let Some(channel) = cache.loaded_channel(&new.channel) else {
             return Outcome::Done;
         };
-        let (leads, slot_count) = (ctx.leads(slot), ctx.settings.slot_count);
+        let (leads, raft_group_count) = (ctx.leads(raft_group), ctx.settings.raft_group_count);
         if leads {
-            ctx.busiest.count(&new.channel, ctx.now.mono_ms);
+            ctx.top_channels.count(&new.channel, ctx.now.mono_ms);
         }
         channel.last_seq += 1;
         let seq = channel.last_seq;
-        let (tells, opens) = (new.flags & tell::ALL, new.opens_conversations);
+        let (webhook_flags, opens) = (new.flags & webhook_flag::ALL, new.opens_conversations);
         let is_plain = new.flags & flag::BY_CONTENT == 0;
         // All messages of a channel share one allocation of its ID.
         let new = NewMessage { channel: channel.id.clone(), ..new };
         let message: SharedMessage = Arc::new(stored(new, seq, time_ms));
-        if tells != 0 {
+        if webhook_flags != 0 {
             let recipients = recipients.clone().unwrap_or_default();
-            let notice =
-                Notice::Stored { channel: message.channel.clone(), seq, tells, recipients };
-            gathered.notices.push((notice, Some(message.clone())));
+            let event = WebhookRecord::Stored {
+                channel: message.channel.clone(),
+                seq,
+                webhook_flags,
+                recipients,
+            };
+            output.webhook_events.push((event, Some(message.clone())));
         }
         let base = message.channel.command_base();
         let recipients = match recipients {
-            Some(uids) => Some(Part::plan(uids, slot_count)),
+            Some(uids) => Some(Part::plan(uids, raft_group_count)),
             None => (leads && base.is_none()).then(|| channel.plan(&ctx.settings)),
         };
         let opened = if opens { opened_by(&message, base, channel) } else { Vec::new() };
-        store.note_message(&message);
+        cache.record_message(&message);
         if is_plain {
             state.dedupe.expect_plain();
         }
         for digest in std::iter::once(digest).chain(original) {
             state.dedupe.insert(digest, (message.id, seq));
         }
-        ctx.vars.stored += 1;
-        push_rows(&message, &mut gathered.rows);
+        ctx.metrics.stored += 1;
+        push_rows(&message, &mut output.rows);
         for uid in opened {
             let read_to = if uid == message.from { seq } else { 0 };
             let action = ConversationAction::OpenIfAbsent { read_to };
             let channel = message.channel.clone();
-            change_elsewhere(ctx, gathered, ConversationChange { uid, channel, action });
+            push_to_outbox(ctx, output, ConversationChange { uid, channel, action });
         }
         if message.is_stream() {
-            anchor_stream(store, &message, gathered);
+            anchor_stream(cache, &message, output);
         }
         let outcome = Outcome::Sent { message_id: message.id, seq };
         if leads {
             let sender =
                 if let Waiter::Send(send, _) = waiter { send.origin.session() } else { None };
             if ctx.settings.traces {
-                let step = Step::new(Action::Persist, &message, &message.from, None);
+                let step = TraceRecord::new(Action::Persist, &message, &message.from, None);
                 ctx.out.effects.push(Effect::Trace(step.into()));
             }
-            gathered.deliveries.push(Delivery { message, recipients, except: sender.into() });
+            output.deliveries.push(PendingDelivery { message, recipients, except: sender.into() });
         } else if ctx.routing.has_peers() {
-            state.recent.push((index, ctx.now.clock_ms()), message, recipients);
+            state.redelivery.push((index, ctx.now.clock_ms()), message, recipients);
         }
         outcome
     }
@@ -172,13 +182,13 @@ fn stored(new: NewMessage, seq: u64, time_ms: i64) -> Message {
         channel: new.channel,
         from: new.from,
         client_msg_no: new.client_msg_no,
-        flags: new.flags & !tell::ALL & !flag::BY_CONTENT,
+        flags: new.flags & !webhook_flag::ALL & !flag::BY_CONTENT,
         setting: new.setting,
         expire: new.expire,
         timestamp: time_ms.div_euclid(1000),
         topic: new.topic,
         stream_no: new.stream_no,
-        shown: new.shown,
+        display_channel_id: new.display_channel_id,
         payload: new.payload,
     }
 }
@@ -214,7 +224,7 @@ mod tests {
 
     /// Unread counts depend on this, because a user's own messages count as read.
     #[test]
-    fn each_sender_keeps_its_last_seq_in_each_channel() {
+    fn records_last_seq_per_sender_and_channel() {
         let mut rows = Vec::new();
         for (id, from, seq) in [("g", "a", 1), ("g", "a", 2), ("g", "b", 3), ("h", "b", 1)] {
             let (channel, from) = (ChannelId::new(id, 2), from.into());

@@ -15,25 +15,25 @@ mod outbox;
 mod streams;
 mod users;
 
-pub(super) use self::later::LaterEntries;
+pub(super) use self::later::DeferredEntries;
 use self::{
     needed::{load_for, pin_for},
-    streams::gather_streams,
+    streams::flush_streams,
 };
-use super::{Applying, Batch, Held, Outcome, Slots, Waiter, complete};
+use super::{Applying, Batch, HeldResults, Outcome, Replicas, Waiter, complete};
 use crate::{
     effect::{Committed, Effect},
-    entry::{self, Command, ConversationChange, Entry, EntryHead},
-    envelope::{Except, Plan},
-    id::{ChannelId, LogId, SlotId},
+    entry::{self, Command, ConversationChange, Entry, EntryHeader},
+    envelope::{DeliveryPlan, Except},
+    id::{ChannelId, LogId, RaftGroupId},
     map::Map,
     message::SharedMessage,
-    notice::NewNotice,
+    notice::NewWebhook,
     row::{Persist, Row},
     shard::{
         context::Context,
-        store::Store,
-        task::{News, Task},
+        store::StateCache,
+        task::{SessionUpdates, Task},
     },
     stream::StreamKey,
 };
@@ -43,11 +43,11 @@ const PROMPT_MS: u64 = 500;
 
 /// The output accumulated while applying one entry.
 #[derive(Default)]
-struct Gathered {
+struct ApplyOutput {
     rows: Vec<Row>,
-    changes: Map<SlotId, Vec<ConversationChange>>,
-    deliveries: Vec<Delivery>,
-    answers: Vec<(Waiter, Outcome)>,
+    changes: Map<RaftGroupId, Vec<ConversationChange>>,
+    deliveries: Vec<PendingDelivery>,
+    results: Vec<(Waiter, Outcome)>,
     held: Vec<(Waiter, Outcome)>,
     held_channels: Vec<ChannelId>,
     /// Whether some held results also wait for session updates.
@@ -55,116 +55,125 @@ struct Gathered {
     /// Results that wait only for session updates.
     held_for_sessions: Vec<(Waiter, Outcome)>,
     /// Raft groups with unconfirmed outbox rows that a duplicate must wait for.
-    unsettled: Vec<SlotId>,
+    unconfirmed: Vec<RaftGroupId>,
     /// Streams that have changed.
     streams: Vec<StreamKey>,
-    notices: Vec<NewNotice>,
+    webhook_events: Vec<NewWebhook>,
     /// The number of following commands to skip as duplicates.
-    repeated: u32,
+    duplicates: u32,
     /// The next message's deduplication digest, if precomputed.
     digest: Option<u128>,
     /// The next message's digest before a hook changed it. It is recorded as well.
     original: Option<u128>,
     /// Updates that sessions must receive before the callers are answered.
-    news: News,
+    session_updates: SessionUpdates,
 }
 
-struct Delivery {
+struct PendingDelivery {
     message: SharedMessage,
     /// The members at apply time, since the next command may change them. `None`: those of a
     /// command message's base channel.
-    recipients: Option<Plan>,
+    recipients: Option<DeliveryPlan>,
     except: Except,
 }
 
 /// An entry's log position and proposal time.
 #[derive(Clone, Copy)]
-struct Place {
-    slot: SlotId,
+struct EntryPosition {
+    raft_group: RaftGroupId,
     index: u64,
     time_ms: i64,
 }
 
-impl Gathered {
+impl ApplyOutput {
     /// Preallocates for an entry with this many messages.
-    fn with_room_for(messages: usize) -> Self {
+    fn with_capacity(messages: usize) -> Self {
         Self {
             // Two rows per message, and two for the deduplication window.
             rows: Vec::with_capacity(2 * messages + 2),
             deliveries: Vec::with_capacity(messages),
-            answers: Vec::with_capacity(messages),
+            results: Vec::with_capacity(messages),
             ..Self::default()
         }
     }
 
     /// The number of changes in other Raft groups that results must wait for.
     fn changes_count(&self) -> usize {
-        self.changes.values().map(Vec::len).sum::<usize>() + self.unsettled.len()
+        self.changes.values().map(Vec::len).sum::<usize>() + self.unconfirmed.len()
     }
 
     /// Queues the tasks that follow from an applied entry. Deliveries go first, so that they
     /// precede any login triggered by a reply.
-    fn hand_on(self, ctx: &mut Context, slot: SlotId, index: u64) {
-        for Delivery { message, recipients, except } in self.deliveries {
-            ctx.local.push_back(Task::Deliver { message, recipients, except, slot, index });
+    fn queue_tasks(self, ctx: &mut Context, raft_group: RaftGroupId, index: u64) {
+        for PendingDelivery { message, recipients, except } in self.deliveries {
+            ctx.tasks.push_back(Task::Deliver { message, recipients, except, raft_group, index });
         }
-        if self.news.count() > 0 {
-            ctx.local.push_back(Task::TellSessions { slot, index, news: self.news });
+        if self.session_updates.count() > 0 {
+            ctx.tasks.push_back(Task::UpdateSessions {
+                raft_group,
+                index,
+                updates: self.session_updates,
+            });
         }
-        for (waiter, outcome) in self.answers {
-            complete(ctx, slot, waiter, outcome);
+        for (waiter, outcome) in self.results {
+            complete(ctx, raft_group, waiter, outcome);
         }
     }
 }
 
-impl Slots {
+impl Replicas {
     /// Queues a committed entry, and applies it if possible.
     pub(crate) fn on_committed(
         &mut self,
         ctx: &mut Context,
-        store: &mut Store,
-        slot: SlotId,
+        cache: &mut StateCache,
+        raft_group: RaftGroupId,
         (log_id, body): (LogId, Committed),
     ) {
-        if let Some(state) = self.by_id.get_mut(&slot) {
+        if let Some(state) = self.by_id.get_mut(&raft_group) {
             state.committed.push_back((log_id, body));
             if state.applying.is_none() {
-                self.apply_ready(ctx, store, slot);
+                self.apply_ready(ctx, cache, raft_group);
             } else {
-                self.later_entries.hurry(slot);
+                self.deferred_entries.prioritize(raft_group);
             }
         }
     }
 
     /// Applies the next entry if its rows are cached. The following entry waits until this one's
     /// tasks have run, so that its messages go to the current members.
-    pub(crate) fn apply_ready(&mut self, ctx: &mut Context, store: &mut Store, slot: SlotId) {
+    pub(crate) fn apply_ready(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        raft_group: RaftGroupId,
+    ) {
         loop {
-            let Some(state) = self.by_id.get_mut(&slot) else {
+            let Some(state) = self.by_id.get_mut(&raft_group) else {
                 return;
             };
             let Some(mut applying) = state.applying.take() else {
-                if !self.begin_apply(ctx, slot) {
+                if !self.begin_apply(ctx, raft_group) {
                     return;
                 }
                 continue;
             };
-            applying.missing = load_for(ctx, store, slot, &applying.batch.commands);
+            applying.missing = load_for(ctx, cache, raft_group, &applying.batch.commands);
             let commands = &applying.batch.commands;
-            if applying.missing == 0 && !self.later_entries.postpone(slot, commands) {
+            if applying.missing == 0 && !self.deferred_entries.defer(raft_group, commands) {
                 if applying.pinned {
-                    pin_for(store, &applying.batch.commands, false);
+                    pin_for(cache, &applying.batch.commands, false);
                 }
-                self.finish_apply(ctx, store, slot, applying);
-                if self.by_id.get(&slot).is_some_and(|state| !state.committed.is_empty()) {
-                    ctx.local.push_back(Task::Apply { slot });
+                self.finish_apply(ctx, cache, raft_group, applying);
+                if self.by_id.get(&raft_group).is_some_and(|state| !state.committed.is_empty()) {
+                    ctx.tasks.push_back(Task::Apply { raft_group });
                 }
             } else {
                 if !applying.pinned {
-                    pin_for(store, &applying.batch.commands, true);
+                    pin_for(cache, &applying.batch.commands, true);
                     applying.pinned = true;
                 }
-                if let Some(state) = self.by_id.get_mut(&slot) {
+                if let Some(state) = self.by_id.get_mut(&raft_group) {
                     state.applying = Some(applying);
                 }
             }
@@ -173,8 +182,8 @@ impl Slots {
     }
 
     /// Takes the next committed entry; `false` when there is none.
-    fn begin_apply(&mut self, ctx: &mut Context, slot: SlotId) -> bool {
-        let Some(state) = self.by_id.get_mut(&slot) else {
+    fn begin_apply(&mut self, ctx: &mut Context, raft_group: RaftGroupId) -> bool {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
             return false;
         };
         let Some((log_id, body)) = state.committed.pop_front() else {
@@ -183,140 +192,154 @@ impl Slots {
         let bytes = match body {
             Committed::Entry(bytes) => bytes,
             Committed::Blank => {
-                self.persist(ctx, slot, log_id, Vec::new());
+                self.persist(ctx, raft_group, log_id, Vec::new());
                 return true;
             }
             Committed::Membership(bytes) => {
-                self.persist(ctx, slot, log_id, vec![Row::Membership(bytes)]);
+                self.persist(ctx, raft_group, log_id, vec![Row::Membership(bytes)]);
                 return true;
             }
         };
-        let own = EntryHead::decode(&bytes).filter(|head| head.proposer == self.proposer).and_then(
-            |head| {
+        let own = EntryHeader::decode(&bytes)
+            .filter(|head| head.proposer == self.proposer)
+            .and_then(|head| {
                 let at = state.proposals.iter().position(|p| p.number == head.proposal)?;
                 Some((head, state.proposals.remove(at)?))
-            },
-        );
+            });
         let (head, batch) = match own {
             Some((head, proposal)) => {
                 // The deadline was set when it was proposed.
                 let proposed_ms = proposal.deadline_ms - ctx.settings.request_ms;
                 if ctx.now.mono_ms < proposed_ms + PROMPT_MS {
-                    ctx.vars.proposals_prompt += 1;
+                    ctx.metrics.proposals_prompt += 1;
                 } else {
-                    ctx.vars.proposals_late += 1;
+                    ctx.metrics.proposals_late += 1;
                 }
-                ctx.vars.commits.count(ctx.now.mono_us.saturating_sub(proposal.since_us));
+                ctx.metrics.commits.record(ctx.now.mono_us.saturating_sub(proposal.since_us));
                 (head, proposal.batch)
             }
             None => match Entry::decode(&bytes) {
                 Ok(entry) => {
-                    let waiters = entry.commands.iter().map(|_| Waiter::Nobody).collect();
+                    let waiters = entry.commands.iter().map(|_| Waiter::Detached).collect();
                     (entry.head, Batch { commands: entry.commands, waiters })
                 }
                 Err(error) => {
                     // Every replica sees the same bytes and skips the same entry.
-                    ctx.warn(format!("skipping undecodable entry raft_group={} index={} error=\"{error}\"", slot.0, log_id.index));
-                    self.persist(ctx, slot, log_id, Vec::new());
+                    ctx.warn(format!(
+                        "skipping undecodable entry raft_group={} index={} error=\"{error}\"",
+                        raft_group.0, log_id.index
+                    ));
+                    self.persist(ctx, raft_group, log_id, Vec::new());
                     return true;
                 }
             },
         };
-        if let Some(state) = self.by_id.get_mut(&slot) {
+        if let Some(state) = self.by_id.get_mut(&raft_group) {
             state.applying = Some(Applying { log_id, head, batch, missing: 0, pinned: false });
         }
         true
     }
 
     /// Handles a loaded row that the current entry is waiting for.
-    pub(crate) fn on_row_for_apply(&mut self, ctx: &mut Context, store: &mut Store, slot: SlotId) {
-        let applying = self.by_id.get_mut(&slot).and_then(|state| state.applying.as_mut());
+    pub(crate) fn on_row_for_apply(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        raft_group: RaftGroupId,
+    ) {
+        let applying = self.by_id.get_mut(&raft_group).and_then(|state| state.applying.as_mut());
         if let Some(applying) = applying {
             applying.missing = applying.missing.saturating_sub(1);
             if applying.missing > 0 {
                 return;
             }
         }
-        self.apply_ready(ctx, store, slot);
+        self.apply_ready(ctx, cache, raft_group);
     }
 
     fn finish_apply(
         &mut self,
         ctx: &mut Context,
-        store: &mut Store,
-        slot: SlotId,
+        cache: &mut StateCache,
+        raft_group: RaftGroupId,
         applying: Applying,
     ) {
-        let Applying { log_id, head: EntryHead { time_ms, window, .. }, batch, .. } = applying;
-        let place = Place { slot, index: log_id.index, time_ms };
-        let mut gathered = Gathered::with_room_for(batch.commands.len());
-        let digests = self.prepare_messages(slot, &batch);
-        let waiters = batch.waiters.into_iter().chain(std::iter::repeat_with(|| Waiter::Nobody));
+        let Applying { log_id, head: EntryHeader { time_ms, window, .. }, batch, .. } = applying;
+        let position = EntryPosition { raft_group, index: log_id.index, time_ms };
+        let mut output = ApplyOutput::with_capacity(batch.commands.len());
+        let digests = self.prepare_messages(raft_group, &batch);
+        let waiters = batch.waiters.into_iter().chain(std::iter::repeat_with(|| Waiter::Detached));
         for ((command, waiter), digest) in batch.commands.into_iter().zip(waiters).zip(digests) {
-            gathered.digest = digest;
-            self.apply_for(ctx, store, place, (command, waiter), &mut gathered);
+            output.digest = digest;
+            self.apply_for(ctx, cache, position, (command, waiter), &mut output);
         }
-        gather_streams(store, &mut gathered);
-        if !ctx.leads(slot) {
-            self.limit_undelivered(ctx, slot);
-            let held = std::mem::take(&mut gathered.held).into_iter();
-            gathered.answers.extend(held.map(|(waiter, outcome)| {
-                let outcome = waiter.told_by_follower(outcome);
+        flush_streams(cache, &mut output);
+        if !ctx.leads(raft_group) {
+            self.limit_undelivered(ctx, raft_group);
+            let held = std::mem::take(&mut output.held).into_iter();
+            output.results.extend(held.map(|(waiter, outcome)| {
+                let outcome = waiter.outcome_on_follower(outcome);
                 (waiter, outcome)
             }));
         }
-        let targets: Vec<SlotId> = gathered.changes.keys().copied().collect();
-        let mut notices = Vec::new();
-        if let Some(state) = self.by_id.get_mut(&slot) {
-            let rows = &mut gathered.rows;
-            ctx.vars.dedupe_cut += state.dedupe.close_entry(log_id.index, time_ms, window, rows);
+        let targets: Vec<RaftGroupId> = output.changes.keys().copied().collect();
+        let mut events = Vec::new();
+        if let Some(state) = self.by_id.get_mut(&raft_group) {
+            let rows = &mut output.rows;
+            ctx.metrics.dedupe_evicted +=
+                state.dedupe.close_entry(log_id.index, time_ms, window, rows);
             state.dedupe.mark(ctx.now.mono_ms);
-            for (target, changes) in std::mem::take(&mut gathered.changes) {
+            for (target, changes) in std::mem::take(&mut output.changes) {
                 if let Ok(row) = entry::encode_changes(&changes) {
                     state.outbox.insert((target, log_id.index), row.clone());
                     rows.push(Row::Outbox { target, index: log_id.index, changes: Some(row) });
                 }
             }
-            if !gathered.held.is_empty() {
-                let answers = std::mem::take(&mut gathered.held);
-                let channels = std::mem::take(&mut gathered.held_channels);
+            if !output.held.is_empty() {
+                let results = std::mem::take(&mut output.held);
+                let channels = std::mem::take(&mut output.held_channels);
                 let mut targets = targets.clone();
-                targets.append(&mut gathered.unsettled);
+                targets.append(&mut output.unconfirmed);
                 // Acknowledge stored messages before their senders time out, even if other Raft
                 // groups lag.
-                let are_sends = answers.iter().all(|(_, o)| matches!(o, Outcome::Sent { .. }));
-                let patience_ms = ctx.settings.request_ms / if are_sends { 2 } else { 1 };
-                let deadline_ms = ctx.now.mono_ms + patience_ms;
-                let awaits_sessions = gathered.awaits_sessions;
-                let held = Held { channels, targets, awaits_sessions, deadline_ms, answers };
+                let are_sends = results.iter().all(|(_, o)| matches!(o, Outcome::Sent { .. }));
+                let timeout_ms = ctx.settings.request_ms / if are_sends { 2 } else { 1 };
+                let deadline_ms = ctx.now.mono_ms + timeout_ms;
+                let awaits_sessions = output.awaits_sessions;
+                let held = HeldResults { channels, targets, awaits_sessions, deadline_ms, results };
                 state.held.insert(log_id.index, held);
             }
-            if !gathered.held_for_sessions.is_empty() {
-                let answers = std::mem::take(&mut gathered.held_for_sessions);
+            if !output.held_for_sessions.is_empty() {
+                let results = std::mem::take(&mut output.held_for_sessions);
                 let deadline_ms = ctx.now.mono_ms + ctx.settings.request_ms;
-                let held = Held { deadline_ms, answers, ..Held::default() };
+                let held = HeldResults { deadline_ms, results, ..HeldResults::default() };
                 state.held_for_sessions.insert(log_id.index, held);
             }
-            let new = std::mem::take(&mut gathered.notices);
-            notices = state.notices.add(time_ms, new, &mut gathered.rows);
+            let new = std::mem::take(&mut output.webhook_events);
+            events = state.webhook_queue.add(time_ms, new, &mut output.rows);
         }
-        self.persist(ctx, slot, log_id, std::mem::take(&mut gathered.rows));
-        gathered.hand_on(ctx, slot, log_id.index);
+        self.persist(ctx, raft_group, log_id, std::mem::take(&mut output.rows));
+        output.queue_tasks(ctx, raft_group, log_id.index);
         // Queued last, so that sessions closed by this entry already count as offline.
-        if !notices.is_empty() && ctx.leads(slot) {
-            ctx.local.push_back(Task::NewNotices { slot, notices });
+        if !events.is_empty() && ctx.leads(raft_group) {
+            ctx.tasks.push_back(Task::NewWebhookEvents { raft_group, events });
         }
-        self.send_outbox(ctx, slot, &targets);
-        self.mark_dirty(slot);
+        self.send_outbox(ctx, raft_group, &targets);
+        self.mark_dirty(raft_group);
     }
 
     /// Deduplicates a request: the next `count` commands take effect only once.
-    fn apply_once(&mut self, slot: SlotId, (digest, count): (u128, u32), gathered: &mut Gathered) {
-        let Some(state) = self.by_id.get_mut(&slot) else {
+    fn apply_once(
+        &mut self,
+        raft_group: RaftGroupId,
+        (digest, count): (u128, u32),
+        output: &mut ApplyOutput,
+    ) {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
             return;
         };
         if state.dedupe.find(digest).is_some() {
-            gathered.repeated = count;
+            output.duplicates = count;
         } else {
             state.dedupe.insert(digest, (0, 0));
         }
@@ -326,73 +349,84 @@ impl Slots {
     fn apply_for(
         &mut self,
         ctx: &mut Context,
-        store: &mut Store,
-        place: Place,
+        cache: &mut StateCache,
+        position: EntryPosition,
         (command, waiter): (Command, Waiter),
-        gathered: &mut Gathered,
+        output: &mut ApplyOutput,
     ) {
-        let (changes, news) = (gathered.changes_count(), gathered.news.count());
-        if ctx.leads(place.slot) {
-            gathered.news.note_token(&command);
+        let (changes, updates) = (output.changes_count(), output.session_updates.count());
+        if ctx.leads(position.raft_group) {
+            output.session_updates.record_token_change(&command);
         }
         let channel = match (&command, &waiter) {
             (Command::Message(new), Waiter::Send(..)) => Some(new.channel.clone()),
             (Command::MessageTo { message, .. }, Waiter::Send(..)) => Some(message.channel.clone()),
             _ => None,
         };
-        let outcome = if gathered.repeated > 0 {
-            gathered.repeated -= 1;
-            self.await_outbox(place.slot, gathered);
+        let outcome = if output.duplicates > 0 {
+            output.duplicates -= 1;
+            self.await_outbox(position.raft_group, output);
             Outcome::Done
         } else {
-            self.apply_command(ctx, store, place, (command, &waiter), gathered)
+            self.apply_command(ctx, cache, position, (command, &waiter), output)
         };
-        if matches!(waiter, Waiter::Nobody) {
+        if matches!(waiter, Waiter::Detached) {
             return;
         }
-        let has_news = gathered.news.count() > news;
-        if gathered.changes_count() > changes {
-            gathered.awaits_sessions |= has_news;
-            gathered.held_channels.extend(channel);
-            gathered.held.push((waiter, outcome));
-        } else if has_news {
-            gathered.held_for_sessions.push((waiter, outcome));
+        let has_updates = output.session_updates.count() > updates;
+        if output.changes_count() > changes {
+            output.awaits_sessions |= has_updates;
+            output.held_channels.extend(channel);
+            output.held.push((waiter, outcome));
+        } else if has_updates {
+            output.held_for_sessions.push((waiter, outcome));
         } else if let Some(channel) = &channel
-            && gathered.held_channels.contains(channel)
+            && output.held_channels.contains(channel)
         {
-            gathered.held.push((waiter, outcome));
+            output.held.push((waiter, outcome));
         } else {
-            self.answer_in_order(place.slot, channel, (waiter, outcome), &mut gathered.answers);
+            self.push_result_in_order(
+                position.raft_group,
+                channel,
+                (waiter, outcome),
+                &mut output.results,
+            );
         }
     }
 
     /// Holds a result behind those already held for its channel, so that acknowledgements stay in
     /// order.
-    fn answer_in_order(
+    fn push_result_in_order(
         &mut self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         channel: Option<ChannelId>,
-        answer: (Waiter, Outcome),
-        answers: &mut Vec<(Waiter, Outcome)>,
+        result: (Waiter, Outcome),
+        results: &mut Vec<(Waiter, Outcome)>,
     ) {
         if let Some(channel) = channel
-            && let Some(state) = self.by_id.get_mut(&slot)
+            && let Some(state) = self.by_id.get_mut(&raft_group)
             && let Some(held) = state.held.values_mut().find(|h| h.channels.contains(&channel))
         {
-            held.answers.push(answer);
+            held.results.push(result);
         } else {
-            answers.push(answer);
+            results.push(result);
         }
     }
 
     /// Sends the rows and the applied index to the state writer, and notifies Raft.
-    fn persist(&mut self, ctx: &mut Context, slot: SlotId, applied: LogId, rows: Vec<Row>) {
-        let persist = Persist { slot, applied, rows };
+    fn persist(
+        &mut self,
+        ctx: &mut Context,
+        raft_group: RaftGroupId,
+        applied: LogId,
+        rows: Vec<Row>,
+    ) {
+        let persist = Persist { raft_group, applied, rows };
         self.state_queue_size += crate::effect::Outbox::persist_size(&persist);
-        if let Some(state) = self.by_id.get_mut(&slot) {
+        if let Some(state) = self.by_id.get_mut(&raft_group) {
             state.applied = applied.index;
         }
         ctx.out.effects.push(Effect::Persist(persist));
-        ctx.out.effects.push(Effect::Applied { slot, log_id: applied });
+        ctx.out.effects.push(Effect::Applied { raft_group, log_id: applied });
     }
 }

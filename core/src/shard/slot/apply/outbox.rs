@@ -1,26 +1,26 @@
 //! Applies outbox commands: changes sent to, and received from, other Raft groups
 //! (ARCHITECTURE.md#across-slots).
 
-use super::{Gathered, Place, users::change_conversation};
+use super::{ApplyOutput, EntryPosition, users::change_conversation};
 use crate::{
     entry::{ConversationAction, ConversationChange},
-    id::{ChannelId, Name, SYSTEM_UID, SlotId, command_channel},
+    id::{ChannelId, Name, RaftGroupId, SYSTEM_UID, command_channel},
     row::Row,
-    shard::{context::Context, slot::Slots, store::Store},
+    shard::{context::Context, slot::Replicas, store::StateCache},
 };
 
-impl Slots {
+impl Replicas {
     /// Applies a row from another Raft group's outbox, exactly once.
-    pub(super) fn take_from_outbox(
+    pub(super) fn apply_outbox_row(
         &mut self,
-        store: &mut Store,
-        Place { slot, time_ms, .. }: Place,
+        cache: &mut StateCache,
+        EntryPosition { raft_group, time_ms, .. }: EntryPosition,
         (source, index): (u16, u64),
         changes: &[ConversationChange],
         rows: &mut Vec<Row>,
     ) {
-        let source = SlotId(source);
-        let Some(state) = self.by_id.get_mut(&slot) else {
+        let source = RaftGroupId(source);
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
             return;
         };
         if state.received.get(&source).is_some_and(|taken| *taken >= index) {
@@ -29,19 +29,19 @@ impl Slots {
         state.received.insert(source, index);
         rows.push(Row::Received { source, index });
         for change in changes {
-            change_conversation(store, change, time_ms, rows);
+            change_conversation(cache, change, time_ms, rows);
         }
     }
 
     /// Deletes the rows that the target has confirmed, up to `index`.
     pub(super) fn clear_outbox(
         &mut self,
-        slot: SlotId,
+        raft_group: RaftGroupId,
         (target, index): (u16, u64),
         rows: &mut Vec<Row>,
     ) {
-        let target = SlotId(target);
-        let Some(state) = self.by_id.get_mut(&slot) else {
+        let target = RaftGroupId(target);
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
             return;
         };
         let mut rest = state.outbox.split_off(&(target, 0));
@@ -53,20 +53,20 @@ impl Slots {
     }
 
     /// Makes a duplicate request wait for unconfirmed outbox rows, as the original did.
-    pub(super) fn await_outbox(&self, slot: SlotId, gathered: &mut Gathered) {
-        if let Some(state) = self.by_id.get(&slot) {
+    pub(super) fn await_outbox(&self, raft_group: RaftGroupId, output: &mut ApplyOutput) {
+        if let Some(state) = self.by_id.get(&raft_group) {
             let targets = state.outbox_targets().into_iter();
-            let untaken = targets.filter(|target| state.next_untaken(*target).is_some());
-            gathered.unsettled.extend(untaken);
+            let unconfirmed = targets.filter(|target| state.next_unconfirmed(*target).is_some());
+            output.unconfirmed.extend(unconfirmed);
         }
     }
 }
 
-pub(super) fn change_elsewhere(ctx: &Context, gathered: &mut Gathered, change: ConversationChange) {
+pub(super) fn push_to_outbox(ctx: &Context, output: &mut ApplyOutput, change: ConversationChange) {
     if change.uid.is_empty() || &*change.uid == SYSTEM_UID {
         return;
     }
-    gathered.changes.entry(ctx.slot_of(&change.uid)).or_default().push(change);
+    output.changes.entry(ctx.raft_group_of(&change.uid)).or_default().push(change);
 }
 
 /// Creates command cursors for users of a base channel.
@@ -74,11 +74,11 @@ pub(super) fn open_cursors(
     ctx: &Context,
     (base, uids): (&ChannelId, Vec<Name>),
     action: ConversationAction,
-    gathered: &mut Gathered,
+    output: &mut ApplyOutput,
 ) {
     let channel = command_channel(base);
     for uid in uids {
         let channel = channel.clone();
-        change_elsewhere(ctx, gathered, ConversationChange { uid, channel, action });
+        push_to_outbox(ctx, output, ConversationChange { uid, channel, action });
     }
 }

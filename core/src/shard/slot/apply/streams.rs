@@ -2,103 +2,107 @@
 
 use std::sync::Arc;
 
-use super::{Delivery, Gathered};
+use super::{ApplyOutput, PendingDelivery};
 use crate::{
     entry::StreamClaim,
     envelope::Except,
-    id::SlotId,
+    id::RaftGroupId,
     message::{Message, SharedMessage, flag},
     request::Reply,
     row::Row,
     shard::{
         context::Context,
-        slot::{Outcome, Slots},
+        slot::{Outcome, Replicas},
         store::{
-            Store,
-            stream::{Applied, Push, Stream},
+            StateCache,
+            stream::{Applied, PushMode, Stream},
         },
     },
-    stream::{StreamEvent, StreamKey, StreamRefusal},
+    stream::{StreamError, StreamEvent, StreamKey},
     wire::event::{EventData, encode_event_data},
 };
 
-impl Slots {
+impl Replicas {
     /// Appends an event to its stream and queues its delivery.
     pub(super) fn apply_event(
         &mut self,
         ctx: &mut Context,
-        store: &mut Store,
-        (slot, index): (SlotId, u64),
+        cache: &mut StateCache,
+        (raft_group, index): (RaftGroupId, u64),
         event: &StreamEvent,
-        apply: impl FnOnce(&mut Stream) -> Result<Applied, StreamRefusal>,
-        gathered: &mut Gathered,
+        apply: impl FnOnce(&mut Stream) -> Result<Applied, StreamError>,
+        output: &mut ApplyOutput,
     ) -> Outcome {
-        let Some(stream) = store.loaded_stream(&event.stream) else {
+        let Some(stream) = cache.loaded_stream(&event.stream) else {
             return Outcome::Done;
         };
         let applied = match apply(stream) {
             Ok(applied) => applied,
-            Err(refusal) => return replied(Reply::StreamRefused(refusal)),
+            Err(rejection) => return replied(Reply::StreamRejected(rejection)),
         };
-        note_changed(&event.stream, gathered);
-        ctx.vars.stream_events += 1;
-        let leads = ctx.leads(slot);
-        if applied.push != Push::None && (leads || ctx.routing.has_peers()) {
+        mark_changed(&event.stream, output);
+        ctx.metrics.stream_events += 1;
+        let leads = ctx.leads(raft_group);
+        if applied.push != PushMode::None && (leads || ctx.routing.has_peers()) {
             let message = event_message(ctx, event, &applied);
             if leads {
-                let channel = store.loaded_channel(&event.stream.channel);
+                let channel = cache.loaded_channel(&event.stream.channel);
                 let channel = channel.filter(|channel| channel.id.command_base().is_none());
                 let recipients = channel.map(|channel| channel.plan(&ctx.settings));
-                gathered.deliveries.push(Delivery { message, recipients, except: Except::None });
-            } else if let Some(state) = self.by_id.get_mut(&slot) {
-                state.recent.push((index, ctx.now.clock_ms()), message, None);
+                output.deliveries.push(PendingDelivery {
+                    message,
+                    recipients,
+                    except: Except::None,
+                });
+            } else if let Some(state) = self.by_id.get_mut(&raft_group) {
+                state.redelivery.push((index, ctx.now.clock_ms()), message, None);
             }
         }
-        replied(Reply::Event(Box::new(applied.place)))
+        replied(Reply::Event(Box::new(applied.position)))
     }
 }
 
 /// Applies a channel's claim on a client message number.
 pub(super) fn apply_claim(
-    store: &mut Store,
+    cache: &mut StateCache,
     claim: &StreamClaim,
     time_ms: i64,
-    gathered: &mut Gathered,
+    output: &mut ApplyOutput,
 ) -> Outcome {
     let key = StreamKey::claim(claim.client_msg_no.clone());
-    let Some(stream) = store.loaded_stream(&key) else {
+    let Some(stream) = cache.loaded_stream(&key) else {
         return Outcome::Done;
     };
     stream.claim(&claim.channel, &claim.from, claim.replaces, time_ms);
     let head = Box::new(stream.head.clone());
-    note_changed(&key, gathered);
+    mark_changed(&key, output);
     replied(Reply::StreamClaim(head))
 }
 
 /// Links a stream to the stored message that its events extend.
-pub(super) fn anchor_stream(store: &mut Store, message: &Message, gathered: &mut Gathered) {
+pub(super) fn anchor_stream(cache: &mut StateCache, message: &Message, output: &mut ApplyOutput) {
     let key = StreamKey::new(message.channel.clone(), message.client_msg_no.clone());
-    if let Some(stream) = store.loaded_stream(&key) {
+    if let Some(stream) = cache.loaded_stream(&key) {
         stream.anchor(&message.from, message.id);
-        note_changed(&key, gathered);
+        mark_changed(&key, output);
     }
 }
 
-fn note_changed(key: &StreamKey, gathered: &mut Gathered) {
+fn mark_changed(key: &StreamKey, output: &mut ApplyOutput) {
     // Most entries have many events of few streams.
-    if !gathered.streams.contains(key) {
-        gathered.streams.push(key.clone());
+    if !output.streams.contains(key) {
+        output.streams.push(key.clone());
     }
 }
 
 /// At the end of an entry, emits the rows of each changed stream, once for all its events.
-pub(super) fn gather_streams(store: &mut Store, gathered: &mut Gathered) {
-    for key in std::mem::take(&mut gathered.streams) {
-        if let Some(stream) = store.loaded_stream(&key) {
+pub(super) fn flush_streams(cache: &mut StateCache, output: &mut ApplyOutput) {
+    for key in std::mem::take(&mut output.streams) {
+        if let Some(stream) = cache.loaded_stream(&key) {
             let rows = stream.take_rows().into_iter();
-            gathered.rows.extend(rows.map(|part| Row::Stream { stream: key.clone(), part }));
+            output.rows.extend(rows.map(|part| Row::Stream { stream: key.clone(), part }));
         }
-        store.resize_stream(&key);
+        cache.resize_stream(&key);
     }
 }
 
@@ -107,25 +111,25 @@ fn event_message(ctx: &mut Context, event: &StreamEvent, applied: &Applied) -> S
     let StreamKey { channel, client_msg_no } = &event.stream;
     let data = encode_event_data(&EventData {
         client_msg_no,
-        channel_id: &event.shown,
+        channel_id: &event.display_channel_id,
         channel_type: channel.kind,
-        from_uid: &applied.place.from,
+        from_uid: &applied.position.from,
         message_id: applied.message_id,
         has_id_string: ctx.settings.id_strings_on,
-        event_key: &event.lane,
-        msg_event_seq: applied.place.seq,
-        stream_status: &applied.place.status,
+        event_key: &event.substream,
+        msg_event_seq: applied.position.seq,
+        stream_status: &applied.position.status,
         visibility: &event.visibility,
         payload: &event.payload,
     });
     Arc::new(Message {
         id: ctx.ids.next(ctx.now.unix_ms),
         seq: match applied.push {
-            Push::Next(version) => version,
-            Push::None | Push::Again => 0,
+            PushMode::Next(version) => version,
+            PushMode::None | PushMode::Repeat => 0,
         },
         channel: channel.clone(),
-        from: applied.place.from.clone(),
+        from: applied.position.from.clone(),
         client_msg_no: client_msg_no.clone(),
         flags: flag::NO_PERSIST | flag::EVENT,
         setting: 0,
@@ -133,7 +137,7 @@ fn event_message(ctx: &mut Context, event: &StreamEvent, applied: &Applied) -> S
         timestamp: event.occurred_ms,
         topic: event.kind.clone().into(),
         stream_no: event.event_id.clone().into(),
-        shown: None,
+        display_channel_id: None,
         payload: data.into(),
     })
 }

@@ -1,36 +1,36 @@
 //! Applies changes to users' devices and conversations.
 
-use super::Gathered;
+use super::ApplyOutput;
 use crate::{
     entry::{ConversationChange, DeviceChange},
     row::Row,
-    shard::store::Store,
+    shard::store::StateCache,
 };
 
 /// Updates a device's command cursors.
 pub(super) fn change_device(
-    store: &mut Store,
+    cache: &mut StateCache,
     change: &DeviceChange,
     time_ms: i64,
-    gathered: &mut Gathered,
+    output: &mut ApplyOutput,
 ) {
     let DeviceChange { uid, device_id, .. } = change;
-    store.change_user(uid, |user| {
-        let was_there = user.has_command_device(device_id);
-        user.change_device(change, time_ms, &mut gathered.rows);
-        if !was_there && user.has_command_device(device_id) {
-            gathered.news.devices.push((uid.clone(), device_id.clone()));
+    cache.change_user(uid, |user| {
+        let existed = user.has_command_device(device_id);
+        user.change_device(change, time_ms, &mut output.rows);
+        if !existed && user.has_command_device(device_id) {
+            output.session_updates.devices.push((uid.clone(), device_id.clone()));
         }
     });
 }
 
 pub(super) fn change_conversation(
-    store: &mut Store,
+    cache: &mut StateCache,
     change: &ConversationChange,
     time_ms: i64,
     rows: &mut Vec<Row>,
 ) {
-    store.change_user(&change.uid, |user| {
+    cache.change_user(&change.uid, |user| {
         user.change(&change.channel, change.action, time_ms, rows);
     });
 }

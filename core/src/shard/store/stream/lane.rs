@@ -5,12 +5,12 @@ use std::{collections::VecDeque, hash::Hasher as _};
 use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 
-use super::Push;
+use super::PushMode;
 use crate::{
     id::Name,
     stream::{
-        EventAction, EventDigest, Lane, PARTS_REMEMBERED, Source, StreamAppend, StreamEvent,
-        StreamPart,
+        DEDUPE_PARTS, EventAction, EventDigest, SnapshotSource, StreamAppend, StreamEvent,
+        StreamPart, Substream,
     },
 };
 
@@ -20,22 +20,22 @@ const PART_EVENTS: usize = 64;
 
 /// A substream and the tail of its text.
 #[derive(Debug, Default)]
-pub(super) struct LaneState {
-    pub(super) lane: Lane,
+pub(super) struct SubstreamState {
+    pub(super) substream: Substream,
     pub(super) changed: bool,
     /// The last parts; only the last one has its text.
-    pub(super) parts: VecDeque<Part>,
+    pub(super) parts: VecDeque<TextPart>,
 }
 
 /// One part of a substream's text.
 #[derive(Debug, Default)]
-pub(super) struct Part {
+pub(super) struct TextPart {
     pub(super) number: u32,
     pub(super) events: Vec<EventDigest>,
     pub(super) text: String,
 }
 
-impl Part {
+impl TextPart {
     fn is_full(&self) -> bool {
         let has_many =
             || self.events.iter().filter(|event| event.is_event()).count() >= PART_EVENTS;
@@ -61,26 +61,30 @@ pub(super) fn size_of(text: &[u8]) -> u64 {
     u64::try_from(text.len()).unwrap_or(u64::MAX)
 }
 
-impl LaneState {
+impl SubstreamState {
     fn digests(&self) -> impl DoubleEndedIterator<Item = &EventDigest> {
         self.parts.iter().flat_map(|part| &part.events)
     }
 
     /// Detects a duplicate event under the rules of format 3, and returns how to push it.
-    pub(super) fn has_again(&self, append: &StreamAppend, digest: EventDigest) -> Option<Push> {
+    pub(super) fn check_duplicate(
+        &self,
+        append: &StreamAppend,
+        digest: EventDigest,
+    ) -> Option<PushMode> {
         if append.request != 0
-            && self.digests().any(|known| *known == EventDigest::of_request(append.request))
+            && self.digests().any(|known| *known == EventDigest::request_marker(append.request))
         {
-            return Some(Push::None);
+            return Some(PushMode::None);
         }
         let last = self.digests().rev().find(|known| known.is_event());
         if last != Some(&digest) {
             return None;
         }
         if !append.event.action.is_delta() {
-            return Some(Push::Again);
+            return Some(PushMode::Repeat);
         }
-        self.ids_differ().then_some(Push::None)
+        self.ids_differ().then_some(PushMode::None)
     }
 
     /// Whether there are several event IDs and all are distinct.
@@ -94,17 +98,21 @@ impl LaneState {
     }
 
     /// Detects a duplicate event under the rules before format 3.
-    pub(super) fn has_any_again(&self, event: &StreamEvent, digest: EventDigest) -> Option<Push> {
+    pub(super) fn check_duplicate_legacy(
+        &self,
+        event: &StreamEvent,
+        digest: EventDigest,
+    ) -> Option<PushMode> {
         if event.action.is_delta() {
-            return self.knows(digest).then_some(Push::None);
+            return self.has_seen(digest).then_some(PushMode::None);
         }
         // A stored event that repeats the last ID is a duplicate, regardless of its payload.
-        let is_known = self.lane.event_id == event.event_id || self.knows(digest);
-        is_known.then_some(Push::Again)
+        let is_known = self.substream.event_id == event.event_id || self.has_seen(digest);
+        is_known.then_some(PushMode::Repeat)
     }
 
     /// Whether this ID has been seen, and only with this content.
-    fn knows(&self, event: EventDigest) -> bool {
+    fn has_seen(&self, event: EventDigest) -> bool {
         let mut contents =
             self.digests().filter(|known| known.id == event.id).map(|known| known.content);
         contents.next().is_some_and(|first| {
@@ -133,11 +141,11 @@ impl LaneState {
                 text: String::new(),
             });
         }
-        let Part { number, mut events, .. } = last;
+        let TextPart { number, mut events, .. } = last;
         events.retain(|event| event.start().is_none());
-        events.insert(0, EventDigest::of_start(number));
-        self.parts.push_back(Part { number, events, text: String::new() });
-        self.lane.text_size = 0;
+        events.insert(0, EventDigest::start_marker(number));
+        self.parts.push_back(TextPart { number, events, text: String::new() });
+        self.substream.text_size = 0;
         self.changed = true;
     }
 
@@ -152,16 +160,16 @@ impl LaneState {
         let text = match (&event.action, append) {
             (EventAction::Append(text), _) => &**text,
             (EventAction::Snapshot, Some(append)) => {
-                self.clear_text(&event.lane, pending);
+                self.clear_text(&event.substream, pending);
                 append.text.as_deref().unwrap_or_default()
             }
             _ => "",
         };
-        self.add(&event.lane, digest, text, pending);
+        self.add(&event.substream, digest, text, pending);
         if let Some(append) = append.filter(|append| append.request != 0)
             && let Some(part) = self.parts.back_mut()
         {
-            part.events.push(EventDigest::of_request(append.request));
+            part.events.push(EventDigest::request_marker(append.request));
         }
     }
 
@@ -172,76 +180,77 @@ impl LaneState {
         append: Option<&StreamAppend>,
         pending: &mut Vec<StreamPart>,
     ) {
-        let lane = &mut self.lane;
+        let substream = &mut self.substream;
         let mut write = |is_live, json: &Bytes| {
-            let (key, size) = (event.lane.clone(), size_of(json));
+            let (key, size) = (event.substream.clone(), size_of(json));
             pending.push(StreamPart::Content { key, is_live, json: json.clone() });
             size
         };
         match &event.action {
             EventAction::Append(_) | EventAction::Note => {}
-            EventAction::Replace => lane.live_size = write(true, &event.payload),
+            EventAction::Replace => substream.live_size = write(true, &event.payload),
             EventAction::Snapshot => {
-                lane.stored_size = write(false, &event.payload);
-                lane.snapshot = Source::Stored;
-                if append.is_some() && lane.live_size > 0 {
-                    lane.live_size = write(true, &Bytes::new());
+                substream.stored_size = write(false, &event.payload);
+                substream.snapshot = SnapshotSource::Stored;
+                if append.is_some() && substream.live_size > 0 {
+                    substream.live_size = write(true, &Bytes::new());
                 }
             }
             EventAction::End { status, snapshot, end_reason, error } => {
-                let is_newest = append.is_some() && lane.snapshot == Source::Stored;
-                if is_newest && (lane.text_size > 0 || snapshot.is_none()) {
+                let is_newest = append.is_some() && substream.snapshot == SnapshotSource::Stored;
+                if is_newest && (substream.text_size > 0 || snapshot.is_none()) {
                     // No delta has followed the stored snapshot, so keep it.
-                } else if lane.text_size > 0 {
-                    lane.snapshot = Source::Text;
-                } else if lane.live_size > 0 {
-                    lane.snapshot = Source::Live;
+                } else if substream.text_size > 0 {
+                    substream.snapshot = SnapshotSource::Text;
+                } else if substream.live_size > 0 {
+                    substream.snapshot = SnapshotSource::Live;
                 } else if let Some(json) = snapshot {
-                    lane.stored_size = write(false, json);
-                    lane.snapshot = Source::Stored;
+                    substream.stored_size = write(false, json);
+                    substream.snapshot = SnapshotSource::Stored;
                 }
-                (lane.status, lane.end_reason) = (*status, *end_reason);
-                lane.error = error.clone();
+                (substream.status, substream.end_reason) = (*status, *end_reason);
+                substream.error = error.clone();
             }
         }
-        let says_something = lane.text_size > 0 || lane.live_size > 0;
+        let has_content = substream.text_size > 0 || substream.live_size > 0;
         if append.is_some()
             && event.action.is_delta()
-            && lane.snapshot == Source::Stored
-            && says_something
+            && substream.snapshot == SnapshotSource::Stored
+            && has_content
         {
-            lane.snapshot = if lane.text_size > 0 { Source::Text } else { Source::Live };
+            substream.snapshot =
+                if substream.text_size > 0 { SnapshotSource::Text } else { SnapshotSource::Live };
         }
     }
 
     /// Records an event's digest and appends its text, sealing the last part first if it is full.
     fn add(&mut self, key: &Name, event: EventDigest, text: &str, pending: &mut Vec<StreamPart>) {
-        if self.parts.back().is_none_or(Part::is_full) {
-            let start = self.start().map(EventDigest::of_start);
+        if self.parts.back().is_none_or(TextPart::is_full) {
+            let start = self.start().map(EventDigest::start_marker);
             if let Some(last) = self.parts.back_mut() {
                 if self.changed {
                     pending.push(row_of(key, last));
                 }
                 last.text = String::new();
             }
-            if self.parts.len() >= PARTS_REMEMBERED {
+            if self.parts.len() >= DEDUPE_PARTS {
                 self.parts.pop_front();
             }
             let events = start.into_iter().collect();
-            let part = Part { number: self.lane.part_count, events, text: String::new() };
-            self.lane.part_count += 1;
+            let part = TextPart { number: self.substream.part_count, events, text: String::new() };
+            self.substream.part_count += 1;
             self.parts.push_back(part);
         }
         if let Some(part) = self.parts.back_mut() {
             part.events.push(event);
             part.text.push_str(text);
         }
-        self.lane.text_size += size_of(text.as_bytes());
+        self.substream.text_size += size_of(text.as_bytes());
         self.changed = true;
     }
 }
 
-pub(super) fn row_of(key: &Name, part: &Part) -> StreamPart {
+pub(super) fn row_of(key: &Name, part: &TextPart) -> StreamPart {
     StreamPart::Text {
         key: key.clone(),
         number: part.number,

@@ -22,7 +22,7 @@ const DEVICES_MAX: usize = 16;
 pub(super) struct CommandDevice {
     /// The time of its last sync in Unix ms, strictly later than that of any device that synced
     /// earlier.
-    asked_ms: i64,
+    synced_ms: i64,
     /// The positions that differ from the user's.
     positions: Map<ChannelId, CommandPosition>,
 }
@@ -33,9 +33,9 @@ impl CommandDevice {
         128 + 160 * self.positions.len()
     }
 
-    fn position(&self, channel: &ChannelId, of_user: &Conversation) -> CommandPosition {
+    fn position(&self, channel: &ChannelId, user_position: &Conversation) -> CommandPosition {
         let own = self.positions.get(channel).copied();
-        own.unwrap_or_else(|| CommandPosition::at(of_user.read_to))
+        own.unwrap_or_else(|| CommandPosition::at(user_position.read_to))
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn from_rows(
     devices: Vec<(Name, i64)>,
     positions: Vec<(Name, ChannelId, CommandPosition)>,
 ) -> Map<Name, CommandDevice> {
-    let device = |(id, asked_ms)| (id, CommandDevice { asked_ms, positions: Map::default() });
+    let device = |(id, synced_ms)| (id, CommandDevice { synced_ms, positions: Map::default() });
     let mut devices: Map<Name, CommandDevice> = devices.into_iter().map(device).collect();
     for (id, channel, position) in positions {
         if let Some(device) = devices.get_mut(&id) {
@@ -60,8 +60,8 @@ impl User {
     }
 
     /// Whether this device was the last to sync command messages.
-    pub(crate) fn asked_last(&self, device_id: &Name) -> bool {
-        let last = self.command_devices.iter().max_by_key(|(_, device)| device.asked_ms);
+    pub(crate) fn synced_last(&self, device_id: &Name) -> bool {
+        let last = self.command_devices.iter().max_by_key(|(_, device)| device.synced_ms);
         last.is_some_and(|(id, _)| id == device_id)
     }
 
@@ -89,7 +89,7 @@ impl User {
         rows: &mut Vec<Row>,
     ) {
         match action {
-            DeviceAction::Ask => self.ask_on(device_id, time_ms, rows),
+            DeviceAction::Register => self.touch_device(device_id, time_ms, rows),
             DeviceAction::MarkFetched { positions } => {
                 let positions: Map<ChannelId, u64> = positions.iter().cloned().collect();
                 self.move_device(device_id, rows, |channel, position| {
@@ -115,15 +115,18 @@ impl User {
     /// Records a device's sync. A new device starts at the most advanced device's position, so that
     /// old command messages are not replayed. At the limit, it evicts the least recently synced
     /// device.
-    fn ask_on(&mut self, device_id: &Name, time_ms: i64, rows: &mut Vec<Row>) {
-        let last_ms = self.command_devices.values().map(|device| device.asked_ms).max();
-        let asked_ms = last_ms.map_or(time_ms, |last_ms| time_ms.max(last_ms.saturating_add(1)));
+    fn touch_device(&mut self, device_id: &Name, time_ms: i64, rows: &mut Vec<Row>) {
+        let last_ms = self.command_devices.values().map(|device| device.synced_ms).max();
+        let synced_ms = last_ms.map_or(time_ms, |last_ms| time_ms.max(last_ms.saturating_add(1)));
         let uid = self.uid.clone();
-        let asked =
-            |device_id, asked_ms| Row::CommandDevice { uid: uid.clone(), device_id, asked_ms };
-        rows.push(asked(device_id.clone(), Some(asked_ms)));
+        let device_row = |device_id, requested_ms| Row::CommandDevice {
+            uid: uid.clone(),
+            device_id,
+            requested_ms,
+        };
+        rows.push(device_row(device_id.clone(), Some(synced_ms)));
         if let Some(device) = self.command_devices.get_mut(device_id) {
-            device.asked_ms = asked_ms;
+            device.synced_ms = synced_ms;
             return;
         }
         let begins: Vec<(ChannelId, u64)> = self
@@ -136,15 +139,15 @@ impl User {
             })
             .collect();
         while self.command_devices.len() >= DEVICES_MAX {
-            let oldest = self.command_devices.iter().min_by_key(|(_, device)| device.asked_ms);
+            let oldest = self.command_devices.iter().min_by_key(|(_, device)| device.synced_ms);
             let Some(oldest) = oldest.map(|(id, _)| id.clone()) else { break };
-            let gone = self.command_devices.swap_remove(&oldest).unwrap_or_default();
-            for channel in gone.positions.into_keys() {
+            let evicted = self.command_devices.swap_remove(&oldest).unwrap_or_default();
+            for channel in evicted.positions.into_keys() {
                 rows.push(self.position_row(&oldest, &channel, None));
             }
-            rows.push(asked(oldest, None));
+            rows.push(device_row(oldest, None));
         }
-        let device = CommandDevice { asked_ms, positions: Map::default() };
+        let device = CommandDevice { synced_ms, positions: Map::default() };
         self.command_devices.insert(device_id.clone(), device);
         for (channel, read_to) in begins {
             self.put_position(device_id, &channel, CommandPosition::at(read_to), rows);
@@ -207,11 +210,12 @@ impl User {
         position: CommandPosition,
         rows: &mut Vec<Row>,
     ) {
-        let of_user = self.conversations.get(channel).map(|row| CommandPosition::at(row.read_to));
+        let user_position =
+            self.conversations.get(channel).map(|row| CommandPosition::at(row.read_to));
         let Some(device) = self.command_devices.get_mut(device_id) else {
             return;
         };
-        let position = Some(position).filter(|position| of_user != Some(*position));
+        let position = Some(position).filter(|position| user_position != Some(*position));
         let old = match position {
             Some(position) => device.positions.insert(channel.clone(), position),
             None => device.positions.swap_remove(channel),
@@ -274,11 +278,11 @@ mod tests {
     }
 
     /// A user, its stored rows, and the messages that each device has received.
-    struct Story {
+    struct Scenario {
         user: User,
         rows: BTreeMap<String, Row>,
         last: [u64; 2],
-        got: BTreeMap<(Name, usize), BTreeSet<u64>>,
+        received: BTreeMap<(Name, usize), BTreeSet<u64>>,
     }
 
     fn base(channel: usize) -> ChannelId {
@@ -289,10 +293,11 @@ mod tests {
         ChannelId::new(format!("g{channel}____cmd"), 2)
     }
 
-    impl Story {
+    impl Scenario {
         fn new() -> Self {
             let user = User::new("u".into(), UserRows::default());
-            let mut this = Self { user, rows: BTreeMap::new(), last: [0; 2], got: BTreeMap::new() };
+            let mut this =
+                Self { user, rows: BTreeMap::new(), last: [0; 2], received: BTreeMap::new() };
             (0..2).for_each(|channel| this.change(&base(channel), Self::join()));
             this
         }
@@ -301,14 +306,14 @@ mod tests {
             ConversationAction::Join { read_to: 0 }
         }
 
-        fn keep(&mut self, rows: Vec<Row>) {
+        fn persist(&mut self, rows: Vec<Row>) {
             for row in rows {
-                let (key, is_there) = match &row {
+                let (key, exists) = match &row {
                     Row::Conversation { channel, conversation, .. } => {
                         (channel.id.to_string(), conversation.is_some())
                     }
-                    Row::CommandDevice { device_id, asked_ms, .. } => {
-                        (format!("{device_id}/"), asked_ms.is_some())
+                    Row::CommandDevice { device_id, requested_ms, .. } => {
+                        (format!("{device_id}/"), requested_ms.is_some())
                     }
                     Row::CommandPosition { device_id, channel, position, .. } => {
                         (format!("{device_id}/{}", channel.id), position.is_some())
@@ -316,7 +321,7 @@ mod tests {
                     other => unreachable!("{other:?}"),
                 };
                 self.rows.remove(&key);
-                if is_there {
+                if exists {
                     self.rows.insert(key, row);
                 }
             }
@@ -325,18 +330,18 @@ mod tests {
         fn change(&mut self, channel: &ChannelId, action: ConversationAction) {
             let mut rows = Vec::new();
             self.user.change(channel, action, 1, &mut rows);
-            self.keep(rows);
+            self.persist(rows);
         }
 
         fn device(&mut self, device_id: &Name, action: DeviceAction) {
             let (uid, device_id) = ("u".into(), device_id.clone());
             let mut rows = Vec::new();
             self.user.change_device(&DeviceChange { uid, device_id, action }, 1, &mut rows);
-            self.keep(rows);
+            self.persist(rows);
         }
 
         /// Syncs a device. A new one counts as having all messages that any other device has.
-        fn ask(&mut self, device_id: &Name) {
+        fn sync(&mut self, device_id: &Name) {
             if !self.user.has_command_device(device_id) {
                 for channel in 0..2 {
                     let row = self.user.conversations.get(&commands(channel)).copied();
@@ -345,22 +350,22 @@ mod tests {
                     let others = self.user.command_devices.values();
                     let others = others.map(|d| d.position(&commands(channel), &row).read_to);
                     let read_to = others.chain([row.read_to]).max().unwrap();
-                    self.got.insert((device_id.clone(), channel), (1..=read_to).collect());
+                    self.received.insert((device_id.clone(), channel), (1..=read_to).collect());
                 }
             }
-            self.device(device_id, DeviceAction::Ask);
+            self.device(device_id, DeviceAction::Register);
         }
 
-        fn play(&mut self, op: Op) {
+        fn run(&mut self, op: Op) {
             match op {
                 Op::Command(channel) => {
                     let read_to = self.last[channel];
-                    self.change(&commands(channel), ConversationAction::Begin { read_to });
+                    self.change(&commands(channel), ConversationAction::CreateCursor { read_to });
                     self.last[channel] += 1;
                 }
                 Op::Fetch(device, takes) => {
                     let device_id = Name::from(format!("d{device}"));
-                    self.ask(&device_id);
+                    self.sync(&device_id);
                     let all = self.user.command_positions(&device_id);
                     let last = |id: &ChannelId| self.last[usize::from(*id == commands(1))];
                     let positions = all.iter().map(|(id, _)| (id.clone(), last(id))).collect();
@@ -368,7 +373,8 @@ mod tests {
                     if takes {
                         self.device(&device_id, DeviceAction::AckFetched);
                         for channel in all.iter().map(|(id, _)| usize::from(*id == commands(1))) {
-                            let got = self.got.entry((device_id.clone(), channel)).or_default();
+                            let got =
+                                self.received.entry((device_id.clone(), channel)).or_default();
                             got.extend(1..=self.last[channel]);
                             let positions = self.user.command_positions(&device_id);
                             assert!(positions.iter().all(|(id, position)| {
@@ -381,7 +387,7 @@ mod tests {
                     let (device_id, seq) = (Name::from(format!("d{device}")), self.last[channel]);
                     let channel_id = commands(channel);
                     self.device(&device_id, DeviceAction::Acknowledge { channel: channel_id, seq });
-                    self.got.entry((device_id, channel)).or_default().insert(seq);
+                    self.received.entry((device_id, channel)).or_default().insert(seq);
                 }
                 Op::Read(channel, back) => {
                     let read_to = self.last[channel].saturating_sub(back);
@@ -390,7 +396,7 @@ mod tests {
                 Op::Rejoin(channel) => {
                     self.change(&base(channel), ConversationAction::Leave);
                     self.change(&base(channel), Self::join());
-                    for (_, got) in self.got.iter_mut().filter(|((_, of), _)| *of == channel) {
+                    for (_, got) in self.received.iter_mut().filter(|((_, of), _)| *of == channel) {
                         got.extend(1..=self.last[channel]);
                     }
                 }
@@ -402,7 +408,7 @@ mod tests {
             for device_id in self.user.command_devices.keys() {
                 for (id, position) in self.user.command_positions(device_id) {
                     let channel = usize::from(id == commands(1));
-                    let got = &self.got[&(device_id.clone(), channel)];
+                    let got = &self.received[&(device_id.clone(), channel)];
                     let lost = (1..=self.last[channel])
                         .find(|seq| position.has(*seq) && !got.contains(seq));
                     assert_eq!(lost, None, "{device_id} missed a command message from {id:?}");
@@ -415,7 +421,7 @@ mod tests {
             for device_id in self.user.command_devices.keys() {
                 let [old, new] = [&self.user, &again].map(|user| user.command_positions(device_id));
                 assert_eq!(old, new);
-                assert_eq!(self.user.asked_last(device_id), again.asked_last(device_id));
+                assert_eq!(self.user.synced_last(device_id), again.synced_last(device_id));
             }
         }
     }
@@ -423,10 +429,10 @@ mod tests {
     proptest! {
         #[test]
         fn no_device_misses_a_command(ops in prop::collection::vec(op(), 1..80)) {
-            let mut story = Story::new();
+            let mut scenario = Scenario::new();
             for op in ops {
-                story.play(op);
-                story.check();
+                scenario.run(op);
+                scenario.check();
             }
         }
     }

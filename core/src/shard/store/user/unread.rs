@@ -10,15 +10,15 @@ use super::User;
 use crate::{
     id::ChannelId,
     map::Map,
-    row::{Conversation, ConversationEnd},
+    row::{Conversation, UnreadRange},
 };
 
 /// The lifetime of a cached count.
-const KEPT_MS: u64 = 30_000;
+const TTL_MS: u64 = 30_000;
 
 /// `Now::mono_ms` and the term of the user's leader. A count is valid for only one term, because
 /// other leaders observe other messages.
-pub(crate) type Moment = (u64, u64);
+pub(crate) type UnreadStamp = (u64, u64);
 
 /// A cached total and its per-conversation inputs.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl User {
     /// The cached count, updated for the `new` message; `None` if it must be computed.
     pub(crate) fn unread(
         &mut self,
-        (now_ms, term): Moment,
+        (now_ms, term): UnreadStamp,
         new: Option<&(ChannelId, u64)>,
     ) -> Option<u64> {
         self.unread.take_if(|count| count.until_ms <= now_ms || count.term != term);
@@ -65,25 +65,25 @@ impl User {
 
     /// Caches a computed count. Concurrent computations may each have seen different messages, so
     /// they are merged.
-    pub(crate) fn keep_unread(&mut self, (now_ms, term): Moment, ends: Vec<ConversationEnd>) {
+    pub(crate) fn cache_unread(&mut self, (now_ms, term): UnreadStamp, ends: Vec<UnreadRange>) {
         let mut count = self.unread.take().filter(|count| count.term == term).unwrap_or_default();
-        for ConversationEnd { channel, last_seq, read_to } in ends {
+        for UnreadRange { channel, last_seq, read_to } in ends {
             let end = count.ends.entry(channel).or_default();
             *end = (end.0.max(last_seq), end.1.max(read_to));
         }
         let all = count.ends.iter();
         count.total = all.map(|(channel, end)| unread(*end, self.conversations.get(channel))).sum();
-        (count.until_ms, count.term) = (now_ms + KEPT_MS, term);
+        (count.until_ms, count.term) = (now_ms + TTL_MS, term);
         self.unread = Some(count);
     }
 
     /// Invalidates the count when the user comes online and stops getting offline events.
-    pub(crate) fn forget_unread(&mut self) {
+    pub(crate) fn invalidate_unread(&mut self) {
         self.unread = None;
     }
 
     /// Adjusts the count when a conversation is changed or deleted.
-    pub(super) fn follow_row(
+    pub(super) fn adjust_unread(
         &mut self,
         channel: &ChannelId,
         (old, new): (Option<&Conversation>, Option<&Conversation>),
@@ -111,8 +111,8 @@ mod tests {
         ChannelId::new(id, 2)
     }
 
-    fn end(id: &str, last_seq: u64, read_to: u64) -> ConversationEnd {
-        ConversationEnd { channel: channel(id), last_seq, read_to }
+    fn end(id: &str, last_seq: u64, read_to: u64) -> UnreadRange {
+        UnreadRange { channel: channel(id), last_seq, read_to }
     }
 
     fn change(user: &mut User, id: &str, action: ConversationAction) {
@@ -126,7 +126,7 @@ mod tests {
         for (id, read_to) in [("a", 1), ("b", 0)] {
             change(&mut user, id, ConversationAction::Join { read_to });
         }
-        user.keep_unread((0, TERM), vec![end("a", 3, 1), end("b", 5, 4)]);
+        user.cache_unread((0, TERM), vec![end("a", 3, 1), end("b", 5, 4)]);
         user
     }
 
@@ -136,13 +136,17 @@ mod tests {
     }
 
     #[test]
-    fn a_count_follows_messages_and_rows() {
+    fn count_tracks_messages_and_conversations() {
         use ConversationAction::{DeleteTo, Hide, Join, Leave, ReadTo};
         let mut user = counted();
         assert_eq!(total(&mut user, None), Some(3));
         assert_eq!(total(&mut user, Some(("a", 4))), Some(4));
         assert_eq!(total(&mut user, Some(("a", 4))), Some(4), "duplicate event");
-        assert_eq!(total(&mut user, Some(("new", 1))), Some(5), "the conversation does not exist yet");
+        assert_eq!(
+            total(&mut user, Some(("new", 1))),
+            Some(5),
+            "the conversation does not exist yet"
+        );
         change(&mut user, "new", ConversationAction::OpenIfAbsent { read_to: 0 });
         assert_eq!(total(&mut user, None), Some(5));
         let steps = [
@@ -155,22 +159,26 @@ mod tests {
             change(&mut user, id, action);
             assert_eq!(total(&mut user, None), Some(left), "{id}: {action:?}");
         }
-        assert_eq!(total(&mut user, Some(("b", 6))), Some(2), "a rejoined user has no conversation yet");
+        assert_eq!(
+            total(&mut user, Some(("b", 6))),
+            Some(2),
+            "a rejoined user has no conversation yet"
+        );
         change(&mut user, "b", Join { read_to: 5 });
         assert_eq!(total(&mut user, None), Some(2));
     }
 
     #[test]
-    fn a_conversation_that_begins_while_it_is_counted_counts_when_its_row_comes() {
+    fn new_conversation_counts_once_created() {
         let mut user = counted();
-        user.keep_unread((0, TERM), vec![end("new", 1, 0)]);
+        user.cache_unread((0, TERM), vec![end("new", 1, 0)]);
         assert_eq!(total(&mut user, None), Some(3));
         change(&mut user, "new", ConversationAction::OpenIfAbsent { read_to: 0 });
         assert_eq!(total(&mut user, None), Some(4));
     }
 
     #[test]
-    fn a_count_ends_when_a_hidden_conversation_is_shown() {
+    fn showing_hidden_conversation_invalidates_count() {
         use ConversationAction::{Hide, Show};
         let mut user = counted();
         change(&mut user, "b", Hide);
@@ -180,27 +188,27 @@ mod tests {
 
         let mut user = counted();
         change(&mut user, "b", Hide);
-        user.forget_unread();
-        user.keep_unread((0, TERM), vec![end("a", 3, 1)]);
+        user.invalidate_unread();
+        user.cache_unread((0, TERM), vec![end("a", 3, 1)]);
         assert_eq!(total(&mut user, None), Some(2));
         change(&mut user, "b", Show);
         assert_eq!(total(&mut user, None), None, "the hidden conversation was not counted");
     }
 
     #[test]
-    fn two_who_count_at_once_know_together_what_has_come() {
+    fn concurrent_counts_are_merged() {
         let mut user = counted();
-        user.keep_unread((0, TERM), vec![end("a", 2, 1), end("b", 7, 4)]);
+        user.cache_unread((0, TERM), vec![end("a", 2, 1), end("b", 7, 4)]);
         assert_eq!(total(&mut user, None), Some(5));
     }
 
     #[test]
-    fn a_count_ends_with_its_time_its_leader_and_a_log_in() {
-        assert_eq!(counted().unread((KEPT_MS - 1, TERM), None), Some(3));
-        assert_eq!(counted().unread((KEPT_MS, TERM), None), None);
+    fn timeout_term_change_and_login_invalidate_count() {
+        assert_eq!(counted().unread((TTL_MS - 1, TERM), None), Some(3));
+        assert_eq!(counted().unread((TTL_MS, TERM), None), None);
         assert_eq!(counted().unread((1, TERM + 1), None), None);
         let mut user = counted();
-        user.forget_unread();
+        user.invalidate_unread();
         assert_eq!(total(&mut user, None), None);
     }
 }
