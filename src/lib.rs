@@ -2,17 +2,12 @@
 //!
 //! It is a library only so that tests can use it.
 
-pub mod admin;
+pub mod allocator;
 pub mod cli;
 pub mod config;
-pub mod daemon;
-pub mod data;
-pub mod import;
-pub mod log;
-pub mod memory;
+mod integrations;
+pub mod logging;
 pub mod node;
 pub mod plugins;
 mod systemd;
-mod trust;
-pub mod welcome;
-pub mod zone;
+pub mod time_zone;

@@ -1,20 +1,24 @@
 //! The `jindou` binary.
 
-use std::io::{IsTerminal as _, Write as _};
-use std::os::unix::process::CommandExt as _;
-use std::process::{self, ExitCode};
+use std::{
+    io::{IsTerminal as _, Write as _},
+    os::unix::process::CommandExt as _,
+    process::{self, ExitCode},
+};
 
 use anyhow::Context as _;
 use clap::Parser;
 
-use jindou_storage::dir::DataDir;
+use jindou_storage::data_dir::DataDir;
 
-use jindou::cli::{Cli, Command};
-use jindou::{admin, config, daemon, data, import, log, node, welcome, zone};
+use jindou::{
+    cli::{Cli, Command, banner, cluster, daemon, data, import},
+    config, logging, node, time_zone,
+};
 
 /// Decision 0012.
 #[global_allocator]
-static ALLOCATOR: jindou::memory::Allocator = jindou::memory::Allocator;
+static ALLOCATOR: jindou::allocator::Allocator = jindou::allocator::Allocator;
 
 fn main() -> ExitCode {
     // A transparent huge page counts as resident once touched, which costs a fresh node 150 MB.
@@ -22,11 +26,11 @@ fn main() -> ExitCode {
     let _ = nix::sys::prctl::set_thp_disable(true);
     let cli = Cli::parse();
     let exit = run(&cli);
-    log::flush();
+    logging::flush();
     match exit {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log::print_fatal(&error);
+            logging::print_fatal(&error);
             ExitCode::FAILURE
         }
     }
@@ -36,7 +40,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
     match &cli.command {
         Some(Command::Bench { args }) => jindou_bench::run(args.iter().cloned()),
         Some(Command::Cluster(args)) => {
-            admin::run(args, &cli.sources(), &mut std::io::stdout().lock())
+            cluster::run(args, &cli.sources(), &mut std::io::stdout().lock())
         }
         Some(Command::Data(args)) => data::run(args, &cli.sources(), &mut std::io::stdout().lock()),
         Some(Command::Import(args)) => import::run(args, &mut std::io::stdout().lock()),
@@ -62,7 +66,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
                 let exit = serve(cli, detached.ready_callback());
                 // Flush first: `stop` returns, and scripts read the log, as soon as the PID file is
                 // gone.
-                log::flush();
+                logging::flush();
                 drop(detached);
                 exit_or_restart(exit?)
             }
@@ -75,7 +79,7 @@ fn exit_or_restart(exit: node::Exit) -> anyhow::Result<()> {
     match exit {
         node::Exit::Stopped => Ok(()),
         node::Exit::Restart { ignores_hangup } => {
-            log::flush();
+            logging::flush();
             let executable = std::env::current_exe()?;
             let mut command = if ignores_hangup {
                 // This process installed a SIGHUP handler, which exec resets to the default action.
@@ -103,15 +107,15 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
         "profile: closed generates a manager token on first start and prints it once to stdout: set managerToken, or start once without -d and --noStdout"
     );
     let is_terminal = !cli.no_stdout && std::io::stdout().is_terminal();
-    let welcome = (is_first && is_terminal).then(|| welcome::addresses(&config));
-    log::start(&config.logging, !cli.no_stdout)?;
+    let welcome = (is_first && is_terminal).then(|| banner::addresses(&config));
+    logging::start(&config.logging, !cli.no_stdout)?;
     for warning in &config.warnings {
         match warning.is_expected() {
             true => tracing::info!(detail = %warning, "configuration note"),
             false => tracing::warn!(detail = %warning, "configuration warning"),
         }
     }
-    if let Some(fault) = zone::load_error() {
+    if let Some(fault) = time_zone::load_error() {
         tracing::warn!(error = %fault, "failed to load time zone; using UTC");
     }
     let (per_shard_mib, shards) = (config.limits.budget.0 >> 20, config.runtime.shards);
@@ -123,14 +127,14 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
     let serving = move || {
         serving();
         if let Some(welcome) = welcome {
-            log::flush();
+            logging::flush();
             // The terminal may be gone.
             let _ = std::io::stdout().write_all(welcome.as_bytes());
         }
     };
     let exit = node::run(&config, &signals, Box::new(serving));
     if let Err(error) = &exit {
-        tracing::error!(error = %log::format_error(error), "node failed");
+        tracing::error!(error = %logging::format_error(error), "node failed");
     }
     exit
 }

@@ -1,11 +1,15 @@
 //! systemd integration: journal priorities and status notifications.
 
-use std::env;
-use std::fs;
-use std::os::linux::fs::MetadataExt as _;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::{
+    env, fs,
+    os::{
+        linux::{fs::MetadataExt as _, net::SocketAddrExt as _},
+        unix::{
+            ffi::OsStrExt as _,
+            net::{SocketAddr, UnixDatagram},
+        },
+    },
+};
 
 use tracing::Level;
 

@@ -5,22 +5,24 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use jindou_core::{
-    durations::LatencyHistogram,
     effect::Now,
-    id::{NodeId, RaftGroupId, SlotLayout},
+    model::id::{NodeId, RaftGroupId, SlotLayout},
     request::{Reply, Request, Target},
+    util::histogram::LatencyHistogram,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    cluster::{ClusterChange, ClusterView, LogPage, LogQuery, Recovery, ReplicaView, Verification},
-    figures::ClusterStats,
-    plugin::{
+    auth::secret::Secret,
+    backend::plugin::{
         host::{PluginHttpError, PluginHttpRequest, PluginHttpResult, PluginReply, PluginRequest},
         install::InstallStep,
     },
-    samples::{PrometheusQuery, Series},
-    secret::Secret,
+    cluster::{
+        ClusterChange, ClusterView, LogPage, LogQuery, Recovery, ReplicaView, Verification,
+        stats::ClusterStats,
+    },
+    metrics::samples::{PrometheusQuery, Series},
 };
 
 /// A handle to the shard that serves an HTTP connection. Not `Send`: it stays on that shard's

@@ -3,11 +3,15 @@
 use std::sync::{Arc, atomic::AtomicU64};
 
 use jindou_core::{
-    budget::{Budget, Queue, Usage},
-    id::NodeId,
+    memory_budget::{Budget, Queue, Usage},
+    model::id::NodeId,
 };
 
-use crate::{manager::LoginSettings, samples::Samples, secret::Secret, time::Zone};
+use crate::{
+    auth::{LoginSettings, secret::Secret},
+    metrics::samples::Samples,
+    protocol::time::Zone,
+};
 
 /// The addresses advertised to clients (docs/settings.md#addresses).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -20,17 +20,19 @@ use futures::{FutureExt as _, executor::block_on, future::LocalBoxFuture};
 use http::{HeaderMap, Method, header::AUTHORIZATION};
 use jindou_core::{
     effect::Now,
-    id::{ChannelId, NodeId, RaftGroupId, ShardAddr, SlotLayout},
-    message::{Message, SharedMessage},
+    model::{
+        id::{ChannelId, NodeId, RaftGroupId, ShardAddr, SlotLayout},
+        message::{Message, SharedMessage},
+        scan::{ScanPage, ScanRows},
+    },
     request::{Reply, Request, Target},
-    scan::{ScanPage, ScanRows},
 };
 
 use crate::{
     Api, ApiSettings, ClusterChange, ClusterStats, ClusterView, Health, HttpRequest, HttpResponse,
     IoStats, LogPage, LogQuery, Node, Port, ProcessStats, PrometheusQuery, Recovery, ReplicaView,
     Secret, Series, Verification, Warning,
-    manager::testing::{admin, admin_token},
+    auth::testing::{admin, admin_token},
 };
 
 /// Replies from a function or a queue, and records requests.

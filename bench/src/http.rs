@@ -1,8 +1,10 @@
 //! A blocking HTTP/1.1 and HTTPS client for the server's API, with one connection per request.
 
-use std::io::{self, Read as _};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::time::{Duration, Instant};
+use std::{
+    io::{self, Read as _},
+    net::{TcpStream, ToSocketAddrs},
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
@@ -153,8 +155,7 @@ pub(crate) fn connect(authority: &str) -> anyhow::Result<TcpStream> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use std::io::Write as _;
-    use std::net::TcpListener;
+    use std::{io::Write as _, net::TcpListener};
 
     use super::*;
 

@@ -6,8 +6,10 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::{Value, json};
 
-use crate::report::{Report, format_number};
-use crate::rounds::rounds;
+use crate::{
+    report::{Report, format_number},
+    rounds::rounds,
+};
 
 /// Default initial rate, in messages per second.
 const START: f64 = 1_000.0;

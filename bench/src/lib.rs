@@ -20,71 +20,44 @@
 //! (`--rate`) sends on a fixed schedule and measures latency from the scheduled time, which avoids
 //! coordinated omission. A run fails if an acknowledged message does not reach an online receiver.
 
-mod agents;
 mod args;
-mod backpressure;
-mod calls;
-mod chat;
 mod client;
-mod compare;
-mod counts;
-mod day;
-mod disk;
-mod drive;
+mod distributed;
 mod engine;
-mod figures;
-mod history;
 pub mod http;
-mod idle;
 mod knee;
-mod latency;
-mod layout;
-mod ledger;
-mod live;
-mod manager;
-mod mix;
-mod neighbours;
-mod order;
-mod others;
-mod page;
-mod persons;
-mod process;
 mod report;
-mod requests;
 mod rounds;
-mod run;
-mod scale;
-mod schedule;
-mod series;
-mod setup;
-#[cfg(test)]
-mod simulated;
-mod socket;
-mod speaker;
-mod storm;
-mod streams;
-mod talk;
+mod stats;
 mod tester;
-mod trust;
-mod wire;
+mod verify;
+mod workload;
 
-pub use agents::serve;
+use crate::{
+    report::{compare, metrics},
+    workload::{day, idle, manager, messages, neighbours, requests, scale, storm, streams},
+};
+pub use distributed::serve;
 pub use tester::serve as serve_managers;
 
-use std::ffi::OsString;
-use std::io::Write as _;
-use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    ffi::OsString,
+    io::Write as _,
+    path::PathBuf,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use anyhow::Context;
 use serde_json::Value;
 
 use args::{Command, CommonArgs, FanoutArgs, Load, SendArgs, Workload};
-use figures::Metric;
-use page::{NamedReport, render_page};
-use report::Report;
-use run::RunHooks;
-use speaker::ServerKind;
+use client::any::ServerKind;
+use report::{
+    Report,
+    html::{NamedReport, render_page},
+    metrics::Metric,
+};
+use workload::messages::RunHooks;
 
 /// Runs the generator with the arguments after `jindou bench` and prints the report.
 ///
@@ -95,7 +68,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     let workload = match args::parse(args) {
         Command::Run(workload) => workload,
         Command::Compare(args) => return compare::compare(&args),
-        Command::Agent(args) => return agents::agent(&args),
+        Command::Agent(args) => return distributed::agent(&args),
         Command::Tester(args) => return tester::tester(args),
         Command::GroupWorker => return scale::group::worker::serve(),
     };
@@ -135,7 +108,7 @@ fn write(common: &CommonArgs, report: &Value) -> anyhow::Result<()> {
         None => Ok(()),
     };
     put(&common.json, &|| Ok(serde_json::to_string_pretty(report)? + "\n"))?;
-    put(&common.csv, &|| Ok(figures::csv(&Metric::read(report))))?;
+    put(&common.csv, &|| Ok(metrics::csv(&Metric::read(report))))?;
     put(&common.html, &|| Ok(render_page(&[NamedReport { name: "all".to_owned(), report }])))
 }
 
@@ -145,11 +118,11 @@ fn measure(workload: &Workload, rate: Option<f64>) -> anyhow::Result<Report> {
     match workload {
         Workload::Send(args) => {
             let args = SendArgs { load: load(&args.load), ..args.clone() };
-            run::run_messages(&Workload::Send(args), &RunHooks::NONE)
+            messages::run_messages(&Workload::Send(args), &RunHooks::NONE)
         }
         Workload::Fanout(args) => {
             let args = FanoutArgs { load: load(&args.load), ..args.clone() };
-            run::run_messages(&Workload::Fanout(args), &RunHooks::NONE)
+            messages::run_messages(&Workload::Fanout(args), &RunHooks::NONE)
         }
         Workload::Idle(args) => idle::idle(args),
         Workload::Day(args) => day::day(args),

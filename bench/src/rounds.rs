@@ -2,8 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::figures::{self, Metric};
-use crate::report::{Report, format_number};
+use crate::report::{
+    Report, format_number,
+    metrics::{self, Metric},
+};
 
 /// Runs `count` rounds and merges their reports. The detailed report is that of the median round.
 pub(crate) fn rounds(
@@ -36,7 +38,7 @@ fn join(reports: Vec<Report>) -> anyhow::Result<Report> {
     let mut report =
         reports.into_iter().nth(middle).ok_or_else(|| anyhow::anyhow!("nothing was run"))?;
     report.failures = failures;
-    report.add("figures", figures::json(&metrics));
+    report.add("figures", metrics::json(&metrics));
     if count > 1 {
         report.lines.push(String::new());
         report.lines.push(format!(

@@ -38,8 +38,10 @@ use jindou_cluster::{
 };
 use jindou_core::{
     effect::{Committed, Event},
-    id::{NodeId, RaftGroupId, ShardId, SlotLayout},
-    row::{Persist, Row},
+    model::{
+        id::{NodeId, RaftGroupId, ShardId, SlotLayout},
+        row::{Persist, Row},
+    },
 };
 use jindou_storage::{
     Completion, LogStorage, MemoryLog, MemoryState, StateStorage, Storage, StorageOptions,

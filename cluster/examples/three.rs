@@ -22,15 +22,21 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, channel::mpsc, channel::oneshot, future::LocalBoxFuture};
+use futures::{
+    FutureExt, StreamExt,
+    channel::{mpsc, oneshot},
+    future::LocalBoxFuture,
+};
 use jindou_cluster::{
     AsyncRuntime, GroupId, Groups, METADATA_GROUP, Node, Options, Router, Runtime, Setup,
     Transport, TransportError, control::DiskPositions,
 };
 use jindou_core::{
     effect::{Committed, Event},
-    id::{NodeId, RaftGroupId, ShardId},
-    row::{Persist, Row},
+    model::{
+        id::{NodeId, RaftGroupId, ShardId},
+        row::{Persist, Row},
+    },
 };
 use jindou_storage::{
     Completion, LogStorage, MemoryLog, MemoryState, Outcome, StateStorage, completions, wait,

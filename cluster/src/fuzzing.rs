@@ -6,14 +6,20 @@
 use bytes::Bytes;
 
 use crate::{
-    frame::{
-        RaftRequest, RaftResponse, append_from_wire, append_to_wire, candidate_vote, leader_vote,
+    codec::{
+        frame::{
+            RaftRequest, RaftResponse, append_from_wire, append_to_wire, candidate_vote,
+            leader_vote,
+        },
+        log_record::{
+            decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote,
+        },
+        wire::{
+            decode_membership, decode_stored_membership, encode_membership,
+            encode_stored_membership,
+        },
     },
-    record::{decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote},
     types::StoredMembership,
-    wire::{
-        decode_membership, decode_stored_membership, encode_membership, encode_stored_membership,
-    },
 };
 
 /// Prepends the version and checksum used by frames and memberships.
@@ -23,7 +29,7 @@ fn with_header(body: &[u8]) -> Vec<u8> {
 
 /// Decodes a body as every type that a peer may send. Each must fail or round-trip.
 pub fn frame(body: &[u8]) {
-    crate::control::history::fuzz(body);
+    crate::control::recovery::history::fuzz(body);
     let frame = with_header(body);
     if let Ok(response) = RaftResponse::decode(&frame) {
         assert_eq!(RaftResponse::decode(&response.encode()).expect("round trip"), response);
@@ -92,7 +98,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        frame::transfer_to_wire,
+        codec::frame::transfer_to_wire,
         types::{LeaderId, RaftEntry, RaftLogId, Vote},
     };
 

@@ -9,7 +9,7 @@
 
 use std::fmt::Debug;
 
-use jindou_core::{entry::Command, envelope::Envelope, notice::WebhookRecord};
+use jindou_core::{entry::Command, model::webhook_event::WebhookRecord, peer::envelope::Envelope};
 use rkyv::{
     Deserialize, Serialize,
     api::high::{HighDeserializer, HighSerializer, HighValidator},
@@ -19,7 +19,7 @@ use rkyv::{
     util::AlignedVec,
 };
 
-use crate::{
+use crate::codec::{
     frame::{RaftRequest, RaftResponse},
     wire::WireStoredMembership,
 };

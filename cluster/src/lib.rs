@@ -24,54 +24,32 @@
 //!
 //! A group runs entirely on its shard's thread, and is not `Send`.
 
-mod ballot;
-mod barrier;
-mod change;
+mod adapter;
+mod codec;
 pub mod control;
-mod divergence;
-mod election;
-mod frame;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 #[cfg(test)]
 mod golden_tests;
 mod group;
-mod groups;
-mod inbound;
-mod lanes;
-mod lease;
-mod liveness;
-mod log_page;
-mod log_store;
-mod network;
-mod opening;
-mod pause;
+mod multi_raft;
 pub mod placement;
-mod progress;
-mod proposal;
-mod record;
-mod recovery;
 pub mod repair;
 mod router;
-mod runtime;
-mod shared;
-mod solo;
-mod state_machine;
-#[cfg(test)]
-mod suite;
-mod turns;
 mod types;
-mod voting;
-mod wal;
-mod watch;
-mod wire;
 
-pub use change::{GroupStatus, MembershipError};
-pub use groups::{Groups, GroupsError, Options, Setup};
-pub use log_page::{LogContent, LogItem};
-pub use network::{NoPeers, Transport, TransportError};
+pub use adapter::{
+    network::{NoPeers, Transport, TransportError},
+    runtime::{Runtime, Simulation, simulate},
+};
+pub use group::{
+    membership::{GroupStatus, MembershipError},
+    shared::Sink,
+};
+pub use multi_raft::{
+    Groups, GroupsError, Options, Setup,
+    log_page::{LogContent, LogItem},
+};
 pub use openraft::AsyncRuntime;
 pub use router::{Route, Router};
-pub use runtime::{Runtime, Simulation, simulate};
-pub use shared::Sink;
 pub use types::{GroupId, METADATA_GROUP, Node};

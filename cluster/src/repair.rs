@@ -10,15 +10,17 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     entry::{Command, Entry},
-    id::{LogId, NodeId, RaftGroupId},
+    model::id::{LogId, NodeId, RaftGroupId},
 };
 use openraft::EntryPayload;
 
 use crate::{
-    record::{decode_entry, decode_vote, encode_entry, encode_log_id, encode_vote},
+    codec::{
+        log_record::{decode_entry, decode_vote, encode_entry, encode_log_id, encode_vote},
+        wire::{decode_stored_membership, encode_stored_membership},
+    },
+    group::voting::VotingState,
     types::{LeaderId, Membership, RaftEntry, RaftLogId, StoredMembership, Vote, to_core, to_raft},
-    voting::VotingState,
-    wire::{decode_stored_membership, encode_stored_membership},
 };
 
 /// The pseudo-group whose vote holds the node record (`control/node_record.rs`).

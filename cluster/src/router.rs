@@ -6,7 +6,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use jindou_core::id::{NodeId, RaftGroupId, ShardId};
+use jindou_core::model::id::{NodeId, RaftGroupId, ShardId};
 
 use crate::types::{GroupId, METADATA_GROUP};
 

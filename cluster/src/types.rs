@@ -3,12 +3,12 @@
 use std::fmt;
 
 use bytes::Bytes;
-use jindou_core::id::{LogId, RaftGroupId};
+use jindou_core::model::id::{LogId, RaftGroupId};
 pub use jindou_core::shard::METADATA_GROUP;
 use openraft::{EntryPayload, RaftTypeConfig, impls::leader_id_adv};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::{Runtime, proposal::WriteResponder};
+use crate::{Runtime, adapter::proposal::WriteResponder};
 
 /// A group's number in the log store and on links: 0 is the metadata group, and `RaftGroupId` n is
 /// n + 1.
@@ -92,8 +92,8 @@ pub(crate) type Membership = openraft::Membership<u64, Node>;
 pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, u64, Node>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, u64, Node>;
 pub(crate) type Snapshot =
-    openraft::Snapshot<LeaderId, u64, Node, crate::state_machine::SnapshotData>;
-pub(crate) type Raft = openraft::Raft<TypeConfig, crate::state_machine::StateMachine>;
+    openraft::Snapshot<LeaderId, u64, Node, crate::adapter::state_machine::SnapshotData>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, crate::adapter::state_machine::StateMachine>;
 
 impl RaftTypeConfig for TypeConfig {
     type D = EntryBytes;

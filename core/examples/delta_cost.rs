@@ -16,18 +16,20 @@
 use std::{sync::Arc, time::Instant};
 
 use jindou_core::{
-    channel_info::ChannelInfo,
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, Port},
-    id::{ChannelId, ConnId, LogId, RaftGroupId, ShardId},
-    request::{Reply, Request, RequestToken, Target},
-    row::{ChannelRows, RaftGroupRows, Read, Rows, UserRows},
-    settings::Settings,
-    shard::Shard,
-    stream::{EventAction, StreamEvent, StreamKey},
-    wire::{
+    model::{
+        channel_info::ChannelInfo,
+        id::{ChannelId, ConnId, LogId, RaftGroupId, ShardId},
+        row::{ChannelRows, RaftGroupRows, Read, Rows, UserRows},
+        stream::{EventAction, StreamEvent, StreamKey},
+    },
+    protocol::{
         crypto::ClientKey,
         frame::{Connect, Frame, encode},
     },
+    request::{Reply, Request, RequestToken, Target},
+    settings::Settings,
+    shard::Shard,
 };
 
 const STREAMS: usize = 64;

@@ -5,16 +5,15 @@
 #![expect(clippy::unwrap_used, reason = "benchmark")]
 #![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "benchmarks need a clock")]
 
-use std::hint::black_box;
-use std::time::Instant;
+use std::{hint::black_box, time::Instant};
 
-use jindou_core::wire::crypto::{Cipher, ClientKey, SealBatch, ServerKey, VerifyBatch};
-use jindou_core::wire::frame::{
-    Flags, Frame, RecvHead, Send, decode, encode, encode_recv, encode_unsealed_recv,
+use jindou_core::protocol::{
+    crypto::{Cipher, ClientKey, SealBatch, ServerKey, VerifyBatch},
+    frame::{Flags, Frame, RecvHead, Send, decode, encode, encode_recv, encode_unsealed_recv},
+    inbound::{Inbound, Transport},
+    jsonrpc,
+    outbound::Framing,
 };
-use jindou_core::wire::inbound::{Inbound, Transport};
-use jindou_core::wire::jsonrpc;
-use jindou_core::wire::outbound::Framing;
 
 const ROUNDS: u32 = 100_000;
 

@@ -15,14 +15,16 @@ use std::{sync::Arc, time::Instant};
 
 use jindou_core::{
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, Port},
-    id::{ConnId, LogId, RaftGroupId, ShardId},
-    row::{ChannelRows, RaftGroupRows, Read, Rows, Summary, UserRows},
-    settings::Settings,
-    shard::Shard,
-    wire::{
+    model::{
+        id::{ConnId, LogId, RaftGroupId, ShardId},
+        row::{ChannelRows, RaftGroupRows, Read, Rows, Summary, UserRows},
+    },
+    protocol::{
         crypto::{Cipher, ClientKey},
         frame::{self, Connect, Flags, Frame, Recvack, Send, encode},
     },
+    settings::Settings,
+    shard::Shard,
 };
 
 const PAIRS: usize = 50;

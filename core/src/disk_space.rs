@@ -4,8 +4,10 @@
 //! definite (G5).
 
 use crate::{
-    channel_info::{List, ListChange},
-    message::flag,
+    model::{
+        channel_info::{List, ListChange},
+        message::flag,
+    },
     request::Request,
 };
 

@@ -14,14 +14,16 @@ use bytes::Bytes;
 
 use crate::{
     disk_space::DiskStatus,
-    envelope::Envelope,
-    hook::{ModerationRequest, Verdict},
-    id::{ConnId, LogId, Name, NodeId, RaftGroupId, ShardId},
-    notice::Dispatch,
+    model::{
+        hook::{ModerationRequest, Verdict},
+        id::{ConnId, LogId, Name, NodeId, RaftGroupId, ShardId},
+        jwt::{TokenCheck, TokenError, TokenGrant},
+        row::{Persist, RaftGroupRows, Read, Rows},
+        trace::TraceRecord,
+        webhook_event::Dispatch,
+    },
+    peer::envelope::Envelope,
     request::{Reply, Request, RequestToken, Target},
-    row::{Persist, RaftGroupRows, Read, Rows},
-    token::{TokenCheck, TokenError, TokenGrant},
-    trace::TraceRecord,
 };
 
 /// More terms than elections can have used since a disk was copied or a leader replaced. A node
@@ -213,7 +215,7 @@ pub enum Event {
     /// Moderation of client sends was enabled or disabled.
     Hooks { enabled: bool },
     /// Message events wanted by consumers other than the webhook endpoint: bits of
-    /// [`crate::notice::webhook_flag`].
+    /// [`crate::model::webhook_event::webhook_flag`].
     Subscriptions { webhook_flags: u8 },
     /// The result of [`Effect::Moderate`].
     Moderated {
@@ -346,7 +348,7 @@ impl Outbox {
 
     /// The accounted size of a [`Persist`] in bytes, shared by the core and the driver.
     pub fn persist_size(persist: &Persist) -> usize {
-        persist.rows.iter().map(crate::row::Row::size).sum::<usize>() + 64
+        persist.rows.iter().map(crate::model::row::Row::size).sum::<usize>() + 64
     }
 }
 

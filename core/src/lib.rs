@@ -11,36 +11,15 @@
 //!   committed entries, rows                        rows to persist, replies
 //! ```
 
-pub mod budget;
-pub mod channel_info;
-pub mod code;
 pub mod disk_space;
-pub mod durations;
 pub mod effect;
 pub mod entry;
-pub mod envelope;
-pub mod forwarded;
-pub mod go_json;
-pub mod home;
-pub mod hook;
-pub mod id;
-pub mod import;
-pub mod link;
-pub mod map;
-pub mod members;
-pub mod message;
-pub mod networks;
-pub mod notice;
-pub mod position;
-mod prefetch;
-pub mod refusals;
+pub mod memory_budget;
+pub mod model;
+pub mod peer;
+pub mod protocol;
 pub mod request;
-pub mod row;
-pub mod scan;
-pub mod secret;
 pub mod settings;
 pub mod shard;
-pub mod stream;
-pub mod token;
-pub mod trace;
-pub mod wire;
+pub mod shard_affinity;
+pub mod util;

@@ -1,14 +1,16 @@
 //! The settings that the core uses. They are fixed for the life of the process.
 
 use crate::{
-    budget::Budget,
-    channel_info::kind,
     entry::DedupeWindow,
-    hook::ChannelTypeSet,
-    id::{Name, NodeId},
-    networks::CidrSet,
-    notice::webhook_flag,
-    token,
+    memory_budget::Budget,
+    model::{
+        channel_info::kind,
+        hook::ChannelTypeSet,
+        id::{Name, NodeId},
+        jwt,
+        webhook_event::webhook_flag,
+    },
+    protocol::cidr::CidrSet,
 };
 
 /// A shard's settings. Times are in milliseconds and sizes in bytes.
@@ -97,7 +99,7 @@ pub struct Settings {
     pub uid_size_max: usize,
     /// The maximum length of a channel ID as sent by a client.
     pub channel_id_size_max: usize,
-    /// The enabled message webhooks: bits of [`crate::notice::webhook_flag`].
+    /// The enabled message webhooks: bits of [`crate::model::webhook_event::webhook_flag`].
     pub webhook_flags: u8,
     /// Enables the online status webhook.
     pub status_webhook_on: bool,
@@ -127,7 +129,7 @@ impl Settings {
     pub(crate) fn should_verify_jwt(&self, uid: &str, token: &str) -> bool {
         self.jwt_on
             && self.token_auth
-            && token::is_jwt(token)
+            && jwt::is_jwt(token)
             && uid != &*self.manager_uid
             && !self.is_visitor(uid)
     }

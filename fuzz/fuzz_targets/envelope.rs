@@ -2,7 +2,7 @@
 //! envelopes must round-trip.
 #![no_main]
 
-use jindou_core::link;
+use jindou_core::peer::link;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

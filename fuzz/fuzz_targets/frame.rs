@@ -1,7 +1,7 @@
 //! Fuzzes client frame decoding. Decoded frames must round-trip.
 #![no_main]
 
-use jindou_core::wire::frame::{Frame, decode, encode, setting, size};
+use jindou_core::protocol::frame::{Frame, decode, encode, setting, size};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -1,7 +1,7 @@
 //! Fuzzes a TCP connection's input under varying fragmentation.
 #![no_main]
 
-use jindou_core::wire::inbound::{Inbound, Transport};
+use jindou_core::protocol::inbound::{Inbound, Transport};
 use libfuzzer_sys::fuzz_target;
 
 mod pieces;

@@ -2,7 +2,7 @@
 //! upgrade.
 #![no_main]
 
-use jindou_core::wire::inbound::{Inbound, Transport};
+use jindou_core::protocol::inbound::{Inbound, Transport};
 use libfuzzer_sys::fuzz_target;
 
 mod pieces;

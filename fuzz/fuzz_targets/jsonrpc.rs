@@ -1,7 +1,7 @@
 //! Fuzzes the JSON-RPC scanner and decoders.
 #![no_main]
 
-use jindou_core::wire::jsonrpc::{Scan, Scanner, decode, decode_reply, encode_error};
+use jindou_core::protocol::jsonrpc::{Scan, Scanner, decode, decode_reply, encode_error};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

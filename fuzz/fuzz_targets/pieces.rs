@@ -1,6 +1,6 @@
 //! Shared by the connection targets: checks that fragmentation does not affect decoding.
 
-use jindou_core::wire::inbound::Inbound;
+use jindou_core::protocol::inbound::Inbound;
 
 /// Feeds `bytes` in chunks. Returns the formatted packets and error, and the response bytes.
 fn transcript(mut inbound: Inbound, bytes: &[u8], piece: usize) -> (Vec<String>, Vec<u8>) {

@@ -3,7 +3,7 @@
 
 use std::io::{self, Cursor, Read, Write};
 
-use jindou_core::wire::websocket::{Reader, Role, Step};
+use jindou_core::protocol::websocket::{Reader, Role, Step};
 use libfuzzer_sys::fuzz_target;
 use tungstenite::{Message, WebSocket};
 

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_core::networks::{CidrSet, client_prefix};
+use jindou_core::protocol::cidr::{CidrSet, client_prefix};
 
 /// Minimum interval between warnings about the same limit.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);

@@ -19,40 +19,21 @@
 //! - The crate runs on io_uring or epoll; [`probe`] selects the driver.
 
 mod admission;
-mod client_tls;
-mod conn;
-mod conns;
+mod client;
 mod counters;
-mod driver;
-mod handle;
-mod homes;
 mod http;
 pub mod link;
 mod listener;
 mod mesh;
-mod notify;
-mod period;
-mod pin;
-mod pool;
-mod probe;
-mod read_quota;
-mod readiness;
-mod ring;
-mod rt;
-mod server_key;
+mod runtime;
 mod settings;
-mod shard_thread;
-mod stop;
 mod sys;
-mod wake;
+mod tls;
 
 pub use crate::{
     admission::{Admission, FdLimit, PerAddressLimit},
-    client_tls::ClientTls,
+    client::shard_affinity::ShardAffinity,
     counters::{Counter, Counters, TurnDurations},
-    driver::{Driver, Machine},
-    handle::{Clock, DrainGuard, Handle},
-    homes::ShardAffinity,
     http::{HttpBody, HttpRequest, HttpResponse, HttpService, HttpSettings, LocalBoxFuture},
     link::{
         ClusterSecret, Gatekeeper, HelloInfo, Identity, LinkError, LinkInbound, LinkRejection,
@@ -61,15 +42,20 @@ pub use crate::{
     },
     listener::{bind, raise_open_files},
     mesh::MeshSettings,
-    period::aligned_delay_ms,
-    pin::{
-        allowed_cpus, make_background_thread, shard_count_default, use_short_time_slices,
-        uses_all_cpus,
+    runtime::{
+        cpu_affinity::{
+            allowed_cpus, make_background_thread, shard_count_default, use_short_time_slices,
+            uses_all_cpus,
+        },
+        driver::{Driver, Machine},
+        handle::{Clock, DrainGuard, Handle},
+        probe::{DriverChoice, DriverKind, Probe, ProbeError, probe},
+        shard_thread::{ShardContext, ShardError, Shards, ShardsSettings, start},
+        shutdown::Stop,
+        timer_alignment::aligned_delay_ms,
+        uring_size::UringSize,
+        wake::ShardWaker,
     },
-    probe::{DriverChoice, DriverKind, Probe, ProbeError, probe},
-    ring::UringSize,
     settings::NetSettings,
-    shard_thread::{ShardContext, ShardError, Shards, ShardsSettings, start},
-    stop::Stop,
-    wake::ShardWaker,
+    tls::client::ClientTls,
 };

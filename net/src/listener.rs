@@ -14,14 +14,10 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::{
     admission::{Admission, Permit},
-    client_tls::ClientTls,
-    conn::Reader,
-    conns::ConnTls,
-    handle::Handle,
-    homes::ShardAffinity,
-    probe::DriverKind,
-    rt,
+    client::{shard_affinity::ShardAffinity, socket_io::Reader, table::ConnTls},
+    runtime::{handle::Handle, probe::DriverKind, rt},
     sys::{self, Direction},
+    tls::client::ClientTls,
 };
 
 /// Timeout and retry interval of [`bind`] for an address in use.

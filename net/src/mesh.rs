@@ -8,10 +8,10 @@
 
 use std::collections::VecDeque;
 
-use jindou_core::{envelope::Envelope, id::ShardId};
+use jindou_core::{model::id::ShardId, peer::envelope::Envelope};
 use rtrb::{Consumer, Producer, RingBuffer};
 
-use crate::wake::ShardWaker;
+use crate::runtime::wake::ShardWaker;
 
 /// Minimum ring capacity. With more than 250 shards it makes the rings exceed
 /// [`MeshSettings::size_max`].
@@ -210,7 +210,7 @@ mod tests {
 
     use std::sync::Arc;
 
-    use jindou_core::id::{ConnId, NodeId, SessionAddr};
+    use jindou_core::model::id::{ConnId, NodeId, SessionAddr};
 
     use super::*;
     use crate::counters::Counters;

@@ -1,8 +1,8 @@
 //! Per-shard I/O limits and timeouts, fixed for the life of the process.
 
-use jindou_core::budget::Budget;
+use jindou_core::memory_budget::Budget;
 
-use crate::{mesh::MeshSettings, ring::UringSize};
+use crate::{mesh::MeshSettings, runtime::uring_size::UringSize};
 
 /// Sizes in bytes, times in milliseconds. The defaults are safe for 2 cores and 4 GB.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ pub struct NetSettings {
     pub drain_ms: u64,
     /// Idle time after which a drain is complete.
     pub quiet_ms: u64,
-    /// The shard's ring on io_uring, from [`crate::probe`].
+    /// The shard's ring on io_uring, from [`crate::runtime::probe`].
     pub ring: UringSize,
     /// The rings between shards.
     pub mesh: MeshSettings,

@@ -23,8 +23,8 @@ use common::{
 };
 use jindou_core::{
     effect::{Effect, Event, Inbox, Now, Outbox, StepOutcome},
-    envelope::Envelope,
-    id::{ConnId, NodeId, SessionAddr, ShardId},
+    model::id::{ConnId, NodeId, SessionAddr, ShardId},
+    peer::envelope::Envelope,
     request::{Reply, Request, Target},
 };
 use jindou_net::{Driver, Handle, Machine, NetSettings, ShardContext, ShardsSettings, start};

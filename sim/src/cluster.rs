@@ -13,25 +13,25 @@ use jindou_cluster::{METADATA_GROUP, control::metadata::Metadata, placement};
 use jindou_core::{
     effect::Event,
     entry::FORMAT,
-    id::{NodeId, RaftGroupId, ShardAddr},
-    notice::webhook_flag,
+    model::{
+        id::{NodeId, RaftGroupId, ShardAddr},
+        webhook_event::webhook_flag,
+    },
     request::{Reply, Request, ShardMetrics, Target},
     settings::Settings,
 };
 use serde_json::Value;
 
 use crate::{
-    case::{Case, Startup},
-    disk::Disk,
-    limits::Limits,
-    link::Network,
-    node::{Process, ProcessConfig},
-    planted::InjectedBug,
+    injected_bugs::InjectedBug,
+    link::{Network, fabric::Fabric},
+    node::{Process, ProcessConfig, disk::Disk, limits::Limits, shard::ShardThread},
+    runner::{
+        case::{Case, Startup},
+        trace::Trace,
+    },
     runtime::{Clock, Executor, Notify, SimRng, WORLD, sleep, spawn},
-    shard::ShardThread,
-    story::Trace,
     webhook::WebhookReceiver,
-    wires::Fabric,
     workload::WorkloadFeature,
 };
 

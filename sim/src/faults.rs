@@ -2,13 +2,13 @@
 
 use std::{rc::Rc, time::Duration};
 
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
 use crate::{
-    disk::DiskProfile,
     history::Kind,
+    link::fabric::NetworkPath,
+    node::disk::DiskProfile,
     runtime::{Executor, SimRng, sleep},
-    wires::NetworkPath,
     workload::World,
 };
 

@@ -23,31 +23,22 @@
     reason = "a panic ends the run and is reported as a violation"
 )]
 
-pub mod case;
 pub mod client;
 pub mod cluster;
-pub mod control;
-pub mod disk;
 pub mod faults;
-pub mod front;
-pub mod limits;
+pub mod injected_bugs;
 pub mod link;
 pub mod node;
-pub mod planted;
-pub mod run;
+pub mod runner;
 pub mod runtime;
-pub mod shard;
-pub mod shrink;
-pub mod socket;
-pub mod story;
-pub mod sweep;
 pub mod webhook;
-pub mod wires;
 pub mod workload;
 
-pub use case::Case;
 pub use jindou_history as history;
-pub use run::{Outcome, run_case};
-pub use shrink::shrink;
-pub use story::TraceLevel;
-pub use sweep::{first_to_find, sweep};
+pub use runner::{
+    case::Case,
+    run::{Outcome, run_case},
+    shrink::shrink,
+    sweep::{first_to_find, sweep},
+    trace::TraceLevel,
+};

@@ -12,8 +12,8 @@ use std::{
 };
 
 use jindou_sim::{
-    Case, Outcome, TraceLevel, first_to_find, planted::InjectedBug, run_case, shrink,
-    story::capture_logs, sweep,
+    Case, Outcome, TraceLevel, first_to_find, injected_bugs::InjectedBug, run_case,
+    runner::trace::capture_logs, shrink, sweep,
 };
 
 #[global_allocator]

@@ -5,9 +5,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use jindou_core::{
+use jindou_core::model::{
     id::RaftGroupId,
-    notice::{Dispatch, WebhookEvent},
+    webhook_event::{Dispatch, WebhookEvent},
 };
 
 use crate::{

@@ -5,14 +5,13 @@
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 use jindou_cluster::control::{Control, message::ControlResponse};
-use jindou_core::id::{NodeId, RaftGroupId};
+use jindou_core::model::id::{NodeId, RaftGroupId};
 use jindou_sim::{
     Case, TraceLevel,
-    case::Startup,
     cluster::Cluster,
-    planted::InjectedBug,
+    injected_bugs::InjectedBug,
+    runner::{case::Startup, trace::Trace},
     runtime::{Executor, SimRng, sleep, timeout},
-    story::Trace,
     workload::{WorkloadPlan, World},
 };
 

@@ -11,12 +11,14 @@ use bytes::Bytes;
 use jindou_cluster::{GroupId, Node, Transport};
 use jindou_core::{
     effect::{PeerState, RemoteTarget},
-    id::{NodeId, RaftGroupId, ShardId},
+    model::id::{NodeId, RaftGroupId, ShardId},
 };
 use jindou_sim::{
-    link::{Capacity, Handling, Inbound, Links, Network, Responder},
+    link::{
+        Capacity, Handling, Inbound, Links, Network, Responder,
+        fabric::{Fabric, NetworkPath},
+    },
     runtime::{Clock, Executor, ProcessId, SimRng, WORLD, sleep, spawn},
-    wires::{Fabric, NetworkPath},
 };
 
 use self::contract::Pair as _;

@@ -98,7 +98,7 @@ impl Key {
 
     /// Describes the allowed values, if restricted.
     pub(super) fn bounds(&self) -> Option<String> {
-        use super::value::{format_duration, format_size};
+        use super::parsing::value::{format_duration, format_size};
         match self.kind {
             Kind::Choice(words) => Some(words.join(", ")),
             Kind::Int(min, max) if max == i64::MAX => Some(format!("{min} or more")),
@@ -435,7 +435,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::config::value;
+    use crate::config::parsing::value;
 
     #[test]
     fn names_and_variables_are_unique() {

@@ -1,7 +1,9 @@
 //! Machine properties, read once so that resolving the configuration needs no I/O.
 
-use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    path::PathBuf,
+};
 
 /// Properties of the machine and process.
 #[derive(Clone, Debug, Default)]

@@ -15,52 +15,43 @@
 //! # Ok::<(), jindou::config::ConfigError>(())
 //! ```
 
-mod address;
-mod client_jwt;
-mod cluster;
-mod doors;
-pub mod events;
-mod hooks;
 mod keys;
-mod limits;
-mod listen;
 mod machine;
 mod memory_limit;
-mod parts;
-mod plugins;
-mod reader;
+mod parsing;
+mod render;
 mod secret;
-mod show;
-mod spelling;
-mod tree;
-mod users;
-mod value;
+pub mod sections;
+mod security;
 mod warning;
-mod written;
 
-use std::collections::BTreeMap;
-use std::io;
-use std::path::PathBuf;
-
-pub use client_jwt::{ClaimNames, ClientJwt, KeySource};
-pub use cluster::{Cluster, Member, Role, TlsFiles};
-pub use hooks::Hooks;
-pub use limits::{Batching, Dedupe, Driver, Limits, Pinning, Runtime, Storage};
-pub use listen::{AdvertisedAddrs, Certificate, Listen, ListenAddr, Tls};
-pub use machine::Machine;
-pub use parts::{
-    Admission, Integrations, Level, LogFormat, Logging, ManagerJwt, Messaging, Metrics, Mode,
+use crate::config::{
+    parsing::{file_format, reader},
+    sections::{cluster, manager_users},
 };
-pub use plugins::Plugins;
+use std::{collections::BTreeMap, io, path::PathBuf};
+
+pub use machine::Machine;
+pub use parsing::raw_config::RawConfig;
+pub use render::example;
 pub use secret::{Secret, redact_url};
-pub use show::example;
-pub use users::ManagerUser;
+pub use sections::{
+    client_jwt::{ClaimNames, ClientJwt, KeySource},
+    cluster::{Cluster, Member, Role, TlsFiles},
+    general::{
+        Admission, Integrations, Level, LogFormat, Logging, ManagerJwt, Messaging, Metrics, Mode,
+    },
+    hooks::Hooks,
+    limits::{Batching, Dedupe, Driver, Limits, Pinning, Runtime, Storage},
+    listen::{AdvertisedAddrs, Certificate, Listen, ListenAddr, Tls},
+    manager_users::ManagerUser,
+    plugins::Plugins,
+};
 pub use warning::{ConfigWarning, Origin};
-pub use written::RawConfig;
 
-use jindou_core::id::fnv1a_64;
+use jindou_core::model::id::fnv1a_64;
 
-use reader::{EffectiveValue, Reader};
+use parsing::reader::{EffectiveValue, Reader};
 
 /// A configuration error that prevents startup.
 #[derive(Debug, thiserror::Error)]
@@ -257,7 +248,7 @@ pub fn load(sources: &Sources) -> Result<Config, ConfigError> {
     });
     let file = match path.as_deref() {
         None => None,
-        Some(path) => match tree::read(path) {
+        Some(path) => match file_format::read(path) {
             Ok(pairs) => Some((path, pairs)),
             Err(error) => {
                 let missing = error.missing_file().filter(|_| sources.ignore_missing);
@@ -303,7 +294,7 @@ impl Config {
         let listen = Listen::read(r)?;
         let route = AdvertisedAddrs::read(r, &listen, machine);
         let admission = Admission::read(r);
-        let manager_users = users::read(r, &admission.manager_uid)?;
+        let manager_users = manager_users::read(r, &admission.manager_uid)?;
         let cluster = Cluster::read(r)?;
         cluster::record_members(r, &cluster.init_nodes);
         let logging = Logging::read(r, mode, &root_dir);
@@ -356,11 +347,11 @@ impl Config {
     /// Renders the effective settings as YAML, with the source of each non-default value. Secrets
     /// are redacted.
     pub fn to_yaml(&self) -> String {
-        show::effective(&self.effective)
+        render::effective(&self.effective)
     }
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod input_tests;
 #[cfg(test)]
-mod tests_as_written;
+pub(crate) mod tests;

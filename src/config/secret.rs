@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use jindou_core::secret::constant_time_eq;
+use jindou_core::util::secret::constant_time_eq;
 
 /// A token, key or password. `Debug` and `Display` print `***`, and comparison takes constant time.
 #[derive(Clone)]

@@ -2,10 +2,7 @@
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
-use std::ffi::OsString;
-use std::net::Ipv4Addr;
-use std::path::Path;
-use std::time::Duration;
+use std::{ffi::OsString, net::Ipv4Addr, path::Path, time::Duration};
 
 use jindou_api::Permission;
 
@@ -23,7 +20,7 @@ fn machine() -> Machine {
 }
 
 fn raw_config(file: &str, env: &[(&str, &str)]) -> RawConfig {
-    let pairs = tree::yaml(file).unwrap();
+    let pairs = file_format::yaml(file).unwrap();
     let env = env.iter().map(|(n, t)| (OsString::from(n), OsString::from(t)));
     RawConfig::merge(Some((Path::new("wk.yaml"), pairs)), env, None)
 }
@@ -471,7 +468,7 @@ fn output_redacts_secrets_and_shows_sources() {
     ] {
         assert!(shown.lines().any(|l| l == line), "{line} is not in\n{shown}");
     }
-    assert!(tree::yaml(&shown).is_ok());
+    assert!(file_format::yaml(&shown).is_ok());
 }
 
 #[test]
@@ -562,7 +559,7 @@ fn example_file_matches_key_table() {
 #[test]
 fn example_file_shows_defaults() {
     let example = example();
-    assert_eq!(tree::yaml(&example), Ok(Vec::new()), "a copy of the example sets nothing");
+    assert_eq!(file_format::yaml(&example), Ok(Vec::new()), "a copy of the example sets nothing");
     let uncommented: String = example
         .lines()
         .map(|line| {

@@ -1,7 +1,6 @@
 //! Configuration warnings: no configured value is ignored silently (G20).
 
-use std::fmt;
-use std::path::PathBuf;
+use std::{fmt, path::PathBuf};
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use jindou_net::{ClientTls, PemFile};
 use crate::config::Certificate;
 
 /// Interval between checks for changed files.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The display names and contents of the PEM files.
 struct PemPair {
@@ -86,9 +86,9 @@ fn replace(files: &Certificate, tls: &ClientTls) -> anyhow::Result<()> {
 }
 
 /// Inode, size and modification time, for detecting changes; `None`: the file is missing.
-pub(super) type FileStamp = Option<(u64, u64, Option<SystemTime>)>;
+pub(crate) type FileStamp = Option<(u64, u64, Option<SystemTime>)>;
 
-pub(super) fn stamp(path: &Path) -> FileStamp {
+pub(crate) fn stamp(path: &Path) -> FileStamp {
     let meta = fs::metadata(path).ok()?;
     Some((meta.ino(), meta.len(), meta.modified().ok()))
 }

@@ -4,7 +4,7 @@ use std::{
     fs::File, io, os::unix::fs::FileExt as _, path::Path, sync::Arc, thread, time::Duration,
 };
 
-use jindou_storage::stall::{self, InFlight};
+use jindou_storage::disk::stall::{self, InFlight};
 
 use super::health::NodeHealth;
 

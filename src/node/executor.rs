@@ -6,12 +6,16 @@ use std::sync::{Arc, OnceLock};
 use jindou_cluster::{Groups, Router, control::ControlShared};
 use jindou_core::{
     effect::{Effect, Event, Executor, ReadId, RemoteTarget},
-    envelope::{Envelope, ShardResponse},
-    id::{NodeId, RaftGroupId, ShardId},
-    link,
+    model::{
+        id::{NodeId, RaftGroupId, ShardId},
+        row::Rows,
+        trace::TraceRecord,
+    },
+    peer::{
+        envelope::{Envelope, ShardResponse},
+        link,
+    },
     request::{Failure, Reply},
-    row::Rows,
-    trace::TraceRecord,
 };
 use jindou_net::{
     Handle,
@@ -19,11 +23,11 @@ use jindou_net::{
 };
 use jindou_storage::{Completion, CompletionSender, Outcome, StateStorage, StorageError};
 
-use super::{
-    RunningShards, cluster::Mailboxes, datasource::Datasource, health::NodeHealth, hooks::Hooks,
-    jwt::JwtService, webhook::Webhooks,
+use super::{RunningShards, cluster::Mailboxes, health::NodeHealth};
+use crate::{
+    integrations::{datasource::Datasource, hooks::Hooks, jwt::JwtService, webhook::Webhooks},
+    logging::TRACE,
 };
-use crate::log::TRACE;
 
 /// Completions handled per turn; the rest wait for the next turn.
 const COMPLETIONS_PER_TURN_MAX: usize = 256;

@@ -12,12 +12,12 @@ use std::{
 
 use jindou_api::{Check, Health, HealthError};
 use jindou_core::{
-    id::{NodeId, RaftGroupId},
+    model::id::{NodeId, RaftGroupId},
     shard::METADATA_GROUP,
 };
 
-use super::{disk_space::DiskSpace, webhook};
-use crate::{plugins, systemd};
+use super::disk_space::DiskSpace;
+use crate::{integrations::webhook, plugins, systemd};
 
 /// How long a Raft group may be leaderless before this node is unhealthy. An election is normal; a
 /// longer gap means that the node is isolated (docs/health.md).
@@ -31,7 +31,7 @@ const NOW: u64 = u64::MAX;
 
 /// The state of this node.
 #[derive(Debug)]
-pub(super) struct NodeHealth {
+pub(crate) struct NodeHealth {
     /// Per Raft group, the metadata group last: [`NOW`], [`NEVER`], or when its leader was lost, in
     /// ms since `origin`.
     raft_groups: Box<[AtomicU64]>,
@@ -65,18 +65,18 @@ pub(super) struct NodeHealth {
     pub(super) disk_space: DiskSpace,
     /// The last count of open files, for kernels that do not report it.
     pub(super) open_files: AtomicU64,
-    pub(super) webhooks: webhook::WebhookCounters,
+    pub(crate) webhooks: webhook::WebhookCounters,
     pub(super) plugins: Arc<plugins::PluginCounters>,
     /// Hook requests that returned no verdict.
     pub(super) hook_failures: Arc<AtomicU64>,
     /// Failed datasource requests.
-    pub(super) datasource_failures: AtomicU64,
+    pub(crate) datasource_failures: AtomicU64,
     pub(super) io_uring: bool,
     pub(super) started_ms: i64,
 }
 
 impl NodeHealth {
-    pub(super) fn new(raft_group_count: u16, io_uring: bool, started_ms: i64) -> Self {
+    pub(crate) fn new(raft_group_count: u16, io_uring: bool, started_ms: i64) -> Self {
         Self {
             raft_groups: (0..=raft_group_count).map(|_| AtomicU64::new(NEVER)).collect(),
             leaders: Mutex::default(),
@@ -256,7 +256,7 @@ impl NodeHealth {
     }
 
     /// Whether the node is shutting down.
-    pub(super) fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use jindou_core::id::ShardId;
+use jindou_core::model::id::ShardId;
 use jindou_net::bind;
 use nix::libc::{EADDRNOTAVAIL, EAFNOSUPPORT};
 

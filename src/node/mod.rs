@@ -1,29 +1,21 @@
 //! Node lifecycle: wires the components from the configuration, runs them and shuts them down.
 
-mod again;
-mod certificate;
+pub(crate) mod certificate;
 mod cluster;
-mod datasource;
 mod disk_space;
 mod disk_watchdog;
 mod executor;
-mod files;
-mod guard;
-mod health;
-mod hooks;
-mod http;
-mod jwt;
-mod large;
+mod fd_budget;
+pub(crate) mod health;
+mod http_api;
 mod listeners;
-mod plugins;
-mod process;
-mod programs;
-mod prometheus;
+pub(crate) mod plugins;
+mod process_metrics;
+mod restart;
 mod settings;
 mod shard;
+mod shutdown_watchdog;
 mod signals;
-mod testers;
-mod webhook;
 
 use std::{
     sync::{Arc, OnceLock},
@@ -33,35 +25,35 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use jindou_cluster::Router;
-use jindou_core::id::{LogId, NodeId, RaftGroupId, ShardId, SlotLayout};
+use jindou_core::model::id::{LogId, NodeId, RaftGroupId, ShardId, SlotLayout};
 use jindou_net::{
     Admission, ClientTls, Counters, DriverKind, NetSettings, PerAddressLimit, Probe, ShardWaker,
     ShardsSettings, Stop, allowed_cpus, probe,
 };
-use jindou_storage::{OnIdle, Storage, StorageError, StorageOptions, dir::DataDir};
+use jindou_storage::{OnIdle, Storage, StorageError, StorageOptions, data_dir::DataDir};
 
-pub use self::{again::Exit, signals::Signals};
 use self::{
-    again::RestartHandle,
     cluster::{ClusterParts, ClusterSettings, Mailboxes},
-    datasource::Datasource,
-    files::FdBudget,
-    guard::{ShutdownCause, ShutdownTimeouts, ShutdownWatchdog},
+    fd_budget::FdBudget,
     health::NodeHealth,
-    hooks::Hooks,
-    jwt::JwtService,
+    http_api::{load_testers::LoadTesters, local_auth::LocalAuth, prometheus::Prometheus},
     listeners::Listeners,
     plugins::Scheduler,
-    programs::LocalAuth,
-    prometheus::Prometheus,
+    restart::RestartHandle,
     shard::{ShardDeps, Synced},
+    shutdown_watchdog::{ShutdownCause, ShutdownTimeouts, ShutdownWatchdog},
     signals::SignalHandlers,
-    testers::LoadTesters,
-    webhook::Webhooks,
 };
-use crate::config::{Config, Role, Tls};
-use crate::log::FOCUS;
-use crate::{memory, systemd, trust};
+pub use self::{restart::Exit, signals::Signals};
+use crate::{
+    allocator,
+    config::{Config, Role, Tls},
+    integrations::{
+        datasource::Datasource, hooks::Hooks, jwt::JwtService, trust_roots, webhook::Webhooks,
+    },
+    logging::FOCUS,
+    systemd,
+};
 
 /// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls
 /// `serving` once all shards accept clients.
@@ -85,7 +77,7 @@ pub fn run(
     jindou_net::use_short_time_slices();
     let file_max = jindou_net::raise_open_files().context("failed to raise the open file limit")?;
     let tls = config.listen.certificate.as_ref().map(certificate::read).transpose()?;
-    let trust_roots = trust::tls(config.integrations.ca_file.as_deref())?;
+    let trust_roots = trust_roots::tls(config.integrations.ca_file.as_deref())?;
     // Bind first, so that a port conflict fails before storage is opened.
     let listeners = Arc::new(Listeners::bind(&config.listen, shard_count)?);
     let api_ports = listeners.api_ports();
@@ -116,7 +108,7 @@ pub fn run(
     let storage = Arc::new(storage);
     let cluster = ClusterParts::new(cluster, &storage, &health, fd_budget.nodes())?;
     disk_watchdog::start(&config.data_dir, health.clone())?;
-    process::start_disk_usage_monitor(config.data_dir.clone(), health.clone())?;
+    process_metrics::start_disk_usage_monitor(config.data_dir.clone(), health.clone())?;
     space_monitor.start()?;
     let webhooks = Webhooks::start(config, &trust_roots, shard_count, &running, &health)?;
     let failures = &health.hook_failures;
@@ -338,7 +330,7 @@ fn open_storage(
         state_sync_interval: config.storage.persist_interval,
         on_fatal: Arc::new(on_fatal),
         on_synced: Arc::new(on_synced),
-        on_idle: OnIdle::new(memory::release_unused),
+        on_idle: OnIdle::new(allocator::release_unused),
     })?;
     Ok(storage)
 }

@@ -7,19 +7,24 @@ use jindou_api::{
     Version,
 };
 use jindou_core::{
-    budget::{Queue, Usage},
     entry::DedupeWindow,
-    home::HomeShards,
-    id::{NodeId, SlotLayout},
-    notice::webhook_flag,
+    memory_budget::{Queue, Usage},
+    model::{
+        id::{NodeId, SlotLayout},
+        webhook_event::webhook_flag,
+    },
     settings::Settings,
+    shard_affinity::HomeShards,
 };
 use jindou_net::{
     DriverChoice, HttpSettings, NetSettings, PerAddressLimit, ShardAffinity, uses_all_cpus,
 };
 
-use super::{guard::ShutdownTimeouts, webhook::Subscriptions};
-use crate::config::{self, Config, Driver, Mode, Pinning};
+use super::shutdown_watchdog::ShutdownTimeouts;
+use crate::{
+    config::{self, Config, Driver, Mode, Pinning},
+    integrations::webhook::Subscriptions,
+};
 
 /// Extra time that a shard waits for a verdict beyond the hook timeouts.
 const HOOK_GRACE_MS: u64 = 250;
@@ -218,7 +223,7 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         samples: Arc::default(),
         queue_limits: queue_limits(config),
         admission_timeouts: Arc::default(),
-        zone: crate::zone::offset,
+        zone: crate::time_zone::offset,
     }
 }
 

@@ -13,7 +13,7 @@ use jindou_api::{Api, ApiSettings};
 use jindou_cluster::{AsyncRuntime as _, Groups, Router, Runtime, Setup, Sink, control::Control};
 use jindou_core::{
     effect::{Event, Inbox, Now, Outbox, Port, StepOutcome},
-    id::{LogId, RaftGroupId, ShardId},
+    model::id::{LogId, RaftGroupId, ShardId},
     settings::Settings,
     shard::{METADATA_GROUP, Shard},
 };
@@ -25,25 +25,24 @@ use jindou_storage::{Storage, completions};
 
 use super::{
     RunningShards,
-    again::RestartHandle,
     cluster::{ClusterAdmin, ClusterParts, Inbound, LinkTransport, NodeHost},
-    datasource::Datasource,
     disk_space,
     executor::{NodeExecutor, drain_completions},
-    guard::{ShutdownCause, ShutdownWatchdog},
     health::NodeHealth,
-    hooks::Hooks,
-    http::{HttpListener, NodeShared, Service, ShardNode},
-    jwt::JwtService,
-    large::LargeRequests,
+    http_api::{
+        HttpListener, NodeShared, Service, ShardNode, large_requests::LargeRequests,
+        load_testers::LoadTesters, local_auth::LocalAuth, prometheus::Prometheus,
+    },
     listeners::Listeners,
-    plugins, process,
-    programs::LocalAuth,
-    prometheus::Prometheus,
-    testers::LoadTesters,
-    webhook::Webhooks,
+    plugins, process_metrics,
+    restart::RestartHandle,
+    shutdown_watchdog::{ShutdownCause, ShutdownWatchdog},
 };
-use crate::{log, memory};
+use crate::{
+    allocator,
+    integrations::{datasource::Datasource, hooks::Hooks, jwt::JwtService, webhook::Webhooks},
+    logging,
+};
 
 /// Range of the Raft tick interval, in milliseconds.
 const TICK_MIN_MS: u64 = 5;
@@ -141,7 +140,7 @@ async fn try_run(
     fail: &(impl Fn(&anyhow::Error) + Clone + 'static),
 ) -> anyhow::Result<()> {
     let (handle, id) = (context.handle.clone(), context.shard);
-    let seed = process::seed().context("failed to read random bytes")?;
+    let seed = process_metrics::seed().context("failed to read random bytes")?;
     let core = CoreMachine(Shard::new(id, parts.settings.clone(), seed));
     let waker = handle.waker();
     let (completions, completed) = completions(id, Arc::new(move || waker.wake()));
@@ -198,7 +197,7 @@ async fn try_run(
     parts.datasource.attach(&handle, id.0.into());
     parts.jwt_verifier.iter().for_each(|jwts| jwts.attach(&handle, id.0.into()));
     let driver = Driver::new(context, core, executor)?;
-    let _keeping = memory::enable_thread_cache();
+    let _keeping = allocator::enable_thread_cache();
     spawn_ticker(&handle, &groups, host.clone(), fail.clone());
     let opening = async {
         serve(&handle, id, &parts, (&control, &host), fail)?;
@@ -228,7 +227,7 @@ async fn try_run(
 /// Stops the Raft groups. The driver has exited, so this polls the storage completions that a
 /// pending vote or append still needs.
 async fn close(groups: &Groups, poll_completions: impl Fn() -> bool) {
-    log::mute_openraft();
+    logging::mute_openraft();
     let polling = async {
         loop {
             while poll_completions() {}
@@ -273,7 +272,7 @@ fn spawn_ticker(
             let now_ms = handle.now().mono_ms;
             if now_ms >= released_ms + MEMORY_RELEASE_MS {
                 released_ms = now_ms;
-                memory::release_unused();
+                allocator::release_unused();
             }
             if groups.failed() > 0 {
                 return fail(&anyhow::anyhow!("a Raft group stopped unexpectedly"));
@@ -344,7 +343,7 @@ fn serve(
         handle: handle.clone(),
         admin: admin.clone(),
         shared: shared.clone(),
-        random: RefCell::new(process::Random::new()),
+        random: RefCell::new(process_metrics::Random::new()),
     };
     let api = Rc::new(Api::new(node, parts.api.clone()));
     let large = LargeRequests::new(handle, &api, shared, parts);

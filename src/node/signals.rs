@@ -16,7 +16,7 @@ use signal_hook::{
     iterator, low_level,
 };
 
-use crate::log::{self, FOCUS};
+use crate::logging::{self, FOCUS};
 
 /// The signal handlers of a running node.
 pub(super) struct SignalHandlers {
@@ -76,7 +76,7 @@ impl Signals {
                 }
                 let Some(handlers) = handlers else {
                     tracing::info!(target: FOCUS, signal, "received signal during startup; exiting");
-                    log::flush();
+                    logging::flush();
                     process::exit(0);
                 };
                 tracing::info!(target: FOCUS, signal, "received signal; draining");

@@ -11,17 +11,16 @@
 //! The host is on the message path only if a plugin moderates messages, and it never runs on a
 //! shard thread. Every wait for a plugin has a timeout and a bounded queue.
 
-mod begin;
-mod door;
-mod folder;
-pub mod frame;
-mod link;
-mod mailbox;
-pub mod messages;
+mod connection;
+mod delivery;
+mod directory;
+mod disk_queue;
+mod listener;
 mod output;
-mod post;
-mod program;
+pub mod protocol;
+mod readiness;
 mod registry;
+mod supervisor;
 pub mod upload;
 
 use std::{
@@ -39,16 +38,16 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use self::{
-    folder::PluginDirectory,
-    link::Connection,
-    messages::{PluginInfo, StartResponse},
-    program::{ProcessState, Rejection},
+    connection::Connection,
+    directory::PluginDirectory,
+    protocol::messages::{PluginInfo, StartResponse},
     registry::{Registry, RegistryStore},
+    supervisor::{ProcessState, Rejection},
 };
 pub use self::{
-    link::{ResponseCallback, RpcError},
+    connection::{ResponseCallback, RpcError},
+    delivery::{PluginCounters, PluginDelivery, QueueKind},
     output::Line,
-    post::{PluginCounters, PluginDelivery, QueueKind},
     registry::{PluginRecord, RegistryError},
 };
 
@@ -150,7 +149,7 @@ impl Plugins {
         made.with_context(named)?;
         let dir = fs::canonicalize(&settings.dir).with_context(named)?;
         let settings = Settings { dir: dir.clone(), ..settings };
-        program::kill_orphans(&dir.join("plugindata"));
+        supervisor::kill_orphans(&dir.join("plugindata"));
         let (store, registry) = RegistryStore::open(&dir).with_context(named)?;
         let state = Mutex::new(State { registry, connections: BTreeMap::new() });
         let directory = PluginDirectory::default();
@@ -158,11 +157,11 @@ impl Plugins {
         let plugins =
             Self(Arc::new(Host { settings, handler, directory, store, configuring, state }));
         let (watched, fetched) = (plugins.clone(), plugins.clone());
-        thread::Builder::new().name("plugins".into()).spawn(move || folder::watch(&watched))?;
+        thread::Builder::new().name("plugins".into()).spawn(move || directory::watch(&watched))?;
         if !plugins.0.settings.install.is_empty() {
             thread::Builder::new()
                 .name("plugins-install".into())
-                .spawn(move || folder::install(&fetched.0.settings))?;
+                .spawn(move || directory::install(&fetched.0.settings))?;
         }
         Ok(plugins)
     }
@@ -321,7 +320,7 @@ impl Plugins {
 
     /// Whether this plugin file exists, and is therefore supervised.
     fn is_installed(&self, file: &str) -> bool {
-        folder::is_plugin(file) && self.0.settings.dir.join(file).exists()
+        directory::is_plugin(file) && self.0.settings.dir.join(file).exists()
     }
 
     /// The connection time of a plugin that is ready.

@@ -11,7 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::messages::{ConfigTemplate, PluginInfo};
+use super::protocol::messages::{ConfigTemplate, PluginInfo};
 
 /// The placeholder for a secret. Submitting it leaves the secret unchanged.
 pub(super) const REDACTED: &str = "******";
@@ -210,7 +210,7 @@ impl Setting {
 
 fn fields_of(template: &ConfigTemplate) -> Vec<Setting> {
     let fields = template.fields.iter();
-    let setting = |field: &super::messages::Field| Setting {
+    let setting = |field: &super::protocol::messages::Field| Setting {
         name: field.name.clone(),
         kind: field.kind.clone(),
         label: field.label.clone(),
@@ -224,7 +224,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::plugins::messages::Field;
+    use crate::plugins::protocol::messages::Field;
 
     fn info(no: &str) -> PluginInfo {
         let field = |name: &str, kind: &str| Field {

@@ -17,9 +17,11 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     effect::Outbox,
-    id::{ChannelId, LogId, RaftGroupId, ShardId},
-    message::Message,
-    row::{MessageSelector, Persist, Read, Row, Rows},
+    model::{
+        id::{ChannelId, LogId, RaftGroupId, ShardId},
+        message::Message,
+        row::{MessageSelector, Persist, Read, Row, Rows},
+    },
 };
 use jindou_storage::{Completion, DiskState, Outcome, StateOptions, StateStorage, completions};
 

@@ -25,7 +25,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::{
+use jindou_core::model::{
     id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
     message::Message,
     row::{DedupeRecord, Persist, Row},

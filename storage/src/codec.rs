@@ -1,7 +1,7 @@
 //! Key and value encoding. Integers are big-endian, so byte order matches numeric order. Lengths
 //! inside values are LEB128, at most five bytes.
 
-use jindou_core::id::{ChannelId, Name, RaftGroupId};
+use jindou_core::model::id::{ChannelId, Name, RaftGroupId};
 
 use crate::error::StorageError;
 

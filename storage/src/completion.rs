@@ -7,14 +7,14 @@
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
-use jindou_core::{
+use jindou_core::model::{
     id::{LogId, RaftGroupId, ShardId},
     row::Rows,
 };
 
 use crate::{
     error::StorageError,
-    log::LogState,
+    raft_log::LogState,
     state::{OpenedRaftGroup, SnapshotReader},
 };
 
@@ -55,7 +55,7 @@ pub enum Completion {
         result: Result<Outcome, StorageError>,
     },
     /// The state thread has written this many bytes of the shard's
-    /// [`Persist`](jindou_core::row::Persist) batches (`Outbox::persist_size`).
+    /// [`Persist`](jindou_core::model::row::Persist) batches (`Outbox::persist_size`).
     Persisted { size: usize },
 }
 

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::dir::DirError;
+use crate::data_dir::DirError;
 
 /// Why a request failed. Cheap to clone, because one error may fail many requests.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -4,24 +4,26 @@
 #![expect(clippy::expect_used, reason = "fuzz targets report failures by panicking")]
 
 use bytes::Bytes;
-use jindou_core::id::RaftGroupId;
+use jindou_core::model::id::RaftGroupId;
 
 use crate::{
-    data_files,
-    journal::{
-        self,
-        salvage::{AtGap, Salvaged},
+    disk::{scrub::Progress, sync_marker},
+    fjall_internals::{
+        blob, data_files,
+        journal::{
+            self,
+            salvage::{AtGap, Salvaged},
+        },
+        manifest,
     },
     keyspace::{
-        self, Stored, Table, commit, install, log_carried, log_entry, log_generation, log_meta,
-        lookup, owner,
+        self, Stored, Table, commit,
+        index::{lookup, prefix_filter},
+        legacy_install,
+        raft_log::{log_entry, log_generation, log_meta, log_relocated},
     },
-    log::wal::records,
-    manifest,
-    salvage::blob,
-    scrub::Progress,
-    state::chunk,
-    synced,
+    raft_log::wal::records,
+    state::snapshot::chunk,
 };
 
 /// Decodes a key and value in every row format, and checks that decoded rows round-trip.
@@ -42,14 +44,19 @@ pub fn row(key: &[u8], value: &[u8]) {
         assert_eq!(raft_group_again, raft_group);
         assert_eq!(format!("{again:?}"), format!("{stored:?}"));
     }
-    let _ = (install::parse_key(key), install::decode(value), keyspace::run::decode(key, value));
+    let _ = (
+        legacy_install::parse_key(key),
+        legacy_install::decode(value),
+        keyspace::run::decode(key, value),
+    );
     let _ = (lookup::parse_number(key), lookup::decode(value).map(Iterator::count));
     let _ = lookup::IndexPartition::decode(value);
     let _ = (
-        owner::FilterWord::decode(key, value),
-        Table::ALL.map(|table| owner::prefix_of(table, key)),
+        prefix_filter::FilterWord::decode(key, value),
+        Table::ALL.map(|table| prefix_filter::prefix_of(table, key)),
     );
-    let _ = (log_entry::parse_key(key), log_carried::parse_key(key), log_carried::decode(value));
+    let _ =
+        (log_entry::parse_key(key), log_relocated::parse_key(key), log_relocated::decode(value));
     let _ = (log_meta::parse_key(key), log_meta::decode(value), log_meta::decode_purged(value));
     let _ = (log_generation::decode(value), commit::decode(value), log_meta::decode_wal(value));
 }
@@ -58,7 +65,7 @@ pub fn row(key: &[u8], value: &[u8]) {
 /// blob.
 pub fn file(bytes: &[u8]) {
     let _ = chunk::parse(bytes, RaftGroupId(0), 0);
-    let _ = (manifest::parse(bytes), synced::decode(bytes));
+    let _ = (manifest::parse(bytes), sync_marker::decode(bytes));
     let salt = bytes.first_chunk().map_or(0, |salt| u64::from_be_bytes(*salt));
     let _ = records(&Bytes::copy_from_slice(bytes), salt);
     let _ =
@@ -76,7 +83,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::any_row;
+    use crate::strategies::any_row;
 
     proptest! {
         #[test]

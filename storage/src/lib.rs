@@ -20,7 +20,7 @@
 //!
 //! ```
 //! use std::sync::Arc;
-//! use jindou_core::id::ShardId;
+//! use jindou_core::model::id::ShardId;
 //! use jindou_storage::{Completion, LogStorage, MemoryLog, completions};
 //!
 //! let log: Arc<dyn LogStorage> = Arc::new(MemoryLog::new());
@@ -47,58 +47,46 @@
 //! [`Storage::open`] provides the on-disk implementations. [`MemoryLog`] and [`MemoryState`] serve
 //! tests and the simulator, and pass the same contract tests.
 
-mod alarm;
-mod bad_blocks;
 mod codec;
 mod completion;
-mod data_files;
-mod database;
-pub mod dir;
-mod engine_log;
+pub mod data_dir;
+pub mod disk;
 mod error;
+mod fjall_internals;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod idle;
-mod janitor;
-mod journal;
 mod keyspace;
-pub mod log;
-mod manifest;
 pub mod memory;
-mod merger;
+pub mod raft_log;
 pub mod salvage;
 mod scan;
-mod scrub;
-pub mod stall;
 pub mod state;
 mod storage;
-mod synced;
 #[cfg(test)]
-mod testing;
+mod strategies;
 #[cfg(test)]
 mod tests;
-mod volume;
 
 pub use completion::{
     Completion, CompletionSender, Done, Outcome, Responses, Wake, completions, wait,
 };
+pub use disk::{free_space::Volume, scrub::ScrubStats};
 pub use error::{OpenError, StorageError};
 pub use idle::OnIdle;
-pub use log::{
+pub use memory::{MemoryLog, MemoryState};
+pub use raft_log::{
     DiskLog, LogFull, LogOptions, LogState, LogStorage, OnFatal, WAL_APPEND_SIZE_MAX, Wal,
     WalWrite, entries_size,
 };
-pub use memory::{MemoryLog, MemoryState};
-pub use scrub::ScrubStats;
 pub use state::{DiskState, OnSynced, OpenedRaftGroup, SnapshotReader, StateOptions, StateStorage};
 pub use storage::{EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, Storage, StorageOptions};
-pub use volume::Volume;
 
-/// Size limit of a [`Read::Messages`](jindou_core::row::Read::Messages) response: payload bytes
+/// Size limit of a [`Read::Messages`](jindou_core::model::row::Read::Messages) response: payload bytes
 /// plus 64 per message. The first message may exceed it.
 pub const MESSAGES_SIZE_MAX: usize = 16 << 20;
 
-/// Size limit of the messages in a [`Read::Summaries`](jindou_core::row::Read::Summaries) response.
+/// Size limit of the messages in a [`Read::Summaries`](jindou_core::model::row::Read::Summaries) response.
 /// Later summaries omit messages that do not fit. One request may read all Raft groups at once.
 pub const SUMMARIES_SIZE_MAX: usize = 8 << 20;
 /// Size limit of the streams in one response, which must fit in a link frame.

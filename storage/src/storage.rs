@@ -2,16 +2,18 @@
 
 use std::{fs::File, path::PathBuf, sync::Arc, thread, time::Duration};
 
-use jindou_core::id::{NodeId, SlotLayout};
+use jindou_core::model::id::{NodeId, SlotLayout};
 
 use crate::{
-    dir::{DataDir, sync_dir},
+    data_dir::{DataDir, sync_dir},
+    disk::{
+        scrub::{ScrubStats, Scrubber},
+        sync_marker,
+    },
     error::OpenError,
     idle::OnIdle,
-    log::{DiskLog, LogOptions, LogStorage, OnFatal, Wal},
-    scrub::{ScrubStats, Scrubber},
+    raft_log::{DiskLog, LogOptions, LogStorage, OnFatal, Wal},
     state::{DiskState, OnSynced, StateOptions, StateStorage},
-    synced,
 };
 
 /// The default limit on cached table descriptors.
@@ -58,7 +60,7 @@ impl Storage {
     /// in parallel.
     pub fn open(options: &StorageOptions) -> Result<Self, OpenError> {
         let dir = DataDir::open(&options.path, options.node, options.layout)?;
-        let written_ms = synced::written_ms(&dir.log());
+        let written_ms = sync_marker::written_ms(&dir.log());
         // The log has few tables.
         let open_in_log = options.open_count_max / 9;
         let log_options = LogOptions {

@@ -8,7 +8,7 @@
 use std::{fs, os::unix::fs::FileExt as _, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use jindou_core::{
+use jindou_core::model::{
     channel_info::{ChannelInfo, List},
     id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
     message::Message,
@@ -19,7 +19,7 @@ use jindou_core::{
 use jindou_storage::{
     DiskLog, DiskState, LogOptions, LogState, LogStorage, Outcome, StateOptions, StateStorage,
     Storage, StorageOptions, completions,
-    dir::{DataDir, FORMAT_VERSION},
+    data_dir::{DataDir, FORMAT_VERSION},
     salvage::{RebuildPlan, Salvage},
     wait,
 };

@@ -22,7 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::{
+use jindou_core::model::{
     id::{ChannelId, LogId, RaftGroupId, ShardId},
     message::Message,
     row::{Persist, Read, Row, Rows},
@@ -283,7 +283,7 @@ fn positions(state: &dyn StateStorage, raft_group: RaftGroupId) -> [u64; 4] {
     };
     let read = Read::Summaries {
         uid: "ann".into(),
-        items: vec![jindou_core::row::SummaryQuery {
+        items: vec![jindou_core::model::row::SummaryQuery {
             channel: channel(),
             after: 0,
             count_max: 1,

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::{
+use jindou_core::model::{
     id::{LogId, RaftGroupId, ShardId},
     row::{Persist, Row},
 };

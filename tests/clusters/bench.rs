@@ -4,9 +4,10 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::machines::TestCluster;
-use crate::support::node::Node;
-use crate::support::server_binary;
+use crate::{
+    harness::TestCluster,
+    support::{node::Node, server_binary},
+};
 
 const SHORT: &str = "--before 0s --after 0s --normal 60s --unrelated-pairs 2 --duration 1s";
 

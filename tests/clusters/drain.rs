@@ -1,7 +1,9 @@
 //! Draining a node before it is stopped.
 
-use crate::machines::{AckedMessages, TestCluster};
-use crate::support::{REBALANCE_TIMEOUT, eventually, eventually_within};
+use crate::{
+    harness::{AckedMessages, TestCluster},
+    support::{REBALANCE_TIMEOUT, eventually, eventually_within},
+};
 
 /// Waits until the number of slots that a node leads satisfies the predicate.
 fn await_leads(

@@ -1,8 +1,9 @@
 //! The endpoints, the CLI, the metrics and the manager's API agree about a cluster's health.
 
-use crate::machines::TestCluster;
-use crate::support::node::Node;
-use crate::support::{eventually, http};
+use crate::{
+    harness::TestCluster,
+    support::{eventually, http, node::Node},
+};
 
 fn statuses(node: &Node) -> [u16; 2] {
     ["/health", "/readyz"].map(|path| {

@@ -5,10 +5,13 @@ use std::ops::RangeInclusive;
 
 use serde_json::json;
 
-use crate::support::api::Api;
-use crate::support::client::{Channel, Client, Event, Login, RATE_LIMITED, SUCCESS, Transport};
-use crate::support::node::{Endpoint, Node};
-use crate::support::{TEST_TIMEOUT, eventually};
+use crate::support::{
+    TEST_TIMEOUT,
+    api::Api,
+    client::{Channel, Client, Event, Login, RATE_LIMITED, SUCCESS, Transport},
+    eventually,
+    node::{Endpoint, Node},
+};
 
 const MEMBERS: usize = 400;
 const ONLINE: usize = 45;

@@ -10,16 +10,16 @@
     reason = "tests panic on unexpected results"
 )]
 
+mod address_change;
 mod bench;
+mod bootstrap;
 mod drain;
-mod found;
-mod grow;
+mod harness;
 mod health;
 mod large_group;
-mod lose;
-mod machines;
-mod moves;
+mod node_loss;
 mod restore;
+mod scale_out;
 #[path = "../support/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the targets that share it use different parts")]
 mod support;

@@ -2,8 +2,10 @@
 
 use std::fs;
 
-use crate::machines::{AckedMessages, TestCluster};
-use crate::support::{client::Channel, copy_dir, eventually, node::Node};
+use crate::{
+    harness::{AckedMessages, TestCluster},
+    support::{client::Channel, copy_dir, eventually, node::Node},
+};
 
 fn back_up(node: &Node) {
     copy_dir(&node.data(), &node.dir().join("backup"));

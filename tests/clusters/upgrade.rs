@@ -4,14 +4,18 @@
 //! The nodes start on the current build by default. `JINDOU_FROM` selects an earlier commit or a
 //! binary: `JINDOU_FROM=6365441`, `JINDOU_FROM=/usr/bin/jindou`.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::{
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+};
 
-use crate::large_group::LargeGroup;
-use crate::machines::{AckedMessages, TestCluster};
-use crate::support::server_binary;
+use crate::{
+    harness::{AckedMessages, TestCluster},
+    large_group::LargeGroup,
+    support::server_binary,
+};
 
 /// The channel prefix of each writer. Each uses a different node.
 const WRITERS: [&str; 2] = ["a", "b"];

@@ -1,7 +1,9 @@
 //! `jindou cluster verify` (G16).
 
-use crate::machines::{AckedMessages, TestCluster};
-use crate::support::eventually;
+use crate::{
+    harness::{AckedMessages, TestCluster},
+    support::eventually,
+};
 
 #[test]
 fn replicas_are_consistent_under_load_and_a_dead_one_is_reported() {

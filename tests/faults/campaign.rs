@@ -6,12 +6,16 @@
 //! `JINDOU_KEEP` keeps the history and node logs of passing runs too. Without a duration or a
 //! scenario, nothing runs.
 
-use std::panic;
-use std::time::{Duration, Instant};
+use std::{
+    panic,
+    time::{Duration, Instant},
+};
 
-use crate::play::run_scenario;
-use crate::scenarios::{ALL, named};
-use crate::support::{SeededRng, env_number};
+use crate::{
+    runner::run_scenario,
+    scenarios::{ALL, named},
+    support::{SeededRng, env_number},
+};
 
 /// How long each scenario runs in a campaign.
 const RUN_DURATION: Duration = Duration::from_secs(60);

@@ -1,19 +1,26 @@
 //! A cluster of real nodes, configured as in the deployment guide, and the faults that can be
 //! injected into it.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io;
-use std::sync::{Arc, RwLock};
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    sync::{Arc, RwLock},
+    time::{Duration, Instant},
+};
 
 use nix::sys::signal::Signal;
 
-use crate::net::{Host, Impairment, Network};
-use crate::support::api::Api;
-use crate::support::node::{Endpoint, Node};
-use crate::support::volume::Volume;
-use crate::support::{REBALANCE_TIMEOUT, eventually, eventually_within, shim};
+use crate::{
+    net::{Host, Impairment, Network},
+    support::{
+        REBALANCE_TIMEOUT,
+        api::Api,
+        eventually, eventually_within,
+        node::{Endpoint, Node},
+        shim,
+        volume::Volume,
+    },
+};
 
 /// Timeout for a node to start serving.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,12 +10,12 @@
     reason = "tests panic on unexpected results"
 )]
 
+mod benchmarks;
 mod campaign;
 mod cluster;
-mod figures;
 mod net;
-mod play;
 mod replay;
+mod runner;
 mod scenarios;
 mod short;
 #[path = "../support/mod.rs"]

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use crate::net::Impairment;
-use crate::play::Run;
-use crate::volumes;
-use crate::workload::KEEPALIVE_TIMEOUT;
+use crate::{net::Impairment, runner::Run, volumes, workload::KEEPALIVE_TIMEOUT};
 use jindou_history::Kind;
 
 /// A fault scenario.
@@ -356,7 +353,7 @@ fn grow(run: &mut Run<'_, '_>) {
 fn grow_by_one(run: &mut Run<'_, '_>) {
     let index = run.cluster.count();
     let fault = run.fault(Kind::Join, &[index], true);
-    run.cluster.join(crate::play::ENVIRONMENT);
+    run.cluster.join(crate::runner::ENVIRONMENT);
     let spread = run.cluster.await_balance();
     run.world.healed(fault);
     run.world.record_distribution(spread);

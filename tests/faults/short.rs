@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use crate::play::run_scenario;
-use crate::scenarios::named;
-use crate::support::seed;
+use crate::{runner::run_scenario, scenarios::named, support::seed};
 
 /// Runs one round.
 fn short(name: &'static str) {

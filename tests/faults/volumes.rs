@@ -1,16 +1,18 @@
 //! Scenarios in which a real file system hangs or fills up.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::thread;
-use std::time::Instant;
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+    thread,
+    time::Instant,
+};
 
 use jindou_history::Kind;
 
-use crate::play::Run;
-use crate::support::api::Api;
-use crate::support::client::Channel;
-use crate::support::{eventually, http};
+use crate::{
+    runner::Run,
+    support::{api::Api, client::Channel, eventually, http},
+};
 
 const STALLED: &str = "disk stalled";
 

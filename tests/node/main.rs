@@ -11,48 +11,15 @@
     reason = "tests panic on unexpected results"
 )]
 
-mod backpressure;
-mod browser;
-mod burst;
-mod closed;
-mod command_line;
-mod commands;
-mod conformance;
-mod conversations;
-mod crowd;
-mod disk;
-mod doors;
+mod api;
 mod durability;
-mod fsync;
-mod gateway;
-mod grpc;
-mod homes;
-mod hooks;
-mod hostile;
-mod import;
-mod installing;
-mod jwt;
-mod machine;
-mod many;
-mod order;
-mod package;
-mod pairs;
-mod past;
-mod plugins;
-mod programs;
-mod receiver;
-mod released;
-mod repair;
-mod restart;
-mod routes;
-mod scripts;
-mod sdk;
+mod helpers;
+mod integrations;
+mod operations;
+mod packaging;
+mod protocol;
+mod security;
 mod shim;
-mod streams;
-mod stress;
 #[path = "../support/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the targets that share it use different parts")]
 mod support;
-mod webhooks;
-mod workload;
-mod wss;

@@ -1,17 +1,18 @@
 //! A client for the backend HTTP API.
 
-use std::io;
-use std::time::Duration;
+use std::{io, time::Duration};
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 
 pub use jindou_history::Stored;
 
-use super::client::{Channel, GROUP};
-use super::http::{self, Reply};
-use super::{TEST_TIMEOUT, eventually};
+use super::{
+    TEST_TIMEOUT,
+    client::{Channel, GROUP},
+    eventually,
+    http::{self, Reply},
+};
 
 /// The page size for history requests.
 const PAGE: usize = 5000;

@@ -1,9 +1,11 @@
 //! Debian packages that tests need.
 
-use std::process::Command;
-use std::sync::{Mutex, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    process::Command,
+    sync::{Mutex, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
 
 /// How long a fresh machine's automatic updates may hold apt's locks.
 const APT_LOCK_TIMEOUT: Duration = Duration::from_secs(600);

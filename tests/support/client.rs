@@ -1,24 +1,31 @@
 //! A blocking chat client for the binary protocol and JSON-RPC, over TCP or WebSocket. A background
 //! thread reads, acknowledges and queues events in order.
 
-use std::collections::VecDeque;
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    collections::VecDeque,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+        mpsc::{self, Receiver, RecvTimeoutError},
+    },
+    thread,
+    time::{Duration, Instant, SystemTime},
+};
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use jindou_core::wire::crypto::{Cipher, ClientKey};
-use jindou_core::wire::frame::{self, Connect, Flags, Frame, Send};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use jindou_core::protocol::{
+    crypto::{Cipher, ClientKey},
+    frame::{self, Connect, Flags, Frame, Send},
+};
 use serde_json::{Value, json};
 
-use super::TEST_TIMEOUT;
-use super::listener::Listener;
-use super::node::Node;
-use super::socket::{self, Reader, Writer};
+use super::{
+    TEST_TIMEOUT,
+    listener::Listener,
+    node::Node,
+    socket::{self, Reader, Writer},
+};
 
 /// The channel type of a person channel.
 pub const PERSON: u8 = 1;

@@ -1,13 +1,14 @@
 //! A minimal HTTP/1.1 client with one request per connection, so that a test sees exactly what a
 //! backend in any language would.
 
-use std::io::{self, Read, Write};
-use std::time::Duration;
+use std::{
+    io::{self, Read, Write},
+    time::Duration,
+};
 
 use serde_json::Value;
 
-use super::TEST_TIMEOUT;
-use super::socket::dial;
+use super::{TEST_TIMEOUT, socket::dial};
 
 /// An HTTP response.
 #[derive(Debug)]

@@ -1,17 +1,21 @@
 //! Decodes a session's incoming bytes into events, in order.
 
-use std::sync::Arc;
-use std::sync::mpsc::Sender;
-use std::time::Instant;
+use std::{
+    sync::{Arc, mpsc::Sender},
+    time::Instant,
+};
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use jindou_core::wire::crypto::{Cipher, ClientKey};
-use jindou_core::wire::frame::{self, Flags, Frame, Recvack};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use jindou_core::protocol::{
+    crypto::{Cipher, ClientKey},
+    frame::{self, Flags, Frame, Recvack},
+};
 use serde_json::{Value, json};
 
-use super::client::{Ack, Channel, Event, Received, SUCCESS};
-use super::socket::{Chunk, Reader, Writer};
+use super::{
+    client::{Ack, Channel, Event, Received, SUCCESS},
+    socket::{Chunk, Reader, Writer},
+};
 
 /// The reading thread of a session.
 pub struct Listener {

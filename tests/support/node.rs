@@ -1,22 +1,24 @@
 //! A node in a child process with its own data directory. It listens on free loopback ports, or on
 //! the default ports of a dedicated host.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-use std::{fmt, io};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use tempfile::TempDir;
 
-use super::api::Api;
-use super::eventually;
-use super::http;
-use super::ports::Ports;
+use super::{api::Api, eventually, http, ports::Ports};
 
 /// Timeout for a node to start serving.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

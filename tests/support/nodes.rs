@@ -1,7 +1,9 @@
 //! A cluster of one or more nodes, which some threads use while others kill them.
 
-use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
+use std::{
+    sync::{RwLock, RwLockReadGuard, RwLockWriteGuard},
+    time::Duration,
+};
 
 use super::node::{Endpoint, Node};
 

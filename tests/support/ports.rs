@@ -2,9 +2,11 @@
 //! share a port. Each block of ports is therefore guarded by a per-user lock file, as in
 //! `tests/conformance/run.py`.
 
-use std::fs::{self, File};
-use std::net::TcpListener;
-use std::os::unix::fs::MetadataExt;
+use std::{
+    fs::{self, File},
+    net::TcpListener,
+    os::unix::fs::MetadataExt,
+};
 
 use super::SeededRng;
 

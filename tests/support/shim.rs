@@ -1,11 +1,13 @@
 //! `LD_PRELOAD` shims that inject disk and clock faults into a node. Their documented sources are
 //! in `tests/node/shim`, and are compiled on first use.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::{Mutex, PoisonError},
+};
 
 /// The library built from `tests/node/shim/{name}.c`.
 pub fn library(name: &'static str) -> PathBuf {

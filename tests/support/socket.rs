@@ -1,12 +1,16 @@
 //! Client sockets: raw TCP, or WebSocket messages.
 
-use std::io::{self, Cursor, Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::sync::Mutex;
-use std::time::Duration;
+use std::{
+    io::{self, Cursor, Read, Write},
+    net::{Shutdown, TcpStream},
+    sync::Mutex,
+    time::Duration,
+};
 
-use tungstenite::protocol::frame::FrameHeader;
-use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
+use tungstenite::protocol::frame::{
+    FrameHeader,
+    coding::{Control, Data, OpCode},
+};
 
 /// The write half. Messages from different threads never interleave.
 pub struct Writer {

@@ -6,11 +6,11 @@
 //! policy, documentation links and the metrics reference. `cargo test -p xtask` runs the same
 //! checks.
 
-mod citations;
+mod code_references;
 mod dependencies;
+mod doc_links;
 mod metrics;
-mod pages;
-mod parts;
+mod shard_layering;
 mod tidy;
 
 use std::{

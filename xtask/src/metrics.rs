@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 
 const PAGE: &str = "docs/metrics.md";
 /// The exporter module and its directory.
-const SOURCES: [&str; 2] = ["api/src/metrics.rs", "api/src/metrics"];
+const SOURCES: [&str; 2] = ["api/src/metrics/mod.rs", "api/src/metrics"];
 
 /// Returns undocumented metrics, and documented ones that are not exported.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {

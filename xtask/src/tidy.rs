@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::{citations, dependencies, metrics, pages, parts};
+use crate::{code_references, dependencies, doc_links, metrics, shard_layering};
 
 /// The workspace crates that each crate may depend on, including in tests. A new edge needs a
 /// decision record.
@@ -75,10 +75,10 @@ pub(crate) fn check() -> Result<Vec<String>> {
     violations.extend(manifests(&metadata));
     violations.extend(dependencies::check(&root())?);
     violations.extend(purity(&root().join("core/src"))?);
-    violations.extend(pages::check(&root())?);
-    violations.extend(citations::check(&root())?);
+    violations.extend(code_references::check(&root())?);
+    violations.extend(doc_links::check(&root())?);
     violations.extend(metrics::check(&root())?);
-    violations.extend(parts::check(&root().join("core/src/shard"))?);
+    violations.extend(shard_layering::check(&root().join("core/src/shard"))?);
     Ok(violations)
 }
 

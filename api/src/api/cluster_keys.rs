@@ -10,7 +10,7 @@ use jindou_core::{
 };
 
 use super::Api;
-use crate::response::ApiError;
+use crate::protocol::response::ApiError;
 
 pub(crate) type Keys = BTreeMap<String, Bytes>;
 /// New values by key; an empty one deletes the key.

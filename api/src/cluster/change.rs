@@ -5,7 +5,7 @@
 use std::net::Ipv6Addr;
 
 use jindou_core::{
-    id::{NodeId, RaftGroupId},
+    model::id::{NodeId, RaftGroupId},
     shard::METADATA_GROUP,
 };
 use serde::Serialize;
@@ -18,8 +18,8 @@ use super::{
 use crate::{
     api::{Api, ApiRequest},
     json::body,
-    plan::dry_run_steps,
-    response::{ApiError, ApiResult, json_response, ok},
+    manager::dry_run::dry_run_steps,
+    protocol::response::{ApiError, ApiResult, json_response, ok},
 };
 
 body! {

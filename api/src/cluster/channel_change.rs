@@ -4,7 +4,7 @@
 use super::MigrateBody;
 use crate::{
     api::ApiRequest,
-    response::{ApiError, ApiResult, ok},
+    protocol::response::{ApiError, ApiResult, ok},
 };
 
 /// Rejects a path with an invalid channel type.

@@ -1,12 +1,12 @@
 //! Replica verification, and confirmation of a copied data directory.
 
-use jindou_core::{id::NodeId, shard::METADATA_GROUP};
+use jindou_core::{model::id::NodeId, shard::METADATA_GROUP};
 use serde_json::{Value, json};
 
 use super::ClusterChange;
 use crate::{
     api::{Api, ApiRequest},
-    response::{ApiError, ApiResult, json_response, ok},
+    protocol::response::{ApiError, ApiResult, json_response, ok},
 };
 
 /// The state of a Raft group's replicas at one log index.

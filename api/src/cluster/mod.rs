@@ -8,26 +8,30 @@
 pub(crate) mod change;
 pub(crate) mod channel_change;
 pub(crate) mod integrity;
-pub(crate) mod logs;
 pub(crate) mod nodes;
+pub(crate) mod peer_query;
+pub(crate) mod raft_log;
 pub(crate) mod slots;
+pub(crate) mod stats;
 mod view;
 
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use self::change::next_leader;
 pub(crate) use self::change::{MigrateBody, RecoverBody, ReplaceBody};
-pub use self::integrity::Verification;
-pub use self::logs::{LogEntryView, LogPage, LogQuery};
-pub use self::view::{
-    ClusterChange, ClusterView, NodeStatus, NodeView, RaftGroupView, Recovery, ReplicaRole,
-    ReplicaView,
+pub use self::{
+    change::next_leader,
+    integrity::Verification,
+    raft_log::{LogEntryView, LogPage, LogQuery},
+    view::{
+        ClusterChange, ClusterView, NodeStatus, NodeView, RaftGroupView, Recovery, ReplicaRole,
+        ReplicaView,
+    },
 };
 
-use crate::{api::Api, response::ApiError};
+use crate::{api::Api, protocol::response::ApiError};
 
 /// This node's view of the cluster, with nodes and Raft groups sorted.
 pub(crate) async fn view(api: &Api) -> Result<ClusterView, ApiError> {

@@ -9,8 +9,10 @@ use super::{
 };
 use crate::{
     api::Api,
-    response::{ApiError, ApiResult, json_response},
-    time::duration,
+    protocol::{
+        response::{ApiError, ApiResult, json_response},
+        time::duration,
+    },
 };
 
 #[derive(Serialize)]

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     api::{Api, ApiRequest},
-    response::{ApiError, ApiResult, json_response},
+    protocol::response::{ApiError, ApiResult, json_response},
 };
 
 #[derive(Serialize)]

@@ -1,7 +1,7 @@
 #![expect(clippy::indexing_slicing, clippy::unwrap_used, reason = "tests")]
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use jindou_core::id::RaftGroupId;
+use jindou_core::model::id::RaftGroupId;
 
 use super::*;
 use crate::testing::{Fixture, err, status_and_body, success};

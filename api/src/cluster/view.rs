@@ -1,6 +1,6 @@
 //! Types shared by the API and the node wiring: a node's view of the cluster, and cluster changes.
 
-use jindou_core::id::{NodeId, RaftGroupId, SlotLayout};
+use jindou_core::model::id::{NodeId, RaftGroupId, SlotLayout};
 
 /// One node's current view of the cluster. Nodes that time out are marked offline, and the Raft
 /// groups they lead are described by the other nodes.

@@ -9,9 +9,11 @@ use serde_json::json;
 
 use crate::{
     api::Api,
-    http::HttpResponse,
     json::to_json,
-    response::{ApiResult, json_response},
+    protocol::{
+        response::{ApiResult, json_response},
+        types::HttpResponse,
+    },
 };
 
 const DISABLED: &str = "API documentation is disabled in release mode";

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    manager::Access,
+    auth::Access,
     routes::{GROUPS, Ports, RouteSpec, Verb},
 };
 

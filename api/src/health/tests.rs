@@ -1,4 +1,4 @@
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
 use super::*;
 use crate::{node::HealthError, testing::Fixture};

@@ -1,7 +1,7 @@
 //! Conversion of JSON values to field types.
 
 use bytes::Bytes;
-use jindou_core::go_json::decode_base64;
+use jindou_core::protocol::go_json::decode_base64;
 use serde_json::{Value as Schema, json};
 
 use super::{

@@ -9,7 +9,7 @@ mod field;
 mod value;
 mod write;
 
-use jindou_core::go_json::{Scanner, SyntaxError, decode_base64, first_value};
+use jindou_core::protocol::go_json::{Scanner, SyntaxError, decode_base64, first_value};
 
 pub(crate) use self::{
     field::{Field, FieldErrors, Raw},
@@ -150,10 +150,10 @@ pub fn fuzz_body(bytes: &[u8]) {
     for body in crate::routes::rows().filter_map(|row| row.body.as_ref()) {
         let _ = (body.kind.check)(bytes).map_err(|error| error.to_string());
     }
-    crate::stream::fuzz_payload(bytes);
+    crate::backend::stream::fuzz_payload(bytes);
     let _ = decode_base64(bytes);
     let _ = to_json(&String::from_utf8_lossy(bytes));
-    crate::conversation::fuzz_last_seqs(&String::from_utf8_lossy(bytes));
+    crate::backend::conversation::fuzz_last_seqs(&String::from_utf8_lossy(bytes));
 }
 
 #[cfg(test)]

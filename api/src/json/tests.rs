@@ -1,7 +1,7 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use bytes::Bytes;
-use jindou_core::go_json::{Scanner, SyntaxError, decode_base64, first_value};
+use jindou_core::protocol::go_json::{Scanner, SyntaxError, decode_base64, first_value};
 use proptest::prelude::*;
 
 use super::{Base64, Field, ParseError, Quoted, Verbatim, fuzz_body, to_json};

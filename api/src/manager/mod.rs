@@ -1,34 +1,11 @@
-//! Authentication and authorization: manager logins, their tokens, and route permissions
-//! (docs/settings.md#manager-users).
-//!
-//! ```text
-//! POST /manager/login ─► rate_limit ─► users ─► jwt::sign
-//! other requests      ─► jwt::verify ─► Caller ─► permissions ─► handler
-//! ```
+//! The manager's web UI and handlers: overview, search, diagnostics, audit log, dry runs and load
+//! tests.
 
-mod attempts;
-mod caller;
-mod jwt;
-mod login;
-mod logout;
-mod pages;
-mod rights;
-mod users;
-
-#[cfg(test)]
-pub(crate) mod testing;
-#[cfg(test)]
-mod tests;
-
-pub use self::{
-    attempts::AuthAttempts,
-    login::LoginSettings,
-    users::{ManagerUser, Permission},
-};
-pub(crate) use self::{
-    caller::{AuthError, Caller, TOKEN, client_ip},
-    login::{LoginBody, login},
-    logout::logout,
-    pages::page,
-    rights::{Access, CONTENTS, Permissions, VIEW},
-};
+pub(crate) mod audit;
+pub(crate) mod bans;
+pub(crate) mod diagnostics;
+pub(crate) mod dry_run;
+pub(crate) mod load_test;
+pub(crate) mod overview;
+pub(crate) mod search;
+pub(crate) mod web_ui;

@@ -6,7 +6,7 @@ use super::{
     Kind::{self, Counter, Gauge},
     Scrape,
 };
-use crate::figures::{ClusterStats, GroupStats, PeerStats};
+use crate::cluster::stats::{ClusterStats, GroupStats, PeerStats};
 
 type PeerGetter = fn(&PeerStats) -> u64;
 

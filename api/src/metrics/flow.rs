@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use jindou_core::{budget::Queue, request::ShardMetrics};
+use jindou_core::{memory_budget::Queue, request::ShardMetrics};
 use prometheus::Opts;
 
 use super::{

@@ -1,12 +1,12 @@
 use http::header::CONTENT_TYPE;
 use jindou_core::{
-    id::{NodeId, RaftGroupId},
+    model::id::{NodeId, RaftGroupId},
     request::{Failure, Reply, Traffic},
 };
 
 use super::*;
 use crate::{
-    figures::{GroupStats, PeerStats},
+    cluster::stats::{GroupStats, PeerStats},
     testing::{Fixture, status_and_body},
 };
 

@@ -1,6 +1,6 @@
 //! Admin actions on channels and users. Each supports a dry run and is audited.
 
-use jindou_core::channel_info::{
+use jindou_core::model::channel_info::{
     Flag,
     ListChange::{Add, Remove},
 };
@@ -11,14 +11,18 @@ use super::{
     post_manager, routes,
 };
 use crate::{
-    audit,
-    channel::{
-        DeleteBody,
-        list::{self, ListBody, SubscriberBody},
+    auth::Access::Write,
+    backend::{
+        channel::{
+            DeleteBody,
+            list::{self, ListBody, SubscriberBody},
+        },
+        user::devices::{self, DeviceQuitBody},
     },
-    flag::{self, UserBody},
-    manager::Access::Write,
-    user::devices::{self, DeviceQuitBody},
+    manager::{
+        audit,
+        bans::{self, UserBody},
+    },
 };
 
 /// The permission to change channels and their lists.
@@ -41,15 +45,15 @@ const fn user(name: &'static str, path: &'static str, summary: &'static str) -> 
 
 routes! { Acts |api, call|
     Ban = channel("channel_ban", "/manager/channel/ban", "Ban a channel, blocking all sends")
-        .with_body::<DeleteBody>(CHANNEL) => flag::set_channel_flag(api, call, (Flag::Ban, true)).await,
+        .with_body::<DeleteBody>(CHANNEL) => bans::set_channel_flag(api, call, (Flag::Ban, true)).await,
     Unban = channel("channel_unban", "/manager/channel/unban", "Unban a channel")
-        .with_body::<DeleteBody>(CHANNEL) => flag::set_channel_flag(api, call, (Flag::Ban, false)).await,
+        .with_body::<DeleteBody>(CHANNEL) => bans::set_channel_flag(api, call, (Flag::Ban, false)).await,
     Disband = channel("channel_disband", "/manager/channel/disband", "Disband a channel")
         .with_body::<DeleteBody>(CHANNEL)
-        => flag::set_channel_flag(api, call, (Flag::Disband, true)).await,
+        => bans::set_channel_flag(api, call, (Flag::Disband, true)).await,
     Restore = channel("channel_restore", "/manager/channel/restore", "Restore a disbanded channel")
         .with_body::<DeleteBody>(CHANNEL)
-        => flag::set_channel_flag(api, call, (Flag::Disband, false)).await,
+        => bans::set_channel_flag(api, call, (Flag::Disband, false)).await,
     Join = channel("channel_join", "/manager/channel/subscriber_add", "Add members")
         .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, call).await,
     Leave = channel("channel_leave", "/manager/channel/subscriber_remove", "Remove members")
@@ -63,13 +67,13 @@ routes! { Acts |api, call|
     Disallow = channel("channel_disallow", "/manager/channel/whitelist_remove", "Remove from the allow list")
         .with_body::<ListBody>(UIDS) => list::whitelist(api, call, Remove).await,
     UserBan = user("user_ban", "/manager/user/ban", "Ban a user from logging in")
-        .with_body::<UserBody>(USER) => flag::set_user_flag(api, call, (Flag::Ban, true)).await,
+        .with_body::<UserBody>(USER) => bans::set_user_flag(api, call, (Flag::Ban, true)).await,
     UserUnban = user("user_unban", "/manager/user/unban", "Unban a user")
-        .with_body::<UserBody>(USER) => flag::set_user_flag(api, call, (Flag::Ban, false)).await,
+        .with_body::<UserBody>(USER) => bans::set_user_flag(api, call, (Flag::Ban, false)).await,
     UserMute = user("user_mute", "/manager/user/mute", "Mute a user")
-        .with_body::<UserBody>(USER) => flag::set_user_flag(api, call, (Flag::SendBan, true)).await,
+        .with_body::<UserBody>(USER) => bans::set_user_flag(api, call, (Flag::SendBan, true)).await,
     UserUnmute = user("user_unmute", "/manager/user/unmute", "Unmute a user")
-        .with_body::<UserBody>(USER) => flag::set_user_flag(api, call, (Flag::SendBan, false)).await,
+        .with_body::<UserBody>(USER) => bans::set_user_flag(api, call, (Flag::SendBan, false)).await,
     UserLogout = user("user_logout", "/manager/user/device_quit", "Log a user's devices out")
         .with_body::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)
         => devices::device_quit(api, call).await,

@@ -1,9 +1,9 @@
 //! Channels, their members and lists.
 
-use jindou_core::channel_info::ListChange::{Add, Clear, Remove, Set};
+use jindou_core::model::channel_info::ListChange::{Add, Clear, Remove, Set};
 
 use super::{Ports::Api, get, post, routes};
-use crate::channel::{
+use crate::backend::channel::{
     self, ChannelBody, DeleteBody, InfoBody,
     list::{self, ClearBody, ListBody, RecipientsBody, SubscriberBody},
 };

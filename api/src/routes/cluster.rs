@@ -7,13 +7,13 @@ use super::{
     get, post_both, routes,
 };
 use crate::{
-    audit,
+    auth::Access::{self, Write},
     cluster::{
-        MigrateBody, RecoverBody, ReplaceBody, change, channel_change, integrity, logs, nodes,
+        MigrateBody, RecoverBody, ReplaceBody, change, channel_change, integrity, nodes, raft_log,
         slots,
     },
-    http::HttpResponse,
-    manager::Access::{self, Write},
+    manager::audit,
+    protocol::types::HttpResponse,
 };
 
 const NODES: Access = Write("nodeChange");
@@ -39,7 +39,7 @@ routes! { Cluster |api, call|
         .with("id=1") => slots::local_replica(api, call).await,
     Logs = get(Both, "/cluster/logs", "Raft log entries, without their contents")
         .with("node_id=1001&log_type=2&slot=1&next=0&pre=0&limit=20")
-        => logs::logs(api, call).await,
+        => raft_log::logs(api, call).await,
     Audit = get(Manager, "/cluster/audit", "Audit log, newest first")
         .with("limit=50&before=0") => audit::audit(api, call).await,
     // v2 also performs no check and returns an empty body.

@@ -1,10 +1,10 @@
 //! Conversation routes.
 
 use super::{post, routes};
-use crate::{
+use crate::backend::{
     conversation::{
         self, ByChannelsBody, SyncBody, UidBody,
-        read_mark::{self, ReadBody},
+        read_position::{self, ReadBody},
     },
     message::sync_messages::{self, SyncMessagesBody},
 };
@@ -26,10 +26,10 @@ routes! { Conversations |api, call|
             r#"{"uid":"u1","channels":[{"channel_id":"g1","channel_type":2,"last_msg_seq":1}]}"#,
         ) => sync_messages::sync_messages(api, call).await,
     ClearUnread = post("/conversations/clearUnread", "Mark a conversation as read")
-        .with_body::<ReadBody>(SEEN) => read_mark::clear_unread(api, call).await,
+        .with_body::<ReadBody>(SEEN) => read_position::clear_unread(api, call).await,
     SetUnread = post("/conversations/setUnread", "Set the unread count")
         .with_body::<ReadBody>(r#"{"uid":"u1","channel_id":"g1","channel_type":2,"unread":2}"#)
-        => read_mark::set_unread(api, call).await,
+        => read_position::set_unread(api, call).await,
     Delete = post("/conversations/delete", "Hide a conversation until a new message arrives")
-        .with_body::<ReadBody>(SEEN) => read_mark::delete(api, call).await,
+        .with_body::<ReadBody>(SEEN) => read_position::delete(api, call).await,
 }

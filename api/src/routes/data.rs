@@ -1,11 +1,11 @@
 //! Cluster-wide search routes.
 
-use jindou_core::channel_info::List;
+use jindou_core::model::channel_info::List;
 
 use super::{Ports::Both, get, post_both, routes};
 use crate::{
-    data::{StatusBody, channels, conversations, members, messages, replicas, users},
-    manager::{Access::Read, VIEW},
+    auth::{Access::Read, VIEW},
+    manager::search::{StatusBody, channels, conversations, members, messages, replicas, users},
 };
 
 /// Channel search parameters. Empty values do not filter.

@@ -4,7 +4,7 @@ use http::Method;
 use matchit::Router;
 
 use super::{Ports, RouteSpec, Verb, row::Switch, rows};
-use crate::query::{decode_segment, percent_encoded};
+use crate::protocol::query::{decode_segment, percent_encoded};
 
 /// Path parameters, such as `id`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

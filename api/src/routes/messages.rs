@@ -2,14 +2,16 @@
 
 use super::{Ports::Api, get, post, post_both, routes};
 use crate::{
-    manager::{Access::Read, CONTENTS},
-    message::{
-        command_sync::{self, AckBody, SyncBody as CommandsBody},
-        history::{self, SyncBody},
-        lookup::{self, MessageBody, MessagesBody},
-        send::{self, SendBatchBody, SendBody},
+    auth::{Access::Read, CONTENTS},
+    backend::{
+        message::{
+            command_sync::{self, AckBody, SyncBody as CommandsBody},
+            history::{self, SyncBody},
+            lookup::{self, MessageBody, MessagesBody},
+            send::{self, SendBatchBody, SendBody},
+        },
+        stream::{self, EventBody, EventSyncBody},
     },
-    stream::{self, EventBody, EventSyncBody},
 };
 
 const EVENT_SYNC: &str = r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"c1","limit":200}"#;

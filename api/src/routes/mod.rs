@@ -32,7 +32,7 @@ pub(crate) use self::{
 };
 use crate::{
     api::{Api, ApiRequest},
-    response::ApiResult,
+    protocol::response::ApiResult,
 };
 
 /// Identifies a route's handler within its group.

@@ -5,10 +5,12 @@ use super::{
     RouteSpec, Verb, get, post, post_both, routes,
 };
 use crate::{
-    audit,
-    manager::Access::{Write, WriteOrAnonymous, WriteWithToken},
-    plugin::{self, BindingBody, ConfigBody, UninstallBody, all, host, install},
-    tag::{self, RemoveBody},
+    auth::Access::{Write, WriteOrAnonymous, WriteWithToken},
+    backend::{
+        plugin::{self, BindingBody, ConfigBody, UninstallBody, host, install, inventory},
+        tag::{self, RemoveBody},
+    },
+    manager::audit,
 };
 
 const BINDING: &str = r#"{"uid":"u1","plugin_no":"p1"}"#;
@@ -49,7 +51,7 @@ routes! { Plugins |api, call|
         .audited("plugin_install", audit::upload)
         .with_upload() => install::install(api, call).await,
     All = get(Manager, "/manager/plugins", "The plugins of all nodes")
-        .with("type=&node_id=0") => all::all(api, call).await,
+        .with("type=&node_id=0") => inventory::all(api, call).await,
     Configure = post_both(Write("pluginConfigUpdate"), "/pluginconfig/{plugin}", "Configure a plugin")
         .with("plugin=p1")
         .audited("plugin_configure", audit::plugin)

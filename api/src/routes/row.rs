@@ -1,10 +1,10 @@
 //! The declaration of a route, with all its metadata.
 
 use crate::{
-    audit::{AdminAction, Describe},
-    http::{HttpRequest, HttpResponse},
+    auth::Access,
     json::{AnyBody, Field},
-    manager::Access,
+    manager::audit::{AdminAction, Describe},
+    protocol::types::{HttpRequest, HttpResponse},
     routes::Handler,
 };
 
@@ -246,7 +246,7 @@ macro_rules! routes {
                 self,
                 $api: &'a $crate::api::Api,
                 $call: &'a $crate::api::ApiRequest,
-            ) -> futures::future::LocalBoxFuture<'a, $crate::response::ApiResult> {
+            ) -> futures::future::LocalBoxFuture<'a, $crate::protocol::response::ApiResult> {
                 match self {
                     $(Self::$name => Box::pin(async move { $answer }),)+
                 }

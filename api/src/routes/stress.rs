@@ -2,9 +2,14 @@
 
 use super::{Ports::Both, RouteSpec, get, post_both, routes, row::Switch::Stress};
 use crate::{
-    audit,
-    manager::{Access, Access::Write, VIEW},
-    stress::{self, AddBody, StartBody, TesterBody},
+    auth::{
+        Access::{self, Write},
+        VIEW,
+    },
+    manager::{
+        audit,
+        load_test::{self, AddBody, StartBody, TesterBody},
+    },
 };
 
 const TESTER: &str = r#"{"no":"t1"}"#;
@@ -17,22 +22,22 @@ const fn action(name: &'static str, path: &'static str, summary: &'static str) -
 
 routes! { Stress |api, call|
     List = get(Both, "/stress/infoList", "Load testers and their status")
-        .when(Stress) => stress::list(api).await,
+        .when(Stress) => load_test::list(api).await,
     Templates = get(Both, "/stress/templates", "Load test templates")
-        .when(Stress) => stress::templates(),
+        .when(Stress) => load_test::templates(),
     Add = action("stress_add", "/stress/add", "Add a tester")
         .with_body::<AddBody>(r#"{"addr":"http://10.0.0.9:9466"}"#)
-        .when(Stress) => stress::add(api, call).await,
+        .when(Stress) => load_test::add(api, call).await,
     Remove = action("stress_remove", "/stress/remove", "Remove a tester")
         .with_body::<TesterBody>(TESTER)
-        .when(Stress) => stress::remove(api, call).await,
+        .when(Stress) => load_test::remove(api, call).await,
     Start = action("stress_start", "/stress/start", "Start a load test against this cluster")
         .with_body::<StartBody>(TASK)
-        .when(Stress) => stress::start(api, call).await,
+        .when(Stress) => load_test::start(api, call).await,
     Stop = action("stress_stop", "/stress/stop", "Stop a load test")
         .with_body::<TesterBody>(TESTER)
-        .when(Stress) => stress::stop(api, call).await,
+        .when(Stress) => load_test::stop(api, call).await,
     Report = post_both(Access::Read(VIEW), "/stress/report", "Load test results")
         .with_body::<TesterBody>(TESTER)
-        .when(Stress) => stress::report(api, call).await,
+        .when(Stress) => load_test::report(api, call).await,
 }

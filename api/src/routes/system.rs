@@ -1,9 +1,18 @@
 //! Health, node information, connection and documentation routes.
 
-use super::{Ports::Api, Ports::Both, get, post, post_both, routes};
+use super::{
+    Ports::{Api, Both},
+    get, post, post_both, routes,
+};
 use crate::{
-    audit, client_addresses, connection, connection::EndBody, docs, health,
-    manager::Access::WriteOrAnonymous, varz,
+    auth::Access::WriteOrAnonymous,
+    backend::{
+        client_addresses,
+        connection::{self, EndBody},
+    },
+    docs, health,
+    manager::audit,
+    metrics::varz,
 };
 
 routes! { System |api, call|

@@ -1,7 +1,7 @@
 //! Users, their devices, and system accounts.
 
 use super::{Ports::Api, get, post, routes};
-use crate::user::{
+use crate::backend::user::{
     devices::{self, DeviceQuitBody, TokenBody},
     system_accounts::{self, UidsBody},
 };

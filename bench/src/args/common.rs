@@ -1,13 +1,11 @@
 //! Options of every workload.
 
-use std::net::IpAddr;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use clap::Args;
 
 use super::values::{Addresses, Cpus, Target, duration, positive};
-use crate::socket::CaBundle;
+use crate::engine::socket::CaBundle;
 
 /// Default client endpoint.
 const TARGET: &str = "tcp://127.0.0.1:5100";

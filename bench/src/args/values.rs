@@ -1,10 +1,8 @@
 //! Parsers for command-line values.
 
-use std::net::IpAddr;
-use std::str::FromStr;
-use std::time::Duration;
+use std::{net::IpAddr, str::FromStr, time::Duration};
 
-use crate::speaker::ServerKind;
+use crate::client::any::ServerKind;
 
 /// The client endpoint of the server under load.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,8 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Unit, format_number, thousands_f};
-use crate::args::CommonArgs;
-use crate::process::Usage;
+use crate::{args::CommonArgs, stats::process::Usage};
 
 pub(crate) struct Costs {
     /// A line for each process of the server, and one for its disk.

@@ -3,7 +3,7 @@
 use serde_json::{Map, json};
 
 use super::{Report, RequestStats, table, thousands};
-use crate::counts::Counts;
+use crate::stats::counts::Counts;
 
 /// Adds the latencies of direct messages, group messages and reads.
 pub(crate) fn day(

@@ -5,11 +5,12 @@ use serde_json::{Map, Value, json};
 use super::{
     Phase, Report, check, check_json, connect_json, connected, table, thousands_f, verdict,
 };
-use crate::args::ManagerArgs;
-use crate::client::ClientStats;
-use crate::counts::Counts;
-use crate::engine::DialStats;
-use crate::latency::Latency;
+use crate::{
+    args::ManagerArgs,
+    client::ClientStats,
+    engine::DialStats,
+    stats::{counts::Counts, latency::Latency},
+};
 
 /// Phases that share one send rate.
 pub(crate) struct LoadLevel {
@@ -133,7 +134,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::process::Usage;
+    use crate::stats::process::Usage;
 
     /// A two-second phase with the given CPU time.
     fn phase(cpu_ms: u64) -> Phase {

@@ -8,12 +8,16 @@ use super::{
     Costs, Report, Unit, check, check_json, connect_json, connected, costs, table, thousands,
     verdict,
 };
-use crate::args::NeighboursArgs;
-use crate::client::ClientStats;
-use crate::counts::Counts;
-use crate::engine::DialStats;
-use crate::latency::{Latency, Summary};
-use crate::process::Usage;
+use crate::{
+    args::NeighboursArgs,
+    client::ClientStats,
+    engine::DialStats,
+    stats::{
+        counts::Counts,
+        latency::{Latency, Summary},
+        process::Usage,
+    },
+};
 
 /// The results of the measured clients.
 pub(crate) struct ClientMeasurement {

@@ -5,9 +5,10 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use super::{Costs, Report, Unit, costs, table};
-use crate::args::CommonArgs;
-use crate::latency::Summary;
-use crate::process::Usage;
+use crate::{
+    args::CommonArgs,
+    stats::{latency::Summary, process::Usage},
+};
 
 /// The input of such a report.
 pub(crate) struct Timed {

@@ -1,8 +1,10 @@
 //! A minimal HTTP server for the tester: small JSON bodies, one request per connection.
 
-use std::io::Write as _;
-use std::net::{TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::{
+    io::Write as _,
+    net::{TcpListener, TcpStream},
+    time::{Duration, Instant},
+};
 
 use serde_json::Value;
 

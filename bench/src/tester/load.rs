@@ -1,18 +1,25 @@
 //! Runs one stress test and publishes its live statistics.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
 
 use anyhow::Context;
 use serde::Serialize;
 
 use super::task::Task;
-use crate::args::{Arrivals, CommonArgs, Guarantees, Load, Sizes, TesterArgs, Until};
-use crate::counts::Counts;
-use crate::latency::Latency;
-use crate::run::{RunHooks, run_layouts};
-use crate::setup::{api, create_group, new_run_id};
+use crate::{
+    args::{Arrivals, CommonArgs, Guarantees, Load, Sizes, TesterArgs, Until},
+    stats::{counts::Counts, latency::Latency},
+    workload::{
+        messages::{RunHooks, run_layouts},
+        setup::{api, create_group, new_run_id},
+    },
+};
 
 /// A test stops automatically after this time.
 const DURATION_MAX: Duration = Duration::from_hours(24);

@@ -1,7 +1,9 @@
 //! CPU and memory statistics of the tester's host.
 
-use std::fs;
-use std::sync::{Mutex, PoisonError};
+use std::{
+    fs,
+    sync::{Mutex, PoisonError},
+};
 
 use serde::Serialize;
 

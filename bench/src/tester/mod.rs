@@ -17,9 +17,11 @@ mod load;
 mod machine;
 mod task;
 
-use std::ffi::OsString;
-use std::net::TcpListener;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    ffi::OsString,
+    net::TcpListener,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};

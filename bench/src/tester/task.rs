@@ -5,8 +5,10 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-use crate::args::Sizes;
-use crate::layout::{Channel, Layout, Members, Routes};
+use crate::{
+    args::Sizes,
+    engine::layout::{Channel, Layout, Members, Routes},
+};
 
 /// Maximum online users. Reaching it requires additional `--source` addresses for enough ports.
 const ONLINE_MAX: usize = 200_000;

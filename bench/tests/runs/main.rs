@@ -8,24 +8,26 @@
     reason = "tests"
 )]
 
-mod figures;
-mod loads;
+mod distributed;
+mod docs;
+mod mock;
 mod neighbours;
-mod orders;
-mod others;
-mod page;
-mod promises;
-mod standin;
-mod wires;
+mod reports;
+mod third_party;
+mod transports;
+mod verification;
+mod workloads;
 
-use std::ffi::OsString;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::{
+    ffi::OsString,
+    net::{Ipv4Addr, SocketAddr},
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
 
+use mock::MockServer;
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
-use standin::MockServer;
 
 /// A port that is bound but not listening.
 struct ClosedPort(Socket);

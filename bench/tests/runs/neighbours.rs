@@ -1,7 +1,9 @@
 //! The `neighbours` and `manager` workloads.
 
-use crate::bench;
-use crate::standin::{Fault, MockServer};
+use crate::{
+    bench,
+    mock::{Fault, MockServer},
+};
 
 /// Two short phases. The number of completed requests depends on the machine.
 const NEIGHBOURS: &str =

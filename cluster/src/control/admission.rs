@@ -1,8 +1,8 @@
 //! Peer admission: decides from a node's handshake whether to accept its link.
 
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
-use super::{host::Settings, metadata::Metadata, positions::DiskPositions};
+use super::{host::Settings, metadata::Metadata, recovery::disk_rollback::DiskPositions};
 
 /// The handshake fields that admission depends on.
 #[derive(Clone, Copy, Debug)]

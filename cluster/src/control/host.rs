@@ -6,15 +6,15 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use jindou_core::{
     effect::{Now, RemoteTarget},
-    id::{NodeId, ShardId},
+    model::id::{NodeId, ShardId},
     request::{Reply, Request, Target},
 };
 
 use super::{
     message::{ControlRequest, ControlResponse},
-    positions::DiskPositions,
+    recovery::disk_rollback::DiskPositions,
 };
-use crate::{Router, groups::Groups, placement::replica_count};
+use crate::{Router, multi_raft::Groups, placement::replica_count};
 
 /// The cluster-related part of a node's configuration.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{founding::Introduction, log_line::LogLine, metadata::Member};
+use super::{bootstrap::negotiation::Introduction, log_line::LogLine, metadata::Member};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]

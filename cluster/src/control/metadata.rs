@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     entry::{FORMAT_KEY, LOGOUT_PREFIX},
-    id::NodeId,
+    model::id::NodeId,
 };
 use serde::{Deserialize, Serialize};
 

@@ -17,29 +17,22 @@
     reason = "any response variant but the expected one is an error, including future variants"
 )]
 
-mod addresses;
+mod address_discovery;
 pub mod admission;
 mod bootstrap;
-mod fork_guard;
-mod founding;
 #[cfg(test)]
 mod golden_tests;
-pub(crate) mod history;
+mod handlers;
 mod host;
-mod id_times;
+mod id_reservation;
 mod join;
 mod log_line;
-mod members;
 pub mod message;
 pub mod metadata;
 mod node_record;
-mod observed;
-mod outlook;
-mod plan;
-mod positions;
+mod quorum_status;
 mod reconcile;
-mod recovery;
-mod restore;
+pub(crate) mod recovery;
 #[cfg(test)]
 mod tests;
 pub mod verify;
@@ -54,27 +47,26 @@ use std::{
 use futures::lock::Mutex;
 use jindou_core::{
     effect::RemoteTarget,
-    id::{NodeId, RaftGroupId, ShardId},
+    model::id::{NodeId, RaftGroupId, ShardId},
     request::{ClusterWrite, Reply, Request, Target},
 };
 use openraft::AsyncRuntime;
 
+pub use self::{
+    bootstrap::negotiation::Introduction,
+    host::{Host, Settings},
+    log_line::LogLine,
+    quorum_status::{Voters, describe_quorum_loss},
+    reconcile::cluster_view::{ClusterView, NodeReport},
+    recovery::disk_rollback::DiskPositions,
+};
 use self::{
-    bootstrap::BootstrapState,
-    founding::PeerGroupCount,
+    bootstrap::{BootstrapState, negotiation::PeerGroupCount},
     message::{ControlRequest, ControlResponse, GroupReport, read_response, to_bytes},
     metadata::SharedMetadata,
     node_record::NodeRecord,
 };
-pub use self::{
-    founding::Introduction,
-    host::{Host, Settings},
-    log_line::LogLine,
-    observed::{ClusterView, NodeReport},
-    outlook::{Voters, describe_quorum_loss},
-    positions::DiskPositions,
-};
-use crate::{GroupStatus, METADATA_GROUP, Runtime, groups::Groups};
+use crate::{GroupStatus, METADATA_GROUP, Runtime, multi_raft::Groups};
 
 /// Control-plane state shared by all shards of a node.
 #[derive(Debug)]

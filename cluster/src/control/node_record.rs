@@ -7,8 +7,10 @@ use bytes::Bytes;
 use jindou_storage::Outcome;
 use serde::{Deserialize, Serialize};
 
-use super::{founding::ClusterIdentity, history::Span, message::RecoveryReport};
-use crate::groups::Groups;
+use super::{
+    bootstrap::negotiation::ClusterIdentity, message::RecoveryReport, recovery::history::Span,
+};
+use crate::multi_raft::Groups;
 
 /// The pseudo-group under which the record is stored; no real group has this ID.
 const RECORD_GROUP: u16 = u16::MAX;
@@ -30,7 +32,7 @@ pub(super) struct NodeRecord {
     pub(super) alone_in: Option<u64>,
     /// Nodes that were removed from it.
     pub(super) removed: Vec<u64>,
-    /// The disk generation; see [`super::positions`].
+    /// The disk generation; see [`super::recovery::disk_rollback`].
     pub(super) lives: u64,
     /// The position that peers had seen when a rollback was detected; 0 once all replicas have
     /// given up their votes.
@@ -44,7 +46,7 @@ pub(super) struct NodeRecord {
     pub(super) notes: u64,
     /// The last known disk positions of other nodes.
     pub(super) seen: BTreeMap<u64, u64>,
-    /// See [`super::history`].
+    /// See [`super::recovery::history`].
     pub(super) spans: Vec<Span>,
     /// Generated for each new disk generation; `None`: derived from `disk`.
     pub(super) lineage: Option<u32>,

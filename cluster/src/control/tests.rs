@@ -1,6 +1,6 @@
 //! Shared helpers for control-plane tests.
 
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
 use super::Settings;
 

@@ -12,7 +12,7 @@ use futures::{
 };
 use jindou_core::{
     effect::RemoteTarget,
-    id::{NodeId, RaftGroupId},
+    model::id::{NodeId, RaftGroupId},
 };
 use openraft::AsyncRuntime as _;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jindou_core::id::{NodeId, RaftGroupId};
+use jindou_core::model::id::{NodeId, RaftGroupId};
 
 use super::{GroupPlacement, NodeStatus, Step, next_steps};
 use crate::METADATA_GROUP;

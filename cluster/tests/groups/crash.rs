@@ -11,7 +11,7 @@ use std::{
 
 use crate::support::{Disk, StateDigest, TestNode, entry, in_runtime, pass_through, until};
 use jindou_cluster::{NoPeers, Options};
-use jindou_core::id::{NodeId, RaftGroupId, SlotLayout};
+use jindou_core::model::id::{NodeId, RaftGroupId, SlotLayout};
 use jindou_storage::{Outcome, Storage, StorageOptions, wait};
 
 const RAFT_GROUPS: [RaftGroupId; 4] =

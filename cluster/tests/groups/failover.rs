@@ -8,7 +8,7 @@ use std::{
 
 use crate::support::{RAFT_GROUP, cluster::Cluster, entry, in_runtime, until};
 use jindou_cluster::{AsyncRuntime, METADATA_GROUP, MembershipError, Runtime, placement};
-use jindou_core::id::{NodeId, RaftGroupId};
+use jindou_core::model::id::{NodeId, RaftGroupId};
 
 fn raft_groups(count: u16) -> Vec<RaftGroupId> {
     (0..count).map(RaftGroupId).collect()

@@ -8,9 +8,9 @@
     reason = "tests"
 )]
 
-mod alone;
 mod crash;
 mod failover;
-mod members;
+mod membership;
+mod replication;
+mod single_node;
 mod support;
-mod three;

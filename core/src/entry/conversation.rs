@@ -3,7 +3,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::AsStr;
-use crate::id::{ChannelId, Name};
+use crate::model::id::{ChannelId, Name};
 
 /// A change to a user's conversation row, sent from one Raft group to another.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

@@ -5,15 +5,17 @@ use rkyv::{Archive, Deserialize, Serialize, with};
 
 use super::{ConnectionInfo, ShardMetrics};
 use crate::{
-    channel_info::ChannelInfo,
-    code::Code,
     entry::{AsStr, NamedTimes, Shared},
-    id::{ChannelId, Name, ShardAddr},
-    message::SharedMessage,
-    position::CommandPosition,
-    row::{Conversation, Summary},
-    scan::ScanPage,
-    stream::{EventAck, StreamError, StreamHead, StreamView},
+    model::{
+        channel_info::ChannelInfo,
+        command_position::CommandPosition,
+        id::{ChannelId, Name, ShardAddr},
+        message::SharedMessage,
+        row::{Conversation, Summary},
+        scan::ScanPage,
+        stream::{EventAck, StreamError, StreamHead, StreamView},
+    },
+    protocol::reason_code::Code,
 };
 
 /// One connection of a user (docs/http-api.md#devices-and-presence).

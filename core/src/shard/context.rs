@@ -7,21 +7,25 @@ use rand_chacha::ChaCha12Rng;
 use rand_core::{RngCore as _, SeedableRng as _};
 
 use super::{
-    busiest::TopChannels, flow::Flow, hooks::Hooks, ids::MessageIds, limits::SendLimits,
-    routing::Routing, task::Task,
+    flow::Flow, hooks::Hooks, message_id::MessageIds, rate_limit::SendLimits, routing::Routing,
+    task::Task, top_channels::TopChannels,
 };
 use crate::{
-    channel_info::kind,
-    code::Code,
     disk_space::DiskStatus,
     effect::{Effect, Now, Outbox},
-    envelope::{Envelope, Origin},
-    id::{ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, ShardId},
-    map::Set,
-    notice::webhook_flag,
-    refusals::{RejectionLog, cause},
+    model::{
+        channel_info::kind,
+        id::{ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, ShardId},
+        webhook_event::webhook_flag,
+    },
+    peer::envelope::{Envelope, Origin},
+    protocol::reason_code::Code,
     request::{Reply, RequestToken, ShardMetrics},
     settings::Settings,
+    util::{
+        map::Set,
+        rejection_log::{RejectionLog, cause},
+    },
 };
 
 pub(crate) struct Context {

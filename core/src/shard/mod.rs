@@ -19,27 +19,27 @@
 //! | `webhook` | pending webhook events |
 //! | `system_accounts` | the list of system accounts |
 
-mod busiest;
+mod cache;
 mod channel;
-mod cluster;
 mod context;
 mod delivery;
+mod dispatch;
+mod failover;
 mod flow;
 mod hooks;
-mod ids;
-mod limits;
+mod message_id;
 mod presence;
+mod rate_limit;
+mod replica;
 mod requests;
 mod responses;
 mod routing;
 mod session;
-mod slot;
-mod store;
-mod systems;
+mod system_accounts;
 mod task;
-mod tasks;
 #[cfg(test)]
 mod testing;
+mod top_channels;
 mod webhook;
 
 use std::sync::Arc;
@@ -47,30 +47,34 @@ use std::sync::Arc;
 use rand_core::RngCore as _;
 
 use self::{
+    cache::StateCache,
     channel::{Authorizer, SendGate},
     context::Context,
     delivery::Delivery,
     presence::Presence,
+    replica::{Replicas, RetainedMessage},
     requests::EarlySends,
     session::Sessions,
-    slot::{Replicas, RetainedMessage},
-    store::StateCache,
-    systems::SystemAccounts,
+    system_accounts::SystemAccounts,
     task::Completion,
     webhook::{Sources, Webhook},
 };
 use crate::{
-    budget::{Queue, Usage},
     effect::{Event, Inbox, Now, Outbox, StepOutcome},
-    envelope::{Envelope, Rewrite},
-    id::{RaftGroupId, ShardId},
-    link,
-    notice::webhook_flag,
+    memory_budget::{Queue, Usage},
+    model::{
+        id::{RaftGroupId, ShardId},
+        webhook_event::webhook_flag,
+    },
+    peer::{
+        envelope::{Envelope, Rewrite},
+        link,
+    },
     request::{FlowMetrics, HookMetrics, ShardMetrics},
     settings::Settings,
 };
 
-pub use slot::SYSTEM_UID_PREFIX;
+pub use replica::SYSTEM_UID_PREFIX;
 
 /// The ID of the metadata group, which replicates the cluster's own state.
 pub const METADATA_GROUP: RaftGroupId = RaftGroupId(u16::MAX);
@@ -119,7 +123,8 @@ macro_rules! authorizer {
         }
     };
 }
-use {authorizer, sources};
+use authorizer;
+use sources;
 
 impl Shard {
     /// Creates an empty shard. `seed` must be unpredictable and differ at each start: keys, salts
@@ -243,7 +248,11 @@ impl Shard {
                 self.replicas.open(ctx, raft_group, *rows);
                 self.cache.forget_raft_group(ctx, raft_group);
                 if raft_group == METADATA_GROUP {
-                    systems::broadcast(ctx, (&self.replicas, &mut self.delivery), Completion::None);
+                    system_accounts::broadcast(
+                        ctx,
+                        (&self.replicas, &mut self.delivery),
+                        Completion::None,
+                    );
                 }
             }
             Event::Leading { raft_group, leading: false } => self.resign(raft_group),

@@ -3,20 +3,19 @@
 
 use super::{
     Shard, authorizer,
+    cache::{Loaded, ReadPurpose, reply_found},
     channel::Authorizer,
+    replica::{Outcome, Waiter},
     routing::{FinishedRequest, Requester},
-    slot::{Outcome, Waiter},
     sources,
-    store::{Loaded, ReadPurpose, reply_found},
     task::Task,
     webhook::{self, Sources},
 };
 use crate::{
-    code::Code,
-    envelope::{Envelope, Epoch, SendOutcome, SendTask, ShardResponse},
-    id::RaftGroupId,
+    model::{id::RaftGroupId, row::Rows},
+    peer::envelope::{Envelope, Epoch, SendOutcome, SendTask, ShardResponse},
+    protocol::reason_code::Code,
     request::{Failure, Reply},
-    row::Rows,
 };
 
 impl Shard {

@@ -5,18 +5,20 @@ use std::sync::Arc;
 
 use super::{
     presence::StatusChange,
+    replica::{Outcome, Waiter},
     routing::Caller,
-    slot::{Outcome, Waiter},
 };
 use crate::{
     entry::Command,
-    envelope::{
+    model::{
+        id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
+        message::SharedMessage,
+        row::Device,
+        webhook_event::QueuedWebhook,
+    },
+    peer::envelope::{
         BatchContent, DeliveryPlan, Envelope, Epoch, Except, Receipt, SendTask, ShardResponse,
     },
-    id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
-    message::SharedMessage,
-    notice::QueuedWebhook,
-    row::Device,
 };
 
 /// A unit of work that a shard queues for itself.

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use super::{context::Context, store::StateCache, task::Task};
+use super::{cache::StateCache, context::Context, task::Task};
 use crate::{
     effect::Effect,
-    id::{ChannelId, RaftGroupId, ShardId},
-    row::{ChannelRows, Rows},
+    model::{
+        id::{ChannelId, RaftGroupId, ShardId},
+        row::{ChannelRows, Rows},
+    },
     settings::Settings,
 };
 

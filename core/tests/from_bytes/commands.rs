@@ -1,12 +1,11 @@
 //! Generates commands from fuzzer input.
 
 use jindou_core::{
-    channel_info::Flag,
     entry::{
         Command, ConversationAction, ConversationChange, KeyChange, KeySwap, NewMessage,
         StreamClaim,
     },
-    stream::StreamAppend,
+    model::{channel_info::Flag, stream::StreamAppend},
 };
 
 use crate::{

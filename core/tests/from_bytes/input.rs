@@ -1,6 +1,6 @@
 //! Reads fuzzer input as a sequence of choices. Exhausted input yields zeros.
 
-use jindou_core::id::{ChannelId, Name};
+use jindou_core::model::id::{ChannelId, Name};
 
 /// A small pool of IDs, so that operations interact: users, group channels and special IDs.
 const NAMES: [&str; 16] = [

@@ -1,10 +1,12 @@
 //! Generates the compound values in commands and requests from fuzzer input.
 
 use jindou_core::{
-    channel_info::{ChannelInfo, List, ListChange},
     entry::{DeviceAction, DeviceChange},
-    import::{Import, ImportedConversation, ImportedMessage},
-    stream::{EventAction, StreamEvent, StreamKey, SubstreamStatus},
+    model::{
+        channel_info::{ChannelInfo, List, ListChange},
+        import::{Import, ImportedConversation, ImportedMessage},
+        stream::{EventAction, StreamEvent, StreamKey, SubstreamStatus},
+    },
 };
 
 use crate::input::Input;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jindou_core::{
+use jindou_core::model::{
     channel_info::kind,
     id::{ChannelId, Name},
 };

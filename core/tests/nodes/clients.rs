@@ -1,6 +1,6 @@
 //! JSON-RPC clients and backend requests for the cluster harness.
 
-use jindou_core::stream::{StreamKey, StreamView};
+use jindou_core::model::stream::{StreamKey, StreamView};
 
 use super::*;
 

@@ -12,20 +12,21 @@ use std::{
 use crate::world::Store;
 use bytes::Bytes;
 use jindou_core::{
-    channel_info::ChannelInfo,
     effect::{
         Committed, Effect, Event, Inbox, Now, Outbox, PeerState, Port, RemoteTarget, TERMS_SKIPPED,
     },
     entry,
-    envelope::Envelope,
-    hook::Verdict,
-    id::{ChannelId, ConnId, LogId, Name, NodeId, RaftGroupId, ShardId},
-    link,
-    notice::Dispatch,
+    model::{
+        channel_info::ChannelInfo,
+        hook::Verdict,
+        id::{ChannelId, ConnId, LogId, Name, NodeId, RaftGroupId, ShardId},
+        jwt::TokenGrant,
+        webhook_event::Dispatch,
+    },
+    peer::{envelope::Envelope, link},
     request::{Reply, Request, RequestToken, Target},
     settings::Settings,
     shard::{METADATA_GROUP, Shard},
-    token::TokenGrant,
 };
 use serde_json::{Value, json};
 

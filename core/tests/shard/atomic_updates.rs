@@ -1,9 +1,8 @@
 //! Flag updates and compare-and-swap: conditions, retries across a failover, and mixed clusters.
 
 use jindou_core::{
-    channel_info::Flag,
     entry::{KeyChange, KeySwap},
-    id::ChannelId,
+    model::{channel_info::Flag, id::ChannelId},
     request::{Failure, Reply, Request, Target},
     shard::METADATA_GROUP,
 };

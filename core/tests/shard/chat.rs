@@ -4,12 +4,13 @@ use std::net::IpAddr;
 
 use crate::world::{Store, World};
 use jindou_core::{
-    channel_info::{List, ListChange},
-    code::Code,
     entry::{DeviceAction, DeviceChange},
-    id::{ChannelId, person_channel},
-    networks::Cidr,
-    position::CommandPosition,
+    model::{
+        channel_info::{List, ListChange},
+        command_position::CommandPosition,
+        id::{ChannelId, person_channel},
+    },
+    protocol::{cidr::Cidr, reason_code::Code},
     request::{Failure, Reply, Request},
     settings::Settings,
 };

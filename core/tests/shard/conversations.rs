@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::Model;
-use crate::world::{Client, World};
+use crate::{
+    model::Model,
+    world::{Client, World},
+};
 use jindou_core::{
-    channel_info::{List, ListChange},
     entry::FORMAT,
-    id::{ChannelId, Name},
+    model::{
+        channel_info::{List, ListChange},
+        id::{ChannelId, Name},
+    },
     request::{Reply, Request},
 };
 use proptest::prelude::*;
@@ -80,7 +84,7 @@ fn check(shards: u16, ops: &[Op]) {
             }
             Op::Person(from, to) => {
                 let (from_uid, to_uid) = (USERS[*from], USERS[*to]);
-                let id = jindou_core::id::person_channel(from_uid, to_uid);
+                let id = jindou_core::model::id::person_channel(from_uid, to_uid);
                 let channel = ChannelId::new(id, 1);
                 let seq = model.send(from_uid, &channel, &number);
                 assert_eq!(world.send_wait(clients_now[*from], to_uid, 1, &number).1, seq);

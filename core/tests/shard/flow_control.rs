@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use crate::nodes::{Client, Nodes};
 use jindou_core::{
-    budget::{Budget, Queue},
-    channel_info::{List, ListChange},
-    id::{ChannelId, ShardId},
-    notice::{WebhookEvent, webhook_flag},
+    memory_budget::{Budget, Queue},
+    model::{
+        channel_info::{List, ListChange},
+        id::{ChannelId, ShardId},
+        webhook_event::{WebhookEvent, webhook_flag},
+    },
     request::{FlowMetrics, Reply, Request, Target},
     settings::Settings,
 };

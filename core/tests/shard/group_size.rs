@@ -5,9 +5,8 @@
 
 use crate::world::World;
 use jindou_core::{
-    id::ChannelId,
+    model::{id::ChannelId, row::SummaryQuery},
     request::{Reply, Request},
-    row::SummaryQuery,
 };
 
 const MESSAGES: u64 = 1_000;

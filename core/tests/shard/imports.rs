@@ -2,12 +2,14 @@
 
 use crate::world::World;
 use jindou_core::{
-    channel_info::{List, ListChange},
-    id::ChannelId,
-    import::{Import, ImportedConversation, ImportedMessage},
-    message::SharedMessage,
+    model::{
+        channel_info::{List, ListChange},
+        id::ChannelId,
+        import::{Import, ImportedConversation, ImportedMessage},
+        message::SharedMessage,
+        row::{Conversation, MessageSelector},
+    },
     request::{Reply, Request},
-    row::{Conversation, MessageSelector},
 };
 
 fn messages(seqs: std::ops::RangeInclusive<u64>) -> Request {

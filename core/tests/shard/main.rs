@@ -12,6 +12,8 @@
 #[path = "../../../tests/support/apt.rs"]
 #[expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "it waits for apt's lock")]
 mod apt;
+mod cluster;
+mod integrations;
 #[path = "../model/mod.rs"]
 mod model;
 #[path = "../nodes/mod.rs"]
@@ -21,27 +23,13 @@ mod world;
 
 mod atomic_updates;
 mod chat;
-mod cluster;
-mod cluster_commands;
-mod cluster_conversations;
-mod cluster_gaps;
-mod cluster_losses;
-mod cluster_properties;
-mod cluster_sessions;
-mod cluster_systems;
-mod command_devices;
 mod conversations;
 mod costs;
-mod datasource;
-mod doors;
-mod encrypted;
+mod cross_shard;
+mod encryption;
+mod fairness;
 mod flow_control;
 mod group_size;
-mod hooks;
 mod imports;
-mod jwt;
-mod losses;
-mod notices;
-mod streams;
-mod turns;
-mod two_shards;
+mod regressions;
+mod rejections;

@@ -1,7 +1,7 @@
 //! Converts golden test vectors to frames.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use jindou_core::wire::frame::{
+use jindou_core::protocol::frame::{
     Connack, Connect, Disconnect, Event, Flags, Frame, Recv, Recvack, Send, Sendack, Stream, Sub,
     Suback, setting,
 };

@@ -1,8 +1,10 @@
 //! `vectors/crypto.json`: key agreement, payload encryption and message keys of real SDKs.
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
-use jindou_core::wire::crypto::{Cipher, ClientKey, KeyError, ServerKey, sealed_size};
-use jindou_core::wire::frame::{Recv, Send};
+use jindou_core::protocol::{
+    crypto::{Cipher, ClientKey, KeyError, ServerKey, sealed_size},
+    frame::{Recv, Send},
+};
 use serde_json::Value;
 
 fn vectors() -> Value {

@@ -3,12 +3,14 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use crate::vectors_support::{number, str};
-use jindou_core::wire::frame::{Event, Flags, RecvHead, Sendack};
-use jindou_core::wire::inbound::{Inbound, Incoming, Transport};
-use jindou_core::wire::jsonrpc::{
-    ConnectResult, RpcCall, RpcError, RpcId, RpcRecv, RpcRequest, decode, decode_reply,
-    encode_connect_result, encode_disconnect, encode_error, encode_event, encode_ping_result,
-    encode_recv, encode_send_result,
+use jindou_core::protocol::{
+    frame::{Event, Flags, RecvHead, Sendack},
+    inbound::{Inbound, Incoming, Transport},
+    jsonrpc::{
+        ConnectResult, RpcCall, RpcError, RpcId, RpcRecv, RpcRequest, decode, decode_reply,
+        encode_connect_result, encode_disconnect, encode_error, encode_event, encode_ping_result,
+        encode_recv, encode_send_result,
+    },
 };
 use serde_json::{Value, json};
 

@@ -5,27 +5,31 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jindou_core::{
-    channel_info::{ChannelInfo, List, ListChange},
-    code::Code,
     entry::{ConversationAction, ConversationChange, DeviceAction, DeviceChange, StreamClaim},
-    envelope::{
-        AnnouncedSession, BatchContent, Envelope, Epoch, Except, JwtLogin, Login, MemberDelta,
-        Origin, Part, Receipt, RemoteLookup, SendOutcome, SendTask, SetVersion, ShardRequest,
-        ShardResponse,
+    model::{
+        channel_info::{ChannelInfo, List, ListChange},
+        command_position::CommandPosition,
+        id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr, ShardId},
+        message::Message,
+        row::{Conversation, Summary, SummaryQuery, UnreadRange},
+        scan::{MessageFilter, Scan, ScanPage, ScanQuery, ScanRows},
+        stream::{
+            EventAck, EventAction, SnapshotSource, StreamError, StreamEvent, StreamHead, StreamKey,
+            StreamView, Substream, SubstreamStatus, SubstreamView,
+        },
     },
-    id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr, ShardId},
-    link,
-    message::Message,
-    position::CommandPosition,
+    peer::{
+        envelope::{
+            AnnouncedSession, BatchContent, Envelope, Epoch, Except, JwtLogin, Login, MemberDelta,
+            Origin, Part, Receipt, RemoteLookup, SendOutcome, SendTask, SetVersion, ShardRequest,
+            ShardResponse,
+        },
+        link,
+    },
+    protocol::reason_code::Code,
     request::{
         ApiSend, ClusterWrite, ConnectionInfo, Failure, OnlineItem, Reply, Request, RequestToken,
         ShardMetrics, Traffic,
-    },
-    row::{Conversation, Summary, SummaryQuery, UnreadRange},
-    scan::{MessageFilter, Scan, ScanPage, ScanQuery, ScanRows},
-    stream::{
-        EventAck, EventAction, SnapshotSource, StreamError, StreamEvent, StreamHead, StreamKey,
-        StreamView, Substream, SubstreamStatus, SubstreamView,
     },
 };
 use proptest::prelude::*;

@@ -3,9 +3,11 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use crate::vectors_support::{frame as frame_of, hex, number, str};
-use jindou_core::wire::crypto::{Cipher, ServerKey};
-use jindou_core::wire::frame::{Frame, FrameError, RecvHead, decode, encode, encode_recv, setting};
-use jindou_core::wire::inbound::{Inbound, Incoming, Transport, WireError};
+use jindou_core::protocol::{
+    crypto::{Cipher, ServerKey},
+    frame::{Frame, FrameError, RecvHead, decode, encode, encode_recv, setting},
+    inbound::{Inbound, Incoming, Transport, WireError},
+};
 use serde_json::Value;
 
 fn load(text: &str) -> Value {
@@ -76,7 +78,7 @@ fn recv_fast_path_matches_generic_encoder() {
         };
         let cleared = if version < 5 { setting::STREAM } else { 0 };
         assert_eq!(plain.setting, recv.setting & !cleared, "{name}");
-        let expected = jindou_core::wire::frame::Recv {
+        let expected = jindou_core::protocol::frame::Recv {
             msg_key: "",
             stream: None,
             setting: plain.setting,
@@ -150,7 +152,7 @@ fn js_sdk_packets_verify_and_round_trip() {
         let Frame::Send(expected) = expected else {
             panic!("{name}");
         };
-        let unsealed = jindou_core::wire::frame::Send { msg_key: "", payload: b"", ..send };
+        let unsealed = jindou_core::protocol::frame::Send { msg_key: "", payload: b"", ..send };
         assert_eq!(unsealed, expected, "{name}");
     }
 }

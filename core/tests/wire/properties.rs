@@ -4,22 +4,25 @@
 
 use std::io::{self, Cursor, Read, Write};
 
-use jindou_core::wire::crypto::{Cipher, sealed_size};
-use jindou_core::wire::frame::{
-    Connack, Connect, Disconnect, Event, Flags, Frame, Recv, RecvHead, Recvack, Send, Sendack,
-    Stream, Sub, Suback, decode, encode, encode_recv, setting, size,
+use jindou_core::protocol::{
+    crypto::{Cipher, sealed_size},
+    frame::{
+        Connack, Connect, Disconnect, Event, Flags, Frame, Recv, RecvHead, Recvack, Send, Sendack,
+        Stream, Sub, Suback, decode, encode, encode_recv, setting, size,
+    },
+    inbound::{Inbound, Incoming, Transport},
+    jsonrpc::{self, RpcCall},
+    proxy,
+    websocket::{
+        Opcode, Reader, Role, Step, client_response, message_end, message_end_masked,
+        message_start, upgrade,
+    },
 };
-use jindou_core::wire::inbound::{Inbound, Incoming, Transport};
-use jindou_core::wire::jsonrpc::{self, RpcCall};
-use jindou_core::wire::proxy;
-use jindou_core::wire::websocket::{
-    Opcode, Reader, Role, Step, client_response, message_end, message_end_masked, message_start,
-    upgrade,
+use proptest::{collection::vec, prelude::*};
+use tungstenite::{
+    Message, WebSocket,
+    protocol::{Role as OtherRole, WebSocketConfig},
 };
-use proptest::collection::vec;
-use proptest::prelude::*;
-use tungstenite::protocol::{Role as OtherRole, WebSocketConfig};
-use tungstenite::{Message, WebSocket};
 
 /// The contents that a frame borrows.
 #[derive(Clone, Debug)]

@@ -2,12 +2,14 @@
 //! buffering.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use jindou_core::networks::CidrSet;
-use jindou_core::wire::frame::{Connect, Frame, FrameError, Send, encode, setting};
-use jindou_core::wire::inbound::{Inbound, Incoming, Transport, WireError};
-use jindou_core::wire::outbound::Framing;
-use jindou_core::wire::websocket::{
-    Opcode, UpgradeError, WebSocketError, client_request, message_end_masked, message_start,
+use jindou_core::protocol::{
+    cidr::CidrSet,
+    frame::{Connect, Frame, FrameError, Send, encode, setting},
+    inbound::{Inbound, Incoming, Transport, WireError},
+    outbound::Framing,
+    websocket::{
+        Opcode, UpgradeError, WebSocketError, client_request, message_end_masked, message_start,
+    },
 };
 use tungstenite::protocol::frame::{
     Frame as Message,
@@ -411,5 +413,5 @@ fn client_and_server_interoperate() {
 #[test]
 fn idle_connection_is_small() {
     assert!(size_of::<Inbound>() <= 160, "{}", size_of::<Inbound>());
-    assert_eq!(size_of::<jindou_core::wire::crypto::Cipher>(), 32);
+    assert_eq!(size_of::<jindou_core::protocol::crypto::Cipher>(), 32);
 }

@@ -10,16 +10,18 @@ use std::{
 };
 
 use jindou_core::{
-    channel_info::ChannelInfo,
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, Port, ReadId},
-    hook::{ModerationRequest, Verdict},
-    id::{ChannelId, ConnId, LogId, Name, RaftGroupId, ShardId},
-    notice::Dispatch,
+    model::{
+        channel_info::ChannelInfo,
+        hook::{ModerationRequest, Verdict},
+        id::{ChannelId, ConnId, LogId, Name, RaftGroupId, ShardId},
+        jwt::{TokenCheck, TokenError, TokenGrant},
+        row::Rows,
+        webhook_event::Dispatch,
+    },
     request::{ApiSend, Reply, Request, RequestToken, Target},
-    row::Rows,
     settings::Settings,
     shard::Shard,
-    token::{TokenCheck, TokenError, TokenGrant},
 };
 use serde_json::{Value, json};
 pub(crate) use store::Store;

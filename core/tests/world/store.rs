@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use jindou_core::{
+use jindou_core::model::{
     channel_info::{ChannelInfo, List},
+    command_position::CommandPosition,
     id::{ChannelId, LogId, Name, RaftGroupId},
     message::SharedMessage,
-    notice::{QueuedWebhook, WebhookQueueHead, WebhookRecord, WebhookRow},
-    position::CommandPosition,
     row::{
         ChannelRows, Conversation, DedupeRecord, Device, MessageSelector, Persist, RaftGroupRows,
         Read, Row, Rows, Summary, Timestamps, UserRows,
     },
     stream::{StreamKey, StreamPart, StreamView},
+    webhook_event::{QueuedWebhook, WebhookQueueHead, WebhookRecord, WebhookRow},
 };
 
 /// The rows of all Raft groups.

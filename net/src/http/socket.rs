@@ -12,8 +12,10 @@ use monoio::net::TcpStream;
 
 use super::LocalBoxFuture;
 use crate::{
-    handle::{DrainGuard, Handle},
-    rt::{self, ReadHalf, WriteHalf, is_transient},
+    runtime::{
+        handle::{DrainGuard, Handle},
+        rt::{self, ReadHalf, WriteHalf, is_transient},
+    },
     sys,
 };
 

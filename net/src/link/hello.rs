@@ -15,7 +15,7 @@
 
 use bytes::Bytes;
 use hmac::{Hmac, Mac};
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 use sha2::Sha256;
 
 /// The first bytes of a hello.

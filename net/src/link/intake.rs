@@ -8,10 +8,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
-use super::{Inner, accept::IncomingLink};
-use crate::rt;
+use super::{Inner, incoming::IncomingLink};
+use crate::runtime::rt;
 
 const TURN_SIZE_MAX: usize = 512 << 10;
 const QUEUE_SIZE_MAX: usize = 8 << 20;

@@ -23,22 +23,19 @@
 //! [`LinkTls`] adds encryption without changing the protocol. Authentication and admission are in
 //! [`hello`], [`Identity`] and its [`Gatekeeper`].
 
-mod accept;
-mod dial;
+mod deadline;
+mod failure_detector;
 pub mod frame;
-mod fuse;
-mod greet;
+mod handshake;
 pub mod hello;
-mod identity;
+mod incoming;
 mod intake;
 mod output;
 mod peer;
 mod reassembly;
+mod socket;
 mod status;
-mod tick;
-pub(crate) mod tls;
 mod waiters;
-mod wire;
 
 use std::{
     cell::{Cell, RefCell},
@@ -52,36 +49,38 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    budget::Queue,
     effect::{PeerState, RemoteTarget},
-    id::{NodeId, ShardAddr, ShardId},
+    memory_budget::Queue,
+    model::id::{NodeId, ShardAddr, ShardId},
 };
 
 use self::{
-    accept::IncomingLink,
+    deadline::SocketDeadlines,
     frame::Frame,
-    fuse::SocketDeadlines,
-    greet::LinkAcceptor,
-    identity::{Mailbox, MailboxMessage},
+    handshake::{
+        acceptor::LinkAcceptor,
+        identity::{Mailbox, MailboxMessage},
+    },
+    incoming::IncomingLink,
     intake::Intake,
     output::BATCH_SIZE,
     peer::{Bundle, LinkPeer, OutgoingLink},
+    socket::Flusher,
     waiters::Waiters,
-    wire::Flusher,
 };
 pub use self::{
+    handshake::identity::{ClusterSecret, Gatekeeper, HelloInfo, Identity},
     hello::{DiskPositions, LinkRejection, Purpose, RejectionCode},
-    identity::{ClusterSecret, Gatekeeper, HelloInfo, Identity},
     reassembly::Reassembler,
     status::LinkStatus,
-    tls::{LinkTls, NodeCertError, PemFile, TlsError},
 };
+pub use crate::tls::session::{LinkTls, NodeCertError, PemFile, TlsError};
 use crate::{
     admission::Admission,
-    handle::Handle,
     http::LocalBoxFuture,
+    link::handshake::dial,
     listener::{self, Listener},
-    rt,
+    runtime::{handle::Handle, rt},
 };
 
 /// Capacity of a shard's mailbox for sockets and DNS results.
@@ -289,7 +288,7 @@ impl Links {
             }
             !arrivals.is_empty()
         });
-        rt::spawn(tick::tick(Rc::downgrade(&links.0)));
+        rt::spawn(failure_detector::tick(Rc::downgrade(&links.0)));
         links
     }
 
@@ -353,7 +352,7 @@ impl Links {
         self.wire(to, place).is_some_and(|wire| wire.output().has_bulk_of(group))
     }
 
-    fn wire(&self, to: NodeId, place: RemoteTarget) -> Option<Rc<wire::LinkSocket>> {
+    fn wire(&self, to: NodeId, place: RemoteTarget) -> Option<Rc<socket::LinkSocket>> {
         Some(Rc::clone(&self.0.bundle(to)?.link(place)?.wire))
     }
 
@@ -481,7 +480,7 @@ impl Inner {
     }
 
     /// Resets a bundle whose output queue has overflowed.
-    fn broken(self: &Rc<Self>, bundle: &Rc<Bundle>, error: &wire::LinkSocketError) -> LinkError {
+    fn broken(self: &Rc<Self>, bundle: &Rc<Bundle>, error: &socket::LinkSocketError) -> LinkError {
         self.reset(bundle, &error.to_string());
         LinkError::Broken(error.to_string())
     }

@@ -11,16 +11,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::{effect::PeerState, id::NodeId};
+use jindou_core::{effect::PeerState, model::id::NodeId};
 
 use super::{
     Inner, LinkError, LinkRejection,
-    dial::{self, DialError, EstablishedLink},
     frame::{Frame, FrameError},
+    handshake::dial::{self, DialError, EstablishedLink},
+    socket::{LinkReader, LinkSocket, LinkSocketError, Traffic},
     waiters::Waiters,
-    wire::{LinkReader, LinkSocket, LinkSocketError, Traffic},
 };
-use crate::{notify::Notify, rt};
+use crate::runtime::{notify::Notify, rt};
 
 /// A bundle that stays up this long resets the reconnect backoff.
 const STABLE_MS: u64 = 1_000;
@@ -469,7 +469,7 @@ async fn back_off(redial: &Notify, pause: Duration) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use jindou_core::id::{RaftGroupId, ShardId};
+    use jindou_core::model::id::{RaftGroupId, ShardId};
 
     use super::*;
 

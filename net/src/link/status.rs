@@ -1,6 +1,6 @@
 //! Link status for `/health` and metrics.
 
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
 use super::{Inner, LinkRejection};
 

@@ -18,7 +18,7 @@ use std::{
 
 use jindou_core::{
     effect::{Effect, Event, Executor, Inbox, Now, Outbox, Port, StepOutcome},
-    id::{ConnId, ShardId},
+    model::id::{ConnId, ShardId},
     request::Reply,
 };
 use jindou_net::{

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     effect::{Inbox, Now, Outbox, PeerState},
-    id::{NodeId, ShardAddr, ShardId},
+    model::id::{NodeId, ShardAddr, ShardId},
 };
 use jindou_net::{
     ClusterSecret, Driver, DriverKind, Gatekeeper, HelloInfo, Identity, LinkInbound, LinkRejection,

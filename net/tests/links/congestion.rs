@@ -5,7 +5,7 @@ use std::{io::Write, net::TcpListener};
 use bytes::Bytes;
 use jindou_core::{
     effect::RemoteTarget,
-    id::{NodeId, ShardId},
+    model::id::{NodeId, ShardId},
 };
 use jindou_net::{Links, link::frame::Frame};
 

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     effect::{PeerState, RemoteTarget},
-    id::{NodeId, ShardId},
+    model::id::{NodeId, ShardId},
 };
 use jindou_net::{LinkError, link::frame::Frame};
 

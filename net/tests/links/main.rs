@@ -15,6 +15,6 @@ mod cluster;
 mod congestion;
 mod contract;
 mod failures;
-mod hellos;
+mod handshake;
 mod tls;
 mod traffic;

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     effect::{PeerState, RemoteTarget},
-    id::{NodeId, RaftGroupId, ShardId},
+    model::id::{NodeId, RaftGroupId, ShardId},
 };
 use jindou_net::{Counters, LinkError};
 

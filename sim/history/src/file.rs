@@ -1,8 +1,10 @@
 //! Saves and loads histories as JSON Lines, grouped by record type.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Write};
-use std::path::Path;
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, BufWriter, Write},
+    path::Path,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -13,10 +15,8 @@ use super::{
 
 /// Bytes as base64 text.
 pub mod base64 {
-    use ::base64::Engine;
-    use ::base64::prelude::BASE64_STANDARD;
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serializer};
+    use ::base64::{Engine, prelude::BASE64_STANDARD};
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
     pub fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&BASE64_STANDARD.encode(bytes))

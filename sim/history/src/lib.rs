@@ -14,35 +14,30 @@
     reason = "test code panics on invalid responses"
 )]
 
-mod back_end;
-mod cluster;
-mod delivery;
+mod checks;
 mod file;
-mod health;
-mod list;
-mod log;
-mod offline;
-mod presence;
 mod record;
-mod stream;
 #[cfg(test)]
 mod tests;
-mod unread;
 
-use std::collections::BTreeMap;
-use std::fmt;
-use std::time::Duration;
+use crate::checks::{
+    availability, channel_log, conversation_list, delivery, health, offline, presence, stream,
+    unread, webhook,
+};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
-pub use back_end::{Logout, Offline, Status, Unacked, reported_online};
-pub use cluster::{Gaps, gaps};
+pub use checks::{
+    availability::{Gaps, gaps},
+    conversation_list::{ListEntry, Listing},
+    health::Probe,
+    stream::{Append, Stream, StreamOp, StreamSeen},
+    webhook::{Logout, Offline, Status, Unacked, reported_online},
+};
 pub use file::{base64, load, save};
-pub use health::Probe;
-pub use list::{ListEntry, Listing};
 pub use record::{
     Attempt, Conversation, Counts, Fault, Kind, Membership, Outcome, Placement, Position, Presence,
     Push, RATE_LIMITED, Read, RequestTimeout, Session, Stored, TRY_AGAIN,
 };
-pub use stream::{Append, Stream, StreamOp, StreamSeen};
 
 /// All recorded operations, observations and faults.
 #[derive(Clone, Debug, Default)]
@@ -122,15 +117,15 @@ pub fn check(history: &History) -> Vec<Violation> {
 pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     let mut findings = Findings::default();
     let facts = Facts::build(history, &mut findings);
-    log::check(&facts, &mut findings);
+    channel_log::check(&facts, &mut findings);
     delivery::check(&facts, &mut findings);
     unread::check(&facts, &mut findings);
     presence::check(history, limits, &mut findings);
-    list::check(&facts, &mut findings);
+    conversation_list::check(&facts, &mut findings);
     stream::check(history, &mut findings);
-    back_end::check(history, limits, &mut findings);
+    webhook::check(history, limits, &mut findings);
     offline::check(&facts, &mut findings);
-    cluster::check(&facts, limits, &mut findings);
+    availability::check(&facts, limits, &mut findings);
     health::check(history, &mut findings);
     findings.0
 }
@@ -214,7 +209,7 @@ struct Facts<'a> {
 
 impl<'a> Facts<'a> {
     fn build(history: &'a History, findings: &mut Findings) -> Self {
-        let mut messages = log::collect_messages(history, findings);
+        let mut messages = channel_log::collect_messages(history, findings);
         let whole = history.reads.iter().filter(|read| read.settled && read.from == 1);
         let settled: BTreeMap<_, _> = whole.map(|read| (read.channel.as_str(), read)).collect();
         for read in settled.values() {

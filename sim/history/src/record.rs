@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ::base64::Engine;
-use ::base64::prelude::BASE64_STANDARD;
+use ::base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! The binary protocol, with encrypted payloads.
 
-use jindou_core::wire::{
+use jindou_core::protocol::{
     crypto::{Cipher, ClientKey},
     frame::{Connect, Flags, Frame, Recv, Recvack, Send, VERSION_LATEST, encode},
     inbound::{Inbound, Incoming, Transport},

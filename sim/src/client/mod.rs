@@ -2,16 +2,17 @@
 
 mod binary;
 mod json;
+pub mod socket;
 
 use std::{collections::VecDeque, rc::Rc, time::Duration};
 
-pub use jindou_core::channel_info::kind::{GROUP, PERSON};
+pub use jindou_core::model::channel_info::kind::{GROUP, PERSON};
 
 use crate::{
+    client::socket::{Socket, SocketEvent},
     history::Stored,
     node::Process,
     runtime::{SimRng, timeout},
-    socket::{Socket, SocketEvent},
 };
 
 /// The success reason code.

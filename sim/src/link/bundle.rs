@@ -15,7 +15,7 @@ use futures::{
 use jindou_cluster::{GroupId, Node, Transport, TransportError};
 use jindou_core::{
     effect::{PeerState, RemoteTarget},
-    id::{NodeId, ShardId},
+    model::id::{NodeId, ShardId},
 };
 
 use super::{

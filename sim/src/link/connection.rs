@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use futures::channel::oneshot;
 use jindou_cluster::GroupId;
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
 use super::{
     Inner, Network,
@@ -19,7 +19,7 @@ use super::{
     output::{Handling, Output},
 };
 use crate::{
-    planted::InjectedBug,
+    injected_bugs::InjectedBug,
     runtime::{Executor, ProcessId, WORLD},
 };
 

@@ -8,7 +8,8 @@
 
 mod bundle;
 mod connection;
-mod gate;
+pub mod fabric;
+mod handshake;
 mod output;
 
 use std::{
@@ -20,18 +21,18 @@ use std::{
 
 use bytes::Bytes;
 use jindou_cluster::GroupId;
-use jindou_core::{effect::PeerState, id::NodeId};
+use jindou_core::{effect::PeerState, model::id::NodeId};
 
 pub use self::{
     bundle::Links,
-    gate::Gate,
+    handshake::Gate,
     output::{Capacity, Handling},
 };
 use self::{bundle::ShardLinks, connection::Link};
 use crate::{
-    planted::InjectedBug,
+    injected_bugs::InjectedBug,
+    link::fabric::Fabric,
     runtime::{Executor, ProcessId, SimRng, now_ns, sleep},
-    wires::Fabric,
 };
 
 /// Sends the response to a request.

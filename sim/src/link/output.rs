@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use jindou_core::envelope::{Envelope, ShardRequest, ShardResponse};
+use jindou_core::peer::envelope::{Envelope, ShardRequest, ShardResponse};
 
 use super::connection::Frame;
 

@@ -1,9 +1,9 @@
 //! The deterministic runtime: openraft's, and that of everything else in a simulation.
 
 mod clock;
-mod dice;
 mod executor;
 mod notify;
+mod rng;
 
 use std::{
     fmt,
@@ -18,9 +18,9 @@ use jindou_cluster::Simulation;
 
 pub use self::{
     clock::Clock,
-    dice::SimRng,
     executor::{Executor, ProcessId, WORLD},
     notify::Notify,
+    rng::SimRng,
 };
 
 /// The current process's monotonic time, in nanoseconds.

@@ -3,7 +3,7 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{HeaderMap, Method};
 use jindou_api::HttpRequest;
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 use serde_json::{Value, json};
 
 use super::{REQUEST_TIMEOUT, World, number};

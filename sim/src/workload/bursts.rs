@@ -4,7 +4,7 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use super::{
     Phase, RETRY_DELAY, World,
-    back_end::Backend,
+    backend::Backend,
     plan::{BURST_GROUP, BURST_WRITERS},
     session::nanos,
     writer::IDLE_WAIT,

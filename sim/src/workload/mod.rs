@@ -3,10 +3,10 @@
 //! another node on error. Some runs add [`WorkloadFeature`]s.
 
 mod api;
-mod back_end;
+mod backend;
 mod bursts;
-mod large;
-mod look;
+mod final_reads;
+mod large_payloads;
 mod plan;
 mod reader;
 mod recovery;
@@ -23,10 +23,10 @@ use std::{
 };
 
 use futures::future::join_all;
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
 pub use self::plan::{WorkloadFeature, WorkloadPlan};
-use self::{back_end::Backend, bursts::Bursts};
+use self::{backend::Backend, bursts::Bursts};
 use crate::{
     client::Channel,
     cluster::Cluster,
@@ -106,8 +106,8 @@ impl World {
             clients.others.push(start(visitor::run(self.clone())));
         }
         if self.has_feature(WorkloadFeature::Large) {
-            clients.changing.push(start(large::by_session(self.clone())));
-            clients.changing.push(start(large::by_http(self.clone())));
+            clients.changing.push(start(large_payloads::by_session(self.clone())));
+            clients.changing.push(start(large_payloads::by_http(self.clone())));
         }
         if self.has_feature(WorkloadFeature::Streams) {
             clients.changing.push(start(streams::run(self.clone())));

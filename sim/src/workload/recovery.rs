@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use jindou_core::{budget::Queue, request::ShardMetrics};
+use jindou_core::{memory_budget::Queue, request::ShardMetrics};
 
 use super::{
     RETRY_DELAY, WorkloadFeature, World,

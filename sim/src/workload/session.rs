@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
 use super::{HEARTBEAT_TIMEOUT, NodeSelector, PING, Phase, RETRY_DELAY, WorkloadFeature, World};
 use crate::{

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     Phase, World,
-    back_end::{ApiCall, Backend},
+    backend::{ApiCall, Backend},
 };
 use crate::{
     client::Channel,

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{
     NodeSelector, Phase, WorkloadFeature, World,
-    back_end::Backend,
+    backend::Backend,
     number,
     session::{self, nanos},
 };

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, rc::Rc, time::Duration};
 
-use jindou_core::id::NodeId;
+use jindou_core::model::id::NodeId;
 
 use super::{
     NodeSelector, Phase, REQUEST_TIMEOUT, RETRY_DELAY, WorkloadFeature, World,

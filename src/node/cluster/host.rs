@@ -19,7 +19,7 @@ use jindou_cluster::{
 };
 use jindou_core::{
     effect::{Event, Now, RemoteTarget},
-    id::{NodeId, ShardId, SlotLayout},
+    model::id::{NodeId, ShardId, SlotLayout},
     request::{Reply, Request, Target},
 };
 use jindou_net::{
@@ -28,7 +28,7 @@ use jindou_net::{
 };
 
 use super::mailbox::Mailboxes;
-use crate::node::{again::RestartHandle, health::NodeHealth, process};
+use crate::node::{health::NodeHealth, process_metrics, restart::RestartHandle};
 
 pub(in crate::node) struct NodeHost {
     pub(super) handle: Handle,
@@ -73,7 +73,7 @@ impl Host for NodeHost {
     }
 
     fn random_bytes(&self) -> Result<[u8; 32], String> {
-        process::seed().map_err(|error| format!("failed to read random bytes: {error}"))
+        process_metrics::seed().map_err(|error| format!("failed to read random bytes: {error}"))
     }
 
     fn listen(&self) -> Result<(), String> {

@@ -14,8 +14,8 @@ use jindou_cluster::{
 };
 use jindou_core::{
     effect::{Event, PeerState, RemoteTarget},
-    id::{NodeId, ShardAddr, ShardId},
-    link::decode,
+    model::id::{NodeId, ShardAddr, ShardId},
+    peer::link::decode,
 };
 use jindou_net::{
     Handle,

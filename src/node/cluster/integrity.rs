@@ -2,7 +2,7 @@
 
 use jindou_api::Verification;
 use jindou_cluster::control::{message::ControlResponse, verify::failure};
-use jindou_core::id::{NodeId, RaftGroupId};
+use jindou_core::model::id::{NodeId, RaftGroupId};
 
 use super::ClusterAdmin;
 

@@ -12,12 +12,12 @@ use jindou_cluster::{
         message::{ControlRequest, ControlResponse},
     },
 };
-use jindou_core::id::ShardId;
+use jindou_core::model::id::ShardId;
 use jindou_net::ShardWaker;
 
 use super::{
     NodeHost,
-    figures::{ShardClusterMetrics, shard_metrics},
+    metrics::{ShardClusterMetrics, shard_metrics},
 };
 
 /// A request to another shard.

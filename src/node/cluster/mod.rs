@@ -8,17 +8,17 @@
     reason = "any unexpected response variant is an error, including future ones"
 )]
 
-mod drawn;
-mod figures;
-mod gate;
+mod admin;
+mod health_monitor;
 mod host;
 mod inbound;
 mod integrity;
-mod logs;
 mod mailbox;
-mod monitor;
-mod operator;
+mod metrics;
+mod peer_admission;
+mod raft_log;
 mod reports;
+mod secrets;
 mod settings;
 
 use std::{
@@ -34,23 +34,23 @@ use jindou_cluster::{
     Groups, Options,
     control::{Control, ControlShared, DiskPositions},
 };
-use jindou_core::id::SlotLayout;
+use jindou_core::model::id::SlotLayout;
 use jindou_net::{
     Admission, FdLimit, Handle, PerAddressLimit,
     link::{ClusterSecret, Identity, LinkSettings, Links},
 };
 use jindou_storage::Storage;
 
-use self::gate::PeerAdmission;
+use self::peer_admission::PeerAdmission;
 pub(super) use self::{
-    drawn::{has_older_nodes, logouts, manager_token},
+    admin::ClusterAdmin,
     host::NodeHost,
     inbound::{Inbound, LinkTransport},
     mailbox::Mailboxes,
-    operator::ClusterAdmin,
+    secrets::{has_older_nodes, logouts, manager_token},
     settings::ClusterSettings,
 };
-use super::{health::NodeHealth, process, shard::ShardDeps};
+use super::{health::NodeHealth, process_metrics, shard::ShardDeps};
 
 /// Cluster state shared by all shards of the node.
 #[derive(Clone)]
@@ -86,7 +86,7 @@ impl ClusterParts {
             health: health.clone(),
             layout,
         };
-        let random_bytes = || process::seed().context("failed to read random bytes");
+        let random_bytes = || process_metrics::seed().context("failed to read random bytes");
         let secret = settings.secret.as_deref().map(ClusterSecret::configured);
         let incarnation =
             random_bytes()?.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));

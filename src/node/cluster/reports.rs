@@ -6,7 +6,7 @@ use futures::future::join_all;
 use jindou_cluster::control::message::{ControlRequest, ControlResponse};
 use jindou_core::{
     effect::RemoteTarget,
-    id::{NodeId, ShardId},
+    model::id::{NodeId, ShardId},
 };
 
 use super::ClusterAdmin;

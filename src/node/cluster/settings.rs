@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jindou_cluster::control::Settings;
 use jindou_core::{
     entry::FORMAT,
-    id::{NodeId, SlotLayout},
+    model::id::{NodeId, SlotLayout},
 };
 use jindou_net::link::{LinkTls, PemFile};
 

@@ -14,7 +14,7 @@ use jindou_cluster::{
 use jindou_core::{
     disk_space::DiskStatus,
     effect::Event,
-    id::{NodeId, ShardId},
+    model::id::{NodeId, ShardId},
 };
 use jindou_net::Handle;
 

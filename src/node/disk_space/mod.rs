@@ -17,7 +17,7 @@ use std::{
 };
 
 use jindou_api::Check;
-use jindou_core::{disk_space::DiskStatus, id::NodeId};
+use jindou_core::{disk_space::DiskStatus, model::id::NodeId};
 
 use self::policy::Space;
 pub(super) use self::{ballast::BALLAST_FILE, coordinator::attach, monitor::Monitor};

@@ -16,17 +16,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_core::{
+use jindou_core::model::{
     id::SYSTEM_UID,
     message::{SharedMessage, flag},
-    notice::{Dispatch, WebhookEvent, webhook_flag},
+    webhook_event::{Dispatch, WebhookEvent, webhook_flag},
 };
 use prost::Message as _;
 
-use super::{calls::batch_of, errands::Scheduler};
+use super::{host_api::batch_of, scheduler::Scheduler};
 use crate::{
-    node::webhook::{VolatileBudget, Webhooks},
-    plugins::{PluginDelivery, Plugins, QueueKind, messages::RecvPacket},
+    integrations::webhook::{VolatileBudget, Webhooks},
+    plugins::{PluginDelivery, Plugins, QueueKind, protocol::messages::RecvPacket},
 };
 
 /// Maximum messages and payload bytes per write.
@@ -38,7 +38,7 @@ const BINDINGS_MAX_AGE: Duration = Duration::from_secs(1);
 const BINDINGS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handle to the feed threads.
-pub(in crate::node) struct Feed {
+pub(crate) struct Feed {
     stored: flume::Sender<Dispatch>,
     offline: flume::Sender<Dispatch>,
     /// Limits the bytes of queued events without a row. Each Raft group's window limits the others.
@@ -117,7 +117,7 @@ impl Feed {
     }
 
     /// Whether any plugin subscribes to this event.
-    pub(in crate::node) fn is_subscribed(&self, event: &WebhookEvent) -> bool {
+    pub(crate) fn is_subscribed(&self, event: &WebhookEvent) -> bool {
         let bit = match event {
             WebhookEvent::Stored(_) => webhook_flag::STORED,
             WebhookEvent::Offline { .. } => webhook_flag::OFFLINE,
@@ -127,7 +127,7 @@ impl Feed {
     }
 
     /// Enqueues an event; `false` if the queue is full.
-    pub(in crate::node) fn push(&self, event: Dispatch) -> bool {
+    pub(crate) fn push(&self, event: Dispatch) -> bool {
         let queue = if matches!(event.event, WebhookEvent::Stored(_)) {
             &self.stored
         } else {

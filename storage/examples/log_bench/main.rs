@@ -28,7 +28,7 @@ use std::{
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use jindou_core::id::ShardId;
+use jindou_core::model::id::ShardId;
 use jindou_storage::{Completion, DiskLog, LogOptions, LogStorage, Outcome, completions};
 use segments::SegmentLog;
 

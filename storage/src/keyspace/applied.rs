@@ -10,7 +10,7 @@
 //! group.
 
 use bytes::Bytes;
-use jindou_core::id::{LogId, RaftGroupId};
+use jindou_core::model::id::{LogId, RaftGroupId};
 
 use crate::{
     codec::{Writer, parse_exact},

@@ -8,7 +8,7 @@
 //!
 //! Written by channel commands and read on a cache miss. Never deleted: `disband` is a flag.
 
-use jindou_core::{
+use jindou_core::model::{
     channel_info::ChannelInfo,
     id::{ChannelId, RaftGroupId},
     row::Timestamps,
@@ -70,7 +70,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::{any_channel, any_info};
+    use crate::strategies::{any_channel, any_info};
 
     proptest! {
         #[test]

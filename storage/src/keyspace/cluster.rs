@@ -10,7 +10,7 @@
 //! when the user is reported offline.
 
 use bytes::Bytes;
-use jindou_core::id::RaftGroupId;
+use jindou_core::model::id::RaftGroupId;
 
 use crate::{
     codec::{Cursor, Writer, name_bytes},

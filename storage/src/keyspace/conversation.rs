@@ -18,9 +18,9 @@
 //! Written on conversation changes, never per message, and read in full with the user. Rows belong
 //! to the user's Raft group, not the channel's, and live until deleted.
 
-use jindou_core::{
+use jindou_core::model::{
+    command_position::CommandPosition,
     id::{ChannelId, RaftGroupId},
-    position::CommandPosition,
     row::{Conversation, Row},
 };
 
@@ -174,7 +174,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::{any_channel, any_conversation, any_name};
+    use crate::strategies::{any_channel, any_conversation, any_name};
 
     proptest! {
         #[test]

@@ -8,7 +8,7 @@
 //! One row per entry that stored messages with a client key. Read in full at startup, and deleted
 //! on apply once the window has passed the entry.
 
-use jindou_core::{id::RaftGroupId, row::DedupeRecord};
+use jindou_core::model::{id::RaftGroupId, row::DedupeRecord};
 
 use crate::{
     codec::{Cursor, Writer, parse_exact},
@@ -65,7 +65,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::any_dedupe;
+    use crate::strategies::any_dedupe;
 
     proptest! {
         #[test]

@@ -9,7 +9,7 @@
 //! Written by token commands and read in full with the user. Never deleted; an empty token rejects
 //! every login.
 
-use jindou_core::{
+use jindou_core::model::{
     id::{Name, RaftGroupId},
     row::{Device, Timestamps},
 };
@@ -71,7 +71,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::any_name;
+    use crate::strategies::any_name;
 
     proptest! {
         #[test]

@@ -8,7 +8,7 @@
 //!
 //! Written and deleted by list commands, and read in full with the channel.
 
-use jindou_core::{
+use jindou_core::model::{
     channel_info::List,
     id::{ChannelId, Name, RaftGroupId},
 };
@@ -87,7 +87,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::{any_channel, any_list, any_name};
+    use crate::strategies::{any_channel, any_list, any_name};
 
     proptest! {
         #[test]

@@ -16,7 +16,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jindou_core::{
+use jindou_core::model::{
     id::{ChannelId, Name, RaftGroupId},
     message::{Message, SharedMessage},
 };
@@ -132,7 +132,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::{any_channel, any_message};
+    use crate::strategies::{any_channel, any_message};
 
     proptest! {
         #[test]

@@ -8,31 +8,26 @@ pub(crate) mod channel;
 pub(crate) mod cluster;
 pub(crate) mod commit;
 pub(crate) mod conversation;
-pub(crate) mod dated;
 pub(crate) mod dedupe;
 pub(crate) mod device;
-pub(crate) mod install;
+pub(crate) mod index;
+pub(crate) mod legacy_install;
 pub(crate) mod list;
-pub(crate) mod log_carried;
-pub(crate) mod log_entry;
-pub(crate) mod log_generation;
-pub(crate) mod log_meta;
-pub(crate) mod lookup;
 pub(crate) mod message;
-pub(crate) mod notice;
 pub(crate) mod outbox;
-pub(crate) mod owner;
+pub(crate) mod raft_log;
 pub(crate) mod received;
 pub(crate) mod run;
 pub(crate) mod sent;
 pub(crate) mod stream;
+pub(crate) mod webhook_event;
 
-use jindou_core::{
+use jindou_core::model::{
     id::{LogId, RaftGroupId},
     row::Row,
 };
 
-use crate::error::StorageError;
+use crate::{error::StorageError, keyspace::index::creation_time};
 
 /// A keyspace of replicated state. Discriminants appear in snapshot chunks and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,8 +83,8 @@ impl Table {
             Self::Cluster => cluster::NAME,
             Self::Applied => applied::NAME,
             Self::Stream => stream::NAME,
-            Self::CreationTime => dated::NAME,
-            Self::WebhookEvent => notice::NAME,
+            Self::CreationTime => creation_time::NAME,
+            Self::WebhookEvent => webhook_event::NAME,
         }
     }
 
@@ -179,18 +174,20 @@ pub(crate) fn encode(raft_group: RaftGroupId, row: &Row) -> Result<RawRow, Stora
         Row::Stream { stream, part } => {
             (Table::Stream, stream::key(raft_group, stream, part)?, Some(stream::encode(part)))
         }
-        Row::TimeIndex { target: what, created_ns } => {
-            (Table::CreationTime, dated::key(raft_group, what, *created_ns)?, Some(dated::encode()))
-        }
+        Row::TimeIndex { target: what, created_ns } => (
+            Table::CreationTime,
+            creation_time::key(raft_group, what, *created_ns)?,
+            Some(creation_time::encode()),
+        ),
         Row::Webhook { number, row } => (
             Table::WebhookEvent,
-            notice::key(raft_group, *number),
-            row.as_ref().map(notice::encode),
+            webhook_event::key(raft_group, *number),
+            row.as_ref().map(webhook_event::encode),
         ),
         Row::WebhookQueueHead(head) => (
             Table::WebhookEvent,
-            notice::key(raft_group, notice::HEAD),
-            Some(notice::encode_head(head)),
+            webhook_event::key(raft_group, webhook_event::HEAD),
+            Some(webhook_event::encode_head(head)),
         ),
     };
     Ok(RawRow { table, key, value })
@@ -262,16 +259,16 @@ pub(crate) fn decode(
             (raft_group, Row::Stream { stream, part })
         }
         Table::CreationTime => {
-            let (raft_group, what, created_ns) = dated::parse_key(key)?;
-            dated::decode(value)?;
+            let (raft_group, what, created_ns) = creation_time::parse_key(key)?;
+            creation_time::decode(value)?;
             (raft_group, Row::TimeIndex { target: what, created_ns })
         }
-        Table::WebhookEvent => match notice::parse_key(key)? {
-            (raft_group, notice::HEAD) => {
-                (raft_group, Row::WebhookQueueHead(notice::decode_head(value)?))
+        Table::WebhookEvent => match webhook_event::parse_key(key)? {
+            (raft_group, webhook_event::HEAD) => {
+                (raft_group, Row::WebhookQueueHead(webhook_event::decode_head(value)?))
             }
             (raft_group, number) => {
-                (raft_group, Row::Webhook { number, row: Some(notice::decode(value)?) })
+                (raft_group, Row::Webhook { number, row: Some(webhook_event::decode(value)?) })
             }
         },
         Table::Applied => match applied::parse_key(key)? {
@@ -292,7 +289,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::any_row;
+    use crate::strategies::any_row;
 
     #[test]
     fn table_names_and_codes_are_unique() {

@@ -9,7 +9,7 @@
 //! has committed them.
 
 use bytes::Bytes;
-use jindou_core::id::RaftGroupId;
+use jindou_core::model::id::RaftGroupId;
 
 use crate::{
     codec::{Writer, parse_exact},

@@ -8,7 +8,7 @@
 //! Written when outbox changes are applied, and read in full at startup. One permanent row per pair
 //! of groups.
 
-use jindou_core::id::RaftGroupId;
+use jindou_core::model::id::RaftGroupId;
 
 use crate::{
     codec::{Writer, parse_exact},

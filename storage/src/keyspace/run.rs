@@ -119,7 +119,7 @@ pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Option<Run>, StorageErr
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-    use jindou_core::id::{ChannelId, RaftGroupId};
+    use jindou_core::model::id::{ChannelId, RaftGroupId};
     use proptest::{collection::vec, prelude::*};
 
     use super::*;

@@ -8,7 +8,7 @@
 //! Overwritten with each message, and lives as long as the history. Summaries read it because a
 //! user's own messages are never unread.
 
-use jindou_core::id::{ChannelId, Name, RaftGroupId};
+use jindou_core::model::id::{ChannelId, Name, RaftGroupId};
 
 use crate::{
     codec::{Writer, channel_prefix, name_bytes, parse_exact},
@@ -52,7 +52,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::{any_channel, any_name};
+    use crate::strategies::{any_channel, any_name};
 
     proptest! {
         #[test]

@@ -26,7 +26,7 @@
 //! in that number's Raft group.
 
 use bytes::Bytes;
-use jindou_core::{
+use jindou_core::model::{
     id::{ChannelId, Name, RaftGroupId},
     stream::{
         EventDigest, SnapshotSource, StreamHead, StreamKey, StreamPart, Substream, SubstreamStatus,
@@ -258,7 +258,7 @@ fn decode_substream(value: &mut Cursor<'_>) -> Option<Substream> {
     })
 }
 
-const _: () = assert!(jindou_core::stream::CLIENT_NO_SIZE_MAX <= NAME_SIZE_MAX);
+const _: () = assert!(jindou_core::model::stream::CLIENT_NO_SIZE_MAX <= NAME_SIZE_MAX);
 
 #[cfg(test)]
 mod tests {
@@ -266,7 +266,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::{any_name, any_stream, any_stream_part};
+    use crate::strategies::{any_name, any_stream, any_stream_part};
 
     proptest! {
         #[test]

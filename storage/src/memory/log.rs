@@ -8,7 +8,7 @@ use super::lock;
 use crate::{
     completion::{Done, Outcome, Responses},
     error::StorageError,
-    log::{LogFull, LogState, LogStorage},
+    raft_log::{LogFull, LogState, LogStorage},
 };
 
 /// An in-memory [`LogStorage`]. Writes are visible immediately, and durable either immediately

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Finding, Result, database::OfflineDatabase};
+use super::{Finding, Result};
 use crate::{
-    keyspace::{
+    fjall_internals::offline_reader::OfflineDatabase,
+    keyspace::raft_log::{
         log_entry, log_generation,
         log_meta::{self, MetaKind, WalRow},
     },
-    log::wal::file as wal,
+    raft_log::wal::file as wal,
 };
 
 /// The log of one group.

@@ -4,13 +4,10 @@
 //! directly (`fjall_internals`). A repair writes new databases next to the originals. The caller
 //! understands Raft and supplies the [`RebuildPlan`].
 
-pub(crate) mod blob;
-mod database;
+mod inventory;
 mod log;
 mod rebuild;
-mod state;
 pub(crate) mod swap;
-mod table;
 
 use std::{
     collections::BTreeMap,
@@ -20,18 +17,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::id::{LogId, NodeId, RaftGroupId, SlotLayout};
+use jindou_core::model::id::{LogId, NodeId, RaftGroupId, SlotLayout};
 
-use self::database::OfflineDatabase;
 pub use self::{
+    inventory::{Inventory, SalvagedGroup},
     log::GroupLog,
-    state::{Inventory, SalvagedGroup},
 };
 use crate::{
     OpenError, StorageError,
-    bad_blocks::is_data_loss,
-    dir::{DataDir, DirError},
-    journal::{Unsynced, salvage::AtGap},
+    data_dir::{DataDir, DirError},
+    disk::bad_blocks::is_data_loss,
+    fjall_internals::{
+        journal::{Unsynced, salvage::AtGap},
+        offline_reader::OfflineDatabase,
+    },
     keyspace::Table,
 };
 
@@ -130,7 +129,7 @@ impl Salvage {
     pub fn affected_keyspaces(&self) -> Vec<&'static str> {
         let keyspaces = self.state.path.join("keyspaces");
         let is_affected = |table: &Table| {
-            let id = state::keyspace_of(&self.state, *table);
+            let id = inventory::keyspace_of(&self.state, *table);
             let own = id.map(|(id, _)| keyspaces.join(id.to_string()));
             self.state.findings.iter().any(|Finding { path, .. }| {
                 !path.starts_with(&keyspaces)

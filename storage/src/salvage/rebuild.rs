@@ -4,23 +4,25 @@ use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use fjall::{CompressionType, UserKey, UserValue};
-use jindou_core::{
+use jindou_core::model::{
+    command_position::CommandPosition,
     id::{ChannelId, RaftGroupId},
-    notice::WebhookRow,
-    position::CommandPosition,
     row::Row,
+    webhook_event::WebhookRow,
 };
 
 use super::{
     GroupLog, Inventory, RebuildPlan, Result, SalvageError,
-    database::OfflineDatabase,
-    state::{decode, keyspace_of},
+    inventory::{decode, keyspace_of},
 };
 use crate::{
     DiskLog, DiskState, LogOptions, LogStorage as _, OnFatal, StateOptions, StateStorage as _,
-    database::{self, STATE_WORKER_COUNT},
-    dir::sync_dir,
-    journal::Unsynced,
+    data_dir::sync_dir,
+    fjall_internals::{
+        database::{self, STATE_WORKER_COUNT},
+        journal::Unsynced,
+        offline_reader::OfflineDatabase,
+    },
     keyspace::{self, RawRow, Stored, Table},
     state::table_options,
     wait,

@@ -14,7 +14,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{data_files::numbered, dir::sync_dir, scrub::PROGRESS_FILE};
+use crate::{
+    data_dir::sync_dir, disk::scrub::PROGRESS_FILE, fjall_internals::data_files::numbered,
+};
 
 const STAGING: &str = "repair.tmp";
 const COMMITTED: &str = "repair.swap";

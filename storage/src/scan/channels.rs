@@ -1,6 +1,6 @@
 //! Channel scans, including list sizes and the last message.
 
-use jindou_core::{
+use jindou_core::model::{
     channel_info::List,
     id::ChannelId,
     row::TimeIndexed,
@@ -12,7 +12,7 @@ use crate::{
     error::StorageError,
     keyspace::{
         Table, channel,
-        dated::{self, Kind},
+        index::creation_time::{self, Kind},
         message,
     },
 };
@@ -34,8 +34,8 @@ pub(super) fn page(
             break;
         }
         budget.examine(1);
-        let (_, TimeIndexed::Channel(channel), _) = dated::parse_key(&key)? else {
-            return Err(StorageError::corrupt(dated::NAME, "key"));
+        let (_, TimeIndexed::Channel(channel), _) = creation_time::parse_key(&key)? else {
+            return Err(StorageError::corrupt(creation_time::NAME, "key"));
         };
         if let Some(found) = summary(page, channel, filter, &mut budget)? {
             if !budget.take(found.channel.id.len() + 128) {

@@ -1,6 +1,6 @@
 //! Scans all users' conversations in key order, with offset pagination as in v2.
 
-use jindou_core::{
+use jindou_core::model::{
     row::Row,
     scan::{ConversationSummary, ScanPage, ScanRows},
 };

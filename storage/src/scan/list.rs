@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use jindou_core::{
+use jindou_core::model::{
     channel_info::List,
     id::ChannelId,
     scan::{ScanPage, ScanRows},
@@ -27,7 +27,7 @@ pub(super) fn page(
             let (key, value) = row?;
             let (_, uid) = list::parse_item(&of_channel, &key)?;
             if !budget.can_examine() || !budget.take(uid.len() + 32) {
-                next = items.last().and_then(|(uid, _): &(jindou_core::id::Name, i64)| {
+                next = items.last().and_then(|(uid, _): &(jindou_core::model::id::Name, i64)| {
                     list::key(page.raft_group, channel, which, uid).ok()
                 });
                 break;

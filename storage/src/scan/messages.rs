@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use fjall::UserKey;
-use jindou_core::{
+use jindou_core::model::{
     id::ChannelId,
     message::SharedMessage,
     scan::{MessageFilter, ScanPage, ScanRows},

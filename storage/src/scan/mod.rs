@@ -1,4 +1,4 @@
-//! Paginated scans of one Raft group's rows (see [`jindou_core::scan`]), over any ordered row
+//! Paginated scans of one Raft group's rows (see [`jindou_core::model::scan`]), over any ordered row
 //! source.
 //!
 //! A page is limited in rows returned, bytes and rows examined. At any limit it ends with a cursor,
@@ -14,7 +14,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use fjall::{UserKey, UserValue};
-use jindou_core::{
+use jindou_core::model::{
     id::RaftGroupId,
     row::Timestamps,
     scan::{Scan, ScanPage, ScanQuery, TimeRange},
@@ -24,7 +24,7 @@ use crate::{
     error::StorageError,
     keyspace::{
         Table,
-        dated::{self, Kind},
+        index::creation_time::{self, Kind},
     },
 };
 
@@ -108,17 +108,17 @@ impl PageRequest<'_> {
         kind: Kind,
         created: TimeRange,
     ) -> Result<Box<dyn Iterator<Item = Result<UserKey>> + '_>> {
-        let prefix = dated::prefix(self.raft_group, kind);
+        let prefix = creation_time::prefix(self.raft_group, kind);
         let cursor = self.cursor(&prefix)?;
         // Both time bounds are exclusive.
         let low = Bound::Included(match created.after_ns {
             ..0 => prefix.clone(),
-            after => dated::time_prefix(self.raft_group, kind, after.saturating_add(1)),
+            after => creation_time::time_prefix(self.raft_group, kind, after.saturating_add(1)),
         });
         let high = if created.before_ns == i64::MAX {
             prefix_end(&prefix)
         } else {
-            Bound::Excluded(dated::time_prefix(self.raft_group, kind, created.before_ns))
+            Bound::Excluded(creation_time::time_prefix(self.raft_group, kind, created.before_ns))
         };
         let (low, high) = match (cursor, created.newest_first) {
             (Some(cursor), true) => (low, Bound::Excluded(cursor)),

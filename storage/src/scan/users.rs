@@ -1,6 +1,6 @@
 //! Users and their devices.
 
-use jindou_core::{
+use jindou_core::model::{
     id::Name,
     row::{Device, TimeIndexed},
     scan::{DeviceSummary, ScanPage, ScanRows, TimeRange, UserSummary},
@@ -10,9 +10,8 @@ use super::{KeyRange, PageBudget, PageRequest, Result, cursor, merge_times};
 use crate::{
     error::StorageError,
     keyspace::{
-        Table,
-        dated::{self, Kind},
-        device,
+        Table, device,
+        index::creation_time::{self, Kind},
     },
 };
 
@@ -32,8 +31,8 @@ pub(super) fn page(
             break;
         }
         budget.examine(1);
-        let (_, TimeIndexed::User(uid), created_ns) = dated::parse_key(&key)? else {
-            return Err(StorageError::corrupt(dated::NAME, "key"));
+        let (_, TimeIndexed::User(uid), created_ns) = creation_time::parse_key(&key)? else {
+            return Err(StorageError::corrupt(creation_time::NAME, "key"));
         };
         if let Some(mut user) = user(page, uid)? {
             // Pagination uses this timestamp.
@@ -105,8 +104,9 @@ pub(super) fn devices(
             break;
         }
         budget.examine(1);
-        let (_, TimeIndexed::Device(uid, flag), created_ns) = dated::parse_key(&key)? else {
-            return Err(StorageError::corrupt(dated::NAME, "key"));
+        let (_, TimeIndexed::Device(uid, flag), created_ns) = creation_time::parse_key(&key)?
+        else {
+            return Err(StorageError::corrupt(creation_time::NAME, "key"));
         };
         if only.is_none_or(|only| only == flag)
             && let Some(row) =

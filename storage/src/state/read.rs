@@ -3,25 +3,25 @@
 use std::ops::Bound;
 
 use fjall::{Keyspace, Readable as _, Snapshot, UserKey, UserValue};
-use jindou_core::{
+use jindou_core::model::{
     channel_info::List,
     id::{ChannelId, Name, RaftGroupId},
     message::{Message, SharedMessage},
-    notice::{QueuedWebhook, WebhookQueueHead, WebhookRecord},
     row::{
         ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery, UserRows,
     },
     stream::{DEDUPE_PARTS, StreamKey, StreamPart, StreamView},
+    webhook_event::{QueuedWebhook, WebhookQueueHead, WebhookRecord},
 };
 
-use super::{OpenedRaftGroup, messages, store::Tables, walk::PrefixScanner};
+use super::{OpenedRaftGroup, messages, prefix_scanner::PrefixScanner, store::Tables};
 use crate::{
     MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, WEBHOOK_EVENTS_SIZE_MAX,
-    alarm::FatalAlarm,
+    disk::fatal_error::FatalAlarm,
     error::{StorageError, read_error},
     keyspace::{
-        Table, applied, channel, cluster, conversation, dedupe, device, list, lookup, message,
-        notice, outbox, received, sent, stream,
+        Table, applied, channel, cluster, conversation, dedupe, device, index::lookup, list,
+        message, outbox, received, sent, stream, webhook_event,
     },
     scan::{self, KeyRange, Keys, RowIter, RowSource},
 };
@@ -413,11 +413,12 @@ impl Reader {
     ) -> Result<Vec<QueuedWebhook>> {
         let mut budget = SizeBudget::new(WEBHOOK_EVENTS_SIZE_MAX);
         let mut events = Vec::new();
-        let range = notice::key(raft_group, first.max(1))..=notice::key(raft_group, u64::MAX);
+        let range =
+            webhook_event::key(raft_group, first.max(1))..=webhook_event::key(raft_group, u64::MAX);
         for row in self.snapshot.range(self.keyspace(Table::WebhookEvent), range).take(count_max) {
             let (key, value) = row.into_inner().map_err(read_error)?;
-            let (_, number) = notice::parse_key(&key)?;
-            let row = notice::decode(&value)?;
+            let (_, number) = webhook_event::parse_key(&key)?;
+            let row = webhook_event::decode(&value)?;
             let decoded = WebhookRecord::decode(&row.record).ok();
             let message = match &decoded {
                 Some(WebhookRecord::Stored { channel, seq, .. }) if contents => {
@@ -439,7 +440,7 @@ impl Reader {
     pub(super) fn applied(
         &self,
         raft_group: RaftGroupId,
-    ) -> Result<(Option<jindou_core::id::LogId>, Option<bytes::Bytes>)> {
+    ) -> Result<(Option<jindou_core::model::id::LogId>, Option<bytes::Bytes>)> {
         let key = |kind| applied::key(raft_group, kind);
         let position =
             self.get(Table::Applied, &key(applied::RowKind::Position), applied::decode_position)?;
@@ -472,8 +473,8 @@ impl Reader {
             webhook_queue: self
                 .get(
                     Table::WebhookEvent,
-                    &notice::key(raft_group, notice::HEAD),
-                    notice::decode_head,
+                    &webhook_event::key(raft_group, webhook_event::HEAD),
+                    webhook_event::decode_head,
                 )?
                 .unwrap_or_else(WebhookQueueHead::default),
         };

@@ -1,7 +1,7 @@
 //! Requests to the state thread.
 
 use bytes::Bytes;
-use jindou_core::{
+use jindou_core::model::{
     id::RaftGroupId,
     row::{Read, Rows},
 };

@@ -7,25 +7,33 @@ use fjall::{
     Snapshot, UserKey,
     config::{BlockSizePolicy, FilterPolicy},
 };
-use jindou_core::{id::RaftGroupId, row::Row};
+use jindou_core::model::{id::RaftGroupId, row::Row};
 
 use super::{
     StateOptions,
-    lookups::{IndexWriter, MessageIndex},
+    bloom_filter::{DirtyWords, PrefixFilter},
+    message_index::{IndexWriter, MessageIndex},
     messages,
-    owners::{DirtyWords, PrefixFilter},
     pending::Pending,
 };
 use crate::{
-    alarm::FatalAlarm,
-    database::{self, STATE_WORKER_COUNT},
-    engine_log,
+    disk::{fatal_error::FatalAlarm, sync_marker::CommitTracker},
     error::{OpenError, StorageError, read_error},
-    janitor::{FlushScheduler, WatchedKeyspace},
-    journal::Unsynced,
-    keyspace::{self, Stored, Table, install, lookup, lookup::IndexEntry, message, owner},
-    merger::L0Compactor,
-    synced::CommitTracker,
+    fjall_internals::{
+        database::{self, STATE_WORKER_COUNT},
+        engine_log,
+        flush_scheduler::{FlushScheduler, WatchedKeyspace},
+        journal::Unsynced,
+        l0_compaction::L0Compactor,
+    },
+    keyspace::{
+        self, Stored, Table,
+        index::{
+            lookup::{self, IndexEntry},
+            prefix_filter,
+        },
+        legacy_install, message,
+    },
 };
 
 /// The journal size at which fjall seals memtables itself. The flush scheduler acts earlier.
@@ -110,7 +118,7 @@ impl StateStore {
             return Err(OpenError::Storage(StorageError::Closed));
         };
         let found = |e| OpenError::from_read(&options.path, e);
-        let filter = database.keyspace(owner::NAME, range_options).map_err(failed)?;
+        let filter = database.keyspace(prefix_filter::NAME, range_options).map_err(failed)?;
         let filter = PrefixFilter::open(filter, &database.snapshot()).map_err(found)?;
         let tables = Tables {
             tables,
@@ -242,8 +250,8 @@ impl StateStore {
 
     /// The install marker keyspace of older formats, if present.
     pub(super) fn legacy_install_markers(&self) -> fjall::Result<Option<Keyspace>> {
-        let exists = self.database.keyspace_exists(install::NAME);
-        exists.then(|| self.database.keyspace(install::NAME, base_options)).transpose()
+        let exists = self.database.keyspace_exists(legacy_install::NAME);
+        exists.then(|| self.database.keyspace(legacy_install::NAME, base_options)).transpose()
     }
 
     pub(super) fn delete(&self, keyspace: Keyspace) -> fjall::Result<()> {
@@ -288,7 +296,7 @@ impl StateStore {
 
     /// Fsyncs early, without making log entries purgeable.
     pub(super) fn write_back(&mut self) -> fjall::Result<()> {
-        let _in_flight = crate::stall::InFlight::begin();
+        let _in_flight = crate::disk::stall::InFlight::begin();
         engine_log::sync_journal(&self.database)?;
         self.commits.synced();
         self.dirty_size = 0;
@@ -318,18 +326,18 @@ impl StateStore {
     /// Migration: builds the prefix filter if it is incomplete.
     fn ensure_prefix_filter(&mut self) -> Result<(), StorageError> {
         let (filter, view) = (&self.tables.filter, self.snapshot());
-        if view.contains_key(&filter.keyspace, owner::COMPLETE).map_err(read_error)? {
+        if view.contains_key(&filter.keyspace, prefix_filter::COMPLETE).map_err(read_error)? {
             return Ok(());
         }
         if !view.is_empty(self.tables.get(Table::Message)).map_err(read_error)? {
             tracing::info!("building the channel and user Bloom filter");
         }
         let (mut batch, mut changed) = (self.batch(), DirtyWords::default());
-        for table in owner::TABLES {
+        for table in prefix_filter::TABLES {
             filter.add_all(table, self.tables.get(table), &view, &mut changed)?;
         }
         let size = filter.write(changed, &mut batch);
-        batch.insert(&filter.keyspace, owner::COMPLETE, []);
+        batch.insert(&filter.keyspace, prefix_filter::COMPLETE, []);
         self.write(batch, size).map_err(read_error)
     }
 

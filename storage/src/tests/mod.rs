@@ -8,7 +8,7 @@
     reason = "tests"
 )]
 
-mod disk;
+mod disk_usage;
 mod log;
 mod scan;
 mod state;
@@ -16,7 +16,7 @@ mod wal;
 
 use std::{cell::Cell, collections::BTreeMap, sync::Arc};
 
-use jindou_core::id::ShardId;
+use jindou_core::model::id::ShardId;
 
 use crate::{
     Completion, CompletionSender, Done, LogState, OnFatal, OpenedRaftGroup, Outcome,

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jindou_core::{
+use jindou_core::model::{
     channel_info::{ChannelInfo, List},
+    command_position::CommandPosition,
     id::{ChannelId, LogId, Name, RaftGroupId},
     message::{Message, SharedMessage},
-    position::CommandPosition,
     row::{Conversation, Device, Persist, Read, Row, Rows, TimeIndexed, Timestamps},
     scan::{
         Bounds, ChannelFilter, ChannelSummary, ConversationSummary, MessageFilter, Scan, ScanPage,

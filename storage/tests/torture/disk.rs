@@ -6,7 +6,7 @@ use std::{
     sync::LazyLock,
 };
 
-use crate::dice::Rng;
+use crate::rng::Rng;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Disk {

@@ -16,9 +16,9 @@
 
 #[path = "../ahead/mod.rs"]
 mod ahead;
-mod dice;
 mod disk;
-mod work;
+mod rng;
+mod workload;
 
 use std::{
     collections::BTreeMap,
@@ -32,9 +32,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dice::Rng;
 use disk::Disk;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use rng::Rng;
 
 const DIR: &str = "JINDOU_TORTURE_DIR";
 const SEED: &str = "JINDOU_TORTURE_SEED";
@@ -140,7 +140,7 @@ fn run_child(
     }
     let status = child.wait().unwrap();
     let is_expected =
-        status.signal() == Some(9) || (disk.may_fail() && status.code() == Some(work::FATAL));
+        status.signal() == Some(9) || (disk.may_fail() && status.code() == Some(workload::FATAL));
     if is_expected { Ok(()) } else { Err(format!("{status}\n{}", errors.join("\n"))) }
 }
 
@@ -223,6 +223,6 @@ fn child() {
         let reported = reported.lines().filter_map(|line| line.rsplit_once(' '));
         let reported =
             reported.map(|(key, number)| (key.to_owned(), number.parse().unwrap())).collect();
-        work::run(Path::new(&dir), &reported, Rng::new(Some(seed)));
+        workload::run(Path::new(&dir), &reported, Rng::new(Some(seed)));
     }
 }

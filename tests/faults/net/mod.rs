@@ -5,14 +5,12 @@ mod namespace;
 mod switch;
 mod sys;
 
-use std::io;
-use std::net::Ipv4Addr;
-use std::panic;
-use std::sync::Arc;
-use std::thread;
+use std::{io, net::Ipv4Addr, panic, sync::Arc, thread};
 
-use crate::support::node::{Location, Spawn};
-use crate::support::ports::Ports;
+use crate::support::{
+    node::{Location, Spawn},
+    ports::Ports,
+};
 
 use namespace::Namespace;
 use switch::Switch;
@@ -96,11 +94,13 @@ fn address(host: Host) -> Ipv4Addr {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read, Write};
-    use std::net::{TcpListener, TcpStream};
-    use std::process::{Child, Command, Stdio};
-    use std::sync::Barrier;
-    use std::time::{Duration, Instant};
+    use std::{
+        io::{Read, Write},
+        net::{TcpListener, TcpStream},
+        process::{Child, Command, Stdio},
+        sync::Barrier,
+        time::{Duration, Instant},
+    };
 
     use super::*;
 

@@ -1,11 +1,13 @@
 //! A network namespace with one TUN device and a thread that runs inside it.
 
-use std::fs::File;
-use std::io;
-use std::net::Ipv4Addr;
-use std::process::{Child, Command};
-use std::sync::mpsc::{self, Sender};
-use std::thread;
+use std::{
+    fs::File,
+    io,
+    net::Ipv4Addr,
+    process::{Child, Command},
+    sync::mpsc::{self, Sender},
+    thread,
+};
 
 use nix::sched::{CloneFlags, unshare};
 

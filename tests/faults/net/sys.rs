@@ -2,14 +2,14 @@
 
 #![expect(unsafe_code, reason = "an ioctl, and a hook between fork and exec")]
 
-use std::fs::File;
-use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command};
+use std::{
+    fs::File,
+    io,
+    os::{fd::AsRawFd, unix::process::CommandExt},
+    process::{Child, Command},
+};
 
-use nix::libc;
-use nix::sys::signal::Signal;
+use nix::{libc, sys::signal::Signal};
 
 /// `struct ifreq` as TUNSETIFF reads it.
 #[repr(C)]

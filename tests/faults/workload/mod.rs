@@ -2,29 +2,37 @@
 //! messages, readers receive and catch up, and a backend reads, changes members and queries
 //! presence. All fail over to another node on error.
 
-mod back_end;
+mod backend;
 mod plan;
 mod prober;
 mod reader;
 mod writer;
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU8, AtomicU64, Ordering},
+    },
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-use crate::cluster::SharedEndpoints;
-use crate::support::SeededRng;
-use crate::support::api::{Api, Stored};
-use crate::support::client::{Channel, Client, Login, PERSON, Received, Transport};
-use crate::support::node::Endpoint;
+use crate::{
+    cluster::SharedEndpoints,
+    support::{
+        SeededRng,
+        api::{Api, Stored},
+        client::{Channel, Client, Login, PERSON, Received, Transport},
+        node::Endpoint,
+    },
+};
 use jindou_history::{Fault, History, Kind, Limits, Outcome, Placement, Push, RequestTimeout};
 
-use back_end::{Backend, Work};
+use backend::{Backend, Work};
 pub use plan::{Plan, Size};
 use reader::Reader;
 use writer::Writer;

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use crate::support::SeededRng;
-use crate::support::client::{Channel, Transport};
+use crate::support::{
+    SeededRng,
+    client::{Channel, Transport},
+};
 
 /// Offline members of the large group: too many for the member list to travel with each message.
 const LARGE_GROUP_OFFLINE: usize = 300;

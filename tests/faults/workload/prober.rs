@@ -5,9 +5,7 @@ use std::time::Duration;
 use jindou_history::Probe;
 
 use super::{Phase, World};
-use crate::support::api::Api;
-use crate::support::client::Channel;
-use crate::support::node::Endpoint;
+use crate::support::{api::Api, client::Channel, node::Endpoint};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,13 +1,16 @@
 //! A reader receives pushes, reconnects on failure and syncs missed messages after each CONNACK,
 //! like an SDK. A visitor only connects and disconnects.
 
-use std::collections::{BTreeSet, HashMap};
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::{Duration, Instant},
+};
 
-use super::plan::ReaderPlan;
-use super::{Keepalive, NodeSelector, Phase, World};
-use crate::support::api::Stored;
-use crate::support::client::{Channel, Client, Event, Transport};
+use super::{Keepalive, NodeSelector, Phase, World, plan::ReaderPlan};
+use crate::support::{
+    api::Stored,
+    client::{Channel, Client, Event, Transport},
+};
 use jindou_history::{Read, Session};
 
 pub(super) struct Reader<'a> {

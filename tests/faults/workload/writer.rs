@@ -1,15 +1,21 @@
 //! A writer sends on a fixed schedule (open loop) and retries unacknowledged messages.
 
-use std::collections::VecDeque;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    collections::VecDeque,
+    thread,
+    time::{Duration, Instant},
+};
 
 use rand_core::RngCore;
 
-use super::plan::{SendMethod, WriterPlan};
-use super::{Keepalive, NodeSelector, Phase, REQUEST_TIMEOUT, RETRY_DELAY, World};
-use crate::support::api::Api;
-use crate::support::client::{Ack, Channel, Client, Event, RATE_LIMITED, SUCCESS};
+use super::{
+    Keepalive, NodeSelector, Phase, REQUEST_TIMEOUT, RETRY_DELAY, World,
+    plan::{SendMethod, WriterPlan},
+};
+use crate::support::{
+    api::Api,
+    client::{Ack, Channel, Client, Event, RATE_LIMITED, SUCCESS},
+};
 use jindou_history::{Attempt, Outcome, TRY_AGAIN};
 
 /// The maximum number of in-flight SENDs per connection.

@@ -5,8 +5,7 @@ pub use crate::support::shim::{library, set_fault};
 
 /// Tests the lossy disk itself with short Python scripts.
 mod tests {
-    use std::fs;
-    use std::process::Command;
+    use std::{fs, process::Command};
 
     use super::library;
     use crate::support::copy_dir;

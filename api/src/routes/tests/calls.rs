@@ -8,19 +8,21 @@
 
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use jindou_core::{
-    code::Code,
-    import::Import,
+    model::{
+        import::Import,
+        row::{MessageSelector, Summary},
+        scan::{Scan, ScanPage, ScanQuery, ScanRows},
+        stream::EventAck,
+    },
+    protocol::reason_code::Code,
     request::{Reply, Request},
-    row::{MessageSelector, Summary},
-    scan::{Scan, ScanPage, ScanQuery, ScanRows},
-    stream::EventAck,
 };
 use serde_json::Value;
 
 use super::super::{Ports, Verb, rows};
 use crate::{
+    auth::testing::{admin, admin_token},
     cluster::{LogPage, ReplicaRole, tests as cluster},
-    manager::testing::{admin, admin_token},
     testing::{Fixture, message, read_log, status_and_body},
 };
 

@@ -4,7 +4,7 @@
 use http::Method;
 
 use super::super::{Endpoint, Params, Ports, RouteMatch, Routes, Verb, data, row::Switch, rows};
-use crate::{query::decode_for_routes, routes::Handler};
+use crate::{protocol::query::decode_for_routes, routes::Handler};
 
 fn is_not_found(found: &RouteMatch) -> bool {
     matches!(found, RouteMatch::NotFound)

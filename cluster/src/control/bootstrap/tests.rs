@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use jindou_core::{
     effect::{Now, RemoteTarget},
-    id::ShardId,
+    model::id::ShardId,
     request::{Reply, Request, Target},
 };
 use jindou_storage::{Completion, MemoryLog, MemoryState, completions};
@@ -15,9 +15,9 @@ use openraft::AsyncRuntime;
 use super::*;
 use crate::{
     NoPeers, Options, Router, Runtime, Setup,
+    adapter::runtime::spawn,
     control::{ControlShared, DiskPositions, Host, tests::settings},
-    groups::Groups,
-    runtime::spawn,
+    multi_raft::Groups,
 };
 
 /// A host that cannot reach any peer.

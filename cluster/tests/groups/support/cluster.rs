@@ -14,7 +14,7 @@ use jindou_cluster::{
     AsyncRuntime, GroupId, Groups, METADATA_GROUP, Node, Options, Runtime, Transport,
     TransportError,
 };
-use jindou_core::id::{NodeId, RaftGroupId, SlotLayout};
+use jindou_core::model::id::{NodeId, RaftGroupId, SlotLayout};
 use jindou_storage::{LogStorage, MemoryLog, MemoryState, Outcome, Storage, StorageOptions, wait};
 use tempfile::TempDir;
 

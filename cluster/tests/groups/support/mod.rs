@@ -18,8 +18,10 @@ use jindou_cluster::{
 };
 use jindou_core::{
     effect::{Committed, Event},
-    id::{LogId, NodeId, RaftGroupId, ShardId},
-    row::{Persist, Row},
+    model::{
+        id::{LogId, NodeId, RaftGroupId, ShardId},
+        row::{Persist, Row},
+    },
 };
 use jindou_storage::{
     Completion, CompletionSender, LogStorage, Outcome, StateStorage, Storage, StorageError, Wal,

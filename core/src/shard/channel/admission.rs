@@ -7,15 +7,17 @@ use std::sync::Arc;
 
 use super::{Authorizer, SendGate};
 use crate::{
-    code::Code,
-    envelope::{Epoch, SendOutcome, SendTask, ShardRequest},
-    id::{ChannelId, RaftGroupId, ShardAddr},
-    link,
-    map::Set,
+    model::id::{ChannelId, RaftGroupId, ShardAddr},
+    peer::{
+        envelope::{Epoch, SendOutcome, SendTask, ShardRequest},
+        link,
+    },
+    protocol::reason_code::Code,
     shard::{
         context::Context,
         routing::{Destination, Requester},
     },
+    util::map::Set,
 };
 
 /// Whether a send may proceed now; otherwise it has been queued.

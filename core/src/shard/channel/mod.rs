@@ -2,33 +2,37 @@
 //! order; those that need a remote lookup in another Raft group wait at the channel's gate.
 
 mod admission;
-mod cursors;
+mod command_cursors;
 mod permissions;
 mod visitors;
 
 use std::sync::Arc;
 
 use self::{
-    cursors::Cursors,
+    command_cursors::Cursors,
     permissions::{bypasses_lists, check_member, check_open, check_person},
 };
 use crate::{
-    channel_info::kind::{self, is_pair},
-    code::Code,
     entry::{Command, NewMessage},
-    envelope::{Envelope, Epoch, RemoteLookup, SendOutcome, SendTask, ShardRequest, ShardResponse},
-    id::{COMMAND_SUFFIX, ChannelId, RaftGroupId, ShardAddr, person_peer},
-    map::Map,
-    message::{SharedMessage, flag},
-    notice::webhook_flag,
+    model::{
+        channel_info::kind::{self, is_pair},
+        id::{COMMAND_SUFFIX, ChannelId, RaftGroupId, ShardAddr, person_peer},
+        message::{SharedMessage, flag},
+        webhook_event::webhook_flag,
+    },
+    peer::envelope::{
+        Envelope, Epoch, RemoteLookup, SendOutcome, SendTask, ShardRequest, ShardResponse,
+    },
+    protocol::reason_code::Code,
     shard::{
+        cache::{Channel, Gated, StateCache},
         context::Context,
+        replica::{Replicas, Waiter},
         routing::{Caller, Destination, Requester},
-        slot::{Replicas, Waiter},
-        store::{Channel, Gated, StateCache},
-        systems::SystemAccounts,
+        system_accounts::SystemAccounts,
         task::Task,
     },
+    util::map::Map,
 };
 
 /// The maximum number of sends waiting for one channel to load, or at its gate. Further sends are

@@ -2,10 +2,12 @@
 //! lists.
 
 use crate::{
-    channel_info::{ChannelInfo, List, kind},
-    code::Code,
-    id::{ChannelId, SYSTEM_UID},
-    shard::store::Channel,
+    model::{
+        channel_info::{ChannelInfo, List, kind},
+        id::{ChannelId, SYSTEM_UID},
+    },
+    protocol::reason_code::Code,
+    shard::cache::Channel,
 };
 
 /// Whether the channel accepts messages at all (docs/messages.md#channel-flags).
@@ -61,7 +63,7 @@ pub(super) fn bypasses_lists(channel: &ChannelId, sender: &str, trusted: bool) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{channel_info::ListChange, row::ChannelRows};
+    use crate::model::{channel_info::ListChange, row::ChannelRows};
 
     fn group(members: &[&str]) -> Channel {
         Channel::new(

@@ -2,11 +2,9 @@
 
 use super::*;
 use crate::{
-    envelope::Origin,
-    id::ShardId,
-    message::Message,
+    model::{id::ShardId, message::Message, row::ChannelRows},
+    peer::envelope::Origin,
     request::RequestToken,
-    row::ChannelRows,
     settings::Settings,
     shard::testing::{context, load_channel},
 };

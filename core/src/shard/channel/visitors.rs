@@ -3,8 +3,8 @@
 use super::{Authorizer, WAITING_SENDS_MAX};
 use crate::{
     entry::{Command, ConversationAction, ConversationChange},
-    id::ChannelId,
-    shard::{context::Context, slot::Waiter, task::Task},
+    model::id::ChannelId,
+    shard::{context::Context, replica::Waiter, task::Task},
 };
 
 impl Authorizer<'_> {

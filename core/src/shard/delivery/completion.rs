@@ -4,22 +4,26 @@
 use std::collections::VecDeque;
 
 use super::{
+    batches::{exclude_newer_sessions, is_bulk},
     jobs::Job,
     member_cache::MemberCache,
     outgoing::window_of,
-    parcels::{exclude_newer_sessions, is_bulk},
-    went_by::{MissedMessage, PendingCloses},
+    pending_close::{MissedMessage, PendingCloses},
 };
 use crate::{
-    envelope::{BatchContent, Envelope, Epoch, Part, Receipt},
-    id::{NodeId, RaftGroupId, ShardAddr},
-    link,
-    map::Map,
-    message::SharedMessage,
+    model::{
+        id::{NodeId, RaftGroupId, ShardAddr},
+        message::SharedMessage,
+    },
+    peer::{
+        envelope::{BatchContent, Envelope, Epoch, Part, Receipt},
+        link,
+    },
     shard::{
         context::Context,
         task::{Completion, Task},
     },
+    util::map::Map,
 };
 
 /// Credit is returned after at most this many bytes: a quarter of the smallest default window.
@@ -397,7 +401,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::{id::ShardId, settings::Settings};
+    use crate::{model::id::ShardId, settings::Settings};
 
     const RAFT_GROUP: RaftGroupId = RaftGroupId(3);
 

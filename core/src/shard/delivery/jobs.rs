@@ -5,9 +5,11 @@
 use std::{collections::VecDeque, ops::Deref};
 
 use crate::{
-    envelope::{DeliveryPlan, Except, Part, Parts},
-    id::{ChannelId, RaftGroupId},
-    message::SharedMessage,
+    model::{
+        id::{ChannelId, RaftGroupId},
+        message::SharedMessage,
+    },
+    peer::envelope::{DeliveryPlan, Except, Part, Parts},
     shard::{flow::FairQueue, task::Completion},
 };
 
@@ -114,7 +116,7 @@ impl Jobs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{channel_info::kind, message::Message};
+    use crate::model::{channel_info::kind, message::Message};
 
     fn job(channel: &str, seq: u64, is_bulk: bool) -> Job {
         let channel = ChannelId::new(channel, kind::GROUP);

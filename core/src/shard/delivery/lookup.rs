@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use super::{
     Delivery,
+    batches::exclude_newer_sessions,
     jobs::{Job, Recipients},
-    parcels::exclude_newer_sessions,
     unrouted::DeliveryTarget,
 };
 use crate::{
-    envelope::{BatchContent, Part, Parts, ShardResponse, Uids},
-    id::{ChannelId, ConnId, ShardAddr},
-    map::Map,
+    model::id::{ChannelId, ConnId, ShardAddr},
+    peer::envelope::{BatchContent, Part, Parts, ShardResponse, Uids},
     shard::{
         context::Context,
         presence::{Presence, PresenceTable},
         session::Sessions,
         task::Completion,
     },
+    util::map::Map,
 };
 
 /// The maximum number of direct-message recipients served per turn.

@@ -3,10 +3,12 @@
 //! they agree without a handshake. Only the sender evicts.
 
 use crate::{
-    envelope::{MemberDelta, Part, SetVersion, Uids},
-    id::{ChannelId, RaftGroupId},
-    map::Map,
-    members::{Difference, MemberSet},
+    model::{
+        id::{ChannelId, RaftGroupId},
+        member_set::{Difference, MemberSet},
+    },
+    peer::envelope::{MemberDelta, Part, SetVersion, Uids},
+    util::map::Map,
 };
 
 /// Bytes of uids in one delta, approximately.

@@ -7,10 +7,10 @@
 //! shard now or after this node has failed. A leader change therefore loses no record of a miss.
 
 use crate::{
-    envelope::{BatchContent, Envelope},
-    id::{ConnId, NodeId, RaftGroupId, ShardAddr, ShardId},
-    map::Set,
+    model::id::{ConnId, NodeId, RaftGroupId, ShardAddr, ShardId},
+    peer::envelope::{BatchContent, Envelope},
     shard::{context::Context, delivery::Delivery, task::Completion},
+    util::map::Set,
 };
 
 /// A shard and the incarnation of its node.

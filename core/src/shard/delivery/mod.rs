@@ -12,45 +12,47 @@
 //!
 //! On a node without peers only bulk batches are numbered, because channel windows wait for them.
 
-mod audience;
+mod batches;
 mod completion;
 mod jobs;
 mod lookup;
 mod member_cache;
 mod missed;
+mod online_index;
 mod outgoing;
-mod parcels;
+mod pending_close;
 mod pushes;
 mod receipts;
 mod stalled;
 mod unrouted;
-mod went_by;
 
 use std::collections::VecDeque;
 
 pub(crate) use self::completion::Completions;
 use self::{
-    audience::OnlineIndexes,
+    batches::exclude_newer_sessions,
     jobs::{Job, Jobs, Recipients},
     missed::{Missed, ShardIncarnation},
+    online_index::OnlineIndexes,
     outgoing::Outgoing,
-    parcels::exclude_newer_sessions,
     pushes::Push,
     unrouted::{DeliveryTarget, UnroutedQueue},
 };
 use super::{
+    cache::StateCache,
     context::Context,
     flow::{self, FairQueue},
-    store::StateCache,
     task::{Completion, FanOut, Task},
 };
 use crate::{
-    budget::Queue,
-    channel_info::kind::{self, is_pair},
-    envelope::{BatchContent, Conns, DeliveryPlan, Epoch, Except, Part, Parts, Receipt},
-    id::{ChannelId, ConnId, RaftGroupId, ShardAddr, pair_of},
-    map::Map,
-    message::SharedMessage,
+    memory_budget::Queue,
+    model::{
+        channel_info::kind::{self, is_pair},
+        id::{ChannelId, ConnId, RaftGroupId, ShardAddr, pair_of},
+        message::SharedMessage,
+    },
+    peer::envelope::{BatchContent, Conns, DeliveryPlan, Epoch, Except, Part, Parts, Receipt},
+    util::map::Map,
 };
 
 /// Direct messages that may be queued; with more, the shard stops proposing.

@@ -8,13 +8,15 @@
 use std::collections::VecDeque;
 
 use super::{
+    batches::{RetainedBatch, exclude_newer_sessions},
     member_cache::MemberCache,
-    parcels::{RetainedBatch, exclude_newer_sessions},
 };
 use crate::{
-    envelope::{BatchContent, Envelope, Epoch, Part, Receipt, SetVersion},
-    id::{ChannelId, ShardAddr},
-    link,
+    model::id::{ChannelId, ShardAddr},
+    peer::{
+        envelope::{BatchContent, Envelope, Epoch, Part, Receipt, SetVersion},
+        link,
+    },
     settings::Settings,
     shard::{context::Context, flow::FairQueue},
 };

@@ -6,8 +6,10 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::Delivery;
 use crate::{
-    id::{ConnId, ShardAddr},
-    message::SharedMessage,
+    model::{
+        id::{ConnId, ShardAddr},
+        message::SharedMessage,
+    },
     shard::{context::Context, flow::WRITE_BATCH, session::Sessions, task::Completion},
 };
 

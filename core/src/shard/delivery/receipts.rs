@@ -4,8 +4,8 @@
 use super::Delivery;
 use crate::{
     effect::{Effect, RemoteTarget},
-    envelope::Envelope,
-    id::ShardAddr,
+    model::id::ShardAddr,
+    peer::envelope::Envelope,
     shard::context::Context,
 };
 
@@ -61,9 +61,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        envelope::{BatchContent, Epoch, Receipt},
-        id::{ConnId, NodeId, ShardId},
-        message::Message,
+        model::{
+            id::{ConnId, NodeId, ShardId},
+            message::Message,
+        },
+        peer::envelope::{BatchContent, Epoch, Receipt},
         settings::Settings,
     };
 

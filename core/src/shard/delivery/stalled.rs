@@ -1,14 +1,11 @@
 //! Deliveries that wait for an unreachable node are retained, but leave their channel's window. Otherwise one node with
 //! flapping links would stop every group that has a member on it (G12).
 
-use super::{Completions, Delivery, parcels::RetainedBatch};
+use super::{Completions, Delivery, batches::RetainedBatch};
 use crate::{
-    budget::Queue,
-    channel_info::kind::is_pair,
-    envelope::Envelope,
-    id::ShardAddr,
-    link,
-    message::Message,
+    memory_budget::Queue,
+    model::{channel_info::kind::is_pair, id::ShardAddr, message::Message},
+    peer::{envelope::Envelope, link},
     shard::{context::Context, flow::has_large_payload, task::Completion},
 };
 

@@ -5,13 +5,15 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     Delivery,
-    parcels::{RetainedBatch, exclude_newer_sessions},
+    batches::{RetainedBatch, exclude_newer_sessions},
 };
 use crate::{
-    budget::Queue,
-    envelope::{BatchContent, Envelope, Epoch, Except, Part, Receipt, Uids},
-    id::{ChannelId, RaftGroupId, ShardAddr},
-    message::SharedMessage,
+    memory_budget::Queue,
+    model::{
+        id::{ChannelId, RaftGroupId, ShardAddr},
+        message::SharedMessage,
+    },
+    peer::envelope::{BatchContent, Envelope, Epoch, Except, Part, Receipt, Uids},
     shard::{
         context::Context,
         routing::{RETENTION_MS, RETRY_MS, RETRY_MS_MAX},
@@ -371,7 +373,7 @@ impl Delivery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{id::Name, message::Message};
+    use crate::model::{id::Name, message::Message};
 
     #[test]
     fn queue_limit_counts_recipient_lists() {

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, hash::Hash};
 
-use crate::map::Map;
+use crate::util::map::Map;
 
 /// One FIFO queue per key; the keys take turns. No queue is empty.
 #[derive(Debug)]

@@ -10,12 +10,14 @@ use std::{cmp::Reverse, collections::VecDeque, sync::Arc};
 
 pub(crate) use self::{fair_queue::FairQueue, meter::Meter};
 use crate::{
-    budget::Queue,
-    envelope::{Epoch, SendTask},
-    id::{ChannelId, Name, NodeId, SessionAddr, ShardAddr},
-    map::{Map, Set},
-    message::Message,
+    memory_budget::Queue,
+    model::{
+        id::{ChannelId, Name, NodeId, SessionAddr, ShardAddr},
+        message::Message,
+    },
+    peer::envelope::{Epoch, SendTask},
     settings::Settings,
+    util::map::{Map, Set},
 };
 
 /// The delivery backlog that a saturated channel settles at.

@@ -9,16 +9,18 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     context::{Context, Reason},
-    slot::digest,
+    replica::digest,
 };
 use crate::{
-    code::Code,
     effect::Effect,
-    envelope::Origin,
-    hook::{ModerationRequest, SenderSession, Verdict},
-    id::{ChannelId, ConnId},
-    map::Map,
-    message::{Message, SharedMessage},
+    model::{
+        hook::{ModerationRequest, SenderSession, Verdict},
+        id::{ChannelId, ConnId},
+        message::{Message, SharedMessage},
+    },
+    peer::envelope::Origin,
+    protocol::reason_code::Code,
+    util::map::Map,
 };
 
 /// The maximum number of SENDs under moderation per shard. Further ones get the fallback verdict.

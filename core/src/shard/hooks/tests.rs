@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    envelope::Envelope,
-    id::ShardId,
+    model::id::ShardId,
+    peer::envelope::Envelope,
     settings::Settings,
     shard::{task::Task, testing::context},
 };
@@ -40,7 +40,7 @@ proptest! {
         sends in prop::collection::vec((0_u32..3, 0_u8..2, any::<u16>()), 0..200),
         pause in 0_u64..20,
     ) {
-        let mut ctx = context(Settings { hook_fail_open: crate::hook::ChannelTypeSet::ALL, ..Settings::default() });
+        let mut ctx = context(Settings { hook_fail_open: crate::model::hook::ChannelTypeSet::ALL, ..Settings::default() });
         ctx.hooks.set_enabled(true);
         let (mut out, mut open) = (Vec::new(), Vec::new());
         for (id, (conn, group, choice)) in (1..).zip(&sends) {
@@ -71,7 +71,7 @@ proptest! {
 #[test]
 fn full_queue_applies_fallback_verdict() {
     let mut ctx = context(Settings {
-        hook_fail_open: crate::hook::ChannelTypeSet::ALL,
+        hook_fail_open: crate::model::hook::ChannelTypeSet::ALL,
         ..Settings::default()
     });
     ctx.hooks.set_enabled(true);

@@ -4,19 +4,16 @@ use std::sync::Arc;
 
 use super::{DRIFT_MS, Presence, UserSession};
 use crate::{
-    channel_info::kind,
-    code::Code,
-    envelope::{Login, ShardRequest, ShardResponse},
-    id::ChannelId,
-    refusals::cause,
-    row::Device,
-    secret,
+    model::{channel_info::kind, id::ChannelId, row::Device},
+    peer::envelope::{Login, ShardRequest, ShardResponse},
+    protocol::reason_code::Code,
     shard::{
+        cache::{StateCache, user::User},
         context::{Context, Rejected},
         routing::Caller,
-        store::{StateCache, user::User},
         task::Task,
     },
+    util::{rejection_log::cause, secret},
 };
 
 /// Describes why a token was rejected, for logging.

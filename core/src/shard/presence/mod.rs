@@ -5,16 +5,18 @@
 //! from the announcements that shards send to a new leader. It holds deliveries until all shards
 //! have announced, for at most [`ANNOUNCE_TIMEOUT_MS`] (G8, G11).
 
-mod changes;
+mod change_log;
 mod login;
 
-use self::changes::ChangeLog;
+use self::change_log::ChangeLog;
 use super::{context::Context, routing::ON_ROUTE_CHANGE, task::Task};
 use crate::{
-    envelope::{AnnouncedSession, BatchContent},
-    id::{ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr},
-    map::{Map, RaftGroupMap},
-    row::Device,
+    model::{
+        id::{ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr},
+        row::Device,
+    },
+    peer::envelope::{AnnouncedSession, BatchContent},
+    util::map::{Map, RaftGroupMap},
 };
 
 /// How long deliveries wait at a new leader for shards that have not announced their sessions.

@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use super::*;
 use crate::{
-    channel_info::{ChannelInfo, kind},
-    code::Code,
-    envelope::{Envelope, Login, ShardRequest, ShardResponse},
-    id::{ChannelId, ShardId},
-    row::ChannelRows,
+    model::{
+        channel_info::{ChannelInfo, kind},
+        id::{ChannelId, ShardId},
+        row::ChannelRows,
+    },
+    peer::envelope::{Envelope, Login, ShardRequest, ShardResponse},
+    protocol::reason_code::Code,
     settings::Settings,
     shard::{
+        cache::StateCache,
         routing::Caller,
-        store::StateCache,
         testing::{context, load_channel},
     },
 };

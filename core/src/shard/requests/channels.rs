@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use super::check_lease;
 use crate::{
-    channel_info::{ChannelInfo, List, ListChange},
     entry::Command,
-    envelope::ShardRequest,
-    id::{ChannelId, Name},
-    import::Import,
+    model::{
+        channel_info::{ChannelInfo, List, ListChange},
+        id::{ChannelId, Name},
+        import::Import,
+    },
+    peer::envelope::ShardRequest,
     request::Reply,
-    shard::{Shard, routing::Caller, store::SeqRange},
+    shard::{Shard, cache::SeqRange, routing::Caller},
 };
 
 impl Shard {

@@ -4,7 +4,7 @@ use super::check_lease;
 use crate::{
     entry::{Command, KeySwap},
     request::{ClusterWrite, Reply},
-    shard::{METADATA_GROUP, Shard, routing::Caller, slot::digest_of_request},
+    shard::{METADATA_GROUP, Shard, replica::digest_of_request, routing::Caller},
 };
 
 impl Shard {

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use crate::{
-    code::Code,
     entry::{Command, DeviceAction, DeviceChange},
-    envelope::ShardRequest,
-    id::Name,
+    model::id::Name,
+    peer::envelope::ShardRequest,
+    protocol::reason_code::Code,
     request::{Failure, Reply, Request},
-    shard::{Shard, routing::Caller, store::user::User},
+    shard::{Shard, cache::user::User, routing::Caller},
 };
 
 /// Converts a request to a form that all nodes support. Until all support device cursors, the

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use super::check_lease;
 use crate::{
     entry::{Command, ConversationAction, ConversationChange},
-    envelope::ShardRequest,
-    id::{ChannelId, Name},
+    model::{
+        id::{ChannelId, Name},
+        row::{Conversation, SummaryQuery},
+    },
+    peer::envelope::ShardRequest,
     request::Reply,
-    row::{Conversation, SummaryQuery},
-    shard::{Shard, routing::Caller, store::user::User},
+    shard::{Shard, cache::user::User, routing::Caller},
 };
 
 impl Shard {

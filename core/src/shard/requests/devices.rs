@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use crate::{
-    channel_info::kind,
-    code::Code,
     entry::Command,
-    envelope::ShardRequest,
-    id::{ChannelId, Name},
+    model::{
+        channel_info::kind,
+        id::{ChannelId, Name},
+        row::Device,
+    },
+    peer::envelope::ShardRequest,
+    protocol::reason_code::Code,
     request::{Failure, OnlineItem, Reply},
-    row::Device,
-    shard::{Shard, presence::UserSession, routing::Caller, store::user::User},
+    shard::{Shard, cache::user::User, presence::UserSession, routing::Caller},
 };
 
 impl Shard {

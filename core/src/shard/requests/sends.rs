@@ -4,9 +4,11 @@
 use bytes::Bytes;
 
 use crate::{
-    envelope::Origin,
-    id::{ChannelId, Name},
-    message::{Message, flag},
+    model::{
+        id::{ChannelId, Name},
+        message::{Message, flag},
+    },
+    peer::envelope::Origin,
     request::{ApiSend, Failure, Reply, Request, RequestToken, Target},
     shard::{Shard, context::Context},
 };

@@ -5,16 +5,18 @@ use std::sync::Arc;
 use super::check_lease;
 use crate::{
     entry::{Command, StreamClaim},
-    envelope::ShardRequest,
-    id::Name,
+    model::{
+        id::Name,
+        row::Read,
+        stream::{STREAMS_PER_READ_MAX, StreamAppend, StreamError, StreamEvent, StreamKey},
+    },
+    peer::envelope::ShardRequest,
     request::{Failure, Reply},
-    row::Read,
     shard::{
         Shard,
+        replica::{Waiter, digest_of_request},
         routing::Caller,
-        slot::{Waiter, digest_of_request},
     },
-    stream::{STREAMS_PER_READ_MAX, StreamAppend, StreamError, StreamEvent, StreamKey},
 };
 
 impl Shard {

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use crate::{
-    envelope::ShardRequest,
-    id::{ChannelId, Name},
+    model::{
+        id::{ChannelId, Name},
+        row::UnreadRange,
+    },
+    peer::envelope::ShardRequest,
     request::Reply,
-    row::UnreadRange,
-    shard::{Shard, presence::UserSession, routing::Caller, store::user::UnreadStamp},
+    shard::{Shard, cache::user::UnreadStamp, presence::UserSession, routing::Caller},
 };
 
 impl Shard {

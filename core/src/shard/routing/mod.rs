@@ -6,19 +6,19 @@
 //! shards of its node and, if its own node leads, all other nodes. All pending work has a retry
 //! time; a leader change makes it due immediately.
 
-mod pending;
+mod requests;
 mod sends;
 
-pub(crate) use self::pending::{Caller, Destination, FinishedRequest, Requester};
-use self::{pending::PendingRequests, sends::Sends};
+pub(crate) use self::requests::{Caller, Destination, FinishedRequest, Requester};
+use self::{requests::PendingRequests, sends::Sends};
 use super::context::Context;
 use crate::{
-    budget::Budget,
     effect::{Effect, RemoteTarget, TERMS_SKIPPED},
-    envelope::Envelope,
-    id::{NodeId, RaftGroupId, ShardAddr, ShardId},
-    map::{Map, RaftGroupMap, Set},
+    memory_budget::Budget,
+    model::id::{NodeId, RaftGroupId, ShardAddr, ShardId},
+    peer::envelope::Envelope,
     settings::Settings,
+    util::map::{Map, RaftGroupMap, Set},
 };
 
 /// The initial backoff after a rejection. It doubles with each retry.
@@ -63,7 +63,7 @@ pub(crate) struct PeerNode {
     /// When this incarnation was first seen (`Now::clock_ms`).
     pub(crate) since_ms: i64,
     pub(crate) shard_count: u16,
-    /// The highest envelope version it supports ([`crate::link::envelope_version`]), once advertised. 0 is the
+    /// The highest envelope version it supports ([`crate::peer::link::envelope_version`]), once advertised. 0 is the
     /// first release.
     pub(crate) envelope_version: Option<u64>,
 }

@@ -10,16 +10,20 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{Context, ON_ROUTE_CHANGE, RETRY_MS, RETRY_MS_MAX, Routing};
 use crate::{
-    budget::Queue,
-    code::Code,
     effect::Now,
-    envelope::{Envelope, Epoch, Origin, Rewrite, SendOutcome, SendTask},
-    id::{ConnId, Name, NodeId, RaftGroupId},
-    link,
-    map::RaftGroupMap,
-    message::Message,
+    memory_budget::Queue,
+    model::{
+        id::{ConnId, Name, NodeId, RaftGroupId},
+        message::Message,
+    },
+    peer::{
+        envelope::{Envelope, Epoch, Origin, Rewrite, SendOutcome, SendTask},
+        link,
+    },
+    protocol::reason_code::Code,
     request::{Failure, Reply},
     shard::flow::{Meter, has_large_payload},
+    util::map::RaftGroupMap,
 };
 
 /// The last quarter of the budget is reserved for clients' sends up to this size.

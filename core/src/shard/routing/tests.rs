@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use super::*;
 use crate::{
-    code::Code,
-    envelope::{Epoch, Origin, SendOutcome, SendTask, ShardRequest, ShardResponse},
-    id::Name,
-    message::Message,
+    model::{id::Name, message::Message},
+    peer::envelope::{Epoch, Origin, SendOutcome, SendTask, ShardRequest, ShardResponse},
+    protocol::reason_code::Code,
     request::{Failure, Reply, Request, RequestToken},
     settings::Settings,
     shard::testing::context,

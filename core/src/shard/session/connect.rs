@@ -8,23 +8,25 @@ use super::{
     ConnState, Jwt, Keys, Live, PendingLogin, ReadAction, Session, Sessions, unacked::UnackedQueue,
 };
 use crate::{
-    code::Code,
     effect::Effect,
-    envelope::{JwtLogin, Login, ShardRequest},
-    id::{ConnId, Name, SYSTEM_DEVICE, SYSTEM_UID, has_special_char},
-    refusals::cause,
-    shard::{
-        context::{Context, Rejected},
-        routing::{Destination, Requester},
+    model::{
+        id::{ConnId, Name, SYSTEM_DEVICE, SYSTEM_UID, has_special_char},
+        jwt::{TokenCheck, TokenError, TokenGrant},
     },
-    token::{TokenCheck, TokenError, TokenGrant},
-    wire::{
+    peer::envelope::{JwtLogin, Login, ShardRequest},
+    protocol::{
         crypto::{SALT_SIZE, ServerKey},
         frame::{self, Connack, Connect, Frame, encode},
         jsonrpc::{self, ConnectResult, RpcConnect, RpcId},
         outbound::Framing,
+        reason_code::Code,
         websocket::CloseCode,
     },
+    shard::{
+        context::{Context, Rejected},
+        routing::{Destination, Requester},
+    },
+    util::rejection_log::cause,
 };
 
 /// The lifetime of a server key pair. Reuse saves X25519 work; session keys remain independent.

@@ -2,7 +2,7 @@
 //! cluster they reconnect to another node.
 
 use super::Sessions;
-use crate::{id::ConnId, map::Set, shard::context::Context};
+use crate::{model::id::ConnId, shard::context::Context, util::map::Set};
 
 /// How long a draining node keeps accepting client sends. Without a limit, a continuous sender
 /// would keep it from becoming idle.

@@ -11,14 +11,14 @@
 //! ([`crate::effect::Effect::Close`]). CONNECT is handled in `connect`, SEND in `submit`, RECV in
 //! `push` and `retransmit`, and disconnection in `close`.
 
+mod close;
 mod connect;
 mod drain;
-mod ending;
-mod memory;
 mod push;
+mod push_history;
 mod read;
 mod recvack;
-mod repeat;
+mod retransmit;
 mod submit;
 mod unacked;
 mod window;
@@ -27,7 +27,7 @@ use std::{cmp::Reverse, collections::BinaryHeap, net::SocketAddr, ops::Range, sy
 
 use self::{
     drain::Drain,
-    memory::PushHistory,
+    push_history::PushHistory,
     read::ReadAction,
     submit::{RpcSends, Unchecked},
     unacked::UnackedQueue,
@@ -36,12 +36,13 @@ use self::{
 use super::context::Context;
 use crate::{
     effect::{Effect, Outbox, Port},
-    envelope::AnnouncedSession,
-    id::{ConnId, Name},
-    request::{ConnectionInfo, Traffic},
-    row::Device,
-    token::TokenError,
-    wire::{
+    model::{
+        id::{ConnId, Name},
+        jwt::TokenError,
+        row::Device,
+    },
+    peer::envelope::AnnouncedSession,
+    protocol::{
         crypto::{Cipher, SALT_SIZE, SealBatch, ServerKey},
         frame::{self, Frame, encode},
         inbound::{Inbound, Transport},
@@ -49,6 +50,7 @@ use crate::{
         outbound::Framing,
         websocket::CloseCode,
     },
+    request::{ConnectionInfo, Traffic},
 };
 
 /// The connections of this shard. Has no access to channel state.

@@ -4,23 +4,25 @@ use std::ops::Range;
 
 use super::{
     Live, Sessions,
-    memory::{Order, ordering_key},
+    push_history::{Order, ordering_key},
     unacked::UnackedPush,
 };
 use crate::{
-    budget::Queue,
-    channel_info::kind,
     effect::{Effect, Outbox},
-    id::{ConnId, SYSTEM_UID},
-    message::{Message, SharedMessage},
-    shard::{context::Context, task::Task},
-    trace::{Action, TraceRecord},
-    wire::{
+    memory_budget::Queue,
+    model::{
+        channel_info::kind,
+        id::{ConnId, SYSTEM_UID},
+        message::{Message, SharedMessage},
+        trace::{Action, TraceRecord},
+    },
+    protocol::{
         crypto::SealBatch,
         frame::{Event, Flags, Frame, RecvHead, encode, encode_recv, encode_unsealed_recv},
         jsonrpc,
         outbound::Framing,
     },
+    shard::{context::Context, task::Task},
 };
 
 /// The first protocol version that supports EVENT (docs/protocol.md#event).

@@ -7,15 +7,15 @@ use super::{
 };
 use crate::{
     effect::Effect,
-    forwarded::Forwarded,
-    id::ConnId,
-    shard::context::{Context, Rejected},
-    wire::{
+    model::id::ConnId,
+    protocol::{
+        forwarded::Forwarded,
         frame::{self, Frame, FrameError},
         inbound::{Incoming, WireError},
         jsonrpc::{self, RpcCall, RpcRequest},
         websocket::{CloseCode, HEAD_SIZE_MAX},
     },
+    shard::context::{Context, Rejected},
 };
 
 /// The maximum bytes buffered while a login is pending. A connection that sends more is closed.

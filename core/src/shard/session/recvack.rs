@@ -2,19 +2,21 @@
 
 use super::{ConnState, Live};
 use crate::{
-    channel_info::kind,
     effect::Effect,
     entry::{DeviceAction, DeviceChange},
-    envelope::ShardRequest,
-    id::ConnId,
-    message::Message,
+    model::{
+        channel_info::kind,
+        id::ConnId,
+        message::Message,
+        trace::{Action, TraceRecord},
+    },
+    peer::envelope::ShardRequest,
+    protocol::frame::Flags,
     request::Request,
     shard::{
         context::Context,
         routing::{Destination, Requester},
     },
-    trace::{Action, TraceRecord},
-    wire::frame::Flags,
 };
 
 /// A client that has been silent this long may be suspended, with its pushes buffered in the

@@ -8,20 +8,22 @@ use rand_core::RngCore as _;
 
 use super::{ConnState, Live, Sessions};
 use crate::{
-    channel_info::kind,
-    code::Code,
     effect::Effect,
-    envelope::Origin,
-    hook::SenderSession,
-    id::{ChannelId, ConnId, Name, has_special_char, person_channel, person_peer},
-    message::Message,
-    shard::context::{Context, Reason, Rejected},
-    trace::{Action, TraceRecord},
-    wire::{
+    model::{
+        channel_info::kind,
+        hook::SenderSession,
+        id::{ChannelId, ConnId, Name, has_special_char, person_channel, person_peer},
+        message::Message,
+        trace::{Action, TraceRecord},
+    },
+    peer::envelope::Origin,
+    protocol::{
         crypto::VerifyBatch,
         frame::{Flags, Frame, Send, Sendack},
         jsonrpc::{self, RpcId, RpcSend},
+        reason_code::Code,
     },
+    shard::context::{Context, Reason, Rejected},
 };
 
 /// The maximum number of SENDs verified in one batch.

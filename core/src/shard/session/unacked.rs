@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use crate::message::SharedMessage;
+use crate::model::message::SharedMessage;
 
 /// A RECV that awaits its RECVACK.
 #[derive(Debug)]
@@ -157,7 +157,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::message::Message;
+    use crate::model::message::Message;
 
     fn queue(ids: impl Iterator<Item = i64>, total: &mut usize) -> UnackedQueue {
         let mut queue = UnackedQueue::default();

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 
 use super::{ConnState, Live, Sessions};
 use crate::{
-    budget::Queue,
     effect::Effect,
-    id::ConnId,
+    memory_budget::Queue,
+    model::id::ConnId,
     shard::{context::Context, flow::Meter},
 };
 

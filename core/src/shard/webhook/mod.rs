@@ -6,30 +6,34 @@
 //! message. Offline recipients are determined at the same time, by querying their presence owners.
 
 mod offline;
-mod status;
-mod untold;
+mod online_status;
+mod pending;
 
 use std::collections::VecDeque;
 
 use self::offline::{Listing, Lookup};
 pub(crate) use self::{
     offline::{on_offline_checked, on_offline_request, on_recipients_request, on_unacked},
-    status::on_status,
+    online_status::on_status,
 };
 use super::{
+    cache::{ReadPurpose, StateCache},
     context::Context,
     presence::Presence,
-    slot::{Replicas, Waiter},
-    store::{ReadPurpose, StateCache},
+    replica::{Replicas, Waiter},
 };
 use crate::{
     effect::Effect,
     entry::Command,
-    id::{ChannelId, RaftGroupId},
-    map::Map,
-    message::SharedMessage,
-    notice::{Dispatch, QueuedWebhook, TRANSIENT_BASE, WebhookEvent, WebhookRecord, webhook_flag},
-    row::{Read, Rows},
+    model::{
+        id::{ChannelId, RaftGroupId},
+        message::SharedMessage,
+        row::{Read, Rows},
+        webhook_event::{
+            Dispatch, QueuedWebhook, TRANSIENT_BASE, WebhookEvent, WebhookRecord, webhook_flag,
+        },
+    },
+    util::map::Map,
 };
 
 /// The maximum number of in-flight events per Raft group.
@@ -164,7 +168,8 @@ impl Webhook {
     ) {
         let incarnation = ctx.next_number();
         let next_age_check_ms = ctx.now.mono_ms;
-        let offline_scan = ctx.settings.status_webhook_on.then(|| status::new_offline_scan(ctx));
+        let offline_scan =
+            ctx.settings.status_webhook_on.then(|| online_status::new_offline_scan(ctx));
         let needs_online_scan = ctx.settings.status_webhook_on && ctx.format >= 3;
         let next = sources.replicas.get(raft_group).map_or(1, |state| state.webhook_queue().first);
         let feed = Feed { incarnation, next, next_age_check_ms, offline_scan, ..Feed::default() };

@@ -8,21 +8,25 @@ use super::{
     InFlight, Sources, WINDOW_COUNT_MAX, WINDOW_SIZE_MAX, Webhook, dispatch, size_of, webhook_flag,
 };
 use crate::{
-    budget::Queue,
-    channel_info::kind,
-    envelope::{Part, ShardRequest, ShardResponse},
-    id::{ChannelId, Name, RaftGroupId, SYSTEM_UID, pair_of},
-    link,
-    map::Set,
-    message::SharedMessage,
-    notice::{Dispatch, TRANSIENT_BASE, WebhookEvent},
+    memory_budget::Queue,
+    model::{
+        channel_info::kind,
+        id::{ChannelId, Name, RaftGroupId, SYSTEM_UID, pair_of},
+        message::SharedMessage,
+        webhook_event::{Dispatch, TRANSIENT_BASE, WebhookEvent},
+    },
+    peer::{
+        envelope::{Part, ShardRequest, ShardResponse},
+        link,
+    },
     shard::{
+        cache::StateCache,
         context::Context,
         presence::{Presence, UserSession},
         routing::{Caller, Destination, Requester},
-        store::StateCache,
         task::Task,
     },
+    util::map::Set,
 };
 
 /// The window bytes charged to an event while its recipient count is unknown.

@@ -1,7 +1,7 @@
 #![expect(clippy::indexing_slicing, clippy::wildcard_enum_match_arm, reason = "tests")]
 
 use super::*;
-use crate::{row::RaftGroupRows, settings::Settings, shard::testing::context};
+use crate::{model::row::RaftGroupRows, settings::Settings, shard::testing::context};
 
 const RAFT_GROUP: RaftGroupId = RaftGroupId(3);
 

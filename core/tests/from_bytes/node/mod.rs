@@ -14,11 +14,13 @@ use std::{
 use jindou_core::{
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, Port, ReadId},
     entry::FORMAT,
-    hook::Verdict,
-    id::{ConnId, LogId, RaftGroupId, ShardId},
-    notice::Dispatch,
+    model::{
+        hook::Verdict,
+        id::{ConnId, LogId, RaftGroupId, ShardId},
+        row::{Read, Rows},
+        webhook_event::Dispatch,
+    },
     request::{Reply, Request, RequestToken, ShardMetrics, Target},
-    row::{Read, Rows},
     settings::Settings,
     shard::Shard,
 };

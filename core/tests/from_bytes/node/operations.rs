@@ -5,11 +5,13 @@ use std::fmt::Write as _;
 use jindou_core::{
     effect::{Committed, Event, Port},
     entry::{DedupeWindow, Entry, EntryHeader, StreamClaim},
-    id::{ConnId, RaftGroupId, ShardId},
+    model::{
+        id::{ConnId, RaftGroupId, ShardId},
+        row::SummaryQuery,
+        stream::{StreamEvent, StreamKey},
+    },
+    protocol::frame::{Connect, Flags, Frame, Recvack, Send, encode},
     request::{ApiSend, Request, Target},
-    row::SummaryQuery,
-    stream::{StreamEvent, StreamKey},
-    wire::frame::{Connect, Flags, Frame, Recvack, Send, encode},
 };
 
 use super::{Client, Node};

@@ -2,7 +2,7 @@
 
 use jindou_core::{
     entry::FORMAT,
-    wire::{
+    protocol::{
         crypto::{Cipher, ClientKey},
         frame::{Connect, Flags, Frame, Recvack, Send, VERSION_LATEST, decode, encode},
     },
@@ -13,11 +13,11 @@ use crate::world::{Client, World};
 
 /// The measured phases, in order.
 pub(super) const PARTS: [&str; 6] = [
-    "log-ins with key agreement",
+    "logins with key agreement",
     "person sends one at a time",
     "person sends in batches",
     "group sends",
-    "JSON-RPC log-ins",
+    "JSON-RPC logins",
     "JSON-RPC sends",
 ];
 

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use fjall::UserValue;
-use jindou_core::{
+use jindou_core::model::{
     id::{ChannelId, RaftGroupId},
     row::{Row, Rows},
     scan::Scan,
 };
 
-use super::slot::MemoryRows;
+use super::rows::MemoryRows;
 use crate::{
     error::StorageError,
     keyspace::{self, RawRow, Table},
     scan::{self, KeyRange, Keys, RowIter, RowSource},
-    state::{chunk::ChunkWriter, hash::StateHash},
+    state::{hash::StateHash, snapshot::chunk::ChunkWriter},
 };
 
 impl MemoryRows {

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use jindou_core::{
+use jindou_core::model::{
     channel_info::List,
+    command_position::CommandPosition,
     id::{ChannelId, Name},
     message::SharedMessage,
-    notice::{QueuedWebhook, WebhookRecord, WebhookRow},
-    position::CommandPosition,
     row::{ChannelRows, MessageSelector, Read, Rows, Summary, SummaryQuery, UserRows},
     stream::{StreamPart, StreamView},
+    webhook_event::{QueuedWebhook, WebhookRecord, WebhookRow},
 };
 
-use super::slot::MemoryRows;
+use super::rows::MemoryRows;
 use crate::{
     MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, WEBHOOK_EVENTS_SIZE_MAX,
     state::read::SizeBudget,

@@ -4,10 +4,12 @@
 use std::ops::Range;
 
 use jindou_core::{
-    id::{ChannelId, Name, RaftGroupId},
-    map::{Map, Set},
-    message::Message,
-    row::Row,
+    model::{
+        id::{ChannelId, Name, RaftGroupId},
+        message::Message,
+        row::Row,
+    },
+    util::map::{Map, Set},
 };
 
 use super::{Change, ROW_OVERHEAD, keep_last};

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use jindou_core::{
+use jindou_core::model::{
     id::{ChannelId, ShardId},
     row::{Conversation, Persist, Read, Row, Rows},
 };
@@ -13,7 +13,7 @@ use super::*;
 use crate::{
     Completion, DiskState, StateStorage, completions,
     keyspace::{self, message},
-    state::{chunk::ChunkWriter, pending::PreparedRows},
+    state::{pending::PreparedRows, snapshot::chunk::ChunkWriter},
     wait,
 };
 

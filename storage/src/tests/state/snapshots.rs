@@ -1,7 +1,7 @@
 //! Snapshot export and installation.
 
 use bytes::Bytes;
-use jindou_core::{id::RaftGroupId, row::Row};
+use jindou_core::model::{id::RaftGroupId, row::Row};
 
 use super::{RAFT_GROUP, at, group, message, messages, on_both, persist, small_state};
 use crate::{

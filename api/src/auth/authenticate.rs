@@ -1,0 +1,179 @@
+//! Authenticates callers by manager token, login token or source address.
+
+use std::net::IpAddr;
+
+use http::{HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
+use jindou_core::protocol::{cidr::CidrSet, forwarded::Forwarded};
+
+use super::{
+    jwt::{self, JwtError},
+    logout::Login,
+    users::ManagerUser,
+};
+use crate::{
+    api::Api,
+    auth::secret::same,
+    protocol::{query::Query, types::HttpRequest},
+};
+
+/// The header that carries `managerToken`.
+pub(crate) const TOKEN: HeaderName = HeaderName::from_static("token");
+/// Forwarding headers set by reverse proxies.
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+/// The identity of a request's sender.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// Presented the manager token; has all permissions.
+    Manager,
+    /// A local plugin; has all permissions and receives more detailed errors.
+    Plugin,
+    /// Presented a valid login token.
+    User(Login),
+    /// A loopback client while no manager token is set. Has all permissions if it is an operator's
+    /// process ([`crate::Node::is_operator_process`]).
+    Local,
+    /// Not authenticated.
+    Anonymous,
+}
+
+/// An authentication failure on the manager port (docs/http-api.md#manager-port).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum AuthError {
+    /// No token was presented.
+    #[error("Authorization header is required")]
+    Missing,
+    /// The token failed verification.
+    #[error("Invalid token: {0}")]
+    Invalid(JwtError),
+    /// The user was removed, has a new password or logged out.
+    #[error("the login has been revoked")]
+    Revoked,
+    /// This node does not have the signing key yet.
+    #[error("the login signing key is not available yet")]
+    NoKey,
+}
+
+impl AuthError {
+    /// Whether the token was never issued, as opposed to expired or revoked.
+    pub(crate) fn is_forged(self) -> bool {
+        matches!(self, Self::Invalid(error) if error != JwtError::Expired)
+    }
+}
+
+/// The login token from the Authorization header, or else from the query.
+fn login_token<'a>(headers: &'a HeaderMap, query: &'a Query) -> &'a str {
+    let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let text = header.filter(|text| !text.is_empty()).unwrap_or(query.text("Authorization"));
+    text.strip_prefix("Bearer ").unwrap_or(text).trim()
+}
+
+impl Api {
+    /// Whether `managerToken` is set.
+    pub(crate) fn requires_manager_token(&self) -> bool {
+        self.settings.generates_manager_token || !self.settings.manager_token.trim().is_empty()
+    }
+
+    fn is_manager_token(&self, provided: &[u8]) -> bool {
+        if self.settings.generates_manager_token {
+            let generated = self.node.manager_token();
+            return generated.is_some_and(|generated| same(provided, generated.reveal()));
+        }
+        self.requires_manager_token() && same(provided, self.settings.manager_token.as_bytes())
+    }
+
+    /// Whether the request has a bearer token for `/metrics`, as Prometheus sends it.
+    pub(crate) fn has_metrics_token(&self, headers: &HeaderMap) -> bool {
+        let provided = headers.get(AUTHORIZATION).map_or(&b""[..], HeaderValue::as_bytes);
+        let provided = provided.strip_prefix(b"Bearer ").unwrap_or_default();
+        let token = self.settings.metrics.token.as_ref();
+        token.is_some_and(|token| same(provided, token.reveal())) || self.is_manager_token(provided)
+    }
+
+    /// Whether the request has the correct manager token.
+    pub(crate) fn has_manager_token(&self, headers: &HeaderMap) -> bool {
+        headers.get(TOKEN).is_some_and(|provided| self.is_manager_token(provided.as_bytes()))
+    }
+
+    /// Identifies a caller on the API port. An invalid login token is ignored, not rejected
+    /// (docs/http-api.md#who-is-let-in).
+    pub(crate) async fn caller(&self, request: &HttpRequest, query: &Query) -> Caller {
+        if self.has_manager_token(&request.headers) {
+            return Caller::Manager;
+        }
+        match self.verify_login(request, query).await {
+            Ok(login) => Caller::User(login),
+            Err(_) if self.is_local(request) => Caller::Local,
+            Err(_) => Caller::Anonymous,
+        }
+    }
+
+    /// Authenticates a caller on the manager port, which rejects anonymous requests.
+    pub(crate) async fn manager_caller(
+        &self,
+        request: &HttpRequest,
+        query: &Query,
+    ) -> Result<Caller, AuthError> {
+        if self.has_manager_token(&request.headers) {
+            return Ok(Caller::Manager);
+        }
+        self.verify_login(request, query).await.map(Caller::User)
+    }
+
+    /// Verifies the login token and checks that it is not revoked.
+    async fn verify_login(&self, request: &HttpRequest, query: &Query) -> Result<Login, AuthError> {
+        let token = login_token(&request.headers, query);
+        if token.is_empty() {
+            return Err(AuthError::Missing);
+        }
+        let key = self.login_key().await.map_err(|_| AuthError::NoKey)?;
+        let now_s = self.node.now().unix_ms.div_euclid(1000);
+        let claims = jwt::verify(token, key.reveal(), now_s).map_err(AuthError::Invalid)?;
+        let login = Login::new(token, &claims);
+        let is_active = self.is_same_password(&claims, &key) && !self.has_logged_out(&login);
+        if is_active { Ok(login) } else { Err(AuthError::Revoked) }
+    }
+
+    /// Whether the request comes from a local process other than a browser or a reverse proxy that
+    /// sets forwarding headers. Always false if a manager token is set.
+    fn is_local(&self, request: &HttpRequest) -> bool {
+        const RELAY_HEADERS: [&str; 4] = ["origin", "forwarded", "x-forwarded-for", "x-real-ip"];
+
+        !self.requires_manager_token()
+            && request.peer.ip().to_canonical().is_loopback()
+            && !RELAY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
+    }
+}
+
+/// The client address: the socket's peer, or the address forwarded by one of `trustedProxies`.
+pub(crate) fn client_ip(request: &HttpRequest, trusted: &CidrSet) -> IpAddr {
+    let peer = request.peer.ip().to_canonical();
+    if !trusted.contains(peer) {
+        return peer;
+    }
+    let real = request.headers.get(REAL_IP).map(HeaderValue::as_bytes);
+    let chain: Vec<&[u8]> =
+        request.headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes).collect();
+    let forwarded = Forwarded::from_headers(chain.into_iter(), real, None);
+    forwarded.client(trusted).map_or(peer, |client| client.ip())
+}
+
+impl Caller {
+    /// Whether the caller may write `resource`. `is_open` also allows anonymous callers, as in v2.
+    pub(super) fn may_write(&self, users: &[ManagerUser], resource: &str, is_open: bool) -> bool {
+        match self {
+            Self::Manager | Self::Plugin | Self::Local => true,
+            Self::User(login) => login.may(users, resource, 'w'),
+            Self::Anonymous => is_open,
+        }
+    }
+
+    /// Whether the caller may read `resource`. Only logged-in users are restricted.
+    pub(crate) fn may_read(&self, users: &[ManagerUser], resource: &str) -> bool {
+        match self {
+            Self::User(login) => login.may(users, resource, 'r'),
+            Self::Manager | Self::Plugin | Self::Local | Self::Anonymous => true,
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Revocation of login tokens when the user is removed, gets a new password or logs out (POST
+//! /manager/logout).
+//!
+//! Logouts are stored in the metadata group, so every node sees them. `logout/USER/N` holds a token
+//! digest and its expiry in Unix seconds. N is limited because a deleted key leaves a row behind.
+//! When all are in use, `logout/USER/all` revokes every token issued up to that second.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use jindou_core::{entry::LOGOUT_PREFIX, request::Failure};
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    Caller, ManagerUser,
+    jwt::{self, Claims},
+};
+use crate::{
+    api::{
+        Api, ApiRequest,
+        cluster_keys::{Keys, Writes},
+    },
+    auth::secret::{Secret, same},
+    protocol::response::{ApiError, ApiResult, ok},
+};
+
+/// The number of individually revoked tokens per user.
+const REVOKED_MAX: usize = 200;
+/// Matches every token of a user.
+const ALL: &str = "all";
+/// Attempts to find a free key during concurrent logouts.
+const TRIES_MAX: usize = 5;
+
+/// A login session, identified by its token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Login {
+    pub(crate) name: String,
+    /// A digest of the token.
+    token: String,
+    issued_s: i64,
+    expires_s: i64,
+}
+
+/// The value of a logout key.
+struct Revocation<'a> {
+    token: &'a str,
+    expires_s: i64,
+}
+
+impl<'a> Revocation<'a> {
+    fn read(value: &'a [u8]) -> Option<Self> {
+        let (token, expires_s) = str::from_utf8(value).ok()?.split_once(' ')?;
+        Some(Self { token, expires_s: expires_s.parse().ok()? })
+    }
+}
+
+/// A short hex digest for use in keys.
+fn digest(text: &str) -> String {
+    let digest = Sha256::digest(text);
+    digest.iter().take(16).fold(String::new(), |mut hex, byte| {
+        // Writing to a string does not fail.
+        let _ = write!(hex, "{byte:02x}");
+        hex
+    })
+}
+
+impl Login {
+    pub(super) fn new(token: &str, claims: &Claims) -> Self {
+        let name = claims.username.clone();
+        Self { name, token: digest(token), issued_s: claims.iat, expires_s: claims.exp }
+    }
+
+    /// Whether the user has this permission.
+    pub(super) fn may(&self, users: &[ManagerUser], resource: &str, action: char) -> bool {
+        users.iter().any(|user| user.name == self.name && user.may(resource, action))
+    }
+
+    /// The prefix of the user's logout keys.
+    fn key_prefix(&self) -> String {
+        format!("{LOGOUT_PREFIX}{}/", digest(&self.name))
+    }
+}
+
+impl Api {
+    /// Whether the user exists and still has the password used at login. Tokens without a
+    /// fingerprint come from external signers with `jwt.secret`, or from the previous release; the
+    /// latter stay valid until all nodes are upgraded.
+    pub(super) fn is_same_password(&self, claims: &Claims, key: &Secret) -> bool {
+        let login = &self.settings.login;
+        let Some(user) = login.users.iter().find(|user| user.name == claims.username) else {
+            return false;
+        };
+        if claims.pwd.is_empty() {
+            return login.key.is_some() || self.node.has_older_nodes();
+        }
+        let fingerprint =
+            jwt::password_fingerprint(key.reveal(), &user.name, user.password.reveal());
+        fingerprint.is_some_and(|fingerprint| same(fingerprint.as_bytes(), claims.pwd.as_bytes()))
+    }
+
+    /// Whether the user has logged out, according to this node's copy of the metadata.
+    pub(super) fn has_logged_out(&self, login: &Login) -> bool {
+        let revoked = self.node.logouts(&login.key_prefix());
+        revoked
+            .iter()
+            .filter_map(|value| Revocation::read(value))
+            .any(|revoked| login.is_revoked_by(&revoked))
+    }
+}
+
+impl Login {
+    fn is_revoked_by(&self, revoked: &Revocation<'_>) -> bool {
+        revoked.token == self.token || (revoked.token == ALL && self.issued_s <= revoked.expires_s)
+    }
+
+    /// The next writes needed to revoke this login; empty once it is revoked.
+    fn writes(&self, known: &Keys, now_s: i64) -> Writes {
+        if known
+            .values()
+            .filter_map(|value| Revocation::read(value))
+            .any(|revoked| self.is_revoked_by(&revoked))
+        {
+            return Vec::new();
+        }
+        let prefix = self.key_prefix();
+        let mut keys = (0..REVOKED_MAX).map(|n| format!("{prefix}{n}"));
+        if let Some(key) = keys.find(|key| !known.contains_key(key)) {
+            return vec![(key, format!("{} {}", self.token, self.expires_s).into_bytes())];
+        }
+        let is_expired = |value: &Bytes| {
+            Revocation::read(value).is_none_or(|revoked| revoked.expires_s <= now_s)
+        };
+        let numbered = || known.iter().filter(|(key, _)| !key.ends_with(ALL));
+        let expired = numbered().filter(|(_, value)| is_expired(value));
+        let expired: Vec<_> = expired.map(|(key, _)| (key.clone(), Vec::new())).collect();
+        if !expired.is_empty() {
+            return expired;
+        }
+        let all = (format!("{prefix}{ALL}"), format!("{ALL} {now_s}").into_bytes());
+        let deleted = numbered().map(|(key, _)| (key.clone(), Vec::new()));
+        [all].into_iter().chain(deleted).collect()
+    }
+}
+
+/// POST /manager/logout.
+pub(crate) async fn logout(api: &Api, req: &ApiRequest) -> ApiResult {
+    let Caller::User(login) = &req.caller else {
+        return Err(ApiError::Static("the request has no valid login token"));
+    };
+    let now_s = api.node.now().unix_ms.div_euclid(1000).max(login.issued_s);
+    for _ in 0..TRIES_MAX {
+        let modify = |known: &Keys| Ok(login.writes(known, now_s));
+        if !api.update_cluster_keys(&login.key_prefix(), REVOKED_MAX + 1, modify).await? {
+            return Ok(ok());
+        }
+    }
+    Err(ApiError::Failed(Failure::Busy))
+}

@@ -1,0 +1,176 @@
+//! Admission of HTTP sends (docs/http-api.md#backpressure). A send takes room in three nested windows, and waits
+//! in FIFO order at each one that is full:
+//!
+//! ```text
+//! one caller's sends to one channel, or its batches ─► all sends of that caller ─► all callers
+//! ```
+//! A window limits how much of the next one's queue its owner can occupy. So a throttled channel does not block its
+//! caller's other sends, and busy callers get equal shares however many connections they open.
+//!
+//! A shard and its thread for large calls have one set of windows each. Together they use at most half of the
+//! shard's budget for sends; the rest is left to SDK clients.
+
+use std::{cell::RefCell, collections::VecDeque, net::IpAddr, sync::atomic::Ordering};
+
+use futures::channel::oneshot;
+use jindou_core::{model::id::ChannelId, util::map::Map};
+
+use crate::{
+    api::{Api, ApiRequest},
+    protocol::response::{ApiError, Rejection},
+};
+
+/// Window sizes in units. A small send takes one unit, a large one several.
+const TOTAL_UNITS: usize = 2_048;
+const CALLER_UNITS: usize = 1_024;
+const BATCH_UNITS: usize = 256;
+const CHANNEL_UNITS: usize = 64;
+
+/// A send whose turn comes later than this is rejected, so a backlog does not outlive the load. No timer is needed:
+/// the sends ahead of it time out.
+const WAIT_MS_MAX: u64 = 2_000;
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Scope {
+    Channel(IpAddr, ChannelId),
+    Batches(IpAddr),
+    Caller(IpAddr),
+    Total,
+}
+
+impl Scope {
+    /// An empty window takes a send of any size.
+    fn has_room(&self, used: usize, units: usize) -> bool {
+        let limit = match self {
+            Self::Channel(..) => CHANNEL_UNITS,
+            Self::Batches(_) => BATCH_UNITS,
+            Self::Caller(_) => CALLER_UNITS,
+            Self::Total => TOTAL_UNITS,
+        };
+        used == 0 || used + units <= limit
+    }
+}
+
+#[derive(Default)]
+struct Window {
+    used: usize,
+    waiting: VecDeque<(usize, oneshot::Sender<()>)>,
+}
+
+pub(crate) struct Admission {
+    /// Only windows in use.
+    windows: RefCell<Map<Scope, Window>>,
+    unit_size: usize,
+}
+
+/// Room in one window, released on drop.
+pub(crate) struct Reservation<'a> {
+    admission: &'a Admission,
+    scope: Scope,
+    units: usize,
+    /// `Some` while it waits.
+    grant: Option<oneshot::Receiver<()>>,
+}
+
+/// Held until the send has its reply.
+pub(crate) type Permit<'a> = [Reservation<'a>; 3];
+
+impl Api {
+    /// Waits until this request's message or stream event is admitted.
+    pub(crate) async fn admit(
+        &self,
+        req: &ApiRequest,
+        channel: &ChannelId,
+        size: usize,
+    ) -> Result<Permit<'_>, ApiError> {
+        let admitted =
+            self.admission.admit(|| self.node.now().mono_ms, req.client, channel, size).await;
+        admitted.map_err(|rejection| {
+            self.settings.admission_timeouts.fetch_add(1, Ordering::Relaxed);
+            ApiError::Rejected(rejection)
+        })
+    }
+}
+
+impl Admission {
+    /// `sends_limit`: the shard's budget for sends, in bytes.
+    pub(crate) fn new(sends_limit: usize) -> Self {
+        Self { windows: RefCell::default(), unit_size: (sends_limit / 4 / TOTAL_UNITS).max(1) }
+    }
+
+    async fn admit(
+        &self,
+        now_ms: impl Fn() -> u64,
+        caller: IpAddr,
+        channel: &ChannelId,
+        size: usize,
+    ) -> Result<Permit<'_>, Rejection> {
+        let deadline_ms = now_ms() + WAIT_MS_MAX;
+        let reserve = async |scope, rejection| {
+            let reservation = self.reserve(scope, size).await;
+            if now_ms() > deadline_ms { Err(rejection) } else { Ok(reservation) }
+        };
+        Ok([
+            reserve(Scope::Channel(caller, channel.clone()), Rejection::Caller).await?,
+            reserve(Scope::Caller(caller), Rejection::Caller).await?,
+            reserve(Scope::Total, Rejection::Overload).await?,
+        ])
+    }
+
+    /// Waits for room for one message of a batch, without a deadline: the batch slows down instead of failing in part.
+    pub(crate) async fn admit_batched(&self, caller: IpAddr, size: usize) -> Permit<'_> {
+        [
+            self.reserve(Scope::Batches(caller), size).await,
+            self.reserve(Scope::Caller(caller), size).await,
+            self.reserve(Scope::Total, size).await,
+        ]
+    }
+
+    async fn reserve(&self, scope: Scope, size: usize) -> Reservation<'_> {
+        let units = size.div_ceil(self.unit_size).max(1);
+        let grant = self.take_or_enqueue(&scope, units);
+        let mut reservation = Reservation { admission: self, scope, units, grant };
+        if let Some(grant) = &mut reservation.grant {
+            // The sender leaves the queue only to grant.
+            let _ = grant.await;
+            reservation.grant = None;
+        }
+        reservation
+    }
+
+    fn take_or_enqueue(&self, scope: &Scope, units: usize) -> Option<oneshot::Receiver<()>> {
+        let mut windows = self.windows.borrow_mut();
+        let window = windows.entry(scope.clone()).or_default();
+        if window.waiting.is_empty() && scope.has_room(window.used, units) {
+            window.used += units;
+            return None;
+        }
+        let (sender, grant) = oneshot::channel();
+        window.waiting.push_back((units, sender));
+        Some(grant)
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let is_granted = self.grant.take().is_none_or(|mut grant| grant.try_recv() == Ok(Some(())));
+        let mut windows = self.admission.windows.borrow_mut();
+        let Some(Window { used, waiting }) = windows.get_mut(&self.scope) else { return };
+        if is_granted {
+            *used -= self.units;
+        }
+        while let Some((units, sender)) = waiting.pop_front_if(|(units, sender)| {
+            sender.is_canceled() || self.scope.has_room(*used, *units)
+        }) {
+            if sender.send(()).is_ok() {
+                *used += units;
+            }
+        }
+        if *used == 0 {
+            windows.swap_remove(&self.scope);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! Channels and their flags: /channel, /channel/info, /channel/delete (docs/http-api.md#channels).
+
+mod chunked_update;
+pub(crate) mod list;
+
+use jindou_core::{
+    model::{
+        channel_info::{ChannelInfo, kind},
+        id::ChannelId,
+    },
+    request::{Request, Target},
+};
+
+use crate::{
+    api::{Api, ApiRequest},
+    backend::ids::{check_chars, is_blank, without_blanks},
+    json::body,
+    protocol::response::{ApiError, ApiResult, write_result},
+};
+
+body! {
+    /// POST /channel.
+    ChannelBody {
+        channel_id: String,
+        channel_type: u8,
+        large: i64,
+        ban: i64,
+        disband: i64,
+        send_ban: i64,
+        allow_stranger: i64,
+        reset: i64,
+        subscribers: Vec<String>,
+    }
+}
+
+body! {
+    /// POST /channel/info.
+    InfoBody {
+        channel_id: String,
+        channel_type: u8,
+        large: i64,
+        ban: i64,
+        disband: i64,
+        send_ban: i64,
+        allow_stranger: i64,
+    }
+}
+
+body! {
+    /// POST /channel/delete.
+    DeleteBody { channel_id: String, channel_type: u8, }
+}
+
+/// POST /channel: creates or updates a channel, with members.
+pub(crate) async fn create(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: ChannelBody = req.parse_body().map_err(ApiError::Format)?;
+    if is_blank(&body.channel_id) {
+        return Err(ApiError::Static("频道ID不能为空！"));
+    }
+    if body.channel_type == 0 {
+        return Err(ApiError::Static("频道类型错误！"));
+    }
+    check_chars("channel_id", &body.channel_id, "频道ID不能包含特殊字符！")?;
+    if body.channel_type == kind::PERSON && !body.subscribers.is_empty() {
+        return Err(ApiError::Static("不支持个人频道添加订阅者！"));
+    }
+    api.settings.check_channel(&body.channel_id, body.channel_type)?;
+    api.settings.check_uids("subscriber", &body.subscribers)?;
+    let channel = ChannelId::new(body.channel_id, body.channel_type);
+    let info = ChannelInfo {
+        large: body.large == 1,
+        ban: body.ban == 1,
+        disband: body.disband == 1,
+        send_ban: body.send_ban == 1,
+        allow_stranger: body.allow_stranger == 1,
+    };
+    let members = (body.reset == 1, without_blanks(&body.subscribers));
+    let reply = chunked_update::write_channel(api, &channel, Some(info), members).await;
+    write_result(&reply, "创建或更新频道失败")
+}
+
+/// POST /channel/info: creates or updates only the flags. Accepts any ID, even an empty one.
+pub(crate) async fn info(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: InfoBody = req.parse_body().map_err(ApiError::bad_body)?;
+    api.settings.check_channel(&body.channel_id, body.channel_type)?;
+    let channel = ChannelId::new(body.channel_id, body.channel_type);
+    let request = Request::WriteChannel {
+        channel: channel.clone(),
+        info: Some(ChannelInfo {
+            large: body.large == 1,
+            ban: body.ban == 1,
+            disband: body.disband == 1,
+            send_ban: body.send_ban == 1,
+            allow_stranger: body.allow_stranger == 1,
+        }),
+        reset: false,
+        members: Vec::new(),
+    };
+    let reply = api.node.request(Target::Id(channel.id), request).await;
+    write_result(&reply, "添加或更新频道信息失败！")
+}
+
+/// POST /channel/delete: sets the disband flag of an existing channel; everything else stays.
+pub(crate) async fn delete(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: DeleteBody = req.parse_body().map_err(ApiError::Format)?;
+    if body.channel_type == kind::PERSON {
+        return Err(ApiError::Static("个人频道不支持添加订阅者！"));
+    }
+    api.settings.check_channel(&body.channel_id, body.channel_type)?;
+    let channel = ChannelId::new(body.channel_id, body.channel_type);
+    let request = Request::Disband { channel: channel.clone() };
+    let reply = api.node.request(Target::Id(channel.id), request).await;
+    write_result(&reply, "更新频道信息失败！")
+}
+
+#[cfg(test)]
+mod tests;

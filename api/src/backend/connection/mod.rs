@@ -1,0 +1,254 @@
+//! Connections of this node: /connz (docs/http-api.md#connections), /conn/kick and /conn/remove.
+
+use futures::future::join_all;
+use jindou_core::{
+    model::id::{ConnId, Name, NodeId, ShardId},
+    request::{ConnectionInfo, Failure, Reply, Request, Target},
+};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::{
+    api::{Api, ApiRequest},
+    json::body,
+    manager::dry_run::dry_run_steps,
+    protocol::{
+        response::{ApiError, ApiResult, json_response, ok, write_result},
+        time::{duration, rfc3339},
+    },
+};
+
+/// The default page size.
+const LIMIT_DEFAULT: usize = 20;
+/// The maximum page size.
+const LIMIT_MAX: usize = 10_000;
+
+/// One connection, as v2 shows it.
+#[derive(Debug, Serialize)]
+pub(crate) struct ConnectionJson {
+    id: u64,
+    uid: Name,
+    ip: String,
+    port: u16,
+    last_activity: String,
+    uptime: String,
+    idle: String,
+    pending_bytes: u64,
+    in_msgs: u64,
+    out_msgs: u64,
+    in_msg_bytes: u64,
+    out_msg_bytes: u64,
+    in_packets: u64,
+    out_packets: u64,
+    in_packet_bytes: u64,
+    out_packet_bytes: u64,
+    device: String,
+    device_id: Name,
+    version: u8,
+    proxy_type_format: &'static str,
+    leader_id: u64,
+    node_id: u64,
+}
+
+impl ConnectionJson {
+    /// A connection as it is at `now_ms`.
+    pub(crate) fn new(api: &Api, info: &ConnectionInfo, now_ms: i64) -> Self {
+        let node = api.settings.node.0;
+        Self {
+            id: info.conn.0,
+            uid: info.uid.clone(),
+            ip: info.peer.ip().to_canonical().to_string(),
+            port: info.peer.port(),
+            last_activity: rfc3339(info.last_activity_ms, api.settings.zone),
+            uptime: duration(now_ms.saturating_sub(info.opened_ms)),
+            idle: duration(now_ms.saturating_sub(info.last_activity_ms)),
+            pending_bytes: 0,
+            in_msgs: info.traffic.messages_in,
+            out_msgs: info.traffic.messages_out,
+            in_msg_bytes: info.traffic.message_bytes_in,
+            out_msg_bytes: info.traffic.message_bytes_out,
+            in_packets: info.traffic.frames_in,
+            out_packets: info.traffic.frames_out,
+            in_packet_bytes: info.traffic.bytes_in,
+            out_packet_bytes: info.traffic.bytes_out,
+            device: device(info.device_flag, info.device_level),
+            device_id: info.device_id.clone(),
+            version: info.version,
+            proxy_type_format: "本地连接",
+            leader_id: node,
+            node_id: node,
+        }
+    }
+}
+
+/// v2's label for a device flag and level.
+fn device(flag: u8, level: u8) -> String {
+    let name = match flag {
+        0 => "App",
+        1 => "Web",
+        2 => "PC",
+        _ => "未知",
+    };
+    let level = if level == 1 { "主" } else { "从" };
+    format!("{name}({level})")
+}
+
+/// All connections of a node, across its shards. All nodes have the same shard count.
+pub(crate) async fn all(api: &Api, node_id: u64) -> Result<Vec<ConnectionInfo>, ApiError> {
+    let requested = (0..api.node.shards()).map(|shard| {
+        api.node.request(shard_at(api, node_id, ShardId(shard)), Request::Connections)
+    });
+    let mut connections = Vec::new();
+    for reply in join_all(requested).await {
+        let Reply::Connections(of_shard) = reply else {
+            return Err(unknown_node(&reply, "节点不存在！"));
+        };
+        connections.extend(of_shard);
+    }
+    Ok(connections)
+}
+
+/// Applies the default and maximum to a requested page size.
+pub(crate) fn limit(requested: i64) -> usize {
+    match usize::try_from(requested) {
+        Ok(0) | Err(_) => LIMIT_DEFAULT,
+        Ok(requested) => requested.min(LIMIT_MAX),
+    }
+}
+
+#[derive(Serialize)]
+struct ConnzJson {
+    connections: Vec<ConnectionJson>,
+    now: String,
+    total: usize,
+    offset: usize,
+    limit: usize,
+}
+
+/// GET /connz. `total` counts every socket, but only those past CONNECT are listed.
+pub(crate) async fn connz(api: &Api, req: &ApiRequest) -> ApiResult {
+    let query = &req.query;
+    let offset = usize::try_from(query.signed("offset")).unwrap_or(0);
+    let limit = limit(query.signed("limit"));
+    let mut connections = all(api, query.unsigned("node_id")).await?;
+    let total = connections.len();
+    let now_ms = api.node.now().unix_ms;
+    connections.retain(|info| info.live && info.uid.contains(query.text("uid")));
+    sort(&mut connections, query.text("sort"), now_ms);
+    let shown = connections
+        .iter()
+        .skip(offset)
+        .take(limit)
+        .map(|info| ConnectionJson::new(api, info, now_ms))
+        .collect();
+    Ok(json_response(&ConnzJson {
+        connections: shown,
+        now: rfc3339(now_ms, api.settings.zone),
+        total,
+        offset,
+        limit,
+    }))
+}
+
+/// Sorts by the named key, descending if it ends in `Desc`. Ties and unknown keys fall back to
+/// accept order: v2's IDs grow with time, but ours need not.
+fn sort(connections: &mut [ConnectionInfo], by: &str, now_ms: i64) {
+    let age = |since: i64| u64::try_from(now_ms.saturating_sub(since)).unwrap_or(0);
+    let (name, is_descending) = match by.strip_suffix("Desc") {
+        Some(name) => (name, true),
+        None => (by, false),
+    };
+    let key = |info: &ConnectionInfo| {
+        let value = match name {
+            "inMsg" => info.traffic.messages_in,
+            "outMsg" => info.traffic.messages_out,
+            "inMsgBytes" => info.traffic.message_bytes_in,
+            "outMsgBytes" => info.traffic.message_bytes_out,
+            "inPacket" => info.traffic.frames_in,
+            "outPacket" => info.traffic.frames_out,
+            "inPacketBytes" => info.traffic.bytes_in,
+            "outPacketBytes" => info.traffic.bytes_out,
+            "uptime" => age(info.opened_ms),
+            "idle" => age(info.last_activity_ms),
+            "protoVersion" => u64::from(info.version),
+            _ => 0,
+        };
+        (value, info.opened_ms, info.conn)
+    };
+    if name == "uid" {
+        connections.sort_by(|a, b| a.uid.cmp(&b.uid).then_with(|| key(a).cmp(&key(b))));
+    } else {
+        connections.sort_by_key(key);
+    }
+    if is_descending {
+        connections.reverse();
+    }
+}
+
+/// Whether a node ID in a request refers to this node, as 0 always does.
+pub(crate) fn is_local_node(api: &Api, node_id: u64) -> bool {
+    node_id == 0 || node_id == api.settings.node.0
+}
+
+body! {
+    /// POST /conn/kick and /conn/remove.
+    EndBody { uid: String, conn_id: i64, node_id: u64, op_node_id: u64, }
+}
+
+/// POST /conn/kick (which sends DISCONNECT first) and /conn/remove. An unknown connection is not an
+/// error.
+pub(crate) async fn close(api: &Api, req: &ApiRequest, kick: bool) -> ApiResult {
+    let body: EndBody = req.parse_body()?;
+    if !is_local_node(api, body.op_node_id) {
+        let view = api.node.cluster().await;
+        if !view.is_ok_and(|view| view.member(NodeId(body.op_node_id)).is_some()) {
+            return Err(ApiError::Static("node not found"));
+        }
+    }
+    if body.conn_id == 0 {
+        return Err(ApiError::Static("conn_id is 0"));
+    }
+    let nodes = [body.node_id, body.op_node_id, api.settings.node.0];
+    let node = nodes.into_iter().find(|id| *id != 0).map(|id| id.to_string());
+    let step = json!({
+        "what": "connection_ends", "uid": body.uid, "conn_id": body.conn_id, "node": node,
+    });
+    if let Some(response) = dry_run_steps(req, &[step]) {
+        return response;
+    }
+    let Ok(conn) = u64::try_from(body.conn_id).map(ConnId) else {
+        return Ok(ok());
+    };
+    let node_id = if body.node_id == 0 { body.op_node_id } else { body.node_id };
+    if is_local_node(api, node_id) && conn.shard().0 >= api.node.shards() {
+        return Ok(ok());
+    }
+    let request = Request::CloseConnection { uid: body.uid.into(), conn, kick };
+    let reply = api.node.request(shard_at(api, node_id, conn.shard()), request).await;
+    // An unknown or unreachable node has no connections.
+    if matches!(reply, Reply::Failed(Failure::NoLeader)) && !is_local_node(api, node_id) {
+        return Ok(ok());
+    }
+    write_result(&reply, "")
+}
+
+/// Addresses a shard on the requested node.
+fn shard_at(api: &Api, node_id: u64, shard: ShardId) -> Target {
+    if is_local_node(api, node_id) {
+        Target::Shard(shard)
+    } else {
+        Target::Node(NodeId(node_id), shard)
+    }
+}
+
+/// The error for a node that is unknown or unreachable.
+fn unknown_node(reply: &Reply, text: &'static str) -> ApiError {
+    if matches!(reply, Reply::Failed(Failure::NoLeader)) {
+        ApiError::Static(text)
+    } else {
+        ApiError::from_reply(reply, "")
+    }
+}
+
+#[cfg(test)]
+mod tests;

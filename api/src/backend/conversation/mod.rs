@@ -1,0 +1,422 @@
+//! Conversations: a user's view of their channels (docs/http-api.md#conversations).
+//!
+//! A row stores only the read and deletion positions. Everything else is fetched from the channels
+//! during a sync ([`summaries`]). A truncated list first fetches sort keys, then the contents of
+//! only the newest conversations.
+
+pub(crate) mod read_position;
+pub(crate) mod summaries;
+mod unread;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
+
+use http::StatusCode;
+use jindou_core::{
+    model::{
+        channel_info::kind,
+        id::{ChannelId, Name, SYSTEM_UID},
+        row::{Conversation, Summary, SummaryQuery},
+    },
+    request::{Reply, Request, Target},
+};
+use serde::Serialize;
+
+use self::{summaries::summaries, unread::last_and_read};
+use crate::{
+    api::{Api, ApiRequest},
+    backend::{
+        ids::{display_id, is_blank, read_channel},
+        stream::{Detail, MessageRenderer, RenderedMessages},
+    },
+    json::{body, to_json_with_capacity},
+    protocol::{
+        query::unsigned,
+        response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
+        types::HttpResponse,
+    },
+};
+
+/// The default number of recent messages per item in syncByChannels.
+pub(crate) const RECENT_COUNT_DEFAULT: usize = 15;
+/// The maximum number of channels in one syncByChannels request.
+pub(crate) const CHANNEL_COUNT_MAX: usize = 10_000;
+/// The default and maximum page size.
+const PAGE_SIZE_DEFAULT: i64 = 100;
+const PAGE_SIZE_MAX: i64 = 500;
+
+pub(crate) const CONVERSATIONS_ERROR: &str = "获取conversation失败！";
+
+body! {
+    /// POST /conversation/sync.
+    SyncBody {
+        uid: String,
+        version: i64,
+        last_msg_seqs: String,
+        msg_count: i64,
+        only_unread: u8,
+        exclude_channel_types: bytes::Bytes,
+        page: i64,
+        page_size: i64,
+    }
+}
+
+/// One conversation, as the user sees it.
+#[derive(Serialize)]
+struct ItemJson<'a> {
+    channel_id: &'a str,
+    channel_type: u8,
+    unread: u64,
+    timestamp: i64,
+    last_msg_seq: u64,
+    last_client_msg_no: &'a str,
+    offset_msg_seq: i64,
+    readed_to_msg_seq: u64,
+    version: i64,
+    recents: RenderedMessages<'a>,
+}
+
+/// The approximate JSON size of an item, excluding its recent messages.
+const ITEM_SIZE: usize = 320;
+
+/// Serializes the items within the response size limit.
+fn list(mut items: Vec<ItemJson<'_>>) -> HttpResponse {
+    let mut size = items.iter().map(|item| item.recents.size()).sum();
+    if size > RESPONSE_SIZE_MAX {
+        size = truncate_recents(&mut items, RESPONSE_SIZE_MAX);
+    }
+    let size = ITEM_SIZE * items.len() + size;
+    HttpResponse::json(StatusCode::OK, to_json_with_capacity(&items, size))
+}
+
+/// Drops recent messages until the rest fit, and returns their size. Every item gets its newest
+/// message before any gets more.
+fn truncate_recents(items: &mut [ItemJson<'_>], size_max: usize) -> usize {
+    let whole: Vec<RenderedMessages<'_>> = items
+        .iter_mut()
+        .map(|item| {
+            let none = item.recents.first(0);
+            mem::replace(&mut item.recents, none)
+        })
+        .collect();
+    let mut size = 0;
+    for count in [1, usize::MAX] {
+        for (item, whole) in items.iter_mut().zip(&whole) {
+            let more = whole.first(count);
+            let size_then = size - item.recents.size() + more.size();
+            if size_then <= size_max {
+                size = size_then;
+                item.recents = more;
+            }
+        }
+    }
+    size
+}
+
+/// Combines a channel's summary with the user's conversation row.
+fn item<'a>(
+    uid: &str,
+    ConversationView { channel, row, .. }: &'a ConversationView,
+    (summary, key): &'a (Summary, Option<SortKey>),
+    streams: &'a MessageRenderer,
+) -> ItemJson<'a> {
+    let newest = summary.recents.first();
+    let (last, read) = last_and_read(uid, *row, summary);
+    let timestamp = key.map_or(0, |(timestamp, _)| timestamp);
+    // Without a message, use the row's update time, also in nanoseconds.
+    let version = match key {
+        Some(_) => timestamp.saturating_mul(1_000_000_000),
+        None => row.updated_ms.saturating_mul(1_000_000),
+    };
+    ItemJson {
+        channel_id: display_id(uid, channel),
+        channel_type: channel.kind,
+        unread: last.saturating_sub(read),
+        timestamp,
+        last_msg_seq: last,
+        last_client_msg_no: newest.map_or("", |message| &message.client_msg_no),
+        offset_msg_seq: 0,
+        readed_to_msg_seq: read,
+        version,
+        recents: streams.render_all(&summary.recents, Detail::Full),
+    }
+}
+
+/// POST /conversation/sync.
+pub(crate) async fn sync(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: SyncBody = req.parse_body()?;
+    let uid = validate_uid(api, body.uid)?;
+    let recent_count = usize::try_from(body.msg_count).unwrap_or(0);
+    if recent_count == 0 {
+        return Ok(json_response::<[ItemJson<'_>; 0]>(&[]));
+    }
+    let client_seqs = last_seqs(&uid, &body.last_msg_seqs);
+    let is_unread_only = body.version > 0 || body.only_unread == 1;
+    let deadline_ms = api.deadline_ms();
+    let mut views: Vec<ConversationView> = rows(api, &uid).await?;
+    views.retain(|view| {
+        let id = &view.channel;
+        is_listed(api, &uid, id)
+            && (!body.exclude_channel_types.contains(&id.kind) || client_seqs.contains_key(id))
+    });
+    for view in &mut views {
+        let from = match client_seqs.get(&view.channel) {
+            Some(seq) if *seq > 0 => *seq,
+            _ if is_unread_only => view.row.read_position(),
+            _ => 0,
+        };
+        view.after = from.max(view.row.deleted_to);
+    }
+    if body.page >= 1 || views.len() > api.settings.conversation_count_max {
+        let keys = fetch_sort_keys(api, &uid, &views, deadline_ms).await?;
+        let keyed = views.into_iter().zip(keys);
+        let keyed = keyed.filter_map(|(view, key)| Some((key?, view)));
+        views = newest(keyed.collect(), api.settings.conversation_count_max);
+        page(&mut views, body.page, body.page_size);
+    }
+    let found = fetch_with_sort_keys(api, &uid, &views, recent_count, deadline_ms).await?;
+    let mut shown: Vec<_> =
+        views.iter().zip(&found).filter(|(_, (_, key))| key.is_some()).collect();
+    shown.sort_by_key(|(_, (_, key))| Reverse(*key));
+    let streams =
+        MessageRenderer::load(api, found.iter().flat_map(|(summary, _)| &summary.recents)).await?;
+    let items = shown.into_iter().map(|(view, found)| item(&uid, view, found, &streams));
+    Ok(list(items.collect()))
+}
+
+/// Whether a channel appears in the user's list. For the system account, this depends on a setting.
+fn is_listed(api: &Api, uid: &str, channel: &ChannelId) -> bool {
+    let is_system = channel.kind == kind::PERSON && display_id(uid, channel) == SYSTEM_UID;
+    !is_system || api.settings.system_conversations_on
+}
+
+/// A user's conversation and the range to fetch from it.
+struct ConversationView {
+    channel: ChannelId,
+    row: Conversation,
+    /// Only messages above this seq are shown.
+    after: u64,
+}
+
+impl ConversationView {
+    fn query(&self, count_max: usize) -> SummaryQuery {
+        let (channel, read_to) = (self.channel.clone(), self.row.read_position());
+        SummaryQuery { channel, after: self.after, count_max, read_to }
+    }
+}
+
+/// Orders conversations, highest first: the newest message's timestamp, then its ID, which starts
+/// with the time in milliseconds.
+type SortKey = (i64, i64);
+
+fn sort_key(summary: &Summary) -> Option<SortKey> {
+    summary.recents.first().map(|newest| (newest.timestamp, newest.id))
+}
+
+/// Fetches summaries and sort keys. If a newest message did not fit in the reply, the keys are
+/// fetched separately.
+async fn fetch_with_sort_keys(
+    api: &Api,
+    uid: &Name,
+    views: &[ConversationView],
+    count_max: usize,
+    deadline_ms: u64,
+) -> Result<Vec<(Summary, Option<SortKey>)>, ApiError> {
+    let queries = views.iter().map(|view| view.query(count_max)).collect();
+    let found = summaries(api, uid, queries, deadline_ms).await?;
+    let is_truncated = |(view, summary): (&ConversationView, &Summary)| {
+        summary.recents.is_empty() && summary.last_seq > view.after
+    };
+    let keys = if views.iter().zip(&found).any(is_truncated) {
+        fetch_sort_keys(api, uid, views, deadline_ms).await?
+    } else {
+        found.iter().map(sort_key).collect()
+    };
+    Ok(found.into_iter().zip(keys).collect())
+}
+
+/// Fetches sort keys; `None` for a conversation without visible messages.
+async fn fetch_sort_keys(
+    api: &Api,
+    uid: &Name,
+    views: &[ConversationView],
+    deadline_ms: u64,
+) -> Result<Vec<Option<SortKey>>, ApiError> {
+    let query = |view: &ConversationView| SummaryQuery {
+        read_to: SummaryQuery::METADATA_ONLY,
+        ..view.query(1)
+    };
+    let summaries = summaries(api, uid, views.iter().map(query).collect(), deadline_ms).await?;
+    Ok(summaries.iter().map(sort_key).collect())
+}
+
+/// The newest `count_max` conversations, newest first.
+fn newest(mut keyed: Vec<(SortKey, ConversationView)>, count_max: usize) -> Vec<ConversationView> {
+    let key = |(place, _): &(SortKey, ConversationView)| Reverse(*place);
+    // Avoid sorting the discarded ones.
+    if keyed.len() > count_max {
+        keyed.select_nth_unstable_by_key(count_max, key);
+        keyed.truncate(count_max);
+    }
+    keyed.sort_by_key(key);
+    keyed.into_iter().map(|(_, view)| view).collect()
+}
+
+/// Rejects a blank or oversized uid.
+fn validate_uid(api: &Api, uid: String) -> Result<Name, ApiError> {
+    if is_blank(&uid) {
+        return Err(ApiError::Static("uid cannot be empty"));
+    }
+    api.settings.check_uid("uid", &uid)?;
+    Ok(uid.into())
+}
+
+/// The user's visible conversations, excluding command channels.
+async fn rows(api: &Api, uid: &Name) -> Result<Vec<ConversationView>, ApiError> {
+    let request = Request::Conversations { uid: uid.clone() };
+    let reply = api.node.request(Target::Id(uid.clone()), request).await;
+    let Reply::Conversations(rows) = reply else {
+        return Err(ApiError::from_reply(&reply, CONVERSATIONS_ERROR));
+    };
+    let seen = rows
+        .into_iter()
+        .filter(|(channel, row)| channel.command_base().is_none() && !row.is_hidden());
+    Ok(seen.map(|(channel, row)| ConversationView { channel, row, after: 0 }).collect())
+}
+
+/// Keeps only the requested page, if any.
+fn page<T>(rows: &mut Vec<T>, page: i64, page_size: i64) {
+    if page < 1 {
+        return;
+    }
+    let size = if page_size <= 0 { PAGE_SIZE_DEFAULT } else { page_size.min(PAGE_SIZE_MAX) };
+    let first = usize::try_from((page - 1).saturating_mul(size)).unwrap_or(usize::MAX);
+    let count = usize::try_from(size).unwrap_or(usize::MAX);
+    rows.drain(..first.min(rows.len()));
+    rows.truncate(count);
+}
+
+/// Parses the client's last seqs, keyed by stored channel ID. The format is `id:type:seq` joined by
+/// `|`, with person channels named by the peer. Entries without three parts are skipped; the last
+/// duplicate wins.
+fn last_seqs(uid: &str, text: &str) -> BTreeMap<ChannelId, u64> {
+    text.split('|')
+        .filter_map(|entry| {
+            let mut parts = entry.split(':');
+            let (id, channel_kind, seq) = (parts.next()?, parts.next()?, parts.next()?);
+            if parts.next().is_some() {
+                return None;
+            }
+            let channel_kind = u8::try_from(unsigned(channel_kind)).unwrap_or(0);
+            Some((read_channel(uid, id, channel_kind), unsigned(seq)))
+        })
+        .collect()
+}
+
+body! {
+    /// POST /conversation/channels.
+    UidBody { uid: String, }
+}
+
+#[derive(Serialize)]
+struct ChannelJson<'a> {
+    channel_id: &'a str,
+    channel_type: u8,
+}
+
+/// POST /conversation/channels: the stored channel IDs of the user's conversations, including
+/// deleted ones.
+pub(crate) async fn channels(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: UidBody = req.parse_body()?;
+    let uid = validate_uid(api, body.uid)?;
+    let mut views = rows(api, &uid).await?;
+    let count_max = api.settings.conversation_count_max;
+    if views.len() > count_max {
+        let keys = fetch_sort_keys(api, &uid, &views, api.deadline_ms()).await?;
+        // Without a message, use the row's creation time.
+        let key = |(view, key): (ConversationView, Option<SortKey>)| {
+            (key.unwrap_or((view.row.created_ms.div_euclid(1000), 0)), view)
+        };
+        views = newest(views.into_iter().zip(keys).map(key).collect(), count_max);
+    } else {
+        views.sort_by(|a, b| Conversation::by_recency((&a.channel, &a.row), (&b.channel, &b.row)));
+    }
+    let list: Vec<ChannelJson<'_>> = views
+        .iter()
+        .map(|ConversationView { channel, .. }| ChannelJson {
+            channel_id: &channel.id,
+            channel_type: channel.kind,
+        })
+        .collect();
+    Ok(json_response(&list))
+}
+
+body! {
+    /// A channel as the user names it.
+    ChannelBody { channel_id: String, channel_type: u8, }
+}
+
+body! {
+    /// POST /conversation/syncByChannels.
+    ByChannelsBody { uid: String, channels: Vec<ChannelBody>, msg_count: i64, }
+}
+
+/// POST /conversation/syncByChannels: one item per requested channel, in request order, even
+/// without a conversation. Includes deleted messages.
+pub(crate) async fn sync_by_channels(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: ByChannelsBody = req.parse_body()?;
+    let uid = validate_uid(api, body.uid)?;
+    if body.channels.is_empty() {
+        return Err(ApiError::Static("channels cannot be empty"));
+    }
+    if body.channels.len() > CHANNEL_COUNT_MAX {
+        return Err(ApiError::Static("too many channels"));
+    }
+    for channel in &body.channels {
+        api.settings.check_channel(&channel.channel_id, channel.channel_type)?;
+    }
+    let recent_count = match usize::try_from(body.msg_count) {
+        Ok(0) | Err(_) => RECENT_COUNT_DEFAULT,
+        Ok(count) => count,
+    };
+    let deadline_ms = api.deadline_ms();
+    let request = Request::Conversations { uid: uid.clone() };
+    let reply = api.node.request(Target::Id(uid.clone()), request).await;
+    let Reply::Conversations(rows) = reply else {
+        return Err(ApiError::from_reply(&reply, "获取会话失败！"));
+    };
+    let rows: BTreeMap<ChannelId, Conversation> = rows.into_iter().collect();
+    let wanted: Vec<ChannelId> = body
+        .channels
+        .iter()
+        .map(|channel| read_channel(&uid, &channel.channel_id, channel.channel_type))
+        .collect();
+    // Fetch duplicate channels only once.
+    let unique: BTreeSet<&ChannelId> = wanted.iter().collect();
+    let view = |channel: &ChannelId| {
+        let row = rows.get(channel).copied().unwrap_or_default();
+        ConversationView { channel: channel.clone(), row, after: 0 }
+    };
+    let views: Vec<ConversationView> = unique.into_iter().map(view).collect();
+    let found = fetch_with_sort_keys(api, &uid, &views, recent_count, deadline_ms).await?;
+    let streams =
+        MessageRenderer::load(api, found.iter().flat_map(|(summary, _)| &summary.recents)).await?;
+    let by_channel: BTreeMap<&ChannelId, _> =
+        views.iter().zip(&found).map(|(view, found)| (&view.channel, (view, found))).collect();
+    let items = wanted.iter().filter_map(|channel| {
+        let (view, found) = *by_channel.get(channel)?;
+        Some(item(&uid, view, found, &streams))
+    });
+    Ok(list(items.collect()))
+}
+
+/// Fuzzes the `last_msg_seqs` parser.
+pub(crate) fn fuzz_last_seqs(text: &str) {
+    let _ = last_seqs("u", text);
+}
+
+#[cfg(test)]
+mod tests;

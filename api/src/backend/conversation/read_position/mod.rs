@@ -1,0 +1,116 @@
+//! Read and deletion positions of conversations (docs/messages.md#read-positions).
+
+use jindou_core::{
+    model::id::{ChannelId, Name},
+    request::{Request, Target},
+};
+
+use crate::{
+    api::{Api, ApiRequest},
+    backend::{ids::read_channel, message::history::last_seq},
+    json::body,
+    protocol::response::{ApiError, ApiResult, ok, write_result},
+};
+
+body! {
+    /// POST /conversations/clearUnread, setUnread and delete.
+    ReadBody {
+        uid: String,
+        channel_id: String,
+        channel_type: u8,
+        message_seq: u32,
+        unread: i64,
+    }
+}
+
+/// The validated body of the three routes.
+struct PositionRequest {
+    uid: Name,
+    channel: ChannelId,
+    /// The last seq that the user has seen, or 0 if not given.
+    seen: u64,
+    unread: i64,
+}
+
+impl PositionRequest {
+    fn read(api: &Api, req: &ApiRequest, no_uid: &'static str) -> Result<Self, ApiError> {
+        let body: ReadBody = req.parse_body()?;
+        if body.uid.is_empty() {
+            return Err(ApiError::Static(no_uid));
+        }
+        if body.channel_id.is_empty() || body.channel_type == 0 {
+            return Err(ApiError::Static("channel_id or channel_type cannot be empty"));
+        }
+        api.settings.check_uid("uid", &body.uid)?;
+        api.settings.check_channel(&body.channel_id, body.channel_type)?;
+        let channel = read_channel(&body.uid, &body.channel_id, body.channel_type);
+        let (seen, unread) = (body.message_seq.into(), body.unread);
+        Ok(Self { uid: body.uid.into(), channel, seen, unread })
+    }
+
+    /// The last seq that the request covers. A delayed request must not affect newer messages that
+    /// the user has not seen.
+    fn effective_seq(&self, last: u64) -> u64 {
+        if self.seen == 0 { last } else { last.min(self.seen) }
+    }
+}
+
+/// POST /conversations/clearUnread: marks all messages as read, or those up to `message_seq`.
+pub(crate) async fn clear_unread(api: &Api, req: &ApiRequest) -> ApiResult {
+    let conversation = PositionRequest::read(api, req, "uid cannot be empty")?;
+    let deadline_ms = api.deadline_ms();
+    let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
+    let seq = conversation.effective_seq(last);
+    read_to(api, conversation, seq, deadline_ms).await
+}
+
+/// POST /conversations/setUnread: of the messages up to `message_seq`, marks all but the last
+/// `unread` as read.
+pub(crate) async fn set_unread(api: &Api, req: &ApiRequest) -> ApiResult {
+    let conversation = PositionRequest::read(api, req, "UID cannot be empty")?;
+    let deadline_ms = api.deadline_ms();
+    let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
+    let seq = read_position(conversation.effective_seq(last), conversation.unread);
+    read_to(api, conversation, seq, deadline_ms).await
+}
+
+/// The read position that leaves `unread` messages unread. A negative or excessive count leaves
+/// one.
+fn read_position(last: u64, unread: i64) -> u64 {
+    match u64::try_from(unread) {
+        Ok(unread) if unread <= last => last - unread,
+        Ok(_) | Err(_) => last.saturating_sub(1),
+    }
+}
+
+/// Advances the read position. Seq 0 is a no-op and creates no row.
+async fn read_to(
+    api: &Api,
+    conversation: PositionRequest,
+    seq: u64,
+    deadline_ms: u64,
+) -> ApiResult {
+    if seq == 0 {
+        return Ok(ok());
+    }
+    let PositionRequest { uid, channel, .. } = conversation;
+    let request = Request::ReadTo { uid: uid.clone(), channel, seq };
+    write_result(&api.node.request_until(deadline_ms, Target::Id(uid), request).await, "")
+}
+
+/// POST /conversations/delete: hides all current messages, or those up to `message_seq`.
+pub(crate) async fn delete(api: &Api, req: &ApiRequest) -> ApiResult {
+    let conversation = PositionRequest::read(api, req, "Uid cannot be empty")?;
+    let deadline_ms = api.deadline_ms();
+    let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
+    let seq = conversation.effective_seq(last);
+    if seq == 0 {
+        return Ok(ok());
+    }
+    let PositionRequest { uid, channel, .. } = conversation;
+    let request = Request::DeleteConversation { uid: uid.clone(), channel, seq };
+    write_result(&api.node.request_until(deadline_ms, Target::Id(uid), request).await, "")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,15 @@
+//! Handlers for application backends, one module per resource, and webhook payloads.
+
+pub(crate) mod admission;
+pub(crate) mod channel;
+pub(crate) mod client_addresses;
+pub(crate) mod connection;
+pub(crate) mod conversation;
+pub(crate) mod ids;
+pub(crate) mod import;
+pub(crate) mod message;
+pub(crate) mod plugin;
+pub(crate) mod stream;
+pub(crate) mod tag;
+pub(crate) mod user;
+pub(crate) mod webhook;

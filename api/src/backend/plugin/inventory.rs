@@ -1,0 +1,41 @@
+//! GET /manager/plugins: the plugins of all nodes, and whether new ones may be uploaded.
+
+use jindou_core::model::id::NodeId;
+use serde::Serialize;
+
+use super::{
+    host::{PluginJson, PluginReply, PluginRequest, is_ai},
+    install::PLUGIN_SIZE_MAX,
+};
+use crate::{
+    api::{Api, ApiRequest},
+    cluster::peer_query::{NodeError, PeerQuery},
+    protocol::response::{ApiResult, json_response},
+    settings::PluginUploads,
+};
+
+#[derive(Serialize)]
+struct InventoryJson {
+    data: Vec<PluginJson>,
+    errors: Vec<NodeError>,
+    /// The upload size limit in bytes; 0 if uploads are disabled.
+    upload_size_max: u64,
+}
+
+pub(crate) async fn all(api: &Api, req: &ApiRequest) -> ApiResult {
+    let only = Some(req.query.unsigned("node_id")).filter(|node| *node > 0).map(NodeId);
+    let (report, own) =
+        (PeerQuery::Plugins(PluginRequest::List), api.node.plugins(PluginRequest::List));
+    let (responses, errors) = api.query_nodes(report, own, only).await;
+    let is_wanted = |plugin: &_| req.query.text("type") != "ai" || is_ai(plugin);
+    let mut data = Vec::new();
+    for (node, reply) in responses {
+        if let PluginReply::List(plugins) = reply {
+            let selected = plugins.into_iter().filter(is_wanted);
+            data.extend(selected.map(|plugin| PluginJson::new(api, node, plugin)));
+        }
+    }
+    let is_off = api.settings.plugin_uploads == PluginUploads::Off;
+    let upload_size_max = if is_off { 0 } else { PLUGIN_SIZE_MAX };
+    Ok(json_response(&InventoryJson { data, errors, upload_size_max }))
+}

@@ -1,0 +1,546 @@
+//! Streams (docs/http-api.md#streams): /message/event, /message/eventsync, and the streams of
+//! message results.
+
+pub(crate) mod json;
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use jindou_core::{
+    entry::StreamClaim,
+    model::{
+        channel_info::kind,
+        id::{ChannelId, Name, RaftGroupId, SYSTEM_UID, person_channel},
+        message::{Message, SharedMessage},
+        stream::{
+            CLIENT_NO_SIZE_MAX, EventAction, FINISH_SUBSTREAM, MAIN_SUBSTREAM,
+            STREAMS_PER_READ_MAX, StreamError, StreamEvent, StreamHead, StreamKey, StreamView,
+            SubstreamStatus, SubstreamView,
+        },
+    },
+    request::{Reply, Request, Target},
+};
+use serde::{Serialize, Serializer, ser::SerializeSeq as _};
+
+pub(crate) use self::json::Detail;
+use self::json::{StoredSubstreamJson, render_with_stream};
+use crate::{
+    api::{Api, ApiRequest},
+    backend::{
+        ids::{check_size, is_blank, send_channel},
+        message::{
+            json_cache::MessageJsonCache,
+            lookup::NO_CHANNEL,
+            object::{self, MessageJson},
+        },
+    },
+    json::{Raw, Value, Verbatim, body},
+    protocol::{
+        query::unsigned,
+        response::{ApiError, ApiResult, ok_data},
+    },
+};
+
+const NO_CLIENT_NO: ApiError = ApiError::Static("client_msg_no不能为空！");
+
+/// Size limits in bytes: for the event ID and key, and for the type and visibility.
+const NAME_SIZE_MAX: usize = 1 << 10;
+const LABEL_SIZE_MAX: usize = 256;
+/// The largest payload, in bytes: with its escapes it must fit a frame.
+const PAYLOAD_SIZE_MAX: usize = 256 << 10;
+/// The default and maximum number of substreams per eventsync.
+const LIMIT_DEFAULT: usize = 200;
+const LIMIT_MAX: usize = 2_000;
+/// The stream bytes per response. Beyond this, messages omit snapshots and text, and
+/// `event_sync_hint` directs clients to eventsync.
+const STREAMS_SIZE_MAX: usize = 16 << 20;
+
+body! {
+    /// POST /message/event. `headers` is accepted but ignored.
+    EventBody {
+        channel_id: String,
+        channel_type: u8,
+        from_uid: String,
+        message_id: i64,
+        client_msg_no: String,
+        event_id: String,
+        event_type: String,
+        event_key: String,
+        visibility: String,
+        occurred_at: i64,
+        payload: Raw,
+    }
+}
+
+#[derive(Serialize)]
+struct AppendedJson<'a> {
+    client_msg_no: &'a str,
+    event_key: &'a str,
+    event_id: &'a str,
+    msg_event_seq: u64,
+    stream_status: &'a str,
+    channel_id: &'a str,
+    channel_type: u8,
+    from_uid: &'a str,
+}
+
+/// POST /message/event. Responds once the event is committed and applied.
+pub(crate) async fn event(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: EventBody = req.parse_body()?;
+    check_event(api, &body)?;
+    let from = sender(api, &body).await?;
+    let channel = send_channel(
+        from.as_deref().unwrap_or(SYSTEM_UID),
+        &body.channel_id,
+        body.channel_type,
+        false,
+    );
+    let _permit = api.admit(req, &channel, req.body.len()).await?;
+    let event = event_of(&body, channel, from.unwrap_or_else(|| "".into()));
+    let substream = event.substream.clone();
+    let reply = append(api, event).await?;
+    if let Reply::StreamRejected(error) = reply {
+        return Err(ApiError::Other(error.to_string()));
+    }
+    let Reply::Event(position) = reply else {
+        return Err(ApiError::from_send_reply(&reply));
+    };
+    Ok(ok_data(AppendedJson {
+        client_msg_no: &body.client_msg_no,
+        event_key: &substream,
+        event_id: body.event_id.trim(),
+        msg_event_seq: position.seq,
+        stream_status: &position.status,
+        channel_id: &body.channel_id,
+        channel_type: body.channel_type,
+        from_uid: &position.from,
+    }))
+}
+
+/// Runs v2's validation in its documented order, then checks size limits.
+fn check_event(api: &Api, body: &EventBody) -> Result<(), ApiError> {
+    if is_blank(&body.channel_id) {
+        return Err(NO_CHANNEL);
+    }
+    if is_blank(&body.client_msg_no) {
+        return Err(NO_CLIENT_NO);
+    }
+    if is_blank(&body.event_id) {
+        return Err(ApiError::Static("event_id不能为空！"));
+    }
+    if is_blank(&body.event_type) {
+        return Err(ApiError::Static("event_type不能为空！"));
+    }
+    api.settings.check_channel(&body.channel_id, body.channel_type)?;
+    api.settings.check_uid("from_uid", &body.from_uid)?;
+    check_size("client_msg_no", &body.client_msg_no, CLIENT_NO_SIZE_MAX)?;
+    check_size("event_id", &body.event_id, NAME_SIZE_MAX)?;
+    check_size("event_key", &body.event_key, NAME_SIZE_MAX)?;
+    check_size("event_type", &body.event_type, LABEL_SIZE_MAX)?;
+    check_size("visibility", &body.visibility, LABEL_SIZE_MAX)?;
+    if body.payload.0.len() > PAYLOAD_SIZE_MAX {
+        return Err(ApiError::TooLong { what: "payload", max: PAYLOAD_SIZE_MAX });
+    }
+    Ok(())
+}
+
+/// The event's sender; `None` if the body omits it and the channel ID does not depend on it. For
+/// two-party channels, it comes from the claim on the client message number.
+async fn sender(api: &Api, body: &EventBody) -> Result<Option<Name>, ApiError> {
+    if !is_blank(&body.from_uid) {
+        return Ok(Some(body.from_uid.as_str().into()));
+    }
+    if !matches!(body.channel_type, kind::PERSON | kind::AGENT) {
+        return Ok(None);
+    }
+    let client_msg_no: Name = body.client_msg_no.as_str().into();
+    let request = Request::ReadClaim { client_msg_no: client_msg_no.clone() };
+    let reply = api.node.request(Target::Id(client_msg_no), request).await;
+    let Reply::StreamClaim(head) = reply else {
+        return Err(ApiError::from_send_reply(&reply));
+    };
+    Ok(Some(if head.from.is_empty() { SYSTEM_UID.into() } else { head.from }))
+}
+
+/// Builds the event, deriving its action from the type and payload.
+fn event_of(body: &EventBody, channel: ChannelId, from: Name) -> StreamEvent {
+    let kind = body.event_type.trim().to_lowercase();
+    let payload = &body.payload.0;
+    let substream = match body.event_key.trim() {
+        _ if kind == "stream.finish" => FINISH_SUBSTREAM,
+        "" => MAIN_SUBSTREAM,
+        key => key,
+    };
+    let action = match kind.as_str() {
+        "stream.delta" => match Payload::read(payload) {
+            Payload { kind, delta, .. } if kind == "text" && !delta.is_empty() => {
+                EventAction::Append(delta.into())
+            }
+            _ if payload.is_empty() => EventAction::Append("".into()),
+            _ => EventAction::Replace,
+        },
+        "stream.snapshot" if !payload.is_empty() => EventAction::Snapshot,
+        "stream.close" => end(SubstreamStatus::Closed, payload),
+        "stream.error" => end(SubstreamStatus::Error, payload),
+        "stream.cancel" => end(SubstreamStatus::Cancelled, payload),
+        "stream.finish" => EventAction::End {
+            status: SubstreamStatus::Closed,
+            snapshot: None,
+            end_reason: 0,
+            error: "".into(),
+        },
+        _ => EventAction::Note,
+    };
+    StreamEvent {
+        stream: StreamKey::new(channel, body.client_msg_no.as_str()),
+        display_channel_id: body.channel_id.as_str().into(),
+        from,
+        message_id: body.message_id,
+        event_id: body.event_id.trim().into(),
+        kind: body.event_type.as_str().into(),
+        substream: substream.into(),
+        visibility: body.visibility.trim().into(),
+        occurred_ms: body.occurred_at,
+        payload: payload.clone(),
+        action,
+        claimed: false,
+    }
+}
+
+fn end(status: SubstreamStatus, payload: &[u8]) -> EventAction {
+    let Payload { snapshot, end_reason, error, .. } = Payload::read(payload);
+    let (end_reason, error) = match status {
+        SubstreamStatus::Closed => (end_reason, String::new()),
+        SubstreamStatus::Error => (0, error),
+        SubstreamStatus::Open | SubstreamStatus::Cancelled => (0, String::new()),
+    };
+    EventAction::End { status, snapshot, end_reason, error: error.into() }
+}
+
+/// The payload fields of a `stream.*` event. Unlike body fields, they are case-sensitive.
+#[derive(Debug, Default)]
+struct Payload {
+    kind: String,
+    delta: String,
+    snapshot: Option<Bytes>,
+    end_reason: u8,
+    error: String,
+}
+
+impl Payload {
+    fn read(json: &[u8]) -> Self {
+        let mut payload = Self::default();
+        let Value::Object(members) = Value::of(json) else {
+            return payload;
+        };
+        for (key, value) in members {
+            match (key.decode().as_str(), value) {
+                ("kind", Value::Text(text)) => payload.kind = text.decode(),
+                ("delta", Value::Text(text)) => payload.delta = text.decode(),
+                ("error", Value::Text(text)) => payload.error = text.decode(),
+                ("end_reason", Value::Text(text)) => payload.end_reason = parse_u8(&text.decode()),
+                ("end_reason", Value::Number(digits)) => payload.end_reason = parse_u8(digits),
+                ("snapshot", Value::Null) => {}
+                ("snapshot", value) => {
+                    let mut json = Vec::new();
+                    value.write(&mut json);
+                    payload.snapshot = Some(json.into());
+                }
+                _ => {}
+            }
+        }
+        payload
+    }
+}
+
+/// Parses a `u8`, or returns 0 if invalid.
+fn parse_u8(digits: &str) -> u8 {
+    u8::try_from(unsigned(digits.trim())).unwrap_or(0)
+}
+
+/// Appends through the channel's Raft group. A stream's first event also claims its client message
+/// number.
+async fn append(api: &Api, event: StreamEvent) -> Result<Reply, ApiError> {
+    let send = |event: StreamEvent| {
+        let target = Target::Id(event.stream.channel.id.clone());
+        api.node.request(target, Request::StreamEvent(Box::new(event)))
+    };
+    let reply = send(event.clone()).await;
+    if reply != Reply::StreamRejected(StreamError::Unclaimed) {
+        return Ok(reply);
+    }
+    let StreamKey { channel, client_msg_no } = &event.stream;
+    let head = claim(api, client_msg_no, channel, &event.from, false).await?;
+    if head.owner != *channel {
+        return Ok(Reply::StreamRejected(StreamError::Mismatch));
+    }
+    Ok(send(StreamEvent { claimed: true, ..event }).await)
+}
+
+/// Claims a client message number for a channel and returns the resulting claim.
+pub(crate) async fn claim(
+    api: &Api,
+    client_msg_no: &Name,
+    channel: &ChannelId,
+    from: &Name,
+    replaces: bool,
+) -> Result<StreamHead, ApiError> {
+    let request = Request::ClaimStream(Box::new(StreamClaim {
+        client_msg_no: client_msg_no.clone(),
+        channel: channel.clone(),
+        from: from.clone(),
+        replaces,
+    }));
+    let reply = api.node.request(Target::Id(client_msg_no.clone()), request).await;
+    if let Reply::StreamClaim(head) = reply {
+        Ok(*head)
+    } else {
+        Err(ApiError::from_send_reply(&reply))
+    }
+}
+
+body! {
+    /// POST /message/eventsync.
+    EventSyncBody {
+        channel_id: String,
+        channel_type: u8,
+        from_uid: String,
+        client_msg_no: String,
+        event_key: String,
+        from_msg_event_seq: u64,
+        limit: i64,
+        include_private: i64,
+    }
+}
+
+#[derive(Serialize)]
+struct SubstreamsJson<'a> {
+    client_msg_no: &'a str,
+    events: Vec<StoredSubstreamJson<'a>>,
+    filtered_by_event_key: &'a str,
+    from_msg_event_seq: u64,
+    more: u8,
+    next_msg_event_seq: u64,
+}
+
+/// POST /message/eventsync: the last stored event of each substream, by seq. Unlike in v2, hidden
+/// ones do not count against the limit.
+pub(crate) async fn event_sync(api: &Api, req: &ApiRequest) -> ApiResult {
+    let body: EventSyncBody = req.parse_body()?;
+    if is_blank(&body.channel_id) {
+        return Err(NO_CHANNEL);
+    }
+    if is_blank(&body.client_msg_no) {
+        return Err(NO_CLIENT_NO);
+    }
+    let limit = match usize::try_from(body.limit) {
+        Ok(0) => LIMIT_DEFAULT,
+        Ok(limit) => limit.min(LIMIT_MAX),
+        Err(_) => return Err(ApiError::Static("limit不能为负数！")),
+    };
+    api.settings.check_channel(&body.channel_id, body.channel_type)?;
+    api.settings.check_uid("from_uid", &body.from_uid)?;
+    check_size("client_msg_no", &body.client_msg_no, CLIENT_NO_SIZE_MAX)?;
+    let id: Name = if body.channel_type == kind::PERSON && !is_blank(&body.from_uid) {
+        person_channel(&body.from_uid, &body.channel_id).into()
+    } else {
+        body.channel_id.as_str().into()
+    };
+    let key =
+        StreamKey::new(ChannelId::new(id.clone(), body.channel_type), body.client_msg_no.as_str());
+    let request = Request::Streams { streams: vec![key] };
+    let reply = api.node.request(Target::RaftGroup(api.node.raft_group_of(&id)), request).await;
+    let Reply::Streams(views) = reply else {
+        return Err(ApiError::from_reply(&reply, ""));
+    };
+    let wanted = body.event_key.trim();
+    let is_shown = |substream: &&SubstreamView| {
+        substream.state.seq > body.from_msg_event_seq
+            && (wanted.is_empty() || substream.key == wanted)
+            && (body.include_private == 1
+                || !matches!(&*substream.state.visibility, "private" | "restricted"))
+    };
+    let mut substreams: Vec<&SubstreamView> =
+        views.iter().flat_map(|view| &view.substreams).filter(is_shown).collect();
+    substreams.sort_by_key(|substream| substream.state.seq);
+    let more = u8::from(substreams.len() > limit);
+    substreams.truncate(limit);
+    let last = substreams.last().map_or(body.from_msg_event_seq, |substream| substream.state.seq);
+    Ok(ok_data(SubstreamsJson {
+        client_msg_no: &body.client_msg_no,
+        events: substreams.into_iter().map(StoredSubstreamJson::new).collect(),
+        filtered_by_event_key: &body.event_key,
+        from_msg_event_seq: body.from_msg_event_seq,
+        more,
+        next_msg_event_seq: last,
+    }))
+}
+
+/// Renders a response's messages, with stream state or from the JSON cache.
+#[derive(Debug)]
+pub(crate) struct MessageRenderer {
+    views: BTreeMap<StreamKey, StreamView>,
+    cache: Rc<MessageJsonCache>,
+}
+
+impl MessageRenderer {
+    /// Reads the streams of those messages that may have one.
+    pub(crate) async fn load<'a>(
+        api: &Api,
+        messages: impl IntoIterator<Item = &'a SharedMessage>,
+    ) -> Result<Self, ApiError> {
+        let mut by_raft_group: BTreeMap<RaftGroupId, Vec<StreamKey>> = BTreeMap::new();
+        for message in messages.into_iter().filter(|message| message.is_stream()) {
+            let key = key_of(message);
+            let raft_group = api.node.raft_group_of(&key.channel.id);
+            by_raft_group.entry(raft_group).or_default().push(key);
+        }
+        let mut streams = Self { views: BTreeMap::new(), cache: api.message_cache.clone() };
+        let mut left = STREAMS_SIZE_MAX;
+        let requests = by_raft_group.into_iter().map(|(raft_group, keys)| async move {
+            // Each Raft group is read sequentially, in replies that fit on a link.
+            read_all(api, raft_group, keys).await
+        });
+        for found in join_all(requests).await {
+            for (key, mut view) in found? {
+                match left.checked_sub(view.size()) {
+                    Some(rest) => left = rest,
+                    None => view.substreams.iter_mut().for_each(clear_contents),
+                }
+                streams.views.insert(key, view);
+            }
+        }
+        Ok(streams)
+    }
+
+    /// Renders a message with its stream state.
+    pub(crate) fn render<'a>(&'a self, message: &'a Message, detail: Detail) -> MessageJson<'a> {
+        match self.view_of(message) {
+            Some(view) => render_with_stream(message, view, detail),
+            None => MessageJson::new(message),
+        }
+    }
+
+    fn view_of(&self, message: &Message) -> Option<&StreamView> {
+        message.is_stream().then(|| self.views.get(&key_of(message))).flatten()
+    }
+
+    /// Renders one message on serialization, using the cache.
+    pub(crate) fn render_one<'a>(
+        &'a self,
+        message: &'a SharedMessage,
+        detail: Detail,
+    ) -> RenderedMessage<'a> {
+        RenderedMessage { message, streams: self, detail }
+    }
+
+    /// Renders a list of messages on serialization.
+    pub(crate) fn render_all<'a>(
+        &'a self,
+        messages: &'a [SharedMessage],
+        detail: Detail,
+    ) -> RenderedMessages<'a> {
+        RenderedMessages { messages, streams: self, detail }
+    }
+}
+
+/// Messages that are rendered during serialization.
+pub(crate) struct RenderedMessages<'a> {
+    messages: &'a [SharedMessage],
+    streams: &'a MessageRenderer,
+    detail: Detail,
+}
+
+impl RenderedMessages<'_> {
+    /// The first `count` messages.
+    pub(crate) fn first(&self, count: usize) -> Self {
+        let messages = self.messages.get(..count).unwrap_or(self.messages);
+        Self { messages, ..*self }
+    }
+
+    /// The approximate JSON size.
+    pub(crate) fn size(&self) -> usize {
+        // A stream's text appears twice.
+        let of_stream = |message| self.streams.view_of(message).map_or(0, |view| 2 * view.size());
+        self.messages.iter().map(|message| object::size(message) + of_stream(message)).sum()
+    }
+}
+
+impl Serialize for RenderedMessages<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut list = serializer.serialize_seq(Some(self.messages.len()))?;
+        for message in self.messages {
+            list.serialize_element(&self.streams.render_one(message, self.detail))?;
+        }
+        list.end()
+    }
+}
+
+/// A message that is rendered during serialization.
+pub(crate) struct RenderedMessage<'a> {
+    message: &'a SharedMessage,
+    streams: &'a MessageRenderer,
+    detail: Detail,
+}
+
+impl Serialize for RenderedMessage<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { message, streams, detail } = *self;
+        match (!message.is_stream()).then(|| streams.cache.get_or_insert(message)).flatten() {
+            Some(text) => Verbatim(&text).serialize(serializer),
+            None => streams.render(message, detail).serialize(serializer),
+        }
+    }
+}
+
+fn key_of(message: &Message) -> StreamKey {
+    StreamKey::new(message.channel.clone(), message.client_msg_no.clone())
+}
+
+fn clear_contents(substream: &mut SubstreamView) {
+    substream.state.snapshot = jindou_core::model::stream::SnapshotSource::None;
+    substream.text.clear();
+    (substream.live, substream.stored) = (Bytes::new(), Bytes::new());
+}
+
+/// Reads streams from one Raft group, dropping contents beyond the size limit.
+async fn read_all(
+    api: &Api,
+    raft_group: RaftGroupId,
+    mut keys: Vec<StreamKey>,
+) -> Result<Vec<(StreamKey, StreamView)>, ApiError> {
+    keys.sort_unstable();
+    keys.dedup();
+    let (mut found, mut size) = (Vec::new(), 0_usize);
+    while !keys.is_empty() {
+        let count = keys.len().min(STREAMS_PER_READ_MAX);
+        let part: Vec<StreamKey> = keys.iter().take(count).cloned().collect();
+        let reply = api
+            .node
+            .request(Target::RaftGroup(raft_group), Request::Streams { streams: part })
+            .await;
+        let Reply::Streams(views) = reply else {
+            return Err(ApiError::from_reply(&reply, ""));
+        };
+        if views.is_empty() || views.len() > count {
+            return Err(ApiError::Internal);
+        }
+        for (key, mut view) in keys.drain(..views.len()).zip(views) {
+            size = size.saturating_add(view.size());
+            if size > STREAMS_SIZE_MAX {
+                view.substreams.iter_mut().for_each(clear_contents);
+            }
+            found.push((key, view));
+        }
+    }
+    Ok(found)
+}
+
+/// Fuzzes the payload parser.
+pub(crate) fn fuzz_payload(bytes: &[u8]) {
+    let _ = Payload::read(bytes);
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,106 @@
+//! Scatter-gather queries for cluster-wide responses. A node that is offline or on an older release
+//! is listed in `errors`, and the other results are still returned.
+
+use futures::future::join;
+use jindou_core::model::id::NodeId;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{
+    api::Api,
+    backend::plugin::{
+        host::{self, PluginRequest},
+        install::{self, InstallStep},
+    },
+    metrics::{samples::SampleQuery, varz},
+};
+
+/// A query to a peer. Variants may be added: an older release returns an error for them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PeerQuery {
+    /// Chart samples.
+    Samples(SampleQuery),
+    /// The status report.
+    Status,
+    /// /varz, with up to `conn_limit` connections.
+    Varz { conn_limit: usize },
+    /// A plugin host request.
+    Plugins(PluginRequest),
+    /// A plugin install step. The reply distinguishes a rejection from a missing response.
+    Install(InstallStep),
+}
+
+/// A node whose result is missing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct NodeError {
+    node_id: String,
+    msg: String,
+}
+
+impl NodeError {
+    pub(crate) fn new(node: NodeId, msg: String) -> Self {
+        Self { node_id: node.0.to_string(), msg }
+    }
+}
+
+impl Api {
+    /// Handles a peer's query. The query and result are JSON.
+    ///
+    /// # Errors
+    /// A message for the querying node's operator.
+    pub async fn handle_peer_query(&self, request: &str) -> Result<String, String> {
+        let report: PeerQuery = serde_json::from_str(request).map_err(|error| error.to_string())?;
+        let response = match report {
+            PeerQuery::Plugins(plugin_request) => {
+                serde_json::to_string(&host::handle_peer_request(self, plugin_request).await?)
+            }
+            PeerQuery::Install(step) => {
+                serde_json::to_string(&install::handle_peer_request(self, step).await)
+            }
+            PeerQuery::Samples(selected) => serde_json::to_string(&self.local_samples(&selected)),
+            PeerQuery::Status => serde_json::to_string(&self.local_status().await?),
+            PeerQuery::Varz { conn_limit } => {
+                let text =
+                    varz::local_varz(self, conn_limit).await.map_err(|error| error.to_string())?;
+                return String::from_utf8(text.into()).map_err(|error| error.to_string());
+            }
+        };
+        response.map_err(|error| error.to_string())
+    }
+
+    /// Queries all nodes, or `only`, and sorts the results by node. `own` computes the local
+    /// result.
+    pub(crate) async fn query_nodes<T: DeserializeOwned>(
+        &self,
+        report: PeerQuery,
+        own: impl Future<Output = Result<T, String>>,
+        only: Option<NodeId>,
+    ) -> (Vec<(NodeId, T)>, Vec<NodeError>) {
+        let local_id = self.settings.node;
+        // Serializing a query cannot fail.
+        let request = serde_json::to_string(&report).unwrap_or_default();
+        let own = async {
+            if only.is_none_or(|only| only == local_id) {
+                Some((local_id, own.await))
+            } else {
+                None
+            }
+        };
+        let (own, others) = join(own, self.node.query_peers(only, request)).await;
+        let read = |(node, response): (NodeId, Result<String, String>)| {
+            let response = response.and_then(|text| {
+                serde_json::from_str(&text).map_err(|error| format!("invalid response: {error}"))
+            });
+            (node, response)
+        };
+        let (mut responses, mut errors) = (Vec::new(), Vec::new());
+        for (node, response) in own.into_iter().chain(others.into_iter().map(read)) {
+            match response {
+                Ok(response) => responses.push((node, response)),
+                Err(msg) => errors.push(NodeError::new(node, msg)),
+            }
+        }
+        responses.sort_by_key(|(node, _)| *node);
+        (responses, errors)
+    }
+}

@@ -1,0 +1,139 @@
+//! GET /cluster/logs: one replica's Raft log, newest first (docs/http-api.md#cluster). Entry
+//! contents are omitted because they include messages and tokens.
+
+use jindou_core::model::id::{NodeId, RaftGroupId};
+use serde::Serialize;
+
+use super::{find_node, find_slot, view};
+use crate::{
+    api::{Api, ApiRequest},
+    protocol::{
+        response::{ApiError, ApiResult, json_response},
+        time::seconds,
+    },
+};
+
+/// The default and maximum page size.
+const LIMIT_DEFAULT: u64 = 20;
+const LIMIT_MAX: u64 = 200;
+/// The `log_type` values for the metadata group and for slots.
+const LOG_TYPE_METADATA: u64 = 1;
+const LOG_TYPE_SLOT: u64 = 2;
+
+/// Selects entries from one replica's Raft log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogQuery {
+    pub node: NodeId,
+    /// `None` selects the metadata group.
+    pub raft_group: Option<RaftGroupId>,
+    /// Selects the entries immediately after this index.
+    pub after: Option<u64>,
+    /// Selects the entries immediately before this index.
+    pub before: Option<u64>,
+    /// The maximum number of entries.
+    pub limit: u64,
+}
+
+/// A page of a log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogPage {
+    /// Entries, in any order.
+    pub entries: Vec<LogEntryView>,
+    /// The applied index.
+    pub applied: u64,
+    /// The last log index.
+    pub last: u64,
+}
+
+/// A log entry's metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogEntryView {
+    pub index: u64,
+    pub term: u64,
+    /// `blank`, `entry` or `members`.
+    pub kind: String,
+    /// The number of commands.
+    pub commands: u64,
+    /// The size in bytes.
+    pub size: u64,
+    /// The proposal time in Unix ms, or 0 if unknown.
+    pub time_ms: i64,
+}
+
+#[derive(Serialize)]
+struct LogsJson {
+    next: u64,
+    pre: u64,
+    applied: u64,
+    last: u64,
+    more: u8,
+    logs: Vec<LogJson>,
+}
+
+#[derive(Serialize)]
+struct LogJson {
+    id: String,
+    index: u64,
+    term: u64,
+    cmd: String,
+    data: String,
+    time_format: String,
+}
+
+/// GET /cluster/logs. `next` selects entries older than an index, `pre` newer ones.
+pub(crate) async fn logs(api: &Api, req: &ApiRequest) -> ApiResult {
+    let query = &req.query;
+    let view = view(api).await?;
+    let node = find_node(&view, query.text("node_id"))?;
+    if !node.online {
+        return Err(ApiError::Static("node offline"));
+    }
+    let raft_group = match query.unsigned("log_type") {
+        0 | LOG_TYPE_METADATA => None,
+        LOG_TYPE_SLOT => Some(find_slot(&view, query.text("slot"))?.1.id),
+        _ => return Err(ApiError::Static("log_type: expected 1 or 2")),
+    };
+    let index = |name| Some(query.unsigned(name)).filter(|index| *index > 0);
+    let limit = match query.unsigned("limit") {
+        0 => LIMIT_DEFAULT,
+        limit => limit.min(LIMIT_MAX),
+    };
+    let log_query =
+        LogQuery { node: node.id, raft_group, after: index("pre"), before: index("next"), limit };
+    let mut page = api.node.logs(log_query).await.map_err(ApiError::Other)?;
+    page.entries.sort_by_key(|entry| std::cmp::Reverse(entry.index));
+    // Blank and membership entries have no timestamp, so they use that of the following entry. If
+    // no entry has one, use the node's start time.
+    let now_ms = api.node.now().unix_ms;
+    let up_ms = i64::try_from(node.uptime_s.unwrap_or(0)).unwrap_or(0).saturating_mul(1000);
+    let known = page.entries.iter().map(|entry| entry.time_ms).find(|time_ms| *time_ms > 0);
+    let mut near_ms = known.unwrap_or(now_ms.saturating_sub(up_ms));
+    for entry in &mut page.entries {
+        near_ms = if entry.time_ms > 0 { entry.time_ms } else { near_ms };
+        entry.time_ms = near_ms;
+    }
+    let (newest, oldest) = (page.entries.first(), page.entries.last());
+    Ok(json_response(&LogsJson {
+        next: oldest.map_or(0, |entry| entry.index),
+        pre: newest.map_or(0, |entry| entry.index),
+        applied: page.applied,
+        last: page.last,
+        // Whether more entries lie in the requested direction. Purged entries cannot be read.
+        more: u8::from(match log_query.after {
+            Some(_) => newest.is_some_and(|entry| entry.index < page.last),
+            None => oldest.is_some_and(|entry| entry.index > 1),
+        }),
+        logs: page
+            .entries
+            .iter()
+            .map(|entry| LogJson {
+                id: entry.index.to_string(),
+                index: entry.index,
+                term: entry.term,
+                cmd: entry.kind.clone(),
+                data: format!("{} commands, {} bytes", entry.commands, entry.size),
+                time_format: seconds(entry.time_ms, api.settings.zone),
+            })
+            .collect(),
+    }))
+}

@@ -1,0 +1,165 @@
+//! Health checks: /health, /healthz and /readyz (docs/health.md).
+
+use http::StatusCode;
+use jindou_core::{
+    model::id::{RaftGroupId, SlotLayout},
+    shard::METADATA_GROUP,
+};
+use serde::Serialize;
+
+use crate::{
+    api::Api,
+    cluster::stats::{ClusterStats, GroupStats, PeerStats},
+    json::to_json,
+    node::Check,
+    protocol::{
+        response::{ApiResult, json_response},
+        types::HttpResponse,
+    },
+};
+
+/// The number of Raft groups that a check lists; the rest are only counted.
+const LISTED_GROUPS_MAX: usize = 8;
+
+#[derive(Serialize)]
+struct HealthyJson {
+    status: &'static str,
+}
+
+#[derive(Serialize)]
+struct UnhealthyJson {
+    message: String,
+    status: &'static str,
+}
+
+#[derive(Serialize)]
+struct ReadyJson {
+    status: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<String>,
+    checks: Vec<CheckJson>,
+}
+
+#[derive(Serialize)]
+struct CheckJson {
+    name: &'static str,
+    ok: bool,
+    detail: String,
+}
+
+/// GET /health: 200, or 500 with this node's own error.
+pub(crate) fn health(api: &Api) -> ApiResult {
+    let health = api.node.health();
+    let Some(error) = health.error else {
+        return Ok(json_response(&HealthyJson { status: "ok" }));
+    };
+    let message = match health.waiting {
+        Some(waiting) => format!("{error}: {waiting}"),
+        None => error.to_string(),
+    };
+    let body = to_json(&UnhealthyJson { message, status: "error" });
+    Ok(HttpResponse::json(StatusCode::INTERNAL_SERVER_ERROR, body))
+}
+
+/// GET /healthz: the liveness check.
+pub(crate) fn alive() -> ApiResult {
+    Ok(json_response(&HealthyJson { status: "ok" }))
+}
+
+/// GET /readyz: 200 when this node can serve, else 503. The checks are details, also about other nodes.
+pub(crate) async fn ready(api: &Api) -> ApiResult {
+    let mut health = api.node.health();
+    let stats = api.node.cluster_stats().await;
+    let is_ready =
+        health.error.is_none() && stats.as_ref().is_ok_and(|stats| stats.groups.failed == 0);
+    health.checks.extend(match stats {
+        Ok(stats) => vec![peers(&stats.peers), replicas(&stats, api.node.layout())],
+        Err(text) => vec![Check { name: "peers", ok: false, detail: text }],
+    });
+    let body = ReadyJson {
+        status: if is_ready { "ok" } else { "error" },
+        message: health.error.map(|error| error.to_string()),
+        checks: health
+            .checks
+            .into_iter()
+            .map(|check| CheckJson { name: check.name, ok: check.ok, detail: check.detail })
+            .collect(),
+    };
+    let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    Ok(HttpResponse::json(status, to_json(&body)))
+}
+
+/// Checks that every shard reaches every peer, and lists unreachable peers with the reason.
+fn peers(peers: &[PeerStats]) -> Check {
+    let unreachable: Vec<String> =
+        peers.iter().filter(|peer| !peer.is_up).map(describe_unreachable).collect();
+    let (reached, all) = (peers.len() - unreachable.len(), peers.len());
+    let detail = match (all, unreachable.as_slice()) {
+        (0, _) => "there are no other nodes".to_owned(),
+        (_, []) => format!("{reached} of {all} other nodes are reached"),
+        (_, unreachable) => {
+            format!("{reached} of {all} other nodes are reached; {}", unreachable.join("; "))
+        }
+    };
+    Check { name: "peers", ok: unreachable.is_empty(), detail }
+}
+
+fn describe_unreachable(peer: &PeerStats) -> String {
+    let PeerStats { node, address, .. } = peer;
+    if let Some(error) = &peer.rejection {
+        return format!("node {} at {address} refuses this node: {error}", node.0);
+    }
+    let since = peer.down_ms.map(|ms| format!(" since {} s", ms / 1_000)).unwrap_or_default();
+    let reason = peer.error.as_ref().map(|text| format!(" ({text})")).unwrap_or_default();
+    format!("node {} at {address} is not reached{since}{reason}", node.0)
+}
+
+/// Checks that each locally led group has its target number of live voters, and that local replicas
+/// are running and may vote.
+fn replicas(stats: &ClusterStats, layout: SlotLayout) -> Check {
+    let GroupStats {
+        leading, target_voters, under_replicated, non_voting, failed, lag_max, ..
+    } = &stats.groups;
+    let mut texts = vec![if under_replicated.is_empty() {
+        format!("each of {leading} groups led here has the {target_voters} live voters wanted")
+    } else {
+        format!(
+            "{} of {leading} groups led here have fewer live voters than the {target_voters} \
+             wanted: {}",
+            under_replicated.len(),
+            format_groups(under_replicated, layout)
+        )
+    }];
+    if *non_voting > 0 {
+        texts.push(format!("{non_voting} replicas here began with nothing and may not vote yet"));
+    }
+    if *failed > 0 {
+        texts.push(format!("{failed} replicas here have stopped, the log says why"));
+    }
+    if *lag_max > 0 {
+        let behind = stats.peers.iter().filter(|peer| peer.lag == Some(*lag_max));
+        let behind: Vec<String> = behind.map(|peer| format!("node {}", peer.node.0)).collect();
+        let location =
+            if behind.is_empty() { String::new() } else { format!(" on {}", behind.join(", ")) };
+        texts.push(format!("the follower furthest behind{location} lacks {lag_max} entries"));
+    }
+    let ok = under_replicated.is_empty() && *non_voting == 0 && *failed == 0;
+    Check { name: "replicas", ok, detail: texts.join("; ") }
+}
+
+/// Lists the first groups by slot number, followed by a count of the rest.
+fn format_groups(groups: &[RaftGroupId], layout: SlotLayout) -> String {
+    let name = |raft_group: &RaftGroupId| match *raft_group {
+        METADATA_GROUP => "group 0".to_owned(),
+        raft_group => layout.describe(raft_group),
+    };
+    let names: Vec<String> = groups.iter().take(LISTED_GROUPS_MAX).map(name).collect();
+    let text = names.join(", ");
+    match groups.len().saturating_sub(LISTED_GROUPS_MAX) {
+        0 => text,
+        more => format!("{text} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests;

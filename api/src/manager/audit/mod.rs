@@ -1,0 +1,273 @@
+//! The audit log of admin actions: GET /cluster/audit (docs/http-api.md#audit-list). The metadata
+//! group stores the latest entries, so every node returns the same log.
+
+use std::net::IpAddr;
+
+use jindou_core::{
+    request::{Reply, Request, Target},
+    shard::METADATA_GROUP,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    api::{Api, ApiRequest},
+    auth::Caller,
+    backend::{
+        channel::list::{ListBody, SubscriberBody},
+        connection::EndBody,
+        ids::is_blank,
+        plugin::{BindingBody, UninstallBody, install::Upload},
+    },
+    cluster::{MigrateBody, ReplaceBody},
+    manager::{
+        bans::UserBody,
+        load_test::{AddBody, StartBody},
+    },
+    protocol::response::{ApiError, ApiResult, json_response},
+};
+
+/// The key prefix of audit entries.
+const KEY_PREFIX: &str = "audit/";
+/// The number of entries retained.
+const ENTRIES_MAX: u32 = 500;
+/// Strings are truncated to this many characters.
+const TEXT_MAX: usize = 300;
+/// How long an action waits for its audit entry, which cannot commit without a quorum.
+const COMMIT_TIMEOUT_MS: u64 = 1_000;
+/// The default and maximum page size.
+const LIMIT_DEFAULT: usize = 50;
+const LIMIT_MAX: usize = 500;
+
+/// Returns the target and detail of an action.
+pub(crate) type Describe = fn(&ApiRequest) -> (String, String);
+
+/// Describes a route for the audit log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AdminAction {
+    pub(crate) name: &'static str,
+    pub(crate) describe: Describe,
+}
+
+/// A stored admin action.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct AuditEntry {
+    time: i64,
+    user: String,
+    address: String,
+    act: String,
+    target: String,
+    detail: String,
+    ok: bool,
+    msg: String,
+}
+
+impl AuditEntry {
+    /// Formats the entry for the process log.
+    fn log_line(&self) -> String {
+        let Self { user, address, act: action, target, detail, ok, msg, .. } = self;
+        let detail = if detail.is_empty() { String::new() } else { format!(" detail={detail:?}") };
+        let outcome = if *ok { "ok=true".to_owned() } else { format!("ok=false error={msg:?}") };
+        format!(
+            "admin action user={user:?} address={address} action={action} target={target:?}{detail} {outcome}"
+        )
+    }
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct EntryJson {
+    id: String,
+    #[serde(flatten)]
+    entry: AuditEntry,
+}
+
+/// Describes an action on the slot in the path.
+pub(crate) fn slot(req: &ApiRequest) -> (String, String) {
+    let detail = match req.parse_body::<MigrateBody>() {
+        Ok(body) if body.migrate_to != 0 => format!("{} to {}", body.migrate_from, body.migrate_to),
+        Ok(_) | Err(_) => String::new(),
+    };
+    (format!("slot {}", req.params.text("id")), detail)
+}
+
+/// Describes an action on the node in the path.
+pub(crate) fn node(req: &ApiRequest) -> (String, String) {
+    let addr = req.parse_body::<ReplaceBody>().map(|body| body.addr).unwrap_or_default();
+    (format!("node {}", req.params.text("id")), addr)
+}
+
+/// Describes an action on a connection.
+pub(crate) fn connection(req: &ApiRequest) -> (String, String) {
+    let body = req.parse_body::<EndBody>().unwrap_or_default();
+    (body.uid, format!("connection {}", body.conn_id))
+}
+
+/// Describes an action on a channel.
+pub(crate) fn channel(req: &ApiRequest) -> (String, String) {
+    let body = req.parse_body::<ListBody>().unwrap_or_default();
+    let members = req.parse_body::<SubscriberBody>().unwrap_or_default();
+    let uids = body.uids.into_iter().chain(members.subscribers).filter(|uid| !is_blank(uid));
+    let uids = uids.collect::<Vec<_>>();
+    let only = if members.reset == 1 { "reset to " } else { "" };
+    (
+        format!("channel {} ({})", body.channel_id, body.channel_type),
+        format!("{only}{}", format_uids(&uids)),
+    )
+}
+
+/// Joins uids. The count comes first, because long strings are truncated.
+fn format_uids(uids: &[String]) -> String {
+    let names = uids.join(", ");
+    if uids.len() > 1 { format!("{} users: {names}", uids.len()) } else { names }
+}
+
+/// Describes an action on a user.
+pub(crate) fn user(req: &ApiRequest) -> (String, String) {
+    (req.parse_body::<UserBody>().unwrap_or_default().uid, String::new())
+}
+
+/// Describes an action on a user's plugin binding.
+pub(crate) fn binding(req: &ApiRequest) -> (String, String) {
+    let body = req.parse_body::<BindingBody>().unwrap_or_default();
+    (body.uid, format!("plugin {}", body.plugin_no))
+}
+
+/// Describes an action on the plugin named in the path or body.
+pub(crate) fn plugin(req: &ApiRequest) -> (String, String) {
+    let body = req.parse_body::<UninstallBody>().unwrap_or_default();
+    let name = Some(body.plugin_no).filter(|name| !name.is_empty());
+    let name = name.unwrap_or_else(|| req.params.text("plugin").to_owned());
+    (format!("plugin {name}"), format!("node {}", body.node_id))
+}
+
+/// Describes a plugin install, with the file's size and digest.
+pub(crate) fn upload(req: &ApiRequest) -> (String, String) {
+    let detail = match &req.upload {
+        Some(Ok(Upload { size, sha256, .. })) => format!("{size} bytes, SHA-256 {sha256}"),
+        Some(Err(_)) | None => String::new(),
+    };
+    (format!("plugin {}", req.query.text("file")), detail)
+}
+
+/// Describes an action on a load tester, with its number of simulated users.
+pub(crate) fn tester(req: &ApiRequest) -> (String, String) {
+    let added = req.parse_body::<AddBody>().unwrap_or_default().addr;
+    let StartBody { no, online, .. } = req.parse_body().unwrap_or_default();
+    let detail = if online > 0 { format!("{online} online") } else { String::new() };
+    (format!("tester {added}{no}"), detail)
+}
+
+/// Describes a forced recovery from quorum loss.
+pub(crate) fn cluster(_: &ApiRequest) -> (String, String) {
+    ("cluster".to_owned(), String::new())
+}
+
+/// Truncates to `TEXT_MAX` characters, marking the cut with an ellipsis.
+fn truncate(text: &str) -> String {
+    match text.char_indices().nth(TEXT_MAX) {
+        Some((end, _)) => format!("{}…", text.split_at(end).0),
+        None => text.to_owned(),
+    }
+}
+
+fn caller_name(caller: &Caller) -> Option<&str> {
+    match caller {
+        Caller::User(login) => Some(&login.name),
+        Caller::Manager => Some("managerToken"),
+        Caller::Local => Some("local"),
+        Caller::Plugin => Some("plugin"),
+        Caller::Anonymous => None,
+    }
+}
+
+impl Api {
+    /// Records an action in the audit log if the caller is identified.
+    pub(crate) async fn record_action(
+        &self,
+        action: AdminAction,
+        req: &ApiRequest,
+        result: &ApiResult,
+    ) {
+        let Some(user) = caller_name(&req.caller) else { return };
+        let (target, detail) = (action.describe)(req);
+        let address: IpAddr = req.client;
+        let entry = AuditEntry {
+            time: self.node.now().unix_ms,
+            user: truncate(user),
+            address: address.to_string(),
+            act: action.name.to_owned(),
+            target: truncate(&target),
+            detail: truncate(&detail),
+            ok: result.is_ok(),
+            msg: result
+                .as_ref()
+                .err()
+                .map(|error| truncate(&error.to_string()))
+                .unwrap_or_default(),
+        };
+        self.node.log_action(&entry.log_line());
+        // Serializing an entry cannot fail.
+        let value = serde_json::to_vec(&entry).unwrap_or_default();
+        let request = Request::AppendClusterKey {
+            list: KEY_PREFIX.to_owned(),
+            value,
+            count_max: ENTRIES_MAX,
+        };
+        let deadline_ms = self.node.now().mono_ms + COMMIT_TIMEOUT_MS;
+        let reply =
+            self.node.request_until(deadline_ms, Target::RaftGroup(METADATA_GROUP), request).await;
+        if reply != Reply::Done {
+            let AuditEntry { user, act: action, target, .. } = entry;
+            self.node.warn(&format!(
+                "failed to write audit entry action={action} target={target:?} user={user:?}"
+            ));
+        }
+    }
+
+    /// The newest entries, optionally before a given ID, and whether more exist.
+    pub(crate) async fn audit_entries(
+        &self,
+        before: Option<u64>,
+        limit: usize,
+    ) -> Result<(Vec<EntryJson>, bool), ApiError> {
+        let request = Request::ReadClusterKeys { prefix: KEY_PREFIX.to_owned() };
+        let reply = self.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
+        let Reply::ClusterKeys(retained) = reply else {
+            return Err(ApiError::from_reply(&reply, ""));
+        };
+        let mut actions: Vec<(u64, AuditEntry)> =
+            retained.iter().filter_map(|(_, value)| decode_entry(value)).collect();
+        actions.retain(|(number, _)| before.is_none_or(|before| *number < before));
+        actions.sort_by_key(|(number, _)| std::cmp::Reverse(*number));
+        let has_more = actions.len() > limit;
+        let shown = actions.into_iter().take(limit);
+        let shown = shown.map(|(number, entry)| EntryJson { id: number.to_string(), entry });
+        Ok((shown.collect(), has_more))
+    }
+}
+
+/// Decodes an entry and the ID that prefixes it.
+fn decode_entry(value: &[u8]) -> Option<(u64, AuditEntry)> {
+    let (number, entry) = value.split_first_chunk::<8>()?;
+    Some((u64::from_le_bytes(*number), serde_json::from_slice(entry).ok()?))
+}
+
+#[derive(Serialize)]
+struct AuditJson {
+    data: Vec<EntryJson>,
+    more: u8,
+}
+
+/// GET /cluster/audit.
+pub(crate) async fn audit(api: &Api, req: &ApiRequest) -> ApiResult {
+    let limit = match usize::try_from(req.query.unsigned("limit")) {
+        Ok(0) | Err(_) => LIMIT_DEFAULT,
+        Ok(limit) => limit.min(LIMIT_MAX),
+    };
+    let before = Some(req.query.unsigned("before")).filter(|before| *before > 0);
+    let (data, has_more) = api.audit_entries(before, limit).await?;
+    Ok(json_response(&AuditJson { data, more: has_more.into() }))
+}
+
+#[cfg(test)]
+mod tests;

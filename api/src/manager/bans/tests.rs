@@ -1,0 +1,76 @@
+#![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
+
+use http::{HeaderMap, header::AUTHORIZATION};
+use jindou_core::{
+    model::channel_info::ChannelInfo,
+    request::{Failure, Reply, Request},
+};
+
+use crate::{
+    auth::testing::admin_token,
+    testing::{Fixture, err, status_and_body, success},
+};
+
+const BEFORE: ChannelInfo =
+    ChannelInfo { large: true, ban: true, disband: false, send_ban: true, allow_stranger: true };
+
+fn fixture() -> Fixture {
+    Fixture::with_responder(|_, request| match request {
+        Request::SetFlag { .. } => Reply::Failed(Failure::Unsupported),
+        Request::ReadInfo { .. } => Reply::Info(Some(BEFORE)),
+        Request::WriteChannel { info: Some(_), reset: false, members, .. }
+            if members.is_empty() =>
+        {
+            Reply::Done
+        }
+        other => unreachable!("{other:?}"),
+    })
+}
+
+fn post(fixture: &Fixture, target: &str, body: &str) -> (u16, String) {
+    let mut headers = HeaderMap::new();
+    headers.insert(AUTHORIZATION, admin_token().parse().unwrap());
+    status_and_body(&fixture.call_manager_with("POST", target, body, headers))
+}
+
+#[test]
+fn other_flags_are_preserved_during_upgrade() {
+    let channel = r#"{"channel_id":"g1","channel_type":2}"#;
+    let user = r#"{"uid":"u1"}"#;
+    for (target, body, id, info) in [
+        ("channel/unban", channel, "g1-2", ChannelInfo { ban: false, ..BEFORE }),
+        ("channel/ban", channel, "g1-2", BEFORE),
+        ("channel/disband", channel, "g1-2", ChannelInfo { disband: true, ..BEFORE }),
+        ("channel/restore", channel, "g1-2", BEFORE),
+        ("user/ban", user, "u1-1", BEFORE),
+        ("user/unban", user, "u1-1", ChannelInfo { ban: false, ..BEFORE }),
+        ("user/mute", user, "u1-1", BEFORE),
+        ("user/unmute", user, "u1-1", ChannelInfo { send_ban: false, ..BEFORE }),
+    ] {
+        let fixture = fixture();
+        assert_eq!(post(&fixture, &format!("/manager/{target}"), body), success(), "{target}");
+        let (_, requests) = fixture.last_request();
+        let (name, kind) = id.split_once('-').unwrap();
+        assert!(
+            requests.contains(&format!("id: \"{name}\", kind: {kind}")),
+            "{target}: {requests}"
+        );
+        assert!(requests.contains(&format!("{info:?}")), "{target}: {requests}");
+    }
+}
+
+#[test]
+fn invalid_targets_are_rejected() {
+    let fixture = fixture();
+    let ban = |body: &str| post(&fixture, "/manager/channel/ban", body);
+    let needed = err("channel_id and channel_type are required");
+    assert_eq!(ban(r#"{"channel_id":" ","channel_type":2}"#), needed);
+    assert_eq!(ban(r#"{"channel_id":"g1"}"#), needed);
+    let never = err("channels of this type can't be banned or disbanded");
+    for kind in [1, 3, 6, 10, 11] {
+        let body = format!(r#"{{"channel_id":"g1","channel_type":{kind}}}"#);
+        assert_eq!(ban(&body), never, "{kind}");
+    }
+    assert_eq!(post(&fixture, "/manager/user/ban", "{}"), err("uid is required"));
+    assert!(fixture.requests().is_empty());
+}

@@ -1,0 +1,238 @@
+//! GET /manager/why: diagnoses why a user cannot send to a channel
+//! (docs/http-api.md#why-somebody-cannot-send). It runs the real send authorization on a message
+//! that is never delivered.
+
+use futures::future::join3;
+use jindou_core::{
+    model::{
+        channel_info::kind,
+        id::{ChannelId, Name},
+    },
+    protocol::reason_code::Code,
+    request::{Failure, Reply, Request, Target},
+};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::{
+    api::{Api, ApiRequest},
+    backend::ids::{is_blank, send_channel},
+    manager::bans,
+    protocol::response::{ApiError, ApiResult, json_response},
+    routes::{CHANNELS, USERS},
+};
+
+/// One rule; `ok` is null if it was not evaluated.
+#[derive(Serialize)]
+struct CheckJson {
+    rule: &'static str,
+    ok: Option<bool>,
+    /// The SENDACK or CONNACK reason code.
+    reason: Option<u8>,
+    fix: Option<Fix>,
+}
+
+/// A manager request that fixes a failed check.
+#[derive(Serialize)]
+struct Fix {
+    method: &'static str,
+    path: &'static str,
+    body: Value,
+    right: &'static str,
+}
+
+#[derive(Serialize)]
+struct DiagnosisJson {
+    allowed: bool,
+    checks: Vec<CheckJson>,
+}
+
+/// Channel rules in evaluation order.
+const RULES: &[(&str, Code)] = &[
+    ("channel_banned", Code::Ban),
+    ("disbanded", Code::Disband),
+    ("denylist", Code::InBlacklist),
+    ("member", Code::SubscriberNotExist),
+    ("allowlist", Code::NotInWhitelist),
+];
+
+/// The sender, and the channel as the client names it.
+struct SendAttempt<'a> {
+    uid: &'a str,
+    channel_id: &'a str,
+    channel_type: u8,
+}
+
+fn fix(path: &'static str, permission: &'static str, body: Value) -> Option<Fix> {
+    Some(Fix { method: "POST", path, body, right: permission })
+}
+
+/// Builds a check result, with the code and fix if it failed.
+fn check(rule: &'static str, rejects: bool, code: Code, fix: Option<Fix>) -> CheckJson {
+    let (reason, fix) = if rejects { (Some(code.into()), fix) } else { (None, None) };
+    CheckJson { rule, ok: Some(!rejects), reason, fix }
+}
+
+impl SendAttempt<'_> {
+    /// Evaluates the channel's rules.
+    async fn authorize(&self, api: &Api) -> Result<Code, ApiError> {
+        let channel = send_channel(self.uid, self.channel_id, self.channel_type, false);
+        let (target, from) = (Target::Id(channel.id.clone()), Name::from(self.uid));
+        let reply = api.node.request(target, Request::TrySend { channel, from }).await;
+        let Reply::Sent { code, .. } = reply else { return Err(ApiError::from_reply(&reply, "")) };
+        if code == Code::SystemError { Err(ApiError::Failed(Failure::Busy)) } else { Ok(code) }
+    }
+
+    /// The fix for a rejection code.
+    fn fix(&self, code: Code) -> Option<Fix> {
+        let (id, channel_type) = (self.channel_id, self.channel_type);
+        let list = json!({"channel_id": id, "channel_type": channel_type, "uids": [self.uid]});
+        let members = json!({
+            "channel_id": id, "channel_type": channel_type, "subscribers": [self.uid],
+        });
+        let channel = json!({"channel_id": id, "channel_type": channel_type});
+        let (path, body) = if code == Code::InBlacklist {
+            ("/manager/channel/blacklist_remove", list)
+        } else if code == Code::NotInWhitelist {
+            ("/manager/channel/whitelist_add", list)
+        } else if code == Code::SubscriberNotExist {
+            ("/manager/channel/subscriber_add", members)
+        } else if channel_type == kind::PERSON {
+            // No route changes the flags of a person channel.
+            return None;
+        } else if code == Code::Ban {
+            ("/manager/channel/unban", channel)
+        } else {
+            ("/manager/channel/restore", channel)
+        };
+        fix(path, CHANNELS, body)
+    }
+
+    /// Rules before the failing one passed; later ones were not evaluated.
+    fn channel_checks(&self, code: Code) -> Vec<CheckJson> {
+        let rejects = |(_, rejection): &(&str, Code)| *rejection == code;
+        let at = RULES.iter().position(rejects);
+        let is_other = at.is_none() && code != Code::Success;
+        let rules = RULES.iter().enumerate().map(|(index, &(rule, code))| match at {
+            Some(at) if index == at => check(rule, true, code, self.fix(code)),
+            Some(at) if index > at => CheckJson { rule, ok: None, reason: None, fix: None },
+            _ if is_other => CheckJson { rule, ok: None, reason: None, fix: None },
+            Some(_) | None => check(rule, false, code, None),
+        });
+        rules.chain(is_other.then(|| check("other", true, code, None))).collect()
+    }
+}
+
+/// GET /manager/why.
+pub(crate) async fn diagnose(api: &Api, req: &ApiRequest) -> ApiResult {
+    let (uid, channel_id) = (req.query.text("uid"), req.query.text("channel_id"));
+    if is_blank(uid) || is_blank(channel_id) {
+        return Err(ApiError::Static("uid and channel_id are required"));
+    }
+    let channel_type = req.query.kind("channel_type");
+    api.settings.check_uid("uid", uid)?;
+    api.settings.check_channel(channel_id, channel_type)?;
+    let attempt = SendAttempt { uid, channel_id, channel_type };
+    let online = Request::Online { uids: vec![uid.into()] };
+    let (online, own, code) = join3(
+        api.node.request(Target::Id(uid.into()), online),
+        bans::read_flags(api, ChannelId::new(uid, kind::PERSON)),
+        attempt.authorize(api),
+    )
+    .await;
+    let (own, code) = (own?, code?);
+    let is_online = matches!(&online, Reply::Online(items) if !items.is_empty());
+    // Being offline is not a failure. The other checks show whether a login would be rejected.
+    let connected =
+        CheckJson { rule: "connected", ok: is_online.then_some(true), reason: None, fix: None };
+    let may_login = fix("/manager/user/unban", USERS, json!({"uid": uid}));
+    let may_send = fix("/manager/user/unmute", USERS, json!({"uid": uid}));
+    let mut checks = vec![
+        connected,
+        check("login_ban", own.ban, Code::Ban, may_login),
+        check("send_ban", own.send_ban, Code::SendBan, may_send),
+    ];
+    checks.extend(attempt.channel_checks(code));
+    let allowed = checks.iter().all(|check| check.ok != Some(false));
+    Ok(json_response(&DiagnosisJson { allowed, checks }))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(
+        clippy::unwrap_used,
+        clippy::indexing_slicing,
+        clippy::wildcard_enum_match_arm,
+        reason = "tests"
+    )]
+
+    use jindou_core::model::channel_info::ChannelInfo;
+
+    use super::*;
+    use crate::testing::Fixture;
+
+    /// The diagnosis for `uid=a`, given the channel's reason code and the user's flags.
+    fn diagnosis(code: Code, own: ChannelInfo, target: &str) -> Value {
+        let fixture = Fixture::with_responder(move |_, request| match request {
+            Request::Online { .. } => Reply::Online(Vec::new()),
+            Request::ReadInfo { channel } => {
+                assert_eq!((&*channel.id, channel.kind), ("a", kind::PERSON));
+                Reply::Info(Some(own))
+            }
+            Request::TrySend { channel, from } => {
+                assert_eq!((&**from, channel.id.contains('g') || channel.kind == 1), ("a", true));
+                Reply::Sent { message_id: 1, seq: 0, code }
+            }
+            _ => Reply::Done,
+        });
+        let (status, body) = fixture.get_manager(&format!("/manager/why?uid=a&{target}"));
+        assert_eq!(status, 200, "{body}");
+        serde_json::from_str(&body).unwrap()
+    }
+
+    fn failed_checks(response: &Value) -> Vec<&Value> {
+        let checks = response["checks"].as_array().unwrap().iter();
+        checks.filter(|check| check["ok"] == false).collect()
+    }
+
+    #[test]
+    fn failing_rule_is_reported_with_fix() {
+        let group = "channel_id=g&channel_type=2";
+        let response = diagnosis(Code::InBlacklist, ChannelInfo::default(), group);
+        assert_eq!(response["allowed"], false);
+        assert_eq!(
+            failed_checks(&response),
+            [&json!({"rule": "denylist", "ok": false, "reason": 4, "fix": {
+                "method": "POST", "path": "/manager/channel/blacklist_remove", "right": CHANNELS,
+                "body": {"channel_id": "g", "channel_type": 2, "uids": ["a"]},
+            }})]
+        );
+        assert_eq!(
+            response["checks"][0],
+            json!({"rule": "connected", "ok": null, "reason": null, "fix": null})
+        );
+        assert_eq!(response["checks"][4]["ok"], true, "the rule before it was met");
+        assert_eq!(response["checks"][6]["ok"], Value::Null, "the later rule was not evaluated");
+        let banned = diagnosis(Code::Ban, ChannelInfo::default(), group);
+        assert_eq!(failed_checks(&banned)[0]["fix"]["path"], "/manager/channel/unban");
+        let person = diagnosis(Code::Ban, ChannelInfo::default(), "channel_id=b&channel_type=1");
+        assert_eq!(failed_checks(&person)[0]["fix"], Value::Null);
+        let other = diagnosis(Code::RateLimit, ChannelInfo::default(), group);
+        assert_eq!(failed_checks(&other)[0]["rule"], "other");
+    }
+
+    #[test]
+    fn user_bans_are_reported_first() {
+        let group = "channel_id=g&channel_type=2";
+        assert_eq!(diagnosis(Code::Success, ChannelInfo::default(), group)["allowed"], true);
+        let own = ChannelInfo { send_ban: true, ..ChannelInfo::default() };
+        let response = diagnosis(Code::SubscriberNotExist, own, group);
+        let rules: Vec<_> =
+            failed_checks(&response).into_iter().map(|check| &check["rule"]).collect();
+        assert_eq!(rules, ["send_ban", "member"]);
+        assert_eq!(
+            failed_checks(&response)[0]["fix"],
+            json!({"method": "POST", "path": "/manager/user/unmute", "right": USERS, "body": {"uid": "a"}})
+        );
+    }
+}

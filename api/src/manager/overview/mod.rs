@@ -1,0 +1,244 @@
+//! GET /manager/overview: the cluster summary (docs/http-api.md#overview). The serving node
+//! aggregates every node's status report.
+
+mod status;
+mod unreported;
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use futures::future::join;
+use serde::Serialize;
+
+pub(crate) use self::status::StatusReport;
+use self::status::{Disk, HotChannel, Throttled};
+use crate::{
+    api::Api,
+    cluster::peer_query::{NodeError, PeerQuery},
+    manager::audit::EntryJson,
+    metrics::samples::{BEHIND_ENTRIES, Number},
+    node::Warning,
+    protocol::response::{ApiResult, json_response},
+};
+
+/// Maximum list lengths.
+const FAILURES_MAX: usize = 20;
+const HOT_MAX: usize = 10;
+const THROTTLED_MAX: usize = 10;
+const CHANGES_MAX: usize = 5;
+
+#[derive(Serialize)]
+struct OverviewJson<'a> {
+    time: i64,
+    version: &'a str,
+    slots: SlotsJson,
+    nodes: Vec<NodeJson>,
+    failures: Vec<WarningJson>,
+    hot: Vec<HotChannel>,
+    throttled: Vec<&'a Throttled>,
+    /// Recent admin actions; empty if the metadata group is unavailable.
+    changes: Vec<EntryJson>,
+    errors: Vec<NodeError>,
+}
+
+#[derive(Serialize)]
+struct SlotsJson {
+    count: u64,
+    led: u64,
+    replicated: u64,
+    moving: u64,
+}
+
+/// A node. Without its own report, only its peers' observations are included.
+#[derive(Default, Serialize)]
+struct NodeJson {
+    id: String,
+    addr: String,
+    /// Whether it reported or a peer can reach it.
+    online: bool,
+    /// When it started or went offline, in Unix ms.
+    since: Option<i64>,
+    lag_entries: u64,
+    lag_since: Option<i64>,
+    #[serde(flatten)]
+    own: Option<SelfReportJson>,
+    stop: StopJson,
+}
+
+#[derive(Serialize)]
+struct SelfReportJson {
+    version: String,
+    leads: u64,
+    replicas: u64,
+    connections: Option<Number>,
+    users: Option<Number>,
+    sends_per_s: Option<Number>,
+    ack_p50_us: Option<Number>,
+    ack_p99_us: Option<Number>,
+    disk: Disk,
+    memory: u64,
+    cpu_percent: f64,
+}
+
+/// Whether the node may be stopped, and why not.
+#[derive(Default, Serialize)]
+struct StopJson {
+    safe: bool,
+    reasons: Vec<&'static str>,
+}
+
+#[derive(Serialize)]
+struct WarningJson {
+    node_id: String,
+    time: i64,
+    level: String,
+    text: String,
+    count: u64,
+}
+
+/// Status reports by node ID.
+type Statuses = BTreeMap<u64, StatusReport>;
+
+/// GET /manager/overview.
+pub(crate) async fn overview(api: &Api) -> ApiResult {
+    let statuses = api.query_nodes(PeerQuery::Status, api.local_status(), None);
+    let ((responses, errors), changes) = join(statuses, api.audit_entries(None, CHANGES_MAX)).await;
+    let all: Statuses = responses.into_iter().map(|(node, status)| (node.0, status)).collect();
+    let unreported = unreported::status(api, &all).await;
+    let leaders: Vec<&StatusReport> = all.values().chain(&unreported).collect();
+    let sum =
+        |count: fn(&StatusReport) -> u64| leaders.iter().map(|leader| count(leader)).sum::<u64>();
+    let (count, led) = (u64::from(api.node.layout().slot_count), sum(|status| status.led));
+    let slots = SlotsJson {
+        count,
+        led: led.min(count),
+        replicated: led.min(count).saturating_sub(sum(|status| status.short)),
+        moving: sum(|status| status.moving),
+    };
+    let nodes = nodes(&all, &leaders, &slots);
+    Ok(json_response(&OverviewJson {
+        time: api.node.now().unix_ms,
+        version: &api.settings.version.version,
+        slots,
+        nodes,
+        failures: failures(&all),
+        hot: hot(&all),
+        throttled: throttled(&all),
+        changes: changes.map(|(actions, _)| actions).unwrap_or_default(),
+        errors,
+    }))
+}
+
+/// Every node that appears in any report.
+fn nodes(all: &Statuses, leaders: &[&StatusReport], slots: &SlotsJson) -> Vec<NodeJson> {
+    let mut nodes: BTreeMap<u64, NodeJson> = BTreeMap::new();
+    for peer in all.values().flat_map(|status| &status.peers) {
+        let node = nodes.entry(peer.id).or_default();
+        node.addr.clone_from(&peer.addr);
+        node.online |= peer.is_up;
+        node.lag_entries = node.lag_entries.max(peer.lag);
+        node.lag_since = node.lag_since.into_iter().chain(peer.lag_since).min();
+    }
+    for (id, status) in all {
+        let node = nodes.entry(*id).or_default();
+        (node.online, node.since) = (true, Some(status.since));
+        if !status.addr.is_empty() {
+            node.addr.clone_from(&status.addr);
+        }
+        node.own = Some(SelfReportJson::new(status));
+    }
+    let behind: Vec<u64> =
+        nodes.iter().filter(|(_, n)| n.lag_entries > BEHIND_ENTRIES).map(|(id, _)| *id).collect();
+    for (id, node) in &mut nodes {
+        node.id = id.to_string();
+        if !node.online {
+            node.since = offline_since(all, *id);
+        }
+        node.stop = stop(*id, leaders, slots, behind.iter().any(|other| other != id));
+    }
+    nodes.into_values().collect()
+}
+
+/// When a node went offline, in Unix ms: the latest link loss. Peers that never reached it are only
+/// a fallback.
+fn offline_since(all: &Statuses, id: u64) -> Option<i64> {
+    let seen = || all.values().flat_map(|status| &status.peers).filter(|peer| peer.id == id);
+    let lost = seen().filter(|peer| peer.was_up).filter_map(|peer| peer.away_since).max();
+    lost.or_else(|| seen().filter_map(|peer| peer.away_since).min())
+}
+
+impl SelfReportJson {
+    fn new(status: &StatusReport) -> Self {
+        Self {
+            version: status.version.clone(),
+            leads: status.led,
+            replicas: status.held,
+            connections: status.connections,
+            users: status.users,
+            sends_per_s: status.sends_per_s,
+            ack_p50_us: status.ack_p50_us,
+            ack_p99_us: status.ack_p99_us,
+            disk: status.disk.clone(),
+            memory: status.memory,
+            cpu_percent: status.cpu_percent,
+        }
+    }
+}
+
+/// Whether a node can be stopped safely. `others_lag` means that one of the remaining nodes is
+/// lagging.
+fn stop(id: u64, leaders: &[&StatusReport], slots: &SlotsJson, others_lag: bool) -> StopJson {
+    let is_in =
+        |list: fn(&StatusReport) -> &Vec<u64>| leaders.iter().any(|s| list(s).contains(&id));
+    let checks = [
+        ("last_replica", is_in(|status| &status.alone)),
+        ("would_lose_majority", is_in(|status| &status.needed) || slots.led < slots.count),
+        ("moving", slots.moving > 0),
+        ("behind", others_lag),
+    ];
+    let reasons: Vec<_> =
+        checks.into_iter().filter(|(_, holds)| *holds).map(|(reason, _)| reason).collect();
+    StopJson { safe: reasons.is_empty(), reasons }
+}
+
+/// Recent distinct warnings and errors.
+fn failures(all: &Statuses) -> Vec<WarningJson> {
+    let of_node = |(id, status): (&u64, &StatusReport)| {
+        let node_id = id.to_string();
+        let json = move |failure: Warning| {
+            let Warning { time_ms, level, text, count } = failure;
+            WarningJson { node_id: node_id.clone(), time: time_ms, level, text, count }
+        };
+        status.failures.clone().into_iter().map(json)
+    };
+    let mut failures: Vec<_> = all.iter().flat_map(of_node).collect();
+    failures.sort_by_key(|failure| Reverse(failure.time));
+    failures.truncate(FAILURES_MAX);
+    failures
+}
+
+/// The busiest channels of the cluster.
+fn hot(all: &Statuses) -> Vec<HotChannel> {
+    let of_node = |(id, status): (&u64, &StatusReport)| {
+        let node_id = id.to_string();
+        status
+            .hot
+            .clone()
+            .into_iter()
+            .map(move |hot| HotChannel { node_id: node_id.clone(), ..hot })
+    };
+    let mut hot: Vec<_> = all.iter().flat_map(of_node).collect();
+    hot.sort_by(|a, b| b.messages_per_s.total_cmp(&a.messages_per_s));
+    hot.truncate(HOT_MAX);
+    hot
+}
+
+/// The throttled channels of the cluster, oldest backlog first.
+fn throttled(all: &Statuses) -> Vec<&Throttled> {
+    let mut throttled: Vec<_> = all.values().flat_map(|status| &status.throttled).collect();
+    throttled.sort_by_key(|channel| Reverse(channel.backlog_age_ms));
+    throttled.truncate(THROTTLED_MAX);
+    throttled
+}
+
+#[cfg(test)]
+mod tests;

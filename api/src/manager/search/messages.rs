@@ -1,0 +1,304 @@
+//! Message search: /cluster/messages (docs/http-api.md#search-for-messages).
+//!
+//! Results are ordered by seq within a channel and by ID across channels, newest first. A search
+//! without a channel scans every Raft group, and lists those it could not finish in time in
+//! `errors`.
+
+use std::cmp::Reverse;
+
+use futures::future::join_all;
+use jindou_core::{
+    model::{
+        id::{ChannelId, Name, RaftGroupId},
+        message::{Message, SharedMessage, setting},
+        scan::{MessageFilter, Scan, ScanPage, ScanQuery, ScanRows},
+    },
+    protocol::go_json::decode_base64,
+};
+use serde::Serialize;
+
+use super::{
+    format::time,
+    pagination::{self, Deadline, ScanErrors},
+    scan,
+};
+use crate::{
+    api::{Api, ApiRequest},
+    backend::ids::check_text,
+    json::{Base64, ParseError},
+    protocol::{
+        response::{ApiError, ApiResult, json_response},
+        time::Zone,
+    },
+};
+
+/// Payload bytes per page. Further messages go on the next page.
+const PAGE_SIZE_MAX: usize = 16 << 20;
+/// The longest payload substring that can be searched for.
+const PATTERN_SIZE_MAX: usize = 64 << 10;
+
+#[derive(Serialize)]
+struct MessageJson<'a> {
+    message_id: String,
+    message_seq: u64,
+    client_msg_no: &'a str,
+    timestamp: i64,
+    timestamp_format: String,
+    channel_id: &'a str,
+    channel_type: u8,
+    topic: &'a str,
+    from_uid: &'a str,
+    payload: Base64<'a>,
+    expire: u32,
+    /// The Raft term, which is not stored with messages here.
+    term: u64,
+    is_stream: u8,
+}
+
+impl<'a> MessageJson<'a> {
+    fn new(message: &'a Message, zone: Zone) -> Self {
+        Self {
+            message_id: message.id.to_string(),
+            message_seq: message.seq,
+            client_msg_no: &message.client_msg_no,
+            timestamp: message.timestamp,
+            timestamp_format: time(message.timestamp.saturating_mul(1000), zone),
+            channel_id: &message.channel.id,
+            channel_type: message.channel.kind,
+            topic: &message.topic,
+            from_uid: &message.from,
+            payload: Base64(&message.payload),
+            expire: message.expire,
+            term: 1,
+            is_stream: (message.setting & setting::STREAM != 0).into(),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct MessagesJson<'a> {
+    /// Always 0: messages are not counted.
+    total: usize,
+    data: Vec<MessageJson<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    errors: Vec<String>,
+}
+
+/// Returns the matching messages and any partial failures.
+pub(crate) async fn find(
+    api: &Api,
+    req: &ApiRequest,
+) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
+    let filter = filter(api, req)?;
+    if !filter.payload.is_empty() && !api.may_read_payloads(req) {
+        return Err(ApiError::Forbidden);
+    }
+    let id = req.query.text("channel_id").trim();
+    let query = MessageQuery {
+        limit: pagination::limit(req),
+        newest_first: !pagination::is_backward(req),
+        filter,
+    };
+    if id.is_empty() {
+        return search_all(api, req, query).await;
+    }
+    // A person channel's stored ID contains two uids.
+    api.settings.check_channel(id, 0)?;
+    let channel = ChannelId::new(id, req.query.kind("channel_type"));
+    search_channel(api, req, channel, query).await
+}
+
+/// GET /cluster/messages.
+pub(crate) async fn search(api: &Api, req: &ApiRequest) -> ApiResult {
+    let (messages, errors) = find(api, req).await?;
+    let shows_contents = api.may_read_payloads(req);
+    let zone = api.settings.zone;
+    let shown = |message| {
+        let json = MessageJson::new(message, zone);
+        if shows_contents { json } else { MessageJson { payload: Base64(&[]), ..json } }
+    };
+    let data = messages.iter().map(|message| shown(message)).collect();
+    Ok(json_response(&MessagesJson { total: 0, data, errors }))
+}
+
+struct MessageQuery {
+    limit: usize,
+    newest_first: bool,
+    filter: MessageFilter,
+}
+
+/// Parses the filter. A zero or non-numeric message ID is ignored.
+fn filter(api: &Api, req: &ApiRequest) -> Result<MessageFilter, ApiError> {
+    let text = |name: &str| -> Option<Name> {
+        let text = req.query.text(name).trim();
+        (!text.is_empty()).then(|| text.into())
+    };
+    let (from, client_msg_no) = (text("from_uid"), text("client_msg_no"));
+    api.settings.check_uid("from_uid", from.as_deref().unwrap_or_default())?;
+    check_text("client_msg_no", client_msg_no.as_deref().unwrap_or_default())?;
+    let payload =
+        decode_base64(req.query.text("payload").trim().as_bytes()).map_err(ParseError::Base64)?;
+    if payload.len() > PATTERN_SIZE_MAX {
+        return Err(ApiError::TooLong { what: "payload", max: PATTERN_SIZE_MAX });
+    }
+    let id = Some(req.query.signed("message_id")).filter(|id| *id != 0);
+    Ok(MessageFilter { from, client_msg_no, id, payload: payload.into() })
+}
+
+/// The top-ranked messages found so far.
+struct TopMessages {
+    limit: usize,
+    newest_first: bool,
+    messages: Vec<SharedMessage>,
+}
+
+impl TopMessages {
+    /// Merges messages, keeping those that fit on the page. Returns the lowest-ranked ID if the
+    /// page is full.
+    fn add(&mut self, found: Vec<SharedMessage>) -> Option<i64> {
+        self.messages.extend(found);
+        if self.newest_first {
+            self.messages.sort_by_key(|message| Reverse((message.id, message.seq)));
+        } else {
+            self.messages.sort_by_key(|message| (message.id, message.seq));
+        }
+        let (mut size, mut fit) = (0_usize, 0);
+        for message in self.messages.iter().take(self.limit) {
+            size = size.saturating_add(message.payload.len());
+            if size > PAGE_SIZE_MAX && fit > 0 {
+                self.limit = fit;
+                break;
+            }
+            fit += 1;
+        }
+        self.messages.truncate(self.limit);
+        self.messages.last().filter(|_| self.messages.len() >= self.limit).map(|worst| worst.id)
+    }
+
+    /// Returns the messages newest first, regardless of scan direction.
+    fn into_sorted(mut self) -> Vec<SharedMessage> {
+        self.messages.sort_by_key(|message| Reverse((message.id, message.seq)));
+        self.messages
+    }
+}
+
+/// The message ID from which the page continues, or 0 for the first page.
+fn offset(req: &ApiRequest) -> i64 {
+    req.query.signed("offset_message_id").max(0)
+}
+
+/// Searches all channels, by ID.
+async fn search_all(
+    api: &Api,
+    req: &ApiRequest,
+    query: MessageQuery,
+) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
+    let MessageQuery { limit, newest_first, filter } = query;
+    let deadline = Deadline::new(api);
+    let (mut above, mut below) = match (offset(req), newest_first) {
+        (0, _) => (i64::MIN, i64::MAX),
+        (offset, true) => (i64::MIN, offset),
+        (offset, false) => (offset, i64::MAX),
+    };
+    let mut best = TopMessages { limit, newest_first, messages: Vec::new() };
+    let (raft_groups, mut scan_errors) = (pagination::raft_groups(api), ScanErrors::default());
+    for batch in raft_groups.chunks(pagination::SCAN_CONCURRENCY) {
+        let mut open: Vec<(RaftGroupId, Option<bytes::Bytes>)> =
+            batch.iter().map(|raft_group| (*raft_group, None)).collect();
+        while !open.is_empty() {
+            if deadline.is_expired(api) {
+                open.iter().for_each(|(raft_group, _)| scan_errors.timed_out(*raft_group));
+                break;
+            }
+            let requests = std::mem::take(&mut open);
+            let pages = requests.iter().map(|(raft_group, after)| {
+                let filter = filter.clone();
+                let kind = ScanQuery::Messages { above, below, newest_first, filter };
+                let after = after.clone();
+                scan(
+                    api,
+                    Scan { raft_group: *raft_group, query: kind, after, count_max: best.limit },
+                )
+            });
+            for ((raft_group, _), page) in requests.iter().zip(join_all(pages).await) {
+                let page = match page {
+                    Ok(page) => page,
+                    Err(error) => {
+                        scan_errors.failed(*raft_group, error);
+                        continue;
+                    }
+                };
+                let ScanPage { rows: ScanRows::Messages(found), next } = page else {
+                    return Err(ApiError::Internal);
+                };
+                if let Some(worst) = best.add(found) {
+                    if newest_first {
+                        above = above.max(worst);
+                    } else {
+                        below = below.min(worst);
+                    }
+                }
+                if next.is_some() {
+                    open.push((*raft_group, next));
+                }
+            }
+            // IDs are unique, so the search is complete.
+            if filter.id.is_some() && !best.messages.is_empty() {
+                return Ok((best.into_sorted(), Vec::new()));
+            }
+        }
+    }
+    Ok((best.into_sorted(), scan_errors.into_messages(api, raft_groups.len())?))
+}
+
+/// Searches one channel, by seq.
+async fn search_channel(
+    api: &Api,
+    req: &ApiRequest,
+    channel: ChannelId,
+    query: MessageQuery,
+) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
+    let MessageQuery { limit, newest_first, filter } = query;
+    let deadline = Deadline::new(api);
+    let raft_group = api.node.raft_group_of(&channel.id);
+    let (first, last) = match (req.query.unsigned("offset_message_seq"), newest_first) {
+        (0, _) => (1, u64::MAX),
+        (offset, true) => (1, offset - 1),
+        (offset, false) => (offset.saturating_add(1), u64::MAX),
+    };
+    let id_offset = offset(req);
+    let is_on_page = |message: &SharedMessage| match newest_first {
+        _ if id_offset == 0 => true,
+        true => message.id < id_offset,
+        false => message.id > id_offset,
+    };
+    let mut best = TopMessages { limit, newest_first, messages: Vec::new() };
+    let (mut after, mut errors) = (None, Vec::new());
+    while best.messages.len() < best.limit && first <= last {
+        if deadline.is_expired(api) {
+            let mut scan_errors = ScanErrors::default();
+            scan_errors.timed_out(raft_group);
+            errors = scan_errors.into_messages(api, 2)?;
+            break;
+        }
+        let kind = ScanQuery::ChannelMessages {
+            channel: channel.clone(),
+            first,
+            last,
+            newest_first,
+            filter: filter.clone(),
+        };
+        let count_max = best.limit - best.messages.len();
+        let page = scan(api, Scan { raft_group, query: kind, after, count_max }).await?;
+        let ScanPage { rows: ScanRows::Messages(mut found), next } = page else {
+            return Err(ApiError::Internal);
+        };
+        found.retain(is_on_page);
+        best.add(found);
+        after = match next {
+            Some(next) => Some(next),
+            None => break,
+        };
+    }
+    Ok((best.into_sorted(), errors))
+}

@@ -1,0 +1,244 @@
+//! Common responses and errors (docs/http-api.md#answers), and their mapping from shard replies.
+
+use http::{HeaderName, HeaderValue, StatusCode, header::RETRY_AFTER};
+use jindou_core::request::{Failure, Reply};
+use serde::Serialize;
+
+use crate::{
+    json::{ParseError, to_json},
+    protocol::types::HttpResponse,
+};
+
+/// The approximate response size limit. Larger results are rejected or return fewer messages.
+pub(crate) const RESPONSE_SIZE_MAX: usize = 64 << 20;
+
+/// The result of a handler.
+pub(crate) type ApiResult = Result<HttpResponse, ApiError>;
+
+/// Carries the specific cause when v2's message is generic.
+const CAUSE: HeaderName = HeaderName::from_static("x-cause");
+
+/// v2's error for a leaderless slot.
+const NO_LEADER: &str = "获取频道所在节点失败！";
+
+/// The value of `Retry-After`: a channel's window holds about one second of deliveries.
+pub(crate) const RETRY_SECONDS: HeaderValue = HeaderValue::from_static("1");
+
+/// Why a request was rejected for lack of resources. Nothing was stored, and it may be retried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Rejection {
+    #[error("the channel is throttled")]
+    Channel,
+    #[error("the caller has too many sends in flight")]
+    Caller,
+    #[error("a queue is full")]
+    Overload,
+    #[error("too many nodes have reached their disk reserve")]
+    DiskFull,
+}
+
+impl Rejection {
+    /// The failure whose text is the response's `msg`.
+    fn failure(self) -> Failure {
+        if self == Self::DiskFull { Failure::DiskFull } else { Failure::Busy }
+    }
+}
+
+impl HttpResponse {
+    /// HTTP 503 with `Retry-After`, for a request that was not processed because a queue is full.
+    pub fn overloaded() -> Self {
+        ApiError::Rejected(Rejection::Overload).into_response()
+    }
+}
+
+/// A failed request: HTTP 400 with the message, unless noted. Nothing was changed, except after a
+/// timeout, when the change may still take effect.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ApiError {
+    /// A fixed, route-specific error message.
+    #[error("{0}")]
+    Static(&'static str),
+    /// A generic v2 message with a separate cause.
+    #[error("{text}")]
+    WithCause { text: &'static str, cause: String },
+    /// The body is malformed.
+    #[error("{0}")]
+    Body(#[from] ParseError),
+    /// The body is malformed, on routes where v2 prefixes the cause.
+    #[error("数据格式有误！: {0}")]
+    Format(ParseError),
+    /// An ID or string exceeds its size limit.
+    #[error("{what} is longer than {max} bytes")]
+    TooLong { what: &'static str, max: usize },
+    /// A list exceeds its length limit.
+    #[error("too many {what} entries in one request (limit {max})")]
+    TooMany { what: &'static str, max: usize },
+    /// The shard failed the request.
+    #[error("{0}")]
+    Failed(Failure),
+    /// HTTP 429, 503 or 507 with `Retry-After`.
+    #[error("{}", .0.failure())]
+    Rejected(Rejection),
+    /// An error message built at run time, usually by the node.
+    #[error("{0}")]
+    Other(String),
+    /// Permission denied: HTTP 403, where v2 returns 400.
+    #[error("没有权限")]
+    Forbidden,
+    /// The shard's reply does not match the request.
+    #[error("internal error")]
+    Internal,
+}
+
+impl ApiError {
+    /// Maps a failure. `storage_error`, unless empty, is the route's message for storage failures.
+    pub(crate) fn from_failure(failure: Failure, storage_error: &'static str) -> Self {
+        match failure {
+            Failure::NoLeader => Self::Static(NO_LEADER),
+            Failure::DiskFull => Self::Rejected(Rejection::DiskFull),
+            Failure::Storage if !storage_error.is_empty() => Self::Static(storage_error),
+            Failure::Timeout
+            | Failure::Busy
+            | Failure::Storage
+            | Failure::TooLarge
+            | Failure::Conflict
+            | Failure::Unsupported => Self::Failed(failure),
+        }
+    }
+
+    /// Maps a failed or unexpected reply.
+    pub(crate) fn from_reply(reply: &Reply, storage_error: &'static str) -> Self {
+        if let Reply::Failed(failure) = reply {
+            Self::from_failure(*failure, storage_error)
+        } else {
+            Self::Internal
+        }
+    }
+
+    /// Like [`Self::from_reply`], for a message or stream event, which a full queue rejects
+    /// entirely.
+    pub(crate) fn from_send_reply(reply: &Reply) -> Self {
+        if matches!(reply, Reply::Failed(Failure::Busy)) {
+            Self::Rejected(Rejection::Overload)
+        } else {
+            Self::from_reply(reply, "")
+        }
+    }
+
+    /// `{"msg":…,"status":…}`, with the matching HTTP status.
+    pub(crate) fn into_response(self) -> HttpResponse {
+        #[derive(Serialize)]
+        struct Body {
+            msg: String,
+            status: u16,
+        }
+
+        let status = match self {
+            Self::Forbidden => StatusCode::FORBIDDEN,
+            Self::Rejected(Rejection::Channel | Rejection::Caller) => StatusCode::TOO_MANY_REQUESTS,
+            Self::Rejected(Rejection::Overload) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Rejected(Rejection::DiskFull) => StatusCode::INSUFFICIENT_STORAGE,
+            Self::Static(_)
+            | Self::WithCause { .. }
+            | Self::Body(_)
+            | Self::Format(_)
+            | Self::TooLong { .. }
+            | Self::TooMany { .. }
+            | Self::Failed(_)
+            | Self::Other(_)
+            | Self::Internal => StatusCode::BAD_REQUEST,
+        };
+        let body = Body { msg: self.to_string(), status: status.as_u16() };
+        let mut response = HttpResponse::json(status, to_json(&body));
+        if matches!(self, Self::Rejected(_)) {
+            response.headers.insert(RETRY_AFTER, RETRY_SECONDS);
+        }
+        // Backends compare the message, so the cause goes in a header.
+        if matches!(self, Self::WithCause { .. } | Self::Rejected(_))
+            && let Ok(cause) = HeaderValue::try_from(self.cause())
+        {
+            response.headers.insert(CAUSE, cause);
+        }
+        response
+    }
+
+    /// The specific cause, for logging.
+    pub(crate) fn cause(&self) -> String {
+        if let Self::WithCause { cause, .. } = self {
+            cause.clone()
+        } else if let Self::Rejected(rejection) = self {
+            rejection.to_string()
+        } else {
+            self.to_string()
+        }
+    }
+
+    /// A parse error, on routes where v2 gives no details.
+    pub(crate) fn bad_body(error: ParseError) -> Self {
+        Self::WithCause { text: "数据格式有误！", cause: error.to_string() }
+    }
+}
+
+/// HTTP 200 with `value` as the body.
+pub(crate) fn json_response<T: Serialize + ?Sized>(json_response: &T) -> HttpResponse {
+    HttpResponse::json(StatusCode::OK, to_json(json_response))
+}
+
+/// HTTP 200 with the body `{"status":n}`.
+pub(crate) fn status(status: u16) -> HttpResponse {
+    #[derive(Serialize)]
+    struct Body {
+        status: u16,
+    }
+
+    json_response(&Body { status })
+}
+
+/// `{"status":200}`.
+pub(crate) fn ok() -> HttpResponse {
+    status(200)
+}
+
+/// `{"data":…,"status":200}`.
+pub(crate) fn ok_data<T: Serialize>(data: T) -> HttpResponse {
+    #[derive(Serialize)]
+    struct Body<T> {
+        data: T,
+        status: u16,
+    }
+
+    json_response(&Body { data, status: 200 })
+}
+
+/// Maps the reply to a write.
+pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiResult {
+    match reply {
+        Reply::Done => Ok(ok()),
+        Reply::Rejected(code) => Ok(status(u16::from(*code as u8))),
+        Reply::Sent { .. }
+        | Reply::LastSeq(_)
+        | Reply::Messages(_)
+        | Reply::Summaries(_)
+        | Reply::CachedSummaries(_)
+        | Reply::Leaders(_)
+        | Reply::List(_)
+        | Reply::Info(_)
+        | Reply::Online(_)
+        | Reply::Conversations(_)
+        | Reply::Connections(_)
+        | Reply::Metrics(_)
+        | Reply::ClusterKeys(_)
+        | Reply::Found(_)
+        | Reply::Event(_)
+        | Reply::StreamRejected(_)
+        | Reply::StreamClaim(_)
+        | Reply::Streams(_)
+        | Reply::Scanned(_)
+        | Reply::CommandPositions(_)
+        | Reply::Busiest(_)
+        | Reply::Throttled(_)
+        | Reply::Unread(_)
+        | Reply::PendingWebhooks { .. }
+        | Reply::Failed(_) => Err(ApiError::from_reply(reply, storage_error)),
+    }
+}

@@ -1,0 +1,314 @@
+//! Subcommands and usage errors of the load generator. Each workload's options are in a submodule.
+
+mod agent;
+mod common;
+mod compare;
+mod day;
+mod fanout;
+mod idle;
+mod load;
+mod manager;
+mod neighbours;
+mod requests;
+mod scale;
+mod send;
+mod storm;
+mod streams;
+mod tester;
+mod values;
+
+use std::ffi::OsString;
+
+use clap::{Parser, Subcommand, error::ErrorKind};
+
+pub(crate) use agent::AgentArgs;
+pub(crate) use common::CommonArgs;
+pub(crate) use compare::CompareArgs;
+pub(crate) use day::DayArgs;
+pub(crate) use fanout::FanoutArgs;
+pub(crate) use idle::IdleArgs;
+pub(crate) use load::{Arrivals, Guarantees, Load, Pairs, Until};
+pub(crate) use manager::ManagerArgs;
+pub(crate) use neighbours::{Disturbance, NeighboursArgs};
+pub(crate) use requests::{RequestsArgs, Route};
+pub(crate) use scale::{GroupArgs, Observation, OverloadArgs, Via};
+pub(crate) use send::SendArgs;
+pub(crate) use storm::StormArgs;
+pub(crate) use streams::StreamsArgs;
+pub(crate) use tester::TesterArgs;
+pub(crate) use values::{Sizes, duration};
+
+use values::{payload_size, positive, rate};
+
+/// Generate load against a server and measure its performance.
+#[derive(Debug, Parser)]
+#[command(name = "jindou bench", bin_name = "jindou bench", version, args_override_self = true)]
+pub(crate) struct Bench {
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// Subcommands of `jindou bench`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    #[command(flatten)]
+    Run(Workload),
+    /// Compare reports and show changes that exceed run-to-run noise
+    Compare(CompareArgs),
+    /// Generate load for a remote coordinator (see --agents)
+    Agent(AgentArgs),
+    /// Generate load for the stress test page of a Jindou or WuKongIM manager
+    Tester(TesterArgs),
+    /// A child process of `group`
+    #[command(hide = true)]
+    GroupWorker,
+}
+
+/// The workloads.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum Workload {
+    /// Benchmark direct messages between pairs of connections
+    Send(SendArgs),
+    /// Benchmark fan-out to one group with all members online
+    Fanout(FanoutArgs),
+    /// Benchmark idle connections
+    Idle(IdleArgs),
+    /// Benchmark a reconnect storm: all clients disconnect, reconnect and sync missed messages
+    Storm(StormArgs),
+    /// Benchmark streamed messages and the delivery of their deltas
+    Streams(StreamsArgs),
+    /// Run a configurable mix of direct messages, group messages and reads
+    Day(DayArgs),
+    /// Benchmark the HTTP API with one request in flight per connection
+    Requests(RequestsArgs),
+    /// Measure noisy-neighbour latency: direct messages with and without a disturbance
+    Neighbours(NeighboursArgs),
+    /// Measure latency and CPU cost of the manager's overview page on an idle and a busy node
+    Manager(ManagerArgs),
+    /// Load large groups with bursts, floods and churn, and measure unrelated users
+    Group(GroupArgs),
+    /// Offer a multiple of the peak send rate, and measure goodput and unrelated users
+    Overload(OverloadArgs),
+}
+
+impl Workload {
+    pub(crate) fn common(&self) -> &CommonArgs {
+        match self {
+            Workload::Send(args) => &args.common,
+            Workload::Fanout(args) => &args.common,
+            Workload::Idle(args) => &args.common,
+            Workload::Day(args) => &args.common,
+            Workload::Storm(args) => &args.common,
+            Workload::Streams(args) => &args.common,
+            Workload::Requests(args) => &args.common,
+            Workload::Neighbours(args) => &args.common,
+            Workload::Manager(args) => &args.common,
+            Workload::Group(args) => &args.common,
+            Workload::Overload(args) => &args.send.common,
+        }
+    }
+
+    pub(crate) fn common_mut(&mut self) -> &mut CommonArgs {
+        match self {
+            Workload::Send(args) => &mut args.common,
+            Workload::Fanout(args) => &mut args.common,
+            Workload::Idle(args) => &mut args.common,
+            Workload::Day(args) => &mut args.common,
+            Workload::Storm(args) => &mut args.common,
+            Workload::Streams(args) => &mut args.common,
+            Workload::Requests(args) => &mut args.common,
+            Workload::Neighbours(args) => &mut args.common,
+            Workload::Manager(args) => &mut args.common,
+            Workload::Group(args) => &mut args.common,
+            Workload::Overload(args) => &mut args.send.common,
+        }
+    }
+
+    /// The send options of workloads with a configurable rate.
+    pub(crate) fn load(&self) -> Option<&Load> {
+        match self {
+            Workload::Send(args) => Some(&args.load),
+            Workload::Fanout(args) => Some(&args.load),
+            Workload::Idle(_)
+            | Workload::Group(_)
+            | Workload::Overload(_)
+            | Workload::Day(_)
+            | Workload::Storm(_)
+            | Workload::Streams(_)
+            | Workload::Requests(_)
+            | Workload::Neighbours(_)
+            | Workload::Manager(_) => None,
+        }
+    }
+}
+
+/// Parses the arguments after `jindou bench`. Exits on `--help`, `--version` or a usage error.
+pub(crate) fn parse(args: impl Iterator<Item = OsString>) -> Command {
+    let argv: Vec<OsString> = args.collect();
+    read(&argv).unwrap_or_else(|error| match usage_error(&error) {
+        None => error.exit(),
+        Some(mistake) => {
+            eprintln!("jindou bench: {mistake}");
+            std::process::exit(2)
+        }
+    })
+}
+
+/// Like [`parse`], but returns usage errors instead of exiting.
+pub(crate) fn try_parse(args: impl Iterator<Item = OsString>) -> Result<Command, String> {
+    let argv: Vec<OsString> = args.collect();
+    read(&argv).map_err(|error| usage_error(&error).unwrap_or_else(|| "no workload".to_owned()))
+}
+
+fn read(argv: &[OsString]) -> Result<Command, clap::Error> {
+    let all = std::iter::once(OsString::from("jindou bench")).chain(argv.iter().cloned());
+    let mut command = Bench::try_parse_from(all)?.command;
+    if let Command::Run(workload) = &mut command {
+        let argv = argv.iter().map(|word| word.to_string_lossy().into_owned());
+        workload.common_mut().argv = argv.collect();
+    }
+    Ok(command)
+}
+
+/// Formats a usage error on one line. Returns `None` for help and version output.
+fn usage_error(error: &clap::Error) -> Option<String> {
+    if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        return None;
+    }
+    let text = error.to_string();
+    let message = text.strip_prefix("error: ").unwrap_or(&text);
+    let is_about = |part: &&str| !part.starts_with("Usage:") && !part.starts_with("For more");
+    let parts = message.split("\n\n").map(str::trim).filter(is_about);
+    let parts: Vec<_> = parts
+        .map(|part| part.lines().map(str::trim).collect::<Vec<_>>().join(" "))
+        .filter(|part| !part.is_empty())
+        .collect();
+    Some(parts.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, clippy::panic, reason = "tests")]
+
+    use std::time::Duration;
+
+    use clap::CommandFactory;
+
+    use super::{
+        common::HTTP,
+        values::{Cpus, Target},
+        *,
+    };
+    use crate::client::any::ServerKind;
+
+    fn parse(line: &str) -> Result<Workload, clap::Error> {
+        let argv = std::iter::once("bench").chain(line.split_whitespace());
+        match Bench::try_parse_from(argv)?.command {
+            Command::Run(workload) => Ok(workload),
+            Command::Compare(_) | Command::Agent(_) | Command::Tester(_) | Command::GroupWorker => {
+                panic!("{line}")
+            }
+        }
+    }
+
+    #[test]
+    fn clap_definition_is_valid() {
+        Bench::command().debug_assert();
+    }
+
+    #[test]
+    fn parses_full_command_line() {
+        let line = "send --target ws://h:5200/x -n 1_000 -k 1 --size 256 --rate 5000 --arrivals poisson \
+                    --warmup 500ms --duration 2m --pid 7 --pid 8 --pin 0,2-3 --seed 9 --json out.json";
+        let Workload::Send(args) = parse(line).unwrap() else { panic!() };
+        assert_eq!(
+            args.common.target,
+            Target {
+                server_kind: ServerKind::Im,
+                ws: true,
+                tls: false,
+                authorities: vec!["h:5200".to_owned()],
+                path: "/x".to_owned()
+            }
+        );
+        assert_eq!((args.connections, args.in_flight, args.load.size), (1000, 1, Sizes::one(256)));
+        assert_eq!((args.load.rate, args.load.arrivals), (Some(5000.0), Arrivals::Poisson));
+        assert_eq!(args.load.warmup, Duration::from_millis(500));
+        assert_eq!(args.load.duration, Duration::from_secs(120));
+        assert_eq!(args.common.pid, [7, 8]);
+        assert_eq!(args.common.pin, Some(Cpus(vec![0, 2, 3])));
+    }
+
+    #[test]
+    fn defaults_and_invalid_arguments() {
+        let Workload::Fanout(args) = parse("fanout").unwrap() else { panic!() };
+        assert_eq!((args.members, args.senders, args.in_flight), (1000, 1, 1));
+        assert_eq!(args.common.target.to_string(), "tcp://127.0.0.1:5100");
+        let Workload::Idle(args) = parse("idle --target tcp://a:1,b:2").unwrap() else { panic!() };
+        assert_eq!(args.common.target.authorities, ["a:1", "b:2"]);
+        assert_eq!(args.common.target.to_string(), "tcp://a:1,b:2");
+        let Workload::Neighbours(args) = parse("neighbours group").unwrap() else { panic!() };
+        assert_eq!((args.pairs.connections, args.members, args.rate), (20, 10_000, None));
+        assert_eq!(args.pairs.warmup, Duration::from_secs(3));
+        let Workload::Manager(args) = parse("manager --pages 2").unwrap() else { panic!() };
+        assert_eq!((args.user.as_str(), args.pages, args.rate), ("guest", 2.0, 5_000.0));
+        assert_eq!((args.pairs.connections, args.pairs.warmup), (100, Duration::from_secs(1)));
+        for line in [
+            "",
+            "neighbours",
+            "nothing",
+            "send --target tcp://a:1,b",
+            "send -n 0",
+            "send --target http://h:1",
+            "send --target tcp://h",
+            "send --rate 0",
+            "send --protocol 6",
+            "send --duration soon",
+            "send --size 1000000",
+            "idle --source 10.0.0.9-10.0.0.1",
+            "idle --ca /nowhere",
+            "idle --pin x",
+            "idle --hold 3x",
+            "compare a.json",
+        ] {
+            assert!(parse(line).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn usage_errors_fit_one_line() {
+        for (line, message) in [
+            ("send -n 0", "invalid value '0' for '--connections <N>': expected a positive integer"),
+            (
+                "send --rat 5",
+                "unexpected argument '--rat' found; tip: a similar argument exists: '--rate'",
+            ),
+            ("requests", "the following required arguments were not provided: <ROUTE>"),
+            (
+                "requests all",
+                "invalid value 'all' for '<ROUTE>' [possible values: sync, history, send, first, commands]",
+            ),
+        ] {
+            assert_eq!(usage_error(&parse(line).unwrap_err()).as_deref(), Some(message), "{line}");
+        }
+        for line in ["", "--help", "send --help", "--version"] {
+            assert_eq!(usage_error(&parse(line).unwrap_err()), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn api_is_known_if_explicit_or_target_is_default() {
+        for (line, http, is_known) in [
+            ("idle", HTTP, true),
+            ("idle --target tcp://10.0.0.1:5100", HTTP, false),
+            (
+                "idle --target tcp://10.0.0.1:5100 --http http://10.0.0.1:5001",
+                "http://10.0.0.1:5001",
+                true,
+            ),
+        ] {
+            let Workload::Idle(args) = parse(line).unwrap() else { panic!() };
+            assert_eq!((args.common.http(), args.common.knows_http()), (http, is_known), "{line}");
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Open-loop HTTP load. A slow response does not delay the next request as long as a connection is
+//! free.
+
+use std::{
+    borrow::Cow,
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use anyhow::ensure;
+use memchr::memmem;
+
+use crate::{
+    args::CommonArgs,
+    engine::{nanos, schedule::Schedule},
+    http::authority_of,
+    report::RequestStats,
+    workload::{requests::Connection, setup::run_parallel},
+};
+
+/// One API request.
+pub(crate) struct ApiRequest<'a> {
+    pub(crate) path: &'static str,
+    pub(crate) body: Cow<'a, str>,
+}
+
+/// A schedule of API requests.
+pub(crate) struct HttpLoad {
+    /// Origin of all timestamps, which are in ns.
+    pub(crate) clock: Instant,
+    pub(crate) schedule: Schedule,
+    /// No request starts after this time, in ns.
+    pub(crate) end: u64,
+    /// Each connection has one request in flight.
+    pub(crate) connection_count: usize,
+    /// Substring that occurs once per item in a response. If empty, items are not counted.
+    pub(crate) item: &'static str,
+}
+
+/// An API client that reuses its connection.
+pub(crate) struct ApiClient<'a> {
+    authority: String,
+    token: Option<&'a str>,
+    connection: Option<Connection>,
+}
+
+/// Arrival time and size of a response.
+pub(crate) struct Response {
+    pub(crate) received_at: Instant,
+    pub(crate) bytes: usize,
+    pub(crate) items: usize,
+}
+
+/// The schedule from which all connections take their next request.
+struct SharedSchedule {
+    schedule: Schedule,
+    /// Number of requests taken so far.
+    number: u64,
+}
+
+impl HttpLoad {
+    /// Runs the schedule. `write` builds a request from its index.
+    pub(crate) fn run<'a>(
+        self,
+        common: &CommonArgs,
+        write: &(dyn Fn(u64) -> ApiRequest<'a> + Sync),
+    ) -> anyhow::Result<RequestStats> {
+        let HttpLoad { clock, schedule, end, connection_count, item } = self;
+        let turns = Mutex::new(SharedSchedule { schedule, number: 0 });
+        let parts = run_parallel(&vec![(); connection_count], |_, ()| {
+            let mut caller = ApiClient::new(common)?;
+            let mut stats = RequestStats::new()?;
+            while let Some((due, number)) = SharedSchedule::take(&turns) {
+                stats.planned += 1;
+                let call = write(number);
+                let now = nanos(clock.elapsed());
+                if now >= end {
+                    continue; // too late
+                }
+                std::thread::sleep(Duration::from_nanos(due.saturating_sub(now)));
+                match caller.request(&call, item) {
+                    Ok(response) => {
+                        let came = nanos(response.received_at.saturating_duration_since(clock));
+                        stats.latency.record(came.saturating_sub(due));
+                        stats.bytes += u64::try_from(response.bytes).unwrap_or(0);
+                        stats.items += u64::try_from(response.items).unwrap_or(0);
+                    }
+                    Err(error) => {
+                        stats.failed += 1;
+                        stats.first_error.get_or_insert_with(|| format!("{error:#}"));
+                    }
+                }
+            }
+            Ok(stats)
+        })?;
+        let mut stats = RequestStats::new()?;
+        for part in parts {
+            stats.merge(part)?;
+        }
+        Ok(stats)
+    }
+}
+
+impl SharedSchedule {
+    /// Returns the due time in ns and the index of the next request.
+    fn take(turns: &Mutex<SharedSchedule>) -> Option<(u64, u64)> {
+        let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let due = turns.schedule.take(u64::MAX)?;
+        turns.number += 1;
+        Some((due, turns.number - 1))
+    }
+}
+
+impl<'a> ApiClient<'a> {
+    pub(crate) fn new(common: &'a CommonArgs) -> anyhow::Result<ApiClient<'a>> {
+        let authority = authority_of(common.http())?;
+        Ok(ApiClient { authority, token: common.manager_token.as_deref(), connection: None })
+    }
+
+    pub(crate) fn open(&self) -> anyhow::Result<Connection> {
+        Connection::open(&self.authority, self.token)
+    }
+
+    /// Sends one request. The connection is discarded on failure.
+    pub(crate) fn request(
+        &mut self,
+        call: &ApiRequest<'_>,
+        item: &str,
+    ) -> anyhow::Result<Response> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.open()?,
+        };
+        let response = connection.request(call.path, &call.body)?;
+        let received_at = Instant::now();
+        let items = match item {
+            "" => 0,
+            item => memmem::find_iter(response, item.as_bytes()).count(),
+        };
+        ensure!(items > 0 || item.is_empty(), "{} returned no items", call.path);
+        let bytes = response.len();
+        self.connection = Some(connection);
+        Ok(Response { received_at, bytes, items })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::Arrivals;
+
+    #[test]
+    fn requests_are_taken_once_in_order() {
+        let schedule = Schedule::new(100, 1_000_000_100, 2.0, Arrivals::Uniform, 1);
+        let turns = Mutex::new(SharedSchedule { schedule, number: 0 });
+        let all: Vec<_> = std::iter::from_fn(|| SharedSchedule::take(&turns)).collect();
+        assert_eq!(all, [(100, 0), (500_000_100, 1)]);
+    }
+}

@@ -1,0 +1,5 @@
+//! Verifies that acknowledged messages are stored, and delivered once and in order.
+
+pub(crate) mod history;
+pub(crate) mod ledger;
+pub(crate) mod order;

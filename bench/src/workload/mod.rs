@@ -1,0 +1,14 @@
+//! The workloads of `jindou bench` and their shared setup.
+
+pub(crate) mod day;
+pub(crate) mod idle;
+pub(crate) mod manager;
+pub(crate) mod messages;
+mod mix;
+pub(crate) mod neighbours;
+mod pairs;
+pub(crate) mod requests;
+pub(crate) mod scale;
+pub(crate) mod setup;
+pub(crate) mod storm;
+pub(crate) mod streams;

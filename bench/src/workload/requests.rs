@@ -1,0 +1,411 @@
+//! The `requests` workload: closed-loop HTTP API requests, one in flight per connection.
+
+use std::{
+    io::Write,
+    net::TcpStream,
+    sync::{Barrier, OnceLock},
+    time::Instant,
+};
+
+use anyhow::{Context, ensure};
+use memchr::memmem;
+use serde_json::{Value, json};
+
+use crate::{
+    args::{CommonArgs, RequestsArgs, Route},
+    engine::{nanos, schedule::Window},
+    http::{Api, READ_TIMEOUT, authority_of},
+    report::{
+        self, Report, RequestsMeasurement,
+        progress::{Progress, ProgressLine},
+    },
+    stats::{
+        latency::{Latency, Summary},
+        process::Usage,
+    },
+    workload::setup::{api, create_group, new_run_id, prepare, run_parallel},
+};
+
+/// Maximum response size in bytes.
+const RESPONSE_SIZE_MAX: usize = 64 << 20;
+/// Initial size of the read buffer, which grows for larger responses.
+const READ_SIZE: usize = 64 << 10;
+/// Stored messages of each channel that is read.
+const HISTORY_COUNT: usize = 60;
+/// Messages per page.
+const PAGE_COUNT: usize = 50;
+
+/// A keep-alive HTTP connection with reusable buffers.
+pub(crate) struct Connection {
+    socket: TcpStream,
+    /// Headers sent with every request.
+    headers: String,
+    request: Vec<u8>,
+    received: Vec<u8>,
+}
+
+/// A response with a status other than 200.
+#[derive(Debug, thiserror::Error)]
+#[error("{path} returned {status}")]
+pub(crate) struct StatusError {
+    path: String,
+    pub(crate) status: u16,
+}
+
+/// The request that one connection repeats.
+struct RequestTemplate {
+    path: &'static str,
+    /// Body fragments, joined by a unique ID for each request.
+    body: Vec<String>,
+    /// A substring of every valid response.
+    expected: &'static str,
+}
+
+/// Runs the workload.
+pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
+    let RequestsArgs { common, route, connections, channels, size, warmup, duration } = args;
+    prepare(common)?;
+    let run = new_run_id(common.seed);
+    let templates = match route {
+        Route::Sync => conversations(common, *connections, *channels, *size, run)?,
+        Route::History => histories(common, *connections, *size, run)?,
+        Route::Send => sends(common, *connections, *size, run),
+        Route::First => first_messages(common, *connections, *size),
+        Route::Commands => commands(common, *connections, *size, run)?,
+    };
+    let authorities: Vec<String> = common.all_http().map(authority_of).collect::<Result<_, _>>()?;
+    let token = common.manager_token.as_deref();
+    let start = OnceLock::new();
+    let before = OnceLock::new();
+    let after = OnceLock::new();
+    let barrier = Barrier::new(templates.len());
+    let work: Vec<(usize, RequestTemplate)> = templates.into_iter().enumerate().collect();
+    let live = ProgressLine::if_terminal(work.len(), work.len(), "answered");
+    let parts = run_parallel(&work, |_, (index, template)| -> anyhow::Result<(Latency, u64)> {
+        let connected = Connection::open(
+            authorities.get(index % authorities.len()).map_or("", String::as_str),
+            token,
+        );
+        barrier.wait();
+        let mut connection = connected?;
+        let start: Instant = *start.get_or_init(Instant::now);
+        let (begin, end) = (start + *warmup, start + *warmup + *duration);
+        let (mut latency, mut bytes) = (Latency::new()?, 0u64);
+        if let Some(live) = &live {
+            live.begin(Window::new(0, *warmup, *duration));
+        }
+        for number in 0u64.. {
+            let sent_at = Instant::now();
+            if sent_at >= end {
+                break;
+            }
+            if sent_at >= begin {
+                before.get_or_init(|| (sent_at, Usage::read(common)));
+            }
+            let body = template.body.join(&format!("{run:x}-{index}-{number}"));
+            let response = connection.request(template.path, &body)?;
+            ensure!(
+                memmem::find(response, template.expected.as_bytes()).is_some(),
+                "unexpected response from {}: {}",
+                template.path,
+                String::from_utf8_lossy(response.get(..200).unwrap_or(response)),
+            );
+            if let Some(live) = &live {
+                let progress = || {
+                    let Summary { count, p99, .. } = latency.summary();
+                    Progress { done: count, errors: 0, p99: p99 / 1000 }
+                };
+                live.update(*index, nanos(start.elapsed()), progress);
+            }
+            if sent_at >= begin {
+                latency.record(u64::try_from(sent_at.elapsed().as_nanos()).unwrap_or(u64::MAX));
+                bytes += u64::try_from(response.len()).unwrap_or(0);
+            }
+        }
+        after.get_or_init(|| (Instant::now(), Usage::read(common)));
+        Ok((latency, bytes))
+    })?;
+    drop(live);
+    let (began, before) = before.get().cloned().context("nothing was measured")?;
+    let (ended, after) = after.get().cloned().context("nothing was measured")?;
+    let mut latency = Latency::new()?;
+    let mut bytes = 0;
+    for part in parts {
+        latency.merge(&part.0)?;
+        bytes += part.1;
+    }
+    let title = format!(
+        "requests   {} on {}, {connections} connections, one request in flight each",
+        route.path(),
+        common.http()
+    );
+    let settings = json!({
+        "workload": "requests",
+        "route": route.path(),
+        "target": common.http(),
+        "connections": connections,
+        "channels": channels,
+        "size": size,
+        "warmup_s": warmup.as_secs_f64(),
+        "duration_s": duration.as_secs_f64(),
+    });
+    let elapsed = ended.saturating_duration_since(began);
+    let requested =
+        RequestsMeasurement { latency: latency.summary(), bytes, elapsed, before, after };
+    Ok(report::requests(title, settings, common, &requested))
+}
+
+/// Creates users with `channels` conversations of one message each.
+fn conversations(
+    common: &CommonArgs,
+    connections: usize,
+    channels: usize,
+    size: usize,
+    run: u64,
+) -> anyhow::Result<Vec<RequestTemplate>> {
+    let api = api(common);
+    let uids: Vec<String> =
+        (0..connections).map(|i| format!("{}-s{run:x}-{i}", common.prefix)).collect();
+    for index in 0..channels {
+        let group = format!("{}-s{run:x}-g{index}", common.prefix);
+        create_group(&api, &group, &uids)?;
+        send(&api, (&group, 2), size)?;
+    }
+    let template = |uid: String| RequestTemplate {
+        path: "/conversation/sync",
+        body: vec![
+            format!(r#"{{"uid":"{uid}","version":0,"last_msg_seqs":"","msg_count":1,"x":""#),
+            r#""}"#.to_owned(),
+        ],
+        expected: "\"recents\":[{",
+    };
+    Ok(uids.into_iter().map(template).collect())
+}
+
+/// Populates channels whose history is then read.
+fn histories(
+    common: &CommonArgs,
+    connections: usize,
+    size: usize,
+    run: u64,
+) -> anyhow::Result<Vec<RequestTemplate>> {
+    let api = api(common);
+    let groups: Vec<String> =
+        (0..connections).map(|i| format!("{}-h{run:x}-{i}", common.prefix)).collect();
+    for group in &groups {
+        for _ in 0..HISTORY_COUNT {
+            send(&api, (group, 2), size)?;
+        }
+    }
+    let template = |group: String| RequestTemplate {
+        path: "/channel/messagesync",
+        body: vec![
+            format!(
+                r#"{{"login_uid":"u","channel_id":"{group}","channel_type":2,"limit":{PAGE_COUNT},"x":""#
+            ),
+            r#""}"#.to_owned(),
+        ],
+        expected: "\"message_seq\":60,",
+    };
+    Ok(groups.into_iter().map(template).collect())
+}
+
+/// Direct messages within fixed pairs.
+fn sends(common: &CommonArgs, connections: usize, size: usize, run: u64) -> Vec<RequestTemplate> {
+    let payload = payload(size);
+    let template = |i: usize| {
+        let uid = format!("{}-p{run:x}-{i}", common.prefix);
+        RequestTemplate {
+            path: "/message/send",
+            body: vec![
+                format!(
+                    r#"{{"header":{{"red_dot":1}},"from_uid":"{uid}","channel_id":"{uid}-peer","channel_type":1,"payload":"{payload}","client_msg_no":""#
+                ),
+                r#""}"#.to_owned(),
+            ],
+            expected: "\"message_id\":",
+        }
+    };
+    (0..connections).map(template).collect()
+}
+
+/// Direct messages that each have a new sender and a new recipient.
+fn first_messages(common: &CommonArgs, connections: usize, size: usize) -> Vec<RequestTemplate> {
+    let (prefix, payload) = (&common.prefix, payload(size));
+    let template = |_| RequestTemplate {
+        path: "/message/send",
+        body: vec![
+            format!(r#"{{"header":{{"red_dot":1}},"from_uid":"{prefix}-f"#),
+            format!(r#"","channel_id":"{prefix}-t"#),
+            format!(r#"","channel_type":1,"payload":"{payload}"}}"#),
+        ],
+        expected: "\"message_id\":",
+    };
+    (0..connections).map(template).collect()
+}
+
+/// Creates users with missed command messages, which are fetched but never acknowledged.
+fn commands(
+    common: &CommonArgs,
+    connections: usize,
+    size: usize,
+    run: u64,
+) -> anyhow::Result<Vec<RequestTemplate>> {
+    let api = api(common);
+    let uids: Vec<String> =
+        (0..connections).map(|i| format!("{}-m{run:x}-{i}", common.prefix)).collect();
+    for uid in &uids {
+        for _ in 0..HISTORY_COUNT {
+            send_with(&api, &json!({ "sync_once": 1 }), (uid, 1), size)?;
+        }
+    }
+    let template = |uid: String| RequestTemplate {
+        path: "/message/sync",
+        body: vec![format!(r#"{{"uid":"{uid}","limit":{PAGE_COUNT},"x":""#), r#""}"#.to_owned()],
+        expected: "\"message_seq\":50,",
+    };
+    Ok(uids.into_iter().map(template).collect())
+}
+
+/// Stores a message in the channel with this ID and type.
+fn send(api: &Api, channel: (&str, u8), size: usize) -> anyhow::Result<()> {
+    send_with(api, &json!({ "red_dot": 1 }), channel, size)
+}
+
+fn send_with(
+    api: &Api,
+    header: &Value,
+    (channel_id, channel_type): (&str, u8),
+    size: usize,
+) -> anyhow::Result<()> {
+    let body: Value = json!({
+        "header": header,
+        "from_uid": "somebody",
+        "channel_id": channel_id,
+        "channel_type": channel_type,
+        "payload": payload(size),
+    });
+    api.post("/message/send", &body).context("store a message")
+}
+
+/// A base64 payload that decodes to about `size` bytes.
+pub(crate) fn payload(size: usize) -> String {
+    "eHh4".repeat(size.div_ceil(3).max(1))
+}
+
+impl Connection {
+    pub(crate) fn open(authority: &str, token: Option<&str>) -> anyhow::Result<Self> {
+        let auth_header = token.map(|token| format!("token: {token}\r\n")).unwrap_or_default();
+        Self::with_auth(authority, &auth_header)
+    }
+
+    /// Opens a connection that uses a manager's bearer token.
+    pub(crate) fn open_manager(authority: &str, login: &str) -> anyhow::Result<Self> {
+        Self::with_auth(authority, &format!("Authorization: Bearer {login}\r\n"))
+    }
+
+    /// `auth_header` is a complete header line, or empty.
+    fn with_auth(authority: &str, auth_header: &str) -> anyhow::Result<Self> {
+        let socket = crate::http::connect(authority)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(READ_TIMEOUT))?;
+        let headers =
+            format!("Host: {authority}\r\nContent-Type: application/json\r\n{auth_header}");
+        Ok(Self { socket, headers, request: Vec::new(), received: vec![0; READ_SIZE] })
+    }
+
+    /// Sends a GET, or a POST if `body` is not empty. Returns the body of a 200 response.
+    pub(crate) fn request(&mut self, path: &str, body: &str) -> anyhow::Result<&[u8]> {
+        let Self { socket, headers, request, received } = self;
+        request.clear();
+        let (method, size) = (if body.is_empty() { "GET" } else { "POST" }, body.len());
+        write!(
+            request,
+            "{method} {path} HTTP/1.1\r\n{headers}Content-Length: {size}\r\n\r\n{body}"
+        )?;
+        socket.write_all(request)?;
+        let (mut filled, mut whole) = (0, None);
+        loop {
+            if whole.is_none()
+                && let Some((status, start, size)) =
+                    parse_head(received.get(..filled).unwrap_or_default())?
+            {
+                ensure!(status == 200, StatusError { path: path.to_owned(), status });
+                whole = Some((start, size.map(|size| start + size)));
+                received.resize(received.len().max(start + size.unwrap_or(0)), 0);
+            }
+            let is_last = received.get(..filled).is_some_and(|all| all.ends_with(LAST_CHUNK));
+            match whole {
+                Some((start, Some(end))) if filled >= end => {
+                    return Ok(received.get(start..end).unwrap_or_default());
+                }
+                Some((start, None)) if is_last => {
+                    return Ok(received.get(start..filled).unwrap_or_default());
+                }
+                Some((_, None)) if filled == received.len() => {
+                    ensure!(
+                        filled <= RESPONSE_SIZE_MAX,
+                        "response too large: more than {filled} bytes"
+                    );
+                    received.resize(2 * filled, 0);
+                }
+                _ => {}
+            }
+            let room = received.get_mut(filled..).unwrap_or_default();
+            ensure!(!room.is_empty(), "response headers of {path} are too large");
+            let count = crate::http::read(socket, room).context("read the response")?;
+            ensure!(count > 0, "the server closed the connection");
+            filled += count;
+        }
+    }
+}
+
+/// The terminator of a chunked response. It cannot occur in JSON.
+const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
+
+/// Returns the status, body offset and body size once the head is complete. The size is `None` for
+/// a chunked body.
+fn parse_head(received: &[u8]) -> anyhow::Result<Option<(u16, usize, Option<usize>)>> {
+    let Some(index) = memmem::find(received, b"\r\n\r\n") else {
+        return Ok(None);
+    };
+    let head = String::from_utf8_lossy(received.get(..index).unwrap_or_default());
+    let status = head.split_whitespace().nth(1).and_then(|status| status.parse().ok());
+    let field = |expected: &str| {
+        let fields = head.lines().filter_map(|line| line.split_once(':'));
+        let mut found = fields.filter(|(name, _)| name.eq_ignore_ascii_case(expected));
+        found.next().map(|(_, value)| value.trim())
+    };
+    let size: Option<usize> = field("content-length").and_then(|size| size.parse().ok());
+    let is_chunked = field("transfer-encoding").is_some_and(|how| how == "chunked");
+    ensure!(size.is_some() || is_chunked, "response has no Content-Length");
+    ensure!(
+        size.is_none_or(|size| size <= RESPONSE_SIZE_MAX),
+        "response too large: {size:?} bytes"
+    );
+    Ok(Some((status.context("no HTTP status")?, index + 4, size)))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn parses_response_head() {
+        assert_eq!(parse_head(b"HTTP/1.1 200 OK\r\nContent-Le").unwrap(), None);
+        let whole = b"HTTP/1.1 200 OK\r\nx: y\r\ncontent-length: 2\r\n\r\n{}";
+        assert_eq!(parse_head(whole).unwrap(), Some((200, 46 - 2, Some(2))));
+        assert!(parse_head(b"HTTP/1.1 200 OK\r\n\r\n").is_err());
+        let chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n";
+        assert_eq!(parse_head(chunked).unwrap(), Some((200, 47, None)));
+        let large = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n";
+        assert!(parse_head(large).is_err());
+    }
+
+    #[test]
+    fn payload_has_requested_size() {
+        assert_eq!(payload(0), "eHh4");
+        assert_eq!(payload(128).len(), 43 * 4);
+    }
+}

@@ -1,0 +1,281 @@
+//! Setup before the first connection: CPU affinity, file limit, users, keys and payloads.
+
+use std::net::ToSocketAddrs;
+
+use anyhow::Context;
+use jindou_core::protocol::crypto::ClientKey;
+use nix::{
+    sched::{CpuSet, sched_setaffinity},
+    sys::resource::{Resource, getrlimit, setrlimit},
+    unistd::Pid,
+};
+use rand_chacha::ChaCha8Rng;
+use rand_core::{RngCore, SeedableRng};
+use serde_json::{Value, json};
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+
+use crate::{
+    args::{CommonArgs, Load, Sizes},
+    client::{Profile, any::ServerKind},
+    engine::socket::{Endpoint, tls, trust_roots},
+    http::Api,
+};
+
+/// Key pairs per run.
+const KEYS: usize = 16;
+/// Uids per request when creating a group.
+const MEMBER_BATCH_SIZE: usize = 5_000;
+
+/// Pins the process, raises its file limit, waits for the server.
+pub(crate) fn prepare(common: &CommonArgs) -> anyhow::Result<()> {
+    if let Some(cpus) = &common.pin {
+        let mut set = CpuSet::new();
+        for cpu in &cpus.0 {
+            set.set(*cpu).with_context(|| format!("CPU {cpu}"))?;
+        }
+        sched_setaffinity(Pid::from_raw(0), &set).context("--pin")?;
+    }
+    let (_, limit) = getrlimit(Resource::RLIMIT_NOFILE).context("file limit")?;
+    setrlimit(Resource::RLIMIT_NOFILE, limit, limit).context("file limit")?;
+    if let Some(wait) = common.wait {
+        api(common).wait(wait)?;
+    }
+    Ok(())
+}
+
+/// The HTTP API of the server.
+pub(crate) fn api(common: &CommonArgs) -> Api {
+    let token = common.manager_token.as_deref();
+    if common.ca.is_none() {
+        return Api::new(common.http(), token);
+    }
+    let roots = trust_roots(common.ca.as_ref());
+    let all: Vec<_> = roots.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
+    let tls = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&all)).build();
+    Api::with_tls(tls, common.http(), token)
+}
+
+/// Creates a group channel with these members.
+pub(crate) fn create_group(api: &Api, channel: &str, uids: &[String]) -> anyhow::Result<()> {
+    create_channel(api, channel, 2, uids)
+}
+
+/// Creates a channel of that type with these members.
+pub(crate) fn create_channel(
+    api: &Api,
+    channel: &str,
+    kind: u8,
+    uids: &[String],
+) -> anyhow::Result<()> {
+    for (index, part) in uids.chunks(MEMBER_BATCH_SIZE).enumerate() {
+        let path = if index == 0 { "/channel" } else { "/channel/subscriber_add" };
+        let body = json!({ "channel_id": channel, "channel_type": kind, "subscribers": part });
+        api.post(path, &body).context("create the group")?;
+    }
+    Ok(())
+}
+
+/// Registers the token for every user if `--register` is set.
+pub(crate) fn register<'a>(
+    common: &CommonArgs,
+    uids: impl Iterator<Item = &'a String>,
+) -> anyhow::Result<()> {
+    if !common.register {
+        return Ok(());
+    }
+    let api = api(common);
+    for uid in uids {
+        let body = json!({
+            "uid": uid, "token": common.token, "device_flag": 0, "device_level": 0,
+        });
+        api.post("/user/token", &body).context("--register")?;
+    }
+    Ok(())
+}
+
+/// Builds the shared client configuration. Clients that send or verify messages need a cipher.
+pub(crate) fn profile(
+    common: &CommonArgs,
+    sizes: &Sizes,
+    needs_cipher: bool,
+) -> anyhow::Result<Profile> {
+    let mut rng = ChaCha8Rng::seed_from_u64(common.seed);
+    let mut keys = Vec::with_capacity(KEYS);
+    for _ in 0..KEYS {
+        let mut seed = [0; 32];
+        rng.fill_bytes(&mut seed);
+        keys.push(ClientKey::from_seed(seed));
+    }
+    Ok(Profile {
+        server_kind: common.target.server_kind,
+        channel: String::new(),
+        ws: common.target.ws,
+        rpc: common.rpc,
+        protocol: common.protocol,
+        host: common.target.authorities.first().cloned().unwrap_or_default(),
+        path: common.target.path.clone(),
+        token: common.token.clone(),
+        keys,
+        payloads: sizes.all().map(|size| payload(size, &mut rng)).collect(),
+        tls: common.target.tls.then(|| tls(common.ca.as_ref())).transpose()?,
+        verify: common.verify,
+        needs_cipher,
+        sync_once: false,
+        no_ack_count: 0,
+        identifies_by_payload: false,
+    })
+}
+
+/// An SDK-style text message of `size` bytes, or random letters if its JSON envelope does not fit.
+fn payload(size: usize, rng: &mut ChaCha8Rng) -> Vec<u8> {
+    const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz      ";
+    const FRONT: &[u8] = b"{\"type\":1,\"content\":\"";
+    const BACK: &[u8] = b"\"}";
+    let framed = size >= FRONT.len() + BACK.len();
+    let letters = if framed { size - FRONT.len() - BACK.len() } else { size };
+    let mut payload = if framed { FRONT.to_vec() } else { Vec::new() };
+    for _ in 0..letters {
+        let index = usize::try_from(rng.next_u32() % 32).unwrap_or(0);
+        payload.push(LETTERS.get(index).copied().unwrap_or(b' '));
+    }
+    if framed {
+        payload.extend_from_slice(BACK);
+    }
+    payload
+}
+
+/// Resolves one address per node.
+pub(crate) fn resolve(common: &CommonArgs) -> anyhow::Result<Vec<Endpoint>> {
+    let one = |authority: &String| -> anyhow::Result<Endpoint> {
+        let list = authority.to_socket_addrs().with_context(|| format!("resolve {authority}"));
+        let address = list?.next().with_context(|| format!("{authority} has no address"))?;
+        let host = authority.rsplit_once(':').map_or(authority.as_str(), |(host, _)| host);
+        Ok(Endpoint { address, host: host.trim_matches(['[', ']']).to_owned() })
+    };
+    common.target.authorities.iter().map(one).collect()
+}
+
+/// A unique run ID, so that the server does not deduplicate messages against an earlier run.
+pub(crate) fn new_run_id(seed: u64) -> u64 {
+    let clock = u64::try_from(crate::unix_ms()).unwrap_or(0);
+    let process = u64::from(std::process::id());
+    ChaCha8Rng::seed_from_u64(seed ^ (clock << 20) ^ process).next_u64()
+}
+
+/// An even division of connections among threads, in multiples of `unit`.
+pub(crate) struct Shares(Vec<(usize, usize)>);
+
+impl Shares {
+    pub(crate) fn new(connections: usize, unit: usize, threads: usize) -> anyhow::Result<Shares> {
+        let units = connections / unit;
+        anyhow::ensure!(units >= threads, "fewer connections than --threads");
+        let mut first = 0;
+        let parts = (0..threads).map(|i| {
+            let count = (units / threads + usize::from(i < units % threads)) * unit;
+            let part = (first, count);
+            first += count;
+            part
+        });
+        Ok(Shares(parts.collect()))
+    }
+
+    /// First connection and number of connections of each thread.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = (usize, usize)> + '_ {
+        self.0.iter().copied()
+    }
+}
+
+/// Runs `work` on one thread per item. A single item runs on the calling thread.
+pub(crate) fn run_parallel<T: Sync, R: Send>(
+    items: &[T],
+    work: impl Fn(usize, &T) -> anyhow::Result<R> + Sync,
+) -> anyhow::Result<Vec<R>> {
+    if let [item] = items {
+        return Ok(vec![work(0, item)?]);
+    }
+    std::thread::scope(|scope| {
+        let work = &work;
+        let threads: Vec<_> = items
+            .iter()
+            .enumerate()
+            .map(|(index, item)| scope.spawn(move || work(index, item)))
+            .collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().map_err(|_| anyhow::anyhow!("a thread panicked"))?)
+            .collect()
+    })
+}
+
+pub(crate) fn describe_target(common: &CommonArgs) -> String {
+    if common.target.server_kind != ServerKind::Im {
+        return common.target.to_string();
+    }
+    let wire =
+        if common.rpc { "JSON-RPC".to_owned() } else { format!("protocol {}", common.protocol) };
+    format!("{wire} on {}", common.target)
+}
+
+pub(crate) fn describe_pace(load: &Load, in_flight: usize, whose: &str) -> String {
+    match load.rate {
+        None => format!("{in_flight} in flight {whose}"),
+        Some(rate) => format!("{rate}/s (open loop)"),
+    }
+}
+
+/// The settings of a run, for the JSON report.
+pub(crate) fn settings(common: &CommonArgs, load: &Load, own: Value) -> Value {
+    let mut all = json!({
+        "target": common.target.to_string(),
+        "rpc": common.rpc,
+        "protocol": common.protocol,
+        "size": load.size.json(),
+        "rate": load.rate,
+        "messages": load.messages,
+        "warmup_s": load.warmup.as_secs_f64(),
+        "duration_s": load.duration.as_secs_f64(),
+        "threads": common.threads,
+        "seed": common.seed,
+    });
+    if let (Some(all), Value::Object(own)) = (all.as_object_mut(), own) {
+        all.extend(own);
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn shares_keep_pairs_together() {
+        let parts = |n, unit, threads| -> Vec<(usize, usize)> {
+            Shares::new(n, unit, threads).unwrap().parts().collect()
+        };
+        assert_eq!(parts(10, 2, 3), [(0, 4), (4, 4), (8, 2)]);
+        assert_eq!(parts(1, 1, 1), [(0, 1)]);
+        assert!(Shares::new(2, 2, 2).is_err());
+    }
+
+    #[test]
+    fn payloads_have_their_size() {
+        for size in [0, 5, 22, 23, 128, 5000] {
+            assert_eq!(payload(size, &mut ChaCha8Rng::seed_from_u64(1)).len(), size);
+        }
+        let text = payload(128, &mut ChaCha8Rng::seed_from_u64(1));
+        assert!(serde_json::from_slice::<Value>(&text).is_ok());
+    }
+
+    #[test]
+    fn parallel_work_returns_results_and_errors() {
+        let double = |_: usize, n: &u32| Ok(n * 2);
+        assert_eq!(run_parallel(&[1, 2, 3], double).unwrap(), [2, 4, 6]);
+        let refuse = |_: usize, n: &u32| -> anyhow::Result<u32> {
+            anyhow::ensure!(*n == 1, "not one");
+            Ok(*n)
+        };
+        assert!(run_parallel(&[1, 2], refuse).is_err());
+    }
+}

@@ -1,0 +1,386 @@
+//! The `streams` workload: writers append deltas to streamed messages on schedule, and one reader
+//! per stream receives the events.
+
+use std::{
+    collections::HashSet,
+    time::{Duration, Instant},
+};
+
+use anyhow::ensure;
+use base64_simd::STANDARD;
+use serde_json::{Value, json};
+
+use crate::{
+    args::{Sizes, StreamsArgs},
+    client::{SendResult, Sink},
+    engine::{
+        connections::Connections as _,
+        http_load::{ApiClient, ApiRequest},
+        nanos,
+        schedule::Window,
+    },
+    report::{
+        self, Report, Timed, Unit, format_number,
+        progress::{Progress, ProgressLine},
+        thousands,
+    },
+    stats::{latency::Latency, process::Usage},
+    workload::{
+        messages::dial,
+        setup::{api, describe_target, new_run_id, prepare, profile, register, run_parallel},
+    },
+};
+
+/// The results of one writer.
+struct WriterStats {
+    /// From an event's scheduled time to its HTTP response.
+    latency: Latency,
+    /// Acknowledged events, all of which the reader must receive.
+    events: u64,
+    failed: u64,
+    first_error: Option<String>,
+    /// Index of the last finished stream.
+    last: Option<u64>,
+}
+
+/// Tracks received events. An event's ID encodes its stream and its position in that stream.
+struct Readers<'a> {
+    args: &'a StreamsArgs,
+    window: Window,
+    now: u64,
+    latency: Latency,
+    seen: u64,
+    /// The last event of each reader.
+    last: Vec<u64>,
+    /// Events that a later one has overtaken, by reader.
+    overtaken: HashSet<(usize, u64)>,
+    out_of_order: u64,
+    duplicates: u64,
+}
+
+/// Runs the workload.
+pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
+    let StreamsArgs { common, authors, deltas, every, duration, drain, .. } = args;
+    ensure!(common.threads == 1, "streams runs on one thread");
+    ensure!(common.protocol == 5 || common.rpc, "streams require protocol 5 or --rpc");
+    ensure!(*every >= Duration::from_millis(1), "--every must be at least 1ms");
+    prepare(common)?;
+    let run = new_run_id(common.seed);
+    let uids: Vec<String> = (0..*authors).map(|i| reader(args, run, i)).collect();
+    register(common, uids.iter())?;
+    let profile = profile(common, &Sizes::one(0), true)?;
+    let clock = Instant::now();
+    let live = ProgressLine::if_terminal(1, *authors, "events");
+    let progress = live.as_ref().map(|live| (live, 0));
+    let (mut engine, dialled) = dial(common, &profile, clock, &uids, progress)?;
+    let window = Window::new(engine.now() + nanos(*every), Duration::ZERO, *duration);
+    if let Some(live) = &live {
+        live.begin(window);
+    }
+    let mut readers = Readers {
+        args,
+        window,
+        now: 0,
+        latency: Latency::new()?,
+        seen: 0,
+        last: vec![0; *authors],
+        overtaken: HashSet::new(),
+        out_of_order: 0,
+        duplicates: 0,
+    };
+    let before = Usage::read(common);
+    let indexes: Vec<usize> = (0..*authors).collect();
+    let (written, elapsed, after) = std::thread::scope(|scope| {
+        let authors =
+            scope.spawn(|| run_parallel(&indexes, |_, i| write(args, run, *i, clock, window)));
+        let mut until = None;
+        let mut ended = None;
+        let mut expected = u64::MAX;
+        let mut written = None;
+        let mut authors = Some(authors);
+        loop {
+            let now = engine.now();
+            if let Some((live, _)) = progress {
+                live.update(0, now, || Progress {
+                    done: readers.seen,
+                    errors: 0,
+                    p99: readers.latency.summary().p99 / 1000,
+                });
+            }
+            if let Some(done) = authors.take_if(|authors| authors.is_finished()) {
+                let all = done.join().map_err(|_| anyhow::anyhow!("a thread panicked"))??;
+                expected = all.iter().map(|written| written.events).sum();
+                written = Some(all);
+                ended = Some((Duration::from_nanos(now - window.begin), Usage::read(common)));
+                until = Some(now + nanos(*drain));
+            }
+            if readers.seen >= expected || until.is_some_and(|until| now >= until) {
+                break;
+            }
+            engine.turn(Duration::from_millis(10), &mut readers)?;
+            engine.flush();
+            let gone = engine.take_closed();
+            ensure!(
+                gone.is_empty(),
+                "a reader disconnected: {}",
+                gone.first().map_or(String::new(), |(_, reason)| reason.to_string())
+            );
+        }
+        let (elapsed, after) = ended.unwrap_or_default();
+        Ok::<_, anyhow::Error>((written.unwrap_or_default(), elapsed, after))
+    })?;
+    drop(live);
+    let mut latency = Latency::new()?;
+    let (mut events, mut failed, mut reason, mut checked, mut wrong) = (0, 0, None, 0, 0);
+    for (index, own) in written.iter().enumerate() {
+        latency.merge(&own.latency)?;
+        events += own.events;
+        failed += own.failed;
+        reason = reason.or(own.first_error.as_ref());
+        if let Some(last) = own.last {
+            checked += 1;
+            wrong += u64::from(!is_stored(args, run, index, last)?);
+        }
+    }
+    let missing = events.saturating_sub(readers.seen);
+    let rate = events as f64 / elapsed.as_secs_f64().max(1e-9);
+    let failures = [
+        (
+            failed,
+            format!("event requests failed; first error: {}", reason.map_or("?", String::as_str)),
+        ),
+        (missing, "events were acknowledged and never delivered".to_owned()),
+        (readers.out_of_order, "events were out of order".to_owned()),
+        (readers.duplicates, "events were duplicated".to_owned()),
+        (wrong, "streams are missing or altered in the history".to_owned()),
+        (u64::from(events == 0), "run without any event".to_owned()),
+    ];
+    let failures = failures.into_iter().filter(|(n, _)| *n > 0);
+    let failures =
+        failures.map(|(n, description)| format!("{} {description}", thousands(n))).collect();
+    let lines = vec![
+        format!(
+            "streams    {authors} concurrent streams, {deltas} deltas each, one every {} ms, {}",
+            every.as_millis(),
+            describe_target(common)
+        ),
+        format!("connected  {} readers", dialled.latency.summary().count),
+        format!("events     {} = {}/s", thousands(events), format_number(rate)),
+        format!(
+            "check      {missing} missing, {} out of order, {} duplicates; {checked} streams checked, {wrong} missing or altered",
+            readers.out_of_order, readers.duplicates
+        ),
+    ];
+    let json = json!({
+        "settings": {
+            "workload": "streams",
+            "target": common.target.to_string(),
+            "authors": authors,
+            "deltas": deltas,
+            "every_s": every.as_secs_f64(),
+            "size": args.size,
+            "duration_s": duration.as_secs_f64(),
+        },
+        "events": events,
+        "events_per_s": rate,
+        "check": {
+            "failed": failed,
+            "missing": missing,
+            "out_of_order": readers.out_of_order,
+            "again": readers.duplicates,
+            "looked_up": checked,
+            "wrong": wrong,
+        },
+    });
+    let latencies = vec![("HTTP", latency.summary()), ("EVENT", readers.latency.summary())];
+    let unit = Unit { name: "event", count: events };
+    Ok(report::timed(
+        common,
+        Timed { lines, latencies, unit, elapsed, before, after, json, failures },
+    ))
+}
+
+fn reader(args: &StreamsArgs, run: u64, index: usize) -> String {
+    format!("{}-t{run:x}-{index}", args.common.prefix)
+}
+
+/// The text of a delta. Consecutive deltas differ.
+fn delta_text(args: &StreamsArgs, number: u64) -> String {
+    let letters = "abcdefghijklmnopqrstuvwxy".chars().cycle();
+    letters.skip(usize::try_from(number % 25).unwrap_or(0)).take(args.size).collect()
+}
+
+/// Writes consecutive streams, each consisting of the message, its deltas, `stream.close` and
+/// `stream.finish`.
+fn write(
+    args: &StreamsArgs,
+    run: u64,
+    index: usize,
+    clock: Instant,
+    window: Window,
+) -> anyhow::Result<WriterStats> {
+    let mut caller = ApiClient::new(&args.common)?;
+    let mut written = WriterStats {
+        latency: Latency::new()?,
+        events: 0,
+        failed: 0,
+        first_error: None,
+        last: None,
+    };
+    let reader = reader(args, run, index);
+    let steps = args.steps();
+    for number in 0.. {
+        let (stream, step) = (number / steps, number % steps);
+        let due = due_time(args, window, index, number);
+        // Do not start a stream that cannot finish within the window.
+        if step == 0 && due + nanos(args.every) * steps > window.end {
+            break;
+        }
+        std::thread::sleep(Duration::from_nanos(due.saturating_sub(nanos(clock.elapsed()))));
+        let mut body = json!({
+            "channel_id": reader,
+            "channel_type": 1,
+            "from_uid": format!("{reader}-author"),
+            "client_msg_no": message_no(run, index, stream),
+        });
+        let mut add = |name: &str, value: Value| {
+            if let Some(members) = body.as_object_mut() {
+                members.insert(name.to_owned(), value);
+            }
+        };
+        let path = if step == 0 {
+            add("header", json!({ "red_dot": 1 }));
+            add("is_stream", 1.into());
+            add("payload", "e30=".into());
+            "/message/send"
+        } else {
+            let (kind, payload) = match steps - step {
+                1 => ("stream.finish", json!({})),
+                2 => ("stream.close", json!({ "end_reason": 0 })),
+                _ => ("stream.delta", json!({ "kind": "text", "delta": delta_text(args, step) })),
+            };
+            add("event_id", number.to_string().into());
+            add("event_type", kind.into());
+            add("payload", payload);
+            "/message/event"
+        };
+        match caller.request(&ApiRequest { path, body: body.to_string().into() }, "") {
+            Ok(_) if step == 0 => {}
+            Ok(response) => {
+                written.events += 1;
+                written.latency.record(
+                    nanos(response.received_at.saturating_duration_since(clock))
+                        .saturating_sub(due),
+                );
+                if step + 1 == steps {
+                    written.last = Some(stream);
+                }
+            }
+            Err(error) => {
+                written.failed += 1;
+                written.first_error.get_or_insert_with(|| format!("{error:#}"));
+            }
+        }
+    }
+    Ok(written)
+}
+
+fn message_no(run: u64, index: usize, stream: u64) -> String {
+    format!("{run:016x}-{index}-{stream}")
+}
+
+/// The scheduled time of a writer's event, in ns. Writers are staggered.
+fn due_time(args: &StreamsArgs, window: Window, index: usize, number: u64) -> u64 {
+    let every = nanos(args.every);
+    let offset =
+        every * u64::try_from(index).unwrap_or(0) / u64::try_from(args.authors).unwrap_or(1).max(1);
+    window.begin + offset + number * every
+}
+
+/// Whether the history contains the stream's complete text.
+fn is_stored(args: &StreamsArgs, run: u64, index: usize, stream: u64) -> anyhow::Result<bool> {
+    let reader = reader(args, run, index);
+    let request = json!({
+        "login_uid": reader,
+        "channel_id": format!("{reader}-author"),
+        "channel_type": 1,
+        "limit": 1,
+        "start_message_seq": stream + 1,
+        "pull_mode": 1,
+    });
+    let (_, text) =
+        api(&args.common).request("POST", "/channel/messagesync", &request.to_string())?;
+    let history: Value = serde_json::from_str(&text).unwrap_or_default();
+    let expected: String = (1..=args.deltas).map(|step| delta_text(args, step)).collect();
+    let is = |name: &str, expected: &str| {
+        history.pointer(&format!("/messages/0/{name}")).and_then(Value::as_str) == Some(expected)
+    };
+    Ok(is("client_msg_no", &message_no(run, index, stream))
+        && is("stream_data", &STANDARD.encode_to_string(expected)))
+}
+
+impl Sink for Readers<'_> {
+    fn set_now(&mut self, now: u64) {
+        self.now = now;
+    }
+
+    fn on_connected(&mut self, _: usize) {}
+
+    fn on_sendack(&mut self, _: usize, _: SendResult) {}
+
+    fn on_recv(&mut self, _: usize, _: &str, _: Option<u32>) {}
+
+    fn on_event(&mut self, at: usize, id: &str) {
+        let (Ok(number), Some(last)) = (id.parse::<u64>(), self.last.get_mut(at)) else {
+            return;
+        };
+        if number > *last {
+            self.overtaken.extend((*last + 1..number).map(|number| (at, number)));
+            *last = number;
+        } else if self.overtaken.remove(&(at, number)) {
+            self.out_of_order += 1;
+        } else {
+            self.duplicates += 1;
+            return;
+        }
+        self.seen += 1;
+        self.latency.record(self.now.saturating_sub(due_time(self.args, self.window, at, number)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::panic, clippy::unwrap_used, reason = "tests")]
+
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::args::{Bench, Command, Workload};
+
+    #[test]
+    fn distinguishes_late_and_duplicate_events() {
+        let description = ["bench", "streams", "-n", "2", "--every", "10ms"];
+        let Command::Run(Workload::Streams(args)) = Bench::parse_from(description).command else {
+            panic!()
+        };
+        let window = Window::new(1_000, Duration::ZERO, Duration::from_secs(1));
+        let mut readers = Readers {
+            args: &args,
+            window,
+            now: 0,
+            latency: Latency::new().unwrap(),
+            seen: 0,
+            last: vec![0; 2],
+            overtaken: HashSet::new(),
+            out_of_order: 0,
+            duplicates: 0,
+        };
+        // The second writer's first event is due after 10 ms plus its 5 ms offset.
+        Sink::set_now(&mut readers, 1_000 + 18_000_000);
+        for id in ["1", "3", "2", "2", "x"] {
+            readers.on_event(1, id);
+        }
+        assert_eq!((readers.seen, readers.out_of_order, readers.duplicates), (3, 1, 1));
+        assert!(readers.latency.summary().max.abs_diff(3_000_000) <= 3_000);
+    }
+}

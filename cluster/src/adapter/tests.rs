@@ -1,0 +1,170 @@
+//! Runs openraft's storage test suite against our log store and state machine.
+
+#![expect(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
+
+use std::{
+    cell::RefCell,
+    fs::File,
+    path::Path,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicU16, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use jindou_core::{
+    effect::{Committed, Event},
+    model::{
+        id::{NodeId, RaftGroupId, ShardId, SlotLayout},
+        row::{Persist, Row},
+    },
+};
+use jindou_storage::{
+    Completion, CompletionSender, LogStorage, MemoryLog, MemoryState, Outcome, StateStorage,
+    Storage, StorageOptions, Wal, completions,
+};
+use openraft::{
+    AsyncRuntime, StorageError,
+    testing::log::{StoreBuilder, Suite},
+};
+
+use crate::{
+    Runtime,
+    adapter::{
+        log_store::{LogCore, LogLimits, LogStore},
+        runtime::spawn,
+        state_machine::{StateMachine, membership_of},
+        storage_client::StorageClient,
+        wal::WalWriter,
+    },
+    group::shared::GroupShared,
+    types::{GroupId, TypeConfig},
+};
+
+/// Alternates between two nodes, with fresh groups for each test. The snapshot transfer test builds
+/// two stores in a row, which must belong to the same group.
+struct Builder {
+    nodes: [NodeStorage; 2],
+    built: AtomicU16,
+    /// With a limit of 0, every read goes to storage.
+    tail_size_max: usize,
+}
+
+type NodeStorage = (Arc<dyn LogStorage>, Arc<dyn StateStorage>);
+
+thread_local! {
+    /// The write-ahead log of each node, if it has one.
+    static WALS: RefCell<[Option<Rc<WalWriter>>; 2]> = RefCell::default();
+}
+
+fn memory() -> NodeStorage {
+    (Arc::new(MemoryLog::new()), Arc::new(MemoryState::new()))
+}
+
+fn disk(path: &Path) -> Storage {
+    Storage::open(&StorageOptions {
+        path: path.to_owned(),
+        node: NodeId(1),
+        layout: SlotLayout::one_to_one(64),
+        state_cache_size: 32 << 20,
+        open_count_max: jindou_storage::OPEN_COUNT_MAX,
+        wal_count: 1,
+        state_sync_interval: Duration::from_secs(5),
+        on_fatal: Arc::new(|error| panic!("{error}")),
+        on_idle: jindou_storage::OnIdle::default(),
+        on_synced: Arc::new(|_| {}),
+    })
+    .unwrap()
+}
+
+/// A mock shard that stores each applied entry as a row.
+fn apply(state: &dyn StateStorage, from: &CompletionSender, shared: &GroupShared, event: Event) {
+    let Event::Committed { raft_group, log_id, body } = event else {
+        return;
+    };
+    let row = |value: Bytes| Row::ClusterKey { key: format!("entry {}", log_id.index), value };
+    let rows = match body {
+        Committed::Blank => vec![row(Bytes::from_static(b"blank"))],
+        Committed::Entry(bytes) => vec![row(bytes)],
+        Committed::Membership(bytes) => vec![Row::Membership(bytes)],
+    };
+    state.persist(Persist { raft_group, applied: log_id, rows }, from);
+    shared.set_applied(log_id);
+}
+
+type Built = ((), LogStore, StateMachine);
+
+impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
+    async fn build(&self) -> Result<Built, StorageError<TypeConfig>> {
+        let built = self.built.fetch_add(1, Ordering::Relaxed);
+        let group = GroupId::of(RaftGroupId(built / 2));
+        let (log, state) = self.nodes[usize::from(built % 2)].clone();
+        let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
+        let wal = WALS.with_borrow(|wals| wals[usize::from(built % 2)].clone());
+        let storage_client = StorageClient::new(0, log, state.clone(), sender.clone(), wal);
+        let pumped = storage_client.clone();
+        spawn(async move {
+            while let Ok(completion) = receiver.recv_async().await {
+                if let Completion::Response { token, result } = completion {
+                    pumped.on_completion(token, result);
+                }
+            }
+        });
+        let log = storage_client
+            .request(|storage_client, done| storage_client.log.load(group.0, 0, done));
+        let Ok(Outcome::Log(stored)) = log.await else {
+            panic!("the log could not be loaded");
+        };
+        let raft_group = storage_client.request(|storage_client, done| {
+            storage_client.state.open_raft_group(group.raft_group(), done)
+        });
+        let Ok(Outcome::RaftGroup(opened)) = raft_group.await else {
+            panic!("the group could not be opened");
+        };
+        let core = Rc::new(RefCell::new(LogCore::restore(&stored).unwrap()));
+        let membership = membership_of(opened.membership.as_deref()).unwrap();
+        let shared = Rc::new_cyclic(|weak: &std::rc::Weak<GroupShared>| {
+            let weak = weak.clone();
+            let sink = Rc::new(move |event| {
+                apply(&*state, &sender, &weak.upgrade().unwrap(), event);
+            });
+            GroupShared::new(group, 0, sink, opened.rows.applied)
+        });
+        let limits = LogLimits { tail_size_max: self.tail_size_max, read_size_max: 400 };
+        let store = LogStore::new(group, storage_client.clone(), core, limits);
+        Ok(((), store, StateMachine::new(shared, storage_client, membership)))
+    }
+}
+
+fn check(nodes: [NodeStorage; 2], wals: [Option<(Wal, File)>; 2], tail_size_max: usize) {
+    let builder = Builder { nodes, built: AtomicU16::new(0), tail_size_max };
+    Runtime::new(1).block_on(async move {
+        WALS.set(wals.map(|wal| wal.map(|wal| WalWriter::new(wal).unwrap())));
+        Suite::test_all(builder).await.expect("the suite passes");
+    });
+}
+
+#[test]
+fn suite_passes_in_memory() {
+    check([memory(), memory()], [None, None], 1 << 20);
+}
+
+#[test]
+fn suite_passes_without_tail_cache() {
+    check([memory(), memory()], [None, None], 0);
+}
+
+#[test]
+fn suite_passes_on_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = ["one", "two"].map(|name| disk(&dir.path().join(name)));
+    let wals = nodes.each_ref().map(Storage::take_wal);
+    assert!(wals.iter().all(Option::is_some));
+    check(nodes.each_ref().map(|node| (node.log(), node.state())), wals, 1_000);
+    for node in nodes {
+        node.close();
+    }
+}

@@ -1,0 +1,194 @@
+//! Writes the shard's write-ahead log through its own `io_uring`, one write at a time.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    io, mem,
+    rc::Rc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use jindou_storage::{Outcome, StorageError, Wal, WalWrite, disk::stall::InFlight};
+use monoio::{buf::IoBufMut as _, fs::File};
+use openraft::AsyncRuntime as _;
+
+use crate::{
+    Runtime,
+    adapter::{runtime::spawn, storage_client::Waiter},
+    types::GroupId,
+};
+
+/// Polling interval while the log is full; the log thread does not signal free space.
+const FULL_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The writer of a shard's write-ahead log.
+pub(crate) struct WalWriter {
+    wal: RefCell<Wal>,
+    file: File,
+    /// Waiters by append number.
+    waiting: RefCell<VecDeque<(u64, Waiter)>>,
+    last: Cell<u64>,
+    is_writing: Cell<bool>,
+}
+
+impl WalWriter {
+    /// Must be called on a shard thread that uses `io_uring`.
+    pub(crate) fn new((wal, file): (Wal, std::fs::File)) -> io::Result<Rc<Self>> {
+        Ok(Rc::new(Self {
+            wal: RefCell::new(wal),
+            file: File::from_std(file)?,
+            waiting: RefCell::default(),
+            last: Cell::new(0),
+            is_writing: Cell::new(false),
+        }))
+    }
+
+    /// Appends to a group's log and completes the waiter once durable. Returns immediately unless
+    /// the buffer is full.
+    pub(crate) async fn append(
+        self: &Rc<Self>,
+        group: GroupId,
+        entries: Vec<(u64, Bytes)>,
+        waiter: Waiter,
+    ) {
+        while self.wal.borrow().is_full() {
+            Runtime::sleep(FULL_POLL_INTERVAL).await;
+        }
+        self.last.set(self.wal.borrow_mut().append(group.0, entries));
+        self.waiting.borrow_mut().push_back((self.last.get(), waiter));
+        if !self.is_writing.replace(true) {
+            // Deferred, so that all appends of this turn share one write.
+            spawn(self.clone().write_all());
+        }
+    }
+
+    /// Completes the waiter once all earlier appends are durable.
+    pub(crate) fn on_written(&self, waiter: Waiter) {
+        if self.is_writing.get() {
+            self.waiting.borrow_mut().push_back((self.last.get(), waiter));
+        } else {
+            waiter.complete(Ok(Outcome::Done));
+        }
+    }
+
+    /// Writes until no waiter remains.
+    async fn write_all(self: Rc<Self>) {
+        while !self.waiting.borrow().is_empty() {
+            let next = self.wal.borrow_mut().next_write();
+            match next {
+                Ok(Some(write)) => {
+                    let _in_flight = InFlight::begin();
+                    let written = self.write(write).await;
+                    self.complete_waiters(&written);
+                }
+                Ok(None) => Runtime::sleep(FULL_POLL_INTERVAL).await,
+                Err(failure) => self.complete_waiters(&Err(failure)),
+            }
+        }
+        self.is_writing.set(false);
+    }
+
+    async fn write(&self, mut write: WalWrite) -> Result<u64, StorageError> {
+        loop {
+            let part = mem::take(&mut write.buffer).slice_mut(write.range.clone());
+            let (result, part) = self.file.write_at(part, write.offset).await;
+            write.buffer = part.into_inner();
+            if !write.should_retry(&result) {
+                return self.wal.borrow_mut().complete_write(write, result);
+            }
+        }
+    }
+
+    /// Completes the waiters whose appends are durable, or all of them after a failure.
+    fn complete_waiters(&self, written: &Result<u64, StorageError>) {
+        let durable = written.as_ref().copied().unwrap_or(u64::MAX);
+        let next = || self.waiting.borrow_mut().pop_front_if(|(number, _)| *number <= durable);
+        while let Some((_, waiter)) = next() {
+            waiter.complete(written.clone().map(|_| Outcome::Done));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::{fs::OpenOptions, sync::Arc};
+
+    use futures::{FutureExt as _, channel::oneshot};
+    use jindou_core::model::id::RaftGroupId;
+    use jindou_storage::{DiskLog, LogOptions, LogStorage as _, OnFatal};
+
+    use super::*;
+
+    type PendingAppend = oneshot::Receiver<Result<Outcome, StorageError>>;
+
+    async fn append(writer: &Rc<WalWriter>, index: u64) -> PendingAppend {
+        let (sender, response) = oneshot::channel();
+        let entries = vec![(index, Bytes::from_static(b"entry"))];
+        writer.append(GroupId::of(RaftGroupId(1)), entries, Waiter::Task(sender)).await;
+        response
+    }
+
+    fn open(dir: &tempfile::TempDir, on_fatal: OnFatal) -> DiskLog {
+        let options = LogOptions { wal_count: 1, ..LogOptions::new(dir.path().join("log")) };
+        DiskLog::open(&options, on_fatal).unwrap()
+    }
+
+    #[test]
+    fn flush_completes_after_earlier_appends() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = open(&dir, Arc::new(|error| panic!("{error}")));
+        Runtime::new(1).block_on(async {
+            let writer = WalWriter::new(log.take_wal().unwrap()).unwrap();
+            let mut responses = Vec::new();
+            for index in 1..=20 {
+                responses.push(append(&writer, index).await);
+                let (sender, settled) = oneshot::channel();
+                writer.on_written(Waiter::Task(sender));
+                if index % 3 == 0 {
+                    settled.await.unwrap().unwrap();
+                    for response in responses.drain(..) {
+                        assert!(matches!(response.now_or_never(), Some(Ok(Ok(Outcome::Done)))));
+                    }
+                }
+            }
+        });
+    }
+
+    #[test]
+    fn appends_of_one_turn_share_a_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = open(&dir, Arc::new(|error| panic!("{error}")));
+        Runtime::new(1).block_on(async {
+            let writer = WalWriter::new(log.take_wal().unwrap()).unwrap();
+            let before = log.write_count();
+            let responses =
+                [append(&writer, 1).await, append(&writer, 2).await, append(&writer, 3).await];
+            for response in responses {
+                assert!(matches!(response.await.unwrap(), Ok(Outcome::Done)));
+            }
+            assert_eq!(log.write_count() - before, 1);
+        });
+    }
+
+    #[test]
+    fn failed_write_poisons_the_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let (failure_sender, failures) = std::sync::mpsc::channel();
+        let log =
+            open(&dir, Arc::new(move |error| failure_sender.send(error.to_string()).unwrap()));
+        Runtime::new(1).block_on(async {
+            let (wal, _) = log.take_wal().unwrap();
+            let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
+            let writer = WalWriter::new((wal, full)).unwrap();
+            let responses = [append(&writer, 1).await, append(&writer, 2).await];
+            for response in responses.into_iter().chain([append(&writer, 3).await]) {
+                assert!(matches!(response.await.unwrap(), Err(StorageError::Poisoned { .. })));
+            }
+        });
+        let failures: Vec<_> = failures.try_iter().collect();
+        assert!(matches!(&*failures, [failure] if failure.contains("No space left")));
+    }
+}

@@ -1,0 +1,510 @@
+//! Node startup, from process start until the node belongs to a cluster. The first shard decides
+//! whether to resume, join or bootstrap, and all shards act on that decision.
+
+pub(crate) mod negotiation;
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicU16, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::future::{LocalBoxFuture, join_all};
+use jindou_core::{
+    model::id::{NodeId, RaftGroupId},
+    shard::METADATA_GROUP,
+};
+
+use super::{
+    Control,
+    bootstrap::negotiation::{
+        ClusterIdentity, Decision, Introduction, PeerGroupCount, ProbeResult, decide,
+        group_count_to_adopt,
+    },
+    message::{ControlRequest, ControlResponse},
+    metadata::{Member, MemberStatus, Metadata},
+    node_record::{BootstrapPlan, NodeRecord},
+};
+use crate::Node;
+
+/// Polling interval while waiting, and the interval between join attempts.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which members redial each other, plus time to connect.
+const DIAL_MS: u64 = 1_200;
+/// Timeout for an introduction request.
+const INTRODUCE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Shown by a node that stopped just after joining, if its initial node list names no member of
+/// that cluster.
+const FOREIGN_LIST: &str = "this node joined a cluster before it stopped, but no node in cluster.initNodes belongs to one: set cluster.seed (WK_CLUSTER_SEED) to a member, or start on an empty directory to bootstrap a new cluster";
+
+/// The first shard's decision, which all shards act on.
+#[derive(Clone, Debug)]
+enum StartMode {
+    /// The groups are on disk, or their leaders will replicate them.
+    Follow,
+    /// Create any missing groups of a new cluster.
+    Bootstrap(BootstrapPlan),
+}
+
+/// Startup state that the first shard publishes to the others.
+#[derive(Debug, Default)]
+pub(super) struct BootstrapState {
+    /// Set once the disk has passed the checks for an outdated copy that are possible before
+    /// opening it.
+    may_open: OnceLock<OpenParams>,
+    /// Shards that have opened their groups.
+    opened: AtomicU16,
+    /// Set once stored state is loaded, so that handshakes carry the cluster ID. Until then the
+    /// node would look empty, and others might bootstrap a cluster with it.
+    loaded: OnceLock<()>,
+    start: OnceLock<StartMode>,
+    /// The node that dialled this empty node as a member since the last poll, and its cluster ID.
+    claimed_by: Mutex<Option<(NodeId, u64)>>,
+    /// Differing Raft group counts seen since the last poll.
+    peer_group_counts: Mutex<BTreeSet<PeerGroupCount>>,
+}
+
+/// Parameters that every shard needs before opening its groups.
+#[derive(Clone, Copy, Debug)]
+struct OpenParams {
+    /// The timestamp range available for message IDs, in Unix ms.
+    id_times: (i64, i64),
+    /// The entry format that may be written.
+    format: u8,
+}
+
+impl BootstrapState {
+    pub(super) fn is_loaded(&self) -> bool {
+        self.loaded.get().is_some()
+    }
+
+    pub(super) fn claimed_by(&self) -> MutexGuard<'_, Option<(NodeId, u64)>> {
+        self.claimed_by.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn peer_group_counts(&self) -> MutexGuard<'_, BTreeSet<PeerGroupCount>> {
+        self.peer_group_counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Control {
+    /// Waits until the first shard has published the value.
+    async fn wait_for<'a, T>(&self, cell: &'a OnceLock<T>) -> &'a T {
+        loop {
+            match cell.get() {
+                Some(value) => return value,
+                None => self.sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Opens the given groups from disk, or joins or bootstraps a cluster. Returns once the node
+    /// belongs to a cluster, which may take indefinitely.
+    ///
+    /// # Errors
+    /// The disk cannot be read or written.
+    pub fn bootstrap<'a>(
+        &'a self,
+        raft_groups: &'a [RaftGroupId],
+    ) -> LocalBoxFuture<'a, Result<(), String>> {
+        Box::pin(self.run_bootstrap(raft_groups))
+    }
+
+    async fn run_bootstrap(&self, raft_groups: &[RaftGroupId]) -> Result<(), String> {
+        let is_first = raft_groups.contains(&METADATA_GROUP);
+        if is_first {
+            self.load_record().await?;
+        }
+        let bootstrap = &self.shared().bootstrap;
+        let OpenParams { id_times, format } = *self.wait_for(&bootstrap.may_open).await;
+        self.host().set_id_times(id_times.0, id_times.1);
+        // A group may write as soon as it opens.
+        self.host().set_format(format.max(1));
+        let stored =
+            self.groups().open_stored(raft_groups).await.map_err(|error| error.to_string())?;
+        bootstrap.opened.fetch_add(1, Ordering::AcqRel);
+        if is_first {
+            self.resume_from_record(!stored.is_empty()).await?;
+        }
+        self.wait_for(&bootstrap.loaded).await;
+        self.host().listen()?;
+        self.on_metadata_changed();
+        if is_first {
+            let plan = self.record(|record| record.founding.clone());
+            let start = match plan {
+                Some(plan) => StartMode::Bootstrap(plan),
+                None if stored.contains(&METADATA_GROUP) => StartMode::Follow,
+                None => self.join_or_bootstrap().await?,
+            };
+            // Set once per process.
+            let _ = bootstrap.start.set(start);
+        }
+        if let StartMode::Bootstrap(plan) = self.wait_for(&bootstrap.start).await {
+            let nodes = nodes_of(plan, self.settings().node, &self.settings().api_url);
+            let created =
+                self.groups().bootstrap_placed(raft_groups, &nodes, plan.replica_count).await;
+            created.map_err(|error| error.to_string())?;
+        }
+        if is_first {
+            self.host().set_waiting(None);
+        }
+        Ok(())
+    }
+
+    /// Loads the node record and checks that the groups may be opened. Runs on the first shard.
+    async fn load_record(&self) -> Result<(), String> {
+        let id_times = match self.groups().read_node_record().await? {
+            Some(record) => {
+                // Must precede the first handshake, whose disk position peers remember.
+                self.restore_record(record.clone());
+                self.reject_outdated_copy(&record).await?;
+                self.skip_used_id_times().await?
+            }
+            None => {
+                let after_ms = self.legacy_id_time_limit();
+                self.change_record(|record| record.ids_until_ms = after_ms);
+                (after_ms, i64::MAX)
+            }
+        };
+        let format = self.record(|record| record.format);
+        let _ = self.shared().bootstrap.may_open.set(OpenParams { id_times, format });
+        Ok(())
+    }
+
+    /// Resumes any operation that the last shutdown interrupted. Runs on the first shard once its
+    /// groups are open.
+    async fn resume_from_record(&self, has_groups: bool) -> Result<(), String> {
+        let bootstrap = &self.shared().bootstrap;
+        if self.record(|record| record.notes == 0) {
+            self.create_record(has_groups).await?;
+        }
+        let record = self.record(Clone::clone);
+        record.founding.iter().for_each(|plan| self.seed_metadata(plan));
+        if let Some(recovering) = record.recovering {
+            self.metadata().pin(recovering.cluster_id, self.settings().node);
+        }
+        if let Some(joined) = record.joined {
+            self.metadata().expect_cluster(joined.cluster_id, &joined.secret);
+        }
+        // The following steps affect all groups, so wait for all shards.
+        while bootstrap.opened.load(Ordering::Acquire) < self.settings().shard_count {
+            self.sleep(POLL_INTERVAL).await;
+        }
+        self.isolate_if_copied();
+        self.handle_rollback().await?;
+        self.finish_recovery().await?;
+        self.start_run(self.host().positions().own())?;
+        let _ = bootstrap.loaded.set(());
+        Ok(())
+    }
+
+    /// A node that last ran as a single-node cluster becomes leader immediately. If another listed
+    /// node has the same cluster ID, the cluster has since grown and this disk is an outdated copy.
+    async fn reject_outdated_copy(&self, record: &NodeRecord) -> Result<(), String> {
+        let Some(cluster_id) = record.alone_in else { return Ok(()) };
+        let own = self.settings();
+        let listed: Vec<_> = own.members.iter().chain(&own.seed).cloned().collect();
+        let probed = self.probe_nodes(&listed, &Introduction::default()).await;
+        let is_same = |probed: &ProbeResult| matches!(probed, ProbeResult::Introduced(other) if other.cluster_id == cluster_id);
+        let gone = |node: &NodeId| record.removed.contains(&node.0);
+        match probed.iter().find(|(node, probed)| is_same(probed) && !gone(node)) {
+            Some((node, _)) => Err(outdated_copy_message(*node)),
+            None => Ok(()),
+        }
+    }
+
+    /// Restores in-memory state from the node record.
+    fn restore_record(&self, record: NodeRecord) {
+        let positions = self.host().positions();
+        positions.restore(record.notes, &record.seen);
+        // A single node has no peer to compare with, and repairing its log resets its position.
+        if record.alone_in.is_none() {
+            positions.restore_spans(&record.spans);
+        }
+        positions.set_generation(record.lives);
+        positions.resume_rollback(record.gone_back);
+        self.change_record(|own| *own = record);
+    }
+
+    /// Creates the record of a new node, or of one upgraded from a release without records.
+    async fn create_record(&self, has_groups: bool) -> Result<(), String> {
+        let disk = self.host().random_bytes()?;
+        let plan = if has_groups { self.unfinished_bootstrap(&disk) } else { None };
+        self.persist_record(|record| (record.disk, record.founding) = (disk, plan)).await?;
+        self.renew_id_times().await
+    }
+
+    /// Reconstructs a bootstrap that an earlier release may not have finished. A single node
+    /// creates the missing groups; several nodes continue under a cluster ID that each derives
+    /// independently.
+    fn unfinished_bootstrap(&self, disk: &[u8; 32]) -> Option<BootstrapPlan> {
+        let voters = self.groups().status(METADATA_GROUP)?.voters;
+        let metadata = self.metadata().read(Clone::clone);
+        let is_single_node = voters == [self.settings().node];
+        if !is_single_node && metadata.cluster_id != 0 {
+            return None;
+        }
+        let identity = match &metadata.secret {
+            Some(secret) if metadata.cluster_id != 0 => ClusterIdentity {
+                cluster_id: metadata.cluster_id,
+                secret: secret.to_vec(),
+                format: metadata.format,
+            },
+            Some(_) | None if is_single_node => {
+                ClusterIdentity::derive(&[(self.settings().node, *disk)].into(), 0)
+            }
+            Some(_) | None => {
+                ClusterIdentity::derive(&voters.iter().map(|voter| (*voter, [0; 32])).collect(), 0)
+            }
+        };
+        let addr_of = |node: &NodeId| match self.settings().configured_addr(*node) {
+            Some(addr) => addr.clone(),
+            None => self.settings().addr.clone().unwrap_or_default(),
+        };
+        let nodes: Vec<_> = voters.iter().map(|node| (node.0, addr_of(node))).collect();
+        let replica_count = self.settings().replicas(nodes.len());
+        Some(BootstrapPlan { birth: identity, nodes, replica_count })
+    }
+
+    /// Seeds the metadata so that handshakes carry the new cluster's identity.
+    fn seed_metadata(&self, plan: &BootstrapPlan) {
+        let created_at = self.host().now().unix_ms / 1_000;
+        let own = self.settings();
+        let member = |(id, addr): &(u64, String)| {
+            let node = NodeId(*id);
+            let api_url = if node == own.node { own.api_url.clone() } else { String::new() };
+            (node, Member { addr: addr.clone(), api_url, status: MemberStatus::Joined, created_at })
+        };
+        self.metadata().seed(Metadata {
+            cluster_id: plan.birth.cluster_id,
+            secret: Some(plan.birth.secret.clone().into()),
+            nodes: plan.nodes.iter().map(member).collect(),
+            format: plan.birth.format,
+            ..Metadata::default()
+        });
+    }
+
+    /// The nodes in `cluster.initNodes`, or only this node if the list is empty.
+    fn initial_nodes(&self) -> Vec<(NodeId, String)> {
+        let settings = self.settings();
+        if settings.members.is_empty() {
+            return vec![(settings.node, settings.addr.clone().unwrap_or_default())];
+        }
+        settings.members.clone()
+    }
+
+    /// Describes this node for bootstrap negotiation.
+    pub(super) async fn introduction(&self) -> Introduction {
+        let cluster_id = self.metadata().read(|metadata| metadata.cluster_id);
+        let members = self.initial_nodes().iter().map(|(node, _)| node.0).collect();
+        let (format, fingerprint) = (self.settings().format, self.settings().fingerprint);
+        if cluster_id != 0 {
+            let entries = self.entry_count().await;
+            return Introduction {
+                cluster_id,
+                members,
+                entries,
+                format,
+                fingerprint,
+                ..Introduction::default()
+            };
+        }
+        self.record(|record| Introduction {
+            disk: record.disk,
+            agreed: record.agreed.as_ref().map_or(0, |identity| identity.cluster_id),
+            members,
+            format,
+            fingerprint,
+            ..Introduction::default()
+        })
+    }
+
+    /// Joins or bootstraps a cluster from an empty data directory.
+    async fn join_or_bootstrap(&self) -> Result<StartMode, String> {
+        // A reachable node with no configured peers may still have had some, so give them time to
+        // dial.
+        let waits = self.settings().addr.is_some() && self.initial_nodes().len() == 1;
+        let mut first_claimant = None;
+        loop {
+            self.handle_rollback().await?;
+            if let Some((seed, addr)) = self.settings().seed.clone() {
+                match self.join_through(seed, addr).await {
+                    Ok(()) => return Ok(StartMode::Follow),
+                    Err(reason) => self.host().set_waiting(Some(reason)),
+                }
+                if let Some(text) = self.adopt_group_count(false).await {
+                    self.host().set_waiting(Some(text));
+                }
+                self.sleep(JOIN_RETRY_INTERVAL).await;
+                continue;
+            }
+            let (listed, own) = (self.initial_nodes(), self.introduction().await);
+            let probed = self.probe_nodes(&listed, &own).await;
+            let is_member = |probed: &ProbeResult| match probed {
+                ProbeResult::Introduced(other) => other.cluster_id != 0,
+                ProbeResult::OlderRelease => true,
+                ProbeResult::Failed(_) => false,
+            };
+            if let Some(text) = self.adopt_group_count(probed.values().any(is_member)).await {
+                self.host().set_waiting(Some(text));
+                self.sleep(JOIN_RETRY_INTERVAL).await;
+                continue;
+            }
+            let agreed = self.record(|record| record.agreed.clone());
+            match decide(self.settings().node, &own, agreed.as_ref(), &listed, &probed) {
+                Decision::Agree(_) | Decision::Bootstrap(_)
+                    if self.record(|record| record.joined.is_some()) =>
+                {
+                    self.host().set_waiting(Some(FOREIGN_LIST.to_owned()));
+                    self.sleep(JOIN_RETRY_INTERVAL).await;
+                }
+                Decision::Agree(identity) if agreed.as_ref() == Some(&identity) => {
+                    // The other nodes have not agreed yet.
+                    self.sleep(POLL_INTERVAL).await;
+                }
+                Decision::Agree(identity) => {
+                    self.persist_record(|record| record.agreed = Some(identity)).await?;
+                }
+                Decision::Bootstrap(identity) => {
+                    match self
+                        .wait_for_claim(identity.cluster_id, waits || first_claimant.is_some())
+                        .await
+                    {
+                        None => return self.create_cluster(identity, listed).await,
+                        Some(node) => {
+                            let first = *first_claimant.get_or_insert(node);
+                            self.host()
+                                .set_waiting(Some(lost_disk_message(self.settings().node, first)));
+                            self.sleep(JOIN_RETRY_INTERVAL).await;
+                        }
+                    }
+                }
+                Decision::Join(through) => {
+                    let mut reasons = Vec::new();
+                    for (node, addr) in through {
+                        match self.join_through(node, addr).await {
+                            Ok(()) => return Ok(StartMode::Follow),
+                            Err(reason) => reasons.push(reason),
+                        }
+                    }
+                    // Report one combined message, because each change of the message is logged.
+                    self.host().set_waiting(Some(reasons.join("; ")));
+                    self.sleep(JOIN_RETRY_INTERVAL).await;
+                }
+                Decision::Wait(text) => {
+                    self.host().set_waiting(Some(text));
+                    self.sleep(POLL_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Restarts this node with its peers' Raft group count if that differs, or returns the reason
+    /// that it cannot join them. `has_matching_cluster`: one of them is in a cluster with this
+    /// node's count.
+    async fn adopt_group_count(&self, has_matching_cluster: bool) -> Option<String> {
+        let others = std::mem::take(&mut *self.shared().bootstrap.peer_group_counts());
+        // An admitted node already has its cluster's count.
+        if self.record(|record| record.joined.is_some() || record.recovering.is_some()) {
+            return None;
+        }
+        match group_count_to_adopt(self.settings().group_count, has_matching_cluster, &others) {
+            Ok(None) => None,
+            Ok(Some(raft_group_count)) => loop {
+                self.host().restart_with_group_count(raft_group_count);
+                self.sleep(POLL_INTERVAL).await;
+            },
+            Err(text) => Some(text),
+        }
+    }
+
+    /// Returns a member of this node's former cluster, if one dials it. Ignores the cluster being
+    /// bootstrapped.
+    async fn wait_for_claim(&self, new_id: u64, waits: bool) -> Option<NodeId> {
+        let end_ms = self.host().now().mono_ms + if waits { DIAL_MS } else { 0 };
+        loop {
+            let other = self.shared().bootstrap.claimed_by().take().filter(|(_, id)| *id != new_id);
+            if other.is_some() || self.host().now().mono_ms >= end_ms {
+                return other.map(|(node, _)| node);
+            }
+            self.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Requests an introduction from every other listed node.
+    async fn probe_nodes(
+        &self,
+        listed: &[(NodeId, String)],
+        own: &Introduction,
+    ) -> BTreeMap<NodeId, ProbeResult> {
+        let others = listed.iter().filter(|(node, _)| *node != self.settings().node);
+        let pending = others.map(|(node, addr)| async move {
+            let request = ControlRequest::Introduce { own: own.clone() };
+            let probed = match self.request_address(addr.clone(), &request, INTRODUCE_TIMEOUT).await {
+                Ok((other, _)) if other != *node => ProbeResult::Failed(format!(
+                    "the address belongs to node {}: check the IDs and addresses in cluster.initNodes",
+                    other.0
+                )),
+                Ok((_, ControlResponse::Introduced { own })) => ProbeResult::Introduced(own),
+                Ok((_, _)) => ProbeResult::OlderRelease,
+                Err(reason) => ProbeResult::Failed(reason),
+            };
+            (*node, probed)
+        });
+        join_all(pending).await.into_iter().collect()
+    }
+
+    async fn create_cluster(
+        &self,
+        identity: ClusterIdentity,
+        nodes: Vec<(NodeId, String)>,
+    ) -> Result<StartMode, String> {
+        let replica_count = self.settings().replicas(nodes.len());
+        let nodes: Vec<_> = nodes.into_iter().map(|(node, addr)| (node.0, addr)).collect();
+        tracing::info!(cluster_id = %format!("{:016x}", identity.cluster_id), nodes = nodes.len(), "bootstrapping a new cluster");
+        let plan = BootstrapPlan { birth: identity, nodes, replica_count };
+        let recorded = plan.clone();
+        let alone_in = (recorded.nodes.len() == 1).then_some(recorded.birth.cluster_id);
+        self.persist_record(|record| {
+            record.format = recorded.birth.format;
+            (record.agreed, record.founding, record.alone_in) = (None, Some(recorded), alone_in);
+        })
+        .await?;
+        self.seed_metadata(&plan);
+        self.on_metadata_changed();
+        Ok(StartMode::Bootstrap(plan))
+    }
+}
+
+/// The message for a node that lost its disk and has no configured peers.
+fn lost_disk_message(own: NodeId, member: NodeId) -> String {
+    let (own, member) = (own.0, member.0);
+    format!(
+        "node {member} lists this node as a member of its cluster, but the data directory is empty. To rejoin and replicate the data, set cluster.seed (WK_CLUSTER_SEED) to {member}@HOST:PORT. To bootstrap a new cluster, first run `jindou cluster remove {own}` on the old one"
+    )
+}
+
+/// The fatal error of a single-node data directory that meets another member of its cluster.
+pub(super) fn outdated_copy_message(other: NodeId) -> String {
+    format!(
+        "node {} belongs to the same cluster, but this data directory lists no other node: it is an outdated copy from before the cluster grew. Start this node on an empty directory to replicate the data from the others. (If node {} was removed from the cluster, stop that node instead.)",
+        other.0, other.0
+    )
+}
+
+/// The nodes of a new cluster, as Raft members.
+fn nodes_of(plan: &BootstrapPlan, own: NodeId, own_api_url: &str) -> BTreeMap<NodeId, Node> {
+    let node = |(id, addr): &(u64, String)| {
+        let api_url = if *id == own.0 { own_api_url.to_owned() } else { String::new() };
+        (NodeId(*id), Node { addr: addr.clone(), api_url })
+    };
+    plan.nodes.iter().map(node).collect()
+}

@@ -1,0 +1,321 @@
+//! Handlers for control requests from peers and operators: node changes, leadership transfers and
+//! status.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use jindou_core::{
+    effect::RemoteTarget,
+    model::id::{NodeId, RaftGroupId, ShardId},
+};
+use openraft::AsyncRuntime;
+
+use super::{
+    Control, STATUS_TIMEOUT,
+    bootstrap::negotiation::SETTINGS_MISMATCH,
+    message::{ControlRequest, ControlResponse, NodeChange, read_request, to_bytes},
+    metadata::{Member, MemberStatus, drained_entry, node_entry},
+};
+use crate::{METADATA_GROUP, Node, Runtime};
+
+/// How often a stopping node checks for leadership that it has regained.
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(50);
+/// How many times a request may be forwarded towards the metadata leader.
+const HOPS_MAX: u8 = 3;
+
+impl Control {
+    /// Handles an encoded request from another node. `is_authenticated`: it knows the cluster
+    /// secret.
+    pub fn handle_peer_request(
+        &self,
+        from: NodeId,
+        is_authenticated: bool,
+        request: &[u8],
+    ) -> LocalBoxFuture<'_, Bytes> {
+        let request = read_request(request);
+        Box::pin(async move {
+            let response = match request {
+                Ok(request) => self.authorize_and_handle(from, is_authenticated, request).await,
+                Err(error) => ControlResponse::reject(error),
+            };
+            to_bytes(&response)
+        })
+    }
+
+    /// A non-member may only introduce itself or request its own admission.
+    async fn authorize_and_handle(
+        &self,
+        from: NodeId,
+        is_authenticated: bool,
+        request: ControlRequest,
+    ) -> ControlResponse {
+        let (is_member, has_secret) = self
+            .metadata()
+            .read(|metadata| (metadata.nodes.contains_key(&from), metadata.secret.is_some()));
+        let is_own_join = match &request {
+            ControlRequest::Introduce { .. } => true,
+            ControlRequest::Join { node, .. } => *node == from.0,
+            _ => false,
+        };
+        if !is_member && !is_own_join {
+            return ControlResponse::reject(format!("node {} is not a member", from.0));
+        }
+        match request {
+            ControlRequest::HandOver
+            | ControlRequest::Distrust
+            | ControlRequest::IdTimes { .. }
+            | ControlRequest::Recover
+            | ControlRequest::RecoverShard => {
+                ControlResponse::reject("this request is only accepted from the local node")
+            }
+            ControlRequest::Here { .. }
+            | ControlRequest::Addresses { .. }
+            | ControlRequest::Verify { .. }
+            | ControlRequest::PauseApply { .. }
+            | ControlRequest::Hash { .. }
+                if has_secret && !is_authenticated =>
+            {
+                ControlResponse::reject(format!("node {} is not authenticated", from.0))
+            }
+            ControlRequest::Here { addr } => {
+                self.note_address(from, addr);
+                ControlResponse::Done
+            }
+            ControlRequest::Addresses { addr } => {
+                self.note_address(from, addr);
+                self.known_addresses()
+            }
+            request => self.handle(request).await,
+        }
+    }
+
+    /// Handles a request on this shard.
+    pub fn handle(&self, request: ControlRequest) -> LocalBoxFuture<'_, ControlResponse> {
+        Box::pin(self.dispatch(request))
+    }
+
+    async fn dispatch(&self, request: ControlRequest) -> ControlResponse {
+        match request {
+            ControlRequest::Introduce { .. } => {
+                ControlResponse::Introduced { own: self.introduction().await }
+            }
+            ControlRequest::Addresses { .. } | ControlRequest::Here { .. } => {
+                ControlResponse::reject("this request is only accepted from another node")
+            }
+            ControlRequest::Verify { slot: raft_group } => {
+                self.on_verify(RaftGroupId(raft_group)).await
+            }
+            ControlRequest::PauseApply { slot: raft_group } => {
+                self.on_pause_apply(RaftGroupId(raft_group))
+            }
+            ControlRequest::Hash { slot: raft_group, index } => {
+                self.on_hash(RaftGroupId(raft_group), index).await
+            }
+            ControlRequest::Groups => {
+                let now = self.host().now();
+                ControlResponse::Groups {
+                    groups: self.reports(),
+                    shard_count: self.settings().shard_count,
+                    uptime_s: now.mono_ms / 1_000,
+                    version: self.settings().version.clone(),
+                    format: self.settings().format,
+                    unix_ms: now.unix_ms,
+                }
+            }
+            ControlRequest::HandOver => {
+                self.prepare_shutdown().await;
+                ControlResponse::Done
+            }
+            ControlRequest::Distrust => match self.groups().revoke_votes().await {
+                Ok(()) => ControlResponse::Done,
+                Err(error) => ControlResponse::retryable(error.to_string()),
+            },
+            ControlRequest::IdTimes { after_ms, until_ms } => {
+                self.host().set_id_times(after_ms, until_ms);
+                ControlResponse::Done
+            }
+            ControlRequest::Recover => self.recover().await,
+            ControlRequest::RecoverShard => self.recover_shard().await,
+            ControlRequest::Close { slot: raft_group } => {
+                // If the replica is re-added meanwhile, the leader's next frame reopens it.
+                if !self.groups().is_leading(RaftGroupId(raft_group)) {
+                    self.groups().close(RaftGroupId(raft_group)).await;
+                }
+                ControlResponse::Done
+            }
+            ControlRequest::SetVoters { slot: raft_group, voters } => {
+                self.set_voters(RaftGroupId(raft_group), voters).await
+            }
+            ControlRequest::Transfer { slot: raft_group, to } => {
+                match self.groups().transfer(RaftGroupId(raft_group), NodeId(to)).await {
+                    Ok(()) => ControlResponse::Done,
+                    Err(error) => ControlResponse::retryable(error.to_string()),
+                }
+            }
+            ControlRequest::Join { .. } | ControlRequest::Node { .. }
+                if !self.is_metadata_leader() =>
+            {
+                self.forward_to_leader(request).await
+            }
+            ControlRequest::Join { fingerprint, .. }
+                if fingerprint != self.settings().fingerprint =>
+            {
+                ControlResponse::reject(SETTINGS_MISMATCH)
+            }
+            ControlRequest::Join { format, .. } if format < self.metadata().read(|m| m.format) => {
+                ControlResponse::reject(
+                    "the cluster uses an entry format that this release cannot read: upgrade to the cluster's release or a later one",
+                )
+            }
+            ControlRequest::Join { node, addr, api_url, blank, entries, .. } => {
+                self.on_join(NodeId(node), addr, api_url, blank, entries).await
+            }
+            ControlRequest::Node { node, change, .. } => {
+                self.change_node(NodeId(node), change).await
+            }
+            ControlRequest::Report { asked: query } => match self.host().report(query).await {
+                Ok(told) => ControlResponse::Report { told },
+                Err(reason) => ControlResponse::retryable(reason),
+            },
+            ControlRequest::Logs { slot: raft_group, after, before, limit } => {
+                self.read_logs(RaftGroupId(raft_group), after, before, limit).await
+            }
+        }
+    }
+
+    /// Transfers all leadership for a shutdown, including any that this node wins afterwards.
+    async fn prepare_shutdown(&self) {
+        if self.host().shard() == ShardId(0) {
+            if !self.host().peers().is_empty()
+                && let (None, Some(missing)) =
+                    (self.quorum_loss().await, self.quorum_loss_after_stop().await)
+            {
+                tracing::warn!(reason = %missing, "stopping this node loses quorum");
+            }
+            self.persist_positions().await;
+        }
+        let begin = Instant::now();
+        let count = self.groups().transfer_all_leadership().await;
+        let (shard, elapsed) = (self.host().shard().0, begin.elapsed());
+        tracing::info!(shard, groups = count, elapsed = ?elapsed, "transferred leadership");
+        let control = self.clone();
+        drop(Runtime::spawn(async move {
+            loop {
+                control.sleep(TRANSFER_INTERVAL).await;
+                control.groups().transfer_all_leadership().await;
+            }
+        }));
+    }
+
+    /// Forwards a request to the metadata leader.
+    async fn forward_to_leader(&self, mut request: ControlRequest) -> ControlResponse {
+        if let ControlRequest::Join { hops, .. } | ControlRequest::Node { hops, .. } = &mut request
+        {
+            *hops += 1;
+            if *hops > HOPS_MAX {
+                return ControlResponse::retryable("the metadata group's leader is changing");
+            }
+        }
+        match self.host().router().leader(METADATA_GROUP) {
+            Some(leader) => {
+                Box::pin(self.request_node(
+                    leader,
+                    RemoteTarget::RaftGroup(METADATA_GROUP),
+                    request,
+                    STATUS_TIMEOUT * 5,
+                ))
+                .await
+            }
+            None => ControlResponse::retryable(match self.quorum_loss().await {
+                Some(missing) => format!("the cluster cannot accept changes: {missing}"),
+                None => "the metadata group has no known leader".to_owned(),
+            }),
+        }
+    }
+
+    async fn set_voters(&self, raft_group: RaftGroupId, voters: Vec<u64>) -> ControlResponse {
+        let members: Result<Vec<(NodeId, Node)>, u64> = self.metadata().read(|metadata| {
+            voters
+                .iter()
+                .map(|id| {
+                    let member = metadata.nodes.get(&NodeId(*id)).ok_or(*id)?;
+                    let (addr, api_url) = (member.addr.clone(), member.api_url.clone());
+                    Ok((NodeId(*id), Node { addr, api_url }))
+                })
+                .collect()
+        });
+        match members {
+            Err(id) => ControlResponse::retryable(format!("unknown node {id}")),
+            Ok(members) => match self.groups().change_voters(raft_group, &members).await {
+                Ok(()) => ControlResponse::Done,
+                Err(error) => ControlResponse::retryable(error.to_string()),
+            },
+        }
+    }
+
+    async fn change_node(&self, node: NodeId, change: NodeChange) -> ControlResponse {
+        let (known, others) = self.metadata().read(|metadata| {
+            let others = metadata.data_nodes().into_iter().filter(|id| *id != node).count();
+            (metadata.nodes.get(&node).cloned(), others)
+        });
+        let Some(known) = known else {
+            return ControlResponse::reject(format!("there is no node {}", node.0));
+        };
+        let member = |member| node_entry(node, &member);
+        let entry = match change {
+            NodeChange::Leave if others == 0 => {
+                return ControlResponse::reject("cannot remove the last node of the cluster");
+            }
+            NodeChange::Leave => member(Member { status: MemberStatus::Leaving, ..known }),
+            NodeChange::Stay if known.status == MemberStatus::Leaving => {
+                member(Member { status: MemberStatus::Joining, ..known })
+            }
+            NodeChange::Stay => return ControlResponse::Done,
+            NodeChange::Replace { addr } => member(Member { addr, ..known }),
+            NodeChange::Drain => drained_entry(node, true),
+            NodeChange::Resume => drained_entry(node, false),
+        };
+        match self.write(vec![entry], false).await {
+            Ok(()) => ControlResponse::Done,
+            Err(reason) => ControlResponse::retryable(reason),
+        }
+    }
+
+    /// Reads the local log: the entries following `after`, or else the newest ones preceding
+    /// `before`.
+    async fn read_logs(
+        &self,
+        raft_group: RaftGroupId,
+        after: Option<u64>,
+        before: Option<u64>,
+        limit: u64,
+    ) -> ControlResponse {
+        let reports = self.reports();
+        let Some(group) = reports.iter().find(|group| group.slot == raft_group.0) else {
+            return ControlResponse::reject("the node has no replica of the Raft group");
+        };
+        let range = match (after, before) {
+            (Some(after), _) => {
+                let start = after.saturating_add(1);
+                start..start.saturating_add(limit)
+            }
+            (None, before) => {
+                let end = before.unwrap_or(u64::MAX).min(group.last.saturating_add(1));
+                end.saturating_sub(limit)..end
+            }
+        };
+        let (mut start, mut lines) = (range.start, Vec::new());
+        // Read page by page to bound the memory used by large entries.
+        while start < range.end {
+            let items = match self.groups().log_page(raft_group, start..range.end).await {
+                Ok(items) => items,
+                Err(reason) => return ControlResponse::retryable(reason),
+            };
+            let Some(last) = items.last() else { break };
+            start = last.index.saturating_add(1);
+            lines.extend(items.into_iter().map(Into::into));
+        }
+        ControlResponse::Logs { lines, applied: group.applied, last: group.last }
+    }
+}

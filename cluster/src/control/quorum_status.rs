@@ -1,0 +1,168 @@
+//! Describes a loss of quorum for operators: which nodes must return before writes resume.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jindou_core::model::id::{NodeId, RaftGroupId};
+
+use super::Control;
+
+impl Control {
+    /// Describes the quorum loss among this node's groups, based on the voters that it can reach;
+    /// `None` if there is none.
+    pub async fn quorum_loss(&self) -> Option<String> {
+        self.compute_quorum_loss(true).await
+    }
+
+    /// Describes the quorum loss that stopping this node would leave.
+    pub(super) async fn quorum_loss_after_stop(&self) -> Option<String> {
+        self.compute_quorum_loss(false).await
+    }
+
+    async fn compute_quorum_loss(&self, stays: bool) -> Option<String> {
+        let own = self.settings().node;
+        let observed = self.observe_cluster().await;
+        let alive = observed.nodes.keys().copied().filter(|node| stays || *node != own).collect();
+        let groups = observed.nodes.get(&own)?.groups.iter().map(|group| {
+            // A lagging or removed replica has an outdated voter set.
+            let group = observed.leader_reports.get(&RaftGroupId(group.slot)).unwrap_or(group);
+            // An older release reports only one set.
+            let sets = if group.voter_sets.is_empty() {
+                std::slice::from_ref(&group.voters)
+            } else {
+                &group.voter_sets
+            };
+            let voters = |set: &Vec<u64>| {
+                let voters: Vec<NodeId> = set.iter().copied().map(NodeId).collect();
+                let is_non_voting =
+                    |voter: &NodeId| observed.is_non_voting(RaftGroupId(group.slot), *voter);
+                let empty = voters.iter().copied().filter(is_non_voting).collect();
+                Voters { voters, empty }
+            };
+            // During joint consensus, each set needs a majority.
+            sets.iter()
+                .map(voters)
+                .max_by_key(|voters| voters.shortfall(&alive))
+                .unwrap_or_default()
+        });
+        describe_quorum_loss(&groups.collect::<Vec<_>>(), &alive)
+    }
+}
+
+/// The voters of a group.
+#[derive(Clone, Debug, Default)]
+pub struct Voters {
+    /// All voters.
+    pub voters: Vec<NodeId>,
+    /// Voters that are reachable but have lost their log, and so cannot vote.
+    pub empty: Vec<NodeId>,
+}
+
+impl Voters {
+    /// How many unreachable or empty voters must be restored for a quorum.
+    fn shortfall(&self, alive: &BTreeSet<NodeId>) -> usize {
+        let count = self.voters.len();
+        if count == 0 {
+            // Nothing is known of the group yet.
+            return 0;
+        }
+        let is_alive = |node: &&NodeId| alive.contains(node);
+        let live_count = self.voters.iter().filter(is_alive).count();
+        let intact = live_count - self.empty.iter().filter(is_alive).count();
+        // Empty voters count towards a majority if at least half of the set is intact.
+        (count / 2 + 1).saturating_sub(live_count).max(count.div_ceil(2).saturating_sub(intact))
+    }
+}
+
+/// Describes the quorum loss among these groups; `None` if each has a live majority.
+pub fn describe_quorum_loss(groups: &[Voters], alive: &BTreeSet<NodeId>) -> Option<String> {
+    // Keyed by remedy: how many of which nodes must return.
+    let mut lacking: BTreeMap<(usize, Vec<NodeId>), usize> = BTreeMap::new();
+    let mut has_lost = false;
+    for group in groups {
+        let is_unavailable = |node: &&NodeId| !alive.contains(node) || group.empty.contains(node);
+        let unavailable: Vec<NodeId> =
+            group.voters.iter().filter(is_unavailable).copied().collect();
+        let needed = group.shortfall(alive);
+        if needed > 0 {
+            has_lost |= unavailable.iter().any(|node| alive.contains(node));
+            *lacking.entry((needed, unavailable)).or_default() += 1;
+        }
+    }
+    let count: usize = lacking.values().sum();
+    let what = if count == groups.len() {
+        "nothing can be written".to_owned()
+    } else {
+        format!("{count} of {} groups here can't be written", groups.len())
+    };
+    let wanted: Vec<String> = lacking
+        .keys()
+        .map(|(needed, unavailable)| describe_needed_nodes(*needed, unavailable))
+        .collect();
+    let with = if has_lost { ", with the data that it had" } else { "" };
+    (!wanted.is_empty()).then(|| format!("{what} until {}{with}", wanted.join(", and ")))
+}
+
+fn describe_needed_nodes(needed: usize, unavailable: &[NodeId]) -> String {
+    let names = |conjunction: &str| {
+        let ids: Vec<String> = unavailable.iter().map(|node| node.0.to_string()).collect();
+        match ids.split_last() {
+            Some((last, [])) => last.clone(),
+            Some((last, others)) => format!("{} {conjunction} {last}", others.join(", ")),
+            None => String::new(),
+        }
+    };
+    match (needed, unavailable.len()) {
+        (1, _) => format!("node {} is back", names("or")),
+        (needed, count) if needed == count => format!("nodes {} are back", names("and")),
+        (needed, _) => format!("{needed} of nodes {} are back", names("and")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn describe(groups: &[&[u64]], alive: &[u64]) -> Option<String> {
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+        let group = |voters: &&[u64]| Voters { voters: ids(voters), empty: Vec::new() };
+        let groups: Vec<Voters> = groups.iter().map(group).collect();
+        describe_quorum_loss(&groups, &ids(alive).into_iter().collect())
+    }
+
+    #[test]
+    fn message_names_the_needed_nodes() {
+        let three: &[u64] = &[1, 2, 3];
+        assert_eq!(describe(&[three, three], &[1, 2]), None);
+        let text = |text: &str| Some(text.to_owned());
+        assert_eq!(
+            describe(&[three, three], &[1]),
+            text("nothing can be written until node 2 or 3 is back")
+        );
+        let five: &[u64] = &[1, 2, 3, 4, 5];
+        assert_eq!(
+            describe(&[five], &[1]),
+            text("nothing can be written until 2 of nodes 2, 3, 4 and 5 are back")
+        );
+        assert_eq!(describe(&[&[1, 2]], &[1]), text("nothing can be written until node 2 is back"));
+        assert_eq!(
+            describe(&[three, &[1, 4, 5]], &[1, 4]),
+            text("1 of 2 groups here can't be written until node 2 or 3 is back")
+        );
+        assert_eq!(
+            describe(&[three], &[]),
+            text("nothing can be written until 2 of nodes 1, 2 and 3 are back")
+        );
+    }
+
+    #[test]
+    fn empty_voters_do_not_form_a_quorum() {
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+        let group = Voters { voters: ids(&[1, 2, 3]), empty: ids(&[2, 3]) };
+        let text = describe_quorum_loss(&[group], &ids(&[1, 2, 3]).into_iter().collect());
+        let wanted = "nothing can be written until node 2 or 3 is back, with the data that it had";
+        assert_eq!(text.as_deref(), Some(wanted));
+        // With two voters, one intact voter suffices.
+        let group = Voters { voters: ids(&[1, 2]), empty: ids(&[2]) };
+        assert_eq!(describe_quorum_loss(&[group], &ids(&[1, 2]).into_iter().collect()), None);
+    }
+}

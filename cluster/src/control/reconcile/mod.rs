@@ -1,0 +1,427 @@
+//! The first shard's reconciliation loop. It keeps this node's metadata entry current and, on the
+//! metadata leader, moves replicas and leadership towards the desired placement.
+
+pub(crate) mod cluster_view;
+mod plan;
+
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
+
+use futures::{
+    FutureExt as _,
+    future::{Either, LocalBoxFuture, join, join_all, select},
+};
+use jindou_core::{
+    effect::RemoteTarget,
+    entry::FORMAT_KEY,
+    model::id::{NodeId, RaftGroupId, ShardId},
+};
+use openraft::AsyncRuntime;
+
+use super::{
+    Control, STATUS_TIMEOUT,
+    message::{ControlRequest, ControlResponse, GroupReport},
+    metadata::{
+        ID_KEY, Member, MemberStatus, Metadata, SECRET_KEY, node_entry, removal, removed_entry,
+    },
+    reconcile::{
+        cluster_view::{ClusterView, NodeReport},
+        plan::plan,
+    },
+};
+use crate::{METADATA_GROUP, Node, Runtime, placement::Step};
+
+/// Reconciliation intervals while changes are in progress, and while idle.
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for a membership change: a new replica may have to copy all data.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a round waits for its steps before the next round starts.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Uptime after which `cluster.initNodes` is compared with the actual members.
+const INIT_NODES_CHECK_DELAY_MS: u64 = 60_000;
+/// Greater clock skew is logged.
+const CLOCK_SKEW_MAX_MS: i64 = 5_000;
+
+impl Control {
+    /// Runs on the first shard for the lifetime of the node.
+    ///
+    /// # Errors
+    /// The data directory is unusable and the node must exit.
+    pub fn reconcile(&self) -> LocalBoxFuture<'_, Result<(), String>> {
+        let upkeep = join(self.reconcile_loop(), self.discover_addresses());
+        let both = select(Box::pin(self.monitor_node()), Box::pin(upkeep));
+        Box::pin(both.map(|ended| match ended {
+            Either::Left((Err(reason), _)) => Err(reason),
+            Either::Left((Ok(()), _)) | Either::Right(_) => Ok(()),
+        }))
+    }
+
+    async fn reconcile_loop(&self) {
+        let (skew_warned, mut has_compared) = (Cell::default(), false);
+        loop {
+            // The list and the membership differ while listed nodes are still joining.
+            let is_settled = self.host().now().mono_ms > INIT_NODES_CHECK_DELAY_MS;
+            has_compared = has_compared || is_settled && self.check_init_nodes();
+            let is_busy = if self.is_metadata_leader() {
+                self.reconcile_cluster(&skew_warned).await
+            } else {
+                self.reconcile_own_entry().await
+            };
+            self.sleep(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }).await;
+        }
+    }
+
+    /// Warns if `cluster.initNodes` differs from the membership. Returns whether the membership was
+    /// known.
+    fn check_init_nodes(&self) -> bool {
+        let listed: BTreeSet<NodeId> =
+            self.settings().members.iter().map(|(node, _)| *node).collect();
+        let Some(nodes) = self.metadata().read(|metadata| {
+            metadata.is_stored.then(|| metadata.nodes.keys().copied().collect::<BTreeSet<_>>())
+        }) else {
+            return false;
+        };
+        let names = |nodes: &BTreeSet<NodeId>| {
+            nodes.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(" ")
+        };
+        if !listed.is_empty() && listed != nodes {
+            tracing::warn!(listed = %names(&listed), members = %names(&nodes), "cluster.initNodes differs from the cluster membership; list all members so that wiped or moved nodes can find them. To change membership, start a node on an empty directory or run `jindou cluster remove`");
+        }
+        true
+    }
+
+    /// Maintains the node record and reports quorum loss while it lasts.
+    async fn monitor_node(&self) -> Result<(), String> {
+        let mut was_missing = false;
+        loop {
+            self.maintain_record().await?;
+            let own = self.observe_node(self.settings().node).await;
+            let is_led = |group: &GroupReport| group.leader.is_some() && !group.non_voting;
+            let is_healthy = self.host().peers().iter().all(|(_, is_up)| *is_up)
+                && own.is_some_and(|(_, report)| report.groups.iter().all(is_led));
+            let is_recovering = self.record(|record| record.recovering.is_some());
+            let missing = if is_healthy || is_recovering { None } else { self.quorum_loss().await };
+            // Report only after two consecutive checks: nodes are slow to respond just after a
+            // start.
+            let lasts = std::mem::replace(&mut was_missing, missing.is_some());
+            self.host().set_quorum_loss(missing.filter(|_| lasts));
+            self.sleep(IDLE_INTERVAL).await;
+        }
+    }
+
+    /// Updates this node's addresses in the metadata if they changed. Returns whether an update is
+    /// pending.
+    async fn reconcile_own_entry(&self) -> bool {
+        let (is_busy, rejection) = self.publish_addresses().await;
+        if self.0.is_address_rejected.replace(rejection.is_some()) || rejection.is_some() {
+            self.host().set_waiting(rejection);
+        }
+        is_busy
+    }
+
+    /// Returns whether an update is pending, and the reason if the cluster rejected it.
+    async fn publish_addresses(&self) -> (bool, Option<String>) {
+        let settings = self.settings();
+        let Some(addr) = settings.addr.clone() else { return (false, None) };
+        let is_known = self.metadata().read(|metadata| {
+            !metadata.is_stored
+                || metadata
+                    .nodes
+                    .get(&settings.node)
+                    .is_none_or(|own| own.addr == addr && own.api_url == settings.api_url)
+        });
+        if is_known {
+            return (false, None);
+        }
+        // A peer forgets a reported address when it applies an older entry of this node.
+        for (node, _) in self.host().peers().into_iter().filter(|(_, is_up)| *is_up) {
+            self.announce_address(node);
+        }
+        let entries = self.entry_count().await;
+        match self.handle(self.join_request(false, entries)).await {
+            ControlResponse::Failed { reason, retry: false } => (false, Some(reason)),
+            ControlResponse::Failed { reason, .. } => {
+                tracing::debug!(%reason, "failed to publish node addresses; retrying");
+                (true, None)
+            }
+            _ => (true, None),
+        }
+    }
+
+    /// Observes the cluster and runs the next placement steps. Returns whether there was work to
+    /// do.
+    async fn reconcile_cluster(&self, skew_warned: &Cell<BTreeSet<NodeId>>) -> bool {
+        let metadata = self.metadata().read(Clone::clone);
+        if !metadata.is_stored {
+            return self.store_metadata(&metadata).await;
+        }
+        self.reconcile_own_entry().await;
+        let observed = self.observe_cluster().await;
+        warn_clock_skew(&observed, skew_warned);
+        let steps = plan(&metadata, &observed, |n| self.settings().replicas(n));
+        if steps.is_empty() {
+            return self.finish_transitions(&metadata, &observed).await;
+        }
+        // Slow steps continue in the background, so that a large or stuck replica does not block
+        // the others.
+        let taken = steps.into_iter().filter_map(|step| self.execute_step(step, &observed));
+        let taken: Vec<_> = taken.map(Runtime::spawn).collect();
+        match Runtime::timeout(ROUND_TIMEOUT, join_all(taken)).await {
+            Ok(taken) => taken.into_iter().any(|done| matches!(done, Ok(true))),
+            Err(_) => true,
+        }
+    }
+
+    /// Writes the initial metadata on the first metadata leader. After a forced recovery, removes
+    /// the former members instead.
+    async fn store_metadata(&self, metadata: &Metadata) -> bool {
+        if metadata.expected_id != 0 {
+            // It is already written and will be applied shortly.
+            return true;
+        }
+        let mut entries = Vec::new();
+        if metadata.pinned_id != 0 {
+            match self.others_in_metadata().await {
+                Ok(others) => entries.extend(others.into_iter().map(removal)),
+                Err(reason) => {
+                    tracing::debug!(%reason, "failed to read cluster metadata; retrying");
+                    return true;
+                }
+            }
+        } else {
+            entries.extend(metadata.nodes.iter().map(|(node, member)| node_entry(*node, member)));
+            let secret = metadata.secret.as_deref().unwrap_or_default();
+            entries.push((SECRET_KEY.to_owned(), secret.to_vec()));
+            if metadata.format > 0 {
+                entries.push((FORMAT_KEY.to_owned(), vec![metadata.format]));
+            }
+        }
+        // Written last, so that its presence implies the other keys.
+        entries.push((ID_KEY.to_owned(), metadata.cluster_id.to_le_bytes().to_vec()));
+        if let Err(reason) = self.write(entries, false).await {
+            tracing::debug!(%reason, "failed to write cluster metadata; retrying");
+        }
+        true
+    }
+
+    /// Collects group status from every node that responds.
+    pub async fn observe_cluster(&self) -> ClusterView {
+        let nodes: Vec<NodeId> =
+            self.metadata().read(|metadata| metadata.nodes.keys().copied().collect());
+        let requests = nodes.into_iter().map(|node| self.observe_node(node));
+        let mut observed = ClusterView::default();
+        for (node, report) in join_all(requests).await.into_iter().flatten() {
+            observed.add(node, report);
+        }
+        observed
+    }
+
+    pub(super) async fn observe_node(&self, node: NodeId) -> Option<(NodeId, NodeReport)> {
+        let request_fn = |shard| {
+            self.request_node(
+                node,
+                RemoteTarget::Shard(ShardId(shard)),
+                ControlRequest::Groups,
+                STATUS_TIMEOUT,
+            )
+        };
+        let response = request_fn(0).await;
+        let ControlResponse::Groups { mut groups, shard_count, uptime_s, version, format, unix_ms } =
+            response
+        else {
+            return None;
+        };
+        let clock_ahead_ms = (unix_ms != 0).then(|| unix_ms - self.host().now().unix_ms);
+        for response in join_all((1..shard_count).map(request_fn)).await {
+            let ControlResponse::Groups { groups: more, .. } = response else { return None };
+            groups.extend(more);
+        }
+        Some((node, NodeReport { groups, uptime_s, version, format, clock_ahead_ms }))
+    }
+
+    /// The total of entries applied by this node's groups: a rough measure of its data.
+    pub(super) async fn entry_count(&self) -> u64 {
+        let own = self.observe_node(self.settings().node).await;
+        own.map_or(0, |(_, report)| report.groups.iter().map(|group| group.applied).sum())
+    }
+
+    /// Sends a step to its group's leader; `None` if there is none. The future yields whether the
+    /// step succeeded.
+    fn execute_step(
+        &self,
+        step: Step,
+        observed: &ClusterView,
+    ) -> Option<impl Future<Output = bool> + use<>> {
+        let (raft_group, request) = match step {
+            Step::SetVoters { raft_group, voters } => {
+                let voters = voters.into_iter().map(|node| node.0).collect();
+                (raft_group, ControlRequest::SetVoters { slot: raft_group.0, voters })
+            }
+            Step::Transfer { raft_group, to } => {
+                (raft_group, ControlRequest::Transfer { slot: raft_group.0, to: to.0 })
+            }
+        };
+        let leader = observed.leader_reports.get(&raft_group)?.leader?;
+        let control = self.clone();
+        Some(async move {
+            tracing::debug!(?request, "executing placement step");
+            match control
+                .request_node(
+                    NodeId(leader),
+                    RemoteTarget::RaftGroup(raft_group),
+                    request,
+                    CHANGE_TIMEOUT,
+                )
+                .await
+            {
+                ControlResponse::Failed { reason, .. } => {
+                    tracing::debug!(raft_group = raft_group.0, %reason, "placement step failed; retrying");
+                    false
+                }
+                _ => true,
+            }
+        })
+    }
+
+    /// Once placement has converged, completes joins, removals and format upgrades.
+    async fn finish_transitions(&self, metadata: &Metadata, observed: &ClusterView) -> bool {
+        if observed.leader_reports.len() <= usize::from(self.settings().group_count) {
+            // Some groups did not report, so their membership is unknown.
+            return false;
+        }
+        let assigned: BTreeSet<NodeId> = observed
+            .leader_reports
+            .values()
+            .flat_map(|group| group.voters.iter().chain(&group.learners))
+            .map(|id| NodeId(*id))
+            .collect();
+        self.reconcile_metadata_learners(metadata, observed).await;
+        self.close_removed_replicas(observed).await;
+        let mut entries = Vec::new();
+        for (node, member) in &metadata.nodes {
+            match member.status {
+                MemberStatus::Joining if observed.nodes.contains_key(node) => {
+                    tracing::info!(node = node.0, "node joined");
+                    entries.push(node_entry(
+                        *node,
+                        &Member { status: MemberStatus::Joined, ..member.clone() },
+                    ));
+                }
+                MemberStatus::Leaving if !assigned.contains(node) => {
+                    tracing::info!(node = node.0, "node left");
+                    entries.extend([removal(*node), removed_entry(*node, true)]);
+                }
+                MemberStatus::Joining | MemberStatus::Joined | MemberStatus::Leaving => {}
+            }
+        }
+        if let Some(format) = format_upgrade(metadata, observed) {
+            tracing::info!(format, "all nodes support a newer entry format; enabling it");
+            entries.push((FORMAT_KEY.to_owned(), vec![format]));
+        }
+        if entries.is_empty() {
+            return false;
+        }
+        if let Err(reason) = self.write(entries, false).await {
+            tracing::debug!(%reason, "failed to write node status; retrying");
+        }
+        true
+    }
+
+    /// Closes replicas that were removed while unreachable, which would otherwise campaign forever.
+    async fn close_removed_replicas(&self, observed: &ClusterView) {
+        let mut requests = Vec::new();
+        for (node, report) in &observed.nodes {
+            for group in &report.groups {
+                let Some(led) = observed.leader_reports.get(&RaftGroupId(group.slot)) else {
+                    continue;
+                };
+                let mut members = led.voters.iter().chain(&led.learners);
+                if !led.changing && members.all(|member| *member != node.0) {
+                    let (place, request) = (
+                        RemoteTarget::RaftGroup(RaftGroupId(group.slot)),
+                        ControlRequest::Close { slot: group.slot },
+                    );
+                    requests.push(self.request_node(*node, place, request, STATUS_TIMEOUT));
+                }
+            }
+        }
+        join_all(requests).await;
+    }
+
+    /// Every node reads the metadata, so makes all non-voters learners of the metadata group.
+    async fn reconcile_metadata_learners(&self, metadata: &Metadata, observed: &ClusterView) {
+        let Some(group) = observed.leader_reports.get(&METADATA_GROUP) else { return };
+        let wanted: Vec<(NodeId, Node)> = metadata
+            .nodes
+            .iter()
+            .filter(|(id, member)| {
+                member.status != MemberStatus::Leaving && !group.voters.contains(&id.0)
+            })
+            .map(|(id, member)| {
+                (*id, Node { addr: member.addr.clone(), api_url: member.api_url.clone() })
+            })
+            .collect();
+        if group.learners.iter().copied().eq(wanted.iter().map(|(id, _)| id.0)) {
+            return;
+        }
+        if let Err(error) = self.groups().set_learners(METADATA_GROUP, &wanted).await {
+            tracing::info!(%error, "failed to update metadata group learners; retrying");
+        }
+    }
+}
+
+/// Warns once per node about clock skew, which affects message timestamps and logins.
+fn warn_clock_skew(observed: &ClusterView, reported: &Cell<BTreeSet<NodeId>>) {
+    let mut known = reported.take();
+    for (node, report) in &observed.nodes {
+        let ahead_ms = report.clock_ahead_ms.unwrap_or(0);
+        if ahead_ms.abs() <= CLOCK_SKEW_MAX_MS {
+            known.remove(node);
+        } else if known.insert(*node) {
+            let (by, way) = (ahead_ms.abs() / 1_000, if ahead_ms > 0 { "ahead" } else { "behind" });
+            tracing::warn!(
+                node = node.0,
+                skew_s = by,
+                direction = way,
+                "clock skew detected; synchronize both nodes with NTP"
+            );
+        }
+    }
+    reported.set(known);
+}
+
+/// The newest entry format that all nodes can read, if all have reported and it is newer than the
+/// current one.
+fn format_upgrade(metadata: &Metadata, observed: &ClusterView) -> Option<u8> {
+    let formats = metadata.nodes.keys().map(|node| Some(observed.nodes.get(node)?.format));
+    let format = formats.collect::<Option<Vec<u8>>>()?.into_iter().min()?;
+    (format > metadata.format.max(1)).then_some(format)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_is_upgraded_once_all_nodes_support_it() {
+        let member = Member {
+            addr: String::new(),
+            api_url: String::new(),
+            status: MemberStatus::Joined,
+            created_at: 0,
+        };
+        let nodes = [1, 2, 3].map(|id| (NodeId(id), member.clone())).into();
+        let mut metadata = Metadata { nodes, ..Metadata::default() };
+        let mut observed = ClusterView::default();
+        let report = |format| NodeReport { format, ..NodeReport::default() };
+        observed.add(NodeId(1), report(3));
+        observed.add(NodeId(2), report(1));
+        assert_eq!(format_upgrade(&metadata, &observed), None, "node 3 has not reported");
+        observed.add(NodeId(3), report(2));
+        assert_eq!(format_upgrade(&metadata, &observed), None, "node 2 supports only format 1");
+        observed.add(NodeId(2), report(2));
+        assert_eq!(format_upgrade(&metadata, &observed), Some(2));
+        metadata.format = 2;
+        assert_eq!(format_upgrade(&metadata, &observed), None);
+    }
+}

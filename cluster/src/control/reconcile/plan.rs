@@ -1,0 +1,206 @@
+//! Plans placement steps from the metadata and the observed state of the groups.
+
+use std::collections::BTreeMap;
+
+use jindou_core::model::id::{NodeId, RaftGroupId};
+
+use super::cluster_view::ClusterView;
+use crate::{
+    METADATA_GROUP,
+    control::metadata::{MemberStatus, Metadata},
+    placement::{self, GroupPlacement, NodeStatus, Step},
+};
+
+/// Returns the next steps ([`placement::Observed::next_steps`]).
+pub(in crate::control) fn plan(
+    metadata: &Metadata,
+    observed: &ClusterView,
+    replicas: impl Fn(usize) -> usize,
+) -> Vec<Step> {
+    let nodes: BTreeMap<NodeId, NodeStatus> = metadata
+        .nodes
+        .iter()
+        .map(|(id, member)| {
+            let status = match member.status {
+                MemberStatus::Joining | MemberStatus::Joined if metadata.drained.contains(id) => {
+                    NodeStatus::Drained
+                }
+                MemberStatus::Joining => NodeStatus::Joining,
+                MemberStatus::Joined => NodeStatus::Joined,
+                MemberStatus::Leaving => NodeStatus::Leaving,
+            };
+            (*id, status)
+        })
+        .collect();
+    placement_input(observed).next_steps(&nodes, replicas(metadata.data_nodes().len()))
+}
+
+fn placement_input(observed: &ClusterView) -> placement::ObservedPlacement {
+    let mut input = placement::ObservedPlacement::default();
+    for (raft_group, group) in &observed.leader_reports {
+        let voters = group.voters.iter().copied().map(NodeId).collect();
+        input
+            .groups
+            .insert(*raft_group, GroupPlacement { voters, leader: group.leader.map(NodeId) });
+        // An abandoned change may leave a joint configuration. Learners of the metadata group are
+        // permanent.
+        if group.changing || *raft_group != METADATA_GROUP && !group.learners.is_empty() {
+            input.in_transition.insert(*raft_group);
+        }
+    }
+    for (node, report) in &observed.nodes {
+        input.reachable.insert(*node);
+        for group in &report.groups {
+            if group.retiring {
+                input.retiring.insert(*node);
+            }
+            if group.non_voting {
+                input.non_voting.insert((RaftGroupId(group.slot), *node));
+            }
+        }
+    }
+    input
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::cluster_view::NodeReport, *};
+    use crate::control::{message::GroupReport, metadata::Member};
+
+    fn metadata(nodes: &[(u64, MemberStatus)]) -> Metadata {
+        let member =
+            |status| Member { addr: String::new(), api_url: String::new(), status, created_at: 0 };
+        let nodes = nodes.iter().map(|(id, status)| (NodeId(*id), member(*status))).collect();
+        Metadata { cluster_id: 1, nodes, ..Metadata::default() }
+    }
+
+    fn group(leads: bool, non_voting: bool) -> GroupReport {
+        GroupReport {
+            leader: Some(1),
+            leads,
+            non_voting,
+            voters: vec![1, 2, 3],
+            ..Default::default()
+        }
+    }
+
+    fn observed(alive: &[u64], non_voting: &[u64]) -> ClusterView {
+        let mut observed = ClusterView::default();
+        for id in alive {
+            let groups = vec![group(*id == 1, non_voting.contains(id))];
+            observed.add(NodeId(*id), NodeReport { groups, ..NodeReport::default() });
+        }
+        observed
+    }
+
+    const JOINED: [(u64, MemberStatus); 3] =
+        [(1, MemberStatus::Joined), (2, MemberStatus::Joined), (3, MemberStatus::Joined)];
+
+    #[test]
+    fn wiped_replica_is_removed_first() {
+        let three = metadata(&JOINED);
+        assert_eq!(plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3)), []);
+        let steps = plan(&three, &observed(&[1, 2, 3], &[3]), |n| n.min(3));
+        let voters = vec![NodeId(1), NodeId(2)];
+        assert_eq!(steps, [Step::SetVoters { raft_group: RaftGroupId(0), voters }]);
+        // The two remaining voters would both be required, and one is unreachable.
+        assert_eq!(plan(&three, &observed(&[1, 3], &[3]), |n| n.min(3)), []);
+    }
+
+    /// Otherwise a dead node that was removed while joining would stay a learner forever.
+    #[test]
+    fn stale_learner_is_removed() {
+        let mut observed = observed(&[1, 2, 3], &[]);
+        observed.leader_reports.entry(RaftGroupId(0)).or_default().learners = vec![4];
+        let mut nodes = JOINED.to_vec();
+        nodes.push((4, MemberStatus::Leaving));
+        let voters = vec![NodeId(1), NodeId(2), NodeId(3)];
+        let steps = plan(&metadata(&nodes), &observed, |n| n.min(3));
+        assert_eq!(steps, [Step::SetVoters { raft_group: RaftGroupId(0), voters }]);
+    }
+
+    #[test]
+    fn leadership_is_not_moved_to_stopping_node() {
+        let three = metadata(&JOINED);
+        let report = |retiring| {
+            let group = |raft_group, leads| GroupReport {
+                slot: raft_group,
+                leader: Some(1),
+                leads,
+                voters: vec![1, 2, 3],
+                retiring,
+                ..Default::default()
+            };
+            NodeReport {
+                groups: (0..9).map(|raft_group| group(raft_group, !retiring)).collect(),
+                ..NodeReport::default()
+            }
+        };
+        let mut observed = ClusterView::default();
+        observed.add(NodeId(1), report(false));
+        observed.add(NodeId(3), report(true));
+        let moved = |observed: &ClusterView| {
+            let steps = plan(&three, observed, |n| n.min(3));
+            let to = |step| match step {
+                Step::Transfer { to, .. } => Some(to.0),
+                Step::SetVoters { .. } => None,
+            };
+            steps.into_iter().filter_map(to).collect::<Vec<u64>>()
+        };
+        assert!(moved(&observed).is_empty());
+        observed.add(NodeId(2), NodeReport::default());
+        assert!(!moved(&observed).is_empty() && moved(&observed).iter().all(|to| *to == 2));
+    }
+
+    #[test]
+    fn drained_node_transfers_leadership() {
+        let mut three = metadata(&JOINED);
+        three.drained.insert(NodeId(1));
+        let steps = plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3));
+        let goes = |to: &NodeId| *to != NodeId(1);
+        assert!(matches!(&*steps, [Step::Transfer { raft_group: RaftGroupId(0), to }] if goes(to)));
+        // No other node is reachable.
+        assert_eq!(plan(&three, &observed(&[1], &[]), |n| n.min(3)), []);
+        // Node 3 has just joined and is also drained.
+        let mut three = metadata(&[JOINED[0], JOINED[1], (3, MemberStatus::Joining)]);
+        three.drained.extend([NodeId(1), NodeId(3)]);
+        let steps = plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3));
+        assert_eq!(steps, [Step::Transfer { raft_group: RaftGroupId(0), to: NodeId(2) }]);
+        three.drained.insert(NodeId(2));
+        assert_eq!(plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3)), []);
+    }
+
+    /// It could replace the leaving node if it were reachable.
+    #[test]
+    fn stopped_drained_node_does_not_block_transfers() {
+        let leaves = (1, MemberStatus::Leaving);
+        let mut four = metadata(&[leaves, JOINED[1], JOINED[2], (4, MemberStatus::Joined)]);
+        four.drained.insert(NodeId(4));
+        let steps = plan(&four, &observed(&[1, 2, 3], &[]), |_| 3);
+        assert!(
+            matches!(&*steps, [Step::Transfer { raft_group: RaftGroupId(0), .. }]),
+            "{steps:?}"
+        );
+        let steps = plan(&four, &observed(&[1, 2, 3, 4], &[]), |_| 3);
+        let voters = vec![NodeId(4), NodeId(2), NodeId(3)];
+        assert_eq!(steps, [Step::SetVoters { raft_group: RaftGroupId(0), voters }]);
+    }
+
+    #[test]
+    fn nothing_is_moved_to_unreachable_node() {
+        let mut nodes = JOINED.to_vec();
+        nodes.push((4, MemberStatus::Joining));
+        let four = metadata(&nodes);
+        let leaving = metadata(&[
+            JOINED[0],
+            JOINED[1],
+            (3, MemberStatus::Leaving),
+            (4, MemberStatus::Joining),
+        ]);
+        assert_eq!(plan(&leaving, &observed(&[1, 2, 3], &[]), |_| 3), []);
+        let steps = plan(&leaving, &observed(&[1, 2, 3, 4], &[]), |_| 3);
+        let takes = |step: &Step| matches!(step, Step::SetVoters { voters, .. } if voters.contains(&NodeId(4)));
+        assert!(steps.iter().any(takes), "{steps:?}");
+        assert!(plan(&four, &observed(&[1, 2, 3], &[]), |_| 3).is_empty());
+    }
+}

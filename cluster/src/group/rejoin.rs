@@ -1,0 +1,248 @@
+//! Rejoining after lost vote state, by fencing earlier leaders, and forced recovery of a group as a
+//! single node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
+
+use jindou_core::{effect::TERMS_SKIPPED, model::id::RaftGroupId};
+use jindou_storage::Outcome;
+use openraft::{EntryPayload, async_runtime::watch::WatchReceiver, raft::VoteRequest};
+
+use crate::{
+    adapter::{log_store::LogCore, storage_client::unexpected},
+    codec::log_record::{encode_entry, encode_vote},
+    group::{Group, voting::VotingState},
+    multi_raft::{Groups, GroupsError, liveness::SplitMix64},
+    types::{
+        GroupId, LeaderId, Membership, NO_NODE, Node, RaftEntry, RaftLogId, TypeConfig, Vote,
+        no_vote, to_raft,
+    },
+};
+
+/// A fencing vote skips up to this multiple of `TERMS_SKIPPED` terms.
+const SKIP_FACTOR_MAX: u64 = 1 << 16;
+
+impl Group {
+    /// Handles contact from an established leader whose log ends at `log_end`. This counts as a
+    /// ping, since its pings may be queued behind its frames.
+    pub(crate) async fn on_leader_contact(
+        &self,
+        leader: &Vote,
+        log_end: u64,
+    ) -> Result<(), String> {
+        self.ensure_remote_vote(leader)?;
+        self.observe_leader(*leader);
+        self.liveness.on_ping(leader.leader_id.node_id);
+        let (voting, own, is_fresh) = {
+            let log = self.log.borrow();
+            (log.voting(), log.vote().unwrap_or_else(no_vote), log.is_fresh())
+        };
+        // The leader may have been deposed by a vote that this node lost with its disk. So if peers
+        // remember the node, an empty replica fences the first leader that contacts it and follows
+        // the one elected afterwards ([`Groups::revoke_votes`]). A new node has never voted and
+        // follows immediately.
+        let must_fence = !voting.may_vote() && is_far_beyond(&own, leader)
+            || is_fresh && self.positions.has_lost_state();
+        if must_fence {
+            return self.fence_leaders(leader.leader_id.term).await;
+        }
+        // Ignore a stale leader, whose log may be overwritten.
+        if !voting.may_vote() && own <= *leader {
+            self.set_voting(voting.on_leader_contact(leader, log_end));
+        }
+        Ok(())
+    }
+
+    /// Fences every leader that this replica may have known, based on its vote. An empty replica
+    /// knows none, and fences the first leader that contacts it instead.
+    async fn fence_known_leaders(&self) -> Result<(), String> {
+        let known = self.raft().with_raft_state(|state| *state.vote_ref()).await;
+        let known = known.map_err(|error| error.to_string())?;
+        if known.leader_id.term > 0 || !self.log.borrow().is_fresh() {
+            self.fence_leaders(known.leader_id.term).await?;
+        }
+        Ok(())
+    }
+
+    async fn fence_leaders(&self, term: u64) -> Result<(), String> {
+        let vote = fencing_vote(term, self.shared.node, self.positions.generation());
+        let request = VoteRequest::<TypeConfig> {
+            vote,
+            // openraft does not vote for a candidate with a shorter log.
+            last_log_id: Some(RaftLogId { leader_id: vote.leader_id, index: u64::MAX }),
+            leadership_transfer: true,
+        };
+        self.raft().vote(request).await.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Whether a replica has fenced the earlier leaders and no candidate has campaigned since.
+    pub(crate) fn is_fenced(&self) -> bool {
+        is_fencing_vote(&self.raft().server_metrics().borrow_watched().vote)
+    }
+}
+
+/// Whether this vote fences earlier leaders.
+pub(crate) fn is_fencing_vote(vote: &Vote) -> bool {
+    vote.leader_id.node_id == NO_NODE && vote.leader_id.term > 0
+}
+
+/// A vote without a candidate that rejects the leaders of `term` and of any term that may have
+/// followed.
+///
+/// Each node and disk generation skips a different number of terms. So a stale leader elected after
+/// another fencing vote does not fall just above this one, where the next leader will be.
+fn fencing_vote(term: u64, node: u64, generation: u64) -> Vote {
+    let skip = 1 + SplitMix64::new(node.rotate_left(32) ^ generation).next_u64() % SKIP_FACTOR_MAX;
+    Vote::new(term.saturating_add(skip * TERMS_SKIPPED), NO_NODE)
+}
+
+/// Whether a leader's term is too high for it to have been elected after this fencing vote.
+fn is_far_beyond(fence: &Vote, leader: &Vote) -> bool {
+    let upto = fence.leader_id.term.saturating_add(TERMS_SKIPPED);
+    is_fencing_vote(fence) && leader.leader_id.term >= upto
+}
+
+impl Groups {
+    /// Handles a disk rollback: the replicas may have lost acknowledged entries and votes. They
+    /// give up leadership, and neither vote nor campaign until their log shows that they were
+    /// removed and re-added. Returns once that is durable.
+    ///
+    /// They also stop following earlier leaders. Such a leader may have been deposed by a lost
+    /// vote, and could use this replica to commit entries that contradict its successor's. A vote
+    /// in a later term fences them all, and the next leader is elected by a majority with intact
+    /// state.
+    pub async fn revoke_votes(&self) -> Result<(), GroupsError> {
+        self.0.is_rolled_back.set(true);
+        let groups = self.raft_groups().into_iter().filter_map(|raft_group| self.group(raft_group));
+        let (led, followed): (Vec<_>, Vec<_>) =
+            groups.filter(|group| !group.is_sole_voter()).partition(|group| group.is_leader());
+        self.fence_groups(&followed).await?;
+        // Followers do not campaign while the leader's node is alive.
+        self.transfer_leadership_of(&led).await;
+        self.fence_groups(&led).await
+    }
+
+    async fn fence_groups(&self, groups: &[Rc<Group>]) -> Result<(), GroupsError> {
+        for group in groups {
+            if group.log.borrow().voting().may_vote() {
+                group.set_voting(VotingState::BLANK);
+            }
+            if let Err(reason) = group.fence_known_leaders().await {
+                let raft_group = group.shared.raft_group;
+                tracing::warn!(raft_group = raft_group.0, %reason, "reopening stopped Raft group");
+                self.reopen_fenced(group).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn reopen_fenced(&self, group: &Group) -> Result<(), GroupsError> {
+        let known = group.log.borrow().vote().unwrap_or_else(no_vote);
+        let generation = group.positions.generation();
+        let fence = fencing_vote(known.leader_id.term, group.shared.node, generation);
+        // Save before closing, so that a retry still finds the group if this fails.
+        self.save_vote(group.shared.group, &fence, VotingState::BLANK).await?;
+        self.close(group.shared.raft_group).await;
+        self.open(&[group.shared.raft_group]).await
+    }
+
+    async fn save_vote(
+        &self,
+        id: GroupId,
+        vote: &Vote,
+        voting: VotingState,
+    ) -> Result<(), GroupsError> {
+        let bytes = encode_vote(vote, voting);
+        let saved =
+            self.0.storage.request(|storage, done| storage.log.save_vote(id.0, bytes, done));
+        saved.await.map(drop).map_err(|error| storage_error(id, error))
+    }
+
+    /// Forces this node to be a group's only member, after the others are permanently lost. Its
+    /// whole log counts as committed. Returns whether the replica could vote before, or `None` if
+    /// there was no replica and the group starts empty.
+    pub async fn force_single_node(
+        &self,
+        raft_group: RaftGroupId,
+        addr: String,
+    ) -> Result<Option<bool>, GroupsError> {
+        let (id, own) = (GroupId::of(raft_group), self.0.setup.node);
+        let node = Node { addr, api_url: String::new() };
+        if self.group(raft_group).is_some_and(|group| group.is_sole_voter()) {
+            return Ok(Some(true));
+        }
+        self.close(raft_group).await;
+        let stored =
+            match self.0.storage.request(|storage, done| storage.log.load(id.0, 0, done)).await {
+                Ok(Outcome::Log(stored)) => stored,
+                Ok(other) => {
+                    return Err(GroupsError::Storage { group: id, error: unexpected(&other) });
+                }
+                Err(error) => return Err(storage_error(id, error)),
+            };
+        let core =
+            LogCore::restore(&stored).map_err(|error| GroupsError::Storage { group: id, error })?;
+        let opened = self
+            .0
+            .storage
+            .request(|storage, done| storage.state.open_raft_group(raft_group, done))
+            .await;
+        let opened = opened.map_err(|error| storage_error(id, error))?;
+        let Outcome::RaftGroup(opened) = &opened else {
+            return Err(GroupsError::Storage { group: id, error: unexpected(&opened) });
+        };
+        let last = core.last().max(opened.rows.applied.map(to_raft));
+        let vote = core.vote().unwrap_or_else(no_vote);
+        let term = vote.leader_id.term.max(last.map_or(0, |last| last.leader_id.term)) + 1;
+        let index = last.map_or(0, |last| last.index + 1);
+        let leader_id = LeaderId { term, node_id: own.0 };
+        let voters = BTreeSet::from([own.0]);
+        let members = Membership::new(vec![voters], BTreeMap::from([(own.0, node)]))
+            .map_err(|error| GroupsError::Raft { group: id, reason: error.to_string() })?;
+        let mut entry = RaftEntry {
+            log_id: RaftLogId { leader_id, index },
+            payload: EntryPayload::Membership(members),
+        };
+        let record = encode_entry(&mut entry).map_err(|error| GroupsError::Storage {
+            group: id,
+            error: std::io::Error::other(error),
+        })?;
+        // Save the vote first: an entry must not have a term without a vote.
+        self.save_vote(id, &Vote { leader_id, committed: false }, VotingState::Eligible).await?;
+        let appended = self.0.storage.request(|storage, done| {
+            // A full queue rejects the append without completing `done`.
+            if let Err(full) = storage.log.append(id.0, vec![(index, record)], done) {
+                full.done.respond(Err(jindou_storage::StorageError::Closed));
+            }
+        });
+        appended.await.map_err(|error| storage_error(id, error))?;
+        self.open(&[raft_group]).await?;
+        Ok(last.map(|_| core.voting().may_vote()))
+    }
+}
+
+fn storage_error(group: GroupId, error: jindou_storage::StorageError) -> GroupsError {
+    GroupsError::Storage { group, error: std::io::Error::other(error) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_elected_after_another_fence_is_rejected() {
+        let fences: Vec<_> = (1..=5)
+            .flat_map(|node| (1..=5).map(move |generation| fencing_vote(7, node, generation)))
+            .collect();
+        for (at, fence) in fences.iter().enumerate() {
+            let next = |fence: &Vote| Vote::new_committed(fence.leader_id.term + 1, 1);
+            assert!(next(fence) > *fence && !is_far_beyond(fence, &next(fence)));
+            for other in fences.iter().skip(at + 1) {
+                let (first, last) = if other > fence { (fence, other) } else { (other, fence) };
+                assert!(next(first) < *last && is_far_beyond(first, &next(last)));
+            }
+        }
+    }
+}

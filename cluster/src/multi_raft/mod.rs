@@ -1,0 +1,318 @@
+//! The Raft groups of one shard: configuration, proposals and log retention.
+
+mod lifecycle;
+pub(crate) mod liveness;
+pub(crate) mod log_page;
+pub(crate) mod snapshot_gate;
+mod tick;
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io,
+    rc::Rc,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use jindou_core::{
+    effect::Event,
+    model::id::{LogId, NodeId, RaftGroupId},
+};
+use jindou_storage::{CompletionSender, LogStorage, Outcome, StateStorage, StorageError, Wal};
+use openraft::{Config, SnapshotPolicy};
+
+use crate::{
+    adapter::{
+        network::Transport,
+        storage_client::{StorageClient, TOKEN_BIT},
+        wal::WalWriter,
+    },
+    control::DiskPositions,
+    group::{
+        Group,
+        shared::{GroupShared, Sink},
+    },
+    multi_raft::liveness::Liveness,
+    router::Router,
+    types::GroupId,
+};
+
+/// A year.
+const INFINITE_MS: u64 = 365 * 24 * 3_600 * 1_000;
+/// A leader's backoff for an unreachable replica; reset when its links come up.
+const BACKOFF: &str = "50ms 100ms ...1s";
+
+/// Raft group tuning. Times are in milliseconds, sizes in bytes and counts in entries.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// After a ping from a leader's node, this node withholds its vote from other candidates for
+    /// this long.
+    pub promise_ms: u64,
+    /// How long a leader relies on that promise, from when it sent an acknowledged ping. Less than
+    /// `promise_ms` by the allowed clock drift.
+    pub lease_ms: u64,
+    /// The request timeout.
+    pub response_ms: u64,
+    /// The size of each group's in-memory log tail. A single-voter group evicts applied entries.
+    pub tail_size_max: usize,
+    /// The maximum size of one log read, or of one batch sent to a follower.
+    pub read_size_max: usize,
+    /// Entries retained before the durable position, for lagging followers.
+    pub keep_count: u64,
+    /// Entries retained by a single-voter group, unless the log has grown by `BUSY_SIZE` since the
+    /// last purge.
+    pub keep_count_single_node: u64,
+    /// The minimum number of entries per purge, with the same exception.
+    pub purge_count_min: u64,
+    /// Seeds the election jitter.
+    pub seed: u64,
+}
+
+/// A single-voter group whose log has grown by this many bytes since the last purge retains only
+/// `KEEP_COUNT_BUSY` entries. Entries that stay in the write-ahead log for long are written a
+/// second time, into the database.
+const BUSY_SIZE: usize = 128 << 10;
+const KEEP_COUNT_BUSY: u64 = 4;
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            promise_ms: 600,
+            lease_ms: 450,
+            response_ms: 2_000,
+            tail_size_max: 128 << 10,
+            read_size_max: 1 << 20,
+            keep_count: 10_000,
+            keep_count_single_node: 64,
+            purge_count_min: 64,
+            seed: 0,
+        }
+    }
+}
+
+/// The dependencies of a shard's groups.
+pub struct Setup {
+    pub node: NodeId,
+    /// The Raft log store.
+    pub log: Arc<dyn LogStorage>,
+    /// The state store.
+    pub state: Arc<dyn StateStorage>,
+    /// This shard's write-ahead log, if it has one and is driven by `io_uring`.
+    pub wal: Option<(Wal, File)>,
+    /// This shard's completion queue. Completions whose token [`Groups::owns`] go to
+    /// [`Groups::on_completion`].
+    pub completions: CompletionSender,
+    /// The shard's inbox.
+    pub sink: Sink,
+    /// The transport to other nodes; [`crate::NoPeers`] if there are none.
+    pub transport: Rc<dyn Transport>,
+    /// The node-wide leader table.
+    pub router: Router,
+    /// The node-wide disk positions.
+    pub positions: Arc<DiskPositions>,
+    /// Tuning options.
+    pub options: Options,
+}
+
+/// A failure to configure or open groups.
+#[derive(Debug, thiserror::Error)]
+pub enum GroupsError {
+    /// Invalid [`Options`].
+    #[error("invalid Raft configuration: {0}")]
+    Options(#[from] openraft::ConfigError),
+    /// The shard cannot write its log.
+    #[error("cannot use the write-ahead log: {0}")]
+    Wal(io::Error),
+    /// The storage is unreadable or holds invalid data.
+    #[error("cannot read {group}: {error}")]
+    Storage {
+        /// The affected group.
+        group: GroupId,
+        error: io::Error,
+    },
+    /// openraft failed to start on the stored state.
+    #[error("cannot start {group}: {reason}")]
+    Raft {
+        /// The affected group.
+        group: GroupId,
+        reason: String,
+    },
+}
+
+pub(crate) struct Inner {
+    pub(crate) setup: Setup,
+    pub(crate) config: Arc<Config>,
+    pub(crate) storage: Rc<StorageClient>,
+    pub(crate) liveness: Rc<Liveness>,
+    pub(crate) groups: RefCell<BTreeMap<GroupId, Rc<Group>>>,
+    /// The disk was rolled back, so this node must no longer bootstrap groups.
+    pub(crate) is_rolled_back: Cell<bool>,
+    /// Groups being opened or closed. The shard still applies their entries: those that openraft
+    /// replays on startup, and those dispatched before closing.
+    pub(crate) opening: RefCell<BTreeMap<GroupId, Rc<GroupShared>>>,
+    /// Groups being opened, starting from the first disk read.
+    pub(crate) busy: RefCell<BTreeSet<GroupId>>,
+    /// Frames queued while the group that they address is being opened.
+    pub(crate) queued_frames: RefCell<BTreeMap<GroupId, Vec<QueuedFrame>>>,
+    pub(crate) transfers: Rc<Cell<u64>>,
+    /// Set at shutdown; no more groups are opened.
+    pub(crate) closed: Cell<bool>,
+}
+
+/// A frame and its response callback.
+pub(crate) type QueuedFrame = (Bytes, Box<dyn FnOnce(Bytes)>);
+
+/// The Raft groups of one shard. Confined to the shard's thread; clones share state.
+///
+/// The owner must pass storage completions to [`Groups::on_completion`], sink events to the shard,
+/// and the shard's [`Effect::Applied`](jindou_core::effect::Effect::Applied) to
+/// [`Groups::applied`]. That includes during [`Groups::open`], which replays the entries missing
+/// from the state store.
+#[derive(Clone)]
+pub struct Groups(pub(crate) Rc<Inner>);
+
+impl Groups {
+    /// Creates an empty set of groups.
+    pub fn new(mut setup: Setup) -> Result<Self, GroupsError> {
+        let options = &setup.options;
+        let config = Config {
+            cluster_name: "jindou".into(),
+            // openraft uses `heartbeat_interval` as the append timeout, `election_timeout_min` as
+            // the vote timeout and `election_timeout_max` as its lease. Our leases replace its own,
+            // which must never expire, so that the leader of an idle group accepts proposals
+            // immediately.
+            heartbeat_interval: options.response_ms,
+            // Heartbeats announce commits, so a recent response must not suppress them.
+            heartbeat_min_interval: Some(0),
+            election_timeout_min: options.response_ms.saturating_add(1),
+            election_timeout_max: INFINITE_MS.max(options.response_ms.saturating_add(2)),
+            // A restarted node must win a new term. Its first entry then proves that all earlier
+            // ones are committed.
+            enable_leader_restore: Some(false),
+            // Re-replicate to a follower that lost its log. Otherwise openraft panics, and a peer
+            // must not be able to crash this node. Peer admission decides whether that follower may
+            // still vote.
+            allow_log_reversion: Some(true),
+            // `group::election` replaces openraft's timers.
+            enable_tick: false,
+            backoff: BACKOFF.into(),
+            snapshot_policy: SnapshotPolicy::Never,
+            // Purged by `Groups::synced` only.
+            max_in_snapshot_log_to_keep: u64::MAX,
+            api_channel_size: Some(1_024),
+            notification_channel_size: Some(1_024),
+            state_machine_channel_size: Some(256),
+            ..Config::default()
+        }
+        .validate()?;
+        let (log, state) = (setup.log.clone(), setup.state.clone());
+        let wal = setup.wal.take().map(WalWriter::new).transpose().map_err(GroupsError::Wal)?;
+        let storage = StorageClient::new(setup.node.0, log, state, setup.completions.clone(), wal);
+        let promise = Duration::from_millis(setup.options.promise_ms);
+        let lease = Duration::from_millis(setup.options.lease_ms);
+        Ok(Self(Rc::new(Inner {
+            setup,
+            config: Arc::new(config),
+            storage,
+            liveness: Rc::new(Liveness::new(promise, lease)),
+            groups: RefCell::default(),
+            is_rolled_back: Cell::default(),
+            opening: RefCell::default(),
+            busy: RefCell::default(),
+            queued_frames: RefCell::default(),
+            transfers: Rc::default(),
+            closed: Cell::new(false),
+        })))
+    }
+
+    /// Handles [`Effect::Propose`](jindou_core::effect::Effect::Propose). A failure emits
+    /// [`Event::ProposeFailed`] exactly once.
+    pub fn propose(&self, raft_group: RaftGroupId, proposal: u64, entry: Bytes) {
+        match self.group(raft_group) {
+            Some(group) => group.propose(proposal, entry),
+            None => (self.0.setup.sink)(Event::ProposeFailed { raft_group, proposal }),
+        }
+    }
+
+    /// [`Effect::Applied`](jindou_core::effect::Effect::Applied).
+    pub fn applied(&self, raft_group: RaftGroupId, log_id: LogId) {
+        if let Some(group) = self.group(raft_group) {
+            group.applied(log_id);
+        } else if let Some(opening) = self.0.opening.borrow().get(&GroupId::of(raft_group)) {
+            opening.set_applied(log_id);
+        }
+    }
+
+    /// Whether a completion token belongs to [`Groups::on_completion`]. Other users of the
+    /// completion queue choose tokens below 2^63.
+    pub fn owns(token: u64) -> bool {
+        token & TOKEN_BIT != 0
+    }
+
+    /// Handles a storage completion. This only runs callbacks and wakes tasks: call it for all
+    /// pending completions, then yield.
+    pub fn on_completion(&self, token: u64, result: Result<Outcome, StorageError>) {
+        self.0.storage.on_completion(token, result);
+    }
+
+    /// Compacts the logs of groups whose state is durable up to the given entries
+    /// ([`jindou_storage::OnSynced`]). Groups of other shards are ignored.
+    pub fn synced(&self, moved: &[(RaftGroupId, LogId)]) {
+        let options = &self.0.setup.options;
+        for (raft_group, durable) in moved {
+            if let Some(group) = self.group(*raft_group) {
+                let (keep, batch) = if !group.is_sole_voter() {
+                    (options.keep_count, options.purge_count_min)
+                } else if group.log.borrow().grown_size() < BUSY_SIZE {
+                    (options.keep_count_single_node, options.purge_count_min)
+                } else {
+                    (KEEP_COUNT_BUSY, 0)
+                };
+                group.compact(*durable, keep, batch);
+            }
+        }
+    }
+
+    /// The number of open groups.
+    pub fn count(&self) -> usize {
+        self.0.groups.borrow().len()
+    }
+
+    /// The number of groups that this node serves as leader, or whose remote leader it knows.
+    pub fn ready(&self) -> usize {
+        let groups = self.0.groups.borrow();
+        groups.values().filter(|group| group.is_ready()).count()
+    }
+
+    /// The number of groups stopped by a fatal error; their log or state cannot be trusted.
+    pub fn failed(&self) -> usize {
+        let groups = self.0.groups.borrow();
+        groups.values().filter(|group| group.has_failed()).count()
+    }
+
+    /// The number of campaigns that this shard's replicas have started for lack of a leader,
+    /// including lost and abandoned ones.
+    pub fn elections(&self) -> u64 {
+        self.0.liveness.elections.get()
+    }
+
+    /// Whether the shard has been notified that it leads a group.
+    pub fn is_leading(&self, raft_group: RaftGroupId) -> bool {
+        self.group(raft_group).is_some_and(|group| group.is_leading())
+    }
+
+    /// Stops all groups. In-flight proposals fail; the log is preserved.
+    pub async fn shutdown(&self) {
+        self.0.closed.set(true);
+        self.0.queued_frames.take();
+        let groups = self.0.groups.take();
+        futures::future::join_all(groups.values().map(|group| group.shutdown())).await;
+    }
+
+    pub(crate) fn group(&self, raft_group: RaftGroupId) -> Option<Rc<Group>> {
+        self.0.groups.borrow().get(&GroupId::of(raft_group)).cloned()
+    }
+}

@@ -1,0 +1,173 @@
+//! The message type used for sending, storage and delivery.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::{
+    entry::AsStr,
+    model::{
+        channel_info::kind,
+        id::{ChannelId, Name, OptionalName, SYSTEM_UID, person_peer},
+    },
+    protocol::frame::RecvHead,
+};
+
+pub use crate::protocol::frame::setting;
+
+/// Bits of `flags`, as on the wire (docs/protocol.md#frames).
+pub mod flag {
+    /// Not stored: no seq, no retry.
+    pub const NO_PERSIST: u8 = 1;
+    /// Tells clients to show an unread badge.
+    pub const RED_DOT: u8 = 2;
+    /// A command message.
+    pub const SYNC_ONCE: u8 = 4;
+    /// The client marks this send as a retry.
+    pub const DUP: u8 = 8;
+    /// In entries only: deduplication compares the payload as well as `client_msg_no`.
+    pub(crate) const BY_CONTENT: u8 = 0x10;
+    /// Marks a stream event being delivered as a message. The topic holds its type, the stream
+    /// number its ID, the seq its position in the stream and the payload its data; the timestamp is
+    /// in ms. This bit is never sent to clients or stored.
+    pub const EVENT: u8 = 0x80;
+}
+
+/// A message of a channel. Immutable once applied; shared between history, pushes and retries.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Message {
+    /// 63-bit snowflake (docs/protocol.md#message-ids).
+    pub id: i64,
+    /// The gapless position in the channel, from 1; 0 if not stored.
+    pub seq: u64,
+    pub channel: ChannelId,
+    /// The sender; `____system` for system messages.
+    #[rkyv(with = AsStr)]
+    pub from: Name,
+    /// The sender's idempotency key. An empty key disables deduplication.
+    #[rkyv(with = AsStr)]
+    pub client_msg_no: Name,
+    /// Bits of [`flag`].
+    pub flags: u8,
+    /// Bits of [`setting`], stored and echoed unchanged.
+    pub setting: u8,
+    /// In seconds, as sent; never enforced.
+    pub expire: u32,
+    /// Unix time in seconds: the time of the entry that stored it.
+    pub timestamp: i64,
+    /// Present if the topic setting bit is set.
+    #[rkyv(with = AsStr)]
+    pub topic: OptionalName,
+    /// The stream number of SENDs of protocol 2..=4 with the stream bit.
+    #[rkyv(with = AsStr)]
+    pub stream_no: OptionalName,
+    /// The channel ID that recipients see, if it cannot be derived from the stored ID (API command
+    /// messages show the base channel, docs/http-api.md#send). Not stored.
+    #[rkyv(with = rkyv::with::Map<AsStr>)]
+    pub display_channel_id: Option<Name>,
+    /// Plaintext content.
+    pub payload: Bytes,
+}
+
+impl Message {
+    /// Whether the message is stored in the channel's history.
+    pub fn is_stored(&self) -> bool {
+        self.flags & flag::NO_PERSIST == 0
+    }
+
+    /// The approximate size in memory in bytes, including IDs and names.
+    pub(crate) fn size(&self) -> usize {
+        let Self {
+            channel,
+            from,
+            client_msg_no,
+            topic,
+            stream_no,
+            display_channel_id,
+            payload,
+            ..
+        } = self;
+        let names: [&str; _] = [&channel.id, from, client_msg_no, topic, stream_no];
+        let names = names.into_iter().chain(display_channel_id.as_deref());
+        160 + payload.len() + names.map(str::len).sum::<usize>()
+    }
+
+    /// Whether it fits in every recipient's RECV. No recipient sees a channel ID longer than the
+    /// stored one.
+    pub(crate) fn fits_in_frame(&self, is_encrypted: bool) -> bool {
+        let head = RecvHead {
+            setting: self.setting,
+            from_uid: &self.from,
+            channel_id: &self.channel.id,
+            client_msg_no: &self.client_msg_no,
+            topic: &self.topic,
+            ..RecvHead::default()
+        };
+        self.payload.len() <= head.payload_size_max(is_encrypted)
+    }
+
+    /// Whether it is a stream event.
+    pub(crate) fn is_event(&self) -> bool {
+        self.flags & flag::EVENT != 0
+    }
+
+    /// The channel ID as the sender specified it.
+    pub fn sender_channel_id(&self) -> &str {
+        let stored = &*self.channel.id;
+        match (&self.display_channel_id, self.channel.kind) {
+            (Some(shown), _) => shown,
+            (None, kind::PERSON) => person_peer(stored, &self.from),
+            (None, kind::AGENT) => stored.split_once('@').map_or(stored, |(_, agent)| agent),
+            (None, _) => stored,
+        }
+    }
+
+    /// The channel ID that `receiver` sees in a RECV
+    /// (docs/messages.md#channel-as-receivers-see-it).
+    pub(crate) fn channel_id_for(&self, receiver: &str) -> &str {
+        let addressed = self.sender_channel_id();
+        if self.channel.kind == kind::PERSON && addressed == receiver {
+            if &*self.from == SYSTEM_UID { "" } else { &self.from }
+        } else {
+            addressed
+        }
+    }
+
+    /// Whether events may be appended to it.
+    pub fn is_stream(&self) -> bool {
+        is_stream(&self.channel.id, self.setting, &self.client_msg_no)
+    }
+}
+
+#[cfg(test)]
+impl Message {
+    /// A test message from "a" to the group channel "g".
+    pub(crate) fn example() -> Self {
+        Self {
+            id: 1,
+            seq: 1,
+            channel: ChannelId::new("g", 2),
+            from: "a".into(),
+            client_msg_no: "".into(),
+            flags: 0,
+            setting: 0,
+            expire: 0,
+            timestamp: 0,
+            topic: "".into(),
+            stream_no: "".into(),
+            display_channel_id: None,
+            payload: Bytes::new(),
+        }
+    }
+}
+
+/// Whether a message with these fields can have stream events. The empty channel ID is reserved for
+/// claims ([`crate::model::stream::StreamKey::claim`]), which belong to other Raft groups.
+pub(crate) fn is_stream(channel_id: &str, setting: u8, client_msg_no: &str) -> bool {
+    let sizes = 1..=crate::model::stream::CLIENT_NO_SIZE_MAX;
+    setting & setting::STREAM != 0 && !channel_id.is_empty() && sizes.contains(&client_msg_no.len())
+}
+
+/// A message shared by storage, delivery and retransmission.
+pub type SharedMessage = Arc<Message>;

@@ -1,0 +1,16 @@
+//! The data model: IDs, messages, channels, streams, stored rows, and the values exchanged with
+//! integrations.
+
+pub mod channel_info;
+pub mod command_position;
+pub mod hook;
+pub mod id;
+pub mod import;
+pub mod jwt;
+pub mod member_set;
+pub mod message;
+pub mod row;
+pub mod scan;
+pub mod stream;
+pub mod trace;
+pub mod webhook_event;

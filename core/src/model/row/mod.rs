@@ -1,0 +1,288 @@
+//! Typed rows that a shard writes to and reads from the state store. The storage crate encodes
+//! them, in one source file per keyspace.
+
+mod read;
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use rkyv::{Archive, Deserialize, Serialize};
+
+pub use self::read::{
+    ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery, UserRows,
+};
+use crate::model::{
+    channel_info::{ChannelInfo, List},
+    command_position::CommandPosition,
+    id::{ChannelId, LogId, Name, RaftGroupId},
+    message::SharedMessage,
+    stream::{StreamKey, StreamPart},
+    webhook_event::{WebhookQueueHead, WebhookRow},
+};
+
+/// A row's creation and update times. Rows written by the first release have neither.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Timestamps {
+    /// Unix nanoseconds; 0 if unknown. The sub-millisecond digits are a hash of the row's key, so
+    /// that rows of one entry get distinct values for pagination (docs/http-api.md#data-pages).
+    pub created_ns: i64,
+    /// Unix ms; 0 if unknown.
+    pub updated_ms: i64,
+}
+
+impl Timestamps {
+    /// Returns the timestamps after a write at `time_ms`.
+    pub fn touch(self, key: &[&[u8]], time_ms: i64) -> Self {
+        let created_ns = match self.created_ns {
+            0 => {
+                let mut hash = crc32fast::Hasher::new();
+                key.iter().for_each(|part| hash.update(part));
+                time_ms
+                    .saturating_mul(1_000_000)
+                    .saturating_add(i64::from(hash.finalize() % 1_000_000))
+            }
+            known => known,
+        };
+        Self { created_ns, updated_ms: time_ms }
+    }
+}
+
+/// A user's device, as registered by `POST /user/token`.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Device {
+    /// 0 slave, 1 master.
+    pub level: u8,
+    /// An empty token disables login.
+    pub token: String,
+    /// When it was registered.
+    pub times: Timestamps,
+}
+
+impl Device {
+    /// A master device may kick other sessions, and suppresses offline notifications while it is
+    /// online.
+    pub(crate) const MASTER: u8 = 1;
+}
+
+/// A row that is indexed by creation time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TimeIndexed {
+    /// A channel with flags.
+    Channel(ChannelId),
+    /// A user with a device.
+    User(Name),
+    /// A device of a user.
+    Device(Name, u8),
+}
+
+/// One user's view of one channel (docs/messages.md#conversations).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Conversation {
+    /// Everything up to this seq is read. Decreases only when the user rejoins the channel.
+    pub read_to: u64,
+    /// Everything up to this seq is hidden from sync.
+    pub deleted_to: u64,
+    /// Unix ms of the entry that created the row.
+    pub created_ms: i64,
+    /// Unix ms of the entry that changed it last.
+    pub updated_ms: i64,
+    /// In a command channel, the end of the last unacknowledged fetch, or 0. Otherwise
+    /// [`Self::HIDDEN`], [`Self::LEFT`] or 0.
+    pub fetched_to: u64,
+}
+
+impl Conversation {
+    /// In [`Self::fetched_to`]: the user is on the channel's deny list and doesn't see the conversation.
+    pub const HIDDEN: u64 = u64::MAX;
+    /// In [`Self::fetched_to`]: a tombstone for a user who left the channel. It keeps a late read
+    /// update from recreating the conversation.
+    pub const LEFT: u64 = u64::MAX - 1;
+
+    /// Orders a user's rows by update time and then creation time, newest first.
+    pub fn by_recency((a_id, a): (&ChannelId, &Self), (b_id, b): (&ChannelId, &Self)) -> Ordering {
+        (b.updated_ms, b.created_ms, b_id).cmp(&(a.updated_ms, a.created_ms, a_id))
+    }
+
+    /// The effective read position, which includes deleted messages.
+    pub fn read_position(&self) -> u64 {
+        self.read_to.max(self.deleted_to)
+    }
+
+    /// Whether the conversation stays hidden even when messages arrive.
+    pub fn is_hidden(&self) -> bool {
+        self.fetched_to == Self::HIDDEN || self.has_left()
+    }
+
+    /// Whether the user has left the channel.
+    pub fn has_left(&self) -> bool {
+        self.fetched_to == Self::LEFT
+    }
+}
+
+/// The positions that determine a conversation's unread count.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct UnreadRange {
+    pub channel: ChannelId,
+    /// The channel's last seq.
+    pub last_seq: u64,
+    /// The user's read position, including their own messages.
+    pub read_to: u64,
+}
+
+/// One send in the deduplication window (G4): 48 bytes in a dedupe row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DedupeRecord {
+    /// Digest of (channel, sender, client_msg_no).
+    pub digest: u128,
+    /// The original message's ID.
+    pub id: i64,
+    /// The original message's seq.
+    pub seq: u64,
+    /// The time of its entry, Unix ms.
+    pub time_ms: i64,
+}
+
+/// A change of the state store. All rows of one [`Persist`] become visible and durable together
+/// with its applied position.
+#[derive(Clone, Debug)]
+pub enum Row {
+    /// A message at (channel, seq). Never rewritten.
+    Message(SharedMessage),
+    /// The last seq that `uid` sent to the channel.
+    Sent {
+        channel: ChannelId,
+        /// The sender.
+        uid: Name,
+        seq: u64,
+    },
+    /// The flags of a channel. A channel exists when it has this row.
+    Info {
+        channel: ChannelId,
+        info: ChannelInfo,
+        /// When they were set.
+        times: Timestamps,
+    },
+    /// An element of a list of a channel.
+    ListItem {
+        channel: ChannelId,
+        list: List,
+        uid: Name,
+        /// Unix ms when added; `None` deletes the row.
+        added_ms: Option<i64>,
+    },
+    /// A device of a user.
+    Device {
+        uid: Name,
+        device_flag: u8,
+        /// Level and token.
+        device: Device,
+    },
+    /// A conversation of a user.
+    Conversation {
+        uid: Name,
+        channel: ChannelId,
+        /// `None` deletes the row.
+        conversation: Option<Conversation>,
+    },
+    /// Registers a device that has its own command message cursors.
+    CommandDevice {
+        uid: Name,
+        device_id: Name,
+        /// Unix ms of its last request for command messages; `None` deletes the row.
+        requested_ms: Option<i64>,
+    },
+    /// A registered device's cursor in a command channel, if it differs from the user's.
+    CommandPosition {
+        uid: Name,
+        device_id: Name,
+        /// The command channel.
+        channel: ChannelId,
+        /// `None` deletes the row.
+        position: Option<CommandPosition>,
+    },
+    /// The deduplication records of one entry.
+    Dedupe {
+        index: u64,
+        /// `None` deletes the row.
+        records: Option<Vec<DedupeRecord>>,
+    },
+    /// Changes for another Raft group, retained until it commits them. `None` deletes the row.
+    Outbox {
+        target: RaftGroupId,
+        /// The index of the entry that created it.
+        index: u64,
+        /// An archived `Vec<ConversationChange>`.
+        changes: Option<Bytes>,
+    },
+    /// The progress in applying `source`'s outbox.
+    Received {
+        source: RaftGroupId,
+        /// The index of the last applied row.
+        index: u64,
+    },
+    /// A key of the metadata group.
+    ClusterKey { key: String, value: Bytes },
+    /// Deletes a metadata key.
+    DeleteClusterKey { key: String },
+    /// The last Raft membership, opaque to the core.
+    Membership(Bytes),
+    /// Part of a stream. Never deleted.
+    Stream { stream: StreamKey, part: StreamPart },
+    /// An entry in the creation time index. Written once, with the row that it refers to.
+    TimeIndex {
+        target: TimeIndexed,
+        /// The target's [`Timestamps::created_ns`].
+        created_ns: i64,
+    },
+    /// A queued webhook event; `None` deletes it.
+    Webhook { number: u64, row: Option<WebhookRow> },
+    /// The bounds of the webhook queue.
+    WebhookQueueHead(WebhookQueueHead),
+}
+
+/// Rows and an applied position that are written atomically.
+#[derive(Clone, Debug)]
+pub struct Persist {
+    pub raft_group: RaftGroupId,
+    /// The entry that produced the rows.
+    pub applied: LogId,
+    /// The changes, in order.
+    pub rows: Vec<Row>,
+}
+
+impl Row {
+    /// The approximate size in queues and on disk, in bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Message(m) => {
+                96 + m.channel.id.len() + m.from.len() + m.client_msg_no.len() + m.payload.len()
+            }
+            Self::Sent { channel, uid, .. } => 32 + channel.id.len() + uid.len(),
+            Self::Info { channel, .. } => 32 + channel.id.len(),
+            Self::ListItem { channel, uid, .. } => 32 + channel.id.len() + uid.len(),
+            Self::Device { uid, device, .. } => 32 + uid.len() + device.token.len(),
+            Self::Conversation { uid, channel, .. } => 64 + uid.len() + channel.id.len(),
+            Self::CommandDevice { uid, device_id, .. } => 32 + uid.len() + device_id.len(),
+            Self::CommandPosition { uid, device_id, channel, .. } => {
+                64 + uid.len() + device_id.len() + channel.id.len()
+            }
+            Self::Dedupe { records, .. } => 32 + records.as_ref().map_or(0, |r| r.len() * 40),
+            Self::Outbox { changes, .. } => 32 + changes.as_ref().map_or(0, Bytes::len),
+            Self::Received { .. } => 32,
+            Self::ClusterKey { key, value } => 32 + key.len() + value.len(),
+            Self::DeleteClusterKey { key } => 32 + key.len(),
+            Self::Membership(bytes) => 32 + bytes.len(),
+            Self::Stream { stream, part } => {
+                32 + stream.channel.id.len() + stream.client_msg_no.len() + part.size()
+            }
+            Self::TimeIndex { target, .. } => {
+                32 + match target {
+                    TimeIndexed::Channel(channel) => channel.id.len(),
+                    TimeIndexed::User(uid) | TimeIndexed::Device(uid, _) => uid.len(),
+                }
+            }
+            Self::Webhook { row, .. } => 48 + row.as_ref().map_or(0, |row| row.record.len()),
+            Self::WebhookQueueHead(_) => 48,
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Messages between shards, and their encoding and capability negotiation on links between nodes.
+
+pub mod envelope;
+pub mod link;

@@ -1,0 +1,375 @@
+//! A channel in memory: flags, lists and last seq.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use indexmap::map::Entry;
+
+use super::command_cursors::MissingCursors;
+use crate::{
+    model::{
+        channel_info::{ChannelInfo, List, ListChange, kind},
+        id::{COMMAND_SUFFIX, ChannelId, Name, RaftGroupId, SYSTEM_UID, pair_of},
+        member_set::{Difference, MemberSet},
+        row::{ChannelRows, Row, TimeIndexed, Timestamps},
+    },
+    peer::envelope::{DeliveryPlan, Epoch, Part, SendTask, Uids},
+    protocol::reason_code::Code,
+    settings::Settings,
+    shard::flow::UNKNOWN_RECIPIENTS,
+    util::map::{Map, Set},
+};
+
+/// The maximum size charged for a channel's lists. A channel larger than the cache would be
+/// reloaded for every message.
+const CHARGED_SIZE_MAX: usize = 16 << 20;
+
+/// A channel's state on a replica. It must stay small without lists, because every online user has
+/// a cached personal channel.
+#[derive(Debug)]
+pub(crate) struct Channel {
+    pub(crate) id: ChannelId,
+    /// `None` if the channel was never created; the default flags then apply.
+    pub(crate) info: Option<ChannelInfo>,
+    /// When the flags were set.
+    times: Timestamps,
+    pub(crate) last_seq: u64,
+    lists: Option<Box<Lists>>,
+    /// Recipients by Raft group; built on demand.
+    plan: Option<DeliveryPlan>,
+    /// Sends waiting for a remote lookup, and those behind them, in submission order.
+    gate: VecDeque<Gated>,
+    /// The recipients without a command cursor; `None` until first needed.
+    pub(crate) missing_cursors: Option<Box<MissingCursors>>,
+}
+
+/// The lists of a channel, each with the Unix ms when a uid was added.
+#[derive(Debug, Default)]
+struct Lists {
+    members: Map<Name, i64>,
+    deny: Map<Name, i64>,
+    allow: Map<Name, i64>,
+    recipients: Map<Name, i64>,
+    /// Uids that have joined or left since `Channel::plan` was last brought up to date.
+    unplanned: Vec<Name>,
+}
+
+/// A send at the gate.
+#[derive(Debug)]
+pub(crate) struct Gated {
+    pub(crate) task: Arc<SendTask>,
+    pub(crate) epoch: Epoch,
+    /// The ID of the remote lookup that it waits for.
+    pub(crate) lookup: Option<u64>,
+    /// `None` until the send is decided.
+    pub(crate) verdict: Option<Code>,
+    /// Whether the message's entry must create the sender's command cursor.
+    pub(crate) creates_sender_cursor: bool,
+}
+
+impl Channel {
+    pub(crate) fn new(id: ChannelId, rows: ChannelRows) -> Self {
+        let has_lists = !(rows.members.is_empty()
+            && rows.deny.is_empty()
+            && rows.allow.is_empty()
+            && rows.recipients.is_empty());
+        let lists = has_lists.then(|| {
+            Box::new(Lists {
+                members: rows.members.into_iter().collect(),
+                deny: rows.deny.into_iter().collect(),
+                allow: rows.allow.into_iter().collect(),
+                recipients: rows.recipients.into_iter().collect(),
+                unplanned: Vec::new(),
+            })
+        });
+        Self {
+            id,
+            info: rows.info,
+            times: rows.times,
+            last_seq: rows.last_seq,
+            lists,
+            plan: None,
+            gate: VecDeque::new(),
+            missing_cursors: None,
+        }
+    }
+
+    /// The approximate size in bytes.
+    pub(crate) fn size(&self) -> usize {
+        let listed = self.lists.as_ref().map_or(0, |lists| {
+            let counts = [&lists.members, &lists.deny, &lists.allow, &lists.recipients];
+            384 + 80 * counts.iter().map(|list| list.len()).sum::<usize>()
+        });
+        let cursors = self.missing_cursors.as_ref().map_or(0, |missing| missing.size());
+        176 + self.id.id.len() + (listed + cursors).min(CHARGED_SIZE_MAX)
+    }
+
+    /// Whether sends wait at the gate.
+    pub(crate) fn has_gated(&self) -> bool {
+        !self.gate.is_empty()
+    }
+
+    /// How many sends wait at the gate.
+    pub(crate) fn gated_count(&self) -> usize {
+        self.gate.len()
+    }
+
+    /// Whether the last send at the gate is still waiting for this lookup.
+    pub(crate) fn last_waits_for(&self, lookup: u64) -> bool {
+        self.gate.back().is_some_and(|last| last.lookup == Some(lookup) && last.verdict.is_none())
+    }
+
+    /// Queues a send that needs a lookup, or follows one that does.
+    pub(crate) fn push_gated(&mut self, gated: Gated) {
+        self.gate.push_back(gated);
+    }
+
+    /// Removes all sends from the gate without deciding them.
+    pub(crate) fn take_gated(&mut self) -> VecDeque<Gated> {
+        std::mem::take(&mut self.gate)
+    }
+
+    /// Applies a lookup's result. Returns the decided sends at the front of the gate, in order.
+    pub(crate) fn decide_gated(
+        &mut self,
+        lookup: u64,
+        code: Code,
+        creates_sender_cursor: bool,
+    ) -> Vec<Gated> {
+        let mut decided = Vec::new();
+        let waits = |gated: &&mut Gated| gated.lookup == Some(lookup);
+        for gated in self.gate.iter_mut().skip_while(|gated| !waits(gated)).take_while(waits) {
+            gated.verdict = Some(code);
+            gated.creates_sender_cursor = creates_sender_cursor;
+        }
+        while self.gate.front().is_some_and(|gated| gated.verdict.is_some()) {
+            decided.extend(self.gate.pop_front());
+        }
+        if self.gate.is_empty() {
+            self.gate = VecDeque::new();
+        }
+        decided
+    }
+
+    pub(crate) fn info(&self) -> ChannelInfo {
+        self.info.unwrap_or_default()
+    }
+
+    pub(crate) fn set_info(&mut self, info: ChannelInfo, time_ms: i64, rows: &mut Vec<Row>) {
+        let channel = self.id.clone();
+        let times = self.times.touch(&[&[channel.kind], channel.id.as_bytes()], time_ms);
+        if self.times.created_ns == 0 {
+            let target = TimeIndexed::Channel(channel.clone());
+            rows.push(Row::TimeIndex { target, created_ns: times.created_ns });
+        }
+        (self.info, self.times) = (Some(info), times);
+        rows.push(Row::Info { channel, info, times });
+    }
+
+    /// A list; `None` when the channel has none at all.
+    pub(crate) fn list(&self, list: List) -> Option<&Map<Name, i64>> {
+        let lists = self.lists.as_ref()?;
+        Some(match list {
+            List::Members => &lists.members,
+            List::Deny => &lists.deny,
+            List::Allow => &lists.allow,
+            List::Recipients => &lists.recipients,
+        })
+    }
+
+    /// Whether a uid is on a list.
+    pub(crate) fn has(&self, list: List, uid: &str) -> bool {
+        self.list(list).is_some_and(|list| list.contains_key(uid))
+    }
+
+    /// The uids that a change removes from and adds to a list, deduplicated and sorted for
+    /// determinism. Named uids are removed or denied whether or not they are listed; existing
+    /// members are not added again.
+    pub(crate) fn list_diff(
+        &self,
+        list: List,
+        change: ListChange,
+        uids: &[Name],
+    ) -> (Vec<Name>, Vec<Name>) {
+        let named: Set<&Name> = uids.iter().collect();
+        let listed = || self.list(list).into_iter().flat_map(Map::keys);
+        let mut removed: Vec<Name> = match change {
+            ListChange::Add => Vec::new(),
+            ListChange::Remove => named.iter().copied().cloned().collect(),
+            ListChange::Set => listed().filter(|uid| !named.contains(uid)).cloned().collect(),
+            ListChange::Clear => listed().cloned().collect(),
+        };
+        let mut added: Vec<Name> = match change {
+            ListChange::Add | ListChange::Set => {
+                let is_new = |uid: &&&Name| list != List::Members || !self.has(list, uid);
+                named.iter().filter(is_new).copied().cloned().collect()
+            }
+            ListChange::Remove | ListChange::Clear => Vec::new(),
+        };
+        removed.sort_unstable();
+        added.sort_unstable();
+        (removed, added)
+    }
+
+    pub(crate) fn change_list(
+        &mut self,
+        list: List,
+        change: ListChange,
+        uids: &[Name],
+        time_ms: i64,
+        rows: &mut Vec<Row>,
+    ) {
+        let channel = self.id.clone();
+        let lists = self.lists.get_or_insert_default();
+        if matches!(list, List::Members | List::Recipients) {
+            let first = self.plan.as_ref().and_then(|plan| plan.first());
+            let is_incremental = first.is_some_and(|part| part.uids.as_set().is_some())
+                && matches!(change, ListChange::Add | ListChange::Remove)
+                && lists.unplanned.len() + uids.len() <= lists.members.len() / 2;
+            if is_incremental {
+                lists.unplanned.extend_from_slice(uids);
+            } else {
+                (self.plan, lists.unplanned) = (None, Vec::new());
+            }
+        }
+        let items = match list {
+            List::Members => &mut lists.members,
+            List::Deny => &mut lists.deny,
+            List::Allow => &mut lists.allow,
+            List::Recipients => &mut lists.recipients,
+        };
+        rows.reserve(uids.len());
+        let mut cursors = self.missing_cursors.as_mut().filter(|_| list == List::Members);
+        let mut write = |uid: Name, added_ms: Option<i64>| {
+            if let Some(cursors) = &mut cursors {
+                match added_ms {
+                    Some(_) => cursors.join(uid.clone()),
+                    None => cursors.leave(&uid),
+                }
+            }
+            rows.push(Row::ListItem { channel: channel.clone(), list, uid, added_ms });
+        };
+        if matches!(change, ListChange::Clear | ListChange::Set) {
+            for (uid, _) in std::mem::take(items) {
+                write(uid, None);
+            }
+        }
+        match change {
+            ListChange::Clear => {}
+            ListChange::Add | ListChange::Set => {
+                for uid in uids {
+                    if let Entry::Vacant(place) = items.entry(uid.clone()) {
+                        place.insert(time_ms);
+                        write(uid.clone(), Some(time_ms));
+                    }
+                }
+            }
+            ListChange::Remove => {
+                for uid in uids {
+                    if items.swap_remove(uid).is_some() {
+                        write(uid.clone(), None);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The channel's recipients (docs/messages.md#channel-types), without duplicates.
+    pub(crate) fn recipients(&self) -> Vec<Name> {
+        let mut uids: Vec<Name> = Vec::new();
+        match self.id.kind {
+            kind::PERSON | kind::AGENT => return pair_of(&self.id.id),
+            other => {
+                uids.extend(self.list(List::Members).into_iter().flat_map(Map::keys).cloned());
+                if other == kind::TEMP {
+                    let given = self.list(List::Recipients).into_iter().flat_map(Map::keys);
+                    let given = given.filter(|uid| !self.has(List::Members, uid));
+                    uids.extend(given.cloned());
+                }
+                if let Some(visitor) = self.visitor()
+                    && !self.has(List::Members, visitor)
+                {
+                    uids.push(visitor.into());
+                }
+            }
+        }
+        uids.retain(|uid| &**uid != SYSTEM_UID && !uid.is_empty());
+        uids
+    }
+
+    /// The recipient implied by the channel ID, if any.
+    fn visitor(&self) -> Option<&str> {
+        match self.id.kind {
+            kind::CUSTOMER_SERVICE => self.id.id.split('|').next(),
+            kind::VISITORS => Some(&*self.id.id),
+            _ => None,
+        }
+    }
+
+    /// Whether a user is one of [`Self::recipients`] of a channel with members.
+    pub(crate) fn has_recipient(&self, uid: &str) -> bool {
+        self.has(List::Members, uid) || self.visitor() == Some(uid)
+    }
+
+    /// The approximate number of recipients, without listing them.
+    pub(crate) fn recipient_estimate(&self) -> usize {
+        if kind::is_pair(self.id.kind) {
+            2
+        } else if self.id.id.ends_with(COMMAND_SUFFIX) {
+            UNKNOWN_RECIPIENTS
+        } else {
+            self.lists.as_ref().map_or(0, |lists| lists.members.len() + lists.recipients.len())
+        }
+    }
+
+    /// The current recipients by Raft group. Plans returned earlier do not change.
+    pub(crate) fn plan(&mut self, settings: &Settings) -> DeliveryPlan {
+        let raft_group_count = settings.raft_group_count;
+        let unplanned = self.lists.as_mut().map(|lists| std::mem::take(&mut lists.unplanned));
+        let plan = match (&self.plan, unplanned.filter(|uids| !uids.is_empty())) {
+            (Some(plan), None) => return plan.clone(),
+            (Some(plan), Some(uids)) => self.updated_plan(plan, uids, raft_group_count),
+            (None, _) if kind::is_pair(self.id.kind) => {
+                Part::plan(self.recipients(), raft_group_count)
+            }
+            (None, _) => {
+                Part::member_plan(self.recipients(), raft_group_count, settings.inline_members_max)
+            }
+        };
+        self.plan.insert(plan).clone()
+    }
+
+    /// The next version of a plan of member sets, after these uids have joined or left.
+    fn updated_plan(&self, plan: &[Part], uids: Vec<Name>, raft_group_count: u16) -> DeliveryPlan {
+        let mut changes: Map<RaftGroupId, Difference> = Map::default();
+        for uid in uids.into_iter().filter(|uid| &**uid != SYSTEM_UID && !uid.is_empty()) {
+            let change = changes.entry(RaftGroupId::of(&uid, raft_group_count)).or_default();
+            let is_given = self.id.kind == kind::TEMP && self.has(List::Recipients, &uid);
+            if is_given || self.has_recipient(&uid) {
+                change.added.push(uid);
+            } else {
+                change.removed.push(uid);
+            }
+        }
+        let mut sets: Map<RaftGroupId, MemberSet> = plan
+            .iter()
+            .filter_map(|part| Some((part.raft_group, part.uids.as_set()?.clone())))
+            .collect();
+        for (raft_group, change) in changes {
+            let set = sets.entry(raft_group).or_default();
+            *set = set.changed(change);
+        }
+        let sets = sets.into_iter().filter(|(_, set)| set.len() > 0);
+        sets.map(|(raft_group, set)| Part { raft_group, uids: Uids::Set(set) }).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_to_self_has_one_recipient() {
+        let channel = Channel::new(ChannelId::new("u@u", kind::PERSON), ChannelRows::default());
+        assert_eq!(channel.recipients(), vec![Name::from("u")]);
+    }
+}

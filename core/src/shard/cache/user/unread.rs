@@ -1,0 +1,216 @@
+//! A user's total unread count across all conversations, as shown on an app badge
+//! (`webhook.unreadOn`).
+//!
+//! The API computes it once. It is then updated incrementally from conversation changes and offline
+//! events, so a message's cost is independent of the number of conversations. Messages that raise
+//! no offline event are not observed: those received while online, the user's own, and those in
+//! hidden conversations. The count is therefore invalidated by a login and expires after a timeout.
+
+use super::User;
+use crate::{
+    model::{
+        id::ChannelId,
+        row::{Conversation, UnreadRange},
+    },
+    util::map::Map,
+};
+
+/// The lifetime of a cached count.
+const TTL_MS: u64 = 30_000;
+
+/// `Now::mono_ms` and the term of the user's leader. A count is valid for only one term, because
+/// other leaders observe other messages.
+pub(crate) type UnreadStamp = (u64, u64);
+
+/// A cached total and its per-conversation inputs.
+#[derive(Debug, Default)]
+pub(super) struct Unread {
+    /// By conversation: the last seq, and a lower bound on the read position.
+    ends: Map<ChannelId, (u64, u64)>,
+    total: u64,
+    until_ms: u64,
+    term: u64,
+}
+
+impl Unread {
+    /// The approximate size in bytes.
+    pub(super) fn size(&self) -> usize {
+        64 + 64 * self.ends.len()
+    }
+}
+
+fn unread((last, read): (u64, u64), row: Option<&Conversation>) -> u64 {
+    let row = row.filter(|row| !row.is_hidden());
+    row.map_or(0, |row| last.saturating_sub(read.max(row.read_position())))
+}
+
+impl User {
+    /// The cached count, updated for the `new` message; `None` if it must be computed.
+    pub(crate) fn unread(
+        &mut self,
+        (now_ms, term): UnreadStamp,
+        new: Option<&(ChannelId, u64)>,
+    ) -> Option<u64> {
+        self.unread.take_if(|count| count.until_ms <= now_ms || count.term != term);
+        let count = self.unread.as_mut()?;
+        let Some((channel, seq)) = new else {
+            return Some(count.total);
+        };
+        let row = self.conversations.get(channel);
+        let end = count.ends.entry(channel.clone()).or_default();
+        let before = unread(*end, row);
+        end.0 = end.0.max(*seq);
+        count.total = count.total.saturating_sub(before) + unread(*end, row);
+        // The conversation that this message creates may not exist yet.
+        Some(count.total + u64::from(row.is_none_or(Conversation::has_left)))
+    }
+
+    /// Caches a computed count. Concurrent computations may each have seen different messages, so
+    /// they are merged.
+    pub(crate) fn cache_unread(&mut self, (now_ms, term): UnreadStamp, ends: Vec<UnreadRange>) {
+        let mut count = self.unread.take().filter(|count| count.term == term).unwrap_or_default();
+        for UnreadRange { channel, last_seq, read_to } in ends {
+            let end = count.ends.entry(channel).or_default();
+            *end = (end.0.max(last_seq), end.1.max(read_to));
+        }
+        let all = count.ends.iter();
+        count.total = all.map(|(channel, end)| unread(*end, self.conversations.get(channel))).sum();
+        (count.until_ms, count.term) = (now_ms + TTL_MS, term);
+        self.unread = Some(count);
+    }
+
+    /// Invalidates the count when the user comes online and stops getting offline events.
+    pub(crate) fn invalidate_unread(&mut self) {
+        self.unread = None;
+    }
+
+    /// Adjusts the count when a conversation is changed or deleted.
+    pub(super) fn adjust_unread(
+        &mut self,
+        channel: &ChannelId,
+        (old, new): (Option<&Conversation>, Option<&Conversation>),
+    ) {
+        let was_hidden = old.is_some_and(|old| old.is_hidden() && !old.has_left());
+        if was_hidden && new.is_some_and(|new| !new.is_hidden()) {
+            // Messages that arrived while the conversation was hidden were not counted.
+            self.unread = None;
+        } else if let Some(count) = &mut self.unread
+            && let Some(end) = count.ends.get(channel)
+        {
+            count.total = count.total.saturating_sub(unread(*end, old)) + unread(*end, new);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{entry::ConversationAction, model::row::UserRows};
+
+    const TERM: u64 = 7;
+
+    fn channel(id: &str) -> ChannelId {
+        ChannelId::new(id, 2)
+    }
+
+    fn end(id: &str, last_seq: u64, read_to: u64) -> UnreadRange {
+        UnreadRange { channel: channel(id), last_seq, read_to }
+    }
+
+    fn change(user: &mut User, id: &str, action: ConversationAction) {
+        user.change(&channel(id), action, 1, &mut Vec::new());
+    }
+
+    /// A member of two group channels, with one message read in `a`, none in `b`, and a cached
+    /// count.
+    fn counted() -> User {
+        let mut user = User::new("u".into(), UserRows::default());
+        for (id, read_to) in [("a", 1), ("b", 0)] {
+            change(&mut user, id, ConversationAction::Join { read_to });
+        }
+        user.cache_unread((0, TERM), vec![end("a", 3, 1), end("b", 5, 4)]);
+        user
+    }
+
+    fn total(user: &mut User, new: Option<(&str, u64)>) -> Option<u64> {
+        let new = new.map(|(id, seq)| (channel(id), seq));
+        user.unread((1, TERM), new.as_ref())
+    }
+
+    #[test]
+    fn count_tracks_messages_and_conversations() {
+        use ConversationAction::{DeleteTo, Hide, Join, Leave, ReadTo};
+        let mut user = counted();
+        assert_eq!(total(&mut user, None), Some(3));
+        assert_eq!(total(&mut user, Some(("a", 4))), Some(4));
+        assert_eq!(total(&mut user, Some(("a", 4))), Some(4), "duplicate event");
+        assert_eq!(
+            total(&mut user, Some(("new", 1))),
+            Some(5),
+            "the conversation does not exist yet"
+        );
+        change(&mut user, "new", ConversationAction::OpenIfAbsent { read_to: 0 });
+        assert_eq!(total(&mut user, None), Some(5));
+        let steps = [
+            ("a", ReadTo { read_to: 2 }, 4),
+            ("a", DeleteTo { seq: 4 }, 2),
+            ("b", Hide, 1),
+            ("b", Leave, 1),
+        ];
+        for (id, action, left) in steps {
+            change(&mut user, id, action);
+            assert_eq!(total(&mut user, None), Some(left), "{id}: {action:?}");
+        }
+        assert_eq!(
+            total(&mut user, Some(("b", 6))),
+            Some(2),
+            "a rejoined user has no conversation yet"
+        );
+        change(&mut user, "b", Join { read_to: 5 });
+        assert_eq!(total(&mut user, None), Some(2));
+    }
+
+    #[test]
+    fn new_conversation_counts_once_created() {
+        let mut user = counted();
+        user.cache_unread((0, TERM), vec![end("new", 1, 0)]);
+        assert_eq!(total(&mut user, None), Some(3));
+        change(&mut user, "new", ConversationAction::OpenIfAbsent { read_to: 0 });
+        assert_eq!(total(&mut user, None), Some(4));
+    }
+
+    #[test]
+    fn showing_hidden_conversation_invalidates_count() {
+        use ConversationAction::{Hide, Show};
+        let mut user = counted();
+        change(&mut user, "b", Hide);
+        assert_eq!(total(&mut user, None), Some(2));
+        change(&mut user, "b", Show);
+        assert_eq!(total(&mut user, None), None, "hidden messages raised no offline events");
+
+        let mut user = counted();
+        change(&mut user, "b", Hide);
+        user.invalidate_unread();
+        user.cache_unread((0, TERM), vec![end("a", 3, 1)]);
+        assert_eq!(total(&mut user, None), Some(2));
+        change(&mut user, "b", Show);
+        assert_eq!(total(&mut user, None), None, "the hidden conversation was not counted");
+    }
+
+    #[test]
+    fn concurrent_counts_are_merged() {
+        let mut user = counted();
+        user.cache_unread((0, TERM), vec![end("a", 2, 1), end("b", 7, 4)]);
+        assert_eq!(total(&mut user, None), Some(5));
+    }
+
+    #[test]
+    fn timeout_term_change_and_login_invalidate_count() {
+        assert_eq!(counted().unread((TTL_MS - 1, TERM), None), Some(3));
+        assert_eq!(counted().unread((TTL_MS, TERM), None), None);
+        assert_eq!(counted().unread((1, TERM + 1), None), None);
+        let mut user = counted();
+        user.invalidate_unread();
+        assert_eq!(total(&mut user, None), None);
+    }
+}

@@ -1,0 +1,186 @@
+//! Dispatches local tasks and incoming delivery batches to the components that handle them.
+
+use super::{
+    Shard, authorizer,
+    channel::Authorizer,
+    routing::Caller,
+    sources, system_accounts,
+    task::{Completion, FanOut, Task},
+    webhook::{self, Sources},
+};
+use crate::{
+    model::{id::ChannelId, webhook_event::webhook_flag},
+    peer::envelope::{BatchContent, Part},
+};
+
+impl Shard {
+    /// Runs queued tasks depth-first: those that a task creates run before those queued behind it.
+    pub(super) fn run_tasks(&mut self) {
+        loop {
+            while let Some((origin, outcome)) = self.ctx.acks.pop_front() {
+                self.sessions.acknowledge(&mut self.ctx, origin, outcome);
+            }
+            self.ctx.is_overloaded = self.delivery.is_overloaded(&self.ctx);
+            let Some(task) = self.ctx.tasks.pop_front() else {
+                return;
+            };
+            let waiting = self.ctx.tasks.len();
+            self.on_task(task);
+            self.ctx.tasks.rotate_left(waiting);
+        }
+    }
+
+    fn on_task(&mut self, task: Task) {
+        let ctx = &mut self.ctx;
+        match task {
+            Task::Envelope(envelope) => self.on_envelope(envelope),
+            Task::Send(task, epoch) => {
+                self.send_gate.process_send(ctx, authorizer!(self), task, epoch)
+            }
+            Task::OpenForVisitor(channel) => authorizer!(self).open_if_absent(ctx, &channel),
+            Task::FanOut(fan_out) => {
+                let completion = fan_out.completion;
+                self.delivery.fan_out(ctx, &mut self.cache, *fan_out);
+                self.delivery.completions.release(ctx, completion);
+            }
+            Task::Deliver { message, recipients, except, raft_group, index } => {
+                // Without peers, there are no followers to report delivery to.
+                let has_peers = ctx.routing.has_peers();
+                let completion =
+                    if has_peers { Completion::Entry(raft_group, index) } else { Completion::None };
+                let subject = (message, recipients);
+                self.delivery.deliver(ctx, &mut self.cache, subject, (except, completion));
+            }
+            Task::DeliverUnstored { raft_group, message, recipients, except } => {
+                if ctx.event_mask_of(message.channel.kind) & webhook_flag::OFFLINE != 0 {
+                    let subject = (message.clone(), recipients.clone());
+                    self.webhook.on_unstored(ctx, sources!(self), raft_group, subject);
+                }
+                let plan = recipients.map(|uids| Part::plan(uids, ctx.settings.raft_group_count));
+                let subject = (message, plan);
+                self.delivery.deliver(ctx, &mut self.cache, subject, (except, Completion::None));
+            }
+            Task::CommandDelivered { base, seq } => {
+                let parts = (&mut self.cache, &mut self.replicas);
+                self.send_gate.cursors.on_delivered(ctx, parts, &base, seq);
+            }
+            Task::UpdateSessions { raft_group, index, updates } => {
+                let completion = Completion::Callers(raft_group, index);
+                self.delivery.completions.hold(completion);
+                for (uid, device_flag, is_replaced) in updates.kicked {
+                    self.presence.kick_device(ctx, (&uid, device_flag), is_replaced);
+                }
+                for channel in updates.flags_changed {
+                    self.update_session_flags(&channel, completion);
+                }
+                let ctx = &mut self.ctx;
+                for (uid, device_id) in updates.devices {
+                    for session in self.presence.known_sessions_of(ctx, &uid, Some(&device_id)) {
+                        let content = BatchContent::DeviceRegistered { conn: session.conn };
+                        self.delivery.send_batch(ctx, session.shard(), content, completion);
+                    }
+                }
+                if updates.system_account_changes > 0 {
+                    system_accounts::broadcast(
+                        ctx,
+                        (&self.replicas, &mut self.delivery),
+                        completion,
+                    );
+                }
+                self.delivery.completions.release(ctx, completion);
+            }
+            Task::RowForApply { raft_group } => {
+                self.replicas.on_row_for_apply(ctx, &mut self.cache, raft_group);
+            }
+            Task::RowForOutbox { source, target, index } => {
+                self.replicas.on_row_for_outbox(ctx, (source, target), index);
+            }
+            Task::Apply { raft_group } => {
+                self.replicas.apply_ready(ctx, &mut self.cache, raft_group)
+            }
+            Task::SessionsUpdated { raft_group, index } => {
+                self.replicas.on_sessions_updated(ctx, raft_group, index)
+            }
+            Task::Complete { raft_group, waiter, outcome } => {
+                self.complete(raft_group, waiter, outcome)
+            }
+            Task::Respond { caller, response } => ctx.respond(caller, response),
+            Task::SendBatch { to, content } => {
+                self.delivery.send_batch(ctx, to, content, Completion::None);
+            }
+            Task::Miss { at, conns, raft_groups } => {
+                self.delivery.mark_missed(ctx, at, conns, raft_groups)
+            }
+            Task::PresenceReady { raft_group } => self.delivery.release_held(raft_group),
+            Task::Unacknowledged { uid, mut messages, lost } => {
+                if let Some(conn) = lost {
+                    messages.extend(self.delivery.unwritten(conn).cloned());
+                }
+                webhook::on_unacked(ctx, &uid, messages, lost.is_some());
+            }
+            Task::Status(change) => webhook::on_status(ctx, &mut self.replicas, *change),
+            Task::NewWebhookEvents { raft_group, events } => {
+                self.webhook.feed_new(ctx, sources!(self), raft_group, events);
+            }
+            Task::Dispatched { raft_group, incarnation, number } => {
+                self.webhook.on_dispatched(ctx, sources!(self), (raft_group, incarnation, number));
+            }
+        }
+    }
+
+    /// Sends a personal channel's changed flags to the user's sessions, so that they apply to the
+    /// next SEND (G7).
+    fn update_session_flags(&mut self, channel: &ChannelId, completion: Completion) {
+        let ctx = &mut self.ctx;
+        let personal = self.cache.loaded_channel(channel);
+        let banned = personal.is_some_and(|personal| personal.info().send_ban);
+        for session in self.presence.known_sessions_of(ctx, &channel.id, None) {
+            let content = BatchContent::SendBan { conn: session.conn, banned };
+            self.delivery.send_batch(ctx, session.shard(), content, completion);
+        }
+    }
+
+    /// Processes the content of an incoming delivery batch.
+    pub(super) fn on_batch(&mut self, content: BatchContent, completion: Completion) {
+        let ctx = &mut self.ctx;
+        match content {
+            BatchContent::Deliver { message, parts, except } => {
+                self.delivery.on_deliver(ctx, (message, parts), (except, completion));
+            }
+            BatchContent::FanOut { message, base, except } => {
+                let fan_out = FanOut { message, base, except, completion };
+                self.delivery.on_fan_out(ctx, &mut self.cache, fan_out);
+            }
+            BatchContent::Push { message, conns } => {
+                self.delivery.push(ctx, &mut self.sessions, (&message, &conns), completion);
+            }
+            BatchContent::BulkPush { message, conns } => {
+                self.delivery.queue_push(message, conns, completion);
+            }
+            BatchContent::FindOnline { id, channel, part } => {
+                if let Completion::Batch(receipt) = completion {
+                    let response =
+                        self.delivery.find_online(ctx, &self.presence, (&channel, &part));
+                    ctx.respond(Caller { from: receipt.from, id }, response);
+                }
+            }
+            // `accept_batch` resolves these; outside a numbered stream they have no meaning.
+            BatchContent::Members(_)
+            | BatchContent::EvictMembers { .. }
+            | BatchContent::DeliverCached { .. }
+            | BatchContent::FindOnlineCached { .. } => {}
+            BatchContent::Kick { conn, text } => self.sessions.kick(ctx, conn, text.as_deref()),
+            BatchContent::CloseSessions { conns, raft_groups } => {
+                self.sessions.close_for_resync(ctx, conns, &raft_groups);
+            }
+            BatchContent::SendBan { conn, banned } => self.sessions.set_send_ban(conn, banned),
+            BatchContent::DeviceRegistered { conn } => {
+                self.sessions.set_no_cursors_term(conn, None)
+            }
+            BatchContent::SystemAccounts { version, uids } => {
+                self.system_accounts.on_list(version, uids);
+                self.system_accounts.update_exemptions(&mut self.ctx);
+            }
+        }
+    }
+}

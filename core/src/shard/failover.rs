@@ -1,0 +1,278 @@
+//! Failover: how a shard handles leader changes and peers going up or down.
+//!
+//! - **No loss in transit.** The originating shard retains sends and requests until they are
+//!   answered, and
+//!   retransmits them after a leader change or link failure. Epochs keep a connection's sends in
+//!   order, and the
+//!   deduplication window makes retransmission harmless. A follower retains the messages that the
+//!   leader has not
+//!   reported as delivered, and delivers them if it becomes leader.
+//! - **Presence.** A shard announces its sessions to their presence owner whenever that owner
+//!   changes. A leader
+//!   records pushes missed by unreachable sessions and reports them to all reachable nodes. Any
+//!   node that can reach
+//!   those sessions closes them, so that their clients reconnect and resync. All other sessions
+//!   stay connected,
+//!   however long an election takes. A node partitioned from the majority disconnects its clients,
+//!   so that they
+//!   move to another node.
+//! - **Order at the socket.** Two leaders may push a message twice or out of order. Each session
+//!   tracks the seqs
+//!   pushed per channel: duplicates are dropped, and a late message closes the session instead of
+//!   being written.
+//! - **Graceful shutdown.** Leadership of each Raft group is transferred to a voter that has agreed
+//!   to lead. Then
+//!   listeners and idle HTTP connections close. Each client connection closes once it has no
+//!   pending send, or
+//!   after 500 ms at most. The shards exit together once all are idle.
+
+use super::{
+    METADATA_GROUP, Shard, context::Context, replica::RetainedMessage, routing::shards_of,
+    session::Sessions, sources, system_accounts, task::Completion, webhook::Sources,
+};
+use crate::{
+    effect::{Effect, PeerState},
+    model::id::{NodeId, RaftGroupId},
+    peer::{
+        envelope::{AnnouncedSession, Envelope, Except, ShardResponse},
+        link,
+    },
+    request::{Failure, Reply},
+    util::map::{Map, Set},
+};
+
+/// The maximum number of sessions in one announcement chunk.
+const ANNOUNCED_MAX: usize = 1_024;
+
+impl Shard {
+    /// Takes over as leader of a Raft group.
+    pub(super) fn become_leader(&mut self, raft_group: RaftGroupId) {
+        let ctx = &mut self.ctx;
+        let Some(retained) = self.replicas.undelivered(raft_group, ctx.now.clock_ms()) else {
+            return;
+        };
+        ctx.routing.become_leader(raft_group);
+        let leader = Some(ctx.settings.node);
+        ctx.out.effects.push(Effect::LeaderKnown { raft_group, leader });
+        self.presence.begin(ctx, raft_group);
+        self.delivery.send_unrouted(ctx, raft_group);
+        self.resync_if_dropped(raft_group);
+        // Redeliver the messages that the previous leader may not have delivered (G8).
+        for retained in retained {
+            self.redeliver(raft_group, retained);
+        }
+        let ctx = &mut self.ctx;
+        self.replicas.resume_outbox(ctx, raft_group);
+        self.replicas.process_early_rows(ctx, &mut self.cache, raft_group);
+        if raft_group == METADATA_GROUP {
+            system_accounts::broadcast(ctx, (&self.replicas, &mut self.delivery), Completion::None);
+        }
+        self.webhook.begin(ctx, sources!(self), raft_group);
+        self.replicas.mark_dirty(raft_group);
+    }
+
+    /// A leader that cannot redeliver everything closes all sessions: it does not know which ones would have a gap (G8).
+    pub(super) fn resync_if_dropped(&mut self, raft_group: RaftGroupId) {
+        let ctx = &mut self.ctx;
+        if ctx.leads(raft_group) && self.replicas.has_dropped_undelivered(raft_group) {
+            ctx.warn(format!("redelivery buffer overflowed before failover; closing sessions so that clients resync raft_group={}", raft_group.0));
+            let raft_groups: Vec<RaftGroupId> =
+                (0..ctx.settings.raft_group_count).map(RaftGroupId).collect();
+            for shard in ctx.routing.shards_known() {
+                self.delivery.mark_missed(ctx, shard, Vec::new(), raft_groups.clone());
+            }
+        }
+    }
+
+    /// Delivers a message that the previous leader may not have delivered.
+    fn redeliver(&mut self, raft_group: RaftGroupId, retained: RetainedMessage) {
+        let ctx = &mut self.ctx;
+        let RetainedMessage { index, applied_ms, message, recipients } = retained;
+        let has_peers = ctx.routing.has_peers();
+        let completion =
+            if has_peers { Completion::Entry(raft_group, index) } else { Completion::None };
+        let except = Except::Since { ms: applied_ms, sender: None };
+        let what = (message, recipients);
+        self.delivery.deliver(ctx, &mut self.cache, what, (except, completion));
+    }
+
+    /// Handles a message that another replica retained from before this node restarted.
+    pub(super) fn on_undelivered(&mut self, raft_group: RaftGroupId, retained: RetainedMessage) {
+        let is_new = self.replicas.restore_undelivered(raft_group, retained.clone());
+        if is_new && self.ctx.leads(raft_group) {
+            self.redeliver(raft_group, retained);
+        }
+    }
+
+    /// Steps down as leader of a Raft group.
+    pub(super) fn resign(&mut self, raft_group: RaftGroupId) {
+        let ctx = &mut self.ctx;
+        ctx.routing.resign(raft_group);
+        self.webhook.end(raft_group);
+        for (task, epoch) in self.cache.take_gated(raft_group, ctx.settings.raft_group_count) {
+            self.send_gate.request_retry(ctx, raft_group, &task, epoch);
+        }
+        self.send_gate.return_waiting(ctx, raft_group);
+        self.replicas.resign(ctx, raft_group);
+        self.presence.end(raft_group);
+        self.delivery.leave_raft_group(ctx, raft_group);
+    }
+
+    /// Handles a report of a Raft group's leader.
+    pub(super) fn on_leader(&mut self, raft_group: RaftGroupId, leader: Option<NodeId>, term: u64) {
+        let ctx = &mut self.ctx;
+        if !ctx.routing.is_newer(raft_group, leader, term) {
+            return;
+        }
+        if ctx.routing.may_have_missed_before(raft_group, term, ctx.now.mono_ms) {
+            self.sessions.close_for_resync(ctx, Vec::new(), &[raft_group]);
+        }
+        ctx.routing.set_leader(raft_group, leader, term);
+        self.delivery.reclaim_batches(ctx, raft_group);
+        // Reroute queued deliveries for a Raft group that another shard now leads.
+        if ctx.routing.shard_of(raft_group) != Some(ctx.me()) {
+            self.presence.end(raft_group);
+            self.delivery.leave_raft_group(ctx, raft_group);
+        }
+        ctx.broadcast_leader(raft_group);
+    }
+
+    /// The links to another node came up or went down.
+    pub(super) fn on_peer(&mut self, node: NodeId, state: PeerState) {
+        match state {
+            PeerState::Up { incarnation, shard_count } => {
+                self.on_node_up(node, incarnation, shard_count);
+            }
+            PeerState::Down => {
+                let unanswered = self.ctx.set_down(node);
+                self.delivery.pause_batches(&mut self.ctx, node);
+                for id in unanswered {
+                    self.on_response(id, ShardResponse::Reply(Reply::Failed(Failure::NoLeader)));
+                }
+            }
+            PeerState::Dead => {
+                self.on_node_lost(node);
+                // Disconnect clients so that they reconnect to a node that can serve them (G12).
+                if self.ctx.routing.is_in_minority() {
+                    self.sessions.close_all(&mut self.ctx);
+                }
+            }
+            PeerState::Removed => {
+                self.on_node_lost(node);
+                self.ctx.routing.forget(node);
+                self.delivery.forget_node(node);
+            }
+        }
+    }
+
+    /// Stops waiting for a node and its sessions.
+    fn on_node_lost(&mut self, node: NodeId) {
+        let ctx = &mut self.ctx;
+        ctx.routing.set_dead(node);
+        self.presence.miss_sessions_of(ctx, node);
+        for (shard, content) in self.delivery.drop_session_batches(ctx, node) {
+            self.delivery.miss_content(ctx, shard, content);
+        }
+        self.delivery.reroute_batches(ctx, node);
+        self.presence.open_complete(ctx);
+    }
+
+    fn on_node_up(&mut self, node: NodeId, incarnation: u64, shard_count: u16) {
+        let ctx = &mut self.ctx;
+        let known = ctx.routing.peer(node);
+        if known.is_none() {
+            for (raft_group, state) in self.replicas.led(ctx) {
+                self.delivery.completions.on_new_follower(raft_group, state.applied());
+            }
+            // Followers must learn the delivered index before one of them can become leader.
+            self.next_housekeeping_ms = 0;
+        }
+        let is_new = known.is_some_and(|known| known.incarnation != incarnation);
+        if is_new {
+            let suspect = ctx.routing.suspect_groups_of(node, ctx.now.mono_ms);
+            if !suspect.is_empty() {
+                self.sessions.close_for_resync(ctx, Vec::new(), &suspect);
+            }
+        }
+        ctx.routing.set_up(node, (incarnation, shard_count), ctx.now.clock_ms());
+        if is_new {
+            self.presence.forget_sessions_of(ctx, node);
+            self.delivery.drop_session_batches(ctx, node);
+            self.delivery.reroute_batches(ctx, node);
+        }
+        self.delivery.close_missed(ctx, node, incarnation);
+        ctx.sync_leaders(node);
+        self.delivery.retransmit_to_node(ctx, node);
+        system_accounts::send_to_node(
+            ctx,
+            (&self.replicas, &mut self.delivery),
+            (node, shard_count),
+        );
+        let from = ctx.me();
+        for to in shards_of(node, shard_count) {
+            ctx.send_to(to, link::greeting());
+            ctx.send_to(to, Envelope::Resumed { from });
+        }
+        self.delivery.share_missed(ctx, node);
+        self.replicas.share_undelivered(ctx, node);
+    }
+
+    /// At the end of a turn, announces sessions and retransmits pending work to Raft groups whose
+    /// route changed, then runs the retries that are due.
+    pub(super) fn flush_routing(&mut self) {
+        let ctx = &mut self.ctx;
+        let moved = ctx.routing.take_moved();
+        if !moved.is_empty() {
+            // This must precede any login, because an announcement replaces the leader's session
+            // list.
+            announce(ctx, &self.sessions, &moved);
+            for (conn, id) in ctx.retry_requests(&moved) {
+                self.sessions.set_login_id(conn, id);
+            }
+            for raft_group in &moved {
+                ctx.retry_sends(*raft_group);
+                self.delivery.send_unrouted(ctx, *raft_group);
+                self.replicas.resend_outbox_to(ctx, *raft_group);
+            }
+        }
+        if ctx.routing.take_due(ctx.now.mono_ms) {
+            ctx.retry_due_sends();
+            ctx.retry_due_requests();
+            self.delivery.send_due_batches(ctx);
+            self.presence.open_due(ctx);
+        }
+    }
+}
+
+/// Announces this shard's sessions to the leaders of the given Raft groups.
+fn announce(ctx: &mut Context, sessions: &Sessions, raft_groups: &Set<RaftGroupId>) {
+    let mut by_raft_group: Map<RaftGroupId, Vec<AnnouncedSession>> = Map::default();
+    for raft_group in raft_groups {
+        if *raft_group != METADATA_GROUP && ctx.routing.leader_of(*raft_group).is_some() {
+            by_raft_group.insert(*raft_group, Vec::new());
+        }
+    }
+    if by_raft_group.is_empty() {
+        return;
+    }
+    for announced in sessions.announced(ctx) {
+        if let Some(sessions) = by_raft_group.get_mut(&ctx.raft_group_of(&announced.uid)) {
+            sessions.push(announced);
+        }
+    }
+    let from = ctx.me();
+    for (raft_group, mut sessions) in by_raft_group {
+        let mut first = true;
+        let term = ctx.routing.term_of(raft_group);
+        loop {
+            let rest = sessions.split_off(sessions.len().min(ANNOUNCED_MAX));
+            let last = rest.is_empty();
+            let piece = Envelope::Announce { from, raft_group, term, first, last, sessions };
+            ctx.send_to_leader(raft_group, piece);
+            if last {
+                break;
+            }
+            (first, sessions) = (false, rest);
+        }
+    }
+}

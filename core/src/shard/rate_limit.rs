@@ -1,0 +1,233 @@
+//! Send rate limits per user, IP address and channel (docs/settings.md#limits). They are disabled
+//! by default, and then nothing is counted.
+//!
+//! A channel is counted by its leader. Users and addresses are counted by their connections'
+//! shards, which periodically share usage within the node. A limit can be exceeded between those
+//! updates.
+
+use std::{hash::Hash, net::IpAddr};
+
+use crate::{
+    model::id::{ChannelId, Name, ShardId},
+    peer::envelope::{Envelope, RateUsage},
+    protocol::cidr::client_prefix,
+    settings::Settings,
+    util::map::{Map, Set},
+};
+
+use super::context::Context;
+
+const SECOND_US: u64 = 1_000_000;
+/// The maximum number of users, addresses or channels tracked. Further ones within the same second
+/// are not limited.
+const COUNT_MAX: usize = 65_536;
+/// The interval between sweeps for idle keys while the table is full.
+const SWEEP_US: u64 = 100_000;
+/// The interval between usage updates to other shards.
+const SYNC_US: u64 = 20_000;
+/// The maximum number of entries in one usage update.
+const SYNC_COUNT_MAX: usize = 4_096;
+
+/// One token bucket per key. Each holds one second's allowance and refills in one second.
+#[derive(Debug)]
+pub(crate) struct TokenBuckets<K> {
+    /// The cost of one SEND, in µs of refill time; 0 disables the limit.
+    cost_us: u64,
+    /// The time at which each bucket is full again.
+    full_us: Map<K, u64>,
+    swept_us: u64,
+}
+
+impl<K: Hash + Eq + Clone> TokenBuckets<K> {
+    fn new(per_second_max: u32) -> Self {
+        let cost_us = SECOND_US.checked_div(per_second_max.into()).map_or(0, |cost| cost.max(1));
+        Self { cost_us, full_us: Map::default(), swept_us: 0 }
+    }
+
+    pub(crate) const fn is_enabled(&self) -> bool {
+        self.cost_us > 0
+    }
+
+    /// Whether the bucket has a token for one SEND.
+    pub(crate) fn has_room(&self, key: &K, now_us: u64) -> bool {
+        !self.is_enabled()
+            || self.full_us.get(key).is_none_or(|full| full + self.cost_us <= now_us + SECOND_US)
+    }
+
+    /// Consumes tokens for `count` SENDs.
+    pub(crate) fn spend(&mut self, key: &K, count: u32, now_us: u64) {
+        if !self.is_enabled() {
+            return;
+        }
+        if self.full_us.len() >= COUNT_MAX && now_us >= self.swept_us + SWEEP_US {
+            self.swept_us = now_us;
+            self.full_us.retain(|_, full| *full > now_us);
+        }
+        let has_capacity = self.full_us.len() < COUNT_MAX;
+        let full = match self.full_us.get_mut(key) {
+            Some(full) => full,
+            None if has_capacity => self.full_us.entry(key.clone()).or_default(),
+            None => return,
+        };
+        let spent = u64::from(count).saturating_mul(self.cost_us);
+        // Excess admitted by other shards is carried as debt, up to one second's allowance.
+        *full = (*full).max(now_us).saturating_add(spent).min(now_us + 2 * SECOND_US);
+    }
+}
+
+/// The limit that rejected a SEND.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Limited {
+    User,
+    Address,
+}
+
+/// The rate limiters of a shard.
+#[derive(Debug)]
+pub(crate) struct SendLimits {
+    users: TokenBuckets<Name>,
+    addresses: TokenBuckets<IpAddr>,
+    pub(crate) channels: TokenBuckets<ChannelId>,
+    /// System accounts, which are not limited.
+    exempt: Set<Name>,
+    /// Usage not yet reported to the other shards, by user and address.
+    spent: Map<(Name, IpAddr), u32>,
+    synced_us: u64,
+}
+
+impl SendLimits {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        Self {
+            users: TokenBuckets::new(settings.sends_per_user_max),
+            addresses: TokenBuckets::new(settings.sends_per_address_max),
+            channels: TokenBuckets::new(settings.sends_per_channel_max),
+            exempt: Set::default(),
+            spent: Map::default(),
+            synced_us: 0,
+        }
+    }
+
+    /// Whether a per-user or per-address limit is set.
+    pub(crate) const fn is_enabled(&self) -> bool {
+        self.users.is_enabled() || self.addresses.is_enabled()
+    }
+
+    /// Sets the uids that are exempt from rate limits.
+    pub(crate) fn set_exempt(&mut self, uids: impl Iterator<Item = Name>) {
+        self.exempt = uids.collect();
+    }
+
+    /// Acquires a token for one SEND from both the user's and the address's bucket.
+    fn acquire(&mut self, uid: &Name, address: IpAddr, now_us: u64) -> Result<(), Limited> {
+        if self.exempt.contains(uid) {
+            return Ok(());
+        }
+        let address = client_prefix(address);
+        if !self.users.has_room(uid, now_us) {
+            return Err(Limited::User);
+        }
+        if !self.addresses.has_room(&address, now_us) {
+            return Err(Limited::Address);
+        }
+        self.users.spend(uid, 1, now_us);
+        self.addresses.spend(&address, 1, now_us);
+        if self.spent.len() < SYNC_COUNT_MAX {
+            *self.spent.entry((uid.clone(), address)).or_default() += 1;
+        }
+        Ok(())
+    }
+
+    /// When the next usage update is due.
+    pub(crate) fn sync_at_ms(&self) -> Option<u64> {
+        (!self.spent.is_empty()).then(|| (self.synced_us + SYNC_US).div_ceil(1_000))
+    }
+
+    /// Applies usage reported by another shard of this node.
+    pub(crate) fn merge_usage(&mut self, spent: &[RateUsage], now_us: u64) {
+        for RateUsage { uid, address, count } in spent {
+            self.users.spend(uid, *count, now_us);
+            self.addresses.spend(address, *count, now_us);
+        }
+    }
+}
+
+impl Context {
+    /// The rate limiters' clock.
+    pub(crate) fn now_us(&self) -> u64 {
+        self.now.mono_ms.saturating_mul(1_000)
+    }
+
+    /// Charges one send to its user and address. Returns whether both limits allow it.
+    pub(crate) fn may_send(&mut self, uid: &Name, address: IpAddr) -> bool {
+        let taken = self.limits.acquire(uid, address, self.now_us());
+        match taken {
+            Ok(()) => {}
+            Err(Limited::User) => self.metrics.sends_limited.user += 1,
+            Err(Limited::Address) => self.metrics.sends_limited.address += 1,
+        }
+        taken.is_ok()
+    }
+
+    /// Reports local usage to the node's other shards, if an update is due.
+    pub(crate) fn sync_rate_limits(&mut self) {
+        let now_us = self.now_us();
+        if self.limits.spent.is_empty() || now_us < self.limits.synced_us + SYNC_US {
+            return;
+        }
+        self.limits.synced_us = now_us;
+        let spent = std::mem::take(&mut self.limits.spent);
+        let spent =
+            spent.into_iter().map(|((uid, address), count)| RateUsage { uid, address, count });
+        let spent: Vec<RateUsage> = spent.collect();
+        let own = self.me().shard;
+        for shard in (0..self.settings.shard_count).map(ShardId).filter(|shard| *shard != own) {
+            self.send(shard, Envelope::RateUsage(spent.clone()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allows_burst_then_refill_rate() {
+        let mut buckets = TokenBuckets::new(10);
+        let mut sent = |now_us: u64| {
+            let allowed = (0..100).take_while(|_| {
+                let has_room = buckets.has_room(&1, now_us);
+                if has_room {
+                    buckets.spend(&1, 1, now_us);
+                }
+                has_room
+            });
+            allowed.count()
+        };
+        let start = 5 * SECOND_US;
+        assert_eq!([sent(start), sent(start + 99_999), sent(start + 100_000)], [10, 0, 1]);
+        assert_eq!(sent(start + 600_000), 5);
+        assert_eq!(sent(start + 10 * SECOND_US), 10);
+    }
+
+    #[test]
+    fn excess_is_carried_as_debt() {
+        let mut buckets = TokenBuckets::new(10);
+        buckets.spend(&1, 15, 0);
+        assert!(!buckets.has_room(&1, 500_000) && buckets.has_room(&1, 600_000));
+        buckets.spend(&1, u32::MAX, 0);
+        assert!(buckets.has_room(&1, 2 * SECOND_US));
+    }
+
+    #[test]
+    fn full_table_evicts_idle_keys() {
+        let mut buckets = TokenBuckets::new(1);
+        for key in 0..COUNT_MAX + 10 {
+            buckets.spend(&key, 1, 0);
+        }
+        assert_eq!(buckets.full_us.len(), COUNT_MAX);
+        assert!(!buckets.has_room(&0, 1) && buckets.has_room(&(COUNT_MAX + 1), 1));
+        buckets.spend(&(COUNT_MAX + 1), 1, 2 * SECOND_US);
+        assert_eq!(buckets.full_us.len(), 1);
+        assert!(!TokenBuckets::<u8>::new(0).is_enabled());
+    }
+}

@@ -1,0 +1,434 @@
+//! Applies committed entries in order, identically on every replica.
+//!
+//! The rows that an entry needs are loaded first (ARCHITECTURE.md#across-slots). Later entries of
+//! its Raft group wait meanwhile; other groups continue. The resulting state never depends on a
+//! clock, a node-specific setting or another Raft group.
+
+mod channels;
+mod cluster_keys;
+mod commands;
+mod deferred;
+mod import;
+mod messages;
+mod outbox;
+mod read_set;
+mod streams;
+mod users;
+
+pub(super) use self::deferred::DeferredEntries;
+use self::{
+    read_set::{load_for, pin_for},
+    streams::flush_streams,
+};
+use super::{Applying, Batch, HeldResults, Outcome, Replicas, Waiter, complete};
+use crate::{
+    effect::{Committed, Effect},
+    entry::{self, Command, ConversationChange, Entry, EntryHeader},
+    model::{
+        id::{ChannelId, LogId, RaftGroupId},
+        message::SharedMessage,
+        row::{Persist, Row},
+        stream::StreamKey,
+        webhook_event::NewWebhook,
+    },
+    peer::envelope::{DeliveryPlan, Except},
+    shard::{
+        cache::StateCache,
+        context::Context,
+        task::{SessionUpdates, Task},
+    },
+    util::map::Map,
+};
+
+/// An entry that is applied within this time of its proposal counts as prompt.
+const PROMPT_MS: u64 = 500;
+
+/// The output accumulated while applying one entry.
+#[derive(Default)]
+struct ApplyOutput {
+    rows: Vec<Row>,
+    changes: Map<RaftGroupId, Vec<ConversationChange>>,
+    deliveries: Vec<PendingDelivery>,
+    results: Vec<(Waiter, Outcome)>,
+    held: Vec<(Waiter, Outcome)>,
+    held_channels: Vec<ChannelId>,
+    /// Whether some held results also wait for session updates.
+    awaits_sessions: bool,
+    /// Results that wait only for session updates.
+    held_for_sessions: Vec<(Waiter, Outcome)>,
+    /// Raft groups with unconfirmed outbox rows that a duplicate must wait for.
+    unconfirmed: Vec<RaftGroupId>,
+    /// Streams that have changed.
+    streams: Vec<StreamKey>,
+    webhook_events: Vec<NewWebhook>,
+    /// The number of following commands to skip as duplicates.
+    duplicates: u32,
+    /// The next message's deduplication digest, if precomputed.
+    digest: Option<u128>,
+    /// The next message's digest before a hook changed it. It is recorded as well.
+    original: Option<u128>,
+    /// Updates that sessions must receive before the callers are answered.
+    session_updates: SessionUpdates,
+}
+
+struct PendingDelivery {
+    message: SharedMessage,
+    /// The members at apply time, since the next command may change them. `None`: those of a
+    /// command message's base channel.
+    recipients: Option<DeliveryPlan>,
+    except: Except,
+}
+
+/// An entry's log position and proposal time.
+#[derive(Clone, Copy)]
+struct EntryPosition {
+    raft_group: RaftGroupId,
+    index: u64,
+    time_ms: i64,
+}
+
+impl ApplyOutput {
+    /// Preallocates for an entry with this many messages.
+    fn with_capacity(messages: usize) -> Self {
+        Self {
+            // Two rows per message, and two for the deduplication window.
+            rows: Vec::with_capacity(2 * messages + 2),
+            deliveries: Vec::with_capacity(messages),
+            results: Vec::with_capacity(messages),
+            ..Self::default()
+        }
+    }
+
+    /// The number of changes in other Raft groups that results must wait for.
+    fn changes_count(&self) -> usize {
+        self.changes.values().map(Vec::len).sum::<usize>() + self.unconfirmed.len()
+    }
+
+    /// Queues the tasks that follow from an applied entry. Deliveries go first, so that they
+    /// precede any login triggered by a reply.
+    fn queue_tasks(self, ctx: &mut Context, raft_group: RaftGroupId, index: u64) {
+        for PendingDelivery { message, recipients, except } in self.deliveries {
+            ctx.tasks.push_back(Task::Deliver { message, recipients, except, raft_group, index });
+        }
+        if self.session_updates.count() > 0 {
+            ctx.tasks.push_back(Task::UpdateSessions {
+                raft_group,
+                index,
+                updates: self.session_updates,
+            });
+        }
+        for (waiter, outcome) in self.results {
+            complete(ctx, raft_group, waiter, outcome);
+        }
+    }
+}
+
+impl Replicas {
+    /// Queues a committed entry, and applies it if possible.
+    pub(crate) fn on_committed(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        raft_group: RaftGroupId,
+        (log_id, body): (LogId, Committed),
+    ) {
+        if let Some(state) = self.by_id.get_mut(&raft_group) {
+            state.committed.push_back((log_id, body));
+            if state.applying.is_none() {
+                self.apply_ready(ctx, cache, raft_group);
+            } else {
+                self.deferred_entries.prioritize(raft_group);
+            }
+        }
+    }
+
+    /// Applies the next entry if its rows are cached. The following entry waits until this one's
+    /// tasks have run, so that its messages go to the current members.
+    pub(crate) fn apply_ready(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        raft_group: RaftGroupId,
+    ) {
+        loop {
+            let Some(state) = self.by_id.get_mut(&raft_group) else {
+                return;
+            };
+            let Some(mut applying) = state.applying.take() else {
+                if !self.begin_apply(ctx, raft_group) {
+                    return;
+                }
+                continue;
+            };
+            applying.missing = load_for(ctx, cache, raft_group, &applying.batch.commands);
+            let commands = &applying.batch.commands;
+            if applying.missing == 0 && !self.deferred_entries.defer(raft_group, commands) {
+                if applying.pinned {
+                    pin_for(cache, &applying.batch.commands, false);
+                }
+                self.finish_apply(ctx, cache, raft_group, applying);
+                if self.by_id.get(&raft_group).is_some_and(|state| !state.committed.is_empty()) {
+                    ctx.tasks.push_back(Task::Apply { raft_group });
+                }
+            } else {
+                if !applying.pinned {
+                    pin_for(cache, &applying.batch.commands, true);
+                    applying.pinned = true;
+                }
+                if let Some(state) = self.by_id.get_mut(&raft_group) {
+                    state.applying = Some(applying);
+                }
+            }
+            return;
+        }
+    }
+
+    /// Takes the next committed entry; `false` when there is none.
+    fn begin_apply(&mut self, ctx: &mut Context, raft_group: RaftGroupId) -> bool {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
+            return false;
+        };
+        let Some((log_id, body)) = state.committed.pop_front() else {
+            return false;
+        };
+        let bytes = match body {
+            Committed::Entry(bytes) => bytes,
+            Committed::Blank => {
+                self.persist(ctx, raft_group, log_id, Vec::new());
+                return true;
+            }
+            Committed::Membership(bytes) => {
+                self.persist(ctx, raft_group, log_id, vec![Row::Membership(bytes)]);
+                return true;
+            }
+        };
+        let own = EntryHeader::decode(&bytes)
+            .filter(|head| head.proposer == self.proposer)
+            .and_then(|head| {
+                let at = state.proposals.iter().position(|p| p.number == head.proposal)?;
+                Some((head, state.proposals.remove(at)?))
+            });
+        let (head, batch) = match own {
+            Some((head, proposal)) => {
+                // The deadline was set when it was proposed.
+                let proposed_ms = proposal.deadline_ms - ctx.settings.request_ms;
+                if ctx.now.mono_ms < proposed_ms + PROMPT_MS {
+                    ctx.metrics.proposals_prompt += 1;
+                } else {
+                    ctx.metrics.proposals_late += 1;
+                }
+                ctx.metrics.commits.record(ctx.now.mono_us.saturating_sub(proposal.since_us));
+                (head, proposal.batch)
+            }
+            None => match Entry::decode(&bytes) {
+                Ok(entry) => {
+                    let waiters = entry.commands.iter().map(|_| Waiter::Detached).collect();
+                    (entry.head, Batch { commands: entry.commands, waiters })
+                }
+                Err(error) => {
+                    // Every replica sees the same bytes and skips the same entry.
+                    ctx.warn(format!(
+                        "skipping undecodable entry raft_group={} index={} error=\"{error}\"",
+                        raft_group.0, log_id.index
+                    ));
+                    self.persist(ctx, raft_group, log_id, Vec::new());
+                    return true;
+                }
+            },
+        };
+        if let Some(state) = self.by_id.get_mut(&raft_group) {
+            state.applying = Some(Applying { log_id, head, batch, missing: 0, pinned: false });
+        }
+        true
+    }
+
+    /// Handles a loaded row that the current entry is waiting for.
+    pub(crate) fn on_row_for_apply(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        raft_group: RaftGroupId,
+    ) {
+        let applying = self.by_id.get_mut(&raft_group).and_then(|state| state.applying.as_mut());
+        if let Some(applying) = applying {
+            applying.missing = applying.missing.saturating_sub(1);
+            if applying.missing > 0 {
+                return;
+            }
+        }
+        self.apply_ready(ctx, cache, raft_group);
+    }
+
+    fn finish_apply(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        raft_group: RaftGroupId,
+        applying: Applying,
+    ) {
+        let Applying { log_id, head: EntryHeader { time_ms, window, .. }, batch, .. } = applying;
+        let position = EntryPosition { raft_group, index: log_id.index, time_ms };
+        let mut output = ApplyOutput::with_capacity(batch.commands.len());
+        let digests = self.prepare_messages(raft_group, &batch);
+        let waiters = batch.waiters.into_iter().chain(std::iter::repeat_with(|| Waiter::Detached));
+        for ((command, waiter), digest) in batch.commands.into_iter().zip(waiters).zip(digests) {
+            output.digest = digest;
+            self.apply_for(ctx, cache, position, (command, waiter), &mut output);
+        }
+        flush_streams(cache, &mut output);
+        if !ctx.leads(raft_group) {
+            self.limit_undelivered(ctx, raft_group);
+            let held = std::mem::take(&mut output.held).into_iter();
+            output.results.extend(held.map(|(waiter, outcome)| {
+                let outcome = waiter.outcome_on_follower(outcome);
+                (waiter, outcome)
+            }));
+        }
+        let targets: Vec<RaftGroupId> = output.changes.keys().copied().collect();
+        let mut events = Vec::new();
+        if let Some(state) = self.by_id.get_mut(&raft_group) {
+            let rows = &mut output.rows;
+            ctx.metrics.dedupe_evicted +=
+                state.dedupe.close_entry(log_id.index, time_ms, window, rows);
+            state.dedupe.mark(ctx.now.mono_ms);
+            for (target, changes) in std::mem::take(&mut output.changes) {
+                if let Ok(row) = entry::encode_changes(&changes) {
+                    state.outbox.insert((target, log_id.index), row.clone());
+                    rows.push(Row::Outbox { target, index: log_id.index, changes: Some(row) });
+                }
+            }
+            if !output.held.is_empty() {
+                let results = std::mem::take(&mut output.held);
+                let channels = std::mem::take(&mut output.held_channels);
+                let mut targets = targets.clone();
+                targets.append(&mut output.unconfirmed);
+                // Acknowledge stored messages before their senders time out, even if other Raft
+                // groups lag.
+                let are_sends = results.iter().all(|(_, o)| matches!(o, Outcome::Sent { .. }));
+                let timeout_ms = ctx.settings.request_ms / if are_sends { 2 } else { 1 };
+                let deadline_ms = ctx.now.mono_ms + timeout_ms;
+                let awaits_sessions = output.awaits_sessions;
+                let held = HeldResults { channels, targets, awaits_sessions, deadline_ms, results };
+                state.held.insert(log_id.index, held);
+            }
+            if !output.held_for_sessions.is_empty() {
+                let results = std::mem::take(&mut output.held_for_sessions);
+                let deadline_ms = ctx.now.mono_ms + ctx.settings.request_ms;
+                let held = HeldResults { deadline_ms, results, ..HeldResults::default() };
+                state.held_for_sessions.insert(log_id.index, held);
+            }
+            let new = std::mem::take(&mut output.webhook_events);
+            events = state.webhook_queue.add(time_ms, new, &mut output.rows);
+        }
+        self.persist(ctx, raft_group, log_id, std::mem::take(&mut output.rows));
+        output.queue_tasks(ctx, raft_group, log_id.index);
+        // Queued last, so that sessions closed by this entry already count as offline.
+        if !events.is_empty() && ctx.leads(raft_group) {
+            ctx.tasks.push_back(Task::NewWebhookEvents { raft_group, events });
+        }
+        self.send_outbox(ctx, raft_group, &targets);
+        self.mark_dirty(raft_group);
+    }
+
+    /// Deduplicates a request: the next `count` commands take effect only once.
+    fn apply_once(
+        &mut self,
+        raft_group: RaftGroupId,
+        (digest, count): (u128, u32),
+        output: &mut ApplyOutput,
+    ) {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
+            return;
+        };
+        if state.dedupe.find(digest).is_some() {
+            output.duplicates = count;
+        } else {
+            state.dedupe.insert(digest, (0, 0));
+        }
+    }
+
+    /// Applies a command and records the result for its waiter.
+    fn apply_for(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        position: EntryPosition,
+        (command, waiter): (Command, Waiter),
+        output: &mut ApplyOutput,
+    ) {
+        let (changes, updates) = (output.changes_count(), output.session_updates.count());
+        if ctx.leads(position.raft_group) {
+            output.session_updates.record_token_change(&command);
+        }
+        let channel = match (&command, &waiter) {
+            (Command::Message(new), Waiter::Send(..)) => Some(new.channel.clone()),
+            (Command::MessageTo { message, .. }, Waiter::Send(..)) => Some(message.channel.clone()),
+            _ => None,
+        };
+        let outcome = if output.duplicates > 0 {
+            output.duplicates -= 1;
+            self.await_outbox(position.raft_group, output);
+            Outcome::Done
+        } else {
+            self.apply_command(ctx, cache, position, (command, &waiter), output)
+        };
+        if matches!(waiter, Waiter::Detached) {
+            return;
+        }
+        let has_updates = output.session_updates.count() > updates;
+        if output.changes_count() > changes {
+            output.awaits_sessions |= has_updates;
+            output.held_channels.extend(channel);
+            output.held.push((waiter, outcome));
+        } else if has_updates {
+            output.held_for_sessions.push((waiter, outcome));
+        } else if let Some(channel) = &channel
+            && output.held_channels.contains(channel)
+        {
+            output.held.push((waiter, outcome));
+        } else {
+            self.push_result_in_order(
+                position.raft_group,
+                channel,
+                (waiter, outcome),
+                &mut output.results,
+            );
+        }
+    }
+
+    /// Holds a result behind those already held for its channel, so that acknowledgements stay in
+    /// order.
+    fn push_result_in_order(
+        &mut self,
+        raft_group: RaftGroupId,
+        channel: Option<ChannelId>,
+        result: (Waiter, Outcome),
+        results: &mut Vec<(Waiter, Outcome)>,
+    ) {
+        if let Some(channel) = channel
+            && let Some(state) = self.by_id.get_mut(&raft_group)
+            && let Some(held) = state.held.values_mut().find(|h| h.channels.contains(&channel))
+        {
+            held.results.push(result);
+        } else {
+            results.push(result);
+        }
+    }
+
+    /// Sends the rows and the applied index to the state writer, and notifies Raft.
+    fn persist(
+        &mut self,
+        ctx: &mut Context,
+        raft_group: RaftGroupId,
+        applied: LogId,
+        rows: Vec<Row>,
+    ) {
+        let persist = Persist { raft_group, applied, rows };
+        self.state_queue_size += crate::effect::Outbox::persist_size(&persist);
+        if let Some(state) = self.by_id.get_mut(&raft_group) {
+            state.applied = applied.index;
+        }
+        ctx.out.effects.push(Effect::Persist(persist));
+        ctx.out.effects.push(Effect::Applied { raft_group, log_id: applied });
+    }
+}

@@ -1,0 +1,61 @@
+//! Cluster key namespaces: system accounts (metadata group only), and devices reported as online.
+
+use bytes::Bytes;
+
+use super::Replica;
+use crate::model::{id::Name, row::Row};
+
+/// The prefix of system account keys in the metadata group. The uid follows.
+pub const SYSTEM_UID_PREFIX: &str = "system_uid/";
+/// The prefix of online device keys. The device flag, `/` and the uid follow.
+pub(crate) const DEVICE_PREFIX: &str = "online/";
+
+/// The cluster key of a system account.
+pub(super) fn system_account_key(uid: &str) -> String {
+    format!("{SYSTEM_UID_PREFIX}{uid}")
+}
+
+/// Whether a cluster key records an online device.
+pub(super) fn is_device_key(key: &str) -> bool {
+    key.starts_with(DEVICE_PREFIX)
+}
+
+fn device_key(device_flag: u8, uid: &str) -> String {
+    format!("{DEVICE_PREFIX}{device_flag}/{uid}")
+}
+
+/// Parses a device key and value into the device flag, uid and reported connection ID.
+pub(crate) fn parse_device_key(key: &str, value: &[u8]) -> Option<(u8, Name, u64)> {
+    let (flag, uid) = key.strip_prefix(DEVICE_PREFIX)?.split_once('/')?;
+    Some((flag.parse().ok()?, uid.into(), u64::from_le_bytes(value.try_into().ok()?)))
+}
+
+impl Replica {
+    /// The cluster keys with this prefix, excluding device keys.
+    pub(crate) fn cluster_keys(&self, prefix: &str) -> impl Iterator<Item = (&String, &Bytes)> {
+        let keys = self.cluster.range(prefix.to_owned()..);
+        keys.take_while(move |(key, _)| key.starts_with(prefix))
+            .filter(|(key, _)| !is_device_key(key))
+    }
+
+    /// The keys of devices reported as online, starting at `from`.
+    pub(crate) fn device_keys(&self, from: String) -> impl Iterator<Item = (&String, &Bytes)> {
+        self.cluster.range(from..).take_while(|(key, _)| is_device_key(key))
+    }
+
+    /// Whether the device was last reported as online.
+    pub(crate) fn is_recorded_online(&self, device_flag: u8, uid: &str) -> bool {
+        self.cluster.contains_key(&device_key(device_flag, uid))
+    }
+
+    /// During apply, records a device as online on `conn`, or as offline if `conn` is 0.
+    pub(super) fn record_online(&mut self, device_flag: u8, uid: &str, conn: u64) -> Option<Row> {
+        let key = device_key(device_flag, uid);
+        if conn == 0 {
+            return self.cluster.remove(&key).map(|_| Row::DeleteClusterKey { key });
+        }
+        let value = Bytes::copy_from_slice(&conn.to_le_bytes());
+        let old = self.cluster.insert(key.clone(), value.clone());
+        (old.as_ref() != Some(&value)).then_some(Row::ClusterKey { key, value })
+    }
+}

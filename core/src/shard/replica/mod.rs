@@ -1,0 +1,436 @@
+//! The Raft group replicas on this shard: proposals, committed entries awaiting apply, and the
+//! outbox to other Raft groups. Channel and user state is in the `cache` module.
+
+mod apply;
+mod cluster_keys;
+mod dedupe;
+mod outbox;
+mod propose;
+mod redelivery;
+mod reply_cache;
+mod stream_deltas;
+mod webhook_queue;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+
+pub use self::cluster_keys::SYSTEM_UID_PREFIX;
+use self::{
+    apply::DeferredEntries,
+    cluster_keys::is_device_key,
+    dedupe::Dedupe,
+    outbox::{DeferredRows, IncomingRow},
+    redelivery::RedeliveryBuffer,
+    reply_cache::ReplyCache,
+    stream_deltas::Deltas,
+};
+pub(crate) use self::{
+    cluster_keys::{DEVICE_PREFIX, parse_device_key},
+    dedupe::{digest, digest_of_request},
+    redelivery::RetainedMessage,
+};
+use super::{METADATA_GROUP, context::Context, routing::Caller, task::Task};
+use crate::{
+    effect::{Committed, Effect},
+    entry::{Command, ConversationChange, EntryHeader, NewMessage},
+    model::{
+        id::{ChannelId, LogId, RaftGroupId},
+        row::RaftGroupRows,
+        webhook_event::WebhookQueueHead,
+    },
+    peer::envelope::{Epoch, SendTask},
+    protocol::reason_code::Code,
+    request::{Failure, Reply},
+    util::map::{Map, RaftGroupMap, Set},
+};
+
+/// All replicas on this shard. Has no access to sockets or sessions.
+#[derive(Debug)]
+pub(crate) struct Replicas {
+    by_id: RaftGroupMap<Replica>,
+    /// Raft groups whose accumulator may be flushed at the end of this turn.
+    dirty: Set<RaftGroupId>,
+    deltas: Deltas,
+    /// Marks this shard's own entries, see [`crate::entry::EntryHeader`].
+    proposer: u64,
+    reply_cache: ReplyCache,
+    deferred_rows: DeferredRows,
+    deferred_entries: DeferredEntries,
+    /// Bytes queued for the state writer that it has not yet consumed.
+    state_queue_size: usize,
+}
+
+/// The component waiting for one command of an entry.
+#[derive(Debug)]
+pub(crate) enum Waiter {
+    /// Nothing on this shard waits for the outcome.
+    Detached,
+    /// A send, and the epoch in which it was transmitted.
+    Send(Arc<SendTask>, Epoch),
+    /// A caller of the API.
+    Api(Caller),
+    /// Another Raft group's outbox.
+    Outbox { source: RaftGroupId, target: RaftGroupId, index: u64 },
+    /// Command messages of a base channel, waiting for their recipients' cursors.
+    Cursors { base: ChannelId },
+}
+
+impl Waiter {
+    /// The outcome that a former leader reports for an applied command. Only a leader knows when
+    /// other Raft groups have taken the resulting changes, so a send is retried on the new leader.
+    fn outcome_on_follower(&self, outcome: Outcome) -> Outcome {
+        let is_send = matches!(self, Self::Send(..));
+        if is_send { Outcome::Failed(Failure::NoLeader) } else { outcome }
+    }
+}
+
+/// The result of a command.
+#[derive(Debug, Clone)]
+pub(crate) enum Outcome {
+    Done,
+    /// The message's ID and seq; for a duplicate, those of the original.
+    Sent {
+        message_id: i64,
+        seq: u64,
+    },
+    /// The command failed, or its outcome is unknown.
+    Failed(Failure),
+    /// The command was applied or rejected, with this reply.
+    Replied(Box<Reply>),
+}
+
+impl Outcome {
+    /// Converts the outcome to an API reply.
+    pub(crate) fn into_reply(self) -> Reply {
+        match self {
+            Self::Done => Reply::Done,
+            Self::Sent { message_id, seq } => Reply::Sent { message_id, seq, code: Code::Success },
+            Self::Failed(failure) => Reply::Failed(failure),
+            Self::Replied(reply) => *reply,
+        }
+    }
+}
+
+/// Commands that go into one entry.
+#[derive(Debug, Default)]
+struct Batch {
+    commands: Vec<Command>,
+    waiters: Vec<Waiter>,
+}
+
+/// An entry that has been proposed but not yet applied.
+#[derive(Debug)]
+struct Proposal {
+    number: u64,
+    batch: Batch,
+    /// When it was proposed, `Now::mono_us`.
+    since_us: u64,
+    /// When the waiters time out with an unknown outcome (`Now::mono_ms`).
+    deadline_ms: u64,
+}
+
+/// The entry that is being applied: decoded, maybe waiting for rows.
+#[derive(Debug)]
+struct Applying {
+    log_id: LogId,
+    head: EntryHeader,
+    batch: Batch,
+    /// The number of rows still loading. The entry is rechecked only at zero: a recheck after each
+    /// row would register another waiter on every remaining row, doubling the wake-ups each time.
+    missing: usize,
+    /// Whether its rows are pinned in the cache until it is applied.
+    pinned: bool,
+}
+
+/// Results withheld until other Raft groups have committed an entry's outbox rows and sessions have
+/// been updated.
+#[derive(Debug, Default)]
+struct HeldResults {
+    /// Channels whose first message is among the results. Later results must not overtake it.
+    channels: Vec<ChannelId>,
+    targets: Vec<RaftGroupId>,
+    /// Whether session updates are still pending.
+    awaits_sessions: bool,
+    /// When the waiters time out with an unknown outcome (`Now::mono_ms`).
+    deadline_ms: u64,
+    results: Vec<(Waiter, Outcome)>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Replica {
+    /// The index of the last applied entry.
+    applied: u64,
+    redelivery: RedeliveryBuffer,
+    dedupe: Dedupe,
+    /// By source group: the last outbox row applied. Replicated.
+    received: Map<RaftGroupId, u64>,
+    /// By (target, index): the rows that the target has not confirmed. Replicated.
+    outbox: BTreeMap<(RaftGroupId, u64), Bytes>,
+    /// By target: the row in flight and its retransmission time. Leader only.
+    sending: Map<RaftGroupId, (u64, u64)>,
+    /// By target: the last confirmed row. Leader only.
+    confirmed: Map<RaftGroupId, u64>,
+    /// By target: the last confirmed row whose deletion has not been proposed yet.
+    to_delete: Map<RaftGroupId, u64>,
+    /// By source: a row that arrived after this node was elected but before the replica was ready
+    /// to lead.
+    early: Map<RaftGroupId, (u64, Vec<ConversationChange>)>,
+    /// By source: the row to propose once its users are loaded. Leader only.
+    incoming: Map<RaftGroupId, IncomingRow>,
+    /// The queue of pending webhook events. Replicated.
+    webhook_queue: WebhookQueueHead,
+    /// The number and running total of the last acknowledged webhook event, while its deletion has
+    /// not been proposed.
+    webhooks_acked: Option<(u64, u64)>,
+    /// Cluster keys: metadata in the metadata group, and online devices in the others. Replicated.
+    cluster: BTreeMap<String, Bytes>,
+    committed: VecDeque<(LogId, Committed)>,
+    applying: Option<Applying>,
+    accumulator: Batch,
+    accumulated_size: usize,
+    /// The command count of the last entry, used to preallocate the next.
+    proposed_count: usize,
+    /// The time after which no further entry is expected to carry the delivered index to followers.
+    quiet_ms: u64,
+    proposals: VecDeque<Proposal>,
+    next_proposal: u64,
+    held: BTreeMap<u64, HeldResults>,
+    /// Results that wait only for session updates, regardless of other Raft groups.
+    held_for_sessions: BTreeMap<u64, HeldResults>,
+}
+
+impl Replica {
+    fn new(rows: RaftGroupRows) -> Self {
+        Self {
+            applied: rows.applied.map_or(0, |id| id.index),
+            redelivery: RedeliveryBuffer::default(),
+            dedupe: Dedupe::new(rows.dedupe),
+            received: rows.received.into_iter().collect(),
+            outbox: rows
+                .outbox
+                .into_iter()
+                .map(|(raft_group, index, row)| ((raft_group, index), row))
+                .collect(),
+            sending: Map::default(),
+            confirmed: Map::default(),
+            to_delete: Map::default(),
+            early: Map::default(),
+            incoming: Map::default(),
+            webhook_queue: rows.webhook_queue,
+            webhooks_acked: None,
+            cluster: rows.cluster.into_iter().filter(|(_, value)| !value.is_empty()).collect(),
+            committed: VecDeque::new(),
+            applying: None,
+            accumulator: Batch::default(),
+            accumulated_size: 0,
+            proposed_count: 0,
+            quiet_ms: 0,
+            proposals: VecDeque::new(),
+            next_proposal: 0,
+            held: BTreeMap::new(),
+            held_for_sessions: BTreeMap::new(),
+        }
+    }
+
+    /// The next outbox row for `target` that is neither in flight nor confirmed.
+    fn next_outbox(&self, target: RaftGroupId) -> Option<(u64, &Bytes)> {
+        if self.sending.contains_key(&target) {
+            return None;
+        }
+        self.next_unconfirmed(target)
+    }
+
+    /// The first outbox row for `target` that is not confirmed.
+    fn next_unconfirmed(&self, target: RaftGroupId) -> Option<(u64, &Bytes)> {
+        let after = self.confirmed.get(&target).map_or(0, |index| index + 1);
+        let ((found, index), row) = self.outbox.range((target, after)..).next()?;
+        (*found == target).then_some((*index, row))
+    }
+
+    /// Targets that have outbox rows.
+    fn outbox_targets(&self) -> Vec<RaftGroupId> {
+        let mut targets: Vec<RaftGroupId> = self.outbox.keys().map(|(target, _)| *target).collect();
+        targets.dedup();
+        targets
+    }
+
+    /// The index of the last applied entry.
+    pub(crate) fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// The queue of pending webhook events.
+    pub(crate) fn webhook_queue(&self) -> &WebhookQueueHead {
+        &self.webhook_queue
+    }
+
+    /// The last acknowledged webhook event, if its deletion has not been proposed yet.
+    pub(crate) fn webhooks_acked(&self) -> Option<u64> {
+        self.webhooks_acked.map(|(up_to, _)| up_to)
+    }
+
+    /// Whether no caller is waiting. On a follower, the waiters of earlier proposals have already
+    /// been answered, and unapplied entries are replayed after a restart.
+    fn is_idle(&self, leads: bool) -> bool {
+        let proposed = self.proposals.iter().all(|proposal| proposal.batch.waiters.is_empty());
+        let applied = self.applying.is_none() && self.committed.is_empty();
+        let answered = self.held.is_empty() && self.held_for_sessions.is_empty();
+        let idle = self.accumulator.commands.is_empty() && answered;
+        idle && if leads { self.proposals.is_empty() && applied } else { proposed }
+    }
+}
+
+impl Replicas {
+    /// `proposer` must differ at each start.
+    pub(crate) fn new(proposer: u64) -> Self {
+        Self {
+            by_id: RaftGroupMap::default(),
+            dirty: Set::default(),
+            deltas: Deltas::default(),
+            proposer,
+            reply_cache: ReplyCache::default(),
+            deferred_rows: DeferredRows::default(),
+            deferred_entries: DeferredEntries::default(),
+            state_queue_size: 0,
+        }
+    }
+
+    /// Opens a replica for applying entries, discarding its previous state.
+    pub(crate) fn open(&mut self, ctx: &mut Context, raft_group: RaftGroupId, rows: RaftGroupRows) {
+        if raft_group == METADATA_GROUP {
+            let keys = rows.cluster.iter();
+            let keys = keys.filter(|(key, value)| !value.is_empty() && !is_device_key(key));
+            let to_effect = |(key, value): &(String, Bytes)| Effect::ClusterKey {
+                key: key.clone(),
+                value: value.clone(),
+            };
+            ctx.out.effects.extend(keys.map(to_effect));
+        }
+        let mut opened = Replica::new(rows);
+        // Earlier proposals may still commit, so their numbers must not be reused.
+        opened.next_proposal = self.by_id.get(&raft_group).map_or(0, |old| old.next_proposal);
+        self.by_id.insert(raft_group, opened);
+    }
+
+    pub(crate) fn get(&self, raft_group: RaftGroupId) -> Option<&Replica> {
+        self.by_id.get(&raft_group)
+    }
+
+    fn all(&self) -> impl Iterator<Item = (RaftGroupId, &Replica)> {
+        self.by_id.iter().map(|(raft_group, state)| (*raft_group, state))
+    }
+
+    /// The replicas that are leaders.
+    pub(crate) fn led(&self, ctx: &Context) -> impl Iterator<Item = (RaftGroupId, &Replica)> {
+        self.all().filter(|(raft_group, _)| ctx.leads(*raft_group))
+    }
+
+    /// Whether there is work that needs no event.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.dirty.is_empty() || self.deferred_rows.any() || self.deferred_entries.any()
+    }
+
+    /// Whether housekeeping is needed even if no event arrives, given the time of its last run.
+    pub(crate) fn is_busy(&self, last_run_ms: u64) -> bool {
+        self.by_id.values().any(|raft_group| {
+            !raft_group.proposals.is_empty()
+                || !raft_group.sending.is_empty()
+                || !raft_group.to_delete.is_empty()
+                || last_run_ms < raft_group.quiet_ms
+        })
+    }
+
+    /// Whether no caller is waiting on any replica.
+    pub(crate) fn are_idle(&self, ctx: &Context) -> bool {
+        self.all().all(|(raft_group, state)| state.is_idle(ctx.leads(raft_group)))
+    }
+
+    /// A summary of pending work, for logging.
+    pub(crate) fn describe_pending(&self, ctx: &Context) -> String {
+        let busy = self.all().filter(|(raft_group, state)| !state.is_idle(ctx.leads(*raft_group)));
+        let busy = busy.map(|(raft_group, state)| {
+            format!(
+                "{raft_group}: {} queued, {} proposed, {} to apply, {} held{}",
+                state.accumulator.commands.len(),
+                state.proposals.len(),
+                state.committed.len() + usize::from(state.applying.is_some()),
+                state.held.len() + state.held_for_sessions.len(),
+                if ctx.leads(raft_group) { ", leader" } else { "" },
+            )
+        });
+        busy.collect::<Vec<String>>().join("; ")
+    }
+
+    pub(crate) fn state_queue_size(&self) -> usize {
+        self.state_queue_size
+    }
+
+    /// Records that the state writer has consumed `size` bytes.
+    pub(crate) fn on_persisted(&mut self, size: usize) {
+        self.state_queue_size = self.state_queue_size.saturating_sub(size);
+    }
+}
+
+/// Queues a task that reports a command's outcome to its waiter.
+fn complete(ctx: &mut Context, raft_group: RaftGroupId, waiter: Waiter, outcome: Outcome) {
+    if !matches!(waiter, Waiter::Detached) {
+        ctx.tasks.push_back(Task::Complete { raft_group, waiter, outcome });
+    }
+}
+
+fn message_size(message: &NewMessage) -> usize {
+    160 + message.payload.len() + message.channel.id.len() + message.from.len()
+}
+
+/// The approximate encoded size of a command, in bytes.
+pub(crate) fn command_size(command: &Command) -> usize {
+    let changes_size = |changes: &[ConversationChange]| {
+        changes.iter().map(|c| 64 + c.uid.len() + c.channel.id.len()).sum::<usize>()
+    };
+    match command {
+        Command::Message(m) => message_size(m),
+        Command::MessageTo { message, recipients } => {
+            message_size(message) + recipients.iter().map(|u| 12 + u.len()).sum::<usize>()
+        }
+        Command::ChangeList { uids, .. }
+        | Command::ChangeListV3 { uids, .. }
+        | Command::ChangeSystemAccounts { uids, .. }
+        | Command::CreateCursorsAfter { uids, .. }
+        | Command::CreateCursors { uids, .. } => {
+            96 + uids.iter().map(|u| 12 + u.len()).sum::<usize>()
+        }
+        Command::FromOutbox { changes, .. } => 64 + changes_size(changes),
+        Command::Conversation(change) => changes_size(std::slice::from_ref(change)),
+        Command::SetToken { token, uid, .. } => 64 + token.len() + uid.len(),
+        Command::SetClusterKey { key, value } | Command::WriteClusterKey { key, value } => {
+            64 + key.len() + value.len()
+        }
+        Command::AppendClusterKey { list, value, .. } => 64 + list.len() + value.len(),
+        Command::StreamEvent(event) => event.size(),
+        Command::AppendEvent(append) => append.size(),
+        Command::ClaimStream(claim) => {
+            96 + claim.client_msg_no.len() + claim.channel.id.len() + claim.from.len()
+        }
+        Command::MarkFetched { positions, .. } => {
+            96 + positions.iter().map(|(channel, _)| 32 + channel.id.len()).sum::<usize>()
+        }
+        Command::Device(change) => change.size(),
+        Command::NotifyStatus { item } => 64 + item.len(),
+        Command::NotifyPresence { item, uid, .. } => 80 + item.len() + uid.len(),
+        Command::Import(import) => import.size(),
+        Command::SwapClusterKeys { swap, .. } => swap.size(),
+        Command::AckFetched { .. }
+        | Command::SetFlag { .. }
+        | Command::SetInfo { .. }
+        | Command::Disband { .. }
+        | Command::WebhooksDone { .. }
+        | Command::Once { .. }
+        | Command::Rewritten { .. }
+        | Command::OutboxDone { .. }
+        | Command::Delivered { .. } => 96,
+    }
+}

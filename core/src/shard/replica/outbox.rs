@@ -1,0 +1,344 @@
+//! The outbox: changes that an entry makes in other Raft groups (ARCHITECTURE.md#across-slots). A
+//! row stays in the source group until the target has committed it, and is retransmitted after any
+//! loss. The target applies each row once, in order.
+
+use std::collections::VecDeque;
+
+use super::{HeldResults, Outcome, Replica, Replicas, Waiter, complete};
+use crate::{
+    entry::{Command, ConversationChange, decode_changes},
+    model::id::RaftGroupId,
+    peer::envelope::Envelope,
+    request::Failure,
+    shard::{cache::StateCache, context::Context, task::Task},
+};
+
+/// The retransmission timeout of an unconfirmed row.
+const RESEND_MS: u64 = 2_000;
+
+/// The budget of user lookups for incoming rows per turn. A single row may exceed it.
+const USERS_PER_STEP_MAX: usize = 64;
+
+/// An incoming row: its source and target, and its index and changes.
+type Row = ((RaftGroupId, RaftGroupId), (u64, Vec<ConversationChange>));
+
+/// Incoming rows deferred to a later turn.
+#[derive(Debug, Default)]
+pub(super) struct DeferredRows {
+    rows: VecDeque<Row>,
+    /// The remaining budget of user lookups in this turn.
+    users_left: usize,
+}
+
+impl DeferredRows {
+    pub(super) fn any(&self) -> bool {
+        !self.rows.is_empty()
+    }
+}
+
+/// An incoming row whose users are being loaded.
+#[derive(Debug)]
+pub(super) struct IncomingRow {
+    index: u64,
+    changes: Vec<ConversationChange>,
+    missing: usize,
+}
+
+impl Replicas {
+    /// Resumes sending the outbox after this shard becomes leader.
+    pub(crate) fn resume_outbox(&mut self, ctx: &mut Context, source: RaftGroupId) {
+        let targets = self.by_id.get(&source).map(Replica::outbox_targets).unwrap_or_default();
+        self.send_outbox(ctx, source, &targets);
+    }
+
+    /// Sends the next row to each target that has none in flight.
+    pub(super) fn send_outbox(
+        &mut self,
+        ctx: &mut Context,
+        source: RaftGroupId,
+        targets: &[RaftGroupId],
+    ) {
+        for target in targets {
+            let Some(state) = self.by_id.get_mut(&source) else {
+                return;
+            };
+            if !ctx.leads(source) {
+                return;
+            }
+            let Some((index, row)) = state.next_outbox(*target) else {
+                continue;
+            };
+            let changes = match decode_changes(row) {
+                Ok(changes) => changes,
+                Err(error) => {
+                    ctx.warn(format!(
+                        "failed to decode outbox row raft_group={} index={index} error=\"{error}\"",
+                        source.0
+                    ));
+                    Vec::new()
+                }
+            };
+            self.send_row(ctx, source, *target, index, changes);
+        }
+    }
+
+    fn send_row(
+        &mut self,
+        ctx: &mut Context,
+        source: RaftGroupId,
+        target: RaftGroupId,
+        index: u64,
+        changes: Vec<ConversationChange>,
+    ) {
+        if let Some(state) = self.by_id.get_mut(&source) {
+            state.sending.insert(target, (index, ctx.now.mono_ms + RESEND_MS));
+        }
+        ctx.send_to_leader(target, Envelope::Outbox { source, target, index, changes });
+    }
+
+    /// Processes the incoming rows deferred by earlier turns.
+    pub(crate) fn process_deferred_rows(&mut self, ctx: &mut Context, cache: &mut StateCache) {
+        self.deferred_rows.users_left = USERS_PER_STEP_MAX;
+        while self.deferred_rows.users_left > 0
+            && let Some((raft_groups, row)) = self.deferred_rows.rows.pop_front()
+        {
+            self.on_outbox(ctx, cache, raft_groups, row);
+        }
+    }
+
+    /// Handles an incoming row. Its users are loaded before it is proposed, because an entry that
+    /// waits for rows blocks its whole Raft group.
+    pub(crate) fn on_outbox(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        (source, target): (RaftGroupId, RaftGroupId),
+        (index, changes): (u64, Vec<ConversationChange>),
+    ) {
+        let deferred = &mut self.deferred_rows;
+        if deferred.users_left == 0 {
+            deferred.rows.push_back(((source, target), (index, changes)));
+            return;
+        }
+        deferred.users_left = deferred.users_left.saturating_sub(changes.len());
+        let Some(state) = self.by_id.get_mut(&target) else {
+            return;
+        };
+        if !ctx.leads(target) {
+            // Other shards learn of a new leader before it is ready to lead.
+            if ctx.routing.is_leader_here(target) {
+                state.early.insert(source, (index, changes));
+            }
+            return;
+        }
+        let waiting = || Task::RowForOutbox { source, target, index };
+        let uids = changes.iter().map(|change| &change.uid);
+        let missing = cache.missing_users(ctx, target, uids, waiting);
+        state.incoming.insert(source, IncomingRow { index, changes, missing });
+        if missing == 0 {
+            self.offer_incoming(ctx, source, target);
+        }
+    }
+
+    /// Handles a loaded user that an incoming row is waiting for.
+    pub(crate) fn on_row_for_outbox(
+        &mut self,
+        ctx: &mut Context,
+        (source, target): (RaftGroupId, RaftGroupId),
+        index: u64,
+    ) {
+        let state = self.by_id.get_mut(&target);
+        let Some(incoming) = state.and_then(|state| state.incoming.get_mut(&source)) else {
+            return;
+        };
+        if incoming.index == index {
+            incoming.missing = incoming.missing.saturating_sub(1);
+            if incoming.missing == 0 {
+                self.offer_incoming(ctx, source, target);
+            }
+        }
+    }
+
+    fn offer_incoming(&mut self, ctx: &mut Context, source: RaftGroupId, target: RaftGroupId) {
+        let state = self.by_id.get_mut(&target);
+        let incoming = state.and_then(|state| state.incoming.swap_remove(&source));
+        if let Some(IncomingRow { index, changes, .. }) = incoming
+            && ctx.leads(target)
+        {
+            let command = Command::FromOutbox { source: source.0, index, changes };
+            // When the accumulator is full the source sends the row again.
+            self.offer(ctx, target, [(command, Waiter::Outbox { source, target, index })]);
+        }
+    }
+
+    /// Processes the rows that arrived before this shard was ready to lead.
+    pub(crate) fn process_early_rows(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        target: RaftGroupId,
+    ) {
+        let early = self.by_id.get_mut(&target).map(|state| std::mem::take(&mut state.early));
+        for (source, row) in early.into_iter().flatten() {
+            self.on_outbox(ctx, cache, (source, target), row);
+        }
+    }
+
+    /// Handles the target's confirmation that it has committed a row.
+    pub(crate) fn on_outbox_confirmed(
+        &mut self,
+        ctx: &mut Context,
+        source: RaftGroupId,
+        target: RaftGroupId,
+        index: u64,
+    ) {
+        let Some(state) = self.by_id.get_mut(&source) else {
+            return;
+        };
+        if state.sending.get(&target).is_some_and(|(sent, _)| *sent == index) {
+            state.sending.swap_remove(&target);
+        }
+        for known in [&mut state.confirmed, &mut state.to_delete] {
+            let known = known.entry(target).or_insert(index);
+            *known = index.max(*known);
+        }
+        // Entries before the next unconfirmed row no longer wait for this target.
+        let next = state.next_unconfirmed(target).map_or(u64::MAX, |(index, _)| index);
+        let mut settled = Vec::new();
+        for (index, held) in state.held.range_mut(..next) {
+            held.targets.retain(|waiting| *waiting != target);
+            settled.push(*index);
+        }
+        for index in settled {
+            self.release_results(ctx, source, index);
+        }
+        self.send_outbox(ctx, source, &[target]);
+    }
+
+    /// Releases results once all sessions have received an entry's updates.
+    pub(crate) fn on_sessions_updated(
+        &mut self,
+        ctx: &mut Context,
+        raft_group: RaftGroupId,
+        index: u64,
+    ) {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
+            return;
+        };
+        if let Some(held) = state.held.get_mut(&index) {
+            held.awaits_sessions = false;
+        }
+        let held = state.held_for_sessions.remove(&index);
+        for (waiter, outcome) in held.into_iter().flat_map(|held| held.results) {
+            complete(ctx, raft_group, waiter, outcome);
+        }
+        self.release_results(ctx, raft_group, index);
+    }
+
+    /// Releases an entry's held results if no Raft group or session is still pending.
+    fn release_results(&mut self, ctx: &mut Context, raft_group: RaftGroupId, index: u64) {
+        let Some(state) = self.by_id.get_mut(&raft_group) else {
+            return;
+        };
+        let is_done = |held: &HeldResults| held.targets.is_empty() && !held.awaits_sessions;
+        if !state.held.get(&index).is_some_and(is_done) {
+            return;
+        }
+        let results = state.held.remove(&index).map(|held| held.results).unwrap_or_default();
+        for (waiter, outcome) in results {
+            complete(ctx, raft_group, waiter, outcome);
+        }
+    }
+
+    /// Retransmits in-flight rows, which may have been lost, after the target's leader changed or
+    /// reconnected.
+    pub(crate) fn resend_outbox_to(&mut self, ctx: &mut Context, target: RaftGroupId) {
+        let sources = self
+            .by_id
+            .iter_mut()
+            .filter_map(|(source, state)| state.sending.swap_remove(&target).map(|_| *source));
+        for source in sources.collect::<Vec<RaftGroupId>>() {
+            self.send_outbox(ctx, source, &[target]);
+        }
+    }
+
+    /// Retransmits timed-out rows, and deletes confirmed rows in Raft groups that have nothing else
+    /// to propose.
+    pub(crate) fn maintain_outboxes(
+        &mut self,
+        ctx: &mut Context,
+        mut delivered: impl FnMut(RaftGroupId, u64) -> Option<u64>,
+    ) {
+        let now = ctx.now.mono_ms;
+        let has_peers = ctx.routing.has_peers();
+        let raft_groups: Vec<RaftGroupId> = self.by_id.keys().copied().collect();
+        for raft_group in raft_groups {
+            let Some(state) = self.by_id.get_mut(&raft_group) else {
+                continue;
+            };
+            if !ctx.leads(raft_group) {
+                continue;
+            }
+            let overdue: Vec<RaftGroupId> = state
+                .sending
+                .iter()
+                .filter(|(_, (_, due))| *due <= now)
+                .map(|(target, _)| *target)
+                .collect();
+            for target in &overdue {
+                state.sending.swap_remove(target);
+            }
+            let mut forget: Vec<(Command, Waiter)> = std::mem::take(&mut state.to_delete)
+                .into_iter()
+                .map(|(target, index)| {
+                    (Command::OutboxDone { target: target.0, index }, Waiter::Detached)
+                })
+                .collect();
+            // A quiet group has no other entry on which to piggyback the delivered index.
+            let is_quiet = state.proposals.is_empty()
+                && state.accumulator.commands.is_empty()
+                && state.quiet_ms <= now;
+            if has_peers
+                && is_quiet
+                && let Some(index) = delivered(raft_group, state.applied)
+            {
+                forget.push((Command::Delivered { index }, Waiter::Detached));
+            }
+            self.send_outbox(ctx, raft_group, &overdue);
+            if !forget.is_empty() {
+                self.offer(ctx, raft_group, forget);
+            }
+        }
+    }
+
+    /// Times out callers waiting for an entry or its outbox rows; their outcome is unknown. A
+    /// stored message is still acknowledged: the target groups will apply its changes eventually,
+    /// but may lack a quorum for a long time.
+    pub(crate) fn expire_waiters(&mut self, ctx: &mut Context) {
+        let now = ctx.overdue_ms();
+        let mut overdue = Vec::new();
+        let unknown = || Outcome::Failed(Failure::Timeout);
+        for (raft_group, state) in self.by_id.iter_mut() {
+            for proposal in state.proposals.iter_mut().filter(|p| p.deadline_ms <= now) {
+                for waiter in &mut proposal.batch.waiters {
+                    let waiter = std::mem::replace(waiter, Waiter::Detached);
+                    overdue.push((*raft_group, waiter, unknown()));
+                }
+            }
+            let mut is_in_time = |_: &u64, held: &mut HeldResults| {
+                if held.deadline_ms <= now {
+                    overdue.extend(held.results.drain(..).map(|(waiter, outcome)| {
+                        let is_stored = matches!(outcome, Outcome::Sent { .. });
+                        (*raft_group, waiter, if is_stored { outcome } else { unknown() })
+                    }));
+                }
+                held.deadline_ms > now
+            };
+            state.held.retain(&mut is_in_time);
+            state.held_for_sessions.retain(is_in_time);
+        }
+        for (raft_group, waiter, outcome) in overdue {
+            complete(ctx, raft_group, waiter, outcome);
+        }
+    }
+}

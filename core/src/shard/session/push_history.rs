@@ -1,0 +1,256 @@
+//! A session's history of recent messages, kept only in a cluster. After a leader or presence owner
+//! change, a message may be pushed twice or after a newer one (G6, G8).
+
+use std::{borrow::Cow, collections::VecDeque};
+
+use crate::{
+    model::{
+        id::{ChannelId, Name},
+        message::Message,
+    },
+    shard::{message_id::ms_between, routing::RETENTION_MS},
+    util::map::Map,
+};
+
+/// The maximum number of channels tracked per session.
+const CHANNELS_MAX: usize = 256;
+/// The maximum number of IDs tracked for messages without a seq.
+const IDS_MAX: usize = 256;
+/// The number of the session's own messages tracked regardless of age. Further ones are tracked
+/// while they may be redelivered.
+const SENT_MIN: usize = 2_048;
+
+/// The position of a push relative to those that the session has received.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    /// No newer message of its channel has been pushed.
+    Next,
+    /// The message was already pushed to, or sent by, this session.
+    Duplicate,
+    /// A newer message of its channel has been pushed, and there is no record of this one.
+    Late,
+}
+
+/// The number of seqs per bitmap block.
+const BLOCK: u64 = 128;
+/// The number of blocks retained before the newest. They cover more than a channel's window.
+const OLDER_MAX: usize = 13;
+
+/// A sliding bitmap of the seqs pushed for one channel.
+#[derive(Debug)]
+struct Pushed {
+    highest: u64,
+    /// The block containing `highest`. Bit `seq % BLOCK` is set if that seq was pushed.
+    last: u128,
+    /// The blocks before it, the newest at the end.
+    older: VecDeque<u128>,
+}
+
+impl Pushed {
+    fn new(seq: u64) -> Self {
+        Self { highest: seq, last: 1 << (seq % BLOCK), older: VecDeque::new() }
+    }
+
+    /// Whether `seq`, which must not exceed `highest`, was pushed.
+    fn has(&self, seq: u64) -> bool {
+        let block = match usize::try_from(self.highest / BLOCK - seq / BLOCK) {
+            Ok(0) => Some(&self.last),
+            Ok(back) => self.older.len().checked_sub(back).and_then(|index| self.older.get(index)),
+            Err(_) => None,
+        };
+        block.is_some_and(|block| block >> (seq % BLOCK) & 1 != 0)
+    }
+
+    /// Records a `seq` greater than `highest`.
+    fn add(&mut self, seq: u64) {
+        let ahead = usize::try_from(seq / BLOCK - self.highest / BLOCK).unwrap_or(usize::MAX);
+        if ahead > OLDER_MAX {
+            self.older.clear();
+            self.last = 0;
+        } else {
+            for _ in 0..ahead {
+                if self.older.len() == OLDER_MAX {
+                    self.older.pop_front();
+                }
+                self.older.push_back(std::mem::take(&mut self.last));
+            }
+        }
+        self.last |= 1 << (seq % BLOCK);
+        self.highest = seq;
+    }
+}
+
+/// The recent messages of one session.
+#[derive(Debug, Default)]
+pub(super) struct PushHistory {
+    /// Roughly ordered from oldest to newest.
+    channels: Map<ChannelId, Pushed>,
+    /// IDs of seen messages that no bitmap covers.
+    known: VecDeque<i64>,
+    /// IDs of this session's recent sends, ascending. A redelivery may not identify the sending
+    /// session.
+    sent: VecDeque<i64>,
+    /// The time of the last update (`Now::mono_ms`).
+    last_ms: u64,
+}
+
+impl PushHistory {
+    /// Classifies a message within its ordering key (see [`ordering_key`]), and records it as
+    /// pushed if it is in order.
+    pub(super) fn push(
+        &mut self,
+        uid: &Name,
+        message: &Message,
+        order: &ChannelId,
+        now_ms: u64,
+    ) -> Order {
+        self.last_ms = now_ms;
+        let own = message.from == *uid && self.has_sent(message.id);
+        if own || self.known.contains(&message.id) {
+            return Order::Duplicate;
+        }
+        let seq = message.seq;
+        if seq == 0 {
+            self.mark_seen(message.id, now_ms);
+            return Order::Next;
+        }
+        let Some(pushed) = self.channels.get_mut(order) else {
+            if self.channels.len() >= CHANNELS_MAX {
+                self.channels.drain(..CHANNELS_MAX / 2);
+            }
+            self.channels.insert(order.clone(), Pushed::new(seq));
+            return Order::Next;
+        };
+        if seq <= pushed.highest {
+            return if pushed.has(seq) { Order::Duplicate } else { Order::Late };
+        }
+        pushed.add(seq);
+        Order::Next
+    }
+
+    /// Records a message that the client has learned of without a push.
+    pub(super) fn mark_seen(&mut self, message_id: i64, now_ms: u64) {
+        self.last_ms = now_ms;
+        if self.known.len() >= IDS_MAX {
+            self.known.pop_front();
+        }
+        self.known.push_back(message_id);
+    }
+
+    /// Records a message sent by this session.
+    pub(super) fn mark_sent(&mut self, message_id: i64, now_ms: u64) {
+        self.last_ms = now_ms;
+        let is_old = |first: &mut i64| ms_between(*first, message_id) > RETENTION_MS;
+        while self.sent.len() >= SENT_MIN && self.sent.pop_front_if(is_old).is_some() {}
+        self.sent.push_back(message_id);
+    }
+
+    /// Whether this session sent the message recently.
+    pub(super) fn has_sent(&self, message_id: i64) -> bool {
+        self.sent.binary_search(&message_id).is_ok()
+    }
+
+    /// Whether all recorded messages are too old to be redelivered.
+    pub(super) fn is_expired(&self, now_ms: u64) -> bool {
+        self.last_ms + RETENTION_MS < now_ms
+    }
+}
+
+/// The key under which a message's order is tracked, identical for all recipients. It is the
+/// channel, except that each stream orders its events separately, under an ID that no channel can
+/// have.
+pub(super) fn ordering_key(message: &Message) -> Cow<'_, ChannelId> {
+    let (channel, client_msg_no) = (&message.channel, &message.client_msg_no);
+    if message.is_event() {
+        let id = format!("{}\n{client_msg_no}\n", channel.id);
+        Cow::Owned(ChannelId::new(id, channel.kind))
+    } else {
+        Cow::Borrowed(channel)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn message(channel: &str, seq: u64, id: i64) -> Message {
+        Message { id, seq, channel: ChannelId::new(channel, 2), ..Message::example() }
+    }
+
+    fn push(history: &mut PushHistory, channel: &str, seq: u64) -> Order {
+        let message = message(channel, seq, i64::try_from(seq).unwrap());
+        history.push(&"b".into(), &message, &ordering_key(&message), 0)
+    }
+
+    #[test]
+    fn channels_are_independent() {
+        let mut history = PushHistory::default();
+        assert_eq!(push(&mut history, "g", 9), Order::Next);
+        assert_eq!(push(&mut history, "h", 3), Order::Next);
+        assert_eq!(push(&mut history, "g", 8), Order::Late);
+        assert_eq!(push(&mut history, "h", 3), Order::Duplicate);
+    }
+
+    #[test]
+    fn own_and_unstored_messages_dedupe_by_id() {
+        let mut history = PushHistory::default();
+        history.mark_sent(7, 0);
+        let own = |history: &mut PushHistory, seq, id| {
+            let message = message("g", seq, id);
+            history.push(&"a".into(), &message, &ordering_key(&message), 0)
+        };
+        assert_eq!(own(&mut history, 4, 7), Order::Duplicate);
+        assert_eq!(own(&mut history, 0, 8), Order::Next);
+        assert_eq!(own(&mut history, 0, 8), Order::Duplicate);
+        history.mark_seen(9, 0);
+        assert_eq!(own(&mut history, 5, 9), Order::Duplicate);
+    }
+
+    #[test]
+    fn own_messages_are_tracked_while_redeliverable() {
+        let mut history = PushHistory::default();
+        (1..10_000).for_each(|id| history.mark_sent(id, 0));
+        assert!(history.has_sent(1));
+        history.mark_sent(i64::MAX, 0);
+        assert_eq!(history.sent.len(), SENT_MIN);
+    }
+
+    #[test]
+    fn tracked_channels_are_bounded() {
+        let mut history = PushHistory::default();
+        for n in 0..10_000 {
+            assert_eq!(push(&mut history, &format!("g{n}"), 5), Order::Next);
+            assert!(history.channels.len() <= CHANNELS_MAX);
+        }
+        assert_eq!(push(&mut history, "g9999", 5), Order::Duplicate);
+    }
+
+    proptest! {
+        /// Accepted seqs strictly increase, none is pushed twice, and a higher seq is never held
+        /// back.
+        #[test]
+        fn pushes_leave_in_seq_order(seqs in prop::collection::vec(1_u64..4_000, 0..400)) {
+            let mut history = PushHistory::default();
+            let mut out = BTreeSet::new();
+            for seq in seqs {
+                let highest = out.last().copied().unwrap_or(0);
+                match push(&mut history, "g", seq) {
+                    Order::Next => prop_assert!(seq > highest),
+                    Order::Duplicate => prop_assert!(out.contains(&seq)),
+                    Order::Late => {
+                        prop_assert!(seq < highest);
+                        prop_assert!(!out.contains(&seq) || highest - seq >= 13 * BLOCK);
+                        continue;
+                    }
+                }
+                out.insert(seq);
+            }
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Under any partition, a session never receives a message after missing one. It is closed instead,
+//! so that its client reconnects and syncs (G8).
+
+use std::collections::BTreeSet;
+
+use crate::nodes::{Client, Nodes};
+use jindou_core::model::id::{ChannelId, RaftGroupId};
+use proptest::prelude::*;
+
+/// The first `REPLICAS` nodes replicate every Raft group.
+const REPLICAS: usize = 3;
+const NODES: usize = 4;
+const RAFT_GROUPS: u16 = 4;
+
+#[derive(Clone, Copy, Debug)]
+enum Op {
+    Send { from: usize },
+    Stall { a: usize, b: usize },
+    Cut { a: usize, b: usize },
+    Heal { a: usize, b: usize },
+    Lead { raft_group: u16, node: usize },
+    Kill { node: usize },
+    Start,
+    Time { ms: u64 },
+}
+
+fn op() -> impl Strategy<Value = Op> {
+    let pair = || (0..NODES, 0..NODES);
+    prop_oneof![
+        6 => (0..NODES).prop_map(|from| Op::Send { from }),
+        2 => pair().prop_map(|(a, b)| Op::Stall { a, b }),
+        3 => pair().prop_map(|(a, b)| Op::Cut { a, b }),
+        1 => pair().prop_map(|(a, b)| Op::Heal { a, b }),
+        3 => (0..RAFT_GROUPS, 0..REPLICAS).prop_map(|(raft_group, node)| Op::Lead { raft_group, node }),
+        1 => (0..REPLICAS).prop_map(|node| Op::Kill { node }),
+        1 => Just(Op::Start),
+        4 => (1..40u64).prop_map(|count| Op::Time { ms: count * 50 }),
+    ]
+}
+
+struct Scenario {
+    nodes: Nodes,
+    writers: Vec<Client>,
+    readers: Vec<Client>,
+    seen: Vec<BTreeSet<u64>>,
+    killed: Option<usize>,
+    count: usize,
+}
+
+impl Scenario {
+    /// `is_bulk`: the small group is delivered like a large one, over links with a window of one
+    /// delivery batch.
+    fn new(is_bulk: bool) -> Self {
+        let mut nodes = Nodes::with(&[2, 1, 2, 1], REPLICAS, RAFT_GROUPS, |all| {
+            if is_bulk {
+                (all.inline_members_max, all.link_window) = (0, 1);
+            }
+        });
+        let names = |kind: &str| (0..NODES).map(|n| format!("{kind}{n}")).collect::<Vec<_>>();
+        let (writers, readers) = (names("writer"), names("reader"));
+        let all: Vec<&str> = writers.iter().chain(&readers).map(String::as_str).collect();
+        nodes.create_group("g", &all);
+        let mut connect = |names: &[String]| -> Vec<Client> {
+            names.iter().enumerate().map(|(n, name)| nodes.connect(n, name)).collect()
+        };
+        let (writers, readers) = (connect(&writers), connect(&readers));
+        Self { nodes, writers, readers, seen: vec![BTreeSet::new(); NODES], killed: None, count: 0 }
+    }
+
+    /// Whether a node reaches a majority of replicas and can hold a lease.
+    fn has_majority(&self, node: usize) -> bool {
+        let reaches =
+            |other: &usize| self.killed != Some(*other) && self.nodes.is_reachable(node, *other);
+        self.killed != Some(node) && 2 * (0..REPLICAS).filter(reaches).count() > REPLICAS
+    }
+
+    fn has_leaders(&self) -> bool {
+        (0..REPLICAS).any(|node| self.has_majority(node))
+    }
+
+    /// Replaces leaders that have lost their majority.
+    fn elect(&mut self) {
+        for (raft_group, leader) in self.nodes.leaders.clone() {
+            let next = (0..REPLICAS).find(|node| self.has_majority(*node)).expect("a majority");
+            if !self.has_majority(leader) {
+                self.nodes.lead(raft_group, next);
+            }
+        }
+    }
+
+    fn apply(&mut self, op: Op) {
+        match op {
+            Op::Send { from } => {
+                self.count += 1;
+                if !self.nodes.closed.contains(&self.writers[from]) {
+                    self.nodes.send(self.writers[from], "g", 2, &self.count.to_string());
+                }
+            }
+            Op::Stall { a, b } | Op::Cut { a, b } => {
+                if matches!(op, Op::Stall { .. }) {
+                    self.nodes.stall(a, b);
+                } else {
+                    self.nodes.cut(a, b);
+                }
+                if !self.has_leaders() {
+                    self.nodes.cut(a, b);
+                    self.nodes.heal(a, b);
+                }
+            }
+            Op::Heal { a, b } => self.nodes.heal(a, b),
+            Op::Lead { raft_group, node } if self.has_majority(node) => {
+                self.nodes.lead(RaftGroupId(raft_group), node);
+            }
+            Op::Kill { node } if self.killed.is_none() => {
+                self.killed = Some(node);
+                if self.has_leaders() {
+                    self.nodes.kill(node);
+                } else {
+                    self.killed = None;
+                }
+            }
+            Op::Start => self.start(),
+            Op::Time { ms } => self.nodes.advance(ms),
+            Op::Lead { .. } | Op::Kill { .. } => {}
+        }
+        self.elect();
+        self.nodes.run();
+        self.assert_no_gaps();
+    }
+
+    fn start(&mut self) {
+        if let Some(node) = self.killed.take() {
+            self.nodes.start(node);
+        }
+    }
+
+    fn assert_no_gaps(&mut self) {
+        for (client, seen) in self.readers.iter().zip(&mut self.seen) {
+            seen.extend(self.nodes.receive(*client).1.iter().map(|(_, seq)| *seq));
+            let whole = (1..).zip(seen.iter()).all(|(seq, seen)| seq == *seen);
+            assert!(whole, "{client:?} has a gap: {seen:?}");
+        }
+    }
+}
+
+fn run(ops: impl IntoIterator<Item = Op> + Clone) {
+    run_with(ops.clone(), false);
+    run_with(ops, true);
+}
+
+fn run_with(ops: impl IntoIterator<Item = Op>, is_bulk: bool) {
+    let mut scenario = Scenario::new(is_bulk);
+    for op in ops {
+        scenario.apply(op);
+    }
+    scenario.start();
+    scenario.nodes.heal_all();
+    for (raft_group, leader) in scenario.nodes.leaders.clone() {
+        scenario.nodes.lead(raft_group, leader);
+    }
+    scenario.nodes.advance(8_000);
+    scenario.assert_no_gaps();
+    let last = scenario.nodes.stored(&ChannelId::new("g", 2)).len();
+    for (client, seen) in scenario.readers.iter().zip(&scenario.seen) {
+        let is_closed = scenario.nodes.closed.contains(client);
+        assert!(is_closed || seen.len() == last, "{client:?} has {seen:?} of {last}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+
+    #[test]
+    fn session_is_closed_before_any_gap(ops in prop::collection::vec(op(), 1..50)) {
+        run(ops);
+    }
+}
+
+/// The next leader redelivers everything since the first message that another client missed.
+#[test]
+fn caught_up_client_survives_failover() {
+    let mut scenario = Scenario::new(false);
+    scenario.apply(Op::Cut { a: 2, b: 1 });
+    for _ in 0..400 {
+        scenario.apply(Op::Send { from: 0 });
+        scenario.apply(Op::Time { ms: 100 });
+    }
+    scenario.apply(Op::Lead { raft_group: 2, node: 0 });
+    for index in [0, 2] {
+        assert_eq!(scenario.seen[index].len(), 400);
+        assert!(
+            !scenario.nodes.closed.contains(&scenario.readers[index]),
+            "reader {index} is gone"
+        );
+    }
+}
+
+/// The leader fails before delivering, and its successor has restarted since the message was
+/// stored.
+#[test]
+fn g8_restarted_leader_redelivers() {
+    run([
+        Op::Lead { raft_group: 2, node: 0 },
+        Op::Cut { a: 1, b: 3 },
+        Op::Send { from: 0 },
+        Op::Kill { node: 0 },
+        Op::Start,
+        Op::Kill { node: 1 },
+    ]);
+}
+
+/// The leader retains a message while the recipient's presence owner is unreachable, and then
+/// fails.
+#[test]
+fn g8_new_leader_redelivers_after_long_partition() {
+    run([
+        Op::Cut { a: 2, b: 1 },
+        Op::Lead { raft_group: 1, node: 2 },
+        Op::Lead { raft_group: 2, node: 1 },
+        Op::Send { from: 0 },
+        Op::Time { ms: 30_000 },
+        Op::Kill { node: 1 },
+    ]);
+}
+
+#[test]
+fn restarted_leader_pushes_older_messages_first() {
+    run([
+        Op::Cut { a: 1, b: 3 },
+        Op::Send { from: 0 },
+        Op::Cut { a: 3, b: 0 },
+        Op::Kill { node: 1 },
+        Op::Start,
+        Op::Lead { raft_group: 2, node: 1 },
+        Op::Send { from: 2 },
+        Op::Send { from: 0 },
+    ]);
+}

@@ -1,0 +1,508 @@
+//! Partitions and node failures must not lose, duplicate or block messages.
+
+use crate::nodes::{Client, Nodes};
+use jindou_core::{
+    entry::DedupeWindow,
+    model::{
+        channel_info::ChannelInfo,
+        id::{ChannelId, RaftGroupId, person_channel},
+    },
+    request::{ApiSend, Failure, Reply, Request, Target},
+};
+
+fn seqs(recvs: &[(String, u64)]) -> Vec<u64> {
+    recvs.iter().map(|(_, seq)| *seq).collect()
+}
+
+/// Ann and Kim in a group channel whose leader cannot reach Kim's presence owner.
+fn partitioned() -> (Nodes, Client, Client, String) {
+    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+    let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
+    let group = (0..).map(|n| format!("g{n}"));
+    let group =
+        group.into_iter().find(|id| nodes.raft_group_of(id) != nodes.raft_group_of("kim")).unwrap();
+    nodes.create_group(&group, &["ann", "kim"]);
+    nodes.lead(nodes.raft_group_of(&group), 1);
+    nodes.lead(nodes.raft_group_of("kim"), 0);
+    nodes.advance(1_000);
+    nodes.cut(1, 0);
+    (nodes, ann, kim, group)
+}
+
+/// Messages pending for a dead node's sessions move to the next presence owner. They must not reach
+/// a later session that already has newer messages.
+#[test]
+fn reconnected_client_gets_no_older_messages() {
+    for same in [false, true] {
+        let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+        let kim = nodes.connect(3, "kim");
+        let group = (0..).map(|n| format!("g{n}"));
+        let group = group
+            .into_iter()
+            .find(|id| nodes.raft_group_of(id) != nodes.raft_group_of("kim"))
+            .unwrap();
+        nodes.connect(0, "ann");
+        let ann = nodes.connect(1, "bob");
+        nodes.create_group(&group, &["kim", "ann", "bob"]);
+        nodes.lead(nodes.raft_group_of(&group), 0);
+        nodes.lead(nodes.raft_group_of("kim"), if same { 0 } else { 1 });
+        nodes.advance(1_000);
+        nodes.send_wait(ann, &group, 2, "1");
+        assert_eq!(seqs(&nodes.receive(kim).1), [1]);
+        nodes.kill(3);
+        nodes.send_wait(ann, &group, 2, "2");
+        // The maximum clock skew.
+        nodes.tick(1_010);
+        let kim = nodes.connect(2, "kim");
+        nodes.send_wait(ann, &group, 2, "3");
+        assert_eq!(seqs(&nodes.receive(kim).1), [3]);
+        nodes.lead(nodes.raft_group_of("kim"), 2);
+        nodes.advance(100);
+        nodes.send_wait(ann, &group, 2, "4");
+        nodes.advance(3_000);
+        assert_eq!(seqs(&nodes.receive(kim).1), [4]);
+    }
+}
+
+/// A push from an old leader that arrives after newer ones closes the session instead of being
+/// delivered out of order. The client then reconnects and syncs (G6, G8).
+#[test]
+fn late_push_closes_session() {
+    let (mut nodes, ann, kim, group) = partitioned();
+    // The next leader loses the first message in a restart, and a first-release node is not sent it
+    // again.
+    nodes.send_wait(ann, &group, 2, "1");
+    nodes.first_release.insert(2);
+    nodes.restart_with(2, |_| {});
+    let ann = nodes.connect(2, "ann");
+    for number in 2..=8 {
+        nodes.send_large(ann, &group, &number.to_string(), 100 << 10);
+        nodes.run();
+    }
+    nodes.lead(nodes.raft_group_of(&group), 2);
+    nodes.run();
+    let (acks, recvs) = nodes.receive(kim);
+    assert_eq!((acks.len(), seqs(&recvs)), (0, (2..=8).collect::<Vec<u64>>()));
+    assert!(!nodes.closed.contains(&kim));
+    let tablet = nodes.connect_as(3, "kim", "tablet");
+    nodes.heal(1, 0);
+    nodes.advance(100);
+    assert_eq!(nodes.receive(kim).1, []);
+    assert!(nodes.closed.contains(&kim));
+    // These sessions saw no reordering.
+    assert!(!nodes.closed.contains(&ann) && !nodes.closed.contains(&tablet));
+}
+
+#[test]
+fn sessions_survive_fencing_with_first_release_node() {
+    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+    nodes.first_release.insert(2);
+    nodes.restart_with(2, |_| {});
+    let kim = nodes.connect(3, "kim");
+    let owner = nodes.raft_group_of("kim");
+    nodes.transfer_leadership_from(0);
+    nodes.lead(owner, 1);
+    nodes.advance(1_000);
+    nodes.kill(0);
+    nodes.advance(2_000);
+    nodes.fence_leaders(owner);
+    nodes.lead(owner, 1);
+    nodes.advance(1_000);
+    assert!(!nodes.closed.contains(&kim));
+}
+
+/// The next leader redelivers a large message and its predecessor (G8).
+#[test]
+fn large_message_and_predecessor_survive_failover() {
+    let (mut nodes, ann, kim, group) = partitioned();
+    nodes.send(ann, &group, 2, "1");
+    nodes.run();
+    nodes.send_large(ann, &group, "2", 300 << 10);
+    nodes.run();
+    nodes.lead(nodes.raft_group_of(&group), 2);
+    nodes.run();
+    assert_eq!(seqs(&nodes.receive(kim).1), [1, 2]);
+}
+
+/// A node that saw only short outages does not know that others declared it dead. Presence owners
+/// that continued without it must report the pushes that its sessions missed (G8).
+#[test]
+fn node_declared_dead_closes_sessions_that_missed_pushes() {
+    for moves_on in [false, true] {
+        let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+        let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
+        let owner = nodes.raft_group_of("kim");
+        nodes.lead(nodes.raft_group_of(&person_channel("ann", "kim")), 2);
+        nodes.lead(owner, 0);
+        nodes.advance(1_000);
+        for other in 0..3 {
+            nodes.cut(other, 3);
+            nodes.declare_dead(other, 3);
+        }
+        nodes.run();
+        // The current presence owner knows the affected sessions; its successor does not.
+        nodes.send_wait(ann, "kim", 1, "1");
+        if moves_on {
+            nodes.lead(owner, 1);
+            nodes.advance(1_000);
+            nodes.send_wait(ann, "kim", 1, "2");
+            nodes.lead(owner, 2);
+        }
+        nodes.heal_all();
+        nodes.advance(2_000);
+        assert_eq!(nodes.receive(kim).1, []);
+        assert!(nodes.closed.contains(&kim), "moves_on: {moves_on}");
+    }
+}
+
+/// The presence owner that skipped a push stays unreachable, and its successor does not know of the
+/// push.
+#[test]
+fn session_is_closed_if_owner_cannot_report_missed_pushes() {
+    // With `first == 1`, the session's node never learns of that owner, which was elected while
+    // unreachable. One other node may run the first release, which relays nothing.
+    for (first, old) in [(0, None), (1, None), (0, Some(2)), (1, Some(1)), (0, Some(0))] {
+        let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+        if let Some(old) = old {
+            nodes.first_release.insert(old);
+            nodes.restart_with(old, |_| {});
+        }
+        let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
+        let owner = nodes.raft_group_of("kim");
+        nodes.lead(nodes.raft_group_of(&person_channel("ann", "kim")), 2);
+        nodes.lead(owner, first);
+        nodes.advance(1_000);
+        nodes.cut(0, 3);
+        nodes.advance(2_000);
+        if first != 0 {
+            nodes.lead(owner, 0);
+            nodes.advance(1_000);
+        }
+        nodes.send_wait(ann, "kim", 1, "1");
+        nodes.lead(owner, 1);
+        nodes.advance(1_000);
+        nodes.send_wait(ann, "kim", 1, "2");
+        assert_eq!(nodes.receive(kim).1, []);
+        assert!(nodes.closed.contains(&kim));
+    }
+}
+
+/// A dead presence owner has skipped no pushes. Sessions on other nodes stay open and miss nothing,
+/// however slow or frequent the elections are.
+#[test]
+fn sessions_survive_slow_elections() {
+    for is_back in [false, true] {
+        let mut nodes = Nodes::new(&[2, 1, 2, 1], 3, 8);
+        let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
+        let owner = nodes.raft_group_of("kim");
+        nodes.transfer_leadership_from(0);
+        nodes.lead(owner, 0);
+        nodes.advance(1_000);
+        nodes.kill(0);
+        let mut got = Vec::new();
+        for (round, leader) in (1..).zip([1, 2, 1]) {
+            nodes.advance(2_000);
+            nodes.fail_election(owner);
+            nodes.lead(owner, leader);
+            nodes.advance(1_000);
+            nodes.send_wait(ann, "kim", 1, &round.to_string());
+            nodes.advance(50);
+            got.extend(seqs(&nodes.receive(kim).1));
+            if is_back && round == 1 {
+                nodes.start(0);
+            }
+        }
+        assert_eq!((got, nodes.closed.contains(&kim)), (vec![1, 2, 3], false));
+        assert!(!nodes.closed.contains(&ann));
+    }
+}
+
+/// A presence owner skips pushes to an unreachable node, and a third node relays that fact. Only
+/// that owner's sessions are closed, immediately (G8).
+#[test]
+fn missed_pushes_are_relayed_by_third_node() {
+    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+    let lou = (0..).map(|n| format!("lou{n}"));
+    let lou =
+        lou.into_iter().find(|uid| nodes.raft_group_of(uid) != nodes.raft_group_of("kim")).unwrap();
+    let (kim, lou) = (nodes.connect(3, "kim"), nodes.connect(3, &lou));
+    nodes.transfer_leadership_from(0);
+    nodes.lead(nodes.raft_group_of("kim"), 0);
+    nodes.advance(1_000);
+    nodes.cut(0, 3);
+    nodes.advance(2_000);
+    assert!(nodes.closed.contains(&kim));
+    let kim = nodes.connect(1, "kim");
+    nodes.heal_all();
+    nodes.advance(2_000);
+    assert!(!nodes.closed.contains(&kim) && !nodes.closed.contains(&lou));
+}
+
+/// A new presence owner serves before all sessions are announced. Until those sessions are closed,
+/// a message counts as undelivered, so the next owner pushes it to them in order (G8).
+#[test]
+fn unannounced_sessions_get_message_from_next_owner() {
+    // The channel's leader may also be that presence owner.
+    for leader in [0, 2] {
+        let (mut nodes, ann, kim, group) = partitioned();
+        let owner = nodes.raft_group_of("kim");
+        nodes.heal_all();
+        nodes.lead(owner, 1);
+        nodes.lead(nodes.raft_group_of(&group), leader);
+        nodes.advance(1_000);
+        nodes.stall(0, 3);
+        nodes.lead(owner, 0);
+        nodes.send_wait(ann, &group, 2, "1");
+        nodes.advance(1_200);
+        assert!(nodes.receive(kim).1.is_empty());
+        nodes.lead(owner, 1);
+        nodes.send_wait(ann, &group, 2, "2");
+        nodes.advance(100);
+        assert_eq!(seqs(&nodes.receive(kim).1), [1, 2], "led by {leader}");
+        assert!(!nodes.closed.contains(&kim));
+    }
+}
+
+/// A node can be removed while it is running with sessions. It is then never declared dead and
+/// never returns.
+#[test]
+fn removed_node_blocks_nothing() {
+    let (mut nodes, ann, _kim, group) = partitioned();
+    nodes.heal_all();
+    nodes.send_wait(ann, &group, 2, "1");
+    nodes.remove(3);
+    nodes.lead(nodes.raft_group_of("kim"), 2);
+    nodes.advance(1_500);
+    nodes.send_wait(ann, &group, 2, "2");
+    nodes.advance(3_000);
+    assert!((0..3).all(|node| nodes.is_idle(node)));
+}
+
+/// An isolated node served nothing, so on its return it must not close sessions that others have
+/// served.
+#[test]
+fn sessions_survive_return_of_former_owner() {
+    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+    let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
+    let owner = nodes.raft_group_of("kim");
+    nodes.transfer_leadership_from(0);
+    nodes.lead(owner, 0);
+    nodes.advance(1_000);
+    for other in 1..4 {
+        nodes.cut(0, other);
+    }
+    nodes.lead(owner, 1);
+    nodes.advance(3_000);
+    nodes.send_wait(ann, "kim", 1, "1");
+    nodes.heal_all();
+    nodes.advance(2_000);
+    nodes.send_wait(ann, "kim", 1, "2");
+    nodes.advance(50);
+    assert_eq!(seqs(&nodes.receive(kim).1), [1, 2]);
+    assert!(!nodes.closed.contains(&kim));
+}
+
+/// Redelivery skips sessions that logged in after the commit. The message would arrive after newer
+/// ones and close them.
+#[test]
+fn new_session_survives_redelivery() {
+    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+    let group = (0..).map(|n| format!("g{n}"));
+    let group =
+        group.into_iter().find(|id| nodes.raft_group_of(id) != nodes.raft_group_of("kim")).unwrap();
+    let (ann, bob) = (nodes.connect(3, "ann"), nodes.connect(2, "bob"));
+    nodes.create_group(&group, &["ann", "bob", "kim"]);
+    for raft_group in 0..nodes.raft_group_count {
+        nodes.lead(RaftGroupId(raft_group), 1);
+    }
+    nodes.lead(nodes.raft_group_of(&group), 0);
+    nodes.advance(1_000);
+    // Bob is unreachable, so the message stays undelivered.
+    nodes.cut(1, 2);
+    nodes.send_wait(ann, &group, 2, "1");
+    nodes.advance(200);
+    let kim = nodes.connect(3, "kim");
+    nodes.send_wait(ann, &group, 2, "2");
+    nodes.kill(0);
+    nodes.heal_all();
+    nodes.lead(nodes.raft_group_of(&group), 1);
+    nodes.advance(1_000);
+    assert_eq!((seqs(&nodes.receive(bob).1), seqs(&nodes.receive(kim).1)), (vec![1, 2], vec![2]));
+    assert!(!nodes.closed.contains(&kim));
+}
+
+/// Replicas evict the same records, because they all use the leader's window (G3, G16).
+#[test]
+fn replicas_with_different_dedupe_windows_stay_equal() {
+    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+    nodes.restart_with(1, |all| all.dedupe_window = DedupeWindow { count_max: 2, ms: 1_000 });
+    let ann = nodes.connect(3, "ann");
+    let channel = ChannelId::new(person_channel("ann", "kim"), 1);
+    let raft_group = nodes.raft_group_of(&channel.id);
+    for leader in [0, 1, 2] {
+        nodes.lead(raft_group, leader);
+        nodes.advance(1_000);
+        for number in ["1", "2", "3", "1"] {
+            nodes.send_wait(ann, "kim", 1, number);
+            nodes.advance(2_000);
+        }
+    }
+    nodes.advance(1_000);
+    assert!(nodes.replicas_agree());
+    // The second leader evicted all three records; the other leaders evicted none.
+    assert!(nodes.stored(&channel).len() > 3);
+}
+
+/// A request that exceeds the link frame size is rejected without affecting its Raft group (G17).
+#[test]
+fn oversized_request_is_rejected() {
+    let mut nodes = Nodes::new(&[2, 1, 3, 2], 3, 8);
+    let send = |size: usize| {
+        Request::Send(Box::new(ApiSend {
+            channel: ChannelId::new("g", 2),
+            display_channel_id: None,
+            from: "ann".into(),
+            client_msg_no: "".into(),
+            flags: 0,
+            setting: 0,
+            expire: 0,
+            recipients: None,
+            payload: vec![0; size].into(),
+        }))
+    };
+    nodes.create_group("g", &["ann"]);
+    let reply = nodes.request_wait(3, "g", send(17 << 20));
+    assert_eq!(reply, Reply::Failed(Failure::TooLarge));
+    let reply = nodes.request_wait(3, "g", send(7 << 20));
+    assert!(matches!(reply, Reply::Sent { seq: 1, .. }), "{reply:?}");
+}
+
+/// A channel's first message is acknowledged only once its conversations exist, even across a
+/// failover (G7).
+#[test]
+fn first_message_ack_waits_for_conversations() {
+    let mut nodes = Nodes::new(&[1, 1, 1], 3, 8);
+    let kim = (0..).map(|n| format!("kim{n}"));
+    let channel = |kim: &str| person_channel("ann", kim);
+    let is_apart = |kim: &String| nodes.raft_group_of(&channel(kim)) != nodes.raft_group_of("ann");
+    let kim = kim.into_iter().find(is_apart).unwrap();
+    let raft_group = nodes.raft_group_of(&channel(&kim));
+    let ann = nodes.connect(2, "ann");
+    nodes.lead(raft_group, 0);
+    nodes.lead(nodes.raft_group_of("ann"), 1);
+    nodes.advance(1_000);
+    nodes.cut(0, 1);
+    nodes.send(ann, &kim, 1, "1");
+    nodes.advance(200);
+    assert_eq!(nodes.receive(ann).0, []);
+    nodes.cut(2, 1);
+    nodes.lead(raft_group, 2);
+    nodes.advance(200);
+    assert_eq!(nodes.receive(ann).0, []);
+    nodes.heal_all();
+    nodes.advance(500);
+    assert_eq!(nodes.receive(ann).0.len(), 1);
+    let request = Request::Conversations { uid: "ann".into() };
+    let Reply::Conversations(rows) = nodes.request_wait(0, "ann", request) else { panic!() };
+    assert_eq!(rows.len(), 1);
+}
+
+/// A leaderless Raft group has a limited backlog and does not block other groups (G12, G18).
+#[test]
+fn leaderless_group_does_not_block_others() {
+    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+    let group = (0..).map(|n| format!("g{n}"));
+    let group =
+        group.into_iter().find(|id| nodes.raft_group_of(id) != nodes.raft_group_of("kim")).unwrap();
+    let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
+    nodes.create_group(&group, &["ann", "kim"]);
+    nodes.lead(nodes.raft_group_of(&group), 0);
+    nodes.lead(nodes.raft_group_of("ann"), 0);
+    nodes.lead(nodes.raft_group_of("kim"), 1);
+    nodes.advance(1_000);
+    nodes.kill(1);
+    nodes.advance(2_000);
+    for number in 0..70_000_u64 {
+        nodes.send(ann, &group, 2, &number.to_string());
+        if number % 1_000 == 0 {
+            nodes.run();
+            nodes.receive(ann);
+        }
+    }
+    assert_eq!(nodes.send_wait(ann, &group, 2, "last"), (1, 70_001));
+    nodes.lead(nodes.raft_group_of("kim"), 2);
+    nodes.advance(2_000);
+    // The backlog overflowed, so the client must reconnect and sync.
+    assert!(nodes.closed.contains(&kim));
+}
+
+/// The last nodes in a cluster shutdown have no quorum. They must fail pending requests and exit
+/// too.
+#[test]
+fn drain_completes_without_quorum() {
+    let mut nodes = Nodes::new(&[2, 1, 1], 3, 8);
+    let ann = nodes.connect(0, "ann");
+    nodes.create_group("g", &["ann", "kim"]);
+    nodes.lead(nodes.raft_group_of("g"), 0);
+    nodes.advance(1_000);
+    nodes.hold_commits = true;
+    nodes.send(ann, "g", 2, "1");
+    nodes.run();
+    nodes.drain(0);
+    nodes.advance(500);
+    assert!(!nodes.is_idle(0));
+    nodes.kill(1);
+    nodes.kill(2);
+    nodes.advance(2_500);
+    assert!(nodes.is_idle(0));
+}
+
+/// A change to a user's flags is acknowledged once all the user's sessions have it, so it applies
+/// to the next SEND (G7).
+#[test]
+fn send_ban_reply_waits_for_sessions() {
+    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+    let ann = nodes.connect(3, "ann");
+    nodes.lead(nodes.raft_group_of("ann"), 0);
+    nodes.advance(1_000);
+    for (send_ban, reason) in [(true, 25), (false, 1)] {
+        nodes.cut(0, 3);
+        let info = ChannelInfo { send_ban, ..ChannelInfo::default() };
+        let channel = ChannelId::new("ann", 1);
+        let request =
+            Request::WriteChannel { channel, info: Some(info), reset: false, members: Vec::new() };
+        let token = nodes.request(1, Target::Id("ann".into()), request);
+        nodes.advance(500);
+        assert_eq!(nodes.take_reply(token), None);
+        nodes.heal(0, 3);
+        nodes.advance(500);
+        assert_eq!(nodes.take_reply(token), Some(Reply::Done));
+        assert_eq!(nodes.send_wait(ann, "kim", 1, &reason.to_string()).0, reason);
+    }
+}
+
+/// Unacknowledged deliveries are resent to the next presence owner. They must fit in a session's
+/// deduplication window.
+#[test]
+fn g8_owner_change_duplicates_no_unstored_message() {
+    let mut nodes = Nodes::new(&[1, 1, 1], 3, 8);
+    let (ann, kim) = (nodes.connect(0, "ann"), nodes.connect(2, "kim"));
+    let owner = nodes.raft_group_of("kim");
+    let group = (0..).map(|n| format!("g{n}")).find(|id| nodes.raft_group_of(id) != owner).unwrap();
+    nodes.create_group(&group, &["ann", "kim"]);
+    nodes.lead(nodes.raft_group_of(&group), 0);
+    nodes.lead(nodes.raft_group_of("ann"), 0);
+    nodes.lead(owner, 1);
+    nodes.advance(2_000);
+    let mut count = 0;
+    for number in 0..600 {
+        nodes.send_unstored(ann, &group, &number.to_string());
+        nodes.run();
+        count += nodes.receive(kim).1.len();
+    }
+    assert_eq!(count, 600);
+    nodes.lead(owner, 0);
+    nodes.advance(2_000);
+    assert_eq!(nodes.receive(kim).1.len(), 0);
+    assert!(!nodes.closed.contains(&kim));
+}

@@ -1,0 +1,8 @@
+//! Client connections: shard affinity, the connection table, reads, writes and backpressure.
+
+pub(crate) mod buffer_pool;
+pub(crate) mod read_quota;
+pub(crate) mod readiness;
+pub(crate) mod shard_affinity;
+pub(crate) mod socket_io;
+pub(crate) mod table;

@@ -1,0 +1,169 @@
+//! TLS client connections. The state machine sees a connection only after its handshake, and
+//! handles only plaintext. Output is encrypted when a send starts, so that a burst produces few
+//! records.
+//!
+//! Handshakes are unauthenticated, so their duration and number are limited. At the limit the
+//! oldest is aborted, so that a flood of stalled handshakes cannot block new clients.
+
+use std::net::SocketAddr;
+
+use jindou_core::{
+    effect::{Event, Inbox, Port},
+    model::id::ConnId,
+};
+
+use super::{ConnTable, Phase, find};
+use crate::tls::session::{TlsSession, TlsSessionError};
+
+/// The TLS side of a connection.
+pub(crate) struct ConnTls {
+    session: TlsSession,
+    /// The `Event::Opened` to emit after the handshake; `None` once emitted.
+    pending_open: Option<(Port, SocketAddr)>,
+    /// Included in the count of handshakes in progress.
+    is_counted: bool,
+    /// Whether `close_notify` has been queued.
+    is_finished: bool,
+}
+
+/// The result of processing received bytes.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ReceiveOutcome {
+    /// Passed to the state machine or buffered by the TLS session.
+    Accepted,
+    /// The peer sent `close_notify`.
+    Ended,
+    /// A TLS error closes the connection. `must_notify` is set if the state machine knows the
+    /// connection.
+    Invalid { must_notify: bool },
+}
+
+impl ConnTls {
+    /// Creates the state for a new handshake.
+    pub(crate) fn new(session: TlsSession, port: Port, peer: SocketAddr) -> Self {
+        Self { session, pending_open: Some((port, peer)), is_counted: false, is_finished: false }
+    }
+
+    pub(super) fn is_handshaking(&self) -> bool {
+        self.pending_open.is_some()
+    }
+}
+
+impl ConnTable {
+    /// Processes bytes read from an open connection.
+    pub(crate) fn receive(
+        &mut self,
+        id: ConnId,
+        bytes: &[u8],
+        inbox: &mut Inbox,
+        now_ms: u64,
+    ) -> ReceiveOutcome {
+        let Some(tls) = find(&mut self.slab, self.shard, id).and_then(|conn| conn.tls.as_mut())
+        else {
+            inbox.push_bytes(id, bytes);
+            return ReceiveOutcome::Accepted;
+        };
+        let opens = &mut tls.pending_open;
+        let opened = tls.session.decrypt(bytes, |plain| {
+            // The last handshake message may arrive together with application data.
+            if let Some((port, peer)) = opens.take() {
+                inbox.events.push(Event::Opened { conn: id, port, peer });
+            }
+            inbox.push_bytes(id, plain);
+        });
+        if !tls.session.is_handshaking()
+            && opened.is_ok()
+            && let Some((port, peer)) = tls.pending_open.take()
+        {
+            inbox.events.push(Event::Opened { conn: id, port, peer });
+        }
+        let is_known = tls.pending_open.is_none();
+        if is_known {
+            self.release_handshake(id);
+        }
+        // Flush any handshake response or alert.
+        self.mark_dirty(id);
+        match opened {
+            Ok(()) => ReceiveOutcome::Accepted,
+            Err(TlsSessionError::Closed) => ReceiveOutcome::Ended,
+            Err(error) => {
+                let reason = if let TlsSessionError::Plain = error {
+                    "no TLS".into()
+                } else {
+                    error.to_string()
+                };
+                tracing::debug!(reason = %reason, "closing connection after TLS error");
+                self.close(id, now_ms);
+                ReceiveOutcome::Invalid { must_notify: is_known }
+            }
+        }
+    }
+
+    pub(crate) fn is_handshaking(&self, id: ConnId) -> bool {
+        let conn = self.slab.get(id.index()).and_then(|slot| slot.conn.as_deref());
+        conn.and_then(|conn| conn.tls.as_deref()).is_some_and(ConnTls::is_handshaking)
+    }
+
+    /// Starts a handshake's timeout, and aborts the oldest handshake if there are too many.
+    pub(super) fn begin_handshake(&mut self, id: ConnId, now_ms: u64) {
+        let deadline_ms = now_ms + self.settings.handshake_ms;
+        self.handshakes.push_back((deadline_ms, id));
+        self.handshake_count += 1;
+        if let Some(tls) = self.get(id).and_then(|conn| conn.tls.as_mut()) {
+            tls.is_counted = true;
+        }
+        while self.handshake_count > self.settings.handshake_count_max
+            && let Some((_, oldest)) = self.handshakes.pop_front()
+        {
+            self.abort_handshake(oldest);
+        }
+    }
+
+    /// Aborts the connection if it is still handshaking. Returns whether it was.
+    pub(super) fn abort_handshake(&mut self, id: ConnId) -> bool {
+        let is_open = self.phase(id) == Phase::Open && self.is_handshaking(id);
+        if is_open {
+            self.counters.handshakes_aborted.add(1);
+            self.kill(id);
+        }
+        is_open
+    }
+
+    /// Removes a completed or failed handshake from the count.
+    pub(super) fn release_handshake(&mut self, id: ConnId) {
+        if let Some(tls) = find(&mut self.slab, self.shard, id).and_then(|conn| conn.tls.as_mut())
+            && std::mem::take(&mut tls.is_counted)
+        {
+            self.handshake_count -= 1;
+        }
+    }
+
+    /// Encrypts queued output, after any pending TLS records. Called immediately before a send,
+    /// with none in flight. Queues `close_notify` once a closing connection has no output left.
+    pub(super) fn encrypt_output(&mut self, id: ConnId) {
+        let Some(conn) = find(&mut self.slab, self.shard, id) else {
+            return;
+        };
+        let Some(tls) = conn.tls.as_mut().filter(|_| conn.phase != Phase::Dead) else {
+            return;
+        };
+        if conn.phase == Phase::Closing && conn.output.is_empty() && !tls.is_finished {
+            tls.is_finished = true;
+            conn.is_writable = false;
+            tls.session.finish();
+        }
+        let plain_size = conn.output.len();
+        if plain_size == 0 && !tls.session.has_output() {
+            return;
+        }
+        let sealed = tls.session.encrypt(&conn.output);
+        conn.output.clear();
+        let pulled = sealed.and_then(|()| tls.session.take_output(&mut conn.output));
+        let size = conn.output.len();
+        self.count_output(self.output_size - plain_size + size);
+        if pulled.is_err() {
+            // Only a session that has already failed rejects writes.
+            self.kill(id);
+        }
+    }
+}

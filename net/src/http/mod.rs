@@ -1,0 +1,268 @@
+//! The API's HTTP/1.1 server: hyper over monoio sockets, on the shard's thread.
+//!
+//! An [`HttpService`] receives a request once the headers arrive, and reads the body only after
+//! validating them. Responses are not streamed. Pipelined requests are served in order.
+
+mod body;
+mod lingering_close;
+mod socket;
+
+use std::{
+    cell::Cell,
+    convert::Infallible,
+    future::{Future, poll_fn},
+    io,
+    net::{SocketAddr, TcpListener},
+    pin::{Pin, pin},
+    rc::Rc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, Request, Response, StatusCode, header};
+use http_body::{Body, Frame, SizeHint};
+use hyper::{body::Incoming, server::conn::http1, service::Service};
+use monoio::net::TcpStream;
+use monoio_compat::hyper::MonoioTimer;
+
+pub use self::body::HttpBody;
+use self::socket::Socket;
+use crate::{
+    admission::{Admission, Permit},
+    listener::{self, Accept},
+    runtime::{
+        handle::{DrainGuard, Handle},
+        rt,
+    },
+    sys,
+};
+
+/// A boxed future that is not `Send`.
+pub type LocalBoxFuture<T> = Pin<Box<dyn Future<Output = T>>>;
+
+/// A request whose headers have been received.
+#[derive(Debug)]
+pub struct HttpRequest {
+    pub method: Method,
+    /// The path as on the request line, still percent-encoded, without the query.
+    pub path: String,
+    /// The query string, still encoded; empty if absent.
+    pub query: String,
+    pub headers: HeaderMap,
+    /// The body, which may not have arrived yet.
+    pub body: HttpBody,
+    /// The remote address.
+    pub peer: SocketAddr,
+}
+
+/// A response. The server adds Content-Length and Date.
+#[derive(Clone, Debug, Default)]
+pub struct HttpResponse {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub body: Bytes,
+}
+
+/// An HTTP request handler.
+pub trait HttpService: 'static {
+    /// Handles a request. If the body is not fully read, the connection closes after the response.
+    fn call(&self, request: HttpRequest) -> LocalBoxFuture<HttpResponse>;
+}
+
+/// Limits of an HTTP listener. Sizes are in bytes, times in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct HttpSettings {
+    /// Maximum request body. Larger bodies get 413, before being read if Content-Length is set.
+    pub body_size_max: usize,
+    /// Maximum total of bodies buffered by a shard. Further requests get 503.
+    pub body_total_size_max: usize,
+    /// Timeout from the last response (or accept) to the end of the next request's headers. Longer
+    /// than the usual 60 s proxy idle timeout, so that proxies close first.
+    pub idle_ms: u64,
+    /// Timeout from the headers to the end of the body.
+    pub body_ms: u64,
+    /// Timeout for a client that stops reading its response.
+    pub stall_ms: u32,
+}
+
+impl Default for HttpSettings {
+    fn default() -> Self {
+        Self {
+            body_size_max: 64 << 20,
+            body_total_size_max: 256 << 20,
+            idle_ms: 75_000,
+            body_ms: 30_000,
+            stall_ms: 30_000,
+        }
+    }
+}
+
+impl Handle {
+    /// Serves HTTP on `listener` ([`crate::bind`]) until the drain. Connections rejected by
+    /// `admission` are closed immediately and counted.
+    pub fn serve_http(
+        &self,
+        listener: TcpListener,
+        admission: Admission,
+        settings: HttpSettings,
+        service: Rc<impl HttpService>,
+    ) -> io::Result<()> {
+        let mut builder = http1::Builder::new();
+        builder
+            .timer(MonoioTimer)
+            .header_read_timeout(Duration::from_millis(settings.idle_ms))
+            // Serve half-closed clients, as Go does.
+            .half_close(true);
+        let server =
+            Server { builder, admission, settings, service, body_size: Rc::new(Cell::new(0)) };
+        listener::listen(self, listener, server)
+    }
+}
+
+struct Server<S> {
+    builder: http1::Builder,
+    admission: Admission,
+    settings: HttpSettings,
+    service: Rc<S>,
+    /// Total size of buffered bodies.
+    body_size: Rc<Cell<usize>>,
+}
+
+impl<S: HttpService> Accept for Server<S> {
+    fn accepted(&self, handle: &Handle, stream: TcpStream, peer: SocketAddr) {
+        let counters = &handle.0.counters;
+        let Some(permit) = self.admission.admit(&stream, peer.ip()) else {
+            counters.rejected.add(1);
+            return;
+        };
+        // Best effort.
+        let _ = stream.set_nodelay(true);
+        sys::set_user_timeout(&stream, self.settings.stall_ms);
+        counters.http_accepted.add(1);
+        counters.http_open.add(1);
+        let exchange = ConnectionService {
+            handle: handle.clone(),
+            service: Rc::clone(&self.service),
+            settings: self.settings,
+            body_size: Rc::clone(&self.body_size),
+            peer,
+        };
+        let mut connection =
+            self.builder.serve_connection(Socket::new(stream, handle.clone()), exchange);
+        let open = ConnectionGuard { handle: handle.clone(), _permit: permit };
+        let drain_begun = handle.drain_begun();
+        rt::spawn(async move {
+            let mut drain_begun = pin!(drain_begun);
+            let mut is_last = false;
+            // During a drain, finish the current request and close. Idle connections close
+            // immediately.
+            let ended = poll_fn(|context| {
+                if !is_last && drain_begun.as_mut().poll(context).is_ready() {
+                    is_last = true;
+                    Pin::new(&mut connection).graceful_shutdown();
+                }
+                Pin::new(&mut connection).poll(context)
+            });
+            let ended = ended.await;
+            // All errors are client errors: a disconnect, a timeout or invalid HTTP.
+            if let Err(error) = &ended {
+                tracing::debug!(%error, %peer, "http connection closed");
+            }
+            if !ended.is_err_and(|error| error.is_timeout()) {
+                lingering_close::linger(connection.into_parts().io).await;
+            }
+            drop(open);
+        });
+    }
+}
+
+/// An open connection; counted until it is dropped.
+struct ConnectionGuard {
+    handle: Handle,
+    _permit: Permit,
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.handle.0.counters.http_open.sub(1);
+    }
+}
+
+/// The hyper service for one connection.
+struct ConnectionService<S> {
+    handle: Handle,
+    service: Rc<S>,
+    settings: HttpSettings,
+    body_size: Rc<Cell<usize>>,
+    peer: SocketAddr,
+}
+
+impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
+    type Response = Response<FullBody>;
+    type Error = Infallible;
+    type Future = LocalBoxFuture<Result<Response<FullBody>, Infallible>>;
+
+    fn call(&self, request: Request<Incoming>) -> Self::Future {
+        let hold = self.handle.hold();
+        let handle = self.handle.clone();
+        let (parts, body) = request.into_parts();
+        let is_consumed = Rc::new(Cell::new(false));
+        let answer = self.service.call(HttpRequest {
+            method: parts.method,
+            path: parts.uri.path().to_owned(),
+            query: parts.uri.query().unwrap_or_default().to_owned(),
+            headers: parts.headers,
+            body: HttpBody::new(
+                body,
+                self.settings,
+                Rc::clone(&self.body_size),
+                is_consumed.clone(),
+            ),
+            peer: self.peer,
+        });
+        Box::pin(async move {
+            let answer = answer.await;
+            let must_close = !is_consumed.get();
+            handle.0.counters.http_requests.add(1);
+            let mut response = Response::new(FullBody { bytes: answer.body, _hold: hold });
+            *response.status_mut() = answer.status;
+            *response.headers_mut() = answer.headers;
+            if must_close || handle.is_draining() {
+                let close = header::HeaderValue::from_static("close");
+                response.headers_mut().insert(header::CONNECTION, close);
+            }
+            Ok(response)
+        })
+    }
+}
+
+/// A single-chunk body. Blocks the drain until the socket takes its own guard.
+struct FullBody {
+    bytes: Bytes,
+    _hold: DrainGuard,
+}
+
+impl Body for FullBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if self.bytes.is_empty() {
+            return Poll::Ready(None);
+        }
+        let bytes = std::mem::take(&mut self.bytes);
+        Poll::Ready(Some(Ok(Frame::data(bytes))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.bytes.len() as u64)
+    }
+}

@@ -1,0 +1,454 @@
+//! Outgoing links: DNS resolution, connection and handshake.
+
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "any other frame is a protocol error during the handshake"
+)]
+
+use std::{
+    fmt, io,
+    net::{SocketAddr, ToSocketAddrs},
+    rc::Rc,
+};
+
+use bytes::Bytes;
+use jindou_core::model::id::NodeId;
+use monoio::net::TcpStream;
+use rustls::pki_types::ServerName;
+use socket2::{Domain, Protocol, Socket, Type};
+
+use super::identity::{HelloInfo, MailboxMessage};
+use crate::{
+    link::{
+        Inner, LinkError, LinkRejection, RejectionCode,
+        deadline::SocketDeadline,
+        frame::{Frame, FrameError},
+        hello::{
+            Challenge, DiskPositions, Endpoint, Hello, Prover, Purpose, VERSION_FRAGMENTS,
+            VERSION_MAX, VERSION_MIN, history_in, prove, verify_proof, with_history,
+        },
+        socket::{LinkReader, LinkSocket, LinkSocketError, Traffic, prepare},
+        waiters::Waiters,
+    },
+    runtime::{probe::DriverKind, rt},
+    tls::session::{TlsSession, TlsSessionError, peer_name},
+};
+
+/// Maximum addresses tried per host.
+const ADDRESS_COUNT_MAX: usize = 4;
+
+/// A failure to establish a link.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DialError {
+    #[error("{address}: {source}")]
+    Resolve { address: String, source: io::Error },
+    #[error("{address}: {source}")]
+    Connect { address: SocketAddr, source: io::Error },
+    #[error("{address}: {source}")]
+    Hello { address: SocketAddr, source: LinkSocketError },
+    #[error("{0}")]
+    Rejected(LinkRejection),
+    #[error("peer shards report different node identities")]
+    Mixed,
+}
+
+pub(crate) struct EstablishedLink {
+    pub(crate) wire: Rc<LinkSocket>,
+    pub(crate) reading: LinkReader,
+    pub(crate) info: HelloInfo,
+}
+
+#[derive(Clone)]
+struct DialTarget {
+    target_shard: u16,
+    expected: Option<NodeId>,
+    purpose: Purpose,
+    traffic: Rc<Traffic>,
+    /// The name required in the peer's TLS certificate.
+    name: Option<ServerName<'static>>,
+}
+
+/// Opens a link to every shard of a node.
+pub(crate) async fn bundle(
+    inner: &Rc<Inner>,
+    node: NodeId,
+    address: &str,
+    traffic: &Rc<Traffic>,
+) -> Result<Vec<EstablishedLink>, DialError> {
+    let dial = DialTarget {
+        target_shard: 0,
+        expected: Some(node),
+        purpose: Purpose::Bundle,
+        traffic: Rc::clone(traffic),
+        name: inner.peer_name(address)?,
+    };
+    let (first, address) = open(inner, address, &dial).await?;
+    let info = first.info;
+    // Separate tasks run the handshakes concurrently and are never cancelled.
+    let others = Waiters::default();
+    let mut waiting = Vec::new();
+    for target_shard in 1..info.shard_count {
+        let (ticket, other) = others.wait();
+        waiting.push(other);
+        let (inner, others) = (Rc::clone(inner), others.clone());
+        let dial = DialTarget { target_shard, ..dial.clone() };
+        rt::spawn(async move {
+            let open = open_at(&inner, address, &dial).await;
+            others.complete(ticket, open);
+        });
+    }
+    let mut opens = vec![Ok(first)];
+    for other in waiting {
+        opens.push(other.await);
+    }
+    let opens = opens.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let is_same = opens.iter().zip(0..).all(|(open, shard)| {
+        open.info.incarnation == info.incarnation
+            && open.info.shard_count == info.shard_count
+            && open.info.shard == shard
+    });
+    if is_same { Ok(opens) } else { Err(DialError::Mixed) }
+}
+
+/// Sends one control message to an address.
+pub(crate) async fn control(inner: Rc<Inner>, address: String, body: Bytes, ticket: u64) {
+    let opened = match inner.peer_name(&address) {
+        Ok(name) => {
+            let (purpose, traffic) = (Purpose::Control, Rc::default());
+            let dial = DialTarget { target_shard: 0, expected: None, purpose, traffic, name };
+            open(&inner, &address, &dial).await
+        }
+        Err(error) => Err(error),
+    };
+    let response = match opened {
+        Ok((EstablishedLink { wire, mut reading, info }, _)) => {
+            wire.deadline().set(Some(inner.now_ms() + inner.settings.control_ms));
+            let response = request(&wire, &mut reading, body).await;
+            wire.abort();
+            response.map(|body| (info.node, body))
+        }
+        Err(DialError::Rejected(rejection)) => Err(LinkError::Rejected(rejection)),
+        Err(error) => Err(LinkError::Broken(error.to_string())),
+    };
+    inner.controls.complete(ticket, response);
+}
+
+async fn request(
+    wire: &Rc<LinkSocket>,
+    reading: &mut LinkReader,
+    body: Bytes,
+) -> Result<Bytes, LinkError> {
+    let broken = |error: LinkSocketError| LinkError::Broken(error.to_string());
+    wire.queue(&Frame::ControlRequest { id: 0, body }).map_err(broken)?;
+    match wire.read_frame(reading).await.map_err(broken)? {
+        Frame::ControlResponse { body, .. } => Ok(body),
+        Frame::Rejection(rejection) => Err(LinkError::Rejected(rejection)),
+        other => Err(broken(FrameError::Unexpected(other.kind()).into())),
+    }
+}
+
+async fn open(
+    inner: &Rc<Inner>,
+    address: &str,
+    dial: &DialTarget,
+) -> Result<(EstablishedLink, SocketAddr), DialError> {
+    let failed = |source| DialError::Resolve { address: address.to_owned(), source };
+    let addresses = resolve(inner, address).await.map_err(failed)?;
+    let mut last_error = failed(io::ErrorKind::NotFound.into());
+    for address in addresses.into_iter().take(ADDRESS_COUNT_MAX) {
+        match open_at(inner, address, dial).await {
+            Ok(open) => return Ok((open, address)),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
+}
+
+/// Resolves host:port. DNS lookups run on a separate thread because they can take seconds.
+async fn resolve(inner: &Rc<Inner>, address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = address.parse() {
+        return Ok(vec![address]);
+    }
+    let mailbox =
+        inner.identity.mailbox(inner.handle.shard().0).ok_or(io::ErrorKind::NotConnected)?;
+    let (mailbox, address) = (mailbox.clone(), address.to_owned());
+    let (ticket, waiting) = inner.lookups.wait();
+    std::thread::Builder::new().name("look-up".to_owned()).spawn(move || {
+        let result = address.to_socket_addrs().map(Iterator::collect);
+        // The shard may have stopped.
+        let _ = mailbox.put(MailboxMessage::Resolved { ticket, result });
+    })?;
+    waiting.await
+}
+
+async fn open_at(
+    inner: &Rc<Inner>,
+    address: SocketAddr,
+    dial: &DialTarget,
+) -> Result<EstablishedLink, DialError> {
+    let (stream, deadline) =
+        connect(inner, address).await.map_err(|source| DialError::Connect { address, source })?;
+    let settings = &inner.settings;
+    let session = match (&settings.tls, &dial.name) {
+        (Some(tls), Some(name)) => {
+            let session = TlsSession::dialer(tls, name.clone());
+            Some(session.map_err(|fault| tls_rejection(&address, &fault))?)
+        }
+        (_, _) => None,
+    };
+    let (size_max, traffic) = (settings.output_size_max, Rc::clone(&dial.traffic));
+    let (wire, mut reading) =
+        LinkSocket::new(stream, deadline, &inner.flusher, size_max, traffic, session);
+    match dial_handshake(inner, &wire, &mut reading, dial, address).await {
+        Ok(info) => {
+            wire.deadline().set(None);
+            if info.version >= VERSION_FRAGMENTS {
+                wire.enable_fragments();
+            }
+            reading.set_size_max(settings.frame_size_max);
+            Ok(EstablishedLink { wire, reading, info })
+        }
+        Err(error) => {
+            wire.finish();
+            Err(match error {
+                DialError::Hello { source: LinkSocketError::Tls(fault), .. } => {
+                    tls_rejection(&address, &fault)
+                }
+                error => error,
+            })
+        }
+    }
+}
+
+/// Reports a TLS error as a rejection, because it persists until the configuration changes.
+fn tls_rejection(address: &dyn fmt::Display, error: &TlsSessionError) -> DialError {
+    DialError::Rejected(LinkRejection::new(RejectionCode::Tls, format!("{address}: {error}")))
+}
+
+/// Connects. A timeout shuts the socket down instead of cancelling the operation.
+async fn connect(
+    inner: &Inner,
+    address: SocketAddr,
+) -> io::Result<(TcpStream, Rc<SocketDeadline>)> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    socket.set_nonblocking(true)?;
+    prepare(&socket);
+    let deadline = SocketDeadline::new(socket.try_clone()?);
+    deadline.set(Some(inner.now_ms() + inner.settings.handshake_ms));
+    inner.deadlines.add(&deadline);
+    match socket.connect(&address.into()) {
+        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    let second = socket.try_clone()?;
+    let stream = TcpStream::from_std(socket.into())?;
+    stream.writable(false).await?;
+    if let Some(error) = second.take_error()? {
+        return Err(error);
+    }
+    // Fails after a timeout.
+    second.peer_addr().map_err(|_| io::ErrorKind::TimedOut)?;
+    // io_uring waits for readiness only on blocking sockets.
+    second.set_nonblocking(inner.handle.0.driver == DriverKind::Epoll)?;
+    Ok((stream, deadline))
+}
+
+/// The dialer's part of the handshake.
+async fn dial_handshake(
+    inner: &Inner,
+    wire: &Rc<LinkSocket>,
+    reading: &mut LinkReader,
+    dial: &DialTarget,
+    address: SocketAddr,
+) -> Result<HelloInfo, DialError> {
+    let failed = |source: LinkSocketError| DialError::Hello { address, source };
+    let secret = inner.identity.secret();
+    let hello = Hello {
+        version_min: VERSION_MIN,
+        version_max: VERSION_MAX,
+        purpose: dial.purpose,
+        target_shard: dial.target_shard,
+        side: inner.local_endpoint(secret.is_some()),
+        disks: inner.disk_positions(dial.expected),
+    };
+    let sent = with_history(hello.encode(), &inner.identity.history(dial.purpose));
+    wire.queue(&Frame::Hello(sent.clone())).map_err(failed)?;
+    let received = match wire.read_frame(reading).await.map_err(failed)? {
+        Frame::Challenge(body) => body,
+        Frame::Rejection(rejection) => {
+            if rejection.code == RejectionCode::RaftGroupCount {
+                inner.identity.gatekeeper().on_group_count_mismatch(None, true);
+            }
+            return Err(DialError::Rejected(rejection));
+        }
+        other => return Err(failed(FrameError::Unexpected(other.kind()).into())),
+    };
+    let challenge = Challenge::decode(&received)
+        .ok_or_else(|| failed(LinkSocketError::Io("malformed challenge".to_owned())))?;
+    let other = &challenge.side;
+    let info = HelloInfo {
+        version: challenge.version,
+        node: other.node,
+        incarnation: other.incarnation,
+        shard: other.shard,
+        shard_count: other.shard_count,
+        cluster_id: other.cluster_id,
+        is_proven: challenge.proof.is_some(),
+        purpose: dial.purpose,
+        disks: challenge.disks,
+        address,
+    };
+    let mut proof = Bytes::new();
+    let verdict = inner.validate_challenge(dial, &challenge, address);
+    let verdict = verdict.and_then(|()| wire.verify_peer(other.node)).and_then(|()| {
+        match (&secret, &challenge.proof) {
+            (Some(secret), Some(theirs)) => {
+                if !verify_proof(secret.bytes(), Prover::Acceptor, &sent, &received, theirs) {
+                    return Err(secret_mismatch(other.node, inner.settings.node));
+                }
+                let ours = prove(secret.bytes(), Prover::Dialer, &sent, &received);
+                proof = Bytes::copy_from_slice(&ours);
+                Ok(())
+            }
+            (Some(secret), None) if secret.is_required() || other.has_secret => {
+                Err(secret_missing(other.node))
+            }
+            (Some(_) | None, _) => Ok(()),
+        }
+    });
+    let verdict = verdict.and_then(|()| {
+        inner.validate_group_count(other).inspect_err(|_| {
+            let is_fixed = other.cluster_id != 0;
+            inner
+                .identity
+                .gatekeeper()
+                .on_group_count_mismatch(Some(other.raft_group_count), is_fixed);
+        })
+    });
+    let verdict = verdict.and_then(|()| match dial.purpose {
+        Purpose::Bundle => {
+            inner.identity.admit(&info, history_in(&received, challenge.encode().len()))
+        }
+        Purpose::Control => Ok(()),
+    });
+    if let Err(rejection) = verdict {
+        // Let the peer log the reason too.
+        wire.queue(&Frame::Rejection(rejection.clone())).map_err(failed)?;
+        return Err(DialError::Rejected(rejection));
+    }
+    wire.queue(&Frame::Proof(proof)).map_err(failed)?;
+    match wire.read_frame(reading).await.map_err(failed)? {
+        Frame::Welcome => Ok(info),
+        Frame::Rejection(rejection) => Err(DialError::Rejected(rejection)),
+        other => Err(failed(FrameError::Unexpected(other.kind()).into())),
+    }
+}
+
+impl Inner {
+    /// The name required in a peer's certificate.
+    fn peer_name(&self, address: &str) -> Result<Option<ServerName<'static>>, DialError> {
+        if self.settings.tls.is_none() {
+            return Ok(None);
+        }
+        peer_name(address).map(Some).map_err(|error| tls_rejection(&address, &error))
+    }
+
+    /// This end of a link.
+    pub(crate) fn local_endpoint(&self, has_secret: bool) -> Endpoint {
+        Endpoint {
+            node: self.settings.node,
+            incarnation: self.settings.incarnation,
+            shard: self.handle.shard().0,
+            shard_count: self.settings.shard_count,
+            raft_group_count: self.settings.raft_group_count,
+            cluster_id: self.identity.cluster_id(),
+            has_secret,
+            nonce: self.identity.nonce(),
+        }
+    }
+
+    /// This node's disk position and the last known position of `other`.
+    pub(crate) fn disk_positions(&self, other: Option<NodeId>) -> DiskPositions {
+        let gatekeeper = self.identity.gatekeeper();
+        let other = other.map_or(0, |other| gatekeeper.peer_disk_position(other));
+        DiskPositions { own: gatekeeper.disk_position(), other }
+    }
+
+    /// Rejects a peer from a different cluster.
+    pub(crate) fn validate_cluster_id(
+        &self,
+        side: &Endpoint,
+        disks: &DiskPositions,
+    ) -> Result<(), LinkRejection> {
+        let (own, other) = (self.identity.cluster_id(), side.cluster_id);
+        if own != 0 && other != 0 && own != other {
+            let message = format!(
+                "node {} belongs to cluster {other:016x} ({} disk writes) and node {} to cluster {own:016x} ({} disk writes): check the peer addresses; to join one node to the other's cluster, start it with an empty data directory",
+                side.node.0,
+                disks.writes(),
+                self.settings.node.0,
+                self.disk_positions(None).writes()
+            );
+            return Err(LinkRejection::new(RejectionCode::Cluster, message));
+        }
+        Ok(())
+    }
+
+    /// Requires equal Raft group counts. A node without data adopts its peers' count.
+    pub(crate) fn validate_group_count(&self, side: &Endpoint) -> Result<(), LinkRejection> {
+        let (own, other) = (self.settings.raft_group_count, side.raft_group_count);
+        if own != other {
+            let message = format!(
+                "node {} has {other} Raft groups but node {} has {own}: a node without data adopts its peer's count, and an existing cluster keeps its own",
+                side.node.0, self.settings.node.0
+            );
+            return Err(LinkRejection::new(RejectionCode::RaftGroupCount, message));
+        }
+        Ok(())
+    }
+
+    fn validate_challenge(
+        &self,
+        dial: &DialTarget,
+        challenge: &Challenge,
+        address: SocketAddr,
+    ) -> Result<(), LinkRejection> {
+        if !(VERSION_MIN..=VERSION_MAX).contains(&challenge.version) {
+            return Err(version_mismatch(challenge.version, challenge.version));
+        }
+        let side = &challenge.side;
+        if let Some(expected) = dial.expected
+            && side.node != expected
+        {
+            let message = format!(
+                "{address} is node {}, expected node {}: check the peer addresses",
+                side.node.0, expected.0
+            );
+            return Err(LinkRejection::new(RejectionCode::OtherNode, message));
+        }
+        self.validate_cluster_id(side, &challenge.disks)
+    }
+}
+
+pub(crate) fn version_mismatch(min: u8, max: u8) -> LinkRejection {
+    let message = format!(
+        "link versions {min} to {max} are incompatible with {VERSION_MIN} to {VERSION_MAX}: upgrade one release at a time"
+    );
+    LinkRejection::new(RejectionCode::Version, message)
+}
+
+pub(crate) fn secret_mismatch(a: NodeId, b: NodeId) -> LinkRejection {
+    let message = format!(
+        "nodes {} and {} have different secrets: set the same WK_CLUSTER_SECRET on all nodes",
+        a.0, b.0
+    );
+    LinkRejection::new(RejectionCode::Secret, message)
+}
+
+pub(crate) fn secret_missing(node: NodeId) -> LinkRejection {
+    let message = format!(
+        "node {} has no secret: set the WK_CLUSTER_SECRET that the other nodes have",
+        node.0
+    );
+    LinkRejection::new(RejectionCode::Secret, message)
+}

@@ -1,0 +1,410 @@
+//! Incoming links: the handshake after the hello, then request handling.
+
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "any other frame is a protocol error during the handshake"
+)]
+
+use std::{
+    cell::{Cell, RefCell},
+    net::SocketAddr,
+    rc::Rc,
+};
+
+use bytes::Bytes;
+use jindou_core::model::id::{NodeId, ShardAddr, ShardId};
+
+use super::{
+    Inner, LinkRejection, RejectionCode, Responder,
+    deadline::SocketDeadline,
+    frame::{Frame, FrameError},
+    handshake::{
+        acceptor::{HandshakePermit, PendingLink},
+        dial::{secret_mismatch, secret_missing, version_mismatch},
+        identity::{HelloInfo, NodeIdGuard, in_use},
+    },
+    hello::{Challenge, Hello, Prover, Purpose, history_in, prove, verify_proof, with_history},
+    socket::{LinkReader, LinkSocket, LinkSocketError, Traffic},
+};
+
+/// A link that another node's shard has opened.
+pub(crate) struct IncomingLink {
+    info: HelloInfo,
+    wire: Rc<LinkSocket>,
+    is_closed: Cell<bool>,
+    /// Envelopes from an incarnation to which this shard has no bundle yet. They must be delivered
+    /// after its `PeerState::Up`.
+    held: RefCell<Vec<Bytes>>,
+    held_size: Cell<usize>,
+    /// Prevents other incarnations from using the node ID.
+    _node_id_guard: NodeIdGuard,
+}
+
+impl IncomingLink {
+    pub(crate) fn node(&self) -> NodeId {
+        self.info.node
+    }
+
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.info.incarnation
+    }
+
+    /// Whether a member's link has been idle for `silence_ms`.
+    pub(crate) fn is_silent(&self, now_ms: u64, silence_ms: u64) -> bool {
+        let is_bundle = self.info.purpose == Purpose::Bundle;
+        is_bundle && now_ms > self.wire.last_received_ms() + silence_ms
+    }
+
+    /// Closes the link and discards further input.
+    pub(crate) fn close(&self) {
+        self.is_closed.set(true);
+        self.held.borrow_mut().clear();
+        self.wire.abort();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.get()
+    }
+
+    pub(super) fn from(&self) -> ShardAddr {
+        ShardAddr { node: self.info.node, shard: ShardId(self.info.shard) }
+    }
+
+    /// Queues a response. Closes the link if the peer is not reading its responses.
+    fn respond(wire: &Rc<LinkSocket>, frame: &Frame, size_max: usize) {
+        let size = frame.body_size();
+        if size > size_max {
+            tracing::warn!(size, "response exceeds link frame limit; closing link");
+            wire.abort();
+        } else if wire.queue(frame).is_err() {
+            wire.abort();
+        }
+    }
+
+    fn responder(
+        &self,
+        size_max: usize,
+        frame: impl FnOnce(Bytes) -> Frame + 'static,
+    ) -> Responder {
+        let wire = Rc::clone(&self.wire);
+        Box::new(move |body| Self::respond(&wire, &frame(body), size_max))
+    }
+}
+
+impl Inner {
+    /// Runs the checks that need only the hello. Returns the negotiated version.
+    fn validate_hello(&self, hello: &Hello, address: SocketAddr) -> Result<u8, LinkRejection> {
+        let version = hello
+            .version()
+            .ok_or_else(|| version_mismatch(hello.version_min, hello.version_max))?;
+        if hello.side.node == self.settings.node {
+            return Err(if hello.side.incarnation == self.settings.incarnation {
+                let message = format!(
+                    "node {} connected to itself: its own address is listed as a peer",
+                    self.settings.node.0
+                );
+                LinkRejection::new(RejectionCode::Itself, message)
+            } else {
+                in_use(self.settings.node, &format!("the node that {} dialled", address.ip()))
+            });
+        }
+        self.validate_cluster_id(&hello.side, &hello.disks)?;
+        if hello.target_shard != self.handle.shard().0 {
+            let message = format!(
+                "node {} has {} shards; shard {} does not exist",
+                self.settings.node.0, self.settings.shard_count, hello.target_shard
+            );
+            return Err(LinkRejection::new(RejectionCode::NoSuchShard, message));
+        }
+        Ok(version)
+    }
+
+    /// Registers a link and closes any older one from the same shard, so that old frames cannot
+    /// follow new ones.
+    fn register_incoming(&self, accepted: &Rc<IncomingLink>) {
+        self.flush_intake(accepted.node());
+        let mut all = self.accepted.borrow_mut();
+        if accepted.info.purpose == Purpose::Bundle {
+            for other in all.iter() {
+                let is_same = other.from() == accepted.from();
+                if is_same && other.info.purpose == Purpose::Bundle {
+                    other.close();
+                }
+            }
+            if let Some(peer) = self.peers.borrow().get(&accepted.node()) {
+                accepted.wire.attribute_traffic(&peer.traffic);
+            }
+        }
+        all.push(Rc::clone(accepted));
+        self.handle.counters().links_accepted.set(all.len() as u64);
+    }
+
+    fn unregister_incoming(&self, accepted: &Rc<IncomingLink>) {
+        let mut all = self.accepted.borrow_mut();
+        all.retain(|other| !Rc::ptr_eq(other, accepted));
+        self.handle.counters().links_accepted.set(all.len() as u64);
+    }
+
+    /// Attributes to a new peer the traffic of links that it opened earlier.
+    pub(crate) fn attribute_incoming_traffic(&self, node: NodeId, traffic: &Rc<Traffic>) {
+        for accepted in self.accepted.borrow().iter() {
+            if accepted.info.purpose == Purpose::Bundle && accepted.node() == node {
+                accepted.wire.attribute_traffic(traffic);
+            }
+        }
+    }
+
+    /// Closes the matching incoming links of a node.
+    pub(crate) fn close_incoming(&self, node: NodeId, which: impl Fn(&IncomingLink) -> bool) {
+        self.flush_intake(node);
+        for accepted in self.accepted.borrow().iter() {
+            let is_bundle = accepted.info.purpose == Purpose::Bundle;
+            if is_bundle && accepted.node() == node && which(accepted) {
+                accepted.close();
+            }
+        }
+    }
+
+    /// Delivers the envelopes buffered while the incarnation was unknown.
+    pub(crate) fn release_held(self: &Rc<Self>, node: NodeId, incarnation: u64) {
+        let all = self.accepted.borrow().clone();
+        for accepted in all {
+            if accepted.node() == node && accepted.incarnation() == incarnation {
+                accepted.held_size.set(0);
+                let held = std::mem::take(&mut *accepted.held.borrow_mut());
+                for body in held {
+                    self.take_envelopes(&accepted, body);
+                }
+            }
+        }
+    }
+
+    /// Whether this shard has reported the incarnation as up, or never will.
+    fn is_known(&self, node: NodeId, incarnation: u64) -> bool {
+        let peers = self.peers.borrow();
+        peers.get(&node).is_none_or(|peer| peer.incarnation == Some(incarnation))
+    }
+
+    fn on_dialler_frame(
+        self: &Rc<Self>,
+        accepted: &Rc<IncomingLink>,
+        frame: Frame,
+    ) -> Result<(), LinkSocketError> {
+        let (info, size_max) = (&accepted.info, self.settings.body_size_max());
+        let is_member = info.purpose == Purpose::Bundle;
+        match frame {
+            Frame::Ping { time_ms, disk, run } => {
+                if is_member {
+                    self.inbound.on_heartbeat(info.node, self.now_ms());
+                    self.identity.gatekeeper().on_disk_position(info.node, disk, run);
+                }
+                IncomingLink::respond(&accepted.wire, &Frame::Pong(time_ms), size_max);
+            }
+            Frame::RaftRequest { id, group, body } if is_member => {
+                let respond =
+                    accepted.responder(size_max, move |body| Frame::RaftResponse { id, body });
+                self.inbound.raft(info.node, group, body, respond);
+            }
+            Frame::Envelopes(body) if is_member => {
+                if self.is_known(info.node, info.incarnation) {
+                    self.take_envelopes(accepted, body);
+                } else {
+                    let size = accepted.held_size.get() + body.len();
+                    if size > self.settings.accepted_size_max {
+                        return Err(LinkSocketError::TooSlow(size));
+                    }
+                    accepted.held_size.set(size);
+                    accepted.held.borrow_mut().push(body);
+                }
+            }
+            Frame::ControlRequest { id, body } => {
+                let respond =
+                    accepted.responder(size_max, move |body| Frame::ControlResponse { id, body });
+                self.inbound.control(*info, body, respond);
+            }
+            Frame::Rejection(rejection) => return Err(LinkSocketError::Io(rejection.to_string())),
+            Frame::Hello(_)
+            | Frame::Challenge(_)
+            | Frame::Proof(_)
+            | Frame::Welcome
+            | Frame::Pong(_)
+            | Frame::RaftRequest { .. }
+            | Frame::RaftResponse { .. }
+            | Frame::Envelopes(_)
+            | Frame::Fragment { .. }
+            | Frame::ControlResponse { .. } => {
+                return Err(FrameError::Unexpected(frame.kind()).into());
+            }
+        }
+        Ok(())
+    }
+}
+
+enum HandshakeError {
+    Rejected(LinkRejection),
+    Disconnected(LinkSocketError),
+}
+
+impl From<LinkSocketError> for HandshakeError {
+    fn from(error: LinkSocketError) -> Self {
+        Self::Disconnected(error)
+    }
+}
+
+impl From<LinkRejection> for HandshakeError {
+    fn from(rejection: LinkRejection) -> Self {
+        Self::Rejected(rejection)
+    }
+}
+
+/// Completes the handshake, then serves requests and pings until the link closes.
+pub(crate) async fn serve(
+    inner: Rc<Inner>,
+    deadline: Rc<SocketDeadline>,
+    pending: PendingLink,
+    permit: HandshakePermit,
+) {
+    let PendingLink { stream, address, hello, session } = pending;
+    let settings = &inner.settings;
+    let (wire, mut reading) = LinkSocket::new(
+        stream,
+        deadline,
+        &inner.flusher,
+        settings.accepted_size_max,
+        Rc::default(),
+        session,
+    );
+    let welcome = accept_handshake(&inner, &wire, &mut reading, address, &hello).await;
+    let (info, held) = match welcome {
+        Ok(welcome) => welcome,
+        Err(HandshakeError::Disconnected(error)) => {
+            tracing::debug!(%address, %error, "peer handshake failed");
+            return wire.abort();
+        }
+        Err(HandshakeError::Rejected(rejection)) => {
+            inner.handle.counters().link_rejections.add(1);
+            let node = Hello::decode(&hello).map_or(0, |hello| hello.side.node.0);
+            if rejection.code == RejectionCode::Later {
+                // One of the nodes is still starting.
+                tracing::debug!(%address, node, reason = %rejection, "peer link deferred");
+            } else {
+                inner.log_rejection(address, &format!("node {node}: {rejection}"));
+            }
+            return inner.reject(&wire, &mut reading, rejection).await;
+        }
+    };
+    drop(permit);
+    let end_ms = inner.now_ms() + settings.control_ms;
+    wire.deadline().set((info.purpose == Purpose::Control).then_some(end_ms));
+    reading.set_size_max(settings.frame_size_max);
+    let accepted = Rc::new(IncomingLink {
+        info,
+        wire,
+        is_closed: Cell::new(false),
+        held: RefCell::default(),
+        held_size: Cell::new(0),
+        _node_id_guard: held,
+    });
+    inner.register_incoming(&accepted);
+    if info.purpose == Purpose::Bundle {
+        inner.redial_now(info.node);
+    }
+    let _ = accepted.wire.queue(&Frame::Welcome);
+    // On a saturated link pings arrive late. Other bytes stand in for them, so that groups start no elections.
+    let ping_due_ms = Cell::new(0);
+    let on_progress = || {
+        if info.purpose == Purpose::Bundle && inner.now_ms() >= ping_due_ms.get() {
+            inner.inbound.on_heartbeat(info.node, inner.now_ms());
+        }
+    };
+    let error = loop {
+        while inner.intake.is_full() && inner.intake.has_frames_of(&accepted) {
+            inner.handle.yield_turn().await;
+        }
+        let frame = accepted.wire.read_frame_with(&mut reading, on_progress).await;
+        if matches!(frame, Ok(Frame::Ping { .. })) {
+            ping_due_ms.set(inner.now_ms() + settings.ping_ms);
+        }
+        if accepted.is_closed.get() {
+            break LinkSocketError::Closed;
+        }
+        match frame.and_then(|frame| inner.on_dialler_frame(&accepted, frame)) {
+            Ok(()) => {}
+            Err(error) => break error,
+        }
+    };
+    tracing::debug!(node = info.node.0, shard = info.shard, %error, "incoming link closed");
+    while !accepted.is_closed() && inner.intake.has_frames_of(&accepted) {
+        inner.handle.yield_turn().await;
+    }
+    accepted.close();
+    inner.unregister_incoming(&accepted);
+}
+
+/// The acceptor's part of the handshake, up to the welcome.
+async fn accept_handshake(
+    inner: &Inner,
+    wire: &Rc<LinkSocket>,
+    reading: &mut LinkReader,
+    address: SocketAddr,
+    received: &Bytes,
+) -> Result<(HelloInfo, NodeIdGuard), HandshakeError> {
+    let hello =
+        Hello::decode(received).ok_or_else(|| LinkSocketError::Io("malformed hello".to_owned()))?;
+    let version = inner.validate_hello(&hello, address)?;
+    wire.verify_peer(hello.side.node)?;
+    let secret = inner.identity.secret();
+    let side = &hello.side;
+    if hello.purpose == Purpose::Bundle && side.cluster_id != 0 && inner.identity.cluster_id() == 0
+    {
+        inner.identity.gatekeeper().on_dialled_as_member(side.node, side.cluster_id);
+    }
+    let common = secret.as_ref().filter(|_| side.has_secret);
+    if let Some(secret) = &secret
+        && secret.is_required()
+        && !side.has_secret
+    {
+        return Err(secret_missing(side.node).into());
+    }
+    let mut challenge = Challenge {
+        version,
+        side: inner.local_endpoint(secret.is_some()),
+        proof: common.map(|_| [0; 32]),
+        disks: inner.disk_positions(Some(side.node)),
+    };
+    let history = inner.identity.history(hello.purpose);
+    let mut sent = with_history(challenge.encode(), &history);
+    if let Some(secret) = common {
+        challenge.proof = Some(prove(secret.bytes(), Prover::Acceptor, received, &sent));
+        sent = with_history(challenge.encode(), &history);
+    }
+    wire.queue(&Frame::Challenge(sent.clone()))?;
+    let proof = match wire.read_frame(reading).await? {
+        Frame::Proof(proof) => proof,
+        Frame::Rejection(rejection) => {
+            return Err(LinkSocketError::Io(rejection.to_string()).into());
+        }
+        other => return Err(LinkSocketError::from(FrameError::Unexpected(other.kind())).into()),
+    };
+    if let Some(secret) = common
+        && !verify_proof(secret.bytes(), Prover::Dialer, received, &sent, &proof)
+    {
+        return Err(secret_mismatch(side.node, inner.settings.node).into());
+    }
+    inner.validate_group_count(side)?;
+    let info = HelloInfo {
+        version,
+        node: side.node,
+        incarnation: side.incarnation,
+        shard: side.shard,
+        shard_count: side.shard_count,
+        cluster_id: side.cluster_id,
+        is_proven: common.is_some(),
+        purpose: hello.purpose,
+        disks: hello.disks,
+        address,
+    };
+    inner.identity.admit(&info, history_in(received, hello.encode().len()))?;
+    let held = inner.identity.claim_node_id(&info)?;
+    Ok((info, held))
+}

@@ -1,0 +1,233 @@
+//! TLS configuration for client listeners such as `wss`.
+//!
+//! TLS 1.2 and 1.3, without client certificates or ALPN. Session tickets are valid only in this
+//! process. The certificate can be reloaded at runtime without affecting open sessions.
+
+use std::{
+    fmt,
+    sync::{Arc, PoisonError, RwLock},
+};
+
+use rustls::{
+    Error, ServerConfig,
+    crypto::ring,
+    pki_types::{PrivateKeyDer, pem::PemObject},
+    sign::SingleCertAndKey,
+    version::{TLS12, TLS13},
+};
+
+use crate::tls::{
+    server_key::certified,
+    session::{
+        PemFile, TlsError, TlsSession, TlsSessionError, certificates, pair_error, pem_error,
+    },
+};
+
+/// A certificate and key shared by a node's shards. Cheap to clone; a replacement applies to all
+/// clones.
+#[derive(Clone)]
+pub struct ClientTls(Arc<RwLock<Arc<ServerConfig>>>);
+
+impl fmt::Debug for ClientTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientTls").finish_non_exhaustive()
+    }
+}
+
+impl ClientTls {
+    /// Loads a certificate chain and its private key.
+    ///
+    /// # Errors
+    /// Names the invalid file and the reason.
+    pub fn new(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Self, TlsError> {
+        Ok(Self(Arc::new(RwLock::new(config(chain, key)?))))
+    }
+
+    /// Replaces the certificate for new connections.
+    ///
+    /// # Errors
+    /// See [`ClientTls::new`]. The previous certificate stays in use.
+    pub fn replace(&self, chain: PemFile<'_>, key: PemFile<'_>) -> Result<(), TlsError> {
+        let config = config(chain, key)?;
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = config;
+        Ok(())
+    }
+
+    /// Creates the server side of a new session.
+    pub(crate) fn session(&self) -> Result<TlsSession, TlsSessionError> {
+        let config = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
+        TlsSession::server(config)
+    }
+}
+
+/// Explains how to generate a widely supported key pair.
+const GENERATE_HELP: &str = "generate a supported pair with: openssl req -x509 -newkey rsa:2048 -nodes \
+                    -days 365 -subj /CN=im.example.com -addext subjectAltName=DNS:im.example.com \
+                    -keyout node.key -out node.crt";
+const ENCRYPTED: &[u8] = b"ENCRYPTED";
+const DECRYPT_HELP: &str = "remove the passphrase with: openssl pkey -in node.key -out open.key";
+
+fn config(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Arc<ServerConfig>, TlsError> {
+    let certificates = certificates(chain)?;
+    let private_key = PrivateKeyDer::from_pem_slice(key.bytes).map_err(|error| {
+        let is_encrypted = key.bytes.windows(ENCRYPTED.len()).any(|part| part == ENCRYPTED);
+        if is_encrypted {
+            let reason = format!("the key is encrypted; {DECRYPT_HELP}");
+            return TlsError::Unusable { files: key.name.to_owned(), reason };
+        }
+        pem_error(key, "private key", &error)
+    })?;
+    let unusable = |error: Error| match pair_error(chain, key, &error) {
+        TlsError::Unusable { files, reason } => {
+            TlsError::Unusable { files, reason: format!("{reason}; {GENERATE_HELP}") }
+        }
+        missing @ TlsError::Missing { .. } => missing,
+    };
+    let provider = Arc::new(ring::default_provider());
+    let certified = certified(certificates, private_key, &provider).map_err(unusable)?;
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&TLS13, &TLS12])
+        .map_err(unusable)?
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+    config.ticketer = ring::Ticketer::new().map_err(unusable)?;
+    Ok(Arc::new(config))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::{io::Write as _, sync::LazyLock};
+
+    use proptest::{collection::vec, prelude::*, sample::Index};
+    use rustls::{
+        ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion,
+        pki_types::{CertificateDer, ServerName},
+    };
+
+    use super::*;
+
+    /// Shared by all cases, because generating a certificate takes longer than a case.
+    static SERVER: LazyLock<(ClientTls, CertificateDer<'static>)> = LazyLock::new(|| {
+        let pair = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
+        let (chain, key) = (pair.cert.pem(), pair.signing_key.serialize_pem());
+        let file = |name, text: &'static [u8]| PemFile { name, bytes: text };
+        let (chain, key) = (chain.leak().as_bytes(), key.leak().as_bytes());
+        let tls = ClientTls::new(file("a.crt", chain), file("a.key", key)).unwrap();
+        (tls, pair.cert.der().clone())
+    });
+
+    fn client(version: &'static SupportedProtocolVersion) -> ClientConnection {
+        let mut roots = RootCertStore::empty();
+        roots.add(SERVER.1.clone()).unwrap();
+        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_protocol_versions(&[version])
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
+    }
+
+    /// Completes a handshake and sends `message` in chunks of the given sizes, optionally
+    /// corrupting one byte. Returns the server's plaintext and error.
+    fn transfer(
+        version: &'static SupportedProtocolVersion,
+        message: &[u8],
+        pieces: &[usize],
+        changed: Option<(Index, u8)>,
+    ) -> (Vec<u8>, Option<TlsSessionError>) {
+        let (mut client, mut session) = (client(version), SERVER.0.session().unwrap());
+        let (mut plain, mut pieces) = (Vec::new(), pieces.iter().cycle());
+        let mut is_sent = false;
+        loop {
+            let mut bytes = Vec::new();
+            while client.wants_write() {
+                client.write_tls(&mut bytes).unwrap();
+            }
+            if is_sent && let Some((slot, change)) = changed {
+                let byte = slot.index(bytes.len());
+                if let Some(byte) = bytes.get_mut(byte) {
+                    *byte ^= change;
+                }
+            }
+            let mut rest = &bytes[..];
+            while !rest.is_empty() {
+                let size = (*pieces.next().unwrap()).min(rest.len());
+                let (piece, later) = rest.split_at(size);
+                if let Err(error) = session.decrypt(piece, |bytes| plain.extend_from_slice(bytes)) {
+                    return (plain, Some(error));
+                }
+                rest = later;
+            }
+            if is_sent {
+                return (plain, None);
+            }
+            let mut response = Vec::new();
+            session.take_output(&mut response).unwrap();
+            let mut response = &response[..];
+            while !response.is_empty() {
+                client.read_tls(&mut response).unwrap();
+                client.process_new_packets().unwrap();
+            }
+            if !client.is_handshaking() && !session.is_handshaking() {
+                client.writer().write_all(message).unwrap();
+                is_sent = true;
+            }
+        }
+    }
+
+    fn version() -> impl Strategy<Value = &'static SupportedProtocolVersion> {
+        prop_oneof![Just(&TLS12), Just(&TLS13)]
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn stream_decrypts_in_any_chunking(
+            version in version(),
+            message in vec(any::<u8>(), 1..40_000),
+            pieces in vec(1_usize..5_000, 1..20),
+        ) {
+            let (plain, error) = transfer(version, &message, &pieces, None);
+            prop_assert!(error.is_none(), "{error:?}");
+            prop_assert!(plain == message);
+        }
+
+        #[test]
+        fn corrupted_stream_yields_only_a_prefix(
+            version in version(),
+            message in vec(any::<u8>(), 1..40_000),
+            pieces in vec(1_usize..5_000, 1..20),
+            slot in any::<Index>(),
+            change in 1_u8..,
+        ) {
+            let (plain, _) = transfer(version, &message, &pieces, Some((slot, change)));
+            prop_assert!(plain.len() < message.len() && message.starts_with(&plain));
+        }
+
+        #[test]
+        fn arbitrary_input_never_completes_handshake(
+            begin in prop_oneof![Just(&b""[..]), Just(&b"\x16\x03\x01"[..]), Just(&b"\x16\x03\x01\x00\x40\x01\x00\x00\x3c\x03\x03"[..])],
+            bytes in vec(any::<u8>(), 0..2_000),
+            pieces in vec(1_usize..300, 1..10),
+        ) {
+            let mut session = SERVER.0.session().unwrap();
+            let bytes = [begin, &bytes].concat();
+            let (mut rest, mut pieces) = (&bytes[..], pieces.iter().cycle());
+            while !rest.is_empty() {
+                let (piece, later) = rest.split_at((*pieces.next().unwrap()).min(rest.len()));
+                if session.decrypt(piece, |_| panic!("plaintext before the handshake completed")).is_err() {
+                    break;
+                }
+                rest = later;
+            }
+            prop_assert!(session.is_handshaking());
+            // At most an alert, so there is no amplification.
+            let mut out = Vec::new();
+            session.take_output(&mut out).unwrap();
+            prop_assert!(out.len() < 100, "{} bytes", out.len());
+        }
+    }
+}

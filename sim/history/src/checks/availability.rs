@@ -1,0 +1,312 @@
+//! G12 to G14: a cluster with a quorum accepts writes soon after any fault.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
+
+use super::delivery::Members;
+use crate::{
+    Attempt, Facts, Fault, Findings, History, Kind, Limits, Message,
+    record::{DISK_FULL, Outcome},
+};
+
+/// How long acknowledgements are examined after a failover starts.
+const FAILOVER_WINDOW: u64 = 30_000_000_000;
+/// A session's recorded end is its last receive time, which may precede its node's failure by this
+/// much.
+const CLOSE_TOLERANCE: u64 = 3_000_000_000;
+/// A session younger than this when a node fails may be out of sync with the next leader.
+const SESSION_AGE_MIN: u64 = 2_000_000_000;
+
+pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings) {
+    if facts.history.faults.is_empty() {
+        return;
+    }
+    let heal = limits.heal.as_nanos() as u64;
+    let waits = waits(facts);
+    check_writes(facts.history, &waits, heal, findings);
+    check_timeouts(facts.history, limits, findings);
+    check_sessions_survive(facts.history, findings);
+    check_rejections(facts, findings);
+    for fault in &facts.history.faults {
+        match fault.kind {
+            Kind::Kill | Kind::Wipe if fault.quorum && fault.nodes.len() == 1 => {
+                check_failover(facts.history, &waits, fault, limits, findings);
+            }
+            Kind::Stop | Kind::Join if fault.quorum => check_graceful(facts, fault, findings),
+            _ => {}
+        }
+        if fault.kind == Kind::Join {
+            check_balance(facts.history, fault, findings);
+        }
+    }
+}
+
+/// Per channel, the intervals with pending sends and no acknowledgement.
+type Waits<'a> = BTreeMap<&'a str, Vec<(u64, u64)>>;
+
+fn waits<'a>(facts: &Facts<'a>) -> Waits<'a> {
+    let mut channels: BTreeMap<&str, Vec<(u64, u64)>> = BTreeMap::new();
+    let end = facts.history.attempts.iter().map(|attempt| attempt.sent).max().unwrap_or(0);
+    let end = end.max(facts.history.settled);
+    for (key, message) in &facts.messages {
+        let acked = match message.acked {
+            Some(acked) => acked,
+            None if message.attempts.iter().any(|attempt| attempt.is_rejected()) => continue,
+            None => end,
+        };
+        channels.entry(key.0).or_default().push((acked, message.scheduled));
+    }
+    let mut out = Waits::new();
+    for (channel, mut all) in channels {
+        all.sort_unstable();
+        // The earliest scheduled time among messages acknowledged here or later.
+        let mut owed = u64::MAX;
+        let mut places: Vec<(u64, u64)> = Vec::new();
+        for (acked, wanted) in all.iter().rev() {
+            owed = owed.min(*wanted);
+            places.push((owed, *acked));
+        }
+        places.reverse();
+        let mut last = 0;
+        for (owed, acked) in places {
+            let from = owed.max(last);
+            if acked > from {
+                out.entry(channel).or_default().push((from, acked));
+            }
+            last = acked;
+        }
+    }
+    out
+}
+
+/// G12: every channel accepts writes within the recovery time while there is a quorum. Each fault
+/// restarts that time, because a writer may fail over to the node that is partitioned next.
+fn check_writes(history: &History, waits: &Waits<'_>, heal: u64, findings: &mut Findings) {
+    let excuse = |fault: &Fault| {
+        let end = if fault.quorum { fault.start } else { fault.end };
+        (fault.start, end)
+    };
+    let mut excused: Vec<(u64, u64)> = history.faults.iter().map(excuse).collect();
+    excused.sort_unstable();
+    for (channel, waits) in waits {
+        for (from, to) in waits {
+            let mut from = *from;
+            let mut longest = (0, from);
+            for (start, end) in &excused {
+                if *start < *to && *end > from {
+                    longest = longest.max((start.saturating_sub(from), from));
+                    from = *end;
+                }
+            }
+            longest = longest.max((to.saturating_sub(from), from));
+            if longest.0 > heal {
+                let wait = Duration::from_nanos(longest.0);
+                let text = format!(
+                    "{channel} acknowledged nothing for {wait:?} from {}, despite a quorum",
+                    longest.1
+                );
+                findings.add("G12", text);
+            }
+        }
+    }
+}
+
+/// Every request gets a result or a retryable error.
+fn check_timeouts(history: &History, limits: &Limits, findings: &mut Findings) {
+    for silence in &history.silences {
+        // A partitioned node must still respond to its clients.
+        let touched = |fault: &Fault| {
+            let during = fault.start <= silence.to && fault.end >= silence.from;
+            let harmed = match fault.kind {
+                Kind::Slow => true,
+                Kind::Cut | Kind::Flap | Kind::Join | Kind::DiskFull => false,
+                Kind::Kill | Kind::Pause | Kind::Vanish | Kind::Wipe | Kind::Stop => {
+                    fault.nodes.contains(&silence.node)
+                }
+            };
+            during && harmed
+        };
+        let wait = silence.to - silence.from;
+        if Duration::from_nanos(wait) >= limits.response && !history.faults.iter().any(touched) {
+            let (what, node) = (&silence.what, silence.node);
+            let wait = Duration::from_nanos(wait);
+            findings.add("G12", format!("node {node} did not respond to {what} within {wait:?}"));
+        }
+    }
+}
+
+/// Payloads up to this size fit a RECV frame regardless of its other fields.
+const SAFE_PAYLOAD_SIZE: usize = 700 << 10;
+
+/// Whether the attempt was rejected for its size, independently of cluster state.
+fn is_too_large(attempt: &Attempt) -> bool {
+    attempt.is_rejected() && attempt.payload.len() > SAFE_PAYLOAD_SIZE
+}
+
+/// No cluster state may cause a permanent rejection of a member's message, which would not be
+/// retried.
+fn check_rejections(facts: &Facts<'_>, findings: &mut Findings) {
+    let members = Members::new(&facts.history.memberships);
+    let fits = |attempt: &&Attempt| attempt.payload.len() <= SAFE_PAYLOAD_SIZE;
+    let rejected = facts.history.attempts.iter().filter(|attempt| attempt.is_rejected());
+    for attempt in rejected.filter(fits).filter(|attempt| !attempt.is_rate_limited()) {
+        let (channel, sender) = (&attempt.channel, &attempt.sender);
+        let is_full = |fault: &Fault| {
+            fault.kind == Kind::DiskFull
+                && !fault.quorum
+                && (fault.start..=fault.end).contains(&attempt.sent)
+        };
+        let is_expected = attempt.outcome == Outcome::Refused { reason: DISK_FULL }
+            && facts.history.faults.iter().any(is_full);
+        if !is_expected && members.is_definite_member(channel, sender, attempt.sent, u64::MAX) {
+            let (number, outcome) = (&attempt.client_msg_no, attempt.outcome);
+            findings.add("G12", format!("{channel}: {number} of {sender} ended with {outcome:?}"));
+        }
+    }
+}
+
+/// The distribution across channels of the longest acknowledgement gap.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Gaps {
+    pub channels: usize,
+    pub p50: Duration,
+    pub p99: Duration,
+    pub max: Duration,
+}
+
+impl fmt::Display for Gaps {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { channels, p50, p99, max } = self;
+        write!(f, "p50 {p50:.0?}, p99 {p99:.0?}, max {max:.0?} over {channels} channels")
+    }
+}
+
+fn longest(waits: &Waits<'_>, from: u64, to: u64) -> Gaps {
+    let one = |waits: &Vec<(u64, u64)>| {
+        let overlap = waits.iter().filter(|(start, end)| *end >= from && *start <= to);
+        overlap.map(|(start, end)| end - start).max().unwrap_or(0)
+    };
+    let mut all: Vec<u64> = waits.values().map(one).collect();
+    all.sort_unstable();
+    let at = |share: usize| {
+        let place = (all.len() * share).div_ceil(100).max(1) - 1;
+        Duration::from_nanos(all.get(place).copied().unwrap_or(0))
+    };
+    Gaps { channels: all.len(), p50: at(50), p99: at(99), max: at(100) }
+}
+
+/// Gaps of every fault, in the order of the faults.
+pub fn gaps(history: &History) -> Vec<Gaps> {
+    let facts = Facts::build(history, &mut Findings::default());
+    let waits = waits(&facts);
+    history.faults.iter().map(|fault| longest(&waits, fault.start, until(history, fault))).collect()
+}
+
+/// The end of the period attributed to a fault.
+fn until(history: &History, fault: &Fault) -> u64 {
+    let later = history.faults.iter().map(|other| other.start).filter(|at| *at > fault.start);
+    later.min().unwrap_or(u64::MAX).min(fault.end.max(fault.start.saturating_add(FAILOVER_WINDOW)))
+}
+
+/// G13: every channel resumes acknowledging soon after one node fails.
+fn check_failover(
+    history: &History,
+    waits: &Waits<'_>,
+    fault: &Fault,
+    limits: &Limits,
+    findings: &mut Findings,
+) {
+    // This is not a single-node failure if other nodes are still recovering.
+    let just = limits.failover.as_nanos() as u64;
+    let is_isolated =
+        |other: &Fault| other.start >= fault.start || other.end.saturating_add(just) < fault.start;
+    if limits.has_back_to_back_faults && !history.faults.iter().all(is_isolated) {
+        return;
+    }
+    let to = until(history, fault);
+    // A gap that extends into the next fault is attributed to that fault.
+    let last = if limits.has_back_to_back_faults { to.saturating_sub(just) } else { to };
+    let gaps = longest(waits, fault.start, last);
+    if gaps.p99 > limits.failover {
+        findings.add("G13", format!("after {:?} of {:?}: {gaps}", fault.kind, fault.nodes));
+    }
+}
+
+/// G13: readers on other nodes stay connected when one node fails or stops. Checked only until
+/// another kind of fault, after which a session may have missed a push and must close.
+fn check_sessions_survive(history: &History, findings: &mut Findings) {
+    let is_single = |fault: &&Fault| {
+        let kinds = [Kind::Kill, Kind::Vanish, Kind::Wipe, Kind::Stop];
+        fault.quorum && fault.nodes.len() == 1 && kinds.contains(&fault.kind)
+    };
+    let others = history.faults.iter().filter(|fault| !is_single(fault));
+    let until = others.map(|fault| fault.start).min().unwrap_or(u64::MAX);
+    let readers: BTreeSet<&str> = history.reads.iter().map(|read| &*read.reader).collect();
+    for session in &history.sessions {
+        let (uid, node) = (&*session.uid, session.node);
+        let Some(closed) = session.closed.filter(|at| *at < until) else { continue };
+        let is_excused = |fault: &Fault| {
+            let during = closed + CLOSE_TOLERANCE >= fault.start && closed <= fault.end;
+            during && fault.nodes.contains(&node)
+        };
+        let was_there =
+            |fault: &Fault| fault.start > session.open + SESSION_AGE_MIN && fault.start <= closed;
+        let mut gone = history.unacked.iter().map(|unacked| unacked.connection);
+        let is_concerned = readers.contains(uid)
+            && history.faults.iter().any(was_there)
+            && !gone.any(|connection| connection == session.connection);
+        if is_concerned && !history.faults.iter().any(is_excused) {
+            findings.add("G13", format!("{uid} lost its connection to {node} at {closed}"));
+        }
+    }
+}
+
+/// G13, G14: one retry is enough during a graceful stop or a join.
+fn check_graceful(facts: &Facts<'_>, fault: &Fault, findings: &mut Findings) {
+    let rule = if fault.kind == Kind::Stop { "G13" } else { "G14" };
+    let during = |message: &Message<'_>| {
+        let mut sent = message.attempts.iter().map(|attempt| attempt.sent);
+        sent.all(|sent| sent >= fault.start && sent <= fault.end)
+    };
+    let mut failed = facts.messages.iter().filter(|(_, message)| {
+        let attempts = message.attempts.iter().filter(|attempt| !is_too_large(attempt));
+        let attempts = attempts.filter(|attempt| !attempt.is_rate_limited());
+        let tries = attempts.filter(|attempt| attempt.acked().is_none()).count();
+        during(message) && tries > 1
+    });
+    if let Some((key, message)) = failed.next() {
+        let (count, kind, nodes) = (1 + failed.count(), fault.kind, &fault.nodes);
+        let outcomes: Vec<_> = message.attempts.iter().map(|attempt| attempt.outcome).collect();
+        let text = format!(
+            "{kind:?} of {nodes:?}: {count} messages failed more than once, as {key:?}: {outcomes:?}"
+        );
+        findings.add(rule, text);
+    }
+}
+
+/// G14: replicas and leaders are balanced across all nodes, including the new one.
+fn check_balance(history: &History, fault: &Fault, findings: &mut Findings) {
+    let Some(spread) = history.spreads.iter().rfind(|spread| spread.at >= fault.end) else {
+        return;
+    };
+    let missing = fault.nodes.iter().find(|node| !spread.nodes.contains_key(*node));
+    if let Some(node) = missing {
+        findings.add("G14", format!("node {node} joined but hosts no Raft group"));
+    }
+    let uneven = |numbers: &mut dyn Iterator<Item = u32>| {
+        let (mut low, mut high) = (u32::MAX, 0);
+        for number in numbers {
+            (low, high) = (low.min(number), high.max(number));
+        }
+        high.saturating_sub(low) > 1
+    };
+    if uneven(&mut spread.nodes.values().map(|counts| counts.0)) {
+        findings.add("G14", format!("replicas are unbalanced: {:?}", spread.nodes));
+    }
+    if uneven(&mut spread.nodes.values().map(|counts| counts.1)) {
+        findings.add("G14", format!("leaders are unbalanced: {:?}", spread.nodes));
+    }
+}

@@ -1,0 +1,12 @@
+//! The checks, with one module per group of guarantees.
+
+pub(crate) mod availability;
+pub(crate) mod channel_log;
+pub(crate) mod conversation_list;
+pub(crate) mod delivery;
+pub(crate) mod health;
+pub(crate) mod offline;
+pub(crate) mod presence;
+pub(crate) mod stream;
+pub(crate) mod unread;
+pub(crate) mod webhook;

@@ -1,0 +1,301 @@
+//! Deliberate bugs, injected at the core's I/O interfaces. The simulator must detect each of them
+//! (`sim/tests/injected_bugs.rs`; see the table in docs/simulator.md).
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use jindou_api::ApiSettings;
+use jindou_cluster::Options;
+use jindou_core::{
+    effect::{Effect, Event},
+    entry::DedupeWindow,
+    model::{
+        id::Name, message::setting, row::SummaryQuery, stream::EventAction, webhook_event::Dispatch,
+    },
+    peer::envelope::{BatchContent, Envelope},
+    request::{Reply, Request},
+    settings::Settings,
+};
+use jindou_storage::OpenedRaftGroup;
+use serde_json::Value;
+
+use crate::workload::WorkloadFeature;
+
+/// An injectable bug. The variant names are the values of `--with`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum InjectedBug {
+    /// The log acknowledges writes before fsync.
+    AckBeforeFsync,
+    /// Votes are not persisted.
+    VoteNotSaved,
+    /// The node ignores a failed fsync.
+    FsyncIgnored,
+    /// The log is purged before the applied state is durable.
+    PurgeTooEarly,
+    /// Deduplication is disabled.
+    NoDedupe,
+    /// Deduplication records are lost on restart.
+    DedupeForgotten,
+    /// The last entry before a crash is applied again, as if it were new.
+    AppliedTwice,
+    /// The outbox is lost on restart.
+    OutboxForgotten,
+    /// A snapshot comes without one of its rows.
+    SnapshotLosesRow,
+    /// A leader's lease never expires.
+    StaleReads,
+    /// Followers elect another leader while the old one has its lease.
+    PromiseBroken,
+    /// Shards do not announce sessions to a new presence owner, which does not close them either.
+    PresenceNotAnnounced,
+    /// A replica applies an entry after the one that follows it.
+    EntriesSwapped,
+    /// Links occasionally drop an envelope without resetting.
+    LinkForgets,
+    /// Links reorder envelopes.
+    LinkDisorder,
+    /// A node that lost its disk votes as if it had not.
+    BlankVotes,
+    /// A new entry format is used before all nodes support it.
+    FormatTooEarly,
+    /// Empty nodes bootstrap a cluster without contacting all listed members.
+    FoundsUnheard,
+    /// Links to another cluster are accepted.
+    ForeignLinks,
+    /// Disk rollbacks are not detected.
+    OldDiskVotes,
+    /// Address changes are not announced, and configured addresses are not tried.
+    AddressUntold,
+    /// Conversation lists are paginated by row update time instead of by last message.
+    ListsByTouch,
+    /// The API ignores `message_seq` when marking a conversation read.
+    SeenOverlooked,
+    /// Conversation deletions are ignored.
+    DeletionForgotten,
+    /// Deduplication uses only `client_msg_no` and ignores the payload.
+    NumberAlone,
+    /// The API accepts payloads too large for an encrypted frame.
+    TooLargeTaken,
+    /// A stream delta with a reused event ID is dropped as a duplicate.
+    EventIdsCount,
+    /// A substream close with a reused event ID is dropped as a duplicate.
+    CloseIgnored,
+    /// Stream snapshots are ignored.
+    SnapshotIgnored,
+    /// Reported online statuses are lost on restart.
+    StatusForgotten,
+    /// A logout of all devices covers only three device flags, as in v2.
+    DevicesLeft,
+    /// Messages unacknowledged by a master device count as delivered.
+    UnackedUntold,
+    /// Deduplication records only the hook-modified payload.
+    OriginalForgotten,
+    /// Every message carries the member list, and no window limits delivery batches or their retransmission.
+    RetransmissionLoop,
+}
+
+impl InjectedBug {
+    pub const ALL: [Self; 34] = [
+        Self::AckBeforeFsync,
+        Self::VoteNotSaved,
+        Self::FsyncIgnored,
+        Self::PurgeTooEarly,
+        Self::NoDedupe,
+        Self::DedupeForgotten,
+        Self::AppliedTwice,
+        Self::OutboxForgotten,
+        Self::SnapshotLosesRow,
+        Self::StaleReads,
+        Self::PromiseBroken,
+        Self::PresenceNotAnnounced,
+        Self::EntriesSwapped,
+        Self::LinkForgets,
+        Self::LinkDisorder,
+        Self::BlankVotes,
+        Self::FormatTooEarly,
+        Self::FoundsUnheard,
+        Self::ForeignLinks,
+        Self::OldDiskVotes,
+        Self::AddressUntold,
+        Self::ListsByTouch,
+        Self::SeenOverlooked,
+        Self::DeletionForgotten,
+        Self::NumberAlone,
+        Self::TooLargeTaken,
+        Self::EventIdsCount,
+        Self::CloseIgnored,
+        Self::SnapshotIgnored,
+        Self::StatusForgotten,
+        Self::DevicesLeft,
+        Self::UnackedUntold,
+        Self::OriginalForgotten,
+        Self::RetransmissionLoop,
+    ];
+
+    /// Parses a variant name.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|bug| format!("{bug:?}") == name)
+    }
+
+    /// The workload feature needed to trigger this bug.
+    pub fn required_feature(self) -> Option<WorkloadFeature> {
+        match self {
+            Self::SeenOverlooked | Self::DeletionForgotten => Some(WorkloadFeature::ReadMarks),
+            Self::NumberAlone => Some(WorkloadFeature::ReusedMsgNo),
+            Self::TooLargeTaken => Some(WorkloadFeature::Large),
+            Self::EventIdsCount | Self::CloseIgnored | Self::SnapshotIgnored => {
+                Some(WorkloadFeature::Streams)
+            }
+            Self::StatusForgotten | Self::DevicesLeft | Self::UnackedUntold => {
+                Some(WorkloadFeature::Webhooks)
+            }
+            Self::OriginalForgotten => Some(WorkloadFeature::Hook),
+            Self::RetransmissionLoop => Some(WorkloadFeature::Bursts),
+            _ => None,
+        }
+    }
+
+    /// Alters the rows loaded when a Raft group opens.
+    pub(crate) fn mutate_opened(self, opened: &mut OpenedRaftGroup) {
+        match self {
+            Self::DedupeForgotten => opened.rows.dedupe.clear(),
+            Self::OutboxForgotten => opened.rows.outbox.clear(),
+            Self::StatusForgotten => {
+                opened.rows.cluster.retain(|(key, _)| !key.starts_with("online/"));
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn mutate_settings(self, settings: &mut Settings) {
+        if self == Self::NoDedupe {
+            settings.dedupe_window = DedupeWindow { count_max: 0, ms: 0 };
+        }
+        if self == Self::RetransmissionLoop {
+            (settings.link_window, settings.inline_members_max) = (usize::MAX, usize::MAX);
+        }
+    }
+
+    pub(crate) fn mutate_api_settings(self, settings: &mut ApiSettings) {
+        // The API then checks plaintext sizes, although the shards still encrypt.
+        settings.encryption_off |= self == Self::TooLargeTaken;
+    }
+
+    /// Alters an HTTP request body.
+    pub(crate) fn mutate_body(self, body: &mut Value) {
+        if self == Self::SeenOverlooked
+            && let Some(fields) = body.as_object_mut()
+        {
+            fields.remove("message_seq");
+        }
+    }
+
+    /// Alters a request from the API to its shard. `known` holds the stream events seen, by
+    /// `client_msg_no` and event ID.
+    pub(crate) fn mutate_request(self, request: &mut Request, known: &mut BTreeSet<(Name, Name)>) {
+        match request {
+            Request::QuitDevices { device_flags, .. } if self == Self::DevicesLeft => {
+                device_flags.truncate(3);
+            }
+            Request::StreamEvent(event) => {
+                let id = (event.stream.client_msg_no.clone(), event.event_id.clone());
+                let is_known = !known.insert(id);
+                let is_ignored = match (self, &event.action) {
+                    (Self::EventIdsCount, EventAction::Append(_))
+                    | (Self::CloseIgnored, EventAction::End { .. }) => is_known,
+                    (Self::SnapshotIgnored, EventAction::Snapshot) => true,
+                    _ => false,
+                };
+                if is_ignored {
+                    event.action = EventAction::Note;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Alters a shard's reply to the API.
+    pub(crate) fn mutate_reply(self, request: &Request, reply: &mut Reply) {
+        match (self, request, reply) {
+            (Self::ListsByTouch, Request::Summaries { items, .. }, Reply::Summaries(summaries)) => {
+                let is_place = |item: &SummaryQuery| item.read_to == SummaryQuery::METADATA_ONLY;
+                let places = items.iter().zip(summaries).filter(|(item, _)| is_place(item));
+                for message in places.flat_map(|(_, summary)| &mut summary.recents) {
+                    let message = Arc::make_mut(message);
+                    (message.timestamp, message.id) = (0, 0);
+                }
+            }
+            (Self::ListsByTouch, _, Reply::CachedSummaries(known)) => known.fill(None),
+            (Self::DeletionForgotten, _, Reply::Conversations(rows)) => {
+                rows.iter_mut().for_each(|(_, row)| row.deleted_to = 0);
+            }
+            _ => {}
+        }
+    }
+
+    /// Alters the Raft options.
+    pub(crate) fn mutate_options(self, options: &mut Options) {
+        if self == Self::PromiseBroken {
+            options.promise_ms = 1;
+            options.lease_ms = 5_000;
+        }
+    }
+
+    /// Alters the events of one step.
+    pub(crate) fn mutate_events(self, events: &mut [Event]) {
+        for place in 0..events.len() {
+            if self == Self::StaleReads
+                && let Event::Leases(leases) = &mut events[place]
+            {
+                leases.iter_mut().for_each(|(_, until_ms)| *until_ms = u64::MAX);
+            }
+            if self == Self::EntriesSwapped
+                && let [
+                    Event::Committed { log_id: a, body: first, .. },
+                    Event::Committed { log_id: b, body: second, .. },
+                    ..,
+                ] = &mut events[place..]
+                && a.index + 1 == b.index
+                && a.index % 3 == 0
+            {
+                std::mem::swap(first, second);
+            }
+        }
+    }
+
+    /// Alters an effect. Returns `false` to drop it.
+    pub(crate) fn mutate_effect(self, effect: &mut Effect) -> bool {
+        if let Effect::Dispatch(Dispatch { incarnation: 0, .. }) = effect {
+            return self != Self::UnackedUntold;
+        }
+        let (Effect::Send { envelope, .. } | Effect::Forward { envelope, .. }) = effect else {
+            return true;
+        };
+        if self == Self::NumberAlone
+            && let Envelope::Send { task, .. } = envelope
+        {
+            // Stream messages are deduplicated by `client_msg_no` only.
+            Arc::make_mut(task).message.setting |= setting::STREAM;
+        }
+        if self == Self::OriginalForgotten {
+            if let Envelope::SendRewritten { task, rewrite } = envelope {
+                let (epoch, after) = (rewrite.epoch, rewrite.after);
+                *envelope = Envelope::Send { task: task.clone(), epoch, after };
+            }
+            if let Envelope::Send { task, .. } = envelope {
+                Arc::make_mut(task).original = None;
+            }
+        }
+        if self != Self::PresenceNotAnnounced {
+            return true;
+        }
+        if let Envelope::DeliveryBatch {
+            content: BatchContent::CloseSessions { conns, raft_groups },
+            ..
+        } = envelope
+        {
+            conns.clear();
+            raft_groups.clear();
+        }
+        !matches!(envelope, Envelope::Announce { .. })
+    }
+}

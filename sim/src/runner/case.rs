@@ -1,0 +1,165 @@
+//! Generates a case from a seed: cluster size, faults and workload.
+
+use jindou_core::entry::FORMAT;
+
+use crate::{
+    faults::FaultScenario, injected_bugs::InjectedBug, link::Capacity, runtime::SimRng,
+    workload::WorkloadFeature,
+};
+
+/// How the nodes are first started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Startup {
+    /// All nodes simultaneously.
+    Together,
+    /// One after the other, up to minutes apart.
+    Staggered,
+    /// Only the first node serves clients until [`FaultScenario::Grow`] adds the others.
+    SingleNode,
+    /// All nodes at once, with crashes during bootstrap.
+    WithCrashes,
+}
+
+/// The parameters of one run. Everything else is generated from the seed on demand, so a shrunk
+/// case stays similar to the original.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Case {
+    pub seed: u64,
+    pub node_count: usize,
+    pub raft_group_count: u16,
+    pub startup: Startup,
+    /// The faults to inject, in order.
+    pub faults: Vec<FaultScenario>,
+    /// Client behaviour in addition to sending and reading.
+    pub features: Vec<WorkloadFeature>,
+    /// Maximum clients of each kind.
+    pub client_count_max: usize,
+    /// The number of ready tasks among which the scheduler picks randomly.
+    pub scheduler_window: usize,
+    /// Flow control limits are so small that ordinary workloads reach them.
+    pub has_tiny_limits: bool,
+    pub injected_bug: Option<InjectedBug>,
+}
+
+impl Case {
+    pub fn from_seed(seed: u64) -> Self {
+        let (mut case, mut rng) = (Self::unconstrained(seed), SimRng::new(seed, "flow control"));
+        case.has_tiny_limits = rng.chance(50);
+        if rng.chance(10) && case.allows(WorkloadFeature::Bursts) {
+            case.features.push(WorkloadFeature::Bursts);
+        }
+        case
+    }
+
+    /// Like [`Self::from_seed`], with default limits, unlimited links and no bursts.
+    pub fn unconstrained(seed: u64) -> Self {
+        let mut rng = SimRng::new(seed, "case");
+        let node_count = *rng.pick(&[1, 3, 3, 3, 3, 3, 3, 5]);
+        let raft_group_count = u16::try_from(rng.between(1, 3)).expect("few");
+        // Restricting a run to a few fault kinds makes their interactions more frequent.
+        let kinds: Vec<FaultScenario> =
+            (0..1 + rng.below(3)).map(|_| *rng.pick(&FaultScenario::ALL)).collect();
+        let mut faults: Vec<FaultScenario> =
+            (0..1 + rng.below(3)).map(|_| *rng.pick(&kinds)).collect();
+        let scheduler_window = *rng.pick(&[1, 1, 2, 8, 64]);
+        if rng.chance(10) {
+            faults.insert(rng.below(faults.len() + 1), FaultScenario::Upgrade);
+        }
+        let mut startup_rng = SimRng::new(seed, "begins");
+        let startup = match startup_rng.below(10) {
+            0 if node_count > 1 => Startup::SingleNode,
+            0..=2 => Startup::Staggered,
+            9 => Startup::WithCrashes,
+            _ => Startup::Together,
+        };
+        if startup == Startup::SingleNode {
+            faults.insert(0, FaultScenario::Grow);
+        }
+        let mut feature_rng = SimRng::new(seed, "habits");
+        let mut features = WorkloadFeature::COMMON.to_vec();
+        features.retain(|_| feature_rng.chance(25));
+        if faults.contains(&FaultScenario::Upgrade) {
+            // Older releases behave differently for most features.
+            features.clear();
+        }
+        Self {
+            seed,
+            node_count,
+            raft_group_count,
+            startup,
+            faults,
+            features,
+            client_count_max: usize::MAX,
+            scheduler_window,
+            has_tiny_limits: false,
+            injected_bug: None,
+        }
+    }
+
+    /// The case for a seed, with an injected bug that the checker should detect.
+    pub fn with_bug(seed: u64, with_bug: InjectedBug) -> Self {
+        let mut case = Self { injected_bug: Some(with_bug), ..Self::unconstrained(seed) };
+        let feature =
+            with_bug.required_feature().filter(|feature| !case.features.contains(feature));
+        case.features.extend(feature.filter(|feature| case.allows(*feature)));
+        case
+    }
+
+    fn allows(&self, feature: WorkloadFeature) -> bool {
+        // Bursts need scaled-down links, which large payloads do not fit.
+        let conflicts =
+            feature == WorkloadFeature::Bursts && self.features.contains(&WorkloadFeature::Large);
+        !conflicts && !self.faults.contains(&FaultScenario::Upgrade)
+    }
+
+    /// The limits of the links; `None`: unlimited.
+    pub fn link_capacity(&self) -> Option<Capacity> {
+        let is_bounded = self.has_tiny_limits || self.features.contains(&WorkloadFeature::Bursts);
+        is_bounded.then_some(if self.features.contains(&WorkloadFeature::Large) {
+            Capacity { bandwidth: 100_000_000, buffer_size: 64 << 20 }
+        } else {
+            Capacity { bandwidth: 2_000_000, buffer_size: 256 << 10 }
+        })
+    }
+
+    /// The newest entry format supported by the nodes' initial release.
+    pub fn first_format(&self) -> u8 {
+        if self.faults.contains(&FaultScenario::Upgrade) { 1 } else { FORMAT }
+    }
+
+    /// Shrink candidates, largest reductions first.
+    pub fn smaller(&self) -> Vec<Self> {
+        let mut all = Vec::new();
+        if self.startup == Startup::WithCrashes {
+            all.push(Self { startup: Startup::Together, ..self.clone() });
+        }
+        let first = usize::from(self.startup == Startup::SingleNode);
+        for index in first..self.faults.len() {
+            let mut less = self.clone();
+            less.faults.remove(index);
+            all.push(less);
+        }
+        for index in 0..self.features.len() {
+            let mut less = self.clone();
+            less.features.remove(index);
+            all.push(less);
+        }
+        if self.has_tiny_limits {
+            all.push(Self { has_tiny_limits: false, ..self.clone() });
+        }
+        if self.client_count_max > 1 {
+            let client_count_max = self.client_count_max.min(4) - 1;
+            all.push(Self { client_count_max, ..self.clone() });
+        }
+        if self.raft_group_count > 1 {
+            all.push(Self { raft_group_count: self.raft_group_count - 1, ..self.clone() });
+        }
+        if self.node_count > 3 {
+            all.push(Self { node_count: 3, ..self.clone() });
+        }
+        if self.scheduler_window > 1 {
+            all.push(Self { scheduler_window: 1, ..self.clone() });
+        }
+        all
+    }
+}

@@ -1,0 +1,49 @@
+//! Checks that the simulator detects injected bugs. This covers those that need few seeds;
+//! `cargo xtask sim --planted 2000` covers all. Code changes can shift which seed detects a bug, so
+//! each search continues from the listed seed.
+
+use jindou_sim::{Case, TraceLevel, first_to_find, injected_bugs::InjectedBug, run_case};
+
+/// Seeds to try per bug.
+const COUNT: u64 = 300;
+
+/// The first seed known to detect each bug.
+const FOUND: &[(InjectedBug, u64)] = &[
+    (InjectedBug::EntriesSwapped, 0),
+    (InjectedBug::NoDedupe, 1),
+    (InjectedBug::SnapshotLosesRow, 1),
+    (InjectedBug::StaleReads, 1),
+    (InjectedBug::AppliedTwice, 5),
+    (InjectedBug::OutboxForgotten, 10),
+    (InjectedBug::NumberAlone, 0),
+    (InjectedBug::EventIdsCount, 0),
+    (InjectedBug::CloseIgnored, 0),
+    (InjectedBug::SnapshotIgnored, 0),
+    (InjectedBug::ListsByTouch, 0),
+    (InjectedBug::SeenOverlooked, 2),
+    (InjectedBug::DeletionForgotten, 2),
+    (InjectedBug::OriginalForgotten, 18),
+    (InjectedBug::StatusForgotten, 0),
+    (InjectedBug::TooLargeTaken, 5),
+    (InjectedBug::UnackedUntold, 6),
+];
+
+#[test]
+fn retransmission_loop_prevents_recovery() {
+    let mut cases = (0..30).map(|seed| Case::with_bug(seed, InjectedBug::RetransmissionLoop));
+    let found = cases.find(|case| {
+        let violations = run_case(case, TraceLevel::None).violations;
+        violations.iter().any(|violation| violation.rule == "recovery")
+    });
+    let control = found
+        .map(|case| run_case(&Case { injected_bug: None, ..case }, TraceLevel::None).violations);
+    assert_eq!(control, Some(Vec::new()), "a case must fail with the fault and pass without it");
+}
+
+#[test]
+fn injected_bugs_are_detected() {
+    for (bug, seed) in FOUND {
+        let found = first_to_find(*bug, *seed..seed + COUNT);
+        assert!(found.is_some(), "{bug:?} is not found by {COUNT} seeds from {seed} on");
+    }
+}

@@ -1,0 +1,207 @@
+//! Regression tests: the smallest cases that reproduced bugs found by the simulator.
+
+use jindou_sim::{
+    Case, TraceLevel,
+    faults::FaultScenario::{
+        self, ClockJump, Flap, FsyncError, Kill, Partition, PartitionAll, PartitionOneWay, Rolling,
+        Wipe, WipeWithLaggards,
+    },
+    run_case,
+    runner::case::Startup,
+    workload::WorkloadFeature,
+};
+
+/// A case whose clients only send and read.
+fn plain(seed: u64) -> Case {
+    Case { features: Vec::new(), ..Case::unconstrained(seed) }
+}
+
+#[track_caller]
+fn assert_no_violations(case: &Case) {
+    let found = run_case(case, TraceLevel::None).violations;
+    assert!(found.is_empty(), "{case:?}: {found:?}");
+}
+
+#[track_caller]
+fn holds(seed: u64, node_count: usize, raft_group_count: u16, faults: &[FaultScenario]) {
+    let faults = faults.to_vec();
+    let startup = Startup::Together;
+    assert_no_violations(&Case { node_count, raft_group_count, startup, faults, ..plain(seed) });
+}
+
+#[test]
+fn clock_jump_loses_no_push_on_failover() {
+    holds(70, 3, 3, &[ClockJump, ClockJump, PartitionAll]);
+    holds(237, 3, 3, &[Wipe, ClockJump, Wipe]);
+}
+
+#[test]
+fn multi_group_request_responds_in_time_without_quorum() {
+    holds(627, 3, 2, &[PartitionAll, PartitionAll]);
+    holds(43100, 3, 2, &[Flap, Flap]);
+}
+
+#[test]
+fn readmitted_replica_ignores_earlier_removal() {
+    holds(1314, 3, 3, &[Wipe]);
+}
+
+#[test]
+fn new_leader_delivers_to_uncached_members() {
+    holds(239, 3, 1, &[PartitionOneWay]);
+    holds(4013, 3, 1, &[FsyncError, PartitionAll]);
+}
+
+#[test]
+fn second_leader_of_a_term_is_discovered() {
+    holds(5269, 5, 1, &[WipeWithLaggards, WipeWithLaggards]);
+}
+
+#[test]
+fn retried_request_does_not_restore_removed_member() {
+    holds(5252, 3, 1, &[Kill, Kill, Flap]);
+}
+
+#[test]
+fn clock_jump_does_not_expire_dedupe_window() {
+    holds(20928, 3, 2, &[PartitionAll, ClockJump]);
+    holds(21336, 3, 1, &[ClockJump, ClockJump, FsyncError]);
+}
+
+#[test]
+fn unreachable_presence_owner_causes_no_session_gap() {
+    holds(23495, 3, 2, &[Partition, Partition, Partition]);
+    // The presence owner led in a term that the session's node never saw.
+    holds(59530, 5, 3, &[Flap, PartitionAll, Flap]);
+}
+
+#[test]
+fn restarted_node_does_not_reuse_ids() {
+    let faults = vec![FaultScenario::Grow, Flap];
+    let features = vec![
+        WorkloadFeature::ReadMarks,
+        WorkloadFeature::Sleep,
+        WorkloadFeature::Streams,
+        WorkloadFeature::Webhooks,
+    ];
+    let startup = Startup::SingleNode;
+    assert_no_violations(&Case { raft_group_count: 2, startup, faults, features, ..plain(918812) });
+}
+
+#[test]
+fn replica_with_undelivered_snapshot_messages_does_not_lead() {
+    holds(83946, 3, 3, &[PartitionOneWay]);
+}
+
+/// Uses the seed's own cluster and faults, without workload features.
+#[track_caller]
+fn holds_plain(seed: u64) {
+    assert_no_violations(&plain(seed));
+}
+
+#[test]
+fn first_followers_of_single_node_do_not_redeliver() {
+    holds_plain(4417);
+}
+
+#[test]
+fn node_is_ready_after_replica_removed_while_offline() {
+    holds_plain(772);
+    holds_plain(2712);
+}
+
+#[test]
+fn failover_delivery_uses_membership_at_send_time() {
+    [16107, 16261, 18063].into_iter().for_each(holds_plain);
+}
+
+#[test]
+fn wiped_first_node_does_not_bootstrap_second_cluster() {
+    assert_no_violations(&Case { startup: Startup::Together, ..plain(21054) });
+}
+
+#[test]
+fn disk_restored_from_bootstrap_does_not_vote() {
+    [325, 10837, 11253, 12253].into_iter().for_each(holds_plain);
+}
+
+#[test]
+fn node_rejoins_after_crash_on_admission() {
+    holds_plain(14159);
+}
+
+#[test]
+fn leader_follows_late_transfer_target() {
+    holds_plain(41441);
+}
+
+#[test]
+fn restarted_node_distinguishes_reused_client_msg_no() {
+    let features = vec![WorkloadFeature::ReusedMsgNo, WorkloadFeature::Webhooks];
+    assert_no_violations(&Case {
+        faults: vec![Rolling],
+        features,
+        client_count_max: 3,
+        ..Case::unconstrained(14)
+    });
+}
+
+/// Uses the generated case, including its workload features.
+#[track_caller]
+fn holds_as_generated(seed: u64) {
+    assert_no_violations(&Case::unconstrained(seed));
+}
+
+#[test]
+fn new_presence_owner_with_unreachable_sessions_loses_nothing() {
+    holds_as_generated(812332);
+}
+
+#[test]
+fn next_leader_delivers_large_message_and_predecessors() {
+    holds_as_generated(201820);
+}
+
+#[test]
+fn settling_waits_for_offline_devices() {
+    [201319, 203771].into_iter().for_each(holds_as_generated);
+}
+
+#[test]
+fn disk_rollback_after_growth_leaves_no_group_leaderless() {
+    [203011, 203196].into_iter().for_each(holds_as_generated);
+}
+
+#[test]
+fn sessions_survive_wiped_node_in_mixed_version_cluster() {
+    [201230, 202023, 202960].into_iter().for_each(holds_as_generated);
+}
+
+#[test]
+fn login_during_failover_is_reported_online() {
+    holds_as_generated(203048);
+}
+
+#[test]
+fn login_during_startup_is_reported_offline_after_crash() {
+    holds_as_generated(864954);
+}
+
+#[test]
+fn g6_join_does_not_redeliver_old_messages() {
+    holds_as_generated(601651);
+}
+
+#[test]
+fn g8_a_login_in_flight_survives_a_repeated_announcement() {
+    for seed in [4403139, 4409313] {
+        assert_no_violations(&Case::from_seed(seed));
+    }
+}
+
+#[test]
+fn g13_sends_through_an_earlier_release_wait_for_a_throttled_channel() {
+    for seed in [4404001, 4409467] {
+        assert_no_violations(&Case::from_seed(seed));
+    }
+}

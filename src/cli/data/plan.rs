@@ -1,0 +1,89 @@
+//! Decides how a corrupt data directory is repaired.
+
+use std::{collections::BTreeMap, io};
+
+use jindou_cluster::{
+    GroupId, METADATA_GROUP,
+    repair::{CLUSTER_ID_KEY, NODE_RECORD_GROUP, Salvaged, is_single_node},
+};
+use jindou_core::model::id::RaftGroupId;
+use jindou_storage::salvage::{GroupLog, RebuildPlan, Salvage};
+
+/// The number of lost log entries in each group that has lost any.
+pub(super) type LostEntries = BTreeMap<RaftGroupId, u64>;
+
+pub(super) fn raft_groups(salvage: &Salvage) -> impl Iterator<Item = RaftGroupId> + use<> {
+    (0..salvage.layout.group_count).map(RaftGroupId).chain([METADATA_GROUP])
+}
+
+/// The salvaged state and log of a Raft group.
+pub(super) fn replica(salvage: &Salvage, raft_group: RaftGroupId) -> Salvaged {
+    let state = salvage.inventory.raft_groups.get(&raft_group).cloned().unwrap_or_default();
+    let mut log = salvage.logs.get(&GroupId::of(raft_group).0).cloned().unwrap_or_default();
+    let logged = log.entries.keys().next_back().copied().max(log.purged.map(|(index, _)| index));
+    log.entries.retain(|index, _| Some(*index) > state.applied.map(|applied| applied.index));
+    Salvaged {
+        applied: state.applied,
+        membership: state.membership,
+        vote: log.vote,
+        entries: log.entries,
+        last_index: state.last_index.max(logged.unwrap_or(0)),
+    }
+}
+
+/// Whether other nodes may rely on this one's votes. Any evidence counts, since the rest may be lost.
+pub(super) fn is_cluster_member(salvage: &Salvage, has_configured_peers: bool) -> bool {
+    let members: Vec<_> = raft_groups(salvage)
+        .flat_map(|raft_group| replica(salvage, raft_group).members())
+        .collect();
+    let record = salvage.logs.get(&NODE_RECORD_GROUP).and_then(|log| log.vote.as_deref());
+    members.iter().any(|member| *member != salvage.node)
+        || raft_groups(salvage).any(|raft_group| salvage.has_pending_snapshot(raft_group))
+        || match record.map(is_single_node) {
+            Some(true) => false,
+            Some(false) => has_configured_peers || members.is_empty(),
+            None => has_configured_peers,
+        }
+}
+
+/// Gives every group of a single node a position and a log that fit together.
+pub(super) fn single_node(salvage: &Salvage) -> io::Result<(RebuildPlan, LostEntries)> {
+    let (mut plan, mut lost) = (RebuildPlan::default(), LostEntries::new());
+    let mut replicas: BTreeMap<_, _> =
+        raft_groups(salvage).map(|raft_group| (raft_group, replica(salvage, raft_group))).collect();
+    // A Raft group would ignore new outbox rows under an index that it has already received.
+    for (source, index) in replicas.values().flat_map(Salvaged::received).collect::<Vec<_>>() {
+        replicas
+            .entry(source)
+            .and_modify(|source| source.last_index = source.last_index.max(index));
+    }
+    for (raft_group, mut replica) in replicas {
+        if salvage
+            .inventory
+            .raft_groups
+            .get(&raft_group)
+            .is_some_and(|state| state.is_position_stale)
+        {
+            replica.entries.clear();
+        }
+        let repaired = replica.repair(salvage.node)?;
+        if repaired.lost_count > 0 {
+            lost.insert(raft_group, repaired.lost_count);
+        }
+        let log = GroupLog {
+            vote: Some(repaired.vote),
+            committed: Some(repaired.committed),
+            purged: Some((repaired.applied.index, repaired.purge_mark)),
+            entries: repaired.entries.into_iter().collect(),
+        };
+        plan.logs.insert(GroupId::of(raft_group).0, log);
+        plan.positions.insert(raft_group, (repaired.applied, repaired.membership));
+    }
+    // A node without its record bootstraps whatever cluster metadata is missing.
+    if let Some(record) = salvage.logs.get(&NODE_RECORD_GROUP)
+        && salvage.inventory.metadata_keys.contains(CLUSTER_ID_KEY)
+    {
+        plan.logs.insert(NODE_RECORD_GROUP, record.clone());
+    }
+    Ok((plan, lost))
+}

@@ -1,0 +1,65 @@
+//! "Did you mean" suggestions for unknown setting names.
+
+use crate::config::keys::{self, Key};
+
+/// Returns the closest key within the edit distance limit, or else the only key with the same last
+/// component (a key placed in the wrong section).
+pub(in crate::config) fn suggest(name: &str) -> Option<&'static Key> {
+    let name = name.to_lowercase();
+    let read = || keys::ALL.iter().copied().filter(|key| key.is_parsed());
+    let nearest = read()
+        .map(|key| (distance(&name, &key.name.to_lowercase()), key))
+        .filter(|(d, key)| *d <= 3 && d * 4 <= key.name.len())
+        .min_by_key(|(d, _)| *d);
+    if let Some((_, key)) = nearest {
+        return Some(key);
+    }
+    let last = |name: &str| name.rsplit('.').next().map(str::to_lowercase);
+    let mut alike = read().filter(|key| last(key.name) == last(&name));
+    alike.next().filter(|_| alike.next().is_none())
+}
+
+/// The Levenshtein distance in bytes.
+fn distance(a: &str, b: &str) -> usize {
+    let mut row: Vec<usize> = (0..=b.len()).collect();
+    for (i, x) in a.bytes().enumerate() {
+        let mut diagonal = i;
+        let mut left = i + 1;
+        if let Some(first) = row.first_mut() {
+            *first = left;
+        }
+        for (cell, y) in row.iter_mut().skip(1).zip(b.bytes()) {
+            let best = (diagonal + usize::from(x != y)).min(left + 1).min(*cell + 1);
+            diagonal = *cell;
+            *cell = best;
+            left = best;
+        }
+    }
+    row.last().copied().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggests_only_for_typos_and_wrong_sections() {
+        assert_eq!(distance("kitten", "sitting"), 3);
+        for (written, expected) in [
+            ("tokenAuthOm", Some("tokenAuthOn")),
+            ("token_auth_on", Some("tokenAuthOn")),
+            ("MANAGER.TOKEN", Some("managerToken")),
+            ("cluster.tokenAuthOn", Some("tokenAuthOn")),
+            ("httpBodyMax", Some("limits.httpBodyMax")),
+            ("somethingElse", None),
+            ("abcd", None),
+            // Ambiguous: many keys have this suffix.
+            ("server.addr", None),
+            // Variables that Kubernetes injects for a service named wk or wk-manager.
+            ("service.host", None),
+            ("manager.port", None),
+        ] {
+            assert_eq!(suggest(written).map(|key| key.name), expected, "{written}");
+        }
+    }
+}

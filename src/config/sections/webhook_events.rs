@@ -1,0 +1,27 @@
+//! Webhook event names and the `webhook.focusEvents` filter.
+
+use crate::config::{keys, parsing::reader::Reader, warning::ConfigWarning};
+
+/// Messages that were stored.
+pub const NOTIFY: &str = "msg.notify";
+/// Messages for offline recipients.
+pub const OFFLINE: &str = "msg.offline";
+/// Changes of online status.
+pub const STATUS: &str = "user.onlinestatus";
+
+/// Returns the selected events; empty means all. Warns about unknown names.
+pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Vec<String> {
+    let all = [NOTIFY, OFFLINE, STATUS];
+    let items = reader.list(&keys::WEBHOOK_FOCUS);
+    let names = items.iter().flat_map(|item| item.split(',')).filter(|name| !name.is_empty());
+    let (known, unknown): (Vec<String>, Vec<String>) =
+        names.map(str::to_owned).partition(|name| all.contains(&name.as_str()));
+    let reason = format!("expected any of {}", all.join(" "));
+    let skipped = |item| ConfigWarning::Skipped {
+        key: keys::WEBHOOK_FOCUS.name,
+        item,
+        reason: reason.clone(),
+    };
+    reader.warnings.extend(unknown.into_iter().map(skipped));
+    known
+}

@@ -1,0 +1,177 @@
+//! The datasource (docs/http-api.md#datasource): a backend that lists system accounts. As in
+//! v2.2.5, the list is fetched once and kept for the life of the process, and no other datasource
+//! command is used. Until that succeeds, a thread tries at startup, after each backoff, and when a
+//! shard is about to reject a send; the shard waits briefly for the result.
+
+use std::{
+    sync::{Arc, OnceLock, atomic::Ordering},
+    thread,
+    time::Duration,
+};
+
+use anyhow::Context as _;
+use jindou_core::{effect::Event, model::id::Name};
+use jindou_net::Handle;
+use ureq::{Agent, tls::TlsConfig};
+
+use super::webhook::Backoff;
+use crate::{
+    config::Integrations,
+    integrations::trust_roots,
+    node::{RunningShards, health::NodeHealth},
+};
+
+/// The request body, as sent by v2.
+const REQUEST_BODY: &str = r#"{"cmd":"getSystemUIDs","data":{}}"#;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_SIZE_MAX: u64 = 4 << 20;
+/// The cluster-wide limit on system accounts.
+const COUNT_MAX: usize = 10_000;
+
+/// The shards' handle to the datasource thread.
+#[derive(Clone)]
+pub(crate) struct Datasource {
+    /// By shard.
+    responses: Arc<[flume::Receiver<SystemAccounts>]>,
+    requests: flume::Sender<()>,
+}
+
+/// [`Event::SystemAccountsFetched`].
+type SystemAccounts = Option<Arc<[Name]>>;
+
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error("{}", trust_roots::redact_error(.0))]
+    Request(#[from] ureq::Error),
+    #[error("status {0}")]
+    Status(u16),
+    #[error("the response is not a list of uids: {0}")]
+    Body(#[from] serde_json::Error),
+    #[error("the response has {0} uids, more than {COUNT_MAX}")]
+    TooMany(usize),
+}
+
+impl Datasource {
+    /// Starts fetching, if a datasource is configured, and retries until it succeeds.
+    ///
+    /// # Errors
+    /// The thread cannot be spawned.
+    pub(crate) fn start(
+        integrations: &Integrations,
+        tls: TlsConfig,
+        shard_count: u16,
+        running: &Arc<OnceLock<RunningShards>>,
+        health: &Arc<NodeHealth>,
+    ) -> anyhow::Result<Self> {
+        let (shards, responses): (Vec<_>, Vec<_>) =
+            (0..shard_count).map(|_| flume::unbounded()).unzip();
+        // Concurrent requests are coalesced.
+        let (requests, request_rx) = flume::bounded(1);
+        if let Some(url) = integrations.datasource.clone() {
+            let (running, health) = (running.clone(), health.clone());
+            let publish = move |accounts: SystemAccounts| {
+                for shard in &shards {
+                    // The shard may have exited.
+                    let _ = shard.send(accounts.clone());
+                }
+                if let Some(running) = running.get() {
+                    running.wake();
+                }
+            };
+            thread::Builder::new()
+                .name("datasource".into())
+                .spawn(move || fetch_with_retry((&url, tls), &request_rx, &health, publish))
+                .context("failed to spawn datasource thread")?;
+        }
+        Ok(Self { responses: responses.into(), requests })
+    }
+
+    /// [`jindou_core::effect::Effect::FetchSystemAccounts`].
+    pub(crate) fn request_fetch(&self) {
+        // Full: a fetch is already pending. Disconnected: the fetch has succeeded.
+        let _ = self.requests.try_send(());
+    }
+
+    /// Forwards results to a shard's inbox.
+    pub(crate) fn attach(&self, handle: &Handle, shard: usize) {
+        let Some(responses) = self.responses.get(shard).cloned() else {
+            return;
+        };
+        handle.add_source(move |handle| {
+            for uids in responses.try_iter() {
+                handle.push(Event::SystemAccountsFetched { uids });
+            }
+            false
+        });
+    }
+}
+
+fn fetch_with_retry(
+    (url, tls): (&str, TlsConfig),
+    request_rx: &flume::Receiver<()>,
+    health: &NodeHealth,
+    publish: impl Fn(SystemAccounts),
+) {
+    let agent = trust_roots::agent(tls, REQUEST_TIMEOUT);
+    let mut backoff = Backoff::default();
+    let mut last = String::new();
+    loop {
+        match fetch(&agent, url) {
+            Ok(uids) => {
+                tracing::info!(count = uids.len(), "fetched system accounts from datasource");
+                return publish(Some(uids));
+            }
+            Err(error) => {
+                health.datasource_failures.fetch_add(1, Ordering::Relaxed);
+                let error = error.to_string();
+                // Log a repeated error only once.
+                if error != last {
+                    tracing::warn!(%error, "datasource request failed; retrying");
+                    last = error;
+                }
+                publish(None);
+            }
+        }
+        if request_rx.recv_timeout(backoff.next()) == Err(flume::RecvTimeoutError::Disconnected) {
+            return;
+        }
+    }
+}
+
+fn fetch(agent: &Agent, url: &str) -> Result<Arc<[Name]>, FetchError> {
+    let request = agent.post(url).header("Content-Type", "application/json");
+    let mut response = request.send(REQUEST_BODY)?;
+    let status = response.status().as_u16();
+    if status != 200 {
+        return Err(FetchError::Status(status));
+    }
+    let body = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec()?;
+    parse(&body)
+}
+
+/// `null` is an empty list, as in Go. Blank uids are skipped.
+fn parse(body: &[u8]) -> Result<Arc<[Name]>, FetchError> {
+    let uids: Option<Vec<String>> = serde_json::from_slice(body)?;
+    let uids = uids.unwrap_or_default();
+    if uids.len() > COUNT_MAX {
+        return Err(FetchError::TooMany(uids.len()));
+    }
+    Ok(uids.into_iter().filter(|uid| !uid.trim().is_empty()).map(Name::from).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn accepts_only_uid_lists() {
+        assert_eq!(&*parse(br#"["a"," ","b"]"#).unwrap(), ["a".into(), "b".into()]);
+        assert!(parse(b"null").unwrap().is_empty());
+        for bad in [&b""[..], b"{}", b"[1]", b"\"a\"", br#"{"status":400}"#] {
+            assert!(parse(bad).is_err(), "{bad:?}");
+        }
+        let many = serde_json::to_vec(&vec!["u"; COUNT_MAX + 1]).unwrap();
+        assert!(matches!(parse(&many), Err(FetchError::TooMany(10_001))));
+    }
+}

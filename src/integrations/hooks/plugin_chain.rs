@@ -1,0 +1,185 @@
+//! Runs client messages through the moderating plugins in order (docs/plugins.md#judging). No
+//! thread blocks: each response callback invokes the next plugin.
+
+use std::{
+    sync::{Arc, OnceLock, PoisonError, RwLock},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use jindou_core::{
+    effect::Event,
+    model::{hook::Verdict, id::ShardId},
+    protocol::reason_code::Code,
+};
+use prost::Message as _;
+
+use super::{Job, Pipeline};
+use crate::plugins::{
+    Plugins, RpcError,
+    protocol::messages::{Conn, SendPacket},
+};
+
+/// The plugins that moderate messages.
+pub(super) struct PluginChain {
+    plugins: OnceLock<Plugins>,
+    /// Plugin IDs in priority order.
+    moderators: RwLock<Arc<[String]>>,
+    /// Whether another hook keeps moderation enabled without plugins.
+    is_always_on: bool,
+    /// Total time for all plugins.
+    timeout: Duration,
+}
+
+/// One message's progress through the chain.
+struct ChainRun {
+    job: Job,
+    moderators: Arc<[String]>,
+    /// Index of the next plugin.
+    index: usize,
+    /// The reason code from the previous plugin.
+    reason: u32,
+    deadline: Instant,
+}
+
+impl PluginChain {
+    pub(super) fn new(is_always_on: bool, timeout: Duration) -> Self {
+        let (plugins, moderators) = (OnceLock::new(), RwLock::default());
+        Self { plugins, moderators, is_always_on, timeout }
+    }
+
+    fn moderators(&self) -> Arc<[String]> {
+        self.moderators.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Pipeline {
+    pub(super) fn set_plugins(&self, plugins: &Plugins) {
+        // Set only once: a node has one plugin host.
+        let _ = self.chain.plugins.set(plugins.clone());
+        self.plugins_changed();
+    }
+
+    /// Rebuilds the chain and notifies the shards whether moderation is enabled.
+    pub(super) fn plugins_changed(&self) {
+        let Some(plugins) = self.chain.plugins.get() else {
+            return;
+        };
+        // Hold the lock while notifying, so that shards receive concurrent updates in order.
+        let mut moderators = self.chain.moderators.write().unwrap_or_else(PoisonError::into_inner);
+        *moderators = plugins.with_method("Send").into();
+        let enabled = !moderators.is_empty();
+        if !self.chain.is_always_on {
+            let shards = (0..).map(ShardId).take(self.shards.len());
+            self.send_events(shards.map(|shard| (shard, Event::Hooks { enabled })));
+        }
+    }
+
+    /// Passes messages that cleared the other hooks to the plugins.
+    pub(super) fn run_plugins(self: &Arc<Self>, jobs: Vec<Job>) {
+        let moderators = self.chain.moderators();
+        if moderators.is_empty() {
+            return self.send_events(jobs.iter().map(|job| job.finish(Verdict::Pass)));
+        }
+        let deadline = Instant::now() + self.chain.timeout;
+        for job in jobs {
+            let moderators = moderators.clone();
+            self.advance(ChainRun {
+                job,
+                moderators,
+                index: 0,
+                reason: Code::Success as u32,
+                deadline,
+            });
+        }
+    }
+
+    /// Invokes the next plugin, or reports the final verdict.
+    fn advance(self: &Arc<Self>, mut run: ChainRun) {
+        let Some(plugins) = self.chain.plugins.get() else {
+            return self.send_events([run.finish()]);
+        };
+        // A plugin may have disconnected since the list was built.
+        let is_connected = |no: &String| plugins.is_connected(no) == Some(true);
+        let mut left = run.moderators.iter().enumerate().skip(run.index);
+        let Some((index, no)) = left.find(|(_, no)| is_connected(no)) else {
+            return self.send_events([run.finish()]);
+        };
+        let no = no.clone();
+        run.index = index;
+        let left = run.deadline.saturating_duration_since(Instant::now());
+        let (packet, pipeline) = (run.packet(), self.clone());
+        let plugin_no = no.clone();
+        let callback = move |response| pipeline.on_plugin_response(run, &plugin_no, response);
+        plugins.request(&no, "/plugin/send", packet, left, Box::new(callback));
+    }
+
+    fn on_plugin_response(
+        self: &Arc<Self>,
+        mut run: ChainRun,
+        no: &str,
+        response: Result<Bytes, RpcError>,
+    ) {
+        let response = response.map(SendPacket::decode);
+        match response {
+            Ok(Ok(SendPacket { payload, reason, .. })) => {
+                if !payload.is_empty() && payload != run.job.message.payload {
+                    run.job.set_payload(payload);
+                }
+                run.reason = reason;
+                run.index += 1;
+                self.advance(run);
+            }
+            Ok(Err(error)) => {
+                self.fail(run, &format!("plugin {no} returned an invalid response: {error}"))
+            }
+            Err(error) => self.fail(run, &format!("plugin {no} returned no verdict: {error}")),
+        }
+    }
+
+    /// Handles a missing verdict: continues with the next plugin if the channel type fails open and
+    /// time remains.
+    fn fail(self: &Arc<Self>, mut run: ChainRun, reason: &str) {
+        self.warn_throttled(reason);
+        if !self.fail_open.contains(run.job.message.channel.kind) {
+            return self.send_events([run.job.finish(Verdict::Unknown)]);
+        }
+        run.job.is_unmoderated = true;
+        if Instant::now() >= run.deadline {
+            return self.send_events([run.finish()]);
+        }
+        run.index += 1;
+        self.advance(run);
+    }
+}
+
+impl ChainRun {
+    /// Derives the verdict from the last reason code. v2 plugins pass a message by leaving it
+    /// unchanged or 0.
+    fn finish(&self) -> (ShardId, Event) {
+        self.job.finish(if self.reason <= Code::Success as u32 {
+            Verdict::Pass
+        } else {
+            Verdict::Reject(u8::try_from(self.reason).unwrap_or(Code::SystemError.into()))
+        })
+    }
+
+    fn packet(&self) -> Bytes {
+        let (message, session) = (&self.job.message, &self.job.session);
+        let packet = SendPacket {
+            from_uid: message.from.to_string(),
+            channel_id: message.sender_channel_id().to_owned(),
+            channel_type: message.channel.kind.into(),
+            payload: message.payload.clone(),
+            reason: self.reason,
+            conn: Some(Conn {
+                uid: message.from.to_string(),
+                conn_id: session.conn.0.cast_signed(),
+                device_id: session.device_id.to_string(),
+                device_flag: session.device_flag.into(),
+                device_level: session.device_level.into(),
+            }),
+        };
+        packet.encode_to_vec().into()
+    }
+}

@@ -1,0 +1,396 @@
+//! Webhooks over gRPC (docs/http-api.md#calls-over-grpc): one unary method over plaintext HTTP/2.
+//!
+//! Both messages have only two fields, so they are encoded without generated code.
+
+use std::{
+    convert::Infallible,
+    fmt::Display,
+    future::poll_fn,
+    io,
+    net::{self, Shutdown, ToSocketAddrs as _},
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
+use http_body::{Body, Frame};
+use hyper::client::conn::http2::{SendRequest, handshake};
+use monoio::{LegacyDriver, RuntimeBuilder, net::TcpStream, time::TimeDriver};
+use monoio_compat::hyper::{MonoioExecutor, MonoioIo};
+
+use super::transport::{DeliveryError, WebhookTransport};
+
+const METHOD: &str = "/wkhook.WebhookService/SendWebhook";
+/// The request and connect timeout, as in v2.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Generous: a response has two small fields.
+const RESPONSE_SIZE_MAX: usize = 1 << 20;
+/// `EventStatus`.
+const SUCCESS: u64 = 1;
+/// Transient gRPC codes: deadline exceeded, resource exhausted, unavailable.
+const UNAVAILABLE_CODES: [&str; 3] = ["4", "8", "14"];
+/// Client error codes: invalid argument, unimplemented.
+const CLIENT_ERROR_CODES: [&str; 2] = ["3", "12"];
+/// Resource exhausted means overload, unless the message reports an oversized request. The patterns
+/// cover gRPC for Go and the C core, Java and .NET.
+const EXHAUSTED: &str = "8";
+const TOO_LARGE_PATTERNS: [&str; 3] =
+    ["larger than max", "exceeds maximum size", "exceeds the maximum configured message size"];
+/// tonic returns out of range for an oversized request. No receiver's limit is below
+/// `SIZE_LIMIT_MIN`.
+const OUT_OF_RANGE: &str = "11";
+const SIZE_LIMIT_MIN: usize = 16 << 10;
+
+type Runtime = monoio::Runtime<TimeDriver<LegacyDriver>>;
+
+/// One worker's gRPC client: a lazily opened connection and a runtime that drives it during
+/// requests.
+pub(super) struct GrpcTransport {
+    addr: String,
+    timeout: Duration,
+    runtime: Option<Runtime>,
+    connection: Option<Connection>,
+}
+
+struct Connection {
+    sender: SendRequest<FullBody>,
+    /// A duplicate of the socket, for shutdown.
+    socket: net::TcpStream,
+}
+
+impl Drop for Connection {
+    /// Makes the connection task exit the next time the runtime runs.
+    fn drop(&mut self) {
+        // The socket may already be closed.
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
+}
+
+impl GrpcTransport {
+    /// `addr`: host and port.
+    pub(super) fn new(addr: &str) -> Self {
+        Self { addr: addr.to_owned(), timeout: REQUEST_TIMEOUT, runtime: None, connection: None }
+    }
+}
+
+impl WebhookTransport for GrpcTransport {
+    fn post(&mut self, event: &str, body: &Bytes) -> Result<(), DeliveryError> {
+        let frame = request_frame(event, body)?;
+        let runtime = match &mut self.runtime {
+            Some(runtime) => runtime,
+            None => self.runtime.insert(build_runtime()?),
+        };
+        let (addr, timeout, pooled) = (self.addr.as_str(), self.timeout, self.connection.take());
+        let (connection, response) = runtime.block_on(async move {
+            if pooled.is_some() {
+                match try_call(addr, timeout, pooled, frame.clone()).await {
+                    // The pooled connection may have been closed while idle; retry on a new one.
+                    (_, Err(DeliveryError::Unavailable(_))) => {}
+                    result => return result,
+                }
+            }
+            try_call(addr, timeout, None, frame).await
+        });
+        self.connection = connection;
+        response
+    }
+}
+
+/// Uses epoll, which is always available and sufficient for this request rate.
+fn build_runtime() -> Result<Runtime, DeliveryError> {
+    let built = RuntimeBuilder::<LegacyDriver>::new().enable_timer().build();
+    built.map_err(|error| DeliveryError::Unavailable(error.to_string()))
+}
+
+/// Sends a request on the pooled or a new connection, and returns the connection if it is reusable.
+async fn try_call(
+    addr: &str,
+    timeout: Duration,
+    pooled: Option<Connection>,
+    frame: Bytes,
+) -> (Option<Connection>, Result<(), DeliveryError>) {
+    let calling = async {
+        let mut connection = match pooled {
+            Some(connection) => connection,
+            None => connect(addr, timeout).await?,
+        };
+        match call(addr, &mut connection.sender, frame).await {
+            Err(DeliveryError::Unavailable(error)) => Err(DeliveryError::Unavailable(error)),
+            response => Ok((connection, response)),
+        }
+    };
+    match monoio::time::timeout(timeout, calling).await {
+        Ok(Ok((connection, response))) => (Some(connection), response),
+        Ok(Err(error)) => (None, Err(error)),
+        Err(_) => (None, Err(DeliveryError::Timeout(format!("timed out after {timeout:?}")))),
+    }
+}
+
+async fn connect(addr: &str, timeout: Duration) -> Result<Connection, DeliveryError> {
+    let unavailable =
+        |error: &dyn Display| DeliveryError::Unavailable(format!("connecting: {error}"));
+    let socket = connect_socket(addr, timeout).map_err(|error| unavailable(&error))?;
+    let stream =
+        socket.try_clone().and_then(TcpStream::from_std).map_err(|error| unavailable(&error))?;
+    let stream = stream.try_into_poll_io().map_err(|(error, _)| unavailable(&error))?;
+    let (sender, connection) = handshake(MonoioExecutor, MonoioIo::new(stream))
+        .await
+        .map_err(|error| unavailable(&error))?;
+    drop(monoio::spawn(async move {
+        // The pending request reports connection errors.
+        let _ = connection.await;
+    }));
+    Ok(Connection { sender, socket })
+}
+
+/// Blocks, which is safe because nothing else runs on this thread.
+fn connect_socket(addr: &str, timeout: Duration) -> io::Result<net::TcpStream> {
+    let mut last = io::ErrorKind::AddrNotAvailable.into();
+    for addr in addr.to_socket_addrs()? {
+        match net::TcpStream::connect_timeout(&addr, timeout) {
+            Ok(socket) => {
+                // TCP_NODELAY is optional.
+                let _ = socket.set_nodelay(true);
+                socket.set_nonblocking(true)?;
+                return Ok(socket);
+            }
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+async fn call(
+    addr: &str,
+    sender: &mut SendRequest<FullBody>,
+    frame: Bytes,
+) -> Result<(), DeliveryError> {
+    let unavailable = |error: &dyn Display| DeliveryError::Unavailable(error.to_string());
+    let size = frame.len();
+    let request = Request::post(format!("http://{addr}{METHOD}"))
+        .header(header::CONTENT_TYPE, "application/grpc")
+        .header(header::TE, "trailers")
+        .header(header::USER_AGENT, "jindou")
+        .body(FullBody(Some(frame)))
+        .map_err(|error| unavailable(&error))?;
+    sender.ready().await.map_err(|error| unavailable(&error))?;
+    let response = sender.send_request(request).await.map_err(|error| unavailable(&error))?;
+    check_http_status(response.status())?;
+    check_status(response.headers(), size)?;
+    let mut body = response.into_body();
+    let mut bytes = BytesMut::new();
+    while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+        match frame.map_err(|error| unavailable(&error))?.into_data() {
+            Ok(data) if bytes.len() + data.len() <= RESPONSE_SIZE_MAX => bytes.put(data),
+            Ok(_) => return Err(DeliveryError::Rejected("response too large".to_owned())),
+            Err(frame) => {
+                if let Ok(trailers) = frame.into_trailers() {
+                    check_status(&trailers, size)?;
+                }
+            }
+        }
+    }
+    match event_status(&bytes) {
+        Some(SUCCESS) => Ok(()),
+        Some(_) | None => {
+            Err(DeliveryError::Rejected("the receiver reported a failure".to_owned()))
+        }
+    }
+}
+
+/// Checks the HTTP status; a failure comes from a reverse proxy.
+fn check_http_status(status: StatusCode) -> Result<(), DeliveryError> {
+    let text = format!("status {}", status.as_u16());
+    match status {
+        StatusCode::PAYLOAD_TOO_LARGE => Err(DeliveryError::TooLarge(text)),
+        _ if status.is_success() => Ok(()),
+        _ => Err(DeliveryError::Unavailable(text)),
+    }
+}
+
+/// Checks grpc-status in trailers or a trailers-only response. `size` is the request size.
+fn check_status(headers: &HeaderMap, size: usize) -> Result<(), DeliveryError> {
+    let field = |name| headers.get(name).map(HeaderValue::as_bytes);
+    match field("grpc-status") {
+        None | Some(b"0") => Ok(()),
+        Some(status) => {
+            let status = String::from_utf8_lossy(status);
+            let message = String::from_utf8_lossy(field("grpc-message").unwrap_or_default());
+            let is_too_large = match &*status {
+                EXHAUSTED => TOO_LARGE_PATTERNS.iter().any(|text| message.contains(text)),
+                OUT_OF_RANGE => size > SIZE_LIMIT_MIN,
+                _ => false,
+            };
+            let text = format!("grpc-status {status}");
+            Err(match &*status {
+                _ if is_too_large => DeliveryError::TooLarge(text),
+                code if UNAVAILABLE_CODES.contains(&code) => DeliveryError::Unavailable(text),
+                code if CLIENT_ERROR_CODES.contains(&code) => DeliveryError::ClientError(text),
+                _ => DeliveryError::Rejected(text),
+            })
+        }
+    }
+}
+
+/// Encodes `EventReq { string event = 1; bytes data = 2; }` as a gRPC frame.
+fn request_frame(event: &str, data: &[u8]) -> Result<Bytes, DeliveryError> {
+    let mut message = BytesMut::with_capacity(data.len() + event.len() + 16);
+    for (tag, field) in [(0x0a, event.as_bytes()), (0x12, data)] {
+        message.put_u8(tag);
+        put_varint(&mut message, field.len());
+        message.put(field);
+    }
+    let size = u32::try_from(message.len())
+        .map_err(|_| DeliveryError::Rejected("the event is too large for gRPC".to_owned()))?;
+    let mut frame = BytesMut::with_capacity(message.len() + 5);
+    frame.put_u8(0);
+    frame.put_u32(size);
+    frame.put(message);
+    Ok(frame.freeze())
+}
+
+fn put_varint(out: &mut BytesMut, mut n: usize) {
+    loop {
+        let low = u8::try_from(n & 0x7f).unwrap_or(0);
+        n >>= 7;
+        out.put_u8(if n == 0 { low } else { low | 0x80 });
+        if n == 0 {
+            return;
+        }
+    }
+}
+
+/// Decodes `status` from a gRPC frame with `EventResp { EventStatus status = 1; bytes data = 2;
+/// }`. Returns 0 if omitted and `None` if malformed.
+fn event_status(frame: &[u8]) -> Option<u64> {
+    let (head, message) = frame.split_first_chunk::<5>()?;
+    let [compressed, size @ ..] = *head;
+    let size = usize::try_from(u32::from_be_bytes(size)).ok()?;
+    let mut rest = message.get(..size).filter(|_| compressed == 0)?;
+    let mut status = 0;
+    while !rest.is_empty() {
+        let tag = take_varint(&mut rest)?;
+        match tag & 7 {
+            0 => {
+                let value = take_varint(&mut rest)?;
+                if tag >> 3 == 1 {
+                    status = value;
+                }
+            }
+            1 => rest = rest.get(8..)?,
+            2 => {
+                let size = usize::try_from(take_varint(&mut rest)?).ok()?;
+                rest = rest.get(size..)?;
+            }
+            5 => rest = rest.get(4..)?,
+            _ => return None,
+        }
+    }
+    Some(status)
+}
+
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut value = 0u64;
+    for shift in (0..64).step_by(7) {
+        let (first, rest) = bytes.split_first()?;
+        *bytes = rest;
+        value |= u64::from(first & 0x7f) << shift;
+        if first & 0x80 == 0 {
+            return Some(value);
+        }
+    }
+    None
+}
+
+/// A body with a single data frame.
+struct FullBody(Option<Bytes>);
+
+impl Body for FullBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Poll::Ready(self.0.take().map(|bytes| Ok(Frame::data(bytes))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn silent_receiver_times_out() {
+        let silent = net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut transport = GrpcTransport::new(&silent.local_addr().unwrap().to_string());
+        transport.timeout = Duration::from_millis(200);
+        let response = transport.post("msg.notify", &Bytes::from_static(b"[]"));
+        assert!(matches!(response, Err(DeliveryError::Timeout(_))), "{response:?}");
+        // The timeout closed the connection.
+        let (mut socket, _) = silent.accept().unwrap();
+        socket.set_read_timeout(Some(REQUEST_TIMEOUT)).unwrap();
+        io::Read::read_to_end(&mut socket, &mut Vec::new()).unwrap();
+        drop(silent);
+        let response = transport.post("msg.notify", &Bytes::from_static(b"[]"));
+        assert!(matches!(response, Err(DeliveryError::Unavailable(_))), "{response:?}");
+    }
+
+    #[test]
+    fn distinguishes_overload_from_size_limit() {
+        let response = |code, text, size| {
+            let mut headers = HeaderMap::new();
+            headers.insert("grpc-status", HeaderValue::from_static(code));
+            headers.insert("grpc-message", HeaderValue::from_static(text));
+            check_status(&headers, size).unwrap_err()
+        };
+        for text in [
+            "grpc: received message larger than max (5242880 vs. 4194304)",
+            "gRPC message exceeds maximum size 4194304: 5242880",
+            "Received message exceeds the maximum configured message size.",
+        ] {
+            assert!(matches!(response("8", text, 5 << 20), DeliveryError::TooLarge(_)), "{text}");
+        }
+        assert!(matches!(
+            response("8", "too many requests", 5 << 20),
+            DeliveryError::Unavailable(_)
+        ));
+        assert!(matches!(response("14", "", 5 << 20), DeliveryError::Unavailable(_)));
+        assert!(matches!(response("11", "", 5 << 20), DeliveryError::TooLarge(_)));
+        assert!(matches!(response("11", "", 1 << 10), DeliveryError::Rejected(_)));
+    }
+
+    #[test]
+    fn classifies_proxy_statuses() {
+        let response = |status| check_http_status(StatusCode::from_u16(status).unwrap());
+        assert!(response(200).is_ok());
+        assert!(matches!(response(413), Err(DeliveryError::TooLarge(_))));
+        assert!(matches!(response(404), Err(DeliveryError::Unavailable(_))));
+    }
+
+    #[test]
+    fn request_encoding_matches_protoc() {
+        let frame = request_frame("msg.notify", b"[]").unwrap();
+        assert_eq!(&*frame, b"\0\0\0\0\x10\x0a\x0amsg.notify\x12\x02[]");
+        let long = request_frame("e", &[7; 300]).unwrap();
+        assert_eq!(long.get(8..11), Some(&b"\x12\xac\x02"[..]));
+    }
+
+    #[test]
+    fn response_decoding_skips_unknown_fields() {
+        assert_eq!(event_status(b"\0\0\0\0\x02\x08\x01"), Some(1));
+        assert_eq!(event_status(b"\0\0\0\0\0"), Some(0));
+        assert_eq!(event_status(b"\0\0\0\0\x09\x12\x03abc\x08\x01\x18\x07"), Some(1));
+        for bad in [&b""[..], b"\x01\0\0\0\0", b"\0\0\0\0\x05\x08", b"\0\0\0\0\x02\x12\x09"] {
+            assert_eq!(event_status(bad), None, "{bad:?}");
+        }
+    }
+}

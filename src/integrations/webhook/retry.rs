@@ -1,0 +1,135 @@
+//! Webhook retries: backoff, and the handling of rejected events (docs/http-api.md#delivery).
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use jindou_core::model::webhook_event::Dispatch;
+
+use super::{EventId, batch_sender::BatchSender, offline_sender::OfflineSender};
+
+/// Retry interval for an individually rejected event.
+const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// Bytes of rejected events that a worker retains for retry; beyond it the oldest are dropped.
+const REJECTED_SIZE_MAX: usize = 1 << 20;
+
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
+
+/// Exponential backoff from 1 s to 15 s.
+#[derive(Debug, Default)]
+pub(crate) struct Backoff {
+    last: Option<Duration>,
+}
+
+impl Backoff {
+    /// Returns the delay after another failure.
+    pub(crate) fn next(&mut self) -> Duration {
+        let next = self.last.map_or(BACKOFF_MIN, |last| (last * 2).min(BACKOFF_MAX));
+        self.last = Some(next);
+        next
+    }
+}
+
+/// A rejected event that is retried separately, so that it does not block others.
+pub(super) struct DeferredEvent {
+    pub(super) dispatch: Dispatch,
+    pub(super) started: Instant,
+    pub(super) due: Instant,
+}
+
+impl BatchSender {
+    pub(super) fn defer(
+        &self,
+        rejected: Vec<Dispatch>,
+        started: Instant,
+        deferred: &mut Vec<DeferredEvent>,
+    ) {
+        let due = Instant::now() + DEFERRED_RETRY_INTERVAL;
+        tracing::warn!(
+            event = self.event,
+            count = rejected.len(),
+            retry_interval_s = DEFERRED_RETRY_INTERVAL.as_secs(),
+            "webhook events rejected; retrying later"
+        );
+        deferred.extend(rejected.into_iter().map(|dispatch| DeferredEvent {
+            dispatch,
+            started,
+            due,
+        }));
+    }
+
+    /// Retries the deferred events that are due.
+    pub(super) fn retry_deferred(&mut self, deferred: &mut Vec<DeferredEvent>) {
+        let now = Instant::now();
+        let due: Vec<DeferredEvent> =
+            deferred.extract_if(.., |deferred| deferred.due <= now).collect();
+        for mut one in due {
+            let acks = std::iter::once(EventId::from(&one.dispatch));
+            let Err(error) = self.send(std::slice::from_ref(&one.dispatch)) else {
+                self.tracker.on_delivered(acks);
+                continue;
+            };
+            if self.is_unsupported(&error) {
+                self.tracker.drop_rejected(self.event, acks);
+            } else if one.started.elapsed() >= self.tracker.retry_timeout {
+                self.tracker.drop_expired(self.event, acks);
+            } else {
+                one.due = Instant::now() + DEFERRED_RETRY_INTERVAL;
+                deferred.push(one);
+            }
+        }
+    }
+}
+
+/// A rejected offline event awaiting retry.
+pub(super) struct RejectedEvent {
+    pub(super) body: Bytes,
+    pub(super) attempts: u32,
+    pub(super) backoff: Backoff,
+    pub(super) due: Instant,
+}
+
+impl OfflineSender {
+    /// Schedules a retry, or drops the event after its last attempt.
+    pub(super) fn schedule_retry(&mut self, rejected: RejectedEvent) {
+        if rejected.attempts >= self.tracker.attempts_max {
+            return self.tracker.count_dropped(1);
+        }
+        self.rejected.push(rejected);
+        while self.rejected.len() > 1 && self.rejected_size() > REJECTED_SIZE_MAX {
+            self.rejected.remove(0);
+            self.tracker.count_dropped(1);
+        }
+    }
+
+    fn rejected_size(&self) -> usize {
+        self.rejected.iter().map(|rejected| rejected.body.len()).sum()
+    }
+
+    /// Retries one event that is due.
+    pub(super) fn retry_due(&mut self) {
+        let now = Instant::now();
+        let Some(index) = self.rejected.iter().position(|rejected| rejected.due <= now) else {
+            return;
+        };
+        let mut rejected = self.rejected.remove(index);
+        if self.post(&rejected.body).is_ok() {
+            return self.tracker.count_delivered(1);
+        }
+        rejected.attempts += 1;
+        rejected.due = Instant::now() + rejected.backoff.next();
+        self.schedule_retry(rejected);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_doubles_up_to_limit() {
+        let mut backoff = Backoff::default();
+        let delays: Vec<u64> = (0..6).map(|_| backoff.next().as_secs()).collect();
+        assert_eq!(delays, [1, 2, 4, 8, 15, 15]);
+    }
+}

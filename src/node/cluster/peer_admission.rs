@@ -1,0 +1,85 @@
+//! Peer admission and disk position exchange for link handshakes, backed by the control plane.
+
+use std::sync::Arc;
+
+use jindou_cluster::control::{
+    ControlShared, DiskPositions,
+    admission::{AdmissionError, PeerHello, admit},
+};
+use jindou_core::model::id::{NodeId, SlotLayout};
+use jindou_net::link::{Gatekeeper, HelloInfo, LinkRejection, Purpose, RejectionCode};
+
+use crate::node::health::NodeHealth;
+
+/// Shared by all shards of the node.
+pub(super) struct PeerAdmission {
+    pub(super) common: Arc<ControlShared>,
+    pub(super) positions: Arc<DiskPositions>,
+    pub(super) health: Arc<NodeHealth>,
+    pub(super) layout: SlotLayout,
+}
+
+impl Gatekeeper for PeerAdmission {
+    fn admit(&self, hello: &HelloInfo) -> Result<(), LinkRejection> {
+        if self.health.is_disk_stalled() {
+            let text = format!("the disk of node {} is stalled", self.common.settings.node.0);
+            return Err(LinkRejection::new(RejectionCode::Later, text));
+        }
+        let caller = PeerHello {
+            node: hello.node,
+            cluster_id: hello.cluster_id,
+            is_authenticated: hello.is_proven,
+            is_peer: hello.purpose == Purpose::Bundle,
+            seen: hello.disks.other,
+        };
+        let ControlShared { settings, metadata, .. } = &*self.common;
+        metadata
+            .read(|metadata| admit(settings, metadata, &self.positions, &caller))
+            .map_err(to_link_rejection)
+    }
+
+    fn history(&self) -> Vec<u8> {
+        self.positions.history()
+    }
+
+    fn merge_history(&self, node: NodeId, history: &[u8]) -> Result<(), LinkRejection> {
+        self.positions.merge_history(node, history).map_err(to_link_rejection)
+    }
+
+    fn run(&self) -> [u64; 2] {
+        self.positions.run()
+    }
+
+    fn on_dialled_as_member(&self, node: NodeId, cluster_id: u64) {
+        self.common.set_claimed_by(node, cluster_id);
+    }
+
+    fn on_group_count_mismatch(&self, raft_group_count: Option<u16>, is_fixed: bool) {
+        let raft_group_count = raft_group_count.unwrap_or(self.layout.slot_count);
+        // Otherwise the peer has a different cluster.slotCount and is incompatible.
+        if raft_group_count != 0 && self.layout.slot_count.is_multiple_of(raft_group_count) {
+            self.common.observe_group_count(raft_group_count, is_fixed);
+        }
+    }
+
+    fn disk_position(&self) -> u64 {
+        self.positions.own()
+    }
+
+    fn peer_disk_position(&self, node: NodeId) -> u64 {
+        self.positions.peer_position(node)
+    }
+
+    fn on_disk_position(&self, node: NodeId, at: u64, run: [u64; 2]) {
+        self.positions.observe(node, at);
+        self.positions.observe_run(node, run, at);
+    }
+}
+
+fn to_link_rejection(rejected: AdmissionError) -> LinkRejection {
+    match rejected {
+        AdmissionError::Retry(text) => LinkRejection::new(RejectionCode::Later, text),
+        AdmissionError::Denied(text) => LinkRejection::new(RejectionCode::NotMember, text),
+        AdmissionError::Forked(text) => LinkRejection::new(RejectionCode::Cluster, text),
+    }
+}

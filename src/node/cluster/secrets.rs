@@ -1,0 +1,137 @@
+//! Secrets that the cluster generates once and stores in the metadata group: the signing key for
+//! manager logins, so that a login is valid on every node (docs/settings.md#manager-users), and the
+//! manager token of a `profile: closed` cluster that has none configured (docs/security.md).
+
+use std::{io::Write as _, thread, time::Duration};
+
+use bytes::Bytes;
+use jindou_api::Secret;
+use jindou_cluster::{
+    AsyncRuntime as _, Runtime,
+    control::metadata::{LOGIN_KEY, MANAGER_TOKEN, SharedMetadata},
+};
+use jindou_core::{
+    request::{Reply, Request, Target},
+    shard::METADATA_GROUP,
+};
+
+use super::ClusterAdmin;
+use crate::node::process_metrics;
+
+/// Retry interval until a manager token exists.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Random bytes in a generated manager token.
+const TOKEN_SIZE: usize = 24;
+
+impl ClusterAdmin {
+    /// Returns the login key from the local replica or the metadata leader, generating it if none
+    /// exists. With concurrent writers, the first commit wins.
+    ///
+    /// # Errors
+    /// The metadata group has no quorum. The message is meant for the operator.
+    pub(in crate::node) async fn login_key(&self) -> Result<Secret, String> {
+        if let Some(key) = self.control.metadata().read(|metadata| metadata.login_key.clone()) {
+            return Ok(Secret::new(key));
+        }
+        if let Some(key) = self.read_secret(LOGIN_KEY).await? {
+            return Ok(Secret::new(key));
+        }
+        let generated = process_metrics::seed()
+            .map_err(|error| format!("failed to read random bytes: {error}"))?;
+        self.control.write(vec![(LOGIN_KEY.to_owned(), generated.to_vec())], true).await?;
+        let key = self.read_secret(LOGIN_KEY).await?;
+        key.map(Secret::new).ok_or_else(|| "failed to store the login key".to_owned())
+    }
+
+    pub(in crate::node) fn logouts(&self, prefix: &str) -> Vec<Bytes> {
+        logouts(self.control.metadata(), prefix)
+    }
+
+    pub(in crate::node) fn has_older_nodes(&self) -> bool {
+        has_older_nodes(self.control.metadata())
+    }
+
+    pub(in crate::node) fn manager_token(&self) -> Option<Secret> {
+        manager_token(self.control.metadata())
+    }
+
+    /// Generates a manager token once the cluster can store one, unless it exists. Only the
+    /// generating node prints it, once.
+    pub(in crate::node) async fn ensure_manager_token(self) {
+        let mut last_error = String::new();
+        loop {
+            match self.try_generate_token().await {
+                Ok(generated) => return generated.into_iter().for_each(print_token),
+                // Waiting for peers is reported elsewhere.
+                Err(reason) if reason != last_error => {
+                    tracing::debug!(error = %reason, "manager token not available yet");
+                    last_error = reason;
+                }
+                Err(_) => {}
+            }
+            Runtime::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Returns the token if this node generated it.
+    async fn try_generate_token(&self) -> Result<Option<String>, String> {
+        if self.manager_token().is_some() || self.read_secret(MANAGER_TOKEN).await?.is_some() {
+            return Ok(None);
+        }
+        let seed = process_metrics::seed()
+            .map_err(|error| format!("failed to read random bytes: {error}"))?;
+        let generated: String =
+            seed.iter().take(TOKEN_SIZE).map(|byte| format!("{byte:02x}")).collect();
+        let entry = (MANAGER_TOKEN.to_owned(), generated.clone().into_bytes());
+        self.control.write(vec![entry], true).await?;
+        let stored = self.read_secret(MANAGER_TOKEN).await?;
+        let stored = stored.ok_or_else(|| "failed to store the manager token".to_owned())?;
+        // Another node may have committed its token first.
+        Ok(Some(generated).filter(|generated| *generated.as_bytes() == *stored))
+    }
+
+    async fn read_secret(&self, name: &str) -> Result<Option<Bytes>, String> {
+        let request = Request::ReadClusterKeys { prefix: name.to_owned() };
+        let reply = self.control.request(Target::RaftGroup(METADATA_GROUP), request).await;
+        if let Reply::Failed(failure) = reply {
+            return Err(failure.to_string());
+        }
+        let Reply::ClusterKeys(keys) = reply else {
+            return Err("unexpected response from shard".to_owned());
+        };
+        Ok(keys.into_iter().find(|(key, _)| key == name).map(|(_, value)| value))
+    }
+}
+
+/// Prints the token to stdout, bypassing the log. Uses a thread so that a blocked stdout cannot
+/// stall the shard.
+fn print_token(token: String) {
+    let text = format!(
+        "\nGenerated a manager token, which is shown only now. Backends and `jindou cluster` need it:\n\n  {token}\n\n"
+    );
+    let shown = thread::Builder::new().name("show".into()).spawn(move || {
+        // The terminal may be gone.
+        let _ = std::io::stdout().write_all(text.as_bytes());
+    });
+    if let Err(error) = shown {
+        tracing::error!(%error, "failed to print manager token; set managerToken");
+    }
+}
+
+/// The generated manager token, from the local metadata replica.
+pub(in crate::node) fn manager_token(metadata: &SharedMetadata) -> Option<Secret> {
+    metadata.read(|metadata| metadata.manager_token.clone()).map(Secret::new)
+}
+
+/// The manager logout records with this key prefix, from the local metadata replica.
+pub(in crate::node) fn logouts(metadata: &SharedMetadata, prefix: &str) -> Vec<Bytes> {
+    metadata.read(|metadata| {
+        let from = metadata.logouts.range(prefix.to_owned()..);
+        from.take_while(|(key, _)| key.starts_with(prefix)).map(|(_, v)| v.clone()).collect()
+    })
+}
+
+/// Whether a member may predate entry format 4, and so may neither honour a drain nor bind logins to passwords.
+pub(in crate::node) fn has_older_nodes(metadata: &SharedMetadata) -> bool {
+    metadata.read(|metadata| metadata.format < 4)
+}

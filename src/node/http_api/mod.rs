@@ -1,0 +1,352 @@
+//! Serves the HTTP API on a shard, adapting the net crate's requests to the api crate.
+
+pub(crate) mod large_requests;
+pub(crate) mod load_testers;
+pub(crate) mod local_auth;
+pub(crate) mod prometheus;
+
+use std::{
+    cell::RefCell,
+    net::SocketAddr,
+    rc::Rc,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::StatusCode;
+use jindou_api::{
+    Api, ClusterChange, ClusterStats, ClusterView, Health, Histogram, InstallStep, IoStats,
+    LogPage, LogQuery, Node, PluginHttpRequest, PluginHttpResult, PluginReply, PluginRequest,
+    ProcessStats, PrometheusQuery, Recovery, ReplicaView, Secret, Series, Verification, Warning,
+};
+use jindou_cluster::{AsyncRuntime as _, Runtime};
+use jindou_core::{
+    effect::Now,
+    model::id::{NodeId, RaftGroupId, SlotLayout},
+    request::{Failure, Reply, Request, Target},
+};
+use jindou_net::{Counters, Handle, HttpRequest, HttpResponse, HttpService, LocalBoxFuture};
+use jindou_storage::Storage;
+
+use super::{
+    RunningShards,
+    cluster::ClusterAdmin,
+    health::NodeHealth,
+    http_api::{
+        large_requests::{LARGE_SIZE, LargeRequests},
+        load_testers::LoadTesters,
+        local_auth::LocalAuth,
+        prometheus::Prometheus,
+    },
+    plugins, process_metrics,
+};
+
+/// The API's interface to the shard that accepted the connection.
+pub(super) struct ShardNode {
+    pub(super) handle: Handle,
+    pub(super) admin: ClusterAdmin,
+    pub(super) shared: NodeShared,
+    /// Generates a `client_msg_no` when the backend omits it; seeded by the OS.
+    pub(super) random: RefCell<process_metrics::Random>,
+}
+
+/// Node state that any thread may read.
+#[derive(Clone)]
+pub(super) struct NodeShared {
+    pub(super) layout: SlotLayout,
+    pub(super) shard_count: u16,
+    pub(super) health: Arc<NodeHealth>,
+    pub(super) running: Arc<OnceLock<RunningShards>>,
+    pub(super) storage: Arc<Storage>,
+    pub(super) prometheus: Prometheus,
+    pub(super) testers: LoadTesters,
+    pub(super) local_auth: LocalAuth,
+    pub(super) plugins: plugins::PluginService,
+}
+
+impl NodeShared {
+    pub(super) fn process(&self) -> ProcessStats {
+        let scrub = self.storage.scrub_stats();
+        ProcessStats {
+            fsyncs: self.storage.log().fsyncs(),
+            scrubbed_size: scrub.bytes,
+            corrupt_files: scrub.corrupt_files,
+            scrubbed_at: scrub.last_pass_unix_s,
+            ..process_metrics::read(&self.health)
+        }
+    }
+
+    pub(super) fn io(&self) -> Vec<IoStats> {
+        let counters = self.running.get().map_or(&[][..], |running| &running.counters);
+        counters.iter().map(|counters| io(counters)).collect()
+    }
+}
+
+impl Node for ShardNode {
+    fn request(&self, to: Target, request: Request) -> futures::future::LocalBoxFuture<'_, Reply> {
+        Box::pin(self.handle.request(to, request))
+    }
+
+    fn request_until(
+        &self,
+        until_ms: u64,
+        to: Target,
+        request: Request,
+    ) -> futures::future::LocalBoxFuture<'_, Reply> {
+        let remaining_ms = until_ms.saturating_sub(self.handle.now().mono_ms);
+        let query = self.handle.request(to, request);
+        Box::pin(async move {
+            let reply = Runtime::timeout(Duration::from_millis(remaining_ms), query).await;
+            reply.unwrap_or(Reply::Failed(Failure::Timeout))
+        })
+    }
+
+    fn yield_now(&self) -> futures::future::LocalBoxFuture<'_, ()> {
+        Box::pin(self.handle.yield_turn())
+    }
+
+    fn layout(&self) -> SlotLayout {
+        self.shared.layout
+    }
+
+    fn shards(&self) -> u16 {
+        self.shared.shard_count
+    }
+
+    fn now(&self) -> Now {
+        self.handle.now()
+    }
+
+    fn random(&self) -> u128 {
+        self.random.borrow_mut().next()
+    }
+
+    fn health(&self) -> Health {
+        self.shared.health.report()
+    }
+
+    fn process(&self) -> ProcessStats {
+        self.shared.process()
+    }
+
+    fn io(&self) -> Vec<IoStats> {
+        self.shared.io()
+    }
+
+    fn cluster_stats(&self) -> LocalBoxFuture<Result<ClusterStats, String>> {
+        let (admin, health) = (self.admin.clone(), self.shared.health.clone());
+        Box::pin(async move {
+            let mut metrics = admin.metrics().await?;
+            metrics.groups.leader_changes = health.leader_changes();
+            Ok(metrics)
+        })
+    }
+
+    fn cluster(&self) -> LocalBoxFuture<Result<ClusterView, String>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.view().await })
+    }
+
+    fn replicas(
+        &self,
+        raft_group: RaftGroupId,
+    ) -> LocalBoxFuture<Result<Vec<ReplicaView>, String>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.replicas(raft_group).await })
+    }
+
+    fn change_cluster(&self, change: ClusterChange) -> LocalBoxFuture<Result<(), String>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.change(change).await })
+    }
+
+    fn recover(&self) -> LocalBoxFuture<Result<Recovery, String>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.recover().await })
+    }
+
+    fn verify(
+        &self,
+        raft_group: RaftGroupId,
+    ) -> LocalBoxFuture<Result<Option<Verification>, String>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.verify(raft_group).await })
+    }
+
+    fn diverged_members(&self) -> Vec<NodeId> {
+        self.admin.diverged_members()
+    }
+
+    fn logs(&self, query: LogQuery) -> LocalBoxFuture<Result<LogPage, String>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.logs(query).await })
+    }
+
+    fn login_key(&self) -> LocalBoxFuture<Result<Secret, String>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.login_key().await })
+    }
+
+    fn manager_token(&self) -> Option<Secret> {
+        self.admin.manager_token()
+    }
+
+    fn logouts(&self, prefix: &str) -> Vec<Bytes> {
+        self.admin.logouts(prefix)
+    }
+
+    fn has_older_nodes(&self) -> bool {
+        self.admin.has_older_nodes()
+    }
+
+    fn query_prometheus(
+        &self,
+        query: PrometheusQuery,
+    ) -> LocalBoxFuture<Result<Vec<Series>, String>> {
+        Box::pin(self.shared.prometheus.clone().query(query))
+    }
+
+    fn request_tester(
+        &self,
+        url: String,
+        body: Option<String>,
+    ) -> LocalBoxFuture<Result<String, String>> {
+        Box::pin(self.shared.testers.clone().request(url, body))
+    }
+
+    fn recent_warnings(&self) -> Vec<Warning> {
+        crate::logging::recent()
+    }
+
+    fn query_peers(
+        &self,
+        only: Option<NodeId>,
+        query: String,
+    ) -> LocalBoxFuture<Vec<(NodeId, Result<String, String>)>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.reports(only, query).await })
+    }
+
+    fn warn(&self, text: &str) {
+        tracing::warn!(detail = text, "api warning");
+    }
+
+    fn log_action(&self, text: &str) {
+        tracing::info!(detail = text, "api event");
+    }
+
+    fn plugins(&self, request: PluginRequest) -> LocalBoxFuture<Result<PluginReply, String>> {
+        Box::pin(self.shared.plugins.clone().manage(request))
+    }
+
+    fn install(&self, step: InstallStep) -> LocalBoxFuture<Result<(), String>> {
+        Box::pin(self.shared.plugins.clone().install(step))
+    }
+
+    fn read_upload_chunk(&self, id: u64, offset: u64) -> LocalBoxFuture<Result<String, String>> {
+        Box::pin(self.shared.plugins.clone().read_upload_chunk(id, offset))
+    }
+
+    fn call_plugin(&self, no: String, call: PluginHttpRequest) -> LocalBoxFuture<PluginHttpResult> {
+        Box::pin(self.shared.plugins.clone().call(no, call))
+    }
+
+    fn is_operator_process(&self, peer: SocketAddr) -> LocalBoxFuture<bool> {
+        let local_auth = self.shared.local_auth.clone();
+        Box::pin(async move { local_auth.is_operator(peer).await })
+    }
+}
+
+fn io(counters: &Counters) -> IoStats {
+    IoStats {
+        accepted: counters.accepted.get(),
+        rejected: counters.rejected.get(),
+        accept_errors: counters.accept_errors.get(),
+        closed_slow: counters.closed_slow.get(),
+        closed_late: counters.closed_late.get(),
+        handshakes_aborted: counters.handshakes_aborted.get(),
+        reads: counters.reads.get(),
+        sends: counters.sends.get(),
+        writes: counters.writes.get(),
+        output_size: counters.output_size.get(),
+        turns: counters.turns.get(),
+        turn_durations: Histogram {
+            buckets: counters.turn_durations.cumulative().collect(),
+            count: counters.turn_durations.count(),
+            sum_us: counters.turn_durations.sum_us(),
+        },
+        wakeups: counters.wakeups.get(),
+        pauses: counters.pauses.get(),
+        envelopes: counters.envelopes_out.get(),
+        ring_full: counters.ring_full.get(),
+        http_accepted: counters.http_accepted.get(),
+        http_open: counters.http_open.get(),
+        http_requests: counters.http_requests.get(),
+        link_bytes_in: counters.link_bytes_in.get(),
+        link_bytes_out: counters.link_bytes_out.get(),
+        link_output_size: counters.link_output_size.get(),
+        link_frames_in: counters.link_frames_in.get(),
+        link_frames_out: counters.link_frames_out.get(),
+        raft_frames_in: counters.link_raft_frames_in.get(),
+        raft_frames_out: counters.link_raft_frames_out.get(),
+        raft_bytes_in: counters.link_raft_bytes_in.get(),
+        raft_bytes_out: counters.link_raft_bytes_out.get(),
+        link_rejections: counters.link_rejections.get(),
+    }
+}
+
+/// The listener that received a request.
+#[derive(Clone, Copy)]
+pub(super) enum HttpListener {
+    /// The backend API.
+    Api,
+    /// The manager port, with `/metrics`.
+    Manager,
+    /// The dedicated `/metrics` listener.
+    Metrics,
+    /// The chat demo.
+    Demo,
+}
+
+/// Serves the API on one listener.
+pub(super) struct Service {
+    pub(super) api: Rc<Api>,
+    pub(super) large: LargeRequests,
+    pub(super) listener: HttpListener,
+}
+
+impl HttpService for Service {
+    fn call(&self, request: HttpRequest) -> LocalBoxFuture<HttpResponse> {
+        let (api, large, listener) = (self.api.clone(), self.large.clone(), self.listener);
+        Box::pin(async move {
+            let HttpRequest { method, path, query, headers, mut body, peer } = request;
+            let head =
+                jindou_api::HttpRequest { method, path, query, headers, body: Bytes::new(), peer };
+            let authorized = match listener {
+                HttpListener::Api => api.authorize(jindou_api::Port::Api, &head).await,
+                HttpListener::Manager => api.authorize(jindou_api::Port::Manager, &head).await,
+                HttpListener::Metrics => api.authorize(jindou_api::Port::Metrics, &head).await,
+                HttpListener::Demo => Err(api.handle_demo(&head)),
+            };
+            let response = match authorized {
+                // Box the rare paths, because this future is moved for every request.
+                Ok(authorized) if authorized.upload_file_name().is_some() => {
+                    Box::pin(large.respond_to_upload(authorized, &mut body)).await
+                }
+                Ok(authorized) => match body.read(authorized.body_size_max()).await {
+                    Ok(bytes) if bytes.len() > LARGE_SIZE => {
+                        Box::pin(large.respond(authorized, bytes)).await
+                    }
+                    Ok(bytes) => api.respond(authorized, bytes).await,
+                    Err(rejected) if rejected.status == StatusCode::SERVICE_UNAVAILABLE => {
+                        jindou_api::HttpResponse::overloaded()
+                    }
+                    Err(rejected) => return rejected,
+                },
+                Err(response) => response,
+            };
+            HttpResponse { status: response.status, headers: response.headers, body: response.body }
+        })
+    }
+}

@@ -1,0 +1,87 @@
+//! Opens a fjall database after verifying that no synced commit was lost.
+
+use std::{path::Path, thread, time::Duration};
+
+use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+
+use crate::{
+    disk::sync_marker::{self, CommitTracker},
+    error::OpenError,
+    fjall_internals::{
+        engine_log,
+        journal::{self, Unsynced, replay},
+        manifest,
+    },
+    keyspace::commit,
+};
+
+/// fjall worker threads. A single worker deadlocks, because it both fills and drains a bounded
+/// channel. With several, the first only flushes, and spins re-queueing compactions while the
+/// others are busy. Workers must therefore outnumber concurrent compactions. In the state database,
+/// all levels of a large keyspace may compact at once.
+pub(crate) const LOG_WORKER_COUNT: usize = 3;
+pub(crate) const STATE_WORKER_COUNT: usize = 8;
+/// Polling interval while waiting for flushes.
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Opens the database and replays its journals. A corrupt database is left unchanged
+/// ([`OpenError::Corrupt`]).
+pub(crate) fn open(
+    path: &Path,
+    unsynced: Unsynced,
+    open: impl FnOnce() -> fjall::Result<Database>,
+) -> Result<(Database, CommitTracker), OpenError> {
+    let failed = |e| OpenError::from_engine(path, e);
+    let io_error = |source| OpenError::Io { path: path.to_owned(), source };
+    engine_log::install().map_err(io_error)?;
+    let synced = sync_marker::read(path)?;
+    manifest::check(path, synced)?;
+    if path.exists() {
+        replay::clean_up(path).map_err(io_error)?;
+        journal::check(path, synced, unsynced)?.repair_tails()?;
+        replay::stage(path).map_err(io_error)?;
+    }
+    let database = open().map_err(failed)?;
+    replay::apply(path, &database).map_err(failed)?;
+    let commits = CommitTracker::open(path, last_commit(&database).map_err(failed)?)?;
+    Ok((database, commits))
+}
+
+/// Flushes memtables unless they are tiny, so that the next startup has little to replay.
+pub(crate) fn flush_for_shutdown(database: &Database) -> fjall::Result<()> {
+    let keyspaces = keyspaces(database)?;
+    let sizes = keyspaces.iter().map(|keyspace| keyspace.tree.active_memtable().size());
+    if sizes.sum::<u64>() >= replay::TABLE_SIZE_MIN {
+        for keyspace in &keyspaces {
+            keyspace.rotate_memtable()?;
+        }
+    }
+    wait_for_flushes(database)
+}
+
+/// Waits until all sealed memtables are flushed.
+pub(crate) fn wait_for_flushes(database: &Database) -> fjall::Result<()> {
+    let keyspaces = keyspaces(database)?;
+    while keyspaces.iter().any(|keyspace| keyspace.tree.sealed_memtable_count() > 0) {
+        // Fails when a table could not be written.
+        database.persist(PersistMode::Buffer)?;
+        thread::sleep(FLUSH_POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// All keyspaces of an open database.
+pub(crate) fn keyspaces(database: &Database) -> fjall::Result<Vec<Keyspace>> {
+    let names = database.list_keyspace_names();
+    names.iter().map(|name| database.keyspace(name, KeyspaceCreateOptions::default)).collect()
+}
+
+/// The highest commit number in any keyspace.
+fn last_commit(database: &Database) -> fjall::Result<Option<u64>> {
+    let mut last = None;
+    for keyspace in keyspaces(database)? {
+        let value = keyspace.get(commit::KEY)?;
+        last = last.max(value.and_then(|value| commit::decode(&value).ok()));
+    }
+    Ok(last)
+}

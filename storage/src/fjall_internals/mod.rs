@@ -1,0 +1,33 @@
+//! Code that parses fjall's private file formats, calls lsm-tree directly or relies on undocumented
+//! behaviour. Both crates are pinned to exact versions in `Cargo.toml`.
+//!
+//! # Upgrade checklist
+//!
+//! Upgrade fjall and lsm-tree together, and check each assumption against their source:
+//!
+//! 1. `journal::batch`: the batch layout, tags, checksum and magic.
+//! 2. `journal::check`: journals are named `<n>.jnl` and padded with zeros.
+//! 3. `journal::replay`: `supervisor.seqno`, persisted seqnos and table ingestion.
+//! 4. `manifest`: `version`, `current`, and the keyspace catalog in keyspace 0.
+//! 5. `data_files`: the manifest's sections and whole-file checksums.
+//! 6. `table`, `blob`: block headers, data blocks first, blob pointers, LZ4.
+//! 7. `offline_reader`: the version marker, value types and merge order.
+//! 8. `engine_log`: log targets, the worker thread's name, errors logged under the mutex.
+//! 9. `l0_compaction`: `PullDown`, `Leveled`'s four-table trigger and the flush lock.
+//! 10. `flush_scheduler`, `database`: memtable rotation and the worker deadlocks.
+//! 11. `raft_log`'s generations: when fjall deletes journals, and `clear` after a crash.
+//!
+//! Then run this crate's tests, a long torture run, the node's disk and repair tests and the
+//! `stored` fuzz target. If a file format changed, raise `FORMAT_VERSION`, add a fixture and keep
+//! reading the old format.
+
+pub(crate) mod blob;
+pub(crate) mod data_files;
+pub(crate) mod database;
+pub(crate) mod engine_log;
+pub(crate) mod flush_scheduler;
+pub(crate) mod journal;
+pub(crate) mod l0_compaction;
+pub(crate) mod manifest;
+pub(crate) mod offline_reader;
+mod table;

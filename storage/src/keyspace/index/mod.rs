@@ -1,0 +1,5 @@
+//! Row formats of the secondary indexes: message lookup, creation time and the prefix Bloom filter.
+
+pub(crate) mod creation_time;
+pub(crate) mod lookup;
+pub(crate) mod prefix_filter;

@@ -1,0 +1,122 @@
+//! Creates, flushes and deletes log keyspaces in the background.
+
+use std::thread::{Builder, JoinHandle};
+
+use fjall::{
+    Database, Keyspace, KeyspaceCreateOptions,
+    config::{CompressionPolicy, FilterPolicy},
+};
+
+use crate::{
+    data_dir::sync_dir, fjall_internals::database::wait_for_flushes,
+    keyspace::raft_log::log_generation,
+};
+
+/// A maintenance operation.
+pub(super) enum Job {
+    /// Creates a keyspace for the next generation.
+    Create,
+    /// Empties an obsolete, never-flushed keyspace for reuse.
+    Clear(Keyspace),
+    /// Flushes a keyspace that has been in memory too long.
+    Flush(Keyspace),
+    /// Delays the next job until all flushes have finished.
+    AwaitFlushes,
+    /// Deletes an obsolete keyspace.
+    Delete(Keyspace),
+}
+
+/// The maintenance thread. On drop, it finishes its queue and stops.
+pub(super) struct Maintenance {
+    jobs: Option<flume::Sender<Job>>,
+    ready: flume::Receiver<fjall::Result<Keyspace>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Maintenance {
+    /// `number` is the next keyspace number.
+    pub(super) fn start(database: Database, mut number: u64) -> std::io::Result<Self> {
+        let (jobs, inbox) = flume::unbounded();
+        let (outbox, ready) = flume::unbounded();
+        let thread = Builder::new().name("log-keeper".into()).spawn(move || {
+            for job in inbox {
+                let result = match job {
+                    Job::Create => {
+                        number += 1;
+                        create(&database, number - 1).map(Some)
+                    }
+                    Job::Clear(keyspace) => clear(&keyspace).map(|()| Some(keyspace)),
+                    Job::AwaitFlushes => wait_for_flushes(&database).map(|()| None),
+                    Job::Flush(keyspace) => keyspace.rotate_memtable().map(|_| None),
+                    Job::Delete(keyspace) => database.delete_keyspace(keyspace).map(|()| None),
+                };
+                if let Some(result) = result.transpose() {
+                    let _ = outbox.send(result);
+                }
+            }
+        })?;
+        Ok(Self { jobs: Some(jobs), ready, thread: Some(thread) })
+    }
+
+    /// Finishes the queued jobs and stops the thread.
+    pub(super) fn stop(&mut self) {
+        self.jobs = None;
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+
+    pub(super) fn submit(&self, job: Job) {
+        if let Some(jobs) = &self.jobs {
+            let _ = jobs.send(job);
+        }
+    }
+
+    /// Returns a newly created or cleared keyspace, if any. An error from any job is fatal.
+    pub(super) fn try_take_spare(&self) -> fjall::Result<Option<Keyspace>> {
+        self.ready.try_recv().ok().transpose()
+    }
+
+    /// Waits for a keyspace that is being created or cleared.
+    pub(super) fn wait_for_spare(&self) -> fjall::Result<Keyspace> {
+        self.ready.recv().unwrap_or(Err(fjall::Error::Poisoned))
+    }
+}
+
+fn create(database: &Database, number: u64) -> fjall::Result<Keyspace> {
+    let name = format!("{}{number}", log_generation::NAME_PREFIX);
+    // Entries are short-lived and read by range, so filters and compression do not help. Memtables
+    // are rotated manually.
+    let keyspace = database.keyspace(&name, || {
+        KeyspaceCreateOptions::default()
+            .manual_journal_persist(true)
+            .max_memtable_size(u64::MAX)
+            .filter_policy(FilterPolicy::disabled())
+            .data_block_compression_policy(CompressionPolicy::disabled())
+    })?;
+    // fjall does not fsync the new directory's parent.
+    keyspace.path().parent().map_or(Ok(()), sync_dir)?;
+    init_spare(&keyspace)?;
+    Ok(keyspace)
+}
+
+/// A crash during the clear may resurrect rows, but not the header row. The next startup then
+/// deletes the keyspace.
+fn clear(keyspace: &Keyspace) -> fjall::Result<()> {
+    keyspace.clear()?;
+    init_spare(keyspace)
+}
+
+/// Flushes a placeholder row. fjall deletes a journal only when each keyspace in it has a newer row
+/// in a table, and rotates the journal only during a flush.
+fn init_spare(keyspace: &Keyspace) -> fjall::Result<()> {
+    keyspace.insert(log_generation::SPARE_KEY, [])?;
+    keyspace.rotate_memtable()?;
+    Ok(())
+}
+
+impl Drop for Maintenance {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}

@@ -1,0 +1,171 @@
+//! Inventories the readable rows of the state database and infers which are missing.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
+
+use bytes::Bytes;
+use fjall::UserValue;
+use jindou_core::{
+    model::{
+        id::{ChannelId, LogId, RaftGroupId},
+        row::Row,
+    },
+    shard::METADATA_GROUP,
+};
+
+use super::{Result, SalvageError};
+use crate::{
+    fjall_internals::offline_reader::{OfflineDatabase, SalvagedRow},
+    keyspace::{self, Stored, Table, message, run},
+};
+
+/// The salvaged state of one Raft group.
+#[derive(Clone, Debug, Default)]
+pub struct SalvagedGroup {
+    pub applied: Option<LogId>,
+    pub membership: Option<Bytes>,
+    /// The highest index in this group's log that any row refers to.
+    pub last_index: u64,
+    /// Rows are newer than `applied`, so replaying the log from there would apply entries twice.
+    pub is_position_stale: bool,
+    position_seqno: Option<u64>,
+    rows_seqno: Option<u64>,
+}
+
+/// The readable state.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    pub raft_groups: BTreeMap<RaftGroupId, SalvagedGroup>,
+    pub message_count: u64,
+    /// Message seqs that are known to have existed and cannot be read.
+    pub lost_messages: Vec<(ChannelId, RangeInclusive<u64>)>,
+    /// The keys of the metadata group.
+    pub metadata_keys: BTreeSet<String>,
+    /// For each channel, the last readable seq and the last one known to have existed.
+    pub(super) channels: BTreeMap<ChannelId, (u64, u64)>,
+    /// Messages of the deduplication window that are lost.
+    pub(super) lost_ids: BTreeSet<i64>,
+    pub(super) row_counts: BTreeMap<Table, u64>,
+    pub(super) unreadable_count: u64,
+}
+
+/// The keyspace of a table, and whether it had to be inferred from the order in which keyspaces are created.
+pub(super) fn keyspace_of(database: &OfflineDatabase, table: Table) -> Option<(u64, bool)> {
+    let named = database.names.iter().find(|(_, name)| ***name == *table.name().as_bytes());
+    let usual = u64::from(table.code());
+    let may_infer = database.is_catalog_corrupt && !database.names.contains_key(&usual);
+    named.map(|(id, _)| (*id, false)).or(may_infer.then_some((usual, true)))
+}
+
+/// The value of a row and what it holds: several messages if it is a run. `None`: it is unreadable.
+pub(super) fn decode(
+    table: Table,
+    row: &SalvagedRow,
+) -> Option<(UserValue, Vec<(RaftGroupId, Stored)>)> {
+    let (key, value) = (&row.key, row.value.clone()?);
+    let run = if table == Table::Message { run::decode(key, &value).ok()? } else { None };
+    let stored = match run {
+        None => vec![keyspace::decode(table, key, &value).ok()?],
+        Some(run) => {
+            let (channel, _) = message::split_key(key)?;
+            let one =
+                |seq| keyspace::decode(table, &message::join_key(channel, seq), run.get(seq)?).ok();
+            run.seqs().map(one).collect::<Option<_>>()?
+        }
+    };
+    Some((value, stored))
+}
+
+impl Inventory {
+    pub(super) fn scan(database: &mut OfflineDatabase) -> Result<Self> {
+        let mut this = Self::default();
+        // The deduplication window comes first, so that messages can be ticked off in it.
+        let others = Table::ALL.into_iter().filter(|table| *table != Table::Dedupe);
+        for table in [Table::Dedupe].into_iter().chain(others) {
+            let Some((id, is_inferred)) = keyspace_of(database, table) else { continue };
+            database.for_each(id, |row| {
+                match decode(table, &row) {
+                    Some((_, stored)) => {
+                        *this.row_counts.entry(table).or_default() += 1;
+                        stored
+                            .into_iter()
+                            .for_each(|(raft_group, one)| this.add(raft_group, one, row.seqno));
+                    }
+                    None if is_inferred && row.value.is_some() => {
+                        return Err(SalvageError::CatalogLost);
+                    }
+                    None => this.add_unreadable(table, &row.key),
+                }
+                Ok(())
+            })?;
+        }
+        database.check_last_commit();
+        for (channel, (readable, known)) in &this.channels {
+            if known > readable {
+                this.lost_messages.push((channel.clone(), readable + 1..=*known));
+            }
+        }
+        // Rows and position are committed together. A start renumbers them, so only compare after corruption.
+        for raft_group in this.raft_groups.values_mut().filter(|_| !database.findings.is_empty()) {
+            raft_group.is_position_stale = raft_group.rows_seqno > raft_group.position_seqno;
+        }
+        Ok(this)
+    }
+
+    fn add(&mut self, raft_group: RaftGroupId, stored: Stored, seqno: u64) {
+        let state = self.raft_groups.entry(raft_group).or_default();
+        let row = match stored {
+            Stored::Applied(applied) => {
+                (state.applied, state.position_seqno) = (Some(applied), Some(seqno));
+                return self.note_index(raft_group, applied.index);
+            }
+            Stored::Row(row) => row,
+        };
+        state.rows_seqno = state.rows_seqno.max(Some(seqno));
+        #[expect(clippy::wildcard_enum_match_arm, reason = "other rows refer to no seq or index")]
+        match row {
+            Row::Membership(membership) => state.membership = Some(membership),
+            Row::Message(message) => {
+                let (last, _) = self.channels.entry(message.channel.clone()).or_default();
+                if message.seq.saturating_sub(*last) > 1 {
+                    self.lost_messages.push((message.channel.clone(), *last + 1..=message.seq - 1));
+                }
+                *last = message.seq;
+                self.message_count += 1;
+                self.lost_ids.remove(&message.id);
+            }
+            Row::Sent { channel, seq, .. } => self.note_seq(channel, seq),
+            Row::Dedupe { index, records: Some(records) } => {
+                self.lost_ids.extend(records.iter().map(|record| record.id));
+                self.note_index(raft_group, index);
+            }
+            Row::Outbox { index, .. } => self.note_index(raft_group, index),
+            Row::Received { source, index } => self.note_index(source, index),
+            Row::ClusterKey { key, .. } if raft_group == METADATA_GROUP => {
+                self.metadata_keys.insert(key);
+            }
+            _ => {}
+        }
+    }
+
+    fn add_unreadable(&mut self, table: Table, key: &[u8]) {
+        self.unreadable_count += 1;
+        if table == Table::Message
+            && let Ok((_, channel, seq)) = message::parse_key(key)
+        {
+            self.note_seq(channel, seq);
+        }
+    }
+
+    fn note_seq(&mut self, channel: ChannelId, seq: u64) {
+        let (_, known) = self.channels.entry(channel).or_default();
+        *known = seq.max(*known);
+    }
+
+    fn note_index(&mut self, raft_group: RaftGroupId, index: u64) {
+        let state = self.raft_groups.entry(raft_group).or_default();
+        state.last_index = state.last_index.max(index);
+    }
+}

@@ -1,0 +1,95 @@
+//! The reader thread pool. Each read uses the snapshot taken when it was dispatched.
+
+use std::{
+    io,
+    sync::Arc,
+    thread::{Builder, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use jindou_core::model::{id::RaftGroupId, row::Read};
+
+use super::{read::Reader, writer::lower_priority};
+use crate::{
+    completion::{Done, Outcome, Responses},
+    error::StorageError,
+};
+
+/// How long responses are batched before shards are woken.
+const BATCH_TIME: Duration = Duration::from_micros(500);
+/// More than one, because startup opens all Raft groups at once and a long read must not block
+/// short ones.
+const READER_COUNT: usize = 2;
+
+/// A read request. Without `read`, it opens the Raft group.
+pub(super) struct ReadJob {
+    pub(super) view: Arc<Reader>,
+    pub(super) raft_group: RaftGroupId,
+    pub(super) read: Option<Read>,
+    pub(super) done: Done,
+}
+
+/// On drop, the threads finish the queued reads and exit.
+pub(super) struct ReaderPool {
+    requests: Option<flume::Sender<ReadJob>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl ReaderPool {
+    pub(super) fn start() -> io::Result<Self> {
+        let (sender, requests) = flume::unbounded();
+        let threads = (0..READER_COUNT).map(|_| {
+            let requests = requests.clone();
+            Builder::new().name("state-reader".into()).spawn(move || {
+                lower_priority();
+                serve(&requests);
+            })
+        });
+        Ok(Self { requests: Some(sender), threads: threads.collect::<io::Result<_>>()? })
+    }
+
+    pub(super) fn read(&self, request: ReadJob) {
+        let unsent = match &self.requests {
+            Some(requests) => requests.send(request).err().map(|flume::SendError(request)| request),
+            None => Some(request),
+        };
+        if let Some(request) = unsent {
+            request.done.respond(Err(StorageError::Closed));
+        }
+    }
+}
+
+impl Drop for ReaderPool {
+    fn drop(&mut self) {
+        self.requests = None;
+        for thread in self.threads.drain(..) {
+            let _ = thread.join();
+        }
+    }
+}
+
+fn serve(requests: &flume::Receiver<ReadJob>) {
+    let mut responses = Responses::default();
+    while let Ok(first) = requests.recv() {
+        let begin = Instant::now();
+        let more = || (begin.elapsed() < BATCH_TIME).then(|| requests.try_recv().ok()).flatten();
+        for request in std::iter::once(first).chain(std::iter::from_fn(more)) {
+            if matches!(request.read, None | Some(Read::Users(_))) {
+                // This read may be slow, so publish finished responses first.
+                responses.publish();
+            }
+            let result = match &request.read {
+                Some(read) => Ok(Outcome::Rows(request.view.execute(request.raft_group, read))),
+                None => {
+                    let opened = request
+                        .view
+                        .alarm()
+                        .check_read(request.view.open_raft_group(request.raft_group));
+                    opened.map(|opened| Outcome::RaftGroup(Box::new(opened)))
+                }
+            };
+            responses.push(request.done, result);
+        }
+        responses.publish();
+    }
+}

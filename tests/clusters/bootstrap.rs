@@ -1,0 +1,143 @@
+//! Cluster bootstrap, which must never happen next to existing data.
+
+use std::time::Duration;
+
+use crate::{
+    harness::{AckedMessages, TestCluster},
+    support::{SeededRng, node::Node},
+};
+
+#[test]
+fn bootstrap_waits_for_all_nodes_in_any_order() {
+    let mut cluster = TestCluster::new(3);
+    cluster.set_init_nodes(&[0, 1, 2]);
+    for index in [2, 0] {
+        cluster.0[index].launch();
+    }
+    let text = cluster.await_readyz(0, "waiting for node 2 at");
+    assert!(text.contains("take it out of the list"), "{text}");
+    assert!(!cluster.0[0].is_healthy() && !cluster.0[2].is_healthy());
+    cluster.0[1].launch();
+    cluster.wait_all();
+    let mut written = AckedMessages::default();
+    written.write(&cluster.0[1], 30);
+    written.check(&cluster.0[2]);
+}
+
+#[test]
+fn nodes_with_different_group_counts_bootstrap_together() {
+    let mut cluster = TestCluster::new(3);
+    cluster.set_init_nodes(&[0, 1, 2]);
+    cluster.0[1].set("WK_CLUSTER_GROUPCOUNT", "32");
+    cluster.launch_all();
+    cluster.await_groups(33);
+    assert_eq!(cluster.info(0)["slots"].as_array().unwrap().len(), 64);
+    let mut written = AckedMessages::default();
+    written.write(&cluster.0[1], 48);
+    written.check(&cluster.0[2]);
+}
+
+#[test]
+fn bootstrap_completes_once_node_lists_match() {
+    let mut cluster = TestCluster::new(3);
+    cluster.set_init_nodes(&[0, 1, 2]);
+    let short = format!("{} {}", cluster.member(0), cluster.member(1));
+    cluster.0[0].set("WK_CLUSTER_INITNODES", &short);
+    cluster.0.iter_mut().for_each(Node::launch);
+    cluster.await_readyz(0, "node 2 lists 1 2 3, this node 1 2");
+    cluster.await_readyz(2, "node 3 is not in the cluster.initNodes of node 1");
+    cluster.0[0].kill();
+    cluster.set_init_nodes(&[0, 1, 2]);
+    cluster.0[0].launch();
+    cluster.wait_all();
+    assert_eq!(cluster.info(2)["nodes"].as_array().unwrap().len(), 3);
+}
+
+#[test]
+fn two_wiped_nodes_wait_for_the_survivor() {
+    let mut cluster = TestCluster::start(3);
+    let mut written = AckedMessages::default();
+    written.write(&cluster.0[0], 100);
+    // Stop gracefully, so that node 3 has all the data too.
+    for node in &mut cluster.0 {
+        assert!(node.terminate().0.success());
+    }
+    for index in [0, 1] {
+        cluster.0[index].wipe();
+        cluster.0[index].launch();
+    }
+    cluster.await_readyz(0, "waiting for node 3");
+    cluster.0[2].launch();
+    let text = cluster.await_readyz(2, "nothing can be written until");
+    assert!(text.contains("node 1 or 2 is back"), "{text}");
+    assert!(cluster.0.iter().all(|node| !node.is_healthy()));
+
+    // Two disks are permanently lost. Node 3 is recovered as a single node, and the others join it.
+    let output = cluster.run_cli(2, &["cluster", "recover", "3"]);
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success() && text.contains("a cluster of its own now"), "{output:?}");
+    cluster.wait_all();
+    // A restart must not repeat the recovery and evict the nodes that joined.
+    cluster.0[2].kill();
+    cluster.0[2].restart();
+    cluster.await_replicas(0, 3);
+    written.write(&cluster.0[0], 20);
+    cluster.0.iter().for_each(|node| written.check(node));
+}
+
+/// Forced recovery after permanent quorum loss. The survivor, node 1, leads the metadata group.
+#[test]
+fn wiped_nodes_join_recovered_cluster_after_second_wipe() {
+    let mut cluster = TestCluster::start(3);
+    let mut written = AckedMessages::default();
+    written.write(&cluster.0[0], 48);
+    cluster.0[1..].iter_mut().for_each(Node::kill);
+    for node in &mut cluster.0[1..] {
+        node.wipe();
+        node.launch();
+    }
+    for index in [1, 2] {
+        cluster.await_readyz(index, "replicas here began with nothing");
+    }
+    cluster.0[1..].iter_mut().for_each(Node::kill);
+    let output = cluster.run_cli(0, &["cluster", "recover", "1"]);
+    assert!(output.status.success(), "{output:?}");
+    for node in &mut cluster.0[1..] {
+        node.wipe();
+        node.launch();
+    }
+    cluster.wait_all();
+    cluster.await_replicas(0, 3);
+    written.write(&cluster.0[1], 20);
+    cluster.0.iter().for_each(|node| written.check(node));
+}
+
+#[test]
+fn node_killed_during_bootstrap_restarts() {
+    let mut rng = SeededRng::new("bootstrap::node_killed_during_bootstrap_restarts");
+    let mut node = Node::prepare(&[]);
+    for _ in 0..6 {
+        node.launch();
+        // The sleep chooses the kill point; it does not wait for a condition.
+        std::thread::sleep(Duration::from_millis(rng.between(20, 700)));
+        node.kill();
+    }
+    node.restart();
+    let mut written = AckedMessages::default();
+    written.write(&node, 48);
+    node.kill();
+    node.restart();
+    written.check(&node);
+}
+
+/// The cluster metadata may not be on its disk yet.
+#[test]
+fn node_killed_just_after_bootstrap_rejoins() {
+    for ms in [500, 700, 900, 1_000] {
+        let mut cluster = TestCluster::start(3);
+        // The sleep chooses the kill point; it does not wait for a condition.
+        std::thread::sleep(Duration::from_millis(ms));
+        cluster.0[2].kill();
+        cluster.0[2].restart();
+    }
+}

@@ -1,0 +1,134 @@
+//! Tests the web UI in a real browser. See `tests/browser/README.md`.
+
+use std::{fs, path::PathBuf, process::Command, time::Duration};
+
+use crate::{
+    helpers::external_clients::{npm, repository, run_checked, run_client},
+    integrations::plugin_upload,
+    support::{apt::apt_install, copy_dir, exclusive, node::Node, nodes::Nodes},
+};
+
+/// Timeout of a browser script. The page reconnects after three seconds.
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
+/// Steps that `main.js` must report.
+const STEPS: usize = 11;
+
+/// Steps of `manager.js`.
+const MANAGER_STEPS: usize = 13;
+/// Steps of `plugins.js`.
+const PLUGIN_STEPS: usize = 6;
+/// The scripts and their package files.
+const SCRIPT_FILES: [&str; 7] = [
+    "package.json",
+    "package-lock.json",
+    ".npmrc",
+    "main.js",
+    "manager.js",
+    "operators.js",
+    "plugins.js",
+];
+
+/// Prints the replay command if the test fails.
+struct Replay(&'static str);
+
+impl Drop for Replay {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("replay: cargo test --test node browser::{} -- --nocapture", self.0);
+        }
+    }
+}
+
+#[test]
+fn demo_page_chat() {
+    let _replay = Replay("demo_page_chat");
+    let chromium = chromium();
+    let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
+    let _exclusive = exclusive();
+    let mut node = Node::start();
+    let mut command = Command::new("node");
+    command
+        .arg("main.js")
+        .current_dir(program)
+        .env("JINDOU_API", format!("http://{}", node.api_address()))
+        .env("JINDOU_DEMO", format!("http://{}", node.demo()))
+        .env("JINDOU_CHROMIUM", chromium)
+        .env("JINDOU_FOLDER", node.dir());
+    run_client(&mut node, &mut command, STEPS, SCRIPT_TIMEOUT);
+}
+
+/// One of three nodes is killed while the manager is open.
+#[test]
+fn manager_administers_cluster() {
+    let _replay = Replay("manager_administers_cluster");
+    let chromium = chromium();
+    let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
+    let _exclusive = exclusive();
+    let permissions = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w";
+    let users = format!("guest:guest:[*:r] op:op:[{permissions}]");
+    let nodes = Nodes::start(3, &[("WK_AUTH_USERS", &users)]);
+    let mut command = Command::new("node");
+    command
+        .arg("manager.js")
+        .current_dir(program)
+        .env("JINDOU_API", format!("http://{}", nodes.node(1).api_address()))
+        .env("JINDOU_MANAGER", format!("http://{}", nodes.node(1).manager()))
+        .env("JINDOU_DYING", nodes.endpoints()[0].node.to_string())
+        .env("JINDOU_CHROMIUM", chromium)
+        .env("JINDOU_FOLDER", nodes.node(1).dir());
+    run_client(&mut nodes.node_mut(0), &mut command, MANAGER_STEPS, SCRIPT_TIMEOUT);
+}
+
+#[test]
+fn manager_administers_plugins() {
+    let _replay = Replay("manager_administers_plugins");
+    let chromium = chromium();
+    let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
+    let _exclusive = exclusive();
+    let environment = [
+        ("WK_AUTH_USERS", "guest:guest:[*:r] admin:admin:*"),
+        ("WK_PLUGIN_UPLOADON", "true"),
+        ("WK_PLUGIN_SOCKETPATH", "p.sock"),
+        ("WK_CLUSTER_SECRET", "hush"),
+    ];
+    let nodes = Nodes::start(2, &environment);
+    let plugin = nodes.node(0).dir().join("test.wkp");
+    fs::write(&plugin, plugin_upload::plugin_script(1 << 20)).unwrap();
+    let mut command = Command::new("node");
+    command
+        .arg("plugins.js")
+        .current_dir(program)
+        .env("JINDOU_MANAGER", format!("http://{}", nodes.node(0).manager()))
+        .env("JINDOU_PLUGIN", plugin)
+        .env("JINDOU_CHROMIUM", chromium)
+        .env("JINDOU_FOLDER", nodes.node(0).dir());
+    run_client(&mut nodes.node_mut(0), &mut command, PLUGIN_STEPS, SCRIPT_TIMEOUT);
+}
+
+/// The built assets are committed, so that building the server does not require Node.js.
+#[test]
+fn committed_assets_match_sources() {
+    let dir = repository("api/web");
+    let target = npm("pages", &dir, &["package.json", "package-lock.json", ".npmrc"]);
+    for name in ["build.js", "tsconfig.json"] {
+        fs::copy(dir.join(name), target.join(name)).unwrap();
+    }
+    for name in ["src", "dist"] {
+        copy_dir(&dir.join(name), &target.join(name));
+    }
+    run_checked(Command::new("npm").args(["run", "--silent", "check"]).current_dir(target));
+}
+
+/// The path of the Chromium binary, installing it if possible.
+fn chromium() -> PathBuf {
+    let find = || {
+        let folders = std::env::var_os("PATH").unwrap_or_default();
+        let names = ["chromium", "chromium-browser", "google-chrome"];
+        let mut all = std::env::split_paths(&folders).flat_map(|f| names.map(|name| f.join(name)));
+        all.find(|path| path.is_file())
+    };
+    find().unwrap_or_else(|| {
+        let installed = apt_install(&["chromium"]);
+        find().filter(|_| installed).expect("Chromium: install it (apt-get install chromium)")
+    })
+}

@@ -1,0 +1,69 @@
+//! Per-device sync of missed command messages through any of three nodes.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::support::{
+    client::{Client, Login, Transport},
+    eventually, exclusive,
+    nodes::Nodes,
+};
+
+/// The payloads that bob's `device` has not received. `None` uses the user-level cursor.
+fn fetch(nodes: &Nodes, node: usize, device: Option<&str>) -> Vec<String> {
+    let body = json!({"uid": "bob", "device_id": device.unwrap_or_default(), "limit": 100});
+    let commands = nodes.node(node).api().post("/message/sync", &body);
+    let payload = |command: &Value| command["payload"].as_str().unwrap().to_owned();
+    commands.as_array().unwrap().iter().map(payload).collect()
+}
+
+fn acknowledge(nodes: &Nodes, node: usize, device: Option<&str>) {
+    let device_id = device.unwrap_or_default();
+    let body = json!({"uid": "bob", "device_id": device_id, "last_message_seq": 1});
+    nodes.node(node).api().post("/message/syncack", &body);
+}
+
+fn command(nodes: &Nodes, node: usize, payload: &str) {
+    let body = json!({"header": {"sync_once": 1}, "channel_id": "club", "channel_type": 2,
+                      "from_uid": "ann", "payload": payload});
+    nodes.node(node).api().post("/message/send", &body);
+}
+
+#[test]
+fn each_device_gets_each_command_once() {
+    let _exclusive = exclusive();
+    let nodes = Nodes::start(3, &[]);
+    let (phone, desktop) = (Some("phone"), Some("desktop"));
+    nodes.node(0).api().group("club", &["ann", "bob"]);
+    assert_eq!(fetch(&nodes, 0, phone), [""; 0]);
+    assert_eq!(fetch(&nodes, 1, desktop), [""; 0]);
+    // "one", "two" and "three" in base64.
+    let [one, two, three] = ["b25l", "dHdv", "dGhyZWU="];
+    command(&nodes, 2, one);
+    assert_eq!(fetch(&nodes, 1, phone), [one]);
+    acknowledge(&nodes, 2, phone);
+
+    let login = Login::new("bob", Transport::Tcp).device("phone", 0);
+    let mut client = Client::login(&nodes.node(1), &login).unwrap();
+    command(&nodes, 0, two);
+    assert_eq!(client.receive().payload, b"two");
+    // The RECVACK may still be in flight.
+    eventually("the phone's cursor to advance", || {
+        fetch(&nodes, 2, phone).is_empty().then_some(())
+    });
+
+    nodes.restart(0, Duration::ZERO);
+    command(&nodes, 1, three);
+    assert_eq!(fetch(&nodes, 0, desktop), [one, two, three]);
+    acknowledge(&nodes, 1, desktop);
+    for node in 0..3 {
+        assert_eq!(fetch(&nodes, node, desktop), [""; 0]);
+        assert_eq!(fetch(&nodes, node, None), [""; 0], "any device's ack advances the user cursor");
+        assert_eq!(
+            fetch(&nodes, node, Some("new")),
+            [""; 0],
+            "a new device skips acknowledged commands"
+        );
+    }
+}

@@ -1,0 +1,138 @@
+//! End-to-end streams: a backend appends deltas while the node is killed. Each acknowledged delta
+//! is stored exactly once, and late readers get the text so far.
+
+use std::{sync::mpsc, thread};
+
+use serde_json::{Value, json};
+
+use crate::support::{
+    api::Api,
+    client::{Channel, Client, Event, Transport},
+    eventually, exclusive,
+    node::Node,
+};
+
+/// Deltas per restart, and how many may be unacknowledged at the kill.
+const DELTAS: usize = 100;
+const IN_FLIGHT: usize = 10;
+const TRANSPORTS: [Transport; 3] = [Transport::Tcp, Transport::Json, Transport::Ws];
+const NUMBER: &str = "answer";
+
+fn delta_text(n: usize) -> String {
+    format!("{n} ")
+}
+
+fn text(deltas: impl Iterator<Item = usize>) -> String {
+    deltas.map(delta_text).collect()
+}
+
+/// Appends to the stream from `bot` to `ann`, retrying until it succeeds. Omits `from_uid`, like
+/// backends that rely on the node to infer it.
+fn append(api: &Api, id: &str, kind: &str, payload: &Value) -> Value {
+    let body = json!({
+        "channel_id": "ann", "channel_type": 1, "client_msg_no": NUMBER,
+        "event_id": id, "event_type": kind, "payload": payload,
+    });
+    eventually("the event to be accepted", || {
+        api.try_post("/message/event", &body).ok().filter(|reply| reply.status == 200)
+    })
+    .json()
+}
+
+/// The message as `ann` reads it.
+fn read(api: &Api) -> Value {
+    let body = json!({"login_uid": "ann", "channel_id": "bot", "channel_type": 1, "limit": 10});
+    let page = api.post("/channel/messagesync", &body);
+    page["messages"][0].clone()
+}
+
+fn stream_text(message: &Value) -> String {
+    use base64::Engine as _;
+    let data = message["stream_data"].as_str().unwrap_or_default();
+    let data = base64::prelude::BASE64_STANDARD.decode(data).unwrap();
+    String::from_utf8(data).unwrap()
+}
+
+/// Receives the client's next delta.
+fn delta(client: &mut Client) -> String {
+    client.find("EVENT", |event| match event {
+        Event::Stream { kind, data, .. } if kind == "stream.delta" => {
+            Some(data["payload"]["delta"].as_str().unwrap().to_owned())
+        }
+        _ => None,
+    })
+}
+
+#[test]
+fn stream_resumes_after_kill() {
+    let _exclusive = exclusive();
+    let mut node = Node::start();
+    let api = node.api();
+    let send = json!({
+        "header": {"red_dot": 1}, "is_stream": 1, "client_msg_no": NUMBER, "from_uid": "bot",
+        "channel_id": "ann", "channel_type": 1, "payload": "e30=",
+    });
+    api.post("/message/send", &send);
+    let ((allow, allowed), (ack_tx, ack_rx)) = (mpsc::channel(), mpsc::channel());
+    let backend = thread::spawn({
+        let api = api.clone();
+        move || {
+            for n in allowed {
+                let payload = json!({"kind": "text", "delta": delta_text(n)});
+                let response = append(&api, &format!("e{n}"), "stream.delta", &payload);
+                assert_eq!(response["data"]["from_uid"], "bot", "{response}");
+                ack_tx.send(n).unwrap();
+            }
+        }
+    });
+    for (round, transport) in (0..).zip(TRANSPORTS) {
+        let deltas = round * DELTAS..(round + 1) * DELTAS;
+        let so_far = stream_text(&read(&api));
+        assert_eq!(so_far, text(0..deltas.start), "a late reader must get the text so far");
+        let mut ann = Client::connect(&node, "ann", transport);
+        for n in deltas.clone() {
+            allow.send(n).unwrap();
+        }
+        for n in deltas.clone().take(DELTAS - IN_FLIGHT) {
+            assert_eq!(ack_rx.recv().unwrap(), n);
+            assert_eq!(delta(&mut ann), delta_text(n), "{transport:?}");
+        }
+        node.kill();
+        node.restart();
+        for n in deltas.clone().skip(DELTAS - IN_FLIGHT) {
+            assert_eq!(ack_rx.recv().unwrap(), n);
+        }
+    }
+    drop(allow);
+    backend.join().unwrap();
+    let all = text(0..TRANSPORTS.len() * DELTAS);
+    let open = read(&api);
+    assert_eq!(stream_text(&open), all);
+    assert!(open["end"].is_null() && open["event_meta"]["completed"] == false, "{open}");
+    let end = append(&api, "end", "stream.close", &json!({"end_reason": 5}));
+    assert_eq!(end["data"]["stream_status"], "closed");
+    append(&api, "finish", "stream.finish", &json!({}));
+    node.kill();
+    node.restart();
+    let closed = read(&api);
+    assert_eq!(stream_text(&closed), all);
+    let (end, reason, meta) = (&closed["end"], &closed["end_reason"], &closed["event_meta"]);
+    assert_eq!((end, reason, &meta["completed"]), (&json!(1), &json!(5), &json!(true)));
+    assert_eq!(closed["from_uid"], "bot");
+    let late = json!({
+        "channel_id": "ann", "channel_type": 1, "client_msg_no": NUMBER, "event_id": "late",
+        "event_type": "stream.delta", "payload": {"kind": "text", "delta": "!"},
+    });
+    let late = api.try_post("/message/event", &late).unwrap();
+    assert_eq!((late.status, late.json()["msg"].as_str()), (400, Some("stream closed")));
+}
+
+#[test]
+fn new_node_deduplicates_by_payload_immediately() {
+    let node = Node::start();
+    let api = node.api();
+    let bob = Channel::person("bob");
+    let [paid, sent, again] =
+        [b"paid", b"sent", b"paid"].map(|deltas| api.send("shop", &bob, "order-1", deltas));
+    assert!(paid != sent && paid == again, "{paid} {sent} {again}");
+}

@@ -1,0 +1,218 @@
+//! The disk reserve (docs/disk-space.md), on real file systems.
+
+use std::thread;
+
+use jindou_core::protocol::frame::Flags;
+use serde_json::json;
+
+use crate::support::{
+    SeededRng,
+    api::Api,
+    client::{Channel, Client, DISK_FULL, SUCCESS, Transport},
+    eventually, http,
+    node::Node,
+    nodes::Nodes,
+    volume::Volume,
+};
+
+const MIB: u64 = 1 << 20;
+const RESERVE: u64 = 64 * MIB;
+
+/// The volumes come first, so that they are unmounted before the nodes remove their directories.
+struct Cluster {
+    volumes: Vec<Volume>,
+    nodes: Nodes,
+}
+
+impl Cluster {
+    fn start(count: usize) -> Option<Self> {
+        let settings = [("WK_STORAGE_DISKRESERVE", "64MiB"), ("WK_SHARDS", "2")];
+        let nodes: Vec<Node> = (0..count).map(|_| Node::prepare(&settings)).collect();
+        let volumes = nodes.iter().map(|node| Volume::mount(&node.data(), 512 * MIB));
+        Some(Self { volumes: volumes.collect::<Option<_>>()?, nodes: Nodes::start_prepared(nodes) })
+    }
+
+    fn await_blocked(&self, value: u64) {
+        self.nodes.iter().for_each(|node| await_metric(&node, "jindou_disk_writes_blocked", value));
+    }
+}
+
+/// The sum over all labels.
+fn metric(node: &Node, name: &str) -> u64 {
+    let page = http::request(&node.manager(), "GET", "/metrics", b"").unwrap().text();
+    let series = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+    let values = series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
+    values.reduce(|sum, value| sum + value).expect(name)
+}
+
+fn await_metric(node: &Node, name: &str, value: u64) {
+    eventually(&format!("{name} = {value}"), || (metric(node, name) == value).then_some(()));
+}
+
+/// Writes that add data are rejected, and everything else works.
+fn assert_rejects_only_new_data(node: &Node, room: &Channel) {
+    let api = node.api();
+    assert_eq!(api.get("/readyz")["status"], "ok");
+    let members =
+        json!({"channel_id": room.id, "channel_type": 2, "subscribers": ["eve"], "uids": ["eve"]});
+    for (path, body) in [
+        ("/message/send", &Api::message("ann", room, "rejected", b"no")),
+        (
+            "/message/sendbatch",
+            &json!({"from_uid": "ann", "subscribers": ["bob"], "payload": "bm8="}),
+        ),
+        ("/channel/subscriber_add", &members),
+        ("/channel/whitelist_add", &members),
+    ] {
+        let reply = api.try_post(path, body).unwrap();
+        assert_eq!(
+            (reply.status, &reply.json()["msg"]),
+            (507, &json!("insufficient disk space")),
+            "{path}"
+        );
+    }
+    api.post("/channel/subscriber_remove", &members);
+    api.post("/channel/blacklist_add", &members);
+    api.post(
+        "/conversations/clearUnread",
+        &json!({"uid": "bob", "channel_id": room.id, "channel_type": 2}),
+    );
+    api.token("kim", "secret", 0, 1);
+    let [mut ann, mut bob] = ["ann", "bob"].map(|uid| Client::connect(node, uid, Transport::Tcp));
+    let seq = ann.send(room, "rejected", b"no").unwrap();
+    assert_eq!(ann.ack(seq).reason, DISK_FULL);
+    let (_, transient) =
+        ann.frame_with_flags(Flags { no_persist: true, ..Flags::default() }, room, "", b"typing");
+    ann.write(&[transient]).unwrap();
+    assert_eq!(bob.receive().payload, b"typing");
+    assert_eq!(api.history("bob", room).len(), 1);
+    api.get("/health");
+    let ready = http::request(&node.api_address(), "GET", "/readyz", b"").unwrap();
+    assert!(ready.text().contains("writes that add data are rejected"), "{}", ready.text());
+    assert!(metric(node, "jindou_disk_rejected_total") >= 5);
+}
+
+fn room_with_one_message(node: &Node) -> Channel {
+    let room = node.api().group("room", &["ann", "bob"]);
+    node.api().send("ann", &room, "first", b"first");
+    room
+}
+
+/// Sends incompressible messages until one is rejected. Returns how many were acknowledged.
+fn write_until_rejected(node: &Node, uid: &str) -> usize {
+    let mut client = Client::connect(node, uid, Transport::Tcp);
+    let (mut rng, mut count) = (SeededRng::seeded(node.pid().into()), 0);
+    loop {
+        let seq = client
+            .send(&Channel::person("reader"), &count.to_string(), &rng.bytes(32 << 10))
+            .unwrap();
+        match client.ack(seq).reason {
+            SUCCESS => count += 1,
+            DISK_FULL => return count,
+            reason => panic!("reason {reason}"),
+        }
+    }
+}
+
+#[test]
+fn full_cluster_serves_restarts_and_resumes() {
+    let Some(cluster) = Cluster::start(3) else { return };
+    let Cluster { nodes, volumes } = &cluster;
+    let room = room_with_one_message(&nodes.node(0));
+    volumes.iter().for_each(|volume| volume.fill(RESERVE + 4 * MIB));
+    let acknowledged = thread::scope(|scope| {
+        let write =
+            |n| scope.spawn(move || write_until_rejected(&nodes.node(n), &format!("writer{n}")));
+        [0, 1, 2].map(write).map(|writer| writer.join().unwrap())
+    });
+    // Far enough below the reserve that deleted journals cannot end the state.
+    volumes.iter().for_each(|volume| volume.fill(RESERVE * 3 / 4));
+    cluster.await_blocked(1);
+    for node in nodes.iter() {
+        assert_rejects_only_new_data(&node, &room);
+        eventually("the log line", || {
+            node.log().contains("rejecting writes that add data").then_some(())
+        });
+    }
+
+    // Another process takes everything while the nodes are down.
+    (0..3).for_each(|n| nodes.node_mut(n).kill());
+    volumes.iter().for_each(|volume| volume.fill(0));
+    (0..3).for_each(|n| nodes.node_mut(n).launch());
+    for n in 0..3 {
+        nodes.node_mut(n).wait_ready();
+    }
+    cluster.await_blocked(1);
+    assert_rejects_only_new_data(&nodes.node(1), &room);
+
+    volumes.iter().for_each(Volume::free);
+    cluster.await_blocked(0);
+    for (n, node) in nodes.iter().enumerate() {
+        let stored = node.api().history("reader", &Channel::person(&format!("writer{n}")));
+        assert_eq!(stored.len(), acknowledged[n]);
+        node.api().send("ann", &room, &format!("after{n}"), b"after");
+        eventually("a new ballast", || node.data().join("data/.reserve").exists().then_some(()));
+    }
+    assert_eq!(nodes.node(0).api().history("bob", &room).len(), 4);
+}
+
+#[test]
+fn one_full_disk_of_three_stops_no_writes() {
+    let Some(cluster) = Cluster::start(3) else { return };
+    let Cluster { nodes, volumes } = &cluster;
+    let room = room_with_one_message(&nodes.node(0));
+    volumes[0].fill(RESERVE / 4);
+    eventually("the ballast's release", || (volumes[0].available() > RESERVE / 2).then_some(()));
+    volumes[0].fill(6 * MIB);
+    await_metric(&nodes.node(0), "jindou_disk_replication_paused", 1);
+    // It may keep the metadata group.
+    eventually("the leadership transfer", || {
+        (metric(&nodes.node(0), "jindou_groups_leading") <= 1).then_some(())
+    });
+
+    // More than its disk holds goes through the full node, before and after a restart.
+    let mut rng = SeededRng::seeded(1);
+    let chats: Vec<Channel> = (0..64).map(|n| Channel::person(&format!("u{n}"))).collect();
+    let mut send_to_all = |number: &str, size| {
+        await_metric(&nodes.node(0), "jindou_disk_writes_blocked", 0);
+        for chat in &chats {
+            nodes.node(0).api().send("ann", chat, number, &rng.bytes(size));
+        }
+        nodes.node(0).api().get("/health");
+    };
+    send_to_all("1", 128 << 10);
+    nodes.restart(0, std::time::Duration::ZERO);
+    volumes[0].fill(6 * MIB);
+    send_to_all("2", 100);
+
+    // It spends its reserve on catching up only when the quorum needs it.
+    volumes[0].fill(RESERVE);
+    volumes[1].fill(RESERVE * 3 / 4);
+    cluster.await_blocked(1);
+    assert_eq!(metric(&nodes.node(0), "jindou_disk_replication_paused"), 1);
+    nodes.node_mut(1).kill();
+    await_metric(&nodes.node(0), "jindou_disk_replication_paused", 0);
+    for chat in &chats {
+        let history = eventually("a read", || nodes.node(0).api().try_history("ann", chat, 1).ok());
+        assert_eq!(history.len(), 2);
+    }
+    nodes.node_mut(2).wait_ready();
+    assert_rejects_only_new_data(&nodes.node(2), &room);
+    volumes[0].free();
+    send_to_all("3", 100);
+}
+
+#[test]
+fn single_node_resumes_well_above_reserve() {
+    let Some(cluster) = Cluster::start(1) else { return };
+    let (node, volume) = (cluster.nodes.node(0), &cluster.volumes[0]);
+    let room = room_with_one_message(&node);
+    volume.fill(RESERVE - MIB);
+    cluster.await_blocked(1);
+    volume.fill(RESERVE + 8 * MIB);
+    eventually("a poll", || (metric(&node, "jindou_disk_free_bytes") > RESERVE).then_some(()));
+    assert_rejects_only_new_data(&node, &room);
+    volume.fill(RESERVE + 20 * MIB);
+    cluster.await_blocked(0);
+    node.api().send("ann", &room, "after", b"after");
+}

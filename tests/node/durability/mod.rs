@@ -1,0 +1,10 @@
+//! Crash recovery, disk failures, repair and upgrades.
+
+mod crash_recovery;
+mod disk_faults;
+mod disk_space;
+mod fsync;
+mod released_data;
+mod repair;
+mod restart;
+mod workload;

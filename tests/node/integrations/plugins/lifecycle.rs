@@ -1,0 +1,91 @@
+//! Plugin installation, configuration, replacement and removal.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::{NO, install, is_running, recorded_messages, start, test_plugin, wait_for};
+use crate::support::{TEST_TIMEOUT, eventually, http};
+
+#[test]
+fn install_configure_request_and_uninstall() {
+    let node = start();
+    assert_eq!(node.api().get("/plugins"), json!([]));
+    let path = install(&node);
+    let plugin = wait_for(&node, "the plugin", is_running);
+    assert_eq!((&plugin["restarts"], &plugin["version"]), (&json!(0), &json!("1")));
+    let set = json!({"node_id": 1001, "config": {"greeting": "hi", "key": "hush"}});
+    node.api().post("/pluginconfig/wk.test", &set);
+    let plugin = wait_for(&node, "the plugin", is_running);
+    assert_eq!(plugin["config"], json!({"greeting": "hi", "key": "******"}));
+    let (address, target) = (node.api_address(), "/plugins/wk.test/a/b?q=1&q=2");
+    let reply = eventually("the new settings", || {
+        let request = format!(
+            "PUT {target} HTTP/1.1\r\nHost: x\r\nX-Im-Key: k\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx"
+        );
+        let reply = http::exchange(TEST_TIMEOUT, &address, request.as_bytes()).unwrap();
+        (reply.json()["config"]["key"] == "hush").then_some(reply)
+    });
+    let response = reply.json();
+    assert_eq!(
+        (reply.status, &response["method"], &response["path"]),
+        (201, &json!("PUT"), &json!("/a/b"))
+    );
+    assert_eq!(
+        (&response["q"], &response["key"], &response["body"]),
+        (&json!("1"), &json!("k"), &json!("x"))
+    );
+    let logs = node.api().get("/pluginlogs/wk.test?limit=50");
+    let entries = logs["entries"].as_array().unwrap();
+    assert!(entries.iter().any(|entry| entry["message"] == "it runs"), "{logs}");
+    node.api().post("/plugin/uninstall", &json!({"plugin_no": NO}));
+    assert_eq!((node.api().get("/plugins"), path.exists()), (json!([]), false));
+}
+
+#[test]
+fn unusable_plugins_report_reason() {
+    let node = start();
+    let first = install(&node);
+    assert_eq!(wait_for(&node, "the plugin", is_running)["name"], "test.wkp");
+    let dir = node.data().join("plugins");
+    fs::copy(&first, dir.join("copy.wkp")).unwrap();
+    fs::write(dir.join("silent.wkp"), "#!/bin/sh\nexec sleep 1000\n").unwrap();
+    for (file, reason) in
+        [("copy.wkp", "test.wkp has this number"), ("silent.wkp", "has not said what it is")]
+    {
+        eventually(reason, || {
+            let all = node.api().get("/plugins");
+            let plugin = all.as_array()?.iter().find(|plugin| plugin["no"] == file)?;
+            plugin["last_error"].as_str()?.contains(reason).then_some(())
+        });
+    }
+    wait_for(&node, "the plugin", |plugin| is_running(plugin) && plugin["restarts"] == 0);
+    fs::remove_file(first).unwrap();
+    wait_for(&node, "the copy", |plugin| is_running(plugin) && plugin["name"] == "copy.wkp");
+}
+
+#[test]
+fn replacement_restarts_and_receives_all_messages() {
+    let node = start();
+    let first = install(&node);
+    wait_for(&node, "the plugin", is_running);
+    let group = node.api().group("g", &["ann"]);
+    let next = fs::read_to_string(&first).unwrap().replace("exec", "JINDOU_TEST_STAYS=1 exec");
+    fs::write(node.data().join("plugins/next.wkp"), next).unwrap();
+    let logged_retry = |no: &str| {
+        let path = format!("/pluginlogs/{no}?limit=500");
+        let logs = http::request(&node.api_address(), "GET", &path, b"").unwrap().json();
+        let entries = logs["entries"].as_array().cloned().unwrap_or_default();
+        entries.iter().any(|entry| entry["message"] == test_plugin::RETRYING)
+    };
+    eventually("the duplicate plugin to be rejected", || logged_retry("next.wkp").then_some(()));
+    fs::remove_file(first).unwrap();
+    // A slow machine may miss the interval between the two plugins.
+    wait_for(&node, "the first to be gone", |plugin| {
+        !is_running(plugin) || plugin["name"] == "next.wkp"
+    });
+    node.api().send("ann", &group, "meanwhile", b"meanwhile");
+    wait_for(&node, "the next", |plugin| is_running(plugin) && plugin["name"] == "next.wkp");
+    assert!(!logged_retry(NO));
+    eventually("the message", || (recorded_messages(&node) == ["g 1 ann meanwhile"]).then_some(()));
+}

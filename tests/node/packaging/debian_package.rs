@@ -1,0 +1,40 @@
+//! Tests the Debian package on a clean Debian system. See `tests/guide/install.py`.
+
+use std::{fs::File, process::Command};
+
+use crate::{
+    helpers::external_clients::{repository, run_checked},
+    support::{apt::apt_install, ports::Ports, server_binary},
+};
+
+/// The exit code of `install.py` when it cannot bootstrap Debian.
+const NO_DEBIAN: i32 = 77;
+
+#[test]
+fn installs_upgrades_and_removes() {
+    let has_tool = Command::new("mmdebstrap").arg("--version").output().is_ok();
+    if !has_tool && !apt_install(&["mmdebstrap", "gpg"]) {
+        println!("skipped: mmdebstrap is required");
+        return;
+    }
+
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (licences, packages) = (dir.path().join("licences.txt"), dir.path().join("packages"));
+    std::fs::create_dir(&packages).unwrap();
+    let to = File::create(&licences).unwrap();
+    run_checked(Command::new(repository("deploy/package/licences.sh")).stdout(to));
+    let mut pack = Command::new(repository("deploy/package/deb.sh"));
+    run_checked(
+        pack.arg(server_binary()).arg(env!("CARGO_PKG_VERSION")).arg(&licences).arg(&packages),
+    );
+
+    let ports = Ports::reserve();
+    let mut install = Command::new("/usr/bin/python3");
+    install.arg("-B").arg(repository("tests/guide/install.py")).arg(packages);
+    let ended = install.arg(ports.first().to_string()).status().unwrap();
+    if ended.code() == Some(NO_DEBIAN) {
+        println!("skipped: cannot bootstrap Debian on this machine");
+        return;
+    }
+    assert!(ended.success(), "{install:?} ended with {ended}");
+}

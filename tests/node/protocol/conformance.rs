@@ -1,0 +1,48 @@
+//! Replays recorded v2.2.5 behaviour against the node with `tests/conformance/run.py`.
+
+use std::process::Command;
+
+use crate::{
+    helpers::external_clients::{python, repository},
+    support::{exclusive, server_binary},
+};
+
+fn run_scenarios(more: &[&str]) {
+    let python = python("venv-conformance", "tests/conformance/requirements.txt");
+    let _exclusive = exclusive();
+    let output = Command::new(python)
+        .arg(repository("tests/conformance/run.py"))
+        .arg("--bin")
+        .arg(server_binary())
+        .args(["--jobs", "4"])
+        .args(more)
+        .arg("--list")
+        .arg(repository("tests/conformance/holds.txt"))
+        .output()
+        .unwrap();
+    let (out, err) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    println!("{out}");
+    assert!(output.status.success(), "{out}{err}\nreplay: tests/conformance/README.md");
+}
+
+#[test]
+fn scenarios_pass_on_one_node() {
+    run_scenarios(&[]);
+}
+
+/// Clients and requests are spread over the nodes according to `JINDOU_SEED`.
+#[test]
+fn scenarios_pass_on_three_nodes() {
+    let seed = std::env::var("JINDOU_SEED").unwrap_or_else(|_| "1".to_owned());
+    println!("JINDOU_SEED={seed}");
+    run_scenarios(&["--nodes", "3", "--seed", &seed]);
+}
+
+#[test]
+fn scenario_lists_are_current() {
+    let mut choose = Command::new("python3");
+    let output = choose.arg(repository("tests/conformance/choose.py")).arg("--check").output();
+    let output = output.unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}

@@ -1,0 +1,8 @@
+//! The client protocol: sessions, ordering, conformance and SDKs.
+
+mod burst;
+mod conformance;
+mod ordering;
+mod sdk;
+mod sessions;
+mod shard_affinity;

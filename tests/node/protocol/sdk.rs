@@ -1,0 +1,58 @@
+//! Runs unmodified published SDKs against the node. See `tests/sdk/README.md`.
+
+use std::{process::Command, time::Duration};
+
+use crate::{
+    helpers::external_clients::{npm, python, repository, run_checked, run_client},
+    support::node::Node,
+};
+
+/// Includes two reconnects.
+const ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(240);
+/// Steps that each client must report, listed in `tests/sdk/README.md`.
+pub const STEPS: usize = 11;
+
+#[test]
+fn npm_wukongimjssdk_round_trip() {
+    npm_round_trip("js", "main.js");
+}
+
+#[test]
+fn npm_easyjssdk_round_trip() {
+    npm_round_trip("easy", "easy.js");
+}
+
+fn npm_round_trip(run: &str, program: &str) {
+    let dir = repository("tests/sdk/js");
+    let files = ["package.json", "package-lock.json", ".npmrc", "story.js", program];
+    let installed = npm(&format!("sdk-{run}"), &dir, &files);
+    round_trip(run, Command::new("node").arg(program).current_dir(installed));
+}
+
+#[test]
+fn pypi_wukong_easy_sdk_round_trip() {
+    let python = python("venv-sdk", "tests/sdk/python/requirements.txt");
+    let main = repository("tests/sdk/python/main.py");
+    round_trip("py", Command::new(python).arg("-B").arg(main));
+}
+
+#[test]
+fn crate_wukong_easy_sdk_round_trip() {
+    let dir = repository("tests/sdk/rust");
+    let target = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("sdk-rust");
+    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
+    let mut build = Command::new(cargo);
+    build.args(["build", "--quiet", "--locked", "--target-dir"]).arg(&target);
+    run_checked(build.current_dir(dir));
+    round_trip("rs", &mut Command::new(target.join("debug/jindou-sdk-round-trip")));
+}
+
+/// Runs a client against a node with token authentication, restarting the node at its request.
+fn round_trip(run: &str, program: &mut Command) {
+    let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
+    program
+        .env("JINDOU_API", format!("http://{}", node.api_address()))
+        .env("JINDOU_WS", format!("ws://{}", node.ws()))
+        .env("JINDOU_RUN", run);
+    run_client(&mut node, program, STEPS, ROUND_TRIP_TIMEOUT);
+}

@@ -1,0 +1,282 @@
+//! Client JWT authentication with keys from a file or a JWKS server, including key rotation and
+//! outages.
+
+use std::{
+    fs,
+    io::{Read, Write},
+    net::TcpListener,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    thread,
+    time::SystemTime,
+};
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use ring::{
+    hmac, rand,
+    rand::SystemRandom,
+    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair},
+};
+use rustls::{
+    ServerConfig, ServerConnection, StreamOwned,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+};
+use serde_json::{Value, json};
+
+use crate::{
+    security::tls::TlsFiles,
+    support::{
+        client::{Channel, Client, Login, LoginError, Transport},
+        http,
+        node::Node,
+    },
+};
+
+const REJECTED: LoginError = LoginError::Reason(2);
+/// Seconds for which an expired token is still accepted.
+const LEEWAY: i64 = 60;
+
+/// A token signing key.
+pub(crate) struct Signer {
+    kid: &'static str,
+    key: Key,
+}
+
+enum Key {
+    P256(EcdsaKeyPair),
+    Ed25519(Ed25519KeyPair),
+    Secret(Vec<u8>),
+}
+
+fn base64url(bytes: impl AsRef<[u8]>) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(bytes)
+}
+
+/// Claims for `uid` that expire after `seconds`.
+pub(crate) fn claims(uid: &str, seconds: i64) -> Value {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed();
+    json!({"sub": uid, "exp": now + seconds, "iss": "https://id.example.com"})
+}
+
+impl Signer {
+    fn p256(kid: &'static str) -> Self {
+        let (algorithm, rng) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let key = EcdsaKeyPair::generate_pkcs8(algorithm, &rng).unwrap();
+        let key = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &rng).unwrap();
+        Self { kid, key: Key::P256(key) }
+    }
+
+    fn ed25519(kid: &'static str) -> Self {
+        let key = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
+        Self { kid, key: Key::Ed25519(Ed25519KeyPair::from_pkcs8(key.as_ref()).unwrap()) }
+    }
+
+    pub(crate) fn secret(kid: &'static str) -> Self {
+        let secret: [u8; 32] = rand::generate(&SystemRandom::new()).unwrap().expose();
+        Self { kid, key: Key::Secret(secret.into()) }
+    }
+
+    /// The key in JWK form.
+    fn jwk(&self) -> Value {
+        match &self.key {
+            Key::P256(key) => {
+                let (x, y) = key.public_key().as_ref()[1..].split_at(32);
+                json!({"kty": "EC", "crv": "P-256", "kid": self.kid, "x": base64url(x), "y": base64url(y)})
+            }
+            Key::Ed25519(key) => {
+                let x = base64url(key.public_key());
+                json!({"kty": "OKP", "crv": "Ed25519", "kid": self.kid, "x": x, "use": "sig"})
+            }
+            Key::Secret(secret) => json!({"kty": "oct", "kid": self.kid, "k": base64url(secret)}),
+        }
+    }
+
+    pub(crate) fn sign(&self, claims: &Value) -> String {
+        let algorithm = match self.key {
+            Key::P256(_) => "ES256",
+            Key::Ed25519(_) => "EdDSA",
+            Key::Secret(_) => "HS256",
+        };
+        self.sign_as(algorithm, claims)
+    }
+
+    /// Signs with the real key but puts `algorithm` in the header.
+    fn sign_as(&self, algorithm: &str, claims: &Value) -> String {
+        let header = json!({"alg": algorithm, "kid": self.kid, "typ": "JWT"});
+        let signed = format!("{}.{}", base64url(header.to_string()), base64url(claims.to_string()));
+        let bytes = signed.as_bytes();
+        let signature = match &self.key {
+            Key::P256(key) => base64url(key.sign(&SystemRandom::new(), bytes).unwrap()),
+            Key::Ed25519(key) => base64url(key.sign(bytes)),
+            Key::Secret(secret) => {
+                base64url(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), bytes))
+            }
+        };
+        format!("{signed}.{signature}")
+    }
+}
+
+pub(crate) fn jwks(keys: &[&Signer]) -> String {
+    json!({"keys": keys.iter().map(|key| key.jwk()).collect::<Vec<_>>()}).to_string()
+}
+
+/// A mock JWKS endpoint over HTTPS.
+struct JwksServer {
+    address: String,
+    /// `None` simulates an outage.
+    keys: Arc<Mutex<Option<String>>>,
+    fetch_count: Arc<AtomicUsize>,
+}
+
+impl JwksServer {
+    fn start(files: &TlsFiles, keys: &[&Signer]) -> Self {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let certificate = CertificateDer::from_pem_file(files.path("node.crt")).unwrap();
+        let key = PrivateKeyDer::from_pem_file(files.path("node.key")).unwrap();
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate], key)
+            .unwrap();
+        let config = Arc::new(config);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = Self {
+            address: format!("https://{}/keys", listener.local_addr().unwrap()),
+            keys: Arc::new(Mutex::new(Some(jwks(keys)))),
+            fetch_count: Arc::default(),
+        };
+        let (keys, fetch_count) = (server.keys.clone(), server.fetch_count.clone());
+        thread::spawn(move || {
+            for socket in listener.incoming() {
+                fetch_count.fetch_add(1, Ordering::Relaxed);
+                let Some(keys) = keys.lock().unwrap().clone() else {
+                    continue;
+                };
+                let session = ServerConnection::new(config.clone()).unwrap();
+                let mut stream = StreamOwned::new(session, socket.unwrap());
+                let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", keys.len());
+                // The client may have disconnected.
+                let _ = stream.read(&mut [0; 4096]);
+                let _ = stream.write_all((head + &keys).as_bytes());
+                stream.conn.send_close_notify();
+                let _ = stream.flush();
+            }
+        });
+        server
+    }
+
+    fn set(&self, keys: Option<&[&Signer]>) {
+        *self.keys.lock().unwrap() = keys.map(jwks);
+    }
+}
+
+fn log_in(node: &Node, transport: Transport, uid: &str, token: &str) -> Result<Client, LoginError> {
+    Client::login(node, &Login::new(uid, transport).token(token))
+}
+
+fn expect_rejection(node: &Node, uid: &str, token: &str) -> LoginError {
+    log_in(node, Transport::Tcp, uid, token).err().expect("a rejection")
+}
+
+#[test]
+fn jwks_login_survives_rotation_and_outage() {
+    let files = TlsFiles::new();
+    let (first, second, untrusted) = (Signer::p256("1"), Signer::ed25519("2"), Signer::p256("1"));
+    let server = JwksServer::start(&files, &[&first]);
+    let node = Node::start_with(&[
+        ("WK_CLIENTJWT_KEYS", &server.address),
+        ("WK_CLIENTJWT_ISSUER", "https://id.example.com"),
+        ("WK_CAFILE", files.ca().to_str().unwrap()),
+    ]);
+    let good = first.sign(&claims("ann", 600));
+    let mut bob = {
+        node.api().token("bob", "stored", 0, 0);
+        log_in(&node, Transport::Ws, "bob", "stored").expect("stored tokens remain valid")
+    };
+    for (number, transport) in Transport::ALL.into_iter().enumerate() {
+        let mut ann = log_in(&node, transport, "ann", &good).expect("a good token");
+        ann.deliver(&Channel::person("bob"), &number.to_string(), b"hello");
+        assert_eq!(bob.receive().payload, b"hello");
+    }
+
+    // Invalid tokens and tokens of other users are rejected.
+    let mut other_issuer = claims("ann", 600);
+    other_issuer["iss"] = json!("https://evil.example.com");
+    let unsigned = format!(
+        "{}.{}.",
+        base64url(json!({"alg": "none", "kid": "1"}).to_string()),
+        base64url(claims("ann", 600).to_string())
+    );
+    let public = first.jwk()["x"].as_str().unwrap().to_owned();
+    let by_public_key = Signer { kid: "1", key: Key::Secret(public.into_bytes()) };
+    for (what, uid, token) in [
+        ("another user", "bob", good.clone()),
+        ("the super user", "____manager", first.sign(&claims("____manager", 600))),
+        ("expired", "ann", first.sign(&claims("ann", -LEEWAY - 1))),
+        ("without expiry", "ann", first.sign(&json!({"sub": "ann"}))),
+        ("of another issuer", "ann", first.sign(&other_issuer)),
+        ("of another key", "ann", untrusted.sign(&claims("ann", 600))),
+        ("unsigned", "ann", unsigned),
+        ("with the public key as a secret", "ann", by_public_key.sign(&claims("ann", 600))),
+        ("of another algorithm", "ann", first.sign_as("RS256", &claims("ann", 600))),
+        ("truncated", "ann", good[..good.len() - 2].to_owned()),
+        ("none", "ann", String::new()),
+    ] {
+        assert_eq!(expect_rejection(&node, uid, &token), REJECTED, "{what}");
+    }
+    let metrics = http::request(&node.manager(), "GET", "/metrics", b"").unwrap().text();
+    for line in [r#"reason="user"} 1"#, r#"reason="time"} 1"#, r#"reason="signature"} 4"#] {
+        let line = format!(r#"jindou_refusals_total{{door="jwt",{line}"#);
+        assert!(metrics.lines().any(|metric| metric == line), "{line}\n{metrics}");
+    }
+    let log = node.log();
+    assert!(log.contains("its JWT has expired") && !log.contains(&good), "{log}");
+
+    // After a rotation, the first token with the new key ID triggers a fetch. Further fetches for
+    // unknown IDs are rate limited.
+    server.set(Some(&[&second]));
+    let fetch_count = server.fetch_count.load(Ordering::Relaxed);
+    let next = second.sign(&claims("ann", 600));
+    log_in(&node, Transport::Tcp, "ann", &next).expect("a token of the new key");
+    for _ in 0..5 {
+        assert_eq!(expect_rejection(&node, "ann", &good), REJECTED, "the old key is gone");
+    }
+    assert_eq!(server.fetch_count.load(Ordering::Relaxed), fetch_count + 1);
+    server.set(None);
+    log_in(&node, Transport::Json, "ann", &next).expect("cached keys remain valid");
+}
+
+#[test]
+fn session_expires_unless_token_is_renewed() {
+    let signer = Signer::secret("1");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("jwks.json");
+    fs::write(&file, jwks(&[&signer])).unwrap();
+    let keys = file.to_str().unwrap();
+    let mut node = Node::start_with(&[("WK_CLIENTJWT_KEYS", keys)]);
+    let short = signer.sign(&claims("ann", 5 - LEEWAY));
+    let mut ann = log_in(&node, Transport::Tcp, "ann", &short).unwrap();
+    let mut eve = log_in(&node, Transport::Ws, "eve", &signer.sign(&claims("eve", 5 - LEEWAY)));
+    let renewed = signer.sign(&claims("ann", 600));
+    let mut again = log_in(&node, Transport::Tcp, "ann", &renewed).unwrap();
+    // The new session replaces that of the same device.
+    ann.closed();
+    let eve = eve.as_mut().unwrap();
+    eve.closed();
+    assert_eq!(eve.drain_events(), [], "a DISCONNECT would prevent automatic reconnection");
+    again.ping();
+
+    // Rotate the key in the file, then corrupt the file.
+    let next = Signer::secret("2");
+    fs::write(&file, jwks(&[&next])).unwrap();
+    let token = next.sign(&claims("ann", 600));
+    log_in(&node, Transport::Tcp, "ann", &token).expect("a token of the new key");
+    node.terminate();
+    fs::write(&file, "{}").unwrap();
+    node.launch();
+    assert!(!node.wait_exit().success());
+    assert!(node.log().contains("clientJwt.keys is of no use"), "{}", node.log());
+}
