@@ -56,7 +56,7 @@ pub trait Node {
     fn now(&self) -> Now;
     /// Random bits, such as for generated client message numbers.
     fn random(&self) -> u128;
-    /// Whether this node serves (docs/health.md).
+    /// Whether this node serves (docs/operate/health.md).
     fn health(&self) -> Health;
     /// Process statistics for /varz and /metrics.
     fn process(&self) -> ProcessStats;

@@ -13,7 +13,7 @@ use crate::{
     protocol::time::Zone,
 };
 
-/// The addresses advertised to clients (docs/settings.md#addresses).
+/// The addresses advertised to clients (docs/reference/configuration.md#addresses).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
     /// `external.tcpAddr`: `host:port`.
@@ -39,7 +39,7 @@ pub struct MetricsAccess {
     pub is_open: bool,
 }
 
-/// The accepted sources of plugin uploads (docs/plugins.md#installing).
+/// The accepted sources of plugin uploads (docs/develop/plugins.md#installing).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PluginUploads {
     /// `plugin.uploadOn` is false.

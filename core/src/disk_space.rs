@@ -1,4 +1,4 @@
-//! Write rejection while the cluster is out of disk space (docs/disk-space.md).
+//! Write rejection while the cluster is out of disk space (docs/operate/disk-space.md).
 //!
 //! The shard that receives a write rejects it before its first transmission, so the rejection is
 //! definite (G5).

@@ -22,7 +22,7 @@ pub struct Settings {
     pub shard_count: u16,
     /// Raft groups in the cluster.
     pub raft_group_count: u16,
-    /// CONNECT must carry the registered token (docs/protocol.md#log-in).
+    /// CONNECT must carry the registered token (docs/reference/client-protocol.md#log-in).
     pub token_auth: bool,
     /// Also accepts JWTs, which are verified outside the core.
     pub jwt_on: bool,
@@ -107,7 +107,7 @@ pub struct Settings {
     pub webhook_queue_size_max: u64,
     /// How long undelivered webhook events are retained.
     pub webhook_retention_ms: i64,
-    /// A datasource supplies system accounts (docs/http-api.md#datasource).
+    /// A datasource supplies system accounts (docs/reference/http-api.md#datasource).
     pub has_datasource: bool,
     /// Moderation is enabled at startup ([`crate::effect::Event::Hooks`]).
     pub has_hook: bool,
@@ -134,7 +134,7 @@ impl Settings {
             && !self.is_visitor(uid)
     }
 
-    /// The webhook events for a message stored in this channel type (docs/http-api.md#webhooks).
+    /// The webhook events for a message stored in this channel type (docs/reference/http-api.md#webhooks).
     pub(crate) fn webhook_flags_for(&self, channel_kind: u8) -> u8 {
         if channel_kind == kind::AGENT {
             self.webhook_flags & !webhook_flag::OFFLINE

@@ -1,4 +1,4 @@
-//! The command line (docs/settings.md#command-line). Flags match v2.2.5 so that scripts and images
+//! The command line (docs/reference/configuration.md#command-line). Flags match v2.2.5 so that scripts and images
 //! work unchanged; boolean flags accept a value (`--ignoreMissingConfig=true`).
 
 pub mod banner;

@@ -2,7 +2,7 @@
 //! environment variable names, `jindou config` and the defaults of [`super::Config`] derive from
 //! it.
 //!
-//! Most keys come from v2.2.5; the limits are specific to Jindou (docs/settings.md).
+//! Most keys come from v2.2.5; the limits are specific to Jindou (docs/reference/configuration.md).
 
 use std::time::Duration;
 

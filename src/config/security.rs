@@ -1,4 +1,4 @@
-//! Warnings about insecure settings, and the requirements of `profile: closed` (docs/security.md).
+//! Warnings about insecure settings, and the requirements of `profile: closed` (docs/operate/security.md).
 
 use super::{Config, ConfigError, ManagerUser, Tls, keys, parsing::reader::DisplayValue};
 

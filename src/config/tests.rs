@@ -512,7 +512,7 @@ fn request_timeout_is_capped_with_warning() {
 /// The settings reference lists every setting with its default.
 #[test]
 fn reference_matches_key_table() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/settings.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/configuration.md");
     let manual = std::fs::read_to_string(path).unwrap();
     let mut defaults = BTreeMap::new();
     let mut group = "";

@@ -1,4 +1,4 @@
-//! The datasource (docs/http-api.md#datasource): a backend that lists system accounts. As in
+//! The datasource (docs/reference/http-api.md#datasource): a backend that lists system accounts. As in
 //! v2.2.5, the list is fetched once and kept for the life of the process, and no other datasource
 //! command is used. Until that succeeds, a thread tries at startup, after each backoff, and when a
 //! shard is about to reject a send; the shard waits briefly for the result.

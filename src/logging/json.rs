@@ -1,4 +1,4 @@
-//! Formats log lines as JSON objects, like v2.2.5 (docs/settings.md#log).
+//! Formats log lines as JSON objects, like v2.2.5 (docs/reference/configuration.md#log).
 
 use std::{
     fmt,

@@ -1,5 +1,5 @@
 //! Log files: one per severity, rotated at 500 MB. The three newest backups of each are kept for 28
-//! days (docs/settings.md#log).
+//! days (docs/reference/configuration.md#log).
 
 use std::{
     fs::{self, File, OpenOptions},

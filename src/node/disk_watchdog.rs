@@ -1,4 +1,4 @@
-//! Reports a disk that has stopped completing writes (docs/health.md#stalled-disks).
+//! Reports a disk that has stopped completing writes (docs/operate/health.md#stalled-disks).
 
 use std::{
     fs::File, io, os::unix::fs::FileExt as _, path::Path, sync::Arc, thread, time::Duration,

@@ -20,7 +20,7 @@ use super::disk_space::DiskSpace;
 use crate::{integrations::webhook, plugins, systemd};
 
 /// How long a Raft group may be leaderless before this node is unhealthy. An election is normal; a
-/// longer gap means that the node is isolated (docs/health.md).
+/// longer gap means that the node is isolated (docs/operate/health.md).
 const GRACE_MS: u64 = 3_000;
 /// The groups are polled every few seconds. An older result means that a shard of this node is stuck.
 const POLL_AGE_MAX_MS: u64 = 8_000;

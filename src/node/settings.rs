@@ -48,7 +48,7 @@ const RAFT_GROUP_COUNT_MIN: u16 = 16;
 const NODE_COUNT: u16 = 3;
 
 /// The stored slot layout or, for a new cluster of machines like this one, just enough Raft groups
-/// for each shard to lead one ([decision 0002](../../docs/decisions/0002-slots-and-groups.md)).
+/// for each shard to lead one ([decision 0002](../../docs/internals/decisions/0002-slots-and-groups.md)).
 pub(super) fn slot_layout(config: &Config, stored: Option<SlotLayout>) -> SlotLayout {
     let slot_count = config.cluster.slot_count;
     match (stored, config.cluster.group_count) {

@@ -1,4 +1,4 @@
-//! The plugin socket (docs/plugins.md#socket). Only the server's user and root may connect.
+//! The plugin socket (docs/develop/plugins.md#socket). Only the server's user and root may connect.
 
 use std::{
     fs, io,

@@ -1,4 +1,4 @@
-//! The plugin host (docs/plugins.md). Plugins are separate processes that use v2.2.5's protocol
+//! The plugin host (docs/develop/plugins.md). Plugins are separate processes that use v2.2.5's protocol
 //! over a Unix socket.
 //!
 //! ```text

@@ -1,5 +1,5 @@
 //! Captures plugin stdout and stderr in the node's log and in a buffer for the API
-//! (docs/plugins.md#output).
+//! (docs/develop/plugins.md#output).
 
 use std::{
     collections::VecDeque,

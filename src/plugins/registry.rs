@@ -1,4 +1,4 @@
-//! The known plugins and their settings, stored in the plugin directory (docs/plugins.md#settings).
+//! The known plugins and their settings, stored in the plugin directory (docs/develop/plugins.md#settings).
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Supervises a plugin process (docs/plugins.md#processes): starts it, restarts it when it exits,
+//! Supervises a plugin process (docs/develop/plugins.md#processes): starts it, restarts it when it exits,
 //! and stops it.
 //!
 //! Each file has one thread, which receives stop requests and exit notifications through one queue.

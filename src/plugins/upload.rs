@@ -1,4 +1,4 @@
-//! Stages plugin uploads, one at a time (docs/plugins.md#installing). Chunks go to a temporary file
+//! Stages plugin uploads, one at a time (docs/develop/plugins.md#installing). Chunks go to a temporary file
 //! in the plugin directory, which is renamed when complete.
 
 use std::{

@@ -365,7 +365,7 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
 /// Migration advice if the directory looks like WuKongIM v2's.
 fn import_advice(found: &str) -> &'static str {
     if found.ends_with(V2_SUFFIX) {
-        "; to migrate its users and messages, run v2 alongside this node and use `jindou import` (docs/import.md)"
+        "; to migrate its users and messages, run v2 alongside this node and use `jindou import` (docs/migrate/import.md)"
     } else {
         ""
     }

@@ -107,7 +107,7 @@ pub enum OpenError {
     /// Synced data was lost or altered. Votes and acknowledged messages may be missing, so the node
     /// must not start. All files are left unchanged.
     #[error(
-        "{path} is corrupt: {reason}; startup aborted because acknowledged data may be lost. Run `jindou data repair` to see what can be recovered, or restore a backup (docs/disks.md)"
+        "{path} is corrupt: {reason}; startup aborted because acknowledged data may be lost. Run `jindou data repair` to see what can be recovered, or restore a backup (docs/operate/disk-failures.md)"
     )]
     Corrupt {
         /// The corrupt file, or the database that lacks a file.

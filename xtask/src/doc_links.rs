@@ -136,10 +136,16 @@ mod tests {
 
     #[test]
     fn pages_are_found_in_comments() {
-        let line =
-            "/// A (docs/disks.md#file-systems), `docs/disks.md`; b.md, docs/, ARCHITECTURE.md.";
+        let line = "/// A (docs/operate/disk-failures.md#file-systems), `docs/operate/disk-failures.md`; b.md, docs/, ARCHITECTURE.md.";
         let found: Vec<&str> = citations(line).collect();
-        assert_eq!(found, ["docs/disks.md#file-systems", "docs/disks.md", "ARCHITECTURE.md"]);
+        assert_eq!(
+            found,
+            [
+                "docs/operate/disk-failures.md#file-systems",
+                "docs/operate/disk-failures.md",
+                "ARCHITECTURE.md"
+            ]
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use anyhow::{Context, Result};
 
-const PAGE: &str = "docs/metrics.md";
+const PAGE: &str = "docs/reference/metrics.md";
 /// The exporter module and its directory.
 const SOURCES: [&str; 2] = ["api/src/metrics/mod.rs", "api/src/metrics"];
 
@@ -52,8 +52,8 @@ mod tests {
         assert_eq!(
             violations,
             [
-                "docs/metrics.md: jindou_c_total is missing",
-                "docs/metrics.md: unknown metric jindou_c"
+                "docs/reference/metrics.md: jindou_c_total is missing",
+                "docs/reference/metrics.md: unknown metric jindou_c"
             ]
         );
     }

@@ -1,5 +1,5 @@
 //! Request dispatch: routing, authentication and authorization for every path
-//! (docs/http-api.md#who-is-let-in).
+//! (docs/reference/http-api.md#who-is-let-in).
 
 use std::{cell::RefCell, net::IpAddr, rc::Rc};
 
@@ -449,7 +449,7 @@ impl Api {
     }
 
     /// Whether the manager token allows the request. Health checks pass without it, so that a
-    /// container's check works (docs/health.md).
+    /// container's check works (docs/operate/health.md).
     fn passes_token_check(&self, headers: &HeaderMap, found: &RouteMatch) -> bool {
         !self.requires_manager_token()
             || matches!(found, RouteMatch::Route(row, _) if row.is_health)
@@ -485,7 +485,7 @@ fn bad_request() -> HttpResponse {
     )
 }
 
-/// The manager port's response to an unauthenticated caller (docs/http-api.md#manager-port).
+/// The manager port's response to an unauthenticated caller (docs/reference/http-api.md#manager-port).
 fn unauthorized(error: AuthError) -> HttpResponse {
     #[derive(Serialize)]
     struct Body {

@@ -38,7 +38,7 @@ pub(crate) enum Caller {
     Anonymous,
 }
 
-/// An authentication failure on the manager port (docs/http-api.md#manager-port).
+/// An authentication failure on the manager port (docs/reference/http-api.md#manager-port).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AuthError {
     /// No token was presented.
@@ -97,7 +97,7 @@ impl Api {
     }
 
     /// Identifies a caller on the API port. An invalid login token is ignored, not rejected
-    /// (docs/http-api.md#who-is-let-in).
+    /// (docs/reference/http-api.md#who-is-let-in).
     pub(crate) async fn caller(&self, request: &HttpRequest, query: &Query) -> Caller {
         if self.has_manager_token(&request.headers) {
             return Caller::Manager;

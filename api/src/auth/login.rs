@@ -1,4 +1,4 @@
-//! POST /manager/login on both ports (docs/http-api.md#log-in).
+//! POST /manager/login on both ports (docs/reference/http-api.md#log-in).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The permissions that routes require (docs/settings.md#rights).
+//! The permissions that routes require (docs/reference/configuration.md#rights).
 
 use http::Method;
 use matchit::Router;

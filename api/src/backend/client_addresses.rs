@@ -1,4 +1,4 @@
-//! Client connection addresses: /route and /route/batch (docs/http-api.md#system). Each node
+//! Client connection addresses: /route and /route/batch (docs/reference/http-api.md#system). Each node
 //! returns its own, because any node accepts any user.
 
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! Validation of IDs in requests, and their mapping to stored channel IDs (docs/http-api.md#ids).
+//! Validation of IDs in requests, and their mapping to stored channel IDs (docs/reference/http-api.md#ids).
 
 use jindou_core::model::{
     channel_info::kind,
@@ -15,7 +15,7 @@ pub(crate) fn is_blank(id: &str) -> bool {
     id.trim().is_empty()
 }
 
-/// Drops blank uids, which must never reach a Raft log (docs/http-api.md#channels).
+/// Drops blank uids, which must never reach a Raft log (docs/reference/http-api.md#channels).
 pub(crate) fn without_blanks(uids: &[String]) -> Vec<Name> {
     uids.iter().filter(|uid| !is_blank(uid)).map(|uid| Name::from(uid.as_str())).collect()
 }
@@ -89,7 +89,7 @@ pub(crate) fn read_channel(uid: &str, id: &str, channel_kind: u8) -> ChannelId {
     }
 }
 
-/// The stored channel that a send goes to (docs/http-api.md#send).
+/// The stored channel that a send goes to (docs/reference/http-api.md#send).
 pub(crate) fn send_channel(from: &str, id: &str, channel_kind: u8, is_command: bool) -> ChannelId {
     let mut stored = match channel_kind {
         kind::PERSON => person_channel(from, id),
@@ -102,7 +102,7 @@ pub(crate) fn send_channel(from: &str, id: &str, channel_kind: u8, is_command: b
     ChannelId::new(stored, channel_kind)
 }
 
-/// The channel that stores a command message sent to a list of uids (docs/http-api.md#send).
+/// The channel that stores a command message sent to a list of uids (docs/reference/http-api.md#send).
 pub(crate) fn list_channel(uids: &[String]) -> ChannelId {
     let hash = fnv1a_64(uids.join(",").as_bytes());
     ChannelId::new(format!("{hash}{COMMAND_SUFFIX}"), kind::TEMP)

@@ -1,4 +1,4 @@
-//! Tags (docs/http-api.md#tags), v2's cache of channel recipients. Here recipients always reflect
+//! Tags (docs/reference/http-api.md#tags), v2's cache of channel recipients. Here recipients always reflect
 //! the current members: /tag returns them, and there is nothing to list or invalidate.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! The bodies of webhooks (docs/http-api.md#webhooks).
+//! The bodies of webhooks (docs/reference/http-api.md#webhooks).
 
 use std::{collections::BTreeMap, io::Write as _};
 

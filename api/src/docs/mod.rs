@@ -1,4 +1,4 @@
-//! API documentation at /docs (docs/http-api.md#system), generated from the route table. Disabled
+//! API documentation at /docs (docs/reference/http-api.md#system), generated from the route table. Disabled
 //! in release mode.
 
 mod open_api;

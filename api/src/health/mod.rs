@@ -1,4 +1,4 @@
-//! Health checks: /health, /healthz and /readyz (docs/health.md).
+//! Health checks: /health, /healthz and /readyz (docs/operate/health.md).
 
 use http::StatusCode;
 use jindou_core::{

@@ -1,4 +1,4 @@
-//! The Prometheus endpoint: GET /metrics on the manager port (docs/metrics.md). Shards keep plain
+//! The Prometheus endpoint: GET /metrics on the manager port (docs/reference/metrics.md). Shards keep plain
 //! counters, which are rendered only here.
 //!
 //! Where the value is available, v2's metric names and its exporter's two labels are preserved for

@@ -32,7 +32,7 @@ pub struct HttpResponse {
     pub body: Bytes,
 }
 
-/// v2's JSON content type (docs/http-api.md#answers).
+/// v2's JSON content type (docs/reference/http-api.md#answers).
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
 impl HttpResponse {
@@ -59,7 +59,7 @@ impl HttpResponse {
         Self { status, headers, body: body.into() }
     }
 
-    /// v2's response to unknown paths and wrong methods (docs/http-api.md#paths).
+    /// v2's response to unknown paths and wrong methods (docs/reference/http-api.md#paths).
     pub(crate) fn not_found() -> Self {
         Self::text(
             StatusCode::NOT_FOUND,

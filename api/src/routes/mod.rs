@@ -1,4 +1,4 @@
-//! The route table of the API and manager ports (docs/http-api.md). It drives dispatch,
+//! The route table of the API and manager ports (docs/reference/http-api.md). It drives dispatch,
 //! permissions, documentation and fuzzing.
 //!
 //! To add a route, write its handler and add a row.

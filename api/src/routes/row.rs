@@ -29,7 +29,7 @@ pub(crate) struct RouteSpec {
     pub(crate) body_size_max: usize,
     /// Set for routes that are audited and support dry runs.
     pub(crate) action: Option<AdminAction>,
-    /// Requires no `managerToken`, so that container health checks work (docs/health.md).
+    /// Requires no `managerToken`, so that container health checks work (docs/operate/health.md).
     pub(crate) is_health: bool,
 }
 

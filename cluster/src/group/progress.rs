@@ -1,4 +1,4 @@
-//! Whether a leader and its followers make progress. Health is derived from this (docs/health.md); Raft does not use it.
+//! Whether a leader and its followers make progress. Health is derived from this (docs/operate/health.md); Raft does not use it.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Pauses replication to a node that is running out of disk space (docs/disk-space.md). Its replicas keep voting and
+//! Pauses replication to a node that is running out of disk space (docs/operate/disk-space.md). Its replicas keep voting and
 //! following their leaders, but store no entries or snapshots: to Raft these are lost messages. The metadata group is exempt.
 
 use std::{rc::Rc, time::Duration};

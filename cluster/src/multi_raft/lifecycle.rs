@@ -212,7 +212,7 @@ impl Groups {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "the state ends at entry {}, but the log is purged up to {}: the entries in between are lost (docs/disks.md)",
+                    "the state ends at entry {}, but the log is purged up to {}: the entries in between are lost (docs/operate/disk-failures.md)",
                     applied.unwrap_or(0),
                     purged.unwrap_or(0)
                 ),

@@ -2,7 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The flags of a channel (docs/http-api.md#channels).
+/// The flags of a channel (docs/reference/http-api.md#channels).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ChannelInfo {
     /// Stored and reported, but has no effect.
@@ -65,7 +65,7 @@ pub enum ListChange {
     Clear,
 }
 
-/// Channel types with special rules (docs/protocol.md#channel-types).
+/// Channel types with special rules (docs/reference/client-protocol.md#channel-types).
 pub mod kind {
     /// A one-to-one chat, with the stored ID `a@b`.
     pub const PERSON: u8 = 1;

@@ -1,4 +1,4 @@
-//! Hooks: external moderation of client sends before they reach their channel (docs/hooks.md).
+//! Hooks: external moderation of client sends before they reach their channel (docs/develop/hooks.md).
 
 use bytes::Bytes;
 

@@ -49,13 +49,13 @@ pub(crate) fn names_size(names: &[Name]) -> usize {
     names.iter().map(|name| 32 + name.len()).sum()
 }
 
-/// The uid of messages without a sender (docs/protocol.md#reserved-ids). Never a client, never a recipient.
+/// The uid of messages without a sender (docs/reference/client-protocol.md#reserved-ids). Never a client, never a recipient.
 pub const SYSTEM_UID: &str = "____system";
-/// The device ID of API sends (docs/protocol.md#reserved-ids). Clients may not use it.
+/// The device ID of API sends (docs/reference/client-protocol.md#reserved-ids). Clients may not use it.
 pub(crate) const SYSTEM_DEVICE: &str = "____device";
-/// The ID suffix of command channels (docs/protocol.md#channel-ids).
+/// The ID suffix of command channels (docs/reference/client-protocol.md#channel-ids).
 pub const COMMAND_SUFFIX: &str = "____cmd";
-/// The channel for command messages that are pushed but not stored (docs/protocol.md#channel-ids).
+/// The channel for command messages that are pushed but not stored (docs/reference/client-protocol.md#channel-ids).
 pub const ONLINE_COMMAND_CHANNEL: &str = "systemcmdonline";
 
 /// 64-bit FNV-1a.
@@ -243,13 +243,13 @@ pub struct LogId {
     pub index: u64,
 }
 
-/// A channel's *stored* ID and type (docs/protocol.md#channel-ids).
+/// A channel's *stored* ID and type (docs/reference/client-protocol.md#channel-ids).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct ChannelId {
     /// The stored ID; for a person channel, both uids joined by `@`.
     #[rkyv(with = AsStr)]
     pub id: Name,
-    /// The channel type, 0..=255 (docs/protocol.md#channel-types).
+    /// The channel type, 0..=255 (docs/reference/client-protocol.md#channel-types).
     pub kind: u8,
 }
 
@@ -320,7 +320,7 @@ pub(crate) fn pair_of(stored: &str) -> Vec<Name> {
     uids
 }
 
-/// Whether an ID contains a reserved separator (`@`, `#`, `&`; docs/http-api.md#ids).
+/// Whether an ID contains a reserved separator (`@`, `#`, `&`; docs/reference/http-api.md#ids).
 pub fn has_special_char(id: &str) -> bool {
     id.contains(['@', '#', '&'])
 }

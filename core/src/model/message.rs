@@ -16,7 +16,7 @@ use crate::{
 
 pub use crate::protocol::frame::setting;
 
-/// Bits of `flags`, as on the wire (docs/protocol.md#frames).
+/// Bits of `flags`, as on the wire (docs/reference/client-protocol.md#frames).
 pub mod flag {
     /// Not stored: no seq, no retry.
     pub const NO_PERSIST: u8 = 1;
@@ -37,7 +37,7 @@ pub mod flag {
 /// A message of a channel. Immutable once applied; shared between history, pushes and retries.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Message {
-    /// 63-bit snowflake (docs/protocol.md#message-ids).
+    /// 63-bit snowflake (docs/reference/client-protocol.md#message-ids).
     pub id: i64,
     /// The gapless position in the channel, from 1; 0 if not stored.
     pub seq: u64,
@@ -63,7 +63,7 @@ pub struct Message {
     #[rkyv(with = AsStr)]
     pub stream_no: OptionalName,
     /// The channel ID that recipients see, if it cannot be derived from the stored ID (API command
-    /// messages show the base channel, docs/http-api.md#send). Not stored.
+    /// messages show the base channel, docs/reference/http-api.md#send). Not stored.
     #[rkyv(with = rkyv::with::Map<AsStr>)]
     pub display_channel_id: Option<Name>,
     /// Plaintext content.
@@ -124,7 +124,7 @@ impl Message {
     }
 
     /// The channel ID that `receiver` sees in a RECV
-    /// (docs/messages.md#channel-as-receivers-see-it).
+    /// (docs/concepts/messages.md#channel-as-receivers-see-it).
     pub(crate) fn channel_id_for(&self, receiver: &str) -> &str {
         let addressed = self.sender_channel_id();
         if self.channel.kind == kind::PERSON && addressed == receiver {

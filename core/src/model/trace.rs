@@ -1,4 +1,4 @@
-//! Message tracing, for diagnosing lost messages (docs/settings.md#log).
+//! Message tracing, for diagnosing lost messages (docs/reference/configuration.md#log).
 
 use crate::model::{
     id::{ChannelId, ConnId, Name},

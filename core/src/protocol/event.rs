@@ -1,4 +1,4 @@
-//! The data of an EVENT: JSON, the same for binary clients and JSON-RPC (docs/protocol.md#event).
+//! The data of an EVENT: JSON, the same for binary clients and JSON-RPC (docs/reference/client-protocol.md#event).
 
 use super::jsonrpc::encode::{number, put, string};
 
@@ -10,7 +10,7 @@ pub(crate) struct EventData<'a> {
     pub(crate) channel_id: &'a str,
     pub(crate) channel_type: u8,
     pub(crate) from_uid: &'a str,
-    /// A JSON number, although it exceeds 2^53 (docs/protocol.md#event); 0 if unknown.
+    /// A JSON number, although it exceeds 2^53 (docs/reference/client-protocol.md#event); 0 if unknown.
     pub(crate) message_id: i64,
     /// Also writes the ID as a string.
     pub(crate) has_id_string: bool,

@@ -1,5 +1,5 @@
 //! Client addresses reported by reverse proxies in a PROXY header or HTTP headers
-//! (docs/protocol.md#client-addresses).
+//! (docs/reference/client-protocol.md#client-addresses).
 
 use std::net::{IpAddr, SocketAddr};
 

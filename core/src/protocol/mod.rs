@@ -8,7 +8,7 @@
 //!  packets ─► frame / jsonrpc ─► outbound (one WebSocket message each, or bare on TCP)
 //! ```
 //!
-//! Session and channel logic lives in the shard. The specification is docs/protocol.md.
+//! Session and channel logic lives in the shard. The specification is docs/reference/client-protocol.md.
 
 pub mod cidr;
 pub mod crypto;

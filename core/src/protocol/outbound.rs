@@ -1,5 +1,5 @@
 //! Outbound framing: bare packets on TCP, one message per packet on WebSocket
-//! (docs/protocol.md#websocket).
+//! (docs/reference/client-protocol.md#websocket).
 
 use super::{
     inbound::Transport,

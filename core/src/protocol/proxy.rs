@@ -1,4 +1,4 @@
-//! The PROXY header that a load balancer writes in front of a TCP connection (docs/protocol.md#client-addresses).
+//! The PROXY header that a load balancer writes in front of a TCP connection (docs/reference/client-protocol.md#client-addresses).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

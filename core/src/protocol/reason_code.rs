@@ -1,4 +1,4 @@
-//! Reason codes for CONNACK, SENDACK and DISCONNECT (docs/protocol.md#reason-codes).
+//! Reason codes for CONNACK, SENDACK and DISCONNECT (docs/reference/client-protocol.md#reason-codes).
 
 /// Defines [`Code`] and its conversions from one table.
 macro_rules! codes {

@@ -14,7 +14,7 @@ use crate::{
     util::histogram::LatencyHistogram,
 };
 
-/// A connection as reported by /connz (docs/http-api.md#connections).
+/// A connection as reported by /connz (docs/reference/http-api.md#connections).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConnectionInfo {
     pub conn: ConnId,

@@ -64,7 +64,7 @@ pub struct ApiSend {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Request {
     /// By channel ID → [`Reply::Done`]. Writes flags and members in one entry
-    /// (docs/http-api.md#channels). If `info` is `None`, a missing channel is created with default
+    /// (docs/reference/http-api.md#channels). If `info` is `None`, a missing channel is created with default
     /// flags.
     WriteChannel {
         /// With the ID as the caller gave it.
@@ -137,7 +137,7 @@ pub enum Request {
         token: String,
     },
     /// By uid → [`Reply::Done`]. Revokes these devices' tokens and closes their connections.
-    /// Unregistered device flags are skipped (docs/http-api.md#devices-and-presence).
+    /// Unregistered device flags are skipped (docs/reference/http-api.md#devices-and-presence).
     QuitDevices {
         #[rkyv(with = AsStr)]
         uid: Name,
@@ -190,7 +190,7 @@ pub enum Request {
     /// To [`crate::shard::METADATA_GROUP`] → [`Reply::ClusterKeys`].
     ReadClusterKeys { prefix: String },
     /// To [`crate::shard::METADATA_GROUP`] → [`Reply::Done`] once every shard in the cluster has the
-    /// change. Adds or removes system accounts (docs/http-api.md#system-accounts), which are
+    /// change. Adds or removes system accounts (docs/reference/http-api.md#system-accounts), which are
     /// metadata keys under [`crate::shard::SYSTEM_UID_PREFIX`].
     ChangeSystemAccounts {
         /// True to add, false to remove.

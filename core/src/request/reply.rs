@@ -18,7 +18,7 @@ use crate::{
     protocol::reason_code::Code,
 };
 
-/// One connection of a user (docs/http-api.md#devices-and-presence).
+/// One connection of a user (docs/reference/http-api.md#devices-and-presence).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct OnlineItem {
     #[rkyv(with = AsStr)]

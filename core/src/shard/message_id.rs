@@ -1,4 +1,4 @@
-//! Message IDs: 63-bit snowflakes (docs/protocol.md#message-ids), unique in the cluster without
+//! Message IDs: 63-bit snowflakes (docs/reference/client-protocol.md#message-ids), unique in the cluster without
 //! coordination.
 
 use crate::model::id::{MESSAGE_EPOCH_MS, NodeId, ShardId};

@@ -1,4 +1,4 @@
-//! Send rate limits per user, IP address and channel (docs/settings.md#limits). They are disabled
+//! Send rate limits per user, IP address and channel (docs/reference/configuration.md#limits). They are disabled
 //! by default, and then nothing is counted.
 //!
 //! A channel is counted by its leader. Users and addresses are counted by their connections'

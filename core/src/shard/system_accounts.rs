@@ -1,5 +1,5 @@
 //! System accounts: uids that bypass sender checks and accept messages from any user
-//! (docs/messages.md#system-accounts). The metadata group stores the list. Every shard has a copy,
+//! (docs/concepts/messages.md#system-accounts). The metadata group stores the list. Every shard has a copy,
 //! because any of them may authorize a send.
 //!
 //! On a change, each replica of the metadata group notifies the shards of its own node, and the
@@ -181,7 +181,7 @@ impl SystemAccounts {
     }
 
     /// Whether a send that would be rejected must wait for the datasource. Starts a request if
-    /// needed (docs/http-api.md#datasource).
+    /// needed (docs/reference/http-api.md#datasource).
     pub(crate) fn waits_for_datasource(&mut self, ctx: &mut Context, sender: &str) -> bool {
         let now = ctx.now.mono_ms;
         if !ctx.settings.has_datasource || self.is_system(sender) {

@@ -1,5 +1,5 @@
 //! `vectors/jsonrpc_go.json` and `jsonrpc_sdk_frames.json`, entry by entry. Where we differ from
-//! v2 on purpose (docs/protocol.md#json-rpc) the entry is named here.
+//! v2 on purpose (docs/reference/client-protocol.md#json-rpc) the entry is named here.
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use crate::vectors_support::{number, str};

@@ -50,7 +50,7 @@ fn packets_match_go_library() {
         let expected = frame_of(str(case, "packet"), version, &case["fields"]);
         assert_eq!(decode_exact(&bytes, version, name), expected, "{name}");
         if name == "recv_stream_v1" {
-            // Without stream fields, we clear the bit below version 5 (docs/protocol.md#versions).
+            // Without stream fields, we clear the bit below version 5 (docs/reference/client-protocol.md#versions).
             // The library keeps it at version 1.
             let mut ours = bytes.clone();
             ours[2] &= !setting::STREAM;
@@ -110,7 +110,7 @@ fn malformed_input_matches_go_library_or_is_stricter() {
         let bytes = hex(str(case, "hex"));
         let verdict = decode(&bytes, number(case, "version"));
         match (name, str(case, "decode_result")) {
-            // The library waits forever, but docs/protocol.md#frames requires closing on type 0.
+            // The library waits forever, but docs/reference/client-protocol.md#frames requires closing on type 0.
             ("type 0 complete" | "type 0 with body", "none (no frame, nothing consumed)") => {
                 assert_eq!(verdict, Err(FrameError::TypeReserved(0)), "{name}");
             }

@@ -1,4 +1,4 @@
-//! `jindou data`: verifies and repairs the data directory of a stopped node (docs/disks.md).
+//! `jindou data`: verifies and repairs the data directory of a stopped node (docs/operate/disk-failures.md).
 
 mod plan;
 mod report;

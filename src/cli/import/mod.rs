@@ -1,5 +1,5 @@
 //! `jindou import`: copies the readable data of a running WuKongIM v2.2.5 into Jindou
-//! (docs/import.md).
+//! (docs/migrate/import.md).
 //!
 //! The source is read through its public and manager APIs; the target is written through /migrate/*
 //! and read back. Writes are idempotent and only missing messages are fetched, so an interrupted

@@ -1,5 +1,5 @@
 //! The first loading stage: raw values from the file, overridden by the environment
-//! (docs/settings.md#reading).
+//! (docs/reference/configuration.md#reading).
 
 use std::{collections::BTreeMap, ffi::OsString, path::Path};
 

@@ -1,5 +1,5 @@
 //! Parses values like Go's `cast` library, which v2.2.5 uses, extended with `d` for days and with
-//! size units (docs/settings.md#reading).
+//! size units (docs/reference/configuration.md#reading).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Node identity and cluster membership settings (docs/settings.md#cluster).
+//! Node identity and cluster membership settings (docs/reference/configuration.md#cluster).
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 

@@ -15,7 +15,7 @@ use crate::config::{
     secret::Secret,
 };
 
-/// The run mode (docs/settings.md#mode). It selects the default log level, and `release` disables
+/// The run mode (docs/reference/configuration.md#mode). It selects the default log level, and `release` disables
 /// `/docs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {

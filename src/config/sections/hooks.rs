@@ -1,4 +1,4 @@
-//! Settings for moderating client messages before they are stored (docs/hooks.md).
+//! Settings for moderating client messages before they are stored (docs/develop/hooks.md).
 
 use std::{path::PathBuf, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Resource limits, threading and storage settings (docs/settings.md#limits).
+//! Resource limits, threading and storage settings (docs/reference/configuration.md#limits).
 //!
 //! The example configuration lists units and ranges. Defaults suit 2 cores and 4 GB.
 

@@ -1,4 +1,4 @@
-//! Plugins (docs/plugins.md).
+//! Plugins (docs/develop/plugins.md).
 
 use std::{
     path::{Path, PathBuf},

@@ -1,4 +1,4 @@
-//! Moderation hooks (docs/hooks.md): a word filter, a backend and plugins check client messages
+//! Moderation hooks (docs/develop/hooks.md): a word filter, a backend and plugins check client messages
 //! before they are stored.
 //!
 //! ```text

@@ -1,5 +1,5 @@
 //! Delivers msg.notify and user.onlinestatus in ordered batches, one request at a time
-//! (docs/http-api.md#delivery).
+//! (docs/reference/http-api.md#delivery).
 
 use std::{
     thread,

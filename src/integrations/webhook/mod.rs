@@ -1,4 +1,4 @@
-//! Webhook delivery (docs/http-api.md#webhooks, decision 0013): worker threads post the shards'
+//! Webhook delivery (docs/reference/http-api.md#webhooks, decision 0013): worker threads post the shards'
 //! events and acknowledge them once delivered.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! Webhook retries: backoff, and the handling of rejected events (docs/http-api.md#delivery).
+//! Webhook retries: backoff, and the handling of rejected events (docs/reference/http-api.md#delivery).
 
 use std::time::{Duration, Instant};
 

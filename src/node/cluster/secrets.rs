@@ -1,6 +1,6 @@
 //! Secrets that the cluster generates once and stores in the metadata group: the signing key for
-//! manager logins, so that a login is valid on every node (docs/settings.md#manager-users), and the
-//! manager token of a `profile: closed` cluster that has none configured (docs/security.md).
+//! manager logins, so that a login is valid on every node (docs/reference/configuration.md#manager-users), and the
+//! manager token of a `profile: closed` cluster that has none configured (docs/operate/security.md).
 
 use std::{io::Write as _, thread, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The disk reserve (docs/disk-space.md).
+//! The disk reserve (docs/operate/disk-space.md).
 //!
 //! The monitor measures this node's disk. The coordinator publishes in the metadata group whether it is low, and derives
 //! a [`DiskStatus`] from what all nodes have published. Every shard follows that status.

@@ -1,4 +1,4 @@
-//! Plugin uploads from the manager (docs/plugins.md#installing). A thread streams the request body
+//! Plugin uploads from the manager (docs/develop/plugins.md#installing). A thread streams the request body
 //! to disk, so shards never block on I/O and only a few chunks are in memory.
 
 use std::{thread, time::Duration};

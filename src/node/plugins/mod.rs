@@ -1,4 +1,4 @@
-//! Connects the plugin host to the node (docs/plugins.md): serves the plugin API routes, notifies
+//! Connects the plugin host to the node (docs/develop/plugins.md): serves the plugin API routes, notifies
 //! shards of plugin subscriptions, and executes plugin requests.
 
 mod feed;

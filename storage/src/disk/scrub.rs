@@ -199,7 +199,7 @@ impl Scrub {
     fn check(&mut self, name: &Path, target: &Target) -> io::Result<()> {
         if let Some(reason) = self.verify(target)? {
             let path = self.root.join(name);
-            tracing::error!(path = %path.display(), reason, "scrub found corruption; see docs/disks.md");
+            tracing::error!(path = %path.display(), reason, "scrub found corruption; see docs/operate/disk-failures.md");
             self.progress.corrupt.insert(name.to_owned());
         } else {
             self.progress.corrupt.remove(name);

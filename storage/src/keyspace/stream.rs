@@ -1,4 +1,4 @@
-//! `stream`: content appended to messages after sending (AI output, docs/http-api.md#streams).
+//! `stream`: content appended to messages after sending (AI output, docs/reference/http-api.md#streams).
 //!
 //! ```text
 //! key    raft group u16 | kind u8 | id length u16 | id

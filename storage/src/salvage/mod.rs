@@ -1,4 +1,4 @@
-//! Offline verification and repair of a data directory (docs/disks.md).
+//! Offline verification and repair of a data directory (docs/operate/disk-failures.md).
 //!
 //! fjall modifies a database on open and fails at the first corrupt block, so the files are read
 //! directly (`fjall_internals`). A repair writes new databases next to the originals. The caller

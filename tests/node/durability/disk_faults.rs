@@ -1,6 +1,6 @@
 //! G1 and G15 under disk failures. A node exits with a clear error on an I/O failure, refuses to
 //! start on corrupt files and names them, and serves all acknowledged data once the disk recovers.
-//! `docs/disks.md` describes these cases for operators.
+//! `docs/operate/disk-failures.md` describes these cases for operators.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -178,7 +178,11 @@ fn corrupt_log_prevents_start_and_is_named() {
         for _ in 0..2 {
             let log = node.log().len();
             node.launch();
-            assert_exits(&mut node, log, &[path.to_str().unwrap(), "is damaged", "docs/disks.md"]);
+            assert_exits(
+                &mut node,
+                log,
+                &[path.to_str().unwrap(), "is damaged", "docs/operate/disk-failures.md"],
+            );
             assert!(fs::read(&path).unwrap() == corrupted, "{} was changed", path.display());
         }
         let corrupt = node.dir().join("corrupt");

@@ -1,4 +1,4 @@
-//! The disk reserve (docs/disk-space.md), on real file systems.
+//! The disk reserve (docs/operate/disk-space.md), on real file systems.
 
 use std::thread;
 

@@ -1,4 +1,4 @@
-//! `jindou data verify`, `jindou data repair` and the background scrub (docs/disks.md).
+//! `jindou data verify`, `jindou data repair` and the background scrub (docs/operate/disk-failures.md).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

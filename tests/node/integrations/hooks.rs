@@ -1,4 +1,4 @@
-//! Moderation of client messages before storage, by a backend hook or a word list (docs/hooks.md).
+//! Moderation of client messages before storage, by a backend hook or a word list (docs/develop/hooks.md).
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Plugin upload through the manager (docs/plugins.md#installing), and failure reporting in
+//! Plugin upload through the manager (docs/develop/plugins.md#installing), and failure reporting in
 //! `/plugins`. Uses the test plugin of [`crate::integrations::plugins`].
 
 use std::fs;

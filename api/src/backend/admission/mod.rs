@@ -1,4 +1,4 @@
-//! Admission of HTTP sends (docs/http-api.md#backpressure). A send takes room in three nested windows, and waits
+//! Admission of HTTP sends (docs/reference/http-api.md#backpressure). A send takes room in three nested windows, and waits
 //! in FIFO order at each one that is full:
 //!
 //! ```text

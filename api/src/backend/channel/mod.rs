@@ -1,4 +1,4 @@
-//! Channels and their flags: /channel, /channel/info, /channel/delete (docs/http-api.md#channels).
+//! Channels and their flags: /channel, /channel/info, /channel/delete (docs/reference/http-api.md#channels).
 
 mod chunked_update;
 pub(crate) mod list;

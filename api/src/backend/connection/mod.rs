@@ -1,4 +1,4 @@
-//! Connections of this node: /connz (docs/http-api.md#connections), /conn/kick and /conn/remove.
+//! Connections of this node: /connz (docs/reference/http-api.md#connections), /conn/kick and /conn/remove.
 
 use futures::future::join_all;
 use jindou_core::{

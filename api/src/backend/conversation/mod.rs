@@ -1,4 +1,4 @@
-//! Conversations: a user's view of their channels (docs/http-api.md#conversations).
+//! Conversations: a user's view of their channels (docs/reference/http-api.md#conversations).
 //!
 //! A row stores only the read and deletion positions. Everything else is fetched from the channels
 //! during a sync ([`summaries`]). A truncated list first fetches sort keys, then the contents of

@@ -1,5 +1,5 @@
-//! The /migrate routes through which `jindou import` writes another server's data (docs/import.md),
-//! and v2's GET /migrate/result (docs/http-api.md#import). Writes require the `import` permission.
+//! The /migrate routes through which `jindou import` writes another server's data (docs/migrate/import.md),
+//! and v2's GET /migrate/result (docs/reference/http-api.md#import). Writes require the `import` permission.
 
 use std::collections::BTreeMap;
 

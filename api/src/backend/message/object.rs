@@ -1,4 +1,4 @@
-//! The message object of history and conversations (docs/http-api.md#message-object).
+//! The message object of history and conversations (docs/reference/http-api.md#message-object).
 
 use jindou_core::model::{
     channel_info::kind,
@@ -59,7 +59,7 @@ impl<'a> MessageJson<'a> {
     }
 
     /// The message as it was sent: a command names its base channel, and the system account appears
-    /// as the sender (docs/http-api.md#msgoffline).
+    /// as the sender (docs/reference/http-api.md#msgoffline).
     pub(crate) fn as_sent(message: &'a Message) -> Self {
         let stored = &*message.channel.id;
         let base = stored.strip_suffix(COMMAND_SUFFIX).unwrap_or(stored);

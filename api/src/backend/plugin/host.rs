@@ -1,4 +1,4 @@
-//! Listing, logs, configuration and HTTP forwarding for a node's plugins (docs/plugins.md). Any
+//! Listing, logs, configuration and HTTP forwarding for a node's plugins (docs/develop/plugins.md). Any
 //! node can relay these requests to another.
 
 use std::{collections::BTreeMap, time::Duration};

@@ -1,4 +1,4 @@
-//! Cluster-wide plugin installation (docs/plugins.md#installing). The upload is streamed to disk,
+//! Cluster-wide plugin installation (docs/develop/plugins.md#installing). The upload is streamed to disk,
 //! renamed into place, and sent to every peer in chunks. Each node decides whether to accept it.
 
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};

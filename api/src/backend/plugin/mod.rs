@@ -1,4 +1,4 @@
-//! Plugin routes (docs/http-api.md#plugins). User bindings are stored in the metadata group.
+//! Plugin routes (docs/reference/http-api.md#plugins). User bindings are stored in the metadata group.
 //! Plugins run per node ([`host`]) and are distributed by [`install`].
 
 pub(crate) mod host;

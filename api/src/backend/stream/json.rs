@@ -1,4 +1,4 @@
-//! JSON for streams in message results and for substreams in eventsync (docs/http-api.md#streams).
+//! JSON for streams in message results and for substreams in eventsync (docs/reference/http-api.md#streams).
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jindou_core::model::{

@@ -1,4 +1,4 @@
-//! Streams (docs/http-api.md#streams): /message/event, /message/eventsync, and the streams of
+//! Streams (docs/reference/http-api.md#streams): /message/event, /message/eventsync, and the streams of
 //! message results.
 
 pub(crate) mod json;

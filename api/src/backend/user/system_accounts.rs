@@ -1,4 +1,4 @@
-//! System accounts (docs/http-api.md#system-accounts), which bypass sender checks and can always be
+//! System accounts (docs/reference/http-api.md#system-accounts), which bypass sender checks and can always be
 //! sent to. The list is cluster-wide: a change is acknowledged once every node has applied it.
 
 use futures::future::join_all;

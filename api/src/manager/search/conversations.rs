@@ -1,4 +1,4 @@
-//! /cluster/conversations (docs/http-api.md#data-pages).
+//! /cluster/conversations (docs/reference/http-api.md#data-pages).
 
 use std::collections::BTreeMap;
 

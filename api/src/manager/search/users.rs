@@ -1,4 +1,4 @@
-//! /cluster/users and /cluster/devices (docs/http-api.md#data-pages).
+//! /cluster/users and /cluster/devices (docs/reference/http-api.md#data-pages).
 
 use std::collections::{BTreeMap, BTreeSet};
 

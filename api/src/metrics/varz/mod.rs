@@ -1,4 +1,4 @@
-//! Counters and addresses of a node: /varz (docs/http-api.md#system), /varz/setting.
+//! Counters and addresses of a node: /varz (docs/reference/http-api.md#system), /varz/setting.
 
 use std::cmp::Reverse;
 

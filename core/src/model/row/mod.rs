@@ -24,7 +24,7 @@ use crate::model::{
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Timestamps {
     /// Unix nanoseconds; 0 if unknown. The sub-millisecond digits are a hash of the row's key, so
-    /// that rows of one entry get distinct values for pagination (docs/http-api.md#data-pages).
+    /// that rows of one entry get distinct values for pagination (docs/reference/http-api.md#data-pages).
     pub created_ns: i64,
     /// Unix ms; 0 if unknown.
     pub updated_ms: i64,
@@ -75,7 +75,7 @@ pub enum TimeIndexed {
     Device(Name, u8),
 }
 
-/// One user's view of one channel (docs/messages.md#conversations).
+/// One user's view of one channel (docs/concepts/messages.md#conversations).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Conversation {
     /// Everything up to this seq is read. Decreases only when the user rejoins the channel.

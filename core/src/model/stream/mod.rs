@@ -1,4 +1,4 @@
-//! Streams: events that backends append to a message after sending it (docs/messages.md#streams).
+//! Streams: events that backends append to a message after sending it (docs/concepts/messages.md#streams).
 //!
 //! ```text
 //! stream     (channel, client_msg_no)       sender, event count

@@ -51,7 +51,7 @@ pub struct SendTask {
     #[rkyv(with = with::Map<AsStrList>)]
     pub recipients: Option<Vec<Name>>,
     /// The sender is the system device, which skips the sender checks
-    /// (docs/protocol.md#reserved-ids).
+    /// (docs/reference/client-protocol.md#reserved-ids).
     pub trusted: bool,
     pub origin: Origin,
     /// The shard that retains the send until it has a result.

@@ -1,4 +1,4 @@
-//! X25519 between a client and the server (docs/protocol.md#encryption).
+//! X25519 between a client and the server (docs/reference/client-protocol.md#encryption).
 
 use base64::{
     Engine as _, alphabet,

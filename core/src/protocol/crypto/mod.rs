@@ -1,5 +1,5 @@
 //! Key exchange, payload encryption and message keys for binary connections
-//! (docs/protocol.md#encryption).
+//! (docs/reference/client-protocol.md#encryption).
 //!
 //! The scheme is v2's: X25519, then AES-128-CBC with one IV per connection, and an MD5 of the
 //! ciphertext as the message key. It is a weak design, kept for SDK compatibility.
@@ -135,7 +135,7 @@ impl Cipher {
         Ok(())
     }
 
-    /// Hexadecimal MD5 over the wire form of the concatenated `parts` (docs/protocol.md#encryption).
+    /// Hexadecimal MD5 over the wire form of the concatenated `parts` (docs/reference/client-protocol.md#encryption).
     #[must_use]
     pub fn message_key<'a>(
         &self,

@@ -209,7 +209,7 @@ fn decode_body(kind: Kind, bits: u8, body: &[u8], version: u8) -> Result<Frame<'
     })
 }
 
-/// Whether a SEND or RECV carries stream fields (docs/protocol.md#packets).
+/// Whether a SEND or RECV carries stream fields (docs/reference/client-protocol.md#packets).
 pub(super) const fn has_stream(version: u8, setting: u8) -> bool {
     version >= 2 && version < 5 && setting & setting::STREAM != 0
 }

@@ -151,7 +151,7 @@ fn body<S: Sink>(frame: &Frame<'_>, version: u8, s: &mut S) {
 
 /// Writes all RECV fields except the payload.
 pub(super) fn recv_fields<S: Sink>(f: &Recv<'_>, version: u8, s: &mut S) {
-    // Older SDKs expect a different stream bit and field order (docs/protocol.md#versions).
+    // Older SDKs expect a different stream bit and field order (docs/reference/client-protocol.md#versions).
     let setting = match f.stream {
         None if version < 5 => f.setting & !setting::STREAM,
         None | Some(_) => f.setting,

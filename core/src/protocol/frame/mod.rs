@@ -1,4 +1,4 @@
-//! Binary frames (docs/protocol.md#frames): types, one decoder, one encoder, for both directions.
+//! Binary frames (docs/reference/client-protocol.md#frames): types, one decoder, one encoder, for both directions.
 //!
 //! A frame borrows its strings and its payload from the buffer that it was decoded from.
 
@@ -10,16 +10,16 @@ pub use decode::{FrameError, decode, size};
 pub use encode::{EncodeError, encode};
 pub use recv::{RecvHead, encode_recv, encode_unsealed_recv};
 
-/// Newest protocol version this server speaks (docs/protocol.md#versions). Negotiated = min(client's, this).
+/// Newest protocol version this server speaks (docs/reference/client-protocol.md#versions). Negotiated = min(client's, this).
 pub const VERSION_LATEST: u8 = 5;
-/// Largest remaining length, in bytes (docs/protocol.md#limits).
+/// Largest remaining length, in bytes (docs/reference/client-protocol.md#limits).
 pub const FRAME_SIZE_MAX: usize = 1_048_576;
-/// Largest string, in bytes: its length is read as a signed 16-bit number (docs/protocol.md#frames).
+/// Largest string, in bytes: its length is read as a signed 16-bit number (docs/reference/client-protocol.md#frames).
 pub const STRING_SIZE_MAX: usize = 32_767;
-/// Most bytes before the body: the type and four bytes of length (docs/protocol.md#frames).
+/// Most bytes before the body: the type and four bytes of length (docs/reference/client-protocol.md#frames).
 pub(crate) const HEADER_SIZE_MAX: usize = 5;
 
-/// Bits of the setting byte of SEND and RECV (docs/protocol.md#setting).
+/// Bits of the setting byte of SEND and RECV (docs/reference/client-protocol.md#setting).
 pub mod setting {
     /// Requests a read receipt; stored and echoed only.
     pub const RECEIPT: u8 = 0x80;
@@ -31,7 +31,7 @@ pub mod setting {
     pub const STREAM: u8 = 0x02;
 }
 
-/// The type nibble of the fixed header (docs/protocol.md#frames).
+/// The type nibble of the fixed header (docs/reference/client-protocol.md#frames).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Kind {
@@ -61,7 +61,7 @@ pub enum Kind {
     Event = 12,
 }
 
-/// The low nibble of the fixed header (docs/protocol.md#frames). CONNACK uses bit 0 for its own purpose.
+/// The low nibble of the fixed header (docs/reference/client-protocol.md#frames). CONNACK uses bit 0 for its own purpose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Flags {
     /// Bit 0: not stored, no seq, no retry.
@@ -139,7 +139,7 @@ impl Frame<'_> {
 pub struct Connect<'a> {
     /// Version the client speaks; any number is accepted, 0 behaves like 1.
     pub version: u8,
-    /// 0 app, 1 web, 2 pc, 99 system; any number is accepted (docs/protocol.md#devices).
+    /// 0 app, 1 web, 2 pc, 99 system; any number is accepted (docs/reference/client-protocol.md#devices).
     pub device_flag: u8,
     /// May be empty.
     pub device_id: &'a str,
@@ -166,7 +166,7 @@ impl Connect<'_> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Connack<'a> {
     /// The negotiated version. Must be `Some` exactly when the client's version is above 3
-    /// (docs/protocol.md#versions).
+    /// (docs/reference/client-protocol.md#versions).
     pub server_version: Option<u8>,
     /// Server's clock minus the client's, in ms.
     pub time_diff: i64,
@@ -192,13 +192,13 @@ pub struct Send<'a> {
     pub client_msg_no: &'a str,
     /// Present at versions 2 to 4 with [`setting::STREAM`]; `None` is then written as empty.
     pub stream_no: Option<&'a str>,
-    /// Channel as the client names it (docs/protocol.md#channel-ids).
+    /// Channel as the client names it (docs/reference/client-protocol.md#channel-ids).
     pub channel_id: &'a str,
-    /// Channel type (docs/protocol.md#channel-types).
+    /// Channel type (docs/reference/client-protocol.md#channel-types).
     pub channel_type: u8,
     /// Seconds; on the wire from version 3 on.
     pub expire: u32,
-    /// Message key (docs/protocol.md#encryption).
+    /// Message key (docs/reference/client-protocol.md#encryption).
     pub msg_key: &'a str,
     /// On the wire with [`setting::TOPIC`].
     pub topic: &'a str,
@@ -220,7 +220,7 @@ pub struct Sendack {
     pub reason: u8,
 }
 
-/// Stream fields of a RECV as v2.2.5 writes them at versions 2 to 4 (docs/protocol.md#versions). Our server never
+/// Stream fields of a RECV as v2.2.5 writes them at versions 2 to 4 (docs/reference/client-protocol.md#versions). Our server never
 /// fills them: no SDK of those versions can read them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stream<'a> {
@@ -237,15 +237,15 @@ pub struct Recv<'a> {
     /// redDot, syncOnce and noPersist of the SEND.
     pub flags: Flags,
     /// Bits of [`setting`]; [`setting::STREAM`] is cleared on the wire below version 5 when
-    /// `stream` is `None` (docs/protocol.md#versions).
+    /// `stream` is `None` (docs/reference/client-protocol.md#versions).
     pub setting: u8,
-    /// Message key (docs/protocol.md#encryption).
+    /// Message key (docs/reference/client-protocol.md#encryption).
     pub msg_key: &'a str,
     /// Sender; empty for the system user.
     pub from_uid: &'a str,
     /// Channel as this receiver names it.
     pub channel_id: &'a str,
-    /// Channel type (docs/protocol.md#channel-types).
+    /// Channel type (docs/reference/client-protocol.md#channel-types).
     pub channel_type: u8,
     /// Seconds; on the wire from version 3 on.
     pub expire: u32,
@@ -267,7 +267,7 @@ pub struct Recv<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recvack {
     /// Most SDKs echo the RECV's flags. They determine the acknowledgement's effect
-    /// (docs/protocol.md#recvack).
+    /// (docs/reference/client-protocol.md#recvack).
     pub flags: Flags,
     pub message_id: i64,
     pub message_seq: u32,
@@ -306,7 +306,7 @@ pub struct Suback<'a> {
     pub reason: u8,
 }
 
-/// EVENT (docs/protocol.md#event). Send it to version 5 and above only.
+/// EVENT (docs/reference/client-protocol.md#event). Send it to version 5 and above only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Event<'a> {
     /// Event ID.

@@ -9,7 +9,7 @@ use crate::protocol::crypto::{
 };
 
 /// A RECV's fields other than the message key and payload. `from_uid` and `channel_id` are as the
-/// recipient sees them (docs/protocol.md#channel-ids).
+/// recipient sees them (docs/reference/client-protocol.md#channel-ids).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecvHead<'a> {
     /// redDot, syncOnce and noPersist of the SEND; DUP is never set.
@@ -87,10 +87,10 @@ impl<'a> RecvHead<'a> {
     }
 }
 
-/// Appends a RECV with `payload`, encrypted by `cipher` and signed (docs/protocol.md#encryption), or
+/// Appends a RECV with `payload`, encrypted by `cipher` and signed (docs/reference/client-protocol.md#encryption), or
 /// plain and without a key when there is none. Needs no memory but `out`'s.
 ///
-/// Below version 5 the stream bit is cleared (docs/protocol.md#versions).
+/// Below version 5 the stream bit is cleared (docs/reference/client-protocol.md#versions).
 ///
 /// # Errors
 /// See [`EncodeError`]; `out` is then unchanged.

@@ -238,7 +238,7 @@ impl Feed<'_> {
     }
 
     /// The first non-whitespace byte distinguishes JSON-RPC from binary
-    /// (docs/protocol.md#json-rpc).
+    /// (docs/reference/client-protocol.md#json-rpc).
     fn detect(&mut self, mut saw_whitespace: bool) -> Result<Option<Found>, WireError> {
         if !self.inbound.json_allowed {
             self.inbound.mode = Mode::Binary;

@@ -114,7 +114,7 @@ impl TransportState {
     }
 }
 
-/// The protocol, which the first payload byte selects permanently (docs/protocol.md#json-rpc).
+/// The protocol, which the first payload byte selects permanently (docs/reference/client-protocol.md#json-rpc).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     /// Checking for a PROXY header.

@@ -1,4 +1,4 @@
-//! Objects that clients send (docs/protocol.md#json-rpc).
+//! Objects that clients send (docs/reference/client-protocol.md#json-rpc).
 
 use std::borrow::Cow;
 
@@ -202,7 +202,7 @@ fn send<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
 fn recvack<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
     Ok(RpcCall::Recvack(Recvack {
         flags: params.header()?,
-        // A non-numeric ID matches no message (docs/protocol.md#json-rpc).
+        // A non-numeric ID matches no message (docs/reference/client-protocol.md#json-rpc).
         message_id: params.str("messageId", "message_id")?.parse().unwrap_or(0),
         message_seq: params.number("messageSeq", "message_seq", "uint32")?,
     }))

@@ -1,4 +1,4 @@
-//! Objects that the server sends (docs/protocol.md#json-rpc): compact, members in v2's order, Go's escapes.
+//! Objects that the server sends (docs/reference/client-protocol.md#json-rpc): compact, members in v2's order, Go's escapes.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 
@@ -19,7 +19,7 @@ pub struct ConnectResult {
 }
 
 /// Appends the result of connect, always with all members. A rejection is sent as an error object
-/// instead, with the reason code and its name (docs/protocol.md#json-rpc).
+/// instead, with the reason code and its name (docs/reference/client-protocol.md#json-rpc).
 pub fn encode_connect_result<'a>(
     out: &mut Vec<u8>,
     id: impl Into<RpcId<'a>>,

@@ -1,4 +1,4 @@
-//! JSON-RPC (docs/protocol.md#json-rpc): the unencrypted text form of the client protocol.
+//! JSON-RPC (docs/reference/client-protocol.md#json-rpc): the unencrypted text form of the client protocol.
 //!
 //! [`Scanner`] finds object boundaries, and [`decode`] parses a complete object. Error messages
 //! match v2.2.5, because clients and log filters depend on them.
@@ -87,12 +87,12 @@ pub struct RpcSend<'a> {
     pub expire: u32,
     /// Read regardless of the topic setting bit.
     pub topic: Cow<'a, str>,
-    /// Decoded from base64, or the compact text of an object or array (docs/protocol.md#json-rpc).
+    /// Decoded from base64, or the compact text of an object or array (docs/reference/client-protocol.md#json-rpc).
     pub payload: Vec<u8>,
 }
 
 /// An invalid request. Respond once with [`encode_error`] and continue, or close the connection if
-/// it is unauthenticated (docs/protocol.md#json-rpc).
+/// it is unauthenticated (docs/reference/client-protocol.md#json-rpc).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct RpcError {

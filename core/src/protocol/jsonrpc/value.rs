@@ -117,7 +117,7 @@ impl<'a> Object<'a> {
     }
 
     /// The last member called `name`, falling back to the alias that some SDKs use
-    /// (docs/protocol.md#json-rpc). `null` counts as absent.
+    /// (docs/reference/client-protocol.md#json-rpc). `null` counts as absent.
     pub(super) fn get(&self, name: &str, alias: &str) -> Option<&'a str> {
         let find = |name: &str| {
             let mut named = self.members.iter().rev();

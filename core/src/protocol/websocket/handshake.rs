@@ -1,4 +1,4 @@
-//! The HTTP upgrade (docs/protocol.md#websocket): any path and query, no subprotocol, no extension.
+//! The HTTP upgrade (docs/reference/client-protocol.md#websocket): any path and query, no subprotocol, no extension.
 
 use httparse::{Header, Request, Response, Status};
 use memchr::memmem;

@@ -1,4 +1,4 @@
-//! Sans-I/O WebSocket (docs/protocol.md#websocket): the upgrade, inbound frames and outbound
+//! Sans-I/O WebSocket (docs/reference/client-protocol.md#websocket): the upgrade, inbound frames and outbound
 //! messages.
 //!
 //! Data frame payloads form one byte stream regardless of opcode and boundaries, so messages are

@@ -273,7 +273,7 @@ impl Channel {
         }
     }
 
-    /// The channel's recipients (docs/messages.md#channel-types), without duplicates.
+    /// The channel's recipients (docs/concepts/messages.md#channel-types), without duplicates.
     pub(crate) fn recipients(&self) -> Vec<Name> {
         let mut uids: Vec<Name> = Vec::new();
         match self.id.kind {

@@ -1,4 +1,4 @@
-//! Send permissions (docs/messages.md#who-may-send): channel flags, membership, and deny and allow
+//! Send permissions (docs/concepts/messages.md#who-may-send): channel flags, membership, and deny and allow
 //! lists.
 
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     shard::cache::Channel,
 };
 
-/// Whether the channel accepts messages at all (docs/messages.md#channel-flags).
+/// Whether the channel accepts messages at all (docs/concepts/messages.md#channel-flags).
 pub(super) fn check_open(channel: &Channel) -> Code {
     match channel.info() {
         _ if !kind::has_flags(channel.id.kind) => Code::Success,
@@ -20,7 +20,7 @@ pub(super) fn check_open(channel: &Channel) -> Code {
     }
 }
 
-/// Whether `sender` may write to a channel with lists (docs/messages.md#sender-lists).
+/// Whether `sender` may write to a channel with lists (docs/concepts/messages.md#sender-lists).
 pub(super) fn check_member(channel: &Channel, sender: &str) -> Code {
     if channel.has(List::Deny, sender) {
         Code::InBlacklist
@@ -36,7 +36,7 @@ pub(super) fn check_member(channel: &Channel, sender: &str) -> Code {
 }
 
 /// Whether the owner of this personal channel accepts messages from `sender`
-/// (docs/messages.md#person-channels).
+/// (docs/concepts/messages.md#person-channels).
 pub(super) fn check_person(channel: &Channel, sender: &str, allow_off: bool) -> Code {
     if channel.has(List::Deny, sender) {
         Code::InBlacklist
@@ -47,7 +47,7 @@ pub(super) fn check_person(channel: &Channel, sender: &str, allow_off: bool) -> 
     }
 }
 
-/// Whether a sender is exempt from all list checks (docs/messages.md#sender-lists).
+/// Whether a sender is exempt from all list checks (docs/concepts/messages.md#sender-lists).
 pub(super) fn bypasses_lists(channel: &ChannelId, sender: &str, trusted: bool) -> bool {
     let id = &*channel.id;
     trusted

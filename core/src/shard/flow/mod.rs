@@ -1,4 +1,4 @@
-//! Per-channel flow control at the channel's leader (docs/flow-control.md).
+//! Per-channel flow control at the channel's leader (docs/operate/flow-control.md).
 //!
 //! A channel has a window of messages that are admitted but have not reached all their sessions. Sends beyond it wait
 //! here, before commit, and their senders take turns. Sends that wait too long are rejected.

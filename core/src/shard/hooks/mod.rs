@@ -1,4 +1,4 @@
-//! Client SENDs that await moderation by a hook (docs/hooks.md) before they go to their channel's
+//! Client SENDs that await moderation by a hook (docs/develop/hooks.md) before they go to their channel's
 //! Raft group.
 //!
 //! They wait on their connection's shard, so a leader change never invokes the hook twice, and

@@ -1,4 +1,4 @@
-//! Login authentication and session limits (docs/protocol.md#log-in).
+//! Login authentication and session limits (docs/reference/client-protocol.md#log-in).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! Presence: where each user's sessions are, and which ones a new login replaces
-//! (docs/protocol.md#devices).
+//! (docs/reference/client-protocol.md#devices).
 //!
 //! The leader of a user's Raft group is its presence owner. It learns of sessions from logins, and
 //! from the announcements that shards send to a new leader. It holds deliveries until all shards
@@ -26,7 +26,7 @@ const DRIFT_MS: u16 = 10;
 /// The longest assumed transit time of an announcement.
 const TRANSIT_MS: u16 = 1_000;
 
-/// The DISCONNECT reason sent to a replaced device (docs/protocol.md#devices).
+/// The DISCONNECT reason sent to a replaced device (docs/reference/client-protocol.md#devices).
 const LOGGED_IN_ELSEWHERE: &str = "账号在其他设备上登录";
 
 /// The sessions of users in the Raft groups that this shard leads or is about to lead. Has no
@@ -60,7 +60,7 @@ pub(crate) struct UserSession {
     uncertainty_ms: u16,
 }
 
-/// The start or end of a session, as reported by webhook (docs/http-api.md#useronlinestatus).
+/// The start or end of a session, as reported by webhook (docs/reference/http-api.md#useronlinestatus).
 #[derive(Clone, Debug)]
 pub(crate) struct StatusChange {
     pub(crate) raft_group: RaftGroupId,
@@ -447,7 +447,7 @@ impl UserSession {
     }
 
     /// Whether this session replaces an older one, and the DISCONNECT reason if one is sent
-    /// (docs/protocol.md#devices).
+    /// (docs/reference/client-protocol.md#devices).
     fn replaces(&self, old: &Self) -> Option<Option<Name>> {
         if old.device_flag != self.device_flag {
             return None;

@@ -1,4 +1,4 @@
-//! Requests for channels, their lists and their messages (docs/http-api.md#channels).
+//! Requests for channels, their lists and their messages (docs/reference/http-api.md#channels).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Per-device cursors for missed command messages (docs/http-api.md#missed-commands). A device gets
+//! Per-device cursors for missed command messages (docs/reference/http-api.md#missed-commands). A device gets
 //! its own cursors once the backend names it in a request (`cache/user/devices.rs`). Its sessions
 //! are notified, so that their acknowledgements advance the cursors. Other sessions check once
 //! whether their device has cursors.

@@ -1,4 +1,4 @@
-//! Requests for users' conversations and command cursors (docs/http-api.md#conversations).
+//! Requests for users' conversations and command cursors (docs/reference/http-api.md#conversations).
 
 use std::sync::Arc;
 
@@ -81,7 +81,7 @@ impl Shard {
         self.propose_if(incoming.0, has_fetched, &id, Command::AckFetched { uid });
     }
 
-    /// Advances a command cursor only if it exists (docs/messages.md#acknowledgements).
+    /// Advances a command cursor only if it exists (docs/concepts/messages.md#acknowledgements).
     pub(super) fn ack_command(
         &mut self,
         incoming: (Caller, &Arc<ShardRequest>),

@@ -1,4 +1,4 @@
-//! Requests for device tokens and online status (docs/http-api.md#devices-and-presence).
+//! Requests for device tokens and online status (docs/reference/http-api.md#devices-and-presence).
 
 use std::sync::Arc;
 

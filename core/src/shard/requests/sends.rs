@@ -1,4 +1,4 @@
-//! API sends (docs/http-api.md#send). The API starts before the node has loaded its state, so early
+//! API sends (docs/reference/http-api.md#send). The API starts before the node has loaded its state, so early
 //! sends wait until message IDs can be generated safely.
 
 use bytes::Bytes;

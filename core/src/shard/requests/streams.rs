@@ -1,4 +1,4 @@
-//! Requests for stream events, and for claims on client message numbers (docs/messages.md#streams).
+//! Requests for stream events, and for claims on client message numbers (docs/concepts/messages.md#streams).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! A shard's client connections: frame decoding, session state and frame encoding
-//! (docs/protocol.md).
+//! (docs/reference/client-protocol.md).
 //!
 //! ```text
 //!            CONNECT                 LoggedIn(ok)

@@ -1,4 +1,4 @@
-//! RECV and EVENT: encodes a message for each of its recipients (docs/protocol.md#recv).
+//! RECV and EVENT: encodes a message for each of its recipients (docs/reference/client-protocol.md#recv).
 
 use std::ops::Range;
 
@@ -25,7 +25,7 @@ use crate::{
     shard::{context::Context, task::Task},
 };
 
-/// The first protocol version that supports EVENT (docs/protocol.md#event).
+/// The first protocol version that supports EVENT (docs/reference/client-protocol.md#event).
 const EVENT_VERSION_MIN: u8 = 5;
 
 /// While the shard is over its budget for unacknowledged RECVs, each connection shrinks towards these limits.

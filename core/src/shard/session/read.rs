@@ -194,7 +194,7 @@ impl Sessions {
                 ReadAction::Next
             }
             // Server-to-client frames, and frames that WuKongIM v2 ignores
-            // (docs/protocol.md#frames).
+            // (docs/reference/client-protocol.md#frames).
             (
                 Session::Live(_),
                 Frame::Connect(_)

@@ -1,4 +1,4 @@
-//! RECVACK handling (docs/protocol.md#recvack).
+//! RECVACK handling (docs/reference/client-protocol.md#recvack).
 
 use super::{ConnState, Live};
 use crate::{

@@ -1,4 +1,4 @@
-//! Retransmission of unacknowledged RECVs (docs/protocol.md#recv): a periodic scan of all connections, in slices.
+//! Retransmission of unacknowledged RECVs (docs/reference/client-protocol.md#recv): a periodic scan of all connections, in slices.
 
 use super::{
     ConnState, Sessions,

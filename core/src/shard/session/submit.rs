@@ -1,5 +1,5 @@
 //! SEND and SENDACK: turns a frame into a message for the channel's Raft group, and reports the
-//! result (docs/protocol.md#send).
+//! result (docs/reference/client-protocol.md#send).
 
 use std::{collections::VecDeque, net::IpAddr};
 

@@ -1,4 +1,4 @@
-//! RECVs of one connection that wait for their RECVACK (docs/protocol.md#recvack), oldest push first;
+//! RECVs of one connection that wait for their RECVACK (docs/reference/client-protocol.md#recvack), oldest push first;
 //! bounded by count and by bytes.
 
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! Per-connection flow control (docs/flow-control.md). The connections that have unacknowledged sends share the shard's
+//! Per-connection flow control (docs/operate/flow-control.md). The connections that have unacknowledged sends share the shard's
 //! send window equally. One that has used its share is not read, so TCP slows its client down.
 
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! A Raft group's webhook queue (docs/http-api.md#webhooks, decision 0013). Events are replicated
+//! A Raft group's webhook queue (docs/reference/http-api.md#webhooks, decision 0013). Events are replicated
 //! rows. The leader feeds them to its node's sender in order, one bounded window at a time, and
 //! deletes each row once the receiver has acknowledged it.
 //!

@@ -1,5 +1,5 @@
 //! Stream guarantees for readers and online clients through failovers and restarts
-//! (docs/messages.md#streams).
+//! (docs/concepts/messages.md#streams).
 
 use crate::nodes::{Client, Nodes};
 use jindou_core::{

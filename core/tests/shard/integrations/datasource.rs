@@ -1,4 +1,4 @@
-//! System accounts supplied by a datasource (docs/http-api.md#datasource).
+//! System accounts supplied by a datasource (docs/reference/http-api.md#datasource).
 
 use crate::world::{Client, World};
 use jindou_core::settings::Settings;

@@ -1,4 +1,4 @@
-//! Moderation of client sends by hooks (docs/hooks.md).
+//! Moderation of client sends by hooks (docs/develop/hooks.md).
 
 use crate::{
     nodes::Nodes,

@@ -1,5 +1,5 @@
 //! Checks online status webhooks, offline notifications and forced logouts
-//! (docs/http-api.md#webhooks).
+//! (docs/reference/http-api.md#webhooks).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Each file is a ring of pre-written blocks. On ext4 and XFS, overwriting them allocates nothing
-//! and costs one flush (docs/disks.md#file-systems). When a file fills up, the log thread
+//! and costs one flush (docs/operate/disk-failures.md#file-systems). When a file fills up, the log thread
 //! checkpoints its older half into the database (`raft_log/wal_backlog.rs`). After a crash, startup
 //! replays the remainder.
 //!

@@ -1,5 +1,5 @@
 //! Plugins run as separate processes, use v2.2.5's protocol and cannot disrupt the node
-//! (docs/plugins.md).
+//! (docs/develop/plugins.md).
 //!
 //! The test binary doubles as the plugin: a script in the plugin directory runs
 //! [`test_plugin_main`].

@@ -148,7 +148,7 @@ fn npm_wukongimjssdk_round_trip_through_proxy() {
 
 #[test]
 fn proxy_serves_all_ports_and_forwards_client_address() {
-    // Trust only the proxy, as docs/security.md advises: the clients also use loopback addresses.
+    // Trust only the proxy, as docs/operate/security.md advises: the clients also use loopback addresses.
     let node = Node::start_with(&[("WK_TRUSTEDPROXIES", "127.0.0.1")]);
     let Some(proxy) = ReverseProxy::start(&node) else {
         return;

@@ -1,4 +1,4 @@
-//! A channel's lists (docs/http-api.md#channels): members, deny list (blacklist) and allow list
+//! A channel's lists (docs/reference/http-api.md#channels): members, deny list (blacklist) and allow list
 //! (whitelist). Blank uids are dropped before the shard sees them.
 
 use jindou_core::{

@@ -1,4 +1,4 @@
-//! The history of a channel: /channel/messagesync (docs/http-api.md#history), /channel/max_message_seq
+//! The history of a channel: /channel/messagesync (docs/reference/http-api.md#history), /channel/max_message_seq
 //! and /channel/last_message.
 
 use http::StatusCode;
@@ -53,7 +53,7 @@ struct Window {
 }
 
 impl Window {
-    /// The range of a page (see the table in docs/http-api.md#history), or `None` if empty. `start`
+    /// The range of a page (see the table in docs/reference/http-api.md#history), or `None` if empty. `start`
     /// is inclusive and `end` exclusive.
     fn new(start: u64, end: u64, limit: usize, is_up: bool) -> Option<Self> {
         let window = match (start, end, is_up) {

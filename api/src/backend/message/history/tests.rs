@@ -178,7 +178,7 @@ fn last_seq_and_last_message_are_returned() {
     assert_eq!(none, (200, r#"{"status":404}"#.to_owned()));
 }
 
-/// A brute-force model of the table in docs/http-api.md#history.
+/// A brute-force model of the table in docs/reference/http-api.md#history.
 fn model(log_last: u64, start: u64, end: u64, limit: usize, is_up: bool) -> Vec<u64> {
     let log: Vec<u64> = (1..=log_last).collect();
     let newest_first = |seqs: Vec<u64>| {

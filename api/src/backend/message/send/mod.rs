@@ -1,4 +1,4 @@
-//! Sending: /message/send (docs/http-api.md#send) and /message/sendbatch.
+//! Sending: /message/send (docs/reference/http-api.md#send) and /message/sendbatch.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Users: tokens, devices and presence (docs/http-api.md#users).
+//! Users: tokens, devices and presence (docs/reference/http-api.md#users).
 
 use std::collections::BTreeMap;
 

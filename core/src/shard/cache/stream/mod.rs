@@ -1,4 +1,4 @@
-//! The state machine of one stream (docs/http-api.md#append-an-event): a pure function of its state
+//! The state machine of one stream (docs/reference/http-api.md#append-an-event): a pure function of its state
 //! and the event.
 //!
 //! A substream caches only the state needed for the next event. Its text is stored in parts, and

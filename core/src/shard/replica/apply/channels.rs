@@ -1,5 +1,5 @@
 //! Applies changes to a channel's flags and lists, and to the conversations of the listed users
-//! (docs/messages.md#conversations).
+//! (docs/concepts/messages.md#conversations).
 
 use super::{ApplyOutput, outbox::push_to_outbox};
 use crate::{

@@ -1,4 +1,4 @@
-//! Applies stream commands, and builds the events pushed to clients (docs/messages.md#streams).
+//! Applies stream commands, and builds the events pushed to clients (docs/concepts/messages.md#streams).
 
 use std::sync::Arc;
 
