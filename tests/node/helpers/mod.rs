@@ -1,6 +1,6 @@
 //! Mock servers and drivers shared by the node tests.
 
-mod chat_pairs;
-mod external_clients;
-mod grpc_receiver;
-mod http_receiver;
+pub(crate) mod chat_pairs;
+pub(crate) mod external_clients;
+pub(crate) mod grpc_receiver;
+pub(crate) mod http_receiver;

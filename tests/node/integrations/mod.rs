@@ -1,6 +1,6 @@
 //! Webhooks, moderation hooks and plugins.
 
 mod hooks;
-mod plugin_upload;
+pub(crate) mod plugin_upload;
 mod plugins;
-mod webhooks;
+pub(crate) mod webhooks;

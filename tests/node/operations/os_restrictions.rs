@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-use jindou_net::{DriverChoice, DriverKind, allowed_cpus, runtime::probe};
+use jindou_net::{DriverChoice, DriverKind, allowed_cpus, probe};
 use nix::{
     fcntl::OFlag,
     ifaddrs::getifaddrs,

@@ -3,6 +3,6 @@
 mod burst;
 mod conformance;
 mod ordering;
-mod sdk;
+pub(crate) mod sdk;
 mod sessions;
 mod shard_affinity;
