@@ -3,13 +3,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../core/tests/from_bytes/commands.rs"]
-mod commands;
-#[path = "../../core/tests/from_bytes/entry.rs"]
-mod entry;
-#[path = "../../core/tests/from_bytes/input.rs"]
-mod input;
-#[path = "../../core/tests/from_bytes/values.rs"]
-mod values;
-
-fuzz_target!(|data: &[u8]| entry::play(data));
+fuzz_target!(|data: &[u8]| jindou_model::fuzz::entry::run(data));

@@ -4,11 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../core/tests/from_bytes/input.rs"]
-mod input;
-#[path = "../../core/tests/from_bytes/node/mod.rs"]
-mod node;
-#[path = "../../core/tests/from_bytes/values.rs"]
-mod values;
-
-fuzz_target!(|data: &[u8]| node::play(data));
+fuzz_target!(|data: &[u8]| jindou_model::fuzz::node::run(data));

@@ -2,8 +2,7 @@
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
-#[path = "../../net/tests/links/contract.rs"]
-mod contract;
+use jindou_model::link_contract as contract;
 
 use std::{cell::RefCell, collections::VecDeque, ops::Range, rc::Rc, time::Duration};
 

@@ -1,9 +1,8 @@
 //! Nodes restart at new addresses.
 
-use crate::{
-    harness::{AckedMessages, TestCluster},
-    support::{copy_dir, eventually, node::Node},
-};
+use jindou_testkit::{copy_dir, eventually, node::Node};
+
+use crate::harness::{AckedMessages, TestCluster};
 
 #[test]
 fn moved_node_that_starts_first_is_discovered() {

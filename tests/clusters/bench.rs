@@ -2,12 +2,10 @@
 
 use std::process::Command;
 
+use jindou_testkit::{node::Node, server_binary};
 use serde_json::Value;
 
-use crate::{
-    harness::TestCluster,
-    support::{node::Node, server_binary},
-};
+use crate::harness::TestCluster;
 
 const SHORT: &str = "--before 0s --after 0s --normal 60s --unrelated-pairs 2 --duration 1s";
 

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{
-    harness::{AckedMessages, TestCluster},
-    support::{SeededRng, node::Node},
-};
+use jindou_testkit::{SeededRng, node::Node};
+
+use crate::harness::{AckedMessages, TestCluster};
 
 #[test]
 fn bootstrap_waits_for_all_nodes_in_any_order() {

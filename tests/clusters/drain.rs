@@ -1,9 +1,8 @@
 //! Draining a node before it is stopped.
 
-use crate::{
-    harness::{AckedMessages, TestCluster},
-    support::{REBALANCE_TIMEOUT, eventually, eventually_within},
-};
+use jindou_testkit::{REBALANCE_TIMEOUT, eventually, eventually_within};
+
+use crate::harness::{AckedMessages, TestCluster};
 
 /// Waits until the number of slots that a node leads satisfies the predicate.
 fn await_leads(

@@ -2,11 +2,10 @@
 
 use std::process::{Command, Output};
 
-use serde_json::{Value, json};
-
-use crate::support::{
+use jindou_testkit::{
     REBALANCE_TIMEOUT, api::Api, client::Channel, eventually, eventually_within, http, node::Node,
 };
+use serde_json::{Value, json};
 
 /// The number of group channels written to; enough to cover many slots.
 const GROUPS: usize = 24;
@@ -108,7 +107,7 @@ impl TestCluster {
     /// Runs the `jindou` CLI against a node.
     pub fn run_cli(&self, index: usize, args: &[&str]) -> Output {
         let url = format!("http://{}", self.0[index].api_address());
-        let mut command = Command::new(crate::support::server_binary());
+        let mut command = Command::new(jindou_testkit::server_binary());
         command.args(args).args(["--server", &url]).output().unwrap()
     }
 }

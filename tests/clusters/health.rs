@@ -1,9 +1,8 @@
 //! The endpoints, the CLI, the metrics and the manager's API agree about a cluster's health.
 
-use crate::{
-    harness::TestCluster,
-    support::{eventually, http, node::Node},
-};
+use jindou_testkit::{eventually, http, node::Node};
+
+use crate::harness::TestCluster;
 
 fn statuses(node: &Node) -> [u16; 2] {
     ["/health", "/readyz"].map(|path| {

@@ -3,15 +3,14 @@
 
 use std::ops::RangeInclusive;
 
-use serde_json::json;
-
-use crate::support::{
+use jindou_testkit::{
     TEST_TIMEOUT,
     api::Api,
     client::{Channel, Client, Event, Login, RATE_LIMITED, SUCCESS, Transport},
     eventually,
     node::{Endpoint, Node},
 };
+use serde_json::json;
 
 const MEMBERS: usize = 400;
 const ONLINE: usize = 45;

@@ -20,8 +20,5 @@ mod large_group;
 mod node_loss;
 mod restore;
 mod scale_out;
-#[path = "../support/mod.rs"]
-#[allow(dead_code, unused_imports, reason = "the targets that share it use different parts")]
-mod support;
 mod upgrade;
 mod verify;

@@ -2,12 +2,10 @@
 
 use std::fs;
 
+use jindou_testkit::copy_dir;
 use nix::sys::signal::Signal;
 
-use crate::{
-    harness::{AckedMessages, TestCluster},
-    support::copy_dir,
-};
+use crate::harness::{AckedMessages, TestCluster};
 
 #[test]
 fn quorum_loss_names_the_missing_nodes() {
@@ -16,14 +14,14 @@ fn quorum_loss_names_the_missing_nodes() {
     cluster.0[2].kill();
     let text = cluster.await_readyz(0, "nothing can be written until");
     assert!(text.contains("node 2 or 3 is back"), "{text}");
-    crate::support::eventually("/health fails", || (!cluster.0[0].is_healthy()).then_some(()));
+    jindou_testkit::eventually("/health fails", || (!cluster.0[0].is_healthy()).then_some(()));
     let output = cluster.run_cli(0, &["cluster", "status"]);
     assert!(!output.status.success());
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(text.contains("nothing can be written until node 2 or 3 is back"), "{text}");
     cluster.0[1].launch();
     cluster.0[0].wait_ready();
-    crate::support::eventually("a leader for each slot", || {
+    jindou_testkit::eventually("a leader for each slot", || {
         cluster.run_cli(0, &["cluster", "status"]).status.success().then_some(())
     });
     cluster.0[1].wait_ready();
@@ -98,7 +96,7 @@ fn rolled_back_disk_neither_votes_nor_loses_acked_writes() {
     fs::rename(&backup, cluster.0[2].data()).unwrap();
     cluster.0[2].launch();
     cluster.0[1].signal(Signal::SIGCONT);
-    crate::support::eventually("the rollback warning", || {
+    jindou_testkit::eventually("the rollback warning", || {
         cluster.0[2].log().contains("data directory rollback detected").then_some(())
     });
     // Node 1 has every acknowledged write, and node 2 catches up from it.

@@ -2,10 +2,9 @@
 
 use std::fs;
 
-use crate::{
-    harness::{AckedMessages, TestCluster},
-    support::{client::Channel, copy_dir, eventually, node::Node},
-};
+use jindou_testkit::{client::Channel, copy_dir, eventually, node::Node};
+
+use crate::harness::{AckedMessages, TestCluster};
 
 fn back_up(node: &Node) {
     copy_dir(&node.data(), &node.dir().join("backup"));

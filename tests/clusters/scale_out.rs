@@ -7,12 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use jindou_testkit::{api::Api, client::Channel, env_number, eventually, node::Node};
 use serde_json::json;
 
-use crate::{
-    harness::{AckedMessages, TestCluster},
-    support::{api::Api, client::Channel, env_number, eventually, node::Node},
-};
+use crate::harness::{AckedMessages, TestCluster};
 
 /// Sends messages until stopped, and returns the longest gap between successes.
 fn longest_outage(api: &Api, is_done: &AtomicBool) -> Duration {

@@ -11,10 +11,11 @@ use std::{
     thread,
 };
 
+use jindou_testkit::server_binary;
+
 use crate::{
     harness::{AckedMessages, TestCluster},
     large_group::LargeGroup,
-    support::server_binary,
 };
 
 /// The channel prefix of each writer. Each uses a different node.

@@ -1,9 +1,8 @@
 //! `jindou cluster verify` (G16).
 
-use crate::{
-    harness::{AckedMessages, TestCluster},
-    support::eventually,
-};
+use jindou_testkit::eventually;
+
+use crate::harness::{AckedMessages, TestCluster};
 
 #[test]
 fn replicas_are_consistent_under_load_and_a_dead_one_is_reported() {

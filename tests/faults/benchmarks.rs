@@ -12,17 +12,17 @@ use std::{
     time::{Duration, Instant},
 };
 
+use jindou_testkit::{
+    SeededRng,
+    client::{Channel, Client, Login, SUCCESS, Transport},
+    env_number, eventually, exclusive, server_binary,
+};
 use serde_json::Value;
 
 use crate::{
     cluster::Cluster,
     net::{Network, with_network},
     runner::{RunArtifacts, WARMUP_ACKS},
-    support::{
-        SeededRng,
-        client::{Channel, Client, Login, SUCCESS, Transport},
-        env_number, eventually, exclusive, server_binary,
-    },
     workload::{Plan, Size, World},
 };
 use jindou_history::{Gaps, History, Kind, Outcome, check, gaps, summary};

@@ -11,10 +11,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use jindou_testkit::{SeededRng, env_number};
+
 use crate::{
     runner::run_scenario,
     scenarios::{ALL, named},
-    support::{SeededRng, env_number},
 };
 
 /// How long each scenario runs in a campaign.

@@ -8,19 +8,17 @@ use std::{
     time::{Duration, Instant},
 };
 
+use jindou_testkit::{
+    REBALANCE_TIMEOUT,
+    api::Api,
+    eventually, eventually_within,
+    node::{Endpoint, Node},
+    shim,
+    volume::Volume,
+};
 use nix::sys::signal::Signal;
 
-use crate::{
-    net::{Host, Impairment, Network},
-    support::{
-        REBALANCE_TIMEOUT,
-        api::Api,
-        eventually, eventually_within,
-        node::{Endpoint, Node},
-        shim,
-        volume::Volume,
-    },
-};
+use crate::net::{Host, Impairment, Network};
 
 /// Timeout for a node to start serving.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

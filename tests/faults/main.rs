@@ -18,8 +18,5 @@ mod replay;
 mod runner;
 mod scenarios;
 mod short;
-#[path = "../support/mod.rs"]
-#[allow(dead_code, unused_imports, reason = "the targets that share it use different parts")]
-mod support;
 mod volumes;
 mod workload;

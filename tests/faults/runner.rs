@@ -13,10 +13,10 @@ use crate::{
     cluster::{Cluster, FAULT},
     net::with_network,
     scenarios::Scenario,
-    support::{SeededRng, eventually, shim},
     workload::{Plan, Size, World, limits},
 };
 use jindou_history::{Kind, check_within, gaps, save, summary};
+use jindou_testkit::{SeededRng, eventually, shim};
 
 /// Dead connections are noticed sooner than by default; clients ping often enough.
 pub const ENVIRONMENT: &[(&str, &str)] = &[("WK_CONNIDLETIME", "15s")];

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{runner::run_scenario, scenarios::named, support::seed};
+use jindou_testkit::seed;
+
+use crate::{runner::run_scenario, scenarios::named};
 
 /// Runs one round.
 fn short(name: &'static str) {

@@ -8,11 +8,9 @@ use std::{
 };
 
 use jindou_history::Kind;
+use jindou_testkit::{api::Api, client::Channel, eventually, http};
 
-use crate::{
-    runner::Run,
-    support::{api::Api, client::Channel, eventually, http},
-};
+use crate::runner::Run;
 
 const STALLED: &str = "disk stalled";
 

@@ -13,13 +13,9 @@
 
 mod api;
 mod durability;
-mod helpers;
 mod integrations;
 mod operations;
 mod packaging;
 mod protocol;
 mod security;
 mod shim;
-#[path = "../support/mod.rs"]
-#[allow(dead_code, unused_imports, reason = "the targets that share it use different parts")]
-mod support;

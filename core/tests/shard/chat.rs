@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::world::{Store, World};
+use crate::world::World;
 use jindou_core::{
     entry::{DeviceAction, DeviceChange},
     model::{
@@ -14,6 +14,7 @@ use jindou_core::{
     request::{Failure, Reply, Request},
     settings::Settings,
 };
+use jindou_model::store::Store;
 
 fn on_one_and_three_shards(scenario: impl Fn(World)) {
     scenario(World::new(1));

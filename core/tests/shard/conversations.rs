@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    model::Model,
-    world::{Client, World},
-};
+use crate::world::{Client, World};
 use jindou_core::{
     entry::FORMAT,
     model::{
@@ -14,6 +11,7 @@ use jindou_core::{
     },
     request::{Reply, Request},
 };
+use jindou_model::conversations::Model;
 use proptest::prelude::*;
 
 const USERS: [&str; 3] = ["ann", "bob", "eve"];

@@ -9,20 +9,9 @@
     reason = "tests"
 )]
 
-#[path = "../../../tests/support/apt.rs"]
-#[expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "it waits for apt's lock")]
-mod apt;
-mod cluster;
-mod integrations;
-#[path = "../model/mod.rs"]
-mod model;
-#[path = "../nodes/mod.rs"]
-mod nodes;
-#[path = "../world/mod.rs"]
-mod world;
-
 mod atomic_updates;
 mod chat;
+mod cluster;
 mod conversations;
 mod costs;
 mod cross_shard;
@@ -31,5 +20,8 @@ mod fairness;
 mod flow_control;
 mod group_size;
 mod imports;
+mod integrations;
+mod nodes;
 mod regressions;
 mod rejections;
+mod world;

@@ -1,7 +1,7 @@
 //! Regression tests for leadership loss and entries from other proposers, found by the `shard` fuzz
 //! target.
 
-use crate::world::{Store, World};
+use crate::world::World;
 use jindou_core::{
     entry::{Command, DedupeWindow, Entry, EntryHeader, NewMessage},
     model::{
@@ -12,6 +12,7 @@ use jindou_core::{
     request::{Reply, Request},
     settings::Settings,
 };
+use jindou_model::store::Store;
 use serde_json::json;
 
 /// A user whose presence owner is on a different shard from their channel with Ann.

@@ -1,6 +1,5 @@
 //! Test vectors and property tests for the client and peer codecs.
 
-#[path = "../vectors_support/mod.rs"]
 mod vectors_support;
 
 mod crypto;

@@ -13,7 +13,6 @@ mod common;
 
 mod cluster;
 mod congestion;
-mod contract;
 mod failures;
 mod handshake;
 mod tls;

@@ -11,12 +11,12 @@ use jindou_core::{
     effect::{PeerState, RemoteTarget},
     model::id::{NodeId, RaftGroupId, ShardId},
 };
+use jindou_model::link_contract as contract;
 use jindou_net::{Counters, LinkError};
 
 use crate::{
     cluster::{LinkEvent, Node, NodeBuilder, Proxy, numbers, send},
     common::{TIMEOUT, drivers},
-    contract,
 };
 
 fn two(driver: jindou_net::DriverKind) -> (Node, Node) {

@@ -7,11 +7,10 @@ mod sys;
 
 use std::{io, net::Ipv4Addr, panic, sync::Arc, thread};
 
-use crate::support::{
+use jindou_testkit::{
     node::{Location, Spawn},
     ports::Ports,
 };
-
 use namespace::Namespace;
 use switch::Switch;
 pub use switch::{Host, Impairment};

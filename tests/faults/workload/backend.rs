@@ -7,15 +7,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde_json::{Value, json};
-
-use super::{NodeSelector, Phase, REQUEST_TIMEOUT, RETRY_DELAY, World, limits};
-use crate::support::{
+use jindou_testkit::{
     TEST_TIMEOUT,
     api::Api,
     client::{Channel, GROUP, PERSON},
     node::Endpoint,
 };
+use serde_json::{Value, json};
+
+use super::{NodeSelector, Phase, REQUEST_TIMEOUT, RETRY_DELAY, World, limits};
+
 use jindou_history::{Conversation, Counts, Membership, Position, Presence, Read};
 
 /// This reader's name in the history.

@@ -18,18 +18,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use jindou_testkit::{
+    SeededRng,
+    api::{Api, Stored},
+    client::{Channel, Client, Login, PERSON, Received, Transport},
+    node::Endpoint,
+};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-use crate::{
-    cluster::SharedEndpoints,
-    support::{
-        SeededRng,
-        api::{Api, Stored},
-        client::{Channel, Client, Login, PERSON, Received, Transport},
-        node::Endpoint,
-    },
-};
+use crate::cluster::SharedEndpoints;
 use jindou_history::{Fault, History, Kind, Limits, Outcome, Placement, Push, RequestTimeout};
 
 use backend::{Backend, Work};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{
+use jindou_testkit::{
     SeededRng,
     client::{Channel, Transport},
 };
@@ -44,7 +44,7 @@ impl Size {
     /// 50 channels plus the large group, at 100 sends/s in release builds and fewer in debug
     /// builds.
     pub fn standard() -> Self {
-        let rate = crate::support::env_number("JINDOU_FAULTS_RATE").map(|rate| rate as f64);
+        let rate = jindou_testkit::env_number("JINDOU_FAULTS_RATE").map(|rate| rate as f64);
         let rate = rate.unwrap_or(if cfg!(debug_assertions) { 40.0 } else { 100.0 });
         Self { writers: 10, readers: 9, groups: 30, persons: 20, rate }
     }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use jindou_history::Probe;
+use jindou_testkit::{api::Api, client::Channel, node::Endpoint};
 
 use super::{Phase, World};
-use crate::support::{api::Api, client::Channel, node::Endpoint};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(2);

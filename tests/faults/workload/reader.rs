@@ -7,11 +7,12 @@ use std::{
 };
 
 use super::{Keepalive, NodeSelector, Phase, World, plan::ReaderPlan};
-use crate::support::{
+
+use jindou_history::{Read, Session};
+use jindou_testkit::{
     api::Stored,
     client::{Channel, Client, Event, Transport},
 };
-use jindou_history::{Read, Session};
 
 pub(super) struct Reader<'a> {
     world: &'a World,
@@ -105,7 +106,7 @@ impl<'a> Reader<'a> {
         let from = known.contiguous + 1;
         let endpoints = self.world.endpoints();
         let endpoint = &endpoints[self.route.below(endpoints.len())];
-        let api = crate::support::api::Api::new(endpoint.http.clone())
+        let api = jindou_testkit::api::Api::new(endpoint.http.clone())
             .with_timeout(Duration::from_secs(3));
         let start = self.world.now();
         let Ok(messages) = api.try_history(&self.plan.uid, of, from) else {

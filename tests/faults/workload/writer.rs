@@ -6,16 +6,17 @@ use std::{
     time::{Duration, Instant},
 };
 
+use jindou_testkit::{
+    api::Api,
+    client::{Ack, Channel, Client, Event, RATE_LIMITED, SUCCESS},
+};
 use rand_core::RngCore;
 
 use super::{
     Keepalive, NodeSelector, Phase, REQUEST_TIMEOUT, RETRY_DELAY, World,
     plan::{SendMethod, WriterPlan},
 };
-use crate::support::{
-    api::Api,
-    client::{Ack, Channel, Client, Event, RATE_LIMITED, SUCCESS},
-};
+
 use jindou_history::{Attempt, Outcome, TRY_AGAIN};
 
 /// The maximum number of in-flight SENDs per connection.

@@ -3,12 +3,10 @@
 
 use std::{fs, sync::mpsc, thread};
 
+use jindou_testkit::{TEST_TIMEOUT, api::Api, http, node::Node};
 use serde_json::json;
 
-use crate::{
-    shim,
-    support::{TEST_TIMEOUT, api::Api, http, node::Node},
-};
+use crate::shim;
 
 #[test]
 fn throttled_channel_returns_429_and_is_reported() {

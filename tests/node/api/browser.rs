@@ -2,11 +2,14 @@
 
 use std::{fs, path::PathBuf, process::Command, time::Duration};
 
-use crate::{
-    helpers::external_clients::{npm, repository, run_checked, run_client},
-    integrations::plugin_upload,
-    support::{apt::apt_install, copy_dir, exclusive, node::Node, nodes::Nodes},
+use jindou_testkit::{
+    cluster::Nodes,
+    copy_dir, exclusive,
+    external_clients::{npm, repository, run_checked, run_client},
+    node::Node,
 };
+
+use crate::integrations::plugin_upload;
 
 /// Timeout of a browser script. The page reconnects after three seconds.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
@@ -119,16 +122,10 @@ fn committed_assets_match_sources() {
     run_checked(Command::new("npm").args(["run", "--silent", "check"]).current_dir(target));
 }
 
-/// The path of the Chromium binary, installing it if possible.
+/// The path of the Chromium binary.
 fn chromium() -> PathBuf {
-    let find = || {
-        let folders = std::env::var_os("PATH").unwrap_or_default();
-        let names = ["chromium", "chromium-browser", "google-chrome"];
-        let mut all = std::env::split_paths(&folders).flat_map(|f| names.map(|name| f.join(name)));
-        all.find(|path| path.is_file())
-    };
-    find().unwrap_or_else(|| {
-        let installed = apt_install(&["chromium"]);
-        find().filter(|_| installed).expect("Chromium: install it (apt-get install chromium)")
-    })
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let names = ["chromium", "chromium-browser", "google-chrome"];
+    let mut all = std::env::split_paths(&path).flat_map(|dir| names.map(|name| dir.join(name)));
+    all.find(|path| path.is_file()).expect("Chromium is missing: run ./test.sh setup")
 }

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
-use crate::support::{
+use jindou_testkit::{
     client::{Client, Login, Transport},
+    cluster::Nodes,
     eventually, exclusive,
-    nodes::Nodes,
 };
+use serde_json::{Value, json};
 
 /// The payloads that bob's `device` has not received. `None` uses the user-level cursor.
 fn fetch(nodes: &Nodes, node: usize, device: Option<&str>) -> Vec<String> {

@@ -10,9 +10,8 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use jindou_testkit::{api::Api, client::Channel, env_number, exclusive, node::Node};
 use serde_json::{Value, json};
-
-use crate::support::{api::Api, client::Channel, env_number, exclusive, node::Node};
 
 /// The user that has all the conversations.
 const UID: &str = "ann";

@@ -6,13 +6,8 @@ use std::{
     thread,
 };
 
+use jindou_testkit::{TEST_TIMEOUT, http, http::Reply, node::Node};
 use serde_json::{Value, json};
-
-use crate::support::{
-    TEST_TIMEOUT,
-    http::{self, Reply},
-    node::Node,
-};
 
 /// Serves one request and returns its path and form body.
 fn serve_once(listener: &TcpListener, serve_once: &Value) -> (String, String) {

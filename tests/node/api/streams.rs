@@ -3,14 +3,13 @@
 
 use std::{sync::mpsc, thread};
 
-use serde_json::{Value, json};
-
-use crate::support::{
+use jindou_testkit::{
     api::Api,
     client::{Channel, Client, Event, Transport},
     eventually, exclusive,
     node::Node,
 };
+use serde_json::{Value, json};
 
 /// Deltas per restart, and how many may be unacknowledged at the kill.
 const DELTAS: usize = 100;

@@ -5,9 +5,8 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use jindou_testkit::{eventually, http, node::Node, server_binary};
 use serde_json::{Value, json};
-
-use crate::support::{eventually, http, node::Node, server_binary};
 
 /// A tester process, killed on drop.
 struct Tester {

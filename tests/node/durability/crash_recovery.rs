@@ -12,9 +12,9 @@ use std::{
 use crate::{
     durability::workload::{Ingress, Workload, run_with_kills},
     shim,
-    support::{SeededRng, client::Transport, copy_dir, env_number, exclusive, node::Node},
 };
 use jindou_history::assert_holds;
+use jindou_testkit::{SeededRng, client::Transport, copy_dir, env_number, exclusive, node::Node};
 
 #[test]
 fn g1_to_g7_survive_random_kills() {

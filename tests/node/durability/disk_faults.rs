@@ -4,11 +4,9 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use crate::{
-    durability::repair::repair,
-    shim,
-    support::{SeededRng, api::Api, client::Channel, copy_dir, node::Node},
-};
+use jindou_testkit::{SeededRng, api::Api, client::Channel, copy_dir, node::Node};
+
+use crate::{durability::repair::repair, shim};
 
 /// Sends sequentially and records the acknowledged payloads.
 #[derive(Default)]

@@ -3,17 +3,16 @@
 use std::thread;
 
 use jindou_core::protocol::frame::Flags;
-use serde_json::json;
-
-use crate::support::{
+use jindou_testkit::{
     SeededRng,
     api::Api,
     client::{Channel, Client, DISK_FULL, SUCCESS, Transport},
+    cluster::Nodes,
     eventually, http,
     node::Node,
-    nodes::Nodes,
     volume::Volume,
 };
+use serde_json::json;
 
 const MIB: u64 = 1 << 20;
 const RESERVE: u64 = 64 * MIB;

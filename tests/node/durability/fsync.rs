@@ -4,18 +4,16 @@
 
 use std::{fs, sync::mpsc, thread, time::Duration};
 
+use jindou_testkit::{
+    TEST_TIMEOUT,
+    api::Api,
+    client::{Channel, Client, Event, SUCCESS, Transport},
+    eventually,
+    node::Node,
+};
 use serde_json::json;
 
-use crate::{
-    shim,
-    support::{
-        TEST_TIMEOUT,
-        api::Api,
-        client::{Channel, Client, Event, SUCCESS, Transport},
-        eventually,
-        node::Node,
-    },
-};
+use crate::shim;
 
 /// How long fsync is blocked: well above a normal fsync and below the 5 s request timeout.
 const BLOCK_TIME: Duration = Duration::from_secs(1);

@@ -1,41 +1,32 @@
 //! Data written by a released build remains fully readable. Commit 6365441 wrote
-//! `tests/node/released/` with `JINDOU_MAKE_RELEASED=1 JINDOU_TEST_BINARY=<its jindou> cargo test
+//! the archive with `JINDOU_MAKE_RELEASED=1 JINDOU_TEST_BINARY=<its jindou> cargo test
 //! --test node released`. Never regenerate it.
 
 use std::{
     fs,
-    path::{Path, PathBuf},
+    path::Path,
+    process::Command,
     time::{Duration, UNIX_EPOCH},
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use jindou_testkit::{
+    TEST_TIMEOUT, api::Api, client::Channel, external_clients::run_checked,
+    http_receiver::Receiver, node::Node,
+};
 use serde_json::{Value, json};
 
-use crate::{
-    helpers::http_receiver::Receiver,
-    shim,
-    support::{TEST_TIMEOUT, api::Api, client::Channel, copy_dir, node::Node},
-};
+use crate::shim;
 
 const MESSAGE_COUNT: u32 = 40;
 const STREAM: &str = "answer";
 const DELTAS: [&str; 3] = ["a ", "streamed ", "answer"];
 
-fn released() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/node/released")
-}
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/node-6365441.tar.gz");
 
-/// Git does not track empty directories, but fjall needs `tables` in each keyspace.
-fn add_tables(to: &Path) {
-    if to.join("current").exists() {
-        fs::create_dir_all(to.join("tables")).unwrap();
-    }
-    for entry in fs::read_dir(to).unwrap() {
-        let entry = entry.unwrap();
-        if entry.file_type().unwrap().is_dir() {
-            add_tables(&entry.path());
-        }
-    }
+fn unpack(to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    run_checked(Command::new("tar").args(["-xmzf", ARCHIVE, "-C"]).arg(to));
 }
 
 fn prepare(webhook: &str) -> Node {
@@ -90,10 +81,9 @@ fn create_fixture() {
         event(&api, &n.to_string(), "stream.delta", &json!({"kind": "text", "delta": word}));
     }
     node.kill();
-    fs::remove_dir_all(released()).ok();
-    copy_dir(&node.data(), &released());
-    fs::remove_dir_all(released().join("logs")).unwrap();
-    trim_journals(&released());
+    fs::remove_dir_all(node.data().join("logs")).unwrap();
+    trim_journals(&node.data());
+    run_checked(Command::new("tar").args(["-czf", ARCHIVE, "."]).current_dir(node.data()));
 }
 
 /// Removes the zeros that fjall preallocates in journals.
@@ -118,8 +108,7 @@ fn released_data_is_fully_readable() {
     }
     let receiver = Receiver::start();
     let mut node = prepare(&receiver.url());
-    copy_dir(&released(), &node.data());
-    add_tables(&node.data());
+    unpack(&node.data());
     node.launch();
     node.wait_ready();
     let api = node.api();
@@ -155,8 +144,7 @@ fn message_ids_increase_after_upgrade_without_clock() {
     const MESSAGE_EPOCH: Duration = Duration::from_millis(1_288_834_974_657);
     for clock_of_then in [Duration::from_hours(1), UNIX_EPOCH.elapsed().unwrap()] {
         let mut node = Node::prepare(&[("LD_PRELOAD", shim::library("clock").to_str().unwrap())]);
-        copy_dir(&released(), &node.data());
-        add_tables(&node.data());
+        unpack(&node.data());
         let file =
             fs::File::options().write(true).open(node.data().join("data/log.synced")).unwrap();
         file.set_modified(UNIX_EPOCH + clock_of_then).unwrap();

@@ -7,12 +7,14 @@ use std::{
     process::Stdio,
 };
 
+use jindou_testkit::{
+    SeededRng, client::Channel, cluster::Nodes, copy_dir, eventually, node::Node,
+};
 use serde_json::json;
 
 use crate::{
     durability::disk_faults::{assert_exits, storage},
     shim,
-    support::{SeededRng, client::Channel, copy_dir, eventually, node::Node, nodes::Nodes},
 };
 
 const SMALL: &[(&str, &str)] =

@@ -6,7 +6,7 @@
 
 use std::{thread, time::Instant};
 
-use crate::support::{
+use jindou_testkit::{
     api::Stored,
     client::{Channel, Client, SUCCESS, Transport},
     env_number, exclusive,

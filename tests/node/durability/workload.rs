@@ -12,17 +12,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rand_chacha::ChaCha8Rng;
-use rand_core::RngCore;
-use serde_json::Value;
-
-use crate::support::{
+use jindou_testkit::{
     SeededRng, TEST_TIMEOUT,
     api::{Api, Stored},
     client::{Channel, Client, Event, Login, PERSON, Received, SUCCESS, Transport},
     eventually,
     node::Node,
 };
+use rand_chacha::ChaCha8Rng;
+use rand_core::RngCore;
+use serde_json::Value;
+
 use jindou_history::{Attempt, History, Outcome, Push, Read, assert_holds};
 
 /// SENDs in flight per connection.

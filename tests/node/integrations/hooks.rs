@@ -6,18 +6,16 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use jindou_testkit::{
+    TEST_TIMEOUT,
+    client::{Channel, Client, SUCCESS, Transport},
+    eventually,
+    http_receiver::Receiver,
+    node::Node,
+};
 use serde_json::{Value, json};
 
-use crate::{
-    helpers::http_receiver::Receiver,
-    integrations::webhooks::{metrics, signature},
-    support::{
-        TEST_TIMEOUT,
-        client::{Channel, Client, SUCCESS, Transport},
-        eventually,
-        node::Node,
-    },
-};
+use crate::integrations::webhooks::{metrics, signature};
 
 /// The SENDACK reason for a temporary failure.
 const BUSY: u8 = 15;

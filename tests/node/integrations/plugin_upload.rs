@@ -3,16 +3,10 @@
 
 use std::fs;
 
-use serde_json::{Value, json};
-
-use crate::support::{
-    TEST_TIMEOUT,
-    api::Api,
-    eventually,
-    http::{self, Reply},
-    node::Node,
-    nodes::Nodes,
+use jindou_testkit::{
+    TEST_TIMEOUT, api::Api, cluster::Nodes, eventually, http, http::Reply, node::Node,
 };
+use serde_json::{Value, json};
 
 /// The size of the largest published plugin.
 const SIZE: usize = 63 << 20;

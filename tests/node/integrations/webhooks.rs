@@ -14,23 +14,18 @@ use std::{
 };
 
 use hmac::{Hmac, Mac};
+use jindou_testkit::{
+    SeededRng, TEST_TIMEOUT,
+    api::Api,
+    client::{Channel, Client, Login, Transport},
+    cluster::Nodes,
+    env_number, eventually, exclusive,
+    grpc_receiver::{GrpcReceiver, Outcome},
+    http_receiver::{Receiver, RecordedRequest},
+    node::Node,
+};
 use serde_json::{Value, json};
 use sha2::Sha256;
-
-use crate::{
-    helpers::{
-        grpc_receiver::{GrpcReceiver, Outcome},
-        http_receiver::{Receiver, RecordedRequest},
-    },
-    support::{
-        SeededRng, TEST_TIMEOUT,
-        api::Api,
-        client::{Channel, Client, Login, Transport},
-        env_number, eventually, exclusive,
-        node::Node,
-        nodes::Nodes,
-    },
-};
 
 /// Each writer has its own group.
 const WRITERS: u64 = 4;
@@ -154,7 +149,7 @@ fn run_with_kills(mut rng: SeededRng, node_count: usize) {
 }
 
 pub fn metrics(node: &Node) -> String {
-    let reply = crate::support::http::request(&node.manager(), "GET", "/metrics", b"").unwrap();
+    let reply = jindou_testkit::http::request(&node.manager(), "GET", "/metrics", b"").unwrap();
     reply.text()
 }
 

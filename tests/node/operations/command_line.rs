@@ -10,15 +10,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use nix::{
-    fcntl::OFlag,
-    pty::{grantpt, posix_openpt, ptsname_r, unlockpt},
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
-use serde_json::Value;
-
-use crate::support::{
+use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Channel, Client, Transport},
     eventually, http,
@@ -26,6 +18,13 @@ use crate::support::{
     server_binary,
     socket::retry_interrupted,
 };
+use nix::{
+    fcntl::OFlag,
+    pty::{grantpt, posix_openpt, ptsname_r, unlockpt},
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use serde_json::Value;
 
 /// A node started with `-d`. It is not a child of the test process.
 struct Detached(Node);

@@ -16,15 +16,14 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use serde_json::{Value, json};
-
-use crate::support::{
+use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Channel, Client, Login, Transport},
+    cluster::Nodes,
     exclusive,
     node::Node,
-    nodes::Nodes,
 };
+use serde_json::{Value, json};
 
 /// Messages per group, and the number of groups.
 const MESSAGES: u64 = 430;

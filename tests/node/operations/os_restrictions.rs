@@ -11,16 +11,15 @@ use std::{
 };
 
 use jindou_net::{DriverChoice, DriverKind, allowed_cpus, probe};
+use jindou_testkit::{
+    client::{Channel, Client, Transport},
+    node::Node,
+    server_binary,
+};
 use nix::{
     fcntl::OFlag,
     ifaddrs::getifaddrs,
     libc::{self, sock_filter},
-};
-
-use crate::support::{
-    client::{Channel, Client, Transport},
-    node::Node,
-    server_binary,
 };
 
 const ENTRIES: &str = "JINDOU_TEST_RING_ENTRIES";

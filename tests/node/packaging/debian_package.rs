@@ -2,9 +2,10 @@
 
 use std::{fs::File, process::Command};
 
-use crate::{
-    helpers::external_clients::{repository, run_checked},
-    support::{apt::apt_install, ports::Ports, server_binary},
+use jindou_testkit::{
+    external_clients::{repository, run_checked},
+    ports::Ports,
+    server_binary,
 };
 
 /// The exit code of `install.py` when it cannot bootstrap Debian.
@@ -13,8 +14,8 @@ const NO_DEBIAN: i32 = 77;
 #[test]
 fn installs_upgrades_and_removes() {
     let has_tool = Command::new("mmdebstrap").arg("--version").output().is_ok();
-    if !has_tool && !apt_install(&["mmdebstrap", "gpg"]) {
-        println!("skipped: mmdebstrap is required");
+    if !has_tool {
+        println!("skipped: mmdebstrap is missing; run ./test.sh setup");
         return;
     }
 

@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
-use crate::helpers::external_clients::{python, repository, run_checked};
+use jindou_testkit::external_clients::{python, repository, run_checked};
 
 #[test]
 fn scripts_pass_ruff_and_mypy() {
-    let python = python("venv-lints", "tests/support/lints.txt");
+    let python = python("venv-lints", "tests/lints.txt");
     let ruff = ["ruff", "check", "--no-cache"];
     let mypy = ["mypy", "--strict", "--ignore-missing-imports", "--cache-dir=/dev/null"];
     for dir in ["bench", "tests/guide"] {

@@ -1,11 +1,10 @@
 //! Bursts within one turn that exceed a single write-ahead log write.
 
-use nix::sys::signal::Signal;
-
-use crate::support::{
+use jindou_testkit::{
     client::{Channel, Client, SUCCESS, Transport},
     node::Node,
 };
+use nix::sys::signal::Signal;
 
 #[test]
 fn large_burst_and_later_sends_are_acked() {

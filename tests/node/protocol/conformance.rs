@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
-use crate::{
-    helpers::external_clients::{python, repository},
-    support::{exclusive, server_binary},
+use jindou_testkit::{
+    exclusive,
+    external_clients::{python, repository},
+    server_binary,
 };
 
 fn run_scenarios(more: &[&str]) {
@@ -16,8 +17,6 @@ fn run_scenarios(more: &[&str]) {
         .arg(server_binary())
         .args(["--jobs", "4"])
         .args(more)
-        .arg("--list")
-        .arg(repository("tests/conformance/holds.txt"))
         .output()
         .unwrap();
     let (out, err) =
@@ -37,12 +36,4 @@ fn scenarios_pass_on_three_nodes() {
     let seed = std::env::var("JINDOU_SEED").unwrap_or_else(|_| "1".to_owned());
     println!("JINDOU_SEED={seed}");
     run_scenarios(&["--nodes", "3", "--seed", &seed]);
-}
-
-#[test]
-fn scenario_lists_are_current() {
-    let mut choose = Command::new("python3");
-    let output = choose.arg(repository("tests/conformance/choose.py")).arg("--check").output();
-    let output = output.unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

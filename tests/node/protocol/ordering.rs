@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use crate::support::{
+use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Client, Event, SUCCESS, Transport},
     exclusive,

@@ -2,9 +2,9 @@
 
 use std::{process::Command, time::Duration};
 
-use crate::{
-    helpers::external_clients::{npm, python, repository, run_checked, run_client},
-    support::node::Node,
+use jindou_testkit::{
+    external_clients::{npm, python, repository, run_checked, run_client},
+    node::Node,
 };
 
 /// Includes two reconnects.

@@ -9,9 +9,7 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use serde_json::json;
-
-use crate::support::{
+use jindou_testkit::{
     TEST_TIMEOUT,
     api::Api,
     client::{Channel, Client, Login, LoginError, SUCCESS, Transport},
@@ -19,6 +17,7 @@ use crate::support::{
     node::Node,
     raise_file_limit, server_binary,
 };
+use serde_json::json;
 
 const AUTH_FAIL: u8 = 2;
 const PAYLOAD_DECODE_ERROR: u8 = 9;

@@ -5,15 +5,13 @@ use std::{
     net::TcpStream,
 };
 
+use jindou_testkit::{
+    client::{Login, Transport},
+    node::Node,
+};
 use nix::sys::signal::Signal;
 
-use crate::{
-    integrations::webhooks::metrics,
-    support::{
-        client::{Login, Transport},
-        node::Node,
-    },
-};
+use crate::integrations::webhooks::metrics;
 
 #[test]
 fn plain_tcp_client_moves_to_home_shard() {

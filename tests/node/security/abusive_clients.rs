@@ -11,22 +11,20 @@ use std::{
     time::Duration,
 };
 
+use jindou_testkit::{
+    TEST_TIMEOUT,
+    chat_pairs::{PACE, Pair, StopGuard, chat},
+    client::{Client, Login, LoginError, Transport},
+    env_number, exclusive, http,
+    node::Node,
+    raise_file_limit,
+    socket::retry_interrupted,
+};
 use serde_json::json;
 
-use crate::{
-    helpers::chat_pairs::{PACE, Pair, StopGuard, chat},
-    security::{
-        closed_profile::request_with_header,
-        jwt::{Signer, claims, jwks},
-    },
-    support::{
-        TEST_TIMEOUT,
-        client::{Client, Login, LoginError, Transport},
-        env_number, exclusive, http,
-        node::Node,
-        raise_file_limit,
-        socket::retry_interrupted,
-    },
+use crate::security::{
+    closed_profile::request_with_header,
+    jwt::{Signer, claims, jwks},
 };
 
 /// Numbers of silent connections and of slow readers.

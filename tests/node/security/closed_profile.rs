@@ -2,16 +2,15 @@
 
 use std::{net::TcpStream, thread};
 
-use nix::unistd::{Uid, setfsuid};
-use serde_json::json;
-
-use crate::support::{
+use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Client, Login, LoginError, Transport},
-    eventually,
-    http::{self, Reply},
+    eventually, http,
+    http::Reply,
     node::Node,
 };
+use nix::unistd::{Uid, setfsuid};
+use serde_json::json;
 
 const AUTH_FAIL: u8 = 2;
 

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::{
+use jindou_testkit::{
     SeededRng, TEST_TIMEOUT,
     client::{Channel, Client, Event, Login, Transport},
     eventually, exclusive, http,

@@ -14,6 +14,11 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use jindou_testkit::{
+    client::{Channel, Client, Login, LoginError, Transport},
+    http,
+    node::Node,
+};
 use ring::{
     hmac, rand,
     rand::SystemRandom,
@@ -25,14 +30,7 @@ use rustls::{
 };
 use serde_json::{Value, json};
 
-use crate::{
-    security::tls::TlsFiles,
-    support::{
-        client::{Channel, Client, Login, LoginError, Transport},
-        http,
-        node::Node,
-    },
-};
+use crate::security::tls::TlsFiles;
 
 const REJECTED: LoginError = LoginError::Reason(2);
 /// Seconds for which an expired token is still accepted.

@@ -11,6 +11,16 @@ use std::{
     time::Duration,
 };
 
+use jindou_testkit::{
+    SeededRng, TEST_TIMEOUT,
+    client::{Channel, Client, Transport},
+    eventually, exclusive,
+    external_clients::{npm, repository, run_client},
+    http,
+    node::Node,
+    raise_file_limit,
+    socket::retry_interrupted,
+};
 use nix::sys::signal::Signal;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::{
@@ -18,18 +28,7 @@ use rustls::{
     pki_types::{CertificateDer, ServerName},
 };
 
-use crate::{
-    helpers::external_clients::{npm, repository, run_client},
-    protocol::sdk,
-    support::{
-        SeededRng, TEST_TIMEOUT,
-        client::{Channel, Client, Transport},
-        eventually, exclusive, http,
-        node::Node,
-        raise_file_limit,
-        socket::retry_interrupted,
-    },
-};
+use crate::protocol::sdk;
 
 /// A test CA and the certificate files of a loopback server.
 pub(crate) struct TlsFiles {

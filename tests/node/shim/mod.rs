@@ -1,14 +1,14 @@
 //! `LD_PRELOAD` libraries for fault injection: `hold.c` blocks every fsync, `lossy.c` discards
 //! unsynced data on a kill, `faulty.c` injects I/O errors, and `clock.c` starts the clock in 1970.
 
-pub use crate::support::shim::{library, set_fault};
+pub use jindou_testkit::shim::{library, set_fault};
 
 /// Tests the lossy disk itself with short Python scripts.
 mod tests {
     use std::{fs, process::Command};
 
     use super::library;
-    use crate::support::copy_dir;
+    use jindou_testkit::copy_dir;
 
     /// Runs a Python script in the root directory and returns the names and contents of the files
     /// that would survive a power failure.

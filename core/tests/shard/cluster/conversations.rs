@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{model::Model, nodes::Nodes};
+use crate::nodes::Nodes;
 use jindou_core::{
     model::{
         channel_info::{List, ListChange},
@@ -13,6 +13,7 @@ use jindou_core::{
     protocol::reason_code::Code,
     request::{ApiSend, Reply, Request, Target},
 };
+use jindou_model::conversations::Model;
 use proptest::prelude::*;
 
 const USERS: [&str; 4] = ["ann", "bob", "eve", "kim"];

@@ -2,8 +2,6 @@
 
 use std::{fs, path::Path, process::Command};
 
-use crate::apt::apt_install;
-
 /// The function to measure, and the marker function that delimits phases.
 const STEP: &str = "jindou_core::shard::Shard::step";
 const PART: &str = "*::costs::trace::counted";
@@ -22,9 +20,8 @@ pub(super) fn is_supported() -> bool {
 
 /// Runs a test under callgrind and returns the instruction count of each phase.
 pub(super) fn count(test: &str, part_count: usize) -> Vec<u64> {
-    let is_available = || Command::new("valgrind").arg("--version").output().is_ok();
-    let is_installed = is_available() || apt_install(&["valgrind"]) && is_available();
-    assert!(is_installed, "valgrind is required (apt-get install valgrind)");
+    let is_installed = Command::new("valgrind").arg("--version").output().is_ok();
+    assert!(is_installed, "valgrind is missing: run ./test.sh setup");
 
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("callgrind");
     let _ = fs::remove_dir_all(&dir);

@@ -3,16 +3,13 @@
 //!
 //! `JINDOU_CASES` sets the number of cases. A failing case is shrunk before it is reported.
 
-#[path = "../../../../core/tests/model/mod.rs"]
-mod model;
 mod operation;
 mod runner;
 
 use std::{cell::Cell, sync::Arc};
 
+use jindou_testkit::{SeededRng, cluster::Nodes, env_number, seed};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-
-use crate::support::{SeededRng, env_number, nodes::Nodes, seed};
 
 /// Shrinking limits: iterations and time in ms.
 const SHRINK_MAX: (u32, u32) = (300, 180_000);

@@ -16,18 +16,17 @@ use jindou_core::{
     model::id::{ChannelId, person_channel},
     protocol::frame::Flags,
 };
-use serde_json::{Value, json};
-
-use super::{
-    model::{Item, Message, Model, Query},
-    operation::{Change, GROUPS, Mode, Operation, Sync, To, USERS},
-};
-use crate::support::{
+use jindou_model::conversations::{Item, Message, Model, Query};
+use jindou_testkit::{
     SeededRng, TEST_TIMEOUT,
     api::Api,
     client::{Channel, Client, Event, GROUP, Login, PERSON, SUCCESS, Transport},
-    nodes::Nodes,
+    cluster::Nodes,
 };
+use serde_json::{Value, json};
+
+use super::operation::{Change, GROUPS, Mode, Operation, Sync, To, USERS};
+
 use jindou_history::TRY_AGAIN;
 
 /// Timeout before retrying on another node.

@@ -2,10 +2,10 @@
 
 use std::{sync::Barrier, thread};
 
+use jindou_testkit::cluster::Nodes;
 use serde_json::{Value, json};
 
 use super::{login, send_request};
-use crate::support::nodes::Nodes;
 
 #[test]
 fn concurrent_updates_all_take_effect() {
@@ -44,7 +44,7 @@ fn concurrent_updates_all_take_effect() {
         assert_eq!(get("/plugin/bind").json().as_array().unwrap().len(), count);
     }
     race(&["/manager/logout"], json!({}));
-    crate::support::eventually("the logout", || {
+    jindou_testkit::eventually("the logout", || {
         (get("/cluster/channels").status == 401).then_some(())
     });
 }

@@ -4,15 +4,14 @@ mod concurrent;
 
 use std::{collections::BTreeMap, fmt::Write as _, io, thread};
 
-use serde_json::{Value, json};
-
-use crate::support::{
+use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Channel, Client, Transport},
-    eventually,
-    http::{self, Reply},
+    eventually, http,
+    http::Reply,
     node::Node,
 };
+use serde_json::{Value, json};
 
 /// Routes on the API port only.
 const API: &[(&str, &str)] = &[

@@ -11,21 +11,19 @@ use std::{
 };
 
 use jindou::plugins::protocol::{frame::Frame, messages::PluginInfo};
+use jindou_testkit::{
+    SeededRng,
+    chat_pairs::{PACE, Pair, StopGuard, chat},
+    client::{Client, SUCCESS, Transport},
+    env_number, eventually, exclusive,
+    node::Node,
+};
 use prost::Message as _;
 use serde_json::Value;
 
 use super::{
     ALL, install, is_running, kill_plugin, metric, niceness_of_plugin, recorded_messages,
     request_plugin, sandbox, start_with, start_with_plugin, wait_for, wait_for_verdicts,
-};
-use crate::{
-    helpers::chat_pairs::{PACE, Pair, StopGuard, chat},
-    support::{
-        SeededRng,
-        client::{Client, SUCCESS, Transport},
-        env_number, eventually, exclusive,
-        node::Node,
-    },
 };
 
 /// The SENDACK reason for a temporary failure.

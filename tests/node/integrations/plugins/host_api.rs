@@ -9,20 +9,20 @@ use jindou::plugins::protocol::messages::{
     ClusterConfig, ConversationsReq, ConversationsResp, ForwardReq, HttpRequest, HttpResponse,
     MessagesReq, MessagesResp, SendReq, SendResp, StreamClose, StreamOpened, StreamWrite,
 };
+use jindou_testkit::{
+    TEST_TIMEOUT,
+    api::Api,
+    client::{Channel, Client, Event, Transport},
+    cluster::Nodes,
+    eventually, http,
+    node::Node,
+};
 use prost::Message;
 use serde_json::{Value, json};
 
 use super::{
     ALL, NO, install, is_running, kill_plugin, recorded_messages, start_with_plugin, wait_for,
     wait_for_verdicts,
-};
-use crate::support::{
-    TEST_TIMEOUT,
-    api::Api,
-    client::{Channel, Client, Event, Transport},
-    eventually, http,
-    node::Node,
-    nodes::Nodes,
 };
 
 /// Binds a user to the plugin, which requires a permission.

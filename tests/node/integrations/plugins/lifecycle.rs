@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use jindou_testkit::{TEST_TIMEOUT, eventually, http};
 use serde_json::json;
 
 use super::{NO, install, is_running, recorded_messages, start, test_plugin, wait_for};
-use crate::support::{TEST_TIMEOUT, eventually, http};
 
 #[test]
 fn install_configure_request_and_uninstall() {

@@ -11,20 +11,18 @@ mod test_plugin;
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
+use jindou_testkit::{
+    client::{Channel, Client, Transport},
+    eventually, http,
+    node::Node,
+};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use serde_json::Value;
 
-use crate::{
-    integrations::webhooks::metrics,
-    support::{
-        client::{Channel, Client, Transport},
-        eventually, http,
-        node::Node,
-    },
-};
+use crate::integrations::webhooks::metrics;
 
 const NO: &str = "wk.test";
 

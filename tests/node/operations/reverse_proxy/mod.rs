@@ -11,22 +11,20 @@ use std::{
     time::Duration,
 };
 
+use jindou_testkit::{
+    TEST_TIMEOUT,
+    client::{Channel, Client, Login, Transport},
+    eventually,
+    external_clients::{npm, repository, run_client},
+    http,
+    node::Node,
+    ports::Ports,
+};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use tungstenite::Message;
 
-use crate::{
-    helpers::external_clients::{npm, repository, run_client},
-    protocol::sdk,
-    support::{
-        TEST_TIMEOUT,
-        apt::apt_install,
-        client::{Channel, Client, Login, Transport},
-        eventually, http,
-        node::Node,
-        ports::Ports,
-    },
-};
+use crate::protocol::sdk;
 
 /// nginx with the configuration of `deploy/cluster`, changing only addresses.
 struct ReverseProxy {
@@ -41,13 +39,8 @@ impl ReverseProxy {
     }
 
     fn start_for(nodes: [&Node; 3]) -> Option<Self> {
-        let version = || Command::new("nginx").arg("-V").output().ok();
-        let has_stream = fs::exists("/usr/lib/nginx/modules/ngx_stream_module.so").unwrap();
-        if version().is_none() || !has_stream {
-            apt_install(&["nginx", "libnginx-mod-stream"]);
-        }
-        let Some(version) = version() else {
-            println!("skipped: nginx is missing and cannot be installed");
+        let Ok(version) = Command::new("nginx").arg("-V").output() else {
+            println!("skipped: nginx is missing; run ./test.sh setup");
             return None;
         };
         let ports = Ports::reserve();

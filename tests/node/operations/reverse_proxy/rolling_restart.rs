@@ -7,14 +7,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::ReverseProxy;
-use crate::support::{
+use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Channel, Client, Event, Login, SUCCESS, Transport},
-    env_number, http,
-    nodes::Nodes,
-    server_binary,
+    cluster::Nodes,
+    env_number, http, server_binary,
 };
+
+use super::ReverseProxy;
 
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 

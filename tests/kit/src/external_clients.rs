@@ -1,0 +1,100 @@
+//! Installs and runs test clients written in other languages.
+
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::{Mutex, PoisonError, mpsc},
+    thread,
+    time::{Duration, Instant},
+};
+
+use crate::node::Node;
+
+/// Resolves a path relative to the repository root.
+pub fn repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().join(path)
+}
+
+/// Returns a dependency directory, running `install` unless it is cached for the same `inputs`.
+/// Installations are serialized.
+pub fn installed(name: &str, inputs: &[&Path], install: impl FnOnce(&Path)) -> PathBuf {
+    static ONE: Mutex<()> = Mutex::new(());
+    let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let dir = crate::scratch_dir().join(name);
+    let stamp = dir.join("made-from");
+    let expected: String = inputs.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
+    if fs::read_to_string(&stamp).is_ok_and(|made| made == expected) {
+        return dir;
+    }
+    let _ = fs::remove_dir_all(&dir);
+    fs::create_dir_all(&dir).unwrap();
+    install(&dir);
+    fs::write(stamp, expected).unwrap();
+    dir
+}
+
+/// The interpreter of a virtual environment with these requirements.
+pub fn python(name: &str, requirements: &str) -> PathBuf {
+    let requirements = repository(requirements);
+    let dir = installed(name, &[&requirements], |dir| {
+        run_checked(Command::new("python3").args(["-m", "venv"]).arg(dir));
+        let mut pip = Command::new(dir.join("bin/pip"));
+        run_checked(pip.args(["install", "--quiet", "--no-input", "-r"]).arg(&requirements));
+    });
+    dir.join("bin/python")
+}
+
+/// Runs a command that must succeed.
+pub fn run_checked(command: &mut Command) {
+    let status = command.status().unwrap_or_else(|e| panic!("{command:?}: {e}"));
+    assert!(status.success(), "{command:?} ended with {status}");
+}
+
+/// Copies `files` to a cached directory and installs the npm packages in their lock file.
+pub fn npm(name: &str, dir: &Path, files: &[&str]) -> PathBuf {
+    let paths: Vec<_> = files.iter().map(|name| dir.join(name)).collect();
+    let inputs: Vec<_> = paths.iter().map(AsRef::as_ref).collect();
+    installed(name, &inputs, |target| {
+        for (name, path) in files.iter().zip(&paths) {
+            fs::copy(path, target.join(name)).unwrap();
+        }
+        run_checked(Command::new("npm").args(["ci", "--ignore-scripts"]).current_dir(target));
+    })
+}
+
+/// Runs a client process, killing and restarting the node at its request. It must report exactly
+/// `steps` steps (`tests/sdk/README.md`).
+pub fn run_client(node: &mut Node, program: &mut Command, steps: usize, timeout: Duration) {
+    let mut child = program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let (mut stdin, stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let (sender, lines) = mpsc::channel();
+    thread::spawn(move || {
+        for line in BufReader::new(stdout).lines() {
+            let _ = sender.send(line.unwrap());
+        }
+    });
+    let (end, mut reported) = (Instant::now() + timeout, Vec::new());
+    // The channel disconnects when the process exits.
+    loop {
+        match lines.recv_timeout(end.saturating_duration_since(Instant::now())) {
+            Ok(line) if line == "ask: kill" => node.kill(),
+            Ok(line) if line == "ask: start" => {
+                node.restart();
+            }
+            Ok(line) => {
+                reported.push(line);
+                continue;
+            }
+            Err(mpsc::RecvTimeoutError::Disconnected) => break,
+            Err(mpsc::RecvTimeoutError::Timeout) => {
+                let _ = child.kill();
+                panic!("timed out after {timeout:?}; {reported:?}");
+            }
+        }
+        stdin.write_all(b"done\n").unwrap();
+    }
+    let status = child.wait().unwrap();
+    assert!(status.success() && reported.len() == steps, "{status}; {reported:?}");
+}

@@ -1,0 +1,101 @@
+//! A small ext4 file system on a loop device, for tests that fill or freeze a disk.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use nix::{
+    errno::Errno,
+    fcntl::{FallocateFlags, fallocate},
+    sys::statvfs::statvfs,
+};
+
+const BLOCK_SIZE: u64 = 4096;
+
+/// A mounted file system. Dropping it unmounts it and discards its contents.
+#[derive(Debug)]
+pub struct Volume {
+    path: PathBuf,
+}
+
+impl Volume {
+    /// Mounts a new file system of `size` bytes at `path`, which is created. The image is sparse, so an unused
+    /// size costs nothing. Returns `None`, and prints why, if this process may not mount.
+    pub fn mount(path: &Path, size: u64) -> Option<Self> {
+        fs::create_dir_all(path).unwrap();
+        // The loop device keeps the image alive after it is unlinked, until the unmount.
+        let image = tempfile::NamedTempFile::new_in(crate::scratch_dir()).unwrap();
+        image.as_file().set_len(size).unwrap();
+        // No blocks are reserved for root, so the file system is equally full for every user.
+        let mut format = Command::new("mkfs.ext4");
+        format.args(["-q", "-m0", "-b4096", "-Elazy_itable_init,lazy_journal_init"]);
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "ext4", "-o", "loop,noinit_itable"]).arg(image.path()).arg(path);
+        match run(format.arg(image.path())).and_then(|()| run(&mut mount)) {
+            Ok(()) => Some(Self { path: path.to_owned() }),
+            Err(error) => {
+                eprintln!("skipped: cannot mount a file system: {error}");
+                None
+            }
+        }
+    }
+
+    /// The mount point.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Bytes that can still be written.
+    pub fn available(&self) -> u64 {
+        let stats = statvfs(&self.path).unwrap();
+        stats.blocks_available() * stats.fragment_size()
+    }
+
+    /// Grows or shrinks a filler file so that `leave_bytes` remain available, to within a few blocks.
+    pub fn fill(&self, leave_bytes: u64) {
+        let filler = File::options().create(true).append(true).open(self.filler()).unwrap();
+        let size = filler.metadata().unwrap().len();
+        let wanted = (size + self.available()).saturating_sub(leave_bytes);
+        let wanted = wanted - wanted % BLOCK_SIZE;
+        if wanted <= size {
+            filler.set_len(wanted).unwrap();
+        } else {
+            let (offset, length) = (size.cast_signed(), (wanted - size).cast_signed());
+            match fallocate(&filler, FallocateFlags::empty(), offset, length) {
+                // Another writer took some of the space; ext4 keeps what it could allocate.
+                Ok(()) | Err(Errno::ENOSPC) => {}
+                Err(error) => panic!("cannot fill {}: {error}", self.path.display()),
+            }
+        }
+        filler.sync_all().unwrap();
+    }
+
+    /// Gives back everything that [`Self::fill`] took.
+    pub fn free(&self) {
+        self.fill(u64::MAX);
+    }
+
+    fn filler(&self) -> PathBuf {
+        self.path.join(".filler")
+    }
+}
+
+impl Drop for Volume {
+    fn drop(&mut self) {
+        // Lazily, because a node may still have files open.
+        if let Err(error) = run(Command::new("umount").arg("--lazy").arg(&self.path)) {
+            eprintln!("cannot unmount {}: {error}", self.path.display());
+        }
+    }
+}
+
+fn run(command: &mut Command) -> io::Result<()> {
+    let output = command.output()?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+}

@@ -1,0 +1,154 @@
+//! Generates commands from fuzzer input.
+
+use jindou_core::{
+    entry::{
+        Command, ConversationAction, ConversationChange, KeyChange, KeySwap, NewMessage,
+        StreamClaim,
+    },
+    model::{channel_info::Flag, stream::StreamAppend},
+};
+
+use crate::fuzz::{
+    input::Input,
+    values::{device_change, event, import, info, list, list_change, some},
+};
+
+/// The number of variants that [`command`] generates.
+const KINDS: u8 = 31;
+
+pub(crate) fn command(input: &mut Input<'_>) -> Command {
+    match input.byte() % KINDS {
+        0 => Command::Message(message(input)),
+        1 => Command::SetInfo { channel: input.channel(), info: input.bit().then(|| info(input)) },
+        2 => Command::Disband { channel: input.channel() },
+        3 => Command::ChangeList {
+            channel: input.channel(),
+            list: list(input),
+            change: list_change(input),
+            uids: input.names(),
+        },
+        4 => Command::SetToken {
+            uid: input.name(),
+            device_flag: input.byte(),
+            device_level: input.byte(),
+            token: input.name().to_string(),
+            only_existing: input.bit(),
+        },
+        5 => Command::Conversation(change(input)),
+        6 => Command::FromOutbox {
+            source: u16::from(input.byte()),
+            index: input.number(),
+            changes: some(input, change),
+        },
+        7 => Command::OutboxDone { target: u16::from(input.byte()), index: input.number() },
+        8 => Command::SetClusterKey { key: text(input), value: input.bytes().to_vec() },
+        9 => Command::WriteClusterKey { key: text(input), value: input.bytes().to_vec() },
+        10 => Command::MessageTo { message: Box::new(message(input)), recipients: input.names() },
+        11 => Command::Delivered { index: input.number() },
+        12 => Command::ChangeSystemAccounts { add: input.bit(), uids: input.names() },
+        13 => Command::StreamEvent(Box::new(event(input))),
+        14 => Command::ClaimStream(Box::new(StreamClaim {
+            client_msg_no: input.name(),
+            channel: input.channel(),
+            from: input.name(),
+            replaces: input.bit(),
+        })),
+        15 => Command::CreateCursors { base: input.channel(), uids: input.names() },
+        16 => Command::MarkFetched {
+            uid: input.name(),
+            positions: some(input, |input| (input.channel(), input.number())),
+        },
+        17 => Command::AckFetched { uid: input.name() },
+        18 => Command::NotifyStatus { item: input.name() },
+        19 => Command::WebhooksDone { up_to: input.number(), total: input.number() },
+        20 => Command::Import(Box::new(import(input))),
+        21 => Command::AppendEvent(Box::new(StreamAppend {
+            event: event(input),
+            text: input.bit().then(|| input.name()),
+            request: input.number(),
+        })),
+        22 => Command::NotifyPresence {
+            item: input.name(),
+            uid: input.name(),
+            device_flag: input.byte(),
+            conn: input.number(),
+        },
+        23 => Command::Device(Box::new(device_change(input))),
+        24 => Command::AppendClusterKey {
+            list: text(input),
+            value: input.bytes().to_vec(),
+            count_max: u32::from(input.byte()),
+        },
+        25 => Command::ChangeListV3 {
+            channel: input.channel(),
+            list: list(input),
+            change: list_change(input),
+            uids: input.names(),
+        },
+        26 => Command::CreateCursorsAfter {
+            base: input.channel(),
+            uids: input.names(),
+            read_to: input.number(),
+        },
+        27 => Command::Rewritten { original: std::array::from_fn(|_| input.byte()) },
+        28 => Command::SetFlag {
+            channel: input.channel(),
+            flag: match input.byte() % 3 {
+                0 => Flag::Ban,
+                1 => Flag::Disband,
+                _ => Flag::SendBan,
+            },
+            value: input.bit(),
+        },
+        29 => {
+            let [expected, value] = [(); 2].map(|()| vec![1; usize::from(input.byte() % 3)]);
+            let changes =
+                vec![KeyChange { key: format!("key/{}", input.byte() % 4), expected, value }];
+            let swap = KeySwap { changes, prefix: "key/".into(), count_max: input.number() };
+            Command::SwapClusterKeys { request: [input.byte(); 16], swap: Box::new(swap) }
+        }
+        _ => Command::Once {
+            key: std::array::from_fn(|_| input.byte()),
+            count: u32::from(input.byte()),
+        },
+    }
+}
+
+pub(crate) fn change(input: &mut Input<'_>) -> ConversationChange {
+    let (uid, channel, seq) = (input.name(), input.channel(), input.number());
+    let action = match input.byte() % 11 {
+        0 => ConversationAction::OpenIfAbsent { read_to: seq },
+        1 => ConversationAction::Reopen { read_to: seq },
+        2 => ConversationAction::ReadTo { read_to: seq },
+        3 => ConversationAction::DeleteTo { seq },
+        4 => ConversationAction::AckTo { read_to: seq },
+        5 => ConversationAction::CreateCursor { read_to: seq },
+        6 => ConversationAction::Join { read_to: seq },
+        7 => ConversationAction::Leave,
+        8 => ConversationAction::Hide,
+        9 => ConversationAction::Show,
+        _ => ConversationAction::Remove,
+    };
+    ConversationChange { uid, channel, action }
+}
+
+fn text(input: &mut Input<'_>) -> String {
+    input.name().to_string()
+}
+
+fn message(input: &mut Input<'_>) -> NewMessage {
+    NewMessage {
+        id: input.number().cast_signed(),
+        channel: input.channel(),
+        from: input.name(),
+        client_msg_no: input.name(),
+        flags: input.byte(),
+        setting: input.byte(),
+        expire: u32::from(input.byte()),
+        topic: input.name().into(),
+        stream_no: input.name().into(),
+        display_channel_id: input.bit().then(|| input.name()),
+        opens_conversations: input.bit(),
+        payload: input.bytes().to_vec().into(),
+    }
+}

@@ -1,0 +1,7 @@
+//! Turns arbitrary bytes into log entries and into event sequences for a node.
+
+mod commands;
+pub mod entry;
+mod input;
+pub mod node;
+mod values;

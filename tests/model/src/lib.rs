@@ -1,0 +1,12 @@
+//! Reference models, contracts and input generators shared by tests and fuzz targets. No I/O.
+
+#![expect(
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    reason = "tests panic on unexpected results"
+)]
+
+pub mod conversations;
+pub mod fuzz;
+pub mod link_contract;
+pub mod store;
