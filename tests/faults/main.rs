@@ -1,5 +1,5 @@
 //! Fault injection on clusters of real nodes. Client histories are checked against G1 to G14. See
-//! `tests/README.md`.
+//! `docs/internals/testing.md`.
 
 #![expect(
     clippy::unwrap_used,

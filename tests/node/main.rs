@@ -1,5 +1,5 @@
 //! Black-box tests of the node binary. Each test starts its own processes and uses only public
-//! protocols. See `tests/README.md`.
+//! protocols. See `docs/internals/testing.md`.
 
 #![expect(
     clippy::unwrap_used,
