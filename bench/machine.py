@@ -47,7 +47,7 @@ def version(program: str) -> str:
         if built and module:
             return f"{module[1]}, {built[1]}".removeprefix("(devel), ")
     told = subprocess.run([program, "--version"], capture_output=True, text=True, timeout=10, check=False)
-    return told.stdout.strip().split(" ")[-1] or "unknown"
+    return told.stdout.strip().split(" ", 1)[-1] or "unknown"
 
 
 def source() -> str:

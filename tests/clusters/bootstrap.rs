@@ -74,7 +74,7 @@ fn two_wiped_nodes_wait_for_the_survivor() {
     // Two disks are permanently lost. Node 3 is recovered as a single node, and the others join it.
     let output = cluster.run_cli(2, &["cluster", "recover", "3"]);
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success() && text.contains("a cluster of its own now"), "{output:?}");
+    assert!(output.status.success() && text.contains("now a single-node cluster"), "{output:?}");
     cluster.wait_all();
     // A restart must not repeat the recovery and evict the nodes that joined.
     cluster.0[2].kill();

@@ -4,7 +4,6 @@
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
     clippy::wildcard_enum_match_arm,
     unreachable_pub,
     reason = "tests panic on unexpected results"

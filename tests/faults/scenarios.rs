@@ -258,7 +258,7 @@ fn inject_disk_error(run: &mut Run<'_, '_>, error: &str) {
     let victim = run.random_node();
     let fault = run.fault(Kind::Kill, &[victim], run.cluster.count() > 1);
     run.cluster.set_disk_fault(victim, Some(error));
-    run.cluster.await_fatal_exit(victim, "the storage failed");
+    run.cluster.await_fatal_exit(victim, "storage failed");
     run.wait_past_failover();
     run.cluster.set_disk_fault(victim, None);
     run.cluster.launch(victim);
@@ -274,7 +274,7 @@ fn corrupt_log(run: &mut Run<'_, '_>) {
     run.cluster.kill(victim);
     run.cluster.corrupt_log(victim);
     run.cluster.launch(victim);
-    run.cluster.await_fatal_exit(victim, "is damaged");
+    run.cluster.await_fatal_exit(victim, "is corrupt");
     run.wait(500, 3000);
     run.cluster.wipe(victim);
     run.cluster.launch(victim);
@@ -293,7 +293,7 @@ fn truncated_log(run: &mut Run<'_, '_>) {
     run.cluster.kill(victim);
     run.cluster.truncate_log(victim, run.rng.between(0, 2) == 0);
     run.cluster.launch(victim);
-    run.cluster.await_fatal_exit(victim, "is damaged");
+    run.cluster.await_fatal_exit(victim, "is corrupt");
     run.cluster.repair(victim);
     run.cluster.launch(victim);
     run.cluster.await_serving(victim);

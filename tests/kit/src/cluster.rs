@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use super::node::{Endpoint, Node};
+use super::{
+    api::Api,
+    node::{Endpoint, Node},
+};
 
 /// Nodes by zero-based index.
 pub struct Nodes {
@@ -17,6 +20,11 @@ impl Nodes {
     /// Bootstraps `count` nodes and waits until they serve.
     pub fn start(count: usize, environment: &[(&str, &str)]) -> Self {
         Self::start_prepared((0..count).map(|_| Node::prepare(environment)).collect())
+    }
+
+    /// An API client for the node at `index`, modulo the node count.
+    pub fn api(&self, index: usize) -> Api {
+        Api::new(self.endpoints[index % self.endpoints.len()].http.clone())
     }
 
     /// Starts these nodes as one cluster, and waits until they serve.

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The reading thread of a session.
-pub struct Listener {
+pub(crate) struct Listener {
     /// The writer for RECVACKs, if enabled.
     pub writer: Option<Arc<Writer>>,
     pub sender: Sender<(Instant, Event)>,
@@ -29,9 +29,9 @@ pub struct Listener {
 }
 
 impl Listener {
-    pub fn listen(&mut self, mut reader: Reader, json: bool) {
+    pub(crate) fn listen(&mut self, mut reader: Reader, json: bool) {
         loop {
-            let taken = match reader.next() {
+            let taken = match reader.read_chunk() {
                 Ok(Some(Chunk::Bytes(bytes))) => {
                     self.buffer.extend_from_slice(&bytes);
                     if json { self.objects() } else { self.frames() }

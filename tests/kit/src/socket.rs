@@ -155,7 +155,7 @@ fn is_disconnect(error: &io::Error) -> bool {
 
 impl Reader {
     /// The next chunk; `None` if the server closed the connection.
-    pub fn next(&mut self) -> io::Result<Option<Chunk>> {
+    pub fn read_chunk(&mut self) -> io::Result<Option<Chunk>> {
         loop {
             if let Some(chunk) = self.take_chunk()? {
                 return Ok(Some(chunk));

@@ -60,6 +60,6 @@ fn long_range_uses_prometheus_and_reports_outage() {
     let reply = fetch_samples(&node);
     assert_eq!(reply.status, 400);
     let message = reply.json()["msg"].as_str().unwrap().to_owned();
-    let expected = "the Prometheus of trace.prometheusApiUrl: it does not answer: ";
+    let expected = "Prometheus query failed (trace.prometheusApiUrl): request failed";
     assert!(message.starts_with(expected), "{message}");
 }

@@ -103,7 +103,7 @@ fn io_error_stops_node_without_data_loss() {
         let is_acked = sender.send(&node);
         assert!(!is_acked || driver == "io_uring", "{fault}: acknowledged");
         let path = storage(&node);
-        assert_exits(&mut node, log, &["the storage failed", path.to_str().unwrap(), expected]);
+        assert_exits(&mut node, log, &["storage failed", path.to_str().unwrap(), expected]);
         set_fault(&node, None);
         node.restart();
         sender.check(&node);
@@ -179,7 +179,7 @@ fn corrupt_log_prevents_start_and_is_named() {
             assert_exits(
                 &mut node,
                 log,
-                &[path.to_str().unwrap(), "is damaged", "docs/operate/disk-failures.md"],
+                &[path.to_str().unwrap(), "is corrupt", "docs/operate/disk-failures.md"],
             );
             assert!(fs::read(&path).unwrap() == corrupted, "{} was changed", path.display());
         }
@@ -248,7 +248,7 @@ fn no_fsync_follows_a_failed_one_on_any_thread() {
         assert_exits(
             &mut node,
             0,
-            &["the storage failed", "storage engine error", "Input/output error"],
+            &["storage failed", "storage engine error", "Input/output error"],
         );
         assert!(!node.log().contains("fsync after a failed one"), "{fault}");
         set_fault(&node, None);
@@ -288,7 +288,7 @@ fn failed_flush_stops_node_with_cause() {
     // A stop flushes the memtables.
     assert!(!node.terminate().0.success());
     let log = node.log();
-    let failure = log.lines().find(|line| line.contains("the storage failed")).unwrap();
+    let failure = log.lines().find(|line| line.contains("storage failed")).unwrap();
     assert!(failure.contains("No space left on device"), "{failure}");
     set_fault(&node, None);
     node.restart();
@@ -305,7 +305,7 @@ fn bad_wal_block_matters_only_within_records() {
     let name = path.file_name().unwrap().to_str().unwrap();
     set_fault(&node, Some(&format!("block 5 {name} {offset}")));
     node.launch();
-    assert_exits(&mut node, 0, &[path.to_str().unwrap(), "is damaged"]);
+    assert_exits(&mut node, 0, &[path.to_str().unwrap(), "is corrupt"]);
     set_fault(&node, Some(&format!("block 5 {name} {}", 10 << 20)));
     node.restart();
     sender.check(&node);

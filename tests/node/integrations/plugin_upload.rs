@@ -110,8 +110,8 @@ fn invalid_upload_is_rejected_and_discarded() {
         assert!(status == 400 && reason.contains("ends in .wkp"), "{name}: {reason}");
     }
     // Rejected from the headers alone, without waiting for the body.
-    assert_eq!(rejected(good, &admin, 300 << 20, b"").1, "a plugin may have 256 MiB at most");
-    assert_eq!(rejected(good, &admin, 3, b"MZ\0").1, "this is no program for this machine");
+    assert_eq!(rejected(good, &admin, 300 << 20, b"").1, "plugin exceeds the 256 MiB limit");
+    assert_eq!(rejected(good, &admin, 3, b"MZ\0").1, "not an executable for this machine");
     let dir = fs::read_dir(node.data().join("plugins")).unwrap();
     let files: Vec<_> = dir.map(|file| file.unwrap().file_name()).collect();
     assert!(files.iter().all(|name| name == "plugindata"), "{files:?}");
@@ -136,10 +136,10 @@ fn status_shows_last_error_and_start_time() {
         wait_for(&node, "the exit", |plugin| plugin["no"] == "bad.wkp" && plugin["restarts"] != 0);
     assert_eq!(
         (&bad["status"], &bad["last_error"]),
-        (&json!(3), &json!("the process has ended: exit status: 3; no key"))
+        (&json!(3), &json!("process exited: exit status: 3; no key"))
     );
     let none = wait_for(&node, "the start failure", |plugin| plugin["no"] == "none.wkp");
-    assert!(none["last_error"].as_str().unwrap().starts_with("it cannot be started: "), "{none}");
+    assert!(none["last_error"].as_str().unwrap().starts_with("failed to start: "), "{none}");
     node.api().post("/plugin/uninstall", &json!({"plugin_no": "none.wkp"}));
     assert!(!dir.join("none.wkp").exists());
     fs::write(dir.join("test.wkp"), plugin_script(1_000)).unwrap();

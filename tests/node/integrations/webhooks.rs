@@ -16,7 +16,6 @@ use std::{
 use hmac::{Hmac, Mac};
 use jindou_testkit::{
     SeededRng, TEST_TIMEOUT,
-    api::Api,
     client::{Channel, Client, Login, Transport},
     cluster::Nodes,
     env_number, eventually, exclusive,
@@ -35,23 +34,16 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// Timeout before a writer tries another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Nodes {
-    fn api(&self, index: usize) -> Api {
-        let endpoints = self.endpoints();
-        Api::new(endpoints[index % endpoints.len()].http.clone())
-    }
-
-    /// Returns whether the send was acknowledged within the timeout.
-    fn send(&self, index: usize, group: &str, number: &str) -> bool {
-        let body = json!({"header": {"red_dot": 1}, "from_uid": "ann", "channel_id": group,
+/// Returns whether the send was acknowledged within the timeout.
+fn send(nodes: &Nodes, index: usize, group: &str, number: &str) -> bool {
+    let body = json!({"header": {"red_dot": 1}, "from_uid": "ann", "channel_id": group,
             "channel_type": 2, "client_msg_no": number, "payload": "aGk="});
-        self.api(index).with_timeout(REQUEST_TIMEOUT).try_post_json("/message/send", &body).is_ok()
-    }
+    nodes.api(index).with_timeout(REQUEST_TIMEOUT).try_post_json("/message/send", &body).is_ok()
+}
 
-    /// Sums a metric over all shards of all nodes.
-    fn sum(&self, name: &str) -> u64 {
-        self.iter().map(|node| sum(&metrics(&node), name)).sum()
-    }
+/// Sums a metric over all shards of all nodes.
+fn total(nodes: &Nodes, name: &str) -> u64 {
+    nodes.iter().map(|node| sum(&metrics(&node), name)).sum()
 }
 
 fn client_msg_no(message: &Value) -> &str {
@@ -95,7 +87,7 @@ fn run_with_kills(mut rng: SeededRng, node_count: usize) {
                         return;
                     }
                     let number = format!("{writer}-{n}");
-                    if nodes.send(index, &format!("g-{writer}"), &number) {
+                    if send(nodes, index, &format!("g-{writer}"), &number) {
                         acked.lock().unwrap().insert(number);
                     } else {
                         index += 1;
@@ -145,7 +137,7 @@ fn run_with_kills(mut rng: SeededRng, node_count: usize) {
     assert!(all.is_some(), "undelivered: (notify, offline) = {left:?} of {count}");
     println!("{count} acknowledged, {delivered} delivered");
     // Delivered events leave the outbox.
-    eventually("an empty outbox", || (nodes.sum("jindou_notices{") == 0).then_some(()));
+    eventually("an empty outbox", || (total(&nodes, "jindou_notices{") == 0).then_some(()));
 }
 
 pub fn metrics(node: &Node) -> String {
@@ -176,7 +168,7 @@ fn receiver_outage_blocks_no_sends_and_loses_no_events() {
     for n in 0..700 {
         nodes.api(0).send("ann", &group, &format!("n-{n}"), b"hi");
     }
-    assert!(nodes.sum("jindou_notices{") >= 700);
+    assert!(total(&nodes, "jindou_notices{") >= 700);
     receiver.set_status(503);
     receiver.restart();
     let rejected =
@@ -235,7 +227,7 @@ fn deliver_all(expected: &str, statuses: &[(&str, u16)]) -> Receiver {
         (numbers.len() == MANY).then_some(())
     });
     assert!(all.is_some(), "{} of {MANY} {expected}", numbers.len());
-    eventually("an empty outbox", || (nodes.sum("jindou_notices{") == 0).then_some(()));
+    eventually("an empty outbox", || (total(&nodes, "jindou_notices{") == 0).then_some(()));
     receiver
 }
 
@@ -308,8 +300,8 @@ fn grpc_takes_precedence_and_retries_failures() {
     assert!(all.is_some(), "{} notify and {} offline events delivered", seqs.len(), pushed.len());
     assert_eq!(large.unwrap(), payload);
     assert_eq!(grpc.outcomes_left(), 0);
-    assert!(nodes.sum("jindou_webhook_failures_total") >= 4);
-    eventually("an empty outbox", || (nodes.sum("jindou_notices{") == 0).then_some(()));
+    assert!(total(&nodes, "jindou_webhook_failures_total") >= 4);
+    eventually("an empty outbox", || (total(&nodes, "jindou_notices{") == 0).then_some(()));
     let called = http.requests().follow(Duration::ZERO, |request| Some(request.clone()));
     assert!(called.is_none(), "HTTP was called, too: {called:?}");
 }

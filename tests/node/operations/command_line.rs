@@ -61,7 +61,7 @@ fn log(node: &Node, name: &str) -> String {
 /// Waits until readiness has been logged `count` times. `/health` may succeed earlier.
 fn wait_accepting(node: &Node, count: usize) {
     eventually("a line of focus.log", || {
-        (log(node, "focus.log").matches("clients are accepted").count() == count).then_some(())
+        (log(node, "focus.log").matches("accepting clients").count() == count).then_some(())
     });
 }
 
@@ -83,7 +83,7 @@ fn daemon_is_ready_on_return_and_stops() {
 
         let second = node.run(&["--daemon=true"]);
         assert!(!second.status.success(), "{second:?}");
-        assert!(text(&second.stderr).contains("wukongim.pid is held"), "{second:?}");
+        assert!(text(&second.stderr).contains("wukongim.pid is locked"), "{second:?}");
 
         let stopped = node.run(&["stop"]);
         assert!(stopped.status.success(), "{stopped:?}");
@@ -107,9 +107,10 @@ fn stale_pid_file_signals_no_process() {
     let node = Detached(Node::prepare(&[]));
     fs::write(node.pid_file(), std::process::id().to_string()).unwrap();
     let stopped = node.run(&["stop"]);
-    assert!(!stopped.status.success());
-    assert!(text(&stopped.stderr).contains("left over"), "{stopped:?}");
+    // Before any assertion: dropping `node` kills the process that the file names.
     fs::remove_file(node.pid_file()).unwrap();
+    assert!(!stopped.status.success());
+    assert!(text(&stopped.stderr).contains("is stale"), "{stopped:?}");
 }
 
 /// Starts the node through `env` with this option.
@@ -152,7 +153,10 @@ fn sighup_without_terminal_keeps_running() {
     // Signals are handled in order.
     node.terminate();
     let log = log(&node, "focus.log");
-    assert!(log.contains("nothing to read again") && log.contains("signal 15: draining"), "{log}");
+    assert!(
+        log.contains("nothing to reload") && log.contains("received signal; draining"),
+        "{log}"
+    );
 }
 
 #[test]
@@ -199,7 +203,7 @@ fn notifies_systemd() {
     };
     let mut first = [recv(), recv()];
     first.sort();
-    assert_eq!(first, ["READY=1\nSTATUS=the node runs", "STATUS=clients are accepted"]);
+    assert_eq!(first, ["READY=1\nSTATUS=node started", "STATUS=accepting clients"]);
     node.terminate();
     assert_eq!(recv(), "STOPPING=1\nSTATUS=draining");
 }
@@ -261,8 +265,8 @@ fn each_severity_has_json_log_file() {
     wait_accepting(&node, 2);
     node.terminate();
     let info = log(&node, "info.log");
-    assert!(info.contains("clients are accepted") && info.contains("\"linenum\":\"src/node/"));
-    assert!(node.log().contains("clients are accepted"));
+    assert!(info.contains("accepting clients") && info.contains("\"linenum\":\"src/node/"));
+    assert!(node.log().contains("accepting clients"));
 }
 
 /// If a stopped terminal or hung log driver blocks stdout, lines are dropped and counted while the
@@ -286,7 +290,8 @@ fn blocked_stdout_does_not_stall_node() {
     let count =
         metrics.lines().find_map(|line| line.strip_prefix("jindou_log_lines_dropped_total "));
     assert!(count.unwrap().parse::<f64>().unwrap() > 0.0);
-    let kept = log(&node, "info.log").lines().filter(|l| l.contains("HTTP connection")).count();
+    let kept =
+        log(&node, "info.log").lines().filter(|l| l.contains("http connection closed")).count();
     assert!(kept > LINES / 2, "log files must keep lines dropped from stdout: {kept}");
     drop(unread);
     let (status, _) = node.terminate();

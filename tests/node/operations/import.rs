@@ -235,7 +235,7 @@ fn killed_import_resumes_and_completes() {
         let counts: Vec<&str> = messages.split_whitespace().skip(1).take(2).collect();
         let count = (MESSAGES * GROUPS).to_string();
         assert_eq!(counts, [&count, &count]);
-        assert!(output.contains("no way to read"), "{output}");
+        assert!(output.contains("does not expose"), "{output}");
     }
 
     let api = node.api();
@@ -296,7 +296,7 @@ fn cluster_import_and_export_survive_node_failure() {
         import(&format!("http://{}", endpoints[2].http), &single, 60).output().unwrap()
     });
     let output = String::from_utf8_lossy(&second.stdout);
-    assert!(output.contains("hides the tokens"), "{output}");
+    assert!(output.contains("redacts the tokens"), "{output}");
     let history = single.api().history("u2", &Channel::group("g 1"));
     assert_eq!(history, cluster.node(1).api().history("u2", &Channel::group("g 1")));
 }

@@ -95,10 +95,9 @@ fn falls_back_when_ring_memory_is_low() {
     if probe(DriverChoice::Auto, 1).unwrap().kind == DriverKind::Epoll {
         return println!("skipped: io_uring is unavailable");
     }
-    for (entry_count, expected) in [
-        ("1000", "sockets by io_uring, with small rings"),
-        ("100", "sockets by epoll: io_uring is not used: no memory for its rings"),
-    ] {
+    for (entry_count, expected) in
+        [("1000", "using small io_uring rings"), ("100", "cannot allocate io_uring rings")]
+    {
         let mut node = Node::prepare(&[("WK_DRIVER", "auto")]);
         let mut test = Command::new(std::env::current_exe().unwrap());
         test.args([

@@ -173,7 +173,7 @@ fn descriptor_exhaustion_loses_no_messages() {
     let dial = |n: usize| TcpStream::connect(&endpoints[n % endpoints.len()]).unwrap();
     let idle: Vec<_> = (0..IDLE_COUNT).map(dial).collect();
     eventually("the rejection in the log", || {
-        node.log().contains("this process may open 300 files and keeps").then_some(())
+        node.log().contains("open file limit of 300 reached").then_some(())
     });
     (1..SEND_COUNT).for_each(send);
     drop(idle);

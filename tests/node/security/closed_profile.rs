@@ -26,7 +26,7 @@ pub(crate) fn request_with_header(address: &str, request: &str, header: &str, bo
 /// The generated manager token from the node's output.
 fn generated_token(node: &Node) -> Option<String> {
     let log = node.log();
-    let mut words = log.split_once("drawn its manager token")?.1.split_whitespace();
+    let mut words = log.split_once("Generated a manager token")?.1.split_whitespace();
     words.find(|word| word.len() == 48).map(str::to_owned)
 }
 

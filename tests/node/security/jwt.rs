@@ -231,7 +231,7 @@ fn jwks_login_survives_rotation_and_outage() {
         assert!(metrics.lines().any(|metric| metric == line), "{line}\n{metrics}");
     }
     let log = node.log();
-    assert!(log.contains("its JWT has expired") && !log.contains(&good), "{log}");
+    assert!(log.contains("JWT has expired") && !log.contains(&good), "{log}");
 
     // After a rotation, the first token with the new key ID triggers a fetch. Further fetches for
     // unknown IDs are rate limited.
@@ -276,5 +276,5 @@ fn session_expires_unless_token_is_renewed() {
     fs::write(&file, "{}").unwrap();
     node.launch();
     assert!(!node.wait_exit().success());
-    assert!(node.log().contains("clientJwt.keys is of no use"), "{}", node.log());
+    assert!(node.log().contains("failed to load clientJwt.keys"), "{}", node.log());
 }

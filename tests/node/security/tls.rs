@@ -187,7 +187,7 @@ fn certificate_reloads_and_invalid_key_is_rejected() {
     fs::write(files.path("node.key"), "no key").unwrap();
     node.signal(Signal::SIGHUP);
     eventually("the reload error", || {
-        node.log().contains("the certificate in use stays").then_some(())
+        node.log().contains("keeping previous certificate").then_some(())
     });
     assert_eq!(files.handshake(&node).1, second);
     let (status, _) = node.terminate();
@@ -197,7 +197,7 @@ fn certificate_reloads_and_invalid_key_is_rejected() {
     assert!(!node.wait_exit().success());
     let log = node.log();
     let expected =
-        format!("wssConfig.keyFile {} holds no private key", text(&files.path("node.key")));
+        format!("wssConfig.keyFile {} contains no private key", text(&files.path("node.key")));
     assert!(log.contains(&expected), "{log}");
 }
 

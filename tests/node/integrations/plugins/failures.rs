@@ -205,7 +205,7 @@ fn messaging_continues_while_plugin_fails() {
         });
     };
     let actions: [(&str, &(dyn Fn() + Sync)); 3] = [
-        ("is killed", &killed),
+        ("killing it", &killed),
         ("floods the server", &|| request("flood")),
         ("takes ten seconds", &|| request("slow")),
     ];

@@ -130,7 +130,7 @@ fn plugin_uses_host_api() {
     node.api().post("/channel/info", &json!({"channel_id": "g", "channel_type": 2, "ban": 1}));
     let rejected = host_request(&node, "/message/send", &hi("ann"));
     assert_eq!((rejected.status, &*rejected.text()), (400, "Failed banned"));
-    for (path, reason) in [("/no/such", "Unknown"), ("/message/send", "Failed")] {
+    for (path, reason) in [("/no/such", "NotFound"), ("/message/send", "Failed")] {
         let reply = host_request(&node, path, &SendReq::default());
         assert!(
             reply.status == 400 && reply.text().starts_with(reason),

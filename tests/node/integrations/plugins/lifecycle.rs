@@ -50,9 +50,10 @@ fn unusable_plugins_report_reason() {
     let dir = node.data().join("plugins");
     fs::copy(&first, dir.join("copy.wkp")).unwrap();
     fs::write(dir.join("silent.wkp"), "#!/bin/sh\nexec sleep 1000\n").unwrap();
-    for (file, reason) in
-        [("copy.wkp", "test.wkp has this number"), ("silent.wkp", "has not said what it is")]
-    {
+    for (file, reason) in [
+        ("copy.wkp", "test.wkp has the same plugin ID"),
+        ("silent.wkp", "running but not registered"),
+    ] {
         eventually(reason, || {
             let all = node.api().get("/plugins");
             let plugin = all.as_array()?.iter().find(|plugin| plugin["no"] == file)?;
