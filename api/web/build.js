@@ -67,7 +67,7 @@ if (process.argv.includes('--check')) {
   const stale = [...made].filter(([name, bytes]) => !there.includes(name) || !fs.readFileSync(path.join('dist', name)).equals(bytes));
   const names = [...stale.map(([name]) => name), ...there.filter((name) => !made.has(name))];
   if (names.length) {
-    console.error(`api/web/dist is not what its sources give (${names.join(', ')}): run \`npm ci && npm run build\` in api/web`);
+    console.error(`api/web/dist is out of date (${names.join(', ')}): run \`npm ci && npm run build\` in api/web`);
     process.exit(1);
   }
 } else {

@@ -152,7 +152,7 @@ async function persons(ann, bob) {
   const chat = ['hello Bob', '你好 Ann 🦀', '<img src=x onerror="document.title=1">'];
   await ann.logIn('');
   await ann.isLedAway();
-  await ann.begin('bob', 'Write to', 'nobody has logged in with this name yet');
+  await ann.begin('bob', 'Chat with', 'this user has not logged in yet');
   await ann.send(chat[0]);
   await ann.progress('sent', '✓');
   await bob.logIn("bob's secret");

@@ -44,57 +44,57 @@ async function slotToMove(page) {
 async function moderateChannel(page) {
   const panel = page.getByRole('complementary');
   const last = `citizen-${MEMBERS - 1}`;
-  await panel.getByLabel(`Pick ${last}`).check();
+  await panel.getByLabel(`Select ${last}`).check();
   await panel.getByRole('button', { name: 'Remove 1 …' }).click();
-  await agree(page, `Members of town: remove ${last}`, 'They get nothing new');
+  await agree(page, `Members of town: remove ${last}`, 'will no longer receive or send');
   await panel.getByLabel('Users to add to: Members').fill('ann\nbob, Zoë of Ghent');
   await panel.getByRole('button', { name: 'Add …' }).first().click();
-  await agree(page, 'Members of town: add ann, bob, Zoë of Ghent', 'They get what is sent from now on');
-  await panel.getByLabel(`Find among ${(MEMBERS + 2).toLocaleString('en-GB')}`).fill('Zoë');
+  await agree(page, 'Members of town: add ann, bob, Zoë of Ghent', 'will receive new messages');
+  await panel.getByLabel(`Search ${(MEMBERS + 2).toLocaleString('en-GB')} users`).fill('Zoë');
   await panel.getByRole('link', { name: 'Zoë of Ghent' }).waitFor();
   await panel.getByLabel('Users to add to: Deny list').fill('bob');
   await panel.getByRole('button', { name: 'Add …' }).nth(1).click();
-  await agree(page, 'Deny list of town: add bob', 'They may not send here any more.');
-  await panel.getByLabel('Pick bob').waitFor();
+  await agree(page, 'Deny list of town: add bob', 'These users will be blocked from sending to this channel.');
+  await panel.getByLabel('Select bob').waitFor();
   say('held: an operator changes members and the deny list');
 
-  await panel.getByRole('button', { name: 'Ban …' }).click();
-  await agree(page, 'Ban town', 'Nobody may send here any more');
-  await panel.getByRole('button', { name: 'Lift the ban …' }).waitFor();
+  await panel.getByRole('button', { name: 'Ban …', exact: true }).click();
+  await agree(page, 'Ban town', 'All sends will be rejected');
+  await panel.getByRole('button', { name: 'Unban …' }).waitFor();
   await page.goto(`${manager}/web/why?uid=ann&channel_id=town&channel_type=2`);
   await page.getByRole('heading', { name: 'The channel is banned.' }).waitFor();
-  await page.getByRole('button', { name: 'Mend it …' }).click();
-  await agree(page, 'Let ann send to town', 'People may send here again.');
-  await page.getByRole('heading', { name: 'ann may send to town.' }).waitFor();
+  await page.getByRole('button', { name: 'Fix …' }).click();
+  await agree(page, 'Allow ann to send to town', 'The channel will accept messages again.');
+  await page.getByRole('heading', { name: 'ann can send to town.' }).waitFor();
   say('held: an operator bans a channel, and finds out why nobody can send');
 }
 
 async function moderateUser(page) {
   const panel = page.getByRole('complementary');
   await page.goto(`${manager}/web/data/user?open=ann`);
-  await panel.getByRole('button', { name: 'Ban …' }).click();
-  await agree(page, 'Keep ann from logging in', 'The user can\'t log in any more.');
+  await panel.getByRole('button', { name: 'Ban …', exact: true }).click();
+  await agree(page, 'Ban ann from logging in', 'New logins will be rejected.');
   await panel.getByRole('button', { name: 'Mute …' }).click();
-  await agree(page, 'Keep ann from sending', 'The user may not send anything.');
-  await panel.getByRole('button', { name: 'Log devices out …' }).click();
-  await agree(page, 'Log all devices of ann out', 'All connections of the user end');
+  await agree(page, 'Mute ann', 'The user will be unable to send messages');
+  await panel.getByRole('button', { name: 'Log out devices …' }).click();
+  await agree(page, 'Log out all devices of ann', 'All connections of the user will be closed');
   await panel.getByRole('button', { name: 'Unmute …' }).click();
-  await agree(page, 'Let ann send again', 'The user may send again.');
-  await panel.getByRole('button', { name: 'Let in …' }).click();
-  await agree(page, 'Let ann log in again', 'The user may log in again.');
-  await panel.getByRole('button', { name: 'Ban …' }).waitFor();
+  await agree(page, 'Unmute ann', 'The user will be able to send messages again.');
+  await panel.getByRole('button', { name: 'Unban …' }).click();
+  await agree(page, 'Allow ann to log in', 'The user will be able to log in again.');
+  await panel.getByRole('button', { name: 'Ban …', exact: true }).waitFor();
   // What is written for one list outlives an act on another.
   await panel.getByLabel('Users to add to: Deny list').fill('bob');
   await panel.getByLabel('Users to add to: Allow list').fill('eve, Zoë of Ghent');
   await panel.getByRole('button', { name: 'Add …' }).nth(1).click();
-  await agree(page, 'Allow list of ann: add eve, Zoë of Ghent', 'Counts only if whitelistOffOfPerson is false');
-  await panel.getByLabel('Pick eve').waitFor();
+  await agree(page, 'Allow list of ann: add eve, Zoë of Ghent', 'Applies only if whitelistOffOfPerson is false');
+  await panel.getByLabel('Select eve').waitFor();
   await panel.getByLabel('Users to add to: Allow list').and(panel.locator(':placeholder-shown')).waitFor();
   assert.equal(await panel.getByLabel('Users to add to: Deny list').inputValue(), 'bob');
   await page.goto(`${manager}/web/audit`);
   await page.getByText('2 users: eve, Zoë of Ghent').waitFor();
-  await page.getByText('muted a user: ann').waitFor();
-  await page.getByText('banned a channel: Channel town (2)').waitFor();
+  await page.getByText(/\bmuted a user: ann/).waitFor();
+  await page.getByText(/\bbanned a channel: Channel town \(2\)/).waitFor();
   say('held: an operator keeps a user out and quiet, and the list of changes says so');
 }
 
@@ -104,14 +104,14 @@ async function drain(page) {
   await page.goto(`${manager}/web/cluster/nodes?open=${dying}`);
   await panel.getByRole('button', { name: 'Remove …' }).click();
   const removal = page.getByRole('dialog', { name: `Remove node ${dying}` });
-  await removal.getByText(`of which node ${dying} has a replica`).waitFor();
+  await removal.getByText(`slot replicas move from node ${dying} to`).waitFor();
   assert.equal(await removal.getByRole('listitem').count(), 2);
   await removal.getByRole('button', { name: 'Cancel' }).click();
   await panel.getByRole('button', { name: 'Drain …' }).click();
-  await agree(page, `Drain node ${dying}`, `Node ${dying} leads nothing from then on, and may be stopped.`);
+  await agree(page, `Drain node ${dying}`, `Node ${dying} will lead no slots and can then be stopped.`);
   await panel.getByText('leads 0 of').waitFor();
-  await panel.getByRole('button', { name: 'Let it lead …' }).click();
-  await agree(page, `Let node ${dying} lead again`, `Node ${dying} gets its share`);
+  await panel.getByRole('button', { name: 'Resume …' }).click();
+  await agree(page, `Resume node ${dying}`, `rebalanced to include node ${dying}`);
   await panel.getByText(/leads [1-9]\d* of/).waitFor();
   say('held: an operator drains a node, and lets it lead again');
 }
@@ -123,7 +123,7 @@ async function main(browser, people) {
   await guest.page.getByLabel('User').fill('guest');
   await guest.page.getByLabel('Password').fill('wrong');
   await guest.page.getByRole('button', { name: 'Log in' }).click();
-  await guest.page.getByText('This user or password is wrong.').waitFor();
+  await guest.page.getByText('Invalid username or password.').waitFor();
   await guest.page.getByLabel('Password').fill('guest');
   await guest.page.getByRole('button', { name: 'Log in' }).click();
   const panel = guest.page.getByRole('complementary');
@@ -131,9 +131,9 @@ async function main(browser, people) {
   say('held: a guest logs in and is where the link led');
 
   const move = panel.getByRole('button', { name: 'Move …' });
-  await move.getByText('needs the right slotMigrate:w').waitFor();
+  await move.getByText('requires permission slotMigrate:w').waitFor();
   assert.ok(await move.isDisabled());
-  assert.ok(await panel.getByRole('button', { name: 'Elect anew …' }).isDisabled());
+  assert.ok(await panel.getByRole('button', { name: 'Elect new leader …' }).isDisabled());
   say('held: a guest cannot act, and is told which right is missing');
 
   const { page } = await come(browser, people);
@@ -166,7 +166,7 @@ async function main(browser, people) {
 
   await guest.page.goto(`${manager}/web/data/channel?open=2/town`);
   const ban = guest.page.getByRole('complementary').getByRole('button', { name: 'Ban …' });
-  await ban.getByText('needs the right channelChange:w').waitFor();
+  await ban.getByText('requires permission channelChange:w').waitFor();
   assert.ok(await ban.isDisabled());
   await moderateChannel(page);
   await moderateUser(page);
@@ -181,7 +181,7 @@ async function main(browser, people) {
   // An answer about one user never stands under another's name, however long the next one takes.
   await page.goto(`${manager}/web/why?uid=eve&channel_id=town&channel_type=2`);
   await page.getByRole('heading', { name: 'The user is not a member of the channel.' }).waitFor();
-  const mend = page.getByRole('button', { name: 'Mend it' });
+  const mend = page.getByRole('button', { name: 'Fix' });
   assert.equal(await mend.count(), 1);
   await page.route('**/manager/why*', () => undefined);
   await page.getByLabel('User', { exact: true }).fill('citizen-00001');
@@ -192,7 +192,7 @@ async function main(browser, people) {
   await page.route('**/manager/message*', (route) => route.fulfill({ json: { found: [], errors: ['slot 3: server is busy'] } }));
   await page.goto(`${manager}/web/monitor/trace?client_msg_no=n1`);
   await page.getByText('slot 3: server is busy').waitFor();
-  await page.getByRole('heading', { name: 'It is not where could be searched.' }).waitFor();
+  await page.getByRole('heading', { name: 'Not found, but the search was incomplete.' }).waitFor();
   say('held: answers are about what was asked, and say what they lack');
 
   // Each page in Chinese, on a phone, in the dark: nothing breaks, and nothing is wider than the screen.
@@ -218,23 +218,23 @@ async function main(browser, people) {
   await row.getByText('online').waitFor();
   say('ask: kill');
   assert.equal((await answers.next()).value, 'done');
-  await row.getByText('away').waitFor();
+  await row.getByText('offline').waitFor();
   await page.getByRole('row').filter({ hasText: 'online' }).nth(1).waitFor();
   assert.equal(await page.getByRole('row').filter({ hasText: 'online' }).count(), 2);
   await page.getByRole('link', { name: 'Connections' }).click();
-  await page.getByText('Not all is here.').waitFor();
+  await page.getByText('Results are incomplete.').waitFor();
   await page.getByRole('status').getByText(`Node ${dying}`).waitFor();
   await page.goto(`${manager}/web/cluster/slots`);
   await page.getByRole('row').filter({ hasText: 'degraded' }).getByText(`${dying} out of sync`).first().waitFor();
   // The first page knows less of it, and says so.
   await page.goto(`${manager}/web/`);
-  await page.getByRole('heading', { name: new RegExp(`^Node ${dying} is away since `) }).waitFor();
+  await page.getByRole('heading', { name: new RegExp(`^Node ${dying} has been offline since `) }).waitFor();
   const figures = page.getByRole('region', { name: 'Now' });
   assert.match(await figures.getByRole('link', { name: 'Connections' }).innerText(), /\d/);
   assert.doesNotMatch(await page.locator('body').innerText(), /\[object Object\]|undefined|NaN/);
   // Pages about one node take one that answers.
   await page.goto(`${manager}/web/cluster/channels`);
-  await page.getByText(/^Those that node \d+ leads/).filter({ hasNotText: `node ${dying} ` }).waitFor();
+  await page.getByText(/^Channels led by node \d+\./).filter({ hasNotText: `node ${dying}.` }).waitFor();
   assert.equal(await page.getByRole('alert').count(), 0);
   say('held: a node that is away is named, and the others stay');
 

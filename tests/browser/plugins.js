@@ -9,7 +9,7 @@ const NODE = 1001;
 
 /** Picks a file for all nodes; gives the dialog that asks. */
 async function pick(page, file, name) {
-  await page.getByLabel(/^New, up to 256 MiB/).setInputFiles(file);
+  await page.getByLabel(/^New plugin \(up to 256 MiB\)/).setInputFiles(file);
   await page.getByRole('button', { name: 'Install on all nodes …' }).click();
   return page.getByRole('dialog', { name: `Install ${name} on all nodes` });
 }
@@ -24,20 +24,20 @@ async function refuse(page) {
   await named.getByRole('button', { name: 'Cancel' }).click();
   const other = await pick(page, { name: 'other.wkp', ...text }, 'other.wkp');
   await other.getByRole('button', { name: 'Install' }).click();
-  await other.getByRole('alert').getByText('this is no program for this machine').waitFor();
+  await other.getByRole('alert').getByText('not an executable for this machine').waitFor();
   await other.getByRole('button', { name: 'Cancel' }).click();
   say('held: a file that is no plugin gets one line');
 }
 
 async function install(page) {
   const dialog = await pick(page, plugin, 'test.wkp');
-  await dialog.getByText('The program runs on each node that takes it').waitFor();
+  await dialog.getByText('The plugin will run on every node that accepts it').waitFor();
   await dialog.getByRole('button', { name: 'Install' }).click();
   await page.getByRole('status').getByText('installed').nth(1).waitFor();
-  await rows(page, 'wk.test', 'runs').nth(1).waitFor();
+  await rows(page, 'wk.test', 'running').nth(1).waitFor();
   const bad = { name: 'bad.wkp', mimeType: 'text/plain', buffer: Buffer.from('#!/bin/sh\necho no key >&2\nexit 3\n') };
   await (await pick(page, bad, 'bad.wkp')).getByRole('button', { name: 'Install' }).click();
-  await rows(page, 'bad.wkp', 'fails').filter({ hasText: 'exit status: 3; no key' }).nth(1).waitFor();
+  await rows(page, 'bad.wkp', 'failing').filter({ hasText: 'exit status: 3; no key' }).nth(1).waitFor();
   say('held: a plugin goes to all nodes, each says so, and one that fails says why');
 }
 
@@ -52,32 +52,32 @@ async function lookAfter(page) {
   await panel.getByLabel('greeting').fill('hello');
   await panel.getByLabel('key').fill('hush');
   await panel.getByRole('button', { name: 'Save …' }).click();
-  await agree(page, `Set up wk.test on node ${NODE}`, 'hears of it at once');
+  await agree(page, `Configure wk.test on node ${NODE}`, 'receives the new settings immediately');
   await page.waitForFunction(() => document.querySelector('.panel [type=password]').value === '******');
   assert.equal(await panel.getByLabel('greeting').inputValue(), 'hello');
   await panel.getByRole('button', { name: 'Restart …' }).click();
-  await agree(page, `Restart wk.test on node ${NODE}`, 'is started again at once');
-  await rows(page, 'wk.test', 'runs').nth(1).waitFor();
+  await agree(page, `Restart wk.test on node ${NODE}`, 'will restart immediately');
+  await rows(page, 'wk.test', 'running').nth(1).waitFor();
   await page.goto(`${manager}/web/data/plugin?open=${NODE}/bad.wkp`);
   await panel.getByRole('button', { name: 'Uninstall …' }).click();
-  await agree(page, `Uninstall bad.wkp on node ${NODE}`, 'its file is removed from this node');
+  await agree(page, `Uninstall bad.wkp on node ${NODE}`, 'its file deleted from this node');
   await rows(page, 'bad.wkp', String(NODE)).waitFor({ state: 'detached' });
-  assert.equal(await rows(page, 'bad.wkp', 'fails').count(), 1);
+  assert.equal(await rows(page, 'bad.wkp', 'failing').count(), 1);
   say('held: an operator sets, restarts and uninstalls plugins');
 }
 
 async function bind(page) {
   await page.goto(`${manager}/web/data/ai`);
-  const give = page.getByRole('button', { name: 'Give this user to this plugin …' });
+  const give = page.getByRole('button', { name: 'Bind user to plugin …' });
   assert.ok(await give.isDisabled());
   await page.getByLabel('User', { exact: true }).fill('robot');
   await page.getByLabel('User', { exact: true }).press('Enter');
   await page.getByRole('combobox', { name: 'Plugin' }).selectOption('wk.test');
   await give.click();
-  await agree(page, 'Give robot to plugin wk.test', 'The plugin hears of messages to this user');
-  await rows(page, 'robot', 'runs').getByRole('button', { name: 'Take away …' }).click();
-  await agree(page, 'Take robot from plugin wk.test', 'no longer hears of messages');
-  await page.getByText('No user belongs to a plugin.').waitFor();
+  await agree(page, 'Bind robot to plugin wk.test', 'The plugin will receive messages sent to this user');
+  await rows(page, 'robot', 'running').getByRole('button', { name: 'Unbind …' }).click();
+  await agree(page, 'Unbind robot from plugin wk.test', 'no longer receive messages');
+  await page.getByText('No plugin bindings.').waitFor();
   await page.goto(`${manager}/web/audit`);
   await page.getByText('installed a plugin').first().waitFor();
   say('held: a user is given to a plugin, and taken away');

@@ -35,8 +35,8 @@ type Entry = [path: string, name: string, page: FunctionComponent];
 const menu = (): [string, Entry[]][] => [
   ['', [
     ['/', t('Overview'), OverviewPage],
-    ['/why', t('Why can\'t they send?'), WhyPage],
-    ['/monitor/trace', t('Where is this message?'), TracePage],
+    ['/why', t('Send check'), WhyPage],
+    ['/monitor/trace', t('Message trace'), TracePage],
   ]],
   [t('Data'), [
     ['/data/connection', t('Connections'), ConnectionsPage],
@@ -47,20 +47,20 @@ const menu = (): [string, Entry[]][] => [
     ['/data/conversation', t('Conversations'), ConversationsPage],
     ['/data/tag', t('Recipients'), TagsPage],
     ['/data/plugin', t('Plugins'), PluginsPage],
-    ['/data/ai', t('Users of plugins'), BindingsPage],
+    ['/data/ai', t('Plugin bindings'), BindingsPage],
   ]],
   [t('Cluster'), [
     ['/cluster/nodes', t('Nodes'), NodesPage],
     ['/cluster/slots', t('Slots'), SlotsPage],
     ['/cluster/channels', t('Channels by node'), LedChannelsPage],
     ['/cluster/config', t('Settings'), ConfigPage],
-    ['/audit', t('Changes'), AuditPage],
+    ['/audit', t('Audit log'), AuditPage],
   ]],
   [t('Charts'), [
     ['/monitor/app', t('Users and messages'), AppMonitorPage],
     ['/monitor/cluster', t('Replication'), ClusterMonitorPage],
     ['/monitor/system', t('Machines'), SystemMonitorPage],
-    ['/monitor/tester', t('Stress test'), StressPage],
+    ['/monitor/tester', t('Load test'), StressPage],
   ]],
 ];
 
@@ -85,7 +85,7 @@ function Choices() {
   };
   return (
     <div class="choices">
-      {pick(t('Colours'), theme.value, (value) => (theme.value = value as Theme), [['', t('automatic')], ['light', t('light')], ['dark', t('dark')]])}
+      {pick(t('Theme'), theme.value, (value) => (theme.value = value as Theme), [['', t('automatic')], ['light', t('light')], ['dark', t('dark')]])}
       {pick('Language · 语言', language, speak, [['en', 'English'], ['zh', '中文']])}
     </div>
   );
@@ -117,7 +117,7 @@ function Jump() {
   };
   return (
     <form class="jump" role="search" onSubmit={jump}>
-      <input ref={field} list="pages" placeholder={t('A user or page')} aria-label={t('A user or page')} title={t('Press / to come here')} autocomplete="off" spellcheck={false} />
+      <input ref={field} list="pages" placeholder={t('Find a user or page')} aria-label={t('Find a user or page')} title={t('Press / to search')} autocomplete="off" spellcheck={false} />
       <kbd aria-hidden="true">/</kbd>
       <datalist id="pages">{groups.flatMap(([, pages]) => pages).map(([address, name]) => <option key={address} value={name} />)}</datalist>
     </form>
@@ -131,7 +131,7 @@ export function Shell() {
   const Shown = entries.find(([address]) => address === here)?.[2] ?? NothingPage;
   return (
     <div class={`shell ${isOpen ? 'menu-open' : ''}`}>
-      <a class="skip" href="#main">{t('Skip the menu')}</a>
+      <a class="skip" href="#main">{t('Skip to content')}</a>
       <header class="bar">
         <a class="brand" href={at('/')}><img src="/web/icon.svg" alt="" width="20" height="20" />Jindou</a>
         <button type="button" aria-expanded={isOpen} aria-controls="menu" onClick={() => setOpen(!isOpen)}>{t('Menu')}</button>

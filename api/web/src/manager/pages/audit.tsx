@@ -18,21 +18,21 @@ function Deed({ row }: { row: AuditRow }) {
 }
 
 const columns = (): Column<AuditRow>[] => [
-  { title: t('When'), width: 120, cell: ({ time }) => <time title={fullMoment(time)}>{moment(time)}</time> },
-  { title: t('Who'), width: 120, from: 480, cell: ({ user }) => user },
-  { title: t('What'), cell: (row) => <Deed row={row} /> },
-  { title: t('From where'), width: 150, from: 860, cell: ({ address }) => address },
-  { title: t('Outcome'), width: 180, from: 700, cell: (row) => <Outcome row={row} /> },
+  { title: t('Time'), width: 120, cell: ({ time }) => <time title={fullMoment(time)}>{moment(time)}</time> },
+  { title: t('Operator'), width: 120, from: 480, cell: ({ user }) => user },
+  { title: t('Action'), cell: (row) => <Deed row={row} /> },
+  { title: t('Source'), width: 150, from: 860, cell: ({ address }) => address },
+  { title: t('Result'), width: 180, from: 700, cell: (row) => <Outcome row={row} /> },
 ];
 
 export function AuditPage() {
   const pages = usePages<AuditRow>((last) => withQuery('/cluster/audit', { limit: LIMIT, before: last?.id }), keyOf, LIMIT);
   const shown = useMemo(columns, []);
   return (
-    <Page title={t('Changes')} note={t('Everything that somebody did through this port, on any node.')}>
+    <Page title={t('Audit log')} note={t('Admin actions on all nodes.')}>
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
-      <Table label={t('Changes')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('Nobody has changed anything yet.')} />
+      <Table label={t('Audit log')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No admin actions recorded.')} />
     </Page>
   );
 }

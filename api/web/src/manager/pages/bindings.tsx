@@ -18,14 +18,14 @@ const EVERY_MS = 10_000;
 const columns = (there: Set<string> | undefined): Column<Binding>[] => [
   { title: t('User'), cell: ({ uid }) => <User uid={uid} /> },
   { title: t('Plugin'), cell: ({ plugin_no }) => plugin_no },
-  { title: t('State'), width: 110, from: 560, cell: ({ plugin_no }) => there && (there.has(plugin_no) ? <State is="good">{t('runs')}</State> : <State is="bad">{t('gone')}</State>) },
+  { title: t('State'), width: 110, from: 560, cell: ({ plugin_no }) => there && (there.has(plugin_no) ? <State is="good">{t('running')}</State> : <State is="bad">{t('stopped')}</State>) },
   {
-    title: t('Do'),
+    title: t('Actions'),
     width: 150,
     cell: ({ uid, plugin_no }) => (
       <ActButton act={{
-        title: t('Take {0} from plugin {1}', uid, plugin_no),
-        verb: t('Take away'),
+        title: t('Unbind {0} from plugin {1}', uid, plugin_no),
+        verb: t('Unbind'),
         path: '/plugin/unbind',
         body: { uid, plugin_no },
         right: 'pluginUserDelete',
@@ -49,19 +49,19 @@ export function BindingsPage() {
       <TextFilter name="uid" label={t('User')} />
       <PickFilter name="plugin_no" label={t('Plugin')} options={[['', t('all')], ...options]} />
       <ActButton isOff={!uid || !plugin_no} act={{
-        title: t('Give {0} to plugin {1}', uid, plugin_no),
-        verb: t('Give'),
+        title: t('Bind {0} to plugin {1}', uid, plugin_no),
+        verb: t('Bind'),
         path: '/plugin/bind',
         body: { uid, plugin_no },
         right: 'pluginUserAdd',
         isPlanned: true,
-      }}>{t('Give this user to this plugin …')}</ActButton>
+      }}>{t('Bind user to plugin …')}</ActButton>
     </>
   );
   return (
-    <Page title={t('Users of plugins')} note={t('Name both to add one.')} filters={filters}>
+    <Page title={t('Plugin bindings')} note={t('Enter a user and a plugin to add a binding.')} filters={filters}>
       <Trouble problem={problem} />
-      <Table label={t('Users of plugins')} columns={shown} rows={data ?? []} keyOf={(one) => `${one.uid} ${one.plugin_no}`} scrolls isBusy={isBusy && !data} empty={t('No user belongs to a plugin.')} />
+      <Table label={t('Plugin bindings')} columns={shown} rows={data ?? []} keyOf={(one) => `${one.uid} ${one.plugin_no}`} scrolls isBusy={isBusy && !data} empty={t('No plugin bindings.')} />
     </Page>
   );
 }

@@ -47,7 +47,7 @@ const name = (id: string, type: number) => (type === PERSON ? id.replace('@', ' 
 
 const common = (): Column<Channel>[] => [
   { title: t('Channel'), cell: (one) => name(one.channel_id, one.channel_type) },
-  { title: t('Kind'), width: 110, from: 540, cell: (one) => channelType(one.channel_type) },
+  { title: t('Type'), width: 110, from: 540, cell: (one) => channelType(one.channel_type) },
 ];
 
 const dataColumns = (): Column<Channel>[] => [
@@ -78,15 +78,15 @@ function Details({ open, row }: { open: string; row: Channel | undefined }) {
   return (
     <Panel title={name(id, type)}>
       <Facts of={[
-        [t('Kind'), channelType(type)],
+        [t('Type'), channelType(type)],
         [t('State'), row?.ban === undefined ? undefined : stateOf(row)],
         [t('Slot'), slot === undefined ? undefined : <a href={at('/cluster/slots', { open: slot })}>{slot}</a>],
         [t('Messages'), row && count(row.last_msg_seq ?? row.last_message_seq)],
-        [t('Made'), row && moment(fromNs(row.created_at))],
+        [t('Created'), row && moment(fromNs(row.created_at))],
       ]} />
       <p class="links">
         <a href={at('/data/message', { channel_id: id, channel_type: type })}>{t('Messages')}</a>
-        {type !== PERSON && <a href={at('/why', { channel_id: id, channel_type: type })}>{t('Why can\'t somebody send here?')}</a>}
+        {type !== PERSON && <a href={at('/why', { channel_id: id, channel_type: type })}>{t('Check sending to this channel')}</a>}
       </p>
       {type !== PERSON && <ChannelActs id={id} type={type} />}
       <Part title={t('Replicas')}><Replicas path={`${path}/replicas`} /></Part>
@@ -103,7 +103,7 @@ function List({ path, title, note, columns }: { path: string; title: string; not
   const filters = (
     <>
       <TextFilter name="channel_id" label={t('Channel')} />
-      <PickFilter name="channel_type" label={t('Kind')} options={channelTypes()} />
+      <PickFilter name="channel_type" label={t('Type')} options={channelTypes()} />
       {path.includes('/nodes/') && <OneNodeFilter />}
     </>
   );
@@ -112,7 +112,7 @@ function List({ path, title, note, columns }: { path: string; title: string; not
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
       <div class="split">
-        <Table label={title} columns={columns} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No such channel.')} />
+        <Table label={title} columns={columns} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No channels found.')} />
         {open && <Details key={open} open={open} row={pages.rows.find((row) => keyOf(row) === open)} />}
       </div>
     </Page>
@@ -121,12 +121,12 @@ function List({ path, title, note, columns }: { path: string; title: string; not
 
 export function ChannelsPage() {
   const columns = useMemo(dataColumns, []);
-  return <List path="/cluster/channels" title={t('Channels')} note={t('Of persons, groups and all other kinds.')} columns={columns} />;
+  return <List path="/cluster/channels" title={t('Channels')} note={t('Person, group and all other channel types.')} columns={columns} />;
 }
 
 export function LedChannelsPage() {
   const columns = useMemo(clusterColumns, [nodes.value]);
   const node = theNode();
   if (!node) return null;
-  return <List key={node} path={`/cluster/nodes/${node}/channels`} title={t('Channels by node')} note={t('Those that node {0} leads. They move with their slots.', node)} columns={columns} />;
+  return <List key={node} path={`/cluster/nodes/${node}/channels`} title={t('Channels by node')} note={t('Channels led by node {0}. They move with their slots.', node)} columns={columns} />;
 }

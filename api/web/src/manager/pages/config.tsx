@@ -19,7 +19,7 @@ function Rows({ title, rows = [] }: { title: string; rows: unknown[] | undefined
 export function ConfigPage() {
   const { data, problem } = useAsk<Info>('/cluster/info');
   return (
-    <Page title={t('Settings of the cluster')} note={t('What all nodes have agreed on. A node\'s own settings are in its file and environment.')}>
+    <Page title={t('Cluster configuration')} note={t('Configuration replicated across the cluster. Per-node settings come from the configuration file and environment.')}>
       <div class="flow">
         <Trouble problem={problem} />
         {data?.missing && <p class="trouble">{data.missing}</p>}
@@ -28,7 +28,7 @@ export function ConfigPage() {
             <Facts of={[
               [t('Nodes'), data.nodes?.length],
               [t('Slots'), data.slotCount],
-              [t('Copies of each slot'), data.slotReplicaCount],
+              [t('Replicas per slot'), data.slotReplicaCount],
               [t('Version'), data.version],
               [t('Term'), data.term],
             ]} />

@@ -38,33 +38,33 @@ const PAGE_MAX = 10_000;
 const SHARE = 0.02;
 
 /** v2 writes devices in Chinese: App(主). */
-export const deviceName = (device: string): string => device.replace('(主)', ` ${t('(main)')}`).replace('(从)', '').replace('未知', t('unknown'));
+export const deviceName = (device: string): string => device.replace('(主)', ` ${t('(master)')}`).replace('(从)', '').replace('未知', t('unknown'));
 
 const columns = (): Column<Connection>[] => [
   { title: t('User'), cell: ({ uid }) => <User uid={uid} />, sort: ['uid', ({ uid }) => uid] },
   { title: t('Node'), width: 96, cell: ({ node }) => <NodeMark id={node} />, sort: ['node', ({ node }) => node] },
   { title: t('Device'), width: 110, from: 540, cell: ({ device }) => deviceName(device) },
-  { title: t('From where'), width: 190, from: 760, cell: ({ ip, port }) => <span class="code">{ip}:{port}</span> },
+  { title: t('Source'), width: 190, from: 760, cell: ({ ip, port }) => <span class="code">{ip}:{port}</span> },
   { title: t('Messages in'), width: 110, from: 640, isNumber: true, cell: ({ in_msgs }) => count(in_msgs), sort: ['inMsg', (one) => one.in_msgs] },
   { title: t('Messages out'), width: 116, from: 900, isNumber: true, cell: ({ out_msgs }) => count(out_msgs), sort: ['outMsg', (one) => one.out_msgs] },
   { title: t('Bytes in'), width: 96, from: 1060, isNumber: true, cell: (one) => bytes(one.in_packet_bytes), sort: ['inPacketBytes', (one) => one.in_packet_bytes] },
   { title: t('Bytes out'), width: 96, from: 1060, isNumber: true, cell: (one) => bytes(one.out_packet_bytes), sort: ['outPacketBytes', (one) => one.out_packet_bytes] },
   { title: t('Connected for'), width: 124, from: 420, isNumber: true, cell: ({ uptime }) => uptime },
-  { title: t('Silent for'), width: 100, from: 980, isNumber: true, cell: ({ idle }) => idle },
+  { title: t('Idle time'), width: 100, from: 980, isNumber: true, cell: ({ idle }) => idle },
 ];
 
 const keyOf = ({ node, id }: Connection) => `${node}-${id}`;
 
 function end(one: Connection, isKick: boolean): Act {
   return {
-    title: isKick ? t('Kick {0} on node {1}', one.uid, one.node) : t('End a connection of {0} on node {1}', one.uid, one.node),
-    verb: isKick ? t('Kick') : t('End'),
+    title: isKick ? t('Kick {0} on node {1}', one.uid, one.node) : t('Close a connection of {0} on node {1}', one.uid, one.node),
+    verb: isKick ? t('Kick') : t('Disconnect'),
     path: isKick ? '/conn/kick' : '/conn/remove',
     body: { uid: one.uid, conn_id: Number(one.id), node_id: Number(one.node) },
     right: isKick ? 'connKick' : 'connRemove',
     isPlanned: true,
     isHarsh: true,
-    effect: isKick ? t('The app is told that it was kicked, and does not come back by itself.') : t('The connection closes without a word. Apps connect again by themselves.'),
+    effect: isKick ? t('The client is notified that it was kicked and does not reconnect automatically.') : t('The connection is closed without a DISCONNECT packet. The client reconnects automatically.'),
   };
 }
 
@@ -125,21 +125,21 @@ function Details({ one }: { one: Connection }) {
       <Facts of={[
         [t('Node'), <NodeMark id={one.node} />],
         [t('Device'), deviceName(one.device)],
-        [t('Number of the device'), one.device_id],
-        [t('From where'), `${one.ip}:${one.port}`],
+        [t('Device ID'), one.device_id],
+        [t('Source'), `${one.ip}:${one.port}`],
         [t('Connected for'), one.uptime],
-        [t('Silent for'), one.idle],
+        [t('Idle time'), one.idle],
         [t('Messages in'), count(one.in_msgs)],
         [t('Messages out'), count(one.out_msgs)],
         [t('Bytes in'), bytes(one.in_packet_bytes)],
         [t('Bytes out'), bytes(one.out_packet_bytes)],
-        [t('Version of the protocol'), one.version],
-        [t('Number of the connection'), one.id],
+        [t('Protocol version'), one.version],
+        [t('Connection ID'), one.id],
       ]} />
-      <Part title={t('Do')}>
+      <Part title={t('Actions')}>
         <p class="acts">
           <ActButton act={end(one, true)}>{t('Kick …')}</ActButton>
-          <ActButton act={end(one, false)}>{t('End …')}</ActButton>
+          <ActButton act={end(one, false)}>{t('Disconnect …')}</ActButton>
         </p>
       </Part>
     </Panel>
@@ -162,7 +162,7 @@ export function ConnectionsPage() {
     <Page title={t('Connections')} note={loaded > 0 && (rows.length < total ? t('{0} of {1}', count(rows.length), count(total)) : count(total))} filters={filters}>
       <Gaps errors={errors} />
       <div class="split">
-        <Table label={t('Connections')} columns={shown} rows={rows} keyOf={keyOf} opens scrolls onEnd={() => hasMore && loaded === limit && setLimit(2 * limit)} isBusy={!loaded} empty={t('Nobody like this is connected.')} />
+        <Table label={t('Connections')} columns={shown} rows={rows} keyOf={keyOf} opens scrolls onEnd={() => hasMore && loaded === limit && setLimit(2 * limit)} isBusy={!loaded} empty={t('No matching connections.')} />
         {open && <Details one={open} />}
       </div>
     </Page>

@@ -18,11 +18,11 @@ const keyOf = ({ uid, channel_type, channel_id }: Conversation) => `${uid} ${cha
 const columns = (): Column<Conversation>[] => [
   { title: t('User'), width: 170, cell: ({ uid }) => <User uid={uid} /> },
   { title: t('Channel'), cell: (one) => <ChannelLink id={one.channel_id} type={one.channel_type} /> },
-  { title: t('Kind'), width: 110, from: 640, cell: (one) => channelType(one.channel_type) },
+  { title: t('Type'), width: 110, from: 640, cell: (one) => channelType(one.channel_type) },
   { title: t('Unread'), width: 84, isNumber: true, cell: (one) => (one.unread_count ? count(one.unread_count) : <span class="muted">0</span>), sort: ['unread', (one) => one.unread_count] },
   { title: t('Read up to'), width: 100, from: 760, isNumber: true, cell: (one) => one.readed_to_msg_seq },
-  { title: t('Newest message'), width: 130, from: 760, isNumber: true, cell: (one) => one.last_msg_seq },
-  { title: t('Changed'), width: 130, from: 480, isNumber: true, cell: ({ updated_at }) => moment(updated_at * 1000) },
+  { title: t('Latest message'), width: 130, from: 760, isNumber: true, cell: (one) => one.last_msg_seq },
+  { title: t('Updated'), width: 130, from: 480, isNumber: true, cell: ({ updated_at }) => moment(updated_at * 1000) },
 ];
 
 export function ConversationsPage() {
@@ -34,7 +34,7 @@ export function ConversationsPage() {
     <Page title={t('Conversations')} filters={<TextFilter name="uid" label={t('User')} />}>
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
-      <Table label={t('Conversations')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No conversation yet.')} />
+      <Table label={t('Conversations')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No conversations.')} />
     </Page>
   );
 }

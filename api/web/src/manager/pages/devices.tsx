@@ -15,14 +15,14 @@ const LIMIT = 200;
 const keyOf = ({ uid, device_flag }: Device) => `${device_flag} ${uid}`;
 
 export const deviceFlag = ({ device_flag }: Device): string => ['App', 'Web', 'PC'][device_flag] ?? String(device_flag);
-export const deviceLevel = ({ device_level }: Device): string => (device_level === 1 ? t('main device') : t('side device'));
+export const deviceLevel = ({ device_level }: Device): string => (device_level === 1 ? t('master device') : t('slave device'));
 
 const columns = (): Column<Device>[] => [
   { title: t('User'), cell: ({ uid }) => <User uid={uid} /> },
   { title: t('Device'), width: 90, cell: deviceFlag },
   { title: t('Level'), width: 140, from: 520, cell: deviceLevel },
   { title: t('Registered'), width: 130, from: 640, isNumber: true, cell: ({ created_at }) => moment(fromNs(created_at)) },
-  { title: t('Changed'), width: 130, isNumber: true, cell: ({ updated_at }) => moment(fromNs(updated_at)) },
+  { title: t('Updated'), width: 130, isNumber: true, cell: ({ updated_at }) => moment(fromNs(updated_at)) },
 ];
 
 export function DevicesPage() {
@@ -40,7 +40,7 @@ export function DevicesPage() {
     <Page title={t('Devices')} filters={filters}>
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
-      <Table label={t('Devices')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No device has been registered.')} />
+      <Table label={t('Devices')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No devices registered.')} />
     </Page>
   );
 }

@@ -5,16 +5,16 @@ import { Page } from '../ui/parts';
 import { t } from '../words';
 
 export const LogsPage = () => (
-  <Page title={t('Log lines')}>
+  <Page title={t('Server logs')}>
     <div class="flow prose">
-      <p>{t('Nodes write their log to standard output and to the folder of logger.dir. This page does not follow it.')}</p>
-      <p><a href={at('/')}>{t('What fails now')}</a></p>
+      <p>{t('Logs are not available in the manager. Nodes write them to standard output and to logger.dir.')}</p>
+      <p><a href={at('/')}>{t('Recent warnings and errors')}</a></p>
     </div>
   </Page>
 );
 
 export const NothingPage = () => (
-  <Page title={t('There is no such page')}>
+  <Page title={t('Page not found')}>
     <div class="flow prose"><p><a href={at('/')}>{t('Overview')}</a></p></div>
   </Page>
 );

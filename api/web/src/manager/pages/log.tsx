@@ -20,9 +20,9 @@ const columns = (applied: number): Column<Entry>[] => [
   { title: t('Entry'), width: 100, cell: ({ index }) => index },
   { title: t('Term'), width: 76, from: 520, isNumber: true, cell: ({ term }) => term },
   { title: t('Time'), width: 170, from: 420, cell: ({ time_format }) => time_format || NONE },
-  { title: t('Kind'), width: 100, cell: ({ cmd }) => cmd },
+  { title: t('Type'), width: 100, cell: ({ cmd }) => cmd },
   { title: t('Size'), cell: ({ data }) => data },
-  { title: t('Applied'), width: 100, from: 640, cell: ({ index }) => (index <= applied ? <State is="good">{t('yes')}</State> : <State is="busy">{t('not yet')}</State>) },
+  { title: t('Applied'), width: 100, from: 640, cell: ({ index }) => (index <= applied ? <State is="good">{t('yes')}</State> : <State is="busy">{t('pending')}</State>) },
 ];
 
 export function LogPage() {
@@ -34,7 +34,7 @@ export function LogPage() {
   const shown = useMemo(() => columns(data?.applied ?? 0), [data?.applied]);
   return (
     <Page
-      title={type === SLOT ? t('Log of slot {0}', slot) : t('Log of the cluster')}
+      title={type === SLOT ? t('Raft log of slot {0}', slot) : t('Metadata Raft log')}
       filters={
         <>
           <OneNodeFilter />
@@ -46,7 +46,7 @@ export function LogPage() {
       }
     >
       <Trouble problem={problem} />
-      <Table label={t('Log')} columns={shown} rows={data?.logs ?? []} keyOf={({ index }) => String(index)} scrolls isBusy={isBusy} empty={t('This log is empty here.')} />
+      <Table label={t('Log')} columns={shown} rows={data?.logs ?? []} keyOf={({ index }) => String(index)} scrolls isBusy={isBusy} empty={t('No log entries.')} />
     </Page>
   );
 }

@@ -33,9 +33,9 @@ export function LoginPage() {
         <h1><img src="/web/icon.svg" alt="" width="28" height="28" /> Jindou</h1>
         <label>{t('User')}<input ref={name} name="username" autocomplete="username" defaultValue={GUEST} autofocus required /></label>
         <label>{t('Password')}<input ref={password} name="password" type="password" autocomplete="current-password" defaultValue={GUEST} required /></label>
-        {problem && <p class="trouble" role="alert">{problem.status === 400 ? t('This user or password is wrong.') : problem.status === 429 ? t('Too many wrong guesses. Try again later.') : explain(problem)}</p>}
+        {problem && <p class="trouble" role="alert">{problem.status === 400 ? t('Invalid username or password.') : problem.status === 429 ? t('Too many failed login attempts. Try again later.') : explain(problem)}</p>}
         <button class="main" disabled={isUnderWay}>{t('Log in')}</button>
-        <p class="muted">{t('Users and their rights stand in the setting auth.users.')}</p>
+        <p class="muted">{t('Users and permissions are configured in auth.users.')}</p>
       </form>
     </main>
   );

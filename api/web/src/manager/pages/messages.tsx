@@ -43,14 +43,14 @@ function Details({ one }: { one: Message }) {
       <Facts of={[
         [t('From'), <User uid={one.from_uid} />],
         [t('Channel'), <ChannelLink id={one.channel_id} type={one.channel_type} />],
-        [t('Kind'), channelType(one.channel_type)],
+        [t('Type'), channelType(one.channel_type)],
         [t('Sent'), fullMoment(one.timestamp * 1000)],
-        [t('Number'), <span class="code">{one.message_id}</span>],
-        [t('Number of the client'), <span class="code">{one.client_msg_no}</span>],
+        [t('Message ID'), <span class="code">{one.message_id}</span>],
+        [t('Client message number'), <span class="code">{one.client_msg_no}</span>],
       ]} />
-      <p class="links"><a href={at('/monitor/trace', { message_id: one.message_id, channel_id: one.channel_id, channel_type: one.channel_type })}>{t('Who has got and read it?')}</a></p>
+      <p class="links"><a href={at('/monitor/trace', { message_id: one.message_id, channel_id: one.channel_id, channel_type: one.channel_type })}>{t('Recipients and read status')}</a></p>
       <Part title={t('Content')}>
-        {mayRead ? <pre>{payloadWhole(one.payload)}</pre> : <p class="empty">{t('You have no right to see contents: {0} is missing.', 'messageContent:r')}</p>}
+        {mayRead ? <pre>{payloadWhole(one.payload)}</pre> : <p class="empty">{t('Viewing message content requires permission {0}.', 'messageContent:r')}</p>}
       </Part>
       {one.is_stream === 1 && mayRead && <Part title={t('Stream')}><Events message={one} /></Part>}
     </Panel>
@@ -77,10 +77,10 @@ export function MessagesPage() {
   const filters = (
     <>
       <TextFilter name="channel_id" label={t('Channel')} />
-      <PickFilter name="channel_type" label={t('Kind')} options={channelTypes()} />
+      <PickFilter name="channel_type" label={t('Type')} options={channelTypes()} />
       <TextFilter name="from_uid" label={t('From')} />
       <TextFilter name="text" label={t('Text')} />
-      <TextFilter name="client_msg_no" label={t('Number of the client')} />
+      <TextFilter name="client_msg_no" label={t('Client message number')} />
     </>
   );
   return (
@@ -88,7 +88,7 @@ export function MessagesPage() {
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
       <div class="split">
-        <Table label={t('Messages')} columns={shown} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No such message.')} />
+        <Table label={t('Messages')} columns={shown} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No messages found.')} />
         {open && <Details key={open.message_id} one={open} />}
       </div>
     </Page>

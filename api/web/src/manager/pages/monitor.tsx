@@ -25,13 +25,13 @@ function Charts({ all, range, node_id }: { all: Chart[]; range: number; node_id:
   const { data: samples, problem } = useAsk<Samples & { errors?: unknown[] }>(path, range > HOUR ? LATER_MS : SOON_MS);
   const isPast = range > DAY;
   const hasNothing = isPast && samples?.series.length === 0;
-  const missing = isPast ? t('Prometheus does not have this. Nodes keep it for a day.') : t('Nothing has been measured yet.');
-  const why = problem ? t('no answer') : samples ? missing : t('Loading …');
+  const missing = isPast ? t('This series is not available from Prometheus. Nodes retain it for one day.') : t('No samples yet.');
+  const why = problem ? t('no response') : samples ? missing : t('Loading …');
   return (
     <>
       <Trouble problem={problem} />
       <Gaps errors={samples?.errors} />
-      {hasNothing && <p class="prose">{t('Prometheus has nothing of these nodes yet. It must collect /metrics of their port 5300 and label each with its id, as deploy/single/prometheus.yml does.')}</p>}
+      {hasNothing && <p class="prose">{t('Prometheus has no data for these nodes yet. It must scrape /metrics on port 5300 and label each node with its id, as in deploy/single/prometheus.yml.')}</p>}
       {!hasNothing && <div class="charts">{all.map((chart) => <ChartBox key={chart.title} chart={chart} samples={samples} why={why} />)}</div>}
     </>
   );
@@ -46,7 +46,7 @@ function Monitor({ title, charts }: { title: string; charts: () => Chart[] }) {
   const offered = ranges().filter(([seconds]) => seconds <= DAY || seconds === range || !isWithout);
   const filters = (
     <>
-      <PickFilter name="range" label={t('Last')} options={offered.map(([seconds, text]) => [seconds === RANGE ? '' : String(seconds), text])} />
+      <PickFilter name="range" label={t('Time range')} options={offered.map(([seconds, text]) => [seconds === RANGE ? '' : String(seconds), text])} />
       <NodeFilter />
     </>
   );
@@ -54,7 +54,7 @@ function Monitor({ title, charts }: { title: string; charts: () => Chart[] }) {
     <Page title={title} note={<span class="row-of">{nodes.value.filter((id) => !node_id || id === node_id).map((id) => <NodeMark key={id} id={id} />)}</span>} filters={filters}>
       <div class="flow">
         {!(isWithout && range > DAY) && <Charts all={all} range={range} node_id={node_id} />}
-        {isWithout && <p class="muted">{t('Nodes keep a day. For more, set trace.prometheusApiUrl to a Prometheus that collects from them.')}</p>}
+        {isWithout && <p class="muted">{t('Nodes retain one day of samples. For longer ranges, set trace.prometheusApiUrl to a Prometheus server that scrapes them.')}</p>}
       </div>
     </Page>
   );

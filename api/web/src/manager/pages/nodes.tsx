@@ -32,18 +32,18 @@ const EVERY_MS = 5000;
 
 const [LEAVING, DRAINED] = [4, 5];
 /** What v2's routes say by a number. */
-const joining = (status = 0): string => ['', t('will join'), t('joining'), t('joined'), t('is being removed'), t('drained')][status] ?? String(status);
+const joining = (status = 0): string => ['', t('join pending'), t('joining'), t('joined'), t('being removed'), t('drained')][status] ?? String(status);
 
 const role = ({ is_leader, role }: NodeInfo): string => (is_leader ? t('leader') : role === 1 ? t('proxy') : t('replica'));
 
 const columns = (): Column<NodeInfo>[] => [
   { title: t('Node'), width: 96, cell: ({ id }) => <NodeMark id={id} />, sort: ['id', ({ id }) => id] },
-  { title: t('State'), width: 100, cell: ({ online }) => (online ? <State is="good">{t('online')}</State> : <State is="bad">{t('away')}</State>) },
+  { title: t('State'), width: 100, cell: ({ online }) => (online ? <State is="good">{t('online')}</State> : <State is="bad">{t('offline')}</State>) },
   { title: t('Membership'), width: 130, from: 640, cell: ({ status }) => joining(status) },
   { title: t('Role'), width: 90, from: 480, cell: role },
   { title: t('Leads'), width: 90, isNumber: true, cell: (node) => <>{node.slot_leader_count ?? 0}<span class="muted"> / {node.slot_count ?? 0}</span></>, sort: ['leads', (node) => node.slot_leader_count ?? 0] },
-  { title: t('Up for'), width: 110, from: 720, isNumber: true, cell: ({ uptime }) => uptime ?? NONE },
-  { title: t('Version'), width: 100, from: 860, cell: ({ app_version }) => app_version ?? NONE },
+  { title: t('Uptime'), width: 110, from: 720, isNumber: true, cell: ({ uptime }) => uptime ?? NONE },
+  { title: t('Version'), width: 150, from: 860, cell: ({ app_version }) => app_version ?? NONE },
   { title: t('Address'), from: 560, cell: ({ cluster_addr }) => cluster_addr },
 ];
 
@@ -53,24 +53,24 @@ function actsOn({ id, status }: NodeInfo): Act[] {
     { ...words, path: `/cluster/nodes/${id}/${path}`, right: 'nodeChange', isPlanned: true }
   );
   const keep = act('keep', {
-    title: t('Keep node {0}', id),
-    verb: t('Keep'),
-    effect: t('The removal that is under way is called off.'),
+    title: t('Cancel the removal of node {0}', id),
+    verb: t('Keep node'),
+    effect: t('The removal in progress will be cancelled.'),
   });
   if (status === LEAVING) return [keep];
   return [
     status === DRAINED
-      ? act('resume', { title: t('Let node {0} lead again', id), verb: t('Let it lead') })
+      ? act('resume', { title: t('Resume node {0}', id), verb: t('Resume') })
       : act('drain', {
         title: t('Drain node {0}', id),
         verb: t('Drain'),
-        effect: t('For a machine that is to be stopped for a while. The node keeps its replicas. Apps that are connected to it connect to others when it stops.'),
+        effect: t('Drain a node before maintenance. It keeps its replicas. Its clients reconnect to other nodes when it stops.'),
       }),
     act('remove', {
       title: t('Remove node {0}', id),
       verb: t('Remove'),
       isHarsh: true,
-      effect: t('The node hands its slots over to the others, then leaves the cluster. No message is lost. You may call it off while it lasts.'),
+      effect: t('The node transfers its slots to other nodes, then leaves the cluster. No messages are lost. You can cancel the removal while it is in progress.'),
     }),
   ];
 }
@@ -80,27 +80,27 @@ function Details({ node }: { node: NodeInfo }) {
   return (
     <Panel title={<>{t('Node')} <NodeMark id={id} /></>}>
       <Facts of={[
-        [t('State'), node.online ? t('online') : t('away')],
+        [t('State'), node.online ? t('online') : t('offline')],
         [t('Membership'), joining(node.status)],
         [t('Role'), role(node)],
         [t('Slots'), t('leads {0} of {1}', node.slot_leader_count ?? 0, node.slot_count ?? 0)],
-        [t('Up for'), node.uptime],
+        [t('Uptime'), node.uptime],
         [t('Version'), node.app_version],
-        [t('Address for nodes'), node.cluster_addr],
-        [t('Address of the API'), node.api_server_addr],
-        [t('Votes'), node.allow_vote ? t('yes') : t('no')],
+        [t('Cluster address'), node.cluster_addr],
+        [t('API address'), node.api_server_addr],
+        [t('Voter'), node.allow_vote ? t('yes') : t('no')],
         [t('Term'), node.term],
-        [t('Version of the cluster\'s settings'), node.config_version],
-        [t('Was away'), node.offline_count ? t('{0} times, last {1}', node.offline_count, node.last_offline ?? '') : undefined],
+        [t('Configuration version'), node.config_version],
+        [t('Outages'), node.offline_count ? t('{0} times, last {1}', node.offline_count, node.last_offline ?? '') : undefined],
       ]} />
-      <Part title={t('Look at')}>
+      <Part title={t('Related pages')}>
         <p class="links">
           <a href={at('/cluster/log', { node_id: id })}>{t('Log')}</a>
           <a href={at('/data/connection', { node_id: id })}>{t('Connections')}</a>
           <a href={at('/monitor/app', { node_id: id })}>{t('Charts')}</a>
         </p>
       </Part>
-      <Part title={t('Do')}>
+      <Part title={t('Actions')}>
         <p class="acts">{actsOn(node).map((act) => <ActButton key={act.path} act={act} />)}</p>
       </Part>
     </Panel>
@@ -116,7 +116,7 @@ export function NodesPage() {
     <Page title={t('Nodes')}>
       <Trouble problem={problem} />
       <div class="split">
-        <Table label={t('Nodes')} columns={shown} rows={rows} keyOf={({ id }) => String(id)} opens scrolls isBusy={isBusy && !data} empty={t('No node answered.')} />
+        <Table label={t('Nodes')} columns={shown} rows={rows} keyOf={({ id }) => String(id)} opens scrolls isBusy={isBusy && !data} empty={t('No node responded.')} />
         {open && <Details node={open} />}
       </div>
     </Page>

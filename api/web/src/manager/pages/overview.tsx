@@ -27,19 +27,19 @@ function findings({ slots, nodes, throttled }: Overview): Finding[] {
   const found: Finding[] = [];
   const add = (is: Finding['is'], text: ComponentChildren) => found.push({ is, text });
   const unled = slots.count - slots.led;
-  if (unled > 0) add('bad', t('{0} of {1} slots have no leader: their channels and users wait.', unled, slots.count));
+  if (unled > 0) add('bad', t('{0} of {1} slots have no leader: their channels and users are unavailable.', unled, slots.count));
   for (const { id, since } of nodes.filter((node) => !node.online)) {
-    add('bad', since ? t('Node {0} is away since {1}.', id, moment(since)) : t('Node {0} is away.', id));
+    add('bad', since ? t('Node {0} has been offline since {1}.', id, moment(since)) : t('Node {0} is offline.', id));
   }
   const thin = slots.count - slots.replicated;
-  if (thin > 0) add(unled > 0 ? 'bad' : 'busy', t('{0} of {1} slots lack a replica.', thin, slots.count));
+  if (thin > 0) add(unled > 0 ? 'bad' : 'busy', t('{0} of {1} slots are under-replicated.', thin, slots.count));
   for (const { id, lag_entries, lag_since } of nodes.filter((node) => node.online && node.lag_since)) {
-    add('busy', t('Node {0} is {1} entries behind since {2}.', id, count(lag_entries), moment(lag_since)));
+    add('busy', t('Node {0} is {1} entries behind and has been lagging since {2}.', id, count(lag_entries), moment(lag_since)));
   }
   for (const { id, disk } of nodes) {
     if (!disk?.size) continue;
-    if (disk.full_in_s !== null && disk.full_in_s < FULL_SOON_S) add('bad', t('The disk of node {0} is full in {1}.', id, span(disk.full_in_s)));
-    else if (disk.free / disk.size < FREE_MIN) add('busy', t('The disk of node {0} has {1} left.', id, bytes(disk.free)));
+    if (disk.full_in_s !== null && disk.full_in_s < FULL_SOON_S) add('bad', t('The disk of node {0} will be full in {1}.', id, span(disk.full_in_s)));
+    else if (disk.free / disk.size < FREE_MIN) add('busy', t('Node {0} has {1} of disk space left.', id, bytes(disk.free)));
   }
   if (throttled?.[0]) add('busy', t('Channel {0} is throttled: its senders are slowed or rejected.', throttled[0].channel_id));
   if (slots.moving > 0) add('busy', t('{0} slots are moving.', slots.moving));
@@ -48,12 +48,12 @@ function findings({ slots, nodes, throttled }: Overview): Finding[] {
 
 /** What is good to know when all is well. */
 function comfort(nodes: NodeRow[]): string {
-  if (nodes.length === 1) return t('This cluster is one node: there is no second copy of its data.');
+  if (nodes.length === 1) return t('This is a single-node cluster: its data is not replicated.');
   // One of an older release is reached, and does not tell how it is.
   const answered = nodes.filter(({ version }) => version !== undefined).length;
-  if (answered < nodes.length) return t('{0} of {1} nodes answer.', answered, nodes.length);
+  if (answered < nodes.length) return t('{0} of {1} nodes are responding.', answered, nodes.length);
   const isTold = nodes.every(({ lag_entries }) => lag_entries !== null);
-  return isTold ? t('{0} nodes answer, none is behind.', nodes.length) : t('{0} nodes answer.', nodes.length);
+  return isTold ? t('{0} nodes are responding and none is lagging.', nodes.length) : t('{0} nodes are responding.', nodes.length);
 }
 
 function Verdict({ overview }: { overview: Overview }) {
@@ -61,7 +61,7 @@ function Verdict({ overview }: { overview: Overview }) {
   const worst = found.some(({ is }) => is === 'bad') ? 'bad' : found.length ? 'busy' : 'good';
   return (
     <section class={`verdict ${worst}`} aria-live="polite">
-      <h1>{found[0]?.text ?? t('All {0} slots are led and fully replicated.', overview.slots.count)}</h1>
+      <h1>{found[0]?.text ?? t('All {0} slots have a leader and are fully replicated.', overview.slots.count)}</h1>
       {found.length > 1 && <ul>{found.slice(1, 6).map(({ text }, place) => <li key={place}>{text}</li>)}</ul>}
       {found.length === 0 && <p>{comfort(overview.nodes)}</p>}
     </section>
@@ -95,8 +95,8 @@ function Figures({ nodes, isOlder }: { nodes: NodeRow[]; isOlder: boolean }) {
   const figures: [string, string, string, (number | null)[], string][] = [
     [t('Users online'), count(total((node) => node.users)), '', joined(samples, 'users', sum), at('/data/connection')],
     [t('Connections'), count(total((node) => node.connections)), '', joined(samples, 'connections', sum), at('/data/connection')],
-    [t('Sends a second'), count(total((node) => node.sends_per_s)), '', joined(samples, 'send_packets', sum), at('/monitor/app')],
-    [t('Acknowledged within'), microseconds(slowest((node) => node.ack_p99_us)), `p99 · p50 ${microseconds(slowest((node) => node.ack_p50_us))}`, joined(samples, 'ack_p99_us', worst), at('/monitor/cluster')],
+    [t('Sends per second'), count(total((node) => node.sends_per_s)), '', joined(samples, 'send_packets', sum), at('/monitor/app')],
+    [t('Ack latency'), microseconds(slowest((node) => node.ack_p99_us)), `p99 · p50 ${microseconds(slowest((node) => node.ack_p50_us))}`, joined(samples, 'ack_p99_us', worst), at('/monitor/cluster')],
   ];
   return (
     <section class="figures" aria-label={t('Now')}>
@@ -129,9 +129,9 @@ type NodeColumn = Column<NodeRow> & { isOld?: true };
 
 const columns = (): NodeColumn[] => [
   { isOld: true, title: t('Node'), width: 92, cell: ({ id }) => <a href={at('/cluster/nodes', { open: id })}><NodeMark id={id} /></a> },
-  { isOld: true, title: t('State'), width: 128, cell: ({ online, since }) => (online ? <State is="good">{t('online')}</State> : <State is="bad">{since ? t('away {0}', moment(since)) : t('away')}</State>) },
+  { isOld: true, title: t('State'), width: 128, cell: ({ online, since }) => (online ? <State is="good">{t('online')}</State> : <State is="bad">{since ? t('offline {0}', moment(since)) : t('offline')}</State>) },
   { isOld: true, title: t('Leads'), width: 84, from: 620, isNumber: true, cell: ({ leads, replicas }) => (leads === undefined ? NONE : <>{leads}<span class="muted"> / {replicas}</span></>) },
-  { title: t('Behind'), width: 76, from: 940, isNumber: true, cell: ({ online, lag_entries }) => (online ? count(lag_entries) : NONE) },
+  { title: t('Lag'), width: 76, from: 940, isNumber: true, cell: ({ online, lag_entries }) => (online ? count(lag_entries) : NONE) },
   { isOld: true, title: t('Connections'), width: 100, from: 720, isNumber: true, cell: ({ connections }) => count(connections) },
   { title: t('Sends/s'), width: 80, from: 800, isNumber: true, cell: ({ sends_per_s }) => count(sends_per_s) },
   { title: 'p50', width: 78, from: 1340, isNumber: true, cell: ({ ack_p50_us }) => microseconds(ack_p50_us) },
@@ -180,8 +180,8 @@ function Failures({ failures }: { failures: Failure[] }) {
   const all = matters(failures);
   return (
     <section class="block">
-      <h2>{t('What fails now')}</h2>
-      {all.length === 0 && <p class="empty">{t('No node has warned of anything lately.')}</p>}
+      <h2>{t('Recent warnings and errors')}</h2>
+      {all.length === 0 && <p class="empty">{t('No recent warnings.')}</p>}
       <Matters of={all.slice(0, MATTERS)} />
       {all.length > MATTERS && (
         <details>
@@ -217,8 +217,8 @@ function Hottest({ hot }: { hot: Hot[] }) {
   const most = Math.max(...hot.map(({ messages_per_s }) => messages_per_s), 0.001);
   return (
     <section class="block">
-      <h2>{t('Hottest channels')}</h2>
-      {hot.length === 0 && <p class="empty">{t('No channel is busy.')}</p>}
+      <h2>{t('Busiest channels')}</h2>
+      {hot.length === 0 && <p class="empty">{t('No busy channels.')}</p>}
       <ol class="hot">
         {hot.map(({ channel_id, channel_type, messages_per_s }) => (
           <li key={`${channel_type} ${channel_id}`}>
@@ -245,7 +245,7 @@ export function OverviewPage() {
           <>
             <Verdict overview={data} />
             <Gaps errors={data.errors.filter((error) => !isAway(error))} />
-            {isOlder && <p class="muted">{t('This node is of an older release: how fast sends are acknowledged, disks, failures and changes are not told.')}</p>}
+            {isOlder && <p class="muted">{t('This node runs an older release that does not report latency, disk usage, failures or admin actions.')}</p>}
             {!!data.throttled?.length && <ThrottledChannels channels={data.throttled} />}
             <Figures nodes={data.nodes} isOlder={isOlder} />
             <section class="block">
@@ -256,9 +256,9 @@ export function OverviewPage() {
               <Failures failures={data.failures} />
               <Hottest hot={data.hot} />
               <section class="block">
-                <h2>{t('What changed last')}</h2>
+                <h2>{t('Recent admin actions')}</h2>
                 <Audited rows={data.changes} />
-                <p><a href={at('/audit')}>{t('All changes')}</a></p>
+                <p><a href={at('/audit')}>{t('Full audit log')}</a></p>
               </section>
             </div>}
             <SlotMap />

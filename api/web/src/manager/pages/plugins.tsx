@@ -36,9 +36,9 @@ const LINES_MS = 2000;
 const LINES = 300;
 
 const stateOf = ({ status, started_at, last_error }: Plugin) => {
-  if (status === 1) return <State is="good">{t('runs')}</State>;
-  if (started_at && !last_error) return <State is="busy">{t('starts')}</State>;
-  return last_error ? <State is="bad">{t('fails')}</State> : <State is="off">{t('gone')}</State>;
+  if (status === 1) return <State is="good">{t('running')}</State>;
+  if (started_at && !last_error) return <State is="busy">{t('starting')}</State>;
+  return last_error ? <State is="bad">{t('failing')}</State> : <State is="off">{t('stopped')}</State>;
 };
 
 const columns = (): Column<Plugin>[] => [
@@ -63,10 +63,10 @@ function Output({ path }: { path: string }) {
     isAtEnd.current = scrollTop + clientHeight > scrollHeight - 24;
   };
   return (
-    <Part title={t('What it writes')}>
+    <Part title={t('Output')}>
       <Trouble problem={problem} />
       {lines.length > 0 ? (
-        <pre ref={box} class="output" role="log" aria-label={t('What it writes')} tabIndex={0} onScroll={onScroll}>
+        <pre ref={box} class="output" role="log" aria-label={t('Output')} tabIndex={0} onScroll={onScroll}>
           {lines.map(({ sequence, stream, timestamp, message }) => (
             <span key={sequence} class={stream} title={fullMoment(timestamp)}><time>{moment(timestamp)}</time> {message}{'\n'}</span>
           ))}
@@ -108,7 +108,7 @@ function Settings({ plugin: { no, node_id, config, config_template } }: { plugin
       </div>
       <p class="acts">
         <ActButton isOff={!Object.keys(changes).length} act={{
-          title: t('Set up {0} on node {1}', no, node_id),
+          title: t('Configure {0} on node {1}', no, node_id),
           verb: t('Save'),
           path: `/pluginconfig/${encodeURIComponent(no)}`,
           body: { node_id, config: changes },
@@ -138,10 +138,10 @@ function Details({ plugin }: { plugin: Plugin }) {
         [t('Methods'), methods?.join(', ')],
         [t('Priority'), methods?.length ? count(plugin.priority) : undefined],
       ]} />
-      {plugin.is_ai === 1 && <p class="links"><a href={at('/data/ai', { plugin_no: no })}>{t('Users of plugins')}</a></p>}
+      {plugin.is_ai === 1 && <p class="links"><a href={at('/data/ai', { plugin_no: no })}>{t('Plugin bindings')}</a></p>}
       <Output path={withQuery(`/pluginlogs/${encodeURIComponent(no)}`, { node_id, limit: LINES })} />
       {plugin.config_template && <Settings plugin={plugin} />}
-      <Part title={t('Do')}>
+      <Part title={t('Actions')}>
         <p class="acts">
           <ActButton act={{ ...act, title: t('Restart {0} on node {1}', no, node_id), verb: t('Restart'), path: '/plugin/restart', right: 'pluginConfigUpdate' }} />
           <ActButton act={{ ...act, title: t('Uninstall {0} on node {1}', no, node_id), verb: t('Uninstall'), path: '/plugin/uninstall', right: 'pluginUninstall', isHarsh: true }} />
@@ -163,7 +163,7 @@ function Install({ sizeMax, onDone }: { sizeMax: number; onDone: (answer: Instal
   return (
     <>
       <label class="filter wide">
-        <span>{t('New, up to {0}', bytes(sizeMax))}</span>
+        <span>{t('New plugin (up to {0})', bytes(sizeMax))}</span>
         <input ref={field} type="file" accept=".wkp" onChange={(event) => pick(event.currentTarget.files?.[0])} />
       </label>
       <ActButton isOff={!file} act={{
@@ -209,7 +209,7 @@ export function PluginsPage() {
       <Gaps errors={data?.errors} />
       {installed && <Answers of={installed} />}
       <div class="split">
-        <Table label={t('Plugins')} columns={shown} rows={data?.data ?? []} keyOf={keyOf} opens scrolls isBusy={isBusy && !data} empty={t('No plugin runs. Nodes start those that lie in their folder plugins.')} />
+        <Table label={t('Plugins')} columns={shown} rows={data?.data ?? []} keyOf={keyOf} opens scrolls isBusy={isBusy && !data} empty={t('No plugins are running. Each node starts the plugins in its plugins directory.')} />
         {open && <Details key={keyOf(open)} plugin={open} />}
       </div>
     </Page>

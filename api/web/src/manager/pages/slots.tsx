@@ -63,7 +63,7 @@ function Migrate({ slot }: { slot: Slot }) {
         body: { migrate_from: Number(from), migrate_to: Number(to) },
         right: 'slotMigrate',
         isPlanned: true,
-        effect: isLead ? t('Node {0} has a replica and takes over the lead. Sends to this slot wait for a moment.', to) : t('Node {0} gets a copy first, then takes the place of node {1}.', to, from),
+        effect: isLead ? t('Node {0} already has a replica and becomes the leader. Sends to this slot are briefly delayed.', to) : t('Node {0} receives a replica, then replaces node {1}.', to, from),
       }}>{t('Move …')}</ActButton>
     </div>
   );
@@ -79,20 +79,20 @@ function Details({ slot }: { slot: Slot }) {
         [t('Log entries'), count(slot.log_index)],
       ]} />
       <Part title={t('Replicas')}><Replicas path={`/cluster/slots/${slot.id}/replicas`} /></Part>
-      <Part title={t('Look at')}>
+      <Part title={t('Related pages')}>
         <p class="links"><a href={at('/cluster/log', { node_id: slot.leader_id, slot: slot.id, log_type: 2 })}>{t('Log')}</a></p>
       </Part>
-      <Part title={t('Do')}>
+      <Part title={t('Actions')}>
         <Migrate key={`${slot.id} ${slot.leader_id}`} slot={slot} />
         <div class="acts">
           <ActButton act={{
-            title: t('Let slot {0} elect a leader', slot.id),
+            title: t('Elect a new leader for slot {0}', slot.id),
             verb: t('Elect'),
             path: `/cluster/slots/${slot.id}/election`,
             right: 'slotElection',
             isPlanned: true,
-            effect: t('Another replica takes over the lead. Sends to this slot wait for a moment.'),
-          }}>{t('Elect anew …')}</ActButton>
+            effect: t('Another replica becomes the leader. Sends to this slot are briefly delayed.'),
+          }}>{t('Elect new leader …')}</ActButton>
         </div>
       </Part>
     </Panel>
@@ -105,10 +105,10 @@ export function SlotsPage() {
   const shown = useMemo(columns, [nodes.value]);
   const open = rows.find(({ id }) => String(id) === param('open'));
   return (
-    <Page title={t('Slots')} note={t('A slot is a share of all channels and users, with a leader and replicas of its own.')}>
+    <Page title={t('Slots')} note={t('Channels and users are partitioned into slots. Each slot has a leader and replicas.')}>
       <Trouble problem={problem} />
       <div class="split">
-        <Table label={t('Slots')} columns={shown} rows={rows} keyOf={({ id }) => String(id)} opens scrolls isBusy={isBusy && !data} empty={t('No node answered.')} />
+        <Table label={t('Slots')} columns={shown} rows={rows} keyOf={({ id }) => String(id)} opens scrolls isBusy={isBusy && !data} empty={t('No node responded.')} />
         {open && <Details key={open.id} slot={open} />}
       </div>
     </Page>

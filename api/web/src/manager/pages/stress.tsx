@@ -45,8 +45,8 @@ const REPORT_MS = 1000;
 const SEEN_MAX = 120;
 
 const stateOf = ({ status }: Tester) => {
-  if (status === RUNS) return <State is="busy">{t('puts load on')}</State>;
-  return status === 1 ? <State is="good">{t('ready')}</State> : <State is="bad">{t('fails')}</State>;
+  if (status === RUNS) return <State is="busy">{t('testing')}</State>;
+  return status === 1 ? <State is="good">{t('ready')}</State> : <State is="bad">{t('failing')}</State>;
 };
 
 const columns = (): Column<Tester>[] => [
@@ -80,36 +80,36 @@ function TaskForm({ task, set }: { task: Task; set: (task: Task) => void }) {
   return (
     <div class="task">
       <label>
-        <span>{t('Like')}</span>
+        <span>{t('Template')}</span>
         <select onChange={(event) => pick(event.currentTarget.value)}>
-          <option value="">{t('as below')}</option>
+          <option value="">{t('custom')}</option>
           {templates?.map(({ name }) => <option key={name}>{name}</option>)}
         </select>
       </label>
-      <Amount label={t('People online')} value={task.online} set={(online) => set({ ...task, online })} />
+      <Amount label={t('Simulated users')} value={task.online} set={(online) => set({ ...task, online })} />
       <fieldset>
-        <legend>{t('Pairs who write to each other')}</legend>
+        <legend>{t('One-to-one chats')}</legend>
         <Amount label={t('Pairs')} value={task.p2p.count} set={(count) => set({ ...task, p2p: { ...task.p2p, count } })} />
-        <Amount label={t('Messages a minute, each')} value={task.p2p.msg_rate} set={(msg_rate) => set({ ...task, p2p: { ...task.p2p, msg_rate } })} />
+        <Amount label={t('Messages per minute, each')} value={task.p2p.msg_rate} set={(msg_rate) => set({ ...task, p2p: { ...task.p2p, msg_rate } })} />
       </fieldset>
       {task.channels.map((groups, place) => (
         <fieldset key={place}>
           <legend>{t('Groups')}</legend>
           <Amount label={t('Groups')} value={groups.count} set={(count) => change(place, { ...groups, count })} />
-          <Amount label={t('Members of each')} value={groups.subscriber.count} set={(count) => change(place, { ...groups, subscriber: { ...groups.subscriber, count } })} />
-          <Amount label={t('Of them online')} value={groups.subscriber.online} set={(online) => change(place, { ...groups, subscriber: { ...groups.subscriber, online } })} />
-          <Amount label={t('Messages a minute, each')} value={groups.msg_rate} set={(msg_rate) => change(place, { ...groups, msg_rate })} />
-          <button type="button" class="quiet" onClick={() => set({ ...task, channels: task.channels.toSpliced(place, 1) })}>{t('Without these')}</button>
+          <Amount label={t('Members per group')} value={groups.subscriber.count} set={(count) => change(place, { ...groups, subscriber: { ...groups.subscriber, count } })} />
+          <Amount label={t('Members online')} value={groups.subscriber.online} set={(online) => change(place, { ...groups, subscriber: { ...groups.subscriber, online } })} />
+          <Amount label={t('Messages per minute, each')} value={groups.msg_rate} set={(msg_rate) => change(place, { ...groups, msg_rate })} />
+          <button type="button" class="quiet" onClick={() => set({ ...task, channels: task.channels.toSpliced(place, 1) })}>{t('Remove groups')}</button>
         </fieldset>
       ))}
-      <button type="button" onClick={() => set({ ...task, channels: [...task.channels, NO_GROUPS] })}>{t('More groups')}</button>
+      <button type="button" onClick={() => set({ ...task, channels: [...task.channels, NO_GROUPS] })}>{t('Add groups')}</button>
     </div>
   );
 }
 
 /** Mean, slowest of a hundred, slowest. */
 const latency = (mean: number, p99: number | undefined, max: number): string => (
-  [[t('mean'), mean], ['p99', p99], [t('longest'), max]].filter(([, ms]) => ms !== undefined).map(([name, ms]) => `${name} ${microseconds(Number(ms) * 1000)}`).join(', ')
+  [[t('mean'), mean], ['p99', p99], [t('max'), max]].filter(([, ms]) => ms !== undefined).map(([name, ms]) => `${name} ${microseconds(Number(ms) * 1000)}`).join(', ')
 );
 
 function Figures({ no, runs }: { no: string; runs: boolean }) {
@@ -128,18 +128,18 @@ function Figures({ no, runs }: { no: string; runs: boolean }) {
   const last = reports.at(-1);
   if (!last?.task_duration_desc) return <Trouble problem={problem} />;
   return (
-    <Part title={runs ? t('The test that is under way') : t('The last test')}>
+    <Part title={runs ? t('Current test') : t('Last test')}>
       <Trouble problem={problem} />
       <Spark values={reports.map(({ send_rate }) => send_rate)} />
       <Facts of={[
-        [t('Lasts'), last.task_duration_desc],
-        [t('People online'), t('{0} of {1}', count(last.online), count(last.online + last.offline))],
+        [t('Duration'), last.task_duration_desc],
+        [t('Simulated users'), t('{0} of {1}', count(last.online), count(last.online + last.offline))],
         [t('Messages sent'), `${count(last.send_rate)}/s, ${bytes(last.send_bytes_rate)}/s; ${count(last.send)}`],
         [t('Acknowledged'), count(last.send_success)],
-        [t('Refused'), count(last.send_err)],
-        [t('Until acknowledged'), latency(last.send_avg_latency, last.send_p99_latency, last.send_max_latency)],
+        [t('Rejected'), count(last.send_err)],
+        [t('Ack latency'), latency(last.send_avg_latency, last.send_p99_latency, last.send_max_latency)],
         [t('Delivered'), `${count(last.recv_rate)}/s; ${t('{0} of {1}', count(last.recv), count(last.expect_recv))}`],
-        [t('Until delivered'), latency(last.recv_avg_latency, last.recv_p99_latency, last.recv_max_latency)],
+        [t('Delivery latency'), latency(last.recv_avg_latency, last.recv_p99_latency, last.recv_max_latency)],
       ]} />
     </Part>
   );
@@ -152,27 +152,27 @@ function Details({ one }: { one: Tester }) {
   const rate = count(perSecond(task));
   return (
     <Panel title={no}>
-      <Facts of={[[t('Address'), addr], [t('State'), stateOf(one)], [status === 3 ? t('Why') : t('Machine'), one.desc]]} />
+      <Facts of={[[t('Address'), addr], [t('State'), stateOf(one)], [status === 3 ? t('Reason') : t('Machine'), one.desc]]} />
       <Figures no={no} runs={runs} />
       {runs ? (
         <p class="acts">
-          <ActButton act={{ title: t('Stop the load test of {0}', no), verb: t('Stop'), path: '/stress/stop', body: { no }, right: RIGHT, isPlanned: true }} />
+          <ActButton act={{ title: t('Stop the load test on {0}', no), verb: t('Stop'), path: '/stress/stop', body: { no }, right: RIGHT, isPlanned: true }} />
         </p>
       ) : (
-        <Part title={t('A new test')}>
+        <Part title={t('New test')}>
           <TaskForm task={task} set={setTask} />
           <p class="acts">
             <ActButton isOff={!task.online} act={{
-              title: t('Put load on this cluster from {0}', no),
+              title: t('Start a load test from {0}', no),
               verb: t('Start'),
               path: '/stress/start',
               body: { no, ...task },
               right: RIGHT,
-              effect: t('{0} people come online and send {1} messages a second. The cluster keeps these messages, and real users may have to wait.', count(task.online), rate),
+              effect: t('{0} simulated users will connect and send {1} messages per second. The messages are stored permanently, and real users may see higher latency.', count(task.online), rate),
               isPlanned: true,
               isHarsh: true,
             }} />
-            <ActButton act={{ title: t('Forget the tester {0}', no), verb: t('Forget'), path: '/stress/remove', body: { no }, right: RIGHT, isPlanned: true }} />
+            <ActButton act={{ title: t('Delete tester {0}', no), verb: t('Delete'), path: '/stress/remove', body: { no }, right: RIGHT, isPlanned: true }} />
           </p>
         </Part>
       )}
@@ -183,11 +183,11 @@ function Details({ one }: { one: Tester }) {
 /** How to come to testers, for whoever has none. */
 const Help = ({ isOn }: { isOn: boolean }) => (
   <div class="flow prose">
-    {!isOn && <p>{t('Load tests from this page are off. Turn them on with the settings stress and stressTesters on each node:')}</p>}
+    {!isOn && <p>{t('Load testing is disabled. To enable it, set stress and stressTesters on every node:')}</p>}
     {!isOn && <pre>WK_STRESS=true{'\n'}WK_STRESSTESTERS=http://10.0.0.9:9466</pre>}
-    <p>{t('A tester runs on a machine of its own, here 10.0.0.9, and puts load on no server but the one that it is started for:')}</p>
+    <p>{t('Run a tester on a separate machine (10.0.0.9 in this example). It only targets the server given on its command line:')}</p>
     <pre>jindou bench tester --listen 10.0.0.9:9466 --http http://HOST:5001 --target tcp://HOST:5100</pre>
-    <p>{t('Without a page: jindou bench send --help')}</p>
+    <p>{t('From the command line: jindou bench send --help')}</p>
   </div>
 );
 
@@ -206,7 +206,7 @@ function Testers() {
     </>
   );
   return (
-    <Page title={t('Stress test')} filters={filters}>
+    <Page title={t('Load test')} filters={filters}>
       <Trouble problem={problem} />
       {data?.length === 0 ? <Help isOn /> : (
         <div class="split">
@@ -222,7 +222,7 @@ export function StressPage() {
   const { data, problem } = useAsk<{ stress_on: number }>('/varz/setting');
   if (data?.stress_on) return <Testers />;
   return (
-    <Page title={t('Stress test')}>
+    <Page title={t('Load test')}>
       <Trouble problem={problem} />
       {data && <Help isOn={false} />}
     </Page>

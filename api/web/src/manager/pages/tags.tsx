@@ -33,13 +33,13 @@ export function TagsPage() {
   const filters = (
     <>
       <TextFilter name="channel_id" label={t('Channel')} />
-      <PickFilter name="channel_type" label={t('Kind')} options={[['', channelTypes()[2]?.[1] ?? ''], ...channelTypes().slice(1)]} />
+      <PickFilter name="channel_type" label={t('Type')} options={[['', channelTypes()[2]?.[1] ?? ''], ...channelTypes().slice(1)]} />
     </>
   );
   return (
-    <Page title={t('Recipients')} note={t('Who gets the messages of a channel now, by the node that knows where they are logged in.')} filters={filters}>
+    <Page title={t('Recipients')} note={t('Current recipients of a channel, grouped by the node that tracks their presence.')} filters={filters}>
       <div class="flow">
-        {channel_id ? <Recipients key={path} path={path} /> : <p class="empty">{t('Name a channel above. No tags are kept: recipients follow the members at once.')}</p>}
+        {channel_id ? <Recipients key={path} path={path} /> : <p class="empty">{t('Enter a channel above. Tags are not cached: recipients always reflect the current members.')}</p>}
       </div>
     </Page>
   );

@@ -28,26 +28,26 @@ type Found = {
 };
 
 function hasRead(read: Reader['read']) {
-  if (read === null) return <span class="muted">{t('cannot be told')}</span>;
-  return <State is={read ? 'good' : 'off'}>{read ? t('has read it') : t('has not read it')}</State>;
+  if (read === null) return <span class="muted">{t('unavailable')}</span>;
+  return <State is={read ? 'good' : 'off'}>{read ? t('read') : t('unread')}</State>;
 }
 
 function isThere(online: Reader['online']): string {
-  if (online === null) return t('not known whether online');
-  return online ? t('online now') : t('away now');
+  if (online === null) return t('presence unknown');
+  return online ? t('online now') : t('offline now');
 }
 
 /** Whether the back end knows of it. */
 function webhook(state: Found['webhook']) {
   switch (state) {
     case 'told':
-      return t('its receiver has been told, or it was given up');
+      return t('delivered or dropped');
     case 'waiting':
-      return <State is="busy">{t('waits for its receiver')}</State>;
+      return <State is="busy">{t('awaiting delivery')}</State>;
     case 'none':
-      return t('no receiver is set');
+      return t('not configured');
     case null:
-      return t('cannot be told');
+      return t('unavailable');
     default:
       return undefined;
   }
@@ -55,7 +55,7 @@ function webhook(state: Found['webhook']) {
 
 function Readers({ found }: { found: Found }) {
   const { readers, recipients } = found;
-  if (!readers.length) return <p class="empty">{t('Nobody but the sender.')}</p>;
+  if (!readers.length) return <p class="empty">{t('No recipients other than the sender.')}</p>;
   return (
     <>
       <ul class="readers">
@@ -77,17 +77,17 @@ function Stored({ found }: { found: Found }) {
   return (
     <article class="found">
       <section class="verdict good">
-        <h2>{t('It is stored as number {0} of its channel.', found.message_seq)}</h2>
-        <p>{t('It went to {0} recipients.', count(found.recipients))} {found.readers.length > 0 && t('{0} of the {1} shown have read it.', readBy, found.readers.length)}</p>
+        <h2>{t('Stored with sequence number {0}.', found.message_seq)}</h2>
+        <p>{t('Addressed to {0} recipients.', count(found.recipients))} {found.readers.length > 0 && t('Read by {0} of the {1} recipients shown.', readBy, found.readers.length)}</p>
       </section>
       <Facts of={[
         [t('From'), <User uid={found.from_uid} />],
         [t('Channel'), <ChannelLink id={found.channel_id} type={found.channel_type} />],
         [t('Sent'), fullMoment(found.timestamp < 1e12 ? found.timestamp * 1000 : found.timestamp)],
-        [t('Number'), <span class="code">{found.message_idstr}</span>],
-        [t('Number of the client'), <span class="code">{found.client_msg_no}</span>],
+        [t('Message ID'), <span class="code">{found.message_idstr}</span>],
+        [t('Client message number'), <span class="code">{found.client_msg_no}</span>],
         [t('Webhook'), webhook(found.webhook)],
-        [t('Kept by'), <><a href={at('/cluster/slots', { open: found.slot })}>{t('Slot {0}', found.slot)}</a> <NodeMark id={found.leader_id} /></>],
+        [t('Stored in'), <><a href={at('/cluster/slots', { open: found.slot })}>{t('Slot {0}', found.slot)}</a> <NodeMark id={found.leader_id} /></>],
       ]} />
       <Part title={t('Recipients')}><Readers found={found} /></Part>
     </article>
@@ -105,8 +105,8 @@ function Search({ path }: { path: string }) {
       <Gaps errors={data?.errors} />
       {data?.found.length === 0 && (
         <section class={`verdict ${isWhole ? 'bad' : 'busy'}`}>
-          <h2>{isWhole ? t('No such message is stored.') : t('It is not where could be searched.')}</h2>
-          <p>{isWhole ? t('The node never acknowledged it, or it was sent without being stored, or it has expired.') : t('It may be in the part that does not answer. Try again when that is back.')}</p>
+          <h2>{isWhole ? t('Message not found.') : t('Not found, but the search was incomplete.')}</h2>
+          <p>{isWhole ? t('The message was never acknowledged, or it was sent with no_persist.') : t('The message may be in an unavailable slot. Retry when the slot has recovered.')}</p>
         </section>
       )}
       {data?.found.map((found) => <Stored key={found.message_idstr} found={found} />)}
@@ -122,16 +122,16 @@ export function TracePage() {
   const path = withQuery('/manager/message', { client_msg_no, message_id, channel_id: param('channel_id'), channel_type: param('channel_type') });
   const filters = (
     <>
-      <TextFilter name="client_msg_no" label={t('Number of the client')} wide />
-      <TextFilter name="message_id" label={t('or number of the message')} wide />
-      <TextFilter name="channel_id" label={t('Channel, if known')} />
-      <PickFilter name="channel_type" label={t('Kind')} options={channelTypes()} />
+      <TextFilter name="client_msg_no" label={t('Client message number')} wide />
+      <TextFilter name="message_id" label={t('or message ID')} wide />
+      <TextFilter name="channel_id" label={t('Channel (optional)')} />
+      <PickFilter name="channel_type" label={t('Type')} options={channelTypes()} />
     </>
   );
   return (
-    <Page title={t('Where is this message?')} note={t('Whether it is stored, whom it went to, and who has read it.')} filters={filters}>
+    <Page title={t('Message trace')} note={t('Shows whether a message is stored, its recipients and their read status.')} filters={filters}>
       <div class="flow">
-        {isAsked ? <Search key={path} path={path} /> : <p class="empty">{t('Give one of its numbers. Apps write client_msg_no to their logs.')}</p>}
+        {isAsked ? <Search key={path} path={path} /> : <p class="empty">{t('Enter a message ID or a client_msg_no, which you can find in the client log.')}</p>}
       </div>
     </Page>
   );

@@ -23,8 +23,8 @@ const columns = (): Column<UserRow>[] => [
   { title: t('User'), cell: ({ uid }) => uid },
   { title: t('Devices'), width: 90, from: 420, isNumber: true, cell: ({ device_count }) => count(device_count) },
   { title: t('Slot'), width: 70, from: 620, isNumber: true, cell: ({ slot }) => slot },
-  { title: t('Known since'), width: 130, isNumber: true, cell: ({ created_at }) => moment(fromNs(created_at)) },
-  { title: t('Changed'), width: 130, from: 760, isNumber: true, cell: ({ updated_at }) => moment(fromNs(updated_at)) },
+  { title: t('Registered'), width: 130, isNumber: true, cell: ({ created_at }) => moment(fromNs(created_at)) },
+  { title: t('Updated'), width: 130, from: 760, isNumber: true, cell: ({ updated_at }) => moment(fromNs(updated_at)) },
 ];
 
 function Details({ uid, row }: { uid: string; row: UserRow | undefined }) {
@@ -34,16 +34,16 @@ function Details({ uid, row }: { uid: string; row: UserRow | undefined }) {
     <Panel title={uid}>
       <Facts of={[
         [t('Slot'), row?.slot],
-        [t('Known since'), row && fullMoment(fromNs(row.created_at))],
+        [t('Registered'), row && fullMoment(fromNs(row.created_at))],
       ]} />
       <p class="links">
         <a href={at('/data/connection', { uid })}>{t('Connections')}</a>
         <a href={at('/data/message', { from_uid: uid })}>{t('Messages')}</a>
-        <a href={at('/why', { uid })}>{t('Why can\'t this user send?')}</a>
+        <a href={at('/why', { uid })}>{t('Check sending for this user')}</a>
       </p>
       <UserActs uid={uid} />
       <Part title={t('Devices')}>
-        {devices?.data.length === 0 && <p class="empty">{t('None has been registered.')}</p>}
+        {devices?.data.length === 0 && <p class="empty">{t('None registered.')}</p>}
         <ul class="plain">{devices?.data.map((one) => <li key={one.device_flag}>{deviceFlag(one)} <span class="muted">{deviceLevel(one)}, {moment(fromNs(one.updated_at))}</span></li>)}</ul>
       </Part>
       <Part title={<a href={at('/data/conversation', { uid })}>{t('Conversations')}</a>}>
@@ -68,11 +68,11 @@ export function UsersPage() {
   const shown = useMemo(columns, []);
   const open = param('open');
   return (
-    <Page title={t('Users')} note={t('Those who have registered a device.')} filters={<TextFilter name="uid" label={t('User')} />}>
+    <Page title={t('Users')} note={t('Users with a registered device.')} filters={<TextFilter name="uid" label={t('User')} />}>
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
       <div class="split">
-        <Table label={t('Users')} columns={shown} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={uid ? t('No user {0} has registered a device. Guests who only connect have none.', uid) : t('No user has registered a device yet.')} />
+        <Table label={t('Users')} columns={shown} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={uid ? t('User {0} has no registered device. Connecting does not register one.', uid) : t('No user has registered a device yet.')} />
         {open && <Details key={open} uid={open} row={pages.rows.find((row) => row.uid === open)} />}
       </div>
     </Page>

@@ -17,43 +17,43 @@ const GROUP = '2';
 /** A rule as a question, and what to say when it refuses. */
 function ruleText(rule: string): [string, string] {
   const rules: Record<string, [string, string]> = {
-    connected: [t('Is the user connected?'), t('The user is not connected now.')],
-    login_ban: [t('May the user log in?'), t('The user is banned from logging in.')],
-    send_ban: [t('May the user send at all?'), t('The user is banned from sending.')],
-    channel_exists: [t('Does the channel exist?'), t('There is no such channel.')],
-    channel_banned: [t('Is the channel open?'), t('The channel is banned.')],
-    disbanded: [t('Is the channel still there?'), t('The channel has been disbanded.')],
-    denylist: [t('Is the user off the deny list?'), t('The user is on the deny list.')],
-    allowlist: [t('Does the allow list let the user through?'), t('There is an allow list, and the user is not on it.')],
+    connected: [t('Is the user connected?'), t('The user is not connected.')],
+    login_ban: [t('Is the user allowed to log in?'), t('The user is banned from logging in.')],
+    send_ban: [t('Is the user allowed to send?'), t('The user is muted.')],
+    channel_exists: [t('Does the channel exist?'), t('The channel does not exist.')],
+    channel_banned: [t('Is the channel free of bans?'), t('The channel is banned.')],
+    disbanded: [t('Is the channel active (not disbanded)?'), t('The channel has been disbanded.')],
+    denylist: [t('Does the deny list permit the user?'), t('The user is on the deny list.')],
+    allowlist: [t('Does the allow list permit the user?'), t('The user is not on the allow list.')],
     member: [t('Is the user a member?'), t('The user is not a member of the channel.')],
   };
-  return rules[rule] ?? [rule.replaceAll('_', ' '), t('The rule {0} refuses.', rule)];
+  return rules[rule] ?? [rule.replaceAll('_', ' '), t('Rejected by rule {0}.', rule)];
 }
 
 function Checks({ answer, uid, channel }: { answer: Answer; uid: string; channel: string }) {
   const refusing = answer.checks.find(({ ok }) => ok === false);
-  const title = answer.allowed ? t('{0} may send to {1}.', uid, channel) : refusing ? ruleText(refusing.rule)[1] : t('{0} may not send to {1}.', uid, channel);
+  const title = answer.allowed ? t('{0} can send to {1}.', uid, channel) : refusing ? ruleText(refusing.rule)[1] : t('{0} cannot send to {1}.', uid, channel);
   return (
     <section class={`verdict ${answer.allowed ? 'good' : 'bad'}`} aria-live="polite">
       <h2>{title}</h2>
-      {answer.allowed && <p>{t('If messages still do not arrive, look at the app, or find the message by its number.')}</p>}
-      {refusing && <p>{refusing.rule === 'login_ban' ? t('The app gets reason {0} when it connects.', refusing.reason) : t('The app gets reason {0} with its SENDACK.', refusing.reason)}</p>}
+      {answer.allowed && <p>{t('If messages still do not arrive, check the client or trace the message by its ID.')}</p>}
+      {refusing && <p>{refusing.rule === 'login_ban' ? t('The client receives reason code {0} when it connects.', refusing.reason) : t('The client receives reason code {0} in the SENDACK.', refusing.reason)}</p>}
       {refusing?.fix && (
         <p class="acts">
           <ActButton act={{
-            title: t('Let {0} send to {1}', uid, channel),
-            verb: t('Mend it'),
+            title: t('Allow {0} to send to {1}', uid, channel),
+            verb: t('Fix'),
             path: refusing.fix.path,
             body: refusing.fix.body,
             right: refusing.fix.right,
             isPlanned: true,
-          }}>{t('Mend it …')}</ActButton>
+          }}>{t('Fix …')}</ActButton>
         </p>
       )}
       <ol class="checks">
         {answer.checks.map(({ rule, ok }) => (
           <li key={rule} class={ok === null ? 'off' : ok ? 'good' : 'bad'}>
-            {ruleText(rule)[0]} <span>{ok === null ? t('does not matter here') : ok ? t('yes') : t('no')}</span>
+            {ruleText(rule)[0]} <span>{ok === null ? t('not applicable') : ok ? t('yes') : t('no')}</span>
           </li>
         ))}
       </ol>
@@ -79,14 +79,14 @@ export function WhyPage() {
   const filters = (
     <>
       <TextFilter name="uid" label={t('User')} wide />
-      <PickFilter name="channel_type" label={t('sends to a')} options={[['', group[1]], person, ...rest]} />
+      <PickFilter name="channel_type" label={t('sending to type')} options={[['', group[1]], person, ...rest]} />
       <TextFilter name="channel_id" label={t('Channel or peer')} wide />
     </>
   );
   return (
-    <Page title={t('Why can\'t this user send?')} note={t('Runs the rules that the node applies to each message, and shows the first that refuses.')} filters={filters}>
+    <Page title={t('Check sending for this user')} note={t('Runs the send authorization checks and shows the first one that fails.')} filters={filters}>
       <div class="flow">
-        {uid && channel_id ? <Asked key={path} path={path} uid={uid} channel={channel_id} /> : <p class="empty">{t('Name a user, and whom the message is for.')}</p>}
+        {uid && channel_id ? <Asked key={path} path={path} uid={uid} channel={channel_id} /> : <p class="empty">{t('Enter a sender and a destination.')}</p>}
       </div>
     </Page>
   );

@@ -51,7 +51,7 @@ export function ActButton({ act, isOff, children }: { act: Act; isOff?: boolean;
   return (
     <button type="button" disabled>
       {name}
-      <small>{t('needs the right {0}', `${act.right}:w`)}</small>
+      <small>{t('requires permission {0}', `${act.right}:w`)}</small>
     </button>
   );
 }
@@ -71,7 +71,7 @@ function Steps({ lines }: { lines: string[] }) {
   if (lines.length < 2) return <p>{lines[0]}</p>;
   return (
     <>
-      <p>{t('This will happen:')}</p>
+      <p>{t('Planned changes:')}</p>
       <ol class="plan">{lines.map((line) => <li key={line}>{line}</li>)}</ol>
     </>
   );
@@ -115,13 +115,13 @@ function Asking({ act }: { act: Act }) {
   return (
     <dialog ref={dialog} onClose={close} aria-labelledby="act-title">
       <h2 id="act-title">{act.title}</h2>
-      {!isKnown && !problem && <p class="muted">{t('Asking the cluster what would happen …')}</p>}
-      {plan && !plan.possible && <p class="trouble">{t('This is not possible now: {0}', whyNot(plan.why_not))}</p>}
+      {!isKnown && !problem && <p class="muted">{t('Running a dry run …')}</p>}
+      {plan && !plan.possible && <p class="trouble">{t('Action unavailable: {0}', whyNot(plan.why_not))}</p>}
       {isPossible && act.effect && <p>{act.effect}</p>}
       {plan?.possible && <Steps lines={planLines(plan.plan)} />}
       {act.file && isUnderWay && (
         <label class="sent">
-          <span>{sent < 1 ? t('The file leaves this browser …') : t('The nodes pass it on …')}</span>
+          <span>{sent < 1 ? t('Uploading …') : t('Distributing to nodes …')}</span>
           <progress value={sent} />
         </label>
       )}

@@ -10,40 +10,40 @@ export type AuditRow = { id: string; time: number; user: string; address: string
 export function actName(act: string): string {
   const names: Record<string, string> = {
     slot_migrate: t('moved a slot'),
-    slot_election: t('had a slot elect'),
+    slot_election: t('triggered a leader election'),
     node_remove: t('removed a node'),
-    node_keep: t('kept a node'),
+    node_keep: t('cancelled a node removal'),
     node_drain: t('drained a node'),
-    node_resume: t('let a node lead again'),
+    node_resume: t('resumed a node'),
     node_replace: t('replaced a node'),
-    cluster_recover: t('gave up a lost majority'),
+    cluster_recover: t('forced recovery from quorum loss'),
     conn_kick: t('kicked a connection'),
-    conn_remove: t('ended a connection'),
+    conn_remove: t('closed a connection'),
     channel_ban: t('banned a channel'),
-    channel_unban: t('lifted the ban of a channel'),
+    channel_unban: t('unbanned a channel'),
     channel_disband: t('disbanded a channel'),
-    channel_restore: t('brought a channel back'),
+    channel_restore: t('restored a channel'),
     channel_join: t('added members'),
     channel_leave: t('removed members'),
-    channel_deny: t('put users on a deny list'),
-    channel_pardon: t('took users off a deny list'),
-    channel_allow: t('put users on an allow list'),
-    channel_disallow: t('took users off an allow list'),
+    channel_deny: t('added users to a deny list'),
+    channel_pardon: t('removed users from a deny list'),
+    channel_allow: t('added users to an allow list'),
+    channel_disallow: t('removed users from an allow list'),
     user_ban: t('banned a user from logging in'),
-    user_unban: t('let a user log in again'),
+    user_unban: t('unbanned a user'),
     user_mute: t('muted a user'),
-    user_unmute: t('let a user send again'),
-    user_logout: t('logged a user\'s devices out'),
-    plugin_bind: t('gave a user to a plugin'),
-    plugin_unbind: t('took a user from a plugin'),
+    user_unmute: t('unmuted a user'),
+    user_logout: t('logged out a user\'s devices'),
+    plugin_bind: t('bound a user to a plugin'),
+    plugin_unbind: t('unbound a user from a plugin'),
     plugin_uninstall: t('uninstalled a plugin'),
     plugin_install: t('installed a plugin'),
     plugin_restart: t('restarted a plugin'),
     plugin_configure: t('configured a plugin'),
     stress_add: t('added a load tester'),
-    stress_remove: t('forgot a load tester'),
-    stress_start: t('began a load test'),
-    stress_stop: t('ended a load test'),
+    stress_remove: t('deleted a load tester'),
+    stress_start: t('started a load test'),
+    stress_stop: t('stopped a load test'),
   };
   return names[act] ?? act.replaceAll('_', ' ');
 }
@@ -75,7 +75,7 @@ export const Outcome = ({ row }: { row: AuditRow }) => (row.ok ? <State is="good
 
 /** The newest few, as sentences. */
 export function Audited({ rows }: { rows: AuditRow[] }) {
-  if (!rows.length) return <p class="empty">{t('Nobody has changed anything yet.')}</p>;
+  if (!rows.length) return <p class="empty">{t('No admin actions recorded.')}</p>;
   return (
     <ul class="changes">
       {rows.map((row) => (

@@ -7,7 +7,7 @@ export const PERSON = 1;
 
 /** Kinds by their numbers in the protocol. */
 export function channelType(type: number): string {
-  const names = ['', t('person'), t('group'), t('customer service'), t('community'), t('community topic'), t('news'), t('data'), t('temporary'), t('live'), t('visitors'), t('agent'), t('agent group')];
+  const names = ['', t('person'), t('group'), t('customer service'), t('community'), t('community topic'), t('info'), t('data'), t('temporary'), t('live'), t('visitors'), t('agent'), t('agent group')];
   return names[type] || String(type);
 }
 

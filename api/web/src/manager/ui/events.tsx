@@ -19,6 +19,6 @@ export function Events({ message }: { message: Stream }) {
     call<{ data: { events: Event[] | null } }>('/cluster/message/eventsync', { body }).then(({ data }) => setEvents(data.events ?? []), setProblem);
   }, [message.client_msg_no]);
   if (problem) return <Trouble problem={problem} />;
-  if (events?.length === 0) return <p class="empty">{t('No event is kept.')}</p>;
+  if (events?.length === 0) return <p class="empty">{t('No stored events.')}</p>;
   return <ol class="plain">{events?.map((event) => <li key={event.msg_event_seq}>{event.event_type} <span class="muted code">{JSON.stringify(event.payload)}</span></li>)}</ol>;
 }

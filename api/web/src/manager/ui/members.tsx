@@ -51,7 +51,7 @@ function Change({ owner, picked, unpick }: { owner: Owner; picked: string[]; unp
   const label = t('Users to add to: {0}', name(owner.list));
   return (
     <div class="acts">
-      {may(RIGHT) && <textarea rows={1} placeholder={t('Users, by commas or lines')} aria-label={label} value={text} spellcheck={false} onInput={(event) => setText(event.currentTarget.value)} />}
+      {may(RIGHT) && <textarea rows={1} placeholder={t('User IDs, separated by commas or newlines')} aria-label={label} value={text} spellcheck={false} onInput={(event) => setText(event.currentTarget.value)} />}
       <ActButton act={change(owner, names, true, () => setText(''))} isOff={!names.length} />
       {picked.length > 0 && <ActButton act={change(owner, picked, false, unpick)}>{t('Remove {0} …', count(picked.length))}</ActButton>}
     </div>
@@ -70,7 +70,7 @@ function Uids({ owner, empty }: { owner: Owner; empty: string }) {
   };
   const one = (uid: string) => (
     <span key={uid} class="pick">
-      {may(RIGHT) && <input type="checkbox" aria-label={t('Pick {0}', uid)} checked={picked.has(uid)} onChange={() => pick(uid)} />}
+      {may(RIGHT) && <input type="checkbox" aria-label={t('Select {0}', uid)} checked={picked.has(uid)} onChange={() => pick(uid)} />}
       <User uid={uid} />
     </span>
   );
@@ -84,8 +84,8 @@ function Uids({ owner, empty }: { owner: Owner; empty: string }) {
       {!isLong && data.length > 0 && <p class="row-of">{data.map(one)}</p>}
       {isLong && (
         <>
-          <input type="search" placeholder={t('Find among {0}', count(data.length))} aria-label={t('Find among {0}', count(data.length))} value={wanted} onInput={(event) => setWanted(event.currentTarget.value)} />
-          <Table label={name(list)} columns={columns} rows={wanted ? data.filter((uid) => uid.includes(wanted)) : data} keyOf={itself} scrolls empty={t('No such user.')} />
+          <input type="search" placeholder={t('Search {0} users', count(data.length))} aria-label={t('Search {0} users', count(data.length))} value={wanted} onInput={(event) => setWanted(event.currentTarget.value)} />
+          <Table label={name(list)} columns={columns} rows={wanted ? data.filter((uid) => uid.includes(wanted)) : data} keyOf={itself} scrolls empty={t('No users found.')} />
         </>
       )}
       <Change owner={owner} picked={[...picked]} unpick={() => setPicked(new Set())} />
@@ -94,7 +94,7 @@ function Uids({ owner, empty }: { owner: Owner; empty: string }) {
 }
 
 export function Members({ channel, type, lists }: { channel: string; type: number; lists: List[] }) {
-  const empty = { subscribers: t('It has no members.'), denylist: t('Nobody is on it.'), allowlist: t('Nobody is on it.') };
+  const empty = { subscribers: t('No members.'), denylist: t('The list is empty.'), allowlist: t('The list is empty.') };
   return (
     <>
       {lists.map((list) => (

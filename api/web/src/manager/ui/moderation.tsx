@@ -24,7 +24,7 @@ type Wish = Pick<Act, 'title' | 'verb'> & { isHarsh?: boolean };
 function Acts({ of, problem }: { of: Act[] | undefined; problem: Problem | undefined }) {
   if (!of && !problem) return null;
   return (
-    <Part title={t('Do')}>
+    <Part title={t('Actions')}>
       <Trouble problem={problem} />
       {of && <p class="acts">{of.map((act) => <ActButton key={act.path} act={act} />)}</p>}
     </Part>
@@ -39,10 +39,10 @@ export function ChannelActs({ id, type }: { id: string; type: number }) {
   return (
     <Acts problem={problem} of={flags && [
       flags.ban
-        ? act('unban', { title: t('Lift the ban of {0}', id), verb: t('Lift the ban') })
+        ? act('unban', { title: t('Unban {0}', id), verb: t('Unban') })
         : act('ban', { title: t('Ban {0}', id), verb: t('Ban'), isHarsh: true }),
       flags.disband
-        ? act('restore', { title: t('Bring {0} back', id), verb: t('Bring back') })
+        ? act('restore', { title: t('Restore {0}', id), verb: t('Restore') })
         : act('disband', { title: t('Disband {0}', id), verb: t('Disband'), isHarsh: true }),
     ]} />
   );
@@ -56,12 +56,12 @@ export function UserActs({ uid }: { uid: string }) {
   return (
     <Acts problem={problem} of={flags && [
       flags.ban
-        ? act('unban', { title: t('Let {0} log in again', uid), verb: t('Let in') })
-        : act('ban', { title: t('Keep {0} from logging in', uid), verb: t('Ban'), isHarsh: true }),
+        ? act('unban', { title: t('Allow {0} to log in', uid), verb: t('Unban') })
+        : act('ban', { title: t('Ban {0} from logging in', uid), verb: t('Ban'), isHarsh: true }),
       flags.send_ban
-        ? act('unmute', { title: t('Let {0} send again', uid), verb: t('Unmute') })
-        : act('mute', { title: t('Keep {0} from sending', uid), verb: t('Mute'), isHarsh: true }),
-      act('device_quit', { title: t('Log all devices of {0} out', uid), verb: t('Log devices out'), isHarsh: true }, { device_flag: -1 }),
+        ? act('unmute', { title: t('Unmute {0}', uid), verb: t('Unmute') })
+        : act('mute', { title: t('Mute {0}', uid), verb: t('Mute'), isHarsh: true }),
+      act('device_quit', { title: t('Log out all devices of {0}', uid), verb: t('Log out devices'), isHarsh: true }, { device_flag: -1 }),
     ]} />
   );
 }

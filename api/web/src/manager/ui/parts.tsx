@@ -26,10 +26,10 @@ export function Page({ title, note, filters, children }: { title: string; note?:
 
 /** What went wrong, in words that say what to do. */
 export function explain(problem: Problem): string {
-  if (problem.status === 0) return t('The node does not answer. The page tries again.');
-  if (problem.status === 404) return t('This node does not serve {0}: its release is older than this page.', problem.path.split('?')[0] ?? '');
-  if (problem.status === 403) return problem.message || t('You have no right to see this.');
-  return problem.message || t('The node answered with status {0}.', problem.status);
+  if (problem.status === 0) return t('The node is not responding. Retrying.');
+  if (problem.status === 404) return t('This node runs an older release that does not support {0}.', problem.path.split('?')[0] ?? '');
+  if (problem.status === 403) return problem.message || t('Permission denied.');
+  return problem.message || t('The node returned status {0}.', problem.status);
 }
 
 export const Trouble = ({ problem }: { problem: Problem | undefined }) => (problem ? <p class="trouble" role="alert">{explain(problem)}</p> : null);
@@ -40,13 +40,13 @@ export function Gaps({ errors }: { errors: unknown[] | undefined }) {
   const text = (error: unknown) => {
     if (typeof error === 'string') return error;
     const { node_id, msg } = error as { node_id?: string; msg?: string };
-    return `${t('Node {0}', node_id ?? '?')}: ${msg || t('does not answer')}`;
+    return `${t('Node {0}', node_id ?? '?')}: ${msg || t('not responding')}`;
   };
   const shown = errors.slice(0, 4).map(text);
   const rest = errors.length - shown.length;
   return (
     <div class="gaps" role="status">
-      <strong>{t('Not all is here.')}</strong> {shown.join(' · ')}{rest > 0 && ` · ${t('{0} more', rest)}`}
+      <strong>{t('Results are incomplete.')}</strong> {shown.join(' · ')}{rest > 0 && ` · ${t('{0} more', rest)}`}
     </div>
   );
 }

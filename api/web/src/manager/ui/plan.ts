@@ -10,8 +10,8 @@ const text = (value: unknown) => (value === null || value === undefined || value
 /** What the lists of a person do that are not like those of other channels. */
 function personLine(what: string): string | undefined {
   const lines: Record<string, string> = {
-    channel_allow: t('Counts only if whitelistOffOfPerson is false: then only those on the list may write.'),
-    channel_disallow: t('Counts only if whitelistOffOfPerson is false: then they may not write any more.'),
+    channel_allow: t('Applies only if whitelistOffOfPerson is false: only listed users can then send to this user.'),
+    channel_disallow: t('Applies only if whitelistOffOfPerson is false: these users can then no longer send to this user.'),
   };
   return lines[what];
 }
@@ -19,31 +19,31 @@ function personLine(what: string): string | undefined {
 /** What follows from an act of one step. Its title says of whom. */
 function actLine(what: string): string | undefined {
   const lines: Record<string, string> = {
-    channel_ban: t('Nobody may send here any more, back ends neither. Members and messages stay.'),
-    channel_unban: t('People may send here again.'),
-    channel_disband: t('Nobody may send here any more, and apps are told that the channel was disbanded. Members and messages stay: you may bring it back.'),
-    channel_restore: t('The channel is there again, with its members and messages.'),
-    channel_join: t('They get what is sent from now on, and may send themselves.'),
-    channel_leave: t('They get nothing new, and may not send here any more.'),
-    channel_deny: t('They may not send here any more.'),
-    channel_pardon: t('The deny list no longer keeps them from sending here.'),
-    channel_allow: t('They may send here. While anybody is on the allow list, others may not.'),
-    channel_disallow: t('They may not send here any more, unless the allow list is empty then.'),
-    user_ban: t('The user can\'t log in any more. Open connections stay: log the devices out to end them, too.'),
-    user_unban: t('The user may log in again.'),
-    user_mute: t('The user may not send anything. Messages of others still arrive.'),
-    user_unmute: t('The user may send again.'),
-    user_logout: t('All connections of the user end, and the tokens of all devices are void: the back end has to give new ones.'),
-    plugin_bind: t('The plugin hears of messages to this user and may answer them.'),
-    plugin_unbind: t('The plugin no longer hears of messages to this user.'),
-    plugin_install: t('The program runs on each node that takes it, as the node\'s own user, and may do all that the node may. One of this name that is there is replaced.'),
-    plugin_restart: t('The plugin ends, and is started again at once.'),
-    plugin_uninstall: t('The plugin ends, and its file is removed from this node. Its data stays.'),
-    plugin_configure: t('The plugin on this node hears of it at once.'),
-    stress_add: t('From then on it may be asked to put load on this cluster.'),
-    stress_remove: t('This page forgets it. Its program goes on.'),
-    stress_start: t('This goes on until you stop it, or for a day.'),
-    stress_stop: t('Its people leave. What they have written stays.'),
+    channel_ban: t('All sends will be rejected, including those from backends. Members and messages are kept.'),
+    channel_unban: t('The channel will accept messages again.'),
+    channel_disband: t('All sends will be rejected because the channel is disbanded. Members and messages are kept, and the channel can be restored.'),
+    channel_restore: t('The channel will be restored with its members and messages.'),
+    channel_join: t('These users will receive new messages and can send to this channel.'),
+    channel_leave: t('These users will no longer receive or send messages in this channel.'),
+    channel_deny: t('These users will be blocked from sending to this channel.'),
+    channel_pardon: t('The deny list will no longer block these users.'),
+    channel_allow: t('These users will be allowed to send. A non-empty allow list blocks all other users.'),
+    channel_disallow: t('These users will be blocked from sending, unless the allow list becomes empty.'),
+    user_ban: t('New logins will be rejected. Existing connections stay open: log out the devices to close them.'),
+    user_unban: t('The user will be able to log in again.'),
+    user_mute: t('The user will be unable to send messages, but will still receive them.'),
+    user_unmute: t('The user will be able to send messages again.'),
+    user_logout: t('All connections of the user will be closed and all device tokens revoked. The backend must issue new tokens.'),
+    plugin_bind: t('The plugin will receive messages sent to this user and can reply to them.'),
+    plugin_unbind: t('The plugin will no longer receive messages sent to this user.'),
+    plugin_install: t('The plugin will run on every node that accepts it, with the full privileges of the server process. It replaces any plugin with the same name.'),
+    plugin_restart: t('The plugin will restart immediately.'),
+    plugin_uninstall: t('The plugin will be stopped and its file deleted from this node. Its data is kept.'),
+    plugin_configure: t('The plugin on this node receives the new settings immediately.'),
+    stress_add: t('The tester can then run load tests against this cluster.'),
+    stress_remove: t('The tester is removed from this list. Its process keeps running.'),
+    stress_start: t('The test runs until you stop it, for at most one day.'),
+    stress_stop: t('The simulated users will disconnect. Their messages are kept.'),
   };
   return lines[what];
 }
@@ -55,19 +55,19 @@ function planLine({ what, ...details }: PlanStep): string {
   const { slot = '', from = '', to = '', node = '', uid = '' } = Object.fromEntries(Object.entries(details).map(([name, value]) => [name, text(value)]));
   switch (what) {
     case 'leader_moves':
-      return details.to ? t('The lead of slot {0} goes from node {1} to node {2}.', slot, from, to) : t('Another node takes over the lead of slot {0}.', slot);
+      return details.to ? t('Leadership of slot {0} moves from node {1} to node {2}.', slot, from, to) : t('Leadership of slot {0} moves to another node.', slot);
     case 'replica_moves':
-      return details.to ? t('The replica of slot {0} goes from node {1} to node {2}.', slot, from, to) : t('Another node takes over the replica of slot {0}.', slot);
+      return details.to ? t('The replica of slot {0} moves from node {1} to node {2}.', slot, from, to) : t('The replica of slot {0} moves to another node.', slot);
     case 'connection_ends':
-      return t('A connection of {0} on node {1} ends.', uid, node);
+      return t('A connection of {0} on node {1} will be closed.', uid, node);
     case 'node_leaves':
       return t('Node {0} leaves the cluster.', node);
     case 'node_stays':
       return t('Node {0} stays in the cluster.', node);
     case 'node_leads_nothing':
-      return details.may_stop ? t('Node {0} leads nothing from then on, and may be stopped.', node) : t('Node {0} leads nothing from then on. Do not stop it yet: slots would lose their majority.', node);
+      return details.may_stop ? t('Node {0} will lead no slots and can then be stopped.', node) : t('Node {0} will lead no slots. Do not stop it yet: some slots would lose quorum.', node);
     case 'node_leads_again':
-      return t('Node {0} gets its share of slots to lead again.', node);
+      return t('Leadership will be rebalanced to include node {0}.', node);
     default:
       return (isPerson && personLine(what)) || actLine(what) || [what.replaceAll('_', ' '), ...Object.entries(details).map(([name, value]) => `${name} ${JSON.stringify(value)}`)].join(', ');
   }
@@ -81,8 +81,8 @@ export function planLines(steps: PlanStep[]): string[] {
   const led = open.filter(({ what }) => what === 'leader_moves').length;
   const node = text(open[0]?.from);
   const moves = led === open.length
-    ? t('Other nodes take over the lead of the {0} slots that node {1} leads.', led, node)
-    : t('Other nodes take over the {0} slots of which node {1} has a replica; it leads {2} of them.', open.length, node, led);
+    ? t('Leadership of {0} slots moves from node {1} to other nodes.', led, node)
+    : t('{0} slot replicas move from node {1} to other nodes. It leads {2} of these slots.', open.length, node, led);
   return [moves, ...steps.filter((step) => !isOpen(step)).map(planLine)];
 }
 
@@ -90,14 +90,14 @@ export function planLines(steps: PlanStep[]): string[] {
 export function whyNot(reason: string | null): string {
   switch (reason) {
     case 'last_replica':
-      return t('it has the only replica of a slot');
+      return t('it holds the only replica of a slot');
     case 'would_lose_majority':
-      return t('slots would lose their majority');
+      return t('slots would lose quorum');
     case 'moving':
       return t('replicas are moving');
     case 'behind':
-      return t('another replica is behind');
+      return t('another replica is lagging');
     default:
-      return reason ? said(reason) : t('the cluster says no');
+      return reason ? said(reason) : t('rejected by the cluster');
   }
 }

@@ -18,7 +18,7 @@ type Replica = {
 const EVERY_MS = 5000;
 
 function role(name: string): string {
-  const names: Record<string, string> = { leader: t('leader'), follower: t('replica'), learner: t('learns') };
+  const names: Record<string, string> = { leader: t('leader'), follower: t('replica'), learner: t('learner') };
   return names[name] ?? name;
 }
 
@@ -34,7 +34,7 @@ export function Replicas({ path }: { path: string }) {
           {data?.map((one) => (
             <tr key={one.replica_id}>
               <td><NodeMark id={one.replica_id} /></td>
-              <td>{one.running ? role(one.role_format) : <State is="bad">{t('away')}</State>}</td>
+              <td>{one.running ? role(one.role_format) : <State is="bad">{t('offline')}</State>}</td>
               <td class="number">{count(seq(one))}</td>
               <td class="number muted">{seq(one) < newest ? t('{0} behind', count(newest - seq(one))) : ''}</td>
             </tr>

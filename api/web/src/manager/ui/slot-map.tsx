@@ -17,7 +17,7 @@ export function SlotMap() {
   if (!slots.length) return null;
   return (
     <section class="block">
-      <h2>{t('Who leads which slot')}</h2>
+      <h2>{t('Slot leaders')}</h2>
       <ul class="slot-map">
         {slots.map(({ id, leader_id, replicas }) => (
           <li key={id}>
@@ -25,7 +25,7 @@ export function SlotMap() {
               href={at('/cluster/slots', { open: id })}
               class={leader_id ? '' : 'unled'}
               style={leader_id ? { background: nodeColour(String(leader_id)) } : {}}
-              title={leader_id ? t('Slot {0}: node {1} leads, {2} replicas', id, leader_id, replicas.length) : t('Slot {0} has no leader', id)}
+              title={leader_id ? t('Slot {0}: leader {1}, {2} replicas', id, leader_id, replicas.length) : t('Slot {0} has no leader', id)}
             >
               {id}
             </a>
