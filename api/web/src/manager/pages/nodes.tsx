@@ -109,7 +109,11 @@ function Details({ node }: { node: NodeInfo }) {
 
 export function NodesPage() {
   const { data, problem, isBusy } = useAsk<{ data: NodeInfo[] }>('/cluster/nodes', EVERY_MS);
-  const rows = data?.data ?? [];
+  const listed = data?.data ?? [];
+  // Like WuKongIM, a single node omits its version from /cluster/nodes.
+  const build = useAsk<{ version: string; commit?: string }>(listed.length === 1 ? '/varz' : null, EVERY_MS).data;
+  const version = build?.commit ? `${build.version} (${build.commit})` : build?.version;
+  const rows = version ? listed.map((node) => ({ ...node, app_version: version })) : listed;
   const shown = useMemo(columns, []);
   const open = rows.find(({ id }) => String(id) === param('open'));
   return (
