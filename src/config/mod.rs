@@ -36,16 +36,20 @@ pub use parsing::raw_config::RawConfig;
 pub use render::example;
 pub use secret::{Secret, redact_url};
 pub use sections::{
+    admission::Admission,
     client_jwt::{ClaimNames, ClientJwt, KeySource},
     cluster::{Cluster, Member, Role, TlsFiles},
-    general::{
-        Admission, Integrations, Level, LogFormat, Logging, ManagerJwt, Messaging, Metrics, Mode,
-    },
     hooks::Hooks,
-    limits::{Batching, Dedupe, Driver, Limits, Pinning, Runtime, Storage},
+    integrations::Integrations,
+    limits::{Batching, Dedupe, Limits},
     listen::{AdvertisedAddrs, Certificate, Listen, ListenAddr, Tls},
+    logging::{Level, LogFormat, Logging, Mode},
+    manager_access::{ManagerJwt, Metrics},
     manager_users::ManagerUser,
+    messaging::Messaging,
     plugins::Plugins,
+    runtime::{Driver, Pinning, Runtime},
+    storage::Storage,
 };
 pub use warning::{ConfigWarning, Origin};
 

@@ -1,11 +1,10 @@
-//! Resource limits, threading and storage settings (docs/reference/configuration.md#limits).
+//! Resource limits and the memory budget (docs/reference/configuration.md#limits).
 //!
 //! The example configuration lists units and ranges. Defaults suit 2 cores and 4 GB.
 
 use std::time::Duration;
 
 use jindou_core::memory_budget::{Budget, Queue};
-use jindou_net::shard_count_default;
 
 use crate::config::{
     keys::{self, Key},
@@ -142,60 +141,6 @@ impl Dedupe {
     }
 }
 
-/// Shard thread settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Runtime {
-    /// The network I/O driver.
-    pub driver: Driver,
-    /// Number of shards, at least 1; "one per core" is already resolved.
-    pub shards: usize,
-    /// Whether shards are bound to CPUs.
-    pub pinning: Pinning,
-}
-
-/// The network I/O driver.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Driver {
-    /// io_uring where a probe succeeds, else epoll.
-    Auto,
-    /// io_uring; startup fails if it is unavailable.
-    IoUring,
-    Epoll,
-}
-
-/// Whether each shard is bound to one CPU.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pinning {
-    /// When the shards fill the CPUs that the process may use.
-    Auto,
-    Always,
-    Never,
-}
-
-impl Runtime {
-    pub(in crate::config) fn read(reader: &mut Reader<'_>, machine: &Machine) -> Runtime {
-        let driver = match reader.choice(&keys::DRIVER).as_str() {
-            "io_uring" => Driver::IoUring,
-            "epoll" => Driver::Epoll,
-            _ => Driver::Auto,
-        };
-        let shards = match reader.count(&keys::SHARDS) {
-            0 => {
-                let shards = shard_count_default(machine.cores);
-                reader.derive(&keys::SHARDS, shards.to_string());
-                usize::from(shards)
-            }
-            shards => shards,
-        };
-        let pinning = match reader.choice(&keys::PINNING).as_str() {
-            "always" => Pinning::Always,
-            "never" => Pinning::Never,
-            _ => Pinning::Auto,
-        };
-        Runtime { driver, shards, pinning }
-    }
-}
-
 /// Log entry batching settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batching {
@@ -203,29 +148,8 @@ pub struct Batching {
     pub size_max: usize,
 }
 
-/// Storage settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Storage {
-    /// Bytes of the state store's blocks kept in memory.
-    pub cache_max: u64,
-    /// How often the state store is made durable.
-    pub persist_interval: Duration,
-    /// Bytes to keep free; `None`: derived from the size of the file system.
-    pub disk_reserve: Option<u64>,
-}
-
 impl Batching {
     pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Batching {
         Batching { size_max: reader.count(&keys::BATCH_SIZE) }
-    }
-}
-
-impl Storage {
-    pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Storage {
-        Storage {
-            cache_max: reader.number(&keys::STORE_CACHE),
-            persist_interval: reader.duration(&keys::STORE_PERSIST),
-            disk_reserve: Some(reader.number(&keys::DISK_RESERVE)).filter(|size| *size > 0),
-        }
     }
 }

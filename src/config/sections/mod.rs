@@ -1,11 +1,17 @@
 //! Typed settings, grouped by the component that uses them.
 
+pub(crate) mod admission;
 pub(crate) mod client_jwt;
 pub(crate) mod cluster;
-pub(crate) mod general;
 pub(crate) mod hooks;
+pub(crate) mod integrations;
 pub(crate) mod limits;
 pub(crate) mod listen;
+pub(crate) mod logging;
+pub(crate) mod manager_access;
 pub(crate) mod manager_users;
+pub(crate) mod messaging;
 pub(crate) mod plugins;
+pub(crate) mod runtime;
+pub(crate) mod storage;
 pub mod webhook_events;

@@ -1,0 +1,149 @@
+//! Authentication and client protocol settings.
+
+use std::time::Duration;
+
+use jindou_core::protocol::cidr::{Cidr, CidrSet, ParseCidrError};
+
+use super::client_jwt::ClientJwt;
+use crate::config::{ConfigError, keys, parsing::reader::Reader, secret::Secret};
+
+/// Authentication and client protocol settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Admission {
+    /// CONNECT must carry the stored token. `stress` does not change it.
+    pub token_auth: bool,
+    /// JWTs accepted in place of the stored token.
+    pub client_jwt: Option<ClientJwt>,
+    /// Uid of the superuser.
+    pub manager_uid: String,
+    /// Required in the `token` header of API requests and from the superuser. `None`: the API is
+    /// unauthenticated, or a token is generated.
+    pub manager_token: Option<Secret>,
+    /// Whether the cluster generates and stores the manager token.
+    pub generates_manager_token: bool,
+    /// Allowed CORS origins; `*`: all.
+    pub origins: Vec<String>,
+    /// Uids with this suffix need no token; `None`: no exemption.
+    pub visitors_suffix: Option<String>,
+    /// Payloads are encrypted on binary connections.
+    pub encryption: bool,
+    /// JSON-RPC is enabled on the client ports.
+    pub json_rpc: bool,
+    /// Person channels enforce the recipient's allow list.
+    pub person_allow_list: bool,
+    /// `/message/sync` is enabled; otherwise it returns an empty success response.
+    pub cmd_message_sync: bool,
+    /// Session idle timeout.
+    pub idle_time: Duration,
+    /// Networks trusted to send a PROXY header, X-Forwarded-For or X-Real-IP.
+    pub trusted_proxies: CidrSet,
+    /// `/stress/*` is served.
+    pub stress: bool,
+    /// Load tester URLs that those routes may call, without a trailing slash.
+    pub testers: Vec<String>,
+    /// Profiling routes are served.
+    pub profiling: bool,
+}
+
+impl Admission {
+    pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Admission {
+        let stress = reader.flag(&keys::STRESS);
+        let manager_token = reader.optional_string(&keys::MANAGER_TOKEN).map(Secret::new);
+        let client_jwt = ClientJwt::read(reader);
+        Admission {
+            token_auth: token_auth(reader, client_jwt.is_some()),
+            client_jwt,
+            manager_uid: reader.string(&keys::MANAGER_UID),
+            generates_manager_token: reader.is_closed && manager_token.is_none(),
+            manager_token,
+            origins: origins(reader),
+            visitors_suffix: visitors_suffix(reader),
+            encryption: !reader.flag(&keys::DISABLE_ENCRYPTION),
+            json_rpc: !reader.flag(&keys::DISABLE_JSON_RPC),
+            person_allow_list: !reader.flag(&keys::ALLOW_LIST_OFF),
+            cmd_message_sync: !reader.flag(&keys::DISABLE_CMD_SYNC),
+            idle_time: reader.duration(&keys::CONN_IDLE_TIME),
+            trusted_proxies: trusted_proxies(reader),
+            testers: testers(reader),
+            stress,
+            profiling: reader.flag(&keys::PPROF_ON),
+        }
+    }
+}
+
+/// Configuring JWT keys enables token authentication by default.
+fn token_auth(reader: &mut Reader<'_>, has_keys: bool) -> bool {
+    let key = &keys::TOKEN_AUTH_ON;
+    if has_keys && reader.raw(key).is_none() {
+        reader.derive(key, true.to_string());
+        return true;
+    }
+    reader.flag(key)
+}
+
+/// Normalizes origins as browsers send them: lower case, without a path.
+fn origins(reader: &mut Reader<'_>) -> Vec<String> {
+    let key = &keys::CORS_ORIGINS;
+    let configured = reader.list(key);
+    let mut origins = Vec::with_capacity(configured.len());
+    for item in configured {
+        let origin = item.trim_end_matches('/').to_ascii_lowercase();
+        let place = origin.split_once("://").filter(|(scheme, _)| !scheme.is_empty());
+        if origin == "*" || place.is_some_and(|(_, host)| !host.is_empty() && !host.contains('/')) {
+            origins.push(origin);
+        } else {
+            let reason = "expected an origin such as https://app.example.com, or *".to_owned();
+            reader.fatal.get_or_insert(ConfigError::InvalidSecuritySetting {
+                key: key.name,
+                input: item,
+                reason,
+            });
+        }
+    }
+    origins
+}
+
+/// Allows only scheme, host and port: anything else would become part of each request.
+fn testers(reader: &mut Reader<'_>) -> Vec<String> {
+    let key = &keys::STRESS_TESTERS;
+    let configured = reader.list(key);
+    let mut testers = Vec::with_capacity(configured.len());
+    for item in configured {
+        let tester = item.trim_end_matches('/').to_ascii_lowercase();
+        let place = tester.strip_prefix("http://").or_else(|| tester.strip_prefix("https://"));
+        if place.is_some_and(|host| !host.is_empty() && !host.contains(['/', '@', '?', '#'])) {
+            testers.push(tester);
+        } else {
+            let reason = "expected an address such as http://10.0.0.9:9466".to_owned();
+            reader.fatal.get_or_insert(ConfigError::InvalidSecuritySetting {
+                key: key.name,
+                input: item,
+                reason,
+            });
+        }
+    }
+    testers
+}
+
+/// Returns `None` if visitors are disabled.
+fn visitors_suffix(reader: &mut Reader<'_>) -> Option<String> {
+    let suffix = reader.string_or_disabled(&keys::VISITORS_SUFFIX);
+    suffix.filter(|_| reader.flag(&keys::VISITORS_ON))
+}
+
+fn trusted_proxies(reader: &mut Reader<'_>) -> CidrSet {
+    let items = reader.list(&keys::TRUSTED_PROXIES);
+    let block = |item: String| match item.parse::<Cidr>() {
+        Ok(block) => Some(block),
+        Err(error @ ParseCidrError) => {
+            let (key, reason) = (keys::TRUSTED_PROXIES.name, error.to_string());
+            reader.fatal.get_or_insert(ConfigError::InvalidSecuritySetting {
+                key,
+                input: item,
+                reason,
+            });
+            None
+        }
+    };
+    items.into_iter().filter_map(block).collect()
+}

@@ -1,0 +1,26 @@
+//! State store and disk space settings.
+
+use std::time::Duration;
+
+use crate::config::{keys, parsing::reader::Reader};
+
+/// Storage settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Storage {
+    /// Bytes of the state store's blocks kept in memory.
+    pub cache_max: u64,
+    /// How often the state store is made durable.
+    pub persist_interval: Duration,
+    /// Bytes to keep free; `None`: derived from the size of the file system.
+    pub disk_reserve: Option<u64>,
+}
+
+impl Storage {
+    pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Storage {
+        Storage {
+            cache_max: reader.number(&keys::STORE_CACHE),
+            persist_interval: reader.duration(&keys::STORE_PERSIST),
+            disk_reserve: Some(reader.number(&keys::DISK_RESERVE)).filter(|size| *size > 0),
+        }
+    }
+}
