@@ -115,14 +115,18 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
             false => tracing::warn!(detail = %warning, "configuration warning"),
         }
     }
-    if let Some(fault) = time_zone::load_error() {
-        tracing::warn!(error = %fault, "failed to load time zone; using UTC");
+    if let Some(error) = time_zone::load_error() {
+        tracing::warn!(%error, "failed to load time zone; using UTC");
     }
     let (per_shard_mib, shards) = (config.limits.budget.0 >> 20, config.runtime.shards);
     tracing::info!(total_mib = per_shard_mib * shards, per_shard_mib, "queue memory budget");
     tracing::info!(networks = %config.describe_trusted_proxies(), "accepting client addresses from trusted proxies");
-    for door in config.security_warnings() {
-        tracing::warn!(detail = %door, "insecure setting");
+    let insecure = config.insecure_settings();
+    if !insecure.is_empty() {
+        tracing::warn!(
+            settings = insecure.join("; "),
+            "insecure settings in use; `profile: closed` selects secure defaults"
+        );
     }
     let serving = move || {
         serving();

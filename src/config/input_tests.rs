@@ -63,6 +63,13 @@ fn misspelt_security_setting_is_fatal() {
 }
 
 #[test]
+fn misspelt_setting_is_compared_with_profile_default() {
+    let closed = [("WK_PROFILE", "closed"), ("WK_CLIENTTLS", "gateway")];
+    assert_eq!(warnings_of(&config("tokenAuthOm: true", &closed)).len(), 1);
+    assert!(config_error("tokenAuthOm: false", &closed).contains("did you mean tokenAuthOn?"));
+}
+
+#[test]
 fn empty_suffix_in_file_disables_visitors() {
     let suffix =
         |file, variables: &[(&str, &str)]| config(file, variables).admission.visitors_suffix;

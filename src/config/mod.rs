@@ -19,7 +19,10 @@ mod keys;
 mod machine;
 mod memory_limit;
 mod parsing;
+#[cfg(test)]
+pub(crate) mod reference;
 mod render;
+mod schema;
 mod secret;
 pub mod sections;
 mod security;
@@ -41,7 +44,7 @@ pub use sections::{
     cluster::{Cluster, Member, Role, TlsFiles},
     hooks::Hooks,
     integrations::Integrations,
-    limits::{Batching, Dedupe, Limits},
+    limits::Limits,
     listen::{AdvertisedAddrs, Certificate, Listen, ListenAddr, Tls},
     logging::{Level, LogFormat, Logging, Mode},
     manager_access::{ManagerJwt, Metrics},
@@ -53,7 +56,7 @@ pub use sections::{
 };
 pub use warning::{ConfigWarning, Origin};
 
-use jindou_core::model::id::fnv1a_64;
+use jindou_core::{model::id::fnv1a_64, settings::Settings};
 
 use parsing::reader::{EffectiveValue, Reader};
 
@@ -205,13 +208,12 @@ pub struct Config {
     pub runtime: Runtime,
     /// Resource and rate limits.
     pub limits: Limits,
-    /// The deduplication window.
-    pub dedupe: Dedupe,
-    /// Log entry batching.
-    pub batching: Batching,
+    /// The values of the keys declared with `core_field!`. `node::settings::core` sets the other
+    /// fields.
+    pub(crate) core: Settings,
     /// Storage tuning.
     pub storage: Storage,
-    /// Channels, conversations, redelivery.
+    /// Messages and conversations.
     pub messaging: Messaging,
     /// Webhooks, the datasource and other external services.
     pub integrations: Integrations,
@@ -273,11 +275,11 @@ impl Config {
     /// # Errors
     /// [`ConfigError`]: the node must not start.
     pub fn new(raw_config: &RawConfig, machine: &Machine) -> Result<Config, ConfigError> {
-        raw_config.check_misspelt_security_keys()?;
         let home = machine.home.as_deref();
         let mut reader = Reader::new(raw_config, home);
         let r = &mut reader;
         r.is_closed = r.choice(&keys::PROFILE) == "closed";
+        raw_config.check_misspelt_security_keys(r.is_closed)?;
         let mode = Mode::read(r);
         let root_dir = match r.path(&keys::ROOT_DIR) {
             Some(dir) => dir,
@@ -315,8 +317,7 @@ impl Config {
             cluster,
             limits: Limits::read(r, machine, runtime.shards),
             runtime,
-            dedupe: Dedupe::read(r),
-            batching: Batching::read(r),
+            core: r.core_settings(),
             storage: Storage::read(r),
             messaging: Messaging::read(r),
             integrations: Integrations::read(r),
@@ -343,7 +344,7 @@ impl Config {
     pub fn fingerprint(&self) -> u64 {
         let text = format!(
             "slots {} uid {} channel {}",
-            self.cluster.slot_count, self.limits.uid_max, self.limits.channel_id_max,
+            self.cluster.slot_count, self.core.uid_size_max, self.core.channel_id_size_max,
         );
         fnv1a_64(text.as_bytes())
     }

@@ -3,71 +3,41 @@
 use super::{Config, ConfigError, ManagerUser, Tls, keys, parsing::reader::DisplayValue};
 
 impl Config {
-    /// Describes each insecure setting for the startup log (G19).
-    pub fn security_warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        let mut warn_if = |open: bool, message: &str| {
-            if open {
-                warnings.push(message.to_owned());
-            }
-        };
-        let admission = &self.admission;
-        warn_if(
-            admission.manager_token.is_none() && !admission.generates_manager_token,
-            "managerToken is not set: the HTTP API requires no authentication",
-        );
+    /// Lists the insecure settings for the startup warning (G19).
+    pub fn insecure_settings(&self) -> Vec<&'static str> {
+        let Self { admission, cluster, listen, .. } = self;
+        let manager_on = listen.manager.is_some();
         let is_guest = |user: &ManagerUser| user.name == "guest" && user.password.matches("guest");
-        let manager_on = self.listen.manager.is_some();
-        warn_if(
-            manager_on && self.manager_users.iter().any(is_guest),
-            "auth.users has guest with the password guest: anyone who can reach the manager port has read access",
-        );
-        warn_if(
-            self.jwt.secret.as_ref().is_some_and(|secret| secret.matches(PUBLIC_JWT_SECRET)),
-            "jwt.secret is v2.2.5's published default: anyone can forge a manager login; leave it empty to generate one",
-        );
-        warn_if(
-            !admission.token_auth,
-            "tokenAuthOn is false: clients can connect as any user without authentication",
-        );
-        let visitors = admission.visitors_suffix.as_deref();
-        warn_if(
-            admission.token_auth && visitors.is_some(),
-            &format!(
-                "users whose uid ends in {} connect without a token; disable with customerService.visitorsOn: false",
-                visitors.unwrap_or_default()
+        let checks = [
+            (
+                admission.manager_token.is_none() && !admission.generates_manager_token,
+                "managerToken is not set",
             ),
-        );
-        warn_if(
-            admission.origins.iter().any(|origin| origin == "*"),
-            "corsOrigins is *: any website can call the HTTP API from a browser that can reach it",
-        );
-        warn_if(
-            manager_on && self.metrics.is_open(&self.listen),
-            "metrics.token is not set: /metrics on the manager port requires no authentication",
-        );
-        warn_if(
-            self.listen.demo.is_some(),
-            "demo.on is true: the chat demo is public; disable with demo.on: false",
-        );
-        warn_if(
-            self.listen.tls == Tls::None,
-            "clientTls is none: client tokens and uids are sent in plaintext, except on wssAddr",
-        );
-        warn_if(
-            !admission.encryption,
-            "disableEncryption is true: payloads are sent in plaintext unless TLS is used",
-        );
-        warn_if(
-            self.plugins.upload_on,
-            "plugin.uploadOn is true: manager users with the pluginInstall permission can run arbitrary code as the node's user",
-        );
-        let cluster = &self.cluster;
-        warn_if(
-            cluster.secret.is_none() && cluster.tls.is_none() && !self.is_single_node(),
-            "cluster.secret is not set: any host that can reach cluster.addr can join the cluster",
-        );
-        warnings
+            (
+                manager_on && self.manager_users.iter().any(is_guest),
+                "auth.users has guest with the password guest",
+            ),
+            (
+                self.jwt.secret.as_ref().is_some_and(|secret| secret.matches(PUBLIC_JWT_SECRET)),
+                "jwt.secret is v2.2.5's published default",
+            ),
+            (!admission.token_auth, "tokenAuthOn is false"),
+            (
+                admission.token_auth && admission.visitors_suffix.is_some(),
+                "customerService.visitorsOn is true",
+            ),
+            (admission.origins.iter().any(|origin| origin == "*"), "corsOrigins is *"),
+            (manager_on && self.metrics.is_open(listen), "metrics.token is not set"),
+            (listen.demo.is_some(), "demo.on is true"),
+            (listen.tls == Tls::None, "clientTls is none"),
+            (!admission.encryption, "disableEncryption is true"),
+            (self.plugins.upload_on, "plugin.uploadOn is true"),
+            (
+                cluster.secret.is_none() && cluster.tls.is_none() && !self.is_single_node(),
+                "cluster.secret is not set",
+            ),
+        ];
+        checks.into_iter().filter_map(|(is_insecure, text)| is_insecure.then_some(text)).collect()
     }
 
     /// Describes the networks trusted to report client addresses, for the startup log.

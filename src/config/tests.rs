@@ -96,14 +96,14 @@ fn zero_means_unset_except_for_booleans() {
         "messageRetry: {maxCount: 0, interval: 0}\nmanagerUID: ''\nmanager: {on: false}\nwhitelistOffOfPerson: false",
         &[],
     );
-    assert_eq!((c.messaging.retry_max, c.messaging.retry_interval), (5, Duration::from_secs(60)));
+    assert_eq!((c.core.retry_count_max, c.core.retry_ms), (5, 60_000));
     assert_eq!(c.admission.manager_uid, "____manager");
     assert_eq!(c.listen.manager, None);
     assert!(c.admission.person_allow_list);
     assert_eq!(
         warnings_of(&c),
         [
-            "messageRetry.interval = \"0\" from wk.yaml is invalid (0 means unset); using \"60s\"",
+            "messageRetry.interval = \"0\" from wk.yaml is invalid (0 means unset); using \"1m\"",
             "messageRetry.maxCount = \"0\" from wk.yaml is invalid (0 means unset); using \"5\"",
         ]
     );
@@ -116,8 +116,8 @@ fn invalid_values_warn_and_fall_back() {
         &[],
     );
     assert!(!c.messaging.system_conversations);
-    assert_eq!(c.admission.idle_time, Duration::from_secs(180));
-    assert_eq!(c.limits.uid_max, 4 << 10);
+    assert_eq!(c.core.idle_ms, 180_000);
+    assert_eq!(c.core.uid_size_max, 4 << 10);
     let messages = warnings_of(&c);
     assert_eq!(messages.len(), 8, "{messages:#?}");
     assert!(
@@ -133,7 +133,7 @@ fn parses_days_and_numeric_booleans() {
         &[("WK_CONNIDLETIME", "1d")],
     );
     assert_eq!(c.jwt.expire, Duration::from_secs(7 * 86_400));
-    assert_eq!(c.admission.idle_time, Duration::from_secs(86_400));
+    assert_eq!(c.core.idle_ms, 86_400_000);
     assert!(c.admission.token_auth && !c.messaging.id_strings);
     assert_eq!(warnings_of(&c), Vec::<String>::new());
 }
@@ -352,7 +352,7 @@ fn g20_unimplemented_settings_warn_unless_default() {
         .collect();
     assert_eq!(
         warnings,
-        ["pprofOn from WK_PPROFON", "tag.expire from wk.yaml",]
+        ["tag.expire from wk.yaml", "pprofOn from WK_PPROFON"]
             .map(|what| format!("{what} is not implemented in this version and has no effect"))
     );
     assert!(!format!("{warnings:?}").contains("hush"));
@@ -373,13 +373,13 @@ fn describes_trusted_proxies() {
 
 #[test]
 fn insecure_settings_warn() {
-    let warnings = config("", &[]).security_warnings();
+    let warnings = config("", &[]).insecure_settings();
     assert!(warnings.iter().any(|d| d.starts_with("managerToken is not set")));
     assert!(warnings.iter().any(|d| d.starts_with("tokenAuthOn is false")));
     assert!(warnings.iter().any(|d| d.starts_with("auth.users has guest with the password guest")));
     assert!(!warnings.iter().any(|d| d.starts_with("jwt.secret")), "a random secret is generated");
     let known =
-        config("jwt: {secret: secret_wukongim}\nmanager: {on: false}", &[]).security_warnings();
+        config("jwt: {secret: secret_wukongim}\nmanager: {on: false}", &[]).insecure_settings();
     assert!(known.iter().any(|d| d.starts_with("jwt.secret is v2.2.5's published default")));
     assert!(!known.iter().any(|d| d.starts_with("auth.users")), "the manager is disabled");
     for words in ["corsOrigins is *", "metrics.token", "demo.on is true", "clientTls is none"] {
@@ -387,11 +387,11 @@ fn insecure_settings_warn() {
     }
     let all = "managerToken: t\ntokenAuthOn: true\nauth: {users: ['a:b:*']}\ndemo: {on: false}\nclientTls: gateway\n\
                corsOrigins: https://a\nmetrics: {token: t}";
-    let warnings = config(all, &[]).security_warnings();
+    let warnings = config(all, &[]).insecure_settings();
     assert_eq!(warnings.len(), 1, "{warnings:?}");
-    assert!(warnings[0].starts_with("users whose uid ends in ___vstr connect without a token"));
+    assert_eq!(warnings[0], "customerService.visitorsOn is true");
     let all = format!("{all}\ncustomerService: {{visitorsOn: false}}");
-    assert_eq!(config(&all, &[]).security_warnings(), Vec::<String>::new());
+    assert_eq!(config(&all, &[]).insecure_settings(), Vec::<String>::new());
     let stressed = config("stress: true\ntokenAuthOn: true", &[]);
     assert!(stressed.admission.token_auth, "stress must not disable authentication");
 }
@@ -399,7 +399,7 @@ fn insecure_settings_warn() {
 #[test]
 fn closed_profile_sets_overridable_defaults() {
     let c = config("profile: closed\nclientTls: gateway", &[]);
-    assert_eq!((warnings_of(&c), c.security_warnings()), (Vec::new(), Vec::<String>::new()));
+    assert_eq!((warnings_of(&c), c.insecure_settings()), (Vec::new(), Vec::new()));
     assert!(c.admission.token_auth && c.admission.generates_manager_token);
     assert!(c.admission.visitors_suffix.is_none() && c.admission.origins.is_empty());
     assert!(c.manager_users.is_empty() && c.listen.demo.is_none());
@@ -414,7 +414,7 @@ fn closed_profile_sets_overridable_defaults() {
         (c.manager_users.len(), c.admission.origins.as_slice()),
         (1, &["https://a.b".to_owned()][..])
     );
-    assert_eq!(c.security_warnings().len(), 3, "{:?}", c.security_warnings());
+    assert_eq!(c.insecure_settings().len(), 3, "{:?}", c.insecure_settings());
 }
 
 #[test]
@@ -509,51 +509,10 @@ fn request_timeout_is_capped_with_warning() {
     assert_eq!(warnings_of(&c), Vec::<String>::new(), "v2.2.5's default must not warn");
 }
 
-/// The settings reference lists every setting with its default.
 #[test]
-fn reference_matches_key_table() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/configuration.md");
-    let manual = std::fs::read_to_string(path).unwrap();
-    let mut defaults = BTreeMap::new();
-    let mut group = "";
-    for line in manual.lines() {
-        if let Some(title) = line.strip_prefix("## ") {
-            group = if title == "Limits" { "limits." } else { "" };
-        }
-        let mut cells = line.trim_matches('|').split(" | ").map(str::trim);
-        if let (Some(names), Some(default)) = (cells.next(), cells.next()) {
-            let keys = names.split(", ").map(|name| format!("{group}{}", name.trim_matches('`')));
-            defaults.extend(keys.filter_map(|name| Some((keys::find(&name)?.name, default))));
-        }
-    }
-    let fatal_line =
-        manual.lines().find(|line| line.contains("a setting that keeps somebody out")).unwrap();
-    for key in keys::ALL.iter().filter(|key| key.support == keys::Support::Implemented) {
-        let expected = format!("`{}`", key.default);
-        match defaults.get(key.name) {
-            Some(warnings) => {
-                assert!(key.default.is_empty() || *warnings == expected, "{}: {warnings}", key.name)
-            }
-            None => assert!(manual.contains(&format!("`{}`", key.name)), "{} is missing", key.name),
-        }
-        let name = key.name.strip_prefix("limits.").unwrap_or(key.name);
-        assert_eq!(
-            fatal_line.contains(&format!("`{name}`")),
-            key.is_security,
-            "{name} in: {fatal_line}"
-        );
-    }
-}
-
-/// The committed example file is up to date.
-#[test]
-fn example_file_matches_key_table() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/wk.yaml");
-    let file = std::fs::read_to_string(path).unwrap();
-    assert!(
-        file == example(),
-        "deploy/wk.yaml is stale: regenerate it with `jindou config --example`"
-    );
+fn core_fields_saturate() {
+    let core = config("limits: {sendRateMax: 5000000000}", &[]).core;
+    assert_eq!(core.sends_per_second_max, u32::MAX);
 }
 
 #[test]

@@ -64,10 +64,8 @@ pub(super) fn slot_layout(config: &Config, stored: Option<SlotLayout>) -> SlotLa
 pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
     // Limits are configured per slot, so scale them by the slots per Raft group.
     let share = layout.slots_per_group();
-    let defaults = Settings::default();
     let (limits, admission) = (&config.limits, &config.admission);
     let token = admission.manager_token.as_ref().map_or("", |secret| secret.reveal());
-    let retry = &config.messaging;
     let Subscriptions { kinds: subscriptions, status } = Subscriptions::new(&config.integrations);
     Settings {
         node: NodeId(config.cluster.node_id.into()),
@@ -84,31 +82,14 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
         person_allow_off: !admission.person_allow_list,
         trusted_proxies: admission.trusted_proxies.clone(),
         counts_addresses: limits.connection_per_ip_max.is_some(),
-        idle_ms: ms(admission.idle_time),
-        connect_ms: ms(limits.connect_deadline),
-        auth_ms: ms(limits.auth_deadline),
-        retry_ms: ms(retry.retry_interval),
-        retry_scan_ms: ms(retry.retry_scan_interval),
-        retry_count_max: u8::try_from(retry.retry_max).unwrap_or(u8::MAX),
         request_ms: ms(config.cluster.request_timeout),
         dedupe_window: DedupeWindow {
-            count_max: u64::try_from(config.dedupe.count_max)
-                .unwrap_or(u64::MAX)
-                .saturating_mul(share.into()),
-            ms: ms(config.dedupe.time_max),
+            count_max: config.core.dedupe_window.count_max.saturating_mul(share.into()),
+            ..config.core.dedupe_window
         },
         budget: limits.budget,
-        accumulator_size_max: limits.accumulator_max.saturating_mul(share.into()),
-        entry_size_target: config.batching.size_max,
-        cache_size_max: limits.cache_max,
+        accumulator_size_max: config.core.accumulator_size_max.saturating_mul(share.into()),
         state_queue_size_max: limits.state_queue_max,
-        sends_per_second_max: limits.send_rate_max.unwrap_or(0),
-        sends_per_user_max: limits.send_rate_per_user_max,
-        sends_per_address_max: limits.send_rate_per_ip_max,
-        sends_per_channel_max: limits.send_rate_per_channel_max,
-        sessions_per_user_max: limits.connection_per_user_max,
-        uid_size_max: limits.uid_max,
-        channel_id_size_max: limits.channel_id_max,
         webhook_flags: subscriptions,
         status_webhook_on: status,
         webhook_queue_size_max: config.integrations.webhook_outbox_max
@@ -123,14 +104,14 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
         traces: config.logging.trace,
         webhook_retention_ms: i64::try_from(ms(config.integrations.webhook_time_max))
             .unwrap_or(i64::MAX),
-        ..defaults
+        ..config.core.clone()
     }
 }
 
 /// `None`: connections stay on the accepting shard.
 pub(super) fn shard_affinity(raft_group_count: u16, shard_count: u16) -> Option<ShardAffinity> {
-    let spread = HomeShards::new(raft_group_count, shard_count)?;
-    Some(ShardAffinity::new(shard_count, AFFINITY_TIMEOUT, move |bytes| spread.home_shard(bytes)))
+    let homes = HomeShards::new(raft_group_count, shard_count)?;
+    Some(ShardAffinity::new(shard_count, AFFINITY_TIMEOUT, move |bytes| homes.home_shard(bytes)))
 }
 
 pub(super) fn per_address(config: &Config) -> PerAddressLimit {
@@ -200,12 +181,12 @@ pub(super) fn api(config: &Config) -> ApiSettings {
             api_url: route.api.clone(),
             intranet_tcp: route.intranet_tcp.clone(),
         },
-        version: Version::default(),
+        version: Version { commit: env!("JINDOU_BUILD_COMMIT").to_owned(), ..Version::default() },
         conversation_count_max: config.messaging.conversation_max,
         system_conversations_on: config.messaging.system_conversations,
         command_sync_off: !config.admission.cmd_message_sync,
-        uid_size_max: config.limits.uid_max,
-        id_size_max: config.limits.channel_id_max,
+        uid_size_max: config.core.uid_size_max,
+        id_size_max: config.core.channel_id_size_max,
         encryption_off: !admission.encryption,
         id_strings_on: config.messaging.id_strings,
         uids_per_request_max: config.limits.members_per_request_max,

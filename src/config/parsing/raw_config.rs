@@ -46,26 +46,26 @@ impl RawConfig {
         variables: impl IntoIterator<Item = (OsString, OsString)>,
         mode: Option<&str>,
     ) -> RawConfig {
-        let mut written = RawConfig::default();
+        let mut merged = RawConfig::default();
         if let Some(mode) = mode {
             let raw = RawValue::Scalar { text: mode.to_owned(), bare: false };
-            written.entries.insert(keys::MODE.name, Entry { raw, origin: Origin::Flag("--mode") });
+            merged.entries.insert(keys::MODE.name, Entry { raw, origin: Origin::Flag("--mode") });
         }
-        let variables = written.select_variables(variables);
-        let hidden = written.hidden_groups(&variables);
+        let variables = merged.select_variables(variables);
+        let hidden = merged.hidden_groups(&variables);
         if let Some((path, pairs)) = file {
             let origin = Origin::File(path.to_owned());
             for (name, raw) in pairs {
                 let lower = format!("{}.", name.to_lowercase());
                 if !hidden.iter().any(|group| lower.starts_with(group.as_str())) {
-                    written.file_key(name, raw, &origin);
+                    merged.file_key(name, raw, &origin);
                 }
             }
         }
         for (name, text) in variables {
-            written.variable(name, text);
+            merged.variable(name, text);
         }
-        written
+        merged
     }
 
     /// Selects the `WK_*` variables; empty ones count as unset.
@@ -116,8 +116,8 @@ impl RawConfig {
         if has_prefix(&name, keys::DOCS_ONLY_PREFIXES) {
             return self.warnings.push(no_effect(name, origin.clone(), Support::DocsOnly));
         }
-        let written = format!("`{name}` in {origin}");
-        let hint = self.hint(spelling::suggest(&name), written, raw, |key| key.name.to_owned());
+        let input = format!("`{name}` in {origin}");
+        let hint = self.hint(spelling::suggest(&name), input, raw, |key| key.name.to_owned());
         self.warnings.push(ConfigWarning::UnknownKey { name, origin: origin.clone(), hint });
     }
 
@@ -137,9 +137,8 @@ impl RawConfig {
             let origin = Origin::Variable(name.clone());
             return self.warnings.push(no_effect(name, origin, Support::DocsOnly));
         }
-        let (written, raw) =
-            (format!("the variable {name}"), RawValue::Scalar { text, bare: false });
-        let hint = self.hint(spelling::suggest(&dotted), written, raw, Key::env_var);
+        let (input, raw) = (format!("the variable {name}"), RawValue::Scalar { text, bare: false });
+        let hint = self.hint(spelling::suggest(&dotted), input, raw, Key::env_var);
         self.warnings.push(ConfigWarning::UnknownVariable { name, hint });
     }
 
@@ -163,9 +162,14 @@ impl RawConfig {
 
     /// Fails on a misspelt security setting, unless the correct key is also set or the value equals
     /// the default.
-    pub(in crate::config) fn check_misspelt_security_keys(&self) -> Result<(), ConfigError> {
-        let opens = |m: &&Misspelt| self.entry(m.key).is_none() && !equals_default(m.key, &m.raw);
-        match self.misspelt.iter().find(opens) {
+    pub(in crate::config) fn check_misspelt_security_keys(
+        &self,
+        is_closed: bool,
+    ) -> Result<(), ConfigError> {
+        let is_lost = |m: &&Misspelt| {
+            self.entry(m.key).is_none() && !equals_default(m.key, &m.raw, is_closed)
+        };
+        match self.misspelt.iter().find(is_lost) {
             None => Ok(()),
             Some(Misspelt { input, suggestion, .. }) => {
                 Err(ConfigError::Misspelt { input: input.clone(), suggestion: suggestion.clone() })
@@ -196,7 +200,7 @@ impl RawConfig {
             }
             Support::Ignored => {}
             Support::NotApplicable | Support::DocsOnly => {
-                let default = matches!(&raw, RawValue::Scalar { text, .. } if text == key.default);
+                let default = matches!(&raw, RawValue::Scalar { text, .. } if *text == key.default);
                 if !default {
                     self.warnings.push(no_effect(key.name.to_owned(), origin, key.support));
                 }
@@ -286,12 +290,12 @@ mod tests {
         RawConfig::merge(Some((Path::new("wk.yaml"), pairs)), env, mode)
     }
 
-    fn text(written: &RawConfig, key: &Key) -> Option<String> {
-        written.entry(key).map(|entry| display_redacted(key, &entry.raw))
+    fn text(merged: &RawConfig, key: &Key) -> Option<String> {
+        merged.entry(key).map(|entry| display_redacted(key, &entry.raw))
     }
 
-    fn warnings_of(written: &RawConfig) -> Vec<String> {
-        written.warnings().iter().map(ToString::to_string).collect()
+    fn warnings_of(merged: &RawConfig) -> Vec<String> {
+        merged.warnings().iter().map(ToString::to_string).collect()
     }
 
     #[test]

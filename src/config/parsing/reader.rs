@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use jindou_core::settings::Settings;
+
 use super::{
     address::{self, AddressFormat},
     file_format::RawValue,
@@ -65,10 +67,10 @@ impl<'a> Reader<'a> {
     }
 
     /// The key's default and its source.
-    fn default_of(&self, key: &Key) -> (&'static str, Origin) {
+    fn default_of(&self, key: &'static Key) -> (&'static str, Origin) {
         match key.closed_default.filter(|_| self.is_closed) {
             Some(default) => (default, Origin::Profile),
-            None => (key.default, Origin::Default),
+            None => (&key.default, Origin::Default),
         }
     }
 
@@ -141,18 +143,14 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn record_normalized(
-        &mut self,
-        key: &'static Key,
-        record_normalized: address::Normalized,
-    ) -> String {
-        for correction in record_normalized.corrections {
+    fn record_normalized(&mut self, key: &'static Key, normalized: address::Normalized) -> String {
+        for correction in normalized.corrections {
             self.warnings.push(ConfigWarning::Conflict(format!("{}: {correction}", key.name)));
         }
         if let Some(effective) = self.effective.get_mut(key.name) {
-            effective.value = DisplayValue::One(record_normalized.text.clone());
+            effective.value = DisplayValue::One(normalized.text.clone());
         }
-        record_normalized.text
+        normalized.text
     }
 
     /// Reads the value of a `Choice`, in lower case.
@@ -233,7 +231,7 @@ impl<'a> Reader<'a> {
             |text, _| match parse(text) {
                 None if text.trim().is_empty() => Ok(None),
                 None => Err("expected an integer".to_owned()),
-                Some(0) if parse(key.default) == Some(0) => Ok(None),
+                Some(0) if parse(&key.default) == Some(0) => Ok(None),
                 Some(0) => Err(ZERO.to_owned()),
                 Some(n) if fits(n) => Ok(u64::try_from(n).ok()),
                 Some(_) => Err(bounds(key)),
@@ -324,7 +322,24 @@ impl<'a> Reader<'a> {
 
     /// Whether the configured value differs from the default.
     pub(in crate::config) fn differs(&self, key: &Key) -> bool {
-        self.raw_config.entry(key).is_some_and(|entry| !equals_default(key, &entry.raw))
+        self.raw_config
+            .entry(key)
+            .is_some_and(|entry| !equals_default(key, &entry.raw, self.is_closed))
+    }
+
+    /// Reads every key that is declared with `core_field!` into its field.
+    pub(in crate::config) fn core_settings(&mut self) -> Settings {
+        let mut settings = Settings::default();
+        for key in keys::ALL.iter() {
+            let Some(store) = key.store else { continue };
+            let value = if matches!(key.kind, Kind::Time(..)) {
+                u64::try_from(self.duration(key).as_millis()).unwrap_or(u64::MAX)
+            } else {
+                self.number(key)
+            };
+            store(&mut settings, value);
+        }
+        settings
     }
 
     /// Reads the keys that no component uses, so that they are still validated and shown.
@@ -415,9 +430,8 @@ impl<'a> Reader<'a> {
         parse: impl Fn(&str, bool) -> Result<Option<T>, String>,
         default: impl Fn(&str) -> T,
     ) -> T {
-        let written: &'a RawConfig = self.raw_config;
         let (text, default_origin) = self.default_of(key);
-        let Some(Entry { raw, origin }) = written.entry(key) else {
+        let Some(Entry { raw, origin }) = self.raw(key) else {
             self.record(key, text.to_owned(), default_origin);
             return default(text);
         };
@@ -453,12 +467,12 @@ pub(in crate::config) fn expand_home(text: &str, home: Option<&Path>) -> PathBuf
     }
 }
 
-/// Whether the raw value equals the key's default.
-pub(in crate::config) fn equals_default(key: &Key, raw: &RawValue) -> bool {
-    let default = key.default;
+/// Whether the raw value equals the key's default in the selected profile.
+pub(in crate::config) fn equals_default(key: &Key, raw: &RawValue, is_closed: bool) -> bool {
+    let default = key.closed_default.filter(|_| is_closed).unwrap_or(&key.default);
     let text = match raw {
         RawValue::Scalar { text, .. } => text.trim(),
-        RawValue::List(written) => return written.join(" ") == default,
+        RawValue::List(items) => return items.join(" ") == default,
         RawValue::Nested => return false,
     };
     match key.kind {

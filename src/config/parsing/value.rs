@@ -1,5 +1,5 @@
 //! Parses values like Go's `cast` library, which v2.2.5 uses, extended with `d` for days and with
-//! size units (docs/reference/configuration.md#reading).
+//! size units (docs/operate/configuration.md#value-syntax).
 
 use std::time::Duration;
 
@@ -133,6 +133,9 @@ pub(in crate::config) fn format_duration(d: Duration) -> String {
         }
     }
     let mut seconds = nanos / 1_000_000_000;
+    if seconds > 86_400 && seconds.is_multiple_of(86_400) {
+        return format!("{}d", seconds / 86_400);
+    }
     let mut text = String::new();
     for (unit, name) in [(3600, "h"), (60, "m"), (1, "s")] {
         let n = seconds / unit;
@@ -190,7 +193,7 @@ mod tests {
             (180_000_000_000, "3m"),
             (5_400_000_000_000, "1h30m"),
             (500_000_000, "500ms"),
-            (2_592_000_000_000_000, "720h"),
+            (2_592_000_000_000_000, "30d"),
             (1_500, "1500ns"),
             (0, "0s"),
         ] {

@@ -1,7 +1,5 @@
 //! Authentication and client protocol settings.
 
-use std::time::Duration;
-
 use jindou_core::protocol::cidr::{Cidr, CidrSet, ParseCidrError};
 
 use super::client_jwt::ClientJwt;
@@ -33,8 +31,6 @@ pub struct Admission {
     pub person_allow_list: bool,
     /// `/message/sync` is enabled; otherwise it returns an empty success response.
     pub cmd_message_sync: bool,
-    /// Session idle timeout.
-    pub idle_time: Duration,
     /// Networks trusted to send a PROXY header, X-Forwarded-For or X-Real-IP.
     pub trusted_proxies: CidrSet,
     /// `/stress/*` is served.
@@ -62,7 +58,6 @@ impl Admission {
             json_rpc: !reader.flag(&keys::DISABLE_JSON_RPC),
             person_allow_list: !reader.flag(&keys::ALLOW_LIST_OFF),
             cmd_message_sync: !reader.flag(&keys::DISABLE_CMD_SYNC),
-            idle_time: reader.duration(&keys::CONN_IDLE_TIME),
             trusted_proxies: trusted_proxies(reader),
             testers: testers(reader),
             stress,

@@ -38,7 +38,7 @@ impl Default for ClaimNames {
     fn default() -> Self {
         let [uid, device_flag, device_level, expiry] =
             [&keys::JWT_UID, &keys::JWT_FLAG, &keys::JWT_LEVEL, &keys::JWT_EXPIRY]
-                .map(|key| key.default.to_owned());
+                .map(|key| key.default.clone());
         Self { uid, device_flag, device_level, expiry }
     }
 }

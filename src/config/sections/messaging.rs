@@ -1,10 +1,8 @@
 //! Message and conversation settings.
 
-use std::time::Duration;
-
 use crate::config::{keys, parsing::reader::Reader};
 
-/// Channels, conversations and redelivery.
+/// Message and conversation settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Messaging {
     /// Maximum number of conversations returned by a sync.
@@ -13,12 +11,6 @@ pub struct Messaging {
     pub id_strings: bool,
     /// A sync returns conversations with the system account.
     pub system_conversations: bool,
-    /// Delay before redelivering an unacknowledged RECV.
-    pub retry_interval: Duration,
-    /// Interval between checks for unacknowledged RECVs.
-    pub retry_scan_interval: Duration,
-    /// Maximum number of redeliveries.
-    pub retry_max: u32,
 }
 
 impl Messaging {
@@ -27,9 +19,6 @@ impl Messaging {
             conversation_max: reader.count(&keys::CONVERSATION_MAX),
             id_strings: reader.flag(&keys::ID_STRINGS_ON),
             system_conversations: reader.flag(&keys::CONVERSATION_SYSTEM),
-            retry_interval: reader.duration(&keys::RETRY_INTERVAL),
-            retry_scan_interval: reader.duration(&keys::RETRY_SCAN),
-            retry_max: reader.number_u32(&keys::RETRY_MAX),
         }
     }
 }
