@@ -40,6 +40,8 @@ use crate::{
 pub use distributed::serve;
 pub use tester::serve as serve_managers;
 
+pub use args::{command, workloads};
+
 use std::{
     ffi::OsString,
     io::Write as _,

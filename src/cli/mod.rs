@@ -1,4 +1,4 @@
-//! The command line (docs/reference/configuration.md#command-line). Flags match v2.2.5 so that scripts and images
+//! The command line (docs/reference/cli.md). Flags match v2.2.5 so that scripts and images
 //! work unchanged; boolean flags accept a value (`--ignoreMissingConfig=true`).
 
 pub mod banner;
@@ -6,6 +6,8 @@ pub mod cluster;
 pub mod daemon;
 pub mod data;
 pub mod import;
+#[cfg(test)]
+mod reference;
 
 use std::{ffi::OsString, path::PathBuf};
 
@@ -21,7 +23,7 @@ use crate::{
 
 /// A message server compatible with WuKongIM v2.2.5 clients, backends and deployments.
 #[derive(Debug, Parser)]
-#[command(name = "jindou", version, args_override_self = true)]
+#[command(name = "jindou", version = env!("JINDOU_VERSION"), args_override_self = true)]
 #[command(after_help = "Without a command, runs the server with its data in $HOME/wukongim.\n\
     Every setting is also an environment variable: see `jindou config --example`.")]
 pub struct Cli {
@@ -100,7 +102,8 @@ pub enum Command {
     Data(DataArgs),
     /// Import users, channels, messages and conversations from a running WuKongIM v2.2.5
     Import(ImportArgs),
-    /// Benchmark a server; `jindou bench --help` lists the workloads
+    /// Benchmark a server
+    #[command(about = format!("Benchmark a server: {}", jindou_bench::workloads().join(", ")))]
     #[command(disable_help_flag = true)]
     Bench {
         /// Arguments of the load generator
@@ -153,6 +156,20 @@ mod tests {
     }
 
     #[test]
+    fn help_lists_every_workload() {
+        let (help, workloads) =
+            (Cli::command().render_help().to_string(), jindou_bench::workloads());
+        assert!(workloads.len() >= 11 && help.contains(&workloads.join(", ")), "{help}");
+    }
+
+    /// deploy/package/build.sh takes the second word as the package version.
+    #[test]
+    fn version_includes_commit() {
+        let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("JINDOU_BUILD_COMMIT"));
+        assert_eq!(Cli::command().render_version(), format!("jindou {version} ({commit})\n"));
+    }
+
+    #[test]
     fn parses_docker_image_arguments() {
         let cli = parse(&["--config=/root/wukongim/wk.yaml", "--ignoreMissingConfig=true"]);
         let sources = cli.sources();
@@ -187,27 +204,27 @@ mod tests {
 
     #[test]
     fn parses_cluster_commands() {
-        use crate::cli::cluster::ClusterCommand as Wanted;
+        use crate::cli::cluster::ClusterCommand;
 
         let cluster_args = |args: &[&str]| match parse(args).command {
             Some(Command::Cluster(args)) => args,
             other => panic!("{other:?}"),
         };
         let args = cluster_args(&["cluster", "status", "--server", "http://h:1", "--token=t"]);
-        assert_eq!(args.command, Wanted::Status);
+        assert_eq!(args.command, ClusterCommand::Status);
         assert_eq!(
             (args.server.as_deref(), args.token.as_deref()),
             (Some("http://h:1"), Some("t"))
         );
         let args = cluster_args(&["cluster", "--server=h:1", "move", "5", "1001", "1002"]);
-        assert_eq!(args.command, Wanted::Move { slot: 5, from: 1001, to: 1002 });
+        assert_eq!(args.command, ClusterCommand::Move { slot: 5, from: 1001, to: 1002 });
         let args = cluster_args(&["cluster", "remove", "1002", "--no-wait"]);
-        assert_eq!(args.command, Wanted::Remove { node: 1002, no_wait: true });
+        assert_eq!(args.command, ClusterCommand::Remove { node: 1002, no_wait: true });
         let args = cluster_args(&["cluster", "keep", "1002", "--config", "wk.yaml"]);
-        assert_eq!(args.command, Wanted::Keep { node: 1002 });
+        assert_eq!(args.command, ClusterCommand::Keep { node: 1002 });
         let args = cluster_args(&["cluster", "replace", "1003", "10.0.0.7:11110"]);
         let addr = "10.0.0.7:11110".to_owned();
-        assert_eq!(args.command, Wanted::Replace { node: 1003, addr });
+        assert_eq!(args.command, ClusterCommand::Replace { node: 1003, addr });
         for bad in [
             &["cluster"][..],
             &["cluster", "move", "5", "1001"],

@@ -19,7 +19,7 @@ mod values;
 
 use std::ffi::OsString;
 
-use clap::{Parser, Subcommand, error::ErrorKind};
+use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 
 pub(crate) use agent::AgentArgs;
 pub(crate) use common::CommonArgs;
@@ -142,6 +142,18 @@ impl Workload {
     }
 }
 
+/// The definition of `jindou bench`, for the command-line reference.
+pub fn command() -> clap::Command {
+    Bench::command()
+}
+
+/// The names of all workloads.
+pub fn workloads() -> Vec<String> {
+    let command = command();
+    let names = command.get_subcommands().map(clap::Command::get_name);
+    names.filter(|name| Workload::has_subcommand(name)).map(str::to_owned).collect()
+}
+
 /// Parses the arguments after `jindou bench`. Exits on `--help`, `--version` or a usage error.
 pub(crate) fn parse(args: impl Iterator<Item = OsString>) -> Command {
     let argv: Vec<OsString> = args.collect();
@@ -191,8 +203,6 @@ mod tests {
     #![expect(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
     use std::time::Duration;
-
-    use clap::CommandFactory;
 
     use super::{
         common::HTTP,
