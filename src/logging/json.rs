@@ -88,11 +88,18 @@ fn component(target: &str) -> &str {
 /// The message and fields of an event.
 #[derive(Default)]
 pub(super) struct Fields {
-    pub(super) message: String,
+    message: String,
     others: Map<String, Value>,
 }
 
 impl Fields {
+    /// The message followed by each field as `name=value`.
+    pub(super) fn into_text(self) -> String {
+        let mut text = self.message;
+        text.extend(self.others.iter().map(|(name, value)| format!(" {name}={value}")));
+        text
+    }
+
     fn add(&mut self, field: &Field, value: Value) {
         match (field.name(), value) {
             ("message", Value::String(text)) => self.message = text,

@@ -1,5 +1,5 @@
-//! Recent warnings and errors for the manager's overview page. Messages that differ only in digits
-//! are merged.
+//! Recent warnings and errors for the manager's overview page. Events whose message and fields
+//! differ only in digits are merged.
 
 use std::{
     collections::VecDeque,
@@ -32,7 +32,7 @@ impl<S: Subscriber> Layer<S> for Recent {
         };
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let text = fields.message.chars().take(TEXT_MAX).collect();
+        let text = fields.into_text().chars().take(TEXT_MAX).collect();
         let time_ms = i64::try_from(json::now().as_millis()).unwrap_or(i64::MAX);
         let mut warnings = KINDS.lock().unwrap_or_else(PoisonError::into_inner);
         record(&mut warnings, Warning { time_ms, level: level.to_owned(), text, count: 1 });
@@ -61,7 +61,24 @@ pub fn recent() -> Vec<Warning> {
 
 #[cfg(test)]
 mod tests {
+    use tracing_subscriber::layer::SubscriberExt;
+
     use super::*;
+
+    #[test]
+    fn keeps_fields_and_distinguishes_events_by_them() {
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(Recent), || {
+            for (attempt, plugin) in [(1, "a"), (1, "b"), (2, "a")] {
+                tracing::warn!(attempt, plugin, "test failure");
+            }
+        });
+        let warnings = recent();
+        let seen: Vec<_> = warnings
+            .iter()
+            .filter_map(|w| Some((w.text.strip_prefix("test failure ")?, w.count)))
+            .collect();
+        assert_eq!(seen, [(r#"attempt=2 plugin="a""#, 2), (r#"attempt=1 plugin="b""#, 1)]);
+    }
 
     #[test]
     fn merges_messages_differing_in_digits() {
