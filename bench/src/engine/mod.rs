@@ -8,6 +8,7 @@ pub(crate) mod connections;
 pub(crate) mod driver;
 pub(crate) mod http_load;
 pub(crate) mod layout;
+mod pinger;
 pub(crate) mod schedule;
 #[cfg(test)]
 mod simulated;
@@ -29,6 +30,7 @@ use nix::sys::{
 use serde::{Deserialize, Serialize};
 use std::os::fd::{AsFd, AsRawFd};
 
+use self::pinger::Pinger;
 use crate::{
     client::{ClientStats, CloseReason, Profile, SendResult, Sink, any::AnyClient},
     engine::{
@@ -80,12 +82,6 @@ impl Conn {
     }
 }
 
-struct Pinger {
-    interval: Duration,
-    next: usize,
-    last: Instant,
-}
-
 /// Statistics of the connection phase.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DialStats {
@@ -125,7 +121,7 @@ impl<'a> Engine<'a> {
             still_readable: Vec::new(),
             closed: Vec::new(),
             closed_stats: ClientStats::default(),
-            ping: Pinger { interval: ping, next: 0, last: Instant::now() },
+            ping: Pinger::new(ping, Instant::now()),
         })
     }
 
@@ -347,20 +343,9 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// Pings a fraction of the clients every 100 ms, covering all of them once per interval.
     fn pings(&mut self) {
-        let since = self.ping.last.elapsed();
-        if since < Duration::from_millis(100) || self.conns.is_empty() {
-            return;
-        }
-        self.ping.last = Instant::now();
-        let share = since.as_secs_f64() / self.ping.interval.as_secs_f64().max(0.001);
-        let share =
-            Duration::try_from_secs_f64(share * self.conns.len() as f64).unwrap_or_default();
-        let count = usize::try_from(share.as_secs()).unwrap_or(0) + 1;
-        for _ in 0..count.min(self.conns.len()) {
-            self.ping.next = (self.ping.next + 1) % self.conns.len();
-            self.ping_one(self.ping.next);
+        for conn_id in self.ping.due(Instant::now(), self.conns.len()) {
+            self.ping_one(conn_id);
         }
     }
 
