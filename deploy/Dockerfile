@@ -1,6 +1,6 @@
-# The image that the guide's compose files use unchanged: same entry point, paths, ports and health check as v2's.
+# A drop-in replacement for WuKongIM v2's image, with the same entry point, paths, ports and health check.
 # Build it from the root of the repository: docker build -f deploy/Dockerfile -t jindou .
-# `deploy/package/build.sh` makes the same of a binary that is there, without docker.
+# `deploy/package/build.sh` builds the same image from an existing binary, without Docker.
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .

@@ -1,6 +1,6 @@
-# Three nodes with the guide's gateway, on one machine. Set the address under which clients reach it:
+# Three nodes behind an nginx load balancer, on one machine. Set GATEWAY to the address that clients connect to:
 #   GATEWAY=203.0.113.7 docker compose up -d
-# On machines of their own: node.yaml on each node, and the services gateway and prometheus of this file on the gateway.
+# For separate machines, run node.yaml on each node, and the gateway and prometheus services on the load balancer.
 x-node: &node
   image: jindou
   build: { context: ../.., dockerfile: deploy/Dockerfile }
@@ -35,7 +35,7 @@ services:
     restart: always
     depends_on: [node1, node2, node3]
     environment: { GATEWAY: "${GATEWAY:-127.0.0.1}" }
-    # The image fills in ${GATEWAY} when it starts.
+    # The image substitutes ${GATEWAY} at startup.
     volumes: ["./nginx.conf:/etc/nginx/templates/nginx.conf.template:ro"]
     command: ["nginx", "-c", "/etc/nginx/conf.d/nginx.conf", "-g", "daemon off;"]
     ports: ["15001:15001", "15100:15100", "15172:15172", "15200:15200", "15300:15300"]

@@ -1,6 +1,6 @@
-# One node of a cluster on a machine of its own, which needs the image jindou (deploy/README.md) and this file with
-# ../seccomp.json. Fill in the private addresses of the three nodes and of the gateway, and this node's id; port 11110 must
-# be open between the nodes. Then: docker compose -f node.yaml up -d, in any order.
+# One cluster node on its own machine. Requires the jindou image (deploy/README.md) and ../seccomp.json.
+# Set the node ID and the addresses below, and open port 11110 between the nodes.
+# Start the nodes in any order: docker compose -f node.yaml up -d
 services:
   wukongim:
     image: jindou
@@ -10,13 +10,13 @@ services:
     stop_grace_period: 15s
     environment:
       WK_MODE: release
-      WK_CLUSTER_NODEID: 1                               # 1 to 1023, another one on each node
+      WK_CLUSTER_NODEID: 1                               # 1 to 1023, unique in the cluster
       WK_INTRANET_TCPADDR: 10.206.0.10:5100              # this node
       WK_CLUSTER_APIURL: http://10.206.0.10:5001         # this node
       WK_CLUSTER_SERVERADDR: 10.206.0.10:11110           # this node
-      WK_EXTERNAL_WSADDR: ws://203.0.113.7:15200         # the gateway, as clients reach it
+      WK_EXTERNAL_WSADDR: ws://203.0.113.7:15200         # the load balancer's public address
       WK_EXTERNAL_TCPADDR: 203.0.113.7:15100
-      WK_TRACE_PROMETHEUSAPIURL: http://10.206.0.2:9090  # the gateway, as nodes reach it
+      WK_TRACE_PROMETHEUSAPIURL: http://10.206.0.2:9090  # Prometheus's private address
       WK_CLUSTER_INITNODES: 1@10.206.0.10 2@10.206.0.12 3@10.206.0.5
     volumes: ["./wukongim_data:/root/wukongim"]
     ports: ["5001:5001", "5100:5100", "5172:5172", "5200:5200", "5300:5300", "11110:11110"]

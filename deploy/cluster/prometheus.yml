@@ -1,7 +1,7 @@
 global:
   scrape_interval: 15s
 
-# One job per node. The charts of the manager ask for the label: the node's id.
+# One job per node. The manager's charts require the id label to match cluster.nodeId.
 scrape_configs:
   - job_name: wukongim1
     static_configs: [{ targets: ["node1:5300"], labels: { id: "1" } }]

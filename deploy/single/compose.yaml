@@ -1,11 +1,11 @@
-# One node with Prometheus. Set the address under which clients reach this machine:
+# A single node with Prometheus. Set EXTERNAL_IP to the address that clients connect to:
 #   EXTERNAL_IP=203.0.113.7 docker compose up -d
 services:
   wukongim:
     image: jindou
     build: { context: ../.., dockerfile: deploy/Dockerfile }
     restart: always
-    # The seccomp profile allows io_uring, which the default one forbids; without it the node runs on epoll and says so.
+    # Docker's default seccomp profile blocks io_uring. Without this profile, the node falls back to epoll.
     security_opt: ["seccomp=../seccomp.json"]
     ulimits: { nofile: 1048576, memlock: -1 }
     environment:

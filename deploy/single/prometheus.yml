@@ -5,5 +5,5 @@ scrape_configs:
   - job_name: wukongim
     static_configs:
       - targets: ["wukongim:5300"]
-        # The charts of the manager ask for this label: the node's id.
+        # The manager's charts require the id label to match cluster.nodeId.
         labels: { id: "1001" }
