@@ -93,6 +93,7 @@ export const chinese = {
   'Configuration version': '集群配置版本',
   'Configure {0} on node {1}': '配置节点 {1} 上的 {0}',
   'configured a plugin': '配置了插件',
+  'confirmed a copied data directory': '确认了复制的数据目录',
   'Connected for': '连接时长',
   'Connection ID': '连接号',
   'Connection {0}': '连接 {0}',

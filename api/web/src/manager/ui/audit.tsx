@@ -16,6 +16,7 @@ export function actName(act: string): string {
     node_drain: t('drained a node'),
     node_resume: t('resumed a node'),
     node_replace: t('replaced a node'),
+    node_confirm: t('confirmed a copied data directory'),
     cluster_recover: t('forced recovery from quorum loss'),
     conn_kick: t('kicked a connection'),
     conn_remove: t('closed a connection'),
