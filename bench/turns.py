@@ -51,45 +51,45 @@ class Load(NamedTuple):
 
 
 LOADS = {
-    "100x10": Load("person sends, 100 connections × 10 in flight", SEND, 10),
-    "1000x1": Load("the same, 1,000 × 1", "send -n 1000 -k 1 --warmup 2s --duration 5s", 12),
+    "100x10": Load("Direct messages, 100 × 10", SEND, 10),
+    "1000x1": Load("Direct messages, 1,000 × 1", "send -n 1000 -k 1 --warmup 2s --duration 5s", 12),
     "1x1": Load(
-        "two people who write to each other, one message in flight each",
+        "Direct messages, 2 × 1",
         "send -n 2 -k 1 --warmup 1s --duration 4s",
         3.5,
     ),
     "day": Load(
-        "an ordinary day: 1,000 sends a second from 200 connections",
+        "1,000 sends/s from 200 connections",
         "send -n 200 --rate 1000 --arrivals poisson --warmup 2s --duration 6s",
         3,
     ),
     "group32": Load(
-        "group of 1,000 online, 32 messages in flight", "fanout -g 1000 -k 32 --warmup 2s --duration 4s", 12
+        "Group of 1,000 online, 32 in flight", "fanout -g 1000 -k 32 --warmup 2s --duration 4s", 12
     ),
-    "group1": Load("the same, one in flight", "fanout -g 1000 -k 1 --warmup 2s --duration 4s", 4),
-    "connect": Load("a connect with key agreement", "idle -n 3000 --dials 64 --hold 1s", 2.6),
-    "http": Load("`/message/send`, 64 at once", "requests send -n 64 --warmup 2s --duration 5s", 6),
+    "group1": Load("Group of 1,000 online, 1 in flight", "fanout -g 1000 -k 1 --warmup 2s --duration 4s", 4),
+    "connect": Load("Connect with key exchange", "idle -n 3000 --dials 64 --hold 1s", 2.6),
+    "http": Load("`/message/send`, 64 concurrent", "requests send -n 64 --warmup 2s --duration 5s", 6),
     "first": Load(
-        "the same, each the first message of two people", "requests first -n 64 --warmup 2s --duration 5s", 5
+        "`/message/send`, first message of a chat", "requests first -n 64 --warmup 2s --duration 5s", 5
     ),
     "ws": Load("100 × 10 over WebSocket", SEND, door="ws"),
     "plain": Load("100 × 10 unencrypted", SEND, settings={"WK_DISABLEENCRYPTION": "true"}),
     "rpc": Load("100 × 10 as JSON-RPC", SEND + " --rpc"),
     "ws-rpc": Load("100 × 10 as JSON-RPC over WebSocket", SEND + " --rpc", door="ws"),
-    "office": Load("a day at the office, 20 times as busy", "day office --speed 20 --warmup 2s --duration 6s"),
+    "office": Load("Office scenario at 20 × speed", "day office --speed 20 --warmup 2s --duration 6s"),
     "sync": Load(
-        "`/conversation/sync`, 200 conversations, 16 at once", "requests sync -n 16 --warmup 1s --duration 4s"
+        "`/conversation/sync`, 200 conversations, 16 concurrent", "requests sync -n 16 --warmup 1s --duration 4s"
     ),
     "history": Load(
-        "`/channel/messagesync`, 50 messages, 32 at once", "requests history -n 32 --warmup 1s --duration 4s"
+        "`/channel/messagesync`, 50 messages, 32 concurrent", "requests history -n 32 --warmup 1s --duration 4s"
     ),
-    "commands": Load("`/message/sync`, 50 commands, 32 at once", "requests commands -n 32 --warmup 1s --duration 4s"),
-    "storm": Load("1,000 come back at once, 5 messages missed each", "storm -n 1000"),
-    "streams": Load("20 answers written word by word", "streams -n 20 --every 20ms --duration 5s"),
-    "three": Load("three nodes, 200 connections × 4", "send -n 200 -k 4 --warmup 3s --duration 6s", node_count=3),
-    "three-one": Load("three nodes, one send alone", "send -n 1 -k 1 --warmup 2s --duration 5s", node_count=3),
+    "commands": Load("`/message/sync`, 50 messages, 32 concurrent", "requests commands -n 32 --warmup 1s --duration 4s"),
+    "storm": Load("1,000 clients reconnect, 5 missed messages each", "storm -n 1000"),
+    "streams": Load("20 concurrent streams", "streams -n 20 --every 20ms --duration 5s"),
+    "three": Load("Three nodes, 200 × 4", "send -n 200 -k 4 --warmup 3s --duration 6s", node_count=3),
+    "three-one": Load("Three nodes, 1 × 1", "send -n 1 -k 1 --warmup 2s --duration 5s", node_count=3),
     "three-200": Load(
-        "three nodes, 200 sends a second from 100 connections",
+        "Three nodes, 200 sends/s from 100 connections",
         "send -n 100 --rate 200 --arrivals poisson --warmup 2s --duration 8s",
         node_count=3,
     ),
