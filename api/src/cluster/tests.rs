@@ -565,7 +565,7 @@ fn logs_are_paged_newest_first_without_contents() {
     for (query, text) in [
         ("", "node not found"),
         ("?node_id=7", "node not found"),
-        ("log_type: expected 1 or 2", "log_type: wanted 1 or 2"),
+        ("?node_id=1002&log_type=3", "log_type: expected 1 or 2"),
         ("?node_id=1002&log_type=2", "slot not found"),
         ("?node_id=1002&log_type=2&slot=99", "slot not found"),
     ] {

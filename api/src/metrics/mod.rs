@@ -228,7 +228,7 @@ const IO: &[(&str, Kind, IoGetter, &str)] = &[
     ("jindou_ring_full_total", Counter, |io| io.ring_full, "Turns with a full queue to a shard."),
     ("jindou_http_accepted_total", Counter, |io| io.http_accepted, "HTTP connections accepted."),
     ("jindou_http_connections", Gauge, |io| io.http_open, "HTTP connections open."),
-    ("HTTP requests served.", Counter, |io| io.http_requests, "HTTP requests answered."),
+    ("jindou_http_requests_total", Counter, |io| io.http_requests, "HTTP requests served."),
     ("jindou_link_bytes_in_total", Counter, |io| io.link_bytes_in, "Bytes from other nodes."),
     ("jindou_link_bytes_out_total", Counter, |io| io.link_bytes_out, "Bytes to other nodes."),
     ("jindou_link_frames_in_total", Counter, |io| io.link_frames_in, "Frames from other nodes."),
@@ -317,7 +317,7 @@ fn render(
     }
     page.put(v2("db_disk_space_usage", "Bytes of the data directory."), Gauge, process.disk_size)?;
     page.put_float(
-        v2("CPU usage as a percentage of one core.", "Per cent of one CPU."),
+        v2("system_cpu_percent_total", "CPU usage as a percentage of one core."),
         Gauge,
         process.cpu_percent,
     )?;

@@ -103,7 +103,7 @@ fn close_is_routed_to_owning_shard() {
         let body =
             format!(r#"{{"uid":"b","conn_id":{},"node_id":1001,"op_node_id":1001}}"#, conn.0);
         assert_eq!(fixture.post(route, &body), success());
-        let requests = format!(r#"EndConnection {{ uid: "b", conn: {conn:?}, kick: {kick} }}"#);
+        let requests = format!(r#"CloseConnection {{ uid: "b", conn: {conn:?}, kick: {kick} }}"#);
         assert_eq!(fixture.last_request(), (Target::Shard(ShardId(1)), requests.clone()));
         let body = format!(r#"{{"uid":"b","conn_id":{},"node_id":1002}}"#, conn.0);
         assert_eq!(fixture.post(route, &body), success());

@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(total("g", 5), Some(3));
         let keeps = |end: &str| {
             let (_, existing) = fixture.last_request();
-            existing.starts_with("KeepUnread") && existing.contains(end)
+            existing.starts_with("CacheUnread") && existing.contains(end)
         };
         assert!(keeps(r#"{ channel: ChannelId { id: "g", kind: 2 }, last_seq: 5, read_to: 3 }"#));
         let new_conversation =

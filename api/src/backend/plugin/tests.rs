@@ -94,7 +94,7 @@ fn bindings_are_limited() {
     let body = |uid: &str| json!({"uid": uid, "plugin_no": "p"}).to_string();
     let full = err("too many plugin bindings");
     assert_eq!(post(&fixture, "/plugin/bind", &body("one more")), full);
-    assert_eq!(post(&fixture, "already bound", &body("u7")), success(), "it is there");
+    assert_eq!(post(&fixture, "/plugin/bind", &body("u7")), success(), "already bound");
     let long = body(&"\u{1}".repeat(100));
     assert_eq!(post(&fixture, "/plugin/bind", &long).0, 400, "escapes count");
 }

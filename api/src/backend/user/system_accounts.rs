@@ -74,10 +74,10 @@ mod tests {
         let fixture = Fixture::succeeding();
         let body = r#"{"uids":["a","","b"]}"#;
         assert_eq!(fixture.post("/user/systemuids_add", body), success());
-        let requests = r#"ChangeSystems { add: true, uids: ["a", "b"] }"#.to_owned();
+        let requests = r#"ChangeSystemAccounts { add: true, uids: ["a", "b"] }"#.to_owned();
         assert_eq!(fixture.last_request(), (Target::RaftGroup(METADATA_GROUP), requests));
         assert_eq!(fixture.post("/user/systemuids_remove", body), success());
-        let requests = r#"ChangeSystems { add: false, uids: ["a", "b"] }"#.to_owned();
+        let requests = r#"ChangeSystemAccounts { add: false, uids: ["a", "b"] }"#.to_owned();
         assert_eq!(fixture.last_request(), (Target::RaftGroup(METADATA_GROUP), requests));
     }
 
@@ -101,7 +101,7 @@ mod tests {
         {
             let fixture = Fixture::succeeding();
             assert_eq!(fixture.post(path, r#"{"uids":["a"]}"#), success());
-            let requests = format!(r#"CacheSystems {{ add: {add}, uids: ["a"] }}"#);
+            let requests = format!(r#"CacheSystemAccounts {{ add: {add}, uids: ["a"] }}"#);
             let shards = [0, 1].map(|shard| (Target::Shard(ShardId(shard)), requests.clone()));
             assert_eq!(fixture.requests(), shards);
             assert_eq!(fixture.post(path, "{"), err("unexpected EOF"));

@@ -80,7 +80,7 @@ fn person_message_uses_stored_channel_and_returns_id() {
     assert_eq!(target, Target::Id("u2@u1".into()));
     assert_eq!(
         requests,
-        r#"Send(ApiSend { channel: ChannelId { id: "u2@u1", kind: 1 }, shown: None, from: "u1", client_msg_no: "n1", flags: 2, setting: 0, expire: 9, recipients: None, payload: b"hi" })"#
+        r#"Send(ApiSend { channel: ChannelId { id: "u2@u1", kind: 1 }, display_channel_id: None, from: "u1", client_msg_no: "n1", flags: 2, setting: 0, expire: 9, recipients: None, payload: b"hi" })"#
     );
 }
 
@@ -158,7 +158,7 @@ fn reused_stream_number_with_new_payload_is_rejected() {
 #[test]
 fn commands_use_command_channel_and_display_base_id() {
     let fixture = sending();
-    for (body, stored, shown) in [
+    for (body, stored, displayed) in [
         (r#""channel_id":"g","channel_type":2"#, "g____cmd", "Some(\"g\")"),
         (r#""channel_id":"u2","channel_type":1"#, "u2@u1____cmd", "Some(\"u2\")"),
         (r#""channel_id":"bot","channel_type":11"#, "u1@bot____cmd", "Some(\"bot\")"),
@@ -170,7 +170,7 @@ fn commands_use_command_channel_and_display_base_id() {
         fixture.post("/message/send", &body);
         let (target, requests) = fixture.last_request();
         assert_eq!(target, Target::Id(stored.into()));
-        assert!(requests.contains(&format!("shown: {shown}, from")), "{requests}");
+        assert!(requests.contains(&format!("display_channel_id: {displayed}, from")), "{requests}");
         assert!(requests.contains("flags: 4"), "{requests}");
     }
 }
@@ -182,7 +182,10 @@ fn lists_of_uids_get_commands() {
     assert_eq!(fixture.post("/message/send", stored), success());
     let (target, requests) = fixture.last_request();
     assert_eq!(target, Target::Id("17922244540036557902____cmd".into()));
-    assert!(requests.contains("kind: 8 }, shown: None, from: \"____system\""), "{requests}");
+    assert!(
+        requests.contains("kind: 8 }, display_channel_id: None, from: \"____system\""),
+        "{requests}"
+    );
     assert!(requests.contains(r#"recipients: Some(["u1", "u2"])"#), "{requests}");
     assert!(!requests.contains("mine"), "client_msg_no is generated: {requests}");
 
