@@ -6,13 +6,15 @@
 //!
 //! ```text
 //! HttpRequest ─► caller ─► route ─► body ─► Node::request ─► Reply ─► HttpResponse
-//!                auth/     routes/  json/   backend/, manager/        protocol/
+//!                auth/     router/  json/   backend/, manager/        protocol/
 //! ```
+//!
+//! Imports point one way: `router` imports the handlers, and they import the shared types (`state`,
+//! `request`, `route_spec`, `node`, `protocol`, `json`).
 //!
 //! A write is acknowledged after its entry is committed and applied (G1, G7). A timeout is reported
 //! as such, because the write may still take effect.
 
-mod api;
 mod auth;
 mod backend;
 mod cluster;
@@ -24,26 +26,19 @@ mod manager;
 mod metrics;
 mod node;
 mod protocol;
-mod routes;
+mod request;
+mod route_spec;
+mod router;
 mod settings;
+mod state;
 
 #[cfg(test)]
 mod testing;
 
 pub use self::{
-    api::{Api, AuthorizedRequest, Port},
     auth::{AuthAttempts, LoginSettings, ManagerUser, Permission, secret::Secret},
     backend::{
-        plugin::{
-            host::{
-                PluginField, PluginHttpError, PluginHttpRequest, PluginHttpResult, PluginInfo,
-                PluginLine, PluginReply, PluginRequest,
-            },
-            install::{
-                InstallStep, PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, Upload,
-                is_plugin_name,
-            },
-        },
+        plugin::install::{PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, is_plugin_name},
         webhook::{OfflineEvent, notify_body, status_body},
     },
     cluster::{
@@ -51,16 +46,21 @@ pub use self::{
         RaftGroupView, Recovery, ReplicaRole, ReplicaView, Verification, next_leader,
         stats::{ClusterStats, GroupStats, PeerStats},
     },
-    json::fuzz_body,
-    metrics::samples::{PrometheusQuery, Samples, Series},
+    metrics::samples::{PrometheusQuery, history::Samples, query::Series},
     node::{
-        Check, Health, HealthError, Histogram, IoStats, Node, PluginStats, ProcessStats, Warning,
-        WebhookStats,
+        Node,
+        health::{Check, Health, HealthError, Warning},
+        plugin::{
+            InstallStep, PluginField, PluginHttpError, PluginHttpRequest, PluginHttpResult,
+            PluginInfo, PluginLine, PluginReply, PluginRequest, Upload,
+        },
+        stats::{Histogram, IoStats, PluginStats, ProcessStats, WebhookStats},
     },
     protocol::{
         query::percent_encoded,
         time::Zone,
         types::{HttpRequest, HttpResponse},
     },
+    router::{Api, AuthorizedRequest, Port, fuzz::fuzz_body},
     settings::{Addresses, ApiSettings, MetricsAccess, PluginUploads, Version},
 };

@@ -1,11 +1,16 @@
 //! The declaration of a route, with all its metadata.
 
+use futures::future::LocalBoxFuture;
+
 use crate::{
     auth::Access,
     json::{AnyBody, Field},
-    manager::audit::{AdminAction, Describe},
-    protocol::types::{HttpRequest, HttpResponse},
-    routes::Handler,
+    protocol::{
+        response::ApiResult,
+        types::{HttpRequest, HttpResponse},
+    },
+    request::{AdminAction, ApiRequest, Describe},
+    state::ApiState,
 };
 
 /// A route.
@@ -42,6 +47,13 @@ pub(crate) enum Endpoint {
     Page(Page),
     Handler(Handler),
 }
+
+/// Handles a request whose body has been read. Boxed per route: a combined future would be as large
+/// as the largest and be copied for each request.
+pub(crate) type Handler = for<'a> fn(&'a ApiState, &'a ApiRequest) -> LocalBoxFuture<'a, ApiResult>;
+
+/// A documentation heading and its routes.
+pub(crate) type RouteGroup = (&'static str, &'static [RouteSpec]);
 
 /// Serves a static page.
 pub(crate) type Page = fn(&str, &HttpRequest) -> HttpResponse;
@@ -80,17 +92,17 @@ pub(crate) struct Body {
 }
 
 /// A GET route.
-pub(super) const fn get(ports: Ports, path: &'static str, summary: &'static str) -> RouteSpec {
+pub(crate) const fn get(ports: Ports, path: &'static str, summary: &'static str) -> RouteSpec {
     RouteSpec::new(Verb::Get, ports, Access::Unrestricted, path, summary)
 }
 
 /// A POST route on the API port that needs no specific permission.
-pub(super) const fn post(path: &'static str, summary: &'static str) -> RouteSpec {
+pub(crate) const fn post(path: &'static str, summary: &'static str) -> RouteSpec {
     RouteSpec::new(Verb::Post, Ports::Api, Access::Unrestricted, path, summary)
 }
 
 /// A POST route on both ports.
-pub(super) const fn post_both(
+pub(crate) const fn post_both(
     access: Access,
     path: &'static str,
     summary: &'static str,
@@ -99,7 +111,7 @@ pub(super) const fn post_both(
 }
 
 /// A POST route on the manager port.
-pub(super) const fn post_manager(
+pub(crate) const fn post_manager(
     access: Access,
     path: &'static str,
     summary: &'static str,
@@ -108,7 +120,7 @@ pub(super) const fn post_manager(
 }
 
 impl RouteSpec {
-    pub(super) const fn new(
+    pub(crate) const fn new(
         verb: Verb,
         ports: Ports,
         access: Access,
@@ -133,53 +145,53 @@ impl RouteSpec {
     }
 
     /// Sets example path and query parameters.
-    pub(super) const fn with(mut self, params: &'static str) -> Self {
+    pub(crate) const fn with(mut self, params: &'static str) -> Self {
         self.params = params;
         self
     }
 
     /// Declares the body type and an example.
-    pub(super) const fn with_body<T: Field + Default>(mut self, example: &'static str) -> Self {
+    pub(crate) const fn with_body<T: Field + Default>(mut self, example: &'static str) -> Self {
         self.body = Some(Body { example, kind: AnyBody::of::<T>() });
         self
     }
 
     /// Declares the body as a plugin upload.
-    pub(super) const fn with_upload(mut self) -> Self {
+    pub(crate) const fn with_upload(mut self) -> Self {
         self.is_upload = true;
         self
     }
 
     /// Sets the body size limit.
-    pub(super) const fn body_limit(mut self, size: usize) -> Self {
+    pub(crate) const fn body_limit(mut self, size: usize) -> Self {
         self.body_size_max = size;
         self
     }
 
     /// Marks the route as an admin action.
-    pub(super) const fn audited(mut self, name: &'static str, describe: Describe) -> Self {
+    pub(crate) const fn audited(mut self, name: &'static str, describe: Describe) -> Self {
         self.action = Some(AdminAction { name, describe });
         self
     }
 
     /// A health check.
-    pub(super) const fn for_health(mut self) -> Self {
+    pub(crate) const fn for_health(mut self) -> Self {
         self.is_health = true;
         self
     }
 
     /// Enables the route only with a setting.
-    pub(super) const fn when(mut self, switch: Switch) -> Self {
+    pub(crate) const fn when(mut self, switch: Switch) -> Self {
         self.switch = switch;
         self
     }
 
-    pub(super) const fn with_handler(mut self, handler: Handler) -> Self {
+    pub(crate) const fn with_handler(mut self, handler: Handler) -> Self {
         self.endpoint = Endpoint::Handler(handler);
         self
     }
 
-    pub(super) const fn with_page(mut self, page: Page) -> Self {
+    pub(crate) const fn with_page(mut self, page: Page) -> Self {
         self.endpoint = Endpoint::Page(page);
         self
     }
@@ -218,41 +230,24 @@ impl RouteSpec {
     }
 }
 
-/// Declares a group of routes, each with a name, specification and handler:
+/// Declares `ROUTES`, a list of specifications with their handlers:
 ///
 /// ```text
-/// routes! { Users |api, call|
-///     Token = post("/user/token", "Register a device").with_body::<TokenBody>("{}")
-///         => devices::token(api, call).await,
+/// routes! { |api, req|
+///     post("/user/token", "Register a device").with_body::<TokenBody>("{}")
+///         => devices::token(api, req).await,
 /// }
 /// ```
-///
-/// Generates the `Route` enum for dispatch, and `ROWS`.
 macro_rules! routes {
-    ($group:ident |$api:ident, $call:ident| $($name:ident = $row:expr => $answer:expr,)+) => {
-        /// A route of this group.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Route {
-            $($name,)+
-        }
-
-        pub(super) const ROWS: &[$crate::routes::RouteSpec] =
-            &[$($row.with_handler($crate::routes::Handler::$group(Route::$name)),)+];
-
-        impl Route {
-            /// Boxed per route: a combined future would be as large as the largest and be copied
-            /// for each request.
-            pub(super) fn answer<'a>(
-                self,
-                $api: &'a $crate::api::Api,
-                $call: &'a $crate::api::ApiRequest,
-            ) -> futures::future::LocalBoxFuture<'a, $crate::protocol::response::ApiResult> {
-                match self {
-                    $(Self::$name => Box::pin(async move { $answer }),)+
-                }
-            }
-        }
+    (|$api:ident, $req:ident| $($spec:expr => $handler:expr,)+) => {
+        pub(crate) const ROUTES: &[$crate::route_spec::RouteSpec] = &[$(
+            $spec.with_handler(|$api, $req| {
+                // Not every handler uses both.
+                let _ = ($api, $req);
+                Box::pin(async move { $handler })
+            }),
+        )+];
     };
 }
 
-pub(super) use routes;
+pub(crate) use routes;

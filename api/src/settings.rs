@@ -9,7 +9,7 @@ use jindou_core::{
 
 use crate::{
     auth::{LoginSettings, secret::Secret},
-    metrics::samples::Samples,
+    metrics::samples::history::Samples,
     protocol::time::Zone,
 };
 

@@ -6,14 +6,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use jindou_core::protocol::{cidr::CidrSet, forwarded::Forwarded};
 
 use super::{
+    caller::{Caller, Login},
     jwt::{self, JwtError},
-    logout::Login,
-    users::ManagerUser,
 };
 use crate::{
-    api::Api,
     auth::secret::same,
     protocol::{query::Query, types::HttpRequest},
+    state::ApiState,
 };
 
 /// The header that carries `managerToken`.
@@ -21,22 +20,6 @@ pub(crate) const TOKEN: HeaderName = HeaderName::from_static("token");
 /// Forwarding headers set by reverse proxies.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-
-/// The identity of a request's sender.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Caller {
-    /// Presented the manager token; has all permissions.
-    Manager,
-    /// A local plugin; has all permissions and receives more detailed errors.
-    Plugin,
-    /// Presented a valid login token.
-    User(Login),
-    /// A loopback client while no manager token is set. Has all permissions if it is an operator's
-    /// process ([`crate::Node::is_operator_process`]).
-    Local,
-    /// Not authenticated.
-    Anonymous,
-}
 
 /// An authentication failure on the manager port (docs/reference/http-api.md#manager-port).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -69,7 +52,7 @@ fn login_token<'a>(headers: &'a HeaderMap, query: &'a Query) -> &'a str {
     text.strip_prefix("Bearer ").unwrap_or(text).trim()
 }
 
-impl Api {
+impl ApiState {
     /// Whether `managerToken` is set.
     pub(crate) fn requires_manager_token(&self) -> bool {
         self.settings.generates_manager_token || !self.settings.manager_token.trim().is_empty()
@@ -157,23 +140,4 @@ pub(crate) fn client_ip(request: &HttpRequest, trusted: &CidrSet) -> IpAddr {
         request.headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes).collect();
     let forwarded = Forwarded::from_headers(chain.into_iter(), real, None);
     forwarded.client(trusted).map_or(peer, |client| client.ip())
-}
-
-impl Caller {
-    /// Whether the caller may write `resource`. `is_open` also allows anonymous callers, as in v2.
-    pub(super) fn may_write(&self, users: &[ManagerUser], resource: &str, is_open: bool) -> bool {
-        match self {
-            Self::Manager | Self::Plugin | Self::Local => true,
-            Self::User(login) => login.may(users, resource, 'w'),
-            Self::Anonymous => is_open,
-        }
-    }
-
-    /// Whether the caller may read `resource`. Only logged-in users are restricted.
-    pub(crate) fn may_read(&self, users: &[ManagerUser], resource: &str) -> bool {
-        match self {
-            Self::User(login) => login.may(users, resource, 'r'),
-            Self::Manager | Self::Plugin | Self::Local | Self::Anonymous => true,
-        }
-    }
 }

@@ -1,63 +1,24 @@
 //! POST /manager/login on both ports (docs/reference/http-api.md#log-in).
 
-use std::sync::Arc;
-
 use http::{HeaderValue, StatusCode, header::RETRY_AFTER};
-use jindou_core::protocol::cidr::CidrSet;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
 use super::{
     jwt::{self, Claims},
-    rate_limit::{AuthAttempts, RateLimited},
-    users::{ManagerUser, Permission},
+    rate_limit::RateLimited,
+    users::ManagerUser,
 };
 use crate::{
-    api::{Api, ApiRequest},
     auth::secret::{Secret, same},
     json::{body, to_json},
     protocol::{
         response::{ApiError, ApiResult, json_response},
         types::HttpResponse,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
-
-/// Manager users and login token settings.
-#[derive(Clone, Debug)]
-pub struct LoginSettings {
-    /// `auth.users`.
-    pub users: Vec<ManagerUser>,
-    /// `jwt.secret`. `None` uses the key that the cluster generates and stores
-    /// ([`Node::login_key`]).
-    pub key: Option<Secret>,
-    /// `jwt.expire`, seconds.
-    pub expire_s: i64,
-    /// `jwt.issuer`.
-    pub issuer: String,
-    /// Proxies whose forwarding headers are trusted.
-    pub trusted_proxies: CidrSet,
-    /// Failed attempts, shared by all shards.
-    pub attempts: Arc<AuthAttempts>,
-}
-
-impl Default for LoginSettings {
-    /// A single read-only user, `guest`.
-    fn default() -> Self {
-        let reads = Permission { resource: "*".to_owned(), actions: "r".to_owned() };
-        Self {
-            users: vec![ManagerUser {
-                name: "guest".to_owned(),
-                password: Secret::new("guest"),
-                permissions: vec![reads],
-            }],
-            key: None,
-            expire_s: 30 * 86_400,
-            issuer: "wukongim".to_owned(),
-            trusted_proxies: CidrSet::default(),
-            attempts: Arc::default(),
-        }
-    }
-}
 
 body! {
     /// POST /manager/login.
@@ -74,7 +35,7 @@ struct LoginJson {
 
 /// POST /manager/login. Failed attempts are rate-limited. Timing reveals neither whether the user
 /// exists nor how much of the password matched.
-pub(crate) async fn login(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn login(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: LoginBody = req.parse_body()?;
     if body.password.is_empty() {
         return Err(ApiError::Static("密码不能为空"));
@@ -135,7 +96,7 @@ fn too_many(RateLimited { wait_s }: RateLimited) -> HttpResponse {
     response
 }
 
-impl Api {
+impl ApiState {
     /// The signing key for login tokens: the configured one, or else the cluster's.
     pub(crate) async fn login_key(&self) -> Result<Secret, String> {
         match &self.settings.login.key {

@@ -5,23 +5,19 @@
 //! digest and its expiry in Unix seconds. N is limited because a deleted key leaves a row behind.
 //! When all are in use, `logout/USER/all` revokes every token issued up to that second.
 
-use std::fmt::Write as _;
-
 use bytes::Bytes;
-use jindou_core::{entry::LOGOUT_PREFIX, request::Failure};
-use sha2::{Digest as _, Sha256};
+use jindou_core::request::Failure;
 
 use super::{
-    Caller, ManagerUser,
+    caller::{Caller, Login},
     jwt::{self, Claims},
 };
 use crate::{
-    api::{
-        Api, ApiRequest,
-        cluster_keys::{Keys, Writes},
-    },
     auth::secret::{Secret, same},
+    cluster::metadata_keys::{Keys, Writes},
     protocol::response::{ApiError, ApiResult, ok},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The number of individually revoked tokens per user.
@@ -30,16 +26,6 @@ const REVOKED_MAX: usize = 200;
 const ALL: &str = "all";
 /// Attempts to find a free key during concurrent logouts.
 const TRIES_MAX: usize = 5;
-
-/// A login session, identified by its token.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Login {
-    pub(crate) name: String,
-    /// A digest of the token.
-    token: String,
-    issued_s: i64,
-    expires_s: i64,
-}
 
 /// The value of a logout key.
 struct Revocation<'a> {
@@ -54,34 +40,7 @@ impl<'a> Revocation<'a> {
     }
 }
 
-/// A short hex digest for use in keys.
-fn digest(text: &str) -> String {
-    let digest = Sha256::digest(text);
-    digest.iter().take(16).fold(String::new(), |mut hex, byte| {
-        // Writing to a string does not fail.
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    })
-}
-
-impl Login {
-    pub(super) fn new(token: &str, claims: &Claims) -> Self {
-        let name = claims.username.clone();
-        Self { name, token: digest(token), issued_s: claims.iat, expires_s: claims.exp }
-    }
-
-    /// Whether the user has this permission.
-    pub(super) fn may(&self, users: &[ManagerUser], resource: &str, action: char) -> bool {
-        users.iter().any(|user| user.name == self.name && user.may(resource, action))
-    }
-
-    /// The prefix of the user's logout keys.
-    fn key_prefix(&self) -> String {
-        format!("{LOGOUT_PREFIX}{}/", digest(&self.name))
-    }
-}
-
-impl Api {
+impl ApiState {
     /// Whether the user exists and still has the password used at login. Tokens without a
     /// fingerprint come from external signers with `jwt.secret`, or from the previous release; the
     /// latter stay valid until all nodes are upgraded.
@@ -143,7 +102,7 @@ impl Login {
 }
 
 /// POST /manager/logout.
-pub(crate) async fn logout(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn logout(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let Caller::User(login) = &req.caller else {
         return Err(ApiError::Static("the request has no valid login token"));
     };

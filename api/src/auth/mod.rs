@@ -7,12 +7,14 @@
 //! ```
 
 mod authenticate;
+mod caller;
 mod jwt;
 mod login;
 mod logout;
 mod permissions;
 mod rate_limit;
 pub(crate) mod secret;
+mod settings;
 mod users;
 
 #[cfg(test)]
@@ -21,14 +23,14 @@ pub(crate) mod testing;
 mod tests;
 
 pub(crate) use self::{
-    authenticate::{AuthError, Caller, TOKEN, client_ip},
+    authenticate::{AuthError, TOKEN, client_ip},
+    caller::Caller,
     login::{LoginBody, login},
     logout::logout,
-    permissions::{Access, CONTENTS, Permissions, VIEW},
+    permissions::{Access, CHANNELS, CONTENTS, USERS, VIEW},
 };
 pub use self::{
-    login::LoginSettings,
     rate_limit::AuthAttempts,
+    settings::LoginSettings,
     users::{ManagerUser, Permission},
 };
-pub(crate) use crate::manager::web_ui::page;

@@ -490,7 +490,7 @@ fn invalid_tokens_are_counted_and_logged_by_address() {
     let provided = headers(&[("token", "guess"), ("x-forwarded-for", "203.0.113.8")]);
     let response = fixture.call_with("POST", "/user/token", "{}", provided);
     assert_eq!(response.status, StatusCode::UNAUTHORIZED);
-    assert_eq!(fixture.api.settings.login.attempts.rejections(), (3, 0));
+    assert_eq!(fixture.api.state.settings.login.attempts.rejections(), (3, 0));
     let warnings = fixture.node.warnings.borrow();
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert!(
@@ -553,7 +553,7 @@ fn failed_logins_are_rate_limited_per_address() {
             "successful logins are not limited"
         );
     }
-    assert_eq!(fixture.api.settings.login.attempts.counts(), (20, 11));
+    assert_eq!(fixture.api.state.settings.login.attempts.counts(), (20, 11));
 }
 
 #[test]

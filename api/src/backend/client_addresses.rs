@@ -4,8 +4,9 @@
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     protocol::response::{ApiError, ApiResult, json_response},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 #[derive(Serialize)]
@@ -22,7 +23,7 @@ struct BatchJson<'a> {
     uids: Option<Vec<String>>,
 }
 
-fn addresses<'a>(api: &'a Api, req: &ApiRequest) -> AddressesJson<'a> {
+fn addresses<'a>(api: &'a ApiState, req: &ApiRequest) -> AddressesJson<'a> {
     let own = &api.settings.addresses;
     if req.query.signed("intranet") == 1 {
         return AddressesJson { tcp_addr: &own.intranet_tcp, ws_addr: "", wss_addr: "" };
@@ -31,12 +32,12 @@ fn addresses<'a>(api: &'a Api, req: &ApiRequest) -> AddressesJson<'a> {
 }
 
 /// GET /route.
-pub(crate) fn route(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) fn route(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&addresses(api, req)))
 }
 
 /// POST /route/batch: one element, with the uids of the body.
-pub(crate) fn batch(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) fn batch(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let uids: Option<Vec<String>> = req.parse_body().map_err(ApiError::bad_body)?;
     api.settings.check_count("uids", uids.as_ref().map_or(0, Vec::len))?;
     Ok(json_response(&[BatchJson { addresses: addresses(api, req), uids }]))

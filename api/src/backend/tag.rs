@@ -13,13 +13,14 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::plugin::check_node,
     json::body,
     protocol::{
         response::{ApiError, ApiResult, json_response, ok},
         time::rfc3339,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 body! {
@@ -60,7 +61,7 @@ fn channel_of(key: &str) -> Option<ChannelId> {
 
 /// GET /tag: a channel's recipients, selected by key or channel and grouped by the leader of their
 /// slot.
-pub(crate) async fn tag(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn tag(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let key = req.query.text("tag_key");
     let channel = if key.is_empty() {
         ChannelId::new(req.query.text("channel_id"), req.query.kind("channel_type"))
@@ -114,7 +115,7 @@ pub(crate) fn tags() -> ApiResult {
 }
 
 /// POST /tag/remove: a no-op that fails only for an unknown node.
-pub(crate) async fn remove(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn remove(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: RemoveBody = req.parse_body()?;
     check_node(api, body.node_id).await?;
     Ok(ok())

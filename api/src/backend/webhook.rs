@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::{
     backend::message::object::MessageJson,
-    json::{Base64, to_json},
+    json::{Base64, is_zero, to_json},
 };
 
 /// msg.notify: messages as history shows them.
@@ -40,11 +40,6 @@ struct OfflineJson<'a> {
     source_id: u64,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     unread: BTreeMap<&'a str, u64>,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_zero(n: &u64) -> bool {
-    *n == 0
 }
 
 /// msg.offline.

@@ -16,10 +16,11 @@ use super::{
     find_slot, view,
 };
 use crate::{
-    api::{Api, ApiRequest},
     json::body,
     manager::dry_run::dry_run_steps,
     protocol::response::{ApiError, ApiResult, json_response, ok},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 body! {
@@ -53,7 +54,7 @@ const ADDR_SIZE_MAX: usize = 300;
 type ValidatedChange = Result<(ClusterChange, Vec<Value>), ApiError>;
 
 /// Executes a change, or only describes it in a dry run.
-async fn execute(api: &Api, req: &ApiRequest, validated: ValidatedChange) -> ApiResult {
+async fn execute(api: &ApiState, req: &ApiRequest, validated: ValidatedChange) -> ApiResult {
     let (change, steps) = validated?;
     if let Some(response) = dry_run_steps(req, &steps) {
         return response;
@@ -87,11 +88,11 @@ fn id(node: NodeId) -> String {
 }
 
 /// POST /cluster/slots/:id/migrate: moves a replica or transfers leadership.
-pub(crate) async fn migrate(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn migrate(api: &ApiState, req: &ApiRequest) -> ApiResult {
     execute(api, req, validate_migrate(api, req).await).await
 }
 
-async fn validate_migrate(api: &Api, req: &ApiRequest) -> ValidatedChange {
+async fn validate_migrate(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     let body: MigrateBody = req.parse_body()?;
     if body.migrate_from == 0 || body.migrate_to == 0 {
         return Err(ApiError::Static("migrateFrom or migrateTo is 0"));
@@ -132,11 +133,11 @@ async fn validate_migrate(api: &Api, req: &ApiRequest) -> ValidatedChange {
 
 /// POST /cluster/slots/:id/election. Rejected if it cannot succeed; v2 leaves the slot permanently
 /// leaderless in that case.
-pub(crate) async fn elect(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn elect(api: &ApiState, req: &ApiRequest) -> ApiResult {
     execute(api, req, validate_elect(api, req).await).await
 }
 
-async fn validate_elect(api: &Api, req: &ApiRequest) -> ValidatedChange {
+async fn validate_elect(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
     let (_, raft_group) = find_slot(&view, req.params.text("id"))?;
     if raft_group.voters.len() < 2 {
@@ -162,11 +163,11 @@ fn is_drained(view: &ClusterView, node: NodeId) -> bool {
 }
 
 /// POST /cluster/nodes/:id/remove.
-pub(crate) async fn remove(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn remove(api: &ApiState, req: &ApiRequest) -> ApiResult {
     execute(api, req, validate_remove(api, req).await).await
 }
 
-async fn validate_remove(api: &Api, req: &ApiRequest) -> ValidatedChange {
+async fn validate_remove(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
     let node = find_node(&view, req.params.text("id"))?.id;
     let stays = |id, status| id != node && status == NodeStatus::Joined;
@@ -184,11 +185,11 @@ async fn validate_remove(api: &Api, req: &ApiRequest) -> ValidatedChange {
 }
 
 /// POST /cluster/nodes/:id/keep: cancels a removal. Has no effect on a node that is not leaving.
-pub(crate) async fn keep(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn keep(api: &ApiState, req: &ApiRequest) -> ApiResult {
     execute(api, req, validate_keep(api, req).await).await
 }
 
-async fn validate_keep(api: &Api, req: &ApiRequest) -> ValidatedChange {
+async fn validate_keep(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
     let node = find_node(&view, req.params.text("id"))?.id;
     Ok((ClusterChange::Keep { node }, vec![json!({"what": "node_stays", "node": id(node)})]))
@@ -196,11 +197,11 @@ async fn validate_keep(api: &Api, req: &ApiRequest) -> ValidatedChange {
 
 /// POST /cluster/nodes/:id/drain: transfers all leadership away, so that the node can be stopped at
 /// any time.
-pub(crate) async fn drain(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn drain(api: &ApiState, req: &ApiRequest) -> ApiResult {
     execute(api, req, validate_drain(api, req).await).await
 }
 
-async fn validate_drain(api: &Api, req: &ApiRequest) -> ValidatedChange {
+async fn validate_drain(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
     let NodeView { id: node, status, .. } = *find_node(&view, req.params.text("id"))?;
     if status == NodeStatus::Leaving {
@@ -235,11 +236,11 @@ fn has_quorum_without(view: &ClusterView, node: NodeId) -> bool {
 }
 
 /// POST /cluster/nodes/:id/resume: lets a drained node lead again.
-pub(crate) async fn resume(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn resume(api: &ApiState, req: &ApiRequest) -> ApiResult {
     execute(api, req, validate_resume(api, req).await).await
 }
 
-async fn validate_resume(api: &Api, req: &ApiRequest) -> ValidatedChange {
+async fn validate_resume(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
     let node = find_node(&view, req.params.text("id"))?.id;
     Ok((
@@ -249,11 +250,11 @@ async fn validate_resume(api: &Api, req: &ApiRequest) -> ValidatedChange {
 }
 
 /// POST /cluster/nodes/:id/replace.
-pub(crate) async fn replace(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn replace(api: &ApiState, req: &ApiRequest) -> ApiResult {
     execute(api, req, validate_replace(api, req).await).await
 }
 
-async fn validate_replace(api: &Api, req: &ApiRequest) -> ValidatedChange {
+async fn validate_replace(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     let ReplaceBody { addr } = req.parse_body()?;
     let addr = addr.trim();
     if !is_address(addr) {
@@ -271,7 +272,7 @@ async fn validate_replace(api: &Api, req: &ApiRequest) -> ValidatedChange {
 
 /// POST /cluster/recover: after permanent quorum loss, continues as a single-node cluster with the
 /// local data. The body names the node, which guards against addressing the wrong one.
-pub(crate) async fn recover(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn recover(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let RecoverBody { node } = req.parse_body()?;
     let own = api.settings.node.0;
     if node != own {

@@ -3,8 +3,8 @@
 
 use super::MigrateBody;
 use crate::{
-    api::ApiRequest,
     protocol::response::{ApiError, ApiResult, ok},
+    request::ApiRequest,
 };
 
 /// Rejects a path with an invalid channel type.

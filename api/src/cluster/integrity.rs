@@ -3,22 +3,15 @@
 use jindou_core::{model::id::NodeId, shard::METADATA_GROUP};
 use serde_json::{Value, json};
 
-use super::ClusterChange;
+use super::{ClusterChange, view::Verification};
 use crate::{
-    api::{Api, ApiRequest},
     protocol::response::{ApiError, ApiResult, json_response, ok},
+    request::ApiRequest,
+    state::ApiState,
 };
 
-/// The state of a Raft group's replicas at one log index.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verification {
-    pub index: u64,
-    /// The hash of each replica, or why there is none.
-    pub hashes: Vec<(NodeId, Result<String, String>)>,
-}
-
 /// POST /cluster/slots/:id/verify.
-pub(crate) async fn verify(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn verify(api: &ApiState, req: &ApiRequest) -> ApiResult {
     const NOT_FOUND: ApiError = ApiError::Static("slot not found");
     let number: u16 = req.params.text("id").parse().map_err(|_| NOT_FOUND)?;
     let (raft_group, raft_groups) = if number == METADATA_GROUP.0 {
@@ -42,7 +35,7 @@ pub(crate) async fn verify(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /cluster/nodes/:id/confirm. The node has no links yet, so the request cannot be forwarded to it.
-pub(crate) async fn confirm(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn confirm(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let own = api.settings.node.0;
     if req.params.text("id").parse() != Ok(own) {
         return Err(ApiError::Other(format!(

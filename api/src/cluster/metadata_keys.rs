@@ -9,14 +9,13 @@ use jindou_core::{
     shard::METADATA_GROUP,
 };
 
-use super::Api;
-use crate::protocol::response::ApiError;
+use crate::{protocol::response::ApiError, state::ApiState};
 
 pub(crate) type Keys = BTreeMap<String, Bytes>;
 /// New values by key; an empty one deletes the key.
 pub(crate) type Writes = Vec<(String, Vec<u8>)>;
 
-impl Api {
+impl ApiState {
     /// Reads the keys with a prefix and commits the writes that `modify` derives from them. Starts over if a written key
     /// has changed meanwhile, or if a new key would exceed `count_max`. Returns whether there was anything to write.
     pub(crate) async fn update_cluster_keys(

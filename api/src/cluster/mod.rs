@@ -8,14 +8,18 @@
 pub(crate) mod change;
 pub(crate) mod channel_change;
 pub(crate) mod integrity;
+pub(crate) mod metadata_keys;
 pub(crate) mod nodes;
 pub(crate) mod peer_query;
 pub(crate) mod raft_log;
+pub(crate) mod routes;
 pub(crate) mod slots;
 pub(crate) mod stats;
 mod view;
 
 use jindou_core::model::id::NodeId;
+
+use crate::{protocol::response::ApiError, state::ApiState};
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -23,18 +27,14 @@ pub(crate) mod tests;
 pub(crate) use self::change::{MigrateBody, RecoverBody, ReplaceBody};
 pub use self::{
     change::next_leader,
-    integrity::Verification,
-    raft_log::{LogEntryView, LogPage, LogQuery},
     view::{
-        ClusterChange, ClusterView, NodeStatus, NodeView, RaftGroupView, Recovery, ReplicaRole,
-        ReplicaView,
+        ClusterChange, ClusterView, LogEntryView, LogPage, LogQuery, NodeStatus, NodeView,
+        RaftGroupView, Recovery, ReplicaRole, ReplicaView, Verification,
     },
 };
 
-use crate::{api::Api, protocol::response::ApiError};
-
 /// This node's view of the cluster, with nodes and Raft groups sorted.
-pub(crate) async fn view(api: &Api) -> Result<ClusterView, ApiError> {
+pub(crate) async fn view(api: &ApiState) -> Result<ClusterView, ApiError> {
     let mut view = api.node.cluster().await.map_err(ApiError::Other)?;
     view.nodes.sort_by_key(|node| node.id);
     view.raft_groups.sort_by_key(|raft_group| raft_group.id);
@@ -62,9 +62,4 @@ fn raw_node_id(node: Option<NodeId>) -> u64 {
 
 fn raw_node_ids(nodes: &[NodeId]) -> Vec<u64> {
     nodes.iter().map(|node| node.0).collect()
-}
-
-/// For fields that v2 omits when zero.
-pub(crate) fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }

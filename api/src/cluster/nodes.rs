@@ -4,15 +4,15 @@
 use serde::Serialize;
 
 use super::{
-    ClusterView, NodeStatus, NodeView, RaftGroupView, is_zero, raw_node_id, raw_node_ids, slots,
-    view,
+    ClusterView, NodeStatus, NodeView, RaftGroupView, raw_node_id, raw_node_ids, slots, view,
 };
 use crate::{
-    api::Api,
+    json::is_zero,
     protocol::{
         response::{ApiError, ApiResult, json_response},
         time::duration,
     },
+    state::ApiState,
 };
 
 #[derive(Serialize)]
@@ -137,21 +137,21 @@ struct Total<T> {
 }
 
 /// GET /cluster/nodes: all members by ID, including unreachable ones.
-pub(crate) async fn nodes(api: &Api) -> ApiResult {
+pub(crate) async fn nodes(api: &ApiState) -> ApiResult {
     let view = view(api).await?;
     let data: Vec<_> = view.nodes.iter().map(|node| NodeJson::full(&view, node)).collect();
     Ok(json_response(&Total { total: data.len(), data }))
 }
 
 /// GET /cluster/simpleNodes: all members, without their self-reported fields.
-pub(crate) async fn simple_nodes(api: &Api) -> ApiResult {
+pub(crate) async fn simple_nodes(api: &ApiState) -> ApiResult {
     let view = view(api).await?;
     let data: Vec<_> = view.nodes.iter().map(|node| NodeJson::simple(&view, node)).collect();
     Ok(json_response(&Total { total: data.len(), data }))
 }
 
 /// GET /cluster/node: this node.
-pub(crate) async fn node(api: &Api) -> ApiResult {
+pub(crate) async fn node(api: &ApiState) -> ApiResult {
     let view = view(api).await?;
     let node = view.member(view.node).ok_or(ApiError::Static("node not found"))?;
     Ok(json_response(&NodeJson::full(&view, node)))
@@ -242,7 +242,7 @@ struct InfoSlotJson {
 }
 
 /// GET /cluster/info: the full topology.
-pub(crate) async fn info(api: &Api) -> ApiResult {
+pub(crate) async fn info(api: &ApiState) -> ApiResult {
     let view = view(api).await?;
     let nodes = view
         .nodes

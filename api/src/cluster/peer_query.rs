@@ -6,12 +6,9 @@ use jindou_core::model::id::NodeId;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    api::Api,
-    backend::plugin::{
-        host::{self, PluginRequest},
-        install::{self, InstallStep},
-    },
-    metrics::{samples::SampleQuery, varz},
+    metrics::samples::query::SampleQuery,
+    node::plugin::{InstallStep, PluginRequest},
+    state::ApiState,
 };
 
 /// A query to a peer. Variants may be added: an older release returns an error for them.
@@ -43,31 +40,7 @@ impl NodeError {
     }
 }
 
-impl Api {
-    /// Handles a peer's query. The query and result are JSON.
-    ///
-    /// # Errors
-    /// A message for the querying node's operator.
-    pub async fn handle_peer_query(&self, request: &str) -> Result<String, String> {
-        let report: PeerQuery = serde_json::from_str(request).map_err(|error| error.to_string())?;
-        let response = match report {
-            PeerQuery::Plugins(plugin_request) => {
-                serde_json::to_string(&host::handle_peer_request(self, plugin_request).await?)
-            }
-            PeerQuery::Install(step) => {
-                serde_json::to_string(&install::handle_peer_request(self, step).await)
-            }
-            PeerQuery::Samples(selected) => serde_json::to_string(&self.local_samples(&selected)),
-            PeerQuery::Status => serde_json::to_string(&self.local_status().await?),
-            PeerQuery::Varz { conn_limit } => {
-                let text =
-                    varz::local_varz(self, conn_limit).await.map_err(|error| error.to_string())?;
-                return String::from_utf8(text.into()).map_err(|error| error.to_string());
-            }
-        };
-        response.map_err(|error| error.to_string())
-    }
-
+impl ApiState {
     /// Queries all nodes, or `only`, and sorts the results by node. `own` computes the local
     /// result.
     pub(crate) async fn query_nodes<T: DeserializeOwned>(

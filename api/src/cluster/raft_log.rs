@@ -1,16 +1,16 @@
 //! GET /cluster/logs: one replica's Raft log, newest first (docs/reference/http-api.md#cluster). Entry
 //! contents are omitted because they include messages and tokens.
 
-use jindou_core::model::id::{NodeId, RaftGroupId};
 use serde::Serialize;
 
-use super::{find_node, find_slot, view};
+use super::{LogQuery, find_node, find_slot, view};
 use crate::{
-    api::{Api, ApiRequest},
     protocol::{
         response::{ApiError, ApiResult, json_response},
         time::seconds,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The default and maximum page size.
@@ -19,46 +19,6 @@ const LIMIT_MAX: u64 = 200;
 /// The `log_type` values for the metadata group and for slots.
 const LOG_TYPE_METADATA: u64 = 1;
 const LOG_TYPE_SLOT: u64 = 2;
-
-/// Selects entries from one replica's Raft log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogQuery {
-    pub node: NodeId,
-    /// `None` selects the metadata group.
-    pub raft_group: Option<RaftGroupId>,
-    /// Selects the entries immediately after this index.
-    pub after: Option<u64>,
-    /// Selects the entries immediately before this index.
-    pub before: Option<u64>,
-    /// The maximum number of entries.
-    pub limit: u64,
-}
-
-/// A page of a log.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogPage {
-    /// Entries, in any order.
-    pub entries: Vec<LogEntryView>,
-    /// The applied index.
-    pub applied: u64,
-    /// The last log index.
-    pub last: u64,
-}
-
-/// A log entry's metadata.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogEntryView {
-    pub index: u64,
-    pub term: u64,
-    /// `blank`, `entry` or `members`.
-    pub kind: String,
-    /// The number of commands.
-    pub commands: u64,
-    /// The size in bytes.
-    pub size: u64,
-    /// The proposal time in Unix ms, or 0 if unknown.
-    pub time_ms: i64,
-}
 
 #[derive(Serialize)]
 struct LogsJson {
@@ -81,7 +41,7 @@ struct LogJson {
 }
 
 /// GET /cluster/logs. `next` selects entries older than an index, `pre` newer ones.
-pub(crate) async fn logs(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn logs(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let query = &req.query;
     let view = view(api).await?;
     let node = find_node(&view, query.text("node_id"))?;

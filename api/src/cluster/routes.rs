@@ -2,10 +2,6 @@
 
 use http::StatusCode;
 
-use super::{
-    Ports::{Both, Manager},
-    get, post_both, routes,
-};
 use crate::{
     auth::Access::{self, Write},
     cluster::{
@@ -14,6 +10,10 @@ use crate::{
     },
     manager::audit,
     protocol::types::HttpResponse,
+    route_spec::{
+        Ports::{Both, Manager},
+        get, post_both, routes,
+    },
 };
 
 const NODES: Access = Write("nodeChange");
@@ -22,64 +22,64 @@ const START: Access = Write("clusterchannelStart");
 const STOP: Access = Write("clusterchannelStop");
 const FROM_TO: &str = r#"{"migrate_from":1001,"migrate_to":1002}"#;
 
-routes! { Cluster |api, call|
-    Info = get(Both, "/cluster/info", "Cluster topology") => nodes::info(api).await,
-    Nodes = get(Both, "/cluster/nodes", "All nodes, with uptime and version")
+routes! { |api, req|
+    get(Both, "/cluster/info", "Cluster topology") => nodes::info(api).await,
+    get(Both, "/cluster/nodes", "All nodes, with uptime and version")
         => nodes::nodes(api).await,
-    SimpleNodes = get(Both, "/cluster/simpleNodes", "All nodes") => nodes::simple_nodes(api).await,
-    Node = get(Both, "/cluster/node", "This node") => nodes::node(api).await,
-    AllSlots = get(Both, "/cluster/allslot", "All slots") => slots::all_slots(api).await,
-    Slots = get(Both, "/cluster/slots", "Slots by ID")
-        .with("ids=1") => slots::slots(api, call).await,
-    SlotConfig = get(Both, "/cluster/slots/{id}/config", "A slot's leader and replicas")
-        .with("id=1") => slots::config(api, call).await,
-    SlotReplicas = get(Both, "/cluster/slots/{id}/replicas", "The replicas of a slot")
-        .with("id=1") => slots::replicas(api, call).await,
-    SlotLocalReplica = get(Both, "/cluster/slots/{id}/localReplica", "This node's replica")
-        .with("id=1") => slots::local_replica(api, call).await,
-    Logs = get(Both, "/cluster/logs", "Raft log entries, without their contents")
+    get(Both, "/cluster/simpleNodes", "All nodes") => nodes::simple_nodes(api).await,
+    get(Both, "/cluster/node", "This node") => nodes::node(api).await,
+    get(Both, "/cluster/allslot", "All slots") => slots::all_slots(api).await,
+    get(Both, "/cluster/slots", "Slots by ID")
+        .with("ids=1") => slots::slots(api, req).await,
+    get(Both, "/cluster/slots/{id}/config", "A slot's leader and replicas")
+        .with("id=1") => slots::config(api, req).await,
+    get(Both, "/cluster/slots/{id}/replicas", "The replicas of a slot")
+        .with("id=1") => slots::replicas(api, req).await,
+    get(Both, "/cluster/slots/{id}/localReplica", "This node's replica")
+        .with("id=1") => slots::local_replica(api, req).await,
+    get(Both, "/cluster/logs", "Raft log entries, without their contents")
         .with("node_id=1001&log_type=2&slot=1&next=0&pre=0&limit=20")
-        => raft_log::logs(api, call).await,
-    Audit = get(Manager, "/cluster/audit", "Audit log, newest first")
-        .with("limit=50&before=0") => audit::audit(api, call).await,
+        => raft_log::logs(api, req).await,
+    get(Manager, "/cluster/audit", "Audit log, newest first")
+        .with("limit=50&before=0") => audit::audit(api, req).await,
     // v2 also performs no check and returns an empty body.
-    CheckLogConflict = get(Both, "/cluster/devtools/checkLogConflict", "No-op, as in v2")
+    get(Both, "/cluster/devtools/checkLogConflict", "No-op, as in v2")
         => Ok(HttpResponse::empty(StatusCode::OK)),
-    Migrate = post_both(Write("slotMigrate"), "/cluster/slots/{id}/migrate", "Move a replica")
+    post_both(Write("slotMigrate"), "/cluster/slots/{id}/migrate", "Move a replica")
         .with("id=1")
         .audited("slot_migrate", audit::slot)
-        .with_body::<MigrateBody>(FROM_TO) => change::migrate(api, call).await,
-    Elect = post_both(Write("slotElection"), "/cluster/slots/{id}/election", "Change the leader")
+        .with_body::<MigrateBody>(FROM_TO) => change::migrate(api, req).await,
+    post_both(Write("slotElection"), "/cluster/slots/{id}/election", "Change the leader")
         .audited("slot_election", audit::slot)
-        .with("id=1") => change::elect(api, call).await,
-    Remove = post_both(NODES, "/cluster/nodes/{id}/remove", "Move a node's replicas and remove it")
+        .with("id=1") => change::elect(api, req).await,
+    post_both(NODES, "/cluster/nodes/{id}/remove", "Move a node's replicas and remove it")
         .audited("node_remove", audit::node)
-        .with("id=1002") => change::remove(api, call).await,
-    Keep = post_both(NODES, "/cluster/nodes/{id}/keep", "Cancel a node's removal")
+        .with("id=1002") => change::remove(api, req).await,
+    post_both(NODES, "/cluster/nodes/{id}/keep", "Cancel a node's removal")
         .audited("node_keep", audit::node)
-        .with("id=1002") => change::keep(api, call).await,
-    Drain = post_both(NODES, "/cluster/nodes/{id}/drain", "Transfer leadership away from a node")
+        .with("id=1002") => change::keep(api, req).await,
+    post_both(NODES, "/cluster/nodes/{id}/drain", "Transfer leadership away from a node")
         .audited("node_drain", audit::node)
-        .with("id=1002") => change::drain(api, call).await,
-    Resume = post_both(NODES, "/cluster/nodes/{id}/resume", "Let a drained node lead again")
+        .with("id=1002") => change::drain(api, req).await,
+    post_both(NODES, "/cluster/nodes/{id}/resume", "Let a drained node lead again")
         .audited("node_resume", audit::node)
-        .with("id=1002") => change::resume(api, call).await,
-    Replace = post_both(NODES, "/cluster/nodes/{id}/replace", "Replace a failed node")
+        .with("id=1002") => change::resume(api, req).await,
+    post_both(NODES, "/cluster/nodes/{id}/replace", "Replace a failed node")
         .with("id=1002")
         .audited("node_replace", audit::node)
-        .with_body::<ReplaceBody>(r#"{"addr":"10.0.0.9:11110"}"#) => change::replace(api, call).await,
-    Recover = post_both(NODES, "/cluster/recover", "Force recovery from permanent quorum loss")
+        .with_body::<ReplaceBody>(r#"{"addr":"10.0.0.9:11110"}"#) => change::replace(api, req).await,
+    post_both(NODES, "/cluster/recover", "Force recovery from permanent quorum loss")
         .audited("cluster_recover", audit::cluster)
-        .with_body::<RecoverBody>(r#"{"node":1001}"#) => change::recover(api, call).await,
-    Confirm = post_both(NODES, "/cluster/nodes/{id}/confirm", "Accept a copied data directory")
-        .with("id=1001") => integrity::confirm(api, call).await,
-    Verify = post_both(NODES, "/cluster/slots/{id}/verify", "Compare the replicas of a slot")
-        .with("id=1") => integrity::verify(api, call).await,
-    ChannelStart = post_both(START, "/cluster/channels/{id}/{type}/start", "No-op: always running")
-        .with("id=g1&type=2") => channel_change::start_or_stop(call),
-    ChannelStop = post_both(STOP, "/cluster/channels/{id}/{type}/stop", "No-op: always running")
-        .with("id=g1&type=2") => channel_change::start_or_stop(call),
-    ChannelMigrate = post_both(MOVE, "/cluster/channels/{id}/{type}/migrate", "Unsupported: migrate the slot")
+        .with_body::<RecoverBody>(r#"{"node":1001}"#) => change::recover(api, req).await,
+    post_both(NODES, "/cluster/nodes/{id}/confirm", "Accept a copied data directory")
+        .with("id=1001") => integrity::confirm(api, req).await,
+    post_both(NODES, "/cluster/slots/{id}/verify", "Compare the replicas of a slot")
+        .with("id=1") => integrity::verify(api, req).await,
+    post_both(START, "/cluster/channels/{id}/{type}/start", "No-op: always running")
+        .with("id=g1&type=2") => channel_change::start_or_stop(req),
+    post_both(STOP, "/cluster/channels/{id}/{type}/stop", "No-op: always running")
+        .with("id=g1&type=2") => channel_change::start_or_stop(req),
+    post_both(MOVE, "/cluster/channels/{id}/{type}/migrate", "Unsupported: migrate the slot")
         .with("id=g1&type=2")
-        .with_body::<MigrateBody>(FROM_TO) => channel_change::migrate(call),
+        .with_body::<MigrateBody>(FROM_TO) => channel_change::migrate(req),
 }

@@ -7,8 +7,9 @@ use super::{
     view,
 };
 use crate::{
-    api::{Api, ApiRequest},
     protocol::response::{ApiError, ApiResult, json_response},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 #[derive(Serialize)]
@@ -65,7 +66,7 @@ pub(super) fn status(raft_group: &RaftGroupView) -> (u8, &'static str) {
 }
 
 /// GET /cluster/slots: the slots listed in `ids=1,2`, in that order. Empty without `ids`.
-pub(crate) async fn slots(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn slots(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let ids = req.query.text("ids");
     if ids.is_empty() {
         return Ok(json_response::<[SlotJson]>(&[]));
@@ -89,7 +90,7 @@ struct AllSlotsJson {
 }
 
 /// GET /cluster/allslot.
-pub(crate) async fn all_slots(api: &Api) -> ApiResult {
+pub(crate) async fn all_slots(api: &ApiState) -> ApiResult {
     let view = view(api).await?;
     let data: Vec<_> = view.by_slot().map(|raft_group| SlotJson::new(&view, raft_group)).collect();
     Ok(json_response(&AllSlotsJson { total: data.len(), data }))
@@ -108,7 +109,7 @@ struct ConfigJson {
 
 /// Loads the slot in the path, the cluster view, and the slot's replicas sorted by node.
 async fn slot_and_replicas(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
 ) -> Result<((u16, RaftGroupView), ClusterView, Vec<ReplicaView>), ApiError> {
     let view = view(api).await?;
@@ -120,7 +121,7 @@ async fn slot_and_replicas(
 }
 
 /// GET /cluster/slots/:id/config. Local indexes are 0 on a node without a replica.
-pub(crate) async fn config(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn config(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let ((id, raft_group), view, replicas) = slot_and_replicas(api, req).await?;
     let of = |node| replicas.iter().find(|replica| Some(replica.node) == node);
     let own = of(Some(view.node));
@@ -176,7 +177,7 @@ impl LocalReplicaJson {
 }
 
 /// GET /cluster/slots/:id/replicas: the replicas that responded.
-pub(crate) async fn replicas(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn replicas(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (_, view, replicas) = slot_and_replicas(api, req).await?;
     let list: Vec<_> = replicas
         .iter()
@@ -195,7 +196,7 @@ pub(crate) async fn replicas(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// GET /cluster/slots/:id/localReplica: this node's replica.
-pub(crate) async fn local_replica(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn local_replica(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (_, view, replicas) = slot_and_replicas(api, req).await?;
     let own = replicas.iter().find(|replica| replica.node == view.node);
     let own = own.ok_or(ApiError::Static("this node has no replica of the slot"))?;

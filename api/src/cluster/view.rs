@@ -206,3 +206,51 @@ impl ClusterView {
         self.member(id).is_some_and(|node| node.online)
     }
 }
+
+/// The state of a Raft group's replicas at one log index.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verification {
+    pub index: u64,
+    /// The hash of each replica, or why there is none.
+    pub hashes: Vec<(NodeId, Result<String, String>)>,
+}
+
+/// Selects entries from one replica's Raft log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogQuery {
+    pub node: NodeId,
+    /// `None` selects the metadata group.
+    pub raft_group: Option<RaftGroupId>,
+    /// Selects the entries immediately after this index.
+    pub after: Option<u64>,
+    /// Selects the entries immediately before this index.
+    pub before: Option<u64>,
+    /// The maximum number of entries.
+    pub limit: u64,
+}
+
+/// A page of a log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogPage {
+    /// Entries, in any order.
+    pub entries: Vec<LogEntryView>,
+    /// The applied index.
+    pub applied: u64,
+    /// The last log index.
+    pub last: u64,
+}
+
+/// A log entry's metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogEntryView {
+    pub index: u64,
+    pub term: u64,
+    /// `blank`, `entry` or `members`.
+    pub kind: String,
+    /// The number of commands.
+    pub commands: u64,
+    /// The size in bytes.
+    pub size: u64,
+    /// The proposal time in Unix ms, or 0 if unknown.
+    pub time_ms: i64,
+}

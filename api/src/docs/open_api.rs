@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     auth::Access,
-    routes::{GROUPS, Ports, RouteSpec, Verb},
+    route_spec::{Ports, RouteGroup, RouteSpec, Verb},
 };
 
 /// One method on one path.
@@ -28,10 +28,10 @@ struct Operation {
 
 /// Builds the document. `token_set` means that every request to the API port requires
 /// `managerToken`.
-pub(super) fn document(version: &str, token_set: bool) -> Value {
+pub(super) fn document(groups: &[RouteGroup], version: &str, token_set: bool) -> Value {
     let mut tags = Vec::new();
     let mut paths: BTreeMap<String, BTreeMap<&str, Operation>> = BTreeMap::new();
-    for (tag, rows) in GROUPS {
+    for (tag, rows) in groups {
         let served = rows.iter().filter(|row| row.is_served());
         if served.clone().next().is_some() {
             tags.push(json!({"name": tag}));

@@ -1,6 +1,6 @@
 //! The routes as a self-contained HTML page, without scripts or external resources.
 
-use crate::routes::{GROUPS, Ports, RouteSpec, Verb};
+use crate::route_spec::{Ports, RouteGroup, RouteSpec, Verb};
 
 const HEAD: &str = r#"<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><title>Jindou API</title>
@@ -14,9 +14,9 @@ code { font-size: 14px } pre, small { color: #666 }
 <p>OpenAPI document: <a href="/docs/openapi.json">openapi.json</a></p>
 "#;
 
-pub(super) fn page() -> String {
+pub(super) fn page(groups: &[RouteGroup]) -> String {
     let mut page = HEAD.to_owned();
-    for (name, rows) in GROUPS {
+    for (name, rows) in groups {
         let items: String = rows.iter().filter(|row| row.is_served()).map(item).collect();
         if !items.is_empty() {
             page += &format!("<h2>{}</h2>\n<ul>\n{items}</ul>\n", escaped(name));

@@ -8,14 +8,14 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::Api,
     cluster::stats::{ClusterStats, GroupStats, PeerStats},
     json::to_json,
-    node::Check,
+    node::health::Check,
     protocol::{
         response::{ApiResult, json_response},
         types::HttpResponse,
     },
+    state::ApiState,
 };
 
 /// The number of Raft groups that a check lists; the rest are only counted.
@@ -48,7 +48,7 @@ struct CheckJson {
 }
 
 /// GET /health: 200, or 500 with this node's own error.
-pub(crate) fn health(api: &Api) -> ApiResult {
+pub(crate) fn health(api: &ApiState) -> ApiResult {
     let health = api.node.health();
     let Some(error) = health.error else {
         return Ok(json_response(&HealthyJson { status: "ok" }));
@@ -67,7 +67,7 @@ pub(crate) fn alive() -> ApiResult {
 }
 
 /// GET /readyz: 200 when this node can serve, else 503. The checks are details, also about other nodes.
-pub(crate) async fn ready(api: &Api) -> ApiResult {
+pub(crate) async fn ready(api: &ApiState) -> ApiResult {
     let mut health = api.node.health();
     let stats = api.node.cluster_stats().await;
     let is_ready =

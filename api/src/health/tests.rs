@@ -1,7 +1,7 @@
 use jindou_core::model::id::NodeId;
 
 use super::*;
-use crate::{node::HealthError, testing::Fixture};
+use crate::{node::health::HealthError, testing::Fixture};
 
 fn peer(node: u64, is_up: bool) -> PeerStats {
     PeerStats {

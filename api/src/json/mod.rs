@@ -9,7 +9,7 @@ mod field;
 mod value;
 mod write;
 
-use jindou_core::protocol::go_json::{Scanner, SyntaxError, decode_base64, first_value};
+use jindou_core::protocol::go_json::{Scanner, SyntaxError, first_value};
 
 pub(crate) use self::{
     field::{Field, FieldErrors, Raw},
@@ -144,16 +144,9 @@ impl AnyBody {
     }
 }
 
-/// Fuzz entry point: feeds arbitrary bytes to every route's body parser, the base64 decoder and the
-/// serializer. Must never panic.
-pub fn fuzz_body(bytes: &[u8]) {
-    for body in crate::routes::rows().filter_map(|row| row.body.as_ref()) {
-        let _ = (body.kind.check)(bytes).map_err(|error| error.to_string());
-    }
-    crate::backend::stream::fuzz_payload(bytes);
-    let _ = decode_base64(bytes);
-    let _ = to_json(&String::from_utf8_lossy(bytes));
-    crate::backend::conversation::fuzz_last_seqs(&String::from_utf8_lossy(bytes));
+/// For fields that v2 omits when zero.
+pub(crate) fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use jindou_core::protocol::go_json::{Scanner, SyntaxError, decode_base64, first_value};
 use proptest::prelude::*;
 
-use super::{Base64, Field, ParseError, Quoted, Verbatim, fuzz_body, to_json};
+use super::{Base64, Field, ParseError, Quoted, Verbatim, to_json};
+use crate::router::fuzz::fuzz_body;
 
 fn read<T: Field + Default>(body: &[u8]) -> Result<T, ParseError> {
     super::read(body, 100)

@@ -4,21 +4,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    api::ApiRequest,
-    manager::audit::AdminAction,
     protocol::{
         response::{ApiError, ApiResult, json_response},
         types::HttpResponse,
     },
+    request::{AdminAction, ApiRequest, DryRun},
 };
-
-/// An action that is only to be described.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct DryRun {
-    /// The permission that the action requires.
-    pub(crate) permission: &'static str,
-    pub(crate) action: AdminAction,
-}
 
 #[derive(Serialize)]
 struct PlanJson<'a> {

@@ -1,11 +1,13 @@
 //! The manager's web UI and handlers: overview, search, diagnostics, audit log, dry runs and load
 //! tests.
 
+pub(crate) mod admin_routes;
 pub(crate) mod audit;
 pub(crate) mod bans;
 pub(crate) mod diagnostics;
 pub(crate) mod dry_run;
 pub(crate) mod load_test;
 pub(crate) mod overview;
+pub(crate) mod routes;
 pub(crate) mod search;
 pub(crate) mod web_ui;

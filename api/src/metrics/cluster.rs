@@ -2,7 +2,7 @@
 
 use prometheus::Opts;
 
-use super::{
+use super::scrape::{
     Kind::{self, Counter, Gauge},
     Scrape,
 };

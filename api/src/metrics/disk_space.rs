@@ -3,7 +3,7 @@
 use jindou_core::request::ShardMetrics;
 use prometheus::Opts;
 
-use super::{
+use super::scrape::{
     Kind::{Counter, Gauge},
     Scrape,
 };

@@ -5,11 +5,11 @@ use std::{sync::atomic::Ordering, time::Duration};
 use jindou_core::{memory_budget::Queue, request::ShardMetrics};
 use prometheus::Opts;
 
-use super::{
+use super::scrape::{
     Kind::{self, Counter, Gauge},
     Scrape, ShardGetter,
 };
-use crate::{node::IoStats, settings::ApiSettings};
+use crate::{node::stats::IoStats, settings::ApiSettings};
 
 const BY_SHARD: &[(&str, Kind, ShardGetter, &str)] = &[
     (

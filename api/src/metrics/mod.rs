@@ -11,270 +11,36 @@ mod flow;
 mod hooks;
 mod rejections;
 pub(crate) mod samples;
+mod scrape;
+mod shard;
 mod turns;
+mod v2;
 pub(crate) mod varz;
 
 use http::{HeaderValue, StatusCode};
 use jindou_core::request::ShardMetrics;
-use prometheus::{
-    Encoder as _, Opts, Registry, TextEncoder,
-    core::{AtomicU64, GenericCounter, GenericGauge},
-};
+use prometheus::{Encoder as _, Opts, TextEncoder};
 
+use self::scrape::{
+    Kind::{Counter, Gauge},
+    Scrape,
+};
 use crate::{
-    api::Api,
     cluster::stats::ClusterStats,
-    node::{HealthError, IoStats, ProcessStats},
+    node::{
+        health::HealthError,
+        stats::{IoStats, ProcessStats},
+    },
     protocol::types::HttpResponse,
     settings::ApiSettings,
+    state::ApiState,
 };
-
-/// A RECVACK of a binary client has this many bytes.
-pub(crate) const RECVACK_SIZE: u64 = 14;
 
 /// v2's content type for metrics.
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
-/// The Prometheus metric type.
-#[derive(Clone, Copy)]
-enum Kind {
-    Counter,
-    Gauge,
-}
-
-use Kind::{Counter, Gauge};
-
-/// v2's application, system, cluster and database metrics, summed over shards.
-type ShardGetter = fn(&ShardMetrics) -> u64;
-
-const V2: &[(&str, Kind, ShardGetter, &str)] = &[
-    ("app_conn_count_total", Gauge, |v| v.connections, "Open client connections."),
-    ("app_online_user_count_total", Gauge, |v| v.online_users, "Users online."),
-    ("app_online_device_count_total", Gauge, |v| v.sessions, "Devices online."),
-    ("app_send_packet_count_total", Counter, |v| v.traffic.messages_in, "SENDs."),
-    ("app_send_packet_bytes_total", Counter, |v| v.traffic.message_bytes_in, "Payload bytes."),
-    ("app_recv_packet_count_total", Counter, |v| v.traffic.messages_out, "RECVs."),
-    ("app_recv_packet_bytes_total", Counter, |v| v.traffic.message_bytes_out, "Bytes of RECVs."),
-    (
-        "app_connack_packet_count_total",
-        Counter,
-        |v| v.connects.saturating_add(v.connects_rejected),
-        "CONNACKs.",
-    ),
-    ("app_conn_packet_count_total", Counter, |v| v.connect_frames, "CONNECTs."),
-    ("app_sendack_packet_count_total", Counter, |v| v.sendacks, "SENDACKs."),
-    ("app_sendack_packet_bytes_total", Counter, |v| v.sendack_bytes, "Bytes of SENDACKs."),
-    ("app_recvack_packet_count_total", Counter, |v| v.recvacks, "RECVACKs."),
-    (
-        "app_recvack_packet_bytes_total",
-        Counter,
-        |v| v.recvacks * RECVACK_SIZE,
-        "Bytes of RECVACKs of binary clients.",
-    ),
-    ("app_conn_packet_bytes_total", Counter, |v| v.connect_bytes, "Bytes of CONNECTs."),
-    ("app_connack_packet_bytes_total", Counter, |v| v.connack_bytes, "Bytes of CONNACKs."),
-    ("app_ping_count_total", Counter, |v| v.pings, "PINGs."),
-    ("app_ping_bytes_total", Counter, |v| v.pings, "Bytes of PINGs, one each."),
-    ("app_pong_count_total", Counter, |v| v.pings, "PONGs."),
-    ("app_pong_bytes_total", Counter, |v| v.pings, "Bytes of PONGs, one each."),
-    ("system_extranet_incoming_bytes_total", Counter, |v| v.traffic.bytes_in, "Client bytes in."),
-    ("system_extranet_outgoing_bytes_total", Counter, |v| v.traffic.bytes_out, "Client bytes out."),
-    ("cluster_channel_active_count", Gauge, |v| v.channels_cached, "Channels in memory."),
-    ("cluster_channel_propose_count_total", Counter, |v| v.proposals, "Raft entries proposed."),
-    (
-        "cluster_channel_propose_failed_count_total",
-        Counter,
-        |v| v.proposals_failed,
-        "Raft entries that failed, or whose outcome is not known.",
-    ),
-    (
-        "cluster_channel_propose_latency_under_500ms_total",
-        Counter,
-        |v| v.proposals_prompt,
-        "Raft entries applied within 500 ms.",
-    ),
-    (
-        "cluster_channel_propose_latency_over_500ms_total",
-        Counter,
-        |v| v.proposals_late,
-        "Raft entries applied after more than 500 ms.",
-    ),
-    ("db_message_append_batch_count_total", Counter, |v| v.proposals, "Raft entries proposed."),
-];
-
-/// Jindou's own metrics, one series per shard.
-const SHARD_METRICS: &[(&str, Kind, ShardGetter, &str)] = &[
-    ("jindou_connections", Gauge, |v| v.connections, "Open client connections."),
-    ("jindou_sessions", Gauge, |v| v.sessions, "Client connections that are logged in."),
-    ("jindou_online_users", Gauge, |v| v.online_users, "Online users of the slots led here."),
-    ("jindou_messages_in_total", Counter, |v| v.traffic.messages_in, "Messages from clients."),
-    ("jindou_messages_out_total", Counter, |v| v.traffic.messages_out, "Messages to clients."),
-    ("jindou_message_bytes_in_total", Counter, |v| v.traffic.message_bytes_in, "Payload bytes."),
-    ("jindou_message_bytes_out_total", Counter, |v| v.traffic.message_bytes_out, "Bytes of RECVs."),
-    ("jindou_frames_in_total", Counter, |v| v.traffic.frames_in, "Frames from clients."),
-    ("jindou_frames_out_total", Counter, |v| v.traffic.frames_out, "Frames to clients."),
-    ("jindou_bytes_in_total", Counter, |v| v.traffic.bytes_in, "Bytes from clients."),
-    ("jindou_bytes_out_total", Counter, |v| v.traffic.bytes_out, "Bytes to clients."),
-    ("jindou_unacked_recvs", Gauge, |v| v.unacked, "RECVs awaiting a RECVACK."),
-    (
-        "jindou_retries_dropped_total",
-        Counter,
-        |v| v.retries_dropped,
-        "Redeliveries dropped because the retry or unacknowledged-message limit was reached.",
-    ),
-    (
-        "jindou_sessions_out_of_step_total",
-        Counter,
-        |v| v.sessions_out_of_sync,
-        "Sessions closed to force a sync after a reordered or possibly lost message.",
-    ),
-    ("jindou_messages_stored_total", Counter, |v| v.stored, "Messages stored, on every replica."),
-    (
-        "jindou_messages_deduplicated_total",
-        Counter,
-        |v| v.deduplicated,
-        "Duplicate sends acknowledged with the original ID and seq, on every replica.",
-    ),
-    (
-        "jindou_dedupe_cut_total",
-        Counter,
-        |v| v.dedupe_evicted,
-        "Deduplication records evicted early; a retry of such a send is stored again.",
-    ),
-    ("jindou_proposals_total", Counter, |v| v.proposals, "Raft entries proposed."),
-    ("jindou_notices", Gauge, |v| v.webhooks_queued, "Pending webhook events."),
-    (
-        "jindou_notice_bytes",
-        Gauge,
-        |v| v.webhook_queue_size,
-        "Bytes of pending webhook events, excluding messages.",
-    ),
-    (
-        "jindou_notices_dropped_total",
-        Counter,
-        |v| v.webhooks_dropped,
-        "Webhook events dropped because of age, queue limits or overload.",
-    ),
-    (
-        "jindou_shed_total",
-        Counter,
-        |v| v.shed,
-        "Work deferred or rejected because a queue was full.",
-    ),
-    (
-        "jindou_slots_leading",
-        Gauge,
-        |v| v.raft_groups_leading,
-        "Raft groups led here, including the metadata group.",
-    ),
-    ("jindou_connects_total", Counter, |v| v.connects, "Logins accepted."),
-    ("jindou_connects_refused_total", Counter, |v| v.connects_rejected, "Logins rejected."),
-    (
-        "jindou_protocol_errors_total",
-        Counter,
-        |v| v.protocol_errors,
-        "Connections closed for a malformed frame.",
-    ),
-    ("jindou_channels_cached", Gauge, |v| v.channels_cached, "Channels in memory."),
-    ("jindou_users_cached", Gauge, |v| v.users_cached, "Users in memory."),
-    ("jindou_streams_cached", Gauge, |v| v.streams_cached, "Streams in memory."),
-    (
-        "jindou_stream_events_total",
-        Counter,
-        |v| v.stream_events,
-        "Events appended to streams, on every replica.",
-    ),
-    ("jindou_events_pushed_total", Counter, |v| v.events_pushed, "EVENT frames to clients."),
-];
-
-type IoGetter = fn(&IoStats) -> u64;
-
-/// Network I/O metrics, one series per shard.
-const IO: &[(&str, Kind, IoGetter, &str)] = &[
-    ("jindou_accepted_total", Counter, |io| io.accepted, "Client connections accepted."),
-    (
-        "jindou_refused_total",
-        Counter,
-        |io| io.rejected,
-        "Connections rejected at the connection limit.",
-    ),
-    ("jindou_accept_errors_total", Counter, |io| io.accept_errors, "Accepts that failed."),
-    (
-        "jindou_tls_handshakes_cut_total",
-        Counter,
-        |io| io.handshakes_aborted,
-        "Client TLS handshakes aborted by the timeout or concurrency limit.",
-    ),
-    ("jindou_closed_slow_total", Counter, |io| io.closed_slow, "Slow consumers disconnected."),
-    (
-        "jindou_closed_late_total",
-        Counter,
-        |io| io.closed_late,
-        "Connections aborted after the close timeout.",
-    ),
-    ("jindou_reads_total", Counter, |io| io.reads, "Reads from client sockets."),
-    ("jindou_sends_total", Counter, |io| io.sends, "System calls that send to clients."),
-    ("jindou_writes_total", Counter, |io| io.writes, "Writes queued; one send may carry many."),
-    ("jindou_output_bytes", Gauge, |io| io.output_size, "Bytes queued for clients."),
-    ("jindou_turns_total", Counter, |io| io.turns, "Event loop iterations."),
-    ("jindou_wakeups_total", Counter, |io| io.wakeups, "Times the idle event loop was woken."),
-    (
-        "jindou_read_pauses_total",
-        Counter,
-        |io| io.pauses,
-        "Read pauses used to batch client input.",
-    ),
-    ("jindou_envelopes_total", Counter, |io| io.envelopes, "Internal messages to other shards."),
-    ("jindou_ring_full_total", Counter, |io| io.ring_full, "Turns with a full queue to a shard."),
-    ("jindou_http_accepted_total", Counter, |io| io.http_accepted, "HTTP connections accepted."),
-    ("jindou_http_connections", Gauge, |io| io.http_open, "HTTP connections open."),
-    ("jindou_http_requests_total", Counter, |io| io.http_requests, "HTTP requests served."),
-    ("jindou_link_bytes_in_total", Counter, |io| io.link_bytes_in, "Bytes from other nodes."),
-    ("jindou_link_bytes_out_total", Counter, |io| io.link_bytes_out, "Bytes to other nodes."),
-    ("jindou_link_frames_in_total", Counter, |io| io.link_frames_in, "Frames from other nodes."),
-    ("jindou_link_frames_out_total", Counter, |io| io.link_frames_out, "Frames to other nodes."),
-    (
-        "jindou_link_refusals_total",
-        Counter,
-        |io| io.link_rejections,
-        "Connections rejected on the peer port.",
-    ),
-];
-
-/// v2's peer traffic metrics, summed over shards. As in v2, channel traffic means Raft traffic.
-const V2_LINKS: &[(&str, IoGetter, &str)] = &[
-    ("system_intranet_incoming_bytes_total", |io| io.link_bytes_in, "Bytes from other nodes."),
-    ("system_intranet_outgoing_bytes_total", |io| io.link_bytes_out, "Bytes to other nodes."),
-    ("cluster_msg_incoming_bytes_total", |io| io.link_bytes_in, "Bytes from other nodes."),
-    ("cluster_msg_incoming_count_total", |io| io.link_frames_in, "Frames from other nodes."),
-    ("cluster_msg_outgoing_bytes_total", |io| io.link_bytes_out, "Bytes to other nodes."),
-    ("cluster_msg_outgoing_count_total", |io| io.link_frames_out, "Frames to other nodes."),
-    ("cluster_channel_msg_incoming_bytes_total", |io| io.raft_bytes_in, "Bytes of Raft's frames."),
-    ("cluster_channel_msg_incoming_count_total", |io| io.raft_frames_in, "Raft's frames."),
-    ("cluster_channel_msg_outgoing_bytes_total", |io| io.raft_bytes_out, "Bytes of Raft's frames."),
-    ("cluster_channel_msg_outgoing_count_total", |io| io.raft_frames_out, "Raft's frames."),
-    ("cluster_msg_sync_incoming_bytes_total", |io| io.raft_bytes_in, "Bytes of Raft's frames."),
-    ("cluster_msg_sync_incoming_count_total", |io| io.raft_frames_in, "Raft's frames."),
-    ("cluster_msg_sync_outgoing_bytes_total", |io| io.raft_bytes_out, "Bytes of Raft's frames."),
-    ("cluster_msg_sync_outgoing_count_total", |io| io.raft_frames_out, "Raft's frames."),
-];
-
-/// v2's metrics that are not tracked here: forwarded SENDs (also zero in v2), peer pings and Go's
-/// garbage collector.
-const ALWAYS_ZERO: &[&str] = &[
-    "cluster_msg_ping_incoming_bytes_total",
-    "cluster_msg_ping_incoming_count_total",
-    "cluster_msg_ping_outgoing_bytes_total",
-    "cluster_msg_ping_outgoing_count_total",
-    "go_gc_duration_seconds_count",
-    "cluster_sendpacket_incoming_bytes_total",
-    "cluster_sendpacket_incoming_count_total",
-    "cluster_sendpacket_outgoing_bytes_total",
-    "cluster_sendpacket_outgoing_count_total",
-];
-
 /// GET /metrics.
-pub(crate) async fn metrics(api: &Api) -> HttpResponse {
+pub(crate) async fn metrics(api: &ApiState) -> HttpResponse {
     let shards = match varz::shard_stats(api).await {
         Ok(shards) => shards,
         // Fail the scrape rather than report partial data, so that the gap is visible.
@@ -305,28 +71,9 @@ fn render(
     settings: &ApiSettings,
 ) -> prometheus::Result<Vec<u8>> {
     let (attempts, version) = (&settings.login.attempts, &settings.version.version);
-    let page = Scrape { registry: Registry::new() };
-    for (name, kind, value, help) in V2 {
-        page.put(v2(name, help), *kind, shards.iter().map(value).sum())?;
-    }
-    for (name, value, help) in V2_LINKS {
-        page.put(v2(name, help), Counter, io.iter().map(value).sum())?;
-    }
-    for name in ALWAYS_ZERO {
-        page.put(v2(name, "Always 0."), Counter, 0)?;
-    }
-    page.put(v2("db_disk_space_usage", "Bytes of the data directory."), Gauge, process.disk_size)?;
-    page.put_float(
-        v2("system_cpu_percent_total", "CPU usage as a percentage of one core."),
-        Gauge,
-        process.cpu_percent,
-    )?;
-    for (name, kind, value, help) in SHARD_METRICS {
-        page.put_by_shard(name, *kind, help, shards.iter().map(value))?;
-    }
-    for (name, kind, value, help) in IO {
-        page.put_by_shard(name, *kind, help, io.iter().map(value))?;
-    }
+    let page = Scrape::default();
+    v2::put(&page, shards, io, process)?;
+    shard::put(&page, shards, io)?;
     cluster::put(&page, stats)?;
     for (name, value, help) in [
         ("jindou_healthy", error.is_none().into(), "1: this node can serve."),
@@ -456,70 +203,6 @@ fn put_process_metrics(page: &Scrape, process: &ProcessStats) -> prometheus::Res
         Counter,
         process.cpu_seconds,
     )
-}
-
-/// A series of v2's exporter, with its labels.
-fn v2(name: &str, help: &str) -> Opts {
-    Opts::new(name, help)
-        .const_label("otel_scope_name", "metrics")
-        .const_label("otel_scope_version", "")
-}
-
-/// The series of one scrape.
-struct Scrape {
-    registry: Registry,
-}
-
-impl Scrape {
-    /// A series for each shard, in their order.
-    fn put_by_shard(
-        &self,
-        name: &str,
-        kind: Kind,
-        help: &str,
-        values: impl Iterator<Item = u64>,
-    ) -> prometheus::Result<()> {
-        for (shard, value) in values.enumerate() {
-            self.put(Opts::new(name, help).const_label("shard", shard.to_string()), kind, value)?;
-        }
-        Ok(())
-    }
-
-    fn put(&self, opts: Opts, kind: Kind, value: u64) -> prometheus::Result<()> {
-        match kind {
-            Counter => {
-                let metric = GenericCounter::<AtomicU64>::with_opts(opts)?;
-                metric.inc_by(value);
-                self.registry.register(Box::new(metric))
-            }
-            Gauge => {
-                let metric = GenericGauge::<AtomicU64>::with_opts(opts)?;
-                metric.set(value);
-                self.registry.register(Box::new(metric))
-            }
-        }
-    }
-
-    fn put_float(&self, opts: Opts, kind: Kind, value: f64) -> prometheus::Result<()> {
-        match kind {
-            Counter => {
-                let metric = prometheus::Counter::with_opts(opts)?;
-                metric.inc_by(value.max(0.0));
-                self.registry.register(Box::new(metric))
-            }
-            Gauge => {
-                let metric = prometheus::Gauge::with_opts(opts)?;
-                metric.set(value);
-                self.registry.register(Box::new(metric))
-            }
-        }
-    }
-
-    fn text(&self) -> prometheus::Result<Vec<u8>> {
-        let mut text = Vec::new();
-        TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
-        Ok(text)
-    }
 }
 
 #[cfg(test)]

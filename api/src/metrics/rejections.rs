@@ -7,7 +7,7 @@ use jindou_core::{
 };
 use prometheus::Opts;
 
-use super::{Kind::Counter, Scrape};
+use super::scrape::{Kind::Counter, Scrape};
 use crate::auth::AuthAttempts;
 
 /// Reason codes that reject a CONNECT.

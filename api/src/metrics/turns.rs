@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prometheus::proto::{Bucket, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 
-use crate::node::IoStats;
+use crate::node::stats::IoStats;
 
 /// `None` until the shards run: the encoder rejects a family without series.
 pub(super) fn family(shards: &[IoStats]) -> Option<MetricFamily> {

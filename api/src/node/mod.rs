@@ -1,5 +1,9 @@
 //! The API's interface to the shard that accepted the HTTP connection.
 
+pub(crate) mod health;
+pub(crate) mod plugin;
+pub(crate) mod stats;
+
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -8,21 +12,23 @@ use jindou_core::{
     effect::Now,
     model::id::{NodeId, RaftGroupId, SlotLayout},
     request::{Reply, Request, Target},
-    util::histogram::LatencyHistogram,
 };
-use serde::{Deserialize, Serialize};
 
+use self::{
+    health::{Health, Warning},
+    plugin::{
+        InstallStep, PluginHttpError, PluginHttpRequest, PluginHttpResult, PluginReply,
+        PluginRequest,
+    },
+    stats::{IoStats, ProcessStats},
+};
 use crate::{
     auth::secret::Secret,
-    backend::plugin::{
-        host::{PluginHttpError, PluginHttpRequest, PluginHttpResult, PluginReply, PluginRequest},
-        install::InstallStep,
-    },
     cluster::{
         ClusterChange, ClusterView, LogPage, LogQuery, Recovery, ReplicaView, Verification,
         stats::ClusterStats,
     },
-    metrics::samples::{PrometheusQuery, Series},
+    metrics::samples::{PrometheusQuery, query::Series},
 };
 
 /// A handle to the shard that serves an HTTP connection. Not `Send`: it stays on that shard's
@@ -170,207 +176,4 @@ pub trait Node {
     fn is_operator_process(&self, _peer: SocketAddr) -> LocalBoxFuture<'_, bool> {
         async { false }.boxed_local()
     }
-}
-
-/// A group of similar warnings or errors in the log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Warning {
-    /// The latest occurrence, in Unix ms.
-    pub time_ms: i64,
-    /// `warn` or `error`.
-    pub level: String,
-    /// The latest message.
-    pub text: String,
-    /// The number of occurrences.
-    pub count: u64,
-}
-
-/// The reason that /health fails. The first four messages are v2's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HealthError {
-    /// This node knows of no slot yet.
-    #[error("no slots")]
-    NoSlots,
-    /// The cluster's slot count differs from this node's.
-    #[error("slot count not match")]
-    SlotCount,
-    /// A Raft group has no known leader.
-    #[error("slot leader not found")]
-    NoLeader,
-    /// A Raft group that this node leads or routes to does not accept requests yet.
-    #[error("slot not ready")]
-    NotReady,
-    /// The node is shutting down.
-    #[error("draining")]
-    Draining,
-    /// The disk reported an error; this node cannot store.
-    #[error("storage error")]
-    Storage,
-    /// Writes to the disk do not complete.
-    #[error("disk stalled")]
-    DiskStalled,
-}
-
-/// One line of /readyz.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Check {
-    /// The component checked, such as `slots` or `storage`.
-    pub name: &'static str,
-    /// Whether the check passed.
-    pub ok: bool,
-    /// A description for the operator.
-    pub detail: String,
-}
-
-/// The node's state as reported by /health, /healthz and /readyz.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Health {
-    /// `None` if this node serves or routes every slot.
-    pub error: Option<HealthError>,
-    /// The condition that a starting node waits for. /health appends it to the error.
-    pub waiting: Option<String>,
-    /// Details for /readyz. They do not affect its status.
-    pub checks: Vec<Check>,
-}
-
-/// Process statistics. Sizes are in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct ProcessStats {
-    /// Unix ms when the process started.
-    pub started_ms: i64,
-    /// Resident memory.
-    pub resident_size: u64,
-    /// Virtual memory.
-    pub virtual_size: u64,
-    /// Allocated memory, or the resident size if unknown.
-    pub allocated_size: u64,
-    /// User and system time since the start, in seconds.
-    pub cpu_seconds: f64,
-    /// Recent CPU usage as a percentage of one core.
-    pub cpu_percent: f64,
-    /// Open file descriptors.
-    pub open_fds: u64,
-    /// The file descriptor limit.
-    pub fds_max: u64,
-    pub threads: u64,
-    /// Bytes of the data directory.
-    pub disk_size: u64,
-    /// The size of the data directory's file system; 0 until measured.
-    pub volume_size: u64,
-    /// The space available to this process there.
-    pub volume_free: u64,
-    /// Bytes that this process has written to disk.
-    pub written_size: u64,
-    /// Bytes that the background scrub has verified.
-    pub scrubbed_size: u64,
-    /// Files that failed their last verification.
-    pub corrupt_files: u64,
-    /// When the scrub last completed a pass, in Unix seconds; 0: never.
-    pub scrubbed_at: u64,
-    /// Raft log commit latencies, including fsync.
-    pub fsyncs: LatencyHistogram,
-    /// Whether sockets are served by io_uring (else epoll).
-    pub io_uring: bool,
-    /// Log lines that were dropped, because a disk or a pipe was too slow or failed.
-    pub log_dropped: u64,
-    pub webhooks: WebhookStats,
-    pub plugins: PluginStats,
-    /// Failed datasource requests; each is retried.
-    pub datasource_failures: u64,
-    /// Hook requests that returned no verdict.
-    pub hook_failures: u64,
-}
-
-/// Webhook counters since startup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WebhookStats {
-    /// Events delivered. Each is a message, a recipient list or a status change.
-    pub delivered: u64,
-    /// Failed requests; each is retried.
-    pub failures: u64,
-    /// Events dropped after their retry period.
-    pub dropped: u64,
-}
-
-/// Plugin counters since startup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PluginStats {
-    /// Messages delivered to plugins.
-    pub delivered: u64,
-    /// Messages dropped before delivery.
-    pub missed: u64,
-    /// Gauge: bytes queued for plugins.
-    pub waiting_size: u64,
-    /// Requests from plugins.
-    pub calls: u64,
-    /// Requests rejected because too many were in flight.
-    pub calls_rejected: u64,
-}
-
-/// A shard's socket and ring statistics. Counters are cumulative since startup.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct IoStats {
-    pub accepted: u64,
-    /// Connections rejected at accept because of a limit.
-    pub rejected: u64,
-    /// Accepts that failed: no descriptors, no memory.
-    pub accept_errors: u64,
-    /// Connections closed because their unsent output exceeded its limit.
-    pub closed_slow: u64,
-    /// Connections aborted after the close timeout.
-    pub closed_late: u64,
-    /// Client TLS handshakes aborted by the timeout or concurrency limit.
-    pub handshakes_aborted: u64,
-    /// Reads from clients.
-    pub reads: u64,
-    /// Send system calls (or ring entries) to clients.
-    pub sends: u64,
-    /// Writes requested by the core; one send may carry many.
-    pub writes: u64,
-    /// Gauge: bytes queued for clients.
-    pub output_size: u64,
-    /// Turns of the loop.
-    pub turns: u64,
-    pub turn_durations: Histogram,
-    /// Times that another thread woke the parked shard.
-    pub wakeups: u64,
-    /// Read pauses used to batch client input.
-    pub pauses: u64,
-    /// Envelopes sent to other shards.
-    pub envelopes: u64,
-    /// Turns in which a ring to another shard was full.
-    pub ring_full: u64,
-    pub http_accepted: u64,
-    /// Gauge: HTTP connections open.
-    pub http_open: u64,
-    pub http_requests: u64,
-    /// Bytes from other nodes.
-    pub link_bytes_in: u64,
-    /// Bytes to other nodes.
-    pub link_bytes_out: u64,
-    /// Gauge: bytes queued for peers.
-    pub link_output_size: u64,
-    /// Frames from other nodes, of any kind.
-    pub link_frames_in: u64,
-    /// Frames to other nodes, of any kind.
-    pub link_frames_out: u64,
-    /// Raft frames received.
-    pub raft_frames_in: u64,
-    /// Raft frames sent.
-    pub raft_frames_out: u64,
-    /// Raft frame body bytes received.
-    pub raft_bytes_in: u64,
-    /// Raft frame body bytes sent.
-    pub raft_bytes_out: u64,
-    /// Inbound peer links rejected.
-    pub link_rejections: u64,
-}
-
-/// A histogram of durations.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Histogram {
-    /// Upper bounds in microseconds, with cumulative counts.
-    pub buckets: Vec<(u64, u64)>,
-    pub count: u64,
-    pub sum_us: u64,
 }

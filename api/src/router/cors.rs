@@ -32,7 +32,7 @@ const ANY_ORIGIN: &str = "*";
 
 impl Api {
     fn allows_any_origin(&self) -> bool {
-        self.settings.origins.iter().any(|allowed| allowed == ANY_ORIGIN)
+        self.state.settings.origins.iter().any(|allowed| allowed == ANY_ORIGIN)
     }
 
     /// The request's origin, if it is allowed.
@@ -42,7 +42,7 @@ impl Api {
         }
         let provided = headers.get(ORIGIN)?;
         let is_it = |allowed: &String| provided.as_bytes().eq_ignore_ascii_case(allowed.as_bytes());
-        self.settings.origins.iter().any(is_it).then(|| provided.clone())
+        self.state.settings.origins.iter().any(is_it).then(|| provided.clone())
     }
 
     /// Adds the CORS response headers for `origin`.

@@ -1,24 +1,30 @@
-//! Internal requests, which let this node's plugins use the backend API.
+//! Entry points for this node's own components: plugins, webhooks and the metrics sampler.
 
 use std::net::Ipv4Addr;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method};
+use jindou_core::model::{
+    id::{Name, NodeId},
+    message::Message,
+};
 
-use super::{Api, ApiRequest, RouteMatch};
+use super::{Api, matcher::RouteMatch};
 use crate::{
     auth::Caller,
+    node::plugin::{PluginHttpRequest, PluginHttpResult},
     protocol::{query::Query, response::ApiError, types::HttpResponse},
-    routes::Endpoint,
+    request::ApiRequest,
+    route_spec::Endpoint,
 };
 
 impl Api {
     /// Handles a POST from a plugin, which has a backend's permissions.
     pub async fn handle_internal(&self, path: &str, body: Bytes) -> HttpResponse {
-        let RouteMatch::Route(row, params) = self.routes.find(&Method::POST, path) else {
+        let RouteMatch::Route(route, params) = self.routes.find(&Method::POST, path) else {
             return HttpResponse::not_found();
         };
-        let Endpoint::Handler(handler) = row.endpoint else {
+        let Endpoint::Handler(handler) = route.endpoint else {
             return HttpResponse::not_found();
         };
         let req = ApiRequest {
@@ -31,8 +37,38 @@ impl Api {
             client: Ipv4Addr::LOCALHOST.into(),
             caller: Caller::Plugin,
             dry_run: None,
-            count_max: self.settings.uids_per_request_max,
+            count_max: self.state.settings.uids_per_request_max,
         };
-        handler.dispatch(self, &req).await.unwrap_or_else(ApiError::into_response)
+        handler(&self.state, &req).await.unwrap_or_else(ApiError::into_response)
+    }
+
+    /// Samples this node. Call it every 5 s on one shard. Skips the sample if statistics are
+    /// unavailable.
+    pub async fn take_sample(&self) {
+        self.state.take_sample().await;
+    }
+
+    /// Forwards an HTTP request to a plugin on any node. 0 means this node.
+    pub async fn call_plugin_on(
+        &self,
+        node: NodeId,
+        no: String,
+        req: PluginHttpRequest,
+    ) -> PluginHttpResult {
+        self.state.call_plugin_on(node, no, req).await
+    }
+
+    /// All bindings, as (uid, plugin) pairs.
+    ///
+    /// # Errors
+    /// The metadata group is unavailable.
+    pub async fn plugin_users(&self) -> Result<Vec<(String, String)>, String> {
+        self.state.plugin_users().await
+    }
+
+    /// The user's total unread count, as shown on an app's badge. `new` was just sent and may start
+    /// a conversation that is not listed yet. Returns `None` if the count is unavailable.
+    pub async fn unread_total(&self, uid: &Name, new: &Message) -> Option<u64> {
+        self.state.unread_total(uid, new).await
     }
 }

@@ -3,25 +3,12 @@
 use http::Method;
 use matchit::Router;
 
-use super::{Ports, RouteSpec, Verb, row::Switch, rows};
-use crate::protocol::query::{decode_segment, percent_encoded};
-
-/// Path parameters, such as `id`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Params(Vec<(String, String)>);
-
-impl Params {
-    /// A parameter's value; empty if the pattern has no such name.
-    pub(crate) fn text(&self, name: &str) -> &str {
-        self.0.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
-    }
-}
-
-impl From<matchit::Params<'_, '_>> for Params {
-    fn from(params: matchit::Params<'_, '_>) -> Self {
-        Self(params.iter().map(|(key, value)| (key.to_owned(), decode_segment(value))).collect())
-    }
-}
+use super::table::all_routes;
+use crate::{
+    protocol::query::percent_encoded,
+    request::Params,
+    route_spec::{Ports, RouteSpec, Switch, Verb},
+};
 
 /// The result of route matching.
 #[derive(Debug)]
@@ -53,15 +40,15 @@ pub(crate) struct Routes {
 impl Routes {
     /// Builds the tables, including the `stress` and `pprofOn` routes if enabled.
     pub(crate) fn new(stress_on: bool, profiling_on: bool) -> Self {
-        let is_enabled = |row: &&RouteSpec| match row.switch {
+        let is_enabled = |route: &&RouteSpec| match route.switch {
             Switch::Always => true,
             Switch::Stress => stress_on,
             Switch::Profiling => profiling_on,
         };
         let of = |port| {
             let mut tables = PortTables::default();
-            for row in rows().filter(is_enabled).filter(|row| row.is_on(port)) {
-                tables.put(row);
+            for route in all_routes().filter(is_enabled).filter(|route| route.is_on(port)) {
+                tables.put(route);
             }
             tables
         };
@@ -81,14 +68,14 @@ impl Routes {
 
 impl PortTables {
     /// Adds a route. A test checks that none conflict.
-    fn put(&mut self, row: &'static RouteSpec) {
-        let table = match row.verb {
+    fn put(&mut self, route: &'static RouteSpec) {
+        let table = match route.verb {
             Verb::Get => &mut self.get,
             Verb::Post => &mut self.post,
             Verb::Any => &mut self.any,
         };
-        let added = table.insert(row.path, row);
-        debug_assert!(added.is_ok(), "conflicting routes: {}", row.path);
+        let added = table.insert(route.path, route);
+        debug_assert!(added.is_ok(), "conflicting routes: {}", route.path);
     }
 
     fn find(&self, method: &Method, path: &str) -> RouteMatch {

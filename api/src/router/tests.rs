@@ -5,7 +5,7 @@ use http::header::LOCATION;
 use super::*;
 use crate::{
     MetricsAccess, Secret,
-    node::{Check, Health, HealthError},
+    node::health::{Check, Health, HealthError},
     testing::{Fixture, status_and_body},
 };
 

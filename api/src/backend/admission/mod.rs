@@ -10,15 +10,12 @@
 //! A shard and its thread for large calls have one set of windows each. Together they use at most half of the
 //! shard's budget for sends; the rest is left to SDK clients.
 
-use std::{cell::RefCell, collections::VecDeque, net::IpAddr, sync::atomic::Ordering};
+use std::{cell::RefCell, collections::VecDeque, net::IpAddr};
 
 use futures::channel::oneshot;
 use jindou_core::{model::id::ChannelId, util::map::Map};
 
-use crate::{
-    api::{Api, ApiRequest},
-    protocol::response::{ApiError, Rejection},
-};
+use crate::protocol::response::Rejection;
 
 /// Window sizes in units. A small send takes one unit, a large one several.
 const TOTAL_UNITS: usize = 2_048;
@@ -75,30 +72,13 @@ pub(crate) struct Reservation<'a> {
 /// Held until the send has its reply.
 pub(crate) type Permit<'a> = [Reservation<'a>; 3];
 
-impl Api {
-    /// Waits until this request's message or stream event is admitted.
-    pub(crate) async fn admit(
-        &self,
-        req: &ApiRequest,
-        channel: &ChannelId,
-        size: usize,
-    ) -> Result<Permit<'_>, ApiError> {
-        let admitted =
-            self.admission.admit(|| self.node.now().mono_ms, req.client, channel, size).await;
-        admitted.map_err(|rejection| {
-            self.settings.admission_timeouts.fetch_add(1, Ordering::Relaxed);
-            ApiError::Rejected(rejection)
-        })
-    }
-}
-
 impl Admission {
     /// `sends_limit`: the shard's budget for sends, in bytes.
     pub(crate) fn new(sends_limit: usize) -> Self {
         Self { windows: RefCell::default(), unit_size: (sends_limit / 4 / TOTAL_UNITS).max(1) }
     }
 
-    async fn admit(
+    pub(crate) async fn admit(
         &self,
         now_ms: impl Fn() -> u64,
         caller: IpAddr,

@@ -2,6 +2,7 @@
 
 mod chunked_update;
 pub(crate) mod list;
+pub(crate) mod routes;
 
 use jindou_core::{
     model::{
@@ -12,10 +13,11 @@ use jindou_core::{
 };
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::ids::{check_chars, is_blank, without_blanks},
     json::body,
     protocol::response::{ApiError, ApiResult, write_result},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 body! {
@@ -52,7 +54,7 @@ body! {
 }
 
 /// POST /channel: creates or updates a channel, with members.
-pub(crate) async fn create(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn create(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ChannelBody = req.parse_body().map_err(ApiError::Format)?;
     if is_blank(&body.channel_id) {
         return Err(ApiError::Static("频道ID不能为空！"));
@@ -80,7 +82,7 @@ pub(crate) async fn create(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /channel/info: creates or updates only the flags. Accepts any ID, even an empty one.
-pub(crate) async fn info(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn info(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: InfoBody = req.parse_body().map_err(ApiError::bad_body)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = ChannelId::new(body.channel_id, body.channel_type);
@@ -101,7 +103,7 @@ pub(crate) async fn info(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /channel/delete: sets the disband flag of an existing channel; everything else stays.
-pub(crate) async fn delete(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn delete(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: DeleteBody = req.parse_body().map_err(ApiError::Format)?;
     if body.channel_type == kind::PERSON {
         return Err(ApiError::Static("个人频道不支持添加订阅者！"));

@@ -2,51 +2,53 @@
 
 use jindou_core::model::channel_info::ListChange::{Add, Clear, Remove, Set};
 
-use super::{Ports::Api, get, post, routes};
-use crate::backend::channel::{
-    self, ChannelBody, DeleteBody, InfoBody,
-    list::{self, ClearBody, ListBody, RecipientsBody, SubscriberBody},
+use crate::{
+    backend::channel::{
+        self, ChannelBody, DeleteBody, InfoBody,
+        list::{self, ClearBody, ListBody, RecipientsBody, SubscriberBody},
+    },
+    route_spec::{Ports::Api, get, post, routes},
 };
 
-pub(super) const CHANNEL: &str = r#"{"channel_id":"g1","channel_type":2}"#;
+pub(crate) const CHANNEL: &str = r#"{"channel_id":"g1","channel_type":2}"#;
 const SUBSCRIBERS: &str = r#"{"channel_id":"g1","channel_type":2,"subscribers":["u4"]}"#;
-pub(super) const UIDS: &str = r#"{"channel_id":"g1","channel_type":2,"uids":["u1"]}"#;
+pub(crate) const UIDS: &str = r#"{"channel_id":"g1","channel_type":2,"uids":["u1"]}"#;
 
-routes! { Channels |api, call|
-    Create = post("/channel", "Create a channel, or overwrite its flags")
+routes! { |api, req|
+    post("/channel", "Create a channel, or overwrite its flags")
         .with_body::<ChannelBody>(
             r#"{"channel_id":"g1","channel_type":2,"ban":0,"subscribers":["u1","u2"],"reset":0}"#,
-        ) => channel::create(api, call).await,
-    Info = post("/channel/info", "Overwrite the flags of a channel")
+        ) => channel::create(api, req).await,
+    post("/channel/info", "Overwrite the flags of a channel")
         .with_body::<InfoBody>(r#"{"channel_id":"g1","channel_type":2,"ban":1}"#)
-        => channel::info(api, call).await,
-    Delete = post("/channel/delete", "Disband a channel")
-        .with_body::<DeleteBody>(CHANNEL) => channel::delete(api, call).await,
-    SubscriberAdd = post("/channel/subscriber_add", "Add members")
-        .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, call).await,
-    SubscriberRemove = post("/channel/subscriber_remove", "Remove members")
-        .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_remove(api, call).await,
-    SubscriberClear = post("/channel/subscriber_remove_all", "Remove all members")
-        .with_body::<ClearBody>(CHANNEL) => list::subscriber_remove_all(api, call).await,
-    SetRecipients = post("/tmpchannel/subscriber_set", "Set a temporary channel's recipients")
+        => channel::info(api, req).await,
+    post("/channel/delete", "Disband a channel")
+        .with_body::<DeleteBody>(CHANNEL) => channel::delete(api, req).await,
+    post("/channel/subscriber_add", "Add members")
+        .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, req).await,
+    post("/channel/subscriber_remove", "Remove members")
+        .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_remove(api, req).await,
+    post("/channel/subscriber_remove_all", "Remove all members")
+        .with_body::<ClearBody>(CHANNEL) => list::subscriber_remove_all(api, req).await,
+    post("/tmpchannel/subscriber_set", "Set a temporary channel's recipients")
         .with_body::<RecipientsBody>(r#"{"channel_id":"t1","uids":["u1","u2"]}"#)
-        => list::set_recipients(api, call).await,
-    DenyAdd = post("/channel/blacklist_add", "Add to the deny list")
-        .with_body::<ListBody>(UIDS) => list::blacklist(api, call, Add).await,
-    DenySet = post("/channel/blacklist_set", "Replace the deny list")
-        .with_body::<ListBody>(UIDS) => list::blacklist(api, call, Set).await,
-    DenyRemove = post("/channel/blacklist_remove", "Remove from the deny list")
-        .with_body::<ListBody>(UIDS) => list::blacklist(api, call, Remove).await,
-    DenyClear = post("/channel/blacklist_remove_all", "Empty the deny list")
-        .with_body::<ClearBody>(CHANNEL) => list::blacklist(api, call, Clear).await,
-    AllowAdd = post("/channel/whitelist_add", "Add to the allow list")
-        .with_body::<ListBody>(UIDS) => list::whitelist(api, call, Add).await,
-    AllowSet = post("/channel/whitelist_set", "Replace the allow list")
-        .with_body::<ListBody>(UIDS) => list::whitelist(api, call, Set).await,
-    AllowRemove = post("/channel/whitelist_remove", "Remove from the allow list")
-        .with_body::<ListBody>(UIDS) => list::whitelist(api, call, Remove).await,
-    AllowClear = post("/channel/whitelist_remove_all", "Empty the allow list")
-        .with_body::<ClearBody>(CHANNEL) => list::whitelist(api, call, Clear).await,
-    Allowed = get(Api, "/channel/whitelist", "The allow list")
-        .with("channel_id=g1&channel_type=2") => list::read_whitelist(api, call).await,
+        => list::set_recipients(api, req).await,
+    post("/channel/blacklist_add", "Add to the deny list")
+        .with_body::<ListBody>(UIDS) => list::blacklist(api, req, Add).await,
+    post("/channel/blacklist_set", "Replace the deny list")
+        .with_body::<ListBody>(UIDS) => list::blacklist(api, req, Set).await,
+    post("/channel/blacklist_remove", "Remove from the deny list")
+        .with_body::<ListBody>(UIDS) => list::blacklist(api, req, Remove).await,
+    post("/channel/blacklist_remove_all", "Empty the deny list")
+        .with_body::<ClearBody>(CHANNEL) => list::blacklist(api, req, Clear).await,
+    post("/channel/whitelist_add", "Add to the allow list")
+        .with_body::<ListBody>(UIDS) => list::whitelist(api, req, Add).await,
+    post("/channel/whitelist_set", "Replace the allow list")
+        .with_body::<ListBody>(UIDS) => list::whitelist(api, req, Set).await,
+    post("/channel/whitelist_remove", "Remove from the allow list")
+        .with_body::<ListBody>(UIDS) => list::whitelist(api, req, Remove).await,
+    post("/channel/whitelist_remove_all", "Empty the allow list")
+        .with_body::<ClearBody>(CHANNEL) => list::whitelist(api, req, Clear).await,
+    get(Api, "/channel/whitelist", "The allow list")
+        .with("channel_id=g1&channel_type=2") => list::read_whitelist(api, req).await,
 }

@@ -9,13 +9,14 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::{
-    api::{Api, ApiRequest},
     json::body,
     manager::dry_run::dry_run_steps,
     protocol::{
         response::{ApiError, ApiResult, json_response, ok, write_result},
         time::{duration, rfc3339},
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The default page size.
@@ -52,7 +53,7 @@ pub(crate) struct ConnectionJson {
 
 impl ConnectionJson {
     /// A connection as it is at `now_ms`.
-    pub(crate) fn new(api: &Api, info: &ConnectionInfo, now_ms: i64) -> Self {
+    pub(crate) fn new(api: &ApiState, info: &ConnectionInfo, now_ms: i64) -> Self {
         let node = api.settings.node.0;
         Self {
             id: info.conn.0,
@@ -94,7 +95,7 @@ fn device(flag: u8, level: u8) -> String {
 }
 
 /// All connections of a node, across its shards. All nodes have the same shard count.
-pub(crate) async fn all(api: &Api, node_id: u64) -> Result<Vec<ConnectionInfo>, ApiError> {
+pub(crate) async fn all(api: &ApiState, node_id: u64) -> Result<Vec<ConnectionInfo>, ApiError> {
     let requested = (0..api.node.shards()).map(|shard| {
         api.node.request(shard_at(api, node_id, ShardId(shard)), Request::Connections)
     });
@@ -126,7 +127,7 @@ struct ConnzJson {
 }
 
 /// GET /connz. `total` counts every socket, but only those past CONNECT are listed.
-pub(crate) async fn connz(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn connz(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let query = &req.query;
     let offset = usize::try_from(query.signed("offset")).unwrap_or(0);
     let limit = limit(query.signed("limit"));
@@ -186,7 +187,7 @@ fn sort(connections: &mut [ConnectionInfo], by: &str, now_ms: i64) {
 }
 
 /// Whether a node ID in a request refers to this node, as 0 always does.
-pub(crate) fn is_local_node(api: &Api, node_id: u64) -> bool {
+pub(crate) fn is_local_node(api: &ApiState, node_id: u64) -> bool {
     node_id == 0 || node_id == api.settings.node.0
 }
 
@@ -197,7 +198,7 @@ body! {
 
 /// POST /conn/kick (which sends DISCONNECT first) and /conn/remove. An unknown connection is not an
 /// error.
-pub(crate) async fn close(api: &Api, req: &ApiRequest, kick: bool) -> ApiResult {
+pub(crate) async fn close(api: &ApiState, req: &ApiRequest, kick: bool) -> ApiResult {
     let body: EndBody = req.parse_body()?;
     if !is_local_node(api, body.op_node_id) {
         let view = api.node.cluster().await;
@@ -233,7 +234,7 @@ pub(crate) async fn close(api: &Api, req: &ApiRequest, kick: bool) -> ApiResult 
 }
 
 /// Addresses a shard on the requested node.
-fn shard_at(api: &Api, node_id: u64, shard: ShardId) -> Target {
+fn shard_at(api: &ApiState, node_id: u64, shard: ShardId) -> Target {
     if is_local_node(api, node_id) {
         Target::Shard(shard)
     } else {

@@ -5,6 +5,7 @@
 //! only the newest conversations.
 
 pub(crate) mod read_position;
+pub(crate) mod routes;
 pub(crate) mod summaries;
 mod unread;
 
@@ -26,11 +27,11 @@ use jindou_core::{
 use serde::Serialize;
 
 use self::{summaries::summaries, unread::last_and_read};
+use super::stream::renderer::{MessageRenderer, RenderedMessages};
 use crate::{
-    api::{Api, ApiRequest},
     backend::{
         ids::{display_id, is_blank, read_channel},
-        stream::{Detail, MessageRenderer, RenderedMessages},
+        stream::Detail,
     },
     json::{body, to_json_with_capacity},
     protocol::{
@@ -38,6 +39,8 @@ use crate::{
         response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
         types::HttpResponse,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The default number of recent messages per item in syncByChannels.
@@ -146,7 +149,7 @@ fn item<'a>(
 }
 
 /// POST /conversation/sync.
-pub(crate) async fn sync(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: SyncBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
     let recent_count = usize::try_from(body.msg_count).unwrap_or(0);
@@ -188,7 +191,7 @@ pub(crate) async fn sync(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// Whether a channel appears in the user's list. For the system account, this depends on a setting.
-fn is_listed(api: &Api, uid: &str, channel: &ChannelId) -> bool {
+fn is_listed(api: &ApiState, uid: &str, channel: &ChannelId) -> bool {
     let is_system = channel.kind == kind::PERSON && display_id(uid, channel) == SYSTEM_UID;
     !is_system || api.settings.system_conversations_on
 }
@@ -219,7 +222,7 @@ fn sort_key(summary: &Summary) -> Option<SortKey> {
 /// Fetches summaries and sort keys. If a newest message did not fit in the reply, the keys are
 /// fetched separately.
 async fn fetch_with_sort_keys(
-    api: &Api,
+    api: &ApiState,
     uid: &Name,
     views: &[ConversationView],
     count_max: usize,
@@ -240,7 +243,7 @@ async fn fetch_with_sort_keys(
 
 /// Fetches sort keys; `None` for a conversation without visible messages.
 async fn fetch_sort_keys(
-    api: &Api,
+    api: &ApiState,
     uid: &Name,
     views: &[ConversationView],
     deadline_ms: u64,
@@ -266,7 +269,7 @@ fn newest(mut keyed: Vec<(SortKey, ConversationView)>, count_max: usize) -> Vec<
 }
 
 /// Rejects a blank or oversized uid.
-fn validate_uid(api: &Api, uid: String) -> Result<Name, ApiError> {
+fn validate_uid(api: &ApiState, uid: String) -> Result<Name, ApiError> {
     if is_blank(&uid) {
         return Err(ApiError::Static("uid cannot be empty"));
     }
@@ -275,7 +278,7 @@ fn validate_uid(api: &Api, uid: String) -> Result<Name, ApiError> {
 }
 
 /// The user's visible conversations, excluding command channels.
-async fn rows(api: &Api, uid: &Name) -> Result<Vec<ConversationView>, ApiError> {
+async fn rows(api: &ApiState, uid: &Name) -> Result<Vec<ConversationView>, ApiError> {
     let request = Request::Conversations { uid: uid.clone() };
     let reply = api.node.request(Target::Id(uid.clone()), request).await;
     let Reply::Conversations(rows) = reply else {
@@ -329,7 +332,7 @@ struct ChannelJson<'a> {
 
 /// POST /conversation/channels: the stored channel IDs of the user's conversations, including
 /// deleted ones.
-pub(crate) async fn channels(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: UidBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
     let mut views = rows(api, &uid).await?;
@@ -366,7 +369,7 @@ body! {
 
 /// POST /conversation/syncByChannels: one item per requested channel, in request order, even
 /// without a conversation. Includes deleted messages.
-pub(crate) async fn sync_by_channels(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn sync_by_channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ByChannelsBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
     if body.channels.is_empty() {

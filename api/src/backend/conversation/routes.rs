@@ -1,35 +1,37 @@
 //! Conversation routes.
 
-use super::{post, routes};
-use crate::backend::{
-    conversation::{
-        self, ByChannelsBody, SyncBody, UidBody,
-        read_position::{self, ReadBody},
+use crate::{
+    backend::{
+        conversation::{
+            self, ByChannelsBody, SyncBody, UidBody,
+            read_position::{self, ReadBody},
+        },
+        message::sync_messages::{self, SyncMessagesBody},
     },
-    message::sync_messages::{self, SyncMessagesBody},
+    route_spec::{post, routes},
 };
 
 const SEEN: &str = r#"{"uid":"u1","channel_id":"g1","channel_type":2,"message_seq":12}"#;
 
-routes! { Conversations |api, call|
-    Sync = post("/conversation/sync", "A user's conversations with their newest messages")
+routes! { |api, req|
+    post("/conversation/sync", "A user's conversations with their newest messages")
         .with_body::<SyncBody>(r#"{"uid":"u1","msg_count":3,"page":1,"page_size":100}"#)
-        => conversation::sync(api, call).await,
-    ByChannels = post("/conversation/syncByChannels", "The conversations of these channels")
+        => conversation::sync(api, req).await,
+    post("/conversation/syncByChannels", "The conversations of these channels")
         .with_body::<ByChannelsBody>(
             r#"{"uid":"u1","channels":[{"channel_id":"g1","channel_type":2}],"msg_count":15}"#,
-        ) => conversation::sync_by_channels(api, call).await,
-    Channels = post("/conversation/channels", "The channels of a user's conversations")
-        .with_body::<UidBody>(r#"{"uid":"u1"}"#) => conversation::channels(api, call).await,
-    Messages = post("/conversation/syncMessages", "Messages of many channels")
+        ) => conversation::sync_by_channels(api, req).await,
+    post("/conversation/channels", "The channels of a user's conversations")
+        .with_body::<UidBody>(r#"{"uid":"u1"}"#) => conversation::channels(api, req).await,
+    post("/conversation/syncMessages", "Messages of many channels")
         .with_body::<SyncMessagesBody>(
             r#"{"uid":"u1","channels":[{"channel_id":"g1","channel_type":2,"last_msg_seq":1}]}"#,
-        ) => sync_messages::sync_messages(api, call).await,
-    ClearUnread = post("/conversations/clearUnread", "Mark a conversation as read")
-        .with_body::<ReadBody>(SEEN) => read_position::clear_unread(api, call).await,
-    SetUnread = post("/conversations/setUnread", "Set the unread count")
+        ) => sync_messages::sync_messages(api, req).await,
+    post("/conversations/clearUnread", "Mark a conversation as read")
+        .with_body::<ReadBody>(SEEN) => read_position::clear_unread(api, req).await,
+    post("/conversations/setUnread", "Set the unread count")
         .with_body::<ReadBody>(r#"{"uid":"u1","channel_id":"g1","channel_type":2,"unread":2}"#)
-        => read_position::set_unread(api, call).await,
-    Delete = post("/conversations/delete", "Hide a conversation until a new message arrives")
-        .with_body::<ReadBody>(SEEN) => read_position::delete(api, call).await,
+        => read_position::set_unread(api, req).await,
+    post("/conversations/delete", "Hide a conversation until a new message arrives")
+        .with_body::<ReadBody>(SEEN) => read_position::delete(api, req).await,
 }

@@ -14,8 +14,8 @@ use jindou_core::{
 };
 
 use crate::{
-    api::Api,
     protocol::response::{ApiError, RESPONSE_SIZE_MAX},
+    state::ApiState,
 };
 
 /// The maximum number of recent messages per channel.
@@ -34,7 +34,7 @@ pub(crate) const RECENTS_ERROR: &str = "获取最近消息失败！";
 /// are then added while they fit. Only if the newest messages alone exceed the response limit do
 /// the remaining channels report just their last seq.
 pub(crate) async fn summaries(
-    api: &Api,
+    api: &ApiState,
     uid: &Name,
     mut queries: Vec<SummaryQuery>,
     deadline_ms: u64,
@@ -75,7 +75,7 @@ pub(crate) async fn summaries(
 /// Adds older messages that were truncated from replies, while they fit in the response. Stops at
 /// the first failed request.
 async fn add_older(
-    api: &Api,
+    api: &ApiState,
     queries: &[SummaryQuery],
     summaries: &mut [Summary],
     deadline_ms: u64,
@@ -120,7 +120,11 @@ fn make_room(summaries: &mut [Summary], size_max: usize) -> bool {
 }
 
 /// Fetches cached summaries with one request per leader shard.
-async fn fetch_cached(api: &Api, uid: &Name, queries: &[SummaryQuery]) -> Vec<Option<Summary>> {
+async fn fetch_cached(
+    api: &ApiState,
+    uid: &Name,
+    queries: &[SummaryQuery],
+) -> Vec<Option<Summary>> {
     let mut cached: Vec<Option<Summary>> = queries.iter().map(|_| None).collect();
     // A single request to the Raft group uses the cache too.
     if queries.len() < 2 {
@@ -164,7 +168,7 @@ async fn fetch_cached(api: &Api, uid: &Name, queries: &[SummaryQuery]) -> Vec<Op
 
 /// Runs the queries at the given indexes, with one request per Raft group.
 async fn fetch_from_groups(
-    api: &Api,
+    api: &ApiState,
     (uid, deadline_ms): (&Name, u64),
     queries: &[SummaryQuery],
     pending: Vec<usize>,

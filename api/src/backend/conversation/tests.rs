@@ -202,7 +202,7 @@ fn command_and_system_channels_are_not_listed() {
     let mut fixture = with_conversations(rows, logs);
     assert_eq!(synced(&fixture, r#"{"uid":"b","msg_count":1}"#), [item_of("g", 1, 1, 0, &[1])]);
     let system = person("b", SYSTEM_UID).id;
-    fixture.api.settings.system_conversations_on = true;
+    fixture.api.state.settings.system_conversations_on = true;
     assert_eq!(synced(&fixture, r#"{"uid":"b","msg_count":1}"#).len(), 2);
     assert_eq!(
         fixture.post("/conversation/channels", r#"{"uid":"b"}"#).1,
@@ -444,7 +444,7 @@ fn mock_matches_store_semantics() {
 #[test]
 fn oversized_response_prefers_newest_messages() {
     let fixture = with_conversations(Vec::new(), Vec::new());
-    let streams = block_on(MessageRenderer::load(&fixture.api, [])).unwrap();
+    let streams = block_on(MessageRenderer::load(&fixture.api.state, [])).unwrap();
     let view = ConversationView { channel: group("g"), row: row(0, 0), after: 0 };
     let recents: Vec<SharedMessage> = [3, 2, 1].map(|seq| message(seq, "g", 2).into()).to_vec();
     let one = object::size(&recents[0]);

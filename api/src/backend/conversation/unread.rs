@@ -10,7 +10,7 @@ use jindou_core::{
 };
 
 use super::{ConversationView, is_listed, summaries::summaries};
-use crate::api::Api;
+use crate::state::ApiState;
 
 /// A conversation's last seq and effective read position. The last message itself may have been
 /// truncated from the reply.
@@ -23,10 +23,9 @@ pub(super) fn last_and_read(uid: &str, row: Conversation, summary: &Summary) -> 
     (last, row.read_position().max(own))
 }
 
-impl Api {
-    /// The user's total unread count, as shown on an app's badge. `new` was just sent and may start
-    /// a conversation that is not listed yet. Returns `None` if the count is unavailable.
-    pub async fn unread_total(&self, uid: &Name, new: &Message) -> Option<u64> {
+impl ApiState {
+    /// Implements [`crate::Api::unread_total`].
+    pub(crate) async fn unread_total(&self, uid: &Name, new: &Message) -> Option<u64> {
         let is_counted = |id: &ChannelId| id.command_base().is_none() && is_listed(self, uid, id);
         let new = Some(&new.channel).filter(|id| new.seq > 0 && is_counted(id)).zip(Some(new.seq));
         let new = new.map(|(channel, seq)| (channel.clone(), seq));

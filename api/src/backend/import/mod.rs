@@ -1,6 +1,8 @@
 //! The /migrate routes through which `jindou import` writes another server's data (docs/migrate/import.md),
 //! and v2's GET /migrate/result (docs/reference/http-api.md#import). Writes require the `import` permission.
 
+pub(crate) mod routes;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -17,13 +19,14 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::{
         ids::{check_text, is_blank, without_blanks},
         message::send::HeaderBody,
     },
     json::body,
     protocol::response::{ApiError, ApiResult, json_response, ok},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The number of a request's items in flight at once.
@@ -110,7 +113,7 @@ pub(crate) fn result() -> ApiResult {
     }))
 }
 
-fn uid_of(api: &Api, uid: &str) -> Result<Name, ApiError> {
+fn uid_of(api: &ApiState, uid: &str) -> Result<Name, ApiError> {
     if is_blank(uid) {
         return Err(ApiError::Static("uid不能为空！"));
     }
@@ -118,7 +121,7 @@ fn uid_of(api: &Api, uid: &str) -> Result<Name, ApiError> {
     Ok(uid.into())
 }
 
-fn channel_of(api: &Api, id: &str, kind: u8) -> Result<ChannelId, ApiError> {
+fn channel_of(api: &ApiState, id: &str, kind: u8) -> Result<ChannelId, ApiError> {
     if is_blank(id) {
         return Err(ApiError::Static("channel_id不能为空！"));
     }
@@ -127,7 +130,7 @@ fn channel_of(api: &Api, id: &str, kind: u8) -> Result<ChannelId, ApiError> {
     Ok(ChannelId::new(id, kind))
 }
 
-async fn write(api: &Api, item: Import) -> Result<Reply, ApiError> {
+async fn write(api: &ApiState, item: Import) -> Result<Reply, ApiError> {
     let target = Target::Id(item.id().clone());
     let reply = api.node.request(target, Request::Import(Box::new(item))).await;
     if matches!(reply, Reply::Done | Reply::LastSeq(_)) {
@@ -138,7 +141,7 @@ async fn write(api: &Api, item: Import) -> Result<Reply, ApiError> {
 }
 
 /// Writes items concurrently and returns the first error. Writes are idempotent.
-async fn write_all(api: &Api, items: Vec<Import>) -> ApiResult {
+async fn write_all(api: &ApiState, items: Vec<Import>) -> ApiResult {
     let mut items = items.into_iter();
     loop {
         let batch: Vec<Import> = items.by_ref().take(CONCURRENCY).collect();
@@ -152,7 +155,7 @@ async fn write_all(api: &Api, items: Vec<Import>) -> ApiResult {
 }
 
 /// POST /migrate/messages: returns the channel's resulting last seq.
-pub(crate) async fn messages(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
     #[derive(Serialize)]
     struct LastJson {
         last_message_seq: u64,
@@ -167,7 +170,7 @@ pub(crate) async fn messages(api: &Api, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&LastJson { last_message_seq }))
 }
 
-fn validate_message(api: &Api, body: PlacedBody) -> Result<ImportedMessage, ApiError> {
+fn validate_message(api: &ApiState, body: PlacedBody) -> Result<ImportedMessage, ApiError> {
     if body.message_seq == 0 || body.message_id <= 0 {
         return Err(ApiError::Static("message_id and message_seq is required"));
     }
@@ -199,7 +202,7 @@ fn check_time(seconds: i64) -> Result<(), ApiError> {
 }
 
 /// POST /migrate/conversations.
-pub(crate) async fn conversations(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn conversations(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ImportConversationsBody = req.parse_body()?;
     api.settings.check_count("conversations", body.conversations.len())?;
     let mut by_user: BTreeMap<Name, Vec<ImportedConversation>> = BTreeMap::new();
@@ -223,7 +226,7 @@ pub(crate) async fn conversations(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /migrate/conversations/read: the rows of users as they are stored, by user and channel.
-pub(crate) async fn read_conversations(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn read_conversations(api: &ApiState, req: &ApiRequest) -> ApiResult {
     #[derive(Serialize)]
     struct RowJson {
         uid: Name,
@@ -263,7 +266,7 @@ pub(crate) async fn read_conversations(api: &Api, req: &ApiRequest) -> ApiResult
 }
 
 /// POST /migrate/devices.
-pub(crate) async fn devices(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn devices(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ImportDevicesBody = req.parse_body()?;
     api.settings.check_count("devices", body.devices.len())?;
     let item = |device: DeviceBody| {
@@ -280,7 +283,7 @@ pub(crate) async fn devices(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /migrate/list.
-pub(crate) async fn list(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn list(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ImportListBody = req.parse_body()?;
     let channel = channel_of(api, &body.channel_id, body.channel_type)?;
     let list = match body.list.as_str() {

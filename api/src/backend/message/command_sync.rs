@@ -19,15 +19,16 @@ use jindou_core::{
 };
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::{
         conversation::{CONVERSATIONS_ERROR, summaries::RECENTS_ERROR},
         ids::is_blank,
         message::object::MessageJson,
-        stream::{Detail, MessageRenderer},
+        stream::{Detail, renderer::MessageRenderer},
     },
     json::body,
     protocol::response::{ApiError, ApiResult, json_response, ok, write_result},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// Limits per response: the number of commands, and the payload bytes after which it ends.
@@ -56,7 +57,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn of(api: &Api, uid: String, device_id: String) -> Result<Self, ApiError> {
+    fn of(api: &ApiState, uid: String, device_id: String) -> Result<Self, ApiError> {
         api.settings.check_uid("uid", &uid)?;
         api.settings.check_uid("device_id", &device_id)?;
         let device_id = Some(device_id).filter(|id| !is_blank(id)).map(Name::from);
@@ -64,7 +65,10 @@ impl Reader {
     }
 
     /// The positions by command channel.
-    async fn positions(&self, api: &Api) -> Result<Vec<(ChannelId, CommandPosition)>, ApiError> {
+    async fn positions(
+        &self,
+        api: &ApiState,
+    ) -> Result<Vec<(ChannelId, CommandPosition)>, ApiError> {
         let uid = self.uid.clone();
         let request = match self.device_id.clone() {
             Some(device_id) => Request::CommandPositions { uid, device_id },
@@ -90,7 +94,7 @@ impl Reader {
         }
     }
 
-    async fn mark_fetched(&self, api: &Api, positions: Vec<(ChannelId, u64)>) -> Reply {
+    async fn mark_fetched(&self, api: &ApiState, positions: Vec<(ChannelId, u64)>) -> Reply {
         let request = match &self.device_id {
             Some(device_id) => self.change(device_id, DeviceAction::MarkFetched { positions }),
             None => Request::MarkFetched { uid: self.uid.clone(), positions },
@@ -98,7 +102,7 @@ impl Reader {
         api.node.request(Target::Id(self.uid.clone()), request).await
     }
 
-    async fn ack_fetched(&self, api: &Api) -> Reply {
+    async fn ack_fetched(&self, api: &ApiState) -> Reply {
         let request = match &self.device_id {
             Some(device_id) => self.change(device_id, DeviceAction::AckFetched),
             None => Request::AckFetched { uid: self.uid.clone() },
@@ -113,7 +117,7 @@ impl Reader {
 }
 
 /// POST /message/sync: the oldest commands above the positions, channel by channel.
-pub(crate) async fn sync(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if api.settings.command_sync_off {
         return Ok(json_response::<[MessageJson<'_>; 0]>(&[]));
     }
@@ -155,7 +159,7 @@ pub(crate) async fn sync(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /message/syncack: acknowledges the commands of the last sync. A no-op without one.
-pub(crate) async fn ack(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn ack(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if api.settings.command_sync_off {
         return Ok(ok());
     }
@@ -172,7 +176,7 @@ pub(crate) async fn ack(api: &Api, req: &ApiRequest) -> ApiResult {
 
 /// The rows whose channel has commands past their position. Sends one request per Raft group.
 async fn with_pending_commands(
-    api: &Api,
+    api: &ApiState,
     uid: &Name,
     rows: &[(ChannelId, CommandPosition)],
 ) -> Result<Vec<(ChannelId, CommandPosition)>, ApiError> {
@@ -211,7 +215,7 @@ async fn with_pending_commands(
 }
 
 async fn fetch_after(
-    api: &Api,
+    api: &ApiState,
     channel: ChannelId,
     read_to: u64,
     count_max: usize,

@@ -10,13 +10,14 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::{
         ids::{is_blank, read_channel},
         message::object::{self, MessageJson},
     },
     json::body,
     protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response, status},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The maximum number of messages per request.
@@ -57,7 +58,7 @@ struct FoundJson<'a> {
 
 /// POST /messages: looks up seqs, then IDs, then client message numbers, each in request order.
 /// Missing messages are omitted. A client message number matches its newest message.
-pub(crate) async fn messages(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: MessagesBody = req.parse_body().map_err(ApiError::bad_body)?;
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
@@ -83,7 +84,7 @@ pub(crate) async fn messages(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /message: looks up by ID, or else by client message number.
-pub(crate) async fn message(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn message(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: MessageBody = req.parse_body().map_err(ApiError::bad_body)?;
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
@@ -107,7 +108,7 @@ pub(crate) async fn message(api: &Api, req: &ApiRequest) -> ApiResult {
 
 /// GET /message/byclientmsgno: the oldest message with that number. Person channels are named by
 /// stored ID.
-pub(crate) async fn by_client_msg_no(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn by_client_msg_no(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let id = req.query.text("channel_id");
     if is_blank(id) {
         return Err(ApiError::Static("channel_id不能为空"));
@@ -125,7 +126,7 @@ pub(crate) async fn by_client_msg_no(api: &Api, req: &ApiRequest) -> ApiResult {
     one(api, ChannelId::new(id, channel_kind), MessageSelector::Oldest(number.into())).await
 }
 
-async fn one(api: &Api, channel: ChannelId, selectors: MessageSelector) -> ApiResult {
+async fn one(api: &ApiState, channel: ChannelId, selectors: MessageSelector) -> ApiResult {
     let found = find(api, channel, vec![selectors]).await?;
     Ok(found
         .first()
@@ -135,7 +136,7 @@ async fn one(api: &Api, channel: ChannelId, selectors: MessageSelector) -> ApiRe
 /// The messages that exist, in request order. Replies are limited in size, so the remainder is
 /// requested again.
 async fn find(
-    api: &Api,
+    api: &ApiState,
     channel: ChannelId,
     selectors: Vec<MessageSelector>,
 ) -> Result<Vec<SharedMessage>, ApiError> {

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::{
     backend::stream::json::{EventMeta, SyncHint},
-    json::{Base64, Quoted},
+    json::{Base64, Quoted, is_zero},
 };
 
 /// A message as returned to backends.
@@ -108,11 +108,6 @@ pub(crate) fn size(message: &Message) -> usize {
         [&message.client_msg_no, &message.from, &message.channel.id, &message.topic];
     let names: usize = names.iter().map(|name| name.len()).sum();
     320 + names + message.payload.len().div_ceil(3) * 4
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_zero(number: &u8) -> bool {
-    *number == 0
 }
 
 /// For a person channel, the recipient: the last part of the stored ID that is not the sender.

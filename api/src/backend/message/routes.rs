@@ -1,6 +1,5 @@
 //! Message and stream routes.
 
-use super::{Ports::Api, get, post, post_both, routes};
 use crate::{
     auth::{Access::Read, CONTENTS},
     backend::{
@@ -12,55 +11,56 @@ use crate::{
         },
         stream::{self, EventBody, EventSyncBody},
     },
+    route_spec::{Ports::Api, get, post, post_both, routes},
 };
 
 const EVENT_SYNC: &str = r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"c1","limit":200}"#;
 
-routes! { Messages |api, call|
-    Send = post("/message/send", "Send a message")
+routes! { |api, req|
+    post("/message/send", "Send a message")
         .with_body::<SendBody>(
             r#"{"header":{"red_dot":1},"from_uid":"u1","channel_id":"u2","channel_type":1,
               "payload":"aGVsbG8="}"#,
-        ) => send::send(api, call).await,
-    SendBatch = post("/message/sendbatch", "Send a payload to many users, one message each")
+        ) => send::send(api, req).await,
+    post("/message/sendbatch", "Send a payload to many users, one message each")
         .with_body::<SendBatchBody>(
             r#"{"header":{"red_dot":1},"from_uid":"u1","subscribers":["u2"],"payload":"aGVsbG8="}"#,
-        ) => send::send_batch(api, call).await,
-    Commands = post("/message/sync", "Fetch missed command messages of a user or device")
+        ) => send::send_batch(api, req).await,
+    post("/message/sync", "Fetch missed command messages of a user or device")
         .with_body::<CommandsBody>(r#"{"uid":"u1","limit":200,"device_id":"d1"}"#)
-        => command_sync::sync(api, call).await,
-    CommandsAck = post("/message/syncack", "Acknowledge the commands of the last sync")
+        => command_sync::sync(api, req).await,
+    post("/message/syncack", "Acknowledge the commands of the last sync")
         .with_body::<AckBody>(r#"{"uid":"u1","last_message_seq":1,"device_id":"d1"}"#)
-        => command_sync::ack(api, call).await,
-    Several = post("/messages", "Messages by seq, ID or client message number")
+        => command_sync::ack(api, req).await,
+    post("/messages", "Messages by seq, ID or client message number")
         .with_body::<MessagesBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"message_seqs":[1,2]}"#,
-        ) => lookup::messages(api, call).await,
-    One = post("/message", "A message by ID or client message number")
+        ) => lookup::messages(api, req).await,
+    post("/message", "A message by ID or client message number")
         .with_body::<MessageBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"client_msg_no":"n1"}"#,
-        ) => lookup::message(api, call).await,
-    ByNumber = get(Api, "/message/byclientmsgno", "The oldest message with a client number")
+        ) => lookup::message(api, req).await,
+    get(Api, "/message/byclientmsgno", "The oldest message with a client number")
         .with("channel_id=g1&channel_type=2&client_msg_no=n1")
-        => lookup::by_client_msg_no(api, call).await,
-    Last = get(Api, "/channel/last_message", "The newest message of a channel")
+        => lookup::by_client_msg_no(api, req).await,
+    get(Api, "/channel/last_message", "The newest message of a channel")
         .with("channel_id=g1&channel_type=2&login_uid=u1")
-        => history::last_message(api, call).await,
-    LastSeq = get(Api, "/channel/max_message_seq", "The seq of the newest message")
+        => history::last_message(api, req).await,
+    get(Api, "/channel/max_message_seq", "The seq of the newest message")
         .with("channel_id=g1&channel_type=2&login_uid=u1")
-        => history::max_message_seq(api, call).await,
-    History = post("/channel/messagesync", "A page of a channel's messages")
+        => history::max_message_seq(api, req).await,
+    post("/channel/messagesync", "A page of a channel's messages")
         .with_body::<SyncBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"start_message_seq":40,
               "limit":3,"pull_mode":0}"#,
-        ) => history::sync(api, call).await,
-    Event = post("/message/event", "Append an event to a stream")
+        ) => history::sync(api, req).await,
+    post("/message/event", "Append an event to a stream")
         .with_body::<EventBody>(
             r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"c1","event_id":"e1",
               "event_type":"stream.delta","payload":{"kind":"text","delta":"Hel"}}"#,
-        ) => stream::event(api, call).await,
-    EventSync = post("/message/eventsync", "The last event of each substream")
-        .with_body::<EventSyncBody>(EVENT_SYNC) => stream::event_sync(api, call).await,
-    ManagerEventSync = post_both(Read(CONTENTS), "/cluster/message/eventsync", "As /message/eventsync")
-        .with_body::<EventSyncBody>(EVENT_SYNC) => stream::event_sync(api, call).await,
+        ) => stream::event(api, req).await,
+    post("/message/eventsync", "The last event of each substream")
+        .with_body::<EventSyncBody>(EVENT_SYNC) => stream::event_sync(api, req).await,
+    post_both(Read(CONTENTS), "/cluster/message/eventsync", "As /message/eventsync")
+        .with_body::<EventSyncBody>(EVENT_SYNC) => stream::event_sync(api, req).await,
 }

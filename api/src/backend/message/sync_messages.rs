@@ -15,7 +15,6 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::{
         conversation::{
             CHANNEL_COUNT_MAX, RECENT_COUNT_DEFAULT,
@@ -25,6 +24,8 @@ use crate::{
     },
     json::body,
     protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The number of channels read concurrently. Each may return 16 MiB.
@@ -54,7 +55,7 @@ struct ChannelJson<'a> {
 }
 
 /// POST /conversation/syncMessages: the newest messages, newest first, or the oldest ones.
-pub(crate) async fn sync_messages(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn sync_messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: SyncMessagesBody = req.parse_body().map_err(ApiError::bad_body)?;
     if body.channels.len() > CHANNEL_COUNT_MAX {
         return Err(ApiError::TooMany { what: "channel", max: CHANNEL_COUNT_MAX });
@@ -124,7 +125,7 @@ pub(crate) async fn sync_messages(api: &Api, req: &ApiRequest) -> ApiResult {
 
 /// The oldest messages of each channel from its seq, up to the response size limit.
 async fn oldest_of(
-    api: &Api,
+    api: &ApiState,
     channels: &BTreeMap<ChannelId, u64>,
     count_max: usize,
 ) -> Result<BTreeMap<ChannelId, Vec<SharedMessage>>, ApiError> {

@@ -1,144 +1,32 @@
 //! Listing, logs, configuration and HTTP forwarding for a node's plugins (docs/develop/plugins.md). Any
 //! node can relay these requests to another.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http::{HeaderName, HeaderValue, Method, StatusCode};
 use jindou_core::model::id::NodeId;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::{ConfigBody, UninstallBody};
 use crate::{
-    api::{Api, ApiRequest},
     backend::connection::is_local_node,
     cluster::peer_query::PeerQuery,
     json::to_json,
     manager::dry_run::dry_run_action,
+    node::plugin::{
+        PluginField, PluginHttpError, PluginHttpRequest, PluginHttpResult, PluginInfo, PluginLine,
+        PluginReply, PluginRequest,
+    },
     protocol::{
         response::{ApiError, ApiResult, json_response, write_result},
         time::rfc3339,
         types::HttpResponse,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
-
-/// A request to a node's plugin host.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum PluginRequest {
-    /// Lists the plugins.
-    List,
-    /// Returns a plugin's latest log lines.
-    Lines { no: String, count: usize },
-    /// Merges configuration: omitted keys are unchanged, and null removes a key.
-    Configure { no: String, config: Map<String, Value> },
-    /// Stops a plugin and removes its file.
-    Uninstall { no: String },
-    /// Restarts a plugin.
-    Restart { no: String },
-    /// Delivers an HTTP request forwarded by another node's plugin.
-    Call {
-        no: String,
-        method: String,
-        path: String,
-        headers: Vec<(String, String)>,
-        query: BTreeMap<String, String>,
-        /// In base64.
-        body: String,
-    },
-}
-
-/// The reply to a [`PluginRequest`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum PluginReply {
-    List(Vec<PluginInfo>),
-    Lines(Vec<PluginLine>),
-    Done,
-    /// No plugin has this ID.
-    Unknown,
-    /// The plugin is not running.
-    Away,
-    /// The plugin's HTTP response.
-    Answer {
-        status: u16,
-        headers: Vec<(String, String)>,
-        /// In base64.
-        body: String,
-    },
-}
-
-/// A plugin that a node knows.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct PluginInfo {
-    pub no: String,
-    pub name: String,
-    pub version: String,
-    pub priority: i32,
-    pub methods: Vec<String>,
-    pub fields: Vec<PluginField>,
-    /// Secrets are hidden.
-    pub config: Map<String, Value>,
-    /// Unix ms.
-    pub created_ms: i64,
-    pub updated_ms: i64,
-    /// Whether it is connected.
-    pub is_there: bool,
-    /// The number of restarts.
-    pub restarts: u64,
-    /// The reason for the last restart or start failure.
-    pub last_error: String,
-    /// The last start in Unix ms; 0 if not running.
-    #[serde(default)]
-    pub started_ms: i64,
-}
-
-/// A configuration field of a plugin.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PluginField {
-    pub name: String,
-    #[serde(rename = "type")]
-    pub kind: String,
-    pub label: String,
-}
-
-/// A plugin log line.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct PluginLine {
-    pub sequence: u64,
-    /// `stdout`, `stderr`, or `server` for the node's own messages.
-    pub stream: String,
-    pub unix_ms: i64,
-    pub text: String,
-}
-
-/// An HTTP request for a plugin.
-#[derive(Clone, Debug)]
-pub struct PluginHttpRequest {
-    pub method: Method,
-    /// The path after the plugin ID, with its leading slash.
-    pub path: String,
-    pub headers: HeaderMap,
-    /// The first value of each key.
-    pub query: BTreeMap<String, String>,
-    pub body: Bytes,
-    pub timeout: Duration,
-}
-
-/// A failed HTTP request to a plugin.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PluginHttpError {
-    /// No plugin has this ID.
-    Unknown,
-    /// The plugin is not running.
-    Offline,
-    Failed(String),
-}
-
-/// A plugin's HTTP status, headers and body.
-pub type PluginHttpResult = Result<(StatusCode, Vec<(String, String)>, Bytes), PluginHttpError>;
 
 /// The same timeout as in v2.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -182,7 +70,7 @@ const ONLINE: u8 = 1;
 const OFFLINE: u8 = 3;
 
 impl PluginJson {
-    pub(super) fn new(api: &Api, node: NodeId, plugin: PluginInfo) -> Self {
+    pub(super) fn new(api: &ApiState, node: NodeId, plugin: PluginInfo) -> Self {
         let time = |ms| rfc3339(ms, api.settings.zone);
         let is_ai = is_ai(&plugin).then_some(1);
         let fields = plugin.fields;
@@ -213,7 +101,7 @@ pub(super) fn is_ai(plugin: &PluginInfo) -> bool {
 
 /// Sends a request to a node's plugin host. 0 means this node.
 async fn query_host(
-    api: &Api,
+    api: &ApiState,
     node_id: u64,
     query_host: PluginRequest,
 ) -> Result<PluginReply, ApiError> {
@@ -232,7 +120,7 @@ async fn query_host(
 }
 
 /// GET /plugins: of this node, or of `node_id`.
-pub(crate) async fn list(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn list(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let node_id = req.query.unsigned("node_id");
     let PluginReply::List(mut plugins) = query_host(api, node_id, PluginRequest::List).await?
     else {
@@ -247,7 +135,7 @@ pub(crate) async fn list(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// GET /pluginlogs/:plugin.
-pub(crate) async fn lines(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn lines(api: &ApiState, req: &ApiRequest) -> ApiResult {
     #[derive(Serialize)]
     struct LineJson {
         sequence: u64,
@@ -287,7 +175,7 @@ pub(crate) async fn lines(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /pluginconfig/:plugin.
-pub(crate) async fn configure(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn configure(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let ConfigBody { node_id, config } = req.parse_body()?;
     let config =
         if config.0.is_empty() { Ok(Map::new()) } else { serde_json::from_slice(&config.0) };
@@ -303,16 +191,20 @@ pub(crate) async fn configure(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /plugin/uninstall.
-pub(crate) async fn uninstall(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn uninstall(api: &ApiState, req: &ApiRequest) -> ApiResult {
     stop_plugin(api, req, |no| PluginRequest::Uninstall { no }).await
 }
 
 /// POST /plugin/restart.
-pub(crate) async fn restart(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn restart(api: &ApiState, req: &ApiRequest) -> ApiResult {
     stop_plugin(api, req, |no| PluginRequest::Restart { no }).await
 }
 
-async fn stop_plugin(api: &Api, req: &ApiRequest, how: fn(String) -> PluginRequest) -> ApiResult {
+async fn stop_plugin(
+    api: &ApiState,
+    req: &ApiRequest,
+    how: fn(String) -> PluginRequest,
+) -> ApiResult {
     let UninstallBody { plugin_no, node_id } = req.parse_body()?;
     if plugin_no.is_empty() {
         return Err(ApiError::Static("plugin_no is required"));
@@ -324,7 +216,12 @@ async fn stop_plugin(api: &Api, req: &ApiRequest, how: fn(String) -> PluginReque
 }
 
 /// The response if the request is a dry run. Checks that the plugin exists.
-async fn dry_run_change(api: &Api, req: &ApiRequest, node: u64, no: &str) -> Option<ApiResult> {
+async fn dry_run_change(
+    api: &ApiState,
+    req: &ApiRequest,
+    node: u64,
+    no: &str,
+) -> Option<ApiResult> {
     let response = dry_run_action(req)?;
     Some(match query_host(api, node, PluginRequest::List).await {
         Ok(PluginReply::List(all)) if all.iter().any(|plugin| plugin.no == no) => response,
@@ -346,7 +243,7 @@ fn finish(reply: PluginReply) -> ApiResult {
 }
 
 /// Forwards any method on /plugins/:plugin/… to the plugin. The status in error bodies matches v2.
-pub(crate) async fn forward(api: &Api, req: &ApiRequest) -> HttpResponse {
+pub(crate) async fn forward(api: &ApiState, req: &ApiRequest) -> HttpResponse {
     #[derive(Serialize)]
     struct Body {
         msg: &'static str,
@@ -383,7 +280,7 @@ pub(crate) async fn forward(api: &Api, req: &ApiRequest) -> HttpResponse {
 
 /// Handles a peer's request for this node's plugins.
 pub(crate) async fn handle_peer_request(
-    api: &Api,
+    api: &ApiState,
     plugin_request: PluginRequest,
 ) -> Result<PluginReply, String> {
     let PluginRequest::Call { no, method, path, headers, query, body } = plugin_request else {
@@ -411,9 +308,9 @@ pub(crate) async fn handle_peer_request(
     }
 }
 
-impl Api {
-    /// Forwards an HTTP request to a plugin on any node. 0 means this node.
-    pub async fn call_plugin_on(
+impl ApiState {
+    /// Implements [`crate::Api::call_plugin_on`].
+    pub(crate) async fn call_plugin_on(
         &self,
         node: NodeId,
         no: String,

@@ -3,14 +3,16 @@
 
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use jindou_core::model::id::NodeId;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     cluster::peer_query::{NodeError, PeerQuery},
     manager::dry_run::dry_run_action,
+    node::plugin::{InstallStep, Upload},
     protocol::response::{ApiError, ApiResult, json_response},
+    request::ApiRequest,
     settings::PluginUploads,
+    state::ApiState,
 };
 
 /// The maximum plugin size in bytes.
@@ -31,28 +33,6 @@ const BAD_NAME: &str =
 const UPLOADS_DISABLED: &str = "plugin uploads are disabled: plugin.uploadOn is false";
 const PEER_UPLOADS_DISABLED: &str =
     "plugins from peers are rejected: neither cluster.secret nor cluster.tls is set";
-
-/// A completely received file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Upload {
-    /// Identifies the file until it is installed.
-    pub id: u64,
-    pub size: u64,
-    /// Its digest, in hexadecimal.
-    pub sha256: String,
-}
-
-/// One step of installing a plugin on a node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum InstallStep {
-    /// Writes a base64 chunk at an offset. The first chunk creates the file. Idempotent.
-    Put { id: u64, file: String, offset: u64, content: String },
-    /// Renames the complete file into place. Idempotent.
-    Place { id: u64, size: u64 },
-    /// Releases the upload, deleting the file unless it was placed.
-    End { id: u64 },
-}
 
 #[derive(Serialize)]
 struct InstalledJson<'a> {
@@ -75,7 +55,7 @@ pub fn is_plugin_name(file: &str) -> bool {
 }
 
 /// Validates an upload before its body is read.
-pub(crate) fn check(api: &Api, req: &ApiRequest) -> Result<(), ApiError> {
+pub(crate) fn check(api: &ApiState, req: &ApiRequest) -> Result<(), ApiError> {
     if api.settings.plugin_uploads == PluginUploads::Off {
         return Err(ApiError::Static(UPLOADS_DISABLED));
     }
@@ -89,7 +69,7 @@ pub(crate) fn check(api: &Api, req: &ApiRequest) -> Result<(), ApiError> {
 }
 
 /// POST /plugin/install, after the upload is received.
-pub(crate) async fn install(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn install(api: &ApiState, req: &ApiRequest) -> ApiResult {
     check(api, req)?;
     if let Some(response) = dry_run_action(req) {
         return response;
@@ -104,7 +84,7 @@ pub(crate) async fn install(api: &Api, req: &ApiRequest) -> ApiResult {
     installed
 }
 
-async fn install_everywhere(api: &Api, file: &str, upload: &Upload) -> ApiResult {
+async fn install_everywhere(api: &ApiState, file: &str, upload: &Upload) -> ApiResult {
     let (own, Upload { id, size, sha256 }) = (api.settings.node, upload);
     let view = api.node.cluster().await.map_err(ApiError::Other)?;
     let committed = api.node.install(InstallStep::Place { id: *id, size: *size }).await;
@@ -126,7 +106,7 @@ async fn install_everywhere(api: &Api, file: &str, upload: &Upload) -> ApiResult
 
 /// Sends the file to a peer and installs it there.
 async fn install_on_peer(
-    api: &Api,
+    api: &ApiState,
     node: NodeId,
     file: &str,
     upload: &Upload,
@@ -155,7 +135,7 @@ fn encode_step(step: InstallStep) -> String {
 }
 
 /// Runs a step on a peer. Steps are idempotent, so it retries if there is no response.
-async fn send_step(api: &Api, node: NodeId, step: InstallStep) -> Result<(), String> {
+async fn send_step(api: &ApiState, node: NodeId, step: InstallStep) -> Result<(), String> {
     let request = encode_step(step);
     let mut reason = String::new();
     for _ in 0..TRIES {
@@ -172,7 +152,7 @@ async fn send_step(api: &Api, node: NodeId, step: InstallStep) -> Result<(), Str
 }
 
 /// Handles a peer's install step. Only authenticated peers are trusted.
-pub(crate) async fn handle_peer_request(api: &Api, step: InstallStep) -> Result<(), String> {
+pub(crate) async fn handle_peer_request(api: &ApiState, step: InstallStep) -> Result<(), String> {
     match api.settings.plugin_uploads {
         PluginUploads::Off => Err(UPLOADS_DISABLED.to_owned()),
         PluginUploads::FromManagers => Err(PEER_UPLOADS_DISABLED.to_owned()),

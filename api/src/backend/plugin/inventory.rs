@@ -4,14 +4,16 @@ use jindou_core::model::id::NodeId;
 use serde::Serialize;
 
 use super::{
-    host::{PluginJson, PluginReply, PluginRequest, is_ai},
+    host::{PluginJson, is_ai},
     install::PLUGIN_SIZE_MAX,
 };
 use crate::{
-    api::{Api, ApiRequest},
     cluster::peer_query::{NodeError, PeerQuery},
+    node::plugin::{PluginReply, PluginRequest},
     protocol::response::{ApiResult, json_response},
+    request::ApiRequest,
     settings::PluginUploads,
+    state::ApiState,
 };
 
 #[derive(Serialize)]
@@ -22,7 +24,7 @@ struct InventoryJson {
     upload_size_max: u64,
 }
 
-pub(crate) async fn all(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn all(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let only = Some(req.query.unsigned("node_id")).filter(|node| *node > 0).map(NodeId);
     let (report, own) =
         (PeerQuery::Plugins(PluginRequest::List), api.node.plugins(PluginRequest::List));

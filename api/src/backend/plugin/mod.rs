@@ -4,6 +4,7 @@
 pub(crate) mod host;
 pub(crate) mod install;
 pub(crate) mod inventory;
+pub(crate) mod routes;
 
 use jindou_core::{
     model::id::NodeId,
@@ -13,10 +14,12 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest, cluster_keys::Keys},
+    cluster::metadata_keys::Keys,
     json::{Raw, body, to_json},
     manager::dry_run::dry_run_action,
     protocol::response::{ApiError, ApiResult, json_response, ok},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The key prefix of bindings, followed by the uid and plugin as a JSON array.
@@ -69,7 +72,7 @@ fn binding(key: &str, value: &[u8]) -> Option<BindingJson> {
 }
 
 /// The bindings of a user, or all.
-async fn read_bindings(api: &Api, uid: &str) -> Result<Vec<BindingJson>, ApiError> {
+async fn read_bindings(api: &ApiState, uid: &str) -> Result<Vec<BindingJson>, ApiError> {
     let prefix = prefix_of(uid).ok_or(ApiError::Internal)?;
     let request = Request::ReadClusterKeys { prefix };
     let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
@@ -79,12 +82,9 @@ async fn read_bindings(api: &Api, uid: &str) -> Result<Vec<BindingJson>, ApiErro
     Ok(keys.iter().filter_map(|(key, value)| binding(key, value)).collect())
 }
 
-impl Api {
-    /// All bindings, as (uid, plugin) pairs.
-    ///
-    /// # Errors
-    /// The metadata group is unavailable.
-    pub async fn plugin_users(&self) -> Result<Vec<(String, String)>, String> {
+impl ApiState {
+    /// Implements [`crate::Api::plugin_users`].
+    pub(crate) async fn plugin_users(&self) -> Result<Vec<(String, String)>, String> {
         let all = read_bindings(self, "").await.map_err(|error| error.to_string())?;
         Ok(all.into_iter().map(|binding| (binding.uid, binding.plugin_no)).collect())
     }
@@ -104,7 +104,7 @@ fn read_binding(req: &ApiRequest) -> Result<String, ApiError> {
 }
 
 /// POST /plugin/bind and /user/update_plugin_no.
-pub(crate) async fn bind(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn bind(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let key = read_binding(req)?;
     let plan = dry_run_action(req);
     let now_ns = api.node.now().unix_ms.saturating_mul(1_000_000);
@@ -121,7 +121,7 @@ pub(crate) async fn bind(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /plugin/unbind. A missing binding is not an error.
-pub(crate) async fn unbind(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn unbind(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let key = read_binding(req)?;
     if let Some(response) = dry_run_action(req) {
         return response;
@@ -131,7 +131,7 @@ pub(crate) async fn unbind(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// GET /plugin/bind: of a user, of a plugin, or all; the newest first.
-pub(crate) async fn bindings(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn bindings(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let plugin_no = req.query.text("plugin_no");
     let mut found = read_bindings(api, req.query.text("uid")).await?;
     found.retain(|binding| plugin_no.is_empty() || binding.plugin_no == plugin_no);
@@ -140,7 +140,7 @@ pub(crate) async fn bindings(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// Rejects a node that is not a member. 0 means this node.
-pub(crate) async fn check_node(api: &Api, node: u64) -> Result<(), ApiError> {
+pub(crate) async fn check_node(api: &ApiState, node: u64) -> Result<(), ApiError> {
     if node == 0 || node == api.settings.node.0 {
         return Ok(());
     }

@@ -1,9 +1,5 @@
 //! Tag and plugin routes.
 
-use super::{
-    Ports::{Both, Manager},
-    RouteSpec, Verb, get, post, post_both, routes,
-};
 use crate::{
     auth::Access::{Write, WriteOrAnonymous, WriteWithToken},
     backend::{
@@ -11,54 +7,58 @@ use crate::{
         tag::{self, RemoveBody},
     },
     manager::audit,
+    route_spec::{
+        Ports::{Both, Manager},
+        RouteSpec, Verb, get, post, post_both, routes,
+    },
 };
 
 const BINDING: &str = r#"{"uid":"u1","plugin_no":"p1"}"#;
 const CALL: &str = "Call a plugin";
 
-routes! { Plugins |api, call|
-    Tag = get(Both, "/tag", "A channel's current recipients")
-        .with("channel_id=g1&channel_type=2&tag_key=") => tag::tag(api, call).await,
-    Tags = get(Both, "/tags", "Always empty: recipients are not cached") => tag::tags(),
-    TagRemove = post_both(WriteOrAnonymous("tagRemove"), "/tag/remove", "No-op: recipients are not cached")
-        .with_body::<RemoveBody>(r#"{"tag_key":"2-g1"}"#) => tag::remove(api, call).await,
-    List = get(Both, "/plugins", "The plugins of a node")
-        .with("type=&node_id=0") => host::list(api, call).await,
-    Lines = get(Both, "/pluginlogs/{plugin}", "A plugin's log output")
-        .with("plugin=p1&limit=100&node_id=0") => host::lines(api, call).await,
-    Bindings = get(Both, "/plugin/bind", "List plugin bindings")
-        .with("uid=u1&plugin_no=") => plugin::bindings(api, call).await,
+routes! { |api, req|
+    get(Both, "/tag", "A channel's current recipients")
+        .with("channel_id=g1&channel_type=2&tag_key=") => tag::tag(api, req).await,
+    get(Both, "/tags", "Always empty: recipients are not cached") => tag::tags(),
+    post_both(WriteOrAnonymous("tagRemove"), "/tag/remove", "No-op: recipients are not cached")
+        .with_body::<RemoveBody>(r#"{"tag_key":"2-g1"}"#) => tag::remove(api, req).await,
+    get(Both, "/plugins", "The plugins of a node")
+        .with("type=&node_id=0") => host::list(api, req).await,
+    get(Both, "/pluginlogs/{plugin}", "A plugin's log output")
+        .with("plugin=p1&limit=100&node_id=0") => host::lines(api, req).await,
+    get(Both, "/plugin/bind", "List plugin bindings")
+        .with("uid=u1&plugin_no=") => plugin::bindings(api, req).await,
     // Binding users to plugins requires a token, as in v2.
-    Bind = post_both(WriteWithToken("pluginUserAdd"), "/plugin/bind", "Bind a user to a plugin")
+    post_both(WriteWithToken("pluginUserAdd"), "/plugin/bind", "Bind a user to a plugin")
         .audited("plugin_bind", audit::binding)
-        .with_body::<BindingBody>(BINDING) => plugin::bind(api, call).await,
-    BindUser = post("/user/update_plugin_no", "Bind a user to a plugin")
-        .with_body::<BindingBody>(BINDING) => plugin::bind(api, call).await,
-    Unbind = post_both(WriteWithToken("pluginUserDelete"), "/plugin/unbind", "Undo a binding")
+        .with_body::<BindingBody>(BINDING) => plugin::bind(api, req).await,
+    post("/user/update_plugin_no", "Bind a user to a plugin")
+        .with_body::<BindingBody>(BINDING) => plugin::bind(api, req).await,
+    post_both(WriteWithToken("pluginUserDelete"), "/plugin/unbind", "Undo a binding")
         .audited("plugin_unbind", audit::binding)
-        .with_body::<BindingBody>(BINDING) => plugin::unbind(api, call).await,
-    Uninstall = post_both(Write("pluginUninstall"), "/plugin/uninstall", "Remove a plugin")
+        .with_body::<BindingBody>(BINDING) => plugin::unbind(api, req).await,
+    post_both(Write("pluginUninstall"), "/plugin/uninstall", "Remove a plugin")
         .audited("plugin_uninstall", audit::plugin)
         .with_body::<UninstallBody>(r#"{"plugin_no":"p1","node_id":0}"#)
-        => host::uninstall(api, call).await,
-    Restart = post_both(Write("pluginConfigUpdate"), "/plugin/restart", "Restart a plugin")
+        => host::uninstall(api, req).await,
+    post_both(Write("pluginConfigUpdate"), "/plugin/restart", "Restart a plugin")
         .audited("plugin_restart", audit::plugin)
         .with_body::<UninstallBody>(r#"{"plugin_no":"p1","node_id":0}"#)
-        => host::restart(api, call).await,
+        => host::restart(api, req).await,
     // Installing executes code on every node.
-    Install = post_both(WriteWithToken("pluginInstall"), "/plugin/install", "Install a plugin on all nodes")
+    post_both(WriteWithToken("pluginInstall"), "/plugin/install", "Install a plugin on all nodes")
         .with("file=p1.wkp")
         .audited("plugin_install", audit::upload)
-        .with_upload() => install::install(api, call).await,
-    All = get(Manager, "/manager/plugins", "The plugins of all nodes")
-        .with("type=&node_id=0") => inventory::all(api, call).await,
-    Configure = post_both(Write("pluginConfigUpdate"), "/pluginconfig/{plugin}", "Configure a plugin")
+        .with_upload() => install::install(api, req).await,
+    get(Manager, "/manager/plugins", "The plugins of all nodes")
+        .with("type=&node_id=0") => inventory::all(api, req).await,
+    post_both(Write("pluginConfigUpdate"), "/pluginconfig/{plugin}", "Configure a plugin")
         .with("plugin=p1")
         .audited("plugin_configure", audit::plugin)
-        .with_body::<ConfigBody>(r#"{"node_id":1001,"config":{}}"#) => host::configure(api, call).await,
+        .with_body::<ConfigBody>(r#"{"node_id":1001,"config":{}}"#) => host::configure(api, req).await,
     // Plugin behaviour is opaque, so every method but GET counts as a write.
-    Root = RouteSpec::new(Verb::Any, Both, WriteOrAnonymous("pluginCall"), "/plugins/{plugin}/", CALL)
-        .with("plugin=p1") => Ok(host::forward(api, call).await),
-    Call = RouteSpec::new(Verb::Any, Both, WriteOrAnonymous("pluginCall"), "/plugins/{plugin}/{*path}", CALL)
-        .with("plugin=p1&path=x") => Ok(host::forward(api, call).await),
+    RouteSpec::new(Verb::Any, Both, WriteOrAnonymous("pluginCall"), "/plugins/{plugin}/", CALL)
+        .with("plugin=p1") => Ok(host::forward(api, req).await),
+    RouteSpec::new(Verb::Any, Both, WriteOrAnonymous("pluginCall"), "/plugins/{plugin}/{*path}", CALL)
+        .with("plugin=p1&path=x") => Ok(host::forward(api, req).await),
 }

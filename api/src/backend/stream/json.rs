@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     backend::message::object::MessageJson,
-    json::{Value, Verbatim},
+    json::{Value, Verbatim, is_zero},
 };
 
 /// The level of stream detail in a message result.
@@ -60,11 +60,6 @@ struct SubstreamJson<'a> {
     end_reason: u64,
     #[serde(skip_serializing_if = "str::is_empty")]
     error: &'a str,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 /// A snapshot as JSON.

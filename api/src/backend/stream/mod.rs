@@ -2,45 +2,39 @@
 //! message results.
 
 pub(crate) mod json;
-
-use std::{collections::BTreeMap, rc::Rc};
+pub(crate) mod renderer;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use jindou_core::{
     entry::StreamClaim,
     model::{
         channel_info::kind,
-        id::{ChannelId, Name, RaftGroupId, SYSTEM_UID, person_channel},
-        message::{Message, SharedMessage},
+        id::{ChannelId, Name, SYSTEM_UID, person_channel},
         stream::{
-            CLIENT_NO_SIZE_MAX, EventAction, FINISH_SUBSTREAM, MAIN_SUBSTREAM,
-            STREAMS_PER_READ_MAX, StreamError, StreamEvent, StreamHead, StreamKey, StreamView,
-            SubstreamStatus, SubstreamView,
+            CLIENT_NO_SIZE_MAX, EventAction, FINISH_SUBSTREAM, MAIN_SUBSTREAM, StreamError,
+            StreamEvent, StreamHead, StreamKey, SubstreamStatus, SubstreamView,
         },
     },
     request::{Reply, Request, Target},
 };
-use serde::{Serialize, Serializer, ser::SerializeSeq as _};
+use serde::Serialize;
 
-pub(crate) use self::json::Detail;
-use self::json::{StoredSubstreamJson, render_with_stream};
+use self::json::StoredSubstreamJson;
 use crate::{
-    api::{Api, ApiRequest},
     backend::{
         ids::{check_size, is_blank, send_channel},
-        message::{
-            json_cache::MessageJsonCache,
-            lookup::NO_CHANNEL,
-            object::{self, MessageJson},
-        },
+        message::lookup::NO_CHANNEL,
     },
-    json::{Raw, Value, Verbatim, body},
+    json::{Raw, Value, body},
     protocol::{
         query::unsigned,
         response::{ApiError, ApiResult, ok_data},
     },
+    request::ApiRequest,
+    state::ApiState,
 };
+
+pub(crate) use self::json::Detail;
 
 const NO_CLIENT_NO: ApiError = ApiError::Static("client_msg_no不能为空！");
 
@@ -52,9 +46,6 @@ const PAYLOAD_SIZE_MAX: usize = 256 << 10;
 /// The default and maximum number of substreams per eventsync.
 const LIMIT_DEFAULT: usize = 200;
 const LIMIT_MAX: usize = 2_000;
-/// The stream bytes per response. Beyond this, messages omit snapshots and text, and
-/// `event_sync_hint` directs clients to eventsync.
-const STREAMS_SIZE_MAX: usize = 16 << 20;
 
 body! {
     /// POST /message/event. `headers` is accepted but ignored.
@@ -86,7 +77,7 @@ struct AppendedJson<'a> {
 }
 
 /// POST /message/event. Responds once the event is committed and applied.
-pub(crate) async fn event(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn event(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: EventBody = req.parse_body()?;
     check_event(api, &body)?;
     let from = sender(api, &body).await?;
@@ -119,7 +110,7 @@ pub(crate) async fn event(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// Runs v2's validation in its documented order, then checks size limits.
-fn check_event(api: &Api, body: &EventBody) -> Result<(), ApiError> {
+fn check_event(api: &ApiState, body: &EventBody) -> Result<(), ApiError> {
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
     }
@@ -147,7 +138,7 @@ fn check_event(api: &Api, body: &EventBody) -> Result<(), ApiError> {
 
 /// The event's sender; `None` if the body omits it and the channel ID does not depend on it. For
 /// two-party channels, it comes from the claim on the client message number.
-async fn sender(api: &Api, body: &EventBody) -> Result<Option<Name>, ApiError> {
+async fn sender(api: &ApiState, body: &EventBody) -> Result<Option<Name>, ApiError> {
     if !is_blank(&body.from_uid) {
         return Ok(Some(body.from_uid.as_str().into()));
     }
@@ -261,7 +252,7 @@ fn parse_u8(digits: &str) -> u8 {
 
 /// Appends through the channel's Raft group. A stream's first event also claims its client message
 /// number.
-async fn append(api: &Api, event: StreamEvent) -> Result<Reply, ApiError> {
+async fn append(api: &ApiState, event: StreamEvent) -> Result<Reply, ApiError> {
     let send = |event: StreamEvent| {
         let target = Target::Id(event.stream.channel.id.clone());
         api.node.request(target, Request::StreamEvent(Box::new(event)))
@@ -280,7 +271,7 @@ async fn append(api: &Api, event: StreamEvent) -> Result<Reply, ApiError> {
 
 /// Claims a client message number for a channel and returns the resulting claim.
 pub(crate) async fn claim(
-    api: &Api,
+    api: &ApiState,
     client_msg_no: &Name,
     channel: &ChannelId,
     from: &Name,
@@ -326,7 +317,7 @@ struct SubstreamsJson<'a> {
 
 /// POST /message/eventsync: the last stored event of each substream, by seq. Unlike in v2, hidden
 /// ones do not count against the limit.
-pub(crate) async fn event_sync(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn event_sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: EventSyncBody = req.parse_body()?;
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
@@ -375,166 +366,6 @@ pub(crate) async fn event_sync(api: &Api, req: &ApiRequest) -> ApiResult {
         more,
         next_msg_event_seq: last,
     }))
-}
-
-/// Renders a response's messages, with stream state or from the JSON cache.
-#[derive(Debug)]
-pub(crate) struct MessageRenderer {
-    views: BTreeMap<StreamKey, StreamView>,
-    cache: Rc<MessageJsonCache>,
-}
-
-impl MessageRenderer {
-    /// Reads the streams of those messages that may have one.
-    pub(crate) async fn load<'a>(
-        api: &Api,
-        messages: impl IntoIterator<Item = &'a SharedMessage>,
-    ) -> Result<Self, ApiError> {
-        let mut by_raft_group: BTreeMap<RaftGroupId, Vec<StreamKey>> = BTreeMap::new();
-        for message in messages.into_iter().filter(|message| message.is_stream()) {
-            let key = key_of(message);
-            let raft_group = api.node.raft_group_of(&key.channel.id);
-            by_raft_group.entry(raft_group).or_default().push(key);
-        }
-        let mut streams = Self { views: BTreeMap::new(), cache: api.message_cache.clone() };
-        let mut left = STREAMS_SIZE_MAX;
-        let requests = by_raft_group.into_iter().map(|(raft_group, keys)| async move {
-            // Each Raft group is read sequentially, in replies that fit on a link.
-            read_all(api, raft_group, keys).await
-        });
-        for found in join_all(requests).await {
-            for (key, mut view) in found? {
-                match left.checked_sub(view.size()) {
-                    Some(rest) => left = rest,
-                    None => view.substreams.iter_mut().for_each(clear_contents),
-                }
-                streams.views.insert(key, view);
-            }
-        }
-        Ok(streams)
-    }
-
-    /// Renders a message with its stream state.
-    pub(crate) fn render<'a>(&'a self, message: &'a Message, detail: Detail) -> MessageJson<'a> {
-        match self.view_of(message) {
-            Some(view) => render_with_stream(message, view, detail),
-            None => MessageJson::new(message),
-        }
-    }
-
-    fn view_of(&self, message: &Message) -> Option<&StreamView> {
-        message.is_stream().then(|| self.views.get(&key_of(message))).flatten()
-    }
-
-    /// Renders one message on serialization, using the cache.
-    pub(crate) fn render_one<'a>(
-        &'a self,
-        message: &'a SharedMessage,
-        detail: Detail,
-    ) -> RenderedMessage<'a> {
-        RenderedMessage { message, streams: self, detail }
-    }
-
-    /// Renders a list of messages on serialization.
-    pub(crate) fn render_all<'a>(
-        &'a self,
-        messages: &'a [SharedMessage],
-        detail: Detail,
-    ) -> RenderedMessages<'a> {
-        RenderedMessages { messages, streams: self, detail }
-    }
-}
-
-/// Messages that are rendered during serialization.
-pub(crate) struct RenderedMessages<'a> {
-    messages: &'a [SharedMessage],
-    streams: &'a MessageRenderer,
-    detail: Detail,
-}
-
-impl RenderedMessages<'_> {
-    /// The first `count` messages.
-    pub(crate) fn first(&self, count: usize) -> Self {
-        let messages = self.messages.get(..count).unwrap_or(self.messages);
-        Self { messages, ..*self }
-    }
-
-    /// The approximate JSON size.
-    pub(crate) fn size(&self) -> usize {
-        // A stream's text appears twice.
-        let of_stream = |message| self.streams.view_of(message).map_or(0, |view| 2 * view.size());
-        self.messages.iter().map(|message| object::size(message) + of_stream(message)).sum()
-    }
-}
-
-impl Serialize for RenderedMessages<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut list = serializer.serialize_seq(Some(self.messages.len()))?;
-        for message in self.messages {
-            list.serialize_element(&self.streams.render_one(message, self.detail))?;
-        }
-        list.end()
-    }
-}
-
-/// A message that is rendered during serialization.
-pub(crate) struct RenderedMessage<'a> {
-    message: &'a SharedMessage,
-    streams: &'a MessageRenderer,
-    detail: Detail,
-}
-
-impl Serialize for RenderedMessage<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { message, streams, detail } = *self;
-        match (!message.is_stream()).then(|| streams.cache.get_or_insert(message)).flatten() {
-            Some(text) => Verbatim(&text).serialize(serializer),
-            None => streams.render(message, detail).serialize(serializer),
-        }
-    }
-}
-
-fn key_of(message: &Message) -> StreamKey {
-    StreamKey::new(message.channel.clone(), message.client_msg_no.clone())
-}
-
-fn clear_contents(substream: &mut SubstreamView) {
-    substream.state.snapshot = jindou_core::model::stream::SnapshotSource::None;
-    substream.text.clear();
-    (substream.live, substream.stored) = (Bytes::new(), Bytes::new());
-}
-
-/// Reads streams from one Raft group, dropping contents beyond the size limit.
-async fn read_all(
-    api: &Api,
-    raft_group: RaftGroupId,
-    mut keys: Vec<StreamKey>,
-) -> Result<Vec<(StreamKey, StreamView)>, ApiError> {
-    keys.sort_unstable();
-    keys.dedup();
-    let (mut found, mut size) = (Vec::new(), 0_usize);
-    while !keys.is_empty() {
-        let count = keys.len().min(STREAMS_PER_READ_MAX);
-        let part: Vec<StreamKey> = keys.iter().take(count).cloned().collect();
-        let reply = api
-            .node
-            .request(Target::RaftGroup(raft_group), Request::Streams { streams: part })
-            .await;
-        let Reply::Streams(views) = reply else {
-            return Err(ApiError::from_reply(&reply, ""));
-        };
-        if views.is_empty() || views.len() > count {
-            return Err(ApiError::Internal);
-        }
-        for (key, mut view) in keys.drain(..views.len()).zip(views) {
-            size = size.saturating_add(view.size());
-            if size > STREAMS_SIZE_MAX {
-                view.substreams.iter_mut().for_each(clear_contents);
-            }
-            found.push((key, view));
-        }
-    }
-    Ok(found)
 }
 
 /// Fuzzes the payload parser.

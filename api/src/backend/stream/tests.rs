@@ -1,9 +1,15 @@
 #![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
 
-use jindou_core::model::stream::{EventAck, SnapshotSource, Substream};
+use jindou_core::model::{
+    message::SharedMessage,
+    stream::{EventAck, SnapshotSource, StreamView, Substream},
+};
 
-use super::*;
-use crate::testing::{Fixture, err, message};
+use super::{renderer::clear_contents, *};
+use crate::{
+    backend::stream::{json::render_with_stream, renderer::MessageRenderer},
+    testing::{Fixture, err, message},
+};
 
 /// Client message numbers belong to `bot` in group channel `g`. Events are appended once their
 /// number is claimed.
@@ -254,7 +260,7 @@ fn large_result_is_batched_and_limited() {
         })
         .collect();
     let streams =
-        futures::executor::block_on(MessageRenderer::load(&fixture.api, &messages)).unwrap();
+        futures::executor::block_on(MessageRenderer::load(&fixture.api.state, &messages)).unwrap();
     let sizes: Vec<usize> =
         streams.views.values().map(|view| view.substreams.first().unwrap().text.len()).collect();
     assert_eq!(sizes.len(), 40);

@@ -9,10 +9,11 @@ use jindou_core::{
 };
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::ids::without_blanks,
     json::body,
     protocol::response::{ApiError, ApiResult, json_response, ok, write_result},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 body! {
@@ -21,7 +22,7 @@ body! {
 }
 
 /// POST /user/systemuids_add and _remove. Both are idempotent.
-pub(crate) async fn change(api: &Api, req: &ApiRequest, add: bool) -> ApiResult {
+pub(crate) async fn change(api: &ApiState, req: &ApiRequest, add: bool) -> ApiResult {
     let body: UidsBody = req.parse_body()?;
     api.settings.check_uids("uid", &body.uids)?;
     let uids = without_blanks(&body.uids);
@@ -35,7 +36,7 @@ pub(crate) async fn change(api: &Api, req: &ApiRequest, add: bool) -> ApiResult 
 
 /// POST /user/systemuids_add_to_cache and _remove_from_cache: changes only this node's cache, not
 /// the stored list.
-pub(crate) async fn change_cache(api: &Api, req: &ApiRequest, add: bool) -> ApiResult {
+pub(crate) async fn change_cache(api: &ApiState, req: &ApiRequest, add: bool) -> ApiResult {
     let body: UidsBody = req.parse_body()?;
     api.settings.check_uids("uid", &body.uids)?;
     let uids = without_blanks(&body.uids);
@@ -51,7 +52,7 @@ pub(crate) async fn change_cache(api: &Api, req: &ApiRequest, add: bool) -> ApiR
 
 /// GET /user/systemuids: the added accounts, sorted. Returns `[]` where v2 returns `null`, which
 /// some clients cannot parse as a list.
-pub(crate) async fn list(api: &Api) -> ApiResult {
+pub(crate) async fn list(api: &ApiState) -> ApiResult {
     let request = Request::ReadClusterKeys { prefix: SYSTEM_UID_PREFIX.to_owned() };
     let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
     let Reply::ClusterKeys(keys) = reply else {

@@ -10,20 +10,22 @@ use jindou_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    api::{Api, ApiRequest},
     auth::Caller,
     backend::{
         channel::list::{ListBody, SubscriberBody},
         connection::EndBody,
         ids::is_blank,
-        plugin::{BindingBody, UninstallBody, install::Upload},
+        plugin::{BindingBody, UninstallBody},
     },
     cluster::{MigrateBody, ReplaceBody},
     manager::{
         bans::UserBody,
         load_test::{AddBody, StartBody},
     },
+    node::plugin::Upload,
     protocol::response::{ApiError, ApiResult, json_response},
+    request::{AdminAction, ApiRequest},
+    state::ApiState,
 };
 
 /// The key prefix of audit entries.
@@ -37,16 +39,6 @@ const COMMIT_TIMEOUT_MS: u64 = 1_000;
 /// The default and maximum page size.
 const LIMIT_DEFAULT: usize = 50;
 const LIMIT_MAX: usize = 500;
-
-/// Returns the target and detail of an action.
-pub(crate) type Describe = fn(&ApiRequest) -> (String, String);
-
-/// Describes a route for the audit log.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AdminAction {
-    pub(crate) name: &'static str,
-    pub(crate) describe: Describe,
-}
 
 /// A stored admin action.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -180,7 +172,7 @@ fn caller_name(caller: &Caller) -> Option<&str> {
     }
 }
 
-impl Api {
+impl ApiState {
     /// Records an action in the audit log if the caller is identified.
     pub(crate) async fn record_action(
         &self,
@@ -259,7 +251,7 @@ struct AuditJson {
 }
 
 /// GET /cluster/audit.
-pub(crate) async fn audit(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn audit(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let limit = match usize::try_from(req.query.unsigned("limit")) {
         Ok(0) | Err(_) => LIMIT_DEFAULT,
         Ok(limit) => limit.min(LIMIT_MAX),

@@ -11,11 +11,12 @@ use jindou_core::{
 };
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::{channel::DeleteBody, ids::is_blank},
     json::body,
     manager::dry_run::dry_run_action,
     protocol::response::{ApiError, ApiResult, write_result},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 body! {
@@ -27,14 +28,21 @@ body! {
 pub(crate) type FlagChange = (Flag, bool);
 
 /// Reads a channel's flags. A user's flags are stored on their personal channel.
-pub(crate) async fn read_flags(api: &Api, channel: ChannelId) -> Result<ChannelInfo, ApiError> {
+pub(crate) async fn read_flags(
+    api: &ApiState,
+    channel: ChannelId,
+) -> Result<ChannelInfo, ApiError> {
     let target = Target::Id(channel.id.clone());
     let reply = api.node.request(target, Request::ReadInfo { channel }).await;
     let Reply::Info(info) = reply else { return Err(ApiError::from_reply(&reply, "")) };
     Ok(info.unwrap_or_default())
 }
 
-pub(crate) async fn set_channel_flag(api: &Api, req: &ApiRequest, change: FlagChange) -> ApiResult {
+pub(crate) async fn set_channel_flag(
+    api: &ApiState,
+    req: &ApiRequest,
+    change: FlagChange,
+) -> ApiResult {
     let DeleteBody { channel_id, channel_type } = req.parse_body()?;
     if is_blank(&channel_id) || channel_type == 0 {
         return Err(ApiError::Static("channel_id and channel_type are required"));
@@ -46,7 +54,11 @@ pub(crate) async fn set_channel_flag(api: &Api, req: &ApiRequest, change: FlagCh
     write(api, req, ChannelId::new(channel_id, channel_type), change).await
 }
 
-pub(crate) async fn set_user_flag(api: &Api, req: &ApiRequest, change: FlagChange) -> ApiResult {
+pub(crate) async fn set_user_flag(
+    api: &ApiState,
+    req: &ApiRequest,
+    change: FlagChange,
+) -> ApiResult {
     let UserBody { uid } = req.parse_body()?;
     if is_blank(&uid) {
         return Err(ApiError::Static("uid is required"));
@@ -56,7 +68,7 @@ pub(crate) async fn set_user_flag(api: &Api, req: &ApiRequest, change: FlagChang
 }
 
 async fn write(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
     channel: ChannelId,
     (flag, value): FlagChange,

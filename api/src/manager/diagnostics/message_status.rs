@@ -12,10 +12,11 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     json::Quoted,
     manager::search::{messages, users::online},
     protocol::response::{ApiError, ApiResult, json_response},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The maximum number of messages reported. Several may share a client message number.
@@ -71,7 +72,7 @@ struct MessagesJson {
 }
 
 /// Whether a user has read a channel up to a seq.
-async fn has_read(api: &Api, deadline_ms: u64, uid: &Name, message: &Message) -> Option<bool> {
+async fn has_read(api: &ApiState, deadline_ms: u64, uid: &Name, message: &Message) -> Option<bool> {
     if message.channel.command_base().is_some() {
         return None;
     }
@@ -86,7 +87,7 @@ async fn has_read(api: &Api, deadline_ms: u64, uid: &Name, message: &Message) ->
 }
 
 /// Searches the pending webhook events for a message.
-async fn webhook(api: &Api, deadline_ms: u64, message: &Message) -> Option<WebhookState> {
+async fn webhook(api: &ApiState, deadline_ms: u64, message: &Message) -> Option<WebhookState> {
     if !api.settings.message_webhook_on {
         return Some(WebhookState::None);
     }
@@ -106,7 +107,7 @@ async fn webhook(api: &Api, deadline_ms: u64, message: &Message) -> Option<Webho
 }
 
 async fn describe(
-    api: &Api,
+    api: &ApiState,
     message: &Message,
     (leader, deadline_ms): (Option<NodeId>, u64),
 ) -> Result<FoundJson, ApiError> {
@@ -144,7 +145,7 @@ async fn describe(
 }
 
 /// GET /manager/message, by `client_msg_no` or `message_id`; faster with the channel.
-pub(crate) async fn message(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn message(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let has_id = req.query.signed("message_id") != 0;
     if !has_id && req.query.text("client_msg_no").trim().is_empty() {
         return Err(ApiError::Static("client_msg_no or message_id is needed"));

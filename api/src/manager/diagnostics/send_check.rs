@@ -15,11 +15,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    api::{Api, ApiRequest},
+    auth::{CHANNELS, USERS},
     backend::ids::{is_blank, send_channel},
     manager::bans,
     protocol::response::{ApiError, ApiResult, json_response},
-    routes::{CHANNELS, USERS},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// One rule; `ok` is null if it was not evaluated.
@@ -75,7 +76,7 @@ fn check(rule: &'static str, rejects: bool, code: Code, fix: Option<Fix>) -> Che
 
 impl SendAttempt<'_> {
     /// Evaluates the channel's rules.
-    async fn authorize(&self, api: &Api) -> Result<Code, ApiError> {
+    async fn authorize(&self, api: &ApiState) -> Result<Code, ApiError> {
         let channel = send_channel(self.uid, self.channel_id, self.channel_type, false);
         let (target, from) = (Target::Id(channel.id.clone()), Name::from(self.uid));
         let reply = api.node.request(target, Request::TrySend { channel, from }).await;
@@ -124,7 +125,7 @@ impl SendAttempt<'_> {
 }
 
 /// GET /manager/why.
-pub(crate) async fn diagnose(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn diagnose(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (uid, channel_id) = (req.query.text("uid"), req.query.text("channel_id"));
     if is_blank(uid) || is_blank(channel_id) {
         return Err(ApiError::Static("uid and channel_id are required"));

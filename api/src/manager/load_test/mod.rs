@@ -2,6 +2,8 @@
 //! the metadata group. A node generates no load itself and contacts only the addresses in
 //! `stressTesters`.
 
+pub(crate) mod routes;
+
 use futures::future::join_all;
 use jindou_core::{
     request::{Reply, Request, Target},
@@ -11,10 +13,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    api::{Api, ApiRequest, cluster_keys::Keys},
+    cluster::metadata_keys::Keys,
     json::{Raw, Verbatim, body, to_json},
     manager::dry_run::dry_run_action,
     protocol::response::{ApiError, ApiResult, json_response, ok},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The key prefix of testers, followed by the self-reported ID.
@@ -75,7 +79,7 @@ fn failed(cause: String) -> ApiError {
 }
 
 /// Returns the matching `stressTesters` entry. No other address is ever contacted.
-fn allowed<'a>(api: &'a Api, addr: &str) -> Result<&'a str, ApiError> {
+fn allowed<'a>(api: &'a ApiState, addr: &str) -> Result<&'a str, ApiError> {
     let wanted = addr.trim().trim_end_matches('/');
     let found = api.settings.testers.iter().find(|known| known.eq_ignore_ascii_case(wanted));
     found
@@ -85,7 +89,7 @@ fn allowed<'a>(api: &'a Api, addr: &str) -> Result<&'a str, ApiError> {
 
 /// Requests a JSON object from a tester, with POST if there is a body.
 async fn request_tester(
-    api: &Api,
+    api: &ApiState,
     addr: &str,
     path: &str,
     body: Option<&[u8]>,
@@ -101,7 +105,7 @@ async fn request_tester(
         .map_err(|error| failed(format!("invalid response from tester: {error}")))
 }
 
-async fn testers(api: &Api) -> Result<Vec<Tester>, ApiError> {
+async fn testers(api: &ApiState) -> Result<Vec<Tester>, ApiError> {
     let request = Request::ReadClusterKeys { prefix: KEY_PREFIX.to_owned() };
     let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
     let Reply::ClusterKeys(keys) = reply else {
@@ -114,13 +118,13 @@ async fn testers(api: &Api) -> Result<Vec<Tester>, ApiError> {
     Ok(keys.iter().filter_map(read).collect())
 }
 
-async fn tester(api: &Api, no: &str) -> Result<Tester, ApiError> {
+async fn tester(api: &ApiState, no: &str) -> Result<Tester, ApiError> {
     let mut known = testers(api).await?.into_iter();
     known.find(|tester| tester.no == no && !no.is_empty()).ok_or(UNKNOWN)
 }
 
 /// POST /stress/add.
-pub(crate) async fn add(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn add(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: AddBody = req.parse_body()?;
     let addr = allowed(api, &body.addr)?;
     if let Some(response) = dry_run_action(req) {
@@ -148,7 +152,7 @@ pub(crate) async fn add(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /stress/remove. An unknown tester is not an error.
-pub(crate) async fn remove(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn remove(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: TesterBody = req.parse_body()?;
     if let Some(response) = dry_run_action(req) {
         return response;
@@ -160,7 +164,7 @@ pub(crate) async fn remove(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /stress/start.
-pub(crate) async fn start(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn start(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: StartBody = req.parse_body()?;
     let tester = tester(api, &body.no).await?;
     if let Some(response) = dry_run_action(req) {
@@ -182,7 +186,7 @@ pub(crate) async fn start(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /stress/stop.
-pub(crate) async fn stop(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn stop(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: TesterBody = req.parse_body()?;
     let tester = tester(api, &body.no).await?;
     if let Some(response) = dry_run_action(req) {
@@ -193,14 +197,14 @@ pub(crate) async fn stop(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /stress/report: passes through the tester's results.
-pub(crate) async fn report(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn report(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: TesterBody = req.parse_body()?;
     let tester = tester(api, &body.no).await?;
     Ok(json_response(&request_tester(api, &tester.addr, "/v1/stress/report", None).await?))
 }
 
 /// GET /stress/infoList: the status of each tester.
-pub(crate) async fn list(api: &Api) -> ApiResult {
+pub(crate) async fn list(api: &ApiState) -> ApiResult {
     let testers = testers(api).await?;
     let infos = join_all(testers.iter().map(async |tester| {
         let result = request_tester(api, &tester.addr, "/v1/systemInfo", None).await;

@@ -1,6 +1,5 @@
 //! Load test routes.
 
-use super::{Ports::Both, RouteSpec, get, post_both, routes, row::Switch::Stress};
 use crate::{
     auth::{
         Access::{self, Write},
@@ -10,6 +9,7 @@ use crate::{
         audit,
         load_test::{self, AddBody, StartBody, TesterBody},
     },
+    route_spec::{Ports::Both, RouteSpec, Switch::Stress, get, post_both, routes},
 };
 
 const TESTER: &str = r#"{"no":"t1"}"#;
@@ -20,24 +20,24 @@ const fn action(name: &'static str, path: &'static str, summary: &'static str) -
     post_both(Write("stress"), path, summary).audited(name, audit::tester)
 }
 
-routes! { Stress |api, call|
-    List = get(Both, "/stress/infoList", "Load testers and their status")
+routes! { |api, req|
+    get(Both, "/stress/infoList", "Load testers and their status")
         .when(Stress) => load_test::list(api).await,
-    Templates = get(Both, "/stress/templates", "Load test templates")
+    get(Both, "/stress/templates", "Load test templates")
         .when(Stress) => load_test::templates(),
-    Add = action("stress_add", "/stress/add", "Add a tester")
+    action("stress_add", "/stress/add", "Add a tester")
         .with_body::<AddBody>(r#"{"addr":"http://10.0.0.9:9466"}"#)
-        .when(Stress) => load_test::add(api, call).await,
-    Remove = action("stress_remove", "/stress/remove", "Remove a tester")
+        .when(Stress) => load_test::add(api, req).await,
+    action("stress_remove", "/stress/remove", "Remove a tester")
         .with_body::<TesterBody>(TESTER)
-        .when(Stress) => load_test::remove(api, call).await,
-    Start = action("stress_start", "/stress/start", "Start a load test against this cluster")
+        .when(Stress) => load_test::remove(api, req).await,
+    action("stress_start", "/stress/start", "Start a load test against this cluster")
         .with_body::<StartBody>(TASK)
-        .when(Stress) => load_test::start(api, call).await,
-    Stop = action("stress_stop", "/stress/stop", "Stop a load test")
+        .when(Stress) => load_test::start(api, req).await,
+    action("stress_stop", "/stress/stop", "Stop a load test")
         .with_body::<TesterBody>(TESTER)
-        .when(Stress) => load_test::stop(api, call).await,
-    Report = post_both(Access::Read(VIEW), "/stress/report", "Load test results")
+        .when(Stress) => load_test::stop(api, req).await,
+    post_both(Access::Read(VIEW), "/stress/report", "Load test results")
         .with_body::<TesterBody>(TESTER)
-        .when(Stress) => load_test::report(api, call).await,
+        .when(Stress) => load_test::report(api, req).await,
 }

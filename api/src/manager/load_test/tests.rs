@@ -127,7 +127,7 @@ fn unavailable_tester_is_listed_with_reason() {
     let shown = list(&fixture);
     assert_eq!((&shown[0]["status"], &shown[0]["desc"]), (&json!(3), &json!("it does not answer")));
     assert_eq!(shown[0]["memory_percent_desc"], "");
-    fixture.api.settings.testers.clear();
+    fixture.api.state.settings.testers.clear();
     let requests = fixture.node.tester_requests.borrow().len();
     assert!(list(&fixture)[0]["desc"].as_str().unwrap().contains("stressTesters"));
     assert_eq!(fixture.node.tester_requests.borrow().len(), requests);

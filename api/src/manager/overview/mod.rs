@@ -9,16 +9,17 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use futures::future::join;
 use serde::Serialize;
 
-pub(crate) use self::status::StatusReport;
 use self::status::{Disk, HotChannel, Throttled};
 use crate::{
-    api::Api,
     cluster::peer_query::{NodeError, PeerQuery},
     manager::audit::EntryJson,
-    metrics::samples::{BEHIND_ENTRIES, Number},
-    node::Warning,
+    metrics::samples::{BEHIND_ENTRIES, query::Number},
+    node::health::Warning,
     protocol::response::{ApiResult, json_response},
+    state::ApiState,
 };
+
+pub(crate) use self::status::StatusReport;
 
 /// Maximum list lengths.
 const FAILURES_MAX: usize = 20;
@@ -99,7 +100,7 @@ struct WarningJson {
 type Statuses = BTreeMap<u64, StatusReport>;
 
 /// GET /manager/overview.
-pub(crate) async fn overview(api: &Api) -> ApiResult {
+pub(crate) async fn overview(api: &ApiState) -> ApiResult {
     let statuses = api.query_nodes(PeerQuery::Status, api.local_status(), None);
     let ((responses, errors), changes) = join(statuses, api.audit_entries(None, CHANGES_MAX)).await;
     let all: Statuses = responses.into_iter().map(|(node, status)| (node.0, status)).collect();

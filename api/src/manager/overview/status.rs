@@ -8,7 +8,7 @@ use jindou_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{api::Api, metrics::samples::Number, node::Warning};
+use crate::{metrics::samples::query::Number, node::health::Warning, state::ApiState};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -94,7 +94,7 @@ pub(super) struct Throttled {
 /// Seconds over which the shards count the messages of channels.
 const HOT_WINDOW_S: f64 = 10.0;
 
-impl Api {
+impl ApiState {
     /// Builds this node's status report.
     pub(crate) async fn local_status(&self) -> Result<StatusReport, String> {
         let stats = self.node.cluster_stats().await?;

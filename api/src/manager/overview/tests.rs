@@ -17,7 +17,7 @@ use crate::{
         ClusterView,
         tests::{raft_group_view, three_nodes},
     },
-    node::Warning,
+    node::health::Warning,
     testing::Fixture,
 };
 

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use jindou_core::model::id::NodeId;
 
 use super::{StatusReport, Statuses};
-use crate::{api::Api, cluster::ClusterView};
+use crate::{cluster::ClusterView, state::ApiState};
 
 /// The combined status of those nodes' slots; `None` if there are none or no cluster view is
 /// available.
-pub(super) async fn status(api: &Api, reported: &Statuses) -> Option<StatusReport> {
+pub(super) async fn status(api: &ApiState, reported: &Statuses) -> Option<StatusReport> {
     let reached = reported.values().flat_map(|status| &status.peers).filter(|peer| peer.is_up);
     let unreported: BTreeSet<NodeId> =
         reached.map(|peer| peer.id).filter(|id| !reported.contains_key(id)).map(NodeId).collect();

@@ -16,9 +16,11 @@ use super::{
     scan,
 };
 use crate::{
-    api::{Api, ApiRequest},
-    cluster::{ClusterView, RaftGroupView, is_zero},
+    cluster::{ClusterView, RaftGroupView},
+    json::is_zero,
     protocol::response::{ApiError, ApiResult, json_response},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 impl Timestamped for ChannelSummary {
@@ -53,7 +55,7 @@ struct ChannelJson {
 }
 
 impl ChannelJson {
-    fn new(api: &Api, found: &ChannelSummary) -> Self {
+    fn new(api: &ApiState, found: &ChannelSummary) -> Self {
         let zone = api.settings.zone;
         Self {
             id: channel_row_id(&found.channel),
@@ -102,7 +104,7 @@ fn filter(req: &ApiRequest) -> ChannelFilter {
 
 /// Finds the matching channels in the given Raft groups.
 async fn find_channels(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
     raft_groups: &[RaftGroupId],
 ) -> Result<Page<ChannelSummary>, ApiError> {
@@ -126,7 +128,7 @@ async fn find_channels(
 }
 
 /// GET /cluster/channels.
-pub(crate) async fn search(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn search(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let Page { rows, more, errors } =
         find_channels(api, req, &pagination::raft_groups(api)).await?;
     let data = rows.iter().map(|channel| ChannelJson::new(api, channel)).collect();
@@ -157,7 +159,7 @@ struct NodeChannelJson {
 }
 
 impl NodeChannelJson {
-    fn new(api: &Api, raft_group: &RaftGroupView, found: &ChannelSummary) -> Self {
+    fn new(api: &ApiState, raft_group: &RaftGroupView, found: &ChannelSummary) -> Self {
         let zone = api.settings.zone;
         let leader = raft_group.leader.map_or(0, |node| node.0);
         Self {
@@ -193,7 +195,7 @@ struct NodeChannelsJson {
 }
 
 /// GET /cluster/nodes/:id/channels: channels in the Raft groups that the node leads.
-pub(crate) async fn led_by_node(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn led_by_node(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let view = super::view(api).await?;
     let node = req.params.text("id").parse().ok().map(NodeId);
     let member =
@@ -216,7 +218,7 @@ pub(crate) async fn led_by_node(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 fn raft_group_of<'a>(
-    api: &Api,
+    api: &ApiState,
     view: &'a ClusterView,
     found: &ChannelSummary,
 ) -> Option<&'a RaftGroupView> {
@@ -224,7 +226,7 @@ fn raft_group_of<'a>(
 }
 
 /// The number of channels cached on a node. All nodes have the same shard count.
-async fn cached_channel_count(api: &Api, node: NodeId) -> Result<u64, ApiError> {
+async fn cached_channel_count(api: &ApiState, node: NodeId) -> Result<u64, ApiError> {
     let requests = (0..api.node.shards()).map(|shard| {
         let shard = ShardId(shard);
         let target = if node == api.settings.node {

@@ -19,11 +19,12 @@ use super::{
     scan,
 };
 use crate::{
-    api::{Api, ApiRequest},
     protocol::{
         response::{ApiError, ApiResult, json_response},
         time::Zone,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 #[derive(Serialize)]
@@ -79,7 +80,7 @@ struct ConversationsJson {
 
 /// GET /cluster/conversations: one user's conversations, most recently updated first, or all in
 /// storage order. `current_page` starts at 1. `total` is computed only for a single user.
-pub(crate) async fn search(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn search(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let limit = pagination::limit(req);
     let before = usize::try_from(req.query.unsigned("current_page").max(1) - 1);
     let skip = before.unwrap_or(usize::MAX).saturating_mul(limit);
@@ -99,7 +100,7 @@ pub(crate) async fn search(api: &Api, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&ConversationsJson { total, data, errors }))
 }
 
-async fn fetch_for_user(api: &Api, uid: Name) -> Result<Vec<ConversationSummary>, ApiError> {
+async fn fetch_for_user(api: &ApiState, uid: Name) -> Result<Vec<ConversationSummary>, ApiError> {
     let request = Request::Conversations { uid: uid.clone() };
     let reply = api.node.request(Target::Id(uid.clone()), request).await;
     let Reply::Conversations(mut rows) = reply else {
@@ -116,7 +117,7 @@ async fn fetch_for_user(api: &Api, uid: Name) -> Result<Vec<ConversationSummary>
 
 /// Scans the Raft groups in order. An unreadable group counts as empty.
 async fn scan_all(
-    api: &Api,
+    api: &ApiState,
     mut skip: usize,
     limit: usize,
 ) -> Result<(Vec<ConversationSummary>, Vec<String>), ApiError> {
@@ -158,7 +159,7 @@ async fn scan_all(
 }
 
 /// Fetches the channel summary for each row, in order.
-async fn summaries(api: &Api, rows: &[ConversationSummary]) -> Result<Vec<Summary>, ApiError> {
+async fn summaries(api: &ApiState, rows: &[ConversationSummary]) -> Result<Vec<Summary>, ApiError> {
     let mut groups: BTreeMap<(RaftGroupId, &Name), Vec<usize>> = BTreeMap::new();
     for (index, row) in rows.iter().enumerate() {
         let raft_group = api.node.raft_group_of(&row.channel.id);

@@ -11,19 +11,20 @@ use jindou_core::model::{
 
 use super::{channel_from_path, scan};
 use crate::{
-    api::{Api, ApiRequest},
     json::to_json,
     protocol::{
         response::{ApiError, ApiResult, RESPONSE_SIZE_MAX},
         types::HttpResponse,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// Uids per scan page.
 const PAGE_COUNT: usize = 10_000;
 
 /// Returns the uids on a channel's list. The channel ID is used as given.
-pub(crate) async fn list(api: &Api, req: &ApiRequest, list: List) -> ApiResult {
+pub(crate) async fn list(api: &ApiState, req: &ApiRequest, list: List) -> ApiResult {
     let channel = channel_from_path(api, req)?;
     let mut body = b"[".to_vec();
     let mut after = None;
@@ -49,7 +50,7 @@ pub(crate) async fn list(api: &Api, req: &ApiRequest, list: List) -> ApiResult {
 
 /// One page of a list, and the cursor of the next.
 async fn page(
-    api: &Api,
+    api: &ApiState,
     channel: &ChannelId,
     list: List,
     after: Option<Bytes>,

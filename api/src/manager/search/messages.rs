@@ -23,13 +23,14 @@ use super::{
     scan,
 };
 use crate::{
-    api::{Api, ApiRequest},
     backend::ids::check_text,
     json::{Base64, ParseError},
     protocol::{
         response::{ApiError, ApiResult, json_response},
         time::Zone,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// Payload bytes per page. Further messages go on the next page.
@@ -86,7 +87,7 @@ struct MessagesJson<'a> {
 
 /// Returns the matching messages and any partial failures.
 pub(crate) async fn find(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
 ) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
     let filter = filter(api, req)?;
@@ -109,7 +110,7 @@ pub(crate) async fn find(
 }
 
 /// GET /cluster/messages.
-pub(crate) async fn search(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn search(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (messages, errors) = find(api, req).await?;
     let shows_contents = api.may_read_payloads(req);
     let zone = api.settings.zone;
@@ -128,7 +129,7 @@ struct MessageQuery {
 }
 
 /// Parses the filter. A zero or non-numeric message ID is ignored.
-fn filter(api: &Api, req: &ApiRequest) -> Result<MessageFilter, ApiError> {
+fn filter(api: &ApiState, req: &ApiRequest) -> Result<MessageFilter, ApiError> {
     let text = |name: &str| -> Option<Name> {
         let text = req.query.text(name).trim();
         (!text.is_empty()).then(|| text.into())
@@ -189,7 +190,7 @@ fn offset(req: &ApiRequest) -> i64 {
 
 /// Searches all channels, by ID.
 async fn search_all(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
     query: MessageQuery,
 ) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
@@ -253,7 +254,7 @@ async fn search_all(
 
 /// Searches one channel, by seq.
 async fn search_channel(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
     channel: ChannelId,
     query: MessageQuery,

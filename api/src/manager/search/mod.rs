@@ -12,6 +12,7 @@ pub(crate) mod members;
 pub(crate) mod messages;
 mod pagination;
 pub(crate) mod replicas;
+pub(crate) mod routes;
 pub(crate) mod users;
 
 #[cfg(test)]
@@ -25,15 +26,17 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 
-pub(crate) use self::replicas::StatusBody;
 use crate::{
-    api::{Api, ApiRequest},
     cluster::view,
     protocol::{query::unsigned, response::ApiError},
+    request::ApiRequest,
+    state::ApiState,
 };
 
+pub(crate) use self::replicas::StatusBody;
+
 /// Scans one page from a Raft group's leader.
-async fn scan(api: &Api, scan: Scan) -> Result<ScanPage, ApiError> {
+async fn scan(api: &ApiState, scan: Scan) -> Result<ScanPage, ApiError> {
     let target = Target::RaftGroup(scan.raft_group);
     let reply = api.node.request(target, Request::Scan(Box::new(scan))).await;
     let Reply::Scanned(page) = reply else { return Err(ApiError::from_reply(&reply, "")) };
@@ -41,7 +44,7 @@ async fn scan(api: &Api, scan: Scan) -> Result<ScanPage, ApiError> {
 }
 
 /// The channel in the path, with its ID unchanged. The type saturates at 255.
-fn channel_from_path(api: &Api, req: &ApiRequest) -> Result<ChannelId, ApiError> {
+fn channel_from_path(api: &ApiState, req: &ApiRequest) -> Result<ChannelId, ApiError> {
     let id = req.params.text("id");
     let kind = u8::try_from(unsigned(req.params.text("type"))).unwrap_or(u8::MAX);
     // A person channel is named by a uid or by its stored ID, which contains two.

@@ -13,10 +13,7 @@ use jindou_core::model::{
 use serde::Serialize;
 
 use super::scan;
-use crate::{
-    api::{Api, ApiRequest},
-    protocol::response::ApiError,
-};
+use crate::{protocol::response::ApiError, request::ApiRequest, state::ApiState};
 
 /// The default page size.
 const LIMIT_DEFAULT: usize = 20;
@@ -48,11 +45,11 @@ pub(super) struct Deadline {
 }
 
 impl Deadline {
-    pub(super) fn new(api: &Api) -> Self {
+    pub(super) fn new(api: &ApiState) -> Self {
         Self { until_ms: api.node.now().mono_ms.saturating_add(TIMEOUT_MS) }
     }
 
-    pub(super) fn is_expired(&self, api: &Api) -> bool {
+    pub(super) fn is_expired(&self, api: &ApiState) -> bool {
         api.node.now().mono_ms >= self.until_ms
     }
 }
@@ -80,7 +77,7 @@ impl ScanErrors {
     /// Returns the error messages, or fails if no Raft group could be read.
     pub(super) fn into_messages(
         self,
-        api: &Api,
+        api: &ApiState,
         raft_group_count: usize,
     ) -> Result<Vec<String>, ApiError> {
         let describe =
@@ -93,7 +90,7 @@ impl ScanErrors {
 }
 
 /// All Raft groups that hold slots.
-pub(super) fn raft_groups(api: &Api) -> Vec<RaftGroupId> {
+pub(super) fn raft_groups(api: &ApiState) -> Vec<RaftGroupId> {
     (0..api.node.layout().group_count).map(RaftGroupId).collect()
 }
 
@@ -137,7 +134,7 @@ pub(super) struct Page<T> {
 
 /// Builds a page from the given Raft groups, ordered by creation time.
 pub(super) async fn by_time<T: Timestamped>(
-    api: &Api,
+    api: &ApiState,
     raft_groups: &[RaftGroupId],
     requested: TimePageQuery,
     kind: impl Fn(TimeRange) -> ScanQuery,
@@ -202,7 +199,7 @@ fn end_of_page<T: Timestamped>(rows: &[T], limit: usize) -> usize {
 
 /// The first rows of a Raft group, and whether the scan finished in time.
 async fn scan_group<T: Timestamped>(
-    api: &Api,
+    api: &ApiState,
     raft_group: RaftGroupId,
     kind: ScanQuery,
     limit: usize,

@@ -24,10 +24,11 @@ use super::{
     scan,
 };
 use crate::{
-    api::{Api, ApiRequest},
-    cluster::{ClusterView, RaftGroupView, ReplicaRole, ReplicaView, is_zero},
-    json::body,
+    cluster::{ClusterView, RaftGroupView, ReplicaRole, ReplicaView},
+    json::{body, is_zero},
     protocol::response::{ApiError, ApiResult, json_response},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 #[derive(Serialize)]
@@ -53,7 +54,7 @@ struct ConfigJson {
 
 /// The channel in the path, the cluster view, and the channel's Raft group.
 async fn locate_channel(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
 ) -> Result<(ChannelId, ClusterView, RaftGroupView), ApiError> {
     let channel = channel_from_path(api, req)?;
@@ -64,7 +65,7 @@ async fn locate_channel(
 }
 
 /// GET /cluster/channels/:id/:type/config. Works on any node.
-pub(crate) async fn config(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn config(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (channel, view, raft_group) = locate_channel(api, req).await?;
     let numbers =
         |nodes: &[jindou_core::model::id::NodeId]| nodes.iter().map(|node| node.0).collect();
@@ -120,7 +121,7 @@ struct ReplicaProgress {
 }
 
 impl ReplicaProgress {
-    async fn read(api: &Api, req: &ApiRequest) -> Result<Self, ApiError> {
+    async fn read(api: &ApiState, req: &ApiRequest) -> Result<Self, ApiError> {
         let (channel, view, raft_group) = locate_channel(api, req).await?;
         let mut replicas = api.node.replicas(raft_group.id).await.map_err(ApiError::Other)?;
         replicas.sort_by_key(|replica| replica.node);
@@ -153,7 +154,7 @@ fn last_seq_and_time(summary: &Summary) -> (u64, i64) {
 }
 
 /// GET /cluster/channels/:id/:type/replicas: the replicas that responded.
-pub(crate) async fn replicas(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn replicas(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let progress = ReplicaProgress::read(api, req).await?;
     let list: Vec<ReplicaJson> = progress
         .replicas
@@ -175,7 +176,7 @@ pub(crate) async fn replicas(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// GET /cluster/channels/:id/:type/localReplica: this node's replica.
-pub(crate) async fn local_replica(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn local_replica(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let progress = ReplicaProgress::read(api, req).await?;
     let own = progress.replicas.iter().find(|replica| replica.node == progress.view.node);
     let own = own.ok_or(ApiError::Static("this node has no replica of the channel"))?;
@@ -206,7 +207,7 @@ struct StatusJson {
 }
 
 /// POST /cluster/channel/status, in request order. A channel is running if its Raft group is.
-pub(crate) async fn status(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn status(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: StatusBody = req.parse_body()?;
     if body.channels.len() > STATUS_COUNT_MAX {
         return Err(ApiError::TooMany { what: "channels", max: STATUS_COUNT_MAX });
@@ -251,7 +252,7 @@ pub(crate) async fn status(api: &Api, req: &ApiRequest) -> ApiResult {
 
 /// Fetches summaries with the newest message for channels of one Raft group, in order.
 async fn summaries(
-    api: &Api,
+    api: &ApiState,
     raft_group: RaftGroupId,
     channels: Vec<ChannelId>,
 ) -> Result<Vec<Summary>, ApiError> {

@@ -2,10 +2,10 @@
 
 use jindou_core::model::channel_info::List;
 
-use super::{Ports::Both, get, post_both, routes};
 use crate::{
     auth::{Access::Read, VIEW},
     manager::search::{StatusBody, channels, conversations, members, messages, replicas, users},
+    route_spec::{Ports::Both, get, post_both, routes},
 };
 
 /// Channel search parameters. Empty values do not filter.
@@ -18,36 +18,36 @@ const NODE_CHANNELS: &str = "id=1001&channel_id=&channel_type=0&ban=&disband=\
     &allowlist_count_gte=0&allowlist_count_lte=&offset_created_at=0&pre=0&limit=20";
 const CHANNEL: &str = "id=g1&type=2";
 
-routes! { Data |api, call|
-    Channels = get(Both, "/cluster/channels", "Channels")
-        .with(CHANNELS) => channels::search(api, call).await,
-    NodeChannels = get(Both, "/cluster/nodes/{id}/channels", "Channels that a node leads")
-        .with(NODE_CHANNELS) => channels::led_by_node(api, call).await,
-    Users = get(Both, "/cluster/users", "Users")
-        .with("uid=&offset_created_at=0&pre=0&limit=20") => users::users(api, call).await,
-    Devices = get(Both, "/cluster/devices", "Devices")
+routes! { |api, req|
+    get(Both, "/cluster/channels", "Channels")
+        .with(CHANNELS) => channels::search(api, req).await,
+    get(Both, "/cluster/nodes/{id}/channels", "Channels that a node leads")
+        .with(NODE_CHANNELS) => channels::led_by_node(api, req).await,
+    get(Both, "/cluster/users", "Users")
+        .with("uid=&offset_created_at=0&pre=0&limit=20") => users::users(api, req).await,
+    get(Both, "/cluster/devices", "Devices")
         .with("uid=&device_flag=0&offset_created_at=0&pre=0&limit=20")
-        => users::devices(api, call).await,
-    Conversations = get(Both, "/cluster/conversations", "Conversations")
-        .with("uid=u1&current_page=1&limit=20") => conversations::search(api, call).await,
-    Messages = get(Both, "/cluster/messages", "Messages of one channel, or of all")
+        => users::devices(api, req).await,
+    get(Both, "/cluster/conversations", "Conversations")
+        .with("uid=u1&current_page=1&limit=20") => conversations::search(api, req).await,
+    get(Both, "/cluster/messages", "Messages of one channel, or of all")
         .with(
             "channel_id=g1&channel_type=2&message_id=0&client_msg_no=&from_uid=&payload=\
              &offset_message_id=0&offset_message_seq=0&pre=0&limit=20",
-        ) => messages::search(api, call).await,
-    Subscribers = get(Both, "/cluster/channels/{id}/{type}/subscribers", "The members of a channel")
-        .with(CHANNEL) => members::list(api, call, List::Members).await,
-    Denylist = get(Both, "/cluster/channels/{id}/{type}/denylist", "The deny list of a channel")
-        .with(CHANNEL) => members::list(api, call, List::Deny).await,
-    Allowlist = get(Both, "/cluster/channels/{id}/{type}/allowlist", "The allow list of a channel")
-        .with(CHANNEL) => members::list(api, call, List::Allow).await,
-    Config = get(Both, "/cluster/channels/{id}/{type}/config", "A channel's leader and replicas")
-        .with(CHANNEL) => replicas::config(api, call).await,
-    Replicas = get(Both, "/cluster/channels/{id}/{type}/replicas", "The replicas of a channel")
-        .with(CHANNEL) => replicas::replicas(api, call).await,
-    LocalReplica = get(Both, "/cluster/channels/{id}/{type}/localReplica", "This node's replica")
-        .with(CHANNEL) => replicas::local_replica(api, call).await,
-    Status = post_both(Read(VIEW), "/cluster/channel/status", "Status and last seq of channels")
+        ) => messages::search(api, req).await,
+    get(Both, "/cluster/channels/{id}/{type}/subscribers", "The members of a channel")
+        .with(CHANNEL) => members::list(api, req, List::Members).await,
+    get(Both, "/cluster/channels/{id}/{type}/denylist", "The deny list of a channel")
+        .with(CHANNEL) => members::list(api, req, List::Deny).await,
+    get(Both, "/cluster/channels/{id}/{type}/allowlist", "The allow list of a channel")
+        .with(CHANNEL) => members::list(api, req, List::Allow).await,
+    get(Both, "/cluster/channels/{id}/{type}/config", "A channel's leader and replicas")
+        .with(CHANNEL) => replicas::config(api, req).await,
+    get(Both, "/cluster/channels/{id}/{type}/replicas", "The replicas of a channel")
+        .with(CHANNEL) => replicas::replicas(api, req).await,
+    get(Both, "/cluster/channels/{id}/{type}/localReplica", "This node's replica")
+        .with(CHANNEL) => replicas::local_replica(api, req).await,
+    post_both(Read(VIEW), "/cluster/channel/status", "Status and last seq of channels")
         .with_body::<StatusBody>(r#"{"channels":[{"channel_id":"g1","channel_type":2}]}"#)
-        => replicas::status(api, call).await,
+        => replicas::status(api, req).await,
 }

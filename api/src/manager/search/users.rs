@@ -18,8 +18,9 @@ use super::{
     scan,
 };
 use crate::{
-    api::{Api, ApiRequest},
     protocol::response::{ApiError, ApiResult, json_response},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The placeholder for tokens, which are never returned.
@@ -86,7 +87,7 @@ struct DeviceJson {
 
 /// Finds one user's rows, or a page of all users' rows by creation time.
 async fn find_rows<T: Timestamped>(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
     of_user: impl FnOnce(Name) -> ScanQuery,
     of_all: impl Fn(jindou_core::model::scan::TimeRange) -> ScanQuery,
@@ -111,7 +112,7 @@ async fn find_rows<T: Timestamped>(
 /// The device flag of each connection of these users. Omits users whose Raft group does not
 /// respond.
 pub(crate) async fn online<'a>(
-    api: &Api,
+    api: &ApiState,
     uids: impl Iterator<Item = &'a Name>,
 ) -> BTreeMap<Name, Vec<u8>> {
     let mut by_raft_group: BTreeMap<RaftGroupId, BTreeSet<Name>> = BTreeMap::new();
@@ -135,7 +136,7 @@ pub(crate) async fn online<'a>(
 }
 
 /// GET /cluster/users.
-pub(crate) async fn users(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn users(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let one = |uid| ScanQuery::User { uid };
     let all = |created| ScanQuery::Users { created };
     let Page { rows, more, errors } = find_rows::<UserSummary>(api, req, one, all).await?;
@@ -156,7 +157,7 @@ pub(crate) async fn users(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// GET /cluster/devices.
-pub(crate) async fn devices(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn devices(api: &ApiState, req: &ApiRequest) -> ApiResult {
     // v2 treats 0 (the app flag) as "any".
     let flag = req.query.unsigned("device_flag");
     let device_flag = u8::try_from(flag).ok().filter(|flag| *flag > 0);

@@ -6,133 +6,42 @@
 //! request ─► window ─► local ring and peers (over a day: Prometheus) ─► JSON
 //! ```
 
+pub(crate) mod history;
 mod prometheus_query;
+pub(crate) mod query;
 mod ring;
 mod series;
 mod v2;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
-
 use jindou_core::model::id::NodeId;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::Serialize;
 
-pub use self::prometheus_query::PrometheusQuery;
-pub(crate) use self::v2::{app, cluster, system};
 use self::{
-    ring::{Ring, Window},
+    query::{Number, SampleQuery, Series},
+    ring::Window,
     series::{Counts, SERIES},
 };
 use crate::{
-    api::{Api, ApiRequest},
     auth::Caller,
     cluster::peer_query::{NodeError, PeerQuery},
     metrics::varz,
     protocol::response::{ApiError, ApiResult, json_response},
+    request::ApiRequest,
+    state::ApiState,
 };
+
+pub use self::prometheus_query::PrometheusQuery;
+pub(crate) use self::v2::{app, cluster, system};
 
 /// The default chart range in seconds.
 const RANGE_S: i64 = 300;
 
 /// The lag above which a node counts as behind. It exceeds the entries in flight under load.
 pub(crate) const BEHIND_ENTRIES: u64 = 1_000;
-/// The maximum age of a value reported as the latest.
-const LATEST_S: i64 = 60;
-/// The minimum history needed to estimate the disk fill rate.
-const FILLING_S: i64 = 600;
 
-/// A node's metric history, shared by its shards.
-#[derive(Debug, Default)]
-pub struct Samples(Mutex<State>);
-
-#[derive(Debug, Default)]
-struct State {
-    ring: Ring,
-    /// The counters at the last sample.
-    last: Option<Counts>,
-    /// When each peer began lagging in locally led groups, in Unix ms.
-    behind: BTreeMap<NodeId, i64>,
-}
-
-impl Samples {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The newest value of a series.
-    pub(crate) fn latest(&self, name: &str, now_s: i64) -> Option<f32> {
-        let series = series::index_of(name)?;
-        let values = self.lock().ring.read(Window::last(LATEST_S, now_s), series);
-        values.into_iter().rev().flatten().next()
-    }
-
-    /// When a node began lagging, in Unix ms.
-    pub(crate) fn behind_since(&self, node: NodeId) -> Option<i64> {
-        self.lock().behind.get(&node).copied()
-    }
-
-    /// Seconds until the disk is full, extrapolated from up to one day.
-    #[expect(clippy::cast_possible_truncation, reason = "saturation is acceptable")]
-    pub(crate) fn full_in_s(&self, now_s: i64) -> Option<i64> {
-        let series = series::index_of("disk_free")?;
-        let window = Window::last(ring::LONG_S, now_s);
-        let values = self.lock().ring.read(window, series);
-        let mut known = window.times().zip(values).filter_map(|(time, value)| Some((time, value?)));
-        let (first_s, first) = known.next()?;
-        let (last_s, last) = known.last()?;
-        let elapsed_s = last_s - first_s;
-        let seconds = f64::from(last) * (elapsed_s as f64) / f64::from(first - last);
-        let is_filling = elapsed_s >= FILLING_S && first > last;
-        is_filling.then_some(seconds as i64)
-    }
-}
-
-/// A float that serializes whole values as integers.
-#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Number(pub(crate) f32);
-
-impl Serialize for Number {
-    #[expect(clippy::cast_possible_truncation, reason = "the range is checked")]
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0 {
-            value if value.fract() == 0.0 && value.abs() < 1e18 => {
-                serializer.serialize_i64(value as i64)
-            }
-            value => serializer.serialize_f32(value),
-        }
-    }
-}
-
-/// Selects samples from a node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct SampleQuery {
-    window: Window,
-    /// Series names; empty selects all.
-    names: Vec<String>,
-}
-
-impl SampleQuery {
-    fn has(&self, series: &str) -> bool {
-        self.names.is_empty() || self.names.iter().any(|name| name == series)
-    }
-}
-
-/// One series of a node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Series {
-    name: String,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    node_id: String,
-    values: Vec<Option<Number>>,
-}
-
-impl Api {
-    /// Samples this node. Call it every 5 s on one shard. Skips the sample if statistics are
-    /// unavailable.
-    pub async fn take_sample(&self) {
+impl ApiState {
+    /// Implements [`crate::Api::take_sample`].
+    pub(crate) async fn take_sample(&self) {
         let Ok(shards) = varz::shard_stats(self).await else { return };
         let Ok(stats) = self.node.cluster_stats().await else { return };
         let (now, io, process) = (self.node.now(), self.node.io(), self.node.process());
@@ -168,7 +77,7 @@ impl Api {
 
 /// The samples of all nodes, or of one, by node.
 async fn collect_series(
-    api: &Api,
+    api: &ApiState,
     selection: SampleQuery,
     only: Option<NodeId>,
 ) -> Result<(Vec<Series>, Vec<NodeError>), ApiError> {
@@ -197,7 +106,7 @@ fn node_filter(req: &ApiRequest) -> Option<NodeId> {
 
 /// The requested time window. Ranges beyond local retention need Prometheus and an authenticated
 /// caller.
-fn window(api: &Api, req: &ApiRequest, name: &str) -> Window {
+fn window(api: &ApiState, req: &ApiRequest, name: &str) -> Window {
     let range_s = Some(req.query.signed(name)).filter(|range_s| *range_s > 0);
     let (range_s, now_s) = (range_s.unwrap_or(RANGE_S), api.node.now().unix_ms.div_euclid(1000));
     let may_query = api.settings.prometheus_on && req.caller != Caller::Anonymous;
@@ -217,7 +126,7 @@ struct SamplesJson {
 }
 
 /// GET /manager/samples.
-pub(crate) async fn samples(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn samples(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let window = window(api, req, "range");
     let names = req.query.text("names").split(',').filter(|name| !name.is_empty());
     let selection = SampleQuery { window, names: names.map(str::to_owned).collect() };

@@ -5,7 +5,7 @@ use jindou_core::model::id::NodeId;
 use serde::Deserialize;
 
 use super::{
-    Number, SampleQuery, Series,
+    query::{Number, SampleQuery, Series},
     ring::Window,
     series::{Measure, SERIES},
 };

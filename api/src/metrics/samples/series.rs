@@ -1,12 +1,10 @@
 //! The sampled series and their derivation from a node's counters.
 
+use Measure::{Gauge, Percentile, Rate};
 use jindou_core::{request::ShardMetrics, util::histogram::LatencyHistogram};
 
 use super::ring::Aggregate;
-use crate::{
-    metrics::RECVACK_SIZE,
-    node::{IoStats, ProcessStats},
-};
+use crate::node::stats::{IoStats, ProcessStats, RECVACK_SIZE};
 
 /// The counters of a node at a time.
 #[derive(Clone, Debug, Default)]
@@ -43,8 +41,6 @@ pub(super) enum Measure {
     /// A latency percentile in microseconds.
     Percentile(fn(&Counts) -> LatencyHistogram, u64),
 }
-
-use Measure::{Gauge, Percentile, Rate};
 
 /// Precision loss is harmless: samples keep only 24 bits.
 fn float(value: u64) -> f64 {

@@ -13,9 +13,9 @@ use crate::testing::{Fixture, status_and_body};
 fn measured() -> Fixture {
     let mut fixture = fixture_at(0, 0);
     block_on(fixture.api.take_sample());
-    let samples = fixture.api.settings.samples.clone();
+    let samples = fixture.api.state.settings.samples.clone();
     fixture = fixture_at(5_000, 25);
-    fixture.api.settings.samples = samples;
+    fixture.api.state.settings.samples = samples;
     block_on(fixture.api.take_sample());
     fixture
 }

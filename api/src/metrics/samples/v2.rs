@@ -6,10 +6,15 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{Number, SampleQuery, Series, collect_series, node_filter, window};
+use super::{
+    collect_series, node_filter,
+    query::{Number, SampleQuery, Series},
+    window,
+};
 use crate::{
-    api::{Api, ApiRequest},
     protocol::response::{ApiResult, json_response},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// v2's field, and the series that it shows.
@@ -103,7 +108,7 @@ const POINTS_PER_TURN: usize = 32;
 
 /// The points at which some node was measured.
 async fn points(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
     fields: &[Field],
     show: impl Fn(&str, Vec<(&str, f32)>) -> Value,
@@ -140,17 +145,17 @@ fn list(points: BTreeMap<i64, Map<String, Value>>) -> ApiResult {
 }
 
 /// GET /metrics/app: sums over the nodes. Counts are whole numbers.
-pub(crate) async fn app(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn app(api: &ApiState, req: &ApiRequest) -> ApiResult {
     list(points(api, req, APP, sum).await)
 }
 
 /// GET /metrics/cluster.
-pub(crate) async fn cluster(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn cluster(api: &ApiState, req: &ApiRequest) -> ApiResult {
     list(points(api, req, CLUSTER, by_node).await)
 }
 
 /// GET /metrics/system.
-pub(crate) async fn system(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn system(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let show = |field: &str, known: Vec<(&str, f32)>| match field {
         FILES => sum(field, known),
         _ => by_node(field, known),

@@ -12,7 +12,6 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::connection::{self, ConnectionJson},
     cluster::peer_query::PeerQuery,
     json::to_json,
@@ -21,6 +20,8 @@ use crate::{
         time::duration,
         types::HttpResponse,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 #[derive(Serialize)]
@@ -58,7 +59,7 @@ struct VarzJson<'a> {
 }
 
 /// The counters of every shard, in order.
-pub(crate) async fn shard_stats(api: &Api) -> Result<Vec<ShardMetrics>, ApiError> {
+pub(crate) async fn shard_stats(api: &ApiState) -> Result<Vec<ShardMetrics>, ApiError> {
     let requests = (0..api.node.shards())
         .map(|shard| api.node.request(Target::Shard(ShardId(shard)), Request::Metrics));
     let mut shards = Vec::new();
@@ -73,7 +74,7 @@ pub(crate) async fn shard_stats(api: &Api) -> Result<Vec<ShardMetrics>, ApiError
 
 /// GET /varz for any node. `show=conn` adds connections past CONNECT, those that sent the most
 /// messages first.
-pub(crate) async fn varz(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn varz(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let node_id = req.query.unsigned("node_id");
     let limit = connection::limit(req.query.signed("conn_limit"));
     let conn_limit = if req.query.text("show") == "conn" { limit } else { 0 };
@@ -90,7 +91,7 @@ pub(crate) async fn varz(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// This node's /varz body, with up to `conn_limit` connections.
-pub(crate) async fn local_varz(api: &Api, conn_limit: usize) -> Result<Bytes, ApiError> {
+pub(crate) async fn local_varz(api: &ApiState, conn_limit: usize) -> Result<Bytes, ApiError> {
     let shards = shard_stats(api).await?;
     let sum = |value: fn(&ShardMetrics) -> u64| shards.iter().map(value).sum::<u64>();
     let now_ms = api.node.now().unix_ms;
@@ -153,7 +154,7 @@ struct LoggerJson {
 }
 
 /// GET /varz/setting: which pages of the manager have data.
-pub(crate) fn setting(api: &Api) -> ApiResult {
+pub(crate) fn setting(api: &ApiState) -> ApiResult {
     let settings = &api.settings;
     Ok(json_response(&SettingJson {
         logger: LoggerJson { trace_on: settings.trace_on.into(), loki_on: settings.loki_on.into() },

@@ -8,7 +8,7 @@ use jindou_core::{
 
 use super::*;
 use crate::{
-    node::ProcessStats,
+    node::stats::ProcessStats,
     testing::{Fixture, err},
 };
 

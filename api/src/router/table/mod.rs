@@ -1,100 +1,48 @@
 //! The route table of the API and manager ports (docs/reference/http-api.md). It drives dispatch,
 //! permissions, documentation and fuzzing.
 //!
-//! To add a route, write its handler and add a row.
+//! To add a route, write its handler and declare it in the `routes.rs` beside it.
 
-mod acts;
-mod channels;
-mod cluster;
-mod conversations;
-mod data;
-mod find;
-mod import;
-mod later;
-mod manager;
-mod messages;
-mod plugins;
-mod row;
-mod stress;
-mod system;
-mod users;
+mod unimplemented;
 
-#[cfg(test)]
-mod tests;
-
-use futures::future::LocalBoxFuture;
-
-use self::row::{get, post, post_both, post_manager, routes};
-pub(crate) use self::{
-    acts::{CHANNELS, USERS},
-    find::{Params, RouteMatch, Routes},
-    row::{Endpoint, Ports, RouteSpec, Verb},
-};
 use crate::{
-    api::{Api, ApiRequest},
-    protocol::response::ApiResult,
+    backend, cluster, docs, manager,
+    route_spec::{Ports::Api, RouteGroup, RouteSpec, get, routes},
 };
-
-/// Identifies a route's handler within its group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Handler {
-    System(system::Route),
-    Users(users::Route),
-    Channels(channels::Route),
-    Messages(messages::Route),
-    Conversations(conversations::Route),
-    Plugins(plugins::Route),
-    Import(import::Route),
-    Cluster(cluster::Route),
-    Data(data::Route),
-    Manager(manager::Route),
-    Acts(acts::Route),
-    Stress(stress::Route),
-}
 
 /// All routes, grouped for the documentation.
-pub(crate) static GROUPS: &[(&str, &[RouteSpec])] = &[
-    ("System", system::ROWS),
-    ("Users", users::ROWS),
-    ("Channels", channels::ROWS),
-    ("Messages", messages::ROWS),
-    ("Conversations", conversations::ROWS),
-    ("Tags and plugins", plugins::ROWS),
-    ("Import", import::ROWS),
-    ("Cluster", cluster::ROWS),
-    ("Search", data::ROWS),
-    ("Manager", manager::ROWS),
-    ("Admin actions", acts::ROWS),
-    ("Load tests (require the stress setting)", stress::ROWS),
-    ("Manager web UI", manager::PAGES),
-    ("Not implemented", later::ROWS),
+pub(crate) static GROUPS: &[RouteGroup] = &[
+    ("System", backend::system_routes::ROUTES),
+    ("Users", backend::user::routes::ROUTES),
+    ("Channels", backend::channel::routes::ROUTES),
+    ("Messages", backend::message::routes::ROUTES),
+    ("Conversations", backend::conversation::routes::ROUTES),
+    ("Tags and plugins", backend::plugin::routes::ROUTES),
+    ("Import", backend::import::routes::ROUTES),
+    ("Cluster", cluster::routes::ROUTES),
+    ("Search", manager::search::routes::ROUTES),
+    ("Manager", manager::routes::ROUTES),
+    ("Admin actions", manager::admin_routes::ROUTES),
+    ("Load tests (require the stress setting)", manager::load_test::routes::ROUTES),
+    ("Documentation", ROUTES),
+    ("Manager web UI", manager::routes::PAGES),
+    ("Not implemented", unimplemented::ROUTES),
 ];
 
 /// All routes.
-pub(crate) fn rows() -> impl Iterator<Item = &'static RouteSpec> {
-    GROUPS.iter().flat_map(|(_, rows)| rows.iter())
+pub(crate) fn all_routes() -> impl Iterator<Item = &'static RouteSpec> {
+    GROUPS.iter().flat_map(|(_, routes)| routes.iter())
 }
 
-impl Handler {
-    /// Runs the handler on a request whose body has been read.
-    pub(crate) fn dispatch<'a>(
-        self,
-        api: &'a Api,
-        call: &'a ApiRequest,
-    ) -> LocalBoxFuture<'a, ApiResult> {
-        match self {
-            Self::System(route) => route.answer(api, call),
-            Self::Users(route) => route.answer(api, call),
-            Self::Channels(route) => route.answer(api, call),
-            Self::Messages(route) => route.answer(api, call),
-            Self::Conversations(route) => route.answer(api, call),
-            Self::Plugins(route) => route.answer(api, call),
-            Self::Import(route) => route.answer(api, call),
-            Self::Cluster(route) => route.answer(api, call),
-            Self::Data(route) => route.answer(api, call),
-            Self::Manager(route) => route.answer(api, call),
-            Self::Acts(route) => route.answer(api, call),
-            Self::Stress(route) => route.answer(api, call),
-        }
-    }
+// The documentation routes are declared here because they read the table.
+routes! { |api, req|
+    get(Api, "/docs", "API reference as HTML") => docs::index(api, GROUPS),
+    get(Api, "/docs/", "Redirects to /docs") => docs::redirect_to_index(api),
+    get(Api, "/docs/openapi.json", "API reference as OpenAPI")
+        => docs::open_api(api, GROUPS),
+    get(Api, "/docs/health", "Whether the documentation is served")
+        => docs::health(api),
 }
+
+#[cfg(test)]
+mod tests;

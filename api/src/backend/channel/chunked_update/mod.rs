@@ -12,7 +12,7 @@ use jindou_core::{
     util::map::Set,
 };
 
-use crate::api::Api;
+use crate::state::ApiState;
 
 /// Uids that one entry adds or removes.
 const CHUNK_MAX: usize = 1_000;
@@ -20,7 +20,7 @@ const CHUNK_MAX: usize = 1_000;
 /// Writes the flags, if any, and adds members. With `reset`, all other members are removed
 /// afterwards.
 pub(super) async fn write_channel(
-    api: &Api,
+    api: &ApiState,
     channel: &ChannelId,
     mut info: Option<ChannelInfo>,
     (reset, members): (bool, Vec<Name>),
@@ -42,7 +42,7 @@ pub(super) async fn write_channel(
 
 /// Changes a list.
 pub(super) async fn change_list(
-    api: &Api,
+    api: &ApiState,
     channel: &ChannelId,
     (list, change): (List, ListChange),
     uids: Vec<Name>,
@@ -67,7 +67,7 @@ pub(super) async fn change_list(
 
 /// Issues the shard requests of one list update sequentially.
 struct Update<'a> {
-    api: &'a Api,
+    api: &'a ApiState,
     channel: &'a ChannelId,
     list: List,
     /// Extended whenever the update makes progress.
@@ -76,7 +76,7 @@ struct Update<'a> {
 }
 
 impl<'a> Update<'a> {
-    fn new(api: &'a Api, channel: &'a ChannelId, list: List) -> Self {
+    fn new(api: &'a ApiState, channel: &'a ChannelId, list: List) -> Self {
         Self { api, channel, list, deadline_ms: api.deadline_ms(), has_written: false }
     }
 

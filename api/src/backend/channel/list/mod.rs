@@ -12,7 +12,6 @@ use serde::Serialize;
 
 use super::chunked_update::{change_list, write_channel};
 use crate::{
-    api::{Api, ApiRequest},
     backend::ids::{check_chars, is_blank, without_blanks},
     json::body,
     manager::dry_run::dry_run_action,
@@ -20,6 +19,8 @@ use crate::{
         response::{ApiError, ApiResult, json_response, write_result},
         time::rfc3339,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 body! {
@@ -50,7 +51,7 @@ body! {
 
 /// POST /tmpchannel/subscriber_set: sets the recipients of a temporary channel. They are not
 /// members, so they cannot send to it.
-pub(crate) async fn set_recipients(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn set_recipients(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: RecipientsBody = req.parse_body().map_err(ApiError::Format)?;
     if is_blank(&body.channel_id) {
         return Err(ApiError::Static("channel_id不能为空！"));
@@ -67,7 +68,7 @@ pub(crate) async fn set_recipients(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// Parses the body of subscriber_add and subscriber_remove, and returns it with its non-blank uids.
-fn subscribers(api: &Api, req: &ApiRequest) -> Result<(SubscriberBody, Vec<Name>), ApiError> {
+fn subscribers(api: &ApiState, req: &ApiRequest) -> Result<(SubscriberBody, Vec<Name>), ApiError> {
     let body: SubscriberBody = req.parse_body().map_err(ApiError::Format)?;
     if is_blank(&body.channel_id) {
         return Err(ApiError::Static("频道ID不能为空！"));
@@ -88,7 +89,7 @@ fn subscribers(api: &Api, req: &ApiRequest) -> Result<(SubscriberBody, Vec<Name>
 }
 
 /// POST /channel/subscriber_add: adds members, creating the channel if needed.
-pub(crate) async fn subscriber_add(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn subscriber_add(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (body, members) = subscribers(api, req)?;
     if body.temp_subscriber == 1 {
         return Err(ApiError::Static("新版本临时订阅者已不支持！"));
@@ -103,14 +104,14 @@ pub(crate) async fn subscriber_add(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /channel/subscriber_remove.
-pub(crate) async fn subscriber_remove(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn subscriber_remove(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (body, uids) = subscribers(api, req)?;
     let channel = ChannelId::new(body.channel_id, body.channel_type);
     change((api, req), channel, List::Members, ListChange::Remove, uids, "").await
 }
 
 /// POST /channel/subscriber_remove_all.
-pub(crate) async fn subscriber_remove_all(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn subscriber_remove_all(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ClearBody = req.parse_body().map_err(ApiError::Format)?;
     require_id_and_type(&body.channel_id, body.channel_type)?;
     if body.channel_type == kind::PERSON {
@@ -123,7 +124,11 @@ pub(crate) async fn subscriber_remove_all(api: &Api, req: &ApiRequest) -> ApiRes
 }
 
 /// POST /channel/blacklist_add, _set, _remove and _remove_all.
-pub(crate) async fn blacklist(api: &Api, req: &ApiRequest, change_kind: ListChange) -> ApiResult {
+pub(crate) async fn blacklist(
+    api: &ApiState,
+    req: &ApiRequest,
+    change_kind: ListChange,
+) -> ApiResult {
     let (channel, uids) = list_body(api, req, change_kind, false)?;
     let storage_error =
         if change_kind == ListChange::Clear { "移除所有黑名单失败！" } else { "" };
@@ -131,7 +136,11 @@ pub(crate) async fn blacklist(api: &Api, req: &ApiRequest, change_kind: ListChan
 }
 
 /// POST /channel/whitelist_add, _set, _remove and _remove_all.
-pub(crate) async fn whitelist(api: &Api, req: &ApiRequest, change_kind: ListChange) -> ApiResult {
+pub(crate) async fn whitelist(
+    api: &ApiState,
+    req: &ApiRequest,
+    change_kind: ListChange,
+) -> ApiResult {
     let (channel, uids) = list_body(api, req, change_kind, true)?;
     let storage_error =
         if change_kind == ListChange::Clear { "移除所有白名单失败！" } else { "" };
@@ -141,7 +150,7 @@ pub(crate) async fn whitelist(api: &Api, req: &ApiRequest, change_kind: ListChan
 /// Parses and validates the body of a blacklist or whitelist route. Only whitelist add and remove
 /// reject special characters.
 fn list_body(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
     change_kind: ListChange,
     is_whitelist: bool,
@@ -191,7 +200,7 @@ fn require_id_and_type(channel_id: &str, channel_type: u8) -> Result<(), ApiErro
 }
 
 async fn change(
-    (api, req): (&Api, &ApiRequest),
+    (api, req): (&ApiState, &ApiRequest),
     channel: ChannelId,
     list: List,
     change: ListChange,
@@ -213,7 +222,7 @@ struct ItemJson {
 }
 
 /// GET /channel/whitelist: the allow list, as objects.
-pub(crate) async fn read_whitelist(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn read_whitelist(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let id = req.query.text("channel_id");
     let channel = ChannelId::new(id, req.query.kind("channel_type"));
     api.settings.check_channel(id, channel.kind)?;

@@ -6,10 +6,11 @@ use jindou_core::{
 };
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::{ids::read_channel, message::history::last_seq},
     json::body,
     protocol::response::{ApiError, ApiResult, ok, write_result},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 body! {
@@ -33,7 +34,7 @@ struct PositionRequest {
 }
 
 impl PositionRequest {
-    fn read(api: &Api, req: &ApiRequest, no_uid: &'static str) -> Result<Self, ApiError> {
+    fn read(api: &ApiState, req: &ApiRequest, no_uid: &'static str) -> Result<Self, ApiError> {
         let body: ReadBody = req.parse_body()?;
         if body.uid.is_empty() {
             return Err(ApiError::Static(no_uid));
@@ -56,7 +57,7 @@ impl PositionRequest {
 }
 
 /// POST /conversations/clearUnread: marks all messages as read, or those up to `message_seq`.
-pub(crate) async fn clear_unread(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn clear_unread(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "uid cannot be empty")?;
     let deadline_ms = api.deadline_ms();
     let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
@@ -66,7 +67,7 @@ pub(crate) async fn clear_unread(api: &Api, req: &ApiRequest) -> ApiResult {
 
 /// POST /conversations/setUnread: of the messages up to `message_seq`, marks all but the last
 /// `unread` as read.
-pub(crate) async fn set_unread(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn set_unread(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "UID cannot be empty")?;
     let deadline_ms = api.deadline_ms();
     let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
@@ -85,7 +86,7 @@ fn read_position(last: u64, unread: i64) -> u64 {
 
 /// Advances the read position. Seq 0 is a no-op and creates no row.
 async fn read_to(
-    api: &Api,
+    api: &ApiState,
     conversation: PositionRequest,
     seq: u64,
     deadline_ms: u64,
@@ -99,7 +100,7 @@ async fn read_to(
 }
 
 /// POST /conversations/delete: hides all current messages, or those up to `message_seq`.
-pub(crate) async fn delete(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn delete(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "Uid cannot be empty")?;
     let deadline_ms = api.deadline_ms();
     let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;

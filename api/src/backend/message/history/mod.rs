@@ -9,17 +9,18 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::{
         ids::{is_blank, read_channel},
         message::object::{self, MessageJson},
-        stream::{Detail, MessageRenderer},
+        stream::{Detail, renderer::MessageRenderer},
     },
     json::{ListWriter, body},
     protocol::{
         response::{ApiError, ApiResult, json_response, status},
         types::HttpResponse,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The maximum page size. It also applies to requests without a limit, which then report `more`.
@@ -93,7 +94,7 @@ struct PageJson {
 const BYTES_PER_TURN: usize = 128 << 10;
 
 /// POST /channel/messagesync.
-pub(crate) async fn sync(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: SyncBody = req.parse_body()?;
     if is_blank(&body.channel_id) {
         return Err(ApiError::Static("channel_id不能为空！"));
@@ -139,7 +140,7 @@ pub(crate) async fn sync(api: &Api, req: &ApiRequest) -> ApiResult {
 
 /// Reads a window, and reports whether the reply's size limit truncated it.
 async fn page(
-    api: &Api,
+    api: &ApiState,
     channel: ChannelId,
     window: Window,
 ) -> Result<(Vec<SharedMessage>, bool), ApiError> {
@@ -164,7 +165,7 @@ async fn page(
 }
 
 async fn messages(
-    api: &Api,
+    api: &ApiState,
     channel: ChannelId,
     window: Window,
 ) -> Result<Vec<SharedMessage>, ApiError> {
@@ -182,7 +183,7 @@ async fn messages(
 /// A channel's last seq, or 0 if it is empty. Completes by `deadline_ms`, like
 /// [`Node::request_until`].
 pub(crate) async fn last_seq(
-    api: &Api,
+    api: &ApiState,
     channel: ChannelId,
     deadline_ms: u64,
 ) -> Result<u64, ApiError> {
@@ -194,7 +195,7 @@ pub(crate) async fn last_seq(
 /// The channel in the query. With `takes_stored`, a person channel may also be named by its stored
 /// ID.
 fn channel_from_query(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
     takes_stored: bool,
 ) -> Result<ChannelId, ApiError> {
@@ -222,14 +223,14 @@ struct SeqJson {
 }
 
 /// GET /channel/max_message_seq: 0 for a channel without messages.
-pub(crate) async fn max_message_seq(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn max_message_seq(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let channel = channel_from_query(api, req, true)?;
     let message_seq = last_seq(api, channel, api.deadline_ms()).await?;
     Ok(json_response(&SeqJson { message_seq }))
 }
 
 /// GET /channel/last_message.
-pub(crate) async fn last_message(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn last_message(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let channel = channel_from_query(api, req, false)?;
     let newest = Window { first: 1, last: u64::MAX, count_max: 1, from_start: false };
     Ok(match messages(api, channel, newest).await?.last() {

@@ -22,7 +22,6 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     auth::Caller,
     backend::{
         ids::{check_chars, check_size, is_blank, list_channel, send_channel, without_blanks},
@@ -32,6 +31,8 @@ use crate::{
     protocol::response::{
         ApiError, ApiResult, RETRY_SECONDS, Rejection, json_response, ok, ok_data,
     },
+    request::ApiRequest,
+    state::ApiState,
 };
 
 /// The number of a batch's messages in flight at once.
@@ -100,7 +101,7 @@ const NO_SENDER: &str = "offline users will miss person messages without from_ui
 /// POST /message/send: sends to a channel, or a command to a list of uids. Responds once the
 /// message is committed and applied. As in v2, only plugins learn that a channel rule rejected it;
 /// other callers get its ID.
-pub(crate) async fn send(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn send(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: SendBody = req.parse_body()?;
     if body.payload.is_empty() {
         return Err(NO_PAYLOAD);
@@ -169,7 +170,7 @@ pub(crate) async fn send(api: &Api, req: &ApiRequest) -> ApiResult {
 /// Stream messages are deduplicated by client message number alone (G4). Reports an error if the
 /// number was reused with a different payload, which is not stored.
 async fn check_stream_payload(
-    api: &Api,
+    api: &ApiState,
     (channel, payload): (ChannelId, Bytes),
     seq: u64,
 ) -> Result<(), ApiError> {
@@ -186,7 +187,7 @@ async fn check_stream_payload(
 }
 
 /// A command to a list of uids: stored in a channel named after the list, or pushed only.
-async fn send_to_list(api: &Api, req: &ApiRequest, body: &SendBody, from: &str) -> ApiResult {
+async fn send_to_list(api: &ApiState, req: &ApiRequest, body: &SendBody, from: &str) -> ApiResult {
     api.settings.check_uids("subscriber", &body.subscribers)?;
     let mut seen = BTreeSet::new();
     let mut recipients = without_blanks(&body.subscribers);
@@ -217,12 +218,12 @@ async fn send_to_list(api: &Api, req: &ApiRequest, body: &SendBody, from: &str) 
 }
 
 /// The default client message number: 32 random hex digits and a 0.
-fn generate_client_msg_no(api: &Api) -> Name {
+fn generate_client_msg_no(api: &ApiState) -> Name {
     format!("{:032x}0", api.node.random()).into()
 }
 
 /// Rejects a message that would not fit in a RECV frame.
-fn check_sizes(api: &Api, send: &ApiSend) -> Result<(), ApiError> {
+fn check_sizes(api: &ApiState, send: &ApiSend) -> Result<(), ApiError> {
     check_size("client_msg_no", &send.client_msg_no, STRING_SIZE_MAX)?;
     let head = RecvHead {
         from_uid: &send.from,
@@ -245,7 +246,7 @@ fn queued_size(send: &ApiSend) -> usize {
 
 /// Submits a send and returns its ID (even if rejected), its seq if stored, and its reason code.
 /// Fails if the node could not process it.
-async fn submit(api: &Api, send: ApiSend) -> Result<(i64, u64, Code), ApiError> {
+async fn submit(api: &ApiState, send: ApiSend) -> Result<(i64, u64, Code), ApiError> {
     let target = Target::Id(send.channel.id.clone());
     let sender = send.from.clone();
     let reply = api.node.request(target, Request::Send(Box::new(send))).await;
@@ -282,7 +283,7 @@ struct BatchJson<'a> {
 
 /// POST /message/sendbatch: one person message per non-blank uid. The whole request is rejected
 /// only if flow control rejected every message.
-pub(crate) async fn send_batch(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn send_batch(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: &SendBatchBody = &req.parse_body()?;
     if is_blank(&body.from_uid) {
         return Err(ApiError::Static("from_uid不能为空！"));
@@ -325,7 +326,7 @@ pub(crate) async fn send_batch(api: &Api, req: &ApiRequest) -> ApiResult {
 }
 
 async fn send_to_person(
-    api: &Api,
+    api: &ApiState,
     req: &ApiRequest,
     body: &SendBatchBody,
     uid: &str,

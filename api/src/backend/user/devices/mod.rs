@@ -11,11 +11,12 @@ use jindou_core::{
 use serde::Serialize;
 
 use crate::{
-    api::{Api, ApiRequest},
     backend::ids::{check_chars, check_text, is_blank},
     json::body,
     manager::dry_run::dry_run_action,
     protocol::response::{ApiError, ApiResult, json_response, ok, write_result},
+    request::ApiRequest,
+    state::ApiState,
 };
 
 body! {
@@ -24,7 +25,7 @@ body! {
 }
 
 /// POST /user/token: registers a device's token and level, or updates them.
-pub(crate) async fn token(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn token(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: TokenBody = req.parse_body()?;
     if body.uid.is_empty() {
         return Err(ApiError::Static("uid不能为空！"));
@@ -54,7 +55,7 @@ body! {
 }
 
 /// POST /user/device_quit: revokes device tokens and closes their connections.
-pub(crate) async fn device_quit(api: &Api, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn device_quit(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: DeviceQuitBody = req.parse_body()?;
     if body.uid.is_empty() {
         return Err(ApiError::Static("uid不能为空！"));
@@ -86,8 +87,8 @@ struct OnlineJson<'a> {
 const USERS_PER_TURN: usize = 4_096;
 
 /// POST /user/onlinestatus: one item per connection of each uid, in request order.
-pub(crate) async fn online_status(api: &Api, req: &ApiRequest) -> ApiResult {
-    let uids: Vec<String> = req.parse_list(api.node()).await?;
+pub(crate) async fn online_status(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let uids: Vec<String> = req.parse_list(&*api.node).await?;
     if uids.is_empty() {
         return Ok(ok());
     }

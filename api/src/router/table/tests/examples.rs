@@ -19,10 +19,11 @@ use jindou_core::{
 };
 use serde_json::Value;
 
-use super::super::{Ports, Verb, rows};
+use super::super::all_routes;
 use crate::{
     auth::testing::{admin, admin_token},
     cluster::{LogPage, ReplicaRole, tests as cluster},
+    route_spec::{Ports, Verb},
     testing::{Fixture, message, read_log, status_and_body},
 };
 
@@ -137,7 +138,7 @@ fn every_route_handles_its_example() {
     let mut headers = HeaderMap::new();
     headers.insert(AUTHORIZATION, HeaderValue::try_from(admin_token()).unwrap());
     let mut errors = Vec::new();
-    for row in rows() {
+    for row in all_routes() {
         let url = row.target();
         let method = if row.verb == Verb::Post { "POST" } else { "GET" };
         let body = row.body.as_ref().map_or("", |body| body.example);
@@ -168,7 +169,7 @@ fn every_route_handles_its_example() {
 fn dry_runs_change_nothing() {
     let mut headers = HeaderMap::new();
     headers.insert(AUTHORIZATION, HeaderValue::try_from(admin_token()).unwrap());
-    for row in rows().filter(|row| row.action.is_some()) {
+    for row in all_routes().filter(|row| row.action.is_some()) {
         let (url, fixture) = (format!("/manager/plan{}", row.target()), fixture());
         let body = row.body.as_ref().map_or("", |body| body.example);
         let response = fixture.call_manager_with("POST", &url, body, headers.clone());
@@ -192,8 +193,8 @@ fn dry_runs_change_nothing() {
 /// languages.
 #[test]
 fn audit_page_labels_every_action() {
-    let page = include_str!("../../../web/src/manager/ui/audit.tsx");
-    for action in rows().filter_map(|row| row.action) {
+    let page = include_str!("../../../../web/src/manager/ui/audit.tsx");
+    for action in all_routes().filter_map(|row| row.action) {
         assert!(page.contains(&format!("    {}: t('", action.name)), "{}", action.name);
     }
 }

@@ -3,8 +3,13 @@
 
 use http::Method;
 
-use super::super::{Endpoint, Params, Ports, RouteMatch, Routes, Verb, data, row::Switch, rows};
-use crate::{protocol::query::decode_for_routes, routes::Handler};
+use super::super::all_routes;
+use crate::{
+    protocol::query::decode_for_routes,
+    request::Params,
+    route_spec::{Ports, Switch, Verb},
+    router::matcher::{RouteMatch, Routes},
+};
 
 fn is_not_found(found: &RouteMatch) -> bool {
     matches!(found, RouteMatch::NotFound)
@@ -13,11 +18,11 @@ fn is_not_found(found: &RouteMatch) -> bool {
 #[test]
 fn routes_match_on_their_ports_when_enabled() {
     let (on, off) = (Routes::new(true, true), Routes::new(false, false));
-    for row in rows() {
-        let target = row.target();
+    for route in all_routes() {
+        let target = route.target();
         let path = target.split('?').next().unwrap_or_default();
         assert!(!path.contains('{'), "{path}: a name has no example");
-        let methods = match row.verb {
+        let methods = match route.verb {
             Verb::Get => vec![Method::GET, Method::HEAD],
             Verb::Post => vec![Method::POST],
             Verb::Any => vec![Method::GET, Method::POST, Method::PUT, Method::DELETE],
@@ -27,12 +32,17 @@ fn routes_match_on_their_ports_when_enabled() {
                 (Ports::Api, on.find(&method, path)),
                 (Ports::Manager, on.find_manager(&method, path)),
             ] {
-                let is_it = matches!(found, RouteMatch::Route(found, _) if found.path == row.path);
-                assert_eq!(is_it, row.is_on(port), "{method} {path} on {port:?}: {found:?}");
-                assert_eq!(is_not_found(&found), !row.is_on(port), "{method} {path} on {port:?}");
+                let is_it =
+                    matches!(found, RouteMatch::Route(found, _) if found.path == route.path);
+                assert_eq!(is_it, route.is_on(port), "{method} {path} on {port:?}: {found:?}");
+                assert_eq!(is_not_found(&found), !route.is_on(port), "{method} {path} on {port:?}");
             }
             let is_off = is_not_found(&off.find(&method, path));
-            assert_eq!(is_off, row.switch != Switch::Always || !row.is_on(Ports::Api), "{path}");
+            assert_eq!(
+                is_off,
+                route.switch != Switch::Always || !route.is_on(Ports::Api),
+                "{path}"
+            );
         }
     }
 }
@@ -42,7 +52,7 @@ fn trailing_slash_mismatch_redirects() {
     let routes = Routes::new(false, false);
     let to = |method: Method, path| match routes.find(&method, path) {
         RouteMatch::Redirect(place) => place,
-        RouteMatch::Route(row, _) => panic!("{row:?}"),
+        RouteMatch::Route(route, _) => panic!("{route:?}"),
         RouteMatch::NotFound => "nothing".to_owned(),
     };
     assert_eq!(to(Method::GET, "/health/"), "/health");
@@ -62,8 +72,8 @@ fn path_parameters_are_decoded_for_get_and_head() {
     let path = decode_for_routes("/cluster/channels/a%2Fb%25%E7%BE%A4/2/subscribers");
     for method in [Method::GET, Method::HEAD] {
         let found = routes.find(&method, path.as_deref().unwrap_or_default());
-        let RouteMatch::Route(row, params) = found else { panic!("{found:?}") };
-        assert!(matches!(row.endpoint, Endpoint::Handler(Handler::Data(data::Route::Subscribers))));
+        let RouteMatch::Route(route, params) = found else { panic!("{found:?}") };
+        assert_eq!(route.path, "/cluster/channels/{id}/{type}/subscribers");
         assert_eq!((params.text("id"), params.text("type")), ("a/b%群", "2"));
         assert_eq!(Params::default().text("id"), "");
     }

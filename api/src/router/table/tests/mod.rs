@@ -1,5 +1,5 @@
 //! Tests of the route table and its derived outputs.
 
-mod calls;
-mod document;
-mod finding;
+mod examples;
+mod matching;
+mod open_api;

@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 
-use super::super::{Verb, rows};
-use crate::testing::Fixture;
+use super::super::all_routes;
+use crate::{route_spec::Verb, testing::Fixture};
 
 fn document() -> Value {
     let (status, body) = Fixture::no_requests().get("/docs/openapi.json");
@@ -27,16 +27,16 @@ fn each_object(value: &Value, visit: &mut impl FnMut(&serde_json::Map<String, Va
 #[test]
 fn every_served_route_is_described() {
     let document = document();
-    let served: Vec<_> = rows().filter(|row| row.is_served()).collect();
-    for row in &served {
-        let method = if row.verb == Verb::Post { "post" } else { "get" };
-        let operation = &document["paths"][row.path.replace("{*", "{")][method];
-        assert_eq!(operation["summary"], row.summary, "{method} {}", row.path);
+    let served: Vec<_> = all_routes().filter(|route| route.is_served()).collect();
+    for route in &served {
+        let method = if route.verb == Verb::Post { "post" } else { "get" };
+        let operation = &document["paths"][route.path.replace("{*", "{")][method];
+        assert_eq!(operation["summary"], route.summary, "{method} {}", route.path);
     }
     let operations = document["paths"].as_object().unwrap().values();
     let operations: usize = operations.map(|path| path.as_object().unwrap().len()).sum();
     let methods = |verb| if verb == Verb::Any { 5 } else { 1 };
-    assert_eq!(operations, served.iter().map(|row| methods(row.verb)).sum::<usize>());
+    assert_eq!(operations, served.iter().map(|route| methods(route.verb)).sum::<usize>());
 }
 
 #[test]
@@ -85,10 +85,10 @@ fn is_known(example: &Value, schema: &Value) -> bool {
 
 #[test]
 fn example_bodies_match_schemas() {
-    for (row, body) in rows().filter_map(|row| Some((row, row.body.as_ref()?))) {
-        assert_eq!((body.kind.check)(body.example.as_bytes()), Ok(()), "{}", row.path);
+    for (route, body) in all_routes().filter_map(|route| Some((route, route.body.as_ref()?))) {
+        assert_eq!((body.kind.check)(body.example.as_bytes()), Ok(()), "{}", route.path);
         let example = serde_json::from_str(body.example).unwrap();
-        assert!(is_known(&example, &(body.kind.schema)()), "{}: {example}", row.path);
+        assert!(is_known(&example, &(body.kind.schema)()), "{}: {example}", route.path);
     }
 }
 

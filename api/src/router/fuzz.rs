@@ -1,0 +1,21 @@
+//! Fuzzing of every request body in the route table.
+
+use jindou_core::protocol::go_json::decode_base64;
+
+use super::table::all_routes;
+use crate::{
+    backend::{conversation, stream},
+    json::to_json,
+};
+
+/// Fuzz entry point: feeds arbitrary bytes to every route's body parser, the base64 decoder and the
+/// serializer. Must never panic.
+pub fn fuzz_body(bytes: &[u8]) {
+    for body in all_routes().filter_map(|route| route.body.as_ref()) {
+        let _ = (body.kind.check)(bytes).map_err(|error| error.to_string());
+    }
+    stream::fuzz_payload(bytes);
+    let _ = decode_base64(bytes);
+    let _ = to_json(&String::from_utf8_lossy(bytes));
+    conversation::fuzz_last_seqs(&String::from_utf8_lossy(bytes));
+}

@@ -1,0 +1,84 @@
+//! The state that the handlers of one shard share.
+
+use std::{cell::RefCell, rc::Rc, sync::atomic::Ordering};
+
+use jindou_core::{memory_budget::Queue, model::id::ChannelId, util::rejection_log::RejectionLog};
+
+use crate::{
+    auth::CONTENTS,
+    backend::{
+        admission::{Admission, Permit},
+        message::json_cache::MessageJsonCache,
+    },
+    node::Node,
+    protocol::response::ApiError,
+    request::ApiRequest,
+    settings::ApiSettings,
+};
+
+/// The overall timeout of an HTTP request that makes sequential shard requests, each of which could
+/// take nearly as long.
+const REQUEST_TIMEOUT_MS: u64 = 6_000;
+
+/// The first argument of every handler.
+pub(crate) struct ApiState {
+    pub(crate) node: Box<dyn Node>,
+    pub(crate) settings: ApiSettings,
+    /// Shared with responses that are being serialized.
+    pub(crate) message_cache: Rc<MessageJsonCache>,
+    pub(crate) admission: Admission,
+    rejection_log: RefCell<RejectionLog>,
+}
+
+impl ApiState {
+    pub(crate) fn new(node: Box<dyn Node>, settings: ApiSettings) -> Self {
+        Self {
+            admission: Admission::new(settings.queue_limits.get(Queue::Sends)),
+            node,
+            settings,
+            message_cache: Rc::default(),
+            rejection_log: RefCell::default(),
+        }
+    }
+
+    /// The deadline of a request that starts now, for [`Node::request_until`].
+    pub(crate) fn deadline_ms(&self) -> u64 {
+        self.node.now().mono_ms + REQUEST_TIMEOUT_MS
+    }
+
+    /// Whether the caller may read message payloads.
+    pub(crate) fn may_read_payloads(&self, req: &ApiRequest) -> bool {
+        req.caller.may_read(&self.settings.login.users, CONTENTS)
+    }
+
+    /// Logs a rejected request. Repeats are rate-limited.
+    pub(crate) fn log_rejection(&self, operation: &str, subject: &str, reason: &str) {
+        let now_ms = self.node.now().mono_ms;
+        if let Some(line) = self.rejection_log.borrow_mut().line(operation, subject, reason, now_ms)
+        {
+            self.node.warn(&line);
+        }
+    }
+
+    /// Logs a rate-limited warning about a likely mistake by the caller.
+    pub(crate) fn warn_rate_limited(&self, text: &str) {
+        if self.rejection_log.borrow_mut().should_warn(text, self.node.now().mono_ms) {
+            self.node.warn(text);
+        }
+    }
+
+    /// Waits until this request's message or stream event is admitted.
+    pub(crate) async fn admit(
+        &self,
+        req: &ApiRequest,
+        channel: &ChannelId,
+        size: usize,
+    ) -> Result<Permit<'_>, ApiError> {
+        let admitted =
+            self.admission.admit(|| self.node.now().mono_ms, req.client, channel, size).await;
+        admitted.map_err(|rejection| {
+            self.settings.admission_timeouts.fetch_add(1, Ordering::Relaxed);
+            ApiError::Rejected(rejection)
+        })
+    }
+}
