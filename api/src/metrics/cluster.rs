@@ -12,12 +12,12 @@ type PeerGetter = fn(&PeerStats) -> u64;
 
 /// One series per peer.
 const PEERS: &[(&str, Kind, PeerGetter, &str)] = &[
-    ("jindou_peer_up", Gauge, |p| p.is_up.into(), "1: all connections to the node are up."),
+    ("jindou_peer_up", Gauge, |p| p.is_up.into(), "1 while all connections to the peer are up."),
     (
         "jindou_peer_refused",
         Gauge,
         |p| p.rejection.is_some().into(),
-        "1: either node rejects the other's links.",
+        "1 while either node rejects the other's links; /readyz gives the reason.",
     ),
     ("jindou_peer_bytes_in_total", Counter, |p| p.bytes_in, "Bytes from the node."),
     ("jindou_peer_bytes_out_total", Counter, |p| p.bytes_out, "Bytes to the node."),
@@ -25,7 +25,12 @@ const PEERS: &[(&str, Kind, PeerGetter, &str)] = &[
     ("jindou_peer_frames_out_total", Counter, |p| p.frames_out, "Frames to the node."),
     ("jindou_peer_queued_bytes", Gauge, |p| p.queue_size, "Bytes queued for the node."),
     ("jindou_peer_asks", Gauge, |p| p.requests, "Requests in flight to the node."),
-    ("jindou_peer_resets_total", Counter, |p| p.resets, "Times that a shard's links failed."),
+    (
+        "jindou_peer_resets_total",
+        Counter,
+        |p| p.resets,
+        "Link failures. A peer's crash counts once per shard.",
+    ),
 ];
 
 type GroupGetter = fn(&GroupStats) -> u64;
@@ -71,7 +76,12 @@ const GROUPS: &[(&str, Kind, GroupGetter, &str)] = &[
         |g| g.apply_lag_max,
         "Largest number of committed but unapplied entries in any local replica.",
     ),
-    ("jindou_leader_changes_total", Counter, |g| g.leader_changes, "Raft leader changes observed."),
+    (
+        "jindou_leader_changes_total",
+        Counter,
+        |g| g.leader_changes,
+        "Leader changes observed. Every node counts all Raft groups.",
+    ),
     (
         "jindou_elections_total",
         Counter,
@@ -89,7 +99,10 @@ pub(super) fn put(page: &Scrape, stats: &ClusterStats) -> prometheus::Result<()>
             page.put(of_node(name, help), *kind, value(peer))?;
         }
         if let Some(rtt_us) = peer.rtt_us {
-            let opts = of_node("jindou_peer_round_trip_seconds", "Latest ping round-trip time.");
+            let opts = of_node(
+                "jindou_peer_round_trip_seconds",
+                "Latest ping time of the slowest shard; absent while disconnected.",
+            );
             page.put_float(opts, Gauge, seconds(rtt_us))?;
         }
         if let Some(lag) = peer.lag {

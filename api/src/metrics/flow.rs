@@ -16,7 +16,7 @@ const BY_SHARD: &[(&str, Kind, ShardGetter, &str)] = &[
         "jindou_flow_channels_throttled",
         Gauge,
         |v| v.flow.channels_throttled,
-        "Channels whose senders were recently delayed or rejected.",
+        "Channels led here that delayed or rejected a send in the last 5 s.",
     ),
     (
         "jindou_flow_sends_delayed_total",
@@ -52,7 +52,10 @@ pub(super) fn put(
         ("budget", shards.iter().map(|stats| stats.flow.rejected_by_budget).sum()),
         ("http", settings.admission_timeouts.load(Ordering::Relaxed)),
     ] {
-        let opts = Opts::new("jindou_flow_rejected_total", "Sends rejected by flow control.");
+        let opts = Opts::new(
+            "jindou_flow_rejected_total",
+            "Sends and stream events rejected by flow control.",
+        );
         page.put(opts.const_label("by", by), Counter, count)?;
     }
     for (shard, (stats, io)) in shards.iter().zip(io).enumerate() {
@@ -65,7 +68,7 @@ pub(super) fn put(
         for (opts, sizes) in [
             (opts("jindou_queue_bytes", "Bytes in a queue."), usage),
             (
-                opts("jindou_queue_limit_bytes", "Bytes that a queue may hold."),
+                opts("jindou_queue_limit_bytes", "A queue's share of the memory budget."),
                 settings.queue_limits,
             ),
         ] {

@@ -4,6 +4,8 @@
 //! Where the value is available, v2's metric names and its exporter's two labels are preserved for
 //! existing dashboards. `jindou_*` metrics have one series per shard; cluster metrics have one per
 //! peer or per node.
+//!
+//! A metric is declared once, where it is exported. `reference` generates the documentation.
 
 mod cluster;
 mod disk_space;
@@ -76,15 +78,23 @@ fn render(
     shard::put(&page, shards, io)?;
     cluster::put(&page, stats)?;
     for (name, value, help) in [
-        ("jindou_healthy", error.is_none().into(), "1: this node can serve."),
+        ("jindou_healthy", error.is_none().into(), "1 while /health returns 200."),
         (
             "jindou_disk_stalled",
             (error == Some(HealthError::DiskStalled)).into(),
-            "1: writes hang.",
+            "1 while disk writes are stalled.",
         ),
         ("jindou_scrub_corrupt_files", process.corrupt_files, "Files that failed verification."),
-        ("jindou_scrub_last_pass_timestamp_seconds", process.scrubbed_at, "End of the last pass."),
-        ("jindou_disk_free_bytes", process.volume_free, "Free space for the data directory."),
+        (
+            "jindou_scrub_last_pass_timestamp_seconds",
+            process.scrubbed_at,
+            "Unix time at which the last scrub pass ended, or 0.",
+        ),
+        (
+            "jindou_disk_free_bytes",
+            process.volume_free,
+            "Free space for dataDir, polled at least every second.",
+        ),
         (
             "jindou_disk_size_bytes",
             process.volume_size,
@@ -95,7 +105,11 @@ fn render(
     }
     for (name, value, help) in [
         ("jindou_scrub_bytes_total", process.scrubbed_size, "Bytes that the scrub has verified."),
-        ("jindou_disk_written_bytes_total", process.written_size, "Bytes written to disks."),
+        (
+            "jindou_disk_written_bytes_total",
+            process.written_size,
+            "Bytes written to disk, including log files.",
+        ),
         ("jindou_log_fsyncs_total", process.fsyncs.total(), "Raft log commits, one fsync each."),
     ] {
         page.put(Opts::new(name, help), Counter, value)?;
@@ -106,24 +120,44 @@ fn render(
     hooks::put(&page, shards)?;
     let (logins_failed, logins_limited) = attempts.counts();
     let logins = [
-        ("jindou_manager_logins_failed_total", logins_failed, "Logins with invalid credentials."),
+        (
+            "jindou_manager_logins_failed_total",
+            logins_failed,
+            "Manager logins with invalid credentials.",
+        ),
         ("jindou_manager_logins_limited_total", logins_limited, "Rate-limited logins."),
     ];
     for (name, value, help) in logins {
         page.put(Opts::new(name, help), Counter, value)?;
     }
     let driver = if process.io_uring { "io_uring" } else { "epoll" };
-    page.put(Opts::new("jindou_driver", "The I/O driver.").const_label("kind", driver), Gauge, 1)?;
+    page.put(
+        Opts::new("jindou_driver", "Always 1; the label is io_uring or epoll.")
+            .const_label("kind", driver),
+        Gauge,
+        1,
+    )?;
     put_process_metrics(&page, process)?;
     let (webhooks, plugins) = (&process.webhooks, &process.plugins);
     page.put(
-        Opts::new("jindou_plugin_waiting_bytes", "Bytes of messages queued for plugins."),
+        Opts::new(
+            "jindou_plugin_waiting_bytes",
+            "Bytes queued on disk for slow or offline plugins.",
+        ),
         Gauge,
         plugins.waiting_size,
     )?;
     for (name, value, help) in [
-        ("jindou_plugin_messages_total", plugins.delivered, "Messages delivered to plugins."),
-        ("jindou_plugin_missed_total", plugins.missed, "Messages dropped before reaching plugins."),
+        (
+            "jindou_plugin_messages_total",
+            plugins.delivered,
+            "Messages delivered to plugins, including redeliveries.",
+        ),
+        (
+            "jindou_plugin_missed_total",
+            plugins.missed,
+            "Messages skipped because of queue limits, age or plugin crashes.",
+        ),
         ("jindou_plugin_calls_total", plugins.calls, "Requests from plugins."),
         (
             "jindou_plugin_calls_refused_total",
@@ -139,7 +173,7 @@ fn render(
         (
             "jindou_webhook_given_up_total",
             webhooks.dropped,
-            "Webhook events dropped after expiring or being rejected.",
+            "Webhook events dropped by the sender: expired, rejected or over its memory limit.",
         ),
         (
             "jindou_datasource_failures_total",
@@ -163,7 +197,8 @@ fn render(
         process.log_dropped,
     )?;
     page.put(
-        Opts::new("jindou_build_info", "The version.").const_label("version", version),
+        Opts::new("jindou_build_info", "Always 1; the label is the version.")
+            .const_label("version", version),
         Gauge,
         1,
     )?;
@@ -205,5 +240,7 @@ fn put_process_metrics(page: &Scrape, process: &ProcessStats) -> prometheus::Res
     )
 }
 
+#[cfg(test)]
+mod reference;
 #[cfg(test)]
 mod tests;

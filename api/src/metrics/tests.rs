@@ -10,6 +10,27 @@ use crate::{
     testing::{Fixture, status_and_body},
 };
 
+pub(super) fn peer(node: u64, is_up: bool) -> PeerStats {
+    PeerStats {
+        node: NodeId(node),
+        address: "h:1".to_owned(),
+        is_up,
+        was_up: true,
+        down_ms: None,
+        error: None,
+        rejection: (!is_up).then(|| "no member".to_owned()),
+        rtt_us: is_up.then_some(1_500),
+        bytes_in: 10 * node,
+        bytes_out: 20 * node,
+        frames_in: node,
+        frames_out: 2 * node,
+        queue_size: 5,
+        requests: 4,
+        resets: 3,
+        lag: is_up.then_some(70),
+    }
+}
+
 fn scrape() -> String {
     let fixture = Fixture::with_responder(|_, _| {
         let traffic = Traffic { messages_in: 7, ..Traffic::default() };
@@ -77,24 +98,6 @@ fn jindou_metrics_have_series_per_shard() {
 
 #[test]
 fn peer_and_group_metrics_are_exported() {
-    let peer = |node: u64, is_up: bool| PeerStats {
-        node: NodeId(node),
-        address: "h:1".to_owned(),
-        is_up,
-        was_up: true,
-        down_ms: None,
-        error: None,
-        rejection: (!is_up).then(|| "no member".to_owned()),
-        rtt_us: is_up.then_some(1_500),
-        bytes_in: 10 * node,
-        bytes_out: 20 * node,
-        frames_in: node,
-        frames_out: 2 * node,
-        queue_size: 5,
-        requests: 4,
-        resets: 3,
-        lag: is_up.then_some(70),
-    };
     let groups = GroupStats {
         held: 65,
         leading: 22,

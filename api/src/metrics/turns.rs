@@ -10,7 +10,7 @@ use crate::node::stats::IoStats;
 pub(super) fn family(shards: &[IoStats]) -> Option<MetricFamily> {
     let mut family = MetricFamily::default();
     family.set_name("jindou_shard_turn_seconds".to_owned());
-    family.set_help("Duration of event loop iterations.".to_owned());
+    family.set_help("Duration of event loop iterations, in buckets from 0.1 ms to 1 s.".to_owned());
     family.set_field_type(MetricType::HISTOGRAM);
     family.set_metric(shards.iter().enumerate().map(series).collect());
     (!shards.is_empty()).then_some(family)

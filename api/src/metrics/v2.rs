@@ -16,7 +16,12 @@ const V2: &[(&str, Kind, ShardGetter, &str)] = &[
     ("app_online_user_count_total", Gauge, |v| v.online_users, "Users online."),
     ("app_online_device_count_total", Gauge, |v| v.sessions, "Devices online."),
     ("app_send_packet_count_total", Counter, |v| v.traffic.messages_in, "SENDs."),
-    ("app_send_packet_bytes_total", Counter, |v| v.traffic.message_bytes_in, "Payload bytes."),
+    (
+        "app_send_packet_bytes_total",
+        Counter,
+        |v| v.traffic.message_bytes_in,
+        "Payload bytes of SENDs.",
+    ),
     ("app_recv_packet_count_total", Counter, |v| v.traffic.messages_out, "RECVs."),
     ("app_recv_packet_bytes_total", Counter, |v| v.traffic.message_bytes_out, "Bytes of RECVs."),
     (
@@ -68,20 +73,40 @@ const V2: &[(&str, Kind, ShardGetter, &str)] = &[
 
 /// v2's peer traffic metrics, summed over shards. As in v2, channel traffic means Raft traffic.
 const V2_LINKS: &[(&str, IoGetter, &str)] = &[
-    ("system_intranet_incoming_bytes_total", |io| io.link_bytes_in, "Bytes from other nodes."),
-    ("system_intranet_outgoing_bytes_total", |io| io.link_bytes_out, "Bytes to other nodes."),
+    (
+        "system_intranet_incoming_bytes_total",
+        |io| io.link_bytes_in,
+        "Bytes from peers. Unlike in v2, includes Raft.",
+    ),
+    (
+        "system_intranet_outgoing_bytes_total",
+        |io| io.link_bytes_out,
+        "Bytes to peers. Unlike in v2, includes Raft.",
+    ),
     ("cluster_msg_incoming_bytes_total", |io| io.link_bytes_in, "Bytes from other nodes."),
     ("cluster_msg_incoming_count_total", |io| io.link_frames_in, "Frames from other nodes."),
     ("cluster_msg_outgoing_bytes_total", |io| io.link_bytes_out, "Bytes to other nodes."),
     ("cluster_msg_outgoing_count_total", |io| io.link_frames_out, "Frames to other nodes."),
-    ("cluster_channel_msg_incoming_bytes_total", |io| io.raft_bytes_in, "Bytes of Raft's frames."),
-    ("cluster_channel_msg_incoming_count_total", |io| io.raft_frames_in, "Raft's frames."),
-    ("cluster_channel_msg_outgoing_bytes_total", |io| io.raft_bytes_out, "Bytes of Raft's frames."),
-    ("cluster_channel_msg_outgoing_count_total", |io| io.raft_frames_out, "Raft's frames."),
-    ("cluster_msg_sync_incoming_bytes_total", |io| io.raft_bytes_in, "Bytes of Raft's frames."),
-    ("cluster_msg_sync_incoming_count_total", |io| io.raft_frames_in, "Raft's frames."),
-    ("cluster_msg_sync_outgoing_bytes_total", |io| io.raft_bytes_out, "Bytes of Raft's frames."),
-    ("cluster_msg_sync_outgoing_count_total", |io| io.raft_frames_out, "Raft's frames."),
+    (
+        "cluster_channel_msg_incoming_bytes_total",
+        |io| io.raft_bytes_in,
+        "Raft payload bytes received.",
+    ),
+    ("cluster_channel_msg_incoming_count_total", |io| io.raft_frames_in, "Raft frames received."),
+    (
+        "cluster_channel_msg_outgoing_bytes_total",
+        |io| io.raft_bytes_out,
+        "Raft payload bytes sent.",
+    ),
+    ("cluster_channel_msg_outgoing_count_total", |io| io.raft_frames_out, "Raft frames sent."),
+    (
+        "cluster_msg_sync_incoming_bytes_total",
+        |io| io.raft_bytes_in,
+        "Raft payload bytes received.",
+    ),
+    ("cluster_msg_sync_incoming_count_total", |io| io.raft_frames_in, "Raft frames received."),
+    ("cluster_msg_sync_outgoing_bytes_total", |io| io.raft_bytes_out, "Raft payload bytes sent."),
+    ("cluster_msg_sync_outgoing_count_total", |io| io.raft_frames_out, "Raft frames sent."),
 ];
 
 /// v2's metrics that are not tracked here: forwarded SENDs (also zero in v2), peer pings and Go's
@@ -120,7 +145,11 @@ pub(super) fn put(
     for name in ALWAYS_ZERO {
         page.put(v2(name, "Always 0."), Counter, 0)?;
     }
-    page.put(v2("db_disk_space_usage", "Bytes of the data directory."), Gauge, process.disk_size)?;
+    page.put(
+        v2("db_disk_space_usage", "Size of the data directory in bytes, measured every 15 s."),
+        Gauge,
+        process.disk_size,
+    )?;
     page.put_float(
         v2("system_cpu_percent_total", "CPU usage as a percentage of one core."),
         Gauge,
