@@ -1,6 +1,9 @@
 //! The part of the configuration that the API depends on. Immutable for a process.
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::{
+    fmt,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use jindou_core::{
     memory_budget::{Budget, Queue, Usage},
@@ -62,6 +65,14 @@ pub struct Version {
     pub commit_date: String,
     /// `clean` or `dirty`.
     pub tree_state: String,
+}
+
+impl fmt::Display for Version {
+    /// Formats as `0.3.0 (abc1234)`, omitting an unknown commit.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { version, commit, .. } = self;
+        if commit.is_empty() { f.write_str(version) } else { write!(f, "{version} ({commit})") }
+    }
 }
 
 impl Default for Version {

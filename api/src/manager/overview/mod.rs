@@ -30,7 +30,7 @@ const CHANGES_MAX: usize = 5;
 #[derive(Serialize)]
 struct OverviewJson<'a> {
     time: i64,
-    version: &'a str,
+    version: String,
     slots: SlotsJson,
     nodes: Vec<NodeJson>,
     failures: Vec<WarningJson>,
@@ -118,7 +118,7 @@ pub(crate) async fn overview(api: &ApiState) -> ApiResult {
     let nodes = nodes(&all, &leaders, &slots);
     Ok(json_response(&OverviewJson {
         time: api.node.now().unix_ms,
-        version: &api.settings.version.version,
+        version: api.settings.version.to_string(),
         slots,
         nodes,
         failures: failures(&all),

@@ -120,7 +120,7 @@ impl ApiState {
             away_since: peer.down_ms.map(ago),
         });
         Ok(StatusReport {
-            version: self.settings.version.version.clone(),
+            version: self.settings.version.to_string(),
             since: process.started_ms,
             addr: groups.address.clone(),
             led: groups.slots_leading,
