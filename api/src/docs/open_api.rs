@@ -141,9 +141,9 @@ fn parameters(row: &RouteSpec) -> Vec<Value> {
     row.parameters().map(parameter).collect()
 }
 
-/// Whether the route is documented as needing no token.
+/// Whether the route needs no token by default.
 fn is_public(row: &RouteSpec) -> bool {
-    row.is_health || row.ports == Ports::Manager
+    row.is_health || matches!(row.path.split('/').nth(1), Some("web" | "metrics"))
 }
 
 /// The accepted security schemes. An empty object allows anonymous access.
@@ -152,10 +152,11 @@ fn security(row: &RouteSpec, token_set: bool) -> Vec<Value> {
         return Vec::new();
     }
     let mut schemes = vec![json!({"managerToken": []})];
-    if row.ports == Ports::Both {
+    if row.ports != Ports::Api {
         schemes.push(json!({"login": []}));
     }
     if !token_set
+        && row.ports != Ports::Manager
         && matches!(
             row.access,
             Access::Unrestricted | Access::Read(_) | Access::WriteOrAnonymous(_)

@@ -141,7 +141,9 @@ pub(crate) async fn add(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let modify = |known: &Keys| {
         let before = known.get(&key).and_then(|value| serde_json::from_slice::<Tester>(value).ok());
         if before.is_none() && known.len() >= TESTERS_MAX {
-            return Err(ApiError::TooMany { what: "testers", max: TESTERS_MAX });
+            return Err(ApiError::Other(format!(
+                "at most {TESTERS_MAX} testers can be registered"
+            )));
         }
         let created_at = before.map_or(updated_at, |before| before.created_at);
         let tester = Tester { addr: addr.to_owned(), created_at, updated_at, ..Tester::default() };

@@ -142,3 +142,18 @@ fn templates_are_tasks() {
         assert!(template["name"].is_string() && template["task"]["online"].is_u64(), "{template}");
     }
 }
+
+#[test]
+fn registered_testers_are_limited() {
+    let key = |n| (format!("{KEY_PREFIX}{n}"), Bytes::from_static(b"{}"));
+    let fixture = Fixture::configured(
+        move |_, _| Reply::ClusterKeys((0..TESTERS_MAX).map(key).collect()),
+        |node, settings| {
+            node.testers = vec![("/v1/exchange", ok_text(r#"{"id":"t1"}"#))];
+            settings.stress_on = true;
+            settings.testers = vec![ADDR.to_owned()];
+        },
+    );
+    let response = fixture.post("/stress/add", &json!({ "addr": ADDR }).to_string());
+    assert_eq!(response, crate::testing::err("at most 32 testers can be registered"));
+}

@@ -101,3 +101,13 @@ fn html_reference_is_grouped_and_self_contained() {
     assert!(!page.contains("src=") && !page.contains("href=\"http"), "{page}");
     assert!(!page.contains("/debug/pprof"));
 }
+
+#[test]
+fn manager_routes_require_authentication() {
+    let paths = &document()["paths"];
+    for operation in [&paths["/manager/user/ban"]["post"], &paths["/manager/overview"]["get"]] {
+        assert_eq!(operation["security"], json!([{"managerToken": []}, {"login": []}]));
+        assert!(operation["responses"]["401"].is_object());
+    }
+    assert_eq!(paths["/web/"]["get"]["security"], json!([]));
+}
