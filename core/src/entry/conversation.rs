@@ -99,7 +99,7 @@ impl DeviceChange {
 
 impl ConversationAction {
     /// The first entry format that has this action.
-    pub(super) fn format(self) -> u8 {
+    pub(crate) fn format(self) -> u8 {
         match self {
             Self::OpenIfAbsent { .. }
             | Self::Reopen { .. }

@@ -111,7 +111,7 @@ impl NewMessage {
     }
 }
 
-/// A change to a Raft group's state.
+/// A change to a Raft group's state, defined in `shard/ops`. Variants are only ever appended.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Command {
     Message(NewMessage),
@@ -305,67 +305,6 @@ pub enum Command {
         request: [u8; 16],
         swap: Box<KeySwap>,
     },
-}
-
-impl Command {
-    /// The first entry format that has this command. The matches are exhaustive so that a new variant cannot
-    /// default to the oldest format.
-    pub fn format(&self) -> u8 {
-        match self {
-            Self::Message(_)
-            | Self::SetInfo { .. }
-            | Self::Disband { .. }
-            | Self::SetToken { .. }
-            | Self::OutboxDone { .. }
-            | Self::SetClusterKey { .. }
-            | Self::WriteClusterKey { .. }
-            | Self::MessageTo { .. }
-            | Self::Delivered { .. }
-            | Self::ChangeSystemAccounts { .. }
-            | Self::StreamEvent(_)
-            | Self::ClaimStream(_)
-            | Self::CreateCursors { .. }
-            | Self::MarkFetched { .. }
-            | Self::AckFetched { .. }
-            | Self::NotifyStatus { .. }
-            | Self::WebhooksDone { .. } => 1,
-            Self::Once { .. } => 2,
-            Self::CreateCursorsAfter { .. }
-            | Self::AppendEvent(_)
-            | Self::NotifyPresence { .. }
-            | Self::AppendClusterKey { .. } => 3,
-            Self::Rewritten { .. } => 4,
-            Self::SetFlag { flag: Flag::Ban | Flag::Disband | Flag::SendBan, .. }
-            | Self::SwapClusterKeys { .. } => 5,
-            Self::ChangeList { list, change, .. } => list_format(*list, *change),
-            Self::ChangeListV3 { list, change, .. } => list_format(*list, *change).max(3),
-            Self::Conversation(change) => change.action.format(),
-            Self::FromOutbox { changes, .. } => {
-                changes.iter().map(|change| change.action.format()).max().unwrap_or(1)
-            }
-            Self::Device(change) => match change.action {
-                DeviceAction::Register
-                | DeviceAction::MarkFetched { .. }
-                | DeviceAction::AckFetched
-                | DeviceAction::Acknowledge { .. } => 3,
-            },
-            Self::Import(import) => match **import {
-                Import::Messages { .. }
-                | Import::Conversations { .. }
-                | Import::List { .. }
-                | Import::Device { .. } => 1,
-            },
-        }
-    }
-}
-
-fn list_format(list: List, change: ListChange) -> u8 {
-    match (list, change) {
-        (
-            List::Members | List::Deny | List::Allow | List::Recipients,
-            ListChange::Add | ListChange::Remove | ListChange::Set | ListChange::Clear,
-        ) => 1,
-    }
 }
 
 /// A channel's claim on a `client_msg_no`.

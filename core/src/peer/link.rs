@@ -19,11 +19,11 @@ use rkyv::{
 
 use crate::{
     entry::ConversationAction,
-    model::{scan::ScanQuery, stream::StreamError},
+    model::stream::StreamError,
     peer::envelope::{
         BatchContent, Envelope, RemoteLookup, SendOutcome, ShardRequest, ShardResponse,
     },
-    request::{Failure, Reply, Request},
+    request::{Failure, Reply},
 };
 
 /// The only supported record version.
@@ -33,14 +33,14 @@ pub const VERSION: u8 = 1;
 /// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendRewritten`]; 4: flow
 /// control; 5: atomic updates.
 pub const CAPABILITY_LEVEL: u64 = 5;
-/// The level of [`Request::SetFlag`] and [`Request::SwapClusterKeys`].
-const ATOMIC_UPDATES: u64 = 5;
+/// The level of `Request::SetFlag` and `Request::SwapClusterKeys`.
+pub(crate) const ATOMIC_UPDATES: u64 = 5;
 /// The level of [`Envelope::Credit`], cached member sets and bulk pushes.
 pub(crate) const FLOW_CONTROL: u64 = 4;
 /// The level of [`Envelope::SendRewritten`].
 pub(crate) const HOOK_REWRITES: u64 = 3;
 /// The level of envelopes that never leave their node.
-const NODE_LOCAL: u64 = u64::MAX;
+pub(crate) const NODE_LOCAL: u64 = u64::MAX;
 /// The response ID of a greeting, which matches no pending request.
 const GREETING: u64 = u64::MAX;
 
@@ -132,69 +132,7 @@ pub(crate) fn request_level(request: &ShardRequest) -> u64 {
             | RemoteLookup::Member { .. }
             | RemoteLookup::Commands { .. } => 0,
         },
-        ShardRequest::Api(request) => api_request_level(request),
-    }
-}
-
-fn api_request_level(request: &Request) -> u64 {
-    match request {
-        Request::WriteChannel { .. }
-        | Request::Disband { .. }
-        | Request::ChangeList { .. }
-        | Request::ReadList { .. }
-        | Request::ReadInfo { .. }
-        | Request::Send(_)
-        | Request::LastSeq { .. }
-        | Request::Messages { .. }
-        | Request::Summaries { .. }
-        | Request::CachedSummaries { .. }
-        | Request::Leaders
-        | Request::SetToken { .. }
-        | Request::QuitDevices { .. }
-        | Request::Online { .. }
-        | Request::ReadTo { .. }
-        | Request::DeleteConversation { .. }
-        | Request::Conversations { .. }
-        | Request::Connections
-        | Request::CloseConnection { .. }
-        | Request::Metrics
-        | Request::WriteClusterKeys { .. }
-        | Request::ReadClusterKeys { .. }
-        | Request::ChangeSystemAccounts { .. }
-        | Request::Find { .. }
-        | Request::StreamEvent(_)
-        | Request::ClaimStream(_)
-        | Request::ReadClaim { .. }
-        | Request::Streams { .. }
-        | Request::CommandConversations { .. }
-        | Request::MarkFetched { .. }
-        | Request::AckFetched { .. }
-        | Request::AckCommand { .. }
-        | Request::ReadRecipients { .. }
-        | Request::Import(_) => 0,
-        Request::CacheSystemAccounts { .. }
-        | Request::CommandPositions { .. }
-        | Request::ChangeDevice(_)
-        | Request::Busiest
-        | Request::TrySend { .. }
-        | Request::AppendClusterKey { .. }
-        | Request::Unread { .. }
-        | Request::CacheUnread { .. }
-        | Request::PendingWebhooks { .. } => 2,
-        Request::SetFlag { .. } | Request::SwapClusterKeys(_) => ATOMIC_UPDATES,
-        Request::Throttled => NODE_LOCAL,
-        Request::Scan(scan) => match scan.query {
-            ScanQuery::List { .. }
-            | ScanQuery::Channels { .. }
-            | ScanQuery::ChannelsOf { .. }
-            | ScanQuery::Users { .. }
-            | ScanQuery::User { .. }
-            | ScanQuery::Devices { .. }
-            | ScanQuery::DevicesOf { .. }
-            | ScanQuery::Conversations { .. }
-            | ScanQuery::ChannelMessages { .. }
-            | ScanQuery::Messages { .. } => 0,
-        },
+        ShardRequest::Api(request) => request.level(),
     }
 }
 

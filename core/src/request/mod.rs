@@ -60,7 +60,7 @@ pub struct ApiSend {
     pub payload: Bytes,
 }
 
-/// A read or write. Each variant documents its routing key and its reply.
+/// A read or write, served in `shard/ops`. Each variant documents its routing key and its reply.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Request {
     /// By channel ID → [`Reply::Done`]. Writes flags and members in one entry
@@ -326,80 +326,6 @@ pub struct ClusterWrite {
     pub value: Vec<u8>,
     /// Keeps an existing value.
     pub if_absent: bool,
-}
-
-impl Request {
-    /// The approximate size of the resulting command in bytes; 0 for inherently small requests.
-    pub fn size(&self) -> usize {
-        let names = |names: &[Name]| -> usize { names.iter().map(|name| 12 + name.len()).sum() };
-        match self {
-            Self::WriteChannel { members, .. } => names(members),
-            Self::ChangeList { uids, .. }
-            | Self::Online { uids }
-            | Self::ChangeSystemAccounts { uids, .. }
-            | Self::CacheSystemAccounts { uids, .. } => names(uids),
-            Self::Send(send) => send.payload.len() + send.recipients.as_deref().map_or(0, names),
-            Self::Summaries { items, .. } | Self::CachedSummaries { items, .. } => {
-                items.iter().map(|item| 64 + item.channel.id.len()).sum()
-            }
-            Self::SetToken { token, .. } => token.len(),
-            Self::AppendClusterKey { value, .. } => value.len(),
-            Self::Scan(scan) => scan.size(),
-            Self::Import(import) => import.size(),
-            Self::QuitDevices { device_flags, .. } => device_flags.len(),
-            Self::WriteClusterKeys { entries } => {
-                entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum()
-            }
-            Self::StreamEvent(event) => event.size(),
-            Self::Streams { streams } => {
-                let of = |s: &StreamKey| 32 + s.channel.id.len() + s.client_msg_no.len();
-                streams.iter().map(of).sum()
-            }
-            Self::SwapClusterKeys(swap) => swap.size(),
-            Self::Disband { .. }
-            | Self::SetFlag { .. }
-            | Self::ClaimStream(_)
-            | Self::ReadClaim { .. }
-            | Self::ReadList { .. }
-            | Self::ReadInfo { .. }
-            | Self::LastSeq { .. }
-            | Self::Messages { .. }
-            | Self::ReadTo { .. }
-            | Self::DeleteConversation { .. }
-            | Self::Conversations { .. }
-            | Self::Connections
-            | Self::CloseConnection { .. }
-            | Self::Metrics
-            | Self::Busiest
-            | Self::Throttled
-            | Self::TrySend { .. }
-            | Self::PendingWebhooks { .. }
-            | Self::CommandConversations { .. }
-            | Self::AckFetched { .. }
-            | Self::AckCommand { .. }
-            | Self::CommandPositions { .. }
-            | Self::ReadRecipients { .. }
-            | Self::Leaders
-            | Self::Unread { .. }
-            | Self::ReadClusterKeys { .. } => 0,
-            Self::CacheUnread { ends, .. } => {
-                ends.iter().map(|end| 40 + end.channel.id.len()).sum()
-            }
-            Self::MarkFetched { positions, .. } => {
-                positions.iter().map(|(channel, _)| 32 + channel.id.len()).sum()
-            }
-            Self::ChangeDevice(change) => change.size(),
-            Self::Find { selectors, .. } => {
-                let size = |selector: &MessageSelector| match selector {
-                    MessageSelector::Seq(_) | MessageSelector::Id(_) => 16,
-                    MessageSelector::Newest(number) | MessageSelector::Oldest(number) => {
-                        16 + number.len()
-                    }
-                };
-                selectors.iter().map(size).sum()
-            }
-        }
-    }
 }
 
 /// The destination of a request.

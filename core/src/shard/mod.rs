@@ -14,6 +14,7 @@
 //! | `channel` | send authorization; command cursors |
 //! | `flow` | channel windows, and the sends that wait for them |
 //! | `replica` | proposed, committed and applied entries; the outbox to other Raft groups |
+//! | `ops` | no replicated state: it defines each request and command, by resource |
 //! | `delivery` | fan-out of messages to sessions on any node |
 //! | `cache` | cached rows and in-flight storage reads |
 //! | `webhook` | pending webhook events |
@@ -28,10 +29,10 @@ mod failover;
 mod flow;
 mod hooks;
 mod message_id;
+mod ops;
 mod presence;
 mod rate_limit;
 mod replica;
-mod requests;
 mod responses;
 mod routing;
 mod session;
@@ -51,9 +52,9 @@ use self::{
     channel::{Authorizer, SendGate},
     context::Context,
     delivery::Delivery,
+    ops::EarlySends,
     presence::Presence,
     replica::{Replicas, RetainedMessage},
-    requests::EarlySends,
     session::Sessions,
     system_accounts::SystemAccounts,
     task::Completion,
@@ -299,7 +300,9 @@ impl Shard {
                 }
                 ctx.format = ctx.format.max(format);
             }
-            Event::IdRangeReserved { after_ms, until_ms } => self.on_id_times(after_ms, until_ms),
+            Event::IdRangeReserved { after_ms, until_ms } => {
+                self.on_id_range_reserved(after_ms, until_ms)
+            }
             Event::SystemAccountsFetched { uids } => {
                 self.system_accounts.on_datasource_response(ctx.now.mono_ms, uids.as_deref());
                 self.system_accounts.update_exemptions(ctx);

@@ -11,12 +11,11 @@ use super::{
     context::Context,
     delivery::Delivery,
     replica::{Replicas, SYSTEM_UID_PREFIX},
-    routing::{Caller, shards_of},
+    routing::shards_of,
     task::Completion,
 };
 use crate::{
     effect::Effect,
-    entry::Command,
     model::id::{Name, NodeId, SYSTEM_UID, ShardAddr},
     peer::envelope::BatchContent,
     request::{Failure, Reply},
@@ -24,7 +23,7 @@ use crate::{
 };
 
 /// The maximum number of system accounts. Every shard holds all of them in memory.
-const COUNT_MAX: usize = 10_000;
+pub(super) const COUNT_MAX: usize = 10_000;
 /// How long a send waits for the datasource.
 const DATASOURCE_WAIT_MS: u64 = 500;
 /// The delay before a failed datasource request is retried.
@@ -58,36 +57,12 @@ struct DatasourceAccounts {
 }
 
 /// The sorted list in the local replica of the metadata group.
-fn stored_list(replicas: &Replicas) -> Vec<Name> {
+pub(super) fn stored_list(replicas: &Replicas) -> Vec<Name> {
     let Some(state) = replicas.get(METADATA_GROUP) else {
         return Vec::new();
     };
     let keys = state.cluster_keys(SYSTEM_UID_PREFIX);
     keys.filter_map(|(key, _)| key.strip_prefix(SYSTEM_UID_PREFIX).map(Name::from)).collect()
-}
-
-/// Adds or removes system accounts, if this shard leads the metadata group.
-pub(crate) fn change(
-    ctx: &mut Context,
-    replicas: &mut Replicas,
-    caller: Caller,
-    (add, uids): (bool, Vec<Name>),
-) {
-    if !ctx.leads(METADATA_GROUP) {
-        return ctx.reject_not_leader(caller, METADATA_GROUP);
-    }
-    if uids.is_empty() {
-        return ctx.reply(caller, Reply::Done);
-    }
-    if add && stored_list(replicas).len() + uids.len() > COUNT_MAX {
-        return ctx.reply(caller, Reply::Failed(Failure::TooLarge));
-    }
-    replicas.propose_for(
-        ctx,
-        caller,
-        METADATA_GROUP,
-        vec![Command::ChangeSystemAccounts { add, uids }],
-    );
 }
 
 /// Sends a changed or newly loaded list to this node's shards or, on the leader, to the shards of

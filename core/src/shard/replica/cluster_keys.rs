@@ -11,7 +11,7 @@ pub const SYSTEM_UID_PREFIX: &str = "system_uid/";
 pub(crate) const DEVICE_PREFIX: &str = "online/";
 
 /// The cluster key of a system account.
-pub(super) fn system_account_key(uid: &str) -> String {
+pub(crate) fn system_account_key(uid: &str) -> String {
     format!("{SYSTEM_UID_PREFIX}{uid}")
 }
 
@@ -49,7 +49,7 @@ impl Replica {
     }
 
     /// During apply, records a device as online on `conn`, or as offline if `conn` is 0.
-    pub(super) fn record_online(&mut self, device_flag: u8, uid: &str, conn: u64) -> Option<Row> {
+    pub(crate) fn record_online(&mut self, device_flag: u8, uid: &str, conn: u64) -> Option<Row> {
         let key = device_key(device_flag, uid);
         if conn == 0 {
             return self.cluster.remove(&key).map(|_| Row::DeleteClusterKey { key });

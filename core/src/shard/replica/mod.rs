@@ -29,14 +29,18 @@ use self::{
     stream_deltas::Deltas,
 };
 pub(crate) use self::{
-    cluster_keys::{DEVICE_PREFIX, parse_device_key},
+    apply::{
+        ApplyContext, ApplyOutput, EntryPosition, PendingDelivery, RowKey, digest_of,
+        other_digest_of,
+    },
+    cluster_keys::{DEVICE_PREFIX, parse_device_key, system_account_key},
     dedupe::{digest, digest_of_request},
     redelivery::RetainedMessage,
 };
 use super::{METADATA_GROUP, context::Context, routing::Caller, task::Task};
 use crate::{
     effect::{Committed, Effect},
-    entry::{Command, ConversationChange, EntryHeader, NewMessage},
+    entry::{Command, ConversationChange, EntryHeader},
     model::{
         id::{ChannelId, LogId, RaftGroupId},
         row::RaftGroupRows,
@@ -103,6 +107,12 @@ pub(crate) enum Outcome {
     Replied(Box<Reply>),
 }
 
+impl From<()> for Outcome {
+    fn from((): ()) -> Self {
+        Self::Done
+    }
+}
+
 impl Outcome {
     /// Converts the outcome to an API reply.
     pub(crate) fn into_reply(self) -> Reply {
@@ -160,16 +170,17 @@ struct HeldResults {
     results: Vec<(Waiter, Outcome)>,
 }
 
+/// One Raft group's replica. Outside this module, it is mutable only through [`ApplyContext`].
 #[derive(Debug)]
 pub(crate) struct Replica {
     /// The index of the last applied entry.
     applied: u64,
-    redelivery: RedeliveryBuffer,
-    dedupe: Dedupe,
+    pub(super) redelivery: RedeliveryBuffer,
+    pub(super) dedupe: Dedupe,
     /// By source group: the last outbox row applied. Replicated.
-    received: Map<RaftGroupId, u64>,
+    pub(super) received: Map<RaftGroupId, u64>,
     /// By (target, index): the rows that the target has not confirmed. Replicated.
-    outbox: BTreeMap<(RaftGroupId, u64), Bytes>,
+    pub(super) outbox: BTreeMap<(RaftGroupId, u64), Bytes>,
     /// By target: the row in flight and its retransmission time. Leader only.
     sending: Map<RaftGroupId, (u64, u64)>,
     /// By target: the last confirmed row. Leader only.
@@ -182,12 +193,12 @@ pub(crate) struct Replica {
     /// By source: the row to propose once its users are loaded. Leader only.
     incoming: Map<RaftGroupId, IncomingRow>,
     /// The queue of pending webhook events. Replicated.
-    webhook_queue: WebhookQueueHead,
+    pub(super) webhook_queue: WebhookQueueHead,
     /// The number and running total of the last acknowledged webhook event, while its deletion has
     /// not been proposed.
     webhooks_acked: Option<(u64, u64)>,
     /// Cluster keys: metadata in the metadata group, and online devices in the others. Replicated.
-    cluster: BTreeMap<String, Bytes>,
+    pub(super) cluster: BTreeMap<String, Bytes>,
     committed: VecDeque<(LogId, Committed)>,
     applying: Option<Applying>,
     accumulator: Batch,
@@ -379,58 +390,5 @@ impl Replicas {
 fn complete(ctx: &mut Context, raft_group: RaftGroupId, waiter: Waiter, outcome: Outcome) {
     if !matches!(waiter, Waiter::Detached) {
         ctx.tasks.push_back(Task::Complete { raft_group, waiter, outcome });
-    }
-}
-
-fn message_size(message: &NewMessage) -> usize {
-    160 + message.payload.len() + message.channel.id.len() + message.from.len()
-}
-
-/// The approximate encoded size of a command, in bytes.
-pub(crate) fn command_size(command: &Command) -> usize {
-    let changes_size = |changes: &[ConversationChange]| {
-        changes.iter().map(|c| 64 + c.uid.len() + c.channel.id.len()).sum::<usize>()
-    };
-    match command {
-        Command::Message(m) => message_size(m),
-        Command::MessageTo { message, recipients } => {
-            message_size(message) + recipients.iter().map(|u| 12 + u.len()).sum::<usize>()
-        }
-        Command::ChangeList { uids, .. }
-        | Command::ChangeListV3 { uids, .. }
-        | Command::ChangeSystemAccounts { uids, .. }
-        | Command::CreateCursorsAfter { uids, .. }
-        | Command::CreateCursors { uids, .. } => {
-            96 + uids.iter().map(|u| 12 + u.len()).sum::<usize>()
-        }
-        Command::FromOutbox { changes, .. } => 64 + changes_size(changes),
-        Command::Conversation(change) => changes_size(std::slice::from_ref(change)),
-        Command::SetToken { token, uid, .. } => 64 + token.len() + uid.len(),
-        Command::SetClusterKey { key, value } | Command::WriteClusterKey { key, value } => {
-            64 + key.len() + value.len()
-        }
-        Command::AppendClusterKey { list, value, .. } => 64 + list.len() + value.len(),
-        Command::StreamEvent(event) => event.size(),
-        Command::AppendEvent(append) => append.size(),
-        Command::ClaimStream(claim) => {
-            96 + claim.client_msg_no.len() + claim.channel.id.len() + claim.from.len()
-        }
-        Command::MarkFetched { positions, .. } => {
-            96 + positions.iter().map(|(channel, _)| 32 + channel.id.len()).sum::<usize>()
-        }
-        Command::Device(change) => change.size(),
-        Command::NotifyStatus { item } => 64 + item.len(),
-        Command::NotifyPresence { item, uid, .. } => 80 + item.len() + uid.len(),
-        Command::Import(import) => import.size(),
-        Command::SwapClusterKeys { swap, .. } => swap.size(),
-        Command::AckFetched { .. }
-        | Command::SetFlag { .. }
-        | Command::SetInfo { .. }
-        | Command::Disband { .. }
-        | Command::WebhooksDone { .. }
-        | Command::Once { .. }
-        | Command::Rewritten { .. }
-        | Command::OutboxDone { .. }
-        | Command::Delivered { .. } => 96,
     }
 }

@@ -3,8 +3,8 @@
 //! ([`super::stream_deltas`]).
 
 use super::{
-    Batch, Outcome, Proposal, Replicas, Waiter, command_size, complete, digest_of_request,
-    reply_cache::Next, stream_deltas::is_delta,
+    Batch, Outcome, Proposal, Replicas, Waiter, complete, digest_of_request, reply_cache::Next,
+    stream_deltas::is_delta,
 };
 use crate::{
     effect::Effect,
@@ -35,7 +35,7 @@ impl Replicas {
         let Some(state) = self.by_id.get_mut(&raft_group).filter(|_| ctx.leads(raft_group)) else {
             return false;
         };
-        let size: usize = commands.as_ref().iter().map(|(command, _)| command_size(command)).sum();
+        let size: usize = commands.as_ref().iter().map(|(command, _)| command.size()).sum();
         let size_max = ctx.settings.accumulator_size_max;
         let full = state.accumulated_size + size > size_max && state.accumulated_size > 0;
         if full || store_is_behind || ctx.is_overloaded {

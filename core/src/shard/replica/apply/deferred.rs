@@ -27,7 +27,7 @@ impl DeferredEntries {
     /// Defers an entry if the budget is used up, and returns whether it did. Entries with messages
     /// are never deferred, because a sender is waiting.
     pub(super) fn defer(&mut self, raft_group: RaftGroupId, commands: &[Command]) -> bool {
-        let count: usize = commands.iter().map(changes_count).sum();
+        let count: usize = commands.iter().map(Command::users_changed).sum();
         let is_message =
             |command: &Command| matches!(command, Command::Message(_) | Command::MessageTo { .. });
         let must_wait =
@@ -59,20 +59,5 @@ impl Replicas {
     pub(crate) fn next_deferred(&mut self) -> Option<RaftGroupId> {
         let deferred = &mut self.deferred_entries;
         if deferred.changes_left == 0 { None } else { deferred.raft_groups.pop_front() }
-    }
-}
-
-/// The number of users that a bulk command changes; 0 for other commands.
-fn changes_count(command: &Command) -> usize {
-    if let Command::FromOutbox { changes, .. } = command {
-        changes.len()
-    } else if let Command::ChangeList { uids, .. }
-    | Command::ChangeListV3 { uids, .. }
-    | Command::CreateCursorsAfter { uids, .. }
-    | Command::CreateCursors { uids, .. } = command
-    {
-        uids.len()
-    } else {
-        0
     }
 }

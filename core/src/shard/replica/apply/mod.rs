@@ -1,26 +1,21 @@
-//! Applies committed entries in order, identically on every replica.
+//! Applies committed entries in order, identically on every replica. The commands themselves are
+//! defined in `shard/ops`.
 //!
 //! The rows that an entry needs are loaded first (ARCHITECTURE.md#across-slots). Later entries of
 //! its Raft group wait meanwhile; other groups continue. The resulting state never depends on a
 //! clock, a node-specific setting or another Raft group.
 
-mod channels;
-mod cluster_keys;
-mod commands;
 mod deferred;
-mod import;
-mod messages;
-mod outbox;
+mod digests;
 mod read_set;
-mod streams;
-mod users;
 
 pub(super) use self::deferred::DeferredEntries;
-use self::{
-    read_set::{load_for, pin_for},
-    streams::flush_streams,
+use self::read_set::{load_for, pin_for};
+pub(crate) use self::{
+    digests::{digest_of, other_digest_of},
+    read_set::RowKey,
 };
-use super::{Applying, Batch, HeldResults, Outcome, Replicas, Waiter, complete};
+use super::{Applying, Batch, HeldResults, Outcome, Replica, Replicas, Waiter, complete};
 use crate::{
     effect::{Committed, Effect},
     entry::{self, Command, ConversationChange, Entry, EntryHeader},
@@ -43,12 +38,23 @@ use crate::{
 /// An entry that is applied within this time of its proposal counts as prompt.
 const PROMPT_MS: u64 = 500;
 
+/// The state available to a command during apply.
+pub(crate) struct ApplyContext<'a> {
+    pub(crate) ctx: &'a mut Context,
+    /// Holds every row of the command's read set.
+    pub(crate) cache: &'a mut StateCache,
+    pub(crate) replica: &'a mut Replica,
+    pub(crate) position: EntryPosition,
+    pub(crate) waiter: &'a Waiter,
+    pub(crate) output: &'a mut ApplyOutput,
+}
+
 /// The output accumulated while applying one entry.
 #[derive(Default)]
-struct ApplyOutput {
-    rows: Vec<Row>,
-    changes: Map<RaftGroupId, Vec<ConversationChange>>,
-    deliveries: Vec<PendingDelivery>,
+pub(crate) struct ApplyOutput {
+    pub(crate) rows: Vec<Row>,
+    pub(crate) changes: Map<RaftGroupId, Vec<ConversationChange>>,
+    pub(crate) deliveries: Vec<PendingDelivery>,
     results: Vec<(Waiter, Outcome)>,
     held: Vec<(Waiter, Outcome)>,
     held_channels: Vec<ChannelId>,
@@ -59,32 +65,32 @@ struct ApplyOutput {
     /// Raft groups with unconfirmed outbox rows that a duplicate must wait for.
     unconfirmed: Vec<RaftGroupId>,
     /// Streams that have changed.
-    streams: Vec<StreamKey>,
-    webhook_events: Vec<NewWebhook>,
+    pub(crate) streams: Vec<StreamKey>,
+    pub(crate) webhook_events: Vec<NewWebhook>,
     /// The number of following commands to skip as duplicates.
-    duplicates: u32,
+    pub(crate) duplicates: u32,
     /// The next message's deduplication digest, if precomputed.
-    digest: Option<u128>,
+    pub(crate) digest: Option<u128>,
     /// The next message's digest before a hook changed it. It is recorded as well.
-    original: Option<u128>,
+    pub(crate) original: Option<u128>,
     /// Updates that sessions must receive before the callers are answered.
-    session_updates: SessionUpdates,
+    pub(crate) session_updates: SessionUpdates,
 }
 
-struct PendingDelivery {
-    message: SharedMessage,
+pub(crate) struct PendingDelivery {
+    pub(crate) message: SharedMessage,
     /// The members at apply time, since the next command may change them. `None`: those of a
     /// command message's base channel.
-    recipients: Option<DeliveryPlan>,
-    except: Except,
+    pub(crate) recipients: Option<DeliveryPlan>,
+    pub(crate) except: Except,
 }
 
 /// An entry's log position and proposal time.
 #[derive(Clone, Copy)]
-struct EntryPosition {
-    raft_group: RaftGroupId,
-    index: u64,
-    time_ms: i64,
+pub(crate) struct EntryPosition {
+    pub(crate) raft_group: RaftGroupId,
+    pub(crate) index: u64,
+    pub(crate) time_ms: i64,
 }
 
 impl ApplyOutput {
@@ -97,6 +103,12 @@ impl ApplyOutput {
             results: Vec::with_capacity(messages),
             ..Self::default()
         }
+    }
+
+    /// Makes a duplicate request wait for unconfirmed outbox rows, as the original did.
+    pub(crate) fn await_outbox(&mut self, replica: &Replica) {
+        let targets = replica.outbox_targets().into_iter();
+        self.unconfirmed.extend(targets.filter(|to| replica.next_unconfirmed(*to).is_some()));
     }
 
     /// The number of changes in other Raft groups that results must wait for.
@@ -273,7 +285,7 @@ impl Replicas {
         let waiters = batch.waiters.into_iter().chain(std::iter::repeat_with(|| Waiter::Detached));
         for ((command, waiter), digest) in batch.commands.into_iter().zip(waiters).zip(digests) {
             output.digest = digest;
-            self.apply_for(ctx, cache, position, (command, waiter), &mut output);
+            self.apply_for(ctx, cache, position, command, waiter, &mut output);
         }
         flush_streams(cache, &mut output);
         if !ctx.leads(raft_group) {
@@ -330,30 +342,14 @@ impl Replicas {
         self.mark_dirty(raft_group);
     }
 
-    /// Deduplicates a request: the next `count` commands take effect only once.
-    fn apply_once(
-        &mut self,
-        raft_group: RaftGroupId,
-        (digest, count): (u128, u32),
-        output: &mut ApplyOutput,
-    ) {
-        let Some(state) = self.by_id.get_mut(&raft_group) else {
-            return;
-        };
-        if state.dedupe.find(digest).is_some() {
-            output.duplicates = count;
-        } else {
-            state.dedupe.insert(digest, (0, 0));
-        }
-    }
-
     /// Applies a command and records the result for its waiter.
     fn apply_for(
         &mut self,
         ctx: &mut Context,
         cache: &mut StateCache,
         position: EntryPosition,
-        (command, waiter): (Command, Waiter),
+        command: Command,
+        waiter: Waiter,
         output: &mut ApplyOutput,
     ) {
         let (changes, updates) = (output.changes_count(), output.session_updates.count());
@@ -365,12 +361,14 @@ impl Replicas {
             (Command::MessageTo { message, .. }, Waiter::Send(..)) => Some(message.channel.clone()),
             _ => None,
         };
+        let Some(replica) = self.by_id.get_mut(&position.raft_group) else { return };
         let outcome = if output.duplicates > 0 {
             output.duplicates -= 1;
-            self.await_outbox(position.raft_group, output);
+            output.await_outbox(replica);
             Outcome::Done
         } else {
-            self.apply_command(ctx, cache, position, (command, &waiter), output)
+            let waiter = &waiter;
+            command.apply(&mut ApplyContext { ctx, cache, replica, position, waiter, output })
         };
         if matches!(waiter, Waiter::Detached) {
             return;
@@ -430,5 +428,16 @@ impl Replicas {
         }
         ctx.out.effects.push(Effect::Persist(persist));
         ctx.out.effects.push(Effect::Applied { raft_group, log_id: applied });
+    }
+}
+
+/// At the end of an entry, emits the rows of each changed stream, once for all its events.
+fn flush_streams(cache: &mut StateCache, output: &mut ApplyOutput) {
+    for key in std::mem::take(&mut output.streams) {
+        if let Some(stream) = cache.loaded_stream(&key) {
+            let rows = stream.take_rows().into_iter();
+            output.rows.extend(rows.map(|part| Row::Stream { stream: key.clone(), part }));
+        }
+        cache.resize_stream(&key);
     }
 }

@@ -1,7 +1,9 @@
-//! Requests for device tokens and online status (docs/reference/http-api.md#devices-and-presence).
+//! Device tokens and online status (docs/reference/http-api.md#devices-and-presence).
 
-use std::sync::Arc;
-
+use super::{
+    table::{Incoming, Requires, commands, requests},
+    uids_size,
+};
 use crate::{
     entry::Command,
     model::{
@@ -9,14 +11,53 @@ use crate::{
         id::{ChannelId, Name},
         row::Device,
     },
-    peer::envelope::ShardRequest,
     protocol::reason_code::Code,
     request::{Failure, OnlineItem, Reply},
-    shard::{Shard, cache::user::User, presence::UserSession, routing::Caller},
+    shard::{Shard, cache::user::User, presence::UserSession, replica::RowKey, routing::Caller},
 };
 
+requests! {
+    SetToken { uid, device_flag, device_level, token } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: token.len(),
+        adds_data: false,
+        serve: |shard, incoming| shard.set_token(incoming, uid, device_flag, device_level, token),
+    }
+    QuitDevices { uid, device_flags } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: device_flags.len(),
+        adds_data: false,
+        serve: |shard, incoming| shard.quit_devices(incoming, uid, device_flags),
+    }
+    Online { uids } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: uids_size(uids),
+        adds_data: false,
+        serve: |shard, (caller, _)| shard.read_online_status(caller, uids),
+    }
+}
+
+commands! {
+    SetToken { uid, device_flag, device_level, token, only_existing } => {
+        format: 1,
+        size: 64 + token.len() + uid.len(),
+        reads: |need| need(RowKey::User(uid)),
+        apply: |state| {
+            let (time_ms, rows) = (state.position.time_ms, &mut state.output.rows);
+            state.cache.change_user(&uid, |user| {
+                if !only_existing || user.device(device_flag).is_some() {
+                    user.set_device(device_flag, device_level, token, time_ms, rows);
+                }
+            });
+        },
+    }
+}
+
 impl Shard {
-    pub(super) fn read_online_status(&mut self, caller: Caller, uids: Vec<Name>) {
+    fn read_online_status(&mut self, caller: Caller, uids: Vec<Name>) {
         let mut items = Vec::new();
         for uid in uids {
             let Some(sessions) = self.presence.sessions_of(&self.ctx, &uid) else {
@@ -40,11 +81,13 @@ impl Shard {
         is_known
     }
 
-    pub(super) fn set_token(
+    fn set_token(
         &mut self,
-        (caller, request): (Caller, &Arc<ShardRequest>),
+        (caller, request): Incoming<'_>,
         uid: Name,
-        (device_flag, device_level, token): (u8, u8, String),
+        device_flag: u8,
+        device_level: u8,
+        token: String,
     ) {
         if !self.check_presence_complete(caller, &uid) {
             return;
@@ -68,12 +111,7 @@ impl Shard {
         self.propose_for(caller, &id, vec![command]);
     }
 
-    pub(super) fn quit_devices(
-        &mut self,
-        (caller, request): (Caller, &Arc<ShardRequest>),
-        uid: Name,
-        mut flags: Vec<u8>,
-    ) {
+    fn quit_devices(&mut self, (caller, request): Incoming<'_>, uid: Name, mut flags: Vec<u8>) {
         if !self.check_presence_complete(caller, &uid) {
             return;
         }

@@ -1,31 +1,80 @@
-//! Applies import commands (see [`crate::model::import`]).
+//! Imports of WuKongIM data (see [`crate::model::import`]).
 
 use std::sync::Arc;
 
-use super::{ApplyOutput, streams::anchor_stream};
+use super::{
+    stream::anchor_stream,
+    table::{Requires, commands, requests},
+};
 use crate::{
+    entry::Command,
     model::{
         channel_info::ListChange,
         id::ChannelId,
         import::{Import, ImportedMessage},
-        message::{Message, SharedMessage},
+        message::{Message, SharedMessage, is_stream},
         row::Row,
+        stream::StreamKey,
     },
     request::Reply,
-    shard::{cache::StateCache, context::Context, replica::Outcome},
+    shard::replica::{ApplyContext, Outcome, RowKey},
 };
 
+requests! {
+    Import(import) => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: import.size(),
+        adds_data: true,
+        serve: |shard, (caller, _)| {
+            let id = import.id().clone();
+            shard.propose_for(caller, &id, vec![Command::Import(import)]);
+        },
+    }
+}
+
+commands! {
+    Import(import) => {
+        format: import_format(import),
+        size: import.size(),
+        reads: |need| need_import(import, need),
+        apply: |state| apply_import(state, *import),
+    }
+}
+
+fn import_format(import: &Import) -> u8 {
+    match import {
+        Import::Messages { .. }
+        | Import::Conversations { .. }
+        | Import::List { .. }
+        | Import::Device { .. } => 1,
+    }
+}
+
+fn need_import<'a>(import: &'a Import, need: &mut impl FnMut(RowKey<'a>)) {
+    match import {
+        Import::Messages { channel, messages } => {
+            for message in messages {
+                if is_stream(&channel.id, message.setting, &message.client_msg_no) {
+                    let number = message.client_msg_no.clone();
+                    need(RowKey::Stream(StreamKey::new(channel.clone(), number)));
+                }
+            }
+            need(RowKey::Channel(channel));
+        }
+        Import::List { channel, .. } => need(RowKey::Channel(channel)),
+        Import::Conversations { uid, .. } | Import::Device { uid, .. } => need(RowKey::User(uid)),
+    }
+}
+
 /// Applies one chunk of an import.
-pub(super) fn apply_import(
-    ctx: &mut Context,
-    cache: &mut StateCache,
-    (import, time_ms): (Import, i64),
-    output: &mut ApplyOutput,
-) -> Outcome {
+fn apply_import(state: &mut ApplyContext<'_>, import: Import) -> Outcome {
+    let time_ms = state.position.time_ms;
+    let ApplyContext { cache, output, .. } = state;
     let rows = &mut output.rows;
     match import {
         Import::Messages { channel, messages } => {
-            return import_messages(ctx, cache, (&channel, messages), output);
+            return import_messages(state, &channel, messages);
         }
         Import::Conversations { uid, rows: new } => {
             cache.change_user(&uid, |user| {
@@ -52,11 +101,11 @@ pub(super) fn apply_import(
 /// Appends the messages that continue the channel's sequence, and replies with its last seq. No seq
 /// is skipped or assigned twice (G2).
 fn import_messages(
-    ctx: &mut Context,
-    cache: &mut StateCache,
-    (channel, messages): (&ChannelId, Vec<ImportedMessage>),
-    output: &mut ApplyOutput,
+    state: &mut ApplyContext<'_>,
+    channel: &ChannelId,
+    messages: Vec<ImportedMessage>,
 ) -> Outcome {
+    let ApplyContext { ctx, cache, output, .. } = state;
     let Some(mut last_seq) = cache.loaded_channel(channel).map(|channel| channel.last_seq) else {
         return Outcome::Done;
     };

@@ -1,0 +1,78 @@
+//! Requests for one shard's unreplicated state: connections, metrics and known leaders.
+
+use super::table::{Requires, requests};
+use crate::{
+    model::id::{RaftGroupId, ShardAddr},
+    peer::link::NODE_LOCAL,
+    request::Reply,
+    shard::context::Context,
+};
+
+requests! {
+    Leaders {} => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            shard.ctx.reply(caller, Reply::Leaders(leader_shards(&shard.ctx)));
+        },
+    }
+    Connections {} => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let list = shard.sessions.infos(&shard.ctx);
+            shard.ctx.reply(caller, Reply::Connections(list));
+        },
+    }
+    CloseConnection { uid, conn, kick } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            shard.sessions.close_connection(&mut shard.ctx, &uid, (conn, kick));
+            shard.ctx.reply(caller, Reply::Done);
+        },
+    }
+    Metrics {} => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let metrics = Box::new(shard.metrics());
+            shard.ctx.reply(caller, Reply::Metrics(metrics));
+        },
+    }
+    Throttled {} => {
+        level: NODE_LOCAL,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let throttled = shard.ctx.flow.throttled(shard.ctx.now.mono_ms);
+            shard.ctx.reply(caller, Reply::Throttled(throttled));
+        },
+    }
+    Busiest {} => {
+        level: 2,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let top = shard.ctx.top_channels.report(shard.ctx.now.mono_ms);
+            shard.ctx.reply(caller, Reply::Busiest(top));
+        },
+    }
+}
+
+/// The leader shard of each Raft group, if known.
+pub(super) fn leader_shards(ctx: &Context) -> Vec<Option<ShardAddr>> {
+    (0..ctx.settings.raft_group_count)
+        .map(|raft_group| ctx.routing.shard_of(RaftGroupId(raft_group)))
+        .collect()
+}

@@ -1,0 +1,333 @@
+//! Channels: flags, members, and deny and allow lists (docs/reference/http-api.md#channels). A list
+//! change also updates conversations (docs/concepts/messages.md#conversations).
+
+use super::{
+    outbox::push_to_outbox,
+    table::{Incoming, Requires, commands, requests},
+    uids_size,
+};
+use crate::{
+    entry::{Command, ConversationAction, ConversationChange},
+    model::{
+        channel_info::{ChannelInfo, Flag, List, ListChange, kind},
+        id::{ChannelId, Name, person_channel},
+    },
+    peer::link::ATOMIC_UPDATES,
+    request::Reply,
+    shard::{
+        Shard,
+        cache::StateCache,
+        context::Context,
+        replica::{ApplyContext, Replica, RowKey},
+    },
+};
+
+requests! {
+    WriteChannel { channel, info, reset, members } => {
+        level: 0,
+        requires: Requires::KnownFormat,
+        size: uids_size(members),
+        adds_data: !members.is_empty(),
+        serve: |shard, (caller, _)| {
+            let mut commands = vec![Command::SetInfo { channel: channel.clone(), info }];
+            commands.extend(membership_commands(shard.ctx.format, &channel, reset, members));
+            shard.propose_for(caller, &channel.id, commands);
+        },
+    }
+    SetFlag { channel, flag, value } => {
+        level: ATOMIC_UPDATES,
+        requires: Requires::Format(5),
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let id = channel.id.clone();
+            shard.propose_for(caller, &id, vec![Command::SetFlag { channel, flag, value }]);
+        },
+    }
+    Disband { channel } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let id = channel.id.clone();
+            shard.propose_for(caller, &id, vec![Command::Disband { channel }]);
+        },
+    }
+    ChangeList { channel, list, change, uids } => {
+        level: 0,
+        requires: Requires::KnownFormat,
+        size: uids_size(uids),
+        adds_data: {
+            let adds = matches!(change, ListChange::Add | ListChange::Set);
+            adds && *list != List::Deny && !uids.is_empty()
+        },
+        serve: |shard, (caller, _)| {
+            let command = list_command(shard.ctx.format, &channel, list, (change, uids));
+            shard.propose_for(caller, &channel.id, vec![command]);
+        },
+    }
+    ReadInfo { channel } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| {
+            shard.reply_from_channel(incoming, &channel, |channel| Reply::Info(channel.info));
+        },
+    }
+    ReadList { channel, list } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| shard.read_list(incoming, &channel, list),
+    }
+    ReadRecipients { channel } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| shard.read_recipients(incoming, &channel),
+    }
+}
+
+commands! {
+    SetInfo { channel, info } => {
+        format: 1,
+        size: 96,
+        reads: |need| need(RowKey::Channel(channel)),
+        apply: |state| set_info(state, channel, info),
+    }
+    SetFlag { channel, flag, value } => {
+        format: match flag { Flag::Ban | Flag::Disband | Flag::SendBan => 5 },
+        size: 96,
+        reads: |need| need(RowKey::Channel(channel)),
+        apply: |state| {
+            let info = state.cache.loaded_channel(&channel).map(|c| c.info().with(flag, value));
+            set_info(state, channel, info);
+        },
+    }
+    Disband { channel } => {
+        format: 1,
+        size: 96,
+        reads: |need| need(RowKey::Channel(channel)),
+        apply: |state| disband(state, &channel),
+    }
+    ChangeList { channel, list, change, uids } => {
+        format: list_format(*list, *change),
+        size: 96 + uids_size(uids),
+        users_changed: uids.len(),
+        reads: |need| need(RowKey::Channel(channel)),
+        apply: |state| change_list(state, &channel, list, change, uids),
+    }
+    ChangeListV3 { channel, list, change, uids } => {
+        format: list_format(*list, *change).max(3),
+        size: 96 + uids_size(uids),
+        users_changed: uids.len(),
+        reads: |need| need(RowKey::Channel(channel)),
+        apply: |state| change_list_v3(state, &channel, list, change, &uids),
+    }
+}
+
+impl Shard {
+    fn read_list(&mut self, incoming: Incoming<'_>, channel: &ChannelId, list: List) {
+        self.reply_from_channel(incoming, channel, |channel| {
+            let list = channel.list(list).into_iter().flatten();
+            Reply::List(list.map(|(uid, ms)| (uid.clone(), *ms)).collect())
+        });
+    }
+
+    fn read_recipients(&mut self, incoming: Incoming<'_>, channel: &ChannelId) {
+        self.reply_from_channel(incoming, channel, |channel| {
+            Reply::List(channel.recipients().into_iter().map(|uid| (uid, 0)).collect())
+        });
+    }
+}
+
+/// Builds commands that add members, in a format that all nodes support. With `reset`, they replace
+/// the existing members.
+fn membership_commands(
+    format: u8,
+    channel: &ChannelId,
+    reset: bool,
+    members: Vec<Name>,
+) -> Vec<Command> {
+    let mut changes = Vec::new();
+    if reset && (format < 3 || members.is_empty()) {
+        changes.push((ListChange::Clear, Vec::new()));
+    }
+    if !members.is_empty() {
+        // Members that remain keep their conversations.
+        let is_set = reset && format >= 3;
+        changes.push((if is_set { ListChange::Set } else { ListChange::Add }, members));
+    }
+    let command = |change| list_command(format, channel, List::Members, change);
+    changes.into_iter().map(command).collect()
+}
+
+/// Builds the command for one list change.
+fn list_command(
+    format: u8,
+    channel: &ChannelId,
+    list: List,
+    (change, uids): (ListChange, Vec<Name>),
+) -> Command {
+    let channel = channel.clone();
+    if format >= 3 && matches!(list, List::Members | List::Deny) {
+        Command::ChangeListV3 { channel, list, change, uids }
+    } else {
+        Command::ChangeList { channel, list, change, uids }
+    }
+}
+
+fn list_format(list: List, change: ListChange) -> u8 {
+    match (list, change) {
+        (
+            List::Members | List::Deny | List::Allow | List::Recipients,
+            ListChange::Add | ListChange::Remove | ListChange::Set | ListChange::Clear,
+        ) => 1,
+    }
+}
+
+/// Sets a channel's flags. `None` creates the channel if needed and leaves existing flags
+/// unchanged.
+fn set_info(state: &mut ApplyContext<'_>, channel: ChannelId, info: Option<ChannelInfo>) {
+    let time_ms = state.position.time_ms;
+    let ApplyContext { cache, output, .. } = state;
+    cache.change_channel(&channel, |channel| {
+        let info = match (info, channel.info) {
+            (Some(info), _) => info,
+            (None, Some(_)) => return,
+            (None, None) => ChannelInfo::default(),
+        };
+        channel.set_info(info, time_ms, &mut output.rows);
+    });
+    if channel.kind == kind::PERSON {
+        output.session_updates.flags_changed.push(channel);
+    }
+}
+
+fn disband(state: &mut ApplyContext<'_>, channel: &ChannelId) {
+    let time_ms = state.position.time_ms;
+    let ApplyContext { cache, output, .. } = state;
+    cache.change_channel(channel, |channel| {
+        if let Some(info) = channel.info {
+            channel.set_info(ChannelInfo { disband: true, ..info }, time_ms, &mut output.rows);
+        }
+    });
+}
+
+/// Changes the member or deny list, and updates the conversations of added and removed users.
+fn change_list_v3(
+    state: &mut ApplyContext<'_>,
+    channel: &ChannelId,
+    list: List,
+    change: ListChange,
+    uids: &[Name],
+) {
+    let time_ms = state.position.time_ms;
+    let ApplyContext { ctx, cache, replica, output, .. } = state;
+    freeze_recipients(ctx, cache, replica, channel);
+    let mut actions = Vec::new();
+    cache.change_channel(channel, |channel| {
+        let (removed, added) = channel.list_diff(list, change, uids);
+        let rows = &mut output.rows;
+        channel.change_list(list, ListChange::Remove, &removed, time_ms, rows);
+        channel.change_list(list, ListChange::Add, &added, time_ms, rows);
+        let read_to = channel.last_seq;
+        match list {
+            List::Members => {
+                actions.extend(removed.into_iter().map(|u| (u, ConversationAction::Leave)));
+                let join = ConversationAction::Join { read_to };
+                actions.extend(added.into_iter().map(|u| (u, join)));
+            }
+            List::Deny => {
+                for uid in removed {
+                    actions.push((uid.clone(), ConversationAction::Show));
+                    // Before format 3, denying a user deleted the conversation.
+                    if channel.has_recipient(&uid) {
+                        actions.push((uid, ConversationAction::OpenIfAbsent { read_to }));
+                    }
+                }
+                actions.extend(added.into_iter().map(|u| (u, ConversationAction::Hide)));
+            }
+            List::Allow | List::Recipients => {}
+        }
+    });
+    // The lists of a command channel are those of its base.
+    let is_command = channel.command_base().is_some();
+    if is_command || matches!(channel.kind, kind::PERSON | kind::LIVE) {
+        return;
+    }
+    for (uid, action) in actions {
+        let channel = channel.clone();
+        push_to_outbox(ctx, output, ConversationChange { uid, channel, action });
+    }
+}
+
+/// Changes a list. For member and deny lists, this has the semantics that predate
+/// [`crate::entry::Command::ChangeListV3`].
+fn change_list(
+    state: &mut ApplyContext<'_>,
+    channel: &ChannelId,
+    list: List,
+    change: ListChange,
+    uids: Vec<Name>,
+) {
+    let time_ms = state.position.time_ms;
+    let ApplyContext { ctx, cache, replica, output, .. } = state;
+    freeze_recipients(ctx, cache, replica, channel);
+    let mut last_seq = 0;
+    cache.change_channel(channel, |channel| {
+        last_seq = channel.last_seq;
+        channel.change_list(list, change, &uids, time_ms, &mut output.rows);
+    });
+    let Some(action) = conversation_of_change(channel.kind, list, change, last_seq) else {
+        return;
+    };
+    let personal = channel.kind == kind::PERSON;
+    for uid in uids.into_iter().filter(|uid| !(personal && *uid == channel.id)) {
+        let channel = if personal {
+            ChannelId::new(person_channel(&channel.id, &uid), kind::PERSON)
+        } else {
+            channel.clone()
+        };
+        push_to_outbox(ctx, output, ConversationChange { uid, channel, action });
+    }
+}
+
+/// Fixes the recipients of retained messages before the membership changes.
+fn freeze_recipients(
+    ctx: &Context,
+    cache: &mut StateCache,
+    replica: &mut Replica,
+    channel: &ChannelId,
+) {
+    let members = || cache.loaded_channel(channel).map(|channel| channel.plan(&ctx.settings));
+    replica.redelivery.freeze_recipients(channel, members);
+}
+
+/// The conversation update that [`change_list`] makes for each uid.
+fn conversation_of_change(
+    channel_kind: u8,
+    list: List,
+    change: ListChange,
+    last_seq: u64,
+) -> Option<ConversationAction> {
+    match (channel_kind, list, change) {
+        (kind::PERSON, List::Allow, ListChange::Add) => {
+            Some(ConversationAction::OpenIfAbsent { read_to: 0 })
+        }
+        (kind::PERSON | kind::LIVE, _, _) | (_, _, ListChange::Clear) => None,
+        (_, List::Members, ListChange::Add | ListChange::Set) => {
+            Some(ConversationAction::Reopen { read_to: last_seq })
+        }
+        (_, List::Members, ListChange::Remove)
+        | (_, List::Deny, ListChange::Add | ListChange::Set) => Some(ConversationAction::Remove),
+        (_, List::Deny, ListChange::Remove) => {
+            Some(ConversationAction::OpenIfAbsent { read_to: 0 })
+        }
+        (_, List::Allow | List::Recipients, _) => None,
+    }
+}

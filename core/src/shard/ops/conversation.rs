@@ -1,0 +1,173 @@
+//! Conversations and unread counts (docs/reference/http-api.md#conversations).
+
+use super::{
+    check_lease,
+    table::{Incoming, Requires, commands, requests},
+};
+use crate::{
+    entry::{Command, ConversationAction, ConversationChange},
+    model::{
+        id::{ChannelId, Name},
+        row::{Conversation, SummaryQuery, UnreadRange},
+    },
+    request::Reply,
+    shard::{
+        Shard,
+        cache::user::UnreadStamp,
+        presence::UserSession,
+        replica::{ApplyContext, RowKey},
+        routing::Caller,
+    },
+};
+
+requests! {
+    Conversations { uid } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| shard.read_conversations(incoming, &uid),
+    }
+    Summaries { uid, items } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: items.iter().map(|item| 64 + item.channel.id.len()).sum(),
+        adds_data: false,
+        serve: |shard, (caller, _)| shard.read_summaries(caller, uid, items),
+    }
+    CachedSummaries { uid, items } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: items.iter().map(|item| 64 + item.channel.id.len()).sum(),
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            shard.cache.cached_summaries(&mut shard.ctx, caller, (&uid, &items));
+        },
+    }
+    ReadTo { uid, channel, seq } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let action = ConversationAction::ReadTo { read_to: seq };
+            shard.change_conversation(caller, uid, channel, action);
+        },
+    }
+    DeleteConversation { uid, channel, seq } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            shard.change_conversation(caller, uid, channel, ConversationAction::DeleteTo { seq });
+        },
+    }
+    Unread { uid, new } => {
+        level: 2,
+        requires: Requires::FormatOrNoLeader(3),
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| shard.read_unread(incoming, &uid, new.as_ref()),
+    }
+    CacheUnread { uid, ends } => {
+        level: 2,
+        requires: Requires::FormatOrNoLeader(3),
+        size: ends.iter().map(|end| 40 + end.channel.id.len()).sum(),
+        adds_data: false,
+        serve: |shard, incoming| shard.cache_unread(incoming, &uid, ends),
+    }
+}
+
+commands! {
+    Conversation(change) => {
+        format: change.action.format(),
+        size: change_size(change),
+        reads: |need| need(RowKey::User(&change.uid)),
+        apply: |state| apply_conversation(state, &change),
+    }
+}
+
+impl Shard {
+    fn read_conversations(&mut self, incoming: Incoming<'_>, uid: &Name) {
+        // Nodes running 0.1.0 rely on this order to truncate lists.
+        let is_sorted = self.ctx.format < 3;
+        self.reply_from_user(incoming, uid, |user| {
+            let mut rows = user.conversations();
+            if is_sorted {
+                rows.sort_by(|a, b| Conversation::by_recency((&a.0, &a.1), (&b.0, &b.1)));
+            }
+            Reply::Conversations(rows)
+        });
+    }
+
+    /// Reads a user's conversation summaries for channels in one Raft group.
+    fn read_summaries(&mut self, caller: Caller, uid: Name, items: Vec<SummaryQuery>) {
+        let ctx = &mut self.ctx;
+        let Some(first) = items.first() else {
+            return ctx.reply(caller, Reply::Summaries(Vec::new()));
+        };
+        let raft_group = first.channel.raft_group(ctx.settings.raft_group_count);
+        if check_lease(ctx, caller, raft_group) {
+            self.cache.read_summaries(ctx, caller, (raft_group, uid, items));
+        }
+    }
+
+    fn change_conversation(
+        &mut self,
+        caller: Caller,
+        uid: Name,
+        channel: ChannelId,
+        action: ConversationAction,
+    ) {
+        let id = uid.clone();
+        let change = ConversationChange { uid, channel, action };
+        self.propose_for(caller, &id, vec![Command::Conversation(change)]);
+    }
+
+    /// Returns the cached count, updated for the `new` message.
+    fn read_unread(
+        &mut self,
+        (caller, request): Incoming<'_>,
+        uid: &Name,
+        new: Option<&(ChannelId, u64)>,
+    ) {
+        let stamp = self.unread_stamp(uid);
+        self.reply_from_user((caller, request), uid, |user| Reply::Unread(user.unread(stamp, new)));
+    }
+
+    /// Caches a count computed by the API, unless a master session has since started: an online
+    /// user gets no offline events to keep the count current.
+    fn cache_unread(
+        &mut self,
+        (caller, request): Incoming<'_>,
+        uid: &Name,
+        ends: Vec<UnreadRange>,
+    ) {
+        let stamp = self.unread_stamp(uid);
+        if self.with_user((caller, request), uid, |_| ()).is_none() {
+            return;
+        }
+        let sessions = self.presence.sessions_of(&self.ctx, uid);
+        if sessions.is_some_and(|sessions| !sessions.iter().any(UserSession::is_master)) {
+            self.cache.change_user(uid, |user| user.cache_unread(stamp, ends));
+        }
+        self.ctx.reply(caller, Reply::Done);
+    }
+
+    fn unread_stamp(&self, uid: &Name) -> UnreadStamp {
+        (self.ctx.now.mono_ms, self.ctx.routing.term_of(self.ctx.raft_group_of(uid)))
+    }
+}
+
+pub(super) fn change_size(change: &ConversationChange) -> usize {
+    64 + change.uid.len() + change.channel.id.len()
+}
+
+pub(super) fn apply_conversation(state: &mut ApplyContext<'_>, change: &ConversationChange) {
+    let time_ms = state.position.time_ms;
+    let ApplyContext { cache, output, .. } = state;
+    cache.change_user(&change.uid, |user| {
+        user.change(&change.channel, change.action, time_ms, &mut output.rows);
+    });
+}

@@ -1,0 +1,245 @@
+//! Operations by resource (docs/internals/adding-a-feature.md). Each file defines a resource's API
+//! requests and replicated commands: handling, entry format, size, read set and apply. [`table`]
+//! lists them all. This file admits and routes requests, and has the helpers that handlers share.
+
+mod admin;
+mod channel;
+mod command_cursor;
+mod conversation;
+mod history;
+mod idempotency;
+mod import;
+mod message;
+mod metadata;
+mod outbox;
+mod stream;
+mod table;
+mod user;
+mod webhook_queue;
+
+use std::sync::Arc;
+
+use super::{
+    Shard,
+    cache::{Channel, ReadPurpose, user::User},
+    channel::on_remote_lookup,
+    context::Context,
+    routing::{Caller, Destination, Requester},
+    webhook,
+};
+use crate::{
+    entry::{COMMAND_SIZE_MAX, Command},
+    model::{
+        id::{ChannelId, Name, RaftGroupId, ShardAddr},
+        row::Read,
+    },
+    peer::envelope::{Login, RemoteLookup, ShardRequest},
+    request::{Failure, Reply, Request, RequestToken, Target},
+};
+
+pub(super) use self::message::EarlySends;
+use self::{
+    admin::leader_shards,
+    command_cursor::downgrade_request,
+    message::{send_for, try_send},
+    table::{Incoming, Requires},
+};
+
+impl Shard {
+    /// Validates and routes an API request that arrived on this shard.
+    pub(super) fn on_request(&mut self, token: RequestToken, to: Target, request: Request) {
+        let ctx = &mut self.ctx;
+        ctx.await_reply(token);
+        if ctx.routing.is_request_queue_full() {
+            ctx.metrics.shed += 1;
+            return ctx.reply_local(token, Reply::Failed(Failure::Busy));
+        }
+        if request.size() > COMMAND_SIZE_MAX {
+            return ctx.reply_local(token, Reply::Failed(Failure::TooLarge));
+        }
+        if ctx.disk.rejects_writes && request.adds_data() {
+            ctx.metrics.rejected_by_disk += 1;
+            return ctx.reply_local(token, Reply::Failed(Failure::DiskFull));
+        }
+        if matches!(request, Request::Send(_) | Request::TrySend { .. }) && !ctx.ids.is_ready() {
+            return self.early_sends.push(ctx, (token, to, request));
+        }
+        if let Request::Send(send) = request {
+            return send_for(ctx, token, *send);
+        }
+        if let Request::TrySend { channel, from } = request {
+            return try_send(ctx, token, channel, from);
+        }
+        if let Request::Leaders = request {
+            let leaders = leader_shards(ctx);
+            return ctx.reply_local(token, Reply::Leaders(leaders));
+        }
+        if let Some(failure) = format_failure(request.requires(), ctx.format) {
+            return ctx.reply_local(token, Reply::Failed(failure));
+        }
+        let request = downgrade_request(ctx.format, request);
+        let to = match to {
+            Target::Id(id) => Destination::RaftGroup(ctx.raft_group_of(&id)),
+            Target::RaftGroup(raft_group) => Destination::RaftGroup(raft_group),
+            Target::Shard(shard) => {
+                Destination::Shard(ShardAddr { node: ctx.settings.node, shard })
+            }
+            Target::Node(node, shard) => Destination::Shard(ShardAddr { node, shard }),
+        };
+        if let Destination::Shard(shard) = to
+            && !ctx.routing.is_up(shard.node)
+        {
+            return ctx.reply_local(token, Reply::Failed(Failure::NoLeader));
+        }
+        ctx.request(ShardRequest::Api(request), to, Requester::Api(token));
+    }
+
+    /// Handles a request from any shard, including this one.
+    pub(super) fn on_shard_request(
+        &mut self,
+        from: ShardAddr,
+        id: u64,
+        request: Arc<ShardRequest>,
+    ) {
+        let caller = Caller { from, id };
+        let ctx = &mut self.ctx;
+        match &*request {
+            ShardRequest::Login(login) => {
+                self.log_in((caller, &request, login), None);
+            }
+            ShardRequest::JwtLogin(verified) => {
+                self.log_in((caller, &request, &verified.login), Some(verified.level));
+            }
+            ShardRequest::Lookup(RemoteLookup::Commands { sender, trusted, base }) => {
+                let parts = (&mut self.cache, &mut self.replicas);
+                let command = (sender, *trusted, base);
+                self.send_gate.cursors.on_remote_lookup(ctx, parts, (caller, &request), command);
+            }
+            ShardRequest::Lookup(lookup) => {
+                on_remote_lookup(ctx, &mut self.cache, (caller, &request), lookup);
+            }
+            ShardRequest::Offline { uids } => {
+                webhook::on_offline_request(ctx, &self.presence, caller, uids);
+            }
+            ShardRequest::Online { channel, part } => {
+                let response = self.delivery.find_online(ctx, &self.presence, (channel, part));
+                ctx.respond(caller, response);
+            }
+            ShardRequest::Recipients { channel } => {
+                webhook::on_recipients_request(ctx, &mut self.cache, (caller, &request), channel);
+            }
+            ShardRequest::Api(api_request) => self.serve((caller, &request), api_request.clone()),
+        }
+    }
+
+    /// Handles the login of a session on any shard.
+    fn log_in(&mut self, incoming: (Caller, &Arc<ShardRequest>, &Login), jwt_level: Option<u8>) {
+        let ctx = &mut self.ctx;
+        self.delivery.deliver_small(ctx, &self.presence, &mut self.sessions);
+        self.presence.on_login(ctx, &mut self.cache, incoming, jwt_level);
+    }
+
+    /// Executes an API request that was routed to this shard.
+    fn serve(&mut self, incoming: Incoming<'_>, request: Request) {
+        let format_min = match request.requires() {
+            Requires::Nothing | Requires::FormatOrNoLeader(_) => 0,
+            Requires::KnownFormat => 1,
+            Requires::Format(format) => format,
+        };
+        // This shard will learn the format shortly, and the requester retries.
+        if self.ctx.format < format_min {
+            return self.ctx.reply(incoming.0, Reply::Failed(Failure::NoLeader));
+        }
+        request.serve(self, incoming);
+    }
+
+    /// Proposes a caller's commands. The outcome of the last one is the reply.
+    fn propose_for(&mut self, caller: Caller, id: &str, commands: Vec<Command>) {
+        let raft_group = self.ctx.raft_group_of(id);
+        self.replicas.propose_for(&mut self.ctx, caller, raft_group, commands);
+    }
+
+    /// Proposes a command only if it would change state. Does nothing while that is unknown
+    /// (`None`).
+    fn propose_if(&mut self, caller: Caller, changes: Option<bool>, id: &str, command: Command) {
+        match changes {
+            None => {}
+            Some(true) => self.propose_for(caller, id, vec![command]),
+            Some(false) => self.ctx.reply(caller, Reply::Done),
+        }
+    }
+
+    /// Serves a caller with a storage read.
+    fn read_for(&mut self, caller: Caller, raft_group: RaftGroupId, read: Read) {
+        if check_lease(&mut self.ctx, caller, raft_group) {
+            self.cache.read(&mut self.ctx, raft_group, read, ReadPurpose::Api(caller));
+        }
+    }
+
+    fn reply_from_channel(
+        &mut self,
+        (caller, request): Incoming<'_>,
+        channel: &ChannelId,
+        reply: impl FnOnce(&Channel) -> Reply,
+    ) {
+        let ctx = &mut self.ctx;
+        if check_lease(ctx, caller, channel.raft_group(ctx.settings.raft_group_count))
+            && let Some(channel) = self.cache.channel(ctx, channel, || caller.replay(request))
+        {
+            let reply = reply(channel);
+            ctx.reply(caller, reply);
+        }
+    }
+
+    fn reply_from_user(
+        &mut self,
+        (caller, request): Incoming<'_>,
+        uid: &Name,
+        reply: impl FnOnce(&mut User) -> Reply,
+    ) {
+        if let Some(reply) = self.with_user((caller, request), uid, reply) {
+            self.ctx.reply(caller, reply);
+        }
+    }
+
+    /// Runs a closure on a cached user. `None`: the request was rejected, or will be replayed once
+    /// the user is loaded.
+    fn with_user<T>(
+        &mut self,
+        (caller, request): Incoming<'_>,
+        uid: &Name,
+        inspect: impl FnOnce(&mut User) -> T,
+    ) -> Option<T> {
+        let ctx = &mut self.ctx;
+        if !check_lease(ctx, caller, ctx.raft_group_of(uid)) {
+            return None;
+        }
+        self.cache.user(ctx, uid, || caller.replay(request)).map(inspect)
+    }
+}
+
+/// The failure of a request that cannot be routed at this entry format.
+fn format_failure(requires: Requires, format: u8) -> Option<Failure> {
+    match requires {
+        Requires::Nothing | Requires::KnownFormat => None,
+        // Format 0 means not known yet, which must not trigger the caller's fallback.
+        Requires::Format(_) if format == 0 => Some(Failure::NoLeader),
+        Requires::Format(min) => (format < min).then_some(Failure::Unsupported),
+        Requires::FormatOrNoLeader(min) => (format < min).then_some(Failure::NoLeader),
+    }
+}
+
+/// Returns whether this shard holds the lease, so that reads are up to date (G7). Otherwise rejects
+/// the request.
+fn check_lease(ctx: &mut Context, caller: Caller, raft_group: RaftGroupId) -> bool {
+    let leads = ctx.has_lease(raft_group);
+    if !leads {
+        ctx.reject_not_leader(caller, raft_group);
+    }
+    leads
+}
+
+/// The approximate encoded size of a list of uids, in bytes.
+fn uids_size(names: &[Name]) -> usize {
+    names.iter().map(|name| 12 + name.len()).sum()
+}

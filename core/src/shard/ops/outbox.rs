@@ -1,0 +1,72 @@
+//! Changes sent to, and received from, other Raft groups (ARCHITECTURE.md#across-slots).
+//! `replica/outbox.rs` transmits them.
+
+use super::{
+    conversation::{apply_conversation, change_size},
+    table::commands,
+};
+use crate::{
+    entry::ConversationChange,
+    model::{
+        id::{RaftGroupId, SYSTEM_UID},
+        row::Row,
+    },
+    shard::{
+        context::Context,
+        replica::{ApplyContext, ApplyOutput, RowKey},
+    },
+};
+
+commands! {
+    FromOutbox { source, index, changes } => {
+        format: changes.iter().map(|change| change.action.format()).max().unwrap_or(1),
+        size: 64 + changes.iter().map(change_size).sum::<usize>(),
+        users_changed: changes.len(),
+        reads: |need| changes.iter().for_each(|change| need(RowKey::User(&change.uid))),
+        apply: |state| apply_outbox_row(state, source, index, &changes),
+    }
+    OutboxDone { target, index } => {
+        format: 1,
+        size: 96,
+        reads: |_| (),
+        apply: |state| clear_outbox(state, target, index),
+    }
+}
+
+/// Applies a row from another Raft group's outbox, exactly once.
+fn apply_outbox_row(
+    state: &mut ApplyContext<'_>,
+    source: u16,
+    index: u64,
+    changes: &[ConversationChange],
+) {
+    let ApplyContext { replica, output, .. } = state;
+    let source = RaftGroupId(source);
+    if replica.received.get(&source).is_some_and(|taken| *taken >= index) {
+        return;
+    }
+    replica.received.insert(source, index);
+    output.rows.push(Row::Received { source, index });
+    for change in changes {
+        apply_conversation(state, change);
+    }
+}
+
+/// Deletes the rows that the target has confirmed, up to `index`.
+fn clear_outbox(state: &mut ApplyContext<'_>, target: u16, index: u64) {
+    let ApplyContext { replica, output, .. } = state;
+    let target = RaftGroupId(target);
+    let mut rest = replica.outbox.split_off(&(target, 0));
+    let mut after = rest.split_off(&(target, index.saturating_add(1)));
+    for (target, index) in rest.into_keys() {
+        output.rows.push(Row::Outbox { target, index, changes: None });
+    }
+    replica.outbox.append(&mut after);
+}
+
+pub(super) fn push_to_outbox(ctx: &Context, output: &mut ApplyOutput, change: ConversationChange) {
+    if change.uid.is_empty() || &*change.uid == SYSTEM_UID {
+        return;
+    }
+    output.changes.entry(ctx.raft_group_of(&change.uid)).or_default().push(change);
+}

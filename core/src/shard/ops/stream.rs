@@ -1,0 +1,270 @@
+//! Stream events, and claims on client message numbers (docs/concepts/messages.md#streams).
+
+use std::sync::Arc;
+
+use super::{
+    check_lease,
+    table::{Incoming, Requires, commands, requests},
+};
+use crate::{
+    entry::{Command, StreamClaim},
+    model::{
+        id::Name,
+        message::{Message, SharedMessage, flag},
+        row::Read,
+        stream::{STREAMS_PER_READ_MAX, StreamAppend, StreamError, StreamEvent, StreamKey},
+    },
+    peer::envelope::Except,
+    protocol::event::{EventData, encode_event_data},
+    request::{Failure, Reply},
+    shard::{
+        Shard,
+        cache::{
+            StateCache,
+            stream::{Applied, PushMode, Stream},
+        },
+        context::Context,
+        replica::{
+            ApplyContext, ApplyOutput, EntryPosition, Outcome, PendingDelivery, RowKey, Waiter,
+            digest_of_request,
+        },
+        routing::Caller,
+    },
+};
+
+requests! {
+    StreamEvent(event) => {
+        level: 0,
+        requires: Requires::KnownFormat,
+        size: event.size(),
+        adds_data: true,
+        serve: |shard, incoming| shard.append_event(incoming, event),
+    }
+    ClaimStream(claim) => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: true,
+        serve: |shard, (caller, _)| shard.claim_stream(caller, claim),
+    }
+    ReadClaim { client_msg_no } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| shard.read_claim(incoming, client_msg_no),
+    }
+    Streams { streams } => {
+        level: 0,
+        requires: Requires::Nothing,
+        size: streams.iter().map(|key| 32 + key.channel.id.len() + key.client_msg_no.len()).sum(),
+        adds_data: false,
+        serve: |shard, (caller, _)| shard.read_streams(caller, streams),
+    }
+}
+
+commands! {
+    StreamEvent(event) => {
+        format: 1,
+        size: event.size(),
+        reads: |need| need_stream(&event.stream, need),
+        apply: |state| {
+            let time_ms = state.position.time_ms;
+            apply_event(state, &event, |stream| stream.apply(&event, time_ms))
+        },
+    }
+    AppendEvent(append) => {
+        format: 3,
+        size: append.size(),
+        reads: |need| need_stream(&append.event.stream, need),
+        apply: |state| {
+            let time_ms = state.position.time_ms;
+            apply_event(state, &append.event, |stream| stream.append(&append, time_ms))
+        },
+    }
+    ClaimStream(claim) => {
+        format: 1,
+        size: 96 + claim.client_msg_no.len() + claim.channel.id.len() + claim.from.len(),
+        reads: |need| need(RowKey::Stream(StreamKey::claim(claim.client_msg_no.clone()))),
+        apply: |state| apply_claim(state, &claim),
+    }
+}
+
+impl Shard {
+    /// Appends an event to a stream. The first event is rejected until the caller has claimed the
+    /// client message number.
+    fn append_event(&mut self, (caller, request): Incoming<'_>, event: Box<StreamEvent>) {
+        let ctx = &mut self.ctx;
+        let raft_group = event.stream.raft_group(ctx.settings.raft_group_count);
+        if !ctx.leads(raft_group) {
+            return ctx.reject_not_leader(caller, raft_group);
+        }
+        let Some(stream) = self.cache.stream(ctx, &event.stream, || caller.replay(request)) else {
+            return;
+        };
+        if !(stream.head.claimed_ms != 0 || event.claimed) {
+            return ctx.reply(caller, Reply::StreamRejected(StreamError::Unclaimed));
+        }
+        if !ctx.flow.admit_event(&event.stream.channel, ctx.now.mono_ms) {
+            ctx.metrics.flow.rejected_by_channel += 1;
+            return ctx.reply(caller, Reply::Failed(Failure::Busy));
+        }
+        let command = if ctx.format >= 3 {
+            // Without peers, requests are never retransmitted.
+            let number = if ctx.routing.has_peers() { number_of(caller) } else { 0 };
+            Command::AppendEvent(Box::new(StreamAppend::new(*event, number)))
+        } else {
+            Command::StreamEvent(event)
+        };
+        if !self.replicas.offer(ctx, raft_group, [(command, Waiter::Api(caller))]) {
+            ctx.reply(caller, Reply::Failed(Failure::Busy));
+        }
+    }
+
+    /// Reads which channel has claimed a client message number.
+    fn read_claim(&mut self, (caller, request): Incoming<'_>, client_msg_no: Name) {
+        let (ctx, key) = (&mut self.ctx, StreamKey::claim(client_msg_no));
+        if check_lease(ctx, caller, key.raft_group(ctx.settings.raft_group_count))
+            && let Some(stream) = self.cache.stream(ctx, &key, || caller.replay(request))
+        {
+            let reply = Reply::StreamClaim(Box::new(stream.head.clone()));
+            ctx.reply(caller, reply);
+        }
+    }
+
+    /// Reads complete streams from storage, since their full text is not cached.
+    fn read_streams(&mut self, caller: Caller, mut streams: Vec<StreamKey>) {
+        streams.truncate(STREAMS_PER_READ_MAX);
+        let Some(first) = streams.first() else {
+            return self.ctx.reply(caller, Reply::Streams(Vec::new()));
+        };
+        let raft_group = first.raft_group(self.ctx.settings.raft_group_count);
+        self.read_for(caller, raft_group, Read::Streams(streams));
+    }
+
+    /// Claims a client message number for a channel.
+    fn claim_stream(&mut self, caller: Caller, claim: Box<StreamClaim>) {
+        let ctx = &mut self.ctx;
+        let raft_group = ctx.raft_group_of(&claim.client_msg_no);
+        if !ctx.leads(raft_group) {
+            return ctx.reject_not_leader(caller, raft_group);
+        }
+        let command = Command::ClaimStream(claim);
+        if !self.replicas.offer(ctx, raft_group, [(command, Waiter::Api(caller))]) {
+            ctx.reply(caller, Reply::Failed(Failure::Busy));
+        }
+    }
+}
+
+/// A non-zero 64-bit digest that identifies a caller's request.
+fn number_of(caller: Caller) -> u64 {
+    let digest = digest_of_request(caller) & u128::from(u64::MAX);
+    u64::try_from(digest).unwrap_or(0).max(1)
+}
+
+fn need_stream<'a>(stream: &'a StreamKey, need: &mut impl FnMut(RowKey<'a>)) {
+    need(RowKey::Channel(&stream.channel));
+    need(RowKey::Stream(stream.clone()));
+}
+
+/// Appends an event to its stream and queues its delivery.
+fn apply_event(
+    state: &mut ApplyContext<'_>,
+    event: &StreamEvent,
+    apply: impl FnOnce(&mut Stream) -> Result<Applied, StreamError>,
+) -> Outcome {
+    let EntryPosition { raft_group, index, .. } = state.position;
+    let ApplyContext { ctx, cache, replica, output, .. } = state;
+    let Some(stream) = cache.loaded_stream(&event.stream) else {
+        return Outcome::Done;
+    };
+    let applied = match apply(stream) {
+        Ok(applied) => applied,
+        Err(rejection) => return replied(Reply::StreamRejected(rejection)),
+    };
+    mark_changed(&event.stream, output);
+    ctx.metrics.stream_events += 1;
+    let leads = ctx.leads(raft_group);
+    if applied.push != PushMode::None && (leads || ctx.routing.has_peers()) {
+        let message = event_message(ctx, event, &applied);
+        if leads {
+            let channel = cache.loaded_channel(&event.stream.channel);
+            let channel = channel.filter(|channel| channel.id.command_base().is_none());
+            let recipients = channel.map(|channel| channel.plan(&ctx.settings));
+            output.deliveries.push(PendingDelivery { message, recipients, except: Except::None });
+        } else {
+            replica.redelivery.push((index, ctx.now.clock_ms()), message, None);
+        }
+    }
+    replied(Reply::Event(Box::new(applied.position)))
+}
+
+/// Applies a channel's claim on a client message number.
+fn apply_claim(state: &mut ApplyContext<'_>, claim: &StreamClaim) -> Outcome {
+    let time_ms = state.position.time_ms;
+    let ApplyContext { cache, output, .. } = state;
+    let key = StreamKey::claim(claim.client_msg_no.clone());
+    let Some(stream) = cache.loaded_stream(&key) else {
+        return Outcome::Done;
+    };
+    stream.claim(&claim.channel, &claim.from, claim.replaces, time_ms);
+    let head = Box::new(stream.head.clone());
+    mark_changed(&key, output);
+    replied(Reply::StreamClaim(head))
+}
+
+/// Links a stream to the stored message that its events extend.
+pub(super) fn anchor_stream(cache: &mut StateCache, message: &Message, output: &mut ApplyOutput) {
+    let key = StreamKey::new(message.channel.clone(), message.client_msg_no.clone());
+    if let Some(stream) = cache.loaded_stream(&key) {
+        stream.anchor(&message.from, message.id);
+        mark_changed(&key, output);
+    }
+}
+
+fn mark_changed(key: &StreamKey, output: &mut ApplyOutput) {
+    // Most entries have many events of few streams.
+    if !output.streams.contains(key) {
+        output.streams.push(key.clone());
+    }
+}
+
+/// Wraps an event in a message for delivery.
+fn event_message(ctx: &mut Context, event: &StreamEvent, applied: &Applied) -> SharedMessage {
+    let StreamKey { channel, client_msg_no } = &event.stream;
+    let data = encode_event_data(&EventData {
+        client_msg_no,
+        channel_id: &event.display_channel_id,
+        channel_type: channel.kind,
+        from_uid: &applied.position.from,
+        message_id: applied.message_id,
+        has_id_string: ctx.settings.id_strings_on,
+        event_key: &event.substream,
+        msg_event_seq: applied.position.seq,
+        stream_status: &applied.position.status,
+        visibility: &event.visibility,
+        payload: &event.payload,
+    });
+    Arc::new(Message {
+        id: ctx.ids.next(ctx.now.unix_ms),
+        seq: match applied.push {
+            PushMode::Next(version) => version,
+            PushMode::None | PushMode::Repeat => 0,
+        },
+        channel: channel.clone(),
+        from: applied.position.from.clone(),
+        client_msg_no: client_msg_no.clone(),
+        flags: flag::NO_PERSIST | flag::EVENT,
+        setting: 0,
+        expire: 0,
+        timestamp: event.occurred_ms,
+        topic: event.kind.clone().into(),
+        stream_no: event.event_id.clone().into(),
+        display_channel_id: None,
+        payload: data.into(),
+    })
+}
+
+fn replied(reply: Reply) -> Outcome {
+    Outcome::Replied(Box::new(reply))
+}

@@ -1,0 +1,246 @@
+//! The table of all commands and requests, and the macros that define them.
+//!
+//! Each name in the table at the end of this file becomes a marker type and an arm of exhaustive
+//! matches. A variant that is missing from the table, or lacks a definition in a resource's file,
+//! does not compile. Dispatch is static.
+
+use std::sync::Arc;
+
+use crate::{
+    entry::Command,
+    peer::envelope::ShardRequest,
+    request::Request,
+    shard::{
+        Shard,
+        replica::{ApplyContext, Outcome, RowKey},
+        routing::Caller,
+    },
+};
+
+/// A request's caller, and the request itself for replay after a storage read.
+pub(super) type Incoming<'a> = (Caller, &'a Arc<ShardRequest>);
+
+/// The definition of one [`Command`] variant. Implement it with [`commands`].
+pub(super) trait Operation {
+    /// The first entry format that has the command. Match nested enums exhaustively, so that a new
+    /// variant cannot default to an old format.
+    fn format(command: &Command) -> u8;
+    /// The approximate encoded size in bytes.
+    fn size(command: &Command) -> usize;
+    /// The number of users that a bulk command changes. Large entries are spread over turns.
+    #[inline(always)]
+    fn users_changed(_: &Command) -> usize {
+        0
+    }
+    /// The read set: the rows that must be cached before apply.
+    fn reads<'a>(command: &'a Command, need: &mut impl FnMut(RowKey<'a>));
+    /// Changes the state, identically on every replica.
+    fn apply(command: Command, state: &mut ApplyContext<'_>) -> Outcome;
+}
+
+/// The definition of one [`Request`] variant. Implement it with [`requests`].
+pub(super) trait Handler {
+    const REQUIRES: Requires;
+    /// The capability level that a node needs to decode the request.
+    fn level(request: &Request) -> u64;
+    /// The approximate size in bytes; 0 for inherently small requests.
+    fn size(request: &Request) -> usize;
+    /// Whether it is rejected while the cluster is out of disk space. The small writes that logins,
+    /// reads and moderation need are not.
+    fn adds_data(request: &Request) -> bool;
+    /// Replies, or proposes commands, on the shard that the request was routed to.
+    fn serve(request: Request, shard: &mut Shard, incoming: Incoming<'_>);
+}
+
+/// A request's dependency on the cluster's entry format.
+#[derive(Clone, Copy)]
+pub(super) enum Requires {
+    Nothing,
+    /// The serving shard chooses the command by format, and fails with `NoLeader` until it is known.
+    KnownFormat,
+    /// Below this format, the request fails with `Unsupported`, so that the caller can fall back.
+    Format(u8),
+    /// Below this format, the request fails with `NoLeader` before it is routed.
+    FormatOrNoLeader(u8),
+}
+
+/// Evaluates an expression with a variant's fields in scope. The table selects a definition by the
+/// variant's name, so the pattern always matches.
+macro_rules! with_fields {
+    ($value:ident, $pattern:pat, $body:expr) => {{
+        #[allow(unused_variables, reason = "each property uses only some fields")]
+        let $pattern = $value else { unreachable!("dispatched by variant") };
+        $body
+    }};
+}
+
+/// Implements [`Operation`] for variants of [`Command`]. `apply` owns the fields and returns an
+/// [`Outcome`], or `()` for `Done`. The other properties borrow them.
+macro_rules! commands {
+    ($($name:ident $fields:tt => {
+        format: $format:expr,
+        size: $size:expr,
+        $(users_changed: $users:expr,)?
+        reads: |$need:pat_param| $reads:expr,
+        apply: |$state:ident| $apply:expr,
+    })*) => {$(const _: () = {
+        use $crate::entry::Command as Variant;
+        use $crate::shard::{ops::table, replica};
+
+        impl table::Operation for table::command::$name {
+            fn format(command: &Variant) -> u8 {
+                table::with_fields!(command, Variant::$name $fields, $format)
+            }
+            #[inline(always)]
+            fn size(command: &Variant) -> usize {
+                table::with_fields!(command, Variant::$name $fields, $size)
+            }
+            $(fn users_changed(command: &Variant) -> usize {
+                table::with_fields!(command, Variant::$name $fields, $users)
+            })?
+            #[inline(always)]
+            fn reads<'a>(command: &'a Variant, $need: &mut impl FnMut(replica::RowKey<'a>)) {
+                table::with_fields!(command, Variant::$name $fields, $reads)
+            }
+            #[inline]
+            fn apply(command: Variant, $state: &mut replica::ApplyContext<'_>) -> replica::Outcome {
+                table::with_fields!(command, Variant::$name $fields, $apply).into()
+            }
+        }
+    };)*};
+}
+
+/// Implements [`Handler`] for variants of [`Request`]. `serve` owns the fields, and the other
+/// properties borrow them.
+macro_rules! requests {
+    ($($name:ident $fields:tt => {
+        level: $level:expr,
+        requires: $requires:expr,
+        size: $size:expr,
+        adds_data: $adds_data:expr,
+        serve: |$shard:ident, $incoming:pat_param| $serve:expr,
+    })*) => {$(const _: () = {
+        use $crate::request::Request as Variant;
+        use $crate::shard::{self, ops::table};
+
+        impl table::Handler for table::request::$name {
+            const REQUIRES: table::Requires = $requires;
+            fn level(request: &Variant) -> u64 {
+                table::with_fields!(request, Variant::$name $fields, $level)
+            }
+            fn size(request: &Variant) -> usize {
+                table::with_fields!(request, Variant::$name $fields, $size)
+            }
+            fn adds_data(request: &Variant) -> bool {
+                table::with_fields!(request, Variant::$name $fields, $adds_data)
+            }
+            fn serve(request: Variant, $shard: &mut shard::Shard, $incoming: table::Incoming<'_>) {
+                table::with_fields!(request, Variant::$name $fields, $serve)
+            }
+        }
+    };)*};
+}
+
+pub(super) use {commands, requests, with_fields};
+
+macro_rules! table {
+    (commands { $($c:ident,)* } requests { $($r:ident,)* }) => {
+        pub(super) mod command {
+            $(pub(crate) enum $c {})*
+        }
+
+        pub(super) mod request {
+            $(pub(crate) enum $r {})*
+        }
+
+        impl Command {
+            /// The first entry format that has this command.
+            pub fn format(&self) -> u8 {
+                match self { $(Self::$c { .. } => command::$c::format(self),)* }
+            }
+            pub(crate) fn size(&self) -> usize {
+                match self { $(Self::$c { .. } => command::$c::size(self),)* }
+            }
+            pub(crate) fn users_changed(&self) -> usize {
+                match self { $(Self::$c { .. } => command::$c::users_changed(self),)* }
+            }
+            pub(crate) fn reads<'a>(&'a self, need: &mut impl FnMut(RowKey<'a>)) {
+                match self { $(Self::$c { .. } => command::$c::reads(self, need),)* }
+            }
+            pub(crate) fn apply(self, state: &mut ApplyContext<'_>) -> Outcome {
+                match self { $(Self::$c { .. } => command::$c::apply(self, state),)* }
+            }
+        }
+
+        impl Request {
+            /// The approximate size in bytes; 0 for inherently small requests.
+            pub fn size(&self) -> usize {
+                match self { $(Self::$r { .. } => request::$r::size(self),)* }
+            }
+            pub(crate) fn level(&self) -> u64 {
+                match self { $(Self::$r { .. } => request::$r::level(self),)* }
+            }
+            pub(super) fn requires(&self) -> Requires {
+                match self { $(Self::$r { .. } => request::$r::REQUIRES,)* }
+            }
+            pub(super) fn adds_data(&self) -> bool {
+                match self { $(Self::$r { .. } => request::$r::adds_data(self),)* }
+            }
+            pub(super) fn serve(self, shard: &mut Shard, incoming: Incoming<'_>) {
+                match self { $(Self::$r { .. } => request::$r::serve(self, shard, incoming),)* }
+            }
+        }
+    };
+}
+
+table! {
+    commands {
+        // channel.rs
+        SetInfo, SetFlag, Disband, ChangeList, ChangeListV3,
+        // command_cursor.rs
+        CreateCursors, CreateCursorsAfter, MarkFetched, AckFetched, Device,
+        // conversation.rs
+        Conversation,
+        // idempotency.rs
+        Once,
+        // import.rs
+        Import,
+        // message.rs
+        Message, MessageTo, Rewritten, Delivered,
+        // metadata.rs
+        SetClusterKey, WriteClusterKey, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
+        // outbox.rs
+        FromOutbox, OutboxDone,
+        // stream.rs
+        StreamEvent, AppendEvent, ClaimStream,
+        // user.rs
+        SetToken,
+        // webhook_queue.rs
+        NotifyStatus, NotifyPresence, WebhooksDone,
+    }
+    requests {
+        // admin.rs
+        Leaders, Connections, CloseConnection, Metrics, Throttled, Busiest,
+        // channel.rs
+        WriteChannel, SetFlag, Disband, ChangeList, ReadInfo, ReadList, ReadRecipients,
+        // command_cursor.rs
+        CommandConversations, MarkFetched, AckFetched, AckCommand, CommandPositions, ChangeDevice,
+        // conversation.rs
+        Conversations, Summaries, CachedSummaries, ReadTo, DeleteConversation, Unread, CacheUnread,
+        // history.rs
+        LastSeq, Messages, Find, Scan,
+        // import.rs
+        Import,
+        // message.rs
+        Send, TrySend,
+        // metadata.rs
+        ReadClusterKeys, WriteClusterKeys, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
+        CacheSystemAccounts,
+        // stream.rs
+        StreamEvent, ClaimStream, ReadClaim, Streams,
+        // user.rs
+        SetToken, QuitDevices, Online,
+        // webhook_queue.rs
+        PendingWebhooks,
+    }
+}
