@@ -318,7 +318,7 @@ impl Shard {
                 ctx.event_mask = webhook_flags & webhook_flag::ALL
             }
             Event::Hooks { enabled } => ctx.hooks.set_enabled(enabled),
-            Event::Moderated { number, verdict } => ctx.on_moderated(number, verdict),
+            Event::Moderated { number, verdict } => hooks::on_moderated(ctx, number, verdict),
         }
     }
 
@@ -393,7 +393,7 @@ impl Shard {
                 }
             }
             Envelope::RateUsage(spent) => {
-                let now_us = ctx.now_us();
+                let now_us = rate_limit::now_us(ctx);
                 ctx.limits.merge_usage(&spent, now_us);
             }
         }
@@ -401,8 +401,8 @@ impl Shard {
 
     fn run_timers(&mut self) {
         let ctx = &mut self.ctx;
-        ctx.sync_rate_limits();
-        ctx.expire_moderation();
+        rate_limit::sync_usage(ctx);
+        hooks::expire_moderation(ctx);
         self.sessions.run_timers(ctx);
         while let Some(finished) = self.ctx.take_overdue_request() {
             self.on_finished(finished);

@@ -151,38 +151,35 @@ impl SendLimits {
     }
 }
 
-impl Context {
-    /// The rate limiters' clock.
-    pub(crate) fn now_us(&self) -> u64 {
-        self.now.mono_ms.saturating_mul(1_000)
-    }
+/// The rate limiters' clock.
+pub(crate) fn now_us(ctx: &Context) -> u64 {
+    ctx.now.mono_ms.saturating_mul(1_000)
+}
 
-    /// Charges one send to its user and address. Returns whether both limits allow it.
-    pub(crate) fn may_send(&mut self, uid: &Name, address: IpAddr) -> bool {
-        let taken = self.limits.acquire(uid, address, self.now_us());
-        match taken {
-            Ok(()) => {}
-            Err(Limited::User) => self.metrics.sends_limited.user += 1,
-            Err(Limited::Address) => self.metrics.sends_limited.address += 1,
-        }
-        taken.is_ok()
+/// Charges one send to its user and address. Returns whether both limits allow it.
+pub(crate) fn may_send(ctx: &mut Context, uid: &Name, address: IpAddr) -> bool {
+    let taken = ctx.limits.acquire(uid, address, now_us(ctx));
+    match taken {
+        Ok(()) => {}
+        Err(Limited::User) => ctx.metrics.sends_limited.user += 1,
+        Err(Limited::Address) => ctx.metrics.sends_limited.address += 1,
     }
+    taken.is_ok()
+}
 
-    /// Reports local usage to the node's other shards, if an update is due.
-    pub(crate) fn sync_rate_limits(&mut self) {
-        let now_us = self.now_us();
-        if self.limits.spent.is_empty() || now_us < self.limits.synced_us + SYNC_US {
-            return;
-        }
-        self.limits.synced_us = now_us;
-        let spent = std::mem::take(&mut self.limits.spent);
-        let spent =
-            spent.into_iter().map(|((uid, address), count)| RateUsage { uid, address, count });
-        let spent: Vec<RateUsage> = spent.collect();
-        let own = self.me().shard;
-        for shard in (0..self.settings.shard_count).map(ShardId).filter(|shard| *shard != own) {
-            self.send(shard, Envelope::RateUsage(spent.clone()));
-        }
+/// Reports local usage to the node's other shards, if an update is due.
+pub(crate) fn sync_usage(ctx: &mut Context) {
+    let now_us = now_us(ctx);
+    if ctx.limits.spent.is_empty() || now_us < ctx.limits.synced_us + SYNC_US {
+        return;
+    }
+    ctx.limits.synced_us = now_us;
+    let spent = std::mem::take(&mut ctx.limits.spent);
+    let spent = spent.into_iter().map(|((uid, address), count)| RateUsage { uid, address, count });
+    let spent: Vec<RateUsage> = spent.collect();
+    let own = ctx.me().shard;
+    for shard in (0..ctx.settings.shard_count).map(ShardId).filter(|shard| *shard != own) {
+        ctx.send(shard, Envelope::RateUsage(spent.clone()));
     }
 }
 

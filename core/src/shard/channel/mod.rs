@@ -27,6 +27,7 @@ use crate::{
     shard::{
         cache::{Channel, Gated, StateCache},
         context::Context,
+        rate_limit,
         replica::{Replicas, Waiter},
         routing::{Caller, Destination, Requester},
         system_accounts::SystemAccounts,
@@ -239,7 +240,7 @@ impl SendGate {
             ctx.metrics.shed += 1;
             return self.request_retry(ctx, raft_group, task, epoch);
         }
-        let now_us = ctx.now_us();
+        let now_us = rate_limit::now_us(ctx);
         let is_counted = code == Code::Success && authorizer.is_rate_limited(ctx, task);
         let code = match is_counted && !ctx.limits.channels.has_room(&message.channel, now_us) {
             true => {

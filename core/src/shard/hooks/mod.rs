@@ -132,105 +132,108 @@ impl Hooks {
     }
 }
 
-impl Context {
-    /// Submits a SEND for moderation after it has passed the session's checks.
-    pub(crate) fn moderate(&mut self, message: Message, origin: Origin, session: SenderSession) {
-        if self.draining && !self.routing.has_peers() {
-            // `queue_send` rejects it during a drain.
-            return self.queue_send(message, None, false, origin);
+/// Submits a SEND for moderation after it has passed the session's checks.
+pub(crate) fn moderate(
+    ctx: &mut Context,
+    message: Message,
+    origin: Origin,
+    session: SenderSession,
+) {
+    if ctx.draining && !ctx.routing.has_peers() {
+        // `queue_send` rejects it during a drain.
+        return ctx.queue_send(message, None, false, origin);
+    }
+    let hooks = &ctx.hooks;
+    let has_room = hooks.count < COUNT_MAX && hooks.size + message.size() <= SIZE_MAX;
+    let waits = hooks.by_key.contains_key(&(session.conn, message.channel.clone()));
+    let verdict = match (hooks.is_enabled, has_room) {
+        (true, true) => None,
+        (true, false) => Some(Verdict::Unknown),
+        (false, _) => Some(Verdict::Pass),
+    };
+    ctx.metrics.hooks.full += u64::from(!has_room);
+    match verdict {
+        // It must not overtake earlier sends.
+        Some(_) if waits && !has_room => {
+            ctx.reply_to_sender(origin, message.id, 0, Code::SystemError);
         }
-        let hooks = &self.hooks;
-        let has_room = hooks.count < COUNT_MAX && hooks.size + message.size() <= SIZE_MAX;
-        let waits = hooks.by_key.contains_key(&(session.conn, message.channel.clone()));
-        let verdict = match (hooks.is_enabled, has_room) {
-            (true, true) => None,
-            (true, false) => Some(Verdict::Unknown),
-            (false, _) => Some(Verdict::Pass),
-        };
-        self.metrics.hooks.full += u64::from(!has_room);
-        match verdict {
-            // It must not overtake earlier sends.
-            Some(_) if waits && !has_room => {
-                self.reply_to_sender(origin, message.id, 0, Code::SystemError);
-            }
-            Some(verdict) if !waits => self.apply_verdict(message, origin, verdict),
-            verdict => {
-                let message = Arc::new(message);
-                let needs_verdict = verdict.is_none();
-                let number = self.hooks.push(AwaitingVerdict {
-                    message: message.clone(),
-                    origin,
-                    conn: session.conn,
-                    due_ms: self.now.mono_ms + self.settings.hook_ms,
-                    since_us: self.now.mono_us,
-                    verdict,
-                });
-                if needs_verdict {
-                    let candidate = ModerationRequest { number, message, session };
-                    self.out.effects.push(Effect::Moderate(candidate.into()));
-                }
+        Some(verdict) if !waits => apply_verdict(ctx, message, origin, verdict),
+        verdict => {
+            let message = Arc::new(message);
+            let needs_verdict = verdict.is_none();
+            let number = ctx.hooks.push(AwaitingVerdict {
+                message: message.clone(),
+                origin,
+                conn: session.conn,
+                due_ms: ctx.now.mono_ms + ctx.settings.hook_ms,
+                since_us: ctx.now.mono_us,
+                verdict,
+            });
+            if needs_verdict {
+                let candidate = ModerationRequest { number, message, session };
+                ctx.out.effects.push(Effect::Moderate(candidate.into()));
             }
         }
     }
+}
 
-    /// Handles a hook's verdict. A late verdict is ignored.
-    pub(crate) fn on_moderated(&mut self, number: u64, verdict: Verdict) {
-        if let Some(waiting) = self.hooks.get_mut(number)
-            && waiting.verdict.is_none()
-        {
-            waiting.verdict = Some(verdict);
-            let key = waiting.key();
-            self.release_decided(&key);
-        }
+/// Handles a hook's verdict. A late verdict is ignored.
+pub(crate) fn on_moderated(ctx: &mut Context, number: u64, verdict: Verdict) {
+    if let Some(waiting) = ctx.hooks.get_mut(number)
+        && waiting.verdict.is_none()
+    {
+        waiting.verdict = Some(verdict);
+        let key = waiting.key();
+        release_decided(ctx, &key);
     }
+}
 
-    /// Applies the fallback verdict to sends whose deadline has passed.
-    pub(crate) fn expire_moderation(&mut self) {
-        while self.hooks.due_ms().is_some_and(|due_ms| due_ms <= self.now.mono_ms) {
-            self.on_moderated(self.hooks.first, Verdict::Unknown);
-        }
+/// Applies the fallback verdict to sends whose deadline has passed.
+pub(crate) fn expire_moderation(ctx: &mut Context) {
+    while ctx.hooks.due_ms().is_some_and(|due_ms| due_ms <= ctx.now.mono_ms) {
+        on_moderated(ctx, ctx.hooks.first, Verdict::Unknown);
     }
+}
 
-    /// Releases the decided sends of a key, in order.
-    fn release_decided(&mut self, key: &OrderingKey) {
-        while let Some((waiting, verdict)) = self.hooks.take_decided(key) {
-            self.metrics.hooks.waited_us += self.now.mono_us.saturating_sub(waiting.since_us);
-            self.apply_verdict(Arc::unwrap_or_clone(waiting.message), waiting.origin, verdict);
-        }
+/// Releases the decided sends of a key, in order.
+fn release_decided(ctx: &mut Context, key: &OrderingKey) {
+    while let Some((waiting, verdict)) = ctx.hooks.take_decided(key) {
+        ctx.metrics.hooks.waited_us += ctx.now.mono_us.saturating_sub(waiting.since_us);
+        apply_verdict(ctx, Arc::unwrap_or_clone(waiting.message), waiting.origin, verdict);
     }
+}
 
-    fn apply_verdict(&mut self, mut message: Message, origin: Origin, verdict: Verdict) {
-        let counts = &mut self.metrics.hooks;
-        let mut original = None;
-        match verdict {
-            Verdict::Rewrite(payload) if payload != message.payload => {
-                counts.rewritten += 1;
-                let Message { channel, from, client_msg_no, .. } = &message;
-                // A client retry must deduplicate to this message, however the hook rewrites it
-                // then (G4).
-                if !client_msg_no.is_empty() && !message.is_stream() {
-                    original = Some(digest(channel, from, client_msg_no, Some(&message.payload)));
-                }
-                message.payload = payload;
-                if !message.fits_in_frame(!self.settings.encryption_off) {
-                    return self.reply_to_sender(origin, message.id, 0, Code::NotAllowSend);
-                }
+fn apply_verdict(ctx: &mut Context, mut message: Message, origin: Origin, verdict: Verdict) {
+    let counts = &mut ctx.metrics.hooks;
+    let mut original = None;
+    match verdict {
+        Verdict::Rewrite(payload) if payload != message.payload => {
+            counts.rewritten += 1;
+            let Message { channel, from, client_msg_no, .. } = &message;
+            // A client retry must deduplicate to this message, however the hook rewrites it
+            // then (G4).
+            if !client_msg_no.is_empty() && !message.is_stream() {
+                original = Some(digest(channel, from, client_msg_no, Some(&message.payload)));
             }
-            Verdict::Pass | Verdict::Rewrite(_) => counts.passed += 1,
-            Verdict::Reject(reason) => {
-                counts.rejected += 1;
-                return self.reject_send(origin, message.id, Reason::from_hook(reason));
-            }
-            Verdict::Unknown if self.settings.hook_fail_open.contains(message.channel.kind) => {
-                counts.unknown_passed += 1;
-            }
-            Verdict::Unknown => {
-                counts.unknown_rejected += 1;
-                return self.reject_send(origin, message.id, Reason::Unmoderated);
+            message.payload = payload;
+            if !message.fits_in_frame(!ctx.settings.encryption_off) {
+                return ctx.reply_to_sender(origin, message.id, 0, Code::NotAllowSend);
             }
         }
-        self.queue_moderated(message, original, origin);
+        Verdict::Pass | Verdict::Rewrite(_) => counts.passed += 1,
+        Verdict::Reject(reason) => {
+            counts.rejected += 1;
+            return ctx.reject_send(origin, message.id, Reason::from_hook(reason));
+        }
+        Verdict::Unknown if ctx.settings.hook_fail_open.contains(message.channel.kind) => {
+            counts.unknown_passed += 1;
+        }
+        Verdict::Unknown => {
+            counts.unknown_rejected += 1;
+            return ctx.reject_send(origin, message.id, Reason::Unmoderated);
+        }
     }
+    ctx.queue_moderated(message, original, origin);
 }
 
 #[cfg(test)]

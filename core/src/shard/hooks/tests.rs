@@ -16,7 +16,7 @@ fn send(ctx: &mut Context, (conn, group): (u32, u8), id: i64) -> Option<u64> {
     let origin = Origin::Session { session: ctx.session(conn), client_seq: 0, flags: 0, rpc: 0 };
     let channel = ChannelId::new(format!("g{group}"), 2);
     let session = SenderSession { conn, device_id: "d".into(), device_flag: 0, device_level: 1 };
-    ctx.moderate(Message { id, channel, ..Message::example() }, origin, session);
+    moderate(ctx, Message { id, channel, ..Message::example() }, origin, session);
     match ctx.out.effects.pop() {
         Some(Effect::Moderate(candidate)) => Some(candidate.number),
         _ => None,
@@ -47,14 +47,14 @@ proptest! {
             open.extend(send(&mut ctx, (*conn, *group), id));
             if choice % 3 > 0 && !open.is_empty() {
                 let number = open.swap_remove(usize::from(*choice) % open.len());
-                ctx.on_moderated(number, Verdict::Pass);
+                on_moderated(&mut ctx, number, Verdict::Pass);
             }
             ctx.now.mono_ms += pause;
-            ctx.expire_moderation();
+            expire_moderation(&mut ctx);
             out.extend(released(&mut ctx));
         }
         ctx.now.mono_ms += ctx.settings.hook_ms;
-        ctx.expire_moderation();
+        expire_moderation(&mut ctx);
         out.extend(released(&mut ctx));
         prop_assert_eq!((ctx.hooks.count, ctx.hooks.size, ctx.hooks.by_key.len()), (0, 0, 0));
         prop_assert!(ctx.hooks.queue.is_empty() && ctx.hooks.due_ms().is_none());

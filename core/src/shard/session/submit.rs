@@ -4,7 +4,6 @@
 use std::{collections::VecDeque, net::IpAddr};
 
 use bytes::Bytes;
-use rand_core::RngCore as _;
 
 use super::{ConnState, Live, Sessions};
 use crate::{
@@ -23,8 +22,13 @@ use crate::{
         jsonrpc::{self, RpcId, RpcSend},
         reason_code::Code,
     },
-    shard::context::{Context, Reason, Rejected},
+    shard::{
+        context::{Context, Reason, Rejected},
+        hooks, rate_limit,
+    },
 };
+
+use rand_core::RngCore as _;
 
 /// The maximum number of SENDs verified in one batch.
 const SENDS_MAX: usize = 64;
@@ -244,7 +248,7 @@ fn route_or_reject(
     }
     match hook_session {
         None => ctx.queue_send(message, None, false, origin),
-        Some(session) => ctx.moderate(message, origin, *session),
+        Some(session) => hooks::moderate(ctx, message, origin, *session),
     }
 }
 
@@ -356,7 +360,7 @@ impl Live {
                 return Code::RateLimit;
             }
         }
-        if ctx.limits.is_enabled() && !ctx.may_send(&self.uid, address) {
+        if ctx.limits.is_enabled() && !rate_limit::may_send(ctx, &self.uid, address) {
             return Code::RateLimit;
         }
         Code::Success
