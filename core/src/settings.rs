@@ -144,7 +144,7 @@ impl Settings {
     }
 }
 
-/// A test in `src/node/settings.rs` checks that these match the configuration's defaults.
+/// The configuration takes its defaults from here (`src/config/keys.rs`).
 impl Default for Settings {
     fn default() -> Self {
         Self {

@@ -11,6 +11,7 @@ pub mod member_set;
 pub mod message;
 pub mod row;
 pub mod scan;
+mod slot_layout;
 pub mod stream;
 pub mod trace;
 pub mod webhook_event;

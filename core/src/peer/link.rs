@@ -1,4 +1,4 @@
-//! Envelope encoding and capability negotiation for links between nodes.
+//! Envelope encoding for links between nodes.
 //!
 //! ```text
 //!  batch  = record*
@@ -6,10 +6,6 @@
 //! ```
 //! An archive is the rkyv form of one [`Envelope`]. Peer input is validated before use, and one
 //! invalid record rejects the whole batch.
-//!
-//! Variants are only ever appended to [`Envelope`]. When a node comes up, each shard advertises its
-//! capability level to that node's shards in a greeting. A peer is never sent an envelope above its
-//! level.
 
 use bytes::Bytes;
 use rkyv::{
@@ -17,32 +13,11 @@ use rkyv::{
     ser::{Positional, Writer},
 };
 
-use crate::{
-    entry::ConversationAction,
-    model::stream::StreamError,
-    peer::envelope::{
-        BatchContent, Envelope, RemoteLookup, SendOutcome, ShardRequest, ShardResponse,
-    },
-    request::{Failure, Reply},
-};
+pub use super::capabilities::{CAPABILITY_LEVEL, advertised_level, greeting, required_level};
+use super::envelope::Envelope;
 
 /// The only supported record version.
 pub const VERSION: u8 = 1;
-
-/// This release's capability level; the first release has 0. 1: [`Envelope::Missed`]; 2:
-/// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendRewritten`]; 4: flow
-/// control; 5: atomic updates.
-pub const CAPABILITY_LEVEL: u64 = 5;
-/// The level of `Request::SetFlag` and `Request::SwapClusterKeys`.
-pub(crate) const ATOMIC_UPDATES: u64 = 5;
-/// The level of [`Envelope::Credit`], cached member sets and bulk pushes.
-pub(crate) const FLOW_CONTROL: u64 = 4;
-/// The level of [`Envelope::SendRewritten`].
-pub(crate) const HOOK_REWRITES: u64 = 3;
-/// The level of envelopes that never leave their node.
-pub(crate) const NODE_LOCAL: u64 = u64::MAX;
-/// The response ID of a greeting, which matches no pending request.
-const GREETING: u64 = u64::MAX;
 
 /// The archive size limit in bytes. Real envelopes are much smaller: the API limits requests, and
 /// the frame size limits messages.
@@ -62,170 +37,6 @@ pub enum LinkError {
     Truncated,
     #[error("malformed envelope: {0}")]
     Malformed(rancor::Error),
-}
-
-/// Advertises this release's capability level. The first release ignores it as a stale response.
-pub fn greeting() -> Envelope {
-    Envelope::Response {
-        id: GREETING,
-        response: Box::new(ShardResponse::Reply(Reply::LastSeq(CAPABILITY_LEVEL))),
-    }
-}
-
-/// The capability level in a greeting, or `None` for any other envelope.
-pub fn advertised_level(envelope: &Envelope) -> Option<u64> {
-    if let Envelope::Response { id: GREETING, response } = envelope
-        && let ShardResponse::Reply(Reply::LastSeq(level)) = **response
-    {
-        return Some(level);
-    }
-    None
-}
-
-/// The level ([`CAPABILITY_LEVEL`]) that a node needs to decode this envelope. This match and those
-/// below are exhaustive so that a new variant cannot default to 0.
-pub fn required_level(envelope: &Envelope) -> u64 {
-    match envelope {
-        Envelope::Send { .. }
-        | Envelope::SessionClosed { .. }
-        | Envelope::Delivered { .. }
-        | Envelope::NotOwner { .. }
-        | Envelope::OutboxAck { .. }
-        | Envelope::Leader { .. }
-        | Envelope::Resumed { .. }
-        | Envelope::Announce { .. } => 0,
-        Envelope::Missed { .. } => 1,
-        Envelope::Undelivered { .. } => 2,
-        Envelope::SendRewritten { .. } => HOOK_REWRITES,
-        Envelope::Credit { .. }
-        | Envelope::Stalled { .. }
-        | Envelope::UndeliveredOmitted { .. } => FLOW_CONTROL,
-        Envelope::RateUsage(_) => NODE_LOCAL,
-        Envelope::Sent { outcome, .. } => match outcome {
-            SendOutcome::Done { .. } | SendOutcome::Retry => 0,
-        },
-        Envelope::Request { request, .. } => request_level(request),
-        Envelope::Response { response, .. } => response_level(response),
-        Envelope::DeliveryBatch { content, .. } => content_level(content),
-        Envelope::Outbox { changes, .. } => {
-            changes.iter().map(|change| action_level(change.action)).max().unwrap_or(0)
-        }
-    }
-}
-
-/// The level that all nodes support once the cluster writes this entry format, even before their
-/// greetings arrive.
-pub(crate) fn level_implied_by(format: u8) -> u64 {
-    if format >= 3 { 2 } else { 0 }
-}
-
-/// The level that a node needs to decode this request.
-pub(crate) fn request_level(request: &ShardRequest) -> u64 {
-    match request {
-        ShardRequest::Login(_) | ShardRequest::Offline { .. } | ShardRequest::Recipients { .. } => {
-            0
-        }
-        ShardRequest::JwtLogin(_) => 3,
-        ShardRequest::Online { .. } => FLOW_CONTROL,
-        ShardRequest::Lookup(lookup) => match lookup {
-            RemoteLookup::Person { .. }
-            | RemoteLookup::Member { .. }
-            | RemoteLookup::Commands { .. } => 0,
-        },
-        ShardRequest::Api(request) => request.level(),
-    }
-}
-
-fn response_level(response: &ShardResponse) -> u64 {
-    match response {
-        ShardResponse::LoginAccepted { .. }
-        | ShardResponse::Code(_)
-        | ShardResponse::NotLeader
-        | ShardResponse::CreateSenderCursor
-        | ShardResponse::Uids(_) => 0,
-        ShardResponse::Reply(reply) => reply_level(reply),
-    }
-}
-
-fn reply_level(reply: &Reply) -> u64 {
-    match reply {
-        Reply::Done
-        | Reply::Rejected(_)
-        | Reply::Sent { .. }
-        | Reply::LastSeq(_)
-        | Reply::Messages(_)
-        | Reply::Summaries(_)
-        | Reply::CachedSummaries(_)
-        | Reply::Leaders(_)
-        | Reply::List(_)
-        | Reply::Info(_)
-        | Reply::Online(_)
-        | Reply::Conversations(_)
-        | Reply::Connections(_)
-        | Reply::Metrics(_)
-        | Reply::ClusterKeys(_)
-        | Reply::Found(_)
-        | Reply::Event(_)
-        | Reply::StreamClaim(_)
-        | Reply::Streams(_)
-        | Reply::Scanned(_) => 0,
-        Reply::CommandPositions(_)
-        | Reply::Busiest(_)
-        | Reply::Unread(_)
-        | Reply::PendingWebhooks { .. } => 2,
-        Reply::Throttled(_) => NODE_LOCAL,
-        Reply::Failed(failure) => match failure {
-            Failure::Timeout
-            | Failure::NoLeader
-            | Failure::Busy
-            | Failure::Storage
-            | Failure::TooLarge => 0,
-            Failure::Conflict => ATOMIC_UPDATES,
-            Failure::Unsupported | Failure::DiskFull => NODE_LOCAL,
-        },
-        Reply::StreamRejected(rejection) => match rejection {
-            StreamError::Closed
-            | StreamError::Mismatch
-            | StreamError::TooLarge
-            | StreamError::TooManySubstreams
-            | StreamError::Unclaimed => 0,
-        },
-    }
-}
-
-fn content_level(content: &BatchContent) -> u64 {
-    match content {
-        BatchContent::Deliver { .. }
-        | BatchContent::FanOut { .. }
-        | BatchContent::Push { .. }
-        | BatchContent::Kick { .. }
-        | BatchContent::CloseSessions { .. }
-        | BatchContent::SendBan { .. }
-        | BatchContent::SystemAccounts { .. } => 0,
-        BatchContent::DeviceRegistered { .. } => 2,
-        BatchContent::BulkPush { .. }
-        | BatchContent::Members(_)
-        | BatchContent::EvictMembers { .. }
-        | BatchContent::DeliverCached { .. }
-        | BatchContent::FindOnline { .. }
-        | BatchContent::FindOnlineCached { .. } => FLOW_CONTROL,
-    }
-}
-
-fn action_level(action: ConversationAction) -> u64 {
-    match action {
-        ConversationAction::OpenIfAbsent { .. }
-        | ConversationAction::Reopen { .. }
-        | ConversationAction::ReadTo { .. }
-        | ConversationAction::DeleteTo { .. }
-        | ConversationAction::Remove
-        | ConversationAction::AckTo { .. } => 0,
-        ConversationAction::Join { .. }
-        | ConversationAction::Leave
-        | ConversationAction::Hide
-        | ConversationAction::Show
-        | ConversationAction::CreateCursor { .. } => 2,
-    }
 }
 
 /// Appends an archive to a buffer, with positions relative to `start`.
@@ -321,6 +132,10 @@ mod tests {
         },
         peer::envelope::{AnnouncedSession, Except, SendTask},
     };
+    use crate::{
+        peer::envelope::{BatchContent, RemoteLookup, ShardRequest, ShardResponse},
+        request::{Reply, Request},
+    };
 
     /// An archived enum is as large as its largest variant. Mixed-version clusters work only while
     /// these sizes match the first release.
@@ -336,17 +151,6 @@ mod tests {
         assert_eq!(size_of::<Archived<Message>>(), 88);
         assert_eq!(size_of::<Archived<RemoteLookup>>(), 19);
         assert_eq!(size_of::<Archived<AnnouncedSession>>(), 34);
-    }
-
-    #[test]
-    fn required_level_includes_nested_types() {
-        let content = BatchContent::DeviceRegistered { conn: ConnId(7) };
-        assert_eq!(required_level(&Envelope::DeliveryBatch { receipt: None, content }), 2);
-        let response = Box::new(ShardResponse::Reply(Reply::Unread(None)));
-        assert_eq!(required_level(&Envelope::Response { id: 1, response }), 2);
-        let request = ShardRequest::Api(Request::Unread { uid: "ann".into(), new: None });
-        assert_eq!(request_level(&request), level_implied_by(3));
-        assert_eq!(required_level(&greeting()), 0);
     }
 
     /// The first release's definition.

@@ -34,8 +34,8 @@ use crate::{
     effect::{Effect, PeerState},
     model::id::{NodeId, RaftGroupId},
     peer::{
+        capabilities,
         envelope::{AnnouncedSession, Envelope, Except, ShardResponse},
-        link,
     },
     request::{Failure, Reply},
     util::map::{Map, Set},
@@ -210,7 +210,7 @@ impl Shard {
         );
         let from = ctx.me();
         for to in shards_of(node, shard_count) {
-            ctx.send_to(to, link::greeting());
+            ctx.send_to(to, capabilities::greeting());
             ctx.send_to(to, Envelope::Resumed { from });
         }
         self.delivery.share_missed(ctx, node);

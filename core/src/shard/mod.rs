@@ -29,6 +29,7 @@ mod failover;
 mod flow;
 mod hooks;
 mod message_id;
+mod metrics;
 mod ops;
 mod presence;
 mod rate_limit;
@@ -62,16 +63,14 @@ use self::{
 };
 use crate::{
     effect::{Event, Inbox, Now, Outbox, StepOutcome},
-    memory_budget::{Queue, Usage},
     model::{
         id::{RaftGroupId, ShardId},
         webhook_event::webhook_flag,
     },
     peer::{
+        capabilities,
         envelope::{Envelope, Rewrite},
-        link,
     },
-    request::{FlowMetrics, HookMetrics, ShardMetrics},
     settings::Settings,
 };
 
@@ -269,7 +268,7 @@ impl Shard {
                 }
             }
             Event::Peer { node, state } => self.on_peer(node, state),
-            Event::Remote { from, envelope } => match link::advertised_level(&envelope) {
+            Event::Remote { from, envelope } => match capabilities::advertised_level(&envelope) {
                 Some(version) => {
                     if ctx.routing.set_envelope_version(from, version) {
                         self.delivery.share_missed(ctx, from);
@@ -479,51 +478,5 @@ impl Shard {
             self.ctx.hooks.count(),
             self.replicas.describe_pending(&self.ctx),
         )
-    }
-
-    fn flow_metrics(&self) -> FlowMetrics {
-        let Context { flow, routing, now, .. } = &self.ctx;
-        let (waiting_size, windowed_size) = flow.sizes();
-        let mut usage = Usage::default();
-        usage.set(Queue::Sends, routing.sends_size());
-        usage.set(Queue::Requests, routing.requests_size());
-        usage.set(Queue::Admission, waiting_size);
-        usage.set(Queue::Delivery, windowed_size + self.delivery.size());
-        usage.set(Queue::Membership, self.delivery.membership_size());
-        usage.set(Queue::Redelivery, self.replicas.undelivered_size());
-        usage.set(Queue::Unacked, self.ctx.unacked_size);
-        usage.set(Queue::Storage, self.replicas.state_queue_size());
-        FlowMetrics {
-            usage,
-            backlog_age_ms: flow.backlog_age_ms(now.mono_ms),
-            channels_throttled: flow.throttled_count(now.mono_ms) as u64,
-            ..self.ctx.metrics.flow
-        }
-    }
-
-    fn metrics(&self) -> ShardMetrics {
-        let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
-        let (connections, sessions, unacked) = self.sessions.counts();
-        let (channels, users, streams) = self.cache.counts();
-        let led = || self.replicas.led(&self.ctx);
-        ShardMetrics {
-            connections,
-            sessions,
-            unacked,
-            online_users: count(self.presence.user_count()),
-            raft_groups_leading: count(led().count()),
-            channels_cached: count(channels),
-            users_cached: count(users),
-            streams_cached: count(streams),
-            sends_waiting: count(self.ctx.routing.send_count()),
-            hooks: HookMetrics { waiting: count(self.ctx.hooks.count()), ..self.ctx.metrics.hooks },
-            disk: self.ctx.disk,
-            flow: self.flow_metrics(),
-            webhooks_queued: led().map(|(_, raft_group)| raft_group.webhook_queue().count()).sum(),
-            webhook_queue_size: led()
-                .map(|(_, raft_group)| raft_group.webhook_queue().size())
-                .sum(),
-            ..self.ctx.metrics
-        }
     }
 }

@@ -9,8 +9,8 @@ use super::{Authorizer, SendGate};
 use crate::{
     model::id::{ChannelId, RaftGroupId, ShardAddr},
     peer::{
+        capabilities,
         envelope::{Epoch, SendOutcome, SendTask, ShardRequest},
-        link,
     },
     protocol::reason_code::Code,
     shard::{
@@ -66,7 +66,7 @@ impl SendGate {
     /// Rejects the sends that cannot wait any longer.
     pub(crate) fn shed(&mut self, ctx: &mut Context) {
         let mut notified = Set::default();
-        let is_definite = |node| ctx.routing.node_supports(node, link::FLOW_CONTROL);
+        let is_definite = |node| ctx.routing.node_supports(node, capabilities::FLOW_CONTROL);
         for (task, epoch) in ctx.flow.shed(&ctx.settings, ctx.now.mono_ms, is_definite) {
             let (channel, from) = (&task.message.channel, task.from);
             let raft_group = channel.raft_group(ctx.settings.raft_group_count);
@@ -75,7 +75,7 @@ impl SendGate {
                 continue;
             }
             // An earlier release would report a definite rejection even if a previous transmission was stored.
-            let is_definite = ctx.routing.node_supports(from.node, link::FLOW_CONTROL);
+            let is_definite = ctx.routing.node_supports(from.node, capabilities::FLOW_CONTROL);
             let code = if is_definite { Code::RateLimit } else { Code::SystemError };
             let outcome = SendOutcome::Done { message_id: task.message.id, seq: 0, code };
             self.respond(ctx, raft_group, (&task, epoch), outcome);

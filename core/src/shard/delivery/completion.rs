@@ -16,8 +16,8 @@ use crate::{
         message::SharedMessage,
     },
     peer::{
+        capabilities,
         envelope::{BatchContent, Envelope, Epoch, Part, Receipt},
-        link,
     },
     shard::{
         context::Context,
@@ -65,7 +65,9 @@ impl IncomingStream {
     }
 
     fn send_credit(&mut self, ctx: &mut Context, to: ShardAddr) {
-        if to.node != ctx.settings.node && ctx.routing.node_supports(to.node, link::FLOW_CONTROL) {
+        if to.node != ctx.settings.node
+            && ctx.routing.node_supports(to.node, capabilities::FLOW_CONTROL)
+        {
             self.uncredited = 0;
             let (by, number) = (ctx.me(), self.next_number().wrapping_sub(1));
             ctx.send_to(to, Envelope::Credit { by, number });

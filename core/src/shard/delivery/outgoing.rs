@@ -14,8 +14,8 @@ use super::{
 use crate::{
     model::id::{ChannelId, ShardAddr},
     peer::{
+        capabilities,
         envelope::{BatchContent, Envelope, Epoch, Part, Receipt, SetVersion},
-        link,
     },
     settings::Settings,
     shard::{context::Context, flow::FairQueue},
@@ -135,7 +135,7 @@ impl Outgoing {
             return Some(content);
         }
         let is_current =
-            |ctx: &Context| ctx.routing.node_supports(self.to.node, link::FLOW_CONTROL);
+            |ctx: &Context| ctx.routing.node_supports(self.to.node, capabilities::FLOW_CONTROL);
         if let BatchContent::Deliver { message, parts, except } = &content
             && content.has_member_sets()
             && is_current(ctx)

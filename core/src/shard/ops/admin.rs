@@ -3,7 +3,7 @@
 use super::table::{Requires, requests};
 use crate::{
     model::id::{RaftGroupId, ShardAddr},
-    peer::link::NODE_LOCAL,
+    peer::capabilities::NODE_LOCAL,
     request::Reply,
     shard::context::Context,
 };

@@ -12,7 +12,7 @@ use crate::{
         channel_info::{ChannelInfo, Flag, List, ListChange, kind},
         id::{ChannelId, Name, person_channel},
     },
-    peer::link::ATOMIC_UPDATES,
+    peer::capabilities::ATOMIC_UPDATES,
     request::Reply,
     shard::{
         Shard,

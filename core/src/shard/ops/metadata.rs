@@ -11,7 +11,7 @@ use crate::{
     effect::Effect,
     entry::{Command, KeyChange, KeySwap},
     model::{id::Name, row::Row},
-    peer::link::ATOMIC_UPDATES,
+    peer::capabilities::ATOMIC_UPDATES,
     request::{ClusterWrite, Failure, Reply},
     shard::{
         METADATA_GROUP, Shard,

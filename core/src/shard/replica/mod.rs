@@ -9,6 +9,7 @@ mod propose;
 mod redelivery;
 mod reply_cache;
 mod stream_deltas;
+mod waiters;
 mod webhook_queue;
 
 use std::{

@@ -4,12 +4,11 @@
 
 use std::collections::VecDeque;
 
-use super::{HeldResults, Outcome, Replica, Replicas, Waiter, complete};
+use super::{Replica, Replicas, Waiter};
 use crate::{
     entry::{Command, ConversationChange, decode_changes},
     model::id::RaftGroupId,
     peer::envelope::Envelope,
-    request::Failure,
     shard::{cache::StateCache, context::Context, task::Task},
 };
 
@@ -215,41 +214,6 @@ impl Replicas {
         self.send_outbox(ctx, source, &[target]);
     }
 
-    /// Releases results once all sessions have received an entry's updates.
-    pub(crate) fn on_sessions_updated(
-        &mut self,
-        ctx: &mut Context,
-        raft_group: RaftGroupId,
-        index: u64,
-    ) {
-        let Some(state) = self.by_id.get_mut(&raft_group) else {
-            return;
-        };
-        if let Some(held) = state.held.get_mut(&index) {
-            held.awaits_sessions = false;
-        }
-        let held = state.held_for_sessions.remove(&index);
-        for (waiter, outcome) in held.into_iter().flat_map(|held| held.results) {
-            complete(ctx, raft_group, waiter, outcome);
-        }
-        self.release_results(ctx, raft_group, index);
-    }
-
-    /// Releases an entry's held results if no Raft group or session is still pending.
-    fn release_results(&mut self, ctx: &mut Context, raft_group: RaftGroupId, index: u64) {
-        let Some(state) = self.by_id.get_mut(&raft_group) else {
-            return;
-        };
-        let is_done = |held: &HeldResults| held.targets.is_empty() && !held.awaits_sessions;
-        if !state.held.get(&index).is_some_and(is_done) {
-            return;
-        }
-        let results = state.held.remove(&index).map(|held| held.results).unwrap_or_default();
-        for (waiter, outcome) in results {
-            complete(ctx, raft_group, waiter, outcome);
-        }
-    }
-
     /// Retransmits in-flight rows, which may have been lost, after the target's leader changed or
     /// reconnected.
     pub(crate) fn resend_outbox_to(&mut self, ctx: &mut Context, target: RaftGroupId) {
@@ -308,37 +272,6 @@ impl Replicas {
             if !forget.is_empty() {
                 self.offer(ctx, raft_group, forget);
             }
-        }
-    }
-
-    /// Times out callers waiting for an entry or its outbox rows; their outcome is unknown. A
-    /// stored message is still acknowledged: the target groups will apply its changes eventually,
-    /// but may lack a quorum for a long time.
-    pub(crate) fn expire_waiters(&mut self, ctx: &mut Context) {
-        let now = ctx.overdue_ms();
-        let mut overdue = Vec::new();
-        let unknown = || Outcome::Failed(Failure::Timeout);
-        for (raft_group, state) in self.by_id.iter_mut() {
-            for proposal in state.proposals.iter_mut().filter(|p| p.deadline_ms <= now) {
-                for waiter in &mut proposal.batch.waiters {
-                    let waiter = std::mem::replace(waiter, Waiter::Detached);
-                    overdue.push((*raft_group, waiter, unknown()));
-                }
-            }
-            let mut is_in_time = |_: &u64, held: &mut HeldResults| {
-                if held.deadline_ms <= now {
-                    overdue.extend(held.results.drain(..).map(|(waiter, outcome)| {
-                        let is_stored = matches!(outcome, Outcome::Sent { .. });
-                        (*raft_group, waiter, if is_stored { outcome } else { unknown() })
-                    }));
-                }
-                held.deadline_ms > now
-            };
-            state.held.retain(&mut is_in_time);
-            state.held_for_sessions.retain(is_in_time);
-        }
-        for (raft_group, waiter, outcome) in overdue {
-            complete(ctx, raft_group, waiter, outcome);
         }
     }
 }

@@ -11,8 +11,8 @@ use crate::{
         message::SharedMessage,
     },
     peer::{
+        capabilities,
         envelope::{DeliveryPlan, Envelope, Part},
-        link,
     },
     shard::{context::Context, routing::RETENTION_MS},
 };
@@ -130,7 +130,7 @@ impl Replicas {
                 let parts = recipients.iter().flat_map(|plan| plan.iter());
                 let size = message.size() + parts.map(|part| part.uids.size()).sum::<usize>();
                 let Some(rest) = left.checked_sub(size) else {
-                    if ctx.routing.node_supports(with, link::FLOW_CONTROL) {
+                    if ctx.routing.node_supports(with, capabilities::FLOW_CONTROL) {
                         let last = retained.map(|retained| retained.index).max().unwrap_or(*index);
                         ctx.send_to(
                             to,

@@ -63,7 +63,7 @@ pub(crate) struct PeerNode {
     /// When this incarnation was first seen (`Now::clock_ms`).
     pub(crate) since_ms: i64,
     pub(crate) shard_count: u16,
-    /// The highest envelope version it supports ([`crate::peer::link::envelope_version`]), once advertised. 0 is the
+    /// The highest envelope version it supports ([`crate::peer::capabilities::CAPABILITY_LEVEL`]), once advertised. 0 is the
     /// first release.
     pub(crate) envelope_version: Option<u64>,
 }

@@ -11,8 +11,8 @@ use crate::{
         message::SharedMessage,
     },
     peer::{
+        capabilities,
         envelope::{BatchContent, Envelope, Epoch, ShardRequest, ShardResponse},
-        link,
     },
     protocol::reason_code::Code,
     request::{Failure, Reply, RequestToken},
@@ -208,14 +208,14 @@ impl Context {
             return;
         };
         let (to, request) = (open.to, open.request.clone());
-        let needed = link::request_level(&request);
+        let needed = capabilities::request_level(&request);
         let due_ms = match to {
             Destination::RaftGroup(raft_group) if !self.routing.can_reach(raft_group) => {
                 Some(ON_ROUTE_CHANGE)
             }
             // The leader may not have advertised its envelope version yet.
             Destination::RaftGroup(raft_group)
-                if needed > link::level_implied_by(self.format)
+                if needed > capabilities::level_implied_by(self.format)
                     && !self.routing.leader_supports(raft_group, needed) =>
             {
                 Some(self.now.mono_ms + RETRY_MS)

@@ -17,8 +17,8 @@ use crate::{
         message::Message,
     },
     peer::{
+        capabilities,
         envelope::{Envelope, Epoch, Origin, Rewrite, SendOutcome, SendTask},
-        link,
     },
     protocol::reason_code::Code,
     request::{Failure, Reply},
@@ -324,10 +324,9 @@ impl Context {
         epoch: Epoch,
         after: u64,
     ) {
-        let envelope = match task
-            .original
-            .filter(|_| self.routing.remote_leader_supports(raft_group, link::HOOK_REWRITES))
-        {
+        let envelope = match task.original.filter(|_| {
+            self.routing.remote_leader_supports(raft_group, capabilities::HOOK_REWRITES)
+        }) {
             Some(original) => {
                 let changed = Rewrite { original: original.to_le_bytes(), epoch, after };
                 Envelope::SendRewritten { task, rewrite: Box::new(changed) }

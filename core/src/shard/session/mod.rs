@@ -14,6 +14,7 @@
 mod close;
 mod connect;
 mod drain;
+mod idle_timeout;
 mod push;
 mod push_history;
 mod read;

@@ -16,8 +16,8 @@ use crate::{
         webhook_event::{Dispatch, TRANSIENT_BASE, WebhookEvent},
     },
     peer::{
+        capabilities,
         envelope::{Part, ShardRequest, ShardResponse},
-        link,
     },
     shard::{
         cache::StateCache,
@@ -202,7 +202,7 @@ impl Webhook {
         }
         for part in plan {
             let is_cached = part.uids.as_set().is_some()
-                && ctx.routing.leader_supports(part.raft_group, link::FLOW_CONTROL);
+                && ctx.routing.leader_supports(part.raft_group, capabilities::FLOW_CONTROL);
             let request = if is_cached {
                 ShardRequest::Online { channel: channel.clone(), part: part.clone() }
             } else {

@@ -1,0 +1,55 @@
+//! Collects a shard's counters and gauges.
+
+use super::{Shard, context::Context};
+use crate::{
+    memory_budget::{Queue, Usage},
+    request::{FlowMetrics, HookMetrics, ShardMetrics},
+};
+
+impl Shard {
+    pub(super) fn metrics(&self) -> ShardMetrics {
+        let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
+        let (connections, sessions, unacked) = self.sessions.counts();
+        let (channels, users, streams) = self.cache.counts();
+        let led = || self.replicas.led(&self.ctx);
+        ShardMetrics {
+            connections,
+            sessions,
+            unacked,
+            online_users: count(self.presence.user_count()),
+            raft_groups_leading: count(led().count()),
+            channels_cached: count(channels),
+            users_cached: count(users),
+            streams_cached: count(streams),
+            sends_waiting: count(self.ctx.routing.send_count()),
+            hooks: HookMetrics { waiting: count(self.ctx.hooks.count()), ..self.ctx.metrics.hooks },
+            disk: self.ctx.disk,
+            flow: self.flow_metrics(),
+            webhooks_queued: led().map(|(_, raft_group)| raft_group.webhook_queue().count()).sum(),
+            webhook_queue_size: led()
+                .map(|(_, raft_group)| raft_group.webhook_queue().size())
+                .sum(),
+            ..self.ctx.metrics
+        }
+    }
+
+    fn flow_metrics(&self) -> FlowMetrics {
+        let Context { flow, routing, now, .. } = &self.ctx;
+        let (waiting_size, windowed_size) = flow.sizes();
+        let mut usage = Usage::default();
+        usage.set(Queue::Sends, routing.sends_size());
+        usage.set(Queue::Requests, routing.requests_size());
+        usage.set(Queue::Admission, waiting_size);
+        usage.set(Queue::Delivery, windowed_size + self.delivery.size());
+        usage.set(Queue::Membership, self.delivery.membership_size());
+        usage.set(Queue::Redelivery, self.replicas.undelivered_size());
+        usage.set(Queue::Unacked, self.ctx.unacked_size);
+        usage.set(Queue::Storage, self.replicas.state_queue_size());
+        FlowMetrics {
+            usage,
+            backlog_age_ms: flow.backlog_age_ms(now.mono_ms),
+            channels_throttled: flow.throttled_count(now.mono_ms) as u64,
+            ..self.ctx.metrics.flow
+        }
+    }
+}
