@@ -159,6 +159,10 @@ impl Dedupe {
     pub(crate) fn mark(&mut self, mono_ms: u64) {
         let is_due = self.marks.back().is_none_or(|(last_ms, _)| last_ms + MARK_MS <= mono_ms);
         if is_due && !self.records.is_empty() {
+            // Only a leader calls `window`, so marks of evicted records are dropped here.
+            while self.marks.front().is_some_and(|(_, next)| *next <= self.first) {
+                self.marks.pop_front();
+            }
             self.marks.push_back((mono_ms, self.next()));
         }
     }
@@ -415,6 +419,20 @@ mod tests {
         assert_eq!(step(&mut dedupe, 5, 3_607_500, 7_500), [3, 4, 5]);
         // The clock jumps back.
         assert_eq!(step(&mut dedupe, 6, 9_000, 9_000), [3, 4, 5, 6]);
+    }
+
+    #[test]
+    fn follower_drops_marks_of_evicted_records() {
+        let mut dedupe = Dedupe::default();
+        let wanted = DedupeWindow { count_max: 99, ms: 5_000 };
+        for n in 0..=200u8 {
+            insert(&mut dedupe, n);
+            dedupe.close_entry(n.into(), i64::from(n) * 1_000, wanted, &mut Vec::new());
+            dedupe.mark(u64::from(n) * 1_000);
+        }
+        assert_eq!(dedupe.marks.len(), 6);
+        // Elected with a clock that is ahead, it still protects the records from second 196 on.
+        assert_eq!(dedupe.window(wanted, 900_000, 200_000).ms, 900_000 - 196_000);
     }
 
     #[test]
