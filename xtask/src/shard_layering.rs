@@ -5,17 +5,30 @@ use std::{collections::BTreeSet, fs, path::Path};
 use anyhow::{Context, Result};
 
 /// Shared modules that any component may use.
-const COMMON: &[&str] =
-    &["top_channels", "context", "flow", "hooks", "message_id", "rate_limit", "routing", "task"];
+const COMMON: &[&str] = &[
+    "top_channels",
+    "context",
+    "flow",
+    "hooks",
+    "message_id",
+    "rate_limit",
+    "routing",
+    "task",
+    "testing",
+];
 
-/// Each component and the others it may use. `task` carries work between all of them and is
-/// unrestricted.
+/// Modules that connect the components, and may use all of them.
+const UNRESTRICTED: &[&str] =
+    &["dispatch", "failover", "metrics", "mod", "ops", "responses", "task", "testing"];
+
+/// Each component and the others it may use.
 const COMPONENTS: &[(&str, &[&str])] = &[
     ("context", &[]),
     ("top_channels", &[]),
     ("flow", &[]),
     ("hooks", &["replica"]),
     ("message_id", &[]),
+    ("rate_limit", &[]),
     ("routing", &[]),
     ("cache", &[]),
     ("session", &[]),
@@ -27,9 +40,12 @@ const COMPONENTS: &[(&str, &[&str])] = &[
     ("webhook", &["cache", "replica", "presence"]),
 ];
 
-/// Returns dependencies between components that the table does not allow.
+/// Returns unlisted components, and dependencies that the table does not allow.
 pub(crate) fn check(shard: &Path) -> Result<Vec<String>> {
     let mut violations = Vec::new();
+    for entry in fs::read_dir(shard).with_context(|| shard.display().to_string())? {
+        violations.extend(check_listed(&entry?.path()));
+    }
     for (part, allowed) in COMPONENTS {
         let (file, dir) = (shard.join(format!("{part}.rs")), shard.join(part));
         let module = ["shard", part].map(str::to_owned).to_vec();
@@ -40,14 +56,23 @@ pub(crate) fn check(shard: &Path) -> Result<Vec<String>> {
             used.extend(imported_components(&read(&file)?, &module));
         }
         for other in used {
-            let is_known = COMPONENTS.iter().any(|(known, _)| *known == other);
             let is_free = other == *part || COMMON.contains(&&*other);
-            if is_known && !is_free && !allowed.contains(&&*other) {
+            if is_listed(&other) && !is_free && !allowed.contains(&&*other) {
                 violations.push(format!("core/src/shard: {part} must not use {other}"));
             }
         }
     }
     Ok(violations)
+}
+
+fn is_listed(name: &str) -> bool {
+    UNRESTRICTED.contains(&name) || COMPONENTS.iter().any(|(known, _)| *known == name)
+}
+
+fn check_listed(path: &Path) -> Option<String> {
+    let name = path.file_stem()?.to_string_lossy();
+    (!is_listed(&name))
+        .then(|| format!("core/src/shard: {name} is not listed in xtask/src/shard_layering.rs"))
 }
 
 fn read(path: &Path) -> Result<String> {
@@ -138,6 +163,12 @@ fn paths(declaration: &str) -> Vec<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unlisted_component_is_an_error() {
+        assert!(check_listed(Path::new("shard/new.rs")).is_some());
+        assert!(check_listed(Path::new("shard/cache")).is_none());
+    }
 
     #[test]
     fn nested_and_relative_imports_are_resolved() {
