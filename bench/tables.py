@@ -40,31 +40,28 @@ def about(data: Data) -> str:
     machine, rounds = data["machine"], max(run["round"] for run in data["runs"])
     versions = ", ".join(f"{name} ({server['version']})" for name, server in data["servers"].items())
     # Files that were written before do not say it.
-    source = f", the source at {data['source']}" if "source" in data else ""
+    source = f"; commit {data['source']}" if "source" in data else ""
     others = statistics.median(run["others_cores"] for run in data["runs"] if "others_cores" in run)
-    how = "One round" if rounds == 1 else f"Medians of {rounds} rounds, with their range in brackets"
+    how = "One round" if rounds == 1 else f"Medians of {rounds} rounds, with the range in parentheses"
     return (
         f"{data['date']}: {machine['processors']} processors ({machine['model']}), {machine['memory_gb']} GB, Linux "
         f"{machine['linux']}, fdatasync {machine['fdatasync_ms']} ms. {versions}{source}.\n"
-        f"{how}. Other programs kept {number(others)} processors busy meanwhile.\n"
+        f"{how}. Background load: {number(others)} cores.\n"
     )
 
 
 def compare(data: Data, nodes: list[str], notes: list[str]) -> str:
     """Each load, the CPU that others take for what the first node does, and what the generator took beside that."""
     first, *others = nodes
-    goal = ["goal"] if others else []
-    lines = head(["workload", *nodes, *(f"CPU of {name} for the same" for name in others), *goal, "generator"])
+    lines = head(["workload", *nodes, *(f"CPU ratio, {name} ÷ {first}" for name in others), "generator"])
     for name, load in data["loads"].items():
         own = runs(data, name, first)
         cells = [load["what"], *(cell(runs(data, name, node), notes) for node in nodes)]
-        cells += [ratio(own, runs(data, name, node), load["goal"]) for node in others]
-        if others:
-            cells.append(f"{load['goal']:g} ×" if load["goal"] else "–")
+        cells += [ratio(own, runs(data, name, node)) for node in others]
         shares = [100 * run["generator_us"] / run["server_us"] for run in own if "server_us" in run]
         cells.append(f"{spread(shares)} %" if shares else "–")
         lines.append(row(cells))
-    return "\n".join(lines) + f"\n\n`generator`: the CPU time that `jindou bench` took beside that of {first}.\n"
+    return "\n".join(lines) + f"\n\n`generator`: CPU time of `jindou bench` relative to {first}.\n"
 
 
 def compare_fanout(data: Data, loads: list[str], notes: list[str]) -> str:
@@ -99,15 +96,14 @@ def cell(measured: list[Data], notes: list[str]) -> str:
     return " ".join([f"{spread(cpu)} µs, {spread(rate)} {unit}/s, p99 {spread(p99)} ms", *marks])
 
 
-def ratio(own: list[Data], other: list[Data], goal: float | None) -> str:
-    """How many times the CPU the other takes, round by round; bold when all reach the goal."""
+def ratio(own: list[Data], other: list[Data]) -> str:
+    """How many times the CPU the other takes, round by round."""
     of_round = {run["round"]: run["server_us"] for run in own if "server_us" in run}
     both = (run for run in other if "server_us" in run and run["round"] in of_round)
     ratios = [run["server_us"] / of_round[run["round"]] for run in both]
     if not ratios:
         return "–"
-    told = f"{spread(ratios)} ×"
-    return f"**{told}**" if goal and min(ratios) >= goal else told
+    return f"{spread(ratios)} ×"
 
 
 def spread(values: list[float]) -> str:

@@ -41,8 +41,6 @@ class Load(NamedTuple):
 
     what: str
     words: str
-    # v2.2.5 is to take so many times the CPU of Jindou.
-    goal: float | None = None
     # Where clients connect.
     door: str = "tcp"
     # Settings of the server.
@@ -51,26 +49,24 @@ class Load(NamedTuple):
 
 
 LOADS = {
-    "100x10": Load("Direct messages, 100 × 10", SEND, 10),
-    "1000x1": Load("Direct messages, 1,000 × 1", "send -n 1000 -k 1 --warmup 2s --duration 5s", 12),
+    "100x10": Load("Direct messages, 100 × 10", SEND),
+    "1000x1": Load("Direct messages, 1,000 × 1", "send -n 1000 -k 1 --warmup 2s --duration 5s"),
     "1x1": Load(
         "Direct messages, 2 × 1",
         "send -n 2 -k 1 --warmup 1s --duration 4s",
-        3.5,
     ),
     "day": Load(
         "1,000 sends/s from 200 connections",
         "send -n 200 --rate 1000 --arrivals poisson --warmup 2s --duration 6s",
-        3,
     ),
     "group32": Load(
-        "Group of 1,000 online, 32 in flight", "fanout -g 1000 -k 32 --warmup 2s --duration 4s", 12
+        "Group of 1,000 online, 32 in flight", "fanout -g 1000 -k 32 --warmup 2s --duration 4s"
     ),
-    "group1": Load("Group of 1,000 online, 1 in flight", "fanout -g 1000 -k 1 --warmup 2s --duration 4s", 4),
-    "connect": Load("Connect with key exchange", "idle -n 3000 --dials 64 --hold 1s", 2.6),
-    "http": Load("`/message/send`, 64 concurrent", "requests send -n 64 --warmup 2s --duration 5s", 6),
+    "group1": Load("Group of 1,000 online, 1 in flight", "fanout -g 1000 -k 1 --warmup 2s --duration 4s"),
+    "connect": Load("Connect with key exchange", "idle -n 3000 --dials 64 --hold 1s"),
+    "http": Load("`/message/send`, 64 concurrent", "requests send -n 64 --warmup 2s --duration 5s"),
     "first": Load(
-        "`/message/send`, first message of a chat", "requests first -n 64 --warmup 2s --duration 5s", 5
+        "`/message/send`, first message of a chat", "requests first -n 64 --warmup 2s --duration 5s"
     ),
     "ws": Load("100 × 10 over WebSocket", SEND, door="ws"),
     "plain": Load("100 × 10 unencrypted", SEND, settings={"WK_DISABLEENCRYPTION": "true"}),
@@ -336,7 +332,7 @@ def measure_all(options: argparse.Namespace) -> dict[str, Any]:
             name: {"kind": server.kind, "version": machine.version(server.command[0])}
             for name, server in servers.items()
         },
-        "loads": {name: {"what": load.what, "words": load.words, "goal": load.goal} for name, load in loads.items()},
+        "loads": {name: {"what": load.what, "words": load.words} for name, load in loads.items()},
         "runs": [],
     }
     # Loads that are not measured now stay as they were.
