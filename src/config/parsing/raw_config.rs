@@ -161,13 +161,15 @@ impl RawConfig {
     }
 
     /// Fails on a misspelt security setting, unless the correct key is also set or the value equals
-    /// the default.
+    /// the default, with or without the profile. Ignoring such a value cannot weaken security.
     pub(in crate::config) fn check_misspelt_security_keys(
         &self,
         is_closed: bool,
     ) -> Result<(), ConfigError> {
         let is_lost = |m: &&Misspelt| {
-            self.entry(m.key).is_none() && !equals_default(m.key, &m.raw, is_closed)
+            self.entry(m.key).is_none()
+                && !equals_default(m.key, &m.raw, is_closed)
+                && !equals_default(m.key, &m.raw, false)
         };
         match self.misspelt.iter().find(is_lost) {
             None => Ok(()),
