@@ -14,7 +14,7 @@ use crate::{
 pub(crate) async fn verify(api: &ApiState, req: &ApiRequest) -> ApiResult {
     const NOT_FOUND: ApiError = ApiError::Static("slot not found");
     let number: u16 = req.params.text("id").parse().map_err(|_| NOT_FOUND)?;
-    let (raft_group, raft_groups) = if number == METADATA_GROUP.0 {
+    let (raft_group, slots) = if number == METADATA_GROUP.0 {
         (METADATA_GROUP, vec![number])
     } else {
         let raft_group = api.node.layout().group_of_slot(number).ok_or(NOT_FOUND)?;
@@ -22,16 +22,14 @@ pub(crate) async fn verify(api: &ApiState, req: &ApiRequest) -> ApiResult {
     };
     let verification = api.node.verify(raft_group).await.map_err(ApiError::Other)?;
     let Some(Verification { index, hashes }) = verification else {
-        return Ok(json_response(&json!({"slots": raft_groups, "done": false})));
+        return Ok(json_response(&json!({"slots": slots, "done": false})));
     };
     let replica = |(node, hash): (NodeId, Result<String, String>)| match hash {
         Ok(hash) => json!({"node": node.0, "hash": hash}),
         Err(error) => json!({"node": node.0, "error": error}),
     };
     let replicas: Vec<Value> = hashes.into_iter().map(replica).collect();
-    Ok(json_response(
-        &json!({"slots": raft_groups, "done": true, "index": index, "replicas": replicas}),
-    ))
+    Ok(json_response(&json!({"slots": slots, "done": true, "index": index, "replicas": replicas})))
 }
 
 /// POST /cluster/nodes/:id/confirm. The node has no links yet, so the request cannot be forwarded to it.

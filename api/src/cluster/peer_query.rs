@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     metrics::samples::query::SampleQuery,
     node::plugin::{InstallStep, PluginRequest},
+    protocol::response::ApiError,
     state::ApiState,
 };
 
@@ -41,17 +42,30 @@ impl NodeError {
 }
 
 impl ApiState {
+    /// Queries one peer and returns its JSON response.
+    pub(crate) async fn query_peer(
+        &self,
+        node: NodeId,
+        query: &PeerQuery,
+    ) -> Result<String, ApiError> {
+        // Serializing a query cannot fail.
+        let request = serde_json::to_string(query).unwrap_or_default();
+        let response = self.node.query_peers(Some(node), request).await.pop();
+        let (_, result) = response.ok_or(ApiError::Static("node not found"))?;
+        result.map_err(ApiError::Other)
+    }
+
     /// Queries all nodes, or `only`, and sorts the results by node. `own` computes the local
     /// result.
     pub(crate) async fn query_nodes<T: DeserializeOwned>(
         &self,
-        report: PeerQuery,
+        query: PeerQuery,
         own: impl Future<Output = Result<T, String>>,
         only: Option<NodeId>,
     ) -> (Vec<(NodeId, T)>, Vec<NodeError>) {
         let local_id = self.settings.node;
         // Serializing a query cannot fail.
-        let request = serde_json::to_string(&report).unwrap_or_default();
+        let request = serde_json::to_string(&query).unwrap_or_default();
         let own = async {
             if only.is_none_or(|only| only == local_id) {
                 Some((local_id, own.await))

@@ -2,10 +2,7 @@
 
 use serde::Serialize;
 
-use super::{
-    ClusterView, RaftGroupView, ReplicaRole, ReplicaView, find_slot, raw_node_id, raw_node_ids,
-    view,
-};
+use super::{ClusterView, RaftGroupView, ReplicaView, find_slot, raw_node_id, raw_node_ids, view};
 use crate::{
     protocol::response::{ApiError, ApiResult, json_response},
     request::ApiRequest,
@@ -182,12 +179,7 @@ pub(crate) async fn replicas(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let list: Vec<_> = replicas
         .iter()
         .map(|replica| {
-            let (role, role_format) = match replica.role {
-                ReplicaRole::Follower => (1, "follower"),
-                ReplicaRole::Candidate => (2, "candidate"),
-                ReplicaRole::Leader => (3, "leader"),
-                ReplicaRole::Learner => (4, "learner"),
-            };
+            let (role, role_format) = replica.role.code_and_name();
             let local = LocalReplicaJson::new(&view, replica);
             ReplicaJson { local, role, role_format, last_log_time_format: "" }
         })

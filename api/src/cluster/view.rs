@@ -113,6 +113,18 @@ pub enum ReplicaRole {
     Candidate,
 }
 
+impl ReplicaRole {
+    /// The role as v2 reports it.
+    pub(crate) fn code_and_name(self) -> (u8, &'static str) {
+        match self {
+            Self::Follower => (1, "follower"),
+            Self::Candidate => (2, "candidate"),
+            Self::Leader => (3, "leader"),
+            Self::Learner => (4, "learner"),
+        }
+    }
+}
+
 /// One replica of a Raft group, as reported by its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaView {

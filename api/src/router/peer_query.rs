@@ -13,8 +13,8 @@ impl Api {
     /// # Errors
     /// A message for the querying node's operator.
     pub async fn handle_peer_query(&self, request: &str) -> Result<String, String> {
-        let report: PeerQuery = serde_json::from_str(request).map_err(|error| error.to_string())?;
-        let response = match report {
+        let query: PeerQuery = serde_json::from_str(request).map_err(|error| error.to_string())?;
+        let response = match query {
             PeerQuery::Plugins(plugin_request) => serde_json::to_string(
                 &host::handle_peer_request(&self.state, plugin_request).await?,
             ),

@@ -103,20 +103,13 @@ pub(super) fn is_ai(plugin: &PluginInfo) -> bool {
 async fn query_host(
     api: &ApiState,
     node_id: u64,
-    query_host: PluginRequest,
+    request: PluginRequest,
 ) -> Result<PluginReply, ApiError> {
     if is_local_node(api, node_id) {
-        return api.node.plugins(query_host).await.map_err(ApiError::Other);
+        return api.node.plugins(request).await.map_err(ApiError::Other);
     }
-    // Serializing a query cannot fail.
-    let request = serde_json::to_string(&PeerQuery::Plugins(query_host)).unwrap_or_default();
-    match api.node.query_peers(Some(NodeId(node_id)), request).await.pop() {
-        None => Err(ApiError::Static("node not found")),
-        Some((_, Err(text))) => Err(ApiError::Other(text)),
-        Some((_, Ok(text))) => {
-            serde_json::from_str(&text).map_err(|error| ApiError::Other(error.to_string()))
-        }
-    }
+    let json = api.query_peer(NodeId(node_id), &PeerQuery::Plugins(request)).await?;
+    serde_json::from_str(&json).map_err(|error| ApiError::Other(error.to_string()))
 }
 
 /// GET /plugins: of this node, or of `node_id`.

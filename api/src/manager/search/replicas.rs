@@ -24,7 +24,7 @@ use super::{
     scan,
 };
 use crate::{
-    cluster::{ClusterView, RaftGroupView, ReplicaRole, ReplicaView},
+    cluster::{ClusterView, RaftGroupView, ReplicaView},
     json::{body, is_zero},
     protocol::response::{ApiError, ApiResult, json_response},
     request::ApiRequest,
@@ -161,12 +161,7 @@ pub(crate) async fn replicas(api: &ApiState, req: &ApiRequest) -> ApiResult {
         .iter()
         .map(|replica| {
             let local = progress.local(replica);
-            let (role, role_format) = match replica.role {
-                ReplicaRole::Follower => (1, "follower"),
-                ReplicaRole::Candidate => (2, "candidate"),
-                ReplicaRole::Leader => (3, "leader"),
-                ReplicaRole::Learner => (4, "learner"),
-            };
+            let (role, role_format) = replica.role.code_and_name();
             let last_ms = local.last_msg_time / 1_000_000;
             let last_msg_time_format = time(last_ms, api.settings.zone);
             ReplicaJson { local, role, role_format, last_msg_time_format }

@@ -81,13 +81,8 @@ pub(crate) async fn varz(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if connection::is_local_node(api, node_id) {
         return Ok(HttpResponse::json(StatusCode::OK, local_varz(api, conn_limit).await?));
     }
-    // Serializing a query cannot fail.
-    let requests = serde_json::to_string(&PeerQuery::Varz { conn_limit }).unwrap_or_default();
-    match api.node.query_peers(Some(NodeId(node_id)), requests).await.pop() {
-        None => Err(ApiError::Static("node not found")),
-        Some((_, Ok(text))) => Ok(HttpResponse::json(StatusCode::OK, text.into())),
-        Some((_, Err(text))) => Err(ApiError::Other(text)),
-    }
+    let json = api.query_peer(NodeId(node_id), &PeerQuery::Varz { conn_limit }).await?;
+    Ok(HttpResponse::json(StatusCode::OK, json.into()))
 }
 
 /// This node's /varz body, with up to `conn_limit` connections.
