@@ -5,7 +5,9 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::{fs, os::unix::fs::FileExt as _, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs, os::unix::fs::FileExt as _, path::Path, process::Command, sync::Arc, time::Duration,
+};
 
 use bytes::Bytes;
 use jindou_core::model::{
@@ -39,7 +41,7 @@ const HASHES: [u128; FORMAT_VERSION as usize] = [
 ];
 
 fn fixture(version: u32) -> std::path::PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/format-{version}"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/format-{version}.tar.gz"))
 }
 
 fn group() -> ChannelId {
@@ -216,25 +218,31 @@ fn open(path: &Path) -> Storage {
     Storage::open(&options(path)).unwrap()
 }
 
-/// Copies a fixture and recreates the empty `tables` directories that Git omits.
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    if from.join("current").exists() {
-        fs::create_dir_all(to.join("tables")).unwrap();
+fn tar(mode: &str, version: u32, dir: &Path) {
+    let mut tar = Command::new("tar");
+    tar.arg(mode).arg(fixture(version)).args(["--no-same-owner", "."]).current_dir(dir);
+    assert!(tar.status().unwrap().success(), "{tar:?}");
+}
+
+fn unpack(version: u32, to: &Path) {
+    tar("-xzf", version, to);
+    restore_omitted(to);
+}
+
+/// Recreates what the archives omit: WAL padding and empty `tables` directories.
+fn restore_omitted(dir: &Path) {
+    if dir.join("current").exists() {
+        fs::create_dir_all(dir.join("tables")).unwrap();
     }
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else if target.extension().is_some_and(|kind| kind == "wal") {
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            restore_omitted(&path);
+        } else if path.extension().is_some_and(|kind| kind == "wal") {
             // Undo `strip_padding`. Trailing zeros remain only if the filler was non-zero.
-            let bytes = fs::read(entry.path()).unwrap();
+            let bytes = fs::read(&path).unwrap();
             let filler = if bytes.last() == Some(&0) { 0xff } else { 0 };
             let rest = vec![filler; (16 << 20) - bytes.len()];
-            fs::write(target, [bytes, rest].concat()).unwrap();
-        } else {
-            fs::copy(entry.path(), target).unwrap();
+            fs::write(path, [bytes, rest].concat()).unwrap();
         }
     }
 }
@@ -243,7 +251,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 fn failed_upgrade_locks_out_older_builds() {
     let dir = tempfile::tempdir().unwrap();
-    copy(&fixture(2), dir.path());
+    unpack(2, dir.path());
     // Make opening the database fail.
     let lock = fs::File::open(dir.path().join("log/lock")).unwrap();
     lock.lock().unwrap();
@@ -260,11 +268,14 @@ fn failed_upgrade_locks_out_older_builds() {
 #[test]
 fn every_format_opens_without_loss() {
     if std::env::var("JINDOU_MAKE_FIXTURE").is_ok() {
-        write_fixture(&fixture(FORMAT_VERSION));
+        assert!(!fixture(FORMAT_VERSION).exists(), "a released fixture must not change");
+        let dir = tempfile::tempdir().unwrap();
+        write_fixture(dir.path());
+        tar("-czf", FORMAT_VERSION, dir.path());
     }
     for version in 1..=FORMAT_VERSION {
         let dir = tempfile::tempdir().unwrap();
-        copy(&fixture(version), dir.path());
+        unpack(version, dir.path());
         check(dir.path(), version);
     }
 }
@@ -273,7 +284,7 @@ fn every_format_opens_without_loss() {
 fn every_format_verifies_and_a_rebuild_keeps_everything() {
     for version in 1..=FORMAT_VERSION {
         let dir = tempfile::tempdir().unwrap();
-        copy(&fixture(version), dir.path());
+        unpack(version, dir.path());
         let salvage = Salvage::open(dir.path()).unwrap();
         let findings = [&salvage.log_findings, salvage.state_findings()].concat();
         assert!(findings.is_empty(), "format {version}: {findings:?}");
