@@ -14,10 +14,10 @@
     reason = "tests"
 )]
 
-#[path = "../ahead/mod.rs"]
-mod ahead;
 mod disk;
+mod kill;
 mod rng;
+mod wal_writer;
 mod workload;
 
 use std::{

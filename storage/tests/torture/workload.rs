@@ -17,7 +17,7 @@ use jindou_storage::{
     OnSynced, OpenError, Outcome, StateOptions, StateStorage, completions, wait,
 };
 
-use crate::{Reports, ahead, rng::Rng};
+use crate::{Reports, rng::Rng, wal_writer};
 
 /// The exit code after a failed write, or a startup on a full disk.
 pub(crate) const FATAL: i32 = 17;
@@ -223,7 +223,7 @@ pub(crate) fn run(dir: &Path, reported: &Reports, mut rng: Rng) {
         ..StateOptions::new(dir.join("state"), dir.join("install"))
     };
     let state = Arc::new(opened(DiskState::open(&options, fatal(), on_synced)));
-    let wal_writer = ahead::start(&log);
+    let wal_writer = wal_writer::start(&log);
     let (next, applied) = (Vec::new(), Vec::new());
     let mut work = Workload { log: &log, wal_writer, state: &state, sender, next, applied };
     let needed: u64 = (0..GROUP_COUNT).map(|group| work.recover(group, reported)).sum();
@@ -258,7 +258,7 @@ pub(crate) fn run(dir: &Path, reported: &Reports, mut rng: Rng) {
 struct Workload<'a> {
     log: &'a DiskLog,
     /// The WAL writer, if this run has one.
-    wal_writer: Option<flume::Sender<ahead::Append>>,
+    wal_writer: Option<flume::Sender<wal_writer::Append>>,
     state: &'a DiskState,
     sender: CompletionSender,
     /// By group: the next entry, and the last one that was applied.

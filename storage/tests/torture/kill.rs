@@ -1,16 +1,7 @@
 //! Repeatedly kills a writing process and checks that acknowledged writes survive.
 //!
-//! Run `JINDOU_KILL_ROUNDS=25 cargo test -p jindou-storage --test kill` for more than the default 5
-//! rounds.
-
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    reason = "tests"
-)]
-
-mod ahead;
+//! Run `JINDOU_KILL_ROUNDS=25 cargo test -p jindou-storage --test torture kill::` for more than the
+//! default 5 rounds.
 
 use std::{
     collections::BTreeMap,
@@ -45,7 +36,7 @@ fn rounds() -> u64 {
 /// Runs a test as a child process, kills it `after` its first report, and returns its output.
 fn killed_child(test: &str, dir: &Path, after: Duration) -> Vec<String> {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture"])
+        .args(["--exact", &format!("kill::{test}"), "--nocapture"])
         .env(CHILD, dir)
         .stdout(Stdio::piped())
         .spawn()
@@ -134,7 +125,7 @@ fn child_writes_the_log() {
         return;
     };
     let log = open_log(Path::new(&dir));
-    let wal_writer = ahead::start(&log).unwrap();
+    let wal_writer = crate::wal_writer::start(&log).unwrap();
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
     let mut next: Vec<u64> =
         (0..GROUP_COUNT).map(|group| load(&log, group).last.map_or(1, |last| last + 1)).collect();
