@@ -83,7 +83,7 @@ fn main() {
         }
         times.sort_unstable();
         let at = |share: usize| times[FIND_COUNT * share / 1000].as_micros();
-        println!("by {what}: p50 {} µs, p99 {} µs, max {} µs", at(500), at(990), at(999));
+        println!("by {what}: p50 {} µs, p99 {} µs, p99.9 {} µs", at(500), at(990), at(999));
     }
     drop(disk);
     std::fs::remove_dir_all(&path).unwrap();

@@ -29,21 +29,12 @@ use jindou_core::model::id::{NodeId, SlotLayout};
 use crate::salvage::swap;
 
 /// The format that this build writes, and the newest it reads. Opening an older directory raises
-/// its version before any other change, so older builds reject it from then on. Data migrations run
-/// in `StateStore::open`.
-///
-/// - 1: two lookup rows per message, or none.
-/// - 2: the message index replaces them; built on open if missing.
-/// - 3: journals may be staged for replay; a file name marks a committed snapshot.
-/// - 4: the newest log entries may exist only in write-ahead logs.
-/// - 5: several messages may share a row (`keyspace/run.rs`).
-/// - 6: a Bloom filter of channels and users; built on open if missing.
-/// - 7: the message index is partitioned; existing entries form partition 0.
-/// - 8: runs may be compressed.
+/// its version before any other change, so older builds reject it from then on. Data migrations are
+/// in `state/migrate/`; docs/internals/storage-formats.md lists the formats.
 pub const FORMAT_VERSION: u32 = 8;
 
 const FORMAT_MAGIC: &str = "jindou";
-const FORMAT_FILE: &str = "FORMAT";
+pub(crate) const FORMAT_FILE: &str = "FORMAT";
 /// Written beside [`FORMAT_FILE`] and renamed. A crash before the rename leaves it behind.
 const FORMAT_TEMP_FILE: &str = "FORMAT.new";
 const LOCK_FILE: &str = "LOCK";

@@ -141,3 +141,32 @@ pub enum OpenError {
         source: io::Error,
     },
 }
+
+pub(crate) fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+    let path = path.to_owned();
+    |source| OpenError::Io { path, source }
+}
+
+/// Why a verification or repair could not be completed. The original files are kept, in
+/// `repair.swap/` if the swap had begun.
+#[derive(Debug, thiserror::Error)]
+pub enum SalvageError {
+    #[error("the keyspace names in state/keyspaces/0 are lost and cannot be inferred")]
+    CatalogLost,
+    #[error(
+        "the disk returned different data on a second read; copy the directory to a healthy disk"
+    )]
+    Unstable,
+    #[error("the data belongs to user {0}; run the repair as that user")]
+    OtherOwner(u32),
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Engine(#[from] fjall::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}

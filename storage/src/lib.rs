@@ -58,6 +58,7 @@ pub mod fuzzing;
 mod idle;
 mod keyspace;
 pub mod memory;
+mod mutex;
 pub mod raft_log;
 pub mod salvage;
 mod scan;

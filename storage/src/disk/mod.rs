@@ -2,6 +2,7 @@
 
 pub(crate) mod bad_blocks;
 pub(crate) mod fatal_error;
+pub(crate) mod finding;
 pub(crate) mod free_space;
 pub(crate) mod scrub;
 pub mod stall;

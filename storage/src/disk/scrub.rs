@@ -10,14 +10,17 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     thread::{Builder, JoinHandle},
     time::{Duration, UNIX_EPOCH},
 };
 
 use flume::RecvTimeoutError;
 
-use crate::fjall_internals::data_files::{self, DataFile};
+use crate::{
+    fjall_internals::data_files::{self, DataFile},
+    mutex::lock,
+};
 
 pub(crate) const PROGRESS_FILE: &str = "scrub.progress";
 const BYTES_PER_SECOND: u64 = 8 << 20;
@@ -73,10 +76,6 @@ impl Drop for Scrubber {
     fn drop(&mut self) {
         self.stop();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Paths are relative to the data directory, and only ever compared.
@@ -184,8 +183,9 @@ impl Scrub {
     fn targets(&self) -> io::Result<BTreeMap<PathBuf, Target>> {
         let name = |path: &Path| path.strip_prefix(&self.root).unwrap_or(path).to_owned();
         let mut targets = BTreeMap::new();
-        for keyspaces in ["log/keyspaces", "state/keyspaces"] {
-            for (_, keyspace) in data_files::numbered(&self.root.join(keyspaces), "")? {
+        for database in ["log", "state"] {
+            let keyspaces = data_files::keyspaces_dir(&self.root.join(database));
+            for (_, keyspace) in data_files::numbered(&keyspaces, "")? {
                 for file in data_files::list(&keyspace)?.unwrap_or_default() {
                     let keyspace = keyspace.clone();
                     targets.insert(name(&file.path), Target { keyspace, file: Some(file) });
@@ -209,8 +209,7 @@ impl Scrub {
 
     fn verify(&self, Target { keyspace, file }: &Target) -> io::Result<Option<String>> {
         let Some(file) = file else {
-            // A keyspace has no `current` while it is being created or deleted.
-            let is_live = || keyspace.join("current").exists();
+            let is_live = || data_files::is_live(keyspace);
             let is_corrupt = is_live() && data_files::list(keyspace)?.is_none() && is_live();
             return Ok(is_corrupt.then(|| "the manifest is corrupt".to_owned()));
         };

@@ -53,6 +53,16 @@ pub(crate) fn numbered(directory: &Path, prefix: &str) -> io::Result<Vec<(u64, P
     Ok(found)
 }
 
+/// The directory that holds one numbered directory per keyspace.
+pub(crate) fn keyspaces_dir(database: &Path) -> PathBuf {
+    database.join("keyspaces")
+}
+
+/// Whether a keyspace is neither being created nor being deleted.
+pub(crate) fn is_live(keyspace: &Path) -> bool {
+    keyspace.join("current").exists()
+}
+
 /// The files of a keyspace, which may be in use. `None`: its manifest is missing or corrupt.
 pub(crate) fn list(keyspace: &Path) -> io::Result<Option<Vec<DataFile>>> {
     let read = |name: &str| bad_blocks::read(&keyspace.join(name), 0, u64::MAX).map(|r| r.bytes);

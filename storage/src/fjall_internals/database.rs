@@ -50,13 +50,23 @@ pub(crate) fn open(
 /// Flushes memtables unless they are tiny, so that the next startup has little to replay.
 pub(crate) fn flush_for_shutdown(database: &Database) -> fjall::Result<()> {
     let keyspaces = keyspaces(database)?;
-    let sizes = keyspaces.iter().map(|keyspace| keyspace.tree.active_memtable().size());
+    let sizes = keyspaces.iter().map(memtable_size);
     if sizes.sum::<u64>() >= replay::TABLE_SIZE_MIN {
         for keyspace in &keyspaces {
             keyspace.rotate_memtable()?;
         }
     }
     wait_for_flushes(database)
+}
+
+/// The bytes in a keyspace's active memtable.
+pub(crate) fn memtable_size(keyspace: &Keyspace) -> u64 {
+    keyspace.tree.active_memtable().size()
+}
+
+/// Seals the active memtable, which fjall then flushes in the background.
+pub(crate) fn start_flush(keyspace: &Keyspace) -> fjall::Result<()> {
+    keyspace.rotate_memtable().map(drop)
 }
 
 /// Waits until all sealed memtables are flushed.

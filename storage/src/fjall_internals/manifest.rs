@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::{disk::sync_marker::SyncMarker, error::OpenError};
 
 /// The keyspace that holds the names.
-const CATALOG: u64 = 0;
+pub(super) const CATALOG: u64 = 0;
 
 /// Verifies all keyspaces. Read-only, except that a partly created database is removed so that it
 /// can be recreated.

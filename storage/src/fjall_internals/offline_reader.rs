@@ -10,22 +10,23 @@ use std::{
 use fjall::{UserKey, UserValue};
 use lsm_tree::{InternalValue, ValueType, merge::Merger};
 
-use super::{blob, table::TableRows};
+use super::{blob, manifest::CATALOG, table::TableRows};
 use crate::{
     disk::{
         bad_blocks,
+        finding::Finding,
         sync_marker::{self, SyncMarker},
     },
+    error::SalvageError,
     fjall_internals::{
         data_files,
         journal::{self, Change, Unsynced, salvage::AtGap},
     },
     keyspace::commit,
-    salvage::{Finding, Result},
 };
 
-/// The keyspace that holds the names of the others.
-const CATALOG: u64 = 0;
+type Result<T> = std::result::Result<T, SalvageError>;
+
 const VERSION_MARKER: &[u8] = b"FJL\x03";
 
 /// The newest readable version of a row.
@@ -77,7 +78,7 @@ impl OfflineDatabase {
             newest_seqno: Cell::new(0),
             last_commit: Cell::new(0),
         };
-        let on_disk = data_files::numbered(&this.path.join("keyspaces"), "")?;
+        let on_disk = data_files::numbered(&data_files::keyspaces_dir(&this.path), "")?;
         if on_disk.len() <= 1 && synced.last == 0 && this.findings.is_empty() {
             // The first start was interrupted.
             return Ok(this);
@@ -106,7 +107,15 @@ impl OfflineDatabase {
     }
 
     fn keyspace_path(&self, id: u64) -> PathBuf {
-        self.path.join("keyspaces").join(id.to_string())
+        data_files::keyspaces_dir(&self.path).join(id.to_string())
+    }
+
+    /// Whether a keyspace may have lost rows: one of its files is corrupt, or one that all share.
+    pub(crate) fn is_affected(&self, id: u64) -> bool {
+        let (all, own) = (data_files::keyspaces_dir(&self.path), self.keyspace_path(id));
+        self.findings
+            .iter()
+            .any(|Finding { path, .. }| !path.starts_with(&all) || path.starts_with(&own))
     }
 
     fn add_keyspace(&mut self, id: u64) -> io::Result<()> {

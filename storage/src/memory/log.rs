@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, ops::Range, sync::Mutex};
 
 use bytes::Bytes;
 
-use super::lock;
 use crate::{
     completion::{Done, Outcome, Responses},
     error::StorageError,
+    mutex::lock,
     raft_log::{LogFull, LogState, LogStorage},
 };
 

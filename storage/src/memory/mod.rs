@@ -5,10 +5,3 @@ mod state;
 
 pub use log::MemoryLog;
 pub use state::MemoryState;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Ignores poisoning: a panic cannot leave these maps partly updated.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

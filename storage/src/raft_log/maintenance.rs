@@ -8,7 +8,8 @@ use fjall::{
 };
 
 use crate::{
-    data_dir::sync_dir, fjall_internals::database::wait_for_flushes,
+    data_dir::sync_dir,
+    fjall_internals::database::{start_flush, wait_for_flushes},
     keyspace::raft_log::log_generation,
 };
 
@@ -47,7 +48,7 @@ impl Maintenance {
                     }
                     Job::Clear(keyspace) => clear(&keyspace).map(|()| Some(keyspace)),
                     Job::AwaitFlushes => wait_for_flushes(&database).map(|()| None),
-                    Job::Flush(keyspace) => keyspace.rotate_memtable().map(|_| None),
+                    Job::Flush(keyspace) => start_flush(&keyspace).map(|()| None),
                     Job::Delete(keyspace) => database.delete_keyspace(keyspace).map(|()| None),
                 };
                 if let Some(result) = result.transpose() {
@@ -111,8 +112,7 @@ fn clear(keyspace: &Keyspace) -> fjall::Result<()> {
 /// in a table, and rotates the journal only during a flush.
 fn init_spare(keyspace: &Keyspace) -> fjall::Result<()> {
     keyspace.insert(log_generation::SPARE_KEY, [])?;
-    keyspace.rotate_memtable()?;
-    Ok(())
+    start_flush(keyspace)
 }
 
 impl Drop for Maintenance {

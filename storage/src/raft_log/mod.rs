@@ -4,6 +4,7 @@
 mod batch;
 mod index;
 mod maintenance;
+mod options;
 mod recover;
 mod request;
 mod store;
@@ -17,9 +18,10 @@ use bytes::Bytes;
 use jindou_core::util::histogram::LatencyHistogram;
 
 pub use self::{
+    options::LogOptions,
     request::entries_size,
     wal::{WAL_APPEND_SIZE_MAX, Wal, WalWrite},
-    writer::{DiskLog, LogOptions},
+    writer::DiskLog,
 };
 use crate::{completion::Done, error::StorageError};
 

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     ops::Range,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     thread::Thread,
@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::util::histogram::LatencyHistogram;
 
-use crate::{completion::Done, error::StorageError};
+use crate::{completion::Done, error::StorageError, mutex::lock};
 
 /// Queued bytes at which WAL-backed entries wake the log thread.
 const WAKE_SIZE: usize = 1 << 20;
@@ -180,8 +180,4 @@ impl Request {
 /// [`WAL_APPEND_SIZE_MAX`](super::WAL_APPEND_SIZE_MAX).
 pub fn entries_size(entries: &[(u64, Bytes)]) -> usize {
     entries.iter().fold(0usize, |size, (_, entry)| size.saturating_add(entry.len() + 64))
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -23,7 +23,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use fjall::{AbstractTree as _, CompressionType, Database, Keyspace, PersistMode};
+use fjall::{CompressionType, Database, Keyspace, PersistMode};
 
 use super::{
     LogOptions, LogState,
@@ -93,7 +93,7 @@ struct Generation {
 
 impl Generation {
     fn new(keyspace: Keyspace) -> Self {
-        let in_memory = keyspace.tree.active_memtable().size();
+        let in_memory = database::memtable_size(&keyspace);
         Self {
             size: keyspace.disk_space() + in_memory,
             entry_count: 0,

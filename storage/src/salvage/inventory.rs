@@ -59,6 +59,12 @@ pub(super) fn keyspace_of(database: &OfflineDatabase, table: Table) -> Option<(u
     named.map(|(id, _)| (*id, false)).or(may_infer.then_some((usual, true)))
 }
 
+/// Whether corrupt files may have held rows of a table.
+pub(super) fn is_affected(database: &OfflineDatabase, table: Table) -> bool {
+    keyspace_of(database, table)
+        .map_or(!database.findings.is_empty(), |(id, _)| database.is_affected(id))
+}
+
 /// The value of a row and what it holds: several messages if it is a run. `None`: it is unreadable.
 pub(super) fn decode(
     table: Table,

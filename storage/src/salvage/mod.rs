@@ -11,7 +11,6 @@ pub(crate) mod swap;
 
 use std::{
     collections::BTreeMap,
-    io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
@@ -24,68 +23,17 @@ pub use self::{
     log::GroupLog,
 };
 use crate::{
-    OpenError, StorageError,
-    data_dir::{DataDir, DirError},
-    disk::bad_blocks::is_data_loss,
+    data_dir::{DataDir, FORMAT_FILE},
     fjall_internals::{
         journal::{Unsynced, salvage::AtGap},
         offline_reader::OfflineDatabase,
     },
     keyspace::Table,
+    state::snapshot::install::COMMITTED_EXTENSION,
 };
+pub use crate::{disk::finding::Finding, error::SalvageError};
 
-pub(crate) type Result<T> = std::result::Result<T, SalvageError>;
-
-/// Why a verification or repair could not be completed. The original files are unchanged.
-#[derive(Debug, thiserror::Error)]
-pub enum SalvageError {
-    #[error("the keyspace names in state/keyspaces/0 are lost and cannot be inferred")]
-    CatalogLost,
-    #[error(
-        "the disk returned different data on a second read; copy the directory to a healthy disk"
-    )]
-    Unstable,
-    #[error("the data belongs to user {0}; run the repair as that user")]
-    OtherOwner(u32),
-    #[error(transparent)]
-    Dir(#[from] DirError),
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    #[error(transparent)]
-    Engine(#[from] fjall::Error),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
-
-/// A corrupt or missing file.
-#[derive(Clone, Debug)]
-pub struct Finding {
-    pub path: PathBuf,
-    pub reason: String,
-}
-
-impl Finding {
-    pub(crate) fn new(path: &Path, reason: impl Into<String>) -> Self {
-        Self { path: path.to_owned(), reason: reason.into() }
-    }
-
-    /// Records corruption reported by a startup check, and propagates other errors.
-    pub(crate) fn catch<T>(
-        result: std::result::Result<T, OpenError>,
-        findings: &mut Vec<Self>,
-    ) -> Result<Option<T>> {
-        match result {
-            Err(OpenError::Corrupt { path, reason }) => findings.push(Self { path, reason }),
-            Err(OpenError::Io { path, source }) if is_data_loss(&source) => {
-                findings.push(Self { path, reason: source.to_string() });
-            }
-            other => return Ok(Some(other?)),
-        }
-        Ok(None)
-    }
-}
+type Result<T> = std::result::Result<T, SalvageError>;
 
 /// The Raft state to write along with the salvaged rows.
 #[derive(Default)]
@@ -127,21 +75,13 @@ impl Salvage {
 
     /// The kinds of rows that corrupt files may have held. Indexes are not listed: a repair rebuilds them.
     pub fn affected_keyspaces(&self) -> Vec<&'static str> {
-        let keyspaces = self.state.path.join("keyspaces");
-        let is_affected = |table: &Table| {
-            let id = inventory::keyspace_of(&self.state, *table);
-            let own = id.map(|(id, _)| keyspaces.join(id.to_string()));
-            self.state.findings.iter().any(|Finding { path, .. }| {
-                !path.starts_with(&keyspaces)
-                    || own.as_ref().is_none_or(|own| path.starts_with(own))
-            })
-        };
+        let is_affected = |table: &Table| inventory::is_affected(&self.state, *table);
         Table::ALL.into_iter().filter(is_affected).map(Table::name).collect()
     }
 
     /// Whether the next startup will replace the group's rows with a received snapshot.
     pub fn has_pending_snapshot(&self, raft_group: RaftGroupId) -> bool {
-        self.dir.install().join(format!("{}.whole", raft_group.0)).exists()
+        self.dir.install().join(format!("{}.{COMMITTED_EXTENSION}", raft_group.0)).exists()
     }
 
     /// If only the state's journal is corrupt, rolls the state back to before the corruption, provided that `can_replay`
@@ -165,7 +105,7 @@ impl Salvage {
     pub fn replace(self, plan: Option<&RebuildPlan>) -> Result<PathBuf> {
         let root = self.dir.root();
         // The node could not write files that root has created.
-        let owner = root.join("FORMAT").metadata()?.uid();
+        let owner = root.join(FORMAT_FILE).metadata()?.uid();
         if owner != rustix::process::geteuid().as_raw() {
             return Err(SalvageError::OtherOwner(owner));
         }

@@ -19,6 +19,7 @@ use crate::{
     DiskLog, DiskState, LogOptions, LogStorage as _, OnFatal, StateOptions, StateStorage as _,
     data_dir::sync_dir,
     fjall_internals::{
+        data_files,
         database::{self, STATE_WORKER_COUNT},
         journal::Unsynced,
         offline_reader::OfflineDatabase,
@@ -49,7 +50,7 @@ pub(super) fn write(
     let state = DiskState::open(&options, on_fatal.clone(), Arc::new(|_| {}))?;
     wait(|done| state.sync(done))?;
     drop(state);
-    sync_dir(&options.path.join("keyspaces"))?;
+    sync_dir(&data_files::keyspaces_dir(&options.path))?;
     write_log(&DiskLog::open(&LogOptions::new(target.join("log")), on_fatal)?, &plan.logs)?;
     failures.try_recv().map_or(Ok(()), |failure| Err(failure.into()))
 }

@@ -15,7 +15,9 @@ use std::{
 };
 
 use crate::{
-    data_dir::sync_dir, disk::scrub::PROGRESS_FILE, fjall_internals::data_files::numbered,
+    data_dir::{FORMAT_FILE, sync_dir},
+    disk::scrub::PROGRESS_FILE,
+    fjall_internals::data_files::numbered,
 };
 
 const STAGING: &str = "repair.tmp";
@@ -27,8 +29,8 @@ pub(super) fn begin(root: &Path) -> io::Result<PathBuf> {
     let staging = root.join(STAGING);
     fs::create_dir_all(staging.join("new"))?;
     // This makes the backup a complete data directory.
-    fs::copy(root.join("FORMAT"), staging.join("FORMAT"))?;
-    fs::File::open(staging.join("FORMAT"))?.sync_all()?;
+    fs::copy(root.join(FORMAT_FILE), staging.join(FORMAT_FILE))?;
+    fs::File::open(staging.join(FORMAT_FILE))?.sync_all()?;
     Ok(staging.join("new"))
 }
 

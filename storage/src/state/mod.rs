@@ -6,6 +6,7 @@ mod handle;
 pub(crate) mod hash;
 mod message_index;
 mod messages;
+mod migrate;
 mod pending;
 mod prefix_scanner;
 pub(crate) mod read;

@@ -1,24 +1,24 @@
-//! The state database: keyspaces, batch commits, and the migrations that run on open.
+//! The state database: keyspaces and batch commits.
 
 use std::collections::BTreeSet;
 
 use fjall::{
-    CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, Readable as _,
-    Snapshot, UserKey,
+    CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, Snapshot,
+    UserKey,
     config::{BlockSizePolicy, FilterPolicy},
 };
-use jindou_core::model::{id::RaftGroupId, row::Row};
+use jindou_core::model::id::RaftGroupId;
 
 use super::{
     StateOptions,
     bloom_filter::{DirtyWords, PrefixFilter},
     message_index::{IndexWriter, MessageIndex},
-    messages,
+    migrate,
     pending::Pending,
 };
 use crate::{
     disk::{fatal_error::FatalAlarm, sync_marker::CommitTracker},
-    error::{OpenError, StorageError, read_error},
+    error::{OpenError, StorageError},
     fjall_internals::{
         database::{self, STATE_WORKER_COUNT},
         engine_log,
@@ -27,12 +27,12 @@ use crate::{
         l0_compaction::L0Compactor,
     },
     keyspace::{
-        self, Stored, Table,
+        Table,
         index::{
             lookup::{self, IndexEntry},
             prefix_filter,
         },
-        legacy_install, message,
+        message,
     },
 };
 
@@ -122,7 +122,7 @@ impl StateStore {
         let filter = PrefixFilter::open(filter, &database.snapshot()).map_err(found)?;
         let tables = Tables {
             tables,
-            message_index: open_message_index(&database).map_err(failed)?,
+            message_index: migrate::message_index::open(&database).map_err(failed)?,
             filter,
         };
         let mut watched: Vec<WatchedKeyspace> = Table::ALL
@@ -169,8 +169,7 @@ impl StateStore {
             dirty_size: 0,
             database,
         };
-        store.ensure_message_index().map_err(found)?;
-        store.ensure_prefix_filter().map_err(found)?;
+        migrate::run(&mut store).map_err(found)?;
         Ok(store)
     }
 
@@ -248,17 +247,15 @@ impl StateStore {
         self.write(batch, size)
     }
 
-    /// The install marker keyspace of older formats, if present.
-    pub(super) fn legacy_install_markers(&self) -> fjall::Result<Option<Keyspace>> {
-        let exists = self.database.keyspace_exists(legacy_install::NAME);
-        exists.then(|| self.database.keyspace(legacy_install::NAME, base_options)).transpose()
+    pub(super) fn database(&self) -> &Database {
+        &self.database
     }
 
-    pub(super) fn delete(&self, keyspace: Keyspace) -> fjall::Result<()> {
-        self.database.delete_keyspace(keyspace)
-    }
-
-    fn write(&mut self, mut batch: fjall::OwnedWriteBatch, size: u64) -> fjall::Result<()> {
+    pub(super) fn write(
+        &mut self,
+        mut batch: fjall::OwnedWriteBatch,
+        size: u64,
+    ) -> fjall::Result<()> {
         self.commits.stamp(&mut batch, self.tables.get(Table::Applied));
         batch.commit()?;
         self.commits.committed();
@@ -304,88 +301,13 @@ impl StateStore {
     }
 }
 
-/// Opens the message index. An incomplete one is deleted first, because a rebuild would duplicate
-/// its entries under other keys.
-fn open_message_index(database: &Database) -> fjall::Result<MessageIndex> {
-    let names = [lookup::NEW_NAME, lookup::NAME];
-    let is_complete = database.keyspace_exists(lookup::NEW_NAME)
-        && database.keyspace(lookup::NEW_NAME, base_options)?.contains_key(lookup::COMPLETE)?;
-    for name in names.into_iter().filter(|name| !is_complete && database.keyspace_exists(name)) {
-        database.delete_keyspace(database.keyspace(name, base_options)?)?;
-    }
-    Ok(MessageIndex {
-        new: database.keyspace(lookup::NEW_NAME, base_options)?,
-        sorted: database.keyspace(lookup::NAME, range_options)?,
-    })
-}
-
-/// Entries per commit while building the index.
-const INDEX_BUILD_BATCH: usize = 10_000;
-
-impl StateStore {
-    /// Migration: builds the prefix filter if it is incomplete.
-    fn ensure_prefix_filter(&mut self) -> Result<(), StorageError> {
-        let (filter, view) = (&self.tables.filter, self.snapshot());
-        if view.contains_key(&filter.keyspace, prefix_filter::COMPLETE).map_err(read_error)? {
-            return Ok(());
-        }
-        if !view.is_empty(self.tables.get(Table::Message)).map_err(read_error)? {
-            tracing::info!("building the channel and user Bloom filter");
-        }
-        let (mut batch, mut changed) = (self.batch(), DirtyWords::default());
-        for table in prefix_filter::TABLES {
-            filter.add_all(table, self.tables.get(table), &view, &mut changed)?;
-        }
-        let size = filter.write(changed, &mut batch);
-        batch.insert(&filter.keyspace, prefix_filter::COMPLETE, []);
-        self.write(batch, size).map_err(read_error)
-    }
-
-    /// Migration: builds the message index if it is incomplete.
-    fn ensure_message_index(&mut self) -> Result<(), StorageError> {
-        let new = self.tables.message_index.new.clone();
-        if new.get(lookup::COMPLETE).map_err(read_error)?.is_some() {
-            return Ok(());
-        }
-        let (mut index_entries, mut count) = (Vec::new(), 0);
-        for row in
-            self.snapshot().iter(self.tables.get(Table::Message)).flat_map(messages::expand_row)
-        {
-            let (key, value) = row?;
-            if let (raft_group, Stored::Row(Row::Message(message))) =
-                keyspace::decode(Table::Message, &key, &value)?
-            {
-                index_entries.extend(IndexEntry::for_message(raft_group, &message));
-                count += 1;
-            }
-            if index_entries.len() >= INDEX_BUILD_BATCH {
-                self.commit_raw(self.batch(), 0, &index_entries).map_err(read_error)?;
-                index_entries.clear();
-            }
-        }
-        for name in lookup::LEGACY_NAMES {
-            if self.database.keyspace_exists(name) {
-                let old = self.database.keyspace(name, base_options).map_err(read_error)?;
-                self.database.delete_keyspace(old).map_err(read_error)?;
-            }
-        }
-        let mut batch = self.batch();
-        batch.insert(&new, lookup::COMPLETE, []);
-        self.commit_raw(batch, 0, &index_entries).map_err(read_error)?;
-        if count > 0 {
-            tracing::info!(messages = count, "built the message index");
-        }
-        Ok(())
-    }
-}
-
 /// The flush scheduler seals memtables, and the state thread syncs.
-fn base_options() -> KeyspaceCreateOptions {
+pub(super) fn base_options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default().manual_journal_persist(true).max_memtable_size(u64::MAX)
 }
 
 /// Range reads do not use filters.
-fn range_options() -> KeyspaceCreateOptions {
+pub(super) fn range_options() -> KeyspaceCreateOptions {
     base_options().filter_policy(FilterPolicy::disabled())
 }
 

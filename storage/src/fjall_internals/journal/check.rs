@@ -25,7 +25,7 @@ use std::{
 use super::{Unsynced, batch, journals, reader};
 use crate::{
     disk::sync_marker::{self, SyncMarker},
-    error::OpenError,
+    error::{OpenError, io_error_at},
 };
 
 /// Start marker, commit number row and end marker.
@@ -218,11 +218,6 @@ fn has_commit_after(end: &JournalEnd, accepts: impl Fn(u64, u64) -> bool) -> io:
         }
     }
     Ok(false)
-}
-
-fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
-    let path = path.to_owned();
-    |source| OpenError::Io { path, source }
 }
 
 #[cfg(test)]

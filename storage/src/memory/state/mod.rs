@@ -16,11 +16,11 @@ use jindou_core::{
 };
 
 use self::rows::MemoryRows;
-use super::lock;
 use crate::{
     completion::{CompletionSender, Done, Outcome, Responses},
     error::StorageError,
     keyspace::Stored,
+    mutex::lock,
     state::{OpenedRaftGroup, SnapshotReader, StateStorage, snapshot::chunk},
 };
 

@@ -49,9 +49,10 @@ use self::{
     ring::Ring,
     zeroed_tail::ZeroBlocks,
 };
-use super::request::{Request, RequestSender, lock};
+use super::request::{Request, RequestSender};
 use crate::{
     disk::fatal_error::FatalAlarm, error::StorageError, keyspace::raft_log::log_meta::WalRow,
+    mutex::lock,
 };
 
 /// The largest append that a WAL accepts, measured by [`entries_size`](super::entries_size). Use

@@ -28,13 +28,12 @@ use super::{
 use crate::{
     data_dir::sync_dir,
     disk::free_space::Volume,
-    error::{OpenError, StorageError, read_error},
-    keyspace::legacy_install,
-    state::store::StateStore,
+    error::{OpenError, StorageError, io_error_at},
+    state::{migrate::install_markers, store::StateStore},
 };
 
 /// The file extension of a committed snapshot.
-const COMMITTED_EXTENSION: &str = "whole";
+pub(crate) const COMMITTED_EXTENSION: &str = "whole";
 /// Bytes between fsyncs, which keeps each one short.
 const SYNC_SIZE: u64 = 8 << 20;
 /// How long a snapshot that did not fit is rejected up front, unless space is freed.
@@ -67,11 +66,7 @@ struct Receiving {
 impl Installs {
     /// Resumes committed installs and deletes incomplete transfers.
     pub(in crate::state) fn open(path: &Path, store: &StateStore) -> Result<Self, OpenError> {
-        let at = |path: &Path| {
-            let path = path.to_owned();
-            |source| OpenError::Io { path, source }
-        };
-        fs::create_dir_all(path).map_err(at(path))?;
+        fs::create_dir_all(path).map_err(io_error_at(path))?;
         let mut installs = Self {
             path: path.to_owned(),
             volume: Box::new(Volume::of),
@@ -79,13 +74,19 @@ impl Installs {
             replacing: BTreeMap::new(),
             too_large: BTreeMap::new(),
         };
-        installs.migrate_legacy_markers(store).map_err(|e| OpenError::from_read(path, e))?;
-        for entry in fs::read_dir(path).map_err(at(path))? {
-            let file = entry.map_err(at(path))?.path();
+        let commit = |raft_group| {
+            if installs.committed_path(raft_group).exists() {
+                return Ok(());
+            }
+            installs.commit_file(raft_group).map_err(file_error)
+        };
+        install_markers::convert(store, commit).map_err(|e| OpenError::from_read(path, e))?;
+        for entry in fs::read_dir(path).map_err(io_error_at(path))? {
+            let file = entry.map_err(io_error_at(path))?.path();
             match raft_group_of(&file) {
                 Some(raft_group) => {
-                    let snapshot = File::open(&file).map_err(at(&file))?;
-                    let size = snapshot.metadata().map_err(at(&file))?.len();
+                    let snapshot = File::open(&file).map_err(io_error_at(&file))?;
+                    let size = snapshot.metadata().map_err(io_error_at(&file))?.len();
                     tracing::warn!(
                         raft_group = raft_group.0,
                         remaining_mib = size >> 20,
@@ -95,7 +96,7 @@ impl Installs {
                         .replacing
                         .insert(raft_group, Replacement::new(raft_group, snapshot, size));
                 }
-                None => fs::remove_file(&file).map_err(at(&file))?,
+                None => fs::remove_file(&file).map_err(io_error_at(&file))?,
             }
         }
         Ok(installs)
@@ -107,22 +108,6 @@ impl Installs {
 
     fn committed_path(&self, raft_group: RaftGroupId) -> PathBuf {
         self.partial_path(raft_group).with_extension(COMMITTED_EXTENSION)
-    }
-
-    /// Converts the install marker rows of older formats to file names.
-    fn migrate_legacy_markers(&self, store: &StateStore) -> Result<(), StorageError> {
-        let Some(marks) = store.legacy_install_markers().map_err(read_error)? else {
-            return Ok(());
-        };
-        for mark in marks.iter() {
-            let (key, value) = mark.into_inner().map_err(read_error)?;
-            let raft_group = legacy_install::parse_key(&key)?;
-            legacy_install::decode(&value)?;
-            if !self.committed_path(raft_group).exists() {
-                self.commit_file(raft_group).map_err(file_error)?;
-            }
-        }
-        store.delete(marks).map_err(read_error)
     }
 
     /// The commit point: from here on, the install completes even after a crash.
