@@ -58,14 +58,9 @@ pub(super) fn single_node(salvage: &Salvage) -> io::Result<(RebuildPlan, LostEnt
             .and_modify(|source| source.last_index = source.last_index.max(index));
     }
     for (raft_group, mut replica) in replicas {
-        if salvage
-            .inventory
-            .raft_groups
-            .get(&raft_group)
-            .is_some_and(|state| state.is_position_stale)
-        {
-            replica.entries.clear();
-        }
+        let applied =
+            salvage.last_applied_index(raft_group, salvage.logs.get(&GroupId::of(raft_group).0));
+        replica.entries.retain(|index, _| *index > applied);
         let repaired = replica.repair(salvage.node)?;
         if repaired.lost_count > 0 {
             lost.insert(raft_group, repaired.lost_count);

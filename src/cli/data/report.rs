@@ -75,6 +75,9 @@ pub(super) fn single_node(
             group_name(*raft_group)
         )?;
     }
+    for (raft_group, _) in found.raft_groups.iter().filter(|(_, state)| state.is_position_stale) {
+        writeln!(out, "possibly applied twice: recent writes of {}", group_name(*raft_group))?;
+    }
     if !salvage.log_findings.is_empty() {
         writeln!(out, "possibly lost: writes acknowledged in the last seconds before a crash")?;
     }

@@ -1,6 +1,6 @@
 //! Opens a fjall database after verifying that no synced commit was lost.
 
-use std::{path::Path, thread, time::Duration};
+use std::{fs::File, path::Path, thread, time::Duration};
 
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
@@ -39,6 +39,10 @@ pub(crate) fn open(
     if path.exists() {
         replay::clean_up(path).map_err(io_error)?;
         journal::check(path, synced, unsynced)?.repair_tails()?;
+        // The lock file holds no data, but fjall does not open a database without it.
+        if !path.join("lock").exists() {
+            File::create(path.join("lock")).map_err(io_error)?;
+        }
         replay::stage(path).map_err(io_error)?;
     }
     let database = open().map_err(failed)?;

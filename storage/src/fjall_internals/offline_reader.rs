@@ -87,10 +87,6 @@ impl OfflineDatabase {
         if !bad_blocks::read(&version, 0, 4096)?.bytes.starts_with(VERSION_MARKER) {
             this.findings.push(Finding::new(&version, "the version marker is missing or corrupt"));
         }
-        let lock = this.path.join("lock");
-        if !lock.try_exists()? {
-            this.findings.push(Finding::new(&lock, "the lock file is missing"));
-        }
         let before = this.findings.len();
         this.add_keyspace(CATALOG)?;
         this.is_catalog_corrupt = this.findings.len() > before;
@@ -176,19 +172,19 @@ impl OfflineDatabase {
         self.keyspaces.keys().copied().filter(|id| *id != CATALOG)
     }
 
-    /// Visits the live rows of a keyspace in key order, except the commit number.
+    /// Visits the live rows of a keyspace in key order, except the commit number, which it returns.
     pub(crate) fn for_each(
         &self,
         id: u64,
         mut visit: impl FnMut(SalvagedRow) -> Result<()>,
-    ) -> Result<()> {
-        let Some(keyspace) = self.keyspaces.get(&id) else { return Ok(()) };
+    ) -> Result<u64> {
+        let Some(keyspace) = self.keyspaces.get(&id) else { return Ok(0) };
         let mut sources: Vec<Box<dyn Iterator<Item = _>>> =
             vec![Box::new(keyspace.journaled.values().cloned().map(Ok))];
         for (path, base_seqno) in &keyspace.tables {
             sources.push(Box::new(TableRows::new(path.clone(), *base_seqno)));
         }
-        let (path, mut previous) = (self.keyspace_path(id), None);
+        let (path, mut previous, mut number) = (self.keyspace_path(id), None, 0);
         for row in Merger::new(sources) {
             let InternalValue { key, value } = row.map_err(fjall::Error::from)?;
             let (key, seqno, kind) = (key.user_key, key.seqno, key.value_type);
@@ -200,7 +196,8 @@ impl OfflineDatabase {
             let value = match kind {
                 ValueType::Tombstone | ValueType::WeakTombstone => continue,
                 ValueType::Value if *key == commit::KEY => {
-                    self.last_commit.update(|last| last.max(commit::decode(&value).unwrap_or(0)));
+                    number = commit::decode(&value).unwrap_or(0);
+                    self.last_commit.update(|last| last.max(number));
                     continue;
                 }
                 ValueType::Value => Some(value),
@@ -212,7 +209,7 @@ impl OfflineDatabase {
             };
             visit(SalvagedRow { key, value, seqno })?;
         }
-        Ok(())
+        Ok(number)
     }
 
     /// After all rows were read: whether a table is newer than the last batch taken from the journals.

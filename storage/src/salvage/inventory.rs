@@ -11,6 +11,7 @@ use jindou_core::{
     model::{
         id::{ChannelId, LogId, RaftGroupId},
         row::Row,
+        webhook_event::{WebhookQueueHead, WebhookRow},
     },
     shard::METADATA_GROUP,
 };
@@ -28,8 +29,10 @@ pub struct SalvagedGroup {
     pub membership: Option<Bytes>,
     /// The highest index in this group's log that any row refers to.
     pub last_index: u64,
-    /// Rows are newer than `applied`, so replaying the log from there would apply entries twice.
+    /// A newer position may be lost, so replaying the log may apply entries twice.
     pub is_position_stale: bool,
+    /// The last entry that left a deduplication or outbox row, and so was applied.
+    pub(super) last_row_index: u64,
     position_seqno: Option<u64>,
     rows_seqno: Option<u64>,
 }
@@ -45,6 +48,10 @@ pub struct Inventory {
     pub metadata_keys: BTreeSet<String>,
     /// For each channel, the last readable seq and the last one known to have existed.
     pub(super) channels: BTreeMap<ChannelId, (u64, u64)>,
+    /// A channel may have lost its newest messages together with the rows that record their seqs.
+    pub(super) has_unknown_losses: bool,
+    /// Queue heads, extended to cover every readable event.
+    pub(super) webhook_queues: BTreeMap<RaftGroupId, WebhookQueueHead>,
     /// Messages of the deduplication window that are lost.
     pub(super) lost_ids: BTreeSet<i64>,
     pub(super) row_counts: BTreeMap<Table, u64>,
@@ -113,11 +120,21 @@ impl Inventory {
                 this.lost_messages.push((channel.clone(), readable + 1..=*known));
             }
         }
-        // Rows and position are committed together. A start renumbers them, so only compare after corruption.
-        for raft_group in this.raft_groups.values_mut().filter(|_| !database.findings.is_empty()) {
+        this.has_unknown_losses =
+            is_affected(database, Table::Message) && is_affected(database, Table::Sent);
+        // Rows and position are committed together, but journal replay renumbers them separately.
+        let may_be_stale = is_affected(database, Table::Applied);
+        for raft_group in this.raft_groups.values_mut().filter(|_| may_be_stale) {
             raft_group.is_position_stale = raft_group.rows_seqno > raft_group.position_seqno;
         }
         Ok(this)
+    }
+
+    /// The highest seq that a cursor may keep. Unless the channel's newest messages are lost, there
+    /// is no limit: a cursor may refer to messages that log replay restores.
+    pub(super) fn cursor_max(&self, channel: &ChannelId) -> u64 {
+        let (readable, known) = self.channels.get(channel).copied().unwrap_or_default();
+        if known > readable || self.has_unknown_losses { readable } else { u64::MAX }
     }
 
     fn add(&mut self, raft_group: RaftGroupId, stored: Stored, seqno: u64) {
@@ -144,10 +161,26 @@ impl Inventory {
             }
             Row::Sent { channel, seq, .. } => self.note_seq(channel, seq),
             Row::Dedupe { index, records: Some(records) } => {
+                state.last_row_index = state.last_row_index.max(index);
                 self.lost_ids.extend(records.iter().map(|record| record.id));
                 self.note_index(raft_group, index);
             }
-            Row::Outbox { index, .. } => self.note_index(raft_group, index),
+            Row::Outbox { index, .. } => {
+                state.last_row_index = state.last_row_index.max(index);
+                self.note_index(raft_group, index);
+            }
+            Row::WebhookQueueHead(head) => {
+                self.webhook_queues.insert(raft_group, head);
+            }
+            Row::Webhook { number, row: Some(event) } => {
+                let removed =
+                    event.total.saturating_sub(event.record.len() as u64 + WebhookRow::OVERHEAD);
+                let empty =
+                    WebhookQueueHead { first: number, next: number, total: removed, removed };
+                let head = self.webhook_queues.entry(raft_group).or_insert(empty);
+                head.next = head.next.max(number.saturating_add(1));
+                head.total = head.total.max(event.total);
+            }
             Row::Received { source, index } => self.note_index(source, index),
             Row::ClusterKey { key, .. } if raft_group == METADATA_GROUP => {
                 self.metadata_keys.insert(key);

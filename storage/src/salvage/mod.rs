@@ -8,6 +8,8 @@ mod inventory;
 mod log;
 mod rebuild;
 pub(crate) mod swap;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeMap,
@@ -79,6 +81,18 @@ impl Salvage {
         Table::ALL.into_iter().filter(is_affected).map(Table::name).collect()
     }
 
+    /// The last log entry that is known to be applied, even if the group's position is lost. All
+    /// later entries must be replayed: applying one twice is better than discarding it.
+    pub fn last_applied_index(&self, raft_group: RaftGroupId, log: Option<&GroupLog>) -> u64 {
+        let Some(state) = self.inventory.raft_groups.get(&raft_group) else { return 0 };
+        // A purged entry was applied, but a corrupt journal may have lost its rows.
+        let purged = log
+            .and_then(|log| log.purged.as_ref())
+            .filter(|_| state.is_position_stale && !self.state.is_journal_corrupt);
+        let applied = state.applied.map_or(0, |applied| applied.index);
+        applied.max(state.last_row_index).max(purged.map_or(0, |(index, _)| *index))
+    }
+
     /// Whether the next startup will replace the group's rows with a received snapshot.
     pub fn has_pending_snapshot(&self, raft_group: RaftGroupId) -> bool {
         self.dir.install().join(format!("{}.{COMMITTED_EXTENSION}", raft_group.0)).exists()
@@ -94,6 +108,7 @@ impl Salvage {
         self.state.read_journals(AtGap::Stop)?;
         let newest = std::mem::replace(&mut self.inventory, Inventory::scan(&mut self.state)?);
         if !self.state.has_tables_ahead_of_journal() && can_replay(self) {
+            self.inventory.has_unknown_losses = false;
             return Ok(true);
         }
         self.state.read_journals(AtGap::Skip)?;

@@ -112,15 +112,16 @@ fn put(sink: Sink<'_>, RawRow { key, value, .. }: RawRow) -> Result<()> {
 
 fn copy(table: Table, from: &OfflineDatabase, inventory: &Inventory, sink: Sink<'_>) -> Result<()> {
     let Some((id, _)) = keyspace_of(from, table) else { return Ok(()) };
-    let (mut count, mut queue) =
-        (0, EventQueue { raft_group: RaftGroupId(0), numbers: 0..0, total: 0 });
+    let (mut count, mut queue) = (0, EventQueue::default());
     from.for_each(id, |row| {
         let Some((value, mut stored)) = decode(table, &row) else { return Ok(()) };
         count += 1;
         if let Some((raft_group, Stored::Row(mut decoded))) = stored.pop()
             && !from.findings.is_empty()
         {
-            if !queue.admits(raft_group, &decoded, sink)? {
+            if table == Table::WebhookEvent
+                && !queue.admits(raft_group, &decoded, inventory, sink)?
+            {
                 return Ok(());
             }
             if drop_lost_references(&mut decoded, inventory) {
@@ -138,14 +139,17 @@ fn copy(table: Table, from: &OfflineDatabase, inventory: &Inventory, sink: Sink<
 /// A channel continues after its last readable message: new messages must not count as read, and a retry of a lost one
 /// must not count as a duplicate. Returns whether the row may have changed.
 fn drop_lost_references(row: &mut Row, inventory: &Inventory) -> bool {
-    let last =
-        |channel: &ChannelId| inventory.channels.get(channel).map_or(u64::MAX, |seqs| seqs.0);
+    let last = |channel: &ChannelId| inventory.cursor_max(channel);
     #[expect(clippy::wildcard_enum_match_arm, reason = "other rows tolerate a missing message")]
     match row {
         Row::Sent { channel, seq, .. } => *seq = last(channel).min(*seq),
         Row::Conversation { channel, conversation: Some(conversation), .. } => {
             conversation.read_to = conversation.read_to.min(last(channel));
             conversation.deleted_to = conversation.deleted_to.min(last(channel));
+            // A hidden conversation stores a marker in this field.
+            if !conversation.is_hidden() {
+                conversation.fetched_to = conversation.fetched_to.min(last(channel));
+            }
         }
         Row::CommandPosition { channel, position: Some(at), .. }
             if at.read_to.max(at.pushed_to).max(at.fetched_to) > last(channel) =>
@@ -165,33 +169,48 @@ fn drop_lost_references(row: &mut Row, inventory: &Inventory) -> bool {
 
 /// Keeps a Raft group's webhook queue free of gaps. Lost events become empty ones, which delivery
 /// skips.
+#[derive(Default)]
 struct EventQueue {
-    raft_group: RaftGroupId,
+    raft_group: Option<RaftGroupId>,
     /// Event numbers that the head row declares and that are not yet written.
     numbers: Range<u64>,
     total: u64,
 }
 
 impl EventQueue {
-    /// Fills the gap before a row. Returns `false` for an event outside its queue's range.
-    fn admits(&mut self, raft_group: RaftGroupId, row: &Row, sink: Sink<'_>) -> Result<bool> {
-        if let Row::WebhookQueueHead(head) = row {
+    /// Writes the queue's head and any lost events that precede a row. Returns whether the row is an
+    /// undelivered event.
+    fn admits(
+        &mut self,
+        raft_group: RaftGroupId,
+        row: &Row,
+        inventory: &Inventory,
+        sink: Sink<'_>,
+    ) -> Result<bool> {
+        if self.raft_group != Some(raft_group) {
             self.fill_before(u64::MAX, sink)?;
-            *self = Self { raft_group, numbers: head.first..head.next, total: head.removed };
-        } else if let Row::Webhook { number, row: Some(event) } = row {
-            if raft_group != self.raft_group || !self.numbers.contains(number) {
-                return Ok(false);
-            }
-            self.fill_before(*number, sink)?;
-            (self.numbers.start, self.total) = (number + 1, event.total);
+            let head = *inventory.webhook_queues.get(&raft_group).ok_or(SalvageError::Unstable)?;
+            put(sink, keyspace::encode(raft_group, &Row::WebhookQueueHead(head))?)?;
+            *self = Self {
+                raft_group: Some(raft_group),
+                numbers: head.first..head.next,
+                total: head.removed,
+            };
         }
+        let Row::Webhook { number, row: Some(event) } = row else { return Ok(false) };
+        if !self.numbers.contains(number) {
+            return Ok(false);
+        }
+        self.fill_before(*number, sink)?;
+        (self.numbers.start, self.total) = (number + 1, event.total);
         Ok(true)
     }
 
     fn fill_before(&self, end: u64, sink: Sink<'_>) -> Result<()> {
+        let Some(raft_group) = self.raft_group else { return Ok(()) };
         (self.numbers.start..self.numbers.end.min(end)).try_for_each(|number| {
             let row = Some(WebhookRow { total: self.total, time_ms: 0, record: Bytes::new() });
-            put(sink, keyspace::encode(self.raft_group, &Row::Webhook { number, row })?)
+            put(sink, keyspace::encode(raft_group, &Row::Webhook { number, row })?)
         })
     }
 }

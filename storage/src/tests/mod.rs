@@ -81,17 +81,17 @@ impl Client {
 
 /// A directory for small data, on tmpfs if available, because creating a database takes hundreds of
 /// fsyncs.
-fn small_dir() -> tempfile::TempDir {
+pub(crate) fn small_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
 /// A directory for hundreds of megabytes, next to the test binary because /tmp may be a tmpfs.
-fn large_dir() -> tempfile::TempDir {
+pub(crate) fn large_dir() -> tempfile::TempDir {
     let binary = std::env::current_exe().unwrap();
     tempfile::tempdir_in(binary.parent().unwrap()).unwrap()
 }
 
-fn no_failure() -> OnFatal {
+pub(crate) fn no_failure() -> OnFatal {
     Arc::new(|e| panic!("{e}"))
 }
 

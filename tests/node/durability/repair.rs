@@ -136,7 +136,7 @@ fn scrub_finds_corruption_and_repair_loses_only_announced_data() {
     assert!(data(&node, &["repair", "--yes"]).1.contains("in use by another process"));
 
     assert!(node.api().try_history("ann", &Channel::person("bob"), 1).is_err());
-    assert_exits(&mut node, 0, &["can't be read back"]);
+    assert_exits(&mut node, 0, &["corrupt or unreadable"]);
     let left = announced_seqs(&repair(&node), COUNT);
     assert_eq!(left.len() as u32, COUNT - 1);
     node.restart();
@@ -198,7 +198,7 @@ fn corrupt_state_journal_is_replayed_or_loses_one_commit() {
     });
     copy_dir(&root, &corrupt);
     node.launch();
-    assert_exits(&mut node, 0, &["is damaged", "jindou data repair"]);
+    assert_exits(&mut node, 0, &["is corrupt", "jindou data repair"]);
     let wal = |root: &Path| files(&root.join("log.0.wal"));
     assert_eq!(wal(&root), wal(&corrupt), "the failed start has reset the write-ahead log");
     assert!(repair(&node).contains("Nothing is lost"));

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Start marker, commit number row and end marker.
-const COMMIT_SIZE_MIN: u64 = 57;
+pub(super) const COMMIT_SIZE_MIN: u64 = 57;
 
 /// The end of a journal's intact batches.
 struct JournalEnd {
@@ -221,7 +221,7 @@ fn has_commit_after(end: &JournalEnd, accepts: impl Fn(u64, u64) -> bool) -> io:
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use xxhash_rust::xxh3::xxh3_64;
 
@@ -229,7 +229,7 @@ mod tests {
     use crate::keyspace::commit;
 
     /// A fjall batch containing only the commit number.
-    fn intact(number: u64) -> Vec<u8> {
+    pub(crate) fn intact(number: u64) -> Vec<u8> {
         let (key, value) = (commit::KEY, commit::encode(number));
         let item = [&[2, 0, 0], &[0; 8][..], &[1, 0], &[9, 0, 0, 0], &[9, 0, 0, 0], &key, &value];
         let item = item.concat();
@@ -237,7 +237,7 @@ mod tests {
         [&[1, 1, 0, 0, 0], &number.to_le_bytes()[..], &item, &end].concat()
     }
 
-    fn torn() -> Vec<u8> {
+    pub(crate) fn torn() -> Vec<u8> {
         let mut batch = intact(1_000);
         batch.splice(20..30, [7; 10]);
         batch

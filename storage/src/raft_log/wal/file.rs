@@ -149,8 +149,9 @@ pub(crate) fn salvage(
     Ok(numbered(records(&bytes.into(), salt).0))
 }
 
-/// The salt of the record with which every file starts. `None`: there is no file.
+/// The salt at the start of a file, provided that an intact record has it.
 pub(crate) fn stored_salt(database: &Path, number: u16) -> io::Result<Option<u64>> {
-    let bytes = bad_blocks::read(&path_of(database, number), 0, 8)?.bytes;
-    Ok(bytes.first_chunk().copied().map(u64::from_be_bytes))
+    let bytes = Bytes::from(bad_blocks::read(&path_of(database, number), 0, FILE_SIZE)?.bytes);
+    let salt = bytes.first_chunk().copied().map(u64::from_be_bytes);
+    Ok(salt.filter(|salt| !records(&bytes, *salt).0.is_empty()))
 }

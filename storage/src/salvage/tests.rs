@@ -1,0 +1,192 @@
+//! Salvage of databases that are built row by row, in states that a crash rarely leaves.
+
+#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
+
+use std::{fs, os::unix::fs::FileExt as _};
+
+use jindou_core::model::{
+    id::ChannelId,
+    row::{Conversation, Row},
+    webhook_event::{WebhookQueueHead, WebhookRow},
+};
+
+use super::*;
+use crate::{
+    DiskLog, LogOptions,
+    keyspace::{
+        self, RawRow, Stored, commit,
+        raft_log::{log_entry, log_generation, log_relocated},
+    },
+    tests::{large_dir, no_failure, small_dir},
+};
+
+const GROUP: RaftGroupId = RaftGroupId(0);
+
+/// Writes each row to a table of its own, with increasing sequence numbers.
+fn ingest(path: &Path, names: &[&str], rows: Vec<(&str, Vec<u8>, Vec<u8>)>) {
+    let database = fjall::Database::builder(path).worker_threads(3).open().unwrap();
+    let open = |name: &str| database.keyspace(name, fjall::KeyspaceCreateOptions::default).unwrap();
+    names.iter().for_each(|name| drop(open(name)));
+    for (name, key, value) in rows {
+        let keyspace = open(name);
+        let mut table = keyspace.start_ingestion().unwrap();
+        table.write(key, value).unwrap();
+        table.finish().unwrap();
+    }
+}
+
+/// A state at index 5 whose rows are newer than its position, as after a journal replay.
+fn corrupt_state(root: &Path, rows: &[Row], corrupt: &[Table]) -> Salvage {
+    let state = DataDir::open(root, NodeId(1), SlotLayout::one_to_one(1)).unwrap().state();
+    let position = keyspace::encode_applied(GROUP, LogId { term: 1, node: 1, index: 5 });
+    let rows =
+        [position].into_iter().chain(rows.iter().map(|row| keyspace::encode(GROUP, row).unwrap()));
+    let rows = rows.map(|RawRow { table, key, value }| (table.name(), key, value.unwrap()));
+    ingest(&state, &Table::ALL.map(Table::name), rows.collect());
+    for table in corrupt {
+        fs::remove_file(state.join(format!("keyspaces/{}/current", table.code()))).unwrap();
+    }
+    Salvage::open(root).unwrap()
+}
+
+#[track_caller]
+fn assert_rows(found: &[Row], expected: &[Row]) {
+    assert_eq!(format!("{found:?}"), format!("{expected:?}"));
+}
+
+/// The rows of a table after a repair.
+fn repaired(rows: &[Row], corrupt: &[Table], table: Table) -> Vec<Row> {
+    let dir = small_dir();
+    corrupt_state(dir.path(), rows, corrupt).replace(Some(&RebuildPlan::default())).unwrap();
+    let (state, mut rows) = (Salvage::open(dir.path()).unwrap().state, Vec::new());
+    let collect = |row| {
+        if let Some((_, Stored::Row(row))) = inventory::decode(table, &row).unwrap().1.pop() {
+            rows.push(row);
+        }
+        Ok(())
+    };
+    state.for_each(table.code().into(), collect).unwrap();
+    rows
+}
+
+#[test]
+fn only_entries_known_to_be_applied_are_skipped() {
+    for (corrupt, index, purged, expected) in [
+        (Table::Message, 4, 3, 5),
+        (Table::Applied, 4, 3, 5),
+        (Table::Applied, 7, 3, 7),
+        (Table::Applied, 7, 8, 8),
+    ] {
+        let dir = small_dir();
+        let row = Row::Outbox { target: GROUP, index, changes: Some("changes".into()) };
+        let salvage = corrupt_state(dir.path(), &[row], &[corrupt]);
+        let log = GroupLog { purged: Some((purged, Bytes::new())), ..GroupLog::default() };
+        assert_eq!(salvage.last_applied_index(GROUP, Some(&log)), expected);
+        assert_eq!(
+            salvage.inventory.raft_groups[&GROUP].is_position_stale,
+            corrupt == Table::Applied
+        );
+    }
+}
+
+#[test]
+fn cursors_move_back_only_if_messages_may_be_lost() {
+    let channel = ChannelId::new("group", 2);
+    let at = |seq, fetched_to| Row::Conversation {
+        uid: "ann".into(),
+        channel: channel.clone(),
+        conversation: Some(Conversation {
+            read_to: seq,
+            deleted_to: seq,
+            fetched_to,
+            created_ms: 1,
+            updated_ms: 1,
+        }),
+    };
+    let sent = |seq| Row::Sent { channel: channel.clone(), uid: "bob".into(), seq };
+    let after = |rows: &[Row], corrupt: &[Table]| repaired(rows, corrupt, Table::Conversation);
+    assert_rows(&after(&[at(3, 4), sent(0)], &[Table::Message]), &[at(3, 4)]);
+    assert_rows(&after(&[at(3, 4), sent(4)], &[Table::Message]), &[at(0, 0)]);
+    let left = Conversation::LEFT;
+    assert_rows(&after(&[at(3, left)], &[Table::Message, Table::Sent]), &[at(0, left)]);
+}
+
+#[test]
+fn webhook_events_survive_a_lost_or_stale_queue_head() {
+    let size = 1 + WebhookRow::OVERHEAD;
+    let event = |number| Row::Webhook {
+        number,
+        row: Some(WebhookRow { total: number * size, time_ms: 1, record: "e".into() }),
+    };
+    let head = |next| {
+        Row::WebhookQueueHead(WebhookQueueHead {
+            first: 7,
+            next,
+            total: (next - 1) * size,
+            removed: 6 * size,
+        })
+    };
+    for rows in [&[event(7), event(8)][..], &[head(8), event(7), event(8)]] {
+        assert_rows(
+            &repaired(rows, &[Table::WebhookEvent], Table::WebhookEvent),
+            &[head(9), event(7), event(8)],
+        );
+    }
+}
+
+#[test]
+fn obsolete_generations_do_not_override_the_log() {
+    let dir = small_dir();
+    let path = dir.path().join("log");
+    let entry = |name: &'static str, index| {
+        (name, log_entry::key(0, index).to_vec(), name.as_bytes().to_vec())
+    };
+    let rows = vec![
+        entry("old", 1),
+        entry("old", 2),
+        entry("old", 3),
+        entry("old", 4),
+        ("old", commit::KEY.into(), commit::encode(1)),
+        ("new", log_generation::HEAD_KEY.into(), log_generation::encode(1)),
+        ("new", log_relocated::key(0, 3), log_relocated::encode(4)),
+        ("new", commit::KEY.into(), commit::encode(2)),
+        entry("new", 2),
+        entry("new", 3),
+        entry("cleared", 5),
+    ];
+    ingest(&path, &["old"], rows);
+    fs::remove_file(path.join("keyspaces/1/current")).unwrap();
+    let logs = log::read(&mut OfflineDatabase::open(path, Unsynced::Last).unwrap()).unwrap();
+    assert_eq!(Vec::from_iter(logs[&0].entries.values()), ["old", "new", "new"]);
+}
+
+#[test]
+fn wal_with_a_corrupt_first_record_is_salvaged() {
+    let dir = large_dir();
+    let path = dir.path().join("log");
+    let store =
+        DiskLog::open(&LogOptions { wal_count: 1, ..LogOptions::new(path.clone()) }, no_failure())
+            .unwrap();
+    let (mut wal, file) = store.take_wal().unwrap();
+    wal.append(0, vec![(1, "entry".into())]);
+    let write = wal.next_write().unwrap().unwrap();
+    file.write_all_at(&write.buffer[write.range.clone()], write.offset).unwrap();
+    drop(store);
+    let file = fs::File::options().write(true).open(dir.path().join("log.0.wal")).unwrap();
+    file.write_all_at(&[7; 8], 0).unwrap();
+    fs::remove_file(path.join("version")).unwrap();
+    let logs = log::read(&mut OfflineDatabase::open(path, Unsynced::Last).unwrap()).unwrap();
+    assert_eq!(logs[&0].entries[&1], "entry");
+}
+
+#[test]
+fn missing_lock_file_needs_no_repair() {
+    let dir = small_dir();
+    let options = LogOptions::new(dir.path().join("log"));
+    drop(DiskLog::open(&options, no_failure()).unwrap());
+    fs::remove_file(options.path.join("lock")).unwrap();
+    assert!(
+        OfflineDatabase::open(options.path.clone(), Unsynced::Last).unwrap().findings.is_empty()
+    );
+    DiskLog::open(&options, no_failure()).unwrap();
+}
