@@ -14,8 +14,18 @@
 //! 7. `offline_reader`: the version marker, value types and merge order.
 //! 8. `engine_log`: log targets, the worker thread's name, errors logged under the mutex.
 //! 9. `l0_compaction`: `PullDown`, `Leveled`'s four-table trigger and the flush lock.
-//! 10. `flush_scheduler`, `database`: memtable rotation and the worker deadlocks.
+//! 10. `flush_scheduler`, `database`: memtable rotation, the worker deadlocks and the `lock` file.
 //! 11. `raft_log`'s generations: when fjall deletes journals, and `clear` after a crash.
+//!
+//! Also check whether these defects of fjall 3.1.13 and lsm-tree 3.1.10 remain. They have not been
+//! reported upstream.
+//!
+//! | Reproduction | Result of `open` | Workaround |
+//! |---|---|---|
+//! | Sync three batches, then flip a bit in a tag or length | `JournalReader::next` assumes a torn tail, truncates the journal and succeeds; or `journal/entry.rs` panics | `journal::check` |
+//! | Flip a bit in a batch's seqno | Succeeds: no checksum covers it | `journal::check` |
+//! | Flush a keyspace, then delete its `current` | Deletes the keyspace's tables and succeeds | `manifest` |
+//! | Flip a bit in a manifest | Succeeds or panics: the checksum in `current` is not compared | `manifest` |
 //!
 //! Then run this crate's tests, a long torture run, the node's disk and repair tests and the
 //! `stored` fuzz target. If a file format changed, raise `FORMAT_VERSION`, add a fixture and keep
