@@ -35,6 +35,7 @@ mod group;
 mod multi_raft;
 pub mod placement;
 pub mod repair;
+mod rng;
 mod router;
 mod types;
 
@@ -42,10 +43,7 @@ pub use adapter::{
     network::{NoPeers, Transport, TransportError},
     runtime::{Runtime, Simulation, simulate},
 };
-pub use group::{
-    membership::{GroupStatus, MembershipError},
-    shared::Sink,
-};
+pub use group::{membership::MembershipError, shared::Sink, status::GroupStatus};
 pub use multi_raft::{
     Groups, GroupsError, Options, Setup,
     log_page::{LogContent, LogItem},

@@ -23,10 +23,10 @@ use crate::{
     types::{LeaderId, Membership, RaftEntry, RaftLogId, StoredMembership, Vote, to_core, to_raft},
 };
 
-/// The pseudo-group whose vote holds the node record (`control/node_record.rs`).
+/// The pseudo-group whose vote holds the node record (`control::node_record`). No real group has this ID.
 pub const NODE_RECORD_GROUP: u16 = u16::MAX;
 /// The metadata key that a bootstrap writes last (`control/metadata.rs`).
-pub const CLUSTER_ID_KEY: &str = "cluster/id";
+pub const CLUSTER_ID_KEY: &str = crate::control::metadata::ID_KEY;
 
 /// Whether a node record marks its node as the only member of the cluster.
 pub fn is_single_node(record: &[u8]) -> bool {

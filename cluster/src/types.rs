@@ -21,7 +21,7 @@ impl GroupId {
 
     /// Converts from the core's ID.
     pub fn of(raft_group: RaftGroupId) -> Self {
-        // `u16::BACKOFF_MAX`, the metadata group, wraps to 0.
+        // `u16::MAX`, the metadata group, wraps to 0.
         Self(raft_group.0.wrapping_add(1))
     }
 

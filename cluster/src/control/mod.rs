@@ -20,6 +20,7 @@
 mod address_discovery;
 pub mod admission;
 mod bootstrap;
+mod client;
 #[cfg(test)]
 mod golden_tests;
 mod handlers;
@@ -48,9 +49,16 @@ use futures::lock::Mutex;
 use jindou_core::{
     effect::RemoteTarget,
     model::id::{NodeId, RaftGroupId, ShardId},
-    request::{ClusterWrite, Reply, Request, Target},
 };
 use openraft::AsyncRuntime;
+
+use self::{
+    bootstrap::{BootstrapState, negotiation::PeerGroupCount},
+    message::{ControlRequest, GroupReport},
+    metadata::SharedMetadata,
+    node_record::NodeRecord,
+};
+use crate::{GroupStatus, METADATA_GROUP, Runtime, multi_raft::Groups};
 
 pub use self::{
     bootstrap::negotiation::Introduction,
@@ -60,13 +68,6 @@ pub use self::{
     reconcile::cluster_view::{ClusterView, NodeReport},
     recovery::disk_rollback::DiskPositions,
 };
-use self::{
-    bootstrap::{BootstrapState, negotiation::PeerGroupCount},
-    message::{ControlRequest, ControlResponse, GroupReport, read_response, to_bytes},
-    metadata::SharedMetadata,
-    node_record::NodeRecord,
-};
-use crate::{GroupStatus, METADATA_GROUP, Runtime, multi_raft::Groups};
 
 /// Control-plane state shared by all shards of a node.
 #[derive(Debug)]
@@ -171,45 +172,6 @@ impl Control {
         self.groups().is_leading(METADATA_GROUP) && !self.groups().is_shutting_down()
     }
 
-    fn record<T>(&self, read: impl FnOnce(&NodeRecord) -> T) -> T {
-        read(&self.0.record.borrow())
-    }
-
-    fn change_record(&self, change: impl FnOnce(&mut NodeRecord)) {
-        change(&mut self.0.record.borrow_mut());
-    }
-
-    fn is_admitting(&self) -> bool {
-        self.0.is_admitting.get()
-    }
-
-    /// Clears the single-node marker. This must be durable before another node can claim the same
-    /// cluster ID, or this disk would be mistaken for an outdated copy.
-    async fn admit_others(&self) -> Result<(), String> {
-        self.0.is_admitting.set(true);
-        if self.record(|record| record.alone_in.is_some()) {
-            if self.settings().members.is_empty() {
-                tracing::info!(
-                    "cluster is growing beyond one node; list all nodes in cluster.initNodes (WK_CLUSTER_INITNODES) so that this node can find them after a disk loss or address change"
-                );
-            }
-            self.persist_record(|record| record.alone_in = None).await?;
-        }
-        Ok(())
-    }
-
-    /// Updates the node record, on disk first.
-    async fn persist_record(&self, change: impl FnOnce(&mut NodeRecord)) -> Result<(), String> {
-        let _saving = self.0.saving.lock().await;
-        let mut record = self.record(Clone::clone);
-        change(&mut record);
-        record.directory_id = record.directory_id.or(self.settings().directory_id);
-        record.notes = self.host().positions().count_record_write();
-        self.groups().save_node_record(&record).await?;
-        self.change_record(|own| *own = record);
-        Ok(())
-    }
-
     /// Applies changed metadata to the peer links, the drained set and the handshake identity. A
     /// node without a cluster has no links, so that replicas of another cluster cannot reach it.
     pub fn on_metadata_changed(&self) {
@@ -254,77 +216,6 @@ impl Control {
                 .request_node(node, place, ControlRequest::Here { addr }, STATUS_TIMEOUT)
                 .await;
         }));
-    }
-
-    /// Sends a request to a shard of any node, including this one.
-    pub async fn request_node(
-        &self,
-        to: NodeId,
-        place: RemoteTarget,
-        request: ControlRequest,
-        timeout: Duration,
-    ) -> ControlResponse {
-        if to == self.settings().node {
-            let shard = match place {
-                RemoteTarget::Shard(shard) => shard,
-                RemoteTarget::RaftGroup(raft_group) => self.shard_of(raft_group),
-            };
-            if shard == self.host().shard() {
-                return self.handle(request).await;
-            }
-            return self.host().request_shard(shard, request).await;
-        }
-        let pending = self.host().request_member(to, place, to_bytes(&request));
-        match Runtime::timeout(timeout, pending).await {
-            Ok(Ok(response)) => read_response(&response),
-            Ok(Err(reason)) => ControlResponse::retryable(reason),
-            Err(_) => ControlResponse::retryable(format!("request to node {} timed out", to.0)),
-        }
-    }
-
-    /// Sends a request to an address, before links exist. Also returns the responder's ID.
-    async fn request_address(
-        &self,
-        addr: String,
-        request: &ControlRequest,
-        timeout: Duration,
-    ) -> Result<(NodeId, ControlResponse), String> {
-        let pending = self.host().request_address(addr, to_bytes(request));
-        match Runtime::timeout(timeout, pending).await {
-            Ok(result) => result.map(|(node, response)| (node, read_response(&response))),
-            Err(_) => Err("request timed out".to_owned()),
-        }
-    }
-
-    fn shard_of(&self, raft_group: RaftGroupId) -> ShardId {
-        if raft_group == METADATA_GROUP {
-            return ShardId(0);
-        }
-        ShardId::of(raft_group, self.settings().shard_count)
-    }
-
-    /// Sends a request to the core.
-    pub async fn request(&self, to: Target, request: Request) -> Reply {
-        self.host().request(to, request).await
-    }
-
-    /// Writes keys to the metadata group.
-    ///
-    /// # Errors
-    /// An operator-facing message if the metadata group has no quorum.
-    pub async fn write(
-        &self,
-        entries: Vec<(String, Vec<u8>)>,
-        if_absent: bool,
-    ) -> Result<(), String> {
-        let write = |(key, value)| ClusterWrite { key, value, if_absent };
-        let entries = entries.into_iter().map(write).collect();
-        let request = Request::WriteClusterKeys { entries };
-        match self.request(Target::RaftGroup(METADATA_GROUP), request).await {
-            Reply::Done => Ok(()),
-            Reply::Failed(failure) => Err(failure.to_string()),
-            _ => Err("unexpected reply from the shard".to_owned()),
-        }
     }
 
     /// Status reports for this shard's replicas.

@@ -5,6 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use jindou_core::effect::Event;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::{
@@ -37,6 +38,14 @@ impl Acks {
 }
 
 impl Group {
+    /// A sole voter has an infinite lease.
+    pub(super) fn update_sole_voter_lease(&self) {
+        if self.sole_voter.get() && self.is_leading() && self.lease_ms.replace(u64::MAX) != u64::MAX
+        {
+            self.shared.emit(Event::Leases(vec![(self.shared.raft_group, u64::MAX)]));
+        }
+    }
+
     /// The lease expiry, in milliseconds of the owner's clock: 0 if this replica is not serving,
     /// `u64::MAX` if it is the sole voter.
     ///

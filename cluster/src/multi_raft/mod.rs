@@ -1,5 +1,6 @@
-//! The Raft groups of one shard: configuration, proposals and log retention.
+//! The Raft groups of one shard: their configuration, and the entry points for the shard.
 
+mod forced_recovery;
 mod lifecycle;
 pub(crate) mod liveness;
 pub(crate) mod log_page;
@@ -70,12 +71,6 @@ pub struct Options {
     /// Seeds the election jitter.
     pub seed: u64,
 }
-
-/// A single-voter group whose log has grown by this many bytes since the last purge retains only
-/// `KEEP_COUNT_BUSY` entries. Entries that stay in the write-ahead log for long are written a
-/// second time, into the database.
-const BUSY_SIZE: usize = 128 << 10;
-const KEEP_COUNT_BUSY: u64 = 4;
 
 impl Default for Options {
     fn default() -> Self {
@@ -256,24 +251,6 @@ impl Groups {
     /// pending completions, then yield.
     pub fn on_completion(&self, token: u64, result: Result<Outcome, StorageError>) {
         self.0.storage.on_completion(token, result);
-    }
-
-    /// Compacts the logs of groups whose state is durable up to the given entries
-    /// ([`jindou_storage::OnSynced`]). Groups of other shards are ignored.
-    pub fn synced(&self, moved: &[(RaftGroupId, LogId)]) {
-        let options = &self.0.setup.options;
-        for (raft_group, durable) in moved {
-            if let Some(group) = self.group(*raft_group) {
-                let (keep, batch) = if !group.is_sole_voter() {
-                    (options.keep_count, options.purge_count_min)
-                } else if group.log.borrow().grown_size() < BUSY_SIZE {
-                    (options.keep_count_single_node, options.purge_count_min)
-                } else {
-                    (KEEP_COUNT_BUSY, 0)
-                };
-                group.compact(*durable, keep, batch);
-            }
-        }
     }
 
     /// The number of open groups.

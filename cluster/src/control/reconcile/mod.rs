@@ -1,7 +1,9 @@
 //! The first shard's reconciliation loop. It keeps this node's metadata entry current and, on the
 //! metadata leader, moves replicas and leadership towards the desired placement.
 
+mod clock_skew;
 pub(crate) mod cluster_view;
+mod format_upgrade;
 mod plan;
 
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
@@ -24,7 +26,9 @@ use super::{
         ID_KEY, Member, MemberStatus, Metadata, SECRET_KEY, node_entry, removal, removed_entry,
     },
     reconcile::{
+        clock_skew::warn_clock_skew,
         cluster_view::{ClusterView, NodeReport},
+        format_upgrade::format_upgrade,
         plan::plan,
     },
 };
@@ -39,8 +43,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Uptime after which `cluster.initNodes` is compared with the actual members.
 const INIT_NODES_CHECK_DELAY_MS: u64 = 60_000;
-/// Greater clock skew is logged.
-const CLOCK_SKEW_MAX_MS: i64 = 5_000;
 
 impl Control {
     /// Runs on the first shard for the lifetime of the node.
@@ -367,61 +369,5 @@ impl Control {
         if let Err(error) = self.groups().set_learners(METADATA_GROUP, &wanted).await {
             tracing::info!(%error, "failed to update metadata group learners; retrying");
         }
-    }
-}
-
-/// Warns once per node about clock skew, which affects message timestamps and logins.
-fn warn_clock_skew(observed: &ClusterView, reported: &Cell<BTreeSet<NodeId>>) {
-    let mut known = reported.take();
-    for (node, report) in &observed.nodes {
-        let ahead_ms = report.clock_ahead_ms.unwrap_or(0);
-        if ahead_ms.abs() <= CLOCK_SKEW_MAX_MS {
-            known.remove(node);
-        } else if known.insert(*node) {
-            let (by, way) = (ahead_ms.abs() / 1_000, if ahead_ms > 0 { "ahead" } else { "behind" });
-            tracing::warn!(
-                node = node.0,
-                skew_s = by,
-                direction = way,
-                "clock skew detected; synchronize both nodes with NTP"
-            );
-        }
-    }
-    reported.set(known);
-}
-
-/// The newest entry format that all nodes can read, if all have reported and it is newer than the
-/// current one.
-fn format_upgrade(metadata: &Metadata, observed: &ClusterView) -> Option<u8> {
-    let formats = metadata.nodes.keys().map(|node| Some(observed.nodes.get(node)?.format));
-    let format = formats.collect::<Option<Vec<u8>>>()?.into_iter().min()?;
-    (format > metadata.format.max(1)).then_some(format)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn format_is_upgraded_once_all_nodes_support_it() {
-        let member = Member {
-            addr: String::new(),
-            api_url: String::new(),
-            status: MemberStatus::Joined,
-            created_at: 0,
-        };
-        let nodes = [1, 2, 3].map(|id| (NodeId(id), member.clone())).into();
-        let mut metadata = Metadata { nodes, ..Metadata::default() };
-        let mut observed = ClusterView::default();
-        let report = |format| NodeReport { format, ..NodeReport::default() };
-        observed.add(NodeId(1), report(3));
-        observed.add(NodeId(2), report(1));
-        assert_eq!(format_upgrade(&metadata, &observed), None, "node 3 has not reported");
-        observed.add(NodeId(3), report(2));
-        assert_eq!(format_upgrade(&metadata, &observed), None, "node 2 supports only format 1");
-        observed.add(NodeId(2), report(2));
-        assert_eq!(format_upgrade(&metadata, &observed), Some(2));
-        metadata.format = 2;
-        assert_eq!(format_upgrade(&metadata, &observed), None);
     }
 }

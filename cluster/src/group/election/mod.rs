@@ -18,8 +18,8 @@ use openraft::{
 use crate::{
     adapter::runtime::{Instant, spawn},
     group::Group,
-    multi_raft::liveness::SplitMix64,
     placement,
+    rng::SplitMix64,
     types::{NO_NODE, TypeConfig, Vote, no_vote},
 };
 
@@ -82,6 +82,24 @@ impl Election {
 }
 
 impl Group {
+    /// Starts an election immediately if this node is the only voter.
+    pub(crate) async fn elect_if_sole_voter(&self) {
+        if !self.log.borrow().voting().may_vote() {
+            return;
+        }
+        let node = self.shared.node;
+        let single_voter = self
+            .raft()
+            .with_raft_state(move |state| {
+                let mut voters = state.membership_state.effective().voter_ids();
+                voters.next() == Some(node) && voters.next().is_none()
+            })
+            .await;
+        if let Ok(true) = single_voter {
+            let _ = self.raft().trigger().elect(false).await;
+        }
+    }
+
     /// Runs the group's timers. Returns the next deadline, if any.
     pub(crate) fn tick(self: &Rc<Self>) -> Option<Instant> {
         if !self.is_running() || self.is_sole_voter() {
@@ -272,10 +290,5 @@ impl Group {
         spawn(async move {
             let _ = group.raft().trigger().heartbeat().await;
         });
-    }
-
-    /// Whether openraft is in the leader state, even if the replica is not serving.
-    pub(crate) fn is_leader(&self) -> bool {
-        self.raft().server_metrics().borrow_watched().state == ServerState::Leader
     }
 }

@@ -1,6 +1,8 @@
 //! The node record: persistent state that belongs to no group. It is stored in the Raft log store
 //! like a vote, so that it is fsynced and rolled back together with the groups.
 
+mod upkeep;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -8,12 +10,10 @@ use jindou_storage::Outcome;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    bootstrap::negotiation::ClusterIdentity, message::RecoveryReport, recovery::history::Span,
+    Control, bootstrap::negotiation::ClusterIdentity, message::RecoveryReport,
+    recovery::history::Span,
 };
-use crate::multi_raft::Groups;
-
-/// The pseudo-group under which the record is stored; no real group has this ID.
-const RECORD_GROUP: u16 = u16::MAX;
+use crate::{multi_raft::Groups, repair::NODE_RECORD_GROUP};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -88,7 +88,8 @@ pub(super) struct BootstrapPlan {
 impl Groups {
     /// Reads the record; `None` if it was never saved.
     pub(super) async fn read_node_record(&self) -> Result<Option<NodeRecord>, String> {
-        let read = self.0.storage.request(|storage, done| storage.log.load(RECORD_GROUP, 0, done));
+        let read =
+            self.0.storage.request(|storage, done| storage.log.load(NODE_RECORD_GROUP, 0, done));
         match read.await {
             Ok(Outcome::Log(log)) => {
                 let record = log.vote.as_deref().map(serde_json::from_slice).transpose();
@@ -111,7 +112,51 @@ impl Groups {
         let saved = self
             .0
             .storage
-            .request(|storage, done| storage.log.save_vote(RECORD_GROUP, bytes, done));
+            .request(|storage, done| storage.log.save_vote(NODE_RECORD_GROUP, bytes, done));
         saved.await.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+impl Control {
+    pub(super) fn record<T>(&self, read: impl FnOnce(&NodeRecord) -> T) -> T {
+        read(&self.0.record.borrow())
+    }
+
+    pub(super) fn change_record(&self, change: impl FnOnce(&mut NodeRecord)) {
+        change(&mut self.0.record.borrow_mut());
+    }
+
+    pub(super) fn is_admitting(&self) -> bool {
+        self.0.is_admitting.get()
+    }
+
+    /// Clears the single-node marker. This must be durable before another node can claim the same
+    /// cluster ID, or this disk would be mistaken for an outdated copy.
+    pub(super) async fn admit_others(&self) -> Result<(), String> {
+        self.0.is_admitting.set(true);
+        if self.record(|record| record.alone_in.is_some()) {
+            if self.settings().members.is_empty() {
+                tracing::info!(
+                    "cluster is growing beyond one node; list all nodes in cluster.initNodes (WK_CLUSTER_INITNODES) so that this node can find them after a disk loss or address change"
+                );
+            }
+            self.persist_record(|record| record.alone_in = None).await?;
+        }
+        Ok(())
+    }
+
+    /// Updates the node record, on disk first.
+    pub(super) async fn persist_record(
+        &self,
+        change: impl FnOnce(&mut NodeRecord),
+    ) -> Result<(), String> {
+        let _saving = self.0.saving.lock().await;
+        let mut record = self.record(Clone::clone);
+        change(&mut record);
+        record.directory_id = record.directory_id.or(self.settings().directory_id);
+        record.notes = self.host().positions().count_record_write();
+        self.groups().save_node_record(&record).await?;
+        self.change_record(|own| *own = record);
+        Ok(())
     }
 }

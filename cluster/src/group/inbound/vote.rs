@@ -1,0 +1,97 @@
+//! Handles vote and pre-vote requests.
+
+use openraft::{AsyncRuntime, Instant as _, raft::VoteRequest};
+
+use super::error_string;
+use crate::{
+    Runtime,
+    adapter::runtime::Instant,
+    codec::frame::RaftResponse,
+    group::{Group, election::PRE_VOTE_WAIT_MAX},
+    types::{NO_NODE, RaftLogId, TypeConfig, Vote, no_vote},
+};
+
+/// Whether a pre-vote candidate has already voted in a later term than `own`. The leader must find
+/// out: its followers reject the candidate, the candidate rejects the leader, and an idle group
+/// would stay that way forever.
+fn has_higher_term(requested: &Vote, own: &Vote) -> bool {
+    requested.leader_id.term > own.leader_id.term.saturating_add(1)
+}
+
+impl Group {
+    /// Builds a vote rejection. A replica without vote state responds with `NO_NODE`, and may then
+    /// count towards the quorum ([`crate::group::ballot`]).
+    fn vote_rejection(&self) -> RaftResponse {
+        let log = self.log.borrow();
+        let mut vote = log.vote().unwrap_or_else(no_vote);
+        if !self.may_vote() {
+            vote = Vote::new(vote.leader_id.term, NO_NODE);
+        }
+        RaftResponse::Voted { vote: vote.into(), granted: false, last: log.last().map(Into::into) }
+    }
+
+    /// Handles a pre-vote. Nothing is persisted, but this replica's own campaign may be
+    /// rescheduled.
+    pub(super) async fn handle_pre_vote(
+        &self,
+        vote: Vote,
+        last: Option<RaftLogId>,
+    ) -> Result<RaftResponse, String> {
+        let candidate = vote.leader_id.node_id;
+        let own = self.log.borrow().vote().unwrap_or_else(no_vote);
+        if self.is_leader() && has_higher_term(&vote, &own) {
+            let _ = self.raft().trigger().heartbeat().await;
+        }
+        if let Some(until) = self.vote_blocked_until(candidate) {
+            // The leader's last ping may have reached the candidate slightly earlier than this
+            // node.
+            if until > Instant::now() + PRE_VOTE_WAIT_MAX {
+                return Ok(self.vote_rejection());
+            }
+            Runtime::sleep_until(until).await;
+        }
+        if !self.may_vote() || self.vote_blocked_until(candidate).is_some() {
+            return Ok(self.vote_rejection());
+        }
+        let log = self.log.borrow();
+        let own = log.vote().unwrap_or_else(no_vote);
+        if last < log.last() {
+            self.expedite_campaign();
+        }
+        let granted = last >= log.last() && vote >= own;
+        if granted {
+            self.postpone_campaign();
+        }
+        let last = log.last().map(Into::into);
+        Ok(RaftResponse::Voted { vote: own.into(), granted, last })
+    }
+
+    pub(super) async fn handle_vote(
+        &self,
+        vote: Vote,
+        last_log_id: Option<RaftLogId>,
+        leadership_transfer: bool,
+    ) -> Result<RaftResponse, String> {
+        let bound =
+            !leadership_transfer && self.vote_blocked_until(vote.leader_id.node_id).is_some();
+        if bound || !self.may_vote() {
+            return Ok(self.vote_rejection());
+        }
+        // Mark it as a leadership transfer to bypass openraft's own lease, which is infinite.
+        let request = VoteRequest::<TypeConfig> { vote, last_log_id, leadership_transfer: true };
+        Ok(self.raft().vote(request).await.map_err(error_string)?.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pre_vote_for_next_term_is_not_a_higher_term() {
+        let own = Vote::new_committed(4, 1);
+        assert!(!has_higher_term(&Vote::new(5, 2), &own));
+        assert!(has_higher_term(&Vote::new(6, 2), &own));
+        assert!(!has_higher_term(&Vote::new(u64::MAX, 2), &Vote::new_committed(u64::MAX, 1)));
+    }
+}
