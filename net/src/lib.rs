@@ -40,7 +40,7 @@ pub use crate::{
         LinkSettings, LinkStatus, LinkTls, Links, PemFile, Purpose, RejectionCode, Responder,
         TlsError,
     },
-    listener::{bind, raise_open_files},
+    listener::{bind::bind, raise_open_files},
     mesh::MeshSettings,
     runtime::{
         cpu_affinity::{

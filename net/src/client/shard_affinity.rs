@@ -17,7 +17,7 @@ use monoio::{net::TcpStream, time::timeout};
 
 use crate::{
     admission::Permit,
-    listener::Admitted,
+    listener::clients::Admitted,
     runtime::{handle::Handle, wake::ShardWaker},
     sys,
 };

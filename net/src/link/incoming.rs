@@ -1,13 +1,7 @@
-//! Incoming links: the handshake after the hello, then request handling.
-
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "any other frame is a protocol error during the handshake"
-)]
+//! Serves the requests and pings of incoming links.
 
 use std::{
     cell::{Cell, RefCell},
-    net::SocketAddr,
     rc::Rc,
 };
 
@@ -15,16 +9,16 @@ use bytes::Bytes;
 use jindou_core::model::id::{NodeId, ShardAddr, ShardId};
 
 use super::{
-    Inner, LinkRejection, RejectionCode, Responder,
+    Inner, RejectionCode, Responder,
     deadline::SocketDeadline,
     frame::{Frame, FrameError},
     handshake::{
         acceptor::{HandshakePermit, PendingLink},
-        dial::{secret_mismatch, secret_missing, version_mismatch},
-        identity::{HelloInfo, NodeIdGuard, in_use},
+        authenticate::{HandshakeError, accept_handshake},
+        identity::{HelloInfo, NodeIdGuard},
     },
-    hello::{Challenge, Hello, Prover, Purpose, history_in, prove, verify_proof, with_history},
-    socket::{LinkReader, LinkSocket, LinkSocketError, Traffic},
+    hello::{Hello, Purpose},
+    socket::{LinkSocket, LinkSocketError, Traffic},
 };
 
 /// A link that another node's shard has opened.
@@ -92,33 +86,6 @@ impl IncomingLink {
 }
 
 impl Inner {
-    /// Runs the checks that need only the hello. Returns the negotiated version.
-    fn validate_hello(&self, hello: &Hello, address: SocketAddr) -> Result<u8, LinkRejection> {
-        let version = hello
-            .version()
-            .ok_or_else(|| version_mismatch(hello.version_min, hello.version_max))?;
-        if hello.side.node == self.settings.node {
-            return Err(if hello.side.incarnation == self.settings.incarnation {
-                let message = format!(
-                    "node {} connected to itself: its own address is listed as a peer",
-                    self.settings.node.0
-                );
-                LinkRejection::new(RejectionCode::Itself, message)
-            } else {
-                in_use(self.settings.node, &format!("the node that {} dialled", address.ip()))
-            });
-        }
-        self.validate_cluster_id(&hello.side, &hello.disks)?;
-        if hello.target_shard != self.handle.shard().0 {
-            let message = format!(
-                "node {} has {} shards; shard {} does not exist",
-                self.settings.node.0, self.settings.shard_count, hello.target_shard
-            );
-            return Err(LinkRejection::new(RejectionCode::NoSuchShard, message));
-        }
-        Ok(version)
-    }
-
     /// Registers a link and closes any older one from the same shard, so that old frames cannot
     /// follow new ones.
     fn register_incoming(&self, accepted: &Rc<IncomingLink>) {
@@ -240,23 +207,6 @@ impl Inner {
     }
 }
 
-enum HandshakeError {
-    Rejected(LinkRejection),
-    Disconnected(LinkSocketError),
-}
-
-impl From<LinkSocketError> for HandshakeError {
-    fn from(error: LinkSocketError) -> Self {
-        Self::Disconnected(error)
-    }
-}
-
-impl From<LinkRejection> for HandshakeError {
-    fn from(rejection: LinkRejection) -> Self {
-        Self::Rejected(rejection)
-    }
-}
-
 /// Completes the handshake, then serves requests and pings until the link closes.
 pub(crate) async fn serve(
     inner: Rc<Inner>,
@@ -339,72 +289,4 @@ pub(crate) async fn serve(
     }
     accepted.close();
     inner.unregister_incoming(&accepted);
-}
-
-/// The acceptor's part of the handshake, up to the welcome.
-async fn accept_handshake(
-    inner: &Inner,
-    wire: &Rc<LinkSocket>,
-    reading: &mut LinkReader,
-    address: SocketAddr,
-    received: &Bytes,
-) -> Result<(HelloInfo, NodeIdGuard), HandshakeError> {
-    let hello =
-        Hello::decode(received).ok_or_else(|| LinkSocketError::Io("malformed hello".to_owned()))?;
-    let version = inner.validate_hello(&hello, address)?;
-    wire.verify_peer(hello.side.node)?;
-    let secret = inner.identity.secret();
-    let side = &hello.side;
-    if hello.purpose == Purpose::Bundle && side.cluster_id != 0 && inner.identity.cluster_id() == 0
-    {
-        inner.identity.gatekeeper().on_dialled_as_member(side.node, side.cluster_id);
-    }
-    let common = secret.as_ref().filter(|_| side.has_secret);
-    if let Some(secret) = &secret
-        && secret.is_required()
-        && !side.has_secret
-    {
-        return Err(secret_missing(side.node).into());
-    }
-    let mut challenge = Challenge {
-        version,
-        side: inner.local_endpoint(secret.is_some()),
-        proof: common.map(|_| [0; 32]),
-        disks: inner.disk_positions(Some(side.node)),
-    };
-    let history = inner.identity.history(hello.purpose);
-    let mut sent = with_history(challenge.encode(), &history);
-    if let Some(secret) = common {
-        challenge.proof = Some(prove(secret.bytes(), Prover::Acceptor, received, &sent));
-        sent = with_history(challenge.encode(), &history);
-    }
-    wire.queue(&Frame::Challenge(sent.clone()))?;
-    let proof = match wire.read_frame(reading).await? {
-        Frame::Proof(proof) => proof,
-        Frame::Rejection(rejection) => {
-            return Err(LinkSocketError::Io(rejection.to_string()).into());
-        }
-        other => return Err(LinkSocketError::from(FrameError::Unexpected(other.kind())).into()),
-    };
-    if let Some(secret) = common
-        && !verify_proof(secret.bytes(), Prover::Dialer, received, &sent, &proof)
-    {
-        return Err(secret_mismatch(side.node, inner.settings.node).into());
-    }
-    inner.validate_group_count(side)?;
-    let info = HelloInfo {
-        version,
-        node: side.node,
-        incarnation: side.incarnation,
-        shard: side.shard,
-        shard_count: side.shard_count,
-        cluster_id: side.cluster_id,
-        is_proven: common.is_some(),
-        purpose: hello.purpose,
-        disks: hello.disks,
-        address,
-    };
-    inner.identity.admit(&info, history_in(received, hello.encode().len()))?;
-    let held = inner.identity.claim_node_id(&info)?;
-    Ok((info, held))
 }

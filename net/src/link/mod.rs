@@ -74,7 +74,10 @@ pub use self::{
     reassembly::Reassembler,
     status::LinkStatus,
 };
-pub use crate::tls::session::{LinkTls, NodeCertError, PemFile, TlsError};
+pub use crate::tls::{
+    link_config::{LinkTls, NodeCertError},
+    pem_file::{PemFile, TlsError},
+};
 use crate::{
     admission::Admission,
     http::LocalBoxFuture,

@@ -14,38 +14,18 @@
 //! That empties the run queue, and only then does monoio poll sockets, timers and cross-thread
 //! wakers.
 
-use std::{
-    future::{Future, poll_fn},
-    io,
-    pin::Pin,
-    rc::Rc,
-    task::Poll,
-    time::{Duration, Instant},
-};
+use std::{io, rc::Rc};
 
 use jindou_core::effect::{Effect, Event, Executor, Inbox, Now, Outbox, StepOutcome};
-use monoio::time::Sleep;
 
 use crate::{
     client::{readiness, socket_io::Reader, table::WriteOutcome},
     mesh::Mesh,
     runtime::{
-        handle::Handle,
-        notify::Notify,
-        rt::{self, EventStream},
-        shard_thread::ShardContext,
-        shutdown::Stop,
+        handle::Handle, shard_thread::ShardContext, shutdown::Stop, timer::Timer, yielder::Yielder,
     },
 };
 
-/// Limits on turns and busy time before the run queue is emptied.
-const TURN_COUNT_MAX: u32 = 64;
-const BUSY_MAX: Duration = Duration::from_micros(500);
-/// The same limit for sends, which wait in the ring until then and cost the kernel more than the
-/// turn.
-const SEND_COUNT_MAX: usize = 32;
-/// How far timers, and with them the pings of links, may fall behind on a busy shard.
-const TIMER_LAG_MAX: Duration = Duration::from_millis(20);
 /// Intervals for retrying a full ring and for checking drain progress.
 const RETRY_MS: u64 = 1;
 const DRAIN_CHECK_MS: u64 = 10;
@@ -168,7 +148,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         } else {
             self.timer.arm(deadline_ms, &self.handle);
             if self.timer.wait(&self.handle.0.notify).await {
-                self.yielder.busy_since = Instant::now();
+                self.yielder.restart_busy_time();
             }
             parking.unpark();
         }
@@ -227,7 +207,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
             self.perform(now);
         }
         self.publish();
-        self.yielder.send_count += self.handle.flush();
+        self.yielder.count_sends(self.handle.flush());
         if must_step {
             shared.counters.turn_durations.record(self.handle.now().mono_us - now.mono_us);
         }
@@ -405,132 +385,5 @@ fn shrink(bytes: &mut Vec<u8>) {
 fn shrink_after_burst<T>(items: &mut Vec<T>) {
     if items.len() <= KEEP_COUNT && items.capacity() > 4 * KEEP_COUNT {
         items.shrink_to(KEEP_COUNT);
-    }
-}
-
-/// A single timer for the earliest deadline. It is never postponed: firing early is cheaper than
-/// rearming every turn.
-#[derive(Default)]
-struct Timer {
-    sleep: Option<Pin<Box<Sleep>>>,
-    armed_ms: Option<u64>,
-}
-
-impl Timer {
-    fn arm(&mut self, deadline_ms: Option<u64>, handle: &Handle) {
-        let Some(deadline_ms) = deadline_ms else {
-            return;
-        };
-        if self.armed_ms.is_some_and(|armed| armed <= deadline_ms) {
-            return;
-        }
-        self.armed_ms = Some(deadline_ms);
-        let instant = handle.instant(deadline_ms).into();
-        match &mut self.sleep {
-            Some(sleep) => sleep.as_mut().reset(instant),
-            None => self.sleep = Some(Box::pin(monoio::time::sleep_until(instant))),
-        }
-    }
-
-    /// Waits for a notification or the timer. Returns whether it had to suspend.
-    async fn wait(&mut self, notify: &Notify) -> bool {
-        let mut has_waited = false;
-        poll_fn(|context| {
-            let mut poll = notify.poll(context);
-            if self.armed_ms.is_some()
-                && let Some(sleep) = &mut self.sleep
-                && sleep.as_mut().poll(context).is_ready()
-            {
-                self.armed_ms = None;
-                poll = Poll::Ready(());
-            }
-            has_waited |= poll.is_pending();
-            poll
-        })
-        .await;
-        has_waited
-    }
-}
-
-/// Yields to other tasks without a self-wake.
-struct Yielder {
-    handle: Handle,
-    /// Notified by the task that reads the eventfd.
-    signalled: Rc<Notify>,
-    /// Triggers the relay task, which notifies the driver.
-    relay: Rc<Notify>,
-    /// Turns since the run queue was last empty.
-    count: u32,
-    /// Sends started since the run queue was last emptied.
-    send_count: usize,
-    busy_since: Instant,
-}
-
-impl Yielder {
-    fn new(handle: &Handle) -> io::Result<Self> {
-        let signalled = Rc::new(Notify::default());
-        let relay = Rc::new(Notify::default());
-        let event = EventStream::new(handle.waker().0.event.duplicate()?)?;
-        rt::spawn(forward_wakeups(handle.clone(), event, Rc::clone(&signalled)));
-        rt::spawn(relay_to_driver(handle.clone(), Rc::clone(&relay)));
-        let busy_since = Instant::now();
-        Ok(Self { handle: handle.clone(), signalled, relay, count: 0, send_count: 0, busy_since })
-    }
-
-    /// Counts a turn and returns whether the run queue should be emptied.
-    fn is_due(&mut self) -> bool {
-        self.count += 1;
-        if self.busy_since.elapsed() >= BUSY_MAX {
-            self.count = TURN_COUNT_MAX;
-        }
-        self.count >= TURN_COUNT_MAX
-    }
-
-    /// Returns whether the run queue was emptied.
-    async fn yield_now(&mut self) -> bool {
-        let must_yield = self.count >= TURN_COUNT_MAX || self.send_count >= SEND_COUNT_MAX;
-        if must_yield {
-            self.drain_run_queue().await;
-        } else {
-            self.relay.notify();
-            self.handle.0.notify.clear();
-            self.handle.0.notify.wait().await;
-        }
-        must_yield
-    }
-
-    /// Waits until the run queue has been empty.
-    async fn drain_run_queue(&mut self) {
-        (self.count, self.send_count) = (0, 0);
-        self.signalled.clear();
-        self.handle.waker().0.event.write();
-        self.signalled.wait().await;
-        // monoio also polls I/O while tasks are runnable, so the eventfd does not prove that timers
-        // were served. A deadline in the past does: it is ready immediately unless the timer wheel
-        // lags behind it.
-        if let Some(past) = Instant::now().checked_sub(TIMER_LAG_MAX) {
-            monoio::time::sleep_until(past.into()).await;
-        }
-        self.busy_since = Instant::now();
-        self.handle.0.notify.clear();
-    }
-}
-
-/// Forwards cross-thread wake-ups to the driver.
-async fn forward_wakeups(handle: Handle, event: EventStream, signalled: Rc<Notify>) {
-    while event.readable().await.is_ok() {
-        handle.0.waker.0.event.clear();
-        signalled.notify();
-        handle.0.notify.notify();
-    }
-    // The eventfd cannot fail. If it did, the driver would sleep forever.
-    panic!("the wake-up descriptor failed");
-}
-
-/// Reschedules the driver behind all runnable tasks.
-async fn relay_to_driver(handle: Handle, relay: Rc<Notify>) {
-    loop {
-        relay.wait().await;
-        handle.0.notify.notify();
     }
 }

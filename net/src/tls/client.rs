@@ -16,11 +16,10 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 
+use super::pem_file::{PemFile, TlsError, certificates, pair_error, pem_error};
 use crate::tls::{
     server_key::certified,
-    session::{
-        PemFile, TlsError, TlsSession, TlsSessionError, certificates, pair_error, pem_error,
-    },
+    session::{TlsSession, TlsSessionError},
 };
 
 /// A certificate and key shared by a node's shards. Cheap to clone; a replacement applies to all

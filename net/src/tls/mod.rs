@@ -1,5 +1,7 @@
 //! TLS for client connections and for links between nodes.
 
 pub(crate) mod client;
+pub(crate) mod link_config;
+pub(crate) mod pem_file;
 mod server_key;
 pub(crate) mod session;

@@ -1,5 +1,7 @@
 //! Link establishment: dialling, accepting, authentication and admission.
 
 pub(crate) mod acceptor;
+pub(crate) mod authenticate;
 pub(crate) mod dial;
 pub(crate) mod identity;
+pub(crate) mod validate;

@@ -1,42 +1,42 @@
 //! A simulated shard thread: the production core and Raft groups, run by a loop that mirrors
 //! `jindou_net::runtime::driver` and `src/node/`.
 
+mod inbound;
+mod mailbox;
+
 use std::{
-    cell::{Cell, RefCell},
-    collections::BTreeMap,
+    cell::RefCell,
     fmt,
     rc::Rc,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, PoisonError},
     time::Duration,
 };
 
-use bytes::Bytes;
-use futures::channel::oneshot;
-use jindou_cluster::{GroupId, Groups, METADATA_GROUP, Options, Router, Setup, control::Control};
+use jindou_cluster::{Groups, METADATA_GROUP, Options, Router, Setup, control::Control};
 use jindou_core::{
-    effect::{Committed, Effect, Event, Inbox, Now, Outbox, PeerState, Port, ReadId, StepOutcome},
+    effect::{Committed, Effect, Event, Inbox, Outbox, ReadId, StepOutcome},
     entry::{Entry, FORMAT},
     model::{
         hook::{ModerationRequest, Verdict},
-        id::{ConnId, LogId, NodeId, RaftGroupId, ShardId},
+        id::ShardId,
         row::Rows,
         webhook_event::Dispatch,
     },
     peer::{envelope::Envelope, link},
-    request::{Failure, Reply, Request, RequestToken, Target},
     settings::Settings,
     shard::Shard,
 };
 use jindou_storage::{Completion, Outcome, StorageError, completions};
 
+use self::inbound::InboundHandler;
+pub use self::mailbox::Mailbox;
 use crate::{
-    client::socket::Socket,
     history::CHANGED,
     injected_bugs::InjectedBug,
-    link::{Gate, Handling, Inbound, Links, Network, Responder},
+    link::{Gate, Handling, Links, Network},
     node::{control_host::SimHost, disk::Stores, limits::is_output_congested},
     runner::trace::Trace,
-    runtime::{Notify, SimRng, now_ns, sleep, spawn, timeout, yield_now},
+    runtime::{Notify, SimRng, sleep, spawn, timeout, yield_now},
     webhook::WebhookReceiver,
 };
 
@@ -65,116 +65,6 @@ pub struct NodeShared {
     pub fatal: Arc<Notify>,
 }
 
-/// A shard's inbox, client sockets and pending requests.
-pub struct Mailbox {
-    pub(crate) id: ShardId,
-    inbox: RefCell<Inbox>,
-    notify: Arc<Notify>,
-    sockets: RefCell<BTreeMap<ConnId, Rc<Socket>>>,
-    socket_count: Cell<u32>,
-    callers: RefCell<BTreeMap<u64, oneshot::Sender<Reply>>>,
-    token_next: Cell<u64>,
-    /// Positions synced by the state store.
-    synced: Mutex<Vec<(RaftGroupId, LogId)>>,
-    wall_ms: Rc<Cell<i64>>,
-    accepts_clients: Cell<bool>,
-}
-
-impl Mailbox {
-    /// `wall_ms` is the wall clock's offset from the monotonic clock.
-    pub fn new(id: ShardId, wall_ms: Rc<Cell<i64>>) -> Rc<Self> {
-        Rc::new(Self {
-            id,
-            inbox: RefCell::default(),
-            notify: Arc::default(),
-            sockets: RefCell::default(),
-            socket_count: Cell::new(0),
-            callers: RefCell::default(),
-            token_next: Cell::new(0),
-            synced: Mutex::default(),
-            wall_ms,
-            accepts_clients: Cell::new(false),
-        })
-    }
-
-    /// The time of this node.
-    pub fn now(&self) -> Now {
-        let mono_ms = now_ns() / 1_000_000;
-        let unix_ms = i64::try_from(mono_ms).expect("a short run") + self.wall_ms.get();
-        Now { unix_ms, mono_ms, mono_us: 1_000 * mono_ms }
-    }
-
-    /// Wakes the shard.
-    pub fn wake(&self) {
-        self.notify.notify();
-    }
-
-    /// Queues an event.
-    pub fn push(&self, event: Event) {
-        self.inbox.borrow_mut().events.push(event);
-        self.notify.notify();
-    }
-
-    /// Enables message ID generation and client connections. A real node leaves clients in the
-    /// accept backlog until then.
-    pub fn set_id_times(&self, after_ms: i64, until_ms: i64) {
-        self.push(Event::IdRangeReserved { after_ms, until_ms });
-        self.accepts_clients.set(true);
-    }
-
-    pub fn accepts_clients(&self) -> bool {
-        self.accepts_clients.get()
-    }
-
-    /// A client's connection is accepted.
-    pub fn accept(&self, socket: &Rc<Socket>) -> ConnId {
-        let count = self.socket_count.get() + 1;
-        self.socket_count.set(count);
-        let conn = ConnId::new(self.id, count, 1);
-        self.sockets.borrow_mut().insert(conn, socket.clone());
-        let peer = "127.0.0.1:9".parse().expect("an address");
-        self.push(Event::Opened { conn, port: Port::Tcp, peer });
-        conn
-    }
-
-    /// A client's bytes.
-    pub fn bytes(&self, conn: ConnId, bytes: &[u8]) {
-        if self.sockets.borrow().contains_key(&conn) {
-            self.inbox.borrow_mut().push_bytes(conn, bytes);
-            self.notify.notify();
-        }
-    }
-
-    /// A client has closed.
-    pub fn closed(&self, conn: ConnId) {
-        if self.sockets.borrow_mut().remove(&conn).is_some() {
-            self.push(Event::Closed { conn });
-        }
-    }
-
-    /// Resets all client connections when the process exits.
-    pub fn reset_all(&self) {
-        let sockets = std::mem::take(&mut *self.sockets.borrow_mut());
-        sockets.into_values().for_each(|socket| socket.close_from_node());
-    }
-
-    /// Sends an API request to the shard.
-    pub async fn request(&self, to: Target, request: Request) -> Reply {
-        let token = self.token_next.get() + 1;
-        self.token_next.set(token);
-        let (sender, receiver) = oneshot::channel();
-        self.callers.borrow_mut().insert(token, sender);
-        self.push(Event::Request { token: RequestToken(token), to, request });
-        receiver.await.unwrap_or(Reply::Failed(Failure::Timeout))
-    }
-
-    /// The state store is durable up to here.
-    pub fn synced(&self, moved: &[(RaftGroupId, LogId)]) {
-        self.synced.lock().unwrap_or_else(PoisonError::into_inner).extend(moved);
-        self.notify.notify();
-    }
-}
-
 /// A shard with everything that belongs to its thread.
 pub struct ShardThread {
     /// Its replicas.
@@ -190,71 +80,6 @@ impl ShardThread {
     pub fn release(&self) {
         self.inbound.groups.take();
         self.inbound.control.take();
-    }
-}
-
-/// Handles link events (`src/node/cluster/inbound.rs`).
-struct InboundHandler {
-    mailbox: Rc<Mailbox>,
-    incarnations: RefCell<BTreeMap<NodeId, u64>>,
-    groups: RefCell<Option<Groups>>,
-    control: RefCell<Option<Rc<Control>>>,
-}
-
-impl Inbound for InboundHandler {
-    fn control(&self, from: NodeId, is_proven: bool, body: Bytes, respond: Responder) {
-        let control = self.control.borrow().clone();
-        if let Some(control) = control {
-            spawn(
-                async move { respond(control.handle_peer_request(from, is_proven, &body).await) },
-            );
-        }
-    }
-
-    fn raft(&self, _: NodeId, group: GroupId, frame: Bytes, respond: Responder) {
-        let groups = self.groups.borrow().clone();
-        if let Some(groups) = groups {
-            groups.receive(group, frame, respond);
-        }
-    }
-
-    fn envelope(&self, from: NodeId, body: Bytes) {
-        for envelope in link::decode(&body).expect("our own bytes") {
-            self.mailbox.push(Event::Remote { from, envelope });
-        }
-    }
-
-    fn peer(&self, node: NodeId, state: PeerState) {
-        let groups = self.groups.borrow().clone();
-        if let Some(groups) = groups {
-            if let PeerState::Up { incarnation, .. } = state {
-                let before = self.incarnations.borrow_mut().insert(node, incarnation);
-                if before.is_some_and(|old| old != incarnation) {
-                    groups.on_peer_restart(node);
-                }
-            }
-            groups.set_peer_up(node, matches!(state, PeerState::Up { .. }));
-        }
-        let control = self.control.borrow().clone();
-        if let (PeerState::Up { .. }, Some(control), ShardId(0)) = (state, control, self.mailbox.id)
-        {
-            control.announce_address(node);
-        }
-        self.mailbox.push(Event::Peer { node, state });
-    }
-
-    fn on_heartbeat(&self, from: NodeId, mono_ms: u64) {
-        let groups = self.groups.borrow().clone();
-        if let Some(groups) = groups {
-            groups.on_ping(from, mono_ms);
-        }
-    }
-
-    fn on_heartbeat_ack(&self, node: NodeId, sent_mono_ms: u64) {
-        let groups = self.groups.borrow().clone();
-        if let Some(groups) = groups {
-            groups.on_ping_ack(node, sent_mono_ms);
-        }
     }
 }
 
