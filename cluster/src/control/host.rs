@@ -85,7 +85,7 @@ pub trait Host: 'static {
     fn set_identity(&self, cluster_id: u64, secret: Option<&Bytes>);
     /// Sets the entry format that all nodes can read.
     fn set_format(&self, format: u8);
-    /// Sets the timestamp range for message IDs: [`jindou_core::effect::Event::IdTimes`].
+    /// Sets the timestamp range for message IDs: [`jindou_core::effect::Event::IdRangeReserved`].
     fn set_id_times(&self, after_ms: i64, until_ms: i64);
 
     /// Sends a request to a shard of a member.

@@ -2,7 +2,9 @@
 //! increasing after a restart even if the clock went backwards: boards without a clock battery boot
 //! in 1970.
 
-use jindou_core::model::id::MESSAGE_EPOCH_MS;
+use std::cell::Cell;
+
+use jindou_core::{effect::Now, model::id::MESSAGE_EPOCH_MS};
 
 use super::{Control, message::ControlRequest};
 
@@ -13,6 +15,25 @@ const RESERVED_MS: i64 = 60_000;
 const EXTENSION_MIN_MS: i64 = 3_000;
 /// How long a reservation lasts.
 const RENEWAL_MS: u64 = 30_000;
+
+/// Schedules the renewals of the reservation.
+#[derive(Default)]
+pub(super) struct IdRenewal {
+    /// On the monotonic clock.
+    due_ms: Cell<u64>,
+}
+
+impl IdRenewal {
+    fn is_due(&self, now: Now, reserved_ms: i64) -> bool {
+        now.unix_ms + RESERVED_MS / 2 > reserved_ms || now.mono_ms >= self.due_ms.get()
+    }
+
+    /// Returns the end of the reservation that follows the one ending at `reserved_ms`.
+    fn extend(&self, now: Now, reserved_ms: i64) -> i64 {
+        self.due_ms.set(now.mono_ms + RENEWAL_MS);
+        (now.unix_ms + RESERVED_MS).max(reserved_ms.max(MESSAGE_EPOCH_MS) + EXTENSION_MIN_MS)
+    }
+}
 
 impl Control {
     /// An upper bound on the timestamps used by the first release, which persisted no reservation
@@ -37,10 +58,8 @@ impl Control {
     /// Persists a new reservation and returns its end.
     async fn reserve_id_times(&self, after_ms: i64) -> Result<i64, String> {
         let now = self.host().now();
-        let reserved_ms =
-            self.record(|record| record.ids_until_ms).max(MESSAGE_EPOCH_MS).max(after_ms);
-        let until_ms = (now.unix_ms + RESERVED_MS).max(reserved_ms + EXTENSION_MIN_MS);
-        self.0.renew_ids_ms.set(now.mono_ms + RENEWAL_MS);
+        let reserved_ms = self.record(|record| record.ids_until_ms).max(after_ms);
+        let until_ms = self.0.id_renewal.extend(now, reserved_ms);
         self.persist_record(|record| record.ids_until_ms = until_ms).await?;
         Ok(until_ms)
     }
@@ -48,11 +67,26 @@ impl Control {
     /// Extends the reservation when it is due.
     pub(super) async fn renew_id_times(&self) -> Result<(), String> {
         let now = self.host().now();
-        let is_near = now.unix_ms + RESERVED_MS / 2 > self.record(|record| record.ids_until_ms);
-        if is_near || now.mono_ms >= self.0.renew_ids_ms.get() {
+        if self.0.id_renewal.is_due(now, self.record(|record| record.ids_until_ms)) {
             let until_ms = self.reserve_id_times(0).await?;
             self.request_all_shards(ControlRequest::IdTimes { after_ms: 0, until_ms }).await;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reservation_advances_whatever_the_wall_clock_does() {
+        let at = |unix_ms, mono_ms| Now { unix_ms, mono_ms, mono_us: 0 };
+        let renewal = IdRenewal::default();
+        let until_ms = renewal.extend(at(MESSAGE_EPOCH_MS, 0), 0);
+        assert!(!renewal.is_due(at(MESSAGE_EPOCH_MS, 1), until_ms));
+        assert!(renewal.is_due(at(until_ms, 1), until_ms), "the clock jumped ahead");
+        assert!(renewal.is_due(at(0, RENEWAL_MS), until_ms), "the clock jumped back");
+        assert_eq!(renewal.extend(at(0, RENEWAL_MS), until_ms), until_ms + EXTENSION_MIN_MS);
     }
 }

@@ -38,14 +38,8 @@ pub(crate) mod recovery;
 mod tests;
 pub mod verify;
 
-use std::{
-    cell::{Cell, RefCell},
-    rc::Rc,
-    sync::Arc,
-    time::Duration,
-};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
-use futures::lock::Mutex;
 use jindou_core::{
     effect::RemoteTarget,
     model::id::{NodeId, RaftGroupId, ShardId},
@@ -53,10 +47,11 @@ use jindou_core::{
 use openraft::AsyncRuntime;
 
 use self::{
-    bootstrap::{BootstrapState, negotiation::PeerGroupCount},
+    bootstrap::{negotiation::PeerGroupCount, state::BootstrapState},
+    id_reservation::IdRenewal,
     message::{ControlRequest, GroupReport},
     metadata::SharedMetadata,
-    node_record::NodeRecord,
+    node_record::state::RecordState,
 };
 use crate::{GroupStatus, METADATA_GROUP, Runtime, multi_raft::Groups};
 
@@ -88,14 +83,14 @@ impl ControlShared {
     /// Records that a cluster member dialled this empty node as a peer, which means that this node
     /// lost its disk.
     pub fn set_claimed_by(&self, node: NodeId, cluster_id: u64) {
-        *self.bootstrap.claimed_by() = Some((node, cluster_id));
+        self.bootstrap.on_claimed(node, cluster_id);
     }
 
     /// Records that a dialled node has a different Raft group count. `is_fixed`: it cannot adopt
     /// ours.
     pub fn observe_group_count(&self, raft_group_count: u16, is_fixed: bool) {
         let seen = if is_fixed { PeerGroupCount::Fixed } else { PeerGroupCount::Negotiable };
-        self.bootstrap.peer_group_counts().insert(seen(raft_group_count));
+        self.bootstrap.on_group_count(seen(raft_group_count));
     }
 }
 
@@ -107,16 +102,9 @@ struct ControlInner {
     host: Rc<dyn Host>,
     shared: Arc<ControlShared>,
     /// Maintained by the first shard.
-    record: RefCell<NodeRecord>,
-    /// Held while the record is being saved.
-    saving: Mutex<()>,
+    record: RecordState,
+    id_renewal: IdRenewal,
     comparisons: verify::Comparisons,
-    /// This single-node cluster has admitted another node, or is about to.
-    is_admitting: Cell<bool>,
-    /// When to renew the message ID reservation.
-    renew_ids_ms: Cell<u64>,
-    /// The cluster rejected this node's addresses, and that has been reported.
-    is_address_rejected: Cell<bool>,
 }
 
 impl Control {
@@ -125,12 +113,9 @@ impl Control {
         Self(Rc::new(ControlInner {
             host,
             shared,
-            record: RefCell::default(),
-            saving: Mutex::new(()),
-            comparisons: RefCell::default(),
-            is_admitting: Cell::new(false),
-            renew_ids_ms: Cell::new(0),
-            is_address_rejected: Cell::new(false),
+            record: RecordState::default(),
+            id_renewal: IdRenewal::default(),
+            comparisons: verify::Comparisons::default(),
         }))
     }
 

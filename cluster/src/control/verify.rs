@@ -120,7 +120,7 @@ impl Control {
         request: &ControlRequest,
         timeout: Duration,
     ) -> Vec<(NodeId, ControlResponse)> {
-        let request_fn = |node| async move {
+        let send = |node| async move {
             (
                 node,
                 self.request_node(
@@ -132,7 +132,7 @@ impl Control {
                 .await,
             )
         };
-        join_all(nodes.iter().copied().map(request_fn)).await
+        join_all(nodes.iter().copied().map(send)).await
     }
 
     pub(super) fn on_pause_apply(&self, raft_group: RaftGroupId) -> ControlResponse {

@@ -1,13 +1,86 @@
 //! Tracks whether this replica serves as leader, and reports changes to the shard.
 
+use std::cell::Cell;
+
 use jindou_core::{effect::Event, model::id::NodeId};
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 
 use crate::group::{Group, rejoin::is_fencing_vote};
 
+/// Leadership as the shard knows it.
+#[derive(Default)]
+pub(super) struct Leadership {
+    /// The term in which this replica serves.
+    serving: Cell<Option<u64>>,
+    /// Set until openraft steps down, even if the task that started the transfer is cancelled.
+    is_transferring: Cell<bool>,
+    /// The term of this node's last applied blank entry, as of the last update.
+    applied_term: Cell<Option<u64>>,
+    /// The leader and term last reported to the shard.
+    reported: Cell<(Option<u64>, u64)>,
+}
+
+impl Leadership {
+    fn is_serving(&self) -> bool {
+        self.serving.get().is_some()
+    }
+
+    pub(super) fn is_transferring(&self) -> bool {
+        self.is_transferring.get()
+    }
+
+    /// Whether the applied term has changed since the last update.
+    pub(super) fn is_outdated(&self, applied_term: Option<u64>) -> bool {
+        self.applied_term.get() != applied_term
+    }
+
+    /// Returns `false` if a transfer is already in progress.
+    pub(super) fn begin_transfer(&self) -> bool {
+        !self.is_transferring.replace(true)
+    }
+
+    /// Follows the term in which openraft is leader. Returns the serving term before and after.
+    fn update(
+        &self,
+        leader_term: Option<u64>,
+        applied_term: Option<u64>,
+        is_running: bool,
+    ) -> (Option<u64>, Option<u64>) {
+        if leader_term.is_none() {
+            self.is_transferring.set(false);
+        }
+        self.applied_term.set(applied_term);
+        let serves = is_running && !self.is_transferring() && applied_term == leader_term;
+        let serving = leader_term.filter(|_| serves);
+        (self.serving.replace(serving), serving)
+    }
+
+    /// Carries leadership into the term of a restarted openraft; there was no other leader in between.
+    pub(super) fn continue_in(&self, term: Option<u64>) {
+        if self.is_serving() && term.is_some() {
+            self.serving.set(term);
+        }
+    }
+
+    /// Returns the term to report with `leader`, unless the shard already knows both.
+    ///
+    /// The term of a fencing vote is hidden. It has no leader, and groups that have moved off this
+    /// node continue in lower terms, so their leaders would appear stale.
+    fn report(&self, own: u64, leader: Option<u64>, term: u64, is_fenced: bool) -> Option<u64> {
+        let (reported, reported_term) = self.reported.get();
+        let term = if leader.is_none() && is_fenced {
+            // Losing local leadership is reported in the next term.
+            reported_term + u64::from(reported == Some(own))
+        } else {
+            term
+        };
+        (self.reported.replace((leader, term)) != (leader, term)).then_some(term)
+    }
+}
+
 impl Group {
     pub(crate) fn is_leading(&self) -> bool {
-        self.leading.get().is_some()
+        self.leadership.is_serving()
     }
 
     /// Whether this node is the serving leader or knows a remote leader.
@@ -33,16 +106,11 @@ impl Group {
         };
         let runs = self.is_running();
         let raft_group = self.shared.raft_group;
-        if !leads {
-            self.is_transferring.set(false);
-        }
-        self.checked_term.set(self.shared.led_term());
-        let serves =
-            runs && leads && !self.is_transferring.get() && self.checked_term.get() == Some(term);
-        let led = serves.then_some(term);
-        let was = self.leading.replace(led);
+        assert!(self.is_leading() || self.lease.expires_ms() == 0, "lease without leadership");
+        let (was, led) =
+            self.leadership.update(leads.then_some(term), self.shared.led_term(), runs);
         if was != led {
-            self.lease_ms.set(0);
+            self.lease.revoke();
             if was.is_some() {
                 self.shared.emit(Event::Leading { raft_group, leading: false });
             }
@@ -52,34 +120,52 @@ impl Group {
         }
         self.update_sole_voter_lease();
         let leader = leader.filter(|_| runs);
-        let term = self.term_to_report(leader, term);
-        if self.reported_leader.replace((leader, term)) != (leader, term) {
+        let is_fenced = self.log.borrow().vote().is_some_and(|vote| is_fencing_vote(&vote));
+        if let Some(term) = self.leadership.report(self.shared.node, leader, term, is_fenced) {
             let leader = leader.map(NodeId);
             self.shared.emit(Event::Leader { raft_group, leader, term });
         }
         self.router.set(self.shared.group, leader, self.is_ready());
     }
 
-    /// Carries leadership into openraft's new term; there was no other leader in between.
-    pub(crate) fn continue_leadership(&self) {
-        let term = self.shared.led_term();
-        if self.leading.get().is_some() && term.is_some() {
-            self.leading.set(term);
-        }
-    }
-
-    /// Hides the term of a fencing vote from the shard. That term has no leader, and groups that
-    /// have moved off this node continue in lower terms, so their leaders would appear stale.
-    fn term_to_report(&self, leader: Option<u64>, term: u64) -> u64 {
-        let (reported, reported_term) = self.reported_leader.get();
-        let is_fenced = self.log.borrow().vote().is_some_and(|vote| is_fencing_vote(&vote));
-        let led_here = reported == Some(self.shared.node);
-        // Losing local leadership is reported in the next term.
-        if leader.is_none() && is_fenced { reported_term + u64::from(led_here) } else { term }
-    }
-
     /// Whether openraft is in the leader state, even if the replica is not serving.
     pub(crate) fn is_leader(&self) -> bool {
         self.raft().server_metrics().borrow_watched().state == ServerState::Leader
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serves_once_the_first_entry_of_its_term_is_applied() {
+        let state = Leadership::default();
+        assert_eq!(state.update(Some(5), Some(4), true), (None, None));
+        assert!(state.is_outdated(Some(5)));
+        assert_eq!(state.update(Some(5), Some(5), true), (None, Some(5)));
+        state.continue_in(Some(6));
+        assert_eq!(state.update(Some(6), Some(6), false), (Some(6), None));
+        state.continue_in(Some(7));
+        assert!(!state.is_serving());
+    }
+
+    #[test]
+    fn transfer_suspends_serving_until_the_leader_steps_down() {
+        let state = Leadership::default();
+        state.update(Some(5), Some(5), true);
+        assert!(state.begin_transfer());
+        assert!(!state.begin_transfer());
+        assert_eq!(state.update(Some(5), Some(5), true), (Some(5), None));
+        state.update(None, Some(5), true);
+        assert_eq!(state.update(Some(7), Some(7), true), (None, Some(7)));
+    }
+
+    #[test]
+    fn fencing_term_is_hidden() {
+        let state = Leadership::default();
+        assert_eq!(state.report(1, Some(1), 5, false), Some(5));
+        assert_eq!(state.report(1, None, 9_000, true), Some(6));
+        assert_eq!(state.report(1, None, 9_000, true), None);
     }
 }

@@ -1,8 +1,9 @@
 //! Leader leases: the time during which no other leader can be elected.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
 
 use jindou_core::effect::Event;
@@ -37,25 +38,60 @@ impl Acks {
     }
 }
 
+/// Caps an infinite lease when it is converted to a duration.
+const LEASE_MS_MAX: u64 = 3_600_000;
+
+/// The lease last reported to the shard. Only a serving leader holds one.
+#[derive(Default)]
+pub(super) struct Lease {
+    expires_ms: Cell<u64>,
+}
+
+impl Lease {
+    /// The expiry on the owner's clock: 0 without a lease, `u64::MAX` for a sole voter.
+    pub(super) fn expires_ms(&self) -> u64 {
+        self.expires_ms.get()
+    }
+
+    pub(super) fn is_infinite(&self) -> bool {
+        self.expires_ms() == u64::MAX
+    }
+
+    pub(super) fn remaining(&self, now_ms: u64) -> Option<Duration> {
+        let left_ms = self.expires_ms().saturating_sub(now_ms);
+        (left_ms > 0).then(|| Duration::from_millis(left_ms.min(LEASE_MS_MAX)))
+    }
+
+    /// Returns whether the expiry changed. It moves backwards when a voter no longer counts.
+    fn renew(&self, expires_ms: u64) -> bool {
+        self.expires_ms.replace(expires_ms) != expires_ms
+    }
+
+    pub(super) fn revoke(&self) {
+        self.expires_ms.set(0);
+    }
+}
+
 impl Group {
     /// A sole voter has an infinite lease.
     pub(super) fn update_sole_voter_lease(&self) {
-        if self.sole_voter.get() && self.is_leading() && self.lease_ms.replace(u64::MAX) != u64::MAX
-        {
+        if self.membership.is_sole_voter() && self.is_leading() && self.lease.renew(u64::MAX) {
             self.shared.emit(Event::Leases(vec![(self.shared.raft_group, u64::MAX)]));
         }
     }
 
-    /// The lease expiry, in milliseconds of the owner's clock: 0 if this replica is not serving,
-    /// `u64::MAX` if it is the sole voter.
+    /// Recomputes the lease of a serving leader. Returns its expiry if that changed.
+    pub(crate) fn renew_lease(&self) -> Option<u64> {
+        let expires_ms = self.is_leading().then(|| self.compute_lease(&self.liveness))?;
+        self.lease.renew(expires_ms).then_some(expires_ms)
+    }
+
+    /// The expiry that the voters' acknowledgements support.
     ///
     /// A voter contributes its last acknowledged ping, provided that it acknowledged an append of
     /// this term during its current unbroken streak of ping responses. It then follows this leader
     /// and has promised to keep doing so. Each voter set needs a majority, counting this node.
-    pub(crate) fn compute_lease(&self, liveness: &Liveness) -> u64 {
-        if !self.is_leading() {
-            return 0;
-        }
+    fn compute_lease(&self, liveness: &Liveness) -> u64 {
         let node = self.shared.node;
         let server = self.raft().server_metrics();
         let server = server.borrow_watched();
@@ -107,7 +143,7 @@ mod tests {
     fn only_acks_to_this_leader_count() {
         let (own, next) = (Vote::new_committed(4, 1), Vote::new_committed(5, 1));
         let early = Instant::now();
-        let late = early + std::time::Duration::from_millis(1);
+        let late = early + Duration::from_millis(1);
         let acks = Acks::default();
         assert_eq!(acks.last(2, &own), None);
         acks.record(2, &own, late);
@@ -128,5 +164,16 @@ mod tests {
         assert_eq!(lease(&[1, 2, 3, 4, 5], &[(2, 70)]), 0);
         // A leader that is about to leave does not count itself.
         assert_eq!(lease(&[2, 3, 4], &[(2, 70), (3, 90)]), 70);
+    }
+
+    #[test]
+    fn lease_lasts_until_it_expires_or_is_revoked() {
+        let lease = Lease::default();
+        assert_eq!([lease.renew(450), lease.renew(450)], [true, false]);
+        assert_eq!(lease.remaining(449), Some(Duration::from_millis(1)));
+        assert_eq!(lease.remaining(450), None);
+        assert!(lease.renew(u64::MAX) && lease.is_infinite());
+        lease.revoke();
+        assert_eq!(lease.remaining(0), None);
     }
 }

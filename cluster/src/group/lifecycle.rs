@@ -1,50 +1,96 @@
 //! A replica's lifecycle: restarts of its openraft instance, failure and shutdown.
 
-use std::rc::Rc;
+use std::{cell::Cell, rc::Rc};
 
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::{adapter::runtime::spawn, group::Group, types::Raft};
 
-impl Group {
-    /// Detaches the openraft instance, so that shutting it down does not fail the group.
-    pub(crate) fn detach_raft(&self) {
-        self.raft_instance.set(self.raft_instance.get() + 1);
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    /// The group fails if its openraft instance stops.
+    #[default]
+    Attached,
+    /// The instance is being replaced.
+    Detached,
+    /// Stopped permanently after a fatal error.
+    Failed,
+}
+
+/// The relation between a group and its openraft instance.
+#[derive(Default)]
+pub(super) struct Lifecycle {
+    phase: Cell<Phase>,
+    instance: Cell<u64>,
+}
+
+impl Lifecycle {
+    pub(super) fn has_failed(&self) -> bool {
+        self.phase.get() == Phase::Failed
     }
 
+    /// Identifies the current openraft instance.
+    fn instance(&self) -> u64 {
+        self.instance.get()
+    }
+
+    /// Detaches the instance, so that shutting it down does not fail the group.
+    pub(super) fn detach(&self) {
+        self.instance.set(self.instance.get() + 1);
+        self.enter(Phase::Detached);
+    }
+
+    fn attach(&self) {
+        assert_ne!(self.phase.get(), Phase::Attached, "two openraft instances share a log");
+        self.enter(Phase::Attached);
+    }
+
+    fn fail(&self) {
+        self.enter(Phase::Failed);
+    }
+
+    fn enter(&self, phase: Phase) {
+        if !self.has_failed() {
+            self.phase.set(phase);
+        }
+    }
+}
+
+impl Group {
     /// Attaches a new openraft instance.
     pub(crate) fn attach_raft(self: &Rc<Self>, raft: Raft) {
+        self.lifecycle.attach();
         self.raft.replace(raft);
         let watched = self.clone();
         spawn(async move { watched.watch().await });
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.failed.get()
+        self.lifecycle.has_failed()
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        !self.failed.get() && !self.shared.is_closed()
+        !self.lifecycle.has_failed() && !self.shared.is_closed()
     }
 
     /// Follows openraft's state until the group stops.
     pub(super) async fn watch(self: Rc<Self>) {
-        let instance = self.raft_instance.get();
+        let instance = self.lifecycle.instance();
         let mut changes = self.raft().server_metrics();
-        while self.raft_instance.get() == instance {
+        while self.lifecycle.instance() == instance {
             self.update_membership();
             self.update_leadership();
             self.drive_single_node();
             // Fenced by a learner. A sole voter has no election timer, and no other replica will
             // campaign.
-            if self.sole_voter.get() && self.is_fenced() {
+            if self.membership.is_sole_voter() && self.is_fenced() {
                 self.elect_if_sole_voter().await;
             }
             if changes.changed().await.is_err() {
                 break;
             }
         }
-        if !self.shared.is_closed() && self.raft_instance.get() == instance {
+        if !self.shared.is_closed() && self.lifecycle.instance() == instance {
             let state = self.raft().metrics().borrow_watched().running_state.clone();
             tracing::error!(group = %self.shared.group, ?state, "Raft group stopped");
             self.shared.close();
@@ -53,7 +99,7 @@ impl Group {
     }
 
     pub(crate) fn fail(&self) {
-        self.failed.set(true);
+        self.lifecycle.fail();
         self.update_leadership();
         self.shared.fail_deferred();
         self.fail_single_node_proposals();
@@ -66,5 +112,27 @@ impl Group {
         self.shutdown_single_node().await;
         let _ = self.raft().shutdown().await;
         self.update_leadership();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_during_a_restart_is_permanent() {
+        let lifecycle = Lifecycle::default();
+        let first = lifecycle.instance();
+        lifecycle.detach();
+        assert!(lifecycle.instance() != first && !lifecycle.has_failed());
+        lifecycle.fail();
+        lifecycle.attach();
+        assert!(lifecycle.has_failed());
+    }
+
+    #[test]
+    #[should_panic(expected = "two openraft instances")]
+    fn attach_requires_detach() {
+        Lifecycle::default().attach();
     }
 }

@@ -1,6 +1,7 @@
 //! Membership of a Raft group, and changes to its voters and learners.
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
     time::Duration,
@@ -20,7 +21,11 @@ use crate::{
     GroupStatus, Runtime,
     adapter::runtime::{Instant, spawn},
     codec::frame::RaftRequest,
-    group::{Group, single_node::OpenraftGuard},
+    group::{
+        Group,
+        exclusive::{Exclusive, Running},
+        single_node::OpenraftGuard,
+    },
     multi_raft::Groups,
     types::{METADATA_GROUP, Node, RaftLogId},
 };
@@ -72,15 +77,49 @@ pub enum MembershipError {
     Failed(String),
 }
 
+/// This replica's standing in its group, and the change that it drives as leader.
+#[derive(Default)]
+pub(super) struct MembershipState {
+    is_sole_voter: Cell<bool>,
+    /// The membership entry that removed this replica, according to a leader.
+    removed_by: Cell<Option<RaftLogId>>,
+    change: Exclusive,
+}
+
+impl MembershipState {
+    /// Whether this node is the only voter, and may vote.
+    pub(super) fn is_sole_voter(&self) -> bool {
+        self.is_sole_voter.get()
+    }
+
+    fn set_sole_voter(&self, is_sole_voter: bool) {
+        self.is_sole_voter.set(is_sole_voter);
+    }
+
+    fn begin_change(&self) -> Result<Running, MembershipError> {
+        self.change.try_start().ok_or(MembershipError::Busy)
+    }
+
+    pub(super) fn on_removed(&self, entry: RaftLogId) {
+        self.removed_by.set(Some(entry));
+    }
+
+    /// Whether a removal still holds. A superseded one is forgotten.
+    fn check_removal(&self, is_superseded: impl FnOnce(RaftLogId) -> bool) -> bool {
+        self.removed_by.set(self.removed_by.get().filter(|entry| !is_superseded(*entry)));
+        self.removed_by.get().is_some()
+    }
+}
+
 impl Group {
     pub(crate) fn is_sole_voter(&self) -> bool {
-        self.sole_voter.get()
+        self.membership.is_sole_voter()
     }
 
     /// Whether this node is the leader and the only member.
     pub(crate) fn is_only_member(&self) -> bool {
         // The cached flag may lag behind openraft.
-        self.sole_voter.get() && {
+        self.membership.is_sole_voter() && {
             let metrics = self.raft().server_metrics();
             let metrics = metrics.borrow_watched();
             let mut members = metrics.membership_config.nodes().map(|(id, _)| *id);
@@ -93,12 +132,7 @@ impl Group {
     /// Whether this replica has been removed. If it has been re-added since the notification, it
     /// knows a newer membership.
     pub(crate) fn is_removed(&self) -> bool {
-        let Some(since) = self.removed.get() else { return false };
-        let is_out = !self.knows_membership_of(since);
-        if !is_out {
-            self.removed.set(None);
-        }
-        is_out
+        self.membership.check_removal(|entry| self.knows_membership_of(entry))
     }
 
     pub(crate) fn knows_membership_of(&self, log_id: RaftLogId) -> bool {
@@ -121,10 +155,10 @@ impl Group {
         };
         // A replica that is catching up may replay a membership in which it was the only voter.
         let single_voter = single_voter && self.log.borrow().voting().may_vote();
-        self.sole_voter.set(single_voter);
+        self.membership.set_sole_voter(single_voter);
         // Revoke the infinite lease.
-        if !single_voter && self.lease_ms.get() == u64::MAX {
-            self.lease_ms.set(0);
+        if !single_voter && self.lease.is_infinite() {
+            self.lease.revoke();
             self.shared.emit(Event::Leases(vec![(self.shared.raft_group, 0)]));
         }
     }
@@ -230,24 +264,6 @@ impl Group {
     }
 }
 
-/// Marks a membership change as in progress until dropped, including on cancellation.
-struct MembershipChangeGuard(Rc<Group>);
-
-impl MembershipChangeGuard {
-    fn start(group: &Rc<Group>) -> Result<Self, MembershipError> {
-        if group.is_changing_membership.replace(true) {
-            return Err(MembershipError::Busy);
-        }
-        Ok(Self(group.clone()))
-    }
-}
-
-impl Drop for MembershipChangeGuard {
-    fn drop(&mut self) {
-        self.0.is_changing_membership.set(false);
-    }
-}
-
 impl Groups {
     /// Returns a group that this node leads. openraft writes its log until the guard is dropped.
     pub(super) async fn led_group(
@@ -276,7 +292,7 @@ impl Groups {
             return Err(MembershipError::NoVoters);
         }
         let (group, _guard) = self.led_group(raft_group).await?;
-        let _changing = MembershipChangeGuard::start(&group)?;
+        let _changing = group.membership.begin_change()?;
         group.finish_joint().await?;
         group.upsert_members(desired).await?;
         let before = group.status();
@@ -325,7 +341,7 @@ impl Groups {
         learners: &[(NodeId, Node)],
     ) -> Result<(), MembershipError> {
         let (group, _guard) = self.led_group(raft_group).await?;
-        let _changing = MembershipChangeGuard::start(&group)?;
+        let _changing = group.membership.begin_change()?;
         group.finish_joint().await?;
         group.upsert_members(learners).await?;
         let before = group.status();
@@ -375,5 +391,20 @@ impl Groups {
                 let _ = response.await;
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::LeaderId;
+
+    #[test]
+    fn readded_replica_forgets_its_removal() {
+        let state = MembershipState::default();
+        state.on_removed(RaftLogId { leader_id: LeaderId { term: 1, node_id: 1 }, index: 9 });
+        let checks =
+            [false, true, false].map(|is_superseded| state.check_removal(|_| is_superseded));
+        assert_eq!(checks, [true, false, false]);
     }
 }

@@ -7,6 +7,8 @@ pub(crate) mod ballot;
 mod compaction;
 mod divergence;
 pub(crate) mod election;
+mod exclusive;
+mod heartbeat;
 pub(crate) mod inbound;
 mod leadership;
 pub(crate) mod lease;
@@ -23,7 +25,7 @@ mod transfer;
 pub(crate) mod voting;
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     future::Future,
     pin::Pin,
     rc::Rc,
@@ -32,67 +34,61 @@ use std::{
 };
 
 use jindou_core::model::id::LogId;
+use openraft::Instant as _;
 
 use crate::{
     adapter::{
         log_store::{LogCore, LogStore},
-        runtime::spawn,
+        runtime::{Instant, spawn},
         storage_client::StorageClient,
     },
     control::DiskPositions,
     group::{
-        ballot::Ballot, election::Election, lease::Acks, progress::Progress, shared::GroupShared,
+        ballot::Ballot,
+        election::{promise::Promise, timer::ElectionTimer},
+        exclusive::Exclusive,
+        heartbeat::CommitAnnouncer,
+        leadership::Leadership,
+        lease::{Acks, Lease},
+        lifecycle::Lifecycle,
+        membership::MembershipState,
+        progress::Progress,
+        shared::GroupShared,
         single_node::SingleNodeWriter,
     },
-    multi_raft::liveness::Liveness,
+    multi_raft::{eligibility::Eligibility, liveness::Liveness},
     router::Router,
-    types::{LeaderId, Raft, RaftLogId, Vote, to_raft},
+    types::{Raft, RaftLogId, to_raft},
 };
 
 /// The local replica of a Raft group.
 pub(crate) struct Group {
     pub(crate) shared: Rc<GroupShared>,
-    pub(crate) storage: Rc<StorageClient>,
+    storage: Rc<StorageClient>,
     raft: RefCell<Raft>,
-    /// Incremented each time openraft is restarted.
-    raft_instance: Cell<u64>,
-    pub(crate) single_node: SingleNodeWriter,
+
+    single_node: SingleNodeWriter,
     pub(crate) store: LogStore,
     /// The log store's in-memory state.
     pub(crate) log: Rc<RefCell<LogCore>>,
-    pub(crate) ballot: Rc<Ballot>,
-    pub(crate) acks: Rc<Acks>,
-    pub(crate) router: Router,
-    pub(crate) liveness: Rc<Liveness>,
-    pub(crate) positions: Arc<DiskPositions>,
-    pub(crate) election: Election,
-    pub(crate) progress: RefCell<Progress>,
-    /// The highest vote of an established leader submitted to openraft.
-    pub(crate) leader_vote: Cell<Option<Vote>>,
-    /// A leader whose node has since restarted, and so no longer leads.
-    pub(crate) restarted_leader: Cell<Option<LeaderId>>,
-    /// The lease last reported to the shard.
-    pub(crate) lease_ms: Cell<u64>,
-    /// A leadership transfer is in progress, so this replica is not serving.
-    pub(crate) is_transferring: Cell<bool>,
-    /// The membership entry that removed this replica, according to a leader.
-    pub(crate) removed: Cell<Option<RaftLogId>>,
-    /// A membership change is in progress.
-    pub(crate) is_changing_membership: Cell<bool>,
-    /// The term for which leadership was reported to the shard.
-    leading: Cell<Option<u64>>,
-    /// The leader and term last reported to the shard.
-    reported_leader: Cell<(Option<u64>, u64)>,
-    /// The term of this node's last applied blank entry, as of the last leadership update.
-    checked_term: Cell<Option<u64>>,
-    /// A task is already waking the group.
-    waking: Cell<bool>,
-    /// The group has stopped permanently after a fatal error.
-    failed: Cell<bool>,
-    /// This node is the only voter, and may vote.
-    sole_voter: Cell<bool>,
-    /// The log is being purged.
-    compacting: Cell<bool>,
+    ballot: Rc<Ballot>,
+    acks: Rc<Acks>,
+    router: Router,
+    liveness: Rc<Liveness>,
+    positions: Arc<DiskPositions>,
+    eligibility: Rc<Eligibility>,
+    lifecycle: Lifecycle,
+    leadership: Leadership,
+    election: ElectionTimer,
+    promise: Promise,
+    lease: Lease,
+    commit_announcer: CommitAnnouncer,
+    membership: MembershipState,
+    progress: RefCell<Progress>,
+    /// Runs while deferred proposals are retried.
+    waking: Exclusive,
+    /// Runs while openraft purges the log.
+    compaction: Exclusive,
     /// The end of the log when the group was opened.
     last_at_open: Option<RaftLogId>,
 }
@@ -108,7 +104,9 @@ pub(crate) struct GroupParts {
     pub(crate) router: Router,
     pub(crate) liveness: Rc<Liveness>,
     pub(crate) positions: Arc<DiskPositions>,
-    pub(crate) election: Election,
+    pub(crate) eligibility: Rc<Eligibility>,
+    pub(crate) election: ElectionTimer,
+    pub(crate) promise: Promise,
 }
 
 impl Group {
@@ -123,14 +121,16 @@ impl Group {
             router,
             liveness,
             positions,
+            eligibility,
             election,
+            promise,
         } = parts;
         let last_at_open = store.core().borrow().last();
         let group = Rc::new(Self {
             shared,
             storage,
             raft: RefCell::new(raft),
-            raft_instance: Cell::new(0),
+
             single_node: SingleNodeWriter::default(),
             log: store.core(),
             store,
@@ -141,19 +141,15 @@ impl Group {
             positions,
             election,
             progress: RefCell::default(),
-            leader_vote: Cell::new(None),
-            restarted_leader: Cell::new(None),
-            lease_ms: Cell::new(0),
-            is_transferring: Cell::new(false),
-            removed: Cell::new(None),
-            is_changing_membership: Cell::new(false),
-            leading: Cell::new(None),
-            reported_leader: Cell::new((None, 0)),
-            checked_term: Cell::new(None),
-            waking: Cell::new(false),
-            failed: Cell::new(false),
-            sole_voter: Cell::new(false),
-            compacting: Cell::new(false),
+            eligibility,
+            promise,
+            lifecycle: Lifecycle::default(),
+            leadership: Leadership::default(),
+            lease: Lease::default(),
+            commit_announcer: CommitAnnouncer::new(Instant::now()),
+            membership: MembershipState::default(),
+            waking: Exclusive::default(),
+            compaction: Exclusive::default(),
             last_at_open,
         });
         let weak = Rc::downgrade(&group);
@@ -175,13 +171,13 @@ impl Group {
     /// The shard has applied an entry.
     pub(crate) fn applied(self: &Rc<Self>, log_id: LogId) {
         self.shared.set_applied(log_id);
-        if self.sole_voter.get() {
+        if self.membership.is_sole_voter() {
             // No follower will need the entry.
             self.log.borrow_mut().evict_to(log_id.index);
         } else if Some(to_raft(log_id)) > self.last_at_open {
             self.positions.note_commit();
         }
-        if self.checked_term.get() != self.shared.led_term() {
+        if self.leadership.is_outdated(self.shared.led_term()) {
             self.update_leadership();
         }
         self.drive_single_node();

@@ -20,7 +20,7 @@ const WAKE_INTERVAL: Duration = Duration::from_millis(2);
 impl Group {
     /// Proposes an entry. Call order is preserved.
     pub(crate) fn propose(self: &Rc<Self>, proposal: u64, entry: Bytes) {
-        if self.failed.get() {
+        if self.lifecycle.has_failed() {
             self.shared.propose_failed(proposal);
         } else if let Some(entry) = self.propose_single_node(proposal, entry) {
             self.propose_raft(proposal, entry);
@@ -29,7 +29,7 @@ impl Group {
 
     /// Proposes an entry through openraft.
     pub(crate) fn propose_raft(self: &Rc<Self>, proposal: u64, entry: Bytes) {
-        if self.failed.get() {
+        if self.lifecycle.has_failed() {
             self.shared.propose_failed(proposal);
         } else if !self.shared.queue_behind_deferred(proposal, &entry) {
             self.submit(proposal, entry);
@@ -53,11 +53,8 @@ impl Group {
     /// Wakes a group whose openraft lease expired while it was idle, and resubmits the rejected
     /// proposals.
     pub(super) async fn wake(self: Rc<Self>) {
-        if self.waking.replace(true) {
-            return;
-        }
+        let Some(_running) = self.waking.try_start() else { return };
         self.retry_deferred().await;
-        self.waking.set(false);
     }
 
     async fn retry_deferred(self: &Rc<Self>) {

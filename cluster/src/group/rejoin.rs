@@ -25,7 +25,7 @@ impl Group {
         log_end: u64,
     ) -> Result<(), String> {
         self.ensure_remote_vote(leader)?;
-        self.observe_leader(*leader);
+        self.promise.on_leader_contact(leader.leader_id);
         self.liveness.on_ping(leader.leader_id.node_id);
         let (voting, own, is_fresh) = {
             let log = self.log.borrow();

@@ -16,12 +16,12 @@ const REJECTION_DELAY: Duration = Duration::from_secs(1);
 impl Groups {
     /// Pauses or resumes replication to this shard.
     pub fn set_replication_paused(&self, is_paused: bool) {
-        self.0.liveness.is_replication_paused.set(is_paused);
+        self.0.eligibility.set_replication_paused(is_paused);
     }
 
     /// Transfers the leadership of paused groups. Call it periodically: a paused replica can still win an election.
     pub async fn transfer_paused_leadership(&self) {
-        let mut led: Vec<Rc<Group>> = self.0.groups.borrow().values().cloned().collect();
+        let mut led: Vec<Rc<Group>> = self.0.registry.all();
         led.retain(|group| group.is_paused() && group.is_leader() && !group.is_sole_voter());
         self.transfer_leadership_of(&led).await;
     }
@@ -29,7 +29,7 @@ impl Groups {
 
 impl Group {
     pub(crate) fn is_paused(&self) -> bool {
-        self.liveness.is_replication_paused.get() && self.shared.raft_group != METADATA_GROUP
+        self.eligibility.is_replication_paused() && self.shared.raft_group != METADATA_GROUP
     }
 
     /// Treats an append as a heartbeat, and never acknowledges its entries.

@@ -77,6 +77,19 @@ pub(crate) struct SingleNodeWriter {
 }
 
 impl SingleNodeWriter {
+    /// The only transition of `mode`. The log changes writers only through a switching mode.
+    fn switch_to(&self, next: WriteMode) {
+        use WriteMode::{Direct, Openraft, SwitchingToDirect, SwitchingToOpenraft};
+        let previous = self.mode.replace(next);
+        let is_valid = match next {
+            SwitchingToDirect => previous == Openraft,
+            Direct => previous == SwitchingToDirect && self.guard_count.get() == 0,
+            SwitchingToOpenraft => previous == Direct,
+            Openraft => matches!(previous, SwitchingToDirect | SwitchingToOpenraft),
+        };
+        assert!(is_valid, "invalid write mode transition from {previous:?} to {next:?}");
+    }
+
     /// Whether openraft lacks the end of the log.
     pub(crate) fn is_openraft_behind(&self) -> bool {
         matches!(self.mode.get(), WriteMode::Direct | WriteMode::SwitchingToOpenraft)
@@ -140,7 +153,7 @@ impl Group {
             if !self.can_write_directly() {
                 return Some(entry);
             }
-            single_node.mode.set(WriteMode::SwitchingToDirect);
+            single_node.switch_to(WriteMode::SwitchingToDirect);
         }
         single_node.proposed.borrow_mut().push_back((proposal, entry));
         self.drive_single_node();
@@ -152,7 +165,7 @@ impl Group {
         self.is_only_member()
             && self.is_leading()
             && self.single_node.guard_count.get() == 0
-            && !self.is_compacting()
+            && !self.compaction.is_running()
             && !self.shared.has_deferred()
     }
 
@@ -166,7 +179,7 @@ impl Group {
             } else if self.shared.proposal_count() == 0
                 && last.as_ref().map(to_core) == self.shared.applied()
             {
-                single_node.mode.set(WriteMode::Direct);
+                single_node.switch_to(WriteMode::Direct);
             }
         }
         if single_node.has_next() && !single_node.is_appending.replace(true) {
@@ -184,7 +197,7 @@ impl Group {
 
     /// Switches to openraft and submits the queued proposals.
     fn return_proposals(self: &Rc<Self>) {
-        self.single_node.mode.set(WriteMode::Openraft);
+        self.single_node.switch_to(WriteMode::Openraft);
         for (proposal, entry) in self.single_node.proposed.take() {
             self.propose_raft(proposal, entry);
         }
@@ -323,7 +336,7 @@ impl Groups {
             WriteMode::Direct if !group.is_running() => {}
             WriteMode::SwitchingToDirect => group.return_proposals(),
             WriteMode::Direct => {
-                group.single_node.mode.set(WriteMode::SwitchingToOpenraft);
+                group.single_node.switch_to(WriteMode::SwitchingToOpenraft);
                 let (groups, group) = (self.clone(), group.clone());
                 // Spawned, because the caller may be cancelled.
                 spawn(async move { groups.return_to_openraft(&group).await });
@@ -354,7 +367,7 @@ impl Groups {
         let membership =
             StoredMembership::clone(&before.server_metrics().borrow_watched().membership_config);
         let state = StateMachine::new(group.shared.clone(), group.storage.clone(), membership);
-        group.detach_raft();
+        group.lifecycle.detach();
         let _ = before.shutdown().await;
         let store = group.store.clone();
         let raft = self.start_raft(store, group.ballot.clone(), group.acks.clone(), state).await?;
@@ -374,8 +387,22 @@ impl Groups {
         });
         let leads = leads.await.map(drop).map_err(|error| failed(error.to_string()));
         group.single_node.starting_raft.take();
-        group.continue_leadership();
+        group.leadership.continue_in(group.shared.led_term());
         group.attach_raft(raft);
         leads
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "from Direct to Openraft")]
+    fn openraft_cannot_resume_without_a_restart() {
+        let writer = SingleNodeWriter::default();
+        writer.switch_to(WriteMode::SwitchingToDirect);
+        writer.switch_to(WriteMode::Direct);
+        writer.switch_to(WriteMode::Openraft);
     }
 }

@@ -78,10 +78,8 @@ impl Group {
             matched: matched.collect(),
             leading: self.is_leading(),
             may_vote: self.log.borrow().voting().may_vote(),
-            lease_ms: self.lease_ms.get(),
-            retiring: self.is_paused()
-                || self.liveness.is_shutting_down.get()
-                || self.liveness.now_ms() < self.liveness.avoided_until_ms.get(),
+            lease_ms: self.lease.expires_ms(),
+            retiring: self.is_paused() || self.eligibility.is_avoided(self.liveness.now_ms()),
             stalled: self.progress.borrow().is_stalled(),
             lagging: self.progress.borrow().lagging(),
         }
@@ -96,6 +94,6 @@ impl Groups {
 
     /// The IDs of the open groups.
     pub fn raft_groups(&self) -> Vec<RaftGroupId> {
-        self.0.groups.borrow().keys().map(|id| id.raft_group()).collect()
+        self.0.registry.all().iter().map(|group| group.shared.raft_group).collect()
     }
 }

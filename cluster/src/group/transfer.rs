@@ -49,8 +49,7 @@ impl Group {
             let matched = status.matched.get(id).copied().flatten();
             status.last_log.unwrap_or(0).saturating_sub(matched.unwrap_or(0)) / LAG_MAX
         };
-        let drained = self.liveness.drained.borrow();
-        let cost = |id: &NodeId| (lag(id), drained.contains(id), load(*id), *id);
+        let cost = |id: &NodeId| (lag(id), self.eligibility.is_drained(*id), load(*id), *id);
         status.voters.iter().copied().filter(live).min_by_key(cost)
     }
 
@@ -64,7 +63,7 @@ impl Group {
         if !self.status().voters.contains(&to) {
             return Err(MembershipError::NotAVoter(to));
         }
-        if self.is_transferring.replace(true) {
+        if !self.leadership.begin_transfer() {
             return Err(MembershipError::Busy);
         }
         self.update_leadership();
@@ -181,12 +180,12 @@ impl Groups {
 
     /// Sets the drained nodes. They receive leadership only if no other voter can take it.
     pub fn set_drained(&self, nodes: BTreeSet<NodeId>) {
-        self.0.liveness.drained.replace(nodes);
+        self.0.eligibility.set_drained(nodes);
     }
 
     /// Whether this node is shutting down, and so gives up leadership and accepts none.
     pub(crate) fn is_shutting_down(&self) -> bool {
-        self.0.liveness.is_shutting_down.get()
+        self.0.eligibility.is_shutting_down()
     }
 
     /// For a graceful shutdown: concurrently transfers leadership of all groups, spreading it
@@ -194,8 +193,8 @@ impl Groups {
     /// leader. This node rejects transfers from then on. Returns the number of groups transferred,
     /// within three seconds.
     pub async fn transfer_all_leadership(&self) -> usize {
-        self.0.liveness.is_shutting_down.set(true);
-        let groups: Vec<_> = self.0.groups.borrow().values().cloned().collect();
+        self.0.eligibility.begin_shutdown();
+        let groups: Vec<_> = self.0.registry.all();
         let led = groups.into_iter().filter(|group| group.is_leader() && !group.is_sole_voter());
         self.transfer_leadership_of(&led.collect::<Vec<_>>()).await
     }
@@ -203,16 +202,16 @@ impl Groups {
     /// Transfers leadership of the given groups. Returns how many were transferred.
     pub(crate) async fn transfer_leadership_of(&self, led: &[Rc<Group>]) -> usize {
         let load = RefCell::new(BTreeMap::new());
-        let removed = Cell::new(0);
+        let transferred = Cell::new(0);
         let all = join_all(led.iter().map(|group| {
-            let (load, removed) = (&load, &removed);
+            let (load, transferred) = (&load, &transferred);
             async move {
                 self.transfer_to_any_voter(group, load).await;
-                removed.set(removed.get() + usize::from(!group.is_leader()));
+                transferred.set(transferred.get() + usize::from(!group.is_leader()));
             }
         }));
         let _ = Runtime::timeout(TRANSFER_ALL_TIMEOUT, all).await;
-        removed.get()
+        transferred.get()
     }
 
     /// Tries each eligible voter until one becomes leader.
@@ -226,8 +225,8 @@ impl Groups {
             let cost = |id| load.borrow().get(&id).copied().unwrap_or(0);
             let successor = group.successor(|id| !declined.contains(&id), cost);
             // Wait for a transfer that is already in progress.
-            let Some(successor) = successor.filter(|_| !group.is_transferring.get()) else {
-                if !group.is_transferring.get() && begin.elapsed() > SUCCESSOR_TIMEOUT {
+            let Some(successor) = successor.filter(|_| !group.leadership.is_transferring()) else {
+                if !group.leadership.is_transferring() && begin.elapsed() > SUCCESSOR_TIMEOUT {
                     return;
                 }
                 declined.clear();

@@ -1,12 +1,6 @@
 //! Opening and closing groups: at startup, at bootstrap, or on a frame from a peer.
 
-use std::{
-    cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
-    io,
-    rc::Rc,
-    time::Duration,
-};
+use std::{cell::RefCell, collections::BTreeMap, io, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::{LocalBoxFuture, TryFutureExt as _, try_join_all};
@@ -30,8 +24,14 @@ use crate::{
         storage_client::unexpected,
     },
     group::{
-        Group, GroupParts, ballot::Ballot, election::Election, inbound, lease::Acks, run_now,
-        shared::GroupShared, voting::VotingState,
+        Group, GroupParts,
+        ballot::Ballot,
+        election::{promise::Promise, timer::ElectionTimer},
+        inbound,
+        lease::Acks,
+        run_now,
+        shared::GroupShared,
+        voting::VotingState,
     },
     multi_raft::{Groups, GroupsError},
     placement,
@@ -40,8 +40,6 @@ use crate::{
 
 /// Each replica waits this long for its predecessor in placement order to initialize a new group.
 const BOOTSTRAP_STAGGER: Duration = Duration::from_millis(1_500);
-/// The maximum number of frames queued while a group opens. Senders retry the rest.
-const QUEUED_FRAMES_MAX: usize = 64;
 
 /// The trigger for opening a group.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,22 +48,6 @@ enum Opener {
     Owner,
     /// A peer's frame.
     Peer,
-}
-
-/// Marks a group as being opened or closed until dropped.
-struct BusyGuard<'a>(&'a RefCell<BTreeSet<GroupId>>, GroupId);
-
-impl<'a> BusyGuard<'a> {
-    fn start(busy: &'a RefCell<BTreeSet<GroupId>>, id: GroupId) -> Self {
-        busy.borrow_mut().insert(id);
-        Self(busy, id)
-    }
-}
-
-impl Drop for BusyGuard<'_> {
-    fn drop(&mut self) {
-        self.0.borrow_mut().remove(&self.1);
-    }
 }
 
 struct Loaded {
@@ -112,13 +94,10 @@ impl Groups {
 
     /// Opens a group once. Concurrent callers wait for the first.
     async fn open_one(&self, id: GroupId, opener: Opener) -> Result<(), GroupsError> {
-        while self.0.busy.borrow().contains(&id) {
+        while self.0.registry.is_busy(id) {
             Runtime::sleep(Duration::from_millis(1)).await;
         }
-        if self.0.groups.borrow().contains_key(&id) {
-            return Ok(());
-        }
-        let _busy = BusyGuard::start(&self.0.busy, id);
+        let Some(_busy) = self.0.registry.begin_open(id) else { return Ok(()) };
         self.open_now(id, opener).await
     }
 
@@ -135,10 +114,10 @@ impl Groups {
         };
         let store = LogStore::new(id, inner.storage.clone(), core.clone(), limits);
         let (ballot, acks) = (Rc::<Ballot>::default(), Rc::<Acks>::default());
-        inner.opening.borrow_mut().insert(id, shared.clone());
+        inner.registry.track_applied(shared.clone());
         let started =
             self.start_raft(store.clone(), ballot.clone(), acks.clone(), state_machine).await;
-        inner.opening.borrow_mut().remove(&id);
+        inner.registry.untrack_applied(id);
         let raft = started?;
         // Any promise made before the restart has expired by then.
         let startup_hold_until = (!fresh).then(|| inner.liveness.started + inner.liveness.promise);
@@ -154,13 +133,15 @@ impl Groups {
             router: inner.setup.router.clone(),
             liveness: inner.liveness.clone(),
             positions: inner.setup.positions.clone(),
-            election: Election::new(seed, startup_hold_until, vote),
+            eligibility: inner.eligibility.clone(),
+            election: ElectionTimer::new(seed, vote, inner.campaign_count.clone()),
+            promise: Promise::new(startup_hold_until),
         });
-        if inner.closed.get() {
+        if inner.registry.is_shut_down() {
             group.shutdown().await;
             return Ok(());
         }
-        inner.groups.borrow_mut().insert(id, group.clone());
+        inner.registry.finish_open(group.clone());
         group.elect_if_sole_voter().await;
         Ok(())
     }
@@ -240,7 +221,7 @@ impl Groups {
     pub async fn bootstrap(&self, members: &BTreeMap<NodeId, Node>) -> Result<(), GroupsError> {
         let members: BTreeMap<u64, Node> =
             members.iter().map(|(id, node)| (id.0, node.clone())).collect();
-        let groups: Vec<_> = self.0.groups.borrow().values().cloned().collect();
+        let groups: Vec<_> = self.0.registry.all();
         try_join_all(groups.iter().map(|group| initialize(group, &members))).await?;
         Ok(())
     }
@@ -275,7 +256,7 @@ impl Groups {
         let placed: Vec<_> = raft_groups.iter().filter_map(place).collect();
         try_join_all(placed.iter().map(|(id, ..)| self.open_one(*id, Opener::Owner))).await?;
         let created = placed.into_iter().map(|(id, voters, rank)| async move {
-            let Some(group) = self.0.groups.borrow().get(&id).cloned() else {
+            let Some(group) = self.0.registry.get(id) else {
                 return Ok(());
             };
             let may_vote = group.log.borrow().voting().may_vote();
@@ -318,31 +299,21 @@ impl Groups {
     /// campaign until its log shows that it was subsequently made a voter.
     pub fn receive(&self, group: GroupId, frame: Bytes, respond: impl FnOnce(Bytes) + 'static) {
         let inner = &self.0;
-        let waits = inner.queued_frames.borrow().contains_key(&group);
-        let open = inner.groups.borrow().get(&group).filter(|_| !waits).cloned();
+        let waits = inner.queued_frames.has_frames(group);
+        let open = inner.registry.get(group).filter(|_| !waits);
         if let Some(group) = open {
             let groups = self.clone();
             run_now(async move { respond(groups.handle_frame(group, frame).await) });
             return;
         }
         let known = usize::from(group.0) < inner.setup.router.count();
-        if !known || inner.closed.get() {
+        if !known || inner.registry.is_shut_down() {
             respond(inbound::no_such_group(group));
             return;
         }
-        let first = {
-            let mut waiting = inner.queued_frames.borrow_mut();
-            let first = !waiting.contains_key(&group);
-            let frames = waiting.entry(group).or_default();
-            if frames.len() >= QUEUED_FRAMES_MAX {
-                drop(waiting);
-                respond(inbound::no_such_group(group));
-                return;
-            }
-            frames.push((frame, Box::new(respond)));
-            first
-        };
-        if first {
+        if let Err((_, respond)) = inner.queued_frames.push(group, (frame, Box::new(respond))) {
+            respond(inbound::no_such_group(group));
+        } else if !waits {
             let groups = self.clone();
             spawn(async move { groups.open_for_peer(group).await });
         }
@@ -352,8 +323,8 @@ impl Groups {
         if let Err(error) = self.open_one(id, Opener::Peer).await {
             tracing::error!(%error, "failed to open replica for a peer");
         }
-        let waiting = self.0.queued_frames.borrow_mut().remove(&id).unwrap_or_default();
-        let open = self.0.groups.borrow().get(&id).cloned();
+        let waiting = self.0.queued_frames.take(id);
+        let open = self.0.registry.get(id);
         for (frame, respond) in waiting {
             match open.clone() {
                 Some(group) => {
@@ -369,15 +340,12 @@ impl Groups {
     /// the node is re-added.
     pub async fn close(&self, raft_group: RaftGroupId) {
         let id = GroupId::of(raft_group);
-        let group = self.0.groups.borrow_mut().remove(&id);
-        if let Some(group) = group {
-            // Prevent reopening while the old replica may still write.
-            let _busy = BusyGuard::start(&self.0.busy, id);
-            self.0.opening.borrow_mut().insert(id, group.shared.clone());
+        if let Some((group, _busy)) = self.0.registry.begin_close(id) {
+            self.0.registry.track_applied(group.shared.clone());
             group.shutdown().await;
             // Reopening reads the rows, so they must include every dispatched entry.
             group.shared.wait_all_applied().await;
-            self.0.opening.borrow_mut().remove(&id);
+            self.0.registry.untrack_applied(id);
         }
     }
 }

@@ -12,11 +12,10 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     time::Duration,
 };
 
-use jindou_core::model::id::NodeId;
 use openraft::Instant as _;
 
 use crate::adapter::runtime::Instant;
@@ -39,36 +38,15 @@ pub(crate) struct Liveness {
     pub(crate) started: Instant,
     pub(crate) promise: Duration,
     pub(crate) lease: Duration,
-    /// See [`crate::group::replication_pause`].
-    pub(crate) is_replication_paused: Cell<bool>,
     /// Simultaneous readings of the owner's clock and the runtime's.
     clock: Cell<(u64, Instant)>,
     peers: RefCell<BTreeMap<u64, PeerLiveness>>,
-    /// Campaigns started by this shard's replicas.
-    pub(crate) elections: Cell<u64>,
-    /// This node is shutting down and rejects leadership transfers.
-    pub(crate) is_shutting_down: Cell<bool>,
-    /// See [`crate::Groups::avoid_leading`].
-    pub(crate) avoided_until_ms: Cell<u64>,
-    /// Nodes excluded from leadership.
-    pub(crate) drained: RefCell<BTreeSet<NodeId>>,
 }
 
 impl Liveness {
     pub(crate) fn new(promise: Duration, lease: Duration) -> Self {
         let started = Instant::now();
-        Self {
-            started,
-            promise,
-            lease,
-            is_replication_paused: Cell::new(false),
-            clock: Cell::new((0, started)),
-            peers: RefCell::default(),
-            elections: Cell::new(0),
-            is_shutting_down: Cell::new(false),
-            avoided_until_ms: Cell::new(0),
-            drained: RefCell::default(),
-        }
+        Self { started, promise, lease, clock: Cell::new((0, started)), peers: RefCell::default() }
     }
 
     /// Records a reading of the owner's clock.

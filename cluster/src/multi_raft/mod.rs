@@ -1,21 +1,16 @@
 //! The Raft groups of one shard: their configuration, and the entry points for the shard.
 
+pub(crate) mod eligibility;
 mod forced_recovery;
+mod frame_queue;
 mod lifecycle;
 pub(crate) mod liveness;
 pub(crate) mod log_page;
+mod registry;
 pub(crate) mod snapshot_gate;
 mod tick;
 
-use std::{
-    cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
-    fs::File,
-    io,
-    rc::Rc,
-    sync::Arc,
-    time::Duration,
-};
+use std::{cell::Cell, fs::File, io, rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use jindou_core::{
@@ -32,11 +27,10 @@ use crate::{
         wal::WalWriter,
     },
     control::DiskPositions,
-    group::{
-        Group,
-        shared::{GroupShared, Sink},
+    group::{Group, shared::Sink},
+    multi_raft::{
+        eligibility::Eligibility, frame_queue::FrameQueue, liveness::Liveness, registry::Registry,
     },
-    multi_raft::liveness::Liveness,
     router::Router,
     types::GroupId,
 };
@@ -139,26 +133,18 @@ pub enum GroupsError {
 
 pub(crate) struct Inner {
     pub(crate) setup: Setup,
-    pub(crate) config: Arc<Config>,
+    config: Arc<Config>,
     pub(crate) storage: Rc<StorageClient>,
-    pub(crate) liveness: Rc<Liveness>,
-    pub(crate) groups: RefCell<BTreeMap<GroupId, Rc<Group>>>,
+    liveness: Rc<Liveness>,
+    pub(crate) eligibility: Rc<Eligibility>,
+    pub(crate) registry: Registry,
     /// The disk was rolled back, so this node must no longer bootstrap groups.
     pub(crate) is_rolled_back: Cell<bool>,
-    /// Groups being opened or closed. The shard still applies their entries: those that openraft
-    /// replays on startup, and those dispatched before closing.
-    pub(crate) opening: RefCell<BTreeMap<GroupId, Rc<GroupShared>>>,
-    /// Groups being opened, starting from the first disk read.
-    pub(crate) busy: RefCell<BTreeSet<GroupId>>,
-    /// Frames queued while the group that they address is being opened.
-    pub(crate) queued_frames: RefCell<BTreeMap<GroupId, Vec<QueuedFrame>>>,
-    pub(crate) transfers: Rc<Cell<u64>>,
-    /// Set at shutdown; no more groups are opened.
-    pub(crate) closed: Cell<bool>,
+    queued_frames: FrameQueue,
+    /// Numbers the outgoing snapshots.
+    transfers: Rc<Cell<u64>>,
+    campaign_count: Rc<Cell<u64>>,
 }
-
-/// A frame and its response callback.
-pub(crate) type QueuedFrame = (Bytes, Box<dyn FnOnce(Bytes)>);
 
 /// The Raft groups of one shard. Confined to the shard's thread; clones share state.
 ///
@@ -213,13 +199,12 @@ impl Groups {
             config: Arc::new(config),
             storage,
             liveness: Rc::new(Liveness::new(promise, lease)),
-            groups: RefCell::default(),
+            eligibility: Rc::default(),
+            registry: Registry::default(),
             is_rolled_back: Cell::default(),
-            opening: RefCell::default(),
-            busy: RefCell::default(),
-            queued_frames: RefCell::default(),
+            queued_frames: FrameQueue::default(),
             transfers: Rc::default(),
-            closed: Cell::new(false),
+            campaign_count: Rc::default(),
         })))
     }
 
@@ -234,11 +219,7 @@ impl Groups {
 
     /// [`Effect::Applied`](jindou_core::effect::Effect::Applied).
     pub fn applied(&self, raft_group: RaftGroupId, log_id: LogId) {
-        if let Some(group) = self.group(raft_group) {
-            group.applied(log_id);
-        } else if let Some(opening) = self.0.opening.borrow().get(&GroupId::of(raft_group)) {
-            opening.set_applied(log_id);
-        }
+        self.0.registry.on_applied(GroupId::of(raft_group), log_id);
     }
 
     /// Whether a completion token belongs to [`Groups::on_completion`]. Other users of the
@@ -255,25 +236,23 @@ impl Groups {
 
     /// The number of open groups.
     pub fn count(&self) -> usize {
-        self.0.groups.borrow().len()
+        self.0.registry.count(|_| true)
     }
 
     /// The number of groups that this node serves as leader, or whose remote leader it knows.
     pub fn ready(&self) -> usize {
-        let groups = self.0.groups.borrow();
-        groups.values().filter(|group| group.is_ready()).count()
+        self.0.registry.count(Group::is_ready)
     }
 
     /// The number of groups stopped by a fatal error; their log or state cannot be trusted.
     pub fn failed(&self) -> usize {
-        let groups = self.0.groups.borrow();
-        groups.values().filter(|group| group.has_failed()).count()
+        self.0.registry.count(Group::has_failed)
     }
 
     /// The number of campaigns that this shard's replicas have started for lack of a leader,
     /// including lost and abandoned ones.
     pub fn elections(&self) -> u64 {
-        self.0.liveness.elections.get()
+        self.0.campaign_count.get()
     }
 
     /// Whether the shard has been notified that it leads a group.
@@ -283,13 +262,12 @@ impl Groups {
 
     /// Stops all groups. In-flight proposals fail; the log is preserved.
     pub async fn shutdown(&self) {
-        self.0.closed.set(true);
-        self.0.queued_frames.take();
-        let groups = self.0.groups.take();
+        let groups = self.0.registry.shut_down();
+        self.0.queued_frames.clear();
         futures::future::join_all(groups.values().map(|group| group.shutdown())).await;
     }
 
     pub(crate) fn group(&self, raft_group: RaftGroupId) -> Option<Rc<Group>> {
-        self.0.groups.borrow().get(&GroupId::of(raft_group)).cloned()
+        self.0.registry.get(GroupId::of(raft_group))
     }
 }

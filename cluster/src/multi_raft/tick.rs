@@ -46,14 +46,14 @@ impl Groups {
     /// [`Groups::set_peer_up`]. The node is alive but has lost all leadership, and without this
     /// call its followers would keep waiting for it.
     pub fn on_peer_restart(&self, node: NodeId) {
-        for group in self.0.groups.borrow().values() {
+        for group in self.0.registry.all() {
             group.on_peer_restart(node.0);
         }
     }
 
     /// Sends a heartbeat in each locally led group that has a replica on the node.
     fn heartbeat_peer(&self, node: NodeId) {
-        for group in self.0.groups.borrow().values() {
+        for group in self.0.registry.all() {
             if group.is_leader() && group.has_member(node.0) {
                 group.heartbeat_peer(node.0);
             }
@@ -68,7 +68,7 @@ impl Groups {
         liveness.sync_clock(now_ms);
         let mut due_ms = u64::MAX;
         let mut leases: Vec<(RaftGroupId, u64)> = Vec::new();
-        let groups: Vec<Rc<Group>> = self.0.groups.borrow().values().cloned().collect();
+        let groups: Vec<Rc<Group>> = self.0.registry.all();
         for group in &groups {
             if group.is_removed() {
                 self.close_removed(group);
@@ -80,8 +80,7 @@ impl Groups {
             }
             let due = group.tick().map_or(u64::MAX, |at| liveness.ms_at(at));
             due_ms = due_ms.min(due.max(now_ms + 1)).min(now_ms + TICK_MS);
-            let lease = group.compute_lease(liveness);
-            if group.is_leading() && group.lease_ms.replace(lease) != lease {
+            if let Some(lease) = group.renew_lease() {
                 leases.push((group.shared.raft_group, lease));
             }
         }
@@ -93,8 +92,7 @@ impl Groups {
 
     /// Keeps the rebalancer from moving leadership here for a while. The replicas still vote, and may win elections.
     pub fn avoid_leading(&self, duration: Duration) {
-        let liveness = &self.0.liveness;
-        liveness.avoided_until_ms.set(liveness.now_ms() + millis(duration));
+        self.0.eligibility.avoid_until(self.0.liveness.now_ms() + millis(duration));
     }
 
     /// Closes a replica that its leader has removed.
@@ -102,18 +100,5 @@ impl Groups {
         let (groups, raft_group) = (self.clone(), group.shared.raft_group);
         tracing::info!(raft_group = raft_group.0, "replica removed from this node");
         spawn(async move { groups.close(raft_group).await });
-    }
-}
-
-impl Group {
-    /// Resets the backoff for a node and sends a heartbeat.
-    fn heartbeat_peer(self: &Rc<Self>, node: u64) {
-        let group = self.clone();
-        spawn(async move {
-            let raft = group.raft();
-            let trigger = raft.trigger();
-            let _ = trigger.reset_backoff([node]).await;
-            let _ = trigger.heartbeat().await;
-        });
     }
 }

@@ -2,18 +2,12 @@
 //! whether to resume, join or bootstrap, and all shards act on that decision.
 
 pub(crate) mod negotiation;
+pub(crate) mod state;
 
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{
-        Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicU16, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::{LocalBoxFuture, join_all};
 use jindou_core::{
@@ -24,8 +18,7 @@ use jindou_core::{
 use super::{
     Control,
     bootstrap::negotiation::{
-        ClusterIdentity, Decision, Introduction, PeerGroupCount, ProbeResult, decide,
-        group_count_to_adopt,
+        ClusterIdentity, Decision, Introduction, ProbeResult, decide, group_count_to_adopt,
     },
     message::{ControlRequest, ControlResponse},
     metadata::{Member, MemberStatus, Metadata},
@@ -54,24 +47,6 @@ enum StartMode {
     Bootstrap(BootstrapPlan),
 }
 
-/// Startup state that the first shard publishes to the others.
-#[derive(Debug, Default)]
-pub(super) struct BootstrapState {
-    /// Set once the disk has passed the checks for an outdated copy that are possible before
-    /// opening it.
-    may_open: OnceLock<OpenParams>,
-    /// Shards that have opened their groups.
-    opened: AtomicU16,
-    /// Set once stored state is loaded, so that handshakes carry the cluster ID. Until then the
-    /// node would look empty, and others might bootstrap a cluster with it.
-    loaded: OnceLock<()>,
-    start: OnceLock<StartMode>,
-    /// The node that dialled this empty node as a member since the last poll, and its cluster ID.
-    claimed_by: Mutex<Option<(NodeId, u64)>>,
-    /// Differing Raft group counts seen since the last poll.
-    peer_group_counts: Mutex<BTreeSet<PeerGroupCount>>,
-}
-
 /// Parameters that every shard needs before opening its groups.
 #[derive(Clone, Copy, Debug)]
 struct OpenParams {
@@ -81,25 +56,11 @@ struct OpenParams {
     format: u8,
 }
 
-impl BootstrapState {
-    pub(super) fn is_loaded(&self) -> bool {
-        self.loaded.get().is_some()
-    }
-
-    pub(super) fn claimed_by(&self) -> MutexGuard<'_, Option<(NodeId, u64)>> {
-        self.claimed_by.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn peer_group_counts(&self) -> MutexGuard<'_, BTreeSet<PeerGroupCount>> {
-        self.peer_group_counts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Control {
     /// Waits until the first shard has published the value.
-    async fn wait_for<'a, T>(&self, cell: &'a OnceLock<T>) -> &'a T {
+    async fn wait_for<T>(&self, read: impl Fn() -> Option<T>) -> T {
         loop {
-            match cell.get() {
+            match read() {
                 Some(value) => return value,
                 None => self.sleep(POLL_INTERVAL).await,
             }
@@ -124,17 +85,17 @@ impl Control {
             self.load_record().await?;
         }
         let bootstrap = &self.shared().bootstrap;
-        let OpenParams { id_times, format } = *self.wait_for(&bootstrap.may_open).await;
+        let OpenParams { id_times, format } = self.wait_for(|| bootstrap.open_params()).await;
         self.host().set_id_times(id_times.0, id_times.1);
         // A group may write as soon as it opens.
         self.host().set_format(format.max(1));
         let stored =
             self.groups().open_stored(raft_groups).await.map_err(|error| error.to_string())?;
-        bootstrap.opened.fetch_add(1, Ordering::AcqRel);
+        bootstrap.on_shard_opened();
         if is_first {
             self.resume_from_record(!stored.is_empty()).await?;
         }
-        self.wait_for(&bootstrap.loaded).await;
+        self.wait_for(|| bootstrap.is_loaded().then_some(())).await;
         self.host().listen()?;
         self.on_metadata_changed();
         if is_first {
@@ -144,10 +105,9 @@ impl Control {
                 None if stored.contains(&METADATA_GROUP) => StartMode::Follow,
                 None => self.join_or_bootstrap().await?,
             };
-            // Set once per process.
-            let _ = bootstrap.start.set(start);
+            bootstrap.start(start);
         }
-        if let StartMode::Bootstrap(plan) = self.wait_for(&bootstrap.start).await {
+        if let StartMode::Bootstrap(plan) = self.wait_for(|| bootstrap.start_mode()).await {
             let nodes = nodes_of(plan, self.settings().node, &self.settings().api_url);
             let created =
                 self.groups().bootstrap_placed(raft_groups, &nodes, plan.replica_count).await;
@@ -170,12 +130,14 @@ impl Control {
             }
             None => {
                 let after_ms = self.legacy_id_time_limit();
-                self.change_record(|record| record.ids_until_ms = after_ms);
+                self.0
+                    .record
+                    .restore(NodeRecord { ids_until_ms: after_ms, ..self.record(Clone::clone) });
                 (after_ms, i64::MAX)
             }
         };
         let format = self.record(|record| record.format);
-        let _ = self.shared().bootstrap.may_open.set(OpenParams { id_times, format });
+        self.shared().bootstrap.allow_open(OpenParams { id_times, format });
         Ok(())
     }
 
@@ -195,14 +157,14 @@ impl Control {
             self.metadata().expect_cluster(joined.cluster_id, &joined.secret);
         }
         // The following steps affect all groups, so wait for all shards.
-        while bootstrap.opened.load(Ordering::Acquire) < self.settings().shard_count {
+        while bootstrap.opened_count() < self.settings().shard_count {
             self.sleep(POLL_INTERVAL).await;
         }
         self.isolate_if_copied();
         self.handle_rollback().await?;
         self.finish_recovery().await?;
         self.start_run(self.host().positions().own())?;
-        let _ = bootstrap.loaded.set(());
+        bootstrap.finish_loading(self.settings().shard_count);
         Ok(())
     }
 
@@ -231,7 +193,7 @@ impl Control {
         }
         positions.set_generation(record.lives);
         positions.resume_rollback(record.gone_back);
-        self.change_record(|own| *own = record);
+        self.0.record.restore(record);
     }
 
     /// Creates the record of a new node, or of one upgraded from a release without records.
@@ -411,7 +373,7 @@ impl Control {
     /// that it cannot join them. `has_matching_cluster`: one of them is in a cluster with this
     /// node's count.
     async fn adopt_group_count(&self, has_matching_cluster: bool) -> Option<String> {
-        let others = std::mem::take(&mut *self.shared().bootstrap.peer_group_counts());
+        let others = self.shared().bootstrap.take_group_counts();
         // An admitted node already has its cluster's count.
         if self.record(|record| record.joined.is_some() || record.recovering.is_some()) {
             return None;
@@ -431,7 +393,7 @@ impl Control {
     async fn wait_for_claim(&self, new_id: u64, waits: bool) -> Option<NodeId> {
         let end_ms = self.host().now().mono_ms + if waits { DIAL_MS } else { 0 };
         loop {
-            let other = self.shared().bootstrap.claimed_by().take().filter(|(_, id)| *id != new_id);
+            let other = self.shared().bootstrap.take_claim().filter(|(_, id)| *id != new_id);
             if other.is_some() || self.host().now().mono_ms >= end_ms {
                 return other.map(|(node, _)| node);
             }

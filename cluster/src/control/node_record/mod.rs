@@ -1,6 +1,7 @@
 //! The node record: persistent state that belongs to no group. It is stored in the Raft log store
 //! like a vote, so that it is fsynced and rolled back together with the groups.
 
+pub(crate) mod state;
 mod upkeep;
 
 use std::collections::BTreeMap;
@@ -119,21 +120,13 @@ impl Groups {
 
 impl Control {
     pub(super) fn record<T>(&self, read: impl FnOnce(&NodeRecord) -> T) -> T {
-        read(&self.0.record.borrow())
-    }
-
-    pub(super) fn change_record(&self, change: impl FnOnce(&mut NodeRecord)) {
-        change(&mut self.0.record.borrow_mut());
-    }
-
-    pub(super) fn is_admitting(&self) -> bool {
-        self.0.is_admitting.get()
+        self.0.record.read(read)
     }
 
     /// Clears the single-node marker. This must be durable before another node can claim the same
     /// cluster ID, or this disk would be mistaken for an outdated copy.
     pub(super) async fn admit_others(&self) -> Result<(), String> {
-        self.0.is_admitting.set(true);
+        self.0.record.begin_admission();
         if self.record(|record| record.alone_in.is_some()) {
             if self.settings().members.is_empty() {
                 tracing::info!(
@@ -150,13 +143,12 @@ impl Control {
         &self,
         change: impl FnOnce(&mut NodeRecord),
     ) -> Result<(), String> {
-        let _saving = self.0.saving.lock().await;
-        let mut record = self.record(Clone::clone);
-        change(&mut record);
-        record.directory_id = record.directory_id.or(self.settings().directory_id);
-        record.notes = self.host().positions().count_record_write();
-        self.groups().save_node_record(&record).await?;
-        self.change_record(|own| *own = record);
-        Ok(())
+        let save = async |record: &mut NodeRecord| {
+            change(record);
+            record.directory_id = record.directory_id.or(self.settings().directory_id);
+            record.notes = self.host().positions().count_record_write();
+            self.groups().save_node_record(record).await
+        };
+        self.0.record.update(save).await
     }
 }

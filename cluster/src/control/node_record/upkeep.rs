@@ -22,7 +22,7 @@ impl Control {
         let (alone_in, removed, knows_others, format) = self.metadata().read(|metadata| {
             let knows_others = metadata.nodes.keys().any(|node| *node != own);
             let alone_in = if metadata.is_stored {
-                Some(metadata.cluster_id).filter(|_| !knows_others && !self.is_admitting())
+                Some(metadata.cluster_id).filter(|_| !knows_others && !self.0.record.is_admitting())
             } else {
                 was_alone_in
             };
@@ -31,7 +31,7 @@ impl Control {
         });
         if knows_others {
             // If they leave, this becomes a single-node cluster again.
-            self.0.is_admitting.set(false);
+            self.0.record.finish_admission();
         }
         if self.host().positions().lost_position() != 0 && alone_in.is_some() {
             let ahead = self.host().positions().rollback_witness();
@@ -46,7 +46,7 @@ impl Control {
         if is_changed {
             self.persist_record_or_warn(|record| {
                 // Another node may have been admitted since the metadata was read.
-                record.alone_in = alone_in.filter(|_| !self.is_admitting());
+                record.alone_in = alone_in.filter(|_| !self.0.record.is_admitting());
                 (record.removed, record.format) = (removed, format);
             })
             .await;

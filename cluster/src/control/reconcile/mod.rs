@@ -6,7 +6,7 @@ pub(crate) mod cluster_view;
 mod format_upgrade;
 mod plan;
 
-use std::{cell::Cell, collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::{
     FutureExt as _,
@@ -44,6 +44,15 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Uptime after which `cluster.initNodes` is compared with the actual members.
 const INIT_NODES_CHECK_DELAY_MS: u64 = 60_000;
 
+/// The conditions that the loop has already reported.
+#[derive(Default)]
+struct Warnings {
+    /// Nodes with clock skew.
+    skewed: BTreeSet<NodeId>,
+    /// The cluster rejected this node's addresses.
+    is_address_rejected: bool,
+}
+
 impl Control {
     /// Runs on the first shard for the lifetime of the node.
     ///
@@ -59,15 +68,15 @@ impl Control {
     }
 
     async fn reconcile_loop(&self) {
-        let (skew_warned, mut has_compared) = (Cell::default(), false);
+        let (mut warnings, mut has_compared) = (Warnings::default(), false);
         loop {
             // The list and the membership differ while listed nodes are still joining.
             let is_settled = self.host().now().mono_ms > INIT_NODES_CHECK_DELAY_MS;
             has_compared = has_compared || is_settled && self.check_init_nodes();
             let is_busy = if self.is_metadata_leader() {
-                self.reconcile_cluster(&skew_warned).await
+                self.reconcile_cluster(&mut warnings).await
             } else {
-                self.reconcile_own_entry().await
+                self.reconcile_own_entry(&mut warnings).await
             };
             self.sleep(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }).await;
         }
@@ -113,9 +122,11 @@ impl Control {
 
     /// Updates this node's addresses in the metadata if they changed. Returns whether an update is
     /// pending.
-    async fn reconcile_own_entry(&self) -> bool {
+    async fn reconcile_own_entry(&self, warnings: &mut Warnings) -> bool {
         let (is_busy, rejection) = self.publish_addresses().await;
-        if self.0.is_address_rejected.replace(rejection.is_some()) || rejection.is_some() {
+        let was_rejected =
+            std::mem::replace(&mut warnings.is_address_rejected, rejection.is_some());
+        if was_rejected || rejection.is_some() {
             self.host().set_waiting(rejection);
         }
         is_busy
@@ -152,14 +163,14 @@ impl Control {
 
     /// Observes the cluster and runs the next placement steps. Returns whether there was work to
     /// do.
-    async fn reconcile_cluster(&self, skew_warned: &Cell<BTreeSet<NodeId>>) -> bool {
+    async fn reconcile_cluster(&self, warnings: &mut Warnings) -> bool {
         let metadata = self.metadata().read(Clone::clone);
         if !metadata.is_stored {
             return self.store_metadata(&metadata).await;
         }
-        self.reconcile_own_entry().await;
+        self.reconcile_own_entry(warnings).await;
         let observed = self.observe_cluster().await;
-        warn_clock_skew(&observed, skew_warned);
+        warn_clock_skew(&observed, &mut warnings.skewed);
         let steps = plan(&metadata, &observed, |n| self.settings().replicas(n));
         if steps.is_empty() {
             return self.finish_transitions(&metadata, &observed).await;
@@ -219,7 +230,7 @@ impl Control {
     }
 
     pub(super) async fn observe_node(&self, node: NodeId) -> Option<(NodeId, NodeReport)> {
-        let request_fn = |shard| {
+        let request = |shard| {
             self.request_node(
                 node,
                 RemoteTarget::Shard(ShardId(shard)),
@@ -227,14 +238,14 @@ impl Control {
                 STATUS_TIMEOUT,
             )
         };
-        let response = request_fn(0).await;
+        let response = request(0).await;
         let ControlResponse::Groups { mut groups, shard_count, uptime_s, version, format, unix_ms } =
             response
         else {
             return None;
         };
         let clock_ahead_ms = (unix_ms != 0).then(|| unix_ms - self.host().now().unix_ms);
-        for response in join_all((1..shard_count).map(request_fn)).await {
+        for response in join_all((1..shard_count).map(request)).await {
             let ControlResponse::Groups { groups: more, .. } = response else { return None };
             groups.extend(more);
         }

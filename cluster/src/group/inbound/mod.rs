@@ -116,7 +116,7 @@ impl Group {
         if self.is_paused() {
             return Err("the disk of this node is full".into());
         }
-        if self.liveness.is_shutting_down.get() {
+        if self.eligibility.is_shutting_down() {
             return Err("this node is shutting down".into());
         }
         if !self.may_vote() {
@@ -156,7 +156,7 @@ impl Group {
         if !is_plausible(&set_at, &vote) || is_stale {
             return Err("stale or invalid removal notification".into());
         }
-        self.removed.set(Some(set_at));
+        self.membership.on_removed(set_at);
         Ok(RaftResponse::Accepted)
     }
 }

@@ -56,11 +56,11 @@ impl Group {
         let log = self.log.borrow();
         let own = log.vote().unwrap_or_else(no_vote);
         if last < log.last() {
-            self.expedite_campaign();
+            self.election.expedite(Instant::now());
         }
         let granted = last >= log.last() && vote >= own;
         if granted {
-            self.postpone_campaign();
+            self.election.postpone(Instant::now());
         }
         let last = log.last().map(Into::into);
         Ok(RaftResponse::Voted { vote: own.into(), granted, last })

@@ -1,0 +1,83 @@
+//! Tracks the leader that this replica has promised not to replace. That leader's lease depends on it.
+
+use std::cell::Cell;
+
+use crate::{adapter::runtime::Instant, types::LeaderId};
+
+pub(crate) struct Promise {
+    startup_hold_until: Option<Instant>,
+    /// The highest established leader whose vote was submitted to openraft. It never decreases.
+    leader: Cell<Option<LeaderId>>,
+    /// A leader whose node has since restarted, and so no longer leads.
+    restarted: Cell<Option<LeaderId>>,
+}
+
+impl Promise {
+    pub(crate) fn new(startup_hold_until: Option<Instant>) -> Self {
+        Self { startup_hold_until, leader: Cell::new(None), restarted: Cell::new(None) }
+    }
+
+    /// Until then, a promise made before this node restarted may still be in force.
+    pub(super) fn startup_hold_until(&self) -> Option<Instant> {
+        self.startup_hold_until
+    }
+
+    /// Records an established leader as its vote is submitted to openraft.
+    pub(crate) fn on_leader_contact(&self, leader: LeaderId) {
+        self.leader.set(self.leader.get().max(Some(leader)));
+    }
+
+    /// Releases the promise if the latest leader ran on `node`. `voted`: openraft's vote.
+    pub(super) fn on_peer_restart(&self, node: u64, voted: LeaderId) {
+        let latest = self.leader.get().map_or(voted, |leader| leader.max(voted));
+        if latest.node_id == node {
+            self.restarted.set(Some(latest));
+        }
+    }
+
+    /// Whether this leader or a later one has contacted the replica since it was opened.
+    pub(super) fn is_confirmed(&self, leader: LeaderId) -> bool {
+        self.leader.get() >= Some(leader)
+    }
+
+    pub(super) fn has_restarted(&self, leader: LeaderId) -> bool {
+        self.restarted.get() == Some(leader)
+    }
+
+    /// The node whose pings block a vote for `candidate`. A promise to a superseded leader is void.
+    pub(super) fn blocking_node(&self, candidate: u64, voted: LeaderId) -> Option<u64> {
+        let leader = self.leader.get()?;
+        (leader >= voted && leader.node_id != candidate && !self.has_restarted(leader))
+            .then_some(leader.node_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: LeaderId = LeaderId { term: 4, node_id: 1 };
+    const NEW: LeaderId = LeaderId { term: 5, node_id: 2 };
+
+    #[test]
+    fn binds_to_the_latest_leader_that_made_contact() {
+        let promise = Promise::new(None);
+        assert_eq!(promise.blocking_node(3, OLD), None, "known only from disk");
+        promise.on_leader_contact(OLD);
+        assert_eq!(promise.blocking_node(3, NEW), None, "superseded");
+        promise.on_leader_contact(NEW);
+        promise.on_leader_contact(OLD);
+        assert_eq!(promise.blocking_node(3, OLD), Some(2), "openraft lags behind");
+        assert_eq!(promise.blocking_node(2, NEW), None, "re-election");
+    }
+
+    #[test]
+    fn only_a_restart_of_that_leader_releases_it() {
+        let promise = Promise::new(None);
+        promise.on_leader_contact(NEW);
+        promise.on_peer_restart(1, OLD);
+        assert_eq!(promise.blocking_node(3, OLD), Some(2));
+        promise.on_peer_restart(2, OLD);
+        assert_eq!(promise.blocking_node(3, OLD), None);
+    }
+}
