@@ -44,6 +44,9 @@ impl Control {
     }
 
     /// A non-member may only introduce itself or request its own admission.
+    ///
+    /// With `cluster.secret`, the handshake has already rejected unauthenticated callers. Without
+    /// it, any caller can obtain the generated secret by joining.
     async fn authorize_and_handle(
         &self,
         from: NodeId,
@@ -212,7 +215,7 @@ impl Control {
     async fn forward_to_leader(&self, mut request: ControlRequest) -> ControlResponse {
         if let ControlRequest::Join { hops, .. } | ControlRequest::Node { hops, .. } = &mut request
         {
-            *hops += 1;
+            *hops = hops.saturating_add(1);
             if *hops > HOPS_MAX {
                 return ControlResponse::retryable("the metadata group's leader is changing");
             }

@@ -16,7 +16,7 @@ use super::*;
 use crate::{
     NoPeers, Options, Router, Runtime, Setup,
     adapter::runtime::spawn,
-    control::{ControlShared, DiskPositions, Host, tests::settings},
+    control::{ControlShared, DiskPositions, Host, message::NodeChange, tests::settings},
     multi_raft::Groups,
 };
 
@@ -154,5 +154,16 @@ fn single_node_does_not_overstate_its_disk_position() {
         let control = Control::new(Rc::new(host), Arc::new(ControlShared::new(settings(1))));
         control.load_record().await.unwrap();
         assert_eq!(advertised.get(), 1, "only node records were written");
+    });
+}
+
+#[test]
+fn hop_count_from_a_peer_does_not_overflow() {
+    Runtime::new(1).block_on(async {
+        let shared = Arc::new(ControlShared::new(settings(1)));
+        let control = Control::new(Rc::new(IsolatedHost::new()), shared);
+        let request = ControlRequest::Node { node: 2, change: NodeChange::Drain, hops: u8::MAX };
+        let expected = ControlResponse::retryable("the metadata group's leader is changing");
+        assert_eq!(control.handle(request).await, expected);
     });
 }

@@ -244,7 +244,8 @@ impl Control {
         else {
             return None;
         };
-        let clock_ahead_ms = (unix_ms != 0).then(|| unix_ms - self.host().now().unix_ms);
+        let clock_ahead_ms =
+            (unix_ms != 0).then(|| unix_ms.saturating_sub(self.host().now().unix_ms));
         for response in join_all((1..shard_count).map(request)).await {
             let ControlResponse::Groups { groups: more, .. } = response else { return None };
             groups.extend(more);
