@@ -59,7 +59,7 @@ use self::{
     frame::Frame,
     handshake::{
         acceptor::LinkAcceptor,
-        identity::{Mailbox, MailboxMessage},
+        mailbox::{Mailbox, MailboxMessage},
     },
     incoming::IncomingLink,
     intake::Intake,

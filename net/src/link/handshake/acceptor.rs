@@ -14,7 +14,7 @@ use monoio::{
     net::TcpStream,
 };
 
-use super::identity::{MailboxMessage, SocketHandoff};
+use super::mailbox::{MailboxMessage, SocketHandoff};
 use crate::{
     link::{
         Inner, LinkRejection, RejectionCode,

@@ -18,7 +18,8 @@ use rustls::pki_types::ServerName;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{
-    identity::{HelloInfo, MailboxMessage},
+    identity::HelloInfo,
+    mailbox::MailboxMessage,
     validate::{secret_mismatch, secret_missing, version_mismatch},
 };
 use crate::{
@@ -178,8 +179,8 @@ async fn resolve(inner: &Rc<Inner>, address: &str) -> io::Result<Vec<SocketAddr>
     let (ticket, waiting) = inner.lookups.wait();
     std::thread::Builder::new().name("look-up".to_owned()).spawn(move || {
         let result = address.to_socket_addrs().map(Iterator::collect);
-        // The shard may have stopped.
-        let _ = mailbox.put(MailboxMessage::Resolved { ticket, result });
+        // The dial has no timeout yet, so the result must not be dropped.
+        mailbox.put_blocking(MailboxMessage::Resolved { ticket, result });
     })?;
     waiting.await
 }

@@ -5,7 +5,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    net::{SocketAddr, TcpStream},
+    net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -15,11 +15,8 @@ use std::{
 use hmac::Mac;
 use jindou_core::model::id::NodeId;
 
-use crate::{
-    link::hello::{DiskPositions, LinkRejection, Purpose, RejectionCode, keyed},
-    runtime::wake::ShardWaker,
-    tls::session::TlsSession,
-};
+use super::mailbox::Mailbox;
+use crate::link::hello::{DiskPositions, LinkRejection, Purpose, RejectionCode, keyed};
 
 /// The secret shared by cluster members.
 #[derive(Clone, PartialEq, Eq)]
@@ -118,40 +115,6 @@ pub trait Gatekeeper: Send + Sync {
     /// Whether an authenticated member shares this node's history. Called before [`Self::admit`].
     fn merge_history(&self, _node: NodeId, _history: &[u8]) -> Result<(), LinkRejection> {
         Ok(())
-    }
-}
-
-/// A socket moving to its target shard after the hello.
-pub(crate) struct SocketHandoff {
-    pub(crate) stream: TcpStream,
-    pub(crate) address: SocketAddr,
-    /// The hello's body.
-    pub(crate) hello: bytes::Bytes,
-    /// The TLS session, if enabled.
-    pub(crate) session: Option<TlsSession>,
-}
-
-/// A message to a shard's links from another thread.
-pub(crate) enum MailboxMessage {
-    /// A socket whose hello targets this shard.
-    Socket(SocketHandoff),
-    /// The addresses of a host name.
-    Resolved { ticket: u64, result: std::io::Result<Vec<SocketAddr>> },
-}
-
-/// Sends messages to a shard's links from other threads.
-#[derive(Clone)]
-pub(crate) struct Mailbox {
-    pub(crate) sender: flume::Sender<MailboxMessage>,
-    pub(crate) waker: ShardWaker,
-}
-
-impl Mailbox {
-    /// Returns whether the message was queued.
-    pub(crate) fn put(&self, arrival: MailboxMessage) -> bool {
-        let is_put = self.sender.try_send(arrival).is_ok();
-        self.waker.wake();
-        is_put
     }
 }
 

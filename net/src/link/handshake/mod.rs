@@ -4,4 +4,5 @@ pub(crate) mod acceptor;
 pub(crate) mod authenticate;
 pub(crate) mod dial;
 pub(crate) mod identity;
+pub(crate) mod mailbox;
 pub(crate) mod validate;
