@@ -39,7 +39,13 @@ struct Options {
     with: Option<InjectedBug>,
 }
 
-fn options() -> Option<Options> {
+impl Options {
+    fn case(&self, seed: u64) -> Case {
+        self.with.map_or_else(|| Case::from_seed(seed), |bug| Case::with_bug(seed, bug))
+    }
+}
+
+fn options(mut args: impl Iterator<Item = String>) -> Option<Options> {
     let mut options = Options {
         seed: None,
         count: 0,
@@ -49,7 +55,6 @@ fn options() -> Option<Options> {
         bug_search_count: 0,
         with: None,
     };
-    let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         let mut number = || args.next()?.replace('_', "").parse().ok();
         match arg.as_str() {
@@ -68,14 +73,14 @@ fn options() -> Option<Options> {
 }
 
 fn main() -> ExitCode {
-    let Some(options) = options() else {
+    let Some(options) = options(std::env::args().skip(1)) else {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
     let is_success = match options.seed {
         Some(seed) => run_one(seed, &options),
         None if options.bug_search_count > 0 => find_injected_bugs(&options),
-        None => run_many(options.from, options.count),
+        None => run_many(&options),
     };
     if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -97,8 +102,7 @@ fn find_injected_bugs(options: &Options) -> bool {
 }
 
 fn run_one(seed: u64, options: &Options) -> bool {
-    let mut case =
-        options.with.map_or_else(|| Case::from_seed(seed), |fault| Case::with_bug(seed, fault));
+    let mut case = options.case(seed);
     if options.shrinks {
         case = shrink(&case);
     }
@@ -124,12 +128,13 @@ fn seconds(time_ns: u64) -> f64 {
 }
 
 /// Runs seeds on all cores and shows progress.
-fn run_many(from: u64, count: u64) -> bool {
+fn run_many(options: &Options) -> bool {
+    let Options { from, count, .. } = *options;
     let (done, time_ns, start) = (AtomicU64::new(0), AtomicU64::new(0), Instant::now());
     let broken: Mutex<BTreeMap<u64, Outcome>> = Mutex::default();
     let lock = || broken.lock().unwrap_or_else(PoisonError::into_inner);
     sweep(from..from + count, |seed| {
-        let outcome = run_case(&Case::from_seed(seed), TraceLevel::None);
+        let outcome = run_case(&options.case(seed), TraceLevel::None);
         time_ns.fetch_add(outcome.time_ns, Ordering::Relaxed);
         if let Some(first) = outcome.violations.first() {
             println!("seed {seed}: {first}");
@@ -162,7 +167,19 @@ fn run_many(from: u64, count: u64) -> bool {
         println!("  {rule}: {} seeds, first {first:?}", seeds.len());
     }
     if let Some(seed) = broken.keys().next() {
-        println!("replay: cargo xtask sim --seed {seed} --trace");
+        let with = options.with.map(|bug| format!(" --with {bug:?}")).unwrap_or_default();
+        println!("replay: cargo xtask sim --seed {seed}{with} --trace");
     }
     broken.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sweep_injects_the_selected_bug() {
+        let args = ["--seeds", "1", "--with", "EntriesSwapped"].map(String::from);
+        assert_eq!(options(args.into_iter()).map(|options| run_many(&options)), Some(false));
+    }
 }
