@@ -62,7 +62,7 @@ impl ClusterSettings {
             fingerprint: config.fingerprint(),
             replica_count: cluster.replica_count,
             format: FORMAT,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: env!("JINDOU_VERSION").to_owned(),
             // Set once storage is open.
             written_ms: None,
             directory_id: None,
