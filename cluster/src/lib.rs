@@ -46,7 +46,7 @@ pub use adapter::{
 pub use group::{membership::MembershipError, shared::Sink, status::GroupStatus};
 pub use multi_raft::{
     Groups, GroupsError, Options, Setup,
-    log_page::{LogContent, LogItem},
+    log_page::{LogContent, LogItem, LogPageError},
 };
 pub use openraft::AsyncRuntime;
 pub use router::{Route, Router};

@@ -132,7 +132,7 @@ impl Control {
             }
             ControlRequest::Distrust => match self.groups().revoke_votes().await {
                 Ok(()) => ControlResponse::Done,
-                Err(error) => ControlResponse::retryable(error.to_string()),
+                Err(error) => ControlResponse::retryable(error),
             },
             ControlRequest::IdTimes { after_ms, until_ms } => {
                 self.host().set_id_times(after_ms, until_ms);
@@ -153,7 +153,7 @@ impl Control {
             ControlRequest::Transfer { slot: raft_group, to } => {
                 match self.groups().transfer(RaftGroupId(raft_group), NodeId(to)).await {
                     Ok(()) => ControlResponse::Done,
-                    Err(error) => ControlResponse::retryable(error.to_string()),
+                    Err(error) => ControlResponse::retryable(error),
                 }
             }
             ControlRequest::Join { .. } | ControlRequest::Node { .. }
@@ -252,7 +252,7 @@ impl Control {
             Err(id) => ControlResponse::retryable(format!("unknown node {id}")),
             Ok(members) => match self.groups().change_voters(raft_group, &members).await {
                 Ok(()) => ControlResponse::Done,
-                Err(error) => ControlResponse::retryable(error.to_string()),
+                Err(error) => ControlResponse::retryable(error),
             },
         }
     }

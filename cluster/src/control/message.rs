@@ -252,12 +252,12 @@ pub struct GroupReport {
 
 impl ControlResponse {
     /// A retryable failure.
-    pub fn retryable(reason: impl Into<String>) -> Self {
-        Self::Failed { reason: reason.into(), retry: true }
+    pub fn retryable(reason: impl ToString) -> Self {
+        Self::Failed { reason: reason.to_string(), retry: true }
     }
 
-    pub fn reject(reason: impl Into<String>) -> Self {
-        Self::Failed { reason: reason.into(), retry: false }
+    pub fn reject(reason: impl ToString) -> Self {
+        Self::Failed { reason: reason.to_string(), retry: false }
     }
 }
 
@@ -268,13 +268,12 @@ pub fn to_bytes<T: Serialize>(message: &T) -> bytes::Bytes {
 }
 
 /// Decodes a peer's request.
-pub fn read_request(bytes: &[u8]) -> Result<ControlRequest, String> {
-    serde_json::from_slice(bytes).map_err(|error| error.to_string())
+pub fn read_request(bytes: &[u8]) -> serde_json::Result<ControlRequest> {
+    serde_json::from_slice(bytes)
 }
 
 pub(crate) fn read_response(bytes: &[u8]) -> ControlResponse {
-    serde_json::from_slice(bytes)
-        .unwrap_or_else(|error| ControlResponse::retryable(error.to_string()))
+    serde_json::from_slice(bytes).unwrap_or_else(ControlResponse::retryable)
 }
 
 #[cfg(test)]
@@ -284,9 +283,9 @@ mod tests {
     #[test]
     fn messages_round_trip_and_ignore_unknown_fields() {
         let request = ControlRequest::SetVoters { slot: 3, voters: vec![1, 2] };
-        assert_eq!(read_request(&to_bytes(&request)), Ok(request));
+        assert_eq!(read_request(&to_bytes(&request)).ok(), Some(request));
         let newer = br#"{"ask":"transfer","slot":1,"to":2,"gently":true}"#;
-        assert_eq!(read_request(newer), Ok(ControlRequest::Transfer { slot: 1, to: 2 }));
+        assert_eq!(read_request(newer).ok(), Some(ControlRequest::Transfer { slot: 1, to: 2 }));
         assert!(read_request(b"{}").is_err());
         let released =
             br#"{"ask":"enter","node":2,"addr":"h:2","api_url":"","fingerprint":1,"blank":true}"#;

@@ -74,7 +74,8 @@ impl Control {
         let mut nodes: Vec<_> = status.members.into_keys().filter(|node| *node != own).collect();
         if nodes.is_empty() {
             // There is nothing to compare, but reading every row verifies its checksum.
-            let hashes = vec![(own.0, self.groups().hash_now(raft_group).await.map(hex))];
+            let hash = self.groups().hash_now(raft_group).await;
+            let hashes = vec![(own.0, hash.map(hex).map_err(|error| error.to_string()))];
             return ControlResponse::Verified { index: status.applied.unwrap_or(0), hashes };
         }
         let (mut index, mut hashes) = (0, Vec::new());

@@ -3,10 +3,14 @@
 use std::{rc::Rc, time::Duration};
 
 use jindou_core::model::id::{LogId, RaftGroupId};
-use openraft::AsyncRuntime;
+use openraft::{AsyncRuntime, errors::Fatal};
 
 use crate::{
-    Options, Runtime, adapter::runtime::spawn, group::Group, multi_raft::Groups, types::to_raft,
+    Options, Runtime,
+    adapter::runtime::spawn,
+    group::Group,
+    multi_raft::Groups,
+    types::{TypeConfig, to_raft},
 };
 
 /// A single-voter group whose log has grown by this many bytes since the last purge retains only
@@ -40,6 +44,17 @@ impl Retention {
         let next = purged.map_or(0, |index| index + 1);
         (upto >= next.saturating_add(self.purge_count_min)).then_some(upto)
     }
+}
+
+/// A failed purge. The next sync of the state store retries it.
+#[derive(Debug, thiserror::Error)]
+enum PurgeError {
+    #[error(transparent)]
+    Fatal(#[from] Fatal<TypeConfig>),
+    #[error("{0}")]
+    TimedOut(<Runtime as AsyncRuntime>::TimeoutError),
+    #[error("the group has stopped")]
+    Stopped,
 }
 
 impl Groups {
@@ -76,17 +91,17 @@ impl Group {
         });
     }
 
-    async fn purge(&self, durable: LogId, upto: u64) -> Result<(), String> {
+    async fn purge(&self, durable: LogId, upto: u64) -> Result<(), PurgeError> {
         // openraft purges what a snapshot covers; ours is the durable position.
-        self.raft().trigger().snapshot().await.map_err(|error| error.to_string())?;
+        self.raft().trigger().snapshot().await?;
         let covered = Some(to_raft(durable));
         let mut snapshots = self.raft().watch_snapshot_progress();
         let wait = snapshots.wait_until(|at| at.map(|id| id.index) >= covered.map(|id| id.index));
         Runtime::timeout(Duration::from_secs(5), wait)
             .await
-            .map_err(|error| error.to_string())?
-            .map_err(|_| "the group has stopped".to_owned())?;
-        self.raft().trigger().purge_log(upto).await.map_err(|error| error.to_string())
+            .map_err(PurgeError::TimedOut)?
+            .map_err(|_| PurgeError::Stopped)?;
+        self.raft().trigger().purge_log(upto).await.map_err(PurgeError::from)
     }
 }
 

@@ -6,7 +6,7 @@
 use jindou_core::model::id::NodeId;
 
 use crate::{
-    group::Group,
+    group::{Group, inbound::error::FrameError},
     types::{RaftLogId, Vote, to_raft},
 };
 
@@ -22,7 +22,7 @@ impl Group {
         &self,
         leader: &Vote,
         entries: impl IntoIterator<Item = RaftLogId>,
-    ) -> Result<(), String> {
+    ) -> Result<(), FrameError> {
         let log = self.log.borrow();
         let Some(committed) = log.committed().max(self.shared.applied().map(to_raft)) else {
             return Ok(());
@@ -37,9 +37,8 @@ impl Group {
             return Ok(());
         };
         let group = self.shared.group;
-        let cause =
-            format!("entry {entry} of {group} contradicts what is committed here: {committed}");
-        self.positions.report_fork(NodeId(leader.leader_id.node_id), &cause);
+        let cause = FrameError::Diverged { group, entry, committed };
+        self.positions.report_fork(NodeId(leader.leader_id.node_id), &cause.to_string());
         Err(cause)
     }
 }

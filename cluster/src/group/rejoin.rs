@@ -7,7 +7,7 @@ use openraft::{async_runtime::watch::WatchReceiver, raft::VoteRequest};
 
 use crate::{
     codec::log_record::encode_vote,
-    group::{Group, voting::VotingState},
+    group::{Group, inbound::error::FrameError, voting::VotingState},
     multi_raft::{Groups, GroupsError},
     rng::SplitMix64,
     types::{GroupId, NO_NODE, RaftLogId, TypeConfig, Vote, no_vote},
@@ -23,7 +23,7 @@ impl Group {
         &self,
         leader: &Vote,
         log_end: u64,
-    ) -> Result<(), String> {
+    ) -> Result<(), FrameError> {
         self.ensure_remote_vote(leader)?;
         self.promise.on_leader_contact(leader.leader_id);
         self.liveness.on_ping(leader.leader_id.node_id);
@@ -49,16 +49,15 @@ impl Group {
 
     /// Fences every leader that this replica may have known, based on its vote. An empty replica
     /// knows none, and fences the first leader that contacts it instead.
-    async fn fence_known_leaders(&self) -> Result<(), String> {
-        let known = self.raft().with_raft_state(|state| *state.vote_ref()).await;
-        let known = known.map_err(|error| error.to_string())?;
+    async fn fence_known_leaders(&self) -> Result<(), FrameError> {
+        let known = self.raft().with_raft_state(|state| *state.vote_ref()).await?;
         if known.leader_id.term > 0 || !self.log.borrow().is_fresh() {
             self.fence_leaders(known.leader_id.term).await?;
         }
         Ok(())
     }
 
-    async fn fence_leaders(&self, term: u64) -> Result<(), String> {
+    async fn fence_leaders(&self, term: u64) -> Result<(), FrameError> {
         let vote = fencing_vote(term, self.shared.node, self.positions.generation());
         let request = VoteRequest::<TypeConfig> {
             vote,
@@ -66,7 +65,7 @@ impl Group {
             last_log_id: Some(RaftLogId { leader_id: vote.leader_id, index: u64::MAX }),
             leadership_transfer: true,
         };
-        self.raft().vote(request).await.map(drop).map_err(|error| error.to_string())
+        self.raft().vote(request).await.map(drop).map_err(FrameError::from)
     }
 
     /// Whether a replica has fenced the earlier leaders and no candidate has campaigned since.

@@ -6,7 +6,10 @@ use std::{rc::Rc, time::Duration};
 use openraft::{AsyncRuntime as _, raft::AppendEntriesRequest};
 
 use crate::{
-    METADATA_GROUP, Runtime, codec::frame::RaftResponse, group::Group, multi_raft::Groups,
+    METADATA_GROUP, Runtime,
+    codec::frame::RaftResponse,
+    group::{Group, inbound::error::FrameError},
+    multi_raft::Groups,
     types::TypeConfig,
 };
 
@@ -36,11 +39,11 @@ impl Group {
     pub(crate) async fn append_while_paused(
         &self,
         mut request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<RaftResponse, String> {
+    ) -> Result<RaftResponse, FrameError> {
         request.entries.clear();
         request.leader_commit = request.leader_commit.min(request.prev_log_id);
         let response = self.raft().append_entries(request).await;
-        let response: RaftResponse = response.map_err(|error| error.to_string())?.into();
+        let response: RaftResponse = response?.into();
         if matches!(response, RaftResponse::HigherVote(_)) {
             return Ok(response);
         }
@@ -48,7 +51,7 @@ impl Group {
     }
 }
 
-pub(crate) async fn reject() -> Result<RaftResponse, String> {
+pub(crate) async fn reject() -> Result<RaftResponse, FrameError> {
     Runtime::sleep(REJECTION_DELAY).await;
-    Err("replication is paused: the disk is full".into())
+    Err(FrameError::ReplicationPaused)
 }

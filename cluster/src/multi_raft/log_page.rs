@@ -1,6 +1,6 @@
 //! Paged reads of a group's log, for operators. Entry contents are not decoded.
 
-use std::ops::Range;
+use std::{io, ops::Range};
 
 use bytes::Bytes;
 use jindou_core::model::id::RaftGroupId;
@@ -29,21 +29,27 @@ pub enum LogContent {
     Membership,
 }
 
+/// A log page could not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum LogPageError {
+    #[error("this node has no replica of the Raft group")]
+    NoReplica,
+    #[error(transparent)]
+    Read(#[from] io::Error),
+}
+
 impl Groups {
     /// Reads unpurged local entries in `range`, ascending: as many as one log read returns, and at
     /// least one if any exists.
-    ///
-    /// # Errors
-    /// An operator-facing message if there is no local replica or the log is unreadable.
     pub async fn log_page(
         &self,
         raft_group: RaftGroupId,
         range: Range<u64>,
-    ) -> Result<Vec<LogItem>, String> {
-        let group = self.group(raft_group).ok_or("this node has no replica of the Raft group")?;
+    ) -> Result<Vec<LogItem>, LogPageError> {
+        let group = self.group(raft_group).ok_or(LogPageError::NoReplica)?;
         let mut log = group.store.clone();
         let entries = log.limited_get_log_entries(range.start, range.end).await;
-        let items = entries.map_err(|error| error.to_string())?.into_iter().map(|entry| LogItem {
+        let items = entries?.into_iter().map(|entry| LogItem {
             index: entry.log_id.index,
             term: entry.log_id.leader_id.term,
             content: match entry.payload {

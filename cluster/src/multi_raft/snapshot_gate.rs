@@ -9,7 +9,9 @@ use std::{cell::RefCell, time::Duration};
 use futures::channel::oneshot;
 use openraft::{AsyncRuntime, Instant as _};
 
-use crate::{Runtime, adapter::runtime::Instant, types::GroupId};
+use crate::{
+    Runtime, adapter::runtime::Instant, group::inbound::error::FrameError, types::GroupId,
+};
 
 /// A sender that is idle for this long loses its permit.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +41,7 @@ impl Default for SnapshotGate {
 
 impl SnapshotGate {
     /// Waits for the permit and assigns it to a group.
-    pub(crate) async fn acquire(&self, group: GroupId) -> Result<(), String> {
+    pub(crate) async fn acquire(&self, group: GroupId) -> Result<(), FrameError> {
         let deadline = Instant::now() + ACQUIRE_TIMEOUT;
         loop {
             let now = Instant::now();
@@ -53,7 +55,7 @@ impl SnapshotGate {
                 return Ok(());
             };
             if now >= deadline {
-                return Err("this shard is busy with another snapshot".into());
+                return Err(FrameError::SnapshotGateBusy);
             }
             Runtime::select2(self.released(), Runtime::sleep_until(busy_until.min(deadline))).await;
         }
@@ -68,24 +70,22 @@ impl SnapshotGate {
     }
 
     /// Extends the permit when a chunk arrives.
-    pub(crate) fn renew(&self, group: GroupId) -> Result<(), String> {
+    pub(crate) fn renew(&self, group: GroupId) -> Result<(), FrameError> {
         self.set(group, Some(Instant::now() + IDLE_TIMEOUT))
     }
 
     /// Holds the permit for the duration of the installation.
-    pub(crate) fn install(&self, group: GroupId) -> Result<(), String> {
+    pub(crate) fn install(&self, group: GroupId) -> Result<(), FrameError> {
         self.set(group, None)
     }
 
-    fn set(&self, group: GroupId, until: Option<Instant>) -> Result<(), String> {
+    fn set(&self, group: GroupId, until: Option<Instant>) -> Result<(), FrameError> {
         match &mut *self.current.borrow_mut() {
             Some(permit) if permit.group == group => {
                 permit.until = until;
                 Ok(())
             }
-            Some(_) | None => {
-                Err("snapshot transfer timed out and another Raft group took its place".into())
-            }
+            Some(_) | None => Err(FrameError::SnapshotPermitLost),
         }
     }
 

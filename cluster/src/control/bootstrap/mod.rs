@@ -384,7 +384,7 @@ impl Control {
                 self.host().restart_with_group_count(raft_group_count);
                 self.sleep(POLL_INTERVAL).await;
             },
-            Err(text) => Some(text),
+            Err(conflict) => Some(conflict.to_string()),
         }
     }
 

@@ -88,6 +88,10 @@ pub(in crate::control) enum PeerGroupCount {
     Fixed(u16),
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the configured peers belong to different clusters: their Raft group counts are {0:?}")]
+pub(in crate::control) struct GroupCountConflict(BTreeSet<u16>);
+
 /// Returns the Raft group count with which an empty node must restart, if any.
 /// `has_matching_cluster`: it has found a cluster with its current count.
 ///
@@ -97,7 +101,7 @@ pub(in crate::control) fn group_count_to_adopt(
     own: u16,
     has_matching_cluster: bool,
     others: &BTreeSet<PeerGroupCount>,
-) -> Result<Option<u16>, String> {
+) -> Result<Option<u16>, GroupCountConflict> {
     let fixed = others.iter().filter_map(|other| match other {
         PeerGroupCount::Fixed(count) => Some(*count),
         PeerGroupCount::Negotiable(_) => None,
@@ -109,9 +113,7 @@ pub(in crate::control) fn group_count_to_adopt(
     });
     let mut wanted = fixed.iter().copied();
     match (wanted.next(), wanted.next()) {
-        (Some(_), Some(_)) => Err(format!(
-            "the configured peers belong to different clusters: their Raft group counts are {fixed:?}"
-        )),
+        (Some(_), Some(_)) => Err(GroupCountConflict(fixed)),
         (Some(count), None) => Ok(Some(count).filter(|count| *count != own)),
         (None, _) => Ok(open.max().filter(|count| *count > own)),
     }

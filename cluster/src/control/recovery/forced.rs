@@ -109,7 +109,7 @@ impl Control {
             let forced =
                 self.groups().force_single_node(raft_group, own.addr.clone().unwrap_or_default());
             if let Err(error) = forced.await {
-                return ControlResponse::retryable(error.to_string());
+                return ControlResponse::retryable(error);
             }
         }
         ControlResponse::Done

@@ -1,5 +1,6 @@
 //! Handles incoming Raft frames: appends, votes, leadership transfers and snapshots.
 
+pub(crate) mod error;
 mod snapshot;
 mod vote;
 
@@ -16,7 +17,7 @@ use crate::{
         },
         wire::WireLogId,
     },
-    group::{Group, rejoin::is_fencing_vote, voting::VotingState},
+    group::{Group, inbound::error::FrameError, rejoin::is_fencing_vote, voting::VotingState},
     multi_raft::Groups,
     types::{GroupId, RaftLogId, SnapshotMeta, TypeConfig, Vote},
 };
@@ -31,10 +32,10 @@ impl Groups {
         // A replica removed while offline keeps sending pre-votes. They change no state, so they do
         // not need openraft.
         let is_pre_vote = matches!(request, RaftRequest::Vote { pre: true, .. });
-        let _engaged = if is_pre_vote { None } else { Some(self.acquire_openraft(&group).await) };
+        let _guard = if is_pre_vote { None } else { Some(self.acquire_openraft(&group).await) };
         match group.handle_request(request).await {
             Ok(response) => response.encode(),
-            Err(reason) => RaftResponse::Failed(reason).encode(),
+            Err(error) => RaftResponse::Failed(error.to_string()).encode(),
         }
     }
 }
@@ -44,27 +45,22 @@ pub(crate) fn no_such_group(group: GroupId) -> Bytes {
     RaftResponse::Failed(format!("{group} is not open on this node")).encode()
 }
 
-fn error_string(error: impl ToString) -> String {
-    error.to_string()
-}
-
 impl Group {
-    async fn handle_request(&self, request: RaftRequest) -> Result<RaftResponse, String> {
+    async fn handle_request(&self, request: RaftRequest) -> Result<RaftResponse, FrameError> {
         match request {
             RaftRequest::Append { vote, prev, entries, commit, log_end } => {
-                let request =
-                    append_from_wire(vote, prev, entries, commit).map_err(error_string)?;
+                let request = append_from_wire(vote, prev, entries, commit)?;
                 let ids = request.entries.iter().map(|entry| entry.log_id);
                 self.ensure_same_history(&request.vote, ids.chain(request.prev_log_id))?;
                 self.on_leader_contact(&request.vote, log_end).await?;
                 if self.is_paused() && !request.entries.is_empty() {
                     return self.append_while_paused(request).await;
                 }
-                let response = self.raft().append_entries(request).await.map_err(error_string)?;
+                let response = self.raft().append_entries(request).await?;
                 Ok(response.into())
             }
             RaftRequest::Vote { vote, last, leadership_transfer, pre } => {
-                let (vote, last) = candidate_vote(vote, last).map_err(error_string)?;
+                let (vote, last) = candidate_vote(vote, last)?;
                 self.ensure_remote_vote(&vote)?;
                 if pre {
                     self.handle_pre_vote(vote, last).await
@@ -73,23 +69,22 @@ impl Group {
                 }
             }
             RaftRequest::Transfer { from, to, last } => {
-                let from = leader_vote(from).map_err(error_string)?;
+                let from = leader_vote(from)?;
                 self.ensure_remote_vote(&from)?;
                 if to == self.shared.node {
                     self.ensure_can_lead()?;
                 }
                 let last = last.map(Into::into);
                 let request = TransferLeaderRequest::<TypeConfig>::new(from, to, last);
-                let response = self.raft().handle_transfer_leader(request).await;
-                response.map_err(error_string)?.map_err(error_string)?;
+                self.raft().handle_transfer_leader(request).await??;
                 Ok(RaftResponse::Accepted)
             }
             RaftRequest::SnapshotBegin { vote, transfer, last, membership, log_end } => {
                 let meta = SnapshotMeta {
                     last_log_id: last.map(Into::into),
-                    last_membership: membership.try_into().map_err(error_string)?,
+                    last_membership: membership.try_into()?,
                 };
-                let vote = leader_vote(vote).map_err(error_string)?;
+                let vote = leader_vote(vote)?;
                 check_meta(&vote, &meta)?;
                 self.ensure_same_history(&vote, meta.last_log_id)?;
                 self.on_leader_contact(&vote, log_end).await?;
@@ -100,7 +95,7 @@ impl Group {
             }
             RaftRequest::ProbeTransfer => self.ensure_can_lead().map(|()| RaftResponse::Accepted),
             RaftRequest::Removed { vote, set_at } => {
-                self.handle_removed(leader_vote(vote).map_err(error_string)?, set_at)
+                self.handle_removed(leader_vote(vote)?, set_at)
             }
             RaftRequest::SnapshotChunk { transfer, number, chunk } => {
                 self.receive_chunk(transfer.into(), number, chunk.into()).await
@@ -112,25 +107,25 @@ impl Group {
     }
 
     /// Checks that this replica can accept a leadership transfer.
-    fn ensure_can_lead(&self) -> Result<(), String> {
+    fn ensure_can_lead(&self) -> Result<(), FrameError> {
         if self.is_paused() {
-            return Err("the disk of this node is full".into());
+            return Err(FrameError::DiskFull);
         }
         if self.eligibility.is_shutting_down() {
-            return Err("this node is shutting down".into());
+            return Err(FrameError::ShuttingDown);
         }
         if !self.may_vote() {
-            return Err("this replica has lost its log".into());
+            return Err(FrameError::LogLost);
         }
         if !self.is_running() {
-            return Err("this replica is not running".into());
+            return Err(FrameError::NotRunning);
         }
         Ok(())
     }
 
-    pub(crate) fn ensure_remote_vote(&self, vote: &Vote) -> Result<(), String> {
+    pub(crate) fn ensure_remote_vote(&self, vote: &Vote) -> Result<(), FrameError> {
         if vote.leader_id.node_id == self.shared.node {
-            return Err(format!("vote {vote} names this node"));
+            return Err(FrameError::OwnVote(*vote));
         }
         Ok(())
     }
@@ -147,14 +142,14 @@ impl Group {
 
     /// Handles a removal notification. It is accepted only if its membership is newer than the
     /// local one.
-    fn handle_removed(&self, vote: Vote, set_at: WireLogId) -> Result<RaftResponse, String> {
+    fn handle_removed(&self, vote: Vote, set_at: WireLogId) -> Result<RaftResponse, FrameError> {
         self.ensure_remote_vote(&vote)?;
         let set_at: RaftLogId = set_at.into();
         let own = self.raft().server_metrics().borrow_watched().vote;
         let is_old = own.leader_id > vote.leader_id && !is_fencing_vote(&own);
         let is_stale = is_old || self.knows_membership_of(set_at);
         if !is_plausible(&set_at, &vote) || is_stale {
-            return Err("stale or invalid removal notification".into());
+            return Err(FrameError::StaleRemoval);
         }
         self.membership.on_removed(set_at);
         Ok(RaftResponse::Accepted)

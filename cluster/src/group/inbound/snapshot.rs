@@ -4,12 +4,12 @@ use bytes::Bytes;
 use jindou_storage::Outcome;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::error_string;
 use crate::{
     adapter::state_machine::{SnapshotData, StagedSnapshot},
     codec::frame::{RaftResponse, check_membership, is_plausible},
     group::{
         Group,
+        inbound::error::FrameError,
         shared::{IncomingSnapshot, SnapshotId},
     },
     types::{RaftLogId, Snapshot, SnapshotMeta, StoredMembership, Vote},
@@ -17,12 +17,12 @@ use crate::{
 
 impl Group {
     /// Two different committed entries cannot share an index; openraft would panic.
-    fn ensure_snapshot_consistent(&self, meta: &SnapshotMeta) -> Result<(), String> {
+    fn ensure_snapshot_consistent(&self, meta: &SnapshotMeta) -> Result<(), FrameError> {
         let committed = self.raft().data_metrics().borrow_watched().local_committed;
         let index = |log_id: Option<RaftLogId>| log_id.map(|log_id| log_id.index);
         let last = meta.last_log_id;
         if last > committed && index(last) <= index(committed) {
-            return Err(format!("snapshot contradicts committed entries: {meta}"));
+            return Err(FrameError::SnapshotDiverged(Box::new(meta.clone())));
         }
         Ok(())
     }
@@ -32,7 +32,7 @@ impl Group {
         vote: Vote,
         transfer: SnapshotId,
         meta: SnapshotMeta,
-    ) -> Result<RaftResponse, String> {
+    ) -> Result<RaftResponse, FrameError> {
         self.storage.snapshot_gate.acquire(self.shared.group).await?;
         let begun = self.begin_snapshot_with_permit(vote, transfer, meta).await;
         if !matches!(begun, Ok(RaftResponse::Accepted)) {
@@ -46,7 +46,7 @@ impl Group {
         vote: Vote,
         transfer: SnapshotId,
         meta: SnapshotMeta,
-    ) -> Result<RaftResponse, String> {
+    ) -> Result<RaftResponse, FrameError> {
         let own: Vote = self.raft().server_metrics().borrow_watched().vote;
         if own > vote {
             return Ok(RaftResponse::Installed(own.into()));
@@ -55,15 +55,12 @@ impl Group {
         {
             let mut incoming = self.shared.incoming.borrow_mut();
             if incoming.as_ref().is_some_and(|i| i.installing) {
-                return Err("a snapshot is being installed".into());
+                return Err(FrameError::SnapshotInstalling);
             }
             *incoming = Some(IncomingSnapshot { transfer, vote, meta, next: 0, installing: false });
         }
         let raft_group = self.shared.raft_group;
-        self.storage
-            .request(|storage, done| storage.state.install_begin(raft_group, done))
-            .await
-            .map_err(error_string)?;
+        self.storage.request(|storage, done| storage.state.install_begin(raft_group, done)).await?;
         Ok(RaftResponse::Accepted)
     }
 
@@ -72,13 +69,13 @@ impl Group {
         transfer: SnapshotId,
         number: u64,
         chunk: Bytes,
-    ) -> Result<RaftResponse, String> {
+    ) -> Result<RaftResponse, FrameError> {
         {
             let mut incoming = self.shared.incoming.borrow_mut();
             let incoming = incoming
                 .as_mut()
                 .filter(|i| i.transfer == transfer && i.next == number && !i.installing)
-                .ok_or("unexpected snapshot chunk")?;
+                .ok_or(FrameError::UnexpectedChunk)?;
             self.storage.snapshot_gate.renew(self.shared.group)?;
             incoming.next += 1;
         }
@@ -89,10 +86,10 @@ impl Group {
             .await;
         match taken {
             Ok(Outcome::Done) => Ok(RaftResponse::Accepted),
-            Ok(other) => Err(format!("unexpected storage response: {other:?}")),
+            Ok(other) => Err(FrameError::UnexpectedOutcome(Box::new(other))),
             Err(error) => {
                 self.clear_incoming_snapshot(transfer);
-                Err(error_string(error))
+                Err(error.into())
             }
         }
     }
@@ -101,7 +98,7 @@ impl Group {
         &self,
         transfer: SnapshotId,
         count: u64,
-    ) -> Result<RaftResponse, String> {
+    ) -> Result<RaftResponse, FrameError> {
         let incoming = self.shared.incoming.borrow().as_ref().map(|i| i.meta.clone());
         if let Some(meta) = incoming {
             self.ensure_snapshot_consistent(&meta)?;
@@ -111,7 +108,7 @@ impl Group {
             let incoming = incoming
                 .as_mut()
                 .filter(|i| i.transfer == transfer && i.next == count && !i.installing)
-                .ok_or("unexpected end of snapshot")?;
+                .ok_or(FrameError::UnexpectedSnapshotEnd)?;
             self.storage.snapshot_gate.install(self.shared.group)?;
             incoming.installing = true;
             (incoming.vote, incoming.meta.clone())
@@ -126,7 +123,7 @@ impl Group {
             let voting = self.log.borrow().voting();
             self.set_voting(voting.on_membership(self.shared.node, index, membership.membership()));
         }
-        Ok(RaftResponse::Installed(response.map_err(error_string)?.vote.into()))
+        Ok(RaftResponse::Installed(response?.vote.into()))
     }
 
     fn clear_incoming_snapshot(&self, transfer: SnapshotId) {
@@ -139,12 +136,12 @@ impl Group {
 
 /// Rejects impossible snapshot metadata as a peer error. openraft would treat it as an invariant
 /// violation and panic.
-pub(super) fn check_meta(vote: &Vote, meta: &SnapshotMeta) -> Result<(), String> {
-    let last: RaftLogId = meta.last_log_id.ok_or("snapshot has no last log ID")?;
+pub(super) fn check_meta(vote: &Vote, meta: &SnapshotMeta) -> Result<(), FrameError> {
+    let last: RaftLogId = meta.last_log_id.ok_or(FrameError::SnapshotEmpty)?;
     let membership: &StoredMembership = &meta.last_membership;
     let membership_fits = membership.log_id().is_none_or(|set_at| set_at <= last);
     if !is_plausible(&last, vote) || !membership_fits {
-        return Err(format!("snapshot is invalid for vote {vote}: {meta}"));
+        return Err(FrameError::SnapshotInvalid(*vote, Box::new(meta.clone())));
     }
-    check_membership(membership.membership()).map_err(error_string)
+    check_membership(membership.membership()).map_err(FrameError::from)
 }

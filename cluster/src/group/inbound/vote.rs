@@ -2,12 +2,11 @@
 
 use openraft::{AsyncRuntime, Instant as _, raft::VoteRequest};
 
-use super::error_string;
 use crate::{
     Runtime,
     adapter::runtime::Instant,
     codec::frame::RaftResponse,
-    group::{Group, election::PRE_VOTE_WAIT_MAX},
+    group::{Group, election::PRE_VOTE_WAIT_MAX, inbound::error::FrameError},
     types::{NO_NODE, RaftLogId, TypeConfig, Vote, no_vote},
 };
 
@@ -36,7 +35,7 @@ impl Group {
         &self,
         vote: Vote,
         last: Option<RaftLogId>,
-    ) -> Result<RaftResponse, String> {
+    ) -> Result<RaftResponse, FrameError> {
         let candidate = vote.leader_id.node_id;
         let own = self.log.borrow().vote().unwrap_or_else(no_vote);
         if self.is_leader() && has_higher_term(&vote, &own) {
@@ -71,7 +70,7 @@ impl Group {
         vote: Vote,
         last_log_id: Option<RaftLogId>,
         leadership_transfer: bool,
-    ) -> Result<RaftResponse, String> {
+    ) -> Result<RaftResponse, FrameError> {
         let bound =
             !leadership_transfer && self.vote_blocked_until(vote.leader_id.node_id).is_some();
         if bound || !self.may_vote() {
@@ -79,7 +78,7 @@ impl Group {
         }
         // Mark it as a leadership transfer to bypass openraft's own lease, which is infinite.
         let request = VoteRequest::<TypeConfig> { vote, last_log_id, leadership_transfer: true };
-        Ok(self.raft().vote(request).await.map_err(error_string)?.into())
+        Ok(self.raft().vote(request).await?.into())
     }
 }
 
