@@ -2,12 +2,11 @@
 //!
 //! It is a library only so that tests can use it.
 
-pub mod allocator;
 pub mod cli;
 pub mod config;
-mod integrations;
 pub mod logging;
 pub mod node;
-pub mod plugins;
 mod systemd;
 pub mod time_zone;
+
+pub use jindou_plugins as plugins;

@@ -3,22 +3,22 @@
 use std::{
     io::{IsTerminal as _, Write as _},
     os::unix::process::CommandExt as _,
-    process::{self, ExitCode},
+    process::{
+        ExitCode, {self},
+    },
 };
 
 use anyhow::Context as _;
 use clap::Parser;
-
-use jindou_storage::data_dir::DataDir;
-
 use jindou::{
     cli::{Cli, Command, banner, cluster, daemon, data, import},
     config, logging, node, time_zone,
 };
+use jindou_storage::data_dir::DataDir;
 
 /// Decision 0012.
 #[global_allocator]
-static ALLOCATOR: jindou::allocator::Allocator = jindou::allocator::Allocator;
+static ALLOCATOR: jindou_allocator::Allocator = jindou_allocator::Allocator;
 
 fn main() -> ExitCode {
     // A transparent huge page counts as resident once touched, which costs a fresh node 150 MB.

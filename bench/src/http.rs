@@ -1,7 +1,9 @@
 //! A blocking HTTP/1.1 and HTTPS client for the server's API, with one connection per request.
 
 use std::{
-    io::{self, Read as _},
+    io::{
+        Read as _, {self},
+    },
     net::{TcpStream, ToSocketAddrs},
     time::{Duration, Instant},
 };
@@ -20,7 +22,6 @@ pub struct Api {
     agent: Agent,
     base: String,
     token: Option<String>,
-    login: Option<String>,
 }
 
 impl Api {
@@ -47,14 +48,7 @@ impl Api {
             agent: Agent::new_with_config(config.build()),
             base: format!("{scheme}{}", base.trim_end_matches('/')),
             token: token.map(str::to_owned),
-            login: None,
         }
-    }
-
-    /// Adds the bearer token of a manager login.
-    #[must_use]
-    pub fn with_login(self, login: String) -> Api {
-        Api { login: Some(login), ..self }
     }
 
     /// POSTs JSON; any status but 200 is an error.
@@ -93,9 +87,6 @@ impl Api {
             .header("Content-Type", "application/json");
         if let Some(token) = &self.token {
             request = request.header("token", token);
-        }
-        if let Some(login) = &self.login {
-            request = request.header("Authorization", format!("Bearer {login}"));
         }
         let mut response = match body {
             "" => self.agent.run(request.body(())?)?,
@@ -196,14 +187,9 @@ mod tests {
 
     #[test]
     fn base_path_prefixes_route() {
-        let of = |address: &str| {
-            Api::new(&format!("http://{address}/im/"), None).with_login("jwt".to_owned())
-        };
+        let of = |address: &str| Api::new(&format!("http://{address}/im/"), None);
         let (request, response) = exchange(of, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
-        assert!(
-            request.starts_with("GET /im/health ") && request.contains(": Bearer jwt\r\n"),
-            "{request}"
-        );
+        assert!(request.starts_with("GET /im/health "), "{request}");
         assert_eq!(response, (200, String::new()));
     }
 

@@ -1,22 +1,17 @@
 //! The TLS certificate for client connections. It is loaded at startup and reloaded on SIGHUP or a
 //! file change, so renewal needs no restart.
 
-use std::{
-    fs, io,
-    os::unix::fs::MetadataExt as _,
-    path::Path,
-    thread,
-    time::{Duration, SystemTime},
-};
+use std::{fs, io, path::Path, thread, time::Duration};
 
 use anyhow::Context as _;
 use flume::RecvTimeoutError;
+use jindou_integrations::file_stamp::FileStamp;
 use jindou_net::{ClientTls, PemFile};
 
 use crate::config::Certificate;
 
 /// Interval between checks for changed files.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The display names and contents of the PEM files.
 struct PemPair {
@@ -85,16 +80,8 @@ fn replace(files: &Certificate, tls: &ClientTls) -> anyhow::Result<()> {
     Ok(tls.replace(pems.chain(), pems.key())?)
 }
 
-/// Inode, size and modification time, for detecting changes; `None`: the file is missing.
-pub(crate) type FileStamp = Option<(u64, u64, Option<SystemTime>)>;
-
-pub(crate) fn stamp(path: &Path) -> FileStamp {
-    let meta = fs::metadata(path).ok()?;
-    Some((meta.ino(), meta.len(), meta.modified().ok()))
-}
-
-fn stamps(files: &Certificate) -> [FileStamp; 2] {
-    [&files.cert, &files.key].map(|path| stamp(path))
+fn stamps(files: &Certificate) -> [Option<FileStamp>; 2] {
+    [&files.cert, &files.key].map(|path| FileStamp::of(path))
 }
 
 #[cfg(test)]

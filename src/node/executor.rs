@@ -17,6 +17,9 @@ use jindou_core::{
     },
     request::{Failure, Reply},
 };
+use jindou_integrations::{
+    datasource::Datasource, hooks::Hooks, jwt::JwtService, webhook::Webhooks,
+};
 use jindou_net::{
     Handle,
     link::{LinkError, Links},
@@ -24,10 +27,7 @@ use jindou_net::{
 use jindou_storage::{Completion, CompletionSender, Outcome, StateStorage, StorageError};
 
 use super::{RunningShards, cluster::Mailboxes, health::NodeHealth};
-use crate::{
-    integrations::{datasource::Datasource, hooks::Hooks, jwt::JwtService, webhook::Webhooks},
-    logging::TRACE,
-};
+use crate::logging::TRACE;
 
 /// Completions handled per turn; the rest wait for the next turn.
 const COMPLETIONS_PER_TURN_MAX: usize = 256;

@@ -15,9 +15,10 @@ use jindou_core::{
     model::id::{NodeId, RaftGroupId},
     shard::METADATA_GROUP,
 };
+use jindou_integrations::webhook;
 
 use super::disk_space::DiskSpace;
-use crate::{integrations::webhook, plugins, systemd};
+use crate::systemd;
 
 /// How long a Raft group may be leaderless before this node is unhealthy. An election is normal; a
 /// longer gap means that the node is isolated (docs/operate/health.md).
@@ -31,7 +32,7 @@ const NOW: u64 = u64::MAX;
 
 /// The state of this node.
 #[derive(Debug)]
-pub(crate) struct NodeHealth {
+pub(super) struct NodeHealth {
     /// Per Raft group, the metadata group last: [`NOW`], [`NEVER`], or when its leader was lost, in
     /// ms since `origin`.
     raft_groups: Box<[AtomicU64]>,
@@ -65,18 +66,18 @@ pub(crate) struct NodeHealth {
     pub(super) disk_space: DiskSpace,
     /// The last count of open files, for kernels that do not report it.
     pub(super) open_files: AtomicU64,
-    pub(crate) webhooks: webhook::WebhookCounters,
-    pub(super) plugins: Arc<plugins::PluginCounters>,
+    pub(super) webhooks: Arc<webhook::WebhookCounters>,
+    pub(super) plugins: Arc<jindou_plugins::PluginCounters>,
     /// Hook requests that returned no verdict.
     pub(super) hook_failures: Arc<AtomicU64>,
     /// Failed datasource requests.
-    pub(crate) datasource_failures: AtomicU64,
+    pub(super) datasource_failures: Arc<AtomicU64>,
     pub(super) io_uring: bool,
     pub(super) started_ms: i64,
 }
 
 impl NodeHealth {
-    pub(crate) fn new(raft_group_count: u16, io_uring: bool, started_ms: i64) -> Self {
+    pub(super) fn new(raft_group_count: u16, io_uring: bool, started_ms: i64) -> Self {
         Self {
             raft_groups: (0..=raft_group_count).map(|_| AtomicU64::new(NEVER)).collect(),
             leaders: Mutex::default(),
@@ -103,10 +104,10 @@ impl NodeHealth {
             volume_free: AtomicU64::new(0),
             disk_space: DiskSpace::new(),
             open_files: AtomicU64::new(0),
-            webhooks: webhook::WebhookCounters::default(),
+            webhooks: Arc::default(),
             plugins: Arc::default(),
             hook_failures: Arc::default(),
-            datasource_failures: AtomicU64::new(0),
+            datasource_failures: Arc::default(),
             io_uring,
             started_ms,
         }
@@ -256,7 +257,7 @@ impl NodeHealth {
     }
 
     /// Whether the node is shutting down.
-    pub(crate) fn is_draining(&self) -> bool {
+    pub(super) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
 

@@ -1,31 +1,21 @@
-//! Process metrics from /proc, disk usage monitoring and random seeds.
+//! Process metrics from /proc, and random seeds.
 
 use std::{
     collections::hash_map::RandomState,
     fs,
     hash::{BuildHasher as _, Hasher as _},
     io,
-    os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
-    thread,
+    sync::{Mutex, PoisonError, atomic::Ordering},
     time::{Duration, Instant},
 };
 
 use jindou_api::{PluginStats, ProcessStats};
 use jindou_core::util::histogram::LatencyHistogram;
-use jindou_storage::Volume;
 
-use super::{disk_space::BALLAST_FILE, health::NodeHealth};
-use crate::plugins;
+use super::health::NodeHealth;
 
 /// Clock ticks per second of /proc (USER_HZ, fixed at 100 on Linux).
 const TICKS_PER_SECOND: u64 = 100;
-/// Interval between measurements of the data directory.
-const DISK_INTERVAL: Duration = Duration::from_secs(15);
-
-/// The usage at which the disk is reported as nearly full.
-const FULL_PERCENT: u64 = 90;
 
 /// A generator of unpredictable, unique `client_msg_no` values. Not for cryptographic keys.
 pub(super) struct Random {
@@ -94,7 +84,7 @@ pub(super) fn read(health: &NodeHealth) -> ProcessStats {
     }
 }
 
-fn plugin_metrics(metrics: &plugins::PluginCounters) -> PluginStats {
+fn plugin_metrics(metrics: &jindou_plugins::PluginCounters) -> PluginStats {
     PluginStats {
         delivered: metrics.delivered.load(Ordering::Relaxed),
         missed: metrics.dropped.load(Ordering::Relaxed),
@@ -117,6 +107,13 @@ fn open_files(reported: u64, health: &NodeHealth) -> u64 {
     if reported > 0 { reported } else { health.open_files.load(Ordering::Relaxed) }
 }
 
+/// Refreshes the open file count on kernels that do not report it. Must not run on a shard.
+pub(super) fn scan_open_files(health: &NodeHealth) {
+    if reported_open_files() == 0 {
+        health.open_files.store(count_files(), Ordering::Relaxed);
+    }
+}
+
 /// Counts open files by scanning the directory.
 fn count_files() -> u64 {
     fs::read_dir(OPEN_FILES).map_or(0, |list| list.count() as u64)
@@ -134,50 +131,6 @@ fn cpu_seconds(stat: &str) -> f64 {
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Duration::from_millis(ticks.saturating_mul(1000 / TICKS_PER_SECOND)).as_secs_f64()
-}
-
-/// Periodically measures the data directory, free space and, on older kernels, open files. Uses a
-/// thread so that a hung disk cannot block a shard.
-pub(super) fn start_disk_usage_monitor(path: PathBuf, health: Arc<NodeHealth>) -> io::Result<()> {
-    thread::Builder::new().name("disk-size".into()).spawn(move || {
-        let mut has_warned = false;
-        loop {
-            if reported_open_files() == 0 {
-                health.open_files.store(count_files(), Ordering::Relaxed);
-            }
-            if let Ok(volume) = Volume::of(&path) {
-                has_warned = warn_if_nearly_full(volume, &path, has_warned);
-            }
-            health.disk_size.store(disk_size(&path), Ordering::Relaxed);
-            thread::sleep(DISK_INTERVAL);
-        }
-    })?;
-    Ok(())
-}
-
-/// Warns once each time the disk becomes nearly full. Returns whether it is.
-fn warn_if_nearly_full(volume: Volume, path: &Path, has_warned: bool) -> bool {
-    let free_percent = volume.free.saturating_mul(100) / volume.size.max(1);
-    let used_percent = 100 - free_percent.min(100);
-    if used_percent >= FULL_PERCENT && !has_warned {
-        let (path, free_mib) = (path.display(), volume.free >> 20);
-        tracing::warn!(%path, used_percent, free_mib, "disk is nearly full");
-    }
-    used_percent >= FULL_PERCENT
-}
-
-/// The disk usage of a directory tree. Files deleted during the scan count as 0.
-fn disk_size(path: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(path) else { return 0 };
-    entries
-        .flatten()
-        .filter(|entry| entry.file_name() != BALLAST_FILE)
-        .map(|entry| match entry.metadata() {
-            Ok(meta) if meta.is_dir() => disk_size(&entry.path()),
-            Ok(meta) => meta.blocks().saturating_mul(512),
-            Err(_) => 0,
-        })
-        .sum()
 }
 
 fn cpu_percent(cpu_seconds: f64) -> f64 {
@@ -202,7 +155,6 @@ fn fds_max() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
 
@@ -215,24 +167,6 @@ mod tests {
         assert_eq!(status_number(status, "VmRSS:"), 2048);
         assert_eq!(status_number(status, "Threads:"), 9);
         assert_eq!(status_number(status, "VmSize:"), 0);
-    }
-
-    #[test]
-    fn disk_size_is_recursive() {
-        let dir = tempfile::tempdir().unwrap();
-        assert_eq!(disk_size(dir.path()), 0);
-        fs::create_dir(dir.path().join("sub")).unwrap();
-        fs::write(dir.path().join("sub/file"), vec![1; 10_000]).unwrap();
-        fs::File::open(dir.path().join("sub/file")).unwrap().sync_all().unwrap();
-        assert!(disk_size(dir.path()) >= 10_000);
-        assert_eq!(disk_size(&dir.path().join("none")), 0);
-    }
-
-    #[test]
-    fn nearly_full_threshold_is_90_percent() {
-        let is_full =
-            |free| warn_if_nearly_full(Volume { size: 1_000, free }, Path::new("data"), true);
-        assert_eq!([110, 99].map(is_full), [false, true]);
     }
 
     #[test]

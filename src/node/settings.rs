@@ -16,14 +16,14 @@ use jindou_core::{
     settings::Settings,
     shard_affinity::HomeShards,
 };
+use jindou_integrations::webhook::Subscriptions;
 use jindou_net::{
     DriverChoice, HttpSettings, NetSettings, PerAddressLimit, ShardAffinity, uses_all_cpus,
 };
 
 use super::shutdown_watchdog::ShutdownTimeouts;
-use crate::{
-    config::{self, Config, Driver, Mode, Pinning},
-    integrations::webhook::Subscriptions,
+use crate::config::{
+    Config, Driver, Mode, Pinning, {self},
 };
 
 /// Extra time that a shard waits for a verdict beyond the hook timeouts.

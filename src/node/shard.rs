@@ -17,6 +17,9 @@ use jindou_core::{
     settings::Settings,
     shard::{METADATA_GROUP, Shard},
 };
+use jindou_integrations::{
+    datasource::Datasource, hooks::Hooks, jwt::JwtService, webhook::Webhooks,
+};
 use jindou_net::{
     Admission, ClientTls, Driver, Handle, HttpSettings, Machine, ShardAffinity, ShardContext,
     aligned_delay_ms,
@@ -34,15 +37,11 @@ use super::{
         load_testers::LoadTesters, local_auth::LocalAuth, prometheus::Prometheus,
     },
     listeners::Listeners,
-    plugins, process_metrics,
+    process_metrics,
     restart::RestartHandle,
     shutdown_watchdog::{ShutdownCause, ShutdownWatchdog},
 };
-use crate::{
-    allocator,
-    integrations::{datasource::Datasource, hooks::Hooks, jwt::JwtService, webhook::Webhooks},
-    logging,
-};
+use crate::logging;
 
 /// Range of the Raft tick interval, in milliseconds.
 const TICK_MIN_MS: u64 = 5;
@@ -91,7 +90,7 @@ pub(super) struct ShardDeps {
     pub(super) serving: flume::Sender<()>,
     pub(super) webhooks: Webhooks,
     pub(super) hooks: Hooks,
-    pub(super) plugins: plugins::PluginService,
+    pub(super) plugins: jindou_plugins::PluginService,
     pub(super) datasource: Datasource,
     pub(super) jwt_verifier: Option<JwtService>,
     pub(super) prometheus: Prometheus,
@@ -194,10 +193,10 @@ async fn try_run(
     disk_space::attach(&handle, &parts, &control, host.clone());
     parts.webhooks.attach(&handle, id);
     parts.hooks.attach(&handle, id);
-    parts.datasource.attach(&handle, id.0.into());
-    parts.jwt_verifier.iter().for_each(|jwts| jwts.attach(&handle, id.0.into()));
+    parts.datasource.attach(&handle, id);
+    parts.jwt_verifier.iter().for_each(|jwts| jwts.attach(&handle, id));
     let driver = Driver::new(context, core, executor)?;
-    let _keeping = allocator::enable_thread_cache();
+    let _keeping = jindou_allocator::enable_thread_cache();
     spawn_ticker(&handle, &groups, host.clone(), fail.clone());
     let opening = async {
         serve(&handle, id, &parts, (&control, &host), fail)?;
@@ -272,7 +271,7 @@ fn spawn_ticker(
             let now_ms = handle.now().mono_ms;
             if now_ms >= released_ms + MEMORY_RELEASE_MS {
                 released_ms = now_ms;
-                allocator::release_unused();
+                jindou_allocator::release_unused();
             }
             if groups.failed() > 0 {
                 return fail(&anyhow::anyhow!("a Raft group stopped unexpectedly"));

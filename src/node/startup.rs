@@ -1,21 +1,4 @@
-//! Node lifecycle: wires the components from the configuration, runs them and shuts them down.
-
-pub(crate) mod certificate;
-mod cluster;
-mod disk_space;
-mod disk_watchdog;
-mod executor;
-mod fd_budget;
-pub(crate) mod health;
-mod http_api;
-mod listeners;
-pub(crate) mod plugins;
-mod process_metrics;
-mod restart;
-mod settings;
-mod shard;
-mod shutdown_watchdog;
-mod signals;
+//! Node startup: builds the components from the configuration and starts the shards.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -23,48 +6,45 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use jindou_cluster::Router;
 use jindou_core::model::id::{LogId, NodeId, RaftGroupId, ShardId, SlotLayout};
-use jindou_net::{
-    Admission, ClientTls, Counters, DriverKind, NetSettings, PerAddressLimit, Probe, ShardWaker,
-    ShardsSettings, Stop, allowed_cpus, probe,
+use jindou_integrations::{
+    datasource::Datasource, hooks::Hooks, jwt::JwtService, shards::Shards, trust_roots,
+    webhook::Webhooks,
 };
+use jindou_net::{
+    Admission, DriverKind, NetSettings, PerAddressLimit, Probe, ShardsSettings, allowed_cpus, probe,
+};
+use jindou_plugins::PluginService;
 use jindou_storage::{OnIdle, Storage, StorageError, StorageOptions, data_dir::DataDir};
 
-use self::{
-    cluster::{ClusterParts, ClusterSettings, Mailboxes},
+use super::{
+    RunningShards, certificate,
+    cluster::{ClusterParts, ClusterSettings},
+    disk_space, disk_watchdog,
     fd_budget::FdBudget,
     health::NodeHealth,
     http_api::{load_testers::LoadTesters, local_auth::LocalAuth, prometheus::Prometheus},
+    integration_settings,
     listeners::Listeners,
-    plugins::Scheduler,
     restart::RestartHandle,
+    settings, shard,
     shard::{ShardDeps, Synced},
-    shutdown_watchdog::{ShutdownCause, ShutdownTimeouts, ShutdownWatchdog},
-    signals::SignalHandlers,
+    shutdown::RunningNode,
+    shutdown_watchdog::{ShutdownCause, ShutdownWatchdog},
 };
-pub use self::{restart::Exit, signals::Signals};
 use crate::{
-    allocator,
     config::{Config, Role, Tls},
-    integrations::{
-        datasource::Datasource, hooks::Hooks, jwt::JwtService, trust_roots, webhook::Webhooks,
-    },
     logging::FOCUS,
     systemd,
 };
 
-/// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls
-/// `serving` once all shards accept clients.
-///
-/// # Errors
-/// Startup failed, or a fatal error stopped the node. No acknowledged write is lost.
-pub fn run(
+/// Starts a node. Calls `serving` once all shards accept clients.
+pub(super) fn start(
     config: &Config,
-    signals: &Signals,
     serving: Box<dyn FnOnce() + Send>,
-) -> anyhow::Result<Exit> {
+) -> anyhow::Result<RunningNode> {
     anyhow::ensure!(
         config.cluster.role == Role::Replica,
         "cluster.role must be replica: proxy nodes are not supported yet"
@@ -108,21 +88,32 @@ pub fn run(
     let storage = Arc::new(storage);
     let cluster = ClusterParts::new(cluster, &storage, &health, fd_budget.nodes())?;
     disk_watchdog::start(&config.data_dir, health.clone())?;
-    process_metrics::start_disk_usage_monitor(config.data_dir.clone(), health.clone())?;
+    disk_space::start_usage_monitor(config.data_dir.clone(), health.clone())?;
     space_monitor.start()?;
-    let webhooks = Webhooks::start(config, &trust_roots, shard_count, &running, &health)?;
-    let failures = &health.hook_failures;
-    let hooks = Hooks::start(config, &trust_roots, shard_count, &running, failures)?;
-    let tasks = Scheduler::new(shard_count, &running);
-    let plugins =
-        plugins::PluginService::start(config, (&hooks, &webhooks), (tasks, &health.plugins));
+    let node = NodeId(config.cluster.node_id.into());
+    let shard_set = Shards::new(shard_count);
+    let webhooks = Webhooks::start(
+        &(&config.integrations).into(),
+        node,
+        &trust_roots,
+        &shard_set,
+        health.webhooks.clone(),
+    )?;
+    let hook_settings = integration_settings::hooks(config);
+    let hooks = Hooks::start(&hook_settings, &trust_roots, &shard_set, &health.hook_failures)?;
+    let plugin_settings = integration_settings::plugins(config, health.plugins.clone());
+    let plugins = PluginService::start(plugin_settings, &hooks, &webhooks, &shard_set);
     let restart = RestartHandle::new(running.clone(), watchdog.clone());
     let prometheus = Prometheus::start(&config.integrations, trust_roots.clone())?;
     let testers = LoadTesters::start(&config.admission, &trust_roots)?;
-    let client_jwt = config.admission.client_jwt.as_ref();
-    let jwt_verifier = JwtService::start(client_jwt, trust_roots.clone(), shard_count, &running)?;
-    let datasource =
-        Datasource::start(&config.integrations, trust_roots, shard_count, &running, &health)?;
+    let client_jwt = integration_settings::client_jwt(config);
+    let jwt_verifier = JwtService::start(client_jwt.as_ref(), trust_roots.clone(), &shard_set)?;
+    let datasource = Datasource::start(
+        config.integrations.datasource.clone(),
+        trust_roots,
+        &shard_set,
+        health.datasource_failures.clone(),
+    )?;
     let cpus = allowed_cpus().unwrap_or_default();
     let parts = ShardDeps {
         cpus: cpus.clone().into(),
@@ -130,7 +121,7 @@ pub fn run(
         api: settings::api(config),
         http: settings::http(config),
         storage: storage.clone(),
-        router: Router::new(NodeId(config.cluster.node_id.into()), shard_count, layout.group_count),
+        router: Router::new(node, shard_count, layout.group_count),
         health: health.clone(),
         admission: Admission::with_fd_limit(
             fd_budget.clients(),
@@ -176,6 +167,7 @@ pub fn run(
     )?;
     let wakers: Vec<_> = (0..shard_count).filter_map(|n| shards.waker(ShardId(n))).collect();
     cluster.mailboxes.open(wakers.clone());
+    shard_set.set_wakers(wakers.clone());
     let stop = shards.stop();
     let counters = shards.counters().to_vec();
     // A Raft group may have become ready before the wakers existed.
@@ -186,27 +178,17 @@ pub fn run(
     }
     tracing::info!(target: FOCUS, node = config.cluster.node_id, shards = shard_count, data_dir = %config.data_dir.display(), "node started");
     systemd::notify("READY=1", "node started");
-    let drain_parts = (health.clone(), watchdog.clone(), restart.clone(), cluster.mailboxes, stop);
-    install_signal_handlers(signals, config, tls, drain_parts)?;
-    let result = shards.wait();
-    if result.is_err() {
-        watchdog.arm(ShutdownCause::FatalError);
-    }
-    plugins.close();
-    storage.close();
-    webhooks.finish();
-    if let Some(error) = health.fatal_error() {
-        bail!("{error}");
-    }
-    result?;
-    tracing::info!(target: FOCUS, "stopped");
-    match restart.raft_group_count() {
-        Some(raft_group_count) => {
-            storage.dir().reset_group_count(raft_group_count)?;
-            Ok(Exit::Restart { ignores_hangup: signals.ignores_hangup() })
-        }
-        None => Ok(Exit::Stopped),
-    }
+    Ok(RunningNode {
+        shards,
+        health,
+        watchdog,
+        restart,
+        mailboxes: cluster.mailboxes,
+        tls,
+        plugins,
+        storage,
+        webhooks,
+    })
 }
 
 /// Probes for the network I/O driver and logs the choice.
@@ -224,35 +206,6 @@ fn choose_driver(config: &Config, shard_count: u16) -> anyhow::Result<Probe> {
     Ok(driver)
 }
 
-/// Installs the signal handlers for draining and certificate reload.
-fn install_signal_handlers(
-    signals: &Signals,
-    config: &Config,
-    tls: Option<ClientTls>,
-    (health, watchdog, restart, mailboxes, stop): (
-        Arc<NodeHealth>,
-        ShutdownWatchdog,
-        RestartHandle,
-        Mailboxes,
-        Stop,
-    ),
-) -> anyhow::Result<()> {
-    let watched = config.listen.certificate.clone().zip(tls);
-    let certificate =
-        watched.map(|(fd_budget, tls)| certificate::watch(fd_budget, tls)).transpose()?;
-    let transfer_timeout = ShutdownTimeouts::within(config.limits.drain_time_max).transfer;
-    let drain = move || {
-        restart.request_stop();
-        watchdog.arm(ShutdownCause::Requested);
-        systemd::notify("STOPPING=1", "draining");
-        health.set_draining();
-        mailboxes.transfer_leadership(transfer_timeout);
-        stop.drain();
-    };
-    signals.set_handlers(SignalHandlers { drain: Box::new(drain), reload: certificate });
-    Ok(())
-}
-
 /// Spawns a thread that calls `serving` once every shard accepts clients and the health monitor has
 /// confirmed all Raft groups.
 fn notify_when_ready(
@@ -268,22 +221,6 @@ fn notify_when_ready(
         }
     })?;
     Ok(sender)
-}
-
-/// Handles to the running shards, for components that start before them.
-pub(crate) struct RunningShards {
-    pub(crate) wakers: Vec<ShardWaker>,
-    stop: Stop,
-    /// By shard.
-    counters: Vec<Arc<Counters>>,
-}
-
-impl RunningShards {
-    pub(crate) fn wake(&self) {
-        for waker in &self.wakers {
-            waker.wake();
-        }
-    }
 }
 
 /// Opens the data directory and forwards sync notifications to every shard. A storage failure stops
@@ -330,7 +267,7 @@ fn open_storage(
         state_sync_interval: config.storage.persist_interval,
         on_fatal: Arc::new(on_fatal),
         on_synced: Arc::new(on_synced),
-        on_idle: OnIdle::new(allocator::release_unused),
+        on_idle: OnIdle::new(jindou_allocator::release_unused),
     })?;
     Ok(storage)
 }

@@ -20,6 +20,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-storage", &["jindou-core"]),
     ("jindou-cluster", &["jindou-core", "jindou-storage"]),
     ("jindou-api", &["jindou-core"]),
+    ("jindou-allocator", &[]),
+    ("jindou-integrations", &["jindou-core", "jindou-net", "jindou-cluster", "jindou-api"]),
+    (
+        "jindou-plugins",
+        &["jindou-core", "jindou-net", "jindou-cluster", "jindou-api", "jindou-integrations"],
+    ),
     ("jindou-bench", &["jindou-core"]),
     ("jindou-history", &[]),
     (
@@ -34,6 +40,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "jindou-storage",
             "jindou-cluster",
             "jindou-api",
+            "jindou-allocator",
+            "jindou-integrations",
+            "jindou-plugins",
             "jindou-bench",
             "jindou-history",
         ],

@@ -4,21 +4,26 @@
 //! shard is about to reject a send; the shard waits briefly for the result.
 
 use std::{
-    sync::{Arc, OnceLock, atomic::Ordering},
-    thread,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
-use anyhow::Context as _;
-use jindou_core::{effect::Event, model::id::Name};
+use jindou_core::{
+    effect::Event,
+    model::id::{Name, ShardId},
+};
 use jindou_net::Handle;
 use ureq::{Agent, tls::TlsConfig};
 
-use super::webhook::Backoff;
 use crate::{
-    config::Integrations,
-    integrations::trust_roots,
-    node::{RunningShards, health::NodeHealth},
+    StartError,
+    backoff::Backoff,
+    http_client,
+    shards::{ShardQueues, Shards},
+    worker::spawn,
 };
 
 /// The request body, as sent by v2.
@@ -30,9 +35,8 @@ const COUNT_MAX: usize = 10_000;
 
 /// The shards' handle to the datasource thread.
 #[derive(Clone)]
-pub(crate) struct Datasource {
-    /// By shard.
-    responses: Arc<[flume::Receiver<SystemAccounts>]>,
+pub struct Datasource {
+    responses: ShardQueues<SystemAccounts>,
     requests: flume::Sender<()>,
 }
 
@@ -41,7 +45,7 @@ type SystemAccounts = Option<Arc<[Name]>>;
 
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
-    #[error("{}", trust_roots::redact_error(.0))]
+    #[error("{}", http_client::redact_error(.0))]
     Request(#[from] ureq::Error),
     #[error("status {0}")]
     Status(u16),
@@ -56,45 +60,34 @@ impl Datasource {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub(crate) fn start(
-        integrations: &Integrations,
+    pub fn start(
+        url: Option<String>,
         tls: TlsConfig,
-        shard_count: u16,
-        running: &Arc<OnceLock<RunningShards>>,
-        health: &Arc<NodeHealth>,
-    ) -> anyhow::Result<Self> {
-        let (shards, responses): (Vec<_>, Vec<_>) =
-            (0..shard_count).map(|_| flume::unbounded()).unzip();
+        shards: &Shards,
+        failures: Arc<AtomicU64>,
+    ) -> Result<Self, StartError> {
+        let responses = shards.queues();
         // Concurrent requests are coalesced.
         let (requests, request_rx) = flume::bounded(1);
-        if let Some(url) = integrations.datasource.clone() {
-            let (running, health) = (running.clone(), health.clone());
-            let publish = move |accounts: SystemAccounts| {
-                for shard in &shards {
-                    // The shard may have exited.
-                    let _ = shard.send(accounts.clone());
-                }
-                if let Some(running) = running.get() {
-                    running.wake();
-                }
-            };
-            thread::Builder::new()
-                .name("datasource".into())
-                .spawn(move || fetch_with_retry((&url, tls), &request_rx, &health, publish))
-                .context("failed to spawn datasource thread")?;
+        if let Some(url) = url {
+            let shards = responses.clone();
+            let publish = move |accounts: SystemAccounts| shards.broadcast(|| accounts.clone());
+            spawn("datasource", move || {
+                fetch_with_retry(&url, tls, &request_rx, &failures, publish)
+            })?;
         }
-        Ok(Self { responses: responses.into(), requests })
+        Ok(Self { responses, requests })
     }
 
     /// [`jindou_core::effect::Effect::FetchSystemAccounts`].
-    pub(crate) fn request_fetch(&self) {
+    pub fn request_fetch(&self) {
         // Full: a fetch is already pending. Disconnected: the fetch has succeeded.
         let _ = self.requests.try_send(());
     }
 
     /// Forwards results to a shard's inbox.
-    pub(crate) fn attach(&self, handle: &Handle, shard: usize) {
-        let Some(responses) = self.responses.get(shard).cloned() else {
+    pub fn attach(&self, handle: &Handle, shard: ShardId) {
+        let Some(responses) = self.responses.receiver(shard) else {
             return;
         };
         handle.add_source(move |handle| {
@@ -107,12 +100,13 @@ impl Datasource {
 }
 
 fn fetch_with_retry(
-    (url, tls): (&str, TlsConfig),
+    url: &str,
+    tls: TlsConfig,
     request_rx: &flume::Receiver<()>,
-    health: &NodeHealth,
+    failures: &AtomicU64,
     publish: impl Fn(SystemAccounts),
 ) {
-    let agent = trust_roots::agent(tls, REQUEST_TIMEOUT);
+    let agent = http_client::agent(tls, REQUEST_TIMEOUT);
     let mut backoff = Backoff::default();
     let mut last = String::new();
     loop {
@@ -122,7 +116,7 @@ fn fetch_with_retry(
                 return publish(Some(uids));
             }
             Err(error) => {
-                health.datasource_failures.fetch_add(1, Ordering::Relaxed);
+                failures.fetch_add(1, Ordering::Relaxed);
                 let error = error.to_string();
                 // Log a repeated error only once.
                 if error != last {
@@ -132,7 +126,9 @@ fn fetch_with_retry(
                 publish(None);
             }
         }
-        if request_rx.recv_timeout(backoff.next()) == Err(flume::RecvTimeoutError::Disconnected) {
+        if request_rx.recv_timeout(backoff.next_delay())
+            == Err(flume::RecvTimeoutError::Disconnected)
+        {
             return;
         }
     }

@@ -1,66 +1,37 @@
-//! Trust roots and clients for outbound HTTPS: the system's CAs and, for webhooks and datasources,
+//! Trust roots for outbound HTTPS: the system's CAs and, for webhooks and datasources,
 //! the private CAs in `caFile`.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
-use anyhow::Context as _;
-use ureq::{
-    Agent,
-    config::ConfigBuilder,
-    tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem},
-    typestate::AgentScope,
-};
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
+
+use crate::StartError;
 
 /// The TLS configuration for backends.
 ///
 /// # Errors
 /// `caFile` is unreadable or contains no certificate.
-pub(crate) fn tls(ca_file: Option<&Path>) -> anyhow::Result<TlsConfig> {
+pub fn tls(ca_file: Option<&Path>) -> Result<TlsConfig, StartError> {
     let mut all = system_roots();
     if let Some(path) = ca_file {
-        let named = || format!("caFile {}", path.display());
-        let text = fs::read(path).with_context(|| format!("cannot read {}", named()))?;
+        let text = fs::read(path).map_err(|error| StartError::unreadable("caFile", path, error))?;
         let before = all.len();
         for item in parse_pem(&text) {
-            if let PemItem::Certificate(certificate) = item.with_context(named)? {
+            let item = item.map_err(|error| StartError::invalid("caFile", path, error))?;
+            if let PemItem::Certificate(certificate) = item {
                 all.push(certificate);
             }
         }
-        anyhow::ensure!(all.len() > before, "{} contains no certificate in PEM format", named());
+        if all.len() == before {
+            return Err(StartError::NoCertificate(path.to_owned()));
+        }
     }
     Ok(with_roots(&all))
 }
 
 /// A TLS configuration that trusts only the system's CAs.
-pub(crate) fn system() -> TlsConfig {
+pub fn system() -> TlsConfig {
     with_roots(&system_roots())
-}
-
-/// An HTTP client with a total timeout per request.
-pub(crate) fn agent(tls: TlsConfig, timeout: Duration) -> Agent {
-    Agent::new_with_config(agent_config(tls, timeout).build())
-}
-
-/// Like [`agent`], but does not follow redirects.
-pub(crate) fn agent_without_redirects(tls: TlsConfig, timeout: Duration) -> Agent {
-    Agent::new_with_config(agent_config(tls, timeout).max_redirects(0).build())
-}
-
-fn agent_config(tls: TlsConfig, timeout: Duration) -> ConfigBuilder<AgentScope> {
-    Agent::config_builder()
-        .http_status_as_error(false)
-        .timeout_global(Some(timeout))
-        .user_agent("jindou")
-        .proxy(None)
-        .tls_config(tls)
-}
-
-/// Formats a request error without the URL, which may contain a password or token.
-pub(crate) fn redact_error(error: &ureq::Error) -> String {
-    if matches!(error, ureq::Error::BadUri(_)) {
-        return "the URL has no valid host".to_owned();
-    }
-    error.to_string()
 }
 
 fn system_roots() -> Vec<Certificate<'static>> {
@@ -85,11 +56,12 @@ mod tests {
         thread,
     };
 
-    use super::*;
-    use jindou_bench::http::Api;
     use rustls::{
         ServerConfig, ServerConnection, StreamOwned, crypto::ring, pki_types::PrivateKeyDer,
     };
+
+    use super::*;
+    use crate::api_client::ApiClient;
 
     #[test]
     fn ca_file_trusts_private_ca() {
@@ -124,7 +96,7 @@ mod tests {
             }
         });
         let call = |ca_file| {
-            let api = Api::with_tls(tls(ca_file).unwrap(), &url, None);
+            let api = ApiClient::new(tls(ca_file).unwrap(), &url, None);
             api.request("GET", "/", "").map(|(status, _)| status)
         };
         assert!(call(None).is_err());

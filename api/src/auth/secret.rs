@@ -16,7 +16,7 @@ impl Secret {
     }
 
     /// Exposes the secret bytes.
-    pub(crate) fn reveal(&self) -> &[u8] {
+    pub fn reveal(&self) -> &[u8] {
         &self.0
     }
 }

@@ -10,7 +10,9 @@ use std::{
     alloc::{GlobalAlloc, Layout},
     cell::Cell,
     marker::PhantomData,
-    ptr::{self, NonNull},
+    ptr::{
+        NonNull, {self},
+    },
 };
 
 use mimalloc::MiMalloc;
@@ -41,6 +43,7 @@ impl SizeClass {
         fits.then(|| Self(layout.size().saturating_sub(1) / ALIGN))
     }
 
+    #[inline]
     const fn size(self) -> usize {
         (self.0 + 1) * ALIGN
     }
@@ -124,6 +127,7 @@ unsafe impl GlobalAlloc for Allocator {
         }
     }
 
+    #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         match SizeClass::of(layout) {
             // SAFETY: as in `alloc`.
@@ -133,6 +137,7 @@ unsafe impl GlobalAlloc for Allocator {
         }
     }
 
+    #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller guarantees that the new size forms a valid layout and that the block
         // has `layout.size()` bytes.

@@ -12,15 +12,13 @@ mod wait;
 use std::{io::Write, time::Duration};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use jindou_bench::http::Api;
-use serde::Deserialize;
-
 pub use args::{ClusterArgs, ClusterCommand};
+use jindou_integrations::{api_client::ApiClient, trust_roots};
+use serde::Deserialize;
 use status::{ClusterInfo, Node, Recovery};
 
-use crate::{
-    config::{self, Config, ListenAddr, Sources},
-    integrations::trust_roots,
+use crate::config::{
+    Config, ListenAddr, Sources, {self},
 };
 
 /// Interval between polls of the cluster state.
@@ -295,8 +293,8 @@ impl AdminClient {
         config::redact_url(&self.url)
     }
 
-    fn api(&self, token: Option<&str>) -> Api {
-        Api::with_tls(trust_roots::system(), &self.url, token)
+    fn api(&self, token: Option<&str>) -> ApiClient {
+        ApiClient::new(trust_roots::system(), &self.url, token)
     }
 
     /// Returns the body of a 200 response and turns any other status into a readable error.

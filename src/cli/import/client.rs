@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use jindou_api::percent_encoded;
-use jindou_bench::http::Api;
+use jindou_integrations::{api_client::ApiClient, backoff::Backoff, trust_roots};
 use serde::de::DeserializeOwned;
 
-use crate::{config::redact_url, integrations::trust_roots};
+use crate::config::redact_url;
 
 /// Initial and maximum retry backoff.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -33,7 +33,7 @@ pub(super) enum ImportError {
 pub(super) struct RetryingClient {
     name: &'static str,
     url: String,
-    api: Api,
+    api: ApiClient,
     retry_timeout: Duration,
 }
 
@@ -46,7 +46,7 @@ impl RetryingClient {
         retry_timeout: Duration,
     ) -> Self {
         let token = token.filter(|token| !token.trim().is_empty());
-        let api = Api::with_tls(trust_roots::system(), url, token);
+        let api = ApiClient::new(trust_roots::system(), url, token);
         Self { name, url: redact_url(url), api, retry_timeout }
     }
 
@@ -82,10 +82,11 @@ impl RetryingClient {
         body: &str,
     ) -> Result<T, ImportError> {
         let started = Instant::now();
-        let (mut backoff, mut rejections, mut invalid_responses) = (BACKOFF_MIN, 0, 0);
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+        let (mut rejections, mut invalid_responses) = (0, 0);
         loop {
             let response = self.api.request(method, path, body);
-            let fault = match response {
+            let error = match response {
                 Ok((200, text)) => match serde_json::from_str(&text) {
                     Ok(response) => return Ok(response),
                     Err(error) => {
@@ -118,16 +119,15 @@ impl RetryingClient {
                     &format!("{error:#}"),
                 )),
             };
-            match fault {
+            match error {
                 ImportError::Unavailable(_) if started.elapsed() < self.retry_timeout => {}
                 ImportError::Request(_)
                     if rejections <= REJECTIONS_MAX
                         && invalid_responses <= INVALID_RESPONSES_MAX => {}
-                ImportError::Unavailable(_) | ImportError::Request(_) => return Err(fault),
+                ImportError::Unavailable(_) | ImportError::Request(_) => return Err(error),
             }
             // The remote server gives no recovery signal, so poll.
-            std::thread::sleep(backoff);
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            std::thread::sleep(backoff.next_delay());
         }
     }
 

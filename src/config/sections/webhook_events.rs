@@ -1,13 +1,8 @@
-//! Webhook event names and the `webhook.focusEvents` filter.
+//! The `webhook.focusEvents` filter.
+
+use jindou_integrations::webhook::{NOTIFY, OFFLINE, STATUS};
 
 use crate::config::{keys, parsing::reader::Reader, warning::ConfigWarning};
-
-/// Messages that were stored.
-pub const NOTIFY: &str = "msg.notify";
-/// Messages for offline recipients.
-pub const OFFLINE: &str = "msg.offline";
-/// Changes of online status.
-pub const STATUS: &str = "user.onlinestatus";
 
 /// Returns the selected events; empty means all. Warns about unknown names.
 pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Vec<String> {

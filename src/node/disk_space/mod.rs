@@ -7,6 +7,7 @@ mod ballast;
 mod coordinator;
 mod monitor;
 mod policy;
+mod usage;
 
 use std::{
     collections::BTreeSet,
@@ -19,8 +20,8 @@ use std::{
 use jindou_api::Check;
 use jindou_core::{disk_space::DiskStatus, model::id::NodeId};
 
-use self::policy::Space;
-pub(super) use self::{ballast::BALLAST_FILE, coordinator::attach, monitor::Monitor};
+use self::{ballast::BALLAST_FILE, policy::Space};
+pub(super) use self::{coordinator::attach, monitor::Monitor, usage::start_usage_monitor};
 
 /// The metadata group has a key with this prefix and the node ID for each low node.
 const LOW_PREFIX: &str = "disk_low/";

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _, executor::block_on};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, executor::block_on};
 use http::StatusCode;
 use jindou_api::{
     Api, ApiSettings, AuthorizedRequest, ClusterChange, ClusterStats, ClusterView, Health,
@@ -31,10 +31,7 @@ use jindou_core::{
 use jindou_net::{Clock, Handle, HttpBody, LocalBoxFuture, ShardWaker, make_background_thread};
 
 use super::NodeShared;
-use crate::{
-    allocator,
-    node::{cluster, process_metrics, shard},
-};
+use crate::node::{cluster, process_metrics, shard};
 
 /// Requests with a larger body go to the worker.
 pub(in crate::node) const LARGE_SIZE: usize = 64 << 10;
@@ -110,7 +107,8 @@ impl LargeRequests {
     ) -> HttpResponse {
         let name = authorized.upload_file_name().unwrap_or_default().to_owned();
         let id = u64::try_from(self.0.api.node().random() >> 64).unwrap_or_default();
-        authorized.set_upload(self.0.shared.plugins.receive_upload(id, name, body).await);
+        let upload = self.0.shared.plugins.receive_upload(id, name, body).await;
+        authorized.set_upload(upload.map_err(|error| error.to_string()));
         self.respond(authorized, Bytes::new()).await
     }
 
@@ -166,7 +164,7 @@ impl Inner {
 /// Handles requests until the shard exits.
 fn serve(api: &Api, commands: flume::Receiver<WorkerCommand>) {
     let execute = async |command: WorkerCommand| match command {
-        WorkerCommand::ReleaseMemory => allocator::release_unused(),
+        WorkerCommand::ReleaseMemory => jindou_allocator::release_unused(),
         // The client may have disconnected.
         WorkerCommand::Serve { response, .. } if response.is_disconnected() => {}
         WorkerCommand::Serve { authorized, body, response } => {
@@ -357,11 +355,13 @@ impl Node for WorkerNode {
     }
 
     fn plugins(&self, request: PluginRequest) -> BorrowedFuture<'_, Result<PluginReply, String>> {
-        Box::pin(self.shard.shared.plugins.clone().manage(request))
+        Box::pin(
+            self.shard.shared.plugins.clone().manage(request).map_err(|error| error.to_string()),
+        )
     }
 
     fn install(&self, step: InstallStep) -> BorrowedFuture<'_, Result<(), String>> {
-        Box::pin(self.shard.shared.plugins.clone().install(step))
+        Box::pin(self.shard.shared.plugins.clone().install(step).map_err(|error| error.to_string()))
     }
 
     fn read_upload_chunk(
@@ -369,7 +369,14 @@ impl Node for WorkerNode {
         id: u64,
         offset: u64,
     ) -> BorrowedFuture<'_, Result<String, String>> {
-        Box::pin(self.shard.shared.plugins.clone().read_upload_chunk(id, offset))
+        Box::pin(
+            self.shard
+                .shared
+                .plugins
+                .clone()
+                .read_upload_chunk(id, offset)
+                .map_err(|error| error.to_string()),
+        )
     }
 
     fn call_plugin(

@@ -4,9 +4,10 @@
 use std::{thread, time::Duration};
 
 use anyhow::Context as _;
+use jindou_integrations::http_client;
 use ureq::{Agent, tls::TlsConfig};
 
-use crate::{config::Admission, integrations::trust_roots};
+use crate::config::Admission;
 
 /// Must stay below the manager's 15 s timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -35,7 +36,7 @@ impl LoadTesters {
             return Ok(Self(None));
         }
         // Following a redirect would bypass the allow list.
-        let agent = trust_roots::agent_without_redirects(tls.clone(), REQUEST_TIMEOUT);
+        let agent = http_client::agent_without_redirects(tls.clone(), REQUEST_TIMEOUT);
         let (requests, request_rx) = flume::bounded::<TesterRequest>(QUEUE_LEN_MAX);
         for _ in 0..THREADS {
             let (agent, request_rx) = (agent.clone(), request_rx.clone());
@@ -76,7 +77,7 @@ fn send_request(agent: &Agent, url: &str, body: Option<String>) -> Result<String
         None => agent.get(url).call(),
     };
     let mut reply = reply
-        .map_err(|error| format!("tester request failed: {}", trust_roots::redact_error(&error)))?;
+        .map_err(|error| format!("tester request failed: {}", http_client::redact_error(&error)))?;
     let status = reply.status().as_u16();
     let text = reply.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_string();
     let text = text.map_err(|error| format!("failed to read tester response: {error}"))?;

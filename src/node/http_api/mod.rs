@@ -14,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use http::StatusCode;
 use jindou_api::{
     Api, ClusterChange, ClusterStats, ClusterView, Health, Histogram, InstallStep, IoStats,
@@ -39,7 +40,7 @@ use super::{
         local_auth::LocalAuth,
         prometheus::Prometheus,
     },
-    plugins, process_metrics,
+    process_metrics,
 };
 
 /// The API's interface to the shard that accepted the connection.
@@ -62,7 +63,7 @@ pub(super) struct NodeShared {
     pub(super) prometheus: Prometheus,
     pub(super) testers: LoadTesters,
     pub(super) local_auth: LocalAuth,
-    pub(super) plugins: plugins::PluginService,
+    pub(super) plugins: jindou_plugins::PluginService,
 }
 
 impl NodeShared {
@@ -237,15 +238,21 @@ impl Node for ShardNode {
     }
 
     fn plugins(&self, request: PluginRequest) -> LocalBoxFuture<Result<PluginReply, String>> {
-        Box::pin(self.shared.plugins.clone().manage(request))
+        Box::pin(self.shared.plugins.clone().manage(request).map_err(|error| error.to_string()))
     }
 
     fn install(&self, step: InstallStep) -> LocalBoxFuture<Result<(), String>> {
-        Box::pin(self.shared.plugins.clone().install(step))
+        Box::pin(self.shared.plugins.clone().install(step).map_err(|error| error.to_string()))
     }
 
     fn read_upload_chunk(&self, id: u64, offset: u64) -> LocalBoxFuture<Result<String, String>> {
-        Box::pin(self.shared.plugins.clone().read_upload_chunk(id, offset))
+        Box::pin(
+            self.shared
+                .plugins
+                .clone()
+                .read_upload_chunk(id, offset)
+                .map_err(|error| error.to_string()),
+        )
     }
 
     fn call_plugin(&self, no: String, call: PluginHttpRequest) -> LocalBoxFuture<PluginHttpResult> {

@@ -5,9 +5,10 @@ use std::{thread, time::Duration};
 
 use anyhow::Context as _;
 use jindou_api::{PrometheusQuery, Series};
+use jindou_integrations::http_client;
 use ureq::{Agent, tls::TlsConfig};
 
-use crate::{config::Integrations, integrations::trust_roots};
+use crate::config::Integrations;
 
 /// The manager waits 15 s, which covers a query and those queued before it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -37,7 +38,7 @@ impl Prometheus {
     ) -> anyhow::Result<Self> {
         let Some(url) = &integrations.prometheus else { return Ok(Self(None)) };
         let url = format!("{url}/api/v1/query_range");
-        let agent = trust_roots::agent(tls, REQUEST_TIMEOUT);
+        let agent = http_client::agent(tls, REQUEST_TIMEOUT);
         let (requests, request_rx) = flume::bounded::<PendingQuery>(QUEUE_LEN_MAX);
         thread::Builder::new()
             .name("prometheus".into())
@@ -70,7 +71,7 @@ fn query_range(agent: &Agent, url: &str, query: &PrometheusQuery) -> QueryResult
     let mut response = agent
         .post(url)
         .send_form(query.form())
-        .map_err(|error| format!("request failed: {}", trust_roots::redact_error(&error)))?;
+        .map_err(|error| format!("request failed: {}", http_client::redact_error(&error)))?;
     let status = response.status();
     let body = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec();
     let body = body.map_err(|error| format!("failed to read response: {error}"))?;

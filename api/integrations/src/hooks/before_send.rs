@@ -3,18 +3,13 @@
 use std::time::Duration;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use jindou_api::Secret;
 use jindou_core::model::{hook::Verdict, message::SharedMessage};
 use serde::Deserialize;
 use serde_json::Value;
 use ureq::{Agent, tls::TlsConfig};
 
-use crate::{
-    config::Secret,
-    integrations::{
-        trust_roots::redact_error,
-        webhook::{signed, with_event},
-    },
-};
+use crate::{http_client, http_client::redact_error, signing::signed, webhook::with_event};
 
 const EVENT: &str = "msg.beforeSend";
 /// A response may replace every payload of a batch, in base64.
@@ -52,13 +47,9 @@ struct VerdictBody {
 
 impl HookClient {
     pub(super) fn new(url: &str, secret: Option<Secret>, tls: &TlsConfig) -> Self {
-        let config = Agent::config_builder()
-            .http_status_as_error(false)
+        let config = http_client::config(tls.clone())
             .max_idle_connections_per_host(IDLE_MAX)
             .max_idle_connections(IDLE_MAX)
-            .user_agent("jindou")
-            .proxy(None)
-            .tls_config(tls.clone())
             .build();
         Self { agent: Agent::new_with_config(config), url: with_event(url, EVENT), secret }
     }

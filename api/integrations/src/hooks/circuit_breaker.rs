@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::integrations::webhook::Backoff;
+use crate::backoff::Backoff;
 
 /// Consecutive failures that open the circuit.
 const FAILURES_MAX: u32 = 5;
@@ -50,7 +50,7 @@ impl CircuitBreaker {
         if self.failures < FAILURES_MAX {
             return None;
         }
-        let cooldown = self.backoff.next();
+        let cooldown = self.backoff.next_delay();
         self.open_until = Some(now + cooldown);
         self.opened_at = Some(now);
         Some(cooldown)

@@ -16,16 +16,16 @@ mod word_filter;
 
 use std::{
     fs,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicU64, Ordering},
     },
     thread,
     time::{Duration, Instant},
 };
 
-use anyhow::Context as _;
+use jindou_api::Secret;
 use jindou_core::{
     effect::Event,
     model::{
@@ -39,6 +39,9 @@ use jindou_core::{
 use jindou_net::Handle;
 use ureq::tls::TlsConfig;
 
+pub use self::plugin_chain::{
+    ModeratingPlugins, ModerationCallback, ModerationError, PluginVerdict,
+};
 use self::{
     before_send::{HookClient, HookError},
     circuit_breaker::CircuitBreaker,
@@ -46,9 +49,10 @@ use self::{
     word_filter::WordFilter,
 };
 use crate::{
-    config::Config,
-    node::{RunningShards, certificate::stamp},
-    plugins::Plugins,
+    StartError,
+    file_stamp::FileStamp,
+    shards::{ShardQueues, Shards},
+    worker::{next_batch, spawn_small},
 };
 
 /// Worker threads with a backend, and thus concurrent requests.
@@ -59,17 +63,33 @@ const LOCAL_WORKER_COUNT: usize = 2;
 const BATCH_COUNT_MAX: usize = 64;
 /// Approximate maximum payload bytes per request.
 const BATCH_SIZE_MAX: usize = 1 << 20;
-/// Workers have shallow call stacks.
-const STACK_SIZE: usize = 512 << 10;
+
 /// Interval between checks for a changed word list.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Hook settings. Hooks are disabled unless a URL or a word list is set.
+#[derive(Clone, Debug)]
+pub struct HookSettings {
+    /// URL of the moderation backend.
+    pub before_send: Option<String>,
+    /// Key for signing hook requests.
+    pub secret: Option<Secret>,
+    /// How long a message waits for a verdict.
+    pub timeout: Duration,
+    /// Channel types that accept a message when no verdict is available.
+    pub fail_open: ChannelTypeSet,
+    /// Path of the blocked-word list.
+    pub words: Option<PathBuf>,
+    /// Whether to reject messages with blocked words instead of masking the words.
+    pub rejects_words: bool,
+    /// Total time for all plugins to moderate a message.
+    pub plugin_timeout: Duration,
+}
+
 /// The shards' handle to the moderation workers. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Hooks {
+pub struct Hooks {
     jobs: flume::Sender<Job>,
-    /// Events for each shard.
-    events: Arc<[flume::Receiver<Event>]>,
     pipeline: Arc<Pipeline>,
 }
 
@@ -89,8 +109,7 @@ struct Job {
 /// State shared by the workers.
 struct Pipeline {
     jobs: flume::Receiver<Job>,
-    shards: Vec<flume::Sender<Event>>,
-    running: Arc<OnceLock<RunningShards>>,
+    shards: ShardQueues<Event>,
     words: Option<Arc<RwLock<WordFilter>>>,
     /// Whether blocked words cause a rejection instead of masking.
     rejects_words: bool,
@@ -111,16 +130,12 @@ impl Hooks {
     ///
     /// # Errors
     /// The word list is invalid, or a thread cannot be spawned.
-    pub(crate) fn start(
-        config: &Config,
+    pub fn start(
+        hooks: &HookSettings,
         tls: &TlsConfig,
-        shard_count: u16,
-        running: &Arc<OnceLock<RunningShards>>,
+        shards: &Shards,
         failures: &Arc<AtomicU64>,
-    ) -> anyhow::Result<Self> {
-        let hooks = &config.hooks;
-        let (shards, notified): (Vec<_>, Vec<_>) =
-            (0..shard_count).map(|_| flume::unbounded()).unzip();
+    ) -> Result<Self, StartError> {
         let (jobs, queue) = flume::unbounded();
         let words = hooks.words.as_deref().map(read_words).transpose()?;
         let url = hooks.before_send.as_deref();
@@ -128,13 +143,12 @@ impl Hooks {
         let count = if backend.is_some() { BACKEND_WORKER_COUNT } else { LOCAL_WORKER_COUNT };
         let pipeline = Arc::new(Pipeline {
             jobs: queue,
-            shards,
-            running: running.clone(),
+            shards: shards.queues(),
             words: words.map(|words| Arc::new(RwLock::new(words))),
             rejects_words: hooks.rejects_words,
             backend,
             breaker: Mutex::default(),
-            chain: PluginChain::new(hooks.is_enabled(), config.plugins.timeout),
+            chain: PluginChain::new(url.is_some() || hooks.words.is_some(), hooks.plugin_timeout),
             failures: failures.clone(),
             log_throttle: Mutex::default(),
             started: Instant::now(),
@@ -143,32 +157,31 @@ impl Hooks {
         });
         for n in 0..count {
             let pipeline = pipeline.clone();
-            spawn(format!("hook-{n}"), move || pipeline.run())?;
+            spawn_small(format!("hook-{n}"), move || pipeline.run())?;
         }
         if let (Some(path), Some(words)) = (hooks.words.clone(), pipeline.words.clone()) {
-            spawn("hook-words".to_owned(), move || watch(&path, &words))?;
+            spawn_small("hook-words".to_owned(), move || watch(&path, &words))?;
         }
-        Ok(Self { jobs, events: notified.into(), pipeline })
+        Ok(Self { jobs, pipeline })
     }
 
     /// Registers the plugin host, whose plugins may moderate messages.
-    pub(crate) fn set_plugins(&self, plugins: &Plugins) {
+    pub fn set_plugins(&self, plugins: Box<dyn ModeratingPlugins>) {
         self.pipeline.set_plugins(plugins);
     }
 
     /// Sends an event to every shard.
-    pub(crate) fn broadcast(&self, event: impl Fn() -> Event) {
-        let shards = (0..).map(ShardId).take(self.events.len());
-        self.pipeline.send_events(shards.map(|shard| (shard, event())));
+    pub fn broadcast(&self, event: impl Fn() -> Event) {
+        self.pipeline.shards.broadcast(event);
     }
 
     /// Updates the chain after a plugin connected, disconnected or changed.
-    pub(crate) fn plugins_changed(&self) {
+    pub fn plugins_changed(&self) {
         self.pipeline.plugins_changed();
     }
 
-    /// [`jindou_core::effect::Effect::HookClient`].
-    pub(crate) fn moderate(&self, shard: ShardId, candidate: ModerationRequest) {
+    /// Queues a message for moderation.
+    pub fn moderate(&self, shard: ShardId, candidate: ModerationRequest) {
         let ModerationRequest { number, message, session } = candidate;
         let since = Instant::now();
         let (is_changed, is_unmoderated) = (false, false);
@@ -178,27 +191,22 @@ impl Hooks {
     }
 
     /// Forwards verdicts to a shard's inbox.
-    pub(crate) fn attach(&self, handle: &Handle, shard: ShardId) {
-        let Some(notified) = self.events.get(usize::from(shard.0)).cloned() else {
+    pub fn attach(&self, handle: &Handle, shard: ShardId) {
+        let Some(events) = self.pipeline.shards.receiver(shard) else {
             return;
         };
         handle.add_source(move |handle| {
-            notified.try_iter().for_each(|event| handle.push(event));
+            events.try_iter().for_each(|event| handle.push(event));
             false
         });
     }
 }
 
-fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
-    let thread = thread::Builder::new().name(name).stack_size(STACK_SIZE);
-    thread.spawn(run).context("failed to spawn hook thread")?;
-    Ok(())
-}
-
-fn read_words(path: &Path) -> anyhow::Result<WordFilter> {
-    let named = || format!("hooks.words {}", path.display());
-    let file = fs::read(path).with_context(|| format!("cannot read {}", named()))?;
-    let words = WordFilter::parse(&file).with_context(named)?;
+fn read_words(path: &Path) -> Result<WordFilter, StartError> {
+    let setting = "hooks.words";
+    let file = fs::read(path).map_err(|error| StartError::unreadable(setting, path, error))?;
+    let words =
+        WordFilter::parse(&file).map_err(|error| StartError::invalid(setting, path, error))?;
     tracing::info!(count = words.count(), "loaded word list");
     Ok(words)
 }
@@ -206,16 +214,16 @@ fn read_words(path: &Path) -> anyhow::Result<WordFilter> {
 /// Reloads the word list when its file changes. A failed reload is logged and keeps the previous
 /// list.
 fn watch(path: &Path, words: &RwLock<WordFilter>) {
-    let mut seen = stamp(path);
+    let mut seen = FileStamp::of(path);
     loop {
         thread::sleep(POLL_INTERVAL);
-        let now = stamp(path);
+        let now = FileStamp::of(path);
         if now != seen {
             seen = now;
             match read_words(path) {
                 Ok(new) => *words.write().unwrap_or_else(PoisonError::into_inner) = new,
                 Err(error) => {
-                    tracing::error!(error = %format_args!("{error:#}"), "word list reload failed; keeping previous list")
+                    tracing::error!(%error, "word list reload failed; keeping previous list")
                 }
             }
         }
@@ -225,8 +233,9 @@ fn watch(path: &Path, words: &RwLock<WordFilter>) {
 impl Pipeline {
     /// Moderates messages until the process exits.
     fn run(self: &Arc<Self>) {
-        while let Ok(first) = self.jobs.recv() {
-            let mut jobs = self.collect_batch(first);
+        let size_of = |job: &Job| job.message.payload.len();
+        while let Some(mut jobs) = next_batch(&self.jobs, BATCH_COUNT_MAX, BATCH_SIZE_MAX, size_of)
+        {
             if let Some(words) = &self.words {
                 let words = words.read().unwrap_or_else(PoisonError::into_inner);
                 jobs.retain_mut(|job| self.filter_words(&words, job));
@@ -238,24 +247,13 @@ impl Pipeline {
         }
     }
 
-    fn collect_batch(&self, first: Job) -> Vec<Job> {
-        let mut size = first.message.payload.len();
-        let mut jobs = vec![first];
-        while jobs.len() < BATCH_COUNT_MAX && size < BATCH_SIZE_MAX {
-            let Ok(next) = self.jobs.try_recv() else { break };
-            size += next.message.payload.len();
-            jobs.push(next);
-        }
-        jobs
-    }
-
     /// Masks blocked words. Returns `false` if the message was rejected instead.
     fn filter_words(&self, words: &WordFilter, job: &mut Job) -> bool {
         let Some(masked) = words.mask(&job.message.payload) else {
             return true;
         };
         if self.rejects_words {
-            self.send_events([job.finish(Verdict::Reject(Code::NotAllowSend.into()))]);
+            self.shards.send_all([job.finish(Verdict::Reject(Code::NotAllowSend.into()))]);
             return false;
         }
         job.set_payload(masked.into());
@@ -294,7 +292,7 @@ impl Pipeline {
                         Verdict::Unknown => left.push(job),
                     }
                 }
-                self.send_events(rejected);
+                self.shards.send_all(rejected);
                 self.run_plugins(passed);
                 if !left.is_empty() {
                     self.failures.fetch_add(1, Ordering::Relaxed);
@@ -325,32 +323,15 @@ impl Pipeline {
     fn on_no_verdict(self: &Arc<Self>, jobs: Vec<Job>) {
         let fails_open = |job: &Job| self.fail_open.contains(job.message.channel.kind);
         let (mut open, closed): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(fails_open);
-        self.send_events(closed.iter().map(|job| job.finish(Verdict::Unknown)));
+        self.shards.send_all(closed.iter().map(|job| job.finish(Verdict::Unknown)));
         open.iter_mut().for_each(|job| job.is_unmoderated = true);
         self.run_plugins(open);
-    }
-
-    /// Sends events to their shards and wakes them.
-    fn send_events(&self, events: impl IntoIterator<Item = (ShardId, Event)>) {
-        let mut notified = vec![false; self.shards.len()];
-        for (shard, event) in events {
-            let index = usize::from(shard.0);
-            if let (Some(shard), Some(notified)) = (self.shards.get(index), notified.get_mut(index))
-            {
-                // The shard may have exited.
-                *notified |= shard.send(event).is_ok();
-            }
-        }
-        let Some(running) = self.running.get() else { return };
-        for (waker, _) in running.wakers.iter().zip(notified).filter(|(_, notified)| *notified) {
-            waker.wake();
-        }
     }
 
     /// Logs a rate-limited warning.
     fn warn_throttled(&self, text: &str) {
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        if self.log_throttle.lock().is_ok_and(|mut notified| notified.should_warn(text, now_ms)) {
+        if self.log_throttle.lock().is_ok_and(|mut throttle| throttle.should_warn(text, now_ms)) {
             tracing::warn!(error = text, "moderation hook failed");
         }
     }

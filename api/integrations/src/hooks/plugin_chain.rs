@@ -2,6 +2,7 @@
 //! thread blocks: each response callback invokes the next plugin.
 
 use std::{
+    error::Error,
     sync::{Arc, OnceLock, PoisonError, RwLock},
     time::{Duration, Instant},
 };
@@ -9,20 +10,56 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     effect::Event,
-    model::{hook::Verdict, id::ShardId},
+    model::{
+        hook::{SenderSession, Verdict},
+        id::ShardId,
+        message::SharedMessage,
+    },
     protocol::reason_code::Code,
 };
-use prost::Message as _;
 
 use super::{Job, Pipeline};
-use crate::plugins::{
-    Plugins, RpcError,
-    protocol::messages::{Conn, SendPacket},
-};
+
+/// The plugin host's side of the chain.
+pub trait ModeratingPlugins: Send + Sync {
+    /// The IDs of the connected plugins that moderate messages, in priority order.
+    fn moderators(&self) -> Vec<String>;
+    fn is_connected(&self, id: &str) -> bool;
+    /// Requests a verdict, passing on the previous plugin's `reason`. The callback runs within
+    /// `timeout`, usually on another thread.
+    fn moderate(
+        &self,
+        id: &str,
+        message: &SharedMessage,
+        session: &SenderSession,
+        reason: u32,
+        timeout: Duration,
+        callback: ModerationCallback,
+    );
+}
+
+pub type ModerationCallback = Box<dyn FnOnce(Result<PluginVerdict, ModerationError>) + Send>;
+
+/// One plugin's response.
+pub struct PluginVerdict {
+    /// The replacement payload; empty if unchanged.
+    pub payload: Bytes,
+    /// The reason code; 0 and 1 accept the message.
+    pub reason: u32,
+}
+
+/// A plugin's failure to return a verdict.
+#[derive(Debug, thiserror::Error)]
+pub enum ModerationError {
+    #[error("returned no verdict: {0}")]
+    Request(Box<dyn Error>),
+    #[error("returned an invalid response: {0}")]
+    InvalidResponse(Box<dyn Error>),
+}
 
 /// The plugins that moderate messages.
 pub(super) struct PluginChain {
-    plugins: OnceLock<Plugins>,
+    plugins: OnceLock<Box<dyn ModeratingPlugins>>,
     /// Plugin IDs in priority order.
     moderators: RwLock<Arc<[String]>>,
     /// Whether another hook keeps moderation enabled without plugins.
@@ -54,9 +91,9 @@ impl PluginChain {
 }
 
 impl Pipeline {
-    pub(super) fn set_plugins(&self, plugins: &Plugins) {
+    pub(super) fn set_plugins(&self, plugins: Box<dyn ModeratingPlugins>) {
         // Set only once: a node has one plugin host.
-        let _ = self.chain.plugins.set(plugins.clone());
+        let _ = self.chain.plugins.set(plugins);
         self.plugins_changed();
     }
 
@@ -67,11 +104,10 @@ impl Pipeline {
         };
         // Hold the lock while notifying, so that shards receive concurrent updates in order.
         let mut moderators = self.chain.moderators.write().unwrap_or_else(PoisonError::into_inner);
-        *moderators = plugins.with_method("Send").into();
+        *moderators = plugins.moderators().into();
         let enabled = !moderators.is_empty();
         if !self.chain.is_always_on {
-            let shards = (0..).map(ShardId).take(self.shards.len());
-            self.send_events(shards.map(|shard| (shard, Event::Hooks { enabled })));
+            self.shards.broadcast(|| Event::Hooks { enabled });
         }
     }
 
@@ -79,7 +115,7 @@ impl Pipeline {
     pub(super) fn run_plugins(self: &Arc<Self>, jobs: Vec<Job>) {
         let moderators = self.chain.moderators();
         if moderators.is_empty() {
-            return self.send_events(jobs.iter().map(|job| job.finish(Verdict::Pass)));
+            return self.shards.send_all(jobs.iter().map(|job| job.finish(Verdict::Pass)));
         }
         let deadline = Instant::now() + self.chain.timeout;
         for job in jobs {
@@ -97,32 +133,32 @@ impl Pipeline {
     /// Invokes the next plugin, or reports the final verdict.
     fn advance(self: &Arc<Self>, mut run: ChainRun) {
         let Some(plugins) = self.chain.plugins.get() else {
-            return self.send_events([run.finish()]);
+            return self.shards.send_all([run.finish()]);
         };
         // A plugin may have disconnected since the list was built.
-        let is_connected = |no: &String| plugins.is_connected(no) == Some(true);
+        let is_connected = |no: &String| plugins.is_connected(no);
         let mut left = run.moderators.iter().enumerate().skip(run.index);
         let Some((index, no)) = left.find(|(_, no)| is_connected(no)) else {
-            return self.send_events([run.finish()]);
+            return self.shards.send_all([run.finish()]);
         };
         let no = no.clone();
         run.index = index;
         let left = run.deadline.saturating_duration_since(Instant::now());
-        let (packet, pipeline) = (run.packet(), self.clone());
+        let (message, session) = (run.job.message.clone(), run.job.session.clone());
+        let (reason, pipeline) = (run.reason, self.clone());
         let plugin_no = no.clone();
         let callback = move |response| pipeline.on_plugin_response(run, &plugin_no, response);
-        plugins.request(&no, "/plugin/send", packet, left, Box::new(callback));
+        plugins.moderate(&no, &message, &session, reason, left, Box::new(callback));
     }
 
     fn on_plugin_response(
         self: &Arc<Self>,
         mut run: ChainRun,
         no: &str,
-        response: Result<Bytes, RpcError>,
+        response: Result<PluginVerdict, ModerationError>,
     ) {
-        let response = response.map(SendPacket::decode);
         match response {
-            Ok(Ok(SendPacket { payload, reason, .. })) => {
+            Ok(PluginVerdict { payload, reason }) => {
                 if !payload.is_empty() && payload != run.job.message.payload {
                     run.job.set_payload(payload);
                 }
@@ -130,10 +166,7 @@ impl Pipeline {
                 run.index += 1;
                 self.advance(run);
             }
-            Ok(Err(error)) => {
-                self.fail(run, &format!("plugin {no} returned an invalid response: {error}"))
-            }
-            Err(error) => self.fail(run, &format!("plugin {no} returned no verdict: {error}")),
+            Err(error) => self.fail(run, &format!("plugin {no} {error}")),
         }
     }
 
@@ -142,11 +175,11 @@ impl Pipeline {
     fn fail(self: &Arc<Self>, mut run: ChainRun, reason: &str) {
         self.warn_throttled(reason);
         if !self.fail_open.contains(run.job.message.channel.kind) {
-            return self.send_events([run.job.finish(Verdict::Unknown)]);
+            return self.shards.send_all([run.job.finish(Verdict::Unknown)]);
         }
         run.job.is_unmoderated = true;
         if Instant::now() >= run.deadline {
-            return self.send_events([run.finish()]);
+            return self.shards.send_all([run.finish()]);
         }
         run.index += 1;
         self.advance(run);
@@ -162,24 +195,5 @@ impl ChainRun {
         } else {
             Verdict::Reject(u8::try_from(self.reason).unwrap_or(Code::SystemError.into()))
         })
-    }
-
-    fn packet(&self) -> Bytes {
-        let (message, session) = (&self.job.message, &self.job.session);
-        let packet = SendPacket {
-            from_uid: message.from.to_string(),
-            channel_id: message.sender_channel_id().to_owned(),
-            channel_type: message.channel.kind.into(),
-            payload: message.payload.clone(),
-            reason: self.reason,
-            conn: Some(Conn {
-                uid: message.from.to_string(),
-                conn_id: session.conn.0.cast_signed(),
-                device_id: session.device_id.to_string(),
-                device_flag: session.device_flag.into(),
-                device_level: session.device_level.into(),
-            }),
-        };
-        packet.encode_to_vec().into()
     }
 }

@@ -3,7 +3,7 @@
 use jindou_core::model::jwt::{TokenError, TokenGrant};
 use serde_json::{Map, Value};
 
-use crate::config::ClaimNames;
+use super::ClaimNames;
 
 /// Allowed clock skew, in seconds.
 pub(super) const LEEWAY_S: u64 = 60;
@@ -69,12 +69,18 @@ mod tests {
 
     use super::*;
 
+    fn default_names() -> ClaimNames {
+        let [uid, device_flag, device_level, expiry] =
+            ["sub", "device_flag", "device_level", "exp"].map(str::to_owned);
+        ClaimNames { uid, device_flag, device_level, expiry }
+    }
+
     const ANN: Client<'_> = Client { uid: "ann", device_flag: 1 };
     const NOW_MS: i64 = 1_000_000_000;
 
     fn validate(claims: &Value) -> Result<TokenGrant, TokenError> {
         let none = Map::new();
-        grant(claims.as_object().unwrap_or(&none), &ClaimNames::default(), ANN, NOW_MS)
+        grant(claims.as_object().unwrap_or(&none), &default_names(), ANN, NOW_MS)
     }
 
     #[test]
@@ -102,7 +108,7 @@ mod tests {
         let claims =
             Map::from_iter([("id".to_owned(), json!(7)), ("end".to_owned(), json!(2_000_000))]);
         let names =
-            ClaimNames { uid: "id".to_owned(), expiry: "end".to_owned(), ..ClaimNames::default() };
+            ClaimNames { uid: "id".to_owned(), expiry: "end".to_owned(), ..default_names() };
         assert!(grant(&claims, &names, numbered, NOW_MS).is_ok());
     }
 

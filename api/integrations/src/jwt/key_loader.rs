@@ -9,11 +9,13 @@ use std::{
 use ureq::{Agent, tls::TlsConfig};
 
 use super::{
-    super::webhook::Backoff,
+    KeySource,
     keys::{ExpectedClaims, KeySet, KeysError},
 };
-use crate::{config::KeySource, integrations::trust_roots, node::certificate};
+use crate::{backoff::Backoff, file_stamp::FileStamp, http_client};
 
+/// Interval between checks for a changed key file.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between periodic JWKS fetches.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Minimum interval between reloads triggered by unknown keys.
@@ -27,7 +29,7 @@ const SIZE_MAX: u64 = 256 << 10;
 pub(super) enum LoadError {
     #[error("{0}")]
     File(#[from] std::io::Error),
-    #[error("{}", trust_roots::redact_error(.0))]
+    #[error("{}", http_client::redact_error(.0))]
     Request(#[from] ureq::Error),
     #[error("status {0}")]
     Status(u16),
@@ -48,7 +50,7 @@ pub(super) struct KeyLoader {
 }
 
 enum Location {
-    File { path: PathBuf, seen: certificate::FileStamp },
+    File { path: PathBuf, seen: Option<FileStamp> },
     Address { url: String, agent: Agent },
 }
 
@@ -58,7 +60,7 @@ impl KeyLoader {
             KeySource::File(path) => Location::File { path: path.clone(), seen: None },
             KeySource::Address(url) => Location::Address {
                 url: url.clone(),
-                agent: trust_roots::agent(tls, FETCH_TIMEOUT),
+                agent: http_client::agent(tls, FETCH_TIMEOUT),
             },
         };
         let (backoff, due) = (Backoff::default(), Instant::now());
@@ -86,7 +88,7 @@ impl KeyLoader {
     pub(super) fn read(&mut self) -> Result<Option<KeySet>, LoadError> {
         let read = match &mut self.location {
             Location::File { path, seen } => {
-                let now = certificate::stamp(path);
+                let now = FileStamp::of(path);
                 if now.is_some() && now == *seen {
                     Ok(None)
                 } else {
@@ -103,12 +105,12 @@ impl KeyLoader {
         });
         self.is_unavailable = keys.is_err();
         let delay = match (&keys, is_file) {
-            (_, true) => certificate::POLL_INTERVAL,
+            (_, true) => POLL_INTERVAL,
             (Ok(_), false) => {
-                self.backoff = Backoff::default();
+                self.backoff.reset();
                 REFRESH_INTERVAL
             }
-            (Err(_), false) => self.backoff.next(),
+            (Err(_), false) => self.backoff.next_delay(),
         };
         self.due = Instant::now() + delay;
         keys

@@ -13,33 +13,34 @@ mod claims;
 mod crypto_provider;
 mod key_loader;
 mod keys;
+mod settings;
 
 use std::{
-    sync::{Arc, OnceLock, PoisonError, RwLock},
-    thread,
+    sync::{Arc, PoisonError, RwLock},
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::Context as _;
 use flume::RecvTimeoutError;
 use jindou_core::{
     effect::Event,
     model::{
-        id::ConnId,
+        id::{ConnId, ShardId},
         jwt::{TokenCheck, TokenError, TokenGrant},
     },
 };
 use jindou_net::Handle;
 use ureq::tls::TlsConfig;
 
+pub use self::settings::{ClaimNames, JwtSettings, KeySource};
 use self::{
     claims::{Client, grant},
     key_loader::KeyLoader,
     keys::{ExpectedClaims, KeySet},
 };
 use crate::{
-    config::{ClaimNames, ClientJwt},
-    node::RunningShards,
+    StartError,
+    shards::{ShardQueues, Shards},
+    worker::spawn,
 };
 
 /// Maximum tokens queued for the workers; a worker clears these well within the authentication
@@ -54,11 +55,9 @@ type Outcome = Result<TokenGrant, TokenError>;
 
 /// The shards' handle to the JWT workers. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct JwtService {
+pub struct JwtService {
     queue: flume::Sender<TokenCheck>,
     verifier: TokenVerifier,
-    /// By shard.
-    results: Arc<[flume::Receiver<(ConnId, Outcome)>]>,
 }
 
 /// State shared by the workers.
@@ -67,8 +66,7 @@ struct TokenVerifier {
     /// `None` until the first successful load.
     keys: Arc<RwLock<Option<Arc<KeySet>>>>,
     names: Arc<ClaimNames>,
-    shards: Arc<[flume::Sender<(ConnId, Outcome)>]>,
-    running: Arc<OnceLock<RunningShards>>,
+    results: ShardQueues<(ConnId, Outcome)>,
 }
 
 impl TokenVerifier {
@@ -83,12 +81,7 @@ impl TokenVerifier {
     }
 
     fn respond(&self, conn: ConnId, outcome: Outcome) {
-        let shard = usize::from(conn.shard().0);
-        // The shard may have exited.
-        let is_sent = self.shards.get(shard).is_some_and(|to| to.send((conn, outcome)).is_ok());
-        if is_sent && let Some(waker) = self.running.get().and_then(|on| on.wakers.get(shard)) {
-            waker.wake();
-        }
+        self.results.send(conn.shard(), (conn, outcome));
     }
 
     /// Reloads the keys, keeping the current ones on failure.
@@ -118,59 +111,49 @@ impl JwtService {
     ///
     /// # Errors
     /// The key file is invalid, or a thread cannot be spawned.
-    pub(crate) fn start(
-        settings: Option<&ClientJwt>,
+    pub fn start(
+        settings: Option<&JwtSettings>,
         tls: TlsConfig,
-        shard_count: u16,
-        running: &Arc<OnceLock<RunningShards>>,
-    ) -> anyhow::Result<Option<Self>> {
-        let Some(ClientJwt { keys, issuer, audience, claims }) = settings else {
+        shards: &Shards,
+    ) -> Result<Option<Self>, StartError> {
+        let Some(JwtSettings { keys, issuer, audience, claims }) = settings else {
             return Ok(None);
         };
         crypto_provider::install();
         let expected_claims = ExpectedClaims { issuer: issuer.clone(), audience: audience.clone() };
         let mut source = KeyLoader::new(keys, expected_claims, tls);
         let first = match source.is_file() {
-            true => source.read().context("failed to load clientJwt.keys")?,
+            true => source.read().map_err(|error| StartError::JwtKeys(error.into()))?,
             false => None,
         };
-        let (shards, results): (Vec<_>, Vec<_>) =
-            (0..shard_count).map(|_| flume::unbounded()).unzip();
         let verifier = TokenVerifier {
             keys: Arc::new(RwLock::new(first.map(Arc::new))),
             names: Arc::new(claims.clone()),
-            shards: shards.into(),
-            running: running.clone(),
+            results: shards.queues(),
         };
         let (queue, tokens) = flume::bounded::<TokenCheck>(QUEUE_LEN_MAX);
         let (retry_queue, retries) = flume::bounded(RETRY_QUEUE_LEN_MAX);
-        for _ in 0..shard_count.div_ceil(SHARDS_PER_THREAD) {
+        for _ in 0..verifier.results.shard_count().div_ceil(SHARDS_PER_THREAD) {
             let (verifier, tokens, retry_queue) =
                 (verifier.clone(), tokens.clone(), retry_queue.clone());
             let check = move || tokens.iter().for_each(|check| verifier.check(check, &retry_queue));
-            thread::Builder::new()
-                .name("jwt".into())
-                .spawn(check)
-                .context("failed to spawn JWT worker thread")?;
+            spawn("jwt", check)?;
         }
         let refresher = verifier.clone();
-        thread::Builder::new()
-            .name("jwt-keys".into())
-            .spawn(move || refresher.run_refresher(source, &retries))
-            .context("failed to spawn JWT key refresh thread")?;
-        Ok(Some(Self { queue, verifier, results: results.into() }))
+        spawn("jwt-keys", move || refresher.run_refresher(source, &retries))?;
+        Ok(Some(Self { queue, verifier }))
     }
 
     /// [`jindou_core::effect::Effect::CheckToken`].
-    pub(crate) fn check(&self, check: TokenCheck) {
+    pub fn check(&self, check: TokenCheck) {
         if let Err(error) = self.queue.try_send(check) {
             self.verifier.respond(error.into_inner().conn, Err(TokenError::Unchecked));
         }
     }
 
     /// Forwards results to a shard's inbox.
-    pub(crate) fn attach(&self, handle: &Handle, shard: usize) {
-        let Some(results) = self.results.get(shard).cloned() else {
+    pub fn attach(&self, handle: &Handle, shard: ShardId) {
+        let Some(results) = self.verifier.results.receiver(shard) else {
             return;
         };
         handle.add_source(move |handle| {

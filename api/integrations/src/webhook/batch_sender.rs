@@ -11,9 +11,10 @@ use jindou_core::model::webhook_event::{Dispatch, WebhookEvent};
 
 use super::{
     DeliveryTracker, EventId, STATUS,
-    retry::{Backoff, DeferredEvent},
+    retry::DeferredEvent,
     transport::{DeliveryError, WebhookTransport},
 };
+use crate::backoff::Backoff;
 
 /// Approximate payload bytes per request, so that the JSON fits gRPC's default 4 MiB limit.
 const BODY_SIZE_MAX: usize = 2 << 20;
@@ -137,7 +138,7 @@ impl BatchSender {
                 }
                 rejections = 0;
             }
-            thread::sleep(backoff.next());
+            thread::sleep(backoff.next_delay());
         }
     }
 
@@ -295,7 +296,7 @@ mod tests {
     }
 
     fn dropped(batches: &BatchSender) -> u64 {
-        batches.tracker.health.webhooks.dropped.load(Ordering::Relaxed)
+        batches.tracker.counters.dropped.load(Ordering::Relaxed)
     }
 
     #[test]

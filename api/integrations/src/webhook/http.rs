@@ -1,18 +1,14 @@
 //! Webhooks over HTTP (docs/reference/http-api.md#calls-over-http): signed JSON POST requests. Any 2xx status
 //! is a success, since frameworks may default to 201, 202 or 204.
 
-use std::{
-    io::ErrorKind,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{io::ErrorKind, time::Duration};
 
 use bytes::Bytes;
-use hmac::{Hmac, Mac as _};
-use sha2::Sha256;
-use ureq::{Agent, RequestBuilder, Timeout, tls::TlsConfig, typestate::WithBody};
+use jindou_api::Secret;
+use ureq::{Agent, Timeout, tls::TlsConfig};
 
 use super::transport::{DeliveryError, WebhookTransport};
-use crate::{config::Secret, integrations::trust_roots::redact_error};
+use crate::{http_client, http_client::redact_error, signing::signed};
 
 /// The timeouts of v2.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,16 +29,12 @@ pub(super) struct HttpTransport {
 
 impl HttpTransport {
     pub(super) fn new(url: &str, secret: Option<Secret>, tls: &TlsConfig) -> Self {
-        let config = Agent::config_builder()
-            .http_status_as_error(false)
+        let config = http_client::config(tls.clone())
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .timeout_recv_response(Some(RESPONSE_TIMEOUT))
             .timeout_global(Some(TOTAL_TIMEOUT))
             .max_idle_connections_per_host(super::OFFLINE_THREAD_COUNT + 2)
             .max_idle_connections(2 * super::OFFLINE_THREAD_COUNT)
-            .user_agent("jindou")
-            .proxy(None)
-            .tls_config(tls.clone())
             .build();
         Self { agent: Agent::new_with_config(config), url: url.to_owned(), secret }
     }
@@ -58,22 +50,6 @@ impl WebhookTransport for HttpTransport {
         let _ = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec();
         check_status(status)
     }
-}
-
-/// Sets the JSON content type and, with a secret, the signature headers.
-pub(crate) fn signed(
-    request: RequestBuilder<WithBody>,
-    secret: Option<&Secret>,
-    body: &[u8],
-) -> RequestBuilder<WithBody> {
-    let request = request.header("Content-Type", "application/json");
-    let Some(secret) = secret else {
-        return request;
-    };
-    let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    request
-        .header("X-Jindou-Timestamp", time.to_string())
-        .header("X-Jindou-Signature", signature(secret, time, body))
 }
 
 /// Classifies a transport error for a request of `size` bytes.
@@ -116,18 +92,6 @@ pub(crate) fn with_event(url: &str, event: &str) -> String {
     format!("{url}{separator}event={event}")
 }
 
-/// Hexadecimal HMAC-SHA256 with the secret over the Unix time in seconds, a dot, and the body.
-fn signature(secret: &Secret, time: u64, body: &[u8]) -> String {
-    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(secret.reveal().as_bytes()) else {
-        // HMAC takes keys of any length.
-        return String::new();
-    };
-    mac.update(time.to_string().as_bytes());
-    mac.update(b".");
-    mac.update(body);
-    mac.finalize().into_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -166,15 +130,5 @@ mod tests {
             response(ErrorKind::ConnectionRefused, 1 << 20),
             DeliveryError::Unavailable(_)
         ));
-    }
-
-    #[test]
-    fn signature_matches_openssl() {
-        // printf '1735689600.[1]' | openssl dgst -sha256 -hmac key
-        let secret = Secret::new("key".to_owned());
-        assert_eq!(
-            signature(&secret, 1_735_689_600, b"[1]"),
-            "cec7f12a84546430b14e879586912c341607ee6eb67d48bc0ded34d06ce3189e"
-        );
     }
 }

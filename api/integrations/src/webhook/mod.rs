@@ -15,6 +15,7 @@ mod grpc;
 mod http;
 mod offline_sender;
 mod retry;
+mod settings;
 mod shared_acks;
 #[cfg(test)]
 mod testing;
@@ -26,13 +27,11 @@ use std::{
     rc::Rc,
     sync::{
         Arc, Mutex, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    thread,
     time::{Duration, Instant},
 };
 
-use anyhow::Context as _;
 use bytes::Bytes;
 use jindou_api::{Api, WebhookStats};
 use jindou_core::{
@@ -40,13 +39,14 @@ use jindou_core::{
     model::{
         channel_info::kind,
         id::{NodeId, RaftGroupId, ShardId},
-        webhook_event::{Dispatch, WebhookEvent, webhook_flag},
+        webhook_event::{Dispatch, WebhookEvent},
     },
     util::rejection_log::RejectionLog,
 };
 use jindou_net::Handle;
 use ureq::tls::TlsConfig;
 
+pub(crate) use self::http::with_event;
 use self::{
     batch_sender::{Acceptance, BatchSender},
     http::HttpTransport,
@@ -55,23 +55,19 @@ use self::{
     transport::{DeliveryError, Endpoint, WebhookTransport},
     unread::UnreadCounter,
 };
-pub(crate) use self::{
-    http::{signed, with_event},
-    retry::Backoff,
+pub use self::{
+    settings::{NOTIFY, OFFLINE, STATUS, Subscriptions, WebhookSettings},
     volatile::VolatileBudget,
 };
 use crate::{
-    config::{
-        Config, Integrations,
-        sections::webhook_events::{NOTIFY, OFFLINE, STATUS},
-    },
-    node::{RunningShards, health::NodeHealth, plugins::Feed},
+    StartError,
+    shards::{ShardQueues, Shards},
+    worker::spawn_small,
 };
 
 /// Threads that post msg.offline, each with one request in flight.
 const OFFLINE_THREAD_COUNT: usize = 16;
-/// Workers have shallow call stacks.
-const STACK_SIZE: usize = 512 << 10;
+
 /// How long shutdown waits for volatile events, which no other node can resend.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Acknowledgements passed to a shard per turn.
@@ -79,7 +75,7 @@ const ACKS_PER_TURN_MAX: usize = 4_096;
 
 /// Identifies an event for acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct EventId {
+struct EventId {
     raft_group: RaftGroupId,
     incarnation: u64,
     number: u64,
@@ -92,47 +88,24 @@ impl From<&Dispatch> for EventId {
     }
 }
 
-/// The events that the receiver is configured for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Subscriptions {
-    /// Bits of [`webhook_flag`].
-    pub(crate) kinds: u8,
-    pub(crate) status: bool,
-}
-
-impl Subscriptions {
-    /// No events without an address; all events without a filter.
-    pub(crate) fn new(integrations: &Integrations) -> Self {
-        if integrations.webhook_http.is_none() && integrations.webhook_grpc.is_none() {
-            return Self { kinds: 0, status: false };
-        }
-        let focus = &integrations.webhook_focus;
-        let wants = |event: &str| focus.is_empty() || focus.iter().any(|name| *name == event);
-        let bit = |event, bit| if wants(event) { bit } else { 0 };
-        let kinds = bit(NOTIFY, webhook_flag::STORED) | bit(OFFLINE, webhook_flag::OFFLINE);
-        Self { kinds, status: wants(STATUS) }
-    }
-
-    /// Whether the receiver subscribes to this event, which may exist only for plugins.
-    fn contains(self, event: &WebhookEvent) -> bool {
-        match event {
-            WebhookEvent::Stored(_) => self.kinds & webhook_flag::STORED != 0,
-            WebhookEvent::Offline { .. } => self.kinds & webhook_flag::OFFLINE != 0,
-            WebhookEvent::Status(_) => self.status,
-        }
-    }
+/// A second consumer of webhook events, implemented by the plugin host. Called on shard threads,
+/// so it must not block.
+pub trait EventFeed: Send + Sync {
+    fn is_subscribed(&self, event: &WebhookEvent) -> bool;
+    /// Enqueues an event, to be passed to [`Webhooks::acknowledge`] later; `false` if the queue is full.
+    fn push(&self, event: Dispatch) -> bool;
 }
 
 /// Delivery counters.
 #[derive(Debug, Default)]
-pub(crate) struct WebhookCounters {
+pub struct WebhookCounters {
     delivered: AtomicU64,
     failures: AtomicU64,
     dropped: AtomicU64,
 }
 
 impl WebhookCounters {
-    pub(crate) fn read(&self) -> WebhookStats {
+    pub fn read(&self) -> WebhookStats {
         WebhookStats {
             delivered: self.delivered.load(Ordering::Relaxed),
             failures: self.failures.load(Ordering::Relaxed),
@@ -143,14 +116,12 @@ impl WebhookCounters {
 
 /// The shards' handle to the webhook workers. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Webhooks {
+pub struct Webhooks {
     queues: Option<Arc<Queues>>,
     subscriptions: Subscriptions,
     /// The plugin feed, which consumes the same events.
-    feed: Arc<OnceLock<Feed>>,
+    feed: Arc<OnceLock<Arc<dyn EventFeed>>>,
     tracker: DeliveryTracker,
-    /// By shard.
-    acks: Arc<[flume::Receiver<EventId>]>,
     /// Set if offline events include unread counts.
     unread: Option<UnreadCounter>,
 }
@@ -187,9 +158,9 @@ impl ReceiverState {
 /// Records delivery results and acknowledges events to the shards. Shared by all workers.
 #[derive(Clone)]
 struct DeliveryTracker {
-    shards: Arc<[flume::Sender<EventId>]>,
-    running: Arc<OnceLock<RunningShards>>,
-    health: Arc<NodeHealth>,
+    acks: ShardQueues<EventId>,
+    counters: Arc<WebhookCounters>,
+    is_draining: Arc<AtomicBool>,
     receiver: Arc<ReceiverState>,
     volatile: Arc<VolatileBudget>,
     shared_acks: Arc<SharedAcks>,
@@ -209,7 +180,7 @@ impl DeliveryTracker {
 
     fn count_delivered(&self, count: usize) {
         let count = u64::try_from(count).unwrap_or(0);
-        self.health.webhooks.delivered.fetch_add(count, Ordering::Relaxed);
+        self.counters.delivered.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Sends a request and records its result.
@@ -261,11 +232,11 @@ impl DeliveryTracker {
 
     fn count_dropped(&self, count: usize) {
         let count = u64::try_from(count).unwrap_or(0);
-        self.health.webhooks.dropped.fetch_add(count, Ordering::Relaxed);
+        self.counters.dropped.fetch_add(count, Ordering::Relaxed);
     }
 
     fn count_failure(&self, event: &str, error: &DeliveryError) {
-        self.health.webhooks.failures.fetch_add(1, Ordering::Relaxed);
+        self.counters.failures.fetch_add(1, Ordering::Relaxed);
         self.warn_throttled(&format!("{event} request failed and will be retried: {error}"));
     }
 
@@ -276,7 +247,7 @@ impl DeliveryTracker {
             .receiver
             .log_throttle
             .lock()
-            .is_ok_and(|mut notified| notified.should_warn(text, now_ms))
+            .is_ok_and(|mut throttle| throttle.should_warn(text, now_ms))
         {
             tracing::warn!(error = text, "webhook delivery failed");
         }
@@ -284,20 +255,8 @@ impl DeliveryTracker {
 
     /// Acknowledges events to their shards once all consumers are done.
     fn acknowledge(&self, events: impl Iterator<Item = EventId>) {
-        let shard_count = u16::try_from(self.shards.len()).unwrap_or(1).max(1);
-        let mut notified = vec![false; self.shards.len()];
-        for acks in events.filter(|acks| self.shared_acks.acknowledge(acks)) {
-            let index = usize::from(ShardId::of(acks.raft_group, shard_count).0);
-            if let (Some(shard), Some(notified)) = (self.shards.get(index), notified.get_mut(index))
-            {
-                // The shard may have exited.
-                *notified |= shard.send(acks).is_ok();
-            }
-        }
-        let Some(running) = self.running.get() else { return };
-        for (waker, _) in running.wakers.iter().zip(notified).filter(|(_, notified)| *notified) {
-            waker.wake();
-        }
+        let done = events.filter(|event| self.shared_acks.acknowledge(event));
+        self.acks.send_all(done.map(|event| (self.acks.shard_of(event.raft_group), event)));
     }
 }
 
@@ -306,55 +265,59 @@ impl Webhooks {
     ///
     /// # Errors
     /// A thread cannot be spawned.
-    pub(crate) fn start(
-        config: &Config,
+    pub fn start(
+        settings: &WebhookSettings,
+        node: NodeId,
         tls: &TlsConfig,
-        shard_count: u16,
-        running: &Arc<OnceLock<RunningShards>>,
-        health: &Arc<NodeHealth>,
-    ) -> anyhow::Result<Self> {
-        let integrations = &config.integrations;
-        let (shards, acks): (Vec<_>, Vec<_>) = (0..shard_count).map(|_| flume::unbounded()).unzip();
+        shards: &Shards,
+        counters: Arc<WebhookCounters>,
+    ) -> Result<Self, StartError> {
         let tracker = DeliveryTracker {
-            shards: shards.into(),
-            running: running.clone(),
-            health: health.clone(),
+            acks: shards.queues(),
+            counters,
+            is_draining: Arc::default(),
             receiver: Arc::default(),
             volatile: Arc::default(),
             shared_acks: Arc::default(),
             started: Instant::now(),
-            retry_timeout: integrations.webhook_time_max,
-            attempts_max: integrations.webhook_retry_max,
+            retry_timeout: settings.retry_timeout,
+            attempts_max: settings.attempts_max,
         };
-        let subscriptions = Subscriptions::new(integrations);
+        let subscriptions = Subscriptions::new(settings.clone());
         let is_on = subscriptions.kinds != 0 || subscriptions.status;
-        let unread = integrations.webhook_unread.then(|| UnreadCounter::new(shard_count, running));
-        let queues = match is_on.then(|| default_endpoint(integrations, tls)).flatten() {
-            Some(endpoint) => {
-                Some(Arc::new(start_threads(config, &tracker, &endpoint, tls, unread.as_ref())?))
-            }
+        let unread = settings.includes_unread.then(|| UnreadCounter::new(shards));
+        let queues = match is_on.then(|| default_endpoint(settings, tls)).flatten() {
+            Some(endpoint) => Some(Arc::new(start_threads(
+                settings,
+                node,
+                &tracker,
+                &endpoint,
+                tls,
+                unread.as_ref(),
+            )?)),
             None => None,
         };
-        Ok(Self { queues, subscriptions, feed: Arc::default(), tracker, acks: acks.into(), unread })
+        Ok(Self { queues, subscriptions, feed: Arc::default(), tracker, unread })
     }
 
     /// Registers the plugin feed as a second consumer.
-    pub(crate) fn set_feed(&self, feed: Feed) {
+    pub fn set_feed(&self, feed: Arc<dyn EventFeed>) {
         // Set only once: a node has one plugin host.
         let _ = self.feed.set(feed);
     }
 
-    pub(crate) fn feed(&self) -> Option<&Feed> {
-        self.feed.get()
+    /// Stops adding unread totals to events, because the shards are about to exit.
+    pub fn set_draining(&self) {
+        self.tracker.is_draining.store(true, Ordering::Release);
     }
 
     /// Acknowledges events on behalf of the plugin feed.
-    pub(crate) fn acknowledge(&self, events: &[Dispatch]) {
+    pub fn acknowledge(&self, events: &[Dispatch]) {
         self.tracker.acknowledge(events.iter().map(EventId::from));
     }
 
     /// [`jindou_core::effect::Effect::Dispatch`].
-    pub(crate) fn dispatch(&self, dispatch: Dispatch) {
+    pub fn dispatch(&self, dispatch: Dispatch) {
         let queues = self.queues.as_ref().filter(|_| self.subscriptions.contains(&dispatch.event));
         let feed = self.feed.get().filter(|feed| feed.is_subscribed(&dispatch.event));
         if let Some(feed) = feed {
@@ -390,13 +353,13 @@ impl Webhooks {
     }
 
     /// Waits briefly for volatile events after the shards have stopped.
-    pub(crate) fn finish(&self) {
+    pub fn finish(&self) {
         self.tracker.volatile.wait(SHUTDOWN_FLUSH_TIMEOUT);
     }
 
     /// Forwards acknowledgements to a shard's inbox.
-    pub(crate) fn attach(&self, handle: &Handle, shard: ShardId) {
-        let Some(acks) = self.acks.get(usize::from(shard.0)).cloned() else {
+    pub fn attach(&self, handle: &Handle, shard: ShardId) {
+        let Some(acks) = self.tracker.acks.receiver(shard) else {
             return;
         };
         handle.add_source(move |handle| {
@@ -410,7 +373,7 @@ impl Webhooks {
     }
 
     /// Makes a shard serve unread counts, if enabled.
-    pub(crate) fn attach_unread_counter(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
+    pub fn attach_unread_counter(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
         if let Some(unread) = &self.unread {
             unread.serve(handle, shard, api);
         }
@@ -418,30 +381,29 @@ impl Webhooks {
 }
 
 /// The endpoint for all events except agent messages. gRPC takes precedence over HTTP.
-fn default_endpoint(integrations: &Integrations, tls: &TlsConfig) -> Option<Endpoint> {
-    if let Some(addr) = &integrations.webhook_grpc {
+fn default_endpoint(settings: &WebhookSettings, tls: &TlsConfig) -> Option<Endpoint> {
+    if let Some(addr) = &settings.grpc_addr {
         return Some(Endpoint::Grpc(addr.clone()));
     }
-    let url = integrations.webhook_http.as_deref()?;
-    Some(Endpoint::Http(HttpTransport::new(url, integrations.webhook_secret.clone(), tls)))
+    let url = settings.http_url.as_deref()?;
+    Some(Endpoint::Http(HttpTransport::new(url, settings.secret.clone(), tls)))
 }
 
 fn start_threads(
-    config: &Config,
+    settings: &WebhookSettings,
+    node: NodeId,
     tracker: &DeliveryTracker,
     endpoint: &Endpoint,
     tls: &TlsConfig,
     unread: Option<&UnreadCounter>,
-) -> anyhow::Result<Queues> {
-    let integrations = &config.integrations;
+) -> Result<Queues, StartError> {
     let (notify, notify_queue) = flume::unbounded();
     let (offline, offline_queue) = flume::unbounded();
     let (status, status_queue) = flume::unbounded();
-    let node = NodeId(config.cluster.node_id.into());
     for n in 0..OFFLINE_THREAD_COUNT {
         let (queue, endpoint, tracker) = (offline_queue.clone(), endpoint.clone(), tracker.clone());
-        let (compress_above, unread) = (integrations.webhook_compress_above, unread.cloned());
-        spawn(format!("offline-{n}"), move || {
+        let (compress_above, unread) = (settings.compress_above, unread.cloned());
+        spawn_small(format!("offline-{n}"), move || {
             let (transport, rejected) = (endpoint.open(), Vec::new());
             OfflineSender { queue, transport, tracker, compress_above, node, unread, rejected }
                 .run();
@@ -463,17 +425,15 @@ fn start_threads(
                 .run()
             }
         };
-    let interval = integrations.webhook_interval;
-    let agents = match integrations.agent_webhook.as_deref() {
+    let interval = settings.interval;
+    let agents = match settings.agent_url.as_deref() {
         Some(url) => {
             let (agents, queue) = flume::unbounded();
             // Always HTTP.
-            let endpoint =
-                Endpoint::Http(HttpTransport::new(url, integrations.webhook_secret.clone(), tls));
+            let endpoint = Endpoint::Http(HttpTransport::new(url, settings.secret.clone(), tls));
             let tracker = DeliveryTracker { receiver: Arc::default(), ..tracker.clone() };
-            let run =
-                batches(NOTIFY, queue, endpoint, tracker, integrations.agent_batch_max, interval);
-            spawn("notify-agents".to_owned(), run)?;
+            let run = batches(NOTIFY, queue, endpoint, tracker, settings.agent_batch_max, interval);
+            spawn_small("notify-agents".to_owned(), run)?;
             Some(agents)
         }
         None => None,
@@ -486,48 +446,19 @@ fn start_threads(
         STATUS_COUNT_MAX,
         STATUS_INTERVAL,
     );
-    spawn("status".to_owned(), run)?;
+    spawn_small("status".to_owned(), run)?;
     let run = batches(
         NOTIFY,
         notify_queue,
         endpoint.clone(),
         tracker.clone(),
-        integrations.webhook_batch_max,
+        settings.batch_max,
         interval,
     );
-    spawn("notify".to_owned(), run)?;
+    spawn_small("notify".to_owned(), run)?;
     Ok(Queues { notify, agents, offline, status })
 }
 
 /// Batch size and batching interval for status events.
 const STATUS_COUNT_MAX: usize = 1_000;
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
-
-fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
-    let thread = thread::Builder::new().name(name).stack_size(STACK_SIZE);
-    thread.spawn(run).context("failed to spawn webhook thread")?;
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::tests::config;
-
-    #[test]
-    fn subscriptions_follow_address_and_filter() {
-        let subscriptions = |file: &str| {
-            let Subscriptions { kinds, status } =
-                Subscriptions::new(&config(file, &[]).integrations);
-            (kinds, status)
-        };
-        assert_eq!(subscriptions(""), (0, false));
-        assert_eq!(subscriptions("agent: {webhook: {httpAddr: 'http://a'}}"), (0, false));
-        assert_eq!(subscriptions("webhook: {httpAddr: 'http://a'}"), (webhook_flag::ALL, true));
-        assert_eq!(subscriptions("webhook: {grpcAddr: 'a:1'}"), (webhook_flag::ALL, true));
-        let focus = "webhook: {httpAddr: 'http://a', focusEvents: [msg.offline, no.such]}";
-        assert_eq!(subscriptions(focus), (webhook_flag::OFFLINE, false));
-        let focus = "webhook: {httpAddr: 'http://a', focusEvents: [no.such]}";
-        assert_eq!(subscriptions(focus), (webhook_flag::ALL, true));
-    }
-}

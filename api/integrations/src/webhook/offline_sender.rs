@@ -5,7 +5,7 @@
 //! therefore acknowledged at once, so that it blocks nothing, and retried only a few times from
 //! memory.
 
-use std::{thread, time::Instant};
+use std::{sync::atomic::Ordering, thread, time::Instant};
 
 use bytes::Bytes;
 use jindou_api::OfflineEvent;
@@ -16,10 +16,11 @@ use jindou_core::model::{
 
 use super::{
     DeliveryTracker, EventId, OFFLINE,
-    retry::{Backoff, RejectedEvent},
+    retry::RejectedEvent,
     transport::{DeliveryError, WebhookTransport},
     unread::UnreadCounter,
 };
+use crate::backoff::Backoff;
 
 /// One msg.offline worker.
 pub(super) struct OfflineSender {
@@ -60,7 +61,8 @@ impl OfflineSender {
             return self.tracker.acknowledge(acks);
         };
         // Draining shards no longer serve unread counts.
-        let unread = self.unread.as_ref().filter(|_| !self.tracker.health.is_draining());
+        let unread =
+            self.unread.as_ref().filter(|_| !self.tracker.is_draining.load(Ordering::Acquire));
         let unread = unread.map(|unread| unread.totals(dispatch.raft_group, message, uids));
         let unread = unread.unwrap_or_default();
         let offline = OfflineEvent { message, uids, unread: &unread, source: self.node };
@@ -76,7 +78,7 @@ impl OfflineSender {
                 let rejected = RejectedEvent {
                     body,
                     attempts: 1,
-                    due: Instant::now() + backoff.next(),
+                    due: Instant::now() + backoff.next_delay(),
                     backoff,
                 };
                 return self.schedule_retry(rejected);
@@ -84,7 +86,7 @@ impl OfflineSender {
             if started.elapsed() >= self.tracker.retry_timeout {
                 return self.tracker.drop_expired(OFFLINE, acks);
             }
-            thread::sleep(backoff.next());
+            thread::sleep(backoff.next_delay());
         }
     }
 

@@ -1,4 +1,4 @@
-//! Webhook retries: backoff, and the handling of rejected events (docs/reference/http-api.md#delivery).
+//! Webhook retries: the handling of rejected events (docs/reference/http-api.md#delivery).
 
 use std::time::{Duration, Instant};
 
@@ -6,29 +6,12 @@ use bytes::Bytes;
 use jindou_core::model::webhook_event::Dispatch;
 
 use super::{EventId, batch_sender::BatchSender, offline_sender::OfflineSender};
+use crate::backoff::Backoff;
 
 /// Retry interval for an individually rejected event.
 const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes of rejected events that a worker retains for retry; beyond it the oldest are dropped.
 const REJECTED_SIZE_MAX: usize = 1 << 20;
-
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(15);
-
-/// Exponential backoff from 1 s to 15 s.
-#[derive(Debug, Default)]
-pub(crate) struct Backoff {
-    last: Option<Duration>,
-}
-
-impl Backoff {
-    /// Returns the delay after another failure.
-    pub(crate) fn next(&mut self) -> Duration {
-        let next = self.last.map_or(BACKOFF_MIN, |last| (last * 2).min(BACKOFF_MAX));
-        self.last = Some(next);
-        next
-    }
-}
 
 /// A rejected event that is retried separately, so that it does not block others.
 pub(super) struct DeferredEvent {
@@ -117,19 +100,7 @@ impl OfflineSender {
             return self.tracker.count_delivered(1);
         }
         rejected.attempts += 1;
-        rejected.due = Instant::now() + rejected.backoff.next();
+        rejected.due = Instant::now() + rejected.backoff.next_delay();
         self.schedule_retry(rejected);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backoff_doubles_up_to_limit() {
-        let mut backoff = Backoff::default();
-        let delays: Vec<u64> = (0..6).map(|_| backoff.next().as_secs()).collect();
-        assert_eq!(delays, [1, 2, 4, 8, 15, 15]);
     }
 }

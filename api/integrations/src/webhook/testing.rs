@@ -16,14 +16,14 @@ use super::{
     DeliveryTracker,
     transport::{DeliveryError, WebhookTransport},
 };
-use crate::node::health::NodeHealth;
+use crate::shards::Shards;
 
 /// A tracker with the given attempt limit.
 pub(super) fn tracker(attempts_max: u32) -> DeliveryTracker {
     DeliveryTracker {
-        shards: Arc::default(),
-        running: Arc::default(),
-        health: Arc::new(NodeHealth::new(1, false, 0)),
+        acks: Shards::new(1).queues(),
+        counters: Arc::default(),
+        is_draining: Arc::default(),
         receiver: Arc::default(),
         volatile: Arc::default(),
         shared_acks: Arc::default(),

@@ -1,11 +1,7 @@
 //! Unread totals in msg.offline, for app icon badges (`webhook.unreadOn`). Workers cannot read
 //! conversations, so they query the message's shard, which counts like the API.
 
-use std::{
-    rc::Rc,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{rc::Rc, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use jindou_api::Api;
@@ -16,7 +12,7 @@ use jindou_core::model::{
 };
 use jindou_net::Handle;
 
-use crate::node::RunningShards;
+use crate::shards::{ShardQueues, Shards};
 
 /// With more recipients, totals are omitted because counting would delay the event too long.
 pub(super) const UID_COUNT_MAX: usize = 1_000;
@@ -37,14 +33,12 @@ struct CountRequest {
 /// Requests unread totals from the shards. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct UnreadCounter {
-    shards: Arc<[(flume::Sender<CountRequest>, flume::Receiver<CountRequest>)]>,
-    running: Arc<OnceLock<RunningShards>>,
+    shards: ShardQueues<CountRequest>,
 }
 
 impl UnreadCounter {
-    pub(super) fn new(shard_count: u16, running: &Arc<OnceLock<RunningShards>>) -> Self {
-        let shards = (0..shard_count).map(|_| flume::unbounded()).collect();
-        Self { shards, running: running.clone() }
+    pub(super) fn new(shards: &Shards) -> Self {
+        Self { shards: shards.queues() }
     }
 
     /// Blocks for the totals of a message's recipients; empty if unavailable.
@@ -54,26 +48,18 @@ impl UnreadCounter {
         message: &SharedMessage,
         uids: &[Name],
     ) -> Totals {
-        let shard_count = u16::try_from(self.shards.len()).unwrap_or(1).max(1);
-        let index = usize::from(ShardId::of(raft_group, shard_count).0);
-        let (Some((queue, _)), Some(running)) = (self.shards.get(index), self.running.get()) else {
-            return Totals::new();
-        };
         if uids.len() > UID_COUNT_MAX {
             return Totals::new();
         }
         let (reply, response_rx) = flume::bounded(1);
-        // `self` holds the receiver, so sending cannot fail.
-        let _ = queue.send(CountRequest { message: message.clone(), uids: uids.to_vec(), reply });
-        if let Some(waker) = running.wakers.get(index) {
-            waker.wake();
-        }
+        let request = CountRequest { message: message.clone(), uids: uids.to_vec(), reply };
+        self.shards.send(self.shards.shard_of(raft_group), request);
         response_rx.recv_timeout(TIMEOUT).unwrap_or_default()
     }
 
     /// Makes a shard serve count requests.
     pub(super) fn serve(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
-        let Some((_, queue)) = self.shards.get(usize::from(shard.0)).cloned() else {
+        let Some(queue) = self.shards.receiver(shard) else {
             return;
         };
         let api = api.clone();

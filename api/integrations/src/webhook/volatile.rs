@@ -17,7 +17,7 @@ const UID_SIZE: usize = 48;
 
 /// The memory budget of queued volatile events.
 #[derive(Default)]
-pub(crate) struct VolatileBudget {
+pub struct VolatileBudget {
     size: Mutex<usize>,
     released: Condvar,
 }
@@ -33,7 +33,7 @@ fn size_of(dispatch: &Dispatch) -> usize {
 
 impl VolatileBudget {
     /// Reserves space for an event; `false` if the budget is exhausted.
-    pub(crate) fn add(&self, dispatch: &Dispatch) -> bool {
+    pub fn add(&self, dispatch: &Dispatch) -> bool {
         let Ok(mut size) = self.size.lock() else { return false };
         let more = *size + size_of(dispatch);
         // A single event may exceed the budget.
@@ -45,7 +45,7 @@ impl VolatileBudget {
     }
 
     /// Releases the space of a delivered or rejected event.
-    pub(crate) fn remove(&self, dispatch: &Dispatch) {
+    pub fn remove(&self, dispatch: &Dispatch) {
         if let Ok(mut size) = self.size.lock() {
             *size = size.saturating_sub(size_of(dispatch));
         }
@@ -64,6 +64,8 @@ impl VolatileBudget {
 mod tests {
     use std::sync::{Arc, atomic::Ordering};
 
+    use jindou_core::model::webhook_event::webhook_flag;
+
     use super::{
         super::{
             Queues, Subscriptions, Webhooks,
@@ -71,7 +73,6 @@ mod tests {
         },
         *,
     };
-    use jindou_core::model::webhook_event::webhook_flag;
 
     /// Webhooks whose msg.offline queue has no worker.
     fn stuck() -> (Webhooks, flume::Receiver<Dispatch>) {
@@ -85,7 +86,6 @@ mod tests {
                 subscriptions: Subscriptions { kinds: webhook_flag::ALL, status: true },
                 feed: Arc::default(),
                 tracker: tracker(1),
-                acks: Arc::default(),
                 unread: None,
             },
             queue,
@@ -100,7 +100,7 @@ mod tests {
             let (message, uids) = (message.clone(), vec!["u".into()]);
             event(number, WebhookEvent::Offline { message, uids })
         };
-        let dropped = || webhooks.tracker.health.webhooks.dropped.load(Ordering::Relaxed);
+        let dropped = || webhooks.tracker.counters.dropped.load(Ordering::Relaxed);
         for _ in 0..100 {
             webhooks.dispatch(event(u64::MAX));
         }

@@ -7,7 +7,9 @@
 use std::{
     collections::HashMap,
     fs,
-    io::{self, BufReader, Write as _},
+    io::{
+        BufReader, Write as _, {self},
+    },
     net::Shutdown,
     os::{fd::AsFd as _, unix::net::UnixStream},
     sync::{
@@ -25,10 +27,8 @@ use nix::{
 };
 use rustix::process::{Pid, getpriority_process, setpriority_process};
 
-use super::{
-    protocol::frame::{Frame, FrameError, Status},
-    readiness::Readiness,
-};
+use super::readiness::Readiness;
+use crate::protocol::frame::{Frame, FrameError, Status};
 
 /// Maximum queued outgoing frames; more than the number of possible responses.
 const QUEUE_MAX: usize = 8_192;
@@ -51,7 +51,7 @@ const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A failed request to or from a plugin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RpcError {
+pub(crate) enum RpcError {
     #[error("plugin request timed out")]
     Timeout,
     #[error("plugin queue is full")]
@@ -66,7 +66,7 @@ pub enum RpcError {
 }
 
 /// Receives a response on a connection thread, so it must not block.
-pub type ResponseCallback = Box<dyn FnOnce(Result<Bytes, RpcError>) + Send>;
+pub(crate) type ResponseCallback = Box<dyn FnOnce(Result<Bytes, RpcError>) + Send>;
 
 struct PendingRequest {
     deadline: Instant,

@@ -17,8 +17,8 @@ use super::{
     Plugins, RpcError,
     disk_queue::{DiskQueue, Record, RecordBatch},
     now_ms,
-    protocol::frame::Frame,
 };
+use crate::protocol::frame::Frame;
 
 /// Maximum bytes per queue; beyond it the oldest records are evicted.
 const QUEUE_SIZE_MAX: u64 = 1 << 30;
@@ -46,7 +46,7 @@ const RECEIVE: u32 = 3;
 
 /// The kinds of queued messages. Bodies are encoded in the plugin protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum QueueKind {
+pub(crate) enum QueueKind {
     /// Stored messages, each a batch of one; concatenated batches form a valid batch.
     Stored,
     /// Messages for offline users bound to the plugin.
@@ -57,7 +57,7 @@ impl QueueKind {
     const ALL: [Self; 2] = [Self::Stored, Self::Received];
 
     /// The plugin method that subscribes to this kind.
-    pub fn method(self) -> &'static str {
+    pub(crate) fn method(self) -> &'static str {
         match self {
             Self::Stored => "PersistAfter",
             Self::Received => "Receive",
@@ -88,7 +88,7 @@ pub struct PluginCounters {
 
 /// All plugin queues of a node. Cheap to clone.
 #[derive(Clone)]
-pub struct PluginDelivery {
+pub(crate) struct PluginDelivery {
     plugins: Plugins,
     queues: Arc<Mutex<Queues>>,
     /// The queues that fail to append, and when each was last logged.
@@ -100,7 +100,7 @@ type Queues = BTreeMap<(QueueKind, String), Arc<DiskQueue>>;
 
 impl PluginDelivery {
     /// Deletes the queues of unknown plugins. The others are opened lazily.
-    pub fn new(plugins: &Plugins) -> Self {
+    pub(crate) fn new(plugins: &Plugins) -> Self {
         if let Err(error) = remove_orphaned_queues(plugins) {
             tracing::warn!(%error, "failed to remove queues of uninstalled plugins");
         }
@@ -112,7 +112,7 @@ impl PluginDelivery {
     }
 
     /// Opens, wakes or deletes queues after a plugin change.
-    pub fn refresh(&self) {
+    pub(crate) fn refresh(&self) {
         for kind in QueueKind::ALL {
             for no in self.plugins.expected(kind.method()) {
                 if let Err(error) = self.open_queue(kind, &no) {
@@ -157,7 +157,7 @@ impl PluginDelivery {
     }
 
     /// Enqueues messages for a plugin. Returns once they are durable or the queue is marked broken.
-    pub fn enqueue(&self, kind: QueueKind, no: &str, bodies: &[Vec<u8>]) {
+    pub(crate) fn enqueue(&self, kind: QueueKind, no: &str, bodies: &[Vec<u8>]) {
         let name = (kind, no.to_owned());
         let missed = &self.plugins.metrics().dropped;
         let mut attempts = 0;
@@ -357,7 +357,7 @@ impl DeliveryWorker {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::plugins::{Handler, HostRequest, Settings};
+    use crate::host::{Handler, HostRequest, Settings};
 
     struct NoopHandler;
 

@@ -5,23 +5,25 @@
 use std::{
     collections::BTreeMap,
     fs,
-    io::{self, Read as _},
+    io::{
+        Read as _, {self},
+    },
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     thread,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
+use jindou_integrations::{file_stamp::FileStamp, http_client, trust_roots};
 use nix::unistd::{Pid, getpgid};
 
 use super::{
     Plugins, Settings, listener,
     supervisor::{LaunchSpec, ProcessState, Supervisor},
 };
-use crate::integrations::trust_roots;
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before retrying to open the socket.
@@ -33,8 +35,18 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 const FETCH_ATTEMPTS: u32 = 5;
 const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Inode, size and modification time, for detecting changes.
-type FileStamp = (u64, u64, Option<SystemTime>);
+/// A failed download. Never includes the URL, which may contain a password.
+#[derive(Debug, thiserror::Error)]
+enum DownloadError {
+    #[error("{}", http_client::redact_error(.0))]
+    Request(#[from] ureq::Error),
+    #[error("status {0}")]
+    Status(u16),
+    #[error("the file exceeds {FETCH_SIZE_MAX} bytes")]
+    TooLarge,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
 
 /// The supervisors, by file name.
 #[derive(Default)]
@@ -108,7 +120,6 @@ pub(super) fn is_plugin(file: &str) -> bool {
 
 /// Lists the plugin files.
 fn scan(dir: &Path) -> io::Result<BTreeMap<String, FileStamp>> {
-    use std::os::unix::fs::MetadataExt as _;
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -121,7 +132,7 @@ fn scan(dir: &Path) -> io::Result<BTreeMap<String, FileStamp>> {
         if let Ok(meta) = fs::metadata(entry.path())
             && meta.is_file()
         {
-            files.insert(name, (meta.ino(), meta.len(), meta.modified().ok()));
+            files.insert(name, meta.into());
         }
     }
     Ok(files)
@@ -216,7 +227,7 @@ fn open(plugins: &Plugins, path: &Path) -> Option<PathBuf> {
     let opened = listener::open(path).and_then(|listener| {
         let plugins = plugins.clone();
         thread::Builder::new()
-            .name("plugins-door".into())
+            .name("plugins-accept".into())
             .spawn(move || listener::accept(&listener, &plugins))
     });
     match opened {
@@ -254,7 +265,7 @@ pub(super) fn install(settings: &Settings) {
                 Err(error) => {
                     // The temporary file may not exist.
                     let _ = fs::remove_file(temp_path_of(&settings.dir, file));
-                    tracing::warn!(plugin = file, attempt = n, error = %format_args!("{error:#}"), "plugin download failed");
+                    tracing::warn!(plugin = file, attempt = n, %error, "plugin download failed");
                 }
             }
             thread::sleep(FETCH_RETRY_INTERVAL);
@@ -277,18 +288,19 @@ fn temp_path_of(dir: &Path, file: &str) -> PathBuf {
 }
 
 /// Downloads a file and renames it into place when complete.
-fn fetch(url: &str, dir: &Path, file: &str) -> anyhow::Result<()> {
-    let agent = trust_roots::agent(trust_roots::system(), FETCH_TIMEOUT);
-    let mut response = agent
-        .get(url)
-        .call()
-        .map_err(|error| anyhow::anyhow!(trust_roots::redact_error(&error)))?;
-    anyhow::ensure!(response.status() == 200, "status {}", response.status().as_u16());
+fn fetch(url: &str, dir: &Path, file: &str) -> Result<(), DownloadError> {
+    let agent = http_client::agent(trust_roots::system(), FETCH_TIMEOUT);
+    let mut response = agent.get(url).call()?;
+    if response.status() != 200 {
+        return Err(DownloadError::Status(response.status().as_u16()));
+    }
     let temp_path = temp_path_of(dir, file);
     let mut out = fs::File::create(&temp_path)?;
     let mut from = response.body_mut().as_reader().take(FETCH_SIZE_MAX + 1);
     let size = io::copy(&mut from, &mut out)?;
-    anyhow::ensure!(size <= FETCH_SIZE_MAX, "the file exceeds {FETCH_SIZE_MAX} bytes");
+    if size > FETCH_SIZE_MAX {
+        return Err(DownloadError::TooLarge);
+    }
     drop(out);
     Ok(fs::rename(&temp_path, dir.join(file))?)
 }

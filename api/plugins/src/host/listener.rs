@@ -27,10 +27,10 @@ use prost::Message as _;
 use super::{
     Caller, HostRequest, Plugins,
     connection::{Connection, FrameReader, response_result},
-    protocol::{
-        frame::{Frame, FrameError, Status},
-        messages::PluginInfo,
-    },
+};
+use crate::protocol::{
+    frame::{Frame, FrameError, Status},
+    messages::PluginInfo,
 };
 
 /// Maximum concurrent connections.

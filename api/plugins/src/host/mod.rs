@@ -17,11 +17,10 @@ mod directory;
 mod disk_queue;
 mod listener;
 mod output;
-pub mod protocol;
 mod readiness;
 mod registry;
 mod supervisor;
-pub mod upload;
+pub(crate) mod upload;
 
 use std::{
     collections::BTreeMap,
@@ -33,22 +32,25 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::Context as _;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use self::{
     connection::Connection,
     directory::PluginDirectory,
-    protocol::messages::{PluginInfo, StartResponse},
     registry::{Registry, RegistryStore},
     supervisor::{ProcessState, Rejection},
 };
-pub use self::{
+pub(crate) use self::{
     connection::{ResponseCallback, RpcError},
-    delivery::{PluginCounters, PluginDelivery, QueueKind},
+    delivery::{PluginDelivery, QueueKind},
     output::Line,
-    registry::{PluginRecord, RegistryError},
+    registry::PluginRecord,
+};
+pub use self::{delivery::PluginCounters, registry::RegistryError};
+use crate::{
+    PluginError,
+    protocol::messages::{PluginInfo, StartResponse},
 };
 
 /// Timeout for a plugin to acknowledge a stop request or a configuration update.
@@ -73,7 +75,7 @@ pub struct Settings {
 }
 
 /// A request from a plugin to the server.
-pub struct HostRequest {
+pub(crate) struct HostRequest {
     pub caller: Caller,
     pub path: String,
     pub body: Bytes,
@@ -83,7 +85,7 @@ pub struct HostRequest {
 
 /// The plugin connection that sent a request. Cheap to clone.
 #[derive(Clone)]
-pub struct Caller {
+pub(crate) struct Caller {
     /// The plugin ID.
     pub no: String,
     link: Arc<Connection>,
@@ -91,13 +93,13 @@ pub struct Caller {
 
 impl Caller {
     /// Whether the connection is closed.
-    pub fn is_disconnected(&self) -> bool {
+    pub(crate) fn is_disconnected(&self) -> bool {
         self.link.is_closed()
     }
 }
 
 /// Handles [`HostRequest`]s and plugin changes. Called on the host's threads, so it must not block.
-pub trait Handler: Send + Sync {
+pub(crate) trait Handler: Send + Sync {
     fn serve(&self, call: HostRequest);
     /// Called when a plugin connects, disconnects or changes.
     fn changed(&self);
@@ -105,7 +107,7 @@ pub trait Handler: Send + Sync {
 
 /// The plugins of this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Plugins(Arc<Host>);
+pub(crate) struct Plugins(Arc<Host>);
 
 struct Host {
     settings: Settings,
@@ -126,7 +128,7 @@ struct State {
 
 /// The status of a plugin.
 #[derive(Clone, Debug)]
-pub struct PluginStatus {
+pub(crate) struct PluginStatus {
     pub no: String,
     pub record: PluginRecord,
     pub is_connected: bool,
@@ -142,26 +144,33 @@ impl Plugins {
     ///
     /// # Errors
     /// The directory is unusable, or a thread cannot be spawned.
-    pub fn start(settings: Settings, handler: Box<dyn Handler>) -> anyhow::Result<Self> {
-        let named = || format!("plugin directory {}", settings.dir.display());
+    pub(crate) fn start(
+        settings: Settings,
+        handler: Box<dyn Handler>,
+    ) -> Result<Self, PluginError> {
+        let unusable = |error| PluginError::Directory { path: settings.dir.clone(), error };
         let sandboxes = settings.dir.join("plugindata");
         let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&sandboxes);
-        made.with_context(named)?;
-        let dir = fs::canonicalize(&settings.dir).with_context(named)?;
+        made.map_err(unusable)?;
+        let dir = fs::canonicalize(&settings.dir).map_err(unusable)?;
         let settings = Settings { dir: dir.clone(), ..settings };
         supervisor::kill_orphans(&dir.join("plugindata"));
-        let (store, registry) = RegistryStore::open(&dir).with_context(named)?;
+        let (store, registry) = RegistryStore::open(&dir).map_err(unusable)?;
         let state = Mutex::new(State { registry, connections: BTreeMap::new() });
         let directory = PluginDirectory::default();
         let configuring = Mutex::default();
         let plugins =
             Self(Arc::new(Host { settings, handler, directory, store, configuring, state }));
         let (watched, fetched) = (plugins.clone(), plugins.clone());
-        thread::Builder::new().name("plugins".into()).spawn(move || directory::watch(&watched))?;
+        thread::Builder::new()
+            .name("plugins".into())
+            .spawn(move || directory::watch(&watched))
+            .map_err(PluginError::Spawn)?;
         if !plugins.0.settings.install.is_empty() {
             thread::Builder::new()
                 .name("plugins-install".into())
-                .spawn(move || directory::install(&fetched.0.settings))?;
+                .spawn(move || directory::install(&fetched.0.settings))
+                .map_err(PluginError::Spawn)?;
         }
         Ok(plugins)
     }
@@ -176,7 +185,7 @@ impl Plugins {
     }
 
     /// Lists the registered plugins by ID, then the files that fail or run without registering.
-    pub fn list(&self) -> Vec<PluginStatus> {
+    pub(crate) fn list(&self) -> Vec<PluginStatus> {
         let since = |file: &str| fs::metadata(self.0.settings.dir.join(file))?.modified();
         let processes = self.0.directory.all().into_iter();
         let processes: Vec<_> = processes
@@ -220,7 +229,7 @@ impl Plugins {
     }
 
     /// A plugin's most recent output; `None` for an unknown ID.
-    pub fn lines(&self, no: &str, count: usize) -> Option<Vec<Line>> {
+    pub(crate) fn lines(&self, no: &str, count: usize) -> Option<Vec<Line>> {
         let name = self.state().registry.records.get(no).map(|known| known.name.clone());
         // An unregistered plugin is identified by its file name.
         let process = self.0.directory.state_of(name.as_deref().unwrap_or(no));
@@ -231,7 +240,11 @@ impl Plugins {
     }
 
     /// Updates a plugin's settings and notifies it. Returns whether the plugin is known.
-    pub fn configure(&self, no: &str, config: Map<String, Value>) -> Result<bool, RegistryError> {
+    pub(crate) fn configure(
+        &self,
+        no: &str,
+        config: Map<String, Value>,
+    ) -> Result<bool, RegistryError> {
         let _configuring = self.0.configuring.lock().unwrap_or_else(PoisonError::into_inner);
         let mut state = self.state();
         let Some(config) = state.registry.configure(no, config, now_ms())? else {
@@ -260,13 +273,13 @@ impl Plugins {
     }
 
     /// Restarts a plugin immediately. Returns whether its file is supervised.
-    pub fn restart(&self, no: &str) -> bool {
+    pub(crate) fn restart(&self, no: &str) -> bool {
         self.0.directory.stop(&self.file_of(no))
     }
 
     /// Stops a plugin and removes its file and registration, but not its data. Returns whether it
     /// was known.
-    pub fn uninstall(&self, no: &str) -> Result<bool, RegistryError> {
+    pub(crate) fn uninstall(&self, no: &str) -> Result<bool, RegistryError> {
         let known = self.state().registry.records.get(no).cloned();
         let Some(known) = known else {
             // A failing plugin may never have registered.
@@ -303,14 +316,14 @@ impl Plugins {
     }
 
     /// The connected plugins with this method, by ascending priority value.
-    pub fn with_method(&self, method: &str) -> Vec<String> {
+    pub(crate) fn with_method(&self, method: &str) -> Vec<String> {
         let connected = self.implementing(method).into_iter().filter(|(_, _, link)| link.is_some());
         connected.map(|(no, ..)| no).collect()
     }
 
     /// Like [`Self::with_method`], but includes plugins expected to reconnect: their file, or
     /// another with the same ID, is supervised.
-    pub fn expected(&self, method: &str) -> Vec<String> {
+    pub(crate) fn expected(&self, method: &str) -> Vec<String> {
         let expected = self.implementing(method).into_iter();
         let expected = expected.filter(|(no, file, link)| {
             link.is_some() || self.is_installed(file) || self.0.directory.has_contender(no)
@@ -329,19 +342,19 @@ impl Plugins {
         state.connections.get(no).filter(|link| link.readiness.is_ready()).map(|link| link.since)
     }
 
-    pub fn metrics(&self) -> &PluginCounters {
+    pub(crate) fn metrics(&self) -> &PluginCounters {
         &self.0.settings.metrics
     }
 
     /// Whether a plugin is connected; `None` for an unknown ID.
-    pub fn is_connected(&self, no: &str) -> Option<bool> {
+    pub(crate) fn is_connected(&self, no: &str) -> Option<bool> {
         let state = self.state();
         let is_connected = || state.connections.get(no).is_some_and(|link| !link.is_closed());
         state.registry.records.contains_key(no).then(is_connected)
     }
 
     /// Sends a request to a plugin. The callback runs within `timeout`, usually on another thread.
-    pub fn request(
+    pub(crate) fn request(
         &self,
         no: &str,
         path: &str,
@@ -357,7 +370,7 @@ impl Plugins {
     }
 
     /// Forwards an HTTP request to a plugin once it is ready.
-    pub fn forward_http(
+    pub(crate) fn forward_http(
         &self,
         no: &str,
         request: Bytes,
@@ -372,7 +385,7 @@ impl Plugins {
     }
 
     /// Stops all plugins and waits for them, with a timeout.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.0.directory.close();
     }
 

@@ -17,7 +17,7 @@ const RATE_MAX: u32 = 100;
 
 /// A line, as `GET /pluginlogs/NO` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub(crate) struct Line {
     /// Counts up from 1.
     pub sequence: u64,
     /// `stdout`, `stderr`, or `server` for the node's messages about the plugin.

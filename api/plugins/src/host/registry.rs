@@ -11,7 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::protocol::messages::{ConfigTemplate, PluginInfo};
+use crate::protocol::messages::{ConfigTemplate, PluginInfo};
 
 /// The placeholder for a secret. Submitting it leaves the secret unchanged.
 pub(super) const REDACTED: &str = "******";
@@ -23,7 +23,7 @@ const ID_SIZE_MAX: usize = 128;
 /// A registered plugin.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PluginRecord {
+pub(crate) struct PluginRecord {
     /// The file that it was started from.
     pub name: String,
     pub version: String,
@@ -40,7 +40,7 @@ pub struct PluginRecord {
 /// A setting declared by a plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Setting {
+pub(crate) struct Setting {
     pub name: String,
     /// `string`, `number`, `bool` or `secret`.
     #[serde(rename = "type")]
@@ -186,7 +186,7 @@ impl Registry {
 
 impl PluginRecord {
     /// The settings with secrets redacted.
-    pub fn redacted_config(&self) -> Map<String, Value> {
+    pub(crate) fn redacted_config(&self) -> Map<String, Value> {
         let mut redacted = self.config.clone();
         for setting in self.fields.iter().filter(|setting| setting.kind == "secret") {
             if let Some(value) = redacted.get_mut(&setting.name) {
@@ -210,7 +210,7 @@ impl Setting {
 
 fn fields_of(template: &ConfigTemplate) -> Vec<Setting> {
     let fields = template.fields.iter();
-    let setting = |field: &super::protocol::messages::Field| Setting {
+    let setting = |field: &crate::protocol::messages::Field| Setting {
         name: field.name.clone(),
         kind: field.kind.clone(),
         label: field.label.clone(),
@@ -224,7 +224,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::plugins::protocol::messages::Field;
+    use crate::protocol::messages::Field;
 
     fn info(no: &str) -> PluginInfo {
         let field = |name: &str, kind: &str| Field {

@@ -18,6 +18,7 @@ use std::{
 };
 
 use flume::{Receiver, RecvTimeoutError, Sender};
+use jindou_integrations::backoff::Backoff;
 use nix::{
     sys::{
         signal::{Signal, killpg},
@@ -185,7 +186,7 @@ struct SupervisorThread {
 impl SupervisorThread {
     /// Runs and restarts the plugin until a stop is requested.
     fn supervise(self) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let started = Instant::now();
             let spawned = {
@@ -222,12 +223,11 @@ impl SupervisorThread {
                 }
             }
             if started.elapsed() >= STABLE_UPTIME {
-                backoff = BACKOFF_MIN;
+                backoff.reset();
             }
-            if !self.sleep(backoff) {
+            if !self.sleep(backoff.next_delay()) {
                 return;
             }
-            backoff = (2 * backoff).min(BACKOFF_MAX);
             self.shared.restarts.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -4,7 +4,9 @@
 use std::{
     collections::BTreeMap,
     fs,
-    io::{self, Read as _},
+    io::{
+        Read as _, {self},
+    },
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -24,7 +26,7 @@ const ELF: &[u8] = b"\x7fELF";
 const ELF_HEAD_SIZE: usize = 20;
 
 /// The upload in progress, if any.
-pub struct Uploads {
+pub(crate) struct Uploads {
     dir: PathBuf,
     current: Mutex<Option<ActiveUpload>>,
 }
@@ -59,7 +61,7 @@ pub enum UploadError {
 
 impl Uploads {
     /// Removes any upload left by a crash. The directory need not exist yet.
-    pub fn new(dir: PathBuf) -> Self {
+    pub(crate) fn new(dir: PathBuf) -> Self {
         // Usually there is none.
         let _ = fs::remove_file(dir.join(TEMP_FILE));
         Self { dir, current: Mutex::new(None) }
@@ -70,7 +72,13 @@ impl Uploads {
     }
 
     /// Writes a chunk. Offset 0 starts the upload; the other chunks may arrive in any order.
-    pub fn put(&self, id: u64, name: &str, offset: u64, chunk: &[u8]) -> Result<(), UploadError> {
+    pub(crate) fn put(
+        &self,
+        id: u64,
+        name: &str,
+        offset: u64,
+        chunk: &[u8],
+    ) -> Result<(), UploadError> {
         let mut guard = self.current();
         if offset == 0 && guard.as_ref().is_none_or(|current| current.id != id) {
             if guard.as_ref().is_some_and(|current| current.touched.elapsed() < IDLE_MAX) {
@@ -115,7 +123,7 @@ impl Uploads {
     }
 
     /// Renames a complete upload into place, after which it is supervised.
-    pub fn commit(&self, id: u64, size: u64) -> Result<(), UploadError> {
+    pub(crate) fn commit(&self, id: u64, size: u64) -> Result<(), UploadError> {
         let mut guard = self.current();
         let current =
             guard.as_mut().filter(|current| current.id == id && current.size() == Some(size));
@@ -134,7 +142,7 @@ impl Uploads {
     }
 
     /// Reads a chunk for another node.
-    pub fn read(&self, id: u64, offset: u64) -> Result<Vec<u8>, UploadError> {
+    pub(crate) fn read(&self, id: u64, offset: u64) -> Result<Vec<u8>, UploadError> {
         let mut guard = self.current();
         let current = guard.as_mut().filter(|current| current.id == id);
         let current = current.ok_or(UploadError::Incomplete)?;
@@ -147,7 +155,7 @@ impl Uploads {
     }
 
     /// Ends the upload, deleting the file unless it was committed.
-    pub fn finish(&self, id: u64) {
+    pub(crate) fn finish(&self, id: u64) {
         let mut guard = self.current();
         if let Some(current) = guard.take_if(|current| current.id == id)
             && !current.is_committed

@@ -2,7 +2,7 @@
 //! (docs/develop/plugins.md#hearing).
 //!
 //! Both arrive as webhook events, whose rows are deleted once all consumers acknowledge them
-//! ([`crate::integrations::webhook`]). The feed acknowledges an event as soon as it is in the
+//! ([`jindou_integrations::webhook`]). The feed acknowledges an event as soon as it is in the
 //! subscribed plugins' disk queues ([`PluginDelivery`]), so a plugin blocks neither a Raft group
 //! nor the webhook receiver. Each kind has one thread.
 
@@ -21,12 +21,16 @@ use jindou_core::model::{
     message::{SharedMessage, flag},
     webhook_event::{Dispatch, WebhookEvent, webhook_flag},
 };
+use jindou_integrations::{
+    webhook::{EventFeed, VolatileBudget, Webhooks},
+    worker::next_batch,
+};
 use prost::Message as _;
 
 use super::{host_api::batch_of, scheduler::Scheduler};
 use crate::{
-    integrations::webhook::{VolatileBudget, Webhooks},
-    plugins::{PluginDelivery, Plugins, QueueKind, protocol::messages::RecvPacket},
+    host::{PluginDelivery, Plugins, QueueKind},
+    protocol::messages::RecvPacket,
 };
 
 /// Maximum messages and payload bytes per write.
@@ -65,15 +69,16 @@ impl Feed {
         let (worker_delivery, worker_plugins, acks) =
             (delivery.clone(), plugins.clone(), webhooks.clone());
         thread::Builder::new().name("plugins-stored".into()).spawn(move || {
-            while let Ok(first) = stored_queue.recv() {
-                let events = collect_batch(first, &stored_queue);
+            while let Some(events) =
+                next_batch(&stored_queue, BATCH_COUNT_MAX, BATCH_SIZE_MAX, payload_size)
+            {
                 enqueue_stored(&worker_plugins, &worker_delivery, &events);
                 acks.acknowledge(&events);
             }
         })?;
         let (worker_delivery, worker_plugins, acks) =
             (delivery.clone(), plugins.clone(), webhooks.clone());
-        thread::Builder::new().name("plugins-away".into()).spawn(move || {
+        thread::Builder::new().name("plugins-offline".into()).spawn(move || {
             let mut bindings = Bindings { scheduler, by_uid: HashMap::new(), fetched_at: None };
             while let Ok(event) = offline_queue.recv() {
                 if let WebhookEvent::Offline { message, uids } = &event.event
@@ -115,9 +120,10 @@ impl Feed {
         self.subscriptions.store(subscriptions, Ordering::Relaxed);
         subscriptions
     }
+}
 
-    /// Whether any plugin subscribes to this event.
-    pub(crate) fn is_subscribed(&self, event: &WebhookEvent) -> bool {
+impl EventFeed for Feed {
+    fn is_subscribed(&self, event: &WebhookEvent) -> bool {
         let bit = match event {
             WebhookEvent::Stored(_) => webhook_flag::STORED,
             WebhookEvent::Offline { .. } => webhook_flag::OFFLINE,
@@ -126,8 +132,7 @@ impl Feed {
         self.subscriptions.load(Ordering::Relaxed) & bit != 0
     }
 
-    /// Enqueues an event; `false` if the queue is full.
-    pub(crate) fn push(&self, event: Dispatch) -> bool {
+    fn push(&self, event: Dispatch) -> bool {
         let queue = if matches!(event.event, WebhookEvent::Stored(_)) {
             &self.stored
         } else {
@@ -142,17 +147,8 @@ impl Feed {
     }
 }
 
-/// Batches `first` with the events already queued.
-fn collect_batch(first: Dispatch, queue: &flume::Receiver<Dispatch>) -> Vec<Dispatch> {
-    let size_of = |event: &Dispatch| stored(event).map_or(0, |message| message.payload.len());
-    let mut size = size_of(&first);
-    let mut events = vec![first];
-    while events.len() < BATCH_COUNT_MAX && size < BATCH_SIZE_MAX {
-        let Ok(next) = queue.try_recv() else { break };
-        size += size_of(&next);
-        events.push(next);
-    }
-    events
+fn payload_size(event: &Dispatch) -> usize {
+    stored(event).map_or(0, |message| message.payload.len())
 }
 
 fn stored(event: &Dispatch) -> Option<&SharedMessage> {

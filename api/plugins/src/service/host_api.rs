@@ -26,8 +26,8 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use super::{scheduler::Scheduler, topology::Topology};
-use crate::plugins::{
-    Caller, HostRequest, RpcError,
+use crate::{
+    host::{Caller, HostRequest, RpcError},
     protocol::messages::{
         Channel, ChannelMessages, ConversationsReq, ConversationsResp, ForwardReq, Header,
         HttpResponse, MessageBatch, MessagesReq, MessagesResp, SendReq, SendResp, StoredMessage,

@@ -6,13 +6,16 @@ use std::{thread, time::Duration};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use flume::Receiver;
-use jindou_api::{InstallStep, PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, Upload};
+use jindou_api::{InstallStep, PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, Upload};
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_net::HttpBody;
 use sha2::{Digest as _, Sha256};
 
-use super::PluginService;
-use crate::plugins::upload::{UploadError, Uploads};
+use super::{PluginService, run_blocking};
+use crate::{
+    PluginError,
+    host::upload::{UploadError, Uploads},
+};
 
 /// Maximum chunks queued for the writer.
 const QUEUE_LEN_MAX: usize = 4;
@@ -21,14 +24,14 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(900);
 
 impl PluginService {
     /// Streams an uploaded file to disk.
-    pub(in crate::node) async fn receive_upload(
+    pub async fn receive_upload(
         &self,
         id: u64,
         name: String,
         body: &mut HttpBody,
-    ) -> Result<Upload, String> {
+    ) -> Result<Upload, PluginError> {
         if body.content_length() > PLUGIN_SIZE_MAX {
-            return Err(PLUGIN_TOO_LARGE.to_owned());
+            return Err(UploadError::TooLarge.into());
         }
         let (chunks, chunk_rx) = flume::bounded(QUEUE_LEN_MAX);
         let (reply, response_rx) = flume::bounded(1);
@@ -40,27 +43,29 @@ impl PluginService {
                 uploads.finish(id);
             }
         });
-        writing.map_err(|error| error.to_string())?;
-        let taken = Runtime::timeout(UPLOAD_TIMEOUT, async {
-            while let Some(chunk) = body.next_chunk().await.map_err(|error| error.to_string())? {
+        writing.map_err(PluginError::Spawn)?;
+        let received = Runtime::timeout(UPLOAD_TIMEOUT, async {
+            while let Some(chunk) =
+                body.next_chunk().await.map_err(|error| PluginError::UploadBody(error.into()))?
+            {
                 // The writer failed; its error is read below.
                 if chunks.send_async(Some(chunk)).await.is_err() {
                     return Ok(());
                 }
             }
             let _ = chunks.send_async(None).await;
-            Ok::<_, String>(())
+            Ok::<_, PluginError>(())
         });
-        let taken = taken.await.map_err(|_| "upload timed out".to_owned());
+        let received = received.await.map_err(|_| PluginError::UploadTimeout);
         drop(chunks);
         let written = response_rx.into_recv_async().await;
-        taken??;
-        written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        received??;
+        Ok(written.map_err(|_| PluginError::WorkerExited)??)
     }
 
     /// Performs an installation step on a separate thread, since disk I/O may block.
-    pub(in crate::node) async fn install(self, step: InstallStep) -> Result<(), String> {
-        self.run_blocking(move |uploads| match step {
+    pub async fn install(self, step: InstallStep) -> Result<(), PluginError> {
+        self.with_uploads(move |uploads| match step {
             InstallStep::Put { id, file, offset, content } => {
                 let chunk = BASE64_STANDARD.decode(content).map_err(|_| UploadError::Incomplete)?;
                 uploads.put(id, &file, offset, &chunk)
@@ -75,29 +80,16 @@ impl PluginService {
     }
 
     /// Reads a chunk of an upload for another node.
-    pub(in crate::node) async fn read_upload_chunk(
-        self,
-        id: u64,
-        offset: u64,
-    ) -> Result<String, String> {
-        self.run_blocking(move |uploads| Ok(BASE64_STANDARD.encode(uploads.read(id, offset)?)))
+    pub async fn read_upload_chunk(self, id: u64, offset: u64) -> Result<String, PluginError> {
+        self.with_uploads(move |uploads| Ok(BASE64_STANDARD.encode(uploads.read(id, offset)?)))
             .await
     }
 
-    async fn run_blocking<T: Send + 'static>(
+    async fn with_uploads<T: Send + 'static>(
         self,
         work: impl FnOnce(&Uploads) -> Result<T, UploadError> + Send + 'static,
-    ) -> Result<T, String> {
-        let (reply, response_rx) = flume::bounded(1);
-        let working = thread::Builder::new().name("plugin-install".into()).spawn(move || {
-            // The request may have been cancelled.
-            let _ = reply.send(work(&self.uploads).map_err(|error| error.to_string()));
-        });
-        working.map_err(|error| error.to_string())?;
-        response_rx
-            .into_recv_async()
-            .await
-            .unwrap_or_else(|_| Err("the install worker exited unexpectedly".to_owned()))
+    ) -> Result<T, PluginError> {
+        Ok(run_blocking("plugin-install", move || work(&self.uploads)).await??)
     }
 }
 

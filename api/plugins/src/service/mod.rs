@@ -4,13 +4,14 @@
 mod feed;
 mod host_api;
 mod install;
+mod moderation;
 mod scheduler;
 mod topology;
 
 use std::{
     collections::HashMap,
     rc::Rc,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     thread,
 };
 
@@ -22,25 +23,21 @@ use jindou_api::{
 };
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::{effect::Event, model::id::ShardId};
+use jindou_integrations::{hooks::Hooks, shards::Shards, webhook::Webhooks};
 use jindou_net::Handle;
 use prost::Message as _;
 
-pub(crate) use self::{feed::Feed, scheduler::Scheduler};
-use self::{host_api::Streams, topology::Topology};
+use self::{feed::Feed, host_api::Streams, scheduler::Scheduler, topology::Topology};
 use crate::{
-    config::Config,
-    integrations::{hooks::Hooks, webhook::Webhooks},
-    plugins::{
-        Handler, HostRequest, PluginCounters, Plugins, RpcError, Settings,
-        protocol::messages::{HttpRequest, HttpResponse},
-        upload::Uploads,
-    },
+    PluginError,
+    host::{Handler, HostRequest, Plugins, RpcError, Settings, upload::Uploads},
+    protocol::messages::{HttpRequest, HttpResponse},
 };
 
 /// The node's plugin service, which may have failed to start. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct PluginService {
-    plugins: Result<Plugins, String>,
+pub struct PluginService {
+    plugins: Result<Plugins, Arc<PluginError>>,
     scheduler: Scheduler,
     uploads: Arc<Uploads>,
 }
@@ -52,7 +49,8 @@ struct PluginHandler {
     topology: Topology,
     scheduler: Scheduler,
     hooks: Hooks,
-    webhooks: Webhooks,
+    /// Set once the host has started.
+    feed: Arc<OnceLock<Arc<Feed>>>,
     /// Held while notifying shards, so that they receive concurrent updates in order.
     update_lock: Arc<Mutex<()>>,
 }
@@ -79,8 +77,8 @@ impl Handler for PluginHandler {
 
     fn changed(&self) {
         self.streams.abort_orphaned(&self.scheduler);
-        if let Some(feed) = self.webhooks.feed() {
-            let _telling = self.update_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(feed) = self.feed.get() {
+            let _guard = self.update_lock.lock().unwrap_or_else(PoisonError::into_inner);
             let webhook_flags = feed.refresh();
             self.hooks.broadcast(|| Event::Subscriptions { webhook_flags });
         }
@@ -90,72 +88,53 @@ impl Handler for PluginHandler {
 
 impl PluginService {
     /// Starts the plugin host. If its directory is unusable, the node runs without plugins.
-    pub(super) fn start(
-        config: &Config,
-        (hooks, webhooks): (&Hooks, &Webhooks),
-        (scheduler, metrics): (Scheduler, &Arc<PluginCounters>),
-    ) -> Self {
-        let settings = Settings {
-            node: config.cluster.node_id.into(),
-            dir: config.root_dir.join("plugins"),
-            socket: config.plugins.socket.clone(),
-            default_socket: config.plugins.default_socket.clone(),
-            install: config.plugins.install.clone(),
-            metrics: metrics.clone(),
-        };
+    pub fn start(settings: Settings, hooks: &Hooks, webhooks: &Webhooks, shards: &Shards) -> Self {
+        let scheduler = Scheduler::new(shards);
+        let uploads = Arc::new(Uploads::new(settings.dir.clone()));
         let server = PluginHandler {
             streams: Streams::default(),
             topology: Topology::default(),
             scheduler: scheduler.clone(),
             hooks: hooks.clone(),
-            webhooks: webhooks.clone(),
+            feed: Arc::default(),
             update_lock: Arc::default(),
         };
-        let start = || -> anyhow::Result<Plugins> {
+        let start = || -> Result<Plugins, PluginError> {
             let plugins = Plugins::start(settings, Box::new(server.clone()))?;
-            hooks.set_plugins(&plugins);
-            webhooks.set_feed(Feed::start(&plugins, webhooks, scheduler.clone())?);
+            hooks.set_plugins(Box::new(plugins.clone()));
+            let feed =
+                Feed::start(&plugins, webhooks, scheduler.clone()).map_err(PluginError::Spawn)?;
+            webhooks.set_feed(server.feed.get_or_init(|| Arc::new(feed)).clone());
             server.changed();
             Ok(plugins)
         };
         let plugins = start().map_err(|error| {
-            let text = format!("{error:#}");
-            tracing::error!(error = %text, "plugin host failed to start; plugins are disabled");
-            text
+            tracing::error!(%error, "plugin host failed to start; plugins are disabled");
+            Arc::new(error)
         });
-        let uploads = Arc::new(Uploads::new(config.root_dir.join("plugins")));
         Self { plugins, scheduler, uploads }
     }
 
     /// Makes a shard execute plugin requests.
-    pub(super) fn attach(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
+    pub fn attach(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
         self.scheduler.attach(handle, shard, api);
     }
 
     /// Stops all plugins.
-    pub(super) fn close(&self) {
+    pub fn close(&self) {
         if let Ok(plugins) = &self.plugins {
             plugins.close();
         }
     }
 
     /// Handles a plugin management request on a separate thread, since it may write files.
-    pub(super) async fn manage(self, request: PluginRequest) -> Result<PluginReply, String> {
-        let plugins = self.plugins?;
-        let (answer, response_rx) = flume::bounded(1);
-        let worker = thread::Builder::new().name("plugin-ask".into()).spawn(move || {
-            // The request may have been cancelled.
-            let _ = answer.send(reply(&plugins, request));
-        });
-        worker.map_err(|error| error.to_string())?;
-        response_rx
-            .into_recv_async()
-            .await
-            .unwrap_or_else(|_| Err("the plugin worker exited unexpectedly".to_owned()))
+    pub async fn manage(self, request: PluginRequest) -> Result<PluginReply, PluginError> {
+        let plugins = self.plugins.map_err(PluginError::Disabled)?;
+        run_blocking("plugin-manage", move || reply(&plugins, request)).await?
     }
 
     /// Forwards an HTTP request to a plugin.
-    pub(super) async fn call(self, no: String, call: PluginHttpRequest) -> PluginHttpResult {
+    pub async fn call(self, no: String, call: PluginHttpRequest) -> PluginHttpResult {
         let plugins = self.plugins.map_err(|_| PluginHttpError::Unknown)?;
         match plugins.is_connected(&no) {
             None => return Err(PluginHttpError::Unknown),
@@ -179,6 +158,20 @@ impl PluginService {
         let result = response_rx.into_recv_async().await.unwrap_or(Err(RpcError::Disconnected));
         read_response(result)
     }
+}
+
+/// Runs `work` on its own thread, so that disk I/O cannot block a shard.
+async fn run_blocking<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, PluginError> {
+    let (reply, response_rx) = flume::bounded(1);
+    let worker = thread::Builder::new().name(name.into()).spawn(move || {
+        // The request may have been cancelled.
+        let _ = reply.send(work());
+    });
+    worker.map_err(PluginError::Spawn)?;
+    response_rx.into_recv_async().await.map_err(|_| PluginError::WorkerExited)
 }
 
 fn read_response(result: Result<Bytes, RpcError>) -> PluginHttpResult {
@@ -219,7 +212,7 @@ fn go_headers(headers: &HeaderMap) -> HashMap<String, String> {
         .collect()
 }
 
-fn reply(plugins: &Plugins, request: PluginRequest) -> Result<PluginReply, String> {
+fn reply(plugins: &Plugins, request: PluginRequest) -> Result<PluginReply, PluginError> {
     let known = |is_known: bool| if is_known { PluginReply::Done } else { PluginReply::Unknown };
     Ok(match request {
         PluginRequest::List => PluginReply::List(plugins.list().into_iter().map(info).collect()),
@@ -227,19 +220,15 @@ fn reply(plugins: &Plugins, request: PluginRequest) -> Result<PluginReply, Strin
             None => PluginReply::Unknown,
             Some(lines) => PluginReply::Lines(lines.into_iter().map(line).collect()),
         },
-        PluginRequest::Configure { no, config } => {
-            known(plugins.configure(&no, config).map_err(|error| error.to_string())?)
-        }
+        PluginRequest::Configure { no, config } => known(plugins.configure(&no, config)?),
         // Handled by `PluginService::call`.
         PluginRequest::Call { .. } => PluginReply::Unknown,
-        PluginRequest::Uninstall { no } => {
-            known(plugins.uninstall(&no).map_err(|error| error.to_string())?)
-        }
+        PluginRequest::Uninstall { no } => known(plugins.uninstall(&no)?),
         PluginRequest::Restart { no } => known(plugins.restart(&no)),
     })
 }
 
-fn info(view: crate::plugins::PluginStatus) -> PluginInfo {
+fn info(view: crate::host::PluginStatus) -> PluginInfo {
     let config = view.record.redacted_config();
     let fields = view.record.fields.into_iter();
     PluginInfo {
@@ -261,8 +250,8 @@ fn info(view: crate::plugins::PluginStatus) -> PluginInfo {
     }
 }
 
-fn line(line: crate::plugins::Line) -> PluginLine {
-    let crate::plugins::Line { sequence, stream, unix_ms, text } = line;
+fn line(line: crate::host::Line) -> PluginLine {
+    let crate::host::Line { sequence, stream, unix_ms, text } = line;
     PluginLine { sequence, stream: stream.to_owned(), unix_ms, text }
 }
 

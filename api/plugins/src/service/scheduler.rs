@@ -8,8 +8,8 @@ use std::{
     pin::pin,
     rc::Rc,
     sync::{
-        Arc, OnceLock,
-        atomic::{AtomicUsize, Ordering},
+        Arc,
+        atomic::{AtomicU16, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -17,9 +17,8 @@ use std::{
 use jindou_api::Api;
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::model::id::ShardId;
+use jindou_integrations::shards::{ShardQueues, Shards};
 use jindou_net::{Handle, LocalBoxFuture};
-
-use crate::node::RunningShards;
 
 /// Concurrent plugin requests per shard.
 const CONCURRENCY: usize = 4;
@@ -95,20 +94,18 @@ impl ThrottledQueue {
 /// Submits tasks to the shards round-robin. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Scheduler {
-    shards: Arc<[(flume::Sender<QueuedTask>, flume::Receiver<QueuedTask>)]>,
-    next: Arc<AtomicUsize>,
-    running: Arc<OnceLock<RunningShards>>,
+    shards: ShardQueues<QueuedTask>,
+    next: Arc<AtomicU16>,
 }
 
 impl Scheduler {
-    pub(in crate::node) fn new(shard_count: u16, running: &Arc<OnceLock<RunningShards>>) -> Self {
-        let shards = (0..shard_count).map(|_| flume::unbounded()).collect();
-        Self { shards, next: Arc::default(), running: running.clone() }
+    pub(super) fn new(shards: &Shards) -> Self {
+        Self { shards: shards.queues(), next: Arc::default() }
     }
 
     /// Makes a shard run its tasks.
-    pub(in crate::node) fn attach(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
-        let Some((_, queued)) = self.shards.get(usize::from(shard.0)).cloned() else {
+    pub(super) fn attach(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
+        let Some(queued) = self.shards.receiver(shard) else {
             return;
         };
         let (waiting, busy, next_run_at) =
@@ -141,12 +138,7 @@ impl Scheduler {
     }
 
     fn enqueue(&self, task: QueuedTask) {
-        let index = self.next.fetch_add(1, Ordering::Relaxed) % self.shards.len().max(1);
-        if let Some((shard, _)) = self.shards.get(index) {
-            let _ = shard.send(task);
-        }
-        if let Some(waker) = self.running.get().and_then(|running| running.wakers.get(index)) {
-            waker.wake();
-        }
+        let shard = self.next.fetch_add(1, Ordering::Relaxed) % self.shards.shard_count().max(1);
+        self.shards.send(ShardId(shard), task);
     }
 }

@@ -9,8 +9,8 @@ use std::{
 use jindou_api::{Api, ClusterView, NodeView, RaftGroupView};
 
 use super::host_api::failed;
-use crate::plugins::{
-    RpcError,
+use crate::{
+    host::RpcError,
     protocol::messages::{
         BelongNodeReq, BelongNodeResp, BelongNodes, Channel, ClusterConfig, Node, Slot,
     },

@@ -1,0 +1,58 @@
+//! Node lifecycle: wires the components from the configuration, runs them and shuts them down.
+
+mod certificate;
+mod cluster;
+mod disk_space;
+mod disk_watchdog;
+mod executor;
+mod fd_budget;
+mod health;
+mod http_api;
+mod integration_settings;
+mod listeners;
+mod process_metrics;
+mod restart;
+mod settings;
+mod shard;
+mod shutdown;
+mod shutdown_watchdog;
+mod signals;
+mod startup;
+
+use std::sync::Arc;
+
+use jindou_net::{Counters, ShardWaker, Stop};
+
+pub use self::{restart::Exit, signals::Signals};
+use crate::config::Config;
+
+/// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls
+/// `serving` once all shards accept clients.
+///
+/// # Errors
+/// Startup failed, or a fatal error stopped the node. No acknowledged write is lost.
+pub fn run(
+    config: &Config,
+    signals: &Signals,
+    serving: Box<dyn FnOnce() + Send>,
+) -> anyhow::Result<Exit> {
+    let node = startup::start(config, serving)?;
+    node.install_signal_handlers(signals, config)?;
+    node.wait(signals)
+}
+
+/// Handles to the running shards, for components that start before them.
+struct RunningShards {
+    wakers: Vec<ShardWaker>,
+    stop: Stop,
+    /// By shard.
+    counters: Vec<Arc<Counters>>,
+}
+
+impl RunningShards {
+    fn wake(&self) {
+        for waker in &self.wakers {
+            waker.wake();
+        }
+    }
+}
