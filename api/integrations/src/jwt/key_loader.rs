@@ -89,7 +89,8 @@ impl KeyLoader {
         let read = match &mut self.location {
             Location::File { path, seen } => {
                 let now = FileStamp::of(path);
-                if now.is_some() && now == *seen {
+                // After a failure, an unchanged file must not count as loaded.
+                if !self.is_unavailable && now.is_some() && now == *seen {
                     Ok(None)
                 } else {
                     *seen = now;
@@ -136,4 +137,26 @@ fn fetch(agent: &Agent, url: &str) -> Result<Vec<u8>, LoadError> {
         return Err(LoadError::Status(status));
     }
     Ok(response.body_mut().with_config().limit(SIZE_MAX).read_to_vec()?)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn invalid_file_stays_unavailable_until_replaced() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "not a key").unwrap();
+        let claims = ExpectedClaims { issuer: None, audience: None };
+        let mut loader =
+            KeyLoader::new(&KeySource::File(file.path().to_owned()), claims, TlsConfig::default());
+        for _ in 0..2 {
+            assert!(loader.read().is_err() && loader.is_unavailable);
+        }
+        fs::write(&file, rcgen::KeyPair::generate().unwrap().public_key_pem()).unwrap();
+        assert!(loader.read().unwrap().is_some() && !loader.is_unavailable);
+        assert!(loader.read().unwrap().is_none());
+    }
 }
