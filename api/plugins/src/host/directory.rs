@@ -21,7 +21,7 @@ use jindou_integrations::{file_stamp::FileStamp, http_client, trust_roots};
 use nix::unistd::{Pid, getpgid};
 
 use super::{
-    Plugins, Settings, listener,
+    Plugins, Settings, durable, listener,
     supervisor::{LaunchSpec, ProcessState, Supervisor},
 };
 
@@ -301,6 +301,5 @@ fn fetch(url: &str, dir: &Path, file: &str) -> Result<(), DownloadError> {
     if size > FETCH_SIZE_MAX {
         return Err(DownloadError::TooLarge);
     }
-    drop(out);
-    Ok(fs::rename(&temp_path, dir.join(file))?)
+    Ok(durable::rename(out, &temp_path, &dir.join(file))?)
 }

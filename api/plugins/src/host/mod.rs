@@ -15,6 +15,7 @@ mod connection;
 mod delivery;
 mod directory;
 mod disk_queue;
+mod durable;
 mod listener;
 mod output;
 mod readiness;

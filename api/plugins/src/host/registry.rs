@@ -11,6 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::durable;
 use crate::protocol::messages::{ConfigTemplate, PluginInfo};
 
 /// The placeholder for a secret. Submitting it leaves the secret unchanged.
@@ -104,8 +105,7 @@ impl RegistryStore {
         let mut options = fs::OpenOptions::new();
         let file = options.write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
         serde_json::to_writer_pretty(&file, &all())?;
-        file.sync_all()?;
-        fs::rename(&temp_path, &self.path)
+        durable::rename(file, &temp_path, &self.path)
     }
 }
 
