@@ -20,7 +20,7 @@ use jindou_api::{
     Api, ApiSettings, AuthorizedRequest, ClusterChange, ClusterStats, ClusterView, Health,
     HttpResponse, InstallStep, IoStats, LogPage, LogQuery, Node, PluginHttpRequest,
     PluginHttpResult, PluginReply, PluginRequest, ProcessStats, PrometheusQuery, Recovery,
-    ReplicaView, Secret, Series, Warning,
+    ReplicaView, Secret, Series, Verification, Warning,
 };
 use jindou_cluster::{AsyncRuntime as _, Runtime, control::ControlShared};
 use jindou_core::{
@@ -60,7 +60,12 @@ struct Inner {
 
 /// A command for the worker.
 enum WorkerCommand {
-    Serve { authorized: Box<AuthorizedRequest>, body: Bytes, response: flume::Sender<HttpResponse> },
+    Serve {
+        authorized: Box<AuthorizedRequest>,
+        body: Bytes,
+        diverged: Vec<NodeId>,
+        response: flume::Sender<HttpResponse>,
+    },
     ReleaseMemory,
 }
 
@@ -92,9 +97,14 @@ impl LargeRequests {
         let Some(commands) = self.0.commands.get_or_init(|| self.start()) else {
             return self.0.api.respond(authorized, body).await;
         };
+        let diverged = self.0.api.node().diverged_members();
         let (response, served) = flume::bounded(1);
-        let _ =
-            commands.send(WorkerCommand::Serve { authorized: authorized.into(), body, response });
+        let _ = commands.send(WorkerCommand::Serve {
+            authorized: authorized.into(),
+            body,
+            diverged,
+            response,
+        });
         let response = served.into_recv_async().await;
         response.unwrap_or_else(|_| HttpResponse::empty(StatusCode::INTERNAL_SERVER_ERROR))
     }
@@ -118,8 +128,13 @@ impl LargeRequests {
         let cpus = self.0.cpus.clone();
         let thread = thread::Builder::new().name("large-calls".into()).spawn(move || {
             make_background_thread(&cpus);
-            let node = WorkerNode { shard, random: RefCell::new(process_metrics::Random::new()) };
-            serve(&Api::new(node, settings), receiver);
+            let diverged = Rc::default();
+            let node = WorkerNode {
+                shard,
+                diverged: Rc::clone(&diverged),
+                random: RefCell::new(process_metrics::Random::new()),
+            };
+            serve(&Api::new(node, settings), &diverged, receiver);
         });
         if let Err(error) = thread {
             tracing::warn!(%error, "failed to spawn large request worker; handling requests on the shard");
@@ -162,12 +177,17 @@ impl Inner {
 }
 
 /// Handles requests until the shard exits.
-fn serve(api: &Api, commands: flume::Receiver<WorkerCommand>) {
+fn serve(
+    api: &Api,
+    last_diverged: &RefCell<Vec<NodeId>>,
+    commands: flume::Receiver<WorkerCommand>,
+) {
     let execute = async |command: WorkerCommand| match command {
         WorkerCommand::ReleaseMemory => jindou_allocator::release_unused(),
         // The client may have disconnected.
         WorkerCommand::Serve { response, .. } if response.is_disconnected() => {}
-        WorkerCommand::Serve { authorized, body, response } => {
+        WorkerCommand::Serve { authorized, body, diverged, response } => {
+            last_diverged.replace(diverged);
             // A panic in one request must not affect the others.
             let served = AssertUnwindSafe(api.respond(*authorized, body)).catch_unwind().await;
             if let Ok(served) = served {
@@ -217,9 +237,12 @@ impl ShardProxy {
 /// The API's node interface on the worker thread.
 struct WorkerNode {
     shard: ShardProxy,
+    /// The shard's diverged members when it forwarded the latest request.
+    diverged: Rc<RefCell<Vec<NodeId>>>,
     random: RefCell<process_metrics::Random>,
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would make large requests differ")]
 impl Node for WorkerNode {
     fn request(&self, to: Target, request: Request) -> BorrowedFuture<'_, Reply> {
         Box::pin(async move {
@@ -255,6 +278,10 @@ impl Node for WorkerNode {
 
     fn layout(&self) -> SlotLayout {
         self.shard.shared.layout
+    }
+
+    fn raft_group_of(&self, id: &str) -> RaftGroupId {
+        self.layout().group_of(id)
     }
 
     fn shards(&self) -> u16 {
@@ -304,6 +331,17 @@ impl Node for WorkerNode {
         Box::pin(self.shard.try_run(async |node| node.recover().await))
     }
 
+    fn verify(
+        &self,
+        raft_group: RaftGroupId,
+    ) -> BorrowedFuture<'_, Result<Option<Verification>, String>> {
+        Box::pin(self.shard.try_run(async move |node| node.verify(raft_group).await))
+    }
+
+    fn diverged_members(&self) -> Vec<NodeId> {
+        self.diverged.borrow().clone()
+    }
+
     fn logs(&self, query: LogQuery) -> BorrowedFuture<'_, Result<LogPage, String>> {
         Box::pin(self.shard.try_run(async move |node| node.logs(query).await))
     }
@@ -340,6 +378,14 @@ impl Node for WorkerNode {
         query: PrometheusQuery,
     ) -> BorrowedFuture<'_, Result<Vec<Series>, String>> {
         Box::pin(self.shard.shared.prometheus.clone().query(query))
+    }
+
+    fn request_tester(
+        &self,
+        url: String,
+        body: Option<String>,
+    ) -> BorrowedFuture<'_, Result<String, String>> {
+        Box::pin(self.shard.shared.testers.clone().request(url, body))
     }
 
     fn recent_warnings(&self) -> Vec<Warning> {
