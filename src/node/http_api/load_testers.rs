@@ -1,12 +1,12 @@
 //! A client for load testers (`stressTesters`). Requests run on a small thread pool, so a slow
 //! tester cannot block a shard. The API enforces the allow list.
 
-use std::{thread, time::Duration};
+use std::time::Duration;
 
-use anyhow::Context as _;
 use jindou_integrations::http_client;
 use ureq::{Agent, tls::TlsConfig};
 
+use super::request_pool::{PoolError, RequestPool};
 use crate::config::Admission;
 
 /// Must stay below the manager's 15 s timeout.
@@ -17,13 +17,13 @@ const RESPONSE_SIZE_MAX: u64 = 1 << 20;
 
 /// The shards' handle to the pool, if any tester is allowed. Cheap to clone.
 #[derive(Clone)]
-pub(in crate::node) struct LoadTesters(Option<flume::Sender<TesterRequest>>);
+pub(in crate::node) struct LoadTesters(Option<RequestPool<TesterRequest, Result<String, String>>>);
 
+#[derive(Clone)]
 struct TesterRequest {
     url: String,
     /// POST if set, otherwise GET.
     body: Option<String>,
-    reply: flume::Sender<Result<String, String>>,
 }
 
 impl LoadTesters {
@@ -37,20 +37,8 @@ impl LoadTesters {
         }
         // Following a redirect would bypass the allow list.
         let agent = http_client::agent_without_redirects(tls.clone(), REQUEST_TIMEOUT);
-        let (requests, request_rx) = flume::bounded::<TesterRequest>(QUEUE_LEN_MAX);
-        for _ in 0..THREADS {
-            let (agent, request_rx) = (agent.clone(), request_rx.clone());
-            let worker = move || {
-                for TesterRequest { url, body, reply } in request_rx.iter() {
-                    // Skip cancelled requests.
-                    if !reply.is_disconnected() {
-                        let _ = reply.send(send_request(&agent, &url, body));
-                    }
-                }
-            };
-            let named = thread::Builder::new().name("testers".into());
-            named.spawn(worker).context("failed to spawn load tester thread")?;
-        }
+        let run = move |TesterRequest { url, body }| send_request(&agent, &url, body);
+        let requests = RequestPool::start("testers", THREADS, QUEUE_LEN_MAX, run)?;
         Ok(Self(Some(requests)))
     }
 
@@ -60,14 +48,10 @@ impl LoadTesters {
         body: Option<String>,
     ) -> Result<String, String> {
         let Some(requests) = self.0 else { return Err("no tester is allowed".to_owned()) };
-        let (reply, response_rx) = flume::bounded(1);
-        if requests.try_send(TesterRequest { url, body, reply }).is_err() {
-            return Err("too many concurrent tester requests, try again".to_owned());
-        }
-        response_rx
-            .into_recv_async()
-            .await
-            .unwrap_or_else(|_| Err("the tester client has stopped".to_owned()))
+        requests.call(TesterRequest { url, body }).await.map_err(|error| match error {
+            PoolError::Full => "too many concurrent tester requests, try again",
+            PoolError::Stopped => "the tester client has stopped",
+        })?
     }
 }
 

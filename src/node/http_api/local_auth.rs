@@ -3,13 +3,15 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead as _, BufReader},
+    io::{
+        BufRead as _, BufReader, {self},
+    },
     net::{IpAddr, Ipv6Addr, SocketAddr},
-    thread,
 };
 
-use anyhow::Context as _;
 use nix::unistd::geteuid;
+
+use super::request_pool::RequestPool;
 
 /// Sockets of this network namespace, by family.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
@@ -18,12 +20,7 @@ const QUEUE_LEN_MAX: usize = 1_024;
 
 /// The handle to the lookup thread; the socket tables are long on a busy node. Cheap to clone.
 #[derive(Clone)]
-pub(in crate::node) struct LocalAuth(flume::Sender<Lookup>);
-
-struct Lookup {
-    peer: SocketAddr,
-    reply: flume::Sender<bool>,
-}
+pub(in crate::node) struct LocalAuth(RequestPool<SocketAddr, bool>);
 
 impl LocalAuth {
     /// Spawns the lookup thread. `ports` are the node's API ports.
@@ -31,25 +28,13 @@ impl LocalAuth {
     /// # Errors
     /// The thread cannot be spawned.
     pub(in crate::node) fn start(ports: Vec<u16>) -> anyhow::Result<Self> {
-        let (requests, request_rx) = flume::bounded::<Lookup>(QUEUE_LEN_MAX);
-        let worker = move || {
-            for Lookup { peer, reply } in request_rx {
-                // The request may have been cancelled.
-                let _ = reply.send(belongs_to_operator(peer, &ports));
-            }
-        };
-        thread::Builder::new()
-            .name("programs".into())
-            .spawn(worker)
-            .context("failed to spawn local authentication thread")?;
-        Ok(Self(requests))
+        let look_up = move |peer| belongs_to_operator(peer, &ports);
+        RequestPool::start("local-auth", 1, QUEUE_LEN_MAX, look_up).map(Self)
     }
 
     /// Whether the peer socket belongs to root or to the node's user.
     pub(in crate::node) async fn is_operator(&self, peer: SocketAddr) -> bool {
-        let (reply, response_rx) = flume::bounded(1);
-        self.0.try_send(Lookup { peer, reply }).is_ok()
-            && response_rx.into_recv_async().await.unwrap_or(false)
+        self.0.call(peer).await.unwrap_or(false)
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod large_requests;
 pub(crate) mod load_testers;
 pub(crate) mod local_auth;
 pub(crate) mod prometheus;
+mod request_pool;
 
 use std::{
     cell::RefCell,
