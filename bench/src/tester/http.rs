@@ -1,24 +1,33 @@
-//! A minimal HTTP server for the tester: small JSON bodies, one request per connection.
+//! The tester's HTTP server: small JSON bodies, one request per connection.
 
 use std::{
-    io::Write as _,
+    future::poll_fn,
+    io,
     net::{TcpListener, TcpStream},
-    time::{Duration, Instant},
+    pin::Pin,
+    time::Duration,
 };
 
+use hyper::{
+    body::{Body as _, Incoming},
+    header::{CONTENT_TYPE, HOST, ORIGIN},
+    server::conn::http1,
+    service::service_fn,
+};
+use monoio::{LegacyDriver, RuntimeBuilder, io::IntoPollIo as _};
+use monoio_compat::hyper::MonoioIo;
 use serde_json::Value;
 
 /// Further connections wait in the accept queue.
 const CONCURRENCY_MAX: usize = 4;
 /// In bytes.
-const REQUEST_SIZE_MAX: usize = 1 << 20;
-const HEADERS_MAX: usize = 64;
-/// Timeout for reading a whole request.
+const REQUEST_SIZE_MAX: u64 = 1 << 20;
+
+/// Timeout for a whole connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff after a failed `accept`: the load may have exhausted the file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) method: String,
     /// Without the query.
@@ -39,118 +48,109 @@ pub(super) fn serve(
     listener: &TcpListener,
     handler: &(dyn Fn(&Request) -> Response + Sync),
 ) -> anyhow::Result<()> {
-    std::thread::scope(|scope| {
-        for _ in 0..CONCURRENCY_MAX {
-            std::thread::Builder::new().name("calls".into()).spawn_scoped(scope, || {
-                loop {
-                    match listener.accept() {
-                        Ok((socket, _)) => handle_connection(socket, handler),
-                        Err(_) => std::thread::sleep(ACCEPT_BACKOFF),
-                    }
-                }
-            })?;
+    let work = || -> io::Result<()> {
+        let mut runtime = build_runtime()?;
+        loop {
+            match listener.accept() {
+                // A failed connection affects only its client.
+                Ok((socket, _)) => drop(runtime.block_on(handle_connection(socket, handler))),
+                Err(_) => std::thread::sleep(ACCEPT_BACKOFF),
+            }
         }
-        Ok(())
+    };
+    std::thread::scope(|scope| {
+        for _ in 1..CONCURRENCY_MAX {
+            std::thread::Builder::new().name("http".into()).spawn_scoped(scope, work)?;
+        }
+        Ok(work()?)
     })
 }
 
-fn handle_connection(mut socket: TcpStream, handler: &dyn Fn(&Request) -> Response) {
-    let (status, body) = match receive(&mut socket) {
-        Ok(request) => {
-            let Response { status, body } = handler(&request);
-            (status, body.to_string())
-        }
-        Err(Some(status)) => (status, String::new()),
-        Err(None) => return,
-    };
-    let head = format!(
-        "HTTP/1.1 {status} {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
-        if status == 200 { "OK" } else { "Refused" },
-        body.len()
-    );
-    // The client may have disconnected.
-    let _ = socket.set_write_timeout(Some(REQUEST_TIMEOUT));
-    let _ = socket.write_all((head + &body).as_bytes());
+fn build_runtime() -> io::Result<monoio::Runtime<monoio::time::TimeDriver<LegacyDriver>>> {
+    RuntimeBuilder::<LegacyDriver>::new().enable_timer().build()
 }
 
-/// Reads one request. The error is the response status, or `None` if the connection failed.
-fn receive(socket: &mut TcpStream) -> Result<Request, Option<u16>> {
-    let began = Instant::now();
-    let (mut received, mut buffer) = (Vec::new(), [0; 16 << 10]);
-    loop {
-        let left = REQUEST_TIMEOUT.saturating_sub(began.elapsed());
-        if left.is_zero() {
-            return Err(Some(408));
-        }
-        socket.set_read_timeout(Some(left)).map_err(|_| None)?;
-        let size = match crate::http::read(socket, &mut buffer) {
-            Ok(0) | Err(_) => return Err(None),
-            Ok(size) => size,
+async fn handle_connection(
+    socket: TcpStream,
+    handler: &dyn Fn(&Request) -> Response,
+) -> anyhow::Result<()> {
+    socket.set_nonblocking(true)?;
+    let socket = MonoioIo::new(monoio::net::TcpStream::from_std(socket)?.into_poll_io()?);
+    let service = service_fn(|request| async move {
+        let (status, body) = match receive(request).await {
+            Ok(request) => {
+                let Response { status, body } = handler(&request);
+                (status, body.to_string())
+            }
+            Err(status) => (status, String::new()),
         };
-        received.extend_from_slice(buffer.get(..size).unwrap_or_default());
-        if let Some(request) = parse(&received).map_err(Some)? {
-            return Ok(request);
-        }
-        if received.len() > REQUEST_SIZE_MAX {
-            return Err(Some(413));
-        }
-    }
+        hyper::Response::builder()
+            .status(status)
+            .header(CONTENT_TYPE, "application/json")
+            .body(body)
+    });
+    let connection =
+        http1::Builder::new().keep_alive(false).half_close(true).serve_connection(socket, service);
+    Ok(monoio::time::timeout(REQUEST_TIMEOUT, connection).await??)
 }
 
-/// Parses a request once it is complete. The error is the response status.
-fn parse(received: &[u8]) -> Result<Option<Request>, u16> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut head = httparse::Request::new(&mut headers);
-    let start = match head.parse(received) {
-        Ok(httparse::Status::Complete(start)) => start,
-        Ok(httparse::Status::Partial) => return Ok(None),
-        Err(_) => return Err(400),
-    };
-    let field = |name: &str| {
-        let mut found = head.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
-        found.next().map(|header| String::from_utf8_lossy(header.value).trim().to_owned())
-    };
-    if field("transfer-encoding").is_some() {
-        return Err(411);
+/// Reads a request's body. The error is the response status.
+async fn receive(request: hyper::Request<Incoming>) -> Result<Request, u16> {
+    let (head, mut incoming) = request.into_parts();
+    match incoming.size_hint().exact() {
+        None => return Err(411),
+        Some(size) if size > REQUEST_SIZE_MAX => return Err(413),
+        Some(_) => {}
     }
-    let size: usize =
-        field("content-length").map_or(Ok(0), |size| size.parse()).map_err(|_| 400u16)?;
-    if size > REQUEST_SIZE_MAX {
-        return Err(413);
+    let mut body = Vec::new();
+    while let Some(frame) = poll_fn(|context| Pin::new(&mut incoming).poll_frame(context)).await {
+        if let Some(data) = frame.map_err(|_| 400u16)?.data_ref() {
+            body.extend_from_slice(data);
+        }
     }
-    let Some(body) = received.get(start..start + size) else { return Ok(None) };
-    let path = head.path.unwrap_or_default();
-    Ok(Some(Request {
-        method: head.method.unwrap_or_default().to_owned(),
-        path: path.split('?').next().unwrap_or_default().to_owned(),
-        host: field("host").unwrap_or_default(),
-        is_from_browser: field("origin").is_some(),
-        body: body.to_vec(),
-    }))
+    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
+    Ok(Request {
+        method: head.method.to_string(),
+        path: head.uri.path().to_owned(),
+        host: host.unwrap_or_default().to_owned(),
+        is_from_browser: head.headers.contains_key(ORIGIN),
+        body,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
+    use std::io::{Read as _, Write as _};
+
     use super::*;
 
-    #[test]
-    fn parses_only_complete_requests() {
-        let whole = b"POST /v1/x?y=1 HTTP/1.1\r\nhost: h:1\r\nContent-Length: 2\r\n\r\n{}";
-        for end in 0..whole.len() {
-            assert_eq!(parse(whole.get(..end).unwrap()), Ok(None), "{end}");
-        }
-        let request = Request {
-            method: "POST".to_owned(),
-            path: "/v1/x".to_owned(),
-            host: "h:1".to_owned(),
-            is_from_browser: false,
-            body: b"{}".to_vec(),
+    /// Sends a raw request to a handler that echoes it, and returns the raw response.
+    fn exchange(request: &str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.write_all(request.as_bytes()).unwrap();
+        client.shutdown(std::net::Shutdown::Write).unwrap();
+        let echo = |Request { method, path, host, is_from_browser, body }: &Request| Response {
+            status: 200,
+            body: serde_json::json!([method, path, host, is_from_browser, body]),
         };
-        assert_eq!(parse(whole), Ok(Some(request)));
-        let of_page = parse(b"GET / HTTP/1.1\r\nOrigin: http://h\r\n\r\n").unwrap().unwrap();
-        assert!(of_page.is_from_browser && of_page.body.is_empty());
+        let served = handle_connection(listener.accept().unwrap().0, &echo);
+        drop(build_runtime().unwrap().block_on(served));
+        let mut response = String::new();
+        client.read_to_string(&mut response).unwrap();
+        response
+    }
+
+    #[test]
+    fn handles_only_complete_requests() {
+        let whole = "POST /v1/x?y=1 HTTP/1.1\r\nhost: h:1\r\nContent-Length: 2\r\n\r\n{}";
+        for end in 0..whole.len() {
+            assert!(!exchange(whole.get(..end).unwrap()).starts_with("HTTP/1.1 200"), "{end}");
+        }
+        assert!(exchange(whole).ends_with(r#"["POST","/v1/x","h:1",false,[123,125]]"#));
+        assert!(exchange("GET / HTTP/1.1\r\nOrigin: http://h\r\n\r\n").ends_with("true,[]]"));
     }
 
     #[test]
@@ -161,7 +161,7 @@ mod tests {
             ("POST / HTTP/1.1\r\nContent-Length: 9999999\r\n\r\n", 413),
             ("POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", 411),
         ] {
-            assert_eq!(parse(text.as_bytes()), Err(status), "{text}");
+            assert!(exchange(text).starts_with(&format!("HTTP/1.1 {status} ")), "{text}");
         }
     }
 }
