@@ -33,6 +33,8 @@ mod settings;
 mod state;
 
 #[cfg(test)]
+mod test_log;
+#[cfg(test)]
 mod testing;
 
 pub use self::{

@@ -19,6 +19,8 @@ use crate::{
 /// The overall timeout of an HTTP request that makes sequential shard requests, each of which could
 /// take nearly as long.
 const REQUEST_TIMEOUT_MS: u64 = 6_000;
+/// The subject of a rejection is untrusted input, so the log truncates it.
+const SUBJECT_CHARS_MAX: usize = 64;
 
 /// The first argument of every handler.
 pub(crate) struct ApiState {
@@ -54,16 +56,16 @@ impl ApiState {
     /// Logs a rejected request. Repeats are rate-limited.
     pub(crate) fn log_rejection(&self, operation: &str, subject: &str, reason: &str) {
         let now_ms = self.node.now().mono_ms;
-        if let Some(line) = self.rejection_log.borrow_mut().line(operation, subject, reason, now_ms)
-        {
-            self.node.warn(&line);
+        if self.rejection_log.borrow_mut().should_warn((operation, subject, reason), now_ms) {
+            let client: String = subject.chars().take(SUBJECT_CHARS_MAX).collect();
+            tracing::warn!(operation, client, reason, "request rejected");
         }
     }
 
     /// Logs a rate-limited warning about a likely mistake by the caller.
-    pub(crate) fn warn_rate_limited(&self, text: &str) {
+    pub(crate) fn warn_rate_limited(&self, text: &'static str) {
         if self.rejection_log.borrow_mut().should_warn(text, self.node.now().mono_ms) {
-            self.node.warn(text);
+            tracing::warn!("{text}");
         }
     }
 

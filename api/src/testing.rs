@@ -33,6 +33,7 @@ use crate::{
     IoStats, LogPage, LogQuery, Node, Port, ProcessStats, PrometheusQuery, Recovery, ReplicaView,
     Secret, Series, Verification, Warning,
     auth::testing::{admin, admin_token},
+    test_log,
 };
 
 /// Replies from a function or a queue, and records requests.
@@ -70,10 +71,6 @@ pub(crate) struct MockNode {
     pub(crate) prometheus_queries: RefCell<Vec<PrometheusQuery>>,
     pub(crate) failures: Vec<Warning>,
     random: Cell<u128>,
-    /// Logged warnings.
-    pub(crate) warnings: RefCell<Vec<String>>,
-    /// Logged admin actions.
-    pub(crate) logged_actions: RefCell<Vec<String>>,
     /// Local requests come from another user's process.
     pub(crate) has_local_proxy: Cell<bool>,
     /// The number of times handlers yielded.
@@ -129,14 +126,6 @@ impl Node for Rc<MockNode> {
     fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
         self.yields.set(self.yields.get() + 1);
         async {}.boxed_local()
-    }
-
-    fn warn(&self, text: &str) {
-        self.warnings.borrow_mut().push(text.to_owned());
-    }
-
-    fn log_action(&self, text: &str) {
-        self.logged_actions.borrow_mut().push(text.to_owned());
     }
 
     fn is_operator_process(&self, _: SocketAddr) -> LocalBoxFuture<'_, bool> {
@@ -323,8 +312,6 @@ impl Fixture {
             prometheus_queries: RefCell::default(),
             failures: Vec::new(),
             random: Cell::new(0xabc),
-            warnings: RefCell::default(),
-            logged_actions: RefCell::default(),
             has_local_proxy: Cell::default(),
             yields: Cell::default(),
             audit_log: MockAuditLog::default(),
@@ -335,6 +322,7 @@ impl Fixture {
         settings.login.users.push(admin());
         configure(&mut node, &mut settings);
         let node = Rc::new(node);
+        test_log::start();
         Self { api: Api::new(node.clone(), settings), node }
     }
 

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::{ManagerUser, Permission, client_ip};
 use crate::{
-    HttpRequest, Secret,
+    HttpRequest, Secret, test_log,
     testing::{Fixture, err, message, status_and_body, success},
 };
 
@@ -491,7 +491,7 @@ fn invalid_tokens_are_counted_and_logged_by_address() {
     let response = fixture.call_with("POST", "/user/token", "{}", provided);
     assert_eq!(response.status, StatusCode::UNAUTHORIZED);
     assert_eq!(fixture.api.state.settings.login.attempts.rejections(), (3, 0));
-    let warnings = fixture.node.warnings.borrow();
+    let warnings = test_log::lines("WARN");
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert!(
         warnings[0].contains("203.0.113.9") && warnings[1].contains("203.0.113.8"),
@@ -537,7 +537,7 @@ fn failed_logins_are_rate_limited_per_address() {
         }
     }
     assert_eq!(limited, 10);
-    let warnings = fixture.node.warnings.borrow().join("\n");
+    let warnings = test_log::lines("WARN").join("\n");
     assert!(
         warnings.contains("203.0.113.9") && warnings.contains("too many failed logins"),
         "{warnings}"

@@ -133,10 +133,6 @@ pub trait Node {
     }
     /// Recent distinct warnings and errors from this node's log, newest first.
     fn recent_warnings(&self) -> Vec<Warning>;
-    /// Logs a warning.
-    fn warn(&self, _text: &str) {}
-    /// Logs an admin action.
-    fn log_action(&self, _text: &str) {}
     /// Handles a request for this node's plugins. The default has no plugins.
     fn plugins(
         &self,

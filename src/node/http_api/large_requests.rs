@@ -392,14 +392,6 @@ impl Node for WorkerNode {
         crate::logging::recent()
     }
 
-    fn warn(&self, text: &str) {
-        tracing::warn!(detail = text, "api warning");
-    }
-
-    fn log_action(&self, text: &str) {
-        tracing::info!(detail = text, "api event");
-    }
-
     fn plugins(&self, request: PluginRequest) -> BorrowedFuture<'_, Result<PluginReply, String>> {
         Box::pin(
             self.shard.shared.plugins.clone().manage(request).map_err(|error| error.to_string()),

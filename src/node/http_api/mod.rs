@@ -230,14 +230,6 @@ impl Node for ShardNode {
         Box::pin(async move { admin.reports(only, query).await })
     }
 
-    fn warn(&self, text: &str) {
-        tracing::warn!(detail = text, "api warning");
-    }
-
-    fn log_action(&self, text: &str) {
-        tracing::info!(detail = text, "api event");
-    }
-
     fn plugins(&self, request: PluginRequest) -> LocalBoxFuture<Result<PluginReply, String>> {
         Box::pin(self.shared.plugins.clone().manage(request).map_err(|error| error.to_string()))
     }

@@ -55,14 +55,12 @@ struct AuditEntry {
 }
 
 impl AuditEntry {
-    /// Formats the entry for the process log.
-    fn log_line(&self) -> String {
+    /// Writes the entry to the process log.
+    fn log(&self) {
         let Self { user, address, act: action, target, detail, ok, msg, .. } = self;
-        let detail = if detail.is_empty() { String::new() } else { format!(" detail={detail:?}") };
-        let outcome = if *ok { "ok=true".to_owned() } else { format!("ok=false error={msg:?}") };
-        format!(
-            "admin action user={user:?} address={address} action={action} target={target:?}{detail} {outcome}"
-        )
+        let detail = (!detail.is_empty()).then_some(detail);
+        let error = (!ok).then_some(msg);
+        tracing::info!(user, %address, %action, target, detail, ok, error, "admin action");
     }
 }
 
@@ -197,7 +195,7 @@ impl ApiState {
                 .map(|error| truncate(&error.to_string()))
                 .unwrap_or_default(),
         };
-        self.node.log_action(&entry.log_line());
+        entry.log();
         // Serializing an entry cannot fail.
         let value = serde_json::to_vec(&entry).unwrap_or_default();
         let request = Request::AppendClusterKey {
@@ -210,9 +208,7 @@ impl ApiState {
             self.node.request_until(deadline_ms, Target::RaftGroup(METADATA_GROUP), request).await;
         if reply != Reply::Done {
             let AuditEntry { user, act: action, target, .. } = entry;
-            self.node.warn(&format!(
-                "failed to write audit entry action={action} target={target:?} user={user:?}"
-            ));
+            tracing::warn!(%action, target, user, "failed to write audit entry");
         }
     }
 

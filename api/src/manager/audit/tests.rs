@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use crate::{
     auth::testing::admin_token,
     cluster::tests as cluster,
+    test_log,
     testing::{Fixture, status_and_body, succeed, success},
 };
 
@@ -82,7 +83,7 @@ fn admin_actions_are_logged() {
     let fixture = fixture();
     let body = json!({"channel_id": "g", "channel_type": 2, "uids": ["ann"]}).to_string();
     assert_eq!(call(&fixture, "POST", "/manager/channel/blacklist_add", &body).0, 200);
-    let notes = fixture.node.logged_actions.borrow();
+    let notes = test_log::lines("INFO");
     assert_eq!(notes.len(), 1);
     assert!(
         notes[0].ends_with(r#"=channel_deny target="channel g (2)" detail="ann" ok=true"#),

@@ -1,7 +1,10 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "tests")]
 
 use super::*;
-use crate::testing::{Fixture, err, read_log, success};
+use crate::{
+    test_log,
+    testing::{Fixture, err, read_log, success},
+};
 
 /// A node that accepts every message.
 fn sending() -> Fixture {
@@ -98,13 +101,13 @@ fn missing_sender_is_logged_once() {
     ] {
         fixture.post("/message/send", seen);
     }
-    assert_eq!(*fixture.node.warnings.borrow(), [NO_SENDER]);
+    assert_eq!(test_log::lines("WARN"), [NO_SENDER]);
     let listing = Fixture::configured(
         |_, _| Reply::Sent { message_id: 1, seq: 1, code: Code::Success },
         |_, settings| settings.system_conversations_on = true,
     );
     listing.post("/message/send", unseen);
-    assert!(listing.node.warnings.borrow().is_empty());
+    assert!(test_log::lines("WARN").is_empty());
 }
 
 #[test]
