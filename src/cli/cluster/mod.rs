@@ -163,10 +163,12 @@ impl AdminClient {
     }
 
     fn status(&self, out: &mut dyn Write) -> anyhow::Result<()> {
-        let cluster_info = self.cluster_info().map_err(|error| match self.health_problem() {
-            Some(complaint) => anyhow!("{error:#}: {complaint}"),
-            None => error,
-        })?;
+        let mut cluster_info =
+            self.cluster_info().map_err(|error| match self.health_problem() {
+                Some(complaint) => anyhow!("{error:#}: {complaint}"),
+                None => error,
+            })?;
+        cluster_info.fill_single_node_version(|| self.request("GET", "/varz", "").ok());
         cluster_info.show(out)?;
         ensure!(
             cluster_info.diverged.is_empty(),

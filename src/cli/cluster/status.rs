@@ -278,6 +278,23 @@ impl ClusterInfo {
         self.slots.iter().filter(moves).map(|slot| slot.id).collect()
     }
 
+    /// A single node omits its version from `/cluster/info`, like v2.2.5, but reports it in `/varz`.
+    pub(super) fn fill_single_node_version(&mut self, varz: impl FnOnce() -> Option<String>) {
+        #[derive(Deserialize)]
+        struct Build {
+            version: String,
+            commit: String,
+        }
+
+        if let [node] = self.nodes.as_mut_slice()
+            && let Some(Ok(Build { version, commit })) =
+                varz().map(|text| serde_json::from_str(&text))
+        {
+            node.app_version =
+                if commit.is_empty() { version } else { format!("{version} ({commit})") };
+        }
+    }
+
     /// Writes a table of nodes and a summary of slots.
     pub(super) fn show(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut rows = vec![

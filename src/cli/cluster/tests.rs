@@ -413,3 +413,12 @@ fn help_lists_commands_and_arguments() {
         }
     }
 }
+
+#[test]
+fn status_shows_version_of_single_node() {
+    let info = r#"{"nodes":[{"id":1,"online":true}],"slots":[{"leader":1,"replicas":[1]}]}"#;
+    let varz = r#"{"version":"0.3.0","commit":"abc1234"}"#;
+    let responses = [info, varz].map(|body| (200, body.to_owned()));
+    let (out, _, _) = run_command(&ClusterCommand::Status, responses);
+    assert!(out.contains("  0.3.0 (abc1234)\n"), "{out}");
+}
