@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::{ClusterChange, view::Verification};
 use crate::{
+    manager::dry_run::dry_run_action,
     protocol::response::{ApiError, ApiResult, json_response, ok},
     request::ApiRequest,
     state::ApiState,
@@ -39,6 +40,9 @@ pub(crate) async fn confirm(api: &ApiState, req: &ApiRequest) -> ApiResult {
         return Err(ApiError::Other(format!(
             "this is node {own}: send the request to the node with the copied data directory"
         )));
+    }
+    if let Some(response) = dry_run_action(req) {
+        return response;
     }
     api.node.change_cluster(ClusterChange::ConfirmDirectory).await.map_err(ApiError::Other)?;
     Ok(ok())

@@ -72,6 +72,7 @@ routes! { |api, req|
         .audited("cluster_recover", audit::cluster)
         .with_body::<RecoverBody>(r#"{"node":1001}"#) => change::recover(api, req).await,
     post_both(NODES, "/cluster/nodes/{id}/confirm", "Accept a copied data directory")
+        .audited("node_confirm", audit::node)
         .with("id=1001") => integrity::confirm(api, req).await,
     post_both(NODES, "/cluster/slots/{id}/verify", "Compare the replicas of a slot")
         .with("id=1") => integrity::verify(api, req).await,

@@ -115,3 +115,13 @@ fn user_count_survives_truncation() {
     assert_eq!(retained.chars().count(), 301);
     assert!(detail("subscriber_add", &join(1)).starts_with("reset to 200 users: é100, "));
 }
+
+#[test]
+fn directory_confirmation_is_audited() {
+    let fixture = fixture();
+    let path = format!("/cluster/nodes/{}/confirm", fixture.api.state.settings.node.0);
+    assert_eq!(call(&fixture, "POST", &format!("/manager/plan{path}"), "").0, 200);
+    assert!(fixture.node.changes.borrow().is_empty());
+    assert_eq!(call(&fixture, "POST", &path, ""), success());
+    assert_eq!(audit_log(&fixture, "")["data"][0]["act"], "node_confirm");
+}
