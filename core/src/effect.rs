@@ -24,6 +24,7 @@ use crate::{
     },
     peer::envelope::Envelope,
     request::{Reply, Request, RequestToken, Target},
+    util::warning::Warning,
 };
 
 /// More terms than elections can have used since a disk was copied or a leader replaced. A node
@@ -281,9 +282,8 @@ pub enum Effect {
         token: RequestToken,
         reply: Reply,
     },
-    /// A warning for the driver to log, such as a rejected client. Never contains tokens or
-    /// payloads.
-    Warn(String),
+    /// A warning for the driver to log, such as a rejected client.
+    Warn(Box<Warning>),
     /// Sends a webhook event. Each Raft group has a limited window of events awaiting
     /// [`Event::Dispatched`].
     Dispatch(Dispatch),

@@ -69,7 +69,18 @@ impl Executor for NodeExecutor {
                 self.health.disk_space.on_cluster_key(&key, &value);
                 self.mailboxes.wake_all();
             }
-            Effect::Warn(text) => tracing::warn!(detail = %text, "shard warning"),
+            Effect::Warn(warning) => tracing::warn!(
+                raft_group = warning.raft_group,
+                index = warning.index,
+                count = warning.count,
+                channel = warning.channel,
+                channel_type = warning.channel_type,
+                operation = warning.operation,
+                client = warning.client,
+                reason = warning.reason,
+                "{}",
+                warning.message
+            ),
             Effect::Dispatch(dispatch) => self.webhooks.dispatch(dispatch),
             Effect::FetchSystemAccounts => self.datasource.request_fetch(),
             Effect::CheckToken(check) => {

@@ -130,10 +130,10 @@ mod tests {
             id::{ConnId, NodeId, SessionAddr},
             message::Message,
         },
-        peer::envelope::{AnnouncedSession, Except, SendTask},
-    };
-    use crate::{
-        peer::envelope::{BatchContent, RemoteLookup, ShardRequest, ShardResponse},
+        peer::envelope::{
+            AnnouncedSession, BatchContent, Except, RemoteLookup, SendTask, ShardRequest,
+            ShardResponse,
+        },
         request::{Reply, Request},
     };
 

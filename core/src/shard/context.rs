@@ -25,6 +25,7 @@ use crate::{
     util::{
         map::Set,
         rejection_log::{RejectionLog, cause},
+        warning::Warning,
     },
 };
 
@@ -252,22 +253,20 @@ impl Context {
         self.callers.len()
     }
 
-    pub(crate) fn warn(&mut self, text: String) {
-        self.out.effects.push(Effect::Warn(text));
+    pub(crate) fn warn(&mut self, warning: Warning) {
+        self.out.effects.push(Effect::Warn(Box::new(warning)));
     }
 
     /// Logs a rejection, suppressing repeats.
     pub(crate) fn log_rejection(&mut self, what: Rejected, subject: &str, reason: &str) {
-        if let Some(line) = self.rejection_log.line(what.name(), subject, reason, self.now.mono_ms)
-        {
-            self.warn(line);
-        }
+        let warning = || Warning::rejection(what.name()).client(subject).reason(reason);
+        self.warn_throttled((what.name(), subject, reason), warning);
     }
 
     /// Logs a warning, rate-limited per `about` key.
-    pub(crate) fn warn_throttled(&mut self, about: impl Hash, text: impl FnOnce() -> String) {
+    pub(crate) fn warn_throttled(&mut self, about: impl Hash, warning: impl FnOnce() -> Warning) {
         if self.rejection_log.should_warn(about, self.now.mono_ms) {
-            self.warn(text());
+            self.warn(warning());
         }
     }
 

@@ -38,7 +38,10 @@ use crate::{
         envelope::{AnnouncedSession, Envelope, Except, ShardResponse},
     },
     request::{Failure, Reply},
-    util::map::{Map, Set},
+    util::{
+        map::{Map, Set},
+        warning::Warning,
+    },
 };
 
 /// The maximum number of sessions in one announcement chunk.
@@ -75,7 +78,7 @@ impl Shard {
     pub(super) fn resync_if_dropped(&mut self, raft_group: RaftGroupId) {
         let ctx = &mut self.ctx;
         if ctx.leads(raft_group) && self.replicas.has_dropped_undelivered(raft_group) {
-            ctx.warn(format!("redelivery buffer overflowed before failover; closing sessions so that clients resync raft_group={}", raft_group.0));
+            ctx.warn(Warning::new("redelivery buffer overflowed before failover; closing sessions so that clients resync").raft_group(raft_group));
             let raft_groups: Vec<RaftGroupId> =
                 (0..ctx.settings.raft_group_count).map(RaftGroupId).collect();
             for shard in ctx.routing.shards_known() {

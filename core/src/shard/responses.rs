@@ -16,6 +16,7 @@ use crate::{
     peer::envelope::{Envelope, Epoch, SendOutcome, SendTask, ShardResponse},
     protocol::reason_code::Code,
     request::{Failure, Reply},
+    util::warning::Warning,
 };
 
 impl Shard {
@@ -177,7 +178,7 @@ impl Shard {
                         self.webhook.pending_messages(ctx.settings.raft_group_count, stored)
                     }
                     Rows::Failed(error) => {
-                        ctx.warn(format!("state store read failed error={error:?}"));
+                        ctx.warn(Warning::new("state store read failed").reason(error));
                         Reply::Failed(Failure::Storage)
                     }
                     Rows::Channel(_)

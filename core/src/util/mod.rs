@@ -6,3 +6,4 @@ pub mod map;
 pub(crate) mod prefetch;
 pub mod rejection_log;
 pub mod secret;
+pub mod warning;

@@ -11,39 +11,15 @@ use crate::{protocol::reason_code::Code, util::map::Map};
 const SUPPRESS_MS: u64 = 60_000;
 /// The number of rejections tracked. While none has expired, new ones are not logged.
 const COUNT_MAX: usize = 1_024;
-/// Names are truncated to this many characters.
-const NAME_SIZE_MAX: usize = 64;
 
 /// The time at which each rejection was last logged, keyed by its hash.
 #[derive(Debug, Default)]
 pub struct RejectionLog(Map<u64, u64>);
 
 impl RejectionLog {
-    /// Returns the log line for a rejection, unless it is suppressed. `client` may be untrusted
-    /// input.
-    pub fn line(
-        &mut self,
-        operation: &str,
-        client: &str,
-        reason: &str,
-        now_ms: u64,
-    ) -> Option<String> {
-        if !self.should_log((operation, client, reason), now_ms) {
-            return None;
-        }
-        let client: String = client.chars().take(NAME_SIZE_MAX).collect();
-        Some(format!(
-            "request rejected operation={operation:?} client={client:?} reason={reason:?}"
-        ))
-    }
-
     /// Whether a warning about this topic is due.
     pub fn should_warn(&mut self, topic: impl Hash, now_ms: u64) -> bool {
-        self.should_log(("hint", topic), now_ms)
-    }
-
-    fn should_log(&mut self, key: impl Hash, now_ms: u64) -> bool {
-        let key = FixedState::default().hash_one(key);
+        let key = FixedState::default().hash_one(topic);
         let is_expired = |logged_ms: &u64| logged_ms + SUPPRESS_MS <= now_ms;
         if self.0.get(&key).is_some_and(|logged_ms| !is_expired(logged_ms)) {
             return false;
@@ -102,11 +78,11 @@ mod tests {
     #[test]
     fn repeats_and_floods_are_suppressed() {
         let mut log = RejectionLog::default();
-        assert!(log.should_log(1, 0) && log.should_log(2, 0));
-        assert!(!log.should_log(1, SUPPRESS_MS - 1));
-        assert!(log.should_log(1, SUPPRESS_MS));
-        let logged = (10..100_000).filter(|n| log.should_log(*n, SUPPRESS_MS)).count();
+        assert!(log.should_warn(1, 0) && log.should_warn(2, 0));
+        assert!(!log.should_warn(1, SUPPRESS_MS - 1));
+        assert!(log.should_warn(1, SUPPRESS_MS));
+        let logged = (10..100_000).filter(|n| log.should_warn(*n, SUPPRESS_MS)).count();
         assert_eq!(logged, COUNT_MAX - 1);
-        assert!(log.should_log(5, 2 * SUPPRESS_MS));
+        assert!(log.should_warn(5, 2 * SUPPRESS_MS));
     }
 }

@@ -237,7 +237,7 @@ impl World {
                 }
                 Effect::Forward { .. } | Effect::LeaderKnown { .. } | Effect::ClusterKey { .. } => {
                 }
-                Effect::Warn(text) => self.warnings.push(text),
+                Effect::Warn(warning) => self.warnings.push(warning.to_string()),
                 Effect::Dispatch(dispatch) => self.dispatched.push(dispatch),
                 Effect::FetchSystemAccounts => self.datasource_queries += 1,
                 Effect::CheckToken(check) => self.token_checks.push(*check),

@@ -16,7 +16,10 @@
 
 use std::{io, rc::Rc};
 
-use jindou_core::effect::{Effect, Event, Executor, Inbox, Now, Outbox, StepOutcome};
+use jindou_core::{
+    effect::{Effect, Event, Executor, Inbox, Now, Outbox, StepOutcome},
+    util::warning::Warning,
+};
 
 use crate::{
     client::{readiness, socket_io::Reader, table::WriteOutcome},
@@ -277,8 +280,9 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         if to == self.handle.shard() {
             self.handle.push(Event::Envelope(envelope));
         } else {
-            let text = format!("dropping envelope for unknown shard {}", to.0);
-            self.executor.perform(Effect::Warn(text));
+            let warning =
+                Warning::new("dropping envelope").reason(format_args!("no shard {}", to.0));
+            self.executor.perform(Effect::Warn(Box::new(warning)));
         }
     }
 

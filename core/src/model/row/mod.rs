@@ -7,9 +7,11 @@ mod read;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-pub use self::conversation::{Conversation, UnreadRange};
-pub use self::read::{
-    ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery, UserRows,
+pub use self::{
+    conversation::{Conversation, UnreadRange},
+    read::{
+        ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery, UserRows,
+    },
 };
 use crate::model::{
     channel_info::{ChannelInfo, List},

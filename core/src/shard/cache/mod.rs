@@ -32,7 +32,7 @@ use crate::{
         stream::StreamKey,
     },
     peer::envelope::{Epoch, SendTask},
-    util::map::Map,
+    util::{map::Map, warning::Warning},
 };
 
 pub(crate) use self::{
@@ -356,11 +356,12 @@ impl StateCache {
                 self.streams.put(&key, stream, size)
             }
             (purpose, rows) => {
-                let subject = match &purpose {
-                    ReadPurpose::Channel(id) => format!("channel={:?}", id.id),
-                    ReadPurpose::User(uid) => format!("uid={uid:?}"),
-                    ReadPurpose::Users(raft_group, _) => format!("raft_group={}", raft_group.0),
-                    ReadPurpose::Stream(key) => format!("stream_channel={:?}", key.channel.id),
+                let warning = Warning::new("storage read failed; retrying");
+                let warning = match &purpose {
+                    ReadPurpose::Channel(id) => warning.channel(id),
+                    ReadPurpose::User(uid) => warning.client(uid),
+                    ReadPurpose::Users(raft_group, _) => warning.raft_group(*raft_group),
+                    ReadPurpose::Stream(key) => warning.channel(&key.channel),
                     ReadPurpose::Api(_)
                     | ReadPurpose::Messages(_)
                     | ReadPurpose::Summaries(_)
@@ -369,10 +370,7 @@ impl StateCache {
                         return Some(Loaded::Rows(purpose, rows));
                     }
                 };
-                ctx.warn(format!(
-                    "storage read failed; retrying {subject} error={:?}",
-                    failure_of(&rows)
-                ));
+                ctx.warn(warning.reason(failure_of(&rows)));
                 // Back off, so that a failing store is not retried in a tight loop.
                 let due_ms = ctx.now.mono_ms + RETRY_READ_MS;
                 if let ReadPurpose::Users(_, uids) = purpose {

@@ -52,7 +52,7 @@ use crate::{
         message::SharedMessage,
     },
     peer::envelope::{BatchContent, Conns, DeliveryPlan, Epoch, Except, Part, Parts, Receipt},
-    util::map::Map,
+    util::{map::Map, warning::Warning},
 };
 
 /// Direct messages that may be queued; with more, the shard stops proposing.
@@ -446,10 +446,6 @@ fn warn_no_recipients(ctx: &mut Context, message: &SharedMessage) {
             0 => "the request had no channel_type",
             _ => "the channel has no members; add them with /channel or /channel/subscriber_add",
         };
-        let id: String = channel.id.chars().take(64).collect();
-        format!(
-            "message has no recipients channel={id:?} channel_type={} reason={reason:?}",
-            channel.kind
-        )
+        Warning::new("message has no recipients").channel(channel).reason(reason)
     });
 }

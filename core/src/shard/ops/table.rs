@@ -141,7 +141,9 @@ macro_rules! requests {
     };)*};
 }
 
-pub(super) use {commands, requests, with_fields};
+pub(super) use commands;
+pub(super) use requests;
+pub(super) use with_fields;
 
 macro_rules! table {
     (commands { $($c:ident,)* } requests { $($r:ident,)* }) => {

@@ -10,6 +10,7 @@ use crate::{
     model::id::RaftGroupId,
     peer::envelope::Envelope,
     shard::{cache::StateCache, context::Context, task::Task},
+    util::warning::Warning,
 };
 
 /// The retransmission timeout of an unconfirmed row.
@@ -70,10 +71,12 @@ impl Replicas {
             let changes = match decode_changes(row) {
                 Ok(changes) => changes,
                 Err(error) => {
-                    ctx.warn(format!(
-                        "failed to decode outbox row raft_group={} index={index} error=\"{error}\"",
-                        source.0
-                    ));
+                    ctx.warn(
+                        Warning::new("failed to decode outbox row")
+                            .raft_group(source)
+                            .index(index)
+                            .reason(error),
+                    );
                     Vec::new()
                 }
             };

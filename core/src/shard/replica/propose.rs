@@ -12,6 +12,7 @@ use crate::{
     model::id::RaftGroupId,
     request::{Failure, Reply},
     shard::{context::Context, routing::Caller},
+    util::warning::Warning,
 };
 
 /// The maximum number of in-flight entries per Raft group when batches are full
@@ -179,10 +180,9 @@ impl Replicas {
                 ctx.out.effects.push(Effect::Propose { raft_group, proposal: number, entry });
             }
             Err(error) => {
-                ctx.warn(format!(
-                    "failed to encode entry raft_group={} error=\"{error}\"",
-                    raft_group.0
-                ));
+                ctx.warn(
+                    Warning::new("failed to encode entry").raft_group(raft_group).reason(error),
+                );
                 for waiter in batch.waiters {
                     complete(ctx, raft_group, waiter, Outcome::Failed(Failure::Storage));
                 }

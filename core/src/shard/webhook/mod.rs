@@ -33,7 +33,7 @@ use crate::{
             Dispatch, QueuedWebhook, TRANSIENT_BASE, WebhookEvent, WebhookRecord, webhook_flag,
         },
     },
-    util::map::Map,
+    util::{map::Map, warning::Warning},
 };
 
 /// The maximum number of in-flight events per Raft group.
@@ -240,7 +240,7 @@ impl Webhook {
         feed.is_reading = false;
         let Rows::Webhooks(stored) = rows else {
             // Housekeeping retries the read.
-            return ctx.warn(format!("failed to read webhook events raft_group={}", raft_group.0));
+            return ctx.warn(Warning::new("failed to read webhook events").raft_group(raft_group));
         };
         let mut is_any_next = false;
         for stored in stored {
@@ -293,10 +293,11 @@ impl Webhook {
         if left == 0 {
             let done = feed.close(size);
             sources.replicas.ack_webhooks(raft_group, done);
-            return ctx.warn(format!(
-                "skipping webhook event with missing data raft_group={} event={number}",
-                raft_group.0
-            ));
+            return ctx.warn(
+                Warning::new("skipping webhook event with missing data")
+                    .raft_group(raft_group)
+                    .index(number),
+            );
         }
         match (record, message) {
             (Some(WebhookRecord::Status { item }), _) => {
@@ -399,7 +400,12 @@ impl Webhook {
             if waiting > 0 && !feed.has_room() && previous_next == Some(feed.next) {
                 let open_count = feed.open_count;
                 ctx.warn_throttled("webhooks are stuck", || {
-                    format!("webhook queue stalled, including msg.offline; check receiver responses raft_group={} queued={waiting} in_flight={open_count}", raft_group.0)
+                    Warning::new(
+                        "webhook queue stalled, including msg.offline; check receiver responses",
+                    )
+                    .raft_group(raft_group)
+                    .count(waiting)
+                    .reason(format_args!("{open_count} events are unacknowledged"))
                 });
             }
             let count_max = DROP_COUNT_MAX;
@@ -428,7 +434,7 @@ impl Webhook {
         };
         feed.is_dropping = false;
         let Rows::Webhooks(stored) = rows else {
-            return ctx.warn(format!("failed to read webhook events raft_group={}", raft_group.0));
+            return ctx.warn(Warning::new("failed to read webhook events").raft_group(raft_group));
         };
         let (subscribed, size_max) = (has_subscribers(ctx), ctx.settings.webhook_queue_size_max);
         let oldest_ms = ctx.now.unix_ms.saturating_sub(ctx.settings.webhook_retention_ms);
@@ -461,10 +467,12 @@ impl Webhook {
         } else {
             "not acknowledged before expiry"
         };
-        ctx.warn(format!(
-            "dropped webhook events raft_group={} count={lost} reason={reason:?}",
-            raft_group.0
-        ));
+        ctx.warn(
+            Warning::new("dropped webhook events")
+                .raft_group(raft_group)
+                .count(lost)
+                .reason(reason),
+        );
         let command = Command::WebhooksDone { up_to, total };
         // If the command is rejected, the next check retries.
         replicas.offer(ctx, raft_group, [(command, Waiter::Detached)]);

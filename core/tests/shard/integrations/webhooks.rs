@@ -131,7 +131,7 @@ fn failing_endpoint_blocks_no_send_and_backlog_is_logged() {
     world.advance(30_000);
     world.advance(31_000);
     assert_eq!(world.warnings.len(), 1, "{:?}", world.warnings);
-    let expected = "queued=88 in_flight=512";
+    let expected = r#"count=88 reason="512 events"#;
     assert!(world.warnings[0].contains(expected), "{:?}", world.warnings);
 }
 

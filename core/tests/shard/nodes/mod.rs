@@ -556,7 +556,8 @@ impl Nodes {
                 Effect::Reading { conn, is_paused: false } => {
                     assert!(self.paused.remove(&Client { node, conn }));
                 }
-                Effect::Warn(text) => {
+                Effect::Warn(warning) => {
+                    let text = warning.to_string();
                     let is_known =
                         ["request rejected ", "message has no recipients ", "buffer overflowed"];
                     assert!(is_known.iter().any(|known| text.contains(known)), "{text}");

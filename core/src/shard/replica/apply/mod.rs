@@ -32,7 +32,7 @@ use crate::{
         context::Context,
         task::{SessionUpdates, Task},
     },
-    util::map::Map,
+    util::{map::Map, warning::Warning},
 };
 
 /// An entry that is applied within this time of its proposal counts as prompt.
@@ -239,10 +239,12 @@ impl Replicas {
                 }
                 Err(error) => {
                     // Every replica sees the same bytes and skips the same entry.
-                    ctx.warn(format!(
-                        "skipping undecodable entry raft_group={} index={} error=\"{error}\"",
-                        raft_group.0, log_id.index
-                    ));
+                    ctx.warn(
+                        Warning::new("skipping undecodable entry")
+                            .raft_group(raft_group)
+                            .index(log_id.index)
+                            .reason(error),
+                    );
                     self.persist(ctx, raft_group, log_id, Vec::new());
                     return true;
                 }
