@@ -13,7 +13,7 @@ use openraft::AsyncRuntime;
 use crate::{
     METADATA_GROUP, Runtime,
     control::{
-        Control, STATUS_TIMEOUT,
+        Control, ControlError, STATUS_TIMEOUT,
         message::{ControlRequest, ControlResponse, read_response, to_bytes},
     },
 };
@@ -60,12 +60,11 @@ impl Control {
         addr: String,
         request: &ControlRequest,
         timeout: Duration,
-    ) -> Result<(NodeId, ControlResponse), String> {
+    ) -> Result<(NodeId, ControlResponse), ControlError> {
         let pending = self.host().request_address(addr, to_bytes(request));
-        match Runtime::timeout(timeout, pending).await {
-            Ok(result) => result.map(|(node, response)| (node, read_response(&response))),
-            Err(_) => Err("request timed out".to_owned()),
-        }
+        let result = Runtime::timeout(timeout, pending).await;
+        let (node, response) = result.map_err(|_| ControlError::TimedOut)??;
+        Ok((node, read_response(&response)))
     }
 
     pub(super) fn shard_of(&self, raft_group: RaftGroupId) -> ShardId {
@@ -83,19 +82,19 @@ impl Control {
     /// Writes keys to the metadata group.
     ///
     /// # Errors
-    /// An operator-facing message if the metadata group has no quorum.
+    /// The metadata group has no quorum.
     pub async fn write(
         &self,
         entries: Vec<(String, Vec<u8>)>,
         if_absent: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), ControlError> {
         let write = |(key, value)| ClusterWrite { key, value, if_absent };
         let entries = entries.into_iter().map(write).collect();
         let request = Request::WriteClusterKeys { entries };
         match self.request(Target::RaftGroup(METADATA_GROUP), request).await {
             Reply::Done => Ok(()),
-            Reply::Failed(failure) => Err(failure.to_string()),
-            _ => Err("unexpected reply from the shard".to_owned()),
+            Reply::Failed(failure) => Err(failure.into()),
+            _ => Err(ControlError::UnexpectedReply),
         }
     }
 }

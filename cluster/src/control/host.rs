@@ -11,6 +11,7 @@ use jindou_core::{
 };
 
 use super::{
+    HostError,
     message::{ControlRequest, ControlResponse},
     recovery::disk_rollback::DiskPositions,
 };
@@ -73,10 +74,10 @@ pub trait Host: 'static {
     /// The current time.
     fn now(&self) -> Now;
     /// Generates unpredictable bytes.
-    fn random_bytes(&self) -> Result<[u8; 32], String>;
+    fn random_bytes(&self) -> Result<[u8; 32], HostError>;
 
     /// Starts accepting peer connections.
-    fn listen(&self) -> Result<(), String>;
+    fn listen(&self) -> Result<(), HostError>;
     /// Maintains links to a node at any of these addresses. An empty list closes them.
     fn set_peer(&self, node: NodeId, addresses: Vec<String>);
     /// The current peers, and whether their links are up.
@@ -94,13 +95,13 @@ pub trait Host: 'static {
         to: NodeId,
         place: RemoteTarget,
         request: Bytes,
-    ) -> LocalBoxFuture<'static, Result<Bytes, String>>;
+    ) -> LocalBoxFuture<'static, Result<Bytes, HostError>>;
     /// Sends a request to an address, before links exist. Also returns the responder's ID.
     fn request_address(
         &self,
         addr: String,
         request: Bytes,
-    ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), String>>;
+    ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), HostError>>;
     /// Sends a request to another shard of this node.
     fn request_shard(
         &self,
@@ -111,7 +112,7 @@ pub trait Host: 'static {
     fn request(&self, to: Target, request: Request) -> LocalBoxFuture<'static, Reply>;
 
     /// Passes a query from another node's API to this shard's API.
-    fn report(&self, query: String) -> LocalBoxFuture<'static, Result<String, String>>;
+    fn report(&self, query: String) -> LocalBoxFuture<'static, Result<String, HostError>>;
 
     /// Restarts this empty node with another Raft group count. Called repeatedly until the restart,
     /// and never if all nodes have the same count.

@@ -6,7 +6,7 @@ use std::cell::Cell;
 
 use jindou_core::{effect::Now, model::id::MESSAGE_EPOCH_MS};
 
-use super::{Control, message::ControlRequest};
+use super::{Control, ControlError, message::ControlRequest};
 
 /// How far a reservation extends beyond the clock. After a crash, IDs resume from there.
 const RESERVED_MS: i64 = 60_000;
@@ -45,7 +45,7 @@ impl Control {
 
     /// Skips the IDs that an earlier run may have used, even one that a restored or replaced disk has no record of: that
     /// run reserved up to [`RESERVED_MS`] ahead of an earlier clock. Returns the times between which IDs are generated.
-    pub(super) async fn skip_used_id_times(&self) -> Result<(i64, i64), String> {
+    pub(super) async fn skip_used_id_times(&self) -> Result<(i64, i64), ControlError> {
         let recorded_ms = self.record(|record| record.ids_until_ms);
         let mut after_ms = self.host().now().unix_ms + RESERVED_MS;
         if after_ms <= recorded_ms {
@@ -56,7 +56,7 @@ impl Control {
     }
 
     /// Persists a new reservation and returns its end.
-    async fn reserve_id_times(&self, after_ms: i64) -> Result<i64, String> {
+    async fn reserve_id_times(&self, after_ms: i64) -> Result<i64, ControlError> {
         let now = self.host().now();
         let reserved_ms = self.record(|record| record.ids_until_ms).max(after_ms);
         let until_ms = self.0.id_renewal.extend(now, reserved_ms);
@@ -65,7 +65,7 @@ impl Control {
     }
 
     /// Extends the reservation when it is due.
-    pub(super) async fn renew_id_times(&self) -> Result<(), String> {
+    pub(super) async fn renew_id_times(&self) -> Result<(), ControlError> {
         let now = self.host().now();
         if self.0.id_renewal.is_due(now, self.record(|record| record.ids_until_ms)) {
             let until_ms = self.reserve_id_times(0).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jindou_core::model::id::NodeId;
 
 use super::{
-    Control,
+    Control, ControlError,
     message::{ControlRequest, ControlResponse},
     metadata::{Member, MemberStatus, Metadata, drained_entry, node_entry, removed_entry},
     node_record::{JoinCredentials, RecoveryState},
@@ -15,11 +15,16 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Control {
     /// Joins through a member. The error is operator-facing.
-    pub(super) async fn join_through(&self, node: NodeId, addr: String) -> Result<(), String> {
+    pub(super) async fn join_through(
+        &self,
+        node: NodeId,
+        addr: String,
+    ) -> Result<(), ControlError> {
         let request = self.join_request(true, 0);
-        let context = format!("joining through node {} at {addr}", node.0);
-        let response = self.request_address(addr, &request, JOIN_TIMEOUT).await;
-        let (_, response) = response.map_err(|reason| format!("{context}: {reason}"))?;
+        let failed =
+            |cause| ControlError::Join { node: node.0, addr: addr.clone(), cause: Box::new(cause) };
+        let response = self.request_address(addr.clone(), &request, JOIN_TIMEOUT).await;
+        let (_, response) = response.map_err(failed)?;
         match response {
             ControlResponse::Joined { cluster_id, secret, nodes } => {
                 let nodes = nodes.into_iter().map(|(id, member)| (NodeId(id), member)).collect();
@@ -42,8 +47,8 @@ impl Control {
                 tracing::info!(through = node.0, "joined the cluster");
                 Ok(())
             }
-            ControlResponse::Failed { reason, .. } => Err(format!("{context}: {reason}")),
-            _ => Err(format!("{context}: unexpected response")),
+            ControlResponse::Failed { reason, .. } => Err(failed(ControlError::Rejected(reason))),
+            _ => Err(failed(ControlError::UnexpectedResponse)),
         }
     }
 

@@ -21,6 +21,7 @@ mod address_discovery;
 pub mod admission;
 mod bootstrap;
 mod client;
+mod error;
 #[cfg(test)]
 mod golden_tests;
 mod handlers;
@@ -57,6 +58,7 @@ use crate::{GroupStatus, METADATA_GROUP, Runtime, multi_raft::Groups};
 
 pub use self::{
     bootstrap::negotiation::Introduction,
+    error::{ControlError, HostError},
     host::{Host, Settings},
     log_line::LogLine,
     quorum_status::{Voters, describe_quorum_loss},

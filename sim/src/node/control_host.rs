@@ -7,11 +7,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::{FutureExt as _, LocalBoxFuture, ready};
+use futures::future::{FutureExt as _, LocalBoxFuture, TryFutureExt as _, ready};
 use jindou_cluster::{
     Groups, Router,
     control::{
-        Control, DiskPositions, Host,
+        Control, DiskPositions, Host, HostError,
         message::{ControlRequest, ControlResponse, read_request},
     },
 };
@@ -79,11 +79,11 @@ impl Host for SimHost {
         self.mailbox.now()
     }
 
-    fn random_bytes(&self) -> Result<[u8; 32], String> {
+    fn random_bytes(&self) -> Result<[u8; 32], HostError> {
         Ok(self.rng.borrow_mut().seed())
     }
 
-    fn listen(&self) -> Result<(), String> {
+    fn listen(&self) -> Result<(), HostError> {
         if !self.listener.is_open.replace(true) {
             let host = (self.common.settings.node, self.common.incarnation);
             self.listener.network.open(&self.listener.address, host, &self.all_links.borrow());
@@ -119,23 +119,29 @@ impl Host for SimHost {
         to: NodeId,
         place: RemoteTarget,
         request: Bytes,
-    ) -> LocalBoxFuture<'static, Result<Bytes, String>> {
+    ) -> LocalBoxFuture<'static, Result<Bytes, HostError>> {
         let is_address = matches!(
             read_request(&request),
             Ok(ControlRequest::Here { .. } | ControlRequest::Addresses { .. })
         );
         if is_address && self.common.injected_bug == Some(InjectedBug::AddressUntold) {
-            return async { Err("injected failure".to_owned()) }.boxed_local();
+            return async { Err(HostError::Link("injected failure".into())) }.boxed_local();
         }
-        self.links.control(to, place, request)
+        self.links
+            .control(to, place, request)
+            .map_err(|error| HostError::Link(error.into()))
+            .boxed_local()
     }
 
     fn request_address(
         &self,
         addr: String,
         request: Bytes,
-    ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), String>> {
-        self.links.control_at(addr, request)
+    ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), HostError>> {
+        self.links
+            .control_at(addr, request)
+            .map_err(|error| HostError::Link(error.into()))
+            .boxed_local()
     }
 
     fn request_shard(
@@ -153,8 +159,8 @@ impl Host for SimHost {
         .boxed_local()
     }
 
-    fn report(&self, _: String) -> LocalBoxFuture<'static, Result<String, String>> {
-        ready(Err("not simulated".to_owned())).boxed_local()
+    fn report(&self, _: String) -> LocalBoxFuture<'static, Result<String, HostError>> {
+        ready(Err(HostError::Query("not simulated".to_owned()))).boxed_local()
     }
 
     fn request(&self, to: Target, request: Request) -> LocalBoxFuture<'static, Reply> {

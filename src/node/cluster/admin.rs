@@ -17,7 +17,7 @@ use jindou_core::{
     shard::METADATA_GROUP,
 };
 
-use super::NodeHost;
+use super::{NodeHost, error::AdminError};
 
 /// Response timeout for an admin action; the action itself continues afterwards.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(50);
@@ -53,7 +53,7 @@ impl ClusterAdmin {
 
     /// Waits for the metadata: a new cluster serves messages shortly before its first leader has
     /// written it.
-    async fn wait_for_metadata(&self) -> Result<Metadata, String> {
+    async fn wait_for_metadata(&self) -> Result<Metadata, AdminError> {
         let attempts = BOOTSTRAP_TIMEOUT.as_millis() / BOOTSTRAP_POLL_INTERVAL.as_millis();
         for _ in 0..attempts {
             let metadata = self.control.metadata().read(Clone::clone);
@@ -62,11 +62,11 @@ impl ClusterAdmin {
             }
             self.control.sleep(BOOTSTRAP_POLL_INTERVAL).await;
         }
-        Err("this node belongs to no cluster yet".to_owned())
+        Err(AdminError::NoCluster)
     }
 
     /// The current cluster state as observed from this node.
-    pub(in crate::node) async fn view(&self) -> Result<ClusterView, String> {
+    pub(in crate::node) async fn view(&self) -> Result<ClusterView, AdminError> {
         let metadata = self.wait_for_metadata().await?;
         let mut observed = self.control.observe_cluster().await;
         // Retry, so that an election or lease renewal is not reported as a missing leader.
@@ -151,7 +151,7 @@ impl ClusterAdmin {
     pub(in crate::node) async fn replicas(
         &self,
         raft_group: RaftGroupId,
-    ) -> Result<Vec<ReplicaView>, String> {
+    ) -> Result<Vec<ReplicaView>, AdminError> {
         let observed = self.control.observe_cluster().await;
         let of = |node: NodeId, group: &GroupReport| ReplicaView {
             node,
@@ -179,13 +179,13 @@ impl ClusterAdmin {
     }
 
     /// Performs an admin action.
-    pub(in crate::node) async fn change(&self, change: ClusterChange) -> Result<(), String> {
+    pub(in crate::node) async fn change(&self, change: ClusterChange) -> Result<(), AdminError> {
         let (node, change) = match change {
             ClusterChange::Migrate { raft_group, from, to } => {
                 return self.migrate(raft_group, from, to).await;
             }
             ClusterChange::Elect { raft_group } => return self.elect(raft_group).await,
-            ClusterChange::ConfirmDirectory => return self.control.confirm_directory(),
+            ClusterChange::ConfirmDirectory => return Ok(self.control.confirm_directory()?),
             ClusterChange::Remove { node } => (node, NodeChange::Leave),
             ClusterChange::Keep { node } => (node, NodeChange::Stay),
             ClusterChange::Drain { node } => (node, NodeChange::Drain),
@@ -196,7 +196,7 @@ impl ClusterAdmin {
     }
 
     /// Turns this node into a single-node cluster. Runs on the first shard.
-    pub(in crate::node) async fn recover(&self) -> Result<Recovery, String> {
+    pub(in crate::node) async fn recover(&self) -> Result<Recovery, AdminError> {
         let (own, first) = (self.control.settings().node, RemoteTarget::Shard(ShardId(0)));
         let raft_groups =
             |raft_groups: Vec<u16>| raft_groups.into_iter().map(RaftGroupId).collect();
@@ -206,15 +206,18 @@ impl ClusterAdmin {
                 incomplete: raft_groups(recovery.doubtful),
                 lost: raft_groups(recovery.lost),
             }),
-            ControlResponse::Failed { reason, .. } => Err(reason),
-            _ => Err("unexpected response from the first shard".to_owned()),
+            ControlResponse::Failed { reason, .. } => Err(AdminError::Rejected(reason)),
+            _ => Err(AdminError::UnexpectedResponse("the first shard")),
         }
     }
 
-    async fn find_leader(&self, raft_group: RaftGroupId) -> Result<(NodeId, GroupReport), String> {
+    async fn find_leader(
+        &self,
+        raft_group: RaftGroupId,
+    ) -> Result<(NodeId, GroupReport), AdminError> {
         let observed = self.control.observe_cluster().await;
-        let group = observed.leader_reports.get(&raft_group).ok_or("the slot has no leader")?;
-        let leader = group.leader.ok_or("the slot has no leader")?;
+        let group = observed.leader_reports.get(&raft_group).ok_or(AdminError::NoLeader)?;
+        let leader = group.leader.ok_or(AdminError::NoLeader)?;
         Ok((NodeId(leader), group.clone()))
     }
 
@@ -223,7 +226,7 @@ impl ClusterAdmin {
         raft_group: RaftGroupId,
         from: NodeId,
         to: NodeId,
-    ) -> Result<(), String> {
+    ) -> Result<(), AdminError> {
         let (leader, group) = self.find_leader(raft_group).await?;
         let request = if group.voters.contains(&to.0) {
             ControlRequest::Transfer { slot: raft_group.0, to: to.0 }
@@ -239,12 +242,12 @@ impl ClusterAdmin {
     }
 
     /// Transfers leadership to the next voter.
-    async fn elect(&self, raft_group: RaftGroupId) -> Result<(), String> {
+    async fn elect(&self, raft_group: RaftGroupId) -> Result<(), AdminError> {
         let (leader, group) = self.find_leader(raft_group).await?;
         let mut voters = ids(&group.voters);
         self.control.metadata().read(|all| voters.retain(|id| !all.drained.contains(id)));
         let next = next_leader(&voters, leader);
-        let to = next.ok_or("no other node can lead the slot")?;
+        let to = next.ok_or(AdminError::NoSuccessor)?;
         let request = ControlRequest::Transfer { slot: raft_group.0, to: to.0 };
         outcome(
             self.control
@@ -254,9 +257,9 @@ impl ClusterAdmin {
     }
 }
 
-fn outcome(response: ControlResponse) -> Result<(), String> {
+fn outcome(response: ControlResponse) -> Result<(), AdminError> {
     match response {
-        ControlResponse::Failed { reason, .. } => Err(reason),
+        ControlResponse::Failed { reason, .. } => Err(AdminError::Rejected(reason)),
         _ => Ok(()),
     }
 }

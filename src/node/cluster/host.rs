@@ -8,12 +8,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::{FutureExt as _, LocalBoxFuture};
+use futures::future::{FutureExt as _, LocalBoxFuture, TryFutureExt as _};
 use jindou_api::Api;
 use jindou_cluster::{
     Groups, Router,
     control::{
-        DiskPositions, Host,
+        DiskPositions, Host, HostError,
         message::{ControlRequest, ControlResponse},
     },
 };
@@ -72,13 +72,13 @@ impl Host for NodeHost {
         self.handle.now()
     }
 
-    fn random_bytes(&self) -> Result<[u8; 32], String> {
-        process_metrics::seed().map_err(|error| format!("failed to read random bytes: {error}"))
+    fn random_bytes(&self) -> Result<[u8; 32], HostError> {
+        process_metrics::seed().map_err(HostError::Random)
     }
 
-    fn listen(&self) -> Result<(), String> {
+    fn listen(&self) -> Result<(), HostError> {
         let listening = self.listeners.take().into_iter().try_for_each(|at| self.links.listen(at));
-        listening.map_err(|error| format!("failed to listen for peers: {error}"))
+        listening.map_err(HostError::Listen)
     }
 
     fn set_peer(&self, node: NodeId, addresses: Vec<String>) {
@@ -110,18 +110,18 @@ impl Host for NodeHost {
         to: NodeId,
         place: RemoteTarget,
         request: Bytes,
-    ) -> LocalBoxFuture<'static, Result<Bytes, String>> {
+    ) -> LocalBoxFuture<'static, Result<Bytes, HostError>> {
         let pending = self.links.control(to, place, request);
-        pending.map(|response| response.map_err(|error| error.to_string())).boxed_local()
+        pending.map_err(|error| HostError::Link(error.into())).boxed_local()
     }
 
     fn request_address(
         &self,
         addr: String,
         request: Bytes,
-    ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), String>> {
+    ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), HostError>> {
         let pending = self.links.control_at(addr, request);
-        pending.map(|response| response.map_err(|error| error.to_string())).boxed_local()
+        pending.map_err(|error| HostError::Link(error.into())).boxed_local()
     }
 
     fn request_shard(
@@ -138,11 +138,11 @@ impl Host for NodeHost {
         async move { handle.request(to, request).await }.boxed_local()
     }
 
-    fn report(&self, pending: String) -> LocalBoxFuture<'static, Result<String, String>> {
+    fn report(&self, query: String) -> LocalBoxFuture<'static, Result<String, HostError>> {
         let api = self.api.get().and_then(Weak::upgrade);
         async move {
-            let api = api.ok_or("the node is starting or stopping")?;
-            api.handle_peer_query(&pending).await
+            let api = api.ok_or(HostError::ApiUnavailable)?;
+            api.handle_peer_query(&query).await.map_err(HostError::Query)
         }
         .boxed_local()
     }

@@ -4,21 +4,21 @@ use jindou_api::Verification;
 use jindou_cluster::control::{message::ControlResponse, verify::failure};
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use super::ClusterAdmin;
+use super::{ClusterAdmin, error::AdminError};
 
 impl ClusterAdmin {
     /// Compares the replicas of a Raft group; `None`: still in progress.
     pub(in crate::node) async fn verify(
         &self,
         raft_group: RaftGroupId,
-    ) -> Result<Option<Verification>, String> {
+    ) -> Result<Option<Verification>, AdminError> {
         match self.control.verify(raft_group).await {
             ControlResponse::Pending => Ok(None),
             ControlResponse::Verified { index, hashes } => {
                 let hashes = hashes.into_iter().map(|(node, hash)| (NodeId(node), hash)).collect();
                 Ok(Some(Verification { index, hashes }))
             }
-            other => Err(failure(other)),
+            other => Err(AdminError::Rejected(failure(other))),
         }
     }
 

@@ -12,7 +12,7 @@ use jindou_cluster::{GroupStatus, METADATA_GROUP, control::Control};
 use jindou_core::model::id::{NodeId, RaftGroupId, ShardId};
 use jindou_net::link::LinkStatus;
 
-use super::{ClusterAdmin, NodeHost};
+use super::{ClusterAdmin, NodeHost, error::AdminError};
 
 /// Timeout for a shard to report its metrics.
 const COLLECT_TIMEOUT: Duration = Duration::from_millis(1_000);
@@ -29,14 +29,14 @@ pub(super) struct ShardClusterMetrics {
 
 impl ClusterAdmin {
     /// Collects this node's link and Raft group metrics. Errors are meant for the operator.
-    pub(in crate::node) async fn metrics(&self) -> Result<ClusterStats, String> {
+    pub(in crate::node) async fn metrics(&self) -> Result<ClusterStats, AdminError> {
         let (settings, host) = (self.control.settings(), &self.host);
         let pending = (0..settings.shard_count).map(|shard| async move {
             let pending = host.mailboxes.request_metrics(ShardId(shard)).into_recv_async();
             match select(pending, Box::pin(self.control.sleep(COLLECT_TIMEOUT))).await {
                 Either::Left((Ok(metrics), _)) => Ok(metrics),
                 Either::Left((Err(_), _)) | Either::Right(_) => {
-                    Err(format!("shard {shard} of this node is not responding"))
+                    Err(AdminError::ShardUnresponsive(shard))
                 }
             }
         });

@@ -9,6 +9,7 @@
 )]
 
 mod admin;
+mod error;
 mod health_monitor;
 mod host;
 mod inbound;

@@ -13,7 +13,7 @@ use jindou_cluster::{
 };
 use jindou_core::effect::RemoteTarget;
 
-use super::ClusterAdmin;
+use super::{ClusterAdmin, error::AdminError};
 
 /// Timeout for a node to read its log.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ fn view(line: LogLine) -> LogEntryView {
 
 impl ClusterAdmin {
     /// A page of a node's log.
-    pub(in crate::node) async fn logs(&self, query: LogQuery) -> Result<LogPage, String> {
+    pub(in crate::node) async fn logs(&self, query: LogQuery) -> Result<LogPage, AdminError> {
         let raft_group = query.raft_group.unwrap_or(METADATA_GROUP);
         let request = ControlRequest::Logs {
             slot: raft_group.0,
@@ -47,8 +47,8 @@ impl ClusterAdmin {
             ControlResponse::Logs { lines, applied, last } => {
                 Ok(LogPage { entries: lines.into_iter().map(view).collect(), applied, last })
             }
-            ControlResponse::Failed { reason, .. } => Err(reason),
-            _ => Err("unexpected response from node".to_owned()),
+            ControlResponse::Failed { reason, .. } => Err(AdminError::Rejected(reason)),
+            _ => Err(AdminError::UnexpectedResponse("node")),
         }
     }
 }

@@ -9,7 +9,7 @@ use jindou_core::{
     model::id::{NodeId, ShardId},
 };
 
-use super::ClusterAdmin;
+use super::{ClusterAdmin, error::AdminError};
 
 /// Timeout when querying all nodes.
 const BROADCAST_TIMEOUT: Duration = Duration::from_millis(1_000);
@@ -22,7 +22,7 @@ impl ClusterAdmin {
         &self,
         only: Option<NodeId>,
         query: String,
-    ) -> Vec<(NodeId, Result<String, String>)> {
+    ) -> Vec<(NodeId, Result<String, AdminError>)> {
         let own = self.control.settings().node;
         let nodes: Vec<NodeId> =
             self.control.metadata().read(|metadata| metadata.nodes.keys().copied().collect());
@@ -39,13 +39,13 @@ impl ClusterAdmin {
     }
 }
 
-fn read(response: ControlResponse) -> Result<String, String> {
+fn read(response: ControlResponse) -> Result<String, AdminError> {
     match response {
         ControlResponse::Report { told: report } => Ok(report),
         ControlResponse::Failed { reason, .. } if reason.contains("unknown variant") => {
-            Err("the node runs an older release that does not support this report".to_owned())
+            Err(AdminError::ReportUnsupported)
         }
-        ControlResponse::Failed { reason, .. } => Err(reason),
-        _ => Err("unexpected response from node".to_owned()),
+        ControlResponse::Failed { reason, .. } => Err(AdminError::Rejected(reason)),
+        _ => Err(AdminError::UnexpectedResponse("node")),
     }
 }

@@ -8,15 +8,17 @@ use bytes::Bytes;
 use jindou_api::Secret;
 use jindou_cluster::{
     AsyncRuntime as _, Runtime,
-    control::metadata::{LOGIN_KEY, MANAGER_TOKEN, SharedMetadata},
+    control::{
+        Host as _,
+        metadata::{LOGIN_KEY, MANAGER_TOKEN, SharedMetadata},
+    },
 };
 use jindou_core::{
     request::{Reply, Request, Target},
     shard::METADATA_GROUP,
 };
 
-use super::ClusterAdmin;
-use crate::node::process_metrics;
+use super::{ClusterAdmin, error::AdminError};
 
 /// Retry interval until a manager token exists.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,18 +31,17 @@ impl ClusterAdmin {
     ///
     /// # Errors
     /// The metadata group has no quorum. The message is meant for the operator.
-    pub(in crate::node) async fn login_key(&self) -> Result<Secret, String> {
+    pub(in crate::node) async fn login_key(&self) -> Result<Secret, AdminError> {
         if let Some(key) = self.control.metadata().read(|metadata| metadata.login_key.clone()) {
             return Ok(Secret::new(key));
         }
         if let Some(key) = self.read_secret(LOGIN_KEY).await? {
             return Ok(Secret::new(key));
         }
-        let generated = process_metrics::seed()
-            .map_err(|error| format!("failed to read random bytes: {error}"))?;
+        let generated = self.host.random_bytes()?;
         self.control.write(vec![(LOGIN_KEY.to_owned(), generated.to_vec())], true).await?;
         let key = self.read_secret(LOGIN_KEY).await?;
-        key.map(Secret::new).ok_or_else(|| "failed to store the login key".to_owned())
+        key.map(Secret::new).ok_or(AdminError::LoginKeyNotStored)
     }
 
     pub(in crate::node) fn logouts(&self, prefix: &str) -> Vec<Bytes> {
@@ -63,9 +64,9 @@ impl ClusterAdmin {
             match self.try_generate_token().await {
                 Ok(generated) => return generated.into_iter().for_each(print_token),
                 // Waiting for peers is reported elsewhere.
-                Err(reason) if reason != last_error => {
+                Err(reason) if reason.to_string() != last_error => {
                     tracing::debug!(error = %reason, "manager token not available yet");
-                    last_error = reason;
+                    last_error = reason.to_string();
                 }
                 Err(_) => {}
             }
@@ -74,30 +75,29 @@ impl ClusterAdmin {
     }
 
     /// Returns the token if this node generated it.
-    async fn try_generate_token(&self) -> Result<Option<String>, String> {
+    async fn try_generate_token(&self) -> Result<Option<String>, AdminError> {
         if self.manager_token().is_some() || self.read_secret(MANAGER_TOKEN).await?.is_some() {
             return Ok(None);
         }
-        let seed = process_metrics::seed()
-            .map_err(|error| format!("failed to read random bytes: {error}"))?;
+        let seed = self.host.random_bytes()?;
         let generated: String =
             seed.iter().take(TOKEN_SIZE).map(|byte| format!("{byte:02x}")).collect();
         let entry = (MANAGER_TOKEN.to_owned(), generated.clone().into_bytes());
         self.control.write(vec![entry], true).await?;
         let stored = self.read_secret(MANAGER_TOKEN).await?;
-        let stored = stored.ok_or_else(|| "failed to store the manager token".to_owned())?;
+        let stored = stored.ok_or(AdminError::TokenNotStored)?;
         // Another node may have committed its token first.
         Ok(Some(generated).filter(|generated| *generated.as_bytes() == *stored))
     }
 
-    async fn read_secret(&self, name: &str) -> Result<Option<Bytes>, String> {
+    async fn read_secret(&self, name: &str) -> Result<Option<Bytes>, AdminError> {
         let request = Request::ReadClusterKeys { prefix: name.to_owned() };
         let reply = self.control.request(Target::RaftGroup(METADATA_GROUP), request).await;
         if let Reply::Failed(failure) = reply {
-            return Err(failure.to_string());
+            return Err(failure.into());
         }
         let Reply::ClusterKeys(keys) = reply else {
-            return Err("unexpected response from shard".to_owned());
+            return Err(AdminError::UnexpectedResponse("shard"));
         };
         Ok(keys.into_iter().find(|(key, _)| key == name).map(|(_, value)| value))
     }

@@ -141,7 +141,7 @@ impl Coordinator {
             let key = format!("{LOW_PREFIX}{}", control.settings().node.0);
             let value = if is_low { vec![1] } else { Vec::new() };
             if let Err(error) = control.write(vec![(key, value)], false).await {
-                tracing::debug!(error, "failed to publish disk status; retrying");
+                tracing::debug!(%error, "failed to publish disk status; retrying");
             }
             Runtime::sleep(PUBLISH_INTERVAL).await;
             is_publishing.set(false);

@@ -147,7 +147,7 @@ impl Node for ShardNode {
 
     fn cluster(&self) -> LocalBoxFuture<Result<ClusterView, String>> {
         let admin = self.admin.clone();
-        Box::pin(async move { admin.view().await })
+        Box::pin(async move { Ok(admin.view().await?) })
     }
 
     fn replicas(
@@ -155,17 +155,17 @@ impl Node for ShardNode {
         raft_group: RaftGroupId,
     ) -> LocalBoxFuture<Result<Vec<ReplicaView>, String>> {
         let admin = self.admin.clone();
-        Box::pin(async move { admin.replicas(raft_group).await })
+        Box::pin(async move { Ok(admin.replicas(raft_group).await?) })
     }
 
     fn change_cluster(&self, change: ClusterChange) -> LocalBoxFuture<Result<(), String>> {
         let admin = self.admin.clone();
-        Box::pin(async move { admin.change(change).await })
+        Box::pin(async move { Ok(admin.change(change).await?) })
     }
 
     fn recover(&self) -> LocalBoxFuture<Result<Recovery, String>> {
         let admin = self.admin.clone();
-        Box::pin(async move { admin.recover().await })
+        Box::pin(async move { Ok(admin.recover().await?) })
     }
 
     fn verify(
@@ -173,7 +173,7 @@ impl Node for ShardNode {
         raft_group: RaftGroupId,
     ) -> LocalBoxFuture<Result<Option<Verification>, String>> {
         let admin = self.admin.clone();
-        Box::pin(async move { admin.verify(raft_group).await })
+        Box::pin(async move { Ok(admin.verify(raft_group).await?) })
     }
 
     fn diverged_members(&self) -> Vec<NodeId> {
@@ -182,12 +182,12 @@ impl Node for ShardNode {
 
     fn logs(&self, query: LogQuery) -> LocalBoxFuture<Result<LogPage, String>> {
         let admin = self.admin.clone();
-        Box::pin(async move { admin.logs(query).await })
+        Box::pin(async move { Ok(admin.logs(query).await?) })
     }
 
     fn login_key(&self) -> LocalBoxFuture<Result<Secret, String>> {
         let admin = self.admin.clone();
-        Box::pin(async move { admin.login_key().await })
+        Box::pin(async move { Ok(admin.login_key().await?) })
     }
 
     fn manager_token(&self) -> Option<Secret> {
@@ -227,7 +227,10 @@ impl Node for ShardNode {
         query: String,
     ) -> LocalBoxFuture<Vec<(NodeId, Result<String, String>)>> {
         let admin = self.admin.clone();
-        Box::pin(async move { admin.reports(only, query).await })
+        Box::pin(async move {
+            let reports = admin.reports(only, query).await.into_iter();
+            reports.map(|(node, report)| (node, report.map_err(String::from))).collect()
+        })
     }
 
     fn plugins(&self, request: PluginRequest) -> LocalBoxFuture<Result<PluginReply, String>> {

@@ -16,7 +16,7 @@ use jindou_core::{
 };
 
 use super::{
-    Control,
+    Control, ControlError,
     bootstrap::negotiation::{
         ClusterIdentity, Decision, Introduction, ProbeResult, decide, group_count_to_adopt,
     },
@@ -75,11 +75,11 @@ impl Control {
     pub fn bootstrap<'a>(
         &'a self,
         raft_groups: &'a [RaftGroupId],
-    ) -> LocalBoxFuture<'a, Result<(), String>> {
+    ) -> LocalBoxFuture<'a, Result<(), ControlError>> {
         Box::pin(self.run_bootstrap(raft_groups))
     }
 
-    async fn run_bootstrap(&self, raft_groups: &[RaftGroupId]) -> Result<(), String> {
+    async fn run_bootstrap(&self, raft_groups: &[RaftGroupId]) -> Result<(), ControlError> {
         let is_first = raft_groups.contains(&METADATA_GROUP);
         if is_first {
             self.load_record().await?;
@@ -89,8 +89,7 @@ impl Control {
         self.host().set_id_times(id_times.0, id_times.1);
         // A group may write as soon as it opens.
         self.host().set_format(format.max(1));
-        let stored =
-            self.groups().open_stored(raft_groups).await.map_err(|error| error.to_string())?;
+        let stored = self.groups().open_stored(raft_groups).await?;
         bootstrap.on_shard_opened();
         if is_first {
             self.resume_from_record(!stored.is_empty()).await?;
@@ -109,9 +108,7 @@ impl Control {
         }
         if let StartMode::Bootstrap(plan) = self.wait_for(|| bootstrap.start_mode()).await {
             let nodes = nodes_of(plan, self.settings().node, &self.settings().api_url);
-            let created =
-                self.groups().bootstrap_placed(raft_groups, &nodes, plan.replica_count).await;
-            created.map_err(|error| error.to_string())?;
+            self.groups().bootstrap_placed(raft_groups, &nodes, plan.replica_count).await?;
         }
         if is_first {
             self.host().set_waiting(None);
@@ -120,7 +117,7 @@ impl Control {
     }
 
     /// Loads the node record and checks that the groups may be opened. Runs on the first shard.
-    async fn load_record(&self) -> Result<(), String> {
+    async fn load_record(&self) -> Result<(), ControlError> {
         let id_times = match self.groups().read_node_record().await? {
             Some(record) => {
                 // Must precede the first handshake, whose disk position peers remember.
@@ -143,7 +140,7 @@ impl Control {
 
     /// Resumes any operation that the last shutdown interrupted. Runs on the first shard once its
     /// groups are open.
-    async fn resume_from_record(&self, has_groups: bool) -> Result<(), String> {
+    async fn resume_from_record(&self, has_groups: bool) -> Result<(), ControlError> {
         let bootstrap = &self.shared().bootstrap;
         if self.record(|record| record.notes == 0) {
             self.create_record(has_groups).await?;
@@ -170,7 +167,7 @@ impl Control {
 
     /// A node that last ran as a single-node cluster becomes leader immediately. If another listed
     /// node has the same cluster ID, the cluster has since grown and this disk is an outdated copy.
-    async fn reject_outdated_copy(&self, record: &NodeRecord) -> Result<(), String> {
+    async fn reject_outdated_copy(&self, record: &NodeRecord) -> Result<(), ControlError> {
         let Some(cluster_id) = record.alone_in else { return Ok(()) };
         let own = self.settings();
         let listed: Vec<_> = own.members.iter().chain(&own.seed).cloned().collect();
@@ -178,7 +175,7 @@ impl Control {
         let is_same = |probed: &ProbeResult| matches!(probed, ProbeResult::Introduced(other) if other.cluster_id == cluster_id);
         let gone = |node: &NodeId| record.removed.contains(&node.0);
         match probed.iter().find(|(node, probed)| is_same(probed) && !gone(node)) {
-            Some((node, _)) => Err(outdated_copy_message(*node)),
+            Some((node, _)) => Err(ControlError::OutdatedCopy { node: node.0 }),
             None => Ok(()),
         }
     }
@@ -197,7 +194,7 @@ impl Control {
     }
 
     /// Creates the record of a new node, or of one upgraded from a release without records.
-    async fn create_record(&self, has_groups: bool) -> Result<(), String> {
+    async fn create_record(&self, has_groups: bool) -> Result<(), ControlError> {
         let disk = self.host().random_bytes()?;
         let plan = if has_groups { self.unfinished_bootstrap(&disk) } else { None };
         self.persist_record(|record| (record.disk, record.founding) = (disk, plan)).await?;
@@ -290,7 +287,7 @@ impl Control {
     }
 
     /// Joins or bootstraps a cluster from an empty data directory.
-    async fn join_or_bootstrap(&self) -> Result<StartMode, String> {
+    async fn join_or_bootstrap(&self) -> Result<StartMode, ControlError> {
         // A reachable node with no configured peers may still have had some, so give them time to
         // dial.
         let waits = self.settings().addr.is_some() && self.initial_nodes().len() == 1;
@@ -300,7 +297,7 @@ impl Control {
             if let Some((seed, addr)) = self.settings().seed.clone() {
                 match self.join_through(seed, addr).await {
                     Ok(()) => return Ok(StartMode::Follow),
-                    Err(reason) => self.host().set_waiting(Some(reason)),
+                    Err(reason) => self.host().set_waiting(Some(reason.to_string())),
                 }
                 if let Some(text) = self.adopt_group_count(false).await {
                     self.host().set_waiting(Some(text));
@@ -354,7 +351,7 @@ impl Control {
                     for (node, addr) in through {
                         match self.join_through(node, addr).await {
                             Ok(()) => return Ok(StartMode::Follow),
-                            Err(reason) => reasons.push(reason),
+                            Err(reason) => reasons.push(reason.to_string()),
                         }
                     }
                     // Report one combined message, because each change of the message is logged.
@@ -417,7 +414,7 @@ impl Control {
                 )),
                 Ok((_, ControlResponse::Introduced { own })) => ProbeResult::Introduced(own),
                 Ok((_, _)) => ProbeResult::OlderRelease,
-                Err(reason) => ProbeResult::Failed(reason),
+                Err(reason) => ProbeResult::Failed(reason.to_string()),
             };
             (*node, probed)
         });
@@ -428,7 +425,7 @@ impl Control {
         &self,
         identity: ClusterIdentity,
         nodes: Vec<(NodeId, String)>,
-    ) -> Result<StartMode, String> {
+    ) -> Result<StartMode, ControlError> {
         let replica_count = self.settings().replicas(nodes.len());
         let nodes: Vec<_> = nodes.into_iter().map(|(node, addr)| (node.0, addr)).collect();
         tracing::info!(cluster_id = %format!("{:016x}", identity.cluster_id), nodes = nodes.len(), "bootstrapping a new cluster");
@@ -451,14 +448,6 @@ fn lost_disk_message(own: NodeId, member: NodeId) -> String {
     let (own, member) = (own.0, member.0);
     format!(
         "node {member} lists this node as a member of its cluster, but the data directory is empty. To rejoin and replicate the data, set cluster.seed (WK_CLUSTER_SEED) to {member}@HOST:PORT. To bootstrap a new cluster, first run `jindou cluster remove {own}` on the old one"
-    )
-}
-
-/// The fatal error of a single-node data directory that meets another member of its cluster.
-pub(super) fn outdated_copy_message(other: NodeId) -> String {
-    format!(
-        "node {} belongs to the same cluster, but this data directory lists no other node: it is an outdated copy from before the cluster grew. Start this node on an empty directory to replicate the data from the others. (If node {} was removed from the cluster, stop that node instead.)",
-        other.0, other.0
     )
 }
 

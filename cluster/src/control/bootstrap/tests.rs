@@ -16,7 +16,9 @@ use super::*;
 use crate::{
     NoPeers, Options, Router, Runtime, Setup,
     adapter::runtime::spawn,
-    control::{ControlShared, DiskPositions, Host, message::NodeChange, tests::settings},
+    control::{
+        ControlShared, DiskPositions, Host, HostError, message::NodeChange, tests::settings,
+    },
     multi_raft::Groups,
 };
 
@@ -81,11 +83,11 @@ impl Host for IsolatedHost {
         Now { unix_ms: 1_000_000, mono_ms: 1_000, mono_us: 1_000_000 }
     }
 
-    fn random_bytes(&self) -> Result<[u8; 32], String> {
+    fn random_bytes(&self) -> Result<[u8; 32], HostError> {
         Ok([7; 32])
     }
 
-    fn listen(&self) -> Result<(), String> {
+    fn listen(&self) -> Result<(), HostError> {
         Ok(())
     }
 
@@ -106,17 +108,17 @@ impl Host for IsolatedHost {
         _: NodeId,
         _: RemoteTarget,
         _: Bytes,
-    ) -> LocalBoxFuture<'static, Result<Bytes, String>> {
-        ready(Err("there is no link".to_owned())).boxed_local()
+    ) -> LocalBoxFuture<'static, Result<Bytes, HostError>> {
+        ready(Err(HostError::Link("there is no link".into()))).boxed_local()
     }
 
     fn request_address(
         &self,
         _: String,
         _: Bytes,
-    ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), String>> {
+    ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), HostError>> {
         self.advertised.set(self.positions.own());
-        ready(Err("connection closed after the handshake".to_owned())).boxed_local()
+        ready(Err(HostError::Link("connection closed after the handshake".into()))).boxed_local()
     }
 
     fn request_shard(
@@ -131,7 +133,7 @@ impl Host for IsolatedHost {
         ready(Reply::Done).boxed_local()
     }
 
-    fn report(&self, _: String) -> LocalBoxFuture<'static, Result<String, String>> {
+    fn report(&self, _: String) -> LocalBoxFuture<'static, Result<String, HostError>> {
         ready(Ok(String::new())).boxed_local()
     }
 

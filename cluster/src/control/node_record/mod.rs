@@ -11,7 +11,7 @@ use jindou_storage::Outcome;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Control, bootstrap::negotiation::ClusterIdentity, message::RecoveryReport,
+    Control, ControlError, bootstrap::negotiation::ClusterIdentity, message::RecoveryReport,
     recovery::history::Span,
 };
 use crate::{multi_raft::Groups, repair::NODE_RECORD_GROUP};
@@ -88,33 +88,33 @@ pub(super) struct BootstrapPlan {
 
 impl Groups {
     /// Reads the record; `None` if it was never saved.
-    pub(super) async fn read_node_record(&self) -> Result<Option<NodeRecord>, String> {
+    pub(super) async fn read_node_record(&self) -> Result<Option<NodeRecord>, ControlError> {
         let read =
             self.0.storage.request(|storage, done| storage.log.load(NODE_RECORD_GROUP, 0, done));
         match read.await {
             Ok(Outcome::Log(log)) => {
                 let record = log.vote.as_deref().map(serde_json::from_slice).transpose();
-                record.map_err(|error| format!("the node record is corrupt: {error}"))
+                record.map_err(ControlError::RecordCorrupt)
             }
-            Ok(other) => Err(format!("unexpected storage response: {other:?}")),
-            Err(error) => Err(error.to_string()),
+            Ok(other) => Err(ControlError::UnexpectedOutcome(format!("{other:?}"))),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Waits until all applied state is fsynced.
-    pub(super) async fn sync_state(&self) -> Result<(), String> {
+    pub(super) async fn sync_state(&self) -> Result<(), ControlError> {
         let synced = self.0.storage.request(|storage, done| storage.state.sync(done));
-        synced.await.map(drop).map_err(|error| error.to_string())
+        synced.await.map(drop).map_err(ControlError::from)
     }
 
     /// Saves the record and waits for the fsync.
-    pub(super) async fn save_node_record(&self, record: &NodeRecord) -> Result<(), String> {
-        let bytes = Bytes::from(serde_json::to_vec(record).map_err(|error| error.to_string())?);
+    pub(super) async fn save_node_record(&self, record: &NodeRecord) -> Result<(), ControlError> {
+        let bytes = Bytes::from(serde_json::to_vec(record).map_err(ControlError::RecordEncoding)?);
         let saved = self
             .0
             .storage
             .request(|storage, done| storage.log.save_vote(NODE_RECORD_GROUP, bytes, done));
-        saved.await.map(drop).map_err(|error| error.to_string())
+        saved.await.map(drop).map_err(ControlError::from)
     }
 }
 
@@ -125,7 +125,7 @@ impl Control {
 
     /// Clears the single-node marker. This must be durable before another node can claim the same
     /// cluster ID, or this disk would be mistaken for an outdated copy.
-    pub(super) async fn admit_others(&self) -> Result<(), String> {
+    pub(super) async fn admit_others(&self) -> Result<(), ControlError> {
         self.0.record.begin_admission();
         if self.record(|record| record.alone_in.is_some()) {
             if self.settings().members.is_empty() {
@@ -142,7 +142,7 @@ impl Control {
     pub(super) async fn persist_record(
         &self,
         change: impl FnOnce(&mut NodeRecord),
-    ) -> Result<(), String> {
+    ) -> Result<(), ControlError> {
         let save = async |record: &mut NodeRecord| {
             change(record);
             record.directory_id = record.directory_id.or(self.settings().directory_id);

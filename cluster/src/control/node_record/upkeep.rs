@@ -5,9 +5,7 @@ use jindou_core::model::id::{NodeId, RaftGroupId};
 use super::NodeRecord;
 use crate::{
     METADATA_GROUP,
-    control::{
-        Control, bootstrap::outdated_copy_message, message::GroupReport, node_record::RecoveryState,
-    },
+    control::{Control, ControlError, message::GroupReport, node_record::RecoveryState},
     placement,
 };
 
@@ -16,7 +14,7 @@ impl Control {
     ///
     /// # Errors
     /// The node must exit and must not restart on this data directory.
-    pub(in crate::control) async fn maintain_record(&self) -> Result<(), String> {
+    pub(in crate::control) async fn maintain_record(&self) -> Result<(), ControlError> {
         let own = self.settings().node;
         let (was_alone_in, was_format) = self.record(|record| (record.alone_in, record.format));
         let (alone_in, removed, knows_others, format) = self.metadata().read(|metadata| {
@@ -35,7 +33,7 @@ impl Control {
         }
         if self.host().positions().lost_position() != 0 && alone_in.is_some() {
             let ahead = self.host().positions().rollback_witness();
-            return Err(outdated_copy_message(ahead));
+            return Err(ControlError::OutdatedCopy { node: ahead.0 });
         }
         if let Err(reason) = self.handle_rollback().await {
             tracing::warn!(%reason, "failed to handle data directory rollback");

@@ -20,7 +20,6 @@ mod tests {
         metadata::{Member, MemberStatus},
     };
 
-
     #[test]
     fn format_is_upgraded_once_all_nodes_support_it() {
         let member = Member {

@@ -20,7 +20,7 @@ use jindou_core::{
 use openraft::AsyncRuntime;
 
 use super::{
-    Control, STATUS_TIMEOUT,
+    Control, ControlError, STATUS_TIMEOUT,
     message::{ControlRequest, ControlResponse, GroupReport},
     metadata::{
         ID_KEY, Member, MemberStatus, Metadata, SECRET_KEY, node_entry, removal, removed_entry,
@@ -58,7 +58,7 @@ impl Control {
     ///
     /// # Errors
     /// The data directory is unusable and the node must exit.
-    pub fn reconcile(&self) -> LocalBoxFuture<'_, Result<(), String>> {
+    pub fn reconcile(&self) -> LocalBoxFuture<'_, Result<(), ControlError>> {
         let upkeep = join(self.reconcile_loop(), self.discover_addresses());
         let both = select(Box::pin(self.monitor_node()), Box::pin(upkeep));
         Box::pin(both.map(|ended| match ended {
@@ -102,7 +102,7 @@ impl Control {
     }
 
     /// Maintains the node record and reports quorum loss while it lasts.
-    async fn monitor_node(&self) -> Result<(), String> {
+    async fn monitor_node(&self) -> Result<(), ControlError> {
         let mut was_missing = false;
         loop {
             self.maintain_record().await?;

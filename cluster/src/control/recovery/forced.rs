@@ -10,7 +10,7 @@ use jindou_core::{
 use crate::{
     METADATA_GROUP,
     control::{
-        Control, STATUS_TIMEOUT,
+        Control, ControlError, STATUS_TIMEOUT,
         message::{ControlRequest, ControlResponse, RecoveryReport},
         metadata::node_keys,
         node_record::RecoveryState,
@@ -52,10 +52,9 @@ impl Control {
     }
 
     /// Records which replicas exist, and closes the links to the old cluster.
-    async fn begin_recovery(&self) -> Result<(), String> {
+    async fn begin_recovery(&self) -> Result<(), ControlError> {
         let own = self.settings();
-        let (_, observed) =
-            self.observe_node(own.node).await.ok_or("failed to read the local node's status")?;
+        let (_, observed) = self.observe_node(own.node).await.ok_or(ControlError::NoLocalStatus)?;
         let mut found = RecoveryReport::default();
         for raft_group in (0..own.group_count).chain([METADATA_GROUP.0]) {
             let group = observed.groups.iter().find(|group| group.slot == raft_group);
@@ -82,14 +81,14 @@ impl Control {
     /// is pending.
     pub(in crate::control) async fn finish_recovery(
         &self,
-    ) -> Result<Option<RecoveryReport>, String> {
+    ) -> Result<Option<RecoveryReport>, ControlError> {
         let recovering = self.record(|record| record.recovering.clone());
         let Some(recovering) = recovering.filter(|recovering| !recovering.is_done) else {
             return Ok(None);
         };
         for response in self.request_all_shards(ControlRequest::RecoverShard).await {
             if let ControlResponse::Failed { reason, .. } = response {
-                return Err(reason);
+                return Err(ControlError::Rejected(reason));
             }
         }
         let found = recovering.found.clone();
@@ -116,15 +115,15 @@ impl Control {
     }
 
     /// The other nodes that the metadata group still lists.
-    pub(in crate::control) async fn others_in_metadata(&self) -> Result<Vec<NodeId>, String> {
+    pub(in crate::control) async fn others_in_metadata(&self) -> Result<Vec<NodeId>, ControlError> {
         let request = Request::ReadClusterKeys { prefix: String::new() };
         match self.request(Target::RaftGroup(METADATA_GROUP), request).await {
             Reply::ClusterKeys(keys) => {
                 let nodes = node_keys(keys.iter().map(|(key, _)| key.as_str()));
                 Ok(nodes.filter(|node| *node != self.settings().node).collect())
             }
-            Reply::Failed(failure) => Err(failure.to_string()),
-            _ => Err("unexpected reply from the shard".to_owned()),
+            Reply::Failed(failure) => Err(failure.into()),
+            _ => Err(ControlError::UnexpectedReply),
         }
     }
 }

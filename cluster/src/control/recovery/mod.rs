@@ -9,7 +9,7 @@ mod restore;
 use std::collections::BTreeSet;
 
 use super::{
-    Control,
+    Control, ControlError,
     message::{ControlRequest, ControlResponse},
     recovery::disk_rollback::generation_start,
 };
@@ -17,7 +17,7 @@ use super::{
 impl Control {
     /// Handles a pending rollback, in which peers have seen this disk at a later position. The
     /// replicas have lost votes and entries, so they must not vote until they are re-added.
-    pub(super) async fn handle_rollback(&self) -> Result<(), String> {
+    pub(super) async fn handle_rollback(&self) -> Result<(), ControlError> {
         let positions = self.host().positions().clone();
         let (own, ahead) = (positions.own(), positions.lost_position());
         if ahead == 0 {
@@ -36,7 +36,7 @@ impl Control {
                 .await?;
             for response in self.request_all_shards(ControlRequest::Distrust).await {
                 if let ControlResponse::Failed { reason, .. } = response {
-                    return Err(format!("failed to revoke a replica's vote: {reason}"));
+                    return Err(ControlError::RevokeVotes(reason));
                 }
             }
         }

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use jindou_core::model::id::NodeId;
 
 use super::history::Run;
-use crate::control::Control;
+use crate::control::{Control, ControlError};
 
 impl Control {
-    pub(in crate::control) fn random_u32(&self) -> Result<u32, String> {
+    pub(in crate::control) fn random_u32(&self) -> Result<u32, ControlError> {
         let [a, b, c, d, ..] = self.host().random_bytes()?;
         Ok(u32::from_le_bytes([a, b, c, d]))
     }
 
     /// Starts a run of the recorded lineage at this position.
-    pub(in crate::control) fn start_run(&self, start: u64) -> Result<(), String> {
+    pub(in crate::control) fn start_run(&self, start: u64) -> Result<(), ControlError> {
         let lineage = self.record(|record| {
             let [a, b, c, d, ..] = record.disk;
             record.lineage.unwrap_or(u32::from_le_bytes([a, b, c, d]))
@@ -59,10 +59,10 @@ impl Control {
     ///
     /// # Errors
     /// The node is not waiting for that.
-    pub fn confirm_directory(&self) -> Result<(), String> {
+    pub fn confirm_directory(&self) -> Result<(), ControlError> {
         let positions = self.host().positions();
         if positions.unconfirmed().is_empty() {
-            return Err("the data directory of this node needs no confirmation".to_owned());
+            return Err(ControlError::NothingToConfirm);
         }
         tracing::warn!("copied data directory confirmed by an operator");
         positions.set_unconfirmed(BTreeSet::new());
