@@ -1,4 +1,4 @@
-//! A Raft group's webhook queue (docs/reference/http-api.md#webhooks, decision 0013). Events are replicated
+//! A Raft group's webhook queue (docs/develop/webhooks.md, decision 0013). Events are replicated
 //! rows. The leader feeds them to its node's sender in order, one bounded window at a time, and
 //! deletes each row once the receiver has acknowledged it.
 //!
@@ -470,7 +470,7 @@ impl Webhook {
         ctx.warn(
             Warning::new("dropped webhook events")
                 .raft_group(raft_group)
-                .count(lost)
+                .count(lost as u64)
                 .reason(reason),
         );
         let command = Command::WebhooksDone { up_to, total };
