@@ -16,7 +16,7 @@ use crate::{
     protocol::time::Zone,
 };
 
-/// The addresses advertised to clients (docs/reference/configuration.md#addresses).
+/// The addresses advertised to clients (docs/operate/configuration.md#advertised-addresses).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
     /// `external.tcpAddr`: `host:port`.

@@ -22,7 +22,7 @@ function licences(metafile) {
   }).join('\n----\n\n').replaceAll('\r\n', '\n');
 }
 
-/** What the server calls a file's contents (api/src/static_file.rs): size and FNV-1a. */
+/** What the server calls a file's contents (api/src/protocol/static_file.rs): size and FNV-1a. */
 function tag(bytes) {
   let hash = 0xcbf29ce484222325n;
   for (const byte of bytes) hash = BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x100000001b3n);

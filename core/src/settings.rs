@@ -22,7 +22,7 @@ pub struct Settings {
     pub shard_count: u16,
     /// Raft groups in the cluster.
     pub raft_group_count: u16,
-    /// CONNECT must carry the registered token (docs/reference/client-protocol.md#log-in).
+    /// CONNECT must carry the registered token (docs/reference/client-protocol.md#login).
     pub token_auth: bool,
     /// Also accepts JWTs, which are verified outside the core.
     pub jwt_on: bool,
@@ -134,7 +134,7 @@ impl Settings {
             && !self.is_visitor(uid)
     }
 
-    /// The webhook events for a message stored in this channel type (docs/reference/http-api.md#webhooks).
+    /// The webhook events for a message stored in this channel type (docs/develop/webhooks.md).
     pub(crate) fn webhook_flags_for(&self, channel_kind: u8) -> u8 {
         if channel_kind == kind::AGENT {
             self.webhook_flags & !webhook_flag::OFFLINE

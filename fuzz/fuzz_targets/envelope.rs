@@ -8,7 +8,9 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|data: &[u8]| {
     check(data);
     let mut record = vec![link::VERSION];
-    record.extend_from_slice(&u32::try_from(data.len()).expect("input length fits in u32").to_le_bytes());
+    record.extend_from_slice(
+        &u32::try_from(data.len()).expect("input length fits in u32").to_le_bytes(),
+    );
     record.extend_from_slice(data);
     check(&record);
 });

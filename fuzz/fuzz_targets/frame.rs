@@ -17,7 +17,8 @@ fuzz_target!(|data: &[u8]| {
     encode(&frame, version, &mut out).expect("a decoded frame re-encodes");
     // Only trailing bytes and overlong length encodings are lost.
     assert!(out.len() <= taken);
-    let again = decode(&out, version).expect("an encoded frame decodes").expect("the frame is complete");
+    let again =
+        decode(&out, version).expect("an encoded frame decodes").expect("the frame is complete");
     let mut expected = frame;
     if let Frame::Recv(recv) = &mut expected
         && version < 5

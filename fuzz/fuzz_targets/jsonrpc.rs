@@ -9,12 +9,12 @@ fuzz_target!(|data: &[u8]| {
     let mut rest = data;
     loop {
         let (object, end) = match scanner.scan(rest) {
-            Scan::Blank | Scan::Part { .. } => break,
+            Scan::Blank | Scan::Partial { .. } => break,
             Scan::Garbage { skip, error } => {
                 assert!(!error.message.is_empty());
                 (None, skip)
             }
-            Scan::Whole { skip, end } => (rest.get(skip..end), end),
+            Scan::Complete { skip, end } => (rest.get(skip..end), end),
         };
         assert!(end > 0);
         rest = rest.get(end..).expect("within the slice");
@@ -27,7 +27,7 @@ fuzz_target!(|data: &[u8]| {
             let mut reply = Vec::new();
             encode_error(&mut reply, error.id.as_deref(), 0, &error.message);
             // The error response must be one complete, decodable object.
-            let whole = Scan::Whole { skip: 0, end: reply.len() };
+            let whole = Scan::Complete { skip: 0, end: reply.len() };
             assert_eq!(Scanner::default().scan(&reply), whole);
             decode_reply(&reply).expect("an encoded error decodes");
         }

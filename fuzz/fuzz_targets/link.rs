@@ -31,7 +31,8 @@ fn frames(bytes: &[u8], piece: usize) -> (Vec<Frame>, Option<FrameError>) {
 fn check(frame: &Frame) {
     let mut bytes = Vec::new();
     frame.encode(&mut bytes);
-    let again = Frame::decode(Bytes::copy_from_slice(&bytes[4..])).expect("an encoded frame decodes");
+    let again =
+        Frame::decode(Bytes::copy_from_slice(&bytes[4..])).expect("an encoded frame decodes");
     match (frame, &again) {
         // The reason string is sanitized and truncated.
         (Frame::Refusal(one), Frame::Refusal(other)) => assert_eq!(one.code, other.code),

@@ -33,7 +33,7 @@ fuzz_target!(|data: &[u8]| {
     let failed = loop {
         match reader.step(&mut copy, &mut place, &mut out) {
             Ok(Step::Data(range)) => ours.extend_from_slice(&copy[range]),
-            Ok(Step::Need | Step::Close) => break false,
+            Ok(Step::Incomplete | Step::Close) => break false,
             Err(_) => break true,
         }
     };

@@ -63,7 +63,7 @@ impl WebhookReceiver {
     }
 }
 
-/// Reads uid, device flag, online, connection, and two counts (docs/reference/http-api.md#useronlinestatus).
+/// Reads uid, device flag, online, connection, and two counts (docs/develop/webhooks.md#useronlinestatus).
 fn status_of(item: &str) -> Status {
     let parts: Vec<&str> = item.rsplitn(6, '-').collect();
     let [_, _, _, online, flag, uid] = parts[..] else { panic!("malformed status item {item}") };

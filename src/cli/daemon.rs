@@ -1,4 +1,4 @@
-//! Daemon mode (docs/reference/configuration.md#command-line): `-d` starts the node in the background and waits
+//! Daemon mode (docs/operate/configuration.md#daemon-mode): `-d` starts the node in the background and waits
 //! until it is ready, and `stop` terminates it. The node holds a lock on `./wukongim.pid` while it
 //! runs, so a stale PID is never signalled and `stop` can wait for the exit.
 

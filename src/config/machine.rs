@@ -38,7 +38,7 @@ impl Machine {
         }
     }
 
-    /// The first private address, excluding container interfaces (docs/reference/configuration.md#addresses).
+    /// The first private address, excluding container interfaces (docs/operate/configuration.md#advertised-addresses).
     /// Falls back to the first public one, as on many hosted servers.
     pub(super) fn local_ipv4(&self) -> Option<Ipv4Addr> {
         let is_own = |name: &str| !name.starts_with("docker") && !name.starts_with("w-");

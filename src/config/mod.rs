@@ -1,7 +1,7 @@
 //! Node configuration, loaded in two stages: the raw values ([`RawConfig`]: file, then environment)
 //! and the validated, immutable [`Config`].
 //!
-//! Keys and parsing rules follow v2.2.5 (docs/reference/configuration.md#reading), so its files and `WK_*`
+//! Keys and parsing rules follow v2.2.5 (docs/operate/configuration.md#sources-and-precedence), so its files and `WK_*`
 //! variables work unchanged. Invalid values are never ignored silently: each produces a
 //! [`ConfigWarning`]. They are fatal only where a fallback would change the node's identity or
 //! security: addresses, node ID, peers, manager users and security settings.

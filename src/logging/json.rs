@@ -1,4 +1,4 @@
-//! Formats log lines as JSON objects, like v2.2.5 (docs/reference/configuration.md#log).
+//! Formats log lines as JSON objects, like v2.2.5 (docs/operate/configuration.md#logging).
 
 use std::{
     fmt,

@@ -1,5 +1,5 @@
 //! Logging: v2.2.5-style JSON in files under `logger.dir` and on stdout, or text on a terminal
-//! (docs/reference/configuration.md#log).
+//! (docs/operate/configuration.md#logging).
 //!
 //! Logging never blocks on a disk or pipe: lines go through a bounded queue to a writer thread. If
 //! the queue is full, lines are dropped, counted ([`dropped`]) and reported once writing resumes.

@@ -1,5 +1,5 @@
 //! Log files: one per severity, rotated at 500 MB. The three newest backups of each are kept for 28
-//! days (docs/reference/configuration.md#log).
+//! days (docs/operate/configuration.md#logging).
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -11,7 +11,7 @@ FIRST_COMMAND = "v2 now and then does not push the first command of a person cha
 COMMANDS = "v2 lists command channels, once it has written them, among the conversations of /conversation/channels"
 NULL = "v2 answers null for an empty list of system accounts"
 BREAKDOWN = "v2 does not answer for a slot any more, or has lost what it took for a channel: both began anew"
-DELETION = "v2's deletion of conversations: pending rows, cached rows, a bound of one less (docs/concepts/messages.md#deleting)"
+DELETION = "v2's deletion of conversations: pending rows, cached rows, a bound of one less (docs/concepts/conversations.md#deletion)"
 USELESS = "v2's lists of personal channels make conversations of plain uids"
 
 

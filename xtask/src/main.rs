@@ -3,13 +3,12 @@
 //! `sim` runs an optimized build of the deterministic simulator (`sim/`).
 //!
 //! `tidy` checks crate layering (ARCHITECTURE.md), the purity of `core`, manifests, dependency
-//! policy, documentation links and the metrics reference. `cargo test -p xtask` runs the same
+//! policy and documentation links. `cargo test -p xtask` runs the same
 //! checks.
 
 mod code_references;
 mod dependencies;
 mod doc_links;
-mod metrics;
 mod shard_layering;
 mod tidy;
 

@@ -10,13 +10,13 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::{code_references, dependencies, doc_links, metrics, shard_layering};
+use crate::{code_references, dependencies, doc_links, shard_layering};
 
 /// The workspace crates that each crate may depend on, including in tests. A new edge needs a
 /// decision record.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("jindou-core", &[]),
-    ("jindou-net", &["jindou-core"]),
+    ("jindou-core", &["jindou-model"]),
+    ("jindou-net", &["jindou-core", "jindou-model"]),
     ("jindou-storage", &["jindou-core"]),
     ("jindou-cluster", &["jindou-core", "jindou-storage"]),
     ("jindou-api", &["jindou-core"]),
@@ -30,7 +30,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-history", &[]),
     (
         "jindou-sim",
-        &["jindou-core", "jindou-storage", "jindou-cluster", "jindou-api", "jindou-history"],
+        &[
+            "jindou-core",
+            "jindou-storage",
+            "jindou-cluster",
+            "jindou-api",
+            "jindou-history",
+            "jindou-model",
+        ],
     ),
     (
         "jindou",
@@ -45,8 +52,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "jindou-plugins",
             "jindou-bench",
             "jindou-history",
+            "jindou-model",
+            "jindou-testkit",
         ],
     ),
+    ("jindou-model", &["jindou-core"]),
+    ("jindou-testkit", &["jindou-core", "jindou-history"]),
     ("xtask", &[]),
     // Replaces a dependency of openraft (cluster/histogram).
     ("base2histogram", &[]),
@@ -86,7 +97,6 @@ pub(crate) fn check() -> Result<Vec<String>> {
     violations.extend(purity(&root().join("core/src"))?);
     violations.extend(code_references::check(&root())?);
     violations.extend(doc_links::check(&root())?);
-    violations.extend(metrics::check(&root())?);
     violations.extend(shard_layering::check(&root().join("core/src/shard"))?);
     Ok(violations)
 }

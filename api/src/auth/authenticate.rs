@@ -21,7 +21,7 @@ pub(crate) const TOKEN: HeaderName = HeaderName::from_static("token");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// An authentication failure on the manager port (docs/reference/http-api.md#manager-port).
+/// An authentication failure on the manager port (docs/reference/manager-api.md#manager-port).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AuthError {
     /// No token was presented.
@@ -80,7 +80,7 @@ impl ApiState {
     }
 
     /// Identifies a caller on the API port. An invalid login token is ignored, not rejected
-    /// (docs/reference/http-api.md#who-is-let-in).
+    /// (docs/reference/http-api.md#authentication).
     pub(crate) async fn caller(&self, request: &HttpRequest, query: &Query) -> Caller {
         if self.has_manager_token(&request.headers) {
             return Caller::Manager;

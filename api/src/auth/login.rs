@@ -1,4 +1,4 @@
-//! POST /manager/login on both ports (docs/reference/http-api.md#log-in).
+//! POST /manager/login on both ports (docs/reference/manager-api.md#login).
 
 use http::{HeaderValue, StatusCode, header::RETRY_AFTER};
 use serde::Serialize;

@@ -1,5 +1,5 @@
 //! Authentication and authorization: manager logins, their tokens, and route permissions
-//! (docs/reference/configuration.md#manager-users).
+//! (docs/operate/configuration.md#manager-users).
 //!
 //! ```text
 //! POST /manager/login ─► rate_limit ─► users ─► jwt::sign

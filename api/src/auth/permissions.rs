@@ -1,4 +1,4 @@
-//! The permissions that routes require (docs/reference/configuration.md#rights).
+//! The permissions that routes require (docs/operate/configuration.md#permissions).
 
 use super::{Caller, ManagerUser};
 

@@ -1,4 +1,4 @@
-//! The bodies of webhooks (docs/reference/http-api.md#webhooks).
+//! The bodies of webhooks (docs/develop/webhooks.md).
 
 use std::{collections::BTreeMap, io::Write as _};
 

@@ -1,5 +1,5 @@
 //! Cluster status and administration: the /cluster routes for nodes, slots and replicas
-//! (docs/reference/http-api.md#cluster).
+//! (docs/reference/manager-api.md#cluster).
 //!
 //! Each node responds from its own view, so HTTP requests are never forwarded and cannot loop.
 //! `view` defines that view, `nodes` and `slots` render it in v2's format, and `change` validates

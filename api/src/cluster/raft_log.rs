@@ -1,4 +1,4 @@
-//! GET /cluster/logs: one replica's Raft log, newest first (docs/reference/http-api.md#cluster). Entry
+//! GET /cluster/logs: one replica's Raft log, newest first (docs/reference/manager-api.md#cluster). Entry
 //! contents are omitted because they include messages and tokens.
 
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! JSON request and response bodies (docs/reference/http-api.md#bodies), compatible with Go's `encoding/json`
+//! JSON request and response bodies (docs/reference/http-api.md#request-bodies), compatible with Go's `encoding/json`
 //! because backends rely on its leniency.
 //!
 //! A body is declared with [`body!`] and parsed in two steps. [`Scanner`] validates the syntax of

@@ -1,4 +1,4 @@
-//! Dry runs of admin actions: `/manager/plan/…` (docs/reference/http-api.md#plans).
+//! Dry runs of admin actions: `/manager/plan/…` (docs/reference/manager-api.md#dry-runs).
 
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Common responses and errors (docs/reference/http-api.md#answers), and their mapping from shard replies.
+//! Common responses and errors (docs/reference/http-api.md#responses-and-errors), and their mapping from shard replies.
 
 use http::{HeaderName, HeaderValue, StatusCode, header::RETRY_AFTER};
 use jindou_core::request::{Failure, Reply};

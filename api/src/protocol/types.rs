@@ -32,7 +32,7 @@ pub struct HttpResponse {
     pub body: Bytes,
 }
 
-/// v2's JSON content type (docs/reference/http-api.md#answers).
+/// v2's JSON content type (docs/reference/http-api.md#responses-and-errors).
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
 impl HttpResponse {

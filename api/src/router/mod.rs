@@ -1,5 +1,5 @@
 //! Request dispatch: routing, authentication and authorization for every path
-//! (docs/reference/http-api.md#who-is-let-in).
+//! (docs/reference/http-api.md#authentication).
 
 use std::net::IpAddr;
 
@@ -394,7 +394,7 @@ fn bad_request() -> HttpResponse {
     )
 }
 
-/// The manager port's response to an unauthenticated caller (docs/reference/http-api.md#manager-port).
+/// The manager port's response to an unauthenticated caller (docs/reference/manager-api.md#manager-port).
 fn unauthorized(error: AuthError) -> HttpResponse {
     #[derive(Serialize)]
     struct Body {

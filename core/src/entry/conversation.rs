@@ -14,7 +14,7 @@ pub struct ConversationChange {
     pub action: ConversationAction,
 }
 
-/// An update to a conversation row (docs/concepts/messages.md#conversations).
+/// An update to a conversation row (docs/concepts/conversations.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ConversationAction {
     /// Creates the row if it does not exist.

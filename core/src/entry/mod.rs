@@ -98,7 +98,7 @@ pub struct NewMessage {
     #[rkyv(with = rkyv::with::Map<AsStr>)]
     pub display_channel_id: Option<Name>,
     /// Whether the first message of a person channel creates both users' conversations
-    /// (docs/concepts/messages.md#new-conversations). Recorded in the entry because it depends on a setting.
+    /// (docs/concepts/conversations.md#creation). Recorded in the entry because it depends on a setting.
     pub opens_conversations: bool,
     /// Plaintext content.
     pub payload: Bytes,

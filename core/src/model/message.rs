@@ -124,7 +124,7 @@ impl Message {
     }
 
     /// The channel ID that `receiver` sees in a RECV
-    /// (docs/concepts/messages.md#channel-as-receivers-see-it).
+    /// (docs/concepts/messages.md#channel-id-seen-by-recipients).
     pub(crate) fn channel_id_for(&self, receiver: &str) -> &str {
         let addressed = self.sender_channel_id();
         if self.channel.kind == kind::PERSON && addressed == receiver {

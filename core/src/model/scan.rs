@@ -1,4 +1,4 @@
-//! Paginated scans of one Raft group, for the manager's data pages (docs/reference/http-api.md#data-pages).
+//! Paginated scans of one Raft group, for the manager's data pages (docs/reference/manager-api.md#data-search).
 //! Each page is limited in rows returned, bytes and rows examined, so memory use and reader time do
 //! not depend on the group's size.
 

@@ -1,4 +1,4 @@
-//! Message tracing, for diagnosing lost messages (docs/reference/configuration.md#log).
+//! Message tracing, for diagnosing lost messages (docs/operate/configuration.md#logging).
 
 use crate::model::{
     id::{ChannelId, ConnId, Name},

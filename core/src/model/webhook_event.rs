@@ -1,4 +1,4 @@
-//! Webhook events (docs/reference/http-api.md#webhooks), queued as rows in a Raft group's state.
+//! Webhook events (docs/develop/webhooks.md), queued as rows in a Raft group's state.
 //!
 //! An event is written by the apply that causes it and retained until the endpoint accepts it, so
 //! it is as durable as the group (decision 0013). Events are numbered consecutively per group from
@@ -43,7 +43,7 @@ pub enum WebhookRecord {
     },
     /// A session opened or closed: an item of user.onlinestatus.
     Status {
-        /// The item (docs/reference/http-api.md#useronlinestatus).
+        /// The item (docs/develop/webhooks.md#useronlinestatus).
         #[rkyv(with = AsStr)]
         item: Name,
     },

@@ -1,5 +1,5 @@
 //! `jindou cluster`: administers a running cluster through one node's HTTP API
-//! (docs/reference/http-api.md#cluster).
+//! (docs/reference/manager-api.md#cluster).
 //!
 //! It uses only HTTP routes, so it works from any machine that can reach a node.
 

@@ -1,5 +1,5 @@
 //! The first loading stage: raw values from the file, overridden by the environment
-//! (docs/reference/configuration.md#reading).
+//! (docs/operate/configuration.md#sources-and-precedence).
 
 use std::{collections::BTreeMap, ffi::OsString, path::Path};
 

@@ -1,4 +1,4 @@
-//! Settings for client authentication with JWTs (docs/operate/security.md#clients-with-a-jwt).
+//! Settings for client authentication with JWTs (docs/develop/authentication.md#jwt).
 
 use std::path::PathBuf;
 

@@ -185,7 +185,7 @@ fn listen_addr(reader: &mut Reader<'_>, key: &'static Key) -> Result<ListenAddr,
     text.parse().map_err(|reason| ConfigError::Address { key: key.name, value: text, reason })
 }
 
-/// The addresses advertised by `/route` and `/varz` (docs/reference/configuration.md#addresses). Any may be empty.
+/// The addresses advertised by `/route` and `/varz` (docs/operate/configuration.md#advertised-addresses). Any may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdvertisedAddrs {
     /// `tcp_addr`: host and port without scheme.

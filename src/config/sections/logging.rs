@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::config::{keys, parsing::reader::Reader};
 
-/// The run mode (docs/reference/configuration.md#mode). It selects the default log level, and `release` disables
+/// The run mode (docs/operate/configuration.md#run-mode). It selects the default log level, and `release` disables
 /// `/docs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {

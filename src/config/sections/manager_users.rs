@@ -1,4 +1,4 @@
-//! Manager users and their permissions (docs/reference/configuration.md#manager-users).
+//! Manager users and their permissions (docs/operate/configuration.md#manager-users).
 
 use jindou_api::Permission;
 use jindou_core::model::id::SYSTEM_UID;

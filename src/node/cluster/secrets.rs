@@ -1,5 +1,5 @@
 //! Secrets that the cluster generates once and stores in the metadata group: the signing key for
-//! manager logins, so that a login is valid on every node (docs/reference/configuration.md#manager-users), and the
+//! manager logins, so that a login is valid on every node (docs/operate/configuration.md#manager-users), and the
 //! manager token of a `profile: closed` cluster that has none configured (docs/operate/security.md).
 
 use std::{io::Write as _, thread, time::Duration};

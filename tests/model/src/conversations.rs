@@ -1,4 +1,4 @@
-//! A reference model of conversations (docs/concepts/messages.md#conversations). The single-node harness,
+//! A reference model of conversations (docs/concepts/conversations.md). The single-node harness,
 //! the cluster harness and the built binary are checked against it.
 
 use std::collections::{BTreeMap, BTreeSet};

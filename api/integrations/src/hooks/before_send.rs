@@ -1,4 +1,4 @@
-//! The HTTP client for the `hooks.beforeSend` backend (docs/develop/hooks.md#the-call).
+//! The HTTP client for the `hooks.beforeSend` backend (docs/develop/hooks.md#http-hook).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Runs client messages through the moderating plugins in order (docs/develop/plugins.md#judging). No
+//! Runs client messages through the moderating plugins in order (docs/develop/plugins.md#moderation). No
 //! thread blocks: each response callback invokes the next plugin.
 
 use std::{

@@ -1,4 +1,4 @@
-//! A word filter that masks or rejects blocked words in client messages (docs/develop/hooks.md#words).
+//! A word filter that masks or rejects blocked words in client messages (docs/develop/hooks.md#word-filter).
 
 use std::{fmt, ops::Range};
 

@@ -1,4 +1,4 @@
-//! Verifies client JWTs (docs/operate/security.md#clients-with-a-jwt). A signature check takes up to 100
+//! Verifies client JWTs (docs/develop/authentication.md#jwt). A signature check takes up to 100
 //! µs, so it runs on worker threads.
 //!
 //! ```text

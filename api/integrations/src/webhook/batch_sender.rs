@@ -1,5 +1,5 @@
 //! Delivers msg.notify and user.onlinestatus in ordered batches, one request at a time
-//! (docs/reference/http-api.md#delivery).
+//! (docs/develop/webhooks.md#delivery-and-retries).
 
 use std::{
     thread,

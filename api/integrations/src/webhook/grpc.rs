@@ -1,4 +1,4 @@
-//! Webhooks over gRPC (docs/reference/http-api.md#calls-over-grpc): one unary method over plaintext HTTP/2.
+//! Webhooks over gRPC (docs/develop/webhooks.md#grpc-transport): one unary method over plaintext HTTP/2.
 //!
 //! Both messages have only two fields, so they are encoded without generated code.
 

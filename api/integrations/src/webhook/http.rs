@@ -1,4 +1,4 @@
-//! Webhooks over HTTP (docs/reference/http-api.md#calls-over-http): signed JSON POST requests. Any 2xx status
+//! Webhooks over HTTP (docs/develop/webhooks.md#http-transport): signed JSON POST requests. Any 2xx status
 //! is a success, since frameworks may default to 201, 202 or 204.
 
 use std::{io::ErrorKind, time::Duration};

@@ -1,4 +1,4 @@
-//! Webhook delivery (docs/reference/http-api.md#webhooks, decision 0013): worker threads post the shards'
+//! Webhook delivery (docs/develop/webhooks.md, decision 0013): worker threads post the shards'
 //! events and acknowledge them once delivered.
 //!
 //! ```text

@@ -1,5 +1,5 @@
 //! Delivers msg.offline with one request per message, concurrently and unordered
-//! (docs/reference/http-api.md#msgoffline).
+//! (docs/develop/webhooks.md#msgoffline).
 //!
 //! Most receivers send a push notification even if they then return an error. A rejected event is
 //! therefore acknowledged at once, so that it blocks nothing, and retried only a few times from

@@ -1,4 +1,4 @@
-//! Webhook retries: the handling of rejected events (docs/reference/http-api.md#delivery).
+//! Webhook retries: the handling of rejected events (docs/develop/webhooks.md#delivery-and-retries).
 
 use std::time::{Duration, Instant};
 

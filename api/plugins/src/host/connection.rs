@@ -1,4 +1,4 @@
-//! A plugin connection (docs/develop/plugins.md#frames).
+//! A plugin connection (docs/reference/plugin-protocol.md#frames).
 //!
 //! One thread reads frames and replies to heartbeats; requests are executed elsewhere. Another
 //! thread writes from a bounded queue, so a plugin that stops reading blocks nothing: sends fail

@@ -1,4 +1,4 @@
-//! Delivers messages to plugins (docs/develop/plugins.md#hearing). Each plugin has a [`DiskQueue`] and a
+//! Delivers messages to plugins (docs/develop/plugins.md#message-delivery). Each plugin has a [`DiskQueue`] and a
 //! worker thread per message kind, so a slow or offline plugin blocks no other.
 
 use std::{

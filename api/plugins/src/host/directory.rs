@@ -1,4 +1,4 @@
-//! Watches the plugin directory (docs/develop/plugins.md#files) and supervises each `.wkp` file. It is
+//! Watches the plugin directory (docs/develop/plugins.md#plugin-directory) and supervises each `.wkp` file. It is
 //! scanned twice a second, and a file starts only once it has stopped changing, so a partial copy
 //! never runs.
 

@@ -1,4 +1,4 @@
-//! Framing between the server and its plugins (docs/develop/plugins.md#frames).
+//! Framing between the server and its plugins (docs/reference/plugin-protocol.md#frames).
 //!
 //! ```text
 //! frame = "WUKONG" | type (1 byte) | size (4 bytes, big-endian) | body;  a heartbeat has neither size nor body

@@ -1,4 +1,4 @@
-//! The Protocol Buffers messages of v2.2.5's plugin SDK (docs/develop/plugins.md#messages).
+//! The Protocol Buffers messages of v2.2.5's plugin SDK (docs/reference/plugin-protocol.md#messages).
 
 use std::collections::HashMap;
 

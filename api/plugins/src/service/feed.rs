@@ -1,5 +1,5 @@
 //! Feeds stored messages, and messages for offline users bound to a plugin, to plugins
-//! (docs/develop/plugins.md#hearing).
+//! (docs/develop/plugins.md#message-delivery).
 //!
 //! Both arrive as webhook events, whose rows are deleted once all consumers acknowledge them
 //! ([`jindou_integrations::webhook`]). The feed acknowledges an event as soon as it is in the

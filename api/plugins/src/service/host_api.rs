@@ -1,4 +1,4 @@
-//! The server API for plugins (docs/develop/plugins.md#asking). Requests run on a shard, like backend
+//! The server API for plugins (docs/develop/plugins.md#host-api). Requests run on a shard, like backend
 //! requests.
 
 use std::{

@@ -1,5 +1,5 @@
 //! The /migrate routes through which `jindou import` writes another server's data (docs/migrate/import.md),
-//! and v2's GET /migrate/result (docs/reference/http-api.md#import). Writes require the `import` permission.
+//! and v2's GET /migrate/result (docs/reference/manager-api.md#import). Writes require the `import` permission.
 
 pub(crate) mod routes;
 

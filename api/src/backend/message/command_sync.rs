@@ -1,4 +1,4 @@
-//! Sync of missed command messages: /message/sync (docs/reference/http-api.md#missed-commands) and
+//! Sync of missed command messages: /message/sync (docs/reference/http-api.md#command-message-sync) and
 //! /message/syncack.
 //!
 //! Fetched positions are stored in the user's rows, so any node can take the acknowledgement. If

@@ -1,4 +1,4 @@
-//! Message lookup within one channel: /messages (docs/reference/http-api.md#look-up), /message and
+//! Message lookup within one channel: /messages (docs/reference/http-api.md#message-lookup), /message and
 //! /message/byclientmsgno. Other channels are never searched, even by ID.
 
 use std::collections::VecDeque;

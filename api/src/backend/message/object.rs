@@ -59,7 +59,7 @@ impl<'a> MessageJson<'a> {
     }
 
     /// The message as it was sent: a command names its base channel, and the system account appears
-    /// as the sender (docs/reference/http-api.md#msgoffline).
+    /// as the sender (docs/develop/webhooks.md#msgoffline).
     pub(crate) fn as_sent(message: &'a Message) -> Self {
         let stored = &*message.channel.id;
         let base = stored.strip_suffix(COMMAND_SUFFIX).unwrap_or(stored);

@@ -1,4 +1,4 @@
-//! POST /conversation/syncMessages (docs/reference/http-api.md#messages-of-many-channels): messages of many
+//! POST /conversation/syncMessages (docs/reference/http-api.md#multi-channel-sync): messages of many
 //! channels, each from a given seq.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The audit log of admin actions: GET /cluster/audit (docs/reference/http-api.md#audit-list). The metadata
+//! The audit log of admin actions: GET /cluster/audit (docs/reference/manager-api.md#audit-log). The metadata
 //! group stores the latest entries, so every node returns the same log.
 
 use std::net::IpAddr;

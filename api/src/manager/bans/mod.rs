@@ -1,5 +1,5 @@
 //! Bans, mutes and disbanding: POST /manager/channel/ban and related routes
-//! (docs/reference/http-api.md#acts-of-operators). Each sets one flag, whereas the backend routes overwrite
+//! (docs/reference/manager-api.md#moderation). Each sets one flag, whereas the backend routes overwrite
 //! all flags.
 
 use jindou_core::{

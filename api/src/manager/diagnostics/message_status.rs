@@ -1,4 +1,4 @@
-//! GET /manager/message: a message's delivery status (docs/reference/http-api.md#where-a-message-is), derived
+//! GET /manager/message: a message's delivery status (docs/reference/manager-api.md#message-trace), derived
 //! from stored state and current connections.
 
 use futures::future::join_all;

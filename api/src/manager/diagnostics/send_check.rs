@@ -1,5 +1,5 @@
 //! GET /manager/why: diagnoses why a user cannot send to a channel
-//! (docs/reference/http-api.md#why-somebody-cannot-send). It runs the real send authorization on a message
+//! (docs/reference/manager-api.md#send-check). It runs the real send authorization on a message
 //! that is never delivered.
 
 use futures::future::join3;

@@ -1,4 +1,4 @@
-//! Load tests run from the manager (docs/reference/http-api.md#load-tests). Registered testers are stored in
+//! Load tests run from the manager (docs/reference/manager-api.md#load-tests). Registered testers are stored in
 //! the metadata group. A node generates no load itself and contacts only the addresses in
 //! `stressTesters`.
 

@@ -1,4 +1,4 @@
-//! GET /manager/overview: the cluster summary (docs/reference/http-api.md#overview). The serving node
+//! GET /manager/overview: the cluster summary (docs/reference/manager-api.md#overview). The serving node
 //! aggregates every node's status report.
 
 mod status;

@@ -1,4 +1,4 @@
-//! /cluster/channels and /cluster/nodes/:id/channels (docs/reference/http-api.md#data-pages).
+//! /cluster/channels and /cluster/nodes/:id/channels (docs/reference/manager-api.md#data-search).
 
 use futures::future::join_all;
 use jindou_core::{

@@ -1,4 +1,4 @@
-//! /cluster/conversations (docs/reference/http-api.md#data-pages).
+//! /cluster/conversations (docs/reference/manager-api.md#data-search).
 
 use std::collections::BTreeMap;
 

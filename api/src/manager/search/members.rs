@@ -1,4 +1,4 @@
-//! /cluster/channels/:id/:type/subscribers, /denylist and /allowlist (docs/reference/http-api.md#members-of-a-channel): the only
+//! /cluster/channels/:id/:type/subscribers, /denylist and /allowlist (docs/reference/manager-api.md#channel-members): the only
 //! way to read members and the deny list.
 
 use bytes::Bytes;

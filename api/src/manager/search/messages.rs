@@ -1,4 +1,4 @@
-//! Message search: /cluster/messages (docs/reference/http-api.md#search-for-messages).
+//! Message search: /cluster/messages (docs/reference/manager-api.md#message-search).
 //!
 //! Results are ordered by seq within a channel and by ID across channels, newest first. A search
 //! without a channel scans every Raft group, and lists those it could not finish in time in

@@ -1,5 +1,5 @@
 //! Cluster-wide search of members, channels, users, devices, conversations and messages
-//! (docs/reference/http-api.md#data-pages).
+//! (docs/reference/manager-api.md#data-search).
 //!
 //! Any node can serve a search. It scans pages from each Raft group's leader (see
 //! [`jindou_core::model::scan`]) and keeps the top rows, so memory use depends on the page size, not on

@@ -1,5 +1,5 @@
 //! Channel replication status: …/config, …/replicas and …/localReplica for one channel, and
-//! /cluster/channel/status for many (docs/reference/http-api.md#replicas-of-a-channel).
+//! /cluster/channel/status for many (docs/reference/manager-api.md#channel-replicas).
 //!
 //! v2 runs a Raft group per channel. These routes report the replicas, leader and term of the Raft
 //! group that contains the channel.

@@ -1,4 +1,4 @@
-//! /cluster/users and /cluster/devices (docs/reference/http-api.md#data-pages).
+//! /cluster/users and /cluster/devices (docs/reference/manager-api.md#data-search).
 
 use std::collections::{BTreeMap, BTreeSet};
 

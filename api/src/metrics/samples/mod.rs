@@ -1,5 +1,5 @@
 //! Time series for charts: GET /manager/samples and v2's /metrics/app, cluster and system
-//! (docs/reference/http-api.md#samples).
+//! (docs/reference/manager-api.md#samples).
 //!
 //! ```text
 //! every 5 s ─► series: counters become rates ─► ring

@@ -6,7 +6,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::model::id::ChannelId;
 
-/// One user's view of one channel (docs/concepts/messages.md#conversations).
+/// One user's view of one channel (docs/concepts/conversations.md).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Conversation {
     /// Everything up to this seq is read. Decreases only when the user rejoins the channel.

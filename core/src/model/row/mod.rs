@@ -26,7 +26,7 @@ use crate::model::{
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Timestamps {
     /// Unix nanoseconds; 0 if unknown. The sub-millisecond digits are a hash of the row's key, so
-    /// that rows of one entry get distinct values for pagination (docs/reference/http-api.md#data-pages).
+    /// that rows of one entry get distinct values for pagination (docs/reference/manager-api.md#data-search).
     pub created_ns: i64,
     /// Unix ms; 0 if unknown.
     pub updated_ms: i64,

@@ -1,4 +1,4 @@
-//! Streams: events that backends append to a message after sending it (docs/concepts/messages.md#streams).
+//! Streams: events that backends append to a message after sending it (docs/develop/streams.md).
 //!
 //! ```text
 //! stream     (channel, client_msg_no)       sender, event count

@@ -41,7 +41,7 @@ pub struct JwtLogin {
     pub level: u8,
 }
 
-/// An authorization check that a send needs from another Raft group (ARCHITECTURE.md#across-slots).
+/// An authorization check that a send needs from another Raft group (ARCHITECTURE.md#operations-across-raft-groups).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum RemoteLookup {
     /// Whether `sender` may send to `receiver`. Handled by the receiver's presence owner.

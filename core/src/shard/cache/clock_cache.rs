@@ -1,5 +1,5 @@
 //! A size-bounded cache with CLOCK eviction and waiters for pending loads
-//! (ARCHITECTURE.md#across-slots).
+//! (ARCHITECTURE.md#operations-across-raft-groups).
 
 use std::hash::Hash;
 

@@ -1,5 +1,5 @@
 //! Command cursors: the rows that hold each user's position in a command channel
-//! (docs/concepts/messages.md#command-positions). Every recipient of a stored command message has one, so
+//! (docs/concepts/messages.md#command-cursors). Every recipient of a stored command message has one, so
 //! that it finds the message when it syncs.
 //!
 //! ```text

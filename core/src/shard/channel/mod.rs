@@ -1,4 +1,4 @@
-//! Send authorization (docs/concepts/messages.md#who-may-send). A channel's sends are decided in submission
+//! Send authorization (docs/concepts/messages.md#send-authorization). A channel's sends are decided in submission
 //! order; those that need a remote lookup in another Raft group wait at the channel's gate.
 
 mod admission;

@@ -1,4 +1,4 @@
-//! Send permissions (docs/concepts/messages.md#who-may-send): channel flags, membership, and deny and allow
+//! Send permissions (docs/concepts/messages.md#send-authorization): channel flags, membership, and deny and allow
 //! lists.
 
 use crate::{

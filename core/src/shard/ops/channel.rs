@@ -1,5 +1,5 @@
 //! Channels: flags, members, and deny and allow lists (docs/reference/http-api.md#channels). A list
-//! change also updates conversations (docs/concepts/messages.md#conversations).
+//! change also updates conversations (docs/concepts/conversations.md).
 
 use super::{
     outbox::push_to_outbox,

@@ -1,4 +1,4 @@
-//! Cursors for missed command messages (docs/reference/http-api.md#missed-commands).
+//! Cursors for missed command messages (docs/reference/http-api.md#command-message-sync).
 //!
 //! A device gets its own cursors once the backend names it in a request (`cache/user/devices.rs`).
 //! Its sessions are notified, so that their acknowledgements advance the cursors. Other sessions

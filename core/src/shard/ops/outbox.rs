@@ -1,4 +1,4 @@
-//! Changes sent to, and received from, other Raft groups (ARCHITECTURE.md#across-slots).
+//! Changes sent to, and received from, other Raft groups (ARCHITECTURE.md#operations-across-raft-groups).
 //! `replica/outbox.rs` transmits them.
 
 use super::{

@@ -1,4 +1,4 @@
-//! Stream events, and claims on client message numbers (docs/concepts/messages.md#streams).
+//! Stream events, and claims on client message numbers (docs/develop/streams.md).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Login authentication and session limits (docs/reference/client-protocol.md#log-in).
+//! Login authentication and session limits (docs/reference/client-protocol.md#login).
 
 use std::sync::Arc;
 

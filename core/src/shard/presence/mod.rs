@@ -60,7 +60,7 @@ pub(crate) struct UserSession {
     uncertainty_ms: u16,
 }
 
-/// The start or end of a session, as reported by webhook (docs/reference/http-api.md#useronlinestatus).
+/// The start or end of a session, as reported by webhook (docs/develop/webhooks.md#useronlinestatus).
 #[derive(Clone, Debug)]
 pub(crate) struct StatusChange {
     pub(crate) raft_group: RaftGroupId,

@@ -1,4 +1,4 @@
-//! The outbox: changes that an entry makes in other Raft groups (ARCHITECTURE.md#across-slots). A
+//! The outbox: changes that an entry makes in other Raft groups (ARCHITECTURE.md#operations-across-raft-groups). A
 //! row stays in the source group until the target has committed it, and is retransmitted after any
 //! loss. The target applies each row once, in order.
 

@@ -1,4 +1,4 @@
-//! CONNECT and CONNACK (docs/reference/client-protocol.md#log-in).
+//! CONNECT and CONNACK (docs/reference/client-protocol.md#login).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Finds the users for `msg.offline` (docs/reference/http-api.md#msgoffline): recipients without a master
+//! Finds the users for `msg.offline` (docs/develop/webhooks.md#msgoffline): recipients without a master
 //! session. Their presence owners are queried when an event enters the window or an unstored
 //! message is delivered. The result is not replicated, so a new leader queries again.
 

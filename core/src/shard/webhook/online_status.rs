@@ -1,4 +1,4 @@
-//! `user.onlinestatus` (docs/reference/http-api.md#useronlinestatus): events for devices that connect,
+//! `user.onlinestatus` (docs/develop/webhooks.md#useronlinestatus): events for devices that connect,
 //! disconnect or fail to reconnect.
 //!
 //! Sessions that die with their node raise no event. Each Raft group therefore records, in its

@@ -1,5 +1,5 @@
 //! Stream guarantees for readers and online clients through failovers and restarts
-//! (docs/concepts/messages.md#streams).
+//! (docs/develop/streams.md).
 
 use crate::nodes::{Client, Nodes};
 use jindou_core::{

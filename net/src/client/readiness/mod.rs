@@ -3,7 +3,7 @@
 //!
 //! The shard can therefore briefly defer client reads while the disk, links and other shards still
 //! wake it immediately. It does so when many clients send at low rates ([`ReadCoalescer`]), so that
-//! their messages share a wake-up, a step and a disk write (docs/internals/decisions/0018-clients-gather.md).
+//! their messages share a wake-up, a step and a disk write (docs/internals/decisions/0018-read-coalescing.md).
 
 mod coalescing;
 

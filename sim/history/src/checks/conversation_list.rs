@@ -1,4 +1,4 @@
-//! Conversation lists are sorted by newest message before pagination (docs/concepts/messages.md#list-order).
+//! Conversation lists are sorted by newest message before pagination (docs/concepts/conversations.md#list-order).
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

@@ -1,4 +1,4 @@
-//! `msg.offline` names exactly the members among the users that never connect (docs/reference/http-api.md#msgoffline).
+//! `msg.offline` names exactly the members among the users that never connect (docs/develop/webhooks.md#msgoffline).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! Streams: every acknowledged event appears once regardless of its ID, and a close event closes
-//! the substream (docs/concepts/messages.md#streams).
+//! the substream (docs/develop/streams.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! Checks online status webhooks, offline notifications and forced logouts
-//! (docs/reference/http-api.md#webhooks).
+//! (docs/develop/webhooks.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

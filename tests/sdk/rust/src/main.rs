@@ -31,7 +31,9 @@ impl World {
     async fn request_action(&mut self, what: &str) -> Result<()> {
         println!("ask: {what}");
         let answer = self.stdin.next_line().await?;
-        (answer.as_deref() == Some("done")).then_some(()).ok_or_else(|| "no response from the test runner".into())
+        (answer.as_deref() == Some("done"))
+            .then_some(())
+            .ok_or_else(|| "no response from the test runner".into())
     }
 
     async fn post(&self, path: &str, body: Value) -> Result<Value> {

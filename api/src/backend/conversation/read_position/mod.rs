@@ -1,4 +1,4 @@
-//! Read and deletion positions of conversations (docs/concepts/messages.md#read-positions).
+//! Read and deletion positions of conversations (docs/concepts/conversations.md#read-positions).
 
 use jindou_core::{
     model::id::{ChannelId, Name},

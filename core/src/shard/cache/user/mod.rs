@@ -1,4 +1,4 @@
-//! A user in memory: devices and conversations (docs/concepts/messages.md#conversations).
+//! A user in memory: devices and conversations (docs/concepts/conversations.md).
 
 mod devices;
 mod unread;

@@ -1,7 +1,7 @@
 //! Applies committed entries in order, identically on every replica. The commands themselves are
 //! defined in `shard/ops`.
 //!
-//! The rows that an entry needs are loaded first (ARCHITECTURE.md#across-slots). Later entries of
+//! The rows that an entry needs are loaded first (ARCHITECTURE.md#operations-across-raft-groups). Later entries of
 //! its Raft group wait meanwhile; other groups continue. The resulting state never depends on a
 //! clock, a node-specific setting or another Raft group.
 
