@@ -1,49 +1,6 @@
 //! Secret values and URL redaction.
 
-use std::fmt;
-
-use jindou_core::util::secret::constant_time_eq;
-
-/// A token, key or password. `Debug` and `Display` print `***`, and comparison takes constant time.
-#[derive(Clone)]
-pub struct Secret(String);
-
-impl Secret {
-    /// Wraps a string.
-    pub fn new(text: String) -> Secret {
-        Secret(text)
-    }
-
-    /// Returns the plaintext.
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-
-    /// Compares `given` with this secret in constant time.
-    pub fn matches(&self, given: &str) -> bool {
-        constant_time_eq(given.as_bytes(), self.0.as_bytes())
-    }
-}
-
-impl PartialEq for Secret {
-    fn eq(&self, other: &Secret) -> bool {
-        self.matches(&other.0)
-    }
-}
-
-impl Eq for Secret {}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
-    }
-}
-
-impl fmt::Display for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
-    }
-}
+pub use jindou_api::Secret;
 
 /// Redacts the credentials, query values and fragment of a URL. Other strings are returned
 /// unchanged.
@@ -75,19 +32,6 @@ pub fn redact_url(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn secret_is_comparable_and_redacted() {
-        let secret = Secret::new("abc".to_owned());
-        assert!(
-            secret.matches("abc")
-                && !secret.matches("abd")
-                && !secret.matches("ab")
-                && !secret.matches("")
-        );
-        assert_eq!(format!("{secret} {secret:?}"), "*** ***");
-        assert_eq!(secret.reveal(), "abc");
-    }
 
     #[test]
     fn url_credentials_are_redacted() {

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use jindou_integrations::{
     hooks::HookSettings,
-    jwt::{self, JwtSettings},
+    jwt::{
+        JwtSettings, {self},
+    },
     webhook::WebhookSettings,
 };
 use jindou_plugins::PluginCounters;
 
-use crate::config::{ClaimNames, ClientJwt, Config, Hooks, Integrations, KeySource, Secret};
+use crate::config::{ClaimNames, ClientJwt, Config, Hooks, Integrations, KeySource};
 
 impl From<&Integrations> for WebhookSettings {
     fn from(config: &Integrations) -> Self {
@@ -19,7 +21,7 @@ impl From<&Integrations> for WebhookSettings {
             interval: config.webhook_interval,
             batch_max: config.webhook_batch_max,
             attempts_max: config.webhook_retry_max,
-            secret: config.webhook_secret.as_ref().map(signing_key),
+            secret: config.webhook_secret.clone(),
             retry_timeout: config.webhook_time_max,
             events: config.webhook_focus.clone(),
             includes_unread: config.webhook_unread,
@@ -35,7 +37,7 @@ pub(super) fn hooks(config: &Config) -> HookSettings {
         config.hooks.clone();
     HookSettings {
         before_send,
-        secret: secret.as_ref().map(signing_key),
+        secret,
         timeout,
         fail_open,
         words,
@@ -64,10 +66,6 @@ pub(super) fn plugins(config: &Config, metrics: Arc<PluginCounters>) -> jindou_p
         install: config.plugins.install.clone(),
         metrics,
     }
-}
-
-fn signing_key(secret: &Secret) -> jindou_api::Secret {
-    jindou_api::Secret::new(secret.reveal().to_owned())
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
     // Limits are configured per slot, so scale them by the slots per Raft group.
     let share = layout.slots_per_group();
     let (limits, admission) = (&config.limits, &config.admission);
-    let token = admission.manager_token.as_ref().map_or("", |secret| secret.reveal());
+    let token = admission.manager_token.as_ref().map_or_else(String::new, Secret::reveal_text);
     let Subscriptions { kinds: subscriptions, status } = Subscriptions::new(&config.integrations);
     Settings {
         node: NodeId(config.cluster.node_id.into()),
@@ -164,11 +164,11 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         manager_token: admission
             .manager_token
             .as_ref()
-            .map_or_else(String::new, |secret| secret.reveal().to_owned()),
+            .map_or_else(String::new, Secret::reveal_text),
         generates_manager_token: admission.generates_manager_token,
         origins: admission.origins.clone(),
         metrics: MetricsAccess {
-            token: config.metrics.token.as_ref().map(secret),
+            token: config.metrics.token.clone(),
             is_open: config.metrics.is_open(&config.listen),
         },
         manager_uid: admission.manager_uid.clone(),
@@ -230,19 +230,15 @@ fn plugin_uploads(config: &Config) -> PluginUploads {
     }
 }
 
-fn secret(secret: &config::Secret) -> Secret {
-    Secret::new(secret.reveal().to_owned())
-}
-
 fn login(config: &Config) -> LoginSettings {
     let users = config.manager_users.iter().map(|user| ManagerUser {
         name: user.name.clone(),
-        password: secret(&user.password),
+        password: user.password.clone(),
         permissions: user.permissions.clone(),
     });
     LoginSettings {
         users: users.collect(),
-        key: config.jwt.secret.as_ref().map(secret),
+        key: config.jwt.secret.clone(),
         expire_s: i64::try_from(config.jwt.expire.as_secs()).unwrap_or(i64::MAX),
         issuer: config.jwt.issuer.clone(),
         trusted_proxies: config.admission.trusted_proxies.clone(),

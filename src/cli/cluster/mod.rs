@@ -73,7 +73,7 @@ impl AdminClient {
         let config = load().context("failed to load the configuration, and --server is not set")?;
         let from_config = || {
             let token = config.admission.manager_token.as_ref();
-            token.map(|token| token.reveal().to_owned())
+            token.map(config::Secret::reveal_text)
         };
         Ok(AdminClient { url: local_url(&config.listen.http), token: given.or_else(from_config) })
     }

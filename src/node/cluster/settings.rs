@@ -70,7 +70,7 @@ impl ClusterSettings {
         Ok(Self {
             control,
             layout,
-            secret: cluster.secret.as_ref().map(|s| Bytes::copy_from_slice(s.reveal().as_bytes())),
+            secret: cluster.secret.as_ref().map(|s| Bytes::copy_from_slice(s.reveal())),
             tls: cluster.tls.as_ref().map(|files| read_tls(files, node)).transpose()?,
         })
     }
