@@ -8,5 +8,3 @@ pub mod logging;
 pub mod node;
 mod systemd;
 pub mod time_zone;
-
-pub use jindou_plugins as plugins;

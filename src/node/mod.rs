@@ -11,6 +11,7 @@ mod http_api;
 mod integration_settings;
 mod listeners;
 mod process_metrics;
+mod random;
 mod restart;
 mod settings;
 mod shard;

@@ -1,10 +1,7 @@
-//! Process metrics from /proc, and random seeds.
+//! Process metrics from /proc.
 
 use std::{
-    collections::hash_map::RandomState,
     fs,
-    hash::{BuildHasher as _, Hasher as _},
-    io,
     sync::{Mutex, PoisonError, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -16,35 +13,6 @@ use super::health::NodeHealth;
 
 /// Clock ticks per second of /proc (USER_HZ, fixed at 100 on Linux).
 const TICKS_PER_SECOND: u64 = 100;
-
-/// A generator of unpredictable, unique `client_msg_no` values. Not for cryptographic keys.
-pub(super) struct Random {
-    state: RandomState,
-    count: u64,
-}
-
-impl Random {
-    pub(super) fn new() -> Self {
-        Self { state: RandomState::new(), count: 0 }
-    }
-
-    pub(super) fn next(&mut self) -> u128 {
-        let mut half = || {
-            self.count += 1;
-            let mut hasher = self.state.build_hasher();
-            hasher.write_u64(self.count);
-            u128::from(hasher.finish())
-        };
-        half() << 64 | half()
-    }
-}
-
-/// Reads 32 cryptographically secure bytes from the OS.
-pub(super) fn seed() -> io::Result<[u8; 32]> {
-    let mut seed = [0; 32];
-    io::Read::read_exact(&mut fs::File::open("/dev/urandom")?, &mut seed)?;
-    Ok(seed)
-}
 
 /// The previous CPU sample, for computing the percentage.
 static LAST: Mutex<Option<(Instant, f64, f64)>> = Mutex::new(None);
@@ -181,11 +149,5 @@ mod tests {
         health.open_files.store(7, Ordering::Relaxed);
         assert_eq!((open_files(9, &health), open_files(0, &health)), (9, 7));
         assert!(count_files() > 0);
-    }
-
-    #[test]
-    fn random_values_differ() {
-        let mut random = Random::new();
-        assert_ne!(random.next(), random.next());
     }
 }

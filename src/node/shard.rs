@@ -37,7 +37,7 @@ use super::{
         load_testers::LoadTesters, local_auth::LocalAuth, prometheus::Prometheus,
     },
     listeners::Listeners,
-    process_metrics,
+    random,
     restart::RestartHandle,
     shutdown_watchdog::{ShutdownCause, ShutdownWatchdog},
 };
@@ -139,7 +139,7 @@ async fn try_run(
     fail: &(impl Fn(&anyhow::Error) + Clone + 'static),
 ) -> anyhow::Result<()> {
     let (handle, id) = (context.handle.clone(), context.shard);
-    let seed = process_metrics::seed().context("failed to read random bytes")?;
+    let seed = random::seed().context("failed to read random bytes")?;
     let core = CoreMachine(Shard::new(id, parts.settings.clone(), seed));
     let waker = handle.waker();
     let (completions, completed) = completions(id, Arc::new(move || waker.wake()));
@@ -342,7 +342,7 @@ fn serve(
         handle: handle.clone(),
         admin: admin.clone(),
         shared: shared.clone(),
-        random: RefCell::new(process_metrics::Random::new()),
+        random: RefCell::new(random::Random::new()),
     };
     let api = Rc::new(Api::new(node, parts.api.clone()));
     let large = LargeRequests::new(handle, &api, shared, parts);

@@ -28,7 +28,7 @@ use jindou_net::{
 };
 
 use super::mailbox::Mailboxes;
-use crate::node::{health::NodeHealth, process_metrics, restart::RestartHandle};
+use crate::node::{health::NodeHealth, random, restart::RestartHandle};
 
 pub(in crate::node) struct NodeHost {
     pub(super) handle: Handle,
@@ -73,7 +73,7 @@ impl Host for NodeHost {
     }
 
     fn random_bytes(&self) -> Result<[u8; 32], HostError> {
-        process_metrics::seed().map_err(HostError::Random)
+        random::seed().map_err(HostError::Random)
     }
 
     fn listen(&self) -> Result<(), HostError> {

@@ -51,7 +51,7 @@ pub(super) use self::{
     secrets::{has_older_nodes, logouts, manager_token},
     settings::ClusterSettings,
 };
-use super::{health::NodeHealth, process_metrics, shard::ShardDeps};
+use super::{health::NodeHealth, random, shard::ShardDeps};
 
 /// Cluster state shared by all shards of the node.
 #[derive(Clone)]
@@ -87,7 +87,7 @@ impl ClusterParts {
             health: health.clone(),
             layout,
         };
-        let random_bytes = || process_metrics::seed().context("failed to read random bytes");
+        let random_bytes = || random::seed().context("failed to read random bytes");
         let secret = settings.secret.as_deref().map(ClusterSecret::configured);
         let incarnation =
             random_bytes()?.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));

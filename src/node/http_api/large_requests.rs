@@ -31,7 +31,7 @@ use jindou_core::{
 use jindou_net::{Clock, Handle, HttpBody, LocalBoxFuture, ShardWaker, make_background_thread};
 
 use super::NodeShared;
-use crate::node::{cluster, process_metrics, shard};
+use crate::node::{cluster, random, shard};
 
 /// Requests with a larger body go to the worker.
 pub(in crate::node) const LARGE_SIZE: usize = 64 << 10;
@@ -132,7 +132,7 @@ impl LargeRequests {
             let node = WorkerNode {
                 shard,
                 diverged: Rc::clone(&diverged),
-                random: RefCell::new(process_metrics::Random::new()),
+                random: RefCell::new(random::Random::new()),
             };
             serve(&Api::new(node, settings), &diverged, receiver);
         });
@@ -239,7 +239,7 @@ struct WorkerNode {
     shard: ShardProxy,
     /// The shard's diverged members when it forwarded the latest request.
     diverged: Rc<RefCell<Vec<NodeId>>>,
-    random: RefCell<process_metrics::Random>,
+    random: RefCell<random::Random>,
 }
 
 #[deny(clippy::missing_trait_methods, reason = "a default would make large requests differ")]

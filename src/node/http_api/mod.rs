@@ -41,7 +41,7 @@ use super::{
         local_auth::LocalAuth,
         prometheus::Prometheus,
     },
-    process_metrics,
+    process_metrics, random,
 };
 
 /// The API's interface to the shard that accepted the connection.
@@ -50,7 +50,7 @@ pub(super) struct ShardNode {
     pub(super) admin: ClusterAdmin,
     pub(super) shared: NodeShared,
     /// Generates a `client_msg_no` when the backend omits it; seeded by the OS.
-    pub(super) random: RefCell<process_metrics::Random>,
+    pub(super) random: RefCell<random::Random>,
 }
 
 /// Node state that any thread may read.

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use jindou::plugins::protocol::{frame::Frame, messages::PluginInfo};
+use jindou_plugins::protocol::{frame::Frame, messages::PluginInfo};
 use jindou_testkit::{
     SeededRng,
     chat_pairs::{PACE, Pair, StopGuard, chat},

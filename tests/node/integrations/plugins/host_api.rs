@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use bytes::Bytes;
-use jindou::plugins::protocol::messages::{
+use jindou_plugins::protocol::messages::{
     BelongNodeReq, BelongNodeResp, BelongNodes, Channel as ChannelRef, ChannelMessages,
     ClusterConfig, ConversationsReq, ConversationsResp, ForwardReq, HttpRequest, HttpResponse,
     MessagesReq, MessagesResp, SendReq, SendResp, StreamClose, StreamOpened, StreamWrite,

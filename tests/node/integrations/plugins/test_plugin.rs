@@ -2,7 +2,9 @@
 
 use std::{
     collections::HashMap,
-    fs::{self, File},
+    fs::{
+        File, {self},
+    },
     io::Write as _,
     os::unix::net::UnixStream,
     path::PathBuf,
@@ -12,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou::plugins::protocol::{
+use jindou_plugins::protocol::{
     frame::{Frame, Status},
     messages::{
         ConfigTemplate, Field, HttpRequest, HttpResponse, MessageBatch, PluginInfo, RecvPacket,
