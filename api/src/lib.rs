@@ -38,7 +38,10 @@ mod test_log;
 mod testing;
 
 pub use self::{
-    auth::{AuthAttempts, LoginSettings, ManagerUser, Permission, secret::Secret},
+    auth::{
+        AuthAttempts, LoginSettings, ManagerUser, Permission,
+        crypto_provider::install_jwt_provider, secret::Secret,
+    },
     backend::{
         plugin::install::{PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, is_plugin_name},
         webhook::{OfflineEvent, notify_body, status_body},

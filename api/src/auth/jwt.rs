@@ -2,14 +2,14 @@
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use hmac::{Hmac, Mac as _};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Validation, errors::ErrorKind};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
+use super::crypto_provider::install_jwt_provider;
+
 /// The maximum token size in bytes.
 const SIZE_MAX: usize = 4096;
-
-/// The encoded header `{"alg":"HS256","typ":"JWT"}`.
-const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 
 /// The claims of a login token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,8 @@ pub(super) struct Claims {
     pub(super) jti: String,
 }
 
+/// Parsed separately, because `jsonwebtoken` reports unknown algorithms, malformed headers and
+/// invalid claims with the same error.
 #[derive(Deserialize)]
 struct Header {
     alg: String,
@@ -72,10 +74,9 @@ pub(super) fn password_fingerprint(key: &[u8], name: &str, password: &[u8]) -> O
 
 /// A token with these claims.
 pub(super) fn sign(claims: &Claims, key: &[u8]) -> Option<String> {
-    let claims = URL_SAFE_NO_PAD.encode(serde_json::to_vec(claims).ok()?);
-    let signed = format!("{HEADER}.{claims}");
-    let signature = mac(key, &signed)?.finalize().into_bytes();
-    Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
+    install_jwt_provider();
+    let header = jsonwebtoken::Header::new(Algorithm::HS256);
+    jsonwebtoken::encode(&header, claims, &EncodingKey::from_secret(key).ok()?).ok()
 }
 
 /// Returns the claims of an unexpired token signed with `key`. The signature is compared in
@@ -84,22 +85,26 @@ pub(super) fn verify(token: &str, key: &[u8], now_s: i64) -> Result<Claims, JwtE
     if token.len() > SIZE_MAX {
         return Err(JwtError::Malformed);
     }
-    let (signed, signature) = token.rsplit_once('.').ok_or(JwtError::Malformed)?;
-    let (header, claims) = signed.split_once('.').ok_or(JwtError::Malformed)?;
-    if claims.contains('.') {
-        return Err(JwtError::Malformed);
-    }
-    let decode = |text: &str| URL_SAFE_NO_PAD.decode(text).map_err(|_| JwtError::Malformed);
+    let header = token.rsplitn(3, '.').nth(2).and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
     let header: Header =
-        serde_json::from_slice(&decode(header)?).map_err(|_| JwtError::Malformed)?;
+        header.and_then(|json| serde_json::from_slice(&json).ok()).ok_or(JwtError::Malformed)?;
     if header.alg != "HS256" {
         return Err(JwtError::Algorithm);
     }
-    let signature = decode(signature)?;
-    mac(key, signed)
-        .and_then(|mac| mac.verify_slice(&signature).ok())
-        .ok_or(JwtError::Signature)?;
-    let claims: Claims = serde_json::from_slice(&decode(claims)?).map_err(|_| JwtError::Claims)?;
+    install_jwt_provider();
+    let mut validation = Validation::new(Algorithm::HS256);
+    // Expiry is checked below, against the node's clock and without leeway.
+    validation.required_spec_claims.clear();
+    validation.validate_exp = false;
+    validation.validate_aud = false;
+    let key = DecodingKey::from_secret(key).map_err(|_| JwtError::Signature)?;
+    let claims: Claims =
+        match jsonwebtoken::decode(token, &key, &validation).map_err(|error| error.into_kind()) {
+            Ok(token) => token.claims,
+            Err(ErrorKind::InvalidSignature) => return Err(JwtError::Signature),
+            Err(ErrorKind::Json(_)) => return Err(JwtError::Claims),
+            Err(_) => return Err(JwtError::Malformed),
+        };
     if claims.exp <= now_s {
         return Err(JwtError::Expired);
     }
@@ -133,6 +138,13 @@ mod tests {
         assert_eq!(verify(&token, b"key", 199), Ok(claims()));
         assert_eq!(verify(&token, b"key", 200), Err(JwtError::Expired));
         assert_eq!(verify(&token, b"kez", 199), Err(JwtError::Signature));
+    }
+
+    #[test]
+    fn tokens_of_earlier_releases_are_accepted() {
+        let body = r#"{"iss":"us","exp":200,"iat":100,"username":"guest","jti":"1","aud":"x","nbf":99999999999}"#;
+        let token = forged(r#"{"alg":"HS256","typ":"JWT"}"#, body, b"key");
+        assert_eq!(verify(&token, b"key", 199), Ok(claims()));
     }
 
     /// The example of RFC 7515, appendix A.1, with its key: signed with a line break in the header.

@@ -8,6 +8,7 @@
 
 mod authenticate;
 mod caller;
+pub(crate) mod crypto_provider;
 mod jwt;
 mod login;
 mod logout;

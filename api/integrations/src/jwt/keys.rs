@@ -250,7 +250,7 @@ yXv+ucabZjDOW2eq63JcsV+t72BKHOuxkI2S5SmmO1aJ3Sx1RrFuetCa9TVnPLrw
 ";
 
     fn read(text: &str) -> Result<KeySet, KeysError> {
-        super::super::crypto_provider::install();
+        jindou_api::install_jwt_provider();
         KeySet::parse(text.as_bytes(), &ExpectedClaims::default(), true)
     }
 
@@ -343,7 +343,7 @@ yXv+ucabZjDOW2eq63JcsV+t72BKHOuxkI2S5SmmO1aJ3Sx1RrFuetCa9TVnPLrw
 
     #[test]
     fn rejects_wrong_issuer_or_audience() {
-        super::super::crypto_provider::install();
+        jindou_api::install_jwt_provider();
         let secret = [7; 32];
         let set = json!({"keys": [{"kty": "oct", "k": base64url(secret)}]}).to_string();
         let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &secret);

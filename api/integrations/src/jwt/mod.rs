@@ -10,7 +10,6 @@
 //! client retries.
 
 mod claims;
-mod crypto_provider;
 mod key_loader;
 mod keys;
 mod settings;
@@ -119,7 +118,7 @@ impl JwtService {
         let Some(JwtSettings { keys, issuer, audience, claims }) = settings else {
             return Ok(None);
         };
-        crypto_provider::install();
+        jindou_api::install_jwt_provider();
         let expected_claims = ExpectedClaims { issuer: issuer.clone(), audience: audience.clone() };
         let mut source = KeyLoader::new(keys, expected_claims, tls);
         let first = match source.is_file() {

@@ -1,10 +1,11 @@
-//! A verify-only `jsonwebtoken` crypto provider based on ring, which TLS already requires.
+//! A `jsonwebtoken` crypto provider based on ring, which TLS already requires. It verifies
+//! client and login tokens, and signs only with HS256.
 
 use jsonwebtoken::{
-    Algorithm, DecodingKey, DecodingKeyKind,
-    crypto::{CryptoProvider, JwtVerifier, KeyUtils},
+    Algorithm, DecodingKey, DecodingKeyKind, EncodingKey,
+    crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils},
     errors::{ErrorKind, Result},
-    signature::{Error, Verifier},
+    signature::{Error, Signer, Verifier},
 };
 use ring::{
     hmac,
@@ -15,14 +16,14 @@ use ring::{
 };
 
 static RING: CryptoProvider = CryptoProvider {
-    signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
+    signer_factory: signer,
     verifier_factory: verifier,
     // Only needed to make JWKs.
     key_utils: KeyUtils::new_unimplemented(),
 };
 
 /// Installs the provider as the process default.
-pub(super) fn install() {
+pub fn install_jwt_provider() {
     // Once per process.
     let _ = RING.install_default();
 }
@@ -72,5 +73,26 @@ impl Verifier<Vec<u8>> for RingVerifier {
 impl JwtVerifier for RingVerifier {
     fn algorithm(&self) -> Algorithm {
         self.algorithm
+    }
+}
+
+fn signer(algorithm: &Algorithm, key: &EncodingKey) -> Result<Box<dyn JwtSigner>> {
+    if *algorithm != Algorithm::HS256 {
+        return Err(ErrorKind::UnsupportedAlgorithm.into());
+    }
+    Ok(Box::new(Hs256Signer(hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()))))
+}
+
+struct Hs256Signer(hmac::Key);
+
+impl Signer<Vec<u8>> for Hs256Signer {
+    fn try_sign(&self, message: &[u8]) -> std::result::Result<Vec<u8>, Error> {
+        Ok(hmac::sign(&self.0, message).as_ref().to_vec())
+    }
+}
+
+impl JwtSigner for Hs256Signer {
+    fn algorithm(&self) -> Algorithm {
+        Algorithm::HS256
     }
 }
