@@ -3,9 +3,7 @@
 use std::{
     io::{IsTerminal as _, Write as _},
     os::unix::process::CommandExt as _,
-    process::{
-        ExitCode, {self},
-    },
+    process::{self, ExitCode},
 };
 
 use anyhow::Context as _;

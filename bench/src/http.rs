@@ -1,9 +1,7 @@
 //! A blocking HTTP/1.1 and HTTPS client for the server's API, with one connection per request.
 
 use std::{
-    io::{
-        Read as _, {self},
-    },
+    io::{self, Read as _},
     net::{TcpStream, ToSocketAddrs},
     time::{Duration, Instant},
 };

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use jindou_integrations::{
     hooks::HookSettings,
-    jwt::{
-        JwtSettings, {self},
-    },
+    jwt::{self, JwtSettings},
     webhook::WebhookSettings,
 };
 use jindou_plugins::PluginCounters;

@@ -22,9 +22,7 @@ use jindou_net::{
 };
 
 use super::shutdown_watchdog::ShutdownTimeouts;
-use crate::config::{
-    Config, Driver, Mode, Pinning, {self},
-};
+use crate::config::{Config, Driver, Mode, Pinning};
 
 /// Extra time that a shard waits for a verdict beyond the hook timeouts.
 const HOOK_GRACE_MS: u64 = 250;

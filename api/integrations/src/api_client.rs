@@ -1,9 +1,7 @@
 //! The CLI's blocking client for a server's HTTP API, with one connection per request.
 
 use std::{
-    io::{
-        Read as _, {self},
-    },
+    io::{self, Read as _},
     time::Duration,
 };
 

@@ -10,9 +10,7 @@ use std::{
     alloc::{GlobalAlloc, Layout},
     cell::Cell,
     marker::PhantomData,
-    ptr::{
-        NonNull, {self},
-    },
+    ptr::{self, NonNull},
 };
 
 use mimalloc::MiMalloc;

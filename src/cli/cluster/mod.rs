@@ -17,9 +17,7 @@ use jindou_integrations::{api_client::ApiClient, trust_roots};
 use serde::Deserialize;
 use status::{ClusterInfo, Node, Recovery};
 
-use crate::config::{
-    Config, ListenAddr, Sources, {self},
-};
+use crate::config::{self, Config, ListenAddr, Sources};
 
 /// Interval between polls of the cluster state.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,9 +3,7 @@
 
 use std::{
     fs::File,
-    io::{
-        BufRead as _, BufReader, {self},
-    },
+    io::{self, BufRead as _, BufReader},
     net::{IpAddr, Ipv6Addr, SocketAddr},
 };
 

@@ -7,9 +7,7 @@
 use std::{
     collections::HashMap,
     fs,
-    io::{
-        BufReader, Write as _, {self},
-    },
+    io::{self, BufReader, Write as _},
     net::Shutdown,
     os::{fd::AsFd as _, unix::net::UnixStream},
     sync::{

@@ -5,9 +5,7 @@
 use std::{
     collections::BTreeMap,
     fs,
-    io::{
-        Read as _, {self},
-    },
+    io::{self, Read as _},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,

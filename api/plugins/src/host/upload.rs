@@ -4,9 +4,7 @@
 use std::{
     collections::BTreeMap,
     fs,
-    io::{
-        Read as _, {self},
-    },
+    io::{self, Read as _},
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},

@@ -2,9 +2,7 @@
 
 use std::{
     collections::HashMap,
-    fs::{
-        File, {self},
-    },
+    fs::{self, File},
     io::Write as _,
     os::unix::net::UnixStream,
     path::PathBuf,
