@@ -323,7 +323,7 @@ impl NodeHealth {
             let foreign_peers = lock(&self.foreign_peers);
             let reason = foreign_peers
                 .iter()
-                .map(|(node, reason)| format!(". Node {} says: {reason}", node.0));
+                .map(|(node, reason)| format!(". Node {} reports: {reason}", node.0));
             text + &reason.collect::<String>()
         });
         let is_stuck = now_ms > self.polled_ms.load(Ordering::Relaxed) + POLL_AGE_MAX_MS;
@@ -482,7 +482,7 @@ mod tests {
         assert_eq!(report.error, Some(HealthError::NotReady));
         assert_eq!(
             report.waiting.as_deref(),
-            Some("until node 2 is back. Node 2 says: another cluster")
+            Some("until node 2 is back. Node 2 reports: another cluster")
         );
         health.set_missing(None);
         assert_eq!(health.report().error, None);

@@ -96,7 +96,7 @@ fn wiped_nodes_join_recovered_cluster_after_second_wipe() {
         node.launch();
     }
     for index in [1, 2] {
-        cluster.await_readyz(index, "replicas here began with nothing");
+        cluster.await_readyz(index, "local replicas started empty");
     }
     cluster.0[1..].iter_mut().for_each(Node::kill);
     let output = cluster.run_cli(0, &["cluster", "recover", "1"]);

@@ -131,10 +131,10 @@ fn replicas(stats: &ClusterStats, layout: SlotLayout) -> Check {
         )
     }];
     if *non_voting > 0 {
-        texts.push(format!("{non_voting} replicas here began with nothing and may not vote yet"));
+        texts.push(format!("{non_voting} local replicas started empty and may not vote yet"));
     }
     if *failed > 0 {
-        texts.push(format!("{failed} replicas here have stopped, the log says why"));
+        texts.push(format!("{failed} local replicas have stopped; see the log"));
     }
     if *lag_max > 0 {
         let behind = stats.peers.iter().filter(|peer| peer.lag == Some(*lag_max));

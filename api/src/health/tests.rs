@@ -99,13 +99,9 @@ fn under_replicated_groups_are_listed_up_to_limit() {
 fn only_a_failed_replica_makes_the_node_unready() {
     let with = |groups| ClusterStats { peers: vec![peer(2, true)], groups };
     let non_voting = with(GroupStats { non_voting: 2, ..groups() });
-    assert_readyz(
-        non_voting,
-        200,
-        &["; 2 replicas here began with nothing and may not vote yet\""],
-    );
+    assert_readyz(non_voting, 200, &["; 2 local replicas started empty and may not vote yet\""]);
     let failed = with(GroupStats { failed: 1, ..groups() });
-    assert_readyz(failed, 503, &["; 1 replicas here have stopped, the log says why\""]);
+    assert_readyz(failed, 503, &["; 1 local replicas have stopped; see the log\""]);
     let behind = PeerStats { lag: Some(70), ..peer(2, true) };
     let groups = GroupStats { lag_max: 70, ..groups() };
     let late = ClusterStats { peers: vec![behind], groups };

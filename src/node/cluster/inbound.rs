@@ -132,7 +132,7 @@ impl LinkInbound for Inbound {
         let is_member = self.inner.get().is_some_and(|(_, control)| control.is_member());
         if is_member && rejection.code == RejectionCode::NotMember {
             // Without links this node can serve nothing, so /health fails; this adds the reason.
-            self.health.set_waiting(Some(format!("node {} says: {rejection}", node.0)));
+            self.health.set_waiting(Some(format!("node {} reports: {rejection}", node.0)));
         }
     }
 }
