@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     rc::Rc,
 };
 
@@ -16,8 +16,9 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Registry {
     open: RefCell<BTreeMap<GroupId, Rc<Group>>>,
-    /// Groups being opened or closed, starting from the first disk read.
-    busy: RefCell<BTreeSet<GroupId>>,
+    /// Groups being opened or closed, starting from the first disk read. A group is listed twice
+    /// if it starts closing before its opener has returned.
+    busy: RefCell<Vec<GroupId>>,
     /// Groups that are not open, but whose entries the shard applies: those that openraft replays
     /// on startup, and those dispatched before closing.
     applying: RefCell<BTreeMap<GroupId, Rc<GroupShared>>>,
@@ -25,11 +26,14 @@ pub(crate) struct Registry {
 }
 
 /// Marks a group as being opened or closed until dropped.
-pub(super) struct BusyGuard<'a>(&'a RefCell<BTreeSet<GroupId>>, GroupId);
+pub(super) struct BusyGuard<'a>(&'a RefCell<Vec<GroupId>>, GroupId);
 
 impl Drop for BusyGuard<'_> {
     fn drop(&mut self) {
-        self.0.borrow_mut().remove(&self.1);
+        let mut busy = self.0.borrow_mut();
+        if let Some(index) = busy.iter().position(|id| *id == self.1) {
+            busy.swap_remove(index);
+        }
     }
 }
 
@@ -70,7 +74,7 @@ impl Registry {
     }
 
     fn mark_busy(&self, id: GroupId) -> BusyGuard<'_> {
-        self.busy.borrow_mut().insert(id);
+        self.busy.borrow_mut().push(id);
         BusyGuard(&self.busy, id)
     }
 
@@ -105,6 +109,17 @@ impl Registry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn closing_group_stays_busy_after_its_opener_returns() {
+        let (registry, id) = (Registry::default(), GroupId(1));
+        let opening = registry.begin_open(id);
+        let closing = registry.mark_busy(id);
+        drop(opening);
+        assert!(registry.is_busy(id));
+        drop(closing);
+        assert!(!registry.is_busy(id));
+    }
 
     #[test]
     fn cancelled_open_releases_the_group() {
