@@ -63,6 +63,7 @@ pub(super) fn single_node(salvage: &Salvage) -> io::Result<(RebuildPlan, LostEnt
         replica.entries.retain(|index, _| *index > applied);
         let repaired = replica.repair(salvage.node)?;
         if repaired.lost_count > 0 {
+            plan.incomplete_groups.push(raft_group);
             lost.insert(raft_group, repaired.lost_count);
         }
         let log = GroupLog {

@@ -111,6 +111,7 @@ impl OfflineDatabase {
         let (all, own) = (data_files::keyspaces_dir(&self.path), self.keyspace_path(id));
         self.findings
             .iter()
+            .filter(|finding| finding.path != self.path.join("version"))
             .any(|Finding { path, .. }| !path.starts_with(&all) || path.starts_with(&own))
     }
 

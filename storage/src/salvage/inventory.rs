@@ -50,6 +50,9 @@ pub struct Inventory {
     pub(super) channels: BTreeMap<ChannelId, (u64, u64)>,
     /// A channel may have lost its newest messages together with the rows that record their seqs.
     pub(super) has_unknown_losses: bool,
+    /// The Raft groups, out of `group_count`, that lost log entries.
+    pub(super) incomplete_groups: BTreeSet<RaftGroupId>,
+    pub(super) group_count: u16,
     /// Queue heads, extended to cover every readable event.
     pub(super) webhook_queues: BTreeMap<RaftGroupId, WebhookQueueHead>,
     /// Messages of the deduplication window that are lost.
@@ -134,7 +137,13 @@ impl Inventory {
     /// is no limit: a cursor may refer to messages that log replay restores.
     pub(super) fn cursor_max(&self, channel: &ChannelId) -> u64 {
         let (readable, known) = self.channels.get(channel).copied().unwrap_or_default();
-        if known > readable || self.has_unknown_losses { readable } else { u64::MAX }
+        let has_lost_entries =
+            self.incomplete_groups.contains(&channel.raft_group(self.group_count));
+        if known > readable || self.has_unknown_losses || has_lost_entries {
+            readable
+        } else {
+            u64::MAX
+        }
     }
 
     fn add(&mut self, raft_group: RaftGroupId, stored: Stored, seqno: u64) {

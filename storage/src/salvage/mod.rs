@@ -40,6 +40,8 @@ type Result<T> = std::result::Result<T, SalvageError>;
 /// The Raft state to write along with the salvaged rows.
 #[derive(Default)]
 pub struct RebuildPlan {
+    /// Raft groups that lost log entries, and so possibly the newest messages of any channel.
+    pub incomplete_groups: Vec<RaftGroupId>,
     /// The applied position and membership of each Raft group.
     pub positions: BTreeMap<RaftGroupId, (LogId, Bytes)>,
     pub logs: BTreeMap<u16, GroupLog>,
@@ -117,7 +119,11 @@ impl Salvage {
     }
 
     /// Replaces the databases with rebuilt ones, or with none if there is no plan. Returns where the originals are.
-    pub fn replace(self, plan: Option<&RebuildPlan>) -> Result<PathBuf> {
+    pub fn replace(mut self, plan: Option<&RebuildPlan>) -> Result<PathBuf> {
+        self.inventory.group_count = self.layout.group_count;
+        self.inventory
+            .incomplete_groups
+            .extend(plan.iter().flat_map(|plan| &plan.incomplete_groups));
         let root = self.dir.root();
         // The node could not write files that root has created.
         let owner = root.join(FORMAT_FILE).metadata()?.uid();

@@ -117,7 +117,7 @@ fn copy(table: Table, from: &OfflineDatabase, inventory: &Inventory, sink: Sink<
         let Some((value, mut stored)) = decode(table, &row) else { return Ok(()) };
         count += 1;
         if let Some((raft_group, Stored::Row(mut decoded))) = stored.pop()
-            && !from.findings.is_empty()
+            && (!from.findings.is_empty() || !inventory.incomplete_groups.is_empty())
         {
             if table == Table::WebhookEvent
                 && !queue.admits(raft_group, &decoded, inventory, sink)?

@@ -56,8 +56,12 @@ fn assert_rows(found: &[Row], expected: &[Row]) {
 
 /// The rows of a table after a repair.
 fn repaired(rows: &[Row], corrupt: &[Table], table: Table) -> Vec<Row> {
+    repaired_with(&RebuildPlan::default(), rows, corrupt, table)
+}
+
+fn repaired_with(plan: &RebuildPlan, rows: &[Row], corrupt: &[Table], table: Table) -> Vec<Row> {
     let dir = small_dir();
-    corrupt_state(dir.path(), rows, corrupt).replace(Some(&RebuildPlan::default())).unwrap();
+    corrupt_state(dir.path(), rows, corrupt).replace(Some(plan)).unwrap();
     let (state, mut rows) = (Salvage::open(dir.path()).unwrap().state, Vec::new());
     let collect = |row| {
         if let Some((_, Stored::Row(row))) = inventory::decode(table, &row).unwrap().1.pop() {
@@ -109,6 +113,18 @@ fn cursors_move_back_only_if_messages_may_be_lost() {
     assert_rows(&after(&[at(3, 4), sent(4)], &[Table::Message]), &[at(0, 0)]);
     let left = Conversation::LEFT;
     assert_rows(&after(&[at(3, left)], &[Table::Message, Table::Sent]), &[at(0, left)]);
+    let plan = RebuildPlan { incomplete_groups: vec![GROUP], ..RebuildPlan::default() };
+    assert_rows(&repaired_with(&plan, &[at(3, 4)], &[], Table::Conversation), &[at(0, 0)]);
+}
+
+#[test]
+fn corrupt_version_marker_affects_no_rows() {
+    let dir = small_dir();
+    let marker = corrupt_state(dir.path(), &[], &[]).state.path.join("version");
+    fs::write(marker, "corrupt").unwrap();
+    let salvage = Salvage::open(dir.path()).unwrap();
+    assert_eq!(salvage.state.findings.len(), 1);
+    assert!(!salvage.inventory.has_unknown_losses);
 }
 
 #[test]
