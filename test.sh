@@ -60,7 +60,7 @@ all() {
     esac
   done
 
-  cargo_test --tests --no-run
+  cargo_test --no-run
   cargo_test --doc || status=1
   nice -n 19 cargo test --workspace --locked --no-fail-fast "${simulated[@]}" >"$log" 2>&1 &
   simulator=$!

@@ -11,7 +11,7 @@ use crate::{
     placement::{self, GroupPlacement, NodeStatus, Step},
 };
 
-/// Returns the next steps ([`placement::Observed::next_steps`]).
+/// Returns the next steps ([`placement::ObservedPlacement::next_steps`]).
 pub(in crate::control) fn plan(
     metadata: &Metadata,
     observed: &ClusterView,
