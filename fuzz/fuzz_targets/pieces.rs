@@ -15,13 +15,13 @@ fn transcript(mut inbound: Inbound, bytes: &[u8], piece: usize) -> (Vec<String>,
                 Err(error) => {
                     seen.push(format!("{error:?}"));
                     drop(feed);
-                    assert_eq!(inbound.held_size(), 0);
+                    assert_eq!(inbound.buffered_size(), 0);
                     return (seen, out);
                 }
             }
         }
         drop(feed);
-        assert!(inbound.held_size() <= 4 * bytes.len() + 64);
+        assert!(inbound.buffered_size() <= 4 * bytes.len() + 64);
     }
     (seen, out)
 }
