@@ -198,14 +198,17 @@ impl NodeHealth {
         let is_due = |since_ms: u64| {
             since_ms != NEVER && (previous_ms..now_ms).contains(&(since_ms + GRACE_MS))
         };
-        let groups: Vec<u16> = known
+        let groups: Vec<String> = known
             .iter()
             .filter(|(_, since_ms)| is_due(**since_ms))
-            .map(|(raft_group, _)| raft_group.0)
+            .map(|(raft_group, _)| match *raft_group {
+                METADATA_GROUP => "metadata".to_owned(),
+                other => other.0.to_string(),
+            })
             .collect();
         if !groups.is_empty() {
             tracing::error!(
-                ?groups,
+                groups = groups.join(","),
                 "Raft groups unavailable: no leader with a quorum, or no progress"
             );
         }
@@ -344,7 +347,7 @@ impl NodeHealth {
             Check {
                 name: "slots",
                 ok: served == groups,
-                detail: format!("{served} of {groups} groups have a leader that is reached"),
+                detail: format!("{served} of {groups} groups have a reachable leader"),
             },
             Check {
                 name: "storage",

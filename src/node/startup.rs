@@ -176,7 +176,7 @@ pub(super) fn start(
         // Storage failed before it could stop the shards.
         stop.drain();
     }
-    tracing::info!(target: FOCUS, node = config.cluster.node_id, shards = shard_count, data_dir = %config.data_dir.display(), "node started");
+    tracing::info!(target: FOCUS, version = env!("JINDOU_VERSION"), node = config.cluster.node_id, shards = shard_count, data_dir = %config.data_dir.display(), "node started");
     systemd::notify("READY=1", "node started");
     Ok(RunningNode {
         shards,

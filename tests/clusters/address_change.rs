@@ -12,7 +12,7 @@ fn moved_node_that_starts_first_is_discovered() {
     cluster.kill_all();
     cluster.0[1].change_addresses();
     cluster.0[1].launch();
-    cluster.await_readyz(1, "nothing can be written until");
+    cluster.await_readyz(1, "no quorum until");
     for index in [0, 2] {
         cluster.0[index].launch();
     }

@@ -67,7 +67,7 @@ fn two_wiped_nodes_wait_for_the_survivor() {
     }
     cluster.await_readyz(0, "waiting for node 3");
     cluster.0[2].launch();
-    let text = cluster.await_readyz(2, "nothing can be written until");
+    let text = cluster.await_readyz(2, "no quorum until");
     assert!(text.contains("node 1 or 2 is back"), "{text}");
     assert!(cluster.0.iter().all(|node| !node.is_healthy()));
 

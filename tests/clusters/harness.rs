@@ -79,7 +79,7 @@ impl TestCluster {
 
     /// Waits until each node knows a leader for `count` Raft groups, including the metadata group.
     pub fn await_groups(&self, count: usize) {
-        let expected = format!("{count} of {count} groups have a leader");
+        let expected = format!("{count} of {count} groups have a reachable leader");
         for index in 0..self.0.len() {
             self.await_readyz(index, &expected);
         }

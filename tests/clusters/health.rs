@@ -37,7 +37,7 @@ fn health_follows_the_loss_of_one_node_and_of_the_quorum() {
     eventually("the node gives up on its peers", || {
         assert!(!statuses(&cluster.0[2]).contains(&200));
         let reply = http::request(&cluster.0[2].api_address(), "GET", "/health", b"").ok()?;
-        reply.text().contains("nothing can be written").then_some(())
+        reply.text().contains("no quorum").then_some(())
     });
     await_slots(&cluster.0[0], "degraded");
     assert_eq!((statuses(&cluster.0[0]), metric(&cluster.0[0], "jindou_healthy")), ([200, 200], 1));

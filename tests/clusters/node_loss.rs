@@ -12,13 +12,13 @@ fn quorum_loss_names_the_missing_nodes() {
     let mut cluster = TestCluster::start(3);
     cluster.0[1].kill();
     cluster.0[2].kill();
-    let text = cluster.await_readyz(0, "nothing can be written until");
+    let text = cluster.await_readyz(0, "no quorum until");
     assert!(text.contains("node 2 or 3 is back"), "{text}");
     jindou_testkit::eventually("/health fails", || (!cluster.0[0].is_healthy()).then_some(()));
     let output = cluster.run_cli(0, &["cluster", "status"]);
     assert!(!output.status.success());
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(text.contains("nothing can be written until node 2 or 3 is back"), "{text}");
+    assert!(text.contains("no quorum until node 2 or 3 is back"), "{text}");
     cluster.0[1].launch();
     cluster.0[0].wait_ready();
     jindou_testkit::eventually("a leader for each slot", || {

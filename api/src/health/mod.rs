@@ -95,10 +95,10 @@ fn peers(peers: &[PeerStats]) -> Check {
         peers.iter().filter(|peer| !peer.is_up).map(describe_unreachable).collect();
     let (reached, all) = (peers.len() - unreachable.len(), peers.len());
     let detail = match (all, unreachable.as_slice()) {
-        (0, _) => "there are no other nodes".to_owned(),
-        (_, []) => format!("{reached} of {all} other nodes are reached"),
+        (0, _) => "no peers".to_owned(),
+        (_, []) => format!("{reached} of {all} peers are reachable"),
         (_, unreachable) => {
-            format!("{reached} of {all} other nodes are reached; {}", unreachable.join("; "))
+            format!("{reached} of {all} peers are reachable; {}", unreachable.join("; "))
         }
     };
     Check { name: "peers", ok: unreachable.is_empty(), detail }
@@ -109,9 +109,9 @@ fn describe_unreachable(peer: &PeerStats) -> String {
     if let Some(error) = &peer.rejection {
         return format!("node {} at {address} refuses this node: {error}", node.0);
     }
-    let since = peer.down_ms.map(|ms| format!(" since {} s", ms / 1_000)).unwrap_or_default();
+    let since = peer.down_ms.map(|ms| format!(" for {} s", ms / 1_000)).unwrap_or_default();
     let reason = peer.error.as_ref().map(|text| format!(" ({text})")).unwrap_or_default();
-    format!("node {} at {address} is not reached{since}{reason}", node.0)
+    format!("node {} at {address} is unreachable{since}{reason}", node.0)
 }
 
 /// Checks that each locally led group has its target number of live voters, and that local replicas
@@ -121,11 +121,11 @@ fn replicas(stats: &ClusterStats, layout: SlotLayout) -> Check {
         leading, target_voters, under_replicated, non_voting, failed, lag_max, ..
     } = &stats.groups;
     let mut texts = vec![if under_replicated.is_empty() {
-        format!("each of {leading} groups led here has the {target_voters} live voters wanted")
+        format!("all {leading} locally led groups have {target_voters} live voters")
     } else {
         format!(
-            "{} of {leading} groups led here have fewer live voters than the {target_voters} \
-             wanted: {}",
+            "{} of {leading} locally led groups have fewer than {target_voters} \
+             live voters: {}",
             under_replicated.len(),
             format_groups(under_replicated, layout)
         )
@@ -141,7 +141,7 @@ fn replicas(stats: &ClusterStats, layout: SlotLayout) -> Check {
         let behind: Vec<String> = behind.map(|peer| format!("node {}", peer.node.0)).collect();
         let location =
             if behind.is_empty() { String::new() } else { format!(" on {}", behind.join(", ")) };
-        texts.push(format!("the follower furthest behind{location} lacks {lag_max} entries"));
+        texts.push(format!("the slowest follower{location} lags by {lag_max} entries"));
     }
     let ok = under_replicated.is_empty() && *non_voting == 0 && *failed == 0;
     Check { name: "replicas", ok, detail: texts.join("; ") }
@@ -150,7 +150,7 @@ fn replicas(stats: &ClusterStats, layout: SlotLayout) -> Check {
 /// Lists the first groups by slot number, followed by a count of the rest.
 fn format_groups(groups: &[RaftGroupId], layout: SlotLayout) -> String {
     let name = |raft_group: &RaftGroupId| match *raft_group {
-        METADATA_GROUP => "group 0".to_owned(),
+        METADATA_GROUP => "metadata group".to_owned(),
         raft_group => layout.describe(raft_group),
     };
     let names: Vec<String> = groups.iter().take(LISTED_GROUPS_MAX).map(name).collect();

@@ -55,11 +55,11 @@ fn healthy_cluster_is_ready() {
         stats,
         200,
         &[
-            r#""name":"peers","ok":true,"detail":"2 of 2 other nodes are reached""#,
-            r#""name":"replicas","ok":true,"detail":"each of 22 groups led here has the 3 live voters wanted""#,
+            r#""name":"peers","ok":true,"detail":"2 of 2 peers are reachable""#,
+            r#""name":"replicas","ok":true,"detail":"all 22 locally led groups have 3 live voters""#,
         ],
     );
-    assert_readyz(ClusterStats::default(), 200, &["there are no other nodes"]);
+    assert_readyz(ClusterStats::default(), 200, &["no peers"]);
 }
 
 #[test]
@@ -71,8 +71,8 @@ fn unreachable_and_rejecting_peers_are_listed() {
         ClusterStats { peers, groups: groups() },
         200,
         &[
-            r#""name":"peers","ok":false,"detail":"1 of 3 other nodes are reached; "#,
-            "node 2 at h2:11110 is not reached since 12 s (no answer for 700 ms); ",
+            r#""name":"peers","ok":false,"detail":"1 of 3 peers are reachable; "#,
+            "node 2 at h2:11110 is unreachable for 12 s (no answer for 700 ms); ",
             "node 3 at h3:11110 refuses this node: not a member",
         ],
     );
@@ -90,7 +90,7 @@ fn under_replicated_groups_are_listed_up_to_limit() {
     assert_readyz(
         short(&[4, u16::MAX]),
         200,
-        &["2 of 22 groups led here have fewer live voters than the 3 wanted: slot 4, group 0\""],
+        &["2 of 22 locally led groups have fewer than 3 live voters: slot 4, metadata group\""],
     );
     assert_readyz(short(&[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]), 200, &["slot 6, slot 7 and 2 more\""]);
 }
@@ -105,7 +105,7 @@ fn only_a_failed_replica_makes_the_node_unready() {
     let behind = PeerStats { lag: Some(70), ..peer(2, true) };
     let groups = GroupStats { lag_max: 70, ..groups() };
     let late = ClusterStats { peers: vec![behind], groups };
-    assert_readyz(late, 200, &["; the follower furthest behind on node 2 lacks 70 entries\""]);
+    assert_readyz(late, 200, &["; the slowest follower on node 2 lags by 70 entries\""]);
 }
 
 #[test]

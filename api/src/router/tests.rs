@@ -179,7 +179,7 @@ fn health_reports_local_errors() {
     assert_eq!(healthy.get("/health"), ok);
     assert_eq!(healthy.get("/healthz"), ok);
     // The cluster checks, here of a single node, come last: see `health`.
-    let single_node = r#"{"name":"peers","ok":true,"detail":"there are no other nodes"},{"name":"replicas","ok":true,"detail":"each of 0 groups led here has the 0 live voters wanted"}]}"#;
+    let single_node = r#"{"name":"peers","ok":true,"detail":"no peers"},{"name":"replicas","ok":true,"detail":"all 0 locally led groups have 0 live voters"}]}"#;
     let checks = format!(r#"{{"status":"ok","checks":[{single_node}"#);
     assert_eq!(healthy.get("/readyz"), (200, checks));
     for (fault, text) in [

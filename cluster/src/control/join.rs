@@ -122,7 +122,7 @@ impl Control {
                 return self.joined_response();
             }
             Some(known) => {
-                tracing::info!(node = node.0, %addr, %api_url, "node address changed");
+                tracing::info!(node = node.0, %addr, %api_url, "registering node addresses");
                 Member { addr, api_url, ..known }
             }
         };

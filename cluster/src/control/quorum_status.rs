@@ -90,15 +90,15 @@ pub fn describe_quorum_loss(groups: &[Voters], alive: &BTreeSet<NodeId>) -> Opti
     }
     let count: usize = lacking.values().sum();
     let what = if count == groups.len() {
-        "nothing can be written".to_owned()
+        "no quorum".to_owned()
     } else {
-        format!("{count} of {} groups here can't be written", groups.len())
+        format!("{count} of {} local groups have no quorum", groups.len())
     };
     let wanted: Vec<String> = lacking
         .keys()
         .map(|(needed, unavailable)| describe_needed_nodes(*needed, unavailable))
         .collect();
-    let with = if has_lost { ", with the data that it had" } else { "" };
+    let with = if has_lost { " with its data" } else { "" };
     (!wanted.is_empty()).then(|| format!("{what} until {}{with}", wanted.join(", and ")))
 }
 
@@ -134,24 +134,18 @@ mod tests {
         let three: &[u64] = &[1, 2, 3];
         assert_eq!(describe(&[three, three], &[1, 2]), None);
         let text = |text: &str| Some(text.to_owned());
-        assert_eq!(
-            describe(&[three, three], &[1]),
-            text("nothing can be written until node 2 or 3 is back")
-        );
+        assert_eq!(describe(&[three, three], &[1]), text("no quorum until node 2 or 3 is back"));
         let five: &[u64] = &[1, 2, 3, 4, 5];
         assert_eq!(
             describe(&[five], &[1]),
-            text("nothing can be written until 2 of nodes 2, 3, 4 and 5 are back")
+            text("no quorum until 2 of nodes 2, 3, 4 and 5 are back")
         );
-        assert_eq!(describe(&[&[1, 2]], &[1]), text("nothing can be written until node 2 is back"));
+        assert_eq!(describe(&[&[1, 2]], &[1]), text("no quorum until node 2 is back"));
         assert_eq!(
             describe(&[three, &[1, 4, 5]], &[1, 4]),
-            text("1 of 2 groups here can't be written until node 2 or 3 is back")
+            text("1 of 2 local groups have no quorum until node 2 or 3 is back")
         );
-        assert_eq!(
-            describe(&[three], &[]),
-            text("nothing can be written until 2 of nodes 1, 2 and 3 are back")
-        );
+        assert_eq!(describe(&[three], &[]), text("no quorum until 2 of nodes 1, 2 and 3 are back"));
     }
 
     #[test]
@@ -159,7 +153,7 @@ mod tests {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
         let group = Voters { voters: ids(&[1, 2, 3]), empty: ids(&[2, 3]) };
         let text = describe_quorum_loss(&[group], &ids(&[1, 2, 3]).into_iter().collect());
-        let wanted = "nothing can be written until node 2 or 3 is back, with the data that it had";
+        let wanted = "no quorum until node 2 or 3 is back with its data";
         assert_eq!(text.as_deref(), Some(wanted));
         // With two voters, one intact voter suffices.
         let group = Voters { voters: ids(&[1, 2]), empty: ids(&[2]) };

@@ -300,6 +300,8 @@ impl ClusterInfo {
         let mut rows = vec![
             ["NODE", "ADDRESS", "ONLINE", "STATUS", "SLOTS", "LEADS", "VERSION"].map(str::to_owned),
         ];
+        // Only leaders report replicas.
+        let is_unknown = !self.slots.is_empty() && self.without_leader().len() == self.slots.len();
         for node in &self.nodes {
             let share = self.load_of(node.id);
             let addr = if node.cluster_addr.is_empty() { "-" } else { &node.cluster_addr };
@@ -309,7 +311,7 @@ impl ClusterInfo {
                 addr.escape_debug().to_string(),
                 if node.online { "yes" } else { "no" }.to_owned(),
                 node.status().to_owned(),
-                share.replicas.to_string(),
+                if is_unknown { "?".to_owned() } else { share.replicas.to_string() },
                 share.leads.to_string(),
                 node.app_version.escape_debug().to_string(),
             ]);

@@ -149,7 +149,8 @@ moving: slot 1, slot 2
 "
     );
     let slots: Vec<_> = (0..30).map(|id| format!(r#"{{"id":{id}}}"#)).collect();
-    let (_, outcome, _) = run_command(&ClusterCommand::Status, [info(Some(3), &slots.join(","))]);
+    let (out, outcome, _) = run_command(&ClusterCommand::Status, [info(Some(3), &slots.join(","))]);
+    assert!(out.lines().nth(1).unwrap().contains(" ? "), "replica counts are unknown: {out}");
     let text = outcome.unwrap_err();
     assert!(
         text.starts_with("slots without a leader (30): 0, 1,") && text.ends_with("19, …"),
