@@ -23,7 +23,7 @@ fn frames(bytes: &[u8], piece: usize) -> (Vec<Frame>, Option<FrameError>) {
                 Err(error) => return (frames, Some(error)),
             }
         }
-        assert!(reader.held_size() < 4 + SIZE_MAX);
+        assert!(reader.buffered_size() < 4 + SIZE_MAX);
     }
     (frames, None)
 }
@@ -35,7 +35,7 @@ fn check(frame: &Frame) {
         Frame::decode(Bytes::copy_from_slice(&bytes[4..])).expect("an encoded frame decodes");
     match (frame, &again) {
         // The reason string is sanitized and truncated.
-        (Frame::Refusal(one), Frame::Refusal(other)) => assert_eq!(one.code, other.code),
+        (Frame::Rejection(one), Frame::Rejection(other)) => assert_eq!(one.code, other.code),
         (one, other) => assert_eq!(one, other),
     }
     match frame {

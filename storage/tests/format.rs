@@ -295,7 +295,8 @@ fn every_format_verifies_and_a_rebuild_keeps_everything() {
         let mut log = salvage.logs.get(&RAFT_GROUP.0).unwrap().clone();
         log.entries = log.entries.split_off(&(log.purged.as_ref().unwrap().0 + 1));
         let positions = [(RAFT_GROUP, (state.applied.unwrap(), state.membership.unwrap()))].into();
-        let plan = RebuildPlan { positions, logs: [(RAFT_GROUP.0, log)].into() };
+        let plan =
+            RebuildPlan { positions, logs: [(RAFT_GROUP.0, log)].into(), ..RebuildPlan::default() };
         salvage.replace(Some(&plan)).unwrap();
         check(dir.path(), version);
     }
