@@ -207,6 +207,12 @@ fn login_during_failover_is_reported_online() {
     holds_as_generated(203048);
 }
 
+/// The leader reports an unreachable node's sessions offline, and keeps its term when the node returns.
+#[test]
+fn session_that_survives_a_partition_is_reported_online_again() {
+    assert_no_violations(&Case::from_seed(4701198));
+}
+
 /// Entry format 1 does not record online users, so a starting node must use its persisted format.
 #[test]
 fn login_during_startup_is_reported_offline_after_crash() {

@@ -365,7 +365,7 @@ impl Shard {
                 let (origin, chunk) = ((from, raft_group, term), (first, last, sessions));
                 self.presence.on_announce(ctx, origin, chunk);
                 if last {
-                    self.webhook.schedule_offline_scan(ctx, raft_group);
+                    self.webhook.schedule_status_scans(ctx, raft_group);
                 }
             }
             Envelope::Outbox { source, target, index, changes } => {

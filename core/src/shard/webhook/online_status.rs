@@ -88,22 +88,27 @@ impl Webhook {
             })
             .collect();
         feed.needs_online_scan = !commands.is_empty();
+        feed.is_reported &= feed.needs_online_scan;
         if feed.needs_online_scan {
             // If the commands are rejected, the next scan retries.
             sources.replicas.offer(ctx, raft_group, commands);
         }
     }
 
-    /// Schedules a scan after a shard re-announces its sessions, because disconnect notifications
-    /// may have been lost with a link.
-    pub(crate) fn schedule_offline_scan(&mut self, ctx: &Context, raft_group: RaftGroupId) {
+    /// Schedules both scans after a shard re-announces its sessions. Disconnects may have been lost
+    /// with a link, and sessions reported offline with their unreachable node may have survived.
+    pub(crate) fn schedule_status_scans(&mut self, ctx: &Context, raft_group: RaftGroupId) {
         let Some(feed) = self.0.get_mut(&raft_group).filter(|_| ctx.settings.status_webhook_on)
         else {
             return;
         };
-        // A scan that has not started yet already covers them.
-        if feed.offline_scan.as_ref().is_none_or(|(_, from)| from != DEVICE_PREFIX) {
-            feed.offline_scan = Some(new_offline_scan(ctx));
+        feed.needs_online_scan = ctx.format >= 3;
+        match &mut feed.offline_scan {
+            // A scan that has not started covers them, once in-flight events have committed.
+            Some((due_ms, from)) if from == DEVICE_PREFIX => {
+                *due_ms = (ctx.now.mono_ms + ctx.settings.request_ms).max(*due_ms);
+            }
+            scan => *scan = Some(new_offline_scan(ctx)),
         }
     }
 
@@ -141,6 +146,8 @@ impl Webhook {
             next = (!is_last).then(|| key + "\0");
         }
         feed.offline_scan = next.map(|key| (now_ms, key));
+        // The first online scan misses devices whose offline event was still uncommitted.
+        feed.needs_online_scan |= feed.offline_scan.is_none() && ctx.format >= 3;
     }
 }
 
