@@ -214,7 +214,10 @@ fn stop_at(path: &Path) -> anyhow::Result<i32> {
         format!("{name} not found: no node was started with -d from this directory")
     })?;
     match file.try_lock() {
-        Ok(()) => bail!("{name} is stale: the node is no longer running"),
+        Ok(()) => {
+            file.unlock()?;
+            bail!("{name} is stale: the node is no longer running")
+        }
         Err(TryLockError::WouldBlock) => {}
         Err(TryLockError::Error(error)) => {
             return Err(error).with_context(|| format!("cannot check the lock on {name}"));

@@ -116,7 +116,7 @@ pub enum DirError {
 pub struct DataDir {
     root: PathBuf,
     created_ms: u64,
-    _lock: File,
+    _lock: Lock,
 }
 
 impl DataDir {
@@ -402,7 +402,18 @@ fn is_ignorable(name: &str) -> bool {
     name.starts_with('.') || ends.iter().any(|end| name.ends_with(end))
 }
 
-fn lock(root: &Path) -> Result<File, DirError> {
+/// A held `flock`.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process shares the descriptor between fork and exec.
+        let _ = self.0.unlock();
+    }
+}
+
+fn lock(root: &Path) -> Result<Lock, DirError> {
     let path = root.join(LOCK_FILE);
     let file = OpenOptions::new()
         .create(true)
@@ -419,7 +430,7 @@ fn lock(root: &Path) -> Result<File, DirError> {
         })
         .map_err(io_error_at(&path))?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(Lock(file)),
         Err(TryLockError::WouldBlock) => Err(DirError::InUse { path: root.to_owned() }),
         Err(TryLockError::Error(e)) => Err(io_error_at(&path)(e)),
     }
@@ -455,4 +466,21 @@ fn unix_ms() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn lock_is_released_while_its_descriptor_is_shared() {
+        let dir = tempfile::tempdir().unwrap();
+        let held = lock(dir.path()).unwrap();
+        let _inherited = held.0.try_clone().unwrap();
+        assert!(matches!(lock(dir.path()), Err(DirError::InUse { .. })));
+        drop(held);
+        lock(dir.path()).unwrap();
+    }
 }

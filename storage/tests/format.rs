@@ -260,7 +260,7 @@ fn failed_upgrade_locks_out_older_builds() {
     let newest = format!("\nformat: {FORMAT_VERSION}\n");
     let format = || fs::read_to_string(dir.path().join("FORMAT")).unwrap();
     assert!(format().contains(&newest), "{}", format());
-    drop(lock);
+    lock.unlock().unwrap();
     check(dir.path(), 2);
     assert!(format().contains(&newest), "{}", format());
 }

@@ -4,9 +4,11 @@
 
 use std::{
     fs::{self, File},
-    net::TcpListener,
+    net::SocketAddr,
     os::unix::fs::MetadataExt,
 };
+
+use socket2::{Domain, Socket, Type};
 
 use super::SeededRng;
 
@@ -33,8 +35,7 @@ impl Ports {
             let block = u16::try_from(rng.between(0, BLOCKS.into())).unwrap();
             let lock = File::create(dir.join(format!("{block}.lock"))).unwrap();
             let first = FIRST + 8 * block;
-            let free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-            if lock.try_lock().is_ok() && (first..first + COUNT).all(free) {
+            if lock.try_lock().is_ok() && (first..first + COUNT).all(is_free) {
                 return Self { first, _lock: lock };
             }
         }
@@ -51,4 +52,11 @@ impl Ports {
         assert!(index < COUNT);
         format!("127.0.0.1:{}", self.first + index)
     }
+}
+
+/// Probes without listening: a child forked by another test would keep a listener open until exec.
+fn is_free(port: u16) -> bool {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.set_reuse_address(true).unwrap();
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], port)).into()).is_ok()
 }
