@@ -85,6 +85,8 @@ struct Feed {
     offline_scan: Option<(u64, String)>,
     /// Whether some online devices may not be recorded in the Raft group.
     needs_online_scan: bool,
+    /// When to repeat the online scan, which misses devices whose offline event is uncommitted.
+    online_rescan_ms: Option<u64>,
     /// Whether those devices were already reported to the receiver, before format 3.
     is_reported: bool,
 }
@@ -149,7 +151,10 @@ impl Webhook {
             })
         };
         let has_work = |feed: &Feed| {
-            !feed.lookups.is_empty() || feed.offline_scan.is_some() || feed.needs_online_scan
+            !feed.lookups.is_empty()
+                || feed.offline_scan.is_some()
+                || feed.needs_online_scan
+                || feed.online_rescan_ms.is_some()
         };
         self.0.get(&raft_group).is_some_and(|feed| has_work(feed) || has_rows(raft_group))
     }

@@ -68,6 +68,8 @@ impl Webhook {
         else {
             return;
         };
+        feed.needs_online_scan |=
+            feed.online_rescan_ms.take_if(|due_ms| *due_ms <= ctx.now.mono_ms).is_some();
         if !feed.needs_online_scan {
             return;
         }
@@ -103,12 +105,11 @@ impl Webhook {
             return;
         };
         feed.needs_online_scan = ctx.format >= 3;
-        match &mut feed.offline_scan {
-            // A scan that has not started covers them, once in-flight events have committed.
-            Some((due_ms, from)) if from == DEVICE_PREFIX => {
-                *due_ms = (ctx.now.mono_ms + ctx.settings.request_ms).max(*due_ms);
-            }
-            scan => *scan = Some(new_offline_scan(ctx)),
+        feed.online_rescan_ms =
+            feed.needs_online_scan.then(|| ctx.now.mono_ms + ctx.settings.request_ms);
+        // A scan that has not started covers these sessions too.
+        if feed.offline_scan.as_ref().is_none_or(|(_, from)| from != DEVICE_PREFIX) {
+            feed.offline_scan = Some(new_offline_scan(ctx));
         }
     }
 
@@ -146,8 +147,6 @@ impl Webhook {
             next = (!is_last).then(|| key + "\0");
         }
         feed.offline_scan = next.map(|key| (now_ms, key));
-        // The first online scan misses devices whose offline event was still uncommitted.
-        feed.needs_online_scan |= feed.offline_scan.is_none() && ctx.format >= 3;
     }
 }
 

@@ -314,7 +314,12 @@ fn disconnect_during_partition_is_reported_offline() {
     nodes.run();
     // Before node 2 counts as dead.
     nodes.heal(0, 2);
-    nodes.advance(35_000);
+    // A flapping link does not postpone the event.
+    for _ in 0..35 {
+        nodes.advance(1_000);
+        nodes.cut(0, 2);
+        nodes.heal(0, 2);
+    }
     let events = nodes.dispatched.iter().filter_map(|events| match &events.event {
         WebhookEvent::Status(item) => Some(item.split('-').take(3).collect::<Vec<_>>().join("-")),
         _ => None,
