@@ -1,4 +1,3 @@
-//! The Debian package and the repository's scripts.
+//! The Debian package.
 
 mod debian_package;
-mod script_lints;
