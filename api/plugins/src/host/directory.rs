@@ -117,7 +117,7 @@ pub(super) fn is_plugin(file: &str) -> bool {
 }
 
 /// Lists the plugin files.
-fn scan(dir: &Path) -> io::Result<BTreeMap<String, FileStamp>> {
+pub(super) fn scan(dir: &Path) -> io::Result<BTreeMap<String, FileStamp>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -241,8 +241,10 @@ fn open(plugins: &Plugins, path: &Path) -> Option<PathBuf> {
     }
 }
 
-/// Downloads the configured plugins that are missing.
-pub(super) fn install(settings: &Settings) {
+/// Downloads the configured plugins that are missing. Calls `on_attempted` each time that all of
+/// them have been tried.
+pub(super) fn install(settings: &Settings, on_attempted: impl Fn()) {
+    let mut missing = Vec::new();
     for url in &settings.install {
         let (os, arch) = (std::env::consts::OS, go_arch(std::env::consts::ARCH));
         let url = url.replace("${os}", os).replace("${arch}", arch);
@@ -251,23 +253,26 @@ pub(super) fn install(settings: &Settings) {
             tracing::warn!("skipping plugin.install URL whose file name does not end in .wkp");
             continue;
         };
-        if settings.dir.join(file).exists() {
-            continue;
+        if !settings.dir.join(file).exists() {
+            missing.push((file.to_owned(), url));
         }
-        for n in 1..=FETCH_ATTEMPTS {
-            match fetch(&url, &settings.dir, file) {
-                Ok(()) => {
-                    tracing::info!(plugin = file, "plugin installed");
-                    break;
-                }
-                Err(error) => {
-                    // The temporary file may not exist.
-                    let _ = fs::remove_file(temp_path_of(&settings.dir, file));
-                    tracing::warn!(plugin = file, attempt = n, %error, "plugin download failed");
-                }
-            }
-            thread::sleep(FETCH_RETRY_INTERVAL);
+    }
+    for attempt in 1..=FETCH_ATTEMPTS {
+        missing.retain(|(file, url)| {
+            let Err(error) = fetch(url, &settings.dir, file) else {
+                tracing::info!(plugin = file, "plugin installed");
+                return false;
+            };
+            // The temporary file may not exist.
+            let _ = fs::remove_file(temp_path_of(&settings.dir, file));
+            tracing::warn!(plugin = file, attempt, %error, "plugin download failed");
+            true
+        });
+        on_attempted();
+        if missing.is_empty() || attempt == FETCH_ATTEMPTS {
+            return;
         }
+        thread::sleep(FETCH_RETRY_INTERVAL);
     }
 }
 

@@ -170,7 +170,7 @@ impl Plugins {
         if !plugins.0.settings.install.is_empty() {
             thread::Builder::new()
                 .name("plugins-install".into())
-                .spawn(move || directory::install(&fetched.0.settings))
+                .spawn(move || directory::install(&fetched.0.settings, || ()))
                 .map_err(PluginError::Spawn)?;
         }
         Ok(plugins)
