@@ -173,10 +173,12 @@ keys! {
         HOOK_BEFORE_SEND = text("hooks.beforeSend", "", "URL of a hook that allows, modifies or rejects client messages before they are stored; empty: disabled").security();
         HOOK_SECRET = text("hooks.secret", "", "signs hook requests in the same way as webhook.secret; empty: unsigned").secret().security();
         HOOK_TIMEOUT = time("hooks.timeout", "1s", ms(10), s(10), "how long a message waits for the hook's verdict");
-        HOOK_OPEN = list("hooks.openFor", "", "channel types that fail open when no verdict is available, * for all; in others SENDACK returns 15 and the client may retry").security();
+        HOOK_OPEN = list("hooks.openFor", "", "channel types that fail open when a hook or plugin gives no verdict, * for all; in others SENDACK returns 15 and the client may retry").security();
         HOOK_WORDS = text("hooks.words", "", "file of words to block in client messages, one per line; reloaded on change").security();
         HOOK_WORDS_ACTION = key("hooks.wordsAction", Kind::Choice(&["mask", "refuse"]), "mask", "action on a blocked word; mask: replace each character with an asterisk; refuse: SENDACK returns 11").security();
         PLUGIN_TIMEOUT = time("plugin.timeout", "1s", ms(1), s(3600), "total time for all plugins to moderate a message");
+        PLUGIN_START_TIMEOUT = time("plugin.startTimeout", "5s", ms(1), s(60), "how long messages wait for a moderating plugin that is starting or restarting before hooks.openFor applies");
+        PLUGIN_REQUIRED = list("plugin.required", "", "IDs of plugins that must moderate every client message; hooks.openFor applies while one is missing, even if it was never installed").security();
         PLUGIN_SOCKET = text("plugin.socketPath", "", "Unix socket for plugins, opened at startup; empty: $HOME/.wukong/run/wukongim.sock, opened once a plugin is present");
         PLUGIN_INSTALL = list("plugin.install", "", "URLs of plugins to install; ${os} and ${arch} are replaced");
         PLUGIN_UPLOAD = flag("plugin.uploadOn", false, "allow manager users with the pluginInstall permission to install plugins on this node; files from other nodes require cluster.secret or cluster.tls").security();

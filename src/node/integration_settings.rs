@@ -41,6 +41,7 @@ pub(super) fn hooks(config: &Config) -> HookSettings {
         words,
         rejects_words,
         plugin_timeout: config.plugins.timeout,
+        plugin_start_timeout: config.plugins.start_timeout,
     }
 }
 
@@ -62,6 +63,8 @@ pub(super) fn plugins(config: &Config, metrics: Arc<PluginCounters>) -> jindou_p
         socket: config.plugins.socket.clone(),
         default_socket: config.plugins.default_socket.clone(),
         install: config.plugins.install.clone(),
+        required: config.plugins.required.clone(),
+        start_timeout: config.plugins.start_timeout,
         metrics,
     }
 }

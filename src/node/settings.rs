@@ -96,7 +96,7 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
         has_hook: config.hooks.is_enabled(),
         // Leave time for a verdict reached just before the timeout to arrive.
         hook_ms: HOOK_GRACE_MS
-            + ms(config.plugins.timeout)
+            + ms(config.plugins.start_timeout + config.plugins.timeout)
             + config.hooks.before_send.as_ref().map_or(0, |_| ms(config.hooks.timeout)),
         hook_fail_open: config.hooks.fail_open,
         traces: config.logging.trace,

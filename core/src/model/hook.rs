@@ -38,6 +38,8 @@ pub enum Verdict {
     Reject(u8),
     /// The hook failed; [`crate::settings::Settings::hook_fail_open`] decides.
     Unknown,
+    /// Like [`Self::Unknown`], but another hook replaced the payload.
+    Partial(Bytes),
 }
 
 /// A set of channel types.
