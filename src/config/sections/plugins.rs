@@ -12,6 +12,10 @@ use crate::config::{keys, parsing::reader::Reader};
 pub struct Plugins {
     /// Total time for all plugins to moderate a message.
     pub timeout: Duration,
+    /// How long messages wait for a plugin that is starting.
+    pub start_timeout: Duration,
+    /// IDs of plugins that must moderate messages even if they are not installed.
+    pub required: Vec<String>,
     /// The configured socket path.
     pub socket: Option<PathBuf>,
     /// The socket path that plugins use by default; `None` without a home directory.
@@ -26,6 +30,8 @@ impl Plugins {
     pub(in crate::config) fn read(reader: &mut Reader<'_>, home: Option<&Path>) -> Plugins {
         Plugins {
             timeout: reader.duration(&keys::PLUGIN_TIMEOUT),
+            start_timeout: reader.duration(&keys::PLUGIN_START_TIMEOUT),
+            required: reader.list(&keys::PLUGIN_REQUIRED),
             socket: reader.path(&keys::PLUGIN_SOCKET),
             default_socket: home.map(|home| home.join(".wukong/run/wukongim.sock")),
             install: reader.list(&keys::PLUGIN_INSTALL),

@@ -12,7 +12,7 @@
 mod before_send;
 mod circuit_breaker;
 mod plugin_chain;
-mod word_filter;
+pub mod word_filter;
 
 use std::{
     fs,
@@ -40,7 +40,7 @@ use jindou_net::Handle;
 use ureq::tls::TlsConfig;
 
 pub use self::plugin_chain::{
-    ModeratingPlugins, ModerationCallback, ModerationError, PluginVerdict,
+    ModeratingPlugins, ModerationCallback, ModerationError, Moderator, PluginVerdict,
 };
 use self::{
     before_send::{HookClient, HookError},
@@ -65,7 +65,7 @@ const BATCH_COUNT_MAX: usize = 64;
 const BATCH_SIZE_MAX: usize = 1 << 20;
 
 /// Interval between checks for a changed word list.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Hook settings. Hooks are disabled unless a URL or a word list is set.
 #[derive(Clone, Debug)]
@@ -84,6 +84,8 @@ pub struct HookSettings {
     pub rejects_words: bool,
     /// Total time for all plugins to moderate a message.
     pub plugin_timeout: Duration,
+    /// How long messages wait for a plugin that is starting.
+    pub plugin_start_timeout: Duration,
 }
 
 /// The shards' handle to the moderation workers. Cheap to clone.
@@ -121,6 +123,8 @@ struct Pipeline {
     started: Instant,
     /// Time allowed for the backend's verdict, including queueing.
     timeout: Duration,
+    /// The sum of the timeouts of all stages.
+    queue_timeout: Duration,
     /// Channel types that accept a message without a verdict.
     fail_open: ChannelTypeSet,
 }
@@ -137,6 +141,7 @@ impl Hooks {
         failures: &Arc<AtomicU64>,
     ) -> Result<Self, StartError> {
         let (jobs, queue) = flume::unbounded();
+        let stamp = hooks.words.as_deref().and_then(FileStamp::of);
         let words = hooks.words.as_deref().map(read_words).transpose()?;
         let url = hooks.before_send.as_deref();
         let backend = url.map(|url| HookClient::new(url, hooks.secret.clone(), tls));
@@ -148,11 +153,14 @@ impl Hooks {
             rejects_words: hooks.rejects_words,
             backend,
             breaker: Mutex::default(),
-            chain: PluginChain::new(url.is_some() || hooks.words.is_some(), hooks.plugin_timeout),
+            chain: PluginChain::new(hooks),
             failures: failures.clone(),
             log_throttle: Mutex::default(),
             started: Instant::now(),
             timeout: hooks.timeout,
+            queue_timeout: url.map_or(Duration::ZERO, |_| hooks.timeout)
+                + hooks.plugin_timeout
+                + hooks.plugin_start_timeout,
             fail_open: hooks.fail_open,
         });
         for n in 0..count {
@@ -160,8 +168,10 @@ impl Hooks {
             spawn_small(format!("hook-{n}"), move || pipeline.run())?;
         }
         if let (Some(path), Some(words)) = (hooks.words.clone(), pipeline.words.clone()) {
-            spawn_small("hook-words".to_owned(), move || watch(&path, &words))?;
+            spawn_small("hook-words".to_owned(), move || watch(&path, stamp, &words))?;
         }
+        let releasing = pipeline.clone();
+        spawn_small("hook-hold".to_owned(), move || releasing.release_held())?;
         Ok(Self { jobs, pipeline })
     }
 
@@ -182,12 +192,8 @@ impl Hooks {
 
     /// Queues a message for moderation.
     pub fn moderate(&self, shard: ShardId, candidate: ModerationRequest) {
-        let ModerationRequest { number, message, session } = candidate;
-        let since = Instant::now();
-        let (is_changed, is_unmoderated) = (false, false);
-        let job = Job { shard, number, message, session, is_changed, is_unmoderated, since };
         // If the workers are gone, the shard's timeout applies.
-        let _ = self.jobs.send(job);
+        let _ = self.jobs.send(Job::new(shard, candidate));
     }
 
     /// Forwards verdicts to a shard's inbox.
@@ -211,22 +217,27 @@ fn read_words(path: &Path) -> Result<WordFilter, StartError> {
     Ok(words)
 }
 
-/// Reloads the word list when its file changes. A failed reload is logged and keeps the previous
-/// list.
-fn watch(path: &Path, words: &RwLock<WordFilter>) {
-    let mut seen = FileStamp::of(path);
+/// Reloads the word list once its file has changed and is no longer being written. A failed reload
+/// keeps the previous list and is retried, since fixing permissions does not change the stamp.
+fn watch(path: &Path, mut loaded: Option<FileStamp>, words: &RwLock<WordFilter>) {
+    let (mut previous, mut reported) = (loaded, loaded);
     loop {
         thread::sleep(POLL_INTERVAL);
-        let now = FileStamp::of(path);
-        if now != seen {
-            seen = now;
+        let stamp = FileStamp::of(path);
+        if stamp == previous && stamp != loaded {
             match read_words(path) {
-                Ok(new) => *words.write().unwrap_or_else(PoisonError::into_inner) = new,
-                Err(error) => {
-                    tracing::error!(%error, "word list reload failed; keeping previous list")
+                Ok(new) => {
+                    *words.write().unwrap_or_else(PoisonError::into_inner) = new;
+                    loaded = stamp;
                 }
+                Err(error) if stamp != reported => {
+                    tracing::error!(%error, "word list reload failed; keeping previous list");
+                }
+                Err(_) => {}
             }
+            reported = stamp;
         }
+        previous = stamp;
     }
 }
 
@@ -236,6 +247,9 @@ impl Pipeline {
         let size_of = |job: &Job| job.message.payload.len();
         while let Some(mut jobs) = next_batch(&self.jobs, BATCH_COUNT_MAX, BATCH_SIZE_MAX, size_of)
         {
+            // Shed messages that the shards are about to time out, so that the queue stays bounded.
+            let stale = jobs.extract_if(.., |job| job.since.elapsed() >= self.queue_timeout);
+            self.shards.send_all(stale.map(|job| job.finish(Verdict::Unknown)));
             if let Some(words) = &self.words {
                 let words = words.read().unwrap_or_else(PoisonError::into_inner);
                 jobs.retain_mut(|job| self.filter_words(&words, job));
@@ -264,7 +278,11 @@ impl Pipeline {
     fn call_backend(self: &Arc<Self>, client: &HookClient, jobs: Vec<Job>) {
         let waited = jobs.iter().map(|job| job.since.elapsed()).max().unwrap_or_default();
         let left = self.timeout.saturating_sub(waited);
-        if left.is_zero() || !self.breaker().allows_request(Instant::now(), self.timeout) {
+        if left.is_zero() {
+            self.warn_throttled("hooks.beforeSend is too slow; messages timed out in the queue");
+            return self.on_no_verdict(jobs);
+        }
+        if !self.breaker().allows_request(Instant::now(), self.timeout) {
             return self.on_no_verdict(jobs);
         }
         let messages: Vec<SharedMessage> = jobs.iter().map(|job| job.message.clone()).collect();
@@ -289,7 +307,7 @@ impl Pipeline {
                             passed.push(job);
                         }
                         Verdict::Pass => passed.push(job),
-                        Verdict::Unknown => left.push(job),
+                        Verdict::Unknown | Verdict::Partial(_) => left.push(job),
                     }
                 }
                 self.shards.send_all(rejected);
@@ -320,12 +338,20 @@ impl Pipeline {
 
     /// Handles a missing backend verdict: fail-open messages continue to the plugins, and the
     /// others fail.
-    fn on_no_verdict(self: &Arc<Self>, jobs: Vec<Job>) {
-        let fails_open = |job: &Job| self.fail_open.contains(job.message.channel.kind);
-        let (mut open, closed): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(fails_open);
-        self.shards.send_all(closed.iter().map(|job| job.finish(Verdict::Unknown)));
-        open.iter_mut().for_each(|job| job.is_unmoderated = true);
-        self.run_plugins(open);
+    fn on_no_verdict(self: &Arc<Self>, mut jobs: Vec<Job>) {
+        jobs.retain_mut(|job| self.apply_failure_policy(job));
+        self.run_plugins(jobs);
+    }
+
+    /// Handles a stage's failure. Returns `true` if the message fails open and continues with the
+    /// next stage. Either way, its shard counts and logs the outcome.
+    fn apply_failure_policy(&self, job: &mut Job) -> bool {
+        job.is_unmoderated = true;
+        let fails_open = self.fail_open.contains(job.message.channel.kind);
+        if !fails_open {
+            self.shards.send_all([job.finish(Verdict::Unknown)]);
+        }
+        fails_open
     }
 
     /// Logs a rate-limited warning.
@@ -338,6 +364,14 @@ impl Pipeline {
 }
 
 impl Job {
+    fn new(
+        shard: ShardId,
+        ModerationRequest { number, message, session }: ModerationRequest,
+    ) -> Self {
+        let (is_changed, is_unmoderated, since) = (false, false, Instant::now());
+        Self { shard, number, message, session, is_changed, is_unmoderated, since }
+    }
+
     fn set_payload(&mut self, payload: bytes::Bytes) {
         Arc::make_mut(&mut self.message).payload = payload;
         self.is_changed = true;
@@ -345,10 +379,11 @@ impl Job {
 
     /// Builds the final event for the shard. A pass preserves earlier modifications.
     fn finish(&self, verdict: Verdict) -> (ShardId, Event) {
-        let verdict = match verdict {
-            Verdict::Pass if self.is_changed => Verdict::Rewrite(self.message.payload.clone()),
-            Verdict::Pass if self.is_unmoderated => Verdict::Unknown,
-            Verdict::Pass | Verdict::Rewrite(_) | Verdict::Reject(_) | Verdict::Unknown => verdict,
+        let payload = self.is_changed.then(|| self.message.payload.clone());
+        let verdict = match (verdict, self.is_unmoderated) {
+            (Verdict::Pass, false) => payload.map_or(Verdict::Pass, Verdict::Rewrite),
+            (Verdict::Pass, true) => payload.map_or(Verdict::Unknown, Verdict::Partial),
+            (verdict, _) => verdict,
         };
         (self.shard, Event::Moderated { number: self.number, verdict })
     }

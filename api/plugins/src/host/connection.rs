@@ -127,6 +127,8 @@ pub(super) struct Connection {
     inbound: AtomicUsize,
     /// Whether the plugin's CPU priority has been lowered.
     is_deprioritized: AtomicBool,
+    /// Whether the plugin has been asked to stop.
+    is_stopping: AtomicBool,
     /// When the connection was accepted.
     pub(super) since: Instant,
     pub(super) readiness: Readiness,
@@ -148,6 +150,7 @@ impl Connection {
             next_id: AtomicU64::new(1),
             inbound: AtomicUsize::new(0),
             is_deprioritized: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             since: Instant::now(),
             readiness,
             pending: Mutex::new(Some(HashMap::new())),
@@ -343,6 +346,19 @@ impl Connection {
         for PendingRequest { callback, .. } in late {
             callback(Err(RpcError::Timeout));
         }
+    }
+
+    pub(super) fn set_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// Whether a new request can expect a response.
+    pub(super) fn is_usable(&self) -> bool {
+        !self.is_stopping() && !self.is_closed()
     }
 
     pub(super) fn is_closed(&self) -> bool {

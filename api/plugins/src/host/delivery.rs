@@ -386,6 +386,8 @@ mod tests {
             dir: dir.path().to_owned(),
             socket: None,
             default_socket: None,
+            required: Vec::new(),
+            start_timeout: Duration::ZERO,
             install: Vec::new(),
             metrics: Arc::default(),
         };

@@ -16,7 +16,9 @@ mod delivery;
 mod directory;
 mod disk_queue;
 mod durable;
+mod environment;
 mod listener;
+mod moderators;
 mod output;
 mod readiness;
 mod registry;
@@ -24,11 +26,14 @@ mod supervisor;
 pub(crate) mod upload;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     os::unix::fs::DirBuilderExt as _,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -39,12 +44,14 @@ use serde_json::{Map, Value};
 use self::{
     connection::Connection,
     directory::PluginDirectory,
+    moderators::ModeratorHistory,
     registry::{Registry, RegistryStore},
     supervisor::{ProcessState, Rejection},
 };
 pub(crate) use self::{
     connection::{ResponseCallback, RpcError},
     delivery::{PluginDelivery, QueueKind},
+    moderators::moderators_without_host,
     output::Line,
     registry::PluginRecord,
 };
@@ -72,6 +79,10 @@ pub struct Settings {
     pub default_socket: Option<PathBuf>,
     /// URLs of plugins to download.
     pub install: Vec<String>,
+    /// IDs of plugins that must moderate messages even if they are not installed.
+    pub required: Vec<String>,
+    /// How long messages wait for a plugin that is starting.
+    pub start_timeout: Duration,
     pub metrics: Arc<PluginCounters>,
 }
 
@@ -117,6 +128,9 @@ struct Host {
     store: RegistryStore,
     /// Serializes configuration updates, so that a plugin receives the newest one last.
     configuring: Mutex<()>,
+    /// Set until every download has been attempted once.
+    is_downloading: AtomicBool,
+    moderators: Mutex<ModeratorHistory>,
     /// Never held across a blocking call.
     state: Mutex<State>,
 }
@@ -125,6 +139,8 @@ struct State {
     registry: Registry,
     /// Open connections by plugin ID.
     connections: BTreeMap<String, Arc<Connection>>,
+    /// IDs of the plugins that were started by something other than this node.
+    unsupervised: BTreeSet<String>,
 }
 
 /// The status of a plugin.
@@ -157,11 +173,17 @@ impl Plugins {
         let settings = Settings { dir: dir.clone(), ..settings };
         supervisor::kill_orphans(&dir.join("plugindata"));
         let (store, registry) = RegistryStore::open(&dir).map_err(unusable)?;
-        let state = Mutex::new(State { registry, connections: BTreeMap::new() });
-        let directory = PluginDirectory::default();
-        let configuring = Mutex::default();
-        let plugins =
-            Self(Arc::new(Host { settings, handler, directory, store, configuring, state }));
+        let state = State { registry, connections: BTreeMap::new(), unsupervised: BTreeSet::new() };
+        let plugins = Self(Arc::new(Host {
+            is_downloading: AtomicBool::new(!settings.install.is_empty()),
+            settings,
+            handler,
+            directory: PluginDirectory::default(),
+            store,
+            configuring: Mutex::default(),
+            moderators: Mutex::default(),
+            state: Mutex::new(state),
+        }));
         let (watched, fetched) = (plugins.clone(), plugins.clone());
         thread::Builder::new()
             .name("plugins".into())
@@ -170,10 +192,16 @@ impl Plugins {
         if !plugins.0.settings.install.is_empty() {
             thread::Builder::new()
                 .name("plugins-install".into())
-                .spawn(move || directory::install(&fetched.0.settings, || ()))
+                .spawn(move || fetched.download())
                 .map_err(PluginError::Spawn)?;
         }
         Ok(plugins)
+    }
+
+    fn download(&self) {
+        directory::install(&self.0.settings, || {
+            self.0.is_downloading.store(false, Ordering::Release)
+        });
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -293,6 +321,7 @@ impl Plugins {
         self.0.directory.remove(&self.0.settings.dir, &known.name)?;
         let mut state = self.state();
         state.registry.records.remove(no);
+        state.unsupervised.remove(no);
         let link = state.connections.remove(no);
         drop(state);
         if let Some(link) = link {
@@ -316,25 +345,22 @@ impl Plugins {
             .collect()
     }
 
-    /// The connected plugins with this method, by ascending priority value.
-    pub(crate) fn with_method(&self, method: &str) -> Vec<String> {
-        let connected = self.implementing(method).into_iter().filter(|(_, _, link)| link.is_some());
-        connected.map(|(no, ..)| no).collect()
-    }
-
-    /// Like [`Self::with_method`], but includes plugins expected to reconnect: their file, or
-    /// another with the same ID, is supervised.
+    /// The connected or supervised plugins with this method, by ascending priority value.
     pub(crate) fn expected(&self, method: &str) -> Vec<String> {
         let expected = self.implementing(method).into_iter();
-        let expected = expected.filter(|(no, file, link)| {
-            link.is_some() || self.is_installed(file) || self.0.directory.has_contender(no)
-        });
+        let expected =
+            expected.filter(|(no, file, link)| link.is_some() || self.is_supervised(no, file));
         expected.map(|(no, ..)| no).collect()
     }
 
-    /// Whether this plugin file exists, and is therefore supervised.
+    /// Whether a plugin's file, or another with the same ID, is supervised.
+    fn is_supervised(&self, no: &str, file: &str) -> bool {
+        self.is_installed(file) || self.0.directory.has_contender(no)
+    }
+
+    /// Whether this plugin file exists, and is therefore supervised. An I/O error is no removal.
     fn is_installed(&self, file: &str) -> bool {
-        directory::is_plugin(file) && self.0.settings.dir.join(file).exists()
+        directory::is_plugin(file) && self.0.settings.dir.join(file).try_exists().unwrap_or(true)
     }
 
     /// The connection time of a plugin that is ready.
@@ -368,6 +394,27 @@ impl Plugins {
             Some(link) => link.call(path, body, timeout, callback),
             None => callback(Err(RpcError::Disconnected)),
         }
+    }
+
+    /// Like [`Self::request`], but the result is `None` if the plugin is not connected or was
+    /// stopped before it responded. A crash is an error, because the request may have caused it.
+    pub(crate) fn request_if_running(
+        &self,
+        no: &str,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+        callback: impl FnOnce(Option<Result<Bytes, RpcError>>) + Send + 'static,
+    ) {
+        let link = self.state().connections.get(no).cloned();
+        let Some(link) = link.filter(|link| link.is_usable()) else {
+            return callback(None);
+        };
+        let called = link.clone();
+        let callback = move |result: Result<Bytes, RpcError>| {
+            callback((result.is_ok() || !called.is_stopping()).then_some(result));
+        };
+        link.call(path, body, timeout, Box::new(callback));
     }
 
     /// Forwards an HTTP request to a plugin once it is ready.
@@ -436,6 +483,11 @@ impl Plugins {
         self.save_registry()?;
         let sandbox = self.0.settings.dir.join("plugindata").join(&no);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&sandbox)?;
+        if self.is_installed(&info.name) || self.0.directory.state_of(&info.name).is_some() {
+            self.state().unsupervised.remove(&no);
+        } else {
+            self.state().unsupervised.insert(no.clone());
+        }
         let before = self.state().connections.insert(no.clone(), link.clone());
         if let Some(before) = before.filter(|before| !Arc::ptr_eq(before, link)) {
             tracing::warn!(plugin = no, "plugin connected twice; stopping the older instance");
@@ -521,6 +573,7 @@ fn offline_reason(process: &ProcessState, silent: &str) -> String {
 
 /// Sends a stop request, then closes the connection.
 fn stop(link: &Arc<Connection>) {
+    link.set_stopping();
     let closing = link.clone();
     let callback = move |_| closing.close();
     link.call("/stop", Bytes::new(), CONTROL_TIMEOUT, Box::new(callback));

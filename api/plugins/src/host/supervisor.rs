@@ -18,7 +18,7 @@ use std::{
 };
 
 use flume::{Receiver, RecvTimeoutError, Sender};
-use jindou_integrations::backoff::Backoff;
+use jindou_integrations::{backoff::Backoff, file_stamp::FileStamp};
 use nix::{
     sys::{
         signal::{Signal, killpg},
@@ -27,7 +27,7 @@ use nix::{
     unistd::Pid,
 };
 
-use super::{now_ms, output::Output};
+use super::{environment, now_ms, output::Output};
 
 /// Minimum and maximum restart backoff.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -69,6 +69,8 @@ pub(super) struct Supervisor {
 /// Process state shared with other threads.
 #[derive(Default)]
 pub(super) struct ProcessState {
+    /// The version of the file.
+    stamp: Option<FileStamp>,
     pub output: Output,
     /// The number of restarts.
     pub restarts: AtomicU64,
@@ -97,6 +99,11 @@ impl ProcessState {
     /// The reason for the last restart or start failure; empty if none.
     pub(super) fn last_error(&self) -> String {
         lock(&self.last_error).clone()
+    }
+
+    /// Whether this version of the file has exited, failed to start or been rejected.
+    pub(super) fn has_failed(&self, stamp: FileStamp) -> bool {
+        self.stamp == Some(stamp) && (self.rejection().is_some() || !self.last_error().is_empty())
     }
 
     pub(super) fn leader(&self) -> i32 {
@@ -139,7 +146,8 @@ impl Supervisor {
         name: impl Fn() -> String + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let (events, event_rx) = flume::unbounded();
-        let shared = Arc::new(ProcessState::default());
+        let stamp = FileStamp::of(&spec.dir.join(&spec.file));
+        let shared = Arc::new(ProcessState { stamp, ..ProcessState::default() });
         let run = SupervisorThread {
             spec,
             events: events.clone(),
@@ -337,6 +345,8 @@ fn spawn(LaunchSpec { dir, file, socket, sandbox }: &LaunchSpec) -> io::Result<C
         .arg("--sandbox")
         .arg(sandbox)
         .current_dir(dir)
+        .env_clear()
+        .envs(environment::inherited())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -65,12 +65,15 @@ impl PluginService {
 
     /// Performs an installation step on a separate thread, since disk I/O may block.
     pub async fn install(self, step: InstallStep) -> Result<(), PluginError> {
+        let hooks = self.hooks.clone();
         self.with_uploads(move |uploads| match step {
             InstallStep::Put { id, file, offset, content } => {
                 let chunk = BASE64_STANDARD.decode(content).map_err(|_| UploadError::Incomplete)?;
                 uploads.put(id, &file, offset, &chunk)
             }
-            InstallStep::Place { id, size } => uploads.commit(id, size),
+            InstallStep::Place { id, size } => {
+                uploads.commit(id, size).inspect(|()| hooks.plugins_changed())
+            }
             InstallStep::End { id } => {
                 uploads.finish(id);
                 Ok(())

@@ -27,10 +27,15 @@ use jindou_integrations::{hooks::Hooks, shards::Shards, webhook::Webhooks};
 use jindou_net::Handle;
 use prost::Message as _;
 
-use self::{feed::Feed, host_api::Streams, scheduler::Scheduler, topology::Topology};
+use self::{
+    feed::Feed, host_api::Streams, moderation::DisabledHost, scheduler::Scheduler,
+    topology::Topology,
+};
 use crate::{
     PluginError,
-    host::{Handler, HostRequest, Plugins, RpcError, Settings, upload::Uploads},
+    host::{
+        Handler, HostRequest, Plugins, RpcError, Settings, moderators_without_host, upload::Uploads,
+    },
     protocol::messages::{HttpRequest, HttpResponse},
 };
 
@@ -40,6 +45,7 @@ pub struct PluginService {
     plugins: Result<Plugins, Arc<PluginError>>,
     scheduler: Scheduler,
     uploads: Arc<Uploads>,
+    hooks: Hooks,
 }
 
 /// Handles plugin requests and lifecycle changes.
@@ -87,7 +93,8 @@ impl Handler for PluginHandler {
 }
 
 impl PluginService {
-    /// Starts the plugin host. If its directory is unusable, the node runs without plugins.
+    /// Starts the plugin host. If its directory is unusable, the node runs without plugins, and
+    /// the moderation failure policy applies to those that are installed or required.
     pub fn start(settings: Settings, hooks: &Hooks, webhooks: &Webhooks, shards: &Shards) -> Self {
         let scheduler = Scheduler::new(shards);
         let uploads = Arc::new(Uploads::new(settings.dir.clone()));
@@ -100,7 +107,7 @@ impl PluginService {
             update_lock: Arc::default(),
         };
         let start = || -> Result<Plugins, PluginError> {
-            let plugins = Plugins::start(settings, Box::new(server.clone()))?;
+            let plugins = Plugins::start(settings.clone(), Box::new(server.clone()))?;
             hooks.set_plugins(Box::new(plugins.clone()));
             let feed =
                 Feed::start(&plugins, webhooks, scheduler.clone()).map_err(PluginError::Spawn)?;
@@ -110,9 +117,10 @@ impl PluginService {
         };
         let plugins = start().map_err(|error| {
             tracing::error!(%error, "plugin host failed to start; plugins are disabled");
+            hooks.set_plugins(Box::new(DisabledHost(moderators_without_host(&settings))));
             Arc::new(error)
         });
-        Self { plugins, scheduler, uploads }
+        Self { plugins, scheduler, uploads, hooks: hooks.clone() }
     }
 
     /// Makes a shard execute plugin requests.

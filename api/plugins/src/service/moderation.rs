@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jindou_core::model::{hook::SenderSession, message::SharedMessage};
 use jindou_integrations::hooks::{
-    ModeratingPlugins, ModerationCallback, ModerationError, PluginVerdict,
+    ModeratingPlugins, ModerationCallback, ModerationError, Moderator, PluginVerdict,
 };
 use prost::Message as _;
 
@@ -14,13 +14,30 @@ use crate::{
     protocol::messages::{Conn, SendPacket},
 };
 
-impl ModeratingPlugins for Plugins {
-    fn moderators(&self) -> Vec<String> {
-        self.with_method("Send")
+/// The moderators of a host that failed to start.
+pub(super) struct DisabledHost(pub(super) Vec<Moderator>);
+
+impl ModeratingPlugins for DisabledHost {
+    fn moderators(&self) -> Vec<Moderator> {
+        self.0.clone()
     }
 
-    fn is_connected(&self, id: &str) -> bool {
-        Plugins::is_connected(self, id) == Some(true)
+    fn moderate(
+        &self,
+        _: &str,
+        _: &SharedMessage,
+        _: &SenderSession,
+        _: u32,
+        _: Duration,
+        callback: ModerationCallback,
+    ) {
+        callback(Err(ModerationError::NotRunning));
+    }
+}
+
+impl ModeratingPlugins for Plugins {
+    fn moderators(&self) -> Vec<Moderator> {
+        self.expected_moderators()
     }
 
     fn moderate(
@@ -46,12 +63,14 @@ impl ModeratingPlugins for Plugins {
                 device_level: session.device_level.into(),
             }),
         };
-        let callback = Box::new(move |response| callback(verdict(response)));
-        self.request(id, "/plugin/send", packet.encode_to_vec().into(), timeout, callback);
+        let callback = move |response| callback(verdict(response));
+        let body = packet.encode_to_vec().into();
+        self.request_if_running(id, "/plugin/send", body, timeout, callback);
     }
 }
 
-fn verdict(response: Result<Bytes, RpcError>) -> Result<PluginVerdict, ModerationError> {
+fn verdict(response: Option<Result<Bytes, RpcError>>) -> Result<PluginVerdict, ModerationError> {
+    let response = response.ok_or(ModerationError::NotRunning)?;
     let body = response.map_err(|error| ModerationError::Request(error.into()))?;
     let SendPacket { payload, reason, .. } =
         SendPacket::decode(body).map_err(|error| ModerationError::InvalidResponse(error.into()))?;

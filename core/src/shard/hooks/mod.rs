@@ -20,7 +20,7 @@ use crate::{
     },
     peer::envelope::Origin,
     protocol::reason_code::Code,
-    util::map::Map,
+    util::{map::Map, rejection_log::RejectionLog, warning::Warning},
 };
 
 /// The maximum number of SENDs under moderation per shard. Further ones get the fallback verdict.
@@ -41,6 +41,8 @@ pub(crate) struct Hooks {
     by_key: Map<OrderingKey, VecDeque<u64>>,
     count: usize,
     size: usize,
+    /// Separate from the shard's, which rejected clients can fill.
+    bypass_log: RejectionLog,
 }
 
 /// SENDs with the same connection and channel stay in order.
@@ -151,10 +153,15 @@ pub(crate) fn moderate(
         (true, false) => Some(Verdict::Unknown),
         (false, _) => Some(Verdict::Pass),
     };
-    ctx.metrics.hooks.full += u64::from(!has_room);
+    if !has_room {
+        ctx.metrics.hooks.full += 1;
+        let text = "moderation queue is full";
+        ctx.warn_throttled(text, || Warning::new(text));
+    }
     match verdict {
         // It must not overtake earlier sends.
         Some(_) if waits && !has_room => {
+            ctx.metrics.hooks.unknown_rejected += 1;
             ctx.reply_to_sender(origin, message.id, 0, Code::SystemError);
         }
         Some(verdict) if !waits => apply_verdict(ctx, message, origin, verdict),
@@ -205,35 +212,55 @@ fn release_decided(ctx: &mut Context, key: &OrderingKey) {
 
 fn apply_verdict(ctx: &mut Context, mut message: Message, origin: Origin, verdict: Verdict) {
     let counts = &mut ctx.metrics.hooks;
-    let mut original = None;
-    match verdict {
+    let fails_open = ctx.settings.hook_fail_open.contains(message.channel.kind);
+    let payload = match verdict {
         Verdict::Rewrite(payload) if payload != message.payload => {
             counts.rewritten += 1;
-            let Message { channel, from, client_msg_no, .. } = &message;
-            // A client retry must deduplicate to this message, however the hook rewrites it
-            // then (G4).
-            if !client_msg_no.is_empty() && !message.is_stream() {
-                original = Some(digest(channel, from, client_msg_no, Some(&message.payload)));
-            }
-            message.payload = payload;
-            if !message.fits_in_frame(!ctx.settings.encryption_off) {
-                return ctx.reply_to_sender(origin, message.id, 0, Code::NotAllowSend);
-            }
+            Some(payload)
         }
-        Verdict::Pass | Verdict::Rewrite(_) => counts.passed += 1,
+        Verdict::Pass | Verdict::Rewrite(_) => {
+            counts.passed += 1;
+            None
+        }
         Verdict::Reject(reason) => {
             counts.rejected += 1;
             return ctx.reject_send(origin, message.id, Reason::from_hook(reason));
         }
-        Verdict::Unknown if ctx.settings.hook_fail_open.contains(message.channel.kind) => {
-            counts.unknown_passed += 1;
-        }
-        Verdict::Unknown => {
+        Verdict::Unknown | Verdict::Partial(_) if !fails_open => {
             counts.unknown_rejected += 1;
             return ctx.reject_send(origin, message.id, Reason::Unmoderated);
         }
+        Verdict::Unknown => {
+            record_bypass(ctx, &message);
+            None
+        }
+        Verdict::Partial(payload) => {
+            record_bypass(ctx, &message);
+            (payload != message.payload).then_some(payload)
+        }
+    };
+    let mut original = None;
+    if let Some(payload) = payload {
+        let Message { channel, from, client_msg_no, .. } = &message;
+        // A client retry must deduplicate to this message, however the hook rewrites it then (G4).
+        if !client_msg_no.is_empty() && !message.is_stream() {
+            original = Some(digest(channel, from, client_msg_no, Some(&message.payload)));
+        }
+        message.payload = payload;
+        if !message.fits_in_frame(!ctx.settings.encryption_off) {
+            return ctx.reply_to_sender(origin, message.id, 0, Code::NotAllowSend);
+        }
     }
     ctx.queue_moderated(message, original, origin);
+}
+
+/// Counts a message that failed open, and logs the shard's total once a minute per channel type.
+fn record_bypass(ctx: &mut Context, message: &Message) {
+    ctx.metrics.hooks.unknown_passed += 1;
+    if ctx.hooks.bypass_log.should_warn(message.channel.kind, ctx.now.mono_ms) {
+        let warning = Warning::new("message bypassed moderation").channel(&message.channel);
+        ctx.warn(warning.client(&message.from).count(ctx.metrics.hooks.unknown_passed));
+    }
 }
 
 #[cfg(test)]

@@ -84,4 +84,21 @@ fn full_queue_applies_fallback_verdict() {
     assert!(send(&mut ctx, (1, 0), -2).is_none() && released(&mut ctx).is_empty());
     assert!(matches!(ctx.acks.pop_back(), Some((_, (-2, 0, Reason::Code(Code::SystemError))))));
     assert_eq!((ctx.metrics.hooks.full, ctx.hooks.count), (2, COUNT_MAX));
+    assert_eq!((ctx.metrics.hooks.unknown_passed, ctx.metrics.hooks.unknown_rejected), (1, 1));
+}
+
+#[test]
+fn partly_moderated_message_is_rewritten_counted_and_logged() {
+    let hook_fail_open = [2].into_iter().collect();
+    let mut ctx = context(Settings { has_hook: true, hook_fail_open, ..Settings::default() });
+    for number in [1, 2].map(|id| send(&mut ctx, (1, 0), id)).into_iter().flatten() {
+        on_moderated(&mut ctx, number, Verdict::Partial("****".into()));
+    }
+    assert!(ctx.tasks.iter().any(|task| matches!(
+        task,
+        Task::Envelope(Envelope::Send { task, .. }) if task.message.payload == "****"
+    )));
+    assert_eq!((ctx.metrics.hooks.unknown_passed, ctx.metrics.hooks.rewritten), (2, 0));
+    let warnings = ctx.out.effects.iter().filter(|effect| matches!(effect, Effect::Warn(_)));
+    assert_eq!(warnings.count(), 1);
 }

@@ -22,12 +22,9 @@ use prost::Message as _;
 use serde_json::Value;
 
 use super::{
-    ALL, install, is_running, kill_plugin, metric, niceness_of_plugin, recorded_messages,
+    ALL, BUSY, install, is_running, kill_plugin, metric, niceness_of_plugin, recorded_messages,
     request_plugin, sandbox, start_with, start_with_plugin, wait_for, wait_for_verdicts,
 };
-
-/// The SENDACK reason for a temporary failure.
-const BUSY: u8 = 15;
 
 #[test]
 fn moderation_survives_plugin_failure() {
@@ -46,12 +43,11 @@ fn moderation_survives_plugin_failure() {
     }
     assert_eq!(reason("silence"), BUSY);
     assert_eq!(reason("die"), BUSY);
-    // A dead plugin is bypassed until it restarts automatically.
-    assert_eq!(reason("meanwhile"), SUCCESS);
+    // Later messages wait until it has restarted.
+    assert_eq!(["no", "meanwhile"].map(&mut reason), [77, SUCCESS]);
     let plugin =
         wait_for(&node, "the plugin again", |plugin| is_running(plugin) && plugin["restarts"] == 1);
     assert!(plugin["last_error"].as_str().unwrap().contains("exit status: 3"), "{plugin}");
-    eventually("a verdict", || (reason("no") == 77).then_some(()));
 }
 
 /// A backend hook that fails open must not bypass the plugins after it.

@@ -7,6 +7,7 @@
 mod failures;
 mod host_api;
 mod lifecycle;
+mod moderation;
 mod test_plugin;
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
@@ -25,6 +26,8 @@ use serde_json::Value;
 use crate::integrations::webhooks::metrics;
 
 const NO: &str = "wk.test";
+/// The SENDACK reason for a temporary failure.
+const BUSY: u8 = 15;
 
 /// The test plugin's entry point. Does nothing in a normal test run.
 #[test]
@@ -44,15 +47,19 @@ fn install(node: &Node) -> PathBuf {
 
 /// Installs the plugin with only these methods.
 fn install_with(node: &Node, methods: &str) -> PathBuf {
+    let path = node.data().join("plugins/test.wkp");
+    fs::write(&path, script(methods)).unwrap();
+    path
+}
+
+/// The content of the plugin file.
+fn script(methods: &str) -> String {
     let program = std::env::current_exe().unwrap();
-    let script = format!(
+    format!(
         "#!/bin/sh\nJINDOU_TEST_METHODS={methods} JINDOU_TEST_PLUGIN=$2 exec {} --exact \
          integrations::plugins::test_plugin_main --nocapture\n",
         program.display()
-    );
-    let path = node.data().join("plugins/test.wkp");
-    fs::write(&path, script).unwrap();
-    path
+    )
 }
 
 /// Waits until the plugin's `/plugins` entry matches the predicate.
@@ -81,7 +88,8 @@ fn start_with_plugin(methods: &str) -> Node {
 }
 
 fn start_with(settings: &[(&str, &str)]) -> Node {
-    let mut node = Node::prepare(settings);
+    let mut node = Node::prepare(&[("WK_PLUGIN_STARTTIMEOUT", "20s")]);
+    settings.iter().for_each(|(name, value)| node.set(name, value));
     let socket = node.data().join("p.sock");
     node.set("WK_PLUGIN_SOCKETPATH", socket.to_str().unwrap());
     node.launch();
