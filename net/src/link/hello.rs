@@ -329,19 +329,26 @@ impl Challenge {
     }
 }
 
-/// Appends the history field ([`super::Gatekeeper::history`]) to an encoded hello or challenge: size u16, bytes.
-pub(crate) fn with_history(mut body: Vec<u8>, history: &[u8]) -> Bytes {
-    if let Ok(size) = u16::try_from(history.len()) {
+/// Appends variable-size fields to an encoded hello or challenge, each as size u16, bytes: the
+/// history ([`super::Gatekeeper::history`]), then in a hello the offered keys.
+pub(crate) fn with_trailers(mut body: Vec<u8>, trailers: &[&[u8]]) -> Bytes {
+    for trailer in trailers {
+        let size = u16::try_from(trailer.len()).unwrap_or(0);
         body.extend_from_slice(&size.to_le_bytes());
-        body.extend_from_slice(history);
+        body.extend(trailer.iter().take(size.into()));
     }
     body.into()
 }
 
-/// The history field after the fixed fields of a body. Older releases send none.
-pub(crate) fn history_in(body: &[u8], fixed_size: usize) -> &[u8] {
+/// The variable-size fields after the fixed ones. Those that an older release omits are empty.
+pub(crate) fn trailers_in<const N: usize>(body: &[u8], fixed_size: usize) -> [&[u8]; N] {
     let mut fields = Fields(body.get(fixed_size..).unwrap_or_default());
-    fields.u16().and_then(|size| fields.0.get(..usize::from(size))).unwrap_or_default()
+    std::array::from_fn(|_| {
+        let split = fields.u16().and_then(|size| fields.0.split_at_checked(size.into()));
+        let (trailer, rest) = split.unwrap_or_default();
+        fields.0 = rest;
+        trailer
+    })
 }
 
 /// The role that produces a proof.
@@ -349,6 +356,8 @@ pub(crate) fn history_in(body: &[u8], fixed_size: usize) -> &[u8] {
 pub(crate) enum Prover {
     Dialer,
     Acceptor,
+    /// A dialer that announces one of its keys.
+    Offer,
 }
 
 impl Prover {
@@ -357,6 +366,7 @@ impl Prover {
         match self {
             Self::Dialer => b"jindou link dialer 1",
             Self::Acceptor => b"jindou link acceptor 1",
+            Self::Offer => b"jindou link offer 1",
         }
     }
 }
@@ -467,10 +477,13 @@ mod tests {
     #[test]
     fn history_is_optional_and_leaves_room_for_later_fields() {
         let fixed_size = hello().encode().len();
-        let body = with_history(hello().encode(), b"spans");
+        let body = with_trailers(hello().encode(), &[b"spans"]);
         assert_eq!(Hello::decode(&body), Some(hello()));
-        assert_eq!(history_in(&[&body[..], b"more"].concat(), fixed_size), b"spans");
-        assert!((0..body.len()).all(|size| history_in(&body[..size], fixed_size).is_empty()));
+        assert_eq!(trailers_in(&[&body[..], b"more"].concat(), fixed_size), [b"spans"]);
+        assert!((0..body.len()).all(|size| trailers_in(&body[..size], fixed_size) == [b""; 2]));
+        assert_eq!(trailers_in(&body, fixed_size), [&b"spans"[..], b""]);
+        let body = with_trailers(hello().encode(), &[b"", b"offers"]);
+        assert_eq!(trailers_in(&body, fixed_size), [&b""[..], b"offers"]);
     }
 
     #[test]

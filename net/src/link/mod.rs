@@ -69,7 +69,10 @@ use self::{
     waiters::Waiters,
 };
 pub use self::{
-    handshake::identity::{ClusterSecret, Gatekeeper, HelloInfo, Identity},
+    handshake::{
+        identity::{Gatekeeper, HelloInfo, Identity},
+        secret::ClusterSecret,
+    },
     hello::{DiskPositions, LinkRejection, Purpose, RejectionCode},
     reassembly::Reassembler,
     status::LinkStatus,

@@ -158,10 +158,15 @@ fn with_secrets(
 fn secrets_must_match() {
     let configured = |secret: &'static [u8]| Some(ClusterSecret::configured(secret));
     let generated = |secret: &'static [u8]| Some(ClusterSecret::generated(secret));
+    let rotating = || configured(b"two").map(|secret| secret.with_previous(&b"one"[..]));
     for driver in drivers() {
         for (ours, theirs) in [
             (configured(b"one"), configured(b"one")),
             (generated(b"one"), generated(b"one")),
+            (rotating(), configured(b"one")),
+            (rotating(), configured(b"two\n")),
+            (configured(b"one"), rotating()),
+            (configured(b"two"), rotating()),
             (generated(b"one"), None),
             (None, generated(b"one")),
             (None, None),
@@ -173,6 +178,7 @@ fn secrets_must_match() {
         for (ours, theirs, expected) in [
             (configured(b"one"), configured(b"two"), "nodes 1 and 2 have different secrets"),
             (generated(b"one"), generated(b"two"), "nodes 1 and 2 have different secrets"),
+            (rotating(), configured(b"three"), "nodes 1 and 2 have different secrets"),
             (configured(b"one"), None, "node 2 has no secret: set the WK_CLUSTER_SECRET"),
             (None, configured(b"one"), "node 1 has no secret: set the WK_CLUSTER_SECRET"),
         ] {

@@ -9,6 +9,7 @@ use jindou_cluster::control::{
 use jindou_core::model::id::{NodeId, SlotLayout};
 use jindou_net::link::{Gatekeeper, HelloInfo, LinkRejection, Purpose, RejectionCode};
 
+use super::peer_secret::PeerSecret;
 use crate::node::health::NodeHealth;
 
 /// Shared by all shards of the node.
@@ -17,6 +18,7 @@ pub(super) struct PeerAdmission {
     pub(super) positions: Arc<DiskPositions>,
     pub(super) health: Arc<NodeHealth>,
     pub(super) layout: SlotLayout,
+    pub(super) secret: Arc<PeerSecret>,
 }
 
 impl Gatekeeper for PeerAdmission {
@@ -36,6 +38,10 @@ impl Gatekeeper for PeerAdmission {
         metadata
             .read(|metadata| admit(settings, metadata, &self.positions, &caller))
             .map_err(to_link_rejection)
+    }
+
+    fn on_authenticated(&self, node: NodeId, uses_previous_secret: bool) {
+        self.secret.on_authenticated(node, uses_previous_secret);
     }
 
     fn history(&self) -> Vec<u8> {
@@ -71,6 +77,7 @@ impl Gatekeeper for PeerAdmission {
     }
 
     fn on_disk_position(&self, node: NodeId, at: u64, run: [u64; 2]) {
+        self.secret.on_heartbeat(node);
         self.positions.observe(node, at);
         self.positions.observe_run(node, run, at);
     }

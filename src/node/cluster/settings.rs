@@ -1,9 +1,8 @@
 //! Derives the control plane and link settings from the configuration.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, sync::Arc};
 
 use anyhow::Context as _;
-use bytes::Bytes;
 use jindou_cluster::control::Settings;
 use jindou_core::{
     entry::FORMAT,
@@ -11,6 +10,7 @@ use jindou_core::{
 };
 use jindou_net::link::{LinkTls, PemFile};
 
+use super::peer_secret::PeerSecret;
 use crate::config::{Config, TlsFiles};
 
 /// See [`crate::config::Cluster`].
@@ -19,8 +19,7 @@ pub(in crate::node) struct ClusterSettings {
     /// Control plane settings.
     pub(super) control: Settings,
     pub(super) layout: SlotLayout,
-    /// The configured secret.
-    pub(super) secret: Option<Bytes>,
+    pub(super) secret: Arc<PeerSecret>,
     /// Mutual TLS for links; `None`: plaintext.
     pub(super) tls: Option<LinkTls>,
 }
@@ -70,7 +69,7 @@ impl ClusterSettings {
         Ok(Self {
             control,
             layout,
-            secret: cluster.secret.as_ref().map(|s| Bytes::copy_from_slice(s.reveal())),
+            secret: Arc::new(PeerSecret::new(config)),
             tls: cluster.tls.as_ref().map(|files| read_tls(files, node)).transpose()?,
         })
     }

@@ -16,7 +16,7 @@ use crate::link::{
         identity::{HelloInfo, NodeIdGuard, in_use},
         validate::{secret_mismatch, secret_missing, version_mismatch},
     },
-    hello::{Challenge, Hello, Prover, Purpose, history_in, prove, verify_proof, with_history},
+    hello::{Challenge, Hello, Prover, Purpose, prove, trailers_in, verify_proof, with_trailers},
     socket::{LinkReader, LinkSocket, LinkSocketError},
 };
 
@@ -55,7 +55,10 @@ pub(crate) async fn accept_handshake(
     {
         inner.identity.gatekeeper().on_dialled_as_member(side.node, side.cluster_id);
     }
-    let common = secret.as_ref().filter(|_| side.has_secret);
+    let [peer_history, offers] = trailers_in(received, hello.encode().len());
+    let common = secret.as_ref().filter(|_| side.has_secret).map(|secret| {
+        secret.select(&side.nonce, offers, inner.identity.proven_key(side.node).as_ref())
+    });
     if let Some(secret) = &secret
         && secret.is_required()
         && !side.has_secret
@@ -69,10 +72,10 @@ pub(crate) async fn accept_handshake(
         disks: inner.disk_positions(Some(side.node)),
     };
     let history = inner.identity.history(hello.purpose);
-    let mut sent = with_history(challenge.encode(), &history);
-    if let Some(secret) = common {
-        challenge.proof = Some(prove(secret.bytes(), Prover::Acceptor, received, &sent));
-        sent = with_history(challenge.encode(), &history);
+    let mut sent = with_trailers(challenge.encode(), &[&history]);
+    if let Some(key) = common {
+        challenge.proof = Some(prove(&key.bytes, Prover::Acceptor, received, &sent));
+        sent = with_trailers(challenge.encode(), &[&history]);
     }
     wire.queue(&Frame::Challenge(sent.clone()))?;
     let proof = match wire.read_frame(reading).await? {
@@ -82,10 +85,11 @@ pub(crate) async fn accept_handshake(
         }
         other => return Err(LinkSocketError::from(FrameError::Unexpected(other.kind())).into()),
     };
-    if let Some(secret) = common
-        && !verify_proof(secret.bytes(), Prover::Dialer, received, &sent, &proof)
-    {
-        return Err(secret_mismatch(side.node, inner.settings.node).into());
+    if let Some(key) = common {
+        if !verify_proof(&key.bytes, Prover::Dialer, received, &sent, &proof) {
+            return Err(secret_mismatch(side.node, inner.settings.node).into());
+        }
+        inner.identity.gatekeeper().on_authenticated(side.node, key.is_previous);
     }
     inner.validate_group_count(side)?;
     let info = HelloInfo {
@@ -100,7 +104,7 @@ pub(crate) async fn accept_handshake(
         disks: hello.disks,
         address,
     };
-    inner.identity.admit(&info, history_in(received, hello.encode().len()))?;
+    inner.identity.admit(&info, peer_history)?;
     let held = inner.identity.claim_node_id(&info)?;
     Ok((info, held))
 }

@@ -28,8 +28,8 @@ use crate::{
         deadline::SocketDeadline,
         frame::{Frame, FrameError},
         hello::{
-            Challenge, Hello, Prover, Purpose, VERSION_FRAGMENTS, VERSION_MAX, VERSION_MIN,
-            history_in, prove, verify_proof, with_history,
+            Challenge, Hello, Prover, Purpose, VERSION_FRAGMENTS, VERSION_MAX, VERSION_MIN, prove,
+            trailers_in, with_trailers,
         },
         socket::{LinkReader, LinkSocket, LinkSocketError, Traffic, prepare},
         waiters::Waiters,
@@ -275,7 +275,8 @@ async fn dial_handshake(
         side: inner.local_endpoint(secret.is_some()),
         disks: inner.disk_positions(dial.expected),
     };
-    let sent = with_history(hello.encode(), &inner.identity.history(dial.purpose));
+    let offers = secret.as_ref().map(|secret| secret.offers(&hello.side.nonce)).unwrap_or_default();
+    let sent = with_trailers(hello.encode(), &[&inner.identity.history(dial.purpose), &offers]);
     wire.queue(&Frame::Hello(sent.clone())).map_err(failed)?;
     let received = match wire.read_frame(reading).await.map_err(failed)? {
         Frame::Challenge(body) => body,
@@ -307,10 +308,11 @@ async fn dial_handshake(
     let verdict = verdict.and_then(|()| wire.verify_peer(other.node)).and_then(|()| {
         match (&secret, &challenge.proof) {
             (Some(secret), Some(theirs)) => {
-                if !verify_proof(secret.bytes(), Prover::Acceptor, &sent, &received, theirs) {
-                    return Err(secret_mismatch(other.node, inner.settings.node));
-                }
-                let ours = prove(secret.bytes(), Prover::Dialer, &sent, &received);
+                let key = secret
+                    .verify_acceptor(&sent, &received, theirs)
+                    .ok_or_else(|| secret_mismatch(other.node, inner.settings.node))?;
+                inner.identity.set_proven_key(other.node, key.clone());
+                let ours = prove(&key.bytes, Prover::Dialer, &sent, &received);
                 proof = Bytes::copy_from_slice(&ours);
                 Ok(())
             }
@@ -331,7 +333,8 @@ async fn dial_handshake(
     });
     let verdict = verdict.and_then(|()| match dial.purpose {
         Purpose::Bundle => {
-            inner.identity.admit(&info, history_in(&received, challenge.encode().len()))
+            let [history] = trailers_in(&received, challenge.encode().len());
+            inner.identity.admit(&info, history)
         }
         Purpose::Control => Ok(()),
     });
