@@ -8,9 +8,10 @@ use jindou_core::protocol::{cidr::CidrSet, forwarded::Forwarded};
 use super::{
     caller::{Caller, Login},
     jwt::{self, JwtError},
+    rotation::PreviousSecret,
 };
 use crate::{
-    auth::secret::same,
+    auth::secret::{Secret, same},
     protocol::{query::Query, types::HttpRequest},
     state::ApiState,
 };
@@ -63,7 +64,31 @@ impl ApiState {
             let generated = self.node.manager_token();
             return generated.is_some_and(|generated| same(provided, generated.reveal()));
         }
-        self.requires_manager_token() && same(provided, self.settings.manager_token.as_bytes())
+        self.requires_manager_token()
+            && (same(provided, self.settings.manager_token.as_bytes())
+                || self.accept_previous(&self.settings.login.previous.manager_token, provided))
+    }
+
+    /// Whether `provided` is the previous value, whose use is then recorded.
+    fn accept_previous(&self, previous: &PreviousSecret, provided: &[u8]) -> bool {
+        let is_match = previous.matches(provided);
+        if is_match {
+            previous.record_use(self.node.now().unix_ms);
+        }
+        is_match
+    }
+
+    /// Logs the address of a backend that has not switched to the new manager token.
+    fn log_previous_token(&self, request: &HttpRequest) {
+        let login = &self.settings.login;
+        let Some(previous) = &login.previous.manager_token.value else { return };
+        if request.headers.get(TOKEN).is_some_and(|token| same(token.as_bytes(), previous.reveal()))
+        {
+            let client = client_ip(request, &login.trusted_proxies);
+            if self.rejection_log.borrow_mut().should_warn(client, self.node.now().mono_ms) {
+                tracing::info!(%client, "request authenticated with previousManagerToken");
+            }
+        }
     }
 
     /// Whether the request has a bearer token for `/metrics`, as Prometheus sends it.
@@ -71,7 +96,9 @@ impl ApiState {
         let provided = headers.get(AUTHORIZATION).map_or(&b""[..], HeaderValue::as_bytes);
         let provided = provided.strip_prefix(b"Bearer ").unwrap_or_default();
         let token = self.settings.metrics.token.as_ref();
-        token.is_some_and(|token| same(provided, token.reveal())) || self.is_manager_token(provided)
+        token.is_some_and(|token| same(provided, token.reveal()))
+            || self.is_manager_token(provided)
+            || self.accept_previous(&self.settings.login.previous.metrics_token, provided)
     }
 
     /// Whether the request has the correct manager token.
@@ -83,6 +110,7 @@ impl ApiState {
     /// (docs/reference/http-api.md#authentication).
     pub(crate) async fn caller(&self, request: &HttpRequest, query: &Query) -> Caller {
         if self.has_manager_token(&request.headers) {
+            self.log_previous_token(request);
             return Caller::Manager;
         }
         match self.verify_login(request, query).await {
@@ -99,6 +127,7 @@ impl ApiState {
         query: &Query,
     ) -> Result<Caller, AuthError> {
         if self.has_manager_token(&request.headers) {
+            self.log_previous_token(request);
             return Ok(Caller::Manager);
         }
         self.verify_login(request, query).await.map(Caller::User)
@@ -111,11 +140,21 @@ impl ApiState {
             return Err(AuthError::Missing);
         }
         let key = self.login_key().await.map_err(|_| AuthError::NoKey)?;
-        let now_s = self.node.now().unix_ms.div_euclid(1000);
-        let claims = jwt::verify(token, key.reveal(), now_s).map_err(AuthError::Invalid)?;
-        let login = Login::new(token, &claims);
-        let is_active = self.is_same_password(&claims, &key) && !self.has_logged_out(&login);
-        if is_active { Ok(login) } else { Err(AuthError::Revoked) }
+        let now_ms = self.node.now().unix_ms;
+        let verify = |key: &Secret| {
+            let claims = jwt::verify(token, key.reveal(), now_ms.div_euclid(1000))
+                .map_err(AuthError::Invalid)?;
+            let login = Login::new(token, &claims);
+            let is_active = self.is_same_password(&claims, key) && !self.has_logged_out(&login);
+            if is_active { Ok(login) } else { Err(AuthError::Revoked) }
+        };
+        let previous = &self.settings.login.previous.login_key;
+        match (verify(&key), &previous.value) {
+            (Err(AuthError::Invalid(JwtError::Signature)), Some(key)) => {
+                verify(key).inspect(|_| previous.record_use(now_ms))
+            }
+            (result, _) => result,
+        }
     }
 
     /// Whether the request comes from a local process other than a browser or a reverse proxy that

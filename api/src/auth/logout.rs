@@ -46,15 +46,14 @@ impl ApiState {
     /// latter stay valid until all nodes are upgraded.
     pub(super) fn is_same_password(&self, claims: &Claims, key: &Secret) -> bool {
         let login = &self.settings.login;
-        let Some(user) = login.users.iter().find(|user| user.name == claims.username) else {
-            return false;
-        };
-        if claims.pwd.is_empty() {
-            return login.key.is_some() || self.node.has_older_nodes();
-        }
-        let fingerprint =
-            jwt::password_fingerprint(key.reveal(), &user.name, user.password.reveal());
-        fingerprint.is_some_and(|fingerprint| same(fingerprint.as_bytes(), claims.pwd.as_bytes()))
+        // A user is listed twice while their password is rotated.
+        login.users.iter().filter(|user| user.name == claims.username).any(|user| {
+            if claims.pwd.is_empty() {
+                return login.key.is_some() || self.node.has_older_nodes();
+            }
+            jwt::password_fingerprint(key.reveal(), &user.name, user.password.reveal())
+                .is_some_and(|fingerprint| same(fingerprint.as_bytes(), claims.pwd.as_bytes()))
+        })
     }
 
     /// Whether the user has logged out, according to this node's copy of the metadata.

@@ -14,6 +14,7 @@ mod login;
 mod logout;
 mod permissions;
 mod rate_limit;
+mod rotation;
 pub(crate) mod secret;
 mod settings;
 mod users;
@@ -32,6 +33,7 @@ pub(crate) use self::{
 };
 pub use self::{
     rate_limit::AuthAttempts,
+    rotation::{PreviousSecret, PreviousSecrets},
     settings::LoginSettings,
     users::{ManagerUser, Permission},
 };

@@ -6,6 +6,7 @@ use jindou_core::protocol::cidr::CidrSet;
 
 use super::{
     rate_limit::AuthAttempts,
+    rotation::PreviousSecrets,
     secret::Secret,
     users::{ManagerUser, Permission},
 };
@@ -18,6 +19,8 @@ pub struct LoginSettings {
     /// `jwt.secret`. `None` uses the key that the cluster generates and stores
     /// ([`Node::login_key`]).
     pub key: Option<Secret>,
+    /// The values that are also accepted during a rotation.
+    pub previous: Arc<PreviousSecrets>,
     /// `jwt.expire`, seconds.
     pub expire_s: i64,
     /// `jwt.issuer`.
@@ -39,6 +42,7 @@ impl Default for LoginSettings {
                 permissions: vec![reads],
             }],
             key: None,
+            previous: Arc::default(),
             expire_s: 30 * 86_400,
             issuer: "wukongim".to_owned(),
             trusted_proxies: CidrSet::default(),

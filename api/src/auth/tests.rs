@@ -15,7 +15,7 @@ use jindou_core::{
 };
 use serde_json::{Value, json};
 
-use super::{ManagerUser, Permission, client_ip};
+use super::{ManagerUser, Permission, PreviousSecret, PreviousSecrets, client_ip};
 use crate::{
     HttpRequest, Secret, test_log,
     testing::{Fixture, err, message, status_and_body, success},
@@ -583,4 +583,51 @@ fn forwarding_headers_require_trusted_proxy() {
     assert_eq!(ip("10.0.0.1", &[(FORWARDED, "10.0.0.3, 10.0.0.2")]), "10.0.0.3");
     assert_eq!(ip("127.0.0.1", &[("x-real-ip", "203.0.113.2")]), "203.0.113.2");
     assert_eq!(ip("127.0.0.1", &[(FORWARDED, "nonsense"), ("x-real-ip", "?")]), "127.0.0.1");
+}
+
+fn manager_status(fixture: &Fixture, provided: HeaderMap) -> u16 {
+    fixture.call_manager_with("GET", "/varz/setting", "", provided).status.as_u16()
+}
+
+#[test]
+fn previous_secrets_are_accepted_and_their_use_is_recorded() {
+    let old = || PreviousSecret::new(Some(Secret::new("old")));
+    let previous =
+        PreviousSecrets { manager_token: old(), login_key: old(), ..PreviousSecrets::default() };
+    let node = |secret: &'static str, previous: PreviousSecrets| {
+        Fixture::configured(
+            |_, _| Reply::Done,
+            |_, settings| {
+                settings.manager_token = secret.to_owned();
+                settings.login.key = Some(Secret::new(secret));
+                settings.login.previous = previous.into();
+                settings.login.users = vec![user("admin", &[("*", "*")])];
+            },
+        )
+    };
+    let [before, after] = ["old", "new"].map(|secret| node(secret, PreviousSecrets::default()));
+    let during = node("new", previous.clone());
+    let token = |token| headers(&[("token", token)]);
+    for (old, new, usage) in [
+        (token("old"), token("new"), &previous.manager_token),
+        (bearer(&before, "admin"), bearer(&during, "admin"), &previous.login_key),
+    ] {
+        assert_eq!((manager_status(&during, new.clone()), usage.last_used_s()), (200, 0));
+        assert_eq!(manager_status(&during, old.clone()), 200);
+        assert_eq!(usage.last_used_s(), 1_735_689_600);
+        assert_eq!([old, new].map(|provided| manager_status(&after, provided)), [401, 200]);
+    }
+    assert_eq!(["", "other"].map(|text| manager_status(&during, token(text))), [401, 401]);
+}
+
+#[test]
+fn user_can_have_two_passwords() {
+    let admin = user("admin", &[("*", "*")]);
+    let other = ManagerUser { password: Secret::new("other"), ..admin.clone() };
+    let [both, rotated] = [vec![other.clone(), admin], vec![other]].map(|users| {
+        Fixture::configured(|_, _| Reply::Done, |_, settings| settings.login.users = users)
+    });
+    let session = bearer(&both, "admin");
+    assert_eq!(manager_status(&both, session.clone()), 200);
+    assert_eq!(manager_status(&rotated, session), 401);
 }

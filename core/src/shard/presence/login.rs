@@ -35,6 +35,21 @@ fn token_matches(login: &Login, wanted: &str) -> bool {
     secret::constant_time_eq(login.token.as_bytes(), wanted.as_bytes())
 }
 
+/// Accepts `managerToken` or its previous value. The client's copy may end in a newline.
+fn authenticate_superuser(ctx: &mut Context, login: &Login) -> bool {
+    let token = secret::trim_newline(&login.token).as_bytes();
+    let matches =
+        |wanted: &str| !wanted.is_empty() && secret::constant_time_eq(token, wanted.as_bytes());
+    if matches(&ctx.settings.manager_token) {
+        return true;
+    }
+    let is_previous = matches(&ctx.settings.previous_manager_token);
+    if is_previous {
+        ctx.metrics.previous_token_used_ms = ctx.now.unix_ms;
+    }
+    is_previous
+}
+
 /// Returns the device level, or the reason authentication failed. `None`: the user must be loaded
 /// first.
 fn authenticate(
@@ -44,8 +59,7 @@ fn authenticate(
     jwt_level: Option<u8>,
 ) -> Option<Result<u8, String>> {
     if login.uid == ctx.settings.manager_uid {
-        let wanted = &ctx.settings.manager_token;
-        let is_authenticated = !wanted.is_empty() && token_matches(login, wanted);
+        let is_authenticated = authenticate_superuser(ctx, login);
         let reason = "superuser token does not match managerToken";
         return Some(if is_authenticated { Ok(0) } else { Err(reason.to_owned()) });
     }
