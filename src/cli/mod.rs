@@ -8,6 +8,7 @@ pub mod data;
 pub mod import;
 #[cfg(test)]
 mod reference;
+mod secrets;
 
 use std::{ffi::OsString, path::PathBuf};
 

@@ -16,7 +16,8 @@ const HEADER: &str = "\
 
 Set each key in the configuration file or through its environment variable.
 [Configuration](../operate/configuration.md) describes the syntax and precedence, and
-[wk.yaml](../../deploy/wk.yaml) is an example file.
+[wk.yaml](../../deploy/wk.yaml) is an example file. A `_FILE` variable names a
+[secret file](../operate/secrets.md#secret-files).
 
 \"Closed\" gives the default with `profile: closed`. A dagger (†) marks a security setting, for which
 an invalid value prevents startup. Reason codes are listed in the [client protocol](client-protocol.md).
@@ -57,10 +58,11 @@ fn row(key: &Key) -> String {
         Kind::Choice(_) | Kind::Int(..) | Kind::Bytes(..) | Kind::Time(..) => key.bounds().unwrap(),
     };
     format!(
-        "| `{}`{}<br>`{}` | {}{} | {values} | {} |\n",
+        "| `{}`{}<br>`{}`{} | {}{} | {values} | {} |\n",
         key.name,
         if key.is_security { " †" } else { "" },
         key.env_var(),
+        key.file_var().map(|name| format!("<br>`{name}`")).unwrap_or_default(),
         code(&key.default),
         closed.unwrap_or_default(),
         cell(key.description),

@@ -19,7 +19,11 @@ pub(super) fn effective(values: &BTreeMap<&'static str, EffectiveValue>) -> Stri
             continue;
         };
         let indent = groups.enter(&mut out, key);
+        let is_from_file =
+            key.file_var().is_some_and(|name| effective.origin == Origin::Variable(name));
         let value = match &effective.value {
+            // The secret may be in any part of such a URL.
+            _ if is_from_file && key.is_url() => DisplayValue::One("***".to_owned()),
             DisplayValue::One(text) => DisplayValue::One(redact_url(text)),
             DisplayValue::Many(items) => {
                 DisplayValue::Many(items.iter().map(|i| redact_url(i)).collect())
@@ -48,6 +52,7 @@ pub fn example() -> String {
          # Uncomment a line to change it. `jindou config` prints the effective settings.\n\
          #\n\
          # Environment variables override this file: cluster.nodeId is WK_CLUSTER_NODEID.\n\
+         # A secret can be read from a file: WK_MANAGERTOKEN_FILE=/run/secrets/token.\n\
          # Keys are case-insensitive. An empty string or 0 selects the default.\n\
          # Durations: 500ms, 60s, 2h, 30d. Sizes: bytes, or 64KiB, 4MiB, 1GiB.\n\
          # Lists: YAML lists or space-separated strings.\n",

@@ -4,7 +4,13 @@ use std::time::Duration;
 
 use jindou_core::settings::Settings;
 
-use super::parsing::value::{format_duration, format_size};
+use super::{
+    keys,
+    parsing::{
+        secret_file,
+        value::{format_duration, format_size},
+    },
+};
 
 /// The definition of a setting.
 #[derive(Debug)]
@@ -132,6 +138,35 @@ impl Key {
     /// not split.
     pub(super) fn env_var(&self) -> String {
         env_var(self.name)
+    }
+
+    /// The variable that names a file with the value, if the value can contain a secret.
+    pub(super) fn file_var(&self) -> Option<String> {
+        (self.is_parsed() && (self.secret || self.is_url()))
+            .then(|| self.env_var() + secret_file::SUFFIX)
+    }
+
+    /// Whether the value can be a URL with credentials.
+    pub(super) fn is_url(&self) -> bool {
+        self.is_one_of(&[
+            &keys::WEBHOOK_HTTP,
+            &keys::AGENT_HTTP,
+            &keys::DATASOURCE_ADDR,
+            &keys::HOOK_BEFORE_SEND,
+            &keys::PLUGIN_INSTALL,
+            &keys::CLIENT_JWT_KEYS,
+            &keys::PROMETHEUS_URL,
+            &keys::LOKI_URL,
+        ])
+    }
+
+    /// Whether ignoring a configured value could leave the node open.
+    pub(super) fn protects_node(&self) -> bool {
+        self.is_security && self.support == Support::Implemented
+    }
+
+    pub(super) fn is_one_of(&self, keys: &[&Key]) -> bool {
+        keys.iter().any(|key| key.name == self.name)
     }
 
     /// Whether the setting is parsed and shown by `jindou config`.

@@ -21,6 +21,15 @@ impl Config {
                 self.jwt.secret.as_ref().is_some_and(|secret| secret.matches(PUBLIC_JWT_SECRET)),
                 "jwt.secret is v2.2.5's published default",
             ),
+            (
+                self.previous_secrets
+                    .login_key
+                    .value
+                    .as_ref()
+                    .is_some_and(|secret| secret.matches(PUBLIC_JWT_SECRET)),
+                "jwt.previousSecret is v2.2.5's published default",
+            ),
+            (cluster.accepts_generated_secret, "cluster.acceptGeneratedSecret is true"),
             (!admission.token_auth, "tokenAuthOn is false"),
             (
                 admission.token_auth && admission.visitors_suffix.is_some(),

@@ -41,11 +41,11 @@ pub(crate) struct CommonArgs {
     #[arg(long, value_name = "URL")]
     http: Option<String>,
 
-    /// Value of the `token` header in HTTP requests
+    /// Value of the `token` header in HTTP requests; prefer JINDOU_BENCH_MANAGER_TOKEN(_FILE)
     #[arg(long, value_name = "TOKEN")]
     pub(crate) manager_token: Option<String>,
 
-    /// Authentication token sent in every CONNECT
+    /// Authentication token sent in every CONNECT; prefer JINDOU_BENCH_TOKEN(_FILE)
     #[arg(long, default_value = "", value_name = "TOKEN")]
     pub(crate) token: String,
 

@@ -21,7 +21,7 @@ pub(crate) struct ManagerArgs {
     #[arg(long, default_value = "guest", value_name = "NAME")]
     pub(crate) user: String,
 
-    /// Manager password
+    /// Manager password; prefer JINDOU_BENCH_PASSWORD(_FILE)
     #[arg(long, default_value = "guest", value_name = "PASSWORD")]
     pub(crate) password: String,
 

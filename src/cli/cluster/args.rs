@@ -12,7 +12,7 @@ pub struct ClusterArgs {
     #[arg(long, value_name = "URL", global = true)]
     pub server: Option<String>,
 
-    /// Manager token; prefer WK_MANAGERTOKEN, which other local users cannot see
+    /// Manager token; prefer WK_MANAGERTOKEN or WK_MANAGERTOKEN_FILE, which other local users cannot see
     #[arg(long, value_name = "TOKEN", global = true)]
     pub token: Option<String>,
 

@@ -31,8 +31,7 @@ const LISTED_MAX: usize = 20;
 /// # Errors
 /// The server is unreachable or rejects the request; for `status`, a slot has no leader.
 pub fn run(args: &ClusterArgs, sources: &Sources, out: &mut dyn Write) -> anyhow::Result<()> {
-    let from_environment = std::env::var("WK_MANAGERTOKEN").ok();
-    let server = AdminClient::resolve(args, from_environment, || Ok(config::load(sources)?))?;
+    let server = AdminClient::resolve(args, || Ok(config::load(sources)?))?;
     server.execute(&args.command, out, POLL_INTERVAL)
 }
 
@@ -56,15 +55,13 @@ struct Unhealthy {
 }
 
 impl AdminClient {
-    /// Arguments override the environment, which overrides the configuration. The configuration is
+    /// The token from a flag or variable overrides the configuration. The configuration is
     /// read only for the local node: its token must not be sent to a server given with `--server`.
     fn resolve(
         args: &ClusterArgs,
-        from_environment: Option<String>,
         load: impl FnOnce() -> anyhow::Result<Config>,
     ) -> anyhow::Result<AdminClient> {
-        let given = args.token.clone().or(from_environment);
-        let given = given.filter(|token| !token.trim().is_empty());
+        let given = args.token.clone().filter(|token| !token.trim().is_empty());
         if let Some(url) = &args.server {
             return Ok(AdminClient { url: url.clone(), token: given });
         }

@@ -370,27 +370,23 @@ fn server_defaults_to_local_config() {
         token: token.map(str::to_owned),
         command: ClusterCommand::Status,
     };
-    let with = |file: &'static str, token: Option<&str>, variable: Option<&str>| {
-        let variable = variable.map(str::to_owned);
-        let server =
-            AdminClient::resolve(&args(None, token), variable, || Ok(config(file, &[]))).unwrap();
+    let with = |file: &'static str, token: Option<&str>| {
+        let server = AdminClient::resolve(&args(None, token), || Ok(config(file, &[]))).unwrap();
         (server.url, server.token)
     };
     let found = |url: &str, token: Option<&str>| (url.to_owned(), token.map(str::to_owned));
-    assert_eq!(with("", None, None), found("http://127.0.0.1:5001", None));
+    assert_eq!(with("", None), found("http://127.0.0.1:5001", None));
     let file = "{httpAddr: '0.0.0.0:15001', managerToken: own}";
-    assert_eq!(with(file, None, None), found("http://127.0.0.1:15001", Some("own")));
-    assert_eq!(with(file, None, Some("env")), found("http://127.0.0.1:15001", Some("env")));
-    assert_eq!(with(file, Some("arg"), Some("env")), found("http://127.0.0.1:15001", Some("arg")));
-    assert_eq!(with(file, None, Some(" ")), found("http://127.0.0.1:15001", Some("own")));
-    assert_eq!(with("httpAddr: 10.0.0.1:80", None, None), found("http://10.0.0.1:80", None));
-    assert_eq!(with("httpAddr: '[::]:81'", None, None), found("http://[::1]:81", None));
+    assert_eq!(with(file, None), found("http://127.0.0.1:15001", Some("own")));
+    assert_eq!(with(file, Some("arg")), found("http://127.0.0.1:15001", Some("arg")));
+    assert_eq!(with(file, Some(" ")), found("http://127.0.0.1:15001", Some("own")));
+    assert_eq!(with("httpAddr: 10.0.0.1:80", None), found("http://10.0.0.1:80", None));
+    assert_eq!(with("httpAddr: '[::]:81'", None), found("http://[::1]:81", None));
 
     let must_not_load = || bail!("the configuration must not be read with --server");
-    let server =
-        AdminClient::resolve(&args(Some("http://far:1"), None), None, must_not_load).unwrap();
+    let server = AdminClient::resolve(&args(Some("http://far:1"), None), must_not_load).unwrap();
     assert_eq!(server, AdminClient { url: "http://far:1".to_owned(), token: None });
-    let error = AdminClient::resolve(&args(None, None), None, || bail!("broken")).unwrap_err();
+    let error = AdminClient::resolve(&args(None, None), || bail!("broken")).unwrap_err();
     assert!(format!("{error:#}").contains("--server") && format!("{error:#}").contains("broken"));
 }
 

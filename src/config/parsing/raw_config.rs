@@ -3,7 +3,12 @@
 
 use std::{collections::BTreeMap, ffi::OsString, path::Path};
 
-use super::{file_format::RawValue, reader::equals_default, spelling};
+use super::{
+    file_format::RawValue,
+    reader::equals_default,
+    secret_file::{self, Fault, SecretError},
+    secret_value, spelling,
+};
 use crate::config::{
     ConfigError,
     keys::{self, Key, Kind, Support},
@@ -18,6 +23,8 @@ pub struct RawConfig {
     warnings: Vec<ConfigWarning>,
     /// Unknown names that resemble security settings.
     misspelt: Vec<Misspelt>,
+    /// Secrets that could not be read.
+    unusable: Vec<SecretError>,
 }
 
 /// A value configured under an unknown name.
@@ -40,7 +47,8 @@ pub(in crate::config) struct Entry {
 
 impl RawConfig {
     /// Merges the sources. `file` is a parsed file and its path; only non-empty `WK_*` entries of
-    /// `variables` are used; `mode` is the `--mode` flag, which overrides only the default.
+    /// `variables` are used; `mode` is the `--mode` flag, which overrides only the default. Reads
+    /// the files that `*_FILE` variables name.
     pub(in crate::config) fn merge(
         file: Option<(&Path, Vec<(String, RawValue)>)>,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
@@ -62,8 +70,14 @@ impl RawConfig {
                 }
             }
         }
-        for (name, text) in variables {
-            merged.variable(name, text);
+        for (name, text) in &variables {
+            match key_of_file_var(name) {
+                Some(key) if variables.contains_key(&key.env_var()) => {
+                    merged.unusable.push(Fault::Conflict(key.env_var()).of(name));
+                }
+                Some(key) => merged.file_variable(key, name, text),
+                None => merged.variable(name.clone(), text.clone()),
+            }
         }
         merged
     }
@@ -81,9 +95,21 @@ impl RawConfig {
                 continue;
             };
             match text.into_string() {
-                Ok(text) if text.is_empty() => {}
+                Ok(text) if text.is_empty() => {
+                    if key_of_file_var(name).is_some() {
+                        self.warnings.push(ConfigWarning::Conflict(format!(
+                            "environment variable {name} is ignored: it is empty"
+                        )));
+                    }
+                }
                 Ok(text) => {
                     selected.insert(name.to_owned(), text);
+                }
+                Err(_)
+                    if spelling::intended(&dotted(name))
+                        .is_some_and(|(key, _)| key.protects_node()) =>
+                {
+                    self.unusable.push(Fault::NotText.of(name));
                 }
                 Err(_) => self.warnings.push(ConfigWarning::Conflict(format!(
                     "environment variable {name} is ignored: it is not UTF-8"
@@ -117,8 +143,18 @@ impl RawConfig {
             return self.warnings.push(no_effect(name, origin.clone(), Support::DocsOnly));
         }
         let input = format!("`{name}` in {origin}");
-        let hint = self.hint(spelling::suggest(&name), input, raw, |key| key.name.to_owned());
+        let hint = self.hint(&name, input, raw, |key| key.name.to_owned());
         self.warnings.push(ConfigWarning::UnknownKey { name, origin: origin.clone(), hint });
+    }
+
+    fn file_variable(&mut self, key: &'static Key, name: &str, path: &str) {
+        match secret_value::from_file(key, strip_quotes(path).unwrap_or(path).as_ref()) {
+            Ok(text) => {
+                let raw = RawValue::Scalar { text, bare: false };
+                self.insert(key, raw, Origin::Variable(name.to_owned()));
+            }
+            Err(fault) => self.unusable.push(fault.of(name)),
+        }
     }
 
     fn variable(&mut self, name: String, text: String) {
@@ -127,7 +163,7 @@ impl RawConfig {
             let raw = RawValue::Scalar { text, bare: false };
             return self.insert(key, raw, Origin::Variable(name));
         }
-        let dotted = name.get(3..).unwrap_or_default().replace('_', ".");
+        let dotted = dotted(&name);
         if has_prefix(&dotted, keys::IGNORED_PREFIXES)
             || sections().iter().any(|group| keys::env_var(group) == name)
         {
@@ -138,7 +174,7 @@ impl RawConfig {
             return self.warnings.push(no_effect(name, origin, Support::DocsOnly));
         }
         let (input, raw) = (format!("the variable {name}"), RawValue::Scalar { text, bare: false });
-        let hint = self.hint(spelling::suggest(&dotted), input, raw, Key::env_var);
+        let hint = self.hint(&dotted, input, raw, Key::env_var);
         self.warnings.push(ConfigWarning::UnknownVariable { name, hint });
     }
 
@@ -146,18 +182,31 @@ impl RawConfig {
     /// setting.
     fn hint(
         &mut self,
-        key: Option<&'static Key>,
+        name: &str,
         input: String,
         raw: RawValue,
         spell: impl Fn(&Key) -> String,
     ) -> String {
-        let Some(key) = key else { return String::new() };
-        let suggestion = spell(key);
+        let Some((key, is_file)) = spelling::intended(name) else { return String::new() };
+        let suggestion = key.file_var().filter(|_| is_file).unwrap_or_else(|| spell(key));
         let hint = format!(", did you mean {suggestion}?");
-        if key.is_security && key.support == Support::Implemented {
+        if key.protects_node() {
             self.misspelt.push(Misspelt { input, key, suggestion, raw });
         }
         hint
+    }
+
+    /// Fails on a secret that is unreadable or blank, since the node would run without it.
+    pub(in crate::config) fn check_secrets(&self) -> Result<(), SecretError> {
+        let is_blank = |entry: &Entry| matches!(&entry.raw, RawValue::Scalar { text, .. } if !text.is_empty() && text.trim().is_empty());
+        let blank = keys::ALL
+            .iter()
+            .find(|key| key.secret && key.protects_node() && self.entry(key).is_some_and(is_blank));
+        self.unusable
+            .first()
+            .cloned()
+            .or(blank.map(|key| Fault::Blank.of(key.name)))
+            .map_or(Ok(()), Err)
     }
 
     /// Fails on a misspelt security setting, unless the correct key is also set or the value equals
@@ -167,8 +216,10 @@ impl RawConfig {
         is_closed: bool,
     ) -> Result<(), ConfigError> {
         let is_lost = |m: &&Misspelt| {
-            self.entry(m.key).is_none()
-                && !equals_default(m.key, &m.raw, is_closed)
+            // An empty value, such as a placeholder in the file, does not set the key.
+            self.entry(m.key).is_none_or(|entry| {
+                m.key.secret && items(&entry.raw).is_some_and(|items| items.is_empty())
+            }) && !equals_default(m.key, &m.raw, is_closed)
                 && !equals_default(m.key, &m.raw, false)
         };
         match self.misspelt.iter().find(is_lost) {
@@ -182,10 +233,7 @@ impl RawConfig {
     /// Strips the quotes that `docker --env-file` and Compose lists preserve. Secrets keep them,
     /// because a client may read its copy from the same file.
     fn unquoted(&mut self, key: &'static Key, name: &str, text: String) -> String {
-        let inner = ['"', '\'']
-            .iter()
-            .find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote).map(str::to_owned));
-        let Some(inner) = inner else {
+        let Some(inner) = strip_quotes(&text).map(str::to_owned) else {
             return text;
         };
         let what = if key.secret { "are treated as part of it" } else { "are ignored" };
@@ -195,7 +243,13 @@ impl RawConfig {
         if key.secret { text } else { inner }
     }
 
-    fn insert(&mut self, key: &'static Key, raw: RawValue, origin: Origin) {
+    fn insert(&mut self, key: &'static Key, mut raw: RawValue, origin: Origin) {
+        if let RawValue::Scalar { text, .. } = &mut raw
+            && key.file_var().is_some()
+            && !text.trim().is_empty()
+        {
+            self.warnings.extend(secret_value::trim(key, text));
+        }
         match key.support {
             Support::Implemented | Support::Unimplemented => {
                 self.entries.insert(key.name, Entry { raw, origin });
@@ -219,6 +273,21 @@ impl RawConfig {
     pub(in crate::config) fn warnings(&self) -> &[ConfigWarning] {
         &self.warnings
     }
+}
+
+/// The key whose `*_FILE` variable has this name.
+fn key_of_file_var(name: &str) -> Option<&'static Key> {
+    let variable = name.strip_suffix(secret_file::SUFFIX)?;
+    keys::ALL.iter().copied().find(|key| key.env_var() == variable && key.file_var().is_some())
+}
+
+/// The setting name that a `WK_` variable spells.
+fn dotted(variable: &str) -> String {
+    variable.get(3..).unwrap_or_default().replace('_', ".")
+}
+
+fn strip_quotes(text: &str) -> Option<&str> {
+    ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote))
 }
 
 fn no_effect(key: String, origin: Origin, support: Support) -> ConfigWarning {

@@ -2,9 +2,26 @@
 
 use crate::config::keys::{self, Key};
 
+/// Returns the key that an unknown name was meant to set, and whether it was meant to name a file.
+pub(super) fn intended(name: &str) -> Option<(&'static Key, bool)> {
+    let name = name.to_lowercase();
+    let as_file = || {
+        let suffixes = ["file.path", "filepath", "filename", "file", "path"];
+        let stem = suffixes.iter().find_map(|suffix| name.strip_suffix(suffix))?;
+        suggest(stem.trim_end_matches(['.', '_', '-']))
+    };
+    // The name of a secret with any other suffix, such as a misspelt `_FILE`.
+    let with_suffix = || {
+        let compact = |name: &str| name.replace(['.', '_', '-'], "").to_lowercase();
+        let mut secrets = keys::ALL.iter().copied().filter(|key| key.secret && key.is_parsed());
+        secrets.find(|key| compact(&name).starts_with(&compact(key.name)))
+    };
+    suggest(&name).map(|key| (key, false)).or_else(|| Some((as_file().or_else(with_suffix)?, true)))
+}
+
 /// Returns the closest key within the edit distance limit, or else the only key with the same last
 /// component (a key placed in the wrong section).
-pub(in crate::config) fn suggest(name: &str) -> Option<&'static Key> {
+fn suggest(name: &str) -> Option<&'static Key> {
     let name = name.to_lowercase();
     let read = || keys::ALL.iter().copied().filter(|key| key.is_parsed());
     let nearest = read()

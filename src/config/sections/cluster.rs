@@ -38,6 +38,8 @@ pub struct Cluster {
     pub seed: Option<Member>,
     /// Shared secret for peer authentication; `None`: the cluster generates and stores one.
     pub secret: Option<Secret>,
+    /// Whether the generated secret stays valid beside the configured one.
+    pub accepts_generated_secret: bool,
     /// TLS between nodes; `None`: plaintext.
     pub tls: Option<TlsFiles>,
     /// Whether this node holds data or only connections.
@@ -102,6 +104,7 @@ impl Cluster {
             init_nodes,
             seed,
             secret: reader.optional_string(&keys::CLUSTER_SECRET).map(Secret::new),
+            accepts_generated_secret: reader.flag(&keys::ACCEPT_GENERATED_SECRET),
             tls: tls(reader)?,
             role: role(reader)?,
             slot_count: u16::try_from(reader.number(&keys::SLOT_COUNT)).unwrap_or(u16::MAX),
