@@ -22,8 +22,7 @@ fn main() -> ExitCode {
     // A transparent huge page counts as resident once touched, which costs a fresh node 150 MB.
     // Kernels that do not support this call are left as they are.
     let _ = nix::sys::prctl::set_thp_disable(true);
-    let cli = Cli::parse();
-    let exit = run(&cli);
+    let exit = Cli::parse().with_secrets().map_err(Into::into).and_then(|cli| run(&cli));
     logging::flush();
     match exit {
         Ok(()) => ExitCode::SUCCESS,

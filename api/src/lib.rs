@@ -39,7 +39,7 @@ mod testing;
 
 pub use self::{
     auth::{
-        AuthAttempts, LoginSettings, ManagerUser, Permission,
+        AuthAttempts, LoginSettings, ManagerUser, Permission, PreviousSecret, PreviousSecrets,
         crypto_provider::install_jwt_provider, secret::Secret,
     },
     backend::{

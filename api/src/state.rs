@@ -29,7 +29,7 @@ pub(crate) struct ApiState {
     /// Shared with responses that are being serialized.
     pub(crate) message_cache: Rc<MessageJsonCache>,
     pub(crate) admission: Admission,
-    rejection_log: RefCell<RejectionLog>,
+    pub(crate) rejection_log: RefCell<RejectionLog>,
 }
 
 impl ApiState {

@@ -30,6 +30,8 @@ pub struct Settings {
     pub manager_uid: Name,
     /// The superuser's token; empty disables its login.
     pub manager_token: Name,
+    /// Also accepted from the superuser during a rotation, unless empty.
+    pub previous_manager_token: Name,
     /// Uids with this suffix need no token; empty disables the exemption.
     pub visitor_suffix: Name,
     /// Disables payload encryption.
@@ -155,6 +157,7 @@ impl Default for Settings {
             jwt_on: false,
             manager_uid: "____manager".into(),
             manager_token: "".into(),
+            previous_manager_token: "".into(),
             visitor_suffix: "___vstr".into(),
             encryption_off: false,
             json_off: false,

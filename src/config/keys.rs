@@ -100,6 +100,7 @@ keys! {
         TOKEN_AUTH_ON = flag("tokenAuthOn", CORE.token_auth, "authenticate CONNECT with the token stored by /user/token").closed("true").security();
         MANAGER_UID = text("managerUID", &*CORE.manager_uid, "uid of the superuser, whose token is managerToken; without that token it cannot connect");
         MANAGER_TOKEN = text("managerToken", "", "required in the token header of every API request except health checks; empty: no API authentication, or a generated token with profile: closed").secret().security();
+        PREVIOUS_MANAGER_TOKEN = text("previousManagerToken", "", "also accepted while managerToken is rotated").secret().security();
         CORS_ORIGINS = list("corsOrigins", "*", "browser origins allowed to call the HTTP API, such as https://app.example.com; *: all").closed("").security();
         TRUSTED_PROXIES = list("trustedProxies", "", "addresses or CIDR blocks of reverse proxies trusted to send a PROXY header, X-Forwarded-For or X-Real-IP; empty: loopback, link-local and private addresses").security();
         CLIENT_JWT_KEYS = text("clientJwt.keys", "", "PEM file, JWKS file or https JWKS URL for verifying JWTs that clients present instead of a stored token; makes tokenAuthOn default to true").security();
@@ -130,12 +131,14 @@ keys! {
     "Manager and metrics" {
         MANAGER_ON = flag("manager.on", true, "serve the manager and /metrics").security();
         MANAGER_ADDR = text("manager.addr", "0.0.0.0:5300", "manager listener");
-        AUTH_USERS = list("auth.users", "guest:guest:[*:r]", "manager users, USER:PASSWORD:* or USER:PASSWORD:[RESOURCE:ACTIONS,…]").closed("").secret();
+        AUTH_USERS = list("auth.users", "guest:guest:[*:r]", "manager users, USER:PASSWORD:* or USER:PASSWORD:[RESOURCE:ACTIONS,…]").closed("").secret().security();
         JWT_SECRET = text("jwt.secret", "", "signing key for manager logins, identical on all nodes; empty: generated once and stored by the cluster").secret().security();
+        PREVIOUS_JWT_SECRET = text("jwt.previousSecret", "", "also verifies manager logins while jwt.secret is rotated").secret().security();
         JWT_EXPIRE = time("jwt.expire", s(API.login.expire_s.widen()), s(60), s(3650 * DAY), "lifetime of a manager login").closed("12h").security();
         JWT_ISSUER = text("jwt.issuer", &*API.login.issuer, "issuer of manager login tokens");
         METRICS_ADDR = text("metrics.addr", "", "dedicated /metrics listener; if set, /metrics on the manager port requires a login; empty: disabled");
         METRICS_TOKEN = text("metrics.token", "", "bearer token required by /metrics, which also accepts managerToken; empty: no token is required").secret().security();
+        PREVIOUS_METRICS_TOKEN = text("metrics.previousToken", "", "also accepted while metrics.token is rotated").secret().security();
         PROMETHEUS_URL = text("trace.prometheusApiUrl", "", "Prometheus base URL for manager charts that span more than a day");
         _ = text("trace.serviceName", "wukongim", "accepted for compatibility; no effect");
         _ = text("trace.serviceHostName", "", "accepted for compatibility; no effect");
@@ -190,6 +193,8 @@ keys! {
         SEED = text("cluster.seed", "", "a member to join through, ID@HOST:PORT; requires serverAddr and overrides initNodes");
         ROLE = key("cluster.role", Kind::Choice(&["replica", "proxy"]), "replica", "proxy: holds connections but no data; not supported by this version");
         CLUSTER_SECRET = text("cluster.secret", "", "shared secret for peer authentication; empty: generated at bootstrap and stored by the cluster, and any host that can reach cluster.addr can join").secret().security();
+        PREVIOUS_CLUSTER_SECRET = text("cluster.previousSecret", "", "also accepted from peers while cluster.secret is rotated").secret().security();
+        ACCEPT_GENERATED_SECRET = flag("cluster.acceptGeneratedSecret", false, "also accept the generated secret from peers while cluster.secret is introduced in a running cluster").security();
         SLOT_COUNT = int("cluster.slotCount", "64", 1, 4096, "number of slots (hash buckets); identical on all nodes and fixed at the first start");
         GROUP_COUNT = int("cluster.groupCount", "0", 0, 4096, "Raft groups that share the slots of a new cluster, rounded up to a divisor of slotCount; raise it if the cluster will grow to many more cores; a joining node adopts the cluster's value; 0: three for each shard of this node, at least 16");
         SLOT_REPLICAS = int("cluster.slotReplicaCount", "0", 0, 7, "replicas of each slot; 0: derived from the node count (1, 2, 3, 3, then 5)");

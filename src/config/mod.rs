@@ -30,12 +30,14 @@ mod warning;
 
 use crate::config::{
     parsing::{file_format, reader},
-    sections::{cluster, manager_users},
+    sections::{cluster, manager_users, rotation},
 };
 use std::{collections::BTreeMap, io, path::PathBuf};
 
 pub use machine::Machine;
 pub use parsing::raw_config::RawConfig;
+pub use parsing::secret_file::SecretError;
+pub(crate) use parsing::secret_file::secret_variable;
 pub use render::example;
 pub use secret::{Secret, redact_url};
 pub use sections::{
@@ -56,6 +58,7 @@ pub use sections::{
 };
 pub use warning::{ConfigWarning, Origin};
 
+use jindou_api::PreviousSecrets;
 use jindou_core::{model::id::fnv1a_64, settings::Settings};
 
 use parsing::reader::{EffectiveValue, Reader};
@@ -140,6 +143,9 @@ pub enum ConfigError {
         /// The correct spelling for that source.
         suggestion: String,
     },
+    /// A secret is unreadable or invalid.
+    #[error(transparent)]
+    Secret(#[from] SecretError),
     /// An invalid node ID.
     #[error("cluster.nodeId = {input:?}: must be a number from 1 to 1023, unique in the cluster")]
     NodeId {
@@ -202,6 +208,8 @@ pub struct Config {
     pub jwt: ManagerJwt,
     /// Access control for `/metrics`.
     pub metrics: Metrics,
+    /// The values that are also accepted during a rotation.
+    pub previous_secrets: PreviousSecrets,
     /// Node identity and cluster membership.
     pub cluster: Cluster,
     /// Threads and driver.
@@ -279,6 +287,7 @@ impl Config {
         let mut reader = Reader::new(raw_config, home);
         let r = &mut reader;
         r.is_closed = r.choice(&keys::PROFILE) == "closed";
+        raw_config.check_secrets()?;
         raw_config.check_misspelt_security_keys(r.is_closed)?;
         let mode = Mode::read(r);
         let root_dir = match r.path(&keys::ROOT_DIR) {
@@ -314,6 +323,7 @@ impl Config {
             manager_users,
             jwt: ManagerJwt::read(r),
             metrics: Metrics::read(r),
+            previous_secrets: rotation::read(r)?,
             cluster,
             limits: Limits::read(r, machine, runtime.shards),
             runtime,
@@ -358,5 +368,7 @@ impl Config {
 
 #[cfg(test)]
 mod input_tests;
+#[cfg(test)]
+mod secret_tests;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -64,6 +64,7 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
     let share = layout.slots_per_group();
     let (limits, admission) = (&config.limits, &config.admission);
     let token = admission.manager_token.as_ref().map_or_else(String::new, Secret::reveal_text);
+    let previous_token = config.previous_secrets.manager_token.value.as_ref();
     let Subscriptions { kinds: subscriptions, status } = Subscriptions::new(&config.integrations);
     Settings {
         node: NodeId(config.cluster.node_id.into()),
@@ -73,6 +74,7 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
         jwt_on: admission.client_jwt.is_some(),
         manager_uid: admission.manager_uid.as_str().into(),
         manager_token: token.into(),
+        previous_manager_token: previous_token.map_or_else(String::new, Secret::reveal_text).into(),
         visitor_suffix: admission.visitors_suffix.as_deref().unwrap_or_default().into(),
         encryption_off: !admission.encryption,
         json_off: !admission.json_rpc,
@@ -237,6 +239,7 @@ fn login(config: &Config) -> LoginSettings {
     LoginSettings {
         users: users.collect(),
         key: config.jwt.secret.clone(),
+        previous: Arc::new(config.previous_secrets.clone()),
         expire_s: i64::try_from(config.jwt.expire.as_secs()).unwrap_or(i64::MAX),
         issuer: config.jwt.issuer.clone(),
         trusted_proxies: config.admission.trusted_proxies.clone(),

@@ -12,6 +12,7 @@ mod disk_space;
 mod flow;
 mod hooks;
 mod rejections;
+mod rotation;
 pub(crate) mod samples;
 mod scrape;
 mod shard;
@@ -115,6 +116,7 @@ fn render(
         page.put(Opts::new(name, help), Counter, value)?;
     }
     rejections::put(&page, shards, attempts)?;
+    rotation::put(&page, shards, &settings.login.previous)?;
     flow::put(&page, shards, io, settings)?;
     disk_space::put(&page, shards)?;
     hooks::put(&page, shards)?;

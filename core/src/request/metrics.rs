@@ -147,6 +147,9 @@ pub struct ShardMetrics {
     /// Deduplication records evicted by the count limit before they expired, which shortens G4's
     /// window.
     pub dedupe_evicted: u64,
+    /// Unix time of the last superuser login with `previousManagerToken`, or 0.
+    #[rkyv(with = Skip)]
+    pub previous_token_used_ms: i64,
     pub proposals: u64,
     /// Entries that were applied within 500 ms of their proposal.
     pub proposals_prompt: u64,

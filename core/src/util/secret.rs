@@ -1,4 +1,4 @@
-//! Constant-time comparison of secrets.
+//! Normalization and constant-time comparison of secrets.
 
 use subtle::ConstantTimeEq as _;
 
@@ -6,6 +6,12 @@ use subtle::ConstantTimeEq as _;
 #[must_use]
 pub fn constant_time_eq(given: &[u8], expected: &[u8]) -> bool {
     given.ct_eq(expected).into()
+}
+
+/// Removes the line endings that editors and `echo` append.
+#[must_use]
+pub fn trim_newline(secret: &str) -> &str {
+    secret.trim_end_matches(['\r', '\n'])
 }
 
 #[cfg(test)]

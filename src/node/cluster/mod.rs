@@ -17,6 +17,7 @@ mod integrity;
 mod mailbox;
 mod metrics;
 mod peer_admission;
+mod peer_secret;
 mod raft_log;
 mod reports;
 mod secrets;
@@ -38,7 +39,7 @@ use jindou_cluster::{
 use jindou_core::model::id::SlotLayout;
 use jindou_net::{
     Admission, FdLimit, Handle, PerAddressLimit,
-    link::{ClusterSecret, Identity, LinkSettings, Links},
+    link::{Identity, LinkSettings, Links},
 };
 use jindou_storage::Storage;
 
@@ -86,9 +87,10 @@ impl ClusterParts {
             positions: positions.clone(),
             health: health.clone(),
             layout,
+            secret: settings.secret.clone(),
         };
         let random_bytes = || random::seed().context("failed to read random bytes");
-        let secret = settings.secret.as_deref().map(ClusterSecret::configured);
+        let secret = settings.secret.for_links(None);
         let incarnation =
             random_bytes()?.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
         let shard_count = settings.control.shard_count;
@@ -147,7 +149,7 @@ impl ClusterParts {
             health: parts.health.clone(),
             restart: parts.restart.clone(),
             layout: self.layout(),
-            has_secret: self.settings.secret.is_some(),
+            secret: self.settings.secret.clone(),
             api: OnceCell::new(),
         });
         let control = Control::new(host.clone(), self.common.clone());
