@@ -1,7 +1,7 @@
 //! Rejection counters, by entry point and reason.
 
 use jindou_core::{
-    model::jwt::TokenError,
+    model::jwt::TokenErrorKind,
     protocol::reason_code::Code,
     request::{RateLimitMetrics, ShardMetrics},
 };
@@ -59,7 +59,7 @@ pub(super) fn put(
         let opts = Opts::new("jindou_sends_limited_total", "Sends rejected by a rate limit.");
         page.put(opts.const_label("by", by), Counter, count)?;
     }
-    for error in TokenError::ALL {
+    for error in TokenErrorKind::ALL {
         let count = shards.iter().map(|stats| stats.jwts_rejected.get(error)).sum();
         put("jwt", error.name(), count)?;
     }

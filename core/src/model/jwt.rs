@@ -3,14 +3,12 @@
 
 use crate::model::id::{ConnId, Name};
 
-/// The maximum size of a JWT in bytes.
-const SIZE_MAX: usize = 8 << 10;
-
 /// Whether a token looks like a JWT: three parts, the first a base64 JSON object. A registered
 /// token may also match.
 pub(crate) fn is_jwt(token: &str) -> bool {
     let dots = || token.bytes().filter(|byte| *byte == b'.').count();
-    token.len() <= SIZE_MAX && token.starts_with("ey") && dots() == 2
+    // `ew` is a brace followed by a line break.
+    (token.starts_with("ey") || token.starts_with("ew")) && dots() == 2
 }
 
 /// A token to verify, and the client that presented it.
@@ -34,6 +32,78 @@ pub struct TokenGrant {
 /// The reason that a JWT was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenError {
+    Form,
+    TooLarge,
+    CriticalHeader,
+    UnsupportedAlgorithm,
+    Key,
+    AmbiguousKey,
+    KeyAlgorithm,
+    Signature,
+    Expired,
+    NotYetValid,
+    Issuer,
+    Audience,
+    UnexpectedAudience,
+    UidClaim,
+    ExpiryClaim,
+    NotBeforeClaim,
+    DeviceClaim,
+    InvalidUid,
+    User,
+    Device,
+    Unchecked,
+}
+
+impl TokenError {
+    pub(crate) const fn kind(self) -> TokenErrorKind {
+        match self {
+            Self::Form | Self::TooLarge | Self::CriticalHeader | Self::UnsupportedAlgorithm => {
+                TokenErrorKind::Form
+            }
+            Self::Key | Self::AmbiguousKey => TokenErrorKind::Key,
+            Self::KeyAlgorithm | Self::Signature => TokenErrorKind::Signature,
+            Self::Expired | Self::NotYetValid => TokenErrorKind::Time,
+            Self::Issuer | Self::Audience | Self::UnexpectedAudience => TokenErrorKind::Issuer,
+            Self::UidClaim | Self::ExpiryClaim | Self::NotBeforeClaim | Self::DeviceClaim => {
+                TokenErrorKind::Claims
+            }
+            Self::InvalidUid | Self::User | Self::Device => TokenErrorKind::User,
+            Self::Unchecked => TokenErrorKind::Unchecked,
+        }
+    }
+
+    /// A description for the log.
+    pub(crate) const fn description(self) -> &'static str {
+        match self {
+            Self::Form => "malformed JWT",
+            Self::TooLarge => "JWT is larger than 32 KiB",
+            Self::CriticalHeader => "JWT has an unsupported crit header",
+            Self::UnsupportedAlgorithm => "JWT algorithm is not supported",
+            Self::Key => "no usable key matches the JWT's kid and algorithm",
+            Self::AmbiguousKey => "too many keys match the JWT; give keys and tokens a kid",
+            Self::KeyAlgorithm => "JWT algorithm does not match the key that its kid names",
+            Self::Signature => "invalid JWT signature",
+            Self::Expired => "JWT has expired",
+            Self::NotYetValid => "JWT is not yet valid (nbf)",
+            Self::Issuer => "JWT iss is missing or differs from clientJwt.issuer",
+            Self::Audience => "JWT aud is missing or not in clientJwt.audience",
+            Self::UnexpectedAudience => "JWT has an aud, but clientJwt.audience is not set",
+            Self::UidClaim => "JWT has no string or number in clientJwt.uidClaim",
+            Self::ExpiryClaim => "JWT has no Unix time in clientJwt.expiryClaim",
+            Self::NotBeforeClaim => "JWT nbf is not a Unix time",
+            Self::DeviceClaim => "JWT device flag or level is not a valid number",
+            Self::InvalidUid => "JWT uid contains @, # or &; choose another clientJwt.uidClaim",
+            Self::User => "JWT was issued for another user",
+            Self::Device => "JWT was issued for another device flag",
+            Self::Unchecked => "JWT verification unavailable: keys failed to load or queue full",
+        }
+    }
+}
+
+/// The classes of [`TokenError`] that metrics distinguish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenErrorKind {
     /// Not a JWT, or it has an unsupported critical header.
     Form,
     /// No key matches its `kid` and algorithm.
@@ -52,8 +122,8 @@ pub enum TokenError {
     Unchecked,
 }
 
-impl TokenError {
-    /// All errors in declaration order.
+impl TokenErrorKind {
+    /// All kinds in declaration order.
     pub const ALL: [Self; 8] = [
         Self::Form,
         Self::Key,
@@ -79,36 +149,22 @@ impl TokenError {
             Self::Unchecked => "unchecked",
         }
     }
-
-    /// A description for the log.
-    pub(crate) const fn description(self) -> &'static str {
-        match self {
-            Self::Form => "malformed JWT",
-            Self::Key => "no key matches the JWT's kid and algorithm",
-            Self::Signature => "invalid JWT signature",
-            Self::Time => "JWT has expired or is not yet valid",
-            Self::Issuer => "JWT does not match clientJwt.issuer or clientJwt.audience",
-            Self::Claims => "JWT claim is missing or has the wrong type (see clientJwt)",
-            Self::User => "JWT was issued for another user or device flag",
-            Self::Unchecked => "JWT verification unavailable: keys not loaded or queue full",
-        }
-    }
 }
 
-/// Rejection counts by error.
+/// Rejection counts by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TokenErrorCounts([u64; TokenError::ALL.len()]);
+pub struct TokenErrorCounts([u64; TokenErrorKind::ALL.len()]);
 
 impl TokenErrorCounts {
-    pub(crate) fn increment(&mut self, error: TokenError) {
-        if let Some(count) = self.0.get_mut(error as usize) {
+    pub(crate) fn increment(&mut self, kind: TokenErrorKind) {
+        if let Some(count) = self.0.get_mut(kind as usize) {
             *count += 1;
         }
     }
 
     #[must_use]
-    pub fn get(&self, error: TokenError) -> u64 {
-        self.0.get(error as usize).copied().unwrap_or(0)
+    pub fn get(&self, kind: TokenErrorKind) -> u64 {
+        self.0.get(kind as usize).copied().unwrap_or(0)
     }
 }
 
@@ -122,14 +178,14 @@ mod tests {
         for other in ["", "secret-ann", "a.b.c", "eyJ", "eyJ.e30", "eyJ.e30.c.d"] {
             assert!(!is_jwt(other), "{other}");
         }
-        assert!(!is_jwt(&format!("eyJ.{}.c", "a".repeat(SIZE_MAX))));
+        assert!(is_jwt("ewogImFsZyI6IkhTMjU2In0.e30.c2ln"));
     }
 
     #[test]
     fn errors_are_counted_separately() {
         let mut counts = TokenErrorCounts::default();
-        TokenError::ALL.iter().for_each(|error| counts.increment(*error));
-        counts.increment(TokenError::Key);
-        assert_eq!(TokenError::ALL.map(|error| counts.get(error)), [1, 2, 1, 1, 1, 1, 1, 1]);
+        TokenErrorKind::ALL.iter().for_each(|error| counts.increment(*error));
+        counts.increment(TokenErrorKind::Key);
+        assert_eq!(TokenErrorKind::ALL.map(|error| counts.get(error)), [1, 2, 1, 1, 1, 1, 1, 1]);
     }
 }

@@ -185,7 +185,7 @@ impl Sessions {
         let (device_level, send_ban) = match outcome {
             Ok(welcome) => welcome,
             Err(Code::AuthFail) if matches!(pending.jwt, Jwt::Invalid(TokenError::Unchecked)) => {
-                ctx.metrics.jwts_rejected.increment(TokenError::Unchecked);
+                ctx.metrics.jwts_rejected.increment(TokenError::Unchecked.kind());
                 entry.link.reject_retryable(ctx, &pending, TokenError::Unchecked.description());
                 entry.link.session = Session::Authenticating(pending);
                 return self.disconnect(ctx, entry, CloseCode::GoingAway);
@@ -295,7 +295,7 @@ impl ConnState {
         ctx.metrics.connects_rejected_by_code.increment(code);
         if code == Code::AuthFail {
             if let Jwt::Invalid(error) = pending.jwt {
-                ctx.metrics.jwts_rejected.increment(error);
+                ctx.metrics.jwts_rejected.increment(error.kind());
                 ctx.log_rejection(Rejected::Connect, &pending.uid, error.description());
             }
             // The presence owner, possibly on another node, logs the uid. Log the address here to

@@ -5,7 +5,7 @@ use crate::{
     world::{Client, World},
 };
 use jindou_core::{
-    model::jwt::{TokenError, TokenGrant},
+    model::jwt::{TokenError, TokenErrorKind, TokenGrant},
     request::{Reply, Request},
     settings::Settings,
 };
@@ -81,7 +81,7 @@ fn master_jwt_kicks_other_devices() {
 fn invalid_jwt_falls_back_to_registered_token() {
     let mut world = world_with_auth(1);
     let rejected = connect_with_jwt(&mut world, "d");
-    world.complete_token_check(Err(TokenError::Time));
+    world.complete_token_check(Err(TokenError::Expired));
     assert_eq!(world.take_output(rejected)[0]["error"]["code"], 2);
     assert!(world.is_closed(rejected));
     let logged =
@@ -102,8 +102,8 @@ fn invalid_jwt_falls_back_to_registered_token() {
     let Reply::Metrics(metrics) = world.request_wait("ann", Request::Metrics) else {
         panic!("no metrics")
     };
-    let rejected =
-        [TokenError::Time, TokenError::Signature].map(|error| metrics.jwts_rejected.get(error));
+    let rejected = [TokenErrorKind::Time, TokenErrorKind::Signature]
+        .map(|error| metrics.jwts_rejected.get(error));
     assert_eq!(rejected, [1, 0], "a successful fallback is not a rejection");
 }
 
