@@ -104,7 +104,7 @@ keys! {
         TRUSTED_PROXIES = list("trustedProxies", "", "addresses or CIDR blocks of reverse proxies trusted to send a PROXY header, X-Forwarded-For or X-Real-IP; empty: loopback, link-local and private addresses").security();
         CLIENT_JWT_KEYS = text("clientJwt.keys", "", "PEM file, JWKS file or https JWKS URL for verifying JWTs that clients present instead of a stored token; makes tokenAuthOn default to true").security();
         CLIENT_JWT_ISSUER = text("clientJwt.issuer", "", "required iss claim; empty: any issuer").security();
-        CLIENT_JWT_AUDIENCE = text("clientJwt.audience", "", "required aud claim; empty: tokens with an audience are rejected").security();
+        CLIENT_JWT_AUDIENCE = list("clientJwt.audience", "", "accepted values of the aud claim, as a list or separated by commas; empty: tokens with an audience are rejected").security();
         JWT_UID = text("clientJwt.uidClaim", "sub", "claim that holds the client's uid").security();
         JWT_FLAG = text("clientJwt.deviceFlagClaim", "device_flag", "claim that restricts the token to one device flag; without it the token is valid for all").security();
         JWT_LEVEL = text("clientJwt.deviceLevelClaim", "device_level", "claim that holds the device level: 1 master, 0 or absent slave").security();

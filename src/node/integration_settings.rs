@@ -45,14 +45,14 @@ pub(super) fn hooks(config: &Config) -> HookSettings {
 }
 
 pub(super) fn client_jwt(config: &Config) -> Option<JwtSettings> {
-    let ClientJwt { keys, issuer, audience, claims } = config.admission.client_jwt.clone()?;
+    let ClientJwt { keys, issuer, audiences, claims } = config.admission.client_jwt.clone()?;
     let keys = match keys {
         KeySource::File(path) => jwt::KeySource::File(path),
         KeySource::Address(url) => jwt::KeySource::Address(url),
     };
     let ClaimNames { uid, device_flag, device_level, expiry } = claims;
     let claims = jwt::ClaimNames { uid, device_flag, device_level, expiry };
-    Some(JwtSettings { keys, issuer, audience, claims })
+    Some(JwtSettings { keys, issuer, audiences, claims })
 }
 
 pub(super) fn plugins(config: &Config, metrics: Arc<PluginCounters>) -> jindou_plugins::Settings {

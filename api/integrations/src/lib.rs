@@ -11,6 +11,7 @@ pub mod http_client;
 pub mod jwt;
 pub mod shards;
 mod signing;
+mod text_file;
 pub mod trust_roots;
 pub mod webhook;
 pub mod worker;

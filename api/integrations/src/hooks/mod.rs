@@ -12,7 +12,7 @@
 mod before_send;
 mod circuit_breaker;
 mod plugin_chain;
-mod word_filter;
+pub mod word_filter;
 
 use std::{
     fs,
