@@ -8,10 +8,10 @@ use jsonwebtoken::{
     signature::{Error, Signer, Verifier},
 };
 use ring::{
+    error::Unspecified,
     hmac,
     signature::{
-        ECDSA_P256_SHA256_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents,
-        UnparsedPublicKey, VerificationAlgorithm,
+        self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
     },
 };
 
@@ -43,28 +43,33 @@ struct RingVerifier {
 
 impl Verifier<Vec<u8>> for RingVerifier {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> std::result::Result<(), Error> {
-        let with = |algorithm: &'static dyn VerificationAlgorithm, key: &[u8]| {
-            UnparsedPublicKey::new(algorithm, key).verify(message, signature)
+        let bytes = || self.key.try_get_as_bytes().map_err(|_| Unspecified);
+        let mac =
+            |algorithm| hmac::verify(&hmac::Key::new(algorithm, bytes()?), message, signature);
+        let public = |algorithm: &'static dyn VerificationAlgorithm| {
+            UnparsedPublicKey::new(algorithm, bytes()?).verify(message, signature)
         };
-        let verified = match (self.algorithm, self.key.kind()) {
-            (Algorithm::HS256, DecodingKeyKind::SecretOrDer(secret)) => {
-                hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, secret), message, signature)
+        let rsa = |parameters: &'static RsaParameters| match self.key.kind() {
+            DecodingKeyKind::SecretOrDer(_) => public(parameters),
+            DecodingKeyKind::RsaModulusExponent { n, e } => {
+                RsaPublicKeyComponents { n, e }.verify(parameters, message, signature)
             }
-            (Algorithm::ES256, DecodingKeyKind::SecretOrDer(key)) => {
-                with(&ECDSA_P256_SHA256_FIXED, key)
-            }
-            (Algorithm::EdDSA, DecodingKeyKind::SecretOrDer(key)) => with(&ED25519, key),
-            (Algorithm::RS256, DecodingKeyKind::SecretOrDer(key)) => {
-                with(&RSA_PKCS1_2048_8192_SHA256, key)
-            }
-            (Algorithm::RS256, DecodingKeyKind::RsaModulusExponent { n, e }) => {
-                RsaPublicKeyComponents { n, e }.verify(
-                    &RSA_PKCS1_2048_8192_SHA256,
-                    message,
-                    signature,
-                )
-            }
-            _ => Err(ring::error::Unspecified),
+        };
+        // `verifier` has checked that the key belongs to the algorithm's family.
+        let verified = match self.algorithm {
+            Algorithm::HS256 => mac(hmac::HMAC_SHA256),
+            Algorithm::HS384 => mac(hmac::HMAC_SHA384),
+            Algorithm::HS512 => mac(hmac::HMAC_SHA512),
+            Algorithm::RS256 => rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
+            Algorithm::RS384 => rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
+            Algorithm::RS512 => rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
+            Algorithm::PS256 => rsa(&signature::RSA_PSS_2048_8192_SHA256),
+            Algorithm::PS384 => rsa(&signature::RSA_PSS_2048_8192_SHA384),
+            Algorithm::PS512 => rsa(&signature::RSA_PSS_2048_8192_SHA512),
+            Algorithm::ES256 => public(&signature::ECDSA_P256_SHA256_FIXED),
+            Algorithm::ES384 => public(&signature::ECDSA_P384_SHA384_FIXED),
+            Algorithm::EdDSA => public(&signature::ED25519),
+            _ => Err(Unspecified),
         };
         verified.map_err(|_| Error::new())
     }

@@ -2,7 +2,11 @@
 
 use std::path::PathBuf;
 
-use crate::config::{ConfigError, keys, parsing::reader::Reader, secret::redact_url};
+use crate::config::{
+    ConfigError, keys,
+    parsing::{file_format::RawValue, reader::Reader},
+    secret::redact_url,
+};
 
 /// Validation rules for client JWTs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,8 +15,8 @@ pub struct ClientJwt {
     pub keys: KeySource,
     /// Required issuer; `None` accepts any.
     pub issuer: Option<String>,
-    /// Required audience; `None` accepts only tokens without one.
-    pub audience: Option<String>,
+    /// Accepted audiences; if empty, only tokens without one are accepted.
+    pub audiences: Vec<String>,
     pub claims: ClaimNames,
 }
 
@@ -53,9 +57,19 @@ impl ClientJwt {
             expiry: reader.string(&keys::JWT_EXPIRY),
         };
         let issuer = reader.optional_string(&keys::CLIENT_JWT_ISSUER);
-        let audience = reader.optional_string(&keys::CLIENT_JWT_AUDIENCE);
-        Some(Self { keys: source(reader)?, issuer, audience, claims })
+        let audiences = audiences(reader);
+        Some(Self { keys: source(reader)?, issuer, audiences, claims })
     }
+}
+
+/// An audience may contain spaces, so a single value is split only at commas.
+fn audiences(reader: &mut Reader<'_>) -> Vec<String> {
+    let key = &keys::CLIENT_JWT_AUDIENCE;
+    if !reader.raw(key).is_some_and(|entry| matches!(entry.raw, RawValue::Scalar { .. })) {
+        return reader.list(key);
+    }
+    let text = reader.string(key);
+    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
 fn source(reader: &mut Reader<'_>) -> Option<KeySource> {
@@ -127,5 +141,21 @@ mod tests {
         assert!(!token_auth("clientJwt: {issuer: a}"));
         let shown = config("clientJwt: {keys: /a}", &[]).to_yaml();
         assert!(shown.contains("\ntokenAuthOn: true  # "), "{shown}");
+    }
+
+    #[test]
+    fn audience_is_one_value_or_several() {
+        let audiences = |written: &str| {
+            let file = format!("clientJwt: {{keys: /a, audience: {written}}}");
+            config(&file, &[]).admission.client_jwt.map(|jwt| jwt.audiences.join("|"))
+        };
+        for (written, expected) in [
+            ("''", ""),
+            ("My App", "My App"),
+            ("'web, ios'", "web|ios"),
+            ("[web, 'a,b']", "web|a,b"),
+        ] {
+            assert_eq!(audiences(written).as_deref(), Some(expected));
+        }
     }
 }

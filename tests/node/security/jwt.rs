@@ -10,13 +10,13 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     thread,
-    time::SystemTime,
+    time::{Instant, SystemTime},
 };
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use jindou_testkit::{
     client::{Channel, Client, Login, LoginError, Transport},
-    http,
+    eventually, http,
     node::Node,
 };
 use ring::{
@@ -179,8 +179,37 @@ fn expect_rejection(node: &Node, uid: &str, token: &str) -> LoginError {
     log_in(node, Transport::Tcp, uid, token).err().expect("a rejection")
 }
 
+/// Logs in like an SDK, which retries until it receives a CONNACK.
+fn final_rejection(node: &Node, token: &str) -> Option<LoginError> {
+    eventually("a CONNACK", || {
+        let error = log_in(node, Transport::Tcp, "ann", token).err();
+        matches!(error, None | Some(LoginError::Reason(_))).then_some(error)
+    })
+}
+
+#[test]
+fn secret_rotates_without_rejection_and_empty_set_revokes() {
+    let [old, new, unknown] = [""; 3].map(Signer::secret);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, jwks(&[])).unwrap();
+    let node = Node::start_with(&[("WK_CLIENTJWT_KEYS", file.path().to_str().unwrap())]);
+    let mut large = claims("ann", 600);
+    large["groups"] = json!("g".repeat(20_000));
+    let accepts = |signer: &Signer| final_rejection(&node, &signer.sign(&large)).is_none();
+    for (keys, expected) in
+        [(jwks(&[&old]), [false, true, false]), (jwks(&[&old, &new]), [true, true, false])]
+    {
+        fs::write(&file, keys).unwrap();
+        assert_eq!([&new, &old, &unknown].map(accepts), expected);
+    }
+    fs::write(&file, jwks(&[])).unwrap();
+    // The unknown key triggers the reload.
+    assert_eq!([&unknown, &old, &new].map(accepts), [false; 3]);
+}
+
 #[test]
 fn jwks_login_survives_rotation_and_outage() {
+    let started = Instant::now();
     let files = TlsFiles::new();
     let (first, second, untrusted) = (Signer::p256("1"), Signer::ed25519("2"), Signer::p256("1"));
     let server = JwksServer::start(&files, &[&first]);
@@ -233,16 +262,16 @@ fn jwks_login_survives_rotation_and_outage() {
     let log = node.log();
     assert!(log.contains("JWT has expired") && !log.contains(&good), "{log}");
 
-    // After a rotation, the first token with the new key ID triggers a fetch. Further fetches for
-    // unknown IDs are rate limited.
-    server.set(Some(&[&second]));
+    // An unknown key ID waits for the next fetch, however recent the last one is.
     let fetch_count = server.fetch_count.load(Ordering::Relaxed);
     let next = second.sign(&claims("ann", 600));
-    log_in(&node, Transport::Tcp, "ann", &next).expect("a token of the new key");
-    for _ in 0..5 {
-        assert_eq!(expect_rejection(&node, "ann", &good), REJECTED, "the old key is gone");
-    }
-    assert_eq!(server.fetch_count.load(Ordering::Relaxed), fetch_count + 1);
+    server.set(Some(&[]));
+    assert_eq!(final_rejection(&node, &next), Some(REJECTED), "not published yet");
+    server.set(Some(&[&second]));
+    assert_eq!(final_rejection(&node, &next), None, "a token of the new key");
+    assert_eq!(final_rejection(&node, &good), Some(REJECTED), "the old key is gone");
+    let fetches = server.fetch_count.load(Ordering::Relaxed) - fetch_count;
+    assert!(started.elapsed().as_secs() >= u64::try_from(fetches).unwrap(), "rate limited");
     server.set(None);
     log_in(&node, Transport::Json, "ann", &next).expect("cached keys remain valid");
 }

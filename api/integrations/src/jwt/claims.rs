@@ -1,12 +1,19 @@
 //! Validates the claims of a JWT whose signature has been verified.
 
-use jindou_core::model::jwt::{TokenError, TokenGrant};
+use std::{ops::Range, sync::Once};
+
+use jindou_core::model::{
+    id::has_special_char,
+    jwt::{TokenError, TokenGrant},
+};
 use serde_json::{Map, Value};
 
-use super::ClaimNames;
+use super::JwtSettings;
 
 /// Allowed clock skew, in seconds.
-pub(super) const LEEWAY_S: u64 = 60;
+const LEEWAY_S: u64 = 60;
+/// Times in this range are milliseconds (the years 2001 to 5138); as seconds they would never come.
+const MILLISECOND_TIMES: Range<u64> = 1_000_000_000_000..100_000_000_000_000;
 /// The level of a master device.
 const MASTER: u8 = 1;
 
@@ -20,39 +27,72 @@ pub(super) struct Client<'a> {
 /// Checks the claims against the client and returns its device level and expiry.
 pub(super) fn grant(
     claims: &Map<String, Value>,
-    names: &ClaimNames,
+    settings: &JwtSettings,
     client: Client<'_>,
     now_ms: i64,
 ) -> Result<TokenGrant, TokenError> {
     let claim = |name: &str| claims.get(name).filter(|value| !value.is_null());
     let small = |name: &str| {
         let small = |value: &Value| value.as_u64().and_then(|value| u8::try_from(value).ok());
-        claim(name).map(|value| small(value).ok_or(TokenError::Claims)).transpose()
+        claim(name).map(|value| small(value).ok_or(TokenError::DeviceClaim)).transpose()
     };
-    let is_of_user = match claim(&names.uid) {
-        Some(Value::String(uid)) => uid == client.uid,
-        // Many backends use numeric user IDs.
-        Some(Value::Number(uid)) => uid.to_string() == client.uid,
-        _ => return Err(TokenError::Claims),
-    };
-    let is_of_device = small(&names.device_flag)?.is_none_or(|flag| flag == client.device_flag);
-    if !is_of_user || !is_of_device {
-        return Err(TokenError::User);
+    let names = &settings.claims;
+    check_issuer(claim("iss"), settings.issuer.as_slice())?;
+    check_audience(claim("aud"), &settings.audiences)?;
+    check_uid(claim(&names.uid), client.uid)?;
+    if small(&names.device_flag)?.is_some_and(|flag| flag != client.device_flag) {
+        return Err(TokenError::Device);
     }
     let level = small(&names.device_level)?.unwrap_or(0);
-    let expiry_s = claim(&names.expiry).and_then(whole_seconds).ok_or(TokenError::Claims)?;
     if level > MASTER {
-        return Err(TokenError::Claims);
+        return Err(TokenError::DeviceClaim);
     }
-    let until_ms = expiry_s.saturating_add(LEEWAY_S).saturating_mul(1_000);
-    let until_ms = i64::try_from(until_ms).unwrap_or(i64::MAX);
+    let to_ms = |seconds: u64| i64::try_from(seconds.saturating_mul(1_000)).unwrap_or(i64::MAX);
+    let start_s = claim("nbf").map_or(Some(0), whole_seconds).ok_or(TokenError::NotBeforeClaim)?;
+    if to_ms(start_s.saturating_sub(LEEWAY_S)) > now_ms {
+        return Err(TokenError::NotYetValid);
+    }
+    let expiry_s = claim(&names.expiry).and_then(whole_seconds).ok_or(TokenError::ExpiryClaim)?;
+    let until_ms = to_ms(expiry_s.saturating_add(LEEWAY_S));
     if until_ms <= now_ms {
-        return Err(TokenError::Time);
+        return Err(TokenError::Expired);
     }
     Ok(TokenGrant { level, until_ms })
 }
 
-/// Parses a time in seconds, truncating the fraction that RFC 7519 allows.
+fn check_issuer(claim: Option<&Value>, accepted: &[String]) -> Result<(), TokenError> {
+    let is_valid = accepted.is_empty() || claim.is_some_and(|claim| has_any(claim, accepted));
+    if is_valid { Ok(()) } else { Err(TokenError::Issuer) }
+}
+
+fn check_audience(claim: Option<&Value>, accepted: &[String]) -> Result<(), TokenError> {
+    // Some providers write an empty array for no audience.
+    match (claim.filter(|claim| !claim.as_array().is_some_and(Vec::is_empty)), accepted) {
+        (None, []) => Ok(()),
+        (Some(_), []) => Err(TokenError::UnexpectedAudience),
+        (Some(claim), _) if has_any(claim, accepted) => Ok(()),
+        _ => Err(TokenError::Audience),
+    }
+}
+
+/// Whether a string or an array of strings has an accepted value.
+fn has_any(claim: &Value, accepted: &[String]) -> bool {
+    let values = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
+    values.iter().any(|value| accepted.iter().any(|accepted| value == accepted))
+}
+
+fn check_uid(claim: Option<&Value>, expected: &str) -> Result<(), TokenError> {
+    match claim {
+        Some(Value::String(uid)) if uid == expected => Ok(()),
+        // Many backends use numeric user IDs.
+        Some(Value::Number(uid)) if uid.to_string() == expected => Ok(()),
+        Some(Value::String(uid)) if has_special_char(uid) => Err(TokenError::InvalidUid),
+        Some(Value::String(_) | Value::Number(_)) => Err(TokenError::User),
+        _ => Err(TokenError::UidClaim),
+    }
+}
+
+/// Parses a Unix time, truncating the fraction that RFC 7519 allows.
 fn whole_seconds(value: &Value) -> Option<u64> {
     #[expect(
         clippy::cast_possible_truncation,
@@ -60,7 +100,18 @@ fn whole_seconds(value: &Value) -> Option<u64> {
         reason = "the range is checked"
     )]
     let of_float = |float: f64| (0.0..1e15).contains(&float).then_some(float as u64);
-    value.as_u64().or_else(|| value.as_f64().and_then(of_float))
+    let time = value.as_u64().or_else(|| value.as_f64().and_then(of_float))?;
+    if !MILLISECOND_TIMES.contains(&time) {
+        return Some(time);
+    }
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| {
+        tracing::warn!(
+            value = time,
+            "JWT exp or nbf is in milliseconds; the issuer should use seconds"
+        );
+    });
+    Some(time / 1_000)
 }
 
 #[cfg(test)]
@@ -68,11 +119,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::jwt::{ClaimNames, KeySource};
 
-    fn default_names() -> ClaimNames {
+    fn settings() -> JwtSettings {
         let [uid, device_flag, device_level, expiry] =
             ["sub", "device_flag", "device_level", "exp"].map(str::to_owned);
-        ClaimNames { uid, device_flag, device_level, expiry }
+        let claims = ClaimNames { uid, device_flag, device_level, expiry };
+        JwtSettings {
+            keys: KeySource::File("keys".into()),
+            issuer: None,
+            audiences: vec![],
+            claims,
+        }
     }
 
     const ANN: Client<'_> = Client { uid: "ann", device_flag: 1 };
@@ -80,7 +138,7 @@ mod tests {
 
     fn validate(claims: &Value) -> Result<TokenGrant, TokenError> {
         let none = Map::new();
-        grant(claims.as_object().unwrap_or(&none), &default_names(), ANN, NOW_MS)
+        grant(claims.as_object().unwrap_or(&none), &settings(), ANN, NOW_MS)
     }
 
     #[test]
@@ -95,43 +153,75 @@ mod tests {
     }
 
     #[test]
-    fn rejects_other_user_or_device() {
-        for claims in [
-            json!({"sub": "bob", "exp": 2_000_000}),
-            json!({"sub": "Ann", "exp": 2_000_000}),
-            json!({"sub": 7, "exp": 2_000_000}),
-            json!({"sub": "ann", "exp": 2_000_000, "device_flag": 0}),
-        ] {
-            assert_eq!(validate(&claims), Err(TokenError::User), "{claims}");
-        }
+    fn claim_names_are_configurable() {
         let numbered = Client { uid: "7", device_flag: 0 };
         let claims =
             Map::from_iter([("id".to_owned(), json!(7)), ("end".to_owned(), json!(2_000_000))]);
-        let names =
-            ClaimNames { uid: "id".to_owned(), expiry: "end".to_owned(), ..default_names() };
-        assert!(grant(&claims, &names, numbered, NOW_MS).is_ok());
+        let mut settings = settings();
+        (settings.claims.uid, settings.claims.expiry) = ("id".to_owned(), "end".to_owned());
+        assert!(grant(&claims, &settings, numbered, NOW_MS).is_ok());
+    }
+
+    /// The error after setting one claim of a valid token.
+    fn error_with(settings: &JwtSettings, name: &str, value: Value) -> Option<TokenError> {
+        let claims = [("sub", json!("ann")), ("exp", json!(2_000_000)), (name, value)];
+        let claims = Map::from_iter(claims.map(|(name, value)| (name.to_owned(), value)));
+        grant(&claims, settings, ANN, NOW_MS).err()
     }
 
     #[test]
-    fn rejects_missing_or_mistyped_claims() {
-        for claims in [
-            json!({"exp": 2_000_000}),
-            json!({"sub": "ann"}),
-            json!({"sub": ["ann"], "exp": 2_000_000}),
-            json!({"sub": "ann", "exp": "2000000"}),
-            json!({"sub": "ann", "exp": -1}),
-            json!({"sub": "ann", "exp": 2_000_000, "device_flag": "1"}),
-            json!({"sub": "ann", "exp": 2_000_000, "device_flag": 257}),
-            json!({"sub": "ann", "exp": 2_000_000, "device_level": 2}),
+    fn each_invalid_claim_has_its_own_reason() {
+        for (name, value, error) in [
+            ("sub", json!("bob"), TokenError::User),
+            ("sub", json!("Ann"), TokenError::User),
+            ("sub", json!(7), TokenError::User),
+            ("sub", json!("ann@example.com"), TokenError::InvalidUid),
+            ("sub", json!(null), TokenError::UidClaim),
+            ("sub", json!(["ann"]), TokenError::UidClaim),
+            ("exp", json!(null), TokenError::ExpiryClaim),
+            ("exp", json!("2000000"), TokenError::ExpiryClaim),
+            ("exp", json!(-1), TokenError::ExpiryClaim),
+            ("nbf", json!("1"), TokenError::NotBeforeClaim),
+            ("nbf", json!(1_000_061), TokenError::NotYetValid),
+            ("aud", json!("shop"), TokenError::UnexpectedAudience),
+            ("device_flag", json!(0), TokenError::Device),
+            ("device_flag", json!("1"), TokenError::DeviceClaim),
+            ("device_flag", json!(257), TokenError::DeviceClaim),
+            ("device_level", json!(2), TokenError::DeviceClaim),
         ] {
-            assert_eq!(validate(&claims), Err(TokenError::Claims), "{claims}");
+            assert_eq!(error_with(&settings(), name, value), Some(error), "{name}");
         }
+        for (name, value) in [("nbf", json!(1_000_060)), ("iss", json!("a")), ("aud", json!([]))] {
+            assert_eq!(error_with(&settings(), name, value), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn checks_issuer_and_audiences() {
+        let issuer = JwtSettings { issuer: Some("web".into()), ..settings() };
+        let audiences = JwtSettings { audiences: vec!["ios".into(), "web".into()], ..settings() };
+        assert_eq!(error_with(&issuer, "iss", json!("web")), None);
+        for value in [json!("web"), json!(["shop", "ios"])] {
+            assert_eq!(error_with(&audiences, "aud", value), None);
+        }
+        for value in [json!("shop"), json!(null), json!([]), json!(7), json!({"web": 1})] {
+            assert_eq!(error_with(&issuer, "iss", value.clone()), Some(TokenError::Issuer));
+            assert_eq!(error_with(&audiences, "aud", value), Some(TokenError::Audience));
+        }
+    }
+
+    #[test]
+    fn expiry_in_milliseconds_ends_the_session() {
+        let until = |exp: u64| validate(&json!({"sub": "ann", "exp": exp})).map(|ok| ok.until_ms);
+        assert_eq!(until(1_800_000_000_123), Ok(1_800_000_060_000));
+        // The end of the year 9999, in seconds.
+        assert_eq!(until(253_402_300_799), Ok(253_402_300_859_000));
     }
 
     #[test]
     fn expiry_allows_clock_skew() {
         let expired =
-            |exp: i64| validate(&json!({"sub": "ann", "exp": exp})) == Err(TokenError::Time);
+            |exp: i64| validate(&json!({"sub": "ann", "exp": exp})) == Err(TokenError::Expired);
         assert_eq!([999_939, 999_940, 999_941].map(expired), [true, true, false]);
     }
 }

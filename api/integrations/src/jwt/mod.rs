@@ -1,5 +1,5 @@
-//! Verifies client JWTs (docs/develop/authentication.md#jwt). A signature check takes up to 100
-//! µs, so it runs on worker threads.
+//! Verifies client JWTs (docs/develop/authentication.md#jwt). A signature check takes up to
+//! 1 ms, so it runs on worker threads.
 //!
 //! ```text
 //! shard ──effect──► queue ──► worker ── known key ───────┐
@@ -7,15 +7,20 @@
 //!   ◄──result── queue per shard ◄────────────────────────┘
 //! ```
 //! Both input queues are bounded. When one is full, the token is reported as unchecked and the
-//! client retries.
+//! client retries. SDKs treat a rejection as final, so a token is rejected for an unknown key only
+//! after a load that started after the token arrived.
 
 mod claims;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod key_loader;
 mod keys;
 mod settings;
+mod token;
 
 use std::{
     sync::{Arc, PoisonError, RwLock},
+    thread,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -28,13 +33,15 @@ use jindou_core::{
     },
 };
 use jindou_net::Handle;
+use jsonwebtoken::AlgorithmFamily;
 use ureq::tls::TlsConfig;
 
 pub use self::settings::{ClaimNames, JwtSettings, KeySource};
 use self::{
     claims::{Client, grant},
     key_loader::KeyLoader,
-    keys::{ExpectedClaims, KeySet},
+    keys::KeySet,
+    token::Token,
 };
 use crate::{
     StartError,
@@ -47,6 +54,10 @@ use crate::{
 const QUEUE_LEN_MAX: usize = 4_096;
 /// Maximum tokens waiting for a key refresh.
 const RETRY_QUEUE_LEN_MAX: usize = 1_024;
+/// Maximum size of a token in bytes.
+const TOKEN_SIZE_MAX: usize = 32 << 10;
+/// Maximum skipped keys logged per load.
+const SKIPPED_LOG_MAX: usize = 20;
 /// One worker verifies tokens about as fast as two shards accept clients.
 const SHARDS_PER_THREAD: u16 = 2;
 
@@ -62,21 +73,29 @@ pub struct JwtService {
 /// State shared by the workers.
 #[derive(Clone)]
 struct TokenVerifier {
-    /// `None` until the first successful load.
-    keys: Arc<RwLock<Option<Arc<KeySet>>>>,
-    names: Arc<ClaimNames>,
+    state: Arc<RwLock<KeyState>>,
+    settings: Arc<JwtSettings>,
     results: ShardQueues<(ConnId, Outcome)>,
 }
 
+#[derive(Clone, Default)]
+struct KeyState {
+    keys: Arc<KeySet>,
+    /// Whether the last load failed.
+    is_stale: bool,
+}
+
 impl TokenVerifier {
-    /// Validates a token against the loaded keys.
-    fn validate(&self, check: &TokenCheck) -> Outcome {
-        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let claims = keys.ok_or(TokenError::Unchecked)?.verify(&check.token)?;
+    fn state(&self) -> KeyState {
+        self.state.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn validate(&self, keys: &KeySet, check: &TokenCheck) -> Outcome {
+        let claims = keys.verify(&check.token)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_ms = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
         let client = Client { uid: &check.uid, device_flag: check.device_flag };
-        grant(&claims, &self.names, client, now_ms)
+        grant(&claims, &self.settings, client, now_ms)
     }
 
     fn respond(&self, conn: ConnId, outcome: Outcome) {
@@ -85,23 +104,28 @@ impl TokenVerifier {
 
     /// Reloads the keys, keeping the current ones on failure.
     fn reload_keys(&self, source: &mut KeyLoader) {
-        let was_unavailable = source.is_unavailable;
         match source.read() {
             Ok(None) => {}
-            Ok(Some(keys)) => {
-                let mut known = self.keys.write().unwrap_or_else(PoisonError::into_inner);
-                if known.as_ref().is_none_or(|known| known.count() != keys.count())
-                    || was_unavailable
-                {
-                    tracing::info!(count = keys.count(), "loaded clientJwt.keys");
+            Ok(Some(keys)) => self.install(keys),
+            Err(error) => {
+                if !self.state().is_stale {
+                    tracing::warn!(%error, "failed to load clientJwt.keys; keeping previous keys");
                 }
-                *known = Some(Arc::new(keys));
+                self.state.write().unwrap_or_else(PoisonError::into_inner).is_stale = true;
             }
-            Err(error) if !was_unavailable => {
-                tracing::warn!(%error, "failed to load clientJwt.keys; keeping previous keys");
-            }
-            Err(_) => {}
         }
+    }
+
+    fn install(&self, keys: KeySet) {
+        for key in keys.skipped.iter().take(SKIPPED_LOG_MAX) {
+            tracing::info!(kid = key.kid, reason = key.reason, "skipped a key in clientJwt.keys");
+        }
+        match keys.count() {
+            0 => tracing::warn!("clientJwt.keys has no usable key; rejecting all JWTs"),
+            count => tracing::info!(count, "loaded clientJwt.keys"),
+        }
+        let state = KeyState { keys: Arc::new(keys), is_stale: false };
+        *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
     }
 }
 
@@ -115,21 +139,21 @@ impl JwtService {
         tls: TlsConfig,
         shards: &Shards,
     ) -> Result<Option<Self>, StartError> {
-        let Some(JwtSettings { keys, issuer, audience, claims }) = settings else {
+        let Some(settings) = settings else {
             return Ok(None);
         };
         jindou_api::install_jwt_provider();
-        let expected_claims = ExpectedClaims { issuer: issuer.clone(), audience: audience.clone() };
-        let mut source = KeyLoader::new(keys, expected_claims, tls);
-        let first = match source.is_file() {
-            true => source.read().map_err(|error| StartError::JwtKeys(error.into()))?,
-            false => None,
-        };
+        let mut source = KeyLoader::new(&settings.keys, tls);
         let verifier = TokenVerifier {
-            keys: Arc::new(RwLock::new(first.map(Arc::new))),
-            names: Arc::new(claims.clone()),
+            state: Arc::default(),
+            settings: Arc::new(settings.clone()),
             results: shards.queues(),
         };
+        if source.is_file()
+            && let Some(keys) = source.read().map_err(|error| StartError::JwtKeys(error.into()))?
+        {
+            verifier.install(keys);
+        }
         let (queue, tokens) = flume::bounded::<TokenCheck>(QUEUE_LEN_MAX);
         let (retry_queue, retries) = flume::bounded(RETRY_QUEUE_LEN_MAX);
         for _ in 0..verifier.results.shard_count().div_ceil(SHARDS_PER_THREAD) {
@@ -145,7 +169,9 @@ impl JwtService {
 
     /// [`jindou_core::effect::Effect::CheckToken`].
     pub fn check(&self, check: TokenCheck) {
-        if let Err(error) = self.queue.try_send(check) {
+        if check.token.len() > TOKEN_SIZE_MAX {
+            self.verifier.respond(check.conn, Err(TokenError::TooLarge));
+        } else if let Err(error) = self.queue.try_send(check) {
             self.verifier.respond(error.into_inner().conn, Err(TokenError::Unchecked));
         }
     }
@@ -165,40 +191,75 @@ impl JwtService {
 }
 
 impl TokenVerifier {
-    /// Validates a token, or defers it to the refresher if its key is unknown.
+    /// Validates a token, or defers it to the refresher if its key may be new.
     fn check(&self, check: TokenCheck, retry_queue: &flume::Sender<TokenCheck>) {
-        let outcome = self.validate(&check);
-        if !matches!(outcome, Err(TokenError::Key | TokenError::Unchecked)) {
-            return self.respond(check.conn, outcome);
-        }
-        if let Err(error) = retry_queue.try_send(check) {
+        let KeyState { keys, is_stale } = self.state();
+        if let Some(outcome) = self.final_outcome(&keys, &check) {
+            self.respond(check.conn, outcome);
+        } else if is_stale && !self.has_key_file() {
+            // Waiting for an unreachable provider would time out stored tokens that look like JWTs.
+            self.respond(check.conn, Err(TokenError::Unchecked));
+        } else if let Err(error) = retry_queue.try_send(check) {
             self.respond(error.into_inner().conn, Err(TokenError::Unchecked));
         }
+    }
+
+    fn has_key_file(&self) -> bool {
+        matches!(self.settings.keys, KeySource::File(_))
+    }
+
+    /// Validates a token; `None` if it fails now but may pass with reloaded keys.
+    fn final_outcome(&self, keys: &KeySet, check: &TokenCheck) -> Option<Outcome> {
+        let outcome = self.validate(keys, check);
+        // A provider gives a new key a new ID, and never supplies a secret.
+        let may_be_published = |token: Token<'_>| {
+            !keys.has_key_for(&token) && token.algorithm.family() != AlgorithmFamily::Hmac
+        };
+        let needs_reload = matches!(
+            outcome,
+            Err(TokenError::Key | TokenError::KeyAlgorithm | TokenError::Signature)
+        ) && (self.has_key_file()
+            || Token::parse(&check.token).is_ok_and(may_be_published));
+        (!needs_reload).then_some(outcome)
     }
 
     /// Refreshes the keys periodically and retries tokens with unknown keys.
     fn run_refresher(&self, mut source: KeyLoader, retries: &flume::Receiver<TokenCheck>) {
         loop {
             match retries.recv_timeout(source.time_until_due()) {
-                Ok(check) => self.retry_with_reload(&check, &mut source),
+                Ok(first) => self.retry_with_reload(first, retries, &mut source),
                 Err(RecvTimeoutError::Timeout) => self.reload_keys(&mut source),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
     }
 
-    fn retry_with_reload(&self, check: &TokenCheck, source: &mut KeyLoader) {
-        let is_unknown =
-            |outcome: &Outcome| matches!(outcome, Err(TokenError::Key | TokenError::Unchecked));
-        let mut outcome = self.validate(check);
-        if is_unknown(&outcome) && source.may_force_reload() {
-            self.reload_keys(source);
-            outcome = self.validate(check);
+    /// Decides all waiting tokens with at most one load.
+    fn retry_with_reload(
+        &self,
+        first: TokenCheck,
+        retries: &flume::Receiver<TokenCheck>,
+        source: &mut KeyLoader,
+    ) {
+        let mut waiting: Vec<_> = std::iter::once(first).chain(retries.drain()).collect();
+        // The previous load may have brought their keys.
+        let keys = self.state().keys;
+        waiting.retain(|check| {
+            let Some(outcome) = self.final_outcome(&keys, check) else { return true };
+            self.respond(check.conn, outcome);
+            false
+        });
+        if waiting.is_empty() {
+            return;
         }
-        // The key source is unavailable, so the token cannot be declared invalid.
-        if is_unknown(&outcome) && source.is_unavailable {
-            outcome = Err(TokenError::Unchecked);
+        thread::sleep(source.time_until_allowed());
+        waiting.extend(retries.drain());
+        self.reload_keys(source);
+        let KeyState { keys, is_stale } = self.state();
+        for check in waiting {
+            let outcome =
+                if is_stale { Err(TokenError::Unchecked) } else { self.validate(&keys, &check) };
+            self.respond(check.conn, outcome);
         }
-        self.respond(check.conn, outcome);
     }
 }

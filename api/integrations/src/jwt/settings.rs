@@ -9,8 +9,8 @@ pub struct JwtSettings {
     pub keys: KeySource,
     /// Required issuer; `None` accepts any.
     pub issuer: Option<String>,
-    /// Required audience; `None` accepts only tokens without one.
-    pub audience: Option<String>,
+    /// Accepted audiences; if empty, only tokens without one are accepted.
+    pub audiences: Vec<String>,
     pub claims: ClaimNames,
 }
 
