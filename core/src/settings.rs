@@ -10,7 +10,7 @@ use crate::{
         jwt,
         webhook_event::webhook_flag,
     },
-    protocol::cidr::CidrSet,
+    protocol::{cidr::CidrSet, jsonrpc::Dialect},
 };
 
 /// A shard's settings. Times are in milliseconds and sizes in bytes.
@@ -36,6 +36,8 @@ pub struct Settings {
     pub encryption_off: bool,
     /// Disables JSON-RPC.
     pub json_off: bool,
+    /// The JSON-RPC dialect of connections whose URL selects none.
+    pub json_dialect: Dialect,
     /// EVENTs also carry the message ID as a string.
     pub id_strings_on: bool,
     /// No allow-list check for person channels.
@@ -158,6 +160,7 @@ impl Default for Settings {
             visitor_suffix: "___vstr".into(),
             encryption_off: false,
             json_off: false,
+            json_dialect: Dialect::V2,
             id_strings_on: false,
             person_allow_off: true,
             trusted_proxies: CidrSet::default(),

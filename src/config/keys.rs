@@ -115,6 +115,7 @@ keys! {
     "Clients and messages" {
         DISABLE_ENCRYPTION = flag("disableEncryption", CORE.encryption_off, "disable payload encryption; most SDKs do not support this").security();
         DISABLE_JSON_RPC = flag("disableJSONRPC", CORE.json_off, "reject JSON-RPC on the client ports").security();
+        JSON_RPC_DIALECT = key("jsonrpcDialect", Kind::Choice(&["v2", "v3"]), "v2", "JSON-RPC output format, unless the WebSocket URL selects one; Easy Android and Easy iOS need v3");
         DISABLE_CMD_SYNC = flag("disableCMDMessageSync", API.command_sync_off, "/message/sync and /message/syncack return an empty success response");
         ID_STRINGS_ON = flag("messageIdstrOn", CORE.id_strings_on, "add message_idstr to /message/send responses and EVENTs, because JavaScript rounds the numeric message_id");
         ALLOW_LIST_OFF = flag("whitelistOffOfPerson", CORE.person_allow_off, "true: person channels ignore allow lists").security();

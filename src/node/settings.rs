@@ -76,6 +76,7 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
         visitor_suffix: admission.visitors_suffix.as_deref().unwrap_or_default().into(),
         encryption_off: !admission.encryption,
         json_off: !admission.json_rpc,
+        json_dialect: admission.json_dialect,
         id_strings_on: config.messaging.id_strings,
         person_allow_off: !admission.person_allow_list,
         trusted_proxies: admission.trusted_proxies.clone(),
@@ -259,6 +260,7 @@ managerUID: boss
 managerToken: key
 disableEncryption: true
 disableJSONRPC: true
+jsonrpcDialect: v3
 messageIdstrOn: true
 whitelistOffOfPerson: false
 connIdleTime: 9s
@@ -306,6 +308,7 @@ batch: {sizeMax: 32KiB}
         let core = core(&config(FILE, &[]), SlotLayout::one_to_one(32));
         assert_eq!((core.node, core.shard_count, core.raft_group_count), (NodeId(7), 4, 32));
         assert!(core.token_auth && core.encryption_off && core.json_off && !core.person_allow_off);
+        assert_eq!(core.json_dialect, jindou_core::protocol::jsonrpc::Dialect::V3);
         assert!(core.id_strings_on && core.jwt_on);
         let names = [&core.manager_uid, &core.manager_token, &core.visitor_suffix];
         assert_eq!(names.map(|name| &**name), ["boss", "key", "_v"]);

@@ -1,6 +1,9 @@
 //! Authentication and client protocol settings.
 
-use jindou_core::protocol::cidr::{Cidr, CidrSet, ParseCidrError};
+use jindou_core::protocol::{
+    cidr::{Cidr, CidrSet, ParseCidrError},
+    jsonrpc::Dialect,
+};
 
 use super::client_jwt::ClientJwt;
 use crate::config::{ConfigError, keys, parsing::reader::Reader, secret::Secret};
@@ -27,6 +30,8 @@ pub struct Admission {
     pub encryption: bool,
     /// JSON-RPC is enabled on the client ports.
     pub json_rpc: bool,
+    /// The JSON-RPC dialect of connections whose URL selects none.
+    pub json_dialect: Dialect,
     /// Person channels enforce the recipient's allow list.
     pub person_allow_list: bool,
     /// `/message/sync` is enabled; otherwise it returns an empty success response.
@@ -56,6 +61,8 @@ impl Admission {
             visitors_suffix: visitors_suffix(reader),
             encryption: !reader.flag(&keys::DISABLE_ENCRYPTION),
             json_rpc: !reader.flag(&keys::DISABLE_JSON_RPC),
+            json_dialect: Dialect::from_name(&reader.choice(&keys::JSON_RPC_DIALECT))
+                .unwrap_or_default(),
             person_allow_list: !reader.flag(&keys::ALLOW_LIST_OFF),
             cmd_message_sync: !reader.flag(&keys::DISABLE_CMD_SYNC),
             trusted_proxies: trusted_proxies(reader),
