@@ -385,7 +385,8 @@ impl Session {
             },
             (None, id) => {
                 if let Ok(client_seq) = id.parse() {
-                    let result: serde_json::Value = read(reply.result).unwrap_or_default();
+                    let result: serde_json::Value =
+                        read(reply.result.or(reply.error)).unwrap_or_default();
                     let seq = result.get("messageSeq").and_then(serde_json::Value::as_u64);
                     let message_seq = seq.and_then(|seq| u32::try_from(seq).ok()).unwrap_or(0);
                     let reason = reason_of(&result);

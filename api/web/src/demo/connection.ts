@@ -118,7 +118,9 @@ export class Connection {
       if (reasonCode !== BUSY) answer = { seq: messageSeq, reason: reasonCode };
     } catch (error) {
       // The SDK's own errors say that no answer came; the server's are objects.
-      if (!(error instanceof Error)) answer = { seq: 0, reason: 0 };
+      // In the v3 dialect, they include rejections.
+      const { code = 0 } = error as { code?: number };
+      if (!(error instanceof Error) && code !== BUSY) answer = { seq: 0, reason: code };
     }
     if (answer) {
       this.unanswered.delete(clientNo);

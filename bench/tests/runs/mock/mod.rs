@@ -193,7 +193,12 @@ fn client(mut socket: TcpStream, transport: Transport, shared: &Shared, fault: F
                                 node_id: 1,
                             };
                             put(framing, &mut out, |out| {
-                                jsonrpc::encode_connect_result(out, &id, &result);
+                                jsonrpc::encode_connect_result(
+                                    out,
+                                    jsonrpc::Dialect::V2,
+                                    &id,
+                                    &result,
+                                );
                             });
                             let entry = Session {
                                 socket: Arc::clone(&writer),
@@ -215,7 +220,7 @@ fn client(mut socket: TcpStream, transport: Transport, shared: &Shared, fault: F
                             };
                             let ack = deliver(shared, &post, fault);
                             put(framing, &mut out, |out| {
-                                jsonrpc::encode_send_result(out, &id, &ack)
+                                jsonrpc::encode_send_result(out, jsonrpc::Dialect::V2, &id, &ack)
                             });
                         }
                         RpcCall::Ping => {
@@ -361,7 +366,9 @@ fn recv(session: &Session, post: &Post<'_>, id: i64, seq: u32, fault: Fault) {
     };
     let mut out = Vec::new();
     if session.json {
-        put(session.framing, &mut out, |out| jsonrpc::encode_recv(out, &head, post.payload));
+        put(session.framing, &mut out, |out| {
+            jsonrpc::encode_recv(out, jsonrpc::Dialect::V2, &head, post.payload)
+        });
     } else {
         session
             .framing
