@@ -1,6 +1,7 @@
 //! HTTP building blocks shared by all handlers: request and response types, errors, query strings,
-//! static files and time formats.
+//! compression, static files and time formats.
 
+pub(crate) mod gzip;
 pub(crate) mod query;
 pub(crate) mod response;
 pub(crate) mod static_file;
