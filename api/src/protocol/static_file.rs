@@ -3,15 +3,13 @@
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderName, HeaderValue, StatusCode,
-    header::{
-        ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, ETAG, IF_NONE_MATCH, VARY,
-        X_CONTENT_TYPE_OPTIONS,
-    },
+    header::{CACHE_CONTROL, CONTENT_ENCODING, ETAG, IF_NONE_MATCH, VARY, X_CONTENT_TYPE_OPTIONS},
 };
 
 use jindou_core::model::id::fnv1a_64;
 
 use crate::protocol::{
+    gzip::accepts_gzip,
     query::Query,
     types::{HttpRequest, HttpResponse},
 };
@@ -103,30 +101,16 @@ fn matches_etag(tags: &HeaderValue, version: &str) -> bool {
         .any(|tag| tag == "*" || tag == version)
 }
 
-/// Whether Accept-Encoding lists gzip or `*` with a nonzero weight (RFC 9110 §12.5.3).
-fn accepts_gzip(request: &HeaderMap) -> bool {
-    let all = request.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-    let mut any = false;
-    for coding in all.flat_map(|value| value.split(',')) {
-        let mut parts = coding.split(';').map(str::trim);
-        let name = parts.next().unwrap_or_default();
-        let weight = parts.find_map(|part| part.strip_prefix("q=")).unwrap_or("1");
-        let is_accepted = weight.parse::<f32>().is_ok_and(|weight| weight > 0.0);
-        if name.eq_ignore_ascii_case("gzip") {
-            return is_accepted;
-        }
-        any |= name == "*" && is_accepted;
-    }
-    any
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
     use std::net::Ipv4Addr;
 
-    use http::{Method, header::CONTENT_TYPE};
+    use http::{
+        Method,
+        header::{ACCEPT_ENCODING, CONTENT_TYPE},
+    };
 
     use super::*;
 

@@ -19,6 +19,7 @@ use crate::{
     json::to_json,
     node::{Node, plugin::Upload},
     protocol::{
+        gzip,
         query::{Query, decode_for_routes},
         response::ApiError,
         types::{HttpRequest, HttpResponse},
@@ -71,6 +72,8 @@ pub struct AuthorizedRequest {
     /// The CORS origin allowed to read the response.
     origin: Option<HeaderValue>,
     is_upload: bool,
+    /// Whether to compress the response.
+    use_gzip: bool,
     req: ApiRequest,
 }
 
@@ -283,6 +286,9 @@ impl Api {
                     self.state.log_rejection(path, &client.to_string(), &refusal.cause());
                     return Err(refusal.into_response());
                 }
+                let use_gzip = port == Port::Manager
+                    && !is_under(path, METRICS)
+                    && gzip::accepts_gzip(&head.headers);
                 let path = path.to_owned();
                 Ok(AuthorizedRequest {
                     handler,
@@ -291,6 +297,7 @@ impl Api {
                     path,
                     origin,
                     is_upload,
+                    use_gzip,
                     req,
                 })
             }
@@ -318,7 +325,7 @@ impl Api {
     }
 
     async fn run_handler(&self, authorized: AuthorizedRequest, body: Bytes) -> HttpResponse {
-        let AuthorizedRequest { handler, action, path, origin, mut req, .. } = authorized;
+        let AuthorizedRequest { handler, action, path, origin, use_gzip, mut req, .. } = authorized;
         req.body = body;
         let mut result = handler(&self.state, &req).await;
         if let Some(dry_run_target) = req.dry_run {
@@ -334,6 +341,9 @@ impl Api {
             }
         };
         self.add_cors_headers(&mut response.headers, origin);
+        if use_gzip {
+            Box::pin(gzip::compress(self.node(), &mut response)).await;
+        }
         response
     }
 

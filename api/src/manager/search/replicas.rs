@@ -74,6 +74,13 @@ pub(crate) async fn config(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let found =
         scan(api, Scan { raft_group: raft_group.id, query, after: None, count_max: 1 }).await?;
     let found = ChannelSummary::from_rows(found.rows).ok_or(ApiError::Internal)?;
+    // A channel can have messages without ever having been created.
+    if found.is_empty() {
+        let summary = summaries(api, raft_group.id, vec![channel.clone()]).await?.pop();
+        if summary.is_none_or(|summary| summary.last_seq == 0) {
+            return Err(ApiError::Static("not found"));
+        }
+    }
     let times = found.first().map(|found| found.times).unwrap_or_default();
     Ok(json_response(&ConfigJson {
         id: channel_row_id(&channel),

@@ -83,6 +83,28 @@ fn invalid_ids_and_failures_return_errors() {
     assert_eq!(fixture.get("/cluster/channels/g/x/subscribers"), err("internal error"));
 }
 
+#[test]
+fn channel_without_row_has_config_once_it_has_messages() {
+    use crate::cluster::tests::{raft_group_view, three_nodes};
+
+    let config = |last_seq| {
+        let fixture = Fixture::configured(
+            move |_, request| match request {
+                Request::Scan(_) => scanned(ScanRows::Channels(Vec::new()), None),
+                _ => Reply::Summaries(vec![Summary { last_seq, ..Summary::default() }]),
+            },
+            |node, _| {
+                let mut view = three_nodes();
+                view.raft_groups = (0..64).map(|n| raft_group_view(n, 1001, &[1001])).collect();
+                node.cluster = Ok(view);
+            },
+        );
+        fixture.get("/cluster/channels/a@b/1/config")
+    };
+    assert_eq!(config(0), err("not found"));
+    assert_eq!(config(1).0, 200);
+}
+
 /// A mock store that pages like the real one, two rows at a time.
 mod store {
     use super::*;

@@ -37,6 +37,7 @@ const REJECTED: &[(&str, &str)] = &[
     ("/pluginconfig/{plugin}", "plugin not found"),
     ("/pluginlogs/{plugin}", "plugin not found"),
     ("/cluster/channels/{id}/{type}/migrate", "slot"),
+    ("/cluster/channels/{id}/{type}/config", "not found"),
 ];
 
 /// An empty page of the scanned row type.
