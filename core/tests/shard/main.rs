@@ -21,6 +21,7 @@ mod flow_control;
 mod group_size;
 mod imports;
 mod integrations;
+mod jsonrpc_dialects;
 mod nodes;
 mod regressions;
 mod rejections;

@@ -14,26 +14,31 @@ pub const STEPS: usize = 11;
 
 #[test]
 fn npm_wukongimjssdk_round_trip() {
-    npm_round_trip("js", "main.js");
+    npm_round_trip("js", "main.js", "");
 }
 
 #[test]
 fn npm_easyjssdk_round_trip() {
-    npm_round_trip("easy", "easy.js");
+    npm_round_trip("easy", "easy.js", "");
 }
 
-fn npm_round_trip(run: &str, program: &str) {
+#[test]
+fn npm_easyjssdk_round_trip_in_v3_dialect() {
+    npm_round_trip("easy3", "easy.js", "/?jsonrpcDialect=v3");
+}
+
+fn npm_round_trip(run: &str, program: &str, target: &str) {
     let dir = repository("tests/sdk/js");
     let files = ["package.json", "package-lock.json", ".npmrc", "story.js", program];
     let installed = npm(&format!("sdk-{run}"), &dir, &files);
-    round_trip(run, Command::new("node").arg(program).current_dir(installed));
+    round_trip(run, target, Command::new("node").arg(program).current_dir(installed));
 }
 
 #[test]
 fn pypi_wukong_easy_sdk_round_trip() {
     let python = python("venv-sdk", "tests/sdk/python/requirements.txt");
     let main = repository("tests/sdk/python/main.py");
-    round_trip("py", Command::new(python).arg("-B").arg(main));
+    round_trip("py", "", Command::new(python).arg("-B").arg(main));
 }
 
 #[test]
@@ -44,15 +49,16 @@ fn crate_wukong_easy_sdk_round_trip() {
     let mut build = Command::new(cargo);
     build.args(["build", "--quiet", "--locked", "--target-dir"]).arg(&target);
     run_checked(build.current_dir(dir));
-    round_trip("rs", &mut Command::new(target.join("debug/jindou-sdk-round-trip")));
+    round_trip("rs", "", &mut Command::new(target.join("debug/jindou-sdk-round-trip")));
 }
 
 /// Runs a client against a node with token authentication, restarting the node at its request.
-fn round_trip(run: &str, program: &mut Command) {
+/// `target` is the path and query of the WebSocket URL.
+fn round_trip(run: &str, target: &str, program: &mut Command) {
     let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
     program
         .env("JINDOU_API", format!("http://{}", node.api_address()))
-        .env("JINDOU_WS", format!("ws://{}", node.ws()))
+        .env("JINDOU_WS", format!("ws://{}{target}", node.ws()))
         .env("JINDOU_RUN", run);
     run_client(&mut node, program, STEPS, ROUND_TRIP_TIMEOUT);
 }
