@@ -82,7 +82,7 @@ fn main() {
         });
         measure(&format!("recv, JSON-RPC, {size} B"), ROUNDS, || {
             out.clear();
-            jsonrpc::encode_recv(&mut out, &head, black_box(&payload));
+            jsonrpc::encode_recv(&mut out, jsonrpc::Dialect::V2, &head, black_box(&payload));
             black_box(&out);
         });
         let mut sealed = Vec::new();

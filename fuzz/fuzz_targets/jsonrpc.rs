@@ -1,7 +1,10 @@
-//! Fuzzes the JSON-RPC scanner and decoders.
+//! Fuzzes the JSON-RPC scanner, decoders and payload embedding.
 #![no_main]
 
-use jindou_core::protocol::jsonrpc::{Scan, Scanner, decode, decode_reply, encode_error};
+use jindou_core::protocol::{
+    frame::RecvHead,
+    jsonrpc::{Dialect, Scan, Scanner, decode, decode_reply, encode_error, encode_recv},
+};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
@@ -33,4 +36,10 @@ fuzz_target!(|data: &[u8]| {
         }
     }
     let _ = decode(data);
+    // With any payload, a recv must be one complete object in UTF-8.
+    let mut recv = Vec::new();
+    encode_recv(&mut recv, Dialect::V3, &RecvHead::default(), data);
+    assert_eq!(Scanner::default().scan(&recv), Scan::Complete { skip: 0, end: recv.len() });
+    decode_reply(&recv).expect("an encoded recv decodes");
+    assert!(std::str::from_utf8(&recv).is_ok());
 });

@@ -7,9 +7,9 @@ use jindou_core::protocol::{
     frame::{Event, Flags, RecvHead, Sendack},
     inbound::{Inbound, Incoming, Transport},
     jsonrpc::{
-        ConnectResult, RpcCall, RpcError, RpcId, RpcRecv, RpcRequest, decode, decode_reply,
-        encode_connect_result, encode_disconnect, encode_error, encode_event, encode_ping_result,
-        encode_recv, encode_send_result,
+        ConnectResult, Dialect, RpcCall, RpcError, RpcId, RpcRecv, RpcRequest, decode,
+        decode_reply, encode_connect_result, encode_disconnect, encode_error, encode_event,
+        encode_ping_result, encode_recv, encode_send_result,
     },
 };
 use serde_json::{Value, json};
@@ -167,7 +167,7 @@ fn reencode(text: &str) -> String {
             use base64::Engine;
             let payload = recv.payload.unwrap_or_default();
             let payload = base64::engine::general_purpose::STANDARD.decode(payload).unwrap();
-            encode_recv(&mut out, &head, &payload);
+            encode_recv(&mut out, Dialect::V2, &head, &payload);
         }
         ("event", _) => {
             let event = Event {
@@ -179,7 +179,12 @@ fn reencode(text: &str) -> String {
             encode_event(&mut out, &event);
         }
         ("disconnect", _) => {
-            encode_disconnect(&mut out, number(params, "reasonCode"), str(params, "reason"));
+            encode_disconnect(
+                &mut out,
+                Dialect::V2,
+                number(params, "reasonCode"),
+                str(params, "reason"),
+            );
         }
         _ if result["messageId"].is_string() => {
             let ack = Sendack {
@@ -189,7 +194,7 @@ fn reencode(text: &str) -> String {
                 message_seq: number(result, "messageSeq"),
                 reason: number(result, "reasonCode"),
             };
-            encode_send_result(&mut out, id, &ack);
+            encode_send_result(&mut out, Dialect::V2, id, &ack);
         }
         _ if result["nodeId"].is_number() => {
             let result = ConnectResult {
@@ -198,7 +203,7 @@ fn reencode(text: &str) -> String {
                 reason: number(result, "reasonCode"),
                 node_id: number(result, "nodeId"),
             };
-            encode_connect_result(&mut out, id, &result);
+            encode_connect_result(&mut out, Dialect::V2, id, &result);
         }
         _ => encode_ping_result(&mut out, id),
     }
@@ -366,4 +371,12 @@ fn object_above_1_mib_closes_connection() {
     assert_eq!(transcript(&[ping, &above, ping]), ["p", error]);
     let (front, back) = above.split_at(500_000);
     assert_eq!(transcript(&[ping, front, back, ping]), ["p", error]);
+}
+
+#[test]
+fn v3_disconnect_has_code_and_reason() {
+    let mut out = Vec::new();
+    encode_disconnect(&mut out, Dialect::V3, 12, "");
+    let object: Value = serde_json::from_slice(&out).unwrap();
+    assert_eq!(object["params"], json!({"reasonCode": 12, "code": 12, "reason": ""}));
 }

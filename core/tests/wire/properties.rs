@@ -386,11 +386,28 @@ proptest! {
     }
 
     #[test]
+    fn v3_payload_stays_inside_its_member(
+        fields in any_fields(),
+        payload in r#"\{("a":(1|1e999|"é"|"\\ud83d"|\[\]|\{\}))?([{}",\\]|,"fromUid":"x"){0,2}\}"#,
+    ) {
+        use base64::Engine;
+        let [v2, v3] = [jsonrpc::Dialect::V2, jsonrpc::Dialect::V3].map(|dialect| {
+            let mut out = Vec::new();
+            jsonrpc::encode_recv(&mut out, dialect, &fields.head(), payload.as_bytes());
+            serde_json::from_slice::<serde_json::Value>(&out).unwrap();
+            let params = jsonrpc::decode_reply(&out).unwrap().params.unwrap();
+            serde_json::from_str::<jsonrpc::RpcRecv>(params.get()).unwrap()
+        });
+        prop_assert_eq!(&v2, &v3);
+        prop_assert_eq!(v3.payload, Some(base64::engine::general_purpose::STANDARD.encode(payload)));
+    }
+
+    #[test]
     fn json_recvs_round_trip(fields in any_fields()) {
         use base64::Engine;
         let head = fields.head();
         let mut out = Vec::new();
-        jsonrpc::encode_recv(&mut out, &head, &fields.payload);
+        jsonrpc::encode_recv(&mut out, jsonrpc::Dialect::V2, &head, &fields.payload);
         let reply = jsonrpc::decode_reply(&out).unwrap();
         prop_assert_eq!(reply.method.as_deref(), Some("recv"));
         let recv: jsonrpc::RpcRecv = serde_json::from_str(reply.params.unwrap().get()).unwrap();

@@ -137,6 +137,7 @@ fn invalid_upgrade_gets_http_error() {
         lines.filter(|line| !line.starts_with(name)).collect::<String>()
     };
     check("GET / HTTP/1.1\r\nHost: x\r\n\r\n", "400", UpgradeError::Header("Upgrade"));
+    check(&UPGRADE.replace("y=1", "jsonrpcDialect=v4"), "400", UpgradeError::Dialect);
     check(&without("Host"), "400", UpgradeError::Header("Host"));
     check(&without("Connection"), "400", UpgradeError::Header("Connection"));
     check(&without("Sec-WebSocket-Key"), "400", UpgradeError::Header("Sec-WebSocket-Key"));

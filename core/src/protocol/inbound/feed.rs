@@ -168,6 +168,7 @@ impl Feed<'_> {
                     return Ok(Refill::Nothing);
                 };
                 self.offset += upgrade.size;
+                self.inbound.dialect = upgrade.dialect;
                 self.inbound.transport = TransportState::Ws(Reader::new(self.inbound.role));
                 Ok(match upgrade.forwarded.is_empty() {
                     true => Refill::Payload,

@@ -15,7 +15,7 @@ pub use feed::Feed;
 
 use super::{
     frame::{Frame, FrameError, VERSION_LATEST},
-    jsonrpc::{OBJECT_SIZE_MAX, RpcError, RpcReply, RpcRequest, Scanner},
+    jsonrpc::{Dialect, OBJECT_SIZE_MAX, RpcError, RpcReply, RpcRequest, Scanner},
     proxy::ProxyError,
     websocket::{CloseCode, Reader, Role, UpgradeError, WebSocketError, accept_key},
 };
@@ -135,6 +135,7 @@ pub struct Inbound {
     mode: Mode,
     role: Role,
     json_allowed: bool,
+    dialect: Option<Dialect>,
     version: u8,
     /// The number of bytes at the front of `raw` that are already unmasked payload.
     ready: usize,
@@ -159,6 +160,7 @@ impl Inbound {
             mode: Mode::Start,
             role: Role::Server,
             json_allowed,
+            dialect: None,
             version: VERSION_LATEST,
             ready: 0,
             raw: Vec::new(),
@@ -191,6 +193,12 @@ impl Inbound {
             Mode::Binary => Some(false),
             Mode::Json(_) => Some(true),
         }
+    }
+
+    /// The JSON-RPC dialect that the WebSocket URL selected, if any.
+    #[must_use]
+    pub const fn dialect(&self) -> Option<Dialect> {
+        self.dialect
     }
 
     /// Whether the transport is up: always on TCP, after the upgrade on WebSocket.

@@ -2,13 +2,14 @@
 
 use std::borrow::Cow;
 
-use serde::Deserialize;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::{
-    RpcId,
+    Dialect, RpcId,
     encode::{base64, header, number, put, setting, string},
-    value::SETTING_NAMES,
+    value::{SETTING_NAMES, text},
 };
 use crate::protocol::frame::{Connect, Recvack, Send};
 
@@ -33,10 +34,10 @@ pub fn encode_connect(out: &mut Vec<u8>, id: &str, connect: &Connect<'_>) {
 /// Appends a send request; the payload is plain, client seq and message key are not part of it.
 pub fn encode_send(out: &mut Vec<u8>, id: &str, send: &Send<'_>) {
     request(out, "send", Some(id));
-    header(out, send.flags);
+    header(out, Dialect::V2, send.flags);
     put(out, ",");
     if send.setting != 0 {
-        setting(out, send.setting);
+        setting(out, Dialect::V2, send.setting);
         put(out, ",");
     }
     if send.expire != 0 {
@@ -63,7 +64,7 @@ pub fn encode_send(out: &mut Vec<u8>, id: &str, send: &Send<'_>) {
 /// Appends a recvack notification.
 pub fn encode_recvack(out: &mut Vec<u8>, ack: &Recvack) {
     request(out, "recvack", None);
-    header(out, ack.flags);
+    header(out, Dialect::V2, ack.flags);
     put(out, ",\"messageId\":\"");
     number(out, ack.message_id);
     put(out, "\",\"messageSeq\":");
@@ -135,8 +136,14 @@ pub struct RpcRecv {
     pub channel_type: u8,
     pub topic: String,
     pub from_uid: String,
-    /// Base64; `None` for `null`.
+    /// Base64 in both dialects; `None` for `null`.
+    #[serde(deserialize_with = "payload_as_base64")]
     pub payload: Option<String>,
+}
+
+fn payload_as_base64<'de, D: Deserializer<'de>>(json: D) -> Result<Option<String>, D::Error> {
+    let value = Option::<&RawValue>::deserialize(json)?.map(RawValue::get);
+    Ok(value.map(|value| text(value).map_or_else(|| STANDARD.encode(value), Cow::into_owned)))
 }
 
 /// The member `header`.

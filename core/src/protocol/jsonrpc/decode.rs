@@ -210,7 +210,7 @@ fn recvack<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
 
 fn disconnect<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
     Ok(RpcCall::Disconnect {
-        reason: low_byte(params.number("reasonCode", "reasonCode", "jsonrpc.ReasonCodeEnum")?),
+        reason: low_byte(params.number("reasonCode", "reason_code", "jsonrpc.ReasonCodeEnum")?),
         text: params.str("reason", "reason")?,
     })
 }

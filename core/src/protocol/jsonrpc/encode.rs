@@ -2,8 +2,11 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 
-use super::{RpcId, value::SETTING_NAMES};
-use crate::protocol::frame::{Event, Flags, RecvHead, Sendack};
+use super::{Dialect, RpcId, embed::is_embeddable, value::SETTING_NAMES};
+use crate::protocol::{
+    frame::{Event, Flags, RecvHead, Sendack},
+    reason_code::Code,
+};
 
 /// The result of a successful connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,7 +15,7 @@ pub struct ConnectResult {
     pub server_version: u8,
     /// Server's clock minus the client's, in ms.
     pub time_diff: i64,
-    /// A [`crate::protocol::reason_code::Code`], Success.
+    /// A [`Code`], Success.
     pub reason: u8,
     /// Node that holds the socket.
     pub node_id: u64,
@@ -22,6 +25,7 @@ pub struct ConnectResult {
 /// instead, with the reason code and its name (docs/reference/client-protocol.md#json-rpc).
 pub fn encode_connect_result<'a>(
     out: &mut Vec<u8>,
+    dialect: Dialect,
     id: impl Into<RpcId<'a>>,
     result: &ConnectResult,
 ) {
@@ -34,15 +38,35 @@ pub fn encode_connect_result<'a>(
     number(out, result.reason);
     put(out, ",\"nodeId\":");
     number(out, result.node_id);
+    if dialect == Dialect::V3 {
+        put(out, ",\"server_version\":");
+        number(out, result.server_version);
+        put(out, ",\"server_key\":\"\",\"time_diff\":");
+        number(out, result.time_diff);
+        put(out, ",\"reason_code\":");
+        number(out, result.reason);
+        put(out, ",\"node_id\":");
+        number(out, result.node_id);
+    }
     put(out, "}}");
 }
 
-/// Appends the result of send, which is also used for rejections.
-pub fn encode_send_result<'a>(out: &mut Vec<u8>, id: impl Into<RpcId<'a>>, ack: &Sendack) {
+/// Appends the response to send. A rejection is a result in v2, and an error in v3, because Easy
+/// Android treats every result as success.
+pub fn encode_send_result<'a>(
+    out: &mut Vec<u8>,
+    dialect: Dialect,
+    id: impl Into<RpcId<'a>>,
+    ack: &Sendack,
+) {
+    if dialect == Dialect::V3 && ack.reason != u8::from(Code::Success) {
+        let name = Code::from_u8(ack.reason).map_or("Rejected", Code::name);
+        return encode_error(out, Some(id), ack.reason, name);
+    }
     reply(out, &id.into());
     put(out, ",\"result\":{");
     if ack.flags != Flags::default() {
-        header(out, ack.flags);
+        header(out, dialect, ack.flags);
         put(out, ",");
     }
     put(out, "\"messageId\":\"");
@@ -51,6 +75,14 @@ pub fn encode_send_result<'a>(out: &mut Vec<u8>, id: impl Into<RpcId<'a>>, ack: 
     number(out, ack.message_seq);
     put(out, ",\"reasonCode\":");
     number(out, ack.reason);
+    if dialect == Dialect::V3 {
+        put(out, ",\"message_id\":\"");
+        number(out, ack.message_id);
+        put(out, "\",\"message_seq\":");
+        number(out, ack.message_seq);
+        put(out, ",\"reason_code\":");
+        number(out, ack.reason);
+    }
     put(out, "}}");
 }
 
@@ -76,12 +108,12 @@ pub fn encode_error<'a>(
 }
 
 /// Appends a message to a client. The header is always there; `payload` is plain.
-pub fn encode_recv(out: &mut Vec<u8>, head: &RecvHead<'_>, payload: &[u8]) {
+pub fn encode_recv(out: &mut Vec<u8>, dialect: Dialect, head: &RecvHead<'_>, payload: &[u8]) {
     put(out, "{\"jsonrpc\":\"2.0\",\"method\":\"recv\",\"params\":{");
-    header(out, head.flags);
+    header(out, dialect, head.flags);
     put(out, ",");
     if head.setting != 0 {
-        setting(out, head.setting);
+        setting(out, dialect, head.setting);
         put(out, ",");
     }
     if head.expire != 0 {
@@ -109,9 +141,15 @@ pub fn encode_recv(out: &mut Vec<u8>, head: &RecvHead<'_>, payload: &[u8]) {
     }
     put(out, ",\"fromUid\":");
     string(out, head.from_uid);
-    put(out, ",\"payload\":\"");
-    base64(out, payload);
-    put(out, "\"}}");
+    if dialect == Dialect::V3 && is_embeddable(payload) {
+        put(out, ",\"payload\":");
+        out.extend_from_slice(payload);
+        put(out, "}}");
+    } else {
+        put(out, ",\"payload\":\"");
+        base64(out, payload);
+        put(out, "\"}}");
+    }
 }
 
 /// Appends an event; its data is JSON text inside a string.
@@ -128,10 +166,15 @@ pub fn encode_event(out: &mut Vec<u8>, event: &Event<'_>) {
 }
 
 /// Appends the notification that ends a session.
-pub fn encode_disconnect(out: &mut Vec<u8>, reason: u8, text: &str) {
+pub fn encode_disconnect(out: &mut Vec<u8>, dialect: Dialect, reason: u8, text: &str) {
     put(out, "{\"jsonrpc\":\"2.0\",\"method\":\"disconnect\",\"params\":{\"reasonCode\":");
     number(out, reason);
-    if !text.is_empty() {
+    // Easy Android reads `code`, and requires `reason`.
+    if dialect == Dialect::V3 {
+        put(out, ",\"code\":");
+        number(out, reason);
+    }
+    if dialect == Dialect::V3 || !text.is_empty() {
         put(out, ",\"reason\":");
         string(out, text);
     }
@@ -150,11 +193,12 @@ fn reply(out: &mut Vec<u8>, id: &RpcId<'_>) {
     }
 }
 
-/// The member `header`, empty where no flag is set.
-pub(super) fn header(out: &mut Vec<u8>, flags: Flags) {
+/// The member `header`.
+pub(super) fn header(out: &mut Vec<u8>, dialect: Dialect, flags: Flags) {
     put(out, "\"header\":{");
     put_flags(
         out,
+        dialect,
         [
             ("noPersist", flags.no_persist),
             ("redDot", flags.red_dot),
@@ -166,19 +210,20 @@ pub(super) fn header(out: &mut Vec<u8>, flags: Flags) {
 }
 
 /// The member `setting`.
-pub(super) fn setting(out: &mut Vec<u8>, bits: u8) {
+pub(super) fn setting(out: &mut Vec<u8>, dialect: Dialect, bits: u8) {
     put(out, "\"setting\":{");
-    put_flags(out, SETTING_NAMES.map(|(name, bit)| (name, bits & bit != 0)));
+    put_flags(out, dialect, SETTING_NAMES.map(|(name, bit)| (name, bits & bit != 0)));
     put(out, "}");
 }
 
-/// Writes the flags that are set.
-fn put_flags(out: &mut Vec<u8>, names: [(&str, bool); 4]) {
+/// Writes the flags that are set, or all of them in v3: Easy Android takes a missing `redDot` as
+/// true, and `stream` is not optional in Easy iOS.
+fn put_flags(out: &mut Vec<u8>, dialect: Dialect, names: [(&str, bool); 4]) {
     let mut first = true;
-    for (name, _) in names.into_iter().filter(|(_, on)| *on) {
+    for (name, on) in names.into_iter().filter(|(_, on)| *on || dialect == Dialect::V3) {
         put(out, if first { "\"" } else { ",\"" });
         put(out, name);
-        put(out, "\":true");
+        put(out, if on { "\":true" } else { "\":false" });
         first = false;
     }
 }

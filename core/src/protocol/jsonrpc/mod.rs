@@ -5,6 +5,7 @@
 
 mod client;
 mod decode;
+mod embed;
 pub(super) mod encode;
 mod id;
 mod scan;
@@ -29,6 +30,29 @@ use crate::protocol::go_json::SyntaxError;
 
 /// Largest object, in bytes.
 pub const OBJECT_SIZE_MAX: usize = 1_048_576;
+
+/// The format of the objects that the server writes (docs/reference/client-protocol.md#dialects).
+/// Requests are decoded the same way in both.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Dialect {
+    /// WuKongIM v2.2.5's format.
+    #[default]
+    V2,
+    /// The format that SDKs written for WuKongIM v3 expect.
+    V3,
+}
+
+impl Dialect {
+    /// Parses the value of the `jsonrpcDialect` setting or URL parameter.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "v2" | "V2" => Some(Self::V2),
+            "v3" | "V3" => Some(Self::V3),
+            _ => None,
+        }
+    }
+}
 
 /// A request or notification from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +111,7 @@ pub struct RpcSend<'a> {
     pub expire: u32,
     /// Read regardless of the topic setting bit.
     pub topic: Cow<'a, str>,
-    /// Decoded from base64, or the compact text of an object or array (docs/reference/client-protocol.md#json-rpc).
+    /// Decoded from base64, or JSON text (docs/reference/client-protocol.md#json-rpc).
     pub payload: Vec<u8>,
 }
 

@@ -143,8 +143,8 @@ impl<'a> Object<'a> {
     }
 
     /// A bool, false when absent.
-    fn bool(&self, name: &str) -> Result<bool, String> {
-        match self.get(name, name) {
+    fn bool(&self, name: &str, alias: &str) -> Result<bool, String> {
+        match self.get(name, alias) {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
             Some(value) => Err(self.mismatch(value, name, "bool")),
@@ -182,10 +182,10 @@ impl<'a> Object<'a> {
             format!("struct field {owner}.header of type jsonrpc.Header")
         })?;
         Ok(Flags {
-            no_persist: header.bool("noPersist")?,
-            red_dot: header.bool("redDot")?,
-            sync_once: header.bool("syncOnce")?,
-            dup: header.bool("dup")?,
+            no_persist: header.bool("noPersist", "no_persist")?,
+            red_dot: header.bool("redDot", "red_dot")?,
+            sync_once: header.bool("syncOnce", "sync_once")?,
+            dup: header.bool("dup", "dup")?,
         })
     }
 
@@ -200,14 +200,15 @@ impl<'a> Object<'a> {
         })?;
         let mut bits = 0;
         for (name, bit) in SETTING_NAMES {
-            if flags.bool(name)? {
+            if flags.bool(name, name)? {
                 bits |= bit;
             }
         }
         Ok(bits)
     }
 
-    /// The member `payload`: base64, or the compact text of an object or array.
+    /// The member `payload`: a string of base64 or JSON text, or an object or array, which is
+    /// compacted. A string that is both, such as `1234`, is base64, as in v2.2.5.
     pub(super) fn payload(&self) -> Result<Vec<u8>, String> {
         let Some(value) = self.get("payload", "payload") else {
             return Ok(Vec::new());
@@ -215,8 +216,13 @@ impl<'a> Object<'a> {
         match kind(value) {
             "string" => {
                 let text = text(value).unwrap_or_default();
-                decode_base64(text.as_bytes())
-                    .map_err(|offset| format!("illegal base64 data at input byte {offset}"))
+                match decode_base64(text.as_bytes()) {
+                    Ok(bytes) => Ok(bytes),
+                    Err(_) if serde_json::from_str::<&RawValue>(&text).is_ok() => {
+                        Ok(text.into_owned().into_bytes())
+                    }
+                    Err(offset) => Err(format!("illegal base64 data at input byte {offset}")),
+                }
             }
             "object" | "array" => Ok(compact(value)),
             _ => Err(self.mismatch(value, "payload", "[]uint8")),

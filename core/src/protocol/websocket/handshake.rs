@@ -4,7 +4,7 @@ use httparse::{Header, Request, Response, Status};
 use memchr::memmem;
 use tungstenite::handshake::derive_accept_key;
 
-use crate::protocol::forwarded::Forwarded;
+use crate::protocol::{forwarded::Forwarded, jsonrpc::Dialect};
 
 /// Largest request head, in bytes: browsers send the cookies of the whole host with it.
 pub const HEAD_SIZE_MAX: usize = 65_536;
@@ -30,6 +30,9 @@ pub enum UpgradeError {
     /// Not version 13.
     #[error("unsupported WebSocket version")]
     Version,
+    /// The URL names an unknown dialect.
+    #[error("jsonrpcDialect must be v2 or v3")]
+    Dialect,
     /// The server did not accept (seen by clients only).
     #[error("upgrade rejected with status {0}")]
     Rejected(u16),
@@ -41,7 +44,9 @@ impl UpgradeError {
         let status = match self {
             Self::Oversized => "431 Request Header Fields Too Large",
             Self::Version => "426 Upgrade Required\r\nSec-WebSocket-Version: 13",
-            Self::Syntax | Self::Method | Self::Header(_) | Self::Rejected(_) => "400 Bad Request",
+            Self::Syntax | Self::Method | Self::Header(_) | Self::Dialect | Self::Rejected(_) => {
+                "400 Bad Request"
+            }
         };
         format!(
             "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\nX-Cause: WebSocket upgrade failed: {self}\r\n\r\n"
@@ -56,6 +61,8 @@ pub struct Upgrade {
     pub size: usize,
     /// The client address from the forwarding headers.
     pub forwarded: Forwarded,
+    /// The JSON-RPC dialect that the URL selects.
+    pub dialect: Option<Dialect>,
 }
 
 /// Parses the request at the front of `buf`, or returns `None` if its head is incomplete. Appends
@@ -103,12 +110,24 @@ fn read_request(buf: &[u8], out: &mut Vec<u8>) -> Result<Option<Upgrade>, Upgrad
     let key = header(headers, "Sec-WebSocket-Key")
         .filter(|key| key.len() == 24)
         .ok_or(UpgradeError::Header("Sec-WebSocket-Key"))?;
+    let dialect = dialect(request.path.unwrap_or_default())?;
     out.extend_from_slice(
         b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: ",
     );
     out.extend_from_slice(derive_accept_key(key).as_bytes());
     out.extend_from_slice(b"\r\n\r\n");
-    Ok(Some(Upgrade { size, forwarded: forwarded(headers) }))
+    Ok(Some(Upgrade { size, forwarded: forwarded(headers), dialect }))
+}
+
+/// Reads the `jsonrpcDialect` query parameter.
+fn dialect(target: &str) -> Result<Option<Dialect>, UpgradeError> {
+    let (_, query) = target.split_once('?').unwrap_or_default();
+    query
+        .split('&')
+        .filter_map(|pair| pair.split_once('='))
+        .find(|(name, _)| name.eq_ignore_ascii_case("jsonrpcDialect"))
+        .map(|(_, value)| Dialect::from_name(value).ok_or(UpgradeError::Dialect))
+        .transpose()
 }
 
 /// Whether the head contains its terminating empty line.

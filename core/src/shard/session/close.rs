@@ -27,8 +27,10 @@ impl Sessions {
         };
         if let (Some(text), Some(live)) = (text, entry.link.session.live()) {
             let reason = Code::ConnectKick.into();
-            if live.json {
-                entry.link.write(ctx, true, |out| jsonrpc::encode_disconnect(out, reason, text));
+            if let Some(dialect) = live.json {
+                entry
+                    .link
+                    .write(ctx, true, |out| jsonrpc::encode_disconnect(out, dialect, reason, text));
             } else {
                 entry.link.write_frame(ctx, &Frame::Disconnect(Disconnect { reason, text }));
             }

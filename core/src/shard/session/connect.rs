@@ -17,7 +17,7 @@ use crate::{
     protocol::{
         crypto::{SALT_SIZE, ServerKey},
         frame::{self, Connack, Connect, Frame, encode},
-        jsonrpc::{self, ConnectResult, RpcConnect, RpcId},
+        jsonrpc::{self, ConnectResult, Dialect, RpcConnect, RpcId},
         outbound::Framing,
         reason_code::Code,
         websocket::CloseCode,
@@ -198,12 +198,13 @@ impl Sessions {
             }
         };
         ctx.metrics.connects += 1;
-        entry.link.write_connack(ctx, &pending, Code::Success);
-        let json = pending.rpc_id.is_some();
+        let dialect = entry.inbound.dialect().unwrap_or(ctx.settings.json_dialect);
+        let json = pending.rpc_id.is_some().then_some(dialect);
+        entry.link.write_connack(ctx, &pending, json, Code::Success);
         let version = pending.version.min(frame::VERSION_LATEST);
         let PendingLogin { uid, device_id, device_flag, keys, jwt, .. } = *pending;
         entry.inbound.set_version(version);
-        let framing = Framing::of(entry.link.transport, json);
+        let framing = Framing::of(entry.link.transport, json.is_some());
         entry.link.session = Session::Live(Box::new(Live {
             uid,
             device_flag,
@@ -309,19 +310,25 @@ impl ConnState {
                     jsonrpc::encode_error(out, Some(id), code.into(), code.name());
                 });
             }
-            None => self.write_connack(ctx, pending, code),
+            None => self.write_connack(ctx, pending, None, code),
         }
     }
 
-    fn write_connack(&mut self, ctx: &mut Context, pending: &PendingLogin, code: Code) {
+    fn write_connack(
+        &mut self,
+        ctx: &mut Context,
+        pending: &PendingLogin,
+        json: Option<Dialect>,
+        code: Code,
+    ) {
         let version = pending.version.min(frame::VERSION_LATEST);
         let time_diff = ctx.now.unix_ms.saturating_sub(pending.client_timestamp);
         let node_id = ctx.settings.node.0;
         let written = ctx.metrics.traffic.bytes_out;
-        if let Some(id) = &pending.rpc_id {
+        if let (Some(id), Some(dialect)) = (&pending.rpc_id, json) {
             let result =
                 ConnectResult { server_version: version, time_diff, reason: code.into(), node_id };
-            self.write(ctx, true, |out| jsonrpc::encode_connect_result(out, id, &result));
+            self.write(ctx, true, |out| jsonrpc::encode_connect_result(out, dialect, id, &result));
             ctx.metrics.connack_bytes += ctx.metrics.traffic.bytes_out - written;
             return;
         }

@@ -47,7 +47,7 @@ use crate::{
         crypto::{Cipher, SALT_SIZE, SealBatch, ServerKey},
         frame::{self, Frame, encode},
         inbound::{Inbound, Transport},
-        jsonrpc::RpcId,
+        jsonrpc::{Dialect, RpcId},
         outbound::Framing,
         websocket::CloseCode,
     },
@@ -158,7 +158,8 @@ struct Live {
     device_flag: u8,
     device_level: u8,
     version: u8,
-    json: bool,
+    /// `None` on binary connections.
+    json: Option<Dialect>,
     framing: Framing,
     cipher: Option<Cipher>,
     send_ban: bool,

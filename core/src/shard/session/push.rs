@@ -19,7 +19,7 @@ use crate::{
     protocol::{
         crypto::SealBatch,
         frame::{Event, Flags, Frame, RecvHead, encode, encode_recv, encode_unsealed_recv},
-        jsonrpc,
+        jsonrpc::{self, Dialect},
         outbound::Framing,
     },
     shard::{context::Context, task::Task},
@@ -36,12 +36,16 @@ const RESERVED_SIZE: usize = 256 << 10;
 /// is shared in the outbox. An encrypted one is copied before encryption, so the batch must not be
 /// sealed in between.
 #[derive(Default)]
-pub(super) struct LastPacket(Option<(Encoding, Range<usize>)>);
+pub(super) struct LastPacket {
+    /// Kept apart, so that a mixed audience does not validate the payload once per recipient.
+    v3: Option<(Encoding, Range<usize>)>,
+    other: Option<(Encoding, Range<usize>)>,
+}
 
 /// The properties that two recipients must share to receive identical bytes.
 #[derive(PartialEq, Eq, Clone, Copy)]
 struct Encoding {
-    json: bool,
+    json: Option<Dialect>,
     is_encrypted: bool,
     version: u8,
     framing: Framing,
@@ -49,8 +53,12 @@ struct Encoding {
 }
 
 impl LastPacket {
-    fn of(&self, form: Encoding) -> Option<Range<usize>> {
-        self.0.as_ref().filter(|(last, _)| *last == form).map(|(_, range)| range.clone())
+    fn slot(&mut self, form: Encoding) -> &mut Option<(Encoding, Range<usize>)> {
+        if form.json == Some(Dialect::V3) { &mut self.v3 } else { &mut self.other }
+    }
+
+    fn of(&mut self, form: Encoding) -> Option<Range<usize>> {
+        self.slot(form).as_ref().filter(|(last, _)| *last == form).map(|(_, range)| range.clone())
     }
 }
 
@@ -185,7 +193,7 @@ pub(super) fn write_recv(
     batch: &mut SealBatch,
 ) -> Option<usize> {
     let own = live.uid == message.from;
-    let (json, cipher) = (live.json, live.cipher.filter(|_| !live.json));
+    let (json, cipher) = (live.json, live.cipher.filter(|_| live.json.is_none()));
     let (version, framing) = (live.version, live.framing);
     let form = Encoding { json, is_encrypted: cipher.is_some(), version, framing, own };
     let is_shared = message.channel.kind != kind::PERSON;
@@ -195,7 +203,7 @@ pub(super) fn write_recv(
             out.bytes.extend_from_within(range.clone());
             batch.push_copy(cipher, start - range.start);
             range = start..out.bytes.len();
-            last.0 = Some((form, range.clone()));
+            *last.slot(form) = Some((form, range.clone()));
             out.push_write(conn, range.clone());
         } else {
             out.effects.push(Effect::Write { conn, range: range.clone() });
@@ -205,8 +213,8 @@ pub(super) fn write_recv(
     let head = head_of(message, &live.uid);
     let mut blank = None;
     let range = write(out, conn, live, |out| {
-        if json {
-            jsonrpc::encode_recv(out, &head, &message.payload);
+        if let Some(dialect) = json {
+            jsonrpc::encode_recv(out, dialect, &head, &message.payload);
             return true;
         }
         let Some(cipher) = &cipher else {
@@ -223,7 +231,7 @@ pub(super) fn write_recv(
     }
     let size = range.len();
     if is_shared {
-        last.0 = Some((form, range));
+        *last.slot(form) = Some((form, range));
     }
     Some(size)
 }
@@ -236,7 +244,7 @@ fn write_event(
     message: &Message,
     last: &mut LastPacket,
 ) -> Option<usize> {
-    if !live.json && live.version < EVENT_VERSION_MIN {
+    if live.json.is_none() && live.version < EVENT_VERSION_MIN {
         return None;
     }
     // The encoding is the same in all versions that support it.
@@ -253,14 +261,14 @@ fn write_event(
         data: &message.payload,
     };
     let range = write(out, conn, live, |out| {
-        if live.json {
+        if json.is_some() {
             jsonrpc::encode_event(out, &event);
             return true;
         }
         encode(&Frame::Event(event), live.version, out).is_ok()
     })?;
     let size = range.len();
-    last.0 = Some((form, range));
+    *last.slot(form) = Some((form, range));
     Some(size)
 }
 

@@ -11,7 +11,7 @@ use crate::{
         trace::{Action, TraceRecord},
     },
     peer::envelope::ShardRequest,
-    protocol::frame::Flags,
+    protocol::{frame::Flags, jsonrpc::Dialect},
     request::Request,
     shard::{
         context::Context,
@@ -72,7 +72,10 @@ pub(super) fn on_recvack(
         ctx.out.effects.push(Effect::Trace(step.into()));
     }
     acknowledge_on_device(ctx, link.conn, live, &message);
-    if flags.sync_once && live.is_master() && !ctx.routing.is_request_queue_full() {
+    // Easy iOS does not echo the header.
+    let sync_once = flags.sync_once
+        || (live.json == Some(Dialect::V3) && Flags::from_bits(message.flags).sync_once);
+    if sync_once && live.is_master() && !ctx.routing.is_request_queue_full() {
         let uid = live.uid.clone();
         let to = Destination::RaftGroup(ctx.raft_group_of(&uid));
         let (channel, seq) = (message.channel.clone(), message.seq);

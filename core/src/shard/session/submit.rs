@@ -306,11 +306,11 @@ impl Sessions {
             if ctx.routing.has_peers() && seq > 0 && !live.history_mut().has_sent(message_id) {
                 live.history_mut().mark_seen(message_id, ctx.now.mono_ms);
             }
-            rpc_id = live.rpc_sends.as_mut().and_then(|sends| sends.take(rpc));
+            rpc_id = live.rpc_sends.as_mut().and_then(|sends| sends.take(rpc)).zip(live.json);
         }
         match rpc_id {
-            Some(id) => entry.link.write(ctx, true, |out| {
-                jsonrpc::encode_send_result(out, &id, &ack);
+            Some((id, dialect)) => entry.link.write(ctx, true, |out| {
+                jsonrpc::encode_send_result(out, dialect, &id, &ack);
             }),
             None => entry.link.write_frame(ctx, &Frame::Sendack(ack)),
         }
