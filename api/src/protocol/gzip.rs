@@ -94,6 +94,7 @@ mod tests {
         let plain = call(Port::Manager, "POST", "/manager/login", "gzip;q=0");
         let compressed = call(Port::Manager, "POST", "/manager/login", "gzip, br");
         assert_eq!(decompressed(&compressed), plain.body);
+        assert!(!decompressed(&call(Port::Manager, "GET", "/metrics", "gzip")).is_empty());
         for response in [
             plain,
             call(Port::Api, "GET", "/route", "gzip"),

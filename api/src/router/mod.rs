@@ -287,7 +287,7 @@ impl Api {
                     return Err(refusal.into_response());
                 }
                 let use_gzip = port == Port::Manager
-                    && !is_under(path, METRICS)
+                    && !path.starts_with(CHARTS)
                     && gzip::accepts_gzip(&head.headers);
                 let path = path.to_owned();
                 Ok(AuthorizedRequest {
