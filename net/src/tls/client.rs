@@ -11,12 +11,11 @@ use std::{
 use rustls::{
     Error, ServerConfig,
     crypto::ring,
-    pki_types::{PrivateKeyDer, pem::PemObject},
     sign::SingleCertAndKey,
     version::{TLS12, TLS13},
 };
 
-use super::pem_file::{PemFile, TlsError, certificates, pair_error, pem_error};
+use super::pem_file::{PemFile, TlsError, pair_error};
 use crate::tls::{
     server_key::certified,
     session::{TlsSession, TlsSessionError},
@@ -63,19 +62,9 @@ impl ClientTls {
 const GENERATE_HELP: &str = "generate a supported pair with: openssl req -x509 -newkey rsa:2048 -nodes \
                     -days 365 -subj /CN=im.example.com -addext subjectAltName=DNS:im.example.com \
                     -keyout node.key -out node.crt";
-const ENCRYPTED: &[u8] = b"ENCRYPTED";
-const DECRYPT_HELP: &str = "remove the passphrase with: openssl pkey -in node.key -out open.key";
 
 fn config(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Arc<ServerConfig>, TlsError> {
-    let certificates = certificates(chain)?;
-    let private_key = PrivateKeyDer::from_pem_slice(key.bytes).map_err(|error| {
-        let is_encrypted = key.bytes.windows(ENCRYPTED.len()).any(|part| part == ENCRYPTED);
-        if is_encrypted {
-            let reason = format!("the key is encrypted; {DECRYPT_HELP}");
-            return TlsError::Unusable { files: key.name.to_owned(), reason };
-        }
-        pem_error(key, "private key", &error)
-    })?;
+    let (certificates, private_key) = (chain.certificates()?, key.private_key()?);
     let unusable = |error: Error| match pair_error(chain, key, &error) {
         TlsError::Unusable { files, reason } => {
             TlsError::Unusable { files, reason: format!("{reason}; {GENERATE_HELP}") }

@@ -10,15 +10,13 @@ use rustls::{
     ClientConfig, Error, ServerConfig,
     client::{Resumption, VerifierBuilderError, WebPkiServerVerifier},
     crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::CertificateDer,
     server::{NoServerSessionStorage, WebPkiClientVerifier},
     version::TLS13,
 };
 use webpki::EndEntityCert;
 
-use crate::tls::pem_file::{
-    PemFile, TlsError, certificates, missing, pair_error, pem_error, roots, unusable,
-};
+use crate::tls::pem_file::{PemFile, TlsError, missing, pair_error, roots, unusable};
 
 /// Prefix of the URI subject alternative name that binds a certificate to a node, as in
 /// `jindou://node/7`.
@@ -54,9 +52,7 @@ impl LinkTls {
     ) -> Result<Self, TlsError> {
         let provider = Arc::new(ring::default_provider());
         let roots = Arc::new(roots(authority)?);
-        let own = certificates(chain)?;
-        let own_key = PrivateKeyDer::from_pem_slice(key.bytes)
-            .map_err(|error| pem_error(key, "private key", &error))?;
+        let (own, own_key) = (chain.certificates()?, key.private_key()?);
         let presented = own.first().cloned().ok_or_else(|| missing(chain, "certificate"))?;
         let pair = |error: Error| pair_error(chain, key, &error);
         let rejected = |error: VerifierBuilderError| unusable(authority, error.to_string());

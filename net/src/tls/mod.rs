@@ -3,5 +3,6 @@
 pub(crate) mod client;
 pub(crate) mod link_config;
 pub(crate) mod pem_file;
+mod pem_text;
 mod server_key;
 pub(crate) mod session;

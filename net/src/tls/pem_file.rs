@@ -2,13 +2,16 @@
 
 use std::fmt;
 
+use p521::pkcs8::der::{Reader as _, SliceReader};
 use rustls::{
     Error, RootCertStore,
-    pki_types::{
-        CertificateDer,
-        pem::{self, PemObject},
-    },
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
+
+use super::pem_text::{self, Block};
+
+const CERTIFICATE_LABELS: [&str; 3] = ["CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"];
+const KEY_LABELS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
 
 /// PEM text, and the file that it came from.
 #[derive(Clone, Copy)]
@@ -22,6 +25,70 @@ pub struct PemFile<'a> {
 impl fmt::Debug for PemFile<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PemFile").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl PemFile<'_> {
+    /// The certificates in file order; at least one. Other blocks and text are ignored.
+    ///
+    /// # Errors
+    /// Names the file and the reason.
+    pub fn certificates(self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let (blocks, mut all) = (self.blocks("x509")?, Vec::new());
+        for block in blocks.iter().filter(|block| CERTIFICATE_LABELS.contains(&&*block.label)) {
+            let der: CertificateDer<'static> = self.decode(block, "CERTIFICATE")?;
+            // OpenSSL appends trust settings to a TRUSTED CERTIFICATE.
+            let first = SliceReader::new(&der).and_then(|mut reader| reader.tlv_bytes());
+            let first =
+                first.map_err(|error| unusable(self, format!("invalid certificate: {error}")))?;
+            all.push(first.to_vec().into());
+        }
+        if all.is_empty() && blocks.iter().any(|block| block.label == "PKCS7") {
+            return Err(self.wrong_format("PKCS#7", "pkcs7 -print_certs"));
+        }
+        if all.is_empty() { Err(missing(self, "certificate")) } else { Ok(all) }
+    }
+
+    /// The first private key.
+    pub(super) fn private_key(self) -> Result<PrivateKeyDer<'static>, TlsError> {
+        let block =
+            self.blocks("pkey")?.into_iter().find(|block| block.label.ends_with("PRIVATE KEY"));
+        let block = block.ok_or_else(|| missing(self, "private key"))?;
+        let reason = if block.is_encrypted() {
+            "the key is encrypted; remove the passphrase with: openssl pkey -in node.key -out open.key"
+        } else if KEY_LABELS.contains(&&*block.label) {
+            return self.decode(&block, &block.label);
+        } else {
+            "unsupported key format; use an RSA, ECDSA or Ed25519 key in PKCS#8, PKCS#1 or SEC1 format"
+        };
+        Err(unusable(self, reason.to_owned()))
+    }
+
+    /// `command` is the `openssl` subcommand that converts the expected item from DER.
+    fn blocks(self, command: &str) -> Result<Vec<Block>, TlsError> {
+        let blocks = pem_text::blocks(self.bytes)
+            .ok_or_else(|| unusable(self, "BEGIN line has no matching END line".to_owned()))?;
+        match self.bytes {
+            _ if !blocks.is_empty() => Ok(blocks),
+            // A sequence that starts with version 3.
+            [0x30, 0x82, _, _, 2, 1, 3, ..] | [0x30, 0x80, 2, 1, 3, ..] => {
+                Err(self.wrong_format("PKCS#12", "pkcs12 -nodes"))
+            }
+            [0x30, 0x81..=0x83, ..] | [0x30, _, 2, 1, ..] => {
+                Err(self.wrong_format("DER", &format!("{command} -inform DER")))
+            }
+            _ => Ok(blocks),
+        }
+    }
+
+    fn decode<T: PemObject>(self, block: &Block, label: &str) -> Result<T, TlsError> {
+        T::from_pem_slice(&block.to_pem(label))
+            .map_err(|_| unusable(self, format!("the {label} block is not valid base64")))
+    }
+
+    fn wrong_format(self, format: &str, command: &str) -> TlsError {
+        let help = format!("openssl {command} -in FILE -out FILE.pem");
+        unusable(self, format!("the file is in {format} format; convert it with: {help}"))
     }
 }
 
@@ -61,16 +128,6 @@ pub(super) fn missing(file: PemFile<'_>, what: &'static str) -> TlsError {
     TlsError::Missing { file: file.name.to_owned(), what }
 }
 
-pub(crate) fn pem_error(file: PemFile<'_>, what: &'static str, error: &pem::Error) -> TlsError {
-    if matches!(error, pem::Error::NoItemsFound) {
-        missing(file, what)
-    } else if matches!(error, pem::Error::MissingSectionEnd { .. }) {
-        unusable(file, "BEGIN line has no matching END line".to_owned())
-    } else {
-        unusable(file, error.to_string())
-    }
-}
-
 /// Formats an error. For certificate errors, the caller adds which certificate failed.
 pub(super) fn describe(error: &Error) -> String {
     if let Error::InvalidCertificate(reason) = error {
@@ -80,17 +137,9 @@ pub(super) fn describe(error: &Error) -> String {
     }
 }
 
-pub(crate) fn certificates(file: PemFile<'_>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let what = "certificate";
-    let all = CertificateDer::pem_slice_iter(file.bytes)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| pem_error(file, what, &error))?;
-    if all.is_empty() { Err(missing(file, what)) } else { Ok(all) }
-}
-
 pub(super) fn roots(file: PemFile<'_>) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(file)? {
+    for certificate in file.certificates()? {
         roots.add(certificate).map_err(|error| bad_certificate(file, &error))?;
     }
     Ok(roots)
