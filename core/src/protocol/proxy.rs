@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 /// Longest version 1 line, line end included.
 const LINE_SIZE_MAX: usize = 107;
 /// Longest version 2 header: addresses and whatever extensions the balancer adds.
-const V2_SIZE_MAX: usize = 2_048;
+pub const V2_SIZE_MAX: usize = 2_048;
 const V1_START: &[u8] = b"PROXY ";
 const V2_START: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 

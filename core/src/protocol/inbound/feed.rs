@@ -150,8 +150,29 @@ impl Feed<'_> {
         }
     }
 
+    /// A PROXY header before the upgrade request. It takes precedence over the request's headers,
+    /// which such a proxy passes through from the client.
+    fn header_before_upgrade(&mut self) -> Result<Option<Refill>, WireError> {
+        Ok(match proxy::parse(self.data().get(self.offset..).unwrap_or_default())? {
+            Proxy::Absent => None,
+            Proxy::Incomplete => Some(Refill::Nothing),
+            Proxy::Header { size, peer } => {
+                self.offset += size;
+                self.inbound.mode = Mode::Detect { saw_whitespace: false };
+                Some(Refill::Forwarded(peer.map(Forwarded::from).unwrap_or_default()))
+            }
+        })
+    }
+
     /// Gets payload bytes from the transport.
     fn refill(&mut self, out: &mut Vec<u8>) -> Result<Refill, WireError> {
+        if matches!(
+            (&self.inbound.transport, self.inbound.mode),
+            (TransportState::Upgrade, Mode::Start)
+        ) && let Some(refill) = self.header_before_upgrade()?
+        {
+            return Ok(refill);
+        }
         let data = if self.buffered.is_empty() { &mut *self.fresh } else { &mut self.buffered };
         let rest = data.get(self.offset..).unwrap_or_default();
         if rest.is_empty() {

@@ -1,7 +1,7 @@
 //! The per-connection decoder: socket bytes in, complete packets out.
 //!
 //! ```text
-//! fed bytes ─► (upgrade) ─► payload bytes ─► (PROXY) ─► mode by first byte ─► packets
+//! fed bytes ─► (PROXY) ─► (upgrade) ─► payload bytes ─► mode by first byte ─► packets
 //! ```
 //!
 //! Packets are decoded in place. Only incomplete packets and unread input are buffered, so an idle
@@ -26,7 +26,7 @@ use crate::protocol::forwarded::Forwarded;
 pub enum Transport {
     /// Consecutive packets, after an optional PROXY header.
     Tcp,
-    /// An HTTP upgrade, then packets in WebSocket frames.
+    /// An optional PROXY header, an HTTP upgrade, then packets in WebSocket frames.
     Ws,
 }
 
