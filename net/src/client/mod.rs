@@ -1,6 +1,7 @@
 //! Client connections: shard affinity, the connection table, reads, writes and backpressure.
 
 pub(crate) mod buffer_pool;
+mod proxy_header;
 pub(crate) mod read_quota;
 pub(crate) mod readiness;
 pub(crate) mod shard_affinity;

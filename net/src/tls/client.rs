@@ -11,20 +11,27 @@ use std::{
 use rustls::{
     Error, ServerConfig,
     crypto::ring,
-    sign::SingleCertAndKey,
+    sign::{CertifiedKey, SingleCertAndKey},
     version::{TLS12, TLS13},
 };
 
 use super::pem_file::{PemFile, TlsError, pair_error};
 use crate::tls::{
-    server_key::certified,
+    chain::Chain,
+    server_key,
     session::{TlsSession, TlsSessionError},
+    validity::Validity,
 };
 
 /// A certificate and key shared by a node's shards. Cheap to clone; a replacement applies to all
 /// clones.
 #[derive(Clone)]
-pub struct ClientTls(Arc<RwLock<Arc<ServerConfig>>>);
+pub struct ClientTls(Arc<RwLock<Loaded>>);
+
+struct Loaded {
+    config: Arc<ServerConfig>,
+    validity: Validity,
+}
 
 impl fmt::Debug for ClientTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -38,48 +45,45 @@ impl ClientTls {
     /// # Errors
     /// Names the invalid file and the reason.
     pub fn new(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Self, TlsError> {
-        Ok(Self(Arc::new(RwLock::new(config(chain, key)?))))
+        Ok(Self(Arc::new(RwLock::new(load(chain, key)?))))
     }
 
     /// Replaces the certificate for new connections.
     ///
     /// # Errors
-    /// See [`ClientTls::new`]. The previous certificate stays in use.
+    /// A file is invalid, or the certificate is not valid now. The previous one stays in use.
     pub fn replace(&self, chain: PemFile<'_>, key: PemFile<'_>) -> Result<(), TlsError> {
-        let config = config(chain, key)?;
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = config;
+        let loaded = load(chain, key)?;
+        loaded.validity.check(chain)?;
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = loaded;
         Ok(())
+    }
+
+    /// The validity of the certificate in use.
+    pub fn validity(&self) -> Validity {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).validity
     }
 
     /// Creates the server side of a new session.
     pub(crate) fn session(&self) -> Result<TlsSession, TlsSessionError> {
-        let config = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let config = self.0.read().unwrap_or_else(PoisonError::into_inner).config.clone();
         TlsSession::server(config)
     }
 }
 
-/// Explains how to generate a widely supported key pair.
-const GENERATE_HELP: &str = "generate a supported pair with: openssl req -x509 -newkey rsa:2048 -nodes \
-                    -days 365 -subj /CN=im.example.com -addext subjectAltName=DNS:im.example.com \
-                    -keyout node.key -out node.crt";
-
-fn config(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Arc<ServerConfig>, TlsError> {
-    let (certificates, private_key) = (chain.certificates()?, key.private_key()?);
-    let unusable = |error: Error| match pair_error(chain, key, &error) {
-        TlsError::Unusable { files, reason } => {
-            TlsError::Unusable { files, reason: format!("{reason}; {GENERATE_HELP}") }
-        }
-        missing @ TlsError::Missing { .. } => missing,
-    };
+fn load(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Loaded, TlsError> {
+    let signing_key = server_key::load(key)?;
+    let own = Chain::read(chain, key, &*signing_key)?;
+    let certified = CertifiedKey::new(own.to_der(), signing_key);
+    let unusable = |error: Error| pair_error(chain, key, &error);
     let provider = Arc::new(ring::default_provider());
-    let certified = certified(certificates, private_key, &provider).map_err(unusable)?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13, &TLS12])
         .map_err(unusable)?
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
     config.ticketer = ring::Ticketer::new().map_err(unusable)?;
-    Ok(Arc::new(config))
+    Ok(Loaded { config: Arc::new(config), validity: own.validity() })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use p521::pkcs8::der::{Reader as _, SliceReader};
+use der::{Reader as _, SliceReader};
 use rustls::{
     Error, RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},

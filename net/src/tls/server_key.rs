@@ -1,5 +1,4 @@
-//! Loads the TLS signing key and checks that it matches the certificate. Adds P-521 keys and X.509
-//! v1 certificates, which `openssl` generates but rustls does not support.
+//! Loads the TLS signing key. Adds P-521, which `openssl` generates but rustls does not support.
 
 use std::sync::Arc;
 
@@ -10,37 +9,26 @@ use p521::{
 };
 use rustls::{
     Error, SignatureAlgorithm, SignatureScheme,
-    crypto::CryptoProvider,
-    pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id},
-    sign::{CertifiedKey, Signer, SigningKey, public_key_to_spki},
+    crypto::ring,
+    pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id},
+    sign::{Signer, SigningKey, public_key_to_spki},
 };
 
-/// A chain with its key.
-pub(crate) fn certified(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    provider: &CryptoProvider,
-) -> Result<CertifiedKey, Error> {
-    let p521 = P521::read(&key);
-    let key = match provider.key_provider.load_private_key(key) {
-        Ok(key) => key,
-        Err(error) => Arc::new(p521.ok_or(error)?),
-    };
-    let certified = CertifiedKey::new(chain, key);
-    match certified.keys_match() {
-        Ok(()) | Err(Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => Ok(certified),
-        // rustls parses only v3. Other versions also contain the public key verbatim.
-        Err(Error::InvalidCertificate(_)) if holds_key(&certified) => Ok(certified),
-        Err(error) => Err(error),
-    }
+use super::pem_file::{PemFile, TlsError, unusable};
+
+const UNSUPPORTED: &str =
+    "unsupported or damaged key; use RSA (2048 to 4096 bits), ECDSA (P-256 or P-384) or Ed25519";
+
+/// Loads a key for client listeners.
+pub(super) fn load(file: PemFile<'_>) -> Result<Arc<dyn SigningKey>, TlsError> {
+    load_for_link(file)
+        .or_else(|error| Ok(Arc::new(P521::read(&file.private_key()?).ok_or(error)?) as _))
 }
 
-fn holds_key(certified: &CertifiedKey) -> bool {
-    let (Some(key), Ok(certificate)) = (certified.key.public_key(), certified.end_entity_cert())
-    else {
-        return false;
-    };
-    certificate.windows(key.len()).any(|part| part == &*key)
+/// Loads a key whose signatures other nodes can verify, which excludes P-521.
+pub(super) fn load_for_link(file: PemFile<'_>) -> Result<Arc<dyn SigningKey>, TlsError> {
+    ring::sign::any_supported_type(&file.private_key()?)
+        .map_err(|_| unusable(file, UNSUPPORTED.to_owned()))
 }
 
 /// A private key on the curve P-521.

@@ -111,13 +111,16 @@ impl TlsSession {
         tls: &LinkTls,
         name: ServerName<'static>,
     ) -> Result<Self, TlsSessionError> {
-        let connection = ClientConnection::new(tls.client.clone(), name)?;
+        let connection = ClientConnection::new(tls.current().client.clone(), name)?;
         Ok(Self::new(connection.into(), tls.requires_node_id))
     }
 
     /// The acceptor's end.
     pub(crate) fn acceptor(tls: &LinkTls) -> Result<Self, TlsSessionError> {
-        Ok(Self::new(ServerConnection::new(tls.server.clone())?.into(), tls.requires_node_id))
+        Ok(Self::new(
+            ServerConnection::new(tls.current().server.clone())?.into(),
+            tls.requires_node_id,
+        ))
     }
 
     /// The server end of a client connection.
@@ -182,6 +185,11 @@ impl TlsSession {
     /// Encrypts plaintext; [`TlsSession::take_output`] returns the records.
     pub(crate) fn encrypt(&mut self, plain: &[u8]) -> Result<(), TlsSessionError> {
         Ok(self.connection.writer().write_all(plain)?)
+    }
+
+    /// Whether any bytes have been received.
+    pub(crate) fn is_begun(&self) -> bool {
+        self.is_begun
     }
 
     pub(crate) fn is_handshaking(&self) -> bool {

@@ -90,6 +90,13 @@ impl TlsFiles {
         &self,
         address: &str,
     ) -> (StreamOwned<ClientConnection, TcpStream>, CertificateDer<'static>) {
+        self.handshake_on(connect(address, b""))
+    }
+
+    fn handshake_on(
+        &self,
+        socket: TcpStream,
+    ) -> (StreamOwned<ClientConnection, TcpStream>, CertificateDer<'static>) {
         let mut roots = RootCertStore::empty();
         roots.add(self.authority.der().clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -100,13 +107,22 @@ impl TlsFiles {
             .with_no_client_auth();
         let name = ServerName::try_from("127.0.0.1").unwrap();
         let connection = ClientConnection::new(Arc::new(config), name).unwrap();
-        let socket = TcpStream::connect(address).unwrap();
-        socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         let mut stream = StreamOwned::new(connection, socket);
         stream.conn.complete_io(&mut stream.sock).unwrap();
         let certificate = stream.conn.peer_certificates().unwrap()[0].clone().into_owned();
         (stream, certificate)
     }
+}
+
+/// Connects and sends `header` one byte at a time.
+fn connect(address: &str, header: &[u8]) -> TcpStream {
+    let mut socket = TcpStream::connect(address).unwrap();
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    socket.set_nodelay(true).unwrap();
+    for byte in header {
+        socket.write_all(&[*byte]).unwrap();
+    }
+    socket
 }
 
 fn text(path: &Path) -> &str {
@@ -139,11 +155,58 @@ fn node_terminates_tls_on_client_ports() {
     // A reset also counts as a close.
     let _ = plain.read_to_end(&mut received);
     assert!(!received.starts_with(b"{"), "{received:?}");
+    eventually("the warning", || node.log().contains("TLS handshake failed").then_some(()));
     let after = files.issue();
     node.signal(Signal::SIGHUP);
     eventually("the new certificate", || {
         (files.handshake_at(&node.tcp()).1 == after).then_some(())
     });
+}
+
+/// Logs in and returns the IP address that the node attributes to the connection.
+fn client_ip(node: &Node, mut stream: impl Write, uid: &str, is_ws: bool) -> serde_json::Value {
+    let login = format!(r#"{{"method":"connect","id":"c","params":{{"uid":"{uid}"}}}}"#);
+    if is_ws {
+        let upgrade = "GET / HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+                       Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
+                       Sec-WebSocket-Version: 13\r\nX-Forwarded-For: 198.51.100.1\r\n\r\n";
+        stream.write_all(upgrade.as_bytes()).unwrap();
+        stream.write_all(&[0x81, 0x80 | u8::try_from(login.len()).unwrap(), 0, 0, 0, 0]).unwrap();
+    }
+    stream.write_all(login.as_bytes()).unwrap();
+    eventually("the login", || {
+        let page = http::request(&node.api_address(), "GET", "/connz", b"").unwrap().json();
+        Some(page["connections"].as_array()?.iter().find(|conn| conn["uid"] == uid)?["ip"].clone())
+    })
+}
+
+#[test]
+fn trusted_proxy_header_applies_on_every_client_port() {
+    const V1: &[u8] = b"PROXY TCP4 203.0.113.9 127.0.0.1 1 2\r\n";
+    const V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xcb\0\x71\x09\x7f\0\0\x01\0\x01\0\x02";
+    let files = TlsFiles::new();
+    for (tls, trusted, ip) in [
+        ("own", "127.0.0.1", "203.0.113.9"),
+        ("none", "127.0.0.1", "203.0.113.9"),
+        ("own", "192.0.2.1", "127.0.0.1"),
+    ] {
+        let mut node = files.node(&[("WK_CLIENTTLS", tls), ("WK_TRUSTEDPROXIES", trusted)]);
+        node.launch();
+        node.wait_ready();
+        for (port, address) in [("tcp", node.tcp()), ("ws", node.ws()), ("wss", node.wss())] {
+            for (name, header, expected) in
+                [("v1", V1, ip), ("v2", V2, ip), ("unknown", b"PROXY UNKNOWN\r\n", "127.0.0.1")]
+            {
+                let (socket, uid) = (connect(&address, header), format!("{port}-{name}"));
+                let stream: Box<dyn Write> = if tls == "own" || port == "wss" {
+                    Box::new(files.handshake_on(socket).0)
+                } else {
+                    Box::new(socket)
+                };
+                assert_eq!(client_ip(&node, stream, &uid, port != "tcp"), expected, "{tls} {uid}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -129,6 +129,8 @@ pub(crate) struct ConnTable {
     handshakes: VecDeque<(u64, ConnId)>,
     /// Handshakes in progress.
     handshake_count: usize,
+    /// When a failed handshake may next be logged.
+    next_handshake_log_ms: u64,
     /// Paused connections, with the reader if it is waiting.
     paused: Map<ConnId, Option<Waker>>,
     watchlist: Watchlist,
@@ -149,6 +151,7 @@ impl ConnTable {
             closing: VecDeque::new(),
             handshakes: VecDeque::new(),
             handshake_count: 0,
+            next_handshake_log_ms: 0,
             paused: Map::default(),
             watchlist: Watchlist::default(),
             pool: Vec::new(),
@@ -307,6 +310,7 @@ impl ConnTable {
     /// Handles the peer's FIN (`clean`) or a read error. Returns whether to notify the state
     /// machine.
     pub(crate) fn read_ended(&mut self, id: ConnId, clean: bool, now_ms: u64) -> bool {
+        self.report_abandoned_handshake(id, now_ms);
         let Some(conn) = self.get(id) else {
             return false;
         };

@@ -13,13 +13,37 @@ use jindou_core::{
 };
 
 use super::{ConnTable, Phase, find};
-use crate::tls::session::{TlsSession, TlsSessionError};
+use crate::{
+    client::proxy_header::ProxyHeader,
+    tls::session::{TlsSession, TlsSessionError},
+};
+
+/// Minimum interval between a shard's warnings about failed handshakes.
+const LOG_INTERVAL_MS: u64 = 10_000;
+
+/// A connection that the state machine has not seen yet.
+struct PendingOpen {
+    port: Port,
+    peer: SocketAddr,
+    header: ProxyHeader,
+}
+
+impl PendingOpen {
+    /// Replays the PROXY header before the plaintext, so that the state machine applies
+    /// `trustedProxies` as it does without TLS.
+    fn announce(self, conn: ConnId, inbox: &mut Inbox) {
+        inbox.events.push(Event::Opened { conn, port: self.port, peer: self.peer });
+        if !self.header.bytes.is_empty() {
+            inbox.push_bytes(conn, &self.header.bytes);
+        }
+    }
+}
 
 /// The TLS side of a connection.
 pub(crate) struct ConnTls {
     session: TlsSession,
     /// The `Event::Opened` to emit after the handshake; `None` once emitted.
-    pending_open: Option<(Port, SocketAddr)>,
+    pending_open: Option<Box<PendingOpen>>,
     /// Included in the count of handshakes in progress.
     is_counted: bool,
     /// Whether `close_notify` has been queued.
@@ -41,7 +65,9 @@ pub(crate) enum ReceiveOutcome {
 impl ConnTls {
     /// Creates the state for a new handshake.
     pub(crate) fn new(session: TlsSession, port: Port, peer: SocketAddr) -> Self {
-        Self { session, pending_open: Some((port, peer)), is_counted: false, is_finished: false }
+        let pending_open =
+            Some(Box::new(PendingOpen { port, peer, header: ProxyHeader::default() }));
+        Self { session, pending_open, is_counted: false, is_finished: false }
     }
 
     pub(super) fn is_handshaking(&self) -> bool {
@@ -64,18 +90,26 @@ impl ConnTable {
             return ReceiveOutcome::Accepted;
         };
         let opens = &mut tls.pending_open;
+        let bytes = match opens.as_mut().map_or(Ok(bytes), |open| open.header.strip(bytes)) {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                self.report_failed_handshake(id, &error.to_string(), now_ms);
+                self.close(id, now_ms);
+                return ReceiveOutcome::Invalid { must_notify: false };
+            }
+        };
         let opened = tls.session.decrypt(bytes, |plain| {
             // The last handshake message may arrive together with application data.
-            if let Some((port, peer)) = opens.take() {
-                inbox.events.push(Event::Opened { conn: id, port, peer });
+            if let Some(open) = opens.take() {
+                open.announce(id, inbox);
             }
             inbox.push_bytes(id, plain);
         });
         if !tls.session.is_handshaking()
             && opened.is_ok()
-            && let Some((port, peer)) = tls.pending_open.take()
+            && let Some(open) = tls.pending_open.take()
         {
-            inbox.events.push(Event::Opened { conn: id, port, peer });
+            open.announce(id, inbox);
         }
         let is_known = tls.pending_open.is_none();
         if is_known {
@@ -88,14 +122,41 @@ impl ConnTable {
             Err(TlsSessionError::Closed) => ReceiveOutcome::Ended,
             Err(error) => {
                 let reason = if let TlsSessionError::Plain = error {
-                    "no TLS".into()
+                    "the client does not use TLS".into()
                 } else {
                     error.to_string()
                 };
+                self.report_failed_handshake(id, &reason, now_ms);
                 tracing::debug!(reason = %reason, "closing connection after TLS error");
                 self.close(id, now_ms);
                 ReceiveOutcome::Invalid { must_notify: is_known }
             }
+        }
+    }
+
+    /// Reports a disconnect during the handshake. Health checks send no TLS bytes and are ignored.
+    pub(super) fn report_abandoned_handshake(&mut self, id: ConnId, now_ms: u64) {
+        let tls = self.get(id).and_then(|conn| conn.tls.as_ref());
+        if tls.is_some_and(|tls| tls.session.is_begun()) {
+            self.report_failed_handshake(
+                id,
+                "the client disconnected; it may not trust the certificate",
+                now_ms,
+            );
+        }
+    }
+
+    /// Counts and logs a failure, unless the handshake has already ended.
+    fn report_failed_handshake(&mut self, id: ConnId, reason: &str, now_ms: u64) {
+        let conn = find(&mut self.slab, self.shard, id).filter(|conn| conn.phase == Phase::Open);
+        let Some(open) = conn.and_then(|conn| conn.tls.as_ref()?.pending_open.as_ref()) else {
+            return;
+        };
+        self.counters.handshakes_failed.add(1);
+        if now_ms >= self.next_handshake_log_ms {
+            self.next_handshake_log_ms = now_ms + LOG_INTERVAL_MS;
+            let claimed_client = open.header.client.map(tracing::field::display);
+            tracing::warn!(address = %open.peer, claimed_client, reason, "TLS handshake failed");
         }
     }
 
