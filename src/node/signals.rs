@@ -23,7 +23,7 @@ pub(super) struct SignalHandlers {
     /// Runs on SIGTERM and SIGINT, and on a terminal's SIGHUP if there is nothing to reload. Only
     /// the first call has an effect.
     pub(super) drain: Box<dyn Fn() + Send + Sync>,
-    /// SIGHUP: reloads the certificate.
+    /// SIGHUP: reloads the certificates.
     pub(super) reload: Option<flume::Sender<()>>,
 }
 
