@@ -59,7 +59,7 @@ pub use self::{
             InstallStep, PluginField, PluginHttpError, PluginHttpRequest, PluginHttpResult,
             PluginInfo, PluginLine, PluginReply, PluginRequest, Upload,
         },
-        stats::{Histogram, IoStats, PluginStats, ProcessStats, WebhookStats},
+        stats::{CertificateStats, Histogram, IoStats, PluginStats, ProcessStats, WebhookStats},
     },
     protocol::{
         query::percent_encoded,

@@ -89,6 +89,8 @@ pub struct Counters {
     pub closed_late: Counter,
     /// TLS handshakes aborted by the timeout or the concurrency limit.
     pub handshakes_aborted: Counter,
+    /// Client TLS handshakes that ended in an error or a disconnect.
+    pub handshakes_failed: Counter,
     /// Bytes read from clients.
     pub bytes_in: Counter,
     /// Bytes sent to clients.

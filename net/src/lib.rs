@@ -57,5 +57,5 @@ pub use crate::{
         wake::ShardWaker,
     },
     settings::NetSettings,
-    tls::client::ClientTls,
+    tls::{client::ClientTls, validity::Validity},
 };

@@ -79,7 +79,7 @@ keys! {
         ADDR = text("addr", "tcp://0.0.0.0:5100", "client TCP listener");
         WS_ADDR = text("wsAddr", "ws://0.0.0.0:5200", "client WebSocket listener");
         WSS_ADDR = text("wssAddr", "", "client WebSocket listener with TLS, conventionally wss://0.0.0.0:5210; empty: disabled");
-        WSS_CERT = text("wssConfig.certFile", "", "PEM certificate chain for wssAddr and clientTls: own; reloaded within 30 s of a change and on SIGHUP");
+        WSS_CERT = text("wssConfig.certFile", "", "PEM certificate chain for wssAddr and clientTls: own; reloaded within 5 s of a change and on SIGHUP");
         WSS_KEY = text("wssConfig.keyFile", "", "PEM private key for wssConfig.certFile");
         CLIENT_TLS = key("clientTls", Kind::Choice(&["own", "gateway", "none"]), "none", "own: addr and wsAddr use TLS with the wssConfig certificate; gateway: a reverse proxy terminates TLS; none: no TLS").closed("own").security();
         HTTP_ADDR = text("httpAddr", "0.0.0.0:5001", "HTTP API listener");

@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use jindou_api::{Check, Health, HealthError};
+use jindou_api::{CertificateStats, Check, Health, HealthError};
 use jindou_core::{
     model::id::{NodeId, RaftGroupId},
     shard::METADATA_GROUP,
@@ -48,6 +48,7 @@ pub(super) struct NodeHealth {
     unavailable: Mutex<BTreeMap<RaftGroupId, u64>>,
     polled_ms: AtomicU64,
     disk_stalled: AtomicBool,
+    pub(super) certificates: Mutex<CertificateStats>,
     origin: Instant,
     draining: AtomicBool,
     /// The condition that startup is waiting for.
@@ -93,6 +94,7 @@ impl NodeHealth {
             ),
             polled_ms: AtomicU64::new(0),
             disk_stalled: AtomicBool::new(false),
+            certificates: Mutex::default(),
             origin: Instant::now(),
             draining: AtomicBool::new(false),
             waiting: RwLock::default(),

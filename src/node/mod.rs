@@ -38,7 +38,7 @@ pub fn run(
     serving: Box<dyn FnOnce() + Send>,
 ) -> anyhow::Result<Exit> {
     let node = startup::start(config, serving)?;
-    node.install_signal_handlers(signals, config)?;
+    node.install_signal_handlers(signals, config);
     node.wait(signals)
 }
 

@@ -49,6 +49,7 @@ pub(super) fn read(health: &NodeHealth) -> ProcessStats {
         datasource_failures: health.datasource_failures.load(Ordering::Relaxed),
         io_uring: health.io_uring,
         log_dropped: crate::logging::dropped(),
+        certificates: *health.certificates.lock().unwrap_or_else(PoisonError::into_inner),
     }
 }
 

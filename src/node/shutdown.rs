@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use anyhow::bail;
 use jindou_integrations::webhook::Webhooks;
-use jindou_net::ClientTls;
 use jindou_plugins::PluginService;
 use jindou_storage::Storage;
 
 use super::{
-    Exit, Signals, certificate,
+    Exit, Signals,
     cluster::Mailboxes,
     health::NodeHealth,
     restart::RestartHandle,
@@ -25,7 +24,8 @@ pub(super) struct RunningNode {
     pub(super) watchdog: ShutdownWatchdog,
     pub(super) restart: RestartHandle,
     pub(super) mailboxes: Mailboxes,
-    pub(super) tls: Option<ClientTls>,
+    /// Requests a certificate reload.
+    pub(super) reload: Option<flume::Sender<()>>,
     pub(super) plugins: PluginService,
     pub(super) storage: Arc<Storage>,
     pub(super) webhooks: Webhooks,
@@ -33,13 +33,8 @@ pub(super) struct RunningNode {
 
 impl RunningNode {
     /// Installs the signal handlers for draining and certificate reload.
-    pub(super) fn install_signal_handlers(
-        &self,
-        signals: &Signals,
-        config: &Config,
-    ) -> anyhow::Result<()> {
-        let watched = config.listen.certificate.clone().zip(self.tls.clone());
-        let reload = watched.map(|(files, tls)| certificate::watch(files, tls)).transpose()?;
+    pub(super) fn install_signal_handlers(&self, signals: &Signals, config: &Config) {
+        let reload = self.reload.clone();
         let transfer_timeout = ShutdownTimeouts::within(config.limits.drain_time_max).transfer;
         let (restart, watchdog) = (self.restart.clone(), self.watchdog.clone());
         let (health, webhooks) = (self.health.clone(), self.webhooks.clone());
@@ -54,7 +49,6 @@ impl RunningNode {
             stop.drain();
         };
         signals.set_handlers(SignalHandlers { drain: Box::new(drain), reload });
-        Ok(())
     }
 
     /// Waits for the shards to exit, then stops the plugins, closes storage and flushes webhooks.

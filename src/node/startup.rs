@@ -20,7 +20,8 @@ use jindou_plugins::PluginService;
 use jindou_storage::{OnIdle, Storage, StorageError, StorageOptions, data_dir::DataDir};
 
 use super::{
-    RunningShards, certificate,
+    RunningShards,
+    certificate::Certificates,
     cluster::{ClusterParts, ClusterSettings},
     disk_space, disk_watchdog,
     fd_budget::FdBudget,
@@ -56,7 +57,7 @@ pub(super) fn start(
     let driver = choose_driver(config, shard_count)?;
     jindou_net::use_short_time_slices();
     let file_max = jindou_net::raise_open_files().context("failed to raise the open file limit")?;
-    let tls = config.listen.certificate.as_ref().map(certificate::read).transpose()?;
+    let certificates = Certificates::read(config)?;
     let trust_roots = trust_roots::tls(config.integrations.ca_file.as_deref())?;
     // Bind first, so that a port conflict fails before storage is opened.
     let listeners = Arc::new(Listeners::bind(&config.listen, shard_count)?);
@@ -68,9 +69,12 @@ pub(super) fn start(
 
     let layout = settings::slot_layout(config, DataDir::read_layout(&config.data_dir)?);
     let core = Arc::new(settings::core(config, layout));
-    let cluster = ClusterSettings::from_config(config, shard_count, layout)?;
+    let cluster =
+        ClusterSettings::from_config(config, shard_count, layout, certificates.cluster())?;
     let io_uring = driver.kind == DriverKind::IoUring;
     let health = Arc::new(NodeHealth::new(core.raft_group_count, io_uring, started_ms));
+    let tls = certificates.client();
+    let reload = certificates.watch(health.clone())?;
     let (senders, receivers): (Vec<_>, Vec<_>) =
         (0..shard_count).map(|_| flume::unbounded::<Synced>()).unzip();
     let running = Arc::new(OnceLock::new());
@@ -141,7 +145,7 @@ pub(super) fn start(
         restart: restart.clone(),
         cluster: cluster.clone(),
         serving: notify_when_ready(shard_count, serving)?,
-        tls: tls.clone(),
+        tls,
         is_tls_everywhere: config.listen.tls == Tls::Own,
         webhooks: webhooks.clone(),
         hooks,
@@ -184,7 +188,7 @@ pub(super) fn start(
         watchdog,
         restart,
         mailboxes: cluster.mailboxes,
-        tls,
+        reload,
         plugins,
         storage,
         webhooks,

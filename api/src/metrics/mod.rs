@@ -7,6 +7,7 @@
 //!
 //! A metric is declared once, where it is exported. `reference` generates the documentation.
 
+mod certificates;
 mod cluster;
 mod disk_space;
 mod flow;
@@ -74,6 +75,7 @@ fn render(
 ) -> prometheus::Result<Vec<u8>> {
     let (attempts, version) = (&settings.login.attempts, &settings.version.version);
     let page = Scrape::default();
+    certificates::put(&page, &process.certificates)?;
     v2::put(&page, shards, io, process)?;
     shard::put(&page, shards, io)?;
     cluster::put(&page, stats)?;

@@ -145,6 +145,12 @@ const IO: &[(&str, Kind, IoGetter, &str)] = &[
         "Failed accept calls on any port.",
     ),
     (
+        "jindou_tls_handshakes_failed_total",
+        Counter,
+        |io| io.handshakes_failed,
+        "Client TLS handshakes that ended in an error or a disconnect.",
+    ),
+    (
         "jindou_tls_handshakes_cut_total",
         Counter,
         |io| io.handshakes_aborted,

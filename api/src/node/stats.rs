@@ -2,6 +2,16 @@
 
 use jindou_core::util::histogram::LatencyHistogram;
 
+/// The certificates in use. Expiry times are Unix seconds, or 0 without a certificate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CertificateStats {
+    pub client_expiry: u64,
+    pub cluster_expiry: u64,
+    pub cluster_ca_expiry: u64,
+    /// Whether the files on disk were rejected.
+    pub reload_failed: bool,
+}
+
 /// Process statistics. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ProcessStats {
@@ -42,6 +52,7 @@ pub struct ProcessStats {
     pub io_uring: bool,
     /// Log lines that were dropped, because a disk or a pipe was too slow or failed.
     pub log_dropped: u64,
+    pub certificates: CertificateStats,
     pub webhooks: WebhookStats,
     pub plugins: PluginStats,
     /// Failed datasource requests; each is retried.
@@ -90,6 +101,7 @@ pub struct IoStats {
     pub closed_late: u64,
     /// Client TLS handshakes aborted by the timeout or concurrency limit.
     pub handshakes_aborted: u64,
+    pub handshakes_failed: u64,
     /// Reads from clients.
     pub reads: u64,
     /// Send system calls (or ring entries) to clients.

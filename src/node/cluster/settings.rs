@@ -1,17 +1,14 @@
 //! Derives the control plane and link settings from the configuration.
 
-use std::{fs, path::Path};
-
-use anyhow::Context as _;
 use bytes::Bytes;
 use jindou_cluster::control::Settings;
 use jindou_core::{
     entry::FORMAT,
     model::id::{NodeId, SlotLayout},
 };
-use jindou_net::link::{LinkTls, PemFile};
+use jindou_net::link::LinkTls;
 
-use crate::config::{Config, TlsFiles};
+use crate::config::Config;
 
 /// See [`crate::config::Cluster`].
 #[derive(Clone, Debug)]
@@ -34,6 +31,7 @@ impl ClusterSettings {
         config: &Config,
         shard_count: u16,
         layout: SlotLayout,
+        tls: Option<LinkTls>,
     ) -> anyhow::Result<Self> {
         let cluster = &config.cluster;
         let node = NodeId(cluster.node_id.into());
@@ -71,49 +69,7 @@ impl ClusterSettings {
             control,
             layout,
             secret: cluster.secret.as_ref().map(|s| Bytes::copy_from_slice(s.reveal())),
-            tls: cluster.tls.as_ref().map(|files| read_tls(files, node)).transpose()?,
+            tls,
         })
-    }
-}
-
-/// Reads the files of `cluster.tls`.
-fn read_tls(files: &TlsFiles, node: NodeId) -> anyhow::Result<LinkTls> {
-    let read = |key: &'static str, path: &Path| {
-        let name = format!("cluster.tls.{key} {}", path.display());
-        let bytes = fs::read(path).with_context(|| format!("cannot read {name}"))?;
-        anyhow::Ok((name, bytes))
-    };
-    let cert = read("certFile", &files.cert)?;
-    let key = read("keyFile", &files.key)?;
-    let ca = read("caFile", &files.ca)?;
-    let tls = LinkTls::new(pem(&cert), pem(&key), pem(&ca))?;
-    tls.for_node(node, files.node_id_on).with_context(|| format!("{} is invalid", cert.0))
-}
-
-fn pem((name, bytes): &(String, Vec<u8>)) -> PemFile<'_> {
-    PemFile { name, bytes }
-}
-
-#[cfg(test)]
-mod tests {
-    #![expect(clippy::unwrap_used, reason = "tests")]
-
-    use super::*;
-
-    #[test]
-    fn error_names_invalid_tls_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let [cert, key, ca] = ["a.crt", "a.key", "ca.crt"].map(|name| dir.path().join(name));
-        let files = TlsFiles { cert, key, ca: ca.clone(), node_id_on: false };
-        let read_tls = |files| read_tls(files, NodeId(7));
-        let error = read_tls(&files).unwrap_err().to_string();
-        assert!(error.starts_with("cannot read cluster.tls.certFile ") && error.ends_with("a.crt"));
-        for path in [&files.cert, &files.key, &files.ca] {
-            fs::write(path, "hello").unwrap();
-        }
-        let error = read_tls(&files).unwrap_err().to_string();
-        let expected =
-            format!("cluster.tls.caFile {} contains no certificate in PEM format", ca.display());
-        assert_eq!(error, expected);
     }
 }

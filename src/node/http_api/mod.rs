@@ -269,6 +269,7 @@ fn io(counters: &Counters) -> IoStats {
         closed_slow: counters.closed_slow.get(),
         closed_late: counters.closed_late.get(),
         handshakes_aborted: counters.handshakes_aborted.get(),
+        handshakes_failed: counters.handshakes_failed.get(),
         reads: counters.reads.get(),
         sends: counters.sends.get(),
         writes: counters.writes.get(),
