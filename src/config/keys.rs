@@ -167,7 +167,7 @@ keys! {
         AGENT_HTTP = text("agent.webhook.httpAddr", "", "URL that messages of agent channels are posted to");
         AGENT_BATCH = int("agent.webhook.maxPushCount", "50", 1, 100_000, "maximum messages per agent webhook request");
         DATASOURCE_ADDR = text("datasource.addr", "", "backend URL queried once for system accounts, which supplement those added through the API");
-        CA_FILE = text("caFile", "", "PEM file of CA certificates trusted for HTTPS webhooks and datasources, in addition to the system's");
+        CA_FILE = text("caFile", "", "PEM file of CA or self-signed server certificates trusted for HTTPS webhooks, hooks, JWKS, Prometheus and the datasource, in addition to the system's");
     }
     "Hooks and plugins" {
         HOOK_BEFORE_SEND = text("hooks.beforeSend", "", "URL of a hook that allows, modifies or rejects client messages before they are stored; empty: disabled").security();
