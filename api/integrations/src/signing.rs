@@ -3,9 +3,13 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use hmac::{Hmac, Mac as _};
+use http::HeaderName;
 use jindou_api::Secret;
 use sha2::Sha256;
 use ureq::{RequestBuilder, typestate::WithBody};
+
+pub(crate) const TIMESTAMP_HEADER: HeaderName = HeaderName::from_static("x-jindou-timestamp");
+pub(crate) const SIGNATURE_HEADER: HeaderName = HeaderName::from_static("x-jindou-signature");
 
 /// Sets the JSON content type and, with a secret, the signature headers.
 pub(crate) fn signed(
@@ -19,8 +23,8 @@ pub(crate) fn signed(
     };
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     request
-        .header("X-Jindou-Timestamp", time.to_string())
-        .header("X-Jindou-Signature", signature(secret, time, body))
+        .header(TIMESTAMP_HEADER, time.to_string())
+        .header(SIGNATURE_HEADER, signature(secret, time, body))
 }
 
 /// Hexadecimal HMAC-SHA256 with the secret over the Unix time in seconds, a dot, and the body.

@@ -1,5 +1,5 @@
-//! Trust roots for outbound HTTPS: the system's CAs and, for webhooks and datasources,
-//! the private CAs in `caFile`.
+//! Trust roots for outbound HTTPS: the system's CAs and, for backends, the private CAs and server
+//! certificates in `caFile`.
 
 use std::{fs, path::Path};
 
@@ -49,62 +49,108 @@ fn with_roots(all: &[Certificate<'static>]) -> TlsConfig {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use std::{
-        io::{Read as _, Write as _},
-        net::TcpListener,
-        sync::Arc,
-        thread,
-    };
+    use std::{sync::Arc, time::Duration};
 
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
     use rustls::{
-        ServerConfig, ServerConnection, StreamOwned, crypto::ring, pki_types::PrivateKeyDer,
+        ServerConfig, SupportedProtocolVersion,
+        crypto::ring,
+        pki_types::PrivateKeyDer,
+        sign::{CertifiedKey, SingleCertAndKey},
+        version::{TLS12, TLS13},
     };
 
     use super::*;
-    use crate::api_client::ApiClient;
+    use crate::http_client::{
+        self,
+        testing::{ScriptedServer, TIMEOUT},
+    };
 
-    #[test]
-    fn ca_file_trusts_private_ca() {
-        let authority_key = rcgen::KeyPair::generate().unwrap();
-        let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
-        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let authority = params.self_signed(&authority_key).unwrap();
-        let issuer = rcgen::Issuer::new(params, authority_key);
-        let key = rcgen::KeyPair::generate().unwrap();
-        let params = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-        let certificate = params.signed_by(&key, &issuer).unwrap();
-        let server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
+    const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
+    const HOST: &str = "127.0.0.1";
+
+    fn params(name: &str, is_ca: IsCa) -> CertificateParams {
+        let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.is_ca = is_ca;
+        params
+    }
+
+    fn load(ca_file: &str) -> Result<TlsConfig, StartError> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, ca_file).unwrap();
+        tls(Some(file.path()))
+    }
+
+    /// Asserts that the status or error of a request contains `expected`, with both TLS versions.
+    #[track_caller]
+    fn check(ca_file: &str, served: &rcgen::Certificate, key: &KeyPair, expected: &str) {
+        let agent = http_client::agent(load(ca_file).unwrap(), TIMEOUT);
+        for version in [&TLS12, &TLS13] {
+            let server = start_server(served, key, version);
+            let result = agent.get(format!("https://{}/", server.respond(200).address)).call();
+            let text = result.map_or_else(|error| error.to_string(), |ok| ok.status().to_string());
+            assert!(text.contains(expected), "{version:?}: {text}");
+        }
+    }
+
+    fn start_server(
+        certificate: &rcgen::Certificate,
+        key: &KeyPair,
+        version: &'static SupportedProtocolVersion,
+    ) -> ScriptedServer {
+        let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+        let key = ring::sign::any_supported_type(&key).unwrap();
+        let identity = CertifiedKey::new(vec![certificate.der().clone()], key);
+        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_protocol_versions(&[version])
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(
-                vec![certificate.der().clone()],
-                PrivateKeyDer::try_from(key.serialize_der()).unwrap(),
-            )
-            .unwrap();
-        let server = Arc::new(server);
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("https://localhost:{}/", listener.local_addr().unwrap().port());
-        thread::spawn(move || {
-            for stream in listener.incoming() {
-                let session = ServerConnection::new(server.clone()).unwrap();
-                let mut stream = StreamOwned::new(session, stream.unwrap());
-                // A client that does not trust the certificate aborts the handshake.
-                if stream.read(&mut [0; 4096]).is_ok() {
-                    stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").unwrap();
-                }
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+        ScriptedServer::with(Some(Arc::new(config)), Duration::ZERO)
+    }
+
+    #[test]
+    fn ca_file_trusts_private_ca_or_issued_certificate() {
+        let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        let ca = params("ca", CA).self_signed(&ca_key).unwrap();
+        let issuer = Issuer::new(params("ca", CA), ca_key);
+        let issue = |name| params(name, IsCa::NoCa).signed_by(&key, &issuer).unwrap();
+        let (served, other) = (issue(HOST), issue("other"));
+        check(&ca.pem(), &served, &key, "200 OK");
+        check(&served.pem(), &served, &key, "200 OK");
+        check(&other.pem(), &served, &key, "UnknownIssuer");
+        check(&ca.pem(), &other, &key, "not valid for name");
+    }
+
+    #[test]
+    fn self_signed_certificate_needs_its_key_name_and_validity() {
+        let [key, other_key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        for is_ca in [CA, IsCa::NoCa] {
+            for (name, from, to, server_key, expected) in [
+                (HOST, 1975, 4000, &key, "200 OK"),
+                (HOST, 1975, 4000, &other_key, "BadSignature"),
+                ("other", 1975, 4000, &key, "not valid for name"),
+                (HOST, 1975, 1976, &key, "expired"),
+                (HOST, 3999, 4000, &key, "not valid yet"),
+            ] {
+                let mut params = params(name, is_ca);
+                params.not_before = date_time_ymd(from, 1, 1);
+                params.not_after = date_time_ymd(to, 1, 1);
+                let served = params.self_signed(&key).unwrap();
+                check(&served.pem(), &served, server_key, expected);
             }
-        });
-        let call = |ca_file| {
-            let api = ApiClient::new(tls(ca_file).unwrap(), &url, None);
-            api.request("GET", "/", "").map(|(status, _)| status)
-        };
-        assert!(call(None).is_err());
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("ca.pem");
-        fs::write(&path, authority.pem()).unwrap();
-        assert_eq!(call(Some(&path)).unwrap(), 200);
-        fs::write(&path, "nothing").unwrap();
-        assert!(tls(Some(&path)).unwrap_err().to_string().contains("contains no certificate"));
+        }
+        let listed = params(HOST, CA).self_signed(&other_key).unwrap();
+        check(&listed.pem(), &params(HOST, CA).self_signed(&key).unwrap(), &key, "UnknownIssuer");
+    }
+
+    #[test]
+    fn ca_file_may_have_bom_and_crlf_but_needs_certificate() {
+        let key = KeyPair::generate().unwrap();
+        let served = params(HOST, CA).self_signed(&key).unwrap();
+        let text = format!("\u{feff}{}{}", served.pem(), key.serialize_pem());
+        check(&text.replace('\n', " \r\n"), &served, &key, "200 OK");
+        assert!(load("nothing").unwrap_err().to_string().contains("contains no certificate"));
     }
 }

@@ -51,6 +51,7 @@ impl Prometheus {
 fn query_range(agent: &Agent, url: &str, query: &PrometheusQuery) -> QueryResult {
     let mut response = agent
         .post(url)
+        .content_type("application/x-www-form-urlencoded")
         .send_form(query.form())
         .map_err(|error| format!("request failed: {}", http_client::redact_error(&error)))?;
     let status = response.status();

@@ -5,11 +5,14 @@ use std::time::Duration;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use jindou_api::Secret;
 use jindou_core::model::{hook::Verdict, message::SharedMessage};
-use serde::Deserialize;
 use serde_json::Value;
 use ureq::{Agent, tls::TlsConfig};
 
-use crate::{http_client, http_client::redact_error, signing::signed, webhook::with_event};
+use crate::{
+    http_client::{self, TotalTimeout, redact_error},
+    signing::signed,
+    webhook::with_event,
+};
 
 const EVENT: &str = "msg.beforeSend";
 /// A response may replace every payload of a batch, in base64.
@@ -32,26 +35,20 @@ pub(super) enum HookError {
     Request(#[from] ureq::Error),
     #[error("status {0}")]
     Status(u16),
-    #[error("the response is not a list of verdicts: {0}")]
+    #[error("the response is not JSON: {0}")]
     Body(#[from] serde_json::Error),
+    #[error("the response is not a list of verdicts")]
+    NotList,
     #[error("{got} verdicts for {expected} message(s)")]
     Count { got: usize, expected: usize },
-}
-
-/// The backend's verdict on one message; `null` and `{}` mean pass.
-#[derive(Debug, Default, Deserialize)]
-struct VerdictBody {
-    reason: Option<u8>,
-    payload: Option<String>,
 }
 
 impl HookClient {
     pub(super) fn new(url: &str, secret: Option<Secret>, tls: &TlsConfig) -> Self {
         let config = http_client::config(tls.clone())
             .max_idle_connections_per_host(IDLE_MAX)
-            .max_idle_connections(IDLE_MAX)
-            .build();
-        Self { agent: Agent::new_with_config(config), url: with_event(url, EVENT), secret }
+            .max_idle_connections(IDLE_MAX);
+        Self { agent: http_client::agent_with(config), url: with_event(url, EVENT), secret }
     }
 
     /// Requests one verdict per message. An invalid item yields an unknown verdict.
@@ -61,8 +58,7 @@ impl HookClient {
         timeout: Duration,
     ) -> Result<Vec<Verdict>, HookError> {
         let body = jindou_api::notify_body(messages);
-        let request = self.agent.post(&self.url);
-        let request = request.config().timeout_global(Some(timeout)).build();
+        let request = self.agent.post(&self.url).extension(TotalTimeout(timeout));
         let mut response = signed(request, self.secret.as_ref(), &body).send(&body[..])?;
         let status = response.status().as_u16();
         let body = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec()?;
@@ -78,19 +74,36 @@ fn verdicts(body: &[u8], expected: usize) -> Result<Vec<Verdict>, HookError> {
     if body.trim_ascii().is_empty() {
         return Ok(vec![Verdict::Pass; expected]);
     }
-    let raw: Vec<Value> = serde_json::from_slice(body)?;
+    // A type error from serde would quote the response, which may contain a payload.
+    let Value::Array(raw) = serde_json::from_slice(body)? else { return Err(HookError::NotList) };
     if raw.len() != expected {
         return Err(HookError::Count { got: raw.len(), expected });
     }
-    Ok(raw.into_iter().map(|raw| verdict(raw).unwrap_or(Verdict::Unknown)).collect())
+    Ok(raw.iter().map(|raw| verdict(raw).unwrap_or(Verdict::Unknown)).collect())
 }
 
-fn verdict(raw: Value) -> Option<Verdict> {
-    let raw: Option<VerdictBody> = serde_json::from_value(raw).ok()?;
-    let VerdictBody { reason, payload } = raw.unwrap_or_default();
-    Some(match (reason, payload.filter(|payload| !payload.is_empty())) {
-        (Some(reason), _) if reason > 1 => Verdict::Reject(reason),
-        (_, Some(payload)) => Verdict::Rewrite(BASE64_STANDARD.decode(payload).ok()?.into()),
+/// Parses one verdict; `None` if it is invalid or unrecognized.
+fn verdict(raw: &Value) -> Option<Verdict> {
+    // PHP encodes an empty map as `[]`.
+    if raw.is_null() || raw.as_array().is_some_and(Vec::is_empty) {
+        return Some(Verdict::Pass);
+    }
+    let (mut reason, mut payload, mut has_other_fields) = (0, None, false);
+    for (name, value) in raw.as_object()? {
+        // Go capitalizes the fields of a struct without tags.
+        match name.to_ascii_lowercase().as_str() {
+            "reason" | "payload" if value.is_null() => {}
+            "reason" => reason = u8::try_from(value.as_u64()?).ok()?.max(reason),
+            "payload" if value == "" => {}
+            "payload" => payload = Some(value),
+            _ => has_other_fields = true,
+        }
+    }
+    Some(match (reason, payload) {
+        (2.., _) => Verdict::Reject(reason),
+        (_, Some(text)) => Verdict::Rewrite(BASE64_STANDARD.decode(text.as_str()?).ok()?.into()),
+        // Possibly a rejection in another format, such as `{"allow": false}`.
+        (0, None) if has_other_fields => return None,
         (_, None) => Verdict::Pass,
     })
 }
@@ -99,6 +112,37 @@ fn verdict(raw: Value) -> Option<Verdict> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
+    use crate::http_client::testing::{ScriptedServer, TIMEOUT};
+
+    #[test]
+    fn only_recognized_verdicts_pass() {
+        for (item, expected) in [
+            ("[]", Verdict::Pass),
+            (r#"{"Reason":0,"Payload":null}"#, Verdict::Pass),
+            (r#"{"reason":1,"score":0.1}"#, Verdict::Pass),
+            (r#"{"Reason":11}"#, Verdict::Reject(11)),
+            (r#"{"Reason":11,"reason":0,"payload":7,"note":"spam"}"#, Verdict::Reject(11)),
+            (r#"{"Payload":"aGk=","id":7}"#, Verdict::Rewrite(b"hi".as_slice().into())),
+            (r#"{"allow":false,"reason_code":130}"#, Verdict::Unknown),
+            (r#"{"reason":0,"payload":"","blocked":true}"#, Verdict::Unknown),
+            (r#"{"reason":"11"}"#, Verdict::Unknown),
+            (r#"{"reason":-1}"#, Verdict::Unknown),
+            (r#"{"payload":{}}"#, Verdict::Unknown),
+            ("[0,null]", Verdict::Unknown),
+            ("false", Verdict::Unknown),
+        ] {
+            assert_eq!(verdicts(format!("[{item}]").as_bytes(), 1).unwrap(), [expected], "{item}");
+        }
+    }
+
+    #[test]
+    fn redirected_get_is_no_verdict() {
+        let server = ScriptedServer::start();
+        let client = HookClient::new(&server.url("/"), None, &TlsConfig::default());
+        server.redirect(307, "/new").respond(200).redirect(301, "/new").respond(200);
+        assert!(client.moderate(&[], TIMEOUT).is_ok());
+        assert!(matches!(client.moderate(&[], TIMEOUT), Err(HookError::Request(_))));
+    }
 
     #[test]
     fn each_message_has_its_own_verdict() {

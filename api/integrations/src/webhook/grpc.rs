@@ -9,6 +9,7 @@ use std::{
     io,
     net::{self, Shutdown, ToSocketAddrs as _},
     pin::Pin,
+    rc::{Rc, Weak},
     task::{Context, Poll},
     time::Duration,
 };
@@ -17,10 +18,12 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body::{Body, Frame};
 use hyper::client::conn::http2::{SendRequest, handshake};
-use monoio::{LegacyDriver, RuntimeBuilder, net::TcpStream, time::TimeDriver};
+use monoio::{LegacyDriver, RuntimeBuilder, net::TcpStream};
 use monoio_compat::hyper::{MonoioExecutor, MonoioIo};
+use percent_encoding::percent_decode;
 
 use super::transport::{DeliveryError, WebhookTransport};
+use crate::worker::spawn_small;
 
 const METHOD: &str = "/wkhook.WebhookService/SendWebhook";
 /// The request and connect timeout, as in v2.
@@ -34,7 +37,7 @@ const UNAVAILABLE_CODES: [&str; 3] = ["4", "8", "14"];
 /// Client error codes: invalid argument, unimplemented.
 const CLIENT_ERROR_CODES: [&str; 2] = ["3", "12"];
 /// Resource exhausted means overload, unless the message reports an oversized request. The patterns
-/// cover gRPC for Go and the C core, Java and .NET.
+/// cover gRPC for Go, Node.js, the C core, Java and .NET.
 const EXHAUSTED: &str = "8";
 const TOO_LARGE_PATTERNS: [&str; 3] =
     ["larger than max", "exceeds maximum size", "exceeds the maximum configured message size"];
@@ -43,65 +46,95 @@ const TOO_LARGE_PATTERNS: [&str; 3] =
 const OUT_OF_RANGE: &str = "11";
 const SIZE_LIMIT_MIN: usize = 16 << 10;
 
-type Runtime = monoio::Runtime<TimeDriver<LegacyDriver>>;
-
-/// One worker's gRPC client: a lazily opened connection and a runtime that drives it during
-/// requests.
+/// One worker's gRPC client. Its connection runs on a separate thread, so that PING and GOAWAY are
+/// handled while the worker waits for events or backs off.
 pub(super) struct GrpcTransport {
     addr: String,
     timeout: Duration,
-    runtime: Option<Runtime>,
-    connection: Option<Connection>,
+    /// The queue of the connection thread, which starts on first use and exits when this is dropped.
+    calls: Option<flume::Sender<Call>>,
+}
+
+struct Call {
+    frame: Bytes,
+    reply: flume::Sender<Result<(), DeliveryError>>,
 }
 
 struct Connection {
     sender: SendRequest<FullBody>,
-    /// A duplicate of the socket, for shutdown.
-    socket: net::TcpStream,
+    /// A duplicate of the socket, for shutdown. It closes when the connection task exits.
+    socket: Weak<net::TcpStream>,
 }
 
 impl Drop for Connection {
-    /// Makes the connection task exit the next time the runtime runs.
+    /// Makes the connection task exit, even if the receiver has stopped reading.
     fn drop(&mut self) {
-        // The socket may already be closed.
-        let _ = self.socket.shutdown(Shutdown::Both);
+        if let Some(socket) = self.socket.upgrade() {
+            // The socket may already be closed.
+            let _ = socket.shutdown(Shutdown::Both);
+        }
     }
 }
 
 impl GrpcTransport {
     /// `addr`: host and port.
     pub(super) fn new(addr: &str) -> Self {
-        Self { addr: addr.to_owned(), timeout: REQUEST_TIMEOUT, runtime: None, connection: None }
+        Self { addr: addr.to_owned(), timeout: REQUEST_TIMEOUT, calls: None }
+    }
+
+    fn spawn_thread(&self) -> Result<flume::Sender<Call>, DeliveryError> {
+        let (calls, queue) = flume::bounded::<Call>(1);
+        let (addr, timeout) = (self.addr.clone(), self.timeout);
+        let run = move || {
+            for call in queue.iter() {
+                // Uses epoll, which is always available and sufficient for this request rate.
+                match RuntimeBuilder::<LegacyDriver>::new().enable_timer().build() {
+                    Ok(mut runtime) => runtime.block_on(serve(&addr, timeout, call, &queue)),
+                    Err(error) => drop(call.reply.send(Err(unavailable(&error)))),
+                }
+            }
+        };
+        spawn_small("webhook-grpc".to_owned(), run).map_err(|error| unavailable(&error))?;
+        Ok(calls)
     }
 }
 
 impl WebhookTransport for GrpcTransport {
     fn post(&mut self, event: &str, body: &Bytes) -> Result<(), DeliveryError> {
         let frame = request_frame(event, body)?;
-        let runtime = match &mut self.runtime {
-            Some(runtime) => runtime,
-            None => self.runtime.insert(build_runtime()?),
+        let calls = match &self.calls {
+            Some(calls) => calls,
+            None => self.calls.insert(self.spawn_thread()?),
         };
-        let (addr, timeout, pooled) = (self.addr.as_str(), self.timeout, self.connection.take());
-        let (connection, response) = runtime.block_on(async move {
-            if pooled.is_some() {
-                match try_call(addr, timeout, pooled, frame.clone()).await {
-                    // The pooled connection may have been closed while idle; retry on a new one.
-                    (_, Err(DeliveryError::Unavailable(_))) => {}
-                    result => return result,
-                }
-            }
-            try_call(addr, timeout, None, frame).await
-        });
-        self.connection = connection;
-        response
+        let (reply, result) = flume::bounded(1);
+        calls.send(Call { frame, reply }).map_err(|error| unavailable(&error))?;
+        result.recv().map_err(|error| unavailable(&error))?
     }
 }
 
-/// Uses epoll, which is always available and sufficient for this request rate.
-fn build_runtime() -> Result<Runtime, DeliveryError> {
-    let built = RuntimeBuilder::<LegacyDriver>::new().enable_timer().build();
-    built.map_err(|error| DeliveryError::Unavailable(error.to_string()))
+fn unavailable(error: &dyn Display) -> DeliveryError {
+    DeliveryError::Unavailable(error.to_string())
+}
+
+/// Runs `first` and then the queued calls, reusing one connection.
+async fn serve(addr: &str, timeout: Duration, first: Call, queue: &flume::Receiver<Call>) {
+    let (mut pooled, mut next) = (None, Some(first));
+    while let Some(Call { frame, reply }) = next {
+        let is_reused = pooled.is_some();
+        let (connection, result) = match try_call(addr, timeout, pooled, frame.clone()).await {
+            // The pooled connection may have been closed while idle; retry on a new one.
+            (_, Err(DeliveryError::Unavailable(_))) if is_reused => {
+                try_call(addr, timeout, None, frame.clone()).await
+            }
+            outcome => outcome,
+        };
+        pooled = connection;
+        // Do not retain the body while idle.
+        drop(frame);
+        // The worker always waits for the result.
+        let _ = reply.send(result);
+        next = queue.recv_async().await.ok();
+    }
 }
 
 /// Sends a request on the pooled or a new connection, and returns the connection if it is reusable.
@@ -138,9 +171,12 @@ async fn connect(addr: &str, timeout: Duration) -> Result<Connection, DeliveryEr
     let (sender, connection) = handshake(MonoioExecutor, MonoioIo::new(stream))
         .await
         .map_err(|error| unavailable(&error))?;
+    let owned = Rc::new(socket);
+    let socket = Rc::downgrade(&owned);
     drop(monoio::spawn(async move {
         // The pending request reports connection errors.
         let _ = connection.await;
+        drop(owned);
     }));
     Ok(Connection { sender, socket })
 }
@@ -167,7 +203,6 @@ async fn call(
     sender: &mut SendRequest<FullBody>,
     frame: Bytes,
 ) -> Result<(), DeliveryError> {
-    let unavailable = |error: &dyn Display| DeliveryError::Unavailable(error.to_string());
     let size = frame.len();
     let request = Request::post(format!("http://{addr}{METHOD}"))
         .header(header::CONTENT_TYPE, "application/grpc")
@@ -217,7 +252,8 @@ fn check_status(headers: &HeaderMap, size: usize) -> Result<(), DeliveryError> {
         None | Some(b"0") => Ok(()),
         Some(status) => {
             let status = String::from_utf8_lossy(status);
-            let message = String::from_utf8_lossy(field("grpc-message").unwrap_or_default());
+            let message =
+                percent_decode(field("grpc-message").unwrap_or_default()).decode_utf8_lossy();
             let is_too_large = match &*status {
                 EXHAUSTED => TOO_LARGE_PATTERNS.iter().any(|text| message.contains(text)),
                 OUT_OF_RANGE => size > SIZE_LIMIT_MIN,
@@ -326,7 +362,57 @@ impl Body for FullBody {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use std::{
+        io::{Read as _, Write as _},
+        thread,
+    };
+
     use super::*;
+    use crate::http_client::testing::TIMEOUT;
+
+    /// Skips HTTP/2 frames up to the first of this type with flag 1 (`END_STREAM` or `ACK`).
+    fn await_frame(socket: &mut net::TcpStream, expected: u8) {
+        loop {
+            let mut head = [0; 9];
+            socket.read_exact(&mut head).unwrap();
+            let [_, high, low, kind, flags, ..] = head;
+            socket.read_exact(&mut vec![0; u16::from_be_bytes([high, low]).into()]).unwrap();
+            if kind == expected && flags & 1 == 1 {
+                return;
+            }
+        }
+    }
+
+    #[test]
+    fn idle_connection_handles_ping_and_goaway() {
+        const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
+        const STATUS_200: &[u8] = b"\0\0\x01\x01\x04\0\0\0\x01\x88";
+        const SUCCESS_DATA: &[u8] = b"\0\0\x07\0\x01\0\0\0\x01\0\0\0\0\x02\x08\x01";
+        const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0pingpong";
+        const GOAWAY: &[u8] = b"\0\0\x08\x07\0\0\0\0\0\0\0\0\x01\0\0\0\0";
+        let (preface_size, data_type, ping_type) = (24, 0, 6);
+        let listener = net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut transport = GrpcTransport::new(&listener.local_addr().unwrap().to_string());
+        transport.timeout = TIMEOUT;
+        // The second call must reconnect.
+        for _ in 0..2 {
+            let listener = listener.try_clone().unwrap();
+            let receiver = thread::spawn(move || {
+                let (mut socket, _) = listener.accept().unwrap();
+                socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+                socket.read_exact(&mut vec![0; preface_size]).unwrap();
+                await_frame(&mut socket, data_type);
+                socket.write_all(&[SETTINGS, STATUS_200, SUCCESS_DATA].concat()).unwrap();
+                socket
+            });
+            transport.post("msg.notify", &Bytes::from_static(b"[]")).unwrap();
+            let mut socket = receiver.join().unwrap();
+            socket.write_all(PING).unwrap();
+            await_frame(&mut socket, ping_type);
+            socket.write_all(GOAWAY).unwrap();
+            socket.read_to_end(&mut Vec::new()).unwrap();
+        }
+    }
 
     #[test]
     fn silent_receiver_times_out() {
@@ -338,7 +424,7 @@ mod tests {
         // The timeout closed the connection.
         let (mut socket, _) = silent.accept().unwrap();
         socket.set_read_timeout(Some(REQUEST_TIMEOUT)).unwrap();
-        io::Read::read_to_end(&mut socket, &mut Vec::new()).unwrap();
+        socket.read_to_end(&mut Vec::new()).unwrap();
         drop(silent);
         let response = transport.post("msg.notify", &Bytes::from_static(b"[]"));
         assert!(matches!(response, Err(DeliveryError::Unavailable(_))), "{response:?}");
@@ -354,6 +440,8 @@ mod tests {
         };
         for text in [
             "grpc: received message larger than max (5242880 vs. 4194304)",
+            "Received%20message%20larger%20than%20max%20(5242880%20vs%204194304)",
+            "100% %FF larger than max",
             "gRPC message exceeds maximum size 4194304: 5242880",
             "Received message exceeds the maximum configured message size.",
         ] {

@@ -14,8 +14,6 @@ use crate::{http_client, http_client::redact_error, signing::signed};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Response bytes to drain so that the connection can be reused.
-const RESPONSE_SIZE_MAX: u64 = 64 << 10;
 /// Above this size, a connection reset may indicate a body limit.
 const LARGE_BODY_SIZE: usize = 512 << 10;
 
@@ -34,9 +32,8 @@ impl HttpTransport {
             .timeout_recv_response(Some(RESPONSE_TIMEOUT))
             .timeout_global(Some(TOTAL_TIMEOUT))
             .max_idle_connections_per_host(super::OFFLINE_THREAD_COUNT + 2)
-            .max_idle_connections(2 * super::OFFLINE_THREAD_COUNT)
-            .build();
-        Self { agent: Agent::new_with_config(config), url: url.to_owned(), secret }
+            .max_idle_connections(2 * super::OFFLINE_THREAD_COUNT);
+        Self { agent: http_client::agent_with(config), url: url.to_owned(), secret }
     }
 }
 
@@ -44,10 +41,9 @@ impl WebhookTransport for HttpTransport {
     fn post(&mut self, event: &str, body: &Bytes) -> Result<(), DeliveryError> {
         let request = self.agent.post(with_event(&self.url, event));
         let response = signed(request, self.secret.as_ref(), body).send(&body[..]);
-        let mut response = response.map_err(|error| classify_error(&error, body.len()))?;
+        let response = response.map_err(|error| classify_error(&error, body.len()))?;
         let status = response.status().as_u16();
-        // Drain the body so that the connection can be reused.
-        let _ = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec();
+        http_client::drain(response);
         check_status(status)
     }
 }
@@ -73,7 +69,7 @@ fn check_status(status: u16) -> Result<(), DeliveryError> {
     let text = || format!("status {status}");
     match status {
         200..=299 => Ok(()),
-        408 | 429 | 502..=504 => Err(DeliveryError::Unavailable(text())),
+        300..=399 | 408 | 429 | 502..=504 => Err(DeliveryError::Unavailable(text())),
         // nginx's default limit is 1 MB.
         413 => Err(DeliveryError::TooLarge(text())),
         400..=499 => Err(DeliveryError::ClientError(text())),
@@ -95,6 +91,18 @@ pub(crate) fn with_event(url: &str, event: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http_client::testing::ScriptedServer;
+
+    #[test]
+    fn unusable_redirect_keeps_event_queued() {
+        let server = ScriptedServer::start();
+        let mut transport = HttpTransport::new(&server.url("/"), None, &TlsConfig::default());
+        server.redirect(302, "/login").respond(307).respond(304);
+        for _ in 0..3 {
+            let result = transport.post("msg.offline", &Bytes::from_static(b"{}"));
+            assert!(matches!(result, Err(DeliveryError::Unavailable(_))), "{result:?}");
+        }
+    }
 
     #[test]
     fn appends_event_to_existing_query() {

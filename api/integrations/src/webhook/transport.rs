@@ -22,7 +22,7 @@ pub(super) enum DeliveryError {
     /// The connection broke while sending a large body, which may have exceeded a limit.
     #[error("{0}")]
     ConnectionReset(String),
-    /// The receiver is unreachable or overloaded.
+    /// The receiver is unreachable, overloaded, or behind a redirect that cannot be followed.
     #[error("{0}")]
     Unavailable(String),
 }

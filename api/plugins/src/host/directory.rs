@@ -29,6 +29,8 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Size limit and timeout for a plugin download.
 const FETCH_SIZE_MAX: u64 = 1 << 30;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
+/// Short, because messages wait for the first attempt.
+const FETCH_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Download attempts and the delay between them.
 const FETCH_ATTEMPTS: u32 = 5;
 const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -292,8 +294,10 @@ fn temp_path_of(dir: &Path, file: &str) -> PathBuf {
 
 /// Downloads a file and renames it into place when complete.
 fn fetch(url: &str, dir: &Path, file: &str) -> Result<(), DownloadError> {
-    let agent = http_client::agent(trust_roots::system(), FETCH_TIMEOUT);
-    let mut response = agent.get(url).call()?;
+    let config = http_client::config(trust_roots::system())
+        .timeout_connect(Some(FETCH_CONNECT_TIMEOUT))
+        .timeout_global(Some(FETCH_TIMEOUT));
+    let mut response = http_client::agent_with(config).get(url).call()?;
     if response.status() != 200 {
         return Err(DownloadError::Status(response.status().as_u16()));
     }
