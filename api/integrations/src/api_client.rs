@@ -1,4 +1,4 @@
-//! The CLI's blocking client for a server's HTTP API, with one connection per request.
+//! The CLI's blocking client for a server's HTTP API.
 
 use std::{
     io::{self, Read as _},
@@ -15,6 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The HTTP API of a server.
+#[derive(Clone)]
 pub struct ApiClient {
     agent: Agent,
     base: String,
@@ -26,19 +27,31 @@ impl ApiClient {
     /// Creates a client for `base`, whose scheme defaults to `http://`. `token` is sent in the
     /// `token` header.
     pub fn new(tls: TlsConfig, base: &str, token: Option<&str>) -> ApiClient {
-        let scheme = if base.contains("://") { "" } else { "http://" };
+        Self::pooled(tls, base, token, 0)
+    }
+
+    /// Like [`Self::new`], but keeps up to `idle_max` connections for reuse. The caller must retry
+    /// failed requests, because the server may close an idle connection at any time.
+    pub fn pooled(tls: TlsConfig, base: &str, token: Option<&str>, idle_max: usize) -> ApiClient {
         let config = http_client::config(tls)
             // A redirect must not leak the token to another server.
             .max_redirects(0)
-            .max_idle_connections(0)
+            .max_idle_connections(idle_max)
+            .max_idle_connections_per_host(idle_max)
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .timeout_per_read(Some(READ_TIMEOUT));
         ApiClient {
             agent: Agent::new_with_config(config.build()),
-            base: format!("{scheme}{}", base.trim_end_matches('/')),
+            base: base_url(base),
             token: token.map(str::to_owned),
             login: None,
         }
+    }
+
+    /// A client with the same credentials for another node of the cluster.
+    #[must_use]
+    pub fn for_node(&self, base: &str) -> ApiClient {
+        ApiClient { base: base_url(base), ..self.clone() }
     }
 
     /// Adds the bearer token of a manager login.
@@ -81,6 +94,11 @@ impl ApiClient {
             Ok(_) | Err(_) => Ok((status, String::from_utf8_lossy(&text).into_owned())),
         }
     }
+}
+
+fn base_url(base: &str) -> String {
+    let scheme = if base.contains("://") { "" } else { "http://" };
+    format!("{scheme}{}", base.trim_end_matches('/'))
 }
 
 #[cfg(test)]

@@ -239,6 +239,7 @@ pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiRes
         | Reply::Throttled(_)
         | Reply::Unread(_)
         | Reply::PendingWebhooks { .. }
+        | Reply::DeviceDigests(_)
         | Reply::Failed(_) => Err(ApiError::from_reply(reply, storage_error)),
     }
 }

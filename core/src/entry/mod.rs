@@ -11,7 +11,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 use crate::model::{
     channel_info::{ChannelInfo, Flag, List, ListChange},
     id::{ChannelId, Name, OptionalName},
-    import::Import,
+    import::{Import, ImportUpdate},
     message::is_stream,
     stream::{StreamAppend, StreamEvent},
 };
@@ -305,6 +305,8 @@ pub enum Command {
         request: [u8; 16],
         swap: Box<KeySwap>,
     },
+    /// Removes or overwrites imported rows.
+    ImportUpdate(Box<ImportUpdate>),
 }
 
 /// A channel's claim on a `client_msg_no`.

@@ -1,14 +1,18 @@
 //! Rows imported verbatim from another server. An import triggers no pushes, webhook events or
 //! conversation updates.
 
+use std::hash::Hasher as _;
+
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
 
 use crate::{
     entry::{AsStr, AsStrList},
     model::{
         channel_info::List,
         id::{ChannelId, Name},
+        stream::{StreamKey, Substream, text_of},
     },
 };
 
@@ -108,4 +112,96 @@ impl Import {
             Self::Device { token, .. } => token.len(),
         }
     }
+}
+
+/// An idempotent change to imported rows, which needs entry format 5.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ImportUpdate {
+    /// Removes uids from a list without updating conversations.
+    RemoveFromList {
+        channel: ChannelId,
+        list: List,
+        #[rkyv(with = AsStrList)]
+        uids: Vec<Name>,
+    },
+    /// Deletes conversations of a user.
+    RemoveConversations {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+        channels: Vec<ChannelId>,
+    },
+    /// Overwrites one substream of a message.
+    Substream { stream: StreamKey, substream: Box<ImportedSubstream> },
+}
+
+/// The accumulated state of a substream.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ImportedSubstream {
+    #[rkyv(with = AsStr)]
+    pub key: Name,
+    /// The status and the last event. Apply computes the sizes and the snapshot's location.
+    pub state: Substream,
+    /// JSON; empty: none.
+    pub snapshot: Bytes,
+    /// The snapshot's plain text, to which later deltas are appended.
+    #[rkyv(with = AsStr)]
+    pub text: Name,
+}
+
+impl ImportedSubstream {
+    pub fn new(key: Name, state: Substream, snapshot: Bytes) -> Self {
+        let text = if state.status.is_terminal() { None } else { text_of(&snapshot) };
+        Self { key, state, snapshot, text: text.unwrap_or_default() }
+    }
+}
+
+impl ImportUpdate {
+    /// The channel ID or uid that selects the Raft group.
+    pub fn id(&self) -> &Name {
+        match self {
+            Self::RemoveFromList { channel, .. } => &channel.id,
+            Self::RemoveConversations { uid, .. } => uid,
+            Self::Substream { stream, .. } => &stream.channel.id,
+        }
+    }
+
+    /// The approximate encoded size in bytes.
+    pub fn size(&self) -> usize {
+        let rows: usize = match self {
+            Self::RemoveFromList { uids, .. } => uids.iter().map(|uid| 12 + uid.len()).sum(),
+            Self::RemoveConversations { channels, .. } => {
+                channels.iter().map(|channel| 12 + channel.id.len()).sum()
+            }
+            Self::Substream { stream, substream } => {
+                let ImportedSubstream { key, state, snapshot, text } = &**substream;
+                let Substream { event_id, event_type, visibility, error, .. } = state;
+                let texts =
+                    [&stream.client_msg_no, key, text, event_id, event_type, visibility, error];
+                128 + snapshot.len() + texts.iter().map(|text| text.len()).sum::<usize>()
+            }
+        };
+        96 + self.id().len() + rows
+    }
+}
+
+/// A device in a form that can be compared without revealing its token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct DeviceDigest {
+    pub device_flag: u8,
+    /// 0 slave, 1 master.
+    pub device_level: u8,
+    /// See [`token_digest`].
+    pub token_digest: u64,
+}
+
+/// Hashes a user's token. Only an empty token yields 0.
+pub fn token_digest(uid: &str, token: &str) -> u64 {
+    if token.is_empty() {
+        return 0;
+    }
+    let mut hasher = SipHasher13::new();
+    hasher.write(uid.as_bytes());
+    hasher.write_u8(0xff);
+    hasher.write(token.as_bytes());
+    hasher.finish().max(1)
 }

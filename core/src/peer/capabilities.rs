@@ -15,10 +15,12 @@ use crate::{
 
 /// This release's capability level; the first release has 0. 1: [`Envelope::Missed`]; 2:
 /// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendRewritten`]; 4: flow
-/// control; 5: atomic updates.
+/// control; 5: atomic updates and import updates.
 pub const CAPABILITY_LEVEL: u64 = 5;
 /// The level of `Request::SetFlag` and `Request::SwapClusterKeys`.
 pub(crate) const ATOMIC_UPDATES: u64 = 5;
+/// The level of `Request::ImportUpdate` and `Request::DeviceDigests`.
+pub(crate) const IMPORT_UPDATES: u64 = 5;
 /// The level of [`Envelope::Credit`], cached member sets and bulk pushes.
 pub(crate) const FLOW_CONTROL: u64 = 4;
 /// The level of [`Envelope::SendRewritten`].
@@ -137,6 +139,7 @@ fn reply_level(reply: &Reply) -> u64 {
         | Reply::Busiest(_)
         | Reply::Unread(_)
         | Reply::PendingWebhooks { .. } => 2,
+        Reply::DeviceDigests(_) => IMPORT_UPDATES,
         Reply::Throttled(_) => NODE_LOCAL,
         Reply::Failed(failure) => match failure {
             Failure::Timeout

@@ -12,7 +12,7 @@ use crate::{
     model::{
         channel_info::{ChannelInfo, Flag, List, ListChange},
         id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, ShardId},
-        import::Import,
+        import::{Import, ImportUpdate},
         row::{MessageSelector, SummaryQuery, UnreadRange},
         scan::Scan,
         stream::{StreamEvent, StreamKey},
@@ -315,6 +315,13 @@ pub enum Request {
     SetFlag { channel: ChannelId, flag: Flag, value: bool },
     /// To [`crate::shard::METADATA_GROUP`] → [`Reply::Done`], [`Failure::Conflict`] or [`Failure::Unsupported`].
     SwapClusterKeys(Box<KeySwap>),
+    /// By [`ImportUpdate::id`] → [`Reply::Done`], [`Reply::StreamRejected`] or [`Failure::Unsupported`].
+    ImportUpdate(Box<ImportUpdate>),
+    /// By uid → [`Reply::DeviceDigests`], or [`Failure::Unsupported`].
+    DeviceDigests {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+    },
 }
 
 /// A write to a metadata key.

@@ -10,6 +10,7 @@ use crate::{
         channel_info::ChannelInfo,
         command_position::CommandPosition,
         id::{ChannelId, Name, ShardAddr},
+        import::DeviceDigest,
         message::SharedMessage,
         row::{Conversation, Summary},
         scan::ScanPage,
@@ -124,4 +125,6 @@ pub enum Reply {
     },
     /// Throttled channels that the shard leads, with the age of their delivery backlog in ms.
     Throttled(Vec<(ChannelId, u64)>),
+    /// A user's devices, unordered.
+    DeviceDigests(Vec<DeviceDigest>),
 }

@@ -5,11 +5,11 @@ use jindou_core::{
     model::{
         channel_info::{List, ListChange},
         id::ChannelId,
-        import::{Import, ImportedConversation, ImportedMessage},
+        import::{Import, ImportUpdate, ImportedConversation, ImportedMessage},
         message::SharedMessage,
         row::{Conversation, MessageSelector},
     },
-    request::{Reply, Request},
+    request::{Failure, Reply, Request},
 };
 
 fn messages(seqs: std::ops::RangeInclusive<u64>) -> Request {
@@ -135,4 +135,28 @@ fn conversations_are_imported_verbatim_and_lists_create_none() {
         assert_eq!((rows[0].1.read_to, rows[0].1.deleted_to), (read_to, 2));
         assert_eq!((rows[0].1.created_ms, rows[0].1.updated_ms), (1_000, 2_000));
     }
+}
+
+#[test]
+fn removals_need_entry_format_5_and_have_no_side_effects() {
+    let mut world = World::new(2);
+    import_members(&mut world);
+    import_conversation(&mut world, 7);
+    let (channel, list) = (ChannelId::new("g", 2), List::Members);
+    let [member, conversation] = [
+        ImportUpdate::RemoveFromList { channel: channel.clone(), list, uids: vec!["ann".into()] },
+        ImportUpdate::RemoveConversations { uid: "ann".into(), channels: vec![channel.clone()] },
+    ]
+    .map(|update| Request::ImportUpdate(Box::new(update)));
+    world.set_format(4);
+    for request in [conversation.clone(), Request::DeviceDigests { uid: "ann".into() }] {
+        assert_eq!(world.request_wait("ann", request), Reply::Failed(Failure::Unsupported));
+    }
+    world.set_format(5);
+    assert_eq!(world.request_wait("g", member), Reply::Done);
+    let reply = world.request_wait("g", Request::ReadList { channel, list });
+    assert!(matches!(reply, Reply::List(members) if members.len() == 1));
+    assert_eq!(conversations(&mut world).len(), 1);
+    assert_eq!(world.request_wait("ann", conversation), Reply::Done);
+    assert_eq!(conversations(&mut world), []);
 }

@@ -5,7 +5,7 @@ use clap::Args;
 /// Import users, channels, messages and conversations from a running WuKongIM v2.2.5.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "The source is read through its public and manager APIs and is not modified.\nThe target accepts an import from its own machine or with its manager token. Rerun the\ncommand to resume an interrupted import. Exit status 0: source and target match.\n\nExample:\n  jindou import --from http://10.0.0.9:5001 --to http://127.0.0.1:5001"
+    after_help = "The source is read through its public and manager APIs and is not modified.\nThe target accepts an import from its own machine or with its manager token. Each run\nmakes the target match the source, including removals. Exit status 0: they match.\n\nExample:\n  jindou import --follow --from http://10.0.0.9:5001 --to http://127.0.0.1:5001"
 )]
 pub struct ImportArgs {
     /// HTTP API URL of any source node
@@ -39,4 +39,34 @@ pub struct ImportArgs {
     /// How long to retry an unreachable server before aborting
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     pub patience: u64,
+
+    /// Print what would change, and write nothing
+    #[arg(long, conflicts_with = "follow")]
+    pub dry_run: bool,
+
+    /// Keep copying until SIGINT or SIGTERM, then run a final pass
+    #[arg(long)]
+    pub follow: bool,
+
+    /// Import although the target has other data, which is removed or overwritten
+    #[arg(long)]
+    pub overwrite: bool,
+
+    /// List all rows in the report, instead of 100 per section
+    #[arg(long)]
+    pub verbose: bool,
+
+    /// Number of concurrent requests
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u8).range(1..))]
+    pub concurrency: u8,
+
+    /// Ignore a log entry that the source cannot decode; repeatable
+    #[arg(long, value_name = "SLOT:INDEX", value_parser = log_entry)]
+    pub skip_entry: Vec<(u32, u64)>,
+}
+
+fn log_entry(text: &str) -> Result<(u32, u64), &'static str> {
+    let entry =
+        text.split_once(':').and_then(|(slot, index)| slot.parse().ok().zip(index.parse().ok()));
+    entry.ok_or("expected SLOT:INDEX, such as 12:3456")
 }

@@ -1,10 +1,15 @@
 //! HTTP client for the source and target, with retries.
 
-use std::time::{Duration, Instant};
+use std::{
+    fmt::Display,
+    time::{Duration, Instant},
+};
 
-use jindou_api::percent_encoded;
 use jindou_integrations::{api_client::ApiClient, backoff::Backoff, trust_roots};
-use serde::de::DeserializeOwned;
+use serde::{
+    Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 
 use crate::config::redact_url;
 
@@ -17,6 +22,10 @@ const REJECTIONS_MAX: u32 = 6;
 const INVALID_RESPONSES_MAX: u32 = 2;
 /// Characters of a response to include in an error.
 const EXCERPT_LEN: usize = 200;
+/// One connection for each worker at the highest `--concurrency`.
+const IDLE_CONNECTIONS_MAX: usize = u8::MAX as usize;
+
+pub(super) type Result<T> = std::result::Result<T, ImportError>;
 
 /// A failed import request.
 #[derive(Debug, thiserror::Error)]
@@ -24,9 +33,19 @@ pub(super) enum ImportError {
     /// The server stayed unreachable or denied access; the import aborts.
     #[error("{0}")]
     Unavailable(String),
-    /// One request was rejected or got an invalid response; the import can continue.
+    /// One request was rejected or got an invalid response; others may succeed.
     #[error("{0}")]
     Request(String),
+}
+
+impl ImportError {
+    /// Names the data that a rejected request was for.
+    pub(super) fn context(self, subject: impl Display) -> Self {
+        match self {
+            Self::Request(error) => Self::Request(format!("{subject}: {error}")),
+            Self::Unavailable(_) => self,
+        }
+    }
 }
 
 /// A client for one server's HTTP API.
@@ -42,16 +61,21 @@ impl RetryingClient {
     pub(super) fn new(
         name: &'static str,
         url: &str,
-        token: Option<&str>,
+        token: Option<String>,
         retry_timeout: Duration,
     ) -> Self {
-        let token = token.filter(|token| !token.trim().is_empty());
-        let api = ApiClient::new(trust_roots::system(), url, token);
+        let token = token.as_deref().filter(|token| !token.trim().is_empty());
+        let api = ApiClient::pooled(trust_roots::system(), url, token, IDLE_CONNECTIONS_MAX);
         Self { name, url: redact_url(url), api, retry_timeout }
     }
 
+    /// A client for another node of the same cluster.
+    pub(super) fn for_node(&self, url: &str) -> Self {
+        Self { url: redact_url(url), api: self.api.for_node(url), ..*self }
+    }
+
     /// Logs in at a manager port.
-    pub(super) fn log_in(self, user: &str, password: &str) -> Result<Self, ImportError> {
+    pub(super) fn log_in(self, user: &str, password: &str) -> Result<Self> {
         #[derive(serde::Deserialize)]
         struct Login {
             token: String,
@@ -62,82 +86,104 @@ impl RetryingClient {
         Ok(Self { api: self.api.with_login(login.token), ..self })
     }
 
-    pub(super) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ImportError> {
-        self.request("GET", path, "")
+    pub(super) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.request("GET", path, "")?.ok_or_else(|| self.not_found("GET", path))
     }
 
-    pub(super) fn post<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &serde_json::Value,
-    ) -> Result<T, ImportError> {
-        self.request("POST", path, &body.to_string())
+    pub(super) fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T> {
+        let body = serde_json::to_string(body).map_err(|e| ImportError::Request(e.to_string()))?;
+        self.request("POST", path, &body)?.ok_or_else(|| self.not_found("POST", path))
     }
 
-    /// Sends a request, retrying with exponential backoff.
+    /// A POST whose response body is irrelevant.
+    pub(super) fn write(&self, path: &str, body: &impl Serialize) -> Result<()> {
+        self.post(path, body).map(|IgnoredAny| ())
+    }
+
+    /// Whether the server has a POST route, which must have no side effects.
+    pub(super) fn has_route(&self, path: &str) -> Result<bool> {
+        Ok(self.request::<IgnoredAny>("POST", path, "{}")?.is_some())
+    }
+
+    /// Sends a request, retrying with exponential backoff. Returns `None` for a 404.
     fn request<T: DeserializeOwned>(
         &self,
         method: &str,
         path: &str,
         body: &str,
-    ) -> Result<T, ImportError> {
+    ) -> Result<Option<T>> {
+        use ImportError::{Request, Unavailable};
+
         let started = Instant::now();
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         let (mut rejections, mut invalid_responses) = (0, 0);
+        let describe = |what: String| self.describe(method, path, &what);
         loop {
-            let response = self.api.request(method, path, body);
-            let error = match response {
+            let error = match self.api.request(method, path, body) {
                 Ok((200, text)) => match serde_json::from_str(&text) {
-                    Ok(response) => return Ok(response),
+                    Ok(response) => return Ok(Some(response)),
                     Err(error) => {
                         invalid_responses += 1;
-                        ImportError::Request(self.error_message(
-                            method,
-                            path,
-                            &format!("{error}: {}", excerpt(&text)),
-                        ))
+                        Request(describe(describe_json_error(&error)))
                     }
                 },
+                Ok((404, _)) => return Ok(None),
                 Ok((status @ (401 | 403), _)) => {
                     let reason = format!("{status}, missing or insufficient credentials");
-                    return Err(ImportError::Unavailable(
-                        self.error_message(method, path, &reason),
-                    ));
+                    return Err(Unavailable(describe(reason)));
+                }
+                // The server is overloaded, or a reverse proxy cannot reach it.
+                Ok((status @ (429 | 502..=504), text)) => {
+                    Unavailable(describe(format!("{status}: {}", excerpt(&text))))
                 }
                 Ok((status, text)) => {
-                    // A 404 is not retried.
-                    rejections = if status == 404 { REJECTIONS_MAX + 1 } else { rejections + 1 };
-                    ImportError::Request(self.error_message(
-                        method,
-                        path,
-                        &format!("{status}: {}", excerpt(&text)),
-                    ))
+                    rejections += 1;
+                    Request(describe(format!("{status}: {}", excerpt(&text))))
                 }
-                Err(error) => ImportError::Unavailable(self.error_message(
-                    method,
-                    path,
-                    &format!("{error:#}"),
-                )),
+                Err(error @ ureq::Error::BodyExceedsLimit(_)) => {
+                    return Err(Request(describe(error.to_string())));
+                }
+                Err(error) => Unavailable(describe(format!("{error:#}"))),
             };
             match error {
-                ImportError::Unavailable(_) if started.elapsed() < self.retry_timeout => {}
-                ImportError::Request(_)
+                Unavailable(_) if started.elapsed() < self.retry_timeout => {}
+                Request(_)
                     if rejections <= REJECTIONS_MAX
                         && invalid_responses <= INVALID_RESPONSES_MAX => {}
-                ImportError::Unavailable(_) | ImportError::Request(_) => return Err(error),
+                Unavailable(_) | Request(_) => return Err(error),
             }
             // The remote server gives no recovery signal, so poll.
             std::thread::sleep(backoff.next_delay());
         }
     }
 
-    fn error_message(&self, method: &str, path: &str, what: &str) -> String {
+    fn not_found(&self, method: &str, path: &str) -> ImportError {
+        ImportError::Request(self.describe(method, path, "404"))
+    }
+
+    fn describe(&self, method: &str, path: &str, what: &str) -> String {
         format!("{} ({}): {method} {path}: {what}", self.name, self.url)
     }
 }
 
-/// The start of a response, escaped for a terminal.
-fn excerpt(text: &str) -> String {
+/// Reads a page of `count` rows. An oversized or invalid page is retried with fewer.
+pub(super) fn with_smaller_pages<T>(mut count: u64, read: impl Fn(u64) -> Result<T>) -> Result<T> {
+    loop {
+        match read(count) {
+            Err(ImportError::Request(_)) if count > 1 => count = (count / 16).max(1),
+            result => return result,
+        }
+    }
+}
+
+/// Omits the parser's message, which can quote tokens and payloads.
+pub(super) fn describe_json_error(error: &serde_json::Error) -> String {
+    let what = if error.is_eof() { "truncated" } else { "unexpected" };
+    format!("{what} JSON at line {}, column {}", error.line(), error.column())
+}
+
+/// The start of a text, escaped for a terminal.
+pub(super) fn excerpt(text: &str) -> String {
     let mut shown: String = text.trim().chars().take(EXCERPT_LEN).collect();
     if shown.len() < text.trim().len() {
         shown.push('…');
@@ -145,19 +191,12 @@ fn excerpt(text: &str) -> String {
     shown.escape_debug().to_string()
 }
 
-/// Percent-encodes a path segment or query value.
-pub(super) fn encoded(text: &str) -> String {
-    percent_encoded(text, "-_.~@")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn escapes_for_urls_and_terminals() {
-        assert_eq!(encoded("a@b/c d?"), "a@b%2Fc%20d%3F");
-        assert_eq!(encoded("群"), "%E7%BE%A4");
+    fn excerpt_is_short_and_escaped() {
         assert_eq!(excerpt(" a\x1b[2J \n"), "a\\u{1b}[2J");
         assert!(excerpt(&"x".repeat(1000)).chars().count() <= EXCERPT_LEN + 1);
     }

@@ -1,87 +1,85 @@
-//! Progress output: a bar on a terminal, otherwise one line per stage.
+//! Progress on stderr: a bar on a terminal, otherwise a line every few seconds.
 
 use std::{
-    io::{IsTerminal as _, Write as _},
+    io::{IsTerminal as _, Write as _, stderr},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
-/// Minimum interval between redraws.
-const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
-const BAR_WIDTH: u64 = 30;
+use super::parallel::lock;
 
-/// Reports the progress of consecutive stages on stderr.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
+const BAR_WIDTH: usize = 30;
+
+#[derive(Default)]
 pub(super) struct Progress {
+    /// Omits stages that finish quickly.
+    pub(super) is_brief: bool,
+}
+
+/// One stage of a pass, which ends when it is dropped.
+pub(super) struct Stage {
+    name: &'static str,
+    total: u64,
     is_terminal: bool,
-    stage: &'static str,
-    done: u64,
-    total: Option<u64>,
-    last_render: Instant,
     started: Instant,
+    state: Mutex<StageState>,
+}
+
+struct StageState {
+    done: u64,
+    next_render: Instant,
+    is_shown: bool,
 }
 
 impl Progress {
-    pub(super) fn new() -> Self {
-        let now = Instant::now();
-        let is_terminal = std::io::stderr().is_terminal();
-        Self { is_terminal, stage: "", done: 0, total: None, last_render: now, started: now }
+    pub(super) fn stage(&self, name: &'static str, total: u64) -> Stage {
+        let started = Instant::now();
+        let next_render = if self.is_brief { started + LINE_INTERVAL } else { started };
+        let state = Mutex::new(StageState { done: 0, next_render, is_shown: false });
+        Stage { name, total, is_terminal: stderr().is_terminal(), started, state }
     }
+}
 
-    /// Finishes the current stage and starts a new one.
-    pub(super) fn stage(&mut self, stage: &'static str, total: Option<u64>) {
-        self.finish();
-        (self.stage, self.done, self.total) = (stage, 0, total);
-        self.started = Instant::now();
-        self.render();
-    }
-
-    /// Advances by `count` items.
-    pub(super) fn add(&mut self, count: u64) {
-        self.done += count;
-        if self.is_terminal && self.last_render.elapsed() >= REDRAW_INTERVAL {
-            self.render();
+impl Stage {
+    pub(super) fn add(&self, count: u64) {
+        let (mut state, now) = (lock(&self.state), Instant::now());
+        state.done = state.done.saturating_add(count);
+        if now >= state.next_render {
+            let (interval, end) =
+                if self.is_terminal { (REDRAW_INTERVAL, "") } else { (LINE_INTERVAL, "\n") };
+            (state.next_render, state.is_shown) = (now + interval, true);
+            self.print(&bar(state.done, self.total, now - self.started), end);
         }
     }
 
-    /// Finishes the current stage.
-    pub(super) fn finish(&mut self) {
-        if self.stage.is_empty() {
-            return;
-        }
-        self.render();
-        let line = if self.is_terminal {
-            String::new()
-        } else {
-            format!(
-                "{}: {} in {:.1} s",
-                self.stage,
-                self.done,
-                self.started.elapsed().as_secs_f64()
-            )
-        };
+    fn print(&self, text: &str, end: &str) {
+        let clear = if self.is_terminal { "\r\x1b[K" } else { "" };
         // stderr may be closed.
-        let _ = writeln!(std::io::stderr(), "{line}");
-        self.stage = "";
+        let _ = write!(stderr(), "{clear}{:<20} {text}{end}", self.name);
     }
+}
 
-    fn render(&mut self) {
-        if self.is_terminal {
-            self.last_render = Instant::now();
-            let _ = write!(std::io::stderr(), "\r\x1b[K{}", self.line());
-            let _ = std::io::stderr().flush();
+impl Drop for Stage {
+    fn drop(&mut self) {
+        let state = lock(&self.state);
+        if state.is_shown {
+            let seconds = self.started.elapsed().as_secs_f64();
+            self.print(&format!("{} in {seconds:.1} s", state.done), "\n");
         }
     }
+}
 
-    fn line(&self) -> String {
-        let Some(total) = self.total.filter(|total| *total > 0) else {
-            return format!("{:<24} {}", self.stage, self.done);
-        };
-        let part = self.done.min(total);
-        let full = usize::try_from(part.saturating_mul(BAR_WIDTH) / total).unwrap_or(0);
-        let rest = usize::try_from(BAR_WIDTH).unwrap_or(0).saturating_sub(full);
-        let bar = format!("{}{}", "#".repeat(full), "-".repeat(rest));
-        let percent = part.saturating_mul(100) / total;
-        format!("{:<24} [{bar}] {percent:>3} % {}/{total}", self.stage, self.done)
-    }
+fn bar(done: u64, total: u64, elapsed: Duration) -> String {
+    let total = total.max(done).max(1);
+    let percent = usize::try_from(done.saturating_mul(100) / total).unwrap_or(100);
+    let full = "#".repeat(percent * BAR_WIDTH / 100);
+    let left = elapsed.as_millis() * u128::from(total - done) / u128::from(done.max(1)) / 1000;
+    let (hours, minutes, seconds) = (left / 3600, left / 60 % 60, left % 60);
+    format!(
+        "[{full:-<BAR_WIDTH$}] {percent:>3} % {done}/{total} ETA {hours}:{minutes:02}:{seconds:02}"
+    )
 }
 
 #[cfg(test)]
@@ -89,16 +87,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bar_fills() {
-        let mut progress = Progress::new();
-        (progress.stage, progress.total) = ("histories", Some(4));
-        for (done, full, percent) in [(0, 0, "  0 %"), (2, 15, " 50 %"), (9, 30, "100 %")] {
-            progress.done = done;
-            let line = progress.line();
-            assert_eq!(line.matches('#').count(), full, "{line}");
-            assert!(line.contains(percent), "{line}");
-        }
-        progress.total = None;
-        assert!(progress.line().ends_with(" 9"));
+    fn bar_shows_share_and_remaining_time() {
+        let bar = |done, total| bar(done, total, Duration::from_secs(1300));
+        assert_eq!(bar(1, 4), "[#######-----------------------]  25 % 1/4 ETA 1:05:00");
+        assert_eq!(bar(9, 4), "[##############################] 100 % 9/9 ETA 0:00:00");
     }
 }

@@ -1,7 +1,11 @@
 //! The /migrate routes through which `jindou import` writes another server's data (docs/migrate/import.md),
 //! and v2's GET /migrate/result (docs/reference/manager-api.md#import). Writes require the `import` permission.
 
+mod checkpoint;
+mod keys;
+mod read;
 pub(crate) mod routes;
+mod streams;
 
 use std::collections::BTreeMap;
 
@@ -9,9 +13,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use jindou_core::{
     model::{
-        channel_info::List,
+        channel_info::{ChannelInfo, List},
         id::{ChannelId, Name, SYSTEM_UID},
-        import::{Import, ImportedConversation, ImportedMessage},
+        import::{Import, ImportUpdate, ImportedConversation, ImportedMessage},
         message::flag,
     },
     request::{Reply, Request, Target},
@@ -79,12 +83,7 @@ body! {
 
 body! {
     /// POST /migrate/conversations.
-    ImportConversationsBody { conversations: Vec<ConversationRowBody>, }
-}
-
-body! {
-    /// POST /migrate/conversations/read.
-    ReadConversationsBody { uids: Vec<String>, }
+    ImportConversationsBody { conversations: Vec<ConversationRowBody>, remove: Vec<ConversationRowBody>, }
 }
 
 body! {
@@ -99,7 +98,29 @@ body! {
 
 body! {
     /// POST /migrate/list. `list`: subscribers, denylist or allowlist.
-    ImportListBody { channel_id: String, channel_type: u8, list: String, uids: Vec<String>, }
+    ImportListBody {
+        channel_id: String,
+        channel_type: u8,
+        list: String,
+        uids: Vec<String>,
+        remove: Vec<String>,
+    }
+}
+
+body! {
+    /// The flags of a channel, each 0 or 1.
+    #[derive(Serialize)]
+    FlagsBody { ban: u8, disband: u8, send_ban: u8, allow_stranger: u8, large: u8, }
+}
+
+body! {
+    /// A channel, with its stored ID.
+    ChannelFlagsBody { channel_id: String, channel_type: u8, flags: FlagsBody, }
+}
+
+body! {
+    /// POST /migrate/channels.
+    ImportChannelsBody { channels: Vec<ChannelFlagsBody>, }
 }
 
 /// GET /migrate/result: importing from v1 is not supported. v2 also reports `running` when it
@@ -130,9 +151,19 @@ fn channel_of(api: &ApiState, id: &str, kind: u8) -> Result<ChannelId, ApiError>
     Ok(ChannelId::new(id, kind))
 }
 
-async fn write(api: &ApiState, item: Import) -> Result<Reply, ApiError> {
-    let target = Target::Id(item.id().clone());
-    let reply = api.node.request(target, Request::Import(Box::new(item))).await;
+fn import(item: Import) -> (Name, Request) {
+    (item.id().clone(), Request::Import(Box::new(item)))
+}
+
+fn update(item: ImportUpdate) -> (Name, Request) {
+    (item.id().clone(), Request::ImportUpdate(Box::new(item)))
+}
+
+async fn write(api: &ApiState, (id, request): (Name, Request)) -> Result<Reply, ApiError> {
+    let reply = api.node.request(Target::Id(id), request).await;
+    if let Reply::StreamRejected(error) = reply {
+        return Err(ApiError::Other(error.to_string()));
+    }
     if matches!(reply, Reply::Done | Reply::LastSeq(_)) {
         Ok(reply)
     } else {
@@ -141,17 +172,15 @@ async fn write(api: &ApiState, item: Import) -> Result<Reply, ApiError> {
 }
 
 /// Writes items concurrently and returns the first error. Writes are idempotent.
-async fn write_all(api: &ApiState, items: Vec<Import>) -> ApiResult {
-    let mut items = items.into_iter();
-    loop {
-        let batch: Vec<Import> = items.by_ref().take(CONCURRENCY).collect();
-        if batch.is_empty() {
-            return Ok(ok());
-        }
-        for written in join_all(batch.into_iter().map(|item| write(api, item))).await {
+async fn write_all(api: &ApiState, items: Vec<(Name, Request)>) -> ApiResult {
+    let mut items = items.into_iter().peekable();
+    while items.peek().is_some() {
+        let batch = items.by_ref().take(CONCURRENCY).map(|item| write(api, item));
+        for written in join_all(batch).await {
             written?;
         }
     }
+    Ok(ok())
 }
 
 /// POST /migrate/messages: returns the channel's resulting last seq.
@@ -165,7 +194,7 @@ pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let channel = channel_of(api, &body.channel_id, body.channel_type)?;
     let messages = body.messages.into_iter().map(|message| validate_message(api, message));
     let messages = messages.collect::<Result<Vec<_>, _>>()?;
-    let reply = write(api, Import::Messages { channel, messages }).await?;
+    let reply = write(api, import(Import::Messages { channel, messages })).await?;
     let Reply::LastSeq(last_message_seq) = reply else { return Err(ApiError::Internal) };
     Ok(json_response(&LastJson { last_message_seq }))
 }
@@ -204,7 +233,7 @@ fn check_time(seconds: i64) -> Result<(), ApiError> {
 /// POST /migrate/conversations.
 pub(crate) async fn conversations(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ImportConversationsBody = req.parse_body()?;
-    api.settings.check_count("conversations", body.conversations.len())?;
+    api.settings.check_count("conversations", body.conversations.len() + body.remove.len())?;
     let mut by_user: BTreeMap<Name, Vec<ImportedConversation>> = BTreeMap::new();
     for row in body.conversations {
         let uid = uid_of(api, &row.uid)?;
@@ -221,48 +250,15 @@ pub(crate) async fn conversations(api: &ApiState, req: &ApiRequest) -> ApiResult
             updated_ms: row.updated_at.saturating_mul(1000),
         });
     }
-    let items = by_user.into_iter().map(|(uid, rows)| Import::Conversations { uid, rows });
+    let mut removed: BTreeMap<Name, Vec<ChannelId>> = BTreeMap::new();
+    for row in body.remove {
+        let channel = channel_of(api, &row.channel_id, row.channel_type)?;
+        removed.entry(uid_of(api, &row.uid)?).or_default().push(channel);
+    }
+    let removal = |(uid, channels)| update(ImportUpdate::RemoveConversations { uid, channels });
+    write_all(api, removed.into_iter().map(removal).collect()).await?;
+    let items = by_user.into_iter().map(|(uid, rows)| import(Import::Conversations { uid, rows }));
     write_all(api, items.collect()).await
-}
-
-/// POST /migrate/conversations/read: the rows of users as they are stored, by user and channel.
-pub(crate) async fn read_conversations(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    #[derive(Serialize)]
-    struct RowJson {
-        uid: Name,
-        channel_id: Name,
-        channel_type: u8,
-        readed_to_msg_seq: u64,
-        deleted_to_msg_seq: u64,
-        created_at: i64,
-        updated_at: i64,
-    }
-
-    let body: ReadConversationsBody = req.parse_body()?;
-    api.settings.check_count("uids", body.uids.len())?;
-    let uids = body.uids.iter().map(|uid| uid_of(api, uid)).collect::<Result<Vec<_>, _>>()?;
-    let mut rows = Vec::new();
-    for batch in uids.chunks(CONCURRENCY) {
-        let requests = batch.iter().map(|uid| {
-            api.node.request(Target::Id(uid.clone()), Request::Conversations { uid: uid.clone() })
-        });
-        for (uid, reply) in batch.iter().zip(join_all(requests).await) {
-            let Reply::Conversations(mut found) = reply else {
-                return Err(ApiError::from_reply(&reply, ""));
-            };
-            found.sort_by(|(a, _), (b, _)| a.cmp(b));
-            rows.extend(found.into_iter().map(|(channel, row)| RowJson {
-                uid: uid.clone(),
-                channel_id: channel.id,
-                channel_type: channel.kind,
-                readed_to_msg_seq: row.read_to,
-                deleted_to_msg_seq: row.deleted_to,
-                created_at: row.created_ms.div_euclid(1000),
-                updated_at: row.updated_ms.div_euclid(1000),
-            }));
-        }
-    }
-    Ok(json_response(&rows))
 }
 
 /// POST /migrate/devices.
@@ -271,12 +267,12 @@ pub(crate) async fn devices(api: &ApiState, req: &ApiRequest) -> ApiResult {
     api.settings.check_count("devices", body.devices.len())?;
     let item = |device: DeviceBody| {
         check_text("token", &device.token)?;
-        Ok(Import::Device {
+        Ok(import(Import::Device {
             uid: uid_of(api, &device.uid)?,
             device_flag: device.device_flag,
             device_level: device.device_level,
             token: device.token,
-        })
+        }))
     };
     let items = body.devices.into_iter().map(item).collect::<Result<Vec<_>, ApiError>>()?;
     write_all(api, items).await
@@ -293,9 +289,33 @@ pub(crate) async fn list(api: &ApiState, req: &ApiRequest) -> ApiResult {
         _ => return Err(ApiError::Static("list must be subscribers, denylist or allowlist")),
     };
     api.settings.check_uids("uid", &body.uids)?;
+    api.settings.check_uids("uid", &body.remove)?;
+    if !body.remove.is_empty() {
+        let (channel, uids) = (channel.clone(), without_blanks(&body.remove));
+        write(api, update(ImportUpdate::RemoveFromList { channel, list, uids })).await?;
+    }
     let uids = without_blanks(&body.uids);
-    write(api, Import::List { channel, list, uids }).await?;
+    write(api, import(Import::List { channel, list, uids })).await?;
     Ok(ok())
+}
+
+/// POST /migrate/channels.
+pub(crate) async fn channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let body: ImportChannelsBody = req.parse_body()?;
+    api.settings.check_count("channels", body.channels.len())?;
+    let item = |ChannelFlagsBody { channel_id, channel_type, flags }| {
+        let channel = channel_of(api, &channel_id, channel_type)?;
+        let info = Some(ChannelInfo {
+            ban: flags.ban == 1,
+            disband: flags.disband == 1,
+            send_ban: flags.send_ban == 1,
+            allow_stranger: flags.allow_stranger == 1,
+            large: flags.large == 1,
+        });
+        let id = channel.id.clone();
+        Ok((id, Request::WriteChannel { channel, info, reset: false, members: Vec::new() }))
+    };
+    write_all(api, body.channels.into_iter().map(item).collect::<Result<_, ApiError>>()?).await
 }
 
 #[cfg(test)]

@@ -3,8 +3,12 @@
 use crate::{
     auth::Access::Write,
     backend::import::{
-        self, ImportConversationsBody, ImportDevicesBody, ImportListBody, ImportMessagesBody,
-        ReadConversationsBody,
+        self, ImportChannelsBody, ImportConversationsBody, ImportDevicesBody, ImportListBody,
+        ImportMessagesBody,
+        checkpoint::{self, CheckpointBody},
+        keys::{self, PartBody},
+        read::{self, ReadChannelsBody, ReadUsersBody},
+        streams::{self, ImportStreamBody, ReadStreamBody},
     },
     route_spec::{Ports::Api, get, post_both, routes},
 };
@@ -23,8 +27,8 @@ routes! { |api, req|
                "created_at":1735689600,"updated_at":1735689600}]}"#,
         ) => import::conversations(api, req).await,
     post_both(Write("import"), "/migrate/conversations/read", "Read conversations")
-        .with_body::<ReadConversationsBody>(r#"{"uids":["u1"]}"#)
-        => import::read_conversations(api, req).await,
+        .with_body::<ReadUsersBody>(r#"{"uids":["u1"]}"#)
+        => read::conversations(api, req).await,
     post_both(Write("import"), "/migrate/devices", "Write devices and their tokens")
         .with_body::<ImportDevicesBody>(
             r#"{"devices":[{"uid":"u1","device_flag":0,"device_level":1,"token":"t0k3n"}]}"#,
@@ -33,6 +37,31 @@ routes! { |api, req|
         .with_body::<ImportListBody>(
             r#"{"channel_id":"g1","channel_type":2,"list":"subscribers","uids":["u1","u2"]}"#,
         ) => import::list(api, req).await,
+    post_both(Write("import"), "/migrate/devices/read", "Read devices with token digests")
+        .with_body::<ReadUsersBody>(r#"{"uids":["u1"]}"#) => read::devices(api, req).await,
+    post_both(Write("import"), "/migrate/channels", "Write the flags of channels")
+        .with_body::<ImportChannelsBody>(
+            r#"{"channels":[{"channel_id":"u1","channel_type":1,"flags":{"send_ban":1}}]}"#,
+        ) => import::channels(api, req).await,
+    post_both(Write("import"), "/migrate/channels/read", "Read flags, lists and last seqs")
+        .with_body::<ReadChannelsBody>(r#"{"channels":[{"channel_id":"g1","channel_type":2}]}"#)
+        => read::channels(api, req).await,
+    post_both(Write("import"), "/migrate/stream", "Write the substreams of a message")
+        .with_body::<ImportStreamBody>(
+            r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"n1","substreams":[
+              {"event_key":"main","status":"closed","msg_event_seq":1,
+               "snapshot":"{\"kind\":\"text\",\"text\":\"hello\"}"}]}"#,
+        ) => streams::write(api, req).await,
+    post_both(Write("import"), "/migrate/stream/read", "Read the substreams of a message")
+        .with_body::<ReadStreamBody>(r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"n1"}"#)
+        => streams::read(api, req).await,
+    post_both(Write("import"), "/migrate/keys/read", "List all uids and channels")
+        .with_body::<PartBody>(r#"{"part":0}"#) => keys::read(api, req).await,
+    post_both(Write("import"), "/migrate/checkpoint", "Store the import's checkpoint")
+        .with_body::<CheckpointBody>(r#"{"checkpoint":{"positions":{}}}"#)
+        => checkpoint::write(api, req).await,
+    post_both(Write("import"), "/migrate/checkpoint/read", "Read the import's checkpoint")
+        => checkpoint::read(api).await,
     get(Api, "/migrate/result", "Status of a v1 import (not supported)")
         => import::result(),
 }

@@ -42,6 +42,14 @@ fn invalid_data_is_rejected() {
         ),
         ("conversations/read", r#"{"uids":[""]}"#),
         ("devices", r#"{"devices":[{"uid":""}]}"#),
+        ("devices/read", r#"{"uids":[""]}"#),
+        ("conversations", r#"{"remove":[{"uid":"","channel_id":"g"}]}"#),
+        ("channels", r#"{"channels":[{"channel_id":""}]}"#),
+        ("channels/read", r#"{"channels":[{"channel_id":""}]}"#),
+        ("keys/read", r#"{"part":4000000000}"#),
+        ("stream/read", r#"{"channel_id":"g"}"#),
+        ("stream", r#"{"channel_id":"g","client_msg_no":"n","substreams":[{"status":"open"}]}"#),
+        ("stream", r#"{"channel_id":"g","client_msg_no":"n","substreams":[{"event_key":"k"}]}"#),
         ("list", r#"{"channel_id":"g","channel_type":2,"list":"others","uids":["u"]}"#),
     ] {
         assert_eq!(fixture.post(&format!("/migrate/{path}"), body).0, 400, "{path} {body}");
@@ -79,7 +87,21 @@ fn conversations_are_read_back() {
 #[test]
 fn anonymous_import_is_rejected() {
     let fixture = Fixture::no_requests();
-    let routes = ["messages", "conversations", "conversations/read", "devices", "list"];
+    let routes = [
+        "messages",
+        "conversations",
+        "conversations/read",
+        "devices",
+        "list",
+        "devices/read",
+        "channels",
+        "channels/read",
+        "stream",
+        "stream/read",
+        "keys/read",
+        "checkpoint",
+        "checkpoint/read",
+    ];
     for path in routes.map(|path| format!("/migrate/{path}")) {
         assert_eq!(fixture.call_from_remote("POST", &path, "{}").status.as_u16(), 403, "{path}");
         assert_eq!(fixture.call_manager("POST", &path).status.as_u16(), 401, "{path}");

@@ -121,7 +121,7 @@ impl StreamAppend {
 }
 
 /// The text of a payload `{"kind":"text","text":…}`.
-fn text_of(payload: &[u8]) -> Option<Name> {
+pub(crate) fn text_of(payload: &[u8]) -> Option<Name> {
     #[derive(serde::Deserialize)]
     struct TextPayload<'a> {
         #[serde(borrow)]

@@ -15,6 +15,7 @@ mod view;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
+pub(crate) use self::event::text_of;
 pub use self::{
     event::{EventAck, EventAction, StreamAppend, StreamError, StreamEvent},
     view::{Snapshot, StreamView, SubstreamView},

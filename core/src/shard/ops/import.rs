@@ -3,19 +3,20 @@
 use std::sync::Arc;
 
 use super::{
-    stream::anchor_stream,
+    stream::{anchor_stream, mark_changed},
     table::{Requires, commands, requests},
 };
 use crate::{
-    entry::Command,
+    entry::{Command, ConversationAction},
     model::{
         channel_info::ListChange,
         id::ChannelId,
-        import::{Import, ImportedMessage},
+        import::{Import, ImportUpdate, ImportedMessage},
         message::{Message, SharedMessage, is_stream},
         row::Row,
         stream::StreamKey,
     },
+    peer::capabilities::IMPORT_UPDATES,
     request::Reply,
     shard::replica::{ApplyContext, Outcome, RowKey},
 };
@@ -31,6 +32,25 @@ requests! {
             shard.propose_for(caller, &id, vec![Command::Import(import)]);
         },
     }
+    ImportUpdate(update) => {
+        level: IMPORT_UPDATES,
+        requires: Requires::Format(5),
+        size: update.size(),
+        adds_data: matches!(**update, ImportUpdate::Substream { .. }),
+        serve: |shard, (caller, _)| {
+            let id = update.id().clone();
+            shard.propose_for(caller, &id, vec![Command::ImportUpdate(update)]);
+        },
+    }
+    DeviceDigests { uid } => {
+        level: IMPORT_UPDATES,
+        requires: Requires::Format(5),
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| {
+            shard.reply_from_user(incoming, &uid, |user| Reply::DeviceDigests(user.device_digests()));
+        },
+    }
 }
 
 commands! {
@@ -39,6 +59,20 @@ commands! {
         size: import.size(),
         reads: |need| need_import(import, need),
         apply: |state| apply_import(state, *import),
+    }
+    ImportUpdate(update) => {
+        format: match **update {
+            ImportUpdate::RemoveFromList { .. }
+            | ImportUpdate::RemoveConversations { .. }
+            | ImportUpdate::Substream { .. } => 5,
+        },
+        size: update.size(),
+        reads: |need| need(match &**update {
+            ImportUpdate::RemoveFromList { channel, .. } => RowKey::Channel(channel),
+            ImportUpdate::RemoveConversations { uid, .. } => RowKey::User(uid),
+            ImportUpdate::Substream { stream, .. } => RowKey::Stream(stream.clone()),
+        }),
+        apply: |state| apply_update(state, *update),
     }
 }
 
@@ -93,6 +127,35 @@ fn apply_import(state: &mut ApplyContext<'_>, import: Import) -> Outcome {
                     user.set_device(device_flag, device_level, token, time_ms, rows);
                 }
             });
+        }
+    }
+    Outcome::Done
+}
+
+fn apply_update(state: &mut ApplyContext<'_>, update: ImportUpdate) -> Outcome {
+    let time_ms = state.position.time_ms;
+    let ApplyContext { cache, output, .. } = state;
+    match update {
+        ImportUpdate::RemoveFromList { channel, list, uids } => {
+            cache.change_channel(&channel, |channel| {
+                channel.change_list(list, ListChange::Remove, &uids, time_ms, &mut output.rows);
+            });
+        }
+        ImportUpdate::RemoveConversations { uid, channels } => {
+            cache.change_user(&uid, |user| {
+                for channel in &channels {
+                    user.change(channel, ConversationAction::Remove, time_ms, &mut output.rows);
+                }
+            });
+        }
+        ImportUpdate::Substream { stream: key, substream } => {
+            match cache.loaded_stream(&key).map(|stream| stream.import(*substream)) {
+                Some(Ok(())) => mark_changed(&key, output),
+                Some(Err(error)) => {
+                    return Outcome::Replied(Box::new(Reply::StreamRejected(error)));
+                }
+                None => {}
+            }
         }
     }
     Outcome::Done

@@ -222,7 +222,7 @@ pub(super) fn anchor_stream(cache: &mut StateCache, message: &Message, output: &
     }
 }
 
-fn mark_changed(key: &StreamKey, output: &mut ApplyOutput) {
+pub(super) fn mark_changed(key: &StreamKey, output: &mut ApplyOutput) {
     // Most entries have many events of few streams.
     if !output.streams.contains(key) {
         output.streams.push(key.clone());

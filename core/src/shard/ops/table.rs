@@ -206,7 +206,7 @@ table! {
         // idempotency.rs
         Once,
         // import.rs
-        Import,
+        Import, ImportUpdate,
         // message.rs
         Message, MessageTo, Rewritten, Delivered,
         // metadata.rs
@@ -232,7 +232,7 @@ table! {
         // history.rs
         LastSeq, Messages, Find, Scan,
         // import.rs
-        Import,
+        Import, ImportUpdate, DeviceDigests,
         // message.rs
         Send, TrySend,
         // metadata.rs

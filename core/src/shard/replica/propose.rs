@@ -86,7 +86,10 @@ impl Replicas {
             }
             // An import is idempotent and needs its full reply. A swap deduplicates itself.
             if ctx.format >= 2
-                && !matches!(last, Command::Import(_) | Command::SwapClusterKeys { .. })
+                && !matches!(
+                    last,
+                    Command::Import(_) | Command::ImportUpdate(_) | Command::SwapClusterKeys { .. }
+                )
             {
                 let key = digest_of_request(caller).to_le_bytes();
                 let count = u32::try_from(commands.len() + 1).unwrap_or(u32::MAX);

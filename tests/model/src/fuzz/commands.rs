@@ -10,11 +10,11 @@ use jindou_core::{
 
 use crate::fuzz::{
     input::Input,
-    values::{device_change, event, import, info, list, list_change, some},
+    values::{device_change, event, import, import_update, info, list, list_change, some},
 };
 
 /// The number of variants that [`command`] generates.
-const KINDS: u8 = 31;
+const KINDS: u8 = 32;
 
 pub(crate) fn command(input: &mut Input<'_>) -> Command {
     match input.byte() % KINDS {
@@ -107,6 +107,7 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
             let swap = KeySwap { changes, prefix: "key/".into(), count_max: input.number() };
             Command::SwapClusterKeys { request: [input.byte(); 16], swap: Box::new(swap) }
         }
+        31 => Command::ImportUpdate(Box::new(import_update(input))),
         _ => Command::Once {
             key: std::array::from_fn(|_| input.byte()),
             count: u32::from(input.byte()),

@@ -4,8 +4,8 @@ use jindou_core::{
     entry::{DeviceAction, DeviceChange},
     model::{
         channel_info::{ChannelInfo, List, ListChange},
-        import::{Import, ImportedConversation, ImportedMessage},
-        stream::{EventAction, StreamEvent, StreamKey, SubstreamStatus},
+        import::{Import, ImportUpdate, ImportedConversation, ImportedMessage, ImportedSubstream},
+        stream::{EventAction, StreamEvent, StreamKey, Substream, SubstreamStatus},
     },
 };
 
@@ -122,5 +122,25 @@ pub(crate) fn import(input: &mut Input<'_>) -> Import {
             device_level: input.byte(),
             token: input.name().to_string(),
         },
+    }
+}
+
+pub(crate) fn import_update(input: &mut Input<'_>) -> ImportUpdate {
+    match input.byte() % 3 {
+        0 => ImportUpdate::RemoveFromList {
+            channel: input.channel(),
+            list: list(input),
+            uids: input.names(),
+        },
+        1 => ImportUpdate::RemoveConversations {
+            uid: input.name(),
+            channels: some(input, |input| input.channel()),
+        },
+        _ => {
+            let StreamEvent { stream, substream: key, payload, .. } = event(input);
+            let state = Substream { seq: input.number(), ..Substream::default() };
+            let substream = ImportedSubstream { key, state, snapshot: payload, text: input.name() };
+            ImportUpdate::Substream { stream, substream: Box::new(substream) }
+        }
     }
 }

@@ -70,6 +70,7 @@ fn reply(request: &Request) -> Reply {
         Request::ReadList { .. } | Request::ReadRecipients { .. } => {
             Reply::List(vec![("u1".into(), 1)])
         }
+        Request::DeviceDigests { .. } => Reply::DeviceDigests(Vec::new()),
         Request::ReadInfo { .. } => Reply::Info(None),
         Request::Online { .. } => Reply::Online(Vec::new()),
         Request::Conversations { .. } | Request::CommandConversations { .. } => {

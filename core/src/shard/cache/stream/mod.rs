@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use self::substream::{SubstreamState, TextPart, digest, row_of, size_of};
 use crate::model::{
     id::{ChannelId, Name, SYSTEM_UID},
+    import::ImportedSubstream,
     stream::{
         CLAIM_TTL_MS, DEDUPE_PARTS, EventAck, EventAction, STREAM_SIZE_MAX, SUBSTREAM_COUNT_MAX,
         StreamAppend, StreamError, StreamEvent, StreamHead, StreamPart, Substream, SubstreamStatus,
@@ -116,6 +117,24 @@ impl Stream {
         self.head_changed = true;
     }
 
+    /// Overwrites a substream with imported state.
+    pub(crate) fn import(&mut self, new: ImportedSubstream) -> Result<(), StreamError> {
+        let old = self.substreams.get(&new.key).map(|state| &state.substream);
+        if old.is_none() && self.substreams.len() >= SUBSTREAM_COUNT_MAX {
+            return Err(StreamError::TooManySubstreams);
+        }
+        let removed = old.map_or(0, |old| old.text_size + old.live_size + old.stored_size);
+        let added = size_of(&new.snapshot) + size_of(new.text.as_bytes());
+        let size = self.head.size.saturating_sub(removed).saturating_add(added);
+        if size > STREAM_SIZE_MAX {
+            return Err(StreamError::TooLarge);
+        }
+        (self.head.size, self.head_changed) = (size, true);
+        self.head.seq = self.head.seq.max(new.state.seq);
+        self.substreams.entry(new.key.clone()).or_default().import(new, &mut self.pending);
+        Ok(())
+    }
+
     /// Applies an event from an entry before format 3. `time_ms` is the entry's timestamp.
     pub(crate) fn apply(
         &mut self,
@@ -182,7 +201,7 @@ impl Stream {
         state.add_content(event, append, &mut self.pending);
         let substream = &mut state.substream;
         if !is_delta {
-            head.seq += 1;
+            head.seq = head.seq.saturating_add(1);
             substream.seq = head.seq;
             substream.event_id = event.event_id.clone();
             substream.event_type = event.kind.trim().to_lowercase().into();

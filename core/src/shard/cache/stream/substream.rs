@@ -8,6 +8,7 @@ use siphasher::sip::SipHasher13;
 use super::PushMode;
 use crate::model::{
     id::Name,
+    import::ImportedSubstream,
     stream::{
         DEDUPE_PARTS, EventAction, EventDigest, SnapshotSource, StreamAppend, StreamEvent,
         StreamPart, Substream,
@@ -146,6 +147,37 @@ impl SubstreamState {
         events.insert(0, EventDigest::start_marker(number));
         self.parts.push_back(TextPart { number, events, text: String::new() });
         self.substream.text_size = 0;
+        self.changed = true;
+    }
+
+    /// Replaces the text, the contents and the last event.
+    pub(super) fn import(&mut self, new: ImportedSubstream, pending: &mut Vec<StreamPart>) {
+        let ImportedSubstream { key, state, snapshot, text } = new;
+        self.clear_text(&key, pending);
+        if !text.is_empty() {
+            // No event produced this text, and request 0 is never looked up.
+            self.add(&key, EventDigest::request_marker(0), &text, pending);
+        }
+        if self.substream.live_size > 0 {
+            pending.push(StreamPart::Content {
+                key: key.clone(),
+                is_live: true,
+                json: Bytes::new(),
+            });
+        }
+        self.substream = Substream {
+            snapshot: if snapshot.is_empty() {
+                SnapshotSource::None
+            } else {
+                SnapshotSource::Stored
+            },
+            text_size: self.substream.text_size,
+            part_count: self.substream.part_count,
+            live_size: 0,
+            stored_size: size_of(&snapshot),
+            ..state
+        };
+        pending.push(StreamPart::Content { key, is_live: false, json: snapshot });
         self.changed = true;
     }
 

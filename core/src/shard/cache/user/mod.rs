@@ -10,7 +10,7 @@ use crate::{
     model::{
         channel_info::kind,
         id::{COMMAND_SUFFIX, ChannelId, Name, command_channel},
-        import::ImportedConversation,
+        import::{DeviceDigest, ImportedConversation, token_digest},
         row::{Conversation, Device, Row, TimeIndexed, Timestamps, UserRows},
     },
     util::{map::Map, secret},
@@ -55,6 +55,15 @@ impl User {
 
     pub(crate) fn device(&self, flag: u8) -> Option<&Device> {
         self.devices.get(&flag)
+    }
+
+    pub(crate) fn device_digests(&self) -> Vec<DeviceDigest> {
+        let digest = |(flag, device): (&u8, &Device)| DeviceDigest {
+            device_flag: *flag,
+            device_level: device.level,
+            token_digest: token_digest(&self.uid, &device.token),
+        };
+        self.devices.iter().map(digest).collect()
     }
 
     /// The device flag under which a token is registered, if it is.

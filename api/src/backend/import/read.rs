@@ -1,0 +1,166 @@
+//! Reads users and channels as they are stored, for comparison with an import's source.
+
+use futures::future::{join_all, try_join4};
+use jindou_core::{
+    model::{
+        channel_info::List,
+        id::{ChannelId, Name},
+    },
+    request::{Reply, Request, Target},
+};
+use serde::Serialize;
+
+use super::{CONCURRENCY, FlagsBody, channel_of, uid_of};
+use crate::{
+    backend::message::history::last_seq,
+    json::body,
+    protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
+    request::ApiRequest,
+    state::ApiState,
+};
+
+/// The number of channels read concurrently. Each may have long lists.
+const CHANNEL_CONCURRENCY: usize = 16;
+
+body! {
+    /// POST /migrate/conversations/read and /migrate/devices/read.
+    ReadUsersBody { uids: Vec<String>, }
+}
+
+body! {
+    /// A channel, with its stored ID.
+    StoredChannelBody { channel_id: String, channel_type: u8, }
+}
+
+body! {
+    /// POST /migrate/channels/read.
+    ReadChannelsBody { channels: Vec<StoredChannelBody>, }
+}
+
+/// Sends a request for each uid in the body, and returns the replies in order.
+async fn request_users(
+    api: &ApiState,
+    req: &ApiRequest,
+    request: fn(Name) -> Request,
+) -> Result<Vec<(Name, Reply)>, ApiError> {
+    let body: ReadUsersBody = req.parse_body()?;
+    api.settings.check_count("uids", body.uids.len())?;
+    let uids = body.uids.iter().map(|uid| uid_of(api, uid)).collect::<Result<Vec<_>, _>>()?;
+    let mut replies = Vec::new();
+    for batch in uids.chunks(CONCURRENCY) {
+        let send = |uid: &Name| api.node.request(Target::Id(uid.clone()), request(uid.clone()));
+        for (uid, reply) in batch.iter().zip(join_all(batch.iter().map(send)).await) {
+            if let Reply::Failed(_) = reply {
+                return Err(ApiError::from_reply(&reply, ""));
+            }
+            replies.push((uid.clone(), reply));
+        }
+    }
+    Ok(replies)
+}
+
+/// POST /migrate/conversations/read: the rows by user and channel.
+pub(super) async fn conversations(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    #[derive(Serialize)]
+    struct RowJson {
+        uid: Name,
+        channel_id: Name,
+        channel_type: u8,
+        readed_to_msg_seq: u64,
+        deleted_to_msg_seq: u64,
+        created_at: i64,
+        updated_at: i64,
+    }
+
+    let mut rows = Vec::new();
+    for (uid, reply) in request_users(api, req, |uid| Request::Conversations { uid }).await? {
+        let Reply::Conversations(mut found) = reply else { return Err(ApiError::Internal) };
+        found.sort_by(|(a, _), (b, _)| a.cmp(b));
+        rows.extend(found.into_iter().map(|(channel, row)| RowJson {
+            uid: uid.clone(),
+            channel_id: channel.id,
+            channel_type: channel.kind,
+            readed_to_msg_seq: row.read_to,
+            deleted_to_msg_seq: row.deleted_to,
+            created_at: row.created_ms.div_euclid(1000),
+            updated_at: row.updated_ms.div_euclid(1000),
+        }));
+    }
+    Ok(json_response(&rows))
+}
+
+/// POST /migrate/devices/read.
+pub(super) async fn devices(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    #[derive(Serialize)]
+    struct DeviceJson {
+        uid: Name,
+        device_flag: u8,
+        device_level: u8,
+        token_digest: u64,
+    }
+
+    let mut rows = Vec::new();
+    for (uid, reply) in request_users(api, req, |uid| Request::DeviceDigests { uid }).await? {
+        let Reply::DeviceDigests(found) = reply else { return Err(ApiError::Internal) };
+        rows.extend(found.into_iter().map(|device| DeviceJson {
+            uid: uid.clone(),
+            device_flag: device.device_flag,
+            device_level: device.device_level,
+            token_digest: device.token_digest,
+        }));
+    }
+    Ok(json_response(&rows))
+}
+
+#[derive(Serialize)]
+struct ChannelJson {
+    flags: Option<FlagsBody>,
+    subscribers: Vec<Name>,
+    denylist: Vec<Name>,
+    allowlist: Vec<Name>,
+    last_message_seq: u64,
+}
+
+/// POST /migrate/channels/read: the channels in request order.
+pub(super) async fn channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let body: ReadChannelsBody = req.parse_body()?;
+    api.settings.check_count("channels", body.channels.len())?;
+    let channels = body.channels.iter().map(|c| channel_of(api, &c.channel_id, c.channel_type));
+    let channels = channels.collect::<Result<Vec<_>, _>>()?;
+    let (mut rows, mut size) = (Vec::new(), 0);
+    for batch in channels.chunks(CHANNEL_CONCURRENCY) {
+        for row in join_all(batch.iter().map(|channel| read_channel(api, channel))).await {
+            let row = row?;
+            let uids = row.subscribers.iter().chain(&row.denylist).chain(&row.allowlist);
+            size += uids.map(|uid| uid.len() + 3).sum::<usize>();
+            if size > RESPONSE_SIZE_MAX {
+                return Err(ApiError::Static("the response is too large; request fewer channels"));
+            }
+            rows.push(row);
+        }
+    }
+    Ok(json_response(&rows))
+}
+
+async fn read_channel(api: &ApiState, channel: &ChannelId) -> Result<ChannelJson, ApiError> {
+    let request = |request| api.node.request(Target::Id(channel.id.clone()), request);
+    let read_list = async |list| {
+        let reply = request(Request::ReadList { channel: channel.clone(), list }).await;
+        let Reply::List(items) = reply else { return Err(ApiError::from_reply(&reply, "")) };
+        Ok(items.into_iter().map(|(uid, _)| uid).collect::<Vec<Name>>())
+    };
+    let reply = request(Request::ReadInfo { channel: channel.clone() }).await;
+    let Reply::Info(info) = reply else { return Err(ApiError::from_reply(&reply, "")) };
+    let flags = info.map(|info| FlagsBody {
+        ban: info.ban.into(),
+        disband: info.disband.into(),
+        send_ban: info.send_ban.into(),
+        allow_stranger: info.allow_stranger.into(),
+        large: info.large.into(),
+    });
+    let last = last_seq(api, channel.clone(), api.deadline_ms());
+    let (subscribers, denylist, allowlist, last_message_seq) =
+        try_join4(read_list(List::Members), read_list(List::Deny), read_list(List::Allow), last)
+            .await?;
+    Ok(ChannelJson { flags, subscribers, denylist, allowlist, last_message_seq })
+}

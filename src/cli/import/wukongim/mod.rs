@@ -1,0 +1,168 @@
+//! Reads a running WuKongIM v2.2.5.
+//!
+//! Its listing routes omit fields and rows, cannot address every ID, and return partial results
+//! without an error. But it never compacts its slots' Raft logs and serves them decoded, so the
+//! metadata is rebuilt from those. Consecutive indexes prove that a read is complete, and later
+//! passes fetch only new entries.
+
+mod last_seqs;
+mod messages;
+mod replay;
+mod slot_log;
+mod streams;
+mod unflushed;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jindou_core::model::channel_info::kind;
+use serde::Deserialize;
+
+use self::{replay::Replay, unflushed::Unflushed};
+use super::{
+    client::{ImportError, Result, RetryingClient},
+    model::{Channel, Message, Substream},
+    parallel::Workers,
+    source::{Positions, Source, SourceState},
+};
+
+pub(super) struct WuKongIm {
+    server: Server,
+    replay: Replay,
+    unflushed: Unflushed,
+    /// Describes the plugin bindings.
+    bindings: BTreeSet<String>,
+    /// The slots and indexes of log entries to ignore.
+    skipped: Vec<(u32, u64)>,
+}
+
+/// The source's routes and topology.
+struct Server {
+    api: RetryingClient,
+    /// Serves `/cluster/*` instead of `api`.
+    manager: Option<RetryingClient>,
+    cluster: Cluster,
+    /// The node that leads each channel with a history.
+    leaders: BTreeMap<Channel, u64>,
+}
+
+/// GET /cluster/info, which omits zero values.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Cluster {
+    slot_count: usize,
+    nodes: Vec<Node>,
+    slots: Vec<Slot>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Node {
+    id: u64,
+    online: bool,
+    api_server_addr: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Slot {
+    id: u32,
+    leader: u64,
+}
+
+impl Server {
+    fn manager(&self) -> &RetryingClient {
+        self.manager.as_ref().unwrap_or(&self.api)
+    }
+
+    fn online_node(&self, id: u64) -> Option<&Node> {
+        self.cluster.nodes.iter().find(|node| node.id == id && node.online)
+    }
+
+    fn read_topology(&mut self) -> Result<()> {
+        self.cluster = self.manager().get("/cluster/info")?;
+        let Cluster { slot_count, slots, .. } = &self.cluster;
+        let led = slots.iter().filter(|slot| self.online_node(slot.leader).is_some()).count();
+        if led == 0 || led != *slot_count {
+            let error = format!("only {led} of the source's {slot_count} slots have a leader");
+            return Err(ImportError::Request(error));
+        }
+        Ok(())
+    }
+
+    /// Describes the plugins' user bindings.
+    fn plugin_bindings(&self) -> Result<BTreeSet<String>> {
+        #[derive(Deserialize)]
+        struct Binding {
+            plugin_no: String,
+            uid: String,
+        }
+
+        let bindings: Vec<Binding> = self.api.get("/plugin/bind")?;
+        let describe =
+            |b: &Binding| format!("binding of user {:?} to plugin {:?}", b.uid, b.plugin_no);
+        Ok(bindings.iter().map(describe).collect())
+    }
+}
+
+impl WuKongIm {
+    pub(super) fn new(
+        api: RetryingClient,
+        manager: Option<RetryingClient>,
+        skipped: Vec<(u32, u64)>,
+    ) -> Self {
+        let server = Server { api, manager, cluster: Cluster::default(), leaders: BTreeMap::new() };
+        Self {
+            server,
+            replay: Replay::default(),
+            unflushed: Unflushed::default(),
+            bindings: BTreeSet::new(),
+            skipped,
+        }
+    }
+}
+
+impl Source for WuKongIm {
+    fn read(&mut self, workers: &Workers) -> Result<SourceState> {
+        let Self { server, replay, unflushed, bindings, skipped } = self;
+        server.read_topology()?;
+        slot_log::catch_up(server, replay, skipped, workers)?;
+        server.leaders.append(&mut replay.new_leaders);
+        let mut snapshot = replay.snapshot.clone();
+        snapshot.last_seqs = last_seqs::read(server, workers)?;
+        unflushed.add_to(&mut snapshot, server, workers)?;
+        replay.adjust_read_positions(&mut snapshot);
+
+        if std::mem::take(&mut replay.bindings_changed) {
+            let unlisted = |error| {
+                BTreeSet::from([format!("plugin bindings, which cannot be listed: {error}")])
+            };
+            *bindings = server.plugin_bindings().unwrap_or_else(unlisted);
+        }
+        let mut omitted = &replay.omitted | &*bindings;
+        let temporary = snapshot.last_seqs.keys().filter(|channel| channel.kind == kind::TEMP);
+        omitted.extend(temporary.map(|channel| format!("recipients of the temporary {channel}")));
+        let changed_streams = std::mem::take(&mut replay.changed_streams);
+        Ok(SourceState { snapshot, positions: replay.positions.clone(), changed_streams, omitted })
+    }
+
+    fn contains(&self, positions: &Positions) -> Result<bool> {
+        slot_log::contains(&self.server, positions)
+    }
+
+    fn messages(&self, channel: &Channel, first: u64, count: u64) -> Result<Vec<Message>> {
+        messages::read(&self.server, channel, first, count)
+    }
+
+    fn complete_first(
+        &self,
+        channel: &Channel,
+        last_seq: u64,
+        message: &mut Message,
+    ) -> Result<()> {
+        messages::restore_first_header(&self.server, channel, last_seq, message)
+    }
+
+    fn substreams(&self, channel: &Channel, message: &Message) -> Result<Vec<Substream>> {
+        streams::read(&self.server, channel, message)
+    }
+}

@@ -1,0 +1,268 @@
+//! Rebuilds v2.2.5's metadata from its slot commands. The commands of one user or channel arrive in
+//! order; those of different slots interleave arbitrarily.
+
+mod commands;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use jindou_core::model::{
+    channel_info::{ListChange, kind},
+    id::Name,
+    import::token_digest,
+};
+use serde::de::DeserializeOwned;
+
+use self::commands::{
+    AppendEvent, ConversationArgs, Conversations, DeleteConversations, InChannel, ReadPositions,
+    SetDevice, SetFlags, SetLeader, Uids, UserConversations,
+};
+use crate::cli::import::{
+    client::{ImportError, Result, describe_json_error, excerpt},
+    model::{Channel, Conversation, Device, Flags, List, Snapshot},
+    source::Positions,
+};
+
+/// The defaults of `limits.uidMax` and `limits.channelIdMax`, in bytes.
+const UID_SIZE_MAX: usize = 4096;
+const CHANNEL_ID_SIZE_MAX: usize = 8192;
+
+#[derive(Default)]
+pub(super) struct Replay {
+    /// Keeps the entry of a user or channel whose rows were all removed.
+    pub(super) snapshot: Snapshot,
+    pub(super) positions: Positions,
+    pub(super) new_leaders: BTreeMap<Channel, u64>,
+    pub(super) changed_streams: BTreeSet<(Channel, String)>,
+    /// The log omits the arguments of commands that bind plugins.
+    pub(super) bindings_changed: bool,
+    pub(super) omitted: BTreeSet<String>,
+    /// Acknowledged command messages. They are logged in the channel's slot, so they are not
+    /// ordered with the user's other commands.
+    acknowledged: BTreeMap<(Name, Channel), u64>,
+}
+
+fn parse<T: DeserializeOwned>(data: &str) -> Result<T> {
+    serde_json::from_str(data).map_err(|error| ImportError::Request(describe_json_error(&error)))
+}
+
+pub(super) fn is_valid_uid(uid: &str) -> bool {
+    !uid.trim().is_empty() && uid.len() <= UID_SIZE_MAX
+}
+
+impl Replay {
+    pub(super) fn apply(&mut self, command: &str, data: &str) -> Result<()> {
+        use List::{Allowlist, Denylist, Subscribers};
+        use ListChange::{Add, Clear, Remove};
+
+        match command.strip_prefix("CMD").unwrap_or_default() {
+            "AddDevice" | "UpdateDevice" => self.set_device(parse(data)?),
+            "AddChannelInfo" | "UpdateChannelInfo" => self.set_flags(parse(data)?),
+            "DeleteChannel" => self.delete_channel(&parse(data)?),
+            "AddSubscribers" => self.change_list(Subscribers, Add, parse(data)?),
+            "RemoveSubscribers" => self.change_list(Subscribers, Remove, parse(data)?),
+            "RemoveAllSubscriber" => self.change_list(Subscribers, Clear, parse(data)?),
+            "AddDenylist" => self.change_list(Denylist, Add, parse(data)?),
+            "RemoveDenylist" => self.change_list(Denylist, Remove, parse(data)?),
+            "RemoveAllDenylist" => self.change_list(Denylist, Clear, parse(data)?),
+            "AddAllowlist" => self.change_list(Allowlist, Add, parse(data)?),
+            "RemoveAllowlist" => self.change_list(Allowlist, Remove, parse(data)?),
+            "RemoveAllAllowlist" => self.change_list(Allowlist, Clear, parse(data)?),
+            "SystemUIDsAdd" => self.change_system_accounts(Add, parse(data)?),
+            "SystemUIDsRemove" => self.change_system_accounts(Remove, parse(data)?),
+            "AddOrUpdateConversations" => self.put_conversations(parse(data)?),
+            "AddOrUpdateUserConversations" => {
+                self.put_conversations(parse::<UserConversations>(data)?.conversations);
+            }
+            "AddOrUpdateConversationsBatchIfNotExist" => self.add_conversations(parse(data)?),
+            "BatchUpdateConversation" => self.set_read_positions(parse(data)?),
+            "DeleteConversation" => {
+                let InChannel { channel, args: ConversationArgs { uid, .. } } = parse(data)?;
+                self.delete_conversations(DeleteConversations {
+                    uid,
+                    channels: Some(vec![channel]),
+                });
+            }
+            "DeleteConversations" => self.delete_conversations(parse(data)?),
+            "UpdateConversationDeletedAtMsgSeq" => self.hide_messages(parse(data)?),
+            "UpdateConversationIfSeqGreater" => self.acknowledge(parse(data)?),
+            "ChannelClusterConfigSave" => self.set_leader(parse(data)?),
+            "AppendMessageEvent" => {
+                let InChannel { channel, args: AppendEvent { client_msg_no } } = parse(data)?;
+                self.changed_streams.insert((channel, client_msg_no));
+            }
+            "UpdateUserPluginNo" | "RemovePluginUser" => self.bindings_changed = true,
+            // A user has no data besides devices, and testers are load generators.
+            "AddUser" | "UpdateUser" | "AddOrUpdateTester" | "RemoveTester" => {}
+            // Commands of earlier releases, which v2.2.5 ignores too.
+            "AppendMessagesOfNotifyQueue"
+            | "RemoveMessagesOfNotifyQueue"
+            | "DeleteChannelAndClearMessages"
+            | "ChannelClusterConfigDelete"
+            | "AddOrUpdatePlugin"
+            | "UpdatePluginConfig" => {}
+            retired if retired.starts_with("Unknown[") => {}
+            _ => {
+                let error = format!("{command:?} is not a command of WuKongIM v2.2.5");
+                return Err(ImportError::Request(error));
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies what depends on several slots or on last seqs to a copy of the replayed rows.
+    pub(super) fn adjust_read_positions(&self, snapshot: &mut Snapshot) {
+        for ((uid, channel), seq) in &self.acknowledged {
+            if let Some(row) = snapshot.conversation_mut(uid, channel) {
+                row.read_to = row.read_to.max(*seq);
+            }
+        }
+        // `setUnread` in an empty channel underflows, after which nothing counts as unread.
+        for (uid, user) in &self.snapshot.users {
+            for (channel, _) in user.conversations.iter().filter(|(_, row)| row.read_to == u64::MAX)
+            {
+                let last_seq = snapshot.last_seq(channel);
+                if let Some(row) = snapshot.conversation_mut(uid, channel) {
+                    row.read_to = last_seq;
+                }
+            }
+        }
+    }
+
+    /// Whether Jindou can store the uid. Otherwise records it as omitted.
+    fn accept_uid(&mut self, uid: &str) -> bool {
+        if !is_valid_uid(uid) {
+            self.omitted.insert(format!("user \"{}\": the uid is blank or too long", excerpt(uid)));
+        }
+        is_valid_uid(uid)
+    }
+
+    fn accept_uids(&mut self, uids: Option<Vec<Name>>) -> Vec<Name> {
+        uids.into_iter().flatten().filter(|uid| self.accept_uid(uid)).collect()
+    }
+
+    fn accept_channel(&mut self, Channel { id, kind }: &Channel) -> bool {
+        if *kind == kind::PERSON && !id.contains('@') {
+            return self.accept_uid(id);
+        }
+        let is_valid = !id.trim().is_empty() && id.len() <= CHANNEL_ID_SIZE_MAX;
+        if !is_valid {
+            let id = excerpt(id);
+            self.omitted
+                .insert(format!("channel \"{id}\" (type {kind}): the ID is blank or too long"));
+        }
+        is_valid
+    }
+
+    fn set_device(&mut self, SetDevice { uid, token, device_flag, device_level }: SetDevice) {
+        if self.accept_uid(&uid) {
+            let device =
+                Device { level: device_level, token_digest: token_digest(&uid, &token), token };
+            self.snapshot.user_mut(&uid).devices.insert(device_flag, device);
+        }
+    }
+
+    fn set_flags(&mut self, InChannel { channel, args }: InChannel<SetFlags>) {
+        if self.accept_channel(&channel) {
+            self.snapshot.channel_mut(&channel).flags = Some(Flags {
+                ban: args.ban.into(),
+                disband: args.disband.into(),
+                send_ban: args.send_ban.into(),
+                allow_stranger: args.allow_stranger.into(),
+                large: args.large.into(),
+            });
+        }
+    }
+
+    fn delete_channel(&mut self, channel: &Channel) {
+        if self.accept_channel(channel) {
+            self.snapshot.channel_mut(channel).flags = None;
+        }
+    }
+
+    fn set_leader(&mut self, InChannel { channel, args }: InChannel<SetLeader>) {
+        if self.accept_channel(&channel) {
+            self.new_leaders.insert(channel, args.leader);
+        }
+    }
+
+    fn change_list(&mut self, list: List, change: ListChange, command: InChannel<Uids>) {
+        if self.accept_channel(&command.channel) {
+            let uids = self.accept_uids(command.args.uids);
+            change_set(self.snapshot.channel_mut(&command.channel).list_mut(list), change, uids);
+        }
+    }
+
+    fn change_system_accounts(&mut self, change: ListChange, uids: Option<Vec<Name>>) {
+        let uids = self.accept_uids(uids);
+        change_set(&mut self.snapshot.system_accounts, change, uids);
+    }
+
+    /// An existing row keeps its creation time and its deletion position.
+    fn put_conversation(&mut self, InChannel { channel, args }: InChannel<ConversationArgs>) {
+        if !(self.accept_uid(&args.uid) && self.accept_channel(&channel)) {
+            return;
+        }
+        let ms = |time: &str| time.parse().ok().map(|time: Timestamp| time.as_millisecond());
+        let new = Conversation {
+            created_ms: ms(&args.created_at).unwrap_or(0),
+            ..Conversation::default()
+        };
+        let row = self.snapshot.user_mut(&args.uid).conversations.entry(channel).or_insert(new);
+        row.read_to = args.read_to;
+        row.updated_ms = ms(&args.updated_at).unwrap_or(row.updated_ms);
+    }
+
+    fn put_conversations(&mut self, rows: Conversations) {
+        rows.into_iter().flatten().for_each(|row| self.put_conversation(row));
+    }
+
+    fn add_conversations(&mut self, rows: Conversations) {
+        for row in rows.into_iter().flatten() {
+            if self.snapshot.conversation(&row.args.uid, &row.channel).is_none() {
+                self.put_conversation(row);
+            }
+        }
+    }
+
+    fn set_read_positions(&mut self, channels: Option<Vec<InChannel<ReadPositions>>>) {
+        for InChannel { channel, args } in channels.into_iter().flatten() {
+            for (uid, read_to) in args.uids.into_iter().flatten() {
+                let args = ConversationArgs { uid, read_to, ..ConversationArgs::default() };
+                self.put_conversation(InChannel { channel: channel.clone(), args });
+            }
+        }
+    }
+
+    fn delete_conversations(&mut self, DeleteConversations { uid, channels }: DeleteConversations) {
+        for channel in channels.iter().flatten() {
+            self.snapshot.user_mut(&uid).conversations.remove(channel);
+        }
+    }
+
+    fn hide_messages(&mut self, InChannel { channel, args }: InChannel<ConversationArgs>) {
+        if let Some(row) = self.snapshot.conversation_mut(&args.uid, &channel) {
+            row.deleted_to = args.deleted_to;
+        }
+    }
+
+    fn acknowledge(&mut self, InChannel { channel, args }: InChannel<ConversationArgs>) {
+        let seq = self.acknowledged.entry((args.uid, channel)).or_default();
+        *seq = args.read_to.max(*seq);
+    }
+}
+
+fn change_set(set: &mut BTreeSet<Name>, change: ListChange, uids: Vec<Name>) {
+    match change {
+        ListChange::Add => set.extend(uids),
+        ListChange::Remove => {
+            for uid in &uids {
+                set.remove(uid);
+            }
+        }
+        ListChange::Set | ListChange::Clear => *set = uids.into_iter().collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests;
