@@ -2,9 +2,11 @@
 
 use std::{
     fmt::Display,
+    io::{Write as _, stderr},
     time::{Duration, Instant},
 };
 
+use jindou_core::request::Failure;
 use jindou_integrations::{api_client::ApiClient, backoff::Backoff, trust_roots};
 use serde::{
     Serialize,
@@ -16,7 +18,7 @@ use crate::config::redact_url;
 /// Initial and maximum retry backoff.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// Retries after an error status; a slot may be temporarily leaderless.
+/// Retries after an error status that is not known to be transient.
 const REJECTIONS_MAX: u32 = 6;
 /// Retries after an invalid response, which may have been truncated.
 const INVALID_RESPONSES_MAX: u32 = 2;
@@ -117,6 +119,7 @@ impl RetryingClient {
         let started = Instant::now();
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         let (mut rejections, mut invalid_responses) = (0, 0);
+        let mut is_reported = false;
         let describe = |what: String| self.describe(method, path, &what);
         loop {
             let error = match self.api.request(method, path, body) {
@@ -132,8 +135,7 @@ impl RetryingClient {
                     let reason = format!("{status}, missing or insufficient credentials");
                     return Err(Unavailable(describe(reason)));
                 }
-                // The server is overloaded, or a reverse proxy cannot reach it.
-                Ok((status @ (429 | 502..=504), text)) => {
+                Ok((status, text)) if is_transient(status, &text) => {
                     Unavailable(describe(format!("{status}: {}", excerpt(&text))))
                 }
                 Ok((status, text)) => {
@@ -152,6 +154,10 @@ impl RetryingClient {
                         && invalid_responses <= INVALID_RESPONSES_MAX => {}
                 Unavailable(_) | Request(_) => return Err(error),
             }
+            if started.elapsed() >= BACKOFF_MAX && !std::mem::replace(&mut is_reported, true) {
+                // stderr may be closed.
+                let _ = writeln!(stderr(), "retrying: {error}");
+            }
             // The remote server gives no recovery signal, so poll.
             std::thread::sleep(backoff.next_delay());
         }
@@ -164,6 +170,12 @@ impl RetryingClient {
     fn describe(&self, method: &str, path: &str, what: &str) -> String {
         format!("{} ({}): {method} {path}: {what}", self.name, self.url)
     }
+}
+
+/// Whether the server is overloaded, electing a leader or upgrading, or a proxy cannot reach it.
+fn is_transient(status: u16, body: &str) -> bool {
+    let failures = [Failure::Timeout, Failure::NoLeader, Failure::Busy, Failure::Unsupported];
+    matches!(status, 429 | 502..=504) || failures.iter().any(|f| body.contains(&f.to_string()))
 }
 
 /// Reads a page of `count` rows. An oversized or invalid page is retried with fewer.

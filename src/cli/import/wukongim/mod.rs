@@ -129,7 +129,7 @@ impl Source for WuKongIm {
         server.leaders.append(&mut replay.new_leaders);
         let mut snapshot = replay.snapshot.clone();
         snapshot.last_seqs = last_seqs::read(server, workers)?;
-        unflushed.add_to(&mut snapshot, server, workers)?;
+        unflushed.add_to(&mut snapshot, replay, server, workers)?;
         replay.adjust_read_positions(&mut snapshot);
 
         if std::mem::take(&mut replay.bindings_changed) {
@@ -139,6 +139,7 @@ impl Source for WuKongIm {
             *bindings = server.plugin_bindings().unwrap_or_else(unlisted);
         }
         let mut omitted = &replay.omitted | &*bindings;
+        omitted.extend(unflushed::withheld_commands(&snapshot));
         let temporary = snapshot.last_seqs.keys().filter(|channel| channel.kind == kind::TEMP);
         omitted.extend(temporary.map(|channel| format!("recipients of the temporary {channel}")));
         let changed_streams = std::mem::take(&mut replay.changed_streams);

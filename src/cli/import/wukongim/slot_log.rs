@@ -83,7 +83,9 @@ pub(super) fn catch_up(
             stage.add(entries.len() as u64);
             let mut replay = lock(&replay);
             for Entry { id, index, cmd, data } in entries {
-                replay.apply(&cmd, &data).map_err(|error| error.context(name(index)))?;
+                replay
+                    .apply(id.parse().unwrap_or(0), &cmd, &data)
+                    .map_err(|error| error.context(name(index)))?;
                 replay.positions.insert(slot.id, (index, id));
                 done = index;
             }

@@ -7,11 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jindou_core::model::{
     channel_info::kind,
-    id::{COMMAND_SUFFIX, MESSAGE_EPOCH_MS, Name},
+    id::{COMMAND_SUFFIX, Name},
 };
 use serde_json::json;
 
-use super::{Server, messages, replay::is_valid_uid};
+use super::{
+    Server, messages,
+    replay::{Replay, is_valid_uid},
+};
 use crate::cli::import::{
     client::{ImportError, Result},
     model::{Channel, List, Snapshot},
@@ -20,15 +23,13 @@ use crate::cli::import::{
 
 /// The cache is updated after the message is stored, so one miss is not conclusive.
 const MISSES_MAX: u8 = 3;
-/// The bits of a message ID below its timestamp.
-const ID_TIME_SHIFT: u32 = 22;
 
 /// What earlier passes have found.
 #[derive(Default)]
 pub(super) struct Unflushed {
     cached: BTreeSet<(Name, Channel)>,
     misses: BTreeMap<(Name, Channel), u8>,
-    /// The seq and Unix ms of each command channel's last message.
+    /// The seq and ID of each command channel's last message.
     last_commands: BTreeMap<Channel, (u64, i64)>,
 }
 
@@ -36,11 +37,12 @@ impl Unflushed {
     pub(super) fn add_to(
         &mut self,
         snapshot: &mut Snapshot,
+        replay: &Replay,
         server: &Server,
         workers: &Workers,
     ) -> Result<()> {
         let chats = self.chats(snapshot, server, workers)?;
-        let cursors = self.command_cursors(snapshot, server, workers)?;
+        let cursors = self.command_cursors(snapshot, replay, server, workers)?;
         for (uid, channel) in chats.into_iter().chain(cursors) {
             snapshot.user_mut(&uid).conversations.entry(channel).or_default();
         }
@@ -95,36 +97,48 @@ impl Unflushed {
     fn command_cursors(
         &mut self,
         snapshot: &Snapshot,
+        replay: &Replay,
         server: &Server,
         workers: &Workers,
     ) -> Result<Vec<(Name, Channel)>> {
-        let (mut rows, mut joined, mut outdated) = (Vec::new(), Vec::new(), BTreeMap::new());
-        for (channel, last_seq) in &snapshot.last_seqs {
-            let Some(base) = base_of(channel) else { continue };
-            let is_missing = |uid: &Name| snapshot.conversation(uid, channel).is_none();
-            rows.extend(
-                named_in(&base).into_iter().filter(is_missing).map(|uid| (uid, channel.clone())),
-            );
-            for uid in members(snapshot, &base).filter(|uid| is_missing(uid)) {
-                let Some(conversation) = snapshot.conversation(uid, &base) else { continue };
-                joined.push((uid, channel, conversation.created_ms));
-                if self.last_commands.get(channel).is_none_or(|(seq, _)| seq != last_seq) {
-                    outdated.insert(channel, *last_seq);
-                }
-            }
-        }
-        self.last_commands.extend(workers.map(outdated, |(channel, seq)| {
+        let channels =
+            || snapshot.last_seqs.iter().filter_map(|(c, seq)| Some((c, base_of(c)?, *seq)));
+        let outdated = channels().filter(|(channel, base, last_seq)| {
+            self.last_commands.get(channel).is_none_or(|(seq, _)| seq != last_seq)
+                && replay
+                    .past_members(base)
+                    .any(|uid| snapshot.conversation(uid, channel).is_none())
+        });
+        let last_commands = workers.map(outdated, |(channel, _, seq)| {
             let missing = || ImportError::Request(format!("{channel}: message {seq} is missing"));
             let last = messages::read(server, channel, seq, 1)?.pop().ok_or_else(missing)?;
-            Ok((channel.clone(), (seq, (last.message_id >> ID_TIME_SHIFT) + MESSAGE_EPOCH_MS)))
-        })?);
-        for (uid, channel, joined_ms) in joined {
-            if self.last_commands.get(channel).is_some_and(|(_, sent_ms)| joined_ms <= *sent_ms) {
-                rows.push((uid.clone(), channel.clone()));
-            }
+            Ok((channel.clone(), (seq, last.message_id)))
+        })?;
+        self.last_commands.extend(last_commands);
+        let mut rows = Vec::new();
+        for (channel, base, _) in channels().filter(|(channel, ..)| channel.kind != kind::LIVE) {
+            let members =
+                self.last_commands.get(channel).map(|(_, id)| replay.members_at(&base, *id));
+            let uids = named_in(&base).into_iter().chain(members.into_iter().flatten().cloned());
+            let missing = uids.filter(|uid| snapshot.conversation(uid, channel).is_none());
+            rows.extend(missing.map(|uid| (uid, channel.clone())));
         }
         Ok(rows)
     }
+}
+
+/// Describes the pending command messages that Jindou withholds, because the user has no
+/// conversation in their channel.
+pub(super) fn withheld_commands(snapshot: &Snapshot) -> impl Iterator<Item = String> {
+    snapshot.users.iter().flat_map(move |(uid, user)| {
+        user.conversations.iter().filter_map(move |(channel, row)| {
+            let base = base_of(channel).filter(|base| named_in(base).is_empty())?;
+            let is_withheld = row.read_to < snapshot.last_seq(channel)
+                && !matches!(base.kind, kind::PERSON | kind::CUSTOMER_SERVICE)
+                && !user.conversations.contains_key(&base);
+            is_withheld.then(|| format!("pending command messages of {uid:?} in {base}"))
+        })
+    })
 }
 
 /// The channel to which a command channel belongs.
@@ -140,7 +154,6 @@ fn members<'a>(snapshot: &'a Snapshot, channel: &Channel) -> impl Iterator<Item 
 fn named_in(Channel { id, kind }: &Channel) -> Vec<Name> {
     let uids = match *kind {
         kind::PERSON | kind::AGENT if id.matches('@').count() == 1 => id.split('@').collect(),
-        kind::CUSTOMER_SERVICE => Vec::from_iter(id.split_once('|').map(|(visitor, _)| visitor)),
         kind::VISITORS => vec![&**id],
         _ => Vec::new(),
     };

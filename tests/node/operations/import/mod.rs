@@ -31,6 +31,10 @@ use self::{
     source::{Fault, Source, Stage},
 };
 
+fn target() -> Node {
+    Node::start_with(&[("WK_TOKENAUTHON", "true"), ("WK_CLUSTER_GROUPCOUNT", "2")])
+}
+
 fn import(from: &str, to: &Node) -> Command {
     let mut command = to.command();
     command.env_remove("WK_MANAGERTOKEN");
@@ -131,7 +135,7 @@ fn assert_converged(source: &Source, node: &Node) {
 
 #[test]
 fn repeated_import_converges() {
-    let (source, mut node) = (replay(), Node::start_with(&[("WK_TOKENAUTHON", "true")]));
+    let (source, mut node) = (replay(), target());
     assert_has(&run(&source, &node, &["--dry-run"], 0), &[r#"messages 1 to 3 of channel "g""#]);
     assert!(node.api().post("/migrate/checkpoint/read", &json!({})).is_null());
     assert_has(&run(&source, &node, &[], 0), &["ETA", r#"open stream "open""#]);
@@ -150,7 +154,7 @@ fn repeated_import_converges() {
 
 #[test]
 fn follow_copies_changes_up_to_the_signal() {
-    let (source, node) = (replay(), Node::start_with(&[("WK_TOKENAUTHON", "true")]));
+    let (source, node) = (replay(), target());
     let mut follower = Follower::start(&source, &node);
     follower.await_passes(1);
     source.set_stage(Stage::Changed);
@@ -160,7 +164,7 @@ fn follow_copies_changes_up_to_the_signal() {
 
 #[test]
 fn mistaken_import_destroys_nothing() {
-    let (source, node) = (replay(), Node::start());
+    let (source, node) = (replay(), target());
     let api = node.api();
     api.token("eve", "own", 0, 1);
     assert_has(&run(&source, &node, &[], 1), &["no import wrote", r#"user "eve""#]);
@@ -190,7 +194,7 @@ fn mistaken_import_destroys_nothing() {
 
 #[test]
 fn aborted_import_resumes_and_completes() {
-    let (source, mut node) = (replay(), Node::start());
+    let (source, mut node) = (replay(), target());
     let mut faults = [Fault::Truncated, Fault::Dropped, Fault::Withheld].into_iter();
     source.set_faults(move |request| reject_long_pages(request).and_then(|_| faults.next()));
     let mut aborted = Follower::start(&source, &node);
@@ -211,7 +215,7 @@ fn aborted_import_resumes_and_completes() {
 fn cluster_import_and_export_survive_node_failure() {
     let source = replay();
     let _single = exclusive();
-    let cluster = Nodes::start(3, &[]);
+    let cluster = Nodes::start(3, &[("WK_CLUSTER_GROUPCOUNT", "4")]);
     thread::scope(|scope| {
         scope.spawn(|| cluster.restart(1, Duration::from_secs(1)));
         run(&source, &cluster.node(0), &[], 0);
@@ -222,7 +226,7 @@ fn cluster_import_and_export_survive_node_failure() {
     assert_eq!(client_view(&cluster.node(2).api()), expected);
 
     // Any node can serve as a source for everything except tokens.
-    let single = Node::start();
+    let single = target();
     let endpoints = cluster.endpoints();
     let output = thread::scope(|scope| {
         scope.spawn(|| cluster.restart(0, Duration::from_secs(1)));
@@ -234,7 +238,7 @@ fn cluster_import_and_export_survive_node_failure() {
 
 #[test]
 fn corrupt_channel_is_reported_and_skipped() {
-    let (source, node) = (replay(), Node::start());
+    let (source, node) = (replay(), target());
     source.set_faults(|request| request.contains(ODD).then_some(Fault::Truncated));
     assert_has(&run(&source, &node, &[], 1), &["/channel/messagesync", ODD]);
     for (group, count) in [("g", 3), (ODD, 0), ("ai", 2)] {
@@ -244,7 +248,7 @@ fn corrupt_channel_is_reported_and_skipped() {
 
 #[test]
 fn unreachable_source_is_reported_after_timeout() {
-    let (source, node) = (replay(), Node::start());
+    let (source, node) = (replay(), target());
     source.set_faults(|_| Some(Fault::Dropped));
     assert_has(&run(&source, &node, &["--patience", "1"], 1), &[&source.address]);
 }

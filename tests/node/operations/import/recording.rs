@@ -17,6 +17,7 @@ use jindou_testkit::{eventually, external_clients::repository, http, node::Node}
 use super::{
     Follower, reject_long_pages, run, scenario,
     source::{Source, Stage},
+    target,
 };
 
 static RESPONSES: LazyLock<String> = LazyLock::new(|| {
@@ -42,6 +43,7 @@ pub fn replay() -> Source {
 
 fn start_wukongim(binary: &Path) -> Node {
     let mut node = Node::prepare(&[("WK_CLUSTER_SLOTCOUNT", "2"), ("WK_DEMO_ON", "false")]);
+    node.set("WK_CONVERSATION_SYNCINTERVAL", "1h");
     node.set("HOME", &node.dir().display().to_string());
     node.set("WK_CLUSTER_SERVERADDR", &node.cluster());
     node.set("WK_CLUSTER_APIURL", &format!("http://{}", node.api_address()));
@@ -79,7 +81,7 @@ fn record(binary: &Path) -> String {
 
 /// Imports in every way that the tests do.
 fn send_all_requests(source: &Source) {
-    let (repeated, followed) = (Node::start(), Node::start());
+    let (repeated, followed) = (target(), target());
     run(source, &repeated, &[], 0);
     source.set_faults(reject_long_pages);
     run(source, &repeated, &[], 0);

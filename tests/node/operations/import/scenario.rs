@@ -53,10 +53,11 @@ pub fn populate(api: &Api) {
     send(api, (ODD, 2), "odd1", &[]);
     post_to(api, "/conversations/clearUnread", ("g", 2), json!({"uid": "bob"}));
     post_to(api, "/conversations/delete", (ODD, 2), json!({"uid": "bob"}));
-    for (number, to) in
-        [("c1", ("g", 2)), ("c2", ("bob", 1)), ("c3", ("cat", 1)), ("c4", ("dan", 1))]
+    // The history route cannot address the command channel of Eve and Bob.
+    for (number, from, to) in
+        [("c1", "ann", ("g", 2)), ("c2", "ann", ("bob", 1)), ("c3", "eve", ("bob", 1))]
     {
-        send(api, to, number, &[("header", json!({"sync_once": 1}))]);
+        send(api, to, number, &[("header", json!({"sync_once": 1})), ("from_uid", json!(from))]);
     }
     for number in ["closed", "open"] {
         send(api, ("ai", 2), number, &[("is_stream", json!(1))]);

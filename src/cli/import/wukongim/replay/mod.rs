@@ -6,11 +6,7 @@ mod commands;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use jindou_core::model::{
-    channel_info::{ListChange, kind},
-    id::Name,
-    import::token_digest,
-};
+use jindou_core::model::{channel_info::kind, id::Name, import::token_digest};
 use serde::de::DeserializeOwned;
 
 use self::commands::{
@@ -26,6 +22,15 @@ use crate::cli::import::{
 /// The defaults of `limits.uidMax` and `limits.channelIdMax`, in bytes.
 const UID_SIZE_MAX: usize = 4096;
 const CHANNEL_ID_SIZE_MAX: usize = 8192;
+/// The bits of a snowflake ID below its timestamp.
+const ID_TIME_SHIFT: u32 = 22;
+
+#[derive(Clone, Copy)]
+enum Edit {
+    Add,
+    Remove,
+    Clear,
+}
 
 #[derive(Default)]
 pub(super) struct Replay {
@@ -40,6 +45,10 @@ pub(super) struct Replay {
     /// Acknowledged command messages. They are logged in the channel's slot, so they are not
     /// ordered with the user's other commands.
     acknowledged: BTreeMap<(Name, Channel), u64>,
+    /// Each channel's joins and leaves, with the IDs of their log entries.
+    member_changes: BTreeMap<Channel, Vec<(i64, Name)>>,
+    /// The ID of the entry being applied.
+    entry_id: i64,
 }
 
 fn parse<T: DeserializeOwned>(data: &str) -> Result<T> {
@@ -51,10 +60,11 @@ pub(super) fn is_valid_uid(uid: &str) -> bool {
 }
 
 impl Replay {
-    pub(super) fn apply(&mut self, command: &str, data: &str) -> Result<()> {
+    pub(super) fn apply(&mut self, entry_id: i64, command: &str, data: &str) -> Result<()> {
+        use Edit::{Add, Clear, Remove};
         use List::{Allowlist, Denylist, Subscribers};
-        use ListChange::{Add, Clear, Remove};
 
+        self.entry_id = entry_id;
         match command.strip_prefix("CMD").unwrap_or_default() {
             "AddDevice" | "UpdateDevice" => self.set_device(parse(data)?),
             "AddChannelInfo" | "UpdateChannelInfo" => self.set_flags(parse(data)?),
@@ -108,6 +118,25 @@ impl Replay {
             }
         }
         Ok(())
+    }
+
+    /// Everyone who has ever been a member, possibly repeated.
+    pub(super) fn past_members(&self, channel: &Channel) -> impl Iterator<Item = &Name> {
+        self.member_changes.get(channel).into_iter().flatten().map(|(_, uid)| uid)
+    }
+
+    /// The members when a message was sent. Message and entry IDs both start with a timestamp.
+    pub(super) fn members_at(&self, channel: &Channel, message_id: i64) -> BTreeSet<&Name> {
+        let mut members = BTreeSet::new();
+        let changes = self.member_changes.get(channel).into_iter().flatten();
+        for (_, uid) in
+            changes.take_while(|(id, _)| id >> ID_TIME_SHIFT <= message_id >> ID_TIME_SHIFT)
+        {
+            if !members.insert(uid) {
+                members.remove(uid);
+            }
+        }
+        members
     }
 
     /// Applies what depends on several slots or on last seqs to a copy of the replayed rows.
@@ -186,14 +215,19 @@ impl Replay {
         }
     }
 
-    fn change_list(&mut self, list: List, change: ListChange, command: InChannel<Uids>) {
+    fn change_list(&mut self, list: List, change: Edit, command: InChannel<Uids>) {
         if self.accept_channel(&command.channel) {
             let uids = self.accept_uids(command.args.uids);
-            change_set(self.snapshot.channel_mut(&command.channel).list_mut(list), change, uids);
+            let set = self.snapshot.channel_mut(&command.channel).list_mut(list);
+            let changed = change_set(set, change, uids);
+            if list == List::Subscribers {
+                let changes = self.member_changes.entry(command.channel).or_default();
+                changes.extend(changed.into_iter().map(|uid| (self.entry_id, uid)));
+            }
         }
     }
 
-    fn change_system_accounts(&mut self, change: ListChange, uids: Option<Vec<Name>>) {
+    fn change_system_accounts(&mut self, change: Edit, uids: Option<Vec<Name>>) {
         let uids = self.accept_uids(uids);
         change_set(&mut self.snapshot.system_accounts, change, uids);
     }
@@ -252,16 +286,14 @@ impl Replay {
     }
 }
 
-fn change_set(set: &mut BTreeSet<Name>, change: ListChange, uids: Vec<Name>) {
+/// Returns the uids that were added or removed.
+fn change_set(set: &mut BTreeSet<Name>, change: Edit, mut uids: Vec<Name>) -> Vec<Name> {
     match change {
-        ListChange::Add => set.extend(uids),
-        ListChange::Remove => {
-            for uid in &uids {
-                set.remove(uid);
-            }
-        }
-        ListChange::Set | ListChange::Clear => *set = uids.into_iter().collect(),
+        Edit::Add => uids.retain(|uid| set.insert(uid.clone())),
+        Edit::Remove => uids.retain(|uid| set.remove(uid)),
+        Edit::Clear => return Vec::from_iter(std::mem::take(set)),
     }
+    uids
 }
 
 #[cfg(test)]

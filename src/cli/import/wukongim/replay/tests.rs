@@ -8,7 +8,7 @@ use super::*;
 fn positions_after(commands: &[(&str, Value)]) -> Option<(u64, u64)> {
     let mut replay = Replay::default();
     for (command, data) in commands {
-        replay.apply(command, &data.to_string()).unwrap();
+        replay.apply(0, command, &data.to_string()).unwrap();
     }
     let (mut snapshot, group) = (replay.snapshot.clone(), Channel { id: "g".into(), kind: 2 });
     snapshot.last_seqs.insert(group.clone(), 9);
@@ -58,14 +58,28 @@ fn underflowed_read_position_becomes_last_seq() {
 fn invalid_ids_are_listed_and_skipped() {
     let mut replay = Replay::default();
     let data = json!([" ", "u".repeat(5000), "robot"]);
-    replay.apply("CMDSystemUIDsAdd", &data.to_string()).unwrap();
+    replay.apply(0, "CMDSystemUIDsAdd", &data.to_string()).unwrap();
     assert_eq!((replay.snapshot.system_accounts.len(), replay.omitted.len()), (1, 2));
 }
 
 #[test]
 fn unreadable_command_fails_without_revealing_data() {
     for (command, data) in [("CMDNew", "{}"), ("CMDAddDevice", r#"{"device_flag":"secret"}"#)] {
-        let error = Replay::default().apply(command, data).unwrap_err().to_string();
+        let error = Replay::default().apply(0, command, data).unwrap_err().to_string();
         assert!(!error.contains("secret"), "{error}");
     }
+}
+
+#[test]
+fn membership_is_known_for_any_time() {
+    let (mut replay, group) = (Replay::default(), Channel { id: "g".into(), kind: 2 });
+    let data = r#"{"channelId":"g","channelType":2,"uids":["u"]}"#;
+    let add = "CMDAddSubscribers";
+    for (ms, command) in
+        (1..).zip([add, add, "CMDRemoveSubscribers", add, "CMDRemoveAllSubscriber"])
+    {
+        replay.apply(ms << ID_TIME_SHIFT, command, data).unwrap();
+    }
+    let counts = [0, 1, 2, 3, 4, 5].map(|ms| replay.members_at(&group, ms << ID_TIME_SHIFT).len());
+    assert_eq!(counts, [0, 1, 1, 0, 1, 0]);
 }
