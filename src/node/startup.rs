@@ -167,7 +167,7 @@ pub(super) fn start(
                 ..settings::net(config)
             },
         },
-        async move |context| shard::run(context, parts).await,
+        async move |context| Box::pin(shard::run(context, parts)).await,
     )?;
     let wakers: Vec<_> = (0..shard_count).filter_map(|n| shards.waker(ShardId(n))).collect();
     cluster.mailboxes.open(wakers.clone());

@@ -34,14 +34,13 @@ impl ApiClient {
     /// failed requests, because the server may close an idle connection at any time.
     pub fn pooled(tls: TlsConfig, base: &str, token: Option<&str>, idle_max: usize) -> ApiClient {
         let config = http_client::config(tls)
-            // A redirect must not leak the token to another server.
-            .max_redirects(0)
             .max_idle_connections(idle_max)
             .max_idle_connections_per_host(idle_max)
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .timeout_per_read(Some(READ_TIMEOUT));
         ApiClient {
-            agent: Agent::new_with_config(config.build()),
+            // A redirect must not leak the token to another server.
+            agent: http_client::single_hop_agent(config),
             base: base_url(base),
             token: token.map(str::to_owned),
             login: None,

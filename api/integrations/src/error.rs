@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use jindou_net::link::TlsError;
+
 /// A failure to start an integration. `setting` is the configuration key that names the file.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -13,8 +15,8 @@ pub enum StartError {
     UnreadableFile { setting: &'static str, path: PathBuf, error: io::Error },
     #[error("{setting} {path}: {error}")]
     InvalidFile { setting: &'static str, path: PathBuf, error: Box<dyn Error + Send + Sync> },
-    #[error("caFile {0} contains no certificate in PEM format")]
-    NoCertificate(PathBuf),
+    #[error("caFile {0}")]
+    CaFile(TlsError),
     #[error("failed to load clientJwt.keys: {0}")]
     JwtKeys(Box<dyn Error + Send + Sync>),
     #[error("failed to spawn thread {name}: {error}")]

@@ -3,7 +3,8 @@
 
 use std::{fs, path::Path};
 
-use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
+use jindou_net::link::PemFile;
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 use crate::StartError;
 
@@ -15,16 +16,9 @@ pub fn tls(ca_file: Option<&Path>) -> Result<TlsConfig, StartError> {
     let mut all = system_roots();
     if let Some(path) = ca_file {
         let text = fs::read(path).map_err(|error| StartError::unreadable("caFile", path, error))?;
-        let before = all.len();
-        for item in parse_pem(&text) {
-            let item = item.map_err(|error| StartError::invalid("caFile", path, error))?;
-            if let PemItem::Certificate(certificate) = item {
-                all.push(certificate);
-            }
-        }
-        if all.len() == before {
-            return Err(StartError::NoCertificate(path.to_owned()));
-        }
+        let file = PemFile { name: &path.to_string_lossy(), bytes: &text };
+        let listed = file.certificates().map_err(StartError::CaFile)?;
+        all.extend(listed.iter().map(|der| Certificate::from_der(der).to_owned()));
     }
     Ok(with_roots(&all))
 }

@@ -66,11 +66,6 @@ impl ClusterSettings {
             written_ms: None,
             directory_id: None,
         };
-        Ok(Self {
-            control,
-            layout,
-            secret: Arc::new(PeerSecret::new(config)),
-            tls,
-        })
+        Ok(Self { control, layout, secret: Arc::new(PeerSecret::new(config)), tls })
     }
 }

@@ -46,7 +46,7 @@ pub fn agent_without_redirects(tls: TlsConfig, timeout: Duration) -> Agent {
     single_hop_agent(config(tls).timeout_global(Some(timeout)))
 }
 
-fn single_hop_agent(config: ConfigBuilder<AgentScope>) -> Agent {
+pub(crate) fn single_hop_agent(config: ConfigBuilder<AgentScope>) -> Agent {
     let config = config.max_redirects(0).build();
     let connector = TcpConnector::default().chain(TlsConnector::default());
     Agent::with_parts(config, connector, DefaultResolver::default())
