@@ -119,7 +119,7 @@ impl Unflushed {
         for (channel, base, _) in channels().filter(|(channel, ..)| channel.kind != kind::LIVE) {
             let members =
                 self.last_commands.get(channel).map(|(_, id)| replay.members_at(&base, *id));
-            let uids = named_in(&base).into_iter().chain(members.into_iter().flatten().cloned());
+            let uids = named_in(channel).into_iter().chain(members.into_iter().flatten().cloned());
             let missing = uids.filter(|uid| snapshot.conversation(uid, channel).is_none());
             rows.extend(missing.map(|uid| (uid, channel.clone())));
         }
@@ -132,9 +132,12 @@ impl Unflushed {
 pub(super) fn withheld_commands(snapshot: &Snapshot) -> impl Iterator<Item = String> {
     snapshot.users.iter().flat_map(move |(uid, user)| {
         user.conversations.iter().filter_map(move |(channel, row)| {
-            let base = base_of(channel).filter(|base| named_in(base).is_empty())?;
+            let base = base_of(channel)?;
             let is_withheld = row.read_to < snapshot.last_seq(channel)
-                && !matches!(base.kind, kind::PERSON | kind::CUSTOMER_SERVICE)
+                && !matches!(
+                    base.kind,
+                    kind::PERSON | kind::AGENT | kind::CUSTOMER_SERVICE | kind::VISITORS
+                )
                 && !user.conversations.contains_key(&base);
             is_withheld.then(|| format!("pending command messages of {uid:?} in {base}"))
         })
@@ -150,12 +153,33 @@ fn members<'a>(snapshot: &'a Snapshot, channel: &Channel) -> impl Iterator<Item 
     snapshot.channels.get(channel).into_iter().flat_map(|state| state.list(List::Subscribers))
 }
 
-/// The recipients that are part of the channel's ID.
+/// The recipients that v2.2.5 takes from the ID. It sends no command messages to visitors or agents.
 fn named_in(Channel { id, kind }: &Channel) -> Vec<Name> {
+    let base = id.strip_suffix(COMMAND_SUFFIX);
+    let before = |separator| Vec::from_iter(id.split_once(separator).map(|(uid, _)| uid));
     let uids = match *kind {
-        kind::PERSON | kind::AGENT if id.matches('@').count() == 1 => id.split('@').collect(),
-        kind::VISITORS => vec![&**id],
+        kind::PERSON if id.matches('@').count() == 1 => base.unwrap_or(id).split('@').collect(),
+        kind::AGENT => before('@'),
+        kind::CUSTOMER_SERVICE if base.is_none() => before('|'),
         _ => Vec::new(),
     };
     uids.into_iter().filter(|uid| is_valid_uid(uid)).map(Name::from).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_names_recipients_as_in_v2() {
+        for (id, kind, uids) in [
+            ("a@b", kind::PERSON, "a b"),
+            ("a@b____cmd", kind::PERSON, "a b"),
+            ("a@bot____cmd", kind::AGENT, "a"),
+            ("a|desk", kind::CUSTOMER_SERVICE, "a"),
+            ("a|desk____cmd", kind::CUSTOMER_SERVICE, ""),
+        ] {
+            assert_eq!(named_in(&Channel { id: id.into(), kind }).join(" "), uids, "{id}");
+        }
+    }
 }
