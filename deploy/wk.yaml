@@ -2,6 +2,7 @@
 # Uncomment a line to change it. `jindou config` prints the effective settings.
 #
 # Environment variables override this file: cluster.nodeId is WK_CLUSTER_NODEID.
+# A secret can be read from a file: WK_MANAGERTOKEN_FILE=/run/secrets/token.
 # Keys are case-insensitive. An empty string or 0 selects the default.
 # Durations: 500ms, 60s, 2h, 30d. Sizes: bytes, or 64KiB, 4MiB, 1GiB.
 # Lists: YAML lists or space-separated strings.
@@ -46,7 +47,7 @@
 #wssAddr: ""
 
 wssConfig:
-  # PEM certificate chain for wssAddr and clientTls: own; reloaded within 30 s of a change and on
+  # PEM certificate chain for wssAddr and clientTls: own; reloaded within 5 s of a change and on
   # SIGHUP
   #certFile: ""
 
@@ -108,6 +109,9 @@ intranet:
 # authentication, or a generated token with profile: closed
 #managerToken: ""
 
+# also accepted while managerToken is rotated
+#previousManagerToken: ""
+
 # browser origins allowed to call the HTTP API, such as https://app.example.com; *: all
 # (default with profile: closed: "")
 #corsOrigins: ["*"]
@@ -124,8 +128,9 @@ clientJwt:
   # required iss claim; empty: any issuer
   #issuer: ""
 
-  # required aud claim; empty: tokens with an audience are rejected
-  #audience: ""
+  # accepted values of the aud claim, as a list or separated by commas; empty: tokens with an
+  # audience are rejected
+  #audience: []
 
   # claim that holds the client's uid
   #uidClaim: sub
@@ -152,6 +157,10 @@ customerService:
 
 # reject JSON-RPC on the client ports
 #disableJSONRPC: false
+
+# JSON-RPC output format, unless the WebSocket URL selects one; Easy Android and Easy iOS need v3
+# (v2, v3)
+#jsonrpcDialect: v2
 
 # /message/sync and /message/syncack return an empty success response
 #disableCMDMessageSync: false
@@ -216,6 +225,9 @@ jwt:
   # cluster
   #secret: ""
 
+  # also verifies manager logins while jwt.secret is rotated
+  #previousSecret: ""
+
   # lifetime of a manager login
   # (1m to 3650d)
   # (default with profile: closed: 12h)
@@ -231,6 +243,9 @@ metrics:
 
   # bearer token required by /metrics, which also accepts managerToken; empty: no token is required
   #token: ""
+
+  # also accepted while metrics.token is rotated
+  #previousToken: ""
 
 trace:
   # Prometheus base URL for manager charts that span more than a day
@@ -334,8 +349,8 @@ datasource:
   # backend URL queried once for system accounts, which supplement those added through the API
   #addr: ""
 
-# PEM file of CA certificates trusted for HTTPS webhooks and datasources, in addition to the
-# system's
+# PEM file of CA or self-signed server certificates trusted for HTTPS webhooks, hooks, JWKS,
+# Prometheus and the datasource, in addition to the system's
 #caFile: ""
 
 hooks:
@@ -350,8 +365,8 @@ hooks:
   # (10ms to 10s)
   #timeout: 1s
 
-  # channel types that fail open when no verdict is available, * for all; in others SENDACK returns
-  # 15 and the client may retry
+  # channel types that fail open when a hook or plugin gives no verdict, * for all; in others
+  # SENDACK returns 15 and the client may retry
   #openFor: []
 
   # file of words to block in client messages, one per line; reloaded on change
@@ -366,6 +381,15 @@ plugin:
   # total time for all plugins to moderate a message
   # (1ms to 1h)
   #timeout: 1s
+
+  # how long messages wait for a moderating plugin that is starting or restarting before
+  # hooks.openFor applies
+  # (1ms to 1m)
+  #startTimeout: 5s
+
+  # IDs of plugins that must moderate every client message; hooks.openFor applies while one is
+  # missing, even if it was never installed
+  #required: []
 
   # Unix socket for plugins, opened at startup; empty: $HOME/.wukong/run/wukongim.sock, opened once
   # a plugin is present
@@ -407,6 +431,13 @@ cluster:
   # shared secret for peer authentication; empty: generated at bootstrap and stored by the cluster,
   # and any host that can reach cluster.addr can join
   #secret: ""
+
+  # also accepted from peers while cluster.secret is rotated
+  #previousSecret: ""
+
+  # also accept the generated secret from peers while cluster.secret is introduced in a running
+  # cluster
+  #acceptGeneratedSecret: false
 
   # number of slots (hash buckets); identical on all nodes and fixed at the first start
   # (1 to 4096)
