@@ -63,10 +63,10 @@ impl RetryingClient {
     pub(super) fn new(
         name: &'static str,
         url: &str,
-        token: Option<String>,
+        token: Option<&str>,
         retry_timeout: Duration,
     ) -> Self {
-        let token = token.as_deref().filter(|token| !token.trim().is_empty());
+        let token = token.filter(|token| !token.trim().is_empty());
         let api = ApiClient::pooled(trust_roots::system(), url, token, IDLE_CONNECTIONS_MAX);
         Self { name, url: redact_url(url), api, retry_timeout }
     }

@@ -127,8 +127,9 @@ impl ChannelSync<'_> {
         let mut streams = Ok(());
         // Rereading one message detects a tail that the source has replaced in a failover.
         let mut first = self.history.verified.max(1);
+        let mut last = end;
         while self.history.verified < end {
-            let mut page = read(self.servers.source, self.channel, first, end)?;
+            let mut page = read(self.servers.source, self.channel, first, last)?;
             if let Some(seq) = self.sync_page(&mut page)? {
                 self.history.conflicts.push(Row::Messages(self.channel.clone(), seq, seq));
                 break;
@@ -141,6 +142,8 @@ impl ChannelSync<'_> {
                 }
             }
             first += page.len() as u64;
+            // After an oversized page, the page size recovers gradually.
+            last = end.min(first + 2 * page.len() as u64);
             self.history.verified = first - 1;
             stage.add(self.history.verified - verified);
         }

@@ -53,12 +53,8 @@ pub fn run(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     report.into_result()
 }
 
-fn secret(argument: Option<&String>, variable: &str) -> Option<String> {
-    argument.cloned().or_else(|| std::env::var(variable).ok())
-}
-
 fn connect_target(args: &ImportArgs) -> anyhow::Result<Jindou> {
-    let token = secret(args.token.as_ref(), "WK_MANAGERTOKEN");
+    let token = args.token.as_deref();
     let api =
         RetryingClient::new("the target", &args.to, token, Duration::from_secs(args.patience));
     anyhow::ensure!(Jindou::detect(&api)?, "--to is not the HTTP API of this release of Jindou");
@@ -67,17 +63,16 @@ fn connect_target(args: &ImportArgs) -> anyhow::Result<Jindou> {
 
 fn connect_source(args: &ImportArgs) -> anyhow::Result<Box<dyn Source>> {
     let retry_timeout = Duration::from_secs(args.patience);
-    let token = secret(args.from_token.as_ref(), "JINDOU_IMPORT_FROM_TOKEN");
+    let token = args.from_token.as_deref();
     let api = RetryingClient::new("the source", &args.from, token, retry_timeout);
     if Jindou::detect(&api)? {
         return Ok(Box::new(Jindou { api }));
     }
     let manager = match (&args.manager, &args.user) {
         (Some(url), Some(user)) => {
-            let password = secret(args.password.as_ref(), "JINDOU_IMPORT_PASSWORD");
-            let password = password.context("--manager requires --password")?;
+            let password = args.password.as_deref().context("--manager requires --password")?;
             let manager = RetryingClient::new("the source's manager", url, None, retry_timeout);
-            Some(manager.log_in(user, &password)?)
+            Some(manager.log_in(user, password)?)
         }
         _ => None,
     };
