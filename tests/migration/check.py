@@ -57,6 +57,7 @@ class Check:
         print(f"# round {number}", file=self.workload.trace)
         await self.workload.round(self.args.operations)
         await asyncio.sleep(SETTLE_S)
+        await self.workload.apply(self.workload.evict_caches())
         if not follower:
             if self.args.mode == "dry-run":
                 await self.dry_run()

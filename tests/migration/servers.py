@@ -99,10 +99,10 @@ class Server:
         """POSTs the body, or GETs without one. Any status but 200 is a failure."""
         method, data = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
         request = (self.nodes[node].ports["api"], method, path, data, {"Content-Type": "application/json", "token": MANAGER_TOKEN})
-        # v2.2.5 occasionally misses that a write has been applied.
-        for _ in range(3):
+        # v2.2.5 occasionally times out waiting for its own Raft log.
+        for _ in range(3 if self.nodes[node].is_peer else 1):
             status, _, raw = await asyncio.to_thread(conformance.http_request, *request)
-            if status == 200 or b"context deadline exceeded" not in raw:
+            if status == 200:
                 break
         if status != 200:
             raise Failure(f"{self.name}: {path} {conformance.short(body)}: {status} {raw.decode(errors='replace')}")

@@ -14,12 +14,14 @@ USERS = ["ann", "bob", "cy", "dee", "u/1", "u%2F1", "u?a=1", "u 1", "用户🙂"
 GROUPS = [(name, GROUP) for name in ("team", "ann", "g/1", "g%2F1", "g?a=1", "g 1", "群🙂", "..")]
 # Customer service, community and info channels. The visitor is not in USERS, because
 # member changes can drop a visitor from v2.2.5's recipient cache.
-GROUPS += [("member0|desk", 3), ("team", 4), ("news", 6)]
+DESK = ("member0|desk", 3)
+GROUPS += [DESK, ("team", 4), ("news", 6)]
 FLAGS = ("ban", "disband", "send_ban", "allow_stranger", "large")
 # Exceeds the importer's pages of 1,000 rows.
 MANY = 1100
 CROWD = [f"member{i}" for i in range(MANY)]
 LONG, CROWDED, NO_MEMBERS = ("long", GROUP), ("crowded", GROUP), ("no members", GROUP)
+NO_MESSAGES = ("no messages", GROUP)
 # Users outside the random operations, whose views are compared too.
 SAMPLED = [CROWD[0], CROWD[999], CROWD[-1]]
 
@@ -37,6 +39,8 @@ class Workload:
         # By uid and device flag, oldest first. Revoked tokens stay listed.
         self.tokens: dict[tuple[str, int], list[str]] = {}
         self.open_streams: list[dict[str, Any]] = []
+        # v2.2.5 sends these groups' command messages to stale recipients, so they get no more.
+        self.reset_groups: set[tuple[str, int]] = set()
         self.chats = [(USERS[0], (USERS[1], PERSON))]
 
     async def apply(self, calls: Iterator[Call]) -> None:
@@ -67,14 +71,22 @@ class Workload:
             await self.apply(operation())
 
     def setup(self) -> Iterator[Call]:
+        # Precedes the members, who would keep its unflushed conversation in v2.2.5 even after their removal.
+        yield "/message/send", address(DESK) | {"from_uid": USERS[0], "payload": self.payload()}
         for uid in USERS + SAMPLED:
             yield self.token(uid, 0)
         for group in GROUPS:
             yield "/channel", address(group) | {"subscribers": self.rng.sample(USERS, 5)}
+        yield "/channel", address(NO_MESSAGES) | {"subscribers": USERS}
         yield "/channel", address(LONG) | {"subscribers": SAMPLED[:2]}
         yield "/channel", address(CROWDED) | {"subscribers": CROWD}
         yield "/channel/blacklist_add", address(CROWDED) | {"uids": CROWD[990:1010]}
         yield "/message/send", address(CROWDED) | {"from_uid": CROWD[0], "payload": self.payload()}
+
+    def evict_caches(self) -> Iterator[Call]:
+        """v2.2.5's conversation cache loses deletions and read positions that it has stored. Any deletion evicts the user."""
+        for uid in USERS:
+            yield "/conversations/delete", address(NO_MESSAGES) | {"uid": uid}
 
     def token(self, uid: str, flag: int) -> Call:
         token = next(self.ids) + self.rng.choice(("", " /+=", "令牌"))
@@ -101,7 +113,10 @@ class Workload:
 
     def message(self) -> Iterator[Call]:
         header = {"red_dot": self.chance(0.6), "sync_once": self.chance(0.2), "no_persist": self.chance(0.05)}
-        yield "/message/send", self.envelope() | {"header": header, "expire": self.rng.choice((0, 86400)), "payload": self.payload()}
+        envelope = self.envelope()
+        if (envelope["channel_id"], envelope["channel_type"]) in self.reset_groups:
+            header["sync_once"] = 0
+        yield "/message/send", envelope | {"header": header, "expire": self.rng.choice((0, 86400)), "payload": self.payload()}
 
     def direct_command(self) -> Iterator[Call]:
         yield "/message/send", {"subscribers": self.some_users(), "header": {"sync_once": 1}, "payload": self.payload()}
@@ -141,10 +156,10 @@ class Workload:
 
     def members(self) -> Iterator[Call]:
         [action] = self.rng.choices(("add", "remove", "remove_all"), (12, 7, 1))
-        yield (
-            f"/channel/subscriber_{action}",
-            address(self.rng.choice(GROUPS)) | {"subscribers": self.some_users(), "reset": self.chance(0.1)},
-        )
+        group, uids, reset = self.rng.choice(GROUPS), self.some_users(), self.chance(0.1)
+        if action == "add" and reset:
+            self.reset_groups.add(group)
+        yield f"/channel/subscriber_{action}", address(group) | {"subscribers": uids, "reset": reset}
 
     def access_list(self) -> Iterator[Call]:
         name, action = self.rng.choice(("blacklist", "whitelist")), self.rng.choice(("add", "set", "remove", "remove_all"))
