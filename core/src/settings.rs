@@ -201,7 +201,7 @@ impl Default for Settings {
             webhook_retention_ms: 24 * 3_600_000,
             has_datasource: false,
             has_hook: false,
-            hook_ms: 1_250,
+            hook_ms: 6_250,
             hook_fail_open: ChannelTypeSet::default(),
             traces: false,
         }

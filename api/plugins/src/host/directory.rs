@@ -243,9 +243,8 @@ fn open(plugins: &Plugins, path: &Path) -> Option<PathBuf> {
     }
 }
 
-/// Downloads the configured plugins that are missing. Calls `on_attempted` each time that all of
-/// them have been tried.
-pub(super) fn install(settings: &Settings, on_attempted: impl Fn()) {
+/// Downloads the configured plugins that are missing.
+pub(super) fn install(settings: &Settings) {
     let mut missing = Vec::new();
     for url in &settings.install {
         let (os, arch) = (std::env::consts::OS, go_arch(std::env::consts::ARCH));
@@ -270,7 +269,6 @@ pub(super) fn install(settings: &Settings, on_attempted: impl Fn()) {
             tracing::warn!(plugin = file, attempt, %error, "plugin download failed");
             true
         });
-        on_attempted();
         if missing.is_empty() || attempt == FETCH_ATTEMPTS {
             return;
         }

@@ -30,10 +30,7 @@ use std::{
     fs, io,
     os::unix::fs::DirBuilderExt as _,
     path::PathBuf,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -128,8 +125,6 @@ struct Host {
     store: RegistryStore,
     /// Serializes configuration updates, so that a plugin receives the newest one last.
     configuring: Mutex<()>,
-    /// Set until every download has been attempted once.
-    is_downloading: AtomicBool,
     moderators: Mutex<ModeratorHistory>,
     /// Never held across a blocking call.
     state: Mutex<State>,
@@ -175,7 +170,6 @@ impl Plugins {
         let (store, registry) = RegistryStore::open(&dir).map_err(unusable)?;
         let state = State { registry, connections: BTreeMap::new(), unsupervised: BTreeSet::new() };
         let plugins = Self(Arc::new(Host {
-            is_downloading: AtomicBool::new(!settings.install.is_empty()),
             settings,
             handler,
             directory: PluginDirectory::default(),
@@ -192,16 +186,10 @@ impl Plugins {
         if !plugins.0.settings.install.is_empty() {
             thread::Builder::new()
                 .name("plugins-install".into())
-                .spawn(move || fetched.download())
+                .spawn(move || directory::install(&fetched.0.settings))
                 .map_err(PluginError::Spawn)?;
         }
         Ok(plugins)
-    }
-
-    fn download(&self) {
-        directory::install(&self.0.settings, || {
-            self.0.is_downloading.store(false, Ordering::Release)
-        });
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{PoisonError, atomic::Ordering},
+    sync::PoisonError,
     time::{Duration, Instant},
 };
 
@@ -14,8 +14,6 @@ use super::{Plugins, Settings, directory};
 /// How long a file that has never registered is assumed to moderate. Without a limit, any broken
 /// plugin would block all messages.
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(30);
-/// Stands for the plugins that are being downloaded.
-const DOWNLOADS: &str = "plugin.install";
 
 /// What the host remembers between two calls of [`Plugins::expected_moderators`].
 #[derive(Default)]
@@ -53,15 +51,13 @@ impl Plugins {
     /// The plugins that must moderate a message. Those of unknown priority come first.
     pub(crate) fn expected_moderators(&self) -> Vec<Moderator> {
         let mut history = self.0.moderators.lock().unwrap_or_else(PoisonError::into_inner);
-        // A plugin is downloaded, then a file, then registered. Reading in that order misses none.
-        let is_downloading = self.0.is_downloading.load(Ordering::Acquire);
+        // A plugin is a file before it registers. Reading in that order misses none.
         let starting = self.starting_files(&mut history);
         let registered = self.registered_moderators(&mut history);
         let required = self.0.settings.required.iter();
         let missing = required.filter(|id| registered.iter().all(|known| *known.id != **id));
         let unknown = missing.chain(&starting).map(String::as_str);
-        let mut all: Vec<_> =
-            unknown.chain(is_downloading.then_some(DOWNLOADS)).map(unavailable).collect();
+        let mut all: Vec<_> = unknown.map(unavailable).collect();
         all.extend(registered);
         all
     }

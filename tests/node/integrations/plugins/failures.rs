@@ -3,7 +3,6 @@
 use std::{
     fs,
     io::Write as _,
-    net::TcpListener,
     os::unix::net::UnixStream,
     sync::atomic::{AtomicBool, AtomicU32, Ordering},
     thread,
@@ -17,6 +16,7 @@ use jindou_testkit::{
     client::{Client, SUCCESS, Transport},
     env_number, eventually, exclusive,
     node::Node,
+    ports::Ports,
 };
 use prost::Message as _;
 use serde_json::Value;
@@ -43,8 +43,10 @@ fn moderation_survives_plugin_failure() {
     }
     assert_eq!(reason("silence"), BUSY);
     assert_eq!(reason("die"), BUSY);
-    // Later messages wait until it has restarted.
-    assert_eq!(["no", "meanwhile"].map(&mut reason), [77, SUCCESS]);
+    // No message bypasses the plugin while it restarts.
+    let verdict =
+        |text| eventually("a verdict", || Some(reason(text)).filter(|code| *code != BUSY));
+    assert_eq!(["no", "meanwhile"].map(verdict), [77, SUCCESS]);
     let plugin =
         wait_for(&node, "the plugin again", |plugin| is_running(plugin) && plugin["restarts"] == 1);
     assert!(plugin["last_error"].as_str().unwrap().contains("exit status: 3"), "{plugin}");
@@ -53,9 +55,8 @@ fn moderation_survives_plugin_failure() {
 /// A backend hook that fails open must not bypass the plugins after it.
 #[test]
 fn plugin_moderates_when_hook_fails_open() {
-    let unreachable = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}/judge", unreachable.local_addr().unwrap());
-    drop(unreachable);
+    let unused = Ports::reserve();
+    let url = format!("http://{}/moderate", unused.address(0));
     let node = start_with(&[("WK_HOOKS_BEFORESEND", &url), ("WK_HOOKS_OPENFOR", "2")]);
     install(&node);
     wait_for(&node, "the plugin", is_running);

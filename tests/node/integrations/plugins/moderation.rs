@@ -47,6 +47,7 @@ fn serve_plugin() -> String {
 fn messages_wait_during_download_upgrade_and_restart() {
     let mut node = start_with(&[
         ("WK_PLUGIN_INSTALL", &serve_plugin()),
+        ("WK_PLUGIN_REQUIRED", NO),
         ("WK_PLUGIN_TIMEOUT", "20s"),
         ("WK_HOOKS_OPENFOR", "1"),
         ("WK_SHARDS", "3"),
@@ -62,6 +63,14 @@ fn messages_wait_during_download_upgrade_and_restart() {
     node.kill();
     node.restart();
     assert_eq!(reasons(&node), [REJECTED; 2]);
+}
+
+#[test]
+fn stalled_download_does_not_block_messages() {
+    let stalled = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/search.wkp", stalled.local_addr().unwrap());
+    let node = start_with(&[("WK_PLUGIN_INSTALL", &url), ("WK_PLUGIN_STARTTIMEOUT", "10ms")]);
+    assert_eq!(reasons(&node), [SUCCESS; 2]);
 }
 
 #[test]
