@@ -218,6 +218,7 @@ fn jwks_login_survives_rotation_and_outage() {
         ("WK_CLIENTJWT_ISSUER", "https://id.example.com"),
         ("WK_CAFILE", files.ca().to_str().unwrap()),
     ]);
+    eventually("the keys", || node.log().contains("loaded clientJwt.keys").then_some(()));
     let good = first.sign(&claims("ann", 600));
     let mut bob = {
         node.api().token("bob", "stored", 0, 0);
@@ -262,8 +263,14 @@ fn jwks_login_survives_rotation_and_outage() {
     let log = node.log();
     assert!(log.contains("JWT has expired") && !log.contains(&good), "{log}");
 
-    // An unknown key ID waits for the next fetch, however recent the last one is.
+    // A stored token from another issuer does not wait for a fetch.
     let fetch_count = server.fetch_count.load(Ordering::Relaxed);
+    let stored = second.sign(&other_issuer);
+    node.api().token("ann", &stored, 0, 0);
+    log_in(&node, Transport::Tcp, "ann", &stored).expect("a stored token");
+    assert_eq!(server.fetch_count.load(Ordering::Relaxed), fetch_count);
+
+    // An unknown key ID waits for the next fetch, however recent the last one is.
     let next = second.sign(&claims("ann", 600));
     server.set(Some(&[]));
     assert_eq!(final_rejection(&node, &next), Some(REJECTED), "not published yet");

@@ -34,6 +34,7 @@ use jindou_core::{
 };
 use jindou_net::Handle;
 use jsonwebtoken::AlgorithmFamily;
+use serde_json::{Map, Value};
 use ureq::tls::TlsConfig;
 
 pub use self::settings::{ClaimNames, JwtSettings, KeySource};
@@ -91,11 +92,14 @@ impl TokenVerifier {
     }
 
     fn validate(&self, keys: &KeySet, check: &TokenCheck) -> Outcome {
-        let claims = keys.verify(&check.token)?;
+        self.validate_claims(&keys.verify(&check.token)?, check)
+    }
+
+    fn validate_claims(&self, claims: &Map<String, Value>, check: &TokenCheck) -> Outcome {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_ms = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
         let client = Client { uid: &check.uid, device_flag: check.device_flag };
-        grant(&claims, &self.settings, client, now_ms)
+        grant(claims, &self.settings, client, now_ms)
     }
 
     fn respond(&self, conn: ConnId, outcome: Outcome) {
@@ -211,9 +215,12 @@ impl TokenVerifier {
     /// Validates a token; `None` if it fails now but may pass with reloaded keys.
     fn final_outcome(&self, keys: &KeySet, check: &TokenCheck) -> Option<Outcome> {
         let outcome = self.validate(keys, check);
-        // A provider gives a new key a new ID, and never supplies a secret.
+        // A provider gives a new key a new ID, and never supplies a secret. No key can fix bad
+        // claims, so stored tokens from another issuer need not wait.
         let may_be_published = |token: Token<'_>| {
-            !keys.has_key_for(&token) && token.algorithm.family() != AlgorithmFamily::Hmac
+            !keys.has_key_for(&token)
+                && token.algorithm.family() != AlgorithmFamily::Hmac
+                && token.claims().is_ok_and(|claims| self.validate_claims(&claims, check).is_ok())
         };
         let needs_reload = matches!(
             outcome,
