@@ -98,7 +98,8 @@ impl Field {
             return false;
         }
         let value = unescape(json, range);
-        let is_one_word = !value.contains(' ');
+        // Apps embed JSON text in fields such as `ext`.
+        let is_one_word = !value.contains([' ', '"']);
         match self {
             // File names may contain spaces.
             Self::Resource => is_one_word || value.contains(['/', '\\', '.']),
@@ -116,8 +117,12 @@ fn last_word(key: &str) -> &str {
 }
 
 fn is_url_or_base64(value: &str) -> bool {
+    // A path may have letters of any script.
+    let ends_url = |c: char| !(c.is_ascii_graphic() || c.is_alphanumeric());
     let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/-_=\r\n".contains(&byte);
-    ["http://", "https://", "data:"].iter().any(|scheme| value.starts_with(scheme))
+    value.starts_with("data:") && value.is_ascii()
+        || ["http://", "https://"].iter().any(|scheme| value.starts_with(scheme))
+            && !value.contains(ends_url)
         || value.lines().next().is_some_and(|line| line.len() >= BASE64_SIZE_MIN)
             && value.bytes().all(is_base64)
 }

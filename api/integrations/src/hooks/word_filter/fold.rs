@@ -108,8 +108,8 @@ fn decompose(c: char, mut emit: impl FnMut(char)) {
 /// lists contain ㊣ and ㎏, which must not block 正 and kg.
 fn has_plain_form(c: char) -> bool {
     match c {
-        // Ligatures of whole phrases.
-        '\u{fdfa}' | '\u{fdfb}' => false,
+        // Ligatures of whole phrases, and standalone Hangul letters, which would form syllables.
+        '\u{fdfa}' | '\u{fdfb}' | '\u{3131}'..='\u{3163}' | '\u{3165}'..='\u{318e}' => false,
         '\u{2e80}'..='\u{2fdf}' | '\u{ff00}'..='\u{ffef}' | '\u{1d7ce}'..='\u{1d7ff}' => true,
         _ => c.is_alphabetic(),
     }
@@ -121,7 +121,7 @@ fn combine(first: char, second: char) -> Option<char> {
         return (first == ' ' && second == ' ').then_some(' ');
     }
     // A diacritic that forms no letter is decoration, such as strikethrough.
-    let is_diacritic = matches!(second, '\u{300}'..='\u{36f}' | '\u{488}' | '\u{489}' | '\u{1ab0}'..='\u{1aff}' | '\u{1dc0}'..='\u{1dff}' | '\u{20d0}'..='\u{20ff}');
+    let is_diacritic = matches!(second, '\u{300}'..='\u{36f}' | '\u{483}'..='\u{489}' | '\u{1ab0}'..='\u{1aff}' | '\u{1dc0}'..='\u{1dff}' | '\u{20d0}'..='\u{20ff}' | '\u{fe20}'..='\u{fe2f}');
     compose(first, second).or(is_diacritic.then_some(first))
 }
 

@@ -65,12 +65,16 @@ pub(super) fn parse(file: &[u8]) -> Result<BTreeSet<(String, Wildcards)>, WordLi
 fn lines(text: &str) -> Result<Vec<String>, WordListError> {
     let (mut entries, mut separated) = (Vec::new(), Vec::new());
     for (number, line) in (1..).zip(text.split(['\n', '\u{85}', '\u{2028}', '\u{2029}'])) {
-        let line = line.trim_matches(|c: char| c.is_whitespace() || SEPARATORS.contains(&c));
+        let trimmed = line.trim_matches(|c: char| c.is_whitespace() || SEPARATORS.contains(&c));
+        // The separator in an emoticon such as `;)` is part of the entry.
+        let is_emoticon = (1..=2).contains(&trimmed.len())
+            && trimmed.bytes().all(|byte| byte.is_ascii_punctuation() && !b"\"'".contains(&byte));
+        let line = if is_emoticon { line.trim().trim_end_matches(',') } else { trimmed };
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
         let quoted = unquote(line);
-        if quoted.is_none() && line.contains(SEPARATORS) {
+        if quoted.is_none() && trimmed.contains(SEPARATORS) {
             separated.push(number);
         }
         entries.push(quoted.unwrap_or_else(|| line.to_owned()));

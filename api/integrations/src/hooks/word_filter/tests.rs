@@ -16,6 +16,7 @@ fn masked(words: &str, text: &str) -> String {
 fn matches_whole_words_ignoring_case() {
     let words = "# insults\nass\ndarn*\n*wit\n\nbad word";
     for (text, expected) in [
+        ("as\u{483}s\u{fe20}", "*****"),
         ("a classic pass", "a classic pass"),
         ("ASS! kick-ass", "***! kick-***"),
         ("darned, undarned", "****ed, undarned"),
@@ -31,6 +32,7 @@ fn matches_whole_words_ignoring_case() {
 fn unspaced_scripts_need_no_boundary() {
     assert_eq!(masked("笨蛋", "你是笨蛋吗"), "你是**吗");
     assert_eq!(masked("바보", "바보야"), "**야");
+    assert_eq!(masked("ㅅㅂ", "ㅅㅂㅠㅠ"), "**ㅠㅠ");
     assert_eq!(masked("дурак", "ДУРАК дураки"), "***** дураки");
 }
 
@@ -123,6 +125,9 @@ fn machine_fields_stay_intact() {
 
 #[test]
 fn text_cannot_pose_as_a_machine_field() {
+    assert_masks(
+        r#"{"a":"https://a.cn，%","b":"https://a.cn\n%","ext":"{\"text\":\"%\"}"}"#.as_bytes(),
+    );
     assert_masks(br#"{"c\u006fntent":"https://%.example","uid":"% you","url":"% you"}"#);
     assert_masks(br#"{"content":[{"url":"a"},"https://%"]}"#);
     assert_masks(br#"{"content":{"url":"%","%":0},"type":"1","uid":"darn"}"#);
@@ -141,6 +146,7 @@ fn reads_lists_as_people_write_them() {
         assert_eq!(masked(list, "a darn 笨蛋"), "a **** **", "{list}");
     }
     assert_eq!(masked("\"oh, no\"\n\"#tag\"", "oh, no #tag"), "****** ****");
+    assert_eq!(masked(";),", "ok (fine) ;)"), "ok (fine) **");
     for (list, reason) in [
         ("# a\ndarn,heck", "line 2 has several"),
         ("\"darn\",\"1\"", "line 1 has several"),
