@@ -121,4 +121,5 @@ fn misspelt_secret_prevents_startup() {
         assert!(error.contains(&format!("did you mean {expected}?")), "{error}");
     }
     assert!(config_error("managerTokenFile: /a", &[]).contains("WK_MANAGERTOKEN_FILE"));
+    assert!(load("", &[("WK_WORDS_FILE", "/a")]).is_ok(), "may belong to a plugin");
 }

@@ -8,12 +8,12 @@ pub(super) fn intended(name: &str) -> Option<(&'static Key, bool)> {
     let as_file = || {
         let suffixes = ["file.path", "filepath", "filename", "file", "path"];
         let stem = suffixes.iter().find_map(|suffix| name.strip_suffix(suffix))?;
-        suggest(stem.trim_end_matches(['.', '_', '-']))
+        nearest(stem.trim_end_matches(['.', '_', '-']))
     };
     // The name of a secret with any other suffix, such as a misspelt `_FILE`.
     let with_suffix = || {
         let compact = |name: &str| name.replace(['.', '_', '-'], "").to_lowercase();
-        let mut secrets = keys::ALL.iter().copied().filter(|key| key.secret && key.is_parsed());
+        let mut secrets = parsed_keys().filter(|key| key.secret);
         secrets.find(|key| compact(&name).starts_with(&compact(key.name)))
     };
     suggest(&name).map(|key| (key, false)).or_else(|| Some((as_file().or_else(with_suffix)?, true)))
@@ -22,18 +22,24 @@ pub(super) fn intended(name: &str) -> Option<(&'static Key, bool)> {
 /// Returns the closest key within the edit distance limit, or else the only key with the same last
 /// component (a key placed in the wrong section).
 fn suggest(name: &str) -> Option<&'static Key> {
+    nearest(name).or_else(|| {
+        let last = |name: &str| name.rsplit('.').next().map(str::to_lowercase);
+        let mut alike = parsed_keys().filter(|key| last(key.name) == last(name));
+        alike.next().filter(|_| alike.next().is_none())
+    })
+}
+
+fn nearest(name: &str) -> Option<&'static Key> {
     let name = name.to_lowercase();
-    let read = || keys::ALL.iter().copied().filter(|key| key.is_parsed());
-    let nearest = read()
+    parsed_keys()
         .map(|key| (distance(&name, &key.name.to_lowercase()), key))
         .filter(|(d, key)| *d <= 3 && d * 4 <= key.name.len())
-        .min_by_key(|(d, _)| *d);
-    if let Some((_, key)) = nearest {
-        return Some(key);
-    }
-    let last = |name: &str| name.rsplit('.').next().map(str::to_lowercase);
-    let mut alike = read().filter(|key| last(key.name) == last(&name));
-    alike.next().filter(|_| alike.next().is_none())
+        .min_by_key(|(d, _)| *d)
+        .map(|(_, key)| key)
+}
+
+fn parsed_keys() -> impl Iterator<Item = &'static Key> {
+    keys::ALL.iter().copied().filter(|key| key.is_parsed())
 }
 
 /// The Levenshtein distance in bytes.
