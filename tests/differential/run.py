@@ -55,7 +55,7 @@ class Side:
 
     def __init__(self, name, args, binary):
         self.name, self.names = name, Names()
-        nodes = argparse.Namespace(bin=binary, nodes=1, seed=1)
+        nodes = argparse.Namespace(bin=binary, nodes=1, seed=1, keep=args.keep, peer=name == "theirs")
         self.nodes = nodes
         self.cluster = self.play = None
 
