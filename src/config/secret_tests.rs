@@ -121,5 +121,6 @@ fn misspelt_secret_prevents_startup() {
         assert!(error.contains(&format!("did you mean {expected}?")), "{error}");
     }
     assert!(config_error("managerTokenFile: /a", &[]).contains("WK_MANAGERTOKEN_FILE"));
-    assert!(load("", &[("WK_WORDS_FILE", "/a")]).is_ok(), "may belong to a plugin");
+    // May belong to a plugin.
+    assert!(config("", &[("WK_WORDS_FILE", "/a")]).hooks.words.is_none());
 }

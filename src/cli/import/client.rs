@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_core::request::Failure;
+use jindou_core::{model::stream::StreamError, request::Failure};
 use jindou_integrations::{api_client::ApiClient, backoff::Backoff, trust_roots};
 use serde::{
     Serialize,
@@ -27,6 +27,8 @@ const EXCERPT_LEN: usize = 200;
 /// One connection for each worker at the highest `--concurrency`.
 const IDLE_CONNECTIONS_MAX: usize = u8::MAX as usize;
 
+pub(super) const NO_LEADER: &str = "the source has slots without a leader";
+
 pub(super) type Result<T> = std::result::Result<T, ImportError>;
 
 /// A failed import request.
@@ -41,6 +43,25 @@ pub(super) enum ImportError {
 }
 
 impl ImportError {
+    fn mentions(&self, text: &str) -> bool {
+        matches!(self, Self::Request(error) if error.contains(text))
+    }
+
+    /// Whether v2.2.5 tried to parse a binary log entry of v2.2.3 as JSON.
+    pub(super) fn is_legacy_entry(&self) -> bool {
+        self.mentions("GET /cluster/logs") && self.mentions("invalid character")
+    }
+
+    /// Whether the source has lost a node and not yet replaced its leaders.
+    pub(super) fn is_failover(&self) -> bool {
+        self.mentions("dial tcp") || self.mentions(NO_LEADER)
+    }
+
+    pub(super) fn is_oversized_stream(&self) -> bool {
+        let limits = [StreamError::TooLarge, StreamError::TooManySubstreams];
+        limits.iter().any(|limit| self.mentions(&limit.to_string()))
+    }
+
     /// Names the data that a rejected request was for.
     pub(super) fn context(self, subject: impl Display) -> Self {
         match self {
@@ -148,6 +169,7 @@ impl RetryingClient {
                 Err(error) => Unavailable(describe(format!("{error:#}"))),
             };
             match error {
+                _ if error.is_legacy_entry() || error.is_oversized_stream() => return Err(error),
                 Unavailable(_) if started.elapsed() < self.retry_timeout => {}
                 Request(_)
                     if rejections <= REJECTIONS_MAX
@@ -182,7 +204,30 @@ fn is_transient(status: u16, body: &str) -> bool {
 pub(super) fn with_smaller_pages<T>(mut count: u64, read: impl Fn(u64) -> Result<T>) -> Result<T> {
     loop {
         match read(count) {
-            Err(ImportError::Request(_)) if count > 1 => count = (count / 16).max(1),
+            Err(error @ ImportError::Request(_)) if count > 1 && !error.is_failover() => {
+                count = (count / 16).max(1);
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Repeats a read of the source until its failover has finished or `timeout` has passed.
+pub(super) fn across_failover<T>(
+    timeout: Duration,
+    mut read: impl FnMut() -> Result<T>,
+) -> Result<T> {
+    let (mut since, mut backoff) = (None, Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
+    loop {
+        match read() {
+            Err(error)
+                if error.is_failover()
+                    && since.get_or_insert_with(Instant::now).elapsed() < timeout =>
+            {
+                // stderr may be closed.
+                let _ = writeln!(stderr(), "retrying: {error}");
+                std::thread::sleep(backoff.next_delay());
+            }
             result => return result,
         }
     }

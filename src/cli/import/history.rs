@@ -26,7 +26,8 @@ use super::{
 
 const MESSAGES_PER_PAGE: u64 = 500;
 const BYTES_PER_WRITE: usize = 1 << 20;
-/// The source does not log deltas, so unfinished streams are polled until this age, in seconds.
+/// The source does not log deltas, so unfinished streams are polled until they have been idle for
+/// this many seconds.
 const STREAM_POLL_AGE: i64 = 600;
 
 /// The verified part of each channel's history.
@@ -41,8 +42,12 @@ struct History {
     streams: BTreeMap<String, u64>,
     /// The seqs of the streams to compare again.
     stale: BTreeSet<u64>,
-    /// The streams that have an open substream.
-    open: BTreeSet<String>,
+    /// The streams that have an open substream, and when a change was last seen, in Unix seconds.
+    open: BTreeMap<String, i64>,
+    /// The streams with stored events that no message has accounted for.
+    unmatched: BTreeSet<String>,
+    /// The streams that exceed the target's limits.
+    oversized: BTreeSet<String>,
     /// The streams written since the last report.
     changes: Vec<Change>,
     /// The rows found since the last report that cannot be made equal.
@@ -67,19 +72,27 @@ impl Servers<'_> {
 }
 
 impl Histories {
-    /// Marks streams for another comparison, and returns those that had been compared before.
+    /// Marks streams with new stored events for comparison.
     pub(super) fn invalidate(&mut self, streams: BTreeSet<(Channel, String)>) -> Vec<Change> {
         let invalidate = |(channel, number): (Channel, String)| {
-            let history = self.0.get_mut(&channel)?;
-            history.stale.insert(*history.streams.get(number.trim())?);
-            Some(Change { action: Action::Update, row: Row::Stream(channel, number) })
+            let history = self.0.entry(channel.clone()).or_default();
+            match history.streams.get(number.trim()) {
+                Some(seq) => history.stale.insert(*seq),
+                None => history.unmatched.insert(number.trim().to_owned()),
+            };
+            Change { action: Action::Update, row: Row::Stream(channel, number) }
         };
-        streams.into_iter().filter_map(invalidate).collect()
+        streams.into_iter().map(invalidate).collect()
     }
 
-    pub(super) fn open_streams(&self) -> impl Iterator<Item = Row> {
+    /// Describes the stream data that cannot be imported.
+    pub(super) fn omitted(&self) -> impl Iterator<Item = String> {
         self.0.iter().flat_map(|(channel, history)| {
-            history.open.iter().map(|number| Row::Stream(channel.clone(), number.clone()))
+            let row = move |number: &String| Row::Stream(channel.clone(), number.clone());
+            let open =
+                history.open.keys().map(row).map(|row| format!("later deltas of the open {row}"));
+            let oversized = history.oversized.iter().map(row);
+            open.chain(oversized.map(|row| format!("events of the oversized {row}")))
         })
     }
 
@@ -152,7 +165,23 @@ impl ChannelSync<'_> {
                 self.sync_stream(&message)?;
             }
         }
+        if self.history.verified == self.servers.wanted.last_seq(self.channel) {
+            self.sync_unmatched()?;
+        }
         streams
+    }
+
+    /// v2.2.5 also stores events for a message that is not a stream, or does not exist.
+    fn sync_unmatched(&mut self) -> Result<()> {
+        for number in self.history.unmatched.clone() {
+            if number.len() > CLIENT_NO_SIZE_MAX {
+                self.history.oversized.insert(number.clone());
+            } else if self.copy_stream(&Message::placeholder(number.clone()))?.is_none() {
+                continue;
+            }
+            self.history.unmatched.remove(&number);
+        }
+        Ok(())
     }
 
     /// Appends and reads back the missing messages, unless an existing one differs. Returns the
@@ -198,21 +227,35 @@ impl ChannelSync<'_> {
         let (seq, number) = (message.message_seq, &message.client_msg_no);
         self.history.streams.insert(number.trim().to_owned(), seq);
         self.history.stale.insert(seq);
-        let is_recent =
-            Timestamp::now().as_second().saturating_sub(message.timestamp) < STREAM_POLL_AGE;
-        let named = |error: ImportError| error.context(format_args!("stream {number:?}"));
-        let wanted = self.servers.source.substreams(self.channel, message).map_err(named)?;
-        if !wanted.is_empty() && !self.write_stream(message, &wanted).map_err(named)? {
-            self.history.conflicts.push(Row::Stream(self.channel.clone(), number.clone()));
-        } else if wanted.iter().any(|substream| substream.status == "open") {
-            self.history.open.insert(number.clone());
+        self.history.unmatched.remove(number.trim());
+        let (now, change_count) = (Timestamp::now().as_second(), self.history.changes.len());
+        let Some(wanted) = self.copy_stream(message)? else { return Ok(()) };
+        let active_at = if wanted.iter().any(|substream| substream.status == "open") {
+            let changed_at = self.history.open.entry(number.clone()).or_insert(now);
+            if self.history.changes.len() > change_count {
+                *changed_at = now;
+            }
+            Some(*changed_at)
         } else {
             self.history.open.remove(number);
-            if !is_recent || wanted.iter().any(|s| s.event_key == FINISH_SUBSTREAM) {
-                self.history.stale.remove(&seq);
-            }
+            wanted.iter().all(|s| s.event_key != FINISH_SUBSTREAM).then_some(message.timestamp)
+        };
+        if active_at.is_none_or(|time| now.saturating_sub(time) >= STREAM_POLL_AGE) {
+            self.history.stale.remove(&seq);
         }
         Ok(())
+    }
+
+    /// Returns the source's substreams, or `None` after recording a conflict.
+    fn copy_stream(&mut self, message: &Message) -> Result<Option<Vec<Substream>>> {
+        let number = &message.client_msg_no;
+        let named = |error: ImportError| error.context(format_args!("stream {number:?}"));
+        let wanted = self.servers.source.substreams(self.channel, message).map_err(named)?;
+        if wanted.is_empty() || self.write_stream(message, &wanted).map_err(named)? {
+            return Ok(Some(wanted));
+        }
+        self.history.conflicts.push(Row::Stream(self.channel.clone(), number.clone()));
+        Ok(None)
     }
 
     /// Writes the substreams that differ. Returns false if the target's stream conflicts with them.
@@ -237,7 +280,14 @@ impl ChannelSync<'_> {
             "channel_id": channel.id, "channel_type": channel.kind,
             "client_msg_no": message.client_msg_no, "substreams": changed,
         });
-        target.api.write("/migrate/stream", &body)?;
+        match target.api.write("/migrate/stream", &body) {
+            Err(error) if error.is_oversized_stream() => {
+                self.history.changes.pop();
+                self.history.oversized.insert(message.client_msg_no.clone());
+                return Ok(true);
+            }
+            result => result?,
+        }
         let actual = target.substreams(channel, message)?;
         Ok(wanted.iter().all(|substream| actual.contains(substream)))
     }

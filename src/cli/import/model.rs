@@ -148,14 +148,14 @@ pub(super) struct Keys {
     pub(super) channels: BTreeSet<Channel>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Header {
     pub(super) red_dot: u8,
     pub(super) sync_once: u8,
 }
 
 /// A message in the history format.
-#[derive(Deserialize, Serialize)]
+#[derive(Default, Deserialize, Serialize)]
 pub(super) struct Message {
     pub(super) header: Header,
     pub(super) setting: u8,
@@ -174,6 +174,11 @@ pub(super) struct Message {
 }
 
 impl Message {
+    /// Identifies events that belong to no stream message.
+    pub(super) fn placeholder(client_msg_no: String) -> Self {
+        Self { client_msg_no, ..Self::default() }
+    }
+
     fn texts(&self) -> [&str; 4] {
         // System messages appear with either this sender or an empty one.
         let from = if self.from_uid == SYSTEM_UID { "" } else { &self.from_uid };

@@ -1,10 +1,12 @@
 //! One pass: reads both servers, writes the differences and reads them back.
 
+use std::time::Duration;
+
 use serde_json::json;
 
 use super::{
     ImportArgs,
-    client::Result,
+    client::{Result, across_failover},
     diff::{Change, Owner, diff},
     guard::{self, Checkpoint, Refusal},
     history::{Histories, Servers},
@@ -37,6 +39,7 @@ pub(super) struct Importer {
     workers: Workers,
     /// Disables the guard for the first pass.
     overwrites: bool,
+    retry_timeout: Duration,
 }
 
 impl Importer {
@@ -48,6 +51,7 @@ impl Importer {
             histories: Histories::default(),
             workers,
             overwrites: args.overwrite,
+            retry_timeout: Duration::from_secs(args.patience),
         }
     }
 
@@ -69,15 +73,14 @@ impl Importer {
             }
         }
         report.omitted = source.omitted;
-        let open = self.histories.open_streams();
-        report.omitted.extend(open.map(|stream| format!("later deltas of the open {stream}")));
+        report.omitted.extend(self.histories.omitted());
         report.finish(&source.snapshot, &actual);
         Ok(report)
     }
 
-    /// Also returns the copied streams that have changed.
+    /// Also returns the streams that have changed.
     fn read_source(&mut self) -> Result<(SourceState, Vec<Change>)> {
-        let mut source = self.source.read(&self.workers)?;
+        let mut source = across_failover(self.retry_timeout, || self.source.read(&self.workers))?;
         let streams = self.histories.invalidate(std::mem::take(&mut source.changed_streams));
         Ok((source, streams))
     }

@@ -27,7 +27,7 @@ pub(super) fn read(server: &Server, workers: &Workers) -> Result<BTreeMap<Channe
         Ok((channel.clone(), read_one(server, channel).map_err(|error| error.context(channel))?))
     })?;
     seqs.extend(unlisted);
-    seqs.retain(|channel, seq| *seq > 0 && server.leaders.contains_key(channel));
+    seqs.retain(|_, seq| *seq > 0);
     Ok(seqs)
 }
 

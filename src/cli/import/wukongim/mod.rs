@@ -6,6 +6,7 @@
 //! passes fetch only new entries.
 
 mod last_seqs;
+mod legacy_cursors;
 mod messages;
 mod replay;
 mod slot_log;
@@ -19,7 +20,7 @@ use serde::Deserialize;
 
 use self::{replay::Replay, unflushed::Unflushed};
 use super::{
-    client::{ImportError, Result, RetryingClient},
+    client::{ImportError, NO_LEADER, Result, RetryingClient},
     model::{Channel, Message, Substream},
     parallel::Workers,
     source::{Positions, Source, SourceState},
@@ -33,6 +34,9 @@ pub(super) struct WuKongIm {
     bindings: BTreeSet<String>,
     /// The slots and indexes of log entries to ignore.
     skipped: Vec<(u32, u64)>,
+    /// Channels that were listed after the logs had been read. The next read must find them there.
+    unlogged: Vec<Channel>,
+    has_legacy_cursors: bool,
 }
 
 /// The source's routes and topology.
@@ -83,7 +87,7 @@ impl Server {
         let Cluster { slot_count, slots, .. } = &self.cluster;
         let led = slots.iter().filter(|slot| self.online_node(slot.leader).is_some()).count();
         if led == 0 || led != *slot_count {
-            let error = format!("only {led} of the source's {slot_count} slots have a leader");
+            let error = format!("{NO_LEADER} ({led} of {slot_count} are available)");
             return Err(ImportError::Request(error));
         }
         Ok(())
@@ -117,18 +121,35 @@ impl WuKongIm {
             unflushed: Unflushed::default(),
             bindings: BTreeSet::new(),
             skipped,
+            unlogged: Vec::new(),
+            has_legacy_cursors: false,
         }
     }
 }
 
 impl Source for WuKongIm {
     fn read(&mut self, workers: &Workers) -> Result<SourceState> {
-        let Self { server, replay, unflushed, bindings, skipped } = self;
+        let Self { server, replay, unflushed, bindings, skipped, unlogged, has_legacy_cursors } =
+            self;
         server.read_topology()?;
         slot_log::catch_up(server, replay, skipped, workers)?;
         server.leaders.append(&mut replay.new_leaders);
+        let is_lost = |channel: &&Channel| {
+            !server.leaders.contains_key(channel) && replay.accept_channel(channel)
+        };
+        if let Some(channel) = unlogged.iter().find(is_lost) {
+            let error = format!("the source's slot logs are incomplete: they lack {channel}");
+            return Err(ImportError::Request(error));
+        }
         let mut snapshot = replay.snapshot.clone();
         snapshot.last_seqs = last_seqs::read(server, workers)?;
+        let new =
+            snapshot.last_seqs.extract_if(.., |channel, _| !server.leaders.contains_key(channel));
+        *unlogged = new.map(|(channel, _)| channel).collect();
+        if !*has_legacy_cursors {
+            legacy_cursors::recover(&snapshot, replay, server, workers)?;
+            *has_legacy_cursors = true;
+        }
         unflushed.add_to(&mut snapshot, replay, server, workers)?;
         replay.adjust_read_positions(&mut snapshot);
 

@@ -56,6 +56,7 @@ pub(super) fn catch_up(
 ) -> Result<()> {
     let ranges = workers.map(&server.cluster.slots, |slot| {
         let done = replay.positions.get(&slot.id).map_or(0, |(index, _)| *index);
+        let done = replay.skipped_to.get(&slot.id).map_or(done, |index| done.max(*index));
         let applied = page(server, slot, 0, 1)?.applied;
         if applied < done {
             let error =
@@ -69,6 +70,7 @@ pub(super) fn catch_up(
     let replay = Mutex::new(replay);
     workers.map(ranges, |(slot, mut done, applied)| {
         let name = |index: u64| format!("log entry {}:{index}", slot.id);
+        let mut page_size = ENTRIES_PER_PAGE;
         while done < applied {
             let ahead = skipped.iter().filter(|(id, index)| *id == slot.id && *index > done);
             let end = ahead.map(|(_, index)| index - 1).fold(applied, u64::min);
@@ -78,8 +80,17 @@ pub(super) fn catch_up(
                 continue;
             }
             let read = |count| entries(server, slot, done, count);
-            let entries = with_smaller_pages(ENTRIES_PER_PAGE.min(end - done), read)
-                .map_err(|error| error.context(name(done + 1)))?;
+            let entries = match with_smaller_pages(page_size.min(end - done), read) {
+                // An acknowledgement, which `legacy_cursors` recovers. More are likely to follow.
+                Err(error) if error.is_legacy_entry() => {
+                    (done, page_size) = (done + 1, 1);
+                    lock(&replay).skipped_to.insert(slot.id, done);
+                    stage.add(1);
+                    continue;
+                }
+                result => result.map_err(|error| error.context(name(done + 1)))?,
+            };
+            page_size = ENTRIES_PER_PAGE.min(2 * entries.len() as u64);
             stage.add(entries.len() as u64);
             let mut replay = lock(&replay);
             for Entry { id, index, cmd, data } in entries {

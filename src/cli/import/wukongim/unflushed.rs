@@ -105,9 +105,10 @@ impl Unflushed {
             || snapshot.last_seqs.iter().filter_map(|(c, seq)| Some((c, base_of(c)?, *seq)));
         let outdated = channels().filter(|(channel, base, last_seq)| {
             self.last_commands.get(channel).is_none_or(|(seq, _)| seq != last_seq)
-                && replay
-                    .past_members(base)
-                    .any(|uid| snapshot.conversation(uid, channel).is_none())
+                && (replay.has_deleted_cursors(channel)
+                    || replay
+                        .past_members(base)
+                        .any(|uid| snapshot.conversation(uid, channel).is_none()))
         });
         let last_commands = workers.map(outdated, |(channel, _, seq)| {
             let missing = || ImportError::Request(format!("{channel}: message {seq} is missing"));
@@ -117,10 +118,13 @@ impl Unflushed {
         self.last_commands.extend(last_commands);
         let mut rows = Vec::new();
         for (channel, base, _) in channels().filter(|(channel, ..)| channel.kind != kind::LIVE) {
-            let members =
-                self.last_commands.get(channel).map(|(_, id)| replay.members_at(&base, *id));
+            let last_id = self.last_commands.get(channel).map(|(_, id)| *id);
+            let members = last_id.map(|id| replay.members_at(&base, id));
             let uids = named_in(channel).into_iter().chain(members.into_iter().flatten().cloned());
-            let missing = uids.filter(|uid| snapshot.conversation(uid, channel).is_none());
+            let missing = uids.filter(|uid| {
+                snapshot.conversation(uid, channel).is_none()
+                    && !last_id.is_some_and(|id| replay.has_consumed(uid, channel, id))
+            });
             rows.extend(missing.map(|uid| (uid, channel.clone())));
         }
         Ok(rows)

@@ -4,6 +4,7 @@
 mod recording;
 mod scenario;
 mod source;
+mod unusual_sources;
 
 use std::{
     io::{BufRead, BufReader, Lines},
@@ -175,8 +176,9 @@ fn mistaken_import_destroys_nothing() {
     source.set_stage(Stage::Empty);
     assert_has(&run(&source, &node, &[], 1), &["another source"]);
     source.set_stage(Stage::Populated);
-    let gap = r#"{"applied":1,"logs":[]}"#;
-    source.set_faults(move |request| request.contains("slot=1").then_some(Fault::Replaced(gap)));
+    let gap = r#"200 {"applied":1,"logs":[]}"#;
+    source
+        .set_faults(move |request| request.contains("slot=1").then(|| Fault::Replaced(gap.into())));
     assert_has(&run(&source, &node, &["--overwrite"], 1), &["log entry 1:1", "gap"]);
     let args = ["--overwrite", "--dry-run", "--skip-entry", "1:1"];
     assert_has(&run(&source, &node, &args, 0), &["log entry 1:1 (--skip-entry)"]);

@@ -26,7 +26,8 @@ pub enum Fault {
     Dropped,
     /// The request hangs until the importer exits.
     Withheld,
-    Replaced(&'static str),
+    /// Another response, as `STATUS BODY`.
+    Replaced(String),
 }
 
 /// Maps a request, `METHOD PATH BODY`, to a response, `STATUS BODY`.
@@ -103,7 +104,7 @@ fn serve(mut socket: &TcpStream, state: &Mutex<State>, responder: &Responder) ->
     let response = match (state.faults)(&request) {
         None => responder(state.stage, &request),
         Some(Fault::Truncated) => r#"200 {"messages":["#.to_owned(),
-        Some(Fault::Replaced(body)) => format!("200 {body}"),
+        Some(Fault::Replaced(response)) => response,
         Some(Fault::Dropped) => return Ok(()),
         Some(Fault::Withheld) => {
             let _ = state.withheld.send(());

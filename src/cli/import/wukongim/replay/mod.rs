@@ -6,7 +6,11 @@ mod commands;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use jindou_core::model::{channel_info::kind, id::Name, import::token_digest};
+use jindou_core::model::{
+    channel_info::kind,
+    id::{COMMAND_SUFFIX, Name},
+    import::token_digest,
+};
 use serde::de::DeserializeOwned;
 
 use self::commands::{
@@ -37,6 +41,8 @@ pub(super) struct Replay {
     /// Keeps the entry of a user or channel whose rows were all removed.
     pub(super) snapshot: Snapshot,
     pub(super) positions: Positions,
+    /// The last undecodable entry of each slot.
+    pub(super) skipped_to: BTreeMap<u32, u64>,
     pub(super) new_leaders: BTreeMap<Channel, u64>,
     pub(super) changed_streams: BTreeSet<(Channel, String)>,
     /// The log omits the arguments of commands that bind plugins.
@@ -45,6 +51,8 @@ pub(super) struct Replay {
     /// Acknowledged command messages. They are logged in the channel's slot, so they are not
     /// ordered with the user's other commands.
     acknowledged: BTreeMap<(Name, Channel), u64>,
+    /// The entries that deleted command cursors, as releases up to v2.2.3 did once all was acknowledged.
+    cursor_deletions: BTreeMap<Channel, BTreeMap<Name, i64>>,
     /// Each channel's joins and leaves, with the IDs of their log entries.
     member_changes: BTreeMap<Channel, Vec<(i64, Name)>>,
     /// The ID of the entry being applied.
@@ -95,7 +103,10 @@ impl Replay {
             }
             "DeleteConversations" => self.delete_conversations(parse(data)?),
             "UpdateConversationDeletedAtMsgSeq" => self.hide_messages(parse(data)?),
-            "UpdateConversationIfSeqGreater" => self.acknowledge(parse(data)?),
+            "UpdateConversationIfSeqGreater" => {
+                let InChannel::<ConversationArgs> { channel, args } = parse(data)?;
+                self.acknowledge(args.uid, channel, args.read_to);
+            }
             "ChannelClusterConfigSave" => self.set_leader(parse(data)?),
             "AppendMessageEvent" => {
                 let InChannel { channel, args: AppendEvent { client_msg_no } } = parse(data)?;
@@ -139,6 +150,16 @@ impl Replay {
         members
     }
 
+    pub(super) fn has_deleted_cursors(&self, channel: &Channel) -> bool {
+        self.cursor_deletions.contains_key(channel)
+    }
+
+    /// Whether the user's cursor was deleted after a command message was sent.
+    pub(super) fn has_consumed(&self, uid: &Name, channel: &Channel, message_id: i64) -> bool {
+        let deletion = self.cursor_deletions.get(channel).and_then(|by_user| by_user.get(uid));
+        deletion.is_some_and(|id| id >> ID_TIME_SHIFT > message_id >> ID_TIME_SHIFT)
+    }
+
     /// Applies what depends on several slots or on last seqs to a copy of the replayed rows.
     pub(super) fn adjust_read_positions(&self, snapshot: &mut Snapshot) {
         for ((uid, channel), seq) in &self.acknowledged {
@@ -170,7 +191,7 @@ impl Replay {
         uids.into_iter().flatten().filter(|uid| self.accept_uid(uid)).collect()
     }
 
-    fn accept_channel(&mut self, Channel { id, kind }: &Channel) -> bool {
+    pub(super) fn accept_channel(&mut self, Channel { id, kind }: &Channel) -> bool {
         if *kind == kind::PERSON && !id.contains('@') {
             return self.accept_uid(id);
         }
@@ -271,6 +292,10 @@ impl Replay {
     fn delete_conversations(&mut self, DeleteConversations { uid, channels }: DeleteConversations) {
         for channel in channels.iter().flatten() {
             self.snapshot.user_mut(&uid).conversations.remove(channel);
+            if channel.id.ends_with(COMMAND_SUFFIX) {
+                let deletions = self.cursor_deletions.entry(channel.clone()).or_default();
+                deletions.insert(uid.clone(), self.entry_id);
+            }
         }
     }
 
@@ -280,9 +305,9 @@ impl Replay {
         }
     }
 
-    fn acknowledge(&mut self, InChannel { channel, args }: InChannel<ConversationArgs>) {
-        let seq = self.acknowledged.entry((args.uid, channel)).or_default();
-        *seq = args.read_to.max(*seq);
+    pub(super) fn acknowledge(&mut self, uid: Name, channel: Channel, read_to: u64) {
+        let seq = self.acknowledged.entry((uid, channel)).or_default();
+        *seq = read_to.max(*seq);
     }
 }
 
