@@ -349,8 +349,8 @@ fn drain_waits_for_response_to_flush() {
         let (mut stream, mut other) = (connect(node.http), connect(node.http));
         // Larger than the kernel's socket buffers.
         stream.write_all(b"GET /large HTTP/1.1\r\nhost: t\r\n\r\n").unwrap();
-        node.wait_for(1, |counters| counters.http_requests.get());
-        node.wait_for(2, |counters| counters.http_open.get());
+        round_trip(&mut other, "GET / HTTP/1.1\r\nhost: t\r\n\r\n");
+        node.wait_for(2, |counters| counters.http_requests.get());
         let shards = node.shards.take().unwrap();
         shards.stop().drain();
         assert!(is_closed(&mut other), "the drain has begun");
@@ -363,16 +363,18 @@ fn drain_waits_for_response_to_flush() {
 
 /// Keep-alive clients can then switch to another node immediately.
 #[test]
-fn drain_closes_idle_connections() {
+fn drain_closes_idle_connections_but_serves_new_ones() {
     for driver in drivers() {
         let mut node = NodeBuilder::new(driver, 2).start(|_| echo);
         let (mut idle, mut silent) = (connect(node.http), connect(node.http));
         assert_eq!(round_trip(&mut idle, "GET / HTTP/1.1\r\nhost: t\r\n\r\n").1, "GET /  0");
-        let mut busy = begin(&node);
-        node.wait_for(3, |counters| counters.http_accepted.get());
+        let (mut busy, mut new) = (begin(&node), connect(node.http));
+        node.wait_for(4, |counters| counters.http_accepted.get());
         let shards = node.shards.take().unwrap();
         shards.stop().drain();
         assert!(is_closed(&mut idle));
+        assert_eq!(round_trip(&mut new, "GET / HTTP/1.1\r\nhost: t\r\n\r\n").1, "GET /  0");
+        assert!(is_closed(&mut new));
         assert!(is_closed(&mut silent));
         // The drain still waits for the in-flight request.
         busy.set_nonblocking(true).unwrap();

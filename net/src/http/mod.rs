@@ -38,6 +38,9 @@ use crate::{
     sys,
 };
 
+/// How long a drain waits for the first request of a connection.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
+
 /// A boxed future that is not `Send`.
 pub type LocalBoxFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
@@ -141,30 +144,40 @@ impl<S: HttpService> Accept for Server<S> {
         sys::set_user_timeout(&stream, self.settings.stall_ms);
         counters.http_accepted.add(1);
         counters.http_open.add(1);
+        let is_used = Rc::new(Cell::new(false));
         let exchange = ConnectionService {
             handle: handle.clone(),
             service: Rc::clone(&self.service),
             settings: self.settings,
             body_size: Rc::clone(&self.body_size),
             peer,
+            is_used: Rc::clone(&is_used),
         };
         let mut connection =
             self.builder.serve_connection(Socket::new(stream, handle.clone()), exchange);
         let open = ConnectionGuard { handle: handle.clone(), _permit: permit };
-        let drain_begun = handle.drain_begun();
+        let (drain_begun, handle) = (handle.drain_begun(), handle.clone());
+        let must_close = async move {
+            drain_begun.await;
+            // A proxy has probably sent its request already, and would not retry a POST.
+            if !is_used.get() {
+                let _hold = handle.hold();
+                monoio::time::sleep(FIRST_REQUEST_GRACE).await;
+            }
+        };
         rt::spawn(async move {
-            let mut drain_begun = pin!(drain_begun);
-            let mut is_last = false;
-            // During a drain, finish the current request and close. Idle connections close
-            // immediately.
-            let ended = poll_fn(|context| {
-                if !is_last && drain_begun.as_mut().poll(context).is_ready() {
-                    is_last = true;
-                    Pin::new(&mut connection).graceful_shutdown();
-                }
-                Pin::new(&mut connection).poll(context)
-            });
-            let ended = ended.await;
+            // During a drain, finish the current request and close.
+            let ended = {
+                let (mut must_close, mut is_last) = (pin!(must_close), false);
+                let serve = poll_fn(|context| {
+                    if !is_last && must_close.as_mut().poll(context).is_ready() {
+                        is_last = true;
+                        Pin::new(&mut connection).graceful_shutdown();
+                    }
+                    Pin::new(&mut connection).poll(context)
+                });
+                serve.await
+            };
             // All errors are client errors: a disconnect, a timeout or invalid HTTP.
             if let Err(error) = &ended {
                 tracing::debug!(%error, %peer, "http connection closed");
@@ -196,6 +209,8 @@ struct ConnectionService<S> {
     settings: HttpSettings,
     body_size: Rc<Cell<usize>>,
     peer: SocketAddr,
+    /// Whether a request has arrived.
+    is_used: Rc<Cell<bool>>,
 }
 
 impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
@@ -204,6 +219,7 @@ impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
     type Future = LocalBoxFuture<Result<Response<FullBody>, Infallible>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
+        self.is_used.set(true);
         let hold = self.handle.hold();
         let handle = self.handle.clone();
         let (parts, body) = request.into_parts();
