@@ -201,6 +201,11 @@ impl Context {
         self.settings.webhook_flags_for(channel_kind) | others
     }
 
+    /// Whether anything subscribes to `msg.offline`.
+    pub(crate) fn has_offline_events(&self) -> bool {
+        (self.settings.webhook_flags | self.event_mask) & webhook_flag::OFFLINE != 0
+    }
+
     /// A number that this shard has not used yet.
     pub(crate) fn next_number(&mut self) -> u64 {
         self.number = self.number.wrapping_add(1);

@@ -115,6 +115,7 @@ impl Shard {
             Task::Unacknowledged { uid, mut messages, lost } => {
                 if let Some(conn) = lost {
                     messages.extend(self.delivery.unwritten(conn).cloned());
+                    self.sessions.departed.deduplicate(conn, &mut messages);
                 }
                 webhook::on_unacked(ctx, &uid, messages, lost.is_some());
             }

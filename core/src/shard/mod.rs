@@ -64,7 +64,7 @@ use self::{
 use crate::{
     effect::{Event, Inbox, Now, Outbox, StepOutcome},
     model::{
-        id::{RaftGroupId, ShardId},
+        id::{Name, RaftGroupId, SessionAddr, ShardId},
         webhook_event::webhook_flag,
     },
     peer::{
@@ -206,6 +206,24 @@ impl Shard {
         StepOutcome { more, wake_at_ms: self.wake_at_ms(retry_ms) }
     }
 
+    /// Unregisters a session. Queued messages will not reach it, although their `msg.offline` lookup
+    /// may have found it online.
+    fn on_session_closed(&mut self, session: SessionAddr, uid: &Name) {
+        let ctx = &mut self.ctx;
+        let raft_group = ctx.raft_group_of(uid);
+        let was_master = ctx.has_offline_events()
+            && self.presence.users_of(raft_group).is_some_and(|users| {
+                users
+                    .sessions_of(uid)
+                    .iter()
+                    .any(|known| known.session == session && known.is_master())
+            });
+        self.presence.on_left(ctx, session, uid);
+        if was_master {
+            webhook::on_unacked(ctx, uid, self.delivery.unresolved(raft_group, uid), true);
+        }
+    }
+
     /// Whether there is work that needs neither an event nor room in client sockets.
     fn has_work(&self) -> bool {
         self.delivery.has_jobs()
@@ -337,7 +355,7 @@ impl Shard {
             }
             Envelope::Request { from, id, request } => self.on_shard_request(from, id, request),
             Envelope::Response { id, response } => self.on_response(id, *response),
-            Envelope::SessionClosed { session, uid } => self.presence.on_left(ctx, session, &uid),
+            Envelope::SessionClosed { session, uid } => self.on_session_closed(session, &uid),
             Envelope::DeliveryBatch { receipt, content } => {
                 if let Some((content, completion)) =
                     self.delivery.accept_batch(ctx, receipt, content)

@@ -389,6 +389,26 @@ fn older_release_gets_member_lists() {
 }
 
 #[test]
+fn disconnect_at_any_stage_of_a_delivery_raises_msg_offline() {
+    for member_count in [READERS, 300] {
+        let mut group = Group::new(member_count, |all| all.webhook_flags = webhook_flag::OFFLINE);
+        group.nodes.restart_with(EDGE, |all| (all.jwt_on, all.token_auth) = (true, true));
+        for (uid, turns) in (0..4).flat_map(|n| (0..12).map(move |turns| (member(n), turns))) {
+            let master = group.nodes.begin_connect_with_token(EDGE, (&uid, "d"), "eyJh.eyJi.c");
+            group.nodes.advance(100);
+            group.send(1);
+            group.spin(5 * turns);
+            group.nodes.disconnect(master);
+            group.nodes.advance(200);
+            let is_reported = group.nodes.dispatched.drain(..).any(|dispatch| {
+                matches!(dispatch.event, WebhookEvent::Offline { uids, .. } if uids.contains(&uid.as_str().into()))
+            });
+            assert!(is_reported, "{uid} of {member_count}, after {turns} turns");
+        }
+    }
+}
+
+#[test]
 fn msg_offline_names_exactly_the_members_without_a_master_session() {
     let mut group = Group::new(300, |all| all.webhook_flags = webhook_flag::OFFLINE);
     group.nodes.restart_with(EDGE, |all| (all.jwt_on, all.token_auth) = (true, true));

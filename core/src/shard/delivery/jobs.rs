@@ -77,6 +77,10 @@ impl Jobs {
         self.new.len()
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Job> {
+        self.bulk.iter().chain(&self.new)
+    }
+
     pub(super) fn push(&mut self, job: Job) {
         self.new.push_back(job);
     }

@@ -10,7 +10,10 @@ use super::{
     unrouted::DeliveryTarget,
 };
 use crate::{
-    model::id::{ChannelId, ConnId, ShardAddr},
+    model::{
+        id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
+        message::SharedMessage,
+    },
     peer::envelope::{BatchContent, Part, Parts, ShardResponse, Uids},
     shard::{
         context::Context,
@@ -172,6 +175,21 @@ impl Delivery {
         }
         self.completions.await_closes(ctx, job, part);
         Some(users)
+    }
+
+    /// The stored messages for a user whose sessions have not been looked up yet.
+    pub(crate) fn unresolved(&self, raft_group: RaftGroupId, uid: &Name) -> Vec<SharedMessage> {
+        let has_user = |part: &Part| {
+            part.raft_group == raft_group
+                && match &part.uids {
+                    Uids::List(list) => list.contains(uid),
+                    Uids::Set(set) => set.contains(uid),
+                }
+        };
+        let jobs = self.jobs.iter().chain(self.held.get(&raft_group).into_iter().flatten());
+        let jobs =
+            jobs.filter(|job| job.message.is_stored() && job.remaining().iter().any(has_user));
+        jobs.map(|job| job.message.clone()).collect()
     }
 
     /// Finds the members of a large channel, within one Raft group, that have a master session.

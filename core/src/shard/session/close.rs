@@ -6,7 +6,6 @@ use crate::{
     model::{
         id::{ConnId, RaftGroupId},
         message::SharedMessage,
-        webhook_event::webhook_flag,
     },
     peer::envelope::Envelope,
     protocol::{
@@ -127,6 +126,7 @@ impl Sessions {
         ctx.send_to_leader(raft_group, Envelope::SessionClosed { session, uid: uid.clone() });
         // Queued after `SessionClosed`, so that the offline check does not see this session.
         if let Some(messages) = unacked {
+            self.departed.insert(conn, uid.clone(), ctx.now.mono_ms);
             ctx.tasks.push_back(Task::Unacknowledged { uid, messages, lost: Some(conn) });
         }
     }
@@ -137,7 +137,6 @@ impl Session {
     fn take_unacked(&mut self, ctx: &mut Context) -> Option<Vec<SharedMessage>> {
         let live = self.live_mut()?;
         let messages = live.unacked.take_all(&mut ctx.unacked_size);
-        let is_wanted = (ctx.settings.webhook_flags | ctx.event_mask) & webhook_flag::OFFLINE != 0;
-        (is_wanted && live.is_master()).then_some(messages)
+        (ctx.has_offline_events() && live.is_master()).then_some(messages)
     }
 }

@@ -13,6 +13,7 @@
 
 mod close;
 mod connect;
+mod departed;
 mod drain;
 mod idle_timeout;
 mod push;
@@ -27,6 +28,7 @@ mod window;
 use std::{cmp::Reverse, collections::BinaryHeap, net::SocketAddr, ops::Range, sync::Arc};
 
 use self::{
+    departed::Departed,
     drain::Drain,
     push_history::PushHistory,
     read::ReadAction,
@@ -65,6 +67,7 @@ pub(crate) struct Sessions {
     server_key: Option<(u64, Arc<ServerKey>)>,
     /// Set while a draining node is disconnecting its clients.
     drain: Option<Drain>,
+    pub(super) departed: Departed,
     next_retry_scan_ms: u64,
     /// The next index in `conns` for the retransmission scan in progress.
     retry_cursor: Option<usize>,
@@ -311,6 +314,7 @@ impl Sessions {
         if ctx.now.mono_ms >= self.next_retry_scan_ms {
             self.next_retry_scan_ms = ctx.now.mono_ms + ctx.settings.retry_scan_ms;
             self.retry_cursor.get_or_insert(0);
+            self.departed.expire(ctx.now.mono_ms);
         }
     }
 

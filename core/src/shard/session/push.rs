@@ -78,12 +78,13 @@ impl Sessions {
         let order = ctx.routing.has_peers().then(|| ordering_key(message));
         let mut late = Vec::new();
         for conn in conns {
-            let Some(Some(entry)) = self.conns.get_mut(conn.index()) else {
-                continue;
+            let entry = match self.conns.get_mut(conn.index()) {
+                Some(Some(entry)) if entry.link.conn == *conn => entry,
+                _ => {
+                    self.departed.on_push(ctx, *conn, message);
+                    continue;
+                }
             };
-            if entry.link.conn != *conn {
-                continue;
-            }
             let is_silent = entry.link.is_silent(ctx.now.mono_ms);
             let Some(live) = entry.link.session.live_mut() else {
                 continue;

@@ -108,7 +108,7 @@ fn hook_timeout_follows_fail_open_setting() {
     world.send(ann, "g", 2, "1");
     world.send(ann, "bob", 1, "2");
     world.run();
-    world.advance(1_200);
+    world.advance(6_200);
     assert!(acked(&mut world, ann).is_empty());
     world.advance(100);
     assert_eq!(acked(&mut world, ann), [ack("1", BUSY, 0), ack("2", SUCCESS, 1)]);
