@@ -97,8 +97,6 @@ pub struct Counters {
     pub bytes_out: Counter,
     /// Client reads that returned data.
     pub reads: Counter,
-    /// Pauses taken to coalesce client reads.
-    pub pauses: Counter,
     /// Sends to clients. `writes / sends` is the coalescing ratio.
     pub sends: Counter,
     /// `Write` effects.

@@ -174,12 +174,7 @@ const IO: &[(&str, Kind, IoGetter, &str)] = &[
     ("jindou_output_bytes", Gauge, |io| io.output_size, "Bytes queued for clients."),
     ("jindou_turns_total", Counter, |io| io.turns, "Event loop iterations."),
     ("jindou_wakeups_total", Counter, |io| io.wakeups, "Times the idle event loop was woken."),
-    (
-        "jindou_read_pauses_total",
-        Counter,
-        |io| io.pauses,
-        "Read pauses of 1 to 2 ms that batch client input.",
-    ),
+    ("jindou_read_pauses_total", Counter, |_| 0, "Deprecated; always 0."),
     ("jindou_envelopes_total", Counter, |io| io.envelopes, "Internal messages to other shards."),
     ("jindou_ring_full_total", Counter, |io| io.ring_full, "Turns with a full queue to a shard."),
     ("jindou_http_accepted_total", Counter, |io| io.http_accepted, "HTTP connections accepted."),

@@ -115,8 +115,6 @@ pub struct IoStats {
     pub turn_durations: Histogram,
     /// Times that another thread woke the parked shard.
     pub wakeups: u64,
-    /// Read pauses used to batch client input.
-    pub pauses: u64,
     /// Envelopes sent to other shards.
     pub envelopes: u64,
     /// Turns in which a ring to another shard was full.

@@ -86,7 +86,7 @@ impl Reader {
                 reader.end(&end);
             });
         };
-        if readiness.add(conn, half, handle.now().mono_ms).is_err() {
+        if readiness.add(conn, half).is_err() {
             handle.0.counters.accept_errors.add(1);
             handle.read_ended(conn, &ReadEnd::Broken);
         }

@@ -23,7 +23,7 @@ use common::{
     IDLE, Node, NodeBuilder, TIMEOUT, check_echo, drivers, echo, is_closed, read, wait_until, write,
 };
 use jindou_core::effect::{Effect, Event, Inbox, Now, Outbox, StepOutcome};
-use jindou_net::{Admission, DriverKind};
+use jindou_net::Admission;
 
 fn echo_nodes(shard_count: u16) -> Vec<Node> {
     drivers()
@@ -159,26 +159,15 @@ fn data_after_urgent_byte_is_read() {
 }
 
 #[test]
-fn coalesced_reads_lose_no_data() {
-    for driver in drivers().into_iter().filter(|driver| *driver == DriverKind::IoUring) {
-        let node = NodeBuilder::new(driver, 1).start(|_| echo);
+fn burst_of_data_and_fin_loses_nothing() {
+    for node in echo_nodes(1) {
         let mut streams: Vec<TcpStream> = (0..200).map(|_| node.connect()).collect();
-        let (end, mut round_count) = (Instant::now() + TIMEOUT, 0);
-        while node.sum(|counters| counters.pauses.get()) < 20 {
-            assert!(Instant::now() < end, "the shard does not pause");
-            for streams in streams.chunks_mut(8) {
-                streams.iter_mut().for_each(|stream| stream.write_all(b"g").unwrap());
-                // Paces the load.
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            round_count += 1;
-        }
         for stream in &mut streams {
             stream.write_all(b"g").unwrap();
             stream.shutdown(Shutdown::Write).unwrap();
         }
         for stream in &mut streams {
-            assert_eq!(read(stream, round_count + 1), b"g".repeat(round_count + 1));
+            assert_eq!(read(stream, 1), b"g");
             assert!(is_closed(stream));
         }
     }

@@ -281,7 +281,6 @@ fn io(counters: &Counters) -> IoStats {
             sum_us: counters.turn_durations.sum_us(),
         },
         wakeups: counters.wakeups.get(),
-        pauses: counters.pauses.get(),
         envelopes: counters.envelopes_out.get(),
         ring_full: counters.ring_full.get(),
         http_accepted: counters.http_accepted.get(),

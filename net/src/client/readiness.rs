@@ -1,11 +1,8 @@
 //! Client read readiness on `io_uring`. One epoll instance watches all clients, and the ring polls
 //! that instance.
 //!
-//! The shard can therefore briefly defer client reads while the disk, links and other shards still
-//! wake it immediately. It does so when many clients send at low rates ([`ReadCoalescer`]), so that
-//! their messages share a wake-up, a step and a disk write (docs/internals/decisions/0018-read-coalescing.md).
-
-mod coalescing;
+//! An idle connection therefore needs neither a task nor a pending ring operation, and a burst is
+//! read in batches that fit the buffer pool.
 
 use std::{
     cell::{Cell, RefCell},
@@ -17,7 +14,6 @@ use std::{
 use jindou_core::model::id::ConnId;
 use mio::{Events, Interest, Token, unix::SourceFd};
 
-use self::coalescing::{Activity, ReadCoalescer};
 use crate::{
     client::buffer_pool,
     runtime::{
@@ -30,8 +26,6 @@ use crate::{
 /// Events per epoll call. Each needs a buffer, and the pool retains this many, so buffers stay in
 /// the CPU cache and bursts need no extra memory.
 const EVENT_COUNT: usize = buffer_pool::IDLE_COUNT_MAX;
-/// The runtime rounds this up to almost 2 ms, so the mean added latency is about 1 ms.
-const PAUSE: Duration = Duration::from_millis(1);
 
 /// The expected result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +44,6 @@ struct Registration {
     conn: ConnId,
     /// `None` while a task reads.
     half: Option<ReadHalf>,
-    activity: Activity,
     is_ready: bool,
     /// EOF follows the buffered data, and no further event will arrive.
     has_ended: bool,
@@ -84,7 +77,7 @@ impl Readiness {
     }
 
     /// Watches a socket until it is closed.
-    pub(crate) fn add(&self, conn: ConnId, half: ReadHalf, now_ms: u64) -> io::Result<()> {
+    pub(crate) fn add(&self, conn: ConnId, half: ReadHalf) -> io::Result<()> {
         let fd = half.as_raw_fd();
         let token = Token(usize::try_from(conn.0).map_err(io::Error::other)?);
         let interest = Interest::READABLE | Interest::PRIORITY;
@@ -99,11 +92,9 @@ impl Readiness {
         let count = entries.len().max(conn.index() + 1);
         entries.resize_with(count, || None);
         if let Some(entry) = entries.get_mut(conn.index()) {
-            let activity = Activity::new(now_ms);
             *entry = Some(Registration {
                 conn,
                 half: Some(half),
-                activity,
                 is_ready: false,
                 has_ended: false,
                 has_urgent: false,
@@ -130,22 +121,14 @@ impl Readiness {
         }
     }
 
-    /// Starts readers for readable connections. Returns the number of events.
-    fn poll_events(
-        &self,
-        events: &mut Events,
-        coalescer: &mut ReadCoalescer,
-        handle: &Handle,
-        start: StartReader,
-    ) -> usize {
-        let now_ms = handle.now().mono_ms;
+    /// Starts readers for readable connections.
+    fn poll_events(&self, events: &mut Events, handle: &Handle, start: StartReader) {
         // The call does not block, so signals cannot interrupt it.
         let _ = self.epoll.borrow_mut().poll(events, Some(Duration::ZERO));
         let mut entries = self.registrations.borrow_mut();
         for event in &*events {
             // A socket can briefly outlive its registration.
             let Some(entry) = find(&mut entries, ConnId(event.token().0 as u64)) else { continue };
-            coalescer.record_arrival(&mut entry.activity, now_ms);
             entry.has_ended |= event.is_read_closed();
             entry.has_urgent |= event.is_priority();
             match entry.half.take() {
@@ -154,7 +137,6 @@ impl Readiness {
                 None => entry.is_ready = true,
             }
         }
-        events.iter().count()
     }
 }
 
@@ -172,20 +154,9 @@ pub(crate) fn watch(handle: &Handle, start: StartReader) -> io::Result<()> {
 
 async fn poll_loop(handle: Handle, epoll: EventStream, start: StartReader) {
     let Some(readiness) = &handle.0.readiness else { return };
-    let (mut events, mut coalescer) =
-        (Events::with_capacity(EVENT_COUNT), ReadCoalescer::default());
+    let mut events = Events::with_capacity(EVENT_COUNT);
     while epoll.readable().await.is_ok() {
-        // A full batch means more events are pending, so pausing would not help.
-        while (1..EVENT_COUNT).contains(&readiness.poll_events(
-            &mut events,
-            &mut coalescer,
-            &handle,
-            start,
-        )) && coalescer.may_pause()
-        {
-            handle.0.counters.pauses.add(1);
-            monoio::time::sleep(PAUSE).await;
-        }
+        readiness.poll_events(&mut events, &handle, start);
     }
     // The epoll instance cannot fail. If it did, no client would be read again.
     panic!("client epoll descriptor failed");
