@@ -11,6 +11,7 @@ use std::{
 };
 
 use common::{Node, NodeBuilder, connect, drivers, echo, is_closed};
+use jindou_net::DriverKind;
 
 fn nodes() -> Vec<Node> {
     drivers().into_iter().map(|driver| NodeBuilder::new(driver, 1).start(|_| echo)).collect()
@@ -361,20 +362,43 @@ fn drain_waits_for_response_to_flush() {
     }
 }
 
+/// A timeout that no test reaches.
+const NEVER_MS: u64 = 3_600_000;
+
+/// Starts a node whose drain does not time out.
+fn node_with_grace(driver: DriverKind, first_request_ms: u64) -> Node {
+    let mut builder = NodeBuilder::new(driver, 2);
+    builder.net.drain_ms = NEVER_MS;
+    builder.http.body_ms = NEVER_MS;
+    builder.http.first_request_ms = first_request_ms;
+    builder.start(|_| echo)
+}
+
 /// Keep-alive clients can then switch to another node immediately.
 #[test]
 fn drain_closes_idle_connections_but_serves_new_ones() {
     for driver in drivers() {
-        let mut node = NodeBuilder::new(driver, 2).start(|_| echo);
-        let (mut idle, mut silent) = (connect(node.http), connect(node.http));
+        let mut node = node_with_grace(driver, NEVER_MS);
+        let (mut idle, mut new) = (connect(node.http), connect(node.http));
         assert_eq!(round_trip(&mut idle, "GET / HTTP/1.1\r\nhost: t\r\n\r\n").1, "GET /  0");
-        let (mut busy, mut new) = (begin(&node), connect(node.http));
-        node.wait_for(4, |counters| counters.http_accepted.get());
+        node.wait_for(2, |counters| counters.http_accepted.get());
         let shards = node.shards.take().unwrap();
         shards.stop().drain();
         assert!(is_closed(&mut idle));
         assert_eq!(round_trip(&mut new, "GET / HTTP/1.1\r\nhost: t\r\n\r\n").1, "GET /  0");
         assert!(is_closed(&mut new));
+        shards.wait().unwrap();
+    }
+}
+
+#[test]
+fn drain_closes_silent_connections_after_grace_period() {
+    for driver in drivers() {
+        let mut node = node_with_grace(driver, 10);
+        let (mut busy, mut silent) = (begin(&node), connect(node.http));
+        node.wait_for(2, |counters| counters.http_accepted.get());
+        let shards = node.shards.take().unwrap();
+        shards.stop().drain();
         assert!(is_closed(&mut silent));
         // The drain still waits for the in-flight request.
         busy.set_nonblocking(true).unwrap();

@@ -38,9 +38,6 @@ use crate::{
     sys,
 };
 
-/// How long a drain waits for the first request of a connection.
-const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
-
 /// A boxed future that is not `Send`.
 pub type LocalBoxFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
@@ -87,6 +84,8 @@ pub struct HttpSettings {
     pub body_ms: u64,
     /// Timeout for a client that stops reading its response.
     pub stall_ms: u32,
+    /// How long a drain waits for the first request of a connection.
+    pub first_request_ms: u64,
 }
 
 impl Default for HttpSettings {
@@ -97,6 +96,7 @@ impl Default for HttpSettings {
             idle_ms: 75_000,
             body_ms: 30_000,
             stall_ms: 30_000,
+            first_request_ms: 1_000,
         }
     }
 }
@@ -157,12 +157,13 @@ impl<S: HttpService> Accept for Server<S> {
             self.builder.serve_connection(Socket::new(stream, handle.clone()), exchange);
         let open = ConnectionGuard { handle: handle.clone(), _permit: permit };
         let (drain_begun, handle) = (handle.drain_begun(), handle.clone());
+        let grace = Duration::from_millis(self.settings.first_request_ms);
         let must_close = async move {
             drain_begun.await;
             // A proxy has probably sent its request already, and would not retry a POST.
             if !is_used.get() {
                 let _hold = handle.hold();
-                monoio::time::sleep(FIRST_REQUEST_GRACE).await;
+                monoio::time::sleep(grace).await;
             }
         };
         rt::spawn(async move {
