@@ -3,6 +3,7 @@
 
 mod credentials;
 mod redirects;
+mod resolver;
 #[cfg(test)]
 pub(crate) mod testing;
 mod tls;
@@ -16,14 +17,11 @@ use ureq::{
     http::Response,
     tls::TlsConfig,
     typestate::AgentScope,
-    unversioned::{
-        resolver::DefaultResolver,
-        transport::{Connector as _, TcpConnector},
-    },
+    unversioned::transport::{Connector as _, TcpConnector},
 };
 
 pub(crate) use self::redirects::TotalTimeout;
-use self::{redirects::FollowRedirects, tls::TlsConnector};
+use self::{redirects::FollowRedirects, resolver::CachingResolver, tls::TlsConnector};
 
 /// A longer unwanted body costs more than a new connection.
 const DRAIN_SIZE_MAX: u64 = 64 << 10;
@@ -49,7 +47,7 @@ pub fn agent_without_redirects(tls: TlsConfig, timeout: Duration) -> Agent {
 pub(crate) fn single_hop_agent(config: ConfigBuilder<AgentScope>) -> Agent {
     let config = config.max_redirects(0).build();
     let connector = TcpConnector::default().chain(TlsConnector::default());
-    Agent::with_parts(config, connector, DefaultResolver::default())
+    Agent::with_parts(config, connector, CachingResolver::default())
 }
 
 /// The settings common to all clients: no proxy, error statuses are ordinary responses, and URL
