@@ -5,6 +5,15 @@ use std::sync::{Arc, OnceLock};
 use jindou_core::model::id::{RaftGroupId, ShardId};
 use jindou_net::ShardWaker;
 
+/// Shards that share a pool of webhook or hook workers. Each pool has its own queues and
+/// connections, so neither its load nor its lock contention grows with the node.
+const SHARDS_PER_POOL: u16 = 4;
+
+/// The worker pool that serves a shard.
+pub(crate) fn pool_of(shard: ShardId) -> usize {
+    usize::from(shard.0 / SHARDS_PER_POOL)
+}
+
 /// The node's shards, which start after the workers. Cheap to clone.
 #[derive(Clone)]
 pub struct Shards {
@@ -20,6 +29,10 @@ impl Shards {
     /// Registers the running shards and wakes them for the items queued so far.
     pub fn set_wakers(&self, wakers: Vec<ShardWaker>) {
         self.wakers.get_or_init(|| wakers).iter().for_each(ShardWaker::wake);
+    }
+
+    pub(crate) fn pool_count(&self) -> u16 {
+        self.count.div_ceil(SHARDS_PER_POOL)
     }
 
     /// Creates one queue per shard.
@@ -102,6 +115,14 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
+
+    #[test]
+    fn last_shard_uses_last_pool() {
+        for count in 1..=1024 {
+            let pool_count = usize::from(Shards::new(count).pool_count());
+            assert_eq!(pool_of(ShardId(count - 1)) + 1, pool_count, "{count}");
+        }
+    }
 
     #[test]
     fn items_wait_in_order_for_their_shard() {

@@ -51,7 +51,7 @@ fn hook_allows_modifies_or_rejects() {
     let environment = [
         ("WK_HOOKS_BEFORESEND", &*receiver.url()),
         ("WK_HOOKS_SECRET", "hush"),
-        ("WK_SHARDS", "2"),
+        ("WK_SHARDS", "5"),
     ];
     let node = Node::start_with(&environment);
     let group = node.api().group("g", &["ann", "bob", "eve"]);

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::{
-        Mutex,
+        Arc, Condvar, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -248,6 +248,47 @@ fn notify_only_receiver_gets_all_messages() {
 #[test]
 fn offline_only_receiver_gets_all_messages() {
     deliver_all("msg.offline", &[("msg.notify", 400)]);
+}
+
+#[test]
+fn worker_pools_post_concurrently_and_keep_channel_order() {
+    const CHANNELS: usize = 16;
+    const MESSAGES: u64 = 3;
+    let receiver = Receiver::start();
+    // The channel and seq of each request.
+    let arrived = Arc::new((Mutex::new(Vec::<(String, u64)>::new()), Condvar::new()));
+    let shared = arrived.clone();
+    receiver.set_responder(move |body| {
+        let mut all = shared.0.lock().unwrap();
+        let channel = body[0]["channel_id"].to_string();
+        all.push((channel.clone(), body[0]["message_seq"].as_u64().unwrap()));
+        shared.1.notify_all();
+        // Holds the first request until another channel has one.
+        drop(shared.1.wait_while(all, |all| all.iter().all(|(id, _)| *id == channel)).unwrap());
+        String::new()
+    });
+    let node = Node::start_with(&[
+        ("WK_WEBHOOK_HTTPADDR", &receiver.url()),
+        ("WK_WEBHOOK_FOCUSEVENTS", "msg.notify"),
+        ("WK_WEBHOOK_MSGNOTIFYEVENTCOUNTPERPUSH", "1"),
+        ("WK_SHARDS", "5"),
+    ]);
+    for channel in 0..CHANNELS {
+        let group = node.api().group(&format!("g-{channel}"), &["ann"]);
+        for number in 0..MESSAGES {
+            node.api().send("ann", &group, &format!("{channel}-{number}"), b"hi");
+        }
+    }
+    eventually("all events", || {
+        let mut last_seqs = HashMap::new();
+        for (channel, seq) in arrived.0.lock().unwrap().clone() {
+            let last = last_seqs.entry(channel).or_insert(0);
+            // A request that times out is repeated.
+            assert!(seq <= *last + 1, "seq {seq} follows {last}");
+            *last = seq.max(*last);
+        }
+        last_seqs.into_values().eq([MESSAGES; CHANNELS]).then_some(())
+    });
 }
 
 #[test]

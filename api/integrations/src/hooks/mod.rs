@@ -51,13 +51,13 @@ use self::{
 use crate::{
     StartError,
     file_stamp::FileStamp,
-    shards::{ShardQueues, Shards},
+    shards::{ShardQueues, Shards, pool_of},
     worker::{next_batch, spawn_small},
 };
 
-/// Worker threads with a backend, and thus concurrent requests.
+/// Worker threads per pool with a backend, and thus concurrent requests.
 const BACKEND_WORKER_COUNT: usize = 16;
-/// Worker threads without a backend.
+/// Worker threads per pool without a backend.
 const LOCAL_WORKER_COUNT: usize = 2;
 /// Maximum messages per request.
 const BATCH_COUNT_MAX: usize = 64;
@@ -91,7 +91,8 @@ pub struct HookSettings {
 /// The shards' handle to the moderation workers. Cheap to clone.
 #[derive(Clone)]
 pub struct Hooks {
-    jobs: flume::Sender<Job>,
+    /// One queue per worker pool.
+    jobs: Arc<[flume::Sender<Job>]>,
     pipeline: Arc<Pipeline>,
 }
 
@@ -110,12 +111,10 @@ struct Job {
 
 /// State shared by the workers.
 struct Pipeline {
-    jobs: flume::Receiver<Job>,
     shards: ShardQueues<Event>,
     words: Option<Arc<RwLock<WordFilter>>>,
     /// Whether blocked words cause a rejection instead of masking.
     rejects_words: bool,
-    backend: Option<HookClient>,
     breaker: Mutex<CircuitBreaker>,
     chain: PluginChain,
     failures: Arc<AtomicU64>,
@@ -140,18 +139,14 @@ impl Hooks {
         shards: &Shards,
         failures: &Arc<AtomicU64>,
     ) -> Result<Self, StartError> {
-        let (jobs, queue) = flume::unbounded();
         let stamp = hooks.words.as_deref().and_then(FileStamp::of);
         let words = hooks.words.as_deref().map(read_words).transpose()?;
         let url = hooks.before_send.as_deref();
-        let backend = url.map(|url| HookClient::new(url, hooks.secret.clone(), tls));
-        let count = if backend.is_some() { BACKEND_WORKER_COUNT } else { LOCAL_WORKER_COUNT };
+        let count = if url.is_some() { BACKEND_WORKER_COUNT } else { LOCAL_WORKER_COUNT };
         let pipeline = Arc::new(Pipeline {
-            jobs: queue,
             shards: shards.queues(),
             words: words.map(|words| Arc::new(RwLock::new(words))),
             rejects_words: hooks.rejects_words,
-            backend,
             breaker: Mutex::default(),
             chain: PluginChain::new(hooks),
             failures: failures.clone(),
@@ -163,16 +158,22 @@ impl Hooks {
                 + hooks.plugin_start_timeout,
             fail_open: hooks.fail_open,
         });
-        for n in 0..count {
-            let pipeline = pipeline.clone();
-            spawn_small(format!("hook-{n}"), move || pipeline.run())?;
+        let mut jobs = Vec::new();
+        for _ in 0..shards.pool_count() {
+            let (sender, queue) = flume::unbounded();
+            jobs.push(sender);
+            let backend = url.map(|url| HookClient::new(url, hooks.secret.clone(), tls));
+            for n in 0..count {
+                let (pipeline, queue, backend) = (pipeline.clone(), queue.clone(), backend.clone());
+                spawn_small(format!("hook-{n}"), move || pipeline.run(&queue, backend.as_ref()))?;
+            }
         }
         if let (Some(path), Some(words)) = (hooks.words.clone(), pipeline.words.clone()) {
             spawn_small("hook-words".to_owned(), move || watch(&path, stamp, &words))?;
         }
         let releasing = pipeline.clone();
         spawn_small("hook-hold".to_owned(), move || releasing.release_held())?;
-        Ok(Self { jobs, pipeline })
+        Ok(Self { jobs: jobs.into(), pipeline })
     }
 
     /// Registers the plugin host, whose plugins may moderate messages.
@@ -193,7 +194,9 @@ impl Hooks {
     /// Queues a message for moderation.
     pub fn moderate(&self, shard: ShardId, candidate: ModerationRequest) {
         // If the workers are gone, the shard's timeout applies.
-        let _ = self.jobs.send(Job::new(shard, candidate));
+        if let Some(jobs) = self.jobs.get(pool_of(shard)) {
+            let _ = jobs.send(Job::new(shard, candidate));
+        }
     }
 
     /// Forwards verdicts to a shard's inbox.
@@ -243,10 +246,9 @@ fn watch(path: &Path, mut loaded: Option<FileStamp>, words: &RwLock<WordFilter>)
 
 impl Pipeline {
     /// Moderates messages until the process exits.
-    fn run(self: &Arc<Self>) {
+    fn run(self: &Arc<Self>, queue: &flume::Receiver<Job>, backend: Option<&HookClient>) {
         let size_of = |job: &Job| job.message.payload.len();
-        while let Some(mut jobs) = next_batch(&self.jobs, BATCH_COUNT_MAX, BATCH_SIZE_MAX, size_of)
-        {
+        while let Some(mut jobs) = next_batch(queue, BATCH_COUNT_MAX, BATCH_SIZE_MAX, size_of) {
             // Shed messages that the shards are about to time out, so that the queue stays bounded.
             let stale = jobs.extract_if(.., |job| job.since.elapsed() >= self.queue_timeout);
             self.shards.send_all(stale.map(|job| job.finish(Verdict::Unknown)));
@@ -254,7 +256,7 @@ impl Pipeline {
                 let words = words.read().unwrap_or_else(PoisonError::into_inner);
                 jobs.retain_mut(|job| self.filter_words(&words, job));
             }
-            match &self.backend {
+            match backend {
                 Some(client) if !jobs.is_empty() => self.call_backend(client, jobs),
                 _ => self.run_plugins(jobs),
             }

@@ -61,11 +61,11 @@ pub use self::{
 };
 use crate::{
     StartError,
-    shards::{ShardQueues, Shards},
+    shards::{ShardQueues, Shards, pool_of},
     worker::spawn_small,
 };
 
-/// Threads that post msg.offline, each with one request in flight.
+/// Threads per pool that post msg.offline, each with one request in flight.
 const OFFLINE_THREAD_COUNT: usize = 16;
 
 /// How long shutdown waits for volatile events, which no other node can resend.
@@ -117,7 +117,9 @@ impl WebhookCounters {
 /// The shards' handle to the webhook workers. Cheap to clone.
 #[derive(Clone)]
 pub struct Webhooks {
-    queues: Option<Arc<Queues>>,
+    /// The queues of each worker pool; empty without a receiver. A Raft group uses one pool, which
+    /// keeps the events of a channel or user in order.
+    pools: Arc<[Queues]>,
     subscriptions: Subscriptions,
     /// The plugin feed, which consumes the same events.
     feed: Arc<OnceLock<Arc<dyn EventFeed>>>,
@@ -134,7 +136,7 @@ struct Queues {
     status: flume::Sender<Dispatch>,
 }
 
-/// The request history of one receiver.
+/// The request history of one receiver in one pool.
 #[derive(Default)]
 struct ReceiverState {
     /// The number of requests started, which also numbers them.
@@ -286,18 +288,15 @@ impl Webhooks {
         let subscriptions = Subscriptions::new(settings.clone());
         let is_on = subscriptions.kinds != 0 || subscriptions.status;
         let unread = settings.includes_unread.then(|| UnreadCounter::new(shards));
-        let queues = match is_on.then(|| default_endpoint(settings, tls)).flatten() {
-            Some(endpoint) => Some(Arc::new(start_threads(
-                settings,
-                node,
-                &tracker,
-                &endpoint,
-                tls,
-                unread.as_ref(),
-            )?)),
-            None => None,
-        };
-        Ok(Self { queues, subscriptions, feed: Arc::default(), tracker, unread })
+        let pools = (0..shards.pool_count())
+            .filter_map(|_| is_on.then(|| default_endpoint(settings, tls)).flatten())
+            .map(|endpoint| {
+                // A success in another pool must not count as one of another event type.
+                let tracker = DeliveryTracker { receiver: Arc::default(), ..tracker.clone() };
+                start_threads(settings, node, &tracker, &endpoint, tls, unread.as_ref())
+            })
+            .collect::<Result<_, _>>()?;
+        Ok(Self { pools, subscriptions, feed: Arc::default(), tracker, unread })
     }
 
     /// Registers the plugin feed as a second consumer.
@@ -318,7 +317,8 @@ impl Webhooks {
 
     /// [`jindou_core::effect::Effect::Dispatch`].
     pub fn dispatch(&self, dispatch: Dispatch) {
-        let queues = self.queues.as_ref().filter(|_| self.subscriptions.contains(&dispatch.event));
+        let pool = self.pools.get(pool_of(self.tracker.acks.shard_of(dispatch.raft_group)));
+        let queues = pool.filter(|_| self.subscriptions.contains(&dispatch.event));
         let feed = self.feed.get().filter(|feed| feed.is_subscribed(&dispatch.event));
         if let Some(feed) = feed {
             if queues.is_some() {

@@ -79,10 +79,10 @@ mod tests {
         let (offline, queue) = flume::unbounded();
         let (notify, _) = flume::unbounded();
         let (status, _) = flume::unbounded();
-        let queues = Some(Arc::new(Queues { notify, agents: None, offline, status }));
+        let pools = Arc::new([Queues { notify, agents: None, offline, status }]);
         (
             Webhooks {
-                queues,
+                pools,
                 subscriptions: Subscriptions { kinds: webhook_flag::ALL, status: true },
                 feed: Arc::default(),
                 tracker: tracker(1),
