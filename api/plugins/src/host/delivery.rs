@@ -364,6 +364,7 @@ mod tests {
     impl Handler for NoopHandler {
         fn serve(&self, _: HostRequest) {}
         fn changed(&self) {}
+        fn scanned(&self) {}
     }
 
     #[test]

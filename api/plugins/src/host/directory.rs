@@ -162,6 +162,7 @@ pub(super) fn watch(plugins: &Plugins) {
             }
             Err(_) => {}
         }
+        plugins.0.handler.scanned();
         thread::sleep(SCAN_INTERVAL);
     }
 }

@@ -112,6 +112,8 @@ pub(crate) trait Handler: Send + Sync {
     fn serve(&self, call: HostRequest);
     /// Called when a plugin connects, disconnects or changes.
     fn changed(&self);
+    /// Called after each scan of the directory. New files and expired grace periods have no event.
+    fn scanned(&self);
 }
 
 /// The plugins of this node. Cheap to clone.

@@ -90,6 +90,10 @@ impl Handler for PluginHandler {
         }
         self.hooks.plugins_changed();
     }
+
+    fn scanned(&self) {
+        self.hooks.plugins_changed();
+    }
 }
 
 impl PluginService {

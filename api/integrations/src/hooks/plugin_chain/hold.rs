@@ -10,9 +10,8 @@ use flume::{Receiver, Sender};
 
 use super::{ChainRun, Pipeline, Step};
 
-/// Interval between checks of the plugins, with and without held messages.
-const BUSY_INTERVAL: Duration = Duration::from_millis(20);
-const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between checks of the plugins while messages are held.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum released messages awaiting a verdict. A whole backlog would overflow a plugin's queue.
 pub(super) const RELEASED_MAX: usize = 512;
 
@@ -51,17 +50,15 @@ impl HoldQueue {
 }
 
 impl Pipeline {
-    /// Polls the plugins and releases held messages until the process exits.
+    /// Releases held messages until the process exits.
     pub(in crate::hooks) fn release_held(self: &Arc<Self>) {
         let chain = &self.chain;
         let mut held = Vec::new();
         loop {
             if held.is_empty() {
-                held.extend(chain.held.runs.1.recv_timeout(IDLE_INTERVAL));
+                held.extend(chain.held.runs.1.recv());
             }
-            if !held.is_empty() {
-                thread::sleep(BUSY_INTERVAL);
-            }
+            thread::sleep(POLL_INTERVAL);
             held.extend(chain.held.runs.1.drain());
             self.plugins_changed();
             let (stages, now) = (chain.stages(), Instant::now());
