@@ -23,6 +23,7 @@ const CORRECTIONS_MAX: usize = 10;
 pub(crate) struct Step {
     pub(crate) rate: f64,
     /// The slower of SENDACK and RECV, µs.
+    pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
     /// The reason the rate was not sustained. `None`: p99 was within the limit, without significant
     /// rejections or any loss.
@@ -52,8 +53,9 @@ pub(crate) fn measure(
     let knee = search(start.unwrap_or(START), |rate| {
         let step = Step::read(rate, bound, &run(Some(rate))?);
         eprintln!(
-            "{}/s: p99 {} ms, {}",
+            "{}/s: p50 {} ms, p99 {} ms, {}",
             format_number(rate),
+            format_number(step.p50_us / 1000.0),
             format_number(step.p99_us / 1000.0),
             step.missed.as_deref().unwrap_or("sustained"),
         );
@@ -132,8 +134,10 @@ impl Step {
     /// Evaluates the report of a run at `rate`.
     fn read(rate: f64, limit: Duration, report: &Report) -> Step {
         let number = |pointer: &str| report.json.pointer(pointer).and_then(Value::as_f64);
-        let p99 = |name: &str| number(&format!("/{name}/p99_us")).unwrap_or(0.0);
-        let p99_us = p99("sendack").max(p99("recv"));
+        let [p50_us, p99_us] = ["p50_us", "p99_us"].map(|key| {
+            let of = |name: &str| number(&format!("/{name}/{key}")).unwrap_or(0.0);
+            of("sendack").max(of("recv"))
+        });
         let refused = report.json.pointer("/check/refused").and_then(Value::as_object);
         let refused: f64 = refused.into_iter().flatten().filter_map(|(_, n)| n.as_f64()).sum();
         let sent = number("/check/sent").unwrap_or(0.0);
@@ -151,7 +155,7 @@ impl Step {
             None if is_generator_limited => Some("too slow; generator saturated".to_owned()),
             None => Some("too slow".to_owned()),
         };
-        Step { rate, p99_us, missed, is_generator_limited }
+        Step { rate, p50_us, p99_us, missed, is_generator_limited }
     }
 }
 
@@ -160,6 +164,7 @@ impl Knee {
         let step = |step: &Step| {
             json!({
                 "rate": step.rate,
+                "p50_us": step.p50_us,
                 "p99_us": step.p99_us,
                 "missed": step.missed,
                 "generator_was_limit": step.is_generator_limited,
@@ -183,7 +188,7 @@ mod tests {
 
     fn step(rate: f64, is_held: bool, is_generator_limited: bool) -> Step {
         let missed = (!is_held).then(|| "too slow".to_owned());
-        Step { rate, p99_us: rate, missed, is_generator_limited }
+        Step { rate, p50_us: rate, p99_us: rate, missed, is_generator_limited }
     }
 
     #[test]

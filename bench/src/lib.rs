@@ -9,7 +9,8 @@
 //! | `rounds`, `knee` | repeated runs; search for the highest sustainable rate |
 //! | `workload` | setup and execution of each subcommand |
 //! | `engine` | event loop, sockets and send schedule |
-//! | `client` | sans-I/O protocol clients, including NATS and Centrifugo |
+//! | `client` | sans-I/O protocol clients, including NATS, JetStream and Centrifugo |
+//! | `content` | unique payloads and `client_msg_no` |
 //! | `verify` | delivery, ordering and history checks |
 //! | `stats` | counters, histograms and resource usage |
 //! | `report` | text, JSON, CSV and HTML output; comparison |
@@ -22,6 +23,7 @@
 
 mod args;
 mod client;
+mod content;
 mod distributed;
 mod engine;
 pub mod http;
@@ -77,11 +79,17 @@ pub fn run(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     let common = workload.common();
     let is_planned = matches!(workload, Workload::Send(_) | Workload::Fanout(_));
     anyhow::ensure!(common.agents.is_empty() || is_planned, "agents support only send and fanout");
-    let is_ours = common.target.server_kind == ServerKind::Im;
-    anyhow::ensure!(
-        is_ours || matches!(workload, Workload::Fanout(_)) && common.agents.is_empty(),
-        "NATS and Centrifugo targets support only fanout, without agents"
-    );
+    match common.target.server_kind {
+        ServerKind::Im => {}
+        ServerKind::Nats | ServerKind::Centrifugo => anyhow::ensure!(
+            matches!(workload, Workload::Fanout(_)) && common.agents.is_empty(),
+            "NATS and Centrifugo targets support only fanout, without agents"
+        ),
+        ServerKind::JetStream => anyhow::ensure!(
+            matches!(workload, Workload::Send(_)) && common.agents.is_empty(),
+            "JetStream targets support only send, without agents"
+        ),
+    }
     // Detect unwritable output files before a long run.
     for path in [&common.json, &common.csv, &common.html].into_iter().flatten() {
         let open = std::fs::OpenOptions::new().append(true).create(true).open(path);
@@ -94,6 +102,9 @@ pub fn run(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     };
     print!("{report}");
     report.add("failures", report.failures.clone().into());
+    if common.json.is_some() || common.html.is_some() {
+        report.add("environment", report::environment::describe(common));
+    }
     write(common, &report.json)?;
     match report.failures.first() {
         None => Ok(()),

@@ -76,7 +76,10 @@ fn line(metric: &Metric) -> String {
 /// A one-line summary printed after each round.
 fn brief(json: &Value) -> String {
     let metrics = Metric::from_runs(&[json]);
-    let shown = metrics.iter().filter(|metric| is_headline(metric)).take(5);
+    let shown = metrics
+        .iter()
+        .filter(|metric| is_headline(metric) || metric.name.ends_with("p50_us"))
+        .take(7);
     let shown = shown.map(|metric| format!("{} {}", metric.label, metric.format_median()));
     shown.collect::<Vec<_>>().join(", ")
 }

@@ -19,9 +19,13 @@ const METRICS: &str = "http://127.0.0.1:5300/metrics";
 pub(crate) struct CommonArgs {
     /// Client endpoint: tcp://HOST:PORT or ws://HOST:PORT[/PATH], or tls:// and wss:// for TLS.
     /// Several nodes (tcp://HOST:PORT,HOST:PORT) are used round-robin. `fanout` also supports
-    /// nats://HOST:PORT and centrifugo://HOST:PORT
+    /// nats://HOST:PORT and centrifugo://HOST:PORT, and `send` supports jetstream://HOST:PORT
     #[arg(long, default_value = TARGET, value_name = "URL")]
     pub(crate) target: Target,
+
+    /// Streams that a jetstream:// target's users are divided among
+    #[arg(long, default_value_t = 1, value_parser = positive, value_name = "N")]
+    pub(crate) jetstream_streams: usize,
 
     /// PEM file of CA certificates to trust in addition to the system roots
     #[arg(long, value_name = "FILE")]
@@ -57,7 +61,7 @@ pub(crate) struct CommonArgs {
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) wait: Option<Duration>,
 
-    /// Random seed for keys, payloads and arrival times
+    /// Random seed for keys and arrival times
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
 
@@ -115,6 +119,11 @@ pub(crate) struct CommonArgs {
     /// CPUs to pin the generator to, such as 1 or 0,2-3
     #[arg(long, value_name = "CPUS")]
     pub(crate) pin: Option<Cpus>,
+
+    /// Busy-poll for this long before each scheduled send, so that the generator's wake-up time is
+    /// not counted as latency. Raise it only if the generator has its own CPU
+    #[arg(long, default_value = "0.02ms", value_parser = duration, value_name = "TIME")]
+    pub(crate) spin: Duration,
 
     /// Server processes to monitor for CPU time, memory and bytes written
     #[arg(long, value_name = "PID")]

@@ -36,7 +36,7 @@ pub(crate) use send::SendArgs;
 pub(crate) use storm::StormArgs;
 pub(crate) use streams::StreamsArgs;
 pub(crate) use tester::TesterArgs;
-pub(crate) use values::{Sizes, duration};
+pub(crate) use values::{Sizes, Target, duration};
 
 use values::{payload_size, positive, rate};
 
@@ -204,11 +204,7 @@ mod tests {
 
     use std::time::Duration;
 
-    use super::{
-        common::HTTP,
-        values::{Cpus, Target},
-        *,
-    };
+    use super::{common::HTTP, values::Cpus, *};
     use crate::client::any::ServerKind;
 
     fn parse(line: &str) -> Result<Workload, clap::Error> {

@@ -19,6 +19,10 @@ pub(crate) struct SendArgs {
     #[arg(short = 'k', long, default_value_t = 10, value_parser = positive, value_name = "N")]
     pub(crate) in_flight: usize,
 
+    /// Users that each user exchanges messages with, in rotation
+    #[arg(long, default_value_t = 1, value_parser = positive, value_name = "N")]
+    pub(crate) partners: usize,
+
     /// Send to offline users
     #[arg(long)]
     pub(crate) offline: bool,

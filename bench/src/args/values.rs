@@ -7,7 +7,7 @@ use crate::client::any::ServerKind;
 /// The client endpoint of the server under load.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// Only `fanout` supports NATS and Centrifugo.
+    /// Only `fanout` supports NATS and Centrifugo, and only `send` supports JetStream.
     pub(crate) server_kind: ServerKind,
     /// Whether to use WebSocket instead of raw TCP.
     pub(crate) ws: bool,
@@ -29,6 +29,7 @@ impl FromStr for Target {
             "ws" => (ServerKind::Im, true, false),
             "wss" => (ServerKind::Im, true, true),
             "nats" => (ServerKind::Nats, false, false),
+            "jetstream" => (ServerKind::JetStream, false, false),
             "centrifugo" => (ServerKind::Centrifugo, true, false),
             other => {
                 return Err(format!("unsupported scheme {other}://; expected tcp, tls, ws or wss"));
@@ -57,6 +58,9 @@ impl std::fmt::Display for Target {
         let authorities = self.authorities.join(",");
         match (self.ws, self.tls) {
             _ if self.server_kind == ServerKind::Nats => write!(f, "nats://{authorities}"),
+            _ if self.server_kind == ServerKind::JetStream => {
+                write!(f, "jetstream://{authorities}")
+            }
             _ if self.server_kind == ServerKind::Centrifugo => {
                 write!(f, "centrifugo://{authorities}{}", self.path)
             }

@@ -4,7 +4,7 @@ use crate::{
     client::{
         Client, CloseReason, Profile, Sink,
         state::ClientState,
-        third_party::{Centrifugo, Nats},
+        third_party::{Centrifugo, JetStream, Nats},
     },
     engine::connections::OutgoingMessage,
 };
@@ -16,12 +16,14 @@ pub(crate) enum ServerKind {
     #[default]
     Im,
     Nats,
+    JetStream,
     Centrifugo,
 }
 
 pub(crate) enum AnyClient {
     Im(Client),
     Nats(Nats),
+    JetStream(JetStream),
     Centrifugo(Centrifugo),
 }
 
@@ -31,6 +33,7 @@ macro_rules! each {
         match $speaker {
             AnyClient::Im($client) => $call,
             AnyClient::Nats($client) => $call,
+            AnyClient::JetStream($client) => $call,
             AnyClient::Centrifugo($client) => $call,
         }
     };
@@ -42,6 +45,7 @@ impl AnyClient {
         match profile.server_kind {
             ServerKind::Im => AnyClient::Im(Client::new(conn_id, uid, profile)),
             ServerKind::Nats => AnyClient::Nats(Nats::new(conn_id)),
+            ServerKind::JetStream => AnyClient::JetStream(JetStream::new(conn_id, uid, profile)),
             ServerKind::Centrifugo => AnyClient::Centrifugo(Centrifugo::new(conn_id, profile)),
         }
     }
@@ -50,6 +54,7 @@ impl AnyClient {
         match self {
             AnyClient::Im(client) => &client.session.state,
             AnyClient::Nats(client) => &client.state,
+            AnyClient::JetStream(client) => &client.state,
             AnyClient::Centrifugo(client) => &client.state,
         }
     }
@@ -58,6 +63,7 @@ impl AnyClient {
         match self {
             AnyClient::Im(client) => &mut client.session.state,
             AnyClient::Nats(client) => &mut client.state,
+            AnyClient::JetStream(client) => &mut client.state,
             AnyClient::Centrifugo(client) => &mut client.state,
         }
     }
@@ -70,7 +76,9 @@ impl AnyClient {
     pub(crate) fn ping(&mut self, profile: &Profile, now: u64) {
         match self {
             AnyClient::Im(client) => client.ping(profile, now),
-            AnyClient::Nats(client) => client.ping(),
+            AnyClient::Nats(_) | AnyClient::JetStream(_) => {
+                self.state_mut().out.extend_from_slice(b"PING\r\n");
+            }
             // Centrifugo pings are initiated by the server.
             AnyClient::Centrifugo(_) => {}
         }

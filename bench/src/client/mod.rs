@@ -3,7 +3,7 @@
 
 pub(crate) mod any;
 mod state;
-mod third_party;
+pub(crate) mod third_party;
 
 use std::{str, sync::Arc};
 
@@ -21,6 +21,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     client::{any::ServerKind, state::ClientState},
+    content::payload,
     engine::connections::OutgoingMessage,
 };
 
@@ -34,6 +35,8 @@ pub(crate) struct Profile {
     pub(crate) server_kind: ServerKind,
     /// The channel that NATS and Centrifugo clients subscribe to.
     pub(crate) channel: String,
+    /// The JetStream streams of the run.
+    pub(crate) streams: Vec<String>,
     pub(crate) ws: bool,
     pub(crate) rpc: bool,
     pub(crate) protocol: u8,
@@ -43,8 +46,8 @@ pub(crate) struct Profile {
     pub(crate) token: String,
     /// Key pairs, shared round-robin because generating one costs as much as a key agreement.
     pub(crate) keys: Vec<ClientKey>,
-    /// One payload per configured size.
-    pub(crate) payloads: Vec<Vec<u8>>,
+    /// The payload sizes in bytes.
+    pub(crate) sizes: Vec<usize>,
     /// TLS configuration, if enabled.
     pub(crate) tls: Option<Arc<ClientConfig>>,
     /// Verify every Nth RECV; 0 disables verification.
@@ -60,9 +63,14 @@ pub(crate) struct Profile {
 }
 
 impl Profile {
-    /// Whether `payload` is one of the run's payloads.
-    pub(crate) fn has_payload(&self, payload: &[u8]) -> bool {
-        self.payloads.iter().any(|known| known == payload)
+    fn payload(&self, post: &OutgoingMessage<'_>) -> Vec<u8> {
+        payload::generate(post.client_msg_no, self.sizes.get(post.payload).copied().unwrap_or(0))
+    }
+
+    /// Whether `received` is the payload of the message with this number.
+    fn has_payload(&self, client_msg_no: &str, received: &[u8]) -> bool {
+        self.sizes.contains(&received.len())
+            && payload::generate(client_msg_no, received.len()) == received
     }
 }
 
@@ -137,8 +145,6 @@ pub(crate) struct Client {
 pub(crate) struct Session {
     pub(crate) state: ClientState,
     cipher: Option<Cipher>,
-    /// The run's payloads in this connection's wire form.
-    sealed: Vec<Vec<u8>>,
     /// RNG state for WebSocket masks, which need not be unpredictable here.
     mask: u32,
     /// Send time of the outstanding PING, in ns.
@@ -159,7 +165,6 @@ impl Client {
             session: Session {
                 state: ClientState::new(conn_id),
                 cipher: None,
-                sealed: Vec::new(),
                 mask: 0x9e37_79b9 ^ u32::try_from(conn_id & 0xffff_ffff).unwrap_or(0),
                 pinged: None,
             },
@@ -181,20 +186,21 @@ impl Client {
         }
     }
 
-    /// Writes a SEND with one of the run's payloads.
+    /// Writes a SEND.
     pub(crate) fn send(&mut self, profile: &Profile, post: &OutgoingMessage<'_>) {
-        let OutgoingMessage { channel_id, channel_type, client_seq, client_msg_no, payload } =
-            *post;
+        let OutgoingMessage { channel_id, channel_type, client_seq, client_msg_no, .. } = *post;
         let session = &mut self.session;
-        let sealed = std::mem::take(&mut session.sealed);
-        let payloads = if session.cipher.is_some() { &sealed } else { &profile.payloads };
+        let mut payload = profile.payload(post);
+        if let Some(cipher) = session.cipher {
+            cipher.seal(&std::mem::take(&mut payload), &mut payload);
+        }
         let mut send = Send {
             flags: Flags { red_dot: true, sync_once: profile.sync_once, ..Flags::default() },
             client_seq,
             client_msg_no,
             channel_id,
             channel_type,
-            payload: payloads.get(payload).map_or(&[], Vec::as_slice),
+            payload: &payload,
             ..Send::default()
         };
         let key = session.cipher.map(|cipher| cipher.send_key(&send));
@@ -203,7 +209,6 @@ impl Client {
             true => jsonrpc::encode_send(out, decimal(client_seq, &mut [0; 10]), &send),
             false => put(out, &Frame::Send(send), profile),
         });
-        session.sealed = sealed;
     }
 
     /// Writes a PING. `now` is in ns.
@@ -340,12 +345,6 @@ impl Session {
         let cipher = key
             .agree(server_key, salt)
             .map_err(|error| CloseReason::Protocol(error.to_string()))?;
-        let seal = |payload: &Vec<u8>| {
-            let mut sealed = Vec::new();
-            cipher.seal(payload, &mut sealed);
-            sealed
-        };
-        self.sealed = profile.payloads.iter().map(seal).collect();
         self.cipher = Some(cipher);
         Ok(())
     }
@@ -416,7 +415,7 @@ impl Session {
         }
         self.state.receive(profile, || {
             let payload = STANDARD.decode_to_vec(recv.payload.as_deref().unwrap_or(""));
-            payload.is_ok_and(|payload| profile.has_payload(&payload))
+            payload.is_ok_and(|payload| profile.has_payload(&recv.client_msg_no, &payload))
         });
         sink.on_recv(self.state.conn_id, &recv.client_msg_no, Some(recv.message_seq));
     }
@@ -425,12 +424,12 @@ impl Session {
 /// Whether the key and payload of a RECV are correct.
 fn is_valid(recv: &Recv<'_>, cipher: Option<Cipher>, profile: &Profile) -> bool {
     let Some(cipher) = cipher else {
-        return profile.has_payload(recv.payload);
+        return profile.has_payload(recv.client_msg_no, recv.payload);
     };
     let mut plain = Vec::with_capacity(recv.payload.len());
     cipher.verify_recv(recv)
         && cipher.open(recv.payload, &mut plain).is_ok()
-        && profile.has_payload(&plain)
+        && profile.has_payload(recv.client_msg_no, &plain)
 }
 
 /// The decrypted payload of a RECV; empty if it is invalid or not text.

@@ -12,7 +12,7 @@ pub(crate) struct OutgoingMessage<'a> {
     pub(crate) channel_type: u8,
     pub(crate) client_seq: u32,
     pub(crate) client_msg_no: &'a str,
-    /// Index into the run's payloads.
+    /// Index into the run's payload sizes.
     pub(crate) payload: usize,
 }
 

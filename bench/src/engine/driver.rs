@@ -74,7 +74,8 @@ pub(crate) fn drive(
         }
         connections.flush();
         let next = match traffic.next_due() {
-            Some(due) => due.saturating_sub(now),
+            // Writing took time, which must not delay the next send.
+            Some(due) => due.saturating_sub(connections.now()),
             None if now < window.begin => window.begin - now,
             None if now < end => end - now,
             None => 5_000_000,

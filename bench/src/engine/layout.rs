@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::args::Sizes;
+use crate::{args::Sizes, content::mix};
 
 /// Clients are identified by index.
 #[derive(Clone, Debug)]
@@ -46,6 +46,23 @@ pub(crate) enum Routes {
     First,
     /// Repeating sequences: `order` lists the senders, and `routes` lists each sender's channels.
     Cycle { order: Vec<usize>, routes: Vec<Vec<usize>> },
+}
+
+impl Routes {
+    /// Gives each user `partners` mutual partners, where channel `i` leads to user `i ^ 1`. Even
+    /// users write to odd ones and vice versa, half a cycle apart so that the two directions of a
+    /// chat are not batched together.
+    pub(crate) fn partners(users: usize, partners: usize) -> Routes {
+        if partners == 1 {
+            return Routes::Own;
+        }
+        let channel = |user: usize, turn: usize| match user % 2 {
+            0 => (user + 2 * turn) % users,
+            _ => (user + users - 2 * ((turn + partners / 2) % partners)) % users,
+        };
+        let route = |user| (0..partners).map(|turn| channel(user, turn)).collect();
+        Routes::Cycle { order: (0..users).collect(), routes: (0..users).map(route).collect() }
+    }
 }
 
 impl Channel {
@@ -103,9 +120,9 @@ impl Layout {
         }
     }
 
-    /// The index of a message's payload.
+    /// The index of a message's payload size.
     pub(crate) fn payload(&self, sender: usize, seq: u32) -> usize {
-        self.sizes.pick(hash(sender, seq))
+        self.sizes.pick(mix(((sender as u64) << 32) | u64::from(seq)))
     }
 
     /// The connection's receiver index for a message, or `None` if it is not a recipient.
@@ -131,20 +148,24 @@ impl Layout {
     }
 }
 
-/// A deterministic pseudo-random number for a message (splitmix64).
-fn hash(sender: usize, seq: u32) -> u64 {
-    let sender = u64::try_from(sender).unwrap_or(0);
-    let mut n = ((sender << 32) | u64::from(seq)).wrapping_add(0x9e37_79b9_7f4a_7c15);
-    n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    n ^ (n >> 31)
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
+
+    #[test]
+    fn partners_are_distinct_and_mutual() {
+        for (users, partners) in [(4, 2), (20, 10), (50, 3)] {
+            let Routes::Cycle { routes, .. } = Routes::partners(users, partners) else { panic!() };
+            let mut chats = BTreeSet::new();
+            for (from, channels) in routes.iter().enumerate() {
+                chats.extend(channels.iter().map(|channel| (from, channel ^ 1)));
+            }
+            assert_eq!(chats.len(), users * partners);
+            assert!(chats.iter().all(|&(from, to)| from != to && chats.contains(&(to, from))));
+        }
+    }
 
     #[test]
     fn cycle_routes_repeat() {

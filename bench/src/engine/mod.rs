@@ -65,6 +65,8 @@ pub(crate) struct Engine<'a> {
     /// Accumulated counters of closed clients.
     closed_stats: ClientStats,
     ping: Pinger,
+    /// A turn does not sleep in this last part of its wait.
+    spin: Duration,
 }
 
 struct Conn {
@@ -100,6 +102,7 @@ impl<'a> Engine<'a> {
         sources: Vec<IpAddr>,
         clock: Instant,
         ping: Duration,
+        spin: Duration,
     ) -> anyhow::Result<Engine<'a>> {
         anyhow::ensure!(!peers.is_empty(), "no server");
         let poll = Poll::new().context("epoll")?;
@@ -122,6 +125,7 @@ impl<'a> Engine<'a> {
             closed: Vec::new(),
             closed_stats: ClientStats::default(),
             ping: Pinger::new(ping, Instant::now()),
+            spin,
         })
     }
 
@@ -201,7 +205,11 @@ impl<'a> Engine<'a> {
             }
             if let Some((live, thread)) = live {
                 let (done, errors) = (u64::try_from(done).unwrap_or(0), dialled.again);
-                live.update(thread, self.now(), || Progress { done, errors, p99: 0 });
+                live.update(thread, self.now(), || Progress {
+                    done,
+                    errors,
+                    ..Progress::default()
+                });
             }
             if swept.elapsed() > Duration::from_millis(200) {
                 swept = Instant::now();
@@ -272,14 +280,15 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// epoll has millisecond resolution, so short waits use a timerfd and very short ones do not
-    /// block.
+    /// epoll rounds its timeout up to a millisecond, so a long wait ends early and the caller's next
+    /// turn waits for the rest on a timerfd.
     fn arm(&self, wait: Duration) -> anyhow::Result<Option<Duration>> {
-        if wait < Duration::from_micros(20) {
+        let wait = wait.saturating_sub(self.spin);
+        if wait.is_zero() {
             return Ok(Some(Duration::ZERO));
         }
-        if wait >= Duration::from_millis(5) {
-            return Ok(Some(wait));
+        if wait >= Duration::from_millis(4) {
+            return Ok(Some(wait - Duration::from_millis(2)));
         }
         let expiration = Expiration::OneShot(TimeSpec::from_duration(wait));
         self.timer.set(expiration, TimerSetTimeFlags::empty())?;

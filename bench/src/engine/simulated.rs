@@ -346,7 +346,13 @@ mod tests {
             let counts = run(Behaviour { service: 2 * MS, ..Behaviour::default() }, open(rate));
             let p99 = counts.ack_latency.summary().p99;
             let missed = (p99 > 20 * MS).then(|| "too slow".to_owned());
-            Ok(Step { rate, p99_us: p99 as f64 / 1e3, missed, is_generator_limited: false })
+            Ok(Step {
+                rate,
+                p50_us: 0.0,
+                p99_us: p99 as f64 / 1e3,
+                missed,
+                is_generator_limited: false,
+            })
         });
         let knee = knee.unwrap();
         // 500/s, plus the excess that a 20 ms queue absorbs.

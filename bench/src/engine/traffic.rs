@@ -6,6 +6,7 @@ use std::collections::{HashMap, VecDeque};
 use crate::{
     args::Until,
     client::{CloseReason, SendResult, Sink},
+    content::msg_no::MsgNo,
     engine::{
         backpressure::{BACKLOG_MAX, Deferred, WAIT_MAX},
         connections::{Connections, OutgoingMessage},
@@ -42,8 +43,8 @@ pub(crate) enum Pace {
 pub(crate) struct Traffic {
     layout: Layout,
     pace: Pace,
-    /// 16 hexadecimal digits that identify this run and thread in every message.
-    run: String,
+    /// Identifies this run and thread in every message.
+    run: u64,
     ledgers: Vec<Ledger>,
     in_flight: Vec<usize>,
     /// Senders below their in-flight limit, without duplicates.
@@ -86,7 +87,7 @@ impl Traffic {
     ) -> anyhow::Result<Traffic> {
         let senders = layout.senders;
         Ok(Traffic {
-            run: format!("{run:016x}"),
+            run,
             ledgers: (0..senders).map(|_| Ledger::new()).collect(),
             in_flight: vec![0; senders],
             ready: (0..senders).collect(),
@@ -198,14 +199,12 @@ impl Traffic {
             return false;
         };
         let receivers = self.receivers(sender, client_seq);
-        let mut message_no = [0; 32];
-        encode_msg_no(&mut message_no, &self.run, sender, client_seq);
-        let client_msg_no = std::str::from_utf8(&message_no).unwrap_or("");
+        let message_no = MsgNo::of_send(self.run, sender, client_seq);
         let post = OutgoingMessage {
             channel_id: &channel.id,
             channel_type: channel.kind(),
             client_seq,
-            client_msg_no,
+            client_msg_no: message_no.as_str(),
             payload: self.layout.payload(sender, client_seq),
         };
         if !connections.queue_send(sender, &post) {
@@ -313,8 +312,7 @@ impl Traffic {
 
     /// Describes an acknowledged message for the history check.
     fn sample(&self, sender: usize, response: SendResult) -> Sample {
-        let mut message_no = [0; 32];
-        encode_msg_no(&mut message_no, &self.run, sender, response.client_seq);
+        let message_no = MsgNo::of_send(self.run, sender, response.client_seq);
         let channel = self.layout.channel(sender, response.client_seq);
         let (channel_id, channel_type) =
             channel.map(|(_, channel)| (channel.id.clone(), channel.kind())).unwrap_or_default();
@@ -324,7 +322,7 @@ impl Traffic {
             channel_type,
             payload: self.layout.payload(sender, response.client_seq),
             message_seq: response.message_seq,
-            client_msg_no: String::from_utf8_lossy(&message_no).into_owned(),
+            client_msg_no: message_no.as_str().to_owned(),
         }
     }
 
@@ -417,7 +415,8 @@ impl Sink for Traffic {
 
     fn on_recv(&mut self, conn_id: usize, client_msg_no: &str, message_seq: Option<u32>) {
         self.progress = self.now;
-        let Some((sender, seq)) = decode_msg_no(client_msg_no, &self.run) else {
+        let own = MsgNo::parse_send(client_msg_no).filter(|(run, ..)| *run == self.run);
+        let Some((_, sender, seq)) = own else {
             self.counts.foreign += 1;
             return;
         };
@@ -471,25 +470,6 @@ impl Sink for Traffic {
     }
 }
 
-/// Encodes run, sender and seq as 32 hexadecimal digits.
-fn encode_msg_no(out: &mut [u8; 32], run: &str, sender: usize, seq: u32) {
-    let (head, tail) = out.split_at_mut(16);
-    head.copy_from_slice(run.as_bytes().get(..16).unwrap_or(&[b'0'; 16]));
-    let value = (u64::try_from(sender & 0xffff_ffff).unwrap_or(0) << 32) | u64::from(seq);
-    for (place, digit) in tail.iter_mut().zip((0..16).rev()) {
-        let nibble = u8::try_from((value >> (4 * digit)) & 0xf).unwrap_or(0);
-        *place = if nibble < 10 { b'0' + nibble } else { b'a' - 10 + nibble };
-    }
-}
-
-/// Decodes sender and seq, if the message belongs to `run`.
-fn decode_msg_no(text: &str, run: &str) -> Option<(usize, u32)> {
-    let tail = text.strip_prefix(run).filter(|tail| tail.len() == 16)?;
-    let sender = u32::from_str_radix(tail.get(..8)?, 16).ok()?;
-    let seq = u32::from_str_radix(tail.get(8..)?, 16).ok()?;
-    Some((usize::try_from(sender).ok()?, seq))
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
@@ -518,21 +498,7 @@ mod tests {
     }
 
     fn no(sender: usize, seq: u32) -> String {
-        let mut out = [0; 32];
-        encode_msg_no(&mut out, &format!("{:016x}", 0xfeed), sender, seq);
-        String::from_utf8(out.to_vec()).unwrap()
-    }
-
-    #[test]
-    fn msg_no_round_trips() {
-        let run = format!("{:016x}", 0xfeed);
-        assert_eq!(no(70_000, 9), "000000000000feed0001117000000009");
-        assert_eq!(decode_msg_no(&no(70_000, u32::MAX), &run), Some((70_000, u32::MAX)));
-        for other in
-            ["", "x", "000000000000feee0001117000000009", "000000000000feed00011170000000zz"]
-        {
-            assert_eq!(decode_msg_no(other, &run), None);
-        }
+        MsgNo::of_send(0xfeed, sender, seq).as_str().to_owned()
     }
 
     #[test]
@@ -565,7 +531,7 @@ mod tests {
         traffic.on_recv(1, &no(0, 1), Some(1)); // duplicate
         traffic.on_recv(1, &no(0, 1), Some(3)); // duplicate with a new seq
         traffic.on_recv(0, &no(0, 3), Some(3)); // to its own sender
-        traffic.on_recv(1, "from another run", Some(4));
+        traffic.on_recv(1, MsgNo::of_send(0xfeee, 0, 4).as_str(), Some(4)); // another run
         traffic.on_recv(1, &no(0, 9), Some(9)); // never sent
         traffic.on_sendack(0, ack(3, SUCCESS)); // and never delivered
         traffic.on_sendack(0, ack(4, 22));

@@ -104,7 +104,7 @@ pub(crate) fn differences(reports: &[&Value]) -> Vec<(String, Vec<String>)> {
     names.sort();
     names.dedup();
     let values = |name: &String| {
-        let value = |report: &&Value| report.get("settings")?.get(name).map(plain);
+        let value = |report: &&Value| report.get("settings")?.get(name).and_then(plain);
         reports
             .iter()
             .map(|report| value(report).unwrap_or_else(|| "–".to_owned()))

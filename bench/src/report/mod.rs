@@ -3,6 +3,7 @@
 pub(crate) mod compare;
 mod costs;
 mod day;
+pub(crate) mod environment;
 pub(crate) mod html;
 mod manager;
 pub(crate) mod metrics;
@@ -135,7 +136,10 @@ pub(crate) fn messaging(
         thousands_f(per_second(counts.window_delivered))
     ));
     let (acks, recvs) = (counts.ack_latency.summary(), counts.recv_latency.summary());
-    lines.extend(table(&[("SENDACK", acks), ("RECV", recvs)]));
+    let late = counts.lateness.summary();
+    let mut rows = vec![("SENDACK", acks), ("RECV", recvs)];
+    rows.extend(load.rate.map(|_| ("send lag", late)));
+    lines.extend(table(&rows));
     let Costs { server, generator, processes, disk, own: mut own_json } =
         costs(common, unit, *elapsed, before, after);
     lines.extend(server);
@@ -155,8 +159,8 @@ pub(crate) fn messaging(
     lines.extend(check("check", counts, tally));
     lines.push(proof.line());
     if let Some(own) = own_json.as_object_mut() {
-        let late = counts.lateness.summary().p99 as f64 / 1000.0;
-        own.insert("late_p99_us".to_owned(), late.into());
+        own.insert("late_p50_us".to_owned(), (late.p50 as f64 / 1e3).into());
+        own.insert("late_p99_us".to_owned(), (late.p99 as f64 / 1e3).into());
         own.insert("is_limit".to_owned(), limit.is_some().into());
     }
     let json = json!({

@@ -1,4 +1,4 @@
-//! The terminal progress line: rate, p99, errors and remaining time.
+//! The terminal progress line: rate, latency, errors and remaining time.
 
 use std::{
     io::{IsTerminal as _, Write as _},
@@ -47,6 +47,8 @@ pub(crate) struct Progress {
     /// Completed connections or units of work.
     pub(crate) done: u64,
     pub(crate) errors: u64,
+    /// Recent p50 in µs.
+    pub(crate) p50: u64,
     /// Recent p99 in µs.
     pub(crate) p99: u64,
 }
@@ -99,6 +101,7 @@ impl ProgressLine {
             let progress = lock(&state.progress);
             all.done += progress.done;
             all.errors += progress.errors;
+            all.p50 = all.p50.max(progress.p50);
             all.p99 = all.p99.max(progress.p99);
         }
         let (since, before) = std::mem::replace(&mut *lock(&self.last), (now, all));
@@ -112,9 +115,10 @@ impl ProgressLine {
             }
         };
         let left = window.end.saturating_sub(now).div_ceil(1_000_000_000);
+        let [p50, p99] = [all.p50, all.p99].map(|us| us as f64 / 1e3);
         let phase = match now {
             now if now < window.begin => format!("warm-up, {left} s left"),
-            now if now < window.end => format!("p99 {:.1} ms, {left} s left", all.p99 as f64 / 1e3),
+            now if now < window.end => format!("p50 {p50:.1} ms, p99 {p99:.1} ms, {left} s left"),
             _ => "draining".to_owned(),
         };
         format!("{rate} {}/s, {} errors, {phase}", self.unit, all.errors)
@@ -143,7 +147,8 @@ mod tests {
     #[test]
     fn line_shows_rate_latency_and_remaining_time() {
         let live = ProgressLine::new(2, 2_000, "acked");
-        let progress = |done, errors, p99| move || Progress { done, errors, p99 };
+        let progress =
+            |done, errors, p99: u64| move || Progress { done, errors, p50: p99 / 4, p99 };
         assert!(live.record(1, S / 2, progress(1_500, 0, 0)));
         assert_eq!(live.line(S / 2), "connected 1,500 of 2,000, 3,000/s");
         live.begin(Window { start: S, begin: 2 * S, end: 5 * S });
@@ -151,7 +156,7 @@ mod tests {
         assert_eq!(live.line(S), "0 acked/s, 0 errors, warm-up, 4 s left");
         assert!(!live.record(1, S + 1, progress(9, 9, 9)), "updates are rate limited");
         assert!(live.record(1, 3 * S, progress(6_000, 2, 12_000)));
-        assert_eq!(live.line(3 * S), "3,000 acked/s, 2 errors, p99 12.0 ms, 2 s left");
+        assert_eq!(live.line(3 * S), "3,000 acked/s, 2 errors, p50 3.0 ms, p99 12.0 ms, 2 s left");
         assert!(live.line(5 * S).ends_with("draining"));
         assert!(!live.record(2, 6 * S, progress(0, 0, 0)));
         live.threads.iter().for_each(|state| state.next.store(0, Relaxed));

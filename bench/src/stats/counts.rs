@@ -115,7 +115,8 @@ impl Counts {
         Progress {
             done: self.acked,
             errors: refused + self.unknown + self.lost,
-            p99: self.series.last_p99(now),
+            p50: self.series.last_quantile(now, 0.5),
+            p99: self.series.last_quantile(now, 0.99),
         }
     }
 

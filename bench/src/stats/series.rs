@@ -95,12 +95,12 @@ impl Series {
         }
     }
 
-    /// p99 of the last interval before `now` that has one, µs.
-    pub(crate) fn last_p99(&self, now: u64) -> u64 {
+    /// A latency quantile of the last interval before `now` that has one, µs.
+    pub(crate) fn last_quantile(&self, now: u64, quantile: f64) -> u64 {
         let ended = usize::try_from(now.saturating_sub(self.begin) / self.width).unwrap_or(0);
         let ended = self.intervals.iter().take(ended).rev();
         let last = ended.filter_map(|interval| interval.latency.as_ref()).next();
-        last.map_or(0, |latency| latency.value_at_quantile(0.99))
+        last.map_or(0, |latency| latency.value_at_quantile(quantile))
     }
 
     /// Merges the series of another thread with the same window.

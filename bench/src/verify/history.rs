@@ -5,7 +5,7 @@ use base64_simd::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{args::CommonArgs, client::any::ServerKind, workload::setup::api};
+use crate::{args::CommonArgs, client::any::ServerKind, content::payload, workload::setup::api};
 
 /// Sample size per thread.
 const SAMPLES_MAX: usize = 256;
@@ -16,7 +16,7 @@ pub(crate) struct Sample {
     pub(crate) from_uid: String,
     pub(crate) channel_id: String,
     pub(crate) channel_type: u8,
-    /// Index into the run's payloads.
+    /// Index into the run's payload sizes.
     pub(crate) payload: usize,
     pub(crate) message_seq: u32,
     pub(crate) client_msg_no: String,
@@ -129,11 +129,11 @@ impl HistoryCheck {
     }
 }
 
-/// Looks up the samples and compares them with `payloads`.
+/// Looks up the samples and compares them with what was sent.
 pub(crate) fn check_history(
     common: &CommonArgs,
     samples: &Samples,
-    payloads: &[Vec<u8>],
+    sizes: &[usize],
 ) -> HistoryCheck {
     if common.prove == Some(0) {
         return HistoryCheck::Skipped("--prove 0".to_owned());
@@ -147,8 +147,6 @@ pub(crate) fn check_history(
         );
     }
     let api = api(common);
-    let payloads: Vec<_> =
-        payloads.iter().map(|payload| STANDARD.encode_to_string(payload)).collect();
     let (mut checked, mut missing) = (0, Vec::new());
     for sample in samples.pick(common.prove.unwrap_or(64)) {
         let request = json!({
@@ -172,8 +170,9 @@ pub(crate) fn check_history(
         };
         let response: Value = serde_json::from_str(&response).unwrap_or_default();
         checked += 1;
-        let payload = payloads.get(sample.payload).map_or("", String::as_str);
-        if let Some(found) = mismatch(sample, payload, &response) {
+        let size = sizes.get(sample.payload).copied().unwrap_or(0);
+        let payload = STANDARD.encode_to_string(payload::generate(&sample.client_msg_no, size));
+        if let Some(found) = mismatch(sample, &payload, &response) {
             missing.push(format!(
                 "{} of {} in {}: {found}",
                 sample.message_seq, sample.from_uid, sample.channel_id

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{
     args::{CommonArgs, FanoutArgs, Load, SendArgs, Until, Workload},
-    client::{ClientStats, Profile, any::ServerKind},
+    client::{ClientStats, Profile, any::ServerKind, third_party::Streams},
     distributed::coordinate,
     engine::{
         DialStats, Engine,
@@ -81,15 +81,19 @@ impl Plan {
         }
     }
 
-    /// Pairs of users.
+    /// Direct messages.
     fn send(args: &SendArgs) -> anyhow::Result<Plan> {
-        let SendArgs { common, load, connections, in_flight, offline } = args;
+        let SendArgs { common, load, connections, in_flight, partners, offline } = args;
         let n = *connections;
         anyhow::ensure!(
             *offline || n == 1 || n.is_multiple_of(2),
             "--connections must be even (pairs), or 1"
         );
         let share = Shares::new(n, if *offline || n == 1 { 1 } else { 2 }, common.threads)?;
+        anyhow::ensure!(
+            *partners == 1 || share.parts().all(|(_, count)| *partners <= count / 2),
+            "--partners must be at most half the connections of each thread"
+        );
         let prefix = &common.prefix;
         let layouts = share
             .parts()
@@ -105,21 +109,23 @@ impl Plan {
                     channels: (first..first + count)
                         .map(|i| Channel::person(peer(i), !*offline))
                         .collect(),
-                    routes: Routes::Own,
+                    routes: Routes::partners(count, *partners),
                     sizes: load.size.clone(),
                 }
             })
             .collect();
         let title = format!(
-            "send       {} connections{}, {}, {} B, {}",
+            "send       {} connections{}{}, {}, {} B, {}",
             n,
             if *offline { " to offline users" } else { "" },
+            if *partners > 1 { format!(", {partners} partners each") } else { String::new() },
             describe_pace(load, *in_flight, "each"),
             load.size,
             describe_target(common),
         );
         let own = json!({
             "workload": "send", "connections": n, "in_flight": in_flight, "offline": offline,
+            "partners": partners,
         });
         Ok(Plan {
             title,
@@ -187,7 +193,8 @@ fn dial_while<'a>(
     (progress, should_continue): (ProgressHandle<'_>, &dyn Fn() -> bool),
 ) -> anyhow::Result<(Engine<'a>, DialStats)> {
     let peers = resolve(common)?;
-    let mut engine = Engine::new(profile, peers, common.sources(), clock, common.ping)?;
+    let mut engine =
+        Engine::new(profile, peers, common.sources(), clock, common.ping, common.spin)?;
     let concurrency = common.dials.div_ceil(common.threads);
     let dialled =
         engine.dial(uids, concurrency, common.tries, progress, &mut |_| should_continue())?;
@@ -232,7 +239,7 @@ pub(crate) fn run_layouts(
             match common.target.server_kind {
                 ServerKind::Im => create_group(&api(common), &group.id, &layout.uids)?,
                 // Subscribing is enough to join.
-                ServerKind::Nats | ServerKind::Centrifugo => {
+                ServerKind::Nats | ServerKind::JetStream | ServerKind::Centrifugo => {
                     group.id.clone_into(&mut profile.channel)
                 }
             }
@@ -244,6 +251,10 @@ pub(crate) fn run_layouts(
     let barrier = Barrier::new(threads);
     let start = OnceLock::new();
     let run = new_run_id(common.seed);
+    let streams = (common.target.server_kind == ServerKind::JetStream)
+        .then(|| Streams::create(&common.target, run, common.jetstream_streams))
+        .transpose()?;
+    profile.streams = streams.as_ref().map(|streams| streams.names.clone()).unwrap_or_default();
     let connections = layouts.iter().map(|layout| layout.uids.len()).sum();
     let progress = ProgressLine::if_terminal(threads, connections, "acked");
     let work: Vec<(Layout, Vec<usize>)> = layouts.into_iter().zip(in_flight).collect();
@@ -296,7 +307,7 @@ pub(crate) fn run_layouts(
     }
     drop(progress);
     let (elapsed, before, after) = usage.context("nothing was measured")?;
-    let proof = check_history(common, &counts.samples, &profile.payloads);
+    let proof = check_history(common, &counts.samples, &profile.sizes);
     let dialled = report::merge_dial_stats(&dialled)?;
     let generators = Vec::new();
     Ok(Measurement { counts, tally, dialled, elapsed, before, after, proof, generators })

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::{
     args::{CommonArgs, RequestsArgs, Route},
+    content::payload,
     engine::{nanos, schedule::Window},
     http::{Api, READ_TIMEOUT, authority_of},
     report::{
@@ -69,8 +70,8 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
     let templates = match route {
         Route::Sync => conversations(common, *connections, *channels, *size, run)?,
         Route::History => histories(common, *connections, *size, run)?,
-        Route::Send => sends(common, *connections, *size, run),
-        Route::First => first_messages(common, *connections, *size),
+        Route::Send => sends(common, *connections, run),
+        Route::First => first_messages(common, *connections),
         Route::Commands => commands(common, *connections, *size, run)?,
     };
     let authorities: Vec<String> = common.all_http().map(authority_of).collect::<Result<_, _>>()?;
@@ -102,7 +103,10 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
             if sent_at >= begin {
                 before.get_or_init(|| (sent_at, Usage::read(common)));
             }
-            let body = template.body.join(&format!("{run:x}-{index}-{number}"));
+            let mut body = template.body.join(&format!("{run:x}-{index}-{number}"));
+            if matches!(route, Route::Send | Route::First) {
+                body = with_content(&body, *size);
+            }
             let response = connection.request(template.path, &body)?;
             ensure!(
                 memmem::find(response, template.expected.as_bytes()).is_some(),
@@ -112,8 +116,8 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
             );
             if let Some(live) = &live {
                 let progress = || {
-                    let Summary { count, p99, .. } = latency.summary();
-                    Progress { done: count, errors: 0, p99: p99 / 1000 }
+                    let Summary { count, p50, p99, .. } = latency.summary();
+                    Progress { done: count, errors: 0, p50: p50 / 1000, p99: p99 / 1000 }
                 };
                 live.update(*index, nanos(start.elapsed()), progress);
             }
@@ -211,18 +215,14 @@ fn histories(
 }
 
 /// Direct messages within fixed pairs.
-fn sends(common: &CommonArgs, connections: usize, size: usize, run: u64) -> Vec<RequestTemplate> {
-    let payload = payload(size);
+fn sends(common: &CommonArgs, connections: usize, run: u64) -> Vec<RequestTemplate> {
     let template = |i: usize| {
         let uid = format!("{}-p{run:x}-{i}", common.prefix);
         RequestTemplate {
             path: "/message/send",
-            body: vec![
-                format!(
-                    r#"{{"header":{{"red_dot":1}},"from_uid":"{uid}","channel_id":"{uid}-peer","channel_type":1,"payload":"{payload}","client_msg_no":""#
-                ),
-                r#""}"#.to_owned(),
-            ],
+            body: vec![format!(
+                r#"{{"header":{{"red_dot":1}},"from_uid":"{uid}","channel_id":"{uid}-peer","channel_type":1}}"#
+            )],
             expected: "\"message_id\":",
         }
     };
@@ -230,14 +230,14 @@ fn sends(common: &CommonArgs, connections: usize, size: usize, run: u64) -> Vec<
 }
 
 /// Direct messages that each have a new sender and a new recipient.
-fn first_messages(common: &CommonArgs, connections: usize, size: usize) -> Vec<RequestTemplate> {
-    let (prefix, payload) = (&common.prefix, payload(size));
+fn first_messages(common: &CommonArgs, connections: usize) -> Vec<RequestTemplate> {
+    let prefix = &common.prefix;
     let template = |_| RequestTemplate {
         path: "/message/send",
         body: vec![
             format!(r#"{{"header":{{"red_dot":1}},"from_uid":"{prefix}-f"#),
             format!(r#"","channel_id":"{prefix}-t"#),
-            format!(r#"","channel_type":1,"payload":"{payload}"}}"#),
+            r#"","channel_type":1}"#.to_owned(),
         ],
         expected: "\"message_id\":",
     };
@@ -278,19 +278,23 @@ fn send_with(
     (channel_id, channel_type): (&str, u8),
     size: usize,
 ) -> anyhow::Result<()> {
+    let (number, payload) = payload::for_http(size);
     let body: Value = json!({
         "header": header,
         "from_uid": "somebody",
         "channel_id": channel_id,
         "channel_type": channel_type,
-        "payload": payload(size),
+        "client_msg_no": number.as_str(),
+        "payload": payload,
     });
     api.post("/message/send", &body).context("store a message")
 }
 
-/// A base64 payload that decodes to about `size` bytes.
-pub(crate) fn payload(size: usize) -> String {
-    "eHh4".repeat(size.div_ceil(3).max(1))
+/// Adds a new `client_msg_no` and payload to a non-empty JSON object.
+pub(crate) fn with_content(object: &str, size: usize) -> String {
+    let (number, payload) = payload::for_http(size);
+    let members = object.strip_suffix('}').unwrap_or(object);
+    format!(r#"{members},"client_msg_no":"{}","payload":"{payload}"}}"#, number.as_str())
 }
 
 impl Connection {
@@ -401,11 +405,5 @@ mod tests {
         assert_eq!(parse_head(chunked).unwrap(), Some((200, 47, None)));
         let large = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n";
         assert!(parse_head(large).is_err());
-    }
-
-    #[test]
-    fn payload_has_requested_size() {
-        assert_eq!(payload(0), "eHh4");
-        assert_eq!(payload(128).len(), 43 * 4);
     }
 }

@@ -1,4 +1,4 @@
-//! Setup before the first connection: CPU affinity, file limit, users, keys and payloads.
+//! Setup before the first connection: CPU affinity, file limit, users and keys.
 
 use std::net::ToSocketAddrs;
 
@@ -109,6 +109,7 @@ pub(crate) fn profile(
     Ok(Profile {
         server_kind: common.target.server_kind,
         channel: String::new(),
+        streams: Vec::new(),
         ws: common.target.ws,
         rpc: common.rpc,
         protocol: common.protocol,
@@ -116,7 +117,7 @@ pub(crate) fn profile(
         path: common.target.path.clone(),
         token: common.token.clone(),
         keys,
-        payloads: sizes.all().map(|size| payload(size, &mut rng)).collect(),
+        sizes: sizes.all().collect(),
         tls: common.target.tls.then(|| tls(common.ca.as_ref())).transpose()?,
         verify: common.verify,
         needs_cipher,
@@ -124,24 +125,6 @@ pub(crate) fn profile(
         no_ack_count: 0,
         identifies_by_payload: false,
     })
-}
-
-/// An SDK-style text message of `size` bytes, or random letters if its JSON envelope does not fit.
-fn payload(size: usize, rng: &mut ChaCha8Rng) -> Vec<u8> {
-    const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz      ";
-    const FRONT: &[u8] = b"{\"type\":1,\"content\":\"";
-    const BACK: &[u8] = b"\"}";
-    let framed = size >= FRONT.len() + BACK.len();
-    let letters = if framed { size - FRONT.len() - BACK.len() } else { size };
-    let mut payload = if framed { FRONT.to_vec() } else { Vec::new() };
-    for _ in 0..letters {
-        let index = usize::try_from(rng.next_u32() % 32).unwrap_or(0);
-        payload.push(LETTERS.get(index).copied().unwrap_or(b' '));
-    }
-    if framed {
-        payload.extend_from_slice(BACK);
-    }
-    payload
 }
 
 /// Resolves one address per node.
@@ -236,6 +219,7 @@ pub(crate) fn settings(common: &CommonArgs, load: &Load, own: Value) -> Value {
         "duration_s": load.duration.as_secs_f64(),
         "threads": common.threads,
         "seed": common.seed,
+        "payloads": "unique",
     });
     if let (Some(all), Value::Object(own)) = (all.as_object_mut(), own) {
         all.extend(own);
@@ -257,15 +241,6 @@ mod tests {
         assert_eq!(parts(10, 2, 3), [(0, 4), (4, 4), (8, 2)]);
         assert_eq!(parts(1, 1, 1), [(0, 1)]);
         assert!(Shares::new(2, 2, 2).is_err());
-    }
-
-    #[test]
-    fn payloads_have_their_size() {
-        for size in [0, 5, 22, 23, 128, 5000] {
-            assert_eq!(payload(size, &mut ChaCha8Rng::seed_from_u64(1)).len(), size);
-        }
-        let text = payload(128, &mut ChaCha8Rng::seed_from_u64(1));
-        assert!(serde_json::from_slice::<Value>(&text).is_ok());
     }
 
     #[test]

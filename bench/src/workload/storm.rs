@@ -24,7 +24,7 @@ use crate::{
     stats::{latency::Latency, process::Usage},
     workload::{
         messages::dial,
-        requests::payload,
+        requests::with_content,
         setup::{describe_target, new_run_id, prepare, profile, register, resolve, run_parallel},
     },
 };
@@ -58,7 +58,8 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
     drop(engine); // closes all connections
     send_missed(args, &uids)?;
 
-    let mut engine = Engine::new(&profile, resolve(common)?, common.sources(), clock, common.ping)?;
+    let mut engine =
+        Engine::new(&profile, resolve(common)?, common.sources(), clock, common.ping, common.spin)?;
     let before = Usage::read(common);
     let began = Instant::now();
     let (back, reconnected) = channel();
@@ -141,7 +142,6 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
 /// Sends the messages that the offline users miss.
 fn send_missed(args: &StormArgs, uids: &[String]) -> anyhow::Result<()> {
     let StormArgs { common, missed, size, callers, .. } = args;
-    let payload = payload(*size);
     let indexes: Vec<usize> = (0..*callers).collect();
     run_parallel(&indexes, |_, first| {
         let mut caller = ApiClient::new(common)?;
@@ -151,11 +151,11 @@ fn send_missed(args: &StormArgs, uids: &[String]) -> anyhow::Result<()> {
                 "from_uid": format!("{uid}-friend"),
                 "channel_id": uid,
                 "channel_type": 1,
-                "payload": payload,
             });
             let body = body.to_string();
             for _ in 0..*missed {
-                let call = ApiRequest { path: "/message/send", body: body.as_str().into() };
+                let call =
+                    ApiRequest { path: "/message/send", body: with_content(&body, *size).into() };
                 caller.request(&call, "").context("send to offline users")?;
             }
         }

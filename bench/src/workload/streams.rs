@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::{
     args::{Sizes, StreamsArgs},
     client::{SendResult, Sink},
+    content::{msg_no::MsgNo, payload},
     engine::{
         connections::Connections as _,
         http_load::{ApiClient, ApiRequest},
@@ -104,6 +105,7 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
                 live.update(0, now, || Progress {
                     done: readers.seen,
                     errors: 0,
+                    p50: readers.latency.summary().p50 / 1000,
                     p99: readers.latency.summary().p99 / 1000,
                 });
             }
@@ -204,10 +206,9 @@ fn reader(args: &StreamsArgs, run: u64, index: usize) -> String {
     format!("{}-t{run:x}-{index}", args.common.prefix)
 }
 
-/// The text of a delta. Consecutive deltas differ.
-fn delta_text(args: &StreamsArgs, number: u64) -> String {
-    let letters = "abcdefghijklmnopqrstuvwxy".chars().cycle();
-    letters.skip(usize::try_from(number % 25).unwrap_or(0)).take(args.size).collect()
+/// The text of a delta, which differs by author, stream and step.
+fn delta_text(args: &StreamsArgs, index: usize, stream: u64, step: u64) -> String {
+    payload::text(&format!("{index}-{stream}-{step}"), args.size)
 }
 
 /// Writes consecutive streams, each consisting of the message, its deltas, `stream.close` and
@@ -257,7 +258,10 @@ fn write(
             let (kind, payload) = match steps - step {
                 1 => ("stream.finish", json!({})),
                 2 => ("stream.close", json!({ "end_reason": 0 })),
-                _ => ("stream.delta", json!({ "kind": "text", "delta": delta_text(args, step) })),
+                _ => {
+                    let delta = delta_text(args, index, stream, step);
+                    ("stream.delta", json!({ "kind": "text", "delta": delta }))
+                }
             };
             add("event_id", number.to_string().into());
             add("event_type", kind.into());
@@ -286,7 +290,7 @@ fn write(
 }
 
 fn message_no(run: u64, index: usize, stream: u64) -> String {
-    format!("{run:016x}-{index}-{stream}")
+    MsgNo::new(run, ((index as u64) << 32) | stream).as_str().to_owned()
 }
 
 /// The scheduled time of a writer's event, in ns. Writers are staggered.
@@ -311,7 +315,8 @@ fn is_stored(args: &StreamsArgs, run: u64, index: usize, stream: u64) -> anyhow:
     let (_, text) =
         api(&args.common).request("POST", "/channel/messagesync", &request.to_string())?;
     let history: Value = serde_json::from_str(&text).unwrap_or_default();
-    let expected: String = (1..=args.deltas).map(|step| delta_text(args, step)).collect();
+    let expected: String =
+        (1..=args.deltas).map(|step| delta_text(args, index, stream, step)).collect();
     let is = |name: &str, expected: &str| {
         history.pointer(&format!("/messages/0/{name}")).and_then(Value::as_str) == Some(expected)
     };

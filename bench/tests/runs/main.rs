@@ -12,6 +12,7 @@ mod distributed;
 mod docs;
 mod mock;
 mod neighbours;
+mod relay;
 mod reports;
 mod third_party;
 mod transports;

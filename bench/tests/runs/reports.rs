@@ -69,6 +69,17 @@ fn writes_html_and_csv_and_compares_reports() {
     assert_eq!(verdict, Ok(()), "{json:#}");
     let page = std::fs::read_to_string(file("run.html")).unwrap();
     assert!(page.contains("round 3 acked") && !page.contains("<script"), "{page}");
+    for expected in [
+        "<th>date<td>20",
+        "<th>server version<td>1.2.3 (c0ffee)",
+        " GB, Linux ",
+        "<th>deliveries<td>1,800<",
+        "<th>acknowledged but not delivered<td>0<",
+        "192 messages checked, 0 missing",
+    ] {
+        assert!(page.contains(expected), "{expected}: {page}");
+    }
+    assert!(!page.contains("null"), "{page}");
     let table = std::fs::read_to_string(file("run.csv")).unwrap();
     assert_eq!(table.lines().count(), 4, "{table}");
     assert!(table.starts_with("round,acked (/s),"), "{table}");

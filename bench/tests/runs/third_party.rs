@@ -1,9 +1,32 @@
-//! Fan-out against mock NATS and Centrifugo servers.
+//! Runs against mock NATS, JetStream and Centrifugo servers.
 
 use crate::{
-    FAULTY, bench_raw,
-    mock::{Fault, MockServer, centrifugo, hub::HubFault, nats},
+    FAULTY, SHORT, bench_raw, eventually,
+    mock::{Fault, MockServer, centrifugo, hub::HubFault, jetstream, nats},
 };
+
+#[test]
+fn jetstream_messages_are_replicated_delivered_and_acknowledged() {
+    let server = MockServer::start(Fault::None);
+    let (port, state) = jetstream::start();
+    let node = format!("127.0.0.1:{port}");
+    let target = format!("--target jetstream://{node},{node},{node} --jetstream-streams 2");
+    let (verdict, json) =
+        bench_raw(&server, &format!("send {target} -n 6 --partners 2 --verify 1 {SHORT}"));
+    assert_eq!(verdict, Ok(()), "{json:#}");
+    for (name, count) in
+        [("acked", 588), ("unknown", 12), ("delivered", 588), ("keys_checked", 588)]
+    {
+        assert_eq!(json["check"][name], count, "{name}");
+    }
+    assert_eq!(json["environment"]["server_version"], "NATS 2.0");
+    eventually("all acknowledgements", || state.lock().unwrap().acknowledged == 588);
+    let state = state.lock().unwrap();
+    assert_eq!((state.streams.len(), state.deleted), (2, 2));
+    assert!(state.streams.iter().all(|own| own["num_replicas"] == 3 && own["storage"] == "file"));
+    let (verdict, _) = bench_raw(&server, &format!("fanout {target}"));
+    assert_eq!(verdict.unwrap_err(), "JetStream targets support only send, without agents");
+}
 
 /// Each fault affects one in 50 messages, for all 30 members.
 #[test]

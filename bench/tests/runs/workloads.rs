@@ -1,5 +1,7 @@
 //! End-to-end tests of each workload.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use crate::{
@@ -16,6 +18,19 @@ fn one_connection_and_offline_receivers() {
     let (verdict, json) = bench(&server, &format!("send --target TCP -n 3 --offline {SHORT}"));
     assert_eq!(verdict, Ok(()));
     assert_eq!(json["check"]["delivered"], 0);
+}
+
+#[test]
+fn partners_exchange_unique_messages() {
+    let server = MockServer::start(Fault::None);
+    let line = format!("send --target TCP -n 12 -k 5 --threads 2 --verify 1 --strict {SHORT}");
+    let (verdict, json) = bench(&server, &format!("{line} --partners 3"));
+    assert_eq!(verdict, Ok(()), "{json:#}");
+    assert_eq!(json["check"]["keys_checked"], 600);
+    assert_eq!(server.counts().len(), 12 * 3 / 2);
+    assert_eq!(BTreeSet::from_iter(server.payloads()).len(), 600);
+    let (verdict, _) = bench(&server, &format!("{line} --partners 4"));
+    assert!(verdict.unwrap_err().contains("at most half"));
 }
 
 #[test]
@@ -58,7 +73,7 @@ fn payload_sizes_follow_weights() {
         (&json["settings"]["size"], &json["history"]["missing"]),
         (&"10:1,300:3".into(), &Value::Array(Vec::new()))
     );
-    let small = server.payloads().into_iter().filter(|size| *size == 10).count();
+    let small = server.payloads().into_iter().filter(|payload| payload.len() == 10).count();
     assert!(small.abs_diff(150) < 50, "{small} of 600");
 }
 
@@ -95,7 +110,8 @@ fn day_mixes_messages_groups_and_reads() {
 #[test]
 fn storm_syncs_missed_messages() {
     let server = MockServer::start(Fault::None);
-    let line = "storm --target TCP -n 60 --missed 3 --callers 4";
+    // The mock stores a message before it responds, so retries never change the result.
+    let line = "storm --target TCP -n 60 --missed 3 --callers 4 --patience 200ms";
     let (verdict, json) = bench(&server, line);
     assert_eq!(verdict, Ok(()), "{json:#}");
     for what in ["connack", "synced"] {

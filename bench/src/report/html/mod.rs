@@ -2,13 +2,15 @@
 //! curves. The page has no scripts or external resources, and user input is escaped.
 
 mod chart;
+mod details;
 
 use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use crate::report::compare::{Row, compare_metrics, differences};
+use crate::report::compare::{Row, compare_metrics};
 use chart::{Axes, Line, XAxis, chart};
+pub(crate) use details::plain;
 
 const STYLE: &str = include_str!("page.css");
 
@@ -34,6 +36,7 @@ pub(crate) fn render_page(named: &[NamedReport<'_>]) -> String {
     for one in named {
         page.push_str(&verdict(one, named.len() > 1));
     }
+    page.push_str(&details::section("Environment", named, details::environment));
     page.push_str(&metrics_table(named));
     // For a single report, plot each round as a line.
     let rounds = match named {
@@ -46,7 +49,8 @@ pub(crate) fn render_page(named: &[NamedReport<'_>]) -> String {
         .collect();
     let lines = if rounds.is_empty() { named } else { &rounds };
     page.push_str(&charts(lines));
-    page.push_str(&settings(named));
+    page.push_str(&details::section("Delivery verification", named, details::verification));
+    page.push_str(&details::section("Settings", named, details::settings));
     page.push_str("</html>\n");
     page
 }
@@ -154,30 +158,6 @@ fn series(report: &Value, field: &str, scale: f64) -> Vec<(f64, Option<f64>)> {
     values.map(|(index, value)| (index as f64 * width, value.as_f64().map(|n| n / scale))).collect()
 }
 
-fn settings(named: &[NamedReport<'_>]) -> String {
-    let mut table = String::from("<h2>Settings</h2><table>");
-    let reports: Vec<&Value> = named.iter().map(|one| one.report).collect();
-    let first = reports.first().and_then(|report| report.get("settings")?.as_object());
-    let differing = differences(&reports);
-    for (name, value) in first.into_iter().flatten() {
-        if !differing.iter().any(|(other, _)| other == name) {
-            let _ = write!(table, "<tr><th>{}<td>{}", escape(name), escape(&plain(value)));
-        }
-    }
-    for (name, values) in differing {
-        let _ = write!(table, "<tr><th>{}", escape(&name));
-        for value in values {
-            let _ = write!(table, "<td>{}", escape(&value));
-        }
-    }
-    table + "</table>"
-}
-
-/// Formats a JSON value without string quotes.
-pub(crate) fn plain(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::indexing_slicing, reason = "tests")]
@@ -202,6 +182,8 @@ mod tests {
         let mut bad = report(5.0, hostile);
         bad["failures"] = json!([hostile]);
         bad["settings"]["workload"] = hostile.into();
+        bad["environment"] = json!({ "server_version": hostile });
+        bad["check"] = json!({ hostile: 1 });
         let good = report(7.0, "bench");
         let named = [
             NamedReport { name: hostile.to_owned(), report: &bad },

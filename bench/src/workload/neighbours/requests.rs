@@ -14,7 +14,7 @@ use crate::{
     },
     report::Neighbour,
     workload::{
-        requests::payload,
+        requests::with_content,
         setup::{api, create_group, run_parallel},
     },
 };
@@ -111,13 +111,13 @@ fn store(args: &NeighboursArgs, channel: &str) -> anyhow::Result<()> {
         "from_uid": "somebody",
         "channel_id": channel,
         "channel_type": 2,
-        "payload": payload(args.message_size),
     });
     let body = body.to_string();
     let shares: Vec<usize> = (0..WRITERS).map(|i| (args.messages + i) / WRITERS).collect();
     run_parallel(&shares, |_, count| {
         let mut connection = ApiClient::new(&args.common)?.open()?;
         for _ in 0..*count {
+            let body = with_content(&body, args.message_size);
             connection.request("/message/send", &body).context("store a message")?;
         }
         Ok(())

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-/// Written as 32 hexadecimal digits.
+use crate::content::msg_no::MsgNo;
+
+/// Written as a [`MsgNo`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Tag {
     pub(super) run: u32,
@@ -20,17 +22,15 @@ impl Tag {
 
     /// The tag at the start of `text`, if it belongs to that run.
     pub(super) fn parse(text: &str, run: u32) -> Option<Tag> {
-        let tag = Tag {
-            run: u32::from_str_radix(text.get(..8)?, 16).ok()?,
-            index: usize::from_str_radix(text.get(8..16)?, 16).ok()?,
-            due: u64::from_str_radix(text.get(16..32)?, 16).ok()?,
-        };
+        let (due, id) = MsgNo::parse(text.get(..32)?)?;
+        let tag = Tag { run: (id >> 32) as u32, index: (id & 0xffff_ffff) as usize, due };
         (tag.run == run).then_some(tag)
     }
 }
 
 impl fmt::Display for Tag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}{:08x}{:016x}", self.run, self.index, self.due)
+        let id = (u64::from(self.run) << 32) | self.index as u64;
+        f.write_str(MsgNo::new(self.due, id).as_str())
     }
 }

@@ -3,6 +3,7 @@
 
 pub mod centrifugo;
 pub mod hub;
+pub mod jetstream;
 pub mod nats;
 pub mod tls;
 
@@ -112,12 +113,12 @@ impl MockServer {
         self.shared.lock().unwrap().stored.values().map(Vec::len).collect()
     }
 
-    /// Sizes of all stored payloads.
-    pub fn payloads(&self) -> Vec<usize> {
+    /// All stored payloads.
+    pub fn payloads(&self) -> Vec<Vec<u8>> {
         let state = self.shared.lock().unwrap();
         let messages = state.stored.values().flatten().flatten();
         let payloads = messages.filter_map(|message| message["payload"].as_str());
-        payloads.map(|payload| STANDARD.decode_to_vec(payload).unwrap().len()).collect()
+        payloads.map(|payload| STANDARD.decode_to_vec(payload).unwrap()).collect()
     }
 }
 
@@ -497,6 +498,7 @@ fn handle_request(head: &str, body: &str, shared: &Shared, fault: Fault) -> Stri
             let online: Vec<_> = online.map(|uid| json!({ "uid": uid, "online": 1 })).collect();
             json!(online).to_string()
         }
+        "/varz" => r#"{"version":"1.2.3","commit":"c0ffee"}"#.to_owned(),
         "/manager/login" => {
             assert_eq!((&json["username"], &json["password"]), (&"guest".into(), &"guest".into()));
             r#"{"token":"jwt"}"#.to_owned()

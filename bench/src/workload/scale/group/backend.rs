@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::plan::Plan;
 use crate::{
     args::{Arrivals, GroupArgs, Via},
+    content::payload,
     engine::{
         http_load::{ApiRequest, HttpLoad},
         nanos,
@@ -22,7 +23,7 @@ use crate::{
     report::RequestStats,
     verify::ledger::Ack,
     workload::{
-        requests::{Connection, StatusError, payload},
+        requests::{Connection, StatusError},
         scale::{
             senders::{Log, Record},
             tag::Tag,
@@ -61,7 +62,7 @@ fn message(plan: Plan<'_>, sender: usize, client_msg_no: &str) -> Value {
         "channel_id": plan.channel(sender),
         "channel_type": plan.args.channel_type,
         "client_msg_no": client_msg_no,
-        "payload": payload(1),
+        "payload": payload::for_http(3).1,
     })
 }
 
@@ -143,8 +144,8 @@ impl Sender<'_> {
 
     /// A batch that fails for some recipients counts as unknown.
     fn batch(&mut self, tag: Tag) -> anyhow::Result<Ack> {
-        let mut content = tag.to_string().into_bytes();
-        content.resize(self.plan.args.size.max(content.len()), b'x');
+        let mut content = tag.to_string();
+        content += &payload::text(&content, self.plan.args.size.saturating_sub(content.len()));
         let body = json!({
             "from_uid": self.plan.sender(self.number % self.plan.args.groups),
             "subscribers": self.plan.members(self.number),
@@ -172,7 +173,7 @@ impl Sender<'_> {
             "client_msg_no": stream,
             "event_id": tag.to_string(),
             "event_type": "stream.delta",
-            "payload": { "kind": "text", "delta": "x".repeat(plan.args.size) },
+            "payload": { "kind": "text", "delta": payload::text(&tag.to_string(), plan.args.size) },
         });
         self.stream = Some((stream, size + plan.args.size));
         self.post("/message/event", &body).map(|_| Ack::Stored)
