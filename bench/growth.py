@@ -11,13 +11,12 @@ shards: two shards beside one, both new in each round; the second shares its CPU
 Below each result stands where the time goes, by threads. "rest" is mostly flushes and compaction.
 """
 import argparse
-import contextlib
-import pathlib
-import re
 import sys
 from typing import Any, NamedTuple
 
+import launch
 import tables
+import threads
 import turns
 
 SEND = "send -n 100 -k 10"
@@ -27,8 +26,6 @@ WARMUP_TIME = 1
 # Long enough to hold flushes and compactions.
 ROUND_TIME = 8
 FILL_TIME = 20
-# For `prepare`: one node with the usual settings.
-PLAIN = turns.Load("", "")
 # How the names of threads begin.
 THREADS = ("shard", "state-lane", "state-reader")
 
@@ -50,48 +47,32 @@ GROWTHS = {
 }
 
 
-def run(program: str, start: turns.Start, pids: list[int], words: str, seconds: int) -> dict[str, Any]:
-    figures = turns.put_on(program, start, pids, f"{words} --warmup {WARMUP_TIME}s --duration {seconds}s")
+def run(program: str, node: launch.Running, words: str, seconds: int) -> dict[str, Any]:
+    figures = turns.put_on(program, node, f"{words} --warmup {WARMUP_TIME}s --duration {seconds}s")
     if figures["failures"]:
         sys.exit(f"{words}: {figures['failures']}")
     return figures
 
 
-def read_ticks(stat: pathlib.Path) -> tuple[str, int]:
-    """The name and the CPU time of a process or thread."""
-    head, _, fields = stat.read_text().rpartition(")")
-    return head.partition("(")[2], sum(map(int, fields.split()[11:13]))
-
-
-def thread_ticks(pid: int) -> dict[str, int]:
-    threads = []
-    for stat in pathlib.Path(f"/proc/{pid}/task").glob("*/stat"):
-        # Those that merge come and go.
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            threads.append(read_ticks(stat))
-    named = {kind: sum(ticks for name, ticks in threads if name.startswith(kind)) for kind in THREADS}
-    _, whole = read_ticks(pathlib.Path(f"/proc/{pid}/stat"))
+def thread_seconds(pid: int) -> dict[str, float]:
+    live = threads.read(pid).values()
+    named = {kind: sum(thread.cpu for thread in live if thread.name.startswith(kind)) for kind in THREADS}
+    whole = threads.cpu_seconds(pid)
     return {"all": whole, **named, "rest": whole - sum(named.values())}
 
 
-def run_round(program: str, start: turns.Start, pids: list[int], words: str) -> Cost:
+def run_round(program: str, node: launch.Running, words: str) -> Cost:
     """The shares of threads are those of the round and its warm-up together."""
-    before = thread_ticks(pids[0])
-    figures = run(program, start, pids, words, ROUND_TIME)
-    spent = {kind: ticks - before[kind] for kind, ticks in thread_ticks(pids[0]).items()}
-    return {kind: figures["server_us"] * ticks / spent["all"] for kind, ticks in spent.items()}
+    before = thread_seconds(node.pids[0])
+    figures = run(program, node, words, ROUND_TIME)
+    spent = {kind: seconds - before[kind] for kind, seconds in thread_seconds(node.pids[0]).items()}
+    return {kind: figures["server_us"] * seconds / spent["all"] for kind, seconds in spent.items()}
 
 
-def resident_mb(pid: int) -> int:
-    found = re.search(r"VmRSS:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
-    return int(found[1]) * 1024 // 10**6 if found else 0
-
-
-def run_new(program: str, words: str, cpus: str = "0") -> Cost:
+def run_new(program: str, words: str, cpu_count: int = 1) -> Cost:
     """What an operation costs on a new node, which has a shard for each CPU."""
-    new = turns.prepare(turns.Server(["taskset", "-c", cpus, program], "im"), PLAIN)
-    with turns.serving(new) as pids:
-        return run_round(program, new, pids, words)
+    with launch.serving(launch.prepare(launch.Server([program])), launch.CPUS[:cpu_count], graceful=True) as new:
+        return run_round(program, new, words)
 
 
 def tell(what: str, pairs: list[tuple[Cost, Cost]]) -> None:
@@ -108,21 +89,20 @@ def tell(what: str, pairs: list[tuple[Cost, Cost]]) -> None:
 
 def measure_grown(program: str, name: str, round_count: int) -> None:
     growth = GROWTHS[name]
-    grown = turns.prepare(turns.Server([program], "im"), PLAIN)
-    with turns.serving(grown) as pids:
+    with launch.serving(launch.prepare(launch.Server([program]))) as grown:
         count = 0
         while count < growth.operation_count:
-            figures = run(program, grown, pids, growth.fill, FILL_TIME)
+            figures = run(program, grown, growth.fill, FILL_TIME)
             count += round(figures["per_s"] * (WARMUP_TIME + FILL_TIME))
             print(f"{name}: about {count:,}, {figures['server_us']} µs", file=sys.stderr, flush=True)
-        size_mb = resident_mb(pids[0])
+        size_mb = threads.resident_mb(grown.pids[0])
         for words in growth.loads:
-            pairs = [(run_round(program, grown, pids, words), run_new(program, words)) for _ in range(round_count)]
+            pairs = [(run_round(program, grown, words), run_new(program, words)) for _ in range(round_count)]
             tell(f"{name} ({size_mb} MB), {words}", pairs)
 
 
 def measure_shards(program: str, round_count: int) -> None:
-    pairs = [(run_new(program, SEND, "0,1"), run_new(program, SEND)) for _ in range(round_count)]
+    pairs = [(run_new(program, SEND, 2), run_new(program, SEND)) for _ in range(round_count)]
     tell(f"shards, {SEND}", pairs)
 
 
@@ -132,7 +112,7 @@ def main() -> None:
     parser.add_argument("growths", nargs="+", choices=[*GROWTHS, "shards"])
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    program = turns.found(options.program)
+    program = launch.found(options.program)
     for name in options.growths:
         if name == "shards":
             measure_shards(program, options.rounds)

@@ -25,6 +25,12 @@ def describe() -> dict[str, Any]:
     }
 
 
+def core(cpu: int) -> int:
+    """The first CPU of the same physical core. Sorting by it keeps SMT siblings together."""
+    siblings = pathlib.Path(f"/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list")
+    return int(re.split("[,-]", siblings.read_text())[0]) if siblings.exists() else cpu
+
+
 def sync_time() -> float:
     """How long the disk of the servers takes to keep 4 kB, ms."""
     times = []

@@ -13,7 +13,6 @@ import json
 import os
 import pathlib
 import shlex
-import signal
 import subprocess
 import sys
 import tempfile
@@ -22,8 +21,8 @@ import time
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-import growth
-import turns
+import launch
+import threads
 
 # All nodes together.
 MEMORY_MAX_MB = 8_000
@@ -105,33 +104,14 @@ def slow_links(ports: list[str]) -> Iterator[None]:
                 sys.exit(f"cannot leave the network namespace: {os.strerror(ctypes.get_errno())}")
 
 
-@contextlib.contextmanager
-def process(command: list[str], log: pathlib.Path, settings: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
-    environment = {**os.environ, **settings}
-    with log.open("wb") as out, subprocess.Popen(command, env=environment, cwd=log.parent, stdout=out, stderr=out) as child:
-        try:
-            yield child
-        finally:
-            child.kill()
-
-
-def wait_ready(start: turns.Start, nodes: list[subprocess.Popen[bytes]]) -> None:
-    deadline = time.monotonic() + turns.START_TIME_MAX
-    while not all(turns.is_healthy(f"http://{node.settings['WK_HTTPADDR']}/readyz") for node in start.nodes):
-        if turns.has_one_ended(nodes) or time.monotonic() > deadline:
-            raise RuntimeError("the cluster did not become ready; --output keeps its logs")
-        time.sleep(0.2)
-    time.sleep(turns.SETTLE_TIME * len(nodes))
-
-
 def supervise(row: Row, generator: subprocess.Popen[bytes], nodes: list[subprocess.Popen[bytes]], log: pathlib.Path) -> None:
     """Waits for the generator, enforces the limits, and kills the last node a third into the load if the row says so."""
     deadline = time.monotonic() + 2 * row.seconds + TIMEOUT
     kill_at, must_kill = None, row.kills_node
     while generator.poll() is None:
-        if turns.has_one_ended(nodes):
+        if launch.has_one_ended(nodes):
             raise RuntimeError("a node exited")
-        if sum(growth.resident_mb(node.pid) for node in nodes) > MEMORY_MAX_MB:
+        if sum(threads.resident_mb(node.pid) for node in nodes) > MEMORY_MAX_MB:
             raise RuntimeError(f"the nodes exceeded {MEMORY_MAX_MB} MB and were killed")
         if time.monotonic() > deadline:
             raise RuntimeError("the run timed out")
@@ -145,7 +125,7 @@ def supervise(row: Row, generator: subprocess.Popen[bytes], nodes: list[subproce
 
 def run(row: Row, label: str, options: argparse.Namespace) -> dict[str, Any]:
     """Runs a row once and returns the generator's report."""
-    start = turns.prepare(turns.Server([options.program], "im"), turns.Load("", "", node_count=options.nodes))
+    start = launch.prepare(launch.Server([options.program]), options.nodes)
 
     def addresses(setting: str, form: str) -> list[str]:
         return [form.format(node.settings[setting]) for node in start.nodes]
@@ -154,16 +134,14 @@ def run(row: Row, label: str, options: argparse.Namespace) -> dict[str, Any]:
         data = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
         output = (options.output or data).resolve() / label
         output.mkdir(parents=True, exist_ok=True)
-        settings = {**turns.SETTINGS, "WK_SHARDS": str(options.shards), "WK_PINNING": "never"}
+        settings = {"WK_SHARDS": str(options.shards), "WK_PINNING": "never"}
         if row.slow_links:
             stack.enter_context(slow_links([url.rpartition(":")[2] for url in addresses("WK_CLUSTER_ADDR", "{}")]))
         if row.slow_webhook:
             settings["WK_WEBHOOK_HTTPADDR"] = stack.enter_context(slow_webhook())
-        nodes = []
-        for number, node in enumerate(start.nodes, 1):
-            own = {**settings, **node.settings, "WK_ROOTDIR": str(data / str(number))}
-            nodes.append(stack.enter_context(process(start.command, output / f"node-{number}.log", own)))
-        wait_ready(start, nodes)
+        for node in start.nodes:
+            node.settings.update(settings)
+        nodes = stack.enter_context(launch.serving(start, launch.CPUS, logs=output)).processes
         log, result = output / "bench.log", output / "report.json"
         result.write_text("")
         command = [
@@ -173,7 +151,7 @@ def run(row: Row, label: str, options: argparse.Namespace) -> dict[str, Any]:
             "--source", "127.0.0.2-127.0.0.17", "--ping", "20s", "--duration", f"{row.seconds}s", "--json", str(result),
             *shlex.split(options.extra),
         ]
-        supervise(row, stack.enter_context(process(command, log, {})), nodes, log)
+        supervise(row, stack.enter_context(launch.process(command, log, output, {})), nodes, log)
         if not result.read_text():
             raise RuntimeError(log.read_text().strip())
         return dict(json.loads(result.read_text()))
@@ -214,9 +192,9 @@ def summarize(report: dict[str, Any]) -> Iterator[str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("program", type=turns.found, help="the server")
+    parser.add_argument("program", type=launch.found, help="the server")
     parser.add_argument("rows", nargs="+", choices=[*ROWS, "all"])
-    parser.add_argument("--generator", type=turns.found, help="the program that runs `bench` (default: the server)")
+    parser.add_argument("--generator", type=launch.found, help="the program that runs `bench` (default: the server)")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--shards", type=int, default=1, help="per node")
     parser.add_argument("--seconds", type=int, help="length of the load (default: depends on the row)")
@@ -224,8 +202,6 @@ def main() -> None:
     parser.add_argument("--extra", default="", help="generator arguments that override the row's")
     parser.add_argument("--output", type=pathlib.Path, help="keep logs and JSON reports in this directory")
     options = parser.parse_args()
-    # Unwind on SIGTERM, so that no node is left running.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     has_failed = False
     for name in ROWS if "all" in options.rows else options.rows:
         row = ROWS[name]._replace(seconds=options.seconds or ROWS[name].seconds)
@@ -233,7 +209,7 @@ def main() -> None:
             try:
                 report = run(row, f"{name}.{number}", options)
                 lines, failures = list(summarize(report)), report["failures"]
-            except RuntimeError as error:
+            except (RuntimeError, launch.NotServing) as error:
                 lines, failures = [], [str(error)]
             has_failed |= bool(failures)
             print(f"{name}, round {number}", *lines, *(f"FAILED     {text}" for text in failures), sep="\n  ", flush=True)

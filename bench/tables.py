@@ -7,6 +7,8 @@ from typing import Any
 Data = dict[str, Any]
 BEGIN = "<!-- Made by bench/turns.py, which replaces what stands here. -->"
 END = "<!-- The end of what bench/turns.py makes. -->"
+# The kinds of server in each additional table.
+PEERS = {"fan-out": ("nats", "centrifugo"), "durable": ("jetstream",)}
 
 
 def put(page: str, data: Data) -> str:
@@ -18,15 +20,16 @@ def put(page: str, data: Data) -> str:
 
 
 def write(data: Data) -> str:
-    """Each load on all nodes, then fan-out on all servers, then what went wrong."""
+    """Each load on all nodes, then the comparisons with other kinds of server, then what went wrong."""
     nodes = [name for name, server in data["servers"].items() if server["kind"] == "im"]
-    fanout = [name for name in data["loads"] if any(run["server"] not in nodes for run in runs(data, name))]
     notes: list[str] = []
     parts = [about(data)]
     if nodes:
         parts.append(compare(data, nodes, notes))
-    if fanout:
-        parts.append(compare_fanout(data, fanout, notes))
+    for title, kinds in PEERS.items():
+        peers = [name for name, server in data["servers"].items() if server["kind"] in kinds]
+        if loads := [name for name in data["loads"] if any(run["server"] in peers for run in runs(data, name))]:
+            parts.append(compare_peers(data, title, loads, [*nodes, *peers], notes))
     if notes:
         parts.append("".join(f"{number}) {text}  \n" for number, text in enumerate(notes, 1)))
     return "\n".join(parts)
@@ -36,16 +39,22 @@ def runs(data: Data, load: str, server: str | None = None) -> list[Data]:
     return [run for run in data["runs"] if run["load"] == load and server in (None, run["server"])]
 
 
+def hardware(machine: Data) -> str:
+    return (
+        f"{machine['processors']} processors ({machine['model']}), {machine['memory_gb']} GB, Linux "
+        f"{machine['linux']}, fdatasync {machine['fdatasync_ms']} ms"
+    )
+
+
 def about(data: Data) -> str:
-    machine, rounds = data["machine"], max(run["round"] for run in data["runs"])
+    rounds = max(run["round"] for run in data["runs"])
     versions = ", ".join(f"{name} ({server['version']})" for name, server in data["servers"].items())
     # Files that were written before do not say it.
     source = f"; commit {data['source']}" if "source" in data else ""
     others = statistics.median(run["others_cores"] for run in data["runs"] if "others_cores" in run)
     how = "One round" if rounds == 1 else f"Medians of {rounds} rounds, with the range in parentheses"
     return (
-        f"{data['date']}: {machine['processors']} processors ({machine['model']}), {machine['memory_gb']} GB, Linux "
-        f"{machine['linux']}, fdatasync {machine['fdatasync_ms']} ms. {versions}{source}.\n"
+        f"{data['date']}: {hardware(data['machine'])}. {versions}{source}.\n"
         f"{how}. Background load: {number(others)} cores.\n"
     )
 
@@ -53,20 +62,21 @@ def about(data: Data) -> str:
 def compare(data: Data, nodes: list[str], notes: list[str]) -> str:
     """Each load, the CPU that others take for what the first node does, and what the generator took beside that."""
     first, *others = nodes
-    lines = head(["workload", *nodes, *(f"CPU ratio, {name} ÷ {first}" for name in others), "generator"])
+    ratios = (title for name in others for title in (f"CPU ratio, {name} ÷ {first}", f"p50 and p99, {first} ÷ {name}"))
+    lines = head(["workload", *nodes, *ratios, "generator"])
     for name, load in data["loads"].items():
         own = runs(data, name, first)
         cells = [load["what"], *(cell(runs(data, name, node), notes) for node in nodes)]
-        cells += [ratio(own, runs(data, name, node)) for node in others]
-        shares = [100 * run["generator_us"] / run["server_us"] for run in own if "server_us" in run]
+        for other in (runs(data, name, node) for node in others):
+            cells += [ratio(own, other, "server_us"), f"{ratio(other, own, 'p50_ms')}, {ratio(other, own, 'p99_ms')}"]
+        shares = [100 * run["generator_us"] / run["server_us"] for run in own if run.get("server_us")]
         cells.append(f"{spread(shares)} %" if shares else "–")
         lines.append(row(cells))
     return "\n".join(lines) + f"\n\n`generator`: CPU time of `jindou bench` relative to {first}.\n"
 
 
-def compare_fanout(data: Data, loads: list[str], notes: list[str]) -> str:
-    servers = list(data["servers"])
-    lines = head(["fan-out", *servers])
+def compare_peers(data: Data, title: str, loads: list[str], servers: list[str], notes: list[str]) -> str:
+    lines = head([title, *servers])
     for name in loads:
         cells = (cell(runs(data, name, server), notes) for server in servers)
         lines.append(row([data["loads"][name]["what"], *cells]))
@@ -91,16 +101,18 @@ def cell(measured: list[Data], notes: list[str]) -> str:
     good = [run for run in measured if "server_us" in run]
     if not good:
         return " ".join(["–", *marks])
-    cpu, rate, p99 = ([run[key] for run in good] for key in ("server_us", "per_s", "p99_ms"))
+    cpu, rate, p50, p99 = (spread([run[key] for run in good]) for key in ("server_us", "per_s", "p50_ms", "p99_ms"))
     unit = {"delivery": "deliveries"}.get(good[0]["unit"], f"{good[0]['unit']}s")
-    return " ".join([f"{spread(cpu)} µs, {spread(rate)} {unit}/s, p99 {spread(p99)} ms", *marks])
+    text = f"{cpu} µs, {rate} {unit}/s, p50 {p50} ms, p99 {p99} ms"
+    if trips := [run["round_trip_ms"] for run in good if "round_trip_ms" in run]:
+        text += f", measured round trip {spread(trips)} ms"
+    return " ".join([text, *marks])
 
 
-def ratio(own: list[Data], other: list[Data]) -> str:
-    """How many times the CPU the other takes, round by round."""
-    of_round = {run["round"]: run["server_us"] for run in own if "server_us" in run}
-    both = (run for run in other if "server_us" in run and run["round"] in of_round)
-    ratios = [run["server_us"] / of_round[run["round"]] for run in both]
+def ratio(base: list[Data], other: list[Data], key: str) -> str:
+    """A result of `other` divided by that of `base`, round by round."""
+    of_round = {run["round"]: run[key] for run in base if run.get(key)}
+    ratios = [run[key] / of_round[run["round"]] for run in other if key in run and run["round"] in of_round]
     if not ratios:
         return "–"
     return f"{spread(ratios)} ×"

@@ -11,6 +11,7 @@ import contextlib
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
+import launch
 import tables
 import turns
 
@@ -18,10 +19,12 @@ import turns
 def measure(programs: list[str], load: turns.Load) -> list[float]:
     """CPU time of each program for an operation, µs. The first one's `bench` puts the load on all."""
     # Each looks for free ports when those before it have theirs.
-    starts = (turns.prepare(turns.Server([program], "im"), load) for program in programs)
+    starts = (load.prepare(launch.Server([program])) for program in programs)
     with contextlib.ExitStack() as servers, ThreadPoolExecutor(len(programs)) as threads:
-        serving = [(start, servers.enter_context(turns.serving(start))) for start in starts]
-        runs = [threads.submit(turns.put_on, programs[0], start, pids, load.words) for start, pids in serving]
+        serving = [servers.enter_context(launch.serving(start)) for start in starts]
+        for running in serving:
+            turns.preload(programs[0], running, load)
+        runs = [threads.submit(turns.put_on, programs[0], running, load.words) for running in serving]
         figures = [run.result() for run in runs]
     for program, each in zip(programs, figures, strict=True):
         if each["failures"]:
@@ -36,7 +39,7 @@ def main() -> None:
     parser.add_argument("--load", action="append", choices=turns.LOADS, required=True, help="may be given again")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    programs = [turns.found(program) for program in [options.first, *options.others]]
+    programs = [launch.found(program) for program in [options.first, *options.others]]
     for name in options.load:
         rounds = [measure(programs, turns.LOADS[name]) for _ in range(options.rounds)]
         for place, other in enumerate(options.others, 1):

@@ -3,35 +3,32 @@
 
     bench/turns.py --json docs/benchmarks.json --page docs/benchmarks.md Jindou=target/release/jindou \\
       "v2.2.5=wukongim --config=none.yaml --ignoreMissingConfig=true" \\
-      NATS=nats:nats-server Centrifugo=centrifugo:centrifugo
+      NATS=nats:nats-server JetStream=jetstream:nats-server Centrifugo=centrifugo:centrifugo
 
 Each server starts on an empty directory, a CPU of its own and free ports; `jindou bench` has the next CPU. Three nodes
-share both CPUs with it. Servers of another kind, `nats:` and `centrifugo:`, only take part in fan-out. Prints tables:
+share both CPUs with it. `nats:` and `centrifugo:` run only fan-out, and `jetstream:` only the three-node loads. Prints tables:
 medians, with their range in brackets, and how much CPU others take for what the first server does.
 
 --json keeps what each round has shown. --page puts the tables of that file between the two comments of a page; without
 a server it does only that.
 """
 import argparse
+import contextlib
 import datetime
 import json
-import os
 import pathlib
-import random
+import re
 import shlex
-import shutil
-import socket
 import subprocess
 import sys
 import tempfile
-import time
-import urllib.request
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+import launch
 import machine
 import tables
+from launch import Running, Server, found
 
 SEND = "send -n 100 -k 10 --warmup 2s --duration 5s"
 
@@ -46,9 +43,22 @@ class Load(NamedTuple):
     # Settings of the server.
     settings: dict[str, str] | None = None
     node_count: int = 1
+    # Between nodes.
+    round_trip_ms: float = 0
+    # Messages sent beforehand. A timed warm-up would leave a slower server still creating its chats.
+    preload: int = 0
+
+    def prepare(self, server: Server) -> launch.Start:
+        return launch.prepare(server, self.node_count, self.settings, self.door, self.round_trip_ms)
+
+    def lasting(self, seconds: float | None) -> "Load":
+        return self._replace(words=re.sub(r"--duration \S+", f"--duration {seconds:g}s", self.words)) if seconds else self
 
 
 LOADS = {
+    "partners": Load(
+        "Direct messages, 2,000 × 1, 10 partners each", "send -n 2000 -k 1 --partners 10 --warmup 1s --duration 5s", preload=20_000
+    ),
     "100x10": Load("Direct messages, 100 × 10", SEND),
     "1000x1": Load("Direct messages, 1,000 × 1", "send -n 1000 -k 1 --warmup 2s --duration 5s"),
     "1x1": Load(
@@ -57,7 +67,7 @@ LOADS = {
     ),
     "day": Load(
         "1,000 sends/s from 200 connections",
-        "send -n 200 --rate 1000 --arrivals poisson --warmup 2s --duration 6s",
+        "send -n 200 --rate 1000 --arrivals poisson --spin 0.2ms --warmup 2s --duration 6s",
     ),
     "group32": Load(
         "Group of 1,000 online, 32 in flight", "fanout -g 1000 -k 32 --warmup 2s --duration 4s"
@@ -89,146 +99,19 @@ LOADS = {
         "send -n 100 --rate 200 --arrivals poisson --warmup 2s --duration 8s",
         node_count=3,
     ),
+    "three-far": Load(
+        "Three nodes, 10 ms round trip, 3,000 sends/s",
+        "send -n 200 --rate 3000 --warmup 2s --duration 5s",
+        node_count=3,
+        round_trip_ms=10,
+    ),
 }
-# Loads of servers of another kind, too.
-FANOUT = ("group32", "group1")
-# Doors of a node, by the settings that name them.
-DOORS = {
-    "tcp": ("WK_ADDR", "tcp://"),
-    "ws": ("WK_WSADDR", "ws://"),
-    "http": ("WK_HTTPADDR", ""),
-    "manager": ("WK_MANAGER_ADDR", ""),
-    "demo": ("WK_DEMO_ADDR", ""),
-    "cluster": ("WK_CLUSTER_ADDR", "tcp://"),
+# The loads that other kinds of server can run.
+PEER_LOADS = {
+    "nats": ("group32", "group1"),
+    "centrifugo": ("group32", "group1"),
+    "jetstream": tuple(name for name, load in LOADS.items() if load.node_count == 3),
 }
-SETTINGS = {
-    "WK_EXTERNAL_IP": "127.0.0.1",
-    "WK_EXTERNAL_AUTOGETEXTERNALIP": "false",
-    "WK_MODE": "release",
-    "GOMAXPROCS": "1",
-    "CENTRIFUGO_HTTP_SERVER_ADDRESS": "127.0.0.1",
-    "CENTRIFUGO_CLIENT_INSECURE": "true",
-    "CENTRIFUGO_CLIENT_ALLOWED_ORIGINS": "*",
-    "CENTRIFUGO_CHANNEL_WITHOUT_NAMESPACE_ALLOW_SUBSCRIBE_FOR_CLIENT": "true",
-    "CENTRIFUGO_CHANNEL_WITHOUT_NAMESPACE_ALLOW_PUBLISH_FOR_CLIENT": "true",
-    "CENTRIFUGO_USAGE_STATS_DISABLED": "true",
-}
-START_TIME_MAX = 60
-# For each node. v2.2.5 says that it is healthy, and refuses channels for another second or two; and what a new cluster does
-# after its start is not to count as load.
-SETTLE_TIME = 3
-# Linux draws the ports of outgoing connections above these.
-PORTS = range(20_000, 32_000)
-
-
-class Server(NamedTuple):
-    command: list[str]
-    # im, nats or centrifugo.
-    kind: str
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports of this machine where nobody listens."""
-    found: list[int] = []
-    for port in random.sample(PORTS, len(PORTS)):
-        try:
-            socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            continue
-        found.append(port)
-        if len(found) == count:
-            return found
-    sys.exit("no port is free")
-
-
-class Node(NamedTuple):
-    settings: dict[str, str]
-    # Where it answers once it serves.
-    answers: str
-
-
-class Start(NamedTuple):
-    """What starts a server on free ports."""
-
-    command: list[str]
-    nodes: list[Node]
-    # What tells `jindou bench` where it is.
-    words: list[str]
-
-
-def prepare(server: Server, load: Load) -> Start:
-    free = iter(free_ports(len(DOORS) * load.node_count))
-    places = [{door: f"127.0.0.1:{next(free)}" for door in DOORS} for _ in range(load.node_count)]
-    here = places[0]["tcp"]
-    port = here.partition(":")[2]
-    if server.kind == "nats":
-        return Start([*server.command, "-a", "127.0.0.1", "-p", port], [Node({}, here)], ["--target", f"nats://{here}"])
-    if server.kind == "centrifugo":
-        node = Node({"CENTRIFUGO_HTTP_SERVER_PORT": port}, here)
-        return Start(server.command, [node], ["--target", f"centrifugo://{here}"])
-    nodes = []
-    for number, doors in enumerate(places, 1):
-        settings = {name: scheme + doors[door] for door, (name, scheme) in DOORS.items()} | (load.settings or {})
-        if len(places) > 1:
-            settings |= {
-                "WK_CLUSTER_NODEID": str(number),
-                "WK_CLUSTER_APIURL": f"http://{doors['http']}",
-                "WK_CLUSTER_SERVERADDR": doors["cluster"],
-                "WK_CLUSTER_INITNODES": " ".join(f"{n}@{other['cluster']}" for n, other in enumerate(places, 1)),
-            }
-        nodes.append(Node(settings, f"http://{doors['http']}/health"))
-    target = f"{load.door}://" + ",".join(doors[load.door] for doors in places)
-    return Start(server.command, nodes, ["--target", target, "--http", f"http://{places[0]['http']}"])
-
-
-def is_healthy(answers: str) -> bool:
-    """Whether a server says that it serves, or listens where it says nothing."""
-    try:
-        if not answers.startswith("http"):
-            host, port = answers.rsplit(":", 1)
-            socket.create_connection((host, int(port)), timeout=START_TIME_MAX).close()
-            return True
-        here = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with here.open(answers, timeout=START_TIME_MAX) as answer:
-            return bool(answer.status == 200)
-    except OSError:
-        return False
-
-
-class NotServing(SystemExit):
-    """A server has not come up."""
-
-
-@contextmanager
-def serving(start: Start) -> Iterator[list[int]]:
-    """A server on empty directories; the processes of its nodes."""
-    program = start.command[0]
-    command = ["taskset", "-c", "0" if len(start.nodes) == 1 else "0,1", *start.command]
-    processes: list[subprocess.Popen[bytes]] = []
-    with tempfile.TemporaryDirectory() as folder, pathlib.Path(folder, "log").open("ab") as log:
-        try:
-            for number, node in enumerate(start.nodes):
-                env = {**os.environ, **SETTINGS, **node.settings, "WK_ROOTDIR": f"{folder}/{number}"}
-                processes.append(subprocess.Popen(command, env=env, cwd=folder, stdout=log, stderr=log))
-            until = time.monotonic() + START_TIME_MAX
-            while not all(is_healthy(node.answers) for node in start.nodes):
-                if has_one_ended(processes) or time.monotonic() > until:
-                    told = pathlib.Path(log.name).read_text(errors="replace")[-2000:]
-                    raise NotServing(f"{program} does not serve:\n{told}")
-                time.sleep(0.1)
-            time.sleep(SETTLE_TIME * len(start.nodes))
-            if has_one_ended(processes):
-                raise NotServing(f"{program} has ended")
-            yield [process.pid for process in processes]
-        finally:
-            for process in processes:
-                process.terminate()
-            for process in processes:
-                process.wait()
-
-
-def has_one_ended(processes: list[subprocess.Popen[bytes]]) -> bool:
-    return any(process.poll() is not None for process in processes)
 
 
 def read(report: dict[str, Any]) -> dict[str, Any]:
@@ -248,53 +131,54 @@ def read(report: dict[str, Any]) -> dict[str, Any]:
         "p50_ms": round(latency["p50_us"] / 1e3, 3),
         "p99_ms": round(latency["p99_us"] / 1e3, 3),
         "failures": report["failures"],
+        **{f"generator_{key}": value for key, value in report["generator"].items() if key in ("late_p50_us", "late_p99_us", "is_limit")},
     }
 
 
-def measure(bench: str, server: Server, load: Load, is_peer: bool) -> dict[str, Any]:
+def measure(bench: str, server: Server, load: Load, is_peer: bool, settle: float) -> dict[str, Any]:
     """A peer that does not come up loses its round, and the table says so."""
-    start = prepare(server, load)
     try:
-        with serving(start) as pids:
-            return put_on(bench, start, pids, load.words)
-    except NotServing as error:
+        with launch.serving(load.prepare(server), settle=settle, graceful=not is_peer) as running:
+            preload(bench, running, load)
+            return put_on(bench, running, load.words)
+    except launch.NotServing as error:
         if not is_peer:
             raise
         print(error, file=sys.stderr)
         return {"failures": ["in a round it did not come up"]}
 
 
-def put_on(bench: str, start: Start, pids: list[int], load: str) -> dict[str, Any]:
-    """Puts a load on a server that serves."""
+def preload(bench: str, running: Running, load: Load, cpus: Sequence[int] = ()) -> None:
+    if load.preload:
+        put_on(bench, running, f"{load.words} --warmup 0s --duration 2m --messages {load.preload} --unordered --prove 0", cpus)
+
+
+def put_on(bench: str, running: Running, load: str, cpus: Sequence[int] = ()) -> dict[str, Any]:
+    """Runs a load, by default on the second CPU."""
+    start, pids, relay = running.start, running.pids, running.relay
     with tempfile.NamedTemporaryFile() as report:
-        words = ["taskset", "-c", "1", bench, "bench", *shlex.split(load), *start.words]
-        words += ["--pin", "1", *(f"--pid={pid}" for pid in pids), "--json", report.name]
-        busy = machine.Busy(pids)
-        done = subprocess.run(words, capture_output=True, text=True, check=False)
+        words = launch.pinned(cpus or launch.CPUS[:2][-1:], [bench, "bench", *shlex.split(load), *start.words])
+        words += [*(f"--pid={pid}" for pid in pids), "--json", report.name]
+        busy = machine.Busy([*pids, relay.pid] if relay else pids)
+        network: dict[str, float] = {}
+        with relay.measuring(network) if relay else contextlib.nullcontext():
+            done = subprocess.run(words, capture_output=True, text=True, check=False)
         others = busy.others()
         # Whoever loses or doubles messages is told so, and measured all the same.
         if done.returncode:
             print(f"{start.command[0]}, {load}:\n{done.stdout}{done.stderr}", file=sys.stderr)
         text = pathlib.Path(report.name).read_text()
         figures = read(json.loads(text)) if text else {"failures": [done.stderr.strip().rpartition("\n")[2]]}
-        return {**figures, "others_cores": others}
+        return {**figures, **network, "others_cores": others}
 
 
 def read_server(words: list[str]) -> Server:
     kind, colon, program = words[0].partition(":")
     if not colon:
         kind, program = "im", words[0]
-    if kind not in ("im", "nats", "centrifugo"):
-        sys.exit(f"{kind}: is neither nats: nor centrifugo:")
+    if kind not in launch.KINDS:
+        sys.exit(f"unknown server kind {kind}; expected nats, jetstream or centrifugo")
     return Server([found(program), *words[1:]], kind)
-
-
-def found(program: str) -> str:
-    """Where a program is, from any folder."""
-    path = shutil.which(program)
-    if path is None:
-        sys.exit(f"{program} is not there")
-    return str(pathlib.Path(path).resolve())
 
 
 def main() -> None:
@@ -302,6 +186,8 @@ def main() -> None:
     parser.add_argument("servers", nargs="*", metavar="NAME=COMMAND")
     parser.add_argument("--load", action="append", choices=LOADS, help="only these; each may be given")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, help="measured time of each run (default: depends on the load)")
+    parser.add_argument("--settle", type=float, default=launch.SETTLE_TIME, help="seconds to wait per node after startup")
     parser.add_argument("--bench", help="whose `bench` puts the load on; the first server's when left out")
     parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="what was measured")
     parser.add_argument("--page", type=pathlib.Path, metavar="FILE", help="gets the tables of --json")
@@ -321,7 +207,7 @@ def measure_all(options: argparse.Namespace) -> dict[str, Any]:
     named = (server.split("=", 1) for server in options.servers)
     servers = {name: read_server(shlex.split(words)) for name, words in named}
     bench = found(options.bench) if options.bench else next(iter(servers.values())).command[0]
-    loads = {name: LOADS[name] for name in options.load or LOADS}
+    loads = {name: LOADS[name].lasting(options.seconds) for name in options.load or LOADS}
     data: dict[str, Any] = {
         "method": "bench/turns.py: servers in turns, each on an empty directory and a CPU of its own, the generator on "
         "another; µs are CPU time for each unit",
@@ -341,12 +227,14 @@ def measure_all(options: argparse.Namespace) -> dict[str, Any]:
         known = {**before["loads"], **data["loads"]}
         data["loads"] = {name: known[name] for name in (*LOADS, *known) if name in known}
         data["runs"] = [run for run in before["runs"] if run["load"] not in loads]
+        for run in data["runs"]:
+            data["servers"].setdefault(run["server"], before["servers"][run["server"]])
     for name, load in loads.items():
         for number in range(1, options.rounds + 1):
             for place, (who, server) in enumerate(servers.items()):
-                if server.kind != "im" and name not in FANOUT:
+                if server.kind != "im" and name not in PEER_LOADS[server.kind]:
                     continue
-                run = {"load": name, "round": number, "server": who, **measure(bench, server, load, place > 0)}
+                run = {"load": name, "round": number, "server": who, **measure(bench, server, load, place > 0, options.settle)}
                 print(json.dumps(run, ensure_ascii=False), file=sys.stderr, flush=True)
                 data["runs"].append(run)
                 # A run of hours that is broken off keeps what it has.

@@ -1,0 +1,241 @@
+"""Starts servers on empty directories and free loopback ports."""
+import contextlib
+import json
+import os
+import pathlib
+import random
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import relay
+
+KINDS = ("im", "nats", "jetstream", "centrifugo")
+# The setting and URL scheme of each listener.
+LISTENERS = {
+    "tcp": ("WK_ADDR", "tcp://"),
+    "ws": ("WK_WSADDR", "ws://"),
+    "http": ("WK_HTTPADDR", ""),
+    "manager": ("WK_MANAGER_ADDR", ""),
+    "demo": ("WK_DEMO_ADDR", ""),
+    "cluster": ("WK_CLUSTER_ADDR", "tcp://"),
+}
+SETTINGS = {
+    "WK_EXTERNAL_IP": "127.0.0.1",
+    "WK_EXTERNAL_AUTOGETEXTERNALIP": "false",
+    "WK_MODE": "release",
+    "GOMAXPROCS": "1",
+    "CENTRIFUGO_HTTP_SERVER_ADDRESS": "127.0.0.1",
+    "CENTRIFUGO_CLIENT_INSECURE": "true",
+    "CENTRIFUGO_CLIENT_ALLOWED_ORIGINS": "*",
+    "CENTRIFUGO_CHANNEL_WITHOUT_NAMESPACE_ALLOW_SUBSCRIBE_FOR_CLIENT": "true",
+    "CENTRIFUGO_CHANNEL_WITHOUT_NAMESPACE_ALLOW_PUBLISH_FOR_CLIENT": "true",
+    "CENTRIFUGO_USAGE_STATS_DISABLED": "true",
+}
+START_TIME_MAX = 60
+# Seconds per node. v2.2.5 rejects channels for a second or two after it reports healthy, and a new cluster's own work
+# must not count as load.
+SETTLE_TIME = 3
+# Below Linux's ephemeral ports.
+PORTS = range(20_000, 32_000)
+CPUS = sorted(os.sched_getaffinity(0))
+
+
+class Server(NamedTuple):
+    command: list[str]
+    # One of KINDS.
+    kind: str = "im"
+
+
+class Node(NamedTuple):
+    settings: dict[str, str]
+    # A readiness URL, or HOST:PORT if the server has none.
+    probe: str
+    # Contents of the file passed with -c.
+    config: str = ""
+
+
+class Start(NamedTuple):
+    """A server that is ready to be started."""
+
+    command: list[str]
+    nodes: list[Node]
+    # Arguments that point `jindou bench` at it.
+    words: list[str]
+    round_trip_ms: float
+    # The cluster port behind each port of the relay.
+    relayed: dict[int, int]
+
+
+class Running(NamedTuple):
+    start: Start
+    processes: list[subprocess.Popen[bytes]]
+    relay: relay.Relay | None
+
+    @property
+    def pids(self) -> list[int]:
+        return [process.pid for process in self.processes]
+
+
+class NotServing(SystemExit):
+    """A server failed to start."""
+
+
+def found(program: str) -> str:
+    """Where a program is, from any folder."""
+    path = shutil.which(program)
+    if path is None:
+        sys.exit(f"{program} is not there")
+    return str(pathlib.Path(path).resolve())
+
+
+def free_ports(count: int) -> list[int]:
+    """Ports of this machine where nobody listens."""
+    found: list[int] = []
+    for port in random.sample(PORTS, len(PORTS)):
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            continue
+        found.append(port)
+        if len(found) == count:
+            return found
+    sys.exit("no port is free")
+
+
+def prepare(
+    server: Server, node_count: int = 1, settings: dict[str, str] | None = None, transport: str = "tcp", round_trip_ms: float = 0
+) -> Start:
+    """With a round trip, nodes advertise the relay's ports to each other. Clients connect directly."""
+    names = [*LISTENERS, "relay"]
+    free = iter(free_ports(len(names) * node_count))
+    ports = [{name: next(free) for name in names} for _ in range(node_count)]
+    addresses = [{name: f"127.0.0.1:{port}" for name, port in own.items()} for own in ports]
+    peers = [own["relay" if round_trip_ms else "cluster"] for own in addresses]
+    scheme = transport if server.kind == "im" else server.kind
+    words = ["--target", f"{scheme}://" + ",".join(own[transport] for own in addresses)]
+    first = addresses[0]
+    if server.kind == "nats":
+        nodes = [Node({}, first["tcp"], json.dumps({"listen": first["tcp"]}))]
+    elif server.kind == "centrifugo":
+        nodes = [Node({"CENTRIFUGO_HTTP_SERVER_PORT": str(ports[0]["tcp"])}, first["tcp"])]
+    elif server.kind == "jetstream":
+        nodes = [jetstream_node(number, own, peers) for number, own in enumerate(addresses, 1)]
+    else:
+        nodes = [im_node(number, own, peers) for number, own in enumerate(addresses, 1)]
+        words += ["--http", f"http://{first['http']}"]
+    for node in nodes:
+        node.settings.update(settings or {})
+    return Start(server.command, nodes, words, round_trip_ms, {own["relay"]: own["cluster"] for own in ports})
+
+
+def im_node(number: int, addresses: dict[str, str], peers: list[str]) -> Node:
+    settings = {setting: scheme + addresses[name] for name, (setting, scheme) in LISTENERS.items()}
+    if len(peers) > 1:
+        settings |= {
+            "WK_CLUSTER_NODEID": str(number),
+            "WK_CLUSTER_APIURL": f"http://{addresses['http']}",
+            "WK_CLUSTER_SERVERADDR": peers[number - 1],
+            "WK_CLUSTER_INITNODES": " ".join(f"{n}@{peer}" for n, peer in enumerate(peers, 1)),
+        }
+    return Node(settings, f"http://{addresses['http']}/readyz")
+
+
+def jetstream_node(number: int, addresses: dict[str, str], peers: list[str]) -> Node:
+    own = peers[number - 1]
+    routes = [f"nats://{peer}" for peer in peers if peer != own]
+    config = {
+        "server_name": f"node-{number}",
+        "listen": addresses["tcp"],
+        "http": addresses["http"],
+        "jetstream": {"store_dir": f"./{number}", "sync_interval": "always"},
+        "cluster": {"name": "bench", "listen": addresses["cluster"], "advertise": own, "routes": routes},
+    }
+    return Node({}, f"http://{addresses['http']}/healthz", json.dumps(config, indent=1))
+
+
+def get(url: str) -> str:
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(url, timeout=START_TIME_MAX) as response:
+        return str(response.read().decode())
+
+
+def is_ready(probe: str) -> bool:
+    try:
+        if probe.startswith("http"):
+            get(probe)
+        else:
+            host, port = probe.rsplit(":", 1)
+            socket.create_connection((host, int(port)), timeout=START_TIME_MAX).close()
+    except urllib.error.HTTPError as error:
+        # v2.2.5 has only /health.
+        return error.code == 404 and probe.endswith("/readyz") and is_ready(probe.replace("/readyz", "/health"))
+    except OSError:
+        return False
+    return True
+
+
+def has_one_ended(processes: list[subprocess.Popen[bytes]]) -> bool:
+    return any(process.poll() is not None for process in processes)
+
+
+def pinned(cpus: Sequence[int], command: list[str]) -> list[str]:
+    return ["taskset", "-c", ",".join(map(str, cpus)), *command]
+
+
+@contextlib.contextmanager
+def process(command: list[str], log: pathlib.Path, folder: pathlib.Path, settings: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
+    environment = {**os.environ, **settings}
+    with log.open("wb") as out, subprocess.Popen(command, env=environment, cwd=folder, stdout=out, stderr=out) as child:
+        try:
+            yield child
+        finally:
+            child.kill()
+
+
+@contextlib.contextmanager
+def serving(
+    start: Start, cpus: Sequence[int] = (), settle: float = SETTLE_TIME, logs: pathlib.Path | None = None, graceful: bool = False
+) -> Iterator[Running]:
+    """By default one node gets the first CPU, and several share two. Instrumented builds need a graceful stop to write profiles."""
+    # Unwind on SIGTERM, so that no node is left running.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    with contextlib.ExitStack() as stack:
+        folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        delaying = stack.enter_context(relay.running(start.relayed, start.round_trip_ms)) if start.round_trip_ms else None
+        processes, paths = [], []
+        for number, node in enumerate(start.nodes, 1):
+            command = pinned(cpus or CPUS[: min(2, len(start.nodes))], start.command)
+            if node.config:
+                (folder / f"{number}.conf").write_text(node.config)
+                command += ["-c", f"{number}.conf"]
+            paths.append((logs or folder) / f"node-{number}.log")
+            settings = {**SETTINGS, **node.settings, "WK_ROOTDIR": f"{folder}/{number}"}
+            processes.append(stack.enter_context(process(command, paths[-1], folder, settings)))
+        if not wait_ready(start.nodes, processes, settle):
+            tails = "\n".join(path.read_text(errors="replace")[-1000:] for path in paths)
+            raise NotServing(f"{start.command[0]} did not become ready:\n{tails}")
+        yield Running(start, processes, delaying)
+        if graceful:
+            for child in processes:
+                child.terminate()
+            for child in processes:
+                child.wait()
+
+
+def wait_ready(nodes: list[Node], processes: list[subprocess.Popen[bytes]], settle: float) -> bool:
+    deadline = time.monotonic() + START_TIME_MAX
+    while not all(is_ready(node.probe) for node in nodes):
+        if has_one_ended(processes) or time.monotonic() > deadline:
+            return False
+        time.sleep(0.1)
+    time.sleep(settle * len(nodes))
+    return not has_one_ended(processes)
