@@ -604,16 +604,21 @@ batch:
   #sizeMax: 64KiB
 
 storage:
-  # block cache size of the state store
+  # total block cache size of the state store; 0: 16MiB per partition, at least 32MiB
   # (1MiB to 1024GiB)
-  #cacheMax: 32MiB
+  #cacheMax: 0
+
+  # independent databases of the state store, at most one per Raft group; raising it copies the
+  # state at the next start, and lowering it has no effect; 0: derived from the shard count
+  # (0 to 32)
+  #partitionCount: 0
 
   # fsync interval of the state store; the Raft log covers newer writes
   # (100ms to 1h)
   #persistInterval: 5s
 
   # free disk space below which new data is rejected; 0: 5% of the file system, between 1GiB and
-  # 2GiB, at most half of it
+  # 2GiB (256MiB per state partition if that is more), at most half of it
   # (16MiB to 1024GiB)
   #diskReserve: 0
 

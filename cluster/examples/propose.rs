@@ -110,6 +110,7 @@ fn open(path: PathBuf) -> Storage {
         path,
         node: NodeId(1),
         layout: SlotLayout::one_to_one(RAFT_GROUP_COUNT),
+        partitioning: jindou_storage::Partitioning::AtLeast(1),
         state_cache_size: 32 << 20,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 1,

@@ -2,7 +2,7 @@
 //! for storage, peers and logs.
 
 use jindou_net::FdLimit;
-use jindou_storage::{EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX};
+use jindou_storage::{EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, PARTITION_FD_COUNT_MAX};
 
 /// With a lower limit there is little left for connections.
 const LIMIT_MIN: u64 = 1024;
@@ -49,6 +49,12 @@ impl FdBudget {
                 + accepts.saturating_mul(sockets),
             links: links_per_peer.saturating_mul(peers),
         }
+    }
+
+    /// Adds the state partitions, whose count is known only once the storage is open.
+    pub(super) fn with_partitions(self, count: u16) -> Self {
+        let more = u64::from(count.saturating_sub(1)) * PARTITION_FD_COUNT_MAX as u64;
+        Self { internal: self.internal + more, ..self }
     }
 
     /// The budget for client and backend connections.

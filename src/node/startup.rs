@@ -17,7 +17,9 @@ use jindou_net::{
     Admission, DriverKind, NetSettings, PerAddressLimit, Probe, ShardsSettings, allowed_cpus, probe,
 };
 use jindou_plugins::PluginService;
-use jindou_storage::{OnIdle, Storage, StorageError, StorageOptions, data_dir::DataDir};
+use jindou_storage::{
+    OnIdle, Partitioning, Storage, StorageError, StorageOptions, data_dir::DataDir,
+};
 
 use super::{
     RunningShards,
@@ -64,7 +66,6 @@ pub(super) fn start(
     let api_ports = listeners.api_ports();
     let peers = config.cluster.init_nodes.len();
     let fd_budget = FdBudget::new(file_max, shard_count, listeners.count(), peers);
-    fd_budget.log_capacity(config.limits.connection_max);
     let watchdog = ShutdownWatchdog::start(config.limits.drain_time_max)?;
 
     let layout = settings::slot_layout(config, DataDir::read_layout(&config.data_dir)?);
@@ -90,10 +91,12 @@ pub(super) fn start(
         &running,
     )?;
     let storage = Arc::new(storage);
+    let fd_budget = fd_budget.with_partitions(storage.partition_count());
+    fd_budget.log_capacity(config.limits.connection_max);
     let cluster = ClusterParts::new(cluster, &storage, &health, fd_budget.nodes())?;
     disk_watchdog::start(&config.data_dir, health.clone())?;
     disk_space::start_usage_monitor(config.data_dir.clone(), health.clone())?;
-    space_monitor.start()?;
+    space_monitor.start(storage.partition_count())?;
     let node = NodeId(config.cluster.node_id.into());
     let shard_set = Shards::new(shard_count);
     let webhooks = Webhooks::start(
@@ -180,7 +183,7 @@ pub(super) fn start(
         // Storage failed before it could stop the shards.
         stop.drain();
     }
-    tracing::info!(target: FOCUS, version = env!("JINDOU_VERSION"), node = config.cluster.node_id, shards = shard_count, data_dir = %config.data_dir.display(), "node started");
+    tracing::info!(target: FOCUS, version = env!("JINDOU_VERSION"), node = config.cluster.node_id, shards = shard_count, partitions = storage.partition_count(), data_dir = %config.data_dir.display(), "node started");
     systemd::notify("READY=1", "node started");
     Ok(RunningNode {
         shards,
@@ -227,7 +230,7 @@ fn notify_when_ready(
     Ok(sender)
 }
 
-/// Opens the data directory and forwards sync notifications to every shard. A storage failure stops
+/// Opens the data directory and forwards sync notifications to their shards. A storage failure stops
 /// the node, and no further write is acknowledged.
 fn open_storage(
     config: &Config,
@@ -249,15 +252,25 @@ fn open_storage(
             }
         }
     };
+    let (shard_count, group_count) = (settings::shard_count(config), layout.group_count);
+    let partitioning = match config.storage.partition_count {
+        Some(count) => Partitioning::AtLeast(count.min(group_count)),
+        None => Partitioning::Auto { shard_count, group_count },
+    };
     let on_synced = {
         let running = running.clone();
         move |moved: &[(RaftGroupId, LogId)]| {
-            for sender in &senders {
-                // The shard may have exited.
-                let _ = sender.send(moved.to_vec());
-            }
-            if let Some(running) = running.get() {
-                running.wake();
+            for (shard, sender) in (0..shard_count).zip(&senders) {
+                let mut hosted = moved.to_vec();
+                hosted.retain(|(raft_group, _)| ShardId::of(*raft_group, shard_count).0 == shard);
+                // Sending fails if the shard has exited.
+                if !hosted.is_empty()
+                    && sender.send(hosted).is_ok()
+                    && let Some(waker) =
+                        running.get().and_then(|running| running.wakers.get(usize::from(shard)))
+                {
+                    waker.wake();
+                }
             }
         }
     };
@@ -265,6 +278,7 @@ fn open_storage(
         path: config.data_dir.clone(),
         node: NodeId(config.cluster.node_id.into()),
         layout,
+        partitioning,
         state_cache_size: config.storage.cache_max,
         open_count_max: fd_budget.open_count,
         wal_count,

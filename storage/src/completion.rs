@@ -4,7 +4,13 @@
 //! thread enqueues all responses of a batch, then calls each shard's wake function once. That
 //! function writes to an eventfd, so the shard's I/O driver sees an ordinary completion.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use jindou_core::model::{
@@ -63,6 +69,8 @@ struct ShardQueue {
     id: ShardId,
     queue: flume::Sender<Completion>,
     wake: Wake,
+    /// Bytes reported as persisted, by all partitions. Wraps around.
+    persisted_size: AtomicUsize,
 }
 
 /// The sending end of a shard's completion queue. It needs no limit of its own, because the request
@@ -73,7 +81,7 @@ pub struct CompletionSender(Arc<ShardQueue>);
 /// Creates a shard's completion queue. `wake` is called after each batch of responses.
 pub fn completions(shard: ShardId, wake: Wake) -> (CompletionSender, flume::Receiver<Completion>) {
     let (queue, receiver) = flume::unbounded();
-    let shard = ShardQueue { id: shard, queue, wake };
+    let shard = ShardQueue { id: shard, queue, wake, persisted_size: AtomicUsize::new(0) };
     (CompletionSender(Arc::new(shard)), receiver)
 }
 
@@ -120,7 +128,7 @@ impl Done {
     }
 }
 
-/// Smaller `Persisted` reports do not wake the shard.
+/// `Persisted` reports wake the shard once per this many bytes.
 const REPORT_SIZE_MIN: usize = 64 << 10;
 
 /// A storage thread's batch of responses. Publishing it wakes each shard once.
@@ -141,7 +149,8 @@ impl Responses {
     /// left for its next wake-up.
     pub fn persisted(&mut self, sender: &CompletionSender, size: usize) {
         sender.push(Completion::Persisted { size });
-        if size >= REPORT_SIZE_MIN {
+        let before = sender.0.persisted_size.fetch_add(size, Ordering::Relaxed);
+        if before % REPORT_SIZE_MIN + size >= REPORT_SIZE_MIN {
             self.schedule_wake(sender.clone());
         }
     }

@@ -5,7 +5,7 @@
 //!        LOCK       held with flock while a process uses the directory
 //!        log/       fjall database: Raft log and votes
 //!        log.*.wal  write-ahead logs: entries not yet in the log database
-//!        state/     fjall database: applied state
+//!        state*     fjall databases: applied state (`state/partition/layout.rs`)
 //!        *.synced   sync markers: the last fsynced commit of each database
 //!        install/   incoming snapshots
 //!        scrub.progress, before-repair-*/     see `disk/scrub.rs`, `salvage/swap.rs`
@@ -31,7 +31,7 @@ use crate::salvage::swap;
 /// The format that this build writes, and the newest it reads. Opening an older directory raises
 /// its version before any other change, so older builds reject it from then on. Data migrations are
 /// in `state/migrate/`; docs/internals/storage-formats.md lists the formats.
-pub const FORMAT_VERSION: u32 = 8;
+pub const FORMAT_VERSION: u32 = 9;
 
 const FORMAT_MAGIC: &str = "jindou";
 pub(crate) const FORMAT_FILE: &str = "FORMAT";
@@ -203,7 +203,7 @@ impl DataDir {
         self.root.join("log")
     }
 
-    /// The state database.
+    /// The state database of a node with one partition.
     pub fn state(&self) -> PathBuf {
         self.root.join("state")
     }

@@ -151,7 +151,9 @@ pub(crate) fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
 /// `repair.swap/` if the swap had begun.
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
-    #[error("the keyspace names in state/keyspaces/0 are lost and cannot be inferred")]
+    #[error(
+        "the keyspace names in keyspaces/0 of a state database are lost and cannot be inferred"
+    )]
     CatalogLost,
     #[error(
         "the disk returned different data on a second read; copy the directory to a healthy disk"

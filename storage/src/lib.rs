@@ -12,7 +12,7 @@
 //!   │◄─────── completion queue, one wake ─────┤
 //!   │                                         │
 //! shard ──persist, read, snapshot, install─► state thread ► state/ periodic fsync; the
-//!                                                                  log covers the rest
+//!                                           (one per partition)    log covers the rest
 //! ```
 //!
 //! Submitting a request never blocks, and never fails except with [`LogFull`]. The response arrives
@@ -72,7 +72,10 @@ mod tests;
 pub use completion::{
     Completion, CompletionSender, Done, Outcome, Responses, Wake, completions, wait,
 };
-pub use disk::{free_space::Volume, scrub::ScrubStats};
+pub use disk::{
+    free_space::{Volume, disk_usage},
+    scrub::ScrubStats,
+};
 pub use error::{OpenError, StorageError};
 pub use idle::OnIdle;
 pub use memory::{MemoryLog, MemoryState};
@@ -80,8 +83,13 @@ pub use raft_log::{
     DiskLog, LogFull, LogOptions, LogState, LogStorage, OnFatal, WAL_APPEND_SIZE_MAX, Wal,
     WalWrite, entries_size,
 };
-pub use state::{DiskState, OnSynced, OpenedRaftGroup, SnapshotReader, StateOptions, StateStorage};
-pub use storage::{EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, Storage, StorageOptions};
+pub use state::{
+    DiskState, OnSynced, OpenedRaftGroup, PartitionedState, Partitioning, SnapshotReader,
+    StateOptions, StateStorage,
+};
+pub use storage::{
+    EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, PARTITION_FD_COUNT_MAX, Storage, StorageOptions,
+};
 
 /// Size limit of a [`Read::Messages`](jindou_core::model::row::Read::Messages) response: payload bytes
 /// plus 64 per message. The first message may exceed it.

@@ -1,4 +1,4 @@
-//! Opens a node's data directory with both databases.
+//! Opens a node's data directory with its log and state.
 
 use std::{fs::File, path::PathBuf, sync::Arc, thread, time::Duration};
 
@@ -13,13 +13,16 @@ use crate::{
     error::OpenError,
     idle::OnIdle,
     raft_log::{DiskLog, LogOptions, LogStorage, OnFatal, Wal},
-    state::{DiskState, OnSynced, StateOptions, StateStorage},
+    state::{OnSynced, PartitionedState, Partitioning, StateOptions, StateStorage},
 };
 
 /// The default limit on cached table descriptors.
 pub const OPEN_COUNT_MAX: usize = 512 + 64;
 /// Additional descriptors for journals, locks, compactions and installs.
 pub const EXTRA_FD_COUNT_MAX: usize = 48;
+/// Additional descriptors for each state partition after the first: the same kinds, and fjall's
+/// rounding of its share of the cached tables.
+pub const PARTITION_FD_COUNT_MAX: usize = 40;
 
 /// Options for [`Storage::open`].
 #[derive(Clone)]
@@ -30,9 +33,11 @@ pub struct StorageOptions {
     pub node: NodeId,
     /// The cluster's slot layout, which never changes.
     pub layout: SlotLayout,
-    /// The state database's block cache size ([`StateOptions::cache_size`]).
+    /// The number of state databases.
+    pub partitioning: Partitioning,
+    /// Their total block cache size ([`StateOptions::cache_size`]).
     pub state_cache_size: u64,
-    /// Maximum open tables across both databases. At least 9; usually [`OPEN_COUNT_MAX`].
+    /// Maximum open tables across all databases. At least 9; usually [`OPEN_COUNT_MAX`].
     pub open_count_max: usize,
     /// The number of shards that can write a WAL ([`LogOptions::wal_count`]).
     pub wal_count: u16,
@@ -40,7 +45,7 @@ pub struct StorageOptions {
     pub state_sync_interval: Duration,
     /// Called when a database fails. The process must stop acknowledging writes and exit.
     pub on_fatal: OnFatal,
-    /// Called on the state thread when applied positions become durable.
+    /// Called on a state thread when applied positions become durable.
     pub on_synced: OnSynced,
     /// Called on each storage thread when it becomes idle.
     pub on_idle: OnIdle,
@@ -50,13 +55,13 @@ pub struct StorageOptions {
 pub struct Storage {
     scrubber: Scrubber,
     log: Arc<DiskLog>,
-    state: Arc<DiskState>,
+    state: Arc<PartitionedState>,
     dir: DataDir,
     written_ms: Option<i64>,
 }
 
 impl Storage {
-    /// Opens or creates the data directory and starts the storage threads. Both databases recover
+    /// Opens or creates the data directory and starts the storage threads. All databases recover
     /// in parallel.
     pub fn open(options: &StorageOptions) -> Result<Self, OpenError> {
         let dir = DataDir::open(&options.path, options.node, options.layout)?;
@@ -79,7 +84,14 @@ impl Storage {
         let (log, state) = thread::scope(|scope| {
             let log = scope.spawn(|| DiskLog::prepare(&log_options, options.on_fatal.clone()));
             let state = scope.spawn(|| {
-                DiskState::open(&state_options, options.on_fatal.clone(), options.on_synced.clone())
+                let StorageOptions { partitioning, on_fatal, on_synced, .. } = options;
+                PartitionedState::open(
+                    dir.root(),
+                    *partitioning,
+                    &state_options,
+                    on_fatal,
+                    on_synced,
+                )
             });
             (log.join(), state.join())
         });
@@ -112,6 +124,11 @@ impl Storage {
         self.state.clone()
     }
 
+    /// The number of state partitions.
+    pub fn partition_count(&self) -> u16 {
+        self.state.count()
+    }
+
     /// Counters of the background checksum scrub. Never waits for the disk.
     pub fn scrub_stats(&self) -> ScrubStats {
         self.scrubber.stats()
@@ -127,7 +144,7 @@ impl Storage {
         self.written_ms
     }
 
-    /// Finishes queued requests, syncs the state and closes both databases. Remaining handles fail
+    /// Finishes queued requests, syncs the state and closes all databases. Remaining handles fail
     /// with [`StorageError::Closed`](crate::StorageError::Closed).
     pub fn close(&self) {
         self.scrubber.stop();

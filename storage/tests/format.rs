@@ -19,8 +19,8 @@ use jindou_core::model::{
     },
 };
 use jindou_storage::{
-    DiskLog, DiskState, LogOptions, LogState, LogStorage, Outcome, StateOptions, StateStorage,
-    Storage, StorageOptions, completions,
+    DiskLog, DiskState, LogOptions, LogState, LogStorage, Outcome, Partitioning, StateOptions,
+    StateStorage, Storage, StorageOptions, completions,
     data_dir::{DataDir, FORMAT_VERSION},
     salvage::{RebuildPlan, Salvage},
     wait,
@@ -31,6 +31,7 @@ const RAFT_GROUP: RaftGroupId = RaftGroupId(21);
 /// The expected state hash of each format's fixture.
 const HASHES: [u128; FORMAT_VERSION as usize] = [
     248_821_568_922_727_854_783_515_849_219_345_442_417,
+    110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
@@ -167,8 +168,8 @@ fn write_fixture(path: &Path) {
     }
     let log = dir.log();
     drop((dir, receiver));
-    // Reopen to trim the journals.
-    open(path).close();
+    // This also trims the journals.
+    repartition(path);
     let options =
         LogOptions { wal_count: 1, batch_delay: Duration::from_hours(1), ..LogOptions::new(log) };
     let log = DiskLog::open(&options, Arc::new(|e| panic!("{e}"))).unwrap();
@@ -204,6 +205,7 @@ fn options(path: &Path) -> StorageOptions {
         path: path.to_owned(),
         node: NODE,
         layout: SlotLayout::one_to_one(64),
+        partitioning: Partitioning::AtLeast(1),
         state_cache_size: 32 << 20,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 0,
@@ -216,6 +218,11 @@ fn options(path: &Path) -> StorageOptions {
 
 fn open(path: &Path) -> Storage {
     Storage::open(&options(path)).unwrap()
+}
+
+fn repartition(path: &Path) {
+    let options = StorageOptions { partitioning: Partitioning::AtLeast(2), ..options(path) };
+    assert_eq!(Storage::open(&options).unwrap().partition_count(), 2);
 }
 
 fn tar(mode: &str, version: u32, dir: &Path) {
@@ -278,6 +285,14 @@ fn every_format_opens_without_loss() {
         unpack(version, dir.path());
         check(dir.path(), version);
     }
+}
+
+#[test]
+fn format_8_is_repartitioned() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack(8, dir.path());
+    repartition(dir.path());
+    check(dir.path(), 8);
 }
 
 #[test]

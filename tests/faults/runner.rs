@@ -150,6 +150,8 @@ pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<()
             environment.push(("LD_PRELOAD", library.to_str().unwrap()));
             // The path is relative to each node's working directory.
             environment.push(("JINDOU_SHIM_FAULT", FAULT));
+            // Faults name the files of a single state partition.
+            environment.push(("WK_STORAGE_PARTITIONCOUNT", "1"));
         }
         let Some(mut cluster) =
             Cluster::start_on(network, scenario.nodes, &environment, scenario.volume_size)

@@ -26,6 +26,7 @@ fn open(path: &Path) -> Storage {
         path: path.to_owned(),
         node: NodeId(1),
         layout: SlotLayout::one_to_one(64),
+        partitioning: jindou_storage::Partitioning::AtLeast(1),
         state_cache_size: 32 << 20,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 1,

@@ -41,7 +41,8 @@ impl Monitor {
     }
 
     /// Call once the storage is open. Polls now, and then until the process exits.
-    pub(in crate::node) fn start(mut self) -> io::Result<()> {
+    pub(in crate::node) fn start(mut self, partition_count: u16) -> io::Result<()> {
+        self.space.partition_count = partition_count;
         let mut has_failed = false;
         let mut poll = move || match self.poll() {
             Ok(()) => {

@@ -16,6 +16,8 @@ pub(super) struct Space {
     /// The size that the ballast file should have.
     pub(super) ballast: u64,
     pub(super) is_low: bool,
+    /// State partitions, all of which may flush and compact at once.
+    pub(super) partition_count: u16,
 }
 
 impl Space {
@@ -23,10 +25,11 @@ impl Space {
     pub(super) fn next(self, volume: Volume, reserve: Option<u64>, data_size: u64) -> Self {
         let Volume { size, free } = volume;
         // Half of it must hold the memtables, which are flushed after writes have stopped, and a compaction.
-        let reserve = reserve.unwrap_or((size / 20).clamp(1024 * MIB, 2048 * MIB).min(size / 2));
+        let reserve_max = (u64::from(self.partition_count) * 256 * MIB).max(2048 * MIB);
+        let reserve = reserve.unwrap_or((size / 20).clamp(1024 * MIB, reserve_max).min(size / 2));
         // A recovery rewrites the journals, which are no larger than the data.
         let ballast = data_size.clamp(64 * MIB, 256 * MIB).next_power_of_two().min(reserve / 2);
-        let next = Self { free, reserve, ballast, is_low: false };
+        let next = Self { free, reserve, ballast, is_low: false, ..self };
         Self { is_low: free < if self.is_low { next.resume_at() } else { reserve }, ..next }
     }
 
@@ -75,6 +78,8 @@ mod tests {
         let reserve =
             |mib| Space::default().next(Volume { size: mib * MIB, free: 0 }, None, 0).reserve / MIB;
         assert_eq!([0, 400, 4_000, 30_000, 1 << 20].map(reserve), [0, 200, 1_024, 1_500, 2_048]);
+        let large = Space { partition_count: 32, ..Space::default() };
+        assert_eq!(large.next(Volume { size: 1 << 40, free: 0 }, None, 0).reserve, 8_192 * MIB);
     }
 
     #[test]

@@ -2,14 +2,13 @@
 
 use std::{
     fs, io,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     thread,
     time::Duration,
 };
 
-use jindou_storage::Volume;
+use jindou_storage::{Volume, disk_usage};
 
 use super::BALLAST_FILE;
 use crate::node::{health::NodeHealth, process_metrics};
@@ -57,11 +56,7 @@ fn disk_size(path: &Path) -> u64 {
     entries
         .flatten()
         .filter(|entry| entry.file_name() != BALLAST_FILE)
-        .map(|entry| match entry.metadata() {
-            Ok(meta) if meta.is_dir() => disk_size(&entry.path()),
-            Ok(meta) => meta.blocks().saturating_mul(512),
-            Err(_) => 0,
-        })
+        .map(|entry| disk_usage(&entry.path()))
         .sum()
 }
 

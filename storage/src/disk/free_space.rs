@@ -1,6 +1,6 @@
 //! File system capacity and free space.
 
-use std::{io, path::Path};
+use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path};
 
 use nix::sys::statvfs::statvfs;
 
@@ -30,6 +30,18 @@ impl Volume {
     /// Space that snapshots must leave for the log and applied rows: 10%, at most 1 GiB.
     pub(crate) fn reserve(&self) -> u64 {
         (self.size / 10).min(RESERVE_SIZE_MAX)
+    }
+}
+
+/// The space that a file or directory tree occupies. Files deleted during the scan count as 0.
+pub fn disk_usage(path: &Path) -> u64 {
+    match fs::symlink_metadata(path) {
+        Ok(meta) if meta.is_dir() => {
+            let entries = fs::read_dir(path).into_iter().flatten().flatten();
+            entries.map(|entry| disk_usage(&entry.path())).sum()
+        }
+        Ok(meta) => meta.blocks().saturating_mul(512),
+        Err(_) => 0,
     }
 }
 

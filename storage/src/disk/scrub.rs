@@ -20,6 +20,7 @@ use flume::RecvTimeoutError;
 use crate::{
     fjall_internals::data_files::{self, DataFile},
     mutex::lock,
+    state::{Partition, partition::layout},
 };
 
 pub(crate) const PROGRESS_FILE: &str = "scrub.progress";
@@ -183,8 +184,10 @@ impl Scrub {
     fn targets(&self) -> io::Result<BTreeMap<PathBuf, Target>> {
         let name = |path: &Path| path.strip_prefix(&self.root).unwrap_or(path).to_owned();
         let mut targets = BTreeMap::new();
-        for database in ["log", "state"] {
-            let keyspaces = data_files::keyspaces_dir(&self.root.join(database));
+        let partitions = layout::existing_counts(&self.root)?.into_iter().flat_map(Partition::all);
+        let states = partitions.map(|partition| layout::database(&self.root, partition));
+        for database in states.chain([self.root.join("log")]) {
+            let keyspaces = data_files::keyspaces_dir(&database);
             for (_, keyspace) in data_files::numbered(&keyspaces, "")? {
                 for file in data_files::list(&keyspace)?.unwrap_or_default() {
                     let keyspace = keyspace.clone();

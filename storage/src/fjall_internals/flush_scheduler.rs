@@ -44,6 +44,7 @@ pub(crate) struct FlushScheduler {
     wakeups: Option<flume::Sender<u64>>,
     /// Bytes not yet reported to the thread.
     unreported: AtomicU64,
+    wake_size: u64,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -98,13 +99,25 @@ impl FlushScheduler {
                 compactor.poll(memtables.keyspaces.iter().map(|watched| &watched.keyspace));
             }
         })?;
-        Ok(Self { wakeups: Some(wakeups), unreported: AtomicU64::new(0), thread: Some(thread) })
+        Ok(Self {
+            wakeups: Some(wakeups),
+            unreported: AtomicU64::new(0),
+            wake_size: WAKE_SIZE,
+            thread: Some(thread),
+        })
+    }
+
+    /// For a database that gets one in `count` of the node's writes. It would otherwise seem idle
+    /// under moderate load, and flush many tiny tables.
+    pub(crate) fn for_share_of_writes(mut self, count: u16) -> Self {
+        self.wake_size = WAKE_SIZE / u64::from(count);
+        self
     }
 
     /// Records committed bytes.
     pub(crate) fn record_write(&self, size: u64) {
         let unreported = self.unreported.fetch_add(size, Ordering::Relaxed) + size;
-        if unreported >= WAKE_SIZE
+        if unreported >= self.wake_size
             && let Some(wakeups) = &self.wakeups
         {
             self.unreported.store(0, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Inventories the readable rows of the state database and infers which are missing.
+//! Inventories the readable rows of the state databases and infers which are missing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,10 +16,11 @@ use jindou_core::{
     shard::METADATA_GROUP,
 };
 
-use super::{Result, SalvageError};
+use super::{Finding, Partitions, Result, SalvageError};
 use crate::{
     fjall_internals::offline_reader::{OfflineDatabase, SalvagedRow},
     keyspace::{self, Stored, Table, message, run},
+    state::Partition,
 };
 
 /// The salvaged state of one Raft group.
@@ -48,8 +49,9 @@ pub struct Inventory {
     pub metadata_keys: BTreeSet<String>,
     /// For each channel, the last readable seq and the last one known to have existed.
     pub(super) channels: BTreeMap<ChannelId, (u64, u64)>,
-    /// A channel may have lost its newest messages together with the rows that record their seqs.
-    pub(super) has_unknown_losses: bool,
+    /// The partitions in which a channel may have lost its newest messages together with the rows
+    /// that record their seqs.
+    pub(super) unknown_losses: Vec<Partition>,
     /// The Raft groups, out of `group_count`, that lost log entries.
     pub(super) incomplete_groups: BTreeSet<RaftGroupId>,
     pub(super) group_count: u16,
@@ -57,8 +59,7 @@ pub struct Inventory {
     pub(super) webhook_queues: BTreeMap<RaftGroupId, WebhookQueueHead>,
     /// Messages of the deduplication window that are lost.
     pub(super) lost_ids: BTreeSet<i64>,
-    pub(super) row_counts: BTreeMap<Table, u64>,
-    pub(super) unreadable_count: u64,
+    pub(super) row_counts: BTreeMap<(Partition, Table), u64>,
 }
 
 /// The keyspace of a table, and whether it had to be inferred from the order in which keyspaces are created.
@@ -95,8 +96,25 @@ pub(super) fn decode(
 }
 
 impl Inventory {
-    pub(super) fn scan(database: &mut OfflineDatabase) -> Result<Self> {
+    pub(super) fn scan(partitions: &mut Partitions) -> Result<Self> {
         let mut this = Self::default();
+        for (partition, database) in partitions {
+            this.scan_partition(*partition, database)?;
+        }
+        for (channel, (readable, known)) in &this.channels {
+            if known > readable {
+                this.lost_messages.push((channel.clone(), readable + 1..=*known));
+            }
+        }
+        Ok(this)
+    }
+
+    fn scan_partition(
+        &mut self,
+        partition: Partition,
+        database: &mut OfflineDatabase,
+    ) -> Result<()> {
+        let mut unreadable_count = 0_u64;
         // The deduplication window comes first, so that messages can be ticked off in it.
         let others = Table::ALL.into_iter().filter(|table| *table != Table::Dedupe);
         for table in [Table::Dedupe].into_iter().chain(others) {
@@ -104,46 +122,47 @@ impl Inventory {
             database.for_each(id, |row| {
                 match decode(table, &row) {
                     Some((_, stored)) => {
-                        *this.row_counts.entry(table).or_default() += 1;
+                        *self.row_counts.entry((partition, table)).or_default() += 1;
                         stored
                             .into_iter()
-                            .for_each(|(raft_group, one)| this.add(raft_group, one, row.seqno));
+                            .for_each(|(raft_group, one)| self.add(raft_group, one, row.seqno));
                     }
                     None if is_inferred && row.value.is_some() => {
                         return Err(SalvageError::CatalogLost);
                     }
-                    None => this.add_unreadable(table, &row.key),
+                    None => {
+                        unreadable_count += 1;
+                        self.add_unreadable(table, &row.key);
+                    }
                 }
                 Ok(())
             })?;
         }
         database.check_last_commit();
-        for (channel, (readable, known)) in &this.channels {
-            if known > readable {
-                this.lost_messages.push((channel.clone(), readable + 1..=*known));
+        if is_affected(database, Table::Message) && is_affected(database, Table::Sent) {
+            self.unknown_losses.push(partition);
+        }
+        // Rows and position are committed together, but journal replay renumbers them separately.
+        if is_affected(database, Table::Applied) {
+            for (_, state) in self.raft_groups.iter_mut().filter(|(id, _)| partition.holds(**id)) {
+                state.is_position_stale = state.rows_seqno > state.position_seqno;
             }
         }
-        this.has_unknown_losses =
-            is_affected(database, Table::Message) && is_affected(database, Table::Sent);
-        // Rows and position are committed together, but journal replay renumbers them separately.
-        let may_be_stale = is_affected(database, Table::Applied);
-        for raft_group in this.raft_groups.values_mut().filter(|_| may_be_stale) {
-            raft_group.is_position_stale = raft_group.rows_seqno > raft_group.position_seqno;
+        if unreadable_count > 0 && database.findings.is_empty() {
+            let reason = format!("{unreadable_count} rows cannot be decoded");
+            database.findings.push(Finding::new(&database.path, reason));
         }
-        Ok(this)
+        Ok(())
     }
 
     /// The highest seq that a cursor may keep. Unless the channel's newest messages are lost, there
     /// is no limit: a cursor may refer to messages that log replay restores.
     pub(super) fn cursor_max(&self, channel: &ChannelId) -> u64 {
         let (readable, known) = self.channels.get(channel).copied().unwrap_or_default();
-        let has_lost_entries =
-            self.incomplete_groups.contains(&channel.raft_group(self.group_count));
-        if known > readable || self.has_unknown_losses || has_lost_entries {
-            readable
-        } else {
-            u64::MAX
-        }
+        let raft_group = channel.raft_group(self.group_count);
+        let has_lost_entries = self.incomplete_groups.contains(&raft_group);
+        let has_unknown_losses = self.unknown_losses.iter().any(|lossy| lossy.holds(raft_group));
+        if known > readable || has_unknown_losses || has_lost_entries { readable } else { u64::MAX }
     }
 
     fn add(&mut self, raft_group: RaftGroupId, stored: Stored, seqno: u64) {
@@ -199,7 +218,6 @@ impl Inventory {
     }
 
     fn add_unreadable(&mut self, table: Table, key: &[u8]) {
-        self.unreadable_count += 1;
         if table == Table::Message
             && let Ok((_, channel, seq)) = message::parse_key(key)
         {

@@ -31,11 +31,12 @@ use crate::{
         offline_reader::OfflineDatabase,
     },
     keyspace::Table,
-    state::snapshot::install::COMMITTED_EXTENSION,
+    state::{Partition, partition::layout, snapshot::install::COMMITTED_EXTENSION},
 };
 pub use crate::{disk::finding::Finding, error::SalvageError};
 
 type Result<T> = std::result::Result<T, SalvageError>;
+type Partitions = BTreeMap<Partition, OfflineDatabase>;
 
 /// The Raft state to write along with the salvaged rows.
 #[derive(Default)]
@@ -54,7 +55,8 @@ pub struct Salvage {
     pub log_findings: Vec<Finding>,
     pub logs: BTreeMap<u16, GroupLog>,
     pub inventory: Inventory,
-    state: OfflineDatabase,
+    state: Partitions,
+    state_findings: Vec<Finding>,
     dir: DataDir,
 }
 
@@ -64,22 +66,40 @@ impl Salvage {
         let (dir, node, layout) = DataDir::open_existing(root)?;
         let mut log = OfflineDatabase::open(dir.log(), Unsynced::Last)?;
         let logs = log::read(&mut log)?;
-        let mut state = OfflineDatabase::open(dir.state(), Unsynced::Tail)?;
-        let inventory = Inventory::scan(&mut state)?;
-        if inventory.unreadable_count > 0 && state.findings.is_empty() {
-            let reason = format!("{} rows cannot be decoded", inventory.unreadable_count);
-            state.findings.push(Finding::new(&dir.state(), reason));
+        let (count, record_finding) = layout::recover(root)?;
+        let mut state = Partitions::new();
+        for partition in Partition::all(count.max(1)) {
+            let mut database =
+                OfflineDatabase::open(layout::database(root, partition), Unsynced::Tail)?;
+            if database.findings.is_empty() {
+                Finding::catch(layout::check_exists(root, partition), &mut database.findings)?;
+            }
+            state.insert(partition, database);
         }
-        Ok(Self { node, layout, log_findings: log.findings, logs, inventory, state, dir })
+        let inventory = Inventory::scan(&mut state)?;
+        let findings = state.values().flat_map(|database| database.findings.clone());
+        let state_findings = record_finding.into_iter().chain(findings).collect();
+        Ok(Self {
+            node,
+            layout,
+            log_findings: log.findings,
+            logs,
+            inventory,
+            state,
+            state_findings,
+            dir,
+        })
     }
 
     pub fn state_findings(&self) -> &[Finding] {
-        &self.state.findings
+        &self.state_findings
     }
 
     /// The kinds of rows that corrupt files may have held. Indexes are not listed: a repair rebuilds them.
     pub fn affected_keyspaces(&self) -> Vec<&'static str> {
-        let is_affected = |table: &Table| inventory::is_affected(&self.state, *table);
+        let is_affected = |table: &Table| {
+            self.state.values().any(|database| inventory::is_affected(database, *table))
+        };
         Table::ALL.into_iter().filter(is_affected).map(Table::name).collect()
     }
 
@@ -87,10 +107,13 @@ impl Salvage {
     /// later entries must be replayed: applying one twice is better than discarding it.
     pub fn last_applied_index(&self, raft_group: RaftGroupId, log: Option<&GroupLog>) -> u64 {
         let Some(state) = self.inventory.raft_groups.get(&raft_group) else { return 0 };
+        let is_journal_corrupt = self.state.iter().any(|(partition, database)| {
+            partition.holds(raft_group) && database.is_journal_corrupt
+        });
         // A purged entry was applied, but a corrupt journal may have lost its rows.
         let purged = log
             .and_then(|log| log.purged.as_ref())
-            .filter(|_| state.is_position_stale && !self.state.is_journal_corrupt);
+            .filter(|_| state.is_position_stale && !is_journal_corrupt);
         let applied = state.applied.map_or(0, |applied| applied.index);
         applied.max(state.last_row_index).max(purged.map_or(0, |(index, _)| *index))
     }
@@ -100,22 +123,29 @@ impl Salvage {
         self.dir.install().join(format!("{}.{COMMITTED_EXTENSION}", raft_group.0)).exists()
     }
 
-    /// If only the state's journal is corrupt, rolls the state back to before the corruption, provided that `can_replay`
+    /// If only state journals are corrupt, rolls their partitions back to before the corruption, provided that `can_replay`
     /// finds all later entries in the logs. Returns whether it did; then nothing is lost.
     pub fn roll_back(&mut self, can_replay: impl FnOnce(&Self) -> bool) -> Result<bool> {
-        if !self.state.is_journal_corrupt || self.state.findings.len() + self.log_findings.len() > 1
-        {
+        // Each corrupt journal is one finding.
+        let count = self.with_corrupt_journal().count();
+        if count == 0 || self.state_findings.len() + self.log_findings.len() > count {
             return Ok(false);
         }
-        self.state.read_journals(AtGap::Stop)?;
+        self.with_corrupt_journal().try_for_each(|database| database.read_journals(AtGap::Stop))?;
         let newest = std::mem::replace(&mut self.inventory, Inventory::scan(&mut self.state)?);
-        if !self.state.has_tables_ahead_of_journal() && can_replay(self) {
-            self.inventory.has_unknown_losses = false;
+        let is_ahead =
+            self.with_corrupt_journal().any(|database| database.has_tables_ahead_of_journal());
+        if !is_ahead && can_replay(self) {
+            self.inventory.unknown_losses.clear();
             return Ok(true);
         }
-        self.state.read_journals(AtGap::Skip)?;
+        self.with_corrupt_journal().try_for_each(|database| database.read_journals(AtGap::Skip))?;
         self.inventory = newest;
         Ok(false)
+    }
+
+    fn with_corrupt_journal(&mut self) -> impl Iterator<Item = &mut OfflineDatabase> {
+        self.state.values_mut().filter(|database| database.is_journal_corrupt)
     }
 
     /// Replaces the databases with rebuilt ones, or with none if there is no plan. Returns where the originals are.

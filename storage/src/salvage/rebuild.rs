@@ -12,7 +12,7 @@ use jindou_core::model::{
 };
 
 use super::{
-    GroupLog, Inventory, RebuildPlan, Result, SalvageError,
+    GroupLog, Inventory, Partitions, RebuildPlan, Result, SalvageError,
     inventory::{decode, keyspace_of},
 };
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
         offline_reader::OfflineDatabase,
     },
     keyspace::{self, RawRow, Stored, Table},
-    state::table_options,
+    state::{Partition, partition::layout, table_options},
     wait,
 };
 
@@ -35,22 +35,40 @@ const APPEND_COUNT: usize = 256;
 /// Takes the rows of one keyspace, in key order.
 type Sink<'a> = &'a mut dyn FnMut(UserKey, UserValue) -> fjall::Result<()>;
 
+/// A partition to rebuild.
+struct Source<'a> {
+    partition: Partition,
+    database: &'a OfflineDatabase,
+    inventory: &'a Inventory,
+    /// Whether any partition or log has lost data.
+    has_losses: bool,
+}
+
 /// Creates durable log and state databases in `target`.
 pub(super) fn write(
     target: &Path,
-    from: &OfflineDatabase,
+    from: &Partitions,
     inventory: &Inventory,
     plan: &RebuildPlan,
 ) -> Result<()> {
     let (report, failures) = flume::unbounded();
     let on_fatal: OnFatal = Arc::new(move |error| drop(report.send(error.clone())));
-    let options = StateOptions::new(target.join("state"), target.join("install"));
-    write_state(&options.path, from, inventory, plan)?;
-    // Opening it builds the indexes, which are derived from the rows.
-    let state = DiskState::open(&options, on_fatal.clone(), Arc::new(|_| {}))?;
-    wait(|done| state.sync(done))?;
-    drop(state);
-    sync_dir(&data_files::keyspaces_dir(&options.path))?;
+    let defaults = StateOptions::new(target.join("state"), target.join("install"));
+    // Cursors refer to messages in other partitions.
+    let has_losses = from.values().any(|database| !database.findings.is_empty())
+        || !inventory.incomplete_groups.is_empty();
+    for (&partition, database) in from {
+        let options = partition.options(layout::database(target, partition), &defaults);
+        write_state(&options.path, &Source { partition, database, inventory, has_losses }, plan)?;
+        // Opening it builds the indexes, which are derived from the rows.
+        let state = DiskState::open(&options, on_fatal.clone(), Arc::new(|_| {}))?;
+        wait(|done| state.sync(done))?;
+        drop(state);
+        sync_dir(&data_files::keyspaces_dir(&options.path))?;
+    }
+    if let Some(partition) = from.keys().find(|partition| **partition != Partition::SOLE) {
+        layout::write_record(target, partition.count)?;
+    }
     write_log(&DiskLog::open(&LogOptions::new(target.join("log")), on_fatal)?, &plan.logs)?;
     failures.try_recv().map_or(Ok(()), |failure| Err(failure.into()))
 }
@@ -74,19 +92,17 @@ fn write_log(store: &DiskLog, logs: &BTreeMap<u16, GroupLog>) -> Result<()> {
     Ok(())
 }
 
-fn write_state(
-    path: &Path,
-    from: &OfflineDatabase,
-    inventory: &Inventory,
-    plan: &RebuildPlan,
-) -> Result<()> {
+fn write_state(path: &Path, source: &Source<'_>, plan: &RebuildPlan) -> Result<()> {
     let (target, _) = database::open(path, Unsynced::Tail, || {
         let builder = fjall::Database::builder(path).worker_threads(STATE_WORKER_COUNT);
         builder.max_cached_files(Some(256)).journal_compression(CompressionType::None).open()
     })?;
     let mut keyspaces = Vec::new();
     for table in Table::ALL {
-        keyspaces.push((table, target.keyspace(table.name(), || table_options(table))?));
+        keyspaces.push((
+            table,
+            target.keyspace(table.name(), || table_options(table, source.partition))?,
+        ));
     }
     // A position must not be older than its Raft group's rows.
     keyspaces.sort_by_key(|(table, _)| *table == Table::Applied);
@@ -94,12 +110,13 @@ fn write_state(
         let mut ingestion = keyspace.start_ingestion()?;
         let sink: Sink<'_> = &mut |key, value| ingestion.write(key, value);
         if table == Table::Applied {
-            for (raft_group, (applied, membership)) in &plan.positions {
+            let positions = plan.positions.iter().filter(|(id, _)| source.partition.holds(**id));
+            for (raft_group, (applied, membership)) in positions {
                 put(sink, keyspace::encode_applied(*raft_group, *applied))?;
                 put(sink, keyspace::encode(*raft_group, &Row::Membership(membership.clone()))?)?;
             }
         } else {
-            copy(table, from, inventory, sink)?;
+            copy(table, source, sink)?;
         }
         ingestion.finish()?;
     }
@@ -110,14 +127,15 @@ fn put(sink: Sink<'_>, RawRow { key, value, .. }: RawRow) -> Result<()> {
     Ok(value.map_or(Ok(()), |value| sink(key.into(), value.into()))?)
 }
 
-fn copy(table: Table, from: &OfflineDatabase, inventory: &Inventory, sink: Sink<'_>) -> Result<()> {
+fn copy(table: Table, source: &Source<'_>, sink: Sink<'_>) -> Result<()> {
+    let Source { partition, database: from, inventory, has_losses } = *source;
     let Some((id, _)) = keyspace_of(from, table) else { return Ok(()) };
     let (mut count, mut queue) = (0, EventQueue::default());
     from.for_each(id, |row| {
         let Some((value, mut stored)) = decode(table, &row) else { return Ok(()) };
         count += 1;
         if let Some((raft_group, Stored::Row(mut decoded))) = stored.pop()
-            && (!from.findings.is_empty() || !inventory.incomplete_groups.is_empty())
+            && has_losses
         {
             if table == Table::WebhookEvent
                 && !queue.admits(raft_group, &decoded, inventory, sink)?
@@ -130,7 +148,7 @@ fn copy(table: Table, from: &OfflineDatabase, inventory: &Inventory, sink: Sink<
         }
         Ok(sink(row.key, value)?)
     })?;
-    if count != inventory.row_counts.get(&table).copied().unwrap_or(0) {
+    if count != inventory.row_counts.get(&(partition, table)).copied().unwrap_or(0) {
         return Err(SalvageError::Unstable);
     }
     queue.fill_before(u64::MAX, sink)

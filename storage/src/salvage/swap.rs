@@ -18,6 +18,7 @@ use crate::{
     data_dir::{FORMAT_FILE, sync_dir},
     disk::scrub::PROGRESS_FILE,
     fjall_internals::data_files::numbered,
+    state::partition::layout,
 };
 
 const STAGING: &str = "repair.tmp";
@@ -76,11 +77,13 @@ fn complete(root: &Path) -> io::Result<PathBuf> {
 }
 
 fn move_databases(from: &Path, to: &Path) -> io::Result<()> {
-    const NAMES: [&str; 6] =
-        ["log", "state", "install", "log.synced", "state.synced", PROGRESS_FILE];
+    const NAMES: [&str; 4] = ["log", "install", "log.synced", PROGRESS_FILE];
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if NAMES.contains(&&*name) || (name.starts_with("log.") && name.ends_with(".wal")) {
+        if NAMES.contains(&&*name)
+            || layout::owns(&name)
+            || (name.starts_with("log.") && name.ends_with(".wal"))
+        {
             fs::rename(entry.path(), to.join(name))?;
         }
     }

@@ -69,7 +69,7 @@ fn repaired_with(plan: &RebuildPlan, rows: &[Row], corrupt: &[Table], table: Tab
         }
         Ok(())
     };
-    state.for_each(table.code().into(), collect).unwrap();
+    state[&Partition::SOLE].for_each(table.code().into(), collect).unwrap();
     rows
 }
 
@@ -120,11 +120,11 @@ fn cursors_move_back_only_if_messages_may_be_lost() {
 #[test]
 fn corrupt_version_marker_affects_no_rows() {
     let dir = small_dir();
-    let marker = corrupt_state(dir.path(), &[], &[]).state.path.join("version");
+    let marker = corrupt_state(dir.path(), &[], &[]).state[&Partition::SOLE].path.join("version");
     fs::write(marker, "corrupt").unwrap();
     let salvage = Salvage::open(dir.path()).unwrap();
-    assert_eq!(salvage.state.findings.len(), 1);
-    assert!(!salvage.inventory.has_unknown_losses);
+    assert_eq!(salvage.state_findings.len(), 1);
+    assert!(salvage.inventory.unknown_losses.is_empty());
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::{
     error::{StorageError, read_error},
     keyspace::{
         Table,
-        index::prefix_filter::{self, FilterWord, WORD_COUNT},
+        index::prefix_filter::{self, FilterWord},
     },
     scan::KeyRange,
 };
@@ -30,6 +30,7 @@ const SKIP_COUNT_MAX: usize = 16;
 #[derive(Clone)]
 pub(super) struct PrefixFilter {
     pub(super) keyspace: Keyspace,
+    index_mask: u32,
     words: Arc<[AtomicU64]>,
 }
 
@@ -38,9 +39,17 @@ pub(super) struct PrefixFilter {
 pub(super) struct DirtyWords(Vec<u32>);
 
 impl PrefixFilter {
-    /// Loads the stored filter.
-    pub(super) fn open(keyspace: Keyspace, view: &Snapshot) -> Result<Self, StorageError> {
-        let filter = Self { keyspace, words: (0..WORD_COUNT).map(|_| AtomicU64::new(0)).collect() };
+    /// Loads the stored filter. `word_count` is a power of two.
+    pub(super) fn open(
+        keyspace: Keyspace,
+        view: &Snapshot,
+        word_count: u32,
+    ) -> Result<Self, StorageError> {
+        let filter = Self {
+            keyspace,
+            index_mask: word_count - 1,
+            words: (0..word_count).map(|_| AtomicU64::new(0)).collect(),
+        };
         for row in view.iter(&filter.keyspace) {
             let (key, value) = row.into_inner().map_err(read_error)?;
             if *key != prefix_filter::COMPLETE {
@@ -51,20 +60,25 @@ impl PrefixFilter {
         Ok(filter)
     }
 
+    fn locate(&self, table: Table, prefix: &[u8]) -> FilterWord {
+        let word = FilterWord::for_prefix(table, prefix);
+        FilterWord { index: word.index & self.index_mask, ..word }
+    }
+
     fn word(&self, index: u32) -> Option<&AtomicU64> {
         self.words.get(usize::try_from(index).ok()?)
     }
 
     /// Returns `false` only if no key in the table has this channel or user prefix.
     pub(super) fn may_contain(&self, table: Table, prefix: &[u8]) -> bool {
-        let FilterWord { index, bits } = FilterWord::for_prefix(table, prefix);
+        let FilterWord { index, bits } = self.locate(table, prefix);
         self.word(index).is_none_or(|word| word.load(Relaxed) & bits == bits)
     }
 
     /// Adds a key's prefix. Call it before writing the row.
     pub(super) fn add(&self, table: Table, key: &[u8], changed: &mut DirtyWords) {
         let Some(prefix) = prefix_filter::prefix_of(table, key) else { return };
-        let FilterWord { index, bits } = FilterWord::for_prefix(table, prefix);
+        let FilterWord { index, bits } = self.locate(table, prefix);
         if let Some(word) = self.word(index).filter(|word| word.load(Relaxed) & bits != bits) {
             word.fetch_or(bits, Relaxed);
             changed.0.push(index);

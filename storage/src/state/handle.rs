@@ -1,4 +1,4 @@
-//! The state database's options and handle. Requests go to the state thread (`writer`).
+//! A state database's options and handle. Requests go to its state thread (`writer`).
 
 use std::{
     path::PathBuf,
@@ -20,9 +20,10 @@ use jindou_core::{
 };
 
 use super::{
-    OnSynced, StateStorage,
+    OnSynced, Partition, StateStorage,
     pending::PreparedRows,
     request::{Install, Query, Request},
+    sync_barrier::SyncBarrier,
     writer::{COMMIT_TRIGGER_SIZE, Inbox, StateWriter, lower_priority},
 };
 use crate::{
@@ -39,7 +40,10 @@ pub struct StateOptions {
     pub path: PathBuf,
     /// The directory for incoming snapshots; created if missing.
     pub install_path: PathBuf,
-    /// Block cache. Default 32 MiB.
+    /// The Raft groups in this database. Default: all.
+    pub partition: Partition,
+    /// Block cache. Default 32 MiB. [`PartitionedState`](super::PartitionedState) derives it from
+    /// the partition count if it is 0.
     pub cache_size: u64,
     /// Maximum open table and blob files. Default 512.
     pub open_count_max: usize,
@@ -66,6 +70,7 @@ impl StateOptions {
         Self {
             path,
             install_path,
+            partition: Partition::SOLE,
             cache_size: 32 << 20,
             open_count_max: 512,
             memtable_size_max: 32 << 20,
@@ -78,7 +83,7 @@ impl StateOptions {
     }
 }
 
-/// The on-disk [`StateStorage`]: a handle to the state thread.
+/// The [`StateStorage`] of one partition: a handle to its state thread.
 pub struct DiskState {
     queue: flume::Sender<Request>,
     queue_size: Arc<AtomicUsize>,
@@ -105,7 +110,7 @@ impl DiskState {
         let inbox = Inbox { requests, size: queue_size.clone(), is_urgent: is_urgent.clone() };
         let writer = StateWriter::open(options, inbox, on_fatal, on_synced)?;
         let thread = Builder::new()
-            .name("state-lane".into())
+            .name(options.partition.thread_name("state-lane"))
             .spawn(move || {
                 lower_priority();
                 writer.run();
@@ -119,8 +124,7 @@ impl DiskState {
     /// Finishes the queued requests, fsyncs, stops the thread and closes the database. Later
     /// requests fail with [`StorageError::Closed`].
     pub fn stop(&self) {
-        let _ = self.queue.send(Request::Stop);
-        self.wake();
+        self.begin_stop();
         let thread = match self.thread.lock() {
             Ok(mut thread) => thread.take(),
             Err(e) => e.into_inner().take(),
@@ -128,6 +132,15 @@ impl DiskState {
         if let Some(thread) = thread {
             let _ = thread.join();
         }
+    }
+
+    /// Like [`Self::stop`], without waiting.
+    pub(super) fn begin_stop(&self) {
+        self.send(Request::Stop);
+    }
+
+    pub(super) fn sync_with(&self, barrier: SyncBarrier) {
+        self.send(Request::Sync(barrier));
     }
 
     fn send(&self, request: Request) {
@@ -193,7 +206,7 @@ impl StateStorage for DiskState {
     }
 
     fn sync(&self, done: Done) {
-        self.send(Request::Sync(done));
+        self.sync_with(SyncBarrier::new(1, done));
     }
 
     fn queue_size(&self) -> usize {

@@ -7,6 +7,7 @@ pub(crate) mod hash;
 mod message_index;
 mod messages;
 mod migrate;
+pub(crate) mod partition;
 mod pending;
 mod prefix_scanner;
 pub(crate) mod read;
@@ -14,6 +15,7 @@ mod reader_pool;
 mod request;
 pub(crate) mod snapshot;
 mod store;
+mod sync_barrier;
 mod writer;
 
 use std::{fmt, sync::Arc};
@@ -24,11 +26,14 @@ use jindou_core::model::{
     row::{Persist, RaftGroupRows, Read},
 };
 
-pub use self::handle::{DiskState, StateOptions};
 pub(crate) use self::store::table_options;
+pub use self::{
+    handle::{DiskState, StateOptions},
+    partition::{Partition, PartitionedState, Partitioning},
+};
 use crate::completion::{CompletionSender, Done};
 
-/// Called on the state thread after an fsync, with the durable applied position of each Raft group
+/// Called on a state thread after an fsync, with the durable applied position of each Raft group
 /// that advanced. Its log may be purged up to there.
 pub type OnSynced = Arc<dyn Fn(&[(RaftGroupId, LogId)]) + Send + Sync>;
 
@@ -80,7 +85,8 @@ impl fmt::Debug for SnapshotReader {
 
 /// The applied state of all Raft groups on a node. Every shard holds a handle.
 ///
-/// Requests take effect in submission order, so a read sees every earlier [`Persist`]. No method
+/// A group's requests take effect in submission order, so a read sees every earlier [`Persist`].
+/// Writes of different groups are not ordered, except by [`StateStorage::sync`]. No method
 /// blocks. Writes are durable only after a sync; until then the Raft log is authoritative. After a
 /// crash, each group is at or beyond its last synced position, with exactly that position's rows.
 pub trait StateStorage: Send + Sync {

@@ -52,7 +52,7 @@ impl SizeBudget {
     }
 }
 
-/// A point-in-time view of all Raft groups.
+/// A point-in-time view of a partition's Raft groups.
 pub(super) struct Reader {
     snapshot: Snapshot,
     tables: Tables,

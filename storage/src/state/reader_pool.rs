@@ -9,7 +9,7 @@ use std::{
 
 use jindou_core::model::{id::RaftGroupId, row::Read};
 
-use super::{read::Reader, writer::lower_priority};
+use super::{Partition, read::Reader, writer::lower_priority};
 use crate::{
     completion::{Done, Outcome, Responses},
     error::StorageError,
@@ -36,11 +36,11 @@ pub(super) struct ReaderPool {
 }
 
 impl ReaderPool {
-    pub(super) fn start() -> io::Result<Self> {
+    pub(super) fn start(partition: Partition) -> io::Result<Self> {
         let (sender, requests) = flume::unbounded();
         let threads = (0..READER_COUNT).map(|_| {
             let requests = requests.clone();
-            Builder::new().name("state-reader".into()).spawn(move || {
+            Builder::new().name(partition.thread_name("state-reader")).spawn(move || {
                 lower_priority();
                 serve(&requests);
             })

@@ -6,7 +6,7 @@ use jindou_core::model::{
     row::{Read, Rows},
 };
 
-use super::pending::PreparedRows;
+use super::{pending::PreparedRows, sync_barrier::SyncBarrier};
 use crate::{
     completion::{CompletionSender, Done, Outcome},
     error::StorageError,
@@ -16,7 +16,7 @@ pub(super) enum Request {
     Persist { rows: PreparedRows, size: usize, from: CompletionSender },
     Query(Query, RaftGroupId, Done),
     Install(Install, RaftGroupId, Done),
-    Sync(Done),
+    Sync(SyncBarrier),
     Stop,
 }
 
@@ -48,9 +48,10 @@ impl Request {
             Self::Query(Query::Read(_), _, done) => {
                 done.respond(Ok(Outcome::Rows(Rows::Failed(error.to_string()))));
             }
-            Self::Query(_, _, done) | Self::Install(_, _, done) | Self::Sync(done) => {
+            Self::Query(_, _, done) | Self::Install(_, _, done) => {
                 done.respond(Err(error.clone()));
             }
+            Self::Sync(barrier) => barrier.arrive(Err(error.clone())),
             Self::Persist { .. } | Self::Stop => {}
         }
     }

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use fjall::{
     CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, Snapshot,
     UserKey,
-    config::{BlockSizePolicy, FilterPolicy},
+    config::{BlockSizePolicy, CompressionPolicy, FilterPolicy},
 };
 use jindou_core::model::id::RaftGroupId;
 
 use super::{
-    StateOptions,
+    Partition, StateOptions,
     bloom_filter::{DirtyWords, PrefixFilter},
     message_index::{IndexWriter, MessageIndex},
     migrate,
@@ -87,6 +87,7 @@ impl Tables {
 pub(super) struct StateStore {
     // Dropped before the database.
     flush_scheduler: FlushScheduler,
+    pub(super) partition: Partition,
     tables: Tables,
     index_writer: IndexWriter,
     commits: CommitTracker,
@@ -111,15 +112,18 @@ impl StateStore {
                 .manual_journal_persist(true)
                 .open()
         })?;
-        let tables =
-            Table::ALL.map(|table| database.keyspace(table.name(), || table_options(table)));
+        let tables = Table::ALL.map(|table| {
+            database.keyspace(table.name(), || table_options(table, options.partition))
+        });
         let tables: Vec<Keyspace> = tables.into_iter().collect::<Result<_, _>>().map_err(failed)?;
         let Ok(tables) = tables.try_into() else {
             return Err(OpenError::Storage(StorageError::Closed));
         };
         let found = |e| OpenError::from_read(&options.path, e);
         let filter = database.keyspace(prefix_filter::NAME, range_options).map_err(failed)?;
-        let filter = PrefixFilter::open(filter, &database.snapshot()).map_err(found)?;
+        let filter =
+            PrefixFilter::open(filter, &database.snapshot(), options.partition.filter_word_count())
+                .map_err(found)?;
         let tables = Tables {
             tables,
             message_index: migrate::message_index::open(&database).map_err(failed)?,
@@ -153,15 +157,18 @@ impl StateStore {
             memtable_size_max: options.memtable_size_max / 4,
         }));
         let compactor = L0Compactor::new(database.clone(), alarm);
+        let name = options.partition.thread_name("state");
         let flush_scheduler =
-            FlushScheduler::start("state", &options.path, watched, compactor, options.idle_timeout)
-                .map_err(|source| OpenError::Thread { source })?;
+            FlushScheduler::start(&name, &options.path, watched, compactor, options.idle_timeout)
+                .map_err(|source| OpenError::Thread { source })?
+                .for_share_of_writes(options.partition.count);
         let view = database.snapshot();
         let index_writer =
             IndexWriter::open(tables.message_index.clone(), &view, options.index_buffer_max)
                 .map_err(found)?;
         let mut store = Self {
             flush_scheduler,
+            partition: options.partition,
             tables,
             index_writer,
             commits,
@@ -311,8 +318,8 @@ pub(super) fn range_options() -> KeyspaceCreateOptions {
     base_options().filter_policy(FilterPolicy::disabled())
 }
 
-pub(crate) fn table_options(table: Table) -> KeyspaceCreateOptions {
-    match table {
+pub(crate) fn table_options(table: Table, partition: Partition) -> KeyspaceCreateOptions {
+    let options = match table {
         Table::Message => range_options()
             .data_block_size_policy(BlockSizePolicy::all(8 << 10))
             .with_kv_separation(Some(
@@ -328,5 +335,11 @@ pub(crate) fn table_options(table: Table) -> KeyspaceCreateOptions {
         | Table::CreationTime
         | Table::WebhookEvent => range_options(),
         Table::Sent | Table::Channel | Table::Device | Table::Applied => base_options(),
+    };
+    if partition == Partition::SOLE {
+        return options;
     }
+    // fjall compresses only when it merges into deep levels. Repartitioning writes sorted tables
+    // that need no merge, and must not make the data larger.
+    options.data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4))
 }

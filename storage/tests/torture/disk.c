@@ -1,8 +1,10 @@
 /* A disk that is slow, or full before long. Each fsync takes JINDOU_DISK_DELAY µs more, and when JINDOU_DISK_FREE bytes
- * were written to files nothing more is. Preload it (LD_PRELOAD) into a process. */
+ * were written to files nothing more is. With JINDOU_DISK_KILL, fsyncs do nothing until that one kills the process.
+ * Preload it (LD_PRELOAD) into a process. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <limits.h>
+#include <signal.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -12,11 +14,15 @@
 
 static atomic_llong free_size = LLONG_MAX;
 static useconds_t delay;
+static long long fatal_sync;
+static atomic_llong sync_count;
 
 __attribute__((constructor)) static void begin(void) {
     const char *size = getenv("JINDOU_DISK_FREE"), *time = getenv("JINDOU_DISK_DELAY");
     if (size) free_size = atoll(size);
     if (time) delay = atoi(time);
+    const char *number = getenv("JINDOU_DISK_KILL");
+    if (number) fatal_sync = atoll(number);
 }
 
 static int fits(int file, long long size) {
@@ -40,12 +46,16 @@ ssize_t writev(int file, const struct iovec *parts, int count) {
     return fits(file, size) ? syscall(SYS_writev, file, parts, count) : -1;
 }
 
-int fsync(int file) {
+static int sync_file(long call, int file) {
+    if (fatal_sync) return ++sync_count < fatal_sync ? 0 : raise(SIGKILL);
     usleep(delay);
-    return syscall(SYS_fsync, file);
+    return syscall(call, file);
+}
+
+int fsync(int file) {
+    return sync_file(SYS_fsync, file);
 }
 
 int fdatasync(int file) {
-    usleep(delay);
-    return syscall(SYS_fdatasync, file);
+    return sync_file(SYS_fdatasync, file);
 }

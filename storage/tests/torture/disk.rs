@@ -17,6 +17,8 @@ pub(crate) enum Disk {
     Slow(u64),
     /// Bytes until the disk is full.
     Full(u64),
+    /// The process is killed at this fsync. The earlier ones are skipped, which a kill cannot reveal.
+    KillAtSync(u64),
 }
 
 impl Disk {
@@ -39,12 +41,13 @@ impl Disk {
         let mut command = Command::new("sh");
         let limit = match self {
             Self::FileSizeLimit(size) => format!("ulimit -f {size};"),
-            Self::Healthy | Self::Slow(_) | Self::Full(_) => String::new(),
+            Self::Healthy | Self::Slow(_) | Self::Full(_) | Self::KillAtSync(_) => String::new(),
         };
         command.args(["-c", &format!("trap '' XFSZ; {limit} exec \"$0\" \"$@\"")]).arg(binary);
         match self {
             Self::Slow(delay) => command.env("JINDOU_DISK_DELAY", delay.to_string()),
             Self::Full(size) => command.env("JINDOU_DISK_FREE", size.to_string()),
+            Self::KillAtSync(number) => command.env("JINDOU_DISK_KILL", number.to_string()),
             Self::Healthy | Self::FileSizeLimit(_) => return command,
         };
         command.env("LD_PRELOAD", &*LIBRARY);

@@ -82,7 +82,7 @@ fn highest(lines: &[String]) -> BTreeMap<(String, u16), u64> {
     reported
 }
 
-fn fatal() -> Arc<dyn Fn(&jindou_storage::StorageError) + Send + Sync> {
+pub(crate) fn fatal() -> Arc<dyn Fn(&jindou_storage::StorageError) + Send + Sync> {
     Arc::new(|e| panic!("{e}"))
 }
 
@@ -235,12 +235,12 @@ fn open_state(dir: &Path, reports: bool) -> DiskState {
     DiskState::open(&options, fatal(), on_synced).unwrap()
 }
 
-fn channel() -> ChannelId {
+pub(crate) fn channel() -> ChannelId {
     ChannelId::new("g", 2)
 }
 
 /// The rows of entry `index`: messages, and matching rows in other keyspaces.
-fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
+pub(crate) fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
     let mut rows: Vec<Row> = (1..=BATCH)
         .map(|n| {
             let seq = (index - 1) * BATCH + n;

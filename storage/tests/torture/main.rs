@@ -16,6 +16,7 @@
 
 mod disk;
 mod kill;
+mod repartition;
 mod rng;
 mod wal_writer;
 mod workload;

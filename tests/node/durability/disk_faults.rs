@@ -59,7 +59,8 @@ impl Sender {
 
 /// Starts a node with disk fault injection. With epoll, it covers all writes.
 fn start(driver: &str) -> Node {
-    let mut node = Node::prepare(&[("WK_DRIVER", driver)]);
+    // Faults name the files and threads of a single state partition.
+    let mut node = Node::prepare(&[("WK_DRIVER", driver), ("WK_STORAGE_PARTITIONCOUNT", "1")]);
     let fault_file = node.dir().join("fault");
     node.set("LD_PRELOAD", shim::library("faulty").to_str().unwrap());
     node.set("JINDOU_SHIM_FAULT", fault_file.to_str().unwrap());

@@ -4,6 +4,7 @@ mod crash_recovery;
 mod disk_faults;
 mod disk_space;
 mod fsync;
+mod partitions;
 mod released_data;
 mod repair;
 mod restart;

@@ -27,7 +27,8 @@ pub(crate) const COMPLETE: [u8; 1] = [0];
 /// The tables that the filter covers.
 pub(crate) const TABLES: [Table; 4] =
     [Table::Message, Table::List, Table::Device, Table::Conversation];
-/// 4 MiB. Part of the format: resizing requires rehashing every prefix.
+/// 4 MiB. Part of the format: resizing requires rehashing every prefix. One of several
+/// partitions has fewer words, and uses the low bits of the index.
 pub(crate) const WORD_COUNT: u32 = 1 << 19;
 
 /// A bit mask within one 64-bit word of the filter.

@@ -57,9 +57,9 @@ fn apply_batch(raft_groups: &mut BTreeMap<RaftGroupId, MemoryRows>, persist: Per
 }
 
 impl Inner {
-    /// Makes the first `count` pending batches durable.
-    fn sync(&mut self, count: usize) {
-        for persist in self.unsynced.drain(..count.min(self.unsynced.len())) {
+    /// Makes the pending batches durable.
+    fn sync(&mut self) {
+        for persist in self.unsynced.drain(..) {
             apply_batch(&mut self.durable, persist);
         }
     }
@@ -115,11 +115,17 @@ impl MemoryState {
         lock(&self.inner).unsynced.len()
     }
 
-    /// Simulates a power loss in which only the first `surviving` unsynced batches reach the disk.
+    /// Simulates a power loss on two partitions. Even Raft groups keep their writes among the first
+    /// `surviving` unsynced batches; odd ones lose theirs among the last `surviving`.
     pub fn crash_after(&self, surviving: usize) {
         let inner = &mut *lock(&self.inner);
-        inner.sync(surviving);
-        inner.unsynced.clear();
+        let odd_end = inner.unsynced.len().saturating_sub(surviving);
+        for (index, persist) in inner.unsynced.drain(..).enumerate() {
+            let end = if persist.raft_group.0.is_multiple_of(2) { surviving } else { odd_end };
+            if index < end {
+                apply_batch(&mut inner.durable, persist);
+            }
+        }
         inner.installs.clear();
         inner.raft_groups = inner.durable.clone();
     }
@@ -193,7 +199,7 @@ impl StateStorage for MemoryState {
     fn sync(&self, done: Done) {
         let mut advanced = Vec::new();
         let inner = &mut *lock(&self.inner);
-        inner.sync(usize::MAX);
+        inner.sync();
         for (id, raft_group) in &mut inner.raft_groups {
             if let Some(applied) =
                 raft_group.applied.filter(|_| raft_group.synced != raft_group.applied)

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Approximate per-row memtable overhead.
-const ROW_OVERHEAD: usize = 32;
+pub(super) const ROW_OVERHEAD: usize = 32;
 
 /// An entry's rows, with its messages already encoded.
 ///

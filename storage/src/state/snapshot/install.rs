@@ -9,7 +9,7 @@
 //! replacement (`replacement.rs`).
 //!
 //! An install needs twice the snapshot's size, for the file and the rows. It is aborted as soon as
-//! space runs short, and the sender retries.
+//! space runs short, and the sender retries. All partitions share the directory.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ use crate::{
     data_dir::sync_dir,
     disk::free_space::Volume,
     error::{OpenError, StorageError, io_error_at},
-    state::{migrate::install_markers, store::StateStore},
+    state::{Partition, migrate::install_markers, store::StateStore},
 };
 
 /// The file extension of a committed snapshot.
@@ -47,6 +47,7 @@ type VolumeProbe = dyn Fn(&Path) -> io::Result<Volume> + Send;
 /// Snapshots being received or installed.
 pub(in crate::state) struct Installs {
     path: PathBuf,
+    partition: Partition,
     volume: Box<VolumeProbe>,
     open: BTreeMap<RaftGroupId, Receiving>,
     replacing: BTreeMap<RaftGroupId, Replacement>,
@@ -69,6 +70,7 @@ impl Installs {
         fs::create_dir_all(path).map_err(io_error_at(path))?;
         let mut installs = Self {
             path: path.to_owned(),
+            partition: store.partition,
             volume: Box::new(Volume::of),
             open: BTreeMap::new(),
             replacing: BTreeMap::new(),
@@ -83,7 +85,10 @@ impl Installs {
         install_markers::convert(store, commit).map_err(|e| OpenError::from_read(path, e))?;
         for entry in fs::read_dir(path).map_err(io_error_at(path))? {
             let file = entry.map_err(io_error_at(path))?.path();
-            match raft_group_of(&file) {
+            if !installs.owns(&file) {
+                continue;
+            }
+            match raft_group_of(&file).filter(|_| is_committed(&file)) {
                 Some(raft_group) => {
                     let snapshot = File::open(&file).map_err(io_error_at(&file))?;
                     let size = snapshot.metadata().map_err(io_error_at(&file))?.len();
@@ -100,6 +105,18 @@ impl Installs {
             }
         }
         Ok(installs)
+    }
+
+    /// Files of no Raft group belong to the first partition.
+    fn owns(&self, file: &Path) -> bool {
+        self.partition.holds(raft_group_of(file).unwrap_or(RaftGroupId(0)))
+    }
+
+    /// An upper bound on the rows that other partitions have yet to write.
+    fn pending_size_elsewhere(&self) -> u64 {
+        let files = fs::read_dir(&self.path).into_iter().flatten().flatten();
+        let others = files.filter(|file| !self.owns(&file.path()));
+        others.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
     }
 
     fn partial_path(&self, raft_group: RaftGroupId) -> PathBuf {
@@ -145,7 +162,7 @@ impl Installs {
     }
 
     /// Frees the disk space of transfers whose sender may have crashed.
-    fn abort_timed_out(&mut self) {
+    pub(in crate::state) fn abort_timed_out(&mut self) {
         let is_timed_out =
             |receiving: &Receiving| receiving.last_chunk_at.elapsed() > RECEIVE_TIMEOUT;
         let timed_out = self.open.iter().filter(|(_, receiving)| is_timed_out(receiving));
@@ -180,7 +197,8 @@ impl Installs {
         let Ok(volume) = (self.volume)(&self.path) else { return Ok(()) };
         let incoming = self.open.values().map(|receiving| receiving.size);
         let replacing = self.replacing.values().map(Replacement::remaining_size);
-        let needed = incoming.chain(replacing).sum::<u64>() + more + volume.reserve();
+        let pending = incoming.chain(replacing).sum::<u64>() + self.pending_size_elsewhere();
+        let needed = pending + more + volume.reserve();
         if volume.free >= needed {
             return Ok(());
         }
@@ -266,11 +284,13 @@ impl Receiving {
     }
 }
 
-/// Parses the Raft group from a committed snapshot's file name.
+/// Parses the Raft group from a snapshot's file name.
 fn raft_group_of(file: &Path) -> Option<RaftGroupId> {
-    let is_committed = file.extension().is_some_and(|extension| extension == COMMITTED_EXTENSION);
-    let raft_group = file.file_stem().filter(|_| is_committed)?.to_str()?.parse().ok()?;
-    Some(RaftGroupId(raft_group))
+    file.file_stem()?.to_str()?.parse().ok().map(RaftGroupId)
+}
+
+fn is_committed(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == COMMITTED_EXTENSION)
 }
 
 fn no_install_error() -> StorageError {
@@ -409,6 +429,22 @@ mod tests {
         assert_eq!(send(), Err(0));
         free.store(1_000 + 2 * size, Ordering::Relaxed);
         assert_eq!(send(), Ok(()));
+    }
+
+    #[test]
+    fn snapshots_of_other_partitions_are_kept_and_counted() {
+        let dir = crate::tests::small_dir();
+        let options =
+            StateOptions { partition: Partition::of(RAFT_GROUP, 2), ..options(dir.path()) };
+        let store = StateStore::open(&options, FatalAlarm::panicking()).unwrap();
+        fs::create_dir(&options.install_path).unwrap();
+        for name in ["1", "2", "3.whole"] {
+            fs::write(options.install_path.join(name), [0; 100]).unwrap();
+        }
+        let mut installs = Installs::open(&options.install_path, &store).unwrap();
+        installs.volume = Box::new(|_| Ok(Volume { size: 0, free: 250 }));
+        assert_eq!(installs.replacing().count(), 0);
+        assert_eq!([50, 51].map(|more| installs.check_free_space(more).is_ok()), [true, false]);
     }
 
     #[test]

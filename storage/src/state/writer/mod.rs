@@ -1,4 +1,4 @@
-//! The state thread, which owns the state database. It batches writes in order, without a per-batch
+//! A state thread, which owns one state database. It batches writes in order, without a per-batch
 //! fsync. Reads run on other threads against a snapshot, so neither blocks the other. A read forces
 //! a commit only if it depends on pending rows.
 //!
@@ -122,7 +122,8 @@ impl StateWriter {
         let alarm = FatalAlarm::new("state", &options.path, on_fatal);
         let store = open_store(options, alarm.clone())?;
         let installs = Installs::open(&options.install_path, &store)?;
-        let readers = ReaderPool::start().map_err(|source| OpenError::Thread { source })?;
+        let readers =
+            ReaderPool::start(options.partition).map_err(|source| OpenError::Thread { source })?;
         Ok(Self {
             readers,
             store,
@@ -267,12 +268,9 @@ impl StateWriter {
                 self.commit();
                 self.install(step, raft_group, done);
             }
-            Request::Sync(done) => {
+            Request::Sync(barrier) => {
                 self.commit();
-                match self.sync() {
-                    Ok(synced) => self.responses.push(done, Ok(Outcome::Synced(synced))),
-                    Err(e) => self.responses.push(done, Err(e)),
-                }
+                barrier.arrive(self.sync());
             }
             Request::Stop => {}
         }
@@ -397,6 +395,8 @@ impl StateWriter {
         if self.failure.is_none() && (due || self.store.unsynced_size() >= self.sync_size_max) {
             // A failure is reported to all later requests.
             let _ = self.sync();
+            // Another partition may need the space.
+            self.installs.abort_timed_out();
         }
     }
 

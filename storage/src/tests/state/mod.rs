@@ -3,6 +3,7 @@
 mod bloom_filter;
 mod index_partitions;
 mod model;
+mod partitions;
 mod snapshots;
 
 use std::{path::Path, sync::Arc, time::Duration};
