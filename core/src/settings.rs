@@ -85,6 +85,8 @@ pub struct Settings {
     pub connection_window_max: usize,
     /// An entry is proposed once this many bytes have accumulated.
     pub entry_size_target: usize,
+    /// Entries are pipelined while the average commit latency is at most this share of the minimum.
+    pub pipeline_latency_percent_max: u64,
     /// The approximate size limit of a shard's channel and user cache.
     pub cache_size_max: usize,
     /// Bytes queued for the storage thread at which the shard stops proposing.
@@ -186,6 +188,7 @@ impl Default for Settings {
             channel_window_max: 1_024,
             connection_window_max: 1_024,
             entry_size_target: 64 << 10,
+            pipeline_latency_percent_max: 150,
             cache_size_max: 128 << 20,
             state_queue_size_max: 64 << 20,
             sends_per_second_max: 0,

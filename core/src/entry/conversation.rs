@@ -50,6 +50,16 @@ pub enum ConversationAction {
         /// The read position of a new row.
         read_to: u64,
     },
+    /// The user may no longer be allowed to send to this person channel. Goes to the channel's Raft
+    /// group instead of the user's, and changes no row.
+    RevokePermit,
+}
+
+impl ConversationChange {
+    /// The user whose rows change.
+    pub(crate) fn user(&self) -> Option<&Name> {
+        (self.action != ConversationAction::RevokePermit).then_some(&self.uid)
+    }
 }
 
 /// A change to one device's command message cursors.
@@ -112,6 +122,7 @@ impl ConversationAction {
             | Self::Hide
             | Self::Show
             | Self::CreateCursor { .. } => 3,
+            Self::RevokePermit => 6,
         }
     }
 }

@@ -26,7 +26,7 @@ pub use rkyv_with::{AsCount, AsStr, AsStrList, NamedTimes, Shared};
 
 /// The newest entry format that this release advertises and writes. Each format adds commands
 /// ([`Command::format`]), which leaders write once all nodes support it (decision 0014).
-pub const FORMAT: u8 = 5;
+pub const FORMAT: u8 = 6;
 
 /// The metadata key of the format that all nodes support (one byte). If absent, the format is 1.
 pub const FORMAT_KEY: &str = "cluster/format";

@@ -15,8 +15,10 @@ use crate::{
 
 /// This release's capability level; the first release has 0. 1: [`Envelope::Missed`]; 2:
 /// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendRewritten`]; 4: flow
-/// control; 5: atomic updates and import updates.
-pub const CAPABILITY_LEVEL: u64 = 5;
+/// control; 5: atomic updates and import updates; 6: send permits.
+pub const CAPABILITY_LEVEL: u64 = 6;
+/// The level of [`ShardResponse::Permit`] and its revocation, which are used from entry format 6.
+pub(crate) const PERMITS: u64 = 6;
 /// The level of `Request::SetFlag` and `Request::SwapClusterKeys`.
 pub(crate) const ATOMIC_UPDATES: u64 = 5;
 /// The level of `Request::ImportUpdate` and `Request::DeviceDigests`.
@@ -109,6 +111,7 @@ fn response_level(response: &ShardResponse) -> u64 {
         | ShardResponse::NotLeader
         | ShardResponse::CreateSenderCursor
         | ShardResponse::Uids(_) => 0,
+        ShardResponse::Permit { .. } => PERMITS,
         ShardResponse::Reply(reply) => reply_level(reply),
     }
 }
@@ -192,6 +195,7 @@ fn action_level(action: ConversationAction) -> u64 {
         | ConversationAction::Hide
         | ConversationAction::Show
         | ConversationAction::CreateCursor { .. } => 2,
+        ConversationAction::RevokePermit => PERMITS,
     }
 }
 

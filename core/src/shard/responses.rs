@@ -97,6 +97,7 @@ impl Shard {
                     ShardResponse::Reply(_)
                     | ShardResponse::NotLeader
                     | ShardResponse::CreateSenderCursor
+                    | ShardResponse::Permit { .. }
                     | ShardResponse::Uids(_) => Err(Code::SystemError),
                 };
                 self.sessions.on_logged_in(ctx, conn, outcome);
@@ -105,6 +106,15 @@ impl Shard {
                 let verdict = match response {
                     ShardResponse::Code(code) => (code, false),
                     ShardResponse::CreateSenderCursor => (Code::Success, true),
+                    ShardResponse::Permit { is_on_allow_list } => {
+                        // The issuer's setting may differ during a rolling restart.
+                        if (is_on_allow_list || ctx.settings.person_allow_off)
+                            && let Some(channel) = self.cache.loaded_channel(&channel)
+                        {
+                            channel.grant_permit(id);
+                        }
+                        (Code::Success, false)
+                    }
                     ShardResponse::Reply(_)
                     | ShardResponse::LoginAccepted { .. }
                     | ShardResponse::NotLeader

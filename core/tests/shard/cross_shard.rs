@@ -72,6 +72,9 @@ fn g7_system_account_waits_for_every_shard() {
 #[test]
 fn g7_shared_lookup_is_per_recipient_and_never_stale() {
     let mut nodes = Nodes::new(&[2], 1, 8);
+    // With permits, the list change would wait for the frozen shard.
+    nodes.format = 5;
+    nodes.restart_with(0, |_| {});
     (0..8).for_each(|raft_group| nodes.lead(RaftGroupId(raft_group), 0));
     nodes.advance(1_000);
     let shard_of = |id: &str| ShardId::of(RaftGroupId::of(id, 8), 2);

@@ -19,6 +19,10 @@ pub struct Limits {
 
 impl Limits {
     pub fn apply(&mut self, settings: &mut Settings) {
+        // Simulated latencies vary so much that the default would rarely pipeline.
+        if self.rng.chance(50) {
+            settings.pipeline_latency_percent_max = u64::MAX;
+        }
         if self.are_tiny {
             let rng = &mut self.rng;
             // Groups have 5 to 10 members, so churn crosses some of these thresholds.

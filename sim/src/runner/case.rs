@@ -80,7 +80,7 @@ impl Case {
         features.retain(|_| feature_rng.chance(25));
         if faults.contains(&FaultScenario::Upgrade) {
             // Older releases behave differently for most features.
-            features.clear();
+            features.retain(|feature| *feature == WorkloadFeature::Blocks);
         }
         Self {
             seed,

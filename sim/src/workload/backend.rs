@@ -12,7 +12,7 @@ use jindou_core::model::id::NodeId;
 use serde_json::{Value, json};
 
 use super::{
-    NodeSelector, Phase, RETRY_DELAY, WorkloadFeature, World, large_payloads::LARGE, number,
+    NodeSelector, Phase, RETRY_DELAY, WorkloadFeature, World, blocks, large_payloads::LARGE, number,
 };
 use crate::{
     client::{Channel, GROUP},
@@ -105,6 +105,7 @@ impl Backend {
             self.register(&writer.uid, 0, 1).await;
         }
         self.register(LARGE, 0, 1).await;
+        self.register(blocks::SENDER, 0, 1).await;
     }
 
     pub(super) async fn create_channels(&mut self) {

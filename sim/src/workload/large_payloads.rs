@@ -5,12 +5,9 @@ use std::{rc::Rc, time::Duration};
 use jindou_core::protocol::reason_code::Code;
 use serde_json::Value;
 
-use super::{
-    NodeSelector, Phase, RETRY_DELAY, World,
-    session::{Session, nanos},
-};
+use super::{NodeSelector, Phase, RETRY_DELAY, World, session::nanos};
 use crate::{
-    client::{Event, SUCCESS},
+    client::SUCCESS,
     history::{Attempt, Outcome, RATE_LIMITED, TRY_AGAIN},
 };
 
@@ -40,7 +37,7 @@ pub(super) async fn by_session(world: Rc<World>) {
         let mut attempt = attempt(&world, "by session", TOO_LARGE);
         let (group, _) = &world.plan.groups[0];
         session.client.send(1, group, &attempt.client_msg_no, &attempt.payload);
-        if let Some(reason) = await_sendack(&mut session, &route).await {
+        if let Some(reason) = session.await_sendack(&route).await {
             assert_ne!(reason, SUCCESS, "an oversized payload was accepted");
             attempt.outcome = Outcome::Refused { reason };
         }
@@ -54,17 +51,6 @@ pub(super) async fn by_session(world: Rc<World>) {
         }
         route.fail_over();
         world.pause(Phase::Draining, RETRY_DELAY).await;
-    }
-}
-
-/// Returns the SENDACK's reason code, or `None` if the connection closes first.
-async fn await_sendack(session: &mut Session, route: &NodeSelector) -> Option<u8> {
-    loop {
-        match session.next(route, RETRY_DELAY).await {
-            Some(Event::Ack { reason, .. }) => return Some(reason),
-            Some(Event::Closed) => return None,
-            _ => {}
-        }
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod api;
 mod backend;
+mod blocks;
 mod bursts;
 mod final_reads;
 mod large_payloads;
@@ -114,6 +115,9 @@ impl World {
         }
         if self.has_feature(WorkloadFeature::Bursts) {
             clients.changing.push(start(bursts::churn(self.clone())));
+        }
+        if self.has_feature(WorkloadFeature::Blocks) {
+            clients.changing.push(start(blocks::run(self.clone())));
         }
         clients.changing.extend(Backend::all(self).into_iter().map(start));
         clients

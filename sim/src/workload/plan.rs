@@ -33,11 +33,13 @@ pub enum WorkloadFeature {
     Hook,
     /// Writers send bursts into a group with many offline members, while members leave and rejoin.
     Bursts,
+    /// Recipients of direct messages block their sender.
+    Blocks,
 }
 
 impl WorkloadFeature {
     /// Features enabled in one run in four. Bursts cost more and are rarer.
-    pub const COMMON: [Self; 7] = [
+    pub const COMMON: [Self; 8] = [
         Self::ReusedMsgNo,
         Self::ReadMarks,
         Self::Sleep,
@@ -45,6 +47,7 @@ impl WorkloadFeature {
         Self::Streams,
         Self::Webhooks,
         Self::Hook,
+        Self::Blocks,
     ];
 }
 

@@ -83,6 +83,17 @@ impl Session {
         }
         timeout(wait, self.client.next()).await.ok()
     }
+
+    /// Returns the SENDACK's reason code, or `None` if the connection closes first.
+    pub(super) async fn await_sendack(&mut self, route: &NodeSelector) -> Option<u8> {
+        loop {
+            match self.next(route, RETRY_DELAY).await {
+                Some(Event::Ack { reason, .. }) => return Some(reason),
+                Some(Event::Closed) => return None,
+                _ => {}
+            }
+        }
+    }
 }
 
 pub(super) fn nanos(time: Duration) -> u64 {

@@ -140,4 +140,6 @@ pub enum ShardResponse {
     CreateSenderCursor,
     /// To [`ShardRequest::Offline`], [`ShardRequest::Online`] and [`ShardRequest::Recipients`].
     Uids(#[rkyv(with = AsStrList)] Arc<[Name]>),
+    /// To [`RemoteLookup::Person`]: success, which may be cached until it is revoked.
+    Permit { is_on_allow_list: bool },
 }

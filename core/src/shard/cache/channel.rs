@@ -4,11 +4,14 @@ use std::{collections::VecDeque, sync::Arc};
 
 use indexmap::map::Entry;
 
-use super::command_cursors::MissingCursors;
+use super::{command_cursors::MissingCursors, permits::Permits};
 use crate::{
     model::{
         channel_info::{ChannelInfo, List, ListChange, kind},
-        id::{COMMAND_SUFFIX, ChannelId, Name, RaftGroupId, SYSTEM_UID, pair_of},
+        id::{
+            COMMAND_SUFFIX, ChannelId, Name, RaftGroupId, SYSTEM_UID, pair_of, person_channel,
+            person_peer,
+        },
         member_set::{Difference, MemberSet},
         row::{ChannelRows, Row, TimeIndexed, Timestamps},
     },
@@ -38,6 +41,7 @@ pub(crate) struct Channel {
     plan: Option<DeliveryPlan>,
     /// Sends waiting for a remote lookup, and those behind them, in submission order.
     gate: VecDeque<Gated>,
+    permits: Permits,
     /// The recipients without a command cursor; `None` until first needed.
     pub(crate) missing_cursors: Option<Box<MissingCursors>>,
 }
@@ -64,6 +68,8 @@ pub(crate) struct Gated {
     pub(crate) verdict: Option<Code>,
     /// Whether the message's entry must create the sender's command cursor.
     pub(crate) creates_sender_cursor: bool,
+    /// Whether permits were revoked while it waited, so that its lookup may be outdated.
+    pub(crate) is_revoked: bool,
 }
 
 impl Channel {
@@ -89,6 +95,7 @@ impl Channel {
             lists,
             plan: None,
             gate: VecDeque::new(),
+            permits: Permits::default(),
             missing_cursors: None,
         }
     }
@@ -148,6 +155,27 @@ impl Channel {
             self.gate = VecDeque::new();
         }
         decided
+    }
+
+    pub(crate) fn has_permit(&self, sender: &str) -> bool {
+        self.permits.has(&self.id.id, sender)
+    }
+
+    /// Caches the permit that a lookup returned. Must precede [`Self::decide_gated`].
+    pub(crate) fn grant_permit(&mut self, lookup: u64) {
+        let first = self.gate.iter().find(|gated| gated.lookup == Some(lookup));
+        let Some(gated) = first.filter(|gated| !gated.is_revoked) else { return };
+        let (id, sender) = (&*self.id.id, &*gated.task.message.from);
+        // Revocations are addressed only to the two users' own channel.
+        if !id.ends_with(COMMAND_SUFFIX) && person_channel(sender, person_peer(id, sender)) == id {
+            self.permits.grant(id, sender);
+        }
+    }
+
+    /// Revokes both users' permits, including those of lookups in flight.
+    pub(crate) fn revoke_permits(&mut self) {
+        self.permits = Permits::default();
+        self.gate.iter_mut().for_each(|gated| gated.is_revoked = true);
     }
 
     pub(crate) fn info(&self) -> ChannelInfo {
@@ -366,6 +394,52 @@ impl Channel {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        model::{
+            id::{NodeId, ShardAddr, ShardId},
+            message::Message,
+        },
+        peer::envelope::Origin,
+        request::RequestToken,
+    };
+
+    fn gated_send(lookup: u64) -> Gated {
+        let task = SendTask {
+            message: Message { from: "ann".into(), ..Message::example() },
+            recipients: None,
+            trusted: false,
+            origin: Origin::Api { token: RequestToken(0) },
+            from: ShardAddr { node: NodeId(1), shard: ShardId(0) },
+            number: 0,
+            original: None,
+        };
+        let (task, epoch) = (task.into(), Epoch { incarnation: 0, count: 0 });
+        Gated {
+            task,
+            epoch,
+            lookup: Some(lookup),
+            verdict: None,
+            creates_sender_cursor: false,
+            is_revoked: false,
+        }
+    }
+
+    #[test]
+    fn permit_is_cached_only_if_no_revocation_can_be_missed() {
+        let own = person_channel("ann", "bob");
+        for id in ["ann@bob", "bob@ann", "ann@bob____cmd", "bob@ann____cmd"] {
+            let mut channel =
+                Channel::new(ChannelId::new(id, kind::PERSON), ChannelRows::default());
+            channel.push_gated(gated_send(1));
+            channel.revoke_permits();
+            channel.push_gated(gated_send(1));
+            channel.push_gated(gated_send(2));
+            channel.grant_permit(1);
+            assert!(!channel.has_permit("ann"), "{id}");
+            channel.grant_permit(2);
+            assert_eq!(channel.has_permit("ann"), id == own, "{id}");
+        }
+    }
 
     #[test]
     fn message_to_self_has_one_recipient() {

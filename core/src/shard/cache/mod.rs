@@ -8,6 +8,7 @@ mod clock_cache;
 mod command_cursors;
 mod history;
 mod history_reads;
+mod permits;
 pub(crate) mod stream;
 mod tail;
 pub(crate) mod user;

@@ -15,18 +15,25 @@ use self::{
 use crate::{
     entry::{Command, NewMessage},
     model::{
-        channel_info::kind::{self, is_pair},
+        channel_info::{
+            List,
+            kind::{self, is_pair},
+        },
         id::{COMMAND_SUFFIX, ChannelId, RaftGroupId, ShardAddr, person_peer},
         message::{SharedMessage, flag},
         webhook_event::webhook_flag,
     },
-    peer::envelope::{
-        Envelope, Epoch, RemoteLookup, SendOutcome, SendTask, ShardRequest, ShardResponse,
+    peer::{
+        capabilities::PERMITS,
+        envelope::{
+            Envelope, Epoch, RemoteLookup, SendOutcome, SendTask, ShardRequest, ShardResponse,
+        },
     },
     protocol::reason_code::Code,
     shard::{
         cache::{Channel, Gated, StateCache},
         context::Context,
+        ops::ensure_permits_enabled,
         rate_limit,
         replica::{Replicas, Waiter},
         routing::{Caller, Destination, Requester},
@@ -166,7 +173,14 @@ impl SendGate {
             Verdict::Decided(code) => (None, Some(code)),
             Verdict::NeedsLookup(lookup) => (Some(self.start_lookup(ctx, channel, lookup)), None),
         };
-        channel.push_gated(Gated { task, epoch, lookup, verdict, creates_sender_cursor: false });
+        channel.push_gated(Gated {
+            task,
+            epoch,
+            lookup,
+            verdict,
+            creates_sender_cursor: false,
+            is_revoked: false,
+        });
     }
 
     /// Starts a remote lookup and returns its request ID. Consecutive sends in one turn share a
@@ -364,6 +378,10 @@ impl Authorizer<'_> {
             return Verdict::Decided(Code::Success);
         }
         if channel_id.kind == kind::PERSON {
+            // Without a lease, another leader may have applied a revocation.
+            if channel.has_permit(sender) && ctx.has_lease(ctx.raft_group_of(&channel_id.id)) {
+                return Verdict::Decided(Code::Success);
+            }
             let base = channel_id.id.strip_suffix(COMMAND_SUFFIX).unwrap_or(&channel_id.id);
             let receiver = person_peer(base, sender);
             if self.system_accounts.is_system(receiver) {
@@ -396,7 +414,7 @@ impl Authorizer<'_> {
 /// Serves a remote lookup: whether a sender may write to a user or channel that this shard leads.
 pub(crate) fn on_remote_lookup(
     ctx: &mut Context,
-    cache: &mut StateCache,
+    (cache, replicas): (&mut StateCache, &mut Replicas),
     (caller, request): (Caller, &Arc<ShardRequest>),
     lookup: &RemoteLookup,
 ) {
@@ -406,7 +424,8 @@ pub(crate) fn on_remote_lookup(
             channel.clone()
         }
     };
-    if !ctx.has_lease(channel_id.raft_group(ctx.settings.raft_group_count)) {
+    let raft_group = channel_id.raft_group(ctx.settings.raft_group_count);
+    if !ctx.has_lease(raft_group) {
         return ctx.respond(caller, ShardResponse::NotLeader);
     }
     let Some(channel) = cache.channel(ctx, &channel_id, || caller.replay(request)) else {
@@ -414,7 +433,17 @@ pub(crate) fn on_remote_lookup(
     };
     let code = match lookup {
         RemoteLookup::Person { sender, .. } => {
-            check_person(channel, sender, ctx.settings.person_allow_off)
+            let code = check_person(channel, sender, ctx.settings.person_allow_off);
+            let can_cache =
+                caller.from != ctx.me() && ctx.routing.node_supports(caller.from.node, PERMITS);
+            if code == Code::Success
+                && can_cache
+                && ensure_permits_enabled(ctx, replicas, raft_group)
+            {
+                let is_on_allow_list = channel.has(List::Allow, sender);
+                return ctx.respond(caller, ShardResponse::Permit { is_on_allow_list });
+            }
+            code
         }
         RemoteLookup::Member { sender, .. } | RemoteLookup::Commands { sender, .. } => {
             check_member(channel, sender)

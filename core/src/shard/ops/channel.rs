@@ -3,6 +3,7 @@
 
 use super::{
     outbox::push_to_outbox,
+    permit::revoke_permits,
     table::{Incoming, Requires, commands, requests},
     uids_size,
 };
@@ -226,6 +227,7 @@ fn change_list_v3(
     change: ListChange,
     uids: &[Name],
 ) {
+    revoke_permits(state, channel, list, change, uids);
     let time_ms = state.position.time_ms;
     let ApplyContext { ctx, cache, replica, output, .. } = state;
     freeze_recipients(ctx, cache, replica, channel);
@@ -275,6 +277,7 @@ fn change_list(
     change: ListChange,
     uids: Vec<Name>,
 ) {
+    revoke_permits(state, channel, list, change, &uids);
     let time_ms = state.position.time_ms;
     let ApplyContext { ctx, cache, replica, output, .. } = state;
     freeze_recipients(ctx, cache, replica, channel);

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use super::{
+    permit::revoke_permits,
     stream::{anchor_stream, mark_changed},
     table::{Requires, commands, requests},
 };
 use crate::{
     entry::{Command, ConversationAction},
     model::{
-        channel_info::ListChange,
-        id::ChannelId,
+        channel_info::{List, ListChange},
+        id::{ChannelId, Name},
         import::{Import, ImportUpdate, ImportedMessage},
         message::{Message, SharedMessage, is_stream},
         row::Row,
@@ -116,9 +117,7 @@ fn apply_import(state: &mut ApplyContext<'_>, import: Import) -> Outcome {
             });
         }
         Import::List { channel, list, uids } => {
-            cache.change_channel(&channel, |channel| {
-                channel.change_list(list, ListChange::Add, &uids, time_ms, rows);
-            });
+            import_list(state, &channel, list, ListChange::Add, &uids);
         }
         Import::Device { uid, device_flag, device_level, token } => {
             cache.change_user(&uid, |user| {
@@ -137,9 +136,7 @@ fn apply_update(state: &mut ApplyContext<'_>, update: ImportUpdate) -> Outcome {
     let ApplyContext { cache, output, .. } = state;
     match update {
         ImportUpdate::RemoveFromList { channel, list, uids } => {
-            cache.change_channel(&channel, |channel| {
-                channel.change_list(list, ListChange::Remove, &uids, time_ms, &mut output.rows);
-            });
+            import_list(state, &channel, list, ListChange::Remove, &uids);
         }
         ImportUpdate::RemoveConversations { uid, channels } => {
             cache.change_user(&uid, |user| {
@@ -159,6 +156,20 @@ fn apply_update(state: &mut ApplyContext<'_>, update: ImportUpdate) -> Outcome {
         }
     }
     Outcome::Done
+}
+
+/// Changes a list without updating conversations, which are imported separately.
+fn import_list(
+    state: &mut ApplyContext<'_>,
+    channel: &ChannelId,
+    list: List,
+    change: ListChange,
+    uids: &[Name],
+) {
+    revoke_permits(state, channel, list, change, uids);
+    state.cache.change_channel(channel, |channel| {
+        channel.change_list(list, change, uids, state.position.time_ms, &mut state.output.rows);
+    });
 }
 
 /// Appends the messages that continue the channel's sequence, and replies with its last seq. No seq

@@ -172,14 +172,16 @@ fn propose_system_accounts(
 
 /// Sets a key. An empty value deletes it but leaves an empty row.
 fn write_cluster_key(state: &mut ApplyContext<'_>, key: String, value: Bytes) {
-    let ApplyContext { ctx, replica, output, .. } = state;
+    let ApplyContext { ctx, replica, output, position, .. } = state;
     if value.is_empty() {
         replica.cluster.remove(&key);
     } else {
         replica.cluster.insert(key.clone(), value.clone());
     }
     output.rows.push(Row::ClusterKey { key: key.clone(), value: value.clone() });
-    ctx.out.effects.push(Effect::ClusterKey { key, value });
+    if position.raft_group == METADATA_GROUP {
+        ctx.out.effects.push(Effect::ClusterKey { key, value });
+    }
 }
 
 /// Evaluates a swap once per request; the deduplication window remembers whether it succeeded.

@@ -12,6 +12,7 @@ mod import;
 mod message;
 mod metadata;
 mod outbox;
+mod permit;
 mod stream;
 mod table;
 mod user;
@@ -37,13 +38,13 @@ use crate::{
     request::{Failure, Reply, Request, RequestToken, Target},
 };
 
-pub(super) use self::message::EarlySends;
 use self::{
     admin::leader_shards,
     command_cursor::downgrade_request,
     message::{send_for, try_send},
     table::{Incoming, Requires},
 };
+pub(super) use self::{message::EarlySends, permit::ensure_permits_enabled};
 
 impl Shard {
     /// Validates and routes an API request that arrived on this shard.
@@ -116,7 +117,8 @@ impl Shard {
                 self.send_gate.cursors.on_remote_lookup(ctx, parts, (caller, &request), command);
             }
             ShardRequest::Lookup(lookup) => {
-                on_remote_lookup(ctx, &mut self.cache, (caller, &request), lookup);
+                let parts = (&mut self.cache, &mut self.replicas);
+                on_remote_lookup(ctx, parts, (caller, &request), lookup);
             }
             ShardRequest::Offline { uids } => {
                 webhook::on_offline_request(ctx, &self.presence, caller, uids);

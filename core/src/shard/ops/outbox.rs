@@ -6,7 +6,7 @@ use super::{
     table::commands,
 };
 use crate::{
-    entry::ConversationChange,
+    entry::{ConversationAction, ConversationChange},
     model::{
         id::{RaftGroupId, SYSTEM_UID},
         row::Row,
@@ -22,7 +22,10 @@ commands! {
         format: changes.iter().map(|change| change.action.format()).max().unwrap_or(1),
         size: 64 + changes.iter().map(change_size).sum::<usize>(),
         users_changed: changes.len(),
-        reads: |need| changes.iter().for_each(|change| need(RowKey::User(&change.uid))),
+        reads: |need| {
+            let users = changes.iter().filter_map(ConversationChange::user);
+            users.for_each(|uid| need(RowKey::User(uid)));
+        },
         apply: |state| apply_outbox_row(state, source, index, &changes),
     }
     OutboxDone { target, index } => {
@@ -48,7 +51,11 @@ fn apply_outbox_row(
     replica.received.insert(source, index);
     output.rows.push(Row::Received { source, index });
     for change in changes {
-        apply_conversation(state, change);
+        if change.action != ConversationAction::RevokePermit {
+            apply_conversation(state, change);
+        } else if let Some(channel) = state.cache.loaded_channel(&change.channel) {
+            channel.revoke_permits();
+        }
     }
 }
 

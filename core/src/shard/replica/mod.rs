@@ -5,6 +5,7 @@ mod apply;
 mod cluster_keys;
 mod dedupe;
 mod outbox;
+mod pipeline;
 mod propose;
 mod redelivery;
 mod reply_cache;
@@ -25,6 +26,7 @@ use self::{
     cluster_keys::is_device_key,
     dedupe::Dedupe,
     outbox::{DeferredRows, IncomingRow},
+    pipeline::Pipeline,
     redelivery::RedeliveryBuffer,
     reply_cache::ReplyCache,
     stream_deltas::Deltas,
@@ -198,7 +200,8 @@ pub(crate) struct Replica {
     /// The number and running total of the last acknowledged webhook event, while its deletion has
     /// not been proposed.
     webhooks_acked: Option<(u64, u64)>,
-    /// Cluster keys: metadata in the metadata group, and online devices in the others. Replicated.
+    /// Cluster keys: metadata in the metadata group, online devices and the permit switch in the
+    /// others. Replicated.
     pub(super) cluster: BTreeMap<String, Bytes>,
     committed: VecDeque<(LogId, Committed)>,
     applying: Option<Applying>,
@@ -209,6 +212,7 @@ pub(crate) struct Replica {
     /// The time after which no further entry is expected to carry the delivered index to followers.
     quiet_ms: u64,
     proposals: VecDeque<Proposal>,
+    pipeline: Pipeline,
     next_proposal: u64,
     held: BTreeMap<u64, HeldResults>,
     /// Results that wait only for session updates, regardless of other Raft groups.
@@ -242,6 +246,7 @@ impl Replica {
             proposed_count: 0,
             quiet_ms: 0,
             proposals: VecDeque::new(),
+            pipeline: Pipeline::default(),
             next_proposal: 0,
             held: BTreeMap::new(),
             held_for_sessions: BTreeMap::new(),

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use super::{Replica, Replicas, Waiter};
 use crate::{
-    entry::{Command, ConversationChange, decode_changes},
+    entry::{Command, ConversationAction, ConversationChange, decode_changes},
     model::id::RaftGroupId,
     peer::envelope::Envelope,
     shard::{cache::StateCache, context::Context, task::Task},
@@ -42,6 +42,14 @@ pub(super) struct IncomingRow {
     index: u64,
     changes: Vec<ConversationChange>,
     missing: usize,
+}
+
+impl Replica {
+    /// Whether the outbox still has a row that revokes a send permit.
+    pub(super) fn has_pending_revocations(&self) -> bool {
+        let mut changes = self.outbox.values().filter_map(|row| decode_changes(row).ok()).flatten();
+        changes.any(|change| change.action == ConversationAction::RevokePermit)
+    }
 }
 
 impl Replicas {
@@ -134,7 +142,7 @@ impl Replicas {
             return;
         }
         let waiting = || Task::RowForOutbox { source, target, index };
-        let uids = changes.iter().map(|change| &change.uid);
+        let uids = changes.iter().filter_map(ConversationChange::user);
         let missing = cache.missing_users(ctx, target, uids, waiting);
         state.incoming.insert(source, IncomingRow { index, changes, missing });
         if missing == 0 {

@@ -1,10 +1,10 @@
-//! Batches commands into entries. A Raft group proposes its accumulated commands when it has no
-//! entry in flight or the batch is full. Only stream deltas are delayed further
+//! Batches commands into entries. A Raft group proposes its accumulated commands when its
+//! [`Pipeline`] has room or the batch is full. Only stream deltas are delayed further
 //! ([`super::stream_deltas`]).
 
 use super::{
-    Batch, Outcome, Proposal, Replicas, Waiter, complete, digest_of_request, reply_cache::Next,
-    stream_deltas::is_delta,
+    Batch, Outcome, Pipeline, Proposal, Replicas, Waiter, complete, digest_of_request,
+    reply_cache::Next, stream_deltas::is_delta,
 };
 use crate::{
     effect::Effect,
@@ -15,7 +15,7 @@ use crate::{
     util::warning::Warning,
 };
 
-/// The maximum number of in-flight entries per Raft group when batches are full
+/// Full batches are proposed up to this many in-flight entries, even without pipelining
 /// (ARCHITECTURE.md#the-life-of-a-message).
 const FULL_PROPOSALS_MAX: usize = 4;
 
@@ -117,8 +117,8 @@ impl Replicas {
         self.dirty.insert(raft_group);
     }
 
-    /// At the end of a turn, proposes each accumulator that is full or whose Raft group has no
-    /// entry in flight. Given a group's applied index, `delivered` returns the delivered index to
+    /// At the end of a turn, proposes each accumulator that is full or whose Raft group's pipeline
+    /// has room. Given a group's applied index, `delivered` returns the delivered index to
     /// report to followers, if any.
     pub(crate) fn flush(
         &mut self,
@@ -145,7 +145,13 @@ impl Replicas {
         }
         let full = state.accumulated_size >= ctx.settings.entry_size_target;
         let in_flight = state.proposals.len();
-        if in_flight > 0 && !(full && in_flight < FULL_PROPOSALS_MAX) {
+        // A single node waits only for its log, which has one write in flight.
+        let depth = if ctx.routing.has_peers() {
+            state.pipeline.depth(ctx.settings.pipeline_latency_percent_max)
+        } else {
+            1
+        };
+        if in_flight >= depth && !(full && in_flight < FULL_PROPOSALS_MAX) {
             return;
         }
         self.deltas.waiting.swap_remove(&raft_group);
@@ -216,8 +222,8 @@ impl Replicas {
         self.mark_dirty(raft_group);
     }
 
-    /// Notifies all waiters when this shard steps down, so that they can retry. Committed commands
-    /// are reported as such; in-flight proposals have an unknown outcome.
+    /// Notifies all waiters when this shard steps down, so that they can retry. In-flight proposals
+    /// have an unknown outcome.
     pub(crate) fn resign(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
         let Some(state) = self.by_id.get_mut(&raft_group) else {
             return;
@@ -229,6 +235,7 @@ impl Replicas {
         state.incoming.clear();
         state.accumulated_size = 0;
         state.webhooks_acked = None;
+        state.pipeline = Pipeline::default();
         let mut waiters = std::mem::take(&mut state.accumulator).waiters;
         for proposal in &mut state.proposals {
             waiters.append(&mut proposal.batch.waiters);
@@ -238,9 +245,15 @@ impl Replicas {
         }
         let held = std::mem::take(&mut state.held);
         let for_sessions = std::mem::take(&mut state.held_for_sessions);
+        // A block must not be acknowledged before it takes effect. The new leader waits for that.
+        let is_revoking = !held.is_empty() && state.has_pending_revocations();
         let held = held.into_values().chain(for_sessions.into_values());
         for (waiter, outcome) in held.flat_map(|held| held.results) {
-            let outcome = waiter.outcome_on_follower(outcome);
+            let outcome = if is_revoking && matches!(outcome, Outcome::Done) {
+                Outcome::Failed(Failure::NoLeader)
+            } else {
+                waiter.outcome_on_follower(outcome)
+            };
             complete(ctx, raft_group, waiter, outcome);
         }
     }

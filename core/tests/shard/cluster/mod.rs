@@ -6,6 +6,7 @@ mod delivery_gaps;
 mod device_cursors;
 mod failover;
 mod partitions;
+mod permits;
 mod properties;
 mod sessions;
 mod streams;

@@ -165,6 +165,7 @@ fn session_is_closed_if_owner_cannot_report_missed_pushes() {
         let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
         if let Some(old) = old {
             nodes.first_release.insert(old);
+            nodes.format = 1;
             nodes.restart_with(old, |_| {});
         }
         let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));

@@ -82,6 +82,8 @@ pub(crate) struct Nodes {
     stale: BTreeSet<(usize, RaftGroupId)>,
     /// Nodes of the first release, as far as links are concerned.
     pub(crate) first_release: BTreeSet<usize>,
+    /// The entry format of nodes that start.
+    pub(crate) format: u8,
     /// A shard that is not stepped.
     pub(crate) frozen_shard: Option<(usize, ShardId)>,
     /// A node whose client sockets take no fan-out.
@@ -155,6 +157,7 @@ impl Nodes {
             stalled: BTreeMap::new(),
             stale: BTreeSet::new(),
             first_release: BTreeSet::new(),
+            format: entry::FORMAT,
             frozen_shard: None,
             congested: None,
             paused: BTreeSet::new(),
@@ -248,7 +251,7 @@ impl Nodes {
         of.inboxes = (0..count).map(|_| Inbox::default()).collect();
         for inbox in &mut of.inboxes {
             inbox.events.push(Event::IdRangeReserved { after_ms: 0, until_ms: i64::MAX });
-            inbox.events.push(Event::Format(entry::FORMAT));
+            inbox.events.push(Event::Format(self.format));
         }
         of.next.clear();
         if node < self.replicas {

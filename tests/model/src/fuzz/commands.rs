@@ -117,7 +117,7 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
 
 pub(crate) fn change(input: &mut Input<'_>) -> ConversationChange {
     let (uid, channel, seq) = (input.name(), input.channel(), input.number());
-    let action = match input.byte() % 11 {
+    let action = match input.byte() % 12 {
         0 => ConversationAction::OpenIfAbsent { read_to: seq },
         1 => ConversationAction::Reopen { read_to: seq },
         2 => ConversationAction::ReadTo { read_to: seq },
@@ -128,6 +128,7 @@ pub(crate) fn change(input: &mut Input<'_>) -> ConversationChange {
         7 => ConversationAction::Leave,
         8 => ConversationAction::Hide,
         9 => ConversationAction::Show,
+        10 => ConversationAction::RevokePermit,
         _ => ConversationAction::Remove,
     };
     ConversationChange { uid, channel, action }

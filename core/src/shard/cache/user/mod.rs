@@ -220,7 +220,7 @@ impl User {
     ) {
         use ConversationAction::{
             AckTo, CreateCursor, DeleteTo, Hide, Join, Leave, OpenIfAbsent, ReadTo, Remove, Reopen,
-            Show,
+            RevokePermit, Show,
         };
         if matches!(action, Join { .. } | Leave) {
             self.remove(command_channel(channel), rows);
@@ -260,7 +260,8 @@ impl User {
                 | AckTo { .. }
                 | DeleteTo { .. }
                 | Hide
-                | Show,
+                | Show
+                | RevokePermit,
                 _,
             ) => return,
         };

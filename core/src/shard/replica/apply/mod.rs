@@ -229,7 +229,11 @@ impl Replicas {
                 } else {
                     ctx.metrics.proposals_late += 1;
                 }
-                ctx.metrics.commits.record(ctx.now.mono_us.saturating_sub(proposal.since_us));
+                let latency_us = ctx.now.mono_us.saturating_sub(proposal.since_us);
+                ctx.metrics.commits.record(latency_us);
+                if ctx.routing.has_peers() {
+                    state.pipeline.record_commit(latency_us, ctx.now.mono_ms);
+                }
                 (head, proposal.batch)
             }
             None => match Entry::decode(&bytes) {
