@@ -6,6 +6,7 @@
  *   pwrite of a file              does too if its name ends with JINDOU_SHIM_EAGER: a page that was written back at once
  *   fsync while JINDOU_SHIM_FAIL exists  fails once for a file of the log: the bytes are lost and look written, as after a real failure
  *   open with O_DSYNC             makes them one file, whose writes are durable at once
+ *   rename of a folder            moves it with its durable content at the next of these or the next such rename, as a journal would
  *   nothing else                  changes the shadow: not write, ftruncate, rename, unlink, close or the end of the process
  *
  * An fsync takes JINDOU_SHIM_FSYNC_US microseconds first (none when unset), so that what is acknowledged too early is lost by most kills.
@@ -133,6 +134,7 @@ static ssize_t wrote(int fd, ssize_t size) {
 }
 
 static void durable(int fd);
+static void commit_folder_rename(void);
 
 static int eager(int fd) {
     const char *end = getenv("JINDOU_SHIM_EAGER");
@@ -179,6 +181,7 @@ int ftruncate64(int fd, off64_t n) { cut(fd, n); return REAL(ftruncate64)(fd, n)
 
 /* Gives the shadow the file itself. */
 static void unite(struct file *f, const char *now, char *copy) {
+    commit_folder_rename();
     parents(copy);
     if ((unlink(copy) && errno != ENOENT) || link(now, copy)) die("link", copy);
     free(f->shadow);
@@ -262,7 +265,7 @@ static void sync_file(const struct stat *s, const char *now, char *copy) {
     if (f->one) return;
     if (f->shadow && strcmp(f->shadow, copy)) {
         parents(copy);
-        if (rename(f->shadow, copy) && errno != ENOENT) die("rename", copy);
+        if (REAL(rename)(f->shadow, copy) && errno != ENOENT) die("rename", copy);
     }
     if (!f->shadow && f->born) {
         if (unlink(copy) && errno != ENOENT) die("unlink", copy);
@@ -314,6 +317,37 @@ static void forget(char *copy) {
     if (remove(copy)) die("remove", copy);
 }
 
+/* The shadow paths of a folder rename that is not durable yet; empty when there is none. */
+static char renamed_from[PATH_MAX], renamed_to[PATH_MAX];
+
+static void commit_folder_rename(void) {
+    size_t size = strlen(renamed_from);
+    if (!size) return;
+    forget(renamed_to);
+    parents(renamed_to);
+    if (REAL(rename)(renamed_from, renamed_to) && errno != ENOENT) die("rename", renamed_to);
+    for (struct file *f = files; f < files + FILES; f++) {
+        char *old = f->shadow;
+        if (!old || strncmp(old, renamed_from, size) || old[size] != '/') continue;
+        if (asprintf(&f->shadow, "%s%s", renamed_to, old + size) < 0) die("rename", old);
+        free(old);
+    }
+    renamed_from[0] = 0;
+}
+
+int rename(const char *from, const char *to) {
+    char now[PATH_MAX], before[PATH_MAX];
+    struct stat s;
+    if (lstat(from, &s) || !S_ISDIR(s.st_mode) || !realpath(from, now) || !shadow_of(now, before)) return REAL(rename)(from, to);
+    pthread_mutex_lock(&lock);
+    commit_folder_rename();
+    int result = REAL(rename)(from, to), saved = errno;
+    if (!result && realpath(to, now) && shadow_of(now, renamed_to) && strcmp(before, renamed_to)) strcpy(renamed_from, before);
+    pthread_mutex_unlock(&lock);
+    errno = saved;
+    return result;
+}
+
 /* Makes the names of a folder durable. */
 static void sync_folder(const char *now, char *copy) {
     char path[PATH_MAX], twin[PATH_MAX];
@@ -330,7 +364,7 @@ static void sync_folder(const char *now, char *copy) {
             if (mkdir(twin, 0755) && errno != EEXIST) die("mkdir", twin);
         } else if (f && f->shadow) {
             if (strcmp(f->shadow, twin)) {
-                if (rename(f->shadow, twin) && errno != ENOENT) die("rename", twin);
+                if (REAL(rename)(f->shadow, twin) && errno != ENOENT) die("rename", twin);
                 free(f->shadow);
                 f->shadow = strdup(twin);
             }
@@ -357,6 +391,7 @@ static void durable(int fd) {
     struct stat s;
     if (fstat(fd, &s) || !path_of(fd, now) || !shadow_of(now, copy)) return;
     pthread_mutex_lock(&lock);
+    commit_folder_rename();
     if (S_ISREG(s.st_mode)) {
         if (!fstat(fd, &s)) sync_file(&s, now, copy);
     } else if (S_ISDIR(s.st_mode)) {

@@ -30,7 +30,7 @@ fn g1_to_g7_survive_power_failures() {
     let _exclusive = exclusive();
     let rng = SeededRng::new("durability::crash_recovery::g1_to_g7_survive_power_failures");
     let rounds = env_number("JINDOU_ROUNDS").unwrap_or(5);
-    let mut node = Node::prepare(&[]);
+    let mut node = Node::prepare(&[("WK_STORAGE_PARTITIONCOUNT", "2")]);
     let (data, shadow) = (node.data(), node.dir().join("shadow"));
     fs::create_dir(&data).unwrap();
     fs::create_dir(&shadow).unwrap();

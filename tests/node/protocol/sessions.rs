@@ -145,7 +145,7 @@ fn descriptor_exhaustion_loses_no_messages() {
     const SEND_COUNT: usize = 250;
     let _exclusive = exclusive();
     raise_file_limit(4096);
-    let mut node = Node::prepare(&[]);
+    let mut node = Node::prepare(&[("WK_SHARDS", "2")]);
     let mut shell = Command::new("sh");
     shell.args(["-c", "ulimit -n 300; exec \"$0\""]).arg(server_binary());
     node.launch_via(shell);

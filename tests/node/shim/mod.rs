@@ -119,6 +119,18 @@ mod tests {
     }
 
     #[test]
+    fn renamed_directory_keeps_its_fsynced_data() {
+        let program = "os.makedirs('a/0'); d = put('a/0/x', b'one'); os.fsync(d); os.pwrite(d, b'two', 3); os.rename('a', 'b')\n";
+        for (then, expected) in [
+            ("", ("a/0/x", "one")),
+            ("sync('.')", ("b/0/x", "one")),
+            ("sync('.'); os.rename('b/0/x', 'b/0/y'); os.fsync(d)", ("b/0/y", "onetwo")),
+        ] {
+            assert_eq!(surviving_files(&[], &format!("{program}{then}")), pairs(&[expected]));
+        }
+    }
+
+    #[test]
     fn unlink_needs_directory_fsync() {
         let before = [("a", "1"), ("b", "2")];
         assert_eq!(surviving_files(&before, "os.remove('a')"), pairs(&before));
