@@ -10,7 +10,7 @@ use bytes::Bytes;
 use jindou_core::model::webhook_event::{Dispatch, WebhookEvent};
 
 use super::{
-    DeliveryTracker, EventId, STATUS,
+    DeliveryTracker, EventId, NOTIFY, STATUS,
     retry::DeferredEvent,
     transport::{DeliveryError, WebhookTransport},
 };
@@ -217,6 +217,12 @@ impl BatchSender {
                 let last_request = self.tracker.receiver.last_request();
                 let rejected_at = *self.acceptance.rejected_at.get_or_insert(last_request);
                 self.acceptance.accepts_others |= last_success > rejected_at;
+                if self.event == NOTIFY && self.tracker.receiver.last_notify_success() > rejected_at
+                {
+                    // Another pool has delivered messages since, so the event type is supported.
+                    self.acceptance.accepts_others = false;
+                    self.acceptance.dropped = 0;
+                }
             }
         }
         result
@@ -262,7 +268,7 @@ mod tests {
 
     use super::{
         super::{
-            NOTIFY, OFFLINE,
+            OFFLINE,
             testing::{MockTransport, event, message_of, tracker},
         },
         *,
@@ -351,6 +357,15 @@ mod tests {
             tracker.receiver.last_success.fetch_max(1, Ordering::Relaxed);
         };
         assert_eq!(rejected_while(late), (vec![1, 2, 3], 0));
+    }
+
+    #[test]
+    fn messages_delivered_by_another_pool_prevent_drops() {
+        let other_pool = |tracker: &DeliveryTracker| {
+            let _ = tracker.send(&mut MockTransport(|_: &Bytes| Ok(())), NOTIFY, &Bytes::new());
+            push(tracker);
+        };
+        assert_eq!(rejected_while(other_pool), (vec![1, 2, 3], 0));
     }
 
     #[test]

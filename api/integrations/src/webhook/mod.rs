@@ -136,13 +136,15 @@ struct Queues {
     status: flume::Sender<Dispatch>,
 }
 
-/// The request history of one receiver in one pool.
+/// The request history of one receiver. All pools share that of the default receiver.
 #[derive(Default)]
 struct ReceiverState {
     /// The number of requests started, which also numbers them.
     requests: AtomicU64,
-    /// The highest number of a successful request.
+    /// The highest number of a successful request other than msg.notify.
     last_success: AtomicU64,
+    /// The highest number of a successful msg.notify request.
+    last_notify_success: AtomicU64,
     /// Rate-limits warnings about this receiver.
     log_throttle: Mutex<RejectionLog>,
 }
@@ -150,6 +152,10 @@ struct ReceiverState {
 impl ReceiverState {
     fn last_request(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
+    }
+
+    fn last_notify_success(&self) -> u64 {
+        self.last_notify_success.load(Ordering::Relaxed)
     }
 
     fn last_success(&self) -> u64 {
@@ -195,6 +201,9 @@ impl DeliveryTracker {
         let number = self.receiver.requests.fetch_add(1, Ordering::Relaxed) + 1;
         let result = transport.post(event, body);
         match &result {
+            Ok(()) if event == NOTIFY => {
+                self.receiver.last_notify_success.fetch_max(number, Ordering::Relaxed);
+            }
             Ok(()) => {
                 self.receiver.last_success.fetch_max(number, Ordering::Relaxed);
             }
@@ -291,8 +300,6 @@ impl Webhooks {
         let pools = (0..shards.pool_count())
             .filter_map(|_| is_on.then(|| default_endpoint(settings, tls)).flatten())
             .map(|endpoint| {
-                // A success in another pool must not count as one of another event type.
-                let tracker = DeliveryTracker { receiver: Arc::default(), ..tracker.clone() };
                 start_threads(settings, node, &tracker, &endpoint, tls, unread.as_ref())
             })
             .collect::<Result<_, _>>()?;
