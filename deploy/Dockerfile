@@ -15,5 +15,6 @@ ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin TZ=Asia/Sh
 WORKDIR /home
 VOLUME /root/wukongim
 EXPOSE 5001 5100 5172 5200 5210 5300 11110
-HEALTHCHECK --interval=10s --timeout=10s --retries=3 CMD wget -q -Y off -O /dev/null http://localhost:5001/health
+# A node does not answer while it repartitions its state. The first success ends the start period.
+HEALTHCHECK --interval=10s --timeout=10s --start-period=1h --retries=3 CMD wget -q -Y off -O /dev/null http://localhost:5001/health
 ENTRYPOINT ["/home/app", "--config=/root/wukongim/wk.yaml", "--ignoreMissingConfig=true"]

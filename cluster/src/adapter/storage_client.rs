@@ -31,9 +31,6 @@ use crate::{
 /// Backoff for reads that fail from resource exhaustion.
 const READ_BACKOFF_MS: [u64; 5] = [10, 50, 250, 1_000, 3_000];
 
-/// Applying pauses while the state store's queue exceeds this size: replay is faster than any disk.
-const STATE_QUEUE_SIZE_MAX: usize = 64 << 20;
-
 /// Every token of this crate has this bit, so that others can share the completion queue.
 pub(crate) const TOKEN_BIT: u64 = 1 << 63;
 
@@ -248,9 +245,9 @@ impl StorageClient {
         }
     }
 
-    /// Backpressure for apply: waits until the state store's queue has capacity.
+    /// Backpressure for apply: waits until the group's state partition has capacity.
     pub(crate) async fn wait_for_state(&self, group: &GroupShared) {
-        while self.state.queue_size() > STATE_QUEUE_SIZE_MAX && !group.is_closed() {
+        while self.state.is_congested(group.raft_group) && !group.is_closed() {
             Runtime::sleep(Duration::from_millis(1)).await;
         }
     }

@@ -27,8 +27,10 @@ impl Space {
         // Half of it must hold the memtables, which are flushed after writes have stopped, and a compaction.
         let reserve_max = (u64::from(self.partition_count) * 256 * MIB).max(2048 * MIB);
         let reserve = reserve.unwrap_or((size / 20).clamp(1024 * MIB, reserve_max).min(size / 2));
-        // A recovery rewrites the journals, which are no larger than the data.
-        let ballast = data_size.clamp(64 * MIB, 256 * MIB).next_power_of_two().min(reserve / 2);
+        // A recovery rewrites the journals of all partitions at once. They are no larger than the data.
+        let ballast_max = (u64::from(self.partition_count.max(1)) + 1) * 128 * MIB;
+        let ballast = data_size.clamp(64 * MIB, ballast_max).next_power_of_two();
+        let ballast = ballast.min(ballast_max).min(reserve / 2);
         let next = Self { free, reserve, ballast, is_low: false, ..self };
         Self { is_low: free < if self.is_low { next.resume_at() } else { reserve }, ..next }
     }
@@ -80,6 +82,16 @@ mod tests {
         assert_eq!([0, 400, 4_000, 30_000, 1 << 20].map(reserve), [0, 200, 1_024, 1_500, 2_048]);
         let large = Space { partition_count: 32, ..Space::default() };
         assert_eq!(large.next(Volume { size: 1 << 40, free: 0 }, None, 0).reserve, 8_192 * MIB);
+    }
+
+    #[test]
+    fn ballast_covers_the_journals_of_all_partitions() {
+        let ballast = |(partition_count, data_size)| {
+            let space = Space { partition_count, ..Space::default() };
+            space.next(Volume { size: 1 << 40, free: 0 }, None, data_size).ballast / MIB
+        };
+        let nodes = [(1, 1 << 36), (4, 1 << 36), (32, 1 << 36), (32, 0)];
+        assert_eq!(nodes.map(ballast), [256, 640, 4_096, 64]);
     }
 
     #[test]

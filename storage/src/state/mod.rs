@@ -93,7 +93,7 @@ pub trait StateStorage: Send + Sync {
     /// Writes rows and the applied position atomically. Never rejects, so callers provide
     /// backpressure: a shard stops proposing until
     /// [`Completion::Persisted`](crate::Completion::Persisted) reports enough bytes to `from`, and
-    /// log replay watches [`StateStorage::queue_size`].
+    /// log replay watches [`StateStorage::is_congested`].
     fn persist(&self, persist: Persist, from: &CompletionSender);
 
     /// Reads rows. Responds with [`Outcome::Rows`](crate::Outcome::Rows); errors arrive as
@@ -130,4 +130,9 @@ pub trait StateStorage: Send + Sync {
 
     /// Queued bytes.
     fn queue_size(&self) -> usize;
+
+    /// Whether a Raft group must pause applying, because the queue of its partition is full.
+    fn is_congested(&self, _raft_group: RaftGroupId) -> bool {
+        self.queue_size() > Partition::SOLE.queue_size_max()
+    }
 }

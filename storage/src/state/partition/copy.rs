@@ -8,6 +8,7 @@ use std::{ops::Bound, path::Path};
 
 use fjall::{Guard, Iter, Keyspace};
 use jindou_core::model::id::RaftGroupId;
+use xxhash_rust::xxh3::Xxh3;
 
 use super::Partition;
 use crate::{
@@ -51,6 +52,20 @@ impl<'a> Source<'a> {
         ranges
             .sort_by_key(|(table, raft_group, _)| (*table == Table::Applied, *table, *raft_group));
         Ok(Self(ranges))
+    }
+
+    /// A hash of every Raft group's applied position, which changes whenever its rows do.
+    pub(super) fn fingerprint(&self) -> Result<u128, StorageError> {
+        let mut hasher = Xxh3::new();
+        for (_, raft_group, keyspace) in self.0.iter().filter(|range| range.0 == Table::Applied) {
+            let KeyRange(bounds) = KeyRange::with_prefix(&raft_group.0.to_be_bytes());
+            for row in keyspace.range(bounds) {
+                let (key, value) = row.into_inner().map_err(read_error)?;
+                hasher.update(&key);
+                hasher.update(&value);
+            }
+        }
+        Ok(hasher.digest128())
     }
 
     pub(super) fn ranges_of(&self, partition: Partition) -> impl Iterator<Item = RangeCopy<'a>> {

@@ -5,6 +5,7 @@
 //! state.layout                  the record: the partition count N, with a checksum
 //! state-N/<i>/, <i>.synced      N partitions
 //! state-N.tmp/                  N partitions being filled; complete once the record says N
+//! state-N.tmp/source            the fingerprint of the state that is being copied
 //! state.trash/                  an abandoned copy being deleted
 //! ```
 //!
@@ -15,6 +16,7 @@
 use std::{
     fs::{self, File},
     io::{self, ErrorKind, Write as _},
+    os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
 };
 
@@ -27,6 +29,7 @@ use crate::{
 
 const RECORD: &str = "state.layout";
 const RECORD_TEMP: &str = "state.layout.new";
+const SOURCE: &str = "source";
 const TRASH: &str = "state.trash";
 const RECORD_SIZE_MAX: u64 = 64;
 
@@ -125,6 +128,39 @@ pub(crate) fn check_exists(root: &Path, partition: Partition) -> Result<(), Open
     Ok(())
 }
 
+/// Whether a directory of the set is a symbolic link or a mount point, which a switch cannot delete.
+pub(super) fn is_external(root: &Path, count: u16) -> bool {
+    let home = mount_of(root);
+    let databases = Partition::all(count).map(|partition| database(root, partition));
+    databases
+        .chain([directory(root, count)])
+        .any(|path| path.is_symlink() || (path.exists() && mount_of(&path) != home))
+}
+
+/// A directory's device and mount ID. Only the latter reveals a bind mount within a file system.
+/// It comes from /proc, because `statx` reports mounts only since Linux 5.8.
+fn mount_of(path: &Path) -> Option<(u64, Option<String>)> {
+    let dir = File::open(path).ok()?;
+    let info =
+        fs::read_to_string(format!("/proc/self/fdinfo/{}", dir.as_raw_fd())).unwrap_or_default();
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::to_owned);
+    Some((dir.metadata().ok()?.dev(), id))
+}
+
+/// Creates the staging directory. An unfinished copy is kept only if it has the same source.
+pub(super) fn prepare_staging(root: &Path, count: u16, fingerprint: u128) -> io::Result<()> {
+    let staged = staging(root, count);
+    let (path, expected) = (staged.join(SOURCE), fingerprint.to_be_bytes());
+    if bad_blocks::read(&path, 0, RECORD_SIZE_MAX)?.bytes == expected {
+        return Ok(());
+    }
+    discard_staged(root, None)?;
+    fs::create_dir_all(&staged)?;
+    let mut file = File::create(path)?;
+    file.write_all(&expected)?;
+    file.sync_all()
+}
+
 /// Replaces the current partitions with the staged ones, which must be complete and durable.
 pub(super) fn switch(root: &Path, count: u16) -> io::Result<()> {
     sync_dir(&staging(root, count))?;
@@ -143,6 +179,7 @@ fn complete_switch(root: &Path, count: u16) -> io::Result<()> {
         ignore_not_found(fs::remove_dir_all(&old))?;
         ignore_not_found(fs::remove_file(sync_marker::path_of(&old)))?;
     }
+    ignore_not_found(fs::remove_file(staged.join(SOURCE)))?;
     sync_dir(root)?;
     fs::rename(staged, target)?;
     sync_dir(root)

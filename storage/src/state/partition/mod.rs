@@ -127,4 +127,8 @@ impl StateStorage for PartitionedState {
     fn queue_size(&self) -> usize {
         self.partitions.iter().map(DiskState::queue_size).sum()
     }
+
+    fn is_congested(&self, raft_group: RaftGroupId) -> bool {
+        self.of(raft_group).queue_size() > Partition::of(raft_group, self.count()).queue_size_max()
+    }
 }

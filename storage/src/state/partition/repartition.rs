@@ -5,7 +5,6 @@
 
 use std::{
     fs, io,
-    os::unix::fs::MetadataExt as _,
     path::Path,
     sync::{
         Arc, Mutex,
@@ -13,6 +12,8 @@ use std::{
     },
     time::{Duration, Instant},
 };
+
+use rustix::process::{Resource, getrlimit};
 
 use super::{Partition, Partitioning, VolumeProbe, copy::Source, layout, parallel};
 use crate::{
@@ -42,7 +43,8 @@ pub(super) fn run_if_due(
         return Err(OpenError::Corrupt { path, reason });
     }
     Partition::all(from).try_for_each(|partition| layout::check_exists(root, partition))?;
-    let to = partitioning.count(from, volume().map_or(u64::MAX, |volume| volume.size));
+    let fd_limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let to = partitioning.count(from, volume().map_or(u64::MAX, |volume| volume.size), fd_limit);
     if to > from.max(1) {
         layout::discard_staged(root, Some(to)).map_err(io_error_at(root))?;
         let job = Repartition {
@@ -84,12 +86,11 @@ impl Repartition<'_> {
         if from == 0 {
             return self.fill_all(&[]).and_then(|()| switch()).map(|()| true);
         }
-        let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev()).ok();
-        if device(&layout::directory(root, from)).is_some_and(|state| Some(state) != device(root)) {
+        if layout::is_external(root, from) {
             tracing::warn!(
                 from,
                 to,
-                "state is on a separate file system; keeping current partitions"
+                "state is a mount point or symbolic link; keeping current partitions"
             );
             return Ok(false);
         }
@@ -149,7 +150,8 @@ impl Repartition<'_> {
     fn fill_all(&self, stores: &[StateStore]) -> Result<(), OpenError> {
         let staging = layout::staging(self.root, self.to);
         let source = Source::new(stores).map_err(OpenError::Storage)?;
-        fs::create_dir_all(&staging).map_err(io_error_at(&staging))?;
+        let fingerprint = source.fingerprint().map_err(OpenError::Storage)?;
+        layout::prepare_staging(self.root, self.to, fingerprint).map_err(io_error_at(&staging))?;
         let fill = |partition: Partition| {
             let options =
                 partition.options(staging.join(partition.index.to_string()), self.options);

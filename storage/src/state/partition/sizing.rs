@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use jindou_core::model::id::RaftGroupId;
 
-use crate::{keyspace::index::prefix_filter::WORD_COUNT, state::StateOptions};
+use crate::{
+    PARTITION_FD_COUNT_MAX, keyspace::index::prefix_filter::WORD_COUNT, state::StateOptions,
+};
 
 /// The most partitions that a node can have.
 pub(super) const PARTITION_COUNT_MAX: u16 = 32;
@@ -12,6 +14,8 @@ pub(super) const PARTITION_COUNT_MAX: u16 = 32;
 const SHARDS_PER_PARTITION_MAX: u16 = 4;
 /// fjall's journal size is fixed, so only the partition count limits their share of a small disk.
 const VOLUME_SIZE_PER_PARTITION: u64 = 4 << 30;
+/// Partitions may use a quarter of the open file limit.
+const FD_LIMIT_PER_PARTITION: u64 = 4 * PARTITION_FD_COUNT_MAX as u64;
 /// Buffers and the Bloom filter are divided at most this far, because smaller memtables mean more
 /// files and compaction. Part of the format, through [`Partition::filter_word_count`].
 const BUFFER_DIVISOR_MAX: u16 = 4;
@@ -21,6 +25,10 @@ const SYNC_DIVISOR_MAX: u16 = 8;
 /// so a fixed total would cache nothing on a large machine.
 const CACHE_SIZE_MIN: u64 = 32 << 20;
 const CACHE_SIZE_PER_PARTITION: u64 = 16 << 20;
+/// The queued bytes above which applying pauses: replay is faster than any disk.
+const QUEUE_SIZE_MAX: usize = 64 << 20;
+/// A partition's share of the queue still holds several commits.
+const QUEUE_DIVISOR_MAX: u16 = 16;
 
 /// The requested number of partitions. The stored number never decreases.
 #[derive(Clone, Copy, Debug)]
@@ -33,12 +41,15 @@ pub enum Partitioning {
 
 impl Partitioning {
     /// The count to run with. `stored` is 0 in a new directory.
-    pub(super) fn count(self, stored: u16, volume_size: u64) -> u16 {
+    pub(super) fn count(self, stored: u16, volume_size: u64, fd_limit: u64) -> u16 {
         let wanted = match self {
             Self::AtLeast(count) => count,
             Self::Auto { shard_count, group_count } => {
                 let busy_shards = shard_count.min(group_count);
-                let fitting = u16::try_from(volume_size / VOLUME_SIZE_PER_PARTITION);
+                let fitting = u16::try_from(
+                    (volume_size / VOLUME_SIZE_PER_PARTITION)
+                        .min(fd_limit / FD_LIMIT_PER_PARTITION),
+                );
                 if busy_shards < SHARDS_PER_PARTITION_MAX * stored.max(1) {
                     stored
                 } else {
@@ -84,6 +95,11 @@ impl Partition {
         WORD_COUNT / u32::from(self.count.next_power_of_two().min(BUFFER_DIVISOR_MAX))
     }
 
+    /// The queued bytes above which this partition's Raft groups pause.
+    pub(crate) fn queue_size_max(self) -> usize {
+        QUEUE_SIZE_MAX / usize::from(self.count.min(QUEUE_DIVISOR_MAX))
+    }
+
     /// This partition's share of a node's options.
     pub(crate) fn options(self, path: PathBuf, node: &StateOptions) -> StateOptions {
         let (count, divisor) = (u64::from(self.count), self.count.min(BUFFER_DIVISOR_MAX));
@@ -112,14 +128,29 @@ mod tests {
     fn count_follows_only_large_increases() {
         let auto = |shard_count, group_count| Partitioning::Auto { shard_count, group_count };
         let counts = |stored| {
-            [1, 3, 4, 15, 16, 63, 1024].map(|shards| auto(shards, 64).count(stored, u64::MAX))
+            [1, 3, 4, 15, 16, 63, 1024]
+                .map(|shards| auto(shards, 64).count(stored, u64::MAX, u64::MAX))
         };
         assert_eq!(counts(0), [1, 1, 4, 8, 16, 32, 32]);
         assert_eq!(counts(1), counts(0));
         assert_eq!(counts(4), [4, 4, 4, 4, 16, 32, 32]);
-        assert_eq!(auto(64, 16).count(0, u64::MAX), 16);
-        assert_eq!([1 << 30, 20 << 30].map(|size| auto(64, 64).count(0, size)), [1, 4]);
-        assert_eq!([0, 2, 4].map(|stored| Partitioning::AtLeast(3).count(stored, 0)), [3, 3, 4]);
+        assert_eq!(auto(64, 16).count(0, u64::MAX, u64::MAX), 16);
+        assert_eq!([1 << 30, 20 << 30].map(|size| auto(64, 64).count(0, size, u64::MAX)), [1, 4]);
+        assert_eq!([0, 2, 4].map(|stored| Partitioning::AtLeast(3).count(stored, 0, 0)), [3, 3, 4]);
+    }
+
+    #[test]
+    fn automatic_count_fits_the_open_file_limit() {
+        let auto = Partitioning::Auto { shard_count: 64, group_count: 64 };
+        let counts =
+            |stored| [0, 5, 32].map(|n| auto.count(stored, u64::MAX, n * FD_LIMIT_PER_PARTITION));
+        assert_eq!([0, 8].map(counts), [[1, 4, 32], [8, 8, 32]]);
+    }
+
+    #[test]
+    fn queues_are_bounded_in_total() {
+        let total = |count| Partition::all(count).map(Partition::queue_size_max).sum::<usize>();
+        assert_eq!([1, 4, 32].map(total), [64 << 20, 64 << 20, 128 << 20]);
     }
 
     #[test]

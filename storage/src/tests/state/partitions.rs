@@ -4,7 +4,7 @@ use std::{
     fs,
     path::Path,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU32, Ordering},
     },
 };
@@ -144,4 +144,43 @@ fn lost_partition_or_record_is_corruption() {
     fs::rename(root.join("state-2"), root.join("state-2.tmp")).unwrap();
     advance(&open(root, 1).unwrap(), &model, 2);
     assert_eq!(state_files(root), ["state-2", "state.layout"]);
+}
+
+#[test]
+fn linked_state_is_not_repartitioned() {
+    let (dir, model) = (small_dir(), MemoryState::new());
+    let root = dir.path();
+    advance(&open(root, 1).unwrap(), &model, 1);
+    fs::rename(root.join("state"), root.join("moved")).unwrap();
+    std::os::unix::fs::symlink("moved", root.join("state")).unwrap();
+    advance(&open(root, 2).unwrap(), &model, 2);
+    assert_eq!(state_files(root), ["state", "state.synced"]);
+}
+
+#[test]
+fn copy_resumes_only_from_the_same_source() {
+    for (last_index, is_resumed) in [(1, true), (2, false)] {
+        let (other, fingerprint) = (small_dir(), OnceLock::new());
+        advance(&open(other.path(), 1).unwrap(), &MemoryState::new(), 1);
+        let free = || {
+            if let Ok(bytes) = fs::read(other.path().join("state-2.tmp/source")) {
+                let _ = fingerprint.set(bytes);
+            }
+            PLENTY
+        };
+        drop(open_with(other.path(), 2, free).unwrap());
+
+        let (dir, model) = (small_dir(), MemoryState::new());
+        let (root, staged) = (dir.path(), dir.path().join("state-2.tmp"));
+        for index in 1..=last_index {
+            advance(&open(root, 1).unwrap(), &model, index);
+        }
+        // A copy of the state at index 1, interrupted just before the switch.
+        fs::rename(other.path().join("state-2"), &staged).unwrap();
+        fs::write(staged.join("source"), fingerprint.into_inner().unwrap()).unwrap();
+        fs::write(staged.join("witness"), "").unwrap();
+        let state = open(root, 2).unwrap();
+        assert_eq!((state.count(), root.join("state-2/witness").exists()), (2, is_resumed));
+        advance(&state, &model, last_index + 1);
+    }
 }
