@@ -15,6 +15,8 @@
 //! | RaftResponse, ControlResponse | acceptor | request ID u64, bytes |
 //! | Envelopes | dialer | concatenated encoded envelopes |
 //! | Fragment (version 2) | dialer | stream u8, the next bytes of that stream's frames |
+//! | RelayEnvelopes (version 3) | dialer | target shard u16, concatenated encoded envelopes |
+//! | RelayControl (version 3) | dialer | ID u64, target shard u16, bytes |
 
 use bytes::Bytes;
 
@@ -47,6 +49,8 @@ pub enum Kind {
     ControlRequest = 11,
     ControlResponse = 12,
     Fragment = 13,
+    RelayEnvelopes = 14,
+    RelayControl = 15,
 }
 
 /// A decoded frame.
@@ -106,6 +110,10 @@ pub enum Frame {
     },
     /// A part of other frames; see [`super::Reassembler`].
     Fragment { stream: u8, bytes: Bytes },
+    /// Envelopes for another shard of the accepting node.
+    RelayEnvelopes { shard: u16, body: Bytes },
+    /// A control message for another shard of the accepting node.
+    RelayControl { id: u64, shard: u16, body: Bytes },
 }
 
 /// A framing error, which closes the link.
@@ -144,6 +152,8 @@ impl Kind {
             11 => Self::ControlRequest,
             12 => Self::ControlResponse,
             13 => Self::Fragment,
+            14 => Self::RelayEnvelopes,
+            15 => Self::RelayControl,
             _ => return None,
         })
     }
@@ -180,6 +190,13 @@ impl Frame {
                 Self::RaftResponse { id: take_u64(&mut body).ok_or(short)?, body }
             }
             Kind::Envelopes => Self::Envelopes(body),
+            Kind::RelayEnvelopes => {
+                Self::RelayEnvelopes { shard: take_u16(&mut body).ok_or(short)?, body }
+            }
+            Kind::RelayControl => {
+                let id = take_u64(&mut body).ok_or_else(|| short.clone())?;
+                Self::RelayControl { id, shard: take_u16(&mut body).ok_or(short)?, body }
+            }
             Kind::ControlRequest => {
                 Self::ControlRequest { id: take_u64(&mut body).ok_or(short)?, body }
             }
@@ -208,9 +225,14 @@ impl Frame {
                 out.extend(run.iter().flat_map(|part| part.to_le_bytes()));
             }
             Self::Pong(time_ms) => out.extend_from_slice(&time_ms.to_le_bytes()),
-            Self::RaftRequest { id, group, body } => {
+            Self::RelayEnvelopes { shard, body } => {
+                out.extend_from_slice(&shard.to_le_bytes());
+                out.extend_from_slice(body);
+            }
+            Self::RaftRequest { id, group: target, body }
+            | Self::RelayControl { id, shard: target, body } => {
                 out.extend_from_slice(&id.to_le_bytes());
-                out.extend_from_slice(&group.to_le_bytes());
+                out.extend_from_slice(&target.to_le_bytes());
                 out.extend_from_slice(body);
             }
             Self::RaftResponse { id, body }
@@ -230,6 +252,8 @@ impl Frame {
             | Self::Proof(body)
             | Self::Envelopes(body)
             | Self::Fragment { bytes: body, .. }
+            | Self::RelayEnvelopes { body, .. }
+            | Self::RelayControl { body, .. }
             | Self::RaftRequest { body, .. }
             | Self::RaftResponse { body, .. }
             | Self::ControlRequest { body, .. }
@@ -257,6 +281,8 @@ impl Frame {
             Self::ControlRequest { .. } => Kind::ControlRequest,
             Self::ControlResponse { .. } => Kind::ControlResponse,
             Self::Fragment { .. } => Kind::Fragment,
+            Self::RelayEnvelopes { .. } => Kind::RelayEnvelopes,
+            Self::RelayControl { .. } => Kind::RelayControl,
         }
     }
 }
@@ -383,6 +409,8 @@ mod tests {
             Frame::Rejection(LinkRejection::new(RejectionCode::NotMember, "let it join first")),
             Frame::Ping { time_ms: u64::MAX, disk: 7, run: [8, 9] },
             Frame::Pong(3),
+            Frame::RelayEnvelopes { shard: 258, body: body.clone() },
+            Frame::RelayControl { id: 4, shard: 258, body: body.clone() },
             Frame::Fragment { stream: 1, bytes: body.clone() },
             Frame::RaftRequest { id: 9, group: 513, body: body.clone() },
             Frame::RaftResponse { id: 9, body: body.clone() },
@@ -398,6 +426,13 @@ mod tests {
         let mut out = Vec::new();
         Frame::RaftRequest { id: 2, group: 258, body: Bytes::from_static(b"ab") }.encode(&mut out);
         assert_eq!(out, [13, 0, 0, 0, 8, 2, 0, 0, 0, 0, 0, 0, 0, 2, 1, b'a', b'b']);
+        out.clear();
+        Frame::RelayEnvelopes { shard: 258, body: Bytes::from_static(b"a") }.encode(&mut out);
+        Frame::RelayControl { id: 3, shard: 258, body: Bytes::new() }.encode(&mut out);
+        assert_eq!(
+            out,
+            [4, 0, 0, 0, 14, 2, 1, b'a', 11, 0, 0, 0, 15, 3, 0, 0, 0, 0, 0, 0, 0, 2, 1]
+        );
     }
 
     #[test]
@@ -444,6 +479,8 @@ mod tests {
             (&[99_u8][..], FrameError::Kind(99)),
             (&[6, 1, 2], FrameError::Short(Kind::Ping)),
             (&[8, 1, 2, 3, 4, 5, 6, 7, 8, 9], FrameError::Short(Kind::RaftRequest)),
+            (&[14, 1], FrameError::Short(Kind::RelayEnvelopes)),
+            (&[15, 1, 2, 3, 4, 5, 6, 7, 8, 9], FrameError::Short(Kind::RelayControl)),
             (&[5], FrameError::Short(Kind::Rejection)),
         ] {
             assert_eq!(Frame::decode(Bytes::copy_from_slice(bytes)), Err(error));

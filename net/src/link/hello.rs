@@ -23,9 +23,11 @@ pub const MAGIC: [u8; 4] = *b"JNDU";
 /// The oldest supported link version.
 pub const VERSION_MIN: u8 = 1;
 /// The newest supported link version.
-pub const VERSION_MAX: u8 = 2;
+pub const VERSION_MAX: u8 = 3;
 /// The first version with fragments.
 pub(crate) const VERSION_FRAGMENTS: u8 = 2;
+/// The first version in which the acceptor relays frames to its other shards.
+pub(crate) const VERSION_RELAY: u8 = 3;
 /// Rejection messages are truncated to this size.
 const TEXT_SIZE_MAX: usize = 1024;
 /// HMAC-SHA256.
@@ -76,7 +78,8 @@ pub struct Hello {
     /// The newest version the dialer supports.
     pub version_max: u8,
     pub purpose: Purpose,
-    /// The shard to connect to on the accepting node.
+    /// The shard to connect to on the accepting node. From version 3, a bundle's 0 means the dialer's
+    /// first partner, because the dialer does not know the shard count yet.
     pub target_shard: u16,
     /// The dialer.
     pub side: Endpoint,
@@ -490,8 +493,8 @@ mod tests {
     fn lower_version_is_negotiated() {
         let with = |min, max| Hello { version_min: min, version_max: max, ..hello() }.version();
         assert_eq!(with(1, 1), Some(1));
-        assert_eq!(with(1, 9), Some(2));
-        assert_eq!(with(3, 9), None);
+        assert_eq!(with(1, 9), Some(3));
+        assert_eq!(with(4, 9), None);
         assert_eq!(with(0, 0), None);
     }
 

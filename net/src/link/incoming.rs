@@ -3,6 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -15,45 +16,98 @@ use super::{
     handshake::{
         acceptor::{HandshakePermit, PendingLink},
         authenticate::{HandshakeError, accept_handshake},
-        identity::{HelloInfo, NodeIdGuard},
+        mailbox::Mailbox,
     },
-    hello::{Hello, Purpose},
+    hello::{Hello, Purpose, VERSION_RELAY},
+    relay::{Charge, Forwarder, LinkId, Origin, Payload, RelayMessage},
     socket::{LinkSocket, LinkSocketError, Traffic},
 };
 
+/// How a shard reaches the socket of an incoming link.
+#[derive(Clone)]
+pub(super) enum Transport {
+    Socket(Rc<LinkSocket>),
+    /// Through the shard that reads it.
+    Relayed(Mailbox, LinkId),
+}
+
+impl Transport {
+    /// Queues a response. Closes the link if the peer is not reading its responses.
+    pub(super) fn respond(&self, frame: Frame, size_max: usize) {
+        let size = frame.body_size();
+        if size > size_max {
+            tracing::warn!(size, "response exceeds link frame limit; closing link");
+            return self.abort();
+        }
+        let is_queued = match self {
+            Self::Socket(wire) => wire.queue(&frame).is_ok(),
+            Self::Relayed(reader, id) => reader.relay(RelayMessage::Respond(*id, frame)),
+        };
+        if !is_queued {
+            self.abort();
+        }
+    }
+
+    fn abort(&self) {
+        match self {
+            Self::Socket(wire) => wire.abort(),
+            Self::Relayed(reader, id) => {
+                reader.relay(RelayMessage::Close(*id));
+            }
+        }
+    }
+}
+
 /// A link that another node's shard has opened.
 pub(crate) struct IncomingLink {
-    info: HelloInfo,
-    wire: Rc<LinkSocket>,
+    pub(super) origin: Arc<Origin>,
+    pub(super) transport: Transport,
     is_closed: Cell<bool>,
     /// Envelopes from an incarnation to which this shard has no bundle yet. They must be delivered
     /// after its `PeerState::Up`.
     held: RefCell<Vec<Bytes>>,
     held_size: Cell<usize>,
-    /// Prevents other incarnations from using the node ID.
-    _node_id_guard: NodeIdGuard,
 }
 
 impl IncomingLink {
+    pub(super) fn new(origin: Arc<Origin>, transport: Transport) -> Rc<Self> {
+        Rc::new(Self {
+            origin,
+            transport,
+            is_closed: Cell::new(false),
+            held: RefCell::default(),
+            held_size: Cell::new(0),
+        })
+    }
+
+    /// The socket, if this shard reads it.
+    fn wire(&self) -> Option<&LinkSocket> {
+        match &self.transport {
+            Transport::Socket(wire) => Some(wire),
+            Transport::Relayed(..) => None,
+        }
+    }
+
     pub(crate) fn node(&self) -> NodeId {
-        self.info.node
+        self.origin.info.node
     }
 
     pub(crate) fn incarnation(&self) -> u64 {
-        self.info.incarnation
+        self.origin.info.incarnation
     }
 
     /// Whether a member's link has been idle for `silence_ms`.
     pub(crate) fn is_silent(&self, now_ms: u64, silence_ms: u64) -> bool {
-        let is_bundle = self.info.purpose == Purpose::Bundle;
-        is_bundle && now_ms > self.wire.last_received_ms() + silence_ms
+        let is_bundle = self.origin.info.purpose == Purpose::Bundle;
+        is_bundle && self.wire().is_some_and(|wire| now_ms > wire.last_received_ms() + silence_ms)
     }
 
     /// Closes the link and discards further input.
     pub(crate) fn close(&self) {
-        self.is_closed.set(true);
-        self.held.borrow_mut().clear();
-        self.wire.abort();
+        if !self.is_closed.replace(true) {
+            self.held.borrow_mut().clear();
+            self.transport.abort();
+        }
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -61,18 +115,7 @@ impl IncomingLink {
     }
 
     pub(super) fn from(&self) -> ShardAddr {
-        ShardAddr { node: self.info.node, shard: ShardId(self.info.shard) }
-    }
-
-    /// Queues a response. Closes the link if the peer is not reading its responses.
-    fn respond(wire: &Rc<LinkSocket>, frame: &Frame, size_max: usize) {
-        let size = frame.body_size();
-        if size > size_max {
-            tracing::warn!(size, "response exceeds link frame limit; closing link");
-            wire.abort();
-        } else if wire.queue(frame).is_err() {
-            wire.abort();
-        }
+        ShardAddr { node: self.origin.info.node, shard: ShardId(self.origin.info.shard) }
     }
 
     fn responder(
@@ -80,43 +123,58 @@ impl IncomingLink {
         size_max: usize,
         frame: impl FnOnce(Bytes) -> Frame + 'static,
     ) -> Responder {
-        let wire = Rc::clone(&self.wire);
-        Box::new(move |body| Self::respond(&wire, &frame(body), size_max))
+        let transport = self.transport.clone();
+        Box::new(move |body| transport.respond(frame(body), size_max))
     }
 }
 
 impl Inner {
     /// Registers a link and closes any older one from the same shard, so that old frames cannot
     /// follow new ones.
-    fn register_incoming(&self, accepted: &Rc<IncomingLink>) {
+    pub(super) fn register_incoming(&self, accepted: &Rc<IncomingLink>) {
         self.flush_intake(accepted.node());
         let mut all = self.accepted.borrow_mut();
-        if accepted.info.purpose == Purpose::Bundle {
+        if accepted.origin.info.purpose == Purpose::Bundle {
             for other in all.iter() {
                 let is_same = other.from() == accepted.from();
-                if is_same && other.info.purpose == Purpose::Bundle {
+                if is_same && other.origin.info.purpose == Purpose::Bundle {
                     other.close();
                 }
             }
-            if let Some(peer) = self.peers.borrow().get(&accepted.node()) {
-                accepted.wire.attribute_traffic(&peer.traffic);
+            if let Some(peer) = self.peers.borrow().get(&accepted.node())
+                && let Some(wire) = accepted.wire()
+            {
+                wire.attribute_traffic(&peer.traffic);
             }
         }
         all.push(Rc::clone(accepted));
-        self.handle.counters().links_accepted.set(all.len() as u64);
+        self.count_incoming(&all);
     }
 
-    fn unregister_incoming(&self, accepted: &Rc<IncomingLink>) {
+    /// Removes a link whose input has ended, once the shard has taken its envelopes.
+    pub(super) async fn finish_incoming(&self, accepted: &Rc<IncomingLink>) {
+        while !accepted.is_closed() && self.intake.has_frames_of(accepted) {
+            self.handle.yield_turn().await;
+        }
+        accepted.close();
         let mut all = self.accepted.borrow_mut();
         all.retain(|other| !Rc::ptr_eq(other, accepted));
-        self.handle.counters().links_accepted.set(all.len() as u64);
+        self.count_incoming(&all);
+    }
+
+    fn count_incoming(&self, all: &[Rc<IncomingLink>]) {
+        let count = all.iter().filter_map(|link| link.wire()).count();
+        self.handle.counters().links_accepted.set(count as u64);
     }
 
     /// Attributes to a new peer the traffic of links that it opened earlier.
     pub(crate) fn attribute_incoming_traffic(&self, node: NodeId, traffic: &Rc<Traffic>) {
         for accepted in self.accepted.borrow().iter() {
-            if accepted.info.purpose == Purpose::Bundle && accepted.node() == node {
-                accepted.wire.attribute_traffic(traffic);
+            if accepted.origin.info.purpose == Purpose::Bundle
+                && accepted.node() == node
+                && let Some(wire) = accepted.wire()
+            {
+                wire.attribute_traffic(traffic);
             }
         }
     }
@@ -125,7 +183,7 @@ impl Inner {
     pub(crate) fn close_incoming(&self, node: NodeId, which: impl Fn(&IncomingLink) -> bool) {
         self.flush_intake(node);
         for accepted in self.accepted.borrow().iter() {
-            let is_bundle = accepted.info.purpose == Purpose::Bundle;
+            let is_bundle = accepted.origin.info.purpose == Purpose::Bundle;
             if is_bundle && accepted.node() == node && which(accepted) {
                 accepted.close();
             }
@@ -140,7 +198,7 @@ impl Inner {
                 accepted.held_size.set(0);
                 let held = std::mem::take(&mut *accepted.held.borrow_mut());
                 for body in held {
-                    self.take_envelopes(&accepted, body);
+                    self.take_envelopes(&accepted, body, None);
                 }
             }
         }
@@ -152,12 +210,37 @@ impl Inner {
         peers.get(&node).is_none_or(|peer| peer.incarnation == Some(incarnation))
     }
 
+    pub(super) fn on_envelopes(
+        self: &Rc<Self>,
+        accepted: &Rc<IncomingLink>,
+        body: Bytes,
+        charge: Option<Charge>,
+    ) -> Result<(), LinkSocketError> {
+        if self.is_known(accepted.node(), accepted.incarnation()) {
+            self.take_envelopes(accepted, body, charge);
+        } else {
+            let size = accepted.held_size.get() + body.len();
+            if size > self.settings.accepted_size_max {
+                return Err(LinkSocketError::TooSlow(size));
+            }
+            accepted.held_size.set(size);
+            accepted.held.borrow_mut().push(body);
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_control(&self, accepted: &IncomingLink, id: u64, body: Bytes) {
+        let size_max = self.settings.body_size_max();
+        let respond = accepted.responder(size_max, move |body| Frame::ControlResponse { id, body });
+        self.inbound.control(accepted.origin.info, body, respond);
+    }
+
     fn on_dialler_frame(
         self: &Rc<Self>,
         accepted: &Rc<IncomingLink>,
         frame: Frame,
     ) -> Result<(), LinkSocketError> {
-        let (info, size_max) = (&accepted.info, self.settings.body_size_max());
+        let (info, size_max) = (&accepted.origin.info, self.settings.body_size_max());
         let is_member = info.purpose == Purpose::Bundle;
         match frame {
             Frame::Ping { time_ms, disk, run } => {
@@ -165,30 +248,15 @@ impl Inner {
                     self.inbound.on_heartbeat(info.node, self.now_ms());
                     self.identity.gatekeeper().on_disk_position(info.node, disk, run);
                 }
-                IncomingLink::respond(&accepted.wire, &Frame::Pong(time_ms), size_max);
+                accepted.transport.respond(Frame::Pong(time_ms), size_max);
             }
             Frame::RaftRequest { id, group, body } if is_member => {
                 let respond =
                     accepted.responder(size_max, move |body| Frame::RaftResponse { id, body });
                 self.inbound.raft(info.node, group, body, respond);
             }
-            Frame::Envelopes(body) if is_member => {
-                if self.is_known(info.node, info.incarnation) {
-                    self.take_envelopes(accepted, body);
-                } else {
-                    let size = accepted.held_size.get() + body.len();
-                    if size > self.settings.accepted_size_max {
-                        return Err(LinkSocketError::TooSlow(size));
-                    }
-                    accepted.held_size.set(size);
-                    accepted.held.borrow_mut().push(body);
-                }
-            }
-            Frame::ControlRequest { id, body } => {
-                let respond =
-                    accepted.responder(size_max, move |body| Frame::ControlResponse { id, body });
-                self.inbound.control(*info, body, respond);
-            }
+            Frame::Envelopes(body) if is_member => self.on_envelopes(accepted, body, None)?,
+            Frame::ControlRequest { id, body } => self.on_control(accepted, id, body),
             Frame::Rejection(rejection) => return Err(LinkSocketError::Io(rejection.to_string())),
             Frame::Hello(_)
             | Frame::Challenge(_)
@@ -199,6 +267,8 @@ impl Inner {
             | Frame::RaftResponse { .. }
             | Frame::Envelopes(_)
             | Frame::Fragment { .. }
+            | Frame::RelayEnvelopes { .. }
+            | Frame::RelayControl { .. }
             | Frame::ControlResponse { .. } => {
                 return Err(FrameError::Unexpected(frame.kind()).into());
             }
@@ -247,19 +317,15 @@ pub(crate) async fn serve(
     let end_ms = inner.now_ms() + settings.control_ms;
     wire.deadline().set((info.purpose == Purpose::Control).then_some(end_ms));
     reading.set_size_max(settings.frame_size_max);
-    let accepted = Rc::new(IncomingLink {
-        info,
-        wire,
-        is_closed: Cell::new(false),
-        held: RefCell::default(),
-        held_size: Cell::new(0),
-        _node_id_guard: held,
-    });
+    inner.generation.set(inner.generation.get() + 1);
+    let id = LinkId { shard: inner.handle.shard().0, number: inner.generation.get() };
+    let origin = Arc::new(Origin { id, info, _node_id_guard: held });
+    let accepted = IncomingLink::new(origin, Transport::Socket(Rc::clone(&wire)));
     inner.register_incoming(&accepted);
     if info.purpose == Purpose::Bundle {
         inner.redial_now(info.node);
     }
-    let _ = accepted.wire.queue(&Frame::Welcome);
+    let _ = wire.queue(&Frame::Welcome);
     // On a saturated link pings arrive late. Other bytes stand in for them, so that groups start no elections.
     let ping_due_ms = Cell::new(0);
     let on_progress = || {
@@ -267,26 +333,32 @@ pub(crate) async fn serve(
             inner.inbound.on_heartbeat(info.node, inner.now_ms());
         }
     };
+    let may_relay = info.purpose == Purpose::Bundle && info.version >= VERSION_RELAY;
+    let mut forwarder = Forwarder::new(&inner, &accepted);
     let error = loop {
         while inner.intake.is_full() && inner.intake.has_frames_of(&accepted) {
             inner.handle.yield_turn().await;
         }
-        let frame = accepted.wire.read_frame_with(&mut reading, on_progress).await;
+        let frame = wire.read_frame_with(&mut reading, on_progress).await;
         if matches!(frame, Ok(Frame::Ping { .. })) {
             ping_due_ms.set(inner.now_ms() + settings.ping_ms);
         }
         if accepted.is_closed.get() {
             break LinkSocketError::Closed;
         }
-        match frame.and_then(|frame| inner.on_dialler_frame(&accepted, frame)) {
-            Ok(()) => {}
-            Err(error) => break error,
+        let handled = match frame {
+            Ok(Frame::RelayEnvelopes { shard, body }) if may_relay => {
+                forwarder.forward(shard, Payload::Envelopes(body)).await
+            }
+            Ok(Frame::RelayControl { id, shard, body }) if may_relay => {
+                forwarder.forward(shard, Payload::Control { id, body }).await
+            }
+            frame => frame.and_then(|frame| inner.on_dialler_frame(&accepted, frame)),
+        };
+        if let Err(error) = handled {
+            break error;
         }
     };
     tracing::debug!(node = info.node.0, shard = info.shard, %error, "incoming link closed");
-    while !accepted.is_closed() && inner.intake.has_frames_of(&accepted) {
-        inner.handle.yield_turn().await;
-    }
-    accepted.close();
-    inner.unregister_incoming(&accepted);
+    inner.finish_incoming(&accepted).await;
 }

@@ -10,18 +10,21 @@ use std::{
 use bytes::Bytes;
 use jindou_core::model::id::NodeId;
 
-use super::{Inner, incoming::IncomingLink};
+use super::{Inner, incoming::IncomingLink, relay::Charge};
 use crate::runtime::rt;
 
 const TURN_SIZE_MAX: usize = 512 << 10;
 const QUEUE_SIZE_MAX: usize = 8 << 20;
+
+/// A relayed frame occupies its window for as long as it waits.
+type Entry = (Rc<IncomingLink>, Bytes, Option<Charge>);
 
 #[derive(Default)]
 pub(super) struct Intake {
     turn: Cell<u64>,
     /// Bytes taken in that turn.
     taken_size: Cell<usize>,
-    queue: RefCell<VecDeque<(Rc<IncomingLink>, Bytes)>>,
+    queue: RefCell<VecDeque<Entry>>,
     queue_size: Cell<usize>,
 }
 
@@ -33,9 +36,9 @@ impl Intake {
         taken_size < TURN_SIZE_MAX
     }
 
-    fn pop(&self, turn: u64) -> Option<(Rc<IncomingLink>, Bytes)> {
+    fn pop(&self, turn: u64) -> Option<Entry> {
         let mut queue = self.queue.borrow_mut();
-        let (_, body) = queue.front().filter(|(_, body)| self.admit(turn, body))?;
+        let (_, body, _) = queue.front().filter(|(_, body, _)| self.admit(turn, body))?;
         self.queue_size.set(self.queue_size.get() - size_of_entry(body));
         queue.pop_front()
     }
@@ -45,17 +48,22 @@ impl Intake {
     }
 
     pub(super) fn has_frames_of(&self, link: &Rc<IncomingLink>) -> bool {
-        self.queue.borrow().iter().any(|(from, _)| Rc::ptr_eq(from, link))
+        self.queue.borrow().iter().any(|(from, ..)| Rc::ptr_eq(from, link))
     }
 }
 
 fn size_of_entry(body: &Bytes) -> usize {
-    body.len() + size_of::<(Rc<IncomingLink>, Bytes)>()
+    body.len() + size_of::<Entry>()
 }
 
 impl Inner {
     /// Passes a frame of envelopes to the shard, in this turn or a later one.
-    pub(super) fn take_envelopes(self: &Rc<Self>, link: &Rc<IncomingLink>, body: Bytes) {
+    pub(super) fn take_envelopes(
+        self: &Rc<Self>,
+        link: &Rc<IncomingLink>,
+        body: Bytes,
+        charge: Option<Charge>,
+    ) {
         let intake = &self.intake;
         if intake.queue.borrow().is_empty() {
             if intake.admit(self.handle.0.gate.turn(), &body) {
@@ -64,15 +72,15 @@ impl Inner {
             rt::spawn(drain(Rc::clone(self)));
         }
         intake.queue_size.set(intake.queue_size.get() + size_of_entry(&body));
-        intake.queue.borrow_mut().push_back((Rc::clone(link), body));
+        intake.queue.borrow_mut().push_back((Rc::clone(link), body, charge));
     }
 
     /// Passes on everything that a node has queued, before one of its links is cut. Raft frames that were sent behind a
     /// fence may have overtaken these envelopes, so they must not be dropped (G8).
     pub(super) fn flush_intake(&self, node: NodeId) {
-        for (link, body) in self.intake.queue.take() {
+        for (link, body, charge) in self.intake.queue.take() {
             if link.node() != node || link.is_closed() {
-                self.intake.queue.borrow_mut().push_back((link, body));
+                self.intake.queue.borrow_mut().push_back((link, body, charge));
             } else {
                 self.intake.queue_size.update(|size| size - size_of_entry(&body));
                 self.inbound.envelopes(link.from(), body);
@@ -84,7 +92,7 @@ impl Inner {
 /// Runs while the queue has frames.
 async fn drain(inner: Rc<Inner>) {
     loop {
-        while let Some((link, body)) = inner.intake.pop(inner.handle.0.gate.turn()) {
+        while let Some((link, body, _charge)) = inner.intake.pop(inner.handle.0.gate.turn()) {
             if !link.is_closed() {
                 inner.inbound.envelopes(link.from(), body);
             }

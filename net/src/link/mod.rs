@@ -2,11 +2,13 @@
 //!
 //! ```text
 //!   node A                                                     node B
-//!   shard 0 ──┬── link ── requests, envelopes, pings ──────►  shard 0
-//!             │      ◄── responses, pongs ──
-//!             └── link ─────────────────────────────────────►  shard 1
-//!   shard 1 ──┬── …            each shard dials each shard of every peer
+//!   shard 0 ───── link ── requests, envelopes, pings ──────►  shard 0
+//!                    ◄── responses, pongs ──                     ↕ relay
+//!   shard 1 ───── link ─────────────────────────────────────►  shard 1
 //! ```
+//!
+//! A shard dials the shards that host its Raft groups (`topology`). They pass on its envelopes and
+//! control messages for the other shards (`relay`).
 //!
 //! A shard's links to one node form a *bundle*, which is up when all of them are open. If one
 //! fails, all are reset and redialled, and the peer is reported down. Between [`PeerState::Up`] and
@@ -33,8 +35,10 @@ mod intake;
 mod output;
 mod peer;
 mod reassembly;
+mod relay;
 mod socket;
 mod status;
+mod topology;
 mod waiters;
 
 use std::{
@@ -43,7 +47,7 @@ use std::{
     fmt, io,
     net::{SocketAddr, TcpListener},
     rc::Rc,
-    sync::Arc,
+    sync::{Arc, mpsc},
     time::Duration,
 };
 
@@ -65,6 +69,7 @@ use self::{
     intake::Intake,
     output::BATCH_SIZE,
     peer::{Bundle, LinkPeer, OutgoingLink},
+    relay::Relay,
     socket::Flusher,
     waiters::Waiters,
 };
@@ -93,6 +98,8 @@ use crate::{
 const ARRIVAL_COUNT_MAX: usize = 1024;
 /// Mailbox messages handled per turn.
 const TAKE_COUNT_MAX: usize = 64;
+/// Relay messages handled per turn.
+const RELAY_COUNT_MAX: usize = 1024;
 /// A link is congested when its envelopes wait longer than this.
 const CONGESTED_DELAY: Duration = Duration::from_millis(500);
 /// A link that holds less is not congested by the backlog of other links.
@@ -124,7 +131,8 @@ pub struct LinkSettings {
     pub backoff_max_ms: u64,
     /// The largest frame.
     pub frame_size_max: usize,
-    /// The last resort against a producer that ignores congestion: with more output on a dialled link, its bundle is reset.
+    /// The last resort against a producer that ignores congestion: with more output per target shard on a dialled link,
+    /// its bundle is reset.
     pub output_size_max: usize,
     /// Responses, or envelopes of an unknown incarnation, that may wait on an accepted link before it is closed.
     pub accepted_size_max: usize,
@@ -225,12 +233,14 @@ pub(crate) struct Inner {
     flusher: Flusher,
     deadlines: SocketDeadlines,
     intake: Intake,
+    relay: Relay,
     lookups: Waiters<io::Result<Vec<SocketAddr>>>,
     controls: Waiters<Result<(NodeId, Bytes), LinkError>>,
     listening: RefCell<Vec<Rc<Listener>>>,
     handshake_count: Cell<usize>,
     /// When a rejected link was last logged as a warning.
     rejection_logged_ms: Cell<Option<u64>>,
+    /// Numbers peers and accepted sockets.
     generation: Cell<u64>,
     is_stopped: Cell<bool>,
 }
@@ -261,12 +271,14 @@ impl Links {
     ) -> Self {
         let flusher = Flusher::new(&handle);
         let (sender, arrivals) = flume::bounded(ARRIVAL_COUNT_MAX);
-        let mailbox = Mailbox { sender, waker: handle.waker() };
+        let (relayed, relay_messages) = mpsc::channel();
+        let mailbox = Mailbox { sender, relayed, waker: handle.waker() };
         if identity.register_mailbox(handle.shard().0, mailbox).is_none() {
             tracing::error!(shard = handle.shard().0, "links already initialized for shard");
         }
         let links = Self(Rc::new(Inner {
             handle: handle.clone(),
+            relay: Relay::new(settings.shard_count),
             settings,
             identity,
             inbound,
@@ -292,7 +304,12 @@ impl Links {
             for arrival in arrivals.try_iter().take(TAKE_COUNT_MAX) {
                 inner.on_mailbox_message(arrival);
             }
-            !arrivals.is_empty()
+            let mut relay_count = 0;
+            for message in relay_messages.try_iter().take(RELAY_COUNT_MAX) {
+                inner.on_relay_message(message);
+                relay_count += 1;
+            }
+            !arrivals.is_empty() || relay_count == RELAY_COUNT_MAX
         });
         rt::spawn(failure_detector::tick(Rc::downgrade(&links.0)));
         links
@@ -325,9 +342,9 @@ impl Links {
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), LinkError> {
         let bundle = self.0.bundle(to).ok_or(LinkError::Unreachable(to))?;
-        let link = bundle.link(place).ok_or(LinkError::Unreachable(to))?;
+        let (link, relay_to) = bundle.route(place).ok_or(LinkError::Unreachable(to))?;
         let max = self.0.settings.envelope_size_max();
-        match link.wire.queue_envelope(max, encode) {
+        match link.wire.queue_envelope(relay_to, max, encode) {
             Ok(Some(size)) if size > max => Err(LinkError::TooLarge { size, max }),
             Ok(Some(_)) => Ok(()),
             Ok(None) => Err(LinkError::Unreachable(to)),
@@ -359,12 +376,13 @@ impl Links {
     }
 
     fn wire(&self, to: NodeId, place: RemoteTarget) -> Option<Rc<socket::LinkSocket>> {
-        Some(Rc::clone(&self.0.bundle(to)?.link(place)?.wire))
+        Some(Rc::clone(&self.0.bundle(to)?.route(place)?.0.wire))
     }
 
     /// Sends a Raft frame to a remote replica on the shard selected by `place`. The frame is queued
     /// before the first poll, so a group's frames arrive in call order. The caller handles
-    /// timeouts; dropping the future discards the response.
+    /// timeouts; dropping the future discards the response. Only the shard that hosts the group has a
+    /// link for it.
     pub fn call(
         &self,
         to: NodeId,
@@ -372,7 +390,9 @@ impl Links {
         place: RemoteTarget,
         body: Bytes,
     ) -> LocalBoxFuture<Result<Bytes, LinkError>> {
-        self.request(to, place, body, |id, body| Frame::RaftRequest { id, group, body })
+        self.request(to, place, body, |id, relay_to, body| {
+            relay_to.is_none().then_some(Frame::RaftRequest { id, group, body })
+        })
     }
 
     /// Sends a control message to a shard of a peer that is up.
@@ -382,7 +402,12 @@ impl Links {
         place: RemoteTarget,
         body: Bytes,
     ) -> LocalBoxFuture<Result<Bytes, LinkError>> {
-        self.request(to, place, body, |id, body| Frame::ControlRequest { id, body })
+        self.request(to, place, body, |id, relay_to, body| {
+            Some(match relay_to {
+                Some(shard) => Frame::RelayControl { id, shard, body },
+                None => Frame::ControlRequest { id, body },
+            })
+        })
     }
 
     /// Sends a control message to `address` (host:port) over a dedicated link. Returns the
@@ -407,7 +432,7 @@ impl Links {
         to: NodeId,
         place: RemoteTarget,
         body: Bytes,
-        frame: impl FnOnce(u64, Bytes) -> Frame,
+        frame: impl FnOnce(u64, Option<u16>, Bytes) -> Option<Frame>,
     ) -> LocalBoxFuture<Result<Bytes, LinkError>> {
         match self.try_request(to, place, body, frame) {
             Ok(waiting) => Box::pin(waiting),
@@ -420,16 +445,17 @@ impl Links {
         to: NodeId,
         place: RemoteTarget,
         body: Bytes,
-        frame: impl FnOnce(u64, Bytes) -> Frame,
+        frame: impl FnOnce(u64, Option<u16>, Bytes) -> Option<Frame>,
     ) -> Result<waiters::Waiting<Result<Bytes, LinkError>>, LinkError> {
         let (size, max) = (body.len(), self.0.settings.body_size_max());
         if size > max {
             return Err(LinkError::TooLarge { size, max });
         }
         let bundle = self.0.bundle(to).ok_or(LinkError::Unreachable(to))?;
-        let link = bundle.link(place).ok_or(LinkError::Unreachable(to))?;
+        let (link, relay_to) = bundle.route(place).ok_or(LinkError::Unreachable(to))?;
         let (id, waiting) = link.requests.wait();
-        match link.wire.queue(&frame(id, body)) {
+        let frame = frame(id, relay_to, body).ok_or(LinkError::Unreachable(to))?;
+        match link.wire.queue(&frame) {
             Ok(()) => Ok(waiting),
             Err(error) => Err(self.0.broken(&bundle, &error)),
         }
@@ -478,6 +504,11 @@ impl Inner {
         self.peers.borrow().get(&node)?.bundle.clone()
     }
 
+    fn partners(&self, peer_shard_count: u16) -> Vec<u16> {
+        let LinkSettings { shard_count, raft_group_count, .. } = self.settings;
+        topology::partners(self.handle.shard().0, shard_count, peer_shard_count, raft_group_count)
+    }
+
     fn on_mailbox_message(self: &Rc<Self>, arrival: MailboxMessage) {
         match arrival {
             MailboxMessage::Socket(caller) => self.take_over(caller),
@@ -493,11 +524,21 @@ impl Inner {
 }
 
 impl Bundle {
-    fn link(&self, place: RemoteTarget) -> Option<&OutgoingLink> {
-        let shard = match place {
+    /// The link towards a shard, and that shard if the other end must relay to it. The choice is the
+    /// same for every bundle between two incarnations, which keeps envelopes in order across resets.
+    fn route(&self, place: RemoteTarget) -> Option<(&OutgoingLink, Option<u16>)> {
+        let ShardId(shard) = match place {
             RemoteTarget::RaftGroup(raft_group) => ShardId::of(raft_group, self.shard_count),
             RemoteTarget::Shard(shard) => shard,
         };
-        self.links.get(usize::from(shard.0))
+        let (index, relay_to) = match self.links.binary_search_by_key(&shard, |link| link.shard) {
+            Ok(index) => (index, None),
+            Err(_) if shard >= self.shard_count => return None,
+            // Round-robin over the shards without a link.
+            Err(linked_below) => {
+                ((usize::from(shard) - linked_below).checked_rem(self.links.len())?, Some(shard))
+            }
+        };
+        Some((self.links.get(index)?, relay_to))
     }
 }

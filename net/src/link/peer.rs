@@ -24,18 +24,9 @@ use crate::runtime::{notify::Notify, rt};
 
 /// A bundle that stays up this long resets the reconnect backoff.
 const STABLE_MS: u64 = 1_000;
-/// Links between shards that share no Raft group are pinged once in this many rounds.
+/// Links to shards other than partners, which only older releases need, are pinged once in this many
+/// rounds.
 const DISTANT_ROUNDS: u64 = 4;
-
-/// Whether two shards, each given as (index, shard count), can host the same Raft group. A group's
-/// shard is its ID modulo the shard count.
-fn share_groups(one: (u16, u16), other: (u16, u16)) -> bool {
-    let (mut common, mut rest) = (one.1.max(1), other.1);
-    while rest > 0 {
-        (common, rest) = (rest, common % rest);
-    }
-    one.0 % common == other.0 % common
-}
 
 pub(crate) struct LinkPeer {
     /// Candidate addresses. The first is dialled next.
@@ -76,11 +67,11 @@ impl LinkPeer {
     }
 }
 
-/// The open links of this shard to every shard of a node.
+/// The open links of this shard to a node.
 pub(crate) struct Bundle {
     pub(crate) node: NodeId,
     pub(crate) shard_count: u16,
-    /// By shard.
+    /// Ordered by shard.
     pub(crate) links: Vec<OutgoingLink>,
     is_closed: Cell<bool>,
     ended: Notify,
@@ -95,8 +86,9 @@ pub(crate) struct Bundle {
 
 pub(crate) struct OutgoingLink {
     pub(crate) wire: Rc<LinkSocket>,
-    /// Whether the two shards can share a Raft group. Their leases then depend on this link's
-    /// pings.
+    /// The shard at the other end.
+    pub(crate) shard: u16,
+    /// Whether the two shards are partners. Their leases then depend on this link's pings.
     shares_groups: bool,
     pub(crate) requests: Waiters<Result<Bytes, LinkError>>,
     acked_ms: Cell<u64>,
@@ -239,14 +231,18 @@ impl Inner {
         opens: Vec<EstablishedLink>,
     ) -> Option<Rc<Bundle>> {
         let info = opens.first()?.info;
-        let own = (self.handle.shard().0, self.settings.shard_count);
+        let partners = self.partners(info.shard_count);
+        // The core's windows are per target shard, so the limit grows with the targets of a link.
+        let target_count = usize::from(info.shard_count).div_ceil(opens.len());
+        let size_max = self.settings.output_size_max.saturating_mul(target_count);
         let (links, readings): (Vec<_>, Vec<_>) = opens
             .into_iter()
-            .zip(0..)
-            .map(|(open, shard)| {
+            .map(|open| {
+                open.wire.set_size_max(size_max);
                 let link = OutgoingLink {
                     wire: open.wire,
-                    shares_groups: share_groups(own, (shard, info.shard_count)),
+                    shard: open.info.shard,
+                    shares_groups: partners.contains(&open.info.shard),
                     requests: Waiters::default(),
                     acked_ms: Cell::new(0),
                 };
@@ -384,6 +380,8 @@ impl Inner {
             | Frame::RaftRequest { .. }
             | Frame::Envelopes(_)
             | Frame::Fragment { .. }
+            | Frame::RelayEnvelopes { .. }
+            | Frame::RelayControl { .. }
             | Frame::ControlRequest { .. } => {
                 return Err(FrameError::Unexpected(frame.kind()).into());
             }
@@ -427,7 +425,7 @@ async fn read(inner: Rc<Inner>, bundle: Rc<Bundle>, index: usize, mut reading: L
             Err(error) => break error,
         }
     };
-    inner.reset(&bundle, &format!("shard {index}: {error}"));
+    inner.reset(&bundle, &format!("shard {}: {error}", link.shard));
 }
 
 /// Reconnects a peer's bundle until the peer is removed.
@@ -465,31 +463,4 @@ async fn back_off(redial: &Notify, pause: Duration) -> bool {
         sleep.as_mut().poll(context).map(|()| false)
     })
     .await
-}
-
-#[cfg(test)]
-mod tests {
-    use jindou_core::model::id::{RaftGroupId, ShardId};
-
-    use super::*;
-
-    #[test]
-    fn share_groups_matches_group_placement() {
-        for (one, other) in (1..=6).flat_map(|one| (1..=6).map(move |other| (one, other))) {
-            let shared = |a, b| {
-                let is_shared = |raft_group| {
-                    ShardId::of(RaftGroupId(raft_group), one).0 == a
-                        && ShardId::of(RaftGroupId(raft_group), other).0 == b
-                };
-                (0..64).any(is_shared)
-            };
-            for (a, b) in (0..one).flat_map(|a| (0..other).map(move |b| (a, b))) {
-                assert_eq!(
-                    share_groups((a, one), (b, other)),
-                    shared(a, b),
-                    "{a}/{one} {b}/{other}"
-                );
-            }
-        }
-    }
 }

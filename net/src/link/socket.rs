@@ -57,6 +57,8 @@ pub(crate) enum LinkSocketError {
     Tls(#[from] TlsSessionError),
     #[error("peer is not reading: {0} bytes queued")]
     TooSlow(usize),
+    #[error("cannot relay to shard {0}")]
+    Relay(u16),
 }
 
 /// Starts the sends of a shard's links, at the end of each turn of its driver.
@@ -126,7 +128,7 @@ pub(crate) struct LinkSocket {
     session: Option<RefCell<TlsSession>>,
     /// Bytes queued or in flight.
     size: Cell<usize>,
-    size_max: usize,
+    size_max: Cell<usize>,
     /// Bytes sent directly since the last send through the runtime.
     direct_send_size: Cell<usize>,
     /// The kernel's buffer has been full since the output was last empty.
@@ -188,7 +190,7 @@ impl LinkSocket {
             output: RefCell::default(),
             session: session.map(RefCell::new),
             size: Cell::new(0),
-            size_max,
+            size_max: Cell::new(size_max),
             direct_send_size: Cell::new(0),
             is_blocked: Cell::new(false),
             is_dirty: Cell::new(false),
@@ -232,6 +234,10 @@ impl LinkSocket {
 
     pub(super) fn enable_fragments(&self) {
         self.output.borrow_mut().may_fragment = true;
+    }
+
+    pub(super) fn set_size_max(&self, size_max: usize) {
+        self.size_max.set(size_max);
     }
 
     pub(super) fn fence(&self) {
@@ -288,7 +294,7 @@ impl LinkSocket {
         if self.is_aborted.get() || self.is_finishing.get() {
             return Ok(None);
         }
-        if self.size.get() + size > self.size_max {
+        if self.size.get() + size > self.size_max.get() {
             return Err(LinkSocketError::TooSlow(self.size.get()));
         }
         let mut output = self.output.borrow_mut();
@@ -310,10 +316,11 @@ impl LinkSocket {
     /// size.
     pub(crate) fn queue_envelope(
         self: &Rc<Self>,
+        relay_to: Option<u16>,
         max: usize,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Option<usize>, LinkSocketError> {
-        let size = self.put(0, |output| output.push_envelope(max, encode))?;
+        let size = self.put(0, |output| output.push_envelope(relay_to, max, encode))?;
         if let Some((_, true)) = size {
             self.count_out(None);
         }

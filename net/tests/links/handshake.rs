@@ -46,8 +46,8 @@ fn rejections_explain_the_remedy() {
             change(&mut hello);
             hello
         };
-        let newer = with(&|h| (h.version_min, h.version_max) = (3, 4));
-        check(&newer, RejectionCode::Version, "link versions 3 to 4");
+        let newer = with(&|h| (h.version_min, h.version_max) = (4, 5));
+        check(&newer, RejectionCode::Version, "link versions 4 to 5");
         let itself = with(&|h| (h.side.node, h.side.incarnation) = (NodeId(1), 100));
         check(&itself, RejectionCode::Itself, "node 1 connected to itself");
         let twin = with(&|h| h.side.node = NodeId(1));

@@ -15,5 +15,6 @@ mod cluster;
 mod congestion;
 mod failures;
 mod handshake;
+mod relay;
 mod tls;
 mod traffic;

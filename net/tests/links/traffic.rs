@@ -185,11 +185,15 @@ struct Pair {
 }
 
 impl Pair {
-    fn start(driver: jindou_net::DriverKind) -> Self {
-        let (a, b) =
-            (NodeBuilder::new(driver, 1, 1).start(), NodeBuilder::new(driver, 2, 2).start());
+    /// With two shards, the sender reaches shard 1 through a relay.
+    fn start(driver: jindou_net::DriverKind, shard_count: u16) -> Self {
+        let (a, b) = (
+            NodeBuilder::new(driver, 1, shard_count).start(),
+            NodeBuilder::new(driver, 2, 2).start(),
+        );
         let proxy = Proxy::new(b.address);
-        a.dial(2, proxy.address);
+        let address = proxy.address.to_string();
+        a.on(0, |links| links.set_peer(NodeId(2), Some(address)));
         b.dial(1, a.address);
         Self { a, b, proxy, received: RefCell::default() }
     }
@@ -201,10 +205,10 @@ impl contract::Pair for Pair {
         if is_up {
             self.proxy.set_open(true);
         }
-        self.a.wait_for_peer(2, |state| match state {
-            PeerState::Up { .. } => is_up,
-            PeerState::Down => !is_up,
-            PeerState::Dead | PeerState::Removed => false,
+        self.a.wait_for(|seen| match seen {
+            LinkEvent::Peer { state: PeerState::Up { .. }, .. } => is_up.then_some(()),
+            LinkEvent::Peer { state: PeerState::Down, .. } => (!is_up).then_some(()),
+            _ => None,
         });
     }
 
@@ -247,8 +251,16 @@ impl contract::Pair for Pair {
 #[test]
 fn real_links_satisfy_contract() {
     for driver in drivers() {
-        contract::check_ordering(&Pair::start(driver));
-        contract::check_no_gaps(&Pair::start(driver));
-        contract::check_requests(&Pair::start(driver));
+        contract::check_ordering(&Pair::start(driver, 1));
+        contract::check_no_gaps(&Pair::start(driver, 1));
+        contract::check_requests(&Pair::start(driver, 1));
+    }
+}
+
+#[test]
+fn relayed_links_satisfy_contract() {
+    for driver in drivers() {
+        contract::check_ordering(&Pair::start(driver, 2));
+        contract::check_no_gaps(&Pair::start(driver, 2));
     }
 }

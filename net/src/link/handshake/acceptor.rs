@@ -20,9 +20,10 @@ use crate::{
         Inner, LinkRejection, RejectionCode,
         deadline::SocketDeadline,
         frame::{Frame, FrameReader, HANDSHAKE_SIZE_MAX},
-        hello::Hello,
+        hello::{Hello, Purpose, VERSION_RELAY},
         incoming::serve,
         socket::{LinkReader, LinkSocket, duplicate, prepare},
+        topology::partners,
     },
     listener::Accept,
     runtime::{
@@ -117,7 +118,7 @@ async fn accept_link(inner: Rc<Inner>, mut stream: TcpStream, address: SocketAdd
             return inner.reject_socket(stream, deadline, address, reason).await;
         }
     };
-    let target_shard = Hello::decode(&hello).map_or(0, |hello| hello.target_shard);
+    let target_shard = Hello::decode(&hello).map_or(0, |hello| inner.target_shard(&hello));
     let own = inner.handle.shard().0;
     if target_shard == own || target_shard >= inner.settings.shard_count {
         let pending = PendingLink { stream, address, hello, session };
@@ -233,6 +234,18 @@ async fn flush_tls(stream: &mut TcpStream, session: &mut TlsSession) -> Option<(
 }
 
 impl Inner {
+    /// The shard that serves a link; see [`Hello::target_shard`].
+    pub(super) fn target_shard(&self, hello: &Hello) -> u16 {
+        let may_relay = hello.purpose == Purpose::Bundle && hello.version() >= Some(VERSION_RELAY);
+        if !may_relay || hello.target_shard != 0 {
+            return hello.target_shard;
+        }
+        let (side, own) = (&hello.side, &self.settings);
+        let partners =
+            partners(side.shard, side.shard_count, own.shard_count, own.raft_group_count);
+        partners.first().copied().unwrap_or(0)
+    }
+
     /// Takes a socket that another shard has accepted.
     pub(crate) fn take_over(self: &Rc<Self>, caller: SocketHandoff) {
         let Some(permit) = HandshakePermit::new(self) else {

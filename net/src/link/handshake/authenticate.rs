@@ -127,7 +127,7 @@ impl Inner {
             });
         }
         self.validate_cluster_id(&hello.side, &hello.disks)?;
-        if hello.target_shard != self.handle.shard().0 {
+        if self.target_shard(hello) != self.handle.shard().0 {
             let message = format!(
                 "node {} has {} shards; shard {} does not exist",
                 self.settings.node.0, self.settings.shard_count, hello.target_shard

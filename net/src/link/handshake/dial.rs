@@ -28,8 +28,8 @@ use crate::{
         deadline::SocketDeadline,
         frame::{Frame, FrameError},
         hello::{
-            Challenge, Hello, Prover, Purpose, VERSION_FRAGMENTS, VERSION_MAX, VERSION_MIN, prove,
-            trailers_in, with_trailers,
+            Challenge, Hello, Prover, Purpose, VERSION_FRAGMENTS, VERSION_MAX, VERSION_MIN,
+            VERSION_RELAY, prove, trailers_in, with_trailers,
         },
         socket::{LinkReader, LinkSocket, LinkSocketError, Traffic, prepare},
         waiters::Waiters,
@@ -72,7 +72,8 @@ struct DialTarget {
     name: Option<ServerName<'static>>,
 }
 
-/// Opens a link to every shard of a node.
+/// Opens links to this shard's partners on a node, or to all shards of a node that cannot relay.
+/// The result is ordered by shard. The first link reveals the version and the shard count.
 pub(crate) async fn bundle(
     inner: &Rc<Inner>,
     node: NodeId,
@@ -88,10 +89,15 @@ pub(crate) async fn bundle(
     };
     let (first, address) = open(inner, address, &dial).await?;
     let info = first.info;
+    let targets = if info.version >= VERSION_RELAY {
+        inner.partners(info.shard_count)
+    } else {
+        (0..info.shard_count).collect()
+    };
     // Separate tasks run the handshakes concurrently and are never cancelled.
     let others = Waiters::default();
     let mut waiting = Vec::new();
-    for target_shard in 1..info.shard_count {
+    for target_shard in targets.iter().copied().skip(1) {
         let (ticket, other) = others.wait();
         waiting.push(other);
         let (inner, others) = (Rc::clone(inner), others.clone());
@@ -106,7 +112,7 @@ pub(crate) async fn bundle(
         opens.push(other.await);
     }
     let opens = opens.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let is_same = opens.iter().zip(0..).all(|(open, shard)| {
+    let is_same = opens.iter().zip(targets).all(|(open, shard)| {
         open.info.incarnation == info.incarnation
             && open.info.shard_count == info.shard_count
             && open.info.shard == shard

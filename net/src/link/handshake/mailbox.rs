@@ -1,8 +1,11 @@
-//! Passes sockets and DNS results from other threads to a shard's links.
+//! Passes sockets, DNS results and relayed frames from other threads to a shard's links.
 
-use std::net::{SocketAddr, TcpStream};
+use std::{
+    net::{SocketAddr, TcpStream},
+    sync::mpsc,
+};
 
-use crate::{runtime::wake::ShardWaker, tls::session::TlsSession};
+use crate::{link::relay::RelayMessage, runtime::wake::ShardWaker, tls::session::TlsSession};
 
 /// A socket moving to its target shard after the hello.
 pub(crate) struct SocketHandoff {
@@ -26,6 +29,8 @@ pub(crate) enum MailboxMessage {
 #[derive(Clone)]
 pub(crate) struct Mailbox {
     pub(crate) sender: flume::Sender<MailboxMessage>,
+    /// On the message path, so it is a queue that takes no lock.
+    pub(crate) relayed: mpsc::Sender<RelayMessage>,
     pub(crate) waker: ShardWaker,
 }
 
@@ -35,6 +40,13 @@ impl Mailbox {
         let is_put = self.sender.try_send(arrival).is_ok();
         self.waker.wake();
         is_put
+    }
+
+    /// Returns `false` if the shard has stopped.
+    pub(crate) fn relay(&self, message: RelayMessage) -> bool {
+        let is_sent = self.relayed.send(message).is_ok();
+        self.waker.wake();
+        is_sent
     }
 
     /// Waits for room, unless the shard has stopped. Must not be called on a shard thread.
@@ -52,7 +64,11 @@ mod tests {
     #[test]
     fn full_mailbox_loses_no_dns_result() -> std::io::Result<()> {
         let (sender, receiver) = flume::bounded(1);
-        let mailbox = Mailbox { sender, waker: ShardWaker::new(Default::default())? };
+        let mailbox = Mailbox {
+            sender,
+            relayed: mpsc::channel().0,
+            waker: ShardWaker::new(Default::default())?,
+        };
         std::thread::spawn(move || {
             for ticket in 0..1_000 {
                 mailbox.put_blocking(MailboxMessage::Resolved { ticket, result: Ok(Vec::new()) });

@@ -1,7 +1,9 @@
 //! The output queues of a link, and the order in which they are sent.
 //!
-//! Pings and pongs go first, then the [`Class`]es in their order. Each class is FIFO, and so are the frames of each Raft
-//! group. Raft gets ahead of waiting envelopes by at most [`RAFT_LEAD_SIZE`]; after that both share the bandwidth equally.
+//! Pings and pongs go first, then the [`Class`]es in their order. The frames of each Raft group stay in order, as do the
+//! envelopes for each shard.
+//!
+//! Raft gets ahead of waiting envelopes by at most [`RAFT_LEAD_SIZE`]; after that both share the bandwidth equally.
 //! The same holds for control and bulk. Large frames are sent in fragments, so that they do not block the other classes.
 
 #[cfg(test)]
@@ -76,6 +78,13 @@ impl Queue {
         result
     }
 
+    /// The chunk that was last at this [`Self::end`]. A frame cannot grow once its length has been sent.
+    fn unsent(&mut self, end: usize) -> Option<&mut Vec<u8>> {
+        let index =
+            end.checked_sub(self.sent_count + 1).filter(|index| *index > 0 || self.offset == 0)?;
+        Some(&mut self.chunks.get_mut(index)?.bytes)
+    }
+
     fn pop(&mut self) -> Option<Vec<u8>> {
         let chunk = self.chunks.pop_front()?;
         self.offset = 0;
@@ -93,6 +102,8 @@ pub(super) struct Output {
     bulk: Queue,
     /// Each chunk is one frame.
     envelopes: Queue,
+    /// By target (0, or the shard to relay to plus 1): the [`Queue::end`] of its last frame of envelopes.
+    envelope_ends: Vec<usize>,
     /// By Raft group: the [`Queue::end`] of its last bulk request.
     bulk_ends: Map<u16, usize>,
     /// Envelopes go first up to this [`Queue::end`].
@@ -150,16 +161,15 @@ impl Output {
     /// Adds an envelope unless it exceeds `size_max`. Returns its size, and whether it started a frame.
     pub(super) fn push_envelope(
         &mut self,
+        relay_to: Option<u16>,
         size_max: usize,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> (usize, bool) {
-        // A frame cannot grow once its length has been sent.
-        let is_sealed = self.envelopes.chunks.len() == 1 && self.envelopes.offset > 0;
-        let batch_size = if is_sealed { 0 } else { BATCH_SIZE };
-        self.envelopes.append(batch_size, &mut self.spare, |out| {
+        let write = |out: &mut Vec<u8>| {
             let before = out.len();
             if before == 0 {
-                frame::begin(out, Kind::Envelopes);
+                frame::begin(out, relay_to.map_or(Kind::Envelopes, |_| Kind::RelayEnvelopes));
+                out.extend(relay_to.into_iter().flat_map(u16::to_le_bytes));
             }
             let start = out.len();
             encode(out);
@@ -171,7 +181,20 @@ impl Output {
             frame::finish(out, 0);
             self.size += out.len() - before;
             (size, before == 0)
-        })
+        };
+        let target = relay_to.map_or(0, |shard| usize::from(shard) + 1);
+        if let Some(out) =
+            self.envelope_ends.get(target).and_then(|end| self.envelopes.unsent(*end))
+            && out.len() < BATCH_SIZE
+        {
+            return write(out);
+        }
+        let result = self.envelopes.append(0, &mut self.spare, write);
+        self.envelope_ends.resize(self.envelope_ends.len().max(target + 1), 0);
+        if let Some(end) = self.envelope_ends.get_mut(target) {
+            *end = self.envelopes.end();
+        }
+        result
     }
 
     /// The frames for the next send: at most `size_max` bytes, unless a chunk cannot be fragmented.

@@ -19,14 +19,17 @@ impl Link {
     }
 
     fn envelope(&mut self, tag: u8, size: usize) {
-        self.0.push_envelope(LARGE, |out| out.extend_from_slice(&vec![tag; size]));
+        self.0.push_envelope(None, LARGE, |out| out.extend_from_slice(&vec![tag; size]));
     }
 
     /// The frames that one send completes.
     fn send(&mut self) -> Option<Vec<u8>> {
         self.1.push(&self.0.pop(SEND_SIZE)?);
         let tag = |frame| {
-            let (Frame::RaftRequest { body, .. } | Frame::Envelopes(body)) = frame else {
+            let (Frame::RaftRequest { body, .. }
+            | Frame::Envelopes(body)
+            | Frame::RelayEnvelopes { body, .. }) = frame
+            else {
                 return 0;
             };
             let tag = *body.first().unwrap();
@@ -104,4 +107,15 @@ fn small_requests_neither_starve_a_large_one_nor_fall_behind_it() {
     (0..40).for_each(|_| link.raft(3, 2, BULK_SIZE));
     let position = link.drain().iter().position(|tag| *tag == 2).unwrap();
     assert!((40..60).contains(&position), "{position}");
+}
+
+#[test]
+fn interleaved_targets_get_one_frame_each_in_one_send() {
+    let mut link = Link::new(true);
+    for _ in 0..2 {
+        for (relay_to, tag) in [(Some(7), 1), (None, 2), (Some(0), 3)].repeat(5) {
+            link.0.push_envelope(relay_to, LARGE, |out| out.push(tag));
+        }
+        assert_eq!(link.send().unwrap(), [1, 2, 3]);
+    }
 }

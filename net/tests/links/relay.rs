@@ -1,0 +1,154 @@
+//! Traffic between shards that have no link of their own.
+
+use std::{io::Write, net::TcpListener};
+
+use bytes::Bytes;
+use jindou_core::{
+    effect::{PeerState, RemoteTarget},
+    model::id::{NodeId, ShardId},
+};
+use jindou_net::{
+    DriverKind, LinkError,
+    link::{
+        frame::Frame,
+        hello::{Endpoint, Hello},
+    },
+};
+
+use crate::{
+    cluster::{LinkEvent, MockPeer, Node, NodeBuilder, hello, numbers, side},
+    common::{drivers, wait_until},
+};
+
+/// Starts a node on which nothing times out.
+fn start(driver: DriverKind, node: u64, shard_count: u16) -> Node {
+    let mut builder = NodeBuilder::new(driver, node, shard_count);
+    let settings = &mut builder.settings;
+    [settings.timeout_ms, settings.silence_ms, settings.dead_ms, settings.handshake_ms] =
+        [600_000; 4];
+    builder.start()
+}
+
+/// Connects to shard 0 as node 2.
+fn connect(node: &Node, version_max: u8) -> MockPeer {
+    MockPeer::handshake(node.address, &Hello { version_max, ..hello(2, 5) })
+}
+
+/// Makes one shard dial node 2 at the returned listener.
+fn dial_from(node: &Node, shard: u16) -> TcpListener {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    node.on(shard, |links| links.set_peer(NodeId(2), Some(address)));
+    listener
+}
+
+fn envelope(shard: u16, number: u64) -> Frame {
+    Frame::RelayEnvelopes { shard, body: number.to_le_bytes().to_vec().into() }
+}
+
+fn next_envelopes(node: &Node) -> (u16, u16, Bytes) {
+    node.wait_for(|seen| match seen {
+        LinkEvent::Envelopes { shard, from, body } => Some((from.shard.0, shard, body)),
+        _ => None,
+    })
+}
+
+#[test]
+fn one_link_per_shard_reaches_all_shards() {
+    for (driver, own) in drivers().into_iter().flat_map(|driver| [(driver, 2), (driver, 4)]) {
+        let (a, b) = (start(driver, 1, own), start(driver, 2, 4));
+        a.dial(2, b.address);
+        a.wait_for_up(2);
+        for (from, to) in (0..own).flat_map(|from| (0..4).map(move |to| (from, to))) {
+            assert!(a.send(from, 2, to, 0..3));
+            let (source, target, body) = next_envelopes(&b);
+            assert_eq!((source, target, numbers(&body)), (from, to, vec![0, 1, 2]));
+            let place = RemoteTarget::Shard(ShardId(to));
+            let response =
+                a.wait_on(from, move |links| links.control(NodeId(2), place, "x".into()));
+            assert_eq!(response.unwrap(), "1 x");
+            let raft = a.wait_on(from, move |links| links.call(NodeId(2), to, place, "x".into()));
+            assert_eq!(matches!(raft, Err(LinkError::Unreachable(_))), to % own != from);
+        }
+        assert!(!a.send(0, 2, 4, 0..1));
+        let accepted = || b.counters().iter().map(|c| c.links_accepted.get()).collect::<Vec<_>>();
+        wait_until(|| accepted() == [1; 4], || format!("{:?}", accepted()));
+    }
+}
+
+#[test]
+fn older_release_gets_a_link_to_every_shard() {
+    for driver in drivers() {
+        let a = start(driver, 1, 2);
+        let listener = dial_from(&a, 0);
+        let [_first, mut second] = [0, 1].map(|shard| {
+            MockPeer::accept(&listener, Endpoint { shard, shard_count: 2, ..side(2, 5) })
+        });
+        a.wait_for(|seen| matches!(seen, LinkEvent::Peer { .. }).then_some(()));
+        assert!(a.send(0, 2, 1, 0..1));
+        let mut frames = std::iter::from_fn(|| second.recv_frame());
+        let frame = frames.find(|frame| !matches!(frame, Frame::Ping { .. }));
+        assert_eq!(frame, Some(Frame::Envelopes(vec![0; 8].into())));
+    }
+}
+
+#[test]
+fn target_holds_envelopes_until_up_and_can_close_the_socket() {
+    for driver in drivers() {
+        let a = start(driver, 1, 2);
+        let listener = dial_from(&a, 1);
+        let mut sender = connect(&a, 3);
+        sender.send_frame(&envelope(1, 7));
+        sender.send_frame(&Frame::RelayControl { id: 1, shard: 1, body: "x".into() });
+        assert_eq!(sender.recv_frame(), Some(Frame::ControlResponse { id: 1, body: "2 x".into() }));
+        // Relayed frames are no heartbeats either.
+        assert!(a.events.drain().all(|seen| matches!(seen, LinkEvent::Heartbeat { shard: 0, .. })));
+        let _peer = MockPeer::accept(&listener, side(2, 5));
+        a.wait_for(|seen| {
+            matches!(seen, LinkEvent::Peer { state: PeerState::Up { .. }, .. }).then_some(())
+        });
+        assert_eq!(numbers(&next_envelopes(&a).2), [7]);
+        a.on(1, |links| links.reset_all("test"));
+        assert_eq!(sender.recv_frame(), None);
+    }
+}
+
+#[test]
+fn stalled_target_pauses_the_link_and_loses_nothing() {
+    for driver in drivers() {
+        let a = start(driver, 1, 2);
+        let mut sender = connect(&a, 3);
+        let (release, stall) = flume::bounded(0);
+        a.post(1, move |_| stall.iter().for_each(|()| ()));
+        release.send(()).unwrap();
+        let frame_count = || a.counters()[0].link_frames_in.get();
+        let before = frame_count();
+        let writer = std::thread::spawn(move || {
+            let mut bytes = Vec::new();
+            for tag in 0..12 {
+                Frame::RelayEnvelopes { shard: 1, body: vec![tag; 1 << 20].into() }
+                    .encode(&mut bytes);
+            }
+            sender.stream.write_all(&bytes).unwrap();
+        });
+        // Eight frames fill the window, and the reader holds the ninth.
+        wait_until(|| frame_count() >= before + 9, || format!("{} frames", frame_count()));
+        (0..20).for_each(|_| a.on(0, |_| ()));
+        assert_eq!(frame_count(), before + 9);
+        drop(release);
+        (0..12).for_each(|tag| assert_eq!(next_envelopes(&a).2[0], tag));
+        writer.join().unwrap();
+    }
+}
+
+#[test]
+fn invalid_target_or_version_closes_the_link() {
+    for driver in drivers() {
+        let a = start(driver, 1, 2);
+        for (version, shard) in [(3, 0), (3, 2), (2, 1)] {
+            let mut sender = connect(&a, version);
+            sender.send_frame(&envelope(shard, 0));
+            assert_eq!(sender.recv_frame(), None);
+        }
+    }
+}
