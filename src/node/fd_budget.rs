@@ -1,5 +1,9 @@
 //! Divides the open file limit, so that client connections cannot exhaust the descriptors needed
 //! for storage, peers and logs.
+//!
+//! The reserve is the top of the descriptor range ([`FdLimit`]), where files and links can always be
+//! reopened. Those that were opened before the clients arrived lie below it, so the clients' share
+//! excludes them as well.
 
 use jindou_net::FdLimit;
 use jindou_storage::{EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, PARTITION_FD_COUNT_MAX};
@@ -10,8 +14,12 @@ const LIMIT_MIN: u64 = 1024;
 const PER_SHARD_COUNT: u64 = 8;
 /// Log files, webhooks, the datasource, DNS lookups and /proc.
 const OTHER_COUNT: u64 = 48;
+/// Webhook and hook connections, per shard beyond the four that [`OTHER_COUNT`] covers.
+const HTTP_PER_SHARD_COUNT: u64 = 9;
 /// Reserve links for at least this many peers.
 const PEER_COUNT_MIN: u64 = 4;
+/// Two shards have a link in each direction, and each link has two descriptors.
+const PER_PAIR_COUNT: u64 = 4;
 /// Maximum in-flight accepts per listening socket.
 const ACCEPT_COUNT_MAX: u64 = 16;
 
@@ -27,18 +35,27 @@ pub(super) struct FdBudget {
     internal: u64,
     /// Reserved for peer links.
     links: u64,
+    /// Open without any client: listeners, shards, storage and the links to the listed peers.
+    standing: u64,
 }
 
 impl FdBudget {
     /// Divides `limit` descriptors, given `socket_count` listening sockets.
-    pub(super) fn new(limit: u64, shard_count: u16, socket_count: usize, peers: usize) -> Self {
+    pub(super) fn new(
+        limit: u64,
+        shard_count: u16,
+        socket_count: usize,
+        peers: usize,
+        group_count: u16,
+    ) -> Self {
         let sockets = u64::try_from(socket_count).unwrap_or(u64::MAX).max(1);
         let accepts = (limit / 16 / sockets).clamp(1, ACCEPT_COUNT_MAX);
         let tables = usize::try_from(limit / 8).unwrap_or(usize::MAX).clamp(16, OPEN_COUNT_MAX);
         let storage = u64::try_from(tables + EXTRA_FD_COUNT_MAX).unwrap_or(u64::MAX);
-        // Each pair of local and remote shards has one link per direction.
-        let links_per_peer = 2 * u64::from(shard_count).pow(2);
-        let peers = u64::try_from(peers).unwrap_or(u64::MAX).max(PEER_COUNT_MIN);
+        // The worst case for a peer with up to as many shards: each group joins another pair.
+        let shards = u64::from(shard_count);
+        let links_per_peer = PER_PAIR_COUNT * u64::from(group_count).clamp(shards, shards.pow(2));
+        let peers = u64::try_from(peers).unwrap_or(u64::MAX);
         Self {
             limit,
             open_count: tables,
@@ -46,8 +63,12 @@ impl FdBudget {
             internal: storage
                 + u64::from(shard_count) * PER_SHARD_COUNT
                 + OTHER_COUNT
+                + shards.saturating_sub(4) * HTTP_PER_SHARD_COUNT
                 + accepts.saturating_mul(sockets),
-            links: links_per_peer.saturating_mul(peers),
+            links: links_per_peer.saturating_mul(peers.max(PEER_COUNT_MIN)),
+            // Each shard duplicates its listening sockets.
+            standing: (2 * sockets + shards * PER_SHARD_COUNT + storage)
+                .saturating_add(links_per_peer.saturating_mul(peers)),
         }
     }
 
@@ -72,10 +93,14 @@ impl FdBudget {
         FdLimit { limit: self.limit, reserved: count.min(self.limit / 2) }
     }
 
+    /// The connections that fit while all links and tables are open.
+    fn capacity(&self) -> u64 {
+        (self.limit - self.clients().reserved).saturating_sub(self.standing)
+    }
+
     /// Logs the connection capacity if it is below the configured limit.
     pub(super) fn log_capacity(&self, connection_max: usize) {
-        let FdLimit { limit, reserved } = self.clients();
-        let left = limit - reserved;
+        let (limit, left) = (self.limit, self.capacity());
         if limit < LIMIT_MIN {
             tracing::warn!(
                 limit,
@@ -98,15 +123,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn capacity_excludes_open_links() {
+        let [single, clustered] = [0, 2].map(|peers| FdBudget::new(20_000, 32, 32 * 6, peers, 64));
+        assert_eq!(single.capacity() - clustered.capacity(), 2 * 64 * 4);
+        assert!(clustered.capacity() > 13_000);
+    }
+
+    #[test]
     fn clients_get_at_least_half() {
-        let large = FdBudget::new(1 << 20, 15, 15 * 7, 2);
+        let large = FdBudget::new(1 << 20, 15, 15 * 7, 2, 64);
         assert_eq!((large.open_count, large.accept_count), (OPEN_COUNT_MAX, 16));
-        assert!(large.clients().reserved < 5_000 && large.nodes().reserved < 3_000);
-        let small = FdBudget::new(300, 2, 12, 0);
+        assert!(large.clients().reserved < 5_000 && large.nodes().reserved < 4_000);
+        let small = FdBudget::new(300, 2, 12, 0, 16);
         assert_eq!((small.open_count, small.accept_count), (37, 1));
         assert_eq!(small.clients(), FdLimit { limit: 300, reserved: 150 });
         assert!(small.nodes().reserved > 37 + 48);
-        let unlimited = FdBudget::new(u64::MAX, 1024, 7168, 1000);
+        let unlimited = FdBudget::new(u64::MAX, 1024, 7168, 1000, 4096);
         assert!(unlimited.clients().reserved < 1 << 32);
     }
 }

@@ -64,11 +64,12 @@ pub(super) fn start(
     // Bind first, so that a port conflict fails before storage is opened.
     let listeners = Arc::new(Listeners::bind(&config.listen, shard_count)?);
     let api_ports = listeners.api_ports();
-    let peers = config.cluster.init_nodes.len();
-    let fd_budget = FdBudget::new(file_max, shard_count, listeners.count(), peers);
     let watchdog = ShutdownWatchdog::start(config.limits.drain_time_max)?;
 
     let layout = settings::slot_layout(config, DataDir::read_layout(&config.data_dir)?);
+    let peers = config.cluster.init_nodes.len().saturating_sub(1);
+    let fd_budget =
+        FdBudget::new(file_max, shard_count, listeners.count(), peers, layout.group_count);
     let core = Arc::new(settings::core(config, layout));
     let cluster =
         ClusterSettings::from_config(config, shard_count, layout, certificates.cluster())?;
