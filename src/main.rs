@@ -51,6 +51,9 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
                 let kind = if warning.is_expected() { "note" } else { "warning" };
                 eprintln!("{kind}: {warning}");
             }
+            if let Some(advice) = node::group_count_advice(&config) {
+                eprintln!("note: {advice}");
+            }
             print!("{}", config.to_yaml());
             Ok(())
         }

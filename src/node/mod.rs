@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use jindou_net::{Counters, ShardWaker, Stop};
 
-pub use self::{restart::Exit, signals::Signals};
+pub use self::{restart::Exit, settings::group_count_advice, signals::Signals};
 use crate::config::Config;
 
 /// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls

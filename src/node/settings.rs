@@ -59,6 +59,13 @@ pub(super) fn slot_layout(config: &Config, stored: Option<SlotLayout>) -> SlotLa
     }
 }
 
+/// Advice if a new cluster of the listed nodes, each like this one, would have shards that lead nothing.
+pub fn group_count_advice(config: &Config) -> Option<String> {
+    let shards = usize::from(shard_count(config)) * config.cluster.init_nodes.len().max(1);
+    let groups = slot_layout(config, None).group_count;
+    (shards > groups.into()).then(|| format!("a new cluster of such nodes has {shards} shards but {groups} Raft groups, which limits write throughput; set cluster.slotCount and cluster.groupCount to at least {shards} before the first start"))
+}
+
 pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
     // Limits are configured per slot, so scale them by the slots per Raft group.
     let share = layout.slots_per_group();
@@ -385,6 +392,14 @@ batch: {sizeMax: 32KiB}
         };
         assert_eq!(["", "msg.notify", "msg.offline"].map(subscriptions), [true, true, false]);
         assert!(!api(&config("", &[])).message_webhook_on);
+    }
+
+    #[test]
+    fn more_groups_are_advised_for_more_shards() {
+        let nodes = [("WK_CLUSTER_NODEID", "1"), ("WK_CLUSTER_INITNODES", "1@a:1 2@b:1")];
+        let of = |text| group_count_advice(&config(text, &nodes));
+        assert_eq!(of("shards: 32"), None);
+        assert!(of("shards: 33").is_some_and(|text| text.contains("66 shards but 64 Raft groups")));
     }
 
     #[test]

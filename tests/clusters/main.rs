@@ -19,5 +19,6 @@ mod large_group;
 mod node_loss;
 mod restore;
 mod scale_out;
+mod shards;
 mod upgrade;
 mod verify;

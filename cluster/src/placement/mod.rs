@@ -2,11 +2,13 @@
 
 mod observed;
 mod rebalance;
+mod shard_balance;
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
 pub use observed::ObservedPlacement;
 pub use rebalance::{GroupPlacement, NodeStatus, Step, next_steps};
+pub(crate) use shard_balance::balance_shards;
 
 /// The maximum number of voters in the metadata group. All other nodes are learners.
 pub(crate) const METADATA_VOTER_COUNT_MAX: usize = 5;
@@ -22,8 +24,8 @@ pub fn replica_count(node_count: usize) -> usize {
 }
 
 /// The nodes that hold a group, preferred leader first. Deterministic, so every node computes the
-/// same result. Leaders and replicas are spread evenly over nodes and their shards. `nodes` must be
-/// ascending.
+/// same result. Leaders and replicas are spread evenly over nodes, and roughly over their shards.
+/// `nodes` must be ascending.
 pub fn replicas(raft_group: RaftGroupId, nodes: &[NodeId], replica_count: usize) -> Vec<NodeId> {
     let (raft_group, count) = (usize::from(raft_group.0), nodes.len().max(1));
     let holders =

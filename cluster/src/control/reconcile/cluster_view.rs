@@ -11,6 +11,7 @@ use crate::control::message::GroupReport;
 pub struct NodeReport {
     /// Its replicas.
     pub groups: Vec<GroupReport>,
+    pub shard_count: u16,
     /// Seconds since it started.
     pub uptime_s: u64,
     /// Its version.

@@ -4,6 +4,7 @@
 mod clock_skew;
 pub(crate) mod cluster_view;
 mod format_upgrade;
+mod group_limit;
 mod plan;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -29,7 +30,8 @@ use super::{
         clock_skew::warn_clock_skew,
         cluster_view::{ClusterView, NodeReport},
         format_upgrade::format_upgrade,
-        plan::plan,
+        group_limit::warn_group_limit,
+        plan::{plan, plan_shards},
     },
 };
 use crate::{METADATA_GROUP, Node, Runtime, placement::Step};
@@ -41,6 +43,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a round waits for its steps before the next round starts.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The backoff after a failed exchange of leaders between shards. It doubles up to the maximum.
+const EXCHANGE_BACKOFF_MIN_MS: u64 = 250;
+const EXCHANGE_BACKOFF_MAX_MS: u64 = 3_600_000;
 /// Uptime after which `cluster.initNodes` is compared with the actual members.
 const INIT_NODES_CHECK_DELAY_MS: u64 = 60_000;
 
@@ -51,6 +56,15 @@ struct Warnings {
     skewed: BTreeSet<NodeId>,
     /// The cluster rejected this node's addresses.
     is_address_rejected: bool,
+    /// The largest total of shards that exceeded the group count.
+    shard_count: usize,
+}
+
+/// Keeps a transfer that always fails from moving the other leaders of its exchange back and forth.
+#[derive(Default)]
+struct ExchangeBackoff {
+    delay_ms: u64,
+    until_ms: u64,
 }
 
 impl Control {
@@ -69,12 +83,13 @@ impl Control {
 
     async fn reconcile_loop(&self) {
         let (mut warnings, mut has_compared) = (Warnings::default(), false);
+        let mut backoff = ExchangeBackoff::default();
         loop {
             // The list and the membership differ while listed nodes are still joining.
             let is_settled = self.host().now().mono_ms > INIT_NODES_CHECK_DELAY_MS;
             has_compared = has_compared || is_settled && self.check_init_nodes();
             let is_busy = if self.is_metadata_leader() {
-                self.reconcile_cluster(&mut warnings).await
+                self.reconcile_cluster(&mut warnings, &mut backoff).await
             } else {
                 self.reconcile_own_entry(&mut warnings).await
             };
@@ -163,7 +178,11 @@ impl Control {
 
     /// Observes the cluster and runs the next placement steps. Returns whether there was work to
     /// do.
-    async fn reconcile_cluster(&self, warnings: &mut Warnings) -> bool {
+    async fn reconcile_cluster(
+        &self,
+        warnings: &mut Warnings,
+        backoff: &mut ExchangeBackoff,
+    ) -> bool {
         let metadata = self.metadata().read(Clone::clone);
         if !metadata.is_stored {
             return self.store_metadata(&metadata).await;
@@ -171,9 +190,11 @@ impl Control {
         self.reconcile_own_entry(warnings).await;
         let observed = self.observe_cluster().await;
         warn_clock_skew(&observed, &mut warnings.skewed);
+        warn_group_limit(&observed, self.settings().group_count, &mut warnings.shard_count);
         let steps = plan(&metadata, &observed, |n| self.settings().replicas(n));
         if steps.is_empty() {
-            return self.finish_transitions(&metadata, &observed).await;
+            return self.finish_transitions(&metadata, &observed).await
+                || self.balance_shards(&metadata, &observed, backoff).await;
         }
         // Slow steps continue in the background, so that a large or stuck replica does not block
         // the others.
@@ -183,6 +204,32 @@ impl Control {
             Ok(taken) => taken.into_iter().any(|done| matches!(done, Ok(true))),
             Err(_) => true,
         }
+    }
+
+    /// Exchanges leaders to spread them over each node's shards. Returns whether there was work to do.
+    async fn balance_shards(
+        &self,
+        metadata: &Metadata,
+        observed: &ClusterView,
+        backoff: &mut ExchangeBackoff,
+    ) -> bool {
+        if self.host().now().mono_ms < backoff.until_ms {
+            return false;
+        }
+        let steps = plan_shards(metadata, observed, self.settings().group_count);
+        if steps.is_empty() {
+            return false;
+        }
+        let taken = steps.into_iter().filter_map(|step| self.execute_step(step, observed));
+        let taken = Runtime::timeout(ROUND_TIMEOUT, join_all(taken.map(Runtime::spawn))).await;
+        let is_done = taken.is_ok_and(|taken| taken.iter().all(|done| matches!(done, Ok(true))));
+        backoff.delay_ms = if is_done {
+            0
+        } else {
+            (2 * backoff.delay_ms).clamp(EXCHANGE_BACKOFF_MIN_MS, EXCHANGE_BACKOFF_MAX_MS)
+        };
+        backoff.until_ms = self.host().now().mono_ms + backoff.delay_ms;
+        true
     }
 
     /// Writes the initial metadata on the first metadata leader. After a forced recovery, removes
@@ -250,7 +297,7 @@ impl Control {
             let ControlResponse::Groups { groups: more, .. } = response else { return None };
             groups.extend(more);
         }
-        Some((node, NodeReport { groups, uptime_s, version, format, clock_ahead_ms }))
+        Some((node, NodeReport { groups, shard_count, uptime_s, version, format, clock_ahead_ms }))
     }
 
     /// The total of entries applied by this node's groups: a rough measure of its data.

@@ -7,7 +7,10 @@ use jindou_core::model::id::{NodeId, RaftGroupId};
 use super::cluster_view::ClusterView;
 use crate::{
     METADATA_GROUP,
-    control::metadata::{MemberStatus, Metadata},
+    control::{
+        message::GroupReport,
+        metadata::{MemberStatus, Metadata},
+    },
     placement::{self, GroupPlacement, NodeStatus, Step},
 };
 
@@ -33,6 +36,31 @@ pub(in crate::control) fn plan(
         })
         .collect();
     placement_input(observed).next_steps(&nodes, replicas(metadata.data_nodes().len()))
+}
+
+/// Returns the transfers that balance shards, given that [`plan`] has no steps. A partial exchange
+/// would be reverted, so this waits until every node can take over every group that it holds.
+pub(super) fn plan_shards(
+    metadata: &Metadata,
+    observed: &ClusterView,
+    group_count: u16,
+) -> Vec<Step> {
+    let is_ready = |group: &GroupReport| {
+        !(group.retiring || group.non_voting || group.stalled) && group.lagging.is_empty()
+    };
+    let shard_counts = metadata.nodes.iter().map(|(id, member)| {
+        let report = observed.nodes.get(id).filter(|report| report.groups.iter().all(is_ready))?;
+        let may_lead = member.status == MemberStatus::Joined && !metadata.drained.contains(id);
+        may_lead.then_some((*id, report.shard_count))
+    });
+    let is_complete =
+        (0..group_count).all(|id| observed.leader_reports.contains_key(&RaftGroupId(id)));
+    match shard_counts.collect() {
+        Some(shard_counts) if is_complete => {
+            placement::balance_shards(&shard_counts, placement_input(observed).groups)
+        }
+        Some(_) | None => Vec::new(),
+    }
 }
 
 fn placement_input(observed: &ClusterView) -> placement::ObservedPlacement {
@@ -65,7 +93,7 @@ fn placement_input(observed: &ClusterView) -> placement::ObservedPlacement {
 #[cfg(test)]
 mod tests {
     use super::{super::cluster_view::NodeReport, *};
-    use crate::control::{message::GroupReport, metadata::Member};
+    use crate::control::metadata::Member;
 
     fn metadata(nodes: &[(u64, MemberStatus)]) -> Metadata {
         let member =
@@ -150,6 +178,32 @@ mod tests {
         assert!(moved(&observed).is_empty());
         observed.add(NodeId(2), NodeReport::default());
         assert!(!moved(&observed).is_empty() && moved(&observed).iter().all(|to| *to == 2));
+    }
+
+    #[test]
+    fn shards_are_balanced_only_in_a_healthy_cluster() {
+        // Each node leads two groups on one of its three shards.
+        let view = |change: fn(&mut GroupReport)| {
+            let mut observed = ClusterView::default();
+            for id in 1..=3 {
+                let led =
+                    |slot| GroupReport { slot, leader: Some(id.into()), ..group(true, false) };
+                let mut groups = [id - 1, id + 2].map(led);
+                change(&mut groups[0]);
+                observed.add(
+                    NodeId(id.into()),
+                    NodeReport { groups: groups.into(), shard_count: 3, ..NodeReport::default() },
+                );
+            }
+            observed
+        };
+        let mut three = metadata(&JOINED);
+        assert_ne!(plan_shards(&three, &view(|_| ()), 6), []);
+        assert_eq!(plan_shards(&three, &view(|_| ()), 7), []);
+        assert_eq!(plan_shards(&three, &view(|group| group.retiring = true), 6), []);
+        assert_eq!(plan_shards(&three, &view(|group| group.lagging = vec![2]), 6), []);
+        three.drained.insert(NodeId(2));
+        assert_eq!(plan_shards(&three, &view(|_| ()), 6), []);
     }
 
     #[test]
