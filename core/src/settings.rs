@@ -86,6 +86,7 @@ pub struct Settings {
     /// An entry is proposed once this many bytes have accumulated.
     pub entry_size_target: usize,
     /// Entries are pipelined while the average commit latency is at most this share of the minimum.
+    /// Below 100, they never are.
     pub pipeline_latency_percent_max: u64,
     /// The approximate size limit of a shard's channel and user cache.
     pub cache_size_max: usize,

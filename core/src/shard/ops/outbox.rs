@@ -69,6 +69,7 @@ fn clear_outbox(state: &mut ApplyContext<'_>, target: u16, index: u64) {
         output.rows.push(Row::Outbox { target, index, changes: None });
     }
     replica.outbox.append(&mut after);
+    replica.revocations.retain(|to, last| *to != target || *last > index);
 }
 
 pub(super) fn push_to_outbox(ctx: &Context, output: &mut ApplyOutput, change: ConversationChange) {

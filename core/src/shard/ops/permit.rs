@@ -38,7 +38,7 @@ pub(crate) fn ensure_permits_enabled(
 /// Revokes the permits of the senders that a list change may exclude. Must precede the change.
 ///
 /// A repeated request changes nothing, but must not return while the first one's revocations are
-/// pending. Named uids are therefore revoked again, and other changes wait for the outbox.
+/// pending. Named uids are therefore revoked again, and other changes wait for all pending ones.
 pub(super) fn revoke_permits(
     state: &mut ApplyContext<'_>,
     personal: &ChannelId,
@@ -46,7 +46,7 @@ pub(super) fn revoke_permits(
     change: ListChange,
     uids: &[Name],
 ) {
-    let ApplyContext { ctx, cache, replica, output, .. } = state;
+    let ApplyContext { ctx, cache, replica, output, position, .. } = state;
     if personal.kind != kind::PERSON || !replica.cluster.contains_key(ENABLED_KEY) {
         return;
     }
@@ -58,11 +58,13 @@ pub(super) fn revoke_permits(
         List::Members | List::Recipients => return,
     };
     if list == List::Allow && matches!(change, ListChange::Set | ListChange::Clear) {
-        output.await_outbox(replica);
+        output.await_revocations(replica);
     }
     for uid in senders {
         let channel = ChannelId::new(person_channel(&uid, &personal.id), kind::PERSON);
-        let row = output.changes.entry(ctx.raft_group_of(&channel.id)).or_default();
+        let target = ctx.raft_group_of(&channel.id);
+        replica.revocations.insert(target, position.index);
+        let row = output.changes.entry(target).or_default();
         row.push(ConversationChange { uid, channel, action: ConversationAction::RevokePermit });
     }
 }

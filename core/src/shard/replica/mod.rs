@@ -25,7 +25,7 @@ use self::{
     apply::DeferredEntries,
     cluster_keys::is_device_key,
     dedupe::Dedupe,
-    outbox::{DeferredRows, IncomingRow},
+    outbox::{DeferredRows, IncomingRow, last_revocations},
     pipeline::Pipeline,
     redelivery::RedeliveryBuffer,
     reply_cache::ReplyCache,
@@ -84,15 +84,6 @@ pub(crate) enum Waiter {
     Outbox { source: RaftGroupId, target: RaftGroupId, index: u64 },
     /// Command messages of a base channel, waiting for their recipients' cursors.
     Cursors { base: ChannelId },
-}
-
-impl Waiter {
-    /// The outcome that a former leader reports for an applied command. Only a leader knows when
-    /// other Raft groups have taken the resulting changes, so a send is retried on the new leader.
-    fn outcome_on_follower(&self, outcome: Outcome) -> Outcome {
-        let is_send = matches!(self, Self::Send(..));
-        if is_send { Outcome::Failed(Failure::NoLeader) } else { outcome }
-    }
 }
 
 /// The result of a command.
@@ -184,6 +175,8 @@ pub(crate) struct Replica {
     pub(super) received: Map<RaftGroupId, u64>,
     /// By (target, index): the rows that the target has not confirmed. Replicated.
     pub(super) outbox: BTreeMap<(RaftGroupId, u64), Bytes>,
+    /// By target: the last row in `outbox` that revokes a send permit.
+    pub(super) revocations: Map<RaftGroupId, u64>,
     /// By target: the row in flight and its retransmission time. Leader only.
     sending: Map<RaftGroupId, (u64, u64)>,
     /// By target: the last confirmed row. Leader only.
@@ -221,16 +214,15 @@ pub(crate) struct Replica {
 
 impl Replica {
     fn new(rows: RaftGroupRows) -> Self {
+        let outbox =
+            rows.outbox.into_iter().map(|(target, index, row)| ((target, index), row)).collect();
         Self {
             applied: rows.applied.map_or(0, |id| id.index),
             redelivery: RedeliveryBuffer::default(),
             dedupe: Dedupe::new(rows.dedupe),
             received: rows.received.into_iter().collect(),
-            outbox: rows
-                .outbox
-                .into_iter()
-                .map(|(raft_group, index, row)| ((raft_group, index), row))
-                .collect(),
+            revocations: last_revocations(&outbox),
+            outbox,
             sending: Map::default(),
             confirmed: Map::default(),
             to_delete: Map::default(),

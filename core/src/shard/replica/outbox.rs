@@ -2,15 +2,18 @@
 //! row stays in the source group until the target has committed it, and is retransmitted after any
 //! loss. The target applies each row once, in order.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use super::{Replica, Replicas, Waiter};
+use bytes::Bytes;
+
+use super::{Outcome, Replica, Replicas, Waiter};
 use crate::{
     entry::{Command, ConversationAction, ConversationChange, decode_changes},
     model::id::RaftGroupId,
     peer::envelope::Envelope,
+    request::Failure,
     shard::{cache::StateCache, context::Context, task::Task},
-    util::warning::Warning,
+    util::{map::Map, warning::Warning},
 };
 
 /// The retransmission timeout of an unconfirmed row.
@@ -44,11 +47,37 @@ pub(super) struct IncomingRow {
     missing: usize,
 }
 
+/// By target, the last row of an outbox that revokes a send permit.
+pub(super) fn last_revocations(
+    outbox: &BTreeMap<(RaftGroupId, u64), Bytes>,
+) -> Map<RaftGroupId, u64> {
+    let revokes = |change: &ConversationChange| change.action == ConversationAction::RevokePermit;
+    let rows = outbox
+        .iter()
+        .filter(|(_, row)| decode_changes(row).is_ok_and(|changes| changes.iter().any(revokes)));
+    rows.map(|(key, _)| *key).collect()
+}
+
 impl Replica {
-    /// Whether the outbox still has a row that revokes a send permit.
-    pub(super) fn has_pending_revocations(&self) -> bool {
-        let mut changes = self.outbox.values().filter_map(|row| decode_changes(row).ok()).flatten();
-        changes.any(|change| change.action == ConversationAction::RevokePermit)
+    /// The targets that have not confirmed all revocations of send permits.
+    pub(super) fn revocation_targets(&self) -> impl Iterator<Item = RaftGroupId> {
+        let pending = self
+            .revocations
+            .iter()
+            .filter(|(target, index)| self.confirmed.get(*target) < Some(*index));
+        pending.map(|(target, _)| *target)
+    }
+
+    /// The outcome that a former leader reports for an applied command. Only a leader knows when
+    /// other Raft groups have taken the resulting changes, so a send, or a request that may have
+    /// revoked a permit, is retried on the new leader.
+    pub(super) fn outcome_on_follower(&self, waiter: &Waiter, outcome: Outcome) -> Outcome {
+        let is_revoking = matches!(outcome, Outcome::Done) && !self.revocations.is_empty();
+        if is_revoking || matches!(waiter, Waiter::Send(..)) {
+            Outcome::Failed(Failure::NoLeader)
+        } else {
+            outcome
+        }
     }
 }
 

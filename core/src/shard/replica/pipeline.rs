@@ -36,9 +36,9 @@ impl Pipeline {
     /// The number of entries that may be in flight, given
     /// [`Settings::pipeline_latency_percent_max`](crate::settings::Settings).
     pub(super) fn depth(&self, latency_percent_max: u64) -> usize {
-        let fastest_us = self.fastest_us.into_iter().flatten().min().unwrap_or(0);
-        let limit_us = fastest_us.saturating_mul(latency_percent_max) / 100;
-        if self.average_us.is_none_or(|average_us| average_us <= limit_us) { DEPTH_MAX } else { 1 }
+        let fastest_us = self.fastest_us.into_iter().flatten().min().unwrap_or(0).max(1);
+        let average_us = self.average_us.unwrap_or(0).max(1);
+        if 100 * average_us / fastest_us <= latency_percent_max { DEPTH_MAX } else { 1 }
     }
 }
 

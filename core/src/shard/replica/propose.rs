@@ -245,15 +245,9 @@ impl Replicas {
         }
         let held = std::mem::take(&mut state.held);
         let for_sessions = std::mem::take(&mut state.held_for_sessions);
-        // A block must not be acknowledged before it takes effect. The new leader waits for that.
-        let is_revoking = !held.is_empty() && state.has_pending_revocations();
         let held = held.into_values().chain(for_sessions.into_values());
         for (waiter, outcome) in held.flat_map(|held| held.results) {
-            let outcome = if is_revoking && matches!(outcome, Outcome::Done) {
-                Outcome::Failed(Failure::NoLeader)
-            } else {
-                waiter.outcome_on_follower(outcome)
-            };
+            let outcome = state.outcome_on_follower(&waiter, outcome);
             complete(ctx, raft_group, waiter, outcome);
         }
     }

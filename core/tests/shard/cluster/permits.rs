@@ -134,6 +134,37 @@ fn leader_change_does_not_acknowledge_a_pending_revocation() {
 }
 
 #[test]
+fn block_that_is_applied_after_a_leader_change_is_not_acknowledged_early() {
+    let mut chat = Chat::with_permit();
+    // The restart empties the cache, so the committed entry waits for Bob's lists.
+    chat.nodes.restart_with(1, |_| {});
+    chat.nodes.lead(chat.list_group, 1);
+    chat.nodes.advance(1_000);
+    chat.nodes.stall(0, 1);
+    chat.nodes.stall(0, 2);
+    chat.nodes.hold_commits = true;
+    let token = chat.request(block());
+    chat.nodes.release_commits();
+    chat.nodes.lead(chat.list_group, 2);
+    chat.nodes.advance(100);
+    assert_eq!(chat.nodes.take_reply(token), None);
+    chat.nodes.heal_all();
+    chat.nodes.advance(100);
+    assert_eq!(chat.nodes.take_reply(token), Some(Reply::Done));
+}
+
+#[test]
+fn allow_list_replacement_does_not_wait_for_other_outbox_rows() {
+    let mut chat = Chat::with_permit();
+    let mut uids = (0..).map(|number| format!("u{number}"));
+    let uid = uids.find(|uid| chat.nodes.raft_group_of(uid) == chat.chat_group).unwrap();
+    chat.nodes.stall(0, 1);
+    let tokens = [ListChange::Add, ListChange::Set]
+        .map(|how| chat.request(change(List::Allow, how, &["ann", &uid])));
+    assert_eq!(tokens.map(|token| chat.nodes.take_reply(token)), [None, Some(Reply::Done)]);
+}
+
+#[test]
 fn permit_needs_a_lease() {
     let mut chat = Chat::with_permit();
     chat.nodes.lease(chat.chat_group, 0);

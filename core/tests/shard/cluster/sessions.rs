@@ -209,7 +209,7 @@ fn sessions_are_closed_before_reply() {
 /// Returns a write in Ann's Raft group that will block, because it adds a member whose Raft group
 /// has no leader.
 fn cluster_with_blocking_write() -> (Nodes, Request) {
-    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+    let mut nodes = Nodes::with(&[1, 1, 1, 1], 3, 8, |s| s.pipeline_latency_percent_max = 0);
     let owner = nodes.raft_group_of("ann");
     let find = |prefix: &str, is_same_group: bool| {
         let ids = (0..).map(|n| format!("{prefix}{n}"));

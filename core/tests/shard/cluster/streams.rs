@@ -142,7 +142,7 @@ fn stream_reaches_members_on_all_nodes() {
 
 #[test]
 fn event_reaches_member_removed_in_same_entry() {
-    let mut nodes = four_nodes();
+    let mut nodes = Nodes::with(&[1, 2, 1, 2], 3, 8, |s| s.pipeline_latency_percent_max = 0);
     nodes.create_group("g", &["kim"]);
     let kim = nodes.connect(3, "kim");
     anchor(&mut nodes, &group());

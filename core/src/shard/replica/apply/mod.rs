@@ -109,6 +109,13 @@ impl ApplyOutput {
     pub(crate) fn await_outbox(&mut self, replica: &Replica) {
         let targets = replica.outbox_targets().into_iter();
         self.unconfirmed.extend(targets.filter(|to| replica.next_unconfirmed(*to).is_some()));
+        // Those of the current entry are not in the outbox yet.
+        self.await_revocations(replica);
+    }
+
+    /// Makes a request wait for the unconfirmed revocations of send permits.
+    pub(crate) fn await_revocations(&mut self, replica: &Replica) {
+        self.unconfirmed.extend(replica.revocation_targets());
     }
 
     /// The number of changes in other Raft groups that results must wait for.
@@ -296,11 +303,6 @@ impl Replicas {
         flush_streams(cache, &mut output);
         if !ctx.leads(raft_group) {
             self.limit_undelivered(ctx, raft_group);
-            let held = std::mem::take(&mut output.held).into_iter();
-            output.results.extend(held.map(|(waiter, outcome)| {
-                let outcome = waiter.outcome_on_follower(outcome);
-                (waiter, outcome)
-            }));
         }
         let targets: Vec<RaftGroupId> = output.changes.keys().copied().collect();
         let mut events = Vec::new();
@@ -313,6 +315,12 @@ impl Replicas {
                 if let Ok(row) = entry::encode_changes(&changes) {
                     state.outbox.insert((target, log_id.index), row.clone());
                     rows.push(Row::Outbox { target, index: log_id.index, changes: Some(row) });
+                }
+            }
+            if !ctx.leads(raft_group) {
+                for (waiter, outcome) in std::mem::take(&mut output.held) {
+                    let outcome = state.outcome_on_follower(&waiter, outcome);
+                    output.results.push((waiter, outcome));
                 }
             }
             if !output.held.is_empty() {
