@@ -106,11 +106,14 @@ impl NodeExecutor {
     fn forward(&mut self, to: NodeId, place: RemoteTarget, envelope: &Envelope) {
         let mut encoded = Ok(());
         let sheddable = reply_id(envelope).filter(|_| self.links.is_congested(to, place));
-        let sent = self.links.send(to, place, |out| encoded = encode(out, envelope, sheddable));
-        if matches!(envelope, Envelope::Missed { .. }) {
+        let write = |out: &mut Vec<u8>| encoded = encode(out, envelope, sheddable);
+        let sent = if matches!(envelope, Envelope::Missed { .. }) {
             // It must not arrive after the log entry that reports the missed message as delivered (G8).
-            self.links.fence(to, place);
-        }
+            // Any shard can handle it, and more than once.
+            self.links.send_fenced(to, write)
+        } else {
+            self.links.send(to, place, write)
+        };
         // Without a link the envelope is dropped; the shard is notified of every link failure.
         if let Err(error) = encoded {
             tracing::error!(node = to.0, %error, "failed to encode envelope; dropping it");

@@ -49,6 +49,7 @@ pub(crate) async fn tick(links: Weak<Inner>) {
         inner.deadlines.sweep(now_ms);
         inner.ping_all(now_ms, late_ms, is_late);
         inner.declare_dead(now_ms);
+        inner.check_relay_targets();
         if !is_late {
             inner.close_idle(now_ms);
         }

@@ -18,8 +18,8 @@ use super::{
         authenticate::{HandshakeError, accept_handshake},
         mailbox::Mailbox,
     },
-    hello::{Hello, Purpose, VERSION_RELAY},
-    relay::{Charge, Forwarder, LinkId, Origin, Payload, RelayMessage},
+    hello::{Hello, Purpose},
+    relay::{Charge, Forwarder, LinkId, Origin, Payload, RelayMessage, may_relay},
     socket::{LinkSocket, LinkSocketError, Traffic},
 };
 
@@ -333,7 +333,7 @@ pub(crate) async fn serve(
             inner.inbound.on_heartbeat(info.node, inner.now_ms());
         }
     };
-    let may_relay = info.purpose == Purpose::Bundle && info.version >= VERSION_RELAY;
+    let may_relay = may_relay(&info);
     let mut forwarder = Forwarder::new(&inner, &accepted);
     let error = loop {
         while inner.intake.is_full() && inner.intake.has_frames_of(&accepted) {

@@ -272,7 +272,7 @@ impl Links {
         let flusher = Flusher::new(&handle);
         let (sender, arrivals) = flume::bounded(ARRIVAL_COUNT_MAX);
         let (relayed, relay_messages) = mpsc::channel();
-        let mailbox = Mailbox { sender, relayed, waker: handle.waker() };
+        let mailbox = Mailbox { sender, relayed, waker: handle.waker(), ticks: Arc::default() };
         if identity.register_mailbox(handle.shard().0, mailbox).is_none() {
             tracing::error!(shard = handle.shard().0, "links already initialized for shard");
         }
@@ -352,11 +352,22 @@ impl Links {
         }
     }
 
-    /// Keeps later Raft frames from overtaking the envelopes that are queued on this link.
-    pub fn fence(&self, to: NodeId, place: RemoteTarget) {
-        if let Some(wire) = self.wire(to, place) {
-            wire.fence();
+    /// Queues an envelope that no later Raft frame of this shard may overtake. Only the link that carries
+    /// a frame can ensure that, so every partner gets a copy.
+    pub fn send_fenced(
+        &self,
+        to: NodeId,
+        mut encode: impl FnMut(&mut Vec<u8>),
+    ) -> Result<(), LinkError> {
+        let bundle = self.0.bundle(to).ok_or(LinkError::Unreachable(to))?;
+        let mut result = Ok(());
+        // One closed link must not leave the others without a fence.
+        for link in bundle.raft_links() {
+            let sent = self.send(to, RemoteTarget::Shard(ShardId(link.shard)), &mut encode);
+            link.wire.fence();
+            result = result.and(sent);
         }
+        result
     }
 
     /// Whether producers without a window should hold back: the link is slow, or the shard's links exceed their budget.

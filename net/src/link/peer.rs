@@ -26,7 +26,7 @@ use crate::runtime::{notify::Notify, rt};
 const STABLE_MS: u64 = 1_000;
 /// Links to shards other than partners, which only older releases need, are pinged once in this many
 /// rounds.
-const DISTANT_ROUNDS: u64 = 4;
+pub(super) const DISTANT_ROUNDS: u64 = 4;
 
 pub(crate) struct LinkPeer {
     /// Candidate addresses. The first is dialled next.
@@ -99,7 +99,7 @@ impl Bundle {
         self.is_closed.get()
     }
 
-    fn raft_links(&self) -> impl Iterator<Item = &OutgoingLink> {
+    pub(crate) fn raft_links(&self) -> impl Iterator<Item = &OutgoingLink> {
         self.links.iter().filter(|link| link.shares_groups)
     }
 

@@ -6,7 +6,7 @@
 //! shards is FIFO and lossless. Raft frames and pings are never relayed.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
     sync::{
@@ -25,7 +25,9 @@ use super::{
         identity::{HelloInfo, NodeIdGuard},
         mailbox::Mailbox,
     },
+    hello::{Purpose, VERSION_RELAY},
     incoming::{IncomingLink, Transport},
+    peer::DISTANT_ROUNDS,
     socket::LinkSocketError,
 };
 use crate::runtime::rt;
@@ -83,7 +85,22 @@ impl Drop for Charge {
     }
 }
 
+pub(super) fn may_relay(info: &HelloInfo) -> bool {
+    info.purpose == Purpose::Bundle && info.version >= VERSION_RELAY
+}
+
+/// Whether a target is running. Its window cannot tell: under overload, it waits behind other links.
+#[derive(Default)]
+struct Liveness {
+    /// The target's tick count when it was last read.
+    ticks: Cell<u64>,
+    /// This shard's ticks since that changed. Unlike time, they stop when the whole process does.
+    missed: Cell<u64>,
+}
+
 pub(super) struct Relay {
+    /// By target.
+    liveness: Vec<Liveness>,
     /// By target: the bytes that it has yet to take. They outlive links, so reconnecting adds no room.
     windows: Vec<Arc<AtomicUsize>>,
     window_size: usize,
@@ -96,6 +113,7 @@ impl Relay {
     pub(super) fn new(shard_count: u16) -> Self {
         let source_count = usize::from(shard_count.max(2) - 1);
         Self {
+            liveness: (0..shard_count).map(|_| Liveness::default()).collect(),
             windows: (0..shard_count).map(|_| Arc::default()).collect(),
             window_size: (TARGET_SIZE_MAX / source_count).max(WINDOW_SIZE_MIN),
             links: RefCell::default(),
@@ -151,6 +169,41 @@ impl Drop for Forwarder<'_> {
 }
 
 impl Inner {
+    /// Runs every ping round. While a target is stalled, this shard keeps no link that may need it, so
+    /// that senders see the node as down and then dead.
+    pub(super) fn check_relay_targets(&self) {
+        for (liveness, shard) in self.relay.liveness.iter().zip(0_u16..) {
+            let Some(mailbox) = self.identity.mailbox(shard) else { continue };
+            if shard == self.handle.shard().0 {
+                mailbox.ticks.fetch_add(1, Ordering::Relaxed);
+            }
+            let ticks = mailbox.ticks.load(Ordering::Relaxed);
+            let has_run = liveness.ticks.replace(ticks) != ticks;
+            liveness.missed.set(if has_run { 0 } else { liveness.missed.get() + 1 });
+        }
+        let Some(shard) = self.stalled_target() else { return };
+        for link in self.accepted.borrow().iter() {
+            let is_read_here = link.origin.id.shard == self.handle.shard().0;
+            if is_read_here && may_relay(&link.origin.info) && !link.is_closed() {
+                tracing::info!(
+                    node = link.node().0,
+                    shard,
+                    "relay target is stalled; closing link"
+                );
+                self.flush_intake(link.node());
+                link.close();
+            }
+        }
+    }
+
+    /// A shard that has input from this one and has not run for the longest timeout of a direct link.
+    pub(super) fn stalled_target(&self) -> Option<usize> {
+        let limit = 2 * self.settings.timeout_ms / self.settings.ping_ms.max(1) + DISTANT_ROUNDS;
+        self.relay.liveness.iter().zip(&self.relay.windows).position(|(liveness, window)| {
+            liveness.missed.get() >= limit && window.load(Ordering::Relaxed) > 0
+        })
+    }
+
     pub(super) fn on_relay_message(self: &Rc<Self>, message: RelayMessage) {
         match message {
             RelayMessage::Forward(origin, payload, charge) => {

@@ -8,7 +8,7 @@ use jindou_core::{
     model::id::{NodeId, ShardId},
 };
 use jindou_net::{
-    DriverKind, LinkError,
+    DriverKind, LinkError, RejectionCode,
     link::{
         frame::Frame,
         hello::{Endpoint, Hello},
@@ -138,6 +138,47 @@ fn stalled_target_pauses_the_link_and_loses_nothing() {
         drop(release);
         (0..12).for_each(|tag| assert_eq!(next_envelopes(&a).2[0], tag));
         writer.join().unwrap();
+    }
+}
+
+#[test]
+fn stalled_target_keeps_links_closed_until_it_runs() {
+    for driver in drivers() {
+        let mut builder = NodeBuilder::new(driver, 1, 2);
+        let settings = &mut builder.settings;
+        [settings.ping_ms, settings.timeout_ms] = [10; 2];
+        [settings.silence_ms, settings.handshake_ms] = [600_000; 2];
+        let a = builder.start();
+        // The kernel may give a socket to either shard, so both are accepted before the stall.
+        let mut sender = connect(&a, 3);
+        let mut late = MockPeer::dial(a.address, &Hello { version_max: 3, ..hello(2, 5) });
+        assert!(matches!(late.recv_frame(), Some(Frame::Challenge(_))));
+        let (release, stall) = flume::bounded(0);
+        a.post(1, move |_| stall.iter().for_each(|()| ()));
+        release.send(()).unwrap();
+        sender.send_frame(&envelope(1, 7));
+        assert_eq!(sender.recv_frame(), None);
+        late.send_frame(&Frame::Proof(Bytes::new()));
+        let Some(Frame::Rejection(rejection)) = late.recv_frame() else { panic!("no rejection") };
+        assert_eq!(rejection.code, RejectionCode::Later);
+        drop(release);
+        assert_eq!(numbers(&next_envelopes(&a).2), [7]);
+        // The window is released after the callback.
+        a.on(1, |_| ());
+        connect(&a, 3);
+    }
+}
+
+#[test]
+fn fenced_envelope_reaches_every_partner() {
+    for driver in drivers() {
+        let (a, b) = (start(driver, 1, 2), start(driver, 2, 4));
+        a.dial(2, b.address);
+        a.wait_for_up(2);
+        a.on(1, |links| links.send_fenced(NodeId(2), |out| out.push(7))).unwrap();
+        let mut targets = [next_envelopes(&b).1, next_envelopes(&b).1];
+        targets.sort_unstable();
+        assert_eq!(targets, [1, 3]);
     }
 }
 

@@ -17,6 +17,7 @@ use crate::link::{
         validate::{secret_mismatch, secret_missing, version_mismatch},
     },
     hello::{Challenge, Hello, Prover, Purpose, prove, trailers_in, verify_proof, with_trailers},
+    relay::may_relay,
     socket::{LinkReader, LinkSocket, LinkSocketError},
 };
 
@@ -105,6 +106,12 @@ pub(crate) async fn accept_handshake(
         address,
     };
     inner.identity.admit(&info, peer_history)?;
+    if may_relay(&info)
+        && let Some(shard) = inner.stalled_target()
+    {
+        let message = format!("shard {shard} of node {} is stalled", inner.settings.node.0);
+        return Err(LinkRejection::new(RejectionCode::Later, message).into());
+    }
     let held = inner.identity.claim_node_id(&info)?;
     Ok((info, held))
 }

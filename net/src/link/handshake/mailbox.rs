@@ -2,7 +2,7 @@
 
 use std::{
     net::{SocketAddr, TcpStream},
-    sync::mpsc,
+    sync::{Arc, atomic::AtomicU64, mpsc},
 };
 
 use crate::{link::relay::RelayMessage, runtime::wake::ShardWaker, tls::session::TlsSession};
@@ -32,6 +32,8 @@ pub(crate) struct Mailbox {
     /// On the message path, so it is a queue that takes no lock.
     pub(crate) relayed: mpsc::Sender<RelayMessage>,
     pub(crate) waker: ShardWaker,
+    /// Counts the shard's ping rounds, which shows its relays that it is running.
+    pub(crate) ticks: Arc<AtomicU64>,
 }
 
 impl Mailbox {
@@ -68,6 +70,7 @@ mod tests {
             sender,
             relayed: mpsc::channel().0,
             waker: ShardWaker::new(Default::default())?,
+            ticks: Arc::default(),
         };
         std::thread::spawn(move || {
             for ticket in 0..1_000 {
