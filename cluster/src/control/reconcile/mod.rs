@@ -3,6 +3,7 @@
 
 mod clock_skew;
 pub(crate) mod cluster_view;
+mod exchange_backoff;
 mod format_upgrade;
 mod group_limit;
 mod plan;
@@ -29,6 +30,7 @@ use super::{
     reconcile::{
         clock_skew::warn_clock_skew,
         cluster_view::{ClusterView, NodeReport},
+        exchange_backoff::ExchangeBackoff,
         format_upgrade::format_upgrade,
         group_limit::warn_group_limit,
         plan::{plan, plan_shards},
@@ -43,9 +45,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a round waits for its steps before the next round starts.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
-/// The backoff after a failed exchange of leaders between shards. It doubles up to the maximum.
-const EXCHANGE_BACKOFF_MIN_MS: u64 = 250;
-const EXCHANGE_BACKOFF_MAX_MS: u64 = 3_600_000;
 /// Uptime after which `cluster.initNodes` is compared with the actual members.
 const INIT_NODES_CHECK_DELAY_MS: u64 = 60_000;
 
@@ -58,13 +57,6 @@ struct Warnings {
     is_address_rejected: bool,
     /// The largest total of shards that exceeded the group count.
     shard_count: usize,
-}
-
-/// Keeps a transfer that always fails from moving the other leaders of its exchange back and forth.
-#[derive(Default)]
-struct ExchangeBackoff {
-    delay_ms: u64,
-    until_ms: u64,
 }
 
 impl Control {
@@ -223,12 +215,7 @@ impl Control {
         let taken = steps.into_iter().filter_map(|step| self.execute_step(step, observed));
         let taken = Runtime::timeout(ROUND_TIMEOUT, join_all(taken.map(Runtime::spawn))).await;
         let is_done = taken.is_ok_and(|taken| taken.iter().all(|done| matches!(done, Ok(true))));
-        backoff.delay_ms = if is_done {
-            0
-        } else {
-            (2 * backoff.delay_ms).clamp(EXCHANGE_BACKOFF_MIN_MS, EXCHANGE_BACKOFF_MAX_MS)
-        };
-        backoff.until_ms = self.host().now().mono_ms + backoff.delay_ms;
+        backoff.record_round(self.host().now().mono_ms, is_done, self.settings().group_count);
         true
     }
 
