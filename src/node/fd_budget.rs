@@ -52,9 +52,9 @@ impl FdBudget {
         let accepts = (limit / 16 / sockets).clamp(1, ACCEPT_COUNT_MAX);
         let tables = usize::try_from(limit / 8).unwrap_or(usize::MAX).clamp(16, OPEN_COUNT_MAX);
         let storage = u64::try_from(tables + EXTRA_FD_COUNT_MAX).unwrap_or(u64::MAX);
-        // The worst case for a peer with up to as many shards: each group joins another pair.
+        // A peer's shard count is unknown, so assume the worst: each group joins another pair.
         let shards = u64::from(shard_count);
-        let links_per_peer = PER_PAIR_COUNT * u64::from(group_count).clamp(shards, shards.pow(2));
+        let links_per_peer = PER_PAIR_COUNT * u64::from(group_count).max(shards);
         let peers = u64::try_from(peers).unwrap_or(u64::MAX);
         Self {
             limit,
@@ -127,6 +127,12 @@ mod tests {
         let [single, clustered] = [0, 2].map(|peers| FdBudget::new(20_000, 32, 32 * 6, peers, 64));
         assert_eq!(single.capacity() - clustered.capacity(), 2 * 64 * 4);
         assert!(clustered.capacity() > 13_000);
+    }
+
+    #[test]
+    fn small_node_reserves_links_to_large_peers() {
+        let budget = FdBudget::new(20_000, 1, 6, 4, 64);
+        assert_eq!(budget.clients().reserved - budget.nodes().reserved, 4 * 64 * PER_PAIR_COUNT);
     }
 
     #[test]
