@@ -22,6 +22,8 @@ use crate::net::{Host, Impairment, Network};
 
 /// Timeout for a node to start serving.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longer than the balancer's idle interval. No event marks the last exchange of leaders between shards.
+const STABLE_TIME: Duration = Duration::from_millis(1200);
 
 /// The control file of the `faulty` shim, in a node's directory.
 pub const FAULT: &str = "fault";
@@ -286,7 +288,7 @@ impl<'n> Cluster<'n> {
             .collect())
     }
 
-    /// Waits until replicas and leaders are balanced or the timeout expires, and returns the
+    /// Waits until replicas and leaders are balanced and stable or the timeout expires, and returns the
     /// distribution.
     pub fn await_balance(&self) -> BTreeMap<u16, (u32, u32)> {
         let start = Instant::now();
@@ -300,14 +302,20 @@ impl<'n> Cluster<'n> {
             (is_complete && slots["data"].as_array()?.iter().all(|slot| slot["health"].is_null()))
                 .then_some(())
         });
+        let (mut leaders, mut changed) = (None, Instant::now());
         loop {
+            let current = self.leaders();
+            if current != leaders {
+                (leaders, changed) = (current, Instant::now());
+            }
+            let is_stable = changed.elapsed() >= STABLE_TIME;
             let spread = eventually("a list of all slots", || self.distribution(0).ok());
             let even = |of: fn(&(u32, u32)) -> u32| {
                 let (low, high) = (spread.values().map(of).min(), spread.values().map(of).max());
                 low.zip(high).is_some_and(|(low, high)| high - low <= 1)
             };
             let all = spread.len() == self.count();
-            if all && even(|counts| counts.0) && even(|counts| counts.1) {
+            if is_stable && all && even(|counts| counts.0) && even(|counts| counts.1) {
                 return spread;
             }
             if start.elapsed() > REBALANCE_TIMEOUT {
@@ -315,6 +323,12 @@ impl<'n> Cluster<'n> {
             }
             std::thread::sleep(Duration::from_millis(100));
         }
+    }
+
+    /// The leader of each slot, as the first node sees it.
+    fn leaders(&self) -> Option<Vec<Option<u64>>> {
+        let slots = self.nodes[0].api().try_get_json("/cluster/allslot").ok()?;
+        Some(slots["data"].as_array()?.iter().map(|slot| slot["leader_id"].as_u64()).collect())
     }
 
     /// Keeps the data and logs after the test, and returns their paths.

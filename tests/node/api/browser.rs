@@ -69,7 +69,8 @@ fn manager_administers_cluster() {
     let _exclusive = exclusive();
     let permissions = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w";
     let users = format!("guest:guest:[*:r] op:op:[{permissions}]");
-    let nodes = Nodes::start(3, &[("WK_AUTH_USERS", &users)]);
+    // With more shards, an exchange of leaders could revert the slot move before the page shows it.
+    let nodes = Nodes::start(3, &[("WK_AUTH_USERS", &users), ("WK_SHARDS", "1")]);
     let mut command = Command::new("node");
     command
         .arg("manager.js")

@@ -1,4 +1,4 @@
-//! Per-device sync of missed command messages through any of three nodes.
+//! Per-device sync of missed command messages through any of three nodes with unequal shard counts.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use jindou_testkit::{
     client::{Client, Login, Transport},
     cluster::Nodes,
     eventually, exclusive,
+    node::Node,
 };
 use serde_json::{Value, json};
 
@@ -32,7 +33,8 @@ fn command(nodes: &Nodes, node: usize, payload: &str) {
 #[test]
 fn each_device_gets_each_command_once() {
     let _exclusive = exclusive();
-    let nodes = Nodes::start(3, &[]);
+    let nodes = ["1", "2", "3"].map(|shards| Node::prepare(&[("WK_SHARDS", shards)]));
+    let nodes = Nodes::start_prepared(nodes.into());
     let (phone, desktop) = (Some("phone"), Some("desktop"));
     nodes.node(0).api().group("club", &["ann", "bob"]);
     assert_eq!(fetch(&nodes, 0, phone), [""; 0]);
