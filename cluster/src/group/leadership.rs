@@ -116,6 +116,7 @@ impl Group {
             }
             if led.is_some() {
                 self.shared.emit(Event::Leading { raft_group, leading: true });
+                self.renew_lease();
             }
         }
         self.update_sole_voter_lease();

@@ -80,10 +80,15 @@ impl Group {
         }
     }
 
-    /// Recomputes the lease of a serving leader. Returns its expiry if that changed.
-    pub(crate) fn renew_lease(&self) -> Option<u64> {
-        let expires_ms = self.is_leading().then(|| self.compute_lease(&self.liveness))?;
-        self.lease.renew(expires_ms).then_some(expires_ms)
+    /// Recomputes the lease of a serving leader with other voters, and reports a change to the shard.
+    pub(crate) fn renew_lease(&self) {
+        if !self.is_leading() || !self.is_running() || self.is_sole_voter() {
+            return;
+        }
+        let expires_ms = self.compute_lease(&self.liveness);
+        if self.lease.renew(expires_ms) {
+            self.shared.emit(Event::Leases(vec![(self.shared.raft_group, expires_ms)]));
+        }
     }
 
     /// The expiry that the voters' acknowledgements support.

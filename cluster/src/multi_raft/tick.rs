@@ -2,10 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use jindou_core::{
-    effect::Event,
-    model::id::{NodeId, RaftGroupId},
-};
+use jindou_core::model::id::NodeId;
 
 use crate::{
     adapter::runtime::spawn,
@@ -13,8 +10,9 @@ use crate::{
     multi_raft::{Groups, liveness::millis},
 };
 
-/// The interval between calls to [`Groups::tick`] when nothing is due.
-const TICK_MS: u64 = 100;
+/// The interval between calls to [`Groups::tick`] when nothing is due. It equals the ping interval,
+/// so that an idle shard wakes once for both.
+const TICK_MS: u64 = 150;
 
 impl Groups {
     /// Records a ping from any shard of a node. For the next [`crate::Options::promise_ms`], this
@@ -32,6 +30,7 @@ impl Groups {
         if self.0.liveness.on_ping_ack(node.0, sent_ms) {
             self.heartbeat_peer(node);
         }
+        self.0.registry.all().iter().for_each(|group| group.renew_lease());
     }
 
     /// The links to a node came up or went down.
@@ -60,14 +59,13 @@ impl Groups {
         }
     }
 
-    /// Drives elections, leases (emitting [`Event::Leases`] on change) and post-commit heartbeats.
+    /// Drives elections, leases and post-commit heartbeats.
     /// Returns the deadline for the next call, or `u64::MAX` if this node is the sole voter of all
     /// its groups. Times are milliseconds of the owner's monotonic clock.
     pub fn tick(&self, now_ms: u64) -> u64 {
         let liveness = &self.0.liveness;
         liveness.sync_clock(now_ms);
         let mut due_ms = u64::MAX;
-        let mut leases: Vec<(RaftGroupId, u64)> = Vec::new();
         let groups: Vec<Rc<Group>> = self.0.registry.all();
         for group in &groups {
             if group.is_removed() {
@@ -80,12 +78,7 @@ impl Groups {
             }
             let due = group.tick().map_or(u64::MAX, |at| liveness.ms_at(at));
             due_ms = due_ms.min(due.max(now_ms + 1)).min(now_ms + TICK_MS);
-            if let Some(lease) = group.renew_lease() {
-                leases.push((group.shared.raft_group, lease));
-            }
-        }
-        if !leases.is_empty() {
-            (self.0.setup.sink)(Event::Leases(leases));
+            group.renew_lease();
         }
         due_ms
     }
