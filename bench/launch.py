@@ -193,7 +193,8 @@ def pinned(cpus: Sequence[int], command: list[str]) -> list[str]:
 
 @contextlib.contextmanager
 def process(command: list[str], log: pathlib.Path, folder: pathlib.Path, settings: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
-    environment = {**os.environ, **settings}
+    # An exported setting, such as WK_DATADIR, could point the benchmark at a real node's data or peers.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("WK_")} | settings
     with log.open("wb") as out, subprocess.Popen(command, env=environment, cwd=folder, stdout=out, stderr=out) as child:
         try:
             yield child

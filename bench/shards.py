@@ -4,7 +4,7 @@
     bench/shards.py target/release/jindou --html shards.html
 
 Each run starts a new node under TMPDIR, which should be on the disk to be measured. The exit status is 1 if a run fails
-delivery verification.
+delivery verification. Nodes listen on free loopback ports from 20000 to 31999, and ignore exported WK_* variables.
 """
 import argparse
 import collections
@@ -27,6 +27,7 @@ from tables import number
 from threads import Thread
 
 WARMUP_TIME = 2
+SHARD_COUNT_MAX = 1024
 PARTNERS = 10
 # Kinds of thread that use less of the node's CPU time are not listed, unless they wait for locks.
 SHARE_MIN = 0.002
@@ -128,7 +129,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--html", type=pathlib.Path, metavar="FILE", help="write the charts and tables to this page")
     parser.add_argument("--seconds", type=float, default=8, help="measured time of each run (default: 8)")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--workload", help="arguments of `jindou bench` (default: direct messages, 10 partners per user)")
+    parser.add_argument("--workload", help="a `jindou bench` workload with --warmup and --duration (default: direct messages, 10 partners per user)")
     parser.add_argument("--generator", type=launch.found, help="the program that runs `bench` (default: the server)")
     parser.add_argument(
         "--generator-cpus", type=int, default=len(launch.CPUS) // 3, metavar="N",
@@ -139,6 +140,8 @@ def parse() -> argparse.Namespace:
         parser.error(f"--generator-cpus must be between 0 and {len(launch.CPUS) - 1}")
     if min(options.rounds, options.seconds, *options.shards) <= 0:
         parser.error("shard counts, --rounds and --seconds must be positive")
+    if any(count > SHARD_COUNT_MAX for count in options.shards):
+        parser.error(f"a node has at most {SHARD_COUNT_MAX} shards")
     if options.html and not options.html.parent.is_dir():
         parser.error(f"{options.html.parent} is not a directory")
     return options

@@ -105,6 +105,12 @@ LOADS = {
         node_count=3,
         round_trip_ms=10,
     ),
+    "three-far-1000": Load(
+        "Three nodes, 10 ms round trip, 1,000 sends/s",
+        "send -n 200 --rate 1000 --warmup 2s --duration 5s",
+        node_count=3,
+        round_trip_ms=10,
+    ),
 }
 # The loads that other kinds of server can run.
 PEER_LOADS = {
