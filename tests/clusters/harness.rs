@@ -98,6 +98,7 @@ impl TestCluster {
             let is_complete = |slot: &Value| {
                 slot["replicas"].as_array().is_some_and(|replicas| replicas.len() == count)
                     && slot["learners"].is_null()
+                    && slot["changing"].is_null()
                     && !slot["leader"].is_null()
             };
             (!slots.is_empty() && slots.iter().all(is_complete)).then_some(())

@@ -232,7 +232,7 @@ fn report(raft_group: RaftGroupId, status: &GroupStatus, now_ms: u64) -> GroupRe
         last: status.last_log.unwrap_or(0),
         applied: status.applied.unwrap_or(0),
         committed: status.committed.unwrap_or(0),
-        changing: status.joint,
+        changing: status.changing,
         non_voting: !status.may_vote,
         retiring: status.retiring,
         stalled: status.stalled,

@@ -20,6 +20,8 @@ pub struct GroupStatus {
     pub members: BTreeMap<NodeId, Node>,
     /// The group is in joint consensus.
     pub joint: bool,
+    /// Joint consensus has begun and its end is not committed, so an election may need the old voters.
+    pub changing: bool,
     /// The leader, if known.
     pub leader: Option<NodeId>,
     /// The highest term seen.
@@ -59,6 +61,13 @@ impl Group {
             .filter(|(node, _)| **node != self.shared.node)
             .map(|(node, log_id)| (NodeId(*node), log_id.map(|log_id| log_id.index)));
         let sets = members.get_joint_config();
+        let server = self.raft().server_metrics();
+        let committed_set_count = server
+            .borrow_watched()
+            .committed_membership_config
+            .membership()
+            .get_joint_config()
+            .len();
         let applied = self.shared.applied().map(|log_id| log_id.index);
         GroupStatus {
             voters,
@@ -66,6 +75,7 @@ impl Group {
             learners: members.learner_ids().map(NodeId).collect(),
             members: members.nodes().map(|(id, node)| (NodeId(*id), node.clone())).collect(),
             joint: sets.len() > 1,
+            changing: sets.len() > 1 || committed_set_count > 1,
             leader: metrics.current_leader.map(NodeId),
             term: metrics.current_term,
             last_log: self.log.borrow().last().map(|log_id| log_id.index),
