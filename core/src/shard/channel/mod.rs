@@ -33,7 +33,6 @@ use crate::{
     shard::{
         cache::{Channel, Gated, StateCache},
         context::Context,
-        ops::ensure_permits_enabled,
         rate_limit,
         replica::{Replicas, Waiter},
         routing::{Caller, Destination, Requester},
@@ -438,7 +437,7 @@ pub(crate) fn on_remote_lookup(
                 caller.from != ctx.me() && ctx.routing.node_supports(caller.from.node, PERMITS);
             if code == Code::Success
                 && can_cache
-                && ensure_permits_enabled(ctx, replicas, raft_group)
+                && replicas.ensure_permits_enabled(ctx, raft_group)
             {
                 let is_on_allow_list = channel.has(List::Allow, sender);
                 return ctx.respond(caller, ShardResponse::Permit { is_on_allow_list });

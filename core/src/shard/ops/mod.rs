@@ -38,13 +38,13 @@ use crate::{
     request::{Failure, Reply, Request, RequestToken, Target},
 };
 
+pub(super) use self::message::EarlySends;
 use self::{
     admin::leader_shards,
     command_cursor::downgrade_request,
     message::{send_for, try_send},
     table::{Incoming, Requires},
 };
-pub(super) use self::{message::EarlySends, permit::ensure_permits_enabled};
 
 impl Shard {
     /// Validates and routes an API request that arrived on this shard.

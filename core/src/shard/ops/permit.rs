@@ -1,39 +1,14 @@
-//! Issues and revokes send permits, which let a person channel's leader skip the lookup of the
+//! Revokes send permits, which let a person channel's leader skip the lookup of the
 //! recipient's lists (decision 0023).
 
 use crate::{
-    entry::{Command, ConversationAction, ConversationChange},
+    entry::{ConversationAction, ConversationChange},
     model::{
         channel_info::{List, ListChange, kind},
-        id::{ChannelId, Name, RaftGroupId, person_channel},
+        id::{ChannelId, Name, person_channel},
     },
-    shard::{
-        context::Context,
-        replica::{ApplyContext, Replicas, Waiter},
-    },
+    shard::replica::ApplyContext,
 };
-
-/// Exists in a Raft group whose list changes revoke permits. It is replicated because nodes learn
-/// the entry format at different times.
-const ENABLED_KEY: &str = "permits";
-
-/// Whether a Raft group may issue permits. If not, proposes to enable them.
-pub(crate) fn ensure_permits_enabled(
-    ctx: &mut Context,
-    replicas: &mut Replicas,
-    raft_group: RaftGroupId,
-) -> bool {
-    if ctx.format < ConversationAction::RevokePermit.format() {
-        return false;
-    }
-    let is_enabled =
-        replicas.get(raft_group).is_some_and(|replica| replica.cluster.contains_key(ENABLED_KEY));
-    if !is_enabled {
-        let enable = Command::SetClusterKey { key: ENABLED_KEY.into(), value: vec![1] };
-        replicas.offer(ctx, raft_group, [(enable, Waiter::Detached)]);
-    }
-    is_enabled
-}
 
 /// Revokes the permits of the senders that a list change may exclude. Must precede the change.
 ///
@@ -47,7 +22,7 @@ pub(super) fn revoke_permits(
     uids: &[Name],
 ) {
     let ApplyContext { ctx, cache, replica, output, position, .. } = state;
-    if personal.kind != kind::PERSON || !replica.cluster.contains_key(ENABLED_KEY) {
+    if personal.kind != kind::PERSON || !replica.has_permits_enabled() {
         return;
     }
     let Some(loaded) = cache.loaded_channel(personal) else { return };

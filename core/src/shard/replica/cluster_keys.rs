@@ -1,14 +1,25 @@
-//! Cluster key namespaces: system accounts (metadata group only), and devices reported as online.
+//! Cluster key namespaces: system accounts (metadata group only), devices reported as online, and
+//! the switch for send permits.
 
 use bytes::Bytes;
 
-use super::Replica;
-use crate::model::{id::Name, row::Row};
+use super::{Replica, Replicas, Waiter};
+use crate::{
+    entry::{Command, ConversationAction},
+    model::{
+        id::{Name, RaftGroupId},
+        row::Row,
+    },
+    shard::context::Context,
+};
 
 /// The prefix of system account keys in the metadata group. The uid follows.
 pub const SYSTEM_UID_PREFIX: &str = "system_uid/";
 /// The prefix of online device keys. The device flag, `/` and the uid follow.
 pub(crate) const DEVICE_PREFIX: &str = "online/";
+/// Exists in a Raft group whose list changes revoke send permits. It is replicated because nodes
+/// learn the entry format at different times.
+const PERMITS_KEY: &str = "permits";
 
 /// The cluster key of a system account.
 pub(crate) fn system_account_key(uid: &str) -> String {
@@ -30,7 +41,30 @@ pub(crate) fn parse_device_key(key: &str, value: &[u8]) -> Option<(u8, Name, u64
     Some((flag.parse().ok()?, uid.into(), u64::from_le_bytes(value.try_into().ok()?)))
 }
 
+impl Replicas {
+    /// Whether a Raft group may issue send permits. If not, proposes to enable them.
+    pub(crate) fn ensure_permits_enabled(
+        &mut self,
+        ctx: &mut Context,
+        raft_group: RaftGroupId,
+    ) -> bool {
+        if ctx.format < ConversationAction::RevokePermit.format() {
+            return false;
+        }
+        let is_enabled = self.get(raft_group).is_some_and(Replica::has_permits_enabled);
+        if !is_enabled {
+            let enable = Command::SetClusterKey { key: PERMITS_KEY.into(), value: vec![1] };
+            self.offer(ctx, raft_group, [(enable, Waiter::Detached)]);
+        }
+        is_enabled
+    }
+}
+
 impl Replica {
+    pub(crate) fn has_permits_enabled(&self) -> bool {
+        self.cluster.contains_key(PERMITS_KEY)
+    }
+
     /// The cluster keys with this prefix, excluding device keys.
     pub(crate) fn cluster_keys(&self, prefix: &str) -> impl Iterator<Item = (&String, &Bytes)> {
         let keys = self.cluster.range(prefix.to_owned()..);
