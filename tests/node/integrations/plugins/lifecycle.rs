@@ -5,7 +5,7 @@ use std::fs;
 use jindou_testkit::{TEST_TIMEOUT, eventually, http};
 use serde_json::json;
 
-use super::{NO, install, is_running, recorded_messages, start, test_plugin, wait_for};
+use super::{NO, install, is_running, recorded_messages, sandbox, start, test_plugin, wait_for};
 
 #[test]
 fn install_configure_request_and_uninstall() {
@@ -80,12 +80,13 @@ fn replacement_restarts_and_receives_all_messages() {
         entries.iter().any(|entry| entry["message"] == test_plugin::RETRYING)
     };
     eventually("the duplicate plugin to be rejected", || logged_retry("next.wkp").then_some(()));
+    // During the handover, the status may combine the new name with the old connection.
+    let pid = || fs::read_to_string(sandbox(&node).join("pid")).ok().filter(|pid| !pid.is_empty());
+    let first_pid = eventually("the first plugin's PID", pid);
     fs::remove_file(first).unwrap();
-    // A slow machine may miss the interval between the two plugins.
-    wait_for(&node, "the first to be gone", |plugin| {
-        !is_running(plugin) || plugin["name"] == "next.wkp"
-    });
+    eventually("the first to exit", || fs::metadata(format!("/proc/{first_pid}")).err());
     node.api().send("ann", &group, "meanwhile", b"meanwhile");
+    eventually("the next to register", || pid().filter(|pid| *pid != first_pid));
     wait_for(&node, "the next", |plugin| is_running(plugin) && plugin["name"] == "next.wkp");
     assert!(!logged_retry(NO));
     eventually("the message", || (recorded_messages(&node) == ["g 1 ann meanwhile"]).then_some(()));
