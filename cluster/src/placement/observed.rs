@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use super::{GroupPlacement, NodeStatus, Step, next_steps};
+use super::{GroupPlacement, NodeStatus, Step, next_steps, rebalance::required_steps};
 use crate::METADATA_GROUP;
 
 /// The maximum number of concurrent changes.
@@ -15,6 +15,9 @@ const STEP_COUNT_MAX: usize = 8;
 pub struct ObservedPlacement {
     /// Each group's placement according to its leader. Leaderless groups are absent.
     pub groups: BTreeMap<RaftGroupId, GroupPlacement>,
+    /// Whether a group is absent, as under overload when its lease lapses. A balanced cluster may
+    /// then look unbalanced.
+    pub is_partial: bool,
     /// Nodes that responded.
     pub reachable: BTreeSet<NodeId>,
     /// Nodes that should not receive leadership.
@@ -59,7 +62,8 @@ impl ObservedPlacement {
             (*id, if stays && !is_reachable(id) { NodeStatus::Unreachable } else { *status })
         };
         let nodes = nodes.iter().map(seen).collect();
-        steps.extend(next_steps(&nodes, replica_count, &raft_groups, STEP_COUNT_MAX));
+        let plan = if self.is_partial { required_steps } else { next_steps };
+        steps.extend(plan(&nodes, replica_count, &raft_groups, STEP_COUNT_MAX));
         // A learner that is still needed has a step of its own. Remove the others.
         let is_wanted =
             |raft_group: &RaftGroupId| steps.iter().any(|step| step.raft_group() == *raft_group);

@@ -61,26 +61,26 @@ pub fn next_steps(
     raft_groups: &BTreeMap<RaftGroupId, GroupPlacement>,
     step_count_max: usize,
 ) -> Vec<Step> {
-    let usable: BTreeSet<NodeId> = nodes
-        .iter()
-        .filter(|(_, status)| !matches!(status, NodeStatus::Leaving | NodeStatus::Removed))
-        .map(|(id, _)| *id)
-        .collect();
-    if usable.is_empty() || replica_count == 0 {
-        return Vec::new();
-    }
-    let without = |from: &BTreeSet<NodeId>, status: NodeStatus| {
-        from.iter().copied().filter(|id| nodes.get(id) != Some(&status)).collect::<BTreeSet<_>>()
-    };
-    let reachable = without(&usable, NodeStatus::Unreachable);
-    let eligible = without(&reachable, NodeStatus::Drained);
-    let raft_groups = raft_groups.clone();
-    let mut plan =
-        Plan { usable, reachable, eligible, replica_count, raft_groups, steps: Vec::new() };
+    let Some(mut plan) = Plan::new(nodes, replica_count, raft_groups) else { return Vec::new() };
     plan.repair(step_count_max);
     plan.balance_replicas(step_count_max);
     if plan.steps.is_empty() {
         plan.balance_leaders(step_count_max);
+    }
+    plan.steps
+}
+
+/// Like [`next_steps`], without the steps that only improve balance.
+pub(super) fn required_steps(
+    nodes: &BTreeMap<NodeId, NodeStatus>,
+    replica_count: usize,
+    raft_groups: &BTreeMap<RaftGroupId, GroupPlacement>,
+    step_count_max: usize,
+) -> Vec<Step> {
+    let Some(mut plan) = Plan::new(nodes, replica_count, raft_groups) else { return Vec::new() };
+    plan.repair(step_count_max);
+    if plan.steps.is_empty() {
+        plan.move_leaders(step_count_max, Plan::transfer_from_ineligible);
     }
     plan.steps
 }
@@ -99,6 +99,32 @@ struct Plan {
 }
 
 impl Plan {
+    /// `None` if nothing can be placed.
+    fn new(
+        nodes: &BTreeMap<NodeId, NodeStatus>,
+        replica_count: usize,
+        raft_groups: &BTreeMap<RaftGroupId, GroupPlacement>,
+    ) -> Option<Self> {
+        let usable: BTreeSet<NodeId> = nodes
+            .iter()
+            .filter(|(_, status)| !matches!(status, NodeStatus::Leaving | NodeStatus::Removed))
+            .map(|(id, _)| *id)
+            .collect();
+        if usable.is_empty() || replica_count == 0 {
+            return None;
+        }
+        let without = |from: &BTreeSet<NodeId>, status: NodeStatus| {
+            from.iter()
+                .copied()
+                .filter(|id| nodes.get(id) != Some(&status))
+                .collect::<BTreeSet<_>>()
+        };
+        let reachable = without(&usable, NodeStatus::Unreachable);
+        let eligible = without(&reachable, NodeStatus::Drained);
+        let raft_groups = raft_groups.clone();
+        Some(Self { usable, reachable, eligible, replica_count, raft_groups, steps: Vec::new() })
+    }
+
     fn target_voter_count(&self, raft_group: RaftGroupId) -> usize {
         let count = if raft_group == METADATA_GROUP {
             METADATA_VOTER_COUNT_MAX
@@ -223,10 +249,18 @@ impl Plan {
     /// Moves leadership off ineligible nodes, then off overloaded ones. Leadership can only move to
     /// a voter, so a surplus may have to pass through several nodes.
     fn balance_leaders(&mut self, step_count_max: usize) {
+        self.move_leaders(step_count_max, |plan| {
+            plan.transfer_from_ineligible().or_else(|| plan.transfer_from_overloaded())
+        });
+    }
+
+    fn move_leaders(
+        &mut self,
+        step_count_max: usize,
+        next: impl Fn(&Self) -> Option<(RaftGroupId, NodeId)>,
+    ) {
         while self.steps.len() < step_count_max {
-            let Some((raft_group, to)) =
-                self.transfer_from_ineligible().or_else(|| self.transfer_from_overloaded())
-            else {
+            let Some((raft_group, to)) = next(self) else {
                 return;
             };
             self.steps.push(Step::Transfer { raft_group, to });

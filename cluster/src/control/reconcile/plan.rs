@@ -79,6 +79,7 @@ fn placement_input(observed: &ClusterView) -> placement::ObservedPlacement {
     for (node, report) in &observed.nodes {
         input.reachable.insert(*node);
         for group in &report.groups {
+            input.is_partial |= !observed.leader_reports.contains_key(&RaftGroupId(group.slot));
             if group.retiring {
                 input.retiring.insert(*node);
             }
@@ -178,6 +179,21 @@ mod tests {
         assert!(moved(&observed).is_empty());
         observed.add(NodeId(2), NodeReport::default());
         assert!(!moved(&observed).is_empty() && moved(&observed).iter().all(|to| *to == 2));
+    }
+
+    #[test]
+    fn lapsed_leases_cause_no_rebalancing_but_allow_draining() {
+        // Each node leads two groups, and node 3's leases have lapsed.
+        let mut observed = ClusterView::default();
+        for id in 1..=3 {
+            let led = |slot| GroupReport { slot, leader: Some(id.into()), ..group(id != 3, false) };
+            let groups = [id - 1, id + 2].map(led).into();
+            observed.add(NodeId(id.into()), NodeReport { groups, ..NodeReport::default() });
+        }
+        let mut three = metadata(&JOINED);
+        assert_eq!(plan(&three, &observed, |n| n.min(3)), []);
+        three.drained.insert(NodeId(1));
+        assert_eq!(plan(&three, &observed, |n| n.min(3)).len(), 2);
     }
 
     #[test]
