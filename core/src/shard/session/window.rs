@@ -13,8 +13,10 @@ use crate::{
 
 /// The acknowledgement latency that an overloaded shard settles at.
 const LATENCY_MS: u64 = 100;
-/// The smallest window of a shard, which covers slow disks and distant peers, and the smallest share of it.
+/// The smallest window, which covers slow disks and distant peers. Up to four shards divide it, because their delivery
+/// credit is divided too and sends would outrun it.
 const WINDOW_MIN: usize = 1 << 20;
+/// The smallest share of a window.
 const SHARE_MIN: usize = 1 << 10;
 /// The window bytes charged per send in addition to its payload.
 const SEND_OVERHEAD: usize = 256;
@@ -48,7 +50,8 @@ impl SendWindow {
         let size = live.waiting_size as usize * divisor;
         let window = || {
             let measured = self.acknowledged.recent(ctx.now.mono_ms);
-            measured.max(WINDOW_MIN).min(ctx.settings.budget.limit(Queue::Sends) / 4)
+            let min = WINDOW_MIN / usize::from(ctx.settings.shard_count.clamp(1, 4));
+            measured.max(min).min(ctx.settings.budget.limit(Queue::Sends) / 4)
         };
         live.waiting as usize * divisor >= ctx.settings.connection_window_max
             || (size >= SHARE_MIN && size * self.senders >= window())
