@@ -338,6 +338,7 @@ pub(crate) async fn serve(
     let error = loop {
         while inner.intake.is_full() && inner.intake.has_frames_of(&accepted) {
             inner.handle.yield_turn().await;
+            on_progress();
         }
         let frame = wire.read_frame_with(&mut reading, on_progress).await;
         if matches!(frame, Ok(Frame::Ping { .. })) {

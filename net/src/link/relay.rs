@@ -149,6 +149,8 @@ impl<'a> Forwarder<'a> {
             if self.link.is_closed() {
                 return Err(LinkSocketError::Closed);
             }
+            // The sender's pings wait in the socket.
+            self.inner.inbound.on_heartbeat(self.link.node(), self.inner.now_ms());
         }
         let (Payload::Envelopes(body) | Payload::Control { body, .. }) = &payload;
         let size = body.len() + size_of::<RelayMessage>();

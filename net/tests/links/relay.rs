@@ -135,6 +135,9 @@ fn stalled_target_pauses_the_link_and_loses_nothing() {
         wait_until(|| frame_count() >= before + 9, || format!("{} frames", frame_count()));
         (0..20).for_each(|_| a.on(0, |_| ()));
         assert_eq!(frame_count(), before + 9);
+        // Pings cannot be read meanwhile, which must not cause an election.
+        a.events.drain().for_each(drop);
+        a.wait_for(|seen| matches!(seen, LinkEvent::Heartbeat { shard: 0, .. }).then_some(()));
         drop(release);
         (0..12).for_each(|tag| assert_eq!(next_envelopes(&a).2[0], tag));
         writer.join().unwrap();
