@@ -109,6 +109,22 @@ class Person {
     });
   }
 
+  line(text) {
+    return this.page.locator('#lines .line').filter({ hasText: text });
+  }
+
+  /** Chooses an action of a message with the keyboard. */
+  async act(text, action) {
+    await this.line(text).locator('.more').press('Enter');
+    await this.line(text).getByRole('button', { name: action, exact: true }).press('Enter');
+  }
+
+  reactions(expected) {
+    return holds(`${this.uid} sees reactions`, async () => {
+      assert.deepEqual((await this.page.locator('.reactions button').allTextContents()).sort(), expected);
+    });
+  }
+
   title(text) {
     return holds(`the title of ${this.uid}`, async () => assert.equal(await this.page.title(), text));
   }
@@ -245,7 +261,55 @@ async function pictureAndStream(ann, bob, chat) {
   await event('3', 'stream.close', {});
   await bob.page.locator('.caret').waitFor({ state: 'detached' });
   chat.push('Forty-two');
+  await ann.progress('read', '✓✓');
   say('held: an answer is drawn as it comes');
+}
+
+/** Edits a message as another device would, without a notification. */
+async function editByApi(seq, text) {
+  const chat = { login_uid: 'ann', channel_id: 'bob', channel_type: 1 };
+  const { messages: [{ message_idstr, version = '0' }] } = await post('/channel/messagesync', { ...chat, start_message_seq: seq, limit: 1 });
+  const expected = { expected_version: version, expected_content_epoch: '0' };
+  await post('/message/update', { ...chat, message_id: message_idstr, payload: payload(text), request_id: text, ...expected });
+}
+
+async function changes(ann, bob, phone, chat) {
+  await ann.act(chat[0], 'Edit');
+  const editor = ann.page.getByLabel('Edit message');
+  assert.equal(await editor.inputValue(), chat[0]);
+  await editByApi(1, 'concurrent edit');
+  chat[0] = '<b>hello</b> again';
+  await editor.fill(chat[0]);
+  await editor.press('Enter');
+  await ann.page.getByText('This message was changed on another device.').waitFor();
+  await editor.press('Enter');
+  await bob.reads(chat);
+
+  await bob.act(chat[0], '👍');
+  await ann.line(chat[0]).getByRole('button', { name: '👍 1' }).click();
+  await bob.reactions(['👍 2']);
+  await bob.line(chat[0]).getByRole('button', { pressed: true }).click();
+  await ann.send('a mistake');
+  await bob.act('a mistake', '🎉');
+  await ann.reactions(['🎉 1', '👍 1']);
+  await ann.act('a mistake', 'Recall');
+  chat.push('Message recalled');
+  await phone.entry('ann').getByText('消息已撤回').waitFor();
+  await bob.reads(chat);
+  await bob.reactions(['👍 1']);
+  await bob.line(chat[0]).locator('.more').press('Enter');
+  await bob.page.locator('.actions').waitFor();
+  assert.doesNotMatch(await bob.page.locator('.actions').innerText(), /Edit|Recall/);
+  await bob.page.keyboard.press('Escape');
+  await bob.line(chat[0]).locator('.more:focus[aria-expanded="false"]').waitFor();
+  say('held: edits, reactions and recalls arrive live');
+
+  await ann.page.reload();
+  await ann.reads(chat);
+  await ann.reactions(['👍 1']);
+  await ann.line(chat[0]).getByText('edited').waitFor();
+  await ann.progress('read', '✓✓');
+  say('held: changes and receipts survive a reload');
 }
 
 async function manyLines(bob) {
@@ -295,6 +359,9 @@ async function killedNode(ann, bob, chat) {
     assert.deepEqual([newest.channel_id, newest.unread], ['ann', 0]);
   });
 
+  // The pages learn of this edit when they reconnect.
+  chat[0] = 'edited without a notification';
+  await editByApi(1, chat[0]);
   await ask('kill');
   for (const person of [ann, bob]) await person.is('offline');
   const written = ['sent while the node was down', 'and one more', 'back again'];
@@ -339,6 +406,9 @@ async function main(browser, people) {
   await group(ann, bob);
   await twoDevices(ann, bob, phone, chat);
   await pictureAndStream(ann, bob, chat);
+  complainedOnlyOf(people);
+  await changes(ann, bob, phone, chat);
+  complainedOnlyOf([ann], /status of 409/);
   await manyLines(bob);
   complainedOnlyOf(people);
   await killedNode(ann, bob, chat);

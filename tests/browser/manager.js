@@ -11,7 +11,7 @@ const MEMBERS_AT_ONCE = 2_000;
 /** v2's addresses, and ours. */
 const PAGES = [
   '/', '/why', '/audit',
-  '/cluster/nodes', '/cluster/slots', '/cluster/channels', '/cluster/config', '/cluster/log',
+  '/cluster/nodes', '/cluster/slots', '/cluster/channels', '/cluster/storage', '/cluster/config', '/cluster/log',
   '/data/connection', '/data/user', '/data/device', '/data/message', '/data/channel', '/data/conversation', '/data/tag', '/data/plugin', '/data/ai',
   '/monitor/app', '/monitor/system', '/monitor/cluster', '/monitor/trace', '/monitor/logs', '/monitor/tester',
 ];
@@ -19,7 +19,9 @@ const answers = readline.createInterface({ input: process.stdin })[Symbol.asyncI
 
 async function post(path, body) {
   const reply = await fetch(api + path, { method: 'POST', body: JSON.stringify(body) });
-  assert.equal(reply.status, 200, `${path}: ${await reply.text()}`);
+  const text = await reply.text();
+  assert.equal(reply.status, 200, `${path}: ${text}`);
+  return JSON.parse(text);
 }
 
 /** A slot of the node that leads most, so that the cluster has no reason to move it back. */
@@ -98,6 +100,74 @@ async function moderateUser(page) {
   say('held: an operator keeps a user out and quiet, and the list of changes says so');
 }
 
+async function changedMessages(page) {
+  const channel = { channel_id: 'notes', channel_type: 2, login_uid: 'writer' };
+  const payload = (content) => Buffer.from(JSON.stringify({ type: 1, content })).toString('base64');
+  await post('/channel', { ...channel, subscribers: ['writer'] });
+  for (const text of ['first', 'second', 'third']) await post('/message/send', { ...channel, from_uid: 'writer', payload: payload(text) });
+  const ids = (await post('/channel/messagesync', { ...channel, limit: 3 })).messages.map((one) => one.message_idstr);
+  const expected = { expected_version: '0', expected_content_epoch: '0' };
+  await post('/message/update', { ...channel, message_id: ids[0], payload: payload('corrected'), request_id: 'r', ...expected });
+  await post('/message/revoke', { ...channel, message_ids: [ids[1]] });
+  await page.goto(`${manager}/web/data/message?channel_id=notes&channel_type=2`);
+  for (const name of ['edited corrected', 'recalled', 'third']) await page.getByRole('cell', { name, exact: true }).waitFor();
+  say('held: changed messages are marked');
+}
+
+async function retention(page) {
+  const save = page.getByRole('button', { name: 'Preview and save …' });
+  await page.getByRole('link', { name: 'Storage' }).click();
+  await page.getByRole('region', { name: 'Disk' }).getByText('measuring').nth(2).waitFor();
+  await page.getByLabel('Maximum count').fill('-1');
+  await page.getByText('Enter whole numbers').waitFor();
+  assert.ok(await save.isDisabled());
+  await page.getByLabel('Maximum count').fill('1');
+  // On a busy machine, a preview may reach its time limit.
+  let preview;
+  do {
+    await save.click();
+    preview = await page.getByRole('dialog').filter({ hasText: 'Messages to delete now' }).textContent();
+    await page.getByRole('button', { name: 'Cancel' }).click();
+  } while (preview.includes('at least 0'));
+  assert.match(preview, /The largest:notes 2/);
+  await page.getByLabel('Maximum count').fill('');
+  await page.getByLabel('Maximum age').fill('30');
+  await save.click();
+  await agree(page, 'Set the retention policy of the cluster', /Messages to delete now: (at least )?0/);
+
+  await page.goto(`${manager}/web/data/channel?open=2/notes`);
+  const inherited = page.getByText('Messages are kept for 30 d. Inherited from the cluster.');
+  await inherited.waitFor();
+  await page.getByLabel('Maximum count').fill('2');
+  await save.click();
+  await agree(page, 'Set the retention policy of notes', 'Messages to delete now: 1');
+  await page.getByRole('button', { name: 'Use the cluster policy …' }).click();
+  await agree(page, 'Apply the cluster policy to notes', 'Messages to delete now: 0');
+  await inherited.waitFor();
+  say('held: retention policies are previewed and saved');
+}
+
+/** The erasure runs during the following steps. */
+async function startErasure(page) {
+  await page.goto(`${manager}/web/data/user?open=writer`);
+  await page.getByRole('button', { name: 'Erase …' }).click();
+  await page.getByLabel('Type writer to confirm').fill('write');
+  assert.ok(await page.getByRole('button', { name: 'Erase', exact: true }).isDisabled());
+  await page.getByLabel('Type writer to confirm').fill('writer');
+  await agree(page, 'Erase user writer', 'All their messages will be deleted for everyone.');
+  await page.getByRole('link', { name: 'Audit log' }).click();
+  await page.getByText('erased a user: writer').waitFor();
+  await page.getByText('set the retention policy: the cluster').waitFor();
+}
+
+async function erasureFinishes(page) {
+  await page.goto(`${manager}/web/cluster/storage`);
+  await page.getByRole('region', { name: 'User erasures' }).getByRole('row', { name: /writer.*erased/ }).waitFor();
+  await page.goto(`${manager}/web/data/message?channel_id=notes&channel_type=2`);
+  await page.getByRole('cell', { name: 'deleted', exact: true }).first().waitFor();
+  say('held: a user is erased after confirmation');
+}
+
 /** A node that is to be stopped leads nothing until somebody wants it. */
 async function drain(page) {
   const panel = page.getByRole('complementary');
@@ -170,6 +240,9 @@ async function main(browser, people) {
   assert.ok(await ban.isDisabled());
   await moderateChannel(page);
   await moderateUser(page);
+  await changedMessages(page);
+  await retention(page);
+  await startErasure(page);
   await drain(page);
 
   const payload = Buffer.from(JSON.stringify({ type: 1, content: '<img src=x onerror="document.title=1">' })).toString('base64');
@@ -212,6 +285,7 @@ async function main(browser, people) {
     assert.notEqual(await title.textContent(), '没有这个页面', address);
   }
   say('held: every page on a phone');
+  await erasureFinishes(page);
 
   await page.goto(`${manager}/web/cluster/nodes`);
   const row = page.getByRole('row').filter({ hasText: dying });

@@ -14,10 +14,10 @@ use crate::integrations::plugin_upload;
 /// Timeout of a browser script. The page reconnects after three seconds.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Steps that `main.js` must report.
-const STEPS: usize = 11;
+const STEPS: usize = 13;
 
 /// Steps of `manager.js`.
-const MANAGER_STEPS: usize = 13;
+const MANAGER_STEPS: usize = 16;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
 /// The scripts and their package files.
@@ -67,7 +67,7 @@ fn manager_administers_cluster() {
     let chromium = chromium();
     let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
     let _exclusive = exclusive();
-    let permissions = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w";
+    let permissions = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w,retention:w";
     let users = format!("guest:guest:[*:r] op:op:[{permissions}]");
     // With more shards, an exchange of leaders could revert the slot move before the page shows it.
     let nodes = Nodes::start(3, &[("WK_AUTH_USERS", &users), ("WK_SHARDS", "1")]);

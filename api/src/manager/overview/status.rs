@@ -70,6 +70,12 @@ pub(super) struct Disk {
     used: u64,
     /// The estimated time until full at the current rate.
     full_in_s: Option<i64>,
+    /// That rate. Older nodes report neither it nor the fields below.
+    growth_per_day: Option<i64>,
+    /// The space that the node keeps free.
+    reserve: Option<u64>,
+    /// The age of the oldest removal that has not been purged.
+    purge_lag_s: Option<u64>,
 }
 
 /// A channel with many messages.
@@ -99,6 +105,7 @@ impl ApiState {
     pub(crate) async fn local_status(&self) -> Result<StatusReport, String> {
         let stats = self.node.cluster_stats().await?;
         let (hot, throttled) = join(self.hot_channels(), self.throttled_channels()).await;
+        let reserve = self.disk_reserve().await;
         let (groups, process) = (&stats.groups, self.node.process());
         let (samples, now) = (&self.settings.samples, self.node.now());
         let now_s = now.unix_ms.div_euclid(1000);
@@ -142,6 +149,9 @@ impl ApiState {
                 free: process.volume_free,
                 used: process.disk_size,
                 full_in_s: samples.full_in_s(now_s),
+                growth_per_day: samples.growth_per_day(now_s),
+                reserve,
+                purge_lag_s: Some(process.purge_lag_s),
             },
             memory: process.resident_size,
             cpu_percent: process.cpu_percent,
@@ -149,6 +159,11 @@ impl ApiState {
             hot,
             throttled,
         })
+    }
+
+    async fn disk_reserve(&self) -> Option<u64> {
+        let reply = self.node.request(Target::Shard(ShardId(0)), Request::Metrics).await;
+        if let Reply::Metrics(metrics) = reply { Some(metrics.disk.reserve) } else { None }
     }
 
     /// The throttled channels that this node leads.

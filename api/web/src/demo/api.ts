@@ -4,6 +4,8 @@
 const CALL_MS = 15_000;
 /** Lines of one page of history. */
 const PAGE = 30;
+/** Rows of one page of a feed. */
+const FEED_PAGE = 200;
 
 export const PERSON = 1;
 export const GROUP = 2;
@@ -14,6 +16,7 @@ export type Address = { id: string; type: number };
 /** A message as the API tells it. */
 export type Stored = {
   setting: number;
+  message_idstr: string;
   message_seq: number;
   client_msg_no: string;
   from_uid: string;
@@ -22,7 +25,23 @@ export type Stored = {
   stream_data?: string;
   end?: number;
   event_meta?: { completed?: boolean };
+  version?: string;
+  revoke?: number;
+  is_deleted?: number;
 };
+
+/** A row of the extras feed: the latest state of a changed message. */
+export type Extra = {
+  message_seq: number;
+  extra_version: number;
+  revoke?: number;
+  is_mutual_deleted?: number;
+  content_edit?: unknown;
+  edited_at?: number;
+  readed_count?: number;
+};
+
+export type Reaction = { message_id: string; seq: number; uid: string; emoji: string; is_deleted: number };
 
 export type Conversation = {
   channel_id: string;
@@ -34,7 +53,7 @@ export type Conversation = {
 
 /** A call that failed: `guarded` when a manager token is wanted, `away` when nobody answered. */
 export class ApiError extends Error {
-  constructor(readonly kind: 'guarded' | 'away' | 'refused', message: string) {
+  constructor(readonly kind: 'guarded' | 'away' | 'refused', message: string, readonly code = '') {
     super(message);
   }
 }
@@ -47,6 +66,9 @@ function encode(value: object): string {
 const named = ({ id, type }: Address) => ({ channel_id: id, channel_type: type });
 
 export class Api {
+  /** The latest content epoch, which an edit must name. */
+  epoch = '0';
+
   constructor(readonly base: string, readonly uid: string) {}
 
   private async call<T>(path: string, body?: object): Promise<T> {
@@ -64,13 +86,14 @@ export class Api {
       throw new ApiError('away', this.base);
     }
     if (reply.status === 401) throw new ApiError('guarded', text);
-    let value: { msg?: string };
+    let value: { msg?: string; code?: string };
     try {
       value = JSON.parse(text);
     } catch {
       throw new ApiError('refused', `${path}: ${reply.status}`);
     }
-    if (!reply.ok) throw new ApiError('refused', reply.headers.get('X-Cause') ?? value.msg ?? `${path}: ${reply.status}`);
+    if (!reply.ok) throw new ApiError('refused', reply.headers.get('X-Cause') ?? value.msg ?? `${path}: ${reply.status}`, value.code);
+    this.epoch = reply.headers.get('X-WK-Content-Epoch') ?? this.epoch;
     return value as T;
   }
 
@@ -91,9 +114,9 @@ export class Api {
     return this.call('/conversation/sync', { uid: this.uid, msg_count: 1 });
   }
 
-  /** One chat as a user sees it. */
-  async conversation(uid: string, chat: Address): Promise<Conversation | undefined> {
-    const body = { uid, channels: [named(chat)], msg_count: 1 };
+  /** One chat as the user sees it. */
+  async conversation(chat: Address): Promise<Conversation | undefined> {
+    const body = { uid: this.uid, channels: [named(chat)], msg_count: 1 };
     return (await this.call<Conversation[]>('/conversation/syncByChannels', body))[0];
   }
 
@@ -114,6 +137,41 @@ export class Api {
   /** Counts a chat as read up to a message. */
   read(chat: Address, seq: number): Promise<unknown> {
     return this.call('/conversations/clearUnread', { uid: this.uid, ...named(chat), message_seq: seq });
+  }
+
+  private inChat<T>(path: string, chat: Address, fields: object): Promise<T> {
+    return this.call(path, { login_uid: this.uid, ...named(chat), ...fields });
+  }
+
+  edit(chat: Address, { id, version, epoch }: { id: string; version: string; epoch: string }, payload: object, request_id: string): Promise<unknown> {
+    const expected = { expected_version: version, expected_content_epoch: epoch };
+    return this.inChat('/message/update', chat, { message_id: id, payload: encode(payload), request_id, ...expected, notify: 1 });
+  }
+
+  recall(chat: Address, id: string): Promise<unknown> {
+    return this.inChat('/message/revoke', chat, { message_ids: [id], notify: 1 });
+  }
+
+  /** An empty emoji removes the user's reaction. */
+  react(chat: Address, id: string, emoji: string): Promise<unknown> {
+    return this.inChat('/reactions', chat, { message_id: id, emoji, notify: 1 });
+  }
+
+  /** Sends a read receipt, which is independent of the unread count. */
+  markRead(chat: Address, id: string): Promise<unknown> {
+    return this.inChat('/message/readed', chat, { message_ids: [id], notify: 1 });
+  }
+
+  async readCount(chat: Address, id: string): Promise<number> {
+    return (await this.inChat<{ readed_count: number }>('/message/receipt', chat, { message_id: id })).readed_count;
+  }
+
+  extras(chat: Address, after: number): Promise<Extra[]> {
+    return this.inChat('/message/extra/sync', chat, { extra_version: after, limit: FEED_PAGE });
+  }
+
+  reactions(chat: Address, after: number): Promise<Reaction[]> {
+    return this.inChat('/reaction/sync', chat, { seq: after, limit: FEED_PAGE });
   }
 
   /** Sends a command to those of the users who are online. Nothing of it is stored. */

@@ -1,7 +1,7 @@
 // What the page knows of chats: who with, how far they are read, and the lines that are loaded.
 
-import type { Address, Conversation, Stored } from './api';
-import { type Content, isStream, storedContent } from './content';
+import type { Address, Conversation, Extra, Stored } from './api';
+import { type Content, isStream, storedContent, wantsReceipt } from './content';
 
 /** Lines that a chat keeps while nobody looks at older ones. */
 const LINES_MAX = 1000;
@@ -9,6 +9,8 @@ const LINES_MAX = 1000;
 export type Line = {
   /** 0 until the server has answered. */
   seq: number;
+  /** The message ID; empty until then. */
+  id: string;
   clientNo: string;
   from: string;
   content: Content;
@@ -19,6 +21,10 @@ export type Line = {
   reason?: number;
   /** Text is still coming: `whole` if every event of it was heard, else the history has to be asked. */
   stream?: 'whole' | 'partial';
+  /** It was sent as a stream, and so cannot be edited. */
+  isStream?: boolean;
+  isEdited?: boolean;
+  wantsReceipt?: boolean;
 };
 
 export type Chat = Address & {
@@ -34,8 +40,15 @@ export type Chat = Address & {
   lines: Line[];
   /** All from the first message on is loaded. */
   isWhole: boolean;
-  /** Up to where others have read. */
-  readers: Map<string, number>;
+  /** Changes and reader counts, by seq. */
+  extras: Map<number, Extra>;
+  readCounts: Map<number, number>;
+  /** Each user's emoji, by message ID. */
+  reactions: Map<string, Map<string, string>>;
+  /** Positions in the feeds. */
+  cursors: { extras: number; reactions: number };
+  /** The message of the user's latest read receipt. */
+  receipt: { seq: number; id: string };
   /** The first message that was unread when the chat was opened. */
   firstUnread: number;
   /** What is typed and not sent. */
@@ -49,7 +62,8 @@ export const unreadOf = (chat: Chat): number => (chat.isKnown ? Math.max(0, chat
 export const lastLoaded = (chat: Chat): number => chat.lines.findLast((line) => line.seq > 0)?.seq ?? 0;
 
 const newChat = ({ id, type }: Address): Chat => ({
-  id, type, isKnown: false, last: 0, read: 0, saved: 0, lines: [], isWhole: false, readers: new Map(), firstUnread: 0, draft: '',
+  id, type, isKnown: false, last: 0, read: 0, saved: 0, lines: [], isWhole: false, firstUnread: 0, draft: '',
+  extras: new Map(), readCounts: new Map(), reactions: new Map(), cursors: { extras: 0, reactions: 0 }, receipt: { seq: 0, id: '' },
 });
 
 export class Chats {
@@ -123,12 +137,7 @@ function setNewest(chat: Chat, line: Line): void {
 export function hear(chat: Chat, line: Line, isOwn: boolean): void {
   chat.last = Math.max(chat.last, line.seq);
   if (isOwn) Object.assign(chat, { read: Math.max(chat.read, line.seq), saved: Math.max(chat.saved, line.seq) });
-  else hasRead(chat, line.from, line.seq);
   setNewest(chat, line);
-}
-
-export function hasRead(chat: Chat, uid: string, seq: number): void {
-  chat.readers.set(uid, Math.max(chat.readers.get(uid) ?? 0, seq));
 }
 
 /** Adds lines, each once. */
@@ -173,16 +182,15 @@ export function lineOf(stored: Stored): Line {
   const isOpen = isStream(stored) && !stored.end && !stored.event_meta?.completed;
   return {
     seq: stored.message_seq,
+    id: stored.message_idstr,
     clientNo: stored.client_msg_no,
     from: stored.from_uid,
     content: storedContent(stored),
     time: stored.timestamp,
     state: 'sent',
+    isStream: isStream(stored),
+    isEdited: stored.version !== undefined,
+    wantsReceipt: wantsReceipt(stored),
     ...(isOpen && { stream: 'partial' }),
   };
-}
-
-/** How many others have read a line. */
-export function readersOf(chat: Chat, line: Line): number {
-  return [...chat.readers.values()].filter((seq) => seq >= line.seq).length;
 }

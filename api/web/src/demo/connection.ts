@@ -21,7 +21,7 @@ export type Listener = {
   got(message: RecvMessage): void;
   event(event: EventNotification): void;
   /** The answer to a message: its place, or why it was refused. */
-  answered(clientNo: string, seq: number, reason: number): void;
+  answered(clientNo: string, seq: number, id: string, reason: number): void;
 };
 
 type Outgoing = { clientNo: string; chat: Address; payload: object };
@@ -112,19 +112,19 @@ export class Connection {
     const { clientNo, chat, payload } = outgoing;
     const sdk = this.sdk;
     if (!sdk?.isConnected) return;
-    let answer: { seq: number; reason: number } | undefined;
+    let answer: { seq: number; id: string; reason: number } | undefined;
     try {
-      const { messageSeq, reasonCode } = await sdk.send(chat.id, chat.type, payload, { clientMsgNo: clientNo });
-      if (reasonCode !== BUSY) answer = { seq: messageSeq, reason: reasonCode };
+      const { messageId, messageSeq, reasonCode } = await sdk.send(chat.id, chat.type, payload, { clientMsgNo: clientNo, setting: { receipt: true } });
+      if (reasonCode !== BUSY) answer = { seq: messageSeq, id: messageId, reason: reasonCode };
     } catch (error) {
       // The SDK's own errors say that no answer came; the server's are objects.
       // In the v3 dialect, they include rejections.
       const { code = 0 } = error as { code?: number };
-      if (!(error instanceof Error) && code !== BUSY) answer = { seq: 0, reason: code };
+      if (!(error instanceof Error) && code !== BUSY) answer = { seq: 0, id: '', reason: code };
     }
     if (answer) {
       this.unanswered.delete(clientNo);
-      this.listener.answered(clientNo, answer.seq, answer.reason);
+      this.listener.answered(clientNo, answer.seq, answer.id, answer.reason);
     } else if (this.sdk === sdk) {
       setTimeout(() => this.sdk === sdk && void this.transmit(outgoing), WAIT_MIN);
     }

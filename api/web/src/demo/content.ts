@@ -4,6 +4,8 @@ import type { Stored } from './api';
 
 /** The bit of `setting` that marks a message whose text comes in events. */
 const STREAM = 2;
+/** The bit of `setting` that requests read receipts. */
+const RECEIPT = 0x80;
 const TEXT = 1;
 const IMAGE = 2;
 /** Pictures come within the message; an address elsewhere would tell its owner who looks. */
@@ -17,6 +19,7 @@ export type Picture = { url: string; width: number; height: number };
 export type Content =
   | { kind: 'text'; text: string }
   | ({ kind: 'picture' } & Picture)
+  | { kind: 'removed'; isRecalled: boolean }
   | { kind: 'other'; type: string };
 
 const side = (value: unknown): number => (typeof value === 'number' && value >= 1 && value <= SIDE_MAX ? value : SIDE);
@@ -41,9 +44,11 @@ function decode(base64: string): string {
 }
 
 export const isStream = (stored: Stored): boolean => (stored.setting & STREAM) !== 0;
+export const wantsReceipt = (stored: Stored): boolean => (stored.setting & RECEIPT) !== 0;
 
 /** The content of a stored message; that of a stream is what its events have written so far. */
 export function storedContent(stored: Stored): Content {
+  if (stored.is_deleted || stored.revoke) return { kind: 'removed', isRecalled: !stored.is_deleted };
   if (isStream(stored)) return { kind: 'text', text: decode(stored.stream_data ?? '') };
   try {
     return contentOf(JSON.parse(decode(stored.payload)));

@@ -1,9 +1,10 @@
 // What a user who has logged in does: keeps up with the server, reads and writes.
 
 import type { EventNotification, RecvMessage } from 'easyjssdk';
-import { type Address, type Api, ApiError, GROUP, PERSON } from './api';
+import { type Address, type Api, ApiError, GROUP } from './api';
+import { Changes, type Edit } from './changes';
 import {
-  change, type Chat, Chats, cutAtHole, hasRead, hear, keyOf, lastLoaded, type Line, lineOf, merge, shorten, summarize,
+  change, type Chat, Chats, cutAtHole, hear, keyOf, lastLoaded, type Line, lineOf, merge, shorten, summarize,
   unreadOf,
 } from './chats';
 import { Connection, isRefusal, newNumber, type Status } from './connection';
@@ -24,6 +25,7 @@ const READ = 'unreadClear';
 export function explain(error: unknown): string {
   if (!(error instanceof ApiError)) return String(error);
   if (error.kind === 'guarded') return words.guarded;
+  if (error.code === 'message_not_found') return words.gone;
   return error.kind === 'away' ? `${words.unreachable} ${error.message}` : error.message;
 }
 
@@ -40,9 +42,11 @@ function addressed(): Address | undefined {
 export class Session {
   readonly chats = new Chats();
   readonly people: People;
+  readonly changes: Changes;
   status: Status = 'connecting';
   error = '';
   open: Chat | undefined;
+  editing: Edit | undefined;
   private isSeeingEnd = true;
   /** The first line, while what comes before it is loaded. */
   private loadingAt = 0;
@@ -52,6 +56,7 @@ export class Session {
   /** `changed`: there is something new to show. `ended`: the user has to log in again. */
   constructor(readonly api: Api, token: string, address: string, private readonly changed: () => void, ended: (why: string) => void) {
     this.people = new People(api);
+    this.changes = new Changes(api, changed);
     this.streams = new Streams(api, this.chats, changed);
     this.connection = new Connection(api.uid, token, address, () => api.route(), {
       status: (status) => {
@@ -62,7 +67,7 @@ export class Session {
       ended: (why, reason) => ended(why === 'kicked' ? words.kicked : `${words.refused} ${reason}`),
       got: (message) => this.got(message),
       event: (event: EventNotification) => this.streams.heard(event),
-      answered: (clientNo, seq, reason) => this.answered(clientNo, seq, reason),
+      answered: (clientNo, seq, id, reason) => this.answered(clientNo, seq, id, reason),
     });
     addEventListener('hashchange', () => this.enter());
     document.addEventListener('visibilitychange', () => {
@@ -83,6 +88,7 @@ export class Session {
     const chat = address && this.chats.of(address);
     if (chat === this.open) return;
     this.open = chat;
+    this.editing = undefined;
     this.error = '';
     this.isSeeingEnd = true;
     this.loadingAt = 0;
@@ -111,20 +117,22 @@ export class Session {
     return this.attempt(async () => {
       const asked = this.chats.positions();
       this.chats.take(await this.api.conversations(), asked);
+      // An outdated edit would override the last message in the list.
+      for (const chat of this.chats.sorted()) if (chat !== this.open && chat.extras.has(chat.last)) this.changes.sync(chat);
       if (this.open) await this.load(this.open);
     });
   }
 
   private async load(chat: Chat): Promise<void> {
     if (!chat.isKnown) await this.learn(chat);
-    await this.loadNewest(chat);
+    await this.loadNewest(chat).finally(() => this.changes.sync(chat));
     this.changed();
     if (chat === this.open) await this.people.load(chat);
   }
 
   /** Asks how far a chat is read that was in no list. */
   private async learn(chat: Chat): Promise<void> {
-    const told = await this.api.conversation(this.api.uid, chat);
+    const told = await this.api.conversation(chat);
     if (told) summarize(chat, told);
   }
 
@@ -164,8 +172,10 @@ export class Session {
     // What is not stored has no place among the lines.
     if (!seq) return;
     const chat = this.chats.of({ id, type });
-    const line: Line = { seq, clientNo, from, time, content: contentOf(message.payload), state: 'sent' };
-    if (message.setting?.stream) line.stream = 'whole';
+    const line: Line = { seq, id: message.messageId, clientNo, from, time, content: contentOf(message.payload), state: 'sent' };
+    line.wantsReceipt = message.setting?.receipt;
+    line.isStream = message.setting?.stream;
+    if (line.isStream) line.stream = 'whole';
     hear(chat, line, from === this.api.uid);
     if (!chat.isKnown) void this.attempt(() => this.learn(chat));
     if (seq <= lastLoaded(chat) + 1) merge(chat, [line]);
@@ -175,16 +185,16 @@ export class Session {
     this.changed();
   }
 
-  /** Somebody has read a chat: the user at another device, or another user. */
+  /** Messages have changed, or the user has read a chat on another device. */
   private commanded(from: string, payload: { cmd?: string; param?: { channel_id?: string; channel_type?: number; message_seq?: number } }): void {
     const { channel_id = '', channel_type = 0, message_seq = 0 } = payload?.param ?? {};
-    const isOwn = from === this.api.uid;
-    const chat = this.chats.find({ id: channel_type === PERSON && !isOwn ? from : channel_id, type: channel_type });
-    if (payload?.cmd !== READ || !chat) return;
+    const chat = this.chats.find({ id: channel_id, type: channel_type });
+    if (!chat) return;
+    this.changes.notified(chat, payload.cmd ?? '');
+    if (payload.cmd !== READ || from !== this.api.uid) return;
     // Without a seq it is all that there is.
     const seq = message_seq || chat.last;
-    if (isOwn) Object.assign(chat, { read: Math.max(chat.read, seq), saved: Math.max(chat.saved, seq) });
-    else hasRead(chat, from, seq);
+    Object.assign(chat, { read: Math.max(chat.read, seq), saved: Math.max(chat.saved, seq) });
     this.changed();
   }
 
@@ -198,6 +208,7 @@ export class Session {
   private read(): void {
     const chat = this.open;
     if (!chat || document.hidden || !this.isSeeingEnd) return;
+    this.changes.markRead(chat);
     const seq = lastLoaded(chat);
     if (seq <= chat.saved) return;
     const { saved } = chat;
@@ -214,7 +225,7 @@ export class Session {
         throw error;
       }
       const param = { channel_id: chat.id, channel_type: chat.type, message_seq: seq };
-      await this.api.command(this.people.toTell(chat), READ, param);
+      await this.api.command([this.api.uid], READ, param);
     });
   }
 
@@ -225,6 +236,31 @@ export class Session {
 
   write(text: string): void {
     if (text.trim()) this.send({ kind: 'text', text });
+  }
+
+  async beginEdit(chat: Chat, seq: number): Promise<void> {
+    const edit = await this.changes.beginEdit(chat, seq);
+    if (!edit) throw new ApiError('refused', words.gone);
+    if (chat === this.open) this.editing = edit;
+  }
+
+  endEdit(): void {
+    this.editing = undefined;
+    this.changed();
+  }
+
+  /** After a conflict, the editor stays open on the new version, so that saving again replaces it. */
+  async saveEdit(chat: Chat, edit: Edit, text: string): Promise<void> {
+    try {
+      if (text !== edit.text) await this.changes.edit(chat, edit, text);
+    } catch (error) {
+      if (!(error instanceof ApiError && error.code.endsWith('_conflict'))) throw error;
+      const current = await this.changes.beginEdit(chat, edit.seq);
+      Object.assign(edit, current);
+      // The same text means that an earlier attempt succeeded and its response was lost.
+      if (current?.text !== text) throw new ApiError('refused', current ? words.conflict : words.gone);
+    }
+    if (this.editing === edit) this.endEdit();
   }
 
   async sendPicture(file: Blob): Promise<void> {
@@ -245,7 +281,7 @@ export class Session {
     if (!chat) return;
     const clientNo = newNumber();
     const time = Math.floor(Date.now() / 1000);
-    merge(chat, [{ seq: 0, clientNo, from: this.api.uid, content, time, state: 'sending' }]);
+    merge(chat, [{ seq: 0, id: '', clientNo, from: this.api.uid, content, time, state: 'sending', wantsReceipt: true }]);
     this.connection.send(chat, payloadOf(content), clientNo);
     this.changed();
   }
@@ -257,12 +293,12 @@ export class Session {
     this.changed();
   }
 
-  private answered(clientNo: string, seq: number, reason: number): void {
+  private answered(clientNo: string, seq: number, id: string, reason: number): void {
     const chat = this.chats.waitingFor(clientNo);
     if (!chat) return;
     change(chat, clientNo, (line) => {
       if (isRefusal(reason)) return { ...line, state: 'failed', reason };
-      const sent: Line = { ...line, seq, state: 'sent' };
+      const sent: Line = { ...line, seq, id, state: 'sent' };
       hear(chat, sent, true);
       return sent;
     });

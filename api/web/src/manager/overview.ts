@@ -6,6 +6,17 @@ import { useAsk, useRounds } from './ask';
 import type { AuditRow } from './ui/audit';
 import type { Slot } from './ui/slot-map';
 
+/** Older releases lack the optional fields. */
+type Disk = {
+  size: number;
+  free: number;
+  used: number;
+  full_in_s: number | null;
+  growth_per_day?: number | null;
+  reserve?: number | null;
+  purge_lag_s?: number | null;
+};
+
 /** What only the node itself can tell: one that is away has none of it. */
 type Own = {
   version: string;
@@ -16,7 +27,7 @@ type Own = {
   sends_per_s: number | null;
   ack_p50_us: number | null;
   ack_p99_us: number | null;
-  disk: { size: number; free: number; used: number; full_in_s: number | null } | null;
+  disk: Disk | null;
   memory: number | null;
   cpu_percent: number | null;
 };

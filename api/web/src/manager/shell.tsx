@@ -19,6 +19,7 @@ import { NodesPage } from './pages/nodes';
 import { OverviewPage } from './pages/overview';
 import { PluginsPage } from './pages/plugins';
 import { SlotsPage } from './pages/slots';
+import { StoragePage } from './pages/storage';
 import { StressPage } from './pages/stress';
 import { TagsPage } from './pages/tags';
 import { TracePage } from './pages/trace';
@@ -53,6 +54,7 @@ const menu = (): [string, Entry[]][] => [
     ['/cluster/nodes', t('Nodes'), NodesPage],
     ['/cluster/slots', t('Slots'), SlotsPage],
     ['/cluster/channels', t('Channels by node'), LedChannelsPage],
+    ['/cluster/storage', t('Storage'), StoragePage],
     ['/cluster/config', t('Settings'), ConfigPage],
     ['/audit', t('Audit log'), AuditPage],
   ]],

@@ -1,14 +1,14 @@
 // One message. Texts of users are only ever set as text.
 
 import { GROUP } from '../api';
-import { type Chat, type Line, readersOf } from '../chats';
+import type { Chat, Line } from '../chats';
 import type { Session } from '../session';
 import { words } from '../words';
+import { Actions, Reactions } from './actions';
 import { Face, timeOf } from './parts';
 
 /** How far an own message has come. */
-function Progress({ chat, line }: { chat: Chat; line: Line }) {
-  const readers = line.seq ? readersOf(chat, line) : 0;
+function Progress({ chat, line, readers }: { chat: Chat; line: Line; readers: number }) {
   const read = chat.type === GROUP ? words.readBy(readers) : words.read;
   const [state, label, sign] =
     line.state === 'sending' ? ['sending', words.sending, '◷'] : readers ? ['read', read, '✓✓'] : ['sent', words.sent, '✓'];
@@ -31,14 +31,16 @@ function Body({ line, enlarge }: { line: Line; enlarge: (url: string) => void })
       </button>
     );
   }
+  if (content.kind === 'removed') return <p class="text removed">{content.isRecalled ? words.recalled : words.deleted}</p>;
   const text = content.kind === 'text' ? content.text : words.other(content.type);
   return <p class="text">{text}{line.stream && <span class="caret" aria-label={words.writing} />}</p>;
 }
 
-export function Bubble(props: { session: Session; chat: Chat; line: Line; isFirst: boolean; enlarge: (url: string) => void }) {
-  const { session, chat, line, isFirst, enlarge } = props;
+export function Bubble(props: { session: Session; chat: Chat; line: Line; readers: number; isFirst: boolean; enlarge: (url: string) => void }) {
+  const { session, chat, line, readers, isFirst, enlarge } = props;
   const isOwn = line.from === session.api.uid;
   const hasFace = chat.type === GROUP && !isOwn;
+  const isRemoved = line.content.kind === 'removed';
   const why = words.reasons[line.reason ?? 0] ?? `${line.reason ?? 0}`;
   return (
     <li class={`line${isOwn ? ' own' : ''}${isFirst ? ' first' : ''}`} data-state={line.state}>
@@ -47,9 +49,12 @@ export function Bubble(props: { session: Session; chat: Chat; line: Line; isFirs
         {hasFace && isFirst && <span class="from">{line.from}</span>}
         <Body line={line} enlarge={enlarge} />
         <span class="foot">
+          {line.isEdited && !isRemoved && <span class="edited">{words.edited}</span>}
           <time>{timeOf(line.time)}</time>
-          {isOwn && line.state !== 'failed' && <Progress chat={chat} line={line} />}
+          {isOwn && line.state !== 'failed' && !isRemoved && <Progress chat={chat} line={line} readers={readers} />}
         </span>
+        {!isRemoved && <Reactions session={session} chat={chat} line={line} />}
+        {line.state === 'sent' && !isRemoved && <Actions session={session} chat={chat} line={line} />}
       </div>
       {line.state === 'failed' && (
         <p class="failure">

@@ -2,6 +2,7 @@
 
 import { Fragment } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { latest, readCounts } from '../changes';
 import { type Chat, keyOf, type Line, unreadOf } from '../chats';
 import type { Session } from '../session';
 import { words } from '../words';
@@ -69,6 +70,7 @@ export function Lines({ session, chat }: { session: Session; chat: Chat }) {
     setShown(url);
     picture.current?.showModal();
   };
+  const readers = readCounts(chat, session.api.uid);
   const unread = unreadOf(chat);
   const empty = session.people.isStranger ? words.strangerNotice(chat.id) : words.noLines;
   const beginning = chat.lines.length ? words.begin : empty;
@@ -87,7 +89,7 @@ export function Lines({ session, chat }: { session: Session; chat: Chat }) {
               <Fragment key={keyOfLine(line)}>
                 {isNewDay && <li class="mark"><span>{dayOf(line.time)}</span></li>}
                 {isNew && <li class="mark new"><span>{words.newLines}</span></li>}
-                <Bubble session={session} chat={chat} line={line} isFirst={isFirst} enlarge={enlarge} />
+                <Bubble session={session} chat={chat} line={latest(chat, line)} readers={readers.get(line.seq) ?? 0} isFirst={isFirst} enlarge={enlarge} />
               </Fragment>
             );
           })}

@@ -2,6 +2,7 @@
 
 import { useEffect, useState } from 'preact/hooks';
 import { GROUP, PERSON } from '../api';
+import { latest } from '../changes';
 import { type Chat, keyOf, type Line, unreadOf } from '../chats';
 import { type Known, lookUp } from '../people';
 import { explain, type Session } from '../session';
@@ -14,6 +15,7 @@ const JOINERS = /[@#&]/;
 
 export function summaryOf({ content }: Line): string {
   if (content.kind === 'text') return content.text;
+  if (content.kind === 'removed') return content.isRecalled ? words.recalled : words.deleted;
   return content.kind === 'picture' ? `[${words.picture}]` : words.other(content.type);
 }
 
@@ -28,7 +30,7 @@ function Entry({ session, chat }: { session: Session; chat: Chat }) {
         <Face name={chat.id} type={chat.type} />
         <span class="name">{chat.id}</span>
         <time>{newest && shortTime(newest.time)}</time>
-        <span class="digest">{isNamed && <b>{author}</b>}{isNamed && ': '}{newest && summaryOf(newest)}</span>
+        <span class="digest">{isNamed && <b>{author}</b>}{isNamed && ': '}{newest && summaryOf(latest(chat, newest))}</span>
         {unread > 0 && <span class="unread" aria-label={words.unread(unread)}>{unread > 999 ? '999+' : unread}</span>}
       </button>
     </li>

@@ -1,9 +1,10 @@
 // An open chat: who it is with, its lines, and the field to write in.
 
-import { useEffect, useRef, useState } from 'preact/hooks';
+import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { GROUP } from '../api';
+import type { Edit } from '../changes';
 import { type Chat, keyOf } from '../chats';
-import type { Session } from '../session';
+import { explain, type Session } from '../session';
 import { words } from '../words';
 import { Lines } from './lines';
 import { Members } from './members';
@@ -66,6 +67,33 @@ function Writer({ session, chat }: { session: Session; chat: Chat }) {
   );
 }
 
+/** Replaces the writer while a message is edited. Enter saves, and Escape cancels. */
+function Editor({ session, chat, edit }: { session: Session; chat: Chat; edit: Edit }) {
+  const field = useRef<HTMLTextAreaElement>(null);
+  const [error, setError] = useState('');
+  useLayoutEffect(() => {
+    if (!field.current) return;
+    field.current.value = edit.text;
+    field.current.focus();
+    grow(field.current);
+  }, [edit]);
+  const save = (event: Event) => {
+    event.preventDefault();
+    const text = field.current?.value ?? '';
+    if (text.trim()) session.saveEdit(chat, edit, text).catch((failure) => setError(explain(failure)));
+  };
+  return (
+    <form id="writer" class="editing" onSubmit={save} onKeyDown={(event) => event.key === 'Escape' && !event.isComposing && session.endEdit()}>
+      <label for="edit">{words.editing}</label>
+      {error && <p role="alert">{error}</p>}
+      <Sign icon="close" label={words.cancel} onClick={() => session.endEdit()} />
+      <textarea ref={field} id="edit" rows={1} maxLength={20_000} onInput={(event) => grow(event.currentTarget)}
+        onKeyDown={(event) => event.key === 'Enter' && !event.shiftKey && !event.isComposing && save(event)} />
+      <button class="sign send" aria-label={words.save} title={words.save}><Icon name="save" /></button>
+    </form>
+  );
+}
+
 export function Talk({ session, chat }: { session: Session; chat: Chat }) {
   const [hasMembers, setMembers] = useState(false);
   const { members, online } = session.people;
@@ -90,7 +118,9 @@ export function Talk({ session, chat }: { session: Session; chat: Chat }) {
         </header>
         <Lines session={session} chat={chat} />
         {session.error && <p id="error" role="alert">{session.error}</p>}
-        <Writer key={keyOf(chat)} session={session} chat={chat} />
+        {session.editing
+          ? <Editor key={session.editing.id} session={session} chat={chat} edit={session.editing} />
+          : <Writer key={keyOf(chat)} session={session} chat={chat} />}
       </section>
       {isGroup && hasMembers && <Members session={session} chat={chat} close={() => setMembers(false)} />}
     </>

@@ -4,8 +4,9 @@ import { useMemo } from 'preact/hooks';
 import { withQuery } from '../api';
 import { usePages } from '../ask';
 import { fullMoment, moment } from '../format';
+import { param } from '../router';
 import { actName, type AuditRow, objectOf, Outcome } from '../ui/audit';
-import { Gaps, Page, Trouble } from '../ui/parts';
+import { Gaps, Page, PickFilter, Trouble } from '../ui/parts';
 import { type Column, Table } from '../ui/table';
 import { t } from '../words';
 
@@ -26,10 +27,11 @@ const columns = (): Column<AuditRow>[] => [
 ];
 
 export function AuditPage() {
-  const pages = usePages<AuditRow>((last) => withQuery('/cluster/audit', { limit: LIMIT, before: last?.id }), keyOf, LIMIT);
+  const pages = usePages<AuditRow>((last) => withQuery('/cluster/audit', { source: param('source'), limit: LIMIT, before: last?.id }), keyOf, LIMIT);
   const shown = useMemo(columns, []);
+  const filters = <PickFilter name="source" label={t('Caller')} options={[['', t('all')], ['operator', t('operators')], ['backend', t('backends')]]} />;
   return (
-    <Page title={t('Audit log')} note={t('Admin actions on all nodes.')}>
+    <Page title={t('Audit log')} note={t('Admin actions on all nodes.')} filters={filters}>
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
       <Table label={t('Audit log')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No admin actions recorded.')} />

@@ -11,6 +11,7 @@ import { Members } from '../ui/members';
 import { ChannelActs } from '../ui/moderation';
 import { Facts, Gaps, NodeMark, OneNodeFilter, Page, Panel, Part, PickFilter, State, TextFilter, theNode, Trouble } from '../ui/parts';
 import { Replicas } from '../ui/replicas';
+import { hasPolicy, Retention } from '../ui/retention';
 import { type Column, Table } from '../ui/table';
 import { t } from '../words';
 
@@ -89,6 +90,7 @@ function Details({ open, row }: { open: string; row: Channel | undefined }) {
         {type !== PERSON && <a href={at('/why', { channel_id: id, channel_type: type })}>{t('Check sending to this channel')}</a>}
       </p>
       {type !== PERSON && <ChannelActs id={id} type={type} />}
+      {hasPolicy(id, type) && <Part title={t('Retention')}><Retention of={{ channel_id: id, channel_type: type }} /></Part>}
       <Part title={t('Replicas')}><Replicas path={`${path}/replicas`} /></Part>
       {type !== PERSON && <Members channel={id} type={type} lists={['subscribers', 'denylist', 'allowlist']} />}
     </Panel>

@@ -7,7 +7,7 @@ import { fullMoment, moment, payloadText, payloadWhole } from '../format';
 import { at, param } from '../router';
 import { ChannelLink, channelType, channelTypes } from '../ui/channels';
 import { Events } from '../ui/events';
-import { Facts, Gaps, Page, Panel, Part, PickFilter, TextFilter, Trouble, User } from '../ui/parts';
+import { Facts, Gaps, Page, Panel, Part, PickFilter, State, TextFilter, Trouble, User } from '../ui/parts';
 import { type Column, Table } from '../ui/table';
 import { t } from '../words';
 
@@ -21,6 +21,12 @@ export type Message = {
   payload: string;
   timestamp: number;
   is_stream: number;
+  /** Present on changed messages. */
+  version?: string;
+  updated_at_ms?: number;
+  revoke?: number;
+  revoker?: string;
+  is_deleted?: number;
 };
 
 const LIMIT = 100;
@@ -28,12 +34,19 @@ const LIMIT = 100;
 const SHOWN_MAX = 200;
 const keyOf = ({ message_id }: Message) => message_id;
 
+const isRemoved = ({ revoke, is_deleted }: Message) => Boolean(revoke || is_deleted);
+
+function changeOf(one: Message) {
+  if (isRemoved(one)) return <State is="off">{one.is_deleted ? t('deleted') : t('recalled')}</State>;
+  return one.version && <State is="busy">{t('edited')}</State>;
+}
+
 const columns = (): Column<Message>[] => [
   { title: t('Sent'), width: 124, from: 420, cell: ({ timestamp }) => moment(timestamp * 1000) },
   { title: t('From'), width: 124, cell: ({ from_uid }) => <User uid={from_uid} /> },
   { title: t('Channel'), width: 190, from: 680, cell: (one) => <ChannelLink id={one.channel_id} type={one.channel_type} /> },
   { title: t('Seq'), width: 76, from: 560, isNumber: true, cell: ({ message_seq }) => message_seq },
-  { title: t('Text'), cell: ({ payload }) => payloadText(payload).slice(0, SHOWN_MAX) },
+  { title: t('Text'), cell: (one) => <>{changeOf(one)} {!isRemoved(one) && payloadText(one.payload).slice(0, SHOWN_MAX)}</> },
 ];
 
 function Details({ one }: { one: Message }) {
@@ -45,6 +58,10 @@ function Details({ one }: { one: Message }) {
         [t('Channel'), <ChannelLink id={one.channel_id} type={one.channel_type} />],
         [t('Type'), channelType(one.channel_type)],
         [t('Sent'), fullMoment(one.timestamp * 1000)],
+        [t('State'), changeOf(one)],
+        [t('Recalled by'), one.revoker && <User uid={one.revoker} />],
+        [t('Updated'), one.version && fullMoment(one.updated_at_ms)],
+        [t('Version'), one.version],
         [t('Message ID'), <span class="code">{one.message_id}</span>],
         [t('Client message number'), <span class="code">{one.client_msg_no}</span>],
       ]} />

@@ -6,6 +6,7 @@ import { useAsk, usePages } from '../ask';
 import { count, fromNs, fullMoment, moment } from '../format';
 import { at, param } from '../router';
 import { ChannelLink, PERSON } from '../ui/channels';
+import { EraseUser } from '../ui/erasure';
 import { Members } from '../ui/members';
 import { UserActs } from '../ui/moderation';
 import { Facts, Gaps, Page, Panel, Part, TextFilter, Trouble } from '../ui/parts';
@@ -42,6 +43,7 @@ function Details({ uid, row }: { uid: string; row: UserRow | undefined }) {
         <a href={at('/why', { uid })}>{t('Check sending for this user')}</a>
       </p>
       <UserActs uid={uid} />
+      <EraseUser uid={uid} />
       <Part title={t('Devices')}>
         {devices?.data.length === 0 && <p class="empty">{t('None registered.')}</p>}
         <ul class="plain">{devices?.data.map((one) => <li key={one.device_flag}>{deviceFlag(one)} <span class="muted">{deviceLevel(one)}, {moment(fromNs(one.updated_at))}</span></li>)}</ul>

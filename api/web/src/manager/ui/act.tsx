@@ -22,6 +22,10 @@ export type Act = {
   effect?: string;
   /** The node can say beforehand what it would do. */
   isPlanned?: boolean;
+  /** Loads a description of the effect. The action is disabled until it is shown. */
+  preview?: () => Promise<ComponentChildren>;
+  /** Text that the operator must type to confirm. */
+  confirmation?: string;
   isHarsh?: boolean;
   /** What is sent instead of a body. */
   file?: File;
@@ -86,6 +90,8 @@ export function ActDialog() {
 function Asking({ act }: { act: Act }) {
   const dialog = useRef<HTMLDialogElement>(null);
   const [plan, setPlan] = useState<Plan | null>();
+  const [preview, setPreview] = useState<ComponentChildren>();
+  const [typed, setTyped] = useState('');
   const [problem, setProblem] = useState<Problem>();
   const [isUnderWay, setUnderWay] = useState(false);
   const [sent, setSent] = useState(0);
@@ -94,6 +100,7 @@ function Asking({ act }: { act: Act }) {
   useEffect(() => {
     dialog.current?.showModal();
     planOf(act).then(setPlan, setProblem);
+    act.preview?.().then(setPreview, setProblem);
     return () => ended.current.abort();
   }, []);
   const carryOut = async () => {
@@ -110,8 +117,9 @@ function Asking({ act }: { act: Act }) {
       setUnderWay(false);
     }
   };
-  const isKnown = plan !== undefined;
+  const isKnown = plan !== undefined && (!act.preview || preview !== undefined);
   const isPossible = isKnown && (plan?.possible ?? true);
+  const isReady = isPossible && !isUnderWay && typed === (act.confirmation ?? '');
   return (
     <dialog ref={dialog} onClose={close} aria-labelledby="act-title">
       <h2 id="act-title">{act.title}</h2>
@@ -119,6 +127,14 @@ function Asking({ act }: { act: Act }) {
       {plan && !plan.possible && <p class="trouble">{t('Action unavailable: {0}', whyNot(plan.why_not))}</p>}
       {isPossible && act.effect && <p>{act.effect}</p>}
       {plan?.possible && <Steps lines={planLines(plan.plan)} />}
+      {preview}
+      {act.confirmation && (
+        <label class="confirmation">
+          <span>{t('Type {0} to confirm', act.confirmation)}</span>
+          <input autocomplete="off" autocapitalize="off" spellcheck={false} value={typed} onInput={(event) => setTyped(event.currentTarget.value)}
+            onKeyDown={(event) => event.key === 'Enter' && !event.isComposing && isReady && void carryOut()} />
+        </label>
+      )}
       {act.file && isUnderWay && (
         <label class="sent">
           <span>{sent < 1 ? t('Uploading …') : t('Distributing to nodes …')}</span>
@@ -128,7 +144,7 @@ function Asking({ act }: { act: Act }) {
       {problem && <p class="trouble" role="alert">{explain(problem)}</p>}
       <footer>
         <button type="button" onClick={close}>{t('Cancel')}</button>
-        <button type="button" class={act.isHarsh ? 'main harsh' : 'main'} disabled={!isPossible || isUnderWay} onClick={carryOut}>{act.verb}</button>
+        <button type="button" class={act.isHarsh ? 'main harsh' : 'main'} disabled={!isReady} onClick={carryOut}>{act.verb}</button>
       </footer>
     </dialog>
   );

@@ -30,6 +30,13 @@ export function actName(act: string): string {
     channel_pardon: t('removed users from a deny list'),
     channel_allow: t('added users to an allow list'),
     channel_disallow: t('removed users from an allow list'),
+    channel_empty: t('removed all members'),
+    channel_pardon_all: t('emptied a deny list'),
+    channel_disallow_all: t('emptied an allow list'),
+    channel_trim: t('trimmed history'),
+    channel_retention: t('set the retention policy'),
+    cluster_retention: t('set the retention policy'),
+    user_erase: t('erased a user'),
     user_ban: t('banned a user from logging in'),
     user_unban: t('unbanned a user'),
     user_mute: t('muted a user'),
@@ -69,7 +76,12 @@ export function objectOf({ act, target, detail }: AuditRow): [what: string, how:
   const what = isUser ? target : target === 'cluster' ? t('the cluster') : thing(target);
   const named = detail.replace(/^(\d+) users(?=: )/, (_, many: string) => t('{0} users', many));
   const how = act === 'slot_migrate' ? detail.replace(' to ', ' → ') : act.startsWith('channel') ? named : thing(detail);
-  return [what, how];
+  const phrases = new Map([
+    ['user_erase keep messages', t('messages kept')],
+    ['user_erase delete messages', t('messages deleted')],
+    ['channel_retention inherit', t('cluster policy')],
+  ]);
+  return [what, phrases.get(`${act} ${detail}`) ?? how];
 }
 
 export const Outcome = ({ row }: { row: AuditRow }) => (row.ok ? <State is="good">{t('done')}</State> : <State is="bad">{row.msg || t('failed')}</State>);
