@@ -9,7 +9,9 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::model::{
+    change::{ChangeResult, Patch},
     channel_info::{ChannelInfo, Flag, List, ListChange},
+    erasure::ErasureCommand,
     id::{ChannelId, Name, OptionalName},
     import::{Import, ImportUpdate},
     message::is_stream,
@@ -26,7 +28,7 @@ pub use rkyv_with::{AsCount, AsStr, AsStrList, NamedTimes, Shared};
 
 /// The newest entry format that this release advertises and writes. Each format adds commands
 /// ([`Command::format`]), which leaders write once all nodes support it (decision 0014).
-pub const FORMAT: u8 = 6;
+pub const FORMAT: u8 = 7;
 
 /// The metadata key of the format that all nodes support (one byte). If absent, the format is 1.
 pub const FORMAT_KEY: &str = "cluster/format";
@@ -86,7 +88,7 @@ pub struct NewMessage {
     pub flags: u8,
     /// Bits of [`crate::model::message::setting`].
     pub setting: u8,
-    /// Seconds; stored only.
+    /// In seconds.
     pub expire: u32,
     /// Present if the topic setting bit is set.
     #[rkyv(with = AsStr)]
@@ -307,6 +309,16 @@ pub enum Command {
     },
     /// Removes or overwrites imported rows.
     ImportUpdate(Box<ImportUpdate>),
+    /// Changes a channel's stored messages. It has no effect if the patch is stale or one of the
+    /// requests already has a result.
+    Patch {
+        /// `None` if the requests changed nothing.
+        patch: Option<Box<Patch>>,
+        /// By request digest: the results that retransmissions get.
+        results: Vec<([u8; 16], ChangeResult)>,
+    },
+    /// A step of a user erasure.
+    Erasure(Box<ErasureCommand>),
 }
 
 /// A channel's claim on a `client_msg_no`.

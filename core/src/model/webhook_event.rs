@@ -10,6 +10,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 use crate::{
     entry::{AsStr, AsStrList},
     model::{
+        change::{ChangeEvent, ChangeKind},
         id::{ChannelId, Name, RaftGroupId},
         message::SharedMessage,
         row::Row,
@@ -47,6 +48,31 @@ pub enum WebhookRecord {
         #[rkyv(with = AsStr)]
         item: Name,
     },
+    Changed(Box<ChangeRecord>),
+}
+
+/// An item of msg.changed.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ChangeRecord {
+    pub channel: ChannelId,
+    pub event: ChangeEvent,
+}
+
+impl ChangeRecord {
+    /// Its `kind`, or `None` if the webhook does not report such changes.
+    pub fn kind(&self) -> Option<&'static str> {
+        match self.event.kind {
+            ChangeKind::Edit => Some("edit"),
+            ChangeKind::Revoke => Some("revoke"),
+            ChangeKind::Delete => Some("delete"),
+            ChangeKind::Reaction => Some("reaction"),
+            ChangeKind::Pin => Some("pin"),
+            ChangeKind::DeleteForUser
+            | ChangeKind::Receipt
+            | ChangeKind::ClearForUser
+            | ChangeKind::Trim => None,
+        }
+    }
 }
 
 /// A malformed webhook record.
@@ -214,6 +240,8 @@ pub enum WebhookEvent {
     },
     /// user.onlinestatus.
     Status(Name),
+    /// msg.changed.
+    Changed(Box<ChangeRecord>),
 }
 
 #[cfg(test)]

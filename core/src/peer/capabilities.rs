@@ -15,8 +15,10 @@ use crate::{
 
 /// This release's capability level; the first release has 0. 1: [`Envelope::Missed`]; 2:
 /// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendRewritten`]; 4: flow
-/// control; 5: atomic updates and import updates; 6: send permits.
-pub const CAPABILITY_LEVEL: u64 = 6;
+/// control; 5: atomic updates and import updates; 6: send permits; 7: message changes.
+pub const CAPABILITY_LEVEL: u64 = 7;
+/// The level of `Request::Change` and `Request::Query`, which are used from entry format 7.
+pub(crate) const CHANGES: u64 = 7;
 /// The level of [`ShardResponse::Permit`] and its revocation, which are used from entry format 6.
 pub(crate) const PERMITS: u64 = 6;
 /// The level of `Request::SetFlag` and `Request::SwapClusterKeys`.
@@ -143,6 +145,7 @@ fn reply_level(reply: &Reply) -> u64 {
         | Reply::Unread(_)
         | Reply::PendingWebhooks { .. } => 2,
         Reply::DeviceDigests(_) => IMPORT_UPDATES,
+        Reply::Changed(_) | Reply::Page(_) | Reply::Revised(_) | Reply::Erasure(_) => CHANGES,
         Reply::Throttled(_) => NODE_LOCAL,
         Reply::Failed(failure) => match failure {
             Failure::Timeout

@@ -18,6 +18,7 @@ pub mod frame;
 pub mod go_json;
 pub mod inbound;
 pub mod jsonrpc;
+pub(crate) mod notification;
 pub mod outbound;
 pub mod proxy;
 pub mod reason_code;

@@ -225,6 +225,12 @@ pub struct ShardMetrics {
     /// Gauge: sends awaiting a result.
     #[rkyv(with = Skip)]
     pub sends_waiting: u64,
+    /// Change events applied as a leader.
+    #[rkyv(with = Skip)]
+    pub message_changes: u64,
+    /// Messages trimmed as a leader.
+    #[rkyv(with = Skip)]
+    pub messages_trimmed: u64,
     /// Latency from receiving a send to acknowledging it.
     #[rkyv(with = Skip)]
     pub acks: LatencyHistogram,

@@ -1,6 +1,7 @@
 //! Requests from the HTTP API to a shard, and their replies. Each request involves one Raft group;
 //! the API composes operations that span several.
 
+mod history;
 mod metrics;
 mod reply;
 
@@ -10,7 +11,9 @@ use rkyv::{Archive, Deserialize, Serialize, with};
 use crate::{
     entry::{AsCount, AsStr, AsStrList, DeviceChange, KeySwap, StreamClaim},
     model::{
+        change::{Change, Query},
         channel_info::{ChannelInfo, Flag, List, ListChange},
+        erasure::ErasureRequest,
         id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, ShardId},
         import::{Import, ImportUpdate},
         row::{MessageSelector, SummaryQuery, UnreadRange},
@@ -20,6 +23,7 @@ use crate::{
 };
 
 pub use self::{
+    history::{ReadAs, RevisedReply, Selection, Visibility},
     metrics::{
         CodeCounts, ConnectionInfo, FlowMetrics, HookMetrics, RateLimitMetrics, ShardMetrics,
         Traffic,
@@ -322,6 +326,19 @@ pub enum Request {
         #[rkyv(with = AsStr)]
         uid: Name,
     },
+    /// By stored channel ID → [`Reply::Changed`], or [`Failure::Unsupported`].
+    Change(Box<Change>),
+    /// To [`Query::raft_group`] → [`Reply::Page`], or [`Failure::Unsupported`].
+    Query(Box<Query>),
+    /// By stored channel ID. Like [`Self::Messages`] or [`Self::Find`], as one user sees the channel.
+    ReadAs(Box<ReadAs>),
+    /// By uid → [`Reply::Done`]. Drops the cached total unread count.
+    InvalidateUnread {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+    },
+    /// User erasure. Each variant documents its target and reply.
+    Erasure(Box<ErasureRequest>),
 }
 
 /// A write to a metadata key.

@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, with};
 
-use super::{ConnectionInfo, ShardMetrics};
+use super::{ConnectionInfo, RevisedReply, ShardMetrics};
 use crate::{
     entry::{AsStr, NamedTimes, Shared},
     model::{
+        change::{ChangeError, ChangeResult, Page},
         channel_info::ChannelInfo,
         command_position::CommandPosition,
+        erasure::ErasureReply,
         id::{ChannelId, Name, ShardAddr},
         import::DeviceDigest,
         message::SharedMessage,
@@ -127,4 +129,9 @@ pub enum Reply {
     Throttled(Vec<(ChannelId, u64)>),
     /// A user's devices, unordered.
     DeviceDigests(Vec<DeviceDigest>),
+    Changed(Box<ChangeResult>),
+    Page(Box<Result<Page, ChangeError>>),
+    /// Messages or summaries with revisions or floors; see [`Self::unpack`].
+    Revised(Box<RevisedReply>),
+    Erasure(Box<ErasureReply>),
 }

@@ -60,6 +60,9 @@ impl Shard {
                 let subject = (message, plan);
                 self.delivery.deliver(ctx, &mut self.cache, subject, (except, Completion::None));
             }
+            Task::SyncCommand(command) => {
+                self.changes.sync_commands.send(ctx, &mut self.cache, &mut self.delivery, command);
+            }
             Task::CommandDelivered { base, seq } => {
                 let parts = (&mut self.cache, &mut self.replicas);
                 self.send_gate.cursors.on_delivered(ctx, parts, &base, seq);
@@ -69,6 +72,12 @@ impl Shard {
                 self.delivery.completions.hold(completion);
                 for (uid, device_flag, is_replaced) in updates.kicked {
                     self.presence.kick_device(ctx, (&uid, device_flag), is_replaced);
+                }
+                for uid in updates.erased {
+                    for session in self.presence.take_sessions(ctx, &uid) {
+                        let kick = BatchContent::Kick { conn: session.conn, text: Some("".into()) };
+                        self.delivery.send_batch(ctx, session.shard(), kick, completion);
+                    }
                 }
                 for channel in updates.flags_changed {
                     self.update_session_flags(&channel, completion);

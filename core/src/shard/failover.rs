@@ -116,6 +116,7 @@ impl Shard {
             self.send_gate.request_retry(ctx, raft_group, &task, epoch);
         }
         self.send_gate.return_waiting(ctx, raft_group);
+        self.changes.resign(ctx, raft_group);
         self.replicas.resign(ctx, raft_group);
         self.presence.end(raft_group);
         self.delivery.leave_raft_group(ctx, raft_group);

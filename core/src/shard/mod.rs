@@ -12,6 +12,7 @@
 //! | `hooks` | sends that await external moderation |
 //! | `presence` | the location of each user's sessions |
 //! | `channel` | send authorization; command cursors |
+//! | `changes` | queued changes to stored messages; merged notifications |
 //! | `flow` | channel windows, and the sends that wait for them |
 //! | `replica` | proposed, committed and applied entries; the outbox to other Raft groups |
 //! | `ops` | no replicated state: it defines each request and command, by resource |
@@ -21,6 +22,7 @@
 //! | `system_accounts` | the list of system accounts |
 
 mod cache;
+mod changes;
 mod channel;
 mod context;
 mod delivery;
@@ -50,6 +52,7 @@ use rand_core::RngCore as _;
 
 use self::{
     cache::StateCache,
+    changes::Changes,
     channel::{Authorizer, SendGate},
     context::Context,
     delivery::Delivery,
@@ -91,6 +94,7 @@ pub struct Shard {
     sessions: Sessions,
     presence: Presence,
     send_gate: SendGate,
+    changes: Changes,
     replicas: Replicas,
     delivery: Delivery,
     cache: StateCache,
@@ -137,6 +141,7 @@ impl Shard {
             sessions: Sessions::default(),
             presence: Presence::default(),
             send_gate: SendGate::default(),
+            changes: Changes::default(),
             replicas: Replicas::new(proposer),
             delivery: Delivery::default(),
             cache: StateCache::default(),
@@ -195,6 +200,10 @@ impl Shard {
         });
         self.delivery.send_receipts(&mut self.ctx);
         self.run_tasks();
+        if self.changes.has_ready() {
+            self.changes.start_batches(&mut self.ctx, &mut self.cache, &self.replicas);
+            self.run_tasks();
+        }
         self.cache.shrink(&self.ctx);
         self.sessions.seal(&mut self.ctx);
         std::mem::swap(&mut self.ctx.out, outbox);
@@ -330,6 +339,7 @@ impl Shard {
             Event::Dispatched { raft_group, incarnation, number } => {
                 self.webhook.on_dispatched(ctx, sources!(self), (raft_group, incarnation, number));
             }
+            Event::ClusterTime(time) => self.replicas.on_cluster_time(ctx, time),
             Event::DiskSpace(status) => ctx.disk = status,
             Event::Subscriptions { webhook_flags } => {
                 ctx.event_mask = webhook_flags & webhook_flag::ALL
@@ -430,6 +440,8 @@ impl Shard {
             self.next_housekeeping_ms = ctx.now.mono_ms + HOUSEKEEPING_MS;
             self.replicas.expire_waiters(ctx);
             ctx.expire_sends();
+            self.changes.expire(ctx);
+            self.changes.sync_commands.flush(ctx, &mut self.cache, &mut self.delivery);
             ctx.flow.forget_idle(ctx.now.mono_ms);
             self.delivery.housekeeping(ctx);
             let completions = &mut self.delivery.completions;
@@ -446,6 +458,7 @@ impl Shard {
         self.ctx.routing.send_count() > 0
             || self.delivery.counts().1 > 0
             || self.replicas.is_busy(self.next_housekeeping_ms.saturating_sub(HOUSEKEEPING_MS))
+            || self.changes.is_busy()
             || self.webhook.is_busy(&self.replicas)
     }
 

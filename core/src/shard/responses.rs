@@ -3,7 +3,7 @@
 
 use super::{
     Shard, authorizer,
-    cache::{Loaded, ReadPurpose, reply_found},
+    cache::{Loaded, ReadPurpose, reply_scanned},
     channel::Authorizer,
     replica::{Outcome, Waiter},
     routing::{FinishedRequest, Requester},
@@ -27,6 +27,7 @@ impl Shard {
             Waiter::Detached => {}
             Waiter::Send(task, epoch) => self.complete_send(raft_group, (&task, epoch), &outcome),
             Waiter::Api(caller) => self.replicas.reply_to_write(ctx, caller, outcome.into_reply()),
+            Waiter::Changes(number) => self.changes.finish(ctx, number, &outcome),
             Waiter::Outbox { source, target, index } => {
                 // On failure, the source retransmits the row.
                 if !matches!(outcome, Outcome::Failed(_)) {
@@ -159,11 +160,14 @@ impl Shard {
             Loaded::Rows(purpose, rows) => (purpose, rows),
         };
         match (purpose, rows) {
-            (ReadPurpose::Messages(read), Rows::Messages(messages)) => {
-                self.cache.on_messages(ctx, read, messages);
+            (ReadPurpose::Messages(read), Rows::Viewed(rows)) => {
+                self.cache.on_messages(ctx, read, *rows);
             }
-            (ReadPurpose::Summaries(read), Rows::Summaries(summaries)) => {
-                self.cache.on_summaries(ctx, read, summaries);
+            (ReadPurpose::Summaries(read), Rows::Viewed(rows)) => {
+                self.cache.on_summaries(ctx, read, *rows);
+            }
+            (ReadPurpose::Plan(number), rows) => {
+                self.changes.on_planned(ctx, &mut self.replicas, number, rows);
             }
             (ReadPurpose::WebhookEvents(raft_group, incarnation), rows) => {
                 self.webhook.on_events_read(ctx, sources!(self), (raft_group, incarnation), rows);
@@ -181,9 +185,8 @@ impl Shard {
                     return;
                 };
                 let reply = match rows {
-                    Rows::Found(found) => return reply_found(ctx, caller, found),
-                    Rows::Scanned(page) => Reply::Scanned(Box::new(page)),
-                    Rows::Streams(streams) => Reply::Streams(streams),
+                    Rows::Page(page) => Reply::Page(page),
+                    Rows::Scanned(page) => return reply_scanned(ctx, caller, page),
                     Rows::Webhooks(stored) => {
                         self.webhook.pending_messages(ctx.settings.raft_group_count, stored)
                     }
@@ -195,6 +198,10 @@ impl Shard {
                     | Rows::User(_)
                     | Rows::Users(_)
                     | Rows::Stream(_)
+                    | Rows::Streams(_)
+                    | Rows::Plan(_)
+                    | Rows::Found(_)
+                    | Rows::Viewed(_)
                     | Rows::Messages(_)
                     | Rows::Summaries(_) => Reply::Failed(Failure::Storage),
                 };

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::{
+    changes::notifications::SyncCommand,
     presence::StatusChange,
     replica::{Outcome, Waiter},
     routing::Caller,
@@ -11,6 +12,7 @@ use super::{
 use crate::{
     entry::Command,
     model::{
+        erasure::ErasureCommand,
         id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
         message::SharedMessage,
         row::Device,
@@ -46,6 +48,8 @@ pub(crate) enum Task {
         recipients: Option<Vec<Name>>,
         except: Except,
     },
+    /// Send a command that makes clients read a feed, or merge it with an identical one.
+    SyncCommand(SyncCommand),
     /// A command message of this base channel has been delivered.
     CommandDelivered {
         base: ChannelId,
@@ -136,6 +140,8 @@ pub(crate) struct SessionUpdates {
     pub(crate) system_account_changes: usize,
     /// Devices whose sessions must close, and whether another device has replaced each.
     pub(crate) kicked: Vec<(Name, u8, bool)>,
+    /// Users whose sessions must all close.
+    pub(crate) erased: Vec<Name>,
 }
 
 impl SessionUpdates {
@@ -144,6 +150,7 @@ impl SessionUpdates {
             + self.devices.len()
             + self.system_account_changes
             + self.kicked.len()
+            + self.erased.len()
     }
 
     /// Kicks a device whose token is revoked or replaced. This also applies to a duplicate command,
@@ -153,6 +160,10 @@ impl SessionUpdates {
             && (*only_existing || *device_level == Device::MASTER)
         {
             self.kicked.push((uid.clone(), *device_flag, !only_existing));
+        } else if let Command::Erasure(command) = command
+            && let ErasureCommand::Start { uid, .. } = &**command
+        {
+            self.erased.push(uid.clone());
         }
     }
 }

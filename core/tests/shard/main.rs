@@ -10,6 +10,7 @@
 )]
 
 mod atomic_updates;
+mod changes;
 mod chat;
 mod cluster;
 mod conversations;

@@ -8,6 +8,7 @@ use std::{
 };
 
 use jindou_core::{
+    disk_space::DiskStatus,
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, Port, ReadId},
     model::{
         channel_info::ChannelInfo,
@@ -349,6 +350,14 @@ impl World {
             self.event(shard, Event::Format(format));
         }
         self.run();
+    }
+
+    /// Reports that the cluster is out of disk space.
+    pub(crate) fn fill_disk(&mut self) {
+        let status = DiskStatus { is_low: true, rejects_writes: true, ..DiskStatus::default() };
+        for shard in 0..self.shards.len() {
+            self.event(shard, Event::DiskSpace(status));
+        }
     }
 
     /// Advances time.

@@ -61,6 +61,7 @@ fn go_view(request: &RpcRequest<'_>) -> (&'static str, Value) {
             let view = json!({"MessageID": ack.message_id, "MessageSeq": ack.message_seq});
             ("RECVACK", flags(ack.flags, view))
         }
+        RpcCall::EnableUpdates(_) => unreachable!("v2.2.5 has no such call"),
         RpcCall::Ping => ("PING", flags(Flags::default(), json!({}))),
         RpcCall::Disconnect { reason, text } => {
             let view = json!({"ReasonCode": reason, "Reason": text});

@@ -111,6 +111,7 @@ impl Sample {
             topic: self.name.clone().into(),
             stream_no: "".into(),
             display_channel_id: self.some(self.name.clone()),
+            revision: None,
             payload: self.payload.clone(),
         }
     }
@@ -313,7 +314,12 @@ impl Sample {
 
     fn replies(&self) -> Vec<Reply> {
         let message = Arc::new(self.message());
-        let summary = Summary { last_seq: 1, own_seq: 2, recents: vec![message.clone()] };
+        let summary = Summary {
+            last_seq: 1,
+            own_seq: 2,
+            recents: vec![message.clone()],
+            ..Summary::default()
+        };
         let connection = ConnectionInfo {
             conn: ConnId(self.number),
             uid: self.name.clone(),

@@ -1,5 +1,6 @@
 //! Webhooks, moderation hooks and plugins.
 
+mod change_notifications;
 mod hooks;
 pub(crate) mod plugin_upload;
 mod plugins;

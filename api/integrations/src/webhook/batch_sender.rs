@@ -1,4 +1,4 @@
-//! Delivers msg.notify and user.onlinestatus in ordered batches, one request at a time
+//! Delivers msg.notify, msg.changed and user.onlinestatus in ordered batches, one request at a time
 //! (docs/develop/webhooks.md#delivery-and-retries).
 
 use std::{
@@ -10,7 +10,8 @@ use bytes::Bytes;
 use jindou_core::model::webhook_event::{Dispatch, WebhookEvent};
 
 use super::{
-    DeliveryTracker, EventId, NOTIFY, STATUS,
+    DeliveryTracker, EventId, STATUS,
+    changed::changed_body,
     retry::DeferredEvent,
     transport::{DeliveryError, WebhookTransport},
 };
@@ -208,7 +209,7 @@ impl BatchSender {
     }
 
     pub(super) fn send(&mut self, batch: &[Dispatch]) -> Result<(), DeliveryError> {
-        let last_success = self.tracker.receiver.last_success();
+        let last_success = self.tracker.receiver.last_other_success(self.event);
         let result = self.tracker.send(&mut *self.transport, self.event, &body_of(batch));
         match &result {
             Ok(()) => self.acceptance = Acceptance::default(),
@@ -217,9 +218,8 @@ impl BatchSender {
                 let last_request = self.tracker.receiver.last_request();
                 let rejected_at = *self.acceptance.rejected_at.get_or_insert(last_request);
                 self.acceptance.accepts_others |= last_success > rejected_at;
-                if self.event == NOTIFY && self.tracker.receiver.last_notify_success() > rejected_at
-                {
-                    // Another pool has delivered messages since, so the event type is supported.
+                if self.tracker.receiver.last_success_of(self.event) > rejected_at {
+                    // Another pool has delivered such events since, so the event type is supported.
                     self.acceptance.accepts_others = false;
                     self.acceptance.dropped = 0;
                 }
@@ -235,6 +235,7 @@ fn size_of(dispatch: &Dispatch) -> usize {
             256 + message.payload.len()
         }
         WebhookEvent::Status(item) => item.len(),
+        WebhookEvent::Changed(record) => 256 + record.channel.id.len() + record.event.actor.len(),
     }
 }
 
@@ -242,15 +243,19 @@ fn size_of(dispatch: &Dispatch) -> usize {
 fn body_of(batch: &[Dispatch]) -> Bytes {
     let mut messages = Vec::new();
     let mut items = Vec::new();
+    let mut changes = Vec::new();
     for dispatch in batch {
         match &dispatch.event {
             WebhookEvent::Stored(message) | WebhookEvent::Offline { message, .. } => {
                 messages.push(message.clone())
             }
             WebhookEvent::Status(item) => items.push(item.clone()),
+            WebhookEvent::Changed(record) => changes.push(&**record),
         }
     }
-    if items.is_empty() {
+    if !changes.is_empty() {
+        changed_body(&changes)
+    } else if items.is_empty() {
         jindou_api::notify_body(&messages)
     } else {
         jindou_api::status_body(&items)
@@ -268,7 +273,7 @@ mod tests {
 
     use super::{
         super::{
-            OFFLINE,
+            CHANGED, NOTIFY, OFFLINE,
             testing::{MockTransport, event, message_of, tracker},
         },
         *,
@@ -366,6 +371,23 @@ mod tests {
             push(tracker);
         };
         assert_eq!(rejected_while(other_pool), (vec![1, 2, 3], 0));
+    }
+
+    #[test]
+    fn changes_are_dropped_only_if_receiver_accepts_none() {
+        for (accepted, expected) in [(NOTIFY, (0, 2)), (CHANGED, (2, 0))] {
+            let own = tracker(1);
+            let shared = own.clone();
+            let mut batches = batches(CHANGED, move |_| {
+                let _ =
+                    shared.send(&mut MockTransport(|_: &Bytes| Ok(())), accepted, &Bytes::new());
+                Err(DeliveryError::ClientError("404".to_owned()))
+            });
+            batches.tracker = own;
+            let mut deferred = Vec::new();
+            batches.deliver(vec![stored(1, 9), stored(2, 9)], &mut deferred);
+            assert_eq!((deferred.len(), dropped(&batches)), expected, "{accepted}");
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! briefly for the volatile ones.
 
 mod batch_sender;
+mod changed;
 mod grpc;
 mod http;
 mod offline_sender;
@@ -56,7 +57,7 @@ use self::{
     unread::UnreadCounter,
 };
 pub use self::{
-    settings::{NOTIFY, OFFLINE, STATUS, Subscriptions, WebhookSettings},
+    settings::{CHANGED, NOTIFY, OFFLINE, STATUS, Subscriptions, WebhookSettings},
     volatile::VolatileBudget,
 };
 use crate::{
@@ -134,6 +135,8 @@ struct Queues {
     agents: Option<flume::Sender<Dispatch>>,
     offline: flume::Sender<Dispatch>,
     status: flume::Sender<Dispatch>,
+    /// Present if the receiver subscribes to msg.changed.
+    changed: Option<flume::Sender<Dispatch>>,
 }
 
 /// The request history of one receiver. All pools share that of the default receiver.
@@ -145,6 +148,8 @@ struct ReceiverState {
     last_success: AtomicU64,
     /// The highest number of a successful msg.notify request.
     last_notify_success: AtomicU64,
+    /// The same for msg.changed.
+    last_changed_success: AtomicU64,
     /// Rate-limits warnings about this receiver.
     log_throttle: Mutex<RejectionLog>,
 }
@@ -154,12 +159,19 @@ impl ReceiverState {
         self.requests.load(Ordering::Relaxed)
     }
 
-    fn last_notify_success(&self) -> u64 {
-        self.last_notify_success.load(Ordering::Relaxed)
+    /// The latest success of an event type whose rejected events are deferred, or 0.
+    fn last_success_of(&self, event: &str) -> u64 {
+        match event {
+            NOTIFY => self.last_notify_success.load(Ordering::Relaxed),
+            CHANGED => self.last_changed_success.load(Ordering::Relaxed),
+            _ => 0,
+        }
     }
 
-    fn last_success(&self) -> u64 {
-        self.last_success.load(Ordering::Relaxed)
+    /// The latest success that suggests that the receiver rejects only this event type.
+    fn last_other_success(&self, event: &str) -> u64 {
+        let notify = if event == CHANGED { self.last_success_of(NOTIFY) } else { 0 };
+        self.last_success.load(Ordering::Relaxed).max(notify)
     }
 }
 
@@ -206,6 +218,9 @@ impl DeliveryTracker {
             }
             Ok(()) => {
                 self.receiver.last_success.fetch_max(number, Ordering::Relaxed);
+                if event == CHANGED {
+                    self.receiver.last_changed_success.fetch_max(number, Ordering::Relaxed);
+                }
             }
             Err(error) => self.count_failure(event, error),
         }
@@ -295,7 +310,7 @@ impl Webhooks {
             attempts_max: settings.attempts_max,
         };
         let subscriptions = Subscriptions::new(settings.clone());
-        let is_on = subscriptions.kinds != 0 || subscriptions.status;
+        let is_on = subscriptions.kinds != 0 || subscriptions.status || subscriptions.changes;
         let unread = settings.includes_unread.then(|| UnreadCounter::new(shards));
         let pools = (0..shards.pool_count())
             .filter_map(|_| is_on.then(|| default_endpoint(settings, tls)).flatten())
@@ -351,6 +366,10 @@ impl Webhooks {
             (WebhookEvent::Stored(_), _) => &queues.notify,
             (WebhookEvent::Offline { .. }, _) => &queues.offline,
             (WebhookEvent::Status(_), _) => &queues.status,
+            (WebhookEvent::Changed(_), _) => match &queues.changed {
+                Some(changed) => changed,
+                None => return self.tracker.acknowledge(std::iter::once((&dispatch).into())),
+            },
         };
         if !dispatch.is_durable() && !self.tracker.volatile.add(&dispatch) {
             return self.tracker.drop_overflow((&dispatch).into());
@@ -463,7 +482,22 @@ fn start_threads(
         interval,
     );
     spawn_small("notify".to_owned(), run)?;
-    Ok(Queues { notify, agents, offline, status })
+    let changed = if Subscriptions::new(settings.clone()).changes {
+        let (changed, queue) = flume::unbounded();
+        let run = batches(
+            CHANGED,
+            queue,
+            endpoint.clone(),
+            tracker.clone(),
+            settings.batch_max,
+            interval,
+        );
+        spawn_small("changed".to_owned(), run)?;
+        Some(changed)
+    } else {
+        None
+    };
+    Ok(Queues { notify, agents, offline, status, changed })
 }
 
 /// Batch size and batching interval for status events.

@@ -11,6 +11,8 @@ pub const NOTIFY: &str = "msg.notify";
 pub const OFFLINE: &str = "msg.offline";
 /// Changes of online status.
 pub const STATUS: &str = "user.onlinestatus";
+/// Changes to stored messages.
+pub const CHANGED: &str = "msg.changed";
 
 /// Webhooks are disabled unless a URL or a gRPC address is set.
 #[derive(Clone, Debug)]
@@ -29,7 +31,7 @@ pub struct WebhookSettings {
     pub secret: Option<Secret>,
     /// Retention time for undelivered events.
     pub retry_timeout: Duration,
-    /// Selected events; empty: all.
+    /// Selected events; empty: all but msg.changed.
     pub events: Vec<String>,
     /// Offline events include each recipient's unread count.
     pub includes_unread: bool,
@@ -47,20 +49,21 @@ pub struct Subscriptions {
     /// Bits of [`webhook_flag`].
     pub kinds: u8,
     pub status: bool,
+    pub changes: bool,
 }
 
 impl Subscriptions {
-    /// No events without an address; all events without a filter.
+    /// No events without an address; all but msg.changed without a filter.
     pub fn new(settings: impl Into<WebhookSettings>) -> Self {
         let settings = settings.into();
         if settings.http_url.is_none() && settings.grpc_addr.is_none() {
-            return Self { kinds: 0, status: false };
+            return Self { kinds: 0, status: false, changes: false };
         }
         let focus = &settings.events;
         let wants = |event: &str| focus.is_empty() || focus.iter().any(|name| *name == event);
         let bit = |event, bit| if wants(event) { bit } else { 0 };
         let kinds = bit(NOTIFY, webhook_flag::STORED) | bit(OFFLINE, webhook_flag::OFFLINE);
-        Self { kinds, status: wants(STATUS) }
+        Self { kinds, status: wants(STATUS), changes: !focus.is_empty() && wants(CHANGED) }
     }
 
     /// Whether the receiver subscribes to this event, which may exist only for plugins.
@@ -69,6 +72,7 @@ impl Subscriptions {
             WebhookEvent::Stored(_) => self.kinds & webhook_flag::STORED != 0,
             WebhookEvent::Offline { .. } => self.kinds & webhook_flag::OFFLINE != 0,
             WebhookEvent::Status(_) => self.status,
+            WebhookEvent::Changed(_) => self.changes,
         }
     }
 }

@@ -48,6 +48,7 @@ pub(super) fn message_of(seq: u64, size: usize) -> Message {
         topic: "".into(),
         stream_no: "".into(),
         display_channel_id: None,
+        revision: None,
         payload: vec![0; size].into(),
     }
 }

@@ -27,6 +27,7 @@ fn size_of(dispatch: &Dispatch) -> usize {
         WebhookEvent::Offline { message, uids } => message.payload.len() + UID_SIZE * uids.len(),
         WebhookEvent::Stored(message) => message.payload.len(),
         WebhookEvent::Status(item) => item.len(),
+        WebhookEvent::Changed(record) => record.channel.id.len() + record.event.actor.len(),
     };
     OVERHEAD + size
 }
@@ -79,11 +80,15 @@ mod tests {
         let (offline, queue) = flume::unbounded();
         let (notify, _) = flume::unbounded();
         let (status, _) = flume::unbounded();
-        let pools = Arc::new([Queues { notify, agents: None, offline, status }]);
+        let pools = Arc::new([Queues { notify, agents: None, offline, status, changed: None }]);
         (
             Webhooks {
                 pools,
-                subscriptions: Subscriptions { kinds: webhook_flag::ALL, status: true },
+                subscriptions: Subscriptions {
+                    kinds: webhook_flag::ALL,
+                    status: true,
+                    changes: false,
+                },
                 feed: Arc::default(),
                 tracker: tracker(1),
                 unread: None,

@@ -227,7 +227,9 @@ fn client(mut socket: TcpStream, transport: Transport, shared: &Shared, fault: F
                         RpcCall::Ping => {
                             put(framing, &mut out, |out| jsonrpc::encode_ping_result(out, &id))
                         }
-                        RpcCall::Recvack(_) | RpcCall::Disconnect { .. } => {}
+                        RpcCall::Recvack(_)
+                        | RpcCall::EnableUpdates(_)
+                        | RpcCall::Disconnect { .. } => {}
                     }
                 }
                 Incoming::Frame(Frame::Send(send)) => {

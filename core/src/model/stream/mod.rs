@@ -113,12 +113,22 @@ pub struct StreamHead {
     pub seq: u64,
     /// The number of changes including deltas, which orders pushes.
     pub version: u64,
-    /// Bytes of text and contents in all substreams.
+    /// Bytes of text and contents in all substreams, unless [`Self::is_removed`].
     pub size: u64,
     /// Unix ms when the `client_msg_no` was claimed; 0 if unclaimed.
     pub claimed_ms: i64,
     /// The channel that owns the `client_msg_no`. Claims only.
     pub owner: ChannelId,
+}
+
+impl StreamHead {
+    /// The `size` of a removed stream. The released encoding has no room for a flag.
+    pub(crate) const REMOVED: u64 = u64::MAX;
+
+    /// Whether its message was removed, so that it has no content and accepts no events.
+    pub fn is_removed(&self) -> bool {
+        self.size == Self::REMOVED
+    }
 }
 
 impl Default for StreamHead {

@@ -9,6 +9,7 @@ use super::{
 use crate::protocol::{
     frame::{Recvack, VERSION_LATEST},
     go_json::first_value,
+    notification::decode_opt_in,
 };
 
 /// Parses one complete object, as delimited by [`Scanner`](super::Scanner).
@@ -141,7 +142,10 @@ impl<'a> Probe<'a> {
                 return Ok(RpcRequest { id: None, call });
             }
             "recv" => "RecvNotification",
-            "event" => "EventNotification",
+            "event" => match self.params.and_then(opt_in) {
+                Some(call) => return Ok(RpcRequest { id: None, call }),
+                None => "EventNotification",
+            },
             "disconnect" => "DisconnectNotification",
             other => {
                 return self.fail(format!("jsonrpc decode: unknown notification method '{other}'"));
@@ -213,6 +217,14 @@ fn disconnect<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
         reason: low_byte(params.number("reasonCode", "reason_code", "jsonrpc.ReasonCodeEnum")?),
         text: params.str("reason", "reason")?,
     })
+}
+
+/// The only event that a client may send. Its `data` is an object, or a string that contains one.
+fn opt_in(params: &str) -> Option<RpcCall<'_>> {
+    let params = Object::read(params, "EventNotificationParams").ok()?;
+    let data = params.get("data", "data")?;
+    let data = text(data).unwrap_or(Cow::Borrowed(data));
+    decode_opt_in(&params.str("type", "type").ok()?, data.as_bytes()).map(RpcCall::EnableUpdates)
 }
 
 /// Truncates to eight bits, as v2 does.

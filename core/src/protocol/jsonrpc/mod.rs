@@ -71,6 +71,8 @@ pub enum RpcCall<'a> {
     /// The recvack notification, which has no response.
     Recvack(Recvack),
     Ping,
+    /// The `message_updates.enable` event.
+    EnableUpdates(bool),
     /// The disconnect request, which has no response or effect in v2.2.5.
     Disconnect {
         /// As given, low eight bits.

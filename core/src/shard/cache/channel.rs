@@ -7,6 +7,7 @@ use indexmap::map::Entry;
 use super::{command_cursors::MissingCursors, permits::Permits};
 use crate::{
     model::{
+        change::HistoryState,
         channel_info::{ChannelInfo, List, ListChange, kind},
         id::{
             COMMAND_SUFFIX, ChannelId, Name, RaftGroupId, SYSTEM_UID, pair_of, person_channel,
@@ -36,6 +37,8 @@ pub(crate) struct Channel {
     /// When the flags were set.
     times: Timestamps,
     pub(crate) last_seq: u64,
+    /// `None` until the channel is patched.
+    history: Option<Box<HistoryState>>,
     lists: Option<Box<Lists>>,
     /// Recipients by Raft group; built on demand.
     plan: Option<DeliveryPlan>,
@@ -92,6 +95,7 @@ impl Channel {
             info: rows.info,
             times: rows.times,
             last_seq: rows.last_seq,
+            history: (rows.history != HistoryState::default()).then(|| Box::new(rows.history)),
             lists,
             plan: None,
             gate: VecDeque::new(),
@@ -107,7 +111,17 @@ impl Channel {
             384 + 80 * counts.iter().map(|list| list.len()).sum::<usize>()
         });
         let cursors = self.missing_cursors.as_ref().map_or(0, |missing| missing.size());
-        176 + self.id.id.len() + (listed + cursors).min(CHARGED_SIZE_MAX)
+        let history = self.history.as_deref().map_or(0, size_of_val);
+        184 + self.id.id.len() + history + (listed + cursors).min(CHARGED_SIZE_MAX)
+    }
+
+    pub(crate) fn history(&self) -> HistoryState {
+        self.history.as_deref().copied().unwrap_or_default()
+    }
+
+    /// Sets the change state and returns the previous one.
+    pub(crate) fn replace_history(&mut self, state: HistoryState) -> HistoryState {
+        std::mem::replace(&mut **self.history.get_or_insert_default(), state)
     }
 
     /// Whether sends wait at the gate.

@@ -8,6 +8,7 @@ mod clock_cache;
 mod command_cursors;
 mod history;
 mod history_reads;
+mod history_replies;
 mod permits;
 pub(crate) mod stream;
 mod tail;
@@ -39,7 +40,7 @@ use crate::{
 pub(crate) use self::{
     channel::{Channel, Gated},
     command_cursors::NeededCursors,
-    history_reads::reply_found,
+    history_replies::reply_scanned,
     tail::SeqRange,
 };
 
@@ -89,6 +90,8 @@ pub(crate) enum ReadPurpose {
     Messages(MessagesRead),
     /// Summaries for a caller of the API.
     Summaries(SummariesRead),
+    /// The plan for a batch of changes, by number.
+    Plan(u64),
     /// A Raft group's next webhook events, for one period of leadership.
     WebhookEvents(RaftGroupId, u64),
     /// A Raft group's oldest webhook events, for expiry.
@@ -96,6 +99,7 @@ pub(crate) enum ReadPurpose {
 }
 
 /// The result of a read.
+#[expect(clippy::large_enum_variant, reason = "returned once and never stored")]
 pub(crate) enum Loaded {
     /// A value was cached, and these tasks can resume.
     Woken(Vec<Task>),
@@ -114,6 +118,7 @@ impl ReadPurpose {
             | Self::User(_)
             | Self::Users(..)
             | Self::Stream(_)
+            | Self::Plan(_)
             | Self::WebhookEvents(..)
             | Self::OldestWebhookEvents(..) => None,
         }
@@ -150,6 +155,7 @@ impl Reads {
             ReadPurpose::Api(_)
             | ReadPurpose::Messages(_)
             | ReadPurpose::Summaries(_)
+            | ReadPurpose::Plan(_)
             | ReadPurpose::WebhookEvents(..)
             | ReadPurpose::OldestWebhookEvents(..) => return,
         };
@@ -366,6 +372,7 @@ impl StateCache {
                     ReadPurpose::Api(_)
                     | ReadPurpose::Messages(_)
                     | ReadPurpose::Summaries(_)
+                    | ReadPurpose::Plan(_)
                     | ReadPurpose::WebhookEvents(..)
                     | ReadPurpose::OldestWebhookEvents(..) => {
                         return Some(Loaded::Rows(purpose, rows));
@@ -419,6 +426,7 @@ impl StateCache {
             ReadPurpose::Api(_)
             | ReadPurpose::Messages(_)
             | ReadPurpose::Summaries(_)
+            | ReadPurpose::Plan(_)
             | ReadPurpose::WebhookEvents(..)
             | ReadPurpose::OldestWebhookEvents(..) => false,
         };
@@ -473,7 +481,7 @@ impl StateCache {
     }
 }
 
-fn failure_of(rows: &Rows) -> &str {
+pub(super) fn failure_of(rows: &Rows) -> &str {
     match rows {
         Rows::Failed(error) => error,
         Rows::Channel(_)
@@ -481,6 +489,9 @@ fn failure_of(rows: &Rows) -> &str {
         | Rows::Users(_)
         | Rows::Messages(_)
         | Rows::Summaries(_)
+        | Rows::Plan(_)
+        | Rows::Page(_)
+        | Rows::Viewed(_)
         | Rows::Found(_)
         | Rows::Stream(_)
         | Rows::Scanned(_)

@@ -15,6 +15,7 @@ use self::{
 use crate::{
     entry::{Command, NewMessage},
     model::{
+        change::CHANGES_FORMAT,
         channel_info::{
             List,
             kind::{self, is_pair},
@@ -465,14 +466,16 @@ fn new_message(ctx: &Context, task: &SendTask, creates_sender_cursor: bool) -> N
     // identified by its number alone.
     let dedupes_by_content = ctx.format >= 3 && !message.is_stream();
     let by_content = if dedupes_by_content { flag::BY_CONTENT } else { 0 };
+    let expires = message.expire > 0 && ctx.settings.expire_on && ctx.format >= CHANGES_FORMAT;
     NewMessage {
         id: message.id,
         channel: message.channel.clone(),
         from: message.from.clone(),
         client_msg_no: message.client_msg_no.clone(),
-        flags: message.flags & !flag::DUP & !webhook_flag::ALL
+        flags: message.flags & !flag::DUP & !flag::EXPIRES & !webhook_flag::ALL
             | ctx.event_mask_of(message.channel.kind)
-            | by_content,
+            | by_content
+            | if expires { flag::EXPIRES } else { 0 },
         setting: message.setting,
         expire: message.expire,
         topic: message.topic.clone(),

@@ -438,7 +438,10 @@ impl Delivery {
 /// Logs the likely cause when a send was reported as successful but has no recipients.
 fn warn_no_recipients(ctx: &mut Context, message: &SharedMessage) {
     let channel = &message.channel;
-    if matches!(channel.kind, kind::LIVE | kind::TEMP) || message.is_event() {
+    if matches!(channel.kind, kind::LIVE | kind::TEMP)
+        || message.is_event()
+        || message.is_notification()
+    {
         return;
     }
     ctx.warn_throttled(channel, || {

@@ -91,6 +91,8 @@ struct Window {
     /// Units in flight, and their part of [`Load::deliveries`].
     units: usize,
     deliveries: usize,
+    /// Change notifications in flight, which are part of `units`.
+    notifications: usize,
     /// Sends that are admitted and not yet answered.
     admitted: Map<(ShardAddr, u64, Epoch), Arc<SendTask>>,
     /// When each delivery in flight started.
@@ -203,6 +205,14 @@ impl Flow {
             window.report_until_ms = now_ms + REPORT_MS;
         }
         has_room
+    }
+
+    /// How many more change notifications a channel may start. They get half of its window, so that
+    /// neither changes nor sends can starve the other.
+    pub(crate) fn notification_room(&self, channel: &ChannelId, now_ms: u64) -> usize {
+        self.channels.get(channel).map_or(2 * WRITE_BATCH, |window| {
+            window.limit(&self.load, now_ms).div_ceil(2).saturating_sub(window.notifications)
+        })
     }
 
     /// The next waiting send for which there is room.
@@ -339,12 +349,14 @@ impl Flow {
         let window = self.channels.entry(message.channel.clone()).or_default();
         window.recipients = recipients;
         window.occupy(&mut self.load, message);
+        window.notifications += usize::from(message.is_notification());
         window.started_ms.push_back(now_ms);
     }
 
     pub(crate) fn end_delivery(&mut self, message: &Message, now_ms: u64) {
         if let Some(window) = self.channels.get_mut(&message.channel) {
             window.vacate(&mut self.load, message);
+            window.notifications -= usize::from(message.is_notification());
             window.started_ms.pop_front();
             window.delivered.add(units_of(message), now_ms);
             self.wake(&message.channel);

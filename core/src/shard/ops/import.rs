@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     permit::revoke_permits,
-    stream::{anchor_stream, mark_changed},
+    stream::{anchor_stream, mark_changed, need_stream},
     table::{Requires, commands, requests},
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
         channel_info::{List, ListChange},
         id::{ChannelId, Name},
         import::{Import, ImportUpdate, ImportedMessage},
-        message::{Message, SharedMessage, is_stream},
+        message::{Message, SharedMessage, flag, is_stream},
         row::Row,
         stream::StreamKey,
     },
@@ -68,11 +68,11 @@ commands! {
             | ImportUpdate::Substream { .. } => 5,
         },
         size: update.size(),
-        reads: |need| need(match &**update {
-            ImportUpdate::RemoveFromList { channel, .. } => RowKey::Channel(channel),
-            ImportUpdate::RemoveConversations { uid, .. } => RowKey::User(uid),
-            ImportUpdate::Substream { stream, .. } => RowKey::Stream(stream.clone()),
-        }),
+        reads: |need| match &**update {
+            ImportUpdate::RemoveFromList { channel, .. } => need(RowKey::Channel(channel)),
+            ImportUpdate::RemoveConversations { uid, .. } => need(RowKey::User(uid)),
+            ImportUpdate::Substream { stream, .. } => need_stream(stream, need),
+        },
         apply: |state| apply_update(state, *update),
     }
 }
@@ -146,7 +146,13 @@ fn apply_update(state: &mut ApplyContext<'_>, update: ImportUpdate) -> Outcome {
             });
         }
         ImportUpdate::Substream { stream: key, substream } => {
-            match cache.loaded_stream(&key).map(|stream| stream.import(*substream)) {
+            // Never restore the stream of a removed message, or one that trimming may have deleted.
+            let is_swept =
+                cache.loaded_channel(&key.channel).is_some_and(|c| c.history().swept > 0);
+            let stream = cache.loaded_stream(&key).filter(|stream| {
+                !(stream.head.is_removed() || (is_swept && stream.head.message_id == 0))
+            });
+            match stream.map(|stream| stream.import(*substream)) {
                 Some(Ok(())) => mark_changed(&key, output),
                 Some(Err(error)) => {
                     return Outcome::Replied(Box::new(Reply::StreamRejected(error)));
@@ -194,13 +200,14 @@ fn import_messages(
             channel: channel.clone(),
             from: new.from,
             client_msg_no: new.client_msg_no,
-            flags: new.flags,
+            flags: new.flags & !flag::EXPIRES,
             setting: new.setting,
             expire: new.expire,
             timestamp: new.timestamp,
             topic: new.topic.into(),
             stream_no: "".into(),
             display_channel_id: None,
+            revision: None,
             payload: new.payload,
         });
         cache.record_message(&message);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
+    erasure::reattach,
     outbox::push_to_outbox,
     stream::anchor_stream,
     table::{Requires, commands, requests},
@@ -18,6 +19,7 @@ use super::{
 use crate::{
     effect::Effect,
     entry::{ConversationAction, ConversationChange, NewMessage},
+    history::expiry_row,
     model::{
         channel_info::kind::is_pair,
         id::{ChannelId, Name, pair_of},
@@ -135,6 +137,7 @@ pub(super) fn send_for(ctx: &mut Context, token: RequestToken, send: ApiSend) {
         topic: "".into(),
         stream_no: "".into(),
         display_channel_id: send.display_channel_id,
+        revision: None,
         payload: send.payload,
     };
     ctx.queue_send(message, send.recipients, true, Origin::Api { token });
@@ -155,6 +158,7 @@ pub(super) fn try_send(ctx: &mut Context, token: RequestToken, channel: ChannelI
         topic: "".into(),
         stream_no: "".into(),
         display_channel_id: None,
+        revision: None,
         payload: Bytes::new(),
     };
     ctx.queue_send(message, Some(Vec::new()), false, Origin::Api { token });
@@ -223,6 +227,7 @@ fn apply_message(
         None => (leads && base.is_none()).then(|| channel.plan(&ctx.settings)),
     };
     let opened = if opens { opened_by(&message, base, channel) } else { Vec::new() };
+    reattach(ctx, channel, &message, output);
     cache.record_message(&message);
     if is_plain {
         replica.dedupe.expect_plain();
@@ -269,6 +274,7 @@ fn stored(new: NewMessage, seq: u64, time_ms: i64) -> Message {
         topic: new.topic,
         stream_no: new.stream_no,
         display_channel_id: new.display_channel_id,
+        revision: None,
         payload: new.payload,
     }
 }
@@ -281,6 +287,9 @@ fn push_rows(message: &SharedMessage, rows: &mut Vec<Row>) {
         |row| matches!(row, Row::Sent { channel: last, uid, .. } if last == channel && uid == from),
     );
     rows.push(Row::Message(message.clone()));
+    if let Some((key, value)) = expiry_row(message) {
+        rows.push(Row::Extra { channel: channel.clone(), key, value: Some(value) });
+    }
     rows.push(Row::Sent { channel: channel.clone(), uid: from.clone(), seq: *seq });
 }
 

@@ -3,9 +3,11 @@
 //! lists them all. This file admits and routes requests, and has the helpers that handlers share.
 
 mod admin;
+mod change;
 mod channel;
 mod command_cursor;
 mod conversation;
+mod erasure;
 mod history;
 mod idempotency;
 mod import;
@@ -136,6 +138,9 @@ impl Shard {
 
     /// Handles the login of a session on any shard.
     fn log_in(&mut self, incoming: (Caller, &Arc<ShardRequest>, &Login), jwt_level: Option<u8>) {
+        if self.reject_erased_login(incoming.0, &incoming.2.uid) {
+            return;
+        }
         let ctx = &mut self.ctx;
         self.delivery.deliver_small(ctx, &self.presence, &mut self.sessions);
         self.presence.on_login(ctx, &mut self.cache, incoming, jwt_level);
@@ -148,8 +153,8 @@ impl Shard {
             Requires::KnownFormat => 1,
             Requires::Format(format) => format,
         };
-        // This shard will learn the format shortly, and the requester retries.
-        if self.ctx.format < format_min {
+        // This shard will learn the format or the time shortly, and the requester retries.
+        if self.ctx.format < format_min || self.ctx.defers_for_clock(&request) {
             return self.ctx.reply(incoming.0, Reply::Failed(Failure::NoLeader));
         }
         request.serve(self, incoming);

@@ -102,7 +102,7 @@ impl Shard {
         let Some(stream) = self.cache.stream(ctx, &event.stream, || caller.replay(request)) else {
             return;
         };
-        if !(stream.head.claimed_ms != 0 || event.claimed) {
+        if !(stream.head.claimed_ms != 0 || event.claimed || stream.head.is_removed()) {
             return ctx.reply(caller, Reply::StreamRejected(StreamError::Unclaimed));
         }
         if !ctx.flow.admit_event(&event.stream.channel, ctx.now.mono_ms) {
@@ -139,7 +139,7 @@ impl Shard {
             return self.ctx.reply(caller, Reply::Streams(Vec::new()));
         };
         let raft_group = first.raft_group(self.ctx.settings.raft_group_count);
-        self.read_for(caller, raft_group, Read::Streams(streams));
+        self.read_visible(caller, raft_group, Read::Streams(streams));
     }
 
     /// Claims a client message number for a channel.
@@ -162,7 +162,7 @@ fn number_of(caller: Caller) -> u64 {
     u64::try_from(digest).unwrap_or(0).max(1)
 }
 
-fn need_stream<'a>(stream: &'a StreamKey, need: &mut impl FnMut(RowKey<'a>)) {
+pub(super) fn need_stream<'a>(stream: &'a StreamKey, need: &mut impl FnMut(RowKey<'a>)) {
     need(RowKey::Channel(&stream.channel));
     need(RowKey::Stream(stream.clone()));
 }
@@ -261,6 +261,7 @@ fn event_message(ctx: &mut Context, event: &StreamEvent, applied: &Applied) -> S
         topic: event.kind.clone().into(),
         stream_no: event.event_id.clone().into(),
         display_channel_id: None,
+        revision: None,
         payload: data.into(),
     })
 }

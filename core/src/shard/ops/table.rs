@@ -197,12 +197,16 @@ macro_rules! table {
 
 table! {
     commands {
+        // change.rs
+        Patch,
         // channel.rs
         SetInfo, SetFlag, Disband, ChangeList, ChangeListV3,
         // command_cursor.rs
         CreateCursors, CreateCursorsAfter, MarkFetched, AckFetched, Device,
         // conversation.rs
         Conversation,
+        // erasure/
+        Erasure,
         // idempotency.rs
         Once,
         // import.rs
@@ -223,14 +227,19 @@ table! {
     requests {
         // admin.rs
         Leaders, Connections, CloseConnection, Metrics, Throttled, Busiest,
+        // change.rs
+        Change, Query,
         // channel.rs
         WriteChannel, SetFlag, Disband, ChangeList, ReadInfo, ReadList, ReadRecipients,
         // command_cursor.rs
         CommandConversations, MarkFetched, AckFetched, AckCommand, CommandPositions, ChangeDevice,
         // conversation.rs
         Conversations, Summaries, CachedSummaries, ReadTo, DeleteConversation, Unread, CacheUnread,
+        InvalidateUnread,
+        // erasure/
+        Erasure,
         // history.rs
-        LastSeq, Messages, Find, Scan,
+        LastSeq, Messages, Find, ReadAs, Scan,
         // import.rs
         Import, ImportUpdate, DeviceDigests,
         // message.rs

@@ -84,6 +84,8 @@ pub(crate) enum Waiter {
     Outbox { source: RaftGroupId, target: RaftGroupId, index: u64 },
     /// Command messages of a base channel, waiting for their recipients' cursors.
     Cursors { base: ChannelId },
+    /// A batch of changes, by number.
+    Changes(u64),
 }
 
 /// The result of a command.

@@ -7,14 +7,15 @@ use super::Replicas;
 use crate::{
     memory_budget::Queue,
     model::{
-        id::{ChannelId, NodeId, RaftGroupId, ShardAddr, ShardId},
-        message::SharedMessage,
+        id::{ChannelId, Name, NodeId, RaftGroupId, ShardAddr, ShardId},
+        message::{Message, SharedMessage},
     },
     peer::{
         capabilities,
         envelope::{DeliveryPlan, Envelope, Part},
     },
     shard::{context::Context, routing::RETENTION_MS},
+    util::map::Map,
 };
 
 /// Followers retain messages for as long as the leader does.
@@ -209,6 +210,39 @@ impl RedeliveryBuffer {
         {
             open.for_each(|retained| retained.recipients = Some(members.clone()));
         }
+    }
+
+    /// Replaces a channel's removed messages with their tombstones and drops their stream events, so
+    /// that a failover does not push removed content.
+    pub(crate) fn remove_content(
+        &mut self,
+        channel: &ChannelId,
+        changed: &[SharedMessage],
+        streams: &[(Name, i64)],
+    ) {
+        let tombstones = changed.iter().filter(|message| message.is_tombstone());
+        let tombstones: Map<u64, &SharedMessage> =
+            tombstones.map(|message| (message.seq, message)).collect();
+        if tombstones.is_empty() {
+            return;
+        }
+        self.queue.retain_mut(|RetainedMessage { message, .. }| {
+            if message.channel != *channel {
+                return true;
+            }
+            if message.is_event() {
+                let is_removed = streams.iter().any(|(number, _)| *number == message.client_msg_no);
+                self.size -= if is_removed { message.size() } else { 0 };
+                return !is_removed;
+            }
+            if let Some(&tombstone) = tombstones.get(&message.seq) {
+                let display_channel_id = message.display_channel_id.clone();
+                self.size -= message.size();
+                *message = Message { display_channel_id, ..Message::clone(tombstone) }.into();
+                self.size += message.size();
+            }
+            true
+        });
     }
 
     fn pop(&mut self) {

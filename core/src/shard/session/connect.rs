@@ -214,6 +214,7 @@ impl Sessions {
             framing,
             cipher: keys.map(|keys| keys.cipher),
             send_ban,
+            has_updates_enabled: false,
             no_cursors_term: None,
             device_id,
             since_ms: ctx.now.clock_ms(),

@@ -16,6 +16,7 @@ mod connect;
 mod departed;
 mod drain;
 mod idle_timeout;
+mod notifications;
 mod push;
 mod push_history;
 mod read;
@@ -166,6 +167,8 @@ struct Live {
     framing: Framing,
     cipher: Option<Cipher>,
     send_ban: bool,
+    /// Whether it has opted in to `message_updated` events.
+    has_updates_enabled: bool,
     /// The term in which the user's leader reported that this device has no command cursors of its
     /// own.
     no_cursors_term: Option<u64>,

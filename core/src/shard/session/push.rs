@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The first protocol version that supports EVENT (docs/reference/client-protocol.md#event).
-const EVENT_VERSION_MIN: u8 = 5;
+pub(super) const EVENT_VERSION_MIN: u8 = 5;
 
 /// While the shard is over its budget for unacknowledged RECVs, each connection shrinks towards these limits.
 const RESERVED_COUNT: usize = 64;
@@ -72,6 +72,9 @@ impl Sessions {
         conns: &[ConnId],
         sharers: usize,
     ) {
+        if message.is_notification() {
+            return self.push_notification(ctx, message, conns);
+        }
         let charge = UnackedPush::charge_of(message, sharers);
         let is_over_budget = ctx.unacked_size > ctx.settings.budget.limit(Queue::Unacked);
         let mut last = LastPacket::default();

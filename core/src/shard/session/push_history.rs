@@ -128,6 +128,11 @@ impl PushHistory {
         Order::Next
     }
 
+    /// The highest seq of a channel that was recently pushed, or 0.
+    pub(super) fn highest(&self, channel: &ChannelId) -> u64 {
+        self.channels.get(channel).map_or(0, |pushed| pushed.highest)
+    }
+
     /// Records a message that the client has learned of without a push.
     pub(super) fn mark_seen(&mut self, message_id: i64, now_ms: u64) {
         self.last_ms = now_ms;

@@ -13,6 +13,7 @@ use crate::{
         frame::{self, Frame, FrameError},
         inbound::{Incoming, WireError},
         jsonrpc::{self, RpcCall, RpcRequest},
+        notification::decode_opt_in,
         websocket::{CloseCode, HEAD_SIZE_MAX},
     },
     shard::context::{Context, Rejected},
@@ -193,6 +194,12 @@ impl Sessions {
                 link.write_frame(ctx, &Frame::Pong);
                 ReadAction::Next
             }
+            (Session::Live(_), Frame::Event(event)) => {
+                if let Some(is_enabled) = decode_opt_in(event.kind, event.data) {
+                    link.enable_updates(ctx, is_enabled);
+                }
+                ReadAction::Next
+            }
             // Server-to-client frames, and frames that WuKongIM v2 ignores
             // (docs/reference/client-protocol.md#frames).
             (
@@ -204,8 +211,7 @@ impl Sessions {
                 | Frame::Pong
                 | Frame::Disconnect(_)
                 | Frame::Sub(_)
-                | Frame::Suback(_)
-                | Frame::Event(_),
+                | Frame::Suback(_),
             ) => ReadAction::Next,
         }
     }
@@ -238,6 +244,10 @@ impl Sessions {
             }
             (Session::Live(_), RpcCall::Recvack(ack)) => {
                 on_recvack(ctx, link, (ack.flags, ack.message_id));
+                ReadAction::Next
+            }
+            (Session::Live(_), RpcCall::EnableUpdates(is_enabled)) => {
+                link.enable_updates(ctx, is_enabled);
                 ReadAction::Next
             }
             (Session::Live(_), RpcCall::Ping) => {

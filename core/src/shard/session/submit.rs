@@ -138,6 +138,7 @@ pub(super) fn submit(
         topic: send.topic.into(),
         stream_no: send.stream_no.unwrap_or_default().into(),
         display_channel_id: None,
+        revision: None,
         payload: payload.into(),
     };
     let hook_session = live.hook_session(ctx, link.conn);
@@ -183,6 +184,7 @@ pub(super) fn submit_rpc(
         topic: (*send.topic).into(),
         stream_no: "".into(),
         display_channel_id: None,
+        revision: None,
         payload: send.payload.into(),
     };
     let hook_session = live.hook_session(ctx, link.conn);

@@ -135,7 +135,9 @@ fn dispatch(ctx: &mut Context, dispatch: Dispatch) {
 }
 
 fn has_subscribers(ctx: &Context) -> bool {
-    ctx.settings.webhook_flags | ctx.event_mask != 0 || ctx.settings.status_webhook_on
+    ctx.settings.webhook_flags | ctx.event_mask != 0
+        || ctx.settings.status_webhook_on
+        || ctx.settings.change_webhook_on
 }
 
 impl Webhook {
@@ -283,7 +285,7 @@ impl Webhook {
             }
             // The message is missing or the row is undecodable, so there is nothing to send.
             Some(WebhookRecord::Stored { .. }) | None => 0,
-            Some(WebhookRecord::Status { .. }) => 1,
+            Some(WebhookRecord::Status { .. } | WebhookRecord::Changed(_)) => 1,
         };
         let left = u8::try_from(subscribed.count_ones()).unwrap_or(0);
         let Some(feed) = self.0.get_mut(&raft_group) else {
@@ -310,6 +312,10 @@ impl Webhook {
                     ctx,
                     Dispatch { raft_group, incarnation, number, event: WebhookEvent::Status(item) },
                 );
+            }
+            (Some(WebhookRecord::Changed(record)), _) => {
+                let event = WebhookEvent::Changed(record);
+                dispatch(ctx, Dispatch { raft_group, incarnation, number, event });
             }
             (Some(WebhookRecord::Stored { webhook_flags, recipients, .. }), Some(message)) => {
                 if webhook_flags & webhook_flag::STORED != 0 {

@@ -33,6 +33,7 @@ fn take_dispatched(world: &mut World) -> (Vec<Dispatch>, Vec<String>) {
             uids.sort_unstable();
             format!("offline {} {}", message.seq, uids.join(","))
         }
+        WebhookEvent::Changed(record) => format!("changed {}", record.event.seq),
         WebhookEvent::Status(item) => {
             let mut parts: Vec<&str> = item.split('-').collect();
             // Drop the connection ID.

@@ -5,16 +5,22 @@ use jindou_core::{
         Command, ConversationAction, ConversationChange, KeyChange, KeySwap, NewMessage,
         StreamClaim,
     },
-    model::{channel_info::Flag, stream::StreamAppend},
+    model::{
+        channel_info::Flag,
+        erasure::{ErasureCommand, ErasureStep, Fence},
+        id::RaftGroupId,
+        stream::StreamAppend,
+    },
 };
 
 use crate::fuzz::{
+    changes,
     input::Input,
     values::{device_change, event, import, import_update, info, list, list_change, some},
 };
 
 /// The number of variants that [`command`] generates.
-const KINDS: u8 = 32;
+const KINDS: u8 = 34;
 
 pub(crate) fn command(input: &mut Input<'_>) -> Command {
     match input.byte() % KINDS {
@@ -108,6 +114,8 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
             Command::SwapClusterKeys { request: [input.byte(); 16], swap: Box::new(swap) }
         }
         31 => Command::ImportUpdate(Box::new(import_update(input))),
+        32 => changes::command(input),
+        33 => Command::Erasure(Box::new(erasure(input))),
         _ => Command::Once {
             key: std::array::from_fn(|_| input.byte()),
             count: u32::from(input.byte()),
@@ -132,6 +140,24 @@ pub(crate) fn change(input: &mut Input<'_>) -> ConversationChange {
         _ => ConversationAction::Remove,
     };
     ConversationChange { uid, channel, action }
+}
+
+fn erasure(input: &mut Input<'_>) -> ErasureCommand {
+    let (uid, channel, epoch) = (input.name(), input.channel(), input.number());
+    let fence = Fence { source: RaftGroupId(input.byte().into()), epoch };
+    let step = |step| ErasureCommand::Step(fence, step);
+    match input.byte() % 10 {
+        0 => ErasureCommand::Start { uid, keep_messages: input.bit() },
+        1 => ErasureCommand::Claim { epoch_min: epoch },
+        2 => ErasureCommand::Advance { epoch, uids: vec![uid], groups_done: input.byte().into() },
+        3 => ErasureCommand::Finish { epoch, uid },
+        4 => ErasureCommand::Prune { before_ms: input.number().cast_signed() },
+        5 => step(ErasureStep::Unlist { channel, list: list(input), uid }),
+        6 => step(ErasureStep::Detach { channel, uid }),
+        7 => step(ErasureStep::ClearLists { channel }),
+        8 => step(ErasureStep::DeleteKeys { prefix: text(input) }),
+        _ => step(ErasureStep::Seal),
+    }
 }
 
 fn text(input: &mut Input<'_>) -> String {

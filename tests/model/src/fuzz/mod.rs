@@ -1,5 +1,6 @@
 //! Turns arbitrary bytes into log entries and into event sequences for a node.
 
+mod changes;
 mod commands;
 pub mod entry;
 mod input;

@@ -93,6 +93,7 @@ impl Fixture {
             topic: "".into(),
             stream_no: "".into(),
             display_channel_id: None,
+            revision: None,
             payload: "text".into(),
         });
         let conn = ConnId::new(ShardId(0), 1, 1);

@@ -97,7 +97,17 @@ impl Stream {
     pub(crate) fn anchor(&mut self, from: &Name, message_id: i64) {
         self.head.from = from.clone();
         self.head.message_id = message_id;
+        if self.head.is_removed() {
+            self.head.size = 0;
+        }
         self.head_changed = true;
+    }
+
+    /// What remains after its message is removed. The counters continue if a new message takes over
+    /// the client message number.
+    pub(crate) fn to_removed(&self) -> Self {
+        let head = StreamHead { size: StreamHead::REMOVED, ..self.head.clone() };
+        Self { head, head_changed: true, ..Self::default() }
     }
 
     /// Tries to claim a client message number for `channel`. The head then names the owner.
@@ -159,6 +169,9 @@ impl Stream {
         append: Option<&StreamAppend>,
         time_ms: i64,
     ) -> Result<Applied, StreamError> {
+        if self.head.is_removed() {
+            return Err(StreamError::Closed);
+        }
         let digest = digest(event);
         let is_delta = event.action.is_delta();
         if let Some(state) = self.substreams.get(&event.substream) {

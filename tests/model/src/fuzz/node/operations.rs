@@ -10,12 +10,12 @@ use jindou_core::{
         row::SummaryQuery,
         stream::{StreamEvent, StreamKey},
     },
-    protocol::frame::{Connect, Flags, Frame, Recvack, Send, encode},
+    protocol::frame::{self, Connect, Flags, Frame, Recvack, Send, encode},
     request::{ApiSend, Request, Target},
 };
 
 use super::{Client, Node};
-use crate::fuzz::{input::Input, values};
+use crate::fuzz::{changes, input::Input, values};
 
 /// The X25519 base point, which is always a valid public key.
 const CLIENT_KEY: &str = "CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
@@ -27,7 +27,7 @@ const UPGRADE: &[u8] = b"GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\n\
 pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
     let operation = input.byte();
     let index = usize::from(input.byte()) % node.clients.len();
-    match operation % 24 {
+    match operation % 28 {
         0 => node.open(index, if input.bit() { Port::Ws } else { Port::Tcp }),
         1 => node.close(index),
         2 => {
@@ -37,7 +37,7 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
                 node.write(client, bytes);
             }
         }
-        3 | 4 => connect(node, index, input, operation % 24 == 3),
+        3 | 4 => connect(node, index, input, operation % 28 == 3),
         5..=8 => send(node, index, input),
         9 => acknowledge(node, index, input),
         10 => packet(node, index, input.bit(), b"{\"method\":\"ping\",\"id\":\"p\"}", &Frame::Ping),
@@ -90,6 +90,8 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
             let enabled = input.bit();
             (0..node.shards.len()).for_each(|shard| node.event(shard, Event::Hooks { enabled }));
         }
+        24..=26 => change(node, input),
+        27 => opt_in(node, index, input),
         _ => node.run(),
     }
     if operation & 0x80 == 0 {
@@ -235,6 +237,23 @@ fn acknowledge(node: &mut Node, index: usize, input: &mut Input<'_>) {
     packet(node, index, json, text.as_bytes(), &Frame::Recvack(ack));
 }
 
+/// Changes or queries a stored message, if there is one.
+fn change(node: &mut Node, input: &mut Input<'_>) {
+    let messages = &node.store.messages;
+    let stored = messages.values().nth(usize::from(input.byte()) % messages.len().max(1));
+    let (channel, id) = stored.map_or_else(|| (input.channel(), 1), |m| (m.channel.clone(), m.id));
+    node.request(Target::Id(channel.id.clone()), changes::request(input, channel, id));
+}
+
+fn opt_in(node: &mut Node, index: usize, input: &mut Input<'_>) {
+    let kind = "message_updates.enable";
+    let data = if input.bit() { br#"{"enabled":true}"# } else { input.bytes() };
+    let quoted = escaped(&String::from_utf8_lossy(data));
+    let text = format!(r#"{{"method":"event","params":{{"type":"{kind}","data":"{quoted}"}}}}"#);
+    let event = Frame::Event(frame::Event { id: "", kind, timestamp: 0, data });
+    packet(node, index, input.bit(), text.as_bytes(), &event);
+}
+
 /// Commits an entry from another leader, or arbitrary bytes.
 fn foreign_entry(node: &mut Node, raft_group: RaftGroupId, input: &mut Input<'_>) {
     let body = match input.byte() % 4 {
@@ -298,7 +317,7 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
                 client_msg_no: input.name(),
                 flags: input.byte() & 0x0f,
                 setting: input.byte(),
-                expire: 0,
+                expire: u32::from(input.byte() % 4),
                 recipients: input.bit().then(|| input.names()),
                 payload: input.bytes().to_vec().into(),
             };

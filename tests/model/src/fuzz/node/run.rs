@@ -20,6 +20,7 @@ pub fn run(data: &[u8]) {
         json_off: choice & 0xf8 == 0xf8,
         person_allow_off: choice & 8 == 0,
         manager_token: if choice & 16 == 0 { "" } else { "ann" }.into(),
+        expire_on: limits & 128 != 0,
         ..Settings::default()
     };
     if limits & 1 != 0 {

@@ -1,0 +1,204 @@
+//! Notifies online recipients of changes (docs/reference/client-protocol.md#change-notifications).
+//!
+//! A notification is an unstored message of its channel, so it is ordered with the channel's
+//! messages and counts against its window. It raises no webhook event, and a new leader does not
+//! redeliver it.
+
+use std::sync::Arc;
+
+use crate::{
+    model::{
+        change::{Change, ChangeEvent, ChangeKind, Operation},
+        channel_info::kind,
+        id::{ChannelId, Name, SYSTEM_UID, pair_of, person_peer},
+        message::{Message, flag},
+    },
+    peer::envelope::{Except, Part},
+    protocol::notification::{Notification, SyncFeed, UPDATED},
+    shard::{
+        cache::{Channel, StateCache},
+        context::Context,
+        delivery::Delivery,
+        replica::PendingDelivery,
+        task::{Completion, Task},
+    },
+    util::map::Map,
+};
+
+/// The recipients of a notification.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Audience {
+    channel: ChannelId,
+    /// `None`: all recipients of the channel.
+    user: Option<Name>,
+}
+
+/// A command that makes clients read a feed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct SyncCommand(Audience, SyncFeed);
+
+/// Merges identical sync commands. The first is sent immediately, and further ones at most once per
+/// housekeeping pass. The value is whether one is due.
+#[derive(Debug, Default)]
+pub(crate) struct SyncCommands(Map<SyncCommand, bool>);
+
+/// The most unmerged notifications that a change sends to all recipients.
+pub(super) fn count_of(change: &Change) -> usize {
+    let commands = usize::from(change.notify);
+    match &change.operation {
+        Operation::Edit { .. } => 1,
+        Operation::Revoke { ids } => ids.len() * (1 + commands),
+        Operation::Delete { ids, for_all: true } => ids.len(),
+        Operation::Trim { .. } => commands,
+        Operation::Delete { for_all: false, .. }
+        | Operation::React { .. }
+        | Operation::Pin { .. }
+        | Operation::MarkRead { .. }
+        | Operation::Clear { .. }
+        | Operation::SetPolicy(_)
+        | Operation::Maintain { .. }
+        | Operation::Erase { .. } => 0,
+    }
+}
+
+/// Queues the notifications of an event that the leader is applying.
+pub(in crate::shard) fn notify(
+    ctx: &mut Context,
+    channel: &mut Channel,
+    event: &ChangeEvent,
+    deliveries: &mut Vec<PendingDelivery>,
+) {
+    let ChangeEvent { kind, message_id, seq, version, .. } = *event;
+    let is_private = matches!(kind, ChangeKind::DeleteForUser | ChangeKind::ClearForUser);
+    let audience =
+        Audience { channel: channel.id.clone(), user: is_private.then(|| event.actor.clone()) };
+    let update = matches!(kind, ChangeKind::Edit | ChangeKind::Revoke | ChangeKind::Delete)
+        .then_some(Notification::Updated { message_id, seq, version });
+    let command = match kind {
+        ChangeKind::Revoke => Some(Notification::Revoke { message_id }),
+        ChangeKind::Edit | ChangeKind::Delete | ChangeKind::DeleteForUser | ChangeKind::Receipt => {
+            Some(Notification::Sync(SyncFeed::Extras))
+        }
+        ChangeKind::Reaction => Some(Notification::Sync(SyncFeed::Reactions)),
+        ChangeKind::Pin => Some(Notification::Sync(SyncFeed::Pins)),
+        // Clients erase everything, including a message stored since the change was planned.
+        ChangeKind::ClearForUser | ChangeKind::Trim => {
+            (seq >= channel.last_seq).then_some(Notification::Erase { floor: seq })
+        }
+    };
+    for notification in update.into_iter().chain(command.filter(|_| event.notify)) {
+        if let Notification::Sync(feed) = notification {
+            ctx.tasks.push_back(Task::SyncCommand(SyncCommand(audience.clone(), feed)));
+            continue;
+        }
+        for mut delivery in audience.deliveries(ctx, notification) {
+            delivery.recipients.get_or_insert_with(|| channel.plan(&ctx.settings));
+            deliveries.push(delivery);
+        }
+    }
+}
+
+impl Audience {
+    /// One delivery for each view of the channel.
+    fn deliveries(&self, ctx: &mut Context, notification: Notification) -> Vec<PendingDelivery> {
+        let users = match &self.user {
+            None if self.channel.kind == kind::PERSON => {
+                pair_of(&self.channel.id).into_iter().map(Some).collect()
+            }
+            user => vec![user.clone()],
+        };
+        let delivery = |user: Option<Name>| PendingDelivery {
+            message: Arc::new(message_of(ctx, &self.channel, user.as_ref(), notification)),
+            recipients: user.map(|uid| Part::plan(vec![uid], ctx.settings.raft_group_count)),
+            except: Except::None,
+        };
+        users.into_iter().map(delivery).collect()
+    }
+}
+
+/// Wraps a notification in a message. A non-zero seq is the last one that it may follow.
+fn message_of(
+    ctx: &mut Context,
+    channel: &ChannelId,
+    user: Option<&Name>,
+    notification: Notification,
+) -> Message {
+    let person = user.filter(|_| channel.kind == kind::PERSON);
+    let peer: Option<Name> = person.map(|uid| person_peer(&channel.id, uid).into());
+    // A RECV names a chat with oneself by its sender.
+    let from = peer.clone().filter(|peer| Some(peer) == user).unwrap_or_else(|| SYSTEM_UID.into());
+    let id = ctx.ids.next(ctx.now.unix_ms);
+    let mut message = Message {
+        id,
+        seq: if let Notification::Erase { floor } = notification { floor } else { 0 },
+        channel: channel.clone(),
+        from,
+        client_msg_no: id.to_string().into(),
+        flags: flag::NO_PERSIST | flag::SYNC_ONCE | flag::NOTIFICATION,
+        setting: 0,
+        expire: 0,
+        timestamp: ctx.now.unix_ms.div_euclid(1000),
+        topic: "".into(),
+        stream_no: "".into(),
+        display_channel_id: peer,
+        revision: None,
+        payload: bytes::Bytes::new(),
+    };
+    message.payload = notification.encode(message.sender_channel_id(), channel.kind).into();
+    if let Notification::Updated { .. } = notification {
+        message.flags |= flag::EVENT;
+        message.timestamp = ctx.now.unix_ms;
+        message.topic = UPDATED.into();
+        message.stream_no = message.client_msg_no.clone().into();
+    }
+    message
+}
+
+impl SyncCommand {
+    /// Delivers it to the current recipients, unless their channel's backlog is too long.
+    fn try_send(&self, ctx: &mut Context, cache: &mut StateCache, delivery: &mut Delivery) -> bool {
+        let Self(audience, feed) = self;
+        if audience.user.is_none()
+            && ctx.flow.notification_room(&audience.channel, ctx.now.mono_ms) == 0
+        {
+            return false;
+        }
+        for PendingDelivery { message, recipients, except } in
+            audience.deliveries(ctx, Notification::Sync(*feed))
+        {
+            delivery.deliver(ctx, cache, (message, recipients), (except, Completion::None));
+        }
+        true
+    }
+}
+
+impl SyncCommands {
+    pub(crate) fn send(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        delivery: &mut Delivery,
+        command: SyncCommand,
+    ) {
+        let is_due = self.0.contains_key(&command) || !command.try_send(ctx, cache, delivery);
+        self.0.insert(command, is_due);
+    }
+
+    /// Sends the merged commands. A former leader drops them, because its members may be stale.
+    pub(crate) fn flush(
+        &mut self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        delivery: &mut Delivery,
+    ) {
+        self.0.retain(|command, is_due| {
+            let is_active = *is_due && ctx.leads(ctx.raft_group_of(&command.0.channel.id));
+            *is_due = is_active && !command.try_send(ctx, cache, delivery);
+            is_active
+        });
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}

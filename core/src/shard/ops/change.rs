@@ -1,0 +1,175 @@
+//! Changes to stored messages, and queries of their feeds. `shard/changes` proposes the patches.
+
+use std::sync::Arc;
+
+use super::{
+    check_lease,
+    stream::mark_changed,
+    table::{Requires, commands, requests},
+    uids_size,
+};
+use crate::{
+    model::{
+        change::{CHANGES_FORMAT, ChangeEvent, ChangeResult, Patch, Query},
+        id::{ChannelId, Name},
+        message::SharedMessage,
+        row::{Read, Row},
+        stream::StreamKey,
+        webhook_event::{ChangeRecord, WebhookRecord},
+    },
+    peer::capabilities::CHANGES,
+    request::Failure,
+    shard::{
+        cache::{StateCache, stream::Stream},
+        changes::{self, notifications::notify, results},
+        replica::{ApplyContext, Outcome, RowKey},
+    },
+};
+
+requests! {
+    Change(change) => {
+        level: CHANGES,
+        requires: Requires::Format(CHANGES_FORMAT),
+        size: changes::size_of(change),
+        adds_data: change.operation.adds_data(),
+        serve: |shard, (caller, _)| {
+            let raft_group = shard.ctx.raft_group_of(&change.channel.id);
+            if check_lease(&mut shard.ctx, caller, raft_group) {
+                shard.changes.push(&mut shard.ctx, caller, *change);
+            }
+        },
+    }
+    Query(query) => {
+        level: CHANGES,
+        requires: Requires::Format(CHANGES_FORMAT),
+        size: if let Query::Traces { uids, .. } = &**query { uids_size(uids) } else { 0 },
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let raft_group = query.raft_group(shard.ctx.settings.raft_group_count);
+            let read = Read::Query(query, shard.ctx.change_time());
+            shard.read_for(caller, raft_group, read);
+        },
+    }
+}
+
+commands! {
+    Patch { patch, results } => {
+        format: CHANGES_FORMAT,
+        size: 96 + 48 * results.len() + patch.as_deref().map_or(0, Patch::size),
+        reads: |need| if let Some(patch) = patch {
+            need(RowKey::Channel(&patch.channel));
+            streams_of(patch).for_each(|(key, _)| need(RowKey::Stream(key)));
+        },
+        apply: |state| apply_batch(state, patch, &results),
+    }
+}
+
+/// The streams that a patch removes, with the ID of the message that each should extend.
+fn streams_of(patch: &Patch) -> impl Iterator<Item = (StreamKey, i64)> {
+    let streams = patch.closed_streams.iter().chain(&patch.deleted_streams);
+    streams.map(|(number, anchor)| (StreamKey::new(patch.channel.clone(), number.clone()), *anchor))
+}
+
+/// Applies all of a batch, or nothing if its plan is stale.
+fn apply_batch(
+    state: &mut ApplyContext<'_>,
+    patch: Option<Box<Patch>>,
+    results: &[([u8; 16], ChangeResult)],
+) -> Outcome {
+    let has_duplicate = results.iter().any(|(key, _)| results::find(state.replica, *key).is_some());
+    if has_duplicate || patch.as_ref().is_some_and(|patch| !is_current(state.cache, patch)) {
+        return Outcome::Failed(Failure::Conflict);
+    }
+    for (key, result) in results {
+        results::record(state.replica, *key, result);
+    }
+    if let Some(patch) = patch {
+        apply_patch(state, *patch);
+    }
+    Outcome::Done
+}
+
+/// Whether no other patch has been applied, and no message has taken over one of its streams.
+fn is_current(cache: &mut StateCache, patch: &Patch) -> bool {
+    let channel = cache.loaded_channel(&patch.channel);
+    channel.is_some_and(|channel| channel.history().counter == patch.expected_counter)
+        && streams_of(patch).all(|(key, anchor)| {
+            cache.loaded_stream(&key).is_some_and(|stream| stream.head.message_id == anchor)
+        })
+}
+
+fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
+    let ApplyContext { ctx, cache, replica, position, output, .. } = state;
+    let Patch { channel, state: new, .. } = patch;
+    let Some(old) = cache.change_channel(&channel, |channel| channel.replace_history(new)) else {
+        return;
+    };
+    let messages: Vec<SharedMessage> =
+        patch.messages.into_iter().map(|message| Arc::new(message.into())).collect();
+    if !messages.is_empty() || new.floor != old.floor || new.has_user_views {
+        cache.invalidate_history(&channel);
+    }
+    replica.redelivery.remove_content(&channel, &messages, &patch.closed_streams);
+    if ctx.leads(position.raft_group) {
+        ctx.metrics.message_changes += patch.events.len() as u64;
+        ctx.metrics.messages_trimmed += new.floor.saturating_sub(old.floor);
+    }
+    let rows = &mut output.rows;
+    rows.push(Row::HistoryState { channel: channel.clone(), state: new });
+    if new.swept > old.swept {
+        let channel = channel.clone();
+        rows.push(Row::DeleteMessages { channel, after: old.swept, through: new.swept });
+    }
+    rows.extend(messages.into_iter().map(Row::ReplaceMessage));
+    for (key, value) in patch.extras {
+        rows.push(Row::Extra { channel: channel.clone(), key, value });
+    }
+    for (number, _) in patch.closed_streams {
+        reset_stream(state, &channel, number, Stream::to_removed);
+    }
+    for (number, _) in patch.deleted_streams {
+        reset_stream(state, &channel, number, |_| Stream::default());
+    }
+    report(state, &channel, patch.events, patch.has_webhook);
+}
+
+/// Deletes a stream's rows, including those that this entry has yet to write.
+fn reset_stream(
+    state: &mut ApplyContext<'_>,
+    channel: &ChannelId,
+    client_msg_no: Name,
+    remainder: fn(&Stream) -> Stream,
+) {
+    let key = StreamKey::new(channel.clone(), client_msg_no);
+    if let Some(stream) = state.cache.loaded_stream(&key) {
+        *stream = remainder(stream);
+        mark_changed(&key, state.output);
+        state.output.rows.push(Row::DeleteStream(key));
+    }
+}
+
+/// Queues the notifications and webhook events of a patch.
+fn report(
+    state: &mut ApplyContext<'_>,
+    channel: &ChannelId,
+    events: Vec<ChangeEvent>,
+    has_webhook: bool,
+) {
+    let ApplyContext { ctx, cache, position, output, .. } = state;
+    // Clients keep no history of command channels.
+    if ctx.leads(position.raft_group)
+        && channel.command_base().is_none()
+        && let Some(channel) = cache.loaded_channel(channel)
+    {
+        for event in &events {
+            notify(ctx, channel, event, &mut output.deliveries);
+        }
+    }
+    if has_webhook {
+        let records =
+            events.into_iter().map(|event| ChangeRecord { channel: channel.clone(), event });
+        for record in records.filter(|record| record.kind().is_some()) {
+            output.webhook_events.push((WebhookRecord::Changed(Box::new(record)), None));
+        }
+    }
+}
