@@ -1,7 +1,7 @@
 //! Copies and verifies messages and their streams.
 //!
-//! Messages are immutable, so a process compares each one once. A stream is compared again while it
-//! may still change.
+//! v2.2.5 never changes a message, so a process compares each one once. A stream is compared again
+//! while it may still change.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -127,7 +127,7 @@ impl EventFeed for Feed {
         let bit = match event {
             WebhookEvent::Stored(_) => webhook_flag::STORED,
             WebhookEvent::Offline { .. } => webhook_flag::OFFLINE,
-            WebhookEvent::Status(_) => 0,
+            WebhookEvent::Status(_) | WebhookEvent::Changed(_) => 0,
         };
         self.subscriptions.load(Ordering::Relaxed) & bit != 0
     }
@@ -154,7 +154,7 @@ fn payload_size(event: &Dispatch) -> usize {
 fn stored(event: &Dispatch) -> Option<&SharedMessage> {
     match &event.event {
         WebhookEvent::Stored(message) => Some(message),
-        WebhookEvent::Offline { .. } | WebhookEvent::Status(_) => None,
+        WebhookEvent::Offline { .. } | WebhookEvent::Status(_) | WebhookEvent::Changed(_) => None,
     }
 }
 

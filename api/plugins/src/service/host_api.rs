@@ -222,7 +222,7 @@ async fn messages_of(
         from_start: true,
     };
     let to = Target::Id(channel.channel_id.as_str().into());
-    let reply = api.node().request(to, request).await;
+    let (reply, _) = api.node().request(to, request).await.unpack();
     if let Reply::Failed(failure) = reply {
         return Err(failed(failure));
     }

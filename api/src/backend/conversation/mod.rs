@@ -76,7 +76,7 @@ struct ItemJson<'a> {
     timestamp: i64,
     last_msg_seq: u64,
     last_client_msg_no: &'a str,
-    offset_msg_seq: i64,
+    offset_msg_seq: u64,
     readed_to_msg_seq: u64,
     version: i64,
     recents: RenderedMessages<'a>,
@@ -141,7 +141,7 @@ fn item<'a>(
         timestamp,
         last_msg_seq: last,
         last_client_msg_no: newest.map_or("", |message| &message.client_msg_no),
-        offset_msg_seq: 0,
+        offset_msg_seq: summary.floor,
         readed_to_msg_seq: read,
         version,
         recents: streams.render_all(&summary.recents, Detail::Full),
@@ -166,12 +166,14 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
             && (!body.exclude_channel_types.contains(&id.kind) || client_seqs.contains_key(id))
     });
     for view in &mut views {
-        let from = match client_seqs.get(&view.channel) {
-            Some(seq) if *seq > 0 => *seq,
+        let client_seq = client_seqs.get(&view.channel).copied().unwrap_or(0);
+        let from = match client_seq {
+            1.. => client_seq,
             _ if is_unread_only => view.row.read_position(),
             _ => 0,
         };
         view.after = from.max(view.row.deleted_to);
+        view.shows_changed_last = client_seq > view.row.deleted_to;
     }
     if body.page >= 1 || views.len() > api.settings.conversation_count_max {
         let keys = fetch_sort_keys(api, &uid, &views, deadline_ms).await?;
@@ -186,6 +188,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     shown.sort_by_key(|(_, (_, key))| Reverse(*key));
     let streams =
         MessageRenderer::load(api, found.iter().flat_map(|(summary, _)| &summary.recents)).await?;
+    let streams = streams.for_reader(api, &uid);
     let items = shown.into_iter().map(|(view, found)| item(&uid, view, found, &streams));
     Ok(list(items.collect()))
 }
@@ -202,9 +205,15 @@ struct ConversationView {
     row: Conversation,
     /// Only messages above this seq are shown.
     after: u64,
+    /// Whether the client displays message `after`, and needs it again if it is last and changed.
+    shows_changed_last: bool,
 }
 
 impl ConversationView {
+    fn new(channel: ChannelId, row: Conversation, after: u64) -> Self {
+        Self { channel, row, after, shows_changed_last: false }
+    }
+
     fn query(&self, count_max: usize) -> SummaryQuery {
         let (channel, read_to) = (self.channel.clone(), self.row.read_position());
         SummaryQuery { channel, after: self.after, count_max, read_to }
@@ -215,8 +224,9 @@ impl ConversationView {
 /// with the time in milliseconds.
 type SortKey = (i64, i64);
 
-fn sort_key(summary: &Summary) -> Option<SortKey> {
-    summary.recents.first().map(|newest| (newest.timestamp, newest.id))
+fn sort_key((view, summary): (&ConversationView, &Summary)) -> Option<SortKey> {
+    let is_shown = view.shows_changed_last || !summary.repeats_last;
+    summary.recents.first().filter(|_| is_shown).map(|newest| (newest.timestamp, newest.id))
 }
 
 /// Fetches summaries and sort keys. If a newest message did not fit in the reply, the keys are
@@ -231,12 +241,12 @@ async fn fetch_with_sort_keys(
     let queries = views.iter().map(|view| view.query(count_max)).collect();
     let found = summaries(api, uid, queries, deadline_ms).await?;
     let is_truncated = |(view, summary): (&ConversationView, &Summary)| {
-        summary.recents.is_empty() && summary.last_seq > view.after
+        summaries::is_truncated(summary, view.after)
     };
     let keys = if views.iter().zip(&found).any(is_truncated) {
         fetch_sort_keys(api, uid, views, deadline_ms).await?
     } else {
-        found.iter().map(sort_key).collect()
+        views.iter().zip(&found).map(sort_key).collect()
     };
     Ok(found.into_iter().zip(keys).collect())
 }
@@ -253,7 +263,7 @@ async fn fetch_sort_keys(
         ..view.query(1)
     };
     let summaries = summaries(api, uid, views.iter().map(query).collect(), deadline_ms).await?;
-    Ok(summaries.iter().map(sort_key).collect())
+    Ok(views.iter().zip(&summaries).map(sort_key).collect())
 }
 
 /// The newest `count_max` conversations, newest first.
@@ -287,7 +297,7 @@ async fn rows(api: &ApiState, uid: &Name) -> Result<Vec<ConversationView>, ApiEr
     let seen = rows
         .into_iter()
         .filter(|(channel, row)| channel.command_base().is_none() && !row.is_hidden());
-    Ok(seen.map(|(channel, row)| ConversationView { channel, row, after: 0 }).collect())
+    Ok(seen.map(|(channel, row)| ConversationView::new(channel, row, 0)).collect())
 }
 
 /// Keeps only the requested page, if any.
@@ -401,7 +411,7 @@ pub(crate) async fn sync_by_channels(api: &ApiState, req: &ApiRequest) -> ApiRes
     let unique: BTreeSet<&ChannelId> = wanted.iter().collect();
     let view = |channel: &ChannelId| {
         let row = rows.get(channel).copied().unwrap_or_default();
-        ConversationView { channel: channel.clone(), row, after: 0 }
+        ConversationView::new(channel.clone(), row, 0)
     };
     let views: Vec<ConversationView> = unique.into_iter().map(view).collect();
     let found = fetch_with_sort_keys(api, &uid, &views, recent_count, deadline_ms).await?;

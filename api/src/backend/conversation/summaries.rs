@@ -10,10 +10,11 @@ use jindou_core::{
         message::SharedMessage,
         row::{Summary, SummaryQuery},
     },
-    request::{Reply, Request, Target},
+    request::{Reply, Request, Selection, Target},
 };
 
 use crate::{
+    backend::message::read::read_as,
     protocol::response::{ApiError, RESPONSE_SIZE_MAX},
     state::ApiState,
 };
@@ -53,10 +54,8 @@ pub(crate) async fn summaries(
     while !pending.is_empty() {
         let requested = pending.len();
         fetch_from_groups(api, (uid, deadline_ms), &queries, pending, &mut summaries).await?;
-        let is_truncated = |(query, summary): (&SummaryQuery, &Summary)| {
-            summary.recents.is_empty() && summary.last_seq > query.after
-        };
-        let found = queries.iter().zip(&summaries).map(is_truncated).enumerate();
+        let found = queries.iter().zip(&summaries);
+        let found = found.map(|(query, summary)| is_truncated(summary, query.after)).enumerate();
         pending = found.filter(|(_, is_truncated)| *is_truncated).map(|(index, _)| index).collect();
         if is_last_try && pending.len() >= requested {
             return Err(ApiError::Static(RECENTS_ERROR));
@@ -68,14 +67,21 @@ pub(crate) async fn summaries(
         queries.iter_mut().for_each(|query| query.count_max = 1);
     }
     queries.iter_mut().zip(counts).for_each(|(query, count)| query.count_max = count);
-    add_older(api, &queries, &mut summaries, deadline_ms).await;
+    add_older(api, uid, &queries, &mut summaries, deadline_ms).await;
     Ok(summaries)
+}
+
+/// Whether the size limit cut off all messages of a summary.
+pub(super) fn is_truncated(summary: &Summary, after: u64) -> bool {
+    let has_messages = summary.repeats_last || summary.last_seq > after.max(summary.floor);
+    has_messages && summary.recents.is_empty()
 }
 
 /// Adds older messages that were truncated from replies, while they fit in the response. Stops at
 /// the first failed request.
 async fn add_older(
     api: &ApiState,
+    uid: &str,
     queries: &[SummaryQuery],
     summaries: &mut [Summary],
     deadline_ms: u64,
@@ -84,17 +90,13 @@ async fn add_older(
     for (query, summary) in queries.iter().zip(summaries) {
         while let Some(oldest) = summary.recents.last().map(|message| message.seq)
             && let Some(count_max @ 1..) = query.count_max.checked_sub(summary.recents.len())
-            && oldest > query.after.saturating_add(1)
+            && oldest > query.after.max(summary.floor).saturating_add(1)
             && size < RESPONSE_SIZE_MAX
         {
-            let channel = query.channel.clone();
-            let (target, first) = (Target::Id(channel.id.clone()), query.after + 1);
-            let last = oldest - 1;
-            let request = Request::Messages { channel, first, last, count_max, from_start: false };
-            let Reply::Messages(older) = api.node.request_until(deadline_ms, target, request).await
-            else {
-                return;
-            };
+            let (first, last) = (query.after + 1, oldest - 1);
+            let range = Selection::Range { first, last, count_max, from_start: false };
+            let (reply, _) = read_as(api, (uid, &query.channel), range, Some(deadline_ms)).await;
+            let Reply::Messages(older) = reply else { return };
             if older.is_empty() {
                 break;
             }
@@ -156,7 +158,7 @@ async fn fetch_cached(
     });
     for (indexes, reply) in join_all(requested).await {
         // Misses are fetched from the Raft groups later.
-        let Reply::CachedSummaries(cached_summaries) = reply else { continue };
+        let Reply::CachedSummaries(cached_summaries) = reply.unpack().0 else { continue };
         for (index, summary) in indexes.into_iter().zip(cached_summaries) {
             if let Some(cached) = cached.get_mut(index) {
                 *cached = summary;
@@ -187,7 +189,7 @@ async fn fetch_from_groups(
         let request = Request::Summaries { uid: uid.clone(), items };
         let reply =
             api.node.request_until(deadline_ms, Target::RaftGroup(raft_group), request).await;
-        (indexes, count, reply)
+        (indexes, count, reply.unpack().0)
     });
     for (indexes, count, reply) in join_all(requested).await {
         let Reply::Summaries(of_raft_group) = reply else {
@@ -216,7 +218,8 @@ mod tests {
     #[test]
     fn make_room_drops_older_messages() {
         let recents = || [2, 1].map(|seq| message(seq, "g", 2).into()).to_vec();
-        let summary = || Summary { last_seq: 2, own_seq: 0, recents: recents() };
+        let summary =
+            || Summary { last_seq: 2, own_seq: 0, recents: recents(), ..Summary::default() };
         let (mut few, mut many) = (vec![summary(), summary()], vec![summary(); 5]);
         // Each message has two bytes.
         assert!(make_room(&mut few, 9) && few.iter().all(|summary| summary.recents.len() == 2));

@@ -11,7 +11,7 @@ use jindou_core::{
         id::{NodeId, ShardAddr, ShardId},
         message::SharedMessage,
     },
-    request::Failure,
+    request::{Failure, Visibility},
 };
 use proptest::prelude::*;
 
@@ -57,7 +57,7 @@ fn summary(logs: &Logs, uid: &Name, query: &SummaryQuery) -> Summary {
             SharedMessage::make_mut(message).from = uid.clone();
         }
     }
-    Summary { last_seq: *last, own_seq: *own, recents }
+    Summary { last_seq: *last, own_seq: *own, recents, ..Summary::default() }
 }
 
 pub(super) fn row(read_to: u64, deleted_to: u64) -> Conversation {
@@ -445,10 +445,10 @@ fn mock_matches_store_semantics() {
 fn oversized_response_prefers_newest_messages() {
     let fixture = with_conversations(Vec::new(), Vec::new());
     let streams = block_on(MessageRenderer::load(&fixture.api.state, [])).unwrap();
-    let view = ConversationView { channel: group("g"), row: row(0, 0), after: 0 };
+    let view = ConversationView::new(group("g"), row(0, 0), 0);
     let recents: Vec<SharedMessage> = [3, 2, 1].map(|seq| message(seq, "g", 2).into()).to_vec();
     let one = object::size(&recents[0]);
-    let found = (Summary { last_seq: 3, own_seq: 0, recents }, None);
+    let found = (Summary { last_seq: 3, own_seq: 0, recents, ..Summary::default() }, None);
     // A channel may be named several times.
     let counts = |size_max| {
         let item = || item("u", &view, &found, &streams);
@@ -485,4 +485,41 @@ fn conversation_with_truncated_messages_is_listed_and_counted() {
     assert_eq!(synced(&fixture, r#"{"uid":"b","msg_count":1}"#), listed);
     let (uid, new) = ("b".into(), message(0, "small", 2));
     assert_eq!(block_on(fixture.api.unread_total(&uid, &new)), Some(6));
+}
+
+#[test]
+fn changed_last_message_is_repeated_only_if_the_client_displays_it() {
+    let sync = |row: Conversation, fields: &str| {
+        let is_cut_off = std::cell::Cell::new(true);
+        let fixture = Fixture::with_responder(move |_, request| match request {
+            Request::Conversations { .. } => Reply::Conversations(vec![(group("g"), row)]),
+            _ => {
+                // The first reply has no room for the message.
+                let last = (!is_cut_off.take()).then(|| message(3, "g", 2).to_deleted().into());
+                let recents = Vec::from_iter(last);
+                let summary =
+                    Summary { last_seq: 3, recents, repeats_last: true, ..Summary::default() };
+                Reply::Summaries(vec![summary]).pack(Visibility::default())
+            }
+        });
+        synced(&fixture, &format!(r#"{{"uid":"b","msg_count":5,{fields}}}"#))
+    };
+    let up_to_date = r#""last_msg_seqs":"g:2:3""#;
+    assert_eq!(sync(row(3, 0), up_to_date), [item_of("g", 0, 3, 3, &[3])]);
+    assert_eq!(sync(row(3, 3), up_to_date), [], "the conversation is deleted");
+    assert_eq!(sync(row(3, 0), r#""only_unread":1"#), []);
+}
+
+#[test]
+fn floor_counts_as_read_in_the_total() {
+    let respond = responder(vec![(group("g"), row(1, 0))], vec![(group("g"), 9, 0)]);
+    let fixture = Fixture::with_responder(move |target, request| {
+        let mut reply = respond(target, request);
+        if let Reply::Summaries(summaries) = &mut reply {
+            summaries[0].floor = 6;
+        }
+        reply.pack(Visibility::default())
+    });
+    assert_eq!(block_on(fixture.api.unread_total(&"b".into(), &message(9, "g", 2))), Some(3));
+    assert!(fixture.last_request().1.contains("last_seq: 9, read_to: 6"));
 }

@@ -20,7 +20,7 @@ pub(super) fn last_and_read(uid: &str, row: Conversation, summary: &Summary) -> 
     let is_own = newest.is_some_and(|message| &*message.from == uid && uid != SYSTEM_UID);
     // Sending a message marks it and all earlier ones as read.
     let own = if is_own { last } else { summary.own_seq.min(last) };
-    (last, row.read_position().max(own))
+    (last, row.read_position().max(own).max(summary.floor))
 }
 
 impl ApiState {
@@ -37,6 +37,13 @@ impl ApiState {
         self.count_unread(uid, new).await
     }
 
+    /// Drops a user's cached total after their floor has risen. If that fails, the total still
+    /// expires shortly.
+    pub(crate) async fn invalidate_unread(&self, uid: &Name) {
+        let request = Request::InvalidateUnread { uid: uid.clone() };
+        self.node.request(Target::Id(uid.clone()), request).await;
+    }
+
     /// Counts across all conversations and caches the result.
     async fn count_unread(&self, uid: &Name, new: Option<(ChannelId, u64)>) -> Option<u64> {
         let deadline_ms = self.deadline_ms();
@@ -51,7 +58,7 @@ impl ApiState {
         let views: Vec<ConversationView> = rows
             .into_iter()
             .filter(|(channel, row)| is_counted(channel) && !row.is_hidden())
-            .map(|(channel, row)| ConversationView { channel, row, after: row.deleted_to })
+            .map(|(channel, row)| ConversationView::new(channel, row, row.deleted_to))
             .collect();
         let queries = views.iter().map(|view| view.query(1)).collect();
         let summaries = summaries(self, uid, queries, deadline_ms).await.ok()?;

@@ -15,14 +15,14 @@ use jindou_core::{
         message::SharedMessage,
         row::{Conversation, SummaryQuery},
     },
-    request::{Reply, Request, Target},
+    request::{Reply, Request, Selection, Target},
 };
 
 use crate::{
     backend::{
         conversation::{CONVERSATIONS_ERROR, summaries::RECENTS_ERROR},
         ids::is_blank,
-        message::object::MessageJson,
+        message::{object::MessageJson, read::read_as},
         stream::{Detail, renderer::MessageRenderer},
     },
     json::body,
@@ -133,17 +133,16 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let rows = reader.positions(api).await?;
     let mut messages: Vec<SharedMessage> = Vec::new();
     let mut positions = Vec::new();
-    let mut size = 0;
+    let (mut size, deadline_ms) = (0, api.deadline_ms());
     for (channel, row) in with_pending_commands(api, &reader.uid, &rows).await? {
         if messages.len() >= limit || size >= SIZE_MAX {
             break;
         }
-        let mut found =
-            fetch_after(api, channel.clone(), row.read_to, limit - messages.len()).await?;
+        let limits = (limit - messages.len(), deadline_ms);
+        let (found, last) = fetch_missing(api, (&reader.uid, &channel), row, limits).await?;
         // Only fetched commands may be acknowledged.
-        let Some(last) = found.last() else { continue };
-        positions.push((channel, last.seq));
-        found.retain(|message| !row.has(message.seq));
+        let Some(last) = last else { continue };
+        positions.push((channel, last));
         size += found.iter().map(|message| message.payload.len()).sum::<usize>();
         messages.extend(found);
     }
@@ -174,7 +173,8 @@ pub(crate) async fn ack(api: &ApiState, req: &ApiRequest) -> ApiResult {
     write_result(&reply, "消息同步回执失败！")
 }
 
-/// The rows whose channel has commands past their position. Sends one request per Raft group.
+/// The rows whose channel has commands past their position, which is raised to the floor. Sends
+/// one request per Raft group.
 async fn with_pending_commands(
     api: &ApiState,
     uid: &Name,
@@ -196,7 +196,7 @@ async fn with_pending_commands(
             })
             .collect();
         let request = Request::Summaries { uid: uid.clone(), items };
-        (rows, api.node.request(Target::RaftGroup(raft_group), request).await)
+        (rows, api.node.request(Target::RaftGroup(raft_group), request).await.unpack().0)
     });
     let mut pending = Vec::new();
     for (rows, reply) in join_all(requests).await {
@@ -206,28 +206,49 @@ async fn with_pending_commands(
         if summaries.len() != rows.len() {
             return Err(ApiError::Internal);
         }
-        let found = rows.into_iter().zip(&summaries);
-        let found = found.filter(|((_, row), summary)| summary.last_seq > row.read_to);
-        pending.extend(found.map(|(row, _)| row.clone()));
+        for ((channel, row), summary) in rows.into_iter().zip(&summaries) {
+            let row = row.read(summary.floor);
+            if summary.last_seq > row.read_to {
+                pending.push((channel.clone(), row));
+            }
+        }
     }
     pending.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok(pending)
 }
 
-async fn fetch_after(
+/// A channel's oldest unacknowledged commands, and the last seq examined. Reads past expired ones,
+/// because clients stop at an empty response without acknowledging it.
+async fn fetch_missing(
     api: &ApiState,
-    channel: ChannelId,
-    read_to: u64,
-    count_max: usize,
-) -> Result<Vec<SharedMessage>, ApiError> {
-    let target = Target::Id(channel.id.clone());
-    let first = read_to.saturating_add(1);
-    let request = Request::Messages { channel, first, last: u64::MAX, count_max, from_start: true };
-    let reply = api.node.request(target, request).await;
-    if let Reply::Messages(found) = reply {
-        Ok(found)
-    } else {
-        Err(ApiError::from_reply(&reply, RECENTS_ERROR))
+    view: (&str, &ChannelId),
+    mut position: CommandPosition,
+    (limit, deadline_ms): (usize, u64),
+) -> Result<(Vec<SharedMessage>, Option<u64>), ApiError> {
+    let (mut found, mut last, mut size, mut count_max) = (Vec::new(), None, 0, limit);
+    loop {
+        let first = position.read_to.saturating_add(1);
+        let range = Selection::Range { first, last: u64::MAX, count_max, from_start: true };
+        let (reply, _) = read_as(api, view, range, None).await;
+        let Reply::Messages(page) = reply else {
+            return Err(ApiError::from_reply(&reply, RECENTS_ERROR));
+        };
+        let has_tombstones = page.iter().any(|message| message.is_tombstone());
+        for message in page {
+            let is_missing = !message.is_tombstone() && !position.has(message.seq);
+            (last, position) = (Some(message.seq), position.read(message.seq));
+            if is_missing {
+                size += message.payload.len();
+                found.push(message);
+            }
+            if found.len() >= limit {
+                return Ok((found, last));
+            }
+        }
+        if !has_tombstones || size >= SIZE_MAX || api.node.now().mono_ms >= deadline_ms {
+            return Ok((found, last));
+        }
+        count_max = (4 * count_max).min(LIMIT_MAX);
     }
 }
 

@@ -1,5 +1,6 @@
 //! A cache of serialized messages. Most reads fetch the same recent messages of busy channels, and
-//! their JSON is identical for all readers.
+//! their JSON is identical for all readers. An entry is used only for an equal message, so changes
+//! need no invalidation.
 
 use std::{cell::RefCell, rc::Rc, sync::Arc};
 
@@ -15,51 +16,67 @@ const SIZE_MAX: usize = 8 << 20;
 /// Larger payloads are not cached: serializing them costs little more than a copy.
 const PAYLOAD_SIZE_MAX: usize = 4 << 10;
 
-/// One shard's cache, keyed by message ID.
+/// One shard's cache, keyed by message ID and by whether the sender is the reader's peer.
 #[derive(Debug, Default)]
 pub(crate) struct MessageJsonCache(RefCell<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    entries: Map<i64, (SharedMessage, Rc<str>)>,
+    entries: Map<(i64, bool), Entry>,
     size: usize,
 }
 
+#[derive(Debug)]
+struct Entry {
+    message: SharedMessage,
+    /// Replaces the channel ID.
+    peer: Option<Box<str>>,
+    text: Rc<str>,
+}
+
 impl MessageJsonCache {
-    /// The serialized [`MessageJson::new`] of a message, or `None` if it is too large to cache.
-    pub(crate) fn get_or_insert(&self, message: &SharedMessage) -> Option<Rc<str>> {
+    /// The serialized [`MessageJson::for_peer`] of a message, or `None` if it is too large to cache.
+    pub(crate) fn get_or_insert(&self, message: &SharedMessage, reader: &str) -> Option<Rc<str>> {
         if message.payload.len() > PAYLOAD_SIZE_MAX {
             return None;
         }
+        let peer = object::peer_id(message, reader);
+        let key = (message.id, peer == Some(&*message.from));
         let mut cache = self.0.borrow_mut();
-        if let Some((known, text)) = cache.entries.get(&message.id)
+        if let Some(known) = cache.entries.get(&key)
             // Messages from peers are new allocations each time.
-            && (Arc::ptr_eq(known, message) || known == message)
+            && (Arc::ptr_eq(&known.message, message) || known.message == *message)
+            && known.peer.as_deref() == peer
         {
-            return Some(text.clone());
+            return Some(known.text.clone());
         }
-        let json = to_json_with_capacity(&MessageJson::new(message), object::size(message));
+        let json = MessageJson::new(message).for_peer(reader);
+        let json = to_json_with_capacity(&json, object::size(message));
         let text: Rc<str> = std::str::from_utf8(&json).ok()?.into();
-        cache.put(message.clone(), text.clone());
+        let (message, peer) = (message.clone(), peer.map(Box::from));
+        cache.put(key, Entry { message, peer, text: text.clone() });
         Some(text)
     }
 }
 
 impl Inner {
-    fn put(&mut self, message: SharedMessage, text: Rc<str>) {
-        self.size += size(&message, &text);
-        if let Some((old, text)) = self.entries.insert(message.id, (message, text)) {
-            self.size -= size(&old, &text);
+    fn put(&mut self, key: (i64, bool), entry: Entry) {
+        self.size += entry.size();
+        if let Some(old) = self.entries.insert(key, entry) {
+            self.size -= old.size();
         }
         while self.size > SIZE_MAX {
-            let Some((_, (old, text))) = self.entries.swap_remove_index(0) else { break };
-            self.size -= size(&old, &text);
+            let Some((_, old)) = self.entries.swap_remove_index(0) else { break };
+            self.size -= old.size();
         }
     }
 }
 
-fn size(message: &SharedMessage, text: &str) -> usize {
-    320 + message.payload.len() + text.len()
+impl Entry {
+    fn size(&self) -> usize {
+        let peer = self.peer.as_deref().map_or(0, str::len);
+        320 + self.message.payload.len() + peer + self.text.len()
+    }
 }
 
 #[cfg(test)]
@@ -73,15 +90,30 @@ mod tests {
     fn json_is_reused_only_for_identical_message() {
         let cache = MessageJsonCache::default();
         let first: SharedMessage = message(1, "g", 2).into();
-        let text = cache.get_or_insert(&first).unwrap();
+        let text = cache.get_or_insert(&first, "").unwrap();
         assert_eq!(text.as_bytes(), to_json(&MessageJson::new(&first)));
         let again = SharedMessage::new((*first).clone());
-        assert!(Rc::ptr_eq(&text, &cache.get_or_insert(&again).unwrap()));
+        assert!(Rc::ptr_eq(&text, &cache.get_or_insert(&again, "").unwrap()));
         let mut other = (*first).clone();
         other.payload = "another".into();
-        let other = cache.get_or_insert(&other.into()).unwrap();
+        let other = cache.get_or_insert(&other.into(), "").unwrap();
         assert_ne!(text, other);
         assert_eq!(cache.0.borrow().entries.len(), 1);
+    }
+
+    #[test]
+    fn revision_and_peer_select_the_json() {
+        let cache = MessageJsonCache::default();
+        let original = message(1, "b@a", 1);
+        let mut revised = original.to_deleted();
+        revised.payload = original.payload.clone();
+        for message in [original.clone(), revised, original].map(SharedMessage::new) {
+            for (reader, shown) in [("", "b"), ("b", "a"), ("a", "b"), ("b", "a"), ("", "b")] {
+                let text = cache.get_or_insert(&message, reader).unwrap();
+                assert!(text.contains(&format!(r#""channel_id":"{shown}""#)), "{reader}: {text}");
+                assert_eq!(text.contains("is_deleted"), message.is_deleted());
+            }
+        }
     }
 
     #[test]
@@ -91,14 +123,14 @@ mod tests {
         large.payload = vec![7; PAYLOAD_SIZE_MAX].into();
         for id in 0..2_000 {
             large.id = id;
-            assert!(cache.get_or_insert(&large.clone().into()).is_some());
+            assert!(cache.get_or_insert(&large.clone().into(), "").is_some());
         }
         let kept = cache.0.borrow();
-        let sum: usize = kept.entries.values().map(|(message, text)| size(message, text)).sum();
+        let sum: usize = kept.entries.values().map(Entry::size).sum();
         assert_eq!(kept.size, sum);
         assert!((SIZE_MAX / 2..=SIZE_MAX).contains(&sum));
         drop(kept);
         large.payload = vec![7; PAYLOAD_SIZE_MAX + 1].into();
-        assert!(cache.get_or_insert(&large.into()).is_none());
+        assert!(cache.get_or_insert(&large.into(), "").is_none());
     }
 }

@@ -5,14 +5,17 @@ use std::collections::VecDeque;
 
 use jindou_core::{
     model::{channel_info::kind, id::ChannelId, message::SharedMessage, row::MessageSelector},
-    request::{Reply, Request, Target},
+    request::{Reply, Selection},
 };
 use serde::Serialize;
 
 use crate::{
     backend::{
         ids::{is_blank, read_channel},
-        message::object::{self, MessageJson},
+        message::{
+            object::{self, MessageJson},
+            read::read_as,
+        },
     },
     json::body,
     protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response, status},
@@ -74,12 +77,14 @@ pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let ids = body.message_ids.into_iter().map(MessageSelector::Id);
     let numbers = body.client_msg_nos.into_iter().filter(|number| !number.is_empty());
     let numbers = numbers.map(|number| MessageSelector::Newest(number.into()));
-    let found = find(api, channel, seqs.chain(ids).chain(numbers).collect()).await?;
+    let selectors = seqs.chain(ids).chain(numbers).collect();
+    let found = find(api, (&body.login_uid, &channel), selectors).await?;
+    let reader = if api.settings.peer_channel_id_on { body.login_uid.as_str() } else { "" };
     Ok(json_response(&FoundJson {
         start_message_seq: 0,
         end_message_seq: 0,
         more: 0,
-        messages: found.iter().map(|message| MessageJson::new(message)).collect(),
+        messages: found.iter().map(|message| MessageJson::new(message).for_peer(reader)).collect(),
     }))
 }
 
@@ -103,7 +108,7 @@ pub(crate) async fn message(api: &ApiState, req: &ApiRequest) -> ApiResult {
         (0, number) => MessageSelector::Newest(number.into()),
         (id, _) => MessageSelector::Id(id),
     };
-    one(api, channel, selectors).await
+    one(api, (&body.login_uid, &channel), selectors).await
 }
 
 /// GET /message/byclientmsgno: the oldest message with that number. Person channels are named by
@@ -123,11 +128,12 @@ pub(crate) async fn by_client_msg_no(api: &ApiState, req: &ApiRequest) -> ApiRes
     }
     // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, kind::GROUP)?;
-    one(api, ChannelId::new(id, channel_kind), MessageSelector::Oldest(number.into())).await
+    let channel = ChannelId::new(id, channel_kind);
+    one(api, ("", &channel), MessageSelector::Oldest(number.into())).await
 }
 
-async fn one(api: &ApiState, channel: ChannelId, selectors: MessageSelector) -> ApiResult {
-    let found = find(api, channel, vec![selectors]).await?;
+async fn one(api: &ApiState, view: (&str, &ChannelId), selectors: MessageSelector) -> ApiResult {
+    let found = find(api, view, vec![selectors]).await?;
     Ok(found
         .first()
         .map_or_else(|| status(404), |message| json_response(&MessageJson::new(message))))
@@ -137,15 +143,14 @@ async fn one(api: &ApiState, channel: ChannelId, selectors: MessageSelector) -> 
 /// requested again.
 async fn find(
     api: &ApiState,
-    channel: ChannelId,
+    view: (&str, &ChannelId),
     selectors: Vec<MessageSelector>,
 ) -> Result<Vec<SharedMessage>, ApiError> {
     let (mut messages, mut size) = (Vec::new(), 0);
     let mut rest = VecDeque::from(selectors);
     while !rest.is_empty() {
         let selectors = rest.iter().cloned().collect();
-        let request = Request::Find { channel: channel.clone(), selectors };
-        let reply = api.node.request(Target::Id(channel.id.clone()), request).await;
+        let (reply, _) = read_as(api, view, Selection::Find(selectors), None).await;
         let Reply::Found(found) = reply else {
             return Err(ApiError::from_reply(&reply, ""));
         };
@@ -165,6 +170,8 @@ async fn find(
 #[cfg(test)]
 mod tests {
     #![expect(clippy::panic, reason = "tests")]
+    use jindou_core::request::{Request, Target};
+
     use super::*;
     use crate::testing::{Fixture, err, message};
 

@@ -5,19 +5,24 @@ use jindou_core::model::{
     id::{COMMAND_SUFFIX, SYSTEM_UID},
     message::{Message, flag},
 };
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::{
-    backend::stream::json::{EventMeta, SyncHint},
+    backend::{
+        ids::display_id,
+        stream::json::{EventMeta, SyncHint},
+    },
     json::{Base64, Quoted, is_zero},
 };
 
 /// A message as returned to backends.
 #[derive(Serialize)]
 pub(crate) struct MessageJson<'a> {
+    #[serde(skip)]
+    message: &'a Message,
     header: Header,
     setting: u8,
-    message_id: i64,
+    message_id: Integer<i64>,
     message_idstr: Quoted,
     client_msg_no: &'a str,
     #[serde(skip_serializing_if = "is_zero")]
@@ -33,7 +38,7 @@ pub(crate) struct MessageJson<'a> {
     pub(crate) event_meta: Option<EventMeta<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) event_sync_hint: Option<SyncHint<'a>>,
-    message_seq: u64,
+    message_seq: Integer<u64>,
     from_uid: &'a str,
     channel_id: &'a str,
     channel_type: u8,
@@ -42,6 +47,62 @@ pub(crate) struct MessageJson<'a> {
     expire: u32,
     timestamp: i64,
     payload: Base64<'a>,
+    // Not a flattened `RevisionJson`, which would make the serializer escape every key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<Integer<u64>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    updated_at_ms: Option<i64>,
+    #[serde(skip_serializing_if = "is_zero")]
+    revoke: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revoker: Option<&'a str>,
+    #[serde(skip_serializing_if = "is_zero")]
+    is_deleted: u8,
+}
+
+/// The fields that only changed messages have.
+#[derive(Default, Serialize)]
+pub(crate) struct RevisionJson<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<Integer<u64>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    updated_at_ms: Option<i64>,
+    #[serde(skip_serializing_if = "is_zero")]
+    revoke: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revoker: Option<&'a str>,
+    #[serde(skip_serializing_if = "is_zero")]
+    is_deleted: u8,
+}
+
+impl<'a> RevisionJson<'a> {
+    pub(crate) fn new(message: &'a Message) -> Self {
+        let Some(revision) = &message.revision else { return Self::default() };
+        // Expiry and per-user deletion create no version.
+        let has_version = revision.version > 0;
+        Self {
+            version: has_version.then_some(Integer::Quoted(revision.version)),
+            updated_at_ms: has_version.then_some(revision.updated_ms),
+            revoke: revision.revoker.is_some().into(),
+            revoker: revision.revoker.as_deref(),
+            is_deleted: revision.is_deleted.into(),
+        }
+    }
+}
+
+/// An integer as a JSON number or string.
+enum Integer<T> {
+    Plain(T),
+    Quoted(T),
+}
+
+impl<T: Serialize + itoa::Integer + Copy> Serialize for Integer<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Plain(value) => value.serialize(serializer),
+            Self::Quoted(value) => serializer.serialize_str(itoa::Buffer::new().format(*value)),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -72,16 +133,33 @@ impl<'a> MessageJson<'a> {
         Self::with_ids(message, &message.from, sent_to)
     }
 
+    /// Names a person channel by the reader's peer instead of the receiver.
+    pub(crate) fn for_peer(self, reader: &str) -> Self {
+        Self { channel_id: peer_id(self.message, reader).unwrap_or(self.channel_id), ..self }
+    }
+
+    /// Writes `message_id` and `message_seq` as strings.
+    pub(crate) fn with_quoted_ids(self) -> Self {
+        Self {
+            message_id: Integer::Quoted(self.message.id),
+            message_seq: Integer::Quoted(self.message.seq),
+            ..self
+        }
+    }
+
     fn with_ids(message: &'a Message, from_uid: &'a str, channel_id: &'a str) -> Self {
         let has = |flag: u8| u8::from(message.flags & flag != 0);
+        let RevisionJson { version, updated_at_ms, revoke, revoker, is_deleted } =
+            RevisionJson::new(message);
         Self {
+            message,
             header: Header {
                 no_persist: has(flag::NO_PERSIST),
                 red_dot: has(flag::RED_DOT),
                 sync_once: has(flag::SYNC_ONCE),
             },
             setting: message.setting,
-            message_id: message.id,
+            message_id: Integer::Plain(message.id),
             message_idstr: Quoted(message.id),
             client_msg_no: &message.client_msg_no,
             end: 0,
@@ -90,7 +168,7 @@ impl<'a> MessageJson<'a> {
             stream_data: String::new(),
             event_meta: None,
             event_sync_hint: None,
-            message_seq: message.seq,
+            message_seq: Integer::Plain(message.seq),
             from_uid,
             channel_id,
             channel_type: message.channel.kind,
@@ -98,6 +176,11 @@ impl<'a> MessageJson<'a> {
             expire: message.expire,
             timestamp: message.timestamp,
             payload: Base64(&message.payload),
+            version,
+            updated_at_ms,
+            revoke,
+            revoker,
+            is_deleted,
         }
     }
 }
@@ -107,7 +190,15 @@ pub(crate) fn size(message: &Message) -> usize {
     let names: [&str; _] =
         [&message.client_msg_no, &message.from, &message.channel.id, &message.topic];
     let names: usize = names.iter().map(|name| name.len()).sum();
-    320 + names + message.payload.len().div_ceil(3) * 4
+    let revision = message.revision.as_ref();
+    let revision = revision.map_or(0, |it| 64 + it.revoker.as_deref().map_or(0, str::len));
+    320 + names + revision + message.payload.len().div_ceil(3) * 4
+}
+
+/// The reader's peer; `None` outside person channels and for an empty reader.
+pub(crate) fn peer_id<'a>(message: &'a Message, reader: &str) -> Option<&'a str> {
+    let has_peer = message.channel.kind == kind::PERSON && !reader.is_empty();
+    has_peer.then(|| display_id(reader, &message.channel))
 }
 
 /// For a person channel, the recipient: the last part of the stored ID that is not the sender.
@@ -130,7 +221,7 @@ fn receiver<'a>(stored: &'a str, from_uid: &str) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use jindou_core::model::id::ChannelId;
+    use jindou_core::model::{change::Revision, id::ChannelId};
 
     use super::*;
     use crate::{json::to_json, testing::message};
@@ -173,12 +264,28 @@ mod tests {
             topic: "".into(),
             stream_no: "".into(),
             display_channel_id: None,
+            revision: None,
             payload: (&br#"{"type":1,"content":"hello"}"#[..]).into(),
         };
         assert_eq!(
             to_json(&MessageJson::new(&message)),
             r#"{"header":{"no_persist":0,"red_dot":1,"sync_once":0},"setting":0,"message_id":1895423981234176000,"message_idstr":"1895423981234176000","client_msg_no":"4d1c8c4bd9c1417f9ed5ddf6f2a7be0b0","message_seq":12,"from_uid":"u1","channel_id":"u2","channel_type":1,"expire":0,"timestamp":1735689600,"payload":"eyJ0eXBlIjoxLCJjb250ZW50IjoiaGVsbG8ifQ=="}"#
         );
+    }
+
+    #[test]
+    fn revision_fields_follow_the_payload() {
+        let edited = Revision { version: 2, updated_ms: 9, ..Revision::default() };
+        let revoked = Revision { revoker: Some("b".into()), ..edited.clone() };
+        for (revision, end) in [
+            (edited, r#"=","version":"2","updated_at_ms":9}"#),
+            (revoked, r#"=","version":"2","updated_at_ms":9,"revoke":1,"revoker":"b"}"#),
+            (Revision { is_deleted: true, ..Revision::default() }, r#"=","is_deleted":1}"#),
+        ] {
+            let message = Message { revision: Some(Box::new(revision)), ..message(1, "g", 2) };
+            let json = to_json(&MessageJson::new(&message));
+            assert!(json.ends_with(end.as_bytes()), "{json:?}");
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use jindou_core::{
         message::SharedMessage,
         row::SummaryQuery,
     },
-    request::{Reply, Request, Target},
+    request::{Reply, Selection},
 };
 use serde::Serialize;
 
@@ -20,7 +20,10 @@ use crate::{
             CHANNEL_COUNT_MAX, RECENT_COUNT_DEFAULT,
             summaries::{RECENT_TOTAL_MAX, RECENTS_ERROR, summaries},
         },
-        message::object::{self, MessageJson},
+        message::{
+            object::{self, MessageJson},
+            read::read_as,
+        },
     },
     json::body,
     protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
@@ -88,7 +91,7 @@ pub(crate) async fn sync_messages(api: &ApiState, req: &ApiRequest) -> ApiResult
     let found: BTreeMap<&ChannelId, _> = unique.keys().zip(&found).collect();
     let mut oldest = BTreeMap::new();
     if !is_newest {
-        oldest = oldest_of(api, &unique, count).await?;
+        oldest = oldest_of(api, &uid, &unique, count).await?;
     }
     let mut left = RESPONSE_SIZE_MAX;
     let mut has_room = |message: &&SharedMessage| {
@@ -126,6 +129,7 @@ pub(crate) async fn sync_messages(api: &ApiState, req: &ApiRequest) -> ApiResult
 /// The oldest messages of each channel from its seq, up to the response size limit.
 async fn oldest_of(
     api: &ApiState,
+    uid: &str,
     channels: &BTreeMap<ChannelId, u64>,
     count_max: usize,
 ) -> Result<BTreeMap<ChannelId, Vec<SharedMessage>>, ApiError> {
@@ -137,15 +141,9 @@ async fn oldest_of(
             break;
         }
         let requests = window.iter().map(|(channel, seq)| async move {
-            let target = Target::Id(channel.id.clone());
-            let request = Request::Messages {
-                channel: (*channel).clone(),
-                first: **seq,
-                last: u64::MAX,
-                count_max,
-                from_start: true,
-            };
-            ((*channel).clone(), api.node.request(target, request).await)
+            let range =
+                Selection::Range { first: **seq, last: u64::MAX, count_max, from_start: true };
+            ((*channel).clone(), read_as(api, (uid, channel), range, None).await.0)
         });
         for (channel, reply) in join_all(requests).await {
             let Reply::Messages(messages) = reply else {
@@ -161,7 +159,7 @@ async fn oldest_of(
 #[cfg(test)]
 mod tests {
     #![expect(clippy::panic, clippy::wildcard_enum_match_arm, reason = "tests")]
-    use jindou_core::model::row::Summary;
+    use jindou_core::{model::row::Summary, request::Request};
 
     use super::*;
     use crate::testing::{Fixture, err, message, read_log};
@@ -177,7 +175,7 @@ mod tests {
                     let range = (item.after + 1, u64::MAX);
                     let mut recents = read_log(&item.channel, 9, range, item.count_max, false);
                     recents.reverse();
-                    Summary { last_seq: 9, own_seq: 7, recents }
+                    Summary { last_seq: 9, own_seq: 7, recents, ..Summary::default() }
                 };
                 Reply::Summaries(items.iter().map(summary).collect())
             }
@@ -218,7 +216,12 @@ mod tests {
                 let summary = |item: &SummaryQuery| {
                     let mut large = message(1, &item.channel.id, 2);
                     large.payload = vec![0; 30 << 20].into();
-                    Summary { last_seq: 1, own_seq: 0, recents: vec![large.into()] }
+                    Summary {
+                        last_seq: 1,
+                        own_seq: 0,
+                        recents: vec![large.into()],
+                        ..Summary::default()
+                    }
                 };
                 Reply::Summaries(items.iter().map(summary).collect())
             }

@@ -58,7 +58,7 @@ fn key_of(uid: &str, plugin_no: &str) -> Option<String> {
 }
 
 /// The key prefix of a user's bindings. It is unambiguous because JSON strings are self-delimiting.
-fn prefix_of(uid: &str) -> Option<String> {
+pub(crate) fn prefix_of(uid: &str) -> Option<String> {
     if uid.is_empty() {
         return Some(KEY_PREFIX.to_owned());
     }

@@ -34,6 +34,8 @@ const STREAMS_SIZE_MAX: usize = 16 << 20;
 pub(crate) struct MessageRenderer {
     pub(super) views: BTreeMap<StreamKey, StreamView>,
     cache: Rc<MessageJsonCache>,
+    /// The user whose peer names a person channel; empty if the receiver does.
+    reader: String,
 }
 
 impl MessageRenderer {
@@ -48,7 +50,8 @@ impl MessageRenderer {
             let raft_group = api.node.raft_group_of(&key.channel.id);
             by_raft_group.entry(raft_group).or_default().push(key);
         }
-        let mut streams = Self { views: BTreeMap::new(), cache: api.message_cache.clone() };
+        let cache = api.message_cache.clone();
+        let mut streams = Self { views: BTreeMap::new(), cache, reader: String::new() };
         let mut left = STREAMS_SIZE_MAX;
         let requests = by_raft_group.into_iter().map(|(raft_group, keys)| async move {
             // Each Raft group is read sequentially, in replies that fit on a link.
@@ -66,12 +69,18 @@ impl MessageRenderer {
         Ok(streams)
     }
 
+    /// Applies the setting `peerChannelIdOn`.
+    pub(crate) fn for_reader(self, api: &ApiState, reader: &str) -> Self {
+        if api.settings.peer_channel_id_on { Self { reader: reader.into(), ..self } } else { self }
+    }
+
     /// Renders a message with its stream state.
     pub(crate) fn render<'a>(&'a self, message: &'a Message, detail: Detail) -> MessageJson<'a> {
-        match self.view_of(message) {
+        let json = match self.view_of(message) {
             Some(view) => render_with_stream(message, view, detail),
             None => MessageJson::new(message),
-        }
+        };
+        json.for_peer(&self.reader)
     }
 
     fn view_of(&self, message: &Message) -> Option<&StreamView> {
@@ -139,7 +148,8 @@ pub(crate) struct RenderedMessage<'a> {
 impl Serialize for RenderedMessage<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { message, streams, detail } = *self;
-        match (!message.is_stream()).then(|| streams.cache.get_or_insert(message)).flatten() {
+        let cached = || streams.cache.get_or_insert(message, &streams.reader);
+        match (!message.is_stream()).then(cached).flatten() {
             Some(text) => Verbatim(&text).serialize(serializer),
             None => streams.render(message, detail).serialize(serializer),
         }

@@ -49,7 +49,7 @@ struct ConversationJson {
 impl ConversationJson {
     fn new(found: &ConversationSummary, summary: &Summary, zone: Zone) -> Self {
         let ConversationSummary { uid, channel, conversation: row } = found;
-        let (last, read) = (summary.last_seq, row.read_to.max(summary.own_seq));
+        let (last, read) = (summary.last_seq, row.read_to.max(summary.own_seq).max(summary.floor));
         let is_command = channel.command_base().is_some();
         Self {
             id: row_id(&[uid.as_bytes(), &[channel.kind], channel.id.as_bytes()]),
@@ -180,6 +180,7 @@ async fn summaries(api: &ApiState, rows: &[ConversationSummary]) -> Result<Vec<S
             api.node.request(Target::RaftGroup(*raft_group), request)
         });
         for ((_, indexes), reply) in batch.iter().zip(join_all(requests).await) {
+            let (reply, _) = reply.unpack();
             let Reply::Summaries(of_group) = reply else {
                 return Err(ApiError::from_reply(&reply, ""));
             };

@@ -23,7 +23,7 @@ use super::{
     scan,
 };
 use crate::{
-    backend::ids::check_text,
+    backend::{ids::check_text, message::object::RevisionJson},
     json::{Base64, ParseError},
     protocol::{
         response::{ApiError, ApiResult, json_response},
@@ -54,6 +54,8 @@ struct MessageJson<'a> {
     /// The Raft term, which is not stored with messages here.
     term: u64,
     is_stream: u8,
+    #[serde(flatten)]
+    revision: RevisionJson<'a>,
 }
 
 impl<'a> MessageJson<'a> {
@@ -72,6 +74,7 @@ impl<'a> MessageJson<'a> {
             expire: message.expire,
             term: 1,
             is_stream: (message.setting & setting::STREAM != 0).into(),
+            revision: RevisionJson::new(message),
         }
     }
 }
@@ -144,6 +147,11 @@ fn filter(api: &ApiState, req: &ApiRequest) -> Result<MessageFilter, ApiError> {
     }
     let id = Some(req.query.signed("message_id")).filter(|id| *id != 0);
     Ok(MessageFilter { from, client_msg_no, id, payload: payload.into() })
+}
+
+/// Storage matches the stored payload of a message that already reads as a tombstone.
+fn drop_expired_matches(found: &mut Vec<SharedMessage>, filter: &MessageFilter) {
+    found.retain(|message| !message.is_deleted() || filter.matches(message));
 }
 
 /// The top-ranked messages found so far.
@@ -229,9 +237,10 @@ async fn search_all(
                         continue;
                     }
                 };
-                let ScanPage { rows: ScanRows::Messages(found), next } = page else {
+                let ScanPage { rows: ScanRows::Messages(mut found), next } = page else {
                     return Err(ApiError::Internal);
                 };
+                drop_expired_matches(&mut found, &filter);
                 if let Some(worst) = best.add(found) {
                     if newest_first {
                         above = above.max(worst);
@@ -295,6 +304,7 @@ async fn search_channel(
             return Err(ApiError::Internal);
         };
         found.retain(is_on_page);
+        drop_expired_matches(&mut found, &filter);
         best.add(found);
         after = match next {
             Some(next) => Some(next),

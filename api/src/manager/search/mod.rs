@@ -38,7 +38,7 @@ pub(crate) use self::replicas::StatusBody;
 /// Scans one page from a Raft group's leader.
 async fn scan(api: &ApiState, scan: Scan) -> Result<ScanPage, ApiError> {
     let target = Target::RaftGroup(scan.raft_group);
-    let reply = api.node.request(target, Request::Scan(Box::new(scan))).await;
+    let (reply, _) = api.node.request(target, Request::Scan(Box::new(scan))).await.unpack();
     let Reply::Scanned(page) = reply else { return Err(ApiError::from_reply(&reply, "")) };
     Ok(*page)
 }

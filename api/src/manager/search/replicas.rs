@@ -261,7 +261,7 @@ async fn summaries(
     let query = |channel| SummaryQuery { channel, after: 0, count_max: 1, read_to: u64::MAX };
     let items = channels.into_iter().map(query).collect();
     let request = Request::Summaries { uid: Name::from(""), items };
-    let reply = api.node.request(Target::RaftGroup(raft_group), request).await;
+    let (reply, _) = api.node.request(Target::RaftGroup(raft_group), request).await.unpack();
     if let Reply::Summaries(summaries) = reply {
         Ok(summaries)
     } else {

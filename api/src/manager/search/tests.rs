@@ -369,7 +369,8 @@ fn conversations_are_paged_with_unread_counts() {
             Reply::Conversations((1..=5).rev().map(row).collect())
         }
         Request::Summaries { items, .. } => {
-            let summary = |_| Summary { last_seq: 9, own_seq: 4, recents: Vec::new() };
+            let summary =
+                |_| Summary { last_seq: 9, own_seq: 4, recents: Vec::new(), ..Summary::default() };
             Reply::Summaries(items.iter().map(summary).collect())
         }
         other => panic!("{other:?}"),
@@ -393,7 +394,8 @@ fn channel_status_preserves_request_order() {
         if *to == Target::RaftGroup(RaftGroupId::of("b", 64)) {
             return Reply::Failed(Failure::NoLeader);
         }
-        let summary = |_| Summary { last_seq: 9, own_seq: 0, recents: Vec::new() };
+        let summary =
+            |_| Summary { last_seq: 9, own_seq: 0, recents: Vec::new(), ..Summary::default() };
         Reply::Summaries(items.iter().map(summary).collect())
     });
     let body = r#"{"channels":[{"channel_id":"b","channel_type":2},{"channel_id":"a"}]}"#;

@@ -141,6 +141,14 @@ impl<K: Hash + Eq + Clone, V, W> ClockCache<K, V, W> {
         })
     }
 
+    /// Removes a value if it is loaded.
+    pub(crate) fn remove(&mut self, key: &K) {
+        if let Some(CacheEntry::Ready { size, .. }) = self.entries.get(key) {
+            self.size -= size;
+            self.entries.swap_remove(key);
+        }
+    }
+
     /// Removes the matching loaded values. For matching values still loading, removes the `stale`
     /// waiters.
     pub(crate) fn forget(&mut self, matches: impl Fn(&K) -> bool, stale: impl Fn(&W) -> bool) {

@@ -6,6 +6,9 @@
 //! ([`Request::CachedSummaries`](crate::request::Request)), and queries Raft groups only for misses.
 //! A truncated list takes two passes: the newest message of every conversation, then the details of
 //! the few returned.
+//!
+//! Messages are cached as stored, next to the floor and the readers' own views. A patch that changes
+//! any of these drops the channel.
 
 use std::hash::BuildHasher as _;
 
@@ -19,12 +22,12 @@ use crate::{
     model::{
         id::{ChannelId, Name},
         message::SharedMessage,
-        row::{Summary, SummaryQuery},
+        row::{ChannelView, Summary, SummaryQuery},
     },
     util::map::Map,
 };
 
-/// The maximum number of users per channel whose last sent seq is cached.
+/// The maximum number of users per channel whose last sent seq or view is cached.
 const READER_COUNT_MAX: usize = 1_024;
 /// The number of version counters. Channels may share one.
 const COUNTER_COUNT: usize = 4_096;
@@ -36,6 +39,34 @@ struct CachedHistory {
     tail: Tail,
     /// The last seq sent by each reader; 0 if none.
     own_seqs: Map<Name, u64>,
+    /// What all readers have in common.
+    view: ChannelView,
+    /// Empty unless the channel has per-user views.
+    user_views: Map<Name, UserView>,
+}
+
+/// A reader's floor, and their deletions from seq `first` on.
+#[derive(Clone, Copy, Debug)]
+struct UserView {
+    floor: u64,
+    first: u64,
+    /// Bit `n` is set if seq `first + n` is deleted. No later message is.
+    hidden: u64,
+}
+
+impl UserView {
+    /// `view` describes the seqs `first..=last_seq`.
+    fn new(view: &ChannelView, first: u64, last_seq: u64) -> Self {
+        let first = first.max(last_seq.saturating_sub(u64::from(u64::BITS - 1)));
+        let seqs = view.hidden.iter().filter(|seq| (first..=last_seq).contains(seq));
+        let hidden = seqs.fold(0, |bits, seq| bits | (1 << (seq - first)));
+        Self { floor: view.floor, first, hidden }
+    }
+
+    fn hidden_seqs(self) -> Vec<u64> {
+        let bits = 0..u64::from(u64::BITS - self.hidden.leading_zeros());
+        bits.filter(|bit| self.hidden & (1 << bit) != 0).map(|bit| self.first + bit).collect()
+    }
 }
 
 /// The histories of recently read channels, bounded in bytes.
@@ -45,7 +76,7 @@ pub(crate) struct HistoryCache {
     counters: Box<[u32]>,
 }
 
-/// A channel's message counter when a read began. If it is unchanged when the rows arrive, they are
+/// A channel's write counter when a read began. If it is unchanged when the rows arrive, they are
 /// still the end of the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HistoryVersion(u32);
@@ -57,12 +88,32 @@ impl Default for HistoryCache {
 }
 
 impl CachedHistory {
-    fn new(last_seq: u64) -> Self {
-        Self { last_seq, tail: Tail::default(), own_seqs: Map::default() }
+    fn new(last_seq: u64, view: ChannelView) -> Self {
+        let (own_seqs, user_views) = (Map::default(), Map::default());
+        Self { last_seq, tail: Tail::default(), own_seqs, view, user_views }
     }
 
     fn size(&self) -> usize {
-        160 + self.tail.size() + 80 * self.own_seqs.len()
+        256 + self.tail.size() + 80 * self.own_seqs.len() + 96 * self.user_views.len()
+    }
+
+    /// The reader's view, and the lowest seq that it describes; `None` if it needs a storage read.
+    fn view_of(&self, reader: &Name) -> Option<(ChannelView, u64)> {
+        if !self.view.depends_on(reader) {
+            return Some((self.view.without_reader(), 0));
+        }
+        let user = self.user_views.get(reader)?;
+        let view = ChannelView { floor: user.floor, hidden: user.hidden_seqs(), ..self.view };
+        Some((view, user.first))
+    }
+
+    /// The messages in a range, if all are cached and none is below `seq_min`.
+    fn range(&self, window: SeqRange, seq_min: u64) -> Option<Vec<SharedMessage>> {
+        match window.resolve(self.last_seq) {
+            Some((low, _)) if low < seq_min => None,
+            Some(ends) => Some(self.tail.range(ends)?.cloned().collect()),
+            None => Some(Vec::new()),
+        }
     }
 
     /// The last seq that the user sent, exact above `read_to`; `None` if that needs a storage read.
@@ -79,10 +130,7 @@ impl CachedHistory {
 impl HistoryCache {
     /// Appends a newly stored message.
     pub(crate) fn push(&mut self, message: &SharedMessage) {
-        let index = counter_index(&message.channel);
-        if let Some(counter) = self.counters.get_mut(index) {
-            *counter = counter.wrapping_add(1);
-        }
+        self.advance_version(&message.channel);
         let Some(end) = self.channels.get(&message.channel) else { return };
         end.last_seq = message.seq;
         end.tail.push(message.clone());
@@ -90,6 +138,18 @@ impl HistoryCache {
             *own_seq = message.seq;
         }
         self.channels.resize(&message.channel, CachedHistory::size);
+    }
+
+    /// Invalidates a channel, and the results of its in-flight reads.
+    pub(crate) fn invalidate(&mut self, channel: &ChannelId) {
+        self.advance_version(channel);
+        self.channels.remove(channel);
+    }
+
+    fn advance_version(&mut self, channel: &ChannelId) {
+        if let Some(counter) = self.counters.get_mut(counter_index(channel)) {
+            *counter = counter.wrapping_add(1);
+        }
     }
 
     /// The channel's current version, for [`Self::insert_messages`] and [`Self::insert_summary`].
@@ -102,31 +162,34 @@ impl HistoryCache {
         Some(self.channels.get(channel)?.last_seq)
     }
 
-    /// The messages in a range, if all are cached.
+    /// The messages in a range that are above the reader's floor, if all are cached.
     pub(crate) fn messages(
         &mut self,
+        reader: &Name,
         channel: &ChannelId,
         window: SeqRange,
-    ) -> Option<Vec<SharedMessage>> {
+    ) -> Option<(Vec<SharedMessage>, ChannelView)> {
         let end = self.channels.get(channel)?;
-        match window.resolve(end.last_seq) {
-            Some(ends) => end.tail.range(ends).map(|found| found.cloned().collect()),
-            None => Some(Vec::new()),
-        }
+        let (view, seq_min) = end.view_of(reader)?;
+        let first = window.first.max(view.floor.saturating_add(1));
+        Some((end.range(SeqRange { first, ..window }, seq_min)?, view))
     }
 
     /// A conversation summary, if it can be built from the cache.
-    pub(crate) fn summary(&mut self, uid: &Name, query: &SummaryQuery) -> Option<Summary> {
+    pub(crate) fn summary(
+        &mut self,
+        uid: &Name,
+        query: &SummaryQuery,
+    ) -> Option<(Summary, ChannelView)> {
         let end = self.channels.get(&query.channel)?;
         let own_seq = if query.is_metadata_only() { 0 } else { end.own_seq(uid, query.read_to)? };
-        let first = query.after.saturating_add(1);
+        let (view, seq_min) = end.view_of(uid)?;
+        let first = view.summary_after(query, end.last_seq).saturating_add(1);
         let window =
             SeqRange { first, last: u64::MAX, count_max: query.count_max, from_start: false };
-        let recents = match window.resolve(end.last_seq) {
-            Some(ends) => end.tail.range(ends)?.rev().cloned().collect(),
-            None => Vec::new(),
-        };
-        Some(Summary { last_seq: end.last_seq, own_seq, recents })
+        let mut recents = end.range(window, seq_min)?;
+        recents.reverse();
+        Some((Summary { last_seq: end.last_seq, own_seq, recents, ..Summary::default() }, view))
     }
 
     /// Caches the result of a read that extended to the channel's latest message.
@@ -134,34 +197,33 @@ impl HistoryCache {
         &mut self,
         channel: &ChannelId,
         version: HistoryVersion,
+        reader: (&Name, &ChannelView),
         messages: &[SharedMessage],
     ) {
         if let Some(newest) = messages.last()
             && self.version(channel) == version
         {
-            self.insert(channel, newest.seq, messages.iter());
+            self.insert(channel, newest.seq, reader, messages.iter());
         }
     }
 
-    /// Caches a summary read from storage. Without `uid`, no per-user state is cached.
+    /// Caches a summary read from storage.
     pub(crate) fn insert_summary(
         &mut self,
-        channel: &ChannelId,
+        query: &SummaryQuery,
         version: HistoryVersion,
-        uid: Option<&Name>,
+        (uid, view): (&Name, &ChannelView),
         summary: &Summary,
     ) {
+        let channel = &query.channel;
         if self.version(channel) != version {
             return;
         }
-        self.insert(channel, summary.last_seq, summary.recents.iter().rev());
-        if let Some(uid) = uid
+        self.insert(channel, summary.last_seq, (uid, view), summary.recents.iter().rev());
+        if !query.is_metadata_only()
             && let Some(end) = self.channels.get(channel)
         {
-            if end.own_seqs.len() >= READER_COUNT_MAX {
-                end.own_seqs.swap_remove_index(0);
-            }
-            end.own_seqs.insert(uid.clone(), summary.own_seq);
+            insert_bounded(&mut end.own_seqs, uid, summary.own_seq);
             self.channels.resize(channel, CachedHistory::size);
         }
     }
@@ -170,19 +232,25 @@ impl HistoryCache {
         &mut self,
         channel: &ChannelId,
         last_seq: u64,
+        (reader, view): (&Name, &ChannelView),
         messages: impl ExactSizeIterator<Item = &'a SharedMessage>,
     ) {
         if self.channels.get(channel).is_none() {
-            let end = CachedHistory::new(last_seq);
-            let size = end.size();
-            self.channels.put(channel, end, size);
+            self.channels.put(channel, CachedHistory::new(last_seq, view.without_reader()), 0);
         }
-        if let Some(end) = self.channels.get(channel)
-            && messages.len() > end.tail.count()
-        {
+        let Some(end) = self.channels.get(channel) else { return };
+        let mut messages = messages.peekable();
+        if view.depends_on(reader) {
+            let first = messages.peek().map_or(last_seq.saturating_add(1), |oldest| oldest.seq);
+            let user = UserView::new(view, first, last_seq);
+            if end.user_views.get(reader).is_none_or(|known| user.first < known.first) {
+                insert_bounded(&mut end.user_views, reader, user);
+            }
+        }
+        if messages.len() > end.tail.count() {
             end.tail = Tail::of(messages);
-            self.channels.resize(channel, CachedHistory::size);
         }
+        self.channels.resize(channel, CachedHistory::size);
     }
 
     /// Invalidates the matching channels, and the results of all in-flight reads.
@@ -207,6 +275,13 @@ impl HistoryCache {
     pub(crate) fn size(&self) -> usize {
         self.channels.size()
     }
+}
+
+fn insert_bounded<T>(readers: &mut Map<Name, T>, reader: &Name, value: T) {
+    if readers.len() >= READER_COUNT_MAX {
+        readers.swap_remove_index(0);
+    }
+    readers.insert(reader.clone(), value);
 }
 
 fn counter_index(channel: &ChannelId) -> usize {
@@ -239,7 +314,7 @@ mod tests {
         uid: &str,
         query: &SummaryQuery,
     ) -> Option<(u64, Vec<u64>)> {
-        let summary = recents.summary(&uid.into(), query)?;
+        let (summary, _) = recents.summary(&uid.into(), query)?;
         Some((summary.own_seq, summary.recents.iter().map(|message| message.seq).collect()))
     }
 
@@ -248,8 +323,13 @@ mod tests {
         let mut recents = HistoryCache::default();
         let version = recents.version(&channel());
         let newest = vec![message(9, "eve"), message(8, "bob")];
-        let summary = Summary { last_seq: 9, own_seq: 8, recents: newest };
-        recents.insert_summary(&channel(), version, Some(&"bob".into()), &summary);
+        let summary = Summary { last_seq: 9, own_seq: 8, recents: newest, ..Summary::default() };
+        recents.insert_summary(
+            &query(0, 2, 0),
+            version,
+            (&"bob".into(), &ChannelView::default()),
+            &summary,
+        );
         recents
     }
 
@@ -280,36 +360,59 @@ mod tests {
     fn position_only_read_does_not_cache_own_seq() {
         let mut recents = HistoryCache::default();
         let version = recents.version(&channel());
-        let summary = Summary { last_seq: 9, own_seq: 0, recents: vec![message(9, "eve")] };
-        recents.insert_summary(&channel(), version, None, &summary);
+        let summary = Summary {
+            last_seq: 9,
+            own_seq: 0,
+            recents: vec![message(9, "eve")],
+            ..Summary::default()
+        };
         let index = query(0, 1, SummaryQuery::METADATA_ONLY);
+        recents.insert_summary(&index, version, (&"bob".into(), &ChannelView::default()), &summary);
         assert_eq!(cached(&mut recents, "bob", &index), Some((0, vec![9])));
         assert_eq!(cached(&mut recents, "bob", &query(0, 1, 0)), None);
     }
 
     #[test]
     fn stale_read_is_not_cached() {
+        let reader = (&Name::from("bob"), &ChannelView::default());
         let mut recents = HistoryCache::default();
         let version = recents.version(&channel());
         recents.push(&message(2, "bob"));
-        recents.insert_messages(&channel(), version, &[message(1, "bob")]);
+        recents.insert_messages(&channel(), version, reader, &[message(1, "bob")]);
         assert_eq!(cached(&mut recents, "bob", &query(0, 1, 0)), None);
         let version = recents.version(&channel());
         recents.forget(|_| true);
-        recents.insert_messages(&channel(), version, &[message(1, "bob"), message(2, "bob")]);
+        recents.insert_messages(
+            &channel(),
+            version,
+            reader,
+            &[message(1, "bob"), message(2, "bob")],
+        );
         assert_eq!(cached(&mut recents, "bob", &query(0, 1, 0)), None);
+    }
+
+    #[test]
+    fn user_view_keeps_newest_deletions() {
+        let view = ChannelView { hidden: vec![5, 36, 37, 100], ..ChannelView::default() };
+        let user = UserView::new(&view, 1, 100);
+        assert_eq!((user.first, user.hidden_seqs()), (37, vec![37, 100]));
     }
 
     #[test]
     fn readers_are_bounded() {
         let mut recents = read_by_bob();
-        let summary = Summary { last_seq: 9, own_seq: 1, recents: Vec::new() };
+        let summary =
+            Summary { last_seq: 9, own_seq: 1, recents: Vec::new(), ..Summary::default() };
+        let view = ChannelView { has_user_views: true, ..ChannelView::default() };
         for reader in 0..2 * READER_COUNT_MAX {
             let version = recents.version(&channel());
-            recents.insert_summary(&channel(), version, Some(&reader.to_string().into()), &summary);
+            let reader = Name::from(reader.to_string());
+            recents.insert_summary(&query(0, 1, 0), version, (&reader, &view), &summary);
         }
         let own_seqs = recents.channels.get(&channel()).map_or(0, |end| end.own_seqs.len());
         assert_eq!(own_seqs, READER_COUNT_MAX);
+        let views = recents.channels.get(&channel()).map_or(0, |end| end.user_views.len());
+        assert_eq!(views, READER_COUNT_MAX);
         recents.shrink(0, false);
         recents.shrink(0, false);
         assert_eq!(recents.size(), 0);

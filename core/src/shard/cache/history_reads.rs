@@ -3,29 +3,32 @@
 //!
 //! [`history`]: super::history
 
-use super::{ReadPurpose, SeqRange, StateCache, history::HistoryVersion};
+use super::{
+    ReadPurpose, SeqRange, StateCache,
+    history::HistoryVersion,
+    history_replies::{
+        REPLY_SIZE_MAX, content_size, reply_found, reply_messages, reply_streams, reply_summaries,
+        visible_summary,
+    },
+};
 use crate::{
     model::{
         id::{ChannelId, Name, RaftGroupId},
-        message::SharedMessage,
-        row::{Read, Summary, SummaryQuery},
+        row::{Read, Rows, SummaryQuery, ViewedRows},
     },
-    request::Reply,
+    request::{Failure, Reply, Visibility},
     shard::{context::Context, routing::Caller},
 };
 
-/// The maximum payload bytes in a reply to another node: a link's limit, less room for other
-/// fields.
-const REPLY_SIZE_MAX: usize = 8 << 20;
-
-/// An in-flight storage read of messages.
+/// An in-flight storage read of messages or their streams.
 #[derive(Debug)]
 pub(crate) struct MessagesRead {
     pub(crate) caller: Caller,
     /// Whether truncation keeps the start of the range rather than its end.
     from_start: bool,
-    /// The channel and its version when the read began, if the read extends to the latest message.
-    end_of: Option<(ChannelId, HistoryVersion)>,
+    /// The channel, its version when the read began and the reader, if the read extends to the
+    /// latest message.
+    end_of: Option<(ChannelId, HistoryVersion, Name)>,
 }
 
 /// An in-flight storage read of conversation summaries.
@@ -33,46 +36,63 @@ pub(crate) struct MessagesRead {
 pub(crate) struct SummariesRead {
     pub(crate) caller: Caller,
     uid: Name,
-    /// Each channel, its version, and whether only its position is needed.
-    channels: Vec<(ChannelId, HistoryVersion, bool)>,
+    /// Each query, and its channel's version when the read began.
+    queries: Vec<(SummaryQuery, HistoryVersion)>,
 }
 
 impl StateCache {
-    /// Reads messages from the cache, falling back to storage.
+    /// Drops a channel's cached history after its messages, floor or per-user views have changed.
+    pub(crate) fn invalidate_history(&mut self, channel: &ChannelId) {
+        self.history.invalidate(channel);
+    }
+
+    /// Reads messages from the cache, falling back to storage. The reader may be empty.
     pub(crate) fn read_messages(
         &mut self,
         ctx: &mut Context,
         caller: Caller,
-        (channel, window): (ChannelId, SeqRange),
+        (reader, channel, window): (Name, ChannelId, SeqRange),
     ) {
         let SeqRange { first, last, count_max, from_start } = window;
-        if let Some(messages) = self.history.messages(&channel, window) {
-            return reply_messages(ctx, caller, messages, from_start);
+        if let Some(found) = self.history.messages(&reader, &channel, window) {
+            return reply_messages(ctx, caller, found, from_start);
         }
         let goes_to_end =
             !from_start && last >= self.history.last_seq(&channel).unwrap_or(u64::MAX);
-        let end_of = goes_to_end.then(|| (channel.clone(), self.history.version(&channel)));
+        let end_of =
+            goes_to_end.then(|| (channel.clone(), self.history.version(&channel), reader.clone()));
         let raft_group = channel.raft_group(ctx.settings.raft_group_count);
-        let read = Read::Messages { channel, first, last, count_max, from_start };
-        self.read(
-            ctx,
-            raft_group,
-            read,
-            ReadPurpose::Messages(MessagesRead { caller, from_start, end_of }),
-        );
+        let read = Box::new(Read::Messages { channel, first, last, count_max, from_start });
+        let purpose = ReadPurpose::Messages(MessagesRead { caller, from_start, end_of });
+        self.read(ctx, raft_group, Read::Viewed { reader, read }, purpose);
     }
 
-    pub(crate) fn on_messages(
+    /// Serves a [`Read::Find`] or [`Read::Streams`]. The reader may be empty.
+    pub(crate) fn read_uncached(
         &mut self,
         ctx: &mut Context,
-        read: MessagesRead,
-        messages: Vec<SharedMessage>,
+        caller: Caller,
+        (raft_group, reader, read): (RaftGroupId, Name, Read),
     ) {
+        let purpose =
+            ReadPurpose::Messages(MessagesRead { caller, from_start: true, end_of: None });
+        self.read(ctx, raft_group, Read::Viewed { reader, read: Box::new(read) }, purpose);
+    }
+
+    pub(crate) fn on_messages(&mut self, ctx: &mut Context, read: MessagesRead, rows: ViewedRows) {
         let MessagesRead { caller, from_start, end_of } = read;
-        if let Some((channel, version)) = end_of {
-            self.history.insert_messages(&channel, version, &messages);
+        let ViewedRows { rows, mut views, anchors } = rows;
+        match (rows, views.pop()) {
+            (Rows::Messages(messages), Some(view)) => {
+                if let Some((channel, version, reader)) = end_of {
+                    self.history.insert_messages(&channel, version, (&reader, &view), &messages);
+                }
+                reply_messages(ctx, caller, (messages, view), from_start);
+            }
+            (Rows::Found(found), Some(view)) => reply_found(ctx, caller, (found, view)),
+            (Rows::Streams(streams), _) => reply_streams(ctx, caller, streams, anchors),
+            _ => ctx.reply(caller, Reply::Failed(Failure::Storage)),
         }
-        reply_messages(ctx, caller, messages, from_start);
     }
 
     /// Reads conversation summaries for channels in one Raft group.
@@ -82,47 +102,38 @@ impl StateCache {
         caller: Caller,
         (raft_group, uid, items): (RaftGroupId, Name, Vec<SummaryQuery>),
     ) {
-        let known = items.iter().map(|item| self.history.summary(&uid, item)).collect();
-        if let Some(summaries) = known {
-            let position_only = items.iter().map(SummaryQuery::is_metadata_only);
-            return reply_summaries(ctx, caller, summaries, position_only);
+        let known =
+            |item| Some(visible_summary(ctx, caller, item, self.history.summary(&uid, item)?));
+        if let Some(summaries) = items.iter().map(known).collect() {
+            return reply_summaries(ctx, caller, summaries);
         }
-        let with_version = |item: &SummaryQuery| {
-            let channel = item.channel.clone();
-            let version = self.history.version(&channel);
-            (channel, version, item.is_metadata_only())
-        };
-        let channels = items.iter().map(with_version).collect();
-        let read = SummariesRead { caller, uid: uid.clone(), channels };
-        let purpose = ReadPurpose::Summaries(read);
-        self.read(ctx, raft_group, Read::Summaries { uid, items }, purpose);
+        let queries = items.iter().map(|item| (item.clone(), self.history.version(&item.channel)));
+        let queries = queries.collect();
+        let purpose = ReadPurpose::Summaries(SummariesRead { caller, uid: uid.clone(), queries });
+        let read = Box::new(Read::Summaries { uid: uid.clone(), items });
+        self.read(ctx, raft_group, Read::Viewed { reader: uid, read }, purpose);
     }
 
     pub(crate) fn on_summaries(
         &mut self,
         ctx: &mut Context,
         read: SummariesRead,
-        summaries: Vec<Summary>,
+        rows: ViewedRows,
     ) {
-        let SummariesRead { caller, uid, channels } = read;
-        for ((channel, version, is_position_only), summary) in channels.iter().zip(&summaries) {
+        let SummariesRead { caller, uid, queries } = read;
+        let ViewedRows { rows: Rows::Summaries(summaries), views, .. } = rows else {
+            return ctx.reply(caller, Reply::Failed(Failure::Storage));
+        };
+        let mut visible = Vec::with_capacity(summaries.len());
+        for (((query, version), summary), view) in queries.iter().zip(summaries).zip(views) {
             // A position-only read may omit payloads, which other readers of the cache need.
             let has_contents = || summary.recents.iter().all(|m| !m.payload.is_empty());
-            if !is_position_only || has_contents() {
-                self.history.insert_summary(
-                    channel,
-                    *version,
-                    (!is_position_only).then_some(&uid),
-                    summary,
-                );
+            if !query.is_metadata_only() || has_contents() {
+                self.history.insert_summary(query, *version, (&uid, &view), &summary);
             }
+            visible.push(visible_summary(ctx, caller, query, (summary, view)));
         }
-        reply_summaries(
-            ctx,
-            caller,
-            summaries,
-            channels.iter().map(|(_, _, is_position_only)| *is_position_only),
-        );
+        reply_summaries(ctx, caller, visible);
     }
 
     /// Replies with the cached conversation summaries of the channels that this shard leads.
@@ -139,83 +150,11 @@ impl StateCache {
             if !ctx.has_lease(item.channel.raft_group(raft_group_count)) {
                 return None;
             }
-            let mut summary = self.history.summary(uid, item)?;
-            if !is_local && item.is_metadata_only() {
-                summary.strip_payloads();
-            }
+            let summary = visible_summary(ctx, caller, item, self.history.summary(uid, item)?);
             left = left.checked_sub(content_size(&summary.recents))?;
             Some(summary)
         };
         let summaries = items.iter().map(&mut known).collect();
-        ctx.reply(caller, Reply::CachedSummaries(summaries));
+        ctx.reply(caller, Reply::CachedSummaries(summaries).pack(Visibility::default()));
     }
-}
-
-/// Replies with messages, truncated to the link limit for a remote caller.
-fn reply_messages(
-    ctx: &mut Context,
-    caller: Caller,
-    mut messages: Vec<SharedMessage>,
-    from_start: bool,
-) {
-    let mut size = content_size(&messages);
-    if caller.from.node != ctx.settings.node && size > REPLY_SIZE_MAX {
-        while size > REPLY_SIZE_MAX && messages.len() > 1 {
-            let cut = if from_start { messages.pop() } else { Some(messages.remove(0)) };
-            size -= cut.map_or(0, |m| m.payload.len());
-        }
-    }
-    ctx.reply(caller, Reply::Messages(messages));
-}
-
-/// Replies with individually found messages. For a remote caller, truncates to the link limit but
-/// always keeps the first.
-pub(crate) fn reply_found(
-    ctx: &mut Context,
-    caller: Caller,
-    mut found: Vec<Option<SharedMessage>>,
-) {
-    if caller.from.node != ctx.settings.node {
-        let mut size = 0;
-        let beyond = found.iter().flatten().position(|message| {
-            size += message.payload.len();
-            size > REPLY_SIZE_MAX
-        });
-        if let Some(beyond) = beyond {
-            let mut seen = 0;
-            let index = found.iter().position(|message| {
-                seen += usize::from(message.is_some());
-                seen > beyond.max(1)
-            });
-            found.truncate(index.unwrap_or(found.len()));
-        }
-    }
-    ctx.reply(caller, Reply::Found(found));
-}
-
-/// Replies with summaries. For a remote caller, omits messages beyond the link limit and the
-/// payloads of position-only queries.
-fn reply_summaries(
-    ctx: &mut Context,
-    caller: Caller,
-    mut summaries: Vec<Summary>,
-    position_only: impl Iterator<Item = bool>,
-) {
-    if caller.from.node != ctx.settings.node {
-        let mut left = REPLY_SIZE_MAX;
-        for (summary, is_position_only) in summaries.iter_mut().zip(position_only) {
-            if is_position_only {
-                summary.strip_payloads();
-            }
-            match left.checked_sub(content_size(&summary.recents)) {
-                Some(rest) => left = rest,
-                None => summary.recents.clear(),
-            }
-        }
-    }
-    ctx.reply(caller, Reply::Summaries(summaries));
-}
-
-fn content_size(messages: &[SharedMessage]) -> usize {
-    messages.iter().map(|message| message.payload.len()).sum()
 }

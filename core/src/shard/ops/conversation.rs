@@ -10,6 +10,7 @@ use crate::{
         id::{ChannelId, Name},
         row::{Conversation, SummaryQuery, UnreadRange},
     },
+    peer::capabilities::CHANGES,
     request::Reply,
     shard::{
         Shard,
@@ -76,6 +77,18 @@ requests! {
         size: ends.iter().map(|end| 40 + end.channel.id.len()).sum(),
         adds_data: false,
         serve: |shard, incoming| shard.cache_unread(incoming, &uid, ends),
+    }
+    InvalidateUnread { uid } => {
+        level: CHANGES,
+        requires: Requires::Format(7),
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| {
+            shard.reply_from_user(incoming, &uid, |user| {
+                user.invalidate_unread();
+                Reply::Done
+            });
+        },
     }
 }
 

@@ -6,11 +6,12 @@ use super::{
 };
 use crate::{
     model::{
-        id::ChannelId,
+        id::RaftGroupId,
         row::{MessageSelector, Read},
         scan::ScanQuery,
     },
-    request::Reply,
+    peer::capabilities::CHANGES,
+    request::{ReadAs, Reply, Selection},
     shard::{Shard, cache::SeqRange, routing::Caller},
 };
 
@@ -30,7 +31,8 @@ requests! {
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
-            shard.read_messages(caller, channel, SeqRange { first, last, count_max, from_start });
+            let selection = Selection::Range { first, last, count_max, from_start };
+            shard.read_as(caller, ReadAs { reader: shard.ctx.empty_name(), channel, selection });
         },
     }
     Find { channel, selectors } => {
@@ -39,9 +41,19 @@ requests! {
         size: selectors.iter().map(selector_size).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| {
-            let raft_group = channel.raft_group(shard.ctx.settings.raft_group_count);
-            shard.read_for(caller, raft_group, Read::Find { channel, selectors });
+            let selection = Selection::Find(selectors);
+            shard.read_as(caller, ReadAs { reader: shard.ctx.empty_name(), channel, selection });
         },
+    }
+    ReadAs(read) => {
+        level: CHANGES,
+        requires: Requires::Nothing,
+        size: match &read.selection {
+            Selection::Range { .. } => 0,
+            Selection::Find(selectors) => selectors.iter().map(selector_size).sum(),
+        },
+        adds_data: false,
+        serve: |shard, (caller, _)| shard.read_as(caller, *read),
     }
     Scan(scan) => {
         level: scan_level(&scan.query),
@@ -53,10 +65,29 @@ requests! {
 }
 
 impl Shard {
-    fn read_messages(&mut self, caller: Caller, channel: ChannelId, window: SeqRange) {
+    fn read_as(&mut self, caller: Caller, ReadAs { reader, channel, selection }: ReadAs) {
         let ctx = &mut self.ctx;
-        if check_lease(ctx, caller, channel.raft_group(ctx.settings.raft_group_count)) {
-            self.cache.read_messages(ctx, caller, (channel, window));
+        let raft_group = channel.raft_group(ctx.settings.raft_group_count);
+        if !check_lease(ctx, caller, raft_group) {
+            return;
+        }
+        match selection {
+            Selection::Range { first, last, count_max, from_start } => {
+                let window = SeqRange { first, last, count_max, from_start };
+                self.cache.read_messages(ctx, caller, (reader, channel, window));
+            }
+            Selection::Find(selectors) => {
+                let read = Read::Find { channel, selectors };
+                self.cache.read_uncached(ctx, caller, (raft_group, reader, read));
+            }
+        }
+    }
+
+    /// Like [`Self::read_for`], without trimmed and expired content.
+    pub(super) fn read_visible(&mut self, caller: Caller, raft_group: RaftGroupId, read: Read) {
+        let (reader, ctx) = (self.ctx.empty_name(), &mut self.ctx);
+        if check_lease(ctx, caller, raft_group) {
+            self.cache.read_uncached(ctx, caller, (raft_group, reader, read));
         }
     }
 }

@@ -1,13 +1,16 @@
 //! Multi-node tests: failover, partitions, and state that spans Raft groups.
 
+mod cluster_time;
 mod command_messages;
 mod conversations;
 mod delivery_gaps;
 mod device_cursors;
+mod erasure;
 mod failover;
 mod partitions;
 mod permits;
 mod properties;
+mod revised_reads;
 mod sessions;
 mod streams;
 mod system_accounts;

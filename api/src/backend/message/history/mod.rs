@@ -4,17 +4,20 @@
 use http::StatusCode;
 use jindou_core::{
     model::{channel_info::kind, id::ChannelId, message::SharedMessage},
-    request::{Reply, Request, Target},
+    request::{Reply, Request, Selection, Target, Visibility},
 };
 use serde::Serialize;
 
 use crate::{
     backend::{
         ids::{is_blank, read_channel},
-        message::object::{self, MessageJson},
+        message::{
+            object::{self, MessageJson},
+            read::read_as,
+        },
         stream::{Detail, renderer::MessageRenderer},
     },
-    json::{ListWriter, body},
+    json::{ListWriter, body, is_zero},
     protocol::{
         response::{ApiError, ApiResult, json_response, status},
         types::HttpResponse,
@@ -81,12 +84,22 @@ impl Window {
     }
 }
 
+#[derive(Default)]
+struct Page {
+    messages: Vec<SharedMessage>,
+    floor: u64,
+    /// Whether the reply's size limit cut the page short.
+    is_truncated: bool,
+}
+
 /// A page before its messages are written.
 #[derive(Serialize)]
 struct PageJson {
     start_message_seq: u64,
     end_message_seq: u64,
     more: u8,
+    #[serde(skip_serializing_if = "is_zero")]
+    min_available_seq: u64,
     messages: [(); 0],
 }
 
@@ -111,17 +124,19 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = read_channel(&body.login_uid, &body.channel_id, body.channel_type);
     let (start, end) = (body.start_message_seq, body.end_message_seq);
-    let (messages, is_truncated) = match Window::new(start, end, limit, body.pull_mode == 1) {
-        Some(window) => page(api, channel, window).await?,
-        None => (Vec::new(), false),
+    let window = Window::new(start, end, limit, body.pull_mode == 1);
+    let Page { messages, floor, is_truncated } = match window {
+        Some(window) => page(api, (&body.login_uid, &channel), window).await?,
+        None => Page::default(),
     };
-    let streams = MessageRenderer::load(api, &messages).await?;
+    let streams = MessageRenderer::load(api, &messages).await?.for_reader(api, &body.login_uid);
     let is_full = matches!(body.event_summary_mode.trim().to_lowercase().as_str(), "" | "full");
     let detail = if is_full { Detail::Full } else { Detail::Basic };
     let page = PageJson {
         start_message_seq: start,
         end_message_seq: end,
         more: (is_truncated || messages.len() >= limit).into(),
+        min_available_seq: if floor == 0 { 0 } else { floor.saturating_add(1) },
         messages: [],
     };
     let size: usize = messages.iter().map(|message| object::size(message)).sum();
@@ -138,45 +153,40 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(HttpResponse::json(StatusCode::OK, list.finish()))
 }
 
-/// Reads a window, and reports whether the reply's size limit truncated it.
-async fn page(
-    api: &ApiState,
-    channel: ChannelId,
-    window: Window,
-) -> Result<(Vec<SharedMessage>, bool), ApiError> {
-    let found = messages(api, channel.clone(), window).await?;
-    let (Some(first), Some(last)) = (found.first(), found.last()) else {
-        return Ok((found, false));
+/// Reads a window of a channel for a reader.
+async fn page(api: &ApiState, view: (&str, &ChannelId), window: Window) -> Result<Page, ApiError> {
+    let (found, Visibility { floor, needs_reader }) = messages(api, view, window).await?;
+    let may_be_truncated = || {
+        // The limit counted the stored payloads of hidden and expired messages.
+        let has_shrunk = |message: &SharedMessage| {
+            message.is_deleted() && (needs_reader || message.expires_at().is_some())
+        };
+        let size: usize = found.iter().map(|message| message.payload.len()).sum();
+        size >= TRUNCATION_THRESHOLD || found.iter().any(has_shrunk)
     };
-    if found.len() >= window.count_max {
-        return Ok((found, false));
-    }
-    if !window.from_start {
-        let is_truncated = first.seq > window.first;
-        return Ok((found, is_truncated));
-    }
-    let size: usize = found.iter().map(|message| message.payload.len()).sum();
-    if size < TRUNCATION_THRESHOLD || last.seq >= window.last {
-        return Ok((found, false));
-    }
-    let rest = Window { first: last.seq.saturating_add(1), count_max: 1, ..window };
-    let is_truncated = !messages(api, channel, rest).await?.is_empty();
-    Ok((found, is_truncated))
+    let is_truncated = match (found.first(), found.last()) {
+        _ if found.len() >= window.count_max => false,
+        (Some(first), _) if !window.from_start => {
+            first.seq > window.first.max(floor.saturating_add(1))
+        }
+        (_, Some(last)) if last.seq < window.last && may_be_truncated() => {
+            let rest = Window { first: last.seq + 1, count_max: 1, ..window };
+            !messages(api, view, rest).await?.0.is_empty()
+        }
+        _ => false,
+    };
+    Ok(Page { messages: found, floor, is_truncated })
 }
 
 async fn messages(
     api: &ApiState,
-    channel: ChannelId,
+    view: (&str, &ChannelId),
     window: Window,
-) -> Result<Vec<SharedMessage>, ApiError> {
+) -> Result<(Vec<SharedMessage>, Visibility), ApiError> {
     let Window { first, last, count_max, from_start } = window;
-    let target = Target::Id(channel.id.clone());
-    let request = Request::Messages { channel, first, last, count_max, from_start };
-    let reply = api.node.request(target, request).await;
-    if let Reply::Messages(messages) = reply {
-        Ok(messages)
-    } else {
-        Err(ApiError::from_reply(&reply, ""))
+    match read_as(api, view, Selection::Range { first, last, count_max, from_start }, None).await {
+        (Reply::Messages(messages), visibility) => Ok((messages, visibility)),
+        (reply, _) => Err(ApiError::from_reply(&reply, "")),
     }
 }
 
@@ -222,7 +232,7 @@ struct SeqJson {
     message_seq: u64,
 }
 
-/// GET /channel/max_message_seq: 0 for a channel without messages.
+/// GET /channel/max_message_seq: 0 for a channel that never had a message.
 pub(crate) async fn max_message_seq(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let channel = channel_from_query(api, req, true)?;
     let message_seq = last_seq(api, channel, api.deadline_ms()).await?;
@@ -233,7 +243,8 @@ pub(crate) async fn max_message_seq(api: &ApiState, req: &ApiRequest) -> ApiResu
 pub(crate) async fn last_message(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let channel = channel_from_query(api, req, false)?;
     let newest = Window { first: 1, last: u64::MAX, count_max: 1, from_start: false };
-    Ok(match messages(api, channel, newest).await?.last() {
+    let (found, _) = messages(api, (req.query.text("login_uid"), &channel), newest).await?;
+    Ok(match found.last() {
         Some(message) => json_response(&MessageJson::new(message)),
         None => status(404),
     })

@@ -177,8 +177,8 @@ async fn check_stream_payload(
     let target = Target::Id(channel.id.clone());
     let request =
         Request::Messages { channel, first: seq, last: seq, count_max: 1, from_start: true };
-    if let Reply::Messages(stored) = api.node.request(target, request).await
-        && stored.iter().any(|stored| stored.payload != payload)
+    if let Reply::Messages(stored) = api.node.request(target, request).await.unpack().0
+        && stored.iter().any(|stored| !stored.is_tombstone() && stored.payload != payload)
     {
         return Err(ApiError::Static(CLIENT_MSG_NO_IN_USE));
     }

@@ -1,0 +1,58 @@
+//! History rows together with the floors and deletions that apply to their reader.
+
+use super::{Rows, SummaryQuery};
+use crate::model::{change::HistoryState, message::SharedMessage};
+
+/// The result of [`super::Read::Viewed`]. Floors are applied. Per-user deletion and expiry are not,
+/// so that the messages can be cached for all readers.
+#[derive(Clone, Debug)]
+pub struct ViewedRows {
+    pub rows: Rows,
+    /// One for messages, one per summary, and none for streams.
+    pub views: Vec<ChannelView>,
+    /// For streams: the messages that they extend, if those can expire.
+    pub anchors: Vec<SharedMessage>,
+}
+
+/// How one reader sees a channel.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChannelView {
+    /// The higher of the channel's floor and the reader's.
+    pub(crate) floor: u64,
+    pub(crate) channel_floor: u64,
+    /// Whether a stored message may have a revision.
+    pub(crate) is_changed: bool,
+    pub(crate) has_user_views: bool,
+    /// The seqs of the result that the reader has deleted, ascending.
+    pub(crate) hidden: Vec<u64>,
+}
+
+impl ChannelView {
+    /// The view of a reader without a floor or deletions.
+    pub(crate) fn new(state: &HistoryState) -> Self {
+        Self {
+            floor: state.floor,
+            channel_floor: state.floor,
+            is_changed: state.counter > 0,
+            has_user_views: state.has_user_views,
+            hidden: Vec::new(),
+        }
+    }
+
+    /// Removes what is specific to the reader.
+    pub(crate) fn without_reader(&self) -> Self {
+        Self { floor: self.channel_floor, hidden: Vec::new(), ..*self }
+    }
+
+    /// Whether this reader may have a floor or deletions.
+    pub(crate) fn depends_on(&self, reader: &str) -> bool {
+        self.has_user_views && !reader.is_empty()
+    }
+
+    /// The seq above which a summary's messages are read. An up-to-date reader still needs the last
+    /// message if it may have changed.
+    pub(crate) fn summary_after(&self, query: &SummaryQuery, last_seq: u64) -> u64 {
+        let needs_last = self.is_changed && query.count_max > 0 && query.after == last_seq;
+        query.after.saturating_sub(needs_last.into()).max(self.floor)
+    }
+}
