@@ -95,6 +95,12 @@ pub(crate) type Describe = fn(&ApiRequest) -> (String, String);
 pub(crate) struct AdminAction {
     pub(crate) name: &'static str,
     pub(crate) describe: Describe,
+    /// The handler honours [`ApiRequest::dry_run`].
+    pub(crate) has_dry_run: bool,
+    /// Backends' calls are recorded too.
+    pub(crate) is_destructive: bool,
+    /// Selects requests that are not recorded.
+    pub(crate) is_exempt: fn(&ApiRequest) -> bool,
 }
 
 /// An action that is only to be described.

@@ -32,10 +32,14 @@ pub(crate) struct RouteSpec {
     pub(crate) switch: Switch,
     /// The body size limit.
     pub(crate) body_size_max: usize,
-    /// Set for routes that are audited and support dry runs.
+    /// Set for routes that are audited.
     pub(crate) action: Option<AdminAction>,
     /// Requires no `managerToken`, so that container health checks work (docs/operate/health.md).
     pub(crate) is_health: bool,
+    /// Successful responses have the `X-WK-Content-Epoch` header.
+    pub(crate) has_content_epoch: bool,
+    /// Errors have a `code`.
+    pub(crate) has_error_codes: bool,
 }
 
 /// The implementation of a route.
@@ -141,6 +145,8 @@ impl RouteSpec {
             body_size_max: usize::MAX,
             action: None,
             is_health: false,
+            has_content_epoch: false,
+            has_error_codes: false,
         }
     }
 
@@ -168,9 +174,50 @@ impl RouteSpec {
         self
     }
 
-    /// Marks the route as an admin action.
+    /// Marks the route as an admin action, which supports dry runs.
     pub(crate) const fn audited(mut self, name: &'static str, describe: Describe) -> Self {
-        self.action = Some(AdminAction { name, describe });
+        self.action = Some(AdminAction {
+            name,
+            describe,
+            has_dry_run: true,
+            is_destructive: false,
+            is_exempt: |_| false,
+        });
+        self
+    }
+
+    /// Audits an admin action even when a backend calls it.
+    pub(crate) const fn destructive(mut self) -> Self {
+        if let Some(action) = &mut self.action {
+            action.is_destructive = true;
+        }
+        self
+    }
+
+    /// Audits a destructive backend route, which has no dry run.
+    pub(crate) const fn recorded(self, name: &'static str, describe: Describe) -> Self {
+        let mut route = self.audited(name, describe).destructive();
+        if let Some(action) = &mut route.action {
+            action.has_dry_run = false;
+        }
+        route
+    }
+
+    /// Exempts some requests of an audited route.
+    pub(crate) const fn unless(mut self, is_exempt: fn(&ApiRequest) -> bool) -> Self {
+        if let Some(action) = &mut self.action {
+            action.is_exempt = is_exempt;
+        }
+        self
+    }
+
+    pub(crate) const fn with_content_epoch(mut self) -> Self {
+        self.has_content_epoch = true;
+        self
+    }
+
+    pub(crate) const fn with_error_codes(mut self) -> Self {
+        self.has_error_codes = true;
         self
     }
 

@@ -60,6 +60,7 @@ pub(crate) struct MockNode {
     /// Logout records by key.
     pub(crate) logouts: Rc<RefCell<BTreeMap<String, Bytes>>>,
     pub(crate) has_older_nodes: bool,
+    pub(crate) content_epoch: Cell<u64>,
     /// The peers' responses to every query.
     pub(crate) peer_responses: Vec<(NodeId, Result<String, String>)>,
     pub(crate) mono_ms: u64,
@@ -87,13 +88,17 @@ struct MockAuditLog(RefCell<Vec<(String, Bytes)>>);
 impl MockAuditLog {
     fn reply(&self, request: &Request) -> Option<Reply> {
         if let Request::AppendClusterKey { list, value, .. } = request {
-            let number = u64::try_from(self.0.borrow().len()).unwrap() + 1;
+            let number = u64::try_from(self.list(list).len()).unwrap() + 1;
             let value = [number.to_le_bytes().as_slice(), value].concat().into();
             self.0.borrow_mut().push((format!("{list}{number}"), value));
             return Some(Reply::Done);
         }
         let Request::ReadClusterKeys { prefix } = request else { return None };
-        (prefix == "audit/").then(|| Reply::ClusterKeys(self.0.borrow().clone()))
+        prefix.starts_with("audit").then(|| Reply::ClusterKeys(self.list(prefix)))
+    }
+
+    fn list(&self, prefix: &str) -> Vec<(String, Bytes)> {
+        self.0.borrow().iter().filter(|(key, _)| key.starts_with(prefix)).cloned().collect()
     }
 }
 
@@ -209,6 +214,10 @@ impl Node for Rc<MockNode> {
         self.has_older_nodes
     }
 
+    fn content_epoch(&self) -> u64 {
+        self.content_epoch.get()
+    }
+
     fn query_prometheus(
         &self,
         query: PrometheusQuery,
@@ -304,6 +313,7 @@ impl Fixture {
             manager_token: None,
             logouts: Rc::default(),
             has_older_nodes: false,
+            content_epoch: Cell::default(),
             peer_responses: Vec::new(),
             mono_ms: 0,
             prometheus_response: Err("unexpected Prometheus query".to_owned()),
@@ -446,6 +456,7 @@ pub(crate) fn message(seq: u64, channel: &str, kind: u8) -> Message {
         topic: "".into(),
         stream_no: "".into(),
         display_channel_id: None,
+        revision: None,
         payload: format!("m{seq}").into(),
     }
 }

@@ -19,6 +19,7 @@ use crate::{
         log_record::{decode_entry, decode_vote, encode_entry, encode_log_id, encode_vote},
         wire::{decode_stored_membership, encode_stored_membership},
     },
+    control::recovery::content_epoch::next_epoch,
     group::voting::VotingState,
     types::{LeaderId, Membership, RaftEntry, RaftLogId, StoredMembership, Vote, to_core, to_raft},
 };
@@ -32,6 +33,15 @@ pub const CLUSTER_ID_KEY: &str = crate::control::metadata::ID_KEY;
 pub fn is_single_node(record: &[u8]) -> bool {
     let record: serde_json::Value = serde_json::from_slice(record).unwrap_or_default();
     record.get("alone_in").is_some_and(serde_json::Value::is_u64)
+}
+
+/// The node record with a higher content epoch, or a placeholder if the record is lost.
+pub fn with_next_content_epoch(record: Option<&[u8]>, unix_ms: i64) -> Bytes {
+    let record = record.and_then(|record| serde_json::from_slice(record).ok());
+    let mut record: serde_json::Map<String, serde_json::Value> = record.unwrap_or_default();
+    let epoch = record.entry("content_epoch").or_insert(0.into());
+    *epoch = next_epoch(epoch.as_u64().unwrap_or(0), unix_ms).into();
+    serde_json::Value::Object(record).to_string().into()
 }
 
 /// The readable remains of one group.

@@ -53,6 +53,14 @@ fn await_fork(cluster: &TestCluster, index: usize, diverged: &str) {
     });
 }
 
+/// Waits until all nodes have the same content epoch, above `previous`.
+fn await_epoch_above(cluster: &TestCluster, previous: u64) {
+    eventually("a new content epoch on every node", || {
+        let epochs: Vec<u64> = cluster.0.iter().map(|node| node.api().content_epoch()).collect();
+        epochs.iter().all(|epoch| *epoch == epochs[0] && *epoch > previous).then_some(())
+    });
+}
+
 #[track_caller]
 fn run(cluster: &TestCluster, index: usize, args: &[&str]) {
     let output = cluster.run_cli(index, &[&["cluster"], args].concat());
@@ -66,6 +74,7 @@ fn outdated_copy_waits_for_confirmation() {
     cluster.0[2].launch();
     cluster.wait_all();
     cluster.0.iter().for_each(|node| written.check(node));
+    assert!(cluster.0.iter().all(|node| node.api().content_epoch() == 0), "nothing was lost");
     let output = cluster.run_cli(0, &["cluster", "resolve-fork", "--keep", "1"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("no history fork"), "{output:?}");
 }
@@ -89,6 +98,7 @@ fn snapshot_restore_fork_can_be_resolved_for_the_minority() {
     }
     cluster.wait_all();
     original.check(&cluster.0[0]);
+    await_epoch_above(&cluster, 0);
     assert!(cluster.0.iter().all(|node| !node.log().contains("panicked")));
 }
 
@@ -104,21 +114,29 @@ fn fork_after_a_wrong_confirmation_is_resolved_for_the_majority() {
     await_fork(&cluster, 0, "[3]");
     cluster.0[2].kill();
     assert!(!cluster.run_cli(0, &["cluster", "resolve-fork", "--keep", "3"]).status.success());
+    let confirmed = eventually("the epoch of the confirmed copy", || {
+        Some(cluster.0[0].api().content_epoch()).filter(|epoch| *epoch > 0)
+    });
     run(&cluster, 0, &["resolve-fork", "--keep", "1"]);
     cluster.0[2].wipe();
     cluster.0[2].restart();
     forked.check(&cluster.0[2]);
+    await_epoch_above(&cluster, confirmed);
     assert!(cluster.info(0)["diverged"].is_null());
 }
 
 #[test]
-fn restored_copy_does_not_reuse_message_ids() {
+fn restored_copy_does_not_reuse_message_ids_or_epochs() {
     let mut node = Node::start();
+    let mut epoch = node.api().content_epoch();
+    assert_eq!(epoch, 0);
     node.terminate();
     back_up(&node);
     let times = [(); 2].map(|()| {
         restore_files(&node);
         node.restart();
+        let previous = std::mem::replace(&mut epoch, node.api().content_epoch());
+        assert!(epoch > previous);
         let id = node.api().send("ann", &Channel::person("bob"), "first", b"first");
         node.kill();
         // The lower bits depend on the shard.

@@ -11,7 +11,8 @@ use std::{
     thread,
 };
 
-use jindou_testkit::server_binary;
+use jindou_testkit::{client::Channel, node::Node, server_binary};
+use serde_json::{Value, json};
 
 use crate::{
     harness::{AckedMessages, TestCluster},
@@ -39,6 +40,27 @@ fn build(commit: &str) -> PathBuf {
     target.join("release/jindou")
 }
 
+/// Routes that need every node to support message changes.
+const CHANGE_ROUTES: [&str; 3] =
+    ["/message/revoke", "/channel/messageupdates", "/message/extra/sync"];
+
+/// Sends messages to several Raft groups, and returns the requests that recall them.
+fn prepare_recalls(node: &Node) -> Vec<Value> {
+    let prepare = |number| {
+        let peer = Channel::person(&format!("peer{number}"));
+        let id = node.api().send("ann", &peer, "recalled", b"recalled");
+        json!({"login_uid": "ann", "channel_id": peer.id, "channel_type": 1, "message_ids": [id]})
+    };
+    (0..6).map(prepare).collect()
+}
+
+fn assert_changes_unavailable(node: &Node, body: &Value) {
+    for path in CHANGE_ROUTES {
+        let reply = node.api().try_post(path, body).unwrap();
+        assert_eq!((reply.status, &reply.json()["code"]), (503, &json!("unavailable")), "{path}");
+    }
+}
+
 #[test]
 fn rolling_upgrade_loses_nothing() {
     let earlier = match std::env::var("JINDOU_FROM") {
@@ -56,8 +78,14 @@ fn rolling_upgrade_loses_nothing() {
     }
     let addresses: Vec<_> = cluster.0.iter().zip(1..).map(|(node, id)| node.endpoint(id)).collect();
     let mut large = LargeGroup::create(&cluster.0[0]);
+    let recalls = prepare_recalls(&cluster.0[0]);
+    let probe = cluster.0[0].api().try_post("/message/revoke", &json!({})).unwrap();
+    let lacks_changes = probe.status == 404;
     for index in 0..3 {
         cluster.await_replicas(index, 3);
+        for upgraded in cluster.0[..index].iter().filter(|_| lacks_changes) {
+            recalls.iter().for_each(|body| assert_changes_unavailable(upgraded, body));
+        }
         large.cycle(&addresses);
         let mut running = addresses.clone();
         running.remove(index);
@@ -94,5 +122,15 @@ fn rolling_upgrade_loses_nothing() {
     for node in &cluster.0 {
         written.iter().for_each(|writer| writer.check(node));
         large.check(node);
+        assert_eq!(node.api().content_epoch(), 0);
+    }
+    for (body, node) in recalls.iter().zip(cluster.0.iter().cycle()) {
+        let payload = || {
+            let peer = Channel::person(body["channel_id"].as_str().unwrap());
+            node.api().history("ann", &peer).remove(0).payload
+        };
+        assert_eq!(payload(), b"recalled");
+        CHANGE_ROUTES.iter().for_each(|path| node.api().post_with_retries(path, body));
+        assert_eq!(payload(), br#"{"type":1006,"content":""}"#);
     }
 }

@@ -8,8 +8,10 @@ pub(crate) const VIEW: &str = "view";
 pub(crate) const CONTENTS: &str = "messageContent";
 /// The permission to change channels and their lists.
 pub(crate) const CHANNELS: &str = "channelChange";
-/// The permission to ban and mute users.
+/// The permission to ban, mute and erase users.
 pub(crate) const USERS: &str = "userChange";
+/// The permission to set the cluster's retention policy.
+pub(crate) const RETENTION: &str = "retention";
 
 /// A route's access requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Handlers for application backends, one module per resource, and webhook payloads.
 
 pub(crate) mod admission;
+pub(crate) mod change;
 pub(crate) mod channel;
 pub(crate) mod client_addresses;
 pub(crate) mod connection;

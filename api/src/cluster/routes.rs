@@ -41,7 +41,7 @@ routes! { |api, req|
         .with("node_id=1001&log_type=2&slot=1&next=0&pre=0&limit=20")
         => raft_log::logs(api, req).await,
     get(Manager, "/cluster/audit", "Audit log, newest first")
-        .with("limit=50&before=0") => audit::audit(api, req).await,
+        .with("limit=50&before=0&source=operator") => audit::audit(api, req).await,
     // v2 also performs no check and returns an empty body.
     get(Both, "/cluster/devtools/checkLogConflict", "No-op, as in v2")
         => Ok(HttpResponse::empty(StatusCode::OK)),

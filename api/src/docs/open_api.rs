@@ -80,6 +80,17 @@ fn error_responses() -> Value {
                 "properties": {"msg": {"type": "string"}, "status": {"type": "integer"}},
             }}},
         },
+        "Coded": {
+            "description": "The request was rejected, or its outcome is unknown (503); see `code`",
+            "content": {"application/json": {"schema": {
+                "type": "object",
+                "properties": {
+                    "code": {"type": "string"},
+                    "msg": {"type": "string"},
+                    "status": {"type": "integer"},
+                },
+            }}},
+        },
         "Unknown": {"description": "Missing or invalid token"},
         "NoRight": {"description": "Permission denied"},
     })
@@ -89,6 +100,16 @@ fn operation(row: &RouteSpec, tag: &'static str, token_set: bool) -> Operation {
     let error = |name: &str| json!({"$ref": format!("#/components/responses/{name}")});
     let mut responses =
         BTreeMap::from([("200", json!({"description": "Success"})), ("400", error("Refused"))]);
+    if row.has_error_codes {
+        responses.extend(["400", "4XX", "503"].map(|status| (status, error("Coded"))));
+    }
+    if row.has_content_epoch {
+        let headers = json!({"X-WK-Content-Epoch": {
+            "description": "Rises when a restore or forced recovery may have lost changes",
+            "schema": {"type": "string"},
+        }});
+        responses.insert("200", json!({"description": "Success", "headers": headers}));
+    }
     if !is_public(row) {
         responses.insert("401", error("Unknown"));
     }

@@ -239,3 +239,47 @@ impl<T: Field + Default> Field for Option<T> {
         }
     }
 }
+
+impl Field for bool {
+    const KIND: &'static str = "bool";
+
+    fn schema() -> Schema {
+        json!({"type": "boolean"})
+    }
+
+    fn read(&mut self, value: Value<'_>, errors: &mut FieldErrors) {
+        if let Value::Bool(value) = value {
+            *self = value;
+        } else {
+            errors.type_mismatch(value, Self::KIND);
+        }
+    }
+}
+
+/// An unsigned integer, written as a number or as a string of digits.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Decimal(pub(crate) u64);
+
+impl Decimal {
+    pub(crate) fn parse(digits: &str) -> Option<Self> {
+        digits.parse().ok().filter(|_| !digits.starts_with('+')).map(Self)
+    }
+}
+
+impl Field for Decimal {
+    const KIND: &'static str = "uint64";
+
+    fn schema() -> Schema {
+        json!({"oneOf": [{"type": "string", "pattern": "^[0-9]+$"}, {"type": "integer"}]})
+    }
+
+    fn read(&mut self, value: Value<'_>, errors: &mut FieldErrors) {
+        if let Value::Text(text) = value
+            && let Some(number) = Self::parse(&text.unescape())
+        {
+            *self = number;
+        } else {
+            self.0.read(value, errors);
+        }
+    }
+}

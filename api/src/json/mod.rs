@@ -12,7 +12,7 @@ mod write;
 use jindou_core::protocol::go_json::{Scanner, SyntaxError, first_value};
 
 pub(crate) use self::{
-    field::{Field, FieldErrors, Raw},
+    field::{Decimal, Field, FieldErrors, Raw},
     value::Value,
     write::{Base64, ListWriter, Quoted, Verbatim, to_json, to_json_with_capacity},
 };

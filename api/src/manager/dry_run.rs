@@ -42,7 +42,7 @@ pub(crate) fn dry_run_steps(req: &ApiRequest, steps: &[Value]) -> Option<ApiResu
 
 /// Like [`dry_run_steps`], for a single step described as in the audit log.
 pub(crate) fn dry_run_action(req: &ApiRequest) -> Option<ApiResult> {
-    let AdminAction { name, describe } = req.dry_run?.action;
+    let AdminAction { name, describe, .. } = req.dry_run?.action;
     let (target, detail) = describe(req);
     dry_run_steps(req, &[json!({"what": name, "target": target, "detail": detail})])
 }

@@ -39,7 +39,7 @@ pub trait Node {
     /// timeout.
     fn request(&self, to: Target, request: Request) -> LocalBoxFuture<'_, Reply>;
     /// Like [`Self::request`], with a deadline in [`Now::mono_ms`], so that sequential requests can
-    /// share one.
+    /// share one. The deadline ends only the wait: the request is sent and is not cancelled.
     fn request_until(
         &self,
         deadline_ms: u64,
@@ -112,6 +112,10 @@ pub trait Node {
     fn logouts(&self, prefix: &str) -> Vec<Bytes>;
     /// Whether a node on the previous release may still be a member.
     fn has_older_nodes(&self) -> bool;
+    /// The local copy of the content epoch, which rises when a restore may have lost changes.
+    fn content_epoch(&self) -> u64 {
+        0
+    }
     /// Calls [`crate::Api::handle_peer_query`] on all peers or on `only`, with one result per peer.
     fn query_peers(
         &self,

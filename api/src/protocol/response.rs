@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::{
     json::{ParseError, to_json},
-    protocol::types::HttpResponse,
+    protocol::{error_code::ErrorCode, types::HttpResponse},
 };
 
 /// The approximate response size limit. Larger results are rejected or return fewer messages.
@@ -17,6 +17,9 @@ pub(crate) type ApiResult = Result<HttpResponse, ApiError>;
 
 /// Carries the specific cause when v2's message is generic.
 const CAUSE: HeaderName = HeaderName::from_static("x-cause");
+
+/// Carries [`crate::Node::content_epoch`].
+pub(crate) const CONTENT_EPOCH: HeaderName = HeaderName::from_static("x-wk-content-epoch");
 
 /// v2's error for a leaderless slot.
 const NO_LEADER: &str = "获取频道所在节点失败！";
@@ -82,6 +85,9 @@ pub(crate) enum ApiError {
     /// An error message built at run time, usually by the node.
     #[error("{0}")]
     Other(String),
+    /// An error with a `code`, which determines the HTTP status.
+    #[error("{1}")]
+    Coded(ErrorCode, String),
     /// Permission denied: HTTP 403, where v2 returns 400.
     #[error("没有权限")]
     Forbidden,
@@ -129,11 +135,14 @@ impl ApiError {
     pub(crate) fn into_response(self) -> HttpResponse {
         #[derive(Serialize)]
         struct Body {
+            #[serde(skip_serializing_if = "Option::is_none")]
+            code: Option<&'static str>,
             msg: String,
             status: u16,
         }
 
         let status = match self {
+            Self::Coded(code, _) => code.status(),
             Self::Forbidden => StatusCode::FORBIDDEN,
             Self::Rejected(Rejection::Channel | Rejection::Caller) => StatusCode::TOO_MANY_REQUESTS,
             Self::Rejected(Rejection::Overload) => StatusCode::SERVICE_UNAVAILABLE,
@@ -148,9 +157,10 @@ impl ApiError {
             | Self::Other(_)
             | Self::Internal => StatusCode::BAD_REQUEST,
         };
-        let body = Body { msg: self.to_string(), status: status.as_u16() };
+        let code = if let Self::Coded(code, _) = self { Some(code.name()) } else { None };
+        let body = Body { code, msg: self.to_string(), status: status.as_u16() };
         let mut response = HttpResponse::json(status, to_json(&body));
-        if matches!(self, Self::Rejected(_)) {
+        if matches!(self, Self::Rejected(_) | Self::Coded(ErrorCode::Unavailable, _)) {
             response.headers.insert(RETRY_AFTER, RETRY_SECONDS);
         }
         // Backends compare the message, so the cause goes in a header.
@@ -240,6 +250,10 @@ pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiRes
         | Reply::Unread(_)
         | Reply::PendingWebhooks { .. }
         | Reply::DeviceDigests(_)
+        | Reply::Changed(_)
+        | Reply::Page(_)
+        | Reply::Revised(_)
+        | Reply::Erasure(_)
         | Reply::Failed(_) => Err(ApiError::from_reply(reply, storage_error)),
     }
 }

@@ -10,6 +10,7 @@ use http::{
 };
 
 use super::Api;
+use crate::protocol::response::CONTENT_EPOCH;
 
 /// Response headers for allowed origins.
 const CORS_HEADERS: [(HeaderName, HeaderValue); 4] = [
@@ -28,6 +29,7 @@ const CORS_HEADERS: [(HeaderName, HeaderValue); 4] = [
     ),
     (ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("X-Cause")),
 ];
+const EXPOSED_WITH_EPOCH: HeaderValue = HeaderValue::from_static("X-Cause, X-WK-Content-Epoch");
 const ANY_ORIGIN: &str = "*";
 
 impl Api {
@@ -53,6 +55,9 @@ impl Api {
         if let Some(origin) = origin {
             headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
             headers.extend(CORS_HEADERS);
+            if headers.contains_key(CONTENT_EPOCH) {
+                headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_WITH_EPOCH);
+            }
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Fuzzing of every request body in the route table.
 
-use jindou_core::protocol::go_json::decode_base64;
+use jindou_core::{model::id::ChannelId, protocol::go_json::decode_base64};
 
 use super::table::all_routes;
 use crate::{
-    backend::{conversation, stream},
+    backend::{change::cursor::Cursor, conversation, stream},
     json::to_json,
 };
 
@@ -17,5 +17,6 @@ pub fn fuzz_body(bytes: &[u8]) {
     stream::fuzz_payload(bytes);
     let _ = decode_base64(bytes);
     let _ = to_json(&String::from_utf8_lossy(bytes));
+    let _ = Cursor::decode(&String::from_utf8_lossy(bytes), "u", &ChannelId::new("g", 2));
     conversation::fuzz_last_seqs(&String::from_utf8_lossy(bytes));
 }

@@ -17,15 +17,16 @@ use crate::{
     backend::plugin::install,
     demo,
     json::to_json,
+    manager::audit::Source,
     node::{Node, plugin::Upload},
     protocol::{
         gzip,
         query::{Query, decode_for_routes},
-        response::ApiError,
+        response::{ApiError, CONTENT_EPOCH},
         types::{HttpRequest, HttpResponse},
     },
     request::{AdminAction, ApiRequest, DryRun},
-    route_spec::{Endpoint, Handler},
+    route_spec::{Endpoint, Handler, RouteSpec},
     settings::ApiSettings,
     state::ApiState,
 };
@@ -67,7 +68,8 @@ pub enum Port {
 pub struct AuthorizedRequest {
     handler: Handler,
     body_size_max: usize,
-    action: Option<AdminAction>,
+    action: Option<(AdminAction, Source)>,
+    has_content_epoch: bool,
     path: String,
     /// The CORS origin allowed to read the response.
     origin: Option<HeaderValue>,
@@ -194,7 +196,8 @@ impl Api {
         let users = &self.state.settings.login.users;
         let dry_run = match &found {
             RouteMatch::Route(route, _) if is_dry_run => {
-                route.action.map(|action| DryRun { permission: route.access.resource(), action })
+                let action = route.action.filter(|action| action.has_dry_run);
+                action.map(|action| DryRun { permission: route.access.resource(), action })
             }
             RouteMatch::Route(..) | RouteMatch::Redirect(_) | RouteMatch::NotFound => None,
         };
@@ -253,17 +256,7 @@ impl Api {
                     Endpoint::Page(page) => return Err(page(path, head)),
                     Endpoint::Handler(handler) => handler,
                 };
-                // Backends routinely close connections and bind users, so those requests are not
-                // audited. Installs always are.
-                let is_backend = port == Port::Api
-                    && !route.is_upload
-                    && matches!(
-                        route.access,
-                        Access::WriteOrAnonymous(_) | Access::WriteWithToken(_)
-                    )
-                    && !matches!(caller, Caller::User(_));
-                let (body_size_max, action) =
-                    (route.body_size_max, route.action.filter(|_| !is_backend));
+                let action = route.action.zip(audit_source(route, port, &caller));
                 let origin = self.allowed_origin(&head.headers);
                 let count_max = self.state.settings.uids_per_request_max;
                 let is_for_plugin = is_under(path, "/plugins");
@@ -292,8 +285,9 @@ impl Api {
                 let path = path.to_owned();
                 Ok(AuthorizedRequest {
                     handler,
-                    body_size_max,
+                    body_size_max: route.body_size_max,
                     action,
+                    has_content_epoch: route.has_content_epoch,
                     path,
                     origin,
                     is_upload,
@@ -325,13 +319,18 @@ impl Api {
     }
 
     async fn run_handler(&self, authorized: AuthorizedRequest, body: Bytes) -> HttpResponse {
+        // Read first, so that content is never labelled with a later epoch than its own.
+        let epoch = authorized.has_content_epoch.then(|| self.state.node.content_epoch());
         let AuthorizedRequest { handler, action, path, origin, use_gzip, mut req, .. } = authorized;
         req.body = body;
         let mut result = handler(&self.state, &req).await;
         if let Some(dry_run_target) = req.dry_run {
             result = result.or_else(|error| Ok(dry_run_target.rejected(&error)));
-        } else if let Some(action) = action {
-            Box::pin(self.state.record_action(action, &req, &result)).await;
+        } else if let Some((action, source)) = action {
+            Box::pin(self.state.record_action(action, source, &req, &result)).await;
+        }
+        if let (Ok(response), Some(epoch)) = (&mut result, epoch) {
+            response.headers.insert(CONTENT_EPOCH, epoch.into());
         }
         let mut response = match result {
             Ok(response) => response,
@@ -374,6 +373,20 @@ impl Api {
             || matches!(found, RouteMatch::Route(route, _) if route.is_health)
             || self.state.has_manager_token(headers)
     }
+}
+
+/// The audit list that records a call, if any.
+fn audit_source(route: &RouteSpec, port: Port, caller: &Caller) -> Option<Source> {
+    let may_be_backend = port == Port::Api && !matches!(caller, Caller::User(_));
+    if route.action?.is_destructive && may_be_backend {
+        return Some(Source::Backend);
+    }
+    // Backends routinely close connections and bind users, so those requests are not audited.
+    // Installs always are.
+    let is_routine = may_be_backend
+        && !route.is_upload
+        && matches!(route.access, Access::WriteOrAnonymous(_) | Access::WriteWithToken(_));
+    (!is_routine && *caller != Caller::Anonymous).then_some(Source::Operator)
 }
 
 /// Redirects to the path with its trailing slash added or removed.

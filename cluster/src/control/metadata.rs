@@ -24,6 +24,8 @@ pub(crate) const SECRET_KEY: &str = "cluster/secret";
 pub const LOGIN_KEY: &str = "jwt_secret";
 /// The key of the manager token, if the cluster generated one.
 pub const MANAGER_TOKEN: &str = "manager_token";
+/// The key of the eight-byte content epoch.
+pub(crate) const CONTENT_EPOCH_KEY: &str = "cluster/content_epoch";
 /// Key prefix for members, followed by the node ID.
 const NODE_PREFIX: &str = "node/";
 /// Key prefix for nodes that an operator has removed.
@@ -73,6 +75,8 @@ pub struct Metadata {
     pub logouts: BTreeMap<String, Bytes>,
     /// The entry format that all nodes can read; 0 means the first.
     pub format: u8,
+    /// May lag [`SharedMetadata::content_epoch`].
+    pub stored_content_epoch: u64,
     /// The members.
     pub nodes: BTreeMap<NodeId, Member>,
     /// Nodes that an operator has removed and that have not rejoined.
@@ -110,6 +114,10 @@ impl Metadata {
             }
             SECRET_KEY => self.secret = Some(value.clone()).filter(|secret| !secret.is_empty()),
             FORMAT_KEY => self.format = value.first().copied().unwrap_or_default(),
+            CONTENT_EPOCH_KEY => {
+                self.stored_content_epoch =
+                    value.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+            }
             LOGIN_KEY => self.login_key = Some(value.clone()).filter(|key| !key.is_empty()),
             MANAGER_TOKEN => self.manager_token = Some(value.clone()).filter(|key| !key.is_empty()),
             _ if key.starts_with(LOGOUT_PREFIX) => {
@@ -193,12 +201,25 @@ fn mark(prefix: &str, node: NodeId, is_set: bool) -> (String, Vec<u8>) {
 pub struct SharedMetadata {
     metadata: RwLock<Metadata>,
     version: AtomicU64,
+    content_epoch: AtomicU64,
 }
 
 impl SharedMetadata {
     /// Applies a key committed by the metadata group.
     pub fn apply(&self, key: &str, value: &Bytes) {
-        self.change(|metadata| metadata.apply(key, value));
+        self.change(|metadata| {
+            metadata.apply(key, value);
+            self.observe_content_epoch(metadata.stored_content_epoch);
+        });
+    }
+
+    /// The highest content epoch that this node has seen. Takes no lock.
+    pub fn content_epoch(&self) -> u64 {
+        self.content_epoch.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn observe_content_epoch(&self, epoch: u64) {
+        self.content_epoch.fetch_max(epoch, Ordering::AcqRel);
     }
 
     /// Sets provisional metadata, used until the metadata group is replicated here.

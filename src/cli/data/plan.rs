@@ -1,10 +1,12 @@
 //! Decides how a corrupt data directory is repaired.
 
-use std::{collections::BTreeMap, io};
+use std::{collections::BTreeMap, io, time::UNIX_EPOCH};
 
 use jindou_cluster::{
     GroupId, METADATA_GROUP,
-    repair::{CLUSTER_ID_KEY, NODE_RECORD_GROUP, Salvaged, is_single_node},
+    repair::{
+        CLUSTER_ID_KEY, NODE_RECORD_GROUP, Salvaged, is_single_node, with_next_content_epoch,
+    },
 };
 use jindou_core::model::id::RaftGroupId;
 use jindou_storage::salvage::{GroupLog, RebuildPlan, Salvage};
@@ -76,10 +78,11 @@ pub(super) fn single_node(salvage: &Salvage) -> io::Result<(RebuildPlan, LostEnt
         plan.positions.insert(raft_group, (repaired.applied, repaired.membership));
     }
     // A node without its record bootstraps whatever cluster metadata is missing.
-    if let Some(record) = salvage.logs.get(&NODE_RECORD_GROUP)
-        && salvage.inventory.metadata_keys.contains(CLUSTER_ID_KEY)
-    {
-        plan.logs.insert(NODE_RECORD_GROUP, record.clone());
-    }
+    let has_metadata = salvage.inventory.metadata_keys.contains(CLUSTER_ID_KEY);
+    let record = salvage.logs.get(&NODE_RECORD_GROUP).filter(|_| has_metadata);
+    let mut record = record.cloned().unwrap_or_default();
+    let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().try_into().unwrap_or(0);
+    record.vote = Some(with_next_content_epoch(record.vote.as_deref(), now_ms));
+    plan.logs.insert(NODE_RECORD_GROUP, record);
     Ok((plan, lost))
 }

@@ -186,7 +186,12 @@ impl ClusterAdmin {
             }
             ClusterChange::Elect { raft_group } => return self.elect(raft_group).await,
             ClusterChange::ConfirmDirectory => return Ok(self.control.confirm_directory()?),
-            ClusterChange::Remove { node } => (node, NodeChange::Leave),
+            ClusterChange::Remove { node } => {
+                if self.diverged_members().contains(&node) {
+                    self.control.raise_content_epoch("one side of a history fork is discarded");
+                }
+                (node, NodeChange::Leave)
+            }
             ClusterChange::Keep { node } => (node, NodeChange::Stay),
             ClusterChange::Drain { node } => (node, NodeChange::Drain),
             ClusterChange::Resume { node } => (node, NodeChange::Resume),

@@ -25,4 +25,8 @@ impl ClusterAdmin {
     pub(in crate::node) fn diverged_members(&self) -> Vec<NodeId> {
         self.control.diverged_members()
     }
+
+    pub(in crate::node) fn content_epoch(&self) -> u64 {
+        self.control.metadata().content_epoch()
+    }
 }

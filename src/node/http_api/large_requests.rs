@@ -362,6 +362,10 @@ impl Node for WorkerNode {
         cluster::has_older_nodes(&self.shard.cluster.metadata)
     }
 
+    fn content_epoch(&self) -> u64 {
+        self.shard.cluster.metadata.content_epoch()
+    }
+
     fn query_peers(
         &self,
         only: Option<NodeId>,

@@ -132,6 +132,13 @@ impl Api {
         self.history_from(reader, channel, 1)
     }
 
+    /// The content epoch of a history response.
+    pub fn content_epoch(&self) -> u64 {
+        let body = json!({"login_uid": "any", "channel_id": "any", "channel_type": GROUP});
+        let header = || self.try_post("/channel/messagesync", &body).ok()?.content_epoch;
+        eventually("the content epoch", header).parse().unwrap()
+    }
+
     /// The conversation of `uid` with this channel, if there is one.
     pub fn conversation(&self, uid: &str, channel: &str) -> Option<Value> {
         let all = self.post("/conversation/sync", &json!({"uid": uid, "msg_count": 20}));

@@ -15,6 +15,7 @@ use super::{TEST_TIMEOUT, socket::dial};
 pub struct Reply {
     pub status: u16,
     pub retry_after: Option<String>,
+    pub content_epoch: Option<String>,
     pub body: Vec<u8>,
 }
 
@@ -80,7 +81,12 @@ fn parse(raw: &[u8]) -> Option<Reply> {
         None if header("transfer-encoding").as_deref() == Some("chunked") => join_chunks(rest)?,
         None => rest.to_vec(),
     };
-    Some(Reply { status, retry_after: header("retry-after"), body })
+    Some(Reply {
+        status,
+        retry_after: header("retry-after"),
+        content_epoch: header("x-wk-content-epoch"),
+        body,
+    })
 }
 
 fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {

@@ -2,6 +2,7 @@
 
 mod backpressure;
 mod browser;
+mod change_routes;
 mod command_messages;
 mod conversations;
 mod large_datasets;

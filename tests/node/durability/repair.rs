@@ -174,9 +174,12 @@ fn repair_handles_any_corrupt_or_missing_file() {
         println!("{name}: {report}");
         assert_eq!(announced_seqs(&report, COUNT), (1..=retained).collect());
         node.restart();
+        let epoch = node.api().content_epoch();
+        assert_ne!(epoch, 0);
         send(&node, retained + 1);
         node.kill();
         node.restart();
+        assert_eq!(node.api().content_epoch(), epoch);
         assert_eq!(seqs(&node), (1..=retained + 1).collect());
         node.kill();
     }

@@ -27,6 +27,20 @@ fn npm_easyjssdk_round_trip_in_v3_dialect() {
     npm_round_trip("easy3", "easy.js", "/?jsonrpcDialect=v3");
 }
 
+#[test]
+fn npm_wukongimjssdk_edits_and_sees_an_offline_recall() {
+    let files = ["package.json", "package-lock.json", ".npmrc", "story.js", "editing.js"];
+    let installed = npm("sdk-editing", &repository("tests/sdk/js"), &files);
+    let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true"), ("WK_PEERCHANNELIDON", "true")]);
+    let mut program = Command::new("node");
+    program
+        .arg("editing.js")
+        .current_dir(installed)
+        .env("JINDOU_API", format!("http://{}", node.api_address()))
+        .env("JINDOU_WS", format!("ws://{}", node.ws()));
+    run_client(&mut node, &mut program, 6, ROUND_TRIP_TIMEOUT);
+}
+
 fn npm_round_trip(run: &str, program: &str, target: &str) {
     let dir = repository("tests/sdk/js");
     let files = ["package.json", "package-lock.json", ".npmrc", "story.js", program];

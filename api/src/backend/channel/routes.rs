@@ -7,6 +7,7 @@ use crate::{
         self, ChannelBody, DeleteBody, InfoBody,
         list::{self, ClearBody, ListBody, RecipientsBody, SubscriberBody},
     },
+    manager::audit,
     route_spec::{Ports::Api, get, post, routes},
 };
 
@@ -23,12 +24,14 @@ routes! { |api, req|
         .with_body::<InfoBody>(r#"{"channel_id":"g1","channel_type":2,"ban":1}"#)
         => channel::info(api, req).await,
     post("/channel/delete", "Disband a channel")
+        .recorded("channel_disband", audit::whole_channel)
         .with_body::<DeleteBody>(CHANNEL) => channel::delete(api, req).await,
     post("/channel/subscriber_add", "Add members")
         .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, req).await,
     post("/channel/subscriber_remove", "Remove members")
         .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_remove(api, req).await,
     post("/channel/subscriber_remove_all", "Remove all members")
+        .recorded("channel_empty", audit::whole_channel)
         .with_body::<ClearBody>(CHANNEL) => list::subscriber_remove_all(api, req).await,
     post("/tmpchannel/subscriber_set", "Set a temporary channel's recipients")
         .with_body::<RecipientsBody>(r#"{"channel_id":"t1","uids":["u1","u2"]}"#)
@@ -40,6 +43,7 @@ routes! { |api, req|
     post("/channel/blacklist_remove", "Remove from the deny list")
         .with_body::<ListBody>(UIDS) => list::blacklist(api, req, Remove).await,
     post("/channel/blacklist_remove_all", "Empty the deny list")
+        .recorded("channel_pardon_all", audit::whole_channel)
         .with_body::<ClearBody>(CHANNEL) => list::blacklist(api, req, Clear).await,
     post("/channel/whitelist_add", "Add to the allow list")
         .with_body::<ListBody>(UIDS) => list::whitelist(api, req, Add).await,
@@ -48,6 +52,7 @@ routes! { |api, req|
     post("/channel/whitelist_remove", "Remove from the allow list")
         .with_body::<ListBody>(UIDS) => list::whitelist(api, req, Remove).await,
     post("/channel/whitelist_remove_all", "Empty the allow list")
+        .recorded("channel_disallow_all", audit::whole_channel)
         .with_body::<ClearBody>(CHANNEL) => list::whitelist(api, req, Clear).await,
     get(Api, "/channel/whitelist", "The allow list")
         .with("channel_id=g1&channel_type=2") => list::read_whitelist(api, req).await,

@@ -15,6 +15,7 @@ const SEEN: &str = r#"{"uid":"u1","channel_id":"g1","channel_type":2,"message_se
 
 routes! { |api, req|
     post("/conversation/sync", "A user's conversations with their newest messages")
+        .with_content_epoch()
         .with_body::<SyncBody>(r#"{"uid":"u1","msg_count":3,"page":1,"page_size":100}"#)
         => conversation::sync(api, req).await,
     post("/conversation/syncByChannels", "The conversations of these channels")

@@ -33,6 +33,7 @@ routes! { |api, req|
         .with_body::<AckBody>(r#"{"uid":"u1","last_message_seq":1,"device_id":"d1"}"#)
         => command_sync::ack(api, req).await,
     post("/messages", "Messages by seq, ID or client message number")
+        .with_content_epoch()
         .with_body::<MessagesBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"message_seqs":[1,2]}"#,
         ) => lookup::messages(api, req).await,
@@ -50,6 +51,7 @@ routes! { |api, req|
         .with("channel_id=g1&channel_type=2&login_uid=u1")
         => history::max_message_seq(api, req).await,
     post("/channel/messagesync", "A page of a channel's messages")
+        .with_content_epoch()
         .with_body::<SyncBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"start_message_seq":40,
               "limit":3,"pull_mode":0}"#,

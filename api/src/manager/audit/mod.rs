@@ -1,6 +1,8 @@
 //! The audit log of admin actions: GET /cluster/audit (docs/reference/manager-api.md#audit-log). The metadata
 //! group stores the latest entries, so every node returns the same log.
 
+mod source;
+
 use std::net::IpAddr;
 
 use jindou_core::{
@@ -9,10 +11,14 @@ use jindou_core::{
 };
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::source::{BackendRate, Source};
 use crate::{
     auth::Caller,
     backend::{
-        channel::list::{ListBody, SubscriberBody},
+        channel::{
+            DeleteBody,
+            list::{ListBody, SubscriberBody},
+        },
         connection::EndBody,
         ids::is_blank,
         plugin::{BindingBody, UninstallBody},
@@ -28,9 +34,7 @@ use crate::{
     state::ApiState,
 };
 
-/// The key prefix of audit entries.
-const KEY_PREFIX: &str = "audit/";
-/// The number of entries retained.
+/// The number of entries retained per list.
 const ENTRIES_MAX: u32 = 500;
 /// Strings are truncated to this many characters.
 const TEXT_MAX: usize = 300;
@@ -105,6 +109,12 @@ pub(crate) fn channel(req: &ApiRequest) -> (String, String) {
     )
 }
 
+/// Describes an action that names only a channel, and ignores other fields as its handler does.
+pub(crate) fn whole_channel(req: &ApiRequest) -> (String, String) {
+    let body = req.parse_body::<DeleteBody>().unwrap_or_default();
+    (format!("channel {} ({})", body.channel_id, body.channel_type), String::new())
+}
+
 /// Joins uids. The count comes first, because long strings are truncated.
 fn format_uids(uids: &[String]) -> String {
     let names = uids.join(", ");
@@ -160,30 +170,33 @@ fn truncate(text: &str) -> String {
     }
 }
 
-fn caller_name(caller: &Caller) -> Option<&str> {
+fn caller_name(caller: &Caller) -> &str {
     match caller {
-        Caller::User(login) => Some(&login.name),
-        Caller::Manager => Some("managerToken"),
-        Caller::Local => Some("local"),
-        Caller::Plugin => Some("plugin"),
-        Caller::Anonymous => None,
+        Caller::User(login) => &login.name,
+        Caller::Manager => "managerToken",
+        Caller::Local => "local",
+        Caller::Plugin => "plugin",
+        Caller::Anonymous => "anonymous",
     }
 }
 
 impl ApiState {
-    /// Records an action in the audit log if the caller is identified.
+    /// Records an action in the audit log.
     pub(crate) async fn record_action(
         &self,
         action: AdminAction,
+        source: Source,
         req: &ApiRequest,
         result: &ApiResult,
     ) {
-        let Some(user) = caller_name(&req.caller) else { return };
+        if (action.is_exempt)(req) {
+            return;
+        }
         let (target, detail) = (action.describe)(req);
         let address: IpAddr = req.client;
         let entry = AuditEntry {
             time: self.node.now().unix_ms,
-            user: truncate(user),
+            user: truncate(caller_name(&req.caller)),
             address: address.to_string(),
             act: action.name.to_owned(),
             target: truncate(&target),
@@ -199,39 +212,71 @@ impl ApiState {
         // Serializing an entry cannot fail.
         let value = serde_json::to_vec(&entry).unwrap_or_default();
         let request = Request::AppendClusterKey {
-            list: KEY_PREFIX.to_owned(),
+            list: source.key_prefix().to_owned(),
             value,
             count_max: ENTRIES_MAX,
         };
-        let deadline_ms = self.node.now().mono_ms + COMMIT_TIMEOUT_MS;
-        let reply =
-            self.node.request_until(deadline_ms, Target::RaftGroup(METADATA_GROUP), request).await;
+        let (now_ms, group) = (self.node.now().mono_ms, Target::RaftGroup(METADATA_GROUP));
+        if source == Source::Backend {
+            if self.audit_rate.admit(action.name, now_ms) {
+                // A backend does not wait for the commit, and so does not depend on this group.
+                self.node.request_until(now_ms, group, request).await;
+            }
+            return;
+        }
+        let reply = self.node.request_until(now_ms + COMMIT_TIMEOUT_MS, group, request).await;
         if reply != Reply::Done {
             let AuditEntry { user, act: action, target, .. } = entry;
             tracing::warn!(%action, target, user, "failed to write audit entry");
         }
     }
 
-    /// The newest entries, optionally before a given ID, and whether more exist.
+    /// The newest entries of operators, optionally before a given ID, and whether more exist.
     pub(crate) async fn audit_entries(
         &self,
         before: Option<u64>,
         limit: usize,
     ) -> Result<(Vec<EntryJson>, bool), ApiError> {
-        let request = Request::ReadClusterKeys { prefix: KEY_PREFIX.to_owned() };
+        Ok(page(self.audit_list(Source::Operator).await?, before, limit))
+    }
+
+    async fn audit_list(&self, source: Source) -> Result<Entries, ApiError> {
+        let request = Request::ReadClusterKeys { prefix: source.key_prefix().to_owned() };
         let reply = self.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
         let Reply::ClusterKeys(retained) = reply else {
             return Err(ApiError::from_reply(&reply, ""));
         };
-        let mut actions: Vec<(u64, AuditEntry)> =
-            retained.iter().filter_map(|(_, value)| decode_entry(value)).collect();
-        actions.retain(|(number, _)| before.is_none_or(|before| *number < before));
-        actions.sort_by_key(|(number, _)| std::cmp::Reverse(*number));
-        let has_more = actions.len() > limit;
-        let shown = actions.into_iter().take(limit);
-        let shown = shown.map(|(number, entry)| EntryJson { id: number.to_string(), entry });
-        Ok((shown.collect(), has_more))
+        let entries = retained.iter().filter_map(|(_, value)| decode_entry(value));
+        let mut entries: Entries =
+            entries.map(|(number, entry)| (source.id(number), entry)).collect();
+        entries.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
+        Ok(entries)
     }
+}
+
+/// Entries with their IDs, newest first.
+type Entries = Vec<(u64, AuditEntry)>;
+
+/// Interleaves two lists by time. Each keeps its order, even if the nodes' clocks differ.
+fn merge(first: Entries, second: Entries) -> Entries {
+    let (mut merged, mut second) = (Vec::new(), second.into_iter().peekable());
+    for (id, entry) in first {
+        merged.extend(std::iter::from_fn(|| second.next_if(|(_, other)| other.time > entry.time)));
+        merged.push((id, entry));
+    }
+    merged.extend(second);
+    merged
+}
+
+/// The entries after the one with the ID `before`, which may have been evicted.
+fn page(entries: Entries, before: Option<u64>, limit: usize) -> (Vec<EntryJson>, bool) {
+    let was_listed = |(id, _): &(u64, _)| {
+        before.is_some_and(|before| Source::of_id(*id) == Source::of_id(before) && *id >= before)
+    };
+    let start = entries.iter().rposition(was_listed).map_or(0, |last| last + 1);
+    let has_more = entries.len() > start + limit;
+    let shown = entries.into_iter().skip(start).take(limit);
+    (shown.map(|(id, entry)| EntryJson { id: id.to_string(), entry }).collect(), has_more)
 }
 
 /// Decodes an entry and the ID that prefixes it.
@@ -253,7 +298,15 @@ pub(crate) async fn audit(api: &ApiState, req: &ApiRequest) -> ApiResult {
         Ok(limit) => limit.min(LIMIT_MAX),
     };
     let before = Some(req.query.unsigned("before")).filter(|before| *before > 0);
-    let (data, has_more) = api.audit_entries(before, limit).await?;
+    let entries = match req.query.text("source") {
+        "operator" => api.audit_list(Source::Operator).await?,
+        "backend" => api.audit_list(Source::Backend).await?,
+        "" => {
+            merge(api.audit_list(Source::Operator).await?, api.audit_list(Source::Backend).await?)
+        }
+        _ => return Err(ApiError::Static("source must be operator or backend")),
+    };
+    let (data, has_more) = page(entries, before, limit);
     Ok(json_response(&AuditJson { data, more: has_more.into() }))
 }
 

@@ -3,6 +3,7 @@
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use serde_json::{Value, json};
 
+use super::{AuditEntry, Source, merge, page};
 use crate::{
     auth::testing::admin_token,
     cluster::tests as cluster,
@@ -124,4 +125,45 @@ fn directory_confirmation_is_audited() {
     assert!(fixture.node.changes.borrow().is_empty());
     assert_eq!(call(&fixture, "POST", &path, ""), success());
     assert_eq!(audit_log(&fixture, "")["data"][0]["act"], "node_confirm");
+}
+
+#[test]
+fn backend_calls_are_rate_limited_in_their_own_list() {
+    let fixture = fixture();
+    let body = r#"{"channel_id":"g","channel_type":2,"uids":"ignored"}"#;
+    assert_eq!(call(&fixture, "POST", "/conn/kick", r#"{"uid":"u1","conn_id":17}"#), success());
+    assert_eq!(fixture.post("/manager/plan/channel/delete", body).0, 404);
+    for path in ["/channel/delete"; 150].into_iter().chain(["/channel/subscriber_remove_all"]) {
+        assert_eq!(status_and_body(&fixture.call_from_remote("POST", path, body)), success());
+    }
+    assert_eq!(test_log::lines("INFO").len(), 152);
+    let count = |source| {
+        audit_log(&fixture, &format!("?limit=500&source={source}"))["data"]
+            .as_array()
+            .unwrap()
+            .len()
+    };
+    assert_eq!(["operator", "backend", ""].map(count), [1, 101, 102]);
+    let newest = &audit_log(&fixture, "?source=backend")["data"][0];
+    assert_eq!(
+        ["user", "address", "act", "target"].map(|field| &newest[field]),
+        ["anonymous", "10.0.0.9", "channel_empty", "channel g (2)"]
+    );
+    assert_eq!(call(&fixture, "GET", "/cluster/audit?source=other", "").0, 400);
+}
+
+#[test]
+fn paging_visits_both_lists_despite_clock_skew() {
+    let list = |source: Source, times: [i64; 3]| {
+        let entry = |(number, time)| (source.id(number), AuditEntry { time, ..Default::default() });
+        (1..4).rev().zip(times).map(entry).collect()
+    };
+    let entries = merge(list(Source::Operator, [8, 2, 5]), list(Source::Backend, [9, 6, 1]));
+    let mut before = None;
+    let visited = [(); 6].map(|()| {
+        let (shown, has_more) = page(entries.clone(), before, 1);
+        before = shown[0].id.parse().ok();
+        (shown[0].entry.time, has_more)
+    });
+    assert_eq!(visited, [9, 8, 6, 2, 5, 1].map(|time| (time, time != 1)));
 }

@@ -6,7 +6,7 @@
 mod unimplemented;
 
 use crate::{
-    backend, cluster, docs, manager,
+    backend, cluster, docs, manager, retention,
     route_spec::{Ports::Api, RouteGroup, RouteSpec, get, routes},
 };
 
@@ -16,6 +16,8 @@ pub(crate) static GROUPS: &[RouteGroup] = &[
     ("Users", backend::user::routes::ROUTES),
     ("Channels", backend::channel::routes::ROUTES),
     ("Messages", backend::message::routes::ROUTES),
+    ("Message changes", backend::change::routes::ROUTES),
+    ("Retention and erasure", retention::routes::ROUTES),
     ("Conversations", backend::conversation::routes::ROUTES),
     ("Tags and plugins", backend::plugin::routes::ROUTES),
     ("Import", backend::import::routes::ROUTES),

@@ -87,6 +87,7 @@ impl Control {
         let bootstrap = &self.shared().bootstrap;
         let OpenParams { id_times, format } = self.wait_for(|| bootstrap.open_params()).await;
         self.host().set_id_times(id_times.0, id_times.1);
+        self.await_cluster_time();
         // A group may write as soon as it opens.
         self.host().set_format(format.max(1));
         let stored = self.groups().open_stored(raft_groups).await?;
@@ -118,11 +119,15 @@ impl Control {
 
     /// Loads the node record and checks that the groups may be opened. Runs on the first shard.
     async fn load_record(&self) -> Result<(), ControlError> {
-        let id_times = match self.groups().read_node_record().await? {
+        let record = self.groups().read_node_record().await?;
+        self.metadata()
+            .observe_content_epoch(record.as_ref().map_or(0, |record| record.content_epoch));
+        let id_times = match record.filter(|record| !record.is_placeholder()) {
             Some(record) => {
                 // Must precede the first handshake, whose disk position peers remember.
                 self.restore_record(record.clone());
                 self.reject_outdated_copy(&record).await?;
+                self.accept_single_node_copy().await;
                 self.skip_used_id_times().await?
             }
             None => {

@@ -53,6 +53,15 @@ pub(super) struct NodeRecord {
     pub(super) lineage: Option<u32>,
     /// The last [`super::Settings::directory_id`] that was known to hold current data.
     pub(super) directory_id: Option<u64>,
+    /// See [`super::recovery::content_epoch`].
+    pub(super) content_epoch: u64,
+}
+
+impl NodeRecord {
+    /// Whether a repair wrote this in place of a lost record, only to pass on the content epoch.
+    pub(super) fn is_placeholder(&self) -> bool {
+        *self == Self { content_epoch: self.content_epoch, ..Self::default() }
+    }
 }
 
 /// The credentials that a node needs to reconnect before it has replicated anything.
@@ -146,6 +155,7 @@ impl Control {
         let save = async |record: &mut NodeRecord| {
             change(record);
             record.directory_id = record.directory_id.or(self.settings().directory_id);
+            record.content_epoch = self.metadata().content_epoch();
             record.notes = self.host().positions().count_record_write();
             self.groups().save_node_record(record).await
         };

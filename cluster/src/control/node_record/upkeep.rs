@@ -35,11 +35,15 @@ impl Control {
             let ahead = self.host().positions().rollback_witness();
             return Err(ControlError::OutdatedCopy { node: ahead.0 });
         }
+        let generation = self.record(|record| record.lives);
         if let Err(reason) = self.handle_rollback().await {
             tracing::warn!(%reason, "failed to handle data directory rollback");
         }
         let is_changed = self.record(|record| {
-            record.alone_in != alone_in || record.removed != removed || record.format != format
+            record.alone_in != alone_in
+                || record.removed != removed
+                || record.format != format
+                || record.content_epoch != self.metadata().content_epoch()
         });
         if is_changed {
             self.persist_record_or_warn(|record| {
@@ -49,7 +53,8 @@ impl Control {
             })
             .await;
         }
-        self.track_confirmation().await;
+        let was_stale = self.record(|record| record.lives != generation);
+        self.track_confirmation(was_stale).await;
         self.clear_completed_transitions().await;
         self.persist_positions().await;
         if let Err(reason) = self.renew_id_times().await {

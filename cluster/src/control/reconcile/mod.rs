@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures::{
     FutureExt as _,
-    future::{Either, LocalBoxFuture, join, join_all, select},
+    future::{Either, LocalBoxFuture, join_all, join3, select},
 };
 use jindou_core::{
     effect::RemoteTarget,
@@ -65,7 +65,7 @@ impl Control {
     /// # Errors
     /// The data directory is unusable and the node must exit.
     pub fn reconcile(&self) -> LocalBoxFuture<'_, Result<(), ControlError>> {
-        let upkeep = join(self.reconcile_loop(), self.discover_addresses());
+        let upkeep = join3(self.reconcile_loop(), self.discover_addresses(), self.sample_clocks());
         let both = select(Box::pin(self.monitor_node()), Box::pin(upkeep));
         Box::pin(both.map(|ended| match ended {
             Either::Left((Err(reason), _)) => Err(reason),
@@ -80,6 +80,7 @@ impl Control {
             // The list and the membership differ while listed nodes are still joining.
             let is_settled = self.host().now().mono_ms > INIT_NODES_CHECK_DELAY_MS;
             has_compared = has_compared || is_settled && self.check_init_nodes();
+            self.publish_content_epoch().await;
             let is_busy = if self.is_metadata_leader() {
                 self.reconcile_cluster(&mut warnings, &mut backoff).await
             } else {

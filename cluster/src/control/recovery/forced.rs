@@ -69,6 +69,7 @@ impl Control {
         let random = self.host().random_bytes()?;
         let cluster_id = random.first_chunk().map_or(1, |bytes| u64::from_le_bytes(*bytes).max(1));
         let recovering = RecoveryState { cluster_id, found, is_done: false };
+        self.raise_content_epoch("forced recovery");
         self.persist_record(|record| (record.recovering, record.joined) = (Some(recovering), None))
             .await?;
         self.metadata().pin(cluster_id, own.node);

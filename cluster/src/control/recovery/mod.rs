@@ -1,5 +1,6 @@
 //! Recovery from a disk rollback and from permanent quorum loss.
 
+pub(crate) mod content_epoch;
 pub(crate) mod disk_rollback;
 mod forced;
 mod fork_guard;

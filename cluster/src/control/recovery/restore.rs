@@ -24,11 +24,22 @@ impl Control {
         Ok(())
     }
 
+    fn is_copy(&self) -> bool {
+        let recorded = self.record(|record| record.directory_id);
+        recorded.is_some() && recorded != self.settings().directory_id
+    }
+
+    /// Runs before the groups open: a single node needs no confirmation, and serves at once.
+    pub(in crate::control) async fn accept_single_node_copy(&self) {
+        if self.record(|record| record.alone_in.is_some()) {
+            self.track_confirmation(false).await;
+        }
+    }
+
     /// Runs before the first link. A copied data directory may be outdated, which only the other
     /// members can detect.
     pub(in crate::control) fn isolate_if_copied(&self) {
-        let recorded = self.record(|record| record.directory_id);
-        if recorded.is_some() && recorded != self.settings().directory_id {
+        if self.is_copy() {
             let mut members: BTreeSet<NodeId> =
                 self.metadata().read(|metadata| metadata.nodes.keys().copied().collect());
             members.remove(&self.settings().node);
@@ -37,7 +48,8 @@ impl Control {
     }
 
     /// Reports which members a copy waits for. Once it is confirmed, records it as the original.
-    pub(in crate::control) async fn track_confirmation(&self) {
+    /// A copy that `was_stale` has peers with newer data, so no write is lost.
+    pub(in crate::control) async fn track_confirmation(&self, was_stale: bool) {
         let (own, directory_id) = (self.settings().node.0, self.settings().directory_id);
         if self.record(|record| record.directory_id == directory_id) {
             return;
@@ -45,6 +57,9 @@ impl Control {
         let unconfirmed = self.host().positions().unconfirmed();
         if unconfirmed.is_empty() {
             self.host().set_waiting(None);
+            if self.is_copy() && !was_stale {
+                self.raise_content_epoch("the data directory is a copy");
+            }
             return self.persist_record_or_warn(|record| record.directory_id = directory_id).await;
         }
         let nodes: Vec<String> = unconfirmed.iter().map(|node| node.0.to_string()).collect();

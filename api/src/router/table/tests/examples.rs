@@ -9,6 +9,8 @@
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use jindou_core::{
     model::{
+        change::{Changed, Due, FeedPage, Operation, Page, Query},
+        erasure::{ErasureReply, ErasureRequest},
         import::Import,
         row::{MessageSelector, Summary},
         scan::{Scan, ScanPage, ScanQuery, ScanRows},
@@ -53,6 +55,32 @@ fn scanned(scan: &Scan) -> Reply {
         _ => ScanRows::Conversations { skipped: 0, list: Vec::new() },
     };
     Reply::Scanned(Box::new(ScanPage { rows, next: None }))
+}
+
+fn changed(operation: &Operation) -> Changed {
+    match operation {
+        Operation::Edit { .. } => Changed::Edited { seq: 1, version: 1, updated_ms: 1 },
+        Operation::Trim { .. } => Changed::Trimmed { floor: 1, has_advanced: true },
+        _ => Changed::Done,
+    }
+}
+
+/// An empty result of the query.
+fn page(query: &Query) -> Page {
+    fn end<T>() -> FeedPage<T> {
+        FeedPage { items: Vec::new(), next: 0, has_more: false }
+    }
+    match query {
+        Query::Extras(_) => Page::Extras(end()),
+        Query::Reactions(_) => Page::Reactions(end()),
+        Query::Pins(_) => Page::Pins(end()),
+        Query::Receipt { .. } => Page::Receipt { readers: Vec::new(), unread_count: 0 },
+        Query::Due { .. } => Page::Due { channels: Vec::new(), next: None },
+        Query::Preview { channel, .. } => {
+            Page::Preview(Due { channel: channel.clone(), floor: 0, through: 0 })
+        }
+        _ => Page::State(Default::default()),
+    }
 }
 
 /// Mocks a shard with one message in each channel.
@@ -102,7 +130,17 @@ fn reply(request: &Request) -> Reply {
         Request::Streams { streams } => {
             Reply::Streams(streams.iter().map(|_| Default::default()).collect())
         }
+        Request::Erasure(request) => Reply::Erasure(Box::new(match **request {
+            ErasureRequest::LedGroups => ErasureReply::LedGroups(Vec::new()),
+            ErasureRequest::Status(_) => ErasureReply::Status(None),
+            ErasureRequest::List(_) => {
+                ErasureReply::List { running_count: 0, done_count: 0, erasures: Vec::new() }
+            }
+            _ => return Reply::Done,
+        })),
         Request::Scan(scan) => scanned(scan),
+        Request::Change(change) => Reply::Changed(Box::new(Ok(changed(&change.operation)))),
+        Request::Query(query) => Reply::Page(Box::new(Ok(page(query)))),
         _ => Reply::Done,
     }
 }
@@ -171,7 +209,7 @@ fn every_route_handles_its_example() {
 fn dry_runs_change_nothing() {
     let mut headers = HeaderMap::new();
     headers.insert(AUTHORIZATION, HeaderValue::try_from(admin_token()).unwrap());
-    for row in all_routes().filter(|row| row.action.is_some()) {
+    for row in all_routes().filter(|row| row.action.is_some_and(|action| action.has_dry_run)) {
         let (url, fixture) = (format!("/manager/plan{}", row.target()), fixture());
         let body = row.body.as_ref().map_or("", |body| body.example);
         let response = fixture.call_manager_with("POST", &url, body, headers.clone());
@@ -199,4 +237,25 @@ fn audit_page_labels_every_action() {
     for action in all_routes().filter_map(|row| row.action) {
         assert!(page.contains(&format!("    {}: t('", action.name)), "{}", action.name);
     }
+}
+
+#[test]
+fn content_routes_expose_the_epoch() {
+    let mut paths = Vec::new();
+    for row in all_routes().filter(|row| row.verb == Verb::Post && row.ports == Ports::Api) {
+        let fixture = fixture();
+        fixture.node.content_epoch.set(7);
+        let body = row.body.as_ref().map_or("", |body| body.example);
+        let body = body.replace(r#"epoch":"0""#, r#"epoch":"7""#);
+        let headers = fixture.call("POST", &row.target(), &body).headers;
+        if let Some(epoch) = headers.get("x-wk-content-epoch") {
+            assert_eq!(epoch, "7");
+            assert_eq!(headers["access-control-expose-headers"], "X-Cause, X-WK-Content-Epoch");
+            paths.push(row.path);
+        }
+    }
+    assert_eq!(
+        paths.join(" "),
+        "/messages /channel/messagesync /message/update /channel/messageupdates /conversation/sync"
+    );
 }

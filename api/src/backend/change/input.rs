@@ -1,0 +1,120 @@
+//! Validation of the fields that change routes share.
+
+use jindou_core::{
+    history::limits::IDS_MAX,
+    model::{
+        change::{Change, Operation},
+        channel_info::kind,
+        id::{ChannelId, Name},
+    },
+};
+
+use super::error::invalid;
+use crate::{
+    backend::ids::{check_size, is_blank, read_channel},
+    json::{Decimal, Field},
+    protocol::response::ApiError,
+    request::ApiRequest,
+    state::ApiState,
+};
+
+/// Declares a body that also has `login_uid`, `channel_id` and `channel_type`.
+macro_rules! channel_body {
+    ($(#[$meta:meta])* $name:ident { $($field:ident: $type:ty,)* }) => {
+        $crate::json::body! {
+            $(#[$meta])*
+            $name { login_uid: String, channel_id: String, channel_type: u8, $($field: $type,)* }
+        }
+
+        impl $name {
+            fn scope(&self, api: &ApiState) -> Result<Scope, ApiError> {
+                Scope::new(api, &self.login_uid, &self.channel_id, self.channel_type)
+            }
+        }
+    };
+}
+
+pub(super) use channel_body;
+
+/// The stored channel of a request, and the user that it acts for.
+pub(super) struct Scope {
+    pub(super) channel: ChannelId,
+    /// May be empty.
+    pub(super) uid: Name,
+}
+
+impl Scope {
+    pub(super) fn new(api: &ApiState, uid: &str, id: &str, kind: u8) -> Result<Self, ApiError> {
+        Ok(Self { channel: channel(api, uid, id, kind)?, uid: uid.into() })
+    }
+
+    /// Requires `login_uid`.
+    pub(super) fn per_user(self) -> Result<Self, ApiError> {
+        if is_blank(&self.uid) { Err(missing("login_uid")) } else { Ok(self) }
+    }
+
+    pub(super) fn change(self, notify: u8, operation: Operation) -> Result<Change, ApiError> {
+        let notify = flag("notify", notify)?;
+        Ok(Change { channel: self.channel, actor: self.uid, notify, operation })
+    }
+}
+
+pub(crate) fn parse<T: Field + Default>(req: &ApiRequest) -> Result<T, ApiError> {
+    req.parse_body().map_err(invalid)
+}
+
+pub(super) fn missing(name: &str) -> ApiError {
+    invalid(format_args!("{name} is required"))
+}
+
+/// The stored channel that `login_uid` knows by this ID.
+pub(crate) fn channel(
+    api: &ApiState,
+    login_uid: &str,
+    channel_id: &str,
+    channel_type: u8,
+) -> Result<ChannelId, ApiError> {
+    if is_blank(channel_id) {
+        return Err(missing("channel_id"));
+    }
+    if channel_type == 0 {
+        return Err(missing("channel_type"));
+    }
+    if channel_type == kind::PERSON && is_blank(login_uid) {
+        return Err(missing("login_uid"));
+    }
+    api.settings.check_uid("login_uid", login_uid).map_err(invalid)?;
+    api.settings.check_channel(channel_id, channel_type).map_err(invalid)?;
+    Ok(read_channel(login_uid, channel_id, channel_type))
+}
+
+/// Like [`channel`], from the query string.
+pub(crate) fn query_channel(api: &ApiState, req: &ApiRequest) -> Result<ChannelId, ApiError> {
+    let channel_type = req.query.text("channel_type").parse();
+    let channel_type = channel_type.map_err(|_| invalid("channel_type must be 1 to 255"))?;
+    channel(api, req.query.text("login_uid"), req.query.text("channel_id"), channel_type)
+}
+
+pub(crate) fn flag(name: &str, value: u8) -> Result<bool, ApiError> {
+    if value > 1 { Err(invalid(format_args!("{name} must be 0 or 1"))) } else { Ok(value == 1) }
+}
+
+pub(super) fn bounded(name: &'static str, text: String, max: usize) -> Result<String, ApiError> {
+    check_size(name, &text, max).map_err(invalid)?;
+    Ok(text)
+}
+
+pub(super) fn positive(name: &str, Decimal(value): Decimal) -> Result<u64, ApiError> {
+    if value == 0 { Err(invalid(format_args!("{name} must be above 0"))) } else { Ok(value) }
+}
+
+pub(super) fn message_id(id: Decimal) -> Result<i64, ApiError> {
+    positive("message_id", id)?.try_into().map_err(|_| invalid("message_id must be below 2^63"))
+}
+
+pub(super) fn message_ids(ids: &[Decimal]) -> Result<Vec<i64>, ApiError> {
+    if !(1..=IDS_MAX).contains(&ids.len()) {
+        return Err(invalid(format_args!("message_ids must hold 1 to {IDS_MAX} IDs")));
+    }
+    ids.iter().copied().map(message_id).collect()
+}

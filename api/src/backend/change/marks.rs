@@ -1,0 +1,82 @@
+//! Reactions, pins and read receipts (docs/reference/http-api.md#reactions-pins-and-receipts).
+
+use jindou_core::{
+    history::limits::EMOJI_SIZE_MAX,
+    model::change::{Operation, Page, Query},
+};
+use serde::Serialize;
+
+use super::{
+    error::unexpected,
+    input::{Scope, bounded, channel_body, flag, message_id, message_ids, missing, parse},
+    query, submit,
+};
+use crate::{
+    json::Decimal,
+    protocol::response::{ApiError, ApiResult, json_response, ok},
+    request::ApiRequest,
+    state::ApiState,
+};
+
+channel_body! {
+    /// POST /reactions.
+    ReactionBody { message_id: Decimal, emoji: Option<String>, notify: u8, }
+}
+
+channel_body! {
+    /// POST /message/pinned.
+    PinBody { message_id: Decimal, is_pinned: Option<u8>, notify: u8, }
+}
+
+channel_body! {
+    /// POST /message/readed.
+    ReadBody { message_ids: Vec<Decimal>, notify: u8, }
+}
+
+channel_body! {
+    /// POST /message/receipt.
+    ReceiptBody { message_id: Decimal, }
+}
+
+/// POST /reactions.
+pub(super) async fn react(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let body: ReactionBody = parse(req)?;
+    let (scope, id) = (body.scope(api)?.per_user()?, message_id(body.message_id)?);
+    let emoji = bounded("emoji", body.emoji.ok_or_else(|| missing("emoji"))?, EMOJI_SIZE_MAX)?;
+    submit(api, scope.change(body.notify, Operation::React { id, emoji })?).await?;
+    Ok(ok())
+}
+
+/// POST /message/pinned.
+pub(super) async fn pin(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let body: PinBody = parse(req)?;
+    let (scope, id) = (body.scope(api)?, message_id(body.message_id)?);
+    let is_pinned = flag("is_pinned", body.is_pinned.ok_or_else(|| missing("is_pinned"))?)?;
+    submit(api, scope.change(body.notify, Operation::Pin { id, is_pinned })?).await?;
+    Ok(ok())
+}
+
+/// POST /message/readed.
+pub(super) async fn mark_read(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let body: ReadBody = parse(req)?;
+    let (scope, ids) = (body.scope(api)?.per_user()?, message_ids(&body.message_ids)?);
+    submit(api, scope.change(body.notify, Operation::MarkRead { ids })?).await?;
+    Ok(ok())
+}
+
+#[derive(Serialize)]
+struct ReceiptJson<'a> {
+    readed_count: usize,
+    unread_count: u32,
+    uids: Vec<&'a str>,
+}
+
+/// POST /message/receipt.
+pub(super) async fn receipt(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let body: ReceiptBody = parse(req)?;
+    let (channel, id) = (body.scope(api)?.channel, message_id(body.message_id)?);
+    let page = query(api, &channel, Query::Receipt { channel: channel.clone(), id }).await?;
+    let Page::Receipt { readers, unread_count } = page else { return Err(unexpected()) };
+    let uids = readers.iter().map(|uid| &**uid).collect();
+    Ok(json_response(&ReceiptJson { readed_count: readers.len(), unread_count, uids }))
+}

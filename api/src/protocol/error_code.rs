@@ -1,0 +1,44 @@
+//! The machine-readable errors of message changes (docs/reference/http-api.md#message-changes).
+
+use http::StatusCode;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrorCode {
+    InvalidRequest,
+    MessageNotFound,
+    VersionConflict,
+    ContentEpochConflict,
+    IdempotencyConflict,
+    MessageNotUpdatable,
+    ResourceExhausted,
+    Unavailable,
+}
+
+impl ErrorCode {
+    /// The response's `code`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::InvalidRequest => "invalid_request",
+            Self::MessageNotFound => "message_not_found",
+            Self::VersionConflict => "version_conflict",
+            Self::ContentEpochConflict => "content_epoch_conflict",
+            Self::IdempotencyConflict => "idempotency_conflict",
+            Self::MessageNotUpdatable => "message_not_updatable",
+            Self::ResourceExhausted => "resource_exhausted",
+            Self::Unavailable => "unavailable",
+        }
+    }
+
+    pub(crate) fn status(self) -> StatusCode {
+        match self {
+            Self::InvalidRequest => StatusCode::BAD_REQUEST,
+            Self::MessageNotFound => StatusCode::NOT_FOUND,
+            Self::VersionConflict | Self::ContentEpochConflict | Self::IdempotencyConflict => {
+                StatusCode::CONFLICT
+            }
+            Self::MessageNotUpdatable => StatusCode::UNPROCESSABLE_ENTITY,
+            Self::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+}
