@@ -14,6 +14,7 @@
 pub mod disk_space;
 pub mod effect;
 pub mod entry;
+pub mod history;
 pub mod memory_budget;
 pub mod model;
 pub mod peer;

@@ -10,5 +10,6 @@ fuzz_target!(|data: &[u8]| {
     };
     let (key, value) = rest.split_at(usize::from(key_size).min(rest.len()));
     fuzzing::row(key, value);
+    jindou_core::history::fuzz_row(key, value);
     fuzzing::file(rest);
 });

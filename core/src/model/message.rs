@@ -8,6 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::{
     entry::AsStr,
     model::{
+        change::Revision,
         channel_info::kind,
         id::{ChannelId, Name, OptionalName, SYSTEM_UID, person_peer},
     },
@@ -28,13 +29,22 @@ pub mod flag {
     pub const DUP: u8 = 8;
     /// In entries only: deduplication compares the payload as well as `client_msg_no`.
     pub(crate) const BY_CONTENT: u8 = 0x10;
+    /// `expire` is enforced. The leader sets this bit; it is stored, but never sent to or accepted
+    /// from clients and backends.
+    pub const EXPIRES: u8 = 0x20;
+    /// Marks a change notification being delivered as a message. This bit is never sent to clients
+    /// or stored.
+    pub(crate) const NOTIFICATION: u8 = 0x40;
     /// Marks a stream event being delivered as a message. The topic holds its type, the stream
     /// number its ID, the seq its position in the stream and the payload its data; the timestamp is
     /// in ms. This bit is never sent to clients or stored.
     pub const EVENT: u8 = 0x80;
 }
 
-/// A message of a channel. Immutable once applied; shared between history, pushes and retries.
+/// The payload of a removed message.
+pub const TOMBSTONE_PAYLOAD: &[u8] = br#"{"type":1006,"content":""}"#;
+
+/// A message of a channel, shared between history, pushes and retries. A change replaces it.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Message {
     /// 63-bit snowflake (docs/reference/client-protocol.md#message-ids).
@@ -52,7 +62,7 @@ pub struct Message {
     pub flags: u8,
     /// Bits of [`setting`], stored and echoed unchanged.
     pub setting: u8,
-    /// In seconds, as sent; never enforced.
+    /// In seconds, as sent. Enforced only with [`flag::EXPIRES`].
     pub expire: u32,
     /// Unix time in seconds: the time of the entry that stored it.
     pub timestamp: i64,
@@ -66,6 +76,10 @@ pub struct Message {
     /// messages show the base channel, docs/reference/http-api.md#send). Not stored.
     #[rkyv(with = rkyv::with::Map<AsStr>)]
     pub display_channel_id: Option<Name>,
+    /// Present once the message has changed. It is not archived; see
+    /// [`crate::model::change::RevisedMessage`].
+    #[rkyv(with = rkyv::with::Skip)]
+    pub revision: Option<Box<Revision>>,
     /// Plaintext content.
     pub payload: Bytes,
 }
@@ -74,6 +88,50 @@ impl Message {
     /// Whether the message is stored in the channel's history.
     pub fn is_stored(&self) -> bool {
         self.flags & flag::NO_PERSIST == 0
+    }
+
+    /// The number of edits and removals for everyone.
+    pub fn version(&self) -> u64 {
+        self.revision.as_ref().map_or(0, |revision| revision.version)
+    }
+
+    /// Whether it was recalled or deleted. Expiry counts only after [`Self::to_deleted`].
+    pub fn is_tombstone(&self) -> bool {
+        self.revision.as_ref().is_some_and(|r| r.is_deleted || r.revoker.is_some())
+    }
+
+    /// Whether it is a tombstone with `is_deleted`.
+    pub fn is_deleted(&self) -> bool {
+        self.revision.as_ref().is_some_and(|revision| revision.is_deleted)
+    }
+
+    /// The Unix time in seconds from which it reads as deleted.
+    pub fn expires_at(&self) -> Option<i64> {
+        (self.flags & flag::EXPIRES != 0 && self.expire > 0)
+            .then(|| self.timestamp.saturating_add(i64::from(self.expire)))
+    }
+
+    /// Whether it has expired at [`crate::model::change::ChangeTime::quorum_ms`].
+    pub fn is_expired(&self, quorum_ms: i64) -> bool {
+        self.expires_at().is_some_and(|at| quorum_ms > 0 && at <= quorum_ms / 1000)
+    }
+
+    /// Its tombstone with `is_deleted` and the same version.
+    #[must_use]
+    pub fn to_deleted(&self) -> Self {
+        let revision = self.revision.as_deref().cloned().unwrap_or_default();
+        self.to_tombstone(Revision { is_deleted: true, ..revision })
+    }
+
+    pub(crate) fn to_tombstone(&self, revision: Revision) -> Self {
+        Self {
+            setting: self.setting & !(setting::TOPIC | setting::STREAM),
+            topic: OptionalName::default(),
+            stream_no: OptionalName::default(),
+            revision: Some(Box::new(revision)),
+            payload: Bytes::from_static(TOMBSTONE_PAYLOAD),
+            ..self.clone()
+        }
     }
 
     /// The approximate size in memory in bytes, including IDs and names.
@@ -110,6 +168,11 @@ impl Message {
     /// Whether it is a stream event.
     pub(crate) fn is_event(&self) -> bool {
         self.flags & flag::EVENT != 0
+    }
+
+    /// Whether it is a change notification.
+    pub(crate) fn is_notification(&self) -> bool {
+        self.flags & flag::NOTIFICATION != 0
     }
 
     /// The channel ID as the sender specified it.
@@ -157,6 +220,7 @@ impl Message {
             topic: "".into(),
             stream_no: "".into(),
             display_channel_id: None,
+            revision: None,
             payload: Bytes::new(),
         }
     }

@@ -1,8 +1,11 @@
 //! The data model: IDs, messages, channels, streams, stored rows, and the values exchanged with
 //! integrations.
 
+pub mod change;
 pub mod channel_info;
+pub mod cluster_time;
 pub mod command_position;
+pub mod erasure;
 pub mod hook;
 pub mod id;
 pub mod import;

@@ -1,0 +1,88 @@
+//! Edits and their retries.
+//!
+//! The message itself is the record of its latest edit. An edit that is superseded within the retry
+//! window gets a row of its own, which a timer deletes.
+
+use bytes::Bytes;
+use siphasher::sip::SipHasher13;
+
+use super::{
+    Abort,
+    draft::Draft,
+    keys::{Index, Part},
+    values::{Meta, PastEdit},
+};
+use crate::model::{
+    change::{Change, ChangeError, ChangeKind, Changed, Revision},
+    message::{Message, setting},
+};
+
+pub(super) struct Edit<'a> {
+    pub(super) payload: &'a Bytes,
+    pub(super) request_id: &'a str,
+    pub(super) expected_version: u64,
+    pub(super) retry_window_ms: u64,
+}
+
+/// Never 0. Digests are stored, so the function must not change.
+fn digest(bytes: &[u8]) -> u64 {
+    SipHasher13::new().hash(bytes).max(1)
+}
+
+fn latest_edit(message: &Message, retry_window_ms: u64) -> Option<PastEdit> {
+    let &Revision { version, updated_ms, .. } = message.revision.as_deref()?;
+    let forget_ms = u64::try_from(updated_ms).unwrap_or(0).saturating_add(retry_window_ms);
+    let payload_digest = digest(&message.payload);
+    Some(PastEdit { version, updated_ms, payload_digest, forget_at: forget_ms / 1000 + 1 })
+}
+
+impl Draft<'_> {
+    pub(super) fn edit(
+        &mut self,
+        change: &Change,
+        message: &Message,
+        edit: &Edit<'_>,
+    ) -> Result<Changed, Abort> {
+        if message.setting & setting::STREAM != 0 {
+            return Err(ChangeError::NotUpdatable.into());
+        }
+        let (seq, version) = (message.seq, edit.expected_version.saturating_add(1));
+        let meta = self.view.meta(message)?;
+        let request = digest(edit.request_id.as_bytes());
+        let latest = latest_edit(message, edit.retry_window_ms);
+        let first = if meta.request == request || latest.is_none() {
+            latest.clone()
+        } else {
+            self.view.get(&Part::PastEdit(request).key(seq))?
+        };
+        if let Some(first) = first {
+            if (first.version, first.payload_digest) != (version, digest(edit.payload)) {
+                return Err(ChangeError::IdempotencyConflict.into());
+            }
+            return Ok(Changed::Edited { seq, version, updated_ms: first.updated_ms });
+        }
+        if edit.expected_version != message.version() {
+            return Err(ChangeError::VersionConflict.into());
+        }
+
+        if let Some(latest) = latest.filter(|latest| !self.view.has_reached(latest.forget_at)) {
+            self.put(Part::PastEdit(meta.request).key(seq), &latest);
+            self.start_timer(latest.forget_at, seq, meta.request);
+        }
+        let updated_ms = self.view.now_ms();
+        let revision = Some(Box::new(Revision { version, updated_ms, ..Revision::default() }));
+        let edited = Message { revision, payload: edit.payload.clone(), ..message.clone() };
+        self.publish_version(edited, Meta { request, ..meta });
+        self.report(change, ChangeKind::Edit, message);
+        Ok(Changed::Edited { seq, version, updated_ms })
+    }
+
+    /// Stores a new version of a message and moves it to the end of the updates and extras feeds.
+    pub(super) fn publish_version(&mut self, message: Message, mut meta: Meta) {
+        self.reserve(1);
+        self.publish(Index::Updates, &mut meta.update_counter, &message.seq);
+        self.publish(Index::Extras, &mut meta.extra_counter, &message.seq);
+        self.put(Part::Meta.key(message.seq), &meta);
+        self.replace(message);
+    }
+}

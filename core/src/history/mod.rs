@@ -1,0 +1,201 @@
+//! The rules of message changes, feeds, retention and erasure (decision 0024).
+//!
+//! Everything here is a pure function of a [`Store`] snapshot, and runs on a storage reader thread.
+//! [`plan`] turns changes into a patch for the leader to replicate; [`query`] reads a page. Both do
+//! a bounded amount of work ([`limits`]).
+
+mod draft;
+mod edit;
+mod erase;
+mod feeds;
+mod keys;
+pub mod limits;
+mod pins;
+mod reactions;
+mod read_viewed;
+mod receipts;
+mod remove;
+mod retention;
+mod store;
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod timers;
+mod user_view;
+mod values;
+mod view;
+
+use std::collections::BTreeMap;
+
+#[cfg(any(test, fuzzing))]
+pub use self::values::fuzz_row;
+use self::{draft::Draft, view::View};
+pub use self::{
+    read_viewed::read_viewed,
+    store::{ChannelSet, Store, StoreError, StoreIter, StoreResult},
+    timers::expiry_row,
+    user_view::{hidden_seqs, user_floor},
+};
+use crate::{
+    model::{
+        change::{
+            Change, ChangeBatch, ChangeError, ChangeTime, Changed, Operation, Page, Plan, Query,
+        },
+        id::SYSTEM_UID,
+        message::{SharedMessage, flag},
+    },
+    protocol::frame::FRAME_SIZE_MAX,
+};
+
+/// Why evaluation stopped. An operation is rejected only before its first write.
+#[derive(Debug, thiserror::Error)]
+enum Abort {
+    #[error(transparent)]
+    Rejected(#[from] ChangeError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+fn split<T>(result: Result<T, Abort>) -> StoreResult<Result<T, ChangeError>> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(Abort::Rejected(error)) => Ok(Err(error)),
+        Err(Abort::Store(error)) => Err(error),
+    }
+}
+
+/// Evaluates changes in order until the patch is full. Each sees the writes of those before it.
+///
+/// # Errors
+/// A read failed, or a row is corrupt.
+pub fn plan(store: &dyn Store, batch: &ChangeBatch) -> StoreResult<Plan> {
+    // A lookup by ID has a high fixed cost, so the batch shares one.
+    let (mut ids, mut count) = (Vec::new(), 0);
+    for change in &batch.changes {
+        let named = if is_valid(change) { change.operation.ids() } else { &[] };
+        if ids.len() + named.len() > limits::BATCH_IDS_MAX {
+            break;
+        }
+        ids.extend_from_slice(named);
+        count += 1;
+    }
+    ids.sort_unstable();
+    ids.dedup();
+    let found = if ids.is_empty() { Vec::new() } else { store.find(&batch.channel, &ids)? };
+    let found = found.into_iter().flatten().map(|message| (message.id, message)).collect();
+
+    let mut draft = Draft::new(View::open(store, &batch.channel, batch.time)?);
+    let mut results = Vec::with_capacity(count);
+    for change in batch.changes.iter().take(count) {
+        results.push(split(evaluate(&mut draft, change, &found, batch.retry_window_ms))?);
+        if draft.is_full() || draft.view.work() >= limits::WORK_MAX {
+            break;
+        }
+    }
+    Ok(Plan { results, patch: draft.finish()? })
+}
+
+fn is_valid(Change { actor, operation, .. }: &Change) -> bool {
+    let is_list = |ids: &[i64]| (1..=limits::IDS_MAX).contains(&ids.len());
+    let has_actor = !actor.is_empty();
+    let has_valid_fields = match operation {
+        Operation::Edit { payload, request_id, .. } => {
+            (1..=FRAME_SIZE_MAX).contains(&payload.len())
+                && (1..=limits::REQUEST_ID_SIZE_MAX).contains(&request_id.len())
+        }
+        Operation::Revoke { ids } | Operation::Delete { ids, for_all: true } => is_list(ids),
+        Operation::MarkRead { ids } | Operation::Delete { ids, for_all: false } => {
+            has_actor && is_list(ids)
+        }
+        Operation::React { emoji, .. } => has_actor && emoji.len() <= limits::EMOJI_SIZE_MAX,
+        Operation::Clear { through } => has_actor && *through > 0,
+        Operation::Trim { through, .. } => *through > 0,
+        Operation::Pin { .. } | Operation::SetPolicy(_) | Operation::Maintain { .. } => true,
+        Operation::Erase { .. } => return has_actor && &**actor != SYSTEM_UID,
+    };
+    has_valid_fields && actor.len() <= limits::ACTOR_SIZE_MAX
+}
+
+/// The current content of the messages with these IDs, distinct and in seq order.
+fn resolve(
+    view: &View<'_>,
+    ids: &[i64],
+    found: &BTreeMap<i64, SharedMessage>,
+) -> Result<Vec<SharedMessage>, ChangeError> {
+    let mut messages = Vec::with_capacity(ids.len());
+    for id in ids {
+        let message = found.get(id).filter(|message| message.seq > view.state.floor);
+        let message = message.ok_or(ChangeError::NotFound)?;
+        if message.flags & flag::SYNC_ONCE != 0 || view.channel.command_base().is_some() {
+            return Err(ChangeError::NotUpdatable);
+        }
+        messages.push(view.current(message.clone()));
+    }
+    messages.sort_unstable_by_key(|message| message.seq);
+    messages.dedup_by_key(|message| message.seq);
+    Ok(messages)
+}
+
+fn evaluate(
+    draft: &mut Draft<'_>,
+    change: &Change,
+    found: &BTreeMap<i64, SharedMessage>,
+    retry_window_ms: u64,
+) -> Result<Changed, Abort> {
+    if !is_valid(change) {
+        return Err(ChangeError::Invalid.into());
+    }
+    let messages = resolve(&draft.view, change.operation.ids(), found)?;
+    let last = messages.last().ok_or(ChangeError::NotFound);
+    let live = messages.last().filter(|m| !draft.view.is_removed(m)).ok_or(ChangeError::NotFound);
+    match &change.operation {
+        Operation::Edit { payload, request_id, expected_version, .. } => {
+            let expected_version = *expected_version;
+            let edit = edit::Edit { payload, request_id, expected_version, retry_window_ms };
+            return draft.edit(change, live?, &edit);
+        }
+        Operation::Revoke { .. } => draft.remove_all(change, &messages, Some(&change.actor))?,
+        Operation::Delete { for_all: true, .. } => draft.remove_all(change, &messages, None)?,
+        Operation::Delete { for_all: false, .. } => draft.hide(change, &messages)?,
+        Operation::React { emoji, .. } => draft.react(change, live?, emoji)?,
+        Operation::Pin { is_pinned, .. } => draft.pin(change, live?, *is_pinned)?,
+        Operation::MarkRead { .. } => draft.mark_read(change, last?)?,
+        Operation::Clear { through } => draft.clear(change, *through)?,
+        Operation::Trim { through, dry_run } => return Ok(draft.trim(change, *through, *dry_run)?),
+        Operation::SetPolicy(policy) => draft.view.state.policy = *policy,
+        Operation::Maintain { cluster, through } => {
+            return Ok(Changed::Step { next: draft.maintain(*cluster, *through)? });
+        }
+        Operation::Erase { keep_messages, after } => {
+            return Ok(Changed::Step { next: draft.erase(&change.actor, *keep_messages, *after)? });
+        }
+    }
+    Ok(Changed::Done)
+}
+
+/// Reads one page.
+///
+/// # Errors
+/// A read failed, or a row is corrupt.
+pub fn query(
+    store: &dyn Store,
+    query: &Query,
+    time: ChangeTime,
+) -> StoreResult<Result<Page, ChangeError>> {
+    let reader = |feed| feeds::Reader::open(store, feed, time);
+    Ok(Ok(match query {
+        Query::State(channel) => Page::State(store.state(channel)?),
+        Query::Updates(feed) => Page::Updates(reader(feed)?.updates()?),
+        Query::Extras(feed) => Page::Extras(reader(feed)?.extras()?),
+        Query::Reactions(feed) => Page::Reactions(reader(feed)?.reactions()?),
+        Query::Pins(feed) => Page::Pins(reader(feed)?.pins()?),
+        Query::Receipt { channel, id } => {
+            return split(View::open(store, channel, time)?.receipt(*id));
+        }
+        Query::Due { scan, cluster } => retention::due(store, scan, *cluster, time)?,
+        Query::Preview { channel, policy } => {
+            Page::Preview(View::open(store, channel, time)?.preview(*policy)?)
+        }
+        Query::Traces { scan, uids } => return split(erase::traces(store, scan, uids, time)),
+    }))
+}

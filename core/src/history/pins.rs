@@ -1,0 +1,81 @@
+//! Pinned messages.
+
+use super::{
+    Abort, StoreResult,
+    draft::Draft,
+    keys::{self, Index, Part},
+    limits::PINS_MAX,
+    values::{Meta, Pins},
+};
+use crate::model::{
+    change::{Change, ChangeError, ChangeKind},
+    message::Message,
+};
+
+impl Draft<'_> {
+    pub(super) fn pin(
+        &mut self,
+        change: &Change,
+        message: &Message,
+        is_pinned: bool,
+    ) -> Result<(), Abort> {
+        let mut meta = self.view.meta(message)?;
+        if meta.is_pinned == is_pinned {
+            return Ok(());
+        }
+        if is_pinned {
+            self.make_room_for_pin()?;
+        }
+        self.set_pin(message.seq, &mut meta, is_pinned)?;
+        self.publish(Index::Extras, &mut meta.extra_counter, &message.seq);
+        self.put(Part::Meta.key(message.seq), &meta);
+        self.report(change, ChangeKind::Pin, message);
+        Ok(())
+    }
+
+    /// An expired message does not count against the limit, even before its timer has run.
+    fn make_room_for_pin(&mut self) -> Result<(), Abort> {
+        let Pins { seqs } = self.pins()?;
+        if seqs.len() < PINS_MAX {
+            return Ok(());
+        }
+        for seq in seqs {
+            let meta = self.view.get::<Meta>(&Part::Meta.key(seq))?;
+            if meta.is_some_and(|meta| self.view.has_reached(meta.expires_at)) {
+                return Ok(self.expire_seq(seq)?);
+            }
+        }
+        Err(ChangeError::Exhausted.into())
+    }
+
+    /// Updates the pins feed. The caller stores `meta`.
+    pub(super) fn set_pin(
+        &mut self,
+        seq: u64,
+        meta: &mut Meta,
+        is_pinned: bool,
+    ) -> StoreResult<()> {
+        meta.is_pinned = is_pinned;
+        meta.pin_updated_ms = self.view.now_ms();
+        if meta.pin_counter == 0 {
+            meta.pin_created_ms = meta.pin_updated_ms;
+        }
+        self.reserve(1);
+        self.publish(Index::Pins, &mut meta.pin_counter, &seq);
+        self.list_pin(seq, is_pinned)
+    }
+
+    pub(super) fn list_pin(&mut self, seq: u64, is_pinned: bool) -> StoreResult<()> {
+        let mut pins = self.pins()?;
+        pins.seqs.retain(|pinned| *pinned != seq);
+        pins.seqs.extend(is_pinned.then_some(seq));
+        self.set(keys::PINS.into(), &pins);
+        Ok(())
+    }
+
+    fn pins(&self) -> StoreResult<Pins> {
+        let mut pins: Pins = self.view.get(keys::PINS)?.unwrap_or_default();
+        pins.seqs.retain(|seq| *seq > self.view.state.floor);
+        Ok(pins)
+    }
+}

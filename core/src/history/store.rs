@@ -1,0 +1,63 @@
+//! The storage snapshot that changes and queries are evaluated against.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+use crate::model::{
+    change::HistoryState,
+    channel_info::List,
+    id::{ChannelId, Name},
+    message::SharedMessage,
+};
+
+/// A read failed, or a row is corrupt.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct StoreError(pub String);
+
+pub type StoreResult<T> = Result<T, StoreError>;
+pub type StoreIter<'a, T> = Box<dyn DoubleEndedIterator<Item = StoreResult<T>> + 'a>;
+
+/// A point-in-time view of one Raft group. It ignores floors and expiry. Iterators are lazy.
+pub trait Store {
+    fn state(&self, channel: &ChannelId) -> StoreResult<HistoryState>;
+    /// At least the floor.
+    fn last_seq(&self, channel: &ChannelId) -> StoreResult<u64>;
+    fn messages(
+        &self,
+        channel: &ChannelId,
+        seqs: RangeInclusive<u64>,
+    ) -> StoreIter<'_, SharedMessage>;
+    /// Messages by ID, in request order.
+    fn find(&self, channel: &ChannelId, ids: &[i64]) -> StoreResult<Vec<Option<SharedMessage>>>;
+    /// An extra row. Keys are not empty, and storage interprets neither keys nor values.
+    fn extra(&self, channel: &ChannelId, key: &[u8]) -> StoreResult<Option<Bytes>>;
+    /// The extra rows with `from <= key < to`.
+    fn extras(&self, channel: &ChannelId, from: &[u8], to: &[u8]) -> StoreIter<'_, (Bytes, Bytes)>;
+    fn list(&self, channel: &ChannelId, list: List) -> StoreIter<'_, Name>;
+    fn is_listed(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<bool>;
+    /// The last seq that a user sent, or 0.
+    fn last_sent(&self, channel: &ChannelId, uid: &str) -> StoreResult<u64>;
+    /// The ID of the message that a stream extends, if there is such a stream.
+    fn stream_anchor(&self, channel: &ChannelId, client_msg_no: &Name) -> StoreResult<Option<i64>>;
+    /// The next channels in storage order. Fewer than `count_max` means that none follow.
+    fn channels(
+        &self,
+        set: ChannelSet,
+        after: Option<&ChannelId>,
+        count_max: usize,
+    ) -> StoreResult<Vec<ChannelId>>;
+    /// The entry time of the oldest queued webhook event, in Unix ms.
+    fn oldest_webhook_ms(&self) -> StoreResult<Option<i64>>;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChannelSet {
+    /// Channels with a [`HistoryState`] row or extra rows.
+    Changed,
+    /// Those, and channels with messages.
+    WithHistory,
+    /// Those, and channels with lists.
+    All,
+}

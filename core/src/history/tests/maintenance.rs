@@ -1,0 +1,123 @@
+//! Retention, sweeping, expiry and erasure: their timing and their cost.
+
+use super::*;
+use crate::model::channel_info::List;
+
+const MINUTE: Policy = Policy { max_age: 60, max_count: 0 };
+
+#[test]
+fn age_trimming_is_never_early() {
+    let mut store = Fixture { elapsed_ms: 999, ..Fixture::default() };
+    store.send(|_| ());
+    store.send(|message| message.timestamp += 30);
+    (0..20).for_each(|_| store.send(|message| message.timestamp = 0));
+    store.skew_ms = 3_600_000;
+    for (elapsed_ms, floor) in [(-START_MS, 0), (60_998, 0), (61_000, 1), (90_998, 1), (91_000, 22)]
+    {
+        store.elapsed_ms = elapsed_ms;
+        store.maintain(MINUTE);
+        assert_eq!(store.state.floor, floor, "after {elapsed_ms} ms");
+    }
+}
+
+#[test]
+fn relaxed_policy_overrides_an_earlier_scan() {
+    let (mut store, cluster) = (Fixture::with(10, |_| ()), Policy { max_age: 0, max_count: 1 });
+    assert_eq!(store.due(cluster)[0].through, 9);
+    store.run("", Operation::Maintain { cluster, through: 2 }).unwrap();
+    store.run("", Operation::SetPolicy(Some(UNLIMITED))).unwrap();
+    store.run("", Operation::Maintain { cluster, through: 9 }).unwrap();
+    assert_eq!(store.state.floor, 2);
+}
+
+#[test]
+fn preview_is_logarithmic_and_trimming_is_linear() {
+    let mut store = Fixture::with(20_000, |_| ());
+    store.elapsed_ms = 61_000;
+    store.send(|_| ());
+    let page = store.query(&Query::Preview { channel: store.id(), policy: MINUTE });
+    assert_eq!(page, Ok(Page::Preview(Due { channel: store.id(), floor: 0, through: 20_000 })));
+    assert!(store.scanned.take() < 20);
+    store.maintain(MINUTE);
+    assert_eq!(store.messages.len(), 1);
+    assert!(store.scanned.get() < 41_000);
+}
+
+#[test]
+fn scan_reads_one_message_per_idle_channel_and_misses_none() {
+    let mut store = Fixture::with(100, |_| ());
+    store.aliases = (1..600).map(|n| ChannelId::new(format!("g{n:03}"), 2)).collect();
+    assert_eq!((store.due(UNLIMITED).len(), store.scanned.take()), (0, 0));
+    assert_eq!((store.due(MINUTE).len(), store.scanned.take()), (0, 600));
+    store.elapsed_ms = 61_000;
+    assert_eq!(store.due(MINUTE).len(), 600);
+}
+
+#[test]
+fn sweep_spares_messages_of_queued_webhook_events() {
+    let mut store = Fixture::with(1, |_| ());
+    store.elapsed_ms = 100_000;
+    store.send(|_| ());
+    store.oldest_webhook_ms = Some(START_MS + 130_000);
+    store.elapsed_ms = 900_000;
+    store.run("", trim(2)).unwrap();
+    store.maintain(UNLIMITED);
+    assert_eq!((store.state.swept, store.due(UNLIMITED).len()), (1, 0));
+    store.oldest_webhook_ms = None;
+    store.assert_sweeps_clean();
+}
+
+#[test]
+fn reads_skip_deleted_prefixes() {
+    let mut store = Fixture::with(3_000, |message| expire_in(message, 5));
+    let changes = (1..=1_000).flat_map(|id| [edit(id, "new", "r", 0), react(id, "x")]);
+    store.run_all(&changes.map(|operation| ("a", operation)).collect::<Vec<_>>());
+    store.maintain(UNLIMITED);
+    store.elapsed_ms = 5_000;
+    store.run("", trim(999)).unwrap();
+    store.maintain(UNLIMITED);
+    assert!(store.messages.values().all(|message| message.is_deleted()));
+
+    store.scanned.take();
+    assert_eq!(store.due(UNLIMITED), []);
+    assert_eq!(store.sync_updates("a", &mut 0, 9).len(), 1);
+    assert_eq!(store.sync_extras("a", &mut 0, 9).len(), 1);
+    assert_eq!(store.sync_reactions("a", &mut 0, 9).len(), 1);
+    assert!(store.scanned.get() < 10);
+
+    // This one expires before timers that have already run.
+    store.skew_ms = -60_000;
+    store.send(|message| expire_in(message, 1));
+    store.maintain(UNLIMITED);
+    assert!(store.messages[&3_001].is_deleted());
+}
+
+#[test]
+fn erasure_is_linear_and_closes_streams() {
+    let mut store = Fixture::with(20_000, |message| {
+        if message.seq % 10 == 0 && !(5_000..19_000).contains(&message.seq) {
+            message.from = "b".into();
+            make_stream(message);
+        }
+    });
+    store.run_all(&(1..=600).map(|id| ("b", react(id, "marker"))).collect::<Vec<_>>());
+    store.scanned.take();
+    store.erase("b", false);
+    assert!(store.scanned.get() < 50_000);
+    assert!(store.messages.values().all(|message| message.is_deleted() == (&*message.from == "b")));
+    assert!(store.streams.values().all(|(_, is_closed)| *is_closed));
+    assert!(!format!("{:?}", store.extras).contains("marker"));
+    store.assert_sweeps_clean();
+}
+
+#[test]
+fn traces_find_every_kind_of_data() {
+    let mut store = Fixture::with(1, |_| ());
+    store.members.push("e".into());
+    store.run_all(&[("b", react(1, "x")), ("c", hide([1])), ("d", mark_read(1))]);
+    let uids = ["a", "b", "c", "d", "e", "f"].map(Name::from).to_vec();
+    let page = store.query(&Query::Traces { scan: scan(None), uids: uids.clone() });
+    let Ok(Page::Traces { traces, next: None }) = page else { panic!() };
+    assert!(traces.iter().map(|trace| &trace.uid).eq(&uids[..5]));
+    assert_eq!(traces[4].lists, [List::Members]);
+}

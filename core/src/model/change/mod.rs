@@ -1,0 +1,14 @@
+//! Changes to stored messages: edits, removals, reactions, pins, receipts, retention and erasure.
+//!
+//! A channel's leader evaluates [`Change`]s against a storage snapshot ([`crate::history`]) and
+//! replicates the resulting [`Patch`] (decision 0024).
+
+mod operation;
+mod patch;
+mod query;
+mod state;
+
+pub use self::{operation::*, patch::*, query::*, state::*};
+
+/// The first entry format that has patches.
+pub const CHANGES_FORMAT: u8 = 7;

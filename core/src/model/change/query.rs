@@ -1,0 +1,174 @@
+//! Reads of feeds, receipts and policies, and the scans of background jobs.
+
+use bytes::Bytes;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::{HistoryState, Policy, RevisedMessage};
+use crate::{
+    entry::{AsStr, AsStrList},
+    model::id::{ChannelId, Name, RaftGroupId},
+};
+
+/// Each variant yields the [`Page`] of the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Query {
+    State(ChannelId),
+    Updates(Feed),
+    Extras(Feed),
+    Reactions(Feed),
+    Pins(Feed),
+    Receipt {
+        channel: ChannelId,
+        id: i64,
+    },
+    /// Channels with work for [`super::Operation::Maintain`] under this cluster policy.
+    Due {
+        scan: ChannelScan,
+        cluster: Policy,
+    },
+    /// The floor that a policy would give a channel.
+    Preview {
+        channel: ChannelId,
+        policy: Policy,
+    },
+    /// Channels that have data of these users.
+    Traces {
+        scan: ChannelScan,
+        #[rkyv(with = AsStrList)]
+        uids: Vec<Name>,
+    },
+}
+
+impl Query {
+    /// The channel that it reads; `None` for a scan.
+    pub fn channel(&self) -> Option<&ChannelId> {
+        self.target().ok()
+    }
+
+    /// The Raft group that serves it.
+    pub fn raft_group(&self, raft_group_count: u16) -> RaftGroupId {
+        match self.target() {
+            Ok(channel) => channel.raft_group(raft_group_count),
+            Err(scan) => scan.raft_group,
+        }
+    }
+
+    fn target(&self) -> Result<&ChannelId, &ChannelScan> {
+        match self {
+            Self::State(channel)
+            | Self::Receipt { channel, .. }
+            | Self::Preview { channel, .. } => Ok(channel),
+            Self::Updates(feed) | Self::Extras(feed) | Self::Reactions(feed) | Self::Pins(feed) => {
+                Ok(&feed.channel)
+            }
+            Self::Due { scan, .. } | Self::Traces { scan, .. } => Err(scan),
+        }
+    }
+}
+
+/// A page of a feed, as one user sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Feed {
+    pub channel: ChannelId,
+    #[rkyv(with = AsStr)]
+    pub reader: Name,
+    /// An exclusive change counter.
+    pub after: u64,
+    pub limit: u32,
+}
+
+/// A page of a Raft group's channels. An empty result is not necessarily the last.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ChannelScan {
+    pub raft_group: RaftGroupId,
+    /// The previous page's `next`.
+    pub after: Option<ChannelId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Page {
+    State(HistoryState),
+    Updates(FeedPage<RevisedMessage>),
+    Extras(FeedPage<ExtraItem>),
+    Reactions(FeedPage<ReactionItem>),
+    Pins(FeedPage<PinItem>),
+    Receipt {
+        /// Sorted.
+        #[rkyv(with = AsStrList)]
+        readers: Vec<Name>,
+        unread_count: u32,
+    },
+    Due {
+        channels: Vec<Due>,
+        next: Option<ChannelId>,
+    },
+    Preview(Due),
+    Traces {
+        traces: Vec<Trace>,
+        next: Option<ChannelId>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct FeedPage<T> {
+    /// May be empty although `has_more` is set, because a page examines a limited number of rows.
+    pub items: Vec<T>,
+    /// The next page's [`Feed::after`].
+    pub next: u64,
+    pub has_more: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ExtraItem {
+    pub message_id: i64,
+    pub seq: u64,
+    pub counter: u64,
+    pub revision: super::Revision,
+    pub is_pinned: bool,
+    /// Absent if the reader sees the original or a tombstone.
+    pub edited_payload: Option<Bytes>,
+    pub is_read: bool,
+    pub read_count: u32,
+    pub unread_count: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ReactionItem {
+    pub message_id: i64,
+    pub counter: u64,
+    #[rkyv(with = AsStr)]
+    pub uid: Name,
+    pub emoji: String,
+    pub is_deleted: bool,
+    pub created_ms: i64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct PinItem {
+    pub message_id: i64,
+    pub seq: u64,
+    pub counter: u64,
+    pub created_ms: i64,
+    pub updated_ms: i64,
+    /// Absent once the pin is removed.
+    pub message: Option<RevisedMessage>,
+}
+
+/// The effect of a policy on a channel.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Due {
+    pub channel: ChannelId,
+    pub floor: u64,
+    /// The floor after trimming; at least `floor`.
+    pub through: u64,
+}
+
+/// A channel that has data of a user.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Trace {
+    pub channel: ChannelId,
+    #[rkyv(with = AsStr)]
+    pub uid: Name,
+    /// The lists that have the user, other than the deny list.
+    pub lists: Vec<crate::model::channel_info::List>,
+}
