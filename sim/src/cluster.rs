@@ -341,6 +341,7 @@ impl Cluster {
         let start = ProcessConfig {
             settings: self.settings(node, machine),
             has_congestion: self.limits.borrow().are_tiny,
+            runs_jobs: self.features.contains(&WorkloadFeature::Changes),
             clock: machine.clock,
             open_stores: Box::new(move |process| {
                 disk.open(process, Arc::new(move || on_fatal.notify()))
@@ -422,6 +423,8 @@ impl Cluster {
             webhook_flags: if has_webhooks { webhook_flag::OFFLINE } else { 0 },
             status_webhook_on: has_webhooks,
             has_hook: self.features.contains(&WorkloadFeature::Hook),
+            expire_on: self.features.contains(&WorkloadFeature::Changes),
+            change_webhook_on: has_webhooks,
             cache_size_max: *rng.pick(&[usual.cache_size_max, usual.cache_size_max, 2_000]),
             ..usual
         }

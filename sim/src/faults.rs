@@ -227,6 +227,7 @@ impl FaultInjector {
                     0 => -process.wall_ms.get(),
                     _ => jump_ms - 3_600_000,
                 };
+                self.world.record_clock_jump();
                 process.wall_ms.set(process.wall_ms.get() + jump_ms);
                 cluster
                     .trace

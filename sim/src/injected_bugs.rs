@@ -9,7 +9,8 @@ use jindou_core::{
     effect::{Effect, Event},
     entry::DedupeWindow,
     model::{
-        id::Name, message::setting, row::SummaryQuery, stream::EventAction, webhook_event::Dispatch,
+        cluster_time::ClusterTime, id::Name, message::setting, row::SummaryQuery,
+        stream::EventAction, webhook_event::Dispatch,
     },
     peer::envelope::{BatchContent, Envelope},
     request::{Reply, Request},
@@ -91,10 +92,14 @@ pub enum InjectedBug {
     OriginalForgotten,
     /// Every message carries the member list, and no window limits delivery batches or their retransmission.
     RetransmissionLoop,
+    /// Edited and removed messages keep their stored content.
+    ReplacementLost,
+    /// Retention and expiry use the leader's clock alone.
+    OwnClockTrusted,
 }
 
 impl InjectedBug {
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 36] = [
         Self::AckBeforeFsync,
         Self::VoteNotSaved,
         Self::FsyncIgnored,
@@ -129,6 +134,8 @@ impl InjectedBug {
         Self::UnackedUntold,
         Self::OriginalForgotten,
         Self::RetransmissionLoop,
+        Self::ReplacementLost,
+        Self::OwnClockTrusted,
     ];
 
     /// Parses a variant name.
@@ -150,6 +157,7 @@ impl InjectedBug {
             }
             Self::OriginalForgotten => Some(WorkloadFeature::Hook),
             Self::RetransmissionLoop => Some(WorkloadFeature::Bursts),
+            Self::ReplacementLost | Self::OwnClockTrusted => Some(WorkloadFeature::Changes),
             _ => None,
         }
     }
@@ -247,6 +255,11 @@ impl InjectedBug {
                 && let Event::Leases(leases) = &mut events[place]
             {
                 leases.iter_mut().for_each(|(_, until_ms)| *until_ms = u64::MAX);
+            }
+            if self == Self::OwnClockTrusted
+                && let Event::ClusterTime(time) = &mut events[place]
+            {
+                *time = ClusterTime::Local;
             }
             if self == Self::EntriesSwapped
                 && let [

@@ -27,7 +27,7 @@ pub struct WebhookReceiver {
 impl WebhookReceiver {
     pub fn receive(&self, dispatch: &Dispatch) {
         match &dispatch.event {
-            WebhookEvent::Stored(_) => {}
+            WebhookEvent::Stored(_) | WebhookEvent::Changed(_) => {}
             WebhookEvent::Offline { message, uids } => {
                 let (id, at) = (message.id, Executor::current().now_ns());
                 let events = uids.iter().map(|uid| Offline { uid: uid.to_string(), id, at });

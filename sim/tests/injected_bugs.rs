@@ -2,7 +2,10 @@
 //! `cargo xtask sim --planted 2000` covers all. Code changes can shift which seed detects a bug, so
 //! each search continues from the listed seed.
 
-use jindou_sim::{Case, TraceLevel, first_to_find, injected_bugs::InjectedBug, run_case};
+use jindou_sim::{
+    Case, TraceLevel, faults::FaultScenario, first_to_find, injected_bugs::InjectedBug, run_case,
+    runner::case::Startup,
+};
 
 /// Seeds to try per bug.
 const COUNT: u64 = 300;
@@ -26,6 +29,7 @@ const FOUND: &[(InjectedBug, u64)] = &[
     (InjectedBug::StatusForgotten, 0),
     (InjectedBug::TooLargeTaken, 5),
     (InjectedBug::UnackedUntold, 6),
+    (InjectedBug::ReplacementLost, 0),
 ];
 
 #[test]
@@ -38,6 +42,24 @@ fn retransmission_loop_prevents_recovery() {
     let control = found
         .map(|case| run_case(&Case { injected_bug: None, ..case }, TraceLevel::None).violations);
     assert_eq!(control, Some(Vec::new()), "a case must fail with the fault and pass without it");
+}
+
+#[test]
+fn trusting_one_clock_removes_messages_early() {
+    let mut cases = (0..COUNT).map(|seed| Case {
+        node_count: 3,
+        raft_group_count: 1,
+        startup: Startup::Together,
+        faults: vec![FaultScenario::ClockJump],
+        ..Case::with_bug(seed, InjectedBug::OwnClockTrusted)
+    });
+    let found = cases.find(|case| {
+        let violations = run_case(case, TraceLevel::None).violations;
+        violations.iter().any(|violation| violation.rule == "retention")
+    });
+    let control = found
+        .map(|case| run_case(&Case { injected_bug: None, ..case }, TraceLevel::None).violations);
+    assert_eq!(control, Some(Vec::new()), "a case must fail with the bug and pass without it");
 }
 
 #[test]

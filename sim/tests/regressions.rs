@@ -16,6 +16,13 @@ fn plain(seed: u64) -> Case {
     Case { features: Vec::new(), ..Case::unconstrained(seed) }
 }
 
+/// The generated case with its limits, but with immutable messages.
+fn without_changes(seed: u64) -> Case {
+    let mut case = Case::from_seed(seed);
+    case.features.retain(|feature| *feature != WorkloadFeature::Changes);
+    case
+}
+
 #[track_caller]
 fn assert_no_violations(case: &Case) {
     let found = run_case(case, TraceLevel::None).violations;
@@ -210,7 +217,7 @@ fn login_during_failover_is_reported_online() {
 /// The leader reports an unreachable node's sessions offline, and keeps its term when the node returns.
 #[test]
 fn session_that_survives_a_partition_is_reported_online_again() {
-    assert_no_violations(&Case::from_seed(4701198));
+    assert_no_violations(&without_changes(4701198));
 }
 
 /// Entry format 1 does not record online users, so a starting node must use its persisted format.
@@ -228,13 +235,13 @@ fn g6_join_does_not_redeliver_old_messages() {
 #[test]
 fn g8_a_login_in_flight_survives_a_repeated_announcement() {
     for seed in [4403139, 4409313] {
-        assert_no_violations(&Case::from_seed(seed));
+        assert_no_violations(&without_changes(seed));
     }
 }
 
 #[test]
 fn g13_sends_through_an_earlier_release_wait_for_a_throttled_channel() {
     for seed in [4404001, 4409467] {
-        assert_no_violations(&Case::from_seed(seed));
+        assert_no_violations(&without_changes(seed));
     }
 }

@@ -9,8 +9,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attempt, Conversation, Fault, History, Listing, Logout, Membership, Offline, Placement,
-    Position, Presence, Probe, Push, Read, RequestTimeout, Session, Status, Stream, Unacked,
+    Attempt, ChangeLog, Conversation, Fault, History, Listing, Logout, Membership, Offline,
+    Placement, Position, Presence, Probe, Push, Read, RequestTimeout, Session, Status, Stream,
+    Unacked,
 };
 
 /// Bytes as base64 text.
@@ -50,6 +51,7 @@ enum Line {
     Unacked(Unacked),
     Offline(Offline),
     NeverOnline(String),
+    Changes(ChangeLog),
     Settled(u64),
 }
 
@@ -75,7 +77,7 @@ pub fn save(history: &History, path: &Path) -> io::Result<()> {
         .chain(history.unacked.into_iter().map(Line::Unacked))
         .chain(history.offline.into_iter().map(Line::Offline))
         .chain(history.never_online.into_iter().map(Line::NeverOnline))
-        .chain([Line::Settled(history.settled)]);
+        .chain([Line::Changes(history.changes), Line::Settled(history.settled)]);
     let mut out = BufWriter::new(File::create(path)?);
     for line in lines {
         serde_json::to_writer(&mut out, &line)?;
@@ -108,6 +110,7 @@ pub fn load(path: &Path) -> io::Result<History> {
             Line::Unacked(one) => history.unacked.push(one),
             Line::Offline(one) => history.offline.push(one),
             Line::NeverOnline(uid) => history.never_online.push(uid),
+            Line::Changes(log) => history.changes = log,
             Line::Settled(at) => history.settled = at,
         }
     }

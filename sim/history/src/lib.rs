@@ -21,13 +21,14 @@ mod record;
 mod tests;
 
 use crate::checks::{
-    availability, channel_log, conversation_list, delivery, health, offline, presence, stream,
-    unread, webhook,
+    availability, changes, channel_log, conversation_list, delivery, health, offline, presence,
+    stream, unread, webhook,
 };
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 pub use checks::{
     availability::{Gaps, gaps},
+    changes::{ChangeCall, ChangeLog, ChangeOp, ChannelView, MessageView},
     conversation_list::{ListEntry, Listing},
     health::Probe,
     stream::{Append, Stream, StreamOp, StreamSeen},
@@ -60,6 +61,7 @@ pub struct History {
     pub logouts: Vec<Logout>,
     pub unacked: Vec<Unacked>,
     pub offline: Vec<Offline>,
+    pub changes: ChangeLog,
     /// Users that never connect, if `msg.offline` is enabled.
     pub never_online: Vec<String>,
     /// When the cluster settled, or 0 if the run did not wait for that.
@@ -123,6 +125,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     presence::check(history, limits, &mut findings);
     conversation_list::check(&facts, &mut findings);
     stream::check(history, &mut findings);
+    changes::check(&history.changes, &mut findings);
     webhook::check(history, limits, &mut findings);
     offline::check(&facts, &mut findings);
     availability::check(&facts, limits, &mut findings);

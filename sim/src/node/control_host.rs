@@ -17,7 +17,10 @@ use jindou_cluster::{
 };
 use jindou_core::{
     effect::{Event, Now, RemoteTarget},
-    model::id::{NodeId, ShardId},
+    model::{
+        cluster_time::ClusterTime,
+        id::{NodeId, ShardId},
+    },
     request::{Reply, Request, Target},
 };
 
@@ -108,6 +111,10 @@ impl Host for SimHost {
 
     fn set_format(&self, format: u8) {
         self.mailbox.push(Event::Format(format));
+    }
+
+    fn set_cluster_time(&self, time: ClusterTime) {
+        self.mailbox.push(Event::ClusterTime(time));
     }
 
     fn set_id_times(&self, after_ms: i64, until_ms: i64) {

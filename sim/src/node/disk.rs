@@ -329,7 +329,10 @@ impl SimState {
 }
 
 impl StateStorage for SimState {
-    fn persist(&self, persist: Persist, from: &CompletionSender) {
+    fn persist(&self, mut persist: Persist, from: &CompletionSender) {
+        if self.knobs.injected_bug == Some(InjectedBug::ReplacementLost) {
+            persist.rows.retain(|row| !matches!(row, Row::ReplaceMessage(_)));
+        }
         if self.knobs.injected_bug == Some(InjectedBug::AppliedTwice) {
             let place = (persist.raft_group, persist.applied.index);
             lock(&self.knobs.positions).insert(place, persist.applied);

@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt as _;
 use jindou_api::{Api, ApiSettings};
 use jindou_cluster::{
     Groups, METADATA_GROUP, Node, Router,
@@ -56,6 +57,8 @@ pub struct ProcessConfig {
     pub settings: Settings,
     /// Its client output is congested part of the time.
     pub has_congestion: bool,
+    /// Its shards run the retention and erasure jobs.
+    pub runs_jobs: bool,
     pub clock: Clock,
     /// Opens the stores.
     pub open_stores: Box<dyn FnOnce(ProcessId) -> Stores>,
@@ -182,13 +185,20 @@ impl Process {
             let (mailbox, known) = (mailbox.clone(), RefCell::default());
             let api_node =
                 ApiNode { mailbox, raft_group_count, shard_count, rng, injected_bug, known };
-            let mut settings = ApiSettings { node, ..ApiSettings::default() };
+            let mut settings =
+                ApiSettings { node, retention_interval_ms: 2_000, ..ApiSettings::default() };
             if let Some(bug) = injected_bug {
                 bug.mutate_api_settings(&mut settings);
             }
             Rc::new(Api::new(api_node, settings))
         };
-        let apis = mailboxes.iter().map(api).collect();
+        let apis: Vec<_> = mailboxes.iter().map(api).collect();
+        if start.runs_jobs {
+            for (id, api) in ids.clone().zip(apis.clone()) {
+                let sleep = |ms| sleep(Duration::from_millis(ms)).boxed_local();
+                spawn(async move { api.run_jobs(id, &sleep).await });
+            }
+        }
         for (id, thread) in ids.zip(&threads) {
             let own = (0..raft_group_count)
                 .map(RaftGroupId)

@@ -48,10 +48,13 @@ impl Case {
         if rng.chance(10) && case.allows(WorkloadFeature::Bursts) {
             case.features.push(WorkloadFeature::Bursts);
         }
+        if SimRng::new(seed, "changes").chance(10) {
+            case.features.push(WorkloadFeature::Changes);
+        }
         case
     }
 
-    /// Like [`Self::from_seed`], with default limits, unlimited links and no bursts.
+    /// Like [`Self::from_seed`], with default limits, unlimited links, and no bursts or changes.
     pub fn unconstrained(seed: u64) -> Self {
         let mut rng = SimRng::new(seed, "case");
         let node_count = *rng.pick(&[1, 3, 3, 3, 3, 3, 3, 5]);

@@ -6,6 +6,7 @@ mod api;
 mod backend;
 mod blocks;
 mod bursts;
+mod changes;
 mod final_reads;
 mod large_payloads;
 mod plan;
@@ -118,6 +119,9 @@ impl World {
         }
         if self.has_feature(WorkloadFeature::Blocks) {
             clients.changing.push(start(blocks::run(self.clone())));
+        }
+        if self.has_feature(WorkloadFeature::Changes) {
+            clients.changing.push(start(changes::run(self.clone())));
         }
         clients.changing.extend(Backend::all(self).into_iter().map(start));
         clients

@@ -35,10 +35,12 @@ pub enum WorkloadFeature {
     Bursts,
     /// Recipients of direct messages block their sender.
     Blocks,
+    /// Backends edit, remove and trim messages. Retention and expiry are enabled.
+    Changes,
 }
 
 impl WorkloadFeature {
-    /// Features enabled in one run in four. Bursts cost more and are rarer.
+    /// Features enabled in one run in four. The others cost more and are rarer.
     pub const COMMON: [Self; 8] = [
         Self::ReusedMsgNo,
         Self::ReadMarks,

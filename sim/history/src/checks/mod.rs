@@ -1,6 +1,7 @@
 //! The checks, with one module per group of guarantees.
 
 pub(crate) mod availability;
+pub(crate) mod changes;
 pub(crate) mod channel_log;
 pub(crate) mod conversation_list;
 pub(crate) mod delivery;

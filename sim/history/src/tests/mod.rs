@@ -1,6 +1,7 @@
 //! Tests the checker with valid histories and with mutations that violate each rule.
 
 mod apps;
+mod changes;
 mod overload;
 
 use super::*;

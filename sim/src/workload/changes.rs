@@ -1,0 +1,221 @@
+//! Two backends send, resend, edit, remove and trim the messages of one channel, which may also
+//! have a retention policy. They read it from random nodes.
+
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures::future::join;
+use jindou_core::model::{id::NodeId, message::TOMBSTONE_PAYLOAD};
+use serde_json::{Value, json};
+
+use super::{NodeSelector, Phase, RETRY_DELAY, World, session::nanos};
+use crate::{
+    client::Channel,
+    history::{ChangeCall, ChangeOp, ChannelView, MessageView, Stored},
+    runtime::sleep,
+};
+
+const CHANNEL: &str = "edited";
+const UID: &str = "editor";
+/// The time allowed for a healthy cluster to enforce the policy, including the maximum age.
+const RETENTION_TIMEOUT: Duration = Duration::from_secs(40);
+
+pub(super) async fn run(world: Rc<World>) {
+    let (mut first, mut second) = (Editor::new(&world, 0), Editor::new(&world, 1));
+    let (max_age, max_count) = *first.route.rng.pick(&[(0, 0), (0, 5), (6, 0), (6, 8)]);
+    world.record(|h| (h.changes.max_age, h.changes.max_count) = (max_age, max_count));
+    first.post("/channel", json!({"subscribers": [UID]})).await.expect("a channel");
+    // This also waits for a rolling upgrade.
+    let policy = json!({"max_age": max_age, "max_count": max_count});
+    first.post("/channel/retention", policy).await.expect("a policy");
+    let reset = first.post("/channel/messageupdates", json!({"update_cursor": ""})).await;
+    first.cursor = reset.expect("a cursor")["next_update_cursor"].take();
+    second.cursor = first.cursor.clone();
+    join(first.work(), second.work()).await;
+
+    // A message that is dated in the future delays trimming by age.
+    let ages = max_age > 0 && world.history.borrow().changes.one_clock_wrong.is_none();
+    let left_max = if ages { Some(0) } else { (max_count > 0).then_some(max_count) };
+    let end = world.now() + nanos(RETENTION_TIMEOUT);
+    for node in world.cluster.nodes() {
+        while first.read(node).await.is_none()
+            || left_max.is_some_and(|max| first.messages.len() as u64 > max)
+        {
+            assert!(world.now() < end, "retention left {:?}", first.messages);
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+}
+
+impl World {
+    /// Records that a node's wall clock is wrong from now on.
+    pub fn record_clock_jump(&self) {
+        let log = &mut self.history.borrow_mut().changes;
+        if log.one_clock_wrong.is_some() || self.cluster.nodes().len() == 1 {
+            log.many_clocks_wrong.get_or_insert(self.now());
+        }
+        log.one_clock_wrong.get_or_insert(self.now());
+    }
+}
+
+struct Editor {
+    world: Rc<World>,
+    route: NodeSelector,
+    /// The text and `expire` of its messages.
+    sent: Vec<(String, u64)>,
+    /// Its last read.
+    messages: Vec<MessageView>,
+    cursor: Value,
+    /// The versions that the updates feed has reported, by seq.
+    feed: BTreeMap<u64, u64>,
+}
+
+fn in_channel(mut body: Value) -> Value {
+    body["channel_id"] = CHANNEL.into();
+    body["channel_type"] = Channel::group(CHANNEL).kind.into();
+    body["login_uid"] = UID.into();
+    body
+}
+
+/// A decimal string, or 0 if it is absent.
+fn decimal(value: &Value) -> u64 {
+    value.as_str().map_or(0, |text| text.parse().expect("a decimal string"))
+}
+
+impl Editor {
+    fn new(world: &Rc<World>, first_node: usize) -> Self {
+        Self {
+            world: world.clone(),
+            route: NodeSelector::new(world, first_node),
+            sent: Vec::new(),
+            messages: Vec::new(),
+            cursor: Value::Null,
+            feed: BTreeMap::new(),
+        }
+    }
+
+    async fn work(&mut self) {
+        let world = self.world.clone();
+        while world.phase() == Phase::Running {
+            self.change().await;
+            let node = *self.route.rng.pick(&world.cluster.nodes());
+            self.read(node).await;
+            world
+                .pause(Phase::Running, Duration::from_millis(self.route.rng.between(0, 500)))
+                .await;
+        }
+    }
+
+    /// Retries until the request succeeds, or finds its message changed or gone.
+    async fn post(&mut self, path: &str, body: Value) -> Option<Value> {
+        let body = in_channel(body);
+        loop {
+            if let Some((status, response)) =
+                self.world.request(self.route.node(), path, &body).await
+            {
+                match (status, response["code"].as_str()) {
+                    (200, _) => return Some(response),
+                    (_, Some("message_not_found" | "version_conflict")) => return None,
+                    (_, None | Some("unavailable")) => {}
+                    _ => panic!("{path} rejected {body}: {response}"),
+                }
+            }
+            self.route.fail_over();
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn record(&self, op: ChangeOp, sent: u64, is_acked: bool) {
+        let call = ChangeCall { op, sent, acked: is_acked.then(|| self.world.now()) };
+        self.world.cluster.trace.record(|| format!("{call:?}"));
+        self.world.record(|h| h.changes.calls.push(call));
+    }
+
+    async fn send(&mut self, (text, expire): (String, u64)) {
+        let sent = self.world.now();
+        let mut body = World::message(UID, &Channel::group(CHANNEL), &text, text.as_bytes());
+        body["expire"] = expire.into();
+        let response = self.post("/message/send", body).await.expect("sends do not conflict");
+        let id = response["data"]["message_id"].as_i64().expect("a message ID");
+        self.record(ChangeOp::Send { id, text, expire }, sent, true);
+    }
+
+    async fn change(&mut self) {
+        let (sent, rng) = (self.world.now(), &mut self.route.rng);
+        let text = format!("{:x}", rng.next());
+        if !self.sent.is_empty() && rng.chance(10) {
+            let earlier = rng.pick(&self.sent).clone();
+            return self.send(earlier).await;
+        }
+        if self.messages.is_empty() || rng.chance(30) {
+            let new = (text, *rng.pick(&[0, 0, 0, 4]));
+            self.sent.push(new.clone());
+            return self.send(new).await;
+        }
+        // Few targets make the two backends conflict.
+        let newest = &self.messages[self.messages.len().saturating_sub(4)..];
+        let MessageView { seq, id, version, .. } = *rng.pick(newest);
+        let remove = Some(ChangeOp::Remove { id });
+        let (path, body, op) = match rng.below(16) {
+            0 => {
+                let trim = ChangeOp::Trim { through: seq };
+                ("/messages/retention", json!({"through_seq": seq}), Some(trim))
+            }
+            1 | 2 => ("/message/revoke", json!({"message_ids": [id], "notify": 1}), remove),
+            3 => ("/message/delete", json!({"message_ids": [id], "for_all": 1}), remove),
+            // These add rows for the comparison of replicas.
+            4 => ("/reactions", json!({"message_id": id, "emoji": text}), None),
+            5 => ("/message/pinned", json!({"message_id": id, "is_pinned": 1}), None),
+            6 => ("/message/readed", json!({"message_ids": [id]}), None),
+            _ => {
+                let body = json!({
+                    "message_id": id, "payload": BASE64_STANDARD.encode(&text), "request_id": text,
+                    "expected_version": version.to_string(), "expected_content_epoch": "0",
+                });
+                ("/message/update", body, Some(ChangeOp::Edit { id, version: version + 1, text }))
+            }
+        };
+        let is_acked = self.post(path, body).await.is_some();
+        if let Some(op) = op {
+            self.record(op, sent, is_acked);
+        }
+    }
+
+    async fn sync_feed(&mut self, node: NodeId) -> Option<()> {
+        loop {
+            let body = in_channel(json!({"update_cursor": self.cursor, "limit": 2}));
+            let mut page = self.world.post(node, "/channel/messageupdates", &body).await?;
+            assert_eq!(page["reset_required"], false, "no fault loses acknowledged changes");
+            for update in page["updates"].as_array().expect("a list") {
+                self.feed.insert(decimal(&update["message_seq"]), decimal(&update["version"]));
+            }
+            self.cursor = page["next_update_cursor"].take();
+            if page["more"] == false {
+                return Some(());
+            }
+        }
+    }
+
+    async fn read(&mut self, node: NodeId) -> Option<()> {
+        let start = self.world.now();
+        self.sync_feed(node).await?;
+        let body = in_channel(json!({"start_message_seq": 1, "limit": 1_000, "pull_mode": 1}));
+        let page = self.world.post(node, "/channel/messagesync", &body).await?;
+        let messages = page["messages"].as_array().expect("a list").iter().map(|message| {
+            let Stored { seq, id, payload, .. } = Stored::read(message);
+            // A hook's addition starts with a zero byte.
+            let text = payload.iter().copied().take_while(|byte| *byte != 0).map(char::from);
+            let text = (payload != TOMBSTONE_PAYLOAD).then(|| text.collect());
+            let (seq, version) = (u64::from(seq), decimal(&message["version"]));
+            let feed_version = self.feed.get(&seq).copied().unwrap_or(0);
+            MessageView { seq, id, version, text, feed_version }
+        });
+        self.messages = messages.collect();
+        let floor = page["min_available_seq"].as_u64().map_or(0, |seq| seq - 1);
+        let view =
+            ChannelView { start, end: self.world.now(), floor, messages: self.messages.clone() };
+        self.world.cluster.trace.record(|| format!("node {} returns {view:?}", node.0));
+        self.world.record(|h| h.changes.views.push(view));
+        Some(())
+    }
+}
