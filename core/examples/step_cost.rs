@@ -73,7 +73,10 @@ impl Bench {
                             Read::Stream(_) => Rows::Stream(Vec::new()),
                             Read::Streams(_) => Rows::Streams(Vec::new()),
                             Read::Messages { .. } => Rows::Messages(Vec::new()),
-                            Read::Scan(_) => Rows::Failed("no searches".into()),
+                            Read::Scan(_)
+                            | Read::Plan(_)
+                            | Read::Query(..)
+                            | Read::Viewed { .. } => Rows::Failed("unsupported read".into()),
                             Read::Webhooks { .. } => Rows::Webhooks(Vec::new()),
                             Read::Summaries { items, .. } => {
                                 Rows::Summaries(items.iter().map(|_| Summary::default()).collect())

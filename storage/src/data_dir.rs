@@ -8,6 +8,7 @@
 //!        state*     fjall databases: applied state (`state/partition/layout.rs`)
 //!        *.synced   sync markers: the last fsynced commit of each database
 //!        install/   incoming snapshots
+//!        purge.pending   removed content may still be in a file (`purge/removals.rs`)
 //!        scrub.progress, before-repair-*/     see `disk/scrub.rs`, `salvage/swap.rs`
 //! ```
 //!
@@ -31,7 +32,7 @@ use crate::salvage::swap;
 /// The format that this build writes, and the newest it reads. Opening an older directory raises
 /// its version before any other change, so older builds reject it from then on. Data migrations are
 /// in `state/migrate/`; docs/internals/storage-formats.md lists the formats.
-pub const FORMAT_VERSION: u32 = 9;
+pub const FORMAT_VERSION: u32 = 10;
 
 const FORMAT_MAGIC: &str = "jindou";
 pub(crate) const FORMAT_FILE: &str = "FORMAT";

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use jindou_core::model::{
+    change::{HistoryState, Policy, Revision},
     channel_info::{ChannelInfo, List},
     command_position::CommandPosition,
     id::{ChannelId, Name, RaftGroupId},
@@ -52,14 +53,36 @@ pub(crate) fn any_list() -> impl Strategy<Value = List> {
     select(vec![List::Members, List::Deny, List::Allow, List::Recipients])
 }
 
+fn any_revision() -> impl Strategy<Value = Box<Revision>> {
+    (any::<(u64, i64, bool)>(), option::of(any_name())).prop_map(
+        |((version, updated_ms, is_deleted), revoker)| {
+            Box::new(Revision { version, updated_ms, revoker, is_deleted })
+        },
+    )
+}
+
+fn any_history_state() -> impl Strategy<Value = HistoryState> {
+    let policy = any::<[u64; 2]>().prop_map(|[max_age, max_count]| Policy { max_age, max_count });
+    (any::<(u64, bool)>(), 0u64..20, option::of(policy)).prop_map(
+        |((counter, has_user_views), floor, policy)| HistoryState {
+            counter,
+            floor,
+            swept: floor / 2,
+            policy,
+            has_user_views,
+        },
+    )
+}
+
 pub(crate) fn any_message() -> impl Strategy<Value = Message> {
     let payload = prop_oneof![vec(any::<u8>(), 0..64), vec(any::<u8>(), 300..600)];
     (
         (any_channel(), 1u64..20, any::<i64>(), any::<i64>()),
         (any::<u8>(), any::<u8>(), any::<u32>(), payload),
         (any_name(), any_client_msg_no(), "\\PC{0,8}", "\\PC{0,8}"),
+        option::weighted(0.2, any_revision()),
     )
-        .prop_map(|(a, b, c)| {
+        .prop_map(|(a, b, c, revision)| {
             let (channel, seq, id, timestamp) = a;
             let (flags, setting, expire, payload) = b;
             let (from, client_msg_no, topic, stream_no) = c;
@@ -76,6 +99,7 @@ pub(crate) fn any_message() -> impl Strategy<Value = Message> {
                 topic: topic.as_str().into(),
                 stream_no: stream_no.as_str().into(),
                 display_channel_id: None,
+                revision,
                 payload: Bytes::from(payload),
             }
         })
@@ -125,6 +149,7 @@ pub(crate) fn any_webhook_event() -> impl Strategy<Value = WebhookRow> {
         .prop_map(|((total, time_ms), event)| WebhookRow { total, time_ms, record: event.into() })
 }
 
+/// Any row that has one key.
 pub(crate) fn any_row() -> impl Strategy<Value = Row> {
     let bytes = || vec(any::<u8>(), 0..50).prop_map(Bytes::from);
     prop_oneof![
@@ -162,6 +187,14 @@ pub(crate) fn any_row() -> impl Strategy<Value = Row> {
         1 => (0u16..4, any::<u64>())
             .prop_map(|(source, index)| Row::Received { source: RaftGroupId(source), index }),
         1 => ("[a-c]{1,2}", bytes()).prop_map(|(key, value)| Row::ClusterKey { key, value }),
+        2 => (any_channel(), any_history_state())
+            .prop_map(|(channel, state)| Row::HistoryState { channel, state }),
+        2 => (any_channel(), vec(select(vec![0u8, 1, 255]), 1..3), option::of(bytes()))
+            .prop_map(|(channel, key, value)| Row::Extra { channel, key: key.into(), value }),
+        1 => (any_name(), 0u8..3)
+            .prop_map(|(uid, device_flag)| Row::DeleteDevice { uid, device_flag }),
+        1 => (any_entity(), 0i64..30)
+            .prop_map(|(target, created_ns)| Row::DeleteTimeIndex { target, created_ns }),
         1 => bytes().prop_map(Row::Membership),
         3 => (any_stream(), any_stream_part())
             .prop_map(|(stream, part)| Row::Stream { stream, part }),

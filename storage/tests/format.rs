@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::model::{
+    change::{HistoryState, Policy, Revision},
     channel_info::{ChannelInfo, List},
     id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
     message::Message,
@@ -39,6 +40,7 @@ const HASHES: [u128; FORMAT_VERSION as usize] = [
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
+    30_597_821_853_594_783_765_088_999_915_619_042_882,
 ];
 
 fn fixture(version: u32) -> std::path::PathBuf {
@@ -65,11 +67,12 @@ fn rows(index: u64) -> Vec<Row> {
             topic: "topic".into(),
             stream_no: "stream".into(),
             display_channel_id: None,
+            revision: None,
             payload: Bytes::from(vec![u8::try_from(seq).unwrap(); size]),
         }))
     };
     let uid = format!("user-{index}");
-    vec![
+    let mut rows = vec![
         message(index * 2 - 1, 20),
         message(index * 2, 1000),
         Row::Sent { channel: group(), uid: "ann".into(), seq: index * 2 },
@@ -118,8 +121,32 @@ fn rows(index: u64) -> Vec<Row> {
         Row::Received { source: RaftGroupId(4), index },
         Row::ClusterKey { key: "jwt_secret".into(), value: Bytes::from_static(b"secret") },
         Row::Membership(Bytes::from_static(b"members")),
-    ]
+    ];
+    if index == LAST
+        && let Row::Message(old) = message(7, 30)
+    {
+        let new = Message { revision: Some(revision()), ..Message::clone(&old) };
+        rows.extend([
+            Row::ReplaceMessage(new.into()),
+            Row::HistoryState { channel: group(), state: HISTORY },
+            Row::DeleteMessages { channel: group(), after: 0, through: HISTORY.swept },
+            Row::Extra { channel: group(), key: "key".into(), value: Some("value".into()) },
+        ]);
+    }
+    rows
 }
+
+fn revision() -> Box<Revision> {
+    Box::new(Revision { version: 2, updated_ms: 3, revoker: Some("bob".into()), is_deleted: true })
+}
+
+const HISTORY: HistoryState = HistoryState {
+    counter: 9,
+    floor: 5,
+    swept: 3,
+    policy: Some(Policy { max_age: 60, max_count: 100 }),
+    has_user_views: true,
+};
 
 const LAST: u64 = 30;
 /// Entries that only the write-ahead log has.
@@ -303,6 +330,7 @@ fn every_format_verifies_and_a_rebuild_keeps_everything() {
         let salvage = Salvage::open(dir.path()).unwrap();
         let findings = [&salvage.log_findings, salvage.state_findings()].concat();
         assert!(findings.is_empty(), "format {version}: {findings:?}");
+        assert_eq!(salvage.inventory.lost_messages, [], "format {version}");
         if ![1, FORMAT_VERSION].contains(&version) {
             continue;
         }
@@ -367,6 +395,8 @@ fn check(path: &Path, version: u32) {
     };
     let seqs: Vec<u64> = found.iter().flatten().map(|message| message.seq).collect();
     assert_eq!(seqs, [7, 60]);
+    assert_eq!(channel.history, if version >= 10 { HISTORY } else { HistoryState::default() });
+    assert_eq!(found.iter().flatten().next().unwrap().revision, (version >= 10).then(revision));
     let Outcome::Hash(hash) = wait(|done| state.hash(RAFT_GROUP, done)).unwrap() else {
         panic!("no hash");
     };

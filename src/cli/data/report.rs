@@ -85,5 +85,8 @@ pub(super) fn single_node(
     if !keyspaces.is_empty() {
         writeln!(out, "possibly lost or reverted to older values: rows of {keyspaces}")?;
     }
+    if found.has_changes() && (!keyspaces.is_empty() || !salvage.log_findings.is_empty()) {
+        writeln!(out, "possibly restored: content that was edited, recalled, deleted or trimmed")?;
+    }
     Ok(())
 }

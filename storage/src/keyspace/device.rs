@@ -6,8 +6,8 @@
 //!        | token (remainder, UTF-8)                    version 1 has no timestamps
 //! ```
 //!
-//! Written by token commands and read in full with the user. Never deleted; an empty token rejects
-//! every login.
+//! Written by token commands and read in full with the user. Deleted when the user is erased. An
+//! empty token rejects every login.
 
 use jindou_core::model::{
     id::{Name, RaftGroupId},

@@ -5,10 +5,13 @@
 //! value  version u8 = 1 | id i64 | timestamp i64 | flags u8 | setting u8 | expire u32
 //!        | from | client_msg_no | topic | stream_no  (each: LEB128 length, UTF-8)
 //!        | payload (remainder)
+//!        version 4 has a revision before the payload:
+//!        | message version u64 | updated i64, Unix ms | flags u8: 1 deleted, 2 recalled
+//!        | revoker, if recalled
 //! ```
 //!
-//! Written once on apply and never modified. Read for history pages, summaries and a channel's last
-//! seq, which comes from its last key; there is no counter row.
+//! Written on apply, replaced by changes and deleted after a trim. Read for history pages, summaries
+//! and a channel's last seq, which is its last key or its floor (`history.rs`), whichever is higher.
 //!
 //! Several messages may share a row (`run.rs`), so read them through `state/messages.rs`. Values
 //! from [`SEPARATED_SIZE_MIN`] bytes are stored in blob files, so compaction moves only a pointer.
@@ -17,6 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jindou_core::model::{
+    change::Revision,
     id::{ChannelId, Name, RaftGroupId},
     message::{Message, SharedMessage},
 };
@@ -28,6 +32,10 @@ use crate::{
 
 pub(crate) const NAME: &str = "message";
 const VERSION: u8 = 1;
+/// Versions 2 and 3 are runs.
+const REVISED: u8 = 4;
+const IS_DELETED: u8 = 1;
+const IS_RECALLED: u8 = 2;
 /// The key-value separation threshold: a 256-byte payload plus its header. Reading a channel's last
 /// 50 messages takes 36 µs inline and 108 µs separated; write amplification is 6.1 and 2.5.
 pub(crate) const SEPARATED_SIZE_MIN: u32 = 256 + 96;
@@ -71,8 +79,13 @@ pub(crate) fn seq_of(key: &[u8]) -> Result<u64, StorageError> {
     split_key(key).map(|(_, seq)| seq).ok_or_else(|| StorageError::corrupt(NAME, "key"))
 }
 
-/// Upper bound on the value size: 23 fixed bytes, four lengths of up to five bytes, the strings and
-/// the payload.
+/// Extracts the ID from a single message's value.
+pub(crate) fn id_of(value: &[u8]) -> Option<i64> {
+    Cursor::new(value.get(1..)?).i64()
+}
+
+/// Upper bound on the value size without a revision: 23 fixed bytes, four lengths of up to five
+/// bytes, the strings and the payload.
 pub(crate) fn encoded_size_max(message: &Message) -> usize {
     let Message { from, client_msg_no, topic, stream_no, payload, .. } = message;
     let strings: [&str; _] = [from, client_msg_no, topic, stream_no];
@@ -84,7 +97,8 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
 }
 
 pub(crate) fn write(out: Writer, message: &Message) -> Writer {
-    out.u8(VERSION)
+    let out = out
+        .u8(if message.revision.is_some() { REVISED } else { VERSION })
         .i64(message.id)
         .i64(message.timestamp)
         .u8(message.flags)
@@ -93,8 +107,29 @@ pub(crate) fn write(out: Writer, message: &Message) -> Writer {
         .string(&message.from)
         .string(&message.client_msg_no)
         .string(&message.topic)
-        .string(&message.stream_no)
-        .bytes(&message.payload)
+        .string(&message.stream_no);
+    match &message.revision {
+        Some(revision) => write_revision(out, revision),
+        None => out,
+    }
+    .bytes(&message.payload)
+}
+
+fn write_revision(out: Writer, revision: &Revision) -> Writer {
+    let Revision { version, updated_ms, revoker, is_deleted } = revision;
+    let out = out.u64(*version).i64(*updated_ms);
+    let flags = if *is_deleted { IS_DELETED } else { 0 };
+    match revoker {
+        Some(revoker) => out.u8(flags | IS_RECALLED).string(revoker),
+        None => out.u8(flags),
+    }
+}
+
+fn parse_revision(value: &mut Cursor<'_>) -> Option<Box<Revision>> {
+    let (version, updated_ms) = (value.u64()?, value.i64()?);
+    let flags = value.u8().filter(|flags| flags & !(IS_DELETED | IS_RECALLED) == 0)?;
+    let revoker = if flags & IS_RECALLED == 0 { None } else { Some(value.string()?.into()) };
+    Some(Box::new(Revision { version, updated_ms, revoker, is_deleted: flags & IS_DELETED != 0 }))
 }
 
 pub(crate) fn decode(
@@ -104,7 +139,7 @@ pub(crate) fn decode(
 ) -> Result<SharedMessage, StorageError> {
     let parse = || {
         let mut value = Cursor::new(value);
-        value.version(VERSION)?;
+        let version = value.u8().filter(|version| [VERSION, REVISED].contains(version))?;
         Some(Message {
             id: value.i64()?,
             seq,
@@ -118,6 +153,7 @@ pub(crate) fn decode(
             topic: value.string()?.into(),
             stream_no: value.string()?.into(),
             display_channel_id: None,
+            revision: if version == REVISED { Some(parse_revision(&mut value)?) } else { None },
             payload: Bytes::copy_from_slice(value.rest()),
         })
     };

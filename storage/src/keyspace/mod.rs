@@ -10,6 +10,7 @@ pub(crate) mod commit;
 pub(crate) mod conversation;
 pub(crate) mod dedupe;
 pub(crate) mod device;
+pub(crate) mod history;
 pub(crate) mod index;
 pub(crate) mod legacy_install;
 pub(crate) mod list;
@@ -48,11 +49,12 @@ pub(crate) enum Table {
     Stream = 12,
     CreationTime = 13,
     WebhookEvent = 14,
+    History = 15,
 }
 
 impl Table {
     /// In snapshot and hash order.
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Message,
         Self::Sent,
         Self::Channel,
@@ -67,6 +69,7 @@ impl Table {
         Self::Stream,
         Self::CreationTime,
         Self::WebhookEvent,
+        Self::History,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -85,6 +88,7 @@ impl Table {
             Self::Stream => stream::NAME,
             Self::CreationTime => creation_time::NAME,
             Self::WebhookEvent => webhook_event::NAME,
+            Self::History => history::NAME,
         }
     }
 
@@ -114,7 +118,7 @@ pub(crate) enum Stored {
     Applied(LogId),
 }
 
-/// Encodes a row.
+/// Encodes a row that has one key.
 pub(crate) fn encode(raft_group: RaftGroupId, row: &Row) -> Result<RawRow, StorageError> {
     let (table, key, value) = match row {
         Row::Message(message) => (
@@ -189,6 +193,28 @@ pub(crate) fn encode(raft_group: RaftGroupId, row: &Row) -> Result<RawRow, Stora
             webhook_event::key(raft_group, webhook_event::HEAD),
             Some(webhook_event::encode_head(head)),
         ),
+        Row::HistoryState { channel, state } => (
+            Table::History,
+            history::key(raft_group, channel, &[])?,
+            Some(history::encode_state(state)),
+        ),
+        Row::Extra { key, .. } if key.is_empty() => {
+            return Err(StorageError::corrupt(history::NAME, "extra key is empty"));
+        }
+        Row::Extra { channel, key, value } => (
+            Table::History,
+            history::key(raft_group, channel, key)?,
+            value.as_deref().map(history::encode_extra),
+        ),
+        Row::DeleteDevice { uid, device_flag } => {
+            (Table::Device, device::key(raft_group, uid, *device_flag)?, None)
+        }
+        Row::DeleteTimeIndex { target, created_ns } => {
+            (Table::CreationTime, creation_time::key(raft_group, target, *created_ns)?, None)
+        }
+        Row::ReplaceMessage(_) | Row::DeleteMessages { .. } | Row::DeleteStream(_) => {
+            return Err(StorageError::corrupt(message::NAME, "keys depend on the stored rows"));
+        }
     };
     Ok(RawRow { table, key, value })
 }
@@ -234,6 +260,7 @@ pub(crate) fn decode(
             (raft_group, row)
         }
         Table::Conversation => conversation::parse(key, value)?,
+        Table::History => history::parse(key, value)?,
         Table::Dedupe => {
             let (raft_group, index) = dedupe::parse_key(key)?;
             let records = Some(dedupe::decode(value)?);

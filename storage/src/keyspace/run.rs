@@ -91,6 +91,11 @@ impl Run {
         self.body.get(self.ranges.get(number)?.clone())
     }
 
+    /// The seqs and encoded messages, oldest first.
+    pub(crate) fn messages(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.seqs().filter_map(|seq| Some((seq, self.get(seq)?)))
+    }
+
     /// Parses a body. `key` is the last message's key.
     fn parse(key: &[u8], body: Vec<u8>) -> Option<Self> {
         let (mut rest, mut ranges) = (Cursor::new(&body), Vec::new());

@@ -5,8 +5,8 @@
 //! value  version u8 = 1 | seq u64
 //! ```
 //!
-//! Overwritten with each message, and lives as long as the history. Summaries read it because a
-//! user's own messages are never unread.
+//! Overwritten with each message, and kept when the history is trimmed. Summaries read it because
+//! a user's own messages are never unread.
 
 use jindou_core::model::id::{ChannelId, Name, RaftGroupId};
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use fjall::UserValue;
 use jindou_core::{
     model::{
+        change::HistoryState,
         id::{ChannelId, LogId, RaftGroupId},
         row::Row,
         webhook_event::{WebhookQueueHead, WebhookRow},
@@ -16,7 +17,7 @@ use jindou_core::{
     shard::METADATA_GROUP,
 };
 
-use super::{Finding, Partitions, Result, SalvageError};
+use super::{Finding, Partitions, Result, SalvageError, history};
 use crate::{
     fjall_internals::offline_reader::{OfflineDatabase, SalvagedRow},
     keyspace::{self, Stored, Table, message, run},
@@ -47,7 +48,7 @@ pub struct Inventory {
     pub lost_messages: Vec<(ChannelId, RangeInclusive<u64>)>,
     /// The keys of the metadata group.
     pub metadata_keys: BTreeSet<String>,
-    /// For each channel, the last readable seq and the last one known to have existed.
+    /// For each channel, the last readable or trimmed seq and the last one known to have existed.
     pub(super) channels: BTreeMap<ChannelId, (u64, u64)>,
     /// The partitions in which a channel may have lost its newest messages together with the rows
     /// that record their seqs.
@@ -57,8 +58,13 @@ pub struct Inventory {
     pub(super) group_count: u16,
     /// Queue heads, extended to cover every readable event.
     pub(super) webhook_queues: BTreeMap<RaftGroupId, WebhookQueueHead>,
-    /// Messages of the deduplication window that are lost.
-    pub(super) lost_ids: BTreeSet<i64>,
+    /// Messages of the deduplication window that are lost, with their seqs.
+    pub(super) lost_ids: BTreeMap<i64, u64>,
+    pub(super) histories: BTreeMap<ChannelId, HistoryState>,
+    /// Each channel's first readable seq.
+    pub(super) first_seqs: BTreeMap<ChannelId, u64>,
+    /// States whose floor was inferred from the messages.
+    pub(super) restored: Vec<(RaftGroupId, Row)>,
     pub(super) row_counts: BTreeMap<(Partition, Table), u64>,
 }
 
@@ -66,14 +72,22 @@ pub struct Inventory {
 pub(super) fn keyspace_of(database: &OfflineDatabase, table: Table) -> Option<(u64, bool)> {
     let named = database.names.iter().find(|(_, name)| ***name == *table.name().as_bytes());
     let usual = u64::from(table.code());
-    let may_infer = database.is_catalog_corrupt && !database.names.contains_key(&usual);
+    let may_infer = table != Table::History
+        && database.is_catalog_corrupt
+        && !database.names.contains_key(&usual);
     named.map(|(id, _)| (*id, false)).or(may_infer.then_some((usual, true)))
 }
 
 /// Whether corrupt files may have held rows of a table.
 pub(super) fn is_affected(database: &OfflineDatabase, table: Table) -> bool {
-    keyspace_of(database, table)
-        .map_or(!database.findings.is_empty(), |(id, _)| database.is_affected(id))
+    match keyspace_of(database, table) {
+        Some((id, _)) => database.is_affected(id),
+        // Formats before 10 lack it.
+        None if table == Table::History => {
+            history::candidates(database).any(|id| database.is_affected(id))
+        }
+        None => !database.findings.is_empty(),
+    }
 }
 
 /// The value of a row and what it holds: several messages if it is a run. `None`: it is unreadable.
@@ -96,8 +110,8 @@ pub(super) fn decode(
 }
 
 impl Inventory {
-    pub(super) fn scan(partitions: &mut Partitions) -> Result<Self> {
-        let mut this = Self::default();
+    pub(super) fn scan(partitions: &mut Partitions, group_count: u16) -> Result<Self> {
+        let mut this = Self { group_count, ..Self::default() };
         for (partition, database) in partitions {
             this.scan_partition(*partition, database)?;
         }
@@ -106,6 +120,7 @@ impl Inventory {
                 this.lost_messages.push((channel.clone(), readable + 1..=*known));
             }
         }
+        this.keep_trimmed_ids();
         Ok(this)
     }
 
@@ -115,9 +130,11 @@ impl Inventory {
         database: &mut OfflineDatabase,
     ) -> Result<()> {
         let mut unreadable_count = 0_u64;
-        // The deduplication window comes first, so that messages can be ticked off in it.
-        let others = Table::ALL.into_iter().filter(|table| *table != Table::Dedupe);
-        for table in [Table::Dedupe].into_iter().chain(others) {
+        history::restore_name(database)?;
+        // Messages are checked against the deduplication window and the floors.
+        let first = [Table::Dedupe, Table::History];
+        let others = Table::ALL.into_iter().filter(|table| !first.contains(table));
+        for table in first.into_iter().chain(others) {
             let Some((id, is_inferred)) = keyspace_of(database, table) else { continue };
             database.for_each(id, |row| {
                 match decode(table, &row) {
@@ -141,6 +158,9 @@ impl Inventory {
         database.check_last_commit();
         if is_affected(database, Table::Message) && is_affected(database, Table::Sent) {
             self.unknown_losses.push(partition);
+        }
+        if is_affected(database, Table::History) && !is_affected(database, Table::Message) {
+            self.restore_floors(partition);
         }
         // Rows and position are committed together, but journal replay renumbers them separately.
         if is_affected(database, Table::Applied) {
@@ -183,14 +203,19 @@ impl Inventory {
                 if message.seq.saturating_sub(*last) > 1 {
                     self.lost_messages.push((message.channel.clone(), *last + 1..=message.seq - 1));
                 }
-                *last = message.seq;
-                self.message_count += 1;
+                self.message_count += u64::from(message.seq > *last);
+                *last = message.seq.max(*last);
+                self.first_seqs.entry(message.channel.clone()).or_insert(message.seq);
                 self.lost_ids.remove(&message.id);
+            }
+            Row::HistoryState { channel, state } => {
+                self.channels.insert(channel.clone(), (state.floor, state.floor));
+                self.histories.insert(channel, state);
             }
             Row::Sent { channel, seq, .. } => self.note_seq(channel, seq),
             Row::Dedupe { index, records: Some(records) } => {
                 state.last_row_index = state.last_row_index.max(index);
-                self.lost_ids.extend(records.iter().map(|record| record.id));
+                self.lost_ids.extend(records.iter().map(|record| (record.id, record.seq)));
                 self.note_index(raft_group, index);
             }
             Row::Outbox { index, .. } => {

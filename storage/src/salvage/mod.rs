@@ -4,6 +4,7 @@
 //! directly (`fjall_internals`). A repair writes new databases next to the originals. The caller
 //! understands Raft and supplies the [`RebuildPlan`].
 
+mod history;
 mod inventory;
 mod log;
 mod rebuild;
@@ -76,7 +77,7 @@ impl Salvage {
             }
             state.insert(partition, database);
         }
-        let inventory = Inventory::scan(&mut state)?;
+        let inventory = Inventory::scan(&mut state, layout.group_count)?;
         let findings = state.values().flat_map(|database| database.findings.clone());
         let state_findings = record_finding.into_iter().chain(findings).collect();
         Ok(Self {
@@ -132,7 +133,8 @@ impl Salvage {
             return Ok(false);
         }
         self.with_corrupt_journal().try_for_each(|database| database.read_journals(AtGap::Stop))?;
-        let newest = std::mem::replace(&mut self.inventory, Inventory::scan(&mut self.state)?);
+        let older = Inventory::scan(&mut self.state, self.layout.group_count)?;
+        let newest = std::mem::replace(&mut self.inventory, older);
         let is_ahead =
             self.with_corrupt_journal().any(|database| database.has_tables_ahead_of_journal());
         if !is_ahead && can_replay(self) {
@@ -150,7 +152,6 @@ impl Salvage {
 
     /// Replaces the databases with rebuilt ones, or with none if there is no plan. Returns where the originals are.
     pub fn replace(mut self, plan: Option<&RebuildPlan>) -> Result<PathBuf> {
-        self.inventory.group_count = self.layout.group_count;
         self.inventory
             .incomplete_groups
             .extend(plan.iter().flat_map(|plan| &plan.incomplete_groups));

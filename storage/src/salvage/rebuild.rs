@@ -24,7 +24,7 @@ use crate::{
         journal::Unsynced,
         offline_reader::OfflineDatabase,
     },
-    keyspace::{self, RawRow, Stored, Table},
+    keyspace::{self, RawRow, Stored, Table, message},
     state::{Partition, partition::layout, table_options},
     wait,
 };
@@ -119,8 +119,24 @@ fn write_state(path: &Path, source: &Source<'_>, plan: &RebuildPlan) -> Result<(
             copy(table, source, sink)?;
         }
         ingestion.finish()?;
+        if table == Table::History {
+            write_restored_floors(&keyspace, source)?;
+        }
     }
     Ok(())
+}
+
+fn write_restored_floors(keyspace: &fjall::Keyspace, source: &Source<'_>) -> Result<()> {
+    let mut rows = Vec::new();
+    for (raft_group, row) in &source.inventory.restored {
+        if source.partition.holds(*raft_group) {
+            rows.push(keyspace::encode(*raft_group, row)?);
+        }
+    }
+    rows.sort_by(|a, b| a.key.cmp(&b.key));
+    let mut ingestion = keyspace.start_ingestion()?;
+    rows.into_iter().try_for_each(|row| put(&mut |key, value| ingestion.write(key, value), row))?;
+    Ok(ingestion.finish()?)
 }
 
 fn put(sink: Sink<'_>, RawRow { key, value, .. }: RawRow) -> Result<()> {
@@ -131,9 +147,15 @@ fn copy(table: Table, source: &Source<'_>, sink: Sink<'_>) -> Result<()> {
     let Source { partition, database: from, inventory, has_losses } = *source;
     let Some((id, _)) = keyspace_of(from, table) else { return Ok(()) };
     let (mut count, mut queue) = (0, EventQueue::default());
+    let mut previous = None;
     from.for_each(id, |row| {
         let Some((value, mut stored)) = decode(table, &row) else { return Ok(()) };
         count += 1;
+        if table == Table::Message
+            && let Some(current) = cut_stale(&row.key, &stored, &mut previous, inventory)?
+        {
+            return current.into_iter().try_for_each(|row| put(sink, row));
+        }
         if let Some((raft_group, Stored::Row(mut decoded))) = stored.pop()
             && has_losses
         {
@@ -152,6 +174,31 @@ fn copy(table: Table, source: &Source<'_>, sink: Sink<'_>) -> Result<()> {
         return Err(SalvageError::Unstable);
     }
     queue.fill_before(u64::MAX, sink)
+}
+
+/// If a row's newest version is lost, an older one may start with messages that were since deleted
+/// or moved to the `previous` row. Returns its other messages, or `None` if it has no such start.
+fn cut_stale(
+    key: &[u8],
+    messages: &[(RaftGroupId, Stored)],
+    previous: &mut Option<(ChannelId, u64)>,
+    inventory: &Inventory,
+) -> Result<Option<Vec<RawRow>>> {
+    let (raft_group, channel, last) = message::parse_key(key)?;
+    let before = previous.replace((channel.clone(), last)).filter(|(other, _)| *other == channel);
+    let stale = inventory.swept(&channel).max(before.map_or(0, |(_, seq)| seq));
+    if last.saturating_sub(stale) >= messages.len() as u64 {
+        return Ok(None);
+    }
+    let mut current = Vec::new();
+    for (_, stored) in messages {
+        if let Stored::Row(row @ Row::Message(message)) = stored
+            && message.seq > stale
+        {
+            current.push(keyspace::encode(raft_group, row)?);
+        }
+    }
+    Ok(Some(current))
 }
 
 /// A channel continues after its last readable message: new messages must not count as read, and a retry of a lost one
@@ -177,7 +224,7 @@ fn drop_lost_references(row: &mut Row, inventory: &Inventory) -> bool {
         Row::Dedupe { records, .. } => {
             let all = records.iter().flat_map(|records| records.iter().copied());
             let retained: Vec<_> =
-                all.filter(|record| !inventory.lost_ids.contains(&record.id)).collect();
+                all.filter(|record| !inventory.lost_ids.contains_key(&record.id)).collect();
             *records = (!retained.is_empty()).then_some(retained);
         }
         _ => return false,

@@ -5,8 +5,9 @@
 use std::{fs, os::unix::fs::FileExt as _};
 
 use jindou_core::model::{
+    change::HistoryState,
     id::ChannelId,
-    row::{Conversation, Row},
+    row::{Conversation, DedupeRecord, Row},
     webhook_event::{WebhookQueueHead, WebhookRow},
 };
 
@@ -14,8 +15,9 @@ use super::*;
 use crate::{
     DiskLog, LogOptions,
     keyspace::{
-        self, RawRow, Stored, commit,
+        self, RawRow, Stored, commit, message,
         raft_log::{log_entry, log_generation, log_relocated},
+        run,
     },
     tests::{large_dir, no_failure, small_dir},
 };
@@ -62,7 +64,11 @@ fn repaired(rows: &[Row], corrupt: &[Table], table: Table) -> Vec<Row> {
 fn repaired_with(plan: &RebuildPlan, rows: &[Row], corrupt: &[Table], table: Table) -> Vec<Row> {
     let dir = small_dir();
     corrupt_state(dir.path(), rows, corrupt).replace(Some(plan)).unwrap();
-    let (state, mut rows) = (Salvage::open(dir.path()).unwrap().state, Vec::new());
+    rows_of(dir.path(), table)
+}
+
+fn rows_of(root: &Path, table: Table) -> Vec<Row> {
+    let (state, mut rows) = (Salvage::open(root).unwrap().state, Vec::new());
     let collect = |row| {
         if let Some((_, Stored::Row(row))) = inventory::decode(table, &row).unwrap().1.pop() {
             rows.push(row);
@@ -205,4 +211,70 @@ fn missing_lock_file_needs_no_repair() {
         OfflineDatabase::open(options.path.clone(), Unsynced::Last).unwrap().findings.is_empty()
     );
     DiskLog::open(&options, no_failure()).unwrap();
+}
+
+fn stored(id: &str, seq: u64) -> Row {
+    let value = [&[1][..], &seq.to_be_bytes(), &[0; 18]].concat();
+    Row::Message(message::decode(&ChannelId::new(id, 2), seq, &value).unwrap())
+}
+
+fn trimmed(id: &str, floor: u64) -> Row {
+    let state = HistoryState { floor, swept: floor, ..HistoryState::default() };
+    Row::HistoryState { channel: ChannelId::new(id, 2), state }
+}
+
+fn sent(id: &str, seq: u64) -> Row {
+    Row::Sent { channel: ChannelId::new(id, 2), uid: "ann".into(), seq }
+}
+
+#[test]
+fn trimmed_messages_are_not_lost() {
+    let dedupe = |seqs: &[u64]| {
+        let record =
+            |&seq: &u64| DedupeRecord { digest: 0, id: seq.cast_signed(), seq, time_ms: 0 };
+        Row::Dedupe { index: 1, records: Some(seqs.iter().map(record).collect()) }
+    };
+    let rows =
+        [trimmed("g", 3), stored("g", 5), trimmed("h", 9), sent("h", 9), dedupe(&[3, 4, 5, 9])];
+    let dir = small_dir();
+    let found = corrupt_state(dir.path(), &rows, &[Table::Message]).inventory;
+    assert_eq!(found.lost_messages, [(ChannelId::new("g", 2), 4..=4)]);
+    assert_rows(&repaired(&rows, &[Table::Message], Table::Dedupe), &[dedupe(&[3, 5, 9])]);
+}
+
+#[test]
+fn lost_floors_are_inferred() {
+    let rows = [stored("f", 1), trimmed("g", 1), stored("g", 4), sent("h", 9)];
+    assert_rows(
+        &repaired(&rows, &[Table::History], Table::History),
+        &[trimmed("g", 3), trimmed("h", 9)],
+    );
+}
+
+/// The run of 1 to 4 was cut at 1 and split after 2, and its newer version is lost.
+#[test]
+fn outdated_run_restores_no_trimmed_or_moved_message() {
+    let raw = |row| keyspace::encode(GROUP, &row).unwrap();
+    let values = [1, 2, 3, 4].map(|seq| (seq, raw(stored("g", seq)).value.unwrap()));
+    let value = run::encode(values.iter().map(|(seq, value)| (*seq, &value[..]))).map(|run| run.0);
+    for newer in [vec![], vec![stored("g", 2)]] {
+        let dir = small_dir();
+        drop(corrupt_state(dir.path(), &[newer, vec![trimmed("g", 1)]].concat(), &[]));
+        let run = (message::NAME, raw(stored("g", 4)).key, value.clone().unwrap());
+        ingest(&dir.path().join("state"), &[], vec![run]);
+        Salvage::open(dir.path()).unwrap().replace(Some(&RebuildPlan::default())).unwrap();
+        assert_rows(&rows_of(dir.path(), Table::Message), &[2, 3, 4].map(|seq| stored("g", seq)));
+    }
+}
+
+#[test]
+fn unnamed_history_keyspace_is_recognized_after_the_indexes() {
+    let dir = small_dir();
+    let path = dir.path().join("state");
+    let RawRow { table, key, value } = keyspace::encode(GROUP, &trimmed("g", 1)).unwrap();
+    let rows = vec![("lookup", vec![0; 11], vec![0; 16]), (table.name(), key, value.unwrap())];
+    ingest(&path, &Table::ALL.map(Table::name)[..14], rows);
+    let mut database = OfflineDatabase::open(path, Unsynced::Tail).unwrap();
+    (database.names, database.is_catalog_corrupt) = (BTreeMap::new(), true);
+    assert!(Inventory::scan(&mut [(Partition::SOLE, database)].into(), 1).unwrap().has_changes());
 }

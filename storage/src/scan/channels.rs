@@ -7,7 +7,7 @@ use jindou_core::model::{
     scan::{ChannelFilter, ChannelSummary, ScanPage, ScanRows, TimeRange},
 };
 
-use super::{KeyRange, PageBudget, PageRequest, Result, cursor, list};
+use super::{PageBudget, PageRequest, Result, cursor, list};
 use crate::{
     error::StorageError,
     keyspace::{
@@ -103,11 +103,11 @@ fn summary(
     }))
 }
 
-/// Seq and time of a channel's last message.
+/// Seq and time of a channel's last message. The time is 0 if it was trimmed.
 fn last_message(page: &PageRequest<'_>, channel: &ChannelId) -> Result<(u64, i64)> {
-    let range = KeyRange::with_prefix(&message::prefix(page.raft_group, channel)?);
-    let Some(row) = page.source.rows(Table::Message, range).next_back() else {
-        return Ok((0, 0));
+    let floor = page.floor(channel)?;
+    let Some(row) = page.messages_above(channel, floor)?.next_back() else {
+        return Ok((floor, 0));
     };
     let (key, value) = row?;
     let seq = message::seq_of(&key)?;

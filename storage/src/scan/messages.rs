@@ -8,13 +8,16 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use fjall::UserKey;
-use jindou_core::model::{
-    id::ChannelId,
-    message::SharedMessage,
-    scan::{MessageFilter, ScanPage, ScanRows},
+use jindou_core::{
+    history::ChannelSet,
+    model::{
+        id::ChannelId,
+        message::SharedMessage,
+        scan::{MessageFilter, ScanPage, ScanRows},
+    },
 };
 
-use super::{KeyRange, PageBudget, PageRequest, Result, cursor, prefix_end};
+use super::{KeyRange, PageBudget, PageRequest, Result, channel_ids, cursor};
 use crate::keyspace::{Table, message, sent};
 
 /// How many positions a message may be out of ID order.
@@ -26,6 +29,8 @@ const DISORDER_MS_MAX: i64 = 60_000;
 const ID_TIME_SHIFT: u32 = 22;
 /// The cost of a seek, in rows.
 const SEEK_COST: usize = 8;
+/// Channels that are enumerated at a time.
+const CHANNEL_BATCH: usize = 64;
 
 /// The filter and sort order.
 pub(super) struct MessageQuery<'a> {
@@ -53,7 +58,10 @@ pub(super) fn channel_page(
     };
     let key = |seq| message::key(page.raft_group, channel, seq);
     let after = page.cursor(&message::prefix(page.raft_group, channel)?)?;
-    let (from, to) = (Bound::Included(key(first)?), Bound::Included(key(last)?));
+    let first = key(first.max(page.floor(channel)?.saturating_add(1)))?;
+    // The floor may have passed the cursor.
+    let after = after.filter(|after| query.newest_first || *after >= first);
+    let (from, to) = (Bound::Included(first), Bound::Included(key(last)?));
     let range = match after {
         Some(after) if query.newest_first => KeyRange::new(from, Bound::Excluded(after)),
         Some(after) => KeyRange::new(Bound::Excluded(after), to),
@@ -92,11 +100,11 @@ pub(super) fn page(
             let (_, channel, seq) = message::parse_key(&after)?;
             match search.channel(&channel, Some(seq))? {
                 Some(stopped) => Some(stopped),
-                None => search.channels(Bound::Excluded(last_key(page, &channel)?))?,
+                None => search.channels(Some(channel))?,
             }
         }
         None if search.seqs.as_ref().is_some_and(Vec::is_empty) => None,
-        None => search.channels(Bound::Included(raft_group.to_vec()))?,
+        None => search.channels(None)?,
     };
     Ok(ScanPage { rows: ScanRows::Messages(search.found), next: next.map(Bytes::from) })
 }
@@ -131,25 +139,26 @@ impl<'a> Search<'a> {
         Ok(Self { page, wanted: query, count_max, above, below, seqs, found: Vec::new(), budget })
     }
 
-    /// Scans all channels from a key on. Returns the resume key.
-    fn channels(&mut self, mut from: Bound<Vec<u8>>) -> Result<Option<Vec<u8>>> {
-        let raft_group = self.page.raft_group.0.to_be_bytes();
+    /// Scans all channels, optionally after one. Returns the resume key.
+    fn channels(&mut self, mut after: Option<ChannelId>) -> Result<Option<Vec<u8>>> {
+        let PageRequest { source, raft_group, .. } = *self.page;
+        let set = ChannelSet::WithHistory;
         loop {
-            let Some(range) = KeyRange::new(from, prefix_end(&raft_group)) else { return Ok(None) };
-            let Some(key) = self.page.source.keys(Table::Message, range).next() else {
+            let mut channels = channel_ids(source, raft_group, set, after.as_ref(), CHANNEL_BATCH)?;
+            for channel in &channels {
+                if let Some(stopped) = self.channel(channel, None)? {
+                    return Ok(Some(stopped));
+                }
+                if !self.budget.can_examine() {
+                    // This cursor marks the channel as exhausted in the scan direction.
+                    let done = if self.wanted.newest_first { 0 } else { u64::MAX };
+                    return message::key(raft_group, channel, done).map(Some);
+                }
+            }
+            if channels.len() < CHANNEL_BATCH {
                 return Ok(None);
-            };
-            let (_, channel, _) = message::parse_key(&key?)?;
-            if let Some(stopped) = self.channel(&channel, None)? {
-                return Ok(Some(stopped));
             }
-            let end = last_key(self.page, &channel)?;
-            if !self.budget.can_examine() {
-                // This cursor marks the channel as exhausted in the scan direction.
-                let done = if self.wanted.newest_first { 0 } else { u64::MAX };
-                return message::key(self.page.raft_group, &channel, done).map(Some);
-            }
-            from = Bound::Excluded(end);
+            after = channels.pop();
         }
     }
 
@@ -208,7 +217,8 @@ impl<'a> Search<'a> {
 
     /// Examines individual seqs of a channel.
     fn probe(&mut self, channel: &ChannelId, seqs: impl Iterator<Item = u64>) -> Result<()> {
-        for seq in seqs {
+        let floor = self.page.floor(channel)?;
+        for seq in seqs.filter(|seq| *seq > floor) {
             let key = message::key(self.page.raft_group, channel, seq)?;
             let Some(value) = self.page.source.value(Table::Message, &key)? else { continue };
             let message = message::decode(channel, seq, &value)?;
@@ -228,8 +238,7 @@ impl<'a> Search<'a> {
 
     /// The first and the last message of a channel.
     fn ends(&self, channel: &ChannelId) -> Result<Option<(SharedMessage, SharedMessage)>> {
-        let range = KeyRange::with_prefix(&message::prefix(self.page.raft_group, channel)?);
-        let mut rows = self.page.source.rows(Table::Message, range);
+        let mut rows = self.page.messages_above(channel, self.page.floor(channel)?)?;
         let Some(oldest) = rows.next() else { return Ok(None) };
         let newest = rows.next_back();
         let message = |(key, value): (UserKey, fjall::UserValue)| read(channel, &key, &value);
@@ -315,11 +324,6 @@ impl<'a> Search<'a> {
             }
         }
     }
-}
-
-/// The last key that a channel may have.
-fn last_key(page: &PageRequest<'_>, channel: &ChannelId) -> Result<Vec<u8>> {
-    message::key(page.raft_group, channel, u64::MAX)
 }
 
 /// The highest seq that can match the sender filter; `None` if that sender has no messages here.

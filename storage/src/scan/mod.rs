@@ -6,6 +6,7 @@
 
 mod channels;
 mod conversations;
+mod enumerate;
 mod list;
 mod messages;
 mod users;
@@ -15,16 +16,19 @@ use std::ops::Bound;
 use bytes::Bytes;
 use fjall::{UserKey, UserValue};
 use jindou_core::model::{
-    id::RaftGroupId,
+    change::HistoryState,
+    id::{ChannelId, RaftGroupId},
     row::Timestamps,
     scan::{Scan, ScanPage, ScanQuery, TimeRange},
 };
 
+pub(crate) use self::enumerate::channel_ids;
 use crate::{
     error::StorageError,
     keyspace::{
-        Table,
+        Table, history,
         index::creation_time::{self, Kind},
+        message,
     },
 };
 
@@ -55,6 +59,15 @@ pub(crate) trait RowSource {
     fn value(&self, table: Table, key: &[u8]) -> Result<Option<UserValue>>;
     /// Candidate seqs for a message ID, in any channel.
     fn candidate_seqs(&self, raft_group: RaftGroupId, id: i64) -> Result<Vec<u64>>;
+}
+
+pub(crate) fn history_state(
+    source: &dyn RowSource,
+    raft_group: RaftGroupId,
+    channel: &ChannelId,
+) -> Result<HistoryState> {
+    let value = source.value(Table::History, &history::key(raft_group, channel, &[])?)?;
+    value.map_or(Ok(HistoryState::default()), |value| history::decode_state(&value))
 }
 
 /// Reads one page of a scan.
@@ -93,6 +106,16 @@ struct PageRequest<'a> {
 }
 
 impl PageRequest<'_> {
+    fn floor(&self, channel: &ChannelId) -> Result<u64> {
+        Ok(history_state(self.source, self.raft_group, channel)?.floor)
+    }
+
+    fn messages_above(&self, channel: &ChannelId, floor: u64) -> Result<RowIter<'_>> {
+        let key = |seq| message::key(self.raft_group, channel, seq).map(Bound::Included);
+        let range = KeyRange((key(floor.saturating_add(1))?, key(u64::MAX)?));
+        Ok(self.source.rows(Table::Message, range))
+    }
+
     /// The resume key, validated to start with `prefix`.
     fn cursor(&self, prefix: &[u8]) -> Result<Option<Vec<u8>>> {
         match self.after {
@@ -175,7 +198,7 @@ impl PageBudget {
 
 impl KeyRange {
     /// Returns `None` if the range is empty.
-    fn new(from: Bound<Vec<u8>>, to: Bound<Vec<u8>>) -> Option<Self> {
+    pub(crate) fn new(from: Bound<Vec<u8>>, to: Bound<Vec<u8>>) -> Option<Self> {
         let holds = match (&from, &to) {
             (Bound::Unbounded, _) | (_, Bound::Unbounded) => true,
             (Bound::Included(a), Bound::Included(b)) => a <= b,

@@ -57,7 +57,7 @@ pub(super) fn get(
 }
 
 /// The only row that can contain a message: the channel's first at or after its key.
-fn containing_row(view: &Snapshot, keyspace: &Keyspace, key: &[u8]) -> Option<Guard> {
+pub(super) fn containing_row(view: &Snapshot, keyspace: &Keyspace, key: &[u8]) -> Option<Guard> {
     let (channel, _) = message::split_key(key)?;
     view.range(keyspace, key..=&message::join_key(channel, u64::MAX)).next()
 }

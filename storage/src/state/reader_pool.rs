@@ -7,7 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_core::model::{id::RaftGroupId, row::Read};
+use jindou_core::model::{
+    change::{Operation, Query},
+    id::RaftGroupId,
+    row::Read,
+};
 
 use super::{Partition, read::Reader, writer::lower_priority};
 use crate::{
@@ -29,27 +33,49 @@ pub(super) struct ReadJob {
     pub(super) done: Done,
 }
 
+impl ReadJob {
+    fn is_background(&self) -> bool {
+        match &self.read {
+            Some(Read::Plan(batch)) => batch.changes.iter().all(|change| {
+                matches!(change.operation, Operation::Maintain { .. } | Operation::Erase { .. })
+            }),
+            Some(Read::Query(query, _)) => {
+                matches!(**query, Query::Due { .. } | Query::Traces { .. })
+            }
+            _ => false,
+        }
+    }
+}
+
 /// On drop, the threads finish the queued reads and exit.
 pub(super) struct ReaderPool {
     requests: Option<flume::Sender<ReadJob>>,
+    /// Reads of retention and erasure, which have a thread of their own.
+    background: Option<flume::Sender<ReadJob>>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl ReaderPool {
     pub(super) fn start(partition: Partition) -> io::Result<Self> {
         let (sender, requests) = flume::unbounded();
-        let threads = (0..READER_COUNT).map(|_| {
-            let requests = requests.clone();
-            Builder::new().name(partition.thread_name("state-reader")).spawn(move || {
+        let (background, scans) = flume::unbounded();
+        let readers = std::iter::repeat_n(("state-reader", requests), READER_COUNT);
+        let threads = readers.chain([("state-scan", scans)]).map(|(name, requests)| {
+            Builder::new().name(partition.thread_name(name)).spawn(move || {
                 lower_priority();
                 serve(&requests);
             })
         });
-        Ok(Self { requests: Some(sender), threads: threads.collect::<io::Result<_>>()? })
+        Ok(Self {
+            requests: Some(sender),
+            background: Some(background),
+            threads: threads.collect::<io::Result<_>>()?,
+        })
     }
 
     pub(super) fn read(&self, request: ReadJob) {
-        let unsent = match &self.requests {
+        let queue = if request.is_background() { &self.background } else { &self.requests };
+        let unsent = match queue {
             Some(requests) => requests.send(request).err().map(|flume::SendError(request)| request),
             None => Some(request),
         };
@@ -61,7 +87,7 @@ impl ReaderPool {
 
 impl Drop for ReaderPool {
     fn drop(&mut self) {
-        self.requests = None;
+        (self.requests, self.background) = (None, None);
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
@@ -74,7 +100,7 @@ fn serve(requests: &flume::Receiver<ReadJob>) {
         let begin = Instant::now();
         let more = || (begin.elapsed() < BATCH_TIME).then(|| requests.try_recv().ok()).flatten();
         for request in std::iter::once(first).chain(std::iter::from_fn(more)) {
-            if matches!(request.read, None | Some(Read::Users(_))) {
+            if matches!(request.read, None | Some(Read::Users(_))) || request.is_background() {
                 // This read may be slow, so publish finished responses first.
                 responses.publish();
             }

@@ -257,6 +257,7 @@ pub(crate) fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
                 topic: "".into(),
                 stream_no: "".into(),
                 display_channel_id: None,
+                revision: None,
                 payload: Bytes::from(vec![7; usize::try_from(seq % 900).unwrap()]),
             }))
         })

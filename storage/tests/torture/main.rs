@@ -15,7 +15,9 @@
 )]
 
 mod disk;
+mod history;
 mod kill;
+mod purge;
 mod repartition;
 mod rng;
 mod wal_writer;

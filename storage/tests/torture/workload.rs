@@ -17,7 +17,7 @@ use jindou_storage::{
     OnSynced, OpenError, Outcome, StateOptions, StateStorage, completions, wait,
 };
 
-use crate::{Reports, rng::Rng, wal_writer};
+use crate::{Reports, history, rng::Rng, wal_writer};
 
 /// The exit code after a failed write, or a startup on a full disk.
 pub(crate) const FATAL: i32 = 17;
@@ -111,6 +111,7 @@ fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
         Row::ClusterKey { key: (index % KEY_COUNT).to_string(), value: entry(raft_group.0, index) },
         Row::Received { source: RaftGroupId(1), index },
     ];
+    rows.extend(history::rows(index));
     let target = RaftGroupId(2);
     if has_outbox(index) {
         rows.push(Row::Outbox { target, index, changes: Some(Bytes::from_static(b"changes")) });
@@ -132,6 +133,7 @@ fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
             topic: "".into(),
             stream_no: "".into(),
             display_channel_id: None,
+            revision: None,
             payload: entry(raft_group.0, index).slice(..20),
         })));
     }
@@ -278,6 +280,7 @@ impl Workload<'_> {
             other => panic!("{other:?}"),
         };
         let applied = check_rows(group, &rows);
+        history::check(self.state, RaftGroupId(group), applied);
         assert!(
             applied >= reported("synced"),
             "{applied} applied, {} reported durable",

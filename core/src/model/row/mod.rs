@@ -3,6 +3,7 @@
 
 mod conversation;
 mod read;
+mod viewed;
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -12,8 +13,10 @@ pub use self::{
     read::{
         ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery, UserRows,
     },
+    viewed::{ChannelView, ViewedRows},
 };
 use crate::model::{
+    change::HistoryState,
     channel_info::{ChannelInfo, List},
     command_position::CommandPosition,
     id::{ChannelId, LogId, Name, RaftGroupId},
@@ -94,7 +97,7 @@ pub struct DedupeRecord {
 /// with its applied position.
 #[derive(Clone, Debug)]
 pub enum Row {
-    /// A message at (channel, seq). Never rewritten.
+    /// A new message at (channel, seq).
     Message(SharedMessage),
     /// The last seq that `uid` sent to the channel.
     Sent {
@@ -174,7 +177,7 @@ pub enum Row {
     DeleteClusterKey { key: String },
     /// The last Raft membership, opaque to the core.
     Membership(Bytes),
-    /// Part of a stream. Never deleted.
+    /// Part of a stream.
     Stream { stream: StreamKey, part: StreamPart },
     /// An entry in the creation time index. Written once, with the row that it refers to.
     TimeIndex {
@@ -186,6 +189,28 @@ pub enum Row {
     Webhook { number: u64, row: Option<WebhookRow> },
     /// The bounds of the webhook queue.
     WebhookQueueHead(WebhookQueueHead),
+    /// A channel's change state.
+    HistoryState { channel: ChannelId, state: HistoryState },
+    /// A row that only [`crate::history`] interprets.
+    Extra {
+        channel: ChannelId,
+        /// Not empty.
+        key: Bytes,
+        /// `None` deletes the row.
+        value: Option<Bytes>,
+    },
+    /// Replaces the message at (channel, seq), if it has this ID. The `client_msg_no` must stay the
+    /// same.
+    ReplaceMessage(SharedMessage),
+    /// Deletes the messages with `after < seq <= through`. Those up to `after` must have been
+    /// deleted, and the same entry must leave the floor at or above `through`.
+    DeleteMessages { channel: ChannelId, after: u64, through: u64 },
+    /// Deletes the parts of a stream that were written before this row.
+    DeleteStream(StreamKey),
+    /// Deletes a [`Row::Device`].
+    DeleteDevice { uid: Name, device_flag: u8 },
+    /// Deletes a [`Row::TimeIndex`].
+    DeleteTimeIndex { target: TimeIndexed, created_ns: i64 },
 }
 
 /// Rows and an applied position that are written atomically.
@@ -202,7 +227,7 @@ impl Row {
     /// The approximate size in queues and on disk, in bytes.
     pub fn size(&self) -> usize {
         match self {
-            Self::Message(m) => {
+            Self::Message(m) | Self::ReplaceMessage(m) => {
                 96 + m.channel.id.len() + m.from.len() + m.client_msg_no.len() + m.payload.len()
             }
             Self::Sent { channel, uid, .. } => 32 + channel.id.len() + uid.len(),
@@ -223,7 +248,7 @@ impl Row {
             Self::Stream { stream, part } => {
                 32 + stream.channel.id.len() + stream.client_msg_no.len() + part.size()
             }
-            Self::TimeIndex { target, .. } => {
+            Self::TimeIndex { target, .. } | Self::DeleteTimeIndex { target, .. } => {
                 32 + match target {
                     TimeIndexed::Channel(channel) => channel.id.len(),
                     TimeIndexed::User(uid) | TimeIndexed::Device(uid, _) => uid.len(),
@@ -231,6 +256,17 @@ impl Row {
             }
             Self::Webhook { row, .. } => 48 + row.as_ref().map_or(0, |row| row.record.len()),
             Self::WebhookQueueHead(_) => 48,
+            Self::HistoryState { channel, .. } => 64 + channel.id.len(),
+            // Each message may need a tombstone.
+            Self::DeleteMessages { channel, after, through } => {
+                let count = u16::try_from(through.saturating_sub(*after)).unwrap_or(u16::MAX);
+                (32 + channel.id.len()) * usize::from(count.max(1))
+            }
+            Self::Extra { channel, key, value } => {
+                32 + channel.id.len() + key.len() + value.as_ref().map_or(0, Bytes::len)
+            }
+            Self::DeleteStream(stream) => 32 + stream.channel.id.len() + stream.client_msg_no.len(),
+            Self::DeleteDevice { uid, .. } => 32 + uid.len(),
         }
     }
 }

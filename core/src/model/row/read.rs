@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{Conversation, DedupeRecord, Device, Row, Timestamps};
+use super::{Conversation, DedupeRecord, Device, Row, Timestamps, ViewedRows};
 use crate::{
     entry::{AsCount, AsStr, Shared},
     model::{
+        change::{ChangeBatch, ChangeError, ChangeTime, HistoryState, Page, Plan, Query},
         channel_info::ChannelInfo,
         command_position::CommandPosition,
         id::{ChannelId, LogId, Name, RaftGroupId},
@@ -17,7 +18,8 @@ use crate::{
     },
 };
 
-/// A state store query. It observes every earlier [`Persist`].
+/// A state store query. It observes every earlier [`Persist`]. Only `Webhooks` returns messages at
+/// or below a channel's floor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Read {
     /// A channel's state, excluding its history.
@@ -62,6 +64,13 @@ pub enum Read {
         /// Also loads the events' messages.
         with_messages: bool,
     },
+    /// Runs [`crate::history::plan`].
+    Plan(Box<ChangeBatch>),
+    /// Runs [`crate::history::query`].
+    Query(Box<Query>, ChangeTime),
+    /// A [`Self::Messages`], [`Self::Find`], [`Self::Summaries`] or [`Self::Streams`] as one user
+    /// sees it. The reader may be empty.
+    Viewed { reader: Name, read: Box<Read> },
 }
 
 /// Selects one message in [`Read::Find`].
@@ -110,6 +119,13 @@ pub struct Summary {
     /// The newest messages above [`SummaryQuery::after`], newest first.
     #[rkyv(with = rkyv::with::Map<Shared>)]
     pub recents: Vec<SharedMessage>,
+    /// The higher of the channel's floor and the reader's. Set by the shard, like the next field.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub floor: u64,
+    /// Whether `recents` should hold the last message because it has changed, although it is not
+    /// above [`SummaryQuery::after`].
+    #[rkyv(with = rkyv::with::Skip)]
+    pub repeats_last: bool,
 }
 
 impl Summary {
@@ -134,8 +150,9 @@ pub struct ChannelRows {
     pub allow: Vec<(Name, i64)>,
     /// Recipients of a temporary channel.
     pub recipients: Vec<(Name, i64)>,
-    /// The seq of its last message; 0 when it has none.
+    /// The seq of its last message, even if that was trimmed; 0 when it never had one.
     pub last_seq: u64,
+    pub history: HistoryState,
 }
 
 /// The rows of a user.
@@ -208,4 +225,10 @@ pub enum Rows {
     Failed(String),
     /// To [`Read::Webhooks`].
     Webhooks(Vec<QueuedWebhook>),
+    /// To [`Read::Plan`].
+    Plan(Box<Plan>),
+    /// To [`Read::Query`].
+    Page(Box<Result<Page, ChangeError>>),
+    /// To [`Read::Viewed`].
+    Viewed(Box<ViewedRows>),
 }

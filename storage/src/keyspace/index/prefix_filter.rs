@@ -1,7 +1,7 @@
 //! `owner`: a prefix Bloom filter of the channels and users (owners) with rows in `message`,
-//! `list`, `device` or `conversation`. Those keyspaces are read by range, which the LSM tree's
-//! filters do not cover. Derived data: written in the same batch as the rows, and excluded from the
-//! state hash.
+//! `list`, `device`, `conversation` or `history`. Those keyspaces are read by range, which the LSM
+//! tree's filters do not cover. Derived data: written in the same batch as the rows, and excluded
+//! from the state hash.
 //!
 //! ```text
 //! key    word index u32, below WORD_COUNT
@@ -25,8 +25,8 @@ use crate::{
 pub(crate) const NAME: &str = "owner";
 pub(crate) const COMPLETE: [u8; 1] = [0];
 /// The tables that the filter covers.
-pub(crate) const TABLES: [Table; 4] =
-    [Table::Message, Table::List, Table::Device, Table::Conversation];
+pub(crate) const TABLES: [Table; 5] =
+    [Table::Message, Table::List, Table::Device, Table::Conversation, Table::History];
 /// 4 MiB. Part of the format: resizing requires rehashing every prefix. One of several
 /// partitions has fewer words, and uses the low bits of the index.
 pub(crate) const WORD_COUNT: u32 = 1 << 19;
@@ -66,7 +66,8 @@ pub(crate) fn prefix_of(table: Table, key: &[u8]) -> Option<&[u8]> {
         return None;
     }
     // The Raft group, plus the kind for a channel.
-    let head_size = if matches!(table, Table::Message | Table::List) { 3 } else { 2 };
+    let head_size =
+        if matches!(table, Table::Message | Table::List | Table::History) { 3 } else { 2 };
     let name_size = Cursor::new(key.get(head_size..)?).u16()?;
     key.get(..head_size + 2 + usize::from(name_size))
 }
@@ -79,7 +80,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        keyspace::{self, conversation, device, list, message},
+        keyspace::{self, conversation, device, history, list, message},
         strategies::any_row,
     };
 
@@ -99,7 +100,10 @@ mod tests {
             let expected = match &row {
                 Row::Message(stored) => Some(message::prefix(raft_group, &stored.channel)),
                 Row::ListItem { channel, .. } => Some(list::prefix(raft_group, channel)),
-                Row::Device { uid, .. } => Some(device::prefix(raft_group, uid)),
+                Row::HistoryState { channel, .. } | Row::Extra { channel, .. } => {
+                    Some(history::key(raft_group, channel, &[]))
+                }
+                Row::Device { uid, .. } | Row::DeleteDevice { uid, .. } => Some(device::prefix(raft_group, uid)),
                 Row::Conversation { uid, .. }
                 | Row::CommandDevice { uid, .. }
                 | Row::CommandPosition { uid, .. } => Some(conversation::prefix(raft_group, uid)),

@@ -100,6 +100,15 @@ impl MemoryRows {
                 target: what.clone(),
                 created_ns: *created_ns,
             }))
+            .chain(self.histories.iter().map(|(channel, state)| Row::HistoryState {
+                channel: channel.clone(),
+                state: *state,
+            }))
+            .chain(self.extras.iter().map(|((channel, key), value)| Row::Extra {
+                channel: channel.clone(),
+                key: key.clone(),
+                value: Some(value.clone()),
+            }))
             .chain(self.webhook_queue_head.map(Row::WebhookQueueHead))
             .chain(
                 self.webhook_events

@@ -1,6 +1,7 @@
 //! The applied state of all Raft groups, in memory as typed rows.
 
 mod export;
+mod history_store;
 mod read;
 mod rows;
 

@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use jindou_core::model::{
-    channel_info::List,
-    command_position::CommandPosition,
-    id::{ChannelId, Name},
-    message::SharedMessage,
-    row::{ChannelRows, MessageSelector, Read, Rows, Summary, SummaryQuery, UserRows},
-    stream::{StreamPart, StreamView},
-    webhook_event::{QueuedWebhook, WebhookRecord, WebhookRow},
+use jindou_core::{
+    history,
+    model::{
+        channel_info::List,
+        command_position::CommandPosition,
+        id::{ChannelId, Name},
+        message::SharedMessage,
+        row::{ChannelRows, MessageSelector, Read, Rows, Summary, SummaryQuery, UserRows},
+        stream::{StreamPart, StreamView},
+        webhook_event::{QueuedWebhook, WebhookRecord, WebhookRow},
+    },
 };
 
 use super::rows::MemoryRows;
@@ -29,6 +32,7 @@ impl MemoryRows {
                 allow: self.list(&channel, List::Allow),
                 recipients: self.list(&channel, List::Recipients),
                 last_seq: self.last_seq(&channel),
+                history: self.history(&channel),
             }),
             Read::User(uid) => Rows::User(self.user(&uid)),
             Read::Users(uids) => Rows::Users(uids.iter().map(|uid| self.user(uid)).collect()),
@@ -65,6 +69,14 @@ impl MemoryRows {
                 });
                 Rows::Streams(views.take_while(|view| budget.take(view.size())).collect())
             }
+            Read::Viewed { reader, read } => {
+                history::read_viewed(self, &reader, &read, |read| self.read(read.clone()))
+                    .unwrap_or_else(|e| Rows::Failed(e.0))
+            }
+            Read::Plan(batch) => history::plan(self, &batch)
+                .map_or_else(|e| Rows::Failed(e.0), |plan| Rows::Plan(plan.into())),
+            Read::Query(query, time) => history::query(self, &query, time)
+                .map_or_else(|e| Rows::Failed(e.0), |page| Rows::Page(page.into())),
             Read::Scan(scan) => self.scan(&scan).unwrap_or_else(|e| Rows::Failed(e.to_string())),
             Read::Webhooks { first, count_max, with_messages } => {
                 Rows::Webhooks(self.webhook_events(first, count_max, with_messages))
@@ -108,11 +120,12 @@ impl MemoryRows {
         positions
     }
 
-    fn last_seq(&self, channel: &ChannelId) -> u64 {
+    pub(super) fn last_seq(&self, channel: &ChannelId) -> u64 {
         self.messages
             .get(channel)
             .and_then(|history| history.last_key_value())
             .map_or(0, |(seq, _)| *seq)
+            .max(self.history(channel).floor)
     }
 
     fn list(&self, channel: &ChannelId, list: List) -> Vec<(Name, i64)> {
@@ -130,6 +143,7 @@ impl MemoryRows {
         from_start: bool,
         budget: &mut SizeBudget,
     ) -> Vec<SharedMessage> {
+        let first = first.max(self.history(channel).floor.saturating_add(1));
         let Some(history) = self.messages.get(channel).filter(|_| first <= last) else {
             return Vec::new();
         };
@@ -147,9 +161,10 @@ impl MemoryRows {
 
     fn find(&self, channel: &ChannelId, selector: &MessageSelector) -> Option<SharedMessage> {
         let history = self.messages.get(channel)?;
-        let mut messages = history.values();
+        let floor = self.history(channel).floor;
+        let mut messages = history.values().filter(|message| message.seq > floor);
         match selector {
-            MessageSelector::Seq(seq) => history.get(seq),
+            MessageSelector::Seq(seq) => history.get(seq).filter(|_| *seq > floor),
             MessageSelector::Id(id) => messages.find(|message| message.id == *id),
             MessageSelector::Newest(number) => {
                 messages.rfind(|message| message.client_msg_no == *number)
@@ -199,6 +214,7 @@ impl MemoryRows {
             last_seq: self.last_seq(channel),
             own_seq: own_seq.filter(|_| !query.is_metadata_only()).unwrap_or_default(),
             recents,
+            ..Summary::default()
         };
         if is_bare {
             summary.strip_payloads();

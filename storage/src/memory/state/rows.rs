@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use bytes::Bytes;
 use jindou_core::model::{
+    change::HistoryState,
     channel_info::{ChannelInfo, List},
     command_position::CommandPosition,
     id::{ChannelId, LogId, Name, RaftGroupId},
@@ -37,6 +38,8 @@ pub(super) struct MemoryRows {
     pub(super) creation_times: Vec<(TimeIndexed, i64)>,
     pub(super) webhook_events: BTreeMap<u64, WebhookRow>,
     pub(super) webhook_queue_head: Option<WebhookQueueHead>,
+    pub(super) histories: BTreeMap<ChannelId, HistoryState>,
+    pub(super) extras: BTreeMap<(ChannelId, Bytes), Bytes>,
 }
 
 impl MemoryRows {
@@ -99,7 +102,31 @@ impl MemoryRows {
             }
             Row::Webhook { number, row } => set(self.webhook_events.entry(number), row),
             Row::WebhookQueueHead(head) => self.webhook_queue_head = Some(head),
+            Row::HistoryState { channel, state } => set(self.histories.entry(channel), Some(state)),
+            Row::Extra { channel, key, value } => set(self.extras.entry((channel, key)), value),
+            Row::ReplaceMessage(new) => {
+                let old = self.messages.get_mut(&new.channel).and_then(|all| all.get_mut(&new.seq));
+                if let Some(old) = old.filter(|old| old.id == new.id) {
+                    *old = new;
+                }
+            }
+            Row::DeleteMessages { channel, after, through } => {
+                if let Some(all) = self.messages.get_mut(&channel) {
+                    all.retain(|seq, _| *seq <= after || *seq > through);
+                }
+            }
+            Row::DeleteStream(stream) => set(self.streams.entry(stream), None),
+            Row::DeleteDevice { uid, device_flag } => {
+                self.devices.entry(uid).or_default().remove(&device_flag);
+            }
+            Row::DeleteTimeIndex { target, created_ns } => {
+                self.creation_times.retain(|(other, at)| (other, *at) != (&target, created_ns));
+            }
         }
+    }
+
+    pub(super) fn history(&self, channel: &ChannelId) -> HistoryState {
+        self.histories.get(channel).copied().unwrap_or_default()
     }
 
     pub(super) fn opened(&self) -> OpenedRaftGroup {

@@ -6,7 +6,7 @@ use jindou_core::model::row::Row;
 use crate::{
     error::{StorageError, read_error},
     keyspace::{
-        self, Stored, Table,
+        self, Stored, Table, commit,
         index::lookup::{self, IndexEntry},
     },
     state::{
@@ -45,6 +45,9 @@ pub(super) fn build(store: &mut StateStore) -> Result<(), StorageError> {
         store.snapshot().iter(store.tables().get(Table::Message)).flat_map(messages::expand_row)
     {
         let (key, value) = row?;
+        if *key == commit::KEY {
+            continue;
+        }
         if let (raft_group, Stored::Row(Row::Message(message))) =
             keyspace::decode(Table::Message, &key, &value)?
         {

@@ -68,6 +68,10 @@ impl PartitionedState {
         u16::try_from(self.partitions.len()).unwrap_or(u16::MAX)
     }
 
+    pub(crate) fn partitions(&self) -> &[DiskState] {
+        &self.partitions
+    }
+
     /// Stops all partitions concurrently ([`DiskState::stop`]).
     pub fn stop(&self) {
         self.partitions.iter().for_each(DiskState::begin_stop);

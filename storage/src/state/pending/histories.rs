@@ -12,7 +12,7 @@ use jindou_core::{
     util::map::{Map, Set},
 };
 
-use super::{Change, ROW_OVERHEAD, keep_last};
+use super::{Change, ROW_OVERHEAD, keep_last, rewrites::ChannelRewrite};
 use crate::{
     codec::{Writer, name_bytes},
     error::StorageError,
@@ -74,7 +74,7 @@ impl Appended {
 /// One commit's `message` and `sent` rows.
 #[derive(Default)]
 pub(super) struct Histories {
-    /// One buffer per entry.
+    /// One buffer per entry or replacement.
     values: Vec<Vec<u8>>,
     channels: Map<(RaftGroupId, ChannelId), History>,
 }
@@ -93,6 +93,12 @@ struct PendingMessage {
     seq: u64,
     entry: usize,
     value: Range<usize>,
+}
+
+impl PendingMessage {
+    fn value_in<'a>(&self, values: &'a [Vec<u8>]) -> &'a [u8] {
+        values.get(self.entry).and_then(|all| all.get(self.value.clone())).unwrap_or_default()
+    }
 }
 
 impl Histories {
@@ -131,6 +137,18 @@ impl Histories {
         Ok(())
     }
 
+    /// Deletes and replaces a channel's pending messages.
+    pub(super) fn rewrite(&mut self, owner: &(RaftGroupId, ChannelId), rewrite: &ChannelRewrite) {
+        let Some(history) = self.channels.get_mut(owner) else { return };
+        history.messages.retain(|message| message.seq >= rewrite.first_kept());
+        for message in &mut history.messages {
+            if let Some(new) = rewrite.replacement(message.seq, message.value_in(&self.values)) {
+                (message.entry, message.value) = (self.values.len(), 0..new.len());
+                self.values.push(new.to_vec());
+            }
+        }
+    }
+
     /// The rows of both tables, in the order of their keys.
     pub(super) fn into_changes(self) -> impl Iterator<Item = Change> {
         let mut histories: Vec<History> = self.channels.into_values().collect();
@@ -144,24 +162,28 @@ impl Histories {
     }
 }
 
+/// Writes a channel's ascending `(seq, value)` pairs, packing consecutive ones into runs.
+pub(super) fn pack<'a>(
+    prefix: &[u8],
+    mut messages: impl Iterator<Item = (u64, &'a [u8])> + Clone,
+    changes: &mut Vec<Change>,
+) {
+    while let Some((_, first)) = messages.clone().next() {
+        let (value, count) = match run::encode(messages.clone()) {
+            Some((run, count)) => (run.into(), count),
+            None => (first.into(), 1),
+        };
+        let Some((last, _)) = messages.nth(count - 1) else { break };
+        let key = message::join_key(prefix, last).into();
+        changes.push(Change { table: Table::Message, key, value: Some(value) });
+    }
+}
+
 impl History {
-    /// Packs consecutive messages into runs.
     fn write_messages(&mut self, values: &[Vec<u8>], changes: &mut Vec<Change>) {
         keep_last(&mut self.messages, |a, b| a.seq.cmp(&b.seq));
-        let value_of = |PendingMessage { entry, value, .. }: &PendingMessage| {
-            values.get(*entry).and_then(|all| all.get(value.clone())).unwrap_or_default()
-        };
-        let mut rest = self.messages.iter();
-        while let Some(first) = rest.as_slice().first() {
-            let (value, count) =
-                match run::encode(rest.clone().map(|message| (message.seq, value_of(message)))) {
-                    Some((run, count)) => (run.into(), count),
-                    None => (value_of(first).into(), 1),
-                };
-            let Some(last) = rest.nth(count - 1) else { break };
-            let key = message::join_key(&self.prefix, last.seq).into();
-            changes.push(Change { table: Table::Message, key, value: Some(value) });
-        }
+        let messages = self.messages.iter().map(|message| (message.seq, message.value_in(values)));
+        pack(&self.prefix, messages, changes);
     }
 
     fn write_sent(&mut self, changes: &mut Vec<Change>) {

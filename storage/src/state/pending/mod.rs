@@ -1,10 +1,11 @@
 //! Accumulates rows from shards into the next commit of the state database.
 
 mod histories;
+mod rewrites;
 
 use std::{cmp::Ordering, collections::BTreeMap, mem};
 
-use fjall::{UserKey, UserValue};
+use fjall::{Database, UserKey, UserValue};
 use jindou_core::{
     model::{
         id::{LogId, Name, RaftGroupId},
@@ -13,7 +14,11 @@ use jindou_core::{
     util::map::Set,
 };
 
-use self::histories::{Appended, Histories, messages_of};
+use self::{
+    histories::{Appended, Histories, messages_of},
+    rewrites::Rewrites,
+};
+use super::store::Tables;
 use crate::{
     error::StorageError,
     keyspace::{self, RawRow, Table, index::lookup::IndexEntry},
@@ -70,6 +75,7 @@ impl From<RawRow> for Change {
 #[derive(Default)]
 pub(super) struct Pending {
     histories: Histories,
+    rewrites: Rewrites,
     /// All other rows, in write order.
     changes: Vec<Change>,
     index_entries: Vec<IndexEntry>,
@@ -87,9 +93,13 @@ impl Pending {
         self.histories.add(raft_group, appended, &mut self.owners)?;
         self.index_entries.extend(index_entries);
         for row in others {
-            let change = Change::from(keyspace::encode(raft_group, &row)?);
-            self.size += change.size();
-            self.changes.push(change);
+            if self.rewrites.add(raft_group, &row, self.changes.len())? {
+                self.size += row.size() as u64;
+            } else {
+                let change = Change::from(keyspace::encode(raft_group, &row)?);
+                self.size += change.size();
+                self.changes.push(change);
+            }
             self.owners.extend(owner_of(row));
         }
         self.applied.insert(raft_group, applied);
@@ -108,6 +118,11 @@ impl Pending {
             Read::Summaries { items, .. } => items.iter().any(|item| has(&item.channel.id)),
             Read::Stream(stream) => has(&stream.channel.id),
             Read::Streams(streams) => streams.iter().any(|stream| has(&stream.channel.id)),
+            Read::Viewed { read, .. } => self.affects(read),
+            Read::Plan(batch) => has(&batch.channel.id),
+            Read::Query(query, _) => {
+                query.channel().map_or(!self.is_empty(), |channel| has(&channel.id))
+            }
             Read::Scan(_) | Read::Webhooks { .. } => !self.is_empty(),
         }
     }
@@ -126,6 +141,20 @@ impl Pending {
 
     pub(super) fn index_entries(&self) -> &[IndexEntry] {
         &self.index_entries
+    }
+
+    /// Turns replacements and range deletions into changes of keys. Must precede
+    /// [`Self::into_changes`].
+    pub(super) fn resolve(
+        &mut self,
+        database: &Database,
+        tables: &Tables,
+    ) -> Result<(), StorageError> {
+        if self.rewrites.is_empty() {
+            return Ok(());
+        }
+        let (rewrites, view) = (mem::take(&mut self.rewrites), database.snapshot());
+        rewrites.resolve(&view, tables, &mut self.histories, &mut self.changes)
     }
 
     /// The last change to each row, including positions. Sorted by key within each table for
@@ -157,9 +186,15 @@ fn keep_last<T>(items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
 /// read it.
 fn owner_of(row: Row) -> Option<Name> {
     match row {
-        Row::Info { channel, .. } | Row::ListItem { channel, .. } => Some(channel.id),
-        Row::Stream { stream, .. } => Some(stream.channel.id),
+        Row::Info { channel, .. }
+        | Row::ListItem { channel, .. }
+        | Row::HistoryState { channel, .. }
+        | Row::Extra { channel, .. }
+        | Row::DeleteMessages { channel, .. } => Some(channel.id),
+        Row::ReplaceMessage(message) => Some(message.channel.id.clone()),
+        Row::Stream { stream, .. } | Row::DeleteStream(stream) => Some(stream.channel.id),
         Row::Device { uid, .. }
+        | Row::DeleteDevice { uid, .. }
         | Row::Conversation { uid, .. }
         | Row::CommandDevice { uid, .. }
         | Row::CommandPosition { uid, .. } => Some(uid),
@@ -173,6 +208,7 @@ fn owner_of(row: Row) -> Option<Name> {
         | Row::DeleteClusterKey { .. }
         | Row::Membership(_)
         | Row::TimeIndex { .. }
+        | Row::DeleteTimeIndex { .. }
         | Row::Webhook { .. }
         | Row::WebhookQueueHead(_) => None,
     }

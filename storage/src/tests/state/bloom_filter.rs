@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use jindou_core::model::{
+    change::HistoryState,
     channel_info::List,
     id::{ChannelId, Name},
     message::Message,
@@ -33,6 +34,10 @@ fn fill(state: &dyn StateStorage, client: &Client) {
             let device = Device { level: 1, token: String::new(), times: Timestamps::default() };
             all.extend([
                 Row::Message(Arc::new(Message { channel: channel.clone(), ..stored })),
+                Row::HistoryState {
+                    channel: channel.clone(),
+                    state: HistoryState { counter: row.into(), ..HistoryState::default() },
+                },
                 Row::Device { uid: uid.clone(), device_flag: row, device },
                 Row::Conversation {
                     uid: uid.clone(),
@@ -57,6 +62,7 @@ fn check(state: &dyn StateStorage, client: &Client) {
         state.read(RAFT_GROUP, Read::Channel(ChannelId::new(name(number), 2)), client.done());
         let Rows::Channel(channel) = rows(client) else { panic!("no channel") };
         assert_eq!((channel.last_seq, channel.members.len()), (2 * count as u64, count));
+        assert_eq!(channel.history.counter, count as u64);
         state.read(RAFT_GROUP, Read::User(name(number)), client.done());
         let Rows::User(user) = rows(client) else { panic!("no user") };
         state.read(RAFT_GROUP, Read::Users(vec![name(99), name(number)]), client.done());

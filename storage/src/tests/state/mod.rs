@@ -1,9 +1,11 @@
 //! State store scenarios, run on disk and in memory.
 
 mod bloom_filter;
+mod changes;
 mod index_partitions;
 mod model;
 mod partitions;
+mod purge;
 mod snapshots;
 
 use std::{path::Path, sync::Arc, time::Duration};
@@ -78,6 +80,7 @@ fn message(seq: u64, size: usize) -> SharedMessage {
         topic: "".into(),
         stream_no: "".into(),
         display_channel_id: None,
+        revision: None,
         payload: Bytes::from(vec![u8::try_from(seq % 251).unwrap(); size]),
     })
 }

@@ -27,7 +27,7 @@ use crate::{
 };
 
 #[derive(Clone, Debug)]
-enum Op {
+pub(super) enum Op {
     Persist(u16, Vec<Row>),
     Read(u16, Read),
     Open(u16),
@@ -58,7 +58,7 @@ fn any_op() -> impl Strategy<Value = Op> {
 }
 
 /// Sends the same requests to both implementations and compares all responses.
-fn check(ops: Vec<Op>) {
+pub(super) fn check(ops: Vec<Op>) {
     let dir = small_dir();
     let mut disk = Some(small_state(dir.path()));
     let model = MemoryState::new();
@@ -80,7 +80,7 @@ fn check(ops: Vec<Op>) {
         match op {
             Op::Persist(raft_group, mut rows) => {
                 let raft_group = RaftGroupId(raft_group);
-                // Messages are never rewritten.
+                // A seq is appended only once.
                 rows.retain(|row| match row {
                     Row::Message(m) => stored.insert((raft_group, m.channel.clone(), m.seq)),
                     _ => true,
@@ -156,12 +156,13 @@ fn device_cursor_order_matches_model() {
     check(vec![Op::Persist(0, rows), Op::Read(0, Read::User("ann".into())), Op::WaitAll]);
 }
 
-/// Writes consecutive messages to two channels, so that runs and reads start and end at arbitrary
-/// seqs.
-fn any_chat() -> impl Strategy<Value = Vec<Op>> {
-    let channel = || select(vec!["g", "h"]).prop_map(|id| ChannelId::new(id, 2));
+fn channel() -> impl Strategy<Value = ChannelId> {
+    select(vec!["g", "h"]).prop_map(|id| ChannelId::new(id, 2))
+}
+
+pub(super) fn any_chat_read() -> impl Strategy<Value = Read> {
     let (seq, count) = (|| prop_oneof![9 => 0u64..70, 1 => Just(u64::MAX)], || 1usize..30);
-    let read = (channel(), seq(), seq(), count(), any::<bool>(), 0..5).prop_map(
+    (channel(), seq(), seq(), count(), any::<bool>(), 0..5).prop_map(
         |(channel, first, last, count_max, from_start, how)| {
             let (newest_first, filter) = (!from_start, MessageFilter::default());
             let scan = |what, after| {
@@ -196,7 +197,13 @@ fn any_chat() -> impl Strategy<Value = Vec<Op>> {
                 }
             }
         },
-    );
+    )
+}
+
+/// Writes consecutive messages to two channels, so that runs and reads start and end at arbitrary
+/// seqs.
+fn any_chat() -> impl Strategy<Value = Vec<Op>> {
+    let read = any_chat_read();
     let write = (channel(), vec(any_message(), 1..30)).prop_map(|(channel, messages)| {
         let row = |message| Row::Message(Arc::new(Message { channel: channel.clone(), ..message }));
         Op::Persist(0, messages.into_iter().map(row).collect())

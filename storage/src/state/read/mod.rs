@@ -1,32 +1,48 @@
 //! Serves reads from a snapshot of the state database.
 
+mod history_store;
+mod id_lookup;
+
 use std::ops::Bound;
 
 use fjall::{Keyspace, Readable as _, Snapshot, UserKey, UserValue};
-use jindou_core::model::{
-    channel_info::List,
-    id::{ChannelId, Name, RaftGroupId},
-    message::{Message, SharedMessage},
-    row::{
-        ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery, UserRows,
+use jindou_core::{
+    history::{self, StoreError},
+    model::{
+        channel_info::List,
+        id::{ChannelId, Name, RaftGroupId},
+        message::{Message, SharedMessage},
+        row::{
+            ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery,
+            UserRows,
+        },
+        stream::{DEDUPE_PARTS, StreamKey, StreamPart, StreamView},
+        webhook_event::{QueuedWebhook, WebhookQueueHead, WebhookRecord},
     },
-    stream::{DEDUPE_PARTS, StreamKey, StreamPart, StreamView},
-    webhook_event::{QueuedWebhook, WebhookQueueHead, WebhookRecord},
 };
 
+use self::history_store::HistoryStore;
+pub(super) use self::id_lookup::IdLookup;
 use super::{OpenedRaftGroup, messages, prefix_scanner::PrefixScanner, store::Tables};
 use crate::{
     MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, WEBHOOK_EVENTS_SIZE_MAX,
     disk::fatal_error::FatalAlarm,
     error::{StorageError, read_error},
     keyspace::{
-        Table, applied, channel, cluster, conversation, dedupe, device, index::lookup, list,
-        message, outbox, received, sent, stream, webhook_event,
+        Table, applied, channel, cluster, conversation, dedupe, device,
+        index::{lookup, prefix_filter},
+        list, message, outbox, received, sent, stream, webhook_event,
     },
     scan::{self, KeyRange, Keys, RowIter, RowSource},
 };
 
 type Result<T> = std::result::Result<T, StorageError>;
+
+impl From<StoreError> for StorageError {
+    fn from(StoreError(reason): StoreError) -> Self {
+        Self::Read(reason.into())
+    }
+}
 
 /// The remaining size of a response. The first message always fits.
 pub(crate) struct SizeBudget {
@@ -70,6 +86,7 @@ impl Reader {
     }
 
     pub(super) fn execute(&self, raft_group: RaftGroupId, read: &Read) -> Rows {
+        let store = HistoryStore { reader: self, raft_group };
         let rows = match read {
             Read::Channel(channel) => self.channel(raft_group, channel).map(Rows::Channel),
             Read::User(uid) => self.user(raft_group, uid).map(Rows::User),
@@ -102,6 +119,16 @@ impl Reader {
             Read::Webhooks { first, count_max, with_messages } => self
                 .webhook_events(raft_group, *first, *count_max, *with_messages)
                 .map(Rows::Webhooks),
+            Read::Viewed { reader, read } => {
+                history::read_viewed(&store, reader, read, |read| self.execute(raft_group, read))
+                    .map_err(Into::into)
+            }
+            Read::Plan(batch) => {
+                history::plan(&store, batch).map(|plan| Rows::Plan(plan.into())).map_err(Into::into)
+            }
+            Read::Query(query, time) => history::query(&store, query, *time)
+                .map(|page| Rows::Page(page.into()))
+                .map_err(Into::into),
         };
         self.alarm.check_read(rows).unwrap_or_else(|e| {
             tracing::error!(raft_group = raft_group.0, error = %e, "state read failed");
@@ -154,10 +181,12 @@ impl Reader {
     fn channel(&self, raft_group: RaftGroupId, channel: &ChannelId) -> Result<ChannelRows> {
         let info =
             self.get(Table::Channel, &channel::key(raft_group, channel)?, channel::decode)?;
+        let history = scan::history_state(self, raft_group, channel)?;
         let mut rows = ChannelRows {
             info: info.map(|(info, _)| info),
             times: info.map(|(_, times)| times).unwrap_or_default(),
-            last_seq: self.last_seq(raft_group, channel)?,
+            last_seq: self.last_seq(raft_group, channel, history.floor)?,
+            history,
             ..ChannelRows::default()
         };
         let prefix = list::prefix(raft_group, channel)?;
@@ -175,14 +204,19 @@ impl Reader {
         Ok(rows)
     }
 
-    fn last_seq(&self, raft_group: RaftGroupId, channel: &ChannelId) -> Result<u64> {
+    fn floor(&self, raft_group: RaftGroupId, channel: &ChannelId) -> Result<u64> {
+        Ok(scan::history_state(self, raft_group, channel)?.floor)
+    }
+
+    fn last_seq(&self, raft_group: RaftGroupId, channel: &ChannelId, floor: u64) -> Result<u64> {
         let prefix = message::prefix(raft_group, channel)?;
         if !self.tables.filter.may_contain(Table::Message, &prefix) {
-            return Ok(0);
+            return Ok(floor);
         }
-        match self.snapshot.prefix(self.keyspace(Table::Message), prefix).next_back() {
+        let range = message::join_key(&prefix, floor)..=message::join_key(&prefix, u64::MAX);
+        match self.snapshot.range(self.keyspace(Table::Message), range).next_back() {
             Some(row) => message::seq_of(&row.key().map_err(read_error)?),
-            None => Ok(0),
+            None => Ok(floor),
         }
     }
 
@@ -235,6 +269,7 @@ impl Reader {
         from_start: bool,
         budget: &mut SizeBudget,
     ) -> Result<Vec<SharedMessage>> {
+        let first = first.max(self.floor(raft_group, channel)?.saturating_add(1));
         if first > last {
             return Ok(Vec::new());
         }
@@ -274,20 +309,20 @@ impl Reader {
                 .map(|index_entry| index_entry.seq)
         };
         let mut budget = SizeBudget::new(MESSAGES_SIZE_MAX);
+        let floor = self.floor(raft_group, channel)?;
+        let get = |seq| self.message_above(raft_group, channel, seq, floor);
         let mut found = Vec::with_capacity(selector.len());
         for selector in selector {
             let message = match selector {
-                MessageSelector::Seq(seq) => self.message(raft_group, channel, *seq)?,
-                MessageSelector::Id(id) => {
-                    self.first_match(raft_group, channel, seqs(selector), |m| m.id == *id)?
-                }
+                MessageSelector::Seq(seq) => get(*seq)?,
+                MessageSelector::Id(id) => first_match(seqs(selector).map(get), |m| m.id == *id)?,
                 MessageSelector::Newest(number) => {
                     let is_match = |message: &Message| message.client_msg_no == *number;
-                    self.first_match(raft_group, channel, seqs(selector).rev(), is_match)?
+                    first_match(seqs(selector).rev().map(get), is_match)?
                 }
                 MessageSelector::Oldest(number) => {
                     let is_match = |message: &Message| message.client_msg_no == *number;
-                    self.first_match(raft_group, channel, seqs(selector), is_match)?
+                    first_match(seqs(selector).map(get), is_match)?
                 }
             };
             if message.as_ref().is_some_and(|message| !budget.take(message.payload.len())) {
@@ -298,31 +333,19 @@ impl Reader {
         Ok(found)
     }
 
-    fn message(
+    /// Seqs up to `floor` are not searched, because that would step over their tombstones.
+    fn message_above(
         &self,
         raft_group: RaftGroupId,
         channel: &ChannelId,
         seq: u64,
+        floor: u64,
     ) -> Result<Option<SharedMessage>> {
+        if seq <= floor {
+            return Ok(None);
+        }
         let key = message::key(raft_group, channel, seq)?;
         self.get(Table::Message, &key, |value| message::decode(channel, seq, value))
-    }
-
-    /// The first candidate that really matches.
-    fn first_match(
-        &self,
-        raft_group: RaftGroupId,
-        channel: &ChannelId,
-        seqs: impl Iterator<Item = u64>,
-        is_match: impl Fn(&Message) -> bool,
-    ) -> Result<Option<SharedMessage>> {
-        for seq in seqs {
-            let message = self.message(raft_group, channel, seq)?;
-            if message.as_ref().is_some_and(|message| is_match(message)) {
-                return Ok(message);
-            }
-        }
-        Ok(None)
     }
 
     fn summary(
@@ -355,10 +378,11 @@ impl Reader {
         let mut summary = Summary {
             last_seq: match recents.first() {
                 Some(newest) => newest.seq,
-                None => self.last_seq(raft_group, channel)?,
+                None => self.last_seq(raft_group, channel, self.floor(raft_group, channel)?)?,
             },
             own_seq: own_seq.unwrap_or_default(),
             recents,
+            ..Summary::default()
         };
         if is_bare {
             summary.strip_payloads();
@@ -422,7 +446,8 @@ impl Reader {
             let decoded = WebhookRecord::decode(&row.record).ok();
             let message = match &decoded {
                 Some(WebhookRecord::Stored { channel, seq, .. }) if contents => {
-                    self.message(raft_group, channel, *seq)?
+                    let swept = scan::history_state(self, raft_group, channel)?.swept;
+                    self.message_above(raft_group, channel, *seq, swept)?
                 }
                 _ => None,
             };
@@ -493,6 +518,19 @@ impl Reader {
     }
 }
 
+/// The first candidate that really matches.
+fn first_match(
+    candidates: impl Iterator<Item = Result<Option<SharedMessage>>>,
+    is_match: impl Fn(&Message) -> bool,
+) -> Result<Option<SharedMessage>> {
+    for candidate in candidates {
+        if let Some(message) = candidate?.filter(|message| is_match(message)) {
+            return Ok(Some(message));
+        }
+    }
+    Ok(None)
+}
+
 fn add_device(user: &mut UserRows, key: &[u8], value: &[u8]) -> Result<()> {
     let (_, _, device_flag) = device::parse_key(key)?;
     user.devices.push((device_flag, device::decode(value)?));
@@ -526,6 +564,10 @@ impl RowSource for Reader {
     fn value(&self, table: Table, key: &[u8]) -> Result<Option<UserValue>> {
         if table == Table::Message {
             return messages::get(&self.snapshot, self.keyspace(table), key);
+        }
+        let owner = prefix_filter::prefix_of(table, key);
+        if owner.is_some_and(|prefix| !self.tables.filter.may_contain(table, prefix)) {
+            return Ok(None);
         }
         self.snapshot.get(self.keyspace(table), key).map_err(read_error)
     }

@@ -1,18 +1,24 @@
 //! A mock state store. Rows are kept in sorted maps, so that stores can be compared.
 
-use std::collections::BTreeMap;
+mod history;
 
-use jindou_core::model::{
-    channel_info::{ChannelInfo, List},
-    command_position::CommandPosition,
-    id::{ChannelId, LogId, Name, RaftGroupId},
-    message::SharedMessage,
-    row::{
-        ChannelRows, Conversation, DedupeRecord, Device, MessageSelector, Persist, RaftGroupRows,
-        Read, Row, Rows, Summary, Timestamps, UserRows,
+use std::{collections::BTreeMap, ops::RangeInclusive};
+
+use jindou_core::{
+    history::{plan, query, read_viewed},
+    model::{
+        change::HistoryState,
+        channel_info::{ChannelInfo, List},
+        command_position::CommandPosition,
+        id::{ChannelId, LogId, Name, RaftGroupId},
+        message::SharedMessage,
+        row::{
+            ChannelRows, Conversation, DedupeRecord, Device, MessageSelector, Persist,
+            RaftGroupRows, Read, Row, Rows, Summary, Timestamps, UserRows,
+        },
+        stream::{StreamKey, StreamPart, StreamView},
+        webhook_event::{QueuedWebhook, WebhookQueueHead, WebhookRecord, WebhookRow},
     },
-    stream::{StreamKey, StreamPart, StreamView},
-    webhook_event::{QueuedWebhook, WebhookQueueHead, WebhookRecord, WebhookRow},
 };
 
 /// The rows of all Raft groups.
@@ -35,6 +41,10 @@ pub struct Store {
     streams: BTreeMap<(StreamKey, u8, Name, u32), StreamPart>,
     pub webhooks: BTreeMap<(RaftGroupId, u64), WebhookRow>,
     pub webhook_heads: BTreeMap<RaftGroupId, WebhookQueueHead>,
+    pub histories: BTreeMap<ChannelId, HistoryState>,
+    pub extras: BTreeMap<(ChannelId, bytes::Bytes), bytes::Bytes>,
+    /// The Raft group of each channel that scans may list.
+    raft_groups: BTreeMap<ChannelId, RaftGroupId>,
 }
 
 impl Store {
@@ -42,8 +52,16 @@ impl Store {
         let raft_group = persist.raft_group;
         self.applied.insert(raft_group, persist.applied);
         for row in persist.rows {
+            if let Row::ListItem { channel, .. }
+            | Row::HistoryState { channel, .. }
+            | Row::Extra { channel, .. } = &row
+            {
+                self.raft_groups.insert(channel.clone(), raft_group);
+            }
             match row {
                 Row::Message(m) => {
+                    assert!(m.seq > self.history(&m.channel).floor, "G2: a trimmed seq was reused");
+                    self.raft_groups.insert(m.channel.clone(), raft_group);
                     let old = self.messages.insert((m.channel.clone(), m.seq), m);
                     assert!(old.is_none(), "G2: a seq was assigned twice");
                 }
@@ -113,7 +131,30 @@ impl Store {
                 Row::DeleteClusterKey { key } => {
                     self.cluster.remove(&(raft_group, key));
                 }
-                Row::Membership(_) | Row::TimeIndex { .. } => {}
+                Row::Membership(_) | Row::TimeIndex { .. } | Row::DeleteTimeIndex { .. } => {}
+                Row::HistoryState { channel, state } => {
+                    self.histories.insert(channel, state);
+                }
+                Row::Extra { channel, key, value: Some(value) } => {
+                    self.extras.insert((channel, key), value);
+                }
+                Row::Extra { channel, key, value: None } => {
+                    self.extras.remove(&(channel, key));
+                }
+                Row::ReplaceMessage(new) => {
+                    let old = self.messages.get_mut(&(new.channel.clone(), new.seq));
+                    if let Some(old) = old.filter(|old| old.id == new.id) {
+                        *old = new;
+                    }
+                }
+                Row::DeleteMessages { channel, after, through } => {
+                    self.messages
+                        .retain(|(of, seq), _| *of != channel || *seq <= after || *seq > through);
+                }
+                Row::DeleteStream(stream) => self.streams.retain(|(of, ..), _| *of != stream),
+                Row::DeleteDevice { uid, device_flag } => {
+                    self.devices.remove(&(uid, device_flag));
+                }
                 Row::Stream { stream, part } => {
                     let (piece, substream, number) = part_key(&part);
                     self.streams.insert((stream, piece, substream, number), part);
@@ -165,7 +206,7 @@ impl Store {
                             Some(WebhookRecord::Stored { channel, seq, .. }) => {
                                 self.messages.get(&(channel.clone(), *seq)).cloned()
                             }
-                            Some(WebhookRecord::Status { .. }) | None => None,
+                            _ => None,
                         };
                         let (number, total, time_ms) = (*number, row.total, row.time_ms);
                         QueuedWebhook { number, total, time_ms, record, message }
@@ -180,16 +221,23 @@ impl Store {
                 allow: self.list(channel, List::Allow),
                 recipients: self.list(channel, List::Recipients),
                 last_seq: self.last_seq(channel),
+                history: self.history(channel),
             }),
+            Read::Viewed { reader, read } => {
+                read_viewed(&self.view(raft_group), reader, read, |read| {
+                    self.read(raft_group, read)
+                })
+                .unwrap_or_else(|e| Rows::Failed(e.0))
+            }
+            Read::Plan(batch) => plan(&self.view(raft_group), batch)
+                .map_or_else(|e| Rows::Failed(e.0), |plan| Rows::Plan(plan.into())),
+            Read::Query(request, time) => query(&self.view(raft_group), request, *time)
+                .map_or_else(|e| Rows::Failed(e.0), |page| Rows::Page(page.into())),
             Read::User(uid) => Rows::User(self.user(uid)),
             Read::Users(uids) => Rows::Users(uids.iter().map(|uid| self.user(uid)).collect()),
             Read::Scan(_) => Rows::Failed("the mock store does not support scans".into()),
             Read::Messages { channel, first, last, count_max, from_start } => {
-                let all: Vec<_> = self
-                    .messages
-                    .range((channel.clone(), *first)..=(channel.clone(), *last))
-                    .map(|(_, m)| m.clone())
-                    .collect();
+                let all: Vec<_> = self.visible(channel, *first..=*last).collect();
                 let count = all.len().min(*count_max);
                 let part = if *from_start { &all[..count] } else { &all[all.len() - count..] };
                 Rows::Messages(part.to_vec())
@@ -216,15 +264,11 @@ impl Store {
                             .copied()
                             .unwrap_or(0),
                         recents: self
-                            .messages
-                            .range(
-                                (item.channel.clone(), item.after + 1)
-                                    ..=(item.channel.clone(), u64::MAX),
-                            )
+                            .visible(&item.channel, item.after.saturating_add(1)..=u64::MAX)
                             .rev()
                             .take(item.count_max)
-                            .map(|(_, m)| m.clone())
                             .collect(),
+                        ..Summary::default()
                     })
                     .collect(),
             ),
@@ -261,15 +305,37 @@ impl Store {
     }
 
     fn find(&self, channel: &ChannelId, selector: &MessageSelector) -> Option<SharedMessage> {
-        let all = (channel.clone(), 0)..=(channel.clone(), u64::MAX);
-        let mut all = self.messages.range(all).map(|(_, message)| message);
+        let mut all = self.visible(channel, 0..=u64::MAX);
         match selector {
             MessageSelector::Seq(seq) => all.find(|m| m.seq == *seq),
             MessageSelector::Id(id) => all.find(|m| m.id == *id),
             MessageSelector::Newest(number) => all.rfind(|m| m.client_msg_no == *number),
             MessageSelector::Oldest(number) => all.find(|m| m.client_msg_no == *number),
         }
-        .cloned()
+    }
+
+    pub fn history(&self, channel: &ChannelId) -> HistoryState {
+        self.histories.get(channel).copied().unwrap_or_default()
+    }
+
+    fn stored<'a>(
+        &'a self,
+        channel: &ChannelId,
+        seqs: RangeInclusive<u64>,
+    ) -> impl DoubleEndedIterator<Item = SharedMessage> + use<'a> {
+        let keys = (channel.clone(), *seqs.start())..=(channel.clone(), *seqs.end());
+        let range = (!keys.is_empty()).then(|| self.messages.range(keys));
+        range.into_iter().flatten().map(|(_, message)| message.clone())
+    }
+
+    /// The stored messages above the floor.
+    fn visible(
+        &self,
+        channel: &ChannelId,
+        seqs: RangeInclusive<u64>,
+    ) -> impl DoubleEndedIterator<Item = SharedMessage> {
+        let floor = self.history(channel).floor;
+        self.stored(channel, seqs).filter(move |message| message.seq > floor)
     }
 
     fn parts(&self, stream: &StreamKey) -> impl Iterator<Item = StreamPart> {
@@ -291,8 +357,8 @@ impl Store {
     }
 
     pub fn last_seq(&self, channel: &ChannelId) -> u64 {
-        let range = (channel.clone(), 0)..=(channel.clone(), u64::MAX);
-        self.messages.range(range).next_back().map_or(0, |((_, seq), _)| *seq)
+        let last = self.visible(channel, 0..=u64::MAX).next_back();
+        last.map_or(self.history(channel).floor, |message| message.seq)
     }
 }
 

@@ -1,0 +1,160 @@
+//! Replacements and range deletions, whose keys depend on the stored rows. They are resolved once
+//! per commit, so a run is rewritten once however many of its messages changed.
+
+use std::{
+    collections::BTreeMap,
+    ops::Bound::{Excluded, Included, Unbounded},
+};
+
+use fjall::{Guard, Keyspace, Readable as _, Snapshot};
+use jindou_core::model::{
+    id::{ChannelId, RaftGroupId},
+    row::Row,
+};
+
+use super::{
+    Change,
+    histories::{Histories, pack},
+};
+use crate::{
+    error::{StorageError, read_error},
+    keyspace::{Table, message, run, stream},
+    state::{messages::containing_row, store::Tables},
+};
+
+type Result<T> = std::result::Result<T, StorageError>;
+
+#[derive(Default)]
+pub(super) struct Rewrites {
+    channels: BTreeMap<(RaftGroupId, ChannelId), ChannelRewrite>,
+    /// By key prefix: the number of pending changes that precede the stream's last deletion.
+    streams: BTreeMap<Vec<u8>, usize>,
+}
+
+#[derive(Default)]
+pub(super) struct ChannelRewrite {
+    /// New values by seq and ID. After a repair, log replay may give a seq to another message.
+    replaced: BTreeMap<(u64, i64), Vec<u8>>,
+    /// Deletes the seqs above the first, up to the second.
+    deleted: Option<(u64, u64)>,
+}
+
+impl Rewrites {
+    pub(super) fn is_empty(&self) -> bool {
+        self.channels.is_empty() && self.streams.is_empty()
+    }
+
+    /// Records a row that follows `change_count` pending changes. Returns `false` for other kinds.
+    pub(super) fn add(
+        &mut self,
+        raft_group: RaftGroupId,
+        row: &Row,
+        change_count: usize,
+    ) -> Result<bool> {
+        if let Row::ReplaceMessage(new) = row {
+            let rewrite = self.channels.entry((raft_group, new.channel.clone())).or_default();
+            rewrite.replaced.insert((new.seq, new.id), message::encode(new));
+        } else if let Row::DeleteMessages { channel, after, through } = row {
+            if after < through {
+                let rewrite = self.channels.entry((raft_group, channel.clone())).or_default();
+                let (low, high) = rewrite.deleted.unwrap_or((*after, *through));
+                rewrite.deleted = Some((low.min(*after), high.max(*through)));
+            }
+        } else if let Row::DeleteStream(key) = row {
+            self.streams.insert(stream::prefix(raft_group, key)?, change_count);
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Updates the pending rows, and adds the changes to the rows in `view`.
+    pub(super) fn resolve(
+        self,
+        view: &Snapshot,
+        tables: &Tables,
+        histories: &mut Histories,
+        changes: &mut Vec<Change>,
+    ) -> Result<()> {
+        let mut resolved = Vec::new();
+        for (owner, rewrite) in &self.channels {
+            histories.rewrite(owner, rewrite);
+            let prefix = message::prefix(owner.0, &owner.1)?;
+            rewrite.resolve(view, tables.get(Table::Message), &prefix, &mut resolved)?;
+        }
+        for prefix in self.streams.keys() {
+            delete(Table::Stream, view.prefix(tables.get(Table::Stream), prefix), &mut resolved)?;
+        }
+        // Pending stream parts come last, so that they override the deletions.
+        let kept = changes.drain(..).enumerate().filter(|(at, row)| !self.supersedes(*at, row));
+        resolved.extend(kept.map(|(_, change)| change));
+        *changes = resolved;
+        Ok(())
+    }
+
+    /// Whether a pending change is a part of a stream that was deleted afterwards.
+    fn supersedes(&self, position: usize, Change { table, key, .. }: &Change) -> bool {
+        let nearest = || self.streams.range::<[u8], _>((Unbounded, Included(&**key))).next_back();
+        *table == Table::Stream
+            && nearest().is_some_and(|(prefix, count)| key.starts_with(prefix) && position < *count)
+    }
+}
+
+impl ChannelRewrite {
+    /// The lowest seq that is not deleted.
+    pub(super) fn first_kept(&self) -> u64 {
+        self.deleted.map_or(0, |(_, through)| through.saturating_add(1))
+    }
+
+    pub(super) fn replacement(&self, seq: u64, old: &[u8]) -> Option<&[u8]> {
+        self.replaced.get(&(seq, message::id_of(old)?)).map(Vec::as_slice)
+    }
+
+    fn resolve(
+        &self,
+        view: &Snapshot,
+        keyspace: &Keyspace,
+        prefix: &[u8],
+        changes: &mut Vec<Change>,
+    ) -> Result<()> {
+        let key = |seq| message::join_key(prefix, seq);
+        if let Some((after, through)) = self.deleted {
+            let rows = view.range(keyspace, (Excluded(key(after)), Included(key(through))));
+            delete(Table::Message, rows, changes)?;
+        }
+        // The first remaining row may be a run that starts with deleted messages.
+        let cut = self.deleted.map(|_| self.first_kept());
+        let mut next = self.first_kept();
+        for seq in cut.into_iter().chain(self.replaced.keys().map(|(seq, _)| *seq)) {
+            if seq >= next {
+                let Some(row) = containing_row(view, keyspace, &key(seq)) else { break };
+                next = self.rewrite_row(row, prefix, changes)?.saturating_add(1);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the row's last seq. That message is kept, so the row's key is overwritten even if
+    /// the run has to be split.
+    fn rewrite_row(&self, row: Guard, prefix: &[u8], changes: &mut Vec<Change>) -> Result<u64> {
+        let (key, value) = row.into_inner().map_err(read_error)?;
+        let (last, run) = (message::seq_of(&key)?, run::decode(&key, &value)?);
+        let old: Vec<_> =
+            run.as_ref().map_or_else(|| vec![(last, &*value)], |run| run.messages().collect());
+        let kept = old.iter().filter(|(seq, _)| *seq >= self.first_kept());
+        let new: Vec<_> =
+            kept.map(|&(seq, old)| (seq, self.replacement(seq, old).unwrap_or(old))).collect();
+        if new != old {
+            pack(prefix, new.iter().copied(), changes);
+        }
+        Ok(last)
+    }
+}
+
+/// Reads only keys, so that blob files are not touched.
+fn delete(table: Table, rows: fjall::Iter, changes: &mut Vec<Change>) -> Result<()> {
+    for row in rows {
+        changes.push(Change { table, key: row.key().map_err(read_error)?, value: None });
+    }
+    Ok(())
+}
