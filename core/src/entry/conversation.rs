@@ -91,6 +91,12 @@ pub enum DeviceAction {
         channel: ChannelId,
         seq: u64,
     },
+    /// Passes expired command messages up to `seq`. Requires entry format 7.
+    Skip {
+        /// The command channel.
+        channel: ChannelId,
+        seq: u64,
+    },
 }
 
 impl DeviceChange {
@@ -100,7 +106,9 @@ impl DeviceChange {
             DeviceAction::MarkFetched { positions } => {
                 positions.iter().map(|(channel, _)| 32 + channel.id.len()).sum()
             }
-            DeviceAction::Acknowledge { channel, .. } => channel.id.len(),
+            DeviceAction::Acknowledge { channel, .. } | DeviceAction::Skip { channel, .. } => {
+                channel.id.len()
+            }
             DeviceAction::Register | DeviceAction::AckFetched => 0,
         };
         96 + self.uid.len() + self.device_id.len() + channels

@@ -1,6 +1,8 @@
 //! Applies floors to a history read, and finds the reader's deletions in the same snapshot.
 
-use super::{Store, StoreResult, hidden_seqs, user_floor, view::View};
+use bytes::Bytes;
+
+use super::{Store, StoreResult, hidden_seqs, keys, user_floor, view::View};
 use crate::model::{
     change::ChangeTime,
     id::ChannelId,
@@ -47,6 +49,14 @@ pub fn read_viewed(
         _ => return Ok(rows),
     }
     Ok(Rows::Viewed(Box::new(ViewedRows { rows, views, anchors })))
+}
+
+impl ChannelView {
+    /// The users whose floor or deletions these extra rows may change. Either rewrites their row.
+    pub(crate) fn changed_readers<V>(extras: &[(Bytes, V)]) -> impl Iterator<Item = &str> {
+        let prefix = keys::user("");
+        extras.iter().filter_map(move |(key, _)| str::from_utf8(key.strip_prefix(&*prefix)?).ok())
+    }
 }
 
 struct Viewer<'a> {

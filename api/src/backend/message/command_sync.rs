@@ -110,6 +110,15 @@ impl Reader {
         api.node.request(Target::Id(self.uid.clone()), request).await
     }
 
+    /// Advances a position past expired commands. If that fails, the next sync reads them again.
+    async fn skip(&self, api: &ApiState, channel: ChannelId, seq: u64) {
+        let request = match &self.device_id {
+            Some(device_id) => self.change(device_id, DeviceAction::Skip { channel, seq }),
+            None => Request::AckCommand { uid: self.uid.clone(), channel, seq },
+        };
+        api.node.request(Target::Id(self.uid.clone()), request).await;
+    }
+
     fn change(&self, device_id: &Name, action: DeviceAction) -> Request {
         let (uid, device_id) = (self.uid.clone(), device_id.clone());
         Request::ChangeDevice(Box::new(DeviceChange { uid, device_id, action }))
@@ -139,7 +148,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
             break;
         }
         let limits = (limit - messages.len(), deadline_ms);
-        let (found, last) = fetch_missing(api, (&reader.uid, &channel), row, limits).await?;
+        let (found, last) = fetch_missing(api, (&reader, &channel), row, limits).await?;
         // Only fetched commands may be acknowledged.
         let Some(last) = last else { continue };
         positions.push((channel, last));
@@ -221,7 +230,7 @@ async fn with_pending_commands(
 /// because clients stop at an empty response without acknowledging it.
 async fn fetch_missing(
     api: &ApiState,
-    view: (&str, &ChannelId),
+    (reader, channel): (&Reader, &ChannelId),
     mut position: CommandPosition,
     (limit, deadline_ms): (usize, u64),
 ) -> Result<(Vec<SharedMessage>, Option<u64>), ApiError> {
@@ -229,7 +238,7 @@ async fn fetch_missing(
     loop {
         let first = position.read_to.saturating_add(1);
         let range = Selection::Range { first, last: u64::MAX, count_max, from_start: true };
-        let (reply, _) = read_as(api, view, range, None).await;
+        let (reply, _) = read_as(api, (&reader.uid, channel), range, None).await;
         let Reply::Messages(page) = reply else {
             return Err(ApiError::from_reply(&reply, RECENTS_ERROR));
         };
@@ -244,6 +253,9 @@ async fn fetch_missing(
             if found.len() >= limit {
                 return Ok((found, last));
             }
+        }
+        if has_tombstones && found.is_empty() {
+            reader.skip(api, channel.clone(), position.read_to).await;
         }
         if !has_tombstones || size >= SIZE_MAX || api.node.now().mono_ms >= deadline_ms {
             return Ok((found, last));

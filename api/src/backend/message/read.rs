@@ -66,8 +66,9 @@ mod tests {
                 let floor = if matches!(request, Request::ReadAs(_)) { 4 } else { 1 };
                 Reply::Messages(Vec::new()).pack(Visibility { floor, needs_reader })
             });
-            for _ in 0..3 {
-                let page = post(&fixture, "/channel/messagesync", UPWARD);
+            let empty = r#"{"login_uid":"b","channel_id":"g","channel_type":2}"#;
+            for body in [UPWARD, UPWARD, empty] {
+                let page = post(&fixture, "/channel/messagesync", body);
                 assert_eq!(page["min_available_seq"], available);
             }
             assert_eq!(fixture.requests().len(), request_count);
@@ -111,13 +112,15 @@ mod tests {
         if let Some(last) = seqs.last() {
             assert!(fixture.last_request().1.contains(&format!(", {last})]")));
         }
+        let skips = fixture.requests().into_iter().filter(|(_, text)| text.contains("Skip"));
+        assert_eq!(skips.count() > 0, expired_to > 0);
         (seqs, fixture.requests().len())
     }
 
     #[test]
     fn command_sync_passes_trimmed_and_expired_commands() {
         let start = CommandPosition::at(0);
-        assert_eq!(sync_commands(start, 0, 1_000), (vec![1_001, 1_002], 9));
+        assert_eq!(sync_commands(start, 0, 1_000), (vec![1_001, 1_002], 14));
         assert_eq!(sync_commands(start, 2_000, 0), (vec![], 2));
         assert!(sync_commands(start, 0, 2_000).0.is_empty());
         // Nothing is left of the gap before the pushed range.

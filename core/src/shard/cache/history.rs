@@ -8,7 +8,7 @@
 //! the few returned.
 //!
 //! Messages are cached as stored, next to the floor and the readers' own views. A patch that changes
-//! any of these drops the channel.
+//! messages or the floor drops the channel; one that changes a user drops only that user's view.
 
 use std::hash::BuildHasher as _;
 
@@ -144,6 +144,15 @@ impl HistoryCache {
     pub(crate) fn invalidate(&mut self, channel: &ChannelId) {
         self.advance_version(channel);
         self.channels.remove(channel);
+    }
+
+    /// Invalidates one user's view, and the results of the channel's in-flight reads.
+    pub(crate) fn invalidate_user_view(&mut self, channel: &ChannelId, uid: &str) {
+        self.advance_version(channel);
+        if let Some(end) = self.channels.get(channel) {
+            end.user_views.swap_remove(&Name::from(uid));
+            self.channels.resize(channel, CachedHistory::size);
+        }
     }
 
     fn advance_version(&mut self, channel: &ChannelId) {

@@ -41,9 +41,14 @@ pub(crate) struct SummariesRead {
 }
 
 impl StateCache {
-    /// Drops a channel's cached history after its messages, floor or per-user views have changed.
+    /// Drops a channel's cached history after its messages or floor have changed.
     pub(crate) fn invalidate_history(&mut self, channel: &ChannelId) {
         self.history.invalidate(channel);
+    }
+
+    /// Drops one user's cached floor and deletions.
+    pub(crate) fn invalidate_user_view(&mut self, channel: &ChannelId, uid: &str) {
+        self.history.invalidate_user_view(channel, uid);
     }
 
     /// Reads messages from the cache, falling back to storage. The reader may be empty.

@@ -13,7 +13,7 @@ use crate::{
         change::{CHANGES_FORMAT, ChangeEvent, ChangeResult, Patch, Query},
         id::{ChannelId, Name},
         message::SharedMessage,
-        row::{Read, Row},
+        row::{ChannelView, Read, Row},
         stream::StreamKey,
         webhook_event::{ChangeRecord, WebhookRecord},
     },
@@ -106,8 +106,12 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
     };
     let messages: Vec<SharedMessage> =
         patch.messages.into_iter().map(|message| Arc::new(message.into())).collect();
-    if !messages.is_empty() || new.floor != old.floor || new.has_user_views {
+    if !messages.is_empty() || new.floor != old.floor || new.has_user_views != old.has_user_views {
         cache.invalidate_history(&channel);
+    } else if new.has_user_views {
+        for uid in ChannelView::changed_readers(&patch.extras) {
+            cache.invalidate_user_view(&channel, uid);
+        }
     }
     replica.redelivery.remove_content(&channel, &messages, &patch.closed_streams);
     if ctx.leads(position.raft_group) {

@@ -12,6 +12,7 @@ use super::{
 use crate::{
     entry::{Command, ConversationAction, ConversationChange, DeviceAction, DeviceChange},
     model::id::{ChannelId, Name, command_channel},
+    peer::capabilities::CHANGES,
     protocol::reason_code::Code,
     request::{Failure, Reply, Request},
     shard::{
@@ -59,7 +60,7 @@ requests! {
         serve: |shard, incoming| shard.read_command_positions(incoming, uid, device_id),
     }
     ChangeDevice(change) => {
-        level: 2,
+        level: if matches!(change.action, DeviceAction::Skip { .. }) { CHANGES } else { 2 },
         requires: Requires::FormatOrNoLeader(1),
         size: change.size(),
         adds_data: false,
@@ -120,9 +121,8 @@ pub(super) fn downgrade_request(format: u8, request: Request) -> Request {
                 DeviceAction::Register => Request::CommandConversations { uid },
                 DeviceAction::MarkFetched { positions } => Request::MarkFetched { uid, positions },
                 DeviceAction::AckFetched => Request::AckFetched { uid },
-                DeviceAction::Acknowledge { channel, seq } => {
-                    Request::AckCommand { uid, channel, seq }
-                }
+                DeviceAction::Acknowledge { channel, seq }
+                | DeviceAction::Skip { channel, seq } => Request::AckCommand { uid, channel, seq },
             }
         }
         (request, _) => request,
@@ -189,6 +189,7 @@ impl Shard {
             DeviceAction::Acknowledge { .. } => Err(Reply::Rejected(Code::SubscriberNotExist)),
             DeviceAction::Register
             | DeviceAction::MarkFetched { .. }
+            | DeviceAction::Skip { .. }
             | DeviceAction::AckFetched => Ok(()),
         };
         match self.with_user((caller, request), uid, inspect) {
@@ -200,7 +201,7 @@ impl Shard {
 
     fn propose_device_change(&mut self, caller: Caller, change: DeviceChange) {
         // This shard will learn shortly that all nodes support the command.
-        if self.ctx.format < 3 {
+        if self.ctx.format < device_format(&change.action) {
             return self.ctx.reply(caller, Reply::Failed(Failure::NoLeader));
         }
         let id = change.uid.clone();
@@ -218,6 +219,7 @@ fn device_format(action: &DeviceAction) -> u8 {
         | DeviceAction::MarkFetched { .. }
         | DeviceAction::AckFetched
         | DeviceAction::Acknowledge { .. } => 3,
+        DeviceAction::Skip { .. } => 7,
     }
 }
 

@@ -279,3 +279,18 @@ fn device_cursors_survive_restart() {
     assert_eq!(fetch_and_ack(&mut nodes, "phone"), [""; 0]);
     assert_replicas_agree(&mut nodes);
 }
+
+#[test]
+fn skipping_acknowledges_nothing_else() {
+    let mut nodes = three_nodes();
+    nodes.create_group("h", &["ann", "bob"]);
+    for group in ["g", "g", "g", "h"] {
+        command(&mut nodes, group, "ann");
+    }
+    assert_eq!(fetch(&mut nodes, 0, "desktop"), fetch(&mut nodes, 0, "phone"));
+    let skip = DeviceAction::Skip { channel: ChannelId::new("g____cmd", 2), seq: 2 };
+    assert_eq!(change(&mut nodes, 1, "phone", skip), Reply::Done);
+    assert_eq!(fetch(&mut nodes, 2, "phone"), ["g 3", "h 1"]);
+    assert_eq!(fetch(&mut nodes, 2, "desktop").len(), 4);
+    assert_replicas_agree(&mut nodes);
+}

@@ -100,7 +100,10 @@ fn changed_history_needs_one_storage_read_per_view() {
         (Operation::Trim { through: 1, dry_run: false }, 1),
         (Operation::React { id: ids[4], emoji: "+".into() }, 0),
         (Operation::Delete { ids: vec![ids[3]], for_all: false }, 2),
-        (Operation::Clear { through: 2 }, 2),
+        (Operation::Clear { through: 2 }, 1),
+        (Operation::React { id: ids[4], emoji: "-".into() }, 0),
+        (Operation::Pin { id: ids[4], is_pinned: true }, 0),
+        (Operation::MarkRead { ids: vec![ids[4]] }, 1),
     ] {
         assert_changed(&world.request_wait("g", change("bob", operation.clone())));
         let before = world.read_count;

@@ -49,12 +49,13 @@ pub(crate) fn info(input: &mut Input<'_>) -> ChannelInfo {
 
 pub(crate) fn device_change(input: &mut Input<'_>) -> DeviceChange {
     let (uid, device_id) = (input.name(), input.name());
-    let action = match input.byte() % 4 {
+    let action = match input.byte() % 5 {
         0 => DeviceAction::Register,
         1 => DeviceAction::MarkFetched {
             positions: some(input, |input| (input.channel(), input.number())),
         },
         2 => DeviceAction::AckFetched,
+        3 => DeviceAction::Skip { channel: input.channel(), seq: input.number() },
         _ => DeviceAction::Acknowledge { channel: input.channel(), seq: input.number() },
     };
     DeviceChange { uid, device_id, action }

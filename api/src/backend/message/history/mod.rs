@@ -84,7 +84,6 @@ impl Window {
     }
 }
 
-#[derive(Default)]
 struct Page {
     messages: Vec<SharedMessage>,
     floor: u64,
@@ -125,10 +124,10 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let channel = read_channel(&body.login_uid, &body.channel_id, body.channel_type);
     let (start, end) = (body.start_message_seq, body.end_message_seq);
     let window = Window::new(start, end, limit, body.pull_mode == 1);
-    let Page { messages, floor, is_truncated } = match window {
-        Some(window) => page(api, (&body.login_uid, &channel), window).await?,
-        None => Page::default(),
-    };
+    // An empty page still reports the floor.
+    let window = window.unwrap_or(Window { first: 1, last: 1, count_max: 0, from_start: true });
+    let Page { messages, floor, is_truncated } =
+        page(api, (&body.login_uid, &channel), window).await?;
     let streams = MessageRenderer::load(api, &messages).await?.for_reader(api, &body.login_uid);
     let is_full = matches!(body.event_summary_mode.trim().to_lowercase().as_str(), "" | "full");
     let detail = if is_full { Detail::Full } else { Detail::Basic };

@@ -102,6 +102,14 @@ impl User {
             DeviceAction::AckFetched => {
                 self.move_device(device_id, rows, |_, position| position.ack_fetched());
             }
+            DeviceAction::Skip { channel, seq } => {
+                if let Some((device, row)) =
+                    self.command_devices.get(device_id).zip(self.conversations.get(channel))
+                {
+                    let position = device.position(channel, row).read(*seq);
+                    self.put_position(device_id, channel, position, rows);
+                }
+            }
             DeviceAction::Acknowledge { channel, seq } => {
                 if !self.device_has(device_id, channel, *seq)
                     && let Some((device, row)) =
