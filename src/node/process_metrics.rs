@@ -42,6 +42,7 @@ pub(super) fn read(health: &NodeHealth) -> ProcessStats {
         scrubbed_size: 0,
         corrupt_files: 0,
         scrubbed_at: 0,
+        purge_lag_s: 0,
         fsyncs: LatencyHistogram::default(),
         webhooks: health.webhooks.read(),
         plugins: plugin_metrics(&health.plugins),

@@ -18,7 +18,7 @@ use jindou_net::{
 };
 use jindou_plugins::PluginService;
 use jindou_storage::{
-    OnIdle, Partitioning, Storage, StorageError, StorageOptions, data_dir::DataDir,
+    OnIdle, Partitioning, PurgeOptions, Storage, StorageError, StorageOptions, data_dir::DataDir,
 };
 
 use super::{
@@ -129,6 +129,7 @@ pub(super) fn start(
         api: settings::api(config),
         http: settings::http(config),
         storage: storage.clone(),
+        removed_replica_time: config.retention.purge_time / 8,
         router: Router::new(node, shard_count, layout.group_count),
         health: health.clone(),
         admission: Admission::with_fd_limit(
@@ -287,6 +288,12 @@ fn open_storage(
         on_fatal: Arc::new(on_fatal),
         on_synced: Arc::new(on_synced),
         on_idle: OnIdle::new(jindou_allocator::release_unused),
+    })?;
+    let health = health.clone();
+    storage.start_purge(PurgeOptions {
+        // The retention job has the first half, to delete expired and trimmed rows.
+        deadline: config.retention.purge_time / 2,
+        is_disk_low: Box::new(move || health.disk_space.is_low()),
     })?;
     Ok(storage)
 }

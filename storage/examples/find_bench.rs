@@ -129,6 +129,7 @@ fn persist(entry: u64) -> Persist {
             topic: "".into(),
             stream_no: "".into(),
             display_channel_id: None,
+            revision: None,
             payload: Bytes::from_static(&[7; 64]),
         }))
     });

@@ -203,6 +203,7 @@ fn persist(raft_group: RaftGroupId, index: u64, per_entry: u64) -> Persist {
             topic: "".into(),
             stream_no: "".into(),
             display_channel_id: None,
+            revision: None,
             payload: Bytes::from(vec![u8::try_from(number % 251).unwrap(); 200]),
         })));
         rows.push(Row::Sent { channel, uid: "sender-of-it".into(), seq });

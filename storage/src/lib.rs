@@ -59,6 +59,7 @@ mod idle;
 mod keyspace;
 pub mod memory;
 mod mutex;
+mod purge;
 pub mod raft_log;
 pub mod salvage;
 mod scan;
@@ -79,13 +80,14 @@ pub use disk::{
 pub use error::{OpenError, StorageError};
 pub use idle::OnIdle;
 pub use memory::{MemoryLog, MemoryState};
+pub use purge::{PurgeOptions, Removals};
 pub use raft_log::{
     DiskLog, LogFull, LogOptions, LogState, LogStorage, OnFatal, WAL_APPEND_SIZE_MAX, Wal,
     WalWrite, entries_size,
 };
 pub use state::{
     DiskState, OnSynced, OpenedRaftGroup, PartitionedState, Partitioning, SnapshotReader,
-    StateOptions, StateStorage,
+    StateOptions, StateStorage, empty_snapshot,
 };
 pub use storage::{
     EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, PARTITION_FD_COUNT_MAX, Storage, StorageOptions,

@@ -1,17 +1,26 @@
 //! Opens a node's data directory with its log and state.
 
-use std::{fs::File, path::PathBuf, sync::Arc, thread, time::Duration};
+use std::{
+    fs::File,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    thread,
+    time::Duration,
+};
 
 use jindou_core::model::id::{NodeId, SlotLayout};
 
 use crate::{
+    completion::Done,
     data_dir::{DataDir, sync_dir},
     disk::{
         scrub::{ScrubStats, Scrubber},
         sync_marker,
     },
-    error::OpenError,
+    error::{OpenError, io_error_at},
     idle::OnIdle,
+    mutex::lock,
+    purge::{PurgeOptions, PurgeThread, Removals},
     raft_log::{DiskLog, LogOptions, LogStorage, OnFatal, Wal},
     state::{OnSynced, PartitionedState, Partitioning, StateOptions, StateStorage},
 };
@@ -53,6 +62,9 @@ pub struct StorageOptions {
 
 /// The open storage of a node. Holds the directory's lock.
 pub struct Storage {
+    // Dropped before the databases.
+    purge: Mutex<Option<PurgeThread>>,
+    removals: Arc<Removals>,
     scrubber: Scrubber,
     log: Arc<DiskLog>,
     state: Arc<PartitionedState>,
@@ -74,7 +86,9 @@ impl Storage {
             on_idle: options.on_idle.clone(),
             ..LogOptions::new(dir.log())
         };
+        let removals = Arc::new(Removals::open(dir.root()).map_err(io_error_at(dir.root()))?);
         let state_options = StateOptions {
+            removals: removals.clone(),
             cache_size: options.state_cache_size,
             open_count_max: options.open_count_max - open_in_log,
             sync_interval: options.state_sync_interval,
@@ -106,7 +120,27 @@ impl Storage {
             .map_err(|source| OpenError::Io { path: dir.root().to_owned(), source })?;
         let scrubber =
             Scrubber::start(dir.root()).map_err(|source| OpenError::Thread { source })?;
-        Ok(Self { scrubber, log: Arc::new(log), state: Arc::new(state), dir, written_ms })
+        let (log, state) = (Arc::new(log), Arc::new(state));
+        Ok(Self { purge: Mutex::default(), removals, scrubber, log, state, dir, written_ms })
+    }
+
+    /// Starts clearing removed content out of all files; call it once. A purge completes only if
+    /// Raft groups honour [`LogStorage::purge_target`], and shards [`Wal::needs_wipe`].
+    pub fn start_purge(&self, options: PurgeOptions) -> Result<(), OpenError> {
+        let (log, state) = (self.log.clone(), self.state.clone());
+        let thread = PurgeThread::start(options, self.removals.clone(), log, state);
+        *lock(&self.purge) = Some(thread.map_err(|source| OpenError::Thread { source })?);
+        Ok(())
+    }
+
+    /// The age of the oldest removal that may still be in a file. Never waits for the disk.
+    pub fn purge_lag(&self) -> Option<Duration> {
+        self.removals.age()
+    }
+
+    /// Durably deletes the log of a closed Raft group, except for its vote.
+    pub fn reset_log(&self, group: u16, done: Done) {
+        self.log.reset(group, done);
     }
 
     /// A handle to the Raft log.
@@ -147,6 +181,7 @@ impl Storage {
     /// Finishes queued requests, syncs the state and closes all databases. Remaining handles fail
     /// with [`StorageError::Closed`](crate::StorageError::Closed).
     pub fn close(&self) {
+        *lock(&self.purge) = None;
         self.scrubber.stop();
         self.state.stop();
         self.log.stop();

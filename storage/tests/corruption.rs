@@ -100,6 +100,7 @@ fn message(seq: u64) -> Arc<Message> {
         topic: "".into(),
         stream_no: "".into(),
         display_channel_id: None,
+        revision: None,
         payload: Bytes::from(vec![u8::try_from(seq).unwrap(); size]),
     })
 }

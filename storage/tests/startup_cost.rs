@@ -80,6 +80,7 @@ fn persist(number: u64, payload: &Bytes) -> Persist {
         topic: "".into(),
         stream_no: "".into(),
         display_channel_id: None,
+        revision: None,
         payload: payload.clone(),
     };
     let (raft_group, index) = locate(number);

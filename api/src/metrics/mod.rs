@@ -13,6 +13,7 @@ mod disk_space;
 mod flow;
 mod hooks;
 mod rejections;
+mod retention;
 mod rotation;
 pub(crate) mod samples;
 mod scrape;
@@ -87,6 +88,11 @@ fn render(
             (error == Some(HealthError::DiskStalled)).into(),
             "1 while disk writes are stalled.",
         ),
+        (
+            "jindou_purge_lag_seconds",
+            process.purge_lag_s,
+            "Age of the oldest removal whose content may still be in this node's files, or 0.",
+        ),
         ("jindou_scrub_corrupt_files", process.corrupt_files, "Files that failed verification."),
         (
             "jindou_scrub_last_pass_timestamp_seconds",
@@ -119,6 +125,7 @@ fn render(
     }
     rejections::put(&page, shards, attempts)?;
     rotation::put(&page, shards, &settings.login.previous)?;
+    retention::put(&page, &settings.retention_stats)?;
     flow::put(&page, shards, io, settings)?;
     disk_space::put(&page, shards)?;
     hooks::put(&page, shards)?;

@@ -30,7 +30,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("Plugins", "plugin"),
     ("Raft", "apply elections follower groups leader proposals slots voters"),
     ("Peers", "link peer"),
-    ("Disk", "disk log_fsyncs scrub"),
+    ("Disk", "disk log_fsyncs purge scrub"),
     ("Webhooks and datasource", "datasource notice webhook"),
     ("HTTP", "http manager"),
 ];

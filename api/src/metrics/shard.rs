@@ -62,6 +62,18 @@ const SHARD_METRICS: &[(&str, Kind, ShardGetter, &str)] = &[
     ),
     ("jindou_messages_stored_total", Counter, |v| v.stored, "Messages stored, on every replica."),
     (
+        "jindou_message_changes_total",
+        Counter,
+        |v| v.message_changes,
+        "Edits, removals, reactions, pins, receipts and cleared histories, counted by the leader.",
+    ),
+    (
+        "jindou_messages_trimmed_total",
+        Counter,
+        |v| v.messages_trimmed,
+        "Messages trimmed by request or policy, counted by the leader.",
+    ),
+    (
         "jindou_messages_deduplicated_total",
         Counter,
         |v| v.deduplicated,

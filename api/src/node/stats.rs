@@ -46,6 +46,8 @@ pub struct ProcessStats {
     pub corrupt_files: u64,
     /// When the scrub last completed a pass, in Unix seconds; 0: never.
     pub scrubbed_at: u64,
+    /// The age of the oldest removal that may still be in a file, rounded up; 0: none.
+    pub purge_lag_s: u64,
     /// Raft log commit latencies, including fsync.
     pub fsyncs: LatencyHistogram,
     /// Whether sockets are served by io_uring (else epoll).

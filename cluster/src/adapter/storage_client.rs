@@ -101,7 +101,7 @@ pub(crate) struct StorageClient {
     completions: CompletionSender,
     table: RefCell<WaiterTable>,
     /// The shard's write-ahead log, if it has one: appends go there.
-    wal: Option<Rc<WalWriter>>,
+    pub(crate) wal: Option<Rc<WalWriter>>,
     /// Per group, the number of requests that must complete before the next append.
     append_barriers: RefCell<BTreeMap<GroupId, usize>>,
     /// Tasks waiting for the next completion.

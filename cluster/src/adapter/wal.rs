@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::channel::oneshot;
 use jindou_storage::{Outcome, StorageError, Wal, WalWrite, disk::stall::InFlight};
 use monoio::{buf::IoBufMut as _, fs::File};
 use openraft::AsyncRuntime as _;
@@ -22,6 +23,9 @@ use crate::{
 /// Polling interval while the log is full; the log thread does not signal free space.
 const FULL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+/// The pause between the writes that overwrite old records.
+const WIPE_STEP_INTERVAL: Duration = Duration::from_millis(5);
+
 /// The writer of a shard's write-ahead log.
 pub(crate) struct WalWriter {
     wal: RefCell<Wal>,
@@ -30,6 +34,7 @@ pub(crate) struct WalWriter {
     waiting: RefCell<VecDeque<(u64, Waiter)>>,
     last: Cell<u64>,
     is_writing: Cell<bool>,
+    is_wiping: Cell<bool>,
 }
 
 impl WalWriter {
@@ -41,6 +46,7 @@ impl WalWriter {
             waiting: RefCell::default(),
             last: Cell::new(0),
             is_writing: Cell::new(false),
+            is_wiping: Cell::new(false),
         }))
     }
 
@@ -57,6 +63,29 @@ impl WalWriter {
         }
         self.last.set(self.wal.borrow_mut().append(group.0, entries));
         self.waiting.borrow_mut().push_back((self.last.get(), waiter));
+        self.start_writing();
+    }
+
+    /// Starts overwriting the old records if a purge has requested it.
+    pub(crate) fn poll_wipe(self: &Rc<Self>) {
+        if self.wal.borrow().needs_wipe() && !self.is_wiping.replace(true) {
+            let writer = self.clone();
+            spawn(async move {
+                while writer.wal.borrow().needs_wipe() {
+                    writer.wal.borrow_mut().allow_wipe_step();
+                    writer.start_writing();
+                    // On a slow disk, the next step would otherwise overtake the pending appends.
+                    let (sender, written) = oneshot::channel();
+                    writer.on_written(Waiter::Task(sender));
+                    let _ = written.await;
+                    Runtime::sleep(WIPE_STEP_INTERVAL).await;
+                }
+                writer.is_wiping.set(false);
+            });
+        }
+    }
+
+    fn start_writing(self: &Rc<Self>) {
         if !self.is_writing.replace(true) {
             // Deferred, so that all appends of this turn share one write.
             spawn(self.clone().write_all());
@@ -74,13 +103,17 @@ impl WalWriter {
 
     /// Writes until no waiter remains.
     async fn write_all(self: Rc<Self>) {
-        while !self.waiting.borrow().is_empty() {
+        while !self.waiting.borrow().is_empty() || self.wal.borrow().has_wipe_step() {
             let next = self.wal.borrow_mut().next_write();
             match next {
                 Ok(Some(write)) => {
                     let _in_flight = InFlight::begin();
                     let written = self.write(write).await;
                     self.complete_waiters(&written);
+                }
+                // A step of a wipe was not ready, and all appends are durable.
+                Ok(None) if self.wal.borrow().is_empty() => {
+                    self.complete_waiters(&Ok(self.last.get()));
                 }
                 Ok(None) => Runtime::sleep(FULL_POLL_INTERVAL).await,
                 Err(failure) => self.complete_waiters(&Err(failure)),
@@ -116,7 +149,7 @@ mod tests {
 
     use std::{fs::OpenOptions, sync::Arc};
 
-    use futures::{FutureExt as _, channel::oneshot};
+    use futures::FutureExt as _;
     use jindou_core::model::id::RaftGroupId;
     use jindou_storage::{DiskLog, LogOptions, LogStorage as _, OnFatal};
 

@@ -76,7 +76,8 @@ impl Group {
     fn compact(self: &Rc<Self>, durable: LogId, retention: Retention) {
         self.shared.durable.set(Some(durable));
         let purged = self.log.borrow().purged_index();
-        let Some(upto) = retention.purge_index(durable.index, purged) else { return };
+        let required = self.required_purge(durable, purged);
+        let Some(upto) = retention.purge_index(durable.index, purged).max(required) else { return };
         if self.single_node.is_openraft_behind() {
             self.purge_single_node(upto);
             return;
@@ -89,6 +90,14 @@ impl Group {
             }
             drop(running);
         });
+    }
+
+    /// The index up to which entries must go because they may hold removed content.
+    fn required_purge(&self, durable: LogId, purged: Option<u64>) -> Option<u64> {
+        let target = self.storage.log.purge_target(self.shared.group.0)?.min(durable.index);
+        // The single-node path can purge only up to an entry of its term.
+        let upto = if self.single_node.is_openraft_behind() { durable.index } else { target };
+        (purged < Some(target)).then_some(upto)
     }
 
     async fn purge(&self, durable: LogId, upto: u64) -> Result<(), PurgeError> {

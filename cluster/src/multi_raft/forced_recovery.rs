@@ -28,7 +28,10 @@ impl Groups {
         if self.group(raft_group).is_some_and(|group| group.is_sole_voter()) {
             return Ok(Some(true));
         }
+        // A removed replica must not be deleted during its recovery.
+        self.wait_while_busy(id).await;
         self.close(raft_group).await;
+        self.0.registry.forget_closed(id);
         let stored =
             match self.0.storage.request(|storage, done| storage.log.load(id.0, 0, done)).await {
                 Ok(Outcome::Log(stored)) => stored,

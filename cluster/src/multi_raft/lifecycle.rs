@@ -94,11 +94,15 @@ impl Groups {
 
     /// Opens a group once. Concurrent callers wait for the first.
     async fn open_one(&self, id: GroupId, opener: Opener) -> Result<(), GroupsError> {
+        self.wait_while_busy(id).await;
+        let Some(_busy) = self.0.registry.begin_open(id) else { return Ok(()) };
+        self.open_now(id, opener).await
+    }
+
+    pub(super) async fn wait_while_busy(&self, id: GroupId) {
         while self.0.registry.is_busy(id) {
             Runtime::sleep(Duration::from_millis(1)).await;
         }
-        let Some(_busy) = self.0.registry.begin_open(id) else { return Ok(()) };
-        self.open_now(id, opener).await
     }
 
     async fn open_now(&self, id: GroupId, opener: Opener) -> Result<(), GroupsError> {
@@ -337,7 +341,7 @@ impl Groups {
     }
 
     /// Closes a group from which this node was removed. Its data stays on disk and remains valid if
-    /// the node is re-added.
+    /// the node is re-added before [`Groups::delete_removed_replicas`] deletes it.
     pub async fn close(&self, raft_group: RaftGroupId) {
         let id = GroupId::of(raft_group);
         if let Some((group, _busy)) = self.0.registry.begin_close(id) {
@@ -346,6 +350,7 @@ impl Groups {
             // Reopening reads the rows, so they must include every dispatched entry.
             group.shared.wait_all_applied().await;
             self.0.registry.untrack_applied(id);
+            self.0.registry.note_closed(id, self.0.liveness.now_ms());
         }
     }
 }

@@ -7,6 +7,7 @@ mod lifecycle;
 pub(crate) mod liveness;
 pub(crate) mod log_page;
 mod registry;
+mod removed;
 pub(crate) mod snapshot_gate;
 mod tick;
 

@@ -22,6 +22,8 @@ pub(crate) struct Registry {
     /// Groups that are not open, but whose entries the shard applies: those that openraft replays
     /// on startup, and those dispatched before closing.
     applying: RefCell<BTreeMap<GroupId, Rc<GroupShared>>>,
+    /// When each closed group that may have data was closed.
+    closed_ms: RefCell<BTreeMap<GroupId, u64>>,
     is_shut_down: Cell<bool>,
 }
 
@@ -59,6 +61,7 @@ impl Registry {
     /// Reserves a closed group for opening. Returns `None` if it is open.
     pub(super) fn begin_open(&self, id: GroupId) -> Option<BusyGuard<'_>> {
         assert!(!self.is_busy(id), "{id} is already being opened or closed");
+        self.forget_closed(id);
         self.get(id).is_none().then(|| self.mark_busy(id))
     }
 
@@ -71,6 +74,20 @@ impl Registry {
     pub(super) fn begin_close(&self, id: GroupId) -> Option<(Rc<Group>, BusyGuard<'_>)> {
         let group = self.open.borrow_mut().remove(&id)?;
         Some((group, self.mark_busy(id)))
+    }
+
+    pub(super) fn note_closed(&self, id: GroupId, now_ms: u64) {
+        self.closed_ms.borrow_mut().insert(id, now_ms);
+    }
+
+    pub(super) fn forget_closed(&self, id: GroupId) {
+        self.closed_ms.borrow_mut().remove(&id);
+    }
+
+    /// A closed group that matches, given the time at which it was closed.
+    pub(super) fn find_closed(&self, matches: impl Fn(GroupId, u64) -> bool) -> Option<GroupId> {
+        let closed = self.closed_ms.borrow();
+        closed.iter().find(|(id, ms)| matches(**id, **ms) && !self.is_busy(**id)).map(|(id, _)| *id)
     }
 
     fn mark_busy(&self, id: GroupId) -> BusyGuard<'_> {

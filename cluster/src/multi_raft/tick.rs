@@ -65,6 +65,9 @@ impl Groups {
     pub fn tick(&self, now_ms: u64) -> u64 {
         let liveness = &self.0.liveness;
         liveness.sync_clock(now_ms);
+        if let Some(wal) = &self.0.storage.wal {
+            wal.poll_wipe();
+        }
         let mut due_ms = u64::MAX;
         let groups: Vec<Rc<Group>> = self.0.registry.all();
         for group in &groups {

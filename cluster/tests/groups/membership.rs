@@ -1,14 +1,15 @@
 //! Adding and removing replicas, and rejoining after disk loss or rollback.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use crate::support::{
     RAFT_GROUP,
-    cluster::{Cluster, member},
+    cluster::{Cluster, NodeStorage, member},
     entry, in_runtime, until,
 };
 use jindou_cluster::{AsyncRuntime, GroupStatus, METADATA_GROUP, MembershipError, Runtime};
 use jindou_core::model::id::{NodeId, RaftGroupId};
+use jindou_storage::{Outcome, wait};
 
 impl Cluster {
     fn status(&self, id: u64) -> Option<GroupStatus> {
@@ -446,5 +447,33 @@ fn address_change_reaches_all_members() {
         let error = groups.change_voters(RAFT_GROUP, &desired).await.unwrap_err();
         let MembershipError::NotLeader { leader: known } = error else { panic!("{error}") };
         assert_eq!(known, Some(NodeId(leader)));
+    });
+}
+
+#[test]
+fn removed_replica_is_deleted_and_can_be_added_again() {
+    in_runtime(async || {
+        let mut cluster = Cluster::start_on(true).await;
+        cluster.write(20).await;
+        cluster.set_voters(&[1, 2]).await;
+        let is_empty = |id| {
+            let NodeStorage::Disk(_, Some(storage)) = &cluster.stores[&id] else { panic!() };
+            cluster.nodes[&id].groups.delete_removed_replicas(storage, Duration::ZERO);
+            let opened = wait(|done| storage.state().open_raft_group(RAFT_GROUP, done));
+            // The deletion holds the storage until it has finished.
+            Arc::strong_count(storage) == 1
+                && matches!(opened, Ok(Outcome::RaftGroup(opened)) if opened.rows.applied.is_none())
+        };
+        until("only the removed replica is deleted", || {
+            [1, 2, 3].map(is_empty) == [false, false, true]
+        })
+        .await;
+        cluster.kill(3).await;
+        cluster.boot(3).await;
+        assert!(!cluster.status(3).unwrap().may_vote);
+        cluster.set_voters(&[1, 2, 3]).await;
+        cluster.write(20).await;
+        cluster.settled().await;
+        assert!(cluster.status(3).unwrap().may_vote);
     });
 }

@@ -64,6 +64,11 @@ impl DiskSpace {
         self.wake_coordinator();
     }
 
+    /// Whether this node has reached its reserve.
+    pub(super) fn is_low(&self) -> bool {
+        self.state().space.is_low
+    }
+
     /// The nodes that have reported reaching their reserve.
     pub(super) fn low_nodes(&self) -> Vec<NodeId> {
         self.state().low_nodes.iter().copied().collect()

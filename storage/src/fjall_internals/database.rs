@@ -1,6 +1,6 @@
 //! Opens a fjall database after verifying that no synced commit was lost.
 
-use std::{fs::File, path::Path, thread, time::Duration};
+use std::{fs::File, path::Path, sync::PoisonError, thread, time::Duration};
 
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
@@ -88,6 +88,12 @@ pub(crate) fn wait_for_flushes(database: &Database) -> fjall::Result<()> {
 pub(crate) fn keyspaces(database: &Database) -> fjall::Result<Vec<Keyspace>> {
     let names = database.list_keyspace_names();
     names.iter().map(|name| database.keyspace(name, KeyspaceCreateOptions::default)).collect()
+}
+
+/// The numbers of the keyspace directories in use. 0 is fjall's catalog.
+pub(crate) fn keyspace_ids(database: &Database) -> Vec<u64> {
+    let keyspaces = database.supervisor.keyspaces.read().unwrap_or_else(PoisonError::into_inner);
+    keyspaces.values().map(Keyspace::id).chain([0]).collect()
 }
 
 /// The highest commit number in any keyspace.

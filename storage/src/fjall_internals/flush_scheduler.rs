@@ -8,14 +8,20 @@
 
 use std::{
     path::Path,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
     thread::{Builder, JoinHandle},
     time::Duration,
 };
 
 use fjall::{AbstractTree as _, Keyspace};
 
-use crate::fjall_internals::{journal::JournalReclaimer, l0_compaction::L0Compactor};
+use crate::{
+    fjall_internals::{journal::JournalReclaimer, l0_compaction::L0Compactor},
+    mutex::lock,
+};
 
 /// A keyspace and the size at which its memtable is sealed.
 #[derive(Clone)]
@@ -39,8 +45,29 @@ const IDLE_STEP_INTERVAL: Duration = Duration::from_millis(200);
 const RECLAIM_RATIO: u64 = 3;
 const IDLE_RECLAIM_SIZE: u64 = 4 << 20;
 
+/// Seals the memtables of a database, for one thread at a time.
+#[derive(Clone, Default)]
+pub(crate) struct Sealer(Arc<Mutex<()>>);
+
+impl Sealer {
+    /// No memtable is sealed until the guard is dropped.
+    pub(crate) fn suspend(&self) -> MutexGuard<'_, ()> {
+        lock(&self.0)
+    }
+
+    /// Returns `false` if the keyspace's previous memtable is not flushed yet.
+    pub(crate) fn try_seal(&self, keyspace: &Keyspace) -> fjall::Result<bool> {
+        let _exclusive = self.suspend();
+        if keyspace.sealed_memtable_count() > 0 {
+            return Ok(false);
+        }
+        keyspace.rotate_memtable().map(|_| true)
+    }
+}
+
 /// A database's flush scheduling thread. Stops when dropped.
 pub(crate) struct FlushScheduler {
+    pub(crate) sealer: Sealer,
     wakeups: Option<flume::Sender<u64>>,
     /// Bytes not yet reported to the thread.
     unreported: AtomicU64,
@@ -49,6 +76,7 @@ pub(crate) struct FlushScheduler {
 }
 
 struct Memtables {
+    sealer: Sealer,
     keyspaces: Vec<WatchedKeyspace>,
     /// Per keyspace, the value of `written` when it was last sealed.
     sealed_at: Vec<u64>,
@@ -67,8 +95,15 @@ impl FlushScheduler {
     ) -> std::io::Result<Self> {
         let (wakeups, inbox) = flume::unbounded::<u64>();
         let (sealed_at, reclaimer) = (vec![0; keyspaces.len()], JournalReclaimer::new(database));
-        let mut memtables =
-            Memtables { keyspaces, sealed_at, written: 0, reclaimer, failed: false };
+        let mut memtables = Memtables {
+            sealer: Sealer::default(),
+            keyspaces,
+            sealed_at,
+            written: 0,
+            reclaimer,
+            failed: false,
+        };
+        let sealer = memtables.sealer.clone();
         let thread = Builder::new().name(format!("{name}-janitor")).spawn(move || {
             // There is nothing to flush right after startup.
             let mut timeout = None;
@@ -100,6 +135,7 @@ impl FlushScheduler {
             }
         })?;
         Ok(Self {
+            sealer,
             wakeups: Some(wakeups),
             unreported: AtomicU64::new(0),
             wake_size: WAKE_SIZE,
@@ -185,14 +221,14 @@ impl Memtables {
         };
         // A journal is deleted when the last of its rows is flushed.
         self.reclaimer.track_journals();
-        match watched.keyspace.rotate_memtable() {
-            Ok(_) => *sealed_at = self.written,
+        match self.sealer.try_seal(&watched.keyspace) {
+            Ok(true) => *sealed_at = self.written,
             // The database is poisoned; the state thread's next commit reports it.
             Err(e) if !self.failed => {
                 self.failed = true;
                 tracing::error!(keyspace = %&**watched.keyspace.name(), error = %e, "failed to seal memtable");
             }
-            Err(_) => {}
+            Ok(false) | Err(_) => {}
         }
     }
 }
@@ -226,8 +262,14 @@ mod tests {
             WatchedKeyspace { keyspace, memtable_size_max: 100_000 }
         });
         let (keyspaces, reclaimer) = (watched.to_vec(), JournalReclaimer::new(dir.path()));
-        let mut memtables =
-            Memtables { keyspaces, sealed_at: vec![0; 3], written: 0, reclaimer, failed: false };
+        let mut memtables = Memtables {
+            sealer: Sealer::default(),
+            keyspaces,
+            sealed_at: vec![0; 3],
+            written: 0,
+            reclaimer,
+            failed: false,
+        };
         let sealed =
             || watched.each_ref().map(|one| one.keyspace.tree.active_memtable().size() == 0);
         memtables.seal_oversized();
@@ -249,8 +291,14 @@ mod tests {
         let keyspace = database.keyspace("rows", KeyspaceCreateOptions::default).unwrap();
         let keyspaces = vec![WatchedKeyspace { keyspace: keyspace.clone(), memtable_size_max: 1 }];
         let reclaimer = JournalReclaimer::new(dir.path());
-        let mut memtables =
-            Memtables { keyspaces, sealed_at: vec![0], written: 0, reclaimer, failed: false };
+        let mut memtables = Memtables {
+            sealer: Sealer::default(),
+            keyspaces,
+            sealed_at: vec![0],
+            written: 0,
+            reclaimer,
+            failed: false,
+        };
         let _merge = keyspace.tree.get_flush_lock();
         for key in 0..2 {
             keyspace.insert([key], [0; 100]).unwrap();

@@ -16,6 +16,9 @@
 //! 9. `l0_compaction`: `PullDown`, `Leveled`'s four-table trigger and the flush lock.
 //! 10. `flush_scheduler`, `database`: memtable rotation, the worker deadlocks and the `lock` file.
 //! 11. `raft_log`'s generations: when fjall deletes journals, and `clear` after a crash.
+//! 12. `rewrite`: the fields of `SuperVersion`, `clear`, `register_tables`, `MoveDown`, when versions
+//!     and dead blob files are released, and what starts a compaction.
+//! 13. `journal::retire`: the size at which journals rotate.
 //!
 //! Also check whether these defects of fjall 3.1.13 and lsm-tree 3.1.10 remain. They have not been
 //! reported upstream.
@@ -40,4 +43,5 @@ pub(crate) mod journal;
 pub(crate) mod l0_compaction;
 pub(crate) mod manifest;
 pub(crate) mod offline_reader;
+pub(crate) mod rewrite;
 mod table;

@@ -25,6 +25,8 @@ pub(super) enum Job {
     AwaitFlushes,
     /// Deletes an obsolete keyspace.
     Delete(Keyspace),
+    /// Disconnects the channel.
+    Notify(flume::Sender<()>),
 }
 
 /// The maintenance thread. On drop, it finishes its queue and stops.
@@ -50,6 +52,10 @@ impl Maintenance {
                     Job::AwaitFlushes => wait_for_flushes(&database).map(|()| None),
                     Job::Flush(keyspace) => start_flush(&keyspace).map(|()| None),
                     Job::Delete(keyspace) => database.delete_keyspace(keyspace).map(|()| None),
+                    Job::Notify(sender) => {
+                        drop(sender);
+                        Ok(None)
+                    }
                 };
                 if let Some(result) = result.transpose() {
                     let _ = outbox.send(result);

@@ -5,6 +5,7 @@ mod batch;
 mod index;
 mod maintenance;
 mod options;
+mod purge;
 mod recover;
 mod request;
 mod store;
@@ -95,6 +96,12 @@ pub trait LogStorage: Send + Sync {
     /// Purges entries up to `index`, whose effects must be durable elsewhere. `mark` describes the
     /// last purged entry and is returned by `load`. Space is reclaimed lazily.
     fn purge_to(&self, group: u16, index: u64, mark: Bytes, done: Done);
+
+    /// The index up to which entries may hold removed content. The group must purge them as soon as
+    /// its state is durable that far, even if a follower lacks them.
+    fn purge_target(&self, _group: u16) -> Option<u64> {
+        None
+    }
 
     /// Records the commit position, best effort. It piggybacks on another fsync at most once per
     /// second, and is saved at shutdown.

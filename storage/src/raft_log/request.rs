@@ -14,6 +14,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::util::histogram::LatencyHistogram;
 
+use super::store::LogStore;
 use crate::{completion::Done, error::StorageError, mutex::lock};
 
 /// Queued bytes at which WAL-backed entries wake the log thread.
@@ -63,8 +64,13 @@ pub(super) enum Request {
         tail_size_max: usize,
         done: Done,
     },
+    /// Runs between commits, with the WALs checkpointed.
+    Task(Task, Option<Done>),
     Stop,
 }
+
+/// Its errors are fatal.
+pub(super) type Task = Box<dyn FnOnce(&mut LogStore) -> fjall::Result<()> + Send>;
 
 /// A WAL number and an append number within that WAL.
 pub(super) type WalPosition = (u16, u64);
@@ -145,6 +151,7 @@ impl Request {
             | Self::Purge { done, .. }
             | Self::Read { done, .. }
             | Self::Load { done, .. } => Some(done),
+            Self::Task(_, done) => done,
             Self::WalAppend { .. } | Self::Checkpoint(_) | Self::Stop => None,
         }
     }
@@ -168,6 +175,7 @@ impl Request {
             | Self::Purge { .. }
             | Self::WalAppend { .. }
             | Self::Checkpoint(_)
+            | Self::Task(..)
             | Self::Stop => Access::Independent,
             Self::Truncate { group, .. } | Self::Read { group, .. } | Self::Load { group, .. } => {
                 Access::ReadOrTruncate(*group)

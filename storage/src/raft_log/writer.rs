@@ -2,9 +2,11 @@
 //! (group commit).
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     mem,
     ops::Range,
+    path::PathBuf,
     sync::{Arc, Mutex, atomic::Ordering},
     thread::{self, Builder, JoinHandle},
     time::{Duration, Instant},
@@ -16,7 +18,7 @@ use jindou_core::util::histogram::LatencyHistogram;
 use super::{
     LogFull, LogOptions, LogState, LogStorage, OnFatal,
     batch::Batch,
-    request::{Request, RequestSender, Shared, entries_size},
+    request::{Request, RequestSender, Shared, Task, entries_size},
     store::LogStore,
     wal::{self, Wal, WalShared},
     wal_backlog::{Selection, WalBacklog},
@@ -35,8 +37,10 @@ const COMMITTED_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The on-disk [`LogStorage`]: a handle to the log thread.
 pub struct DiskLog {
-    sender: RequestSender,
-    wal_states: Vec<Arc<WalShared>>,
+    pub(super) path: PathBuf,
+    pub(super) purge_targets: Mutex<BTreeMap<u16, u64>>,
+    pub(super) sender: RequestSender,
+    pub(super) wal_states: Vec<Arc<WalShared>>,
     /// WALs not yet claimed by a shard.
     wals: Mutex<Vec<(Wal, File)>>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -100,7 +104,14 @@ impl DiskLog {
         };
         let begin = |(file, wal_state)| (Wal::new(wal_state, sender.clone(), alarm.clone()), file);
         let wals = wals.into_iter().map(begin).collect();
-        Ok(Self { sender, wal_states, wals: Mutex::new(wals), thread: Mutex::new(Some(thread)) })
+        Ok(Self {
+            path: options.path.clone(),
+            purge_targets: Mutex::default(),
+            sender,
+            wal_states,
+            wals: Mutex::new(wals),
+            thread: Mutex::new(Some(thread)),
+        })
     }
 
     /// Claims an unused WAL and its file ([`LogOptions::wal_count`]).
@@ -146,6 +157,10 @@ impl LogStorage for DiskLog {
 
     fn purge_to(&self, group: u16, index: u64, mark: Bytes, done: Done) {
         self.sender.send(Request::Purge { group, index, mark, done });
+    }
+
+    fn purge_target(&self, group: u16) -> Option<u64> {
+        lock(&self.purge_targets).get(&group).copied()
     }
 
     fn save_committed(&self, group: u16, committed: Bytes) {
@@ -210,6 +225,8 @@ impl LogWriter {
         while let Some(first) = self.next() {
             if self.failure.is_some() {
                 self.fail(first);
+            } else if let Request::Task(task, done) = first {
+                self.run_task(task, done);
             } else {
                 // Skip the delay after a full batch: the queue may hold urgent requests.
                 if matches!(first, Request::WalAppend { .. }) && !self.is_behind {
@@ -229,6 +246,20 @@ impl LogWriter {
             }
         }
         self.close();
+    }
+
+    fn run_task(&mut self, task: Task, done: Option<Done>) {
+        self.checkpoint_all();
+        let before = self.store.last_commit();
+        if self.failure.is_none()
+            && let Err(e) = task(&mut self.store)
+        {
+            self.poison(&e, Vec::new());
+        }
+        self.shared.write_count.fetch_add(self.store.last_commit() - before, Ordering::AcqRel);
+        if let Some(done) = done {
+            self.responses.push(done, self.failure.clone().map_or(Ok(Outcome::Done), Err));
+        }
     }
 
     /// Blocks for the next request. Returns `None` on shutdown.
@@ -312,6 +343,7 @@ impl LogWriter {
     /// not fit and the request must wait.
     fn prepare(&mut self, request: &Request, batch: &mut Batch) -> bool {
         let selection = match request {
+            Request::Task(..) => return false,
             Request::Checkpoint(place) => Selection::UpTo(*place),
             // Recovery must not replay truncated entries from the WAL.
             Request::Truncate { group, .. } => self.backlog.select_wal_of(*group),
@@ -341,6 +373,8 @@ impl LogWriter {
         let mut size = 0;
         match request {
             Request::Stop => self.stopped = true,
+            // `prepare` defers it.
+            Request::Task(..) => {}
             Request::Append { group, entries, vote, size: bytes, done: to } => {
                 size = bytes;
                 if let Some(vote) = vote {

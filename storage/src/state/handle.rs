@@ -30,6 +30,7 @@ use crate::{
     completion::{CompletionSender, Done},
     error::{OpenError, StorageError},
     idle::OnIdle,
+    purge::{Removals, removed_by},
     raft_log::OnFatal,
 };
 
@@ -62,6 +63,8 @@ pub struct StateOptions {
     pub idle_timeout: Duration,
     /// Called on the state thread after twice the idle timeout.
     pub on_idle: OnIdle,
+    /// Where removals are recorded for the purge.
+    pub removals: Arc<Removals>,
 }
 
 impl StateOptions {
@@ -79,12 +82,14 @@ impl StateOptions {
             sync_size_max: 6 << 20,
             idle_timeout: Duration::from_secs(10),
             on_idle: OnIdle::default(),
+            removals: Arc::default(),
         }
     }
 }
 
 /// The [`StateStorage`] of one partition: a handle to its state thread.
 pub struct DiskState {
+    pub(super) options: StateOptions,
     queue: flume::Sender<Request>,
     queue_size: Arc<AtomicUsize>,
     is_urgent: Arc<AtomicBool>,
@@ -118,7 +123,7 @@ impl DiskState {
             .map_err(|source| OpenError::Thread { source })?;
         let waker = thread.thread().clone();
         let thread = std::sync::Mutex::new(Some(thread));
-        Ok(Self { queue, queue_size, is_urgent, waker, thread })
+        Ok(Self { options: options.clone(), queue, queue_size, is_urgent, waker, thread })
     }
 
     /// Finishes the queued requests, fsyncs, stops the thread and closes the database. Later
@@ -143,7 +148,7 @@ impl DiskState {
         self.send(Request::Sync(barrier));
     }
 
-    fn send(&self, request: Request) {
+    pub(super) fn send(&self, request: Request) {
         let rows = matches!(request, Request::Persist { .. });
         if let Err(flume::SendError(request)) = self.queue.send(request) {
             request.reject(&StorageError::Closed);
@@ -169,9 +174,10 @@ impl Drop for DiskState {
 impl StateStorage for DiskState {
     fn persist(&self, persist: Persist, from: &CompletionSender) {
         let size = Outbox::persist_size(&persist);
+        let removed = removed_by(&persist.rows);
         let rows = PreparedRows::new(persist);
         let before = self.queue_size.fetch_add(size, Ordering::Relaxed);
-        self.send(Request::Persist { rows, size, from: from.clone() });
+        self.send(Request::Persist { rows, removed, size, from: from.clone() });
         if before < COMMIT_TRIGGER_SIZE && before + size >= COMMIT_TRIGGER_SIZE {
             self.wake();
         }

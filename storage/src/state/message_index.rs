@@ -60,13 +60,13 @@ struct IndexMerge {
 
 impl MessageIndex {
     /// The first live row number in `lookup_new`.
-    fn first(&self, view: &Snapshot) -> Result<u64, StorageError> {
+    pub(super) fn first(&self, view: &Snapshot) -> Result<u64, StorageError> {
         let first = view.get(&self.new, lookup::FIRST).map_err(read_error)?;
         first.map_or(Ok(1), |number| lookup::parse_number(&number))
     }
 
     /// The active partition.
-    fn partition(&self, view: &Snapshot) -> Result<IndexPartition, StorageError> {
+    pub(super) fn partition(&self, view: &Snapshot) -> Result<IndexPartition, StorageError> {
         let partition = view.get(&self.new, lookup::PARTITION).map_err(read_error)?;
         partition
             .map_or(Ok(IndexPartition::default()), |partition| IndexPartition::decode(&partition))
@@ -150,7 +150,7 @@ impl IndexWriter {
             return 0;
         }
         let value = lookup::encode(index_entries);
-        let mut size = value.len();
+        let size = value.len();
         batch.insert(&self.tables.new, lookup::new_key(self.number), value);
         self.number += 1;
         self.buffer.extend_from_slice(index_entries);
@@ -158,16 +158,31 @@ impl IndexWriter {
         // entry.
         let commit_count = usize::try_from(self.number - self.buffer_from).unwrap_or(usize::MAX);
         let weight = self.buffer.len().max(commit_count.saturating_mul(COMMIT_WEIGHT));
-        if weight >= self.buffer_max && self.merge.is_none() {
+        if weight >= self.buffer_max {
+            self.begin_merge();
+        }
+        size as u64
+            + self.advance_merge(batch, MERGE_RATIO * index_entries.len().max(COMMIT_WEIGHT))
+    }
+
+    /// Writes the rest of the current merge, or else the whole buffer. Returns the bytes written.
+    pub(super) fn complete_merge(&mut self, batch: &mut OwnedWriteBatch) -> u64 {
+        self.begin_merge();
+        self.advance_merge(batch, usize::MAX)
+    }
+
+    fn begin_merge(&mut self) {
+        if self.merge.is_none() && !self.buffer.is_empty() {
             let mut index_entries = mem::take(&mut self.buffer);
             index_entries.sort_unstable();
             let from = mem::replace(&mut self.buffer_from, self.number);
             self.merge = Some(IndexMerge { index_entries, merged: 0, from, to: self.number });
         }
-        if let Some(merge) = &mut self.merge {
-            let count = MERGE_RATIO * index_entries.len().max(COMMIT_WEIGHT);
-            size += merge.step(&self.tables, self.partition.number, batch, count);
-        }
+    }
+
+    fn advance_merge(&mut self, batch: &mut OwnedWriteBatch, count: usize) -> u64 {
+        let Some(merge) = &mut self.merge else { return 0 };
+        let size = merge.step(&self.tables, self.partition.number, batch, count);
         if let Some(merged) = self.merge.take_if(|merge| merge.remaining().is_empty()) {
             self.finish_merge(&merged, batch);
         }
@@ -264,6 +279,7 @@ mod tests {
             topic: "".into(),
             stream_no: "".into(),
             display_channel_id: None,
+            revision: None,
             payload: "hello".into(),
         }))
     }

@@ -10,6 +10,7 @@ mod migrate;
 pub(crate) mod partition;
 mod pending;
 mod prefix_scanner;
+pub(crate) mod purge;
 pub(crate) mod read;
 mod reader_pool;
 mod request;
@@ -81,6 +82,11 @@ impl fmt::Debug for SnapshotReader {
             .field("applied", &self.applied)
             .finish_non_exhaustive()
     }
+}
+
+/// The only chunk of a snapshot without rows. Installing it deletes a Raft group's state.
+pub fn empty_snapshot(raft_group: RaftGroupId) -> Bytes {
+    snapshot::chunk::ChunkWriter::new(raft_group).finish()
 }
 
 /// The applied state of all Raft groups on a node. Every shard holds a handle.

@@ -6,17 +6,24 @@ use jindou_core::model::{
     row::{Read, Rows},
 };
 
-use super::{pending::PreparedRows, sync_barrier::SyncBarrier};
+use super::{pending::PreparedRows, sync_barrier::SyncBarrier, writer::StateWriter};
 use crate::{
     completion::{CompletionSender, Done, Outcome},
     error::StorageError,
 };
 
 pub(super) enum Request {
-    Persist { rows: PreparedRows, size: usize, from: CompletionSender },
+    /// `removed` is the result of [`removed_by`](crate::purge::removed_by).
+    Persist {
+        rows: PreparedRows,
+        removed: Option<u64>,
+        size: usize,
+        from: CompletionSender,
+    },
     Query(Query, RaftGroupId, Done),
     Install(Install, RaftGroupId, Done),
     Sync(SyncBarrier),
+    Task(Box<dyn FnOnce(&mut StateWriter) + Send>),
     Stop,
 }
 
@@ -39,7 +46,7 @@ impl Request {
         match self {
             Self::Persist { rows, .. } => Some(rows.raft_group),
             Self::Query(_, raft_group, _) | Self::Install(_, raft_group, _) => Some(*raft_group),
-            Self::Sync(_) | Self::Stop => None,
+            Self::Sync(_) | Self::Task(_) | Self::Stop => None,
         }
     }
 
@@ -52,7 +59,7 @@ impl Request {
                 done.respond(Err(error.clone()));
             }
             Self::Sync(barrier) => barrier.arrive(Err(error.clone())),
-            Self::Persist { .. } | Self::Stop => {}
+            Self::Persist { .. } | Self::Task(_) | Self::Stop => {}
         }
     }
 }

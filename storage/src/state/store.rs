@@ -1,6 +1,6 @@
 //! The state database: keyspaces and batch commits.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, error::Error};
 
 use fjall::{
     CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, Snapshot,
@@ -15,6 +15,7 @@ use super::{
     message_index::{IndexWriter, MessageIndex},
     migrate,
     pending::Pending,
+    read::IdLookup,
 };
 use crate::{
     disk::{fatal_error::FatalAlarm, sync_marker::CommitTracker},
@@ -22,7 +23,7 @@ use crate::{
     fjall_internals::{
         database::{self, STATE_WORKER_COUNT},
         engine_log,
-        flush_scheduler::{FlushScheduler, WatchedKeyspace},
+        flush_scheduler::{FlushScheduler, Sealer, WatchedKeyspace},
         journal::Unsynced,
         l0_compaction::L0Compactor,
     },
@@ -44,6 +45,7 @@ const JOURNAL_SIZE_MAX: u64 = 512 << 20;
 pub(super) struct Tables {
     tables: [Keyspace; Table::ALL.len()],
     pub(super) message_index: MessageIndex,
+    pub(super) id_lookup: IdLookup,
     pub(super) filter: PrefixFilter,
 }
 
@@ -64,6 +66,7 @@ impl Tables {
             stream,
             dated,
             event,
+            history,
         ] = &self.tables;
         match table {
             Table::Message => message,
@@ -80,6 +83,7 @@ impl Tables {
             Table::Stream => stream,
             Table::CreationTime => dated,
             Table::WebhookEvent => event,
+            Table::History => history,
         }
     }
 }
@@ -127,6 +131,7 @@ impl StateStore {
         let tables = Tables {
             tables,
             message_index: migrate::message_index::open(&database).map_err(failed)?,
+            id_lookup: IdLookup::default(),
             filter,
         };
         let mut watched: Vec<WatchedKeyspace> = Table::ALL
@@ -147,7 +152,8 @@ impl StateStore {
                     | Table::Applied
                     | Table::Stream
                     | Table::CreationTime
-                    | Table::WebhookEvent => options.memtable_size_max / 4,
+                    | Table::WebhookEvent
+                    | Table::History => options.memtable_size_max / 4,
                 },
             })
             .collect();
@@ -203,7 +209,8 @@ impl StateStore {
     }
 
     /// Writes rows and positions atomically, without fsync. Errors are fatal.
-    pub(super) fn commit(&mut self, pending: Pending) -> fjall::Result<()> {
+    pub(super) fn commit(&mut self, mut pending: Pending) -> Result<(), Box<dyn Error>> {
+        pending.resolve(&self.database, &self.tables)?;
         let mut batch = self.database.batch();
         let mut removed_from = BTreeSet::new();
         let mut changed = DirtyWords::default();
@@ -229,7 +236,7 @@ impl StateStore {
         }
         // Runs are smaller here than in the log.
         self.unsynced_size += logged_size.saturating_sub(rows_size);
-        self.write(batch, size + rows_size)
+        Ok(self.write(batch, size + rows_size)?)
     }
 
     /// Commits a prepared batch with the index entries of its messages.
@@ -252,6 +259,20 @@ impl StateStore {
         keys.into_iter().for_each(|key| batch.remove(from, key));
         self.commits.stamp(&mut batch, from);
         self.write(batch, size)
+    }
+
+    /// Moves all index entries to `lookup`: those of a merge in progress, then the buffered ones.
+    pub(super) fn merge_index(&mut self) -> fjall::Result<()> {
+        for _ in 0..2 {
+            let mut batch = self.batch();
+            let size = self.index_writer.complete_merge(&mut batch);
+            self.write(batch, size)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn sealer(&self) -> Sealer {
+        self.flush_scheduler.sealer.clone()
     }
 
     pub(super) fn database(&self) -> &Database {
@@ -334,7 +355,9 @@ pub(crate) fn table_options(table: Table, partition: Partition) -> KeyspaceCreat
         | Table::Stream
         | Table::CreationTime
         | Table::WebhookEvent => range_options(),
-        Table::Sent | Table::Channel | Table::Device | Table::Applied => base_options(),
+        Table::Sent | Table::Channel | Table::Device | Table::Applied | Table::History => {
+            base_options()
+        }
     };
     if partition == Partition::SOLE {
         return options;

@@ -10,11 +10,12 @@
 
 mod disk_usage;
 mod log;
+mod log_purge;
 mod scan;
 mod state;
 mod wal;
 
-use std::{cell::Cell, collections::BTreeMap, sync::Arc};
+use std::{cell::Cell, collections::BTreeMap, fs, path::Path, sync::Arc};
 
 use jindou_core::model::id::ShardId;
 
@@ -89,6 +90,25 @@ pub(crate) fn small_dir() -> tempfile::TempDir {
 pub(crate) fn large_dir() -> tempfile::TempDir {
     let binary = std::env::current_exe().unwrap();
     tempfile::tempdir_in(binary.parent().unwrap()).unwrap()
+}
+
+/// A directory for padded journals, on tmpfs if there is room.
+fn purge_dir() -> tempfile::TempDir {
+    let has_room =
+        crate::Volume::of(Path::new("/dev/shm")).is_ok_and(|volume| volume.free > 4 << 30);
+    if has_room { small_dir() } else { large_dir() }
+}
+
+/// The files below a path that contain these bytes. LZ4 keeps a first occurrence as it is.
+fn files_with(path: &Path, text: &[u8]) -> Vec<String> {
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.flatten().flat_map(|entry| files_with(&entry.path(), text)).collect();
+    }
+    let bytes = fs::read(path).unwrap_or_default();
+    // Skips the filler of journals and WALs.
+    let used = bytes.chunks(512).filter(|chunk| chunk.len() < 512 || chunk[1..] != chunk[..511]);
+    let is_found = used.collect::<Vec<_>>().concat().windows(text.len()).any(|part| part == text);
+    is_found.then(|| path.display().to_string()).into_iter().collect()
 }
 
 pub(crate) fn no_failure() -> OnFatal {

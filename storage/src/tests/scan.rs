@@ -114,6 +114,7 @@ fn message(id: &str, seq: u64, message_id: i64, from: &str, payload: &[u8]) -> S
         topic: "".into(),
         stream_no: "".into(),
         display_channel_id: None,
+        revision: None,
         payload: Bytes::copy_from_slice(payload),
     })
 }

@@ -29,12 +29,12 @@ fn open_for(dir: &Path, batch_delay: Duration) -> Result<DiskLog, OpenError> {
 }
 
 /// Opens a log with a batch delay too long to expire.
-fn open(dir: &Path) -> DiskLog {
+pub(super) fn open(dir: &Path) -> DiskLog {
     open_for(dir, Duration::from_hours(1)).unwrap()
 }
 
 /// Writes pending appends and returns the last durable append number.
-fn write((wal, file): &mut (Wal, File)) -> u64 {
+pub(super) fn write((wal, file): &mut (Wal, File)) -> u64 {
     let mut durable = 0;
     while let Some(write) = wal.next_write().unwrap() {
         let written = file.write_at(&write.buffer[write.range.clone()], write.offset);
@@ -61,7 +61,7 @@ fn crash_image(dir: &Path) -> tempfile::TempDir {
     image
 }
 
-fn file_of(dir: &Path) -> PathBuf {
+pub(super) fn file_of(dir: &Path) -> PathBuf {
     dir.join("log.0.wal")
 }
 
@@ -168,7 +168,7 @@ fn missing_file_is_corruption() {
     assert!(open_error(image.path()).contains("file is missing"));
 }
 
-fn open_error(dir: &Path) -> String {
+pub(super) fn open_error(dir: &Path) -> String {
     open_for(dir, Duration::ZERO).map(|_| ()).unwrap_err().to_string()
 }
 

@@ -85,6 +85,8 @@ pub struct Node {
     environment: BTreeMap<String, String>,
     child: Option<Child>,
     keep_data: bool,
+    /// Stops the load of `JINDOU_PURGE` when dropped.
+    purge_load: Option<std::sync::mpsc::Sender<()>>,
 }
 
 impl Node {
@@ -119,6 +121,7 @@ impl Node {
             environment: BTreeMap::new(),
             child: None,
             keep_data: false,
+            purge_load: None,
         };
         let data = node.data().to_str().unwrap().to_owned();
         node.set("WK_MODE", "release");
@@ -127,6 +130,10 @@ impl Node {
         // The whole suite runs on either I/O driver.
         if let Ok(driver) = std::env::var("JINDOU_TEST_DRIVER") {
             node.set("WK_DRIVER", &driver);
+        }
+        if let Ok(time) = std::env::var("JINDOU_PURGE") {
+            node.set("WK_RETENTION_PURGETIME", &time);
+            node.purge_load = Some(crate::purge_load::start(node.api()));
         }
         for (name, value) in environment {
             node.set(name, value);

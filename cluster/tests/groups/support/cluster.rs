@@ -143,7 +143,7 @@ pub(crate) struct Cluster {
 /// A node's storage, which survives restarts.
 pub(crate) enum NodeStorage {
     Memory(Arc<MemoryLog>, Arc<MemoryState>),
-    Disk(TempDir, Option<Storage>),
+    Disk(TempDir, Option<Arc<Storage>>),
 }
 
 impl NodeStorage {
@@ -172,7 +172,7 @@ impl NodeStorage {
                     on_idle: jindou_storage::OnIdle::default(),
                     on_synced: Arc::new(|_| {}),
                 };
-                Disk::of(open.insert(Storage::open(&options).unwrap()))
+                Disk::of(open.insert(Arc::new(Storage::open(&options).unwrap())))
             }
         }
     }

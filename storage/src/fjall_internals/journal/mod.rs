@@ -11,6 +11,7 @@ mod batch;
 mod check;
 mod reclaim;
 pub(crate) mod replay;
+pub(crate) mod retire;
 pub(crate) mod salvage;
 
 use std::{

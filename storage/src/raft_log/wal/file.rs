@@ -149,9 +149,10 @@ pub(crate) fn salvage(
     Ok(numbered(records(&bytes.into(), salt).0))
 }
 
-/// The salt at the start of a file, provided that an intact record has it.
+/// The salt in a file's first used block, provided that an intact record has it.
 pub(crate) fn stored_salt(database: &Path, number: u16) -> io::Result<Option<u64>> {
     let bytes = Bytes::from(bad_blocks::read(&path_of(database, number), 0, FILE_SIZE)?.bytes);
-    let salt = bytes.first_chunk().copied().map(u64::from_be_bytes);
+    let mut starts = bytes.chunks(BLOCK_SIZE).filter_map(|block| block.first_chunk().copied());
+    let salt = starts.find(|start| *start != [FILLER; 8]).map(u64::from_be_bytes);
     Ok(salt.filter(|salt| !records(&bytes, *salt).0.is_empty()))
 }

@@ -24,6 +24,7 @@ pub(crate) mod file;
 mod record;
 mod ring;
 mod startup;
+mod wipe;
 mod zeroed_tail;
 
 use std::{
@@ -31,7 +32,7 @@ use std::{
     ops::Range,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -47,6 +48,7 @@ use self::{
     file::FILE_SIZE,
     record::{BLOCK_SIZE, RecordHeader},
     ring::Ring,
+    wipe::Wipe,
     zeroed_tail::ZeroBlocks,
 };
 use super::request::{Request, RequestSender};
@@ -73,13 +75,24 @@ pub(super) struct WalShared {
     records: u64,
     /// Appends up to this number may be overwritten.
     checkpoint: AtomicU64,
+    /// Set by the purge, and cleared by the shard.
+    needs_wipe: AtomicBool,
     /// Write latencies.
     writes: Mutex<LatencyHistogram>,
 }
 
 impl WalShared {
     fn new(number: u16, salt: u64, records: u64) -> Self {
-        Self { number, salt, records, checkpoint: AtomicU64::new(0), writes: Mutex::default() }
+        let (checkpoint, needs_wipe, writes) = Default::default();
+        Self { number, salt, records, checkpoint, needs_wipe, writes }
+    }
+
+    pub(super) fn needs_wipe(&self) -> bool {
+        self.needs_wipe.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_needs_wipe(&self, needs_wipe: bool) {
+        self.needs_wipe.store(needs_wipe, Ordering::Release);
     }
 
     pub(super) fn checkpoint(&self) -> u64 {
@@ -109,6 +122,8 @@ pub struct WalWrite {
     pub offset: u64,
     /// The number of its last append.
     last: u64,
+    /// Otherwise it is filler.
+    is_record: bool,
     started_at: Instant,
     retry_count: u8,
 }
@@ -137,6 +152,7 @@ pub struct Wal {
     shared: Arc<WalShared>,
     ring: Ring,
     zeros: ZeroBlocks,
+    wipe: Option<Wipe>,
     sender: RequestSender,
     alarm: FatalAlarm,
     /// The numbers of the last record and the last append.
@@ -157,6 +173,7 @@ impl Wal {
             // The first block holds the initial empty record.
             ring: Ring::new(FILE_SIZE, BLOCK_SIZE as u64),
             zeros: ZeroBlocks::default(),
+            wipe: None,
             sender,
             alarm,
             last: 0,
@@ -193,11 +210,15 @@ impl Wal {
     /// # Errors
     /// A write or the log thread has failed; pending appends will never be durable.
     pub fn next_write(&mut self) -> Result<Option<WalWrite>, StorageError> {
+        let is_wipe_step = self.take_wipe_step();
         if let Some(failure) = self.alarm.raised() {
             self.pending.clear();
             return Err(failure.clone());
         }
-        if self.is_empty() {
+        if is_wipe_step && let Some(write) = self.filler_write() {
+            return Ok(Some(write));
+        }
+        if self.is_empty() && !is_wipe_step {
             return Ok(None);
         }
         if self.sender.queue.is_disconnected() {
@@ -210,6 +231,7 @@ impl Wal {
             self.sender.send(Request::Checkpoint((self.shared.number, upto)));
         }
         let Some(offset) = offset else { return Ok(None) };
+        self.exempt_from_wipe(offset, size as u64);
         let mut buffer = mem::take(&mut self.buffer);
         buffer.clear();
         buffer.shrink_to(RETAINED_CAPACITY_MAX);
@@ -226,6 +248,7 @@ impl Wal {
             range,
             offset,
             last: self.last,
+            is_record: true,
             started_at: Instant::now(),
             retry_count: 0,
         }))
@@ -240,7 +263,7 @@ impl Wal {
         write: WalWrite,
         result: io::Result<usize>,
     ) -> Result<u64, StorageError> {
-        let WalWrite { buffer, range, last, started_at, .. } = write;
+        let WalWrite { buffer, range, last, is_record, started_at, .. } = write;
         self.buffer = buffer;
         match result {
             Ok(size) if size == range.len() => {}
@@ -250,9 +273,12 @@ impl Wal {
             }
             Err(e) => return Err(self.alarm.raise(&e.to_string())),
         }
-        let took_us = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
-        lock(&self.shared.writes).record(took_us);
-        self.sender.shared.write_count.fetch_add(1, Ordering::AcqRel);
+        self.finish_wipe_if_done();
+        if is_record {
+            let took_us = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
+            lock(&self.shared.writes).record(took_us);
+            self.sender.shared.write_count.fetch_add(1, Ordering::AcqRel);
+        }
         self.alarm.raised().map_or(Ok(last), |failure| Err(failure.clone()))
     }
 }

@@ -5,6 +5,7 @@
 //! While a snapshot is being installed, that Raft group's requests are deferred; other groups are
 //! served between steps.
 
+mod task;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,7 @@ use crate::{
     disk::fatal_error::FatalAlarm,
     error::{OpenError, StorageError},
     idle::OnIdle,
+    purge::Removals,
     raft_log::OnFatal,
 };
 
@@ -67,6 +69,7 @@ pub(super) struct StateWriter {
     readers: ReaderPool,
     store: StateStore,
     installs: Installs,
+    removals: Arc<Removals>,
     /// Requests for Raft groups that are installing a snapshot.
     deferred: BTreeMap<RaftGroupId, Vec<Request>>,
     inbox: Inbox,
@@ -92,7 +95,7 @@ pub(super) struct StateWriter {
 }
 
 /// Lowers the priority of this thread and the threads it spawns.
-pub(super) fn lower_priority() {
+pub(crate) fn lower_priority() {
     // Best effort.
     let _ = rustix::process::nice(NICENESS);
 }
@@ -129,6 +132,7 @@ impl StateWriter {
             store,
             deferred: installs.replacing().map(|raft_group| (raft_group, Vec::new())).collect(),
             installs,
+            removals: options.removals.clone(),
             inbox,
             alarm,
             on_synced,
@@ -245,7 +249,10 @@ impl StateWriter {
             return;
         }
         match request {
-            Request::Persist { rows, size, from } => {
+            Request::Persist { rows, removed, size, from } => {
+                if let Some(deleted_messages) = removed {
+                    self.record_removal(deleted_messages);
+                }
                 self.reports.push((from, size));
                 self.commit_at.get_or_insert_with(|| Instant::now() + BATCH_DELAY);
                 if let Err(e) = self.pending.add(rows) {
@@ -272,6 +279,7 @@ impl StateWriter {
                 self.commit();
                 barrier.arrive(self.sync());
             }
+            Request::Task(task) => task(self),
             Request::Stop => {}
         }
     }
@@ -334,6 +342,8 @@ impl StateWriter {
 
     /// Advances a snapshot install, and serves the deferred requests when it completes.
     fn step_install(&mut self) {
+        // The snapshot may lack any of the old rows. Their number is unknown.
+        self.record_removal(1);
         let failure = self.failure.clone().or_else(|| self.alarm.raised().cloned());
         let replaced = match failure {
             Some(failure) => Err(failure),

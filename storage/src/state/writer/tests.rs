@@ -45,7 +45,9 @@ impl Harness {
 
     fn persist(&self, raft_group: RaftGroupId, rows: Vec<Row>) {
         let rows = PreparedRows::new(Persist { raft_group, applied: at(1), rows });
-        self.queue.send(Request::Persist { rows, size: 0, from: self.sender.clone() }).unwrap();
+        self.queue
+            .send(Request::Persist { rows, removed: None, size: 0, from: self.sender.clone() })
+            .unwrap();
     }
 
     fn open_raft_group(&self, raft_group: RaftGroupId) {

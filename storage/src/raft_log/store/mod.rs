@@ -17,6 +17,8 @@
 //! is cleared and reused. Clearing leaves old tables on disk, so a keyspace is deleted after a
 //! flush or a limited number of uses.
 
+mod purge;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -89,6 +91,8 @@ struct Generation {
     unflushed_since: Option<u64>,
     /// Whether entries may be in tables.
     is_flushed: bool,
+    /// Whether it may hold removed content, so that the running purge must release it.
+    is_stale: bool,
 }
 
 impl Generation {
@@ -100,6 +104,7 @@ impl Generation {
             usage: BTreeMap::new(),
             unflushed_since: (in_memory > 0).then_some(0),
             is_flushed: true,
+            is_stale: false,
             keyspace,
         }
     }
@@ -192,14 +197,16 @@ impl LogStore {
             Some((order, head)) if head.size < self.generation_size_max => {
                 Ok(Batch::new(self.database.batch(), head.keyspace.clone(), *order))
             }
-            last => {
-                let order = last.map_or(0, |(order, _)| order + 1);
-                self.begin_generation(order)
-            }
+            Some(_) | None => self.begin_generation(Self::relocate_sparse),
         }
     }
 
-    fn begin_generation(&mut self, order: u64) -> fjall::Result<Batch> {
+    /// `relocate` adds older entries, and returns whether they make the generation stale.
+    fn begin_generation(
+        &mut self,
+        relocate: impl FnOnce(&Self, &mut Batch) -> fjall::Result<bool>,
+    ) -> fjall::Result<Batch> {
+        let order = self.generations.last_key_value().map_or(0, |(order, _)| order + 1);
         let head = match self.spares.pop() {
             Some(keyspace) => keyspace,
             None => {
@@ -217,9 +224,10 @@ impl LogStore {
         let value = log_generation::encode(order);
         batch.rows.insert(&head, log_generation::HEAD_KEY, value);
         batch.meta = self.meta.clone();
-        self.relocate_sparse(&mut batch)?;
+        let is_stale = relocate(self, &mut batch)?;
         self.flush_beyond(self.memory_size_max.saturating_sub(self.generation_size_max));
-        self.generations.insert(order, Generation { is_flushed: false, ..Generation::new(head) });
+        self.generations
+            .insert(order, Generation { is_flushed: false, is_stale, ..Generation::new(head) });
         Ok(batch)
     }
 
@@ -250,9 +258,9 @@ impl LogStore {
 
     /// Copies the live entries of the sparsest generation so that it can be released. Otherwise a
     /// quiet group with a long log would pin every generation that a busy group fills.
-    fn relocate_sparse(&self, batch: &mut Batch) -> fjall::Result<()> {
+    fn relocate_sparse(&self, batch: &mut Batch) -> fjall::Result<bool> {
         if self.generations.len() <= RELOCATION_THRESHOLD {
-            return Ok(());
+            return Ok(false);
         }
         let mut live: BTreeMap<u64, u64> = BTreeMap::new();
         for (group, index) in &self.groups {
@@ -267,11 +275,15 @@ impl LogStore {
             (live <= self.generation_size_max / 4).then_some((live, order, generation))
         });
         let Some((_, order, generation)) = sparse.min_by_key(|(live, ..)| *live) else {
-            return Ok(());
+            return Ok(false);
         };
+        self.relocate(order, &generation.keyspace, batch).map(|()| generation.is_stale)
+    }
+
+    fn relocate(&self, order: u64, from: &Keyspace, batch: &mut Batch) -> fjall::Result<()> {
         for (group, index) in &self.groups {
             for segment in index.segments().iter().filter(|s| s.generation == order) {
-                batch.relocate(*group, *segment, &generation.keyspace)?;
+                batch.relocate(*group, *segment, from)?;
             }
         }
         Ok(())

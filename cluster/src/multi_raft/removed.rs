@@ -1,0 +1,71 @@
+//! Deletes the data of replicas that were removed from this node. They receive no more entries, so
+//! they would keep content that their group removes later.
+//!
+//! The vote stays, and the replica may not vote until it is added again, like one that started
+//! empty. That makes the deletion safe even if the replica was closed on outdated information.
+
+use std::{io, sync::Arc, time::Duration};
+
+use jindou_storage::{Outcome, Storage, empty_snapshot};
+
+use crate::{
+    METADATA_GROUP,
+    adapter::{log_store::LogCore, storage_client::unexpected},
+    group::{run_now, voting::VotingState},
+    multi_raft::{Groups, liveness::millis},
+    types::{GroupId, no_vote},
+};
+
+/// The delay is this many times shorter while a purge waits for the replica's log.
+const PURGE_DIVISOR: u32 = 32;
+
+impl Groups {
+    /// Starts deleting a replica that has been closed for `delay`. Call it periodically while all
+    /// groups are available; otherwise a forced recovery may need the data.
+    pub fn delete_removed_replicas(&self, storage: &Arc<Storage>, delay: Duration) {
+        let is_due = |id: GroupId, closed_ms| {
+            let is_awaited = self.0.storage.log.purge_target(id.0).is_some();
+            let delay = if is_awaited { delay / PURGE_DIVISOR } else { delay };
+            self.0.liveness.now_ms().saturating_sub(closed_ms) >= millis(delay)
+        };
+        let Some(id) = self.0.registry.find_closed(is_due) else { return };
+        let (groups, storage) = (self.clone(), storage.clone());
+        run_now(async move {
+            let Some(_busy) = groups.0.registry.begin_open(id) else { return };
+            if id.raft_group() != METADATA_GROUP
+                && let Err(error) = groups.delete_replica(id, &storage).await
+            {
+                tracing::warn!(group = %id, %error, "failed to delete removed replica; retrying");
+                groups.0.registry.note_closed(id, groups.0.liveness.now_ms());
+            }
+        });
+    }
+
+    /// Each step leaves a replica that can be opened.
+    async fn delete_replica(&self, id: GroupId, storage: &Storage) -> io::Result<()> {
+        let (client, raft_group) = (&self.0.storage, id.raft_group());
+        let log = client.request(|to, done| to.log.load(id.0, 0, done));
+        let state = client.request(|to, done| to.state.open_raft_group(raft_group, done));
+        let (log, state) =
+            (log.await.map_err(io::Error::other)?, state.await.map_err(io::Error::other)?);
+        let (Outcome::Log(stored), Outcome::RaftGroup(state)) = (&log, &state) else {
+            return Err(unexpected(&log));
+        };
+        let log = LogCore::restore(stored)?;
+        if log.last().is_none() && state.rows.applied.is_none() {
+            return Ok(());
+        }
+        let vote = log.vote().unwrap_or_else(no_vote);
+        self.save_vote(id, &vote, VotingState::BLANK).await.map_err(io::Error::other)?;
+        let steps = async {
+            client.request(|_, done| storage.reset_log(id.0, done)).await?;
+            client.request(|to, done| to.state.install_begin(raft_group, done)).await?;
+            let chunk = empty_snapshot(raft_group);
+            client.request(|to, done| to.state.install_chunk(raft_group, chunk, done)).await?;
+            client.request(|to, done| to.state.install_end(raft_group, done)).await
+        };
+        steps.await.map_err(io::Error::other)?;
+        tracing::info!(raft_group = raft_group.0, "deleted the data of a removed replica");
+        Ok(())
+    }
+}

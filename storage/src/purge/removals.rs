@@ -1,0 +1,165 @@
+//! Tracks the removals whose old bytes may still be on disk.
+//!
+//! The empty file `purge.pending` is durable before the first of them is committed, and exists
+//! until all are purged. Its modification time is that of the oldest.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    sync::{Mutex, OnceLock},
+    thread::{self, Thread},
+    time::{Duration, Instant, SystemTime},
+};
+
+use jindou_core::model::row::Row;
+
+use crate::{data_dir::sync_dir, mutex::lock};
+
+const MARKER_FILE: &str = "purge.pending";
+
+/// Totals since startup. What an earlier process left counts as one of each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    pub(super) removals: u64,
+    pub(super) deleted_messages: u64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The oldest unpurged removal.
+    oldest: Option<Instant>,
+    /// The oldest one that the running purge does not cover.
+    uncovered: Option<Instant>,
+    totals: Totals,
+}
+
+/// The unpurged removals of a node, shared by its state threads. The default keeps no file.
+#[derive(Debug, Default)]
+pub struct Removals {
+    /// Locked during file operations, so that readers of `state` never wait for the disk.
+    root: Mutex<Option<PathBuf>>,
+    state: Mutex<State>,
+    waiter: OnceLock<Thread>,
+}
+
+/// The number of messages that rows delete; `None` if they remove no content at all.
+pub(crate) fn removed_by(rows: &[Row]) -> Option<u64> {
+    let counts = rows.iter().filter_map(|row| {
+        if let Row::DeleteMessages { after, through, .. } = row {
+            return Some(through.saturating_sub(*after));
+        }
+        let removes = matches!(
+            row,
+            Row::ReplaceMessage(_)
+                | Row::DeleteStream(_)
+                | Row::DeleteDevice { .. }
+                | Row::Extra { value: None, .. }
+        );
+        removes.then_some(0)
+    });
+    counts.reduce(u64::saturating_add)
+}
+
+impl Removals {
+    pub(crate) fn open(root: &Path) -> io::Result<Self> {
+        let mut state = State::default();
+        match fs::metadata(root.join(MARKER_FILE)) {
+            Ok(marker) => {
+                let (now, age) = (Instant::now(), marker.modified()?.elapsed().unwrap_or_default());
+                state.oldest = Some(now.checked_sub(age).unwrap_or(now));
+                state.totals = Totals { removals: 1, deleted_messages: 1 };
+                // The previous process may have crashed before it did this.
+                sync_dir(root)?;
+            }
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+            Err(e) => return Err(e),
+        }
+        let root = Mutex::new(Some(root.to_owned()));
+        Ok(Self { root, state: Mutex::new(state), waiter: OnceLock::new() })
+    }
+
+    /// Called by a state thread before it commits a removal.
+    pub(crate) fn record(&self, deleted_messages: u64) -> io::Result<()> {
+        let (root, is_first) = (lock(&self.root), self.age().is_none());
+        if is_first && let Some(root) = &*root {
+            File::create(root.join(MARKER_FILE))?.sync_all()?;
+            sync_dir(root)?;
+        }
+        let State { oldest, uncovered, totals } = &mut *lock(&self.state);
+        oldest.get_or_insert_with(Instant::now);
+        uncovered.get_or_insert_with(Instant::now);
+        totals.removals += 1;
+        totals.deleted_messages = totals.deleted_messages.saturating_add(deleted_messages);
+        self.waiter.get().filter(|_| is_first).inspect(|waiter| waiter.unpark());
+        Ok(())
+    }
+
+    /// The age of the oldest unpurged removal.
+    pub(crate) fn age(&self) -> Option<Duration> {
+        lock(&self.state).oldest.map(|at| at.elapsed())
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        lock(&self.state).totals
+    }
+
+    /// Parks the purge thread if there is nothing to purge.
+    pub(super) fn park_if_none(&self) {
+        self.waiter.get_or_init(thread::current);
+        if self.age().is_none() {
+            thread::park();
+        }
+    }
+
+    /// Starts a purge of all removals so far.
+    pub(super) fn begin_purge(&self) {
+        lock(&self.state).uncovered = None;
+    }
+
+    /// A crash may undo the change of the marker, which only repeats the purge.
+    pub(super) fn finish_purge(&self) -> io::Result<()> {
+        let root = lock(&self.root);
+        let uncovered = lock(&self.state).uncovered;
+        if let Some(marker) = root.as_ref().map(|root| root.join(MARKER_FILE)) {
+            let file = File::create(&marker)?;
+            match uncovered {
+                Some(at) => file.set_modified(SystemTime::now() - at.elapsed())?,
+                None => fs::remove_file(marker)?,
+            }
+        }
+        lock(&self.state).oldest = uncovered;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn removal_during_a_purge_needs_another() {
+        let dir = crate::tests::small_dir();
+        let open = || Removals::open(dir.path()).unwrap();
+        let removals = open();
+        let pending = || [removals.age(), open().age()].map(|age| age.is_some());
+        assert_eq!(pending(), [false; 2]);
+        removals.record(0).unwrap();
+        removals.begin_purge();
+        removals.record(0).unwrap();
+        removals.finish_purge().unwrap();
+        removals.begin_purge();
+        assert_eq!(pending(), [true; 2]);
+        removals.finish_purge().unwrap();
+        assert_eq!(pending(), [false; 2]);
+    }
+
+    #[test]
+    fn restart_does_not_postpone_the_purge() {
+        let (dir, hour) = (crate::tests::small_dir(), Duration::from_hours(1));
+        let marker = File::create(dir.path().join(MARKER_FILE)).unwrap();
+        marker.set_modified(SystemTime::now() - 2 * hour).unwrap();
+        assert!(Removals::open(dir.path()).unwrap().age() > Some(hour));
+    }
+}

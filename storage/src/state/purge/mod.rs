@@ -1,0 +1,160 @@
+//! The purge of one state partition. It runs beside the state thread, which only does short tasks
+//! for it.
+
+mod index;
+
+use std::{fs, path::Path};
+
+use fjall::{Database, Keyspace, Readable as _};
+use jindou_core::model::id::{LogId, RaftGroupId};
+
+pub(crate) use super::writer::lower_priority;
+use super::{
+    DiskState,
+    store::{StateStore, Tables},
+};
+pub(crate) use crate::fjall_internals::rewrite::Extent;
+use crate::{
+    StorageError,
+    disk::fatal_error::FatalAlarm,
+    error::read_error,
+    fjall_internals::{
+        database,
+        flush_scheduler::Sealer,
+        journal::retire::{self, Padding},
+        rewrite::Rewriter,
+    },
+    keyspace::{self, Stored, Table, commit},
+    purge::{Pacer, PurgeError, Result, spare_size},
+};
+
+/// The approximate size of a message's index entries.
+const INDEX_SIZE_PER_MESSAGE: u64 = 32;
+
+pub(crate) struct StatePurge<'a> {
+    state: &'a DiskState,
+    tables: Tables,
+    sealer: Sealer,
+    alarm: FatalAlarm,
+    path: &'a Path,
+    database: Database,
+}
+
+/// The applied position of every Raft group in a partition.
+pub(super) fn positions(
+    store: &StateStore,
+) -> std::result::Result<Vec<(RaftGroupId, LogId)>, StorageError> {
+    let mut positions = Vec::new();
+    for row in store.snapshot().iter(store.tables().get(Table::Applied)) {
+        let (key, value) = row.into_inner().map_err(read_error)?;
+        if *key != commit::KEY
+            && let (raft_group, Stored::Applied(at)) =
+                keyspace::decode(Table::Applied, &key, &value)?
+        {
+            positions.push((raft_group, at));
+        }
+    }
+    Ok(positions)
+}
+
+impl<'a> StatePurge<'a> {
+    pub(crate) fn new(state: &'a DiskState) -> Result<Self> {
+        let (tables, sealer, database) = state.with_store(|store| {
+            Ok((store.tables().clone(), store.sealer(), store.database().clone()))
+        })?;
+        let alarm = state.run(|writer| Ok(writer.alarm()))?;
+        Ok(Self { state, tables, sealer, alarm, path: &state.options.path, database })
+    }
+
+    /// The keyspaces that can hold removed rows.
+    fn keyspaces(&self) -> impl Iterator<Item = &Keyspace> {
+        let tables = Table::ALL.into_iter().filter(|table| *table != Table::Applied);
+        let index = &self.tables.message_index;
+        tables.map(|table| self.tables.get(table)).chain([&index.new, &index.sorted])
+    }
+
+    /// The size of the tables and blob files.
+    pub(crate) fn size(&self) -> u64 {
+        self.keyspaces().map(Keyspace::disk_space).sum()
+    }
+
+    /// Estimates the number of messages, including those deleted since the last rewrite.
+    pub(crate) fn message_count(&self) -> u64 {
+        let index = &self.tables.message_index;
+        let size = |keyspace: &Keyspace| keyspace.disk_space() + database::memtable_size(keyspace);
+        size(&index.sorted).max(size(&index.new)) / INDEX_SIZE_PER_MESSAGE
+    }
+
+    /// Syncs, and reports the position of every Raft group as durable, even if it has not moved.
+    pub(crate) fn sync_positions(&self) -> Result<Vec<(RaftGroupId, LogId)>> {
+        Ok(self.state.run(|writer| writer.sync_positions())?)
+    }
+
+    pub(crate) fn active_journal(&self) -> Result<u64> {
+        Ok(retire::active(self.path)?)
+    }
+
+    /// Clears all removals so far out of the tables and blob files.
+    pub(crate) fn rewrite(&self, extent: Extent, prunes_index: bool, pacer: &Pacer) -> Result<()> {
+        if prunes_index {
+            self.state.with_store(StateStore::merge_index)?;
+        }
+        let seqno = self.state.with_store(|store| Ok(store.database().seqno()))?;
+        let index = Rewriter {
+            database: &self.database,
+            path: self.path,
+            keyspace: &self.tables.message_index.sorted,
+            seqno,
+            spare_size: &|| spare_size(self.path) / u64::from(self.state.options.partition.count),
+            sealer: &self.sealer,
+            pacer,
+            alarm: &self.alarm,
+        };
+        self.flush(pacer)?;
+        let mut rewritten = Ok(());
+        for keyspace in self.keyspaces() {
+            match (Rewriter { keyspace, ..index }).drop_garbage(extent) {
+                Err(PurgeError::Stopped) => return Err(PurgeError::Stopped),
+                result => rewritten = rewritten.and(result),
+            }
+        }
+        rewritten?;
+        if prunes_index { self.prune_index(&index) } else { Ok(()) }
+    }
+
+    /// Writes all committed rows to tables, one keyspace at a time.
+    fn flush(&self, pacer: &Pacer) -> Result<()> {
+        for keyspace in database::keyspaces(&self.database)? {
+            pacer.wait_for("a flush", || Ok(self.sealer.try_seal(&keyspace)?))?;
+            pacer.wait_for("a flush", || Ok(keyspace.sealed_memtable_count() == 0))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn delete_journals(&self, last: u64, padding: Padding, pacer: &Pacer) -> Result<()> {
+        let commit = |padding: Padding| {
+            Ok(self.state.with_store(move |store| {
+                let mut batch = store.batch();
+                padding.add_to(&mut batch, store.tables().get(Table::Applied));
+                store.write(batch, 0).and_then(|()| store.write_back())
+            })?)
+        };
+        retire::delete_through(self.path, last, padding, pacer, commit, || self.flush(pacer))
+    }
+
+    /// Waits for the snapshots that are being received. An abandoned one may hold removed rows.
+    pub(crate) fn await_installs(&self, pacer: &Pacer) -> Result<()> {
+        let options = &self.state.options;
+        for file in fs::read_dir(&options.install_path)?.collect::<Vec<_>>() {
+            let file = file?;
+            let raft_group = file.file_name().to_str().and_then(|name| name.parse().ok());
+            if raft_group.is_some_and(|id| options.partition.holds(RaftGroupId(id))) {
+                pacer.wait_for("a snapshot transfer", || {
+                    self.sync_positions()?;
+                    Ok(!file.path().try_exists()?)
+                })?;
+            }
+        }
+        Ok(())
+    }
+}

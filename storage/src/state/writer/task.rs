@@ -1,0 +1,57 @@
+//! Short tasks that the purge runs on the state thread, between commits.
+
+use jindou_core::model::id::{LogId, RaftGroupId};
+
+use super::StateWriter;
+use crate::{
+    disk::fatal_error::FatalAlarm,
+    error::StorageError,
+    state::{DiskState, purge, request::Request, store::StateStore},
+};
+
+impl DiskState {
+    /// Runs a task once all earlier rows are committed, and waits for it.
+    pub(in crate::state) fn run<T: Send + 'static>(
+        &self,
+        task: impl FnOnce(&mut StateWriter) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, StorageError> {
+        let (sender, result) = flume::bounded(1);
+        self.send(Request::Task(Box::new(move |writer| {
+            writer.commit();
+            let _ = sender.send(writer.failure.clone().map_or_else(|| task(writer), Err));
+        })));
+        result.recv().unwrap_or(Err(StorageError::Closed))
+    }
+
+    /// Like [`Self::run`], but an error is fatal.
+    pub(in crate::state) fn with_store<T: Send + 'static>(
+        &self,
+        task: impl FnOnce(&mut StateStore) -> fjall::Result<T> + Send + 'static,
+    ) -> Result<T, StorageError> {
+        self.run(|writer| task(&mut writer.store).map_err(|e| writer.poison(&e.to_string())))
+    }
+}
+
+impl StateWriter {
+    pub(in crate::state) fn alarm(&self) -> FatalAlarm {
+        self.alarm.clone()
+    }
+
+    /// Syncs as if every Raft group had moved, except those that are being replaced.
+    pub(in crate::state) fn sync_positions(
+        &mut self,
+    ) -> Result<Vec<(RaftGroupId, LogId)>, StorageError> {
+        self.installs.abort_timed_out();
+        let mut positions = self.alarm.check_read(purge::positions(&self.store))?;
+        positions.retain(|(raft_group, _)| !self.deferred.contains_key(raft_group));
+        self.unsynced.extend(positions);
+        self.sync()
+    }
+
+    /// Must precede the commit of a removal.
+    pub(super) fn record_removal(&mut self, deleted_messages: u64) {
+        if let Err(e) = self.removals.record(deleted_messages) {
+            self.poison(&format!("failed to record a pending purge: {e}"));
+        }
+    }
+}

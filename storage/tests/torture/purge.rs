@@ -1,0 +1,131 @@
+//! Kills a process at its fsyncs while it writes, edits, trims and purges. Each restart checks the
+//! log, the messages and their index.
+//!
+//! `JINDOU_KILL_ROUNDS` adds rounds.
+
+use std::{
+    os::unix::{fs::FileExt as _, process::ExitStatusExt as _},
+    path::Path,
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use jindou_core::model::{
+    id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
+    row::{MessageSelector, Persist, Read, Rows},
+};
+use jindou_storage::{
+    OPEN_COUNT_MAX, OnIdle, Outcome, Partitioning, PurgeOptions, Storage, StorageOptions, Volume,
+    completions, wait,
+};
+
+use crate::{disk::Disk, history, kill::fatal, rng::Rng};
+
+const DIR: &str = "JINDOU_PURGE_DIR";
+const ACKED: &str = "JINDOU_PURGE_ACKED";
+const RAFT_GROUP: RaftGroupId = RaftGroupId(0);
+const LOG: u16 = 1;
+/// Upper limits for the fatal fsync. Tables are rewritten early, and journals and WALs late.
+const SYNC_COUNTS: [u64; 6] = [1_000, 300, 300, 600, 600, 2_500];
+
+fn open(path: &Path) -> Storage {
+    Storage::open(&StorageOptions {
+        path: path.to_owned(),
+        node: NodeId(1),
+        layout: SlotLayout::one_to_one(1),
+        partitioning: Partitioning::AtLeast(1),
+        state_cache_size: 0,
+        open_count_max: OPEN_COUNT_MAX,
+        wal_count: 1,
+        state_sync_interval: Duration::from_secs(1),
+        on_fatal: fatal(),
+        on_synced: Arc::new(|_| {}),
+        on_idle: OnIdle::default(),
+    })
+    .unwrap()
+}
+
+fn entry(index: u64) -> (u64, Bytes) {
+    (index, index.to_string().into())
+}
+
+/// Returns the applied position and the end of the log.
+fn check(storage: &Storage, acked: u64) -> (u64, u64) {
+    let state = storage.state();
+    let opened = wait(|done| state.open_raft_group(RAFT_GROUP, done)).unwrap();
+    let loaded = wait(|done| storage.log().load(LOG, usize::MAX, done)).unwrap();
+    let (Outcome::RaftGroup(opened), Outcome::Log(log)) = (opened, loaded) else { panic!() };
+    let applied = opened.rows.applied.map_or(0, |at| at.index);
+    let purged = log.purged.map_or(0, |(index, _)| index);
+    let last = log.last.unwrap_or(purged);
+    assert!(purged <= applied && acked.max(applied) <= last, "{purged} {applied} {acked} {last}");
+    assert!(log.tail.into_iter().eq((purged + 1..=last).map(entry)));
+    history::check(&*state, RAFT_GROUP, applied);
+    let ids = (1..=applied).rev().take(50).map(|seq| MessageSelector::Id(-seq.cast_signed()));
+    let find = Read::Find { channel: ChannelId::new("changed", 2), selectors: ids.collect() };
+    match wait(|done| state.read(RAFT_GROUP, find, done)).unwrap() {
+        Outcome::Rows(Rows::Found(found)) => {
+            assert!(found.iter().all(Option::is_some), "at {applied}")
+        }
+        other => panic!("{other:?}"),
+    }
+    (applied, last)
+}
+
+/// Child process.
+#[test]
+fn child_purges() {
+    let (Ok(dir), Ok(acked)) = (std::env::var(DIR), std::env::var(ACKED)) else { return };
+    let storage = open(Path::new(&dir));
+    let (applied, last) = check(&storage, acked.parse().unwrap());
+    let deadline = Duration::from_millis(80);
+    storage.start_purge(PurgeOptions { deadline, is_disk_low: Box::new(|| true) }).unwrap();
+    let (log, (mut wal, file)) = (storage.log(), storage.take_wal().unwrap());
+    let (from, _) = completions(ShardId(0), Arc::new(|| {}));
+    let mut purged = None;
+    for index in applied + 1.. {
+        if index > last {
+            wal.append(LOG, vec![entry(index)]);
+        }
+        wal.allow_wipe_step();
+        while !wal.is_empty() {
+            let Some(write) = wal.next_write().unwrap() else { continue };
+            let written = file.write_at(&write.buffer[write.range.clone()], write.offset);
+            wal.complete_write(write, written).unwrap();
+        }
+        println!("{index}");
+        let (applied, rows) = (LogId { term: 1, node: 1, index }, history::rows(index).into());
+        storage.state().persist(Persist { raft_group: RAFT_GROUP, applied, rows }, &from);
+        if let Some(target) = log.purge_target(LOG).filter(|target| Some(*target) > purged) {
+            log.purge_to(LOG, *purged.insert(target), Bytes::new(), from.done(0));
+        }
+        // At this rate, messages live long enough to be relocated.
+        thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn purging_survives_kills() {
+    let has_room = Volume::of(Path::new("/dev/shm")).is_ok_and(|volume| volume.free > 4 << 30);
+    let parent = if has_room { "/dev/shm" } else { env!("CARGO_TARGET_TMPDIR") };
+    let dir = tempfile::tempdir_in(parent).unwrap();
+    drop(open(dir.path()));
+    let (mut rng, mut acked) = (Rng::new(Some(0x9e37_79b9_7f4a_7c15)), 0);
+    let rounds = std::env::var("JINDOU_KILL_ROUNDS").map_or(1, |text| text.parse().unwrap());
+    for count in SYNC_COUNTS.repeat(rounds) {
+        let output = Disk::KillAtSync(count - rng.below(count * 2 / 3))
+            .command(&std::env::current_exe().unwrap())
+            .args(["--exact", "purge::child_purges", "--nocapture"])
+            .env(DIR, dir.path())
+            .env(ACKED, acked.to_string())
+            .output()
+            .unwrap();
+        assert!(output.status.signal() == Some(9) && output.stderr.is_empty(), "{output:?}");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        acked = printed.lines().filter_map(|line| line.parse().ok()).fold(acked, u64::max);
+    }
+    let storage = open(dir.path());
+    assert!(check(&storage, acked).0 > 0, "nothing was applied");
+}
