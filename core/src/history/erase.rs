@@ -10,7 +10,7 @@ use super::{
 };
 use crate::model::{
     change::{ChangeError, ChangeTime, ChannelScan, Page, Trace},
-    channel_info::List,
+    channel_info::{List, kind},
     id::Name,
 };
 
@@ -31,9 +31,11 @@ pub(super) fn traces(
     let (mut traces, mut size) = (Vec::new(), 0);
     for channel in &page {
         let view = View::open(store, channel, time)?;
+        // Emptying a group's allow list would let every member send.
+        let allow = (channel.kind == kind::PERSON).then_some(List::Allow);
         for uid in uids {
             let mut lists = Vec::new();
-            for list in [List::Members, List::Allow, List::Recipients] {
+            for list in [List::Members, List::Recipients].into_iter().chain(allow) {
                 lists.extend(store.is_listed(channel, list, uid)?.then_some(list));
             }
             if !lists.is_empty() || view.has_data_of(uid)? {
@@ -52,7 +54,7 @@ impl View<'_> {
     /// Tombstones count, so this may stay true after an erasure.
     fn has_data_of(&self, uid: &str) -> StoreResult<bool> {
         let first_reaction = || self.user_rows(UserIndex::Reactions, uid, self.state.swept).next();
-        Ok(self.store.last_sent(self.channel, uid)? > self.state.floor
+        Ok(self.store.last_sent(self.channel, uid)? > self.state.swept
             || (self.state.counter > 0 && self.user(uid)? != User::default())
             || (self.head.reactions > 0 && first_reaction().transpose()?.is_some()))
     }
@@ -100,7 +102,7 @@ impl Draft<'_> {
         let view = &self.view;
         let last_sent = view.store.last_sent(view.channel, uid)?;
         let (mut sent, work_end) = (Vec::new(), view.work() + WORK_MAX);
-        for message in view.messages(after.max(view.state.floor), through.min(last_sent)) {
+        for message in view.messages(after, through.min(last_sent)) {
             let message = message?;
             let seq = message.seq;
             if &*message.from == uid && !message.is_deleted() {
@@ -112,7 +114,12 @@ impl Draft<'_> {
             }
         }
         for message in sent {
-            self.remove(&message, None)?;
+            if message.seq > self.view.state.floor {
+                self.remove(&message, None)?;
+            } else {
+                // Webhook events can delay the sweep.
+                self.expire(&message)?;
+            }
             if self.is_full() {
                 return Ok(message.seq);
             }

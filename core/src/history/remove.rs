@@ -75,7 +75,7 @@ impl Draft<'_> {
         Ok(true)
     }
 
-    /// Stores the tombstone that readers of an expired message already see. No feed row moves.
+    /// Drops the content of a message that readers no longer see. No feed row moves.
     pub(super) fn expire(&mut self, message: &Message) -> StoreResult<()> {
         if message.is_deleted() {
             return Ok(());
@@ -91,9 +91,9 @@ impl Draft<'_> {
         self.close_stream(message)
     }
 
-    /// Like [`Self::expire`], unless the message has been trimmed.
+    /// Like [`Self::expire`], unless the message has been swept.
     pub(super) fn expire_seq(&mut self, seq: u64) -> StoreResult<()> {
-        if seq > self.view.state.floor
+        if seq > self.view.state.swept
             && let Some(message) = self.view.message(seq)?
             && message.is_expired(self.view.time.quorum_ms)
         {

@@ -19,6 +19,7 @@ pub(super) struct Fixture {
     pub(super) messages: BTreeMap<u64, SharedMessage>,
     /// Deleted rows stay as `None`, like the tombstones of an LSM tree.
     pub(super) extras: BTreeMap<Vec<u8>, Option<Bytes>>,
+    /// They are also on the allow and deny lists.
     pub(super) members: Vec<Name>,
     /// The anchor, and whether the stream is closed.
     pub(super) streams: BTreeMap<Name, (i64, bool)>,
@@ -67,7 +68,7 @@ impl Store for Fixture {
     }
 
     fn is_listed(&self, _: &ChannelId, list: List, uid: &str) -> StoreResult<bool> {
-        Ok(list == List::Members && self.members.contains(&uid.into()))
+        Ok(list != List::Recipients && self.members.contains(&uid.into()))
     }
 
     fn last_sent(&self, _: &ChannelId, uid: &str) -> StoreResult<u64> {

@@ -120,4 +120,24 @@ fn traces_find_every_kind_of_data() {
     let Ok(Page::Traces { traces, next: None }) = page else { panic!() };
     assert!(traces.iter().map(|trace| &trace.uid).eq(&uids[..5]));
     assert_eq!(traces[4].lists, [List::Members]);
+
+    store.channel = Some(ChannelId::new("friend", 1));
+    let page = store.query(&Query::Traces { scan: scan(None), uids });
+    let Ok(Page::Traces { traces, .. }) = page else { panic!() };
+    assert_eq!(traces[4].lists, [List::Members, List::Allow]);
+}
+
+#[test]
+fn spared_messages_still_expire_and_are_erased() {
+    let mut store = Fixture::with(1, |message| expire_in(message, 1));
+    store.send(make_stream);
+    (store.oldest_webhook_ms, store.elapsed_ms) = (Some(START_MS), 1_000);
+    store.run("", trim(2)).unwrap();
+    store.maintain(UNLIMITED);
+    assert!(store.messages[&1].is_deleted() && !store.messages[&2].is_deleted());
+    let page = store.query(&Query::Traces { scan: scan(None), uids: vec!["a".into()] });
+    assert!(matches!(page, Ok(Page::Traces { traces, .. }) if traces.len() == 1));
+    store.erase("a", false);
+    assert!(store.messages[&2].is_deleted() && store.streams["2"].1);
+    assert_eq!(store.tags(), "C");
 }

@@ -169,6 +169,6 @@ pub struct Trace {
     pub channel: ChannelId,
     #[rkyv(with = AsStr)]
     pub uid: Name,
-    /// The lists that have the user, other than the deny list.
+    /// The lists that have the user, other than deny lists and groups' allow lists.
     pub lists: Vec<crate::model::channel_info::List>,
 }
