@@ -169,6 +169,10 @@ customerService:
 # message_id
 #messageIdstrOn: false
 
+# in person channels, /channel/messagesync, /messages and /conversation/sync return the reader's
+# peer as channel_id, which JS SDK 1.4 requires; false: the receiver
+#peerChannelIdOn: false
+
 # true: person channels ignore allow lists
 #whitelistOffOfPerson: true
 
@@ -308,7 +312,8 @@ webhook:
   # (1 or more)
   #msgNotifyEventRetryMaxCount: 5
 
-  # events to send: msg.offline, msg.notify, user.onlinestatus; empty: all
+  # events to send: msg.offline, msg.notify, user.onlinestatus, msg.changed; empty: all but
+  # msg.changed
   #focusEvents: []
 
   # add unread, the total unread count by uid, to msg.offline events with at most 1000 recipients
@@ -621,6 +626,21 @@ storage:
   # 2GiB (256MiB per state partition if that is more), at most half of it
   # (16MiB to 1024GiB)
   #diskReserve: 0
+
+retention:
+  # time between passes that apply retention policies and delete expired content; capped at a
+  # quarter of purgeTime
+  # (100ms to 24h)
+  #interval: 10m
+
+  # messages stored from now on are deleted after the seconds in their expire field, unless it is 0;
+  # identical on all nodes
+  #expireOn: false
+
+  # time within which replaced, removed, expired and trimmed content leaves all files of this node;
+  # shorter times cause more disk writes
+  # (1s to 365d)
+  #purgeTime: 24h
 
 # enable the /stress/* routes and page; unlike in v2.2.5, this never disables token authentication
 #stress: false

@@ -27,6 +27,7 @@ mod metrics;
 mod node;
 mod protocol;
 mod request;
+mod retention;
 mod route_spec;
 mod router;
 mod settings;
@@ -66,6 +67,7 @@ pub use self::{
         time::Zone,
         types::{HttpRequest, HttpResponse},
     },
+    retention::RetentionStats,
     router::{Api, AuthorizedRequest, Port, fuzz::fuzz_body},
     settings::{Addresses, ApiSettings, MetricsAccess, PluginUploads, Version},
 };

@@ -14,6 +14,7 @@ use crate::{
     auth::{LoginSettings, secret::Secret},
     metrics::samples::history::Samples,
     protocol::time::Zone,
+    retention::RetentionStats,
 };
 
 /// The addresses advertised to clients (docs/operate/configuration.md#advertised-addresses).
@@ -115,6 +116,10 @@ pub struct ApiSettings {
     pub id_size_max: usize,
     /// `messageIdstrOn`: send responses also include the message ID as a string.
     pub id_strings_on: bool,
+    /// `peerChannelIdOn`: a message of a person channel names the reader's peer as its channel.
+    pub peer_channel_id_on: bool,
+    /// The time between retention passes.
+    pub retention_interval_ms: u64,
     /// `disableEncryption`: larger payloads fit in a frame.
     pub encryption_off: bool,
     /// How many uids one request may name (members, lists, receivers).
@@ -145,6 +150,8 @@ pub struct ApiSettings {
     pub queue_limits: Usage,
     /// Counts HTTP sends that waited too long for admission; shared by all shards.
     pub admission_timeouts: Arc<AtomicU64>,
+    /// Shared by all shards.
+    pub retention_stats: Arc<RetentionStats>,
 }
 
 impl Default for ApiSettings {
@@ -169,6 +176,8 @@ impl Default for ApiSettings {
             uid_size_max: 4096,
             id_size_max: 8192,
             id_strings_on: false,
+            peer_channel_id_on: false,
+            retention_interval_ms: 600_000,
             encryption_off: false,
             uids_per_request_max: 100_000,
             zone: |_| 0,
@@ -185,6 +194,7 @@ impl Default for ApiSettings {
             samples: Arc::default(),
             queue_limits,
             admission_timeouts: Arc::default(),
+            retention_stats: Arc::default(),
         }
     }
 }

@@ -1,6 +1,10 @@
 //! The state that the handlers of one shard share.
 
-use std::{cell::RefCell, rc::Rc, sync::atomic::Ordering};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    sync::atomic::Ordering,
+};
 
 use jindou_core::{memory_budget::Queue, model::id::ChannelId, util::rejection_log::RejectionLog};
 
@@ -10,6 +14,7 @@ use crate::{
         admission::{Admission, Permit},
         message::json_cache::MessageJsonCache,
     },
+    manager::audit::BackendRate,
     node::Node,
     protocol::response::ApiError,
     request::ApiRequest,
@@ -30,6 +35,13 @@ pub(crate) struct ApiState {
     pub(crate) message_cache: Rc<MessageJsonCache>,
     pub(crate) admission: Admission,
     pub(crate) rejection_log: RefCell<RejectionLog>,
+    pub(crate) audit_rate: BackendRate,
+    /// Whether a reply has shown that all nodes accept `Request::ReadAs`.
+    pub(crate) can_read_as: Cell<bool>,
+    /// Whether this shard has announced a retention policy with a `max_age`.
+    pub(crate) has_age_limit: Cell<bool>,
+    /// Trimmed channels that the retention job has not picked up yet.
+    pub(crate) trimmed: RefCell<Vec<ChannelId>>,
 }
 
 impl ApiState {
@@ -40,6 +52,10 @@ impl ApiState {
             settings,
             message_cache: Rc::default(),
             rejection_log: RefCell::default(),
+            audit_rate: BackendRate::default(),
+            can_read_as: Cell::default(),
+            has_age_limit: Cell::default(),
+            trimmed: RefCell::default(),
         }
     }
 

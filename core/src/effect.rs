@@ -15,6 +15,7 @@ use bytes::Bytes;
 use crate::{
     disk_space::DiskStatus,
     model::{
+        cluster_time::ClusterTime,
         hook::{ModerationRequest, Verdict},
         id::{ConnId, LogId, Name, NodeId, RaftGroupId, ShardId},
         jwt::{TokenCheck, TokenError, TokenGrant},
@@ -182,6 +183,8 @@ pub enum Event {
     Drain,
     /// All nodes support this entry format. It never decreases.
     Format(u8),
+    /// The nodes' clocks were sampled. [`ClusterTime::Unknown`] precedes the Raft groups.
+    ClusterTime(ClusterTime),
     /// The disk space state has changed.
     DiskSpace(DiskStatus),
     /// Message IDs may use timestamps up to `until_ms`; a previous incarnation may have used those

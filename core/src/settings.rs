@@ -110,6 +110,8 @@ pub struct Settings {
     pub webhook_flags: u8,
     /// Enables the online status webhook.
     pub status_webhook_on: bool,
+    /// Whether changes raise `msg.changed` events.
+    pub change_webhook_on: bool,
     /// The size limit of each Raft group's webhook queue. The oldest events are dropped first.
     pub webhook_queue_size_max: u64,
     /// How long undelivered webhook events are retained.
@@ -124,6 +126,8 @@ pub struct Settings {
     pub hook_fail_open: ChannelTypeSet,
     /// Enables message tracing ([`crate::effect::Effect::Trace`]).
     pub traces: bool,
+    /// Messages that this node stores as a leader expire according to their `expire` field.
+    pub expire_on: bool,
 }
 
 impl Settings {
@@ -201,6 +205,7 @@ impl Default for Settings {
             channel_id_size_max: 8_192,
             webhook_flags: 0,
             status_webhook_on: false,
+            change_webhook_on: false,
             webhook_queue_size_max: 16 << 20,
             webhook_retention_ms: 24 * 3_600_000,
             has_datasource: false,
@@ -208,6 +213,7 @@ impl Default for Settings {
             hook_ms: 6_250,
             hook_fail_open: ChannelTypeSet::default(),
             traces: false,
+            expire_on: false,
         }
     }
 }

@@ -119,6 +119,7 @@ keys! {
         JSON_RPC_DIALECT = key("jsonrpcDialect", Kind::Choice(&["v2", "v3"]), "v2", "JSON-RPC output format, unless the WebSocket URL selects one; Easy Android and Easy iOS need v3");
         DISABLE_CMD_SYNC = flag("disableCMDMessageSync", API.command_sync_off, "/message/sync and /message/syncack return an empty success response");
         ID_STRINGS_ON = flag("messageIdstrOn", CORE.id_strings_on, "add message_idstr to /message/send responses and EVENTs, because JavaScript rounds the numeric message_id");
+        PEER_CHANNEL_ID_ON = flag("peerChannelIdOn", API.peer_channel_id_on, "in person channels, /channel/messagesync, /messages and /conversation/sync return the reader's peer as channel_id, which JS SDK 1.4 requires; false: the receiver");
         ALLOW_LIST_OFF = flag("whitelistOffOfPerson", CORE.person_allow_off, "true: person channels ignore allow lists").security();
         _ = time("connIdleTime", core_field!(idle_ms), s(1), s(30 * DAY), "idle timeout: close a session that sends nothing for this long");
         _ = flag("conversation.on", true, "keep recent conversations").unimplemented();
@@ -161,7 +162,7 @@ keys! {
         WEBHOOK_INTERVAL = time("webhook.msgNotifyEventPushInterval", "500ms", ms(1), s(3600), "batching interval for msg.notify events");
         WEBHOOK_BATCH = int("webhook.msgNotifyEventCountPerPush", "100", 1, 100_000, "maximum messages per msg.notify event");
         WEBHOOK_RETRY = int("webhook.msgNotifyEventRetryMaxCount", "5", 1, ANY, "attempts for an event that the receiver rejects; msg.notify messages are then retried individually until outboxTimeMax");
-        WEBHOOK_FOCUS = list("webhook.focusEvents", "", "events to send: msg.offline, msg.notify, user.onlinestatus; empty: all");
+        WEBHOOK_FOCUS = list("webhook.focusEvents", "", "events to send: msg.offline, msg.notify, user.onlinestatus, msg.changed; empty: all but msg.changed");
         WEBHOOK_UNREAD = flag("webhook.unreadOn", false, "add unread, the total unread count by uid, to msg.offline events with at most 1000 recipients");
         WEBHOOK_SECRET = text("webhook.secret", "", "signs events over HTTP: X-Jindou-Signature is the hexadecimal HMAC-SHA256 of X-Jindou-Timestamp (Unix seconds), a dot and the body; empty: unsigned").secret().security();
         WEBHOOK_OUTBOX = bytes("webhook.outboxMax", "1GiB", MIB, 1 << 40, "disk space for undelivered events, split evenly among Raft groups; the oldest are dropped beyond it; identical on all nodes");
@@ -241,6 +242,11 @@ keys! {
         STORE_PARTITIONS = int("storage.partitionCount", "0", 0, 32, "independent databases of the state store, at most one per Raft group; raising it copies the state at the next start, and lowering it has no effect; 0: derived from the shard count");
         STORE_PERSIST = time("storage.persistInterval", "5s", ms(100), s(3600), "fsync interval of the state store; the Raft log covers newer writes");
         DISK_RESERVE = bytes("storage.diskReserve", "0", 16 * MIB, 1 << 40, "free disk space below which new data is rejected; 0: 5% of the file system, between 1GiB and 2GiB (256MiB per state partition if that is more), at most half of it");
+    }
+    "Retention" {
+        RETENTION_INTERVAL = time("retention.interval", API.retention_interval_ms, ms(100), s(DAY), "time between passes that apply retention policies and delete expired content; capped at a quarter of purgeTime");
+        EXPIRE_ON = flag("retention.expireOn", CORE.expire_on, "messages stored from now on are deleted after the seconds in their expire field, unless it is 0; identical on all nodes");
+        PURGE_TIME = time("retention.purgeTime", "24h", s(1), s(365 * DAY), "time within which replaced, removed, expired and trimmed content leaves all files of this node; shorter times cause more disk writes");
     }
     "Load testing" {
         STRESS = flag("stress", false, "enable the /stress/* routes and page; unlike in v2.2.5, this never disables token authentication").security();

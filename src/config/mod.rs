@@ -53,6 +53,7 @@ pub use sections::{
     manager_users::ManagerUser,
     messaging::Messaging,
     plugins::Plugins,
+    retention::Retention,
     runtime::{Driver, Pinning, Runtime},
     storage::Storage,
 };
@@ -221,6 +222,8 @@ pub struct Config {
     pub(crate) core: Settings,
     /// Storage tuning.
     pub storage: Storage,
+    /// Retention, expiry and purge.
+    pub retention: Retention,
     /// Messages and conversations.
     pub messaging: Messaging,
     /// Webhooks, the datasource and other external services.
@@ -329,6 +332,7 @@ impl Config {
             runtime,
             core: r.core_settings(),
             storage: Storage::read(r),
+            retention: Retention::read(r),
             messaging: Messaging::read(r),
             integrations: Integrations::read(r),
             hooks: Hooks::read(r),

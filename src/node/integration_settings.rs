@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn subscriptions_follow_address_and_filter() {
         let subscriptions = |file: &str| {
-            let Subscriptions { kinds, status } =
+            let Subscriptions { kinds, status, .. } =
                 Subscriptions::new(&config(file, &[]).integrations);
             (kinds, status)
         };

@@ -72,7 +72,8 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
     let (limits, admission) = (&config.limits, &config.admission);
     let token = admission.manager_token.as_ref().map_or_else(String::new, Secret::reveal_text);
     let previous_token = config.previous_secrets.manager_token.value.as_ref();
-    let Subscriptions { kinds: subscriptions, status } = Subscriptions::new(&config.integrations);
+    let Subscriptions { kinds: subscriptions, status, changes } =
+        Subscriptions::new(&config.integrations);
     Settings {
         node: NodeId(config.cluster.node_id.into()),
         shard_count: shard_count(config),
@@ -100,6 +101,7 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
         state_queue_size_max: limits.state_queue_max,
         webhook_flags: subscriptions,
         status_webhook_on: status,
+        change_webhook_on: changes,
         webhook_queue_size_max: config.integrations.webhook_outbox_max
             / u64::from(layout.group_count),
         has_datasource: config.integrations.datasource.is_some(),
@@ -110,6 +112,7 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
             + config.hooks.before_send.as_ref().map_or(0, |_| ms(config.hooks.timeout)),
         hook_fail_open: config.hooks.fail_open,
         traces: config.logging.trace,
+        expire_on: config.retention.expire_on,
         webhook_retention_ms: i64::try_from(ms(config.integrations.webhook_time_max))
             .unwrap_or(i64::MAX),
         ..config.core.clone()
@@ -197,6 +200,8 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         id_size_max: config.core.channel_id_size_max,
         encryption_off: !admission.encryption,
         id_strings_on: config.messaging.id_strings,
+        peer_channel_id_on: config.messaging.peer_channel_id,
+        retention_interval_ms: ms(config.retention.interval),
         uids_per_request_max: config.limits.members_per_request_max,
         prometheus_on: config.integrations.prometheus.is_some(),
         message_webhook_on: Subscriptions::new(&config.integrations).kinds & webhook_flag::STORED
@@ -212,6 +217,7 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         samples: Arc::default(),
         queue_limits: queue_limits(config),
         admission_timeouts: Arc::default(),
+        retention_stats: Arc::default(),
         zone: crate::time_zone::offset,
     }
 }
@@ -272,6 +278,8 @@ disableEncryption: true
 disableJSONRPC: true
 jsonrpcDialect: v3
 messageIdstrOn: true
+peerChannelIdOn: true
+retention: {interval: 1h, expireOn: true, purgeTime: 8m}
 whitelistOffOfPerson: false
 connIdleTime: 9s
 trustedProxies: [9.0.0.0/8]
@@ -319,7 +327,7 @@ batch: {sizeMax: 32KiB}
         assert_eq!((core.node, core.shard_count, core.raft_group_count), (NodeId(7), 4, 32));
         assert!(core.token_auth && core.encryption_off && core.json_off && !core.person_allow_off);
         assert_eq!(core.json_dialect, jindou_core::protocol::jsonrpc::Dialect::V3);
-        assert!(core.id_strings_on && core.jwt_on);
+        assert!(core.id_strings_on && core.jwt_on && core.expire_on);
         let names = [&core.manager_uid, &core.manager_token, &core.visitor_suffix];
         assert_eq!(names.map(|name| &**name), ["boss", "key", "_v"]);
         assert!(core.trusted_proxies.contains(Ipv4Addr::new(9, 1, 1, 1).into()));
@@ -373,7 +381,8 @@ batch: {sizeMax: 32KiB}
         assert_eq!((api.uid_size_max, api.id_size_max), (100, 200));
         assert_eq!((api.uids_per_request_max, api.conversation_count_max), (10, 77));
         assert!(api.system_conversations_on && api.encryption_off && api.id_strings_on);
-        assert!(api.command_sync_off);
+        assert!(api.command_sync_off && api.peer_channel_id_on);
+        assert_eq!(api.retention_interval_ms, 120_000, "capped by purgeTime");
         assert!(api.prometheus_on && api.loki_on && api.trace_on && !api.stress_on);
         assert!(api.profiling_on && api.release);
         let login = &api.login;

@@ -68,6 +68,8 @@ pub(super) struct ShardDeps {
     pub(super) api: ApiSettings,
     pub(super) http: HttpSettings,
     pub(super) storage: Arc<Storage>,
+    /// How long a replica that was removed from this node keeps its data.
+    pub(super) removed_replica_time: Duration,
     pub(super) router: Router,
     pub(super) health: Arc<NodeHealth>,
     pub(super) admission: Admission,
@@ -197,7 +199,7 @@ async fn try_run(
     parts.jwt_verifier.iter().for_each(|jwts| jwts.attach(&handle, id));
     let driver = Driver::new(context, core, executor)?;
     let _keeping = jindou_allocator::enable_thread_cache();
-    spawn_ticker(&handle, &groups, host.clone(), fail.clone());
+    spawn_ticker(&handle, &groups, &parts, host.clone(), fail.clone());
     let opening = async {
         serve(&handle, id, &parts, (&control, &host), fail)?;
         control.bootstrap(&parts.raft_groups_of(id)).await.map_err(anyhow::Error::msg)?;
@@ -261,10 +263,13 @@ fn sink(handle: &Handle, cluster: &ClusterParts, health: Arc<NodeHealth>) -> Sin
 fn spawn_ticker(
     handle: &Handle,
     groups: &Groups,
+    parts: &ShardDeps,
     host: Rc<NodeHost>,
     fail: impl Fn(&anyhow::Error) + 'static,
 ) {
     let (handle, groups) = (handle.clone(), groups.clone());
+    let (storage, removed_replica_time) = (parts.storage.clone(), parts.removed_replica_time);
+    let health = parts.health.clone();
     let mut released_ms = 0;
     drop(Runtime::spawn(async move {
         loop {
@@ -278,6 +283,9 @@ fn spawn_ticker(
             }
             host.withdraw_if_stalled();
             let next_ms = groups.tick(now_ms);
+            if health.is_ready() {
+                groups.delete_removed_replicas(&storage, removed_replica_time);
+            }
             let delay_ms = next_ms.saturating_sub(now_ms).clamp(TICK_MIN_MS, TICK_MAX_MS);
             // Align regular ticks. For a deadline, this costs only one extra early check.
             let delay_ms = aligned_delay_ms(delay_ms, handle.now().unix_ms);
@@ -296,6 +304,13 @@ fn spawn_sampler(handle: &Handle, api: &Rc<Api>) {
             Runtime::sleep(Duration::from_millis(delay_ms)).await;
             api.take_sample().await;
         }
+    }));
+}
+
+/// Runs retention and erasure for the Raft groups that the shard leads.
+fn spawn_jobs(id: ShardId, api: Rc<Api>) {
+    drop(Runtime::spawn(async move {
+        api.run_jobs(id, &|ms| Box::pin(Runtime::sleep(Duration::from_millis(ms)))).await;
     }));
 }
 
@@ -355,6 +370,7 @@ fn serve(
             drop(Runtime::spawn(admin.ensure_manager_token()));
         }
     }
+    spawn_jobs(id, api.clone());
     parts.webhooks.attach_unread_counter(handle, id, &api);
     parts.plugins.attach(handle, id, &api);
     let listeners = &parts.listeners;

@@ -81,6 +81,15 @@ pub(crate) async fn read_list<T: Field + Default>(
     Ok(list)
 }
 
+/// The first key of a valid body that `T` does not declare.
+pub(crate) fn unknown_key<T: Field>(body: &[u8]) -> Option<String> {
+    let schema = T::schema();
+    let known = schema.get("properties")?.as_object()?;
+    let text = first_value(strip_bom(body), usize::MAX).ok()?;
+    let Value::Object(mut members) = Value::of(text) else { return None };
+    members.find(|(key, _)| !known.keys().any(|name| key.is(name))).map(|(key, _)| key.decode())
+}
+
 fn strip_bom(body: &[u8]) -> &[u8] {
     body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body)
 }

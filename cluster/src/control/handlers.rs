@@ -7,7 +7,10 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use jindou_core::{
     effect::RemoteTarget,
-    model::id::{NodeId, RaftGroupId, ShardId},
+    model::{
+        cluster_time::ClusterTime,
+        id::{NodeId, RaftGroupId, ShardId},
+    },
 };
 use openraft::AsyncRuntime;
 
@@ -68,6 +71,7 @@ impl Control {
             ControlRequest::HandOver
             | ControlRequest::Distrust
             | ControlRequest::IdTimes { .. }
+            | ControlRequest::ClusterTime { .. }
             | ControlRequest::Recover
             | ControlRequest::RecoverShard => {
                 ControlResponse::reject("this request is only accepted from the local node")
@@ -134,6 +138,16 @@ impl Control {
                 Ok(()) => ControlResponse::Done,
                 Err(error) => ControlResponse::retryable(error),
             },
+            ControlRequest::ClusterTime { medians } => {
+                let has_age_limit = self.metadata().read(|metadata| metadata.has_age_limit);
+                let time = |(lower_ms, upper_ms)| ClusterTime::Medians {
+                    lower_ms,
+                    upper_ms,
+                    has_age_limit,
+                };
+                self.host().set_cluster_time(medians.map_or(ClusterTime::Local, time));
+                ControlResponse::Done
+            }
             ControlRequest::IdTimes { after_ms, until_ms } => {
                 self.host().set_id_times(after_ms, until_ms);
                 ControlResponse::Done

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use jindou_core::{
     effect::{Now, RemoteTarget},
-    model::id::{NodeId, ShardId},
+    model::{cluster_time::ClusterTime, id::{NodeId, ShardId}},
     request::{Reply, Request, Target},
 };
 
@@ -86,6 +86,8 @@ pub trait Host: 'static {
     fn set_identity(&self, cluster_id: u64, secret: Option<&Bytes>);
     /// Sets the entry format that all nodes can read.
     fn set_format(&self, format: u8);
+    /// Sets the time for retention and expiry.
+    fn set_cluster_time(&self, time: ClusterTime);
     /// Sets the timestamp range for message IDs: [`jindou_core::effect::Event::IdRangeReserved`].
     fn set_id_times(&self, after_ms: i64, until_ms: i64);
 

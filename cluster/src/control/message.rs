@@ -38,6 +38,11 @@ pub enum ControlRequest {
         /// In Unix ms.
         until_ms: i64,
     },
+    /// To a local shard: the nodes' clocks were sampled.
+    ClusterTime {
+        /// The lower and upper median offset in ms; `None` on a single node.
+        medians: Option<(i64, i64)>,
+    },
     /// To the first local shard: quorum is permanently lost, so force a single-node cluster.
     Recover,
     /// To a local shard, during forced recovery: make this node the only member of its groups.

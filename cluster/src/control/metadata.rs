@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     entry::{FORMAT_KEY, LOGOUT_PREFIX},
-    model::id::NodeId,
+    model::{cluster_time::AGE_LIMIT_KEY, id::NodeId},
 };
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +71,8 @@ pub struct Metadata {
     pub login_key: Option<Bytes>,
     /// The generated API token of a closed cluster that has none configured.
     pub manager_token: Option<Bytes>,
+    /// Whether any retention policy has had a `max_age`.
+    pub has_age_limit: bool,
     /// Manager logouts, by key.
     pub logouts: BTreeMap<String, Bytes>,
     /// The entry format that all nodes can read; 0 means the first.
@@ -118,6 +120,7 @@ impl Metadata {
                 self.stored_content_epoch =
                     value.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
             }
+            AGE_LIMIT_KEY => self.has_age_limit = !value.is_empty(),
             LOGIN_KEY => self.login_key = Some(value.clone()).filter(|key| !key.is_empty()),
             MANAGER_TOKEN => self.manager_token = Some(value.clone()).filter(|key| !key.is_empty()),
             _ if key.starts_with(LOGOUT_PREFIX) => {
@@ -230,8 +233,13 @@ impl SharedMetadata {
                 // group.
                 let own = std::mem::take(metadata);
                 let (login_key, manager_token) = (own.login_key, own.manager_token);
-                *metadata =
-                    Metadata { login_key, manager_token, logouts: own.logouts, ..provisional };
+                *metadata = Metadata {
+                    login_key,
+                    manager_token,
+                    logouts: own.logouts,
+                    has_age_limit: own.has_age_limit,
+                    ..provisional
+                };
             }
         });
     }
@@ -380,12 +388,12 @@ mod tests {
     fn seeding_preserves_loaded_secrets() {
         let shared = SharedMetadata::default();
         let secret = Bytes::from_static(b"x");
-        for key in [LOGIN_KEY, MANAGER_TOKEN, "logout/a"] {
+        for key in [LOGIN_KEY, MANAGER_TOKEN, AGE_LIMIT_KEY, "logout/a"] {
             shared.apply(key, &secret);
         }
         shared.seed(Metadata { cluster_id: 5, ..Metadata::default() });
         let known = shared.read(Clone::clone);
-        assert_eq!((known.cluster_id, known.logouts.len()), (5, 1));
+        assert_eq!((known.cluster_id, known.logouts.len(), known.has_age_limit), (5, 1, true));
         assert_eq!([known.login_key, known.manager_token], [Some(secret.clone()), Some(secret)]);
     }
 

@@ -21,6 +21,7 @@ mod address_discovery;
 pub mod admission;
 mod bootstrap;
 mod client;
+mod clock_sampler;
 mod error;
 #[cfg(test)]
 mod golden_tests;

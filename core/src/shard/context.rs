@@ -14,13 +14,15 @@ use crate::{
     disk_space::DiskStatus,
     effect::{Effect, Now, Outbox},
     model::{
+        change::{CHANGES_FORMAT, ChangeTime},
         channel_info::kind,
+        cluster_time::ClusterClock,
         id::{ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, ShardId},
         webhook_event::webhook_flag,
     },
     peer::envelope::{Envelope, Origin},
     protocol::reason_code::Code,
-    request::{Reply, RequestToken, ShardMetrics},
+    request::{Reply, Request, RequestToken, ShardMetrics},
     settings::Settings,
     util::{
         map::Set,
@@ -33,6 +35,7 @@ pub(crate) struct Context {
     id: ShardId,
     pub(crate) settings: Arc<Settings>,
     pub(crate) now: Now,
+    pub(crate) clock: ClusterClock,
     pub(crate) rng: ChaCha12Rng,
     pub(crate) ids: MessageIds,
     /// Tags this shard's requests and sends with the current incarnation of the process.
@@ -135,6 +138,7 @@ impl Context {
         Self {
             id,
             now: Now::default(),
+            clock: ClusterClock::default(),
             incarnation: rng.next_u64(),
             number: rng.next_u64(),
             rng,
@@ -164,6 +168,48 @@ impl Context {
     /// This shard's address.
     pub(crate) fn me(&self) -> ShardAddr {
         ShardAddr { node: self.settings.node, shard: self.id }
+    }
+
+    /// The times for changes, retention and expiry.
+    pub(crate) fn change_time(&self) -> ChangeTime {
+        ChangeTime { now_ms: self.timestamp_ms(), quorum_ms: self.clock.quorum_ms(self.now) }
+    }
+
+    /// The Unix time in ms for new entries.
+    pub(crate) fn timestamp_ms(&self) -> i64 {
+        if self.format < CHANGES_FORMAT {
+            return self.now.unix_ms;
+        }
+        self.clock.timestamp_ms(self.now, self.settings.expire_on)
+    }
+
+    /// Whether the first sample of a peer's clock is imminent. Until then, a write could be
+    /// backdated and a read could return expired content.
+    pub(crate) fn awaits_clock(&self) -> bool {
+        let is_peer_up =
+            |shard: &ShardAddr| shard.node != self.settings.node && self.routing.is_up(shard.node);
+        self.clock.is_unknown()
+            && self.format >= CHANGES_FORMAT
+            && self.routing.shards_alive().iter().any(is_peer_up)
+    }
+
+    /// Whether a request must be retried, because it is unknown which messages have expired.
+    pub(crate) fn defers_for_clock(&self, request: &Request) -> bool {
+        self.clock.is_unknown()
+            && self.format >= CHANGES_FORMAT
+            && (self.settings.expire_on || self.awaits_clock())
+            && matches!(
+                request,
+                Request::Messages { .. }
+                    | Request::Find { .. }
+                    | Request::Summaries { .. }
+                    | Request::CachedSummaries { .. }
+                    | Request::Streams { .. }
+                    | Request::Scan(_)
+                    | Request::ReadAs(_)
+                    | Request::Change(_)
+                    | Request::Query(_)
+            )
     }
 
     /// The address of a session of this shard.

@@ -9,6 +9,8 @@ pub struct Messaging {
     pub conversation_max: usize,
     /// Send responses and EVENTs also carry the message ID as a string.
     pub id_strings: bool,
+    /// A message of a person channel names the reader's peer as its channel.
+    pub peer_channel_id: bool,
     /// A sync returns conversations with the system account.
     pub system_conversations: bool,
 }
@@ -18,6 +20,7 @@ impl Messaging {
         Messaging {
             conversation_max: reader.count(&keys::CONVERSATION_MAX),
             id_strings: reader.flag(&keys::ID_STRINGS_ON),
+            peer_channel_id: reader.flag(&keys::PEER_CHANNEL_ID_ON),
             system_conversations: reader.flag(&keys::CONVERSATION_SYSTEM),
         }
     }

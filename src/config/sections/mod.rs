@@ -12,6 +12,7 @@ pub(crate) mod manager_access;
 pub(crate) mod manager_users;
 pub(crate) mod messaging;
 pub(crate) mod plugins;
+pub(crate) mod retention;
 pub(super) mod rotation;
 pub(crate) mod runtime;
 pub(crate) mod storage;

@@ -19,7 +19,10 @@ use jindou_cluster::{
 };
 use jindou_core::{
     effect::{Event, Now, RemoteTarget},
-    model::id::{NodeId, ShardId, SlotLayout},
+    model::{
+        cluster_time::ClusterTime,
+        id::{NodeId, ShardId, SlotLayout},
+    },
     request::{Reply, Request, Target},
 };
 use jindou_net::{
@@ -96,6 +99,10 @@ impl Host for NodeHost {
 
     fn set_format(&self, format: u8) {
         self.handle.push(Event::Format(format));
+    }
+
+    fn set_cluster_time(&self, time: ClusterTime) {
+        self.handle.push(Event::ClusterTime(time));
     }
 
     fn set_id_times(&self, after_ms: i64, until_ms: i64) {

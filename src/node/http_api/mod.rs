@@ -75,6 +75,7 @@ impl NodeShared {
             scrubbed_size: scrub.bytes,
             corrupt_files: scrub.corrupt_files,
             scrubbed_at: scrub.last_pass_unix_s,
+            purge_lag_s: self.storage.purge_lag().map_or(0, |lag| lag.as_secs() + 1),
             ..process_metrics::read(&self.health)
         }
     }
@@ -196,6 +197,10 @@ impl Node for ShardNode {
 
     fn logouts(&self, prefix: &str) -> Vec<Bytes> {
         self.admin.logouts(prefix)
+    }
+
+    fn content_epoch(&self) -> u64 {
+        self.admin.content_epoch()
     }
 
     fn has_older_nodes(&self) -> bool {

@@ -19,12 +19,11 @@ pub(crate) fn start(api: Api) -> Sender<()> {
         let is_running = |_: &u64| stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout);
         for number in (0..).take_while(is_running) {
             let channel = Channel::group(&format!("purged{}", number % 8));
-            let body = json!({
-                "channel_id": channel.id, "channel_type": channel.kind,
-                "subscribers": ["purger"], "through_seq": u32::MAX,
-            });
-            let _ = api.try_post("/channel", &body);
-            let _ = api.try_post("/messages/retention", &body);
+            let (id, kind) = (&channel.id, channel.kind);
+            let create = json!({"channel_id": id, "channel_type": kind, "subscribers": ["purger"]});
+            let trim = json!({"channel_id": id, "channel_type": kind, "through_seq": u32::MAX});
+            let _ = api.try_post("/channel", &create);
+            let _ = api.try_post("/messages/retention", &trim);
             let _ = api.try_post("/message/send", &Api::message("purger", &channel, "", &[7; 500]));
         }
     });

@@ -25,7 +25,11 @@ struct Cluster {
 
 impl Cluster {
     fn start(count: usize) -> Option<Self> {
-        let settings = [("WK_STORAGE_DISKRESERVE", "64MiB"), ("WK_SHARDS", "2")];
+        let settings = [
+            ("WK_STORAGE_DISKRESERVE", "64MiB"),
+            ("WK_SHARDS", "2"),
+            ("WK_RETENTION_INTERVAL", "1s"),
+        ];
         let nodes: Vec<Node> = (0..count).map(|_| Node::prepare(&settings)).collect();
         let volumes = nodes.iter().map(|node| Volume::mount(&node.data(), 512 * MIB));
         Some(Self { volumes: volumes.collect::<Option<_>>()?, nodes: Nodes::start_prepared(nodes) })
@@ -91,6 +95,17 @@ fn assert_rejects_only_new_data(node: &Node, room: &Channel) {
     assert!(metric(node, "jindou_disk_rejected_total") >= 5);
 }
 
+/// An explicit trim and a policy each remove one of three messages.
+fn assert_trims(api: &Api, archive: &Channel) {
+    let body = json!({"channel_id": archive.id, "channel_type": 2, "through_seq": 1});
+    api.post_with_retries("/messages/retention", &body);
+    assert_eq!(api.history("ann", archive).len(), 2);
+    api.post_with_retries("/cluster/retention", &json!({"max_age": 3_600}));
+    let body = json!({"channel_id": archive.id, "channel_type": 2, "max_count": 1});
+    api.post_with_retries("/channel/retention", &body);
+    eventually("the policy", || (api.history("ann", archive).len() == 1).then_some(()));
+}
+
 fn room_with_one_message(node: &Node) -> Channel {
     let room = node.api().group("room", &["ann", "bob"]);
     node.api().send("ann", &room, "first", b"first");
@@ -118,6 +133,10 @@ fn full_cluster_serves_restarts_and_resumes() {
     let Some(cluster) = Cluster::start(3) else { return };
     let Cluster { nodes, volumes } = &cluster;
     let room = room_with_one_message(&nodes.node(0));
+    let archive = nodes.node(0).api().group("archive", &["ann"]);
+    for number in ["1", "2", "3"] {
+        nodes.node(0).api().send("ann", &archive, number, b"old");
+    }
     volumes.iter().for_each(|volume| volume.fill(RESERVE + 4 * MIB));
     let acknowledged = thread::scope(|scope| {
         let write =
@@ -133,6 +152,8 @@ fn full_cluster_serves_restarts_and_resumes() {
             node.log().contains("rejecting writes that add data").then_some(())
         });
     }
+
+    assert_trims(&nodes.node(0).api(), &archive);
 
     // Another process takes everything while the nodes are down.
     (0..3).for_each(|n| nodes.node_mut(n).kill());

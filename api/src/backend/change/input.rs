@@ -12,7 +12,7 @@ use jindou_core::{
 use super::error::invalid;
 use crate::{
     backend::ids::{check_size, is_blank, read_channel},
-    json::{Decimal, Field},
+    json::{Decimal, Field, unknown_key},
     protocol::response::ApiError,
     request::ApiRequest,
     state::ApiState,
@@ -61,6 +61,25 @@ impl Scope {
 
 pub(crate) fn parse<T: Field + Default>(req: &ApiRequest) -> Result<T, ApiError> {
     req.parse_body().map_err(invalid)
+}
+
+/// Like [`parse`], for routes on which ignoring a misspelled or misplaced field would destroy data.
+pub(crate) fn parse_strict<T: Field + Default>(req: &ApiRequest) -> Result<T, ApiError> {
+    check_query(req, &[])?;
+    let body = parse(req)?;
+    match unknown_key::<T>(&req.body) {
+        Some(key) => Err(invalid(format!("unknown field {key:.64}"))),
+        None => Ok(body),
+    }
+}
+
+/// Rejects query parameters other than these and the login token.
+pub(crate) fn check_query(req: &ApiRequest, known: &[&str]) -> Result<(), ApiError> {
+    let mut keys = req.query.first_values().into_keys();
+    match keys.find(|key| key != "Authorization" && !known.contains(&key.as_str())) {
+        Some(key) => Err(invalid(format!("unknown query parameter {key:.64}"))),
+        None => Ok(()),
+    }
 }
 
 pub(super) fn missing(name: &str) -> ApiError {

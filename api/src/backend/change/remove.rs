@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::{
     error::unexpected,
-    input::{Scope, channel_body, flag, message_ids, parse, positive},
+    input::{Scope, channel_body, flag, message_ids, parse, parse_strict, positive},
     submit,
 };
 use crate::{
@@ -78,7 +78,7 @@ struct TrimmedJson<'a> {
 
 /// POST /messages/retention and /manager/messages/retention.
 pub(super) async fn trim(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    let body: TrimBody = parse(req)?;
+    let body: TrimBody = parse_strict(req)?;
     let scope = body.scope(api)?;
     let (through, dry_run) = (positive("through_seq", body.through_seq)?, body.dry_run);
     let change = scope.change(body.notify, Operation::Trim { through, dry_run })?;

@@ -101,6 +101,8 @@ impl Host for IsolatedHost {
 
     fn set_format(&self, _: u8) {}
 
+    fn set_cluster_time(&self, _: jindou_core::model::cluster_time::ClusterTime) {}
+
     fn set_id_times(&self, _: i64, _: i64) {}
 
     fn request_member(

@@ -1,6 +1,7 @@
 //! Device tokens and online status (docs/reference/http-api.md#devices-and-presence).
 
 use super::{
+    erasure::is_being_erased,
     table::{Incoming, Requires, commands, requests},
     uids_size,
 };
@@ -13,7 +14,13 @@ use crate::{
     },
     protocol::reason_code::Code,
     request::{Failure, OnlineItem, Reply},
-    shard::{Shard, cache::user::User, presence::UserSession, replica::RowKey, routing::Caller},
+    shard::{
+        Shard,
+        cache::user::User,
+        presence::UserSession,
+        replica::{Outcome, RowKey},
+        routing::Caller,
+    },
 };
 
 requests! {
@@ -46,6 +53,9 @@ commands! {
         size: 64 + token.len() + uid.len(),
         reads: |need| need(RowKey::User(uid)),
         apply: |state| {
+            if !only_existing && is_being_erased(state.replica, &uid) {
+                return Outcome::Replied(Box::new(Reply::Rejected(Code::Ban)));
+            }
             let (time_ms, rows) = (state.position.time_ms, &mut state.output.rows);
             state.cache.change_user(&uid, |user| {
                 if !only_existing || user.device(device_flag).is_some() {
@@ -72,7 +82,7 @@ impl Shard {
 
     /// Returns whether all of a user's sessions are known, so that none can escape a kick.
     /// Otherwise rejects the request, and the caller retries.
-    fn check_presence_complete(&mut self, caller: Caller, uid: &Name) -> bool {
+    pub(super) fn check_presence_complete(&mut self, caller: Caller, uid: &Name) -> bool {
         let is_known = self.presence.sessions_of(&self.ctx, uid).is_some();
         if !is_known {
             let raft_group = self.ctx.raft_group_of(uid);
@@ -93,6 +103,11 @@ impl Shard {
             return;
         }
         let ctx = &mut self.ctx;
+        // Apply checks this too, but acknowledges a retransmission whatever the first outcome was.
+        let replica = self.replicas.get(ctx.raft_group_of(&uid));
+        if replica.is_some_and(|replica| is_being_erased(replica, &uid)) {
+            return ctx.reply(caller, Reply::Rejected(Code::Ban));
+        }
         let personal = ChannelId::new(uid.clone(), kind::PERSON);
         let Some(personal) = self.cache.channel(ctx, &personal, || caller.replay(request)) else {
             return;

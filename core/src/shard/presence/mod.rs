@@ -196,6 +196,15 @@ impl Presence {
         self.close_sessions(ctx, uid, of_device);
     }
 
+    /// Unregisters all sessions of a user, and returns them for the caller to close.
+    pub(crate) fn take_sessions(&mut self, ctx: &mut Context, uid: &Name) -> Vec<SessionAddr> {
+        let sessions = self.known_sessions_of(ctx, uid, None);
+        for session in &sessions {
+            self.on_left(ctx, *session, uid);
+        }
+        sessions
+    }
+
     /// Closes the sessions for which `close_reason` returns `Some`. The inner value is the
     /// DISCONNECT reason, if one is sent.
     fn close_sessions(

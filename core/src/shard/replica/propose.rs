@@ -9,9 +9,9 @@ use super::{
 use crate::{
     effect::Effect,
     entry::{Command, EntryHeader, encode_entry},
-    model::id::RaftGroupId,
+    model::{cluster_time::ClusterTime, id::RaftGroupId},
     request::{Failure, Reply},
-    shard::{context::Context, routing::Caller},
+    shard::{METADATA_GROUP, context::Context, routing::Caller},
     util::warning::Warning,
 };
 
@@ -86,6 +86,7 @@ impl Replicas {
             }
             // An import is idempotent and needs its full reply. A swap deduplicates itself.
             if ctx.format >= 2
+                && !matches!(&last, Command::Erasure(command) if command.is_repeatable())
                 && !matches!(
                     last,
                     Command::Import(_) | Command::ImportUpdate(_) | Command::SwapClusterKeys { .. }
@@ -111,6 +112,14 @@ impl Replicas {
 
     pub(crate) fn expire_replies(&mut self, now_ms: u64) {
         self.reply_cache.expire(now_ms);
+    }
+
+    /// Updates the cluster time, and releases the commands that waited for it.
+    pub(crate) fn on_cluster_time(&mut self, ctx: &mut Context, time: ClusterTime) {
+        if ctx.clock.is_unknown() {
+            self.dirty.extend(self.by_id.keys().copied());
+        }
+        ctx.clock.set(time, ctx.now);
     }
 
     pub(crate) fn mark_dirty(&mut self, raft_group: RaftGroupId) {
@@ -143,6 +152,10 @@ impl Replicas {
         if state.accumulator.commands.is_empty() {
             return;
         }
+        // The metadata group stores no messages, and may be needed to reach the other clocks.
+        if ctx.awaits_clock() && raft_group != METADATA_GROUP {
+            return;
+        }
         let full = state.accumulated_size >= ctx.settings.entry_size_target;
         let in_flight = state.proposals.len();
         // A single node waits only for its log, which has one write in flight.
@@ -172,7 +185,7 @@ impl Replicas {
         state.proposed_count = batch.commands.len();
         state.next_proposal += 1;
         let number = state.next_proposal;
-        let (unix_ms, mono_ms) = (ctx.now.unix_ms, ctx.now.mono_ms);
+        let (unix_ms, mono_ms) = (ctx.timestamp_ms(), ctx.now.mono_ms);
         let window = state.dedupe.window(ctx.settings.dedupe_window, unix_ms, mono_ms);
         let head =
             EntryHeader { proposer: self.proposer, proposal: number, time_ms: unix_ms, window };

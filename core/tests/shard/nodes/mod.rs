@@ -209,7 +209,7 @@ impl Nodes {
         RaftGroupId::of(id, self.raft_group_count)
     }
 
-    fn event(&mut self, node: usize, shard: u16, event: Event) {
+    pub(crate) fn event(&mut self, node: usize, shard: u16, event: Event) {
         if let Some(inbox) = self.nodes[node].inboxes.get_mut(usize::from(shard)) {
             inbox.events.push(event);
         }

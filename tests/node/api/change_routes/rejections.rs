@@ -27,12 +27,18 @@ pub fn change_nothing(chat: &Chat<'_>) {
     let state = || (chat.updates(&Value::Null, 0), chat.history("ann"));
     let before = state();
     let valid = json!({
-        "message_ids": [id], "emoji": "+", "is_pinned": 1, "message_seq": 1, "through_seq": 1,
+        "message_ids": [id], "emoji": "+", "is_pinned": 1, "message_seq": 1,
     });
     let valid = with(edit_body(id, 0, "new"), valid);
     let check = |paths: &str, field: &str, value: &Value, error| {
         for path in paths.split(' ') {
-            chat.assert_fails(path, with(valid.clone(), json!({field: value})), error);
+            // A trim rejects unknown fields.
+            let valid = if path == "/messages/retention" {
+                json!({"through_seq": 1})
+            } else {
+                valid.clone()
+            };
+            chat.assert_fails(path, with(valid, json!({field: value})), error);
         }
     };
     let all = &*[BY_ID, BY_IDS, FLOORS, FEEDS].join(" ");

@@ -1,6 +1,7 @@
 //! A user in memory: devices and conversations (docs/concepts/conversations.md).
 
 mod devices;
+mod erase;
 mod unread;
 
 pub(crate) use self::unread::UnreadStamp;

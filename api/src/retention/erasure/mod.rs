@@ -1,0 +1,112 @@
+//! The routes that start and report user erasures.
+
+pub(super) mod runner;
+
+use futures::{StreamExt as _, stream};
+use jindou_core::{
+    model::{
+        erasure::{Erasure, ErasureCommand, ErasureReply, ErasureRequest},
+        id::{Name, RaftGroupId, SYSTEM_UID},
+    },
+    request::{Reply, Request, Target},
+};
+use serde_json::{Value, json};
+
+use super::job::read;
+use crate::{
+    backend::{
+        change::{
+            error::{from_reply, invalid, unexpected},
+            input,
+        },
+        ids::is_blank,
+    },
+    json::body,
+    manager::dry_run::dry_run_action,
+    protocol::response::{ApiError, ApiResult, json_response, ok},
+    request::ApiRequest,
+    state::ApiState,
+};
+
+/// The Raft groups that are listed concurrently.
+const LISTS_IN_FLIGHT: usize = 8;
+
+body! {
+    /// POST /user/erase.
+    EraseBody { uid: String, keep_messages: u8, }
+}
+
+fn validate(api: &ApiState, uid: &str) -> Result<Name, ApiError> {
+    if is_blank(uid) {
+        return Err(invalid("uid is required"));
+    }
+    if uid == SYSTEM_UID {
+        return Err(invalid("the system account cannot be erased"));
+    }
+    api.settings.check_uid("uid", uid).map_err(invalid)?;
+    Ok(uid.into())
+}
+
+fn state_of(erasure: &Erasure) -> &'static str {
+    if erasure.finished_ms.is_some() { "done" } else { "running" }
+}
+
+/// POST /user/erase.
+pub(super) async fn start(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let body: EraseBody = input::parse_strict(req)?;
+    let uid = validate(api, &body.uid)?;
+    let keep_messages = input::flag("keep_messages", body.keep_messages)?;
+    if let Some(response) = dry_run_action(req) {
+        return response;
+    }
+    let group = api.node.raft_group_of(&uid);
+    let request = ErasureRequest::Write(group, ErasureCommand::Start { uid, keep_messages });
+    let reply = api.node.request(Target::RaftGroup(group), Request::Erasure(request.into())).await;
+    if reply == Reply::Done { Ok(ok()) } else { Err(from_reply(&reply)) }
+}
+
+/// GET /user/erase.
+pub(super) async fn status(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let uid = validate(api, req.query.text("uid"))?;
+    let reply = read(api, Target::Id(uid.clone()), ErasureRequest::Status(uid)).await?;
+    let ErasureReply::Status(erasure) = reply else { return Err(unexpected()) };
+    Ok(json_response(&json!({"state": erasure.as_ref().map_or("none", state_of)})))
+}
+
+/// GET /manager/erasures.
+pub(super) async fn list(api: &ApiState) -> ApiResult {
+    let groups = (0..api.node.layout().group_count).map(RaftGroupId);
+    let reads =
+        groups.map(|group| read(api, Target::RaftGroup(group), ErasureRequest::List(group)));
+    let mut replies = stream::iter(reads).buffered(LISTS_IN_FLIGHT);
+    let (mut running, mut done, mut listed) = (0u64, 0u64, Vec::new());
+    while let Some(reply) = replies.next().await {
+        let ErasureReply::List { running_count, done_count, erasures } = reply? else {
+            return Err(unexpected());
+        };
+        (running, done) = (running.saturating_add(running_count), done.saturating_add(done_count));
+        listed.extend(erasures);
+        Erasure::keep_most_relevant(&mut listed);
+    }
+    let item = |erasure: &Erasure| {
+        json!({
+            "uid": erasure.uid,
+            "state": state_of(erasure),
+            "keep_messages": u8::from(erasure.keep_messages),
+            "started_at_ms": erasure.started_ms,
+            "finished_at_ms": erasure.finished_ms.unwrap_or(0),
+            "groups_done": erasure.groups_done,
+        })
+    };
+    Ok(json_response(&json!({
+        "running_count": running,
+        "done_count": done,
+        "group_count": runner::itinerary(api).count(),
+        "data": listed.iter().map(item).collect::<Vec<Value>>(),
+    })))
+}
+
+pub(super) fn describe(req: &ApiRequest) -> (String, String) {
+    let body: EraseBody = req.parse_body().unwrap_or_default();
+    (body.uid, if body.keep_messages == 1 { "keep messages" } else { "delete messages" }.to_owned())
+}

@@ -1,0 +1,37 @@
+//! Retention policies and user erasure (docs/operate/retention.md): their routes, and the background
+//! jobs that carry them out.
+//!
+//! Each shard runs the jobs of the Raft groups that it leads. They only send requests and keep no
+//! durable state of their own, so a new leader simply continues.
+
+mod erasure;
+mod job;
+mod policy;
+mod preview;
+pub(crate) mod routes;
+mod sweeper;
+
+use futures::future::{LocalBoxFuture, join};
+use jindou_core::model::id::ShardId;
+
+pub use self::sweeper::RetentionStats;
+use self::{job::Job, sweeper::Sweeper};
+use crate::Api;
+
+impl Api {
+    /// Runs the retention and erasure jobs of this API's shard, and never returns. `sleep` waits for
+    /// a number of milliseconds.
+    pub fn run_jobs<'a>(
+        &'a self,
+        shard: ShardId,
+        sleep: &'a dyn Fn(u64) -> LocalBoxFuture<'static, ()>,
+    ) -> LocalBoxFuture<'a, ()> {
+        Box::pin(async move {
+            let job = Job { api: &self.state, shard, sleep };
+            join(Sweeper::default().run(job), erasure::runner::run(job)).await;
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

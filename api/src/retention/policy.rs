@@ -1,0 +1,165 @@
+//! Reads and sets the retention policies of the cluster and of channels.
+
+use futures::future::join_all;
+use jindou_core::{
+    model::{
+        change::{Change, Operation, Page, Policy, Query},
+        cluster_time::AGE_LIMIT_KEY,
+        erasure::ErasureRequest,
+        id::{COMMAND_SUFFIX, ChannelId, ShardId},
+    },
+    request::{ClusterWrite, Reply, Request, Target},
+    shard::METADATA_GROUP,
+};
+use serde_json::json;
+
+use super::job;
+use crate::{
+    backend::change::{
+        error::{from_reply, invalid, unavailable, unexpected},
+        input, query, submit,
+    },
+    json::{body, to_json},
+    manager::dry_run::dry_run_action,
+    protocol::response::{ApiError, ApiResult, json_response, ok},
+    request::ApiRequest,
+    state::ApiState,
+};
+
+/// The metadata key of the cluster's policy: `[max_age, max_count]` in JSON.
+const KEY: &str = "retention/policy";
+/// The largest limit. JavaScript represents it exactly, and it fits an `i64` as milliseconds.
+const LIMIT_MAX: u64 = (1 << 53) - 1;
+
+body! {
+    /// POST /cluster/retention.
+    PolicyBody { max_age: u64, max_count: u64, }
+}
+
+body! {
+    /// POST /channel/retention.
+    ChannelPolicyBody {
+        channel_id: String, channel_type: u8, login_uid: String,
+        max_age: u64, max_count: u64, inherit: u8,
+    }
+}
+
+pub(super) fn validate(max_age: u64, max_count: u64) -> Result<Policy, ApiError> {
+    if max_age.max(max_count) > LIMIT_MAX {
+        return Err(invalid("max_age and max_count must be below 2^53"));
+    }
+    Ok(Policy { max_age, max_count })
+}
+
+/// Reads the cluster's policy from the metadata leader.
+pub(super) async fn cluster_policy(api: &ApiState) -> Result<Policy, ApiError> {
+    let request = Request::ReadClusterKeys { prefix: KEY.to_owned() };
+    let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
+    let Reply::ClusterKeys(keys) = reply else { return Err(from_reply(&reply)) };
+    let Some((_, value)) = keys.first() else { return Ok(Policy::default()) };
+    let (max_age, max_count) = serde_json::from_slice(value).map_err(unavailable)?;
+    Ok(Policy { max_age, max_count })
+}
+
+/// Fails during a rolling upgrade, which requests for metadata keys do not.
+async fn check_supported(api: &ApiState) -> Result<(), ApiError> {
+    job::read(api, Target::Shard(ShardId(0)), ErasureRequest::LedGroups).await.map(drop)
+}
+
+/// A channel and the channel that stores its command messages.
+pub(super) fn with_commands(channel: ChannelId) -> impl Iterator<Item = ChannelId> {
+    let commands = || ChannelId::new([&channel.id, COMMAND_SUFFIX].concat(), channel.kind);
+    let commands = channel.command_base().is_none().then(commands);
+    std::iter::once(channel).chain(commands)
+}
+
+/// GET /cluster/retention.
+pub(super) async fn get_cluster(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    input::check_query(req, &[])?;
+    check_supported(api).await?;
+    let Policy { max_age, max_count } = cluster_policy(api).await?;
+    Ok(json_response(&json!({"max_age": max_age, "max_count": max_count})))
+}
+
+/// POST /cluster/retention.
+pub(super) async fn set_cluster(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let PolicyBody { max_age, max_count } = input::parse_strict(req)?;
+    validate(max_age, max_count)?;
+    if let Some(response) = dry_run_action(req) {
+        return response;
+    }
+    announce_age_limit(api, max_age).await?;
+    write_key(api, KEY, to_json(&(max_age, max_count)).to_vec()).await?;
+    Ok(ok())
+}
+
+/// Tells all nodes that timestamps now decide when messages are removed.
+async fn announce_age_limit(api: &ApiState, max_age: u64) -> Result<(), ApiError> {
+    if max_age > 0 && !api.has_age_limit.get() {
+        write_key(api, AGE_LIMIT_KEY, vec![1]).await?;
+        api.has_age_limit.set(true);
+    }
+    Ok(())
+}
+
+async fn write_key(api: &ApiState, key: &str, value: Vec<u8>) -> Result<(), ApiError> {
+    check_supported(api).await?;
+    let entries = vec![ClusterWrite { key: key.to_owned(), value, if_absent: false }];
+    let request = Request::WriteClusterKeys { entries };
+    let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
+    if reply == Reply::Done { Ok(()) } else { Err(from_reply(&reply)) }
+}
+
+/// GET /channel/retention.
+pub(super) async fn get_channel(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let channel = input::query_channel(api, req)?;
+    let Page::State(state) = query(api, &channel, Query::State(channel.clone())).await? else {
+        return Err(unexpected());
+    };
+    let Policy { max_age, max_count } = match state.policy {
+        Some(own) => own,
+        None => cluster_policy(api).await?,
+    };
+    let inherit = u8::from(state.policy.is_none());
+    Ok(json_response(&json!({"max_age": max_age, "max_count": max_count, "inherit": inherit})))
+}
+
+/// POST /channel/retention.
+pub(super) async fn set_channel(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let body: ChannelPolicyBody = input::parse_strict(req)?;
+    let channel = input::channel(api, &body.login_uid, &body.channel_id, body.channel_type)?;
+    let own = validate(body.max_age, body.max_count)?;
+    let policy = (!input::flag("inherit", body.inherit)?).then_some(own);
+    if policy.is_none() && own != Policy::default() {
+        return Err(invalid("inherit cannot be combined with max_age or max_count"));
+    }
+    if let Some(response) = dry_run_action(req) {
+        return response;
+    }
+    announce_age_limit(api, policy.unwrap_or_default().max_age).await?;
+    let set = |channel| {
+        let operation = Operation::SetPolicy(policy);
+        submit(api, Change { channel, actor: "".into(), notify: false, operation })
+    };
+    for result in join_all(with_commands(channel).map(set)).await {
+        result?;
+    }
+    Ok(ok())
+}
+
+pub(super) fn describe_cluster(req: &ApiRequest) -> (String, String) {
+    ("cluster".to_owned(), describe_limits(req))
+}
+
+pub(super) fn describe_channel(req: &ApiRequest) -> (String, String) {
+    let body: ChannelPolicyBody = req.parse_body().unwrap_or_default();
+    let of = if body.login_uid.is_empty() { "" } else { " of " };
+    let target =
+        format!("channel {} ({}){of}{}", body.channel_id, body.channel_type, body.login_uid);
+    (target, if body.inherit == 1 { "inherit".to_owned() } else { describe_limits(req) })
+}
+
+fn describe_limits(req: &ApiRequest) -> String {
+    let PolicyBody { max_age, max_count } = req.parse_body().unwrap_or_default();
+    format!("max_age {max_age}, max_count {max_count}")
+}

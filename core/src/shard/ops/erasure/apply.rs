@@ -1,0 +1,209 @@
+//! Applies the commands of an erasure.
+
+use super::{
+    super::outbox::push_to_outbox,
+    records::{self, DONE, EPOCH, RUNNING},
+};
+use crate::{
+    entry::{Command, ConversationAction, ConversationChange},
+    model::{
+        channel_info::{List, ListChange, kind},
+        erasure::{Erasure, ErasureCommand, ErasureReply, ErasureStep, Fence},
+        id::{ChannelId, Name, pair_of},
+        message::Message,
+    },
+    request::Reply,
+    shard::{
+        cache::Channel,
+        context::Context,
+        replica::{ApplyContext, ApplyOutput, Outcome, RowKey},
+    },
+};
+
+/// The users that share one scan of the channels.
+const BATCH_MAX: usize = 32;
+
+/// Only the first message of a person or agent channel creates conversations. Such a channel has no
+/// other use for this list, so it holds the erased users who need one from the next message.
+const DETACHED: List = List::Recipients;
+
+pub(super) fn reads<'a>(command: &'a ErasureCommand, need: &mut impl FnMut(RowKey<'a>)) {
+    use ErasureStep::{ClearLists, DeleteKeys, Detach, Seal, Unlist};
+    match command {
+        ErasureCommand::Start { uid, .. } | ErasureCommand::Finish { uid, .. } => {
+            need(RowKey::User(uid));
+        }
+        ErasureCommand::Step(
+            _,
+            Unlist { channel, .. } | Detach { channel, .. } | ClearLists { channel },
+        ) => {
+            need(RowKey::Channel(channel));
+        }
+        ErasureCommand::Step(_, DeleteKeys { .. } | Seal)
+        | ErasureCommand::Claim { .. }
+        | ErasureCommand::Advance { .. }
+        | ErasureCommand::Prune { .. } => {}
+    }
+}
+
+pub(super) fn apply(state: &mut ApplyContext<'_>, command: ErasureCommand) -> Outcome {
+    let reply = match command {
+        ErasureCommand::Start { uid, keep_messages } => {
+            start(state, uid, keep_messages);
+            None
+        }
+        ErasureCommand::Prune { before_ms } => {
+            prune(state, before_ms);
+            None
+        }
+        ErasureCommand::Claim { epoch_min } => Some(claim(state, epoch_min)),
+        ErasureCommand::Step(fence, step) => apply_step(state, fence, step).err(),
+        ErasureCommand::Advance { epoch, uids, groups_done } => {
+            uids.iter().try_for_each(|uid| advance(state, epoch, uid, groups_done)).err()
+        }
+        ErasureCommand::Finish { epoch, uid } => finish(state, epoch, &uid).err(),
+    };
+    reply.map_or(Outcome::Done, |reply| Outcome::Replied(Reply::Erasure(reply.into()).into()))
+}
+
+fn start(state: &mut ApplyContext<'_>, uid: Name, keep_messages: bool) {
+    state.cache.change_user(&uid, |user| user.erase_devices(&mut state.output.rows));
+    let running = records::get(state.replica, RUNNING, &uid);
+    // A running erasure starts over only to delete the messages that it was keeping.
+    if running.is_none_or(|running| running.keep_messages && !keep_messages) {
+        let started_ms = state.position.time_ms;
+        let erasure =
+            Erasure { uid, keep_messages, started_ms, finished_ms: None, groups_done: 0, epoch: 0 };
+        records::put(state, &erasure);
+    }
+}
+
+fn claim(state: &mut ApplyContext<'_>, epoch_min: u64) -> ErasureReply {
+    let epoch = records::number(state.replica, EPOCH).saturating_add(1).max(epoch_min);
+    records::put_number(state, EPOCH.into(), epoch);
+    let mut erasures: Vec<Erasure> = records::all(state.replica, RUNNING).collect();
+    erasures.sort_by_key(|erasure| erasure.started_ms);
+    erasures.truncate(BATCH_MAX);
+    for erasure in &mut erasures {
+        erasure.epoch = epoch;
+        records::put(state, erasure);
+    }
+    ErasureReply::Claimed { epoch, erasures }
+}
+
+/// The user's running erasure, if this is its latest claim. Also closes the sessions that a failed
+/// leader has missed.
+fn claimed(state: &mut ApplyContext<'_>, epoch: u64, uid: &Name) -> Result<Erasure, ErasureReply> {
+    let erasure = records::get(state.replica, RUNNING, uid).filter(|found| found.epoch == epoch);
+    let erasure = erasure.ok_or(ErasureReply::Fenced { epoch_min: 0 })?;
+    if state.ctx.leads(state.position.raft_group) {
+        state.output.session_updates.erased.push(uid.clone());
+    }
+    Ok(erasure)
+}
+
+fn advance(
+    state: &mut ApplyContext<'_>,
+    epoch: u64,
+    uid: &Name,
+    groups_done: u16,
+) -> Result<(), ErasureReply> {
+    let mut erasure = claimed(state, epoch, uid)?;
+    erasure.groups_done = erasure.groups_done.max(groups_done);
+    records::put(state, &erasure);
+    Ok(())
+}
+
+fn finish(state: &mut ApplyContext<'_>, epoch: u64, uid: &Name) -> Result<(), ErasureReply> {
+    let mut erasure = claimed(state, epoch, uid)?;
+    state.cache.change_user(uid, |user| {
+        // An import may have added devices meanwhile.
+        user.erase_devices(&mut state.output.rows);
+        user.erase_conversations(&mut state.output.rows);
+    });
+    erasure.finished_ms = Some(state.position.time_ms);
+    records::put(state, &erasure);
+    Ok(())
+}
+
+fn prune(state: &mut ApplyContext<'_>, before_ms: i64) {
+    let old = records::all(state.replica, DONE).filter(|done| done.finished_ms < Some(before_ms));
+    for key in old.map(|done| [DONE, &done.uid].concat()).collect::<Vec<String>>() {
+        records::delete_key(state, key);
+    }
+}
+
+fn apply_step(
+    state: &mut ApplyContext<'_>,
+    fence: Fence,
+    step: ErasureStep,
+) -> Result<(), ErasureReply> {
+    let next_epoch = fence.epoch.saturating_add(1);
+    if let Some(epoch_min) = records::sealed(state.replica, fence)
+        // A seal may be retransmitted.
+        && (step != ErasureStep::Seal || epoch_min != next_epoch)
+    {
+        return Err(ErasureReply::Fenced { epoch_min });
+    }
+    match step {
+        ErasureStep::Unlist { channel, list, uid } => {
+            if list != DETACHED || !kind::is_pair(channel.kind) {
+                let (change, uids) = (ListChange::Remove, vec![uid]);
+                Command::ChangeListV3 { channel, list, change, uids }.apply(state);
+            }
+        }
+        ErasureStep::ClearLists { channel } => {
+            for list in [List::Members, List::Deny, List::Allow] {
+                let (channel, change, uids) = (channel.clone(), ListChange::Clear, Vec::new());
+                Command::ChangeListV3 { channel, list, change, uids }.apply(state);
+            }
+        }
+        ErasureStep::Detach { channel, uid } => detach(state, channel, uid),
+        ErasureStep::DeleteKeys { prefix } => {
+            let keys = state.replica.cluster_keys(&prefix).map(|(key, _)| key.clone());
+            for key in keys.collect::<Vec<String>>() {
+                records::delete_key(state, key);
+            }
+        }
+        ErasureStep::Seal => {
+            records::put_number(state, records::seal_key(fence.source), next_epoch);
+            // An earlier claim's conversation changes must arrive before the erasure finishes.
+            state.output.await_outbox(state.replica);
+        }
+    }
+    Ok(())
+}
+
+fn detach(state: &mut ApplyContext<'_>, channel: ChannelId, uid: Name) {
+    let ApplyContext { ctx, cache, output, position, .. } = state;
+    let pair = pair_of(&channel.command_base().as_ref().unwrap_or(&channel).id);
+    if kind::is_pair(channel.kind) && pair.contains(&uid) {
+        let (uids, rows) = (std::slice::from_ref(&uid), &mut output.rows);
+        cache.change_channel(&channel, |channel| {
+            channel.change_list(DETACHED, ListChange::Add, uids, position.time_ms, rows);
+        });
+    }
+    let action = ConversationAction::Remove;
+    push_to_outbox(ctx, output, ConversationChange { uid, channel, action });
+}
+
+/// Recreates the conversations that an erasure deleted, starting at this message.
+#[inline]
+pub(in crate::shard::ops) fn reattach(
+    ctx: &Context,
+    channel: &mut Channel,
+    message: &Message,
+    output: &mut ApplyOutput,
+) {
+    let detached = channel.list(DETACHED).filter(|uids| !uids.is_empty());
+    let Some(uids) = detached.filter(|_| kind::is_pair(channel.id.kind)) else { return };
+    let mut uids: Vec<Name> = uids.keys().cloned().collect();
+    // The cached order depends on when the channel was loaded (G16).
+    uids.sort_unstable();
+    channel.change_list(DETACHED, ListChange::Remove, &uids, 0, &mut output.rows);
+    for uid in uids {
+        let read_to = message.seq - u64::from(uid != message.from);
+        let (channel, action) = (channel.id.clone(), ConversationAction::OpenIfAbsent { read_to });
+        push_to_outbox(ctx, output, ConversationChange { uid, channel, action });
+    }
+}

@@ -1,0 +1,146 @@
+//! Serves the requests of user erasure. [`crate::model::erasure`] describes the protocol.
+
+mod apply;
+mod records;
+
+pub(super) use self::apply::reattach;
+use self::records::{DONE, RUNNING};
+use super::{
+    check_lease,
+    table::{Incoming, Requires, commands, requests},
+};
+use crate::{
+    entry::Command,
+    model::{
+        change::{CHANGES_FORMAT, Change, Operation},
+        erasure::{Erasure, ErasureCommand, ErasureReply, ErasureRequest},
+        id::RaftGroupId,
+    },
+    peer::{capabilities::CHANGES, envelope::ShardResponse},
+    protocol::reason_code::Code,
+    request::{Failure, Reply, Request},
+    shard::{METADATA_GROUP, Shard, context::Rejected, replica::Replica, routing::Caller},
+};
+
+/// How long a finished erasure is reported.
+const DONE_MS: i64 = 30 * 24 * 3_600_000;
+
+requests! {
+    Erasure(request) => {
+        level: CHANGES,
+        requires: Requires::Format(CHANGES_FORMAT),
+        size: request.size(),
+        adds_data: false,
+        serve: |shard, incoming| {
+            if let Some(reply) = shard.serve_erasure(incoming, *request) {
+                shard.ctx.reply(incoming.0, reply);
+            }
+        },
+    }
+}
+
+commands! {
+    Erasure(command) => {
+        format: CHANGES_FORMAT,
+        size: command.size(),
+        reads: |need| apply::reads(command, need),
+        apply: |state| apply::apply(state, *command),
+    }
+}
+
+pub(super) fn is_being_erased(replica: &Replica, uid: &str) -> bool {
+    records::get(replica, RUNNING, uid).is_some()
+}
+
+impl Shard {
+    /// Rejects the login of a user who is being erased, however it is authenticated.
+    pub(super) fn reject_erased_login(&mut self, caller: Caller, uid: &str) -> bool {
+        let raft_group = self.ctx.raft_group_of(uid);
+        let is_rejected = self.ctx.has_lease(raft_group)
+            && self.replicas.get(raft_group).is_some_and(|replica| is_being_erased(replica, uid));
+        if is_rejected {
+            self.ctx.log_rejection(Rejected::Connect, uid, "the user is being erased");
+            self.ctx.respond(caller, ShardResponse::Code(Code::AuthFail));
+        }
+        is_rejected
+    }
+
+    /// Returns the reply, unless the request was rejected or passed on.
+    fn serve_erasure(&mut self, incoming: Incoming<'_>, request: ErasureRequest) -> Option<Reply> {
+        let caller = incoming.0;
+        let reply = match request {
+            ErasureRequest::LedGroups => ErasureReply::LedGroups(self.groups_for_jobs()),
+            ErasureRequest::Status(uid) => {
+                let replica = self.leased(caller, self.ctx.raft_group_of(&uid))?;
+                let find = |prefix| records::get(replica, prefix, &uid);
+                ErasureReply::Status(find(RUNNING).or_else(|| find(DONE)))
+            }
+            ErasureRequest::List(raft_group) => list(self.leased(caller, raft_group)?),
+            ErasureRequest::Prune(raft_group) => {
+                let before_ms = self.ctx.change_time().quorum_ms.saturating_sub(DONE_MS);
+                let replica = self.leased(caller, raft_group)?;
+                if records::all(replica, DONE).all(|done| done.finished_ms >= Some(before_ms)) {
+                    return Some(Reply::Done);
+                }
+                self.propose_erasure(caller, raft_group, ErasureCommand::Prune { before_ms });
+                return None;
+            }
+            ErasureRequest::Write(raft_group, command) => {
+                self.propose_erasure(caller, raft_group, command);
+                return None;
+            }
+            ErasureRequest::Change(fence, change) => {
+                let replica = self.leased(caller, self.ctx.raft_group_of(&change.channel.id))?;
+                let Some(epoch_min) = records::sealed(replica, fence) else {
+                    Request::Change(Box::new(change)).serve(self, incoming);
+                    return None;
+                };
+                ErasureReply::Fenced { epoch_min }
+            }
+            ErasureRequest::Drain { raft_group, source } => {
+                self.leased(caller, raft_group)?;
+                let is_pending = self.changes.any(|change: &Change| {
+                    matches!(change.operation, Operation::Erase { .. })
+                        && self.ctx.raft_group_of(&change.actor) == source
+                        && self.ctx.raft_group_of(&change.channel.id) == raft_group
+                });
+                return Some(if is_pending { Reply::Failed(Failure::Busy) } else { Reply::Done });
+            }
+        };
+        Some(Reply::Erasure(Box::new(reply)))
+    }
+
+    fn propose_erasure(&mut self, caller: Caller, group: RaftGroupId, command: ErasureCommand) {
+        if let ErasureCommand::Start { uid, .. } | ErasureCommand::Finish { uid, .. } = &command
+            && !self.check_presence_complete(caller, uid)
+        {
+            return;
+        }
+        let commands = vec![Command::Erasure(Box::new(command))];
+        self.replicas.propose_for(&mut self.ctx, caller, group, commands);
+    }
+
+    /// The replica, if this shard holds its lease. Otherwise rejects the request.
+    fn leased(&mut self, caller: Caller, raft_group: RaftGroupId) -> Option<&Replica> {
+        let has_lease = check_lease(&mut self.ctx, caller, raft_group);
+        self.replicas.get(raft_group).filter(|_| has_lease)
+    }
+
+    fn groups_for_jobs(&self) -> Vec<(RaftGroupId, bool)> {
+        if self.ctx.draining || self.ctx.clock.is_unknown() {
+            return Vec::new();
+        }
+        let led = self.replicas.led(&self.ctx).filter(|(group, _)| *group != METADATA_GROUP);
+        led.map(|(group, replica)| (group, records::all(replica, RUNNING).next().is_some()))
+            .collect()
+    }
+}
+
+fn list(replica: &Replica) -> ErasureReply {
+    let mut erasures: Vec<Erasure> = records::all(replica, RUNNING).collect();
+    let running_count = erasures.len() as u64;
+    erasures.extend(records::all(replica, DONE));
+    let done_count = erasures.len() as u64 - running_count;
+    Erasure::keep_most_relevant(&mut erasures);
+    ErasureReply::List { running_count, done_count, erasures }
+}

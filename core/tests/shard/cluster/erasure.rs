@@ -1,0 +1,194 @@
+//! The erasure protocol: logins, fencing of stale jobs, and a uid that registers anew.
+
+use jindou_core::{
+    model::{
+        change::{CHANGES_FORMAT, Change, Operation},
+        channel_info::{List, ListChange},
+        erasure::{ErasureCommand, ErasureReply, ErasureRequest, ErasureStep, Fence},
+        id::{ChannelId, RaftGroupId, person_channel},
+        jwt::TokenGrant,
+    },
+    protocol::reason_code::Code,
+    request::{Failure, Reply, Request},
+    settings::Settings,
+};
+
+use crate::{nodes::Nodes, world::World};
+
+const GROUP_COUNT: u16 = 8;
+
+fn cluster() -> Nodes {
+    Nodes::new(&[2, 1, 3], 3, GROUP_COUNT)
+}
+
+fn group_of(id: &str) -> RaftGroupId {
+    RaftGroupId::of(id, GROUP_COUNT)
+}
+
+fn write(id: &str, command: ErasureCommand) -> Request {
+    Request::Erasure(ErasureRequest::Write(group_of(id), command).into())
+}
+
+fn start(keep_messages: bool) -> Request {
+    write("ann", ErasureCommand::Start { uid: "ann".into(), keep_messages })
+}
+
+fn claim() -> Request {
+    write("ann", ErasureCommand::Claim { epoch_min: 0 })
+}
+
+fn finish(epoch: u64) -> Request {
+    write("ann", ErasureCommand::Finish { epoch, uid: "ann".into() })
+}
+
+fn fence(epoch: u64) -> Fence {
+    Fence { source: group_of("ann"), epoch }
+}
+
+fn step(nodes: &mut Nodes, id: &str, epoch: u64, step: ErasureStep) -> Reply {
+    nodes.request_wait(0, id, write(id, ErasureCommand::Step(fence(epoch), step)))
+}
+
+fn erase_from_room(epoch: u64) -> Request {
+    let (channel, operation) =
+        (ChannelId::new("room", 2), Operation::Erase { keep_messages: false, after: 0 });
+    let change = Change { channel, actor: "ann".into(), notify: false, operation };
+    Request::Erasure(ErasureRequest::Change(fence(epoch), change).into())
+}
+
+fn fenced(epoch_min: u64) -> Reply {
+    Reply::Erasure(ErasureReply::Fenced { epoch_min }.into())
+}
+
+#[test]
+fn logins_and_tokens_are_refused_until_the_end_even_after_a_restart() {
+    let (token_auth, jwt_on, raft_group_count) = (true, true, GROUP_COUNT);
+    let mut world =
+        World::with(Settings { raft_group_count, token_auth, jwt_on, ..Settings::default() });
+    world.set_format(CHANGES_FORMAT);
+    let register =
+        Request::SetToken { uid: "ann".into(), device_flag: 0, device_level: 0, token: "t".into() };
+    world.request_wait("ann", register.clone());
+    assert_eq!(world.request_wait("ann", start(false)), Reply::Done);
+    world.restart();
+    world.set_format(CHANGES_FORMAT);
+    let (client, _) = world.try_connect("ann", "d", 0, "eyJhbGciOiJFUzI1NiJ9.e30.c2ln");
+    world.complete_token_check(Ok(TokenGrant { level: 0, until_ms: world.now.unix_ms + 60_000 }));
+    assert_eq!(world.take_output(client)[0]["error"]["code"], 2);
+    assert_eq!(world.request_wait("ann", register.clone()), Reply::Rejected(Code::Ban));
+
+    world.request_wait("ann", claim());
+    assert_eq!(world.request_wait("ann", finish(1)), Reply::Done);
+    assert_eq!(world.try_connect("ann", "d", 0, "t").1["error"]["code"], 2);
+    assert_eq!(world.request_wait("ann", register), Reply::Done);
+    assert_eq!(world.try_connect("ann", "d", 0, "t").1["result"]["reasonCode"], 1);
+}
+
+#[test]
+fn finished_erasure_is_forgotten_after_30_days() {
+    let mut world = World::new(1);
+    world.set_format(CHANGES_FORMAT);
+    for request in [start(false), claim(), finish(1)] {
+        world.request_wait("ann", request);
+    }
+    for (passed_ms, is_forgotten) in [(30 * 86_400_000 - 1_000, false), (2_000, true)] {
+        world.now.unix_ms += passed_ms;
+        world.request_wait("ann", Request::Erasure(ErasureRequest::Prune(group_of("ann")).into()));
+        let status = Request::Erasure(ErasureRequest::Status("ann".into()).into());
+        let none = Reply::Erasure(ErasureReply::Status(None).into());
+        assert_eq!(world.request_wait("ann", status) == none, is_forgotten);
+    }
+}
+
+#[test]
+fn stale_job_cannot_touch_a_new_registration() {
+    let mut nodes = cluster();
+    let sessions = [0, 1, 2].map(|node| nodes.connect_as(node, "ann", &node.to_string()));
+    nodes.request_wait(0, "ann", start(false));
+    assert!(sessions.iter().all(|session| nodes.closed.contains(session)));
+    for leader in [1, 2] {
+        nodes.lead(group_of("ann"), leader);
+        nodes.run();
+        nodes.request_wait(leader, "ann", claim());
+    }
+    assert_eq!(nodes.request_wait(1, "ann", finish(1)), fenced(0));
+    for _ in 0..2 {
+        assert_eq!(step(&mut nodes, "room", 2, ErasureStep::Seal), Reply::Done);
+    }
+    assert_eq!(nodes.request_wait(2, "ann", finish(2)), Reply::Done);
+
+    nodes.create_group("room", &["ann"]);
+    let ann = nodes.connect(0, "ann");
+    for epoch in [1, 2] {
+        let (channel, uid) = (ChannelId::new("room", 2), "ann".into());
+        let unlist = ErasureStep::Unlist { channel, list: List::Members, uid };
+        assert_eq!(step(&mut nodes, "room", 1, ErasureStep::Seal), fenced(3));
+        assert_eq!(step(&mut nodes, "room", epoch, unlist), fenced(3));
+        assert_eq!(nodes.request_wait(1, "room", erase_from_room(epoch)), fenced(3));
+        assert_eq!(nodes.request_wait(1, "ann", finish(epoch)), fenced(0));
+    }
+    assert_eq!(nodes.send_wait(ann, "room", 2, "1"), (1, 1));
+    assert!(nodes.replicas_agree());
+}
+
+#[test]
+fn drain_waits_for_a_change_that_preceded_the_seal() {
+    let mut world = World::new(2);
+    world.set_format(CHANGES_FORMAT);
+    world.api_send("ann", ChannelId::new("room", 2), "1");
+    world.hold_reads = true;
+    world.request("room", erase_from_room(1));
+    world.run();
+    let drain = ErasureRequest::Drain { raft_group: group_of("room"), source: group_of("ann") };
+    let drain = Request::Erasure(drain.into());
+    assert_eq!(world.request_wait("room", drain.clone()), Reply::Failed(Failure::Busy));
+    world.release_reads();
+    assert_eq!(world.request_wait("room", drain), Reply::Done);
+}
+
+#[test]
+fn repeated_start_restarts_only_to_delete_kept_messages() {
+    for (first, second, expected) in
+        [(true, true, Reply::Done), (false, true, Reply::Done), (true, false, fenced(0))]
+    {
+        let mut world = World::new(1);
+        world.set_format(CHANGES_FORMAT);
+        for request in [start(first), claim(), start(second)] {
+            world.request_wait("ann", request);
+        }
+        assert_eq!(world.request_wait("ann", finish(1)), expected);
+    }
+}
+
+#[test]
+fn next_direct_message_recreates_a_detached_conversation() {
+    let mut nodes = cluster();
+    let (bob, id) = (nodes.connect(1, "bob"), person_channel("ann", "bob"));
+    let positions = |nodes: &mut Nodes| {
+        let reply = nodes.request_wait(0, "ann", Request::Conversations { uid: "ann".into() });
+        let Reply::Conversations(rows) = reply else { panic!("{reply:?}") };
+        rows.iter().map(|(_, row)| row.read_to).collect::<Vec<u64>>()
+    };
+    nodes.send_wait(bob, "ann", 1, "1");
+    let channel = ChannelId::new(&*id, 1);
+    step(&mut nodes, &id, 1, ErasureStep::Detach { channel: channel.clone(), uid: "ann".into() });
+    let unlist = ErasureStep::Unlist { channel, list: List::Recipients, uid: "ann".into() };
+    step(&mut nodes, &id, 1, unlist);
+    assert!(positions(&mut nodes).is_empty());
+    nodes.send_wait(bob, "ann", 1, "2");
+    assert_eq!(positions(&mut nodes), [1]);
+    assert!(nodes.replicas_agree());
+}
+
+#[test]
+fn clearing_own_lists_revokes_send_permits() {
+    let mut nodes = Nodes::with(&[2, 1, 3], 3, GROUP_COUNT, |s| s.person_allow_off = false);
+    let (channel, uids) = (ChannelId::new("ann", 1), vec!["bob".into()]);
+    let clear = ErasureStep::ClearLists { channel: channel.clone() };
+    let allow = Request::ChangeList { channel, list: List::Allow, change: ListChange::Add, uids };
+    nodes.request_wait(0, "ann", allow);
+    let bob = nodes.connect(1, "bob");
+    assert_eq!(["1", "2"].map(|number| nodes.send_wait(bob, "ann", 1, number).0), [1, 1]);
+    assert_eq!(step(&mut nodes, "ann", 1, clear), Reply::Done);
+    assert_eq!(nodes.send_wait(bob, "ann", 1, "3").0, 13);
+}

@@ -1,0 +1,186 @@
+//! Retention policies, expiry and user erasure on three nodes, one of which has a wrong clock.
+
+use jindou_core::model::id::RaftGroupId;
+use jindou_testkit::{
+    TEST_TIMEOUT,
+    api::Api,
+    client::{Channel, Client, Login, LoginError, Transport},
+    eventually, http,
+    node::Node,
+    shim,
+};
+use serde_json::{Value, json};
+
+use crate::harness::TestCluster;
+
+const TOMBSTONE: &str = r#"{"type":1006,"content":""}"#;
+
+/// The first `slow_count` nodes live in 1970.
+fn start(slow_count: usize) -> TestCluster {
+    let mut cluster = TestCluster::new(3);
+    cluster.set_init_nodes(&[0, 1, 2]);
+    for (index, node) in cluster.0.iter_mut().enumerate() {
+        node.set("WK_RETENTION_INTERVAL", "300ms");
+        node.set("WK_RETENTION_EXPIREON", "true");
+        node.set("WK_TOKENAUTHON", "true");
+        node.set("WK_CLUSTER_GROUPCOUNT", "4");
+        if index < slow_count {
+            node.set("LD_PRELOAD", shim::library("clock").to_str().unwrap());
+        }
+    }
+    cluster.launch_all();
+    cluster
+}
+
+/// A write that is retried through leader changes.
+fn post(api: &Api, path: &str, body: &Value) {
+    eventually(&format!("{path} {body}"), || api.try_post_json(path, body).ok());
+}
+
+fn get(api: &Api, path: &str) -> Value {
+    eventually(path, || api.try_get_json(path).ok())
+}
+
+fn get_manager(node: &Node, path: &str) -> Value {
+    let guest = json!({"username": "guest", "password": "guest"});
+    eventually(path, || {
+        let login = Api::new(node.manager()).try_post_json("/manager/login", &guest).ok()?;
+        let token = login["token"].as_str()?;
+        let head = format!(
+            "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: Bearer {token}\r\n\r\n"
+        );
+        let reply = http::exchange(TEST_TIMEOUT, &node.manager(), head.as_bytes()).ok()?;
+        (reply.status == 200).then(|| reply.json())
+    })
+}
+
+/// One channel in each Raft group.
+fn rooms(api: &Api) -> [Channel; 4] {
+    [0, 1, 2, 3].map(|group| {
+        let mut ids = (0..).map(|n| format!("room{n}"));
+        let id = ids.find(|id| RaftGroupId::of(id, 4).0 == group).unwrap();
+        let body =
+            json!({"channel_id": id, "channel_type": 2, "subscribers": ["ann", "bob", "cat"]});
+        post(api, "/channel", &body);
+        Channel::group(&id)
+    })
+}
+
+fn send(api: &Api, from: &str, to: &Channel, text: &str, expire: u32) {
+    let mut body = Api::message(from, to, text, text.as_bytes());
+    body["expire"] = expire.into();
+    post(api, "/message/send", &body);
+}
+
+fn texts(api: &Api, channel: &Channel) -> Vec<String> {
+    let history = eventually("a read", || api.try_history("bob", channel, 1).ok());
+    history.iter().map(|message| String::from_utf8_lossy(&message.payload).into()).collect()
+}
+
+fn await_texts(api: &Api, channel: &Channel, expected: &[&str]) {
+    let what = format!("{expected:?} in {}", channel.id);
+    eventually(&what, || (texts(api, channel) == expected).then_some(()));
+}
+
+#[test]
+fn policies_and_expiry_are_on_time_despite_a_slow_clock() {
+    let cluster = start(1);
+    let (api, other) = (cluster.0[1].api(), cluster.0[2].api());
+    let rooms = rooms(&api);
+    for room in &rooms {
+        for (text, expire) in [("first", 0), ("brief", 1), ("lasting", 3_600)] {
+            send(&api, "ann", room, text, expire);
+        }
+    }
+    let [exempt, aged, ..] = &rooms;
+    let mut command = Api::message("ann", aged, "command", b"command");
+    command["header"] = json!({"sync_once": 1});
+    post(&api, "/message/send", &command);
+    let commands = Channel::group(&format!("{}____cmd", aged.id));
+    let set_policy = |room: &Channel, field: &str, value: u64| {
+        let body = json!({"channel_id": room.id, "channel_type": 2, field: value});
+        post(&api, "/channel/retention", &body);
+        get(&other, &format!("/channel/retention?channel_id={}&channel_type=2", room.id))
+    };
+    let own = set_policy(exempt, "max_count", 0);
+    assert_eq!(own, json!({"max_age": 0, "max_count": 0, "inherit": 0}));
+    let preview = get_manager(&cluster.0[1], "/manager/retention/preview?max_age=3600&max_count=2");
+    assert_eq!((&preview["message_count"], &preview["complete"]), (&json!(3), &json!(true)));
+
+    let policy = json!({"max_age": 3_600, "max_count": 2});
+    post(&api, "/cluster/retention", &policy);
+    assert_eq!(get(&other, "/cluster/retention"), policy);
+    rooms[1..].iter().for_each(|room| await_texts(&other, room, &[TOMBSTONE, "lasting"]));
+    await_texts(&other, exempt, &["first", TOMBSTONE, "lasting"]);
+    assert_eq!(texts(&other, &commands), ["command"]);
+
+    let inherited = set_policy(exempt, "inherit", 1);
+    assert_eq!(inherited, json!({"max_age": 3_600, "max_count": 2, "inherit": 1}));
+    set_policy(aged, "max_age", 1);
+    await_texts(&other, exempt, &[TOMBSTONE, "lasting"]);
+    await_texts(&other, aged, &[]);
+    await_texts(&other, &commands, &[]);
+}
+
+#[test]
+fn erasure_survives_a_kill_and_a_fast_clock_removes_nothing() {
+    let mut cluster = start(2);
+    let api = cluster.0[0].api();
+    let (rooms, chat) = (rooms(&api), Channel::person("ann"));
+    post(&api, "/cluster/retention", &json!({"max_age": 3_600}));
+    for room in &rooms {
+        ["ann", "bob", "cat"].into_iter().for_each(|uid| send(&api, uid, room, uid, 3_600));
+    }
+    send(&api, "ann", &Channel::person("bob"), "hello", 0);
+    let register = json!({"uid": "ann", "token": "secret", "device_flag": 0, "device_level": 0});
+    let leave = json!({"channel_id": rooms[0].id, "channel_type": 2, "subscribers": ["ann"]});
+    let deny = |owner, uid| json!({"channel_id": owner, "channel_type": 1, "uids": [uid]});
+    post(&api, "/user/token", &register);
+    post(&api, "/channel/subscriber_remove", &leave);
+    post(&api, "/channel/blacklist_add", &deny("ann", "eve"));
+    post(&api, "/channel/blacklist_add", &deny("eve", "ann"));
+    post(&api, "/user/update_plugin_no", &json!({"uid": "ann", "plugin_no": "bot"}));
+    let members = format!("/cluster/channels/{}/2/subscribers", rooms[1].id);
+    let traces = [
+        ("/cluster/users", "ann"),
+        ("/cluster/devices", "ann"),
+        ("/cluster/conversations?uid=ann", "ann"),
+        ("/cluster/channels/ann/1/denylist", "eve"),
+        ("/plugin/bind", "ann"),
+        (&members, "ann"),
+    ];
+    let lists = |api: &Api, (path, uid)| get(api, path).to_string().contains(&format!("\"{uid}\""));
+    assert_eq!(traces.map(|trace| lists(&api, trace)), [true; 6]);
+    assert_eq!(get(&api, "/user/erase?uid=ann")["state"], "none");
+
+    let slot = usize::from(RaftGroupId::of("ann", 64).0);
+    let leader = eventually("a leader", || cluster.info(0)["slots"][slot]["leader"].as_u64());
+    let leader = usize::try_from(leader).unwrap() - 1;
+    let survivor = (leader + 1) % 3;
+    let login = Login::new("ann", Transport::Tcp).device("phone", 0).token("secret");
+    let mut session = eventually("a login", || Client::login(&cluster.0[survivor], &login).ok());
+    post(&api, "/user/erase", &json!({"uid": "cat", "keep_messages": 1}));
+    post(&api, "/user/erase", &json!({"uid": "ann"}));
+    cluster.0[leader].kill();
+    session.closed();
+
+    let (node, api) = (&cluster.0[survivor], cluster.0[survivor].api());
+    for path in ["/user/erase?uid=ann", "/user/erase?uid=cat"] {
+        eventually(path, || (get(&api, path)["state"] == "done").then_some(()));
+    }
+    assert_eq!(traces.map(|trace| lists(&api, trace)), [false; 6]);
+    assert!(lists(&api, ("/cluster/channels/eve/1/denylist", "ann")));
+    rooms.iter().for_each(|room| assert_eq!(texts(&api, room), [TOMBSTONE, "bob", "cat"]));
+    assert_eq!(texts(&api, &chat), [TOMBSTONE]);
+    let erasures = get_manager(node, "/manager/erasures");
+    assert_eq!(erasures["done_count"], 2);
+    assert_eq!(erasures["data"][0]["groups_done"], erasures["group_count"]);
+
+    eventually("a rejected login", || {
+        (Client::login(node, &login).err() == Some(LoginError::Reason(2))).then_some(())
+    });
+    post(&api, "/user/token", &register);
+    eventually("a login", || Client::login(node, &login).ok());
+    send(&api, "bob", &chat, "welcome", 0);
+    assert_eq!(eventually("the conversation", || api.conversation("ann", "bob"))["unread"], 1);
+}
