@@ -369,6 +369,8 @@ fn serve(
         if parts.api.generates_manager_token {
             drop(Runtime::spawn(admin.ensure_manager_token()));
         }
+        let (control, storage) = (control.clone(), parts.storage.clone());
+        drop(Runtime::spawn(async move { control.sync_purge_switch(&storage).await }));
     }
     spawn_jobs(id, api.clone());
     parts.webhooks.attach_unread_counter(handle, id, &api);

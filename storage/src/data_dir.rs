@@ -9,6 +9,7 @@
 //!        *.synced   sync markers: the last fsynced commit of each database
 //!        install/   incoming snapshots
 //!        purge.pending   removed content may still be in a file (`purge/removals.rs`)
+//!        purge.enabled   this node has removed content
 //!        scrub.progress, before-repair-*/     see `disk/scrub.rs`, `salvage/swap.rs`
 //! ```
 //!

@@ -138,6 +138,16 @@ impl Storage {
         self.removals.age()
     }
 
+    /// Whether this node has ever removed content, or [`Self::enable_purge`] was called.
+    pub fn is_purge_enabled(&self) -> bool {
+        self.removals.is_enabled()
+    }
+
+    /// Reports that the cluster has removed content, which snapshots may have replaced here.
+    pub fn enable_purge(&self) {
+        self.removals.enable();
+    }
+
     /// Durably deletes the log of a closed Raft group, except for its vote.
     pub fn reset_log(&self, group: u16, done: Done) {
         self.log.reset(group, done);

@@ -38,6 +38,7 @@ const COMPONENTS: &[(&str, &[&str])] = &[
     ("system_accounts", &["replica", "delivery"]),
     ("channel", &["cache", "replica", "system_accounts"]),
     ("webhook", &["cache", "replica", "presence"]),
+    ("changes", &["cache", "replica", "delivery"]),
 ];
 
 /// Returns unlisted components, and dependencies that the table does not allow.

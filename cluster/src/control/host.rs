@@ -6,7 +6,10 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use jindou_core::{
     effect::{Now, RemoteTarget},
-    model::{cluster_time::ClusterTime, id::{NodeId, ShardId}},
+    model::{
+        cluster_time::ClusterTime,
+        id::{NodeId, ShardId},
+    },
     request::{Reply, Request, Target},
 };
 

@@ -26,6 +26,8 @@ pub const LOGIN_KEY: &str = "jwt_secret";
 pub const MANAGER_TOKEN: &str = "manager_token";
 /// The key of the eight-byte content epoch.
 pub(crate) const CONTENT_EPOCH_KEY: &str = "cluster/content_epoch";
+/// Exists once any node has removed content.
+pub(crate) const PURGE_KEY: &str = "cluster/purge";
 /// Key prefix for members, followed by the node ID.
 const NODE_PREFIX: &str = "node/";
 /// Key prefix for nodes that an operator has removed.
@@ -73,6 +75,8 @@ pub struct Metadata {
     pub manager_token: Option<Bytes>,
     /// Whether any retention policy has had a `max_age`.
     pub has_age_limit: bool,
+    /// Whether any node has removed content.
+    pub has_removals: bool,
     /// Manager logouts, by key.
     pub logouts: BTreeMap<String, Bytes>,
     /// The entry format that all nodes can read; 0 means the first.
@@ -121,6 +125,7 @@ impl Metadata {
                     value.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
             }
             AGE_LIMIT_KEY => self.has_age_limit = !value.is_empty(),
+            PURGE_KEY => self.has_removals = !value.is_empty(),
             LOGIN_KEY => self.login_key = Some(value.clone()).filter(|key| !key.is_empty()),
             MANAGER_TOKEN => self.manager_token = Some(value.clone()).filter(|key| !key.is_empty()),
             _ if key.starts_with(LOGOUT_PREFIX) => {
@@ -238,6 +243,7 @@ impl SharedMetadata {
                     manager_token,
                     logouts: own.logouts,
                     has_age_limit: own.has_age_limit,
+                    has_removals: own.has_removals,
                     ..provisional
                 };
             }

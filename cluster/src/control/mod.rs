@@ -33,6 +33,7 @@ mod log_line;
 pub mod message;
 pub mod metadata;
 mod node_record;
+mod purge_switch;
 mod quorum_status;
 mod reconcile;
 pub(crate) mod recovery;

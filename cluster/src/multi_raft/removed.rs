@@ -21,8 +21,12 @@ const PURGE_DIVISOR: u32 = 32;
 
 impl Groups {
     /// Starts deleting a replica that has been closed for `delay`. Call it periodically while all
-    /// groups are available; otherwise a forced recovery may need the data.
+    /// groups are available; otherwise a forced recovery may need the data. Does nothing in a
+    /// cluster that has never removed content.
     pub fn delete_removed_replicas(&self, storage: &Arc<Storage>, delay: Duration) {
+        if !storage.is_purge_enabled() {
+            return;
+        }
         let is_due = |id: GroupId, closed_ms| {
             let is_awaited = self.0.storage.log.purge_target(id.0).is_some();
             let delay = if is_awaited { delay / PURGE_DIVISOR } else { delay };

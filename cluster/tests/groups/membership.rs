@@ -458,6 +458,7 @@ fn removed_replica_is_deleted_and_can_be_added_again() {
         cluster.set_voters(&[1, 2]).await;
         let is_empty = |id| {
             let NodeStorage::Disk(_, Some(storage)) = &cluster.stores[&id] else { panic!() };
+            storage.enable_purge();
             cluster.nodes[&id].groups.delete_removed_replicas(storage, Duration::ZERO);
             let opened = wait(|done| storage.state().open_raft_group(RAFT_GROUP, done));
             // The deletion holds the storage until it has finished.

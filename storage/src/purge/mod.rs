@@ -178,7 +178,7 @@ impl Purger<'_> {
 
     fn reclaim_if_due(&mut self, pacer: &Pacer) {
         let totals = self.removals.totals();
-        if totals == self.reclaimed || pacer.is_stopped() {
+        if totals == self.reclaimed || !self.removals.is_enabled() || pacer.is_stopped() {
             return;
         }
         let size = self.partitions.iter().map(StatePurge::size).sum();

@@ -2,12 +2,17 @@
 //!
 //! The empty file `purge.pending` is durable before the first of them is committed, and exists
 //! until all are purged. Its modification time is that of the oldest.
+//!
+//! Nothing is purged until the cluster has removed content. `purge.enabled` records that this node has.
 
 use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, OnceLock},
+    sync::{
+        Mutex, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     thread::{self, Thread},
     time::{Duration, Instant, SystemTime},
 };
@@ -17,6 +22,7 @@ use jindou_core::model::row::Row;
 use crate::{data_dir::sync_dir, mutex::lock};
 
 const MARKER_FILE: &str = "purge.pending";
+const ENABLED_FILE: &str = "purge.enabled";
 
 /// Totals since startup. What an earlier process left counts as one of each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +46,7 @@ pub struct Removals {
     /// Locked during file operations, so that readers of `state` never wait for the disk.
     root: Mutex<Option<PathBuf>>,
     state: Mutex<State>,
+    is_enabled: AtomicBool,
     waiter: OnceLock<Thread>,
 }
 
@@ -61,6 +68,12 @@ pub(crate) fn removed_by(rows: &[Row]) -> Option<u64> {
     counts.reduce(u64::saturating_add)
 }
 
+fn create_marker(root: Option<&Path>, name: &str) -> io::Result<()> {
+    let Some(root) = root else { return Ok(()) };
+    File::create(root.join(name))?.sync_all()?;
+    sync_dir(root)
+}
+
 impl Removals {
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
         let mut state = State::default();
@@ -75,16 +88,39 @@ impl Removals {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             Err(e) => return Err(e),
         }
+        let is_enabled = root.join(ENABLED_FILE).try_exists()?.into();
         let root = Mutex::new(Some(root.to_owned()));
-        Ok(Self { root, state: Mutex::new(state), waiter: OnceLock::new() })
+        Ok(Self { root, state: Mutex::new(state), is_enabled, waiter: OnceLock::new() })
     }
 
     /// Called by a state thread before it commits a removal.
     pub(crate) fn record(&self, deleted_messages: u64) -> io::Result<()> {
-        let (root, is_first) = (lock(&self.root), self.age().is_none());
-        if is_first && let Some(root) = &*root {
-            File::create(root.join(MARKER_FILE))?.sync_all()?;
-            sync_dir(root)?;
+        if !self.is_enabled() {
+            create_marker(lock(&self.root).as_deref(), ENABLED_FILE)?;
+            self.enable();
+        }
+        self.record_pending(deleted_messages)
+    }
+
+    /// A snapshot may lack any number of the old rows, or none, so it does not enable purging.
+    pub(crate) fn record_install(&self) -> io::Result<()> {
+        self.record_pending(1)
+    }
+
+    pub(crate) fn enable(&self) {
+        self.is_enabled.store(true, Ordering::SeqCst);
+        self.waiter.get().inspect(|waiter| waiter.unpark());
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::SeqCst)
+    }
+
+    fn record_pending(&self, deleted_messages: u64) -> io::Result<()> {
+        let root = lock(&self.root);
+        let is_first = lock(&self.state).oldest.is_none();
+        if is_first {
+            create_marker(root.as_deref(), MARKER_FILE)?;
         }
         let State { oldest, uncovered, totals } = &mut *lock(&self.state);
         oldest.get_or_insert_with(Instant::now);
@@ -97,7 +133,7 @@ impl Removals {
 
     /// The age of the oldest unpurged removal.
     pub(crate) fn age(&self) -> Option<Duration> {
-        lock(&self.state).oldest.map(|at| at.elapsed())
+        lock(&self.state).oldest.filter(|_| self.is_enabled()).map(|at| at.elapsed())
     }
 
     pub(super) fn totals(&self) -> Totals {
@@ -156,8 +192,19 @@ mod tests {
     }
 
     #[test]
+    fn snapshot_install_is_purged_only_once_enabled() {
+        let dir = crate::tests::small_dir();
+        Removals::open(dir.path()).unwrap().record_install().unwrap();
+        let removals = Removals::open(dir.path()).unwrap();
+        assert_eq!(removals.age(), None);
+        removals.enable();
+        assert!(removals.age().is_some());
+    }
+
+    #[test]
     fn restart_does_not_postpone_the_purge() {
         let (dir, hour) = (crate::tests::small_dir(), Duration::from_hours(1));
+        Removals::open(dir.path()).unwrap().record(0).unwrap();
         let marker = File::create(dir.path().join(MARKER_FILE)).unwrap();
         marker.set_modified(SystemTime::now() - 2 * hour).unwrap();
         assert!(Removals::open(dir.path()).unwrap().age() > Some(hour));

@@ -251,7 +251,7 @@ impl StateWriter {
         match request {
             Request::Persist { rows, removed, size, from } => {
                 if let Some(deleted_messages) = removed {
-                    self.record_removal(deleted_messages);
+                    self.record_removal(|removals| removals.record(deleted_messages));
                 }
                 self.reports.push((from, size));
                 self.commit_at.get_or_insert_with(|| Instant::now() + BATCH_DELAY);
@@ -342,8 +342,7 @@ impl StateWriter {
 
     /// Advances a snapshot install, and serves the deferred requests when it completes.
     fn step_install(&mut self) {
-        // The snapshot may lack any of the old rows. Their number is unknown.
-        self.record_removal(1);
+        self.record_removal(Removals::record_install);
         let failure = self.failure.clone().or_else(|| self.alarm.raised().cloned());
         let replaced = match failure {
             Some(failure) => Err(failure),

@@ -49,8 +49,11 @@ impl StateWriter {
     }
 
     /// Must precede the commit of a removal.
-    pub(super) fn record_removal(&mut self, deleted_messages: u64) {
-        if let Err(e) = self.removals.record(deleted_messages) {
+    pub(super) fn record_removal(
+        &mut self,
+        record: impl FnOnce(&super::Removals) -> std::io::Result<()>,
+    ) {
+        if let Err(e) = record(&self.removals) {
             self.poison(&format!("failed to record a pending purge: {e}"));
         }
     }

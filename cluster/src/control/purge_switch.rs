@@ -1,0 +1,25 @@
+//! Enables purging on all nodes once one has removed content. The others may hold that content in a
+//! replica that was moved away, or that caught up by snapshot.
+
+use std::time::Duration;
+
+use jindou_storage::Storage;
+
+use crate::control::{Control, metadata::PURGE_KEY};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Control {
+    /// Runs on the first shard until purging is enabled for the cluster.
+    pub async fn sync_purge_switch(&self, storage: &Storage) {
+        while !self.metadata().read(|all| all.has_removals) {
+            if storage.is_purge_enabled()
+                && let Err(reason) = self.write(vec![(PURGE_KEY.to_owned(), vec![1])], true).await
+            {
+                tracing::debug!(%reason, "failed to enable purging in the cluster; retrying");
+            }
+            self.sleep(POLL_INTERVAL).await;
+        }
+        storage.enable_purge();
+    }
+}
