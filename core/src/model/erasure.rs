@@ -3,7 +3,7 @@
 //! The user's Raft group holds an [`Erasure`]. Its leader claims a batch of them under a new epoch
 //! and visits every Raft group in a fixed order. It seals each group against that epoch and all
 //! earlier ones before it records the visit. Once an erasure is done, a delayed request or a deposed
-//! leader therefore cannot touch a user who has registered the uid anew.
+//! leader therefore cannot touch a user who has registered the uid again.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

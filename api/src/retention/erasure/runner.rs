@@ -20,7 +20,7 @@ use crate::{backend::plugin::prefix_of, retention::job::Job, state::ApiState};
 const SETTLE_MS: u64 = 5_000;
 /// The channels that are changed concurrently.
 const CHANNELS_IN_FLIGHT: usize = 8;
-/// A batch is claimed anew after a request has failed this often.
+/// A batch is claimed again after a request has failed this often.
 const ATTEMPTS_MAX: u32 = 5;
 /// The first backoff, which doubles.
 const BACKOFF_MS: u64 = 50;

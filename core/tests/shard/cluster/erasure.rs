@@ -1,4 +1,4 @@
-//! The erasure protocol: logins, fencing of stale jobs, and a uid that registers anew.
+//! The erasure protocol: logins, fencing of stale jobs, and a uid that registers again.
 
 use jindou_core::{
     model::{
