@@ -52,7 +52,6 @@ pub use crate::{
         probe::{DriverChoice, DriverKind, Probe, ProbeError, probe},
         shard_thread::{ShardContext, ShardError, Shards, ShardsSettings, start},
         shutdown::Stop,
-        timer_alignment::aligned_delay_ms,
         uring_size::UringSize,
         wake::ShardWaker,
     },

@@ -16,13 +16,13 @@ use jindou_core::{
     model::id::{LogId, RaftGroupId, ShardId},
     settings::Settings,
     shard::{METADATA_GROUP, Shard},
+    util::timer_alignment::aligned_delay_ms,
 };
 use jindou_integrations::{
     datasource::Datasource, hooks::Hooks, jwt::JwtService, webhook::Webhooks,
 };
 use jindou_net::{
     Admission, ClientTls, Driver, Handle, HttpSettings, Machine, ShardAffinity, ShardContext,
-    aligned_delay_ms,
 };
 use jindou_storage::{Storage, completions};
 

@@ -38,7 +38,7 @@ impl Job<'_> {
         Ok(groups)
     }
 
-    /// Waits for the next poll. Aligned to the wall clock, it shares a wakeup with the Raft tick.
+    /// Waits for the next poll. Aligned to the wall clock, it shares a wakeup with the status polls.
     pub(super) async fn idle(self) {
         let period_ms = (self.api.settings.retention_interval_ms / 2).clamp(1, POLL_MS);
         (self.sleep)(period_ms - self.api.node.now().unix_ms.unsigned_abs() % period_ms).await;

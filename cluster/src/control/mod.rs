@@ -46,6 +46,7 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 use jindou_core::{
     effect::RemoteTarget,
     model::id::{NodeId, RaftGroupId, ShardId},
+    util::timer_alignment::aligned_delay_ms,
 };
 use openraft::AsyncRuntime;
 
@@ -149,6 +150,14 @@ impl Control {
     /// Sleeps on this shard's runtime.
     pub async fn sleep(&self, time: Duration) {
         Runtime::sleep(time).await;
+    }
+
+    /// Sleeps for at most `period`, aligned to the wall clock. The polls of all nodes then reach a
+    /// shard together, instead of each waking it.
+    pub async fn sleep_aligned(&self, period: Duration) {
+        let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+        let delay_ms = aligned_delay_ms(period_ms, self.host().now().unix_ms);
+        self.sleep(Duration::from_millis(delay_ms)).await;
     }
 
     /// Whether this node belongs to a cluster.

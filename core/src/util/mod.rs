@@ -1,9 +1,10 @@
-//! Small utilities: deterministic maps, histograms, prefetching, log throttling and secret
-//! comparison.
+//! Small utilities: deterministic maps, histograms, prefetching, log throttling, timer alignment
+//! and secret comparison.
 
 pub mod histogram;
 pub mod map;
 pub(crate) mod prefetch;
 pub mod rejection_log;
 pub mod secret;
+pub mod timer_alignment;
 pub mod warning;

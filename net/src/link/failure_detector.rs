@@ -8,10 +8,10 @@ use std::{
 use jindou_core::{
     effect::{Now, PeerState},
     model::id::NodeId,
+    util::timer_alignment::aligned_delay_ms,
 };
 
 use super::{Inner, peer::Bundle};
-use crate::aligned_delay_ms;
 
 /// A tick delayed to this many periods times out no peer, because pongs may be waiting unread.
 const LATE_COUNT: u64 = 3;

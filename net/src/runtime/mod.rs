@@ -9,7 +9,6 @@ pub(crate) mod rt;
 pub(crate) mod shard_thread;
 pub(crate) mod shutdown;
 mod timer;
-pub(crate) mod timer_alignment;
 pub(crate) mod uring_size;
 pub(crate) mod wake;
 mod yielder;

@@ -40,7 +40,11 @@ impl ClusterAdmin {
                 let _ = serving.send(());
             }
             backoff = (2 * backoff).min(UNHEALTHY_INTERVAL);
-            control.sleep(if unavailable.is_empty() { HEALTHY_INTERVAL } else { backoff }).await;
+            if unavailable.is_empty() {
+                control.sleep_aligned(HEALTHY_INTERVAL).await;
+            } else {
+                control.sleep(backoff).await;
+            }
         }
     }
 }

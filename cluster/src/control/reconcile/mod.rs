@@ -86,7 +86,11 @@ impl Control {
             } else {
                 self.reconcile_own_entry(&mut warnings).await
             };
-            self.sleep(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }).await;
+            if is_busy {
+                self.sleep(BUSY_INTERVAL).await;
+            } else {
+                self.sleep_aligned(IDLE_INTERVAL).await;
+            }
         }
     }
 
@@ -124,7 +128,7 @@ impl Control {
             // start.
             let lasts = std::mem::replace(&mut was_missing, missing.is_some());
             self.host().set_quorum_loss(missing.filter(|_| lasts));
-            self.sleep(IDLE_INTERVAL).await;
+            self.sleep_aligned(IDLE_INTERVAL).await;
         }
     }
 

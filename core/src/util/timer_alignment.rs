@@ -23,6 +23,19 @@ mod tests {
     }
 
     #[test]
+    fn polls_converge_on_whole_seconds_despite_their_duration() {
+        for (period_ms, work_ms) in [(1_000, 1), (1_000, 40), (2_000, 40)] {
+            let fire = |at_ms: i64, _| {
+                let done_ms = at_ms + work_ms;
+                done_ms + aligned_delay_ms(period_ms, done_ms).cast_signed()
+            };
+            for start_ms in 0..2_000 {
+                assert_eq!((0..20).fold(start_ms, fire) % 1_000, 0, "{period_ms} {start_ms}");
+            }
+        }
+    }
+
+    #[test]
     fn delay_stays_within_a_tenth_of_period() {
         for unix_ms in (-300..300).chain([i64::MIN, i64::MAX]) {
             let pauses_ms = [0, 5, 150].map(|period_ms| aligned_delay_ms(period_ms, unix_ms));
