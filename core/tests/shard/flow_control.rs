@@ -465,6 +465,29 @@ fn g18_a_connection_beyond_its_share_is_paused_and_loses_nothing() {
 }
 
 #[test]
+fn g18_up_to_four_shards_divide_the_smallest_send_window() {
+    // With its overhead, a send takes 4 KiB of the window.
+    const PAYLOAD_SIZE: usize = 4_096 - 256;
+    for (shards, window_kib) in [(1, 1_024), (2, 512), (4, 256), (8, 256)] {
+        let mut nodes = Nodes::with(&[shards; 3], 3, 8, |_| {});
+        nodes.create_group("g", &["writer"]);
+        let writer = nodes.connect(0, "writer");
+        nodes.hold_commits = true;
+        let numbers: Vec<String> = (0..window_kib / 4).map(|n: usize| n.to_string()).collect();
+        for number in &numbers {
+            assert!(nodes.paused.is_empty(), "{shards} shards: paused after {number} sends");
+            nodes.send_large(writer, "g", number, PAYLOAD_SIZE);
+            nodes.turn(usize::MAX);
+        }
+        assert_eq!(nodes.paused, [writer].into(), "{shards} shards");
+        nodes.release_commits();
+        nodes.advance(500);
+        assert!(nodes.paused.is_empty(), "{shards} shards");
+        assert_eq!(nodes.stored(&ChannelId::new("g", 2)), numbers);
+    }
+}
+
+#[test]
 fn g18_unacknowledged_recvs_are_retransmitted_in_slices() {
     let mut group = Group::new(300, |_| {});
     group.send(300);
