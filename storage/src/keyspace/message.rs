@@ -84,6 +84,11 @@ pub(crate) fn id_of(value: &[u8]) -> Option<i64> {
     Cursor::new(value.get(1..)?).i64()
 }
 
+/// Whether a single message's value has a revision.
+pub(crate) fn is_revised(value: &[u8]) -> bool {
+    value.first() == Some(&REVISED)
+}
+
 /// Upper bound on the value size without a revision: 23 fixed bytes, four lengths of up to five
 /// bytes, the strings and the payload.
 pub(crate) fn encoded_size_max(message: &Message) -> usize {

@@ -24,6 +24,11 @@ use crate::{
 
 type Result<T> = std::result::Result<T, StorageError>;
 
+/// A run is split once more than one in this many of its messages have been changed.
+const SPLIT_RATIO: usize = 6;
+/// Messages per part of a split run.
+const PART_COUNT_MAX: usize = 8;
+
 #[derive(Default)]
 pub(super) struct Rewrites {
     channels: BTreeMap<(RaftGroupId, ChannelId), ChannelRewrite>,
@@ -145,9 +150,19 @@ impl ChannelRewrite {
         let new: Vec<_> =
             kept.map(|&(seq, old)| (seq, self.replacement(seq, old).unwrap_or(old))).collect();
         if new != old {
-            pack(prefix, new.iter().copied(), changes);
+            repack(prefix, &old, &new, changes);
         }
         Ok(last)
+    }
+}
+
+/// Splits a run that keeps changing, because each change compresses and journals all of it, and
+/// leaves a version that reads step over. Other runs stay whole, which is faster to page through.
+fn repack(prefix: &[u8], old: &[(u64, &[u8])], new: &[(u64, &[u8])], changes: &mut Vec<Change>) {
+    let revised = old.iter().filter(|(_, value)| message::is_revised(value)).count();
+    let count_max = if revised * SPLIT_RATIO > old.len() { PART_COUNT_MAX } else { usize::MAX };
+    for part in new.chunks(count_max) {
+        pack(prefix, part.iter().copied(), changes);
     }
 }
 
@@ -157,4 +172,33 @@ fn delete(table: Table, rows: fjall::Iter, changes: &mut Vec<Change>) -> Result<
         changes.push(Change { table, key: row.key().map_err(read_error)?, value: None });
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn only_a_frequently_changed_run_is_split() {
+        let original = [&[1][..], &[0; 26]].concat();
+        let decoded = message::decode(&ChannelId::new("g", 2), 1, &original).unwrap();
+        let deleted = message::encode(&decoded.to_deleted());
+        let deleted_through = |last: u64| -> Vec<_> {
+            let value = |seq| if seq <= last { deleted.as_slice() } else { original.as_slice() };
+            (1..=18).map(|seq| (seq, value(seq))).collect()
+        };
+        let rows = |before, after| -> Vec<_> {
+            let mut changes = Vec::new();
+            repack(b"g", &deleted_through(before), &deleted_through(after), &mut changes);
+            let seqs = |Change { key, value, .. }| {
+                let last = message::seq_of(&key).unwrap();
+                run::decode(&key, &value.unwrap()).unwrap().map_or(last..=last, |run| run.seqs())
+            };
+            changes.into_iter().map(seqs).collect()
+        };
+        assert_eq!([rows(0, 18), rows(3, 4)].concat(), [1..=18, 1..=18]);
+        assert_eq!(rows(4, 5), [1..=8, 9..=16, 17..=17, 18..=18]);
+    }
 }
