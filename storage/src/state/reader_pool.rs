@@ -1,9 +1,10 @@
 //! The reader thread pool. Each read uses the snapshot taken when it was dispatched.
 
 use std::{
+    cell::Cell,
     io,
     sync::Arc,
-    thread::{Builder, JoinHandle},
+    thread::{self, Builder, JoinHandle},
     time::{Duration, Instant},
 };
 
@@ -24,6 +25,22 @@ const BATCH_TIME: Duration = Duration::from_micros(500);
 /// More than one, because startup opens all Raft groups at once and a long read must not block
 /// short ones.
 const READER_COUNT: usize = 2;
+/// How long a background read runs before it yields the CPU.
+const YIELD_INTERVAL: Duration = Duration::from_micros(200);
+
+thread_local! {
+    /// When the current background read started or last yielded. `None` during other reads.
+    static RUNNING_SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Lets other threads run during a background read. Despite its priority, a shard on the same CPU
+/// may otherwise wait for the next scheduler tick at each step of a send.
+pub(super) fn yield_if_due() {
+    if RUNNING_SINCE.get().is_some_and(|since| since.elapsed() >= YIELD_INTERVAL) {
+        thread::yield_now();
+        RUNNING_SINCE.set(Some(Instant::now()));
+    }
+}
 
 /// A read request. Without `read`, it opens the Raft group.
 pub(super) struct ReadJob {
@@ -104,6 +121,7 @@ fn serve(requests: &flume::Receiver<ReadJob>) {
                 // This read may be slow, so publish finished responses first.
                 responses.publish();
             }
+            RUNNING_SINCE.set(request.is_background().then(Instant::now));
             let result = match &request.read {
                 Some(read) => Ok(Outcome::Rows(request.view.execute(request.raft_group, read))),
                 None => {

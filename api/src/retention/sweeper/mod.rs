@@ -41,6 +41,9 @@ const STEP_COST_MAX: u64 = 2_048;
 const CATCH_UP_FACTOR: u64 = 8;
 /// A channel whose steps fail this often in a row is left to the next scan.
 const FAILURES_MAX: u8 = 5;
+/// An early scan pauses this many times as long as its last page took, up to the limit.
+const SCAN_PAUSE_FACTOR: u64 = 4;
+const SCAN_PAUSE_MS_MAX: u64 = 1_000;
 
 /// The progress of a node's retention passes.
 #[derive(Debug, Default)]
@@ -97,9 +100,25 @@ impl Sweeper {
                 }
                 Ok(()) if self.backlog() == 0 => job.idle().await,
                 Ok(()) if self.is_behind => (job.sleep)(1).await,
-                Ok(()) => job.pace(started_ms).await,
+                Ok(()) => {
+                    let now_ms = job.now_ms();
+                    let pause_ms =
+                        (SCAN_PAUSE_FACTOR * (now_ms - started_ms)).clamp(1, SCAN_PAUSE_MS_MAX);
+                    if self.is_early(now_ms + pause_ms, job.api.settings.retention_interval_ms) {
+                        (job.sleep)(pause_ms).await;
+                    } else {
+                        job.pace(started_ms).await;
+                    }
+                }
             }
         }
+    }
+
+    /// Whether no channel is queued, and all scans are in the first quarter of their interval.
+    fn is_early(&self, at_ms: u64, interval_ms: u64) -> bool {
+        let mut deadlines = self.scans.iter().filter_map(|scan| self.due_ms.get(&scan.raft_group));
+        self.queue.is_empty()
+            && deadlines.all(|due_ms| due_ms.saturating_sub(at_ms) > interval_ms / 4 * 3)
     }
 
     fn backlog(&self) -> u64 {

@@ -127,3 +127,17 @@ fn explicit_trim_is_swept_at_once_with_limited_retries() {
     pass.mock.borrow_mut().is_busy = true;
     assert_eq!([(); 6].map(|()| pass.round().len()), [1, 1, 1, 1, 1, 0]);
 }
+
+#[test]
+fn scan_slows_down_only_while_it_is_early_and_finds_nothing() {
+    let mut pass = Pass::new(Vec::new());
+    pass.mock.borrow_mut().is_endless = true;
+    pass.round();
+    let api = &pass.fixture.api.state;
+    let (now_ms, interval_ms) = (api.node.now().mono_ms, api.settings.retention_interval_ms);
+    let is_early = |after_ms| pass.sweeper.is_early(now_ms + after_ms, interval_ms);
+    assert_eq!([0, interval_ms / 4, 2 * interval_ms].map(is_early), [true, false, false]);
+    pass.mock.borrow_mut().due = due(1, 9);
+    pass.round();
+    assert!(!pass.sweeper.is_early(now_ms, interval_ms));
+}

@@ -23,7 +23,7 @@ use jindou_core::{
 
 use self::history_store::HistoryStore;
 pub(super) use self::id_lookup::IdLookup;
-use super::{OpenedRaftGroup, messages, prefix_scanner::PrefixScanner, store::Tables};
+use super::{OpenedRaftGroup, messages, prefix_scanner::PrefixScanner, reader_pool, store::Tables};
 use crate::{
     MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, WEBHOOK_EVENTS_SIZE_MAX,
     disk::fatal_error::FatalAlarm,
@@ -562,6 +562,7 @@ impl RowSource for Reader {
     }
 
     fn value(&self, table: Table, key: &[u8]) -> Result<Option<UserValue>> {
+        reader_pool::yield_if_due();
         if table == Table::Message {
             return messages::get(&self.snapshot, self.keyspace(table), key);
         }
